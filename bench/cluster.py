@@ -31,9 +31,9 @@ def program(topic_in, topic_out):
 
 def deploy(api, name, topic_in, topic_out, wait=9):
     body = {"name": name, "pipelines": [{"name": "p", "source": program(topic_in, topic_out)}]}
-    answer = api.post(f"pipeline-groups?wait={wait}", body)
-    assert answer.status == 201, answer
-    return answer.json
+    response = api.post(f"pipeline-groups?wait={wait}", body)
+    assert response.status == 201, response
+    return response.json
 
 
 def worker_failover(cluster, repetitions):
@@ -47,12 +47,12 @@ def worker_failover(cluster, repetitions):
     values, rss = [], []
     for n in range(repetitions):
         victim = cluster.worker(cluster.placements()["f0/p"][0])
-        mine = [f"out/{i}" for i in range(4) if cluster.placements()[f"f{i}/p"][0] == victim.id]
+        victim_outputs = [f"out/{i}" for i in range(4) if cluster.placements()[f"f{i}/p"][0] == victim.id]
         rss.append(victim.process.rss_bytes() / 2**20)
-        moment = time.monotonic()
+        killed_at = time.monotonic()
         victim.kill()
-        wait_until(lambda: all(sink.first_sent_after(o, source, moment) for o in mine), 15, "output from the new workers", every=0.005)
-        values.append(max(sink.first_sent_after(o, source, moment) for o in mine) * 1000 - moment * 1000)
+        wait_until(lambda: all(sink.first_sent_after(o, source, killed_at) for o in victim_outputs), 15, "output from the new workers", every=0.005)
+        values.append(max(sink.first_sent_after(o, source, killed_at) for o in victim_outputs) * 1000 - killed_at * 1000)
         sink.arrivals.clear()
         victim.start()
         cluster.wait_workers_ready()
@@ -71,11 +71,11 @@ def leader_failover(cluster, repetitions):
     for n in range(repetitions):
         leader = cluster.wait_leader()
         survivors = [c for c in cluster.coordinators if c is not leader]
-        moment = time.monotonic()
+        killed_at = time.monotonic()
         leader.kill()
         body = {"name": f"probe_{n}", "connector_type": "console", "params": {}}
         wait_until(lambda: any(c.api.post("connectors", body).status in (200, 201) for c in survivors), 15, "a write to succeed", every=0.001)
-        values.append((time.monotonic() - moment) * 1000)
+        values.append((time.monotonic() - killed_at) * 1000)
         leader.start()
         wait_until(lambda: all(c.raft()["leader_id"] for c in cluster.coordinators), 15, "all coordinators to have a leader")
         cluster.wait_workers_ready()
@@ -88,22 +88,22 @@ def deploy_one(cluster, repetitions):
     """Measures the time in ms from deploying a single pipeline until the API reports it as running."""
     values = []
     for n in range(repetitions):
-        began = time.monotonic()
+        started = time.monotonic()
         group = deploy(cluster.api(), f"d{n}", f"deploy/{n}", f"deployed/{n}")
-        values.append((time.monotonic() - began) * 1000)
+        values.append((time.monotonic() - started) * 1000)
         assert group["status"] == "running", group
     for n in range(repetitions):
         cluster.api().delete(f"pipeline-groups/d{n}")
     return stats("deploy_one_ms", values, "ms", {"p50": 30})
 
 
-def ask_by_command(cluster, repetitions):
+def cli_latency(cluster, repetitions):
     """Measures the total run time of `perun get pipelines` in ms."""
     values = []
     for _ in range(repetitions):
-        began = time.monotonic()
+        started = time.monotonic()
         subprocess.run([binary(), "get", "pipelines", "--server", cluster.coordinators[0].url], check=True, stdout=subprocess.DEVNULL)
-        values.append((time.monotonic() - began) * 1000)
+        values.append((time.monotonic() - started) * 1000)
     return stats("perun_get_ms", values, "ms", {"p50": 50})
 
 
@@ -115,9 +115,9 @@ def probe_health(url, stop_event, results):
         os.setpriority(os.PRIO_PROCESS, 0, -15)
     api, values = Api(url), []
     while not stop_event.wait(0.01) or not values:
-        began = time.monotonic()
+        started = time.monotonic()
         assert api.get("/health").status == 200
-        values.append((time.monotonic() - began) * 1000)
+        values.append((time.monotonic() - started) * 1000)
     results.put(values)
 
 
@@ -141,14 +141,14 @@ class HealthProbe:
 
 def deploy_groups(cluster, count, source_of):
     """Deploys `count` pipelines in 10 groups and returns the number of seconds until all are running."""
-    began = time.monotonic()
+    started = time.monotonic()
     for g in range(10):
         pipelines = [{"name": f"p{n}", "source": source_of(g, n)} for n in range(count // 10)]
-        answer = cluster.api().post("pipeline-groups?wait=0", {"name": f"k{g}", "pipelines": pipelines})
-        assert answer.status == 201, answer
+        response = cluster.api().post("pipeline-groups?wait=0", {"name": f"k{g}", "pipelines": pipelines})
+        assert response.status == 201, response
     # Poll the small summary response. Polling all placements would keep a core busy.
     wait_until(lambda: cluster.api().get("summary").json["active_pipeline_groups"] == 10, 60, "all groups to run", every=0.02)
-    return time.monotonic() - began
+    return time.monotonic() - started
 
 
 def assert_all_run(cluster, count):
@@ -161,7 +161,7 @@ def delete_groups(cluster):
     wait_until(lambda: all(w.api.get("/metrics").body.count(b"perun_pipeline_up{") == 0 for w in cluster.workers), 30, "all pipelines to stop")
 
 
-def deploy_thousand(cluster, idle, count, repetitions):
+def deploy_many(cluster, idle, count, repetitions):
     """Deploys `count` pipelines repeatedly and measures the latency of /health during each deployment.
 
     Additional rounds probe the unrelated coordinator `idle`, which shows the delay caused by machine load alone. Only
@@ -194,9 +194,9 @@ def memory_of_pipelines(count):
         cluster.add_mqtt_connector()
         connected = growth_kib(cluster, count, lambda g, p: program(f"k/{g}/{p}", f"ko/{g}/{p}"))
     with Cluster(coordinators=1, workers=4, worker_flags=["--max-pipelines", "1000"], broker=False) as cluster:
-        alone = growth_kib(cluster, count, lambda g, p: "stream Hot = SensorReading.where(temperature > 50.0)\n")
-    return [{"name": "rss_per_pipeline_kib", "value": alone, "unit": "KiB", "n": count, "gate": 16},
-            {"name": "rss_per_mqtt_connection_kib", "value": connected - alone, "unit": "KiB", "n": count, "gate": None},
+        standalone = growth_kib(cluster, count, lambda g, p: "stream Hot = SensorReading.where(temperature > 50.0)\n")
+    return [{"name": "rss_per_pipeline_kib", "value": standalone, "unit": "KiB", "n": count, "gate": 16},
+            {"name": "rss_per_mqtt_connection_kib", "value": connected - standalone, "unit": "KiB", "n": count, "gate": None},
             {"name": "rss_per_pipeline_with_connection_kib", "value": connected, "unit": "KiB", "n": count, "gate": None}]
 
 
@@ -211,22 +211,22 @@ def memory(cluster):
 def run(quick):
     rows = []
     count, repetitions = (200, 2) if quick else (1000, 20)
-    with Cluster(coordinators=3, workers=4, is_patient=quick, worker_flags=["--max-pipelines", "1000"]) as cluster:
+    with Cluster(coordinators=3, workers=4, relaxed_timeouts=quick, worker_flags=["--max-pipelines", "1000"]) as cluster:
         rows += memory(cluster)
         cluster.add_mqtt_connector()
         print("deploying one pipeline at a time", flush=True)
         rows += deploy_one(cluster, 20 if quick else 200)
-        rows += ask_by_command(cluster, 20 if quick else 200)
+        rows += cli_latency(cluster, 20 if quick else 200)
     print(f"deploying {count} pipelines", flush=True)
     rows += memory_of_pipelines(count)
-    with Cluster(coordinators=3, workers=4, is_patient=quick, worker_flags=["--max-pipelines", "1000"]) as cluster, \
-         Cluster(coordinators=1, workers=0, is_patient=quick, broker=False) as alone:
+    with Cluster(coordinators=3, workers=4, relaxed_timeouts=quick, worker_flags=["--max-pipelines", "1000"]) as cluster, \
+         Cluster(coordinators=1, workers=0, relaxed_timeouts=quick, broker=False) as standalone:
         cluster.add_mqtt_connector()
-        rows += deploy_thousand(cluster, alone.coordinators[0], count, repetitions)
-    with Cluster(coordinators=3, workers=4, is_patient=quick) as cluster:
+        rows += deploy_many(cluster, standalone.coordinators[0], count, repetitions)
+    with Cluster(coordinators=3, workers=4, relaxed_timeouts=quick) as cluster:
         print("killing workers", flush=True)
         rows += worker_failover(cluster, KILLS_QUICK if quick else 300)
-    with Cluster(coordinators=3, workers=4, is_patient=quick) as cluster:
+    with Cluster(coordinators=3, workers=4, relaxed_timeouts=quick) as cluster:
         print("killing leaders", flush=True)
         rows += leader_failover(cluster, KILLS_QUICK if quick else 100)
     return rows

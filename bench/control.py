@@ -47,12 +47,12 @@ class Perun:
 
     def __init__(self):
         # Suppress the log line for each write, because reading it would use CPU time. etcd does not log writes either.
-        self.cluster = Cluster(coordinators=3, workers=0, broker=False, is_patient=False, coordinator_flags=["--log-level", "warn"])
+        self.cluster = Cluster(coordinators=3, workers=0, broker=False, relaxed_timeouts=False, coordinator_flags=["--log-level", "warn"])
         self.members, self.folder = self.cluster.coordinators, self.cluster.folder
 
     def start(self):
         self.cluster.start()
-        wait_until(lambda: self.members[0].api.post("connectors", {"name": NAME, "connector_type": "console", "params": {}}).taken(), 30, "the connector to be created")
+        wait_until(lambda: self.members[0].api.post("connectors", {"name": NAME, "connector_type": "console", "params": {}}).require_success(), 30, "the connector to be created")
 
     def leader(self):
         return self.cluster.wait_leader()
@@ -69,12 +69,12 @@ class Perun:
 
 
 class EtcdMember:
-    def __init__(self, number, folder):
+    def __init__(self, number, directory):
         self.name = f"e{number}"
         self.port, self.peer = free_port(), free_port()
         self.url, self.peer_url = f"http://127.0.0.1:{self.port}", f"http://127.0.0.1:{self.peer}"
         self.api = Api(self.url)
-        self.data = pathlib.Path(folder) / self.name
+        self.data = pathlib.Path(directory) / self.name
         self.process = None
 
     def start(self, group=None):
@@ -104,11 +104,11 @@ class Etcd:
 
     def leader(self):
         """Waits until all members agree on a leader and returns that leader."""
-        def named():
-            known = {s["header"]["member_id"]: (m, s.get("leader")) for m in self.members for s in [m.status()]}
-            leaders = {leader for _, leader in known.values()}
-            return len(leaders) == 1 and known.get(leaders.pop())
-        return wait_until(named, 30, "etcd to elect a leader")[0]
+        def agreed_leader():
+            statuses = {s["header"]["member_id"]: (m, s.get("leader")) for m in self.members for s in [m.status()]}
+            leaders = {leader for _, leader in statuses.values()}
+            return len(leaders) == 1 and statuses.get(leaders.pop())
+        return wait_until(agreed_leader, 30, "etcd to elect a leader")[0]
 
     def term(self):
         return int(self.leader().status()["raftTerm"])
@@ -124,25 +124,25 @@ class Etcd:
         return b'"true"' in member.api.get("/health").body
 
 
-def sync_us(folder, name="probe", count=200):
+def sync_us(directory, name="probe", count=200):
     """Returns the times in microseconds to write and sync 4 KiB. This is the lower bound for a commit."""
     values = []
-    with open(pathlib.Path(folder) / name, "wb") as file:
+    with open(pathlib.Path(directory) / name, "wb") as file:
         for _ in range(count):
-            began = time.monotonic()
+            started = time.monotonic()
             os.pwrite(file.fileno(), b"x" * 4096, 0)
             os.fdatasync(file.fileno())
-            values.append((time.monotonic() - began) * 1e6)
+            values.append((time.monotonic() - started) * 1e6)
     return values
 
 
-def sync_together_us(folder):
+def concurrent_sync_us(directory):
     """Measures sync times with three concurrent writers, because all three members share one disk."""
     with concurrent.futures.ThreadPoolExecutor(3) as pool:
-        return sum(pool.map(lambda n: sync_us(folder, f"probe{n}"), range(3)), [])
+        return sum(pool.map(lambda n: sync_us(directory, f"probe{n}"), range(3)), [])
 
 
-def processor_s(group):
+def cpu_seconds(group):
     ticks = 0
     for member in group.members:
         ticks += sum(map(int, pathlib.Path(f"/proc/{member.process.pid}/stat").read_text().rsplit(")", 1)[1].split()[11:13]))
@@ -154,60 +154,60 @@ def write_for(group, connections, seconds):
     CPU time per write."""
     script = pathlib.Path(group.folder) / "write.lua"
     script.write_text(WRK)
-    before = processor_s(group)
+    before = cpu_seconds(group)
     argv = ["wrk", "-t1", f"-c{connections}", f"-d{seconds}s", "-s", script, group.leader().url, "--", *group.write]
-    found = json.loads(subprocess.run(argv, capture_output=True, text=True, check=True).stdout.strip().split("\n")[-1])
-    assert found["failed"] == 0, f"{group.name}: {found}"
-    return {**found, "processor_us": (processor_s(group) - before) * 1e6 / found["n"]}
+    results = json.loads(subprocess.run(argv, capture_output=True, text=True, check=True).stdout.strip().split("\n")[-1])
+    assert results["failed"] == 0, f"{group.name}: {results}"
+    return {**results, "processor_us": (cpu_seconds(group) - before) * 1e6 / results["n"]}
 
 
-def commands(folder, seconds):
+def commands(directory, seconds):
     """Measures the Raft log without the HTTP API, using 256-byte commands with 1,024 in flight and then with one."""
     subprocess.run(["cmake", "--build", "build/release", "--target", "bench_raft"], cwd=ROOT, check=True, stdout=subprocess.DEVNULL)
-    found = pathlib.Path(folder) / "commands.json"
+    results = pathlib.Path(directory) / "commands.json"
 
-    def per_second(under_way):
-        subprocess.run([ROOT / "build/release/bench_raft", "--pipelined", str(under_way), "--rounds", str(seconds), "--json", found], check=True)
-        return json.loads(found.read_text())
+    def per_second(in_flight):
+        subprocess.run([ROOT / "build/release/bench_raft", "--pipelined", str(in_flight), "--rounds", str(seconds), "--json", results], check=True)
+        return json.loads(results.read_text())
     many, one = per_second(1024), per_second(1)
     return [{"name": "log_commands_s.p50", "value": many["p50"], "unit": "1/s", "n": many["n"], "gate_minimum": 20000},
             {"name": "log_commit_us.mean", "value": 1e6 / one["p50"], "unit": "us", "n": one["n"]}]
 
 
-def beside(name, ours, theirs, unit, gate=None, **more):
+def comparison_rows(name, ours, theirs, unit, gate=None, **extra):
     """Returns result rows with the medians for perun and etcd, and the median of the per-round ratios."""
     ratio = quantile([a / b for a, b in zip(ours, theirs)], 0.5)
-    return [{"name": name, "value": quantile(ours, 0.5), "unit": unit, "n": len(ours), "gate": gate, **more},
+    return [{"name": name, "value": quantile(ours, 0.5), "unit": unit, "n": len(ours), "gate": gate, **extra},
             {"name": f"{name}.etcd", "value": quantile(theirs, 0.5), "unit": unit, "n": len(theirs)},
             {"name": f"{name}.ratio", "value": ratio, "unit": "", "n": len(ours)}]
 
 
-def commits(groups, rounds):
-    alone, together, syncs = {g: [] for g in groups}, {g: [] for g in groups}, []
+def commits(clusters, rounds):
+    sequential, parallel, syncs = {g: [] for g in clusters}, {g: [] for g in clusters}, []
     for number in range(rounds):
-        syncs.append(sync_us(groups[0].folder))
-        for group in groups:
-            alone[group].append(write_for(group, 1, SLICE_S))
-            together[group].append(write_for(group, CONNECTIONS, SLICE_S))
-        print(f"  round {number + 1}: fdatasync {quantile(syncs[-1], 0.5):.0f} us, commit " + ", ".join(f"{g.name} {alone[g][-1]['p50']}" for g in groups)
-              + " us; concurrent " + ", ".join(f"{g.name} {together[g][-1]['n'] / together[g][-1]['us'] * 1e6:.0f}" for g in groups) + "/s", flush=True)
-    perun, etcd = groups
+        syncs.append(sync_us(clusters[0].folder))
+        for cluster in clusters:
+            sequential[cluster].append(write_for(cluster, 1, SLICE_S))
+            parallel[cluster].append(write_for(cluster, CONNECTIONS, SLICE_S))
+        print(f"  round {number + 1}: fdatasync {quantile(syncs[-1], 0.5):.0f} us, commit " + ", ".join(f"{g.name} {sequential[g][-1]['p50']}" for g in clusters)
+              + " us; concurrent " + ", ".join(f"{g.name} {parallel[g][-1]['n'] / parallel[g][-1]['us'] * 1e6:.0f}" for g in clusters) + "/s", flush=True)
+    perun, etcd = clusters
     sync = quantile([quantile(v, 0.5) for v in syncs], 0.5)
     rows = [{"name": f"fdatasync_us.{label}", "value": quantile([us for v in syncs for us in v], q), "unit": "us", "n": sum(map(len, syncs))}
             for label, q in (("p50", 0.5), ("p99", 0.99))]
-    shared = sync_together_us(perun.folder)
+    shared = concurrent_sync_us(perun.folder)
     rows.append({"name": "fdatasync_of_three_at_once_us.p50", "value": quantile(shared, 0.5), "unit": "us", "n": len(shared)})
 
-    def of(found, key):
-        return [[r[key] for r in found[g]] for g in groups]
-    rows += beside("commit_us.p50", *of(alone, "p50"), "us", gate=2 * sync + 500)
-    rows += beside("commit_us.p99", *of(alone, "p99"), "us")
-    rates = [[r["n"] / r["us"] * 1e6 for r in together[g]] for g in groups]
-    rows += beside("writes_together_s", *rates, "1/s")
-    return rows + beside("processor_us_per_write", *of(together, "processor_us"), "us")
+    def column(found, key):
+        return [[r[key] for r in found[g]] for g in clusters]
+    rows += comparison_rows("commit_us.p50", *column(sequential, "p50"), "us", gate=2 * sync + 500)
+    rows += comparison_rows("commit_us.p99", *column(sequential, "p99"), "us")
+    rates = [[r["n"] / r["us"] * 1e6 for r in parallel[g]] for g in clusters]
+    rows += comparison_rows("writes_together_s", *rates, "1/s")
+    return rows + comparison_rows("processor_us_per_write", *column(parallel, "processor_us"), "us")
 
 
-class Writes:
+class WriteLoad:
     """Open-loop load generator. Starts a write every 2 ms, round-robin across members, and records the acknowledgement
     times."""
 
@@ -259,73 +259,73 @@ class Writes:
         asyncio.run(self._run(is_done))
 
 
-def gap_ms(group, how):
+def gap_ms(group, signal_number):
     """Signals the leader and returns the longest gap in ms between acknowledged writes during the failover."""
     leader = group.leader()
-    writes = Writes([m.url for m in group.members if m is not leader], group.write)
-    moments = {}  # When the signal was sent and when the process exited.
+    writes = WriteLoad([m.url for m in group.members if m is not leader], group.write)
+    times = {}  # When the signal was sent and when the process exited.
 
     def is_done():
         now = time.monotonic()
-        if "signal" not in moments:
+        if "signal" not in times:
             if len(writes.acknowledged) > 20:
-                leader.process.signal(how)
-                moments["signal"] = now
-        elif "end" not in moments:
+                leader.process.signal(signal_number)
+                times["signal"] = now
+        elif "end" not in times:
             if not leader.process.is_alive():
-                moments["end"] = now
-        return "end" in moments and writes.acknowledged[-1][0] > moments["end"]
+                times["end"] = now
+        return "end" in times and writes.acknowledged[-1][0] > times["end"]
     writes.run(is_done)
-    ends = [moments["signal"], *(end for _, end in writes.acknowledged if end > moments["signal"])]
+    ends = [times["signal"], *(end for _, end in writes.acknowledged if end > times["signal"])]
     leader.start()
     wait_until(lambda: group.is_ready(leader), 30, "the member to restart")
     return max(b - a for a, b in zip(ends, ends[1:])) * 1000
 
 
-def without_leader(groups, repetitions):
+def leader_failover(clusters, repetitions):
     rows = []
-    for how, name, gates in ((signal.SIGKILL, "leader_killed_ms", {"p50": 30, "p99": 150}), (signal.SIGTERM, "leader_stopped_ms", {"p99": 50})):
-        found = {g: [] for g in groups}
+    for signal_number, name, gates in ((signal.SIGKILL, "leader_killed_ms", {"p50": 30, "p99": 150}), (signal.SIGTERM, "leader_stopped_ms", {"p99": 50})):
+        results = {g: [] for g in clusters}
         for number in range(repetitions):
-            for group in groups if number % ETCD_EVERY == 0 else groups[:1]:
-                found[group].append(gap_ms(group, how))
-        perun, etcd = groups
-        rows += [*stats(name, found[perun], "ms", gates), *stats(f"{name}.etcd", found[etcd], "ms")]
-        print(f"  {name}: " + ", ".join(f"{g.name} p50 {quantile(v, 0.5):.1f}" for g, v in found.items()), flush=True)
+            for cluster in clusters if number % ETCD_EVERY == 0 else clusters[:1]:
+                results[cluster].append(gap_ms(cluster, signal_number))
+        perun, etcd = clusters
+        rows += [*stats(name, results[perun], "ms", gates), *stats(f"{name}.etcd", results[etcd], "ms")]
+        print(f"  {name}: " + ", ".join(f"{g.name} p50 {quantile(v, 0.5):.1f}" for g, v in results.items()), flush=True)
     return rows
 
 
-def restarts(groups, repetitions):
+def restarts(clusters, repetitions):
     """Measures the seconds that a restarted follower needs to become ready after ENTRIES writes."""
-    found = {g: [] for g in groups}
-    for group in groups:
+    results = {g: [] for g in clusters}
+    for cluster in clusters:
         written = 0
         while written < ENTRIES:
-            written += write_for(group, CONNECTIONS, SLICE_S)["n"]
+            written += write_for(cluster, CONNECTIONS, SLICE_S)["n"]
     for _ in range(repetitions):
-        for group in groups:
-            leader = group.leader()
-            follower = next(m for m in group.members if m is not leader)
+        for cluster in clusters:
+            leader = cluster.leader()
+            follower = next(m for m in cluster.members if m is not leader)
             follower.process.kill()
-            began = time.monotonic()
+            started = time.monotonic()
             follower.start()
-            wait_until(lambda g=group, m=follower: g.is_ready(m), 30, "the member to be ready", every=0.002)
-            found[group].append(time.monotonic() - began)
-    return beside(f"restart_after_{ENTRIES}_entries_s", *(found[g] for g in groups), "s", gate=1)
+            wait_until(lambda g=cluster, m=follower: g.is_ready(m), 30, "the member to be ready", every=0.002)
+            results[cluster].append(time.monotonic() - started)
+    return comparison_rows(f"restart_after_{ENTRIES}_entries_s", *(results[g] for g in clusters), "s", gate=1)
 
 
 def steady(group, minutes):
     """Sends 500 writes per second while all CPUs are busy. The load must not trigger a leader election."""
-    others = [Process(f"busy{n}", ["sh", "-c", "while :; do :; done"], group.folder).start() for n in range(os.cpu_count())]
+    cpu_hogs = [Process(f"busy{n}", ["sh", "-c", "while :; do :; done"], group.folder).start() for n in range(os.cpu_count())]
     before, until = group.term(), time.monotonic() + minutes * 60
-    writes = Writes([m.url for m in group.members], group.write)
+    writes = WriteLoad([m.url for m in group.members], group.write)
     writes.run(lambda: time.monotonic() > until)
-    for other in others:
-        other.stop()
-    took = [(end - begin) * 1000 for begin, end in writes.acknowledged]
+    for hog in cpu_hogs:
+        hog.stop()
+    latencies_ms = [(end - begin) * 1000 for begin, end in writes.acknowledged]
     return [{"name": f"steady_{minutes:g}_min.{group.name}.leader_changes", "value": group.term() - before, "unit": "", "n": 1, "gate": 0 if group.name == "perun" else None},
-            {"name": f"steady_{minutes:g}_min.{group.name}.writes_s", "value": len(took) / minutes / 60, "unit": "1/s", "n": len(took)},
-            {"name": f"steady_{minutes:g}_min.{group.name}.commit_ms.p99", "value": quantile(took, 0.99), "unit": "ms", "n": len(took)}]
+            {"name": f"steady_{minutes:g}_min.{group.name}.writes_s", "value": len(latencies_ms) / minutes / 60, "unit": "1/s", "n": len(latencies_ms)},
+            {"name": f"steady_{minutes:g}_min.{group.name}.commit_ms.p99", "value": quantile(latencies_ms, 0.99), "unit": "ms", "n": len(latencies_ms)}]
 
 
 def memory(count=10_000, workers=100):
@@ -337,12 +337,12 @@ def memory(count=10_000, workers=100):
 
 
 def run(quick, minutes=None, only=None):
-    groups, counts = (Perun(), Etcd()), QUICK if quick else COUNTS
-    parts = {"log": lambda: commands(groups[0].folder, counts["commands_s"]),
-             "commits": lambda: commits(groups, counts["rounds"]),
-             "failover": lambda: without_leader(groups, counts["kills"]),
-             "restart": lambda: restarts(groups, counts["restarts"]),
-             "steady": lambda: [row for group in groups for row in steady(group, minutes or counts["minutes"])],
+    clusters, counts = (Perun(), Etcd()), QUICK if quick else COUNTS
+    parts = {"log": lambda: commands(clusters[0].folder, counts["commands_s"]),
+             "commits": lambda: commits(clusters, counts["rounds"]),
+             "failover": lambda: leader_failover(clusters, counts["kills"]),
+             "restart": lambda: restarts(clusters, counts["restarts"]),
+             "steady": lambda: [row for cluster in clusters for row in steady(cluster, minutes or counts["minutes"])],
              "memory": memory}
     if unknown := set(only or ()) - set(parts):
         raise SystemExit(f"control: unknown part {', '.join(sorted(unknown))}; choose from {', '.join(parts)}")
@@ -350,10 +350,10 @@ def run(quick, minutes=None, only=None):
     def measure(*names):
         return [row for name in names if not only or name in only for row in parts[name]()]
     with contextlib.ExitStack() as stack:
-        for group in groups:
-            stack.callback(group.stop)
+        for cluster in clusters:
+            stack.callback(cluster.stop)
         rows = measure("log")
-        for group in groups:
-            group.start()
+        for cluster in clusters:
+            cluster.start()
         rows += measure("commits", "failover", "restart", "steady")
     return rows + measure("memory")

@@ -13,15 +13,15 @@ from tests.process.conftest import filter_program
 QUICK = 1000, 3, 1  # Numbers of pipelines, page loads and killed workers.
 SCREENS = ["pipelines", "events", "connectors", "cluster", "g/g", "p/g/p0", "deploy", ""]
 PAINTED = "performance.getEntriesByName('painted')[0]?.startTime"
-SEEN = """new Promise(done => new MutationObserver(() => document.querySelector('.verdict').textContent.includes('%s was lost')
+LOSS_SHOWN = """new Promise(done => new MutationObserver(() => document.querySelector('.verdict').textContent.includes('%s was lost')
   && requestAnimationFrame(() => done(Date.now()))).observe(document.body, { subtree: true, childList: true, characterData: true }))"""
 
 
-class Profiled(Page):
+class ProfiledPage(Page):
     """A browser page that collects profiler events."""
     events, is_complete = [], False
 
-    def _note(self, message):
+    def _record_event(self, message):
         self.is_complete |= message["method"] == "Tracing.tracingComplete"
         if message["method"] == "Tracing.dataCollected":
             self.events += message["params"]["value"]
@@ -46,35 +46,35 @@ def deploy(cluster, count):
 
 
 def wait_running(cluster):
-    wait_until(lambda: all(place[1] == "Running" for place in cluster.placements().values()), 120, "all pipelines to run", every=0.5)
+    wait_until(lambda: all(placement[1] == "Running" for placement in cluster.placements().values()), 120, "all pipelines to run", every=0.5)
 
 
-def stay(page, frames=3):
+def wait_for_updates(page, frames=3):
     """Waits until the page has been updated `frames` times."""
     page.run(f"import('./store.js').then(store => new Promise(done => {{ let n = {frames}; const stop = store.watch(() => --n || done(stop())); }}))")
 
 
-def lose(page, cluster, worker, shown_ms):
-    page.run(f"window.seen = {SEEN % worker.id}; 0")
+def kill_worker(page, cluster, worker, shown_ms):
+    page.run(f"window.seen = {LOSS_SHOWN % worker.id}; 0")
     killed_ms = time.time() * 1000
     worker.kill()
     shown_ms.append(page.run("seen") - killed_ms)
     wait_running(cluster)
-    stay(page)
+    wait_for_updates(page)
 
 
-def visit(page):
+def visit_screens(page):
     for screen in SCREENS:
         page.run(f"location.hash = '#/{screen}'")
-        stay(page)
+        wait_for_updates(page)
         page.run("scrollBy(0, 5000)")
 
 
 def run(quick):
     pipelines, loads, kills = QUICK if quick else (1000, 8, 2)
-    patient = ["--ping-misses", "100"]
-    with Cluster(coordinators=1, workers=4, worker_flags=["--max-pipelines", "1000", *patient], coordinator_flags=patient) as cluster, \
-            tempfile.TemporaryDirectory() as folder, Profiled(folder) as page:
+    timeout_flags = ["--ping-misses", "100"]
+    with Cluster(coordinators=1, workers=4, worker_flags=["--max-pipelines", "1000", *timeout_flags], coordinator_flags=timeout_flags) as cluster, \
+            tempfile.TemporaryDirectory() as directory, ProfiledPage(directory) as page:
         deploy(cluster, pipelines)
         source = Source(cluster.broker.port, [f"in/{n}" for n in range(pipelines)])
         source.start(200)
@@ -83,9 +83,9 @@ def run(quick):
         for n in range(loads):
             page.open(f"{cluster.coordinators[0].url}/ui/?{n}")
             painted.append(wait_until(lambda n=n: page.run(f"location.search === '?{n}' && {PAINTED}"), 120, "the first paint", every=0.2))
-        steady = page.longest_task_ms(lambda: stay(page, 8))
-        losses = [page.longest_task_ms(lambda worker=worker: lose(page, cluster, worker, shown_ms)) for worker in cluster.workers[:kills]]
-        screens = page.longest_task_ms(lambda: visit(page))
+        steady = page.longest_task_ms(lambda: wait_for_updates(page, 8))
+        losses = [page.longest_task_ms(lambda worker=worker: kill_worker(page, cluster, worker, shown_ms)) for worker in cluster.workers[:kills]]
+        screens = page.longest_task_ms(lambda: visit_screens(page))
         size = page.file_bytes()
         source.close()
     return [row("first_paint_ms.p50", statistics.median(painted), "ms", loads, 1000), row("all_screens_unpacked_kib", size / 1024, "KiB", 1, 300),

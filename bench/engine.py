@@ -16,25 +16,25 @@ PEERS = OUT / "engine_peers.so"
 HEAD = 'connector Mq = mqtt(host: "localhost")\n'
 
 
-def flat(rng, n):
+def flat_event(rng, n):
     return ('{"event_type":"SensorReading","sensor_id":"sensor-%04d","temperature":%.2f,"humidity":%.1f,"pressure":%.2f,"battery":%d,"active":%s,'
             '"timestamp":%d}' % (rng.randrange(10000), rng.uniform(0, 100), rng.uniform(20, 90), rng.uniform(950, 1050), rng.randrange(101),
                                  rng.choice(("true", "false")), 1767225600000 + n))
 
 
-def kib(rng, n):
+def large_event(rng, n):
     fields = ",".join('"channel_%02d":%.2f' % (i, rng.uniform(0, 1000)) for i in range(36))
     note = "".join(rng.choice("abcdefghij klmnop") for _ in range(180))
     return ('{"event_type":"SensorReading","sensor_id":"sensor-%04d","note":"%s",%s,"temperature":%.2f,"timestamp":%d}'
             % (rng.randrange(10000), note, fields, rng.uniform(0, 100), 1767225600000 + n))
 
 
-def nested(rng, n):
+def nested_event(rng, n):
     return ('{"event_type":"SensorReading","device":{"id":"sensor-%04d","site":"hall-%d"},"reading":{"temperature":%.2f,"humidity":%.1f},"timestamp":%d}'
             % (rng.randrange(10000), rng.randrange(10), rng.uniform(0, 100), rng.uniform(20, 90), 1767225600000 + n))
 
 
-def texts(rng, n):
+def string_event(rng, n):
     return ('{"event_type":"SensorReading","sensor_id":"value-%05d","temperature":%.2f,"status":"%s","pressure":%.2f,"battery":%d,"active":true,'
             '"timestamp":%d}' % (rng.randrange(10), rng.uniform(0, 100), rng.choice(("active", "failed")), rng.uniform(950, 1050), rng.randrange(101),
                                  1767225600000 + n))
@@ -44,18 +44,18 @@ def source(condition, build=""):
     return HEAD + f'stream Hot = SensorReading.from(Mq, topic: "in/#").where({condition}){build}.to(Mq, topic: "hot")\n'
 
 
-TEN = HEAD + "".join(f'stream S{i} = SensorReading.from(Mq, topic: "in/#").where({c}).to(Mq, topic: "hot/{i}")\n' for i, c in enumerate((
+TEN_STREAMS = HEAD + "".join(f'stream S{i} = SensorReading.from(Mq, topic: "in/#").where({c}).to(Mq, topic: "hot/{i}")\n' for i, c in enumerate((
     "temperature > 50.0", "temperature > 95.0", "humidity < 25.0", "pressure > 1040.0", "battery < 10", "temperature < 5.0 and active", "humidity > 88.0",
     "pressure < 955.0", "battery == 50", "temperature > 90.0 and humidity > 80.0")))
 
 # Maps each name to (event generator, program, limit in ns, equivalent filter for cJSON and simdjson).
 WORKLOADS = {
-    "F": (flat, source("temperature > 50.0"), 100, ("temperature", "above", "50")),
-    "F-emit": (flat, source("temperature > 50.0", ".emit(sensor: sensor_id, temperature: temperature, pressure: pressure)"), 250, None),
-    "F-10": (flat, TEN, None, None),
-    "F-1K": (kib, source("temperature > 50.0"), 250, ("temperature", "above", "50")),
-    "F-nested": (nested, source("reading.temperature > 50.0"), None, ("reading.temperature", "above", "50")),
-    "F-string": (texts, source('status == "active"'), None, ("status", "equal", "active")),
+    "F": (flat_event, source("temperature > 50.0"), 100, ("temperature", "above", "50")),
+    "F-emit": (flat_event, source("temperature > 50.0", ".emit(sensor: sensor_id, temperature: temperature, pressure: pressure)"), 250, None),
+    "F-10": (flat_event, TEN_STREAMS, None, None),
+    "F-1K": (large_event, source("temperature > 50.0"), 250, ("temperature", "above", "50")),
+    "F-nested": (nested_event, source("reading.temperature > 50.0"), None, ("reading.temperature", "above", "50")),
+    "F-string": (string_event, source('status == "active"'), None, ("status", "equal", "active")),
 }
 
 
@@ -81,11 +81,11 @@ def write(name, count):
     return events, text
 
 
-def measure(program, events, count, rounds, *more):
+def measure(program, events, count, rounds, *extra_args):
     """Runs bench_engine and returns its results. The `peers` argument adds results for simdjson and cJSON."""
-    done = subprocess.run([str(ROOT / "build/release/bench_engine"), str(program), str(events), str(count), str(rounds), *map(str, more)],
+    result = subprocess.run([str(ROOT / "build/release/bench_engine"), str(program), str(events), str(count), str(rounds), *map(str, extra_args)],
                           capture_output=True, text=True, check=True)
-    ours, *peers = map(json.loads, done.stdout.splitlines())
+    ours, *peers = map(json.loads, result.stdout.splitlines())
     return {**ours, **{peer["name"]: peer for peer in peers}}
 
 
@@ -93,43 +93,43 @@ def instructions(program, events):
     """Returns the instruction count per event. Subtracting a shorter run cancels out the startup cost."""
     totals = []
     for count in (2000, 6000):
-        done = subprocess.run(["valgrind", "--tool=callgrind", "--callgrind-out-file=/dev/null", str(ROOT / "build/release/bench_engine"), str(program),
+        result = subprocess.run(["valgrind", "--tool=callgrind", "--callgrind-out-file=/dev/null", str(ROOT / "build/release/bench_engine"), str(program),
                                str(events), str(count), "1"], capture_output=True, text=True, check=True)
-        totals.append(int(re.search(r"Collected : (\d+)", done.stderr).group(1)))
+        totals.append(int(re.search(r"Collected : (\d+)", result.stderr).group(1)))
     return (totals[1] - totals[0]) / 4000
 
 
 def workload(name, count, rounds):
     events, program = write(name, count)
-    _, _, gate, question = WORKLOADS[name]
-    ours = measure(program, events, count, rounds, *(("peers", PEERS, *question) if question is not None else ()))
+    _, _, gate, peer_filter = WORKLOADS[name]
+    ours = measure(program, events, count, rounds, *(("peers", PEERS, *peer_filter) if peer_filter is not None else ()))
     rows = [row(f"{name}.ns_per_event", ours["best"], "ns", rounds, gate), row(f"{name}.ns_per_event_p50", ours["p50"], "ns", rounds),
             row(f"{name}.events_per_s", 1e9 / ours["best"], "1/s", rounds), row(f"{name}.peak_memory_kib", ours["peak_kib"], "KiB", 1),
             row(f"{name}.instructions_per_event", instructions(program, events), "", 4000)]
-    if question is None:
+    if peer_filter is None:
         return rows
     assert ours["simdjson"]["outputs"] == ours["cjson"]["outputs"] == ours["outputs"], (name, ours)
     for peer, ratio_max in (("simdjson", 1.5), ("cjson", 0.2)):
-        found = ours[peer]
-        rows += [row(f"{name}.{peer}_ns_per_event", found["best"], "ns", found["slices"]),
-                 row(f"{name}.ratio_{peer}", found["ratio"], "x", found["slices"], ratio_max if name == "F" else None),
-                 row(f"{name}.ratio_{peer}_p90", found["ratio_p90"], "x", found["slices"])]
+        peer_result = ours[peer]
+        rows += [row(f"{name}.{peer}_ns_per_event", peer_result["best"], "ns", peer_result["slices"]),
+                 row(f"{name}.ratio_{peer}", peer_result["ratio"], "x", peer_result["slices"], ratio_max if name == "F" else None),
+                 row(f"{name}.ratio_{peer}_p90", peer_result["ratio_p90"], "x", peer_result["slices"])]
     return rows
 
 
 def simulate(count, repetitions):
     """Measures the file-to-file throughput of `perun simulate` and its CPU time, which is less sensitive to other
     load."""
-    walls, costs = [], []
+    rates, costs = [], []
     for _ in range(repetitions):
-        began, used = time.monotonic(), resource.getrusage(resource.RUSAGE_CHILDREN)
+        started, used = time.monotonic(), resource.getrusage(resource.RUSAGE_CHILDREN)
         with open(OUT / "simulate.out", "wb") as out:
             subprocess.run([str(PERUN), "simulate", "-p", str(OUT / "F.vpl"), "-e", str(OUT / "F.ndjson")], stdout=out,
                            stderr=subprocess.DEVNULL, check=True)
-        walls.append(count / (time.monotonic() - began) / 1e6)
+        rates.append(count / (time.monotonic() - started) / 1e6)
         now = resource.getrusage(resource.RUSAGE_CHILDREN)
         costs.append((now.ru_utime - used.ru_utime + now.ru_stime - used.ru_stime) / count * 1e9)
-    return [row("simulate.million_events_per_s_whole_process", max(walls), "M/s", repetitions), row("simulate.ns_per_event", 1000 / max(walls), "ns", repetitions),
+    return [row("simulate.million_events_per_s_whole_process", max(rates), "M/s", repetitions), row("simulate.ns_per_event", 1000 / max(rates), "ns", repetitions),
             row("simulate.cpu_ns_per_event", min(costs), "ns", repetitions, 334)]
 
 

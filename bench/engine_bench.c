@@ -62,7 +62,7 @@ static void read_lines(struct bench *b, struct text all, uint32_t count_max)
 
 /* Replaces the only stream with `count` copies that compare against different constants. Only the first ten constants
  * can match an event, so the number of matches does not grow with `count`. */
-static void multiply(struct program *program, uint32_t count, bool is_text)
+static void clone_stream(struct program *program, uint32_t count, bool is_string)
 {
     struct program_stream *streams = mem_zalloc_array(count, sizeof *streams);
     struct program_operator *operators = mem_zalloc_array((size_t)count * 2, sizeof *operators);
@@ -73,7 +73,7 @@ static void multiply(struct program *program, uint32_t count, bool is_text)
     for (uint32_t i = 0; i < count; i++) {
         char *name = mem_alloc(32);
         int length = snprintf(name, 32, "value-%05u", i);
-        constants[i] = is_text ? (struct constant){ .kind = CONSTANT_STRING, .string = text_slice(name, (size_t)length) }
+        constants[i] = is_string ? (struct constant){ .kind = CONSTANT_STRING, .string = text_slice(name, (size_t)length) }
                                : (struct constant){ .kind = CONSTANT_FLOAT, .number = i < 10 ? 99.0 + i / 100.0 : 200.0 + i };
         predicates[i] = program->predicates[0];
         predicates[i].constant = i;
@@ -103,7 +103,7 @@ static void load(struct bench *b, const char *path, uint32_t predicates, const c
         fprintf(stderr, "%s:%u: %s\n", path, why.items[0].line, why.items[0].message);
         exit(1);
     }
-    if (predicates > 0) multiply(b->program, predicates, text_is(text_of(kind), "text"));
+    if (predicates > 0) clone_stream(b->program, predicates, text_is(text_of(kind), "text"));
     if (pipeline_create(&b->pipeline, b->program, &pipeline, &why) != 0) exit(1);
 }
 
@@ -120,19 +120,19 @@ static void run_lines(struct bench *b, uint32_t first, uint32_t end)
 /* Runs all events once and returns the ns per event. Records the fastest time of each slice in `bests`. */
 static double run_round(struct bench *b, double *bests)
 {
-    uint64_t began = clock_monotonic_ns(), slice_began = began;
+    uint64_t start_ns = clock_monotonic_ns(), slice_start_ns = start_ns;
     for (uint32_t first = 0, slice = 0; first < b->lines_count; first += SLICE_EVENTS, slice++) {
         uint32_t end = b->lines_count - first < SLICE_EVENTS ? b->lines_count : first + SLICE_EVENTS;
         run_lines(b, first, end);
         uint64_t now = clock_monotonic_ns();
-        double ns = (double)(now - slice_began);
+        double ns = (double)(now - slice_start_ns);
         if (bests[slice] == 0 || ns < bests[slice]) bests[slice] = ns;
-        slice_began = now;
+        slice_start_ns = now;
     }
-    return (double)(slice_began - began) / b->lines_count;
+    return (double)(slice_start_ns - start_ns) / b->lines_count;
 }
 
-static double best_of(const struct bench *b, const double *bests)
+static double best_ns_per_event(const struct bench *b, const double *bests)
 {
     double sum = 0;
     for (uint32_t first = 0, slice = 0; first < b->lines_count; first += SLICE_EVENTS, slice++) sum += bests[slice];
@@ -154,7 +154,7 @@ struct peers {
 static struct peers open_peers(char **args)
 {
     struct peers peers;
-    void *(*open)(const char *path, const char *how, const char *operand);
+    void *(*open)(const char *path, const char *comparison, const char *operand);
     void *library = dlopen(args[0], RTLD_NOW);
     if (library == NULL) {
         fprintf(stderr, "%s\n", dlerror());
@@ -168,20 +168,20 @@ static struct peers open_peers(char **args)
 
 static double run_peer(const struct bench *b, const struct peers *peers, int is_cjson, uint32_t first, uint64_t *matches)
 {
-    uint64_t began = clock_monotonic_ns();
+    uint64_t start_ns = clock_monotonic_ns();
     *matches += peers->run(peers->self, is_cjson, &b->lines[first], SLICE_EVENTS);
-    return (double)(clock_monotonic_ns() - began) / SLICE_EVENTS;
+    return (double)(clock_monotonic_ns() - start_ns) / SLICE_EVENTS;
 }
 
 static double run_slice(struct bench *b, uint32_t first)
 {
-    uint64_t began = clock_monotonic_ns();
+    uint64_t start_ns = clock_monotonic_ns();
     run_lines(b, first, first + SLICE_EVENTS);
-    return (double)(clock_monotonic_ns() - began) / SLICE_EVENTS;
+    return (double)(clock_monotonic_ns() - start_ns) / SLICE_EVENTS;
 }
 
 /* Loads a slice into the CPU cache. Returns a checksum so that the reads are not optimized away. */
-static unsigned touch(const struct bench *b, uint32_t first)
+static unsigned warm_cache(const struct bench *b, uint32_t first)
 {
     unsigned sum = 0;
     for (uint32_t i = first; i < first + SLICE_EVENTS; i++)
@@ -192,16 +192,16 @@ static unsigned touch(const struct bench *b, uint32_t first)
 static void compare_with_peer(struct bench *b, const struct peers *peers, const char *name, int is_cjson)
 {
     uint32_t slices = b->lines_count / SLICE_EVENTS;
-    double *ns = mem_zalloc_array(slices + 1, sizeof *ns), *ratios = mem_zalloc_array(slices + 1, sizeof *ratios), ours = 0;
+    double *ns = mem_zalloc_array(slices + 1, sizeof *ns), *ratios = mem_zalloc_array(slices + 1, sizeof *ratios), engine_ns = 0;
     uint64_t matches = 0;
     unsigned sum = 0;
     b->outputs = 0;
     for (uint32_t i = 0; i < slices; i++) {
-        sum += touch(b, i * SLICE_EVENTS);
-        if (i % 2 == 0) ours = run_slice(b, i * SLICE_EVENTS);
+        sum += warm_cache(b, i * SLICE_EVENTS);
+        if (i % 2 == 0) engine_ns = run_slice(b, i * SLICE_EVENTS);
         ns[i] = run_peer(b, peers, is_cjson, i * SLICE_EVENTS, &matches);
-        if (i % 2 != 0) ours = run_slice(b, i * SLICE_EVENTS);
-        ratios[i] = ours / ns[i];
+        if (i % 2 != 0) engine_ns = run_slice(b, i * SLICE_EVENTS);
+        ratios[i] = engine_ns / ns[i];
     }
     INVARIANT(matches == b->outputs && sum != 0);
     qsort(ns, slices, sizeof *ns, compare_doubles);
@@ -243,7 +243,7 @@ int main(int argc, char **argv)
     load(&b, argv[1], has_streams ? (uint32_t)strtoul(argv[5], NULL, 10) : 0, has_streams ? argv[6] : "number");
     for (uint32_t i = 0; i < rounds; i++) ns[i] = run_round(&b, bests);
     qsort(ns, rounds, sizeof *ns, compare_doubles);
-    printf("{\"best\":%.3f,\"p50\":%.3f,\"events\":%u,\"outputs\":%" PRIu64 ",\"peak_kib\":%.0f}\n", best_of(&b, bests), ns[rounds / 2], b.lines_count,
+    printf("{\"best\":%.3f,\"p50\":%.3f,\"events\":%u,\"outputs\":%" PRIu64 ",\"peak_kib\":%.0f}\n", best_ns_per_event(&b, bests), ns[rounds / 2], b.lines_count,
            b.outputs / rounds, peak_kib() - input_kib);
     if (has_peers) {
         struct peers peers = open_peers(argv + 6);

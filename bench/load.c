@@ -37,7 +37,7 @@
 #define PAYLOAD_BYTES_MAX 4096
 #define UNSENT_BYTES_MAX (1u << 20)
 
-enum record_kind { RECORD_RECEIVED, RECORD_SENT, RECORD_ACKED, RECORD_SENT_AGAIN };
+enum record_kind { RECORD_RECEIVED, RECORD_SENT, RECORD_ACKED, RECORD_RESENT };
 
 struct record { /* File format of a ledger record, in host byte order. */
     uint64_t ns; /* CLOCK_MONOTONIC timestamp. */
@@ -58,27 +58,27 @@ struct load {
     uint32_t port, topics, rate, window, qos, ahead, payload_bytes;
     struct link source, sink;
     uint32_t *unacked; /* Maps a packet id to its sequence number plus 1, or to 0 if the id is free. */
-    uint32_t under_way, next_id;
+    uint32_t in_flight, next_id;
     uint32_t seq; /* Sequence number of the next event. */
     uint32_t received;
-    uint64_t began_ns;
+    uint64_t start_ns;
     uint64_t due_base; /* Number of events sent before start_ns. */
-    bool is_stopping, has_said_stopped, has_said_ready, is_over;
+    bool is_stopping, has_reported_stopped, has_reported_ready, should_exit;
     struct bytes_buffer records, commands;
     int ledger;
 };
 
-static void die(const char *what)
+static void die(const char *message)
 {
-    (void)fprintf(stderr, "bench_load: %s: %s\n", what, strerror(errno));
+    (void)fprintf(stderr, "bench_load: %s: %s\n", message, strerror(errno));
     exit(1);
 }
-static void say(const char *line)
+static void print_status(const char *line)
 {
     (void)printf("%s\n", line);
     (void)fflush(stdout);
 }
-static void note(struct load *l, enum record_kind kind, uint32_t seq, uint32_t topic, uint8_t flags)
+static void append_record(struct load *l, enum record_kind kind, uint32_t seq, uint32_t topic, uint8_t flags)
 {
     struct record record = { .ns = clock_monotonic_ns(), .seq = seq, .topic = (uint16_t)topic, .kind = (uint8_t)kind, .flags = flags };
     bytes_buffer_append(&l->records, &record, sizeof record);
@@ -135,13 +135,13 @@ static uint32_t is_hot(const struct load *l, uint32_t seq)
     return (seq / l->topics + seq % l->topics) % 2 == 0; /* Adjacent topics alternate between hot and cold readings. */
 }
 /* Pads the JSON payload with trailing spaces to `min_bytes` and returns its new length. */
-static int pad(char *payload, int bytes, int wanted)
+static int pad(char *payload, int bytes, int min_bytes)
 {
-    if (wanted <= bytes) return bytes;
-    memset(payload + bytes, ' ', (size_t)(wanted - bytes));
-    return wanted;
+    if (min_bytes <= bytes) return bytes;
+    memset(payload + bytes, ' ', (size_t)(min_bytes - bytes));
+    return min_bytes;
 }
-static void publish_seq(struct load *l, uint32_t seq, uint16_t id, bool is_again)
+static void publish_seq(struct load *l, uint32_t seq, uint16_t id, bool is_duplicate)
 {
     char topic[128], payload[PAYLOAD_BYTES_MAX];
     uint32_t number = seq % l->topics;
@@ -150,31 +150,31 @@ static void publish_seq(struct load *l, uint32_t seq, uint16_t id, bool is_again
                                  seq / l->topics, seq % 97, is_hot(l, seq) ? "75.5" : "20.5");
     payload_bytes = pad(payload, payload_bytes, (int)l->payload_bytes);
     struct mqtt_publish publish = { .topic = { .data = topic, .length = (size_t)topic_bytes }, .payload = bytes_of(payload, (size_t)payload_bytes),
-                                    .id = id, .qos = id == 0 ? 0 : 1, .is_duplicate = is_again };
+                                    .id = id, .qos = id == 0 ? 0 : 1, .is_duplicate = is_duplicate };
     mqtt_publish_write(&l->source.out, &publish, false);
-    note(l, is_again ? RECORD_SENT_AGAIN : RECORD_SENT, seq, number, 0);
+    append_record(l, is_duplicate ? RECORD_RESENT : RECORD_SENT, seq, number, 0);
 }
-static uint16_t take_id(struct load *l)
+static uint16_t allocate_packet_id(struct load *l)
 {
     for (;;) {
         l->next_id = l->next_id % l->window + 1;
         if (l->unacked[l->next_id] == 0) break;
     }
-    l->under_way++;
+    l->in_flight++;
     return (uint16_t)l->next_id;
 }
 static void restart_clock(struct load *l)
 {
-    l->began_ns = clock_monotonic_ns();
+    l->start_ns = clock_monotonic_ns();
     l->due_base = l->seq;
 }
 static void publish_due(struct load *l)
 {
     if (!l->source.is_up || !l->sink.is_up || l->is_stopping) return;
-    uint64_t due = l->due_base + (clock_monotonic_ns() - l->began_ns) * l->rate / 1000000000u;
-    while (l->seq < due && (l->qos == 0 || l->under_way < l->window) && l->source.out.length < UNSENT_BYTES_MAX &&
+    uint64_t due = l->due_base + (clock_monotonic_ns() - l->start_ns) * l->rate / 1000000000u;
+    while (l->seq < due && (l->qos == 0 || l->in_flight < l->window) && l->source.out.length < UNSENT_BYTES_MAX &&
            (l->ahead == 0 || l->seq - l->received < l->ahead)) {
-        uint16_t id = l->qos == 0 ? 0 : take_id(l);
+        uint16_t id = l->qos == 0 ? 0 : allocate_packet_id(l);
         if (id != 0) l->unacked[id] = l->seq + 1;
         publish_seq(l, l->seq++, id, false);
     }
@@ -186,7 +186,7 @@ static struct timespec wait_time(const struct load *l)
     uint64_t wait_ns = 1000000;
     if (l->is_stopping) wait_ns = 20000000;
     else if (l->rate > 0) {
-        uint64_t due_ns = l->began_ns + (uint64_t)(l->seq + 1 - l->due_base) * 1000000000u / l->rate + 1, now_ns = clock_monotonic_ns();
+        uint64_t due_ns = l->start_ns + (uint64_t)(l->seq + 1 - l->due_base) * 1000000000u / l->rate + 1, now_ns = clock_monotonic_ns();
         if (due_ns > now_ns && due_ns - now_ns < wait_ns) wait_ns = due_ns - now_ns;
     }
     return (struct timespec){ .tv_nsec = (long)wait_ns };
@@ -197,7 +197,7 @@ static int compare_seq(const void *a, const void *b)
     return left[0] < right[0] ? -1 : left[0] > right[0];
 }
 /* Resends all unacknowledged events in their original order, with the DUP flag set. */
-static void publish_again(struct load *l)
+static void resend_unacked(struct load *l)
 {
     uint32_t (*waiting)[2] = mem_zalloc_array(l->window + 1, sizeof *waiting), count = 0;
     for (uint32_t id = 1; id <= l->window; id++) {
@@ -215,12 +215,12 @@ static void on_up(struct load *l, struct link *link)
 {
     link->is_up = true;
     (void)printf("up %s\n", link->name);
-    if (l->source.is_up && l->sink.is_up && !l->has_said_ready) {
-        l->has_said_ready = true;
-        say("ready");
+    if (l->source.is_up && l->sink.is_up && !l->has_reported_ready) {
+        l->has_reported_ready = true;
+        print_status("ready");
     }
     restart_clock(l);
-    if (link == &l->source) publish_again(l);
+    if (link == &l->source) resend_unacked(l);
     (void)fflush(stdout);
 }
 static void on_connack(struct load *l, struct link *link)
@@ -233,7 +233,7 @@ static void on_connack(struct load *l, struct link *link)
     (void)snprintf(filter, sizeof filter, "%s+", l->out);
     mqtt_subscribe_write(&link->out, &(struct mqtt_subscribe){ .id = 65535, .filters = &(struct mqtt_filter){ filter, (uint8_t)l->qos }, .count = 1 }, false);
 }
-static uint32_t number_behind(struct bytes payload, const char *key)
+static uint32_t parse_number_after(struct bytes payload, const char *key)
 {
     const uint8_t *at = memmem(payload.data, payload.length, key, strlen(key));
     uint32_t value = 0;
@@ -245,8 +245,8 @@ static uint32_t number_behind(struct bytes payload, const char *key)
 static void on_publish(struct load *l, const struct mqtt_publish *publish)
 {
     size_t prefix = strlen(l->out);
-    uint32_t topic = publish->topic.length > prefix ? number_behind(bytes_of(publish->topic.data, publish->topic.length), l->out) : UINT16_MAX;
-    note(l, RECORD_RECEIVED, number_behind(publish->payload, "\"seq\":"), topic, publish->is_duplicate);
+    uint32_t topic = publish->topic.length > prefix ? parse_number_after(bytes_of(publish->topic.data, publish->topic.length), l->out) : UINT16_MAX;
+    append_record(l, RECORD_RECEIVED, parse_number_after(publish->payload, "\"seq\":"), topic, publish->is_duplicate);
     l->received++;
     if (publish->qos > 0) mqtt_ack_write(&l->sink.out, MQTT_PUBACK, publish->id);
 }
@@ -255,8 +255,8 @@ static void on_puback(struct load *l, uint16_t id)
     if (id == 0 || id > l->window || l->unacked[id] == 0) return;
     uint32_t seq = l->unacked[id] - 1;
     l->unacked[id] = 0;
-    l->under_way--;
-    note(l, RECORD_ACKED, seq, seq % l->topics, 0);
+    l->in_flight--;
+    append_record(l, RECORD_ACKED, seq, seq % l->topics, 0);
 }
 static void on_packet(struct load *l, struct link *link, const struct mqtt_frame *frame, struct bytes body)
 {
@@ -306,14 +306,14 @@ static void on_command(struct load *l, const char *line)
     } else if (strcmp(line, "stop") == 0) {
         l->is_stopping = true;
     } else if (strcmp(line, "quit") == 0) {
-        l->is_over = true;
+        l->should_exit = true;
     }
 }
 static void read_commands(struct load *l)
 {
     ssize_t got = read(STDIN_FILENO, bytes_buffer_reserve(&l->commands, 256), 256);
     if (got <= 0) {
-        l->is_over = true;
+        l->should_exit = true;
         return;
     }
     l->commands.length += (size_t)got;
@@ -324,10 +324,10 @@ static void read_commands(struct load *l)
         bytes_buffer_consume(&l->commands, (size_t)(end - l->commands.data) + 1);
     }
 }
-static void say_stopped(struct load *l)
+static void report_stopped(struct load *l)
 {
-    if (!l->is_stopping || l->under_way > 0 || l->has_said_stopped) return;
-    l->has_said_stopped = true;
+    if (!l->is_stopping || l->in_flight > 0 || l->has_reported_stopped) return;
+    l->has_reported_stopped = true;
     write_records(l);
     (void)printf("stopped published=%u\n", l->seq);
     (void)fflush(stdout);
@@ -337,7 +337,7 @@ static void say_stopped(struct load *l)
 static void run(struct load *l)
 {
     struct link *links[] = { &l->source, &l->sink };
-    while (!l->is_over) {
+    while (!l->should_exit) {
         struct pollfd polled[3] = { { .fd = STDIN_FILENO, .events = POLLIN } };
         publish_due(l);
         for (size_t i = 0; i < 2; i++) {
@@ -347,7 +347,7 @@ static void run(struct load *l)
             polled[i + 1].events = (short)(POLLIN | (links[i]->out.length > 0 ? POLLOUT : 0));
         }
         write_records(l);
-        say_stopped(l);
+        report_stopped(l);
         struct timespec wait = wait_time(l);
         if (ppoll(polled, 3, &wait, NULL) < 0 && errno != EINTR) die("ppoll");
         if (polled[0].revents != 0) read_commands(l);
@@ -356,7 +356,7 @@ static void run(struct load *l)
     }
     write_records(l);
 }
-static uint32_t number_of(const char *text)
+static uint32_t parse_number(const char *text)
 {
     char *end;
     unsigned long value = strtoul(text, &end, 10);
@@ -367,17 +367,17 @@ static void read_options(struct load *l, int argc, char **argv)
 {
     for (int i = 1; i + 1 < argc; i += 2) {
         const char *name = argv[i], *value = argv[i + 1];
-        if (strcmp(name, "--port") == 0) l->port = number_of(value);
+        if (strcmp(name, "--port") == 0) l->port = parse_number(value);
         else if (strcmp(name, "--host") == 0) l->host = value;
         else if (strcmp(name, "--ledger") == 0) l->ledger_path = value;
-        else if (strcmp(name, "--topics") == 0) l->topics = number_of(value);
-        else if (strcmp(name, "--rate") == 0) l->rate = number_of(value);
+        else if (strcmp(name, "--topics") == 0) l->topics = parse_number(value);
+        else if (strcmp(name, "--rate") == 0) l->rate = parse_number(value);
         else if (strcmp(name, "--in") == 0) l->in = value;
         else if (strcmp(name, "--out") == 0) l->out = value;
-        else if (strcmp(name, "--window") == 0) l->window = number_of(value);
-        else if (strcmp(name, "--qos") == 0) l->qos = number_of(value);
-        else if (strcmp(name, "--ahead") == 0) l->ahead = number_of(value);
-        else if (strcmp(name, "--payload") == 0) l->payload_bytes = number_of(value);
+        else if (strcmp(name, "--window") == 0) l->window = parse_number(value);
+        else if (strcmp(name, "--qos") == 0) l->qos = parse_number(value);
+        else if (strcmp(name, "--ahead") == 0) l->ahead = parse_number(value);
+        else if (strcmp(name, "--payload") == 0) l->payload_bytes = parse_number(value);
         else die(name);
     }
     if (l->port == 0 || l->ledger_path == NULL || l->topics == 0 || l->window == 0 || l->window > WINDOW_MAX || l->qos > 1 ||

@@ -57,7 +57,7 @@ struct bench {
     char root[64];
     int pipe[2];
     double values[ROUNDS_MAX]; /* Result of each round, in ms or commands per second. */
-    unsigned unprovoked; /* Leader changes that the benchmark did not cause. */
+    unsigned spurious_changes; /* Leader changes that the benchmark did not cause. */
 };
 
 /* ---- Raft node (child process) ---- */
@@ -67,9 +67,9 @@ static struct {
     struct replog *log;
     uv_loop_t loop;
     uv_timer_t load;
-    uv_check_t turn;
+    uv_check_t refill;
     int fd;
-    unsigned under_way;
+    unsigned in_flight;
     uint64_t applied;
 } self;
 
@@ -103,17 +103,17 @@ static void on_change(void *arg)
     if (write(self.fd, &report, sizeof report) != sizeof report) _exit(3);
 }
 
-static void on_fatal(void *arg, const char *what)
+static void on_fatal(void *arg, const char *message)
 {
     (void)arg;
-    fprintf(stderr, "fatal: %s\n", what);
+    fprintf(stderr, "fatal: %s\n", message);
     _exit(2);
 }
 
 static void on_done(void *arg, int status, uint64_t index, int result)
 {
     (void)arg, (void)status, (void)index, (void)result;
-    self.under_way--;
+    self.in_flight--;
 }
 
 static void propose(unsigned count)
@@ -121,7 +121,7 @@ static void propose(unsigned count)
     static const uint8_t command[256] = { 1 };
     for (unsigned i = 0; i < count; i++) {
         if (replog_propose(self.log, bytes_of(command, sizeof command), 5000, on_done, NULL) != 0) return;
-        self.under_way++;
+        self.in_flight++;
     }
 }
 
@@ -132,10 +132,10 @@ static void on_load(uv_timer_t *timer)
 }
 
 /* After each loop iteration, proposes new commands to replace the completed ones. */
-static void on_turn(uv_check_t *check)
+static void on_refill(uv_check_t *check)
 {
     (void)check;
-    if (self.settings->pipelined > 0) propose(self.settings->pipelined - self.under_way);
+    if (self.settings->pipelined > 0) propose(self.settings->pipelined - self.in_flight);
 }
 
 static void node_run(const struct bench *bench, uint32_t id)
@@ -163,9 +163,9 @@ static void node_run(const struct bench *bench, uint32_t id)
         _exit(1);
     }
     uv_timer_init(&self.loop, &self.load);
-    uv_check_init(&self.loop, &self.turn);
+    uv_check_init(&self.loop, &self.refill);
     uv_timer_start(&self.load, on_load, 10, 10);
-    uv_check_start(&self.turn, on_turn);
+    uv_check_start(&self.refill, on_refill);
     uv_run(&self.loop, UV_RUN_DEFAULT);
     _exit(0);
 }
@@ -194,7 +194,7 @@ static bool read_report(struct bench *bench, int timeout_ms, struct report *out)
 
 /* Returns the leader's id if all running nodes agree on it and the leader has reported its role. Otherwise returns
  * 0. */
-static uint32_t settled_leader(const struct bench *bench)
+static uint32_t stable_leader(const struct bench *bench)
 {
     uint32_t leader = 0;
     for (unsigned i = 0; i < NODES; i++) {
@@ -206,12 +206,12 @@ static uint32_t settled_leader(const struct bench *bench)
     return leader != 0 && bench->nodes[leader - 1].last.role == REPLOG_LEADER ? leader : 0;
 }
 
-static uint32_t wait_settled(struct bench *bench)
+static uint32_t wait_stable_leader(struct bench *bench)
 {
     uint64_t deadline_ms = clock_monotonic_ms() + WAIT_MS_MAX;
     struct report report;
-    while (settled_leader(bench) == 0 && clock_monotonic_ms() < deadline_ms) (void)read_report(bench, 50, &report);
-    uint32_t leader = settled_leader(bench);
+    while (stable_leader(bench) == 0 && clock_monotonic_ms() < deadline_ms) (void)read_report(bench, 50, &report);
+    uint32_t leader = stable_leader(bench);
     if (leader == 0) {
         fprintf(stderr, "timed out waiting for a stable leader\n");
         exit(1);
@@ -221,15 +221,15 @@ static uint32_t wait_settled(struct bench *bench)
 
 /* Waits for a random time, so that kills occur at all points of the heartbeat and tick cycles. Returns the leader's
  * id. */
-static uint32_t pause_settled(struct bench *bench)
+static uint32_t pause_randomly(struct bench *bench)
 {
-    uint32_t leader = wait_settled(bench);
+    uint32_t leader = wait_stable_leader(bench);
     uint64_t until_ms = clock_monotonic_ms() + 300 + rng_below(&bench->rng, 300);
     struct report report;
     while (clock_monotonic_ms() < until_ms) {
-        if (read_report(bench, 10, &report) && settled_leader(bench) != leader) bench->unprovoked++;
+        if (read_report(bench, 10, &report) && stable_leader(bench) != leader) bench->spurious_changes++;
     }
-    return wait_settled(bench);
+    return wait_stable_leader(bench);
 }
 
 static double wait_new_leader(struct bench *bench, uint64_t since_ns)
@@ -244,9 +244,9 @@ static double wait_new_leader(struct bench *bench, uint64_t since_ns)
     exit(1);
 }
 
-static double run_round(struct bench *bench)
+static double measure_failover(struct bench *bench)
 {
-    uint32_t leader = pause_settled(bench);
+    uint32_t leader = pause_randomly(bench);
     struct node *node = &bench->nodes[leader - 1];
     node->is_up = false;
     node->last = (struct report){ 0 };
@@ -260,9 +260,9 @@ static double run_round(struct bench *bench)
 }
 
 /* Measures how many commands the leader applies in one second. */
-static double count_round(struct bench *bench)
+static double measure_throughput(struct bench *bench)
 {
-    const struct report *last = &bench->nodes[wait_settled(bench) - 1].last;
+    const struct report *last = &bench->nodes[wait_stable_leader(bench) - 1].last;
     struct report first = *last, any;
     while (last->at_ns < first.at_ns + 1000000000u) {
         if (!read_report(bench, WAIT_MS_MAX, &any) || last->role != REPLOG_LEADER || last->term != first.term) {
@@ -286,17 +286,17 @@ static void print_results(struct bench *bench)
     qsort(bench->values, n, sizeof bench->values[0], compare);
     double p50 = bench->values[n / 2], p99 = bench->values[(n * 99 + 99) / 100 - 1], max = bench->values[n - 1];
     const char *name = s->pipelined > 0 ? "commands_s" : "leader_failover_ms";
-    const char *what = s->is_hang ? "leader SIGSTOP -> new leader announced, ms" : "leader SIGKILL -> new leader announced, ms";
-    if (s->pipelined > 0) what = "commands applied per second";
-    printf("%s; 3 processes, heartbeat %u ms, election %u ms, %u writes/s, %u in flight\n", what, s->heartbeat_ms, s->election_ms, s->rate, s->pipelined);
-    printf("  n %u   min %.1f   p50 %.1f   p99 %.1f   max %.1f   spurious leader changes %u\n", n, bench->values[0], p50, p99, max, bench->unprovoked);
+    const char *title = s->is_hang ? "leader SIGSTOP -> new leader announced, ms" : "leader SIGKILL -> new leader announced, ms";
+    if (s->pipelined > 0) title = "commands applied per second";
+    printf("%s; 3 processes, heartbeat %u ms, election %u ms, %u writes/s, %u in flight\n", title, s->heartbeat_ms, s->election_ms, s->rate, s->pipelined);
+    printf("  n %u   min %.1f   p50 %.1f   p99 %.1f   max %.1f   spurious leader changes %u\n", n, bench->values[0], p50, p99, max, bench->spurious_changes);
     FILE *json = s->json == NULL ? NULL : fopen(s->json, "w");
     if (json == NULL) return;
     fprintf(json, "{\"name\":\"%s\",\"n\":%u,\"p50\":%.2f,\"p99\":%.2f,\"max\":%.2f}\n", name, n, p50, p99, max);
     (void)fclose(json);
 }
 
-static unsigned number(const char *text, unsigned max)
+static unsigned parse_number(const char *text, unsigned max)
 {
     uint64_t value;
     if (text_parse_u64(text_of(text), max, &value) == 0) return (unsigned)value;
@@ -313,13 +313,13 @@ static void parse(struct settings *s, int argc, char **argv)
     *s = (struct settings){ .rounds = 60, .heartbeat_ms = 30, .election_ms = 300, .port = 21900 };
     for (int at; (at = getopt_long(argc, argv, "", options, NULL)) != -1;) {
         switch (at) {
-        case 'n': s->rounds = number(optarg, ROUNDS_MAX); break;
-        case 'b': s->heartbeat_ms = number(optarg, 10000); break;
-        case 'e': s->election_ms = number(optarg, 100000); break;
-        case 'p': s->port = number(optarg, 65000); break;
-        case 'r': s->rate = number(optarg, 100000); break;
+        case 'n': s->rounds = parse_number(optarg, ROUNDS_MAX); break;
+        case 'b': s->heartbeat_ms = parse_number(optarg, 10000); break;
+        case 'e': s->election_ms = parse_number(optarg, 100000); break;
+        case 'p': s->port = parse_number(optarg, 65000); break;
+        case 'r': s->rate = parse_number(optarg, 100000); break;
         case 'h': s->is_hang = true; break;
-        case 'c': s->pipelined = number(optarg, 100000); break;
+        case 'c': s->pipelined = parse_number(optarg, 100000); break;
         case 'j': s->json = optarg; break;
         default: exit(2);
         }
@@ -342,7 +342,7 @@ int main(int argc, char **argv)
     (void)snprintf(bench.root, sizeof bench.root, "/tmp/perun-raft-XXXXXX");
     if (mkdtemp(bench.root) == NULL || pipe(bench.pipe) != 0) return 1;
     for (uint32_t id = 1; id <= NODES; id++) node_start(&bench, id);
-    for (unsigned i = 0; i < bench.settings.rounds; i++) bench.values[i] = bench.settings.pipelined > 0 ? count_round(&bench) : run_round(&bench);
+    for (unsigned i = 0; i < bench.settings.rounds; i++) bench.values[i] = bench.settings.pipelined > 0 ? measure_throughput(&bench) : measure_failover(&bench);
     for (uint32_t id = 1; id <= NODES; id++) {
         kill(bench.nodes[id - 1].pid, SIGKILL);
         waitpid(bench.nodes[id - 1].pid, NULL, 0);

@@ -43,18 +43,18 @@ struct peer {
     const char *topic_in, *topic_out;
     uint64_t sent, acked, received, count;
     uint32_t window; /* Maximum number of unacknowledged messages sent to the client. */
-    uint64_t began_ns;
+    uint64_t start_ns;
     uint16_t next_id;
-    bool is_each; /* Write each packet separately. */
+    bool is_unbatched; /* Write each packet separately. */
 };
 typedef void (*packet_fn)(struct peer *peer, const struct mqtt_frame *frame, struct bytes body);
 
-static void die(const char *what)
+static void die(const char *message)
 {
-    (void)fprintf(stderr, "bench_relay: %s: %s\n", what, strerror(errno));
+    (void)fprintf(stderr, "bench_relay: %s: %s\n", message, strerror(errno));
     exit(1);
 }
-static uint32_t number_of(const char *text)
+static uint32_t parse_number(const char *text)
 {
     return (uint32_t)strtoul(text, NULL, 10);
 }
@@ -79,10 +79,10 @@ static bool peer_read(struct peer *p, packet_fn on_packet)
     size_t used = 0;
     struct mqtt_frame frame;
     while (mqtt_frame_read(bytes_of(p->in.data + used, p->in.length - used), &frame) == 0) {
-        size_t whole = frame.head_bytes + frame.body_bytes;
-        if (p->in.length - used < whole) break;
+        size_t packet_bytes = frame.head_bytes + frame.body_bytes;
+        if (p->in.length - used < packet_bytes) break;
         on_packet(p, &frame, bytes_of(p->in.data + used + frame.head_bytes, frame.body_bytes));
-        used += whole;
+        used += packet_bytes;
     }
     bytes_buffer_consume(&p->in, used);
     return true;
@@ -114,8 +114,8 @@ static void relay_on_packet(struct peer *p, const struct mqtt_frame *frame, stru
 }
 static int relay(char **argv)
 {
-    struct peer p = { .fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0), .qos = (uint8_t)number_of(argv[1]), .topic_in = argv[2], .topic_out = argv[3] };
-    struct sockaddr_in address = { .sin_family = AF_INET, .sin_port = htons((uint16_t)number_of(argv[0])), .sin_addr.s_addr = htonl(INADDR_LOOPBACK) };
+    struct peer p = { .fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0), .qos = (uint8_t)parse_number(argv[1]), .topic_in = argv[2], .topic_out = argv[3] };
+    struct sockaddr_in address = { .sin_family = AF_INET, .sin_port = htons((uint16_t)parse_number(argv[0])), .sin_addr.s_addr = htonl(INADDR_LOOPBACK) };
     int one = 1;
     if (p.fd < 0 || connect(p.fd, (struct sockaddr *)&address, sizeof address) != 0) die("connect");
     (void)setsockopt(p.fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
@@ -141,7 +141,7 @@ static void stub_send(struct peer *p)
         if (p->qos > 0) publish.id = (uint16_t)(p->sent % 65000u + 1);
         mqtt_publish_write(&p->out, &publish, p->is_v5);
         p->sent++;
-        if (p->is_each) peer_flush(p);
+        if (p->is_unbatched) peer_flush(p);
     }
 }
 /* Returns the Receive Maximum of an MQTT 5 CONNECT. Assumes perun's client, whose only other property is the session
@@ -164,18 +164,18 @@ static void stub_on_subscribe(struct peer *p, struct bytes body)
     uint8_t granted = body.data[body.length - 1] & 3u;
     uint8_t suback[] = { 0x90, p->is_v5 ? 4 : 3, body.data[0], body.data[1], p->is_v5 ? 0 : granted, granted };
     bytes_buffer_append(&p->out, suback, p->is_v5 ? 6u : 5u);
-    p->began_ns = clock_monotonic_ns();
+    p->start_ns = clock_monotonic_ns();
 }
 /* Called when a delivery completes, on PUBACK at QoS 1 or PUBCOMP at QoS 2. */
 static void stub_on_acked(struct peer *p)
 {
     p->acked++;
-    if (p->is_each) stub_send(p);
+    if (p->is_unbatched) stub_send(p);
 }
-static void stub_answer(struct peer *p, enum mqtt_type type, struct bytes body)
+static void stub_respond(struct peer *p, enum mqtt_type type, struct bytes body)
 {
     mqtt_ack_write(&p->out, type, (uint16_t)(body.data[0] << 8 | body.data[1]));
-    if (p->is_each) peer_flush(p);
+    if (p->is_unbatched) peer_flush(p);
 }
 static void stub_on_packet(struct peer *p, const struct mqtt_frame *frame, struct bytes body)
 {
@@ -184,37 +184,37 @@ static void stub_on_packet(struct peer *p, const struct mqtt_frame *frame, struc
     case MQTT_CONNECT: stub_on_connect(p, body); return;
     case MQTT_SUBSCRIBE: stub_on_subscribe(p, body); return;
     case MQTT_PUBACK: case MQTT_PUBCOMP: stub_on_acked(p); return;
-    case MQTT_PUBREC: stub_answer(p, MQTT_PUBREL, body); return;
-    case MQTT_PUBREL: stub_answer(p, MQTT_PUBCOMP, body); return;
+    case MQTT_PUBREC: stub_respond(p, MQTT_PUBREL, body); return;
+    case MQTT_PUBREL: stub_respond(p, MQTT_PUBCOMP, body); return;
     case MQTT_PUBLISH:
         if (mqtt_publish_read(frame->first, body, p->is_v5, &publish) != 0) die("malformed PUBLISH");
         p->received++;
         if (publish.qos > 0) mqtt_ack_write(&p->out, publish.qos == 2 ? MQTT_PUBREC : MQTT_PUBACK, publish.id);
-        if (p->is_each) peer_flush(p);
+        if (p->is_unbatched) peer_flush(p);
         return;
     default: return;
     }
 }
-static bool stub_is_over(const struct peer *p)
+static bool stub_is_done(const struct peer *p)
 {
     return p->sent == p->count && (p->qos == 0 || p->acked == p->count) && p->received >= p->count / 2;
 }
 static void stub_serve(struct peer *p)
 {
-    while (!stub_is_over(p)) {
-        if (p->began_ns != 0) stub_send(p);
+    while (!stub_is_done(p)) {
+        if (p->start_ns != 0) stub_send(p);
         peer_flush(p);
-        bool has_more = p->began_ns != 0 && p->qos == 0 && p->sent < p->count;
+        bool has_more = p->start_ns != 0 && p->qos == 0 && p->sent < p->count;
         struct pollfd polled = { .fd = p->fd, .events = (short)(POLLIN | (p->out.length > 0 || has_more ? POLLOUT : 0)) };
         if (poll(&polled, 1, 10000) <= 0) die("timed out waiting for the client");
         if ((polled.revents & (POLLIN | POLLHUP | POLLERR)) != 0 && !peer_read(p, stub_on_packet)) die("the client disconnected");
     }
     (void)printf("in=%llu out=%llu seconds=%.6f\n", (unsigned long long)p->sent, (unsigned long long)p->received,
-                 (double)(clock_monotonic_ns() - p->began_ns) / 1e9);
+                 (double)(clock_monotonic_ns() - p->start_ns) / 1e9);
 }
 static int stub(char **argv)
 {
-    struct peer p = { .qos = (uint8_t)number_of(argv[0]), .count = number_of(argv[1]), .is_each = argv[2] != NULL };
+    struct peer p = { .qos = (uint8_t)parse_number(argv[0]), .count = parse_number(argv[1]), .is_unbatched = argv[2] != NULL };
     struct sockaddr_in address = { .sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK) };
     socklen_t length = sizeof address;
     int one = 1, listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);

@@ -27,7 +27,7 @@ TICKS = os.sysconf("SC_CLK_TCK")
 GATES_PER_CORE = {0: 800_000, 1: 400_000, 2: 250_000}
 
 
-def tool(name):
+def build_tool(name):
     path = pathlib.Path(binary()).with_name(name)
     subprocess.run(["cmake", "--build", str(path.parent), "--target", name], check=True, capture_output=True)
     return path
@@ -48,10 +48,10 @@ def program(port, qos, client=None):
 class Perun(Process):
     """A `perun run` process for the given program text."""
 
-    def __init__(self, folder, name, text):
-        path = pathlib.Path(folder) / f"{name}.vpl"
+    def __init__(self, directory, name, text):
+        path = pathlib.Path(directory) / f"{name}.vpl"
         path.write_text(text)
-        super().__init__(name, [binary(), "run", "-f", path], folder)
+        super().__init__(name, [binary(), "run", "-f", path], directory)
 
     def wait_ready(self):
         self.wait_line("running", 15)
@@ -62,13 +62,13 @@ class Relay(Process):
         self.wait_line("ready", 15)
 
 
-def relays(folder):
+def relays(directory):
     """Returns a factory for each relay, by name. A factory takes a port and a QoS and returns a process."""
-    paho, raw = tool("bench_relay_paho"), tool("bench_relay")
-    return {"raw_relay": lambda port, qos: Relay("raw", [raw, "relay", port, qos, "in/0", "out/0"], folder),
-            "perun": lambda port, qos: Perun(folder, "perun", program(port, qos)),
-            "perun_paho": lambda port, qos: Perun(folder, "perun_paho", program(port, qos, "paho")),
-            "paho_loop": lambda port, qos: Relay("paho", [paho, port, qos, "in/0", "out/0"], folder)}
+    paho, raw = build_tool("bench_relay_paho"), build_tool("bench_relay")
+    return {"raw_relay": lambda port, qos: Relay("raw", [raw, "relay", port, qos, "in/0", "out/0"], directory),
+            "perun": lambda port, qos: Perun(directory, "perun", program(port, qos)),
+            "perun_paho": lambda port, qos: Perun(directory, "perun_paho", program(port, qos, "paho")),
+            "paho_loop": lambda port, qos: Relay("paho", [paho, port, qos, "in/0", "out/0"], directory)}
 
 
 def received(load):
@@ -76,65 +76,65 @@ def received(load):
     return len(load.arrivals[0])
 
 
-def throughput(folder, name, make, qos, seconds):
+def throughput(directory, name, make, qos, seconds):
     """Measures one relay. Each measurement starts a new broker and relay, so that earlier runs cannot affect it."""
     clock = threading.Event()
-    broker = Broker(folder, name=f"broker-{name}-{qos}").start()
+    broker = Broker(directory, name=f"broker-{name}-{qos}").start()
     relay = make(broker.port, qos).start()
     relay.wait_ready()
-    load = Load(folder, broker.port, topics=1, name=f"load-{name}-{qos}", options=["--qos", qos, "--ahead", AHEAD[qos], "--payload", PAYLOAD_BYTES]).start()
+    load = Load(directory, broker.port, topics=1, name=f"load-{name}-{qos}", options=["--qos", qos, "--ahead", AHEAD[qos], "--payload", PAYLOAD_BYTES]).start()
     load.rate(10_000_000)
     clock.wait(1.0)
-    count, began, relay_cpu, broker_cpu = received(load), time.monotonic(), cpu_seconds(relay), cpu_seconds(broker.process)
+    count, started, relay_cpu, broker_cpu = received(load), time.monotonic(), cpu_seconds(relay), cpu_seconds(broker.process)
     clock.wait(seconds)
     relay_cpu, broker_cpu = cpu_seconds(relay) - relay_cpu, cpu_seconds(broker.process) - broker_cpu
-    took = time.monotonic() - began
+    elapsed = time.monotonic() - started
     count = received(load) - count
     for process in (load, relay):
         process.stop()
     broker.stop()
     assert count > 0, f"{name}: no messages were relayed; last output: {relay.lines[-3:]}"
     prefix = f"qos{qos}.{name}"
-    return [{"name": f"{prefix}.messages_s", "value": count / took, "unit": "1/s", "n": count},
+    return [{"name": f"{prefix}.messages_s", "value": count / elapsed, "unit": "1/s", "n": count},
             {"name": f"{prefix}.relay_cpu_us", "value": relay_cpu / count * 1e6, "unit": "us", "n": count},
             {"name": f"{prefix}.broker_cpu_us", "value": broker_cpu / count * 1e6, "unit": "us", "n": count},
             {"name": f"{prefix}.relay_share_of_broker_cpu", "value": relay_cpu / max(broker_cpu, 1e-9), "unit": "", "n": count,
              "gate": 0.5 if name == "perun" else None}]
 
 
-def latencies(load, counts):
+def latencies(load, include):
     """Returns the latencies in microseconds of the events for which include(seq) is true."""
     load.read()
-    return [(ns - load.sent_times[seq]) / 1000 for ns, seq in load.arrivals[0] if counts(seq)]
+    return [(ns - load.sent_times[seq]) / 1000 for ns, seq in load.arrivals[0] if include(seq)]
 
 
-def stock_broker(folder, name):
+def stock_broker(directory, name):
     """Returns a Mosquitto broker that allows anonymous clients and otherwise uses defaults, including Nagle's
     algorithm."""
-    broker = Broker(folder, name=name)
+    broker = Broker(directory, name=name)
     broker.config.write_text(f"listener {broker.port} 127.0.0.1\nallow_anonymous true\nlog_dest stderr\n")
     return broker
 
 
-def latency(folder, seconds, rate=LATENCY_RATE, prefix="latency", make_broker=lambda folder, name: Broker(folder, name=name), gates=(150, 2000)):
+def latency(directory, seconds, rate=LATENCY_RATE, prefix="latency", make_broker=lambda directory, name: Broker(directory, name=name), gates=(150, 2000)):
     """Measures the latency that perun adds, compared with a direct subscription on a separate broker."""
-    rows, found = [], {}
+    rows, samples = [], {}
     for name, into, out in (("direct", "in/", "in/"), ("through_perun", "in/", "out/")):
-        broker = make_broker(folder, f"broker-{prefix}-{name}").start()
-        processes = [] if name == "direct" else [Perun(folder, f"perun-{prefix}-{name}", program(broker.port, 1)).start()]
+        broker = make_broker(directory, f"broker-{prefix}-{name}").start()
+        processes = [] if name == "direct" else [Perun(directory, f"perun-{prefix}-{name}", program(broker.port, 1)).start()]
         for perun in processes:
             perun.wait_ready()
-        load = Load(folder, broker.port, topics=1, into=into, out=out, name=f"load-{prefix}-{name}").start()
+        load = Load(directory, broker.port, topics=1, into=into, out=out, name=f"load-{prefix}-{name}").start()
         load.rate(rate)
         load.wait_sent(int(rate * seconds), seconds * 3 + 10)
-        found[name] = latencies(load, lambda seq, load=load: seq >= rate * seconds / 4 and load.is_hot(seq))
+        samples[name] = latencies(load, lambda seq, load=load: seq >= rate * seconds / 4 and load.is_hot(seq))
         for process in (load, *processes, broker):
             process.stop()
-        rows += [{"name": f"{prefix}.{name}_us.{label}", "value": quantile(found[name], q), "unit": "us", "n": len(found[name])}
+        rows += [{"name": f"{prefix}.{name}_us.{label}", "value": quantile(samples[name], q), "unit": "us", "n": len(samples[name])}
                  for label, q in (("p50", 0.5), ("p99", 0.99))]
     for label, q, gate in (("p50", 0.5, gates[0]), ("p99", 0.99, gates[1])):
-        rows.append({"name": f"{prefix}.added_us.{label}", "value": quantile(found["through_perun"], q) - quantile(found["direct"], q), "unit": "us",
-                     "n": len(found["through_perun"]), "gate": gate})
+        rows.append({"name": f"{prefix}.added_us.{label}", "value": quantile(samples["through_perun"], q) - quantile(samples["direct"], q), "unit": "us",
+                     "n": len(samples["through_perun"]), "gate": gate})
     return rows
 
 
@@ -146,16 +146,16 @@ def stub_program(ports, qos, inflight):
                    for i, port in enumerate(ports))
 
 
-def against_stub(folder, qos, count, name="", inflight=None, brokers=1, style=(), inputs=None):
+def against_stub(directory, qos, count, name="", inflight=None, brokers=1, style=(), inputs=None):
     """Measures one worker's throughput against stub brokers, with a filter that passes half of the messages.
 
     At QoS 1, the worker waits for the broker after every `inflight` messages. With the default of 20, the core goes
     idle during that wait, so the result includes the wakeup cost. Several brokers keep the core busy. `inputs` sets the
     QoS of the inputs if it differs from the program's QoS."""
     prefix = f"stub.qos{qos}{name}"
-    stubs = [Process(f"{prefix}-{i}", [tool("bench_relay"), "stub", qos if inputs is None else inputs, count // brokers, *style], folder).start() for i in range(brokers)]
+    stubs = [Process(f"{prefix}-{i}", [build_tool("bench_relay"), "stub", qos if inputs is None else inputs, count // brokers, *style], directory).start() for i in range(brokers)]
     ports = [int(stub.wait_line("port=", 5).split("=")[1]) for stub in stubs]
-    perun = Perun(folder, f"perun-{prefix}", stub_program(ports, qos, inflight)).start()
+    perun = Perun(directory, f"perun-{prefix}", stub_program(ports, qos, inflight)).start()
     lines = [stub.wait_line("seconds=", 120) for stub in stubs]
     cpu = cpu_seconds(perun)
     for process in (perun, *stubs):
@@ -185,7 +185,7 @@ def instructions(name, count, is_traced):
         worker.prefix = ["valgrind", "-q", "--tool=callgrind", "--separate-threads=yes", f"--callgrind-out-file={cluster.folder}/counted"]
         worker.start()
         cluster.wait_workers_ready()
-        stub = Process("stub", [tool("bench_relay"), "stub", 1, count], cluster.folder).start()
+        stub = Process("stub", [build_tool("bench_relay"), "stub", 1, count], cluster.folder).start()
         source = stub_program([int(stub.wait_line("port=", 5).split("=")[1])], 1, 100).replace(".to(", TRACED[name] + ".to(")
         assert cluster.api().put("pipeline-groups/g?wait=0", {"pipelines": [{"name": "p", "source": source}]}).status == 201
         trace = Process("trace", [binary(), "trace", "g", "--server", cluster.peer_urls[0]], cluster.folder)
@@ -195,8 +195,8 @@ def instructions(name, count, is_traced):
         trace.stop()
         stub.stop()
         worker.process.terminate(60)
-        texts = [path.read_text() for path in cluster.folder.glob("counted-*")]
-        return max(int(re.search(r"^totals: (\d+)", text, re.M)[1]) for text in texts if "channel_process" in text)
+        profiles = [path.read_text() for path in cluster.folder.glob("counted-*")]
+        return max(int(re.search(r"^totals: (\d+)", text, re.M)[1]) for text in profiles if "channel_process" in text)
 
 
 def tracing(name, count):
@@ -211,20 +211,20 @@ def tracing(name, count):
 
 def run(quick):
     rows, seconds = [], 2.0 if quick else 8.0
-    with tempfile.TemporaryDirectory(prefix="perun-") as folder:
+    with tempfile.TemporaryDirectory(prefix="perun-") as directory:
         for qos in (0, 1):
-            for name, make in relays(folder).items():
+            for name, make in relays(directory).items():
                 print(f"  QoS {qos}: {name}", flush=True)
-                rows += throughput(folder, name, make, qos, seconds)
+                rows += throughput(directory, name, make, qos, seconds)
         print("  added latency", flush=True)
-        rows += latency(folder, seconds)
-        rows += latency(folder, seconds, STOCK_RATE, "latency_stock", stock_broker, (1000, 10000))
+        rows += latency(directory, seconds)
+        rows += latency(directory, seconds, STOCK_RATE, "latency_stock", stock_broker, (1000, 10000))
         count = 200_000 if quick else 2_000_000
         print("  stub brokers", flush=True)
-        rows += against_stub(folder, 0, count) + against_stub(folder, 1, count) + against_stub(folder, 1, count, "_brokers_4", brokers=4)
-        rows += against_stub(folder, 2, count) + against_stub(folder, 2, count, "_inputs_1", inputs=1)
+        rows += against_stub(directory, 0, count) + against_stub(directory, 1, count) + against_stub(directory, 1, count, "_brokers_4", brokers=4)
+        rows += against_stub(directory, 2, count) + against_stub(directory, 2, count, "_inputs_1", inputs=1)
         rows += exactly_once(rows, count)
-        rows += against_stub(folder, 1, count, "_inflight_100", inflight=100) + against_stub(folder, 1, count // 4, "_each", style=["each"])
+        rows += against_stub(directory, 1, count, "_inflight_100", inflight=100) + against_stub(directory, 1, count // 4, "_each", style=["each"])
     print("  trace overhead", flush=True)
     for name in TRACED:
         rows += tracing(name, 200_000 if quick else 1_000_000)

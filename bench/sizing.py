@@ -23,8 +23,8 @@ def metric(node, prefix):
 
 
 def deploy(cluster, source):
-    answer = cluster.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": source}]})
-    assert answer.json["status"] == "running", answer
+    response = cluster.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": source}]})
+    assert response.json["status"] == "running", response
 
 
 def written_bytes(node):
@@ -51,10 +51,10 @@ def cost_of_events(source, count, make_payload, worker_flags=()):
         send(range(100))  # Warm up to exclude one-time costs.
         cpu, rss, disk = metric(worker, "process_cpu_seconds_total"), worker.process.rss_bytes(), written_bytes(worker)
         send(range(100, 100 + count))
-        taken = metric(worker, "process_cpu_seconds_total") - cpu, worker.process.rss_bytes() - rss, written_bytes(worker) - disk
+        costs = metric(worker, "process_cpu_seconds_total") - cpu, worker.process.rss_bytes() - rss, written_bytes(worker) - disk
         events.client.disconnect()
         events.client.loop_stop()
-        return taken
+        return costs
 
 
 def reading(n, sensors):
@@ -69,8 +69,8 @@ def disk_of_changes(count):
         coordinator = cluster.coordinators[0]
         before = written_bytes(coordinator)
         for n in range(count):
-            answer = cluster.api().post("pipeline-groups?wait=9", {"name": f"d{n}", "pipelines": [{"name": "p", "source": program(f"in/{n}", f"out/{n}")}]})
-            assert answer.json["status"] == "running", answer
+            response = cluster.api().post("pipeline-groups?wait=9", {"name": f"d{n}", "pipelines": [{"name": "p", "source": program(f"in/{n}", f"out/{n}")}]})
+            assert response.json["status"] == "running", response
         deployed, index = written_bytes(coordinator) - before, coordinator.raft()["commit_index"]
         events = Source(cluster.broker.port, ["in/0"]).publish(10000)
         events.close()
@@ -86,11 +86,11 @@ def run(quick):
     rows += memory_of_pipelines(pipelines)
     cpu, _, _ = cost_of_events(program("in", "out"), events, lambda n: reading(n, 1000))
     rows.append(row("filter_us_per_event", cpu / events * 1e6, "us", events))
-    with tempfile.TemporaryDirectory() as folder:
-        cpu, _, kept = cost_of_events(WINDOW, events, lambda n: reading(n, 1000), ["--state-dir", folder])
+    with tempfile.TemporaryDirectory() as directory:
+        cpu, _, written = cost_of_events(WINDOW, events, lambda n: reading(n, 1000), ["--state-dir", directory])
     _, rss, sent = cost_of_events(WINDOW, devices, lambda n: reading(n, devices + 100))
     rows.append(row("window_us_per_event", cpu / events * 1e6, "us", events))
     rows.append(row("device_with_window_bytes", rss / devices, "B", devices))
-    rows.append(row("state_dir_bytes_per_event", kept / events - sent / devices, "B", events))
+    rows.append(row("state_dir_bytes_per_event", written / events - sent / devices, "B", events))
     rows.append(row("payload_bytes", len(reading(events, 1000)), "B", 1))
     return rows + disk_of_changes(deployments)

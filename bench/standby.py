@@ -18,12 +18,12 @@ FULL = {"kills": 300, "freezes": 100, "seconds": 4.0, "rounds": 5, "snapshots": 
 QUICK = {"kills": 30, "freezes": 10, "seconds": 1.5, "rounds": 3, "snapshots": 3, "state_mb": 100, "pipelines": 1000, "mass_failover_rounds": 2}
 RATE, LATENCY_RATE, CPU_RATE = 2000, 5000, 10000
 PAD_BYTES = 100000
-HANG_S = 120
+TIMEOUT_S = 120
 RELAXED_TIMEOUTS = False  # Use the default failure detection timeouts where they affect the measurement.
 FAULTS = [("kill_primary", 0, "kills"), ("kill_standby", 1, "kills"), ("freeze_primary", 0, "freezes"), ("freeze_standby", 1, "freezes")]
 TOTAL = ('stream Out = SensorReading.from(mq, topic: "in/0").emit(seq, temperature, total: (prev(total) ?? 0) + seq)'
          '.where(temperature > 50.0).to(mq, topic: "out/{number}")\n')
-HELD = 'stream Held = Big.from(mq, topic: "big").window(100000).select(size: len(pad)).to(mq, topic: "never")\n'
+LARGE_WINDOW = 'stream Held = Big.from(mq, topic: "big").window(100000).select(size: len(pad)).to(mq, topic: "never")\n'
 
 
 def row(name, value, unit, n, gate=None):
@@ -47,8 +47,8 @@ class Bench:
         self.cluster = cluster
         cluster.add_mqtt_connector()
         pipelines = [{"name": f"p{number}", "source": source, **fields} for number, source in enumerate(sources)]
-        answer = cluster.api().post("pipeline-groups", {"name": "g", "pipelines": pipelines})
-        assert answer.status == 201, answer
+        response = cluster.api().post("pipeline-groups", {"name": "g", "pipelines": pipelines})
+        assert response.status == 201, response
         self.wait_in_sync()
         self.load = Load(cluster.folder, cluster.broker.port, topics=len(sources)).start()
 
@@ -58,19 +58,19 @@ class Bench:
     def wait_in_sync(self):
         """Waits until all pipelines are running and returns their placements. If several workers are alive, each
         pipeline must also have a standby in sync."""
-        living = {worker.id for worker in self.cluster.workers if worker.process.is_alive() and not worker.process.is_frozen}
-        is_followed = len(living) > 1
+        live_workers = {worker.id for worker in self.cluster.workers if worker.process.is_alive() and not worker.process.is_frozen}
+        needs_standby = len(live_workers) > 1
 
-        def is_whole(placement):
+        def is_ready(placement):
             standby = placement["standby"] or {}
-            has_standby = standby.get("in_sync") and standby["worker_id"] in living
-            return placement["status"].lower() == "running" and placement["worker_id"] in living and (has_standby or not is_followed)
+            has_standby = standby.get("in_sync") and standby["worker_id"] in live_workers
+            return placement["status"].lower() == "running" and placement["worker_id"] in live_workers and (has_standby or not needs_standby)
 
-        def all_of_them():
+        def all_ready():
             placements = self.placements()
-            return all(map(is_whole, placements)) and placements
-        self.cluster.wait_workers_ready(HANG_S)
-        return wait_until(all_of_them, HANG_S, "all pipelines to run with their standbys in sync", every=0.05)
+            return all(map(is_ready, placements)) and placements
+        self.cluster.wait_workers_ready(TIMEOUT_S)
+        return wait_until(all_ready, TIMEOUT_S, "all pipelines to run with their standbys in sync", every=0.05)
 
     def pair(self):
         placement = self.wait_in_sync()[0]
@@ -88,8 +88,8 @@ class Bench:
 
 
 @contextlib.contextmanager
-def running(sources, workers, is_patient=True, worker_flags=(), **fields):
-    with Cluster(coordinators=3, workers=workers, is_patient=is_patient, worker_flags=worker_flags) as cluster:
+def running(sources, workers, relaxed_timeouts=True, worker_flags=(), **fields):
+    with Cluster(coordinators=3, workers=workers, relaxed_timeouts=relaxed_timeouts, worker_flags=worker_flags) as cluster:
         bench = Bench(cluster, sources, **fields)
         try:
             yield bench
@@ -100,35 +100,35 @@ def running(sources, workers, is_patient=True, worker_flags=(), **fields):
 def faults(sizes):
     """Measures the output pause when the primary or standby is killed or frozen. Timing starts just before the
     signal."""
-    found = {}
-    with running([TOTAL.format(number=0)], 3, is_patient=RELAXED_TIMEOUTS) as bench:
+    samples = {}
+    with running([TOTAL.format(number=0)], 3, relaxed_timeouts=RELAXED_TIMEOUTS) as bench:
         bench.load.rate(RATE)
         for name, role, count in FAULTS:
             for _ in range(sizes[count]):
-                bench.load.wait_some(0.05)
-                victim, moment = bench.pair()[role], time.monotonic_ns()
+                bench.load.run_for(0.05)
+                victim, start_time = bench.pair()[role], time.monotonic_ns()
                 (victim.process.kill if count == "kills" else victim.process.freeze)()
-                found.setdefault(name, []).append(bench.results_after_ms(moment))
+                samples.setdefault(name, []).append(bench.results_after_ms(start_time))
                 victim.process.kill()
                 victim.process.is_frozen = False
                 bench.wait_in_sync()
                 # Use a new id, because a worker that crashes repeatedly receives no pipelines for several seconds.
-                victim.id = f"{name}-{len(found[name])}"
+                victim.id = f"{name}-{len(samples[name])}"
                 victim.start()
         counts = bench.counts("faults")
     gates = {"kill_primary": {"p50": 5, "p99": 25}, "kill_standby": {"p99": 10}, "freeze_primary": {"p99": 300}, "freeze_standby": {"p99": 300}}
-    return [one for name, values in found.items() for one in quantiles(f"{name}.results_after_ms", values, "ms", **gates[name])] + counts
+    return [result for name, values in samples.items() for result in quantiles(f"{name}.results_after_ms", values, "ms", **gates[name])] + counts
 
 
 def steady(bench, rate, seconds):
     """Runs a steady load. Returns the latencies and the workers' CPU time per event, both in microseconds."""
     load, workers = bench.load, [worker for worker in bench.cluster.workers if worker.process.is_alive()]
     load.rate(RATE).wait_after([0], time.monotonic_ns())  # Drain the backlog of the previous measurement.
-    load.rate(rate).wait_some(0.2)
+    load.rate(rate).run_for(0.2)
     first, cpu = len(load.read().sent_times), sum(map(cpu_seconds, workers))
     time.sleep(seconds)  # Do not poll the ledger, which would take CPU time from the workers.
     cpu = sum(map(cpu_seconds, workers)) - cpu
-    last = wait_until(lambda: len(load.read().sent_times) > first + 1 and len(load.sent_times), HANG_S, "the load generator to send events")
+    last = wait_until(lambda: len(load.read().sent_times) > first + 1 and len(load.sent_times), TIMEOUT_S, "the load generator to send events")
     load.wait_after([0], time.monotonic_ns())
     load.rate(0)
     return latencies(load, lambda seq: first <= seq < last), cpu / (last - first) * 1e6
@@ -145,10 +145,10 @@ def costs(sizes):
                 latency[name] += steady(bench, LATENCY_RATE, sizes["seconds"])[0]
                 cpu[name].append(steady(bench, CPU_RATE, sizes["seconds"])[1])
                 standby.process.stop()
-                wait_until(lambda: bench.placements()[0]["standby"]["worker_id"] is None, HANG_S, "the standby to be removed")
+                wait_until(lambda: bench.placements()[0]["standby"]["worker_id"] is None, TIMEOUT_S, "the standby to be removed")
             standby.start()
         rows = bench.counts("costs")
-    rows += [one for name, values in latency.items() for one in quantiles(f"latency.{name}_us", values, "us")]
+    rows += [result for name, values in latency.items() for result in quantiles(f"latency.{name}_us", values, "us")]
     for label, q, gate in (("p50", 0.5, 50), ("p99", 0.99, 500)):
         rows.append(row(f"latency.added_us.{label}", quantile(latency["with_standby"], q) - quantile(latency["alone"], q), "us", len(latency["with_standby"]), gate))
     rows += [row(f"cpu.{name}_us_per_event", quantile(values, 0.5), "us", len(values)) for name, values in cpu.items()]
@@ -157,19 +157,19 @@ def costs(sizes):
 
 def snapshots(sizes):
     """Measures the highest output latency while a new standby starts and receives its initial snapshot."""
-    pauses, took, count = [], [], sizes["state_mb"] * 1000000 // PAD_BYTES
-    with running([TOTAL.format(number=0) + HELD], 2, is_patient=RELAXED_TIMEOUTS) as bench:
+    pauses, sync_times, count = [], [], sizes["state_mb"] * 1000000 // PAD_BYTES
+    with running([TOTAL.format(number=0) + LARGE_WINDOW], 2, relaxed_timeouts=RELAXED_TIMEOUTS) as bench:
         source = Source(bench.cluster.broker.port, [])
         for _ in range(count):
-            source.client.publish("big", json.dumps({"event_type": "Big", "pad": "x" * PAD_BYTES}), qos=1).wait_for_publish(HANG_S)
+            source.client.publish("big", json.dumps({"event_type": "Big", "pad": "x" * PAD_BYTES}), qos=1).wait_for_publish(TIMEOUT_S)
         source.close()
         wait_until(lambda: any(o["stream"] == "Held" and o["state_bytes"] >= count * PAD_BYTES for o in bench.cluster.api().get("pipelines/g/p0").json["operators"] or []),
-                   HANG_S, "the window to buffer all events")
+                   TIMEOUT_S, "the window to buffer all events")
         bench.load.rate(RATE)
         for _ in range(sizes["snapshots"]):
             standby = bench.pair()[1]
             standby.kill()
-            bench.load.wait_some(0.2)
+            bench.load.run_for(0.2)
             begin = time.monotonic_ns()
             standby.start()
             bench.wait_in_sync()
@@ -177,15 +177,15 @@ def snapshots(sizes):
             end, sent = time.monotonic_ns(), bench.load.sent_times
             bench.load.wait_after([0], end)
             pauses.append(max(latencies(bench.load, lambda seq: begin <= sent[seq] < end)) / 1000)
-            took.append((end - begin) / 1e6)
+            sync_times.append((end - begin) / 1e6)
         counts = bench.counts("snapshot")
     name = f"snapshot_{sizes['state_mb']}_mb"
-    return quantiles(f"{name}.pause_ms", pauses, "ms", p50=5) + quantiles(f"{name}.in_sync_after_ms", took, "ms") + counts
+    return quantiles(f"{name}.pause_ms", pauses, "ms", p50=5) + quantiles(f"{name}.in_sync_after_ms", sync_times, "ms") + counts
 
 
 def mass_failover(sizes, qos=1):
     """Kills a worker that runs many pipelines, publishes one event to all of them, and times each pipeline's result."""
-    count, found, in_sync = sizes["pipelines"], [], []
+    count, samples, in_sync = sizes["pipelines"], [], []
     sources = [TOTAL.format(number=number).replace(")\n", f", qos: {qos})\n") for number in range(count)]
     with running(sources, 2, worker_flags=["--max-pipelines", 2 * count], worker_affinity="w1") as bench:
         source = Source(bench.cluster.broker.port, [])
@@ -193,22 +193,22 @@ def mass_failover(sizes, qos=1):
         def results(seq):
             source.client.publish("in/0", json.dumps({"event_type": "SensorReading", "seq": seq, "temperature": 75.5}), qos=1)
 
-            def came():
-                firsts = [next((ns for ns, of in arrivals if of == seq), None) for arrivals in bench.load.read().arrivals]
+            def arrival_times():
+                firsts = [next((ns for ns, arrival_seq in arrivals if arrival_seq == seq), None) for arrivals in bench.load.read().arrivals]
                 return None not in firsts and firsts
-            return wait_until(came, HANG_S, "a result from each pipeline", every=0.25)
+            return wait_until(arrival_times, TIMEOUT_S, "a result from each pipeline", every=0.25)
         for number in range(sizes["mass_failover_rounds"]):
             results(2 * number)
-            victim, moment = bench.pair()[0], time.monotonic_ns()
+            victim, start_time = bench.pair()[0], time.monotonic_ns()
             victim.kill()
-            found += [(ns - moment) / 1e6 for ns in results(2 * number + 1)]
-            moment = time.monotonic()
+            samples += [(ns - start_time) / 1e6 for ns in results(2 * number + 1)]
+            start_time = time.monotonic()
             victim.start()
             lost = sum(placement["states_lost"] for placement in bench.wait_in_sync())
-            in_sync.append((time.monotonic() - moment) * 1000)
+            in_sync.append((time.monotonic() - start_time) * 1000)
         source.close()
     name = f"mass_failover_{count}" + ("" if qos == 1 else f"_qos_{qos}")
-    return quantiles(f"{name}.results_after_ms", found, "ms", p99=100) + quantiles(f"{name}.in_sync_after_ms", in_sync, "ms") + [row(f"{name}.states_lost", lost, "", count, 0)]
+    return quantiles(f"{name}.results_after_ms", samples, "ms", p99=100) + quantiles(f"{name}.in_sync_after_ms", in_sync, "ms") + [row(f"{name}.states_lost", lost, "", count, 0)]
 
 
 def mass_failover_qos_2(sizes):

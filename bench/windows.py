@@ -69,39 +69,39 @@ def write_events(count, devices=DEVICES):
     return path
 
 
-def most_bytes(pid):
+def peak_rss_bytes(pid):
     """Returns the peak resident memory of a process, or 0 if it has exited. The peak reported by wait() is unsuitable
     because it includes the memory inherited before exec."""
-    found = re.search(r"VmHWM:\s+(\d+)", pathlib.Path(f"/proc/{pid}/status").read_text())
-    return int(found[1]) * 1024 if found else 0
+    match = re.search(r"VmHWM:\s+(\d+)", pathlib.Path(f"/proc/{pid}/status").read_text())
+    return int(match[1]) * 1024 if match else 0
 
 
-def slices(program, events, first, count, simulate=SIMULATE):
+def time_slices(program, events, first, count, simulate=SIMULATE):
     """Runs a program once. Returns the ns for each slice after the `first` events, and the peak memory in bytes.
 
     Progress is read from the file offset, which the child shares with this process. The times are wall-clock times,
     because the child's CPU time is updated only once per tick."""
     (OUT / "windows.vpl").write_text(HEAD + program + "\n")
     command = [*simulate, "-q", "-p", OUT / "windows.vpl", "-e", "-"]
-    places, times, size, memory = [0], [time.monotonic_ns()], events.stat().st_size, 0
+    offsets, times, size, memory = [0], [time.monotonic_ns()], events.stat().st_size, 0
     with open(events, "rb", buffering=0) as file:
         child = subprocess.Popen(command, stdin=file, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-        while places[-1] < size and os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is None:
+        while offsets[-1] < size and os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is None:
             time.sleep(0.002)
-            place, now = file.tell(), time.monotonic_ns()
-            if place == file.tell():  # Discard the sample if the offset changed while the clock was read.
-                places.append(place)
+            offset, now = file.tell(), time.monotonic_ns()
+            if offset == file.tell():  # Discard the sample if the offset changed while the clock was read.
+                offsets.append(offset)
                 times.append(now)
-            if len(places) % 16 == 0:
-                memory = max(memory, most_bytes(child.pid))
+            if len(offsets) % 16 == 0:
+                memory = max(memory, peak_rss_bytes(child.pid))
     assert child.wait() == 0, command
 
     def time_at(event):
-        place = size * event / count
-        i = min(bisect.bisect(places, place), len(places) - 1)
-        return times[i - 1] + (times[i] - times[i - 1]) * (place - places[i - 1]) / (places[i] - places[i - 1])
-    borders = [time_at(event) for event in range(first, count, SLICE)]
-    return [end - begin for begin, end in zip(borders, borders[1:])], memory
+        offset = size * event / count
+        i = min(bisect.bisect(offsets, offset), len(offsets) - 1)
+        return times[i - 1] + (times[i] - times[i - 1]) * (offset - offsets[i - 1]) / (offsets[i] - offsets[i - 1])
+    boundaries = [time_at(event) for event in range(first, count, SLICE)]
+    return [end - begin for begin, end in zip(boundaries, boundaries[1:])], memory
 
 
 def measure(jobs, first, count, rounds):
@@ -112,10 +112,10 @@ def measure(jobs, first, count, rounds):
     runs = {name: [] for name in jobs}
     for _ in range(rounds):
         for name, (program, events, *simulate) in jobs.items():
-            runs[name].append(slices(program, events, first, count, *simulate))
+            runs[name].append(time_slices(program, events, first, count, *simulate))
     events = count - first - SLICE
-    return {name: {"best": sum(map(min, zip(*(ns for ns, _ in done)))) / events, "p50": sorted(sum(ns) for ns, _ in done)[rounds // 2] / events,
-                   "bytes": max(memory for _, memory in done), "n": events} for name, done in runs.items()}
+    return {name: {"best": sum(map(min, zip(*(ns for ns, _ in results)))) / events, "p50": sorted(sum(ns) for ns, _ in results)[rounds // 2] / events,
+                   "bytes": max(memory for _, memory in results), "n": events} for name, results in runs.items()}
 
 
 def partitions(rounds):
@@ -132,7 +132,7 @@ def flink(name, short, long, events):
     set."""
     if name not in FLINK or "FLINK" not in os.environ:
         return None
-    seconds = [peer.run(path, [(FLINK[name], peer.NOWHERE)]) for path in (short, long)]
+    seconds = [peer.run(path, [(FLINK[name], peer.DISCARD_SINK)]) for path in (short, long)]
     return (seconds[1] - seconds[0]) / events * 1e9
 
 
@@ -160,12 +160,12 @@ def run(quick):
     workloads = {"filter": (FILTER, FILTER_NS), **WORKLOADS}
     jobs = {"stateless": (FILTER, long, (stateless, "simulate")), **{name: (program, long) for name, (program, _) in workloads.items()}}
     ours = measure(jobs, few, many, 3 if quick else 15)
-    slower = max(1, ours["stateless"]["best"] / FILTER_NS)
+    slowdown = max(1, ours["stateless"]["best"] / FILTER_NS)
     rows = [row("filter.stateless_perun_ns_per_event", ours["stateless"]["best"], "ns", ours["stateless"]["n"])]
     for name, (_, gate) in workloads.items():
-        rows += [row(f"{name}.ns_per_event", ours[name]["best"], "ns", ours[name]["n"], gate and round(gate * slower)),
+        rows += [row(f"{name}.ns_per_event", ours[name]["best"], "ns", ours[name]["n"], gate and round(gate * slowdown)),
                  row(f"{name}.ns_per_event_p50", ours[name]["p50"], "ns", ours[name]["n"])]
-        theirs = flink(name, short, long, many - few)
-        if theirs is not None:
-            rows += [row(f"{name}.flink_ns_per_event", theirs, "ns", many - few), row(f"{name}.ratio_flink", theirs / ours[name]["p50"], "x", many - few)]
+        flink_ns = flink(name, short, long, many - few)
+        if flink_ns is not None:
+            rows += [row(f"{name}.flink_ns_per_event", flink_ns, "ns", many - few), row(f"{name}.ratio_flink", flink_ns / ours[name]["p50"], "x", many - few)]
     return rows if quick else rows + partitions(7)

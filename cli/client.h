@@ -27,7 +27,7 @@ struct client_options {
 struct client {
     const struct client_options *options; /* Borrowed. */
     struct net_loop *loop;
-    size_t server_at; /* Index of the server that the next request tries first. */
+    size_t server_index; /* Index of the server that the next request tries first. */
     struct rng rng;
     /* Time since which the responding coordinator has had no leader. Empty if the last response was current. */
     char stale_since[32];
@@ -37,7 +37,7 @@ struct client {
     FILE *errors; /* Stream for error messages. This is stderr unless a command captures the messages. */
 };
 
-struct client_answer {
+struct client_response {
     unsigned status; /* HTTP status from the last server that responded. */
     char *body; /* Owned and NUL-terminated. */
     size_t length;
@@ -55,15 +55,15 @@ struct http_client_request *client_start(struct client *client, size_t server, c
 /* Sends a request to each server in turn until one returns a final response. `body` may be NULL. Returns EXIT_OK for
  * any HTTP status, and the caller must then free *out. Returns EXIT_NO_COORDINATOR or EXIT_TIMEOUT if no server
  * responded. */
-int client_call(struct client *client, enum http_method method, const char *path, const char *body, struct client_answer *out);
+int client_call(struct client *client, enum http_method method, const char *path, const char *body, struct client_response *out);
 /* Like client_call(), but also treats a status other than 2xx as an error. On error, *out does not need to be freed. */
-int client_do(struct client *client, enum http_method method, const char *path, const char *body, struct client_answer *out);
+int client_call_checked(struct client *client, enum http_method method, const char *path, const char *body, struct client_response *out);
 /* Maps a response to an exit code without printing anything. Returns EXIT_OK for 2xx, EXIT_TIMEOUT if there was no
  * leader or the leader failed during the request, and EXIT_FAILED otherwise. */
-int client_outcome(const struct client_answer *answer);
+int client_exit_code(const struct client_response *response);
 /* Prints an error response with a suggested fix. If `context` is not NULL, it is printed as a prefix to identify the
  * affected object. */
-void client_print_error(const struct client *client, const struct client_answer *answer, const char *place);
+void client_print_error(const struct client *client, const struct client_response *response, const char *context);
 /* Prints one element of "diagnostics" with its severity, code, message and hint. The caller prints the source location
  * first. */
 void client_print_diagnostic(FILE *to, const struct json *diagnostic);
@@ -74,13 +74,13 @@ double client_begin_wait(struct client *client);
 bool client_may_wait(const struct client *client);
 /* Polls a group until its deployment finishes or --wait expires. On entry, *response is the response to the write
  * request, or zeroed. Each poll replaces it with the current state of the group. */
-int client_wait_for_group(struct client *client, const char *name, struct client_answer *answer);
+int client_wait_for_group(struct client *client, const char *name, struct client_response *response);
 /* Polls a draining worker until it has no pipelines or --wait expires. Updates *remaining, the number of pipelines
  * still on the worker. */
-int client_wait_for_worker(struct client *client, const char *name, unsigned *left);
+int client_wait_for_worker(struct client *client, const char *name, unsigned *remaining);
 bool client_is_json_output(const struct client *client);
-void client_print_body(const struct client_answer *answer);
-void client_answer_free(struct client_answer *answer);
+void client_print_body(const struct client_response *response);
+void client_response_free(struct client_response *response);
 /* Reads every page of a list and calls `visit` for each item. `key` names the array in the response, for example
  * "workers" for the path "/workers". */
 int client_each(struct client *client, const char *path, const char *key, void (*visit)(void *arg, const struct json *item), void *arg);
@@ -100,8 +100,8 @@ struct client_command {
     size_t arguments_count;
     size_t optional_count; /* Number of trailing arguments that are optional. Omitted ones are passed as NULL. */
     const char *usage; /* Error message for a wrong number of arguments. */
-    bool is_text; /* The command does not support JSON output. */
-    int (*work)(struct client *client, char *const *arguments);
+    bool is_text_only; /* The command does not support JSON output. */
+    int (*execute)(struct client *client, char *const *arguments);
 };
 /* Parses the flags into *options, which must be zeroed, and calls command->execute with an open client. Frees the
  * client and the options, and returns the exit code. */

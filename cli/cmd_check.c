@@ -12,7 +12,7 @@ struct check_options {
     char *use;
     uint64_t replicas;
     char *partition_key;
-    struct known_options known;
+    struct known_connectors_options known;
 };
 static const struct option option_rows[] = {
     OPTION_ROW(struct check_options, output, "output|o", TEXT, "text", "output format: text or json")
@@ -24,7 +24,7 @@ static const struct option option_rows[] = {
 #undef X
 };
 
-static bool mode_of(const char *use, enum vpl_mode *out)
+static bool parse_mode(const char *use, enum vpl_mode *out)
 {
     static const struct {
         const char *name;
@@ -72,15 +72,15 @@ static int check(const char *path, const struct vpl_options *vpl, bool is_json)
     if (!program_file_load(&file, path, vpl, &options)) return EXIT_FAILED;
     if (is_json) print_json(&file);
     else print_text(&file);
-    return file.pipeline != NULL ? EXIT_DONE : EXIT_FAILED;
+    return file.pipeline != NULL ? EXIT_OK : EXIT_FAILED;
 }
 
-static int check_with_known(const char *path, const struct check_options *options, enum vpl_mode mode)
+static int check_with_connectors(const char *path, const struct check_options *options, enum vpl_mode mode)
 {
     OWNED(known_connectors) known = { 0 };
     struct vpl_options vpl = { .mode = mode, .replicas = (uint32_t)options->replicas, .partition_key = options->partition_key };
     int exit_code = known_connectors_load(&known, &options->known, &vpl);
-    if (exit_code == EXIT_DONE) exit_code = check(path, &vpl, strcmp(options->output, "json") == 0);
+    if (exit_code == EXIT_OK) exit_code = check(path, &vpl, strcmp(options->output, "json") == 0);
     return exit_code;
 }
 
@@ -88,15 +88,15 @@ int cmd_check(int argc, char **argv)
 {
     struct check_options options = { 0 };
     OWNED(option_rest) rest = { 0 };
-    int exit_code = EXIT_DONE;
+    int exit_code = EXIT_OK;
     if (!command_options("check", option_rows, ARRAY_COUNT(option_rows), &options, argc, argv, &rest, &exit_code)) return exit_code;
     enum vpl_mode mode;
-    bool is_output = strcmp(options.output, "json") == 0 || strcmp(options.output, "text") == 0;
+    bool is_valid_output = strcmp(options.output, "json") == 0 || strcmp(options.output, "text") == 0;
     if (rest.positional_count != 1) exit_code = command_usage("check", "expected one program file");
     else if (options.replicas > LIMIT_REPLICAS_MAX) exit_code = command_usage("check", "--replicas must be at most %u", LIMIT_REPLICAS_MAX);
-    else if (!is_output) exit_code = command_usage("check", "--output must be text or json");
-    else if (!mode_of(options.use, &mode)) exit_code = command_usage("check", "--for must be any, run, simulate or deploy");
-    else exit_code = check_with_known(rest.positional[0], &options, mode);
+    else if (!is_valid_output) exit_code = command_usage("check", "--output must be text or json");
+    else if (!parse_mode(options.use, &mode)) exit_code = command_usage("check", "--for must be any, run, simulate or deploy");
+    else exit_code = check_with_connectors(rest.positional[0], &options, mode);
     options_free(option_rows, ARRAY_COUNT(option_rows), &options);
     return exit_code;
 }

@@ -41,11 +41,11 @@ static const char functions[] =
 int cmd_completion(int argc, char **argv)
 {
     bool is_zsh = argc == 1 && strcmp(argv[0], "zsh") == 0;
-    if (command_words_help("completion", argc, argv)) return EXIT_DONE;
+    if (command_subcommand_help("completion", argc, argv)) return EXIT_OK;
     if (argc != 1 || (!is_zsh && strcmp(argv[0], "bash") != 0)) return command_usage("completion", "expected a shell name: bash or zsh");
     if (is_zsh) printf("autoload -Uz compinit bashcompinit && compinit && bashcompinit\n");
     printf("_perun_commands=\"help version");
     for (size_t i = 0; i < ARRAY_COUNT(names); i++) printf(" %s", names[i]);
     printf("\"\n%s", functions);
-    return EXIT_DONE;
+    return EXIT_OK;
 }

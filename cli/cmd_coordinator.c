@@ -19,7 +19,7 @@ static int recover(int argc, char **argv)
 {
     struct recover_options options = { 0 };
     struct option_rest rest;
-    int exit_code = EXIT_DONE;
+    int exit_code = EXIT_OK;
     if (!command_options("coordinator recover", recover_rows, ARRAY_COUNT(recover_rows), &options, argc, argv, &rest, &exit_code)) return exit_code;
     if (rest.positional_count > 0) exit_code = command_usage("coordinator recover", "unexpected argument '%s'", rest.positional[0]);
     else exit_code = coordinator_recover(options.data_dir, options.raft_address, options.accept_loss);
@@ -32,7 +32,7 @@ int cmd_coordinator(int argc, char **argv)
 {
     struct coordinator_options options = { 0 };
     OWNED(option_rest) rest = { 0 };
-    int exit_code = EXIT_DONE;
+    int exit_code = EXIT_OK;
     if (argc > 0 && strcmp(argv[0], "recover") == 0) return recover(argc - 1, argv + 1);
     if (!command_options("coordinator", coordinator_option_table, coordinator_option_count, &options, argc, argv, &rest, &exit_code)) return exit_code;
     if (rest.positional_count > 0) exit_code = command_usage("coordinator", "unexpected argument '%s'", rest.positional[0]);

@@ -19,24 +19,24 @@ static int delete_object(struct client *client, char *const *arguments)
         if (strcmp(paths[i][0], kind) == 0) prefix = paths[i][1];
     if (prefix == NULL) return command_usage("delete", "unknown kind '%s'; expected group, connector or worker", kind);
     OWNED(text_builder) path = { 0 };
-    OWNED(client_answer) answer = { 0 };
+    OWNED(client_response) response = { 0 };
     text_append_cstr(&path, prefix);
     client_append_segment(&path, name);
     if (strcmp(kind, "worker") == 0) text_append_format(&path, "?wait=%g%s", client_begin_wait(client), options->force ? "&force=true" : "");
-    int exit_code = client_do(client, HTTP_DELETE, text_builder_cstr(&path), NULL, &answer);
-    unsigned left = (unsigned)json_u64_or(answer.json, "pipelines_left", 0);
-    bool is_pending = answer.status == 202 && !client_may_wait(client);
-    if (exit_code == EXIT_DONE) exit_code = client_wait_for_worker(client, name, &left);
-    if (exit_code != EXIT_DONE) return exit_code;
-    if (client_is_json_output(client)) client_print_body(&answer);
-    else if (is_pending || left > 0) printf("%s %s: draining, %u pipelines left\n", kind, name, left);
+    int exit_code = client_call_checked(client, HTTP_DELETE, text_builder_cstr(&path), NULL, &response);
+    unsigned remaining = (unsigned)json_u64_or(response.json, "pipelines_left", 0);
+    bool is_pending = response.status == 202 && !client_may_wait(client);
+    if (exit_code == EXIT_OK) exit_code = client_wait_for_worker(client, name, &remaining);
+    if (exit_code != EXIT_OK) return exit_code;
+    if (client_is_json_output(client)) client_print_body(&response);
+    else if (is_pending || remaining > 0) printf("%s %s: draining, %u pipelines left\n", kind, name, remaining);
     else printf("%s %s: deleted\n", kind, name);
-    return is_pending || left > 0 ? EXIT_WAITED_IN_VAIN : EXIT_DONE;
+    return is_pending || remaining > 0 ? EXIT_TIMEOUT : EXIT_OK;
 }
 
 int cmd_delete(int argc, char **argv)
 {
     static const struct client_command command = { .name = "delete", .rows = option_rows, .rows_count = ARRAY_COUNT(option_rows), .arguments_count = 2,
-                                                   .usage = "expected a kind and a name, for example: perun delete group g1", .work = delete_object };
+                                                   .usage = "expected a kind and a name, for example: perun delete group g1", .execute = delete_object };
     return client_run(&command, &(struct delete_options){ 0 }, argc, argv);
 }

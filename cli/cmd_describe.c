@@ -16,7 +16,7 @@ static const struct kind_path {
 };
 
 /* Returns true for the fields that print_operators() shows in a separate table. */
-static bool is_operators(const char *name) { return strcmp(name, "operators") == 0 || strcmp(name, "operators_total") == 0; }
+static bool is_operator_field(const char *name) { return strcmp(name, "operators") == 0 || strcmp(name, "operators_total") == 0; }
 
 static void print_value(const struct json *value, int indent)
 {
@@ -32,11 +32,11 @@ static void print_value(const struct json *value, int indent)
     }
     printf(json_count(value) == 0 ? " -\n" : "\n");
     if (indent > 8) return; /* API objects are never nested more deeply than this. */
-    for (const struct json *member = json_first(value); member != NULL; member = json_next(member)) {
-        if (json_is(value, JSON_OBJECT) && is_operators(json_key(member))) continue;
-        printf("%*s%s", indent, "", json_is(value, JSON_OBJECT) ? json_key(member) : "-");
+    for (const struct json *field = json_first(value); field != NULL; field = json_next(field)) {
+        if (json_is(value, JSON_OBJECT) && is_operator_field(json_key(field))) continue;
+        printf("%*s%s", indent, "", json_is(value, JSON_OBJECT) ? json_key(field) : "-");
         if (json_is(value, JSON_OBJECT)) printf(":");
-        print_value(member, indent + 2);
+        print_value(field, indent + 2);
     }
 }
 
@@ -69,12 +69,12 @@ static void print_operators(const struct json *pipeline)
 static void add_event(void *arg, const struct json *e)
 {
     struct table *table = arg;
-    OWNED(text_builder) why = { 0 };
-    history_append_why(&why, e);
+    OWNED(text_builder) reason = { 0 };
+    history_append_reason(&reason, e);
     table_cell(table, "%llu", (unsigned long long)json_u64_or(e, "index", 0));
     table_cell(table, "%s", json_text_or(e, "at", ""));
     table_cell(table, "%s", json_text_or(e, "kind", ""));
-    table_cell(table, "%s", why.length == 0 ? "-" : text_builder_cstr(&why));
+    table_cell(table, "%s", reason.length == 0 ? "-" : text_builder_cstr(&reason));
     table_cell(table, "%s", json_text_or(e, "actor", "-"));
 }
 
@@ -84,7 +84,7 @@ static int print_events(struct client *client, const char *subject)
     uint64_t since = 0;
     table_open(&table, "INDEX|TIME|KIND|REASON|ACTOR");
     int exit_code = history_each(client, &since, EVENTS_SHOWN, subject, add_event, &table);
-    if (exit_code == EXIT_DONE) {
+    if (exit_code == EXIT_OK) {
         printf("\nrecent events:\n");
         table_print(&table, stdout);
     }
@@ -106,22 +106,22 @@ static int describe(struct client *client, char *const *arguments)
         if (strcmp(kind_paths[i].name, kind) == 0) prefix = kind_paths[i].path;
     if (prefix == NULL) return command_usage("describe", "unknown kind '%s'; expected worker, group, pipeline, connector, migration or member", kind);
     OWNED(text_builder) path = { 0 };
-    OWNED(client_answer) answer = { 0 };
+    OWNED(client_response) response = { 0 };
     struct text group, pipeline;
     bool is_pipeline = strcmp(kind, "pipeline") == 0;
     if (is_pipeline && !text_cut(text_of(name), '/', &group, &pipeline)) return command_usage("describe", "the pipeline name must include its group: GROUP/%s", name);
     text_append_cstr(&path, prefix);
     if (is_pipeline) append_group(&path, group);
     client_append_segment(&path, is_pipeline ? pipeline.data : name);
-    int exit_code = client_do(client, HTTP_GET, text_builder_cstr(&path), NULL, &answer);
-    if (exit_code != EXIT_DONE) return exit_code;
+    int exit_code = client_call_checked(client, HTTP_GET, text_builder_cstr(&path), NULL, &response);
+    if (exit_code != EXIT_OK) return exit_code;
     if (client_is_json_output(client)) {
-        client_print_body(&answer);
+        client_print_body(&response);
     } else {
         printf("%s %s", kind, name);
-        print_value(answer.json, 2);
-        print_operators(answer.json);
-        exit_code = print_events(client, json_text_or(answer.json, "name", name));
+        print_value(response.json, 2);
+        print_operators(response.json);
+        exit_code = print_events(client, json_text_or(response.json, "name", name));
     }
     return exit_code;
 }
@@ -129,6 +129,6 @@ static int describe(struct client *client, char *const *arguments)
 int cmd_describe(int argc, char **argv)
 {
     static const struct client_command command = { .name = "describe", .arguments_count = 2,
-                                                   .usage = "expected a kind and a name, for example: perun describe worker w1", .work = describe };
+                                                   .usage = "expected a kind and a name, for example: perun describe worker w1", .execute = describe };
     return client_run(&command, &(struct client_options){ 0 }, argc, argv);
 }

@@ -13,11 +13,11 @@
 #include "common/base/url.h"
 
 #define SUBJECTS_SHOWN 5u
-#define NODES_AT_ONCE 100u /* Keeps concurrent probes below the limit on open files. */
+#define CONCURRENT_PROBES_MAX 100u /* Keeps concurrent probes below the limit on open files. */
 #define NODE_TIMEOUT_MS 3000u
 #define CERTIFICATE_DAYS 14 /* Same threshold as the PerunCertificateExpires alert. */
 #define DISK_LOW_BYTES 1e9 /* Same threshold as the PerunDiskFull alert. */
-#define CLOCKS_APART_MS 1000 /* Tolerated clock skew, after allowing for request latency. */
+#define CLOCK_SKEW_MS 1000 /* Tolerated clock skew, after allowing for request latency. */
 
 enum level { CRITICAL, WARNING, INFO, LEVELS };
 static const char *const level_names[LEVELS] = { "critical", "warning", "info" };
@@ -30,7 +30,7 @@ enum finding_kind {
 static const struct finding_text {
     const char *name;
     enum level level;
-    const char *alert, *what, *users, *mend;
+    const char *alert, *problem, *impact, *fix;
 } texts[] = {
 #define X(kind, name, level, alert, problem, impact, fix) { #name, level, alert, problem, impact, fix },
 #include "cli/findings.def"
@@ -46,20 +46,20 @@ struct finding {
 
 struct doctor {
     struct client_options options;
-    bool has_looked;
+    bool has_run;
     struct client *client;
     struct map findings; /* Maps kind and cause to an owned struct finding. */
-    struct map unseen; /* Set of messages that describe the checks that could not run. */
+    struct map skipped; /* Set of messages that describe the checks that could not run. */
     struct node *nodes; /* Coordinators and workers whose metrics are fetched. */
     size_t nodes_count, nodes_left;
-    bool is_answered; /* True once nodes_left reaches 0. */
+    bool is_batch_done; /* True once nodes_left reaches 0. */
     uint64_t members, workers, pipelines;
-    const char *join; /* Coordinator URL to use in suggested commands. Borrowed from the options. */
+    const char *coordinator_url; /* Coordinator URL to use in suggested commands. Borrowed from the options. */
 };
 
 /* Records a finding. Subjects with the same kind and cause are merged into one finding. `cause` is optional, and
  * `subject` is NULL for a cluster-wide problem. */
-static struct finding *found(struct doctor *d, enum finding_kind kind, const char *subject, const char *cause)
+static struct finding *add_finding(struct doctor *d, enum finding_kind kind, const char *subject, const char *cause)
 {
     OWNED(text_builder) key = { 0 };
     text_append_format(&key, "%d %s", (int)kind, cause == NULL ? "" : cause);
@@ -74,11 +74,11 @@ static struct finding *found(struct doctor *d, enum finding_kind kind, const cha
     return finding;
 }
 
-static void found_count(struct doctor *d, enum finding_kind kind, const char *subject, uint64_t count, const char *unit)
+static void add_counted_finding(struct doctor *d, enum finding_kind kind, const char *subject, uint64_t count, const char *unit)
 {
     if (count == 0) return;
     OWNED(text_builder) cause = { 0 };
-    struct finding *finding = found(d, kind, subject, NULL);
+    struct finding *finding = add_finding(d, kind, subject, NULL);
     finding->count += count;
     text_append_format(&cause, "%llu %s%s%s", (unsigned long long)finding->count, unit, finding->count == 1 ? "" : "s",
                        finding->subjects.count > 1 ? " in total" : "");
@@ -86,22 +86,22 @@ static void found_count(struct doctor *d, enum finding_kind kind, const char *su
 }
 
 /* Sends a GET request. On failure, records a skipped check and returns false. */
-static bool ask(struct doctor *d, const char *path, struct client_answer *out)
+static bool fetch(struct doctor *d, const char *path, struct client_response *out)
 {
     char *reason = NULL;
     size_t length = 0;
     FILE *errors = d->client->errors;
     d->client->errors = open_memstream(&reason, &length);
-    int exit_code = client_do(d->client, HTTP_GET, path, NULL, out);
+    int exit_code = client_call_checked(d->client, HTTP_GET, path, NULL, out);
     fclose(d->client->errors);
     d->client->errors = errors;
-    if (exit_code != EXIT_DONE) {
-        OWNED(text_builder) what = { 0 };
-        text_append_format(&what, "%s: %.*s", path + 1, TEXT_ARGS(text_trim(text_slice(reason, length))));
-        map_put_cstr(&d->unseen, text_builder_cstr(&what), d);
+    if (exit_code != EXIT_OK) {
+        OWNED(text_builder) message = { 0 };
+        text_append_format(&message, "%s: %.*s", path + 1, TEXT_ARGS(text_trim(text_slice(reason, length))));
+        map_put_cstr(&d->skipped, text_builder_cstr(&message), d);
     }
     free(reason);
-    return exit_code == EXIT_DONE;
+    return exit_code == EXIT_OK;
 }
 
 /* ---- Disk, certificate and clock checks ---- */
@@ -109,39 +109,39 @@ struct node {
     struct doctor *doctor;
     char *name; /* Both `name` and `address` are owned. */
     char *address;
-    bool is_missed; /* False if the node was already reported as down. */
-    uint64_t asked_ms;
+    bool is_expected_up; /* False if the node was already reported as down. */
+    uint64_t requested_ms;
     /* Lower and upper bound of the node's clock offset from the local clock. Both are 0 if the offset is unknown. */
     int64_t clock_low_ms, clock_high_ms;
 };
 
-static void add_node(struct doctor *d, const char *kind, const char *id, const char *address, bool is_missed)
+static void add_node(struct doctor *d, const char *kind, const char *id, const char *address, bool is_expected_up)
 {
     if (!url_is_address(address)) return;
     OWNED(text_builder) name = { 0 };
     text_append_format(&name, "%s %s", kind, id);
     d->nodes = mem_realloc_array(d->nodes, d->nodes_count + 1, sizeof *d->nodes);
-    d->nodes[d->nodes_count++] = (struct node){ .doctor = d, .name = text_builder_take(&name), .address = mem_strdup(address), .is_missed = is_missed };
+    d->nodes[d->nodes_count++] = (struct node){ .doctor = d, .name = text_builder_take(&name), .address = mem_strdup(address), .is_expected_up = is_expected_up };
 }
 
-static void look_at_certificate(struct node *node, double ends_s)
+static void check_certificate(struct node *node, double expiry_s)
 {
     char at[CLOCK_RFC3339_BYTES];
-    int64_t left_ms = (int64_t)(ends_s * 1000) - (int64_t)clock_wall_ms();
-    clock_format_rfc3339((int64_t)(ends_s * 1000), at);
-    if (left_ms <= 0) found(node->doctor, FOUND_CERTIFICATE_EXPIRED, node->name, at);
-    else if (left_ms < CERTIFICATE_DAYS * INT64_C(86400000)) found(node->doctor, FOUND_CERTIFICATE_ENDS, node->name, at);
+    int64_t left_ms = (int64_t)(expiry_s * 1000) - (int64_t)clock_wall_ms();
+    clock_format_rfc3339((int64_t)(expiry_s * 1000), at);
+    if (left_ms <= 0) add_finding(node->doctor, FOUND_CERTIFICATE_EXPIRED, node->name, at);
+    else if (left_ms < CERTIFICATE_DAYS * INT64_C(86400000)) add_finding(node->doctor, FOUND_CERTIFICATE_ENDS, node->name, at);
 }
 
-static void look_at_disk(struct node *node, double free_bytes)
+static void check_disk(struct node *node, double free_bytes)
 {
     char cause[32];
     snprintf(cause, sizeof cause, "%.0f MiB free", free_bytes / 1048576);
-    if (free_bytes < LIMIT_STORAGE_FREE_BYTES_MIN) found(node->doctor, FOUND_DISK_FULL, node->name, cause);
-    else if (free_bytes < DISK_LOW_BYTES) found(node->doctor, FOUND_DISK_LOW, node->name, cause);
+    if (free_bytes < LIMIT_STORAGE_FREE_BYTES_MIN) add_finding(node->doctor, FOUND_DISK_FULL, node->name, cause);
+    else if (free_bytes < DISK_LOW_BYTES) add_finding(node->doctor, FOUND_DISK_LOW, node->name, cause);
 }
 
-static void look_at_metric(struct node *node, struct text line)
+static void check_metric(struct node *node, struct text line)
 {
     struct text series = line, value = { 0 };
     double number;
@@ -151,40 +151,40 @@ static void look_at_metric(struct node *node, struct text line)
             value = text_slice(line.data + i, line.length - i);
         }
     if (text_parse_f64(value, &number) != 0) return;
-    if (text_starts_with(series, "perun_certificate_expiry_timestamp_seconds")) look_at_certificate(node, number);
-    else if (text_is(series, "perun_cluster_storage_bytes{kind=\"free\"}")) look_at_disk(node, number);
-    else if (text_is(series, "perun_cluster_raft_is_damaged") && number > 0) found(node->doctor, FOUND_LOG_DAMAGED, node->name, NULL);
+    if (text_starts_with(series, "perun_certificate_expiry_timestamp_seconds")) check_certificate(node, number);
+    else if (text_is(series, "perun_cluster_storage_bytes{kind=\"free\"}")) check_disk(node, number);
+    else if (text_is(series, "perun_cluster_raft_is_damaged") && number > 0) add_finding(node->doctor, FOUND_LOG_DAMAGED, node->name, NULL);
 }
 
 /* Estimates a node's clock offset from its Date header. The header has a resolution of one second and was generated at
  * some point during the request. */
-static void look_at_clock(struct node *node, const char *date)
+static void estimate_clock_offset(struct node *node, const char *date)
 {
     struct tm parts = { 0 };
     if (date == NULL || strptime(date, "%a, %d %b %Y %H:%M:%S GMT", &parts) == NULL) return;
     int64_t at_ms = (int64_t)timegm(&parts) * 1000;
     node->clock_low_ms = at_ms - (int64_t)clock_wall_ms();
-    node->clock_high_ms = at_ms + 1000 - (int64_t)node->asked_ms;
+    node->clock_high_ms = at_ms + 1000 - (int64_t)node->requested_ms;
 }
 
-static void on_node_answered(void *arg, const struct http_response *response)
+static void on_node_response(void *arg, const struct http_response *response)
 {
     struct node *node = arg;
     struct doctor *d = node->doctor;
     struct text line, rest = response->body;
     if (response->error != 0 || response->status != 200) {
-        OWNED(text_builder) what = { 0 };
-        const char *why = response->refusal != NULL ? response->refusal : response->error != 0 ? err_text(response->error) : "unexpected HTTP status";
-        text_append_format(&what, "disk, certificate and clock checks for %s: %s is unreachable from this host (%s)", node->name, node->address, why);
-        if (node->is_missed) map_put_cstr(&d->unseen, text_builder_cstr(&what), d);
+        OWNED(text_builder) message = { 0 };
+        const char *reason = response->error_detail != NULL ? response->error_detail : response->error != 0 ? err_text(response->error) : "unexpected HTTP status";
+        text_append_format(&message, "disk, certificate and clock checks for %s: %s is unreachable from this host (%s)", node->name, node->address, reason);
+        if (node->is_expected_up) map_put_cstr(&d->skipped, text_builder_cstr(&message), d);
     } else {
-        look_at_clock(node, http_response_header(response, "date"));
+        estimate_clock_offset(node, http_response_header(response, "date"));
         for (bool more = true; more;) {
             more = text_cut(rest, '\n', &line, &rest);
-            look_at_metric(node, line);
+            check_metric(node, line);
         }
     }
-    d->is_answered = --d->nodes_left == 0;
+    d->is_batch_done = --d->nodes_left == 0;
 }
 
 static void compare_clocks(struct doctor *d)
@@ -195,48 +195,48 @@ static void compare_clocks(struct doctor *d)
         if (behind == NULL || node->clock_high_ms < behind->clock_high_ms) behind = node;
         if (ahead == NULL || node->clock_low_ms > ahead->clock_low_ms) ahead = node;
     }
-    if (behind == NULL || ahead->clock_low_ms - behind->clock_high_ms < CLOCKS_APART_MS) return;
+    if (behind == NULL || ahead->clock_low_ms - behind->clock_high_ms < CLOCK_SKEW_MS) return;
     OWNED(text_builder) cause = { 0 };
     text_append_format(&cause, "%s is %lld s ahead of %s", ahead->name, (long long)(ahead->clock_low_ms - behind->clock_high_ms + 999) / 1000, behind->name);
-    found(d, FOUND_CLOCKS_APART, NULL, text_builder_cstr(&cause));
+    add_finding(d, FOUND_CLOCKS_APART, NULL, text_builder_cstr(&cause));
 }
 
-static void ask_nodes(struct doctor *d)
+static void probe_nodes(struct doctor *d)
 {
     uint64_t timeout_ms = (uint64_t)(d->options.timeout * 1000);
     if (timeout_ms > NODE_TIMEOUT_MS) timeout_ms = NODE_TIMEOUT_MS;
-    for (size_t at = 0; at < d->nodes_count; at += NODES_AT_ONCE) {
-        d->nodes_left = d->nodes_count - at < NODES_AT_ONCE ? d->nodes_count - at : NODES_AT_ONCE;
-        d->is_answered = false;
+    for (size_t at = 0; at < d->nodes_count; at += CONCURRENT_PROBES_MAX) {
+        d->nodes_left = d->nodes_count - at < CONCURRENT_PROBES_MAX ? d->nodes_count - at : CONCURRENT_PROBES_MAX;
+        d->is_batch_done = false;
         for (struct node *node = d->nodes + at, *end = node + d->nodes_left; node < end; node++) {
             OWNED(text_builder) url = { 0 };
             text_append_format(&url, "%s%smetrics", node->address, text_ends_with(text_of(node->address), "/") ? "" : "/");
-            node->asked_ms = clock_wall_ms();
+            node->requested_ms = clock_wall_ms();
             http_client_start(d->client->loop, &(struct http_call){ .method = HTTP_GET, .url = text_builder_cstr(&url), .timeout_ms = (uint32_t)timeout_ms,
-                                                                    .on_done = on_node_answered, .arg = node });
+                                                                    .on_done = on_node_response, .arg = node });
         }
-        int rc = net_loop_run_until(d->client->loop, &d->is_answered, timeout_ms + 5000);
+        int rc = net_loop_run_until(d->client->loop, &d->is_batch_done, timeout_ms + 5000);
         INVARIANT(rc == 0); /* Each request has its own, shorter timeout. */
     }
     compare_clocks(d);
 }
 
 /* ---- Coordinator checks ---- */
-static void look_at_member(struct doctor *d, const struct json *m, const char *version)
+static void check_member(struct doctor *d, const struct json *m, const char *version)
 {
     char id[24], cause[64];
     const char *status = json_text_or(m, "status", ""), *address = json_text_or(m, "address", "");
-    bool is_away = strcmp(status, "UNREACHABLE") == 0;
+    bool is_unreachable = strcmp(status, "UNREACHABLE") == 0;
     snprintf(id, sizeof id, "%llu", (unsigned long long)json_u64_or(m, "node_id", 0));
-    if (is_away) found(d, FOUND_COORDINATOR_DOWN, id, address);
+    if (is_unreachable) add_finding(d, FOUND_COORDINATOR_DOWN, id, address);
     snprintf(cause, sizeof cause, "%llu entries behind", (unsigned long long)json_u64_or(m, "lag", 0));
-    if (strcmp(status, "CATCHING_UP") == 0 && strcmp(json_text_or(m, "role", ""), "voter") == 0) found(d, FOUND_COORDINATOR_BEHIND, id, cause);
-    if (!is_away && version != NULL && strcmp(json_text_or(m, "version", version), version) != 0) {
+    if (strcmp(status, "CATCHING_UP") == 0 && strcmp(json_text_or(m, "role", ""), "voter") == 0) add_finding(d, FOUND_COORDINATOR_BEHIND, id, cause);
+    if (!is_unreachable && version != NULL && strcmp(json_text_or(m, "version", version), version) != 0) {
         OWNED(text_builder) name = { 0 };
         text_append_format(&name, "coordinator %s", id);
-        found(d, FOUND_VERSIONS_DIFFER, text_builder_cstr(&name), json_text_or(m, "version", ""));
+        add_finding(d, FOUND_VERSIONS_DIFFER, text_builder_cstr(&name), json_text_or(m, "version", ""));
     }
-    add_node(d, "coordinator", id, address, !is_away);
+    add_node(d, "coordinator", id, address, !is_unreachable);
 }
 
 static const char *version_of_leader(const struct json *members)
@@ -246,21 +246,21 @@ static const char *version_of_leader(const struct json *members)
     return NULL;
 }
 
-static void look_at_members(struct doctor *d, const struct json *members)
+static void check_members(struct doctor *d, const struct json *members)
 {
     const char *version = version_of_leader(members);
     const char *since = d->client->stale_since;
     uint64_t voters = 0;
     OWNED(text_builder) cause = { 0 };
     text_append_format(&cause, "since %s", since);
-    if (!json_is(json_get(members, "leader_id"), JSON_NUMBER)) found(d, FOUND_NO_LEADER, NULL, since[0] == '\0' ? NULL : text_builder_cstr(&cause));
+    if (!json_is(json_get(members, "leader_id"), JSON_NUMBER)) add_finding(d, FOUND_NO_LEADER, NULL, since[0] == '\0' ? NULL : text_builder_cstr(&cause));
     for (const struct json *m = json_first(json_get(members, "members")); m != NULL; m = json_next(m)) {
-        look_at_member(d, m, version);
+        check_member(d, m, version);
         voters += strcmp(json_text_or(m, "role", ""), "voter") == 0;
         d->members++;
     }
-    if (voters == 1) found(d, FOUND_ONE_COORDINATOR, NULL, NULL);
-    if (voters == 2) found(d, FOUND_TWO_COORDINATORS, NULL, NULL);
+    if (voters == 1) add_finding(d, FOUND_ONE_COORDINATOR, NULL, NULL);
+    if (voters == 2) add_finding(d, FOUND_TWO_COORDINATORS, NULL, NULL);
 }
 
 static bool is_loopback(const char *address)
@@ -271,18 +271,18 @@ static bool is_loopback(const char *address)
 }
 
 /* Checks whether an API that is exposed to other hosts accepts a request without an API key. */
-static void look_at_keys(struct doctor *d, const struct json *members)
+static void check_authentication(struct doctor *d, const struct json *members)
 {
     const char *address = NULL;
     for (const struct json *m = json_first(json_get(members, "members")); m != NULL && address == NULL; m = json_next(m))
         if (!is_loopback(json_text_or(m, "address", ""))) address = json_text_or(m, "address", "");
-    if (address == NULL && is_loopback(d->join)) return;
-    OWNED(client_answer) answer = { 0 };
+    if (address == NULL && is_loopback(d->coordinator_url)) return;
+    OWNED(client_response) response = { 0 };
     char *key = d->options.api_key;
     d->options.api_key = NULL;
-    int exit_code = client_call(d->client, HTTP_GET, "/summary", NULL, &answer);
+    int exit_code = client_call(d->client, HTTP_GET, "/summary", NULL, &response);
     d->options.api_key = key;
-    if (exit_code == EXIT_DONE && answer.status == 200) found(d, FOUND_OPEN_API, NULL, address == NULL ? d->join : address);
+    if (exit_code == EXIT_OK && response.status == 200) add_finding(d, FOUND_OPEN_API, NULL, address == NULL ? d->coordinator_url : address);
 }
 
 /* ---- Worker checks ---- */
@@ -290,64 +290,64 @@ struct workers {
     struct doctor *doctor;
     const char *version; /* The leader's software version, or NULL. */
     const struct json *losses; /* The worker_lost history events, oldest first. */
-    uint64_t ready, room; /* Number of ready workers, and how many more pipelines they can run in total. */
-    uint64_t most, most_room; /* Pipeline count and free capacity of the worker with the most pipelines. */
-    char most_id[LIMIT_NAME_BYTES_MAX + 1];
+    uint64_t ready, free_capacity; /* Number of ready workers, and how many more pipelines they can run in total. */
+    uint64_t busiest_count, busiest_free_capacity; /* Pipeline count and free capacity of the worker with the most pipelines. */
+    char busiest_id[LIMIT_NAME_BYTES_MAX + 1];
 };
 
 /* Returns the reason in the worker's latest worker_lost event, or `reason` if the history has no such event. */
-static const char *why_lost(const struct workers *workers, const char *id, const char *why)
+static const char *loss_reason(const struct workers *workers, const char *id, const char *reason)
 {
     for (const struct json *loss = json_first(workers->losses); loss != NULL; loss = json_next(loss))
-        if (strcmp(json_text_or(json_get(loss, "subject"), "id", ""), id) == 0) why = json_text_or(loss, "why", why);
-    return why;
+        if (strcmp(json_text_or(json_get(loss, "subject"), "id", ""), id) == 0) reason = json_text_or(loss, "why", reason);
+    return reason;
 }
 
-static void look_at_worker(void *arg, const struct json *w)
+static void check_worker(void *arg, const struct json *w)
 {
     struct workers *workers = arg;
     struct doctor *d = workers->doctor;
     const char *id = json_text_or(w, "id", ""), *status = json_text_or(w, "status", ""), *version = json_text_or(w, "version", "");
-    uint64_t running = json_count(json_get(w, "assigned_pipelines")), most = json_u64_or(w, "max_pipelines", 0), room = most > running ? most - running : 0;
+    uint64_t running = json_count(json_get(w, "assigned_pipelines")), capacity = json_u64_or(w, "max_pipelines", 0), free_capacity = capacity > running ? capacity - running : 0;
     bool is_ready = strcmp(status, "ready") == 0;
     d->workers++;
     bool is_lost = strcmp(status, "unhealthy") == 0 || strcmp(status, "dead") == 0;
-    if (is_lost) found(d, FOUND_WORKER_LOST, id, why_lost(workers, id, json_text_or(w, "status_reason", NULL)));
-    if (strcmp(status, "draining") == 0) found(d, FOUND_WORKER_DRAINING, id, NULL);
-    if (json_bool_or(w, "flapping", false)) found(d, FOUND_WORKER_FLAPPING, id, NULL);
+    if (is_lost) add_finding(d, FOUND_WORKER_LOST, id, loss_reason(workers, id, json_text_or(w, "status_reason", NULL)));
+    if (strcmp(status, "draining") == 0) add_finding(d, FOUND_WORKER_DRAINING, id, NULL);
+    if (json_bool_or(w, "flapping", false)) add_finding(d, FOUND_WORKER_FLAPPING, id, NULL);
     if (!is_ready) return;
     OWNED(text_builder) name = { 0 };
     text_append_format(&name, "worker %s", id);
-    bool is_other = workers->version != NULL && strcmp(version, workers->version) != 0;
-    if (is_other) found(d, FOUND_VERSIONS_DIFFER, text_builder_cstr(&name), version);
-    if (strcmp(json_text_or(w, "transport", "ws"), "rest") == 0) found(d, FOUND_WORKER_NO_WEBSOCKET, id, NULL);
-    if (room == 0) found_count(d, FOUND_WORKER_FULL, id, most, "pipeline");
+    bool has_version_mismatch = workers->version != NULL && strcmp(version, workers->version) != 0;
+    if (has_version_mismatch) add_finding(d, FOUND_VERSIONS_DIFFER, text_builder_cstr(&name), version);
+    if (strcmp(json_text_or(w, "transport", "ws"), "rest") == 0) add_finding(d, FOUND_WORKER_NO_WEBSOCKET, id, NULL);
+    if (free_capacity == 0) add_counted_finding(d, FOUND_WORKER_FULL, id, capacity, "pipeline");
     add_node(d, "worker", id, json_text_or(w, "address", ""), true);
     workers->ready++;
-    workers->room += room;
-    if (running < workers->most) return;
-    workers->most = running;
-    workers->most_room = room;
-    snprintf(workers->most_id, sizeof workers->most_id, "%s", id);
+    workers->free_capacity += free_capacity;
+    if (running < workers->busiest_count) return;
+    workers->busiest_count = running;
+    workers->busiest_free_capacity = free_capacity;
+    snprintf(workers->busiest_id, sizeof workers->busiest_id, "%s", id);
 }
 
-static void look_at_workers(struct doctor *d, const char *version)
+static void check_workers(struct doctor *d, const char *version)
 {
-    OWNED(client_answer) losses = { 0 };
+    OWNED(client_response) losses = { 0 };
     struct workers workers = { .doctor = d, .version = version };
-    if (ask(d, "/events?kind=worker_lost&last=1000", &losses)) workers.losses = json_get(losses.json, "events");
-    if (client_each(d->client, "/workers", "workers", look_at_worker, &workers) != EXIT_DONE) {
-        map_put_cstr(&d->unseen, "workers", d);
+    if (fetch(d, "/events?kind=worker_lost&last=1000", &losses)) workers.losses = json_get(losses.json, "events");
+    if (client_each(d->client, "/workers", "workers", check_worker, &workers) != EXIT_OK) {
+        map_put_cstr(&d->skipped, "workers", d);
         return;
     }
-    if (workers.ready == 0) found(d, FOUND_NO_WORKER, NULL, NULL);
-    if (workers.ready == 1) found(d, FOUND_ONE_WORKER, NULL, workers.most_id);
-    uint64_t elsewhere = workers.room - workers.most_room;
-    if (workers.ready > 1 && workers.most > elsewhere) found_count(d, FOUND_NO_ROOM, workers.most_id, workers.most - elsewhere, "pipeline");
+    if (workers.ready == 0) add_finding(d, FOUND_NO_WORKER, NULL, NULL);
+    if (workers.ready == 1) add_finding(d, FOUND_ONE_WORKER, NULL, workers.busiest_id);
+    uint64_t failover_capacity = workers.free_capacity - workers.busiest_free_capacity;
+    if (workers.ready > 1 && workers.busiest_count > failover_capacity) add_counted_finding(d, FOUND_NO_ROOM, workers.busiest_id, workers.busiest_count - failover_capacity, "pipeline");
 }
 
 /* ---- Pipeline checks ---- */
-static void look_at_pipeline(struct doctor *d, const char *group, const struct json *p)
+static void check_pipeline(struct doctor *d, const char *group, const struct json *p)
 {
     OWNED(text_builder) name = { 0 };
     text_append_format(&name, "%s/%s", group, json_text_or(p, "name", ""));
@@ -356,39 +356,39 @@ static void look_at_pipeline(struct doctor *d, const char *group, const struct j
     d->pipelines++;
     if (strcmp(status, "Running") != 0) {
         bool has_worker = json_text_or(p, "worker_id", "")[0] != '\0', is_waiting = strcmp(status, "Deploying") == 0;
-        if (strcmp(status, "Quarantined") == 0) found(d, FOUND_PIPELINE_QUARANTINED, path, error);
-        else if (strcmp(status, "Migrating") == 0 || (error == NULL && is_waiting)) found(d, FOUND_PIPELINE_STARTING, path, NULL);
-        else found(d, !has_worker ? FOUND_PIPELINE_UNPLACED : is_waiting ? FOUND_CONNECTOR_DOWN : FOUND_PIPELINE_FAILED, path, error);
+        if (strcmp(status, "Quarantined") == 0) add_finding(d, FOUND_PIPELINE_QUARANTINED, path, error);
+        else if (strcmp(status, "Migrating") == 0 || (error == NULL && is_waiting)) add_finding(d, FOUND_PIPELINE_STARTING, path, NULL);
+        else add_finding(d, !has_worker ? FOUND_PIPELINE_UNPLACED : is_waiting ? FOUND_CONNECTOR_DOWN : FOUND_PIPELINE_FAILED, path, error);
     } else if (json_is(standby, JSON_OBJECT) && !json_bool_or(standby, "in_sync", false)) {
-        bool has_one = json_text_or(standby, "worker_id", NULL) != NULL;
-        found(d, has_one ? FOUND_STANDBY_COPYING : FOUND_STANDBY_MISSING, path, json_text_or(standby, "reason", NULL));
+        bool has_standby = json_text_or(standby, "worker_id", NULL) != NULL;
+        add_finding(d, has_standby ? FOUND_STANDBY_COPYING : FOUND_STANDBY_MISSING, path, json_text_or(standby, "reason", NULL));
     }
 }
 
-static void look_at_pipelines(struct doctor *d)
+static void check_pipelines(struct doctor *d)
 {
-    OWNED(client_answer) answer = { 0 };
-    if (!ask(d, "/topology", &answer)) return;
-    for (const struct json *group = json_first(json_get(answer.json, "groups")); group != NULL; group = json_next(group))
+    OWNED(client_response) response = { 0 };
+    if (!fetch(d, "/topology", &response)) return;
+    for (const struct json *group = json_first(json_get(response.json, "groups")); group != NULL; group = json_next(group))
         for (const struct json *p = json_first(json_get(group, "pipelines")); p != NULL; p = json_next(p))
-            look_at_pipeline(d, json_text_or(group, "group_name", ""), p);
+            check_pipeline(d, json_text_or(group, "group_name", ""), p);
 }
 
-static void look_at_counts(struct doctor *d)
+static void check_counters(struct doctor *d)
 {
-    OWNED(client_answer) answer = { 0 };
-    if (!ask(d, "/metrics", &answer)) return;
-    for (const struct json *p = json_first(json_get(answer.json, "pipelines")); p != NULL; p = json_next(p)) {
+    OWNED(client_response) response = { 0 };
+    if (!fetch(d, "/metrics", &response)) return;
+    for (const struct json *p = json_first(json_get(response.json, "pipelines")); p != NULL; p = json_next(p)) {
         OWNED(text_builder) name = { 0 };
         text_append_format(&name, "%s/%s", json_text_or(p, "group", ""), json_text_or(p, "pipeline_name", ""));
         const char *path = text_builder_cstr(&name);
-        found_count(d, FOUND_DEAD_LETTERS, path, json_u64_or(p, "rejected", 0), "input");
-        found_count(d, FOUND_INPUTS_MISSING, path, json_u64_or(p, "missing", 0), "input");
-        found_count(d, FOUND_EVENTS_LOST, path, json_u64_or(p, "lost", 0), "event");
-        found_count(d, FOUND_SESSION_LOST, path, json_u64_or(p, "sessions_lost", 0), "time");
+        add_counted_finding(d, FOUND_DEAD_LETTERS, path, json_u64_or(p, "rejected", 0), "input");
+        add_counted_finding(d, FOUND_INPUTS_MISSING, path, json_u64_or(p, "missing", 0), "input");
+        add_counted_finding(d, FOUND_EVENTS_LOST, path, json_u64_or(p, "lost", 0), "event");
+        add_counted_finding(d, FOUND_SESSION_LOST, path, json_u64_or(p, "sessions_lost", 0), "time");
         for (const struct json *health = json_first(json_get(p, "connector_health")); health != NULL; health = json_next(health)) {
-            const char *lack = json_text_or(health, "outputs_lack", NULL);
-            if (lack != NULL) found(d, FOUND_OUTPUT_REDUCED, path, lack);
+            const char *unsupported = json_text_or(health, "outputs_lack", NULL);
+            if (unsupported != NULL) add_finding(d, FOUND_OUTPUT_REDUCED, path, unsupported);
         }
     }
 }
@@ -396,18 +396,18 @@ static void look_at_counts(struct doctor *d)
 /* ---- Output ---- */
 /* Appends the suggested fix and expands its placeholder. {} becomes the first subject, or the coordinator URL for a
  * cluster-wide finding. A pipeline is written as two arguments, GROUP PIPELINE. */
-static void append_mend(struct text_builder *out, const struct doctor *d, const struct finding *finding)
+static void append_fix(struct text_builder *out, const struct doctor *d, const struct finding *finding)
 {
     size_t position = 0;
     const struct map_entry *first = map_next(&finding->subjects, &position);
-    const char *mend = finding->text->mend, *at = strchr(mend, '{');
+    const char *fix = finding->text->fix, *at = strchr(fix, '{');
     struct text group, pipeline;
     if (at == NULL) {
-        text_append_cstr(out, mend);
+        text_append_cstr(out, fix);
         return;
     }
-    text_append(out, text_slice(mend, (size_t)(at - mend)));
-    if (first == NULL) text_append_cstr(out, d->join);
+    text_append(out, text_slice(fix, (size_t)(at - fix)));
+    if (first == NULL) text_append_cstr(out, d->coordinator_url);
     else if (!text_cut(text_of(first->key), '/', &group, &pipeline)) text_append_cstr(out, first->key);
     else if (at[1] != '}') text_append(out, group);
     else text_append_format(out, "%.*s %.*s", TEXT_ARGS(group), TEXT_ARGS(pipeline));
@@ -417,16 +417,16 @@ static void append_mend(struct text_builder *out, const struct doctor *d, const 
 static void print_finding(const struct doctor *d, const struct finding *finding)
 {
     const struct finding_text *text = finding->text;
-    OWNED(text_builder) who = { 0 }, mend = { 0 };
+    OWNED(text_builder) subjects = { 0 }, fix = { 0 };
     size_t count = 0;
     MAP_EACH(entry, &finding->subjects) {
-        if (count++ < SUBJECTS_SHOWN) text_append_format(&who, "%s%s", count == 1 ? "" : ", ", entry->key);
+        if (count++ < SUBJECTS_SHOWN) text_append_format(&subjects, "%s%s", count == 1 ? "" : ", ", entry->key);
     }
-    if (count > SUBJECTS_SHOWN) text_append_format(&who, " and %zu more", count - SUBJECTS_SHOWN);
-    append_mend(&mend, d, finding);
-    printf("%-8s  %s%s%s", level_names[text->level], text_builder_cstr(&who), count == 0 ? "" : ": ", text->what);
+    if (count > SUBJECTS_SHOWN) text_append_format(&subjects, " and %zu more", count - SUBJECTS_SHOWN);
+    append_fix(&fix, d, finding);
+    printf("%-8s  %s%s%s", level_names[text->level], text_builder_cstr(&subjects), count == 0 ? "" : ": ", text->problem);
     printf(finding->cause == NULL ? "\n" : ": %s\n", finding->cause);
-    printf("  impact  %s\n     fix  %s\n", text->users, text_builder_cstr(&mend));
+    printf("  impact  %s\n     fix  %s\n", text->impact, text_builder_cstr(&fix));
     if (text->alert[0] != '\0') printf("     see  %s in docs/operations/runbooks.md\n", text->alert);
     putchar('\n');
 }
@@ -436,7 +436,7 @@ static void print_findings(const struct doctor *d, const size_t *counts)
     for (enum level level = CRITICAL; level < LEVELS; level++)
         MAP_EACH(entry, &d->findings)
             if (((struct finding *)entry->value)->text->level == level) print_finding(d, entry->value);
-    MAP_EACH(entry, &d->unseen) printf("skipped   %s\n", entry->key);
+    MAP_EACH(entry, &d->skipped) printf("skipped   %s\n", entry->key);
     if (d->findings.count == 0) printf("no problems found");
     else printf("critical %zu, warning %zu, info %zu", counts[CRITICAL], counts[WARNING], counts[INFO]);
     printf(" (coordinators %llu, workers %llu, pipelines %llu)\n", (unsigned long long)d->members, (unsigned long long)d->workers,
@@ -445,18 +445,18 @@ static void print_findings(const struct doctor *d, const size_t *counts)
 
 static void put_finding(struct json_writer *w, const struct doctor *d, const struct finding *finding)
 {
-    OWNED(text_builder) mend = { 0 };
-    append_mend(&mend, d, finding);
+    OWNED(text_builder) fix = { 0 };
+    append_fix(&fix, d, finding);
     json_begin_object(w);
     json_field_cstr(w, "kind", finding->text->name);
     json_field_cstr(w, "level", level_names[finding->text->level]);
-    json_field_cstr(w, "what", finding->text->what);
+    json_field_cstr(w, "what", finding->text->problem);
     json_field_cstr(w, "cause", finding->cause);
     json_field_array(w, "subjects");
     MAP_EACH(entry, &finding->subjects) json_put_cstr(w, entry->key);
     json_end_array(w);
-    json_field_cstr(w, "users", finding->text->users);
-    json_field_text(w, "mend", text_builder_view(&mend));
+    json_field_cstr(w, "users", finding->text->impact);
+    json_field_text(w, "mend", text_builder_view(&fix));
     json_field_cstr(w, "alert", finding->text->alert[0] == '\0' ? NULL : finding->text->alert);
     json_end_object(w);
 }
@@ -472,7 +472,7 @@ static void print_json(const struct doctor *d)
             if (((struct finding *)entry->value)->text->level == level) put_finding(&w, d, entry->value);
     json_end_array(&w);
     json_field_array(&w, "not_seen");
-    MAP_EACH(entry, &d->unseen) json_put_cstr(&w, entry->key);
+    MAP_EACH(entry, &d->skipped) json_put_cstr(&w, entry->key);
     json_end_array(&w);
     json_end_object(&w);
     puts(text_builder_cstr(&out));
@@ -492,38 +492,38 @@ static void doctor_free(struct doctor *d)
     }
     free(d->nodes);
     map_free(&d->findings);
-    map_free(&d->unseen);
+    map_free(&d->skipped);
 }
 
-static int work(struct client *client, char *const *arguments)
+static int execute(struct client *client, char *const *arguments)
 {
     struct doctor *d = container_of(client->options, struct doctor, options);
-    OWNED(client_answer) members = { 0 };
+    OWNED(client_response) members = { 0 };
     size_t counts[LEVELS] = { 0 };
     (void)arguments;
     d->client = client;
-    int exit_code = client_do(client, HTTP_GET, "/members", NULL, &members);
-    if (exit_code != EXIT_DONE) return exit_code;
-    d->has_looked = true;
-    d->join = client->options->servers.items[client->server_at];
-    look_at_members(d, members.json);
-    look_at_keys(d, members.json);
-    look_at_workers(d, version_of_leader(members.json));
-    look_at_pipelines(d);
-    look_at_counts(d);
-    ask_nodes(d);
+    int exit_code = client_call_checked(client, HTTP_GET, "/members", NULL, &members);
+    if (exit_code != EXIT_OK) return exit_code;
+    d->has_run = true;
+    d->coordinator_url = client->options->servers.items[client->server_index];
+    check_members(d, members.json);
+    check_authentication(d, members.json);
+    check_workers(d, version_of_leader(members.json));
+    check_pipelines(d);
+    check_counters(d);
+    probe_nodes(d);
     MAP_EACH(entry, &d->findings) counts[((struct finding *)entry->value)->text->level]++;
     if (client_is_json_output(client)) print_json(d);
     else print_findings(d, counts);
     doctor_free(d);
-    return counts[CRITICAL] + counts[WARNING] > 0 ? EXIT_FAILED : EXIT_DONE;
+    return counts[CRITICAL] + counts[WARNING] > 0 ? EXIT_FAILED : EXIT_OK;
 }
 
 int cmd_doctor(int argc, char **argv)
 {
-    static const struct client_command command = { .name = "doctor", .usage = "this command takes no arguments", .work = work };
+    static const struct client_command command = { .name = "doctor", .usage = "this command takes no arguments", .execute = execute };
     struct doctor doctor = { 0 };
     int exit_code = client_run(&command, &doctor, argc, argv);
     /* Use a distinct exit code if the checks could not run, so that scripts do not mistake this for a result. */
-    return exit_code == EXIT_DONE || doctor.has_looked ? exit_code : EXIT_USAGE;
+    return exit_code == EXIT_OK || doctor.has_run ? exit_code : EXIT_USAGE;
 }

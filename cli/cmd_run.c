@@ -60,13 +60,13 @@ static void on_signal(void *arg, int signal_number)
     struct run *run = arg;
     (void)signal_number;
     if (run->is_stopping) _exit(EXIT_FAILED); /* Exit immediately on the second signal. */
-    run_stop(run, EXIT_DONE);
+    run_stop(run, EXIT_OK);
 }
 
 /* ---- Startup ---- */
-static int run_start(struct run *run, const struct run_options *given, const struct program_file *file)
+static int run_start(struct run *run, const struct run_options *flags, const struct program_file *file)
 {
-    struct host_options options = { .worker_id = "run", .workdir = given->workdir, .secrets_dir = given->secrets_dir, .link = HOST_LINK_STANDALONE,
+    struct host_options options = { .worker_id = "run", .workdir = flags->workdir, .secrets_dir = flags->secrets_dir, .link = HOST_LINK_STANDALONE,
                                     .files = &file->imports, .is_local = true, .events = { .self = run, .on_state = on_state } };
     struct run_assignment spec = { .pipeline_id = run->pipeline_id, .group = "", .name = "run", .epoch = 1, .source = file->files[0].source.data };
     int rc = host_open(&run->host, net_loop_uv(run->loop), &options);
@@ -79,7 +79,7 @@ static int configure_log(const struct run_options *options)
     if (!log_format_parse(options->log_format, &log.format)) return command_usage("run", "--log-format must be text or json");
     if (!log_level_parse(options->log_level, &log.level)) return command_usage("run", "--log-level must be error, warn, info or debug");
     log_configure(&log);
-    return EXIT_DONE;
+    return EXIT_OK;
 }
 static int run_program(const struct program_file *file, const struct run_options *options)
 {
@@ -119,7 +119,7 @@ static int run(const struct run_options *options)
     if (file.pipeline != NULL && !has_source(file.program)) {
         puts("No stream has a source, so the program would receive no events. Add .from(connector, topic: \"...\"), or test the program with"
              " perun simulate.");
-        exit_code = EXIT_DONE;
+        exit_code = EXIT_OK;
     } else if (file.pipeline != NULL) {
         exit_code = run_program(&file, options);
     }
@@ -129,11 +129,11 @@ int cmd_run(int argc, char **argv)
 {
     struct run_options options = { 0 };
     OWNED(option_rest) rest = { 0 };
-    int exit_code = EXIT_DONE;
+    int exit_code = EXIT_OK;
     if (!command_options("run", option_rows, ARRAY_COUNT(option_rows), &options, argc, argv, &rest, &exit_code)) return exit_code;
     if (rest.positional_count > 0) exit_code = command_usage("run", "unexpected argument '%s'", rest.positional[0]);
     else if ((options.file == NULL) == (options.text == NULL)) exit_code = command_usage("run", "specify exactly one of --file and --text");
-    else if ((exit_code = configure_log(&options)) == EXIT_DONE) exit_code = run(&options);
+    else if ((exit_code = configure_log(&options)) == EXIT_OK) exit_code = run(&options);
     options_free(option_rows, ARRAY_COUNT(option_rows), &options);
     return exit_code;
 }

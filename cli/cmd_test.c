@@ -22,7 +22,7 @@
 #include "common/base/mem.h"
 
 /* Prefix of a comment at the top of an events file that passes extra flags to simulate. */
-#define FLAGS "# simulate: "
+#define FLAGS_PREFIX "# simulate: "
 #define ARGUMENTS_MAX 64u
 #define LINES_SHOWN 5u /* Maximum number of lines printed for each side of a diff. */
 
@@ -30,7 +30,7 @@ struct test_options {
     bool is_update;
     char *junit;
     char *flags;
-    struct known_options known;
+    struct known_connectors_options known;
 };
 static const struct option option_rows[] = {
     OPTION_ROW(struct test_options, is_update, "update|u", BOOL, "false", "overwrite the .out files with the actual output")
@@ -46,7 +46,7 @@ struct test {
     char *events; /* Path of the events file, or NULL if the program is only compiled. */
     char *expected; /* Path of the .out file, or NULL if there is no events file. */
     double seconds;
-    struct text_builder wrong; /* Failure report. Empty if the test passed. */
+    struct text_builder failure; /* Failure report. Empty if the test passed. */
 };
 struct tests {
     struct test *items;
@@ -57,33 +57,33 @@ struct tests {
 /* ---- Test discovery ---- */
 static bool exists(const char *path)
 {
-    struct stat about;
-    return stat(path, &about) == 0 && S_ISREG(about.st_mode);
+    struct stat info;
+    return stat(path, &info) == 0 && S_ISREG(info.st_mode);
 }
-static char *with_ending(struct text stem, const char *ending)
+static char *with_suffix(struct text stem, const char *suffix)
 {
     struct text_builder path = { 0 };
     text_append(&path, stem);
-    text_append_cstr(&path, ending);
+    text_append_cstr(&path, suffix);
     return text_builder_take(&path);
 }
-static struct text without_ending(const char *path)
+static struct text without_extension(const char *path)
 {
     return text_slice(path, (size_t)(strrchr(path, '.') - path));
 }
-static void add(struct tests *tests, char *program, const char *events)
+static void add_test(struct tests *tests, char *program, const char *events)
 {
     tests->items = mem_realloc_array(tests->items, tests->count + 1, sizeof *tests->items);
     tests->items[tests->count++] = (struct test){ .program = program, .events = events == NULL ? NULL : mem_strdup(events),
-                                                  .expected = events == NULL ? NULL : with_ending(without_ending(events), ".out") };
+                                                  .expected = events == NULL ? NULL : with_suffix(without_extension(events), ".out") };
 }
 /* Returns the path of the program for an events file, or NULL if there is none. For hot.night.evt, tries hot.night.vpl
  * and then hot.vpl. The caller frees the result. */
-static char *program_of(const char *events)
+static char *find_program(const char *events)
 {
-    struct text stem = without_ending(events);
+    struct text stem = without_extension(events);
     while (stem.length > 0 && stem.data[stem.length - 1] != '/') {
-        char *program = with_ending(stem, ".vpl");
+        char *program = with_suffix(stem, ".vpl");
         if (exists(program)) return program;
         free(program);
         do stem.length--;
@@ -91,15 +91,15 @@ static char *program_of(const char *events)
     }
     return NULL;
 }
-static int is_wanted(const struct dirent *entry)
+static int is_visible(const struct dirent *entry)
 {
     return entry->d_name[0] != '.';
 }
-static struct dirent **names_in(const char *folder, int *count)
+static struct dirent **list_directory(const char *directory, int *count)
 {
     struct dirent **names = NULL;
-    *count = scandir(folder, &names, is_wanted, alphasort);
-    if (*count < 0) fprintf(stderr, "perun test: %s: %s\n", folder, strerror(errno));
+    *count = scandir(directory, &names, is_visible, alphasort);
+    if (*count < 0) fprintf(stderr, "perun test: %s: %s\n", directory, strerror(errno));
     return names;
 }
 static void free_names(struct dirent **names, int count)
@@ -108,66 +108,66 @@ static void free_names(struct dirent **names, int count)
     free(names);
 }
 /* Adds a test for each events file that belongs to `program`. Returns true if any were found. */
-static bool add_tests_of(struct tests *tests, const char *program, struct dirent **names, int count)
+static bool add_program_tests(struct tests *tests, const char *program, struct dirent **names, int count)
 {
     const char *slash = strrchr(program, '/');
-    struct text stem = without_ending(program), folder = text_slice(program, slash == NULL ? 0 : (size_t)(slash + 1 - program));
+    struct text stem = without_extension(program), directory = text_slice(program, slash == NULL ? 0 : (size_t)(slash + 1 - program));
     size_t before = tests->count;
     for (int i = 0; i < count; i++) {
-        struct text name = text_of(names[i]->d_name), own = text_slice(stem.data + folder.length, stem.length - folder.length);
-        bool is_near = name.length > own.length && text_equal(text_slice(name.data, own.length), own) && text_ends_with(name, ".evt");
-        if (!is_near) continue;
-        char *events = with_ending(folder, names[i]->d_name), *of = program_of(events);
-        if (of != NULL && strcmp(of, program) == 0) add(tests, mem_strdup(program), events);
-        free(of);
+        struct text name = text_of(names[i]->d_name), base_name = text_slice(stem.data + directory.length, stem.length - directory.length);
+        bool is_candidate = name.length > base_name.length && text_equal(text_slice(name.data, base_name.length), base_name) && text_ends_with(name, ".evt");
+        if (!is_candidate) continue;
+        char *events = with_suffix(directory, names[i]->d_name), *owner = find_program(events);
+        if (owner != NULL && strcmp(owner, program) == 0) add_test(tests, mem_strdup(program), events);
+        free(owner);
         free(events);
     }
     return tests->count > before;
 }
-static void find(struct tests *tests, const char *path);
+static void find_tests(struct tests *tests, const char *path);
 
-static void find_in_folder(struct tests *tests, const char *folder)
+static void find_in_directory(struct tests *tests, const char *directory)
 {
     int count;
-    struct dirent **names = names_in(folder, &count);
+    struct dirent **names = list_directory(directory, &count);
     tests->is_incomplete |= count < 0;
     for (int i = 0; i < count; i++) {
         struct text_builder path = { 0 };
-        struct stat about;
-        text_append_format(&path, "%s%s%s", strcmp(folder, ".") == 0 ? "" : folder, strcmp(folder, ".") == 0 || text_ends_with(text_of(folder), "/") ? "" : "/",
+        struct stat info;
+        text_append_format(&path, "%s%s%s", strcmp(directory, ".") == 0 ? "" : directory, strcmp(directory, ".") == 0 || text_ends_with(text_of(directory), "/") ? "" : "/",
                            names[i]->d_name);
         const char *at = text_builder_cstr(&path);
         bool is_program = text_ends_with(text_of(at), ".vpl");
-        if (is_program && !add_tests_of(tests, at, names, count)) add(tests, mem_strdup(at), NULL);
+        if (is_program && !add_program_tests(tests, at, names, count)) add_test(tests, mem_strdup(at), NULL);
         /* Do not follow symbolic links, which could form a cycle. */
-        else if (!is_program && lstat(at, &about) == 0 && S_ISDIR(about.st_mode)) find_in_folder(tests, at);
+        else if (!is_program && lstat(at, &info) == 0 && S_ISDIR(info.st_mode)) find_in_directory(tests, at);
         text_builder_free(&path);
     }
     free_names(names, count);
 }
-static void find_of_program(struct tests *tests, const char *program)
+static void find_program_tests(struct tests *tests, const char *program)
 {
     const char *slash = strrchr(program, '/');
-    char *folder = slash == NULL ? mem_strdup(".") : mem_strndup(program, (size_t)(slash + 1 - program));
+    char *directory = slash == NULL ? mem_strdup(".") : mem_strndup(program, (size_t)(slash + 1 - program));
     int count;
-    struct dirent **names = names_in(folder, &count);
-    if (!add_tests_of(tests, program, names, count)) add(tests, mem_strdup(program), NULL);
+    struct dirent **names = list_directory(directory, &count);
+    if (!add_program_tests(tests, program, names, count)) add_test(tests, mem_strdup(program), NULL);
     free_names(names, count);
-    free(folder);
+    free(directory);
 }
-static void find(struct tests *tests, const char *path)
+static void find_tests(struct tests *tests, const char *path)
 {
-    struct stat about;
+    struct stat info;
     char *program = NULL;
-    if (stat(path, &about) != 0) {
+    if (stat(path, &info) != 0) {
         fprintf(stderr, "perun test: %s: %s\n", path, strerror(errno));
         tests->is_incomplete = true;
-    } else if (S_ISDIR(about.st_mode)) {
-        find_in_folder(tests, path);
+    } else if (S_ISDIR(info.st_mode)) {
+        find_in_directory(tests, path);
     } else if (text_ends_with(text_of(path), ".vpl")) {
-        find_of_program(tests, path);
-    } else if (text_ends_with(text_of(path), ".evt") && (program = program_of(path)) != NULL) {
-        add(tests, program, path);
+        find_program_tests(tests, path);
+    } else if (text_ends_with(text_of(path), ".evt") && (program = find_program(path)) != NULL) {
+        add_test(tests, program, path);
     } else {
         fprintf(stderr, "perun test: %s: expected a .vpl file, an .evt file next to its program, or a directory\n", path);
         tests->is_incomplete = true;
@@ -188,7 +188,7 @@ static void add_arguments(struct arguments *to, struct text words)
         if (text_trim(word).length > 0) to->items[to->count++] = mem_strndup(text_trim(word).data, text_trim(word).length);
     }
 }
-static void add_arguments_of_events(struct arguments *to, const char *path)
+static void add_flags_from_events(struct arguments *to, const char *path)
 {
     OWNED(text_builder) events = { 0 };
     if (input_read(path, INPUT_BYTES_MAX, &events) != 0) return;
@@ -198,95 +198,95 @@ static void add_arguments_of_events(struct arguments *to, const char *path)
         (void)text_cut(rest, '\n', &line, &rest);
         bool is_comment = text_trim(line).length == 0 || text_starts_with(line, "#") || text_starts_with(line, "//");
         if (!is_comment) return;
-        if (text_starts_with(line, FLAGS)) add_arguments(to, text_slice(line.data + sizeof FLAGS - 1, line.length - (sizeof FLAGS - 1)));
+        if (text_starts_with(line, FLAGS_PREFIX)) add_arguments(to, text_slice(line.data + sizeof FLAGS_PREFIX - 1, line.length - (sizeof FLAGS_PREFIX - 1)));
     }
 }
-static int open_memory(void)
+static int open_memfd(void)
 {
     int fd = memfd_create("perun-test", MFD_CLOEXEC);
     INVARIANT(fd >= 0);
     return fd;
 }
-static void read_memory(int fd, struct text_builder *out)
+static void read_memfd(int fd, struct text_builder *out)
 {
     OWNED(text_builder) why = { 0 };
     (void)lseek(fd, 0, SEEK_SET);
     int rc = file_read(fd, SIZE_MAX / 2, out, &why);
     INVARIANT(rc == 0);
 }
-static int simulate_apart(struct arguments *arguments, const struct simulated *as, struct text_builder *out, struct text_builder *said)
+static int simulate_in_child(struct arguments *arguments, const struct simulate_context *context, struct text_builder *out, struct text_builder *messages)
 {
-    int stdout_fd = open_memory(), stderr_fd = open_memory(), status = 0;
+    int stdout_fd = open_memfd(), stderr_fd = open_memfd(), status = 0;
     (void)fflush(NULL);
     pid_t child = fork();
     if (child == 0) {
         (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
         (void)dup2(stdout_fd, STDOUT_FILENO);
         (void)dup2(stderr_fd, STDERR_FILENO);
-        exit(simulate_with(arguments->count, arguments->items, as));
+        exit(simulate_with(arguments->count, arguments->items, context));
     }
     while (child > 0 && waitpid(child, &status, 0) < 0 && errno == EINTR) continue;
-    read_memory(stdout_fd, out);
-    read_memory(stderr_fd, said);
-    if (child < 0) text_append_format(said, "cannot start a process: %s\n", strerror(errno));
-    else if (WIFSIGNALED(status)) text_append_format(said, "terminated by signal %d\n", WTERMSIG(status));
+    read_memfd(stdout_fd, out);
+    read_memfd(stderr_fd, messages);
+    if (child < 0) text_append_format(messages, "cannot start a process: %s\n", strerror(errno));
+    else if (WIFSIGNALED(status)) text_append_format(messages, "terminated by signal %d\n", WTERMSIG(status));
     return child > 0 && WIFEXITED(status) ? WEXITSTATUS(status) : EXIT_FAILED;
 }
 
 /* ---- Failure reports ---- */
 /* Appends the simulation's stderr output to the failure report. */
-static void add_said(struct text_builder *wrong, struct text said)
+static void add_messages(struct text_builder *failure, struct text messages)
 {
     struct text line;
-    while (said.length > 0) {
-        (void)text_cut(said, '\n', &line, &said);
-        if (line.length > 0) text_append_format(wrong, "  %.*s\n", TEXT_ARGS(line));
+    while (messages.length > 0) {
+        (void)text_cut(messages, '\n', &line, &messages);
+        if (line.length > 0) text_append_format(failure, "  %.*s\n", TEXT_ARGS(line));
     }
 }
-static void add_lines(struct text_builder *wrong, const char *what, const struct text *lines, size_t count)
+static void add_lines(struct text_builder *failure, const char *marker, const struct text *lines, size_t count)
 {
-    for (size_t i = 0; i < count && i < LINES_SHOWN; i++) text_append_format(wrong, "  %s %.*s\n", what, TEXT_ARGS(lines[i]));
-    if (count > LINES_SHOWN) text_append_format(wrong, "  %s %zu more\n", what, count - LINES_SHOWN);
+    for (size_t i = 0; i < count && i < LINES_SHOWN; i++) text_append_format(failure, "  %s %.*s\n", marker, TEXT_ARGS(lines[i]));
+    if (count > LINES_SHOWN) text_append_format(failure, "  %s %zu more\n", marker, count - LINES_SHOWN);
 }
 /* Appends the differing lines to the failure report, omitting the common prefix and suffix. */
-static void add_difference(struct text_builder *wrong, const char *path, struct text expected, struct text got)
+static void add_difference(struct text_builder *failure, const char *path, struct text expected, struct text actual)
 {
-    struct line_list a = lines_of(expected), b = lines_of(got);
-    struct same_ends same = lines_same_ends(a, b);
-    text_append_format(wrong, "  %s:%zu: output differs (- expected, + actual)\n", path, same.head + 1);
-    add_lines(wrong, "-", a.items + same.head, a.count - same.head - same.tail);
-    add_lines(wrong, "+", b.items + same.head, b.count - same.head - same.tail);
+    struct line_list a = line_list_split(expected), b = line_list_split(actual);
+    struct common_ends same = line_list_common_ends(a, b);
+    text_append_format(failure, "  %s:%zu: output differs (- expected, + actual)\n", path, same.head + 1);
+    add_lines(failure, "-", a.items + same.head, a.count - same.head - same.tail);
+    add_lines(failure, "+", b.items + same.head, b.count - same.head - same.tail);
     free(a.items);
     free(b.items);
 }
-static void write_expected(struct test *test, struct text got)
+static void write_expected(struct test *test, struct text actual)
 {
     FILE *file = fopen(test->expected, "we");
-    bool is_written = file != NULL && fwrite(got.data, 1, got.length, file) == got.length;
+    bool is_written = file != NULL && fwrite(actual.data, 1, actual.length, file) == actual.length;
     if (file != NULL) is_written &= fclose(file) == 0;
     if (is_written) printf("wrote %s\n", test->expected);
-    else text_append_format(&test->wrong, "  %s: %s\n", test->expected, strerror(errno));
+    else text_append_format(&test->failure, "  %s: %s\n", test->expected, strerror(errno));
 }
 /* Reruns the test with --why and appends the reasons for the first few events that were filtered out, for example "t >
  * 80 is false (t = 72)". */
-static void add_reasons(struct text_builder *wrong, struct arguments *arguments, const struct simulated *as)
+static void add_reasons(struct text_builder *failure, struct arguments *arguments, const struct simulate_context *context)
 {
-    OWNED(text_builder) out = { 0 }, said = { 0 };
-    struct text line, fate, reason, rest;
+    OWNED(text_builder) out = { 0 }, messages = { 0 };
+    struct text line, outcome, reason, rest;
     arguments->items[arguments->count++] = mem_strdup("--why");
-    (void)simulate_apart(arguments, as, &out, &said);
-    rest = text_builder_view(&said);
+    (void)simulate_in_child(arguments, context, &out, &messages);
+    rest = text_builder_view(&messages);
     for (uint32_t shown = 0; rest.length > 0 && shown < LINES_SHOWN;) {
         (void)text_cut(rest, '\n', &line, &rest);
-        if (!text_starts_with(line, "event ") || !text_cut(line, ':', &fate, &reason) || !text_cut(reason, ':', &fate, &reason)) continue;
+        if (!text_starts_with(line, "event ") || !text_cut(line, ':', &outcome, &reason) || !text_cut(reason, ':', &outcome, &reason)) continue;
         /* Skip events that produced output and were not filtered out by any stream. */
-        if (text_is(fate, " out") && memchr(reason.data, ';', reason.length) == NULL) continue;
-        text_append_format(wrong, "  %.*s\n", TEXT_ARGS(line));
+        if (text_is(outcome, " out") && memchr(reason.data, ';', reason.length) == NULL) continue;
+        text_append_format(failure, "  %.*s\n", TEXT_ARGS(line));
         shown++;
     }
 }
 /* Converts CRLF to LF and adds a final newline, because editors and version control may change line endings. */
-static void end_lines_alike(struct text_builder *text)
+static void normalize_line_endings(struct text_builder *text)
 {
     size_t to = 0;
     for (size_t i = 0; i < text->length; i++)
@@ -296,50 +296,50 @@ static void end_lines_alike(struct text_builder *text)
 }
 /* Compares the output with the .out file, or rewrites that file with --update. Returns true only if the contents
  * differ. */
-static bool judge(struct test *test, struct text got, struct text said, bool is_update)
+static bool compare_output(struct test *test, struct text actual, struct text messages, bool is_update)
 {
     OWNED(text_builder) expected = { 0 };
     bool has_expected = test->events != NULL && exists(test->expected);
     if (test->events == NULL) return false;
     if (has_expected && !is_update && input_read(test->expected, INPUT_BYTES_MAX, &expected) != 0) {
-        text_append_format(&test->wrong, "  cannot read %s\n", test->expected);
+        text_append_format(&test->failure, "  cannot read %s\n", test->expected);
         return false;
     }
-    end_lines_alike(&expected);
-    if (has_expected && !is_update && text_equal(text_builder_view(&expected), got)) return false;
+    normalize_line_endings(&expected);
+    if (has_expected && !is_update && text_equal(text_builder_view(&expected), actual)) return false;
     if (is_update) {
-        write_expected(test, got);
+        write_expected(test, actual);
     } else if (!has_expected) {
-        text_append_format(&test->wrong, "  %s is missing; use --update to create it from the actual output\n", test->expected);
+        text_append_format(&test->failure, "  %s is missing; use --update to create it from the actual output\n", test->expected);
     } else {
-        add_difference(&test->wrong, test->expected, text_builder_view(&expected), got);
-        add_said(&test->wrong, said);
+        add_difference(&test->failure, test->expected, text_builder_view(&expected), actual);
+        add_messages(&test->failure, messages);
         return true;
     }
     return false;
 }
-static void run(struct test *test, const struct test_options *options, const struct simulated *as)
+static void run(struct test *test, const struct test_options *options, const struct simulate_context *context)
 {
-    OWNED(text_builder) out = { 0 }, said = { 0 };
+    OWNED(text_builder) out = { 0 }, messages = { 0 };
     struct arguments arguments = { 0 };
     add_arguments(&arguments, TEXT("--topic"));
-    if (test->events != NULL) add_arguments_of_events(&arguments, test->events);
+    if (test->events != NULL) add_flags_from_events(&arguments, test->events);
     add_arguments(&arguments, text_of(options->flags));
     arguments.items[arguments.count++] = mem_strdup("--program");
     arguments.items[arguments.count++] = mem_strdup(test->program);
     arguments.items[arguments.count++] = mem_strdup("--events");
     arguments.items[arguments.count++] = mem_strdup(test->events == NULL ? "/dev/null" : test->events);
-    uint64_t began_ns = clock_monotonic_ns();
-    int exit_code = simulate_apart(&arguments, as, &out, &said);
-    test->seconds = (double)(clock_monotonic_ns() - began_ns) / 1e9;
-    if (!options->is_update) end_lines_alike(&out); /* A raw payload may contain CRLF. */
-    if (exit_code != EXIT_DONE) add_said(&test->wrong, text_builder_view(&said));
-    else if (judge(test, text_builder_view(&out), text_builder_view(&said), options->is_update)) add_reasons(&test->wrong, &arguments, as);
+    uint64_t start_ns = clock_monotonic_ns();
+    int exit_code = simulate_in_child(&arguments, context, &out, &messages);
+    test->seconds = (double)(clock_monotonic_ns() - start_ns) / 1e9;
+    if (!options->is_update) normalize_line_endings(&out); /* A raw payload may contain CRLF. */
+    if (exit_code != EXIT_OK) add_messages(&test->failure, text_builder_view(&messages));
+    else if (compare_output(test, text_builder_view(&out), text_builder_view(&messages), options->is_update)) add_reasons(&test->failure, &arguments, context);
     for (int i = 0; i < arguments.count; i++) free(arguments.items[i]);
 }
 
 /* ---- Test results ---- */
-static const char *name_of(const struct test *test)
+static const char *test_name(const struct test *test)
 {
     return test->events == NULL ? test->program : test->events;
 }
@@ -366,31 +366,31 @@ static int write_junit(const char *path, const struct tests *tests, size_t faile
             fprintf(file, "<testcase time=\"%.3f\" classname=\"", test->seconds);
             put_escaped(file, text_of(test->program));
             fputs("\" name=\"", file);
-            put_escaped(file, text_of(name_of(test)));
+            put_escaped(file, text_of(test_name(test)));
             fputs("\">", file);
-            if (test->wrong.length > 0) fputs("<failure>", file);
-            put_escaped(file, text_builder_view(&test->wrong));
-            fputs(test->wrong.length > 0 ? "</failure></testcase>\n" : "</testcase>\n", file);
+            if (test->failure.length > 0) fputs("<failure>", file);
+            put_escaped(file, text_builder_view(&test->failure));
+            fputs(test->failure.length > 0 ? "</failure></testcase>\n" : "</testcase>\n", file);
         }
         fputs("</testsuite>\n", file);
     }
-    if (file != NULL && fclose(file) == 0) return EXIT_DONE;
+    if (file != NULL && fclose(file) == 0) return EXIT_OK;
     fprintf(stderr, "perun test: %s: %s\n", path, strerror(errno));
     return EXIT_FAILED;
 }
-static int run_all(struct tests *tests, const struct test_options *options, const struct simulated *as)
+static int run_all(struct tests *tests, const struct test_options *options, const struct simulate_context *context)
 {
     size_t failed = 0;
-    int exit_code = tests->is_incomplete ? EXIT_FAILED : EXIT_DONE;
+    int exit_code = tests->is_incomplete ? EXIT_FAILED : EXIT_OK;
     for (size_t i = 0; i < tests->count; i++) {
         struct test *test = &tests->items[i];
-        run(test, options, as);
-        failed += test->wrong.length > 0;
-        if (test->wrong.length > 0) printf("FAIL %s\n%s", name_of(test), text_builder_cstr(&test->wrong));
-        else printf("ok   %s%s\n", name_of(test), test->events == NULL ? " (compiled only, no events file)" : "");
+        run(test, options, context);
+        failed += test->failure.length > 0;
+        if (test->failure.length > 0) printf("FAIL %s\n%s", test_name(test), text_builder_cstr(&test->failure));
+        else printf("ok   %s%s\n", test_name(test), test->events == NULL ? " (compiled only, no events file)" : "");
     }
     printf("%zu passed, %zu failed\n", tests->count - failed, failed);
-    if (options->junit != NULL && write_junit(options->junit, tests, failed) != EXIT_DONE) exit_code = EXIT_FAILED;
+    if (options->junit != NULL && write_junit(options->junit, tests, failed) != EXIT_OK) exit_code = EXIT_FAILED;
     return failed > 0 ? EXIT_FAILED : exit_code;
 }
 
@@ -398,19 +398,19 @@ static int run_all(struct tests *tests, const struct test_options *options, cons
 static int test_files(const struct test_options *options, const struct option_rest *rest)
 {
     OWNED(known_connectors) known = { 0 };
-    struct simulated as = { 0 };
+    struct simulate_context context = { 0 };
     struct tests tests = { 0 };
-    int exit_code = known_connectors_load(&known, &options->known, &as.vpl);
-    if (exit_code != EXIT_DONE) return exit_code;
-    for (size_t i = 0; i < rest->positional_count; i++) find(&tests, rest->positional[i]);
-    if (rest->positional_count == 0) find(&tests, ".");
+    int exit_code = known_connectors_load(&known, &options->known, &context.vpl);
+    if (exit_code != EXIT_OK) return exit_code;
+    for (size_t i = 0; i < rest->positional_count; i++) find_tests(&tests, rest->positional[i]);
+    if (rest->positional_count == 0) find_tests(&tests, ".");
     if (tests.count == 0 && !tests.is_incomplete) fprintf(stderr, "perun test: no programs (*.vpl) found\n");
-    exit_code = tests.count == 0 ? EXIT_FAILED : run_all(&tests, options, &as);
+    exit_code = tests.count == 0 ? EXIT_FAILED : run_all(&tests, options, &context);
     for (size_t i = 0; i < tests.count; i++) {
         free(tests.items[i].program);
         free(tests.items[i].events);
         free(tests.items[i].expected);
-        text_builder_free(&tests.items[i].wrong);
+        text_builder_free(&tests.items[i].failure);
     }
     free(tests.items);
     return exit_code;
@@ -419,7 +419,7 @@ int cmd_test(int argc, char **argv)
 {
     struct test_options options = { 0 };
     OWNED(option_rest) rest = { 0 };
-    int exit_code = EXIT_DONE;
+    int exit_code = EXIT_OK;
     if (!command_options("test", option_rows, ARRAY_COUNT(option_rows), &options, argc, argv, &rest, &exit_code)) return exit_code;
     exit_code = test_files(&options, &rest);
     options_free(option_rows, ARRAY_COUNT(option_rows), &options);

@@ -22,9 +22,9 @@ static const struct option option_rows[] = {
 
 static int read_counters(struct rates *rates, struct client *client)
 {
-    OWNED(client_answer) answer = { 0 };
-    int exit_code = client_do(client, HTTP_GET, "/metrics", NULL, &answer);
-    if (exit_code == EXIT_DONE) rates_take(rates, answer.json, clock_monotonic_ms());
+    OWNED(client_response) response = { 0 };
+    int exit_code = client_call_checked(client, HTTP_GET, "/metrics", NULL, &response);
+    if (exit_code == EXIT_OK) rates_add_sample(rates, response.json, clock_monotonic_ms());
     return exit_code;
 }
 
@@ -32,91 +32,91 @@ static int read_counters(struct rates *rates, struct client *client)
 static int print_once(struct client *client, const struct top_options *options)
 {
     OWNED(rates) rates = { 0 };
-    OWNED(picture) picture = { 0 };
+    OWNED(cluster_view) cluster = { 0 };
     OWNED(text_builder) out = { 0 };
-    struct picture_window window = { .columns = SIZE_MAX, .only = "", .chosen = "" };
+    struct view_window window = { .columns = SIZE_MAX, .filter = "", .selected = "" };
     if (isatty(STDOUT_FILENO)) screen_size(&window.rows, &window.columns);
     window.rows = SIZE_MAX;
     int exit_code = read_counters(&rates, client);
-    if (exit_code != EXIT_DONE) return exit_code;
-    if (rates.counted.count > 0) client_pause(client, (uint64_t)(options->interval * 1000));
+    if (exit_code != EXIT_OK) return exit_code;
+    if (rates.series.count > 0) client_pause(client, (uint64_t)(options->interval * 1000));
     exit_code = read_counters(&rates, client);
-    if (exit_code == EXIT_DONE) exit_code = picture_read(&picture, client);
-    if (exit_code != EXIT_DONE) return exit_code;
-    picture_update(&picture, &rates);
-    picture_ask_stops(&picture, client, &window);
-    picture_write(&picture, &window, &out);
+    if (exit_code == EXIT_OK) exit_code = cluster_view_load(&cluster, client);
+    if (exit_code != EXIT_OK) return exit_code;
+    cluster_view_update(&cluster, &rates);
+    cluster_view_fetch_top_filters(&cluster, client, &window);
+    cluster_view_render(&cluster, &window, &out);
     fputs(text_builder_cstr(&out), stdout);
-    return EXIT_DONE;
+    return EXIT_OK;
 }
 
 /* ---- Keyboard input ---- */
-#define KEY_MS 100u /* Keyboard polling interval. */
+#define KEY_POLL_MS 100u /* Keyboard polling interval. */
 #define KEY_ESCAPE 27
 #define KEY_DELETE 127
 
-struct view {
-    bool is_left, is_held, is_typing, is_moving, is_tracing, has_help;
-    char chosen[2 * LIMIT_NAME_BYTES_MAX + 16]; /* The selected pipeline, as "group/pipeline". */
-    char only[64]; /* Show only pipelines whose name contains this string or whose worker has this id. */
+struct ui {
+    bool should_exit, is_paused, is_typing, is_moving, is_tracing, shows_help;
+    char selected[2 * LIMIT_NAME_BYTES_MAX + 16]; /* The selected pipeline, as "group/pipeline". */
+    char filter[64]; /* Show only pipelines whose name contains this string or whose worker has this id. */
     char target[64]; /* Worker to migrate the selected pipeline to. */
 };
 
-static void type(struct view *view, int key)
+static void edit_prompt(struct ui *ui, int key)
 {
-    char *text = view->is_moving ? view->target : view->only;
+    char *text = ui->is_moving ? ui->target : ui->filter;
     size_t length = strlen(text);
     bool is_end = key == '\n' || key == '\r';
     if (key == KEY_ESCAPE) text[0] = '\0';
     else if ((key == KEY_DELETE || key == '\b') && length > 0) text[length - 1] = '\0';
-    else if (key > ' ' && key < KEY_DELETE && length + 1 < sizeof view->only) text[length] = (char)key;
+    else if (key > ' ' && key < KEY_DELETE && length + 1 < sizeof ui->filter) text[length] = (char)key;
     if (!is_end && key != KEY_ESCAPE) return;
-    view->is_typing = false;
-    view->is_moving = view->is_left = view->is_moving && text[0] != '\0';
+    ui->is_typing = false;
+    ui->is_moving = ui->should_exit = ui->is_moving && text[0] != '\0';
 }
 
 /* Moves the selection up or down by one pipeline. Selects the first pipeline if none is selected. */
-static void choose(struct view *view, const struct picture *picture, bool is_below)
+static void move_selection(struct ui *ui, const struct cluster_view *cluster, bool is_down)
 {
-    const char *first = NULL, *before = NULL, *next = NULL;
-    for (size_t i = 0; i < picture->pipelines_count; i++) {
-        const char *path = picture->pipelines[i].path;
-        if (!picture_is_wanted(&picture->pipelines[i], view->only)) continue;
-        if (strcmp(path, view->chosen) == 0) next = is_below || before == NULL ? path : before;
-        else if (is_below && before != NULL && strcmp(before, view->chosen) == 0) next = path;
+    const char *first = NULL, *previous = NULL, *next = NULL;
+    for (size_t i = 0; i < cluster->pipelines_count; i++) {
+        const char *path = cluster->pipelines[i].path;
+        if (!view_pipeline_matches(&cluster->pipelines[i], ui->filter)) continue;
+        if (strcmp(path, ui->selected) == 0) next = is_down || previous == NULL ? path : previous;
+        else if (is_down && previous != NULL && strcmp(previous, ui->selected) == 0) next = path;
         if (first == NULL) first = path;
-        before = path;
+        previous = path;
     }
-    if (first != NULL) (void)snprintf(view->chosen, sizeof view->chosen, "%s", next == NULL ? first : next);
+    if (first != NULL) (void)snprintf(ui->selected, sizeof ui->selected, "%s", next == NULL ? first : next);
 }
 
-static void press(struct view *view, const struct picture *picture, int key)
+static void handle_key(struct ui *ui, const struct cluster_view *cluster, int key)
 {
-    bool is_enter = key == '\n' || key == '\r', had_help = view->has_help;
-    view->has_help = false;
-    if (!view->is_typing && !had_help && (is_enter || key == 'm') && view->chosen[0] == '\0') choose(view, picture, true);
-    if (view->is_typing) type(view, key);
-    else if (key == 'q') view->is_left = true;
+    bool is_enter = key == '\n' || key == '\r', had_help = ui->shows_help;
+    ui->shows_help = false;
+    if (!ui->is_typing && !had_help && (is_enter || key == 'm') && ui->selected[0] == '\0') move_selection(ui, cluster, true);
+    if (ui->is_typing) edit_prompt(ui, key);
+    else if (key == 'q') ui->should_exit = true;
     /* Escape sequence of an arrow key. */
-    else if (key == KEY_ESCAPE && screen_key() == '[') choose(view, picture, screen_key() == 'B');
+    else if (key == KEY_ESCAPE && screen_key() == '[') move_selection(ui, cluster, screen_key() == 'B');
     else if (had_help) return;
-    else if (is_enter && view->chosen[0] != '\0') view->is_left = view->is_tracing = true;
-    else if (key == 'm' && view->chosen[0] != '\0') view->is_typing = view->is_moving = true;
-    else if (key == 'p') view->is_held = !view->is_held;
-    else if (key == '?') view->has_help = true;
-    else if (key == '/') *view = (struct view){ .is_typing = true, .is_held = view->is_held };
+    else if (is_enter && ui->selected[0] != '\0') ui->should_exit = ui->is_tracing = true;
+    else if (key == 'm' && ui->selected[0] != '\0') ui->is_typing = ui->is_moving = true;
+    else if (key == 'p') ui->is_paused = !ui->is_paused;
+    else if (key == '?') ui->shows_help = true;
+    else if (key == '/') *ui = (struct ui){ .is_typing = true, .is_paused = ui->is_paused };
 }
 
-static const char *arrows(void) { return screen_has_symbols() ? "↑↓" : "^v"; }
+static const char *arrows(void) { return screen_has_unicode() ? "↑↓" : "^v"; }
 
-static void append_keys(const struct view *view, size_t columns, struct text_builder *out)
+static void append_key_hints(const struct ui *ui, size_t columns, struct text_builder *out)
 {
-    if (view->is_moving) text_append_format(out, "move to worker: %s_   (Enter: move, Esc: cancel)", view->target);
-    else if (view->is_typing) text_append_format(out, "find: %s_   (Enter: done, Esc: clear)", view->only);
-    if (view->is_typing) return;
-    if (view->only[0] != '\0') text_append_format(out, "filter: %s  ", view->only);
-    if (columns < PICTURE_NARROW_COLUMNS) text_append_format(out, "%s  / find  q quit", view->is_held ? "p resume" : "Enter trace");
-    else text_append_format(out, "%s select  Enter trace  m move  / find  p %s  ? help  q quit", arrows(), view->is_held ? "resume" : "pause");
+    if (ui->is_moving) text_append_format(out, "move to worker: %s_   (Enter: move, Esc: cancel)", ui->target);
+    else if (ui->is_typing) text_append_format(out, "find: %s_   (Enter: done, Esc: clear)", ui->filter);
+    if (ui->is_typing) return;
+    if (ui->filter[0] != '\0') text_append_format(out, "filter: %s  ", ui->filter);
+    if (columns < VIEW_NARROW_COLUMNS) text_append_format(out, "%s  / find  q quit", ui->is_paused ? "p resume" : "Enter trace");
+    else text_append_format(out, "%s select  Enter trace  m move  / find  p %s  ? help  q quit", arrows(), ui->is_paused ? "resume" : "pause");
 }
 
 static void append_help(struct text_builder *out)
@@ -127,26 +127,26 @@ static void append_help(struct text_builder *out)
                             "/      filter by name or worker\n"
                             "p      pause or resume\n"
                             "q      quit\n\n%s\n\npress any key to return\n", arrows(),
-                       screen_has_symbols() ? "● running  → migrating\n◷ waiting  ✕ failed or lost" : "* running  > migrating\n~ waiting  x failed or lost");
+                       screen_has_unicode() ? "● running  → migrating\n◷ waiting  ✕ failed or lost" : "* running  > migrating\n~ waiting  x failed or lost");
 }
 
 /* Waits for the next refresh. Returns early if a key is pressed. */
-static void wait_for_next(struct client *client, struct view *view, const struct picture *picture, uint64_t wait_ms)
+static void wait_for_refresh(struct client *client, struct ui *ui, const struct cluster_view *cluster, uint64_t wait_ms)
 {
     bool has_key = false;
     for (uint64_t left_ms = wait_ms; left_ms > 0 && !has_key;) {
-        uint64_t step_ms = left_ms < KEY_MS ? left_ms : KEY_MS;
+        uint64_t step_ms = left_ms < KEY_POLL_MS ? left_ms : KEY_POLL_MS;
         client_pause(client, step_ms);
-        for (int key; !view->is_left && (key = screen_key()) != 0; has_key = true) press(view, picture, key);
+        for (int key; !ui->should_exit && (key = screen_key()) != 0; has_key = true) handle_key(ui, cluster, key);
         left_ms -= step_ms;
     }
 }
 
 /* ---- Live updates: an event stream delivers counters and signals when to reload the cluster view ---- */
-#define SILENT_MS 5000u /* Reconnect after this much idle time. A healthy stream sends data every second. */
+#define STREAM_IDLE_MS 5000u /* Reconnect after this much idle time. A healthy stream sends data every second. */
 
 struct live {
-    struct picture picture;
+    struct cluster_view cluster;
     struct rates rates;
     struct event_stream stream;
     uint64_t applied_index; /* Used to detect cluster state changes that produce no event. */
@@ -160,11 +160,11 @@ static void on_event(void *arg, struct stream_event *event)
         uint64_t applied_index = json_u64_or(event->data, "applied_index", 0);
         live->has_changed |= applied_index != live->applied_index;
         live->applied_index = applied_index;
-        rates_take(&live->rates, event->data, clock_monotonic_ms());
-        picture_take_memory(&live->picture, json_get(event->data, "workers"));
+        rates_add_sample(&live->rates, event->data, clock_monotonic_ms());
+        cluster_view_set_memory(&live->cluster, json_get(event->data, "workers"));
     } else if (text_is(event->name, "members")) {
         live->has_changed |= json_text_or(event->data, "stale_since", NULL) != NULL;
-        picture_take_members(&live->picture, event->data);
+        cluster_view_set_members(&live->cluster, event->data);
         event->data = NULL;
     } else {
         live->has_changed = true;
@@ -174,51 +174,51 @@ static void on_event(void *arg, struct stream_event *event)
 /* Reloads the cluster view if needed and keeps the event stream open. Returns false if the reload fails. The stream
  * connects to the coordinator that served the reload, because that coordinator is reachable and most likely has a
  * leader. */
-static bool keep_up(struct live *live, struct client *client)
+static bool sync_cluster_view(struct live *live, struct client *client)
 {
     struct event_stream *stream = &live->stream;
-    bool is_silent = stream->call != NULL && clock_monotonic_ms() > stream->heard_ms + SILENT_MS;
+    bool is_idle = stream->call != NULL && clock_monotonic_ms() > stream->last_activity_ms + STREAM_IDLE_MS;
     bool is_refused = stream->call == NULL && stream->status != 0 && stream->status != 200;
-    if (is_silent || is_refused) client->server_at = (stream->server + 1) % client->options->servers.count;
-    if (stream->call != NULL && !is_silent && !live->has_changed && live->picture.stale_since[0] == '\0') return true;
+    if (is_idle || is_refused) client->server_index = (stream->server + 1) % client->options->servers.count;
+    if (stream->call != NULL && !is_idle && !live->has_changed && live->cluster.stale_since[0] == '\0') return true;
     live->has_changed = false;
-    if (picture_read(&live->picture, client) != EXIT_DONE) {
+    if (cluster_view_load(&live->cluster, client) != EXIT_OK) {
         live->has_changed = true;
         return false;
     }
-    if (is_refused) event_stream_print_refusal(stream, client);
-    if (is_silent || stream->server != client->server_at) event_stream_close(stream, client);
-    if (stream->call == NULL) event_stream_open(stream, client, client->server_at, "/events/stream?counters=true&members=true");
+    if (is_refused) event_stream_print_error(stream, client);
+    if (is_idle || stream->server != client->server_index) event_stream_close(stream, client);
+    if (stream->call == NULL) event_stream_open(stream, client, client->server_index, "/events/stream?counters=true&members=true");
     return true;
 }
 
 /* Refreshes the cluster view and appends the first error message, if any, to *reason. Keeps the previous view if no
  * coordinator responds. */
-static void look(struct live *live, struct client *client, const struct picture_window *window, struct text_builder *reason)
+static void refresh(struct live *live, struct client *client, const struct view_window *window, struct text_builder *reason)
 {
-    char *said = NULL;
+    char *messages = NULL;
     size_t length = 0;
     struct text first, others;
-    client->errors = open_memstream(&said, &length);
-    if (keep_up(live, client)) {
-        picture_update(&live->picture, &live->rates);
-        picture_ask_stops(&live->picture, client, window);
+    client->errors = open_memstream(&messages, &length);
+    if (sync_cluster_view(live, client)) {
+        cluster_view_update(&live->cluster, &live->rates);
+        cluster_view_fetch_top_filters(&live->cluster, client, window);
     }
     fclose(client->errors);
-    if (text_cut(text_slice(said, length), '\n', &first, &others)) screen_append_wrapped(reason, first, window->columns);
-    free(said);
+    if (text_cut(text_slice(messages, length), '\n', &first, &others)) screen_append_wrapped(reason, first, window->columns);
+    free(messages);
 }
 
 /* Runs `perun trace` or `perun migrate` on the selected pipeline, with the same coordinators and credentials. */
-static int go_on(const struct client_options *options, struct view *view)
+static int run_selected_action(const struct client_options *options, struct ui *ui)
 {
-    char *path = view->chosen;
+    char *path = ui->selected;
     struct text group, pipeline;
     (void)text_cut(text_of(path), '/', &group, &pipeline);
     path[group.length] = '\0';
     struct { const char *flag; char *value; } const flags[] = { { "--api-key", options->api_key }, { "--tls-ca-cert", options->tls_ca_cert },
         { "--tls-client-cert", options->tls_client_cert }, { "--tls-client-key", options->tls_client_key },
-        { "--to", view->is_moving ? view->target : NULL } };
+        { "--to", ui->is_moving ? ui->target : NULL } };
     char **arguments = mem_zalloc_array(2 + 2 * (options->servers.count + ARRAY_COUNT(flags)), sizeof *arguments);
     int count = 0;
     arguments[count++] = path;
@@ -232,40 +232,40 @@ static int go_on(const struct client_options *options, struct view *view)
         arguments[count++] = (char *)(uintptr_t)flags[i].flag;
         arguments[count++] = flags[i].value;
     }
-    int exit_code = view->is_moving ? cmd_migrate(count, arguments) : cmd_trace(count, arguments);
+    int exit_code = ui->is_moving ? cmd_migrate(count, arguments) : cmd_trace(count, arguments);
     free((void *)arguments);
     return exit_code;
 }
 
 /* Runs the interactive display until the user quits. If no coordinator is reachable, shows the error above the last
  * known view. */
-static int show(struct client *client, const struct top_options *options)
+static int run_interactive(struct client *client, const struct top_options *options)
 {
     struct live live = { .stream = { .on_event = on_event, .arg = &live } };
-    struct view view = { 0 };
+    struct ui ui = { 0 };
     screen_open();
-    while (!view.is_left) {
+    while (!ui.should_exit) {
         OWNED(text_builder) out = { 0 }, keys = { 0 };
-        struct picture_window window = { .only = view.only, .chosen = view.chosen };
+        struct view_window window = { .filter = ui.filter, .selected = ui.selected };
         screen_size(&window.rows, &window.columns);
-        append_keys(&view, window.columns, &keys);
-        window.keys = text_builder_cstr(&keys);
-        if (!view.is_held && !view.has_help) look(&live, client, &window, &out);
+        append_key_hints(&ui, window.columns, &keys);
+        window.key_hints = text_builder_cstr(&keys);
+        if (!ui.is_paused && !ui.shows_help) refresh(&live, client, &window, &out);
         for (size_t i = 0; i < out.length && window.rows > 0; i++) window.rows -= out.data[i] == '\n';
-        if (view.has_help) append_help(&out);
-        else picture_write(&live.picture, &window, &out);
+        if (ui.shows_help) append_help(&out);
+        else cluster_view_render(&live.cluster, &window, &out);
         screen_draw(text_builder_view(&out));
-        wait_for_next(client, &view, &live.picture, (uint64_t)(options->interval * 1000));
+        wait_for_refresh(client, &ui, &live.cluster, (uint64_t)(options->interval * 1000));
     }
     screen_close();
     event_stream_close(&live.stream, client);
-    picture_free(&live.picture);
+    cluster_view_free(&live.cluster);
     rates_free(&live.rates);
     client->errors = stderr;
-    return view.is_tracing || view.is_moving ? go_on(client->options, &view) : EXIT_DONE;
+    return ui.is_tracing || ui.is_moving ? run_selected_action(client->options, &ui) : EXIT_OK;
 }
 
-static int work(struct client *client, char *const *arguments)
+static int execute(struct client *client, char *const *arguments)
 {
     const struct top_options *options = container_of(client->options, struct top_options, client);
     (void)arguments;
@@ -274,12 +274,12 @@ static int work(struct client *client, char *const *arguments)
         return EXIT_USAGE;
     }
     if (!isatty(STDOUT_FILENO) || options->once) return print_once(client, options);
-    return show(client, options);
+    return run_interactive(client, options);
 }
 
 int cmd_top(int argc, char **argv)
 {
     static const struct client_command command = { .name = "top", .rows = option_rows, .rows_count = ARRAY_COUNT(option_rows),
-                                                   .usage = "this command takes no arguments", .work = work, .is_text = true };
+                                                   .usage = "this command takes no arguments", .execute = execute, .is_text_only = true };
     return client_run(&command, &(struct top_options){ 0 }, argc, argv);
 }

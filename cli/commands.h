@@ -7,11 +7,11 @@
 #include "common/base/options.h"
 
 enum exit_code {
-    EXIT_DONE = 0,
+    EXIT_OK = 0,
     EXIT_FAILED = 1, /* The request was rejected or the operation failed. */
     EXIT_USAGE = 2,
     EXIT_NO_COORDINATOR = 3,
-    EXIT_WAITED_IN_VAIN = 4,
+    EXIT_TIMEOUT = 4,
     EXIT_SUPERSEDED = 5,
     EXIT_DIFFERENT = 6 /* `perun diff` found changes. */
 };
@@ -26,7 +26,7 @@ enum exit_code {
 bool command_options(const char *command, const struct option *table, size_t count, void *target, int argc, char **argv,
                      struct option_rest *rest, int *exit_code);
 /* Handles --help for a command that has subcommands. Returns true if it printed the help. */
-bool command_words_help(const char *command, int argc, char **argv);
+bool command_subcommand_help(const char *command, int argc, char **argv);
 /* Prints a usage error with a pointer to --help, and returns EXIT_USAGE. */
 int command_usage(const char *command, const char *format, ...) PRINTF_LIKE(2, 3);
 /* Flushes stdout. If the write fails, exits the process with EXIT_FAILED. An error is printed unless the cause is a

@@ -5,7 +5,7 @@
 #include "common/base/limits.h"
 
 /* Parses and dispatches one message, such as "id: 7\nevent: NAME\ndata: JSON". Comments only count as activity. */
-static void take_block(struct event_stream *stream, struct text block)
+static void dispatch_message(struct event_stream *stream, struct text block)
 {
     struct stream_event event = { .name = TEXT("") };
     struct json_error why;
@@ -17,26 +17,26 @@ static void take_block(struct event_stream *stream, struct text block)
         if (text_is(field, "event")) event.name = text_trim(value);
         if (text_is(field, "data") && event.data == NULL && json_parse_bounded(&event.data, value, LIMIT_JSON_NODES_BATCH_MAX, &why) != 0) event.data = NULL;
     }
-    stream->heard_ms = clock_monotonic_ms();
+    stream->last_activity_ms = clock_monotonic_ms();
     if (event.data == NULL) return;
     stream->has_events = true;
     stream->on_event(stream->arg, &event);
     json_free(event.data);
 }
 
-static void on_piece(void *arg, struct text piece)
+static void on_chunk(void *arg, struct text chunk)
 {
     struct event_stream *stream = arg;
     struct text_builder *received = &stream->received;
-    size_t taken = 0, from = received->length == 0 ? 0 : received->length - 1;
-    if (piece.length == 0) return;
-    text_append(received, piece);
-    for (const char *end; (end = memmem(received->data + from, received->length - from, "\n\n", 2)) != NULL; from = taken) {
-        take_block(stream, text_slice(received->data + taken, (size_t)(end - received->data) - taken));
-        taken = (size_t)(end - received->data) + 2;
+    size_t consumed = 0, from = received->length == 0 ? 0 : received->length - 1;
+    if (chunk.length == 0) return;
+    text_append(received, chunk);
+    for (const char *end; (end = memmem(received->data + from, received->length - from, "\n\n", 2)) != NULL; from = consumed) {
+        dispatch_message(stream, text_slice(received->data + consumed, (size_t)(end - received->data) - consumed));
+        consumed = (size_t)(end - received->data) + 2;
     }
-    memmove(received->data, received->data + taken, received->length - taken + 1); /* Include the terminating NUL. */
-    received->length -= taken;
+    memmove(received->data, received->data + consumed, received->length - consumed + 1); /* Include the terminating NUL. */
+    received->length -= consumed;
 }
 
 static void on_done(void *arg, const struct http_response *response)
@@ -44,7 +44,7 @@ static void on_done(void *arg, const struct http_response *response)
     struct event_stream *stream = arg;
     stream->call = NULL;
     stream->status = response->error == 0 ? response->status : 0;
-    stream->heard_ms = clock_monotonic_ms();
+    stream->last_activity_ms = clock_monotonic_ms();
     if (stream->on_end != NULL) stream->on_end(stream->arg);
 }
 
@@ -52,19 +52,19 @@ void event_stream_open(struct event_stream *stream, struct client *client, size_
 {
     text_builder_clear(&stream->received);
     stream->server = server;
-    stream->heard_ms = clock_monotonic_ms();
+    stream->last_activity_ms = clock_monotonic_ms();
     stream->has_events = false;
     stream->status = 0;
     stream->call = client_start(client, server, path, "", (struct http_call){ .method = HTTP_GET, .timeout_ms = (uint32_t)(client->options->timeout * 1000),
-                                                                              .on_piece = on_piece, .on_done = on_done, .arg = stream });
+                                                                              .on_chunk = on_chunk, .on_done = on_done, .arg = stream });
 }
 
-void event_stream_print_refusal(const struct event_stream *stream, const struct client *client)
+void event_stream_print_error(const struct event_stream *stream, const struct client *client)
 {
-    OWNED(client_answer) answer = { .status = stream->status };
+    OWNED(client_response) response = { .status = stream->status };
     struct json_error why;
-    if (json_parse(&answer.json, text_builder_view(&stream->received), &why) != 0) answer.json = NULL;
-    client_print_error(client, &answer, NULL);
+    if (json_parse(&response.json, text_builder_view(&stream->received), &why) != 0) response.json = NULL;
+    client_print_error(client, &response, NULL);
 }
 
 void event_stream_close(struct event_stream *stream, struct client *client)

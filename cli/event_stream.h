@@ -18,7 +18,7 @@ struct event_stream {
     struct http_client_request *call; /* NULL while the stream is closed. */
     size_t server;
     struct text_builder received; /* Holds an incomplete event, or the body of an error response. */
-    uint64_t heard_ms; /* Monotonic time when the stream last opened, received a message or ended. */
+    uint64_t last_activity_ms; /* Monotonic time when the stream last opened, received a message or ended. */
     bool has_events; /* At least one event has arrived since the stream was opened. */
     unsigned status; /* HTTP status, set when the stream ends. 0 if the connection failed or broke. */
 };
@@ -26,6 +26,6 @@ struct event_stream {
 /* Starts streaming `path` from the server with the given index. Failures are reported through on_end. */
 void event_stream_open(struct event_stream *stream, struct client *client, size_t server, const char *path);
 /* Prints the error response of a stream that ended with a status other than 200. */
-void event_stream_print_refusal(const struct event_stream *stream, const struct client *client);
+void event_stream_print_error(const struct event_stream *stream, const struct client *client);
 /* Cancels the stream if it is open and frees its buffer. The stream can be reopened afterwards. */
 void event_stream_close(struct event_stream *stream, struct client *client);

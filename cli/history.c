@@ -20,16 +20,16 @@ int history_each(struct client *client, uint64_t *since, uint64_t last, const ch
 {
     for (bool has_more = true; has_more;) {
         OWNED(text_builder) path = { 0 };
-        OWNED(client_answer) answer = { 0 };
+        OWNED(client_response) response = { 0 };
         append_query(&path, *since, last, subject);
-        int exit_code = client_do(client, HTTP_GET, text_builder_cstr(&path), NULL, &answer);
-        if (exit_code != EXIT_DONE) return exit_code;
-        for (const struct json *e = json_first(json_get(answer.json, "events")); e != NULL; e = json_next(e)) visit(arg, e);
-        uint64_t next = json_u64_or(answer.json, "next_since", *since);
-        has_more = next > *since && next < json_u64_or(answer.json, "last_index", 0);
+        int exit_code = client_call_checked(client, HTTP_GET, text_builder_cstr(&path), NULL, &response);
+        if (exit_code != EXIT_OK) return exit_code;
+        for (const struct json *e = json_first(json_get(response.json, "events")); e != NULL; e = json_next(e)) visit(arg, e);
+        uint64_t next = json_u64_or(response.json, "next_since", *since);
+        has_more = next > *since && next < json_u64_or(response.json, "last_index", 0);
         *since = next;
     }
-    return EXIT_DONE;
+    return EXIT_OK;
 }
 
 static bool is_migration(const struct json *event)
@@ -45,16 +45,16 @@ void history_append_subject(struct text_builder *out, const struct json *event)
     else text_append_format(out, "%s %s", json_text_or(subject, "type", ""), json_text_or(subject, "id", ""));
 }
 
-void history_append_why(struct text_builder *out, const struct json *event)
+void history_append_reason(struct text_builder *out, const struct json *event)
 {
     const struct json *detail = json_get(event, "detail");
-    const char *why = json_text_or(event, "why", ""), *source = json_text_or(detail, "source_worker", "");
+    const char *reason = json_text_or(event, "why", ""), *source = json_text_or(detail, "source_worker", "");
     if (is_migration(event)) {
         bool has_ended = json_get(detail, "elapsed_ms") != NULL;
         text_append_format(out, "%s%s%s, %s", source, source[0] == '\0' ? "to " : " -> ", json_text_or(detail, "target_worker", ""),
                            json_text_or(detail, "reason", ""));
         if (has_ended) text_append_format(out, ", %" PRIu64 " ms", json_u64_or(detail, "elapsed_ms", 0));
-        if (strcmp(why, json_text_or(detail, "reason", "")) == 0) return;
+        if (strcmp(reason, json_text_or(detail, "reason", "")) == 0) return;
     }
-    if (why[0] != '\0') text_append_format(out, "%s%s", out->length > 0 ? ": " : "", why);
+    if (reason[0] != '\0') text_append_format(out, "%s%s", out->length > 0 ? ": " : "", reason);
 }

@@ -12,4 +12,4 @@ int history_each(struct client *client, uint64_t *since, uint64_t last, const ch
  * alerts/hot". */
 void history_append_subject(struct text_builder *out, const struct json *event);
 /* Appends the reason for an event, if it has one. For a migration, also appends the source and target workers. */
-void history_append_why(struct text_builder *out, const struct json *event);
+void history_append_reason(struct text_builder *out, const struct json *event);

@@ -13,7 +13,7 @@ int input_read(const char *path, size_t bytes_max, struct text_builder *out)
     return rc;
 }
 
-char *input_beside(const char *sibling, const char *name)
+char *input_resolve_path(const char *sibling, const char *name)
 {
     const char *slash = strrchr(sibling, '/');
     struct text_builder path = { 0 };

@@ -10,4 +10,4 @@
 MUST_CHECK int input_read(const char *path, size_t bytes_max, struct text_builder *out);
 /* Resolves `name` relative to the directory that contains `sibling`. An absolute name is copied unchanged. The caller
  * frees the result. */
-char *input_beside(const char *sibling, const char *name);
+char *input_resolve_path(const char *sibling, const char *name);

@@ -8,12 +8,12 @@ struct line_list {
     struct text *items;
     size_t count;
 };
-struct line_list lines_of(struct text text);
+struct line_list line_list_split(struct text text);
 
-struct same_ends { /* Number of lines in the common prefix and the common suffix. The two never overlap. */
+struct common_ends { /* Number of lines in the common prefix and the common suffix. The two never overlap. */
     size_t head, tail;
 };
-struct same_ends lines_same_ends(struct line_list a, struct line_list b);
+struct common_ends line_list_common_ends(struct line_list a, struct line_list b);
 
 /* Appends a diff to *out, with changed lines marked "-" or "+" and one line of context. Returns false if no lines
  * differ. */

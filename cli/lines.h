@@ -14,8 +14,8 @@ struct lines {
     const char *path; /* "-" means stdin. */
     const volatile sig_atomic_t *is_interrupted; /* Reading stops when this flag is set. */
     int fd;
-    struct text_builder kept; /* The block returned last, followed by any incomplete line. */
-    size_t handed_out; /* Length of the block returned last, in bytes. */
+    struct text_builder buffer; /* The block returned last, followed by any incomplete line. */
+    size_t block_length; /* Length of the block returned last, in bytes. */
     bool is_at_end;
     bool is_in_long_line;
     uint64_t bytes_read;

@@ -77,7 +77,7 @@ static bool is_help(const char *argument)
     return strcmp(argument, "--help") == 0 || strcmp(argument, "-h") == 0;
 }
 
-bool command_words_help(const char *command, int argc, char **argv)
+bool command_subcommand_help(const char *command, int argc, char **argv)
 {
     const struct command_row *row = find_row(command);
     if (argc == 0 || !is_help(argv[0])) return false;
@@ -97,12 +97,12 @@ int command_usage(const char *command, const char *format, ...)
     return EXIT_USAGE;
 }
 
-static const char *variable(const char *name)
+static const char *get_env(const char *name)
 {
     return getenv(name);
 }
 
-static void warn_of_variables(const char *command, const struct option *table, size_t count)
+static void warn_misspelled_env(const char *command, const struct option *table, size_t count)
 {
     for (char **at = environ; *at != NULL; at++) {
         OWNED(text_builder) why = { 0 };
@@ -116,10 +116,10 @@ bool command_options(const char *command, const struct option *table, size_t cou
                      struct option_rest *rest, int *exit_code)
 {
     OWNED(text_builder) text = { 0 };
-    struct option_sources sources = { .argc = argc, .argv = argv, .variable = variable, .config = command_config() };
+    struct option_sources sources = { .argc = argc, .argv = argv, .variable = get_env, .config = command_config() };
     int rc = options_parse(table, count, target, &sources, rest, &text);
-    bool goes_on = rc == 0 && !rest->is_help;
-    if (goes_on) warn_of_variables(command, table, count);
+    bool should_run = rc == 0 && !rest->is_help;
+    if (should_run) warn_misspelled_env(command, table, count);
     if (rc != 0) {
         *exit_code = command_usage(command, "%s", text_builder_cstr(&text));
     } else if (rest->is_help) {
@@ -129,9 +129,9 @@ bool command_options(const char *command, const struct option *table, size_t cou
         screen_print(text_builder_view(&text), stdout);
         options_free(table, count, target);
         option_rest_free(rest);
-        *exit_code = EXIT_DONE;
+        *exit_code = EXIT_OK;
     }
-    return goes_on;
+    return should_run;
 }
 
 /* Converts a config file value to the equivalent flag value. The caller frees the result. */
@@ -156,9 +156,9 @@ static char *config_value(const struct json *value)
 static int add_config(void *arg UNUSED, const struct json *document)
 {
     if (!json_is(document, JSON_OBJECT)) return ERR_TYPE;
-    for (const struct json *member = json_first(document); member != NULL; member = json_next(member)) {
-        char *value = config_value(member);
-        free(map_put_cstr(&config, json_key(member), value));
+    for (const struct json *field = json_first(document); field != NULL; field = json_next(field)) {
+        char *value = config_value(field);
+        free(map_put_cstr(&config, json_key(field), value));
     }
     return 0;
 }
@@ -173,7 +173,7 @@ static int read_config(const char *path)
         fprintf(stderr, "perun: config file %s:%u:%u: %s\n", path, why.line, why.column,
                 why.message == NULL ? "expected a JSON object or YAML mapping whose keys are flag names without the leading dashes" : why.message);
     has_config = rc == 0;
-    return rc == 0 ? EXIT_DONE : EXIT_USAGE;
+    return rc == 0 ? EXIT_OK : EXIT_USAGE;
 }
 
 static void free_config(void)
@@ -193,13 +193,13 @@ static int parse_global(int argc, char **argv, int *exit_code)
         if (text_is(argument, "--version") || text_is(argument, "-V") || text_is(argument, "--help") || text_is(argument, "-h")) {
             if (text_ends_with(argument, "ersion") || text_is(argument, "-V")) print_version();
             else print_help(stdout);
-            *exit_code = EXIT_DONE;
+            *exit_code = EXIT_OK;
             return -1;
         }
         if (text_is(name, "--config") || text_is(name, "-c")) {
             if (!has_value && i + 1 >= argc) break;
             *exit_code = read_config(has_value ? value.data : argv[++i]);
-            if (*exit_code != EXIT_DONE) return -1;
+            if (*exit_code != EXIT_OK) return -1;
             continue;
         }
         if (argument.length > 0 && argument.data[0] != '-') return i;
@@ -210,7 +210,7 @@ static int parse_global(int argc, char **argv, int *exit_code)
     return -1;
 }
 
-static void say_no_command(const char *word)
+static void print_unknown_command(const char *word)
 {
     struct nearest nearest = nearest_start(text_of(word));
     OWNED(text_builder) hint = { 0 };
@@ -233,19 +233,19 @@ static int run_command(int argc, char **argv)
     else if (is_version) print_version();
     else if (row != NULL) return row->run(argc - 1, argv + 1);
     else {
-        say_no_command(argv[0]);
+        print_unknown_command(argv[0]);
         return EXIT_USAGE;
     }
-    return EXIT_DONE;
+    return EXIT_OK;
 }
 
 int main(int argc, char **argv)
 {
-    int exit_code = EXIT_DONE;
-    screen_guard();
+    int exit_code = EXIT_OK;
+    screen_install_sanitizer();
     int at = parse_global(argc, argv, &exit_code);
     if (at >= 0) exit_code = run_command(argc - at, argv + at);
     free_config();
-    if (exit_code == EXIT_DONE) command_flush();
+    if (exit_code == EXIT_OK) command_flush();
     return exit_code;
 }

@@ -6,12 +6,12 @@
 
 struct missing_fields {
     const struct program *program; /* Borrowed. */
-    bool *is_there; /* Indexed like program->fields. True if an event contains the field or an operator produces it. */
-    uint32_t left;
+    bool *is_seen; /* Indexed like program->fields. True if an event contains the field or an operator produces it. */
+    uint32_t unseen_count;
 };
 void missing_fields_open(struct missing_fields *fields, const struct program *program);
 /* Searches `events`, a block of complete raw input lines, for the field names not seen so far. */
-void missing_fields_look(struct missing_fields *fields, struct text events);
+void missing_fields_scan(struct missing_fields *fields, struct text events);
 /* Prints the fields that were never seen, if any, to stderr. */
 void missing_fields_print(const struct missing_fields *fields);
 void missing_fields_close(struct missing_fields *fields);

@@ -6,23 +6,23 @@
 #include "cli/history.h"
 #include "common/base/clock.h"
 
-static int64_t time_of(const char *at)
+static int64_t parse_time_ms(const char *at)
 {
     int64_t at_ms;
     return clock_parse_time(text_of(at), 0, &at_ms) == 0 ? at_ms : 0;
 }
 
-int64_t news_age_ms(const char *at)
+int64_t activity_age_ms(const char *at)
 {
-    return time_of(at) == 0 ? INT64_MAX : (int64_t)clock_wall_ms() - time_of(at);
+    return parse_time_ms(at) == 0 ? INT64_MAX : (int64_t)clock_wall_ms() - parse_time_ms(at);
 }
 
-void news_append_age(struct text_builder *out, const char *at)
+void activity_append_age(struct text_builder *out, const char *at)
 {
-    int64_t passed_s = news_age_ms(at) / 1000;
-    if (passed_s < 100) text_append_format(out, "%" PRId64 " s", passed_s < 0 ? 0 : passed_s);
-    else if (passed_s < 6000) text_append_format(out, "%" PRId64 " m", passed_s / 60);
-    else text_append_format(out, "%" PRId64 " h", passed_s / 3600);
+    int64_t elapsed_s = activity_age_ms(at) / 1000;
+    if (elapsed_s < 100) text_append_format(out, "%" PRId64 " s", elapsed_s < 0 ? 0 : elapsed_s);
+    else if (elapsed_s < 6000) text_append_format(out, "%" PRId64 " m", elapsed_s / 60);
+    else text_append_format(out, "%" PRId64 " h", elapsed_s / 3600);
 }
 
 static bool is_kind(const struct json *event, const char *kind) { return strcmp(json_text_or(event, "kind", ""), kind) == 0; }
@@ -30,7 +30,7 @@ static const char *detail(const struct json *event, const char *key) { return js
 static const char *subject(const struct json *event) { return json_text_or(json_get(event, "subject"), "id", ""); }
 static bool is_failover(const struct json *event) { return is_kind(event, "migration_completed") && strcmp(detail(event, "reason"), "failover") == 0; }
 
-bool news_is_news(const struct json *event)
+bool activity_is_notable(const struct json *event)
 {
     static const char *const steps[] = { "placement_assigned", "placement_running", "migration_started", "standby_in_sync", "worker_unhealthy" };
     for (size_t i = 0; i < ARRAY_COUNT(steps); i++)
@@ -39,30 +39,30 @@ bool news_is_news(const struct json *event)
 }
 
 /* ---- Lost workers ---- */
-static uint64_t pipelines_of(const struct news_loss *loss) { return json_u64_or(json_get(loss->event, "detail"), "pipelines", 0); }
+static uint64_t pipeline_count(const struct worker_loss *loss) { return json_u64_or(json_get(loss->event, "detail"), "pipelines", 0); }
 
-void news_count_move(void *arg, const struct json *event)
+void activity_count_failover(void *arg, const struct json *event)
 {
-    struct news_loss *loss = arg;
-    if (!is_failover(event) || strcmp(detail(event, "source_worker"), subject(loss->event)) != 0 || loss->moved == pipelines_of(loss)) return;
+    struct worker_loss *loss = arg;
+    if (!is_failover(event) || strcmp(detail(event, "source_worker"), subject(loss->event)) != 0 || loss->moved == pipeline_count(loss)) return;
     loss->moved++;
-    loss->after_ms = time_of(json_text_or(event, "at", "")) - time_of(json_text_or(loss->event, "at", ""));
+    loss->failover_ms = parse_time_ms(json_text_or(event, "at", "")) - parse_time_ms(json_text_or(loss->event, "at", ""));
 }
 
-void news_append_loss(struct text_builder *out, const struct news_loss *loss)
+void activity_append_loss(struct text_builder *out, const struct worker_loss *loss)
 {
-    uint64_t had = pipelines_of(loss);
+    uint64_t total = pipeline_count(loss);
     text_append_format(out, ": %s; ", json_text_or(loss->event, "why", ""));
-    if (had == 0) text_append_cstr(out, "it had no pipelines");
-    else if (loss->moved < had) text_append_format(out, "%" PRIu64 " of %" PRIu64 " pipelines failed over", loss->moved, had);
-    else if (had == 1) text_append_cstr(out, "1 pipeline failed over");
-    else text_append_format(out, "%" PRIu64 " pipelines failed over", had);
-    if (loss->moved > 0) text_append_format(out, " in %" PRId64 " ms", loss->after_ms);
+    if (total == 0) text_append_cstr(out, "it had no pipelines");
+    else if (loss->moved < total) text_append_format(out, "%" PRIu64 " of %" PRIu64 " pipelines failed over", loss->moved, total);
+    else if (total == 1) text_append_cstr(out, "1 pipeline failed over");
+    else text_append_format(out, "%" PRIu64 " pipelines failed over", total);
+    if (loss->moved > 0) text_append_format(out, " in %" PRId64 " ms", loss->failover_ms);
 }
 
 /* ---- Event descriptions ---- */
 static const struct sentence {
-    const char *kind, *before, *behind; /* The prefix and suffix surround the name of the event's subject. */
+    const char *kind, *prefix, *suffix; /* The prefix and suffix surround the name of the event's subject. */
 } sentences[] = {
     { "worker_registered", "", "joined" }, { "worker_recovered", "", "recovered" }, { "worker_removed", "", "was removed" },
     { "worker_dead", "", "was marked dead after being unreachable for too long" }, { "worker_draining", "", "is draining" }, { "worker_drained", "", "was drained" },
@@ -76,7 +76,7 @@ static const struct sentence {
     { "session_lost", "", "may have lost inputs" }, { "state_lost", "", "lost its state" }, { "standby_failed", "", "is running without a standby" },
 };
 
-static void append_move(struct text_builder *out, const struct json *event)
+static void append_migration(struct text_builder *out, const struct json *event)
 {
     const char *from = detail(event, "source_worker"), *reason = detail(event, "reason");
     text_append_format(out, "%s/%s moved%s%s to %s: %s, %" PRIu64 " ms", detail(event, "group"), detail(event, "pipeline"), *from == '\0' ? "" : " from ", from,
@@ -86,12 +86,12 @@ static void append_move(struct text_builder *out, const struct json *event)
 
 static void append_other(struct text_builder *out, const struct json *event)
 {
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) reason = { 0 };
     const struct sentence *sentence = sentences, *end = sentences + ARRAY_COUNT(sentences);
     const char *actor = json_text_or(event, "actor", "system");
     while (sentence < end && !is_kind(event, sentence->kind)) sentence++;
     if (sentence < end) {
-        text_append_format(out, "%s%s %s", sentence->before, *detail(event, "name") == '\0' ? subject(event) : detail(event, "name"), sentence->behind);
+        text_append_format(out, "%s%s %s", sentence->prefix, *detail(event, "name") == '\0' ? subject(event) : detail(event, "name"), sentence->suffix);
     } else {
         history_append_subject(out, event);
         text_append_cstr(out, ", ");
@@ -99,19 +99,19 @@ static void append_other(struct text_builder *out, const struct json *event)
     }
     if (strcmp(actor, "system") != 0 && strcmp(actor, "anonymous") != 0 && !text_starts_with(text_of(actor), "worker:"))
         text_append_format(out, " by %s", actor);
-    history_append_why(&why, event);
-    if (why.length > 0) text_append_format(out, ": %s", text_builder_cstr(&why));
+    history_append_reason(&reason, event);
+    if (reason.length > 0) text_append_format(out, ": %s", text_builder_cstr(&reason));
 }
 
-void news_append(struct text_builder *out, const struct json *event)
+void activity_append(struct text_builder *out, const struct json *event)
 {
     if (is_kind(event, "worker_lost")) {
-        struct news_loss loss = { .event = event };
-        for (const struct json *later = json_next(event); later != NULL; later = json_next(later)) news_count_move(&loss, later);
+        struct worker_loss loss = { .event = event };
+        for (const struct json *later = json_next(event); later != NULL; later = json_next(later)) activity_count_failover(&loss, later);
         text_append_format(out, "%s was lost", subject(event));
-        news_append_loss(out, &loss);
+        activity_append_loss(out, &loss);
     } else if (is_kind(event, "migration_completed")) {
-        append_move(out, event);
+        append_migration(out, event);
     } else {
         append_other(out, event);
     }

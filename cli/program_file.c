@@ -28,16 +28,16 @@ static const struct vpl_file *open_import(void *self, uint32_t from, struct text
 {
     struct program_file *file = self;
     OWNED(text_builder) source = { 0 };
-    char *name = mem_strndup(path.data, path.length), *beside = input_beside(file->files[from].name, name);
-    for (*number = 0; *number < file->files_count && !is_same_file(file->files[*number].name, beside);) ++*number;
-    text_builder_clear(&file->why);
+    char *name = mem_strndup(path.data, path.length), *resolved = input_resolve_path(file->files[from].name, name);
+    for (*number = 0; *number < file->files_count && !is_same_file(file->files[*number].name, resolved);) ++*number;
+    text_builder_clear(&file->import_error);
     *why = "standard input cannot be imported";
-    bool is_known = *number < file->files_count, is_input = strcmp(beside, "-") == 0;
-    int rc = is_known ? 0 : is_input ? ERR_UNSUPPORTED : file_read(open(beside, O_RDONLY | O_CLOEXEC), INPUT_BYTES_MAX, &source, &file->why);
-    if (file->why.length > 0) *why = text_builder_cstr(&file->why);
-    if (rc == 0 && !is_known) add_file(file, beside, &source);
+    bool is_loaded = *number < file->files_count, is_stdin = strcmp(resolved, "-") == 0;
+    int rc = is_loaded ? 0 : is_stdin ? ERR_UNSUPPORTED : file_read(open(resolved, O_RDONLY | O_CLOEXEC), INPUT_BYTES_MAX, &source, &file->import_error);
+    if (file->import_error.length > 0) *why = text_builder_cstr(&file->import_error);
+    if (rc == 0 && !is_loaded) add_file(file, resolved, &source);
     free(name);
-    free(beside);
+    free(resolved);
     return rc == 0 ? &file->files[*number] : NULL;
 }
 
@@ -77,7 +77,7 @@ void program_file_free(struct program_file *file)
     pipeline_free(file->pipeline);
     program_free(file->program);
     diag_list_free(&file->diagnostics);
-    text_builder_free(&file->why);
+    text_builder_free(&file->import_error);
     for (uint32_t i = 0; i < file->files_count; i++) {
         free((void *)(uintptr_t)file->files[i].name);
         free((void *)(uintptr_t)file->files[i].source.data);

@@ -11,7 +11,7 @@ struct program_file { /* Must not move in memory until program_file_free(). */
     struct program *program; /* Owned. NULL if compilation failed. */
     struct pipeline *pipeline; /* Owned. NULL if the program has errors. */
     struct diag_list diagnostics;
-    struct text_builder why; /* Error message if the last import could not be read. */
+    struct text_builder import_error; /* Error message if the last import could not be read. */
 };
 
 /* Reads and compiles a program. If it has no errors, also creates a pipeline with `options`. Prints an error and

@@ -9,24 +9,24 @@
 #include "cli/screen.h"
 #include "common/base/clock.h"
 
-#define FIRST_NS UINT64_C(500000000)
-#define EVERY_NS UINT64_C(100000000)
+#define INITIAL_DELAY_NS UINT64_C(500000000)
+#define REDRAW_INTERVAL_NS UINT64_C(100000000)
 #define BAR_COLUMNS 30u
 
-void progress_begin(struct progress *progress, bool is_wanted)
+void progress_begin(struct progress *progress, bool is_enabled)
 {
-    *progress = (struct progress){ .is_on = is_wanted && isatty(STDERR_FILENO), .began_ns = clock_monotonic_ns() };
-    progress->drawn_ns = progress->began_ns + FIRST_NS - EVERY_NS;
+    *progress = (struct progress){ .is_enabled = is_enabled && isatty(STDERR_FILENO), .start_ns = clock_monotonic_ns() };
+    progress->drawn_ns = progress->start_ns + INITIAL_DELAY_NS - REDRAW_INTERVAL_NS;
 }
 
-void progress_at(struct progress *progress, const char *what, uint64_t count, uint64_t done, uint64_t total)
+void progress_update(struct progress *progress, const char *unit, uint64_t count, uint64_t done, uint64_t total)
 {
-    if (!progress->is_on) return;
+    if (!progress->is_enabled) return;
     uint64_t now_ns = clock_monotonic_ns();
-    if (now_ns < progress->drawn_ns + EVERY_NS) return;
-    double seconds = (double)(now_ns - progress->began_ns) / 1e9;
+    if (now_ns < progress->drawn_ns + REDRAW_INTERVAL_NS) return;
+    double seconds = (double)(now_ns - progress->start_ns) / 1e9;
     char bar[BAR_COLUMNS + 1];
-    screen_write("\r", stderr);
+    screen_write_raw("\r", stderr);
     if (total > 0) {
         if (done > total) done = total;
         unsigned filled = (unsigned)((double)done / (double)total * BAR_COLUMNS);
@@ -35,14 +35,14 @@ void progress_at(struct progress *progress, const char *what, uint64_t count, ui
         bar[BAR_COLUMNS] = '\0';
         fprintf(stderr, "[%s] %3u%%  ", bar, (unsigned)((double)done / (double)total * 100));
     }
-    fprintf(stderr, "%" PRIu64 " %s, %.0f/s", count, what, (double)count / seconds);
-    screen_write("\x1b[K", stderr);
+    fprintf(stderr, "%" PRIu64 " %s, %.0f/s", count, unit, (double)count / seconds);
+    screen_write_raw("\x1b[K", stderr);
     progress->drawn_ns = now_ns;
     progress->is_drawn = true;
 }
 
 void progress_clear(struct progress *progress)
 {
-    if (progress->is_drawn) screen_write("\r\x1b[K", stderr);
+    if (progress->is_drawn) screen_write_raw("\r\x1b[K", stderr);
     progress->is_drawn = false;
 }

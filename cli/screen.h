@@ -17,22 +17,22 @@ void screen_size(size_t *rows, size_t *columns);
 size_t screen_fit(struct text text, size_t columns, size_t *used);
 size_t screen_width(struct text text);
 /* Appends `text`, truncated to `columns` columns. Truncated text ends with a marker. */
-void screen_append_cut(struct text_builder *out, struct text text, size_t columns);
+void screen_append_truncated(struct text_builder *out, struct text text, size_t columns);
 /* Sanitizes untrusted text so that it cannot inject terminal escape sequences. ASCII control characters and invalid
  * UTF-8 become "?". Unicode control characters become escapes such as "\u202e". */
-void screen_make_harmless(struct text_builder *line);
+void screen_sanitize(struct text_builder *line);
 /* Wraps stdout and stderr so that all further terminal output is sanitized, except for tabs and line endings. Output to
  * files and pipes is unchanged. */
-void screen_guard(void);
+void screen_install_sanitizer(void);
 bool screen_is_terminal(FILE *out);
 /* Writes `text` without sanitizing it, for colours and cursor movement. Any untrusted parts must already be
  * sanitized. */
-void screen_write(const char *text, FILE *out);
+void screen_write_raw(const char *text, FILE *out);
 enum screen_colour { SCREEN_PLAIN, SCREEN_RED = 31, SCREEN_GREEN, SCREEN_YELLOW, SCREEN_BLUE };
 /* Appends `text`, in colour if stdout is a terminal and NO_COLOR is not set. */
 void screen_append_coloured(struct text_builder *out, enum screen_colour colour, struct text text);
 /* Returns true if the locale uses UTF-8, so that non-ASCII symbols can be displayed. */
-bool screen_has_symbols(void);
+bool screen_has_unicode(void);
 /* Appends `line`, word-wrapped to `columns`, and a newline. If the line is a table row, continuation lines are aligned
  * with its last cell. */
 void screen_append_wrapped(struct text_builder *out, struct text line, size_t columns);
@@ -45,4 +45,4 @@ void screen_close(void);
 int screen_key(void);
 /* Draws the lines of `frame`, clipped to the terminal size. Only the differences from the previous frame are
  * written. */
-void screen_draw(struct text picture);
+void screen_draw(struct text frame);

@@ -4,7 +4,7 @@
 #include "common/json/value.h"
 #include "common/vpl/program.h"
 
-struct simulated {
+struct simulate_context {
     struct vpl_options vpl; /* Compiler options, including the cluster's connectors. */
     uint32_t replica, replicas; /* Index of the replica to simulate, and the total number of replicas. */
     const char *partition_key;
@@ -12,4 +12,4 @@ struct simulated {
     const struct json *checkpoint; /* State of the deployed pipeline. NULL if `source` is NULL. */
 };
 /* Runs `perun simulate` with the given arguments and returns its exit code. `context` is borrowed and may be NULL. */
-int simulate_with(int argc, char **argv, const struct simulated *as);
+int simulate_with(int argc, char **argv, const struct simulate_context *context);

@@ -10,7 +10,7 @@
 #include "cli/yaml.h"
 #include "common/base/mem.h"
 
-static struct spec_item *add(struct spec_items *items, bool is_connector, const struct json *object, char *body, const char *path)
+static struct spec_item *add_item(struct spec_items *items, bool is_connector, const struct json *object, char *body, const char *path)
 {
     items->items = mem_realloc_array(items->items, items->count + 1, sizeof *items->items);
     size_t at = items->count++;
@@ -32,7 +32,7 @@ static void add_sources(struct spec_item *item, const struct json *pipelines)
         const char *file = json_text_or(p, "source_file", NULL);
         if (file == NULL) continue;
         item->sources.items[item->sources.count++] =
-            (struct spec_source){ .pipeline = mem_strdup(json_text_or(p, "name", "")), .path = input_beside(item->path, file) };
+            (struct spec_source){ .pipeline = mem_strdup(json_text_or(p, "name", "")), .path = input_resolve_path(item->path, file) };
     }
 }
 
@@ -42,16 +42,16 @@ static int put_pipeline(struct json_writer *w, const struct json *pipeline, cons
 {
     const char *file = json_text_or(pipeline, "source_file", NULL);
     json_begin_object(w);
-    for (const struct json *member = json_first(pipeline); member != NULL; member = json_next(member))
-        if (strcmp(json_key(member), "source_file") != 0) json_field_value(w, json_key(member), member);
+    for (const struct json *field = json_first(pipeline); field != NULL; field = json_next(field))
+        if (strcmp(json_key(field), "source_file") != 0) json_field_value(w, json_key(field), field);
     int rc = 0;
     if (file != NULL) {
-        char *beside = input_beside(path, file);
+        char *resolved = input_resolve_path(path, file);
         OWNED(text_builder) source = { 0 };
-        rc = input_read(beside, INPUT_BYTES_MAX, &source);
+        rc = input_read(resolved, INPUT_BYTES_MAX, &source);
         if (rc != 0) fprintf(stderr, "perun: %s: cannot read the source_file of pipeline %s\n", path, json_text_or(pipeline, "name", "?"));
         if (rc == 0) json_field_text(w, "source", text_builder_view(&source));
-        free(beside);
+        free(resolved);
     }
     json_end_object(w);
     return rc;
@@ -63,20 +63,20 @@ static int add_group(struct spec_items *items, const struct json *group, const c
     struct json_writer w = json_writer_of(&body);
     int rc = 0;
     json_begin_object(&w);
-    for (const struct json *member = json_first(group); member != NULL && rc == 0; member = json_next(member)) {
-        if (strcmp(json_key(member), "pipelines") != 0 || !json_is(member, JSON_ARRAY)) {
-            json_field_value(&w, json_key(member), member);
+    for (const struct json *field = json_first(group); field != NULL && rc == 0; field = json_next(field)) {
+        if (strcmp(json_key(field), "pipelines") != 0 || !json_is(field, JSON_ARRAY)) {
+            json_field_value(&w, json_key(field), field);
             continue;
         }
         json_field_array(&w, "pipelines");
-        for (const struct json *p = json_first(member); p != NULL && rc == 0; p = json_next(p)) {
+        for (const struct json *p = json_first(field); p != NULL && rc == 0; p = json_next(p)) {
             if (json_is(p, JSON_OBJECT)) rc = put_pipeline(&w, p, path);
             else json_put_value(&w, p);
         }
         json_end_array(&w);
     }
     json_end_object(&w);
-    if (rc == 0) add_sources(add(items, false, group, text_builder_take(&body), path), json_get(group, "pipelines"));
+    if (rc == 0) add_sources(add_item(items, false, group, text_builder_take(&body), path), json_get(group, "pipelines"));
     return rc;
 }
 
@@ -85,10 +85,10 @@ static void add_connector(struct spec_items *items, const struct json *connector
     struct text_builder body = { 0 };
     struct json_writer w = json_writer_of(&body);
     json_put_value(&w, connector);
-    (void)add(items, true, connector, text_builder_take(&body), path);
+    (void)add_item(items, true, connector, text_builder_take(&body), path);
 }
 
-#define SHAPES "expected a group, {\"name\":\"g\",\"pipelines\":[]}, or lists of connectors and groups, {\"connectors\":[],\"groups\":[]}"
+#define EXPECTED_FORMAT "expected a group, {\"name\":\"g\",\"pipelines\":[]}, or lists of connectors and groups, {\"connectors\":[],\"groups\":[]}"
 
 static bool is_list(const struct json *value)
 {
@@ -101,7 +101,7 @@ static int add_root(struct spec_items *items, const struct json *root, const cha
     bool is_group = json_get(root, "name") != NULL || json_get(root, "pipelines") != NULL;
     if (connectors == NULL && groups == NULL && is_group) return add_group(items, root, path);
     if ((connectors == NULL && groups == NULL) || !is_list(connectors) || !is_list(groups)) {
-        fprintf(stderr, "perun: %s: " SHAPES "\n", path);
+        fprintf(stderr, "perun: %s: " EXPECTED_FORMAT "\n", path);
         return ERR_TYPE;
     }
     for (const struct json *c = json_first(connectors); c != NULL; c = json_next(c)) add_connector(items, c, path);
@@ -119,7 +119,7 @@ static int add_document(void *arg, const struct json *root)
 {
     const struct file *file = arg;
     if (json_is(root, JSON_OBJECT)) return add_root(file->items, root, file->path);
-    fprintf(stderr, "perun: %s:1:1: " SHAPES "\n", file->path);
+    fprintf(stderr, "perun: %s:1:1: " EXPECTED_FORMAT "\n", file->path);
     return ERR_TYPE;
 }
 
@@ -147,19 +147,19 @@ static int is_visible(const struct dirent *entry)
 }
 
 /* Reads the spec files in a directory and its subdirectories, and counts them in *files. */
-static int read_folder(struct spec_items *items, const char *path, size_t *files)
+static int read_directory(struct spec_items *items, const char *path, size_t *files)
 {
     struct dirent **names;
     int count = scandir(path, &names, is_visible, alphasort), rc = 0;
     if (count < 0) fprintf(stderr, "perun: %s: %s\n", path, strerror(errno));
     for (int i = 0; i < count; i++) {
-        OWNED(text_builder) whole = { 0 };
+        OWNED(text_builder) full_path = { 0 };
         struct stat info;
-        text_append_format(&whole, "%s/%s", path, names[i]->d_name);
-        const char *entry = text_builder_cstr(&whole);
+        text_append_format(&full_path, "%s/%s", path, names[i]->d_name);
+        const char *entry = text_builder_cstr(&full_path);
         /* Do not follow symbolic links, which could form a cycle. */
-        bool is_folder = lstat(entry, &info) == 0 && S_ISDIR(info.st_mode);
-        if (rc == 0 && is_folder) rc = read_folder(items, entry, files);
+        bool is_directory = lstat(entry, &info) == 0 && S_ISDIR(info.st_mode);
+        if (rc == 0 && is_directory) rc = read_directory(items, entry, files);
         else if (rc == 0 && is_spec(entry) && ++*files > 0) rc = read_file(items, entry);
         free(names[i]);
     }
@@ -177,25 +177,25 @@ int spec_file_read(struct spec_items *items, const char *path)
         return ERR_TYPE;
     }
     if (stat(path, &info) != 0 || !S_ISDIR(info.st_mode)) return read_file(items, path);
-    int rc = read_folder(items, path, &files);
+    int rc = read_directory(items, path, &files);
     if (rc == 0 && files == 0) fprintf(stderr, "perun: %s: the directory contains no .json, .yaml or .yml files\n", path);
     return rc == 0 && files == 0 ? ERR_NOT_FOUND : rc;
 }
 
 bool spec_items_are_unique(const struct spec_items *items)
 {
-    struct map known[2] = { 0 }; /* Items by name. Index 0 holds groups, and index 1 holds connectors. */
+    struct map by_name[2] = { 0 }; /* Items by name. Index 0 holds groups, and index 1 holds connectors. */
     bool is_unique = true;
     for (size_t i = 0; i < items->count; i++) {
         struct spec_item *item = &items->items[i];
-        const struct spec_item *other = map_put_cstr(&known[item->is_connector], item->name, item);
+        const struct spec_item *other = map_put_cstr(&by_name[item->is_connector], item->name, item);
         if (other == NULL || item->name[0] == '\0') continue;
         fprintf(stderr, "perun: %s: %s %s is already defined in %s; rename one of them\n", item->path, item->is_connector ? "connector" : "group",
                 item->name, strcmp(other->path, item->path) == 0 ? "this file" : other->path);
         is_unique = false;
     }
-    map_free(&known[0]);
-    map_free(&known[1]);
+    map_free(&by_name[0]);
+    map_free(&by_name[1]);
     return is_unique;
 }
 
@@ -216,10 +216,10 @@ const struct json *spec_find_pipeline(const struct json *spec, struct text name)
 void spec_item_print_diagnostics(const struct spec_item *item, const struct json *diagnostics, const char *pipeline)
 {
     for (const struct json *d = json_first(diagnostics); d != NULL; d = json_next(d)) {
-        const char *concerned = json_text_or(d, "pipeline", pipeline), *path = source_path(item, concerned);
+        const char *pipeline_name = json_text_or(d, "pipeline", pipeline), *path = source_path(item, pipeline_name);
         unsigned line = (unsigned)json_u64_or(d, "line", 0), column = (unsigned)json_u64_or(d, "column", 0);
         if (path != NULL) fprintf(stderr, "%s:%u:%u: ", path, line, column);
-        else if (concerned != NULL) fprintf(stderr, "%s: group %s, source of %s:%u:%u: ", item->path, item->name, concerned, line, column);
+        else if (pipeline_name != NULL) fprintf(stderr, "%s: group %s, source of %s:%u:%u: ", item->path, item->name, pipeline_name, line, column);
         /* Omit the position, because it refers to the request body and not to the file. */
         else fprintf(stderr, "%s: group %s: ", item->path, item->name);
         client_print_diagnostic(stderr, d);
@@ -235,12 +235,12 @@ void spec_item_warn_of_loss(const struct spec_item *item, const struct json *con
             item->path, item->name);
 }
 
-void spec_item_print_refusal(const struct client *client, const struct spec_item *item, const struct client_answer *answer)
+void spec_item_print_error(const struct client *client, const struct spec_item *item, const struct client_response *response)
 {
-    OWNED(text_builder) place = { 0 };
-    text_append_format(&place, "%s: %s %s", item->path, item->is_connector ? "connector" : "group", item->name[0] == '\0' ? "without a name" : item->name);
-    client_print_error(client, answer, text_builder_cstr(&place));
-    spec_item_print_diagnostics(item, json_get(answer->json, "diagnostics"), json_text_or(answer->json, "pipeline", NULL));
+    OWNED(text_builder) context = { 0 };
+    text_append_format(&context, "%s: %s %s", item->path, item->is_connector ? "connector" : "group", item->name[0] == '\0' ? "without a name" : item->name);
+    client_print_error(client, response, text_builder_cstr(&context));
+    spec_item_print_diagnostics(item, json_get(response->json, "diagnostics"), json_text_or(response->json, "pipeline", NULL));
 }
 
 void spec_items_free(struct spec_items *items)

@@ -38,4 +38,4 @@ const struct json *spec_find_pipeline(const struct json *spec, struct text name)
  * `pipeline` is the default for diagnostics that do not name a pipeline, and may be NULL. */
 void spec_item_print_diagnostics(const struct spec_item *item, const struct json *diagnostics, const char *pipeline);
 /* Prints the error and the diagnostics of a response that rejected the item. */
-void spec_item_print_refusal(const struct client *client, const struct spec_item *item, const struct client_answer *answer);
+void spec_item_print_error(const struct client *client, const struct spec_item *item, const struct client_response *response);

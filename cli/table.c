@@ -7,7 +7,7 @@
 /* On terminals narrower than this, a table that does not fit is printed with one cell per line. */
 #define NARROW_COLUMNS 80u
 
-static void add(struct table *table, char *cell)
+static void add_cell(struct table *table, char *cell)
 {
     table->cells = mem_realloc_array(table->cells, table->count + 1, sizeof *table->cells);
     table->cells[table->count++] = cell;
@@ -19,7 +19,7 @@ void table_open(struct table *table, const char *header)
     *table = (struct table){ 0 };
     for (bool more = true; more; table->columns++) {
         more = text_cut(rest, '|', &name, &rest);
-        add(table, mem_strndup(name.data, name.length));
+        add_cell(table, mem_strndup(name.data, name.length));
     }
 }
 
@@ -30,8 +30,8 @@ void table_cell(struct table *table, const char *format, ...)
     va_start(args, format);
     text_append_format_list(&cell, format, args);
     va_end(args);
-    screen_make_harmless(&cell);
-    add(table, text_builder_take(&cell));
+    screen_sanitize(&cell);
+    add_cell(table, text_builder_take(&cell));
 }
 
 static size_t cell_width(const char *cell)

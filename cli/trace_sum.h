@@ -6,16 +6,16 @@
 #include "common/base/map.h"
 #include "common/json/value.h"
 
-struct trace_sum { /* A zeroed struct is empty. */
-    uint64_t inputs, explained, fates[FATES];
-    struct map rules; /* Counts per reason. Each reason's text includes the pipeline and source line. */
+struct trace_summary { /* A zeroed struct is empty. */
+    uint64_t inputs, explained, outcomes[OUTCOME_COUNT];
+    struct map reasons; /* Counts per reason. Each reason's text includes the pipeline and source line. */
 };
 
 /* Adds one "reasons" event. Each reason is prefixed with `pipeline`, which is NULL if only one pipeline is traced. */
-void trace_sum_add(struct trace_sum *sum, const struct json *event, const char *pipeline);
+void trace_summary_add(struct trace_summary *summary, const struct json *event, const char *pipeline);
 /* Appends a colon and the number of inputs for each outcome. Appends nothing if there were no inputs. */
-void trace_sum_append_fates(const struct trace_sum *sum, struct text_builder *out);
+void trace_summary_append_outcomes(const struct trace_summary *summary, struct text_builder *out);
 /* Calls `print` with one line per reason, most frequent first. The line is valid only during the call. Example:
  * "  151  line 4  pressure > 80 is false; pressure was 50.9 to 79.8" */
-void trace_sum_each_reason(const struct trace_sum *sum, void (*print)(struct text_builder *line));
-void trace_sum_free(struct trace_sum *sum);
+void trace_summary_each_reason(const struct trace_summary *summary, void (*print)(struct text_builder *line));
+void trace_summary_free(struct trace_summary *summary);

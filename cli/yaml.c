@@ -6,7 +6,7 @@
 #include "common/base/limits.h"
 #include "common/json/scan.h"
 
-struct reading {
+struct converter {
     yaml_parser_t parser;
     struct text_builder json;
     struct json_writer w;
@@ -14,13 +14,13 @@ struct reading {
     uint32_t depth;
 };
 
-static bool fail(struct reading *r, yaml_mark_t at, const char *message)
+static bool fail(struct converter *r, yaml_mark_t at, const char *message)
 {
     *r->why = (struct json_error){ .line = (uint32_t)at.line + 1, .column = (uint32_t)at.column + 1, .message = message };
     return false;
 }
 
-static bool next(struct reading *r, yaml_event_t *event)
+static bool next_event(struct converter *r, yaml_event_t *event)
 {
     if (yaml_parser_parse(&r->parser, event) != 0) return true;
     return fail(r, r->parser.problem_mark, r->parser.problem == NULL ? "invalid YAML" : r->parser.problem);
@@ -31,7 +31,7 @@ static struct text text_of_scalar(const yaml_event_t *event)
     return text_slice((const char *)event->data.scalar.value, event->data.scalar.length);
 }
 
-static void put_scalar(struct reading *r, const yaml_event_t *event)
+static void put_scalar(struct converter *r, const yaml_event_t *event)
 {
     struct text text = text_of_scalar(event);
     bool is_plain = event->data.scalar.style == YAML_PLAIN_SCALAR_STYLE;
@@ -43,75 +43,75 @@ static void put_scalar(struct reading *r, const yaml_event_t *event)
     else json_put_text(&r->w, text);
 }
 
-static bool put_value(struct reading *r, yaml_event_t *event);
+static bool put_value(struct converter *r, yaml_event_t *event);
 
 /* Converts the elements of a sequence or the key-value pairs of a mapping, up to the closing event `end`. */
-static bool put_members(struct reading *r, yaml_event_type_t end)
+static bool put_elements(struct converter *r, yaml_event_type_t end)
 {
     for (;;) {
         yaml_event_t event;
-        if (!next(r, &event)) return false;
-        bool is_end = event.type == end, is_key = end == YAML_MAPPING_END_EVENT && !is_end, is_good = true;
+        if (!next_event(r, &event)) return false;
+        bool is_end = event.type == end, is_key = end == YAML_MAPPING_END_EVENT && !is_end, ok = true;
         if (is_key) {
-            is_good = event.type == YAML_SCALAR_EVENT || fail(r, event.start_mark, "a key must be a string");
-            if (is_good) json_put_key(&r->w, (const char *)event.data.scalar.value);
+            ok = event.type == YAML_SCALAR_EVENT || fail(r, event.start_mark, "a key must be a string");
+            if (ok) json_put_key(&r->w, (const char *)event.data.scalar.value);
             yaml_event_delete(&event);
-            if (!is_good || !next(r, &event)) return false;
+            if (!ok || !next_event(r, &event)) return false;
         }
-        if (!is_end) is_good = put_value(r, &event);
+        if (!is_end) ok = put_value(r, &event);
         yaml_event_delete(&event);
-        if (is_end || !is_good) return is_good;
+        if (is_end || !ok) return ok;
     }
 }
 
-static bool put_value(struct reading *r, yaml_event_t *event)
+static bool put_value(struct converter *r, yaml_event_t *event)
 {
-    bool is_good = true;
+    bool ok = true;
     if (r->depth == LIMIT_JSON_DEPTH_MAX) return fail(r, event->start_mark, "the document is nested too deeply");
     r->depth++;
     if (event->type == YAML_SCALAR_EVENT) {
         put_scalar(r, event);
     } else if (event->type == YAML_SEQUENCE_START_EVENT) {
         json_begin_array(&r->w);
-        is_good = put_members(r, YAML_SEQUENCE_END_EVENT);
+        ok = put_elements(r, YAML_SEQUENCE_END_EVENT);
         json_end_array(&r->w);
     } else if (event->type == YAML_MAPPING_START_EVENT) {
         json_begin_object(&r->w);
-        is_good = put_members(r, YAML_MAPPING_END_EVENT);
+        ok = put_elements(r, YAML_MAPPING_END_EVENT);
         json_end_object(&r->w);
     } else {
-        is_good = fail(r, event->start_mark, "anchors and aliases (& and *) are not supported; repeat the value instead");
+        ok = fail(r, event->start_mark, "anchors and aliases (& and *) are not supported; repeat the value instead");
     }
     r->depth--;
-    return is_good;
+    return ok;
 }
 
-static int take_document(struct text json, int (*take)(void *arg, const struct json *document), void *arg, struct json_error *why)
+static int visit_json(struct text json, int (*visit)(void *arg, const struct json *document), void *arg, struct json_error *why)
 {
     struct json *document = NULL;
     int rc = json_parse(&document, json, why);
-    if (rc == 0 && !json_is(document, JSON_NULL)) rc = take(arg, document);
+    if (rc == 0 && !json_is(document, JSON_NULL)) rc = visit(arg, document);
     json_free(document);
     return rc;
 }
 
-static int take_yaml(struct text source, int (*take)(void *arg, const struct json *document), void *arg, struct json_error *why)
+static int visit_yaml(struct text source, int (*visit)(void *arg, const struct json *document), void *arg, struct json_error *why)
 {
-    struct reading r = { .why = why };
+    struct converter r = { .why = why };
     int rc = yaml_parser_initialize(&r.parser) != 0 ? 0 : ERR_IO;
     yaml_parser_set_input_string(&r.parser, (const unsigned char *)source.data, source.length);
-    for (bool is_over = false; rc == 0 && !is_over;) {
+    for (bool is_done = false; rc == 0 && !is_done;) {
         yaml_event_t event;
-        if (!next(&r, &event)) {
+        if (!next_event(&r, &event)) {
             rc = ERR_INVALID;
             break;
         }
         bool is_value = event.type == YAML_SCALAR_EVENT || event.type == YAML_SEQUENCE_START_EVENT || event.type == YAML_MAPPING_START_EVENT ||
                         event.type == YAML_ALIAS_EVENT;
-        is_over = event.type == YAML_STREAM_END_EVENT;
+        is_done = event.type == YAML_STREAM_END_EVENT;
         text_builder_clear(&r.json);
         r.w = json_writer_of(&r.json);
-        if (is_value) rc = put_value(&r, &event) ? take_document(text_builder_view(&r.json), take, arg, why) : ERR_INVALID;
+        if (is_value) rc = put_value(&r, &event) ? visit_json(text_builder_view(&r.json), visit, arg, why) : ERR_INVALID;
         yaml_event_delete(&event);
     }
     text_builder_free(&r.json);
@@ -119,9 +119,9 @@ static int take_yaml(struct text source, int (*take)(void *arg, const struct jso
     return rc;
 }
 
-int documents_each(struct text source, int (*take)(void *arg, const struct json *document), void *arg, struct json_error *why)
+int documents_each(struct text source, int (*visit)(void *arg, const struct json *document), void *arg, struct json_error *why)
 {
     struct text text = text_trim(source);
     bool is_json = text.length == 0 || *text.data == '{' || *text.data == '[';
-    return is_json ? take_document(source, take, arg, why) : take_yaml(source, take, arg, why);
+    return is_json ? visit_json(source, visit, arg, why) : visit_yaml(source, visit, arg, why);
 }

@@ -20,13 +20,13 @@
 
 #define FILE_BEGIN "{\"t\":\"backup\","
 #define HASH_BYTES 32u
-#define END_BYTES (2 * HASH_BYTES + 1) /* Length of the last line, which holds the checksum in hexadecimal. */
+#define CHECKSUM_LINE_BYTES (2 * HASH_BYTES + 1) /* Length of the last line, which holds the checksum in hexadecimal. */
 #define FRAME_BYTES_MAX 4096u /* Space reserved for the header and the checksum. */
 #define SALT_BYTES 16u
 #define TAG_BYTES 16u
 #define NEW_NODE 1u /* Node id of the first coordinator of a restored cluster. */
 
-struct head { /* The first line of a backup file. */
+struct header { /* The first line of a backup file. */
     uint32_t format;                     /* CONTROL_FORMAT of the state */
     char *version; /* The perun version that created the backup. */
     char *cluster_id;
@@ -36,9 +36,9 @@ struct head { /* The first line of a backup file. */
     char *salt; /* Salt for key derivation. NULL if the backup is unencrypted and therefore has no secrets. */
 };
 
-static const struct fields *head_fields(void)
+static const struct fields *header_fields(void)
 {
-    typedef struct head self;
+    typedef struct header self;
     static const struct field list[] = {
         { "format", FIELD_U32, offsetof(self, format), NULL, NULL },       { "version", FIELD_TEXT, offsetof(self, version), NULL, NULL },
         { "cluster_id", FIELD_TEXT, offsetof(self, cluster_id), NULL, NULL }, { "index", FIELD_U64, offsetof(self, index), NULL, NULL },
@@ -50,19 +50,19 @@ static const struct fields *head_fields(void)
 }
 
 /* Computes the checksum line for the file content that precedes it. */
-static void end_of(struct bytes before, char out[END_BYTES + 1])
+static void checksum_line(struct bytes before, char out[CHECKSUM_LINE_BYTES + 1])
 {
     uint8_t hash[HASH_BYTES];
     INVARIANT(EVP_Digest(before.data, before.length, hash, NULL, EVP_sha256(), NULL) == 1);
     bytes_hex(out, hash, sizeof hash);
-    out[END_BYTES - 1] = '\n';
+    out[CHECKSUM_LINE_BYTES - 1] = '\n';
 }
 
 struct key {
     uint8_t key[32], nonce[12];
 };
 
-static struct key key_of(const char *passphrase, const char *salt)
+static struct key derive_key(const char *passphrase, const char *salt)
 {
     struct key key;
     INVARIANT(EVP_PBE_scrypt(passphrase, strlen(passphrase), (const uint8_t *)salt, strlen(salt), 1u << 15, 8, 3, 64u << 20, (uint8_t *)&key, sizeof key) == 1);
@@ -75,25 +75,25 @@ static struct key key_of(const char *passphrase, const char *salt)
 static bool cipher(struct bytes_buffer *out, bool is_encrypting, struct key key, struct text line, struct bytes in, uint8_t tag[TAG_BYTES])
 {
     int length;
-    uint8_t nothing[1];
+    uint8_t unused[1];
     EVP_CIPHER_CTX *context = EVP_CIPHER_CTX_new();
     INVARIANT(context != NULL && EVP_CipherInit_ex(context, EVP_aes_256_gcm(), NULL, key.key, key.nonce, is_encrypting) == 1);
     INVARIANT(is_encrypting || EVP_CIPHER_CTX_ctrl(context, EVP_CTRL_GCM_SET_TAG, TAG_BYTES, tag) == 1);
     INVARIANT(EVP_CipherUpdate(context, NULL, &length, (const uint8_t *)line.data, (int)line.length) == 1);
     INVARIANT(EVP_CipherUpdate(context, bytes_buffer_reserve(out, in.length), &length, in.data, (int)in.length) == 1);
     out->length += in.length;
-    bool is_good = EVP_CipherFinal_ex(context, nothing, &length) == 1;
+    bool is_ok = EVP_CipherFinal_ex(context, unused, &length) == 1;
     INVARIANT(!is_encrypting || EVP_CIPHER_CTX_ctrl(context, EVP_CTRL_GCM_GET_TAG, TAG_BYTES, tag) == 1);
     EVP_CIPHER_CTX_free(context);
-    return is_good;
+    return is_ok;
 }
 
 /* ---- Creating a backup ---- */
-struct making {
+struct backup_task {
     uv_work_t work;
     struct control *control;
-    struct process_copy copy;
-    struct head head;
+    struct forked_child copy;
+    struct header header;
     char *passphrase; /* NULL for a backup without secrets. */
     struct bytes_buffer file;
     void (*done)(void *arg, struct bytes file);
@@ -103,114 +103,114 @@ struct making {
 /* Runs in the forked child, so masking secrets does not affect the coordinator's state. */
 static int write_state(void *self, struct bytes_buffer *out)
 {
-    const struct making *making = self;
-    if (making->passphrase == NULL) backup_hide_secrets(making->control);
-    control_snapshot(making->control, out);
+    const struct backup_task *backup_task = self;
+    if (backup_task->passphrase == NULL) backup_hide_secrets(backup_task->control);
+    control_snapshot(backup_task->control, out);
     return 0;
 }
 
-static void write_file(struct making *making, struct bytes state)
+static void write_file(struct backup_task *backup_task, struct bytes state)
 {
-    struct bytes_buffer *file = &making->file;
-    struct head *head = &making->head;
+    struct bytes_buffer *file = &backup_task->file;
+    struct header *header = &backup_task->header;
     uint8_t salt[SALT_BYTES], tag[TAG_BYTES];
-    char end[END_BYTES + 1];
+    char end[CHECKSUM_LINE_BYTES + 1];
     OWNED(text_builder) line = { 0 };
     struct json_writer w = json_writer_of(&line);
-    head->bytes = state.length + (making->passphrase == NULL ? 0 : TAG_BYTES);
-    if (making->passphrase != NULL) {
+    header->bytes = state.length + (backup_task->passphrase == NULL ? 0 : TAG_BYTES);
+    if (backup_task->passphrase != NULL) {
         INVARIANT(RAND_bytes(salt, sizeof salt) == 1);
-        head->salt = mem_zalloc(2 * sizeof salt + 1);
-        bytes_hex(head->salt, salt, sizeof salt);
+        header->salt = mem_zalloc(2 * sizeof salt + 1);
+        bytes_hex(header->salt, salt, sizeof salt);
     }
     json_begin_object(&w);
     json_field_cstr(&w, "t", "backup");
-    fields_write(&w, head_fields(), head);
+    fields_write(&w, header_fields(), header);
     json_end_object(&w);
     bytes_buffer_append(file, line.data, line.length);
     bytes_buffer_append(file, "\n", 1);
-    if (making->passphrase == NULL) {
+    if (backup_task->passphrase == NULL) {
         bytes_buffer_append(file, state.data, state.length);
     } else {
-        INVARIANT(cipher(file, true, key_of(making->passphrase, head->salt), text_builder_view(&line), state, tag));
+        INVARIANT(cipher(file, true, derive_key(backup_task->passphrase, header->salt), text_builder_view(&line), state, tag));
         bytes_buffer_append(file, tag, sizeof tag);
     }
-    end_of(bytes_buffer_view(file), end);
-    bytes_buffer_append(file, end, END_BYTES);
+    checksum_line(bytes_buffer_view(file), end);
+    bytes_buffer_append(file, end, CHECKSUM_LINE_BYTES);
 }
 
 static void on_work(uv_work_t *work)
 {
-    struct making *making = container_of(work, struct making, work);
+    struct backup_task *backup_task = container_of(work, struct backup_task, work);
     struct bytes_buffer state = { 0 };
-    if (process_copy_finish(&making->copy, &state) == 0 && state.length < LIMIT_BACKUP_BYTES_MAX - FRAME_BYTES_MAX)
-        write_file(making, bytes_buffer_view(&state));
+    if (forked_child_finish(&backup_task->copy, &state) == 0 && state.length < LIMIT_BACKUP_BYTES_MAX - FRAME_BYTES_MAX)
+        write_file(backup_task, bytes_buffer_view(&state));
     bytes_buffer_free(&state);
 }
 
-static void on_made(uv_work_t *work, int status)
+static void on_work_done(uv_work_t *work, int status)
 {
-    struct making *making = container_of(work, struct making, work);
+    struct backup_task *backup_task = container_of(work, struct backup_task, work);
     (void)status;
-    making->done(making->arg, bytes_buffer_view(&making->file));
-    fields_free(head_fields(), &making->head);
-    bytes_buffer_free(&making->file);
-    if (making->passphrase != NULL) explicit_bzero(making->passphrase, strlen(making->passphrase));
-    free(making->passphrase);
-    free(making);
+    backup_task->done(backup_task->arg, bytes_buffer_view(&backup_task->file));
+    fields_free(header_fields(), &backup_task->header);
+    bytes_buffer_free(&backup_task->file);
+    if (backup_task->passphrase != NULL) explicit_bzero(backup_task->passphrase, strlen(backup_task->passphrase));
+    free(backup_task->passphrase);
+    free(backup_task);
 }
 
-int backup_make(uv_loop_t *loop, struct control *control, const char *passphrase, void (*done)(void *arg, struct bytes file), void *arg)
+int backup_create(uv_loop_t *loop, struct control *control, const char *passphrase, void (*done)(void *arg, struct bytes file), void *arg)
 {
-    struct making *making = mem_zalloc(sizeof *making);
-    *making = (struct making){ .control = control, .done = done, .arg = arg };
-    making->head = (struct head){ .format = control->format, .index = control->applied_index, .made_at_ms = clock_wall_ms() };
-    mem_replace(&making->passphrase, passphrase);
-    if (process_copy_begin(&making->copy, write_state, making) != 0) {
-        free(making->passphrase);
-        free(making);
+    struct backup_task *backup_task = mem_zalloc(sizeof *backup_task);
+    *backup_task = (struct backup_task){ .control = control, .done = done, .arg = arg };
+    backup_task->header = (struct header){ .format = control->format, .index = control->applied_index, .made_at_ms = clock_wall_ms() };
+    mem_replace(&backup_task->passphrase, passphrase);
+    if (forked_child_start(&backup_task->copy, write_state, backup_task) != 0) {
+        free(backup_task->passphrase);
+        free(backup_task);
         return ERR_FULL;
     }
-    mem_replace(&making->head.version, version_text());
-    mem_replace(&making->head.cluster_id, control->cluster_id);
-    INVARIANT(uv_queue_work(loop, &making->work, on_work, on_made) == 0);
+    mem_replace(&backup_task->header.version, version_text());
+    mem_replace(&backup_task->header.cluster_id, control->cluster_id);
+    INVARIANT(uv_queue_work(loop, &backup_task->work, on_work, on_work_done) == 0);
     return 0;
 }
 
 /* ---- Reading a backup ---- */
-static int refuse(int rc, struct text_builder *why, const char *what)
+static int refuse(int rc, struct text_builder *why, const char *message)
 {
-    text_append_cstr(why, what);
+    text_append_cstr(why, message);
     return rc;
 }
 
 /* Verifies the checksum, parses the header line and locates the body. */
-static int read_head(struct head *head, struct text *line, struct bytes *body, struct bytes file, struct text_builder *why)
+static int read_header(struct header *header, struct text *line, struct bytes *body, struct bytes file, struct text_builder *why)
 {
     struct text rest;
     struct json *json = NULL;
     struct json_error error;
-    char end[END_BYTES + 1];
+    char end[CHECKSUM_LINE_BYTES + 1];
     if (file.length == 0) return refuse(ERR_CORRUPT, why, "the file is empty");
     if (!text_starts_with(text_slice((const char *)file.data, file.length), FILE_BEGIN)) return refuse(ERR_CORRUPT, why, "the file is not a perun backup");
     if (!text_cut(text_slice((const char *)file.data, file.length), '\n', line, &rest)) return refuse(ERR_CORRUPT, why, "the backup is truncated. Use another copy");
-    int rc = json_parse(&json, *line, &error) == 0 ? fields_read(json, head_fields(), head, NULL) : ERR_CORRUPT;
+    int rc = json_parse(&json, *line, &error) == 0 ? fields_read(json, header_fields(), header, NULL) : ERR_CORRUPT;
     json_free(json);
-    if (rc == 0 && (rest.length < END_BYTES || rest.length - END_BYTES < head->bytes)) return refuse(ERR_CORRUPT, why, "the backup is truncated. Use another copy");
-    if (rc == 0 && rest.length - END_BYTES == head->bytes) end_of(bytes_of(file.data, file.length - END_BYTES), end);
+    if (rc == 0 && (rest.length < CHECKSUM_LINE_BYTES || rest.length - CHECKSUM_LINE_BYTES < header->bytes)) return refuse(ERR_CORRUPT, why, "the backup is truncated. Use another copy");
+    if (rc == 0 && rest.length - CHECKSUM_LINE_BYTES == header->bytes) checksum_line(bytes_of(file.data, file.length - CHECKSUM_LINE_BYTES), end);
     else rc = ERR_CORRUPT;
-    if (rc != 0 || memcmp(end, file.data + file.length - END_BYTES, END_BYTES) != 0)
+    if (rc != 0 || memcmp(end, file.data + file.length - CHECKSUM_LINE_BYTES, CHECKSUM_LINE_BYTES) != 0)
         return refuse(ERR_CORRUPT, why, "the backup is damaged (checksum mismatch). Use another copy");
-    *body = bytes_of(rest.data, head->bytes);
+    *body = bytes_of(rest.data, header->bytes);
     return 0;
 }
 
-static bool decrypt(struct bytes_buffer *out, const struct head *head, struct text line, struct bytes body, const char *passphrase)
+static bool decrypt(struct bytes_buffer *out, const struct header *header, struct text line, struct bytes body, const char *passphrase)
 {
     uint8_t tag[TAG_BYTES];
     if (body.length < sizeof tag) return false;
     memcpy(tag, body.data + body.length - sizeof tag, sizeof tag);
-    return cipher(out, false, key_of(passphrase, head->salt), line, bytes_of(body.data, body.length - sizeof tag), tag);
+    return cipher(out, false, derive_key(passphrase, header->salt), line, bytes_of(body.data, body.length - sizeof tag), tag);
 }
 
 static int refuse_obsolete(uint32_t format, struct text_builder *why)
@@ -231,23 +231,23 @@ static int read_state(struct control *control, struct bytes state, struct text_b
 }
 
 /* Parses a backup. Leaves *control NULL if the backup is encrypted and `passphrase` is NULL. */
-static int read_file(struct head *head, struct control **control, struct bytes file, const char *passphrase, struct text_builder *why)
+static int read_file(struct header *header, struct control **control, struct bytes file, const char *passphrase, struct text_builder *why)
 {
     struct text line;
     struct bytes body;
     struct bytes_buffer plain = { 0 };
-    int rc = read_head(head, &line, &body, file, why);
+    int rc = read_header(header, &line, &body, file, why);
     if (rc != 0) return rc;
-    if (head->format > CONTROL_FORMAT) {
-        text_append_format(why, "the backup was created by perun %s, which is newer than this version (%s). Use the newer version", head->version, version_text());
+    if (header->format > CONTROL_FORMAT) {
+        text_append_format(why, "the backup was created by perun %s, which is newer than this version (%s). Use the newer version", header->version, version_text());
         return ERR_UNSUPPORTED;
     }
-    if (control_format_is_obsolete(head->format)) return refuse_obsolete(head->format, why);
-    if (head->salt != NULL && passphrase == NULL) return 0;
-    bool is_open = head->salt == NULL || decrypt(&plain, head, line, body, passphrase);
+    if (control_format_is_obsolete(header->format)) return refuse_obsolete(header->format, why);
+    if (header->salt != NULL && passphrase == NULL) return 0;
+    bool is_readable = header->salt == NULL || decrypt(&plain, header, line, body, passphrase);
     *control = control_new();
-    if (!is_open) rc = refuse(ERR_REFUSED, why, "the backup was encrypted with a different passphrase");
-    else rc = read_state(*control, head->salt == NULL ? body : bytes_buffer_view(&plain), why);
+    if (!is_readable) rc = refuse(ERR_REFUSED, why, "the backup was encrypted with a different passphrase");
+    else rc = read_state(*control, header->salt == NULL ? body : bytes_buffer_view(&plain), why);
     bytes_buffer_free(&plain);
     return rc;
 }
@@ -271,16 +271,16 @@ static void put_state(struct json_writer *w, const struct control *c)
     json_end_array(w);
 }
 
-static void describe(const struct head *head, const struct control *control, struct text_builder *out)
+static void describe(const struct header *header, const struct control *control, struct text_builder *out)
 {
     struct json_writer w = json_writer_of(out);
     json_begin_object(&w);
-    json_field_time(&w, "made_at", head->made_at_ms);
-    json_field_cstr(&w, "version", head->version);
-    json_field_u64(&w, "format", head->format);
-    json_field_cstr(&w, "cluster_id", head->cluster_id);
-    json_field_u64(&w, "index", head->index);
-    json_field_bool(&w, "encrypted", head->salt != NULL);
+    json_field_time(&w, "made_at", header->made_at_ms);
+    json_field_cstr(&w, "version", header->version);
+    json_field_u64(&w, "format", header->format);
+    json_field_cstr(&w, "cluster_id", header->cluster_id);
+    json_field_u64(&w, "index", header->index);
+    json_field_bool(&w, "encrypted", header->salt != NULL);
     if (control != NULL) put_state(&w, control);
     json_end_object(&w);
 }
@@ -294,20 +294,20 @@ static int restore(struct control *control, const char *data_dir, struct text_bu
     rng_uuid(&rng, id);
     control_move_to_new_cluster(control, id, clock_wall_ms());
     control_snapshot(control, &state);
-    int rc = replog_begin(data_dir, NEW_NODE, bytes_buffer_view(&state), control->applied_index, why);
+    int rc = replog_create(data_dir, NEW_NODE, bytes_buffer_view(&state), control->applied_index, why);
     bytes_buffer_free(&state);
     return rc;
 }
 
 int coordinator_backup(struct text file, const char *passphrase, const char *data_dir, struct text_builder *about, struct text_builder *why)
 {
-    struct head head = { 0 };
+    struct header header = { 0 };
     struct control *control = NULL;
-    int rc = read_file(&head, &control, bytes_of(file.data, file.length), passphrase, why);
+    int rc = read_file(&header, &control, bytes_of(file.data, file.length), passphrase, why);
     if (rc == 0 && data_dir != NULL)
         rc = control == NULL ? refuse(ERR_REFUSED, why, "the backup is encrypted. Provide its passphrase with --passphrase-file") : restore(control, data_dir, why);
-    if (rc == 0) describe(&head, control, about);
+    if (rc == 0) describe(&header, control, about);
     control_free(control);
-    fields_free(head_fields(), &head);
+    fields_free(header_fields(), &header);
     return rc;
 }

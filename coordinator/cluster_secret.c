@@ -27,7 +27,7 @@ static void derive(struct text secret, const char *purpose, uint8_t out[HASH_BYT
     INVARIANT(HMAC(EVP_sha256(), secret.data, (int)secret.length, (const uint8_t *)purpose, strlen(purpose), out, &length) != NULL);
 }
 
-static void add(struct cluster_secret *out, struct text secret)
+static void add_secret(struct cluster_secret *out, struct text secret)
 {
     uint8_t hash[HASH_BYTES];
     if (out->count == REPLOG_KEYS_MAX) return;
@@ -51,15 +51,15 @@ static void make_secret(char out[2 * HASH_BYTES + 1])
 static void from_api_keys(struct cluster_secret *out, const struct auth_keys *keys)
 {
     for (size_t i = 0; i < keys->count; i++)
-        if (keys->items[i].role == API_ROLE_ADMIN) add(out, text_of(keys->items[i].key));
-    out->is_open = keys->count == 0;
-    out->is_own = !out->is_open && out->count == 0;
-    if (out->is_open) add(out, TEXT("no secret was set"));
-    if (!out->is_own) return;
-    char own[2 * HASH_BYTES + 1];
-    make_secret(own);
-    add(out, text_of(own));
-    explicit_bzero(own, sizeof own);
+        if (keys->items[i].role == API_ROLE_ADMIN) add_secret(out, text_of(keys->items[i].key));
+    out->is_public = keys->count == 0;
+    out->is_random = !out->is_public && out->count == 0;
+    if (out->is_public) add_secret(out, TEXT("no secret was set"));
+    if (!out->is_random) return;
+    char random_secret[2 * HASH_BYTES + 1];
+    make_secret(random_secret);
+    add_secret(out, text_of(random_secret));
+    explicit_bzero(random_secret, sizeof random_secret);
 }
 
 /* ---- The secret file ---- */
@@ -69,17 +69,17 @@ static void from_api_keys(struct cluster_secret *out, const struct auth_keys *ke
 static int make_file(const char *path, struct text_builder *why)
 {
     char text[2 * HASH_BYTES + 2];
-    struct text_builder aside = { 0 };
+    struct text_builder temp_path = { 0 };
     make_secret(text);
     text[2 * HASH_BYTES] = '\n';
-    text_append_format(&aside, "%s.%ld", path, (long)getpid());
-    int file = open(text_builder_cstr(&aside), O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    text_append_format(&temp_path, "%s.%ld", path, (long)getpid());
+    int file = open(text_builder_cstr(&temp_path), O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     bool is_written = file >= 0 && write(file, text, sizeof text - 1) == (ssize_t)(sizeof text - 1) && fsync(file) == 0;
-    int rc = is_written && (link(text_builder_cstr(&aside), path) == 0 || errno == EEXIST) ? 0 : ERR_IO;
+    int rc = is_written && (link(text_builder_cstr(&temp_path), path) == 0 || errno == EEXIST) ? 0 : ERR_IO;
     if (rc != 0) text_append_format(why, "cannot write the cluster secret to %s: %s", path, strerror(errno));
     if (file >= 0) (void)close(file);
-    if (file >= 0) (void)unlink(text_builder_cstr(&aside));
-    text_builder_free(&aside);
+    if (file >= 0) (void)unlink(text_builder_cstr(&temp_path));
+    text_builder_free(&temp_path);
     explicit_bzero(text, sizeof text);
     return rc;
 }
@@ -96,7 +96,7 @@ static int parse(struct cluster_secret *out, struct text content, const char *pa
                                CLUSTER_SECRET_BYTES_MIN);
             return ERR_INVALID;
         }
-        add(out, line);
+        add_secret(out, line);
     }
     if (out->count > 0) return 0;
     text_append_format(why, "%s is empty. Delete the file to generate a new secret", path);
@@ -121,11 +121,11 @@ int cluster_secret_read(struct cluster_secret *out, const char *path, const stru
     else if (secret.is_new) rc = make_file(path, why);
     if (rc == 0 && path != NULL) rc = read_file(&secret, path, why);
     if (rc == 0) *out = secret;
-    cluster_secret_forget(&secret);
+    cluster_secret_wipe(&secret);
     return rc;
 }
 
-void cluster_secret_forget(struct cluster_secret *secret)
+void cluster_secret_wipe(struct cluster_secret *secret)
 {
     explicit_bzero(secret, sizeof *secret);
 }

@@ -18,13 +18,13 @@ struct cluster_secret { /* Owns no heap memory. Erase it with cluster_secret_wip
     struct replog_key raft[REPLOG_KEYS_MAX];
     struct seal_keys http; /* One key per secret, as in `raft`. */
     unsigned count;
-    bool is_open; /* No secret is configured, so anyone can derive these keys. */
+    bool is_public; /* No secret is configured, so anyone can derive these keys. */
     bool is_new; /* The secret file was just created. */
     /* API keys exist, but none is an admin key. The secret is then random, and no other coordinator has it. */
-    bool is_own;
+    bool is_random;
 };
 
 /* Loads the secret from `path`, or derives it from the admin keys if `path` is NULL. May block on file I/O. On
  * ERR_INVALID or ERR_IO, appends a message to `why` that contains no secret. */
 MUST_CHECK int cluster_secret_read(struct cluster_secret *out, const char *path, const struct auth_keys *keys, struct text_builder *why);
-void cluster_secret_forget(struct cluster_secret *secret);
+void cluster_secret_wipe(struct cluster_secret *secret);

@@ -13,25 +13,25 @@
 #include "common/net/http_client.h"
 #include "coordinator/control/format.h"
 
-#define ASK_MS 5000u
-#define PAUSE_MS 500u
+#define JOIN_TIMEOUT_MS 5000u
+#define RETRY_DELAY_MS 500u
 
-struct answer {
+struct join_response {
     bool is_done;
     unsigned status; /* HTTP status, or 0 if there was no response. */
     struct text_builder body;
 };
 
-static void on_answer(void *arg, const struct http_response *response)
+static void on_response(void *arg, const struct http_response *response)
 {
-    struct answer *answer = arg;
+    struct join_response *join_response = arg;
     bool is_hello_refused = response->error == ERR_UNREACHABLE && response->status >= 400;
-    answer->status = response->error == 0 || is_hello_refused ? response->status : 0;
-    text_append(&answer->body, response->body);
-    answer->is_done = true;
+    join_response->status = response->error == 0 || is_hello_refused ? response->status : 0;
+    text_append(&join_response->body, response->body);
+    join_response->is_done = true;
 }
 
-static void ask(struct net_loop *loop, const struct node_config *config, const char *member, struct answer *out)
+static void request_join(struct net_loop *loop, const struct node_config *config, const char *member, struct join_response *out)
 {
     struct text_builder url = { 0 }, body = { 0 };
     struct json_writer w = json_writer_of(&body);
@@ -42,17 +42,17 @@ static void ask(struct net_loop *loop, const struct node_config *config, const c
     json_end_object(&w);
     text_append_format(&url, "%s/internal/v1/members", member);
     struct http_call call = { .method = HTTP_POST, .url = text_builder_cstr(&url), .seal_keys = &config->secret.http,
-                              .content_type = API_JSON, .body = text_builder_view(&body), .timeout_ms = ASK_MS, .on_done = on_answer, .arg = out };
+                              .content_type = API_JSON, .body = text_builder_view(&body), .timeout_ms = JOIN_TIMEOUT_MS, .on_done = on_response, .arg = out };
     (void)http_client_start(loop, &call);
-    while (!out->is_done) (void)!net_loop_run_until(loop, &out->is_done, 2 * ASK_MS);
+    while (!out->is_done) (void)!net_loop_run_until(loop, &out->is_done, 2 * JOIN_TIMEOUT_MS);
     text_builder_free(&url);
     text_builder_free(&body);
 }
 
-static void take_members(struct node_config *config, const struct json *answer)
+static void read_members(struct node_config *config, const struct json *join_response)
 {
-    config->id = (uint32_t)json_u64_or(answer, "node_id", 0);
-    for (const struct json *m = json_first(json_get(answer, "members")); m != NULL && config->peers_count < LIMIT_RAFT_NODES_MAX; m = json_next(m)) {
+    config->id = (uint32_t)json_u64_or(join_response, "node_id", 0);
+    for (const struct json *m = json_first(json_get(join_response, "members")); m != NULL && config->peers_count < LIMIT_RAFT_NODES_MAX; m = json_next(m)) {
         struct node_peer *peer = &config->peers[config->peers_count++];
         *peer = (struct node_peer){ .id = (uint32_t)json_u64_or(m, "node_id", 0), .url = mem_strdup(json_text_or(m, "address", "")),
                                     .raft_address = mem_strdup(json_text_or(m, "raft_address", "")) };
@@ -61,41 +61,41 @@ static void take_members(struct node_config *config, const struct json *answer)
 
 /* Returns 0 if this node was accepted, ERR_REFUSED if it was rejected, and ERR_BUSY if the request should be
  * retried. */
-static int judge(struct node_config *config, const char *member, const struct answer *answer, struct text_builder *why)
+static int handle_join_response(struct node_config *config, const char *member, const struct join_response *join_response, struct text_builder *why)
 {
     struct json *body = NULL;
-    int rc = json_parse(&body, text_builder_view(&answer->body), NULL) != 0 ? ERR_BUSY : 0;
-    bool is_refused = answer->status >= 400 && answer->status < 500 && answer->status != 421 && answer->status != 429;
-    if (answer->status == 401 || answer->status == 403) {
+    int rc = json_parse(&body, text_builder_view(&join_response->body), NULL) != 0 ? ERR_BUSY : 0;
+    bool is_refused = join_response->status >= 400 && join_response->status < 500 && join_response->status != 421 && join_response->status != 429;
+    if (join_response->status == 401 || join_response->status == 403) {
         text_append_format(why, "%s uses a different cluster secret. Give this coordinator the same --cluster-secret-file or the same admin key", member);
         rc = ERR_REFUSED;
     } else if (is_refused) {
         text_append_format(why, "%s rejected the join request: %s", member, json_text_or(body, "error", "no reason given"));
         rc = ERR_REFUSED;
-    } else if (answer->status != 202) {
+    } else if (join_response->status != 202) {
         rc = ERR_BUSY;
     }
-    if (rc == 0) take_members(config, body);
+    if (rc == 0) read_members(config, body);
     json_free(body);
     return rc;
 }
 
-static int ask_all(struct net_loop *loop, struct node_config *config, struct text_builder *why)
+static int join_with_retries(struct net_loop *loop, struct node_config *config, struct text_builder *why)
 {
     const struct option_list *members = &config->options->join;
-    for (size_t i = 0, rounds = 0;; i = (i + 1) % members->count, rounds++) {
-        struct answer answer = { 0 };
-        ask(loop, config, members->items[i], &answer);
-        int rc = judge(config, members->items[i], &answer, why);
-        if (rc == ERR_BUSY && rounds % 20 == 0) log_event(EVENT_JOIN_WAITS, "url=%s status=%u", log_quote(members->items[i]), answer.status);
-        text_builder_free(&answer.body);
+    for (size_t i = 0, attempts = 0;; i = (i + 1) % members->count, attempts++) {
+        struct join_response join_response = { 0 };
+        request_join(loop, config, members->items[i], &join_response);
+        int rc = handle_join_response(config, members->items[i], &join_response, why);
+        if (rc == ERR_BUSY && attempts % 20 == 0) log_event(EVENT_JOIN_WAITS, "url=%s status=%u", log_quote(members->items[i]), join_response.status);
+        text_builder_free(&join_response.body);
         if (rc != ERR_BUSY) return rc;
-        bool is_over = false;
-        (void)!net_loop_run_until(loop, &is_over, PAUSE_MS);
+        bool never_done = false;
+        (void)!net_loop_run_until(loop, &never_done, RETRY_DELAY_MS);
     }
 }
 
-int join_group(struct node_config *config, struct text_builder *why)
+int join_cluster(struct node_config *config, struct text_builder *why)
 {
     const struct coordinator_options *o = config->options;
     struct net_loop *loop;
@@ -110,7 +110,7 @@ int join_group(struct node_config *config, struct text_builder *why)
                                                               .tls_cert_file = has_client_cert ? o->tls_client_cert : o->tls_cert,
                                                               .tls_key_file = has_client_cert ? o->tls_client_key : o->tls_key });
     if (rc != 0) return rc;
-    rc = ask_all(loop, config, why);
+    rc = join_with_retries(loop, config, why);
     net_loop_stop(loop);
     net_loop_run(loop);
     net_loop_close(loop);

@@ -9,4 +9,4 @@ MUST_CHECK int check_stored_format(const char *data_dir, struct text_builder *wh
 /* Blocks until one of the --join members accepts or rejects this node. On success, stores the node id and the members'
  * addresses in `config`. Returns immediately if the data directory already belongs to a cluster. On ERR_REFUSED or
  * ERR_INVALID, appends the reason to `why`. */
-MUST_CHECK int join_group(struct node_config *config, struct text_builder *why);
+MUST_CHECK int join_cluster(struct node_config *config, struct text_builder *why);

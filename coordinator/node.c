@@ -20,8 +20,8 @@
 
 #define TICK_MS 100u
 #define HANDOVER_MS 2000u
-#define LAST_CALL_MS 1000u /* Time that requests in flight get to finish during shutdown. */
-#define LAST_CALL_STEP_MS 10u
+#define DRAIN_TIMEOUT_MS 1000u /* Time that requests in flight get to finish during shutdown. */
+#define DRAIN_POLL_MS 10u
 #define EXIT_USAGE_CODE 2
 #define NICENESS (-10)
 
@@ -58,15 +58,15 @@ static int on_restore(void *self, struct bytes snapshot)
     return rc;
 }
 
-static void on_fatal(void *self, const char *what)
+static void on_fatal(void *self, const char *cause)
 {
     (void)self;
-    log_event(EVENT_RAFT_FATAL, "cause=%s", log_quote(what));
+    log_event(EVENT_RAFT_FATAL, "cause=%s", log_quote(cause));
     _exit(1); /* Raft tolerates a crashed node, but not a node that continues with incorrect state. */
 }
 
 /* ---- Reacting to changes ---- */
-static void follow_leadership(struct node *node)
+static void track_leadership(struct node *node)
 {
     struct replog_status status;
     node->backend.status(node, &status);
@@ -77,7 +77,7 @@ static void follow_leadership(struct node *node)
     if (status.leader_id != node->known_leader) {
         node->known_leader = status.leader_id;
         node->backend.leaderless_since_ms = status.leader_id == 0 ? clock_wall_ms() : 0;
-        node->is_standstill_said = false;
+        node->has_logged_missing_leader = false;
         log_event(EVENT_LEADER_CHANGED, "leader=%u term=%" PRIu64, status.leader_id, status.term);
     }
 }
@@ -87,9 +87,9 @@ static void on_wake(void *arg)
     struct node *node = arg;
     node->is_wake_due = false;
     if (node->log == NULL) return;
-    follow_leadership(node);
+    track_leadership(node);
     liveness_sync(&node->liveness, node->control, clock_monotonic_ms());
-    cluster_metrics_follow(node->api);
+    cluster_metrics_process_history(node->api);
     ws_hub_wake(node->hub);
     leader_rpc_wake(node->leader_rpc);
     if (!node->is_stopping) node_duties(node);
@@ -165,11 +165,11 @@ static void on_apply_seen(void *self, double seconds)
 
 /* Logs once if there has been no leader for LIMIT_LEADER_WAIT_MS. That is longer than a normal election, and requests
  * start to fail at that point. */
-static void say_standstill(struct node *node)
+static void log_missing_leader(struct node *node)
 {
     uint64_t since_ms = node->backend.leaderless_since_ms;
-    if (node->is_standstill_said || since_ms == 0 || clock_wall_ms() < since_ms + LIMIT_LEADER_WAIT_MS) return;
-    node->is_standstill_said = true;
+    if (node->has_logged_missing_leader || since_ms == 0 || clock_wall_ms() < since_ms + LIMIT_LEADER_WAIT_MS) return;
+    node->has_logged_missing_leader = true;
     log_event(EVENT_LEADER_MISSING, "remedy=%s", log_quote("start enough coordinators to form a majority"));
 }
 
@@ -186,7 +186,7 @@ static void on_tick(void *arg)
         telemetry_sample(&node->telemetry, now);
         api_check_storage(node->api);
         api_scaling_tick(node->api, now);
-        say_standstill(node);
+        log_missing_leader(node);
     }
     node_wake(node);
 }
@@ -210,36 +210,36 @@ static void close_server(struct node *node)
 {
     if (node->is_server_closed) return;
     node->is_server_closed = true;
-    net_timer_stop(&node->last_call);
+    net_timer_stop(&node->drain_timer);
     net_timer_stop(&node->tick);
     http_server_close(node->api->server, on_server_closed, node);
 }
 
-static void on_last_call(void *arg)
+static void on_drain_timer(void *arg)
 {
     struct node *node = arg;
-    bool is_over = clock_monotonic_ms() >= node->last_call_end_ms;
-    if (api_is_idle(node->api) || (is_over && node->is_last_call_over)) {
+    bool is_expired = clock_monotonic_ms() >= node->drain_deadline_ms;
+    if (api_is_idle(node->api) || (is_expired && node->is_drain_expired)) {
         close_server(node);
-    } else if (is_over) {
-        node->is_last_call_over = true; /* Allow one more timer interval for sending the final responses. */
+    } else if (is_expired) {
+        node->is_drain_expired = true; /* Allow one more timer interval for sending the final responses. */
         requests_end_waits(node->api);
     }
 }
 
 /* Called after the leadership transfer, if there was one. Lets requests in flight finish and then closes the HTTP
  * port. */
-static void begin_last_call(void *arg, int status, uint64_t index, int result)
+static void begin_drain(void *arg, int status, uint64_t index, int result)
 {
     struct node *node = arg;
     (void)status, (void)index, (void)result;
     http_server_drain(node->api->server);
     net_timer_stop(&node->tick);
-    node->last_call_end_ms = clock_monotonic_ms() + LAST_CALL_MS;
-    node->last_call = net_timer_start(node->loop, 0, LAST_CALL_STEP_MS, on_last_call, node);
+    node->drain_deadline_ms = clock_monotonic_ms() + DRAIN_TIMEOUT_MS;
+    node->drain_timer = net_timer_start(node->loop, 0, DRAIN_POLL_MS, on_drain_timer, node);
 }
 
-static bool can_hand_over(struct node *node)
+static bool can_transfer_leadership(struct node *node)
 {
     struct replog_status status;
     struct replog_peer_status peers[LIMIT_RAFT_NODES_MAX];
@@ -260,8 +260,8 @@ static void stop(struct node *node)
     pod_watch_stop(node->pod_watch);
     api_events_stream_stop(node->api);
     ws_hub_stop(node->hub);
-    if (can_hand_over(node)) replog_transfer(node->log, 0, HANDOVER_MS, begin_last_call, node);
-    else begin_last_call(node, 0, 0, 0);
+    if (can_transfer_leadership(node)) replog_transfer(node->log, 0, HANDOVER_MS, begin_drain, node);
+    else begin_drain(node, 0, 0, 0);
 }
 
 static void reload_keys(struct node *node)
@@ -378,12 +378,12 @@ static void warn_about_config(const struct node *node)
         log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote("no API key is set, so anyone who can reach the port has admin access"));
     if (auth_has_role(&node->backend.keys, API_ROLE_OPERATOR) && !auth_has_role(&node->backend.keys, API_ROLE_WORKER))
         log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote("no API key has the worker role, so operator keys can register workers and receive connector passwords"));
-    if ((node->config.peers_count > 1 || node->config.is_joining) && node->config.secret.is_open && !is_loopback)
+    if ((node->config.peers_count > 1 || node->config.is_joining) && node->config.secret.is_public && !is_loopback)
         log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote("no cluster secret is set, so anyone who can reach the Raft port can act as a member. "
                                                               "Set --cluster-secret-file or an API key"));
 }
 
-static void tell_how_to_join(const struct node *node)
+static void log_join_command(const struct node *node)
 {
     OWNED(text_builder) command = { 0 };
     text_append_format(&command, "perun coordinator --join %s --cluster-secret-file %s --data-dir DIR", node->backend.own_url,
@@ -391,7 +391,7 @@ static void tell_how_to_join(const struct node *node)
     log_event(EVENT_SECRET_MADE, "command=%s", log_quote(text_builder_cstr(&command)));
 }
 
-static void begin(struct node *node)
+static void start_serving(struct node *node)
 {
     net_loop_on_signal(node->loop, on_signal, node);
     node->sampled_ms = clock_monotonic_ms();
@@ -400,8 +400,8 @@ static void begin(struct node *node)
     node->tick = net_timer_start(node->loop, TICK_MS, TICK_MS, on_tick, node);
     warn_about_config(node);
     log_event(EVENT_LISTENING, "url=%s node=%u", node->backend.own_url, node->config.id);
-    if (node->config.secret.is_new && !node->config.is_joining) tell_how_to_join(node);
-    service_is_ready();
+    if (node->config.secret.is_new && !node->config.is_joining) log_join_command(node);
+    service_notify_ready();
     node_wake(node);
 }
 
@@ -421,11 +421,11 @@ int node_open(struct node *node, uint64_t seed, struct text_builder *why)
         return rc;
     }
     node_backend_fill(node);
-    node->is_list_to_compare = o->raft_peers.count > 0 && !o->ephemeral && replog_stored_id(o->data_dir) != 0;
+    node->must_check_peer_list = o->raft_peers.count > 0 && !o->ephemeral && replog_stored_id(o->data_dir) != 0;
     rc = open_log(node, why);
     if (rc == 0) rc = open_api(node, why);
     if (rc == 0 && o->kubernetes_account != NULL) rc = pod_watch_open(&node->pod_watch, node->loop, o->kubernetes_account, on_pod_gone, node, why);
-    if (rc == 0) begin(node);
+    if (rc == 0) start_serving(node);
     return rc;
 }
 
@@ -483,7 +483,7 @@ static void configure_log(const struct node_config *config)
 
 /* Raises the scheduling priority if the system permits it. A coordinator that is starved of CPU would miss heartbeats
  * and treat healthy nodes as lost. An explicitly set priority is left unchanged. */
-static void take_precedence(void)
+static void raise_priority(void)
 {
     if (getpriority(PRIO_PROCESS, 0) == 0) (void)setpriority(PRIO_PROCESS, 0, NICENESS);
 }
@@ -495,10 +495,10 @@ int coordinator_main(const struct coordinator_options *options)
     int exit_code = 0;
     if (node_config_read(&node.config, options, &why) != 0) return fail_start(&why, EXIT_USAGE_CODE);
     configure_log(&node.config);
-    take_precedence();
+    raise_priority();
     log_event(EVENT_STARTED, "role=coordinator version=%s commit=%s", version_text(), version_commit());
     int rc = options->ephemeral ? 0 : check_stored_format(options->data_dir, &why);
-    if (rc == 0 && options->join.count > 0) rc = join_group(&node.config, &why);
+    if (rc == 0 && options->join.count > 0) rc = join_cluster(&node.config, &why);
     if (rc != 0) {
         node_config_free(&node.config);
         return fail_start(&why, 1);

@@ -74,7 +74,7 @@ static int open_raft_port(void *self, struct text_builder *why)
 static int backup(void *self, const char *passphrase, void (*done)(void *arg, struct bytes file), void *arg)
 {
     struct node *node = self;
-    return backup_make(net_loop_uv(node->loop), node->control, passphrase, done, arg);
+    return backup_create(net_loop_uv(node->loop), node->control, passphrase, done, arg);
 }
 
 static int sandbox(void *self, struct backend_job *job)
@@ -83,9 +83,9 @@ static int sandbox(void *self, struct backend_job *job)
     return sandbox_run(net_loop_uv(node->loop), job);
 }
 
-static void trial(void *self, const struct backend_trial *asked, struct text_builder *out)
+static void trial(void *self, const struct backend_trial *request, struct text_builder *out)
 {
-    trial_run(control(self), asked, out);
+    trial_run(control(self), request, out);
 }
 
 static void wake(void *self)

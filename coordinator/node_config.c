@@ -110,7 +110,7 @@ int node_config_keys(const struct coordinator_options *options, struct auth_keys
 {
     int rc = read_api_keys(options, keys, why);
     if (rc == 0) rc = cluster_secret_read(secret, options->cluster_secret_file, keys, why);
-    if (rc == 0 && secret->is_own && (options->raft_peers.count > 1 || options->raft_join || options->join.count > 0)) {
+    if (rc == 0 && secret->is_random && (options->raft_peers.count > 1 || options->raft_join || options->join.count > 0)) {
         text_append_cstr(why, "the key file has no admin key to derive the cluster secret from. Set --cluster-secret-file");
         rc = ERR_INVALID;
     }
@@ -212,6 +212,6 @@ void node_config_free(struct node_config *config)
     free(config->raft_bind);
     free(config->raft_address);
     auth_keys_free(&config->keys);
-    cluster_secret_forget(&config->secret);
+    cluster_secret_wipe(&config->secret);
     *config = (struct node_config){ 0 };
 }

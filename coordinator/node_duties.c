@@ -109,7 +109,7 @@ static void propose_duty(struct node *node, struct command *command)
 
 /* Passes the desired membership to Raft. It consists of the initial peers and all added members, minus the removed
  * members. */
-static void want_members(struct node *node)
+static void set_desired_members(struct node *node)
 {
     const struct control *control = node->control;
     struct replog_member wanted[3 * LIMIT_RAFT_NODES_MAX];
@@ -122,22 +122,22 @@ static void want_members(struct node *node)
     for (uint32_t id = 1; id <= LIMIT_RAFT_NODES_MAX; id++)
         if ((control->members_removed >> id & 1) != 0) wanted[count++] = (struct replog_member){ .id = id, .is_removed = true };
     if (node->log == NULL) return;
-    replog_want_members(node->log, wanted, count);
+    replog_set_desired_members(node->log, wanted, count);
     OWNED(text_builder) why = { 0 };
-    if (control->members_count > 1 && replog_listen(node->log, &why) != 0 && !node->is_port_missed) {
-        node->is_port_missed = true;
+    if (control->members_count > 1 && replog_listen(node->log, &why) != 0 && !node->has_logged_port_error) {
+        node->has_logged_port_error = true;
         log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote(text_builder_cstr(&why)));
     }
 }
 
 /* Warns if --raft-peers differs from the actual membership. An outdated option must not override the replicated member
  * list, but a user who edited the option expects an effect. */
-static void compare_list(const struct node *node)
+static void warn_about_peer_list(const struct node *node)
 {
     for (uint32_t id = 1; id <= LIMIT_RAFT_NODES_MAX; id++) {
         OWNED(text_builder) cause = { 0 };
-        bool is_named = id <= node->config.peers_count, is_member = control_member(node->control, id) != NULL;
-        if (is_named == is_member) continue;
+        bool is_listed = id <= node->config.peers_count, is_member = control_member(node->control, id) != NULL;
+        if (is_listed == is_member) continue;
         if (is_member)
             text_append_format(&cause, "coordinator %u is a member but is not in --raft-peers. To remove it, run 'perun members remove %u'", id, id);
         else if ((node->control->members_removed >> id & 1) != 0)
@@ -154,10 +154,10 @@ void node_duties(struct node *node)
     struct replog_status status;
     node->backend.status(node, &status);
     if (status.leader_id == 0) return;
-    want_members(node);
-    if (node->is_list_to_compare && status.is_caught_up) {
-        node->is_list_to_compare = false;
-        compare_list(node);
+    set_desired_members(node);
+    if (node->must_check_peer_list && status.is_caught_up) {
+        node->must_check_peer_list = false;
+        warn_about_peer_list(node);
     }
     if (status.role == REPLOG_LEADER && node->duties_in_flight == 0) {
         propose_duty(node, cluster_created(node));

@@ -17,9 +17,9 @@
 
 struct node_hash { /* Hash of this node's replicated state at a marker entry in the Raft log. */
     uint64_t index, value;
-    bool is_under_way;
+    bool is_in_progress;
     bool is_ready; /* The hash is computed but has not been compared with the leader's hash yet. */
-    struct process_copy copy;
+    struct forked_child copy;
     uv_work_t work;
     struct bytes_buffer written;
 };
@@ -42,21 +42,21 @@ struct node {
     struct gossip *gossip;
     struct pod_watch *pod_watch; /* NULL without --kubernetes-account. */
     struct net_timer *tick;
-    struct net_timer *last_call; /* Polls for unfinished requests during shutdown. */
+    struct net_timer *drain_timer; /* Polls for unfinished requests during shutdown. */
     struct rng rng;
-    bool is_last_call_over;
-    uint64_t last_call_end_ms;
+    bool is_drain_expired;
+    uint64_t drain_deadline_ms;
     uint64_t sampled_ms;
     uint64_t leader_term; /* The last term in which this node was the leader. */
     uint32_t known_leader; /* The leader id that was last logged. */
-    bool is_standstill_said; /* The current period without a leader has been logged. */
+    bool has_logged_missing_leader; /* The current period without a leader has been logged. */
     bool is_wake_due;
     uint32_t duties_in_flight;
     bool is_member_put_in_flight;
     /* --raft-peers must be compared with the member list once this node has caught up. False on the first start, when
      * the option defines the members. */
-    bool is_list_to_compare;
-    bool is_port_missed; /* A failure to open the Raft port has been logged. */
+    bool must_check_peer_list;
+    bool has_logged_port_error; /* A failure to open the Raft port has been logged. */
     bool is_stopping;
     bool is_server_closed;
 };

@@ -41,7 +41,7 @@ static int write_hash(void *control, struct bytes_buffer *out)
 static void read_hash(uv_work_t *work)
 {
     struct node_hash *own = container_of(work, struct node_hash, work);
-    if (process_copy_finish(&own->copy, &own->written) != 0) own->written = (struct bytes_buffer){ 0 };
+    if (forked_child_finish(&own->copy, &own->written) != 0) own->written = (struct bytes_buffer){ 0 };
 }
 
 /* If the forked child failed, this node skips the check for the current marker. */
@@ -50,7 +50,7 @@ static void on_hash_read(uv_work_t *work, int status UNUSED)
     struct node *node = container_of(work, struct node, hash.work);
     struct node_hash *own = &node->hash;
     struct bytes written = bytes_buffer_view(&own->written);
-    own->is_under_way = false;
+    own->is_in_progress = false;
     own->is_ready = bytes_take(&written, &own->value, sizeof own->value);
     bytes_buffer_free(&own->written);
     compare(node);
@@ -62,15 +62,15 @@ static void begin_hash(struct node *node, uint64_t index)
 {
     struct node_hash *own = &node->hash;
     own->index = index;
-    own->is_under_way = process_copy_begin(&own->copy, write_hash, node->control) == 0;
-    own->is_ready = !own->is_under_way;
-    if (own->is_under_way) INVARIANT(uv_queue_work(net_loop_uv(node->loop), &own->work, read_hash, on_hash_read) == 0);
+    own->is_in_progress = forked_child_start(&own->copy, write_hash, node->control) == 0;
+    own->is_ready = !own->is_in_progress;
+    if (own->is_in_progress) INVARIANT(uv_queue_work(net_loop_uv(node->loop), &own->work, read_hash, on_hash_read) == 0);
     else own->value = hash_before_mark(node->control);
 }
 
 void node_state_check_applied(struct node *node, uint64_t index)
 {
-    if (node->control->check.index == index && !node->hash.is_under_way) begin_hash(node, index);
+    if (node->control->check.index == index && !node->hash.is_in_progress) begin_hash(node, index);
     compare(node);
 }
 
@@ -78,10 +78,10 @@ struct command *node_state_check_next(const struct node *node)
 {
     const struct control *control = node->control;
     const struct node_hash *own = &node->hash;
-    bool is_to_tell = own->is_ready && own->index == control->check.index;
-    bool is_due = !own->is_under_way && control->applied_index >= control->check.index + CHECK_ENTRIES + CHECK_ENTRIES_EACH * control->instances.count;
-    if (control->members_count < 2 || (!is_to_tell && !is_due)) return NULL;
+    bool must_publish_hash = own->is_ready && own->index == control->check.index;
+    bool is_due = !own->is_in_progress && control->applied_index >= control->check.index + CHECK_ENTRIES + CHECK_ENTRIES_EACH * control->instances.count;
+    if (control->members_count < 2 || (!must_publish_hash && !is_due)) return NULL;
     struct command *command = command_new(COMMAND_STATE_CHECKED, clock_wall_ms(), node->config.id);
-    if (is_to_tell) command->state_checked = (struct command_state_checked){ .index = own->index, .hash = own->value };
+    if (must_publish_hash) command->state_checked = (struct command_state_checked){ .index = own->index, .hash = own->value };
     return command;
 }

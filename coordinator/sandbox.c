@@ -13,7 +13,7 @@
 
 struct sandbox {
     const struct backend_job *job;
-    struct process_copy child;
+    struct forked_child child;
     uv_work_t work;
     struct bytes_buffer result;
 };
@@ -58,7 +58,7 @@ static int run_in_child(void *self, struct bytes_buffer *out)
 static void on_work(uv_work_t *work)
 {
     struct sandbox *sandbox = container_of(work, struct sandbox, work);
-    if (process_copy_finish(&sandbox->child, &sandbox->result) != 0) sandbox->result = (struct bytes_buffer){ 0 };
+    if (forked_child_finish(&sandbox->child, &sandbox->result) != 0) sandbox->result = (struct bytes_buffer){ 0 };
 }
 
 static void on_work_done(uv_work_t *work, int status)
@@ -74,7 +74,7 @@ int sandbox_run(uv_loop_t *loop, struct backend_job *job)
 {
     struct sandbox *sandbox = mem_zalloc(sizeof *sandbox);
     sandbox->job = job;
-    if (process_copy_begin_with(&sandbox->child, job->priority, run_in_child, job) != 0) {
+    if (forked_child_start_with(&sandbox->child, job->priority, run_in_child, job) != 0) {
         free(sandbox);
         return ERR_FULL;
     }

@@ -9,7 +9,7 @@
 
 struct trial {
     const struct control *control;
-    const struct backend_trial *asked;
+    const struct backend_trial *request;
     uint64_t now_ms; /* Arrival time of every message, so that both programs see the same clock. */
 };
 
@@ -18,8 +18,8 @@ struct run { /* The run of one program. */
     struct json_writer *w;
     struct explanation explanation;
     struct text_builder payloads;
-    size_t began_bytes; /* Length of the response before this program's results. */
-    uint32_t results, left_out;
+    size_t start_bytes; /* Length of the response before this program's results. */
+    uint32_t results, omitted;
 };
 
 static void on_output(void *self, const struct pipeline_output *output)
@@ -35,8 +35,8 @@ static void on_reason(void *self, const struct pipeline_reason *reason) { explan
 
 static void put_result(struct run *run, uint32_t message, const struct pipeline_result *result)
 {
-    if (run->results++ >= LIMIT_TRIAL_RESULTS_MAX || run->w->out->length - run->began_bytes > LIMIT_TRIAL_RESULTS_BYTES) {
-        run->left_out++;
+    if (run->results++ >= LIMIT_TRIAL_RESULTS_MAX || run->w->out->length - run->start_bytes > LIMIT_TRIAL_RESULTS_BYTES) {
+        run->omitted++;
     } else {
         json_begin_object(run->w);
         json_field_u64(run->w, "message", message);
@@ -53,11 +53,11 @@ static void put_result(struct run *run, uint32_t message, const struct pipeline_
 /* Delivers the message once for each subscribed connector, as a broker would. */
 static void run_message(struct run *run, const struct program *program, const struct backend_message *message, uint32_t number, uint64_t now_ms)
 {
-    struct pipeline_result result = { .fate = PIPELINE_UNROUTED, .reason = EXPLANATION_NO_SOURCE };
-    bool is_taken = false;
+    struct pipeline_result result = { .outcome = PIPELINE_UNROUTED, .reason = EXPLANATION_NO_SOURCE };
+    bool is_delivered = false;
     for (uint32_t c = 0; c < program->connectors_count; c++) {
         if (!pipeline_is_subscribed(run->pipeline, c, message->topic)) continue;
-        is_taken = true;
+        is_delivered = true;
         pipeline_input(run->pipeline, c, message->topic, bytes_of(message->payload.data, message->payload.length), now_ms, &result);
         put_result(run, number, &result);
         while (result.has_more) {
@@ -65,14 +65,14 @@ static void run_message(struct run *run, const struct program *program, const st
             put_result(run, number, &result);
         }
     }
-    if (!is_taken) put_result(run, number, &result);
+    if (!is_delivered) put_result(run, number, &result);
 }
 
 static void run_program(const struct trial *trial, struct text source, struct json_writer *w)
 {
     OWNED(diag_list) why = { 0 };
     OWNED(arena) arena = { 0 };
-    struct run run = { .w = w, .began_bytes = w->out->length };
+    struct run run = { .w = w, .start_bytes = w->out->length };
     struct vpl_options vpl = compile_options(trial->control, &arena);
     struct pipeline_options options = { .on_output = on_output, .on_reason = on_reason, .self = &run, .is_replay = true };
     struct program *program = NULL;
@@ -84,21 +84,21 @@ static void run_program(const struct trial *trial, struct text source, struct js
     for (uint32_t i = 0; i < why.count; i++) json_put_diag(w, &why.items[i], "pipeline", NULL);
     json_end_array(w);
     json_field_array(w, "results");
-    for (uint32_t i = 0; is_valid && i < trial->asked->messages_count; i++) run_message(&run, program, &trial->asked->messages[i], i, trial->now_ms);
+    for (uint32_t i = 0; is_valid && i < trial->request->messages_count; i++) run_message(&run, program, &trial->request->messages[i], i, trial->now_ms);
     json_end_array(w);
-    json_field_u64(w, "left_out", run.left_out);
+    json_field_u64(w, "left_out", run.omitted);
     json_end_object(w);
 }
 
-void trial_run(const struct control *control, const struct backend_trial *asked, struct text_builder *out)
+void trial_run(const struct control *control, const struct backend_trial *request, struct text_builder *out)
 {
-    struct trial trial = { .control = control, .asked = asked, .now_ms = clock_wall_ms() };
+    struct trial trial = { .control = control, .request = request, .now_ms = clock_wall_ms() };
     struct json_writer w = json_writer_of(out);
     json_begin_object(&w);
     json_put_key(&w, "after");
-    run_program(&trial, asked->source, &w);
+    run_program(&trial, request->source, &w);
     json_put_key(&w, "before");
-    if (asked->former.length > 0) run_program(&trial, asked->former, &w);
+    if (request->previous.length > 0) run_program(&trial, request->previous, &w);
     else json_put_null(&w);
     json_end_object(&w);
 }

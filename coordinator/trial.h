@@ -6,4 +6,4 @@
 
 /* Appends the results to *out as a JSON object. Call it only in a sandbox (sandbox.h), because it has no time limit and
  * does not free its memory. */
-void trial_run(const struct control *control, const struct backend_trial *asked, struct text_builder *out);
+void trial_run(const struct control *control, const struct backend_trial *request, struct text_builder *out);

@@ -172,7 +172,7 @@ coordinator:
   worker_heartbeat:
     summary: Send a worker heartbeat over REST
     request: {wire: heartbeat}
-    responses: {200: {wire: answer, properties: {acknowledged: {const: true}}}}
+    responses: {200: {wire: response, properties: {acknowledged: {const: true}}}}
     errors: [worker_not_found, worker_deleted]
   workers_list: {summary: List workers, responses: {200: {page: workers, of: Worker}}}
   worker_get: {summary: Get a worker, responses: {200: Worker}, errors: [worker_not_found]}

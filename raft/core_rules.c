@@ -66,16 +66,16 @@ static void accept_offer(struct core_rules *rules)
     rules->offered_index = 0;
 }
 
-bool core_rules_answer(struct core_rules *rules, struct raft_message *message)
+bool core_rules_filter_response(struct core_rules *rules, struct raft_message *message)
 {
     struct raft_append_entries_result *result = &message->append_entries_result;
     if (message->type != RAFT_IO_APPEND_ENTRIES_RESULT || result->rejected != 0) return true;
     accept_offer(rules);
     if (result->term != rules->matched_term) result->last_log_index = 0;
     else if (result->last_log_index > rules->matched_index) result->last_log_index = rules->matched_index;
-    bool is_known = rules->is_news && rules->confirmed.term == result->term && rules->confirmed.index == result->last_log_index;
+    bool is_redundant = rules->is_commit_only && rules->confirmed.term == result->term && rules->confirmed.index == result->last_log_index;
     rules->confirmed = (struct log_position){ .term = result->term, .index = result->last_log_index };
-    return !is_known;
+    return !is_redundant;
 }
 
 static void drop_entries(struct raft_message *message, raft_index count)
@@ -95,23 +95,23 @@ static void drop_entries(struct raft_message *message, raft_index count)
 static void skip_snapshot(const struct raft *raft, struct raft_message *message)
 {
     struct raft_append_entries *args = &message->append_entries;
-    raft_index held = raft->log.snapshot.last_index;
-    if (args->prev_log_index >= held || core_rules_term_of(raft, args->prev_log_index) != 0) return;
-    drop_entries(message, held - args->prev_log_index);
-    args->prev_log_index = held;
+    raft_index snapshot_index = raft->log.snapshot.last_index;
+    if (args->prev_log_index >= snapshot_index || core_rules_term_of(raft, args->prev_log_index) != 0) return;
+    drop_entries(message, snapshot_index - args->prev_log_index);
+    args->prev_log_index = snapshot_index;
     args->prev_log_term = raft->log.snapshot.last_term;
 }
 
 /* Removes entries that are already in the snapshot or cannot be accepted yet, and caps the commit index. The leader
  * resends entries that were not accepted. */
-static void shorten(struct core_rules *rules, struct raft_message *message)
+static void trim_entries(struct core_rules *rules, struct raft_message *message)
 {
     struct raft_append_entries *args = &message->append_entries;
     if (message->type != RAFT_IO_APPEND_ENTRIES) return;
     skip_snapshot(rules->raft, message);
-    if (rules->cut_appends > 0) drop_entries(message, args->n_entries);
-    raft_index proven = args->prev_log_index + args->n_entries;
-    if (args->leader_commit > proven) args->leader_commit = proven;
+    if (rules->truncated_appends > 0) drop_entries(message, args->n_entries);
+    raft_index verified_index = args->prev_log_index + args->n_entries;
+    if (args->leader_commit > verified_index) args->leader_commit = verified_index;
 }
 
 /* ---- voters ---- */
@@ -123,16 +123,16 @@ static bool is_second_vote(const struct raft *raft, const struct raft_message *m
            raft->voted_for != request->candidate_id;
 }
 
-static void show_voter(struct core_rules *rules, const struct raft_message *message)
+static void override_role(struct core_rules *rules, const struct raft_message *message)
 {
     struct raft_server *own = core_rules_server(rules->raft, rules->raft->id);
     if (message->type != RAFT_IO_REQUEST_VOTE || own == NULL || own->role == RAFT_VOTER) return;
-    rules->shown_voter = own;
-    rules->true_role = own->role;
+    rules->overridden_server = own;
+    rules->saved_role = own->role;
     own->role = RAFT_VOTER;
 }
 
-static bool is_behind(struct core_rules *rules)
+static bool has_lost_entries(struct core_rules *rules)
 {
     if (rules->acknowledged.index == 0) return false;
     raft_index stored = rules->raft->last_stored;
@@ -141,45 +141,45 @@ static bool is_behind(struct core_rules *rules)
     return rules->acknowledged.index != 0;
 }
 
-static bool concerns_votes(const struct raft_message *message)
+static bool is_election_message(const struct raft_message *message)
 {
     return message->type == RAFT_IO_REQUEST_VOTE || message->type == RAFT_IO_TIMEOUT_NOW;
 }
 
 bool core_rules_may_elect(struct core_rules *rules)
 {
-    return !rules->is_installing && !is_behind(rules);
+    return !rules->is_installing && !has_lost_entries(rules);
 }
 
 /* ---- leader: commit rules ---- */
 
-static raft_index match_of(const struct raft *raft, unsigned i, const struct raft_message *answer)
+static raft_index match_of(const struct raft *raft, unsigned i, const struct raft_message *response)
 {
-    raft_index match = raft->leader_state.progress[i].match_index, confirmed = answer->append_entries_result.last_log_index;
-    return raft->configuration.servers[i].id == answer->server_id && confirmed > match ? confirmed : match;
+    raft_index match = raft->leader_state.progress[i].match_index, confirmed = response->append_entries_result.last_log_index;
+    return raft->configuration.servers[i].id == response->server_id && confirmed > match ? confirmed : match;
 }
 
-static bool has_majority(const struct raft *raft, raft_index index, const struct raft_message *answer)
+static bool has_majority(const struct raft *raft, raft_index index, const struct raft_message *response)
 {
     unsigned have = 0;
-    for (unsigned i = 0; i < raft->configuration.n; i++) have += raft->configuration.servers[i].role == RAFT_VOTER && match_of(raft, i, answer) >= index;
+    for (unsigned i = 0; i < raft->configuration.n; i++) have += raft->configuration.servers[i].role == RAFT_VOTER && match_of(raft, i, response) >= index;
     return have > core_rules_voters(raft) / 2;
 }
 
 /* Returns the highest index stored on a majority of voters, taking this response into account. */
-static raft_index majority_index(const struct raft *raft, const struct raft_message *answer)
+static raft_index majority_index(const struct raft *raft, const struct raft_message *response)
 {
     raft_index best = 0;
     for (unsigned i = 0; i < raft->configuration.n; i++) {
-        raft_index index = match_of(raft, i, answer);
-        if (index > best && has_majority(raft, index, answer)) best = index;
+        raft_index index = match_of(raft, i, response);
+        if (index > best && has_majority(raft, index, response)) best = index;
     }
     return best;
 }
 
 /* On a response, libraft commits either up to last_stored or not at all, and ignores the entry's term. Temporarily set
  * last_stored to the highest index that is safe to commit. */
-static void show_committable(struct core_rules *rules, const struct raft_message *message)
+static void override_last_stored(struct core_rules *rules, const struct raft_message *message)
 {
     struct raft *raft = rules->raft;
     const struct raft_append_entries_result *result = &message->append_entries_result;
@@ -187,8 +187,8 @@ static void show_committable(struct core_rules *rules, const struct raft_message
     if (result->term != raft->current_term || result->rejected != 0) return;
     raft_index common = majority_index(raft, message);
     bool has_own = rules->own_term == raft->current_term && common >= rules->own_index;
-    rules->true_stored = raft->last_stored;
-    rules->is_showing_other = true;
+    rules->saved_last_stored = raft->last_stored;
+    rules->is_last_stored_overridden = true;
     if (!has_own || common < raft->commit_index) raft->last_stored = raft->commit_index;
     else if (common < raft->last_stored) raft->last_stored = common;
 }
@@ -199,24 +199,24 @@ bool core_rules_begin(struct core_rules *rules, struct raft_message *message)
 {
     if (is_second_vote(rules->raft, message)) return false;
     if (rules->is_installing && message->type == RAFT_IO_TIMEOUT_NOW) return false;
-    if (concerns_votes(message) && is_behind(rules)) return false;
-    shorten(rules, message);
-    rules->is_news = message->type == RAFT_IO_APPEND_ENTRIES && message->append_entries.n_entries == 0 &&
+    if (is_election_message(message) && has_lost_entries(rules)) return false;
+    trim_entries(rules, message);
+    rules->is_commit_only = message->type == RAFT_IO_APPEND_ENTRIES && message->append_entries.n_entries == 0 &&
                      message->append_entries.leader_commit > rules->raft->commit_index;
     offer(rules, message);
-    show_committable(rules, message);
-    show_voter(rules, message);
+    override_last_stored(rules, message);
+    override_role(rules, message);
     return true;
 }
 
 void core_rules_end(struct core_rules *rules)
 {
     rules->offered_index = 0;
-    rules->is_news = false;
-    if (rules->is_showing_other) rules->raft->last_stored = rules->true_stored;
-    rules->is_showing_other = false;
-    if (rules->shown_voter != NULL) rules->shown_voter->role = rules->true_role;
-    rules->shown_voter = NULL;
+    rules->is_commit_only = false;
+    if (rules->is_last_stored_overridden) rules->raft->last_stored = rules->saved_last_stored;
+    rules->is_last_stored_overridden = false;
+    if (rules->overridden_server != NULL) rules->overridden_server->role = rules->saved_role;
+    rules->overridden_server = NULL;
 }
 
 /* ---- storage hooks ---- */
@@ -238,7 +238,7 @@ void core_rules_appended(struct core_rules *rules, raft_term term, raft_io_appen
     struct raft *raft = rules->raft;
     bool is_old = raft->state == RAFT_LEADER && term != raft->current_term;
     rules->appends--;
-    if (rules->cut_appends > 0) rules->cut_appends--;
+    if (rules->truncated_appends > 0) rules->truncated_appends--;
     if (is_old) raft->state = RAFT_CANDIDATE;
     cb(req, 0);
     if (is_old) raft->state = RAFT_LEADER;
@@ -246,7 +246,7 @@ void core_rules_appended(struct core_rules *rules, raft_term term, raft_io_appen
 
 void core_rules_truncate(struct core_rules *rules)
 {
-    rules->cut_appends = rules->appends;
+    rules->truncated_appends = rules->appends;
 }
 
 void core_rules_store(struct core_rules *rules, bool replaces_log)
@@ -262,14 +262,14 @@ void core_rules_stored(struct core_rules *rules)
 
 /* ---- membership changes ---- */
 
-static void forget_from(struct core_members *members, size_t at)
+static void truncate_history(struct core_members *members, size_t at)
 {
     while (members->count > at) bytes_buffer_free(&members->items[--members->count].configuration);
 }
 
 void core_members_free(struct core_members *members)
 {
-    forget_from(members, 0);
+    truncate_history(members, 0);
     free(members->items);
     *members = (struct core_members){ 0 };
 }
@@ -287,7 +287,7 @@ static void add_entry(struct core_members *members, raft_index index, const stru
     if (entry->type == RAFT_CHANGE) add(members, index, bytes_of(entry->buf.base, entry->buf.len));
 }
 
-static void forget_older_than_committed(struct core_members *members, raft_index commit_index)
+static void prune_history(struct core_members *members, raft_index commit_index)
 {
     size_t old = 0;
     while (old + 1 < members->count && members->items[old + 1].index <= commit_index) bytes_buffer_free(&members->items[old++].configuration);
@@ -296,25 +296,25 @@ static void forget_older_than_committed(struct core_members *members, raft_index
     memmove(members->items, members->items + old, members->count * sizeof *members->items);
 }
 
-static void begin_with(struct core_members *members, const struct raft_snapshot *snapshot)
+static void reset_from_snapshot(struct core_members *members, const struct raft_snapshot *snapshot)
 {
     struct bytes_buffer encoded = { 0 };
     configuration_encode(&encoded, &snapshot->configuration);
-    forget_from(members, 0);
+    truncate_history(members, 0);
     add(members, snapshot->configuration_index, bytes_buffer_view(&encoded));
     bytes_buffer_free(&encoded);
 }
 
 void core_members_replace(struct core_members *members, struct raft *raft, const struct raft_snapshot *snapshot)
 {
-    begin_with(members, snapshot);
+    reset_from_snapshot(members, snapshot);
     raft->configuration_uncommitted_index = 0;
 }
 
 void core_members_load(struct core_members *members, const struct raft_snapshot *snapshot, raft_index start_index, const struct raft_entry *entries,
                        size_t count)
 {
-    if (snapshot != NULL) begin_with(members, snapshot);
+    if (snapshot != NULL) reset_from_snapshot(members, snapshot);
     for (size_t i = 0; i < count; i++)
         if (members->count == 0 || start_index + i > members->items[members->count - 1].index) add_entry(members, start_index + i, &entries[i]);
 }
@@ -328,7 +328,7 @@ void core_members_start(const struct core_members *members, struct raft *raft)
 
 void core_members_append(struct core_members *members, const struct raft *raft, raft_index index, const struct raft_entry *entries, unsigned count)
 {
-    forget_older_than_committed(members, raft->commit_index);
+    prune_history(members, raft->commit_index);
     for (unsigned i = 0; i < count; i++) add_entry(members, index + i, &entries[i]);
 }
 
@@ -347,11 +347,11 @@ static raft_index first_replaced(const struct raft *raft, const struct raft_appe
 void core_members_receive(struct core_members *members, struct raft *raft, const struct raft_append_entries *args)
 {
     if (raft->configuration_uncommitted_index == 0) return;
-    raft_index cut = first_replaced(raft, args);
-    if (cut == 0 || raft->configuration_uncommitted_index < cut) return;
+    raft_index conflict_index = first_replaced(raft, args);
+    if (conflict_index == 0 || raft->configuration_uncommitted_index < conflict_index) return;
     size_t kept = members->count;
-    while (kept > 1 && members->items[kept - 1].index >= cut) kept--;
-    forget_from(members, kept);
+    while (kept > 1 && members->items[kept - 1].index >= conflict_index) kept--;
+    truncate_history(members, kept);
     raft_configuration_close(&raft->configuration);
     INVARIANT(configuration_decode(&raft->configuration, bytes_buffer_view(&members->items[kept - 1].configuration)) == 0);
     raft->configuration_uncommitted_index = 0;

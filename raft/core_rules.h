@@ -30,15 +30,15 @@ struct core_rules {
     raft_index matched_index;
     raft_index offered_index; /* New matched_index if libraft accepts the current message, or 0. */
     struct log_position confirmed; /* Position reported in the last AppendEntries response. */
-    bool is_news; /* The current message only advances the commit index. */
+    bool is_commit_only; /* The current message only advances the commit index. */
     raft_term own_term; /* Last term in which this node appended entries as leader. */
     raft_index own_index; /* Index of the first entry of own_term. */
     /* Number of appends in flight, and how many of the oldest of them started before a truncation. */
-    unsigned appends, cut_appends;
-    raft_index true_stored; /* Real value of raft->last_stored while that field is overridden. */
-    bool is_showing_other;
-    struct raft_server *shown_voter; /* This node's configuration entry while its role is overridden to voter. */
-    int true_role;
+    unsigned appends, truncated_appends;
+    raft_index saved_last_stored; /* Real value of raft->last_stored while that field is overridden. */
+    bool is_last_stored_overridden;
+    struct raft_server *overridden_server; /* This node's configuration entry while its role is overridden to voter. */
+    int saved_role;
     bool is_installing; /* A snapshot from the leader is being installed. Ticks are suspended. */
     /* Position acknowledged before the restart but missing from the log. Zero if nothing is missing. */
     struct log_position acknowledged;
@@ -49,7 +49,7 @@ struct core_rules {
 bool core_rules_begin(struct core_rules *rules, struct raft_message *message);
 void core_rules_end(struct core_rules *rules);
 /* Corrects an outgoing message. Returns false for a redundant response that need not be sent. */
-bool core_rules_answer(struct core_rules *rules, struct raft_message *message);
+bool core_rules_filter_response(struct core_rules *rules, struct raft_message *message);
 
 void core_rules_append(struct core_rules *rules, unsigned entries_count);
 /* Completes an append by calling `cb`. `term` is the term of the last entry written. */

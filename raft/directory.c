@@ -41,7 +41,7 @@ static int write_entries(struct log_store *store, const struct log_loaded *old, 
     return rc == 0 ? vote_file_raise_mark(&store->vote, last, why) : rc;
 }
 
-static int write_new(const char *to, uint64_t node, const struct log_loaded *old, struct text_builder *why)
+static int write_new_log(const char *to, uint64_t node, const struct log_loaded *old, struct text_builder *why)
 {
     struct disk disk;
     struct log_store store;
@@ -58,15 +58,15 @@ static int write_new(const char *to, uint64_t node, const struct log_loaded *old
 
 /* ---- recovery from quorum loss ---- */
 
-static int read_own(const char *from, struct log_loaded *out, struct log_position *last, struct text_builder *damage, struct text_builder *why)
+static int load_read_only(const char *from, struct log_loaded *out, struct log_position *last, struct text_builder *damage, struct text_builder *why)
 {
     struct disk disk;
     struct log_store store;
     int rc = disk_open_read_only(&disk, from, why);
     if (rc != 0) return rc;
-    rc = log_store_open(&store, &disk, 0, 0, LOG_STORE_TO_READ, why);
+    rc = log_store_open(&store, &disk, 0, 0, LOG_STORE_READ_ONLY, why);
     if (rc == 0) rc = log_store_load(&store, out, why);
-    if (rc == 0 && log_store_is_behind(&store)) log_store_explain(&store, damage);
+    if (rc == 0 && log_store_has_lost_entries(&store)) log_store_explain(&store, damage);
     out->vote = 0; /* The vote was cast under the node's previous id. */
     *last = store.last;
     log_store_close(&store);
@@ -75,7 +75,7 @@ static int read_own(const char *from, struct log_loaded *out, struct log_positio
 }
 
 /* Appends a configuration entry that makes this node the only member. */
-static void add_members(struct log_loaded *old, uint64_t node, const char *address)
+static void append_sole_member(struct log_loaded *old, uint64_t node, const char *address)
 {
     struct raft_configuration alone = configuration_of_one(node, address);
     struct bytes_buffer encoded = { 0 };
@@ -91,21 +91,21 @@ static int recover_log(const char *from, const char *to, uint64_t node, const ch
                 struct text_builder *why)
 {
     struct log_loaded old = { 0 };
-    int rc = read_own(from, &old, last, damage, why);
+    int rc = load_read_only(from, &old, last, damage, why);
     if (rc != 0 || to == NULL) return rc;
-    add_members(&old, node, address);
+    append_sole_member(&old, node, address);
     if (mkdir(to, 0700) != 0) return disk_error(why, "create", to, -errno);
-    return write_new(to, node, &old, why);
+    return write_new_log(to, node, &old, why);
 }
 
 /* Creates a single-member log for `node` in the empty directory `to`, with `state` as the snapshot at `index`. Returns
  * 0 or ERR_IO. */
-static int begin_log(const char *to, uint64_t node, struct bytes state, uint64_t index, struct text_builder *why)
+static int create_log(const char *to, uint64_t node, struct bytes state, uint64_t index, struct text_builder *why)
 {
     struct raft_buffer data = { .base = (void *)(uintptr_t)state.data, .len = state.length };
     struct raft_snapshot snapshot = { .index = index, .term = 1, .configuration = configuration_of_one(node, ""), .configuration_index = index,
                                       .bufs = &data, .n_bufs = 1 };
-    int rc = write_new(to, node, &(struct log_loaded){ .term = 1, .snapshot = &snapshot }, why);
+    int rc = write_new_log(to, node, &(struct log_loaded){ .term = 1, .snapshot = &snapshot }, why);
     raft_configuration_close(&snapshot.configuration);
     return rc;
 }
@@ -130,14 +130,14 @@ static int make_directory(const char *path, struct text_builder *why)
 
 /* Counts directory entries, ignoring the lock file and the temporary marker. With `remove_files`, first tries to delete
  * each entry and counts those that remain. */
-static unsigned count_entries(const char *path, bool removes)
+static unsigned count_entries(const char *path, bool remove_files)
 {
     DIR *dir = opendir(path);
     unsigned count = 0;
     if (dir == NULL) return 0;
     for (struct dirent *entry; (entry = readdir(dir)) != NULL;) {
         struct text name = text_of(entry->d_name);
-        if (text_is(name, ".") || text_is(name, "..") || (removes && unlinkat(dirfd(dir), entry->d_name, 0) == 0)) continue;
+        if (text_is(name, ".") || text_is(name, "..") || (remove_files && unlinkat(dirfd(dir), entry->d_name, 0) == 0)) continue;
         count += !text_is(name, "lock") && !text_is(name, "node.new");
     }
     closedir(dir);
@@ -196,7 +196,7 @@ static int read_marker(struct directory *d, struct text_builder *why)
 
 /* Returns a new Raft id for node number `id`. The random part has 44 bits because ids in messages must be below
  * 2^62. */
-static uint64_t new_node(uint32_t id)
+static uint64_t new_raft_id(uint32_t id)
 {
     return rng_seed_from_system() >> 20 << 16 | id;
 }
@@ -231,7 +231,7 @@ static int claim(struct directory *d, uint32_t id, struct text_builder *why)
         return ERR_CONFLICT;
     }
     d->is_new = true;
-    d->node = new_node(id);
+    d->node = new_raft_id(id);
     return write_marker(d, "new", why);
 }
 
@@ -245,7 +245,7 @@ static int check_log(struct directory *d, struct text_builder *why)
     return ERR_IO;
 }
 
-static void remove_folder(const char *path)
+static void remove_directory(const char *path)
 {
     (void)count_entries(path, true);
     (void)rmdir(path);
@@ -254,9 +254,9 @@ static void remove_folder(const char *path)
 /* An interrupted replog_recover leaves this directory behind. */
 static void remove_unfinished_recovery(const struct directory *d)
 {
-    char *aside = path_join(d->path, "raft.new");
-    remove_folder(aside);
-    free(aside);
+    char *staging_path = path_join(d->path, "raft.new");
+    remove_directory(staging_path);
+    free(staging_path);
 }
 
 static bool has_entry(const struct directory *d, const char *name)
@@ -307,42 +307,42 @@ int directory_open(struct directory *d, const char *path, uint32_t id, struct te
 }
 
 /* Renames a log directory to raft.old-TIMESTAMP. It is never deleted because it may be the only copy. */
-static int put_away(struct directory *d, const char *folder, struct text_builder *why)
+static int archive_log(struct directory *d, const char *log_path, struct text_builder *why)
 {
     OWNED(text_builder) old = { 0 };
-    if (access(folder, F_OK) != 0) return 0;
+    if (access(log_path, F_OK) != 0) return 0;
     text_append_format(&old, "%s/raft.old-%" PRIu64, d->path, clock_wall_ms());
-    return rename(folder, text_builder_cstr(&old)) == 0 ? 0 : disk_error(why, "rename", folder, -errno);
+    return rename(log_path, text_builder_cstr(&old)) == 0 ? 0 : disk_error(why, "rename", log_path, -errno);
 }
 
 /* Swaps the old and new logs atomically, so that a crash always leaves a log that can be started or recovered again. */
-static int exchange(struct directory *d, const char *aside, struct text_builder *why)
+static int exchange(struct directory *d, const char *staging_path, struct text_builder *why)
 {
-    int rc = renameat2(AT_FDCWD, aside, AT_FDCWD, d->log_path, RENAME_EXCHANGE) == 0 ? 0 : disk_error(why, "replace", d->log_path, -errno);
-    if (rc == 0 && !file_sync_folder_of(d->log_path)) rc = disk_error(why, "sync", d->path, -errno);
-    return rc == 0 ? put_away(d, aside, why) : rc;
+    int rc = renameat2(AT_FDCWD, staging_path, AT_FDCWD, d->log_path, RENAME_EXCHANGE) == 0 ? 0 : disk_error(why, "replace", d->log_path, -errno);
+    if (rc == 0 && !file_sync_parent_directory(d->log_path)) rc = disk_error(why, "sync", d->path, -errno);
+    return rc == 0 ? archive_log(d, staging_path, why) : rc;
 }
 
 int replog_recover(const char *path, const char *address, uint64_t *index, uint64_t *term, struct text_builder *damage, struct text_builder *why)
 {
     struct directory d = { .lock_fd = -1, .is_open = true, .path = mem_strdup(path), .log_path = path_join(path, "raft") };
     struct log_position last = { 0 };
-    char *aside = path_join(path, "raft.new");
+    char *staging_path = path_join(path, "raft.new");
     int rc = read_marker(&d, why);
     if (rc == ERR_NOT_FOUND) text_append_format(why, "%s is not the data directory of a coordinator", path);
     if (rc == 0) rc = check_layout(&d, why);
     if (rc == 0) rc = lock(&d, why);
-    if (rc == 0 && address != NULL) rc = put_away(&d, aside, why);
-    if (rc == 0) rc = recover_log(d.log_path, address == NULL ? NULL : aside, new_node(transport_number(d.node)), address, &last, damage, why);
-    if (rc == 0 && address != NULL) rc = exchange(&d, aside, why);
+    if (rc == 0 && address != NULL) rc = archive_log(&d, staging_path, why);
+    if (rc == 0) rc = recover_log(d.log_path, address == NULL ? NULL : staging_path, new_raft_id(transport_number(d.node)), address, &last, damage, why);
+    if (rc == 0 && address != NULL) rc = exchange(&d, staging_path, why);
     *index = last.index;
     *term = last.term;
-    free(aside);
+    free(staging_path);
     directory_close(&d);
     return rc;
 }
 
-int replog_begin(const char *path, uint32_t id, struct bytes state, uint64_t index, struct text_builder *why)
+int replog_create(const char *path, uint32_t id, struct bytes state, uint64_t index, struct text_builder *why)
 {
     struct directory d = { 0 };
     uint32_t owner = replog_stored_id(path);
@@ -351,7 +351,7 @@ int replog_begin(const char *path, uint32_t id, struct bytes state, uint64_t ind
         return ERR_CONFLICT;
     }
     int rc = directory_open(&d, path, id, why);
-    if (rc == 0) rc = begin_log(d.log_path, d.node, state, index, why);
+    if (rc == 0) rc = create_log(d.log_path, d.node, state, index, why);
     if (rc == 0) rc = directory_mark_used(&d, why);
     directory_close(&d);
     return rc;
@@ -378,7 +378,7 @@ void replog_inspect(const char *path, replog_visit_fn visit, void *arg)
     struct log_loaded log = { 0 };
     struct log_position last;
     char *log_path = path_join(path, "raft");
-    if (read_own(log_path, &log, &last, &ignored, &ignored) == 0) visit_and_free(&log, visit, arg);
+    if (load_read_only(log_path, &log, &last, &ignored, &ignored) == 0) visit_and_free(&log, visit, arg);
     free(log_path);
 }
 
@@ -398,8 +398,8 @@ int directory_mark_used(struct directory *d, struct text_builder *why)
 
 static void remove_ephemeral(struct directory *d)
 {
-    if (d->log_path != NULL) remove_folder(d->log_path);
-    remove_folder(d->path);
+    if (d->log_path != NULL) remove_directory(d->log_path);
+    remove_directory(d->path);
 }
 
 void directory_close(struct directory *d)

@@ -13,14 +13,14 @@
 #include "common/base/err.h"
 #include "common/base/mem.h"
 
-static int folder_of(void *self)
+static int directory_fd(void *self)
 {
     return (int)(intptr_t)self;
 }
 
 static int posix_open(void *self, const char *name, bool is_new)
 {
-    int file = openat(folder_of(self), name, O_RDWR | O_CLOEXEC | (is_new ? O_CREAT | O_TRUNC : 0), 0600);
+    int file = openat(directory_fd(self), name, O_RDWR | O_CLOEXEC | (is_new ? O_CREAT | O_TRUNC : 0), 0600);
     return file < 0 ? -errno : file;
 }
 
@@ -61,7 +61,7 @@ static int posix_write(void *self, int file, const void *data, size_t length, ui
     return 0;
 }
 
-static int posix_cut(void *self, int file, uint64_t length)
+static int posix_truncate(void *self, int file, uint64_t length)
 {
     (void)self;
     return ftruncate(file, (off_t)length) == 0 ? 0 : -errno;
@@ -75,23 +75,23 @@ static int posix_sync(void *self, int file)
 
 static int posix_rename(void *self, const char *from, const char *to)
 {
-    return renameat(folder_of(self), from, folder_of(self), to) == 0 ? 0 : -errno;
+    return renameat(directory_fd(self), from, directory_fd(self), to) == 0 ? 0 : -errno;
 }
 
 static int posix_remove(void *self, const char *name)
 {
-    return unlinkat(folder_of(self), name, 0) == 0 ? 0 : -errno;
+    return unlinkat(directory_fd(self), name, 0) == 0 ? 0 : -errno;
 }
 
-static int posix_sync_names(void *self)
+static int posix_sync_directory(void *self)
 {
-    return fsync(folder_of(self)) == 0 ? 0 : -errno;
+    return fsync(directory_fd(self)) == 0 ? 0 : -errno;
 }
 
-static int posix_each(void *self, void (*visit)(void *arg, const char *name), void *arg)
+static int posix_list(void *self, void (*visit)(void *arg, const char *name), void *arg)
 {
-    int folder = openat(folder_of(self), ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    DIR *all = folder < 0 ? NULL : fdopendir(folder);
+    int dir_fd = openat(directory_fd(self), ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    DIR *all = dir_fd < 0 ? NULL : fdopendir(dir_fd);
     if (all == NULL) return -errno;
     for (struct dirent *entry; (entry = readdir(all)) != NULL;)
         if (strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0) visit(arg, entry->d_name);
@@ -111,11 +111,11 @@ static int posix_identify(void *self, int file, uint64_t out[2])
 
 int disk_open(struct disk *out, const char *directory, struct text_builder *why)
 {
-    int folder = open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    if (folder < 0) return disk_error(why, "open", directory, -errno);
+    int dir_fd = open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    if (dir_fd < 0) return disk_error(why, "open", directory, -errno);
     *out = (struct disk){
-        .self = (void *)(intptr_t)folder, .open = posix_open, .close = posix_close, .size = posix_size, .read = posix_read, .write = posix_write,
-        .cut = posix_cut, .sync = posix_sync, .rename = posix_rename, .remove = posix_remove, .sync_names = posix_sync_names, .each = posix_each,
+        .self = (void *)(intptr_t)dir_fd, .open = posix_open, .close = posix_close, .size = posix_size, .read = posix_read, .write = posix_write,
+        .truncate = posix_truncate, .sync = posix_sync, .rename = posix_rename, .remove = posix_remove, .sync_directory = posix_sync_directory, .list = posix_list,
         .identify = posix_identify,
     };
     return 0;
@@ -124,7 +124,7 @@ int disk_open(struct disk *out, const char *directory, struct text_builder *why)
 static int open_read_only(void *self, const char *name, bool is_new)
 {
     if (is_new) return -EROFS;
-    int file = openat(folder_of(self), name, O_RDONLY | O_CLOEXEC);
+    int file = openat(directory_fd(self), name, O_RDONLY | O_CLOEXEC);
     return file < 0 ? -errno : file;
 }
 
@@ -134,7 +134,7 @@ static int skip_write(void *self, int file, const void *data, size_t length, uin
     return 0;
 }
 
-static int skip_cut(void *self, int file, uint64_t length)
+static int skip_truncate(void *self, int file, uint64_t length)
 {
     (void)self, (void)file, (void)length;
     return 0;
@@ -164,7 +164,7 @@ int disk_open_read_only(struct disk *out, const char *directory, struct text_bui
     if (rc != 0) return rc;
     out->open = open_read_only;
     out->write = skip_write;
-    out->cut = skip_cut;
+    out->truncate = skip_truncate;
     out->sync = skip_sync;
     out->rename = skip_rename;
     out->remove = skip_remove;
@@ -173,28 +173,28 @@ int disk_open_read_only(struct disk *out, const char *directory, struct text_bui
 
 void disk_close(struct disk *disk)
 {
-    if (disk->read == posix_read) (void)close(folder_of(disk->self));
+    if (disk->read == posix_read) (void)close(directory_fd(disk->self));
     *disk = (struct disk){ 0 };
 }
 
-int disk_error(struct text_builder *why, const char *what, const char *name, int error)
+int disk_error(struct text_builder *why, const char *action, const char *name, int error)
 {
-    text_append_format(why, "cannot %s %s: %s", what, name, strerror(-error));
+    text_append_format(why, "cannot %s %s: %s", action, name, strerror(-error));
     return ERR_IO;
 }
 
-void disk_complain(struct text_builder *complaint, const char *name, const char *what)
+void disk_append_problem(struct text_builder *problems, const char *name, const char *problem)
 {
-    text_append_format(complaint, "%s%s %s", complaint->length == 0 ? "" : "; ", name, what);
+    text_append_format(problems, "%s%s %s", problems->length == 0 ? "" : "; ", name, problem);
 }
 
-int disk_set_aside(const struct disk *disk, const char *name, const char *what, struct text_builder *complaint)
+int disk_quarantine(const struct disk *disk, const char *name, const char *problem, struct text_builder *problems)
 {
-    char aside[64];
-    disk_complain(complaint, name, what);
-    (void)snprintf(aside, sizeof aside, "bad-%s", name);
-    int rc = disk->rename(disk->self, name, aside);
-    return rc == 0 ? 0 : disk_error(complaint, "rename", name, rc);
+    char new_name[64];
+    disk_append_problem(problems, name, problem);
+    (void)snprintf(new_name, sizeof new_name, "bad-%s", name);
+    int rc = disk->rename(disk->self, name, new_name);
+    return rc == 0 ? 0 : disk_error(problems, "rename", name, rc);
 }
 
 struct search {
@@ -216,7 +216,7 @@ static void on_name(void *arg, const char *name)
 
 int disk_numbers_find(const struct disk *disk, const char *prefix, struct disk_numbers *out, struct text_builder *why)
 {
-    int rc = disk->each(disk->self, on_name, &(struct search){ prefix, out });
+    int rc = disk->list(disk->self, on_name, &(struct search){ prefix, out });
     return rc == 0 ? 0 : disk_error(why, "list", "the log directory", rc);
 }
 

@@ -19,13 +19,13 @@ struct disk {
     /* Reads exactly `length` bytes, or fails. */
     MUST_CHECK int (*read)(void *self, int file, void *out, size_t length, uint64_t offset);
     MUST_CHECK int (*write)(void *self, int file, const void *data, size_t length, uint64_t offset);
-    MUST_CHECK int (*cut)(void *self, int file, uint64_t length);
+    MUST_CHECK int (*truncate)(void *self, int file, uint64_t length);
     MUST_CHECK int (*sync)(void *self, int file); /* Makes the file's data and size durable. */
     MUST_CHECK int (*rename)(void *self, const char *from, const char *to);
     int (*remove)(void *self, const char *name);
-    MUST_CHECK int (*sync_names)(void *self); /* Makes the directory entries durable. */
+    MUST_CHECK int (*sync_directory)(void *self); /* Makes the directory entries durable. */
     /* Calls `visit` for each file name, in unspecified order. */
-    MUST_CHECK int (*each)(void *self, void (*visit)(void *arg, const char *name), void *arg);
+    MUST_CHECK int (*list)(void *self, void (*visit)(void *arg, const char *name), void *arg);
     /* Stores the file's inode number and creation time in `out`. These distinguish a file from a copy of it. */
     MUST_CHECK int (*identify)(void *self, int file, uint64_t out[2]);
 };
@@ -38,11 +38,11 @@ MUST_CHECK int disk_open_read_only(struct disk *out, const char *directory, stru
 void disk_close(struct disk *disk);
 
 /* Appends "cannot ACTION NAME: REASON" to *why and returns ERR_IO. `error` is a negative errno value. */
-int disk_error(struct text_builder *why, const char *what, const char *name, int error);
+int disk_error(struct text_builder *why, const char *action, const char *name, int error);
 /* Appends "NAME PROBLEM" to a semicolon-separated list of problems. */
-void disk_complain(struct text_builder *complaint, const char *name, const char *what);
+void disk_append_problem(struct text_builder *problems, const char *name, const char *problem);
 /* Renames an unusable file to bad-NAME and adds it to *problems. Returns 0 or ERR_IO. */
-MUST_CHECK int disk_set_aside(const struct disk *disk, const char *name, const char *what, struct text_builder *complaint);
+MUST_CHECK int disk_quarantine(const struct disk *disk, const char *name, const char *problem, struct text_builder *problems);
 
 struct disk_numbers {
     uint64_t *items;                     /* ascending */

@@ -6,7 +6,7 @@
 
 #define GRACE_MS 4u /* Time for all nodes at one site to detect the leader's exit. */
 #define RANK_DELAY_MS_MIN 8u /* A vote takes two synced writes on each of two disks. */
-#define ATTEMPTS_EVEN 4u /* After this many attempts the delay doubles each time, to allow for slow disks and CPUs. */
+#define ATTEMPTS_BEFORE_BACKOFF 4u /* After this many attempts the delay doubles each time, to allow for slow disks and CPUs. */
 #define ATTEMPTS_MAX 10u
 
 static uint64_t loop_ms(const struct failover *f)
@@ -22,7 +22,7 @@ static bool is_gone(const struct failover *f, raft_id id)
 
 /* libraft clears the current leader only when it becomes a candidate. A non-voter never does, so it would refuse to
  * vote forever. Clear the leader directly in that case, because other nodes may already count this node as a voter. */
-static void stop_believing(struct failover *f)
+static void clear_leader(struct failover *f)
 {
     log_io_expire(f->io, true);
     if (f->raft->state != RAFT_FOLLOWER || !log_io_may_elect(f->io)) return;
@@ -45,23 +45,23 @@ static unsigned rank(const struct failover *f, unsigned *survivors)
     return lower;
 }
 
-static void on_turn(uv_timer_t *timer);
+static void on_attempt_timer(uv_timer_t *timer);
 
 static void schedule(struct failover *f, unsigned delay_ms)
 {
-    (void)uv_timer_start(&f->timer, on_turn, delay_ms, 0);
+    (void)uv_timer_start(&f->timer, on_attempt_timer, delay_ms, 0);
 }
 
 /* Returns the delay before the next attempt. The backoff depends on the rank because equal delays would repeat a split
  * vote. */
-static unsigned pause_ms(const struct failover *f)
+static unsigned retry_delay_ms(const struct failover *f)
 {
     unsigned survivors, before = rank(f, &survivors);
-    if (f->attempts < ATTEMPTS_EVEN) return 2 * survivors * f->rank_delay_ms;
-    return (2 * survivors + before) * f->rank_delay_ms << (f->attempts - ATTEMPTS_EVEN + 1);
+    if (f->attempts < ATTEMPTS_BEFORE_BACKOFF) return 2 * survivors * f->rank_delay_ms;
+    return (2 * survivors + before) * f->rank_delay_ms << (f->attempts - ATTEMPTS_BEFORE_BACKOFF + 1);
 }
 
-static void on_turn(uv_timer_t *timer)
+static void on_attempt_timer(uv_timer_t *timer)
 {
     struct failover *f = container_of(timer, struct failover, timer);
     raft_id leader = core_rules_leader(f->raft);
@@ -69,7 +69,7 @@ static void on_turn(uv_timer_t *timer)
     if (leader != 0 && leader != f->gone_id) return; /* A new leader was elected. */
     bool has_just_voted = f->raft->state == RAFT_FOLLOWER && leader == 0 && f->attempts == 0;
     if (!has_just_voted) log_io_expire(f->io, false);
-    if (++f->attempts < ATTEMPTS_MAX) schedule(f, pause_ms(f));
+    if (++f->attempts < ATTEMPTS_MAX) schedule(f, retry_delay_ms(f));
     log_io_step(f->io);
 }
 
@@ -81,7 +81,7 @@ bool failover_peer_gone(struct failover *f, raft_id peer)
     f->gone_ms = loop_ms(f);
     f->attempts = 0;
     f->rank_delay_ms = half_tick_ms < RANK_DELAY_MS_MIN ? RANK_DELAY_MS_MIN : half_tick_ms;
-    stop_believing(f);
+    clear_leader(f);
     schedule(f, GRACE_MS + rank(f, &survivors) * f->rank_delay_ms);
     return true;
 }
@@ -98,7 +98,7 @@ void failover_on_message(struct failover *f, const struct raft_message *message)
     if (leader == 0 || leader == message->server_id) return;
     uint64_t silent_ms = f->raft->io->time(f->raft->io) - f->raft->election_timer_start;
     bool is_silent = silent_ms >= f->raft->election_timeout && !log_io_is_late(f->io);
-    if (is_silent || is_gone(f, leader)) stop_believing(f);
+    if (is_silent || is_gone(f, leader)) clear_leader(f);
 }
 
 void failover_init(struct failover *f, uv_loop_t *loop, struct raft *raft, struct log_io *io)

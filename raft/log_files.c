@@ -74,7 +74,7 @@ int log_files_make_spare(const struct disk *disk, uint64_t number, uint64_t byte
         rc = disk->write(disk->self, file, zeros, piece, at);
     }
     if (rc == 0) rc = disk->sync(disk->self, file);
-    if (rc == 0) rc = disk->sync_names(disk->self);
+    if (rc == 0) rc = disk->sync_directory(disk->self);
     if (rc == 0) return file;
     disk->close(disk->self, file);
     (void)disk->remove(disk->self, name);
@@ -88,12 +88,12 @@ static void add_segment(struct log_files *f, struct log_segment segment)
 }
 
 /* Starts a new segment. Its header is synced together with the first batch. */
-static int begin_file(struct log_files *f, struct log_position before, size_t room, struct text_builder *why)
+static int start_segment(struct log_files *f, struct log_position before, size_t needed_bytes, struct text_builder *why)
 {
     uint64_t number = f->spare_number, bytes = f->size;
     int file = f->spare;
-    if (file < 0 || room + sizeof(struct header) > bytes) {
-        if (room + sizeof(struct header) > bytes) bytes = room + sizeof(struct header);
+    if (file < 0 || needed_bytes + sizeof(struct header) > bytes) {
+        if (needed_bytes + sizeof(struct header) > bytes) bytes = needed_bytes + sizeof(struct header);
         number = f->next_number++;
         file = log_files_make_spare(f->disk, number, bytes, why);
         if (file < 0) return file;
@@ -156,8 +156,8 @@ static bool fits(const struct log_files *f)
 int log_files_flush(struct log_files *f, struct text_builder *why)
 {
     if (f->out.length == 0) return 0;
-    bool has_room = fits(f);
-    int rc = has_room ? 0 : begin_file(f, f->out_before, f->out.length, why);
+    bool has_space = fits(f);
+    int rc = has_space ? 0 : start_segment(f, f->out_before, f->out.length, why);
     if (rc != 0) return rc;
     seal_records(f);
     rc = f->disk->write(f->disk->self, f->file, f->out.data, f->out.length, f->offset);
@@ -173,7 +173,7 @@ int log_files_flush(struct log_files *f, struct text_builder *why)
 int log_files_reset(struct log_files *f, struct log_position at, struct text_builder *why)
 {
     f->is_reset_due = true;
-    int rc = begin_file(f, at, 0, why);
+    int rc = start_segment(f, at, 0, why);
     if (rc != 0) return rc;
     rc = f->disk->sync(f->disk->self, f->file);
     return rc == 0 ? 0 : disk_error(why, "write", "the log", rc);
@@ -181,15 +181,15 @@ int log_files_reset(struct log_files *f, struct log_position at, struct text_bui
 
 int log_files_drop(struct log_files *f, uint64_t index, struct text_builder *why)
 {
-    size_t gone = 0;
-    while (gone + 1 < f->segments_count && f->segments[gone + 1].before.index <= index) {
+    size_t removed = 0;
+    while (removed + 1 < f->segments_count && f->segments[removed + 1].before.index <= index) {
         char name[NAME_BYTES];
-        name_of(name, f->segments[gone++].number);
+        name_of(name, f->segments[removed++].number);
         int rc = f->disk->remove(f->disk->self, name);
         if (rc != 0 && rc != -ENOENT) return disk_error(why, "remove", name, rc);
     }
-    f->segments_count -= gone;
-    if (gone > 0) memmove(f->segments, f->segments + gone, f->segments_count * sizeof *f->segments);
+    f->segments_count -= removed;
+    if (removed > 0) memmove(f->segments, f->segments + removed, f->segments_count * sizeof *f->segments);
     return 0;
 }
 
@@ -198,10 +198,10 @@ int log_files_drop(struct log_files *f, uint64_t index, struct text_builder *why
 struct found { /* A segment file found on disk. */
     uint64_t number;
     struct header header;
-    bool is_sound;
+    bool is_valid;
 };
 
-void log_content_cut(struct log_content *c, uint64_t from_index)
+void log_content_truncate(struct log_content *c, uint64_t from_index)
 {
     while (c->count > 0 && c->before.index + c->count >= from_index) raft_free(c->entries[--c->count].buf.base);
 }
@@ -235,39 +235,39 @@ static bool record_at(struct bytes file, size_t at, uint32_t seed, struct record
 
 /* Prepares `c` for the records of a segment. Returns false if the segment does not continue the log. A gap is allowed
  * if the snapshot covers it. */
-static bool begins_in(struct log_content *c, const struct header *header, uint64_t snapshot_index, bool is_first)
+static bool attach_segment(struct log_content *c, const struct header *header, uint64_t snapshot_index, bool is_first)
 {
     bool follows = !is_first && !header->is_reset && log_content_at(c, header->before.index).term == header->before.term;
     if (!follows && !is_first && !header->is_reset && header->before.index > snapshot_index) return false;
     if (follows) return true; /* Do not truncate yet. The segment's first record may never have been written. */
-    log_content_cut(c, 0);
+    log_content_truncate(c, 0);
     c->before = header->before;
     return true;
 }
 
 /* Reads a segment's records into *out. Returns the number of bytes of the file to keep. */
-static size_t read_records(struct bytes file, const char *name, const struct header *header, struct log_content *out, struct log_position *proven,
-                           struct text_builder *complaint)
+static size_t read_records(struct bytes file, const char *name, const struct header *header, struct log_content *out, struct log_position *known_written,
+                           struct text_builder *problems)
 {
     struct record record;
     uint32_t batch = header->batch - 1;
     size_t at = sizeof *header;
     for (; record_at(file, at, header->seed, &record); at += sizeof record + padded(record.length)) {
         if (record.index <= out->before.index || record.index > out->before.index + out->count + 1) break;
-        log_content_cut(out, record.index);
+        log_content_truncate(out, record.index);
         push(out, &record, file.data + at + sizeof record);
         batch = record.batch;
     }
     bool is_damaged = false;
     for (size_t later = at; later + sizeof record <= file.length; later += 8) {
         if (!record_at(file, later, header->seed, &record) || record.batch < batch + 2) continue;
-        struct log_position there = { .term = record.term, .index = record.index };
-        if (log_position_is_before(*proven, there)) *proven = there;
+        struct log_position position = { .term = record.term, .index = record.index };
+        if (log_position_is_before(*known_written, position)) *known_written = position;
         is_damaged = true;
     }
-    char what[48];
-    (void)snprintf(what, sizeof what, "is damaged at byte %zu", at);
-    if (is_damaged) disk_complain(complaint, name, what);
+    char problem[48];
+    (void)snprintf(problem, sizeof problem, "is damaged at byte %zu", at);
+    if (is_damaged) disk_append_problem(problems, name, problem);
     return is_damaged ? file.length : at;
 }
 
@@ -276,16 +276,16 @@ static size_t read_records(struct bytes file, const char *name, const struct hea
 static int by_sequence(const void *a, const void *b)
 {
     const struct found *x = a, *y = b;
-    if (x->is_sound && y->is_sound) return x->header.sequence < y->header.sequence ? -1 : 1;
+    if (x->is_valid && y->is_valid) return x->header.sequence < y->header.sequence ? -1 : 1;
     return x->number < y->number ? -1 : 1;
 }
 
-static bool is_sound(const struct header *header, uint64_t node)
+static bool is_valid(const struct header *header, uint64_t node)
 {
     return header->magic == MAGIC && header->node == node && header->checksum == bytes_crc32c(0, header, sizeof *header - sizeof header->checksum);
 }
 
-static int look_at(const struct log_files *f, struct found *found, const char *name, bool *is_unused)
+static int read_header(const struct log_files *f, struct found *found, const char *name, bool *is_unused)
 {
     static const struct header zeros;
     int file = f->disk->open(f->disk->self, name, false);
@@ -293,7 +293,7 @@ static int look_at(const struct log_files *f, struct found *found, const char *n
     int rc = f->disk->read(f->disk->self, file, &found->header, sizeof found->header, 0);
     if (rc == -ENODATA) rc = 0; /* A file shorter than a header is treated as damaged or unused. */
     f->disk->close(f->disk->self, file);
-    found->is_sound = is_sound(&found->header, f->node);
+    found->is_valid = is_valid(&found->header, f->node);
     *is_unused = memcmp(&found->header, &zeros, sizeof zeros) == 0;
     return rc;
 }
@@ -307,11 +307,11 @@ static int sort_files(struct log_files *f, const struct disk_numbers *numbers, s
         char name[NAME_BYTES];
         bool is_unused = false;
         name_of(name, found.number);
-        int rc = look_at(f, &found, name, &is_unused);
+        int rc = read_header(f, &found, name, &is_unused);
         if (rc == 0 && is_unused) rc = f->disk->remove(f->disk->self, name);
         if (rc != 0) return disk_error(why, "read", name, rc);
         f->next_number = found.number + 1;
-        if (found.is_sound && found.header.sequence >= f->sequence) f->sequence = found.header.sequence + 1;
+        if (found.is_valid && found.header.sequence >= f->sequence) f->sequence = found.header.sequence + 1;
         if (!is_unused) list[(*count)++] = found;
     }
     qsort(list, *count, sizeof *list, by_sequence);
@@ -320,49 +320,49 @@ static int sort_files(struct log_files *f, const struct disk_numbers *numbers, s
 
 /* Frees the unused end of a segment. Segments are not reused after a restart, so each restart would otherwise waste the
  * preallocated space. */
-static int give_back(const struct log_files *f, const char *name, size_t used, struct text_builder *why)
+static int trim_segment(const struct log_files *f, const char *name, size_t used, struct text_builder *why)
 {
-    int file = f->disk->open(f->disk->self, name, false), rc = file < 0 ? file : f->disk->cut(f->disk->self, file, used);
+    int file = f->disk->open(f->disk->self, name, false), rc = file < 0 ? file : f->disk->truncate(f->disk->self, file, used);
     if (file >= 0) f->disk->close(f->disk->self, file);
     return rc == 0 ? 0 : disk_error(why, "truncate", name, rc);
 }
 
-static int read_file(struct log_files *f, const struct found *found, uint64_t snapshot_index, struct log_content *out, struct log_position *proven,
-                     struct text_builder *complaint)
+static int read_file(struct log_files *f, const struct found *found, uint64_t snapshot_index, struct log_content *out, struct log_position *known_written,
+                     struct text_builder *problems)
 {
     OWNED(bytes_buffer) content = { 0 };
     char name[NAME_BYTES];
     name_of(name, found->number);
     int rc = disk_read_file(f->disk, name, &content);
     if (rc != 0) {
-        rc = disk_error(complaint, "read", name, rc);
-    } else if (!found->is_sound || !begins_in(out, &found->header, snapshot_index, f->segments_count == 0)) {
-        rc = disk_set_aside(f->disk, name, found->is_sound ? "does not continue the preceding log file" : "has a damaged header", complaint);
+        rc = disk_error(problems, "read", name, rc);
+    } else if (!found->is_valid || !attach_segment(out, &found->header, snapshot_index, f->segments_count == 0)) {
+        rc = disk_quarantine(f->disk, name, found->is_valid ? "does not continue the preceding log file" : "has a damaged header", problems);
     } else {
-        size_t used = read_records(bytes_buffer_view(&content), name, &found->header, out, proven, complaint);
-        if (used < content.length) rc = give_back(f, name, used, complaint);
+        size_t used = read_records(bytes_buffer_view(&content), name, &found->header, out, known_written, problems);
+        if (used < content.length) rc = trim_segment(f, name, used, problems);
         add_segment(f, (struct log_segment){ .number = found->number, .before = found->header.before });
     }
     return rc;
 }
 
-int log_files_read(struct log_files *f, uint64_t snapshot_index, struct log_content *out, struct log_position *proven, struct text_builder *complaint)
+int log_files_read(struct log_files *f, uint64_t snapshot_index, struct log_content *out, struct log_position *known_written, struct text_builder *problems)
 {
     OWNED(disk_numbers) numbers = { 0 };
     size_t count = 0;
-    int rc = disk_numbers_find(f->disk, PREFIX, &numbers, complaint);
+    int rc = disk_numbers_find(f->disk, PREFIX, &numbers, problems);
     struct found *list = mem_zalloc_array(numbers.count + 1, sizeof *list);
-    if (rc == 0) rc = sort_files(f, &numbers, list, &count, complaint);
-    for (size_t i = 0; rc == 0 && i < count; i++) rc = read_file(f, &list[i], snapshot_index, out, proven, complaint);
+    if (rc == 0) rc = sort_files(f, &numbers, list, &count, problems);
+    for (size_t i = 0; rc == 0 && i < count; i++) rc = read_file(f, &list[i], snapshot_index, out, known_written, problems);
     free(list);
     return rc;
 }
 
-void log_files_say_missing(const struct log_files *f, bool is_in_front, struct text_builder *complaint)
+void log_files_report_missing(const struct log_files *f, bool is_at_start, struct text_builder *problems)
 {
     char name[NAME_BYTES] = "the snapshot";
-    if (f->segments_count > 0) name_of(name, f->segments[is_in_front ? 0 : f->segments_count - 1].number);
-    text_append_format(complaint, "entries %s %s are missing", is_in_front ? "before" : "after", name);
+    if (f->segments_count > 0) name_of(name, f->segments[is_at_start ? 0 : f->segments_count - 1].number);
+    text_append_format(problems, "entries %s %s are missing", is_at_start ? "before" : "after", name);
 }
 
 /* ---- scrubbing ---- */
@@ -380,16 +380,16 @@ void log_files_check(const struct disk *disk, uint64_t node, uint64_t number, st
     OWNED(bytes_buffer) content = { 0 };
     struct header header;
     struct record record;
-    char name[NAME_BYTES], what[48];
+    char name[NAME_BYTES], problem[48];
     name_of(name, number);
     int rc = disk_read_file(disk, name, &content);
     struct bytes file = bytes_buffer_view(&content), head = file;
     size_t at = 0;
-    if (rc == 0 && bytes_take(&head, &header, sizeof header) && is_sound(&header, node)) {
+    if (rc == 0 && bytes_take(&head, &header, sizeof header) && is_valid(&header, node)) {
         for (at = sizeof header; record_at(file, at, header.seed, &record);) at += sizeof record + padded(record.length);
         while (at < file.length && file.data[at] == 0) at++; /* Skip unused preallocated space. */
     }
-    (void)snprintf(what, sizeof what, "is damaged at byte %zu", at);
+    (void)snprintf(problem, sizeof problem, "is damaged at byte %zu", at);
     if (rc != 0 && rc != -ENOENT) (void)disk_error(damage, "read", name, rc);
-    if (rc == 0 && (at == 0 || at < file.length)) disk_complain(damage, name, what);
+    if (rc == 0 && (at == 0 || at < file.length)) disk_append_problem(damage, name, problem);
 }

@@ -62,14 +62,14 @@ void log_files_free(struct log_files *files);
  * Damage is not an error. In that case *out ends before the damage, *problems describes the affected files, and
  * *known_written is raised to the last position known to have been written. Returns 0, or ERR_IO with a message in
  * *problems. */
-MUST_CHECK int log_files_read(struct log_files *files, uint64_t snapshot_index, struct log_content *out, struct log_position *proven,
-                              struct text_builder *complaint);
+MUST_CHECK int log_files_read(struct log_files *files, uint64_t snapshot_index, struct log_content *out, struct log_position *known_written,
+                              struct text_builder *problems);
 /* Reports that entries are missing before the first segment (`is_at_start`) or after the last one. Use this when there
  * is no visible damage because a file was truncated, zeroed or deleted. */
-void log_files_say_missing(const struct log_files *files, bool is_in_front, struct text_builder *complaint);
+void log_files_report_missing(const struct log_files *files, bool is_at_start, struct text_builder *problems);
 /* Returns the position of the entry at `index`. The term is 0 if the index is out of range. */
 struct log_position log_content_at(const struct log_content *content, uint64_t index);
-void log_content_cut(struct log_content *content, uint64_t from_index);
+void log_content_truncate(struct log_content *content, uint64_t from_index);
 
 /* Adds entries to the batch that the next flush writes. `before` is the position that precedes them. */
 void log_files_add(struct log_files *files, struct log_position before, const struct raft_entry *entries, unsigned count);

@@ -13,9 +13,9 @@
 #include "raft/message_codec.h"
 
 #define SYNC_MARK_MS 50u /* Interval for syncing the last acknowledged position (see vote_file.h). */
-#define SCARCE_RETRY_MS 1000u
+#define PREALLOCATE_RETRY_MS 1000u
 #define SNAPSHOTS_KEPT 2u
-#define CHECK_AGAIN_MS 100u /* Interval between file checks while a repair is being verified. */
+#define RECHECK_MS 100u /* Interval between file checks while a repair is being verified. */
 #define LATE_TICKS 4u /* A tick is late if more than this many intervals have passed since the previous one. */
 /* The election timeout must cover this many synced writes. The candidate and a voter need two each. The rest is a
  * margin for competing candidates. */
@@ -40,7 +40,7 @@ struct job { /* One operation in a write batch. */
     /* For JOB_DROP, the last entry that may be removed. For JOB_CHECK, the previously checked segment on input and the
      * next segment on output. */
     uint64_t index;
-    uint64_t begun_ns; /* Submission time of a JOB_APPEND. */
+    uint64_t started_ns; /* Submission time of a JOB_APPEND. */
     void *req; /* A raft_io_append for JOB_APPEND, a struct put for JOB_REPLACE, otherwise NULL. */
 };
 
@@ -107,7 +107,7 @@ struct log_io {
     raft_io_tick_cb tick;
     raft_io_recv_cb recv;
     raft_io_close_cb on_closed;
-    unsigned open_handles, works;
+    unsigned open_handles, pending_tasks;
     bool is_closing, is_ending, is_syncing_mark;
     struct queue todo; /* Jobs for the next batch. */
     struct job *batch; /* The batch being written, or NULL. */
@@ -117,18 +117,18 @@ struct log_io {
     uint64_t spare_number;
     struct work spare_work;
     uint64_t spare_retry_ms;
-    struct text_builder scarcity;
-    bool is_spare_wanted, is_making_spare, is_scarce;
+    struct text_builder spare_error;
+    bool is_spare_wanted, is_making_spare, has_disk_pressure;
     /* ---- background scrubbing ---- */
     struct work check_work;
     struct text_builder damage;
-    uint64_t checked; /* Number of the segment checked last, or 0 for the snapshots. */
+    uint64_t checked_segment; /* Number of the segment checked last, or 0 for the snapshots. */
     uint64_t check_due_ms;
     unsigned snapshot_threshold; /* Configured value. libraft's copy is changed to force or postpone a snapshot. */
     unsigned snapshot_trailing; /* Configured value. libraft's copy is lowered while entries are large. */
     uint64_t entries_bytes; /* Bytes appended since the last snapshot started. */
     bool is_checking;
-    enum { FILES_SOUND, FILES_DAMAGED, FILES_REPLACED /* repair is being verified */ } files;
+    enum { FILES_INTACT, FILES_DAMAGED, FILES_REPLACED /* repair is being verified */ } files;
 };
 
 static struct log_io *log_of(struct raft_io *io)
@@ -144,12 +144,12 @@ static int fail(struct log_io *log, struct text_builder *why)
 }
 
 /* Records a nonzero disk status as a fatal failure. Returns `status`. */
-static int checked(struct log_io *log, const char *what, int status)
+static int check_disk_status(struct log_io *log, const char *action, int status)
 {
     if (status == 0 || log->has_failed || log->is_closing) return status;
     const char *detail = log->io.errmsg[0] != '\0' ? log->io.errmsg : "no detail";
     log->has_failed = true;
-    (void)snprintf(log->reason, sizeof log->reason, "%s failed: %s (%s)", what, detail, raft_strerror(status));
+    (void)snprintf(log->reason, sizeof log->reason, "%s failed: %s (%s)", action, detail, raft_strerror(status));
     if (log->options.on_fail != NULL) log->options.on_fail(log->options.self);
     return status;
 }
@@ -174,7 +174,7 @@ static struct job *queue_take_all(struct queue *queue)
     return all;
 }
 
-static void end_if_idle(struct log_io *log);
+static void close_if_idle(struct log_io *log);
 
 static void on_work(uv_work_t *req)
 {
@@ -188,8 +188,8 @@ static void on_work_done(uv_work_t *req, int status)
     struct log_io *log = work->log;
     (void)status;
     work->done(work);
-    log->works--;
-    end_if_idle(log);
+    log->pending_tasks--;
+    close_if_idle(log);
 }
 
 static void begin_work(struct log_io *log, struct work *work, void (*run)(struct work *work), void (*done)(struct work *work))
@@ -197,7 +197,7 @@ static void begin_work(struct log_io *log, struct work *work, void (*run)(struct
     work->log = log;
     work->run = run;
     work->done = done;
-    log->works++;
+    log->pending_tasks++;
     INVARIANT(uv_queue_work(log->options.loop, &work->req, on_work, on_work_done) == 0);
 }
 
@@ -206,19 +206,19 @@ static void begin_work(struct log_io *log, struct work *work, void (*run)(struct
 static void make_spare(struct work *work)
 {
     struct log_io *log = work->log;
-    text_builder_clear(&log->scarcity);
-    log->spare = log_files_make_spare(&log->disk, log->spare_number, log->store.log.size, &log->scarcity);
+    text_builder_clear(&log->spare_error);
+    log->spare = log_files_make_spare(&log->disk, log->spare_number, log->store.log.size, &log->spare_error);
 }
 
 static void on_spare_made(struct work *work)
 {
     struct log_io *log = work->log;
     log->is_making_spare = false;
-    bool is_scarce = log->scarcity.length > 0, has_changed = is_scarce != log->is_scarce;
-    log->is_scarce = is_scarce;
-    log->spare_retry_ms = uv_now(log->options.loop) + (is_scarce ? SCARCE_RETRY_MS : 0);
-    if (has_changed && !log->is_closing && log->options.on_scarce != NULL)
-        log->options.on_scarce(log->options.self, is_scarce ? text_builder_cstr(&log->scarcity) : NULL);
+    bool has_disk_pressure = log->spare_error.length > 0, has_changed = has_disk_pressure != log->has_disk_pressure;
+    log->has_disk_pressure = has_disk_pressure;
+    log->spare_retry_ms = uv_now(log->options.loop) + (has_disk_pressure ? PREALLOCATE_RETRY_MS : 0);
+    if (has_changed && !log->is_closing && log->options.on_disk_pressure != NULL)
+        log->options.on_disk_pressure(log->options.self, has_disk_pressure ? text_builder_cstr(&log->spare_error) : NULL);
 }
 
 static void maybe_make_spare(struct log_io *log)
@@ -283,11 +283,11 @@ static void enqueue(struct log_io *log, const struct job *job)
 
 /* ---- background scrubbing: repeatedly verifies each closed segment, then the snapshots ---- */
 
-static void read_again(struct work *work)
+static void scrub_next(struct work *work)
 {
     struct log_io *log = work->log;
-    if (log->checked == 0) snapshot_files_check(&log->disk, &log->damage);
-    else log_files_check(&log->disk, log->store.log.node, log->checked, &log->damage);
+    if (log->checked_segment == 0) snapshot_files_check(&log->disk, &log->damage);
+    else log_files_check(&log->disk, log->store.log.node, log->checked_segment, &log->damage);
 }
 
 /* Forces a snapshot that makes the damaged file unnecessary. No data is lost because the state is still in memory. */
@@ -302,22 +302,22 @@ static void begin_repair(struct log_io *log, const struct text_builder *damage)
 static void end_repair(struct log_io *log)
 {
     log->files = FILES_REPLACED;
-    log->checked = log->check_due_ms = 0;
+    log->checked_segment = log->check_due_ms = 0;
 }
 
-static void on_read_again(struct work *work)
+static void on_scrub_done(struct work *work)
 {
     struct log_io *log = work->log;
     log->is_checking = false;
     if (log->is_closing) return;
     if (log->damage.length > 0) {
         begin_repair(log, &log->damage);
-    } else if (log->checked == 0 && log->files == FILES_REPLACED) {
-        log->files = FILES_SOUND;
+    } else if (log->checked_segment == 0 && log->files == FILES_REPLACED) {
+        log->files = FILES_INTACT;
         log->options.on_damage(log->options.self, NULL);
     }
     text_builder_clear(&log->damage);
-    log->check_due_ms = uv_now(log->options.loop) + (log->files == FILES_REPLACED ? CHECK_AGAIN_MS : log->options.check_ms);
+    log->check_due_ms = uv_now(log->options.loop) + (log->files == FILES_REPLACED ? RECHECK_MS : log->options.check_ms);
 }
 
 /* Starts the next check if it is due. The segment is chosen by a batch job because only the writer may read the segment
@@ -326,7 +326,7 @@ static void maybe_check(struct log_io *log)
 {
     if (log->is_checking || log->files == FILES_DAMAGED || uv_now(log->options.loop) < log->check_due_ms) return;
     log->is_checking = true;
-    enqueue(log, &(struct job){ .kind = JOB_CHECK, .index = log->checked });
+    enqueue(log, &(struct job){ .kind = JOB_CHECK, .index = log->checked_segment });
 }
 
 /* When an append fails, libraft truncates its log at that entry. It crashes if an earlier failure has already removed
@@ -334,14 +334,14 @@ static void maybe_check(struct log_io *log)
 static void on_appended(struct log_io *log, const struct job *job)
 {
     struct raft_io_append *req = job->req;
-    if (checked(log, "writing log entries", job->status) != 0) {
+    if (check_disk_status(log, "writing log entries", job->status) != 0) {
         struct job *failed = mem_alloc(sizeof *failed);
         *failed = *job;
         failed->next = log->failed_appends;
         log->failed_appends = failed;
     } else {
         log->store.last = job->last;
-        if (log->options.on_written != NULL) log->options.on_written(log->options.self, (double)(clock_monotonic_ns() - job->begun_ns) / 1e9);
+        if (log->options.on_written != NULL) log->options.on_written(log->options.self, (double)(clock_monotonic_ns() - job->started_ns) / 1e9);
         core_rules_appended(&log->rules, job->last.term, req->cb, req);
     }
     log_io_step(log);
@@ -354,7 +354,7 @@ static void plan_next_snapshot(struct log_io *log, bool is_written)
     struct raft *raft = log->io.data;
     unsigned since = (unsigned)(raft_last_applied(raft) - raft->log.snapshot.last_index);
     raft_set_snapshot_threshold(raft, log->snapshot_threshold + (is_written ? 0 : since));
-    if (!is_written && log->options.on_scarce != NULL) log->options.on_scarce(log->options.self, log->io.errmsg);
+    if (!is_written && log->options.on_disk_pressure != NULL) log->options.on_disk_pressure(log->options.self, log->io.errmsg);
 }
 
 static void end_put(struct put *put)
@@ -368,7 +368,7 @@ static void end_put(struct put *put)
     if (put->trailing > 0 && !log->is_closing) plan_next_snapshot(log, status == 0);
     core_rules_stored(&log->rules);
     /* A failure is fatal only for a snapshot from the leader, which replaces the log. */
-    if (put->trailing == 0) (void)checked(log, "storing a snapshot", status);
+    if (put->trailing == 0) (void)check_disk_status(log, "storing a snapshot", status);
     free(put);
     req->cb(req, status);
     if (!log->is_closing) raft_set_snapshot_trailing(log->io.data, log->snapshot_trailing);
@@ -410,8 +410,8 @@ static void on_batch_written(struct work *work)
         if (job.kind == JOB_APPEND) on_appended(log, &job);
         if (job.kind == JOB_REPLACE) on_replaced(log, &job);
         if (job.kind == JOB_CHECK && job.status == 0 && !log->is_closing) {
-            log->checked = job.index;
-            begin_work(log, &log->check_work, read_again, on_read_again);
+            log->checked_segment = job.index;
+            begin_work(log, &log->check_work, scrub_next, on_scrub_done);
         }
     }
     maybe_make_spare(log);
@@ -530,7 +530,7 @@ static void on_async_done(struct work *work)
     free(async);
 }
 
-static int run_aside(struct raft_io *io, struct raft_io_async_work *req, raft_io_async_work_cb cb)
+static int start_async_work(struct raft_io *io, struct raft_io_async_work *req, raft_io_async_work_cb cb)
 {
     struct log_io *log = log_of(io);
     if (log->is_closing) return RAFT_CANCELED;
@@ -560,8 +560,8 @@ static int append(struct raft_io *io, struct raft_io_append *req, const struct r
     count_bytes(log, entries, count);
     core_rules_append(&log->rules, count);
     core_members_append(&log->members, log->rules.raft, raft_last_index(log->rules.raft) - count + 1, entries, count);
-    struct job job = { .kind = JOB_APPEND, .entries = entries, .count = count, .req = req, .begun_ns = clock_monotonic_ns() };
-    job.before = log_store_take(&log->store, entries, count);
+    struct job job = { .kind = JOB_APPEND, .entries = entries, .count = count, .req = req, .started_ns = clock_monotonic_ns() };
+    job.before = log_store_track(&log->store, entries, count);
     job.last = (struct log_position){ .term = entries[count - 1].term, .index = job.before.index + count };
     req->cb = cb;
     enqueue(log, &job);
@@ -589,26 +589,26 @@ static int set_term(struct raft_io *io, raft_term term)
 {
     struct log_io *log = log_of(io);
     struct text_builder why = { 0 };
-    uint64_t begun_ns = clock_monotonic_ns();
+    uint64_t started_ns = clock_monotonic_ns();
     int rc = vote_file_set(&log->store.vote, term, 0, &why) == 0 ? 0 : fail(log, &why);
-    log->term_write_ns = clock_monotonic_ns() - begun_ns;
-    return checked(log, "storing the term", rc);
+    log->term_write_ns = clock_monotonic_ns() - started_ns;
+    return check_disk_status(log, "storing the term", rc);
 }
 
 static int set_vote(struct raft_io *io, raft_id id)
 {
     struct log_io *log = log_of(io);
     struct text_builder why = { 0 };
-    uint64_t begun_ns = clock_monotonic_ns();
+    uint64_t started_ns = clock_monotonic_ns();
     int rc = vote_file_set(&log->store.vote, log->store.vote.vote.term, id, &why) == 0 ? 0 : fail(log, &why);
-    fit_election_timeout(log, clock_monotonic_ns() - begun_ns);
-    return checked(log, "storing the vote", rc);
+    fit_election_timeout(log, clock_monotonic_ns() - started_ns);
+    return check_disk_status(log, "storing the vote", rc);
 }
 
-static int bootstrap(struct raft_io *io, const struct raft_configuration *founders)
+static int bootstrap(struct raft_io *io, const struct raft_configuration *initial_members)
 {
     struct text_builder why = { 0 };
-    int rc = log_store_begin(&log_of(io)->store, founders, &why);
+    int rc = log_store_bootstrap(&log_of(io)->store, initial_members, &why);
     if (rc == 0) return 0;
     (void)fail(log_of(io), &why);
     return rc == ERR_EXISTS ? RAFT_CANTBOOTSTRAP : RAFT_IOERR;
@@ -634,7 +634,7 @@ static int load(struct raft_io *io, raft_term *term, raft_id *voted_for, struct 
 /* ---- messages ---- */
 
 /* Reports send failures asynchronously. On a synchronous error, libraft would double-free the response or shut down. */
-static void tell_unsent(struct log_io *log)
+static void fail_unsent(struct log_io *log)
 {
     struct unsent *unsent = log->unsent;
     log->unsent = NULL;
@@ -652,7 +652,7 @@ void log_io_send(struct log_io *log, struct raft_io_send *req, const struct raft
     req->cb = cb;
     /* The address is NULL if libraft dropped its leader while the entries being acknowledged were written. */
     bool is_silent = log->is_muted || log->has_failed || message->server_address == NULL;
-    if (!is_silent && core_rules_answer(&log->rules, &copy) && log->options.send(log->options.self, req, &copy)) return;
+    if (!is_silent && core_rules_filter_response(&log->rules, &copy) && log->options.send(log->options.self, req, &copy)) return;
     if (cb == NULL) return; /* Do not queue a request without a callback. It may be freed before the next tick. */
     struct unsent *unsent = mem_alloc(sizeof *unsent);
     *unsent = (struct unsent){ .req = req, .next = log->unsent };
@@ -694,7 +694,7 @@ static int random_between(struct raft_io *io, int min, int max)
 static void on_tick(uv_timer_t *timer)
 {
     struct log_io *log = timer->data;
-    tell_unsent(log);
+    fail_unsent(log);
     if (log->has_failed) return;
     uint64_t now_ms = uv_now(timer->loop);
     bool was_late = log->is_late;
@@ -719,7 +719,7 @@ void log_io_expire(struct log_io *log, bool is_muted)
 static int start(struct raft_io *io, unsigned msecs, raft_io_tick_cb tick, raft_io_recv_cb recv)
 {
     struct log_io *log = log_of(io);
-    bool is_sole = log_store_is_behind(&log->store) && core_rules_voters(io->data) == 1;
+    bool is_sole = log_store_has_lost_entries(&log->store) && core_rules_voters(io->data) == 1;
     if (is_sole && log->options.has_others) {
         struct raft_configuration *members = &((struct raft *)io->data)->configuration;
         for (unsigned i = 0; i < members->n; i++) members->servers[i].role = RAFT_STANDBY;
@@ -734,7 +734,7 @@ static int start(struct raft_io *io, unsigned msecs, raft_io_tick_cb tick, raft_
     log->tick_ms = msecs;
     log->last_tick_ms = uv_now(log->options.loop);
     log->election_ms = log->rules.raft->election_timeout;
-    if (log_store_is_behind(&log->store)) log->rules.acknowledged = log->store.acknowledged;
+    if (log_store_has_lost_entries(&log->store)) log->rules.acknowledged = log->store.acknowledged;
     core_members_start(&log->members, log->rules.raft);
     log->snapshot_threshold = log->rules.raft->snapshot.threshold;
     log->snapshot_trailing = log->rules.raft->snapshot.trailing;
@@ -777,15 +777,15 @@ static void on_handle_closed(uv_handle_t *handle)
         log->failed_appends = failed.next;
         req->cb(req, failed.status);
     }
-    tell_unsent(log);
+    fail_unsent(log);
     core_members_free(&log->members);
     log->on_closed(&log->io);
 }
 
 /* Finishes closing once no background task is in flight. */
-static void end_if_idle(struct log_io *log)
+static void close_if_idle(struct log_io *log)
 {
-    if (!log->is_closing || log->is_ending || log->works > 0) return;
+    if (!log->is_closing || log->is_ending || log->pending_tasks > 0) return;
     log->is_ending = true;
     uv_close((uv_handle_t *)&log->tick_timer, on_handle_closed);
     uv_close((uv_handle_t *)&log->mark_timer, on_handle_closed);
@@ -798,7 +798,7 @@ static void close_io(struct raft_io *io, raft_io_close_cb cb)
     log->on_closed = cb;
     (void)uv_timer_stop(&log->tick_timer);
     (void)uv_timer_stop(&log->mark_timer);
-    end_if_idle(log);
+    close_if_idle(log);
 }
 
 int log_io_open(struct log_io **out, const struct log_io_options *options, struct text_builder *why)
@@ -817,13 +817,13 @@ int log_io_open(struct log_io **out, const struct log_io_options *options, struc
     log->io = (struct raft_io){
         .version = 2, .init = init, .close = close_io, .load = load, .start = start, .bootstrap = bootstrap, .set_term = set_term, .set_vote = set_vote,
         .send = send_message, .append = append, .truncate = truncate_log, .snapshot_put = put_snapshot, .snapshot_get = get_snapshot, .time = time_of,
-        .random = random_between, .async_work = run_aside,
+        .random = random_between, .async_work = start_async_work,
     };
     *out = log;
     return 0;
 }
 
-struct raft_io *log_io_of_core(struct log_io *log)
+struct raft_io *log_io_raft_io(struct log_io *log)
 {
     return &log->io;
 }
@@ -845,20 +845,20 @@ bool log_io_is_blank(const struct log_io *log)
 
 bool log_io_is_damaged(const struct log_io *log)
 {
-    return log->files != FILES_SOUND;
+    return log->files != FILES_INTACT;
 }
 
 bool log_io_explain(const struct log_io *log, struct text_builder *out)
 {
-    bool is_behind = log_store_is_behind(&log->store);
-    if (is_behind) log_store_explain(&log->store, out);
-    else text_append(out, text_builder_view(&log->store.complaint));
-    return !is_behind;
+    bool has_lost_entries = log_store_has_lost_entries(&log->store);
+    if (has_lost_entries) log_store_explain(&log->store, out);
+    else text_append(out, text_builder_view(&log->store.problems));
+    return !has_lost_entries;
 }
 
-void log_io_fail(struct log_io *log, const char *what)
+void log_io_fail(struct log_io *log, const char *reason)
 {
-    if (log->reason[0] == '\0') (void)snprintf(log->reason, sizeof log->reason, "%s", what);
+    if (log->reason[0] == '\0') (void)snprintf(log->reason, sizeof log->reason, "%s", reason);
     log->has_failed = true;
 }
 
@@ -872,7 +872,7 @@ void log_io_free(struct log_io *log)
     if (log == NULL) return;
     if (log->spare >= 0) log->disk.close(log->disk.self, log->spare);
     log_store_close(&log->store);
-    text_builder_free(&log->scarcity);
+    text_builder_free(&log->spare_error);
     text_builder_free(&log->damage);
     disk_close(&log->disk);
     free(log);

@@ -44,16 +44,16 @@ struct log_io_options { /* All callbacks except `send` and `on_damage` may be NU
     void (*on_written)(void *self, double seconds);
     /* Called when the next segment or a snapshot cannot be written because the disk is full or failing. The active
      * segment is still usable. Called with a NULL `why` when preallocation succeeds again. */
-    void (*on_scarce)(void *self, const char *why);
+    void (*on_disk_pressure)(void *self, const char *why);
     /* Called when a segment or snapshot is found damaged. The next applied entry triggers a snapshot that replaces the
      * file. Called with NULL once the repair is verified. */
-    void (*on_damage)(void *self, const char *what);
+    void (*on_damage)(void *self, const char *reason);
 };
 
 /* Returns 0, or ERR_IO with a message in *why. Free *out with log_io_free. */
 MUST_CHECK int log_io_open(struct log_io **out, const struct log_io_options *options, struct text_builder *why);
 /* Returns the interface to pass to raft_init. It is owned by `log`. */
-struct raft_io *log_io_of_core(struct log_io *log);
+struct raft_io *log_io_raft_io(struct log_io *log);
 /* Delivers a message from another member and takes ownership of its payload. */
 void log_io_receive(struct log_io *log, struct raft_message *message);
 /* Sends a message through the same path as libraft's own messages. */
@@ -72,7 +72,7 @@ bool log_io_is_damaged(const struct log_io *log);
  * not vote until it has received them again. */
 bool log_io_explain(const struct log_io *log, struct text_builder *out);
 /* Stops all further appends and messages. Only the first failure reason is recorded. */
-void log_io_fail(struct log_io *log, const char *what);
+void log_io_fail(struct log_io *log, const char *reason);
 const char *log_io_failure(const struct log_io *log); /* Returns the failure message, or "" if there is none. */
 /* Call after libraft is closed, or if it was never initialized. Accepts NULL. */
 void log_io_free(struct log_io *log);

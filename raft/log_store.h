@@ -21,12 +21,12 @@ struct log_store { /* A zeroed struct is closed. */
     uint64_t next_index; /* Index of the next entry to be appended. */
     struct log_position last; /* Last entry on disk. */
     struct log_position acknowledged; /* Last entry acknowledged before this process started. */
-    struct text_builder complaint; /* Damage found while loading. */
+    struct text_builder problems; /* Damage found while loading. */
 };
 
-enum log_store_use { LOG_STORE_USED, LOG_STORE_NEW /* the directory may be empty */, LOG_STORE_TO_READ /* read the store of any node */ };
+enum log_store_mode { LOG_STORE_USED, LOG_STORE_NEW /* the directory may be empty */, LOG_STORE_READ_ONLY /* read the store of any node */ };
 /* Opens or creates the vote file. Returns 0, ERR_CORRUPT, ERR_CONFLICT or ERR_IO. */
-MUST_CHECK int log_store_open(struct log_store *store, const struct disk *disk, uint64_t node, uint64_t seed, enum log_store_use use,
+MUST_CHECK int log_store_open(struct log_store *store, const struct disk *disk, uint64_t node, uint64_t seed, enum log_store_mode mode,
                               struct text_builder *why);
 void log_store_close(struct log_store *store);
 
@@ -42,7 +42,7 @@ struct log_loaded { /* Result of log_store_load. Ownership of the memory passes 
 MUST_CHECK int log_store_load(struct log_store *store, struct log_loaded *out, struct text_builder *why);
 /* True if entries that this node acknowledged are missing. They may no longer be stored on a majority, so the node must
  * not vote or lead until it has received them again. */
-static inline bool log_store_is_behind(const struct log_store *store)
+static inline bool log_store_has_lost_entries(const struct log_store *store)
 {
     return log_position_is_before(store->last, store->acknowledged);
 }
@@ -52,10 +52,10 @@ void log_store_explain(const struct log_store *store, struct text_builder *out);
 
 /* Durably writes the initial configuration as entry 1 of term 1. Returns 0, ERR_IO, or ERR_EXISTS if the store was
  * already used. */
-MUST_CHECK int log_store_begin(struct log_store *store, const struct raft_configuration *founders, struct text_builder *why);
+MUST_CHECK int log_store_bootstrap(struct log_store *store, const struct raft_configuration *initial_members, struct text_builder *why);
 
 /* Assigns log positions to `entries` without writing them. Returns the position that precedes them. */
-struct log_position log_store_take(struct log_store *store, const struct raft_entry *entries, unsigned count);
+struct log_position log_store_track(struct log_store *store, const struct raft_entry *entries, unsigned count);
 void log_store_truncate(struct log_store *store, uint64_t index);
 /* Resets position tracking after a snapshot has replaced the whole log. */
 void log_store_replace(struct log_store *store, struct log_position snapshot);

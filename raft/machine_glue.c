@@ -46,7 +46,7 @@ static int glue_apply(struct raft_fsm *fsm, const struct raft_buffer *buffer, vo
 }
 
 /* libraft frees the array and its one buffer with raft_free, which is free(3). */
-static void hand_over(struct bytes_buffer *content, struct raft_buffer *buffers[], unsigned *n)
+static void move_to_raft_buffer(struct bytes_buffer *content, struct raft_buffer *buffers[], unsigned *n)
 {
     if (content->data == NULL) (void)bytes_buffer_reserve(content, 1);
     struct raft_buffer *one = raft_malloc(sizeof *one);
@@ -66,7 +66,7 @@ static int glue_snapshot(struct raft_fsm *fsm, struct raft_buffer *buffers[], un
         glue->failure = rc;
         return RAFT_INVALID;
     }
-    hand_over(&content, buffers, n);
+    move_to_raft_buffer(&content, buffers, n);
     return 0;
 }
 
@@ -74,8 +74,8 @@ static int glue_snapshot(struct raft_fsm *fsm, struct raft_buffer *buffers[], un
 static int glue_snapshot_begin(struct raft_fsm *fsm, struct raft_buffer *buffers[], unsigned *n)
 {
     struct machine_glue *glue = container_of(fsm, struct machine_glue, fsm);
-    if (!glue->has_copy_died && process_copy_begin(&glue->copy, glue->machine.snapshot, glue->machine.self) == 0) return 0;
-    glue->has_copy_died = false;
+    if (!glue->has_child_died && forked_child_start(&glue->child, glue->machine.snapshot, glue->machine.self) == 0) return 0;
+    glue->has_child_died = false;
     return glue_snapshot(fsm, buffers, n);
 }
 
@@ -84,10 +84,10 @@ static int glue_snapshot_finish(struct raft_fsm *fsm, struct raft_buffer *buffer
 {
     struct machine_glue *glue = container_of(fsm, struct machine_glue, fsm);
     struct bytes_buffer content;
-    if (glue->copy.process == 0) return 0; /* The snapshot was already taken on the loop thread. */
-    glue->has_copy_died = process_copy_finish(&glue->copy, &content) != 0;
-    if (glue->has_copy_died) return RAFT_IOERR;
-    hand_over(&content, buffers, n);
+    if (glue->child.process == 0) return 0; /* The snapshot was already taken on the loop thread. */
+    glue->has_child_died = forked_child_finish(&glue->child, &content) != 0;
+    if (glue->has_child_died) return RAFT_IOERR;
+    move_to_raft_buffer(&content, buffers, n);
     return 0;
 }
 

@@ -15,8 +15,8 @@ struct machine_glue {
     const struct raft *raft; /* Borrowed. Must be initialized before raft_start. */
     struct replog_machine machine;
     uint64_t applied_index; /* Index of the last applied command. */
-    struct process_copy copy;
-    bool has_copy_died;
+    struct forked_child child;
+    bool has_child_died;
     int failure; /* 0, or the error from decoding an entry or from taking or restoring a snapshot. */
     const struct replog_observer *observer;                    /* borrowed */
 };

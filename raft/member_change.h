@@ -11,7 +11,7 @@ struct member_view { /* The leader's view of one node number. */
     raft_id id; /* Raft id in the configuration, or 0 if the node is not a member. */
     int role; /* RAFT_VOTER, RAFT_STANDBY or RAFT_SPARE. */
     bool is_caught_up; /* The node has all committed entries. */
-    raft_id present; /* Raft id of the connected process, or 0. */
+    raft_id connected_id; /* Raft id of the connected process, or 0. */
     bool is_blank; /* The connected process does not belong to any cluster yet. */
     bool is_wanted;
     bool is_removed; /* Removal was requested. */
@@ -23,9 +23,9 @@ struct member_view { /* The leader's view of one node number. */
 enum member_step {
     MEMBER_STEP_NONE,
     MEMBER_STEP_ADD, /* Add the node without replicating to it. */
-    MEMBER_STEP_COPY, /* Replicate the log to the node as a non-voter. */
+    MEMBER_STEP_REPLICATE, /* Replicate the log to the node as a non-voter. */
     MEMBER_STEP_PROMOTE, /* Make the node a voter. */
-    MEMBER_STEP_HAND_OVER, /* Transfer leadership so that the next leader can remove this node. */
+    MEMBER_STEP_TRANSFER, /* Transfer leadership so that the next leader can remove this node. */
     MEMBER_STEP_REMOVE,
 };
 

@@ -123,7 +123,7 @@ void message_encode(struct bytes_buffer *out, const struct raft_message *message
 /* ---- decoding ---- */
 
 /* Checks that terms never decrease and that configuration entries can be decoded. libraft checks neither. */
-static bool is_entry_sound(const struct entry_head *head, raft_term term_before, raft_term term_of_leader, struct bytes *payloads)
+static bool is_entry_valid(const struct entry_head *head, raft_term term_before, raft_term term_of_leader, struct bytes *payloads)
 {
     struct bytes payload;
     struct raft_configuration configuration;
@@ -143,7 +143,7 @@ static int decode_entries(struct raft_append_entries *m, struct bytes in)
     if (m->n_entries > in.length / sizeof head || !bytes_cut(&in, m->n_entries * sizeof head, &heads)) return ERR_PROTOCOL;
     struct bytes left = heads, payloads = in;
     while (bytes_take(&left, &head, sizeof head)) {
-        if (!is_entry_sound(&head, term, m->term, &payloads)) return ERR_PROTOCOL;
+        if (!is_entry_valid(&head, term, m->term, &payloads)) return ERR_PROTOCOL;
         term = head.term;
     }
     if (payloads.length != 0) return ERR_PROTOCOL;

@@ -21,19 +21,19 @@
 
 /* Ends the bootstrap phase once enough initial members are voters. Even the first write must be stored on a majority of
  * them. Wait up to one election timeout for all of them, because a bare majority cannot tolerate a failure. */
-static void look_for_founders(struct replog *log)
+static void check_bootstrap_complete(struct replog *log)
 {
     unsigned voters = core_rules_voters(&log->raft);
     bool is_late = uv_now(log->loop) - log->waiting_since_ms > log->election_ms;
-    if (log->raft.configuration_uncommitted_index == 0 && (voters >= log->founders || (is_late && 2 * voters > log->founders))) log->founders = 0;
+    if (log->raft.configuration_uncommitted_index == 0 && (voters >= log->bootstrap_size || (is_late && 2 * voters > log->bootstrap_size))) log->bootstrap_size = 0;
 }
 
 static bool is_announced(const struct replog *log)
 {
-    return log->raft.state == RAFT_LEADER && log->announced_term == log->raft.current_term && log->founders == 0;
+    return log->raft.state == RAFT_LEADER && log->announced_term == log->raft.current_term && log->bootstrap_size == 0;
 }
 
-bool replog_leads(const struct replog *log)
+bool replog_is_leader(const struct replog *log)
 {
     return is_announced(log) && log->raft.transfer == NULL;
 }
@@ -72,7 +72,7 @@ static void maybe_start_barrier(struct replog *log)
 static void count_leader(struct replog *log, uint32_t leader_id)
 {
     if (leader_id == 0 || (leader_id == log->counted_leader_id && log->raft.current_term == log->counted_term)) return;
-    if (leader_id != log->counted_leader_id) log->former_leader = log->counted_leader_id;
+    if (leader_id != log->counted_leader_id) log->previous_leader = log->counted_leader_id;
     log->counted_leader_id = leader_id;
     log->counted_term = log->raft.current_term;
     log->leader_changes++;
@@ -109,15 +109,15 @@ static bool has_caught_up(const struct replog *log)
 
 /* ---- processing after each call into libraft ---- */
 
-void replog_fail(struct replog *log, const char *what)
+void replog_fail(struct replog *log, const char *reason)
 {
     if (log->is_fatal || log->is_closing) return;
     log->is_fatal = true;
-    log_io_fail(log->io, what);
+    log_io_fail(log->io, reason);
     if (log->is_started) replog_arm(log, uv_now(log->loop));
 }
 
-static void notice_failure(struct replog *log)
+static void check_failure(struct replog *log)
 {
     if (log->is_fatal || log->is_closing || !log->is_started) return;
     if (log->glue.failure != 0) {
@@ -127,41 +127,41 @@ static void notice_failure(struct replog *log)
     }
 }
 
-static void tell_fatal(struct replog *log)
+static void report_fatal(struct replog *log)
 {
-    if (log->is_fatal_told) return;
-    log->is_fatal_told = true;
-    OWNED(text_builder) what = { 0 };
-    text_append_format(&what, "the log in %s has failed: %s", log->directory.path, log_io_failure(log->io));
-    if (log->on_fatal == NULL) panic_at(__FILE__, __LINE__, text_builder_cstr(&what));
-    log->on_fatal(log->self, text_builder_cstr(&what));
+    if (log->is_fatal_reported) return;
+    log->is_fatal_reported = true;
+    OWNED(text_builder) reason = { 0 };
+    text_append_format(&reason, "the log in %s has failed: %s", log->directory.path, log_io_failure(log->io));
+    if (log->on_fatal == NULL) panic_at(__FILE__, __LINE__, text_builder_cstr(&reason));
+    log->on_fatal(log->self, text_builder_cstr(&reason));
 }
 
 void replog_step(void *self)
 {
     struct replog *log = self;
     if (!log->is_started || log->is_waiting) return;
-    notice_failure(log);
+    check_failure(log);
     if (log->is_fatal) {
         replog_arm(log, uv_now(log->loop));
         return;
     }
     if (!log->is_closing) maybe_start_barrier(log);
     replog_members_step(log);
-    if (log->founders > 0) look_for_founders(log);
+    if (log->bootstrap_size > 0) check_bootstrap_complete(log);
     if (!log->is_caught_up) log->is_caught_up = has_caught_up(log);
     uint64_t applied = applied_index(log);
     bool has_applied = applied != log->seen_applied;
     log->seen_applied = applied;
     if (has_changed(log) && log->on_change != NULL) log->on_change(log->self);
     if (has_applied && log->on_applied != NULL) log->on_applied(log->self);
-    replog_peers_tell_commit(log);
+    replog_peers_notify_commit(log);
     replog_requests_deliver(log);
     replog_transfer_step(log, uv_now(log->loop));
 }
 
 static void close_now(struct replog *log);
-static void maybe_begin(struct replog *log, uint64_t now_ms);
+static void maybe_bootstrap(struct replog *log, uint64_t now_ms);
 
 static void on_timer(uv_timer_t *timer)
 {
@@ -173,12 +173,12 @@ static void on_timer(uv_timer_t *timer)
         return;
     }
     if (log->is_fatal) {
-        tell_fatal(log);
+        report_fatal(log);
         replog_requests_deliver(log);
         return;
     }
     replog_requests_expire(log, now_ms);
-    if (log->is_waiting) maybe_begin(log, now_ms);
+    if (log->is_waiting) maybe_bootstrap(log, now_ms);
     else replog_step(log);
 }
 
@@ -194,7 +194,7 @@ static void on_ping_timer(uv_timer_t *timer)
 {
     struct replog *log = container_of(timer, struct replog, ping_timer);
     if (log->is_closing || log->is_fatal) return;
-    if (log->is_waiting) maybe_begin(log, uv_now(log->loop));
+    if (log->is_waiting) maybe_bootstrap(log, uv_now(log->loop));
     replog_peers_ping(log);
     replog_members_step(log);
 }
@@ -226,15 +226,15 @@ static int check_options(const struct replog_options *o, struct text_builder *wh
             return ERR_INVALID;
         }
     }
-    const char *wrong = NULL;
-    if (o->id == 0 || !has_self) wrong = "this node's id is not among the Raft peers";
-    else if (o->peers_count > LIMIT_RAFT_NODES_MAX) wrong = "too many Raft peers";
-    else if (o->peers_count > 1 && o->bind == NULL) wrong = "a Raft cluster with several nodes needs an address to listen on";
-    else if (o->keys_count == 0 || o->keys_count > REPLOG_KEYS_MAX) wrong = "a Raft cluster needs a key";
-    else if (o->heartbeat_ms == 0 || o->election_ms < 3 * o->heartbeat_ms) wrong = "the election timeout must be at least three heartbeats";
-    else if (o->election_ms > 3600u * 1000u) wrong = "the election timeout is over an hour";
-    if (wrong == NULL) return 0;
-    text_append_cstr(why, wrong);
+    const char *problem = NULL;
+    if (o->id == 0 || !has_self) problem = "this node's id is not among the Raft peers";
+    else if (o->peers_count > LIMIT_RAFT_NODES_MAX) problem = "too many Raft peers";
+    else if (o->peers_count > 1 && o->bind == NULL) problem = "a Raft cluster with several nodes needs an address to listen on";
+    else if (o->keys_count == 0 || o->keys_count > REPLOG_KEYS_MAX) problem = "a Raft cluster needs a key";
+    else if (o->heartbeat_ms == 0 || o->election_ms < 3 * o->heartbeat_ms) problem = "the election timeout must be at least three heartbeats";
+    else if (o->election_ms > 3600u * 1000u) problem = "the election timeout is over an hour";
+    if (problem == NULL) return 0;
+    text_append_cstr(why, problem);
     return ERR_INVALID;
 }
 
@@ -297,30 +297,30 @@ static void on_refused(void *self, raft_id peer, const char *why)
 }
 
 /* Transfers leadership when the disk is full or failing, while the active segment still has space. */
-static void on_scarce(void *self, const char *why)
+static void on_disk_pressure(void *self, const char *why)
 {
     struct replog *log = self;
     if (why == NULL) log_event(EVENT_LOG_FILE_MADE, "directory=%s", log_quote(log->directory.log_path));
     else log_event(EVENT_LOG_FILE_FAILED, "cause=%s", log_quote(why));
-    if (why != NULL && replog_leads(log) && log->raft.configuration.n > 1) replog_transfer(log, 0, log->election_ms, NULL, NULL);
+    if (why != NULL && replog_is_leader(log) && log->raft.configuration.n > 1) replog_transfer(log, 0, log->election_ms, NULL, NULL);
 }
 
 /* Logs damage found at run time, and its repair. No data is lost (see log_io.h). */
-static void on_damage(void *self, const char *what)
+static void on_damage(void *self, const char *reason)
 {
     struct replog *log = self;
-    if (what == NULL) log_event(EVENT_LOG_REPAIRED, "directory=%s", log_quote(log->directory.log_path));
-    else log_event(EVENT_LOG_DAMAGED, "directory=%s damage=%s votes=true", log_quote(log->directory.log_path), log_quote(what));
+    if (reason == NULL) log_event(EVENT_LOG_REPAIRED, "directory=%s", log_quote(log->directory.log_path));
+    else log_event(EVENT_LOG_DAMAGED, "directory=%s damage=%s votes=true", log_quote(log->directory.log_path), log_quote(reason));
     /* Append an entry to trigger the snapshot that repairs the damage. */
-    if (what != NULL && replog_leads(log)) (void)!replog_barrier(log, log->election_ms, NULL, NULL);
+    if (reason != NULL && replog_is_leader(log)) (void)!replog_barrier(log, log->election_ms, NULL, NULL);
 }
 
 static void open_transport(struct replog *log, const struct replog_options *o)
 {
     struct transport_options options = {
         .loop = log->loop, .bind = o->bind, .address = own_address(o), .id = log->directory.node, .keys_count = o->keys_count,
-        .silence_ms = o->election_ms * 2 > REPLOG_SILENCE_MS_MIN ? o->election_ms * 2 : REPLOG_SILENCE_MS_MIN,
-        .self = log, .greet = replog_members_greet, .on_greeting = replog_members_on_greeting, .on_answer = replog_members_on_answer,
+        .idle_timeout_ms = o->election_ms * 2 > REPLOG_SILENCE_MS_MIN ? o->election_ms * 2 : REPLOG_SILENCE_MS_MIN,
+        .self = log, .greet = replog_members_greet, .on_greeting = replog_members_on_greeting, .on_response = replog_members_on_response,
         .on_message = on_transport_message, .on_link = replog_peers_on_link, .on_gone = replog_peers_on_gone, .on_refused = on_refused,
     };
     memcpy(options.keys, o->keys, o->keys_count * sizeof *o->keys);
@@ -346,12 +346,12 @@ static int open_core(struct replog *log, const struct replog_options *o, struct 
         .loop = log->loop, .directory = log->directory.log_path, .is_new = log->directory.is_new, .has_others = o->peers_count > 1 || o->is_joining,
         .file_bytes = o->log_file_bytes, .check_ms = o->check_ms == 0 ? CHECK_MS : o->check_ms,
         .seed = o->seed, .self = log, .send = on_send, .on_message = replog_peers_on_message, .on_step = replog_step, .on_fail = on_io_failed,
-        .on_written = on_written, .on_scarce = on_scarce, .on_damage = on_damage,
+        .on_written = on_written, .on_disk_pressure = on_disk_pressure, .on_damage = on_damage,
     };
     int rc = log_io_open(&log->io, &io, why);
     if (rc != 0) return rc;
     machine_glue_init(&log->glue, &log->raft, &o->machine, &log->observer);
-    rc = raft_init(&log->raft, log_io_of_core(log->io), &log->glue.fsm, log->directory.node, own_address(o));
+    rc = raft_init(&log->raft, log_io_raft_io(log->io), &log->glue.fsm, log->directory.node, own_address(o));
     if (rc != 0) {
         text_append_format(why, "the log in %s cannot be opened: %s", log->directory.path, log->raft.io->errmsg);
         if (rc == RAFT_CORRUPT && io.has_others) text_append_cstr(why, "; empty the directory so that this coordinator can copy the log from the other members");
@@ -368,13 +368,13 @@ static int open_core(struct replog *log, const struct replog_options *o, struct 
 }
 
 /* Bootstraps a single-node cluster. The other initial members are added afterwards. */
-static int begin_group(struct replog *log, struct text_builder *why)
+static int bootstrap_cluster(struct replog *log, struct text_builder *why)
 {
     struct raft_configuration configuration = configuration_of_one(log->directory.node, log->raft.address);
     int rc = raft_bootstrap(&log->raft, &configuration);
     raft_configuration_close(&configuration);
     if (rc != 0) text_append_format(why, "the log in %s cannot be initialized: %s", log->directory.path, log->raft.io->errmsg);
-    for (uint32_t number = 1; number <= LIMIT_RAFT_NODES_MAX; number++) log->founders += log->wanted[number].is_wanted;
+    for (uint32_t number = 1; number <= LIMIT_RAFT_NODES_MAX; number++) log->bootstrap_size += log->wanted[number].is_wanted;
     return rc == 0 ? 0 : ERR_IO;
 }
 
@@ -391,12 +391,12 @@ static int start(struct replog *log, struct text_builder *why)
 }
 
 /* Logs any damage found at startup, and whether the node may vote before it has caught up. */
-static void tell_damage(struct replog *log)
+static void log_startup_damage(struct replog *log)
 {
-    OWNED(text_builder) what = { 0 };
-    bool votes = log_io_explain(log->io, &what);
-    if (what.length > 0) log_event(EVENT_LOG_DAMAGED, "directory=%s damage=%s votes=%s", log_quote(log->directory.log_path),
-                                   log_quote(text_builder_cstr(&what)), votes ? "true" : "false");
+    OWNED(text_builder) reason = { 0 };
+    bool votes = log_io_explain(log->io, &reason);
+    if (reason.length > 0) log_event(EVENT_LOG_DAMAGED, "directory=%s damage=%s votes=%s", log_quote(log->directory.log_path),
+                                   log_quote(text_builder_cstr(&reason)), votes ? "true" : "false");
 }
 
 static void start_timers(struct replog *log)
@@ -412,14 +412,14 @@ static void start_timers(struct replog *log)
 
 /* Starts libraft with a new cluster if `should_bootstrap` is set, and otherwise with the stored configuration. A node
  * without a configuration waits to be added. */
-static int start_core(struct replog *log, bool is_beginning, struct text_builder *why)
+static int start_core(struct replog *log, bool should_bootstrap, struct text_builder *why)
 {
-    int rc = is_beginning ? begin_group(log, why) : 0;
+    int rc = should_bootstrap ? bootstrap_cluster(log, why) : 0;
     if (rc == 0) rc = start(log, why);
     if (rc != 0) return rc;
     log->is_waiting = false;
     log->waiting_since_ms = uv_now(log->loop);
-    tell_damage(log);
+    log_startup_damage(log);
     return log->raft.configuration.n > 1 ? replog_listen(log, why) : 0;
 }
 
@@ -431,12 +431,12 @@ static bool is_first(const struct replog *log)
     return true;
 }
 
-static void maybe_begin(struct replog *log, uint64_t now_ms)
+static void maybe_bootstrap(struct replog *log, uint64_t now_ms)
 {
     OWNED(text_builder) why = { 0 };
-    enum replog_beginning beginning = replog_members_beginning(log, now_ms);
-    if (beginning == REPLOG_WAIT) return;
-    if (start_core(log, beginning == REPLOG_BEGIN, &why) != 0) replog_fail(log, text_builder_cstr(&why));
+    enum replog_startup_action action = replog_members_startup_action(log, now_ms);
+    if (action == REPLOG_WAIT) return;
+    if (start_core(log, action == REPLOG_BOOTSTRAP, &why) != 0) replog_fail(log, text_builder_cstr(&why));
     replog_step(log);
 }
 
@@ -465,7 +465,7 @@ static void *heap_aligned(void *data, size_t alignment, size_t size) { return (v
 static void heap_aligned_free(void *data, size_t alignment, void *memory) { (void)data, (void)alignment, free(memory); }
 
 /* Installs the allocator before main, because recovery and restore write a log without calling replog_open. */
-__attribute__((constructor)) static void zero_the_heap(void)
+__attribute__((constructor)) static void install_zeroing_allocator(void)
 {
     static struct raft_heap heap = { NULL, heap_malloc, heap_free, heap_calloc, heap_realloc, heap_aligned, heap_aligned_free };
     raft_heap_set(&heap);

@@ -84,7 +84,7 @@ struct replog_options {
     void (*on_peer_gone)(void *self, uint32_t id);
     /* Called with an error message after a disk error or corruption. The process must exit without calling
      * replog_close, which might never complete. If NULL, the process aborts. */
-    void (*on_fatal)(void *self, const char *what);
+    void (*on_fatal)(void *self, const char *reason);
 };
 
 /* Opens the log. The caller owns *out. Fails if, for example, the directory is damaged or belongs to another node, or
@@ -108,7 +108,7 @@ struct replog_member {
 };
 /* Sets the desired membership, which the leader applies one change at a time. Existing members that are not listed stay
  * in the cluster. */
-void replog_want_members(struct replog *log, const struct replog_member *members, size_t count);
+void replog_set_desired_members(struct replog *log, const struct replog_member *members, size_t count);
 /* Opens the Raft port, if necessary, so that another node can join. Returns 0, ERR_IO or ERR_INVALID. */
 MUST_CHECK int replog_listen(struct replog *log, struct text_builder *why);
 /* Stores the status of up to `out_max` other members and returns their count. */
@@ -132,7 +132,7 @@ MUST_CHECK int replog_recover(const char *directory, const char *address, uint64
 /* Initializes an empty or missing directory as a single-node cluster for node `id`. `state` is the output of
  * machine.snapshot and becomes the snapshot at `index`. Returns 0, ERR_BUSY, ERR_IO, or ERR_CONFLICT if the directory
  * is not empty. */
-MUST_CHECK int replog_begin(const char *directory, uint32_t id, struct bytes state, uint64_t index, struct text_builder *why);
+MUST_CHECK int replog_create(const char *directory, uint32_t id, struct bytes state, uint64_t index, struct text_builder *why);
 /* Visits the newest snapshot in `directory`, then each command after it, without modifying or locking the directory.
  * `data` is borrowed for the call. If the log is missing or unreadable, nothing is visited; replog_open reports why. */
 typedef void (*replog_visit_fn)(void *arg, bool is_snapshot, struct bytes data);

@@ -20,20 +20,20 @@
 #define REPLOG_WAITING_MS 5000u /* Interval between log messages about a member that delays the bootstrap. */
 /* Delay before bootstrapping once all initial members report that they have no cluster. This gives an existing cluster
  * that lists these nodes time to connect. */
-#define REPLOG_FOUNDING_MS 300u
+#define REPLOG_BOOTSTRAP_DELAY_MS 300u
 #define REPLOG_INSTALL_TIMEOUT_MS 5000u /* Time before a lost snapshot is resent. libraft's default is 30 s. */
 #define REPLOG_SNAPSHOT_THRESHOLD 4096u
 #define REPLOG_SNAPSHOT_TRAILING 1024u
 
 struct replog_contact { /* Connection state of another member. */
-    raft_id present; /* Raft id from the peer's latest greeting. */
+    raft_id connected_id; /* Raft id from the peer's latest greeting. */
     bool has_greeted, is_blank; /* `is_blank` means that the peer belongs to no cluster. */
     /* Loop time of the peer's last message. 0 if there was none or the connection has closed since. */
-    uint64_t heard_ms;
+    uint64_t last_message_ms;
     bool is_up; /* The outgoing connection is open. */
-    raft_index told_index; /* Last commit index sent by replog_peers_notify_commit. */
-    bool is_telling;
-    struct raft_io_send news;
+    raft_index notified_index; /* Last commit index sent by replog_peers_notify_commit. */
+    bool is_notifying;
+    struct raft_io_send notification;
     struct replog *log;
 };
 
@@ -43,7 +43,7 @@ struct replog_transfer {
     void *arg;
     uint64_t deadline_ms;
     uint32_t to; /* Target node number, or 0 for the most up-to-date follower. */
-    bool is_asked; /* The request has been submitted to libraft. */
+    bool is_submitted; /* The request has been submitted to libraft. */
     bool is_refused;
 };
 
@@ -68,7 +68,7 @@ struct replog {
     bool is_waiting; /* Waiting for the other initial members. libraft has not been started. */
     uint64_t waiting_since_ms;
     uint64_t all_blank_ms; /* Time at which all initial members had reported having no cluster, or 0. */
-    uint32_t founders; /* Target size of the cluster being bootstrapped. Reset to 0 once enough members are voters. */
+    uint32_t bootstrap_size; /* Target size of the cluster being bootstrapped. Reset to 0 once enough members are voters. */
     uv_timer_t timer; /* Handles deadlines and work deferred to the next loop iteration. */
     uv_timer_t ping_timer;
     unsigned open_timers;
@@ -89,7 +89,7 @@ struct replog {
     uint32_t seen_leader_id;
     uint64_t seen_term;
     uint32_t counted_leader_id;
-    uint32_t former_leader; /* The leader before counted_leader_id. */
+    uint32_t previous_leader; /* The leader before counted_leader_id. */
     uint64_t counted_term;
     uint64_t leader_changes;
     uint64_t seen_applied;
@@ -103,10 +103,10 @@ struct replog {
     void (*on_change)(void *self);
     void (*on_applied)(void *self);
     void (*on_peer_gone)(void *self, uint32_t id);
-    void (*on_fatal)(void *self, const char *what);
+    void (*on_fatal)(void *self, const char *reason);
     bool is_started; /* The owner's callbacks may run. */
     bool is_fatal;
-    bool is_fatal_told;
+    bool is_fatal_reported;
     bool is_closing;
     void (*on_closed)(void *arg);
     void *on_closed_arg;
@@ -115,9 +115,9 @@ struct replog {
 /* ---- replog.c ---- */
 /* Runs after each call into libraft. Completes requests, reports changes and detects fatal errors. */
 void replog_step(void *log);
-void replog_fail(struct replog *log, const char *what); /* Records a fatal error. The message is copied. */
+void replog_fail(struct replog *log, const char *reason); /* Records a fatal error. The message is copied. */
 /* True if this node is the announced leader and is not transferring leadership. */
-bool replog_leads(const struct replog *log);
+bool replog_is_leader(const struct replog *log);
 
 /* ---- replog_requests.c ---- */
 void replog_requests_init(struct replog *log);
@@ -128,12 +128,12 @@ void replog_transfer_step(struct replog *log, uint64_t now_ms);
 void replog_arm(struct replog *log, uint64_t due_ms);
 
 /* ---- replog_members.c ---- */
-enum replog_beginning { REPLOG_WAIT, REPLOG_BEGIN, REPLOG_JOIN };
-enum replog_beginning replog_members_beginning(struct replog *log, uint64_t now_ms);
+enum replog_startup_action { REPLOG_WAIT, REPLOG_BOOTSTRAP, REPLOG_JOIN };
+enum replog_startup_action replog_members_startup_action(struct replog *log, uint64_t now_ms);
 void replog_members_step(struct replog *log);
 void replog_members_greet(void *log, struct bytes_buffer *greeting);
-bool replog_members_on_greeting(void *log, raft_id peer, const char *address, struct bytes greeting, struct bytes_buffer *answer);
-void replog_members_on_answer(void *log, raft_id peer, struct bytes answer);
+bool replog_members_on_greeting(void *log, raft_id peer, const char *address, struct bytes greeting, struct bytes_buffer *response);
+void replog_members_on_response(void *log, raft_id peer, struct bytes response);
 /* Returns the Raft id for a node number, or 0 if the node is not a member. */
 raft_id replog_member_id(const struct replog *log, uint32_t number);
 
@@ -148,4 +148,4 @@ void replog_peers_ping(struct replog *log);
 void replog_peers_on_gone(void *log, raft_id peer);
 /* Sends the leader's new commit index to all followers that have the entry. libraft would wait for the next entry or
  * heartbeat, which delays the followers' workers by tens of milliseconds. */
-void replog_peers_tell_commit(struct replog *log);
+void replog_peers_notify_commit(struct replog *log);

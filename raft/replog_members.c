@@ -39,11 +39,11 @@ void replog_members_greet(void *self, struct bytes_buffer *greeting)
     bytes_buffer_append(greeting, &own, sizeof own);
 }
 
-static void note(struct replog *log, raft_id peer, const struct greeting *greeting)
+static void record_greeting(struct replog *log, raft_id peer, const struct greeting *greeting)
 {
     struct replog_contact *contact = replog_contact(log, peer);
     if (contact == NULL) return;
-    contact->present = peer;
+    contact->connected_id = peer;
     contact->is_blank = greeting->is_blank != 0;
     contact->has_greeted = true;
     replog_arm(log, uv_now(log->loop)); /* The greeting may unblock the bootstrap or a membership change. */
@@ -54,7 +54,7 @@ static bool is_known(const struct replog *log, uint32_t number)
     return is_blank(log) || log->wanted[number].is_wanted || server_of(log, number) != NULL;
 }
 
-bool replog_members_on_greeting(void *self, raft_id peer, const char *address, struct bytes greeting, struct bytes_buffer *answer)
+bool replog_members_on_greeting(void *self, raft_id peer, const char *address, struct bytes greeting, struct bytes_buffer *response)
 {
     struct replog *log = self;
     struct greeting theirs = { 0 };
@@ -69,46 +69,46 @@ bool replog_members_on_greeting(void *self, raft_id peer, const char *address, s
     else if (!theirs.is_blank && log->raft.state == RAFT_LEADER && core_rules_server(&log->raft, peer) == NULL)
         (void)snprintf(why, sizeof why, "coordinator %u belongs to another cluster; empty its data directory to join this one", number);
     if (why[0] != '\0') {
-        bytes_buffer_append(answer, why, strlen(why));
+        bytes_buffer_append(response, why, strlen(why));
         return false;
     }
     if (!transport_has_peer(log->transport, peer)) transport_add_peer(log->transport, peer, address);
-    note(log, peer, &theirs);
-    replog_members_greet(log, answer);
+    record_greeting(log, peer, &theirs);
+    replog_members_greet(log, response);
     return true;
 }
 
-void replog_members_on_answer(void *self, raft_id peer, struct bytes answer)
+void replog_members_on_response(void *self, raft_id peer, struct bytes response)
 {
     struct greeting theirs;
-    if (bytes_take(&answer, &theirs, sizeof theirs)) note(self, peer, &theirs);
+    if (bytes_take(&response, &theirs, sizeof theirs)) record_greeting(self, peer, &theirs);
 }
 
 /* ---- bootstrap ---- */
 
 /* Returns an initial member that has not sent a greeting yet, or 0. Sets *cluster_exists if any peer already belongs to
  * a cluster. */
-static uint32_t whom_to_wait_for(const struct replog *log, bool *is_late)
+static uint32_t find_missing_member(const struct replog *log, bool *cluster_exists)
 {
     uint32_t missing = 0;
-    *is_late = false;
+    *cluster_exists = false;
     for (uint32_t number = 1; number <= LIMIT_RAFT_NODES_MAX; number++) {
         const struct replog_contact *contact = &log->contacts[number];
-        if (contact->has_greeted && !contact->is_blank) *is_late = true;
+        if (contact->has_greeted && !contact->is_blank) *cluster_exists = true;
         if (log->wanted[number].is_wanted && number != log->id && !contact->has_greeted && missing == 0) missing = number;
     }
     return missing;
 }
 
-enum replog_beginning replog_members_beginning(struct replog *log, uint64_t now_ms)
+enum replog_startup_action replog_members_startup_action(struct replog *log, uint64_t now_ms)
 {
-    bool is_late;
-    uint32_t missing = whom_to_wait_for(log, &is_late);
-    if (is_late) return REPLOG_JOIN;
+    bool cluster_exists;
+    uint32_t missing = find_missing_member(log, &cluster_exists);
+    if (cluster_exists) return REPLOG_JOIN;
     if (missing != 0) log->all_blank_ms = 0;
     else if (log->all_blank_ms == 0) log->all_blank_ms = now_ms;
-    if (missing == 0) replog_arm(log, log->all_blank_ms + REPLOG_FOUNDING_MS);
-    if (missing == 0) return now_ms - log->all_blank_ms < REPLOG_FOUNDING_MS ? REPLOG_WAIT : REPLOG_BEGIN;
+    if (missing == 0) replog_arm(log, log->all_blank_ms + REPLOG_BOOTSTRAP_DELAY_MS);
+    if (missing == 0) return now_ms - log->all_blank_ms < REPLOG_BOOTSTRAP_DELAY_MS ? REPLOG_WAIT : REPLOG_BOOTSTRAP;
     if (now_ms - log->waiting_since_ms < REPLOG_WAITING_MS) return REPLOG_WAIT;
     log->waiting_since_ms = now_ms;
     log_event(EVENT_GROUP_WAITS, "peer=%u address=%s", missing, log_quote(log->wanted[missing].address));
@@ -129,7 +129,7 @@ static struct member_view view_of(const struct replog *log, uint32_t number)
     const struct replog_contact *contact = &log->contacts[number];
     const struct replog_wanted *wanted = &log->wanted[number];
     const struct raft_server *server = server_of(log, number);
-    struct member_view view = { .present = contact->is_up ? contact->present : 0, .is_blank = contact->is_blank, .is_wanted = wanted->is_wanted,
+    struct member_view view = { .connected_id = contact->is_up ? contact->connected_id : 0, .is_blank = contact->is_blank, .is_wanted = wanted->is_wanted,
                                 .is_removed = wanted->is_removed, .is_spare = wanted->is_spare };
     if (server == NULL) return view;
     const struct raft_progress *progress = &log->raft.leader_state.progress[server - log->raft.configuration.servers];
@@ -140,35 +140,35 @@ static struct member_view view_of(const struct replog *log, uint32_t number)
 }
 
 /* Returns the member's address or a unique placeholder. libraft rejects duplicate addresses. */
-static const char *address_of(const struct replog *log, uint32_t number, char room[32])
+static const char *address_of(const struct replog *log, uint32_t number, char buffer[32])
 {
     const char *address = transport_address(log->transport, number);
     if (address[0] != '\0') return address;
-    (void)snprintf(room, 32, "coordinator-%u", number);
-    return room;
+    (void)snprintf(buffer, 32, "coordinator-%u", number);
+    return buffer;
 }
 
 static int begin_change(struct replog *log, enum member_step step, uint32_t number)
 {
-    char room[32];
+    char buffer[32];
     raft_id id = replog_member_id(log, number);
     switch (step) {
     case MEMBER_STEP_NONE: return RAFT_INVALID;
-    case MEMBER_STEP_HAND_OVER: return RAFT_INVALID;
+    case MEMBER_STEP_TRANSFER: return RAFT_INVALID;
     case MEMBER_STEP_REMOVE: return raft_remove(&log->raft, &log->change, id, on_changed);
-    case MEMBER_STEP_ADD: return raft_add(&log->raft, &log->change, log->contacts[number].present, address_of(log, number, room), on_changed);
-    case MEMBER_STEP_COPY: return raft_assign(&log->raft, &log->change, id, RAFT_STANDBY, on_changed);
+    case MEMBER_STEP_ADD: return raft_add(&log->raft, &log->change, log->contacts[number].connected_id, address_of(log, number, buffer), on_changed);
+    case MEMBER_STEP_REPLICATE: return raft_assign(&log->raft, &log->change, id, RAFT_STANDBY, on_changed);
     case MEMBER_STEP_PROMOTE: return raft_assign(&log->raft, &log->change, id, RAFT_VOTER, on_changed);
     }
     UNREACHABLE();
 }
 
-static void tell_change(enum member_step step, uint32_t number)
+static void log_change(enum member_step step, uint32_t number)
 {
-    static const char *const words[] = {
-        [MEMBER_STEP_REMOVE] = "removed", [MEMBER_STEP_ADD] = "added", [MEMBER_STEP_COPY] = "copying", [MEMBER_STEP_PROMOTE] = "voter",
+    static const char *const step_names[] = {
+        [MEMBER_STEP_REMOVE] = "removed", [MEMBER_STEP_ADD] = "added", [MEMBER_STEP_REPLICATE] = "copying", [MEMBER_STEP_PROMOTE] = "voter",
     };
-    log_event(EVENT_MEMBER_CHANGES, "peer=%u to=%s", number, words[step]);
+    log_event(EVENT_MEMBER_CHANGES, "peer=%u to=%s", number, step_names[step]);
 }
 
 /* Connects to all members of the current configuration. Disconnects from nodes that are neither members nor due to
@@ -195,17 +195,17 @@ void replog_members_step(struct replog *log)
     if (log->announced_term != log->raft.current_term) return;
     for (uint32_t n = 1; n <= LIMIT_RAFT_NODES_MAX; n++) views[n] = view_of(log, n);
     enum member_step step = member_change_next(views, LIMIT_RAFT_NODES_MAX + 1, log->id, &number);
-    if (step == MEMBER_STEP_HAND_OVER && log->transfer.done == NULL && replog_leads(log))
+    if (step == MEMBER_STEP_TRANSFER && log->transfer.done == NULL && replog_is_leader(log))
         /* The next leader removes this node. A failed transfer is retried. */
         replog_transfer(log, 0, log->election_ms, NULL, NULL);
-    if (step == MEMBER_STEP_NONE || step == MEMBER_STEP_HAND_OVER) return;
+    if (step == MEMBER_STEP_NONE || step == MEMBER_STEP_TRANSFER) return;
     log->is_changing = true;
     int rc = begin_change(log, step, number);
-    if (rc == 0) tell_change(step, number);
+    if (rc == 0) log_change(step, number);
     else log->is_changing = false; /* Retried on the next step. */
 }
 
-static void want(struct replog *log, uint32_t number, const struct replog_member *member)
+static void set_desired_member(struct replog *log, uint32_t number, const struct replog_member *member)
 {
     struct replog_wanted *wanted = &log->wanted[number];
     bool is_wanted = member != NULL && !member->is_removed, is_removed = member != NULL && member->is_removed;
@@ -220,13 +220,13 @@ static void want(struct replog *log, uint32_t number, const struct replog_member
     replog_arm(log, uv_now(log->loop));
 }
 
-void replog_want_members(struct replog *log, const struct replog_member *members, size_t count)
+void replog_set_desired_members(struct replog *log, const struct replog_member *members, size_t count)
 {
     if (log->transport == NULL) return;
     for (uint32_t number = 1; number <= LIMIT_RAFT_NODES_MAX; number++) {
         const struct replog_member *found = NULL;
         for (size_t i = 0; i < count; i++)
             if (members[i].id == number) found = &members[i];
-        want(log, number, found);
+        set_desired_member(log, number, found);
     }
 }

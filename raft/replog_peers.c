@@ -19,7 +19,7 @@ bool replog_peers_on_message(void *self, const struct raft_message *message)
 {
     struct replog *log = self;
     struct replog_contact *contact = replog_contact(log, message->server_id);
-    if (contact != NULL) contact->heard_ms = uv_now(log->loop);
+    if (contact != NULL) contact->last_message_ms = uv_now(log->loop);
     if (is_ping(message)) return true;
     if (message->type == RAFT_IO_APPEND_ENTRIES && message->append_entries.term > log->heard_term) {
         log->heard_term = message->append_entries.term;
@@ -38,36 +38,36 @@ void replog_peers_ping(struct replog *log)
     }
 }
 
-static void on_told(struct raft_io_send *req, int status)
+static void on_commit_notified(struct raft_io_send *req, int status)
 {
-    struct replog_contact *contact = container_of(req, struct replog_contact, news);
-    contact->is_telling = false;
-    if (status == 0) replog_peers_tell_commit(contact->log);
+    struct replog_contact *contact = container_of(req, struct replog_contact, notification);
+    contact->is_notifying = false;
+    if (status == 0) replog_peers_notify_commit(contact->log);
 }
 
 /* Sends a heartbeat, an empty AppendEntries message that carries the commit index (Ongaro's dissertation, section
  * 3.5). */
-static void tell_commit(struct replog *log, const struct raft_server *server)
+static void notify_commit(struct replog *log, const struct raft_server *server)
 {
     struct replog_contact *contact = replog_contact(log, server->id);
     raft_index index = log->raft.commit_index;
-    if (contact == NULL || contact->is_telling || contact->told_index >= index || !contact->is_up) return;
+    if (contact == NULL || contact->is_notifying || contact->notified_index >= index || !contact->is_up) return;
     struct raft_message message = { .type = RAFT_IO_APPEND_ENTRIES, .server_id = server->id, .server_address = server->address };
     message.append_entries = (struct raft_append_entries){ .term = log->raft.current_term, .prev_log_index = index,
                                                            .prev_log_term = core_rules_term_of(&log->raft, index), .leader_commit = index };
     contact->log = log;
-    contact->told_index = index;
-    contact->is_telling = true;
-    log_io_send(log->io, &contact->news, &message, on_told);
+    contact->notified_index = index;
+    contact->is_notifying = true;
+    log_io_send(log->io, &contact->notification, &message, on_commit_notified);
 }
 
-void replog_peers_tell_commit(struct replog *log)
+void replog_peers_notify_commit(struct replog *log)
 {
-    if (log->is_closing || log->is_fatal || log->raft.state != RAFT_LEADER || !replog_leads(log)) return;
+    if (log->is_closing || log->is_fatal || log->raft.state != RAFT_LEADER || !replog_is_leader(log)) return;
     for (unsigned i = 0; i < log->raft.configuration.n; i++) {
         const struct raft_server *server = &log->raft.configuration.servers[i];
-        bool has_it = log->raft.leader_state.progress[i].match_index >= log->raft.commit_index;
-        if (server->id != log->raft.id && has_it) tell_commit(log, server);
+        bool has_entry = log->raft.leader_state.progress[i].match_index >= log->raft.commit_index;
+        if (server->id != log->raft.id && has_entry) notify_commit(log, server);
     }
 }
 
@@ -80,11 +80,11 @@ void replog_peers_on_link(void *self, raft_id peer, bool is_up)
     if (contact == NULL || log->is_closing) return;
     bool has_changed = contact->is_up != is_up;
     contact->is_up = is_up;
-    contact->told_index = 0;
+    contact->notified_index = 0;
     if (is_up) {
         failover_peer_back(&log->failover, peer);
     } else if (has_changed) {
-        contact->heard_ms = 0;
+        contact->last_message_ms = 0;
     }
     if (has_changed) log_event(EVENT_PEER_CHANGED, "peer=%u reachable=%s", transport_number(peer), is_up ? "true" : "false");
 }
@@ -105,8 +105,8 @@ size_t replog_peers(const struct replog *log, struct replog_peer_status *out, si
         const struct raft_server *server = &log->raft.configuration.servers[i];
         if (server->id == log->raft.id) continue;
         const struct replog_contact *contact = replog_contact((struct replog *)(uintptr_t)log, server->id);
-        bool is_heard = contact != NULL && contact->heard_ms != 0, is_leader = log->raft.state == RAFT_LEADER;
-        uint64_t silent_ms = is_heard ? now_ms - contact->heard_ms : UINT64_MAX;
+        bool is_heard = contact != NULL && contact->last_message_ms != 0, is_leader = log->raft.state == RAFT_LEADER;
+        uint64_t silent_ms = is_heard ? now_ms - contact->last_message_ms : UINT64_MAX;
         out[count++] = (struct replog_peer_status){
             .id = transport_number(server->id),
             .match_index = is_leader ? log->raft.leader_state.progress[i].match_index : 0,

@@ -22,7 +22,7 @@ struct request {
     int status;
     int result;
     uint64_t index;
-    bool is_answered; /* libraft has released the request, so it may be freed. */
+    bool is_completed; /* libraft has released the request, so it may be freed. */
     bool is_delivered;
 };
 
@@ -47,9 +47,9 @@ static struct request *request_new(struct replog *log, uint32_t timeout_ms, repl
 
 /* Queues libraft's result for replog_requests_deliver. Frees the request if the caller has already received
  * ERR_TIMEOUT. */
-static void request_answer(struct request *request, int status, uint64_t index, int result)
+static void request_complete(struct request *request, int status, uint64_t index, int result)
 {
-    request->is_answered = true;
+    request->is_completed = true;
     if (request->is_delivered) {
         free(request);
         return;
@@ -65,12 +65,12 @@ static void request_answer(struct request *request, int status, uint64_t index, 
 static void on_apply(struct raft_apply *req, int status, void *result)
 {
     struct request *request = container_of(req, struct request, apply);
-    request_answer(request, status, req->index, status == 0 ? machine_glue_result(result) : 0);
+    request_complete(request, status, req->index, status == 0 ? machine_glue_result(result) : 0);
 }
 
 static void on_barrier(struct raft_barrier *req, int status)
 {
-    request_answer(container_of(req, struct request, barrier), status, req->index, 0);
+    request_complete(container_of(req, struct request, barrier), status, req->index, 0);
 }
 
 static int request_submit(struct replog *log, struct request *request, int raft_status)
@@ -87,7 +87,7 @@ static int request_submit(struct replog *log, struct request *request, int raft_
 static int check_can_lead(const struct replog *log)
 {
     if (log->is_closing || log->is_fatal) return ERR_CLOSED;
-    return replog_leads(log) ? 0 : ERR_NOT_LEADER;
+    return replog_is_leader(log) ? 0 : ERR_NOT_LEADER;
 }
 
 int replog_propose(struct replog *log, struct bytes command, uint32_t timeout_ms, replog_done_fn done, void *arg)
@@ -129,7 +129,7 @@ static void request_deliver(struct request *request)
     int status = request->status, result = request->result;
     uint64_t index = request->index;
     /* If libraft still references the request, request_complete frees it later. */
-    if (request->is_answered) free(request);
+    if (request->is_completed) free(request);
     done(arg, status, index, result);
 }
 
@@ -156,7 +156,7 @@ void replog_requests_expire(struct replog *log, uint64_t now_ms)
 
 static void on_transferred(struct raft_transfer *req)
 {
-    container_of(req, struct replog_transfer, req)->is_asked = false;
+    container_of(req, struct replog_transfer, req)->is_submitted = false;
 }
 
 /* Returns the most up-to-date connected voter. The previous leader is a last resort because it may have stepped down
@@ -169,9 +169,9 @@ static raft_id best_follower(const struct replog *log)
         const struct raft_server *server = &log->raft.configuration.servers[i];
         const struct raft_progress *progress = &log->raft.leader_state.progress[i];
         if (server->id == log->raft.id || server->role != RAFT_VOTER || !progress->recent_recv) continue;
-        bool is_former = transport_number(best) == log->former_leader;
-        if (transport_number(server->id) == log->former_leader && best != 0) continue;
-        if (best == 0 || is_former || progress->match_index > best_match) {
+        bool is_previous_leader = transport_number(best) == log->previous_leader;
+        if (transport_number(server->id) == log->previous_leader && best != 0) continue;
+        if (best == 0 || is_previous_leader || progress->match_index > best_match) {
             best = server->id;
             best_match = progress->match_index;
         }
@@ -179,12 +179,12 @@ static raft_id best_follower(const struct replog *log)
     return best;
 }
 
-static void transfer_ask(struct replog *log)
+static void transfer_submit(struct replog *log)
 {
     struct replog_transfer *transfer = &log->transfer;
     raft_id to = transfer->to == 0 ? best_follower(log) : replog_member_id(log, transfer->to);
     int rc = raft_transfer(&log->raft, &transfer->req, to, on_transferred);
-    transfer->is_asked = rc == 0;
+    transfer->is_submitted = rc == 0;
     transfer->is_refused = rc == RAFT_BADID || rc == RAFT_NOTFOUND;
 }
 
@@ -208,16 +208,16 @@ void replog_transfer_step(struct replog *log, uint64_t now_ms)
     } else if (now_ms >= transfer->deadline_ms) {
         transfer_finish(log, ERR_TIMEOUT);
     } else {
-        if (!transfer->is_asked && log->raft.state == RAFT_LEADER) transfer_ask(log);
+        if (!transfer->is_submitted && log->raft.state == RAFT_LEADER) transfer_submit(log);
         replog_arm(log, transfer->is_refused ? now_ms : transfer->deadline_ms);
     }
 }
 
-static void answer_later(struct replog *log, int status, replog_done_fn done, void *arg)
+static void complete_later(struct replog *log, int status, replog_done_fn done, void *arg)
 {
     struct request *request = request_new(log, 0, done, arg);
     request->status = status;
-    request->is_answered = true;
+    request->is_completed = true;
     list_append(&log->finished, &request->node);
     replog_arm(log, uv_now(log->loop));
 }
@@ -230,7 +230,7 @@ void replog_transfer(struct replog *log, uint32_t to_id, uint32_t timeout_ms, re
     if (done == NULL) done = ignore;
     if (rc == 0 && transfer->done != NULL) rc = ERR_BUSY;
     if (rc != 0) {
-        answer_later(log, rc, done, arg);
+        complete_later(log, rc, done, arg);
         return;
     }
     transfer->done = done;

@@ -10,7 +10,7 @@
 #include "raft/message_codec.h"
 
 #define PREFIX "snap-"
-#define ASIDE "new-snap"
+#define TEMP_NAME "new-snap"
 #define NAME_BYTES 40u
 #define MAGIC UINT64_C(0x31504e53e7bd5550)
 
@@ -27,7 +27,7 @@ static void name_of(char name[NAME_BYTES], uint64_t index)
     (void)snprintf(name, NAME_BYTES, PREFIX "%020" PRIu64, index);
 }
 
-static uint32_t sum_of(const struct header *header)
+static uint32_t header_checksum(const struct header *header)
 {
     return bytes_crc32c(0, header, sizeof *header - sizeof header->checksum);
 }
@@ -59,16 +59,16 @@ int snapshot_files_write(const struct disk *disk, const struct raft_snapshot *sn
         header.data_length += snapshot->bufs[i].len;
         header.content_checksum = bytes_crc32c(header.content_checksum, snapshot->bufs[i].base, snapshot->bufs[i].len);
     }
-    header.checksum = sum_of(&header);
-    int file = disk->open(disk->self, ASIDE, true), rc = file < 0 ? file : 0;
+    header.checksum = header_checksum(&header);
+    int file = disk->open(disk->self, TEMP_NAME, true), rc = file < 0 ? file : 0;
     if (rc == 0) {
         rc = write_pieces(disk, file, &header, &configuration, snapshot);
         disk->close(disk->self, file);
     }
-    if (rc == 0) rc = disk->rename(disk->self, ASIDE, name);
-    if (rc == 0) rc = disk->sync_names(disk->self);
+    if (rc == 0) rc = disk->rename(disk->self, TEMP_NAME, name);
+    if (rc == 0) rc = disk->sync_directory(disk->self);
     if (rc == 0) return 0;
-    (void)disk->remove(disk->self, ASIDE); /* Free the space, since the disk may be full. */
+    (void)disk->remove(disk->self, TEMP_NAME); /* Free the space, since the disk may be full. */
     return disk_error(why, "write", name, rc);
 }
 
@@ -89,7 +89,7 @@ static struct raft_snapshot *decode(struct bytes in)
     struct header header;
     struct bytes configuration;
     struct raft_configuration members;
-    if (!bytes_take(&in, &header, sizeof header) || header.magic != MAGIC || header.checksum != sum_of(&header)) return NULL;
+    if (!bytes_take(&in, &header, sizeof header) || header.magic != MAGIC || header.checksum != header_checksum(&header)) return NULL;
     if (bytes_crc32c(0, in.data, in.length) != header.content_checksum || !bytes_cut(&in, header.configuration_length, &configuration)) return NULL;
     if (in.length != header.data_length || configuration_decode(&members, configuration) != 0) return NULL;
     struct raft_snapshot *snapshot = raft_malloc(sizeof *snapshot);
@@ -103,24 +103,24 @@ static struct raft_snapshot *decode(struct bytes in)
     return snapshot;
 }
 
-static int read_one(const struct disk *disk, uint64_t index, struct raft_snapshot **out, struct text_builder *complaint)
+static int read_one(const struct disk *disk, uint64_t index, struct raft_snapshot **out, struct text_builder *problems)
 {
     OWNED(bytes_buffer) content = { 0 };
     char name[NAME_BYTES];
     name_of(name, index);
     int rc = disk_read_file(disk, name, &content);
     if (rc == -ENOENT) return 0; /* The file was pruned concurrently. */
-    if (rc != 0) return disk_error(complaint, "read", name, rc);
+    if (rc != 0) return disk_error(problems, "read", name, rc);
     *out = decode(bytes_buffer_view(&content));
-    return *out != NULL ? 0 : disk_set_aside(disk, name, "is damaged", complaint);
+    return *out != NULL ? 0 : disk_quarantine(disk, name, "is damaged", problems);
 }
 
-int snapshot_files_read(const struct disk *disk, struct raft_snapshot **out, struct text_builder *complaint)
+int snapshot_files_read(const struct disk *disk, struct raft_snapshot **out, struct text_builder *problems)
 {
     OWNED(disk_numbers) all = { 0 };
     *out = NULL;
-    int rc = disk_numbers_find(disk, PREFIX, &all, complaint);
-    for (size_t i = all.count; rc == 0 && *out == NULL && i > 0; i--) rc = read_one(disk, all.items[i - 1], out, complaint);
+    int rc = disk_numbers_find(disk, PREFIX, &all, problems);
+    for (size_t i = all.count; rc == 0 && *out == NULL && i > 0; i--) rc = read_one(disk, all.items[i - 1], out, problems);
     return rc;
 }
 
@@ -135,13 +135,13 @@ void snapshot_files_check(const struct disk *disk, struct text_builder *damage)
     }
 }
 
-int snapshot_files_prune(const struct disk *disk, unsigned kept, uint64_t *oldest, struct text_builder *why)
+int snapshot_files_prune(const struct disk *disk, unsigned keep_count, uint64_t *oldest, struct text_builder *why)
 {
     OWNED(disk_numbers) all = { 0 };
     int rc = disk_numbers_find(disk, PREFIX, &all, why);
-    size_t gone = all.count > kept ? all.count - kept : 0;
-    *oldest = gone < all.count ? all.items[gone] : 0;
-    for (size_t i = 0; rc == 0 && i < gone; i++) {
+    size_t remove_count = all.count > keep_count ? all.count - keep_count : 0;
+    *oldest = remove_count < all.count ? all.items[remove_count] : 0;
+    for (size_t i = 0; rc == 0 && i < remove_count; i++) {
         char name[NAME_BYTES];
         name_of(name, all.items[i]);
         int removed = disk->remove(disk->self, name);

@@ -28,18 +28,18 @@
 #define RETRY_MIN_MS 2u
 #define RETRY_MAX_MS 250u
 /* Refusals are reported only after this long. Brief ones are normal during restarts and membership changes. */
-#define ODD_MS 1000u
-#define STRANGERS_MAX 64u /* Limit on unauthenticated connections. The oldest is closed when it is exceeded. */
+#define REFUSAL_GRACE_MS 1000u
+#define UNAUTHENTICATED_MAX 64u /* Limit on unauthenticated connections. The oldest is closed when it is exceeded. */
 #define BACKLOG 128
 #define SPLIT_BYTES (1u << 20) /* AppendEntries messages and writes are split at about this size. */
-#define PART_BYTES (256u << 10) /* Size of a snapshot chunk. */
+#define CHUNK_BYTES (256u << 10) /* Size of a snapshot chunk. */
 #define FRAME_BYTES_MAX (16u << 20) /* Enough for the largest command plus the entries batched with it. */
 #define SNAPSHOT_BYTES_MAX (1u << 30)
 #define QUEUE_BYTES_MAX (64u << 20) /* Messages are dropped while a peer's write queue exceeds this size. */
 #define READ_BYTES (64u << 10)
 #define WRITES_PER_KEY (1u << 18) /* Limits each TLS key to 2^24 records (RFC 8446, section 5.5). */
 
-enum frame_kind { FRAME_PING, FRAME_MESSAGE, FRAME_PART, FRAME_LAST_PART, FRAME_ANSWER, FRAME_REFUSAL };
+enum frame_kind { FRAME_PING, FRAME_MESSAGE, FRAME_CHUNK, FRAME_LAST_CHUNK, FRAME_RESPONSE, FRAME_REFUSAL };
 
 struct frame {
     uint32_t length; /* Size of the frame body in bytes. */
@@ -54,7 +54,7 @@ struct identity { /* Header of the TLS PSK identity. It is followed by the clien
     uint32_t address_length, greeting_length;
 };
 
-enum stage { STAGE_CONNECTING, STAGE_SHAKING, STAGE_ANSWER, STAGE_OPEN, STAGE_REFUSED };
+enum stage { STAGE_CONNECTING, STAGE_HANDSHAKE, STAGE_RESPONSE, STAGE_OPEN, STAGE_REFUSED };
 
 struct snapshot_sending {
     struct snapshot_sending *next;
@@ -75,23 +75,23 @@ struct connection {
     enum stage stage;
     bool is_inbound, is_closing, is_looking_up;
     bool is_broken; /* A TLS write failed. The timer closes the connection. */
-    uint64_t since_ms, heard_ms, sent_ms;
+    uint64_t since_ms, received_ms, sent_ms;
     uint64_t flushes;
     SSL *tls;
     uint8_t key_name[8];
     struct bytes_buffer identity; /* The PSK identity sent or received on this connection. */
     struct bytes_buffer in; /* Decrypted input that has not been processed yet. */
     struct bytes_buffer out; /* Frames queued during this loop iteration. */
-    struct bytes_buffer told; /* Array of raft_io_send pointers to complete when `out` is written. */
+    struct bytes_buffer pending_sends; /* Array of raft_io_send pointers to complete when `out` is written. */
     struct snapshot_sending *snapshots; /* Queue of outgoing snapshots. */
-    struct bytes_buffer parts; /* Chunks of the incoming snapshot. */
+    struct bytes_buffer chunks; /* Chunks of the incoming snapshot. */
 };
 
 struct peer {
     struct peer *next;
     raft_id id; /* Most recently authenticated Raft id. */
     char *address;                       /* owned */
-    char *own_address; /* Owned. The peer's advertised address if it differs from `address`, otherwise NULL. */
+    char *advertised_address; /* Owned. The peer's advertised address if it differs from `address`, otherwise NULL. */
     unsigned attempts;
     struct connection *out, *in;
     uint64_t retry_at_ms;
@@ -106,7 +106,7 @@ struct write { /* An asynchronous write of data that the kernel did not accept i
     uv_write_t req;
     struct connection *connection;
     BIO *data;
-    struct bytes_buffer told;
+    struct bytes_buffer pending_sends;
 };
 
 struct transport {
@@ -139,7 +139,7 @@ static uint64_t now_of(const struct transport *t)
 static void free_peer(struct peer *peer)
 {
     free(peer->address);
-    free(peer->own_address);
+    free(peer->advertised_address);
     free(peer->refusal);
     free(peer);
 }
@@ -218,7 +218,7 @@ static void begin_tls(struct connection *c)
     SSL_set_bio(c->tls, new_bio(), new_bio());
     if (c->is_inbound) SSL_set_accept_state(c->tls);
     else SSL_set_connect_state(c->tls);
-    c->stage = STAGE_SHAKING;
+    c->stage = STAGE_HANDSHAKE;
     c->since_ms = now_of(c->transport);
 }
 
@@ -254,8 +254,8 @@ static void free_connection(struct connection *c)
     bytes_buffer_free(&c->identity);
     bytes_buffer_free(&c->in);
     bytes_buffer_free(&c->out);
-    bytes_buffer_free(&c->told);
-    bytes_buffer_free(&c->parts);
+    bytes_buffer_free(&c->pending_sends);
+    bytes_buffer_free(&c->chunks);
     free(c);
     t->open_handles--;
     finish_close(t);
@@ -273,7 +273,7 @@ static void drop_snapshots(struct connection *c)
     while (c->snapshots != NULL) {
         struct snapshot_sending *sending = c->snapshots;
         c->snapshots = sending->next;
-        bytes_buffer_append(&c->told, &sending->req, sizeof sending->req);
+        bytes_buffer_append(&c->pending_sends, &sending->req, sizeof sending->req);
         bytes_buffer_free(&sending->head);
         free(sending);
     }
@@ -301,7 +301,7 @@ static void drop(struct connection *c)
     while (*at != c) at = &(*at)->next;
     *at = c->next;
     drop_snapshots(c);
-    move(&t->unsent, &c->told);
+    move(&t->unsent, &c->pending_sends);
     bool was_open = !c->is_inbound && c->stage == STAGE_OPEN;
     struct peer *peer = c->peer;
     if (peer != NULL && peer->in == c) peer->in = NULL;
@@ -318,10 +318,10 @@ static void drop(struct connection *c)
 
 static void pump_snapshot(struct connection *c);
 
-static void tell(struct bytes_buffer *told, int status)
+static void complete_sends(struct bytes_buffer *pending_sends, int status)
 {
-    struct bytes_buffer all = *told; /* Detach the list first because a callback may send another message. */
-    *told = (struct bytes_buffer){ 0 };
+    struct bytes_buffer all = *pending_sends; /* Detach the list first because a callback may send another message. */
+    *pending_sends = (struct bytes_buffer){ 0 };
     for (size_t at = 0; at < all.length; at += sizeof(struct raft_io_send *)) {
         struct raft_io_send *req;
         memcpy(&req, all.data + at, sizeof req);
@@ -336,7 +336,7 @@ static void on_written(uv_write_t *req, int status)
     struct connection *c = write->connection;
     struct transport *t = c->transport;
     if (status == 0 && !c->is_closing) pump_snapshot(c);
-    tell(&write->told, status == 0 ? 0 : RAFT_NOCONNECTION);
+    complete_sends(&write->pending_sends, status == 0 ? 0 : RAFT_NOCONNECTION);
     BIO_free(write->data);
     free(write);
     t->writes--;
@@ -349,11 +349,11 @@ static void write_rest(struct connection *c, BIO *data, uv_buf_t rest)
     struct write *write = mem_zalloc(sizeof *write);
     INVARIANT(BIO_up_ref(data) == 1);
     *write = (struct write){ .connection = c, .data = data };
-    move(&write->told, &c->told);
+    move(&write->pending_sends, &c->pending_sends);
     c->transport->writes++;
     if (uv_write(&write->req, (uv_stream_t *)&c->tcp, &rest, 1, on_written) == 0) return;
-    move(&c->transport->unsent, &write->told);
-    bytes_buffer_free(&write->told);
+    move(&c->transport->unsent, &write->pending_sends);
+    bytes_buffer_free(&write->pending_sends);
     BIO_free(data);
     free(write);
     c->transport->writes--;
@@ -374,30 +374,30 @@ static void flush(struct connection *c)
     }
     c->out.length = 0;
     if (c->out.capacity > 4 * SPLIT_BYTES) bytes_buffer_free(&c->out);
-    BIO *made = SSL_get_wbio(c->tls);
+    BIO *encrypted = SSL_get_wbio(c->tls);
     char *data;
-    long length = BIO_get_mem_data(made, &data);
+    long length = BIO_get_mem_data(encrypted, &data);
     if (length <= 0) return;
     c->sent_ms = now_of(c->transport);
     uv_buf_t all = uv_buf_init(data, (unsigned)length);
     int taken = c->snapshots == NULL ? uv_try_write((uv_stream_t *)&c->tcp, &all, 1) : 0;
     if (taken < 0) taken = 0; /* uv_write reports the error, if any. */
-    if (taken == length) move(&c->transport->sent, &c->told);
-    else write_rest(c, made, uv_buf_init(data + taken, (unsigned)(length - taken)));
+    if (taken == length) move(&c->transport->sent, &c->pending_sends);
+    else write_rest(c, encrypted, uv_buf_init(data + taken, (unsigned)(length - taken)));
     SSL_set0_wbio(c->tls, new_bio());
 }
 
 static void on_before_poll(uv_prepare_t *prepare)
 {
     struct transport *t = prepare->data;
-    bool has_told;
+    bool has_completed;
     do {
         for (struct connection *c = t->connections; c != NULL; c = c->next)
             if (c->out.length > 0) flush(c);
-        has_told = t->sent.length + t->unsent.length > 0;
-        tell(&t->unsent, RAFT_NOCONNECTION);
-        tell(&t->sent, 0);
-    } while (has_told);
+        has_completed = t->sent.length + t->unsent.length > 0;
+        complete_sends(&t->unsent, RAFT_NOCONNECTION);
+        complete_sends(&t->sent, 0);
+    } while (has_completed);
 }
 
 static size_t begin_frame(struct connection *c)
@@ -412,7 +412,7 @@ static void end_frame(struct connection *c, size_t at, enum frame_kind kind, str
 {
     struct frame frame = { .length = (uint32_t)(c->out.length - at - sizeof frame), .kind = kind };
     memcpy(c->out.data + at, &frame, sizeof frame);
-    if (req != NULL) bytes_buffer_append(&c->told, &req, sizeof req);
+    if (req != NULL) bytes_buffer_append(&c->pending_sends, &req, sizeof req);
     if (c->out.length > SPLIT_BYTES) flush(c);
 }
 
@@ -427,17 +427,17 @@ static void write_frame(struct connection *c, enum frame_kind kind, struct bytes
 static void pump_snapshot(struct connection *c)
 {
     struct snapshot_sending *sending = c->snapshots;
-    if (sending == NULL || c->out.length > PART_BYTES || uv_stream_get_write_queue_size((uv_stream_t *)&c->tcp) > 0) return;
-    size_t at = begin_frame(c), left = sending->data.length - sending->sent, length = left < PART_BYTES ? left : PART_BYTES;
+    if (sending == NULL || c->out.length > CHUNK_BYTES || uv_stream_get_write_queue_size((uv_stream_t *)&c->tcp) > 0) return;
+    size_t at = begin_frame(c), left = sending->data.length - sending->sent, length = left < CHUNK_BYTES ? left : CHUNK_BYTES;
     if (sending->sent == 0) bytes_buffer_append(&c->out, sending->head.data, sending->head.length);
     if (length > 0) bytes_buffer_append(&c->out, sending->data.data + sending->sent, length);
     sending->sent += length;
     if (length < left) {
-        end_frame(c, at, FRAME_PART, NULL);
+        end_frame(c, at, FRAME_CHUNK, NULL);
         return;
     }
     c->snapshots = sending->next;
-    end_frame(c, at, FRAME_LAST_PART, sending->req);
+    end_frame(c, at, FRAME_LAST_CHUNK, sending->req);
     bytes_buffer_free(&sending->head);
     free(sending);
 }
@@ -471,9 +471,9 @@ void transport_send(struct transport *t, struct raft_io_send *req, const struct 
 {
     struct peer *peer = peer_of(t, message->server_id);
     if (req->cb == NULL) req = NULL; /* A request without a callback may be freed before the write completes. */
-    bool is_there = peer != NULL && peer->out != NULL && peer->out->stage == STAGE_OPEN && peer->out->id == message->server_id &&
+    bool is_writable = peer != NULL && peer->out != NULL && peer->out->stage == STAGE_OPEN && peer->out->id == message->server_id &&
                     uv_stream_get_write_queue_size((uv_stream_t *)&peer->out->tcp) < QUEUE_BYTES_MAX;
-    if (t->is_closing || !is_there) {
+    if (t->is_closing || !is_writable) {
         if (req != NULL) bytes_buffer_append(&t->unsent, &req, sizeof req);
     } else if (message->type == RAFT_IO_INSTALL_SNAPSHOT) {
         send_snapshot(peer->out, req, &message->install_snapshot);
@@ -490,10 +490,10 @@ bool transport_is_sending_snapshot(const struct transport *t, raft_id id)
 
 /* ---- reading ---- */
 
-static void tell_refusal(struct transport *t, struct peer *peer, const char *why)
+static void report_refusal(struct transport *t, struct peer *peer, const char *why)
 {
     if (peer->refused_since_ms == 0) peer->refused_since_ms = now_of(t);
-    if (now_of(t) - peer->refused_since_ms < ODD_MS) return;
+    if (now_of(t) - peer->refused_since_ms < REFUSAL_GRACE_MS) return;
     if (peer->refusal != NULL && strcmp(peer->refusal, why) == 0) return;
     mem_replace(&peer->refusal, why);
     t->options.on_refused(t->options.self, peer->id, why);
@@ -501,27 +501,27 @@ static void tell_refusal(struct transport *t, struct peer *peer, const char *why
 
 /* Decides whether to accept an incoming connection. Appends the owner's response or the reason for rejection to
  * `response`. */
-static bool accepts(struct connection *c, const struct identity *who, struct text address, struct bytes greeting, struct bytes_buffer *answer)
+static bool accepts(struct connection *c, const struct identity *identity, struct text address, struct bytes greeting, struct bytes_buffer *response)
 {
     const struct transport_options *o = &c->transport->options;
-    struct peer *peer = peer_of(c->transport, who->from);
+    struct peer *peer = peer_of(c->transport, identity->from);
     struct text_builder why = { 0 };
-    bool is_another = peer != NULL && peer->out != NULL && peer->out->stage == STAGE_OPEN && peer->out->id != who->from;
-    if (who->to != transport_number(o->id)) text_append_format(&why, "this is coordinator %u, not %" PRIu64, transport_number(o->id), who->to);
-    else if (transport_number(who->from) == transport_number(o->id) || is_another)
-        text_append_format(&why, "another process is already coordinator %u; start this one with a unique --raft-node-id", transport_number(who->from));
-    bytes_buffer_append(answer, why.data, why.length);
+    bool is_duplicate = peer != NULL && peer->out != NULL && peer->out->stage == STAGE_OPEN && peer->out->id != identity->from;
+    if (identity->to != transport_number(o->id)) text_append_format(&why, "this is coordinator %u, not %" PRIu64, transport_number(o->id), identity->to);
+    else if (transport_number(identity->from) == transport_number(o->id) || is_duplicate)
+        text_append_format(&why, "another process is already coordinator %u; start this one with a unique --raft-node-id", transport_number(identity->from));
+    bytes_buffer_append(response, why.data, why.length);
     bool is_good = why.length == 0;
     text_builder_free(&why);
     if (is_good && o->on_greeting != NULL) {
         char *copy = mem_strndup(address.data == NULL ? "" : address.data, address.length);
-        is_good = o->on_greeting(o->self, who->from, copy, greeting, answer);
+        is_good = o->on_greeting(o->self, identity->from, copy, greeting, response);
         free(copy);
     }
     return is_good;
 }
 
-static void welcome(struct connection *c, raft_id from, struct text address)
+static void attach_inbound(struct connection *c, raft_id from, struct text address)
 {
     struct transport *t = c->transport;
     struct peer *peer = peer_of(t, from);
@@ -532,51 +532,51 @@ static void welcome(struct connection *c, raft_id from, struct text address)
     peer->pause_ms = RETRY_MIN_MS; /* The peer is up, so connect back immediately. */
     peer->retry_at_ms = 0;
     wake_within(t, 0);
-    mem_free_at(&peer->own_address);
-    if (address.length > 0 && !text_is(address, peer->address)) peer->own_address = mem_strndup(address.data, address.length);
+    mem_free_at(&peer->advertised_address);
+    if (address.length > 0 && !text_is(address, peer->address)) peer->advertised_address = mem_strndup(address.data, address.length);
 }
 
 /* Accepts or rejects the greeting of an authenticated client. */
-static void answer_greeting(struct connection *c)
+static void respond_to_greeting(struct connection *c)
 {
     struct transport *t = c->transport;
     struct bytes left = bytes_buffer_view(&c->identity), address = { 0 }, greeting = { 0 };
-    struct bytes_buffer answer = { 0 };
-    struct identity who;
-    bool is_readable = bytes_take(&left, &who, sizeof who) && bytes_cut(&left, who.address_length, &address) &&
-                       bytes_cut(&left, who.greeting_length, &greeting) && left.length == 0;
-    struct text its_address = text_slice((const char *)address.data, address.length);
-    bytes_buffer_append(&answer, &t->options.id, sizeof t->options.id);
-    bool is_accepted = is_readable && accepts(c, &who, its_address, greeting, &answer) && peer_of(t, who.from) != NULL;
-    if (!is_accepted) bytes_buffer_consume(&answer, sizeof t->options.id);
-    write_frame(c, is_accepted ? FRAME_ANSWER : FRAME_REFUSAL, bytes_buffer_view(&answer));
-    bytes_buffer_free(&answer);
+    struct bytes_buffer response = { 0 };
+    struct identity identity;
+    bool is_readable = bytes_take(&left, &identity, sizeof identity) && bytes_cut(&left, identity.address_length, &address) &&
+                       bytes_cut(&left, identity.greeting_length, &greeting) && left.length == 0;
+    struct text peer_address = text_slice((const char *)address.data, address.length);
+    bytes_buffer_append(&response, &t->options.id, sizeof t->options.id);
+    bool is_accepted = is_readable && accepts(c, &identity, peer_address, greeting, &response) && peer_of(t, identity.from) != NULL;
+    if (!is_accepted) bytes_buffer_consume(&response, sizeof t->options.id);
+    write_frame(c, is_accepted ? FRAME_RESPONSE : FRAME_REFUSAL, bytes_buffer_view(&response));
+    bytes_buffer_free(&response);
     c->stage = is_accepted ? STAGE_OPEN : STAGE_REFUSED;
     c->since_ms = now_of(t);
-    if (is_accepted) welcome(c, who.from, its_address);
+    if (is_accepted) attach_inbound(c, identity.from, peer_address);
 }
 
-static int on_answered(struct connection *c, struct bytes answer)
+static int on_greeting_response(struct connection *c, struct bytes response)
 {
     struct transport *t = c->transport;
     struct peer *peer = c->peer;
-    if (!bytes_take(&answer, &c->id, sizeof c->id) || transport_number(c->id) != transport_number(peer->id)) return ERR_PROTOCOL;
+    if (!bytes_take(&response, &c->id, sizeof c->id) || transport_number(c->id) != transport_number(peer->id)) return ERR_PROTOCOL;
     c->stage = STAGE_OPEN;
     peer->id = c->id;
     peer->pause_ms = RETRY_MIN_MS;
     peer->is_suspect = false;
     peer->refused_since_ms = 0;
     mem_free_at(&peer->refusal);
-    if (t->options.on_answer != NULL) t->options.on_answer(t->options.self, c->id, answer);
+    if (t->options.on_response != NULL) t->options.on_response(t->options.self, c->id, response);
     t->options.on_link(t->options.self, c->id, true);
     return 0;
 }
 
-static void on_refusal(struct connection *c, struct bytes answer)
+static void on_refusal(struct connection *c, struct bytes response)
 {
     struct text_builder why = { 0 };
-    text_append(&why, text_slice((const char *)answer.data, answer.length));
-    tell_refusal(c->transport, c->peer, text_builder_cstr(&why));
+    text_append(&why, text_slice((const char *)response.data, response.length));
+    report_refusal(c->transport, c->peer, text_builder_cstr(&why));
     text_builder_free(&why);
     drop(c);
 }
@@ -589,13 +589,13 @@ static int on_frame_message(struct connection *c, struct bytes body)
     return rc;
 }
 
-static int on_part(struct connection *c, struct bytes body, bool is_last)
+static int on_chunk(struct connection *c, struct bytes body, bool is_last)
 {
-    if (c->parts.length + body.length > SNAPSHOT_BYTES_MAX) return ERR_PROTOCOL;
-    bytes_buffer_append(&c->parts, body.data, body.length);
+    if (c->chunks.length + body.length > SNAPSHOT_BYTES_MAX) return ERR_PROTOCOL;
+    bytes_buffer_append(&c->chunks, body.data, body.length);
     if (!is_last) return 0;
-    struct bytes_buffer whole = c->parts;
-    c->parts = (struct bytes_buffer){ 0 };
+    struct bytes_buffer whole = c->chunks;
+    c->chunks = (struct bytes_buffer){ 0 };
     int rc = on_frame_message(c, bytes_buffer_view(&whole));
     bytes_buffer_free(&whole);
     return rc;
@@ -603,18 +603,18 @@ static int on_part(struct connection *c, struct bytes body, bool is_last)
 
 static int on_frame(struct connection *c, uint32_t kind, struct bytes body)
 {
-    if (!c->is_inbound && c->stage == STAGE_ANSWER && kind == FRAME_ANSWER) return on_answered(c, body);
-    if (!c->is_inbound && c->stage == STAGE_ANSWER && kind == FRAME_REFUSAL) on_refusal(c, body);
+    if (!c->is_inbound && c->stage == STAGE_RESPONSE && kind == FRAME_RESPONSE) return on_greeting_response(c, body);
+    if (!c->is_inbound && c->stage == STAGE_RESPONSE && kind == FRAME_REFUSAL) on_refusal(c, body);
     else if (!c->is_inbound || c->stage != STAGE_OPEN) return ERR_PROTOCOL;
     else if (kind == FRAME_MESSAGE) return on_frame_message(c, body);
-    else if (kind == FRAME_PART || kind == FRAME_LAST_PART) return on_part(c, body, kind == FRAME_LAST_PART);
+    else if (kind == FRAME_CHUNK || kind == FRAME_LAST_CHUNK) return on_chunk(c, body, kind == FRAME_LAST_CHUNK);
     else if (kind != FRAME_PING) return ERR_PROTOCOL;
     return 0;
 }
 
 /* Processes all complete frames. A callback may drop the connection, but its memory stays valid until the handle is
  * closed. */
-static void take_frames(struct connection *c)
+static void process_frames(struct connection *c)
 {
     struct bytes left = bytes_buffer_view(&c->in), body;
     struct frame frame;
@@ -639,11 +639,11 @@ static void on_handshake_failed(struct connection *c)
     ERR_clear_error();
     flush(c);
     if (!c->is_inbound && ++c->peer->key_index % t->options.keys_count == 0)
-        tell_refusal(t, c->peer, "the peer has a different cluster secret; give all coordinators the same --cluster-secret-file");
+        report_refusal(t, c->peer, "the peer has a different cluster secret; give all coordinators the same --cluster-secret-file");
     drop(c);
 }
 
-static void shake(struct connection *c)
+static void continue_handshake(struct connection *c)
 {
     ERR_clear_error(); /* Errors left by HTTPS connections on this thread would be attributed to this connection. */
     int rc = SSL_do_handshake(c->tls);
@@ -655,8 +655,8 @@ static void shake(struct connection *c)
     }
     flush(c);
     if (rc != 1) return;
-    c->stage = STAGE_ANSWER;
-    if (c->is_inbound) answer_greeting(c);
+    c->stage = STAGE_RESPONSE;
+    if (c->is_inbound) respond_to_greeting(c);
 }
 
 static void read_decrypted(struct connection *c)
@@ -665,9 +665,9 @@ static void read_decrypted(struct connection *c)
     int rc;
     ERR_clear_error();
     while ((rc = SSL_read_ex(c->tls, bytes_buffer_reserve(&c->in, READ_BYTES), READ_BYTES, &got)) == 1) c->in.length += got;
-    bool is_whole = SSL_get_error(c->tls, rc) == SSL_ERROR_WANT_READ;
-    if (c->in.length > 0) take_frames(c);
-    if (!is_whole) drop(c); /* TLS reported an error, for example because data was modified in transit. */
+    bool is_intact = SSL_get_error(c->tls, rc) == SSL_ERROR_WANT_READ;
+    if (c->in.length > 0) process_frames(c);
+    if (!is_intact) drop(c); /* TLS reported an error, for example because data was modified in transit. */
 }
 
 static void on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buffer)
@@ -682,8 +682,8 @@ static void on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buffer)
 static void on_end(struct connection *c)
 {
     struct transport *t = c->transport;
-    if (!c->is_inbound && c->stage == STAGE_SHAKING)
-        tell_refusal(t, c->peer, "the peer is not a coordinator of a compatible version; upgrade it, or correct --raft-peers");
+    if (!c->is_inbound && c->stage == STAGE_HANDSHAKE)
+        report_refusal(t, c->peer, "the peer is not a coordinator of a compatible version; upgrade it, or correct --raft-peers");
     drop(c);
 }
 
@@ -695,28 +695,28 @@ static void on_read(uv_stream_t *stream, ssize_t got, const uv_buf_t *buffer)
         on_end(c);
         return;
     }
-    c->heard_ms = now_of(c->transport);
+    c->received_ms = now_of(c->transport);
     INVARIANT(BIO_write(SSL_get_rbio(c->tls), buffer->base, (int)got) == got);
-    if (c->stage == STAGE_SHAKING) shake(c);
-    if (!c->is_closing && c->stage != STAGE_SHAKING) read_decrypted(c);
+    if (c->stage == STAGE_HANDSHAKE) continue_handshake(c);
+    if (!c->is_closing && c->stage != STAGE_HANDSHAKE) read_decrypted(c);
 }
 
 /* ---- outgoing connections ---- */
 
-static void introduce(struct connection *c)
+static void build_identity(struct connection *c)
 {
     const struct transport_options *o = &c->transport->options;
     const struct replog_key *key = &o->keys[c->peer->key_index % o->keys_count];
     struct bytes_buffer greeting = { 0 };
     if (o->greet != NULL) o->greet(o->self, &greeting);
     INVARIANT(greeting.length <= TRANSPORT_GREETING_BYTES_MAX);
-    struct identity who = { .protocol = PROTOCOL, .from = o->id, .to = transport_number(c->peer->id),
+    struct identity identity = { .protocol = PROTOCOL, .from = o->id, .to = transport_number(c->peer->id),
                             .address_length = (uint32_t)strlen(c->transport->address),
                             .greeting_length = (uint32_t)greeting.length };
-    memcpy(who.key_name, key->name, sizeof who.key_name);
+    memcpy(identity.key_name, key->name, sizeof identity.key_name);
     memcpy(c->key_name, key->name, sizeof c->key_name);
-    bytes_buffer_append(&c->identity, &who, sizeof who);
-    bytes_buffer_append(&c->identity, c->transport->address, who.address_length);
+    bytes_buffer_append(&c->identity, &identity, sizeof identity);
+    bytes_buffer_append(&c->identity, c->transport->address, identity.address_length);
     bytes_buffer_append(&c->identity, greeting.data, greeting.length);
     bytes_buffer_free(&greeting);
 }
@@ -734,8 +734,8 @@ static void on_connected(uv_connect_t *connect, int status)
     }
     (void)uv_tcp_nodelay(&c->tcp, 1);
     begin_tls(c);
-    introduce(c);
-    if (uv_read_start((uv_stream_t *)&c->tcp, on_alloc, on_read) == 0) shake(c);
+    build_identity(c);
+    if (uv_read_start((uv_stream_t *)&c->tcp, on_alloc, on_read) == 0) continue_handshake(c);
     else drop(c);
 }
 
@@ -743,10 +743,10 @@ static void on_connected(uv_connect_t *connect, int status)
  * the network outage lasted. */
 static int connect_to(struct connection *c, const struct sockaddr *address)
 {
-    unsigned patience_ms = c->transport->options.silence_ms;
+    unsigned timeout_ms = c->transport->options.idle_timeout_ms;
     int fd = socket(address->sa_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     if (fd < 0) return ERR_IO;
-    (void)setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &patience_ms, sizeof patience_ms);
+    (void)setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &timeout_ms, sizeof timeout_ms);
     int rc = uv_tcp_open(&c->tcp, fd);
     if (rc != 0) (void)close(fd);
     return rc == 0 ? uv_tcp_connect(&c->connect, &c->tcp, address, on_connected) : rc;
@@ -761,7 +761,7 @@ static void on_resolved(uv_getaddrinfo_t *lookup, int status, struct addrinfo *f
     uv_freeaddrinfo(found);
 }
 
-static int look_up(struct connection *c, const char *host, uint16_t port)
+static int resolve_host(struct connection *c, const char *host, uint16_t port)
 {
     struct transport *t = c->transport;
     struct addrinfo hints = { .ai_family = t->family == AF_INET6 ? AF_UNSPEC : AF_INET, .ai_socktype = SOCK_STREAM };
@@ -784,8 +784,8 @@ static void dial(struct transport *t, struct peer *peer)
     char host[URL_HOST_BYTES];
     uint16_t port;
     struct sockaddr_storage address;
-    bool is_own_word = peer->own_address != NULL && (peer->address[0] == '\0' || peer->attempts++ % 2 == 1);
-    if (url_split_address(is_own_word ? peer->own_address : peer->address, host, &port) != 0) {
+    bool use_advertised = peer->advertised_address != NULL && (peer->address[0] == '\0' || peer->attempts++ % 2 == 1);
+    if (url_split_address(use_advertised ? peer->advertised_address : peer->address, host, &port) != 0) {
         peer->retry_at_ms = UINT64_MAX; /* There is no usable address. Wait for the peer to connect. */
         return;
     }
@@ -793,7 +793,7 @@ static void dial(struct transport *t, struct peer *peer)
     c->peer = peer;
     peer->out = c;
     bool is_numeric = parse_numeric(host, port, &address);
-    if ((is_numeric ? connect_to(c, (const struct sockaddr *)&address) : look_up(c, host, port)) != 0) drop(c);
+    if ((is_numeric ? connect_to(c, (const struct sockaddr *)&address) : resolve_host(c, host, port)) != 0) drop(c);
 }
 
 /* ---- incoming connections ---- */
@@ -803,13 +803,13 @@ static void on_accept(uv_stream_t *listener, int status)
     struct transport *t = listener->data;
     if (status != 0 || t->is_closing) return;
     struct connection *c = new_connection(t, true), *oldest = NULL;
-    unsigned strangers = 0;
+    unsigned unauthenticated = 0;
     for (struct connection *other = t->connections; other != NULL; other = other->next) {
         if (other->peer != NULL) continue;
-        strangers++;
+        unauthenticated++;
         oldest = other; /* The list is ordered newest first. */
     }
-    if (strangers > STRANGERS_MAX) drop(oldest);
+    if (unauthenticated > UNAUTHENTICATED_MAX) drop(oldest);
     begin_tls(c);
     if (uv_accept(listener, (uv_stream_t *)&c->tcp) != 0 || uv_read_start((uv_stream_t *)&c->tcp, on_alloc, on_read) != 0) drop(c);
     else (void)uv_tcp_nodelay(&c->tcp, 1);
@@ -824,7 +824,7 @@ static void check(struct transport *t, struct connection *c, uint64_t now)
         return;
     }
     if (c->stage == STAGE_OPEN) {
-        if (c->is_inbound && now - c->heard_ms > t->options.silence_ms) drop(c);
+        if (c->is_inbound && now - c->received_ms > t->options.idle_timeout_ms) drop(c);
         else if (!c->is_inbound && now - c->sent_ms >= PING_MS) write_frame(c, FRAME_PING, (struct bytes){ 0 });
         return;
     }
@@ -899,7 +899,7 @@ bool transport_has_peer(const struct transport *t, raft_id id)
 const char *transport_address(const struct transport *t, raft_id id)
 {
     const struct peer *peer = peer_of((struct transport *)(uintptr_t)t, id);
-    return peer == NULL ? "" : peer->own_address != NULL ? peer->own_address : peer->address;
+    return peer == NULL ? "" : peer->advertised_address != NULL ? peer->advertised_address : peer->address;
 }
 
 void transport_set_keys(struct transport *t, const struct replog_key *keys, unsigned count)
@@ -988,8 +988,8 @@ void transport_close(struct transport *t, void (*on_closed)(void *arg), void *ar
     t->on_closed_arg = arg;
     t->is_closing = true;
     while (t->connections != NULL) drop(t->connections);
-    tell(&t->unsent, RAFT_NOCONNECTION);
-    tell(&t->sent, 0);
+    complete_sends(&t->unsent, RAFT_NOCONNECTION);
+    complete_sends(&t->sent, 0);
     stop_listening(t);
     uv_close((uv_handle_t *)&t->timer, on_handle_closed);
     uv_close((uv_handle_t *)&t->before_poll, on_handle_closed);

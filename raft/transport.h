@@ -40,14 +40,14 @@ struct transport_options {
     /* Outgoing connections try the keys in order. Incoming connections may use any of them. */
     struct replog_key keys[REPLOG_KEYS_MAX];
     unsigned keys_count;
-    unsigned silence_ms; /* A connection is closed after this long without traffic. */
+    unsigned idle_timeout_ms; /* A connection is closed after this long without traffic. */
     void *self;
     /* Optional handshake callbacks. `greet` builds an opaque greeting for an outgoing connection. The greeting is not
      * encrypted. on_greeting handles a peer's greeting and may add the peer. To reject the peer, it writes the reason
      * to `response` and returns false. on_response receives the peer's response before on_link is called. */
     void (*greet)(void *self, struct bytes_buffer *greeting);
-    bool (*on_greeting)(void *self, raft_id peer, const char *address, struct bytes greeting, struct bytes_buffer *answer);
-    void (*on_answer)(void *self, raft_id peer, struct bytes answer);
+    bool (*on_greeting)(void *self, raft_id peer, const char *address, struct bytes greeting, struct bytes_buffer *response);
+    void (*on_response)(void *self, raft_id peer, struct bytes response);
     /* Receives a message and takes ownership of its payload. server_id is the sender's full, authenticated Raft id.
      * server_address is borrowed. */
     void (*on_message)(void *self, struct raft_message *message);

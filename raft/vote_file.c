@@ -97,7 +97,7 @@ int vote_file_sync_mark(const struct vote_file *f)
     return f->disk->sync(f->disk->self, f->file);
 }
 
-int vote_file_make(struct vote_file *f, const struct disk *disk, uint64_t node, struct text_builder *why)
+int vote_file_create(struct vote_file *f, const struct disk *disk, uint64_t node, struct text_builder *why)
 {
     *f = (struct vote_file){ .disk = disk, .vote = { .magic = VOTE_MAGIC, .node = node }, .mark = { .magic = MARK_MAGIC } };
     f->file = disk->open(disk->self, NAME, true);
@@ -107,7 +107,7 @@ int vote_file_make(struct vote_file *f, const struct disk *disk, uint64_t node, 
     rc = rc == 0 ? write_mark(f, (struct log_position){ 0 }, why) : disk_error(why, "stat", NAME, rc);
     if (rc == 0) rc = write_mark(f, (struct log_position){ 0 }, why);
     if (rc == 0) rc = vote_file_set(f, 0, 0, why);
-    if (rc == 0 && (rc = disk->sync_names(disk->self)) != 0) rc = disk_error(why, "sync the directory of", NAME, rc);
+    if (rc == 0 && (rc = disk->sync_directory(disk->self)) != 0) rc = disk_error(why, "sync the directory of", NAME, rc);
     if (rc != 0) vote_file_close(f);
     return rc;
 }
@@ -133,7 +133,7 @@ static int check_owner(struct vote_file *f, uint64_t node, struct text_builder *
     return renew_stamp(f, why);
 }
 
-int vote_file_open(struct vote_file *f, const struct disk *disk, uint64_t node, bool takes_copy, struct text_builder *why)
+int vote_file_open(struct vote_file *f, const struct disk *disk, uint64_t node, bool is_read_only, struct text_builder *why)
 {
     *f = (struct vote_file){ .disk = disk };
     f->file = disk->open(disk->self, NAME, false);
@@ -142,7 +142,7 @@ int vote_file_open(struct vote_file *f, const struct disk *disk, uint64_t node, 
     f->is_open = true;
     int rc = ERR_CORRUPT;
     if (read_pages(f, VOTE_PAGE, VOTE_MAGIC, &f->vote, sizeof f->vote) && read_pages(f, MARK_PAGE, MARK_MAGIC, &f->mark, sizeof f->mark))
-        rc = takes_copy ? 0 : check_owner(f, node, why);
+        rc = is_read_only ? 0 : check_owner(f, node, why);
     else
         text_append_cstr(why, "the file " NAME " is damaged, so this node's earlier votes are unknown");
     if (rc != 0) vote_file_close(f);

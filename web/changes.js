@@ -21,79 +21,79 @@ export function diff(before, after) {
 }
 
 // Compares `text` with `other` word by word and splits it into [common prefix, changed part, common suffix].
-function within(text, other) {
-  const [a, b] = [text, other].map(t => t.match(/[\p{L}\p{N}_]+|[^]/gu) || []), most = Math.min(a.length, b.length);
+function splitChange(text, other) {
+  const [a, b] = [text, other].map(t => t.match(/[\p{L}\p{N}_]+|[^]/gu) || []), limit = Math.min(a.length, b.length);
   let head = 0, tail = 0;
-  while (head < most && a[head] === b[head]) head++;
-  while (tail < most - head && a.at(-1 - tail) === b.at(-1 - tail)) tail++;
+  while (head < limit && a[head] === b[head]) head++;
+  while (tail < limit - head && a.at(-1 - tail) === b.at(-1 - tail)) tail++;
   return [a.slice(0, head), a.slice(head, a.length - tail), a.slice(a.length - tail)].map(words => words.join(''));
 }
 
 // Pairs removed lines with the added lines that replace them, in hunks that have equally many of both. Returns a map
 // from a line's index to the text of its counterpart.
-function partners(lines) {
+function pairLines(lines) {
   const found = new Map();
-  for (const { 1: gone, 2: come, index } of lines.map(l => l[0]).join('').matchAll(/(-+)(\+*)/g)) {
-    const n = gone.length === come.length ? gone.length : 0;
+  for (const { 1: removed, 2: added, index } of lines.map(l => l[0]).join('').matchAll(/(-+)(\+*)/g)) {
+    const n = removed.length === added.length ? removed.length : 0;
     for (let i = index; i < index + n; i++) found.set(i, lines[i + n][1]).set(i + n, lines[i][1]);
   }
   return found;
 }
 
-function marked(text, other) {
-  const [before, differs, behind] = other === undefined ? [text, '', ''] : within(text, other);
-  return differs && (before || behind) ? html`${before}<mark>${differs}</mark>${behind}` : text;
+function highlightChange(text, other) {
+  const [before, changed, after] = other === undefined ? [text, '', ''] : splitChange(text, other);
+  return changed && (before || after) ? html`${before}<mark>${changed}</mark>${after}` : text;
 }
 
 // Renders the changed lines with one line of context.
-function near(all) {
+function renderDiff(all) {
   // Drop the empty line after the final newline.
   const lines = all.at(-1)[1] === '' && all.at(-1)[0] === ' ' ? all.slice(0, -1) : all;
-  const isNear = i => lines.slice(Math.max(0, i - 1), i + 2).some(l => l[0] !== ' '), others = partners(lines);
+  const isNear = i => lines.slice(Math.max(0, i - 1), i + 2).some(l => l[0] !== ' '), others = pairLines(lines);
   return html`<div class="diff" tabindex="0" role="group" aria-label="Changed lines">${lines.map(([k, text], i) => isNear(i)
-    ? html`<div class="${{ '+': 'add', '-': 'del', ' ': '' }[k]}">${k} ${marked(text, others.get(i))}</div>` : isNear(i - 1) && i ? html`<div class="gap">…</div>` : '')}</div>`;
+    ? html`<div class="${{ '+': 'add', '-': 'del', ' ': '' }[k]}">${k} ${highlightChange(text, others.get(i))}</div>` : isNear(i - 1) && i ? html`<div class="gap">…</div>` : '')}</div>`;
 }
 
 // Maps all forms of a default setting (missing, null, empty, or a replica count of 0 or 1) to undefined.
-const said = v => (typeof v === 'number' ? v <= 1 : !v || (typeof v === 'object' && !Object.keys(v).length)) ? undefined : v;
-const settings = (a, b, names) => names.map(name => [name, JSON.stringify(said(a[name])), JSON.stringify(said(b[name]))]).filter(([, x, y]) => x !== y)
+const normalizeSetting = v => (typeof v === 'number' ? v <= 1 : !v || (typeof v === 'object' && !Object.keys(v).length)) ? undefined : v;
+const settings = (a, b, names) => names.map(name => [name, JSON.stringify(normalizeSetting(a[name])), JSON.stringify(normalizeSetting(b[name]))]).filter(([, x, y]) => x !== y)
   .map(([name, x = 'none', y = 'none']) => `${name}: ${x} -> ${y}`);
 
 // Returns [{ name, what: 'added' | 'changed' | 'removed', lines, settings }] for the pipelines that differ. An entry
 // with an empty name holds group-level changes. `before` is null for a new group.
 export function changes(before, after) {
-  const was = before?.pipelines || [], list = [];
+  const oldPipelines = before?.pipelines || [], list = [];
   for (const now of after.pipelines) {
-    const old = was.find(p => p.name === now.name);
+    const old = oldPipelines.find(p => p.name === now.name);
     const lines = diff(old?.source ?? '', now.source), set = settings(old || {}, now, ['worker_affinity', 'worker_selector', 'replicas', 'partition_key', 'state']);
     if (!old) list.push({ name: now.name, what: 'added', lines: lines.filter(l => l[0] === '+'), settings: set });
     else if (set.length || lines.some(l => l[0] !== ' ')) list.push({ name: now.name, what: 'changed', lines, settings: set });
   }
-  for (const old of was) if (!after.pipelines.some(p => p.name === old.name)) list.push({ name: old.name, what: 'removed', lines: [], settings: [] });
-  const whole = before ? settings(before, after, ['routes', 'dead_letter']) : [];
-  if (whole.length) list.push({ name: '', what: 'changed', lines: [], settings: whole });
+  for (const old of oldPipelines) if (!after.pipelines.some(p => p.name === old.name)) list.push({ name: old.name, what: 'removed', lines: [], settings: [] });
+  const groupSettings = before ? settings(before, after, ['routes', 'dead_letter']) : [];
+  if (groupSettings.length) list.push({ name: '', what: 'changed', lines: [], settings: groupSettings });
   return list;
 }
 
-export const told = c => html`${c.name ? html`Pipeline <b>${c.name}</b>: ` : 'Group settings: '}${c.what}`;
+export const describeChange = c => html`${c.name ? html`Pipeline <b>${c.name}</b>: ` : 'Group settings: '}${c.what}`;
 
 // ---- Effects of a change, based on the coordinator's dry run (`plan`) ----
-export const isTouched = c => Boolean(c.change || c.restarts);
-export const placed = (plan, name) => plan.placements.filter(p => baseOf(p.pipeline_name) === name);
+export const isAffected = c => Boolean(c.change || c.restarts);
+export const placementsOf = (plan, name) => plan.placements.filter(p => baseOf(p.pipeline_name) === name);
 
 // Describes the effect on `c`, an entry of `plan.pipelines`. `workersOf(name)` returns the pipeline's current workers.
-export function effect(c, plan, homes) {
-  const from = homes(c.name), to = [...new Set(placed(plan, c.name).map(p => p.worker_id || 'no worker'))].join(', ');
+export function describeEffect(c, plan, workersOf) {
+  const from = workersOf(c.name), to = [...new Set(placementsOf(plan, c.name).map(p => p.worker_id || 'no worker'))].join(', ');
   const where = !c.restarts ? 'will keep running' : to === 'no worker' ? 'will wait for an eligible worker'
     : c.moves ? `will move from ${from} to ${to}` : `will restart on ${to}`;
-  const kept = !c.has_state ? '' : c.keeps_state ? '. Its state will be preserved' : '. Some or all of its state will be reset';
-  return told({ name: c.name, what: { 'new': 'added', 'gone': 'removed' }[c.change] || `changed and ${where}${kept}` });
+  const stateNote = !c.has_state ? '' : c.keeps_state ? '. Its state will be preserved' : '. Some or all of its state will be reset';
+  return describeChange({ name: c.name, what: { 'new': 'added', 'gone': 'removed' }[c.change] || `changed and ${where}${stateNote}` });
 }
 
-export const details = c => html`${c.settings.map(text => html`<p class="why"><code>${text}</code></p>`)}${c.lines.some(l => l[0] !== ' ') ? near(c.lines) : ''}`;
+export const details = c => html`${c.settings.map(text => html`<p class="why"><code>${text}</code></p>`)}${c.lines.some(l => l[0] !== ' ') ? renderDiff(c.lines) : ''}`;
 
 // Returns a sentence with the number of pipelines that the change does not affect.
-export function rest(plan) {
-  const n = plan.pipelines.filter(c => !isTouched(c)).length;
+export function describeUnaffected(plan) {
+  const n = plan.pipelines.filter(c => !isAffected(c)).length;
   return n ? `${plural(n, 'other pipeline')} ${n === 1 ? 'is' : 'are'} not affected.` : '';
 }

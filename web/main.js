@@ -1,7 +1,7 @@
 // Entry point of the dashboard: routing, navigation, connection status, search and the API key prompt.
 import { $, html, icon, render, ago } from './dom.js';
-import { refresh, start, state, watch, WORDS } from './store.js';
-import { via } from './api.js';
+import { refresh, start, state, watch, STATE_LABELS } from './store.js';
+import { currentCoordinator } from './api.js';
 import * as overview from './overview.js';
 import * as pipelines from './pipelines.js';
 
@@ -12,20 +12,20 @@ const SCREENS = [
   ['cluster', 'Cluster', () => import('./cluster.js')], ['p', '', () => import('./pipeline.js')], ['g', '', () => import('./group.js')],
 ];
 const main = $('#main'), RETRY_MS = 1000, RETRY_MS_MAX = 60000;
-let leave = () => {}, turn = 0;
+let unmount = () => {}, latestNavigation = 0;
 
 // Tolerate a stray % in a hand-typed URL.
 const decoded = part => { try { return decodeURIComponent(part); } catch { return part; } };
 
 // Shown when a screen's modules fail to load. Browsers may cache a failed import until the page is reloaded, so reload
 // as soon as the server responds, with exponential backoff. The API key survives the reload.
-function missing() {
-  const mine = turn, reloads = Number(sessionStorage['perun reloads'] || 0);
+function showLoadError() {
+  const navigation = latestNavigation, reloads = Number(sessionStorage['perun reloads'] || 0);
   render(main, html`<h1>This screen cannot be loaded</h1>
     <p class="why">${location.host} is not serving the dashboard files, or the browser is blocking them. Retrying …</p>`);
   async function retry() {
-    const isServed = mine === turn && await fetch('./', { cache: 'no-store' }).then(answer => answer.ok, () => false);
-    if (mine !== turn) return;
+    const isServed = navigation === latestNavigation && await fetch('./', { cache: 'no-store' }).then(response => response.ok, () => false);
+    if (navigation !== latestNavigation) return;
     if (!isServed) { setTimeout(retry, RETRY_MS); return; }
     sessionStorage['perun reloads'] = reloads + 1;
     location.reload();
@@ -34,42 +34,42 @@ function missing() {
 }
 async function route() {
   const [, name = '', ...rest] = location.hash.replace(/^#/, '').split('/').map(decoded);
-  const screen = SCREENS.find(s => s[0] === name) || SCREENS[0], mine = ++turn;
-  const { mount, title } = await screen[2]().catch(() => ({ mount: missing }));
-  if (mine !== turn) return;
-  if (mount !== missing) sessionStorage.removeItem('perun reloads');
-  leave();
+  const screen = SCREENS.find(s => s[0] === name) || SCREENS[0], navigation = ++latestNavigation;
+  const { mount, title } = await screen[2]().catch(() => ({ mount: showLoadError }));
+  if (navigation !== latestNavigation) return;
+  if (mount !== showLoadError) sessionStorage.removeItem('perun reloads');
+  unmount();
   main.replaceChildren();
   main.className = `screen-${screen[0] || 'overview'}`;
   document.title = `${title?.(rest) || screen[1]} - perun`;
-  leave = mount(main, rest) || (() => {});
+  unmount = mount(main, rest) || (() => {});
   nav(name);
   scrollTo(0, 0);
   // Move the focus so that screen readers announce the new screen.
   if (!main.contains(document.activeElement)) main.focus({ preventScroll: true });
 }
 function nav(name) {
-  const waiting = state.pipelines.filter(p => p.state !== 'run' && p.state !== 'move').length, here = name === 'p' || name === 'g' ? 'pipelines' : name;
+  const waiting = state.pipelines.filter(p => p.state !== 'run' && p.state !== 'move').length, current = name === 'p' || name === 'g' ? 'pipelines' : name;
   const badge = html`<span class="badge" title="${waiting} not running">${waiting}</span>`;
   render($('#nav'), html`${SCREENS.filter(s => s[1]).map(([path, label], i) => html`<a href="#/${path}" data-key="${path}"
-    ${path === here ? html`aria-current="page"` : ''} aria-keyshortcuts="${i + 1}">${label}${path === 'pipelines' && waiting ? badge : ''}</a>`)}`);
+    ${path === current ? html`aria-current="page"` : ''} aria-keyshortcuts="${i + 1}">${label}${path === 'pipelines' && waiting ? badge : ''}</a>`)}`);
 }
 
-function frame() {
+function renderHeader() {
   nav(location.hash.split('/')[1] || '');
   const leader = state.members.find(m => m.is_leader);
   render($('#link'), state.downSince || state.denied ? html`${icon('fail')}<span>${state.denied ? 'key rejected' : 'disconnected'}</span>`
-    : html`${icon('run')}<span title="Connected to ${via()}">${via().replace(/^https?:\/\//, '')}</span>`);
+    : html`${icon('run')}<span title="Connected to ${currentCoordinator()}">${currentCoordinator().replace(/^https?:\/\//, '')}</span>`);
   $('#link').className = `link ${state.downSince || state.denied ? 'bad' : 'ok'}`;
   document.body.classList.toggle('stale', Boolean(state.downSince || state.staleSince || state.denied));
-  const none = state.ready && !state.downSince && !leader;
+  const hasNoLeader = state.ready && !state.downSince && !leader;
   const up = state.members.filter(m => m.status !== 'UNREACHABLE'), isMajority = up.length * 2 > state.members.length;
   render($('#notice'), state.denied && state.ready ? html`<p class="notice bad">${icon('fail')}<span><b>Your API key was rejected.</b>
       Showing the last known status. <a href="./">Enter another key</a></span></p>`
     : state.downSince && Date.now() - state.downSince > 1200
     ? html`<p class="notice bad">${icon('fail')}<span><b>No coordinator has responded for ${ago(state.downSince)}.</b>
-        ${state.ready ? 'Showing the last known status. Running pipelines do not depend on the coordinators.' : `Tried ${via()}: ${state.why}.`} Retrying …</span></p>`
-    : none ? html`<p class="notice warn">${icon('wait')}<span><b>No leader.</b> Pipelines keep running, but changes are blocked until ${isMajority
+        ${state.ready ? 'Showing the last known status. Running pipelines do not depend on the coordinators.' : `Tried ${currentCoordinator()}: ${state.why}.`} Retrying …</span></p>`
+    : hasNoLeader ? html`<p class="notice warn">${icon('wait')}<span><b>No leader.</b> Pipelines keep running, but changes are blocked until ${isMajority
         ? 'a leader is elected, which usually takes less than a second' : `a majority of the coordinators is available (${up.length} of ${state.members.length} reachable)`}.</span></p>`
       : html``);
 }
@@ -77,11 +77,11 @@ function frame() {
 // ---- Search dialog for screens, pipelines, groups, workers and connectors ----
 const palette = $('#palette');
 let choice = 0;
-function found(text) {
+function search(text) {
   const words = text.toLowerCase().split(/\s+/).filter(Boolean), all = [
     ...SCREENS.filter(s => s[1]).map(s => ['go', s[1], `#/${s[0]}`, '']),
     ...state.pipelines.map(p => [p.state, p.path, `#/p/${encodeURIComponent(p.group)}/${encodeURIComponent(p.name)}`,
-      p.state === 'run' ? `on ${p.worker_id}` : `${WORDS[p.state]} ${p.error || ''}`]),
+      p.state === 'run' ? `on ${p.worker_id}` : `${STATE_LABELS[p.state]} ${p.error || ''}`]),
     ...[...new Set(state.pipelines.map(p => p.group))].map(g => ['group', g, `#/g/${encodeURIComponent(g)}`, 'group, version history']),
     ...state.workers.map(w => ['worker', w.id, `#/pipelines/${encodeURIComponent(`worker:${w.id}`)}`, `worker, ${w.status}`]),
     ...state.connectors.map(c => ['connector', c.name, `#/connectors/${encodeURIComponent(c.name)}`, `connector, ${c.connector_type}`]),
@@ -89,23 +89,23 @@ function found(text) {
   return all.filter(a => words.every(w => `${a[1]} ${a[3]}`.toLowerCase().includes(w))).slice(0, 9);
 }
 function paint() {
-  const list = found($('input', palette)?.value || '');
+  const list = search($('input', palette)?.value || '');
   choice = Math.max(0, Math.min(choice, list.length - 1));
   const hit = ([kind, name, href, note], i) => html`<li id="hit${i}" role="option" aria-selected="${i === choice}"><a href="${href}" tabindex="-1">
-    ${WORDS[kind] ? icon(kind) : html`<i></i>`}<b>${name}</b><span>${note}</span></a></li>`;
+    ${STATE_LABELS[kind] ? icon(kind) : html`<i></i>`}<b>${name}</b><span>${note}</span></a></li>`;
   render(palette, html`<input data-key="q" type="text" role="combobox" aria-expanded="true" aria-controls="hits" aria-activedescendant="hit${choice}"
       placeholder="Search pipelines, workers and connectors" autocomplete="off" spellcheck="false">
     <ul id="hits" role="listbox">${list.map(hit)}${list.length ? '' : html`<li class="none">No results.</li>`}</ul>
     <p class="keys"><kbd>↑</kbd><kbd>↓</kbd> select <kbd>Enter</kbd> open <kbd>Esc</kbd> close</p>`);
 }
-const find = () => { choice = 0; paint(); $('input', palette).value = ''; paint(); palette.showModal(); $('input', palette).focus(); };
+const openSearch = () => { choice = 0; paint(); $('input', palette).value = ''; paint(); palette.showModal(); $('input', palette).focus(); };
 palette.addEventListener('input', () => { choice = 0; paint(); });
 palette.addEventListener('click', e => { if (e.target === palette || e.target.closest('a')) palette.close(); });
 palette.addEventListener('keydown', e => {
   if (e.key === 'ArrowDown' || e.key === 'ArrowUp') { choice += e.key === 'ArrowDown' ? 1 : -1; e.preventDefault(); paint(); }
   if (e.key === 'Enter') { const a = $('[aria-selected=true] a', palette); if (a) { location.hash = a.getAttribute('href'); palette.close(); } }
 });
-$('#find').addEventListener('click', find);
+$('#find').addEventListener('click', openSearch);
 // Handle the skip link here, because the router would treat #main as a screen.
 $('.jump').addEventListener('click', e => { e.preventDefault(); main.focus(); });
 $('#theme').addEventListener('click', () => {
@@ -115,14 +115,14 @@ $('#theme').addEventListener('click', () => {
 if (localStorage.theme) document.documentElement.dataset.theme = localStorage.theme;
 addEventListener('keydown', e => {
   if (palette.open || e.target.matches('input, textarea, select') && e.key !== 'Escape') return;
-  if (e.key === '/' || (e.key === 'k' && (e.ctrlKey || e.metaKey))) { e.preventDefault(); find(); return; }
+  if (e.key === '/' || (e.key === 'k' && (e.ctrlKey || e.metaKey))) { e.preventDefault(); openSearch(); return; }
   if (e.ctrlKey || e.metaKey || e.altKey) return;
   const screen = SCREENS.filter(s => s[1])[Number(e.key) - 1];
   if (screen) location.hash = `#/${screen[0]}`;
 });
 
 addEventListener('hashchange', route);
-watch(frame);
+watch(renderHeader);
 for (await refresh(); !state.ready; await refresh()) {
   if (state.denied) {
     render(main, html`<form class="key"><h1>This cluster requires an API key</h1>
@@ -136,4 +136,4 @@ for (await refresh(); !state.ready; await refresh()) {
 start(); // Not awaited, so that the first paint does not wait for the event history.
 await route();
 performance.mark('painted');
-setInterval(frame, 1000);
+setInterval(renderHeader, 1000);

@@ -1,54 +1,54 @@
 // Pipeline screen. Shows one pipeline's status, program, operator counters, live inputs and history.
 import { html, icon, render, rate, count, clock, $ } from './dom.js';
-import { baseOf, replicas, state, total, watch, watchOperators, WORDS } from './store.js';
+import { baseOf, replicas, state, total, watch, watchOperators, STATE_LABELS } from './store.js';
 import { get, send } from './api.js';
-import { colour } from './vpl.js';
-import { about, stories, tell } from './stories.js';
-import { mount as trace, mark } from './trace.js';
+import { highlight } from './vpl.js';
+import { describeEvent, activities, describeActivity } from './activity.js';
+import { mount as trace, stoppedButton } from './trace.js';
 
 const RETRY_MS = 1000;
 
 export const title = ([group, name]) => `${group}/${name}`;
 
 // Returns [headline, details] for the part of an activity that concerns the pipeline `path`.
-function told(story, path) {
-  const move = story.moves?.find(m => m.path === path);
-  if (!move) return tell(story);
-  if (!move.end) return [`Waiting to start on ${move.to}`, story.worker ? `since ${story.worker} was lost` : move.reason];
-  const why = story.worker ? `${move.after} ms after ${story.worker} was lost: ${story.why}` : `${move.reason === 'manual' ? 'manual migration' : move.reason}, ${move.after} ms`;
+function describeForPipeline(activity, path) {
+  const move = activity.moves?.find(m => m.path === path);
+  if (!move) return describeActivity(activity);
+  if (!move.end) return [`Waiting to start on ${move.to}`, activity.worker ? `since ${activity.worker} was lost` : move.reason];
+  const why = activity.worker ? `${move.after} ms after ${activity.worker} was lost: ${activity.why}` : `${move.reason === 'manual' ? 'manual migration' : move.reason}, ${move.after} ms`;
   return [`Moved to ${move.to}`, why];
 }
 
 function cause(p) {
-  const others = stories(state.events).find(s => s.kind === 'unreached' && s.path === p.path);
+  const others = activities(state.events).find(s => s.kind === 'unreached' && s.path === p.path);
   const [connector] = [...state.health || []].find(([, health]) => health.waiting.includes(p.path)) || [];
   const next = p.state === 'wait'
     ? `${p.worker_id || 'The cluster'} keeps retrying, and the pipeline starts automatically once the problem is fixed. Messages in its broker session stay queued.`
     : 'The pipeline is retried with exponential backoff, from 1 s up to 30 s.';
   return html`<div class="reason"><b>Why this pipeline is not running</b><ul><li>${p.error || 'The pipeline was just assigned to a worker.'}${connector
     ? html`. <a href="#/connectors/${encodeURIComponent(connector)}">Connector ${connector}</a>` : ''}</li>
-    ${others ? html`<li>Other workers cannot reach the connector either (${tell(others)[1]}).</li>` : ''}<li>${next}</li></ul></div>`;
+    ${others ? html`<li>Other workers cannot reach the connector either (${describeActivity(others)[1]}).</li>` : ''}<li>${next}</li></ul></div>`;
 }
 
 function siblings(p) {
   const all = replicas(p.group, p.base);
-  const one = r => html`<a href="#/p/${encodeURIComponent(r.group)}/${encodeURIComponent(r.name)}" ${r === p ? html`aria-current="page"` : ''}>
-    ${icon(r.state, WORDS[r.state])} ${r.name} on ${r.worker_id || 'no worker'}, ${rate(r.inRate)}/s</a>`;
+  const link = r => html`<a href="#/p/${encodeURIComponent(r.group)}/${encodeURIComponent(r.name)}" ${r === p ? html`aria-current="page"` : ''}>
+    ${icon(r.state, STATE_LABELS[r.state])} ${r.name} on ${r.worker_id || 'no worker'}, ${rate(r.inRate)}/s</a>`;
   return all.length < 2 ? '' : html`<p class="facts" id="replicas"><span>All <b>${all.length}</b> replicas: <b>${count(total(all, 'in'))}</b> in (counted once per receiving replica),
-    <b>${count(total(all, 'out'))}</b> out</span>${all.map(one)}</p>`;
+    <b>${count(total(all, 'out'))}</b> out</span>${all.map(link)}</p>`;
 }
 
 function head(p, { base, version, refused }) {
   const others = state.workers.filter(w => w.status === 'ready' && w.id !== p.worker_id);
   return html`<p class="crumb"><a href="#/pipelines">Pipelines</a> / <a href="#/g/${encodeURIComponent(p.group)}" title="Version history and rollback">${p.group}</a></p>
-    <div class="titled"><h1>${p.name}</h1><span class="state">${icon(p.state)}${WORDS[p.state]}${p.worker_id ? ` on ${p.worker_id}` : ', unassigned'}</span>
+    <div class="titled"><h1>${p.name}</h1><span class="state">${icon(p.state)}${STATE_LABELS[p.state]}${p.worker_id ? ` on ${p.worker_id}` : ', unassigned'}</span>
       <span class="end">
         <select class="button" id="target" aria-label="Move to another worker"><option value="">Move to …</option>${others.map(w => html`<option>${w.id}</option>`)}</select>
         <a class="button" href="#/deploy/${encodeURIComponent(p.group)}/${encodeURIComponent(base)}">Edit</a></span></div>
     <p class="facts"><span><b>${rate(p.inRate)}</b>/s in</span><span><b>${rate(p.outRate)}</b>/s out</span>
       <span><b>${count(p.in || 0)}</b> in, <b>${count(p.out || 0)}</b> out since starting on this worker</span>
       ${p.filtered >= 0 ? html`<span><b>${count(p.filtered)}</b> without output</span><span class="${p.errors ? 'bad' : ''}"><b>${count(p.errors)}</b> errors</span>
-        <span><b>${count(p.rejected)}</b> rejected</span><span><b>${count(p.doubled)}</b> possible duplicates</span>` : ''}<span><a href="#/g/${encodeURIComponent(p.group)}">version ${version}</a>, epoch ${p.epoch}</span></p>
+        <span><b>${count(p.rejected)}</b> rejected</span><span><b>${count(p.duplicates)}</b> possible duplicates</span>` : ''}<span><a href="#/g/${encodeURIComponent(p.group)}">version ${version}</a>, epoch ${p.epoch}</span></p>
     ${siblings(p)}${refused ? html`<p class="reason" role="alert">${icon('fail')} Could not move the pipeline: ${refused}</p>` : ''}
     ${p.state === 'run' || p.state === 'move' ? '' : cause(p)}`;
 }
@@ -60,7 +60,7 @@ function layout({ source, operators }) {
   return source.replace(/\n$/, '').split('\n').flatMap((text, i) => {
     // Operator columns count Unicode code points.
     const chars = [...text], parts = [...Map.groupBy(byLine.get(i + 1) || [], o => o.column)].sort((a, b) => a[0] - b[0]);
-    return (parts.length ? parts : [[1, []]]).map(([column, mine], n) => ({ line: i + 1, isFirst: !n, operators: mine,
+    return (parts.length ? parts : [[1, []]]).map(([column, rowOperators], n) => ({ line: i + 1, isFirst: !n, operators: rowOperators,
       text: (n ? '    ' : '') + chars.slice(n ? column - 1 : 0, parts[n + 1] && parts[n + 1][0] - 1).join('') }));
   });
 }
@@ -72,61 +72,61 @@ function flow(row, flowing) {
   return counted.length ? { in: total(streams.map(s => s[0]), 'events_in'), out: total(streams.map(s => s.at(-1)), 'events_out'),
     steps: counted.map(c => `${c.stream}, ${c.operator}: ${count(c.events_in)} in, ${count(c.events_out)} out`) } : null;
 }
-const passage = f => f ? html`<span class="count" title="${f.steps.slice(0, 20).join('\n')}">${count(f.in)} in, ${count(f.out)} out</span>` : '';
+const flowLabel = f => f ? html`<span class="count" title="${f.steps.slice(0, 20).join('\n')}">${count(f.in)} in, ${count(f.out)} out</span>` : '';
 
 // Renders the program with its counters. `ended` maps a line number to the number of traced inputs that stopped there.
 // That number appears next to the line's first operator that emits fewer events than it receives.
 function code(rows, { ended, flowing }) {
-  const flows = rows.map(row => flow(row, flowing)), stoppers = new Map();
-  rows.forEach((row, i) => { if (!stoppers.has(row.line) && flows[i]?.in > flows[i]?.out && row.operators[0].name !== 'from') stoppers.set(row.line, i); });
-  const isEnd = (row, i) => ended.has(row.line) && (stoppers.has(row.line) ? stoppers.get(row.line) === i : row.isFirst);
-  return html`<div class="code">${rows.map((row, i) => html`<div><span>${row.isFirst ? row.line : ''}</span><code>${colour(row.text)}</code><span class="counts">${
-    isEnd(row, i) ? mark(ended.get(row.line), row.line) : ''}${passage(flows[i])}</span></div>`)}</div>`;
+  const flows = rows.map(row => flow(row, flowing)), filterRows = new Map();
+  rows.forEach((row, i) => { if (!filterRows.has(row.line) && flows[i]?.in > flows[i]?.out && row.operators[0].name !== 'from') filterRows.set(row.line, i); });
+  const isEnd = (row, i) => ended.has(row.line) && (filterRows.has(row.line) ? filterRows.get(row.line) === i : row.isFirst);
+  return html`<div class="code">${rows.map((row, i) => html`<div><span>${row.isFirst ? row.line : ''}</span><code>${highlight(row.text)}</code><span class="counts">${
+    isEnd(row, i) ? stoppedButton(ended.get(row.line), row.line) : ''}${flowLabel(flows[i])}</span></div>`)}</div>`;
 }
 const program = (rows, counts, problem) => html`<header><h2>Program</h2></header>${rows ? code(rows, counts) : html`<p class="empty pad">${problem || 'Loading …'}</p>`}`;
 
 export function mount(root, [group, name]) {
   const path = `${group}/${name}`, shown = { base: baseOf(name), version: 0, refused: '' };
-  let rows = null, isGone = false, problem = '', again = 0, isLeft = false, loads = 0, loaded = null;
+  let rows = null, isDeleted = false, problem = '', retryTimer = 0, isUnmounted = false, loads = 0, loaded = null;
   const counts = { ended: new Map(), flowing: new Map() };
   render(root, html`<div id="head"></div><div class="two"><section class="panel" id="program"></section>
     <section class="panel" id="live"></section><section><h2>History</h2><ol class="brief" id="past"></ol></section></div>`);
 
   // Finds this group's event in an activity, which may cover several groups.
-  const own = story => story.raw.find(e => /^group_/.test(e.kind) && (e.detail?.name || e.subject.id) === group);
-  const isMine = s => s.path === path || s.moves?.some(m => m.path === path)
+  const groupEvent = activity => activity.raw.find(e => /^group_/.test(e.kind) && (e.detail?.name || e.subject.id) === group);
+  const isRelevant = s => s.path === path || s.moves?.some(m => m.path === path)
     || s.raw.some(e => e.detail?.group === group && e.detail?.pipeline === name)
-    || own(s);
-  const past = story => {
-    const [a, b] = told(own(story) ? { ...story, text: about(own(story)), more: 0 } : story, path);
-    return html`<li data-key="${story.key}"><time>${clock(story.at)}</time><span><b>${a}</b> ${b}</span></li>`;
+    || groupEvent(s);
+  const historyRow = activity => {
+    const [a, b] = describeForPipeline(groupEvent(activity) ? { ...activity, text: describeEvent(groupEvent(activity)), more: 0 } : activity, path);
+    return html`<li data-key="${activity.key}"><time>${clock(activity.at)}</time><span><b>${a}</b> ${b}</span></li>`;
   };
   const update = () => {
-    if (isLeft) return; // Ignore responses that arrive after the user has left this screen.
-    const p = state.byId.get(path), mine = stories(state.events).filter(isMine).slice(0, 8);
-    render($('#head'), !isGone && p ? head(p, shown)
+    if (isUnmounted) return; // Ignore responses that arrive after the user has left this screen.
+    const p = state.byId.get(path), recent = activities(state.events).filter(isRelevant).slice(0, 8);
+    render($('#head'), !isDeleted && p ? head(p, shown)
       : html`<p class="crumb"><a href="#/pipelines">Pipelines</a></p><h1>${path}</h1><p class="empty">${problem || 'Loading …'}</p>`);
-    $('.two', root).hidden = isGone;
+    $('.two', root).hidden = isDeleted;
     render($('#program'), program(rows, counts, problem));
-    render($('#past'), mine.length ? html`${mine.map(past)}` : html`<li><span class="empty">No events.</span></li>`);
+    render($('#past'), recent.length ? html`${recent.map(historyRow)}` : html`<li><span class="empty">No events.</span></li>`);
   };
   const load = async () => {
-    const mine = ++loads;
-    clearTimeout(again);
+    const requestId = ++loads;
+    clearTimeout(retryTimer);
     try {
-      const answer = await get(`/pipelines/${encodeURIComponent(group)}/${encodeURIComponent(name)}/operators`);
-      if (mine !== loads) return;
-      [rows, shown.version, isGone, problem] = [layout(answer), answer.version, false, ''];
+      const response = await get(`/pipelines/${encodeURIComponent(group)}/${encodeURIComponent(name)}/operators`);
+      if (requestId !== loads) return;
+      [rows, shown.version, isDeleted, problem] = [layout(response), response.version, false, ''];
     } catch (e) {
-      if (mine !== loads) return;
-      isGone = e.status === 404;
+      if (requestId !== loads) return;
+      isDeleted = e.status === 404;
       problem = e.message;
-      if (!isGone && !isLeft) again = setTimeout(load, RETRY_MS);
+      if (!isDeleted && !isUnmounted) retryTimer = setTimeout(load, RETRY_MS);
     }
     update();
   };
   // Reload the program when the epoch or status changes, because a new version may now be running.
-  const look = () => {
+  const reloadIfChanged = () => {
     const p = state.byId.get(path), now = `${p?.pipeline_id} ${p?.epoch} ${p?.status}`;
     if (now !== loaded) load();
     loaded = now;
@@ -141,17 +141,17 @@ export function mount(root, [group, name]) {
     e.target.value = '';
     update();
   };
-  const [untrace, showLine] = trace($('#live'), [group, name], rules => {
+  const [stopTrace, showLine] = trace($('#live'), [group, name], rules => {
     counts.ended = new Map();
     for (const { line, n } of rules) counts.ended.set(line, (counts.ended.get(line) || 0) + n);
     render($('#program'), program(rows, counts, problem));
   });
   $('#program').onclick = e => { if (e.target.dataset.line) showLine(Number(e.target.dataset.line)); };
-  const uncount = watchOperators(path, operators => {
+  const stopCounters = watchOperators(path, operators => {
     counts.flowing = new Map(operators.map(o => [`${o.stream} ${o.position}`, o]));
     render($('#program'), program(rows, counts, problem));
   });
-  look();
-  const stop = watch(look);
-  return () => { isLeft = true; stop(); untrace(); uncount(); clearTimeout(again); root.onchange = null; };
+  reloadIfChanged();
+  const stop = watch(reloadIfChanged);
+  return () => { isUnmounted = true; stop(); stopTrace(); stopCounters(); clearTimeout(retryTimer); root.onchange = null; };
 }

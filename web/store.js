@@ -1,10 +1,10 @@
 // The dashboard's copy of the cluster state. When the event stream signals a change, the store refetches the lists of
 // pipelines and workers and notifies the screens.
-import { get, follow, known } from './api.js';
+import { get, followEvents, addCoordinators } from './api.js';
 
 export const state = {
   ready: false, downSince: 0, staleSince: '', workers: [], members: [], term: 0, quorum: 0, tolerated: 0,
-  pipelines: [], byId: new Map(), connectors: [], events: [], losses: [], lost: null, given: 0, rejected: 0, doubled: 0,
+  pipelines: [], byId: new Map(), connectors: [], events: [], losses: [], lost: null, undelivered: 0, rejected: 0, duplicates: 0,
   in: null, out: null, history: [],
 };
 const order = new Intl.Collator('en', { numeric: true });
@@ -27,57 +27,57 @@ async function guarded(work) {
 }
 
 // Stores the coordinators' reachability and lag. These are not in the Raft log, so they change without a cluster event.
-function meet(members) {
-  known(members.members.map(m => m.address));
+function setMembers(members) {
+  addCoordinators(members.members.map(m => m.address));
   Object.assign(state, { members: members.members, term: members.term, quorum: members.quorum, tolerated: members.failures_tolerated, staleSince: members.stale_since || '' });
 }
-const look = async () => meet(await get('/members'));
+const loadMembers = async () => setMembers(await get('/members'));
 
 // Wraps a request so that out-of-order responses are ignored. Otherwise an old list could replace a newer one and
 // remain until the next change.
-function inOrder(ask, take) {
-  let asked = 0, taken = 0;
+function latestOnly(request, apply) {
+  let lastSent = 0, lastApplied = 0;
   return async () => {
-    const turn = ++asked, answer = await ask();
-    if (turn < taken) return;
-    taken = turn;
-    take(answer);
+    const sequence = ++lastSent, response = await request();
+    if (sequence < lastApplied) return;
+    lastApplied = sequence;
+    apply(response);
   };
 }
-const connectors = inOrder(() => get('/connectors?limit=1000'), answer => { state.connectors = answer.connectors; });
+const loadConnectors = latestOnly(() => get('/connectors?limit=1000'), response => { state.connectors = response.connectors; });
 
 // Loads pipelines, workers and coordinators. The first call also loads the connectors, which are later reloaded on
 // connector events.
-const lists = inOrder(() => Promise.all([get('/topology'), get('/workers?limit=1000'), look(), state.ready || connectors()]), ([topology, workers]) => {
+const loadLists = latestOnly(() => Promise.all([get('/topology'), get('/workers?limit=1000'), loadMembers(), state.ready || loadConnectors()]), ([topology, workers]) => {
   state.workers = workers.workers;
   state.pipelines = topology.groups.flatMap(g => g.pipelines.map(p => {
     const path = `${g.group_name}/${p.name}`;
-    return { ...p, group: g.group_name, path, base: baseOf(p.name), ...counters.get(path), state: word(p) };
+    return { ...p, group: g.group_name, path, base: baseOf(p.name), ...counters.get(path), state: displayState(p) };
   }));
   state.pipelines.sort((a, b) => order.compare(a.path, b.path));
   state.byId = new Map(state.pipelines.map(p => [p.path, p]));
 });
-export const refresh = () => guarded(lists);
+export const refresh = () => guarded(loadLists);
 
 // Maps API statuses to display states. A migration blocked by an error, such as an unreachable connector, is shown as
 // waiting.
 const STATES = { Running: 'run', Migrating: 'move', Deploying: 'wait', Failed: 'fail', Quarantined: 'stop', Stopped: 'no' };
-const word = p => p.status === 'Migrating' && p.error ? 'wait' : STATES[p.status] || 'wait';
+const displayState = p => p.status === 'Migrating' && p.error ? 'wait' : STATES[p.status] || 'wait';
 export const baseOf = name => name.replace(/#\d+$/, ''); // Strips the replica suffix, so "px#1" becomes "px".
 export const replicas = (group, base) => state.pipelines.filter(p => p.group === group && p.base === base);
 export const total = (list, key) => list.reduce((sum, p) => sum + (p[key] || 0), 0);
 // Returns a function that lists the workers running any replica of a named pipeline in `group`.
-export const homes = group => name => {
+export const workersInGroup = group => name => {
   const ids = replicas(group, name).map(p => p.worker_id || 'no worker');
   return [...new Set(ids)].join(', ');
 };
-export const WORDS = { run: 'running', move: 'migrating', wait: 'waiting', fail: 'failed', stop: 'quarantined', no: 'stopped' };
+export const STATE_LABELS = { run: 'running', move: 'migrating', wait: 'waiting', fail: 'failed', stop: 'quarantined', no: 'stopped' };
 
 const rows = new Map(); // Maps "group/pipeline" to the latest metrics reported by its worker.
 
 // Merges the changed counters, which arrive every second, and recomputes rates, totals and connector health.
-function measure({ pipelines }) {
-  const now = performance.now(), sum = { in: 0, out: 0, lost: 0, given: 0, rejected: 0, doubled: 0 }, health = new Map();
+function updateCounters({ pipelines }) {
+  const now = performance.now(), sum = { in: 0, out: 0, lost: 0, undelivered: 0, rejected: 0, duplicates: 0 }, health = new Map();
   for (const m of pipelines) rows.set(`${m.group}/${m.pipeline_name}`, { ...m, at: now });
   for (const p of state.pipelines) {
     const m = rows.get(p.path), old = counters.get(p.path);
@@ -88,13 +88,13 @@ function measure({ pipelines }) {
     if (seen.length > 6) seen.shift();
     const span = (now - seen[0][0]) / 1000, per = (i, before) => (span ? Math.max(0, seen.at(-1)[i] - seen[0][i]) / span : before);
     // Carry over the loss and duplicate counts of earlier instances.
-    const past = isSame ? old.past : old ? [old.past[0] + old.lost, old.past[1] + old.given, old.past[2] + old.doubled] : [0, 0, 0];
+    const past = isSame ? old.past : old ? [old.past[0] + old.lost, old.past[1] + old.undelivered, old.past[2] + old.duplicates] : [0, 0, 0];
     const c = { in: m.events_in, out: m.events_out, inRate: per(1, old?.inRate), outRate: per(2, old?.outRate), worker: m.worker_id, seen,
-      filtered: m.events_filtered, errors: m.errors, rejected: m.rejected, past, lost: m.missing + m.unaccounted, given: m.lost, doubled: m.repeated || 0 };
+      filtered: m.events_filtered, errors: m.errors, rejected: m.rejected, past, lost: m.missing + m.unaccounted, undelivered: m.lost, duplicates: m.repeated || 0 };
     counters.set(p.path, c);
     Object.assign(p, c);
-    sum.in += c.inRate || 0; sum.out += c.outRate || 0; sum.lost += past[0] + c.lost; sum.given += past[1] + c.given; sum.rejected += m.rejected;
-    sum.doubled += past[2] + c.doubled;
+    sum.in += c.inRate || 0; sum.out += c.outRate || 0; sum.lost += past[0] + c.lost; sum.undelivered += past[1] + c.undelivered; sum.rejected += m.rejected;
+    sum.duplicates += past[2] + c.duplicates;
     for (const h of m.connector_health) {
       const all = health.get(h.connector_name) || { up: 0, of: 0, last: Infinity, waiting: [] };
       all.of++;
@@ -114,14 +114,14 @@ function measure({ pipelines }) {
 const LOSSES = ['session_lost', 'state_lost'];
 
 // Wraps `work` so that all calls within 30 ms result in a single run.
-const soon = work => { let timer = 0; return () => { timer ||= setTimeout(() => { timer = 0; work(); }, 30); }; };
-const stir = soon(refresh);
+const coalesce = work => { let timer = 0; return () => { timer ||= setTimeout(() => { timer = 0; work(); }, 30); }; };
+const scheduleRefresh = coalesce(refresh);
 
-const reconnected = soon(() => guarded(connectors));
+const scheduleConnectorReload = coalesce(() => guarded(loadConnectors));
 
 // Loads the recent events, going back at least to the last worker loss so that its failover is shown in full. Returns
 // [events, index of the last event].
-async function past() {
+async function loadHistory() {
   const [newest, { events: [loss] }] = await Promise.all([get('/events?last=600'), get('/events?last=1&kind=worker_lost')]);
   const first = newest.events.findIndex(e => e.kind === 'worker_lost');
   if (!loss || first >= 0) return [newest.events.filter((e, i) => i >= first || e.detail?.reason !== 'failover'), newest.last_index];
@@ -136,10 +136,10 @@ async function past() {
 
 // Loads deployment events that are older than the `known` events. This is needed because the placement events of one
 // large group can fill the whole recent history.
-async function deployments(known) {
-  const answers = await Promise.all(['group_created', 'group_updated'].map(kind => get(`/events?last=50&kind=${kind}`)));
+async function loadDeployments(known) {
+  const responses = await Promise.all(['group_created', 'group_updated'].map(kind => get(`/events?last=50&kind=${kind}`)));
   const seen = new Set(known.filter(e => /^group_/.test(e.kind)).map(e => e.index));
-  return answers.flatMap(answer => answer.events).filter(e => e.index <= known[0]?.index && !seen.has(e.index)).sort((a, b) => a.index - b.index);
+  return responses.flatMap(response => response.events).filter(e => e.index <= known[0]?.index && !seen.has(e.index)).sort((a, b) => a.index - b.index);
 }
 
 let focus = null, reopen = () => {};
@@ -152,34 +152,34 @@ export function watchOperators(path, show) {
 }
 
 export async function start() {
-  const place = { since: 0, taken: 0 };
+  const cursor = { since: 0, received: 0 };
   let applied = 0;
   await guarded(async () => {
-    [state.events, place.since] = await past();
-    state.events.unshift(...await deployments(state.events));
-    state.losses = (await Promise.all(LOSSES.map(kind => get(`/events?last=100&kind=${kind}`)))).flatMap(answer => answer.events);
+    [state.events, cursor.since] = await loadHistory();
+    state.events.unshift(...await loadDeployments(state.events));
+    state.losses = (await Promise.all(LOSSES.map(kind => get(`/events?last=100&kind=${kind}`)))).flatMap(response => response.events);
     // Reload the connectors, because the stream will not report changes made before the history was fetched.
-    await connectors();
+    await loadConnectors();
   });
   // Browsers allow only six connections per host, so a hidden page closes its stream.
   let stream = null;
-  const take = event => {
+  const onEvent = event => {
     state.events.push(event);
     if (LOSSES.includes(event.kind)) state.losses.push(event);
     if (state.events.length > 10000) state.events.splice(0, 1000); // Keep as many events as the cluster does.
-    if (/^connector_/.test(event.kind)) reconnected();
-    stir();
+    if (/^connector_/.test(event.kind)) scheduleConnectorReload();
+    scheduleRefresh();
   };
   // Refresh when the applied index changes. This catches changes that have no event, and a switch to another
   // coordinator.
-  const count = news => {
-    if (news.applied_index !== applied) stir();
-    applied = news.applied_index;
-    measure(news);
+  const onCounters = update => {
+    if (update.applied_index !== applied) scheduleRefresh();
+    applied = update.applied_index;
+    updateCounters(update);
   };
-  const on = { fact: take, counters: count, members: news => guarded(() => meet(news)), operators: news => focus?.show(news.operators || []),
-    broken: () => guarded(look) }; // Send a normal request to find out why the stream ended.
-  const open = () => { stream = new AbortController(); follow(place, focus?.path, on, stream.signal); };
+  const on = { event: onEvent, counters: onCounters, members: update => guarded(() => setMembers(update)), operators: update => focus?.show(update.operators || []),
+    disconnected: () => guarded(loadMembers) }; // Send a normal request to find out why the stream ended.
+  const open = () => { stream = new AbortController(); followEvents(cursor, focus?.path, on, stream.signal); };
   reopen = () => { if (stream) { stream.abort(); open(); } };
   const listen = () => {
     if (document.hidden) { stream?.abort(); stream = null; }

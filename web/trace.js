@@ -2,18 +2,18 @@
 import { html, icon, render, count, clock, plural, $ } from './dom.js';
 import { stream } from './api.js';
 
-const SILENCE_MS = 10000, RETRY_MS = 1000, KEPT = 400, SHOWN = 60, RULES_KEPT = 100;
+const IDLE_TIMEOUT_MS = 10000, RETRY_MS = 1000, BUFFERED_MAX = 400, SHOWN_MAX = 60, RULES_MAX = 100;
 export const ICONS = { out: 'out', no: 'no', skip: 'skip', held: 'held', rejected: 'fail', failed: 'fail' };
 
 // Outcome labels, matching the output of `perun trace`.
-const word = fate => (fate === 'skip' ? 'not taken' : fate || 'unknown');
-export const sentence = t => `${word(t.fate)}${t.text ? `: ${t.text}` : ''}`;
+const outcomeLabel = outcome => (outcome === 'skip' ? 'not taken' : outcome || 'unknown');
+export const describeOutcome = t => `${outcomeLabel(t.fate)}${t.text ? `: ${t.text}` : ''}`;
 const moved = m => (m.why === 'restarted' ? `Restarted on ${m.worker_id}, version ${m.version}`
   : `${m.why === 'lost' ? `${m.from} was lost` : `Moved from ${m.from}`}. Resumed on ${m.worker_id}${m.after_ms === null ? '' : ` after ${m.after_ms} ms`}`);
 
 // Renders one trace entry. The payload is absent for users with the viewer role.
 const row = t => t.note ? html`<li data-key="${t.serial}"><time>${clock(t.at)}</time>${icon(t.icon)}<b>${t.note}</b></li>`
-  : html`<li data-key="${t.serial}" class="fate-${t.fate}"><time>${clock(t.at)}</time>${icon(ICONS[t.fate] || 'skip')}<b>${sentence(t)}</b>
+  : html`<li data-key="${t.serial}" class="fate-${t.fate}"><time>${clock(t.at)}</time>${icon(ICONS[t.fate] || 'skip')}<b>${describeOutcome(t)}</b>
   <code title="${t.payload}">${t.topic}  ${t.payload}${t.truncated ? '…' : ''}</code></li>`;
 
 // Merges identical filter reasons into one entry. The entry tracks the range of the first field's values, which shows
@@ -22,7 +22,7 @@ function add(rules, { operator, text, count: n, field, low, high }) {
   const key = `${operator} ${text}`, known = rules.get(key) || { key, text, n: 0, line: operator, low: Infinity, high: -Infinity };
   known.n += n;
   if (typeof low === 'number') Object.assign(known, { field, low: Math.min(known.low, low), high: Math.max(known.high, high) });
-  if (rules.size < RULES_KEPT) rules.set(key, known);
+  if (rules.size < RULES_MAX) rules.set(key, known);
 }
 
 const reason = r => html`<li data-key="${r.key}"><b>${count(r.n)}</b><span>${r.text}${r.field
@@ -30,71 +30,71 @@ const reason = r => html`<li data-key="${r.key}"><b>${count(r.n)}</b><span>${r.t
 
 // Mounts the panel. `onReasons` receives the number of inputs stopped by each condition, with its program line. Returns
 // [a function that stops the trace, a function that toggles filtering by line].
-export function mount(root, [group, name], told) {
-  const path = `/pipelines/${encodeURIComponent(group)}/${encodeURIComponent(name)}/trace`, list = [], rules = new Map(), fates = {};
-  let serial = 0, drawn = [], all = 0, only = '', onlyLine = 0, isHeld = false, problem = 'Connecting to the worker …', asking = null, due = 0;
+export function mount(root, [group, name], onReasons) {
+  const path = `/pipelines/${encodeURIComponent(group)}/${encodeURIComponent(name)}/trace`, list = [], rules = new Map(), outcomes = {};
+  let serial = 0, drawn = [], all = 0, outcomeFilter = '', lineFilter = 0, isPaused = false, problem = 'Connecting to the worker …', controller = null, frameId = 0;
   render(root, html`<header><h2>Live inputs</h2><span class="end" id="holding"></span></header><div class="chips" id="fates"></div>
     <ul class="reasons" id="reasons"></ul><ol class="trace" id="trace" tabindex="0" aria-label="Live inputs, newest first"></ol>`);
   const rows = $('#trace', root);
 
   const update = () => {
-    const seen = Object.keys(ICONS).filter(fate => fates[fate]).map(fate => [fate, fates[fate]]), ends = [...rules.values()].sort((a, b) => b.n - a.n);
+    const seen = Object.keys(ICONS).filter(outcome => outcomes[outcome]).map(outcome => [outcome, outcomes[outcome]]), sortedRules = [...rules.values()].sort((a, b) => b.n - a.n);
     // Freeze the list and its position while the pointer is over it.
-    const isPointedAt = drawn.length && rows.matches(':hover');
-    if (!isHeld && !isPointedAt) drawn = [...list];
+    const isHovered = drawn.length && rows.matches(':hover');
+    if (!isPaused && !isHovered) drawn = [...list];
     const missed = serial - (drawn[0]?.serial || 0);
-    render($('#holding', root), html`${missed ? `${missed} new` : ''}<button type="button" class="chip" id="hold" aria-pressed="${isHeld}">${isHeld ? 'Resume' : 'Pause'}</button>`);
-    render($('#fates', root), html`${[['', all], ...seen].map(([fate, n]) => html`<button type="button" class="chip" data-fate="${fate}" aria-pressed="${fate === only}">
-      ${fate ? icon(ICONS[fate]) : ''}${fate ? word(fate) : 'all'} <b>${count(n)}</b></button>`)}${onlyLine
-      ? html`<button type="button" class="chip" id="line" aria-pressed="true" title="Clear the line filter">line ${onlyLine}</button>` : ''}`);
-    render($('#reasons', root), html`${ends.slice(0, isPointedAt ? $('#reasons', root).childElementCount : 3).map(reason)}`);
-    told(ends);
-    const isAt = t => t.operator === onlyLine || t.reasons?.some(r => r.line === onlyLine);
-    const shown = drawn.filter(t => (!only || t.fate === only) && (!onlyLine || isAt(t))).slice(0, SHOWN);
+    render($('#holding', root), html`${missed ? `${missed} new` : ''}<button type="button" class="chip" id="hold" aria-pressed="${isPaused}">${isPaused ? 'Resume' : 'Pause'}</button>`);
+    render($('#fates', root), html`${[['', all], ...seen].map(([outcome, n]) => html`<button type="button" class="chip" data-fate="${outcome}" aria-pressed="${outcome === outcomeFilter}">
+      ${outcome ? icon(ICONS[outcome]) : ''}${outcome ? outcomeLabel(outcome) : 'all'} <b>${count(n)}</b></button>`)}${lineFilter
+      ? html`<button type="button" class="chip" id="line" aria-pressed="true" title="Clear the line filter">line ${lineFilter}</button>` : ''}`);
+    render($('#reasons', root), html`${sortedRules.slice(0, isHovered ? $('#reasons', root).childElementCount : 3).map(reason)}`);
+    onReasons(sortedRules);
+    const isAt = t => t.operator === lineFilter || t.reasons?.some(r => r.line === lineFilter);
+    const shown = drawn.filter(t => (!outcomeFilter || t.fate === outcomeFilter) && (!lineFilter || isAt(t))).slice(0, SHOWN_MAX);
     const empty = problem || (shown.length ? '' : drawn.length ? 'No recent inputs match the filter.' : 'Waiting for the first input …');
     render(rows, html`${empty ? html`<li data-key="none"><span class="empty">${empty}</span></li>` : ''}${shown.map(row)}`);
   };
-  const soon = () => { due ||= requestAnimationFrame(() => { due = 0; update(); }); };
-  const put = t => { list.unshift({ at: Date.now(), ...t, serial: ++serial }); list.length = Math.min(list.length, KEPT); };
+  const scheduleUpdate = () => { frameId ||= requestAnimationFrame(() => { frameId = 0; update(); }); };
+  const put = t => { list.unshift({ at: Date.now(), ...t, serial: ++serial }); list.length = Math.min(list.length, BUFFERED_MAX); };
   const on = {
     running: () => { problem = ''; },
     input: put,
     reasons: sum => {
       all += sum.inputs;
-      for (const [fate, n] of Object.entries(sum.fates)) fates[fate] = (fates[fate] || 0) + n;
+      for (const [outcome, n] of Object.entries(sum.fates)) outcomes[outcome] = (outcomes[outcome] || 0) + n;
       for (const r of sum.reasons) add(rules, r);
     },
     moved: m => { problem = ''; put({ icon: 'move', note: moved(m) }); },
     waiting: ({ text }) => { problem = `${group}/${name}: ${text}`; },
   };
-  const ask = async signal => {
+  const readTrace = async signal => {
     while (!signal.aborted) {
       try {
-        for await (const [kind, data] of stream(path, signal, SILENCE_MS)) { on[kind]?.(data); soon(); }
-      } catch (e) { if (!signal.aborted) { problem = e.status ? e.message : 'No response from the coordinator'; soon(); } }
+        for await (const [kind, data] of stream(path, signal, IDLE_TIMEOUT_MS)) { on[kind]?.(data); scheduleUpdate(); }
+      } catch (e) { if (!signal.aborted) { problem = e.status ? e.message : 'No response from the coordinator'; scheduleUpdate(); } }
       await new Promise(done => setTimeout(done, RETRY_MS));
     }
   };
   const listen = () => { // Trace only while the page is visible, to save server work and a browser connection.
-    asking?.abort();
-    asking = document.hidden ? null : new AbortController();
-    if (asking) ask(asking.signal);
+    controller?.abort();
+    controller = document.hidden ? null : new AbortController();
+    if (controller) readTrace(controller.signal);
   };
   root.onclick = e => {
     const button = e.target.closest('button');
     if (!button) return;
-    if (button.id === 'hold') isHeld = !isHeld;
-    else if (button.id === 'line') onlyLine = 0;
-    else only = button.dataset.fate;
+    if (button.id === 'hold') isPaused = !isPaused;
+    else if (button.id === 'line') lineFilter = 0;
+    else outcomeFilter = button.dataset.fate;
     update();
   };
-  rows.onpointerleave = soon;
+  rows.onpointerleave = scheduleUpdate;
   document.addEventListener('visibilitychange', listen);
   listen();
-  soon();
-  const stop = () => { document.removeEventListener('visibilitychange', listen); asking?.abort(); cancelAnimationFrame(due); };
-  return [stop, line => { onlyLine = line === onlyLine ? 0 : line; update(); }];
+  scheduleUpdate();
+  const stop = () => { document.removeEventListener('visibilitychange', listen); controller?.abort(); cancelAnimationFrame(frameId); };
+  return [stop, line => { lineFilter = line === lineFilter ? 0 : line; update(); }];
 }
 
-export const mark = (n, line) => html`<button type="button" class="count" data-line="${line}"
+export const stoppedButton = (n, line) => html`<button type="button" class="count" data-line="${line}"
   title="${plural(n, 'traced input')} stopped at this line. Click to filter the trace.">${count(n)} stopped here</button>`;

@@ -2,7 +2,7 @@
 // programs in isolation, so nothing is published.
 import { html, icon, plural } from './dom.js';
 import { send } from './api.js';
-import { ICONS, sentence } from './trace.js';
+import { ICONS, describeOutcome } from './trace.js';
 
 // Each line contains a topic, a space and a payload. Either part may be written as a backslash followed by a JSON
 // string, as in \"hall 2/oven".
@@ -26,22 +26,22 @@ async function run(source, against, events) {
   const of = (program, i) => program?.valid ? program.results.filter(r => r.message === i) : undefined;
   return (live?.events || events).map((event, i) => ({ ...event, now: of(after, i) || [], before: of(before, i) }));
 }
-export const tried = async (source, against, lines) => (lines.trim() ? run(source, against, parse(lines)) : []);
+export const testEvents = async (source, against, lines) => (lines.trim() ? run(source, against, parse(lines)) : []);
 // Captures the next inputs of the running pipeline and returns them as "topic payload" lines.
-export const live = async (source, against) => (await run(source, against, 'live')).map(line).join('\n');
+export const captureInputs = async (source, against) => (await run(source, against, 'live')).map(line).join('\n');
 
 // Describes one result. An output payload is shown only if it differs from the input.
-const one = (r, payload) => `${sentence(r)}${r.payloads.filter(p => p !== payload).map(p => ` ${p}`)}`;
-const all = (list, payload) => list.map(r => one(r, payload)).join('; ');
-const end = list => JSON.stringify(list.map(r => [r.fate, r.outputs, r.payloads]));
-const isOther = t => t.before !== undefined && end(t.before) !== end(t.now);
+const describeResult = (r, payload) => `${describeOutcome(r)}${r.payloads.filter(p => p !== payload).map(p => ` ${p}`)}`;
+const describeResults = (list, payload) => list.map(r => describeResult(r, payload)).join('; ');
+const resultKey = list => JSON.stringify(list.map(r => [r.fate, r.outputs, r.payloads]));
+const isDifferent = t => t.before !== undefined && resultKey(t.before) !== resultKey(t.now);
 
-export function sum(list) {
-  const other = list.filter(isOther).length;
+export function summarize(list) {
+  const different = list.filter(isDifferent).length;
   return !list.length ? 'enter sample events' : !list.some(t => t.before) ? plural(list.length, 'event')
-    : other ? `${other} of ${plural(list.length, 'event')} ${other === 1 ? 'has' : 'have'} a different outcome` : `${plural(list.length, 'event')}, outcomes unchanged`;
+    : different ? `${different} of ${plural(list.length, 'event')} ${different === 1 ? 'has' : 'have'} a different outcome` : `${plural(list.length, 'event')}, outcomes unchanged`;
 }
 
-export const rows = list => html`<ol class="trace tried" tabindex="0" aria-label="Test results">${list.toSorted((a, b) => isOther(b) - isOther(a)).map(t => html`
-  <li class="${isOther(t) ? 'other' : ''} fate-${t.now[0]?.fate}">${icon(ICONS[t.now[0]?.fate] || 'skip')}<b>${all(t.now, t.payload)}</b>
-  ${isOther(t) ? html`<em>Deployed version: ${all(t.before, t.payload)}</em>` : ''}<code title="${t.payload}">${t.topic}  ${t.payload}</code></li>`)}</ol>`;
+export const rows = list => html`<ol class="trace tried" tabindex="0" aria-label="Test results">${list.toSorted((a, b) => isDifferent(b) - isDifferent(a)).map(t => html`
+  <li class="${isDifferent(t) ? 'other' : ''} fate-${t.now[0]?.fate}">${icon(ICONS[t.now[0]?.fate] || 'skip')}<b>${describeResults(t.now, t.payload)}</b>
+  ${isDifferent(t) ? html`<em>Deployed version: ${describeResults(t.before, t.payload)}</em>` : ''}<code title="${t.payload}">${t.topic}  ${t.payload}</code></li>`)}</ol>`;

@@ -3,7 +3,7 @@ import { html, raw } from './dom.js';
 const TOKEN = /(#[^\n]*|\/\*[\s\S]*?\*\/)|("(?:[^"\\]|\\[\s\S])*"?)|(\d+(?:\.\d+)?(?:ns|us|ms|[smhd])?\b)|([A-Za-z_]\w*)|(\s+)|([\s\S])/g;
 const KEYWORD = /^(stream|event|connector|type|let|const|var|fn|pattern|import|and|or|not|in|is|if|then|else|true|false|null|return|for|while|emit|extends)$/;
 
-export function colour(text) {
+export function highlight(text) {
   let out = '', before = '';
   for (const [token, comment, string, number, word] of text.matchAll(TOKEN)) {
     const kind = comment ? 'c' : string ? 's' : number ? 'n' : !word ? '' : before === '.' ? 'o' : KEYWORD.test(word) ? 'k' : /^[A-Z]/.test(word) ? 't' : '';
@@ -21,8 +21,8 @@ export const OPERATORS = `from where to emit select window aggregate partition_b
 export function completions(text, at, connectors) {
   const line = text.slice(text.lastIndexOf('\n', at - 1) + 1, at), [, comment, string] = [...line.matchAll(TOKEN)].at(-1) || [];
   if (comment || string || /\w/.test(text[at] || '')) return [];
-  const operator = line.match(/(?:^\s*|\)|\b[A-Z]\w*)\.(\w*)$/), connector = line.match(/\.(?:from|to)\(\s*(\w*)$/), begun = (operator || connector)?.[1];
+  const operator = line.match(/(?:^\s*|\)|\b[A-Z]\w*)\.(\w*)$/), connector = line.match(/\.(?:from|to)\(\s*(\w*)$/), prefix = (operator || connector)?.[1];
   const names = () => [...[...text.matchAll(/^connector\s+(\w+)/gm)].map(m => m[1]), ...connectors.map(c => c.name)];
   const words = operator ? OPERATORS : connector ? [...new Set(names())] : [], end = operator && text[at] !== '(' ? '(' : '';
-  return words.filter(word => word.startsWith(begun) && word + end !== begun).slice(0, 8).map(word => [word, word.slice(begun.length) + end]);
+  return words.filter(word => word.startsWith(prefix) && word + end !== prefix).slice(0, 8).map(word => [word, word.slice(prefix.length) + end]);
 }

@@ -33,7 +33,7 @@ static int usage(const char *problem, const char *value)
     return EXIT_USAGE;
 }
 
-static int check_pairs(const struct worker_options *o)
+static int check_tls_pairs(const struct worker_options *o)
 {
     if (is_set(o->tls_cert) != is_set(o->tls_key)) return usage("--tls-cert and --tls-key must be used together", NULL);
     if (is_set(o->tls_client_cert) != is_set(o->tls_client_key)) return usage("--tls-client-cert and --tls-client-key must be used together", NULL);
@@ -63,7 +63,7 @@ static int check_options(const struct worker_options *o)
         return usage("--advertise-address must be a URL such as http://w1:9000, without a path", o->advertise_address);
     OWNED(text_builder) why = { 0 };
     if (site_policy_validate(o->allow_host, o->allow_origin, &why) != 0) return usage(text_builder_cstr(&why), NULL);
-    int rc = check_pairs(o);
+    int rc = check_tls_pairs(o);
     return rc != 0 ? rc : check_coordinators(o);
 }
 
@@ -173,9 +173,9 @@ static void on_signal(void *arg, int signal_number)
 }
 
 /* ---- startup ---- */
-static int cannot_start(const char *what, const char *why)
+static int cannot_start(const char *component, const char *why)
 {
-    log_event(EVENT_START_FAILED, "part=%s cause=%s", what, log_quote(why));
+    log_event(EVENT_START_FAILED, "part=%s cause=%s", component, log_quote(why));
     return EXIT_CANNOT_START;
 }
 
@@ -279,7 +279,7 @@ static int open_server(struct node *node, struct http_server **out, uint16_t por
     if (rc != 0) rc = cannot_start("listener", why.length > 0 ? text_builder_cstr(&why) : err_text(rc));
     if (rc != 0) return rc;
     log_event(EVENT_LISTENING, "address=%s port=%u", o->bind, http_server_port(*out));
-    service_is_ready();
+    service_notify_ready();
     return 0;
 }
 
@@ -313,7 +313,7 @@ static void open_agent(struct node *node)
     node->agent = agent_open(&options);
 }
 
-static int open_source_of_work(struct node *node)
+static int start_agent_or_standalone(struct node *node)
 {
     if (!node->is_standalone) {
         open_agent(node);
@@ -325,13 +325,13 @@ static int open_source_of_work(struct node *node)
     return rc;
 }
 
-static void warn_if_open(const struct node *node)
+static void warn_if_unauthenticated(const struct node *node)
 {
     bool is_loopback = text_starts_with(text_of(node->options->bind), "127.") || strcmp(node->options->bind, "::1") == 0;
     if (!is_set(node->options->api_key) && !is_loopback) log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote("--api-key is not set, so every client has admin access"));
 }
 
-static int open_parts(struct node *node)
+static int open_components(struct node *node)
 {
     int rc = open_api(node);
     if (rc == 0) rc = open_server(node, &node->server, (uint16_t)node->options->port);
@@ -339,8 +339,8 @@ static int open_parts(struct node *node)
     if (rc != 0) return rc;
     worker_api_set_server(node->api, node->server);
     net_loop_on_signal(node->loop, on_signal, node);
-    warn_if_open(node);
-    return open_source_of_work(node);
+    warn_if_unauthenticated(node);
+    return start_agent_or_standalone(node);
 }
 
 /* ---- main ---- */
@@ -355,7 +355,7 @@ static int run(struct node *node)
     if (rc != 0) return rc;
     rc = open_host(node);
     if (rc == 0) {
-        rc = open_parts(node);
+        rc = open_components(node);
         if (rc != 0) node_close(node, rc);
         net_loop_run(node->loop);
         rc = node->exit_code;

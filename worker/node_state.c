@@ -5,25 +5,25 @@
 #include "common/net/http_client.h"
 #include "worker/node_internal.h"
 
-#define PIECE_TIMEOUT_MS 5000u
+#define CHUNK_TIMEOUT_MS 5000u
 /* Minimum size of every chunk but the last. Prevents a peer from prolonging the transfer with tiny chunks. */
-#define PIECE_BYTES_MIN (64u << 10)
-#define AGAIN_MS 10u /* Delay between attempts while the previous worker is stopping the pipeline. */
-#define PATIENCE_MS 10000u /* Stopping a pipeline takes up to 6 s, and serializing a large state adds more time. */
-#define PATIENCE_AWAY_MS 1000u /* This timeout is short because an unreachable worker has usually exited. */
+#define CHUNK_BYTES_MIN (64u << 10)
+#define RETRY_DELAY_MS 10u /* Delay between attempts while the previous worker is stopping the pipeline. */
+#define BUSY_TIMEOUT_MS 10000u /* Stopping a pipeline takes up to 6 s, and serializing a large state adds more time. */
+#define UNREACHABLE_TIMEOUT_MS 1000u /* This timeout is short because an unreachable worker has usually exited. */
 
 struct fetch {
     struct list node; /* Link in node->fetches. */
     struct node *owner;
     char *pipeline_id;
     char *urls; /* Space-separated URLs of the workers that may have the state. They are tried in order. */
-    struct text left; /* The URLs after the current `url`. */
+    struct text remaining_urls; /* The URLs after the current `url`. */
     struct text url;
-    uint64_t patience_ms; /* The URL list is retried until this long after started_ms. */
-    uint64_t patience_away_ms; /* Retry timeout that applies if a worker is unreachable. */
+    uint64_t retry_timeout_ms; /* The URL list is retried until this long after started_ms. */
+    uint64_t unreachable_timeout_ms; /* Retry timeout that applies if a worker is unreachable. */
     const char *error; /* The first failure, which is reported if no worker provides the state. */
     struct bytes_buffer state;
-    uint64_t begun_ms;
+    uint64_t started_ms;
     struct http_client_request *request; /* NULL while waiting to retry. */
     struct net_timer *timer;
 };
@@ -38,41 +38,41 @@ static void fetch_end(struct fetch *fetch, const char *error)
     free(fetch);
 }
 
-static void ask(void *arg);
-static void ask_first(void *arg)
+static void request_chunk(void *arg);
+static void try_first_url(void *arg)
 {
     struct fetch *fetch = arg;
-    (void)text_cut(text_of(fetch->urls), ' ', &fetch->url, &fetch->left);
-    fetch->patience_ms = 0;
-    ask(fetch);
+    (void)text_cut(text_of(fetch->urls), ' ', &fetch->url, &fetch->remaining_urls);
+    fetch->retry_timeout_ms = 0;
+    request_chunk(fetch);
 }
 
 /* Moves on after a worker failed to provide the state. retry_timeout_ms is how long that worker is worth retrying. */
-static void ask_next(struct fetch *fetch, uint64_t patience_ms, const char *error)
+static void try_next_url(struct fetch *fetch, uint64_t retry_timeout_ms, const char *error)
 {
     if (fetch->error == NULL) fetch->error = error;
-    if (patience_ms > fetch->patience_ms) fetch->patience_ms = patience_ms;
+    if (retry_timeout_ms > fetch->retry_timeout_ms) fetch->retry_timeout_ms = retry_timeout_ms;
     fetch->state.length = 0;
-    if (fetch->left.length > 0) {
-        (void)text_cut(fetch->left, ' ', &fetch->url, &fetch->left);
-        ask(fetch);
-    } else if (fetch->owner->is_closing || net_loop_now_ms(fetch->owner->loop) - fetch->begun_ms >= fetch->patience_ms) {
+    if (fetch->remaining_urls.length > 0) {
+        (void)text_cut(fetch->remaining_urls, ' ', &fetch->url, &fetch->remaining_urls);
+        request_chunk(fetch);
+    } else if (fetch->owner->is_closing || net_loop_now_ms(fetch->owner->loop) - fetch->started_ms >= fetch->retry_timeout_ms) {
         fetch_end(fetch, fetch->error);
     } else {
-        fetch->timer = net_timer_start(fetch->owner->loop, AGAIN_MS, 0, ask_first, fetch);
+        fetch->timer = net_timer_start(fetch->owner->loop, RETRY_DELAY_MS, 0, try_first_url, fetch);
     }
 }
 
-static void take_piece(struct fetch *fetch, const struct http_response *response)
+static void receive_chunk(struct fetch *fetch, const struct http_response *response)
 {
     struct text total = text_of(http_response_header(response, "x-perun-state-bytes"));
     uint64_t bytes = 0;
     bytes_buffer_append(&fetch->state, response->body.data, response->body.length);
-    bool is_state = text_parse_u64(total, LIMIT_STATE_WRITTEN_BYTES_MAX, &bytes) == 0 && fetch->state.length <= bytes;
-    bool is_piece = response->body.length >= PIECE_BYTES_MIN || fetch->state.length == bytes;
-    if (!is_state || !is_piece) fetch_end(fetch, "the previous worker sent an invalid response");
+    bool is_total_valid = text_parse_u64(total, LIMIT_STATE_SERIALIZED_BYTES_MAX, &bytes) == 0 && fetch->state.length <= bytes;
+    bool is_chunk_valid = response->body.length >= CHUNK_BYTES_MIN || fetch->state.length == bytes;
+    if (!is_total_valid || !is_chunk_valid) fetch_end(fetch, "the previous worker sent an invalid response");
     else if (fetch->state.length == bytes) fetch_end(fetch, NULL);
-    else ask(fetch);
+    else request_chunk(fetch);
 }
 
 static void on_done(void *arg, const struct http_response *response)
@@ -80,33 +80,33 @@ static void on_done(void *arg, const struct http_response *response)
     struct fetch *fetch = arg;
     fetch->request = NULL;
     bool has_others = strchr(fetch->urls, ' ') != NULL;
-    if (response->error == ERR_TIMEOUT) ask_next(fetch, 0, "the previous worker did not respond in time");
-    else if (response->error != 0) ask_next(fetch, fetch->patience_away_ms, "the previous worker could not be reached");
-    else if (response->status == 503) ask_next(fetch, PATIENCE_MS, "the previous worker did not release the state in time");
-    else if (response->status == 409) ask_next(fetch, has_others ? PATIENCE_AWAY_MS : 0, "the previous worker transferred the state to another worker");
-    else if (response->status == 200) take_piece(fetch, response);
+    if (response->error == ERR_TIMEOUT) try_next_url(fetch, 0, "the previous worker did not respond in time");
+    else if (response->error != 0) try_next_url(fetch, fetch->unreachable_timeout_ms, "the previous worker could not be reached");
+    else if (response->status == 503) try_next_url(fetch, BUSY_TIMEOUT_MS, "the previous worker did not release the state in time");
+    else if (response->status == 409) try_next_url(fetch, has_others ? UNREACHABLE_TIMEOUT_MS : 0, "the previous worker transferred the state to another worker");
+    else if (response->status == 200) receive_chunk(fetch, response);
     else if (response->status == 413) fetch_end(fetch, "the state was too large to transfer");
-    else ask_next(fetch, 0, "the previous worker no longer has the state");
+    else try_next_url(fetch, 0, "the previous worker no longer has the state");
 }
 
-static void ask(void *arg)
+static void request_chunk(void *arg)
 {
     struct fetch *fetch = arg;
     OWNED(text_builder) url = { 0 };
     net_timer_stop(&fetch->timer);
     text_append_format(&url, "%.*s&from=%zu", TEXT_ARGS(fetch->url), fetch->state.length);
     fetch->request = http_client_start(fetch->owner->loop, &(struct http_call){ .method = HTTP_GET, .url = text_builder_cstr(&url),
-                                                                                .timeout_ms = PIECE_TIMEOUT_MS, .on_done = on_done, .arg = fetch });
+                                                                                .timeout_ms = CHUNK_TIMEOUT_MS, .on_done = on_done, .arg = fetch });
 }
 
 void node_fetch_state(void *self, const char *pipeline_id, const struct run_origin *from)
 {
     struct node *node = self;
     struct fetch *fetch = mem_zalloc(sizeof *fetch);
-    *fetch = (struct fetch){ .owner = node, .pipeline_id = mem_strdup(pipeline_id), .urls = mem_strdup(from->urls), .begun_ms = net_loop_now_ms(node->loop),
-                              .patience_away_ms = from->is_followed ? 0 : PATIENCE_AWAY_MS };
+    *fetch = (struct fetch){ .owner = node, .pipeline_id = mem_strdup(pipeline_id), .urls = mem_strdup(from->urls), .started_ms = net_loop_now_ms(node->loop),
+                              .unreachable_timeout_ms = from->has_synced_standby ? 0 : UNREACHABLE_TIMEOUT_MS };
     list_append(&node->fetches, &fetch->node);
-    ask_first(fetch);
+    try_first_url(fetch);
 }
 
 void node_cancel_fetches(struct node *node)

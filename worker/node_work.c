@@ -23,7 +23,7 @@ static void on_drain(void *self, const char *pipeline_id, uint64_t epoch)
     host_drain(node->host, pipeline_id, epoch);
 }
 
-static bool on_end(void *self, const char *pipeline_id, uint64_t epoch, bool is_undeployed)
+static bool on_stop(void *self, const char *pipeline_id, uint64_t epoch, bool is_undeployed)
 {
     struct node *node = self;
     return host_stop(node->host, pipeline_id, epoch, is_undeployed);
@@ -35,16 +35,16 @@ static void on_link(void *self, bool is_up)
     host_set_link(node->host, is_up ? HOST_LINK_UP : HOST_LINK_DOWN);
 }
 
-static uint64_t on_states_left(void *self)
+static uint64_t on_pending_state_bytes(void *self)
 {
     const struct node *node = self;
-    return host_states_left(node->host);
+    return host_pending_state_bytes(node->host);
 }
 
-static void on_forget(void *self)
+static void on_reset_epochs(void *self)
 {
     struct node *node = self;
-    host_forget_epochs(node->host);
+    host_reset_epochs(node->host);
 }
 
 static void on_session_end(void *self, int exit_code)
@@ -53,7 +53,7 @@ static void on_session_end(void *self, int exit_code)
 }
 
 /* ---- heartbeat counters ---- */
-struct filling {
+struct heartbeat_builder {
     struct arena *arena;
     struct wire_pipeline_metrics *pipelines;
     uint32_t count;
@@ -61,7 +61,7 @@ struct filling {
     uint64_t now_wall_ms;
 };
 
-static void count_one(void *arg, const struct host_view *view)
+static void count_pipeline(void *arg, const struct host_view *view)
 {
     uint32_t *count = arg;
     *count += view->state != RUN_STOPPED;
@@ -72,7 +72,7 @@ static const char *copy(struct arena *arena, const char *source)
     return source == NULL ? NULL : arena_strndup(arena, source, strlen(source));
 }
 
-static struct wire_connector_health health_of(const struct filling *f, const struct host_connection_view *connection, uint64_t started_wall_ms)
+static struct wire_connector_health health_of(const struct heartbeat_builder *f, const struct host_connection_view *connection, uint64_t started_wall_ms)
 {
     uint64_t last_ms = connection->last_message_wall_ms > 0 ? connection->last_message_wall_ms : started_wall_ms;
     return (struct wire_connector_health){
@@ -80,15 +80,15 @@ static struct wire_connector_health health_of(const struct filling *f, const str
         .connector_type = copy(f->arena, connection->connector_type),
         .is_connected = connection->is_connected,
         .last_error = copy(f->arena, connection->last_error),
-        .outputs_lack = connection->outputs_lack,
+        .outputs_lack = connection->unsupported_feature,
         .messages_received = connection->messages_received,
         .seconds_since_last_message = f->now_wall_ms > last_ms ? (f->now_wall_ms - last_ms) / 1000 : 0,
     };
 }
 
-static void fill_one(void *arg, const struct host_view *view)
+static void add_pipeline_metrics(void *arg, const struct host_view *view)
 {
-    struct filling *f = arg;
+    struct heartbeat_builder *f = arg;
     if (view->state == RUN_STOPPED || f->count == f->capacity) return;
     struct wire_connector_health *health = arena_zalloc(f->arena, (view->connections_count + 1) * sizeof *health);
     for (size_t i = 0; i < view->connections_count; i++) health[i] = health_of(f, &view->connections[i], view->started_wall_ms);
@@ -113,10 +113,10 @@ static void fill_one(void *arg, const struct host_view *view)
 static void on_fill_heartbeat(void *self, struct arena *arena, struct wire_heartbeat *heartbeat)
 {
     struct node *node = self;
-    struct filling f = { .arena = arena, .now_wall_ms = clock_wall_ms() };
-    host_each(node->host, count_one, &f.capacity);
+    struct heartbeat_builder f = { .arena = arena, .now_wall_ms = clock_wall_ms() };
+    host_each(node->host, count_pipeline, &f.capacity);
     f.pipelines = arena_zalloc(arena, (f.capacity + 1) * sizeof *f.pipelines);
-    host_each(node->host, fill_one, &f);
+    host_each(node->host, add_pipeline_metrics, &f);
     heartbeat->events_processed = host_totals(node->host).events_in;
     heartbeat->pipelines_running = host_running_count(node->host);
     heartbeat->pipelines = f.pipelines;
@@ -125,8 +125,8 @@ static void on_fill_heartbeat(void *self, struct arena *arena, struct wire_heart
 
 struct agent_work node_work(struct node *node)
 {
-    return (struct agent_work){ .self = node, .run = on_run, .confirm = on_confirm, .drain = on_drain, .end = on_end, .set_link = on_link,
-                                .forget_epochs = on_forget, .fill_heartbeat = on_fill_heartbeat, .states_left = on_states_left,
+    return (struct agent_work){ .self = node, .run = on_run, .confirm = on_confirm, .drain = on_drain, .stop = on_stop, .set_link = on_link,
+                                .reset_epochs = on_reset_epochs, .fill_heartbeat = on_fill_heartbeat, .pending_state_bytes = on_pending_state_bytes,
                                 .on_exit = on_session_end };
 }
 
@@ -143,7 +143,7 @@ static void on_status(void *self, struct worker_status *out)
     struct node *node = self;
     struct host_counts counts = host_totals(node->host);
     struct session_view session = { .has_desired = true };
-    if (node->agent != NULL) session = agent_look(node->agent);
+    if (node->agent != NULL) session = agent_get_view(node->agent);
     *out = (struct worker_status){ .coordinator = session.coordinator,
                                    .transport = transports[session.transport],
                                    .is_identified = node->is_standalone || session.transport != SESSION_TRANSPORT_NONE,

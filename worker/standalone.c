@@ -12,7 +12,7 @@
 #define STATE_FILE "pipelines.json"
 #define STATE_FILE_BYTES_MAX (64u << 20)
 
-static bool is_remembering(const struct node *node)
+static bool has_state_dir(const struct node *node)
 {
     return node->options->state_dir != NULL && *node->options->state_dir != '\0';
 }
@@ -50,7 +50,7 @@ static void write_document(const struct node *node, struct text_builder *out)
 
 static void save(const struct node *node)
 {
-    if (!is_remembering(node)) return;
+    if (!has_state_dir(node)) return;
     OWNED(text_builder) content = { 0 };
     char *path = path_of(node, STATE_FILE);
     write_document(node, &content);
@@ -156,7 +156,7 @@ static int restore(struct node *node, struct text content)
 
 int standalone_restore(struct node *node, struct text_builder *why)
 {
-    if (!is_remembering(node)) return 0;
+    if (!has_state_dir(node)) return 0;
     OWNED(text_builder) content = { 0 }, cause = { 0 };
     char *path = path_of(node, STATE_FILE);
     int rc = file_read(open(path, O_RDONLY | O_CLOEXEC), STATE_FILE_BYTES_MAX, &content, &cause);

@@ -8,7 +8,7 @@ import pathlib
 import subprocess
 import tempfile
 
-NOWHERE = "'connector' = 'blackhole'"
+DISCARD_SINK = "'connector' = 'blackhole'"
 
 
 def file(path):
@@ -28,6 +28,6 @@ def run(events, queries, lateness_s=0, watermark_ms=200):
     open_packages = [f"--add-opens=java.base/java.{package}=ALL-UNNAMED" for package in ("util", "lang")]
     with tempfile.TemporaryDirectory() as classes:
         subprocess.run(["javac", "-cp", jars, "-d", classes, str(pathlib.Path(__file__).with_name("Peer.java"))], check=True)
-        done = subprocess.run(["java", *open_packages, "-Xmx4g", "-cp", f"{classes}:{jars}", "Peer", str(watermark_ms), *statements], check=True, text=True,
+        process = subprocess.run(["java", *open_packages, "-Xmx4g", "-cp", f"{classes}:{jars}", "Peer", str(watermark_ms), *statements], check=True, text=True,
                               stdout=subprocess.PIPE)
-    return float(done.stdout.split()[-1])
+    return float(process.stdout.split()[-1])

@@ -29,7 +29,7 @@ static struct arena_block *add_block(struct arena *arena, size_t size_bytes)
     return block;
 }
 
-void *arena_alloc_behind(struct arena *arena, size_t size_bytes)
+void *arena_alloc_slow(struct arena *arena, size_t size_bytes)
 {
     INVARIANT(size_bytes <= SIZE_MAX / 2);
     size_t size = arena_aligned(size_bytes);
@@ -73,9 +73,9 @@ void arena_reset(struct arena *arena)
 
 void arena_rewind(struct arena *arena, struct arena_mark mark)
 {
-    struct arena_block **behind = mark.block == NULL ? &arena->first : &mark.block->next;
-    free_blocks(*behind);
-    *behind = NULL;
+    struct arena_block **tail = mark.block == NULL ? &arena->first : &mark.block->next;
+    free_blocks(*tail);
+    *tail = NULL;
     arena->current = mark.block;
     if (mark.block != NULL) mark.block->used = mark.used;
 }

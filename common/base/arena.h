@@ -22,12 +22,12 @@ struct arena { /* A zeroed struct is an empty arena. */
 
 static inline size_t arena_aligned(size_t size_bytes) { return (size_bytes + ARENA_ALIGNMENT - 1) & ~(size_t)(ARENA_ALIGNMENT - 1); }
 /* Slow path of arena_alloc, used when the current block has too little space. */
-__attribute__((returns_nonnull)) void *arena_alloc_behind(struct arena *arena, size_t size_bytes);
+__attribute__((returns_nonnull)) void *arena_alloc_slow(struct arena *arena, size_t size_bytes);
 /* Returns uninitialized, 16-byte aligned memory that is valid until arena_reset or arena_free. */
 __attribute__((returns_nonnull)) static inline void *arena_alloc(struct arena *arena, size_t size_bytes)
 {
     struct arena_block *block = arena->current;
-    if (block == NULL || block->capacity - block->used < size_bytes) return arena_alloc_behind(arena, size_bytes);
+    if (block == NULL || block->capacity - block->used < size_bytes) return arena_alloc_slow(arena, size_bytes);
     void *memory = block->data + block->used;
     block->used += arena_aligned(size_bytes);
     return memory;

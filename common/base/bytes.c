@@ -16,8 +16,8 @@ __attribute__((noinline)) static uint8_t *buffer_grow(struct bytes_buffer *buffe
 
 uint8_t *bytes_buffer_reserve(struct bytes_buffer *buffer, size_t length)
 {
-    bool has_room = length <= buffer->capacity && buffer->length <= buffer->capacity - length;
-    return has_room ? buffer->data + buffer->length : buffer_grow(buffer, length);
+    bool has_capacity = length <= buffer->capacity && buffer->length <= buffer->capacity - length;
+    return has_capacity ? buffer->data + buffer->length : buffer_grow(buffer, length);
 }
 
 void bytes_buffer_append(struct bytes_buffer *buffer, const void *data, size_t length)

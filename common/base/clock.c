@@ -33,7 +33,7 @@ uint64_t clock_wall_ms(void)
     return read_ns(CLOCK_REALTIME) / 1000000u;
 }
 
-uint64_t clock_go_on_ms(int64_t *ahead_ms, uint64_t wall_ms, uint64_t monotonic_ms)
+uint64_t clock_compute_event_ms(int64_t *ahead_ms, uint64_t wall_ms, uint64_t monotonic_ms)
 {
     int64_t ahead = (int64_t)wall_ms - (int64_t)monotonic_ms;
     if (ahead > *ahead_ms) *ahead_ms = ahead;
@@ -42,10 +42,10 @@ uint64_t clock_go_on_ms(int64_t *ahead_ms, uint64_t wall_ms, uint64_t monotonic_
 
 uint64_t clock_event_ms(void)
 {
-    static _Atomic int64_t most_ahead_ms = INT64_MIN;
-    int64_t known = atomic_load_explicit(&most_ahead_ms, memory_order_relaxed), ahead = known;
-    uint64_t now_ms = clock_go_on_ms(&ahead, clock_wall_ms(), clock_monotonic_ms());
-    while (ahead > known && !atomic_compare_exchange_weak_explicit(&most_ahead_ms, &known, ahead, memory_order_relaxed, memory_order_relaxed)) {}
+    static _Atomic int64_t max_offset_ms = INT64_MIN;
+    int64_t known = atomic_load_explicit(&max_offset_ms, memory_order_relaxed), ahead = known;
+    uint64_t now_ms = clock_compute_event_ms(&ahead, clock_wall_ms(), clock_monotonic_ms());
+    while (ahead > known && !atomic_compare_exchange_weak_explicit(&max_offset_ms, &known, ahead, memory_order_relaxed, memory_order_relaxed)) {}
     return now_ms;
 }
 
@@ -135,7 +135,7 @@ static int read_time(struct text *source, int64_t *ms)
     if (hour > 23 || minute > 59 || second > 60) return ERR_PARSE;
     struct text fraction = *source;
     unsigned scale = 100, digit;
-    for (bool is_there = read_char(&fraction, ".", NULL) == 0; is_there && read_digits(&fraction, 1, &digit) == 0; scale /= 10) {
+    for (bool has_fraction = read_char(&fraction, ".", NULL) == 0; has_fraction && read_digits(&fraction, 1, &digit) == 0; scale /= 10) {
         fraction_ms += digit * scale;
         *source = fraction;
     }
@@ -172,7 +172,7 @@ int clock_parse_time(struct text source, int64_t zone_ms, int64_t *ms)
     return 0;
 }
 
-int clock_take_time(struct text *source, int64_t *ms)
+int clock_consume_time_literal(struct text *source, int64_t *ms)
 {
     int64_t days, time_ms = 0, zone_ms = 0;
     if (read_date(source, &days) != 0) return ERR_PARSE;

@@ -15,7 +15,7 @@ uint64_t clock_wall_ms(void); /* Milliseconds since the Unix epoch. */
 uint64_t clock_event_ms(void);
 /* Computes clock_event_ms from the given readings. *ahead_ms tracks the largest offset of wall time over monotonic time
  * and must start as INT64_MIN. */
-uint64_t clock_go_on_ms(int64_t *ahead_ms, uint64_t wall_ms, uint64_t monotonic_ms);
+uint64_t clock_compute_event_ms(int64_t *ahead_ms, uint64_t wall_ms, uint64_t monotonic_ms);
 
 #define CLOCK_RFC3339_BYTES 25 /* Fits "2026-03-01T10:00:03.123Z" and the terminator. */
 #define CLOCK_MS_MIN INT64_C(-62135596800000) /* Start of year 1. */
@@ -33,4 +33,4 @@ MUST_CHECK int clock_parse_time(struct text source, int64_t zone_ms, int64_t *ms
 MUST_CHECK int clock_parse_zone(struct text source, int64_t *zone_ms);
 /* Consumes a VPL timestamp literal (an RFC 3339 date or date-time) from the start of *source. A following sign is part
  * of the literal only if "hh:mm" comes after it. On ERR_PARSE, *source starts at or just after the error. */
-MUST_CHECK int clock_take_time(struct text *source, int64_t *ms);
+MUST_CHECK int clock_consume_time_literal(struct text *source, int64_t *ms);

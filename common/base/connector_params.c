@@ -75,18 +75,18 @@ static bool is_relative_path(struct text value)
 static bool is_host(struct text value)
 {
     const char *colon = value.length == 0 ? NULL : memchr(value.data, ':', value.length);
-    size_t behind = colon == NULL ? 0 : value.length - (size_t)(colon + 1 - value.data);
-    bool has_port = colon != NULL && (behind == 0 || memchr(colon + 1, ':', behind) == NULL);
+    size_t suffix_length = colon == NULL ? 0 : value.length - (size_t)(colon + 1 - value.data);
+    bool has_port = colon != NULL && (suffix_length == 0 || memchr(colon + 1, ':', suffix_length) == NULL);
     return value.length > 0 && value.length < URL_HOST_BYTES && !has_port && memchr(value.data, '/', value.length) == NULL;
 }
 
 enum url_use { USE_SERVER, USE_BROKER };
 
-struct url_facts {
+struct url_info {
     bool is_valid, is_tls, is_websocket;
 };
 
-static struct url_facts url_look(struct text value, enum url_use use)
+static struct url_info inspect_url(struct text value, enum url_use use)
 {
     OWNED(text_builder) source = { 0 };
     struct url url = { .target = "" };
@@ -94,9 +94,9 @@ static struct url_facts url_look(struct text value, enum url_use use)
     const char *text = text_builder_cstr(&source);
     bool is_valid = (use == USE_SERVER ? url_parse(&url, text, URL_HTTP, NULL) : url_parse_with_user(&url, text, URL_MQTT | URL_WEBSOCKET, NULL)) == 0;
     bool has_path = url.target[0] != '\0' && strcmp(url.target, "/") != 0;
-    struct url_facts facts = { .is_valid = is_valid && !(url.kind == URL_MQTT && has_path), .is_tls = url.is_tls,
+    struct url_info info = { .is_valid = is_valid && !(url.kind == URL_MQTT && has_path), .is_tls = url.is_tls,
                                .is_websocket = url.kind == URL_WEBSOCKET };
-    return facts;
+    return info;
 }
 
 /* A reference names an environment variable or a file, and is resolved on the worker. */
@@ -105,7 +105,7 @@ static bool is_reference(struct text value)
     return text_starts_with(value, "env:") || text_starts_with(value, "file:");
 }
 
-static bool may_refer(const struct connector_rule *rule)
+static bool allows_reference(const struct connector_rule *rule)
 {
     return rule->value == CONNECTOR_SECRET || rule->value == CONNECTOR_USER || rule->value == CONNECTOR_FILE || rule->value == CONNECTOR_URL
            || rule->value == CONNECTOR_BROKER;
@@ -113,9 +113,9 @@ static bool may_refer(const struct connector_rule *rule)
 
 const char *connector_reference_problem(const struct connector_rule *rule, struct text value)
 {
-    bool is_other = text_starts_with(value, "env:") && !text_starts_with(value, "env:" CONNECTOR_VARIABLE);
-    if (is_reference(value) && !may_refer(rule)) return "a literal value (env: and file: are allowed only for secrets, user names, URLs and certificate files)";
-    return is_other ? "env:" CONNECTOR_VARIABLE "<NAME> (workers read only variables with this prefix)" : NULL;
+    bool has_wrong_prefix = text_starts_with(value, "env:") && !text_starts_with(value, "env:" CONNECTOR_VARIABLE);
+    if (is_reference(value) && !allows_reference(rule)) return "a literal value (env: and file: are allowed only for secrets, user names, URLs and certificate files)";
+    return has_wrong_prefix ? "env:" CONNECTOR_VARIABLE "<NAME> (workers read only variables with this prefix)" : NULL;
 }
 
 bool connector_rule_allows(const struct connector_rule *rule, struct text value)
@@ -129,71 +129,71 @@ bool connector_rule_allows(const struct connector_rule *rule, struct text value)
     case CONNECTOR_RELATIVE: return is_relative_path(value);
     case CONNECTOR_HOST: return is_host(value);
     case CONNECTOR_TOPIC: return topic_is_valid(value);
-    case CONNECTOR_URL: return url_look(value, USE_SERVER).is_valid;
-    case CONNECTOR_BROKER: return url_look(value, USE_BROKER).is_valid;
+    case CONNECTOR_URL: return inspect_url(value, USE_SERVER).is_valid;
+    case CONNECTOR_BROKER: return inspect_url(value, USE_BROKER).is_valid;
     }
     UNREACHABLE();
 }
 
 /* ---- combinations of parameters ---- */
 
-static bool has(const struct connector_given *given, const char *name)
+static bool has(const struct connector_param_source *params, const char *name)
 {
     struct text value;
-    return given->get(given->self, name, &value);
+    return params->get(params->self, name, &value);
 }
 
-const char *connector_rules_missing(struct text type, const struct connector_given *given)
+const char *connector_rules_missing(struct text type, const struct connector_param_source *params)
 {
-    static const struct { const char *type, *name, *instead; } needed[] = { { "mqtt", "host", "url" }, { "http", "url", "url" }, { "file", "path", "path" } };
+    static const struct { const char *type, *name, *alternative; } needed[] = { { "mqtt", "host", "url" }, { "http", "url", "url" }, { "file", "path", "path" } };
     for (size_t i = 0; i < ARRAY_COUNT(needed); i++)
-        if (text_is(type, needed[i].type) && !has(given, needed[i].name) && !has(given, needed[i].instead)) return needed[i].name;
+        if (text_is(type, needed[i].type) && !has(params, needed[i].name) && !has(params, needed[i].alternative)) return needed[i].name;
     return NULL;
 }
 
-static bool clash(struct connector_clash *out, const char *name, const char *expected)
+static bool set_conflict(struct connector_conflict *out, const char *name, const char *expected)
 {
-    *out = (struct connector_clash){ name, expected };
+    *out = (struct connector_conflict){ name, expected };
     return true;
 }
 
 /* Rejects tls=false together with parameters that imply TLS. Otherwise a password could be sent unencrypted by
  * mistake. */
-static bool has_tls_clash(const struct connector_given *given, bool has_tls_url, struct connector_clash *out)
+static bool has_tls_conflict(const struct connector_param_source *params, bool has_tls_url, struct connector_conflict *out)
 {
     static const char *const files[] = { "ca_file", "ca", "cert_file", "key_file" };
     struct text tls;
-    bool is_off = given->get(given->self, "tls", &tls)
+    bool is_off = params->get(params->self, "tls", &tls)
                   && (text_equal_ignore_case(tls, TEXT("false")) || text_equal_ignore_case(tls, TEXT("no")) || text_is(tls, "0"));
-    if (is_off && has_tls_url) return clash(out, "tls", "true or omitted when the URL uses TLS");
+    if (is_off && has_tls_url) return set_conflict(out, "tls", "true or omitted when the URL uses TLS");
     for (size_t i = 0; is_off && i < ARRAY_COUNT(files); i++)
-        if (has(given, files[i])) return clash(out, "tls", "true or omitted when a certificate file is set");
+        if (has(params, files[i])) return set_conflict(out, "tls", "true or omitted when a certificate file is set");
     return false;
 }
 
-static bool has_broker_clash(const struct connector_given *given, struct connector_clash *out)
+static bool has_broker_conflict(const struct connector_param_source *params, struct connector_conflict *out)
 {
     struct text url, client;
-    bool has_url = given->get(given->self, "url", &url);
-    struct url_facts facts = has_url ? url_look(url, USE_BROKER) : (struct url_facts){ 0 };
-    if (has_url && has(given, "host")) return clash(out, "host", "omitted when url is set");
-    if (has_url && has(given, "port")) return clash(out, "port", "specified in the URL, as in mqtt://host:port");
-    bool is_paho = given->get(given->self, "client", &client) && (text_is(client, "paho") || is_reference(client));
-    if ((facts.is_websocket || has(given, "websocket")) && !is_paho) return clash(out, "client", "paho when connecting to the broker over WebSocket");
-    return has_tls_clash(given, facts.is_tls, out);
+    bool has_url = params->get(params->self, "url", &url);
+    struct url_info info = has_url ? inspect_url(url, USE_BROKER) : (struct url_info){ 0 };
+    if (has_url && has(params, "host")) return set_conflict(out, "host", "omitted when url is set");
+    if (has_url && has(params, "port")) return set_conflict(out, "port", "specified in the URL, as in mqtt://host:port");
+    bool is_paho = params->get(params->self, "client", &client) && (text_is(client, "paho") || is_reference(client));
+    if ((info.is_websocket || has(params, "websocket")) && !is_paho) return set_conflict(out, "client", "paho when connecting to the broker over WebSocket");
+    return has_tls_conflict(params, info.is_tls, out);
 }
 
-bool connector_rules_clash(struct text type, const struct connector_given *given, struct connector_clash *out)
+bool connector_rules_conflict(struct text type, const struct connector_param_source *params, struct connector_conflict *out)
 {
     struct text url;
-    if (text_is(type, "mqtt")) return has_broker_clash(given, out);
-    if (!text_is(type, "http") || !has(given, "ca_file") || !given->get(given->self, "url", &url) || is_reference(url)) return false;
-    return !url_look(url, USE_SERVER).is_tls && clash(out, "url", "an https URL when ca_file is set");
+    if (text_is(type, "mqtt")) return has_broker_conflict(params, out);
+    if (!text_is(type, "http") || !has(params, "ca_file") || !params->get(params->self, "url", &url) || is_reference(url)) return false;
+    return !inspect_url(url, USE_SERVER).is_tls && set_conflict(out, "url", "an https URL when ca_file is set");
 }
 
 /* ---- masking secrets ---- */
 
-void connector_param_append_shown(struct text_builder *out, struct text type, struct text name, struct text value)
+void connector_param_append_masked(struct text_builder *out, struct text type, struct text name, struct text value)
 {
     const struct connector_rule *rule = connector_rule_find(type, name);
     if (is_reference(value)) text_append(out, value);

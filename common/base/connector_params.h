@@ -45,22 +45,22 @@ bool connector_rule_allows(const struct connector_rule *rule, struct text value)
 const char *connector_reference_problem(const struct connector_rule *rule, struct text value);
 
 /* Gives access to the parameters of one connector, regardless of how the caller stores them. */
-struct connector_given {
+struct connector_param_source {
     const void *self;
     /* Returns false if the parameter is not set. */
     bool (*get)(const void *self, const char *name, struct text *value);
 };
 /* Returns the name of a missing required parameter, or NULL. */
-const char *connector_rules_missing(struct text type, const struct connector_given *given);
+const char *connector_rules_missing(struct text type, const struct connector_param_source *params);
 /* A conflict between parameters that are individually valid. It is reported as "`name` must be `expected`" instead of
  * letting one parameter silently win. */
-struct connector_clash {
+struct connector_conflict {
     const char *name, *expected;
 };
-bool connector_rules_clash(struct text type, const struct connector_given *given, struct connector_clash *out);
+bool connector_rules_conflict(struct text type, const struct connector_param_source *params, struct connector_conflict *out);
 
 /* Appends a value for display. Secrets, unknown parameters and credentials in URLs are replaced with "***". References
  * are not secret and are shown unchanged. */
-void connector_param_append_shown(struct text_builder *out, struct text type, struct text name, struct text value);
+void connector_param_append_masked(struct text_builder *out, struct text type, struct text name, struct text value);
 /* True if `value` contains a mask in place of a stored secret. */
 bool connector_param_is_masked(struct text value);

@@ -5,35 +5,35 @@
 
 #include "common/base/mem.h"
 
-const char *const fate_names[FATES] = { "out", "no", "skip", "held", "rejected", "failed" };
-const char *const fate_words[FATES + 1] = { "out", "no", "not taken", "held", "rejected", "failed", "unknown" };
+const char *const outcome_names[OUTCOME_COUNT] = { "out", "no", "skip", "held", "rejected", "failed" };
+const char *const outcome_labels[OUTCOME_COUNT + 1] = { "out", "no", "not taken", "held", "rejected", "failed", "unknown" };
 
-enum fate fate_find(struct text name)
+enum outcome outcome_find(struct text name)
 {
-    enum fate fate = FATE_OUT;
-    while (fate < FATES && !text_is(name, fate_names[fate]) && !text_is(name, fate_words[fate])) fate++;
-    return fate;
+    enum outcome outcome = OUTCOME_EMITTED;
+    while (outcome < OUTCOME_COUNT && !text_is(name, outcome_names[outcome]) && !text_is(name, outcome_labels[outcome])) outcome++;
+    return outcome;
 }
 
-bool fate_parse_list(struct text list, uint32_t *out)
+bool outcome_parse_list(struct text list, uint32_t *out)
 {
-    struct text one;
+    struct text item;
     *out = 0;
     for (bool has_more = true; has_more;) {
-        has_more = text_cut(list, ',', &one, &list);
-        *out |= 1u << fate_find(text_trim(one));
+        has_more = text_cut(list, ',', &item, &list);
+        *out |= 1u << outcome_find(text_trim(item));
     }
-    return *out >> FATES == 0;
+    return *out >> OUTCOME_COUNT == 0;
 }
 
-void fate_reasons_add(struct map *reasons, const struct fate_reason *more)
+void outcome_reasons_add(struct map *reasons, const struct outcome_reason *more)
 {
     OWNED(text_builder) key = { 0 };
-    text_append_format(&key, "%d %" PRIu64 " %s", (int)more->fate, more->line, more->text);
-    struct fate_reason *sum = map_get(reasons, text_builder_view(&key));
+    text_append_format(&key, "%d %" PRIu64 " %s", (int)more->outcome, more->line, more->text);
+    struct outcome_reason *sum = map_get(reasons, text_builder_view(&key));
     if (sum == NULL) {
         sum = mem_zalloc(sizeof *sum);
-        *sum = (struct fate_reason){ .fate = more->fate, .line = more->line, .text = mem_strdup(more->text) };
+        *sum = (struct outcome_reason){ .outcome = more->outcome, .line = more->line, .text = mem_strdup(more->text) };
         (void)map_put(reasons, text_builder_view(&key), sum);
     }
     sum->count += more->count;
@@ -44,10 +44,10 @@ void fate_reasons_add(struct map *reasons, const struct fate_reason *more)
     sum->numbers += more->numbers;
 }
 
-void fate_reasons_free(struct map *reasons)
+void outcome_reasons_free(struct map *reasons)
 {
     MAP_EACH(entry, reasons) {
-        struct fate_reason *reason = entry->value;
+        struct outcome_reason *reason = entry->value;
         free((char *)(uintptr_t)reason->text);
         free((char *)(uintptr_t)reason->field);
         free(reason);

@@ -6,19 +6,19 @@
 #include "common/base/map.h"
 #include "common/base/text.h"
 
-enum fate { FATE_OUT, FATE_NO, FATE_SKIP, FATE_HELD, FATE_REJECTED, FATE_FAILED, FATES };
-extern const char *const fate_names[FATES]; /* Names used in the API. */
-extern const char *const fate_words[FATES + 1]; /* Display labels. The extra entry at OUTCOME_COUNT means "unknown". */
+enum outcome { OUTCOME_EMITTED, OUTCOME_FILTERED, OUTCOME_SKIPPED, OUTCOME_BUFFERED, OUTCOME_REJECTED, OUTCOME_FAILED, OUTCOME_COUNT };
+extern const char *const outcome_names[OUTCOME_COUNT]; /* Names used in the API. */
+extern const char *const outcome_labels[OUTCOME_COUNT + 1]; /* Display labels. The extra entry at OUTCOME_COUNT means "unknown". */
 
-#define FATE_LIST "out, no, skip, held, rejected and failed (comma-separated)"
+#define OUTCOME_LIST "out, no, skip, held, rejected and failed (comma-separated)"
 
 /* Looks up an outcome by API name or display label. Returns OUTCOME_COUNT if none matches. */
-enum fate fate_find(struct text name);
+enum outcome outcome_find(struct text name);
 /* Parses a list such as "no,skip" into a bit mask. Returns false if a name is unknown. */
-bool fate_parse_list(struct text list, uint32_t *out);
+bool outcome_parse_list(struct text list, uint32_t *out);
 
-struct fate_reason { /* Aggregates the inputs that were stopped for the same reason. */
-    enum fate fate;
+struct outcome_reason { /* Aggregates the inputs that were stopped for the same reason. */
+    enum outcome outcome;
     uint64_t line; /* Source line of the operator, or 0 if no operator was involved. */
     const char *text;
     const char *field; /* The first field that the condition read. */
@@ -28,5 +28,5 @@ struct fate_reason { /* Aggregates the inputs that were stopped for the same rea
 
 /* Merges a copy of *more into `reasons`, a map of struct outcome_reason. Entries with the same outcome, line and text
  * are combined. */
-void fate_reasons_add(struct map *reasons, const struct fate_reason *more);
-void fate_reasons_free(struct map *reasons); /* Frees all entries and leaves the map empty. */
+void outcome_reasons_add(struct map *reasons, const struct outcome_reason *more);
+void outcome_reasons_free(struct map *reasons); /* Frees all entries and leaves the map empty. */

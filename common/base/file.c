@@ -6,15 +6,15 @@
 #include <stdio.h>
 #include <unistd.h>
 
-#define PIECE_BYTES 16384u
+#define CHUNK_BYTES 16384u
 
 int file_read(int fd, size_t bytes_max, struct text_builder *out, struct text_builder *why)
 {
     size_t begin = out->length;
     ssize_t got = fd;
     while (got >= 0 && out->length - begin <= bytes_max) {
-        char *at = text_builder_reserve(out, PIECE_BYTES);
-        got = read(fd, at, PIECE_BYTES);
+        char *at = text_builder_reserve(out, CHUNK_BYTES);
+        got = read(fd, at, CHUNK_BYTES);
         if (got < 0 && errno == EINTR) got = 0;
         else if (got <= 0) break;
         at[got] = '\0';
@@ -42,12 +42,12 @@ bool file_write(int fd, const void *data, size_t length)
     return true;
 }
 
-bool file_sync_folder_of(const char *path)
+bool file_sync_parent_directory(const char *path)
 {
     const char *slash = strrchr(path, '/');
-    OWNED(text_builder) folder = { 0 };
-    text_append(&folder, slash == NULL ? TEXT(".") : text_slice(path, (size_t)(slash - path) + 1));
-    int fd = open(text_builder_cstr(&folder), O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    OWNED(text_builder) directory = { 0 };
+    text_append(&directory, slash == NULL ? TEXT(".") : text_slice(path, (size_t)(slash - path) + 1));
+    int fd = open(text_builder_cstr(&directory), O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     bool is_synced = fd >= 0 && fsync(fd) == 0;
     if (fd >= 0) (void)close(fd);
     return is_synced;
@@ -55,13 +55,13 @@ bool file_sync_folder_of(const char *path)
 
 int file_replace(const char *path, struct text content)
 {
-    OWNED(text_builder) aside = { 0 };
-    text_append_format(&aside, "%s.new", path);
-    int fd = open(text_builder_cstr(&aside), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
-    bool is_replaced = fd >= 0 && file_write(fd, content.data, content.length) && fsync(fd) == 0 && rename(text_builder_cstr(&aside), path) == 0;
+    OWNED(text_builder) temp_path = { 0 };
+    text_append_format(&temp_path, "%s.new", path);
+    int fd = open(text_builder_cstr(&temp_path), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
+    bool is_replaced = fd >= 0 && file_write(fd, content.data, content.length) && fsync(fd) == 0 && rename(text_builder_cstr(&temp_path), path) == 0;
     int error = errno;
     if (fd >= 0) (void)close(fd);
-    if (fd >= 0 && !is_replaced) (void)unlink(text_builder_cstr(&aside));
+    if (fd >= 0 && !is_replaced) (void)unlink(text_builder_cstr(&temp_path));
     errno = error;
-    return is_replaced && file_sync_folder_of(path) ? 0 : ERR_IO;
+    return is_replaced && file_sync_parent_directory(path) ? 0 : ERR_IO;
 }

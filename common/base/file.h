@@ -11,7 +11,7 @@ MUST_CHECK int file_read(int fd, size_t bytes_max, struct text_builder *out, str
 /* Writes all bytes, without syncing. Returns false and sets errno on failure. */
 MUST_CHECK bool file_write(int fd, const void *data, size_t length);
 /* Syncs the directory that contains `path`. Returns false and sets errno on failure. */
-MUST_CHECK bool file_sync_folder_of(const char *path);
+MUST_CHECK bool file_sync_parent_directory(const char *path);
 /* Replaces a file atomically and durably, with mode 0600. Returns ERR_IO and sets errno on failure. The old content is
  * then intact, unless only the final directory sync failed. */
 MUST_CHECK int file_replace(const char *path, struct text content);

@@ -69,7 +69,7 @@
 #define LIMIT_ROUTES_PER_GROUP_MAX 1000u
 #define LIMIT_REPLICAS_MAX 64u
 /* Earlier program versions tracked for an instance since it last ran. Every assignment includes all of them. */
-#define LIMIT_FORMER_PROGRAMS_MAX 4u
+#define LIMIT_PREVIOUS_PROGRAMS_MAX 4u
 /* Total replicas in a pipeline group. Their placements must fit into one Raft command. */
 #define LIMIT_INSTANCES_PER_GROUP_MAX 10000u
 #define LIMIT_GROUPS_MAX 10000u
@@ -80,8 +80,8 @@
 #define LIMIT_CONNECTOR_PARAMS_MAX 32u
 #define LIMIT_CONNECTOR_PARAM_BYTES_MAX 4096u
 #define LIMIT_LABELS_MAX 32u
-#define LIMIT_HEIRS_MAX 4u /* Workers tracked per instance that may have fetched its state without ever running it. */
-#define LIMIT_UNREACHED_MAX 100u /* Unreachable connectors tracked per worker. */
+#define LIMIT_STATE_RECIPIENTS_MAX 4u /* Workers tracked per instance that may have fetched its state without ever running it. */
+#define LIMIT_UNREACHABLE_CONNECTORS_MAX 100u /* Unreachable connectors tracked per worker. */
 #define LIMIT_CHECKPOINT_BYTES_MAX (11u << 20) /* The base64 encoding must fit into LIMIT_BODY_BATCH_BYTES_MAX. */
 /* Buffered reports for instances that are not yet in the coordinator's state. Further reports are dropped. */
 #define LIMIT_REPORTS_EARLY_MAX 1000u
@@ -92,14 +92,14 @@
 #define LIMIT_REMOVED_WORKERS_MAX 1000u /* Deleted worker incarnations that are retained. */
 /* Inputs that may wait for an unreachable sink while the other sinks continue. Matches Mosquitto's default queue
  * length. */
-#define LIMIT_INPUTS_PASSED_MAX 1000u
+#define LIMIT_SINK_BACKLOG_MAX 1000u
 /* Overlapping topic filters per pipeline and connector. Each needs its own connection. */
-#define LIMIT_CROSSING_FILTERS_MAX 32u
+#define LIMIT_OVERLAPPING_FILTERS_MAX 32u
 /* Stopped pipelines whose epochs a worker retains in order to reject late commands. */
 #define LIMIT_STOPPED_PIPELINES_MAX 1000u
-#define LIMIT_MIGRATION_KEPT_MS (24u * 3600u * 1000u)
+#define LIMIT_MIGRATION_RETENTION_MS (24u * 3600u * 1000u)
 #define LIMIT_IDEMPOTENCY_KEYS_MAX 10000u /* The oldest keys are evicted first. */
-#define LIMIT_IDEMPOTENCY_KEPT_MS (24u * 3600u * 1000u)
+#define LIMIT_IDEMPOTENCY_RETENTION_MS (24u * 3600u * 1000u)
 /* A larger response is regenerated on replay instead of being stored. */
 #define LIMIT_IDEMPOTENCY_BODY_BYTES_MAX (256u << 10)
 /* Total size of stored responses, which are part of every Raft snapshot. */
@@ -148,7 +148,7 @@
 /* ---- event processing ---- */
 #define LIMIT_PAYLOAD_BYTES_MAX (1u << 20)
 #define LIMIT_PAYLOAD_DEPTH_MAX 64u
-#define LIMIT_PAYLOAD_MEMBERS_MAX 1024u
+#define LIMIT_PAYLOAD_FIELDS_MAX 1024u
 #define LIMIT_PAYLOAD_EVENTS_MAX 10000u /* Events in one JSON array payload. */
 #define LIMIT_EXPRESSION_BYTES_MAX (64u << 10) /* Size of a string built by an expression. */
 #define LIMIT_EXPRESSION_ELEMENTS_MAX 10000u
@@ -156,13 +156,13 @@
 #define LIMIT_PARTITIONS_MAX 1000000u /* Partitions, or other keys, per operator. */
 #define LIMIT_STATE_BYTES_MAX (256u << 20) /* State per pipeline, divided equally among its operators. */
 /* Size of a pipeline's serialized state when it is transferred to another worker. */
-#define LIMIT_STATE_WRITTEN_BYTES_MAX (512u << 20)
+#define LIMIT_STATE_SERIALIZED_BYTES_MAX (512u << 20)
 /* Total serialized state that a worker retains for other workers to fetch. The oldest state is evicted first. */
-#define LIMIT_STATES_KEPT_BYTES_MAX (1u << 30)
+#define LIMIT_STATES_RETAINED_BYTES_MAX (1u << 30)
 /* Operators listed in one API response for a pipeline, and in the metrics of one worker. */
 #define LIMIT_OPERATORS_SHOWN_MAX 1000u
 /* Chunk size of a state transfer. It bounds how long the transfer delays other work. */
-#define LIMIT_STATE_PIECE_BYTES (8u << 20)
+#define LIMIT_STATE_CHUNK_BYTES (8u << 20)
 #define LIMIT_WINDOW_EVENTS_MAX 100000u
 /* Results that a single event may produce in a time window, which is the window length divided by its step. */
 #define LIMIT_WINDOW_RESULTS_MAX 10000000
@@ -177,7 +177,7 @@
 /* Total size of the repeated steps in all matches that one event completes. Without this limit, 10,000 matches could
  * hold 1,000 events each. */
 #define LIMIT_MATCH_LOOP_BYTES_MAX (16u << 20)
-#define LIMIT_LOOP_TURNS_MAX 10000u
+#define LIMIT_LOOP_ITERATIONS_MAX 10000u
 #define LIMIT_PROCESS_EVENTS_MAX 10000u /* Events that one `.process` operator may emit per input event. */
 #define LIMIT_EVALUATION_STEPS_MAX 1000000u /* Evaluation steps per stream for each input or timer. */
 #define LIMIT_OUTPUT_BYTES_MAX (16u << 20) /* Total output size caused by one input. */

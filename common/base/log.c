@@ -88,29 +88,29 @@ static size_t fields_to_json(char *out, size_t at, size_t size, const char *fiel
 
 /* Splits "message suffix\tkey=value" at the tab. Returns the pairs and sets *suffix_length to the length of the
  * suffix. */
-static const char *split_rest(const char *fields, size_t *rest_length)
+static const char *split_suffix(const char *fields, size_t *suffix_length)
 {
     const char *tab = strchr(fields, '\t');
-    *rest_length = tab == NULL ? 0 : (size_t)(tab - fields);
+    *suffix_length = tab == NULL ? 0 : (size_t)(tab - fields);
     return tab == NULL ? fields : tab + 1;
 }
 
 static void write_line(enum log_level level, enum event event, const char *all)
 {
     char line[LOG_LINE_BYTES];
-    size_t rest_length;
-    const char *fields = split_rest(all, &rest_length), *blank = rest_length == 0 ? "" : " ";
+    size_t suffix_length;
+    const char *fields = split_suffix(all, &suffix_length), *blank = suffix_length == 0 ? "" : " ";
     char time[CLOCK_RFC3339_BYTES];
     clock_format_rfc3339((int64_t)clock_wall_ms(), time);
     size_t length;
     if (settings.format == LOG_TEXT) {
         length = (size_t)snprintf(line, sizeof line, "%s %s %s %s %s%s%.*s%s%s", time, level_names[level], settings.node,
-                                  events[event].name, events[event].sentence, blank, (int)rest_length, all, fields[0] == '\0' ? "" : " ", fields);
+                                  events[event].name, events[event].sentence, blank, (int)suffix_length, all, fields[0] == '\0' ? "" : " ", fields);
         if (length > sizeof line - 2) length = sizeof line - 2;
     } else {
         length = (size_t)snprintf(line, sizeof line, "{\"ts\":\"%s\",\"level\":\"%s\",\"node\":\"%s\",\"event\":\"%s\",\"msg\":\"%s%s", time,
                                   level_names[level], settings.node, events[event].name, events[event].sentence, blank);
-        length = escape_json(line, length, sizeof line - 4, all, rest_length);
+        length = escape_json(line, length, sizeof line - 4, all, suffix_length);
         line[length++] = '"';
         length = fields_to_json(line, length, sizeof line - 4, fields);
         line[length++] = '}';

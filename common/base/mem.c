@@ -80,16 +80,16 @@ void mem_trim(void)
 }
 
 /* MADV_COLLAPSE ignores the system's transparent huge page setting, so check the setting explicitly. */
-static bool are_huge_pages_wanted(void)
+static bool are_huge_pages_enabled(void)
 {
     char setting[64];
     FILE *file = fopen("/sys/kernel/mm/transparent_hugepage/enabled", "re");
-    bool are_wanted = file != NULL && fgets(setting, sizeof setting, file) != NULL && strstr(setting, "[never]") == NULL;
+    bool are_enabled = file != NULL && fgets(setting, sizeof setting, file) != NULL && strstr(setting, "[never]") == NULL;
     if (file != NULL) (void)fclose(file);
-    return are_wanted;
+    return are_enabled;
 }
 
 void mem_make_huge_page(uintptr_t number)
 {
-    if (are_huge_pages_wanted()) (void)madvise((void *)(number * MEM_HUGE_PAGE_BYTES), MEM_HUGE_PAGE_BYTES, MADV_COLLAPSE);
+    if (are_huge_pages_enabled()) (void)madvise((void *)(number * MEM_HUGE_PAGE_BYTES), MEM_HUGE_PAGE_BYTES, MADV_COLLAPSE);
 }

@@ -15,17 +15,17 @@
 #define BUCKETS_MAX 10
 
 static const double bucket_bounds[2][BUCKETS_MAX] = {
-    [METRIC_BUCKETS_A] = { 0.0001, 0.0005, 0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0 },
-    [METRIC_BUCKETS_B] = { 0.05, 0.1, 0.25, 0.5, 1, 2, 5, 10, 30, 60 },
+    [METRIC_BUCKETS_SHORT] = { 0.0001, 0.0005, 0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0 },
+    [METRIC_BUCKETS_LONG] = { 0.05, 0.1, 0.25, 0.5, 1, 2, 5, 10, 30, 60 },
 };
-static const unsigned bucket_counts[2] = { [METRIC_BUCKETS_A] = 9, [METRIC_BUCKETS_B] = 10 };
+static const unsigned bucket_counts[2] = { [METRIC_BUCKETS_SHORT] = 9, [METRIC_BUCKETS_LONG] = 10 };
 
 struct family;
 
 struct metric { /* Keep this struct small, because a worker has about 24 series per pipeline. */
     uint8_t kind;                           /* enum metric_kind */
     uint8_t buckets;                        /* enum metric_buckets */
-    uint32_t holders;
+    uint32_t references;
     const char *labels; /* Points to this series' key in family->series. */
     struct family *family;
     _Atomic uint64_t count; /* Total from metric_add, or the number of observations in a histogram. */
@@ -106,14 +106,14 @@ struct metric *metrics_histogram(struct metrics *metrics, const char *name, cons
     return metric;
 }
 
-void metric_hold(struct metric *metric)
+void metric_retain(struct metric *metric)
 {
-    metric->holders++;
+    metric->references++;
 }
 
 void metric_release(struct metric *metric)
 {
-    if (--metric->holders > 0) return;
+    if (--metric->references > 0) return;
     (void)map_remove_cstr(&metric->family->series, metric->labels);
     free(metric);
 }

@@ -10,7 +10,7 @@
 enum metric_kind { METRIC_COUNTER, METRIC_GAUGE, METRIC_HISTOGRAM };
 
 /* Histogram bucket sets. SHORT covers 0.1 ms to 1 s, and LONG covers 50 ms to 60 s. */
-enum metric_buckets { METRIC_BUCKETS_A, METRIC_BUCKETS_B };
+enum metric_buckets { METRIC_BUCKETS_SHORT, METRIC_BUCKETS_LONG };
 
 struct metrics; /* The registry. */
 struct metric; /* One series, identified by its name and labels. Owned by the registry. */
@@ -27,7 +27,7 @@ struct metric *metrics_histogram(struct metrics *metrics, const char *name, cons
                                  enum metric_buckets buckets);
 /* Reference counting for a series, which is removed on its last release. This lets an old and a new owner share a
  * series while their lifetimes overlap. */
-void metric_hold(struct metric *metric);
+void metric_retain(struct metric *metric);
 void metric_release(struct metric *metric);
 /* Removes all series called `name`. Used for gauges that are rebuilt on each scrape. */
 void metrics_remove_named(struct metrics *metrics, const char *name);

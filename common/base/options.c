@@ -164,7 +164,7 @@ static int set_from_config(const struct option *option, void *target, const stru
     return 0;
 }
 
-static int set_unset(const struct option *table, size_t count, void *target, const struct option_sources *sources, const bool *seen,
+static int fill_unset_options(const struct option *table, size_t count, void *target, const struct option_sources *sources, const bool *seen,
                      struct text_builder *why)
 {
     for (size_t i = 0; i < count; i++) {
@@ -216,13 +216,13 @@ static int parse_flag(const struct option *table, size_t count, void *target, co
 static int parse_arguments(const struct option *table, size_t count, void *target, const struct option_sources *sources,
                            struct option_rest *rest, bool *seen, struct text_builder *why)
 {
-    bool is_flags_over = false;
+    bool is_after_separator = false;
     for (int i = 0; i < sources->argc; i++) {
         struct text argument = text_of(sources->argv[i]);
-        if (is_flags_over || argument.length < 2 || argument.data[0] != '-') {
+        if (is_after_separator || argument.length < 2 || argument.data[0] != '-') {
             add_positional(rest, sources->argv[i]);
         } else if (text_is(argument, "--")) {
-            is_flags_over = true;
+            is_after_separator = true;
         } else if (text_is(argument, "--help") || text_is(argument, "-h")) {
             rest->is_help = true;
             return 0;
@@ -254,7 +254,7 @@ int options_parse(const struct option *table, size_t count, void *target, const 
     *rest = (struct option_rest){ 0 };
     int rc = parse_arguments(table, count, target, sources, rest, seen, why);
     if (rc == 0 && !rest->is_help) rc = check_config(table, count, sources->config, why);
-    if (rc == 0 && !rest->is_help) rc = set_unset(table, count, target, sources, seen, why);
+    if (rc == 0 && !rest->is_help) rc = fill_unset_options(table, count, target, sources, seen, why);
     free(seen);
     if (rc != 0) {
         options_free(table, count, target);

@@ -4,9 +4,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-void panic_at(const char *file, int line, const char *what)
+void panic_at(const char *file, int line, const char *message)
 {
-    fprintf(stderr, "perun: broken invariant at %s:%d: %s\n", file, line, what);
+    fprintf(stderr, "perun: broken invariant at %s:%d: %s\n", file, line, message);
     fflush(stderr);
     abort();
 }

@@ -28,7 +28,7 @@ static bool read_all(int fd, void *data, size_t length)
 
 /* Closes inherited descriptors and arranges for the child to die with its parent. The parent's sockets and file locks
  * must not outlive the parent. */
-static void leave_alone(int out, pid_t parent)
+static void isolate_child(int out, pid_t parent)
 {
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
     if (getppid() != parent) _exit(1);
@@ -37,21 +37,21 @@ static void leave_alone(int out, pid_t parent)
 }
 
 /* Writes the length and then the content. Uses _exit to skip the parent's exit handlers. */
-static _Noreturn void write_state(process_copy_fn write, void *self, int out)
+static _Noreturn void write_state(forked_child_fn write, void *self, int out)
 {
     struct bytes_buffer content = { 0 };
-    bool is_good = write(self, &content) == 0;
+    bool is_ok = write(self, &content) == 0;
     uint64_t length = content.length;
-    is_good = is_good && file_write(out, &length, sizeof length) && file_write(out, content.data, content.length);
-    _exit(is_good ? 0 : 1);
+    is_ok = is_ok && file_write(out, &length, sizeof length) && file_write(out, content.data, content.length);
+    _exit(is_ok ? 0 : 1);
 }
 
-int process_copy_begin(struct process_copy *copy, process_copy_fn write, void *self)
+int forked_child_start(struct forked_child *child, forked_child_fn write, void *self)
 {
-    return process_copy_begin_with(copy, PROCESS_COPY_BACKGROUND, write, self);
+    return forked_child_start_with(child, FORKED_CHILD_BACKGROUND, write, self);
 }
 
-int process_copy_begin_with(struct process_copy *copy, enum process_copy_priority priority, process_copy_fn write,
+int forked_child_start_with(struct forked_child *child, enum forked_child_priority priority, forked_child_fn write,
                             void *self)
 {
     int ends[2];
@@ -63,8 +63,8 @@ int process_copy_begin_with(struct process_copy *copy, enum process_copy_priorit
     (void)sigprocmask(SIG_BLOCK, &all, &before);
     pid_t process = fork();
     if (process == 0) {
-        leave_alone(ends[1], parent);
-        if (priority == PROCESS_COPY_BACKGROUND) (void)setpriority(PRIO_PROCESS, 0, NICENESS);
+        isolate_child(ends[1], parent);
+        if (priority == FORKED_CHILD_BACKGROUND) (void)setpriority(PRIO_PROCESS, 0, NICENESS);
         write_state(write, self, ends[1]);
     }
     (void)sigprocmask(SIG_SETMASK, &before, NULL);
@@ -73,21 +73,21 @@ int process_copy_begin_with(struct process_copy *copy, enum process_copy_priorit
         (void)close(ends[0]);
         return ERR_FULL;
     }
-    *copy = (struct process_copy){ .process = process, .pipe = ends[0] };
+    *child = (struct forked_child){ .process = process, .pipe = ends[0] };
     return 0;
 }
 
-int process_copy_finish(struct process_copy *copy, struct bytes_buffer *out)
+int forked_child_finish(struct forked_child *child, struct bytes_buffer *out)
 {
     struct bytes_buffer content = { 0 };
     uint64_t length = 0;
-    bool is_good = read_all(copy->pipe, &length, sizeof length) && read_all(copy->pipe, bytes_buffer_reserve(&content, length), length);
-    (void)close(copy->pipe);
+    bool is_ok = read_all(child->pipe, &length, sizeof length) && read_all(child->pipe, bytes_buffer_reserve(&content, length), length);
+    (void)close(child->pipe);
     /* waitpid fails with ECHILD if SIGCHLD is ignored, which is harmless. */
-    while (waitpid(copy->process, NULL, 0) < 0 && errno == EINTR) continue;
-    *copy = (struct process_copy){ 0 };
+    while (waitpid(child->process, NULL, 0) < 0 && errno == EINTR) continue;
+    *child = (struct forked_child){ 0 };
     content.length = length;
-    if (is_good) *out = content;
+    if (is_ok) *out = content;
     else bytes_buffer_free(&content);
-    return is_good ? 0 : ERR_CLOSED;
+    return is_ok ? 0 : ERR_CLOSED;
 }

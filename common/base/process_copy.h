@@ -8,21 +8,21 @@
 #include "common/base/bytes.h"
 #include "common/base/err.h"
 
-struct process_copy { /* Zeroed when no child is running. */
+struct forked_child { /* Zeroed when no child is running. */
     pid_t process;
     int pipe; /* Read end of the pipe. */
 };
 
 /* Runs in the child and appends the result to *out. It may call malloc but must not take any other lock. Returns 0 or
  * an error code. */
-typedef int (*process_copy_fn)(void *self, struct bytes_buffer *out);
+typedef int (*forked_child_fn)(void *self, struct bytes_buffer *out);
 
 /* Forks the child. Call this on the loop thread. Returns ERR_FULL if the process or its pipe cannot be created. */
-MUST_CHECK int process_copy_begin(struct process_copy *copy, process_copy_fn write, void *self);
+MUST_CHECK int forked_child_start(struct forked_child *child, forked_child_fn write, void *self);
 /* forked_child_start runs the child at background priority. A child with a deadline needs normal priority. */
-enum process_copy_priority { PROCESS_COPY_BACKGROUND, PROCESS_COPY_NORMAL };
-MUST_CHECK int process_copy_begin_with(struct process_copy *copy, enum process_copy_priority priority,
-                                       process_copy_fn write, void *self);
+enum forked_child_priority { FORKED_CHILD_BACKGROUND, FORKED_CHILD_NORMAL };
+MUST_CHECK int forked_child_start_with(struct forked_child *child, enum forked_child_priority priority,
+                                       forked_child_fn write, void *self);
 /* Blocks until the whole result is read, and reaps the child. May run on any thread. The caller owns *out. Returns
  * ERR_CLOSED if the child exited without a complete result. */
-MUST_CHECK int process_copy_finish(struct process_copy *copy, struct bytes_buffer *out);
+MUST_CHECK int forked_child_finish(struct forked_child *child, struct bytes_buffer *out);

@@ -8,7 +8,7 @@
 #include <sys/un.h>
 #include <unistd.h>
 
-void service_is_ready(void)
+void service_notify_ready(void)
 {
     static const char ready[] = "READY=1";
     const char *path = getenv("NOTIFY_SOCKET");

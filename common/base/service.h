@@ -2,4 +2,4 @@
 #pragma once
 
 /* Reports that the process is ready to accept requests. */
-void service_is_ready(void);
+void service_notify_ready(void);

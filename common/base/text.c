@@ -128,7 +128,7 @@ bool text_is_utf8(struct text source)
     return true;
 }
 
-__attribute__((noinline)) static bool is_other_text(struct text source)
+__attribute__((noinline)) static bool validate_utf8_slow(struct text source)
 {
     return text_is_utf8(source) && memchr(source.data, '\0', source.length) == NULL;
 }
@@ -141,10 +141,10 @@ bool text_is_utf8_without_nul(struct text source)
     size_t left = source.length;
     for (uint64_t word; left >= sizeof word; left -= sizeof word, at += sizeof word) {
         memcpy(&word, at, sizeof word);
-        if (((word | (word - UINT64_C(0x0101010101010101))) & UINT64_C(0x8080808080808080)) != 0) return is_other_text(source);
+        if (((word | (word - UINT64_C(0x0101010101010101))) & UINT64_C(0x8080808080808080)) != 0) return validate_utf8_slow(source);
     }
     while (left > 0)
-        if ((signed char)at[--left] <= 0) return is_other_text(source);
+        if ((signed char)at[--left] <= 0) return validate_utf8_slow(source);
     return true;
 }
 
@@ -200,11 +200,11 @@ void text_append_cstr(struct text_builder *builder, const char *piece)
 
 void text_append_format_list(struct text_builder *builder, const char *format, va_list args)
 {
-    va_list again;
-    va_copy(again, args);
+    va_list args_copy;
+    va_copy(args_copy, args);
     char *at = text_builder_reserve(builder, FORMATTED_BYTES_EXPECTED);
-    int length = vsnprintf(at, FORMATTED_BYTES_EXPECTED + 1, format, again);
-    va_end(again);
+    int length = vsnprintf(at, FORMATTED_BYTES_EXPECTED + 1, format, args_copy);
+    va_end(args_copy);
     INVARIANT(length >= 0);
     if (length > FORMATTED_BYTES_EXPECTED) vsnprintf(text_builder_reserve(builder, (size_t)length), (size_t)length + 1, format, args);
     builder->length += (size_t)length;
@@ -245,12 +245,12 @@ void text_builder_free(struct text_builder *builder)
     *builder = (struct text_builder){ 0 };
 }
 
-struct text text_escape_json(char room[8], unsigned char byte)
+struct text text_escape_json(char buffer[8], unsigned char byte)
 {
     static const char letters[128] = { ['"'] = '"', ['\\'] = '\\', ['\b'] = 'b', ['\f'] = 'f', ['\n'] = 'n', ['\r'] = 'r', ['\t'] = 't' };
-    room[0] = '\\';
-    room[1] = letters[byte];
-    return text_slice(room, letters[byte] != 0 ? 2 : (size_t)snprintf(room, 8, "\\u%04x", byte));
+    buffer[0] = '\\';
+    buffer[1] = letters[byte];
+    return text_slice(buffer, letters[byte] != 0 ? 2 : (size_t)snprintf(buffer, 8, "\\u%04x", byte));
 }
 
 size_t text_escape_control(struct text source, char escaped[TEXT_ESCAPED_BYTES])

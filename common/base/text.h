@@ -87,7 +87,7 @@ bool text_equal_constant_time(struct text a, struct text b);
 uint64_t text_hash(uint64_t seed, struct text source);
 
 /* Returns the JSON escape for a quote, a backslash or an ASCII control character. The result points into `buffer`. */
-struct text text_escape_json(char room[8], unsigned char byte);
+struct text text_escape_json(char buffer[8], unsigned char byte);
 /* If `source` starts with a non-ASCII control character, writes its JSON escape to `escaped` and returns its length in
  * bytes. Otherwise returns 0. This covers terminal controls, bidirectional controls and invisible characters.
  * Zero-width joiners are exempt, because Persian and Indic scripts need them. */
@@ -116,8 +116,8 @@ char *text_builder_grow(struct text_builder *builder, size_t more_bytes);
 static inline char *text_builder_reserve(struct text_builder *builder, size_t more_bytes)
 {
     /* The strict comparison leaves space for the terminator and fails for a zeroed builder. */
-    bool is_room = more_bytes < builder->capacity - builder->length;
-    return is_room ? builder->data + builder->length : text_builder_grow(builder, more_bytes);
+    bool has_capacity = more_bytes < builder->capacity - builder->length;
+    return has_capacity ? builder->data + builder->length : text_builder_grow(builder, more_bytes);
 }
 static inline void text_append_char(struct text_builder *builder, char piece)
 {

@@ -21,10 +21,10 @@ bool topic_matches(struct text filter, struct text topic)
             t = level_end(t, t_end);
         }
         while (f < f_end && t < t_end && *f == *t && *f != '/') f++, t++;
-        bool filter_goes_on = f < f_end, topic_goes_on = t < t_end;
-        if ((filter_goes_on && *f != '/') || (topic_goes_on && *t != '/')) return false;
-        if (!filter_goes_on) return !topic_goes_on;
-        if (!topic_goes_on) return f_end - f == 2 && f[1] == '#'; /* "a/#" also matches "a". */
+        bool filter_has_more = f < f_end, topic_has_more = t < t_end;
+        if ((filter_has_more && *f != '/') || (topic_has_more && *t != '/')) return false;
+        if (!filter_has_more) return !topic_has_more;
+        if (!topic_has_more) return f_end - f == 2 && f[1] == '#'; /* "a/#" also matches "a". */
         f++, t++;
     }
 }
@@ -40,24 +40,24 @@ static size_t levels_count(struct text filter)
  * earlier level. */
 bool topic_filter_covers(struct text filter, struct text other)
 {
-    bool is_open = filter.length > 0 && filter.data[filter.length - 1] == '#', is_other_open = other.length > 0 && other.data[other.length - 1] == '#';
-    return topic_matches(filter, other) && (!is_other_open || (is_open && levels_count(filter) <= levels_count(other)));
+    bool ends_in_hash = filter.length > 0 && filter.data[filter.length - 1] == '#', other_ends_in_hash = other.length > 0 && other.data[other.length - 1] == '#';
+    return topic_matches(filter, other) && (!other_ends_in_hash || (ends_in_hash && levels_count(filter) <= levels_count(other)));
 }
 
-bool topic_filters_meet(struct text a, struct text b)
+bool topic_filters_overlap(struct text a, struct text b)
 {
-    bool a_goes_on = true, b_goes_on = true;
+    bool a_has_more = true, b_has_more = true;
     for (size_t i = 0; i < a.length && i < b.length && a.data[i] != '+' && a.data[i] != '#' && b.data[i] != '+' && b.data[i] != '#'; i++)
         if (a.data[i] != b.data[i]) return false; /* Fast path, because most pairs differ in their literal prefix. */
     if (text_starts_with(a, "$") != text_starts_with(b, "$")) return false;
-    while (a_goes_on && b_goes_on) {
+    while (a_has_more && b_has_more) {
         struct text left, right;
-        a_goes_on = text_cut(a, '/', &left, &a);
-        b_goes_on = text_cut(b, '/', &right, &b);
+        a_has_more = text_cut(a, '/', &left, &a);
+        b_has_more = text_cut(b, '/', &right, &b);
         if (text_is(left, "#") || text_is(right, "#")) return true;
         if (!text_is(left, "+") && !text_is(right, "+") && !text_equal(left, right)) return false;
     }
-    return a_goes_on == b_goes_on || text_is(a_goes_on ? a : b, "#");
+    return a_has_more == b_has_more || text_is(a_has_more ? a : b, "#");
 }
 
 bool topic_is_valid(struct text topic)

@@ -11,7 +11,7 @@ bool topic_matches(struct text filter, struct text topic);
  * differently, such as "+/#" and "#". */
 bool topic_filter_covers(struct text filter, struct text other);
 /* True if at least one topic matches both filters. */
-bool topic_filters_meet(struct text a, struct text b);
+bool topic_filters_overlap(struct text a, struct text b);
 /* True if `topic` is valid for publishing. It must be 1 to 65,535 bytes of UTF-8 without +, # or NUL. */
 bool topic_is_valid(struct text topic);
 /* True if `filter` is valid for subscribing. It must have 1 to 65,535 bytes and no NUL. Wildcards must fill a whole

@@ -13,20 +13,20 @@ static const struct {
                 { "wss://", URL_WEBSOCKET, true, 443 },  { "mqtt://", URL_MQTT, false, 1883 }, { "mqtts://", URL_MQTT, true, 8883 },
                 { "tcp://", URL_MQTT, false, 1883 },     { "ssl://", URL_MQTT, true, 8883 } };
 
-static int refuse(const char **why, const char *what)
+static int refuse(const char **why, const char *message)
 {
-    if (why != NULL) *why = what;
+    if (why != NULL) *why = message;
     return ERR_INVALID;
 }
 static int refuse_scheme(const char **why, unsigned kinds)
 {
     static const struct {
         unsigned kinds;
-        const char *what;
+        const char *message;
     } texts[] = { { URL_HTTP, "must begin with http:// or https://" }, { URL_WEBSOCKET, "must begin with ws:// or wss://" },
                   { URL_MQTT | URL_WEBSOCKET, "must begin with mqtt://, mqtts://, ws:// or wss://" } };
     for (size_t i = 0; i < ARRAY_COUNT(texts); i++)
-        if (texts[i].kinds == kinds) return refuse(why, texts[i].what);
+        if (texts[i].kinds == kinds) return refuse(why, texts[i].message);
     return refuse(why, "has an unsupported scheme");
 }
 
@@ -34,8 +34,8 @@ static bool read_scheme(struct url *url, struct text *rest, unsigned kinds)
 {
     for (size_t i = 0; i < ARRAY_COUNT(schemes); i++) {
         size_t length = strlen(schemes[i].prefix);
-        bool is_this = rest->length >= length && text_equal_ignore_case(text_slice(rest->data, length), text_of(schemes[i].prefix));
-        if (!is_this || (schemes[i].kind & kinds) == 0) continue;
+        bool is_match = rest->length >= length && text_equal_ignore_case(text_slice(rest->data, length), text_of(schemes[i].prefix));
+        if (!is_match || (schemes[i].kind & kinds) == 0) continue;
         *rest = text_slice(rest->data + length, rest->length - length);
         url->is_tls = schemes[i].is_tls;
         url->kind = schemes[i].kind;

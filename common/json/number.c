@@ -44,8 +44,8 @@ struct decimal { /* Represents significant digits * 10^exponent. */
     int64_t exponent;
     bool is_negative;
     bool is_integer; /* The number has no fraction and no exponent. */
-    char kept[DIGITS_MAX + 1]; /* The significant digits as characters, for the strtod fallback. */
-    bool has_more; /* A nonzero digit beyond DIGITS_MAX was dropped. */
+    char digit_chars[DIGITS_MAX + 1]; /* The significant digits as characters, for the strtod fallback. */
+    bool is_truncated; /* A nonzero digit beyond DIGITS_MAX was dropped. */
 };
 
 static void decimal_push(struct decimal *d, char digit, bool is_fraction)
@@ -56,10 +56,10 @@ static void decimal_push(struct decimal *d, char digit, bool is_fraction)
     }
     if (d->digits < 19) d->mantissa = d->mantissa * 10 + (uint64_t)(digit - '0');
     if (d->digits < DIGITS_MAX) {
-        d->kept[d->digits++] = digit;
+        d->digit_chars[d->digits++] = digit;
         d->exponent -= is_fraction;
     } else {
-        d->has_more |= digit != '0';
+        d->is_truncated |= digit != '0';
         d->exponent += !is_fraction;
     }
 }
@@ -80,7 +80,7 @@ static void decimal_parse(struct decimal *d, struct text source)
     d->mantissa = 0;
     d->digits = 0;
     d->exponent = 0;
-    d->has_more = false;
+    d->is_truncated = false;
     d->is_integer = true;
     d->is_negative = *at == '-';
     if (d->is_negative) at++;
@@ -105,10 +105,10 @@ static double decimal_by_strtod(struct decimal *d)
 {
     char copy[DIGITS_MAX + 32];
     size_t length = (size_t)d->digits;
-    memcpy(copy, d->kept, length);
+    memcpy(copy, d->digit_chars, length);
     /* Append a sticky digit in place of the dropped digits, so that ties round correctly. */
-    if (d->has_more) copy[length++] = '1';
-    int64_t exponent = d->exponent - d->has_more;
+    if (d->is_truncated) copy[length++] = '1';
+    int64_t exponent = d->exponent - d->is_truncated;
     snprintf(copy + length, sizeof copy - length, "e%lld", (long long)exponent);
     return strtod(copy, NULL);
 }
@@ -132,12 +132,12 @@ static double round_wide(uint128 exact, int exponent)
     int bits = high != 0 ? 128 - __builtin_clzll(high) : 64 - __builtin_clzll((uint64_t)exact);
     int dropped = bits - 53;
     uint128 rest = exact & (((uint128)1 << dropped) - 1), half = (uint128)1 << (dropped - 1);
-    uint64_t kept = (uint64_t)(exact >> dropped);
-    kept += rest > half || (rest == half && (kept & 1) != 0);
+    uint64_t mantissa = (uint64_t)(exact >> dropped);
+    mantissa += rest > half || (rest == half && (mantissa & 1) != 0);
     uint64_t power_bits = (uint64_t)(1023 + dropped + exponent) << 52;
     double power;
     memcpy(&power, &power_bits, sizeof power);
-    return (double)kept * power; /* Both factors and their product are exact. */
+    return (double)mantissa * power; /* Both factors and their product are exact. */
 }
 
 /* Returns mantissa * 10^exponent, correctly rounded. The exponent must be from -27 to 27, because 5^27 is the largest
@@ -158,9 +158,9 @@ __attribute__((noinline)) static struct number parse_long(struct text source)
     decimal_parse(&d, source);
     if (decimal_is_int(&d)) return int_of(d.is_negative, d.mantissa);
     double value;
-    bool is_near = d.exponent >= -NUMBER_POWER_OF_FIVE_MAX && d.exponent <= NUMBER_POWER_OF_FIVE_MAX;
+    bool has_small_exponent = d.exponent >= -NUMBER_POWER_OF_FIVE_MAX && d.exponent <= NUMBER_POWER_OF_FIVE_MAX;
     if (d.digits == 0) value = 0;
-    else if (d.digits <= 19 && is_near) value = scale_exactly(d.mantissa, (int)d.exponent);
+    else if (d.digits <= 19 && has_small_exponent) value = scale_exactly(d.mantissa, (int)d.exponent);
     else value = decimal_by_strtod(&d);
     if (!isfinite(value)) return (struct number){ .kind = NUMBER_OVERFLOW };
     return float_of(d.is_negative, value);

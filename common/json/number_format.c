@@ -35,9 +35,9 @@ static inline uint64_t split_digits(uint32_t value)
 
 /* Writes the result of split_digits without leading zeros, but with at least `min_digits` digits. Returns the number of
  * digits. Always overwrites eight bytes. */
-static inline size_t write_first_digits(char *out, uint64_t digits, unsigned kept)
+static inline size_t write_first_digits(char *out, uint64_t digits, unsigned min_digits)
 {
-    unsigned zeros = (unsigned)__builtin_ctzll(digits | UINT64_C(1) << 8 * (8 - kept)) / 8;
+    unsigned zeros = (unsigned)__builtin_ctzll(digits | UINT64_C(1) << 8 * (8 - min_digits)) / 8;
     digits = (digits | NUMBER_EVERY_BYTE * '0') >> 8 * zeros;
     memcpy(out, &digits, sizeof digits);
     return sizeof digits - zeros;
@@ -86,7 +86,7 @@ static uint64_t scale_down(uint64_t factor, uint64_t power, int shift)
 /* Finds the shortest decimal for the positive value c * 2^q. Returns false if the value is outside the range of the
  * integer method. Variable names follow the Schubfach paper: vb is 4 * value / 10^k, vbl and vbr bound the rounding
  * interval, s and t are the adjacent integers, and sp10 and tp10 are the adjacent multiples of ten. */
-static bool find_exactly(struct decimal *d, double value)
+static bool shortest_by_schubfach(struct decimal *d, double value)
 {
     uint64_t bits;
     memcpy(&bits, &value, sizeof bits);
@@ -135,7 +135,7 @@ static void digits_increment(char *text)
     }
 }
 
-__attribute__((noinline)) static struct decimal search(double value)
+__attribute__((noinline)) static struct decimal shortest_by_search(double value)
 {
     char text[40];
     for (int precision = 0; precision <= 16; precision++) {
@@ -224,10 +224,10 @@ static size_t write_short(char *out, double value)
 __attribute__((noinline)) static size_t write_any(char *out, double magnitude)
 {
     struct decimal d = { 0 };
-    bool is_found = find_exactly(&d, magnitude);
+    bool is_found = shortest_by_schubfach(&d, magnitude);
     size_t length = is_found ? write_long(out, d) : 0;
     if (length > 0) return length;
-    return write_decimal(out, is_found || magnitude == 0 ? d : search(magnitude), magnitude == 0 || (magnitude >= 1e-5 && magnitude < 1e16));
+    return write_decimal(out, is_found || magnitude == 0 ? d : shortest_by_search(magnitude), magnitude == 0 || (magnitude >= 1e-5 && magnitude < 1e16));
 }
 
 size_t number_format_f64(double value, char out[NUMBER_TEXT_BYTES])
@@ -252,7 +252,7 @@ bool number_is_shortest(struct text source)
     if (end - at > 16) return false; /* Allow at most 15 digits and a decimal point. */
     const char *first = at;
     size_t length = (size_t)(end - at);
-    if (length <= NUMBER_SHORT_DIGITS && number_others_than_digits(number_load_digits(at, length)) == 0) return !(is_negative && *first == '0');
+    if (length <= NUMBER_SHORT_DIGITS && number_non_digits(number_load_digits(at, length)) == 0) return !(is_negative && *first == '0');
     while (at < end && (unsigned)*at - '0' < 10) at++;
     if (at == end) return end - first <= 15 && !(is_negative && *first == '0');
     if (*at != '.') return false;

@@ -37,7 +37,7 @@ static inline uint64_t number_load_digits(const char *at, size_t length)
 
 /* Given the result of number_load_digits, returns the top bit of each byte that is not a digit. All bytes are below
  * 0x80, so the addition cannot carry between bytes. */
-static inline uint64_t number_others_than_digits(uint64_t digits)
+static inline uint64_t number_non_digits(uint64_t digits)
 {
     return (digits + NUMBER_EVERY_BYTE * (0x80 - 10)) & NUMBER_EVERY_BYTE * 0x80;
 }
@@ -59,13 +59,13 @@ static inline bool number_read_short(struct text source, struct number_short *ou
     size_t length = source.length - is_negative;
     if (UNLIKELY(length > NUMBER_SHORT_DIGITS)) return false;
     uint64_t digits = number_load_digits(source.data + is_negative, length);
-    uint64_t others = number_others_than_digits(digits);
+    uint64_t non_digits = number_non_digits(digits);
     out->is_negative = is_negative;
     out->decimals = 0;
-    if (others != 0) {
-        unsigned top = (unsigned)__builtin_ctzll(others); /* Index of the top bit of the first non-digit byte. */
+    if (non_digits != 0) {
+        unsigned top = (unsigned)__builtin_ctzll(non_digits); /* Index of the top bit of the first non-digit byte. */
         uint64_t point = (uint64_t)('.' ^ '0') << (top - 7), before = digits & ((UINT64_C(1) << (top - 7)) - 1);
-        if (UNLIKELY((others & (others - 1)) != 0 || (digits & UINT64_C(0xff) << (top - 7)) != point)) return false;
+        if (UNLIKELY((non_digits & (non_digits - 1)) != 0 || (digits & UINT64_C(0xff) << (top - 7)) != point)) return false;
         /* Remove the decimal point by shifting the integer digits over it. */
         digits = digits - point - before + (before << 8);
         out->decimals = (63 - top) / 8;
@@ -84,7 +84,7 @@ static inline bool number_read_digits(struct text source, uint64_t *out)
     memcpy(&last, source.data + before, sizeof last);
     last ^= NUMBER_EVERY_BYTE * '0';
     uint64_t first = number_load_digits(source.data, before);
-    if ((number_others_than_digits(first) | number_others_than_digits(last)) != 0) return false;
+    if ((number_non_digits(first) | number_non_digits(last)) != 0) return false;
     *out = number_join_digits(first) * UINT64_C(100000000) + number_join_digits(last);
     return true;
 }

@@ -86,7 +86,7 @@ uint32_t scan_keys_count(const struct scan_keys *keys)
     return keys->count + keys->paths_count;
 }
 
-static uint32_t find_slowly(const struct scan_keys *keys, const struct scan_value *key)
+static uint32_t find_linear(const struct scan_keys *keys, const struct scan_value *key)
 {
     for (uint32_t i = 0; i < keys->count; i++)
         if (scan_text_equal(key, keys->names[i])) return i;
@@ -122,16 +122,16 @@ static uint32_t find_escaped(const struct scan_keys *keys, const struct scan_val
 {
     char name[ESCAPED_PER_BYTE * LIMIT_VPL_IDENTIFIER_BYTES_MAX];
     if (key->text.length > (size_t)ESCAPED_PER_BYTE * keys->name_bytes_max) return UINT32_MAX;
-    if (key->text.length > sizeof name) return find_slowly(keys, key);
+    if (key->text.length > sizeof name) return find_linear(keys, key);
     size_t length = scan_unescape(key->text, name);
-    return length == 0 ? find_slowly(keys, key) : find_hashed(keys, text_slice(name, length));
+    return length == 0 ? find_linear(keys, key) : find_hashed(keys, text_slice(name, length));
 }
 
 static uint32_t find_key(const struct scan_keys *keys, const struct scan_value *key)
 {
     if (keys->count == 0) return UINT32_MAX;
     if (key->kind == SCAN_ESCAPED) return find_escaped(keys, key);
-    if (key->text.length == 0) return find_slowly(keys, key);
+    if (key->text.length == 0) return find_linear(keys, key);
     return keys->count <= KEYS_COMPARED_MAX ? find_among_few(keys, &key->text) : find_hashed(keys, key->text);
 }
 
@@ -146,7 +146,7 @@ static uint64_t bytes_zero(uint64_t word)
 }
 
 /* Sets the top bit of the lowest byte that is a quote, backslash or control character. */
-static uint64_t word_stops(uint64_t word)
+static uint64_t bytes_special(uint64_t word)
 {
     uint64_t control = (word - EVERY_BYTE * 0x20) & ~word & TOP_BITS;
     return control | bytes_zero(word ^ EVERY_BYTE * '"') | bytes_zero(word ^ EVERY_BYTE * '\\');
@@ -173,7 +173,7 @@ static const char *skip_plain(const char *at, const char *end)
     }
 #endif
     while (end - at >= 8) {
-        uint64_t stops = word_stops(load_word(at));
+        uint64_t stops = bytes_special(load_word(at));
         if (stops != 0) return at + (__builtin_ctzll(stops) >> 3);
         at += 8;
     }
@@ -222,26 +222,26 @@ bool scan_is_string(const char *at, const char *quote, bool *has_escapes)
     return true;
 }
 
-static inline const char *skip_blanks(const char *at, const char *end)
+static inline const char *skip_whitespace(const char *at, const char *end)
 {
     while (at < end && (unsigned char)*at <= ' ' && (*at == ' ' || *at == '\n' || *at == '\t' || *at == '\r')) at++;
     return at;
 }
 
 /* ---- Strict parser ---- */
-struct strict {
+struct parser {
     const char *at;
     const char *end;
     enum scan_status status; /* The first error, or SCAN_OK. */
 };
 
-static bool fail(struct strict *s, enum scan_status status)
+static bool fail(struct parser *s, enum scan_status status)
 {
     s->status = status;
     return false;
 }
 
-static bool read_word(struct strict *s, const char *word, size_t length, enum scan_kind kind, struct scan_value *out)
+static bool read_literal(struct parser *s, const char *word, size_t length, enum scan_kind kind, struct scan_value *out)
 {
     if ((size_t)(s->end - s->at) < length || memcmp(s->at, word, length) != 0) return fail(s, SCAN_MALFORMED);
     *out = (struct scan_value){ .text = text_slice(s->at, length), .kind = kind };
@@ -249,19 +249,19 @@ static bool read_word(struct strict *s, const char *word, size_t length, enum sc
     return true;
 }
 
-static bool read_scalar(struct strict *s, struct scan_value *out)
+static bool read_scalar(struct parser *s, struct scan_value *out)
 {
     if (s->at == s->end) return fail(s, SCAN_MALFORMED);
     switch (*s->at) {
     case '"': {
-        const char *behind = read_string(s->at + 1, s->end, out);
-        if (behind == NULL) return fail(s, SCAN_MALFORMED);
-        s->at = behind;
+        const char *after = read_string(s->at + 1, s->end, out);
+        if (after == NULL) return fail(s, SCAN_MALFORMED);
+        s->at = after;
         return true;
     }
-    case 'n': return read_word(s, "null", 4, SCAN_NULL, out);
-    case 't': return read_word(s, "true", 4, SCAN_TRUE, out);
-    case 'f': return read_word(s, "false", 5, SCAN_FALSE, out);
+    case 'n': return read_literal(s, "null", 4, SCAN_NULL, out);
+    case 't': return read_literal(s, "true", 4, SCAN_TRUE, out);
+    case 'f': return read_literal(s, "false", 5, SCAN_FALSE, out);
     default: break;
     }
     size_t length = number_length(s->at, s->end);
@@ -272,29 +272,29 @@ static bool read_scalar(struct strict *s, struct scan_value *out)
 }
 
 /* Reads a field name and its colon. The caller must skip leading whitespace. */
-static bool read_key(struct strict *s, struct scan_value *key)
+static bool read_key(struct parser *s, struct scan_value *key)
 {
     if (s->at == s->end || *s->at != '"') return fail(s, SCAN_MALFORMED);
     const char *at = read_string(s->at + 1, s->end, key);
     if (at == NULL) return fail(s, SCAN_MALFORMED);
-    if (at < s->end && *at != ':') at = skip_blanks(at, s->end);
+    if (at < s->end && *at != ':') at = skip_whitespace(at, s->end);
     if (at == s->end || *at != ':') return fail(s, SCAN_MALFORMED);
-    s->at = skip_blanks(at + 1, s->end);
+    s->at = skip_whitespace(at + 1, s->end);
     return true;
 }
 
 /* Consumes the closing brackets after a value, then the comma and, in an object, the next key. Returns false on error
  * or when the outermost container has ended (*depth is 0). */
-static bool close_containers(struct strict *s, uint64_t *objects, uint32_t *depth)
+static bool close_containers(struct parser *s, uint64_t *objects, uint32_t *depth)
 {
     struct scan_value key;
     for (;;) {
-        s->at = skip_blanks(s->at, s->end);
+        s->at = skip_whitespace(s->at, s->end);
         if (s->at == s->end) return fail(s, SCAN_MALFORMED);
         bool is_object = *objects & 1;
         char c = *s->at++;
         if (c == ',') {
-            s->at = skip_blanks(s->at, s->end);
+            s->at = skip_whitespace(s->at, s->end);
             return !is_object || read_key(s, &key);
         }
         if (c != (is_object ? '}' : ']')) return fail(s, SCAN_MALFORMED);
@@ -305,7 +305,7 @@ static bool close_containers(struct strict *s, uint64_t *objects, uint32_t *dept
 
 /* Consumes consecutive opening brackets. Returns true if a scalar must follow, and false on error or at an empty
  * container. */
-static bool open_containers(struct strict *s, uint64_t *objects, uint32_t *depth, uint32_t depth_max, bool *is_empty)
+static bool open_containers(struct parser *s, uint64_t *objects, uint32_t *depth, uint32_t depth_max, bool *is_empty)
 {
     struct scan_value key;
     *is_empty = false;
@@ -314,7 +314,7 @@ static bool open_containers(struct strict *s, uint64_t *objects, uint32_t *depth
         if (*depth == depth_max) return fail(s, SCAN_TOO_DEEP);
         *objects = *objects << 1 | is_object;
         (*depth)++;
-        s->at = skip_blanks(s->at + 1, s->end);
+        s->at = skip_whitespace(s->at + 1, s->end);
         *is_empty = s->at < s->end && *s->at == (is_object ? '}' : ']');
         if (*is_empty) return false;
         if (is_object && !read_key(s, &key)) return false;
@@ -322,7 +322,7 @@ static bool open_containers(struct strict *s, uint64_t *objects, uint32_t *depth
     return true;
 }
 
-static bool read_container(struct strict *s, uint32_t depth_max, struct scan_value *out)
+static bool read_container(struct parser *s, uint32_t depth_max, struct scan_value *out)
 {
     const char *start = s->at;
     uint64_t objects = 0;
@@ -343,7 +343,7 @@ static bool read_container(struct strict *s, uint32_t depth_max, struct scan_val
 
 /* Reads the value at s->at, allowing `depth_max` levels of nesting. The limit is at most 64, because the nesting stack
  * is one 64-bit word. */
-static inline bool read_value(struct strict *s, uint32_t depth_max, struct scan_value *out)
+static inline bool read_value(struct parser *s, uint32_t depth_max, struct scan_value *out)
 {
     bool is_container = s->at < s->end && (*s->at == '{' || *s->at == '[');
     return is_container ? read_container(s, depth_max, out) : read_scalar(s, out);
@@ -370,12 +370,12 @@ static enum scan_status check_bytes(struct text source)
 
 enum scan_status scan_document(struct text source, struct scan_value *out)
 {
-    struct strict s = { .at = source.data, .end = source.data + source.length, .status = check_bytes(source) };
+    struct parser s = { .at = source.data, .end = source.data + source.length, .status = check_bytes(source) };
     if (s.status != SCAN_OK) return s.status;
-    s.at = skip_blanks(s.at, s.end);
+    s.at = skip_whitespace(s.at, s.end);
     struct scan_value value;
     if (!read_value(&s, LIMIT_PAYLOAD_DEPTH_MAX, &value)) return s.status;
-    if (skip_blanks(s.at, s.end) != s.end) return SCAN_MALFORMED;
+    if (skip_whitespace(s.at, s.end) != s.end) return SCAN_MALFORMED;
     *out = value;
     return SCAN_OK;
 }
@@ -390,26 +390,26 @@ struct top_level { /* The top-level fields that determine the event type and whe
     bool has_others;
 };
 
-static void top_level_note(struct top_level *top, const struct scan_value *key, const struct scan_value *value)
+static void top_level_record(struct top_level *top, const struct scan_value *key, const struct scan_value *value)
 {
-    struct scan_value *place = NULL;
+    struct scan_value *slot = NULL;
     if (key->kind == SCAN_STRING) {
         const char *name = key->text.data;
         switch (key->text.length) {
         case 4:
-            if (memcmp(name, "type", 4) == 0) place = &top->type;
-            else if (memcmp(name, "data", 4) == 0) place = &top->data;
+            if (memcmp(name, "type", 4) == 0) slot = &top->type;
+            else if (memcmp(name, "data", 4) == 0) slot = &top->data;
             break;
-        case 9: if (memcmp(name, "timestamp", 9) == 0) place = &top->timestamp; break;
-        case 10: if (memcmp(name, "event_type", 10) == 0) place = &top->event_type; break;
+        case 9: if (memcmp(name, "timestamp", 9) == 0) slot = &top->timestamp; break;
+        case 10: if (memcmp(name, "event_type", 10) == 0) slot = &top->event_type; break;
         default: break;
         }
     } else {
-        place = scan_text_equal(key, TEXT("event_type")) ? &top->event_type : scan_text_equal(key, TEXT("type")) ? &top->type
+        slot = scan_text_equal(key, TEXT("event_type")) ? &top->event_type : scan_text_equal(key, TEXT("type")) ? &top->type
               : scan_text_equal(key, TEXT("data")) ? &top->data : scan_text_equal(key, TEXT("timestamp")) ? &top->timestamp : NULL;
     }
-    if (place == NULL) top->has_others = true;
-    else *place = *value;
+    if (slot == NULL) top->has_others = true;
+    else *slot = *value;
 }
 
 static bool is_name(const struct scan_value *value)
@@ -418,21 +418,21 @@ static bool is_name(const struct scan_value *value)
 }
 
 /* Reads the fields of the outermost object, starting after its opening brace. */
-static bool read_members(struct strict *s, const struct scan_keys *keys, struct top_level *top, struct scan_value *values)
+static bool read_members(struct parser *s, const struct scan_keys *keys, struct top_level *top, struct scan_value *values)
 {
-    s->at = skip_blanks(s->at, s->end);
+    s->at = skip_whitespace(s->at, s->end);
     if (s->at < s->end && *s->at == '}') return true;
     for (;;) {
         struct scan_value key, value;
         if (!read_key(s, &key) || !read_value(s, LIMIT_PAYLOAD_DEPTH_MAX - 1, &value)) return false;
-        if (++top->members > LIMIT_PAYLOAD_MEMBERS_MAX) return fail(s, SCAN_TOO_LARGE);
-        top_level_note(top, &key, &value);
+        if (++top->members > LIMIT_PAYLOAD_FIELDS_MAX) return fail(s, SCAN_TOO_LARGE);
+        top_level_record(top, &key, &value);
         uint32_t index = find_key(keys, &key);
         if (index != UINT32_MAX) values[index] = value;
-        if (s->at < s->end && *s->at != ',' && *s->at != '}') s->at = skip_blanks(s->at, s->end);
+        if (s->at < s->end && *s->at != ',' && *s->at != '}') s->at = skip_whitespace(s->at, s->end);
         if (s->at == s->end || (*s->at != ',' && *s->at != '}')) return fail(s, SCAN_MALFORMED);
         if (*s->at == '}') return true;
-        s->at = skip_blanks(s->at + 1, s->end);
+        s->at = skip_whitespace(s->at + 1, s->end);
     }
 }
 
@@ -452,7 +452,7 @@ static enum scan_status read_envelope(const struct scan_keys *keys, const struct
     struct scan_cursor cursor = scan_cursor_of(event->body);
     struct scan_value key, value;
     for (uint32_t members = 1; scan_next_member(&cursor, &key, &value); members++) {
-        if (members > LIMIT_PAYLOAD_MEMBERS_MAX) return SCAN_TOO_LARGE;
+        if (members > LIMIT_PAYLOAD_FIELDS_MAX) return SCAN_TOO_LARGE;
         if (scan_text_equal(&key, TEXT("timestamp"))) event->timestamp.kind = SCAN_MISSING;
         uint32_t index = find_key(keys, &key);
         if (index != UINT32_MAX) values[index] = value;
@@ -466,7 +466,7 @@ static enum scan_status read_envelope(const struct scan_keys *keys, const struct
 
 /* Classifies a payload that is not an object. Returns SCAN_NOT_OBJECT for other valid JSON, and otherwise the parse
  * error. */
-static enum scan_status check_no_object(struct text payload)
+static enum scan_status classify_non_object(struct text payload)
 {
     struct scan_value value;
     enum scan_status status = scan_document(payload, &value);
@@ -476,10 +476,10 @@ static enum scan_status check_no_object(struct text payload)
 static enum scan_status read_object(const struct scan_keys *keys, struct text source, struct top_level *top, struct text *body,
                                     struct scan_value *values)
 {
-    struct strict s = { .at = source.data, .end = source.data + source.length, .status = check_bytes(source) };
+    struct parser s = { .at = source.data, .end = source.data + source.length, .status = check_bytes(source) };
     if (s.status != SCAN_OK) return s.status;
-    s.at = skip_blanks(s.at, s.end);
-    if (s.at == s.end || *s.at != '{') return check_no_object(source);
+    s.at = skip_whitespace(s.at, s.end);
+    if (s.at == s.end || *s.at != '{') return classify_non_object(source);
     const char *start = s.at++;
     top->event_type.kind = top->type.kind = top->data.kind = top->timestamp.kind = SCAN_MISSING;
     top->members = 0;
@@ -487,12 +487,12 @@ static enum scan_status read_object(const struct scan_keys *keys, struct text so
     clear_values(keys, values);
     if (!read_members(&s, keys, top, values)) return s.status;
     s.at++;
-    if (skip_blanks(s.at, s.end) != s.end) return SCAN_MALFORMED;
+    if (skip_whitespace(s.at, s.end) != s.end) return SCAN_MALFORMED;
     *body = text_slice(start, (size_t)(s.at - start));
     return SCAN_OK;
 }
 
-static bool is_empty_text(const struct scan_value *value)
+static bool is_empty_string(const struct scan_value *value)
 {
     return (value->kind == SCAN_STRING || value->kind == SCAN_ESCAPED) && value->text.length == 0;
 }
@@ -516,13 +516,13 @@ enum scan_status scan_event_strictly(const struct scan_keys *keys, struct text p
     return read_event(keys, payload, &names, event, values);
 }
 
-enum scan_status scan_event_anew(struct scan_keys *keys, struct text payload, struct scan_event *event, struct scan_value *values)
+enum scan_status scan_event_slow(struct scan_keys *keys, struct text payload, struct scan_event *event, struct scan_value *values)
 {
     struct top_level names;
     enum scan_status status = read_event(keys, payload, &names, event, values);
     /* Do not cache the shape if a type field is an empty string. A later message with the same shape could have a
      * non-empty string there, which would change its event type. */
-    if (status != SCAN_OK || is_empty_text(&names.event_type) || is_empty_text(&names.type) || !shapes_may_learn(keys->reader.shapes)) return status;
+    if (status != SCAN_OK || is_empty_string(&names.event_type) || is_empty_string(&names.type) || !shapes_may_learn(keys->reader.shapes)) return status;
     for (uint32_t i = 0; i < keys->paths_count; i++)
         values[keys->count + i] = scan_path(&values[keys->paths[i].field], keys->paths[i].segments, keys->paths[i].segments_count);
     shapes_learn(keys->reader.shapes, payload, event, values);

@@ -3,7 +3,7 @@
 #include "common/base/utf8.h"
 #include "common/json/scan.h"
 
-static const char *skip_blanks(const char *at, const char *end)
+static const char *skip_whitespace(const char *at, const char *end)
 {
     while (at < end && (*at == ' ' || *at == '\n' || *at == '\t' || *at == '\r')) at++;
     return at;
@@ -16,10 +16,10 @@ static const char *string_end(const char *at, const char *end, bool *has_escapes
     for (;; at++) {
         const char *quote = memchr(at, '"', (size_t)(end - at));
         if (quote == NULL) return end; /* Cannot happen for validated input, but stay within bounds anyway. */
-        const char *back = memchr(at, '\\', (size_t)(quote - at));
-        if (back == NULL) return quote;
+        const char *backslash = memchr(at, '\\', (size_t)(quote - at));
+        if (backslash == NULL) return quote;
         *has_escapes = true;
-        at = back + 1;
+        at = backslash + 1;
         if (at >= end) return end;
     }
 }
@@ -67,8 +67,8 @@ struct scan_cursor scan_cursor_of(struct text container)
 
 static const char *cursor_start(const struct scan_cursor *cursor)
 {
-    const char *at = skip_blanks(cursor->at, cursor->end);
-    if (at < cursor->end && *at == ',') at = skip_blanks(at + 1, cursor->end);
+    const char *at = skip_whitespace(cursor->at, cursor->end);
+    if (at < cursor->end && *at == ',') at = skip_whitespace(at + 1, cursor->end);
     return at;
 }
 
@@ -84,8 +84,8 @@ bool scan_next_member(struct scan_cursor *cursor, struct scan_value *key, struct
 {
     const char *at = read_value(cursor_start(cursor), cursor->end, key);
     if (at == NULL) return false;
-    at = skip_blanks(at, cursor->end);
-    at = read_value(skip_blanks(at + 1, cursor->end), cursor->end, value);
+    at = skip_whitespace(at, cursor->end);
+    at = read_value(skip_whitespace(at + 1, cursor->end), cursor->end, value);
     if (at == NULL) return false;
     cursor->at = at;
     return true;

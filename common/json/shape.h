@@ -22,20 +22,20 @@
 
 #include "common/json/scan.h"
 
-#define SHAPE_GUESS_MAX 64u /* Maximum length in bytes of a segment that can have a pattern. */
+#define SHAPE_PATTERN_BYTES_MAX 64u /* Maximum length in bytes of a segment that can have a pattern. */
 #define SHAPE_BYTES_MIN 32u /* Minimum message length. A full vector must fit in the message. */
-#define SHAPE_STEPS_MAX 128u
-#define SHAPE_MARKS_MAX (SHAPE_STEPS_MAX + 1) /* Includes the start and the end of the message. */
+#define SHAPE_SEGMENTS_MAX 128u
+#define SHAPE_BOUNDARIES_MAX (SHAPE_SEGMENTS_MAX + 1) /* Includes the start and the end of the message. */
 /* Extra array entries, because the limit on boundaries is only checked after each 64-byte block. */
-#define SHAPE_MARKS_ROOM 64u
-#define SHAPE_GUESSES 8u /* Patterns cached per segment. Must be a power of two. */
+#define SHAPE_BOUNDARIES_SLACK 64u
+#define SHAPE_PATTERNS 8u /* Patterns cached per segment. Must be a power of two. */
 
 /* ---- Segments and byte patterns ---- */
 enum shape_scalar {
     SHAPE_STRING, /* The quotes belong to the segment's prefix and suffix. */
     SHAPE_NUMBER,
-    SHAPE_WORD, /* true, false or null. */
-    SHAPE_NOTHING, /* The segment has only fixed bytes. */
+    SHAPE_LITERAL, /* true, false or null. */
+    SHAPE_NO_SCALAR, /* The segment has only fixed bytes. */
 };
 
 /* A pattern gives the allowed range of each byte in a segment, from low[i] to low[i] + range[i]. A segment whose bytes
@@ -43,38 +43,38 @@ enum shape_scalar {
 #define SHAPE_SPAN 32u /* The ranges for this many bytes fill one cache line. Most segments are shorter. */
 struct shape_span {
     unsigned char low[SHAPE_SPAN];
-    unsigned char more[SHAPE_SPAN];
+    unsigned char range[SHAPE_SPAN];
 };
-struct shape_guess {
-    struct shape_span spans[SHAPE_GUESS_MAX / SHAPE_SPAN];
+struct shape_pattern {
+    struct shape_span spans[SHAPE_PATTERN_BYTES_MAX / SHAPE_SPAN];
 };
 
-struct shape_step { /* The part of a message between two boundaries: a fixed prefix, a scalar and a fixed suffix. */
+struct shape_segment { /* The part of a message between two boundaries: a fixed prefix, a scalar and a fixed suffix. */
     /* Segment length for each cached pattern. The low bits of the length select the slot. */
-    uint8_t lengths[SHAPE_GUESSES];
-    const char *glue; /* Fixed bytes before the scalar. Owned by the shape. */
-    const char *tail; /* Fixed bytes after the scalar. Owned by the shape. */
-    uint32_t glue_length;
-    uint32_t tail_length;
+    uint8_t lengths[SHAPE_PATTERNS];
+    const char *prefix; /* Fixed bytes before the scalar. Owned by the shape. */
+    const char *suffix; /* Fixed bytes after the scalar. Owned by the shape. */
+    uint32_t prefix_length;
+    uint32_t suffix_length;
     uint32_t missed_at; /* Sequence number of the last message that matched no pattern. */
     uint8_t scalar; /* An enum shape_scalar value. */
     uint8_t credit; /* Decreases with frequent misses. Pattern caching is suspended at 0. */
-    uint8_t unused[26]; /* Aligns the patterns to a cache line. */
-    struct shape_guess guesses[SHAPE_GUESSES];
+    uint8_t padding[26]; /* Aligns the patterns to a cache line. */
+    struct shape_pattern patterns[SHAPE_PATTERNS];
 };
 
 /* 32 zero bytes followed by 32 0xff bytes. A load at an offset gives a mask that hides the first bytes of a vector. */
-extern const uint64_t shape_counted[2 * SHAPE_SPAN / 8];
+extern const uint64_t shape_skip_mask[2 * SHAPE_SPAN / 8];
 /* Clears the segment's cached patterns. */
-void shape_guess_none(struct shape_step *step);
+void shape_patterns_clear(struct shape_segment *segment);
 /* Caches a pattern for the valid segment at `at`, which matched no existing pattern. `message` is the message's
  * sequence number. */
-void shape_guess_learn(struct shape_step *step, uint32_t message, const char *at, size_t length);
+void shape_pattern_learn(struct shape_segment *segment, uint32_t message, const char *at, size_t length);
 
 /* ---- Matching state for one message ---- */
 struct shape_walk {
     struct text source;
-    uint32_t *marks; /* Offsets of the segment boundaries: 0, each comma, and the message length. */
+    uint32_t *boundaries; /* Offsets of the segment boundaries: 0, each comma, and the message length. */
     uint32_t number; /* Sequence number of the message. */
     bool has_escapes; /* Set during matching if any string may contain escapes. */
     /* The last message checked had a comma inside a string, so the next message is split with quote tracking from the
@@ -83,15 +83,15 @@ struct shape_walk {
 };
 
 /* ---- Shapes ---- */
-struct shape_place { /* A byte position in a message: boundaries[boundary] + offset, modulo 2^32. */
-    uint32_t mark;
+struct shape_position { /* A byte position in a message: boundaries[boundary] + offset, modulo 2^32. */
+    uint32_t boundary;
     uint32_t offset;
 };
 
 /* Describes where to find one extracted value in a message that matches the shape. */
 struct shape_capture {
-    struct shape_place from;
-    struct shape_place to;
+    struct shape_position from;
+    struct shape_position to;
     uint32_t value; /* Index into the caller's array of values. */
     /* An enum scan_kind value. SCAN_TRUE also covers false and null, and SCAN_STRING also covers SCAN_ESCAPED. */
     uint8_t kind;
@@ -99,12 +99,12 @@ struct shape_capture {
 
 struct shape {
     /* The prefixes and suffixes of all segments. The shape owns its buffers and reuses them when it is replaced. */
-    char *glue;
-    size_t glue_capacity;
+    char *fixed_bytes;
+    size_t fixed_bytes_capacity;
     void *memory; /* Owned allocation that holds the segments, with padding for cache line alignment. */
-    uint32_t steps_capacity;
-    struct shape_step *steps;
-    uint32_t steps_count; /* One less than the number of boundaries. */
+    uint32_t segments_capacity;
+    struct shape_segment *segments;
+    uint32_t segments_count; /* One less than the number of boundaries. */
     struct shape_capture body;
     struct shape_capture type;
     struct shape_capture timestamp;
@@ -116,7 +116,7 @@ struct shape {
 
 /* Builds *shape from a message and the strict parser's results for it (*event and `values`). Returns false and leaves
  * *shape unchanged if the boundaries are wrong, which escaped quotes can cause. */
-bool shape_learn(struct shape *shape, struct text source, const uint32_t *marks, uint32_t marks_count, const struct scan_event *event,
+bool shape_learn(struct shape *shape, struct text source, const uint32_t *boundaries, uint32_t boundaries_count, const struct scan_event *event,
                  const struct scan_value *values, uint32_t values_count);
 void shape_free(struct shape *shape);
 
@@ -127,12 +127,12 @@ struct shape_vectors {
     bool (*find)(struct shapes *shapes, struct text source, struct scan_event *event, struct scan_value *values);
     /* Checks the message against a shape's segments, whose count must match the message. May update their cached
      * patterns. */
-    bool (*walk)(struct shape_walk *walk, struct shape_step *steps);
+    bool (*walk)(struct shape_walk *walk, struct shape_segment *segments);
 };
 #define SHAPE_VECTORS 2u
 extern const struct shape_vectors shape_vectors_portable, shape_vectors_avx2;
 /* Stores the implementations that this CPU supports in `out`, fastest first, and returns their count. */
-uint32_t shape_vectors_here(const struct shape_vectors *out[SHAPE_VECTORS]);
+uint32_t shape_vectors_supported(const struct shape_vectors *out[SHAPE_VECTORS]);
 
 /* ---- Shape cache (one per reader) ---- */
 #define SHAPES_MAX 12u /* Number of message layouts cached per input. */
@@ -144,7 +144,7 @@ struct shapes {
     struct shape *hot; /* The most recently matched shape, or NULL. */
     uint32_t values_count;
     uint32_t pause; /* Number of upcoming messages that bypass the cache. */
-    uint32_t marks_count; /* Number of boundaries in the current message, or 0 if it bypassed the cache. */
+    uint32_t boundaries_count; /* Number of boundaries in the current message, or 0 if it bypassed the cache. */
     int32_t credit;
     uint32_t count;
     uint32_t oldest; /* Selects the next shape to evict, modulo SHAPES_MAX. */
@@ -152,7 +152,7 @@ struct shapes {
     /* Matching state for the current message. The cache owns the boundaries array and allocates it on first use. */
     struct shape_walk walk;
 };
-void shapes_make_marks(struct shapes *shapes);
+void shapes_alloc_boundaries(struct shapes *shapes);
 
 /* Creates a cache that extracts `values_count` values per message. Pass NULL for `vectors` to use the fastest
  * implementation. Free the cache with shapes_free. */

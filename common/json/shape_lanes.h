@@ -57,7 +57,7 @@ static inline struct block last_block(struct text source, uint32_t left)
 
 /* Appends `at` plus the index of each set bit to `out` and returns the new end. Writes four entries at a time, even
  * past the end, because most blocks have at most four commas. */
-static inline uint32_t *put_marks(uint32_t *out, uint32_t at, uint64_t bits)
+static inline uint32_t *put_boundaries(uint32_t *out, uint32_t at, uint64_t bits)
 {
     uint32_t *end = out + __builtin_popcountll(bits);
     do {
@@ -81,30 +81,30 @@ static inline uint64_t mask_of(size_t length)
     return length < 64 ? (UINT64_C(1) << length) - 1 : UINT64_MAX;
 }
 
-static inline bool is_plain_string(const struct shape_walk *w, const char *begin, const char *behind)
+static inline bool is_plain_string(const struct shape_walk *w, const char *begin, const char *end)
 {
-    uint64_t beyond_ascii = 0;
-    if (behind - begin < LANES) {
+    uint64_t non_ascii = 0;
+    if (end - begin < LANES) {
         uint32_t skipped = overlap(w, begin);
         lanes_vector v = lanes_load(begin - skipped);
-        uint64_t counted = mask_of((size_t)(behind - begin)) << skipped;
-        if ((lanes_stops(v) & counted) != 0) return false;
-        beyond_ascii = lanes_high(v) & counted;
+        uint64_t mask = mask_of((size_t)(end - begin)) << skipped;
+        if ((lanes_stops(v) & mask) != 0) return false;
+        non_ascii = lanes_high(v) & mask;
     } else {
-        lanes_vector last = lanes_load(behind - LANES);
+        lanes_vector last = lanes_load(end - LANES);
         uint64_t stops = lanes_stops(last);
-        beyond_ascii = lanes_high(last);
-        for (const char *at = begin; at < behind - LANES; at += LANES) {
+        non_ascii = lanes_high(last);
+        for (const char *at = begin; at < end - LANES; at += LANES) {
             stops |= lanes_stops(lanes_load(at));
-            beyond_ascii |= lanes_high(lanes_load(at));
+            non_ascii |= lanes_high(lanes_load(at));
         }
         if (stops != 0) return false;
     }
-    return beyond_ascii == 0 || text_is_utf8(text_slice(begin, (size_t)(behind - begin)));
+    return non_ascii == 0 || text_is_utf8(text_slice(begin, (size_t)(end - begin)));
 }
 
 /* Returns a mask of the non-digit bytes in [at, at + length). The length is at most LANES. */
-static inline uint64_t others_than_digits(const struct shape_walk *w, const char *at, size_t length)
+static inline uint64_t non_digit_mask(const struct shape_walk *w, const char *at, size_t length)
 {
     uint32_t skipped = overlap(w, at);
     return ~(lanes_digits(lanes_load(at - skipped)) >> skipped) & mask_of(length);

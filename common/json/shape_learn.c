@@ -6,19 +6,19 @@
 #include "common/json/number.h"
 #include "common/json/shape.h"
 
-#define LINE_BYTES 64u
+#define CACHE_LINE_BYTES 64u
 
 struct part { /* Layout of one segment of the sample message. */
     enum shape_scalar scalar;
-    uint32_t glue_length; /* Bytes before the scalar. */
-    uint32_t tail_length; /* Bytes after the scalar. */
+    uint32_t prefix_length; /* Bytes before the scalar. */
+    uint32_t suffix_length; /* Bytes after the scalar. */
 };
 
 struct learner {
     struct text sample;
-    const uint32_t *marks;
+    const uint32_t *boundaries;
     uint32_t count; /* Number of entries in `parts`. */
-    struct part parts[SHAPE_STEPS_MAX];
+    struct part parts[SHAPE_SEGMENTS_MAX];
 };
 
 /* ---- Segments ---- */
@@ -28,56 +28,56 @@ static const char *closing_quote(const char *at) /* The input must be valid JSON
     return at;
 }
 
-static bool is_name(const char *behind, const char *end)
+static bool is_followed_by_colon(const char *after, const char *end)
 {
-    while (behind < end && (*behind == ' ' || *behind == '\t' || *behind == '\n' || *behind == '\r')) behind++;
-    return behind < end && *behind == ':';
+    while (after < end && (*after == ' ' || *after == '\t' || *after == '\n' || *after == '\r')) after++;
+    return after < end && *after == ':';
 }
 
 struct token {
     enum shape_scalar scalar;
     const char *from; /* Start of the scalar, excluding a string's quote. */
     const char *to;
-    const char *behind;
+    const char *after;
 };
 
 static void read_token(const char *at, const char *end, struct token *out) /* The input must be valid JSON. */
 {
     char c = *at;
-    *out = (struct token){ .scalar = SHAPE_NOTHING, .from = at, .behind = at + 1 };
+    *out = (struct token){ .scalar = SHAPE_NO_SCALAR, .from = at, .after = at + 1 };
     if (c == '"') {
         out->to = closing_quote(at + 1);
-        out->behind = out->to + 1;
-        if (is_name(out->behind, end)) return;
+        out->after = out->to + 1;
+        if (is_followed_by_colon(out->after, end)) return;
         out->scalar = SHAPE_STRING;
         out->from = at + 1;
         return;
     }
     if (c == '-' || (c >= '0' && c <= '9')) {
         out->scalar = SHAPE_NUMBER;
-        out->behind = at + number_length(at, end);
+        out->after = at + number_length(at, end);
     } else if (c == 't' || c == 'n' || c == 'f') {
-        out->scalar = SHAPE_WORD;
-        out->behind = at + (c == 'f' ? 5 : 4);
+        out->scalar = SHAPE_LITERAL;
+        out->after = at + (c == 'f' ? 5 : 4);
     }
-    out->to = out->behind;
+    out->to = out->after;
 }
 
 /* Determines the layout of one segment. Returns false if it contains several scalars or an incomplete token, which
  * happens when escaped quotes caused a wrong split. */
 static bool learn_part(struct learner *l, uint32_t index)
 {
-    const char *begin = l->sample.data + l->marks[index], *end = l->sample.data + l->marks[index + 1];
+    const char *begin = l->sample.data + l->boundaries[index], *end = l->sample.data + l->boundaries[index + 1];
     struct part *part = &l->parts[index];
-    *part = (struct part){ .scalar = SHAPE_NOTHING, .glue_length = (uint32_t)(end - begin) };
+    *part = (struct part){ .scalar = SHAPE_NO_SCALAR, .prefix_length = (uint32_t)(end - begin) };
     for (const char *at = begin; at < end;) {
         struct token token;
         read_token(at, l->sample.data + l->sample.length, &token);
-        if (token.behind > end) return false;
-        at = token.behind;
-        if (token.scalar == SHAPE_NOTHING) continue;
-        if (part->scalar != SHAPE_NOTHING) return false;
-        *part = (struct part){ .scalar = token.scalar, .glue_length = (uint32_t)(token.from - begin), .tail_length = (uint32_t)(end - token.to) };
+        if (token.after > end) return false;
+        at = token.after;
+        if (token.scalar == SHAPE_NO_SCALAR) continue;
+        if (part->scalar != SHAPE_NO_SCALAR) return false;
+        *part = (struct part){ .scalar = token.scalar, .prefix_length = (uint32_t)(token.from - begin), .suffix_length = (uint32_t)(end - token.to) };
     }
     return true;
 }
@@ -85,19 +85,19 @@ static bool learn_part(struct learner *l, uint32_t index)
 /* ---- Value positions ---- */
 /* A position up to the start of the segment's scalar is stored relative to the previous boundary. A later position is
  * stored relative to the next boundary. */
-static struct shape_place place_of_start(const struct learner *l, const char *at)
+static struct shape_position start_position(const struct learner *l, const char *at)
 {
-    uint32_t place = (uint32_t)(at - l->sample.data), mark = 0;
-    while (l->marks[mark + 1] <= place) mark++;
-    if (place > l->marks[mark] + l->parts[mark].glue_length) mark++;
-    return (struct shape_place){ .mark = mark, .offset = place - l->marks[mark] };
+    uint32_t position = (uint32_t)(at - l->sample.data), boundary = 0;
+    while (l->boundaries[boundary + 1] <= position) boundary++;
+    if (position > l->boundaries[boundary] + l->parts[boundary].prefix_length) boundary++;
+    return (struct shape_position){ .boundary = boundary, .offset = position - l->boundaries[boundary] };
 }
 
-static struct shape_place place_of_end(const struct learner *l, const char *at)
+static struct shape_position end_position(const struct learner *l, const char *at)
 {
-    uint32_t place = (uint32_t)(at - l->sample.data), mark = 0;
-    while (l->marks[mark] < place) mark++;
-    return (struct shape_place){ .mark = mark, .offset = place - l->marks[mark] };
+    uint32_t position = (uint32_t)(at - l->sample.data), boundary = 0;
+    while (l->boundaries[boundary] < position) boundary++;
+    return (struct shape_position){ .boundary = boundary, .offset = position - l->boundaries[boundary] };
 }
 
 static struct shape_capture capture_of(const struct learner *l, uint32_t value, const struct scan_value *found)
@@ -105,50 +105,50 @@ static struct shape_capture capture_of(const struct learner *l, uint32_t value, 
     if (found->kind == SCAN_MISSING) return (struct shape_capture){ .kind = SCAN_MISSING };
     enum scan_kind kind = found->kind == SCAN_NULL || found->kind == SCAN_FALSE ? SCAN_TRUE : found->kind == SCAN_ESCAPED ? SCAN_STRING : found->kind;
     return (struct shape_capture){ .value = value, .kind = (uint8_t)kind,
-                                   .from = place_of_start(l, found->text.data), .to = place_of_end(l, found->text.data + found->text.length) };
+                                   .from = start_position(l, found->text.data), .to = end_position(l, found->text.data + found->text.length) };
 }
 
 /* ---- Building the shape ---- */
-static void make_room(struct shape *shape, size_t glue_bytes, uint32_t steps_count, uint32_t values_count)
+static void reserve_buffers(struct shape *shape, size_t fixed_length, uint32_t segments_count, uint32_t values_count)
 {
     if (shape->values == NULL) shape->values = mem_zalloc_array(values_count + 1, sizeof *shape->values);
-    if (shape->glue_capacity < glue_bytes) {
-        shape->glue_capacity = glue_bytes;
-        shape->glue = mem_realloc_array(shape->glue, shape->glue_capacity, 1);
+    if (shape->fixed_bytes_capacity < fixed_length) {
+        shape->fixed_bytes_capacity = fixed_length;
+        shape->fixed_bytes = mem_realloc_array(shape->fixed_bytes, shape->fixed_bytes_capacity, 1);
     }
-    if (shape->steps_capacity >= steps_count) return;
-    shape->steps_capacity = steps_count;
-    shape->memory = mem_realloc_array(shape->memory, steps_count + 1, sizeof *shape->steps);
-    shape->steps = (struct shape_step *)(((uintptr_t)shape->memory + LINE_BYTES) / LINE_BYTES * LINE_BYTES);
+    if (shape->segments_capacity >= segments_count) return;
+    shape->segments_capacity = segments_count;
+    shape->memory = mem_realloc_array(shape->memory, segments_count + 1, sizeof *shape->segments);
+    shape->segments = (struct shape_segment *)(((uintptr_t)shape->memory + CACHE_LINE_BYTES) / CACHE_LINE_BYTES * CACHE_LINE_BYTES);
 }
 
 static const char *put(char **at, const char *bytes, size_t length)
 {
-    char *place = *at;
-    memcpy(place, bytes, length);
+    char *position = *at;
+    memcpy(position, bytes, length);
     *at += length;
-    return place;
+    return position;
 }
 
-static void keep_steps(const struct learner *l, struct shape *shape)
+static void store_segments(const struct learner *l, struct shape *shape)
 {
-    char *at = shape->glue;
-    shape->steps_count = l->count;
+    char *at = shape->fixed_bytes;
+    shape->segments_count = l->count;
     for (uint32_t i = 0; i < l->count; i++) {
         const struct part *part = &l->parts[i];
-        const char *begin = l->sample.data + l->marks[i], *end = l->sample.data + l->marks[i + 1];
-        struct shape_step *step = &shape->steps[i];
-        step->glue = put(&at, begin, part->glue_length);
-        step->tail = put(&at, end - part->tail_length, part->tail_length);
-        step->glue_length = part->glue_length;
-        step->tail_length = part->tail_length;
-        step->scalar = (uint8_t)part->scalar;
-        step->missed_at = 0;
-        shape_guess_none(step);
+        const char *begin = l->sample.data + l->boundaries[i], *end = l->sample.data + l->boundaries[i + 1];
+        struct shape_segment *segment = &shape->segments[i];
+        segment->prefix = put(&at, begin, part->prefix_length);
+        segment->suffix = put(&at, end - part->suffix_length, part->suffix_length);
+        segment->prefix_length = part->prefix_length;
+        segment->suffix_length = part->suffix_length;
+        segment->scalar = (uint8_t)part->scalar;
+        segment->missed_at = 0;
+        shape_patterns_clear(segment);
     }
 }
 
-static void keep_captures(const struct learner *l, struct shape *shape, const struct scan_event *event, const struct scan_value *values,
+static void store_captures(const struct learner *l, struct shape *shape, const struct scan_event *event, const struct scan_value *values,
                           uint32_t values_count)
 {
     struct scan_value body = { .kind = SCAN_OBJECT, .text = event->body };
@@ -164,25 +164,25 @@ static void keep_captures(const struct learner *l, struct shape *shape, const st
 
 void shape_free(struct shape *shape)
 {
-    free(shape->glue);
+    free(shape->fixed_bytes);
     free(shape->memory);
     free(shape->values);
 }
 
-bool shape_learn(struct shape *shape, struct text source, const uint32_t *marks, uint32_t marks_count, const struct scan_event *event,
+bool shape_learn(struct shape *shape, struct text source, const uint32_t *boundaries, uint32_t boundaries_count, const struct scan_event *event,
                  const struct scan_value *values, uint32_t values_count)
 {
     struct learner l;
-    size_t glue_bytes = 0;
+    size_t fixed_length = 0;
     l.sample = source;
-    l.marks = marks;
-    l.count = marks_count - 1;
+    l.boundaries = boundaries;
+    l.count = boundaries_count - 1;
     for (uint32_t i = 0; i < l.count; i++) {
         if (!learn_part(&l, i)) return false;
-        glue_bytes += l.parts[i].glue_length + l.parts[i].tail_length;
+        fixed_length += l.parts[i].prefix_length + l.parts[i].suffix_length;
     }
-    make_room(shape, glue_bytes, l.count, values_count);
-    keep_steps(&l, shape);
-    keep_captures(&l, shape, event, values, values_count);
+    reserve_buffers(shape, fixed_length, l.count, values_count);
+    store_segments(&l, shape);
+    store_captures(&l, shape, event, values, values_count);
     return true;
 }

@@ -48,20 +48,20 @@ static inline uint64_t lanes_commas(__m256i v)
 }
 
 /* Returns a vector that is zero for each byte within its allowed range. */
-static inline __m256i misfits(const char *at, const char *span)
+static inline __m256i mismatches(const char *at, const char *span)
 {
     return _mm256_subs_epu8(_mm256_sub_epi8(lanes_load(at), lanes_load(span)), lanes_load(span + SHAPE_SPAN));
 }
 
-static inline bool span_fits(const char *at, const struct shape_span *span)
+static inline bool span_matches(const char *at, const struct shape_span *span)
 {
-    __m256i v = misfits(at, (const char *)span);
+    __m256i v = mismatches(at, (const char *)span);
     return _mm256_testz_si256(v, v) != 0;
 }
 
-static inline bool span_fits_behind(const char *at, const struct shape_span *span, size_t skipped)
+static inline bool span_matches_tail(const char *at, const struct shape_span *span, size_t skipped)
 {
-    return _mm256_testz_si256(misfits(at, (const char *)span - skipped), lanes_load((const char *)shape_counted + SHAPE_SPAN - skipped)) != 0;
+    return _mm256_testz_si256(mismatches(at, (const char *)span - skipped), lanes_load((const char *)shape_skip_mask + SHAPE_SPAN - skipped)) != 0;
 }
 
 static inline uint32_t bits_first(uint64_t bits)

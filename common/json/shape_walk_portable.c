@@ -64,18 +64,18 @@ static inline uint64_t lanes_commas(uint64_t v)
 }
 
 /* Written as a simple byte loop so that the compiler can vectorize it. */
-static inline bool span_fits(const char *at, const struct shape_span *span)
+static inline bool span_matches(const char *at, const struct shape_span *span)
 {
-    unsigned char misfits = 0;
-    for (uint32_t i = 0; i < SHAPE_SPAN; i++) misfits |= (unsigned char)((unsigned char)(at[i] - span->low[i]) > span->more[i]);
-    return misfits == 0;
+    unsigned char mismatches = 0;
+    for (uint32_t i = 0; i < SHAPE_SPAN; i++) mismatches |= (unsigned char)((unsigned char)(at[i] - span->low[i]) > span->range[i]);
+    return mismatches == 0;
 }
 
-static inline bool span_fits_behind(const char *at, const struct shape_span *span, size_t skipped)
+static inline bool span_matches_tail(const char *at, const struct shape_span *span, size_t skipped)
 {
-    unsigned char misfits = 0;
-    for (size_t i = skipped; i < SHAPE_SPAN; i++) misfits |= (unsigned char)((unsigned char)(at[i] - span->low[i - skipped]) > span->more[i - skipped]);
-    return misfits == 0;
+    unsigned char mismatches = 0;
+    for (size_t i = skipped; i < SHAPE_SPAN; i++) mismatches |= (unsigned char)((unsigned char)(at[i] - span->low[i - skipped]) > span->range[i - skipped]);
+    return mismatches == 0;
 }
 
 static inline uint32_t bits_first(uint64_t bits)

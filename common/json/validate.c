@@ -10,7 +10,7 @@
 #include "common/json/number.h"
 #include "common/json/scan.h"
 
-#define KEYS_FEW 12u /* Objects with up to this many keys are checked pairwise, without sorting. */
+#define KEYS_PAIRWISE_MAX 12u /* Objects with up to this many keys are checked pairwise, without sorting. */
 
 struct key {
     struct text decoded; /* Points into the source, or into the arena if the key has escapes. */
@@ -50,7 +50,7 @@ static int fail(struct validator *v, const char *message)
     return fail_at(v, v->at, ERR_PARSE, v->at == v->end ? "unexpected end of input" : message);
 }
 
-static void skip_blanks(struct validator *v)
+static void skip_whitespace(struct validator *v)
 {
     while (v->at < v->end && (*v->at == ' ' || *v->at == '\n' || *v->at == '\t' || *v->at == '\r')) v->at++;
 }
@@ -149,7 +149,7 @@ static void keys_push(struct validator *v, struct key key)
 /* Reads a key and its colon. */
 static int read_key(struct validator *v)
 {
-    skip_blanks(v);
+    skip_whitespace(v);
     if (peek(v) != '"') return fail(v, "expected a key in double quotes");
     const char *quote = v->at;
     bool has_escapes;
@@ -157,7 +157,7 @@ static int read_key(struct validator *v)
     if (rc != 0) return rc;
     struct text content = text_slice(quote + 1, (size_t)(v->at - quote) - 2);
     keys_push(v, (struct key){ .decoded = has_escapes ? decode(v, content) : content, .at = quote });
-    skip_blanks(v);
+    skip_whitespace(v);
     if (peek(v) != ':') return fail(v, "expected ':'");
     v->at++;
     return 0;
@@ -172,9 +172,9 @@ static int compare_keys(const void *a, const void *b)
 }
 
 /* Fast path for small objects. Returns true if there are few keys and all are distinct. */
-static bool are_few_and_different(const struct key *keys, size_t count)
+static bool is_small_and_distinct(const struct key *keys, size_t count)
 {
-    if (count > KEYS_FEW) return false;
+    if (count > KEYS_PAIRWISE_MAX) return false;
     for (size_t i = 1; i < count; i++)
         for (size_t k = 0; k < i; k++)
             if (keys[i].decoded.length == keys[k].decoded.length && text_equal(keys[i].decoded, keys[k].decoded)) return false;
@@ -184,14 +184,14 @@ static bool are_few_and_different(const struct key *keys, size_t count)
 /* Reports the first duplicate key in source order, if any. */
 static int check_keys(struct validator *v, struct key *keys, size_t count)
 {
-    const char *repeated_at = NULL;
-    if (are_few_and_different(keys, count)) return 0;
+    const char *duplicate_at = NULL;
+    if (is_small_and_distinct(keys, count)) return 0;
     qsort(keys, count, sizeof *keys, compare_keys);
     for (size_t i = 1; i < count; i++) {
         if (!text_equal(keys[i - 1].decoded, keys[i].decoded)) continue;
-        if (repeated_at == NULL || keys[i].at < repeated_at) repeated_at = keys[i].at;
+        if (duplicate_at == NULL || keys[i].at < duplicate_at) duplicate_at = keys[i].at;
     }
-    return repeated_at == NULL ? 0 : fail_at(v, repeated_at, ERR_EXISTS, "duplicate key");
+    return duplicate_at == NULL ? 0 : fail_at(v, duplicate_at, ERR_EXISTS, "duplicate key");
 }
 
 /* ---- Values ---- */
@@ -229,7 +229,7 @@ static int read_number(struct validator *v)
     return number.kind == NUMBER_OVERFLOW ? fail_at(v, begin, ERR_PARSE, "number out of range") : 0;
 }
 
-static int read_word(struct validator *v, const char *word)
+static int read_literal(struct validator *v, const char *word)
 {
     if (!text_starts_with(text_slice(v->at, (size_t)(v->end - v->at)), word)) return fail(v, "expected a value");
     v->at += strlen(word);
@@ -258,15 +258,15 @@ static int close_container(struct validator *v)
 static int read_value(struct validator *v)
 {
     bool has_escapes;
-    skip_blanks(v);
+    skip_whitespace(v);
     if (v->nodes++ == v->nodes_max) return fail_at(v, v->at, ERR_TOO_BIG, "too many values");
     switch (peek(v)) {
     case '{': return open_container(v, '}');
     case '[': return open_container(v, ']');
     case '"': return read_string(v, &has_escapes);
-    case 't': return read_word(v, "true");
-    case 'f': return read_word(v, "false");
-    case 'n': return read_word(v, "null");
+    case 't': return read_literal(v, "true");
+    case 'f': return read_literal(v, "false");
+    case 'n': return read_literal(v, "null");
     case '-': case '0': case '1': case '2': case '3': case '4': case '5': case '6': case '7': case '8': case '9':
         return read_number(v);
     default: return fail(v, "expected a value");
@@ -275,15 +275,15 @@ static int read_value(struct validator *v)
 
 /* Consumes the closing brackets after a value. If another value follows, sets *has_next and consumes the comma and any
  * key. */
-static int read_after_value(struct validator *v, bool *is_next)
+static int read_after_value(struct validator *v, bool *has_next)
 {
-    *is_next = false;
+    *has_next = false;
     while (v->depth > 0) {
         char closer = v->stack[v->depth - 1].closer;
-        skip_blanks(v);
+        skip_whitespace(v);
         if (peek(v) == ',') {
             v->at++;
-            *is_next = true;
+            *has_next = true;
             return closer == '}' ? read_key(v) : 0;
         }
         if (peek(v) != closer) return fail(v, closer == '}' ? "expected ',' or '}'" : "expected ',' or ']'");
@@ -294,29 +294,29 @@ static int read_after_value(struct validator *v, bool *is_next)
 }
 
 /* Advances to the next value after a scalar or an opening bracket. Clears *has_next at the end of the document. */
-static int read_next(struct validator *v, uint32_t depth_before, bool *is_next)
+static int read_next(struct validator *v, uint32_t depth_before, bool *has_next)
 {
     if (v->depth > depth_before) {
         char closer = v->stack[v->depth - 1].closer;
-        skip_blanks(v);
-        *is_next = true;
+        skip_whitespace(v);
+        *has_next = true;
         if (peek(v) != closer) return closer == '}' ? read_key(v) : 0;
         int rc = close_container(v);
         if (rc != 0) return rc;
     }
-    return read_after_value(v, is_next);
+    return read_after_value(v, has_next);
 }
 
 static int read_document(struct validator *v)
 {
-    bool is_next = true;
-    while (is_next) {
+    bool has_next = true;
+    while (has_next) {
         uint32_t depth_before = v->depth;
         int rc = read_value(v);
-        if (rc == 0) rc = read_next(v, depth_before, &is_next);
+        if (rc == 0) rc = read_next(v, depth_before, &has_next);
         if (rc != 0) return rc;
     }
-    skip_blanks(v);
+    skip_whitespace(v);
     return v->at == v->end ? 0 : fail(v, "unexpected text after the value");
 }
 

@@ -37,11 +37,11 @@ static struct text next_number(struct text *rest)
 
 /* Saves the original spelling of numbers that would not round-trip. cJSON stores only doubles, so 7.0 would become 7
  * and 2^53 + 1 would be rounded. */
-static void keep_numbers(cJSON *node, struct text *rest)
+static void preserve_number_text(cJSON *node, struct text *rest)
 {
     for (; node != NULL; node = node->next) {
         if (!cJSON_IsNumber(node)) {
-            keep_numbers(node->child, rest);
+            preserve_number_text(node->child, rest);
             continue;
         }
         struct text number = next_number(rest);
@@ -55,12 +55,12 @@ int json_parse_bounded(struct json **out, struct text source, uint32_t nodes_max
     if (rc != 0) return rc;
     cJSON *root = cJSON_ParseWithLength(source.data, source.length);
     INVARIANT(root != NULL); /* The input is valid, so cJSON can only fail by running out of memory. */
-    keep_numbers(root, &source);
+    preserve_number_text(root, &source);
     *out = (struct json *)(void *)root;
     return 0;
 }
 
-int json_parse_written(struct json **out, struct text source)
+int json_parse_trusted(struct json **out, struct text source)
 {
     cJSON *root = cJSON_ParseWithLength(source.data, source.length);
     *out = (struct json *)(void *)root;
@@ -83,7 +83,7 @@ enum json_kind json_kind(const struct json *value)
     const cJSON *node = node_of(value);
     if (cJSON_IsBool(node)) return JSON_BOOL;
     if (cJSON_IsNumber(node)) return JSON_NUMBER;
-    if (cJSON_IsString(node)) return JSON_TEXT;
+    if (cJSON_IsString(node)) return JSON_STRING;
     if (cJSON_IsArray(node)) return JSON_ARRAY;
     if (cJSON_IsObject(node)) return JSON_OBJECT;
     return JSON_NULL;
@@ -132,7 +132,7 @@ static int expect_kind(const struct json *value, enum json_kind kind)
 
 int json_as_text(const struct json *value, struct text *out)
 {
-    int rc = expect_kind(value, JSON_TEXT);
+    int rc = expect_kind(value, JSON_STRING);
     if (rc == 0) *out = text_of(node_of(value)->valuestring);
     return rc;
 }
@@ -170,7 +170,7 @@ int json_as_number_text(const struct json *value, struct text *out)
 
 int json_as_u64(const struct json *value, uint64_t *out)
 {
-    if (json_is(value, JSON_TEXT)) return text_as_u64(text_of(node_of(value)->valuestring), UINT64_MAX, out);
+    if (json_is(value, JSON_STRING)) return text_as_u64(text_of(node_of(value)->valuestring), UINT64_MAX, out);
     double number;
     int rc = json_as_f64(value, &number);
     if (rc != 0) return rc;
@@ -191,7 +191,7 @@ static int text_as_i64(struct text digits, int64_t *out)
 
 int json_as_i64(const struct json *value, int64_t *out)
 {
-    if (json_is(value, JSON_TEXT)) return text_as_i64(text_of(node_of(value)->valuestring), out);
+    if (json_is(value, JSON_STRING)) return text_as_i64(text_of(node_of(value)->valuestring), out);
     double number;
     int rc = json_as_f64(value, &number);
     if (rc != 0) return rc;
@@ -203,7 +203,7 @@ int json_as_i64(const struct json *value, int64_t *out)
 const char *json_text_or(const struct json *object, const char *key, const char *fallback)
 {
     const struct json *member = json_get(object, key);
-    return json_is(member, JSON_TEXT) ? node_of(member)->valuestring : fallback;
+    return json_is(member, JSON_STRING) ? node_of(member)->valuestring : fallback;
 }
 
 uint64_t json_u64_or(const struct json *object, const char *key, uint64_t fallback)
@@ -269,7 +269,7 @@ bool json_equal(const struct json *a, const struct json *b)
     case JSON_NULL: return true;
     case JSON_BOOL: return cJSON_IsTrue(node_of(a)) == cJSON_IsTrue(node_of(b));
     case JSON_NUMBER: return !(node_of(a)->valuedouble < node_of(b)->valuedouble) && !(node_of(a)->valuedouble > node_of(b)->valuedouble);
-    case JSON_TEXT: return strcmp(node_of(a)->valuestring, node_of(b)->valuestring) == 0;
+    case JSON_STRING: return strcmp(node_of(a)->valuestring, node_of(b)->valuestring) == 0;
     case JSON_ARRAY: return arrays_equal(a, b);
     case JSON_OBJECT: return objects_equal(a, b);
     }

@@ -16,7 +16,7 @@
 
 struct json; /* A value in a parsed document. Valid until the root is freed. */
 
-enum json_kind { JSON_NULL, JSON_BOOL, JSON_NUMBER, JSON_TEXT, JSON_ARRAY, JSON_OBJECT };
+enum json_kind { JSON_NULL, JSON_BOOL, JSON_NUMBER, JSON_STRING, JSON_ARRAY, JSON_OBJECT };
 
 struct json_error {
     uint32_t line; /* 1-based. */
@@ -31,7 +31,7 @@ MUST_CHECK int json_parse(struct json **out, struct text source, struct json_err
 MUST_CHECK int json_parse_bounded(struct json **out, struct text source, uint32_t nodes_max, struct json_error *why);
 /* Parses without strict validation. Use it only for JSON that perun wrote and protected with a checksum. Returns 0 or
  * ERR_PARSE. */
-MUST_CHECK int json_parse_written(struct json **out, struct text source);
+MUST_CHECK int json_parse_trusted(struct json **out, struct text source);
 void json_free(struct json *root);
 
 /* ---- Reading (all functions accept NULL as a missing value) ---- */
@@ -105,7 +105,7 @@ void json_field_text(struct json_writer *w, const char *key, struct text value);
 void json_field_cstr(struct json_writer *w, const char *key, const char *value);
 /* Writes a message for display. Control characters are replaced with visible text, so ESC reaches the user as the six
  * characters \u001b. */
-void json_field_sentence(struct json_writer *w, const char *key, const char *value);
+void json_field_message(struct json_writer *w, const char *key, const char *value);
 void json_field_time(struct json_writer *w, const char *key, uint64_t wall_ms);
 void json_field_raw(struct json_writer *w, const char *key, struct text json);
 void json_field_value(struct json_writer *w, const char *key, const struct json *value);

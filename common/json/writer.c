@@ -113,8 +113,8 @@ void json_put_f64(struct json_writer *w, double value)
 /* ---- Strings ---- */
 static void append_escaped(struct text_builder *out, unsigned char c)
 {
-    char room[8];
-    text_append(out, text_escape_json(room, c));
+    char buffer[8];
+    text_append(out, text_escape_json(buffer, c));
 }
 
 /* Returns the length of the longest prefix that is valid UTF-8 and needs no escaping. */
@@ -265,18 +265,18 @@ void json_field_array(struct json_writer *w, const char *key)
 
 /* JSON escaping alone is not enough here. A client would decode the control characters and print them, and the terminal
  * would interpret them. */
-void json_field_sentence(struct json_writer *w, const char *key, const char *value)
+void json_field_message(struct json_writer *w, const char *key, const char *value)
 {
-    OWNED(text_builder) shown = { 0 };
+    OWNED(text_builder) sanitized = { 0 };
     char escaped[TEXT_ESCAPED_BYTES];
     for (size_t at = 0, length = strlen(value), control_bytes; at < length; at += control_bytes > 0 ? control_bytes : 1) {
         unsigned char byte = (unsigned char)value[at];
         control_bytes = text_escape_control(text_slice(value + at, length - at), escaped);
-        if (control_bytes > 0) text_append_cstr(&shown, escaped);
-        else if (byte < 0x20 || byte == 0x7f) text_append_format(&shown, "\\u%04x", byte);
-        else text_append_char(&shown, (char)byte);
+        if (control_bytes > 0) text_append_cstr(&sanitized, escaped);
+        else if (byte < 0x20 || byte == 0x7f) text_append_format(&sanitized, "\\u%04x", byte);
+        else text_append_char(&sanitized, (char)byte);
     }
-    json_field_cstr(w, key, text_builder_cstr(&shown));
+    json_field_cstr(w, key, text_builder_cstr(&sanitized));
 }
 
 void json_put_diag(struct json_writer *w, const struct diag *diag, const char *where, const char *name)
@@ -287,8 +287,8 @@ void json_put_diag(struct json_writer *w, const struct diag *diag, const char *w
     json_field_u64(w, "line", diag->line);
     json_field_u64(w, "column", diag->column);
     if (diag->end_column != 0) json_field_u64(w, "end_column", diag->end_column);
-    json_field_sentence(w, "message", diag->message);
-    if (diag->hint != NULL) json_field_sentence(w, "hint", diag->hint);
+    json_field_message(w, "message", diag->message);
+    if (diag->hint != NULL) json_field_message(w, "hint", diag->hint);
     if (diag->fix.length > 0) {
         json_put_key(w, "fix");
         json_begin_object(w);

@@ -71,7 +71,7 @@ enum api_found api_route_find(const struct api_route *routes, size_t routes_coun
     return out->route != NULL ? API_FOUND : find_allowed(routes, routes_count, path, out->allow);
 }
 
-static bool offer_names(struct nearest *nearest, const char *names)
+static bool match_or_suggest(struct nearest *nearest, const char *names)
 {
     struct text rest = text_of(names), name;
     bool has_more = rest.length > 0;
@@ -90,12 +90,12 @@ static bool is_repeated(const struct http_request *request, struct text name, st
     return false;
 }
 
-int api_query_check(const struct http_request *request, const struct api_route *route, const char *also, struct text_builder *why)
+int api_query_check(const struct http_request *request, const struct api_route *route, const char *extra_names, struct text_builder *why)
 {
     struct text rest = http_request_query_text(request), name;
     while (route->query != NULL && http_request_query_next(request, &rest, &name)) {
         struct nearest nearest = nearest_start(name);
-        bool is_known = offer_names(&nearest, route->query) || offer_names(&nearest, also);
+        bool is_known = match_or_suggest(&nearest, route->query) || match_or_suggest(&nearest, extra_names);
         if (is_known && !is_repeated(request, name, rest)) continue;
         text_append_format(why, "%.*s %s", TEXT_ARGS(text_prefix(name, 64)), is_known ? "is repeated in the query; specify it only once" : "is not a query parameter of this route");
         if (!is_known) nearest_append(&nearest, "", why);
@@ -178,7 +178,7 @@ int api_page_parse(const struct http_request *request, struct api_page *out, con
     *out = page;
     return 0;
 }
-bool api_page_takes(struct api_page *page, uint64_t at, size_t body_bytes)
+bool api_page_includes(struct api_page *page, uint64_t at, size_t body_bytes)
 {
     if (at < page->offset || at - page->offset >= page->limit) return false;
     bool is_full = at > page->offset && body_bytes >= LIMIT_PAGE_BYTES_MAX;
@@ -221,7 +221,7 @@ void api_append_error(struct text_builder *out, const char *message, const char 
 {
     struct json_writer w = json_writer_of(out);
     json_begin_object(&w);
-    json_field_sentence(&w, "error", message);
+    json_field_message(&w, "error", message);
     json_field_cstr(&w, "code", code);
     json_field_cstr(&w, "request_id", request_id);
     text_append_cstr(out, extra);
@@ -288,7 +288,7 @@ bool api_append_checks(struct text_builder *out, const char *role, const char *g
     json_end_object(&w);
     return is_ok;
 }
-void api_count_answer(struct metrics *metrics, enum http_method method, const char *route, unsigned status, uint64_t started_us)
+void api_count_response(struct metrics *metrics, enum http_method method, const char *route, unsigned status, uint64_t started_us)
 {
     OWNED(text_builder) labels = { 0 };
     char number[12];
@@ -296,7 +296,7 @@ void api_count_answer(struct metrics *metrics, enum http_method method, const ch
     metric_labels(&labels, "method", http_method_name(method));
     metric_labels(&labels, "route", route);
     metric_observe(metrics_histogram(metrics, "perun_http_request_duration_seconds", "Time from receiving the last byte of a request to sending the response",
-                                     text_builder_cstr(&labels), METRIC_BUCKETS_A), (double)(clock_monotonic_ns() / 1000 - started_us) / 1e6);
+                                     text_builder_cstr(&labels), METRIC_BUCKETS_SHORT), (double)(clock_monotonic_ns() / 1000 - started_us) / 1e6);
     metric_labels(&labels, "status", number);
     metric_add(metrics_counter(metrics, "perun_http_requests_total", "Number of HTTP requests handled", text_builder_cstr(&labels)), 1);
 }

@@ -44,7 +44,7 @@ enum api_found api_route_find(const struct api_route *routes, size_t routes_coun
 /* Rejects unknown and duplicate query parameters, which would otherwise be silently ignored. `extra_names` lists
  * additional accepted names, separated by spaces. Returns ERR_INVALID with a message and a spelling suggestion in
  * *why. */
-MUST_CHECK int api_query_check(const struct http_request *request, const struct api_route *route, const char *also, struct text_builder *why);
+MUST_CHECK int api_query_check(const struct http_request *request, const struct api_route *route, const char *extra_names, struct text_builder *why);
 
 /* ---- keys ---- */
 struct api_key {
@@ -81,7 +81,7 @@ MUST_CHECK int api_page_parse(const struct http_request *request, struct api_pag
 /* True if the item at index `at` belongs to the page. Call this for each item in order, with the current size of the
  * response body. Once the body reaches LIMIT_PAGE_BYTES_MAX, page->limit is reduced to the number of items included so
  * far. */
-bool api_page_takes(struct api_page *page, uint64_t at, size_t body_bytes);
+bool api_page_includes(struct api_page *page, uint64_t at, size_t body_bytes);
 /* Writes the "total" and "pagination" fields of a list response. */
 void api_page_write(struct json_writer *w, struct api_page page, uint64_t total);
 
@@ -117,6 +117,6 @@ struct api_check {
  * otherwise. Returns true if all checks pass. */
 bool api_append_checks(struct text_builder *out, const char *role, const char *good, const char *bad, const struct api_check *checks, size_t count);
 /* Records a response in the request counter and the request duration histogram. */
-void api_count_answer(struct metrics *metrics, enum http_method method, const char *route, unsigned status, uint64_t started_us);
+void api_count_response(struct metrics *metrics, enum http_method method, const char *route, unsigned status, uint64_t started_us);
 /* True if Content-Type is missing or is application/json, with or without parameters. */
 bool api_is_json_content(const struct http_request *request);

@@ -3,15 +3,15 @@
 
 #include <openssl/evp.h>
 
-#define PIECE_BYTES 3072u /* A multiple of 3, so that only the last chunk is padded. */
+#define CHUNK_BYTES 3072u /* A multiple of 3, so that only the last chunk is padded. */
 
 void base64_append(struct text_builder *out, struct bytes bytes)
 {
-    char piece[PIECE_BYTES / 3 * 4 + 1];
-    for (size_t at = 0; at < bytes.length; at += PIECE_BYTES) {
-        size_t length = bytes.length - at < PIECE_BYTES ? bytes.length - at : PIECE_BYTES;
-        int written = EVP_EncodeBlock((unsigned char *)piece, bytes.data + at, (int)length);
-        text_append(out, text_slice(piece, (size_t)written));
+    char chunk[CHUNK_BYTES / 3 * 4 + 1];
+    for (size_t at = 0; at < bytes.length; at += CHUNK_BYTES) {
+        size_t length = bytes.length - at < CHUNK_BYTES ? bytes.length - at : CHUNK_BYTES;
+        int written = EVP_EncodeBlock((unsigned char *)chunk, bytes.data + at, (int)length);
+        text_append(out, text_slice(chunk, (size_t)written));
     }
 }
 
@@ -24,8 +24,8 @@ int base64_read(struct text source, struct bytes_buffer *out)
     while (padding < 2 && padding < source.length && source.data[source.length - padding - 1] == '=') padding++;
     for (size_t i = 0; i < source.length - padding; i++)
         if (source.data[i] == '\0' || strchr(alphabet, source.data[i]) == NULL) return ERR_PARSE;
-    uint8_t *room = bytes_buffer_reserve(out, length);
-    if (source.length > 0 && EVP_DecodeBlock(room, (const unsigned char *)source.data, (int)source.length) != (int)length) return ERR_PARSE;
+    uint8_t *decoded = bytes_buffer_reserve(out, length);
+    if (source.length > 0 && EVP_DecodeBlock(decoded, (const unsigned char *)source.data, (int)source.length) != (int)length) return ERR_PARSE;
     out->length += length - padding;
     return 0;
 }

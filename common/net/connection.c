@@ -14,7 +14,7 @@
 #include "common/base/mem.h"
 #include "common/net/tls.h"
 
-#define DEADLINES_MS 100u
+#define DEADLINE_CHECK_MS 100u
 #define LINGER_MS 1000u
 #define STOP_FLUSH_MS 500u /* Flush timeout while the loop is stopping. */
 #define STOP_LINGER_MS 200u
@@ -54,7 +54,7 @@ static void free_connection(struct connection *c)
     bytes_buffer_free(&c->out);
     tls_free(c->tls);
     free(c);
-    loop_connection_gone(loop);
+    loop_connection_closed(loop);
 }
 
 void connection_discard(struct connection *connection)
@@ -92,7 +92,7 @@ static void on_deadline_timer(uv_timer_t *timer)
 
 static void watch_deadlines(struct net_loop *loop)
 {
-    if (!uv_is_active((uv_handle_t *)&loop->deadline_timer)) uv_timer_start(&loop->deadline_timer, on_deadline_timer, DEADLINES_MS, DEADLINES_MS);
+    if (!uv_is_active((uv_handle_t *)&loop->deadline_timer)) uv_timer_start(&loop->deadline_timer, on_deadline_timer, DEADLINE_CHECK_MS, DEADLINE_CHECK_MS);
 }
 
 void connection_set_deadline(struct connection *c, uint64_t after_ms)
@@ -134,8 +134,8 @@ static void ignore_closed(void *self)
 
 void connection_detach(struct connection *c)
 {
-    static const struct connection_events nobody = { .on_data = ignore_data, .on_closed = ignore_closed };
-    c->events = &nobody;
+    static const struct connection_events no_events = { .on_data = ignore_data, .on_closed = ignore_closed };
+    c->events = &no_events;
     c->self = NULL;
 }
 
@@ -156,17 +156,17 @@ static void start_linger(struct connection *c)
     shutdown(lws_get_socket_fd(c->wsi), SHUT_WR);
 }
 
-static void hurry(struct connection *c, uint64_t within_ms)
+static void shorten_close_timeout(struct connection *c, uint64_t within_ms)
 {
     uint64_t end_ms = uv_now(&c->loop->uv) + within_ms;
     if (c->finish_by_ms > end_ms) c->finish_by_ms = end_ms;
 }
 
-void connections_hurry(struct net_loop *loop)
+void connections_shorten_close_timeouts(struct net_loop *loop)
 {
     LIST_EACH(node, &loop->connections) {
         struct connection *c = container_of(node, struct connection, node);
-        if (c->is_finishing) hurry(c, c->is_lingering ? STOP_LINGER_MS : STOP_FLUSH_MS);
+        if (c->is_finishing) shorten_close_timeout(c, c->is_lingering ? STOP_LINGER_MS : STOP_FLUSH_MS);
     }
 }
 
@@ -174,12 +174,12 @@ void connection_finish(struct connection *c, uint64_t flush_ms)
 {
     if (c->is_closing) return;
     if (c->is_finishing) {
-        hurry(c, flush_ms);
+        shorten_close_timeout(c, flush_ms);
         return;
     }
     c->is_finishing = true;
     c->deadline_ms = 0;
-    if (c->tls != NULL) tls_say_goodbye(c->tls, &c->out);
+    if (c->tls != NULL) tls_shutdown(c->tls, &c->out);
     if (c->wsi == NULL) {
         connection_abort(c);
         return;
@@ -221,10 +221,10 @@ static void flush(struct connection *c)
             connection_abort(c);
             return;
         }
-        size_t taken = sent < 0 ? 0 : (size_t)sent;
-        c->out_at += taken;
-        c->sent_bytes += taken;
-        c->is_blocked = taken < chunk;
+        size_t written = sent < 0 ? 0 : (size_t)sent;
+        c->out_at += written;
+        c->sent_bytes += written;
+        c->is_blocked = written < chunk;
         if (c->is_blocked) lws_callback_on_writable(c->wsi);
     }
     trim_out(c);
@@ -273,7 +273,7 @@ size_t connection_unacknowledged_bytes(const struct connection *c)
     return c->wsi != NULL && ioctl(lws_get_socket_fd(c->wsi), SIOCOUTQ, &bytes) == 0 ? (size_t)bytes : 0;
 }
 
-void connection_bound_output(struct connection *c, int bytes_max)
+void connection_limit_send_buffer(struct connection *c, int bytes_max)
 {
     if (c->wsi != NULL) setsockopt(lws_get_socket_fd(c->wsi), SOL_SOCKET, SO_SNDBUF, &bytes_max, sizeof bytes_max);
 }
@@ -285,7 +285,7 @@ void connection_set_input(struct connection *c, bool is_wanted)
 }
 
 /* ---- libwebsockets callbacks ---- */
-static void tell_drained(struct connection *c)
+static void notify_drained(struct connection *c)
 {
     if (!c->is_closing && !c->is_finishing && connection_unsent_bytes(c) == 0 && c->events->on_drained != NULL)
         c->events->on_drained(c->self);
@@ -293,30 +293,30 @@ static void tell_drained(struct connection *c)
 
 /* Decrypts received data and passes it to the owner. If this returns false, the caller must flush the pending TLS alert
  * and close the connection. */
-static bool take_tls(struct connection *c, struct bytes data)
+static bool receive_tls(struct connection *c, struct bytes data)
 {
     OWNED(bytes_buffer) plain = {0};
-    bool is_good = tls_take(c->tls, data, &plain, &c->out) == 0;
+    bool is_ok = tls_receive(c->tls, data, &plain, &c->out) == 0;
     if (!c->was_open && tls_is_open(c->tls)) {
         c->was_open = true;
         if (c->events->on_open != NULL) c->events->on_open(c->self);
     }
     if (plain.length > 0 && !c->is_closing && !c->is_finishing) c->events->on_data(c->self, bytes_buffer_view(&plain));
-    return is_good;
+    return is_ok;
 }
 
 static void on_library_data(struct connection *c, const void *data, size_t length)
 {
     if (c->is_closing || c->is_finishing) return;
-    bool is_good = true;
+    bool is_ok = true;
     c->is_in_data = true;
-    if (c->tls != NULL) is_good = take_tls(c, bytes_of(data, length));
+    if (c->tls != NULL) is_ok = receive_tls(c, bytes_of(data, length));
     else c->events->on_data(c->self, bytes_of(data, length));
     c->is_in_data = false;
-    bool has_gathered = c->out.length > 0;
+    bool has_batched_output = c->out.length > 0;
     flush(c);
-    if (!is_good) connection_abort(c);
-    if (has_gathered) tell_drained(c); /* The owner may have paused because too much output was batched. */
+    if (!is_ok) connection_abort(c);
+    if (has_batched_output) notify_drained(c); /* The owner may have paused because too much output was batched. */
 }
 
 void connection_start(struct connection *c)
@@ -325,9 +325,9 @@ void connection_start(struct connection *c)
         if (c->events->on_open != NULL) c->events->on_open(c->self);
         return;
     }
-    bool is_good = take_tls(c, bytes_of(NULL, 0)); /* The client sends the first handshake message. */
+    bool is_ok = receive_tls(c, bytes_of(NULL, 0)); /* The client sends the first handshake message. */
     flush(c);
-    if (!is_good) connection_abort(c);
+    if (!is_ok) connection_abort(c);
 }
 
 static void on_library_writeable(struct connection *c)
@@ -336,7 +336,7 @@ static void on_library_writeable(struct connection *c)
     c->is_blocked = false;
     flush(c);
     apply_input(c);
-    if (was_blocked) tell_drained(c);
+    if (was_blocked) notify_drained(c);
 }
 
 int connection_library_callback(struct lws *wsi, enum lws_callback_reasons reason, void *user, void *in, size_t length)

@@ -64,7 +64,7 @@ size_t connection_unsent_bytes(const struct connection *connection);
 /* Returns the number of bytes in the kernel's send buffer that the peer has not acknowledged. */
 size_t connection_unacknowledged_bytes(const struct connection *connection);
 /* Limits the kernel's send buffer, which could otherwise grow to megabytes. The connection must be open. */
-void connection_bound_output(struct connection *connection, int bytes_max);
+void connection_limit_send_buffer(struct connection *connection, int bytes_max);
 /* Schedules one call of on_deadline, which may be up to 100 ms late. Pass 0 to clear the deadline. */
 void connection_set_deadline(struct connection *connection, uint64_t after_ms);
 void connection_set_input(struct connection *connection, bool is_wanted);
@@ -73,7 +73,7 @@ void connection_set_input(struct connection *connection, bool is_wanted);
  * called. */
 void connection_finish(struct connection *connection, uint64_t flush_ms);
 /* Limits the remaining flush time of all closing connections to 500 ms. Called when the loop stops. */
-void connections_hurry(struct net_loop *loop);
+void connections_shorten_close_timeouts(struct net_loop *loop);
 /* Closes the connection in the next loop iteration, without flushing, and then calls on_closed. */
 void connection_abort(struct connection *connection);
 /* Disables all callbacks, including on_closed. Call this after connection_finish or connection_abort. */

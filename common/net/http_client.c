@@ -10,7 +10,7 @@
 #include "common/net/idle_connection.h"
 #include "common/net/tls.h"
 
-#define ANSWER_BYTES_MAX_DEFAULT (64u << 20)
+#define RESPONSE_BYTES_MAX_DEFAULT (64u << 20)
 #define CHUNK_LINE_BYTES_MAX 1024u
 
 enum client_state {
@@ -45,7 +45,7 @@ struct http_client_request {
     size_t body_bytes;
     struct bytes_buffer body;
     int error;
-    const char *refusal;
+    const char *error_detail;
     struct loop_task done_task;
 };
 
@@ -57,7 +57,7 @@ static void report_done(void *arg)
     bool has_status = r->head_copy != NULL;
     struct http_response response = {
         .error = r->error,
-        .refusal = r->refusal,
+        .error_detail = r->error_detail,
         .status = has_status ? r->head.status : 0,
         .headers = r->head.headers,
         .headers_count = has_status ? r->head.headers_count : 0,
@@ -100,7 +100,7 @@ static void release_connection(struct http_client_request *r, bool is_complete)
     r->connection = NULL;
 }
 
-static void end(struct http_client_request *r, int error)
+static void complete_call(struct http_client_request *r, int error)
 {
     if (r->state == CLIENT_DONE) return;
     r->state = CLIENT_DONE;
@@ -110,20 +110,20 @@ static void end(struct http_client_request *r, int error)
 }
 
 /* ---- body ---- */
-static bool take_body(struct http_client_request *r, struct text piece)
+static bool deliver_body(struct http_client_request *r, struct text chunk)
 {
-    r->body_bytes += piece.length;
-    if (r->call.on_piece != NULL) {
-        if (piece.length > 0) r->call.on_piece(r->call.arg, piece); /* The callback may cancel the request. */
+    r->body_bytes += chunk.length;
+    if (r->call.on_chunk != NULL) {
+        if (chunk.length > 0) r->call.on_chunk(r->call.arg, chunk); /* The callback may cancel the request. */
         return r->state != CLIENT_DONE;
     }
-    size_t bytes_max = r->stage == STAGE_GRANT ? 0 : r->call.answer_bytes_max;
+    size_t bytes_max = r->stage == STAGE_GRANT ? 0 : r->call.response_bytes_max;
     if (r->stage != STAGE_PLAIN) bytes_max += SEAL_OVERHEAD_BYTES_MAX;
     if (r->body_bytes > bytes_max) {
-        end(r, ERR_TOO_BIG);
+        complete_call(r, ERR_TOO_BIG);
         return false;
     }
-    bytes_buffer_append(&r->body, piece.data, piece.length);
+    bytes_buffer_append(&r->body, chunk.data, chunk.length);
     return true;
 }
 
@@ -132,7 +132,7 @@ static bool move_body(struct http_client_request *r)
 {
     size_t length = r->in.length < r->left ? r->in.length : (size_t)r->left;
     r->left -= length;
-    if (!take_body(r, text_slice((const char *)r->in.data, length))) return false;
+    if (!deliver_body(r, text_slice((const char *)r->in.data, length))) return false;
     bytes_buffer_consume(&r->in, length);
     return true;
 }
@@ -151,22 +151,22 @@ static bool parse_chunk_size(struct text line, uint64_t *out)
 }
 
 /* Parses one line of chunked encoding. Returns false if the line is incomplete or the call has ended. */
-static bool take_line(struct http_client_request *r)
+static bool read_chunk_line(struct http_client_request *r)
 {
     const char *data = (const char *)r->in.data, *line_feed = r->in.length == 0 ? NULL : memchr(data, '\n', r->in.length);
     if (line_feed == NULL || line_feed == data || line_feed[-1] != '\r') {
-        if (line_feed != NULL || r->in.length > CHUNK_LINE_BYTES_MAX) end(r, ERR_PROTOCOL);
+        if (line_feed != NULL || r->in.length > CHUNK_LINE_BYTES_MAX) complete_call(r, ERR_PROTOCOL);
         return false;
     }
     struct text line = text_slice(data, (size_t)(line_feed - data) - 1);
     if (r->state == CLIENT_CHUNK_SIZE) {
         if (!parse_chunk_size(line, &r->left)) {
-            end(r, ERR_PROTOCOL);
+            complete_call(r, ERR_PROTOCOL);
             return false;
         }
         r->state = r->left == 0 ? CLIENT_TRAILER : CLIENT_CHUNK_DATA;
     } else if (r->state == CLIENT_CHUNK_END) {
-        if (line.length > 0) end(r, ERR_PROTOCOL);
+        if (line.length > 0) complete_call(r, ERR_PROTOCOL);
         else r->state = CLIENT_CHUNK_SIZE;
     }
     bytes_buffer_consume(&r->in, (size_t)(line_feed - data) + 1);
@@ -180,30 +180,30 @@ static void choose_framing(struct http_client_request *r)
     const struct http_head *head = &r->head;
     bool is_head = r->call.method == HTTP_HEAD && r->stage == STAGE_PLAIN;
     bool is_bodiless = is_head || head->status == 204 || head->status == 304;
-    if (r->call.on_piece != NULL) connection_set_deadline(r->connection, 0);
+    if (r->call.on_chunk != NULL) connection_set_deadline(r->connection, 0);
     if (is_bodiless) r->state = CLIENT_LENGTH;
     else if (head->is_chunked) r->state = CLIENT_CHUNK_SIZE;
     else r->state = head->has_length ? CLIENT_LENGTH : CLIENT_TO_END;
     r->left = is_bodiless ? 0 : r->state == CLIENT_TO_END ? UINT64_MAX : head->length;
 }
 
-static bool take_head(struct http_client_request *r)
+static bool read_head(struct http_client_request *r)
 {
     struct http_problem why;
     struct text bytes = text_slice((const char *)r->in.data, r->in.length);
     size_t length = http_head_end(bytes, &r->scanned);
     if (length == 0 && !http_head_is_over_limit(bytes, &why)) return false;
-    bool is_read = false;
-    if (length != 0 && length != HTTP_HEAD_BROKEN) {
+    bool is_parsed = false;
+    if (length != 0 && length != HTTP_HEAD_MALFORMED) {
         free(r->head_copy);
         r->head_copy = mem_strndup(bytes.data, length);
-        is_read = http_head_read_answer(r->head_copy, length, &r->head, &why);
+        is_parsed = http_head_read_response(r->head_copy, length, &r->head, &why);
         bytes_buffer_consume(&r->in, length);
         r->scanned = 0;
     }
-    if (!is_read || r->head.status == 101) {
+    if (!is_parsed || r->head.status == 101) {
         mem_free_at(&r->head_copy);
-        end(r, ERR_PROTOCOL);
+        complete_call(r, ERR_PROTOCOL);
         return false;
     }
     if (r->head.status < 200) mem_free_at(&r->head_copy); /* Skip an interim (1xx) response. */
@@ -213,25 +213,25 @@ static bool take_head(struct http_client_request *r)
 
 static void process(struct http_client_request *r)
 {
-    bool goes_on = true;
-    while (goes_on && r->state != CLIENT_DONE) {
+    bool can_continue = true;
+    while (can_continue && r->state != CLIENT_DONE) {
         switch (r->state) {
         case CLIENT_HEAD:
-            goes_on = take_head(r);
+            can_continue = read_head(r);
             break;
         case CLIENT_LENGTH:
         case CLIENT_TO_END:
-            goes_on = move_body(r) && r->left == 0;
-            if (goes_on) finish_response(r);
+            can_continue = move_body(r) && r->left == 0;
+            if (can_continue) finish_response(r);
             break;
         case CLIENT_CHUNK_DATA:
-            goes_on = move_body(r) && r->left == 0;
-            if (goes_on) r->state = CLIENT_CHUNK_END;
+            can_continue = move_body(r) && r->left == 0;
+            if (can_continue) r->state = CLIENT_CHUNK_END;
             break;
         case CLIENT_CHUNK_SIZE:
         case CLIENT_CHUNK_END:
         case CLIENT_TRAILER:
-            goes_on = take_line(r);
+            can_continue = read_chunk_line(r);
             break;
         case CLIENT_DONE:
             break;
@@ -257,19 +257,19 @@ static void on_data(void *self, struct bytes data)
 static void on_deadline(void *self)
 {
     struct http_client_request *r = self;
-    end(r, r->connection->was_open ? ERR_TIMEOUT : ERR_UNREACHABLE);
+    complete_call(r, r->connection->was_open ? ERR_TIMEOUT : ERR_UNREACHABLE);
 }
 
 static void on_closed(void *self)
 {
     struct http_client_request *r = self;
-    r->refusal = r->connection->tls == NULL ? NULL : tls_refusal(r->connection->tls);
+    r->error_detail = r->connection->tls == NULL ? NULL : tls_auth_error(r->connection->tls);
     /* The server may reject the client certificate after the request was written. The server has not read the request
      * in that case, so it counts as not sent. */
-    bool was_open = r->connection->was_open && r->refusal == NULL, is_whole = r->state == CLIENT_TO_END;
+    bool was_open = r->connection->was_open && r->error_detail == NULL, is_complete = r->state == CLIENT_TO_END;
     r->connection = NULL;
-    if (is_whole) finish_response(r);
-    else end(r, was_open ? ERR_CLOSED : ERR_UNREACHABLE);
+    if (is_complete) finish_response(r);
+    else complete_call(r, was_open ? ERR_CLOSED : ERR_UNREACHABLE);
 }
 
 static const struct connection_events client_events = {
@@ -278,7 +278,7 @@ static const struct connection_events client_events = {
 
 static void on_loop_stop(struct loop_member *member)
 {
-    end(container_of(member, struct http_client_request, member), ERR_CANCELED);
+    complete_call(container_of(member, struct http_client_request, member), ERR_CANCELED);
 }
 
 /* ---- sending the request ---- */
@@ -338,7 +338,7 @@ static void append_seal_step(struct http_client_request *r, const char *path, co
 static void begin_sealed_call(struct http_client_request *r, const struct url *url)
 {
     OWNED(bytes_buffer) hello = { 0 };
-    INVARIANT(r->call.on_piece == NULL && r->call.timeout_ms > 0);
+    INVARIANT(r->call.on_chunk == NULL && r->call.timeout_ms > 0);
     r->sealed = mem_zalloc(sizeof *r->sealed);
     r->sealed->url = *url;
     r->sealed->request = r->out;
@@ -362,8 +362,8 @@ static void send_sealed_request(struct http_client_request *r)
 {
     struct sealed_call *sealed = r->sealed;
     if (!seal_request(&sealed->client, bytes_buffer_view(&r->body), &sealed->request)) {
-        r->refusal = r->head.status >= 500 ? "the server is unavailable" : "the server does not hold the shared key";
-        end(r, ERR_UNREACHABLE);
+        r->error_detail = r->head.status >= 500 ? "the server is unavailable" : "the server does not hold the shared key";
+        complete_call(r, ERR_UNREACHABLE);
         return;
     }
     if (!is_reusable(r)) release_connection(r, false);
@@ -387,9 +387,9 @@ static void open_sealed_response(struct http_client_request *r)
         r->body = (struct bytes_buffer){ 0 };
         process(r);
     } else {
-        r->refusal = "the response is not authenticated";
+        r->error_detail = "the response is not authenticated";
     }
-    if (r->state != CLIENT_DONE) end(r, ERR_PROTOCOL);
+    if (r->state != CLIENT_DONE) complete_call(r, ERR_PROTOCOL);
 }
 
 static void finish_response(struct http_client_request *r)
@@ -397,7 +397,7 @@ static void finish_response(struct http_client_request *r)
     switch (r->stage) {
     case STAGE_GRANT: send_sealed_request(r); return;
     case STAGE_SEALED: open_sealed_response(r); return;
-    case STAGE_PLAIN: end(r, 0); return;
+    case STAGE_PLAIN: complete_call(r, 0); return;
     }
 }
 
@@ -408,17 +408,17 @@ struct http_client_request *http_client_start(struct net_loop *loop, const struc
     r->loop = loop;
     r->call = *call;
     r->stage = STAGE_PLAIN;
-    if (r->call.answer_bytes_max == 0) r->call.answer_bytes_max = ANSWER_BYTES_MAX_DEFAULT;
+    if (r->call.response_bytes_max == 0) r->call.response_bytes_max = RESPONSE_BYTES_MAX_DEFAULT;
     loop_task_init(&r->done_task, report_done, r);
     loop_member_add(loop, &r->member, on_loop_stop);
     struct url url;
     if (loop->is_stopping) {
-        end(r, ERR_CANCELED);
+        complete_call(r, ERR_CANCELED);
         return r;
     }
-    if (has_line_break(call)) r->refusal = "the API key or another header contains a line break";
-    if (r->refusal != NULL || call->method == HTTP_OTHER || url_parse(&url, call->url, URL_HTTP, NULL) != 0) {
-        end(r, ERR_INVALID);
+    if (has_line_break(call)) r->error_detail = "the API key or another header contains a line break";
+    if (r->error_detail != NULL || call->method == HTTP_OTHER || url_parse(&url, call->url, URL_HTTP, NULL) != 0) {
+        complete_call(r, ERR_INVALID);
         return r;
     }
     append_request(&r->out, call, &url);
@@ -433,7 +433,7 @@ struct http_client_request *http_client_start(struct net_loop *loop, const struc
 
 void http_client_cancel(struct http_client_request *request)
 {
-    end(request, ERR_CANCELED);
+    complete_call(request, ERR_CANCELED);
 }
 
 const char *http_response_header(const struct http_response *response, const char *name)

@@ -17,7 +17,7 @@ struct http_response { /* Valid only during on_done. */
      * - ERR_INVALID: the URL, the method or a header is invalid.
      * - ERR_CANCELED: the request was canceled or the loop is stopping. */
     int error;
-    const char *refusal; /* Static description of the error, such as a certificate problem. May be NULL. */
+    const char *error_detail; /* Static description of the error, such as a certificate problem. May be NULL. */
     unsigned status; /* HTTP status, or 0 if no response was received. */
     const struct http_header *headers; /* Header names are in lower case. */
     size_t headers_count;
@@ -25,7 +25,7 @@ struct http_response { /* Valid only during on_done. */
 };
 
 typedef void (*http_done_fn)(void *arg, const struct http_response *response);
-typedef void (*http_piece_fn)(void *arg, struct text piece);
+typedef void (*http_chunk_fn)(void *arg, struct text chunk);
 
 struct http_call { /* http_client_start copies this struct and its strings. */
     enum http_method method;
@@ -42,8 +42,8 @@ struct http_call { /* http_client_start copies this struct and its strings. */
      * keys, the call fails with ERR_UNREACHABLE and the status of the server's reply. */
     const struct seal_keys *seal_keys;
     uint32_t timeout_ms; /* Covers the whole call. For a stream, it applies only until the headers arrive. */
-    size_t answer_bytes_max; /* 0 selects the default of 64 MiB. */
-    http_piece_fn on_piece; /* If set, the body is streamed to this callback and response.body is empty. */
+    size_t response_bytes_max; /* 0 selects the default of 64 MiB. */
+    http_chunk_fn on_chunk; /* If set, the body is streamed to this callback and response.body is empty. */
     http_done_fn on_done; /* Called exactly once, and never from within http_client_start. */
     void *arg;
 };

@@ -58,7 +58,7 @@ size_t http_head_end(struct text bytes, size_t *scanned)
     const char *found;
     while (at < bytes.length && (found = memchr(bytes.data + at, '\n', bytes.length - at)) != NULL) {
         size_t line_feed = (size_t)(found - bytes.data);
-        if (line_feed == 0 || found[-1] != '\r') return HTTP_HEAD_BROKEN;
+        if (line_feed == 0 || found[-1] != '\r') return HTTP_HEAD_MALFORMED;
         if (line_feed >= 3 && found[-2] == '\n') return line_feed + 1;
         at = line_feed + 1;
     }
@@ -196,7 +196,7 @@ bool http_head_read_request(char *data, size_t length, struct http_head *out, st
     return true;
 }
 
-bool http_head_read_answer(char *data, size_t length, struct http_head *out, struct http_problem *why)
+bool http_head_read_response(char *data, size_t length, struct http_head *out, struct http_problem *why)
 {
     *out = (struct http_head){ .method = HTTP_OTHER };
     struct text rest = text_slice(data, length), line, version, status, reason;
@@ -209,14 +209,14 @@ bool http_head_read_answer(char *data, size_t length, struct http_head *out, str
     return read_headers(out, rest, why);
 }
 
-bool http_head_take_answer(struct bytes_buffer *in, size_t *scanned, struct http_head *out, size_t *length)
+bool http_head_try_read_response(struct bytes_buffer *in, size_t *scanned, struct http_head *out, size_t *length)
 {
     struct http_problem why;
     struct text bytes = text_slice((const char *)in->data, in->length);
     *length = http_head_end(bytes, scanned);
     if (*length == 0 && !http_head_is_over_limit(bytes, &why)) return false;
-    bool is_read = *length != 0 && *length != HTTP_HEAD_BROKEN && http_head_read_answer((char *)in->data, *length, out, &why);
-    if (!is_read) out->status = 0;
+    bool is_parsed = *length != 0 && *length != HTTP_HEAD_MALFORMED && http_head_read_response((char *)in->data, *length, out, &why);
+    if (!is_parsed) out->status = 0;
     return true;
 }
 
@@ -242,13 +242,13 @@ bool http_head_has_token(const struct http_head *head, const char *name, const c
     return false;
 }
 
-bool http_decode(struct arena *arena, struct text source, bool plus_is_blank, struct text *out)
+bool http_decode(struct arena *arena, struct text source, bool plus_is_space, struct text *out)
 {
     char *decoded = arena_alloc(arena, source.length + 1);
     size_t length = 0;
     for (size_t i = 0; i < source.length; i++) {
         char c = source.data[i];
-        if (c == '+' && plus_is_blank) c = ' ';
+        if (c == '+' && plus_is_space) c = ' ';
         if (source.data[i] == '%') {
             int high = i + 2 < source.length ? hex_value(source.data[i + 1]) : -1;
             int low = i + 2 < source.length ? hex_value(source.data[i + 2]) : -1;

@@ -34,9 +34,9 @@ struct http_server {
 enum http_state {
     HTTP_READING_HEAD,
     HTTP_READING_BODY,
-    HTTP_ANSWERING, /* Waiting for the handler to respond. */
+    HTTP_RESPONDING, /* Waiting for the handler to respond. */
     HTTP_STREAMING,
-    HTTP_ENDING, /* The connection is closing and input is ignored. */
+    HTTP_CLOSING, /* The connection is closing and input is ignored. */
 };
 
 struct http_connection {
@@ -80,7 +80,7 @@ void http_connection_update(struct http_connection *hc);
  * the handshake, and the caller must free it. */
 struct connection *http_connection_release(struct http_connection *hc, const struct connection_events *events, void *self, struct bytes_buffer *leftover);
 void http_server_socket_added(struct http_server *server, struct list *node);
-void http_server_socket_gone(struct http_server *server, struct list *node);
+void http_server_socket_removed(struct http_server *server, struct list *node);
 /* Sends an error response without calling on_request, and closes the connection. */
 void http_refuse(struct http_connection *hc, const struct http_problem *problem, uint64_t limit_bytes);
 /* Splits the target into path and query. Returns false with a 400 error in *why if the path is invalid. */

@@ -151,7 +151,7 @@ static void append_head(struct text_builder *out, struct http_connection *hc, un
     append_header(out, "date", loop_http_date(hc->server->loop));
 }
 
-static bool goes_on(const struct http_request *request)
+static bool should_keep_alive(const struct http_request *request)
 {
     return request->head.keep_alive && !request->connection->server->is_draining;
 }
@@ -183,8 +183,8 @@ void http_respond(struct http_request *request, unsigned status, const struct ht
                   const char *content_type, struct text body)
 {
     struct http_connection *hc = request->connection;
-    INVARIANT(hc->state == HTTP_ANSWERING && hc->request == request);
-    bool keep_alive = goes_on(request);
+    INVARIANT(hc->state == HTTP_RESPONDING && hc->request == request);
+    bool keep_alive = should_keep_alive(request);
     OWNED(text_builder) out = {0};
     append_head(&out, hc, status, headers, headers_count, content_type);
     if (!has_no_body(status)) text_append_format(&out, "content-length: %zu\r\n", body.length);
@@ -228,7 +228,7 @@ void http_refuse(struct http_connection *hc, const struct http_problem *problem,
     text_append_format(&out, "content-length: %zu\r\nconnection: close\r\n\r\n", body.length);
     if (request->head.method != HTTP_HEAD) text_append(&out, text_builder_view(&body));
     log_event(EVENT_HTTP_REFUSED, "peer=%s status=%u code=%s", hc->connection->peer, problem->status, problem->code);
-    hc->state = HTTP_ENDING;
+    hc->state = HTTP_CLOSING;
     write_response(request, &out, false);
     connection_finish(hc->connection, LAST_FLUSH_MS);
     arena_free(&empty.arena);
@@ -240,14 +240,14 @@ void http_refuse(struct http_connection *hc, const struct http_problem *problem,
 void http_stream_begin(struct http_request *request, const struct http_header *headers, size_t headers_count, const char *content_type)
 {
     struct http_connection *hc = request->connection;
-    INVARIANT(hc->state == HTTP_ANSWERING && hc->request == request);
+    INVARIANT(hc->state == HTTP_RESPONDING && hc->request == request);
     hc->state = HTTP_STREAMING;
     request->is_chunked = !request->head.is_http_1_0;
     request->is_stream_muted = request->head.method == HTTP_HEAD;
     OWNED(text_builder) out = {0};
     append_head(&out, hc, 200, headers, headers_count, content_type);
     if (request->is_chunked) append_header(&out, "transfer-encoding", "chunked");
-    append_header(&out, "connection", request->is_chunked && goes_on(request) ? "keep-alive" : "close");
+    append_header(&out, "connection", request->is_chunked && should_keep_alive(request) ? "keep-alive" : "close");
     text_append_cstr(&out, "\r\n");
     connection_write_text(hc->connection, text_builder_view(&out));
     /* A HEAD response ends after the headers. Closing the connection triggers on_gone for the stream. */
@@ -259,13 +259,13 @@ void http_stream_begin(struct http_request *request, const struct http_header *h
     http_connection_update(hc);
 }
 
-void http_stream_send(struct http_request *request, struct text piece)
+void http_stream_send(struct http_request *request, struct text chunk)
 {
     struct http_connection *hc = request->connection;
-    if (piece.length == 0 || request->is_stream_muted) return;
+    if (chunk.length == 0 || request->is_stream_muted) return;
     OWNED(text_builder) out = {0};
-    if (request->is_chunked) text_append_format(&out, "%zx\r\n", piece.length);
-    text_append(&out, piece);
+    if (request->is_chunked) text_append_format(&out, "%zx\r\n", chunk.length);
+    text_append(&out, chunk);
     if (request->is_chunked) text_append_cstr(&out, "\r\n");
     bool was_blocked = hc->connection->is_blocked;
     connection_write_text(hc->connection, text_builder_view(&out));
@@ -282,12 +282,12 @@ void http_stream_close(struct http_request *request)
     struct http_connection *hc = request->connection;
     INVARIANT(hc->state == HTTP_STREAMING && hc->request == request);
     if (request->is_chunked && !request->is_stream_muted) connection_write_text(hc->connection, TEXT("0\r\n\r\n"));
-    http_connection_next(hc, request->is_chunked && !request->is_stream_muted && goes_on(request));
+    http_connection_next(hc, request->is_chunked && !request->is_stream_muted && should_keep_alive(request));
 }
 
 struct websocket *http_upgrade(struct http_request *request, const struct websocket_handler *handler)
 {
     struct http_connection *hc = request->connection;
-    INVARIANT(hc->state == HTTP_ANSWERING && request->is_upgrade);
+    INVARIANT(hc->state == HTTP_RESPONDING && request->is_upgrade);
     return websocket_accept(hc->server, hc, handler);
 }

@@ -12,7 +12,7 @@
 #define FLUSH_MS 10000u /* Time allowed to flush the last response of a connection. */
 #define CLOSE_FLUSH_MS 500u /* Time allowed to flush responses when the server closes. */
 #define BODY_BYTES_PER_MS_MIN 64u /* Each time this many bytes arrive, the body timeout is extended by 1 ms. */
-#define ANSWER_CONTINUE "HTTP/1.1 100 Continue\r\n\r\n"
+#define RESPONSE_CONTINUE "HTTP/1.1 100 Continue\r\n\r\n"
 
 static void process(struct http_connection *hc);
 
@@ -26,8 +26,8 @@ static uint64_t remaining_ms(const struct http_connection *hc, uint64_t since_ms
 void http_connection_update(struct http_connection *hc)
 {
     struct connection *c = hc->connection;
-    if (c == NULL || hc->state == HTTP_ENDING) return;
-    connection_set_input(c, hc->state < HTTP_ANSWERING ? connection_unsent_bytes(c) < HTTP_OUTPUT_BYTES_MAX
+    if (c == NULL || hc->state == HTTP_CLOSING) return;
+    connection_set_input(c, hc->state < HTTP_RESPONDING ? connection_unsent_bytes(c) < HTTP_OUTPUT_BYTES_MAX
                                                        : hc->in.length < HTTP_INPUT_BYTES_MAX);
     if (c->is_blocked) {
         hc->stall_mark = c->sent_bytes;
@@ -46,14 +46,14 @@ void http_connection_update(struct http_connection *hc)
 static void on_deadline(void *self)
 {
     struct http_connection *hc = self;
-    static const struct http_problem late = { .status = 408, .code = "request_timeout", .text = "the request took too long to arrive" };
+    static const struct http_problem timeout = { .status = 408, .code = "request_timeout", .text = "the request took too long to arrive" };
     if (hc->connection->is_blocked) {
         if (hc->connection->sent_bytes == hc->stall_mark) connection_abort(hc->connection);
         else http_connection_update(hc);
     } else if (hc->state == HTTP_READING_BODY || (hc->state == HTTP_READING_HEAD && hc->in.length > 0)) {
-        http_refuse(hc, &late, 0);
+        http_refuse(hc, &timeout, 0);
     } else if (hc->state == HTTP_READING_HEAD) {
-        hc->state = HTTP_ENDING;
+        hc->state = HTTP_CLOSING;
         connection_finish(hc->connection, FLUSH_MS);
     }
 }
@@ -130,7 +130,7 @@ static bool read_head(struct http_connection *hc)
     struct text bytes = text_slice((const char *)hc->in.data, hc->in.length);
     if (hc->in.length > 0 && hc->head_since_ms == 0) hc->head_since_ms = net_loop_now_ms(hc->server->loop);
     size_t length = http_head_end(bytes, &hc->scanned);
-    if (length == HTTP_HEAD_BROKEN) return refuse(hc, 400, "invalid_request", "a line does not end with CR LF");
+    if (length == HTTP_HEAD_MALFORMED) return refuse(hc, 400, "invalid_request", "a line does not end with CR LF");
     if (length == 0) {
         if (http_head_is_over_limit(bytes, &why)) http_refuse(hc, &why, 0);
         return false;
@@ -145,11 +145,11 @@ static bool read_head(struct http_connection *hc)
     hc->head_since_ms = 0;
     hc->state = HTTP_READING_BODY;
     if (hc->body_left > hc->in.length && http_head_has_token(&request->head, "expect", "100-continue"))
-        connection_write(hc->connection, ANSWER_CONTINUE, sizeof ANSWER_CONTINUE - 1);
+        connection_write(hc->connection, RESPONSE_CONTINUE, sizeof RESPONSE_CONTINUE - 1);
     return true;
 }
 
-static bool answer_hello(struct http_connection *hc)
+static bool respond_to_hello(struct http_connection *hc)
 {
     OWNED(bytes_buffer) grant = { 0 };
     struct bytes hello = bytes_buffer_view(&hc->request->body);
@@ -168,7 +168,7 @@ static bool unseal(struct http_connection *hc)
                                            &request->body, request->response_key);
     if (!request->is_sealed) return refuse(hc, 401, "invalid_api_key", "the call is forged, expired or replayed");
     size_t scanned = 0, length = http_head_end(http_request_body(request), &scanned);
-    if (length == 0 || length == HTTP_HEAD_BROKEN) return refuse(hc, 400, "invalid_request", "the call is not HTTP");
+    if (length == 0 || length == HTTP_HEAD_MALFORMED) return refuse(hc, 400, "invalid_request", "the call is not HTTP");
     request->head = (struct http_head){ 0 };
     if (!parse_head(hc, &request->body, length)) return false;
     request->head.keep_alive = keep_alive;
@@ -186,8 +186,8 @@ static bool read_body(struct http_connection *hc)
     }
     if (hc->body_left > 0) return false;
     request->received_ns = clock_monotonic_ns();
-    hc->state = HTTP_ANSWERING;
-    if (is_seal_step(hc, SEAL_HELLO_PATH)) return answer_hello(hc);
+    hc->state = HTTP_RESPONDING;
+    if (is_seal_step(hc, SEAL_HELLO_PATH)) return respond_to_hello(hc);
     if (is_seal_step(hc, SEAL_CALL_PATH) && !unseal(hc)) return false;
     hc->server->handler->on_request(hc->server->handler->self, request);
     return true;
@@ -208,11 +208,11 @@ static void process(struct http_connection *hc)
 {
     if (hc->is_processing) return;
     hc->is_processing = true;
-    bool goes_on = true;
-    while (goes_on && hc->connection != NULL && connection_unsent_bytes(hc->connection) < HTTP_OUTPUT_BYTES_MAX) {
-        if (hc->state == HTTP_READING_HEAD && hc->in.length > 0) goes_on = read_head(hc);
-        else if (hc->state == HTTP_READING_BODY) goes_on = read_body(hc);
-        else goes_on = false;
+    bool can_continue = true;
+    while (can_continue && hc->connection != NULL && connection_unsent_bytes(hc->connection) < HTTP_OUTPUT_BYTES_MAX) {
+        if (hc->state == HTTP_READING_HEAD && hc->in.length > 0) can_continue = read_head(hc);
+        else if (hc->state == HTTP_READING_BODY) can_continue = read_body(hc);
+        else can_continue = false;
     }
     hc->is_processing = false;
     if (hc->connection == NULL) free_connection(hc);
@@ -229,7 +229,7 @@ void http_connection_next(struct http_connection *hc, bool keep_alive)
     http_request_free(hc->request);
     hc->request = NULL;
     if (!keep_alive || hc->server->is_closing) {
-        hc->state = HTTP_ENDING;
+        hc->state = HTTP_CLOSING;
         connection_finish(hc->connection, FLUSH_MS);
         return;
     }
@@ -260,7 +260,7 @@ struct connection *http_connection_release(struct http_connection *hc, const str
 static void on_data(void *self, struct bytes data)
 {
     struct http_connection *hc = self;
-    if (hc->state == HTTP_ENDING) return;
+    if (hc->state == HTTP_CLOSING) return;
     bytes_buffer_append(&hc->in, data.data, data.length);
     process(hc);
 }
@@ -275,7 +275,7 @@ static void on_closed(void *self)
     struct http_connection *hc = self;
     const struct http_handler *handler = hc->server->handler;
     if (hc->request != NULL) {
-        if (hc->state >= HTTP_ANSWERING && handler->on_gone != NULL) handler->on_gone(handler->self, hc->request);
+        if (hc->state >= HTTP_RESPONDING && handler->on_gone != NULL) handler->on_gone(handler->self, hc->request);
         http_request_free(hc->request);
     }
     free_connection(hc);
@@ -365,18 +365,18 @@ uint32_t http_server_connections(const struct http_server *server)
     return server->count;
 }
 
-static void measure_certificate(struct metrics *metrics, struct tls_context *context, const char *labels)
+static void set_expiry_gauge(struct metrics *metrics, struct tls_context *context, const char *labels)
 {
     uint64_t expires_ms = tls_context_expires_ms(context);
     if (expires_ms == 0) return;
     metric_set(metrics_gauge(metrics, "perun_certificate_expiry_timestamp_seconds", "Unix time at which the certificate in use expires", labels), (double)expires_ms / 1000);
 }
 
-void http_server_measure(const struct http_server *server, struct metrics *metrics)
+void http_server_update_metrics(const struct http_server *server, struct metrics *metrics)
 {
     metric_set(metrics_gauge(metrics, "perun_http_connections", "Number of open HTTP and WebSocket connections to this process", ""), server->count);
-    measure_certificate(metrics, server->tls, "use=\"server\"");
-    measure_certificate(metrics, server->loop->tls_clients, "use=\"client\"");
+    set_expiry_gauge(metrics, server->tls, "use=\"server\"");
+    set_expiry_gauge(metrics, server->loop->tls_clients, "use=\"client\"");
 }
 
 void http_server_drain(struct http_server *server)
@@ -399,7 +399,7 @@ void http_server_close(struct http_server *server, void (*done)(void *arg), void
     LIST_EACH(node, &server->connections) {
         struct http_connection *hc = container_of(node, struct http_connection, node);
         bool has_unsent = connection_unsent_bytes(hc->connection) > 0;
-        if (hc->state != HTTP_ENDING && !has_unsent) connection_abort(hc->connection);
+        if (hc->state != HTTP_CLOSING && !has_unsent) connection_abort(hc->connection);
         else connection_finish(hc->connection, CLOSE_FLUSH_MS);
     }
     LIST_EACH(socket_node, &server->sockets) websocket_close_by_server(socket_node);
@@ -412,7 +412,7 @@ void http_server_socket_added(struct http_server *server, struct list *node)
     server->count++;
 }
 
-void http_server_socket_gone(struct http_server *server, struct list *node)
+void http_server_socket_removed(struct http_server *server, struct list *node)
 {
     list_remove(node);
     server->count--;

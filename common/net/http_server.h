@@ -64,7 +64,7 @@ MUST_CHECK int http_server_open(struct http_server **out, struct net_loop *loop,
 uint16_t http_server_port(const struct http_server *server);
 uint32_t http_server_connections(const struct http_server *server);
 /* Updates the gauges for open connections and for server and client certificate expiry. Call this for each scrape. */
-void http_server_measure(const struct http_server *server, struct metrics *metrics);
+void http_server_update_metrics(const struct http_server *server, struct metrics *metrics);
 /* Stops accepting connections and lets requests in flight finish. Later requests on open connections get 503
  * shutting_down. */
 void http_server_drain(struct http_server *server);
@@ -111,7 +111,7 @@ void http_respond(struct http_request *request, unsigned status, const struct ht
                   const char *content_type, struct text body);
 /* Starts a streamed response, such as server-sent events. The stream lasts until http_stream_close or on_gone. */
 void http_stream_begin(struct http_request *request, const struct http_header *headers, size_t headers_count, const char *content_type);
-void http_stream_send(struct http_request *request, struct text piece); /* The data is copied. */
+void http_stream_send(struct http_request *request, struct text chunk); /* The data is copied. */
 size_t http_stream_unsent_bytes(const struct http_request *request);
 /* Ends the stream and frees the request. Queued data is still sent. */
 void http_stream_close(struct http_request *request);

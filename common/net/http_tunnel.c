@@ -25,7 +25,7 @@ static void on_closed(void *self)
 }
 static const struct connection_events opening_events = { .on_data = on_data, .on_closed = on_closed };
 
-bool http_tunnel_is_wanted(const struct http_request *request, const char *protocol)
+bool http_tunnel_is_requested(const struct http_request *request, const char *protocol)
 {
     return http_head_has_token(&request->head, "upgrade", protocol) && http_head_has_token(&request->head, "connection", "upgrade");
 }
@@ -35,7 +35,7 @@ void http_tunnel_open(struct http_request *request, void (*done)(void *self, str
     struct http_connection *hc = request->connection;
     struct opening *opening = mem_zalloc(sizeof *opening);
     OWNED(bytes_buffer) early = { 0 };
-    INVARIANT(hc->state == HTTP_ANSWERING && hc->request == request);
+    INVARIANT(hc->state == HTTP_RESPONDING && hc->request == request);
     /* `early` stays empty, because the client waits for the response before sending. */
     struct connection *c = http_connection_release(hc, &opening_events, opening, &early);
     int fd = c->wsi == NULL ? -1 : fcntl(lws_get_socket_fd(c->wsi), F_DUPFD_CLOEXEC, 0);

@@ -6,7 +6,7 @@
 #include "common/net/http_server.h"
 #include "common/net/tls.h"
 
-#define HTTP_TUNNEL_ANSWER(protocol) "HTTP/1.1 101 Switching Protocols\r\nupgrade: " protocol "\r\nconnection: Upgrade\r\n\r\n"
+#define HTTP_TUNNEL_RESPONSE(protocol) "HTTP/1.1 101 Switching Protocols\r\nupgrade: " protocol "\r\nconnection: Upgrade\r\n\r\n"
 
 struct http_tunnel { /* Owns the descriptor and the TLS session. */
     int fd; /* -1 if the descriptor could not be duplicated. */
@@ -14,7 +14,7 @@ struct http_tunnel { /* Owns the descriptor and the TLS session. */
 };
 
 /* True if the request asks for an upgrade to `protocol`. The handler may then open a tunnel or respond normally. */
-bool http_tunnel_is_wanted(const struct http_request *request, const char *protocol);
+bool http_tunnel_is_requested(const struct http_request *request, const char *protocol);
 /* Detaches the socket and frees the request. `done` is called once, later, on the loop's thread. It takes ownership of
  * the tunnel and must send HTTP_TUNNEL_RESPONSE. */
 void http_tunnel_open(struct http_request *request, void (*done)(void *self, struct http_tunnel tunnel), void *self);

@@ -30,10 +30,10 @@ struct net_loop {
     struct lws_context *lws; /* NULL after the context is destroyed. */
     struct lws_vhost *vhost; /* All sockets are adopted into this vhost. */
     struct tls_context *tls_clients; /* TLS context for outgoing connections. May be NULL until first use. */
-    uv_idle_t turn; /* Runs the queued tasks. Active only while tasks are queued. */
+    uv_idle_t task_runner; /* Runs the queued tasks. Active only while tasks are queued. */
     uv_prepare_t before_wait; /* Checks the stop condition of net_loop_run_until. */
     const bool *is_done;
-    bool is_late;
+    bool is_timed_out;
     uv_timer_t deadline_timer; /* Periodically checks connection deadlines. */
     uv_signal_t signals[NET_SIGNALS_COUNT];
     bool has_signals;
@@ -60,7 +60,7 @@ void loop_task_cancel(struct loop_task *task);
 void loop_member_add(struct net_loop *loop, struct loop_member *member, void (*on_stop)(struct loop_member *member));
 void loop_member_remove(struct loop_member *member);
 /* Call this after freeing a connection. A stopping loop continues its teardown once no connection is left. */
-void loop_connection_gone(struct net_loop *loop);
+void loop_connection_closed(struct net_loop *loop);
 /* Returns the current time for the Date header, such as "Sun, 06 Nov 1994 08:49:37 GMT". Cached for one second. */
 const char *loop_http_date(struct net_loop *loop);
 

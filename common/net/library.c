@@ -83,7 +83,7 @@ int library_open(struct net_loop *loop)
     if (loop->lws == NULL) return ERR_IO;
     /* The library's handles must not keep an otherwise idle loop alive. */
     uv_walk(&loop->uv, unref_handle, NULL);
-    struct lws_context_creation_info ours = { .port = CONTEXT_PORT_NO_LISTEN, .vhost_name = NET_PROTOCOL_NAME, .protocols = protocols };
-    loop->vhost = lws_create_vhost(loop->lws, &ours);
+    struct lws_context_creation_info vhost_info = { .port = CONTEXT_PORT_NO_LISTEN, .vhost_name = NET_PROTOCOL_NAME, .protocols = protocols };
+    loop->vhost = lws_create_vhost(loop->lws, &vhost_info);
     return loop->vhost == NULL ? ERR_IO : 0;
 }

@@ -11,7 +11,7 @@
 #include "common/net/connection.h"
 
 #define LISTEN_BACKLOG 1024
-#define ACCEPTS_PER_TURN 64 /* Prevents a flood of connections from starving the loop. */
+#define ACCEPTS_PER_ITERATION 64 /* Prevents a flood of connections from starving the loop. */
 #define PAUSE_MS 100u /* How long to stop accepting when file descriptors run out. */
 
 struct listener {
@@ -30,11 +30,11 @@ static void on_readable(uv_poll_t *poll, int status, int events);
  * connection and the response may be lost. */
 static void refuse(struct listener *l, int fd, const char *peer, const char *text)
 {
-    char answer[384], body[160];
+    char response[384], body[160];
     int length = snprintf(body, sizeof body, "{\"error\":\"%s\",\"code\":\"overloaded\",\"request_id\":\"-\"}", text);
-    length = snprintf(answer, sizeof answer, "HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\n"
+    length = snprintf(response, sizeof response, "HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\n"
                       "content-length: %d\r\nretry-after: 1\r\nconnection: close\r\n\r\n%s", length, body);
-    if (l->is_plain) (void)!send(fd, answer, (size_t)length, MSG_NOSIGNAL | MSG_DONTWAIT);
+    if (l->is_plain) (void)!send(fd, response, (size_t)length, MSG_NOSIGNAL | MSG_DONTWAIT);
     shutdown(fd, SHUT_WR);
     close(fd);
     log_event(EVENT_HTTP_REFUSED, "peer=%s status=503 code=overloaded", peer);
@@ -78,7 +78,7 @@ static void on_readable(uv_poll_t *poll, int status, int events)
     struct listener *l = container_of(poll, struct listener, poll);
     (void)events;
     if (status != 0) return;
-    for (int i = 0; i < ACCEPTS_PER_TURN && !uv_is_closing((uv_handle_t *)poll); i++) {
+    for (int i = 0; i < ACCEPTS_PER_ITERATION && !uv_is_closing((uv_handle_t *)poll); i++) {
         struct sockaddr_storage address = {0};
         socklen_t length = sizeof address;
         int fd = accept4(l->fd, (struct sockaddr *)&address, &length, SOCK_NONBLOCK | SOCK_CLOEXEC);
@@ -91,11 +91,11 @@ static void on_readable(uv_poll_t *poll, int status, int events)
     }
 }
 
-static int fail(int fd, const char *address, uint16_t port, const char *what, struct text_builder *why)
+static int fail(int fd, const char *address, uint16_t port, const char *operation, struct text_builder *why)
 {
     int error = errno;
     if (fd >= 0) close(fd);
-    if (why != NULL) text_append_format(why, "cannot listen on %s:%u: %s: %s", address, port, what, strerror(error));
+    if (why != NULL) text_append_format(why, "cannot listen on %s:%u: %s: %s", address, port, operation, strerror(error));
     return ERR_IO;
 }
 

@@ -38,9 +38,9 @@ void loop_task_init(struct loop_task *task, net_timer_fn fn, void *arg)
 
 /* Tasks use an idle handle, which runs exactly once per iteration. A 0 ms timer could fire again in the same
  * iteration. */
-static void on_turn(uv_idle_t *idle)
+static void run_tasks(uv_idle_t *idle)
 {
-    struct net_loop *loop = container_of(idle, struct net_loop, turn);
+    struct net_loop *loop = container_of(idle, struct net_loop, task_runner);
     struct list batch; /* Tasks posted while this batch runs wait for the next iteration. */
     list_init(&batch);
     while (!list_is_empty(&loop->tasks)) {
@@ -60,7 +60,7 @@ void loop_task_post(struct net_loop *loop, struct loop_task *task)
 {
     if (!list_is_empty(&task->node)) return;
     list_append(&loop->tasks, &task->node);
-    uv_idle_start(&loop->turn, on_turn); /* Does nothing if the handle is already active. */
+    uv_idle_start(&loop->task_runner, run_tasks); /* Does nothing if the handle is already active. */
 }
 
 void loop_task_cancel(struct loop_task *task)
@@ -106,7 +106,7 @@ static void teardown(void *arg)
     lws_context_destroy(loop->lws);
 }
 
-void loop_connection_gone(struct net_loop *loop)
+void loop_connection_closed(struct net_loop *loop)
 {
     if (!list_is_empty(&loop->connections)) return;
     /* No deadlines remain, and a running timer would delay shutdown until its next tick. */
@@ -132,8 +132,8 @@ void net_loop_stop(struct net_loop *loop)
         list_remove(&member->node);
         member->on_stop(member);
     }
-    connections_hurry(loop);
-    loop_connection_gone(loop);
+    connections_shorten_close_timeouts(loop);
+    loop_connection_closed(loop);
 }
 
 /* ---- open, run, close ---- */
@@ -157,7 +157,7 @@ int net_loop_open(struct net_loop **out, const struct net_loop_options *options)
     signal(SIGPIPE, SIG_IGN);
     INVARIANT(uv_loop_init(&loop->uv) == 0);
     rc = library_open(loop);
-    uv_idle_init(&loop->uv, &loop->turn);
+    uv_idle_init(&loop->uv, &loop->task_runner);
     uv_prepare_init(&loop->uv, &loop->before_wait);
     uv_timer_init(&loop->uv, &loop->deadline_timer);
     if (rc != 0) {
@@ -187,16 +187,16 @@ static void set_true(void *arg)
 static void on_before_wait(uv_prepare_t *prepare)
 {
     struct net_loop *loop = container_of(prepare, struct net_loop, before_wait);
-    if (*loop->is_done || loop->is_late) uv_stop(&loop->uv);
+    if (*loop->is_done || loop->is_timed_out) uv_stop(&loop->uv);
 }
 
 int net_loop_run_until(struct net_loop *loop, const bool *is_done, uint64_t timeout_ms)
 {
-    struct net_timer *timer = net_timer_start(loop, timeout_ms, 0, set_true, &loop->is_late);
+    struct net_timer *timer = net_timer_start(loop, timeout_ms, 0, set_true, &loop->is_timed_out);
     loop->is_done = is_done;
-    loop->is_late = false;
+    loop->is_timed_out = false;
     uv_prepare_start(&loop->before_wait, on_before_wait);
-    while (!*is_done && !loop->is_late) uv_run(&loop->uv, UV_RUN_ONCE);
+    while (!*is_done && !loop->is_timed_out) uv_run(&loop->uv, UV_RUN_ONCE);
     uv_prepare_stop(&loop->before_wait);
     net_timer_stop(&timer);
     return *is_done ? 0 : ERR_TIMEOUT;
@@ -204,7 +204,7 @@ int net_loop_run_until(struct net_loop *loop, const bool *is_done, uint64_t time
 
 static void close_own_handles(struct net_loop *loop)
 {
-    uv_close((uv_handle_t *)&loop->turn, NULL);
+    uv_close((uv_handle_t *)&loop->task_runner, NULL);
     uv_close((uv_handle_t *)&loop->before_wait, NULL);
     uv_close((uv_handle_t *)&loop->deadline_timer, NULL);
     for (int i = 0; loop->has_signals && i < NET_SIGNALS_COUNT; i++) uv_close((uv_handle_t *)&loop->signals[i], NULL);

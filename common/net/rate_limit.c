@@ -17,7 +17,7 @@ void rate_limit_init(struct rate_limit *limit, uint64_t per_second)
     list_init(&limit->by_age);
 }
 
-static void bucket_forget(struct rate_limit *limit, struct bucket *bucket)
+static void bucket_evict(struct rate_limit *limit, struct bucket *bucket)
 {
     (void)map_remove_cstr(&limit->buckets, bucket->address);
     list_remove(&bucket->node);
@@ -28,7 +28,7 @@ static void bucket_forget(struct rate_limit *limit, struct bucket *bucket)
 void rate_limit_free(struct rate_limit *limit)
 {
     while (limit->by_age.next != NULL && !list_is_empty(&limit->by_age))
-        bucket_forget(limit, container_of(limit->by_age.next, struct bucket, node));
+        bucket_evict(limit, container_of(limit->by_age.next, struct bucket, node));
     map_free(&limit->buckets);
 }
 
@@ -39,7 +39,7 @@ static struct bucket *bucket_of(struct rate_limit *limit, const char *address, u
         list_remove(&bucket->node);
     } else {
         if (limit->buckets.count >= LIMIT_RATE_LIMIT_IPS_MAX)
-            bucket_forget(limit, container_of(limit->by_age.next, struct bucket, node));
+            bucket_evict(limit, container_of(limit->by_age.next, struct bucket, node));
         bucket = mem_zalloc(sizeof *bucket);
         bucket->address = mem_strdup(address);
         bucket->tokens = 2000 * limit->per_second;

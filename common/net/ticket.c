@@ -21,7 +21,7 @@ void ticket_for_state(char out[TICKET_BYTES], const char *key, const char *pipel
     bytes_hex(out, digest, sizeof digest);
 }
 
-bool ticket_is(const char *ticket, struct text presented)
+bool ticket_matches(const char *ticket, struct text presented)
 {
     return presented.length == TICKET_BYTES - 1 && CRYPTO_memcmp(ticket, presented.data, TICKET_BYTES - 1) == 0;
 }

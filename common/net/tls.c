@@ -9,14 +9,14 @@
 #include "common/net/tls_internal.h"
 
 #define READ_BYTES 16384
-#define SAID_AGAIN_MS 60000u
+#define LOG_REPEAT_MS 60000u
 
 struct tls {
     SSL *ssl;
     BIO *from_wire; /* Both BIOs are owned by `ssl`. */
     BIO *to_wire;
     bool is_open;
-    const char *refusal;
+    const char *auth_error;
 };
 
 static struct tls *new_session(struct tls_context *context)
@@ -66,7 +66,7 @@ static void move_to_wire(struct tls *tls, struct bytes_buffer *wire)
 }
 
 /* Describes why the peer rejected the local certificate. Returns NULL for unrelated errors. */
-static const char *refusal_by_peer(void)
+static const char *describe_peer_alert(void)
 {
     switch (ERR_GET_REASON(ERR_peek_error())) {
     case SSL_R_TLSV13_ALERT_CERTIFICATE_REQUIRED:
@@ -87,7 +87,7 @@ static const char *refusal_by_peer(void)
 }
 
 /* Describes why the peer's certificate failed verification. Common cases get simpler wording than OpenSSL's. */
-static const char *refusal_by_us(long code)
+static const char *describe_verify_error(long code)
 {
     switch (code) {
     case X509_V_ERR_CERT_HAS_EXPIRED: return "the peer's certificate has expired";
@@ -108,14 +108,14 @@ static const char *refusal_by_us(long code)
 
 /* Limits repeats of a message to one per minute, because a rejected client keeps reconnecting. Messages are static
  * strings and are compared by address. */
-static bool is_news(const char *what)
+static bool should_log(const char *message)
 {
-    static _Thread_local const char *said;
-    static _Thread_local uint64_t said_ms;
+    static _Thread_local const char *last_message;
+    static _Thread_local uint64_t last_logged_ms;
     uint64_t now_ms = clock_monotonic_ms();
-    if (what == said && now_ms - said_ms < SAID_AGAIN_MS) return false;
-    said = what;
-    said_ms = now_ms;
+    if (message == last_message && now_ms - last_logged_ms < LOG_REPEAT_MS) return false;
+    last_message = message;
+    last_logged_ms = now_ms;
     return true;
 }
 
@@ -126,12 +126,12 @@ static int classify(struct tls *tls, int result)
     if (error == SSL_ERROR_WANT_READ || error == SSL_ERROR_WANT_WRITE) return 0;
     if (error == SSL_ERROR_ZERO_RETURN) return ERR_CLOSED;
     long verified = SSL_get_verify_result(tls->ssl);
-    tls->refusal = verified != X509_V_OK ? refusal_by_us(verified) : refusal_by_peer();
-    const char *what = tls->refusal == NULL ? "TLS" : tls->refusal;
+    tls->auth_error = verified != X509_V_OK ? describe_verify_error(verified) : describe_peer_alert();
+    const char *message = tls->auth_error == NULL ? "TLS" : tls->auth_error;
     /* Logged at debug level, because any client can trigger this error. */
-    if (SSL_is_server(tls->ssl)) log_event(EVENT_HTTP_REFUSED, "text=%s", log_quote(what));
-    else if (is_news(what)) tls_log_error(what);
-    return tls->refusal == NULL ? ERR_PROTOCOL : ERR_AUTH;
+    if (SSL_is_server(tls->ssl)) log_event(EVENT_HTTP_REFUSED, "text=%s", log_quote(message));
+    else if (should_log(message)) tls_log_error(message);
+    return tls->auth_error == NULL ? ERR_PROTOCOL : ERR_AUTH;
 }
 
 static int step(struct tls *tls, struct bytes_buffer *plain)
@@ -148,7 +148,7 @@ static int step(struct tls *tls, struct bytes_buffer *plain)
     }
 }
 
-int tls_take(struct tls *tls, struct bytes data, struct bytes_buffer *plain, struct bytes_buffer *wire)
+int tls_receive(struct tls *tls, struct bytes data, struct bytes_buffer *plain, struct bytes_buffer *wire)
 {
     ERR_clear_error();
     if (data.length > 0) INVARIANT(BIO_write(tls->from_wire, data.data, (int)data.length) == (int)data.length);
@@ -162,9 +162,9 @@ bool tls_is_open(const struct tls *tls)
     return tls->is_open;
 }
 
-const char *tls_refusal(const struct tls *tls)
+const char *tls_auth_error(const struct tls *tls)
 {
-    return tls->refusal;
+    return tls->auth_error;
 }
 
 int tls_write(struct tls *tls, struct bytes plain, struct bytes_buffer *wire)
@@ -177,7 +177,7 @@ int tls_write(struct tls *tls, struct bytes plain, struct bytes_buffer *wire)
     return rc;
 }
 
-void tls_say_goodbye(struct tls *tls, struct bytes_buffer *wire)
+void tls_shutdown(struct tls *tls, struct bytes_buffer *wire)
 {
     ERR_clear_error();
     if (tls->is_open) (void)SSL_shutdown(tls->ssl);

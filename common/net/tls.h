@@ -13,7 +13,7 @@
 struct tls_context; /* Holds the certificates. Use each context from one thread only. */
 struct tls;
 
-enum tls_end { TLS_CLIENT, TLS_SERVER };
+enum tls_role { TLS_CLIENT, TLS_SERVER };
 
 struct tls_files { /* The paths are copied. Each may be NULL. */
     /* CA file for verifying the peer. If NULL, clients use the system CAs and servers accept any client. */
@@ -25,7 +25,7 @@ struct tls_files { /* The paths are copied. Each may be NULL. */
 /* Loads the files. Returns ERR_INVALID and logs the cause if a file is unusable.
  * Changed files are reloaded when the next session starts. If the new files are unusable or the new certificate has
  * expired, the problem is logged and the previous certificate stays in use. */
-MUST_CHECK int tls_context_open(struct tls_context **out, enum tls_end end, const struct tls_files *files);
+MUST_CHECK int tls_context_open(struct tls_context **out, enum tls_role role, const struct tls_files *files);
 /* Frees the context. Existing sessions remain valid. */
 void tls_context_close(struct tls_context *context);
 /* Returns the expiry of the local certificate in Unix milliseconds. Returns 0 if there is no certificate or `context`
@@ -40,11 +40,11 @@ void tls_free(struct tls *tls);
  * even after an error, because it contains the TLS alert.
  * Returns ERR_AUTH if either side rejects a certificate, ERR_CLOSED if the peer sent close_notify, or ERR_PROTOCOL for
  * other errors. *plain is still valid after ERR_CLOSED. */
-MUST_CHECK int tls_take(struct tls *tls, struct bytes data, struct bytes_buffer *plain, struct bytes_buffer *wire);
+MUST_CHECK int tls_receive(struct tls *tls, struct bytes data, struct bytes_buffer *plain, struct bytes_buffer *wire);
 bool tls_is_open(const struct tls *tls); /* True once the handshake is complete. */
 /* Returns a static description of the certificate problem after ERR_AUTH, or NULL otherwise. */
-const char *tls_refusal(const struct tls *tls);
+const char *tls_auth_error(const struct tls *tls);
 /* Encrypts `plain` and appends the result to *wire. The handshake must be complete. */
 MUST_CHECK int tls_write(struct tls *tls, struct bytes plain, struct bytes_buffer *wire);
 /* Appends a close_notify alert to *wire. */
-void tls_say_goodbye(struct tls *tls, struct bytes_buffer *wire);
+void tls_shutdown(struct tls *tls, struct bytes_buffer *wire);

@@ -10,7 +10,7 @@
 #include "common/base/mem.h"
 #include "common/net/tls_internal.h"
 
-struct file_mark { /* File metadata, used to detect changes. */
+struct file_stamp { /* File metadata, used to detect changes. */
     dev_t device;
     ino_t inode;
     off_t bytes;
@@ -19,11 +19,11 @@ struct file_mark { /* File metadata, used to detect changes. */
 
 struct tls_context {
     SSL_CTX *ssl;
-    enum tls_end end;
+    enum tls_role role;
     char *paths[3]; /* CA file, certificate and private key. */
-    struct file_mark marks[3]; /* File metadata at the last load attempt, successful or not. */
+    struct file_stamp stamps[3]; /* File metadata at the last load attempt, successful or not. */
     uint64_t expires_ms; /* Expiry of the local certificate, or 0 if there is none. */
-    bool has_expired; /* The expiry has already been logged. */
+    bool is_expiry_logged; /* The expiry has already been logged. */
 };
 
 void tls_log_error(const char *action)
@@ -35,14 +35,14 @@ void tls_log_error(const char *action)
     ERR_clear_error();
 }
 
-static struct file_mark mark_of(const char *path)
+static struct file_stamp stamp_of(const char *path)
 {
     struct stat file;
-    if (path == NULL || stat(path, &file) != 0) return (struct file_mark){ 0 };
-    return (struct file_mark){ .device = file.st_dev, .inode = file.st_ino, .bytes = file.st_size, .changed = file.st_mtim };
+    if (path == NULL || stat(path, &file) != 0) return (struct file_stamp){ 0 };
+    return (struct file_stamp){ .device = file.st_dev, .inode = file.st_ino, .bytes = file.st_size, .changed = file.st_mtim };
 }
 
-static bool is_same_file(struct file_mark a, struct file_mark b)
+static bool is_same_file(struct file_stamp a, struct file_stamp b)
 {
     return a.device == b.device && a.inode == b.inode && a.bytes == b.bytes && a.changed.tv_sec == b.changed.tv_sec &&
            a.changed.tv_nsec == b.changed.tv_nsec;
@@ -52,35 +52,35 @@ static bool is_same_file(struct file_mark a, struct file_mark b)
 static struct {
     pthread_mutex_t mutex;
     X509_STORE *store;
-    struct file_mark mark; /* Metadata of the CA file when it was loaded. */
-} authorities = { .mutex = PTHREAD_MUTEX_INITIALIZER };
+    struct file_stamp stamp; /* Metadata of the CA file when it was loaded. */
+} system_cas = { .mutex = PTHREAD_MUTEX_INITIALIZER };
 
-static const char *authorities_path(void)
+static const char *system_cas_path(void)
 {
     const char *path = getenv(X509_get_default_cert_file_env());
     return path == NULL ? X509_get_default_cert_file() : path;
 }
 
-static bool use_authorities(SSL_CTX *ssl)
+static bool use_system_cas(SSL_CTX *ssl)
 {
-    struct file_mark mark = mark_of(authorities_path());
-    (void)pthread_mutex_lock(&authorities.mutex);
-    if (authorities.store == NULL || !is_same_file(authorities.mark, mark)) {
+    struct file_stamp stamp = stamp_of(system_cas_path());
+    (void)pthread_mutex_lock(&system_cas.mutex);
+    if (system_cas.store == NULL || !is_same_file(system_cas.stamp, stamp)) {
         X509_STORE *store = X509_STORE_new();
         INVARIANT(store != NULL);
         if (X509_STORE_set_default_paths(store) == 1) {
             /* The store is reference-counted, so existing contexts can still use it. */
-            X509_STORE_free(authorities.store);
-            authorities.store = store;
-            authorities.mark = mark;
+            X509_STORE_free(system_cas.store);
+            system_cas.store = store;
+            system_cas.stamp = stamp;
         } else {
             X509_STORE_free(store);
         }
     }
-    bool is_good = authorities.store != NULL;
-    if (is_good) SSL_CTX_set1_cert_store(ssl, authorities.store);
-    (void)pthread_mutex_unlock(&authorities.mutex);
-    return is_good;
+    bool is_ok = system_cas.store != NULL;
+    if (is_ok) SSL_CTX_set1_cert_store(ssl, system_cas.store);
+    (void)pthread_mutex_unlock(&system_cas.mutex);
+    return is_ok;
 }
 
 /* ---- loading files ---- */
@@ -96,11 +96,11 @@ static int refuse_password(char *buffer, int size, int is_writing, void *arg)
 static int choose_http(SSL *ssl, const unsigned char **out, unsigned char *out_length, const unsigned char *offered, unsigned int offered_length,
                        void *arg)
 {
-    static const unsigned char ours[] = "\x08http/1.1";
+    static const unsigned char supported[] = "\x08http/1.1";
     unsigned char *chosen;
     (void)ssl;
     (void)arg;
-    if (SSL_select_next_proto(&chosen, out_length, ours, sizeof ours - 1, offered, offered_length) != OPENSSL_NPN_NEGOTIATED) return SSL_TLSEXT_ERR_NOACK;
+    if (SSL_select_next_proto(&chosen, out_length, supported, sizeof supported - 1, offered, offered_length) != OPENSSL_NPN_NEGOTIATED) return SSL_TLSEXT_ERR_NOACK;
     *out = chosen;
     return SSL_TLSEXT_ERR_OK;
 }
@@ -123,7 +123,7 @@ static bool prepare_server(SSL_CTX *ssl, const char *ca)
 static bool prepare_client(SSL_CTX *ssl, const char *ca)
 {
     SSL_CTX_set_verify(ssl, SSL_VERIFY_PEER, NULL);
-    return ca == NULL ? use_authorities(ssl) : SSL_CTX_load_verify_locations(ssl, ca, NULL) == 1;
+    return ca == NULL ? use_system_cas(ssl) : SSL_CTX_load_verify_locations(ssl, ca, NULL) == 1;
 }
 
 static bool use_certificate(SSL_CTX *ssl, const char *cert, const char *key)
@@ -142,7 +142,7 @@ static uint64_t expiry_of(const SSL_CTX *ssl)
     return seconds <= 0 ? 1 : (uint64_t)seconds * 1000;
 }
 
-static bool is_over(uint64_t expires_ms)
+static bool is_expired(uint64_t expires_ms)
 {
     return expires_ms != 0 && clock_wall_ms() >= expires_ms;
 }
@@ -150,11 +150,11 @@ static bool is_over(uint64_t expires_ms)
 /* Builds an SSL_CTX from the files. Returns NULL with a static message in *why if a file is unusable. */
 static SSL_CTX *read_files(struct tls_context *context, const char **why)
 {
-    SSL_CTX *ssl = SSL_CTX_new(context->end == TLS_SERVER ? TLS_server_method() : TLS_client_method());
+    SSL_CTX *ssl = SSL_CTX_new(context->role == TLS_SERVER ? TLS_server_method() : TLS_client_method());
     INVARIANT(ssl != NULL);
     for (size_t i = 0; i < ARRAY_COUNT(context->paths); i++) {
         struct stat file;
-        context->marks[i] = mark_of(context->paths[i]);
+        context->stamps[i] = stamp_of(context->paths[i]);
         if (context->paths[i] == NULL || stat(context->paths[i], &file) != 0 || S_ISREG(file.st_mode)) continue;
         *why = "a path refers to a pipe, device or directory instead of a regular file"; /* Reading a special file could block forever. */
         SSL_CTX_free(ssl);
@@ -164,8 +164,8 @@ static SSL_CTX *read_files(struct tls_context *context, const char **why)
     SSL_CTX_set_options(ssl, SSL_OP_NO_RENEGOTIATION);
     SSL_CTX_set_mode(ssl, SSL_MODE_RELEASE_BUFFERS);
     SSL_CTX_set_default_passwd_cb(ssl, refuse_password);
-    bool is_good = context->end == TLS_SERVER ? prepare_server(ssl, context->paths[0]) : prepare_client(ssl, context->paths[0]);
-    if (is_good && use_certificate(ssl, context->paths[1], context->paths[2])) return ssl;
+    bool is_ok = context->role == TLS_SERVER ? prepare_server(ssl, context->paths[0]) : prepare_client(ssl, context->paths[0]);
+    if (is_ok && use_certificate(ssl, context->paths[1], context->paths[2])) return ssl;
     unsigned long error = ERR_peek_error();
     *why = ERR_GET_REASON(error) == ERR_R_UNSUPPORTED ? "a file is not in PEM format" : ERR_reason_error_string(error);
     if (*why == NULL) *why = "a file cannot be read";
@@ -174,34 +174,34 @@ static SSL_CTX *read_files(struct tls_context *context, const char **why)
     return NULL;
 }
 
-static void use(struct tls_context *context, SSL_CTX *ssl)
+static void activate(struct tls_context *context, SSL_CTX *ssl)
 {
     SSL_CTX_free(context->ssl); /* The SSL_CTX is reference-counted, so existing sessions can still use it. */
     context->ssl = ssl;
     context->expires_ms = expiry_of(ssl);
-    context->has_expired = false;
+    context->is_expiry_logged = false;
 }
 
-static const char *own_file(const struct tls_context *context)
+static const char *path_for_log(const struct tls_context *context)
 {
     return context->paths[1] == NULL ? context->paths[0] : context->paths[1];
 }
 
 /* ---- contexts ---- */
-int tls_context_open(struct tls_context **out, enum tls_end end, const struct tls_files *files)
+int tls_context_open(struct tls_context **out, enum tls_role role, const struct tls_files *files)
 {
     struct tls_context *context = mem_zalloc(sizeof *context);
     const char *paths[] = { files->ca, files->cert, files->key };
-    context->end = end;
+    context->role = role;
     for (size_t i = 0; i < ARRAY_COUNT(paths); i++) context->paths[i] = paths[i] == NULL ? NULL : mem_strdup(paths[i]);
     const char *why;
     SSL_CTX *ssl = read_files(context, &why);
     if (ssl == NULL) {
-        log_event(EVENT_LIBRARY_MESSAGE, "library=openssl file=%s text=%s", log_quote(own_file(context)), log_quote(why));
+        log_event(EVENT_LIBRARY_MESSAGE, "library=openssl file=%s text=%s", log_quote(path_for_log(context)), log_quote(why));
         tls_context_close(context);
         return ERR_INVALID;
     }
-    use(context, ssl);
+    activate(context, ssl);
     *out = context;
     return 0;
 }
@@ -217,29 +217,29 @@ void tls_context_close(struct tls_context *context)
 static bool is_replaced(const struct tls_context *context)
 {
     for (size_t i = 0; i < ARRAY_COUNT(context->paths); i++)
-        if (!is_same_file(context->marks[i], mark_of(context->paths[i]))) return true;
+        if (!is_same_file(context->stamps[i], stamp_of(context->paths[i]))) return true;
     return false;
 }
 
-static void renew(struct tls_context *context)
+static void reload(struct tls_context *context)
 {
     const char *why = "the certificate has expired";
     SSL_CTX *ssl = read_files(context, &why);
-    if (ssl == NULL || is_over(expiry_of(ssl))) {
-        log_event(EVENT_CERTIFICATE_REFUSED, "file=%s why=%s", log_quote(own_file(context)), log_quote(why));
+    if (ssl == NULL || is_expired(expiry_of(ssl))) {
+        log_event(EVENT_CERTIFICATE_REFUSED, "file=%s why=%s", log_quote(path_for_log(context)), log_quote(why));
         SSL_CTX_free(ssl);
         return;
     }
-    use(context, ssl);
-    log_event(EVENT_CERTIFICATE_RENEWED, "file=%s", log_quote(own_file(context)));
+    activate(context, ssl);
+    log_event(EVENT_CERTIFICATE_RENEWED, "file=%s", log_quote(path_for_log(context)));
 }
 
 SSL_CTX *tls_context_current(struct tls_context *context)
 {
-    if (is_replaced(context)) renew(context);
-    if (!context->has_expired && is_over(context->expires_ms)) {
-        context->has_expired = true;
-        log_event(EVENT_CERTIFICATE_EXPIRED, "file=%s", log_quote(own_file(context)));
+    if (is_replaced(context)) reload(context);
+    if (!context->is_expiry_logged && is_expired(context->expires_ms)) {
+        context->is_expiry_logged = true;
+        log_event(EVENT_CERTIFICATE_EXPIRED, "file=%s", log_quote(path_for_log(context)));
     }
     return context->ssl;
 }

@@ -22,7 +22,7 @@
 #define ACCEPT_BYTES 29 /* 20 bytes in base64, plus the terminator. */
 #define HANDSHAKE_GUID "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 
-enum websocket_state { WS_HANDSHAKE, WS_OPEN, WS_CLOSING, WS_ENDED };
+enum websocket_state { WS_HANDSHAKE, WS_OPEN, WS_CLOSING, WS_CLOSED };
 
 struct websocket {
     struct net_loop *loop;
@@ -45,23 +45,23 @@ struct websocket {
     char peer[CONNECTION_ADDRESS_BYTES];
     char local[CONNECTION_ADDRESS_BYTES];
     struct loop_task task; /* Runs start, and is later reused for report_closed. */
-    uint32_t patience_ms; /* 0 disables stall detection. */
+    uint32_t stall_timeout_ms; /* 0 disables stall detection. */
     uint64_t stalled_since_ms; /* Time of the last observed progress, or 0 if no output is queued. */
     uint64_t stalled_bytes; /* Unacknowledged bytes at stalled_since_ms. */
     struct http_server *server;
     struct list server_node;
 };
 
-static void end(struct websocket *ws, unsigned code, const char *reason);
+static void mark_closed(struct websocket *ws, unsigned code, const char *reason);
 
 /* ---- closing ---- */
-static void report_end(void *arg)
+static void report_closed(void *arg)
 {
     struct websocket *ws = arg;
     const struct websocket_handler *handler = ws->handler;
     handler->on_close(handler->self, ws, ws->code, ws->http_status, ws->reason);
     loop_member_remove(&ws->member);
-    if (ws->server != NULL) http_server_socket_gone(ws->server, &ws->server_node);
+    if (ws->server != NULL) http_server_socket_removed(ws->server, &ws->server_node);
     loop_task_cancel(&ws->task);
     websocket_decoder_free(&ws->decoder);
     bytes_buffer_free(&ws->early);
@@ -70,16 +70,16 @@ static void report_end(void *arg)
 }
 
 /* Detaches from the connection and schedules on_close. The connection must already be closing or closed. */
-static void end(struct websocket *ws, unsigned code, const char *reason)
+static void mark_closed(struct websocket *ws, unsigned code, const char *reason)
 {
-    if (ws->state == WS_ENDED) return;
-    ws->state = WS_ENDED;
+    if (ws->state == WS_CLOSED) return;
+    ws->state = WS_CLOSED;
     ws->code = code;
     if (ws->reason[0] == '\0' && reason != NULL) snprintf(ws->reason, sizeof ws->reason, "%s", reason);
     if (ws->connection != NULL) connection_detach(ws->connection);
     ws->connection = NULL;
     loop_task_cancel(&ws->task);
-    loop_task_init(&ws->task, report_end, ws);
+    loop_task_init(&ws->task, report_closed, ws);
     loop_task_post(ws->loop, &ws->task);
 }
 
@@ -100,10 +100,10 @@ static void send_close(struct websocket *ws, unsigned code, const char *reason)
     send_frame(ws, WEBSOCKET_CLOSE, text_slice(payload, length));
 }
 
-static void finish_and_end(struct websocket *ws, unsigned code, const char *reason)
+static void flush_and_close(struct websocket *ws, unsigned code, const char *reason)
 {
     connection_finish(ws->connection, FLUSH_MS);
-    end(ws, code, reason);
+    mark_closed(ws, code, reason);
 }
 
 /* ---- input ---- */
@@ -115,7 +115,7 @@ static void on_peer_close(struct websocket *ws)
     /* The side that closed first determines the close code. */
     unsigned code = ws->state == WS_OPEN ? d->close_code : ws->code;
     if (ws->state == WS_OPEN) send_close(ws, d->close_code, "");
-    finish_and_end(ws, code, "closed by peer");
+    flush_and_close(ws, code, "closed by peer");
 }
 
 static void on_ping(struct websocket *ws)
@@ -125,9 +125,9 @@ static void on_ping(struct websocket *ws)
     send_frame(ws, WEBSOCKET_PONG, text_slice((const char *)ws->decoder.control, ws->decoder.control_length));
 }
 
-static void take(struct websocket *ws, struct bytes data)
+static void process_input(struct websocket *ws, struct bytes data)
 {
-    while (data.length > 0 && ws->state != WS_ENDED) {
+    while (data.length > 0 && ws->state != WS_CLOSED) {
         switch (websocket_decode(&ws->decoder, &data)) {
         case WEBSOCKET_FOUND_NOTHING:
         case WEBSOCKET_FOUND_PONG:
@@ -143,9 +143,9 @@ static void take(struct websocket *ws, struct bytes data)
         case WEBSOCKET_FOUND_CLOSE:
             on_peer_close(ws);
             break;
-        case WEBSOCKET_FOUND_BREACH:
-            if (ws->state == WS_OPEN) send_close(ws, ws->decoder.close_code, ws->decoder.breach);
-            finish_and_end(ws, ws->decoder.close_code, ws->decoder.breach);
+        case WEBSOCKET_FOUND_ERROR:
+            if (ws->state == WS_OPEN) send_close(ws, ws->decoder.close_code, ws->decoder.error);
+            flush_and_close(ws, ws->decoder.close_code, ws->decoder.error);
             break;
         }
     }
@@ -173,21 +173,21 @@ bool websocket_is_handshake(const struct http_request *request)
     const struct http_head *head = &request->head;
     const char *path = request->connection->server->handler->websocket_path, *version = http_head_value(head, "sec-websocket-version");
     return path != NULL && text_is(request->path, path) && head->method == HTTP_GET && !head->is_http_1_0 && head->length == 0 &&
-           http_tunnel_is_wanted(request, "websocket") && version != NULL && strcmp(version, "13") == 0 && is_key(http_head_value(head, "sec-websocket-key"));
+           http_tunnel_is_requested(request, "websocket") && version != NULL && strcmp(version, "13") == 0 && is_key(http_head_value(head, "sec-websocket-key"));
 }
 
 static void fail_handshake(struct websocket *ws, unsigned status, const char *reason)
 {
     ws->http_status = status;
     connection_abort(ws->connection);
-    end(ws, 1006, reason);
+    mark_closed(ws, 1006, reason);
 }
 
 static void on_handshake_data(struct websocket *ws)
 {
     struct http_head head;
     size_t length;
-    if (!http_head_take_answer(&ws->early, &ws->scanned, &head, &length)) return;
+    if (!http_head_try_read_response(&ws->early, &ws->scanned, &head, &length)) return;
     const char *accept = head.status == 101 ? http_head_value(&head, "sec-websocket-accept") : NULL;
     if (head.status != 101) {
         fail_handshake(ws, head.status, head.status == 0 ? "the handshake response is not valid HTTP" : "handshake refused");
@@ -201,7 +201,7 @@ static void on_handshake_data(struct websocket *ws)
         OWNED(bytes_buffer) early = ws->early;
         ws->early = (struct bytes_buffer){0};
         if (ws->handler->on_open != NULL) ws->handler->on_open(ws->handler->self, ws);
-        take(ws, bytes_of(early.data + length, early.length - length));
+        process_input(ws, bytes_of(early.data + length, early.length - length));
     }
 }
 
@@ -210,7 +210,7 @@ static void on_data(void *self, struct bytes data)
 {
     struct websocket *ws = self;
     if (ws->is_started && ws->state != WS_HANDSHAKE) {
-        take(ws, data);
+        process_input(ws, data);
         return;
     }
     bytes_buffer_append(&ws->early, data.data, data.length);
@@ -219,16 +219,16 @@ static void on_data(void *self, struct bytes data)
 
 /* Both sides can send at any time, so reading must continue while output is blocked. Reading pauses only if TLS replies
  * triggered by the peer grow the output far beyond the message queue limit. */
-static void set_up(struct connection *connection)
+static void configure_buffers(struct connection *connection)
 {
-    connection_bound_output(connection, KERNEL_BYTES_MAX);
+    connection_limit_send_buffer(connection, KERNEL_BYTES_MAX);
     connection->duplex_bytes_max = 2 * (size_t)LIMIT_WS_QUEUE_BYTES_MAX;
 }
 
-static void on_dialled(void *self)
+static void on_connected(void *self)
 {
     struct websocket *ws = self;
-    set_up(ws->connection);
+    configure_buffers(ws->connection);
     connection_write(ws->connection, ws->request.data, ws->request.length);
     bytes_buffer_free(&ws->request);
 }
@@ -241,7 +241,7 @@ static void on_deadline(void *self)
         return;
     }
     connection_finish(ws->connection, FLUSH_MS); /* The peer did not respond to the Close frame. */
-    end(ws, ws->code, NULL);
+    mark_closed(ws, ws->code, NULL);
 }
 
 static void on_closed(void *self)
@@ -250,11 +250,11 @@ static void on_closed(void *self)
     bool was_open = ws->connection->was_open;
     ws->connection = NULL;
     const char *reason = ws->state == WS_HANDSHAKE && !was_open ? "cannot connect" : "connection lost";
-    end(ws, ws->state == WS_CLOSING ? ws->code : 1006, reason);
+    mark_closed(ws, ws->state == WS_CLOSING ? ws->code : 1006, reason);
 }
 
 static const struct connection_events socket_events = {
-    .on_open = on_dialled, .on_data = on_data, .on_deadline = on_deadline, .on_closed = on_closed,
+    .on_open = on_connected, .on_data = on_data, .on_deadline = on_deadline, .on_closed = on_closed,
 };
 
 static void on_loop_stop(struct loop_member *member)
@@ -282,7 +282,7 @@ static void start(void *arg)
     OWNED(bytes_buffer) early = ws->early;
     ws->early = (struct bytes_buffer){0};
     ws->is_started = true;
-    if (early.length > 0) take(ws, bytes_buffer_view(&early));
+    if (early.length > 0) process_input(ws, bytes_buffer_view(&early));
 }
 
 struct websocket *websocket_accept(struct http_server *server, struct http_connection *hc, const struct websocket_handler *handler)
@@ -294,13 +294,13 @@ struct websocket *websocket_accept(struct http_server *server, struct http_conne
     /* Register the socket before releasing the HTTP connection, so that a closing server never sees a count of 0. */
     http_server_socket_added(server, &ws->server_node);
     ws->connection = http_connection_release(hc, &socket_events, ws, &ws->early);
-    set_up(ws->connection);
+    configure_buffers(ws->connection);
     snprintf(ws->peer, sizeof ws->peer, "%s", ws->connection->peer);
     snprintf(ws->local, sizeof ws->local, "%s", ws->connection->local);
-    char answer[192];
-    int length = snprintf(answer, sizeof answer, "HTTP/1.1 101 Switching Protocols\r\nupgrade: websocket\r\nconnection: Upgrade\r\n"
+    char response[192];
+    int length = snprintf(response, sizeof response, "HTTP/1.1 101 Switching Protocols\r\nupgrade: websocket\r\nconnection: Upgrade\r\n"
                           "sec-websocket-accept: %s\r\n\r\n", ws->accept);
-    connection_write(ws->connection, answer, (size_t)length);
+    connection_write(ws->connection, response, (size_t)length);
     loop_task_init(&ws->task, start, ws);
     loop_task_post(ws->loop, &ws->task);
     return ws;
@@ -337,7 +337,7 @@ int websocket_connect(struct websocket **out, struct net_loop *loop, const char 
     struct websocket *ws = new_socket(loop, handler, true);
     ws->is_started = true;
     append_request(ws, &url, headers, headers_count);
-    loop_task_init(&ws->task, report_end, ws);
+    loop_task_init(&ws->task, report_closed, ws);
     ws->connection = connection_new(loop, &socket_events, ws);
     connection_set_deadline(ws->connection, timeout_ms);
     connection_dial(ws->connection, url.host, url.port, url.is_tls);
@@ -350,7 +350,7 @@ int websocket_connect(struct websocket **out, struct net_loop *loop, const char 
  * change in the kernel's count of unacknowledged bytes. */
 static bool is_stalled(struct websocket *ws)
 {
-    if (ws->patience_ms == 0 || connection_unsent_bytes(ws->connection) == 0) {
+    if (ws->stall_timeout_ms == 0 || connection_unsent_bytes(ws->connection) == 0) {
         ws->stalled_since_ms = 0;
         return false;
     }
@@ -359,7 +359,7 @@ static bool is_stalled(struct websocket *ws)
         ws->stalled_since_ms = now_ms;
         ws->stalled_bytes = bytes;
     }
-    return now_ms - ws->stalled_since_ms >= ws->patience_ms;
+    return now_ms - ws->stalled_since_ms >= ws->stall_timeout_ms;
 }
 
 int websocket_send(struct websocket *ws, struct text message)
@@ -384,14 +384,14 @@ void websocket_close(struct websocket *ws, unsigned code, const char *reason)
 
 void websocket_abort(struct websocket *ws)
 {
-    if (ws->state == WS_ENDED) return;
+    if (ws->state == WS_CLOSED) return;
     connection_abort(ws->connection);
-    end(ws, 1006, "aborted");
+    mark_closed(ws, 1006, "aborted");
 }
 
-void websocket_set_patience(struct websocket *ws, uint32_t stalled_ms_max)
+void websocket_set_stall_timeout(struct websocket *ws, uint32_t stalled_ms_max)
 {
-    ws->patience_ms = stalled_ms_max;
+    ws->stall_timeout_ms = stalled_ms_max;
 }
 
 const char *websocket_peer(const struct websocket *ws)

@@ -34,7 +34,7 @@ MUST_CHECK int websocket_connect(struct websocket **out, struct net_loop *loop, 
 MUST_CHECK int websocket_send(struct websocket *socket, struct text message);
 /* Makes websocket_send fail once the peer has stopped reading (TCP zero window) for this long. A stall is detected only
  * when sending. The default of 0 disables the check. */
-void websocket_set_patience(struct websocket *socket, uint32_t stalled_ms_max);
+void websocket_set_stall_timeout(struct websocket *socket, uint32_t stalled_ms_max);
 /* Sends the queued messages and a Close frame, then waits up to 350 ms for the peer's Close frame. on_close is called
  * asynchronously with `code` within 500 ms. */
 void websocket_close(struct websocket *socket, unsigned code, const char *reason);

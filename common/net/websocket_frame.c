@@ -3,10 +3,10 @@
 
 #define MESSAGE_KEEP_BYTES 4096u /* Larger buffers are freed after the message is delivered. */
 
-static bool breach(struct websocket_decoder *d, unsigned code, const char *text)
+static bool protocol_error(struct websocket_decoder *d, unsigned code, const char *text)
 {
     d->close_code = code;
-    d->breach = text;
+    d->error = text;
     return false;
 }
 
@@ -28,17 +28,17 @@ static bool check_first_bytes(struct websocket_decoder *d)
 {
     unsigned opcode = d->header[0] & 0x0f;
     bool is_final = (d->header[0] & 0x80) != 0, is_masked = (d->header[1] & 0x80) != 0;
-    if ((d->header[0] & 0x70) != 0) return breach(d, 1002, "reserved bits are set");
-    if ((opcode > WEBSOCKET_BINARY && opcode < WEBSOCKET_CLOSE) || opcode > WEBSOCKET_PONG) return breach(d, 1002, "unknown opcode");
-    if (is_masked != d->expects_mask) return breach(d, 1002, d->expects_mask ? "frame without mask" : "frame with mask");
+    if ((d->header[0] & 0x70) != 0) return protocol_error(d, 1002, "reserved bits are set");
+    if ((opcode > WEBSOCKET_BINARY && opcode < WEBSOCKET_CLOSE) || opcode > WEBSOCKET_PONG) return protocol_error(d, 1002, "unknown opcode");
+    if (is_masked != d->expects_mask) return protocol_error(d, 1002, d->expects_mask ? "frame without mask" : "frame with mask");
     if (opcode >= WEBSOCKET_CLOSE) {
-        if (!is_final) return breach(d, 1002, "fragmented control frame");
-        if ((d->header[1] & 0x7f) > WEBSOCKET_CONTROL_BYTES_MAX) return breach(d, 1002, "control frame over 125 bytes");
+        if (!is_final) return protocol_error(d, 1002, "fragmented control frame");
+        if ((d->header[1] & 0x7f) > WEBSOCKET_CONTROL_BYTES_MAX) return protocol_error(d, 1002, "control frame over 125 bytes");
         return true;
     }
-    if (opcode == WEBSOCKET_CONTINUATION && !d->is_fragmented) return breach(d, 1002, "unexpected continuation frame");
-    if (opcode != WEBSOCKET_CONTINUATION && d->is_fragmented) return breach(d, 1002, "expected a continuation frame");
-    if (opcode == WEBSOCKET_BINARY) return breach(d, 1003, "only text messages are supported");
+    if (opcode == WEBSOCKET_CONTINUATION && !d->is_fragmented) return protocol_error(d, 1002, "unexpected continuation frame");
+    if (opcode != WEBSOCKET_CONTINUATION && d->is_fragmented) return protocol_error(d, 1002, "expected a continuation frame");
+    if (opcode == WEBSOCKET_BINARY) return protocol_error(d, 1003, "only text messages are supported");
     return true;
 }
 
@@ -56,11 +56,11 @@ static bool read_header(struct websocket_decoder *d)
     d->mask_at = 0;
     d->has_header = true;
     d->control_length = is_control(d->opcode) ? 0 : d->control_length;
-    if (!is_control(d->opcode) && length > d->message_bytes_max - d->message.length) return breach(d, 1009, "message is too big");
+    if (!is_control(d->opcode) && length > d->message_bytes_max - d->message.length) return protocol_error(d, 1009, "message is too big");
     return true;
 }
 
-static void take_payload(struct websocket_decoder *d, struct bytes *data)
+static void consume_payload(struct websocket_decoder *d, struct bytes *data)
 {
     size_t length = data->length < d->payload_left ? data->length : (size_t)d->payload_left;
     if (length == 0) return;
@@ -88,12 +88,12 @@ static enum websocket_found finish_close(struct websocket_decoder *d)
     }
     unsigned code = d->control_length < 2 ? 0 : (unsigned)(d->control[0] << 8 | d->control[1]);
     if (!is_close_code(code)) {
-        breach(d, 1002, "close frame without a valid code");
-        return WEBSOCKET_FOUND_BREACH;
+        protocol_error(d, 1002, "close frame without a valid code");
+        return WEBSOCKET_FOUND_ERROR;
     }
     if (!text_is_utf8(text_slice((const char *)d->control + 2, d->control_length - 2))) {
-        breach(d, 1007, "close reason is not UTF-8");
-        return WEBSOCKET_FOUND_BREACH;
+        protocol_error(d, 1007, "close reason is not UTF-8");
+        return WEBSOCKET_FOUND_ERROR;
     }
     d->close_code = code;
     return WEBSOCKET_FOUND_CLOSE;
@@ -109,23 +109,23 @@ static enum websocket_found finish_frame(struct websocket_decoder *d)
     d->is_fragmented = !d->is_final;
     if (!d->is_final) return WEBSOCKET_FOUND_NOTHING;
     if (!text_is_utf8(text_slice((const char *)d->message.data, d->message.length))) {
-        breach(d, 1007, "text is not UTF-8");
-        return WEBSOCKET_FOUND_BREACH;
+        protocol_error(d, 1007, "text is not UTF-8");
+        return WEBSOCKET_FOUND_ERROR;
     }
-    d->is_message_taken = true;
+    d->is_message_delivered = true;
     return WEBSOCKET_FOUND_MESSAGE;
 }
 
-static void drop_taken_message(struct websocket_decoder *d)
+static void clear_delivered_message(struct websocket_decoder *d)
 {
-    if (!d->is_message_taken) return;
-    d->is_message_taken = false;
+    if (!d->is_message_delivered) return;
+    d->is_message_delivered = false;
     d->message.length = 0;
     if (d->message.capacity > MESSAGE_KEEP_BYTES) bytes_buffer_free(&d->message);
 }
 
 /* Consumes the available header bytes. Returns false on a protocol error. */
-static bool take_header(struct websocket_decoder *d, struct bytes *data)
+static bool consume_header(struct websocket_decoder *d, struct bytes *data)
 {
     while (!d->has_header && data->length > 0) {
         d->header[d->header_length++] = data->data[0];
@@ -138,11 +138,11 @@ static bool take_header(struct websocket_decoder *d, struct bytes *data)
 
 enum websocket_found websocket_decode(struct websocket_decoder *d, struct bytes *data)
 {
-    drop_taken_message(d);
+    clear_delivered_message(d);
     while (data->length > 0) {
-        if (!take_header(d, data)) return WEBSOCKET_FOUND_BREACH;
+        if (!consume_header(d, data)) return WEBSOCKET_FOUND_ERROR;
         if (!d->has_header) return WEBSOCKET_FOUND_NOTHING;
-        take_payload(d, data);
+        consume_payload(d, data);
         if (d->payload_left > 0) return WEBSOCKET_FOUND_NOTHING;
         enum websocket_found found = finish_frame(d);
         if (found != WEBSOCKET_FOUND_NOTHING) return found;

@@ -26,7 +26,7 @@ enum websocket_found {
     /* The code is in decoder->close_code (1005 if absent). The reason starts at byte 2 of decoder->control. */
     WEBSOCKET_FOUND_CLOSE,
     /* A protocol error, described by decoder->close_code and decoder->error. The connection must be closed. */
-    WEBSOCKET_FOUND_BREACH,
+    WEBSOCKET_FOUND_ERROR,
 };
 
 struct websocket_decoder { /* Initialize the first two fields and zero the rest. */
@@ -38,7 +38,7 @@ struct websocket_decoder { /* Initialize the first two fields and zero the rest.
     bool is_final;
     enum websocket_opcode opcode;
     bool is_fragmented; /* A fragmented message is in progress. */
-    bool is_message_taken; /* `message` was returned to the caller and can be cleared. */
+    bool is_message_delivered; /* `message` was returned to the caller and can be cleared. */
     uint64_t payload_left;
     uint8_t mask[4];
     size_t mask_at;
@@ -46,7 +46,7 @@ struct websocket_decoder { /* Initialize the first two fields and zero the rest.
     uint8_t control[WEBSOCKET_CONTROL_BYTES_MAX];
     size_t control_length;
     unsigned close_code;
-    const char *breach;
+    const char *error;
 };
 
 /* Consumes *data until a message or control frame is complete, or the data runs out. Must not be called again after a

@@ -28,7 +28,7 @@ struct operator_info {
     enum op_id id;
     const char *name;
     enum op_args args;
-    bool is_built;
+    bool is_supported;
     const char *signature;
 };
 
@@ -130,10 +130,10 @@ void expr_visit(struct expr *expr, bool (*visit)(void *self, struct expr *expr),
 
 /* ---- types ---------------------------------------------------------------------------------------------------------- */
 
-enum texpr_kind { TEXPR_NAME, TEXPR_ARRAY, TEXPR_MAP, TEXPR_TUPLE, TEXPR_STREAM };
+enum type_expr_kind { TYPE_EXPR_NAME, TYPE_EXPR_ARRAY, TYPE_EXPR_MAP, TYPE_EXPR_TUPLE, TYPE_EXPR_STREAM };
 
-struct texpr {
-    enum texpr_kind kind;
+struct type_expr {
+    enum type_expr_kind kind;
     struct name name;
 };
 
@@ -179,7 +179,7 @@ struct stmt {
     struct position at;
     struct name name; /* The variable of a let, assignment or for statement, or the event type of an emit. */
     struct arg_list items;
-    struct texpr *type; /* The declared type of a STMT_LET, or NULL if omitted. */
+    struct type_expr *type; /* The declared type of a STMT_LET, or NULL if omitted. */
     bool is_var;
     struct expr *expr; /* The value, loop condition or iterated collection. NULL for a bare `return`. */
     LIST_OF(struct branch) branches;
@@ -195,32 +195,32 @@ struct connector_decl {
     struct name name;
     struct name kind;
     struct arg_list params;
-    bool is_broken; /* Set after a syntax error. The name is declared, but the rest is not checked. */
+    bool has_syntax_error; /* Set after a syntax error. The name is declared, but the rest is not checked. */
 };
 
 struct field_decl {
     struct name name;
-    struct texpr *type;
+    struct type_expr *type;
 };
 
 struct event_decl {
     struct name name;
     struct name parent; /* Empty if there is no `extends` clause. */
     LIST_OF(struct field_decl) fields;
-    bool is_broken;
+    bool has_syntax_error;
 };
 
 struct type_decl {
     struct name name;
-    struct texpr *type; /* NULL after a syntax error. */
+    struct type_expr *type; /* NULL after a syntax error. */
 };
 
 struct fn_decl {
     struct name name;
     LIST_OF(struct field_decl) params; /* A parameter's type is NULL if omitted. */
-    struct texpr *result;
+    struct type_expr *result;
     struct block block;
-    bool is_broken;
+    bool has_syntax_error;
     bool has_emit;
     /* The checker sets the remaining fields. */
     uint32_t index;
@@ -228,10 +228,10 @@ struct fn_decl {
     /* Name of an event field or built-in that makes the function depend on the current event (see E041), or NULL. */
     const char *reads;
     /* An emitted field that has the name of the pipeline's partition key but may have a different value, or NULL. */
-    const struct name *other_share;
+    const struct name *key_override;
     /* Index of the parameter that supplies the value of key_override, or PROGRAM_NONE. The override is harmless if the
      * caller passes the partition key. */
-    uint32_t other_share_param;
+    uint32_t key_override_param;
     LIST_OF(struct fn_decl *) calls; /* The functions that this function calls, without duplicates. */
     /* The last function that added this one to its `calls`. Used to avoid duplicates. */
     const struct fn_decl *last_caller;
@@ -239,7 +239,7 @@ struct fn_decl {
 
 struct global_decl { /* A top-level `let`, `const` or `var` declaration, or an assignment to a global. */
     struct name name;
-    struct texpr *type;
+    struct type_expr *type;
     struct expr *value; /* NULL after a syntax error. */
     bool is_var;
     bool is_assignment;
@@ -322,11 +322,11 @@ struct op {
     struct program_span span;
     struct name as; /* The event type in `.emit as Type(...)`. */
     struct arg_list args;
-    bool has_all; /* True if a select or emit copies all input fields (`*`) before adding `args`. */
+    bool copies_all_fields; /* True if a select or emit copies all input fields (`*`) before adding `args`. */
     struct step step; /* The step of `->` or .not, or the table of .lookup. */
     const struct operator_info *info; /* NULL for an unknown operator. */
     /* The checker sets the remaining fields. */
-    bool is_of_match; /* True if this only configures the stream's sequence or join and generates no operator. */
+    bool configures_source; /* True if this only configures the stream's sequence or join and generates no operator. */
     struct sink sink;
     enum program_log_level level;
     struct program_window window; /* The settings of .window. The emitter adds the bytecode. */
@@ -356,7 +356,7 @@ struct stream_decl {
     LIST_OF(struct step) branches; /* The arguments of merge(), join() or sequence(). */
     LIST_OF(struct op) ops;
     uint64_t fingerprint;     /* see fingerprint.h */
-    bool is_broken;
+    bool has_syntax_error;
     /* The checker sets the remaining fields. */
     struct match_list matches; /* Empty unless the stream is a sequence. */
     struct expr *match_key; /* The partition key of the sequence, or NULL. */
@@ -392,7 +392,7 @@ struct connector_use { /* A connector that is used by a .from or .to. */
 
 struct named_arg { /* A named argument in a function call. See check_named_arguments(). */
     const struct expr *call;
-    uint32_t place;
+    uint32_t index;
     struct name name;
 };
 struct ast {

@@ -94,18 +94,18 @@ bool check_is_qualifier(const struct checker *c, const struct scope *scope, stru
     return scope->roots != NULL && id != 0 && (scope->roots[(id - 1) / 64] >> ((id - 1) % 64) & 1) != 0;
 }
 
-void check_listed(struct checker *c, struct map *seen, struct name *name)
+void check_unique_name(struct checker *c, struct map *seen, struct name *name)
 {
     if (map_put(seen, name->text, name) != NULL) report(c->front, E009, name->at, NULL, "`%.*s` appears twice in this list", TEXT_ARGS(name->text));
 }
 
 void check_suggest_keys(struct suggest *suggest, const struct map *map)
 {
-    if (suggest->is_spent) return;
+    if (suggest->is_over_budget) return;
     MAP_EACH(entry, map) suggest_offer(suggest, text_slice(entry->key, entry->key_length));
 }
 
-static void limit(struct checker *c, struct name name, const char *what, uint32_t count, uint32_t count_max)
+static void check_declaration_limit(struct checker *c, struct name name, const char *what, uint32_t count, uint32_t count_max)
 {
     if (count != count_max) return;
     report(c->front, E094, name.at, front_format(c->front, "the limit is %u", count_max), "too many %s in this program", what);
@@ -128,7 +128,7 @@ static void declare_streams(struct checker *c)
 {
     for (uint32_t i = 0; i < c->ast->streams.count; i++) {
         struct stream_decl *stream = c->ast->streams.items[i];
-        limit(c, stream->name, "streams", i, LIMIT_VPL_STREAMS_MAX);
+        check_declaration_limit(c, stream->name, "streams", i, LIMIT_VPL_STREAMS_MAX);
         struct name *pattern = map_get(&c->patterns, stream->name.text);
         if (pattern != NULL)
             report(c->front, E002, stream->name.at, NULL, "stream `%.*s` has the same name as the pattern on %s", TEXT_ARGS(stream->name.text),
@@ -168,14 +168,14 @@ static void check_declare(struct checker *c)
 {
     struct ast *ast = c->ast;
     for (uint32_t i = 0; i < ast->connectors.count; i++) {
-        limit(c, ast->connectors.items[i]->name, "connectors", i, LIMIT_VPL_CONNECTORS_MAX);
+        check_declaration_limit(c, ast->connectors.items[i]->name, "connectors", i, LIMIT_VPL_CONNECTORS_MAX);
         declare(c, &c->connectors, &ast->connectors.items[i]->name, E004, "connector");
     }
     for (uint32_t i = 0; i < ast->events.count; i++) declare(c, &c->events, &ast->events.items[i]->name, E001, "event");
     for (uint32_t i = 0; i < ast->types.count; i++) declare(c, &c->types, &ast->types.items[i]->name, E007, "type");
     for (uint32_t i = 0; i < ast->functions.count; i++) {
         ast->functions.items[i]->index = i;
-        limit(c, ast->functions.items[i]->name, "functions", i, LIMIT_VPL_FUNCTIONS_MAX);
+        check_declaration_limit(c, ast->functions.items[i]->name, "functions", i, LIMIT_VPL_FUNCTIONS_MAX);
         declare(c, &c->functions, &ast->functions.items[i]->name, E003, "function");
     }
     for (uint32_t i = 0; i < ast->patterns.count; i++) declare(c, &c->patterns, &ast->patterns.items[i]->name, E006, "pattern");
@@ -216,21 +216,21 @@ static enum vpl_kind kind_of_name(struct checker *c, struct text name)
         if (text_is(name, "str") || text_is(name, "string")) return KIND_STRING;
         const struct type_decl *alias = map_get(&c->types, name);
         if (alias == NULL || alias->type == NULL) return KIND_UNKNOWN;
-        if (alias->type->kind != TEXPR_NAME) return check_kind_of_type(c, alias->type);
+        if (alias->type->kind != TYPE_EXPR_NAME) return check_kind_of_type(c, alias->type);
         name = alias->type->name.text;
     }
     return KIND_UNKNOWN;
 }
 
 /* Fields declared as timestamp or duration get KIND_UNKNOWN, because they arrive as JSON strings or numbers. */
-enum vpl_kind check_kind_of_type(struct checker *c, const struct texpr *type)
+enum vpl_kind check_kind_of_type(struct checker *c, const struct type_expr *type)
 {
     switch (type->kind) {
-    case TEXPR_NAME: return kind_of_name(c, type->name.text);
-    case TEXPR_ARRAY:
-    case TEXPR_TUPLE: return KIND_ARRAY;
-    case TEXPR_MAP: return KIND_MAP;
-    case TEXPR_STREAM: return KIND_UNKNOWN;
+    case TYPE_EXPR_NAME: return kind_of_name(c, type->name.text);
+    case TYPE_EXPR_ARRAY:
+    case TYPE_EXPR_TUPLE: return KIND_ARRAY;
+    case TYPE_EXPR_MAP: return KIND_MAP;
+    case TYPE_EXPR_STREAM: return KIND_UNKNOWN;
     }
     UNREACHABLE();
 }
@@ -239,7 +239,7 @@ enum vpl_kind check_kind_of_type(struct checker *c, const struct texpr *type)
 struct shape *shape_of_event(struct checker *c, struct text name)
 {
     struct event_decl *event = map_get(&c->events, name);
-    if (event == NULL || event->is_broken) return NULL;
+    if (event == NULL || event->has_syntax_error) return NULL;
     struct shape *known = map_get(&c->event_shapes, name);
     if (known != NULL) return known;
     struct shape *shape = shape_new(c, name);
@@ -255,7 +255,7 @@ struct shape *shape_of_event(struct checker *c, struct text name)
             return shape;
         }
         at = map_get(&c->events, at->parent.text);
-        if (at != NULL && at->is_broken) return NULL;
+        if (at != NULL && at->has_syntax_error) return NULL;
     }
     return NULL;
 }
@@ -275,7 +275,7 @@ static void check_events(struct checker *c)
     for (uint32_t i = 0; i < c->ast->events.count; i++) {
         struct event_decl *event = c->ast->events.items[i];
         OWNED(map) seen = { 0 };
-        for (uint32_t j = 0; j < event->fields.count; j++) check_listed(c, &seen, &event->fields.items[j].name);
+        for (uint32_t j = 0; j < event->fields.count; j++) check_unique_name(c, &seen, &event->fields.items[j].name);
         check_parent(c, event);
     }
 }
@@ -284,7 +284,7 @@ static void check_events(struct checker *c)
 static void free_maps(struct checker *c)
 {
     struct map *maps[] = { &c->connectors, &c->events, &c->types, &c->functions, &c->globals, &c->streams, &c->patterns,
-                           &c->stream_indexes, &c->event_shapes, &c->type_ids, &c->sourced, &c->reported_types };
+                           &c->stream_indexes, &c->event_shapes, &c->type_ids, &c->types_with_source, &c->reported_types };
     for (uint32_t i = 0; i < ARRAY_COUNT(maps); i++) map_free(maps[i]);
     for (struct shape *shape = c->shapes; shape != NULL; shape = shape->next) map_free(&shape->fields);
 }
@@ -301,7 +301,7 @@ void check_run(struct front *front, struct ast *ast)
     check_patterns(&c);
     check_streams(&c);
     check_named_arguments(&c);
-    check_shared_end(&c);
+    check_partitioning_end(&c);
     check_unknown_connectors(&c);
     free_maps(&c);
 }

@@ -49,7 +49,7 @@ struct global_info {
     struct global_decl *decl;
     uint32_t index;
     enum vpl_kind kind;
-    bool is_loaded; /* True once the checker has passed the global's initializer. */
+    bool is_initialized; /* True once the checker has passed the global's initializer. */
     bool is_reassigned;
 };
 
@@ -65,7 +65,7 @@ struct part {
     bool is_loop; /* True for a repeated step, whose value is an array of events. */
     bool is_looked_up; /* True for a .lookup row, which is not stored in a field of the current event. */
     /* The .lookup rows attached to this part upstream, or NULL. They are not accessible through the part. */
-    const struct part_list *found;
+    const struct part_list *lookup_rows;
 };
 struct part_list {
     struct part *items;
@@ -105,7 +105,7 @@ struct scope {
     bool has_window; /* True if the .aggregate follows a window. */
     const struct stream_decl *merged; /* The stream if it merges several sources, otherwise NULL. */
     const struct expr *process; /* The call in .process, which is allowed to emit events, or NULL. */
-    bool may_recall; /* True if prev() is allowed. */
+    bool allows_prev; /* True if prev() is allowed. */
 };
 
 struct global_call { /* A function call in the initializer of a global. */
@@ -115,7 +115,7 @@ struct global_call { /* A function call in the initializer of a global. */
 
 struct checker {
     struct front *front;
-    uint32_t prevs; /* Number of prev() calls seen so far. */
+    uint32_t prev_calls; /* Number of prev() calls seen so far. */
     struct ast *ast;
     struct map connectors;    /* name -> connector_decl */
     struct map events;        /* name -> event_decl */
@@ -127,16 +127,16 @@ struct checker {
     struct map stream_indexes;                /* name -> index + 1 */
     struct map event_shapes;  /* name -> shape */
     struct map type_ids; /* Maps each event type used as a source to its id + 1. */
-    struct map sourced; /* The set of event types that have a .from. */
+    struct map types_with_source; /* The set of event types that have a .from. */
     struct map reported_types; /* The event types already checked for W030 and W031. */
     struct shape *shapes;
     struct stream_info *infos;
     uint32_t merge_work; /* Number of fields copied into merged shapes, limited by MERGE_WORK_MAX. */
     LIST_OF(struct global_call) global_calls;
     bool has_event_time; /* True if the sources set `time:`. */
-    bool remembers; /* True if any operator is stateful. The partition key must then not be redefined. */
-    const struct name *other_share; /* The first field that redefines the pipeline's partition key, or NULL. */
-    LIST_OF(struct name) unknown; /* Undeclared connectors that the cluster must provide. */
+    bool is_stateful; /* True if any operator is stateful. The partition key must then not be redefined. */
+    const struct name *key_override; /* The first field that redefines the pipeline's partition key, or NULL. */
+    LIST_OF(struct name) unknown_connectors; /* Undeclared connectors that the cluster must provide. */
 };
 
 /* ---- Declarations and shapes (check.c) ---- */
@@ -145,7 +145,7 @@ uint32_t check_stream_index(const struct checker *c, struct text name);
 bool check_text_in(const struct text_list *list, struct text text);
 bool check_is_qualifier(const struct checker *c, const struct scope *scope, struct text name);
 /* Adds `name` to `seen`. Reports E009 if it is a duplicate. */
-void check_listed(struct checker *c, struct map *seen, struct name *name);
+void check_unique_name(struct checker *c, struct map *seen, struct name *name);
 void check_suggest_keys(struct suggest *suggest, const struct map *map);
 
 struct shape *shape_new(struct checker *c, struct text event);
@@ -153,7 +153,7 @@ void shape_put(struct shape *shape, struct text field, enum vpl_kind kind);
 bool shape_get(const struct shape *shape, struct text field, enum vpl_kind *kind);
 /* Returns NULL if the event type is undeclared or some of its fields are unknown. */
 struct shape *shape_of_event(struct checker *c, struct text event);
-enum vpl_kind check_kind_of_type(struct checker *c, const struct texpr *type);
+enum vpl_kind check_kind_of_type(struct checker *c, const struct type_expr *type);
 
 /* ---- Expressions and functions (check_expr.c) ---- */
 enum vpl_kind check_expr(struct checker *c, struct scope *scope, struct expr *expr);
@@ -177,7 +177,7 @@ void check_unknown_connectors(struct checker *c); /* Reports one W033 that lists
 /* Reports that the operator or connector type `of` has no parameter `name` (E037). */
 void check_unknown_param(struct checker *c, struct text of, struct name name, const struct suggest *suggest);
 /* True if `text` contains `opening` followed by something that looks like a field or a call. */
-bool check_has_field(struct text text, const char *opening);
+bool check_has_placeholder(struct text text, const char *opening);
 
 /* ---- Streams and their operators ---- */
 struct stream_state { /* The checker's state while it walks the operators of one stream. */
@@ -190,7 +190,7 @@ struct stream_state { /* The checker's state while it walks the operators of one
     uint32_t aggregates;
     struct expr *key; /* The key of the latest .partition_by, or NULL. */
     struct expr *group; /* The key of a .partition_by between the window and its .aggregate, or NULL. */
-    bool has_chosen_by_prev; /* True after a .where that calls prev(). */
+    bool has_prev_filter; /* True after a .where that calls prev(). */
 };
 void check_streams(struct checker *c);
 void check_add_roots(struct checker *c, uint64_t **roots, const struct step *step);
@@ -223,23 +223,23 @@ bool check_aggregate_field(struct checker *c, const struct scope *scope, struct 
 
 /* Reports E101 unless state that is partitioned by `key` is consistent with the way events are distributed among
  * replicas. `what` names the operator. */
-void check_shared(struct checker *c, const struct expr *key, struct position at, const char *what);
-void check_shared_emit(const struct checker *c, struct fn_decl *function, const struct stmt *emit);
-void check_shared_process(struct checker *c, const struct fn_decl *function, const struct expr *call);
-void check_shared_end(const struct checker *c);
-void check_shared_join(struct checker *c, const struct stream_decl *stream);
-void check_shared_op(struct checker *c, const struct stream_state *state, const struct op *op, bool has_prev);
-bool check_may_recall(const struct op *op); /* True if the operator's expressions may call prev(). */
+void check_partitioning(struct checker *c, const struct expr *key, struct position at, const char *what);
+void check_partitioning_emit(const struct checker *c, struct fn_decl *function, const struct stmt *emit);
+void check_partitioning_process(struct checker *c, const struct fn_decl *function, const struct expr *call);
+void check_partitioning_end(const struct checker *c);
+void check_partitioning_join(struct checker *c, const struct stream_decl *stream);
+void check_partitioning_op(struct checker *c, const struct stream_state *state, const struct op *op, bool has_prev);
+bool check_allows_prev(const struct op *op); /* True if the operator's expressions may call prev(). */
 void check_prev(struct checker *c, const struct scope *scope, struct expr *call);
 /* Resolves prev() arguments that refer to items of the same select or emit list. */
-void check_recalled_items(struct checker *c, const struct op *op);
+void check_prev_items(struct checker *c, const struct op *op);
 void check_changed(struct checker *c, struct stream_state *state, struct op *op);
-void check_hold(struct checker *c, struct op *op); /* Checks the interval of .debounce or .throttle. */
+void check_interval(struct checker *c, struct op *op); /* Checks the interval of .debounce or .throttle. */
 
 /* Warns about uses of an operator that are valid but probably unintended (W035). */
-void check_traps(struct checker *c, struct stream_state *state, const struct op *op, bool has_prev);
+void check_pitfalls(struct checker *c, struct stream_state *state, const struct op *op, bool has_prev);
 /* Returns the .lookup rows attached to the step's events, or NULL. */
-const struct part_list *check_found_by(const struct checker *c, const struct step *step);
+const struct part_list *check_lookup_rows(const struct checker *c, const struct step *step);
 void check_named_arguments(struct checker *c);
 void check_loop_condition(struct checker *c, const struct scope *scope, const struct step *step);
 
@@ -254,7 +254,7 @@ void check_match_where(struct checker *c, const struct scope *scope, struct expr
 void check_begin_match(struct checker *c, struct stream_state *state);
 struct part *check_find_part(const struct scope *scope, struct text name); /* Returns NULL if no part has this name. */
 /* Like check_find_part(), but also accepts the source name or root type of a part. */
-const struct part *check_part_called(const struct checker *c, const struct scope *scope, struct text name);
+const struct part *check_resolve_part(const struct checker *c, const struct scope *scope, struct text name);
 /* Adds a part to the scope, replacing any part with the same name. */
 void check_add_part(struct checker *c, struct scope *scope, const struct part *part);
 void check_join(struct checker *c, struct stream_state *state);

@@ -19,7 +19,7 @@ static bool check_use_param(const struct checker *c, uint32_t use, const char *p
 
 /* ---- Constant parameters ---- */
 
-static bool bad_value(struct checker *c, const struct arg *arg, const char *hint)
+static bool report_invalid_value(struct checker *c, const struct arg *arg, const char *hint)
 {
     report(c->front, E034, arg->value->at, hint, "invalid value for parameter `%.*s`", TEXT_ARGS(arg->name.text));
     return false;
@@ -29,7 +29,7 @@ static bool bad_value(struct checker *c, const struct arg *arg, const char *hint
  * reject it. */
 void check_unknown_param(struct checker *c, struct text of, struct name name, const struct suggest *suggest)
 {
-    const char *hint = suggest_hint(c->front, suggest, suggest_habit(FOREIGN_PARAMETER, name.text));
+    const char *hint = suggest_hint(c->front, suggest, suggest_equivalent(FOREIGN_PARAMETER, name.text));
     if (!c->front->options->was_accepted)
         report(c->front, E037, name.at, hint, "`%.*s` has no parameter `%.*s`", TEXT_ARGS(of), TEXT_ARGS(name.text));
 }
@@ -37,7 +37,7 @@ void check_unknown_param(struct checker *c, struct text of, struct name name, co
 static bool read_text(struct checker *c, const struct arg *arg, const char *hint, struct text *out)
 {
     struct constant value;
-    if (!check_constant(c, arg->value, &value) || value.kind != CONSTANT_STRING) return bad_value(c, arg, hint);
+    if (!check_constant(c, arg->value, &value) || value.kind != CONSTANT_STRING) return report_invalid_value(c, arg, hint);
     *out = value.string;
     return true;
 }
@@ -56,7 +56,7 @@ static bool check_param_template(struct checker *c, const struct arg *arg, struc
 static bool check_param_bool(struct checker *c, const struct arg *arg, bool *out)
 {
     struct constant value;
-    if (!check_constant(c, arg->value, &value) || value.kind != CONSTANT_BOOL) return bad_value(c, arg, "expected `true` or `false`");
+    if (!check_constant(c, arg->value, &value) || value.kind != CONSTANT_BOOL) return report_invalid_value(c, arg, "expected `true` or `false`");
     *out = value.boolean;
     return true;
 }
@@ -65,7 +65,7 @@ static bool check_param_qos(struct checker *c, const struct arg *arg, uint8_t *o
 {
     struct constant value;
     if (!check_constant(c, arg->value, &value) || value.kind != CONSTANT_INT || value.integer < 0 || value.integer > 2)
-        return bad_value(c, arg, "expected 0, 1 or 2");
+        return report_invalid_value(c, arg, "expected 0, 1 or 2");
     *out = (uint8_t)value.integer;
     return true;
 }
@@ -88,7 +88,7 @@ static size_t name_length(struct text text)
     return length;
 }
 
-bool check_has_field(struct text text, const char *opening)
+bool check_has_placeholder(struct text text, const char *opening)
 {
     for (size_t i = 0; i < text.length; i++) {
         struct text rest = text_slice(text.data + i, text.length - i);
@@ -99,7 +99,7 @@ bool check_has_field(struct text text, const char *opening)
     return false;
 }
 
-static bool bad_template(struct checker *c, struct position at)
+static bool report_invalid_template(struct checker *c, struct position at)
 {
     report(c->front, E033, at, "write a placeholder like `${field}` or `${topic(1)}`, or `$$` for a literal `$`", "empty or unclosed placeholder in topic");
     return false;
@@ -113,11 +113,11 @@ static void push_literal(struct checker *c, struct sink *sink, const struct text
 }
 
 /* Adds the placeholder whose expression starts at `rest`. Sets *length to the bytes consumed, including the "}". */
-static bool push_hole(struct checker *c, struct scope *scope, struct text rest, struct position at, struct sink *sink, size_t *length)
+static bool push_placeholder(struct checker *c, struct scope *scope, struct text rest, struct position at, struct sink *sink, size_t *length)
 {
     struct tokens tokens;
     *length = lexer_run_placeholder(c->front, rest, at, &tokens);
-    if (*length == 0 || tokens.items[0].kind == TOKEN_BRACE_CLOSE) return bad_template(c, at);
+    if (*length == 0 || tokens.items[0].kind == TOKEN_BRACE_CLOSE) return report_invalid_template(c, at);
     struct topic_piece piece = { .expr = parser_run_placeholder(c->front, c->ast, tokens) };
     if (piece.expr == NULL) return false;
     if (piece.expr->kind == EXPR_ARRAY || piece.expr->kind == EXPR_RANGE || piece.expr->kind == EXPR_MAP)
@@ -132,16 +132,16 @@ static bool push_hole(struct checker *c, struct scope *scope, struct text rest, 
 static bool check_template(struct checker *c, struct scope *scope, struct text text, struct position at, struct sink *sink)
 {
     OWNED(text_builder) literal = { 0 };
-    bool is_good = true;
-    if (check_has_field(text, "{") && !check_has_field(text, "${"))
+    bool is_valid = true;
+    if (check_has_placeholder(text, "{") && !check_has_placeholder(text, "${"))
         report(c->front, W019, at, "write `${x}` to insert the field `x`", "`{...}` in a topic is treated as literal text");
-    for (size_t i = 0; i < text.length && is_good;) {
+    for (size_t i = 0; i < text.length && is_valid;) {
         bool has_next = i + 1 < text.length;
         if (text.data[i] == '$' && has_next && text.data[i + 1] == '{') {
             size_t length = 0;
             push_literal(c, sink, &literal);
             text_builder_clear(&literal);
-            is_good = push_hole(c, scope, text_slice(text.data + i + 2, text.length - i - 2), at, sink, &length);
+            is_valid = push_placeholder(c, scope, text_slice(text.data + i + 2, text.length - i - 2), at, sink, &length);
             i += 2 + length;
         } else {
             text_append_char(&literal, text.data[i]);
@@ -149,7 +149,7 @@ static bool check_template(struct checker *c, struct scope *scope, struct text t
         }
     }
     push_literal(c, sink, &literal);
-    return is_good;
+    return is_valid;
 }
 
 /* ---- connectors ----------------------------------------------------------------------------------------------------- */
@@ -158,8 +158,8 @@ static void append_json_text(struct text_builder *out, struct text text)
     text_append_char(out, '"');
     for (size_t i = 0; i < text.length; i++) {
         unsigned char b = (unsigned char)text.data[i];
-        char room[8];
-        if (b == '"' || b == '\\' || b < ' ') text_append(out, text_escape_json(room, b));
+        char buffer[8];
+        if (b == '"' || b == '\\' || b < ' ') text_append(out, text_escape_json(buffer, b));
         else text_append_char(out, (char)b);
     }
     text_append_char(out, '"');
@@ -207,7 +207,7 @@ static struct text value_text(struct checker *c, const struct expr *expr)
     return text;
 }
 
-static bool fits(struct checker *c, const struct arg *arg, const struct connector_rule *rule)
+static bool satisfies_rule(struct checker *c, const struct arg *arg, const struct connector_rule *rule)
 {
     struct constant value;
     /* Numbers and choices may be written with or without quotes. */
@@ -221,15 +221,15 @@ static void check_param(struct checker *c, const struct connector_decl *connecto
     struct text kind = connector->kind.text, name = arg->name.text;
     const struct connector_rule *rule = connector_rule_find(kind, name);
     bool connects = c->front->options->mode != VPL_SIMULATE && !c->front->options->has_masks;
-    bool is_judged = rule != NULL && !c->front->options->was_accepted;
-    const char *problem = is_judged ? connector_reference_problem(rule, value_text(c, arg->value)) : NULL;
+    bool should_validate = rule != NULL && !c->front->options->was_accepted;
+    const char *problem = should_validate ? connector_reference_problem(rule, value_text(c, arg->value)) : NULL;
     if (rule == NULL) {
         struct suggest suggest = { .front = c->front, .nearest = connector_rule_nearest(kind, name) };
         check_unknown_param(c, kind, arg->name, &suggest);
     } else if (connector_param_is_masked(value_text(c, arg->value)) && connects) {
         report(c->front, E034, arg->value->at, "enter the secret again; \"***\" keeps the stored secret only if the connector declaration is unchanged",
                "invalid value for parameter `%.*s`", TEXT_ARGS(name));
-    } else if (problem != NULL || !fits(c, arg, rule)) {
+    } else if (problem != NULL || !satisfies_rule(c, arg, rule)) {
         const char *hint = front_format(c->front, "must be %s", problem != NULL ? problem : rule->expected);
         report(c->front, E034, arg->value->at, hint, "invalid value for parameter `%.*s`", TEXT_ARGS(name));
     }
@@ -253,17 +253,17 @@ static bool get_param(const void *self, const char *name, struct text *value)
     return arg != NULL;
 }
 
-static void check_params_together(struct checker *c, const struct connector_decl *connector)
+static void check_param_combination(struct checker *c, const struct connector_decl *connector)
 {
     struct text kind = connector->kind.text;
     struct declared declared = { c, connector };
-    struct connector_given given = { &declared, get_param };
-    struct connector_clash clash;
+    struct connector_param_source given = { &declared, get_param };
+    struct connector_conflict clash;
     const char *missing = connector_rules_missing(kind, &given);
     if (missing != NULL) {
         const char *hint = front_format(c->front, "write `%.*s(%s: \"...\")`", TEXT_ARGS(kind), missing);
         report(c->front, E022, connector->kind.at, hint, "`%.*s` connector is missing the required parameter `%s`", TEXT_ARGS(kind), missing);
-    } else if (connector_rules_clash(kind, &given, &clash)) {
+    } else if (connector_rules_conflict(kind, &given, &clash)) {
         const struct arg *arg = find_param(connector, clash.name);
         report(c->front, E034, arg == NULL ? connector->kind.at : arg->value->at, front_format(c->front, "must be %s", clash.expected), "invalid value for parameter `%s`", clash.name);
     }
@@ -274,16 +274,16 @@ static void check_connector(struct checker *c, const struct connector_decl *conn
     bool has_rules = connector_has_rules(connector->kind.text);
     OWNED(map) seen = { 0 };
     for (uint32_t i = 0; i < connector->params.count; i++) {
-        check_listed(c, &seen, &connector->params.items[i].name);
+        check_unique_name(c, &seen, &connector->params.items[i].name);
         if (has_rules) check_param(c, connector, &connector->params.items[i]);
     }
-    check_params_together(c, connector);
+    check_param_combination(c, connector);
 }
 
 void check_connectors(struct checker *c)
 {
     for (uint32_t i = 0; i < c->ast->connectors.count; i++)
-        if (!c->ast->connectors.items[i]->is_broken) check_connector(c, c->ast->connectors.items[i]);
+        if (!c->ast->connectors.items[i]->has_syntax_error) check_connector(c, c->ast->connectors.items[i]);
 }
 
 /* ---- References to connectors ---- */
@@ -321,14 +321,14 @@ static uint32_t add_external(struct checker *c, struct text name)
     return PROGRAM_NONE;
 }
 
-#define ONE_UNKNOWN "connector `%.*s` is not declared in this program, so the cluster must provide it"
+#define UNDECLARED_CONNECTOR_FORMAT "connector `%.*s` is not declared in this program, so the cluster must provide it"
 
 /* Registers an undeclared connector that may exist in the cluster. Its type and default topic are unknown. */
 static uint32_t add_unknown(struct checker *c, const struct expr *name, struct suggest *suggest)
 {
     struct name unknown = { .text = name->name, .at = name->at };
-    if (suggest->nearest.best.length == 0) PUSH(c->front, &c->unknown, unknown);
-    else report(c->front, W033, name->at, suggest_hint(c->front, suggest, NULL), ONE_UNKNOWN, TEXT_ARGS(name->name));
+    if (suggest->nearest.best.length == 0) PUSH(c->front, &c->unknown_connectors, unknown);
+    else report(c->front, W033, name->at, suggest_hint(c->front, suggest, NULL), UNDECLARED_CONNECTOR_FORMAT, TEXT_ARGS(name->name));
     struct connector_use use = { .name = name->name, .is_external = true };
     PUSH(c->front, &c->ast->uses, use);
     return c->ast->uses.count - 1;
@@ -337,10 +337,10 @@ static uint32_t add_unknown(struct checker *c, const struct expr *name, struct s
 void check_unknown_connectors(struct checker *c)
 {
     OWNED(text_builder) names = { 0 };
-    if (c->unknown.count == 0) return;
-    const struct name *first = &c->unknown.items[0];
-    for (uint32_t i = 0; i < c->unknown.count; i++) text_append_format(&names, "%s`%.*s`", i == 0 ? "" : ", ", TEXT_ARGS(c->unknown.items[i].text));
-    if (c->unknown.count == 1) report(c->front, W033, first->at, NULL, ONE_UNKNOWN, TEXT_ARGS(first->text));
+    if (c->unknown_connectors.count == 0) return;
+    const struct name *first = &c->unknown_connectors.items[0];
+    for (uint32_t i = 0; i < c->unknown_connectors.count; i++) text_append_format(&names, "%s`%.*s`", i == 0 ? "" : ", ", TEXT_ARGS(c->unknown_connectors.items[i].text));
+    if (c->unknown_connectors.count == 1) report(c->front, W033, first->at, NULL, UNDECLARED_CONNECTOR_FORMAT, TEXT_ARGS(first->text));
     else report(c->front, W033, first->at, NULL, "connectors %s are not declared in this program, so the cluster must provide them", text_builder_cstr(&names));
 }
 
@@ -381,7 +381,7 @@ static uint32_t check_connector_use(struct checker *c, const struct expr *name, 
 {
     *has_topics = false;
     const struct connector_decl *declared = map_get(&c->connectors, name->name);
-    if (declared != NULL && declared->is_broken) return PROGRAM_NONE;
+    if (declared != NULL && declared->has_syntax_error) return PROGRAM_NONE;
     uint32_t use = find_use(c, name->name);
     if (use == PROGRAM_NONE) use = declared != NULL ? add_declared(c, declared) : add_external(c, name->name);
     if (use == PROGRAM_NONE) return unknown_connector(c, name);
@@ -409,7 +409,7 @@ static void unknown_param(struct checker *c, const char *of, struct name name, c
 static const char *const from_params[] = { "topic", "qos", "share", "dead_letter", "sequence", "time", "allowed_lateness", "max_ahead", "type",
                                           "format" };
 
-static void bad_topic(struct checker *c, struct position at, const char *what, const char *hint)
+static void report_topic_error(struct checker *c, struct position at, const char *what, const char *hint)
 {
     report(c->front, E033, at, hint, "%s", what);
 }
@@ -418,22 +418,22 @@ static void bad_topic(struct checker *c, struct position at, const char *what, c
 static void check_filter(struct checker *c, struct text filter, struct position at)
 {
     if (text_starts_with(filter, "$share/")) report(c->front, E033, at, "for a shared subscription, write `topic: \"t\", share: \"group\"`", "topic filter must not start with `$share/`");
-    else if (!topic_is_filter(filter)) bad_topic(c, at, "invalid topic filter", "a filter must not be empty, each wildcard must be a whole level, and `#` must come last");
+    else if (!topic_is_filter(filter)) report_topic_error(c, at, "invalid topic filter", "a filter must not be empty, each wildcard must be a whole level, and `#` must come last");
 }
 
 static bool check_plain_topic(struct checker *c, const struct arg *arg, struct text *out)
 {
     if (!check_param_text(c, arg, out)) return false;
     if (topic_is_valid(*out)) return true;
-    bad_topic(c, arg->value->at, "invalid topic", "a topic must not be empty or contain `+`, `#` or NUL");
+    report_topic_error(c, arg->value->at, "invalid topic", "a topic must not be empty or contain `+`, `#` or NUL");
     return false;
 }
 
 static void check_share(struct checker *c, const struct arg *arg, struct text *out)
 {
     if (!check_param_text(c, arg, out)) return;
-    bool is_good = topic_is_valid(*out) && memchr(out->data, '/', out->length) == NULL;
-    if (!is_good)
+    bool is_valid = topic_is_valid(*out) && memchr(out->data, '/', out->length) == NULL;
+    if (!is_valid)
         report(c->front, E034, arg->value->at, "expected a group name without `/`, `+` or `#`", "invalid value for parameter `share`");
 }
 
@@ -445,15 +445,15 @@ static void check_sequence(struct checker *c, const struct arg *arg, struct text
     *out = field;
 }
 
-static void check_naming(struct checker *c, const struct arg *arg, struct program_from *from)
+static void check_type_param(struct checker *c, const struct arg *arg, struct program_from *from)
 {
     struct constant value;
     bool is_known = check_constant(c, arg->value, &value);
     if (is_known && value.kind == CONSTANT_NULL) {
-        from->naming = PROGRAM_NAMED_BY_NONE;
+        from->typing = PROGRAM_TYPING_NONE;
     } else if (is_known && value.kind == CONSTANT_STRING && value.string.length > 0) {
-        from->naming = PROGRAM_NAMED_BY_MEMBER;
-        from->type_member = value.string;
+        from->typing = PROGRAM_TYPING_BY_FIELD;
+        from->type_field = value.string;
     } else {
         report(c->front, E034, arg->value->at, "expected the name of the field that holds the event type, such as \"kind\", or null to accept every type", "invalid value for parameter `type`");
     }
@@ -491,7 +491,7 @@ static void check_from_param(struct checker *c, struct stream_decl *stream, cons
     } else if (text_is(arg->name.text, "sequence")) {
         check_sequence(c, arg, &from->sequence);
     } else if (text_is(arg->name.text, "type")) {
-        check_naming(c, arg, from);
+        check_type_param(c, arg, from);
     } else if (text_is(arg->name.text, "format")) {
         check_format(c, arg, from);
     } else if (text_is(arg->name.text, "time")) {
@@ -512,15 +512,15 @@ static bool has_arg(const struct arg_list *args, const char *name)
     return false;
 }
 
-static void ignore_without_time(struct checker *c, const char *name, struct position at)
+static void warn_ignored_without_time(struct checker *c, const char *name, struct position at)
 {
     report(c->front, W020, at, "it only applies to a source that sets `time:`", "parameter `%s` is ignored", name);
 }
 
-static void needs_time(struct checker *c, const struct stream_decl *stream, const char *name)
+static void warn_if_time_param_set(struct checker *c, const struct stream_decl *stream, const char *name)
 {
     for (uint32_t i = 0; i < stream->args.count; i++)
-        if (text_is(stream->args.items[i].name.text, name)) ignore_without_time(c, name, stream->args.items[i].name.at);
+        if (text_is(stream->args.items[i].name.text, name)) warn_ignored_without_time(c, name, stream->args.items[i].name.at);
 }
 
 void check_time(struct checker *c, struct stream_state *state)
@@ -529,8 +529,8 @@ void check_time(struct checker *c, struct stream_state *state)
         (void)check_expr(c, &state->scope, state->stream->time);
         return;
     }
-    needs_time(c, state->stream, "allowed_lateness");
-    needs_time(c, state->stream, "max_ahead");
+    warn_if_time_param_set(c, state->stream, "allowed_lateness");
+    warn_if_time_param_set(c, state->stream, "max_ahead");
 }
 
 /* Treats .allowed_lateness(d) or .watermark(d) directly after .from as the source's `allowed_lateness` parameter. */
@@ -539,7 +539,7 @@ void check_lateness(struct checker *c, struct stream_state *state, struct op *op
     if (state->stream->source != SOURCE_FROM || op != &state->stream->ops.items[0])
         report(c->front, E023, op->name.at, "move it directly after `.from(...)`", "`%s` cannot be used here", op->info->name);
     else if (op->args.count != 1) check_bad_args(c, op, op->name.at);
-    else if (state->stream->time == NULL) ignore_without_time(c, op->info->name, op->name.at);
+    else if (state->stream->time == NULL) warn_ignored_without_time(c, op->info->name, op->name.at);
     else check_allowed_lateness(c, op->args.items[0].value, &state->stream->from);
 }
 
@@ -580,7 +580,7 @@ void check_from(struct checker *c, struct stream_decl *stream)
                "`sequence` cannot be combined with `share`, because each subscriber receives only some of the sequence numbers");
     if (has_arg(&stream->args, "topic")) return;
     if (!check_use_param(c, stream->from.connector, "topic", &stream->from.topic)) {
-        if (has_topics) bad_topic(c, stream->source_at, "missing topic", NULL);
+        if (has_topics) report_topic_error(c, stream->source_at, "missing topic", NULL);
     } else if (has_topics) {
         check_filter(c, stream->from.topic, stream->source_at);
     }
@@ -590,7 +590,7 @@ void check_from(struct checker *c, struct stream_decl *stream)
 
 static const char *const to_params[] = { "topic", "qos", "retain", "payload" };
 
-static bool is_good_topic(const struct sink *sink)
+static bool is_valid_topic(const struct sink *sink)
 {
     for (uint32_t i = 0; i < sink->pieces.count; i++)
         if (sink->pieces.items[i].expr == NULL && !topic_is_valid(sink->pieces.items[i].literal)) return false;
@@ -599,7 +599,7 @@ static bool is_good_topic(const struct sink *sink)
 
 static void check_to_topic(struct checker *c, struct stream_state *state, struct op *op, struct text topic, struct position at)
 {
-    if (check_template(c, &state->scope, topic, at, &op->sink) && !is_good_topic(&op->sink)) bad_topic(c, at, "invalid topic", "a topic must not be empty or contain `+`, `#` or NUL");
+    if (check_template(c, &state->scope, topic, at, &op->sink) && !is_valid_topic(&op->sink)) report_topic_error(c, at, "invalid topic", "a topic must not be empty or contain `+`, `#` or NUL");
 }
 
 static void check_to_param(struct checker *c, struct stream_state *state, struct op *op, const struct arg *arg)
@@ -644,7 +644,7 @@ void check_to(struct checker *c, struct stream_state *state, struct op *op)
      * topic. */
     if (!is_found || has_unnamed || has_arg(&op->args, "topic")) return;
     if (check_use_param(c, op->sink.connector, "topic", &topic)) check_to_topic(c, state, op, topic, op->name.at);
-    else if (has_topics) bad_topic(c, op->name.at, "missing topic", NULL);
+    else if (has_topics) report_topic_error(c, op->name.at, "missing topic", NULL);
 }
 
 /* ---- .log ----------------------------------------------------------------------------------------------------------- */

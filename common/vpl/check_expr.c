@@ -39,7 +39,7 @@ static void check_keys(struct checker *c, const struct op *op)
 }
 
 /* ---- aggregates ------------------------------------------------------------------------------------------------------ */
-static bool check_counted(void *self, struct expr *expr)
+static bool check_aggregated_condition(void *self, struct expr *expr)
 {
     struct checker *c = self;
     bool is_summed = (is_call(expr, "count") || is_call(expr, "sum") || is_call(expr, "avg")) && expr->operands.count == 1;
@@ -58,7 +58,7 @@ static bool check_function_of_array(void *self, struct expr *expr)
                "outside `.aggregate`, `%.*s` operates on an array in a single event, not on the window", TEXT_ARGS(expr->name));
     return true;
 }
-static bool has_held_events(const struct stream_state *state, const struct op *op)
+static bool follows_unaggregated_window(const struct stream_state *state, const struct op *op)
 {
     if (state->window == NULL || state->aggregates > 0) return false;
     for (const struct op *before = state->window + 1; before < op; before++)
@@ -94,31 +94,31 @@ static void check_last_known(struct checker *c, const struct arg *item)
     }
 }
 
-void check_traps(struct checker *c, struct stream_state *state, const struct op *op, bool has_prev)
+void check_pitfalls(struct checker *c, struct stream_state *state, const struct op *op, bool has_prev)
 {
     bool is_built = is_op(op, OP_ID_SELECT) || is_op(op, OP_ID_EMIT);
     check_keys(c, op);
     if (is_op(op, OP_ID_AGGREGATE)) check_aggregate_of_join(c, state, op);
     for (uint32_t i = 0; i < op->args.count; i++) {
-        if (is_op(op, OP_ID_AGGREGATE)) expr_visit(op->args.items[i].value, check_counted, c);
-        if (is_built && has_held_events(state, op)) expr_visit(op->args.items[i].value, check_function_of_array, c);
+        if (is_op(op, OP_ID_AGGREGATE)) expr_visit(op->args.items[i].value, check_aggregated_condition, c);
+        if (is_built && follows_unaggregated_window(state, op)) expr_visit(op->args.items[i].value, check_function_of_array, c);
         if (is_built) check_last_known(c, &op->args.items[i]);
     }
     if (is_op(op, OP_ID_DEBOUNCE) && c->has_event_time)
         report(c->front, W035, op->name.at, "remove `time:` from the sources to detect inactivity", "`debounce` cannot fire while no events arrive, because with `time:` only events advance the clock");
-    if (is_built && has_prev && state->has_chosen_by_prev)
+    if (is_built && has_prev && state->has_prev_filter)
         report(c->front, W035, op->name.at, "compute the value before filtering: `.select(*, up: v - prev(v)).where(up > 5)`", "`prev` here refers to the previous event that passed `.where`, not to the previous input");
-    if (is_op(op, OP_ID_WHERE) || is_op(op, OP_ID_FILTER)) state->has_chosen_by_prev |= has_prev;
+    if (is_op(op, OP_ID_WHERE) || is_op(op, OP_ID_FILTER)) state->has_prev_filter |= has_prev;
 }
 
 /* ---- Names that are out of scope ---- */
-const struct part_list *check_found_by(const struct checker *c, const struct step *step)
+const struct part_list *check_lookup_rows(const struct checker *c, const struct step *step)
 {
     const struct part_list *parts = step->stream == PROGRAM_NONE ? NULL : &c->infos[step->stream].parts;
     return parts != NULL && parts->count > 0 ? parts : NULL;
 }
 /* Warns and returns true if `name` is a .lookup row that is no longer accessible after a sequence or join. */
-static bool check_is_left_behind(struct checker *c, const struct part_list *found, struct name name)
+static bool warn_if_lookup_unavailable(struct checker *c, const struct part_list *found, struct name name)
 {
     for (uint32_t i = 0; found != NULL && i < found->count; i++) {
         if (!text_equal(found->items[i].name, name.text)) continue;
@@ -148,20 +148,20 @@ static bool is_original(const struct checker *c, const struct scope *scope)
 static void check_other_stream(struct checker *c, const struct scope *scope, const struct expr *first)
 {
     enum vpl_kind kind;
-    bool is_stream = first->kind == EXPR_NAME && (check_stream_index(c, first->name) != PROGRAM_NONE || map_get(&c->sourced, first->name) != NULL);
-    if (!is_stream || map_get(&c->globals, first->name) != NULL || check_part_called(c, scope, first->name) != NULL) return;
+    bool is_stream = first->kind == EXPR_NAME && (check_stream_index(c, first->name) != PROGRAM_NONE || map_get(&c->types_with_source, first->name) != NULL);
+    if (!is_stream || map_get(&c->globals, first->name) != NULL || check_resolve_part(c, scope, first->name) != NULL) return;
     if (scope->kind == SCOPE_FUNCTION && is_table(c, first->name))
         report(c->front, W035, first->at, front_format(c->front, "pass the value as an argument: `f(%.*s.x)`", TEXT_ARGS(first->name)),
                "the `.lookup` result `%.*s` is not available inside functions", TEXT_ARGS(first->name));
     if (scope->kind != SCOPE_STREAM || (scope->shape != NULL && shape_get(scope->shape, first->name, &kind))) return;
     for (uint32_t i = 0; i < scope->parts.count; i++)
-        if (check_is_left_behind(c, scope->parts.items[i].found, (struct name){ .text = first->name, .at = first->at })) return;
+        if (warn_if_lookup_unavailable(c, scope->parts.items[i].lookup_rows, (struct name){ .text = first->name, .at = first->at })) return;
     if (check_text_in(&scope->qualifiers, first->name) || !is_original(c, scope)) return;
     report(c->front, W035, first->at, front_format(c->front, "use `.lookup(%.*s, id: id)` or a join to read its fields", TEXT_ARGS(first->name)),
            "`%.*s` is a different stream and is not available in this event", TEXT_ARGS(first->name));
 }
 /* True if `name` is the alias, source or root type of a merge branch. */
-static bool is_called(struct checker *c, const struct step *branch, struct text name)
+static bool branch_has_name(struct checker *c, const struct step *branch, struct text name)
 {
     if (text_equal(branch->alias.text, name) || text_equal(branch->source.text, name)) return true;
     uint64_t *roots = NULL;
@@ -174,7 +174,7 @@ static void check_merged_name(struct checker *c, const struct stream_decl *merge
 {
     for (uint32_t i = 0; i < merge->branches.count; i++) {
         const struct step *branch = &merge->branches.items[i];
-        if (is_called(c, branch, first->name)) continue;
+        if (branch_has_name(c, branch, first->name)) continue;
         struct text other = branch->alias.text.length > 0 ? branch->alias.text : branch->source.text;
         report(c->front, W035, first->at, front_format(c->front, "give the fields different names before the merge: `.emit(a: %.*s)`", TEXT_ARGS(field.text)),
                "`%.*s.%.*s` reads `%.*s` from every merged event, including those from `%.*s`", TEXT_ARGS(first->name), TEXT_ARGS(field.text), TEXT_ARGS(field.text),
@@ -188,8 +188,8 @@ void check_named_arguments(struct checker *c)
     for (uint32_t i = 0; i < c->ast->named_args.count; i++) {
         const struct named_arg *arg = &c->ast->named_args.items[i];
         const struct fn_decl *function = map_get(&c->functions, arg->call->name);
-        bool is_its_own = function != NULL && arg->place < function->params.count && text_equal(function->params.items[arg->place].name.text, arg->name.text);
-        if (!is_its_own) report(c->front, W020, arg->name.at, "function arguments are matched by position", "argument name `%.*s` is ignored", TEXT_ARGS(arg->name.text));
+        bool matches_param = function != NULL && arg->index < function->params.count && text_equal(function->params.items[arg->index].name.text, arg->name.text);
+        if (!matches_param) report(c->front, W020, arg->name.at, "function arguments are matched by position", "argument name `%.*s` is ignored", TEXT_ARGS(arg->name.text));
     }
 }
 
@@ -199,7 +199,7 @@ struct loop_names {
     struct text own;
     bool has_own, has_other;
 };
-static bool see_name(void *self, struct expr *expr)
+static bool visit_name(void *self, struct expr *expr)
 {
     struct loop_names *names = self;
     if (expr->kind != EXPR_NAME) return true;
@@ -217,7 +217,7 @@ void check_loop_condition(struct checker *c, const struct scope *scope, const st
     for (uint32_t i = 0; i < (is_and ? condition->operands.count : 1); i++) {
         struct expr *part = is_and ? condition->operands.items[i] : condition;
         struct loop_names names = { .scope = scope, .own = step->alias.text };
-        expr_visit(part, see_name, &names);
+        expr_visit(part, visit_name, &names);
         if (names.has_own && !names.has_other)
             report(c->front, W035, part->at, "use an unqualified name to read the incoming event: `id == a.id`",
                    "this condition does not test the incoming event, because `%.*s` is the previous event matched by this step", TEXT_ARGS(step->alias.text));
@@ -271,7 +271,7 @@ static const char *signature_of(struct checker *c, const struct fn_decl *functio
     return front_format(c->front, "%s", text_builder_cstr(&out));
 }
 
-static void wrong_count(struct checker *c, const struct expr *call, uint32_t min, uint32_t max, const char *signature)
+static void report_argument_count(struct checker *c, const struct expr *call, uint32_t min, uint32_t max, const char *signature)
 {
     const char *takes = min == max ? front_format(c->front, "%u", min)
         : max == UINT32_MAX ? front_format(c->front, "at least %u", min) : front_format(c->front, "%u to %u", min, max);
@@ -280,7 +280,7 @@ static void wrong_count(struct checker *c, const struct expr *call, uint32_t min
 }
 
 /* Reports a call to an event-emitting function outside .process. */
-static void check_emits(struct checker *c, const struct fn_decl *function, struct position at)
+static void report_emit_outside_process(struct checker *c, const struct fn_decl *function, struct position at)
 {
     report(c->front, E052, at, front_format(c->front, "write `.process(%s)`", signature_of(c, function)), "`%.*s` emits events, so it must be called through `.process`",
            TEXT_ARGS(function->name.text));
@@ -290,9 +290,9 @@ static enum vpl_kind check_function_call(struct checker *c, struct scope *scope,
 {
     call->index = function->index;
     call->builtin = BUILTIN_COUNT;
-    if (call->operands.count != function->params.count && !function->is_broken)
-        wrong_count(c, call, function->params.count, function->params.count, signature_of(c, function));
-    if (scope->kind == SCOPE_STREAM && function->has_emit && scope->process != call) check_emits(c, function, call->at);
+    if (call->operands.count != function->params.count && !function->has_syntax_error)
+        report_argument_count(c, call, function->params.count, function->params.count, signature_of(c, function));
+    if (scope->kind == SCOPE_STREAM && function->has_emit && scope->process != call) report_emit_outside_process(c, function, call->at);
     if (scope->function != NULL && function->last_caller != scope->function) {
         PUSH(c->front, &scope->function->calls, function);
         function->last_caller = scope->function;
@@ -309,8 +309,8 @@ static void unknown_function(struct checker *c, const struct expr *call)
     struct suggest suggest = suggest_start(c->front, call->name);
     for (uint32_t i = 0; i < ARRAY_COUNT(names); i++) suggest_offer(&suggest, text_of(names[i].name));
     check_suggest_keys(&suggest, &c->functions);
-    const char *habit = suggest_habit(FOREIGN_FUNCTION, call->name), *meant = habit != NULL ? habit : check_aggregate_hint(c, call->name);
-    report(c->front, E050, call->at, meant != NULL ? meant : suggest_hint(c->front, &suggest, NULL), "unknown function `%.*s`", TEXT_ARGS(call->name));
+    const char *equivalent = suggest_equivalent(FOREIGN_FUNCTION, call->name), *hint = equivalent != NULL ? equivalent : check_aggregate_hint(c, call->name);
+    report(c->front, E050, call->at, hint != NULL ? hint : suggest_hint(c->front, &suggest, NULL), "unknown function `%.*s`", TEXT_ARGS(call->name));
 }
 
 /* Rejects a constant time zone that is not a UTC offset, because the call would always return null. */
@@ -352,7 +352,7 @@ static enum vpl_kind check_call(struct checker *c, struct scope *scope, struct e
     }
     call->builtin = builtin->builtin;
     if (call->operands.count < signatures[call->builtin].args_min || call->operands.count > signatures[call->builtin].args_max)
-        wrong_count(c, call, signatures[call->builtin].args_min, signatures[call->builtin].args_max, signatures[call->builtin].signature);
+        report_argument_count(c, call, signatures[call->builtin].args_min, signatures[call->builtin].args_max, signatures[call->builtin].signature);
     check_zone(c, call);
     check_reading_input(c, scope, call);
     if (call->builtin == BUILTIN_PREV) check_prev(c, scope, call);
@@ -383,7 +383,7 @@ static const char *qualified_hint(struct checker *c, const struct scope *scope, 
         if (name.length <= q.length + 1 || name.data[q.length] != '_' || !text_equal(text_slice(name.data, q.length), q)) continue;
         struct text rest = text_slice(name.data + q.length + 1, name.length - q.length - 1);
         enum vpl_kind kind;
-        if (shape_get(scope->shape, rest, &kind)) return front_format(c->front, SUGGESTION_BEGIN "%.*s.%.*s`?", TEXT_ARGS(q), TEXT_ARGS(rest));
+        if (shape_get(scope->shape, rest, &kind)) return front_format(c->front, SUGGESTION_PREFIX "%.*s.%.*s`?", TEXT_ARGS(q), TEXT_ARGS(rest));
     }
     return NULL;
 }
@@ -402,7 +402,7 @@ enum vpl_kind check_field(struct checker *c, const struct scope *scope, struct n
     return KIND_UNKNOWN;
 }
 
-static void global_cannot_read(struct checker *c, struct position at, struct text name)
+static void report_field_in_global(struct checker *c, struct position at, struct text name)
 {
     report(c->front, E041, at, NULL, "a global cannot read field `%.*s`", TEXT_ARGS(name));
 }
@@ -417,7 +417,7 @@ static void resolve_part(const struct scope *scope, struct expr *name, const str
 static enum vpl_kind check_event_name(struct checker *c, struct scope *scope, struct expr *expr)
 {
     if (scope->kind == SCOPE_GLOBAL) {
-        global_cannot_read(c, expr->at, expr->name);
+        report_field_in_global(c, expr->at, expr->name);
         return KIND_UNKNOWN;
     }
     if (check_aggregate_field(c, scope, (struct name){ .text = expr->name, .at = expr->at })) return KIND_UNKNOWN;
@@ -427,7 +427,7 @@ static enum vpl_kind check_event_name(struct checker *c, struct scope *scope, st
         expr->resolved = RESOLVED_EVENT_TYPE;
         return KIND_STRING;
     }
-    const struct part *part = scope->is_step ? NULL : check_part_called(c, scope, expr->name);
+    const struct part *part = scope->is_step ? NULL : check_resolve_part(c, scope, expr->name);
     if (part != NULL) {
         resolve_part(scope, expr, part);
         return KIND_UNKNOWN;
@@ -442,7 +442,7 @@ static enum vpl_kind check_event_name(struct checker *c, struct scope *scope, st
 
 static bool is_global_visible(const struct scope *scope, const struct global_info *global)
 {
-    return global != NULL && (scope->kind != SCOPE_GLOBAL || global->is_loaded);
+    return global != NULL && (scope->kind != SCOPE_GLOBAL || global->is_initialized);
 }
 
 static enum vpl_kind check_name(struct checker *c, struct scope *scope, struct expr *expr)
@@ -589,7 +589,7 @@ static bool is_qualifier(struct checker *c, const struct scope *scope, const str
     return member->kind == SUFFIX_MEMBER || read_quoted_member(member);
 }
 
-static enum vpl_kind kind_behind(struct checker *c, struct scope *scope, const struct suffix *suffix, enum vpl_kind kind)
+static enum vpl_kind kind_after_suffix(struct checker *c, struct scope *scope, const struct suffix *suffix, enum vpl_kind kind)
 {
     if (suffix->from != NULL) check_expr(c, scope, suffix->from);
     if (suffix->to != NULL) check_expr(c, scope, suffix->to);
@@ -604,7 +604,7 @@ static enum vpl_kind kind_behind(struct checker *c, struct scope *scope, const s
 static const struct part *part_of(struct checker *c, const struct scope *scope, const struct expr *first)
 {
     if (first->kind != EXPR_NAME || scope->parts.count == 0 || map_get(&c->globals, first->name) != NULL) return NULL;
-    return check_part_called(c, scope, first->name);
+    return check_resolve_part(c, scope, first->name);
 }
 
 static enum vpl_kind check_part(struct checker *c, struct scope *scope, struct expr *expr, const struct part *part, uint32_t *at)
@@ -615,7 +615,7 @@ static enum vpl_kind check_part(struct checker *c, struct scope *scope, struct e
     if (member->kind != SUFFIX_MEMBER && (part->is_loop || !read_quoted_member(member))) return KIND_UNKNOWN;
     *at = 1;
     if (check_aggregate_field(c, scope, member->name)) return KIND_UNKNOWN;
-    if (check_is_left_behind(c, part->found, member->name)) return KIND_UNKNOWN;
+    if (warn_if_lookup_unavailable(c, part->lookup_rows, member->name)) return KIND_UNKNOWN;
     struct scope inner = { .kind = SCOPE_STREAM, .shape = part->shape };
     return text_is(member->name.text, "timestamp") ? KIND_UNKNOWN : check_field(c, &inner, member->name);
 }
@@ -639,7 +639,7 @@ static enum vpl_kind check_access(struct checker *c, struct scope *scope, struct
         check_other_stream(c, scope, first);
         kind = check_expr(c, scope, first);
     }
-    for (; at < expr->suffixes.count; at++) kind = kind_behind(c, scope, &expr->suffixes.items[at], kind);
+    for (; at < expr->suffixes.count; at++) kind = kind_after_suffix(c, scope, &expr->suffixes.items[at], kind);
     return kind;
 }
 
@@ -667,7 +667,7 @@ static void check_operands(struct checker *c, struct scope *scope, struct expr *
  * topics. */
 static enum vpl_kind check_literal(struct checker *c, const struct scope *scope, const struct expr *expr)
 {
-    if (expr->literal.kind == CONSTANT_STRING && scope->kind != SCOPE_GLOBAL && check_has_field(expr->literal.string, "${"))
+    if (expr->literal.kind == CONSTANT_STRING && scope->kind != SCOPE_GLOBAL && check_has_placeholder(expr->literal.string, "${"))
         report(c->front, W019, expr->at, "use `format(\"{} is hot\", x)` to build a string", "`${...}` is only expanded in topics and is treated as literal text here");
     return kind_of_constant(expr->literal.kind);
 }
@@ -743,7 +743,7 @@ static void check_assignment(struct checker *c, const struct global_decl *global
         check_suggest_keys(&suggest, &c->globals);
         report(c->front, E040, global->name.at, suggest_hint(c->front, &suggest, "declare it with `var`"), "`%.*s` is not declared",
                TEXT_ARGS(global->name.text));
-    } else if (!info->decl->is_var || !info->is_loaded) {
+    } else if (!info->decl->is_var || !info->is_initialized) {
         report(c->front, E040, global->name.at, info->decl->is_var ? "move the assignment after the declaration" : NULL, "cannot assign to `%.*s`",
                TEXT_ARGS(global->name.text));
     }
@@ -759,7 +759,7 @@ void check_globals(struct checker *c)
         enum vpl_kind kind = global->value == NULL ? KIND_UNKNOWN : check_expr(c, &scope, global->value);
         if (info == NULL) continue;
         global->index = info->index;
-        info->is_loaded = true;
+        info->is_initialized = true;
         bool is_declaration = info->decl == global;
         if (is_declaration && kind == KIND_UNKNOWN && global->type != NULL) kind = check_kind_of_type(c, global->type);
         info->kind = is_declaration && !info->is_reassigned ? kind : KIND_UNKNOWN;
@@ -767,27 +767,27 @@ void check_globals(struct checker *c)
 }
 
 /* Copies the effects of the called functions to `function`. Returns true if anything changed. */
-static bool learn_from_calls(struct fn_decl *function)
+static bool inherit_callee_effects(struct fn_decl *function)
 {
-    bool has_read = function->reads != NULL, had_emit = function->has_emit, had_share = function->other_share != NULL;
+    bool has_read = function->reads != NULL, had_emit = function->has_emit, had_override = function->key_override != NULL;
     for (uint32_t i = 0; i < function->calls.count; i++) {
         const struct fn_decl *called = function->calls.items[i];
         if (function->reads == NULL) function->reads = called->reads;
         function->has_emit |= called->has_emit;
-        if (function->other_share != NULL || called->other_share == NULL) continue;
-        function->other_share = called->other_share;
-        function->other_share_param = PROGRAM_NONE; /* Arguments are not tracked through nested calls. */
+        if (function->key_override != NULL || called->key_override == NULL) continue;
+        function->key_override = called->key_override;
+        function->key_override_param = PROGRAM_NONE; /* Arguments are not tracked through nested calls. */
     }
-    return has_read != (function->reads != NULL) || had_emit != function->has_emit || had_share != (function->other_share != NULL);
+    return has_read != (function->reads != NULL) || had_emit != function->has_emit || had_override != (function->key_override != NULL);
 }
 
 /* Propagates event reads and emits from callees to their callers until a fixed point is reached. */
-static void spread_effects(struct checker *c)
+static void propagate_effects(struct checker *c)
 {
     bool has_changed = true;
     while (has_changed) {
         has_changed = false;
-        for (uint32_t i = 0; i < c->ast->functions.count; i++) has_changed |= learn_from_calls(c->ast->functions.items[i]);
+        for (uint32_t i = 0; i < c->ast->functions.count; i++) has_changed |= inherit_callee_effects(c->ast->functions.items[i]);
     }
 }
 
@@ -795,7 +795,7 @@ static void check_global_calls(struct checker *c)
 {
     for (uint32_t i = 0; i < c->global_calls.count; i++) {
         struct global_call call = c->global_calls.items[i];
-        if (call.function->has_emit) check_emits(c, call.function, call.at);
+        if (call.function->has_emit) report_emit_outside_process(c, call.function, call.at);
         if (call.function->reads != NULL)
             report(c->front, E041, call.at, NULL, "a global cannot read `%s` from an event, but the function `%.*s` does", call.function->reads,
                    TEXT_ARGS(call.function->name.text));
@@ -804,7 +804,7 @@ static void check_global_calls(struct checker *c)
 
 /* ---- functions ------------------------------------------------------------------------------------------------------ */
 
-static uint32_t take_slots(struct scope *scope, uint32_t count)
+static uint32_t allocate_slots(struct scope *scope, uint32_t count)
 {
     uint32_t first = scope->slots_count;
     scope->slots_count += count;
@@ -813,7 +813,7 @@ static uint32_t take_slots(struct scope *scope, uint32_t count)
 
 static uint32_t add_local(struct checker *c, struct scope *scope, struct name name, enum vpl_kind kind, bool is_assignable)
 {
-    struct local local = { .name = name, .slot = take_slots(scope, 1), .kind = kind, .is_assignable = is_assignable };
+    struct local local = { .name = name, .slot = allocate_slots(scope, 1), .kind = kind, .is_assignable = is_assignable };
     PUSH(c->front, &scope->locals, local);
     return local.slot;
 }
@@ -848,7 +848,7 @@ static void check_for(struct checker *c, struct scope *scope, struct stmt *stmt)
 {
     check_expr(c, scope, stmt->expr);
     uint32_t outer = scope->locals.count;
-    stmt->loop_slot = take_slots(scope, 3);
+    stmt->loop_slot = allocate_slots(scope, 3);
     stmt->slot = add_local(c, scope, stmt->name, KIND_UNKNOWN, false);
     check_block(c, scope, &stmt->block);
     scope->locals.count = outer;
@@ -867,7 +867,7 @@ static void check_stmt(struct checker *c, struct scope *scope, struct stmt *stmt
         return;
     case STMT_WHILE:
         check_condition(c, scope, stmt->expr);
-        stmt->loop_slot = take_slots(scope, 3);
+        stmt->loop_slot = allocate_slots(scope, 3);
         check_block(c, scope, &stmt->block);
         return;
     case STMT_FOR: check_for(c, scope, stmt); return;
@@ -877,7 +877,7 @@ static void check_stmt(struct checker *c, struct scope *scope, struct stmt *stmt
         return;
     case STMT_EMIT:
         (void)check_emit_items(c, scope, stmt);
-        check_shared_emit(c, scope->function, stmt);
+        check_partitioning_emit(c, scope->function, stmt);
         return;
     case STMT_BREAK:
     case STMT_CONTINUE: return;
@@ -898,7 +898,7 @@ static void check_function(struct checker *c, struct fn_decl *function)
     OWNED(map) seen = { 0 };
     for (uint32_t i = 0; i < function->params.count; i++) {
         struct field_decl *param = &function->params.items[i];
-        check_listed(c, &seen, &param->name);
+        check_unique_name(c, &seen, &param->name);
         add_local(c, &scope, param->name, param->type == NULL ? KIND_UNKNOWN : check_kind_of_type(c, param->type), true);
     }
     check_block(c, &scope, &function->block);
@@ -908,7 +908,7 @@ static void check_function(struct checker *c, struct fn_decl *function)
 void check_functions(struct checker *c)
 {
     for (uint32_t i = 0; i < c->ast->functions.count; i++)
-        if (!c->ast->functions.items[i]->is_broken) check_function(c, c->ast->functions.items[i]);
-    spread_effects(c);
+        if (!c->ast->functions.items[i]->has_syntax_error) check_function(c, c->ast->functions.items[i]);
+    propagate_effects(c);
     check_global_calls(c);
 }

@@ -18,8 +18,8 @@ struct part *check_find_part(const struct scope *scope, struct text name)
 
 static void add_part(struct checker *c, struct scope *scope, const struct step *step)
 {
-    struct part part = { .name = step->alias.text, .shape = check_shape_of_step(c, step), .is_loop = program_loop_is_open(step->loop),
-                         .found = check_found_by(c, step) };
+    struct part part = { .name = step->alias.text, .shape = check_shape_of_step(c, step), .is_loop = program_loop_repeats(step->loop),
+                         .lookup_rows = check_lookup_rows(c, step) };
     if (part.name.length > 0) PUSH(c->front, &scope->parts, part);
 }
 
@@ -32,7 +32,7 @@ static void check_step_condition(struct checker *c, struct scope *scope, const s
     scope->roots = NULL;
     check_add_step(c, scope, step);
     check_condition(c, scope, step->where);
-    if (program_loop_is_open(step->loop) && step->alias.text.length > 0) check_loop_condition(c, scope, step);
+    if (program_loop_repeats(step->loop) && step->alias.text.length > 0) check_loop_condition(c, scope, step);
 }
 
 static void check_conditions(struct checker *c, struct match *match)
@@ -43,9 +43,9 @@ static void check_conditions(struct checker *c, struct match *match)
         if (step->alias.text.length > 0 && check_find_part(&scope, step->alias.text) != NULL)
             report(c->front, E009, step->alias.at, NULL, "`%.*s` appears twice in this list", TEXT_ARGS(step->alias.text));
         /* A repeated step can use its own alias to read the last event that it matched. */
-        if (program_loop_is_open(step->loop)) add_part(c, &scope, step);
+        if (program_loop_repeats(step->loop)) add_part(c, &scope, step);
         check_step_condition(c, &scope, step);
-        if (!program_loop_is_open(step->loop)) add_part(c, &scope, step);
+        if (!program_loop_repeats(step->loop)) add_part(c, &scope, step);
         for (uint32_t j = 0; j < match->negations.count; j++)
             if (match->negations.items[j].active == UINT32_C(1) << i) check_step_condition(c, &scope, &match->negations.items[j].step);
     }
@@ -60,8 +60,8 @@ static void check_negations(struct checker *c, const struct match *match)
     for (uint32_t i = 0; i < match->negations.count; i++) {
         const struct match_negation *negation = &match->negations.items[i];
         for (uint32_t j = 0; negation->step.where == NULL && j + 1 < match->steps.count; j++) {
-            bool is_in_front = negation->active == UINT32_C(1) << j || negation->active == UINT32_MAX;
-            if (!is_in_front || !text_equal(negation->step.source.text, match->steps.items[j + 1].step.source.text)) continue;
+            bool precedes_step = negation->active == UINT32_C(1) << j || negation->active == UINT32_MAX;
+            if (!precedes_step || !text_equal(negation->step.source.text, match->steps.items[j + 1].step.source.text)) continue;
             report(c->front, W027, negation->step.source.at, NULL, "this sequence can never match, because every `%.*s` triggers the negation before the next step can match it",
                    TEXT_ARGS(negation->step.source.text));
         }
@@ -136,7 +136,7 @@ static void finish_absence(struct match *match)
         if (match->negations.items[i].active == UINT32_C(1) << last) match->negations.items[i].active = complete;
 }
 
-static void finish(struct checker *c, struct match *match)
+static void finish_match(struct checker *c, struct match *match)
 {
     name_steps(match);
     finish_first(c, match);
@@ -161,7 +161,7 @@ static bool is_step(const struct op *op)
     return op->kind == OP_KIND_ARROW && !op->step.is_negated;
 }
 
-static bool has_steps_behind(const struct stream_decl *stream, uint32_t index)
+static bool has_steps_after(const struct stream_decl *stream, uint32_t index)
 {
     while (index < stream->ops.count && !is_step(&stream->ops.items[index])) index++;
     return index < stream->ops.count;
@@ -173,7 +173,7 @@ static void add_chain_negation(struct checker *c, struct match *match, const str
 {
     const struct op *op = &stream->ops.items[index];
     add_negation(c, match, &op->step);
-    if (has_steps_behind(stream, index)) return;
+    if (has_steps_after(stream, index)) return;
     if (op->kind == OP_KIND_ARROW || match->steps.count == 1) match->absence = &op->name;
     else match->negations.items[match->negations.count - 1].active = UINT32_MAX;
 }
@@ -196,7 +196,7 @@ static void find_key(struct checker *c, struct stream_decl *stream)
     for (uint32_t i = 0; i < stream->ops.count && !is_rebuilding(&stream->ops.items[i]); i++) {
         struct op *op = &stream->ops.items[i];
         if (!is_call(op, OP_ID_PARTITION_BY) || stream->match_key != NULL) continue;
-        op->is_of_match = true;
+        op->configures_source = true;
         if (op->args.count != 1 || op->args.items[0].name.text.length > 0) check_bad_args(c, op, op->name.at);
         else stream->match_key = op->args.items[0].value;
     }
@@ -212,14 +212,14 @@ static void build_chain(struct checker *c, struct stream_decl *stream)
     for (uint32_t i = 0; i < stream->ops.count; i++) {
         struct op *op = &stream->ops.items[i];
         bool is_not = is_call(op, OP_ID_NOT) || (op->kind == OP_KIND_ARROW && op->step.is_negated), is_within = is_call(op, OP_ID_WITHIN);
-        if (is_step(op) && i > 0 && !op[-1].is_of_match && !is_call(&op[-1], OP_ID_PARTITION_BY))
+        if (is_step(op) && i > 0 && !op[-1].configures_source && !is_call(&op[-1], OP_ID_PARTITION_BY))
             report(c->front, W011, op[-1].name.at, NULL, "an operator between sequence steps applies to the completed match, not to the preceding step");
         if (is_step(op)) add_step(c, match, &op->step);
         else if (is_not) add_chain_negation(c, match, stream, i);
         else if (is_within) add_within(c, op, &match->steps.items[match->steps.count - 1].within);
-        op->is_of_match |= is_step(op) || is_not || is_within;
+        op->configures_source |= is_step(op) || is_not || is_within;
     }
-    finish(c, match);
+    finish_match(c, match);
     PUSH(c->front, &stream->matches, match);
 }
 
@@ -239,13 +239,13 @@ static struct match *seq_of(struct checker *c, const struct pattern *pattern)
         }
     }
     if (match->steps.count == 0) return NULL;
-    finish(c, match);
+    finish_match(c, match);
     check_conditions(c, match);
     return match;
 }
 
 /* Combines the two operands of AND. Their steps stay in separate groups, so they can match in any order. */
-static struct match *both(struct checker *c, const struct match *a, const struct match *b)
+static struct match *combine_and(struct checker *c, const struct match *a, const struct match *b)
 {
     struct match *match = new_match(c);
     uint32_t count = a->steps.count;
@@ -262,7 +262,7 @@ static struct match *both(struct checker *c, const struct match *a, const struct
     return match;
 }
 
-static bool can_join(struct checker *c, const struct pattern *pattern, const struct match *a, const struct match *b)
+static bool can_combine(struct checker *c, const struct pattern *pattern, const struct match *a, const struct match *b)
 {
     const struct name *absence = a->absence != NULL ? a->absence : b->absence;
     if (absence != NULL) report(c->front, E025, absence->at, "move that sequence to a separate pattern", "a sequence that ends with `NOT` cannot be an operand of `AND`");
@@ -287,7 +287,7 @@ static struct match_list alternatives_of(struct checker *c, const struct pattern
         for (uint32_t j = 0; j < more.count; j++) {
             if (!is_and) PUSH(c->front, &all, more.items[j]);
             for (uint32_t k = 0; is_and && k < all.count && joined.count <= PROGRAM_ALTERNATIVES_MAX; k++)
-                if (can_join(c, pattern, all.items[k], more.items[j])) PUSH(c->front, &joined, both(c, all.items[k], more.items[j]));
+                if (can_combine(c, pattern, all.items[k], more.items[j])) PUSH(c->front, &joined, combine_and(c, all.items[k], more.items[j]));
         }
         if (is_and) all = joined;
     }
@@ -310,7 +310,7 @@ static void use_pattern(struct checker *c, struct stream_decl *stream, const str
     for (uint32_t i = 0; i < stream->ops.count; i++) {
         struct op *op = &stream->ops.items[i];
         bool is_within = is_call(op, OP_ID_WITHIN), is_misplaced = is_call(op, OP_ID_NOT) || op->kind == OP_KIND_ARROW;
-        op->is_of_match |= is_within || is_misplaced;
+        op->configures_source |= is_within || is_misplaced;
         if (is_within) add_within(c, op, &within);
         else if (is_misplaced)
             report(c->front, E023, op->name.at, "move it into the pattern, or apply it in a second stream that reads from this one", "`%s` cannot be applied to a named pattern",
@@ -385,7 +385,7 @@ struct seen_parts {
     const struct part *first;
     bool has_two;
 };
-static bool see_part(void *self, struct expr *expr)
+static bool visit_part(void *self, struct expr *expr)
 {
     struct seen_parts *seen = self;
     const struct part *part = expr->kind == EXPR_NAME ? check_find_part(seen->scope, expr->name) : NULL;
@@ -399,7 +399,7 @@ static bool see_part(void *self, struct expr *expr)
 void check_match_where(struct checker *c, const struct scope *scope, struct expr *condition)
 {
     struct seen_parts seen = { .scope = scope };
-    expr_visit(condition, see_part, &seen);
+    expr_visit(condition, visit_part, &seen);
     if (seen.has_two) report(c->front, W015, condition->at, NULL, "`.where` after a sequence only filters completed matches");
 }
 
@@ -436,7 +436,7 @@ void check_begin_match(struct checker *c, struct stream_state *state)
         add_visible(c, &state->scope, match);
     }
     state->key = stream->match_key;
-    check_shared(c, state->key, stream->source_at, "->");
+    check_partitioning(c, state->key, stream->source_at, "->");
     state->is_built = true;
     if (!is_pattern) return;
     check_add_step(c, &state->scope, &stream->step); /* The pattern name refers to the whole match. */
@@ -447,7 +447,7 @@ void check_begin_match(struct checker *c, struct stream_state *state)
 /* ==== joins and lookups ============================================================================================= */
 /* The default join window. */
 
-#define JOIN_MS 60000
+#define JOIN_WINDOW_DEFAULT_MS 60000
 
 /* ---- parts ---------------------------------------------------------------------------------------------------------- */
 
@@ -464,7 +464,7 @@ static const struct part *find_by_root(const struct checker *c, const struct sco
     return found;
 }
 
-const struct part *check_part_called(const struct checker *c, const struct scope *scope, struct text name)
+const struct part *check_resolve_part(const struct checker *c, const struct scope *scope, struct text name)
 {
     const struct part *found = check_find_part(scope, name);
     if (found != NULL) return found;
@@ -504,7 +504,7 @@ static uint32_t key_of(struct checker *c, struct stream_decl *stream, uint32_t s
 }
 
 /* Merges the equivalence classes of the keys `a` and `b`. */
-static void make_equal(const struct stream_decl *stream, uint32_t a, uint32_t b)
+static void merge_keys(const struct stream_decl *stream, uint32_t a, uint32_t b)
 {
     for (uint32_t i = 0; i < stream->join.keys.count; i++)
         if (stream->join.keys.items[i].number == b) stream->join.keys.items[i].number = a;
@@ -517,7 +517,7 @@ static bool add_equality(struct checker *c, const struct scope *scope, struct st
     uint32_t left = side_of(scope, expr->operands.items[0]), right = side_of(scope, expr->operands.items[1]);
     if (left == right || left == PROGRAM_NONE || right == PROGRAM_NONE) return false;
     uint32_t a = key_of(c, stream, left, expr->operands.items[0]), b = key_of(c, stream, right, expr->operands.items[1]);
-    make_equal(stream, a, b);
+    merge_keys(stream, a, b);
     return true;
 }
 
@@ -541,14 +541,14 @@ static bool add_common_field(struct checker *c, const struct scope *scope, struc
     for (uint32_t i = 0; i < scope->parts.count; i++)
         if (scope->parts.items[i].shape != NULL && !shape_get(scope->parts.items[i].shape, expr->name, &kind)) return false;
     uint32_t first = key_of(c, stream, 0, field_of_side(c, &scope->parts.items[0], expr));
-    for (uint32_t i = 1; i < scope->parts.count; i++) make_equal(stream, first, key_of(c, stream, i, field_of_side(c, &scope->parts.items[i], expr)));
+    for (uint32_t i = 1; i < scope->parts.count; i++) merge_keys(stream, first, key_of(c, stream, i, field_of_side(c, &scope->parts.items[i], expr)));
     return true;
 }
 
-static void split(struct checker *c, const struct scope *scope, struct stream_decl *stream, struct expr *expr)
+static void split_join_condition(struct checker *c, const struct scope *scope, struct stream_decl *stream, struct expr *expr)
 {
     if (expr->kind == EXPR_CHAIN && expr->links.items[0].opcode == OP_AND) {
-        for (uint32_t i = 0; i < expr->operands.count; i++) split(c, scope, stream, expr->operands.items[i]);
+        for (uint32_t i = 0; i < expr->operands.count; i++) split_join_condition(c, scope, stream, expr->operands.items[i]);
     } else if (!add_equality(c, scope, stream, expr) && !add_common_field(c, scope, stream, expr)) {
         PUSH(c->front, &stream->join.rest, expr);
     }
@@ -603,12 +603,12 @@ static void add_sides(struct checker *c, struct stream_state *state)
         uint64_t *roots = NULL;
         check_add_roots(c, &roots, step);
         struct part part = { .name = step->alias.text.length > 0 ? step->alias.text : step->source.text, .source = step->source.text, .roots = roots,
-                             .shape = check_shape_of_step(c, step), .found = check_found_by(c, step) };
+                             .shape = check_shape_of_step(c, step), .lookup_rows = check_lookup_rows(c, step) };
         for (uint32_t j = 0; j < i; j++) {
             bool is_same = text_equal(stream->branches.items[j].source.text, part.source);
             if (!is_same && !text_equal(state->scope.parts.items[j].name, part.name)) continue;
-            struct name twice = is_same || step->alias.text.length == 0 ? step->source : step->alias;
-            report(c->front, E009, twice.at, NULL, "`%.*s` appears twice in this list", TEXT_ARGS(twice.text));
+            struct name duplicate = is_same || step->alias.text.length == 0 ? step->source : step->alias;
+            report(c->front, E009, duplicate.at, NULL, "`%.*s` appears twice in this list", TEXT_ARGS(duplicate.text));
             break;
         }
         PUSH(c->front, &state->scope.parts, part);
@@ -635,7 +635,7 @@ static void check_on(struct checker *c, struct stream_state *state, const struct
         return;
     }
     check_condition(c, &state->scope, op->args.items[0].value);
-    split(c, &state->scope, state->stream, op->args.items[0].value);
+    split_join_condition(c, &state->scope, state->stream, op->args.items[0].value);
 }
 
 /* Returns the shape of a joined event. It has one field per side, and the sides' own fields are also readable by
@@ -661,18 +661,18 @@ void check_join(struct checker *c, struct stream_state *state)
         struct expr *condition = stream->branches.items[i].where;
         if (condition == NULL) continue;
         check_condition(c, &state->scope, condition);
-        split(c, &state->scope, stream, condition);
+        split_join_condition(c, &state->scope, stream, condition);
     }
     for (uint32_t i = 0; i < stream->ops.count; i++) {
         struct op *op = &stream->ops.items[i];
         bool is_on = op->info != NULL && op->info->id == OP_ID_ON;
-        op->is_of_match = is_on || (op->info != NULL && op->info->id == OP_ID_WINDOW);
+        op->configures_source = is_on || (op->info != NULL && op->info->id == OP_ID_WINDOW);
         if (is_on) check_on(c, state, op);
-        else if (op->is_of_match) check_join_window(c, stream, op);
+        else if (op->configures_source) check_join_window(c, stream, op);
     }
-    if (stream->join.length_ms == 0) stream->join.length_ms = JOIN_MS;
+    if (stream->join.length_ms == 0) stream->join.length_ms = JOIN_WINDOW_DEFAULT_MS;
     number_keys(c, stream);
-    check_shared_join(c, stream);
+    check_partitioning_join(c, stream);
 }
 
 /* ---- lookup --------------------------------------------------------------------------------------------------------- */

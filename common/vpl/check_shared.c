@@ -28,7 +28,7 @@ static bool is_part_of_key(const struct expr *key, const char *field)
     return key->kind == EXPR_ERROR || is_field(key, field) || is_field(key, "_partition");
 }
 
-static void report_shares(struct checker *c, struct position at, const char *what, const char *hint)
+static void report_partition_mismatch(struct checker *c, struct position at, const char *what, const char *hint)
 {
     const struct vpl_options *options = c->front->options;
     if (options->partition_key == NULL)
@@ -40,70 +40,70 @@ static void report_shares(struct checker *c, struct position at, const char *wha
 }
 
 /* True if `value` preserves the partition key. Within one partition, `last(key)` and `prev(key)` equal the key. */
-static bool is_kept(const struct expr *value, const char *field)
+static bool preserves_key(const struct expr *value, const char *field)
 {
-    bool is_remembered = value->kind == EXPR_CALL && value->is_given && value->operands.count > 0;
-    return is_part_of_key(is_remembered ? value->operands.items[0] : value, field);
+    bool is_stateful_call = value->kind == EXPR_CALL && value->is_given && value->operands.count > 0;
+    return is_part_of_key(is_stateful_call ? value->operands.items[0] : value, field);
 }
 
 /* Returns the item that gives the partition key field a different value, or NULL. */
-static const struct arg *find_other_share(const struct checker *c, const struct arg_list *made)
+static const struct arg *find_key_override(const struct checker *c, const struct arg_list *items)
 {
     const char *field = c->front->options->partition_key;
-    for (uint32_t i = 0; field != NULL && c->front->options->replicas > 1 && i < made->count; i++) {
-        const struct arg *arg = &made->items[i];
-        if (text_is(arg->name.text, field) && arg->value != NULL && !is_kept(arg->value, field)) return arg;
+    for (uint32_t i = 0; field != NULL && c->front->options->replicas > 1 && i < items->count; i++) {
+        const struct arg *arg = &items->items[i];
+        if (text_is(arg->name.text, field) && arg->value != NULL && !preserves_key(arg->value, field)) return arg;
     }
     return NULL;
 }
 
-static void check_shared_names(struct checker *c, const struct arg_list *made)
+static void check_key_overrides(struct checker *c, const struct arg_list *items)
 {
-    const struct arg *other = find_other_share(c, made);
-    if (other != NULL && c->other_share == NULL) c->other_share = &other->name;
+    const struct arg *other = find_key_override(c, items);
+    if (other != NULL && c->key_override == NULL) c->key_override = &other->name;
 }
 
-void check_shared_emit(const struct checker *c, struct fn_decl *function, const struct stmt *emit)
+void check_partitioning_emit(const struct checker *c, struct fn_decl *function, const struct stmt *emit)
 {
-    const struct arg *other = find_other_share(c, &emit->items);
+    const struct arg *other = find_key_override(c, &emit->items);
     if (other == NULL) return;
     bool is_param = is_local(other->value) && other->value->index < function->params.count;
     uint32_t param = is_param ? other->value->index : PROGRAM_NONE;
     /* The function's emit statements take the key from different places. */
-    if (function->other_share != NULL && function->other_share_param != param) param = PROGRAM_NONE;
-    function->other_share = &other->name;
-    function->other_share_param = param;
+    if (function->key_override != NULL && function->key_override_param != param) param = PROGRAM_NONE;
+    function->key_override = &other->name;
+    function->key_override_param = param;
 }
 
-void check_shared_process(struct checker *c, const struct fn_decl *function, const struct expr *call)
+void check_partitioning_process(struct checker *c, const struct fn_decl *function, const struct expr *call)
 {
-    uint32_t param = function->other_share_param;
-    if (function->other_share == NULL || c->other_share != NULL) return;
+    uint32_t param = function->key_override_param;
+    if (function->key_override == NULL || c->key_override != NULL) return;
     bool is_given = param < call->operands.count && is_part_of_key(call->operands.items[param], c->front->options->partition_key);
-    if (!is_given) c->other_share = function->other_share;
+    if (!is_given) c->key_override = function->key_override;
 }
 
-void check_shared_end(const struct checker *c)
+void check_partitioning_end(const struct checker *c)
 {
-    if (!c->remembers || c->other_share == NULL) return;
-    report(c->front, E101, c->other_share->at, "give the field a different name", "this field redefines the pipeline's partition key `%s`",
+    if (!c->is_stateful || c->key_override == NULL) return;
+    report(c->front, E101, c->key_override->at, "give the field a different name", "this field redefines the pipeline's partition key `%s`",
            c->front->options->partition_key);
 }
 
-void check_shared(struct checker *c, const struct expr *key, struct position at, const char *what)
+void check_partitioning(struct checker *c, const struct expr *key, struct position at, const char *what)
 {
     const char *field = c->front->options->partition_key;
-    c->remembers = true;
+    c->is_stateful = true;
     if (c->front->options->replicas <= 1 || (field != NULL && is_part_of_key(key, field))) return;
-    report_shares(c, at, what, field == NULL ? NULL : front_format(c->front, "add `.partition_by(%s)`", field));
+    report_partition_mismatch(c, at, what, field == NULL ? NULL : front_format(c->front, "add `.partition_by(%s)`", field));
 }
 
 /* Events can only be joined on the same replica, so the partition key must be a join key on all sides. */
-void check_shared_join(struct checker *c, const struct stream_decl *stream)
+void check_partitioning_join(struct checker *c, const struct stream_decl *stream)
 {
     const char *field = c->front->options->partition_key;
     uint32_t number = PROGRAM_NONE, sides = 0;
-    c->remembers = true;
+    c->is_stateful = true;
     for (uint32_t i = 0; field != NULL && i < stream->join.keys.count && sides < stream->branches.count; i++) {
         const struct join_key *key = &stream->join.keys.items[i];
         if (key->number != number) sides = 0;
@@ -111,29 +111,29 @@ void check_shared_join(struct checker *c, const struct stream_decl *stream)
         sides += key->side == sides && is_field(key->field, field);
     }
     if (c->front->options->replicas <= 1 || sides == stream->branches.count) return;
-    report_shares(c, stream->source_at, "join", "add the partition key to the join condition");
+    report_partition_mismatch(c, stream->source_at, "join", "add the partition key to the join condition");
 }
 
-static void check_shared_lookup(struct checker *c, const struct op *op)
+static void check_partitioning_lookup(struct checker *c, const struct op *op)
 {
     const char *field = c->front->options->partition_key;
-    c->remembers = true;
+    c->is_stateful = true;
     for (uint32_t i = 0; field != NULL && i < op->args.count; i++)
         if (text_is(op->args.items[i].name.text, field) && is_field(op->args.items[i].value, field)) return;
     if (c->front->options->replicas > 1)
-        report_shares(c, op->name.at, "lookup", "add the partition key to the lookup keys");
+        report_partition_mismatch(c, op->name.at, "lookup", "add the partition key to the lookup keys");
 }
 
-void check_shared_op(struct checker *c, const struct stream_state *state, const struct op *op, bool has_prev)
+void check_partitioning_op(struct checker *c, const struct stream_state *state, const struct op *op, bool has_prev)
 {
     const char *field = c->front->options->partition_key;
-    if (op->info == NULL || op->is_of_match) return;
-    if (op->info->id == OP_ID_SELECT || op->info->id == OP_ID_EMIT || op->info->id == OP_ID_AGGREGATE) check_shared_names(c, &op->args);
+    if (op->info == NULL || op->configures_source) return;
+    if (op->info->id == OP_ID_SELECT || op->info->id == OP_ID_EMIT || op->info->id == OP_ID_AGGREGATE) check_key_overrides(c, &op->args);
     switch (op->info->id) {
     case OP_ID_DISTINCT: /* The value that .distinct compares is part of its state key. */
         if (field != NULL && (op->args.count == 0 || is_part_of_key(op->args.items[0].value, field))) return;
         break;
-    case OP_ID_LOOKUP: check_shared_lookup(c, op); return;
+    case OP_ID_LOOKUP: check_partitioning_lookup(c, op); return;
     case OP_ID_AGGREGATE:
         if (state->window != NULL) return;
         break;
@@ -144,17 +144,17 @@ void check_shared_op(struct checker *c, const struct stream_state *state, const 
     case OP_ID_DEBOUNCE:
     case OP_ID_THROTTLE: break;
     default:
-        if (has_prev) check_shared(c, state->key, op->name.at, "prev");
+        if (has_prev) check_partitioning(c, state->key, op->name.at, "prev");
         return;
     }
-    check_shared(c, state->key, op->name.at, op->info->name);
+    check_partitioning(c, state->key, op->name.at, op->info->name);
 }
 
 /* ==== prev, changed, debounce and throttle ========================================================================== */
 
 /* ---- prev ------------------------------------------------------------------------------------------------------------ */
 
-bool check_may_recall(const struct op *op)
+bool check_allows_prev(const struct op *op)
 {
     if (op->info == NULL) return false;
     switch (op->info->id) {
@@ -173,8 +173,8 @@ void check_prev(struct checker *c, const struct scope *scope, struct expr *call)
 {
     struct constant back;
     call->is_given = true;
-    c->prevs++;
-    if (!scope->may_recall) report(c->front, E053, call->at, NULL, "`prev` cannot be used here");
+    c->prev_calls++;
+    if (!scope->allows_prev) report(c->front, E053, call->at, NULL, "`prev` cannot be used here");
     if (call->operands.count != 2) return;
     struct expr *count = call->operands.items[1];
     if (!check_fold(c, count, &back) || back.kind != CONSTANT_INT || back.integer <= 0)
@@ -215,7 +215,7 @@ static bool resolve_item(void *self, struct expr *expr)
 
 /* Detects `v: prev(v)`. This must refer to the input field, because the item's own previous value would always be
  * null. */
-static bool is_only_itself(const struct item_names *names, const struct arg *item)
+static bool is_prev_of_own_name(const struct item_names *names, const struct arg *item)
 {
     const struct expr *of = item->value != NULL && is_prev(names, item->value) && item->value->operands.count > 0 ? item->value->operands.items[0] : NULL;
     return of != NULL && of->kind == EXPR_NAME && text_equal(of->name, item->name.text);
@@ -223,13 +223,13 @@ static bool is_only_itself(const struct item_names *names, const struct arg *ite
 
 /* In `total: (prev(total) ?? 0) + v`, prev() reads the previous result of the item. In `v: v - prev(v)`, it reads the
  * input field, because the list also reads `v` outside prev(). */
-void check_recalled_items(struct checker *c, const struct op *op)
+void check_prev_items(struct checker *c, const struct op *op)
 {
     struct item_names names = { .c = c };
     for (uint32_t i = 0; i < op->args.count; i++) {
         struct arg *item = &op->args.items[i];
         map_put(&names.items, item->name.text, (void *)(uintptr_t)(i + 1));
-        if (is_only_itself(&names, item)) map_put(&names.fields, item->name.text, item);
+        if (is_prev_of_own_name(&names, item)) map_put(&names.fields, item->name.text, item);
         expr_visit(item->value, collect_field, &names);
     }
     for (uint32_t i = 0; i < op->args.count; i++) expr_visit(op->args.items[i].value, resolve_item, &names);
@@ -239,12 +239,12 @@ void check_recalled_items(struct checker *c, const struct op *op)
 
 /* ---- changed, debounce, throttle --------------------------------------------------------------------------------------- */
 
-static void check_by(struct checker *c, struct op *op, struct expr *by)
+static void check_deadband(struct checker *c, struct op *op, struct expr *by)
 {
     struct constant value;
     bool is_known = check_fold(c, by, &value);
-    bool is_good = is_known && ((value.kind == CONSTANT_INT && value.integer > 0) || (value.kind == CONSTANT_FLOAT && value.number > 0));
-    if (is_good) op->by = by;
+    bool is_valid = is_known && ((value.kind == CONSTANT_INT && value.integer > 0) || (value.kind == CONSTANT_FLOAT && value.number > 0));
+    if (is_valid) op->by = by;
     else report(c->front, E062, by->at, "for example, `by: 0.5`", "expected a positive constant number");
 }
 
@@ -255,7 +255,7 @@ void check_changed(struct checker *c, struct stream_state *state, struct op *op)
         if (arg->name.text.length == 0) {
             check_expr(c, &state->scope, arg->value);
         } else if (text_is(arg->name.text, "by") && op->by == NULL) {
-            check_by(c, op, arg->value);
+            check_deadband(c, op, arg->value);
         } else if (text_is(arg->name.text, "every") && op->number == 0) {
             check_duration(c, arg->value, &op->number);
         } else if (text_is(arg->name.text, "by") || text_is(arg->name.text, "every")) {
@@ -269,7 +269,7 @@ void check_changed(struct checker *c, struct stream_state *state, struct op *op)
     }
 }
 
-void check_hold(struct checker *c, struct op *op)
+void check_interval(struct checker *c, struct op *op)
 {
     if (op->args.count != 1 || op->args.items[0].name.text.length > 0) check_bad_args(c, op, op->name.at);
     else check_duration(c, op->args.items[0].value, &op->number);

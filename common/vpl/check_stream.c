@@ -3,7 +3,7 @@
 #include "common/base/mem.h"
 #include "common/vpl/check.h"
 
-static void check_rebuilt(struct stream_state *state, struct shape *shape);
+static void reset_scope_for_new_event(struct stream_state *state, struct shape *shape);
 static struct shape *check_items(struct checker *c, struct stream_state *state, struct op *op);
 static void check_where(struct checker *c, struct stream_state *state, struct op *op);
 
@@ -48,7 +48,7 @@ static void check_source_types(struct checker *c)
     check_times(c);
     for (uint32_t i = 0; i < c->ast->streams.count; i++) {
         const struct stream_decl *stream = c->ast->streams.items[i];
-        if (stream->source == SOURCE_FROM) map_put(&c->sourced, stream->step.source.text, c);
+        if (stream->source == SOURCE_FROM) map_put(&c->types_with_source, stream->step.source.text, c);
         for (uint32_t j = 0; j < stream->steps.count; j++) add_type(c, stream->steps.items[j]);
     }
 }
@@ -168,7 +168,7 @@ static void check_source(struct checker *c, struct stream_state *state)
 
 /* ---- constants ------------------------------------------------------------------------------------------------------ */
 
-static void needs_positive(struct checker *c, struct position at, const char *what)
+static void report_expected_positive(struct checker *c, struct position at, const char *what)
 {
     const char *hint = strcmp(what, "duration") == 0 ? "for example, `10s`" : strcmp(what, "count") == 0 ? "for example, `100`" : NULL;
     report(c->front, E062, at, hint, "expected a positive constant %s", what);
@@ -183,15 +183,15 @@ static void limit_duration(struct checker *c, struct position at, int64_t ms)
 bool check_positive(struct checker *c, const struct expr *expr, const char *what, int64_t *out, bool *is_duration)
 {
     struct constant value;
-    bool is_good = check_constant(c, expr, &value) && (value.kind == CONSTANT_INT || value.kind == CONSTANT_DURATION) && value.integer > 0;
-    if (is_good) {
+    bool is_valid = check_constant(c, expr, &value) && (value.kind == CONSTANT_INT || value.kind == CONSTANT_DURATION) && value.integer > 0;
+    if (is_valid) {
         *out = value.integer;
         *is_duration = value.kind == CONSTANT_DURATION;
         if (*is_duration) limit_duration(c, expr->at, value.integer);
     } else {
-        needs_positive(c, expr->at, what);
+        report_expected_positive(c, expr->at, what);
     }
-    return is_good;
+    return is_valid;
 }
 
 void check_duration(struct checker *c, const struct expr *expr, int64_t *out)
@@ -200,7 +200,7 @@ void check_duration(struct checker *c, const struct expr *expr, int64_t *out)
     int64_t number;
     if (!check_positive(c, expr, "duration", &number, &is_duration)) return;
     if (is_duration) *out = number;
-    else needs_positive(c, expr->at, "duration");
+    else report_expected_positive(c, expr->at, "duration");
 }
 
 /* ---- windows -------------------------------------------------------------------------------------------------------- */
@@ -223,7 +223,7 @@ struct window_args {
     struct expr *value; /* The `while:` argument. */
 };
 
-static bool sort_window_args(struct checker *c, const struct op *op, struct window_args *out)
+static bool classify_window_args(struct checker *c, const struct op *op, struct window_args *out)
 {
     for (uint32_t i = 0; i < op->args.count; i++) {
         const struct arg *arg = &op->args.items[i];
@@ -248,16 +248,16 @@ static bool sort_window_args(struct checker *c, const struct op *op, struct wind
             return false;
         }
     }
-    bool is_good = (out->size != NULL) + (out->session != NULL) + (out->value != NULL) == 1 && (out->sliding == NULL || out->size != NULL);
-    if (!is_good) check_bad_args(c, op, op->name.at);
-    return is_good;
+    bool is_valid = (out->size != NULL) + (out->session != NULL) + (out->value != NULL) == 1 && (out->sliding == NULL || out->size != NULL);
+    if (!is_valid) check_bad_args(c, op, op->name.at);
+    return is_valid;
 }
 
 /* Limits the number of window results that one event can cause. A clock jump produces all of them at once. */
-static void limit_results(struct checker *c, struct position at, int64_t length_ms, int64_t step_ms, const char *remedy)
+static void limit_results(struct checker *c, struct position at, int64_t length_ms, int64_t step_ms, const char *fix)
 {
     if (length_ms / step_ms <= LIMIT_WINDOW_RESULTS_MAX) return;
-    const char *hint = front_format(c->front, "the limit is %d, so use %s", LIMIT_WINDOW_RESULTS_MAX, remedy);
+    const char *hint = front_format(c->front, "the limit is %d, so use %s", LIMIT_WINDOW_RESULTS_MAX, fix);
     report(c->front, E094, at, hint, "window produces too many results per event");
 }
 
@@ -266,14 +266,14 @@ static void read_sliding(struct checker *c, const struct expr *expr, bool is_tim
     int64_t slide;
     bool is_duration;
     if (!check_positive(c, expr, is_time ? "duration" : "count", &slide, &is_duration)) return;
-    if (is_duration != is_time) needs_positive(c, expr->at, is_time ? "duration" : "count");
+    if (is_duration != is_time) report_expected_positive(c, expr->at, is_time ? "duration" : "count");
     else if (is_time && window->length % slide != 0)
         report(c->front, E062, expr->at, "for example, `.window(1m, sliding: 10s)`", "window length must be a multiple of the `sliding` interval");
     else window->slide = slide;
     if (window->slide > 0 && is_time) limit_results(c, expr->at, window->length, slide, "a longer `sliding` interval");
 }
 
-static void ignore(struct checker *c, const struct expr *expr, const char *name, const char *hint)
+static void warn_ignored_param(struct checker *c, const struct expr *expr, const char *name, const char *hint)
 {
     if (expr != NULL) report(c->front, W020, expr->at, hint, "parameter `%s` is ignored", name);
 }
@@ -285,7 +285,7 @@ static void check_window(struct checker *c, struct stream_state *state, struct o
     bool is_time = false;
     if (state->window != NULL) report(c->front, E012, op->name.at, NULL, "a stream can have only one `window`");
     state->window = op;
-    if (!sort_window_args(c, op, &args)) return;
+    if (!classify_window_args(c, op, &args)) return;
     if (args.value != NULL) {
         window->kind = PROGRAM_WINDOW_WHILE;
         check_expr(c, &state->scope, args.value);
@@ -299,14 +299,14 @@ static void check_window(struct checker *c, struct stream_state *state, struct o
             report(c->front, E094, args.size->at, front_format(c->front, "the limit is %u", LIMIT_WINDOW_EVENTS_MAX), "too many events in this window");
     }
     if (!is_time) {
-        ignore(c, args.align, "align", "it only applies to tumbling and sliding time windows");
-        ignore(c, args.keep, "keep", "it only applies to tumbling and sliding time windows");
+        warn_ignored_param(c, args.align, "align", "it only applies to tumbling and sliding time windows");
+        warn_ignored_param(c, args.keep, "keep", "it only applies to tumbling and sliding time windows");
         return;
     }
     if (args.align != NULL) read_align(c, args.align, window);
     if (args.keep != NULL) check_duration(c, args.keep, &window->keep);
     if (args.keep != NULL && window->keep < window->length) {
-        ignore(c, args.keep, "keep", "`keep` must be at least as long as the window");
+        warn_ignored_param(c, args.keep, "keep", "`keep` must be at least as long as the window");
         window->keep = 0;
     }
     if (window->keep > 0) limit_results(c, args.keep->at, window->keep, window->slide > 0 ? window->slide : window->length, "a shorter `keep` duration");
@@ -331,12 +331,12 @@ static const struct {
 static void check_constant_arg(struct checker *c, struct expr *arg, uint32_t index)
 {
     struct constant value;
-    bool is_percentile = index == AGGREGATE_PERCENTILE, is_good = false;
+    bool is_percentile = index == AGGREGATE_PERCENTILE, is_valid = false;
     if (check_fold(c, arg, &value)) {
         double number = value.kind == CONSTANT_INT ? (double)value.integer : value.kind == CONSTANT_FLOAT ? value.number : -1;
-        is_good = is_percentile ? number >= 0 && number <= 100 : value.kind == CONSTANT_INT && number >= 1 && number <= LIMIT_EXPRESSION_ELEMENTS_MAX;
+        is_valid = is_percentile ? number >= 0 && number <= 100 : value.kind == CONSTANT_INT && number >= 1 && number <= LIMIT_EXPRESSION_ELEMENTS_MAX;
     }
-    if (is_good) return;
+    if (is_valid) return;
     const char *range = is_percentile ? "0 to 100" : front_format(c->front, "1 to %u", LIMIT_EXPRESSION_ELEMENTS_MAX);
     report(c->front, E072, arg->at, aggregates[index].signature, "argument must be a constant from %s", range);
 }
@@ -386,8 +386,8 @@ bool check_aggregate_call(struct checker *c, struct scope *scope, struct expr *c
     if (check_is_function(c, call->name)) return false;
     struct suggest suggest = suggest_start(c->front, call->name);
     for (uint32_t i = 0; i < ARRAY_COUNT(aggregates); i++) suggest_offer(&suggest, text_of(aggregates[i].name));
-    const char *habit = suggest_habit(FOREIGN_AGGREGATE, call->name);
-    report(c->front, E070, call->at, habit != NULL ? habit : suggest_hint(c->front, &suggest, NULL), "unknown aggregate function `%.*s`", TEXT_ARGS(call->name));
+    const char *equivalent = suggest_equivalent(FOREIGN_AGGREGATE, call->name);
+    report(c->front, E070, call->at, equivalent != NULL ? equivalent : suggest_hint(c->front, &suggest, NULL), "unknown aggregate function `%.*s`", TEXT_ARGS(call->name));
     return true;
 }
 
@@ -409,7 +409,7 @@ bool check_aggregate_field(struct checker *c, const struct scope *scope, struct 
 
 /* Allows only .partition_by between a window and its .aggregate. The window does not release individual events for
  * other operators to process. */
-static void check_between(struct checker *c, const struct stream_state *state, const struct op *aggregate)
+static void check_ops_before_aggregate(struct checker *c, const struct stream_state *state, const struct op *aggregate)
 {
     if (state->window == NULL) return;
     for (const struct op *op = state->window + 1; op < aggregate; op++)
@@ -421,7 +421,7 @@ static void check_aggregate(struct checker *c, struct stream_state *state, struc
 {
     if (state->aggregates++ > 0) report(c->front, E011, op->name.at, NULL, "a stream can have only one `aggregate`");
     if (op->args.count == 0) check_bad_args(c, op, op->name.at);
-    if (state->aggregates == 1) check_between(c, state, op);
+    if (state->aggregates == 1) check_ops_before_aggregate(c, state, op);
     for (uint32_t i = 0; i < op->args.count && state->key != NULL; i++) op->args.items[i].is_key = expr_equal(op->args.items[i].value, state->key);
     state->scope.is_aggregate = true;
     state->scope.has_window = state->window != NULL;
@@ -431,7 +431,7 @@ static void check_aggregate(struct checker *c, struct stream_state *state, struc
     op->has_partition = state->key != NULL;
     for (uint32_t i = 0; i < op->args.count; i++) op->has_partition &= !op->args.items[i].is_key;
     if (op->has_partition) shape_put(shape, TEXT("_partition"), KIND_UNKNOWN);
-    check_rebuilt(state, shape);
+    reset_scope_for_new_event(state, shape);
 }
 
 /* ---- keys ----------------------------------------------------------------------------------------------------------- */
@@ -456,7 +456,7 @@ static void check_limit(struct checker *c, struct stream_state *state, struct op
     op->number = 1;
     if (op->args.count != !is_first || (!is_first && op->args.items[0].name.text.length > 0)) check_bad_args(c, op, op->name.at);
     else if (!is_first && check_positive(c, op->args.items[0].value, "count", &op->number, &is_duration) && is_duration)
-        needs_positive(c, op->args.items[0].value->at, "count");
+        report_expected_positive(c, op->args.items[0].value->at, "count");
 }
 
 static void check_distinct(struct checker *c, struct stream_state *state, struct op *op)
@@ -474,7 +474,7 @@ static void check_having(struct checker *c, struct stream_state *state, struct o
 /* `keep` produces results for empty windows, so it has no effect without .aggregate. */
 static void check_window_end(struct checker *c, struct stream_state *state)
 {
-    if (state->window != NULL && state->aggregates == 0) ignore(c, state->keep, "keep", "add `.aggregate(...)`");
+    if (state->window != NULL && state->aggregates == 0) warn_ignored_param(c, state->keep, "keep", "add `.aggregate(...)`");
 }
 
 /* ==== operators and streams ========================================================================================= */
@@ -487,7 +487,7 @@ void check_bad_args(struct checker *c, const struct op *op, struct position at)
 
 /* Resets the scope after an operator that builds a new event. Source names, aliases and parts are not visible
  * downstream. */
-static void check_rebuilt(struct stream_state *state, struct shape *shape)
+static void reset_scope_for_new_event(struct stream_state *state, struct shape *shape)
 {
     state->is_built = true;
     state->scope.shape = shape;
@@ -496,7 +496,7 @@ static void check_rebuilt(struct stream_state *state, struct shape *shape)
     state->scope.roots = NULL;
 }
 
-static bool is_time_member(struct text name)
+static bool is_envelope_field(struct text name)
 {
     return text_is(name, "event_type") || text_is(name, "timestamp");
 }
@@ -513,8 +513,8 @@ static struct shape *shape_of_items(struct checker *c, struct scope *scope, cons
             report(c->front, E022, item->value->at, signature, "this expression in `%s` needs a field name", of);
             continue;
         }
-        check_listed(c, &seen, &item->name);
-        if (!is_time_member(item->name.text)) shape_put(shape, item->name.text, kind == KIND_NULL ? KIND_UNKNOWN : kind);
+        check_unique_name(c, &seen, &item->name);
+        if (!is_envelope_field(item->name.text)) shape_put(shape, item->name.text, kind == KIND_NULL ? KIND_UNKNOWN : kind);
     }
     return shape;
 }
@@ -553,8 +553,8 @@ static void check_built(struct checker *c, struct stream_state *state, struct op
 {
     const struct shape *before = state->scope.shape;
     struct shape *shape = check_items(c, state, op);
-    check_rebuilt(state, op->has_all && before == NULL ? NULL : shape);
-    if (!op->has_all || before == NULL) return;
+    reset_scope_for_new_event(state, op->copies_all_fields && before == NULL ? NULL : shape);
+    if (!op->copies_all_fields || before == NULL) return;
     MAP_EACH(entry, &before->fields) {
         enum vpl_kind kind;
         struct text field = text_slice(entry->key, entry->key_length);
@@ -564,15 +564,15 @@ static void check_built(struct checker *c, struct stream_state *state, struct op
 
 static void check_select(struct checker *c, struct stream_state *state, struct op *op)
 {
-    check_recalled_items(c, op);
-    if (op->args.count == 0 && !op->has_all) check_bad_args(c, op, op->name.at);
+    check_prev_items(c, op);
+    if (op->args.count == 0 && !op->copies_all_fields) check_bad_args(c, op, op->name.at);
     check_built(c, state, op);
 }
 
 static void check_emit(struct checker *c, struct stream_state *state, struct op *op)
 {
-    check_recalled_items(c, op);
-    op->has_all |= op->args.count == 0;
+    check_prev_items(c, op);
+    op->copies_all_fields |= op->args.count == 0;
     check_built(c, state, op);
 }
 
@@ -587,19 +587,19 @@ static void check_process(struct checker *c, struct stream_state *state, const s
         state->scope.process = arg->value;
         check_expr(c, &state->scope, arg->value);
         state->scope.process = NULL;
-        if (function != NULL) check_shared_process(c, function, arg->value);
-        bool is_silent = function == NULL ? check_is_function(c, arg->value->name) : !function->has_emit && !function->is_broken;
-        if (is_silent)
+        if (function != NULL) check_partitioning_process(c, function, arg->value);
+        bool emits_nothing = function == NULL ? check_is_function(c, arg->value->name) : !function->has_emit && !function->has_syntax_error;
+        if (emits_nothing)
             report(c->front, E022, arg->value->at, "call a function that contains `emit T(name: expression, ...)`", "`%.*s` does not emit events, so it cannot be used in `.process`",
                    TEXT_ARGS(arg->value->name));
     }
-    check_rebuilt(state, NULL);
+    reset_scope_for_new_event(state, NULL);
 }
 
 /* Reports an unknown operator. `from` is not in the operator table, but is offered as a suggestion too. */
 static void unknown_operator(struct checker *c, const struct op *op)
 {
-    const char *habit = suggest_habit(FOREIGN_OPERATOR, op->name.text), *meant = habit != NULL ? habit : check_aggregate_hint(c, op->name.text);
+    const char *equivalent = suggest_equivalent(FOREIGN_OPERATOR, op->name.text), *hint = equivalent != NULL ? equivalent : check_aggregate_hint(c, op->name.text);
     struct suggest suggest = suggest_start(c->front, op->name.text);
     if (text_is(op->name.text, "from")) {
         report(c->front, E023, op->name.at, "`.from` must directly follow an event type: `T.from(Connector, topic: \"...\")`", "`from` cannot be used here");
@@ -607,8 +607,8 @@ static void unknown_operator(struct checker *c, const struct op *op)
     }
     suggest_offer(&suggest, TEXT("from"));
     for (uint32_t i = 0; operator_info_at(i) != NULL; i++)
-        if (operator_info_at(i)->is_built) suggest_offer(&suggest, text_of(operator_info_at(i)->name));
-    report(c->front, E021, op->name.at, meant != NULL ? meant : suggest_hint(c->front, &suggest, NULL), "unknown operator `%.*s`", TEXT_ARGS(op->name.text));
+        if (operator_info_at(i)->is_supported) suggest_offer(&suggest, text_of(operator_info_at(i)->name));
+    report(c->front, E021, op->name.at, hint != NULL ? hint : suggest_hint(c->front, &suggest, NULL), "unknown operator `%.*s`", TEXT_ARGS(op->name.text));
 }
 
 /* Reports an operator that is recognized but not implemented, and suggests the closest alternative. */
@@ -617,7 +617,7 @@ static void not_supported(struct checker *c, const struct op *op)
     report(c->front, E090, op->name.at, op->info->signature, "`.%s` is not supported yet", op->info->name);
 }
 
-static void no_sequence(struct checker *c, const struct stream_decl *stream, const struct op *op)
+static void report_missing_sequence(struct checker *c, const struct stream_decl *stream, const struct op *op)
 {
     const char *hint = stream->source == SOURCE_JOIN && op->info->id == OP_ID_WITHIN ? "use `.window(5m)` to set the time limit of a join" : NULL;
     report(c->front, E020, op->name.at, hint, "`.%s` can only be used with a sequence", op->info->name);
@@ -625,7 +625,7 @@ static void no_sequence(struct checker *c, const struct stream_decl *stream, con
 
 static void check_op(struct checker *c, struct stream_state *state, struct op *op)
 {
-    if (op->is_of_match) return;
+    if (op->configures_source) return;
     if (op->kind == OP_KIND_ARROW) {
         report(c->front, E023, op->name.at, "a sequence must start with an event type or a stream name: `A -> B`", "`->` cannot be used here");
         return;
@@ -635,8 +635,8 @@ static void check_op(struct checker *c, struct stream_state *state, struct op *o
         return;
     }
     if (op->as.text.length > 0 && op->info->id != OP_ID_EMIT) check_bad_args(c, op, op->as.at);
-    state->scope.may_recall = check_may_recall(op);
-    if (!op->info->is_built) {
+    state->scope.allows_prev = check_allows_prev(op);
+    if (!op->info->is_supported) {
         not_supported(c, op);
         return;
     }
@@ -660,9 +660,9 @@ static void check_op(struct checker *c, struct stream_state *state, struct op *o
     case OP_ID_ALLOWED_LATENESS: check_lateness(c, state, op); return;
     case OP_ID_CHANGED: check_changed(c, state, op); return;
     case OP_ID_DEBOUNCE:
-    case OP_ID_THROTTLE: check_hold(c, op); return;
+    case OP_ID_THROTTLE: check_interval(c, op); return;
     case OP_ID_WITHIN:
-    case OP_ID_NOT: no_sequence(c, state->stream, op); return;
+    case OP_ID_NOT: report_missing_sequence(c, state->stream, op); return;
     case OP_ID_LOOKUP: check_lookup(c, state, op); return;
     case OP_ID_ON: report(c->front, E023, op->name.at, "`.on` is only allowed after `join(...)`", "`on` cannot be used here"); return;
     case OP_ID_CONTEXT: report(c->front, W023, op->name.at, "remove the operator", "`.context` has no effect"); return;
@@ -674,10 +674,10 @@ static void check_ops(struct checker *c, struct stream_state *state)
 {
     for (uint32_t i = 0; i < state->stream->ops.count; i++) {
         struct op *op = &state->stream->ops.items[i];
-        uint32_t prevs = c->prevs;
+        uint32_t prevs = c->prev_calls;
         check_op(c, state, op);
-        check_shared_op(c, state, op, c->prevs > prevs);
-        check_traps(c, state, op, c->prevs > prevs);
+        check_partitioning_op(c, state, op, c->prev_calls > prevs);
+        check_pitfalls(c, state, op, c->prev_calls > prevs);
     }
 }
 
@@ -732,7 +732,7 @@ static void check_type_use(struct checker *c, const struct stream_decl *stream, 
             report(c->front, W030, step->source.at, suggest_hint(c->front, &suggest, NULL), "event type `%.*s` is not declared, but the similar name `%.*s` is",
                    TEXT_ARGS(type), TEXT_ARGS(suggest.nearest.best));
     }
-    if ((stream->source != SOURCE_FROM || step != &stream->step) && map_get(&c->sourced, type) == NULL)
+    if ((stream->source != SOURCE_FROM || step != &stream->step) && map_get(&c->types_with_source, type) == NULL)
         report(c->front, W031, step->source.at, source_hint(c, stream, type), "event type `%.*s` has no source", TEXT_ARGS(type));
 }
 
@@ -761,7 +761,7 @@ static void check_chain_length(struct checker *c, const struct stream_decl *stre
 static void check_stream(struct checker *c, uint32_t index)
 {
     struct stream_decl *stream = c->ast->streams.items[index];
-    if (stream->is_broken) return;
+    if (stream->has_syntax_error) return;
     struct stream_state state = { .stream = stream, .index = index, .scope = { .kind = SCOPE_STREAM } };
     check_type_uses(c, stream);
     check_source(c, &state);
@@ -791,17 +791,17 @@ struct walk {
     uint32_t depth;
 };
 
-static void report_cycle(struct checker *c, const struct walk *walk, uint32_t again)
+static void report_cycle(struct checker *c, const struct walk *walk, uint32_t repeated)
 {
     OWNED(text_builder) names = { 0 };
     uint32_t first = walk->depth;
-    while (first > 0 && walk->path[first - 1] != again) first--;
+    while (first > 0 && walk->path[first - 1] != repeated) first--;
     uint32_t at = walk->path[first - 1];
     for (uint32_t i = walk->depth; i >= first; i--) {
-        text_append(&names, c->ast->streams.items[i == walk->depth ? again : walk->path[i]]->name.text);
+        text_append(&names, c->ast->streams.items[i == walk->depth ? repeated : walk->path[i]]->name.text);
         text_append_cstr(&names, ", ");
     }
-    text_append(&names, c->ast->streams.items[again]->name.text);
+    text_append(&names, c->ast->streams.items[repeated]->name.text);
     report(c->front, E026, c->ast->streams.items[at]->name.at, NULL, "streams form a cycle: %s", text_builder_cstr(&names));
 }
 
@@ -815,7 +815,7 @@ static void walk_from(struct checker *c, struct walk *walk, uint32_t start)
     while (walk->depth > 0) {
         uint32_t index = walk->path[walk->depth - 1];
         struct stream_decl *stream = c->ast->streams.items[index];
-        uint32_t source = stream->is_broken ? PROGRAM_NONE : next_source(stream, &walk->positions[walk->depth - 1]);
+        uint32_t source = stream->has_syntax_error ? PROGRAM_NONE : next_source(stream, &walk->positions[walk->depth - 1]);
         if (source == PROGRAM_NONE) {
             check_stream(c, index);
             stream->visit = VISIT_DONE;

@@ -37,7 +37,7 @@ struct program_code emit_end(struct emitter *e)
     return (struct program_code){ .start = e->code_start, .count = emit_here(e) - e->code_start, .stack_max = e->depth_max };
 }
 
-void *emit_keep(struct emitter *e, const void *items, uint32_t count, size_t size_bytes)
+void *emit_copy(struct emitter *e, const void *items, uint32_t count, size_t size_bytes)
 {
     if (count == 0) return NULL;
     void *copy = arena_alloc(&e->program->arena, count * size_bytes);
@@ -76,7 +76,7 @@ uint32_t emit_constant(struct emitter *e, struct constant constant)
     if (found == 0) {
         if (constant.kind == CONSTANT_STRING) constant.string = emit_text(e, constant.string);
         if (constant.kind == CONSTANT_ARRAY)
-            constant.array.items = emit_keep(e, constant.array.items, constant.array.count, sizeof(uint32_t));
+            constant.array.items = emit_copy(e, constant.array.items, constant.array.count, sizeof(uint32_t));
         PUSH(e->front, &e->constants, constant);
         found = e->constants.count;
         map_put(&e->constant_ids, text_builder_view(&key), (void *)found);
@@ -90,8 +90,8 @@ static uint32_t field_of(struct emitter *e, struct text name)
 {
     uintptr_t found = (uintptr_t)map_get(&e->field_ids, name);
     if (found == 0) {
-        struct text kept = emit_text(e, name);
-        PUSH(e->front, &e->fields, kept);
+        struct text copy = emit_text(e, name);
+        PUSH(e->front, &e->fields, copy);
         found = e->fields.count;
         map_put(&e->field_ids, name, (void *)found);
     }
@@ -100,11 +100,11 @@ static uint32_t field_of(struct emitter *e, struct text name)
 
 static uint32_t add_path(struct emitter *e, const struct text *segments, uint32_t count)
 {
-    struct text *kept = arena_alloc(&e->program->arena, count * sizeof *kept);
+    struct text *copy = arena_alloc(&e->program->arena, count * sizeof *copy);
     uint32_t field = field_of(e, segments[0]);
-    kept[0] = e->fields.items[field];
-    for (uint32_t i = 1; i < count; i++) kept[i] = emit_text(e, segments[i]);
-    struct program_path path = { .field = field, .segments = kept, .segments_count = count };
+    copy[0] = e->fields.items[field];
+    for (uint32_t i = 1; i < count; i++) copy[i] = emit_text(e, segments[i]);
+    struct program_path path = { .field = field, .segments = copy, .segments_count = count };
     PUSH(e->front, &e->paths, path);
     return e->paths.count;
 }
@@ -178,13 +178,13 @@ struct program_reads emit_reads(struct emitter *e, const struct path_set *set)
         if (count == READS_LISTED_MAX) return (struct program_reads){ .is_all = true };
         paths[count++] = i;
     }
-    return (struct program_reads){ .paths = emit_keep(e, paths, count, sizeof *paths), .paths_count = count, .is_all = set->is_all };
+    return (struct program_reads){ .paths = emit_copy(e, paths, count, sizeof *paths), .paths_count = count, .is_all = set->is_all };
 }
 
 /* ---- Assembling the program ---- */
 #define PROGRAM_BLOCK_BYTES 2048u /* Arena blocks are small because a worker may hold thousands of small programs. */
 
-static void keep_connectors(struct emitter *e)
+static void copy_connectors(struct emitter *e)
 {
     uint32_t count = e->ast->uses.count;
     struct program_connector *connectors = arena_zalloc(&e->program->arena, (count + 1) * sizeof *connectors);
@@ -201,19 +201,19 @@ static void keep_connectors(struct emitter *e)
     e->program->connectors_count = count;
 }
 
-#define KEEP(e, list) \
-    ((e)->program->list##_count = (e)->list.count, emit_keep((e), (e)->list.items, (e)->list.count, sizeof *(e)->list.items))
+#define COPY_LIST(e, list) \
+    ((e)->program->list##_count = (e)->list.count, emit_copy((e), (e)->list.items, (e)->list.count, sizeof *(e)->list.items))
 
-static void keep_lists(struct emitter *e)
+static void copy_lists(struct emitter *e)
 {
     struct program *program = e->program;
-    program->instructions = KEEP(e, instructions);
-    program->constants = KEEP(e, constants);
-    program->fields = KEEP(e, fields);
-    program->paths = KEEP(e, paths);
-    program->predicates = KEEP(e, predicates);
-    program->types = KEEP(e, types);
-    program->emits = KEEP(e, emits);
+    program->instructions = COPY_LIST(e, instructions);
+    program->constants = COPY_LIST(e, constants);
+    program->fields = COPY_LIST(e, fields);
+    program->paths = COPY_LIST(e, paths);
+    program->predicates = COPY_LIST(e, predicates);
+    program->types = COPY_LIST(e, types);
+    program->emits = COPY_LIST(e, emits);
 }
 
 struct program *emit_run(struct front *front, const struct ast *ast)
@@ -224,10 +224,10 @@ struct program *emit_run(struct front *front, const struct ast *ast)
     program->statements_count = ast->statements_count;
     struct emitter e = { .front = front, .ast = ast, .program = program };
     emit_functions(&e);
-    emit_loads(&e);
+    emit_global_initializers(&e);
     emit_streams(&e);
-    keep_connectors(&e);
-    keep_lists(&e);
+    copy_connectors(&e);
+    copy_lists(&e);
     map_free(&e.constant_ids);
     map_free(&e.field_ids);
     map_free(&e.path_ids);

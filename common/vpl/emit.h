@@ -20,14 +20,14 @@ struct loop { /* A loop whose body is being emitted. */
     LIST_OF(uint32_t) breaks; /* Jumps that must be patched to the end of the loop. */
 };
 
-struct kept { /* The values that a join or sequence stores from its input events. */
+struct capture_set { /* The values that a join or sequence stores from its input events. */
     LIST_OF(struct program_capture) captures;
     LIST_OF(struct program_part_read) reads;
 };
 struct matching {             /* the sequence that is being emitted */
     const struct match *match;
     uint32_t group, steps_from, steps_to; /* The current AND group and its step range, in which names are resolved. */
-    struct kept kept;
+    struct capture_set capture_set;
 };
 
 struct table { /* A lookup table and the columns that expressions read from it. */
@@ -57,7 +57,7 @@ struct emitter {
     struct map field_ids;
     struct map path_ids; /* Maps the length-prefixed segments of a path to its index + 1. */
     struct map type_ids;
-    LIST_OF(struct program_part) parts; /* Subexpressions of the global initializer being emitted. */
+    LIST_OF(struct program_subexpr) subexprs; /* Subexpressions of the global initializer being emitted. */
     struct path_set *reads; /* Paths read by the current stream or function. NULL while emitting globals. */
     /* Paths read by the current stream. Differs from `reads` while that collects the reads of a match or joined
      * event. */
@@ -67,7 +67,7 @@ struct emitter {
     LIST_OF(struct table) tables;
     LIST_OF(struct lookup) lookups;
     uint32_t columns_count;
-    struct path_set *found; /* Ids of the table columns that the current stream reads. NULL outside streams. */
+    struct path_set *column_reads; /* Ids of the table columns that the current stream reads. NULL outside streams. */
     uint32_t stream; /* Index of the current stream. */
     uint32_t code_start;
     uint32_t depth; /* Operand stack depth at the current instruction. */
@@ -84,7 +84,7 @@ struct program_code emit_end(struct emitter *e);
 uint32_t emit_constant(struct emitter *e, struct constant constant);
 uint32_t emit_path(struct emitter *e, const struct text *segments, uint32_t count);
 /* Copies an array into the program's arena. Returns NULL if `count` is 0. */
-void *emit_keep(struct emitter *e, const void *items, uint32_t count, size_t size_bytes);
+void *emit_copy(struct emitter *e, const void *items, uint32_t count, size_t size_bytes);
 struct text emit_text(struct emitter *e, struct text text);
 void path_set_put(struct emitter *e, struct path_set *set, uint32_t at);
 static inline bool path_set_has(const struct path_set *set, uint32_t at) { return at / 64 < set->words_count && (set->words[at / 64] >> (at % 64) & 1) != 0; }
@@ -114,7 +114,7 @@ uint32_t emit_predicate(struct emitter *e, const struct expr *expr);
  * opcodes. */
 bool emit_comparison_kind(enum opcode opcode, bool is_mirrored, enum predicate_kind *out);
 void emit_functions(struct emitter *e);
-void emit_loads(struct emitter *e);
+void emit_global_initializers(struct emitter *e);
 
 /* ---- Sequences, joins and lookups (emit_match.c) ---- */
 struct program_operator emit_join(struct emitter *e, const struct stream_decl *stream, const struct path_set *reads);
@@ -123,7 +123,7 @@ struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint
 void emit_tables(struct emitter *e, const struct path_set *found);
 /* Emits code that pushes a .lookup row or one of its fields. segments[0] is the table name. With `is_existence_test`,
  * the code only tests whether a row was found. */
-void emit_looked_up(struct emitter *e, const struct text *segments, uint32_t count, bool is_asked);
+void emit_looked_up(struct emitter *e, const struct text *segments, uint32_t count, bool is_existence_test);
 /* Emits one alternative of a sequence. `reads` holds the paths that downstream operators read from a match. */
 struct program_operator emit_match(struct emitter *e, const struct stream_decl *decl, const struct program_stream *stream, const struct match *match,
                                    const struct path_set *reads);
@@ -136,6 +136,6 @@ uint32_t emit_captured_count(struct emitter *e, struct text name);
 void emit_streams(struct emitter *e);
 struct program_code emit_condition(struct emitter *e, const struct expr *condition, uint32_t *predicate);
 /* Combines the operands into one `and` or `or` expression. */
-struct expr *emit_joined(struct emitter *e, enum opcode opcode, const struct expr_list *operands);
+struct expr *emit_logical_chain(struct emitter *e, enum opcode opcode, const struct expr_list *operands);
 /* Returns the index of the stream input that feeds `step`. */
 uint32_t emit_input_of(struct emitter *e, const struct program_stream *stream, const struct step *step);

@@ -288,10 +288,10 @@ static void emit_expr_of_kind(struct emitter *e, const struct expr *expr)
 
 static void emit_expr(struct emitter *e, const struct expr *expr)
 {
-    struct program_part part = { .start = emit_here(e), .line = expr->at.line, .column = expr->at.column };
+    struct program_subexpr part = { .start = emit_here(e), .line = expr->at.line, .column = expr->at.column };
     emit_expr_of_kind(e, expr);
     part.count = emit_here(e) - part.start;
-    if (e->reads == NULL && expr->kind != EXPR_LITERAL) PUSH(e->front, &e->parts, part);
+    if (e->reads == NULL && expr->kind != EXPR_LITERAL) PUSH(e->front, &e->subexprs, part);
 }
 
 struct program_code emit_expr_code(struct emitter *e, const struct expr *expr)
@@ -359,7 +359,7 @@ static bool set_value(struct emitter *e, struct predicate *leaf, const struct ex
     return value->kind == EXPR_ARRAY && emit_array_constant(e, value, &leaf->constant);
 }
 
-static uint32_t leaf_of(struct emitter *e, enum predicate_kind kind, const struct expr *path, const struct expr *value)
+static uint32_t build_leaf(struct emitter *e, enum predicate_kind kind, const struct expr *path, const struct expr *value)
 {
     struct predicate leaf = node(kind);
     if (value != NULL && !set_value(e, &leaf, value)) return PROGRAM_NONE;
@@ -381,22 +381,22 @@ static uint32_t comparison(struct emitter *e, const struct expr *expr)
 {
     enum opcode opcode = expr->links.items[0].opcode;
     const struct expr *left = expr->operands.items[0], *right = expr->operands.items[1];
-    if (opcode == OP_IN || opcode == OP_NOT_IN) return leaf_of(e, opcode == OP_IN ? PREDICATE_IN : PREDICATE_NOT_IN, left, right);
+    if (opcode == OP_IN || opcode == OP_NOT_IN) return build_leaf(e, opcode == OP_IN ? PREDICATE_IN : PREDICATE_NOT_IN, left, right);
     enum predicate_kind kind, mirrored;
     if (!emit_comparison_kind(opcode, false, &kind) || !emit_comparison_kind(opcode, true, &mirrored)) return PROGRAM_NONE;
-    uint32_t leaf = leaf_of(e, kind, left, right);
-    return leaf != PROGRAM_NONE ? leaf : leaf_of(e, mirrored, right, left);
+    uint32_t leaf = build_leaf(e, kind, left, right);
+    return leaf != PROGRAM_NONE ? leaf : build_leaf(e, mirrored, right, left);
 }
 
-static uint32_t of_expr(struct emitter *e, const struct expr *expr);
+static uint32_t build_predicate(struct emitter *e, const struct expr *expr);
 
 /* Builds an `and`, `or` or `not` node. Returns PROGRAM_NONE if an operand cannot be expressed as a predicate. */
-static uint32_t combined(struct emitter *e, const struct expr *expr, enum predicate_kind kind)
+static uint32_t build_logical_predicate(struct emitter *e, const struct expr *expr, enum predicate_kind kind)
 {
     struct predicate parent = node(kind);
     uint32_t last = PROGRAM_NONE;
     for (uint32_t i = 0; i < expr->operands.count; i++) {
-        uint32_t child = of_expr(e, expr->operands.items[i]);
+        uint32_t child = build_predicate(e, expr->operands.items[i]);
         if (child == PROGRAM_NONE) return PROGRAM_NONE;
         if (last == PROGRAM_NONE) parent.child = child;
         else e->predicates.items[last].next = child;
@@ -405,17 +405,17 @@ static uint32_t combined(struct emitter *e, const struct expr *expr, enum predic
     return push(e, parent);
 }
 
-static uint32_t of_expr(struct emitter *e, const struct expr *expr)
+static uint32_t build_predicate(struct emitter *e, const struct expr *expr)
 {
     switch (expr->kind) {
     case EXPR_NAME:
-    case EXPR_ACCESS: return leaf_of(e, PREDICATE_TRUE, expr, NULL);
+    case EXPR_ACCESS: return build_leaf(e, PREDICATE_TRUE, expr, NULL);
     case EXPR_IS_NULL:
-        return leaf_of(e, expr->opcode == OP_IS_NULL ? PREDICATE_IS_NULL : PREDICATE_IS_NOT_NULL, expr->operands.items[0], NULL);
-    case EXPR_UNARY: return expr->opcode == OP_NOT ? combined(e, expr, PREDICATE_NOT) : PROGRAM_NONE;
+        return build_leaf(e, expr->opcode == OP_IS_NULL ? PREDICATE_IS_NULL : PREDICATE_IS_NOT_NULL, expr->operands.items[0], NULL);
+    case EXPR_UNARY: return expr->opcode == OP_NOT ? build_logical_predicate(e, expr, PREDICATE_NOT) : PROGRAM_NONE;
     case EXPR_CHAIN:
-        if (expr->links.items[0].opcode == OP_AND) return combined(e, expr, PREDICATE_AND);
-        return expr->links.items[0].opcode == OP_OR ? combined(e, expr, PREDICATE_OR) : comparison(e, expr);
+        if (expr->links.items[0].opcode == OP_AND) return build_logical_predicate(e, expr, PREDICATE_AND);
+        return expr->links.items[0].opcode == OP_OR ? build_logical_predicate(e, expr, PREDICATE_OR) : comparison(e, expr);
     default: return PROGRAM_NONE;
     }
 }
@@ -423,7 +423,7 @@ static uint32_t of_expr(struct emitter *e, const struct expr *expr)
 uint32_t emit_predicate(struct emitter *e, const struct expr *expr)
 {
     uint32_t count = e->predicates.count;
-    uint32_t root = of_expr(e, expr);
+    uint32_t root = build_predicate(e, expr);
     if (root == PROGRAM_NONE) e->predicates.count = count;
     return root;
 }
@@ -503,7 +503,7 @@ static void emit_while(struct emitter *e, const struct stmt *stmt)
     emit_expr(e, stmt->expr);
     uint32_t exit = emit_op(e, OP_JUMP_UNLESS_TRUE, 0, 0, -1);
     uint32_t limit = emit_here(e);
-    emit_op(e, OP_WHILE_TURN, 0, stmt->loop_slot, 0);
+    emit_op(e, OP_WHILE_NEXT, 0, stmt->loop_slot, 0);
     PUSH(e->front, &innermost(e)->breaks, limit);
     emit_loop_body(e, stmt, exit);
 }
@@ -572,7 +572,7 @@ static void emit_block(struct emitter *e, const struct block *block, bool is_tai
 /* ---- functions and globals ------------------------------------------------------------------------------------------ */
 
 /* Adds the paths read by each function to its callers until a fixed point is reached. */
-static void spread_reads(struct emitter *e)
+static void propagate_reads(struct emitter *e)
 {
     for (bool has_grown = true; has_grown;) {
         has_grown = false;
@@ -597,23 +597,23 @@ void emit_functions(struct emitter *e)
         functions[i] = (struct program_function){ .name = emit_text(e, function->name.text), .params_count = function->params.count,
                                                   .locals_count = function->locals_count, .code = emit_end(e) };
     }
-    spread_reads(e);
+    propagate_reads(e);
     for (uint32_t i = 0; i < count; i++) functions[i].reads = emit_reads(e, &e->function_reads[i]);
     e->reads = NULL;
     e->program->functions = functions;
     e->program->functions_count = count;
 }
 
-void emit_loads(struct emitter *e)
+void emit_global_initializers(struct emitter *e)
 {
     uint32_t count = e->ast->globals.count;
-    struct program_load *loads = arena_zalloc(&e->program->arena, (count + 1) * sizeof *loads);
+    struct program_initializer *loads = arena_zalloc(&e->program->arena, (count + 1) * sizeof *loads);
     struct program_global *globals = arena_zalloc(&e->program->arena, (e->ast->globals_count + 1) * sizeof *globals);
     for (uint32_t i = 0; i < count; i++) {
         const struct global_decl *global = e->ast->globals.items[i];
         if (!global->is_assignment) globals[global->index].name = emit_text(e, global->name.text);
-        e->parts.count = 0;
-        loads[i] = (struct program_load){
+        e->subexprs.count = 0;
+        loads[i] = (struct program_initializer){
             .global = global->index,
             .code = emit_expr_code(e, global->value),
             .file = front_file(e->front, global->value->at),
@@ -621,11 +621,11 @@ void emit_loads(struct emitter *e)
             .column = global->value->at.column,
             .is_null_literal = global->value->kind == EXPR_LITERAL && global->value->literal.kind == CONSTANT_NULL,
         };
-        loads[i].parts = emit_keep(e, e->parts.items, e->parts.count, sizeof *e->parts.items);
-        loads[i].parts_count = e->parts.count;
+        loads[i].subexprs = emit_copy(e, e->subexprs.items, e->subexprs.count, sizeof *e->subexprs.items);
+        loads[i].subexprs_count = e->subexprs.count;
     }
     e->program->globals = globals;
     e->program->globals_count = e->ast->globals_count;
-    e->program->loads = loads;
-    e->program->loads_count = count;
+    e->program->initializers = loads;
+    e->program->initializers_count = count;
 }

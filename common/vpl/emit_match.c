@@ -28,7 +28,7 @@ static struct program_key key_of(struct emitter *e, const struct stream_decl *st
         const struct join_key *key = &stream->join.keys.items[i];
         if (key->number == number && key->side == side) fields[count++] = own_field(e, key->field);
     }
-    return (struct program_key){ .fields = emit_keep(e, fields, count, sizeof fields[0]), .fields_count = count };
+    return (struct program_key){ .fields = emit_copy(e, fields, count, sizeof fields[0]), .fields_count = count };
 }
 
 static const struct program_side *emit_sides(struct emitter *e, const struct stream_decl *stream)
@@ -45,31 +45,31 @@ static const struct program_side *emit_sides(struct emitter *e, const struct str
 
 /* ---- Captured values ---- */
 
-static void keep_field(struct emitter *e, struct kept *kept, uint32_t part, const struct text *segments, uint32_t count, bool is_of_part)
+static void capture_field(struct emitter *e, struct capture_set *captured, uint32_t part, const struct text *segments, uint32_t count, bool is_of_part)
 {
     struct program_capture capture = { .kind = PROGRAM_CAPTURE_ITEM, .step = part, .path = emit_path(e, segments, count) };
     if (is_of_part && count == 1 && text_is(segments[0], "timestamp")) capture.kind = PROGRAM_CAPTURE_TIME;
     if (is_of_part && count == 1 && text_is(segments[0], PROGRAM_LENGTH_MEMBER)) capture.kind = PROGRAM_CAPTURE_COUNT;
-    PUSH(e->front, &kept->captures, capture);
+    PUSH(e->front, &captured->captures, capture);
 }
 
 /* Adds the captures needed to read the path `A.x`, `A` or `x`. An unqualified `x` refers to the first part that has
  * that field. */
-static void keep_path(struct emitter *e, struct kept *kept, const struct text *names, uint32_t count, uint32_t index)
+static void capture_path(struct emitter *e, struct capture_set *captured, const struct text *names, uint32_t count, uint32_t index)
 {
     struct program_path path = e->paths.items[index]; /* Copy the path, because the list may be reallocated. */
-    struct program_part_read read = { .path = index, .capture = kept->captures.count, .captures_count = 1 };
+    struct program_part_read read = { .path = index, .capture = captured->captures.count, .captures_count = 1 };
     uint32_t part = 0;
     while (part < count && !text_equal(names[part], path.segments[0])) part++;
     if (part == count) {
-        for (uint32_t i = 0; i < count; i++) keep_field(e, kept, i, path.segments, path.segments_count, false);
+        for (uint32_t i = 0; i < count; i++) capture_field(e, captured, i, path.segments, path.segments_count, false);
         read.captures_count = count;
     } else if (path.segments_count > 1) {
-        keep_field(e, kept, part, path.segments + 1, path.segments_count - 1, true);
+        capture_field(e, captured, part, path.segments + 1, path.segments_count - 1, true);
     } else {
-        PUSH(e->front, &kept->captures, ((struct program_capture){ .kind = PROGRAM_CAPTURE_EVENT, .step = part, .path = PROGRAM_NONE }));
+        PUSH(e->front, &captured->captures, ((struct program_capture){ .kind = PROGRAM_CAPTURE_EVENT, .step = part, .path = PROGRAM_NONE }));
     }
-    PUSH(e->front, &kept->reads, read);
+    PUSH(e->front, &captured->reads, read);
 }
 
 /* Orders paths by name. Path indexes depend on the whole program, and editing another stream must not change the layout
@@ -85,29 +85,29 @@ static int compare_paths(const void *a, const void *b, void *self)
     return (int)x->segments_count - (int)y->segments_count;
 }
 /* Appends the captures that `reads` requires from the parts in `names`. */
-static void emit_kept(struct emitter *e, const struct path_set *reads, const struct text *names, uint32_t count, struct kept *kept)
+static void emit_captures(struct emitter *e, const struct path_set *reads, const struct text *names, uint32_t count, struct capture_set *captured)
 {
     for (uint32_t i = 0; i < count && reads->is_all; i++)
-        PUSH(e->front, &kept->captures, ((struct program_capture){ .kind = PROGRAM_CAPTURE_EVENT, .step = i, .path = PROGRAM_NONE }));
+        PUSH(e->front, &captured->captures, ((struct program_capture){ .kind = PROGRAM_CAPTURE_EVENT, .step = i, .path = PROGRAM_NONE }));
     if (reads->is_all) return;
     uint32_t paths_count = 0, *paths = arena_alloc(&e->front->arena, (reads->words_count * 64 + 1) * sizeof *paths);
     for (uint32_t i = 0; i < reads->words_count * 64; i++)
         if ((reads->words[i / 64] >> (i % 64) & 1) != 0) paths[paths_count++] = i;
     qsort_r(paths, paths_count, sizeof *paths, compare_paths, e);
-    for (uint32_t i = 0; i < paths_count; i++) keep_path(e, kept, names, count, paths[i]);
+    for (uint32_t i = 0; i < paths_count; i++) capture_path(e, captured, names, count, paths[i]);
 }
 
 static void find_captures(struct emitter *e, const struct path_set *reads, struct program_join *join)
 {
-    struct kept kept = { 0 };
+    struct capture_set captured = { 0 };
     struct text *names = arena_alloc(&e->front->arena, join->sides_count * sizeof *names);
     for (uint32_t i = 0; i < join->sides_count; i++) names[i] = join->sides[i].name;
-    emit_kept(e, reads, names, join->sides_count, &kept);
+    emit_captures(e, reads, names, join->sides_count, &captured);
     join->is_whole = reads->is_all;
-    join->captures = emit_keep(e, kept.captures.items, kept.captures.count, sizeof *join->captures);
-    join->captures_count = kept.captures.count;
-    join->reads = emit_keep(e, kept.reads.items, kept.reads.count, sizeof *join->reads);
-    join->reads_count = kept.reads.count;
+    join->captures = emit_copy(e, captured.captures.items, captured.captures.count, sizeof *join->captures);
+    join->captures_count = captured.captures.count;
+    join->reads = emit_copy(e, captured.reads.items, captured.reads.count, sizeof *join->reads);
+    join->reads_count = captured.reads.count;
 }
 
 struct program_operator emit_join(struct emitter *e, const struct stream_decl *stream, const struct path_set *reads)
@@ -116,7 +116,7 @@ struct program_operator emit_join(struct emitter *e, const struct stream_decl *s
     *join = (struct program_join){ .length_ms = stream->join.length_ms, .sides = emit_sides(e, stream), .sides_count = stream->branches.count,
                                    .keys_count = stream->join.keys_count };
     find_captures(e, reads, join);
-    return (struct program_operator){ .kind = OPERATOR_JOIN, .word = "join", .path = PROGRAM_NONE, .predicate = PROGRAM_NONE,
+    return (struct program_operator){ .kind = OPERATOR_JOIN, .display_name = "join", .path = PROGRAM_NONE, .predicate = PROGRAM_NONE,
                                       .type = emit_text(e, stream->name.text), .join = join };
 }
 
@@ -145,13 +145,13 @@ static uint32_t column_of(struct emitter *e, struct table *table, const struct t
     return table->columns.count - 1;
 }
 
-void emit_looked_up(struct emitter *e, const struct text *segments, uint32_t count, bool is_asked)
+void emit_looked_up(struct emitter *e, const struct text *segments, uint32_t count, bool is_existence_test)
 {
     struct path_set *reads = e->reads;
-    uint32_t table = table_of(e, segments[0]), column = PROGRAM_ASKED;
+    uint32_t table = table_of(e, segments[0]), column = PROGRAM_ROW_EXISTS;
     e->reads = e->own_reads; /* The path is read from the table row, not from the current event. */
-    if (!is_asked) column = column_of(e, &e->tables.items[table], segments + 1, count - 1);
-    if (!is_asked && e->found != NULL) path_set_put(e, e->found, e->tables.items[table].ids.items[column]);
+    if (!is_existence_test) column = column_of(e, &e->tables.items[table], segments + 1, count - 1);
+    if (!is_existence_test && e->column_reads != NULL) path_set_put(e, e->column_reads, e->tables.items[table].ids.items[column]);
     e->reads = reads;
     emit_op(e, OP_LOOKED_UP, table, column, 1);
 }
@@ -190,14 +190,14 @@ static int compare_columns(const void *a, const void *b, void *self)
 /* Selects the columns that a lookup stores, which are those read downstream of it. */
 static void emit_columns(struct emitter *e, const struct table *table, const struct path_set *found, struct program_lookup *lookup)
 {
-    uint32_t count = 0, *places = arena_alloc(&e->program->arena, (table->columns.count + 1) * sizeof *places);
+    uint32_t count = 0, *indexes = arena_alloc(&e->program->arena, (table->columns.count + 1) * sizeof *indexes);
     struct program_capture *columns = arena_alloc(&e->program->arena, (table->columns.count + 1) * sizeof *columns);
     for (uint32_t i = 0; i < table->columns.count; i++)
-        if (path_set_has(found, table->ids.items[i])) places[count++] = i;
-    qsort_r(places, count, sizeof *places, compare_columns, &(struct by_name){ e, table });
-    for (uint32_t i = 0; i < count; i++) columns[i] = table->columns.items[places[i]];
+        if (path_set_has(found, table->ids.items[i])) indexes[count++] = i;
+    qsort_r(indexes, count, sizeof *indexes, compare_columns, &(struct by_name){ e, table });
+    for (uint32_t i = 0; i < count; i++) columns[i] = table->columns.items[indexes[i]];
     lookup->columns = columns;
-    lookup->places = places;
+    lookup->column_indexes = indexes;
     lookup->columns_count = count;
 }
 
@@ -206,7 +206,7 @@ void emit_tables(struct emitter *e, const struct path_set *found)
     const struct program_table **tables = arena_zalloc(&e->program->arena, (e->tables.count + 1) * sizeof *tables);
     for (uint32_t i = 0; i < e->tables.count; i++) {
         const struct table *table = &e->tables.items[i];
-        table->out->columns = emit_keep(e, table->columns.items, table->columns.count, sizeof *table->out->columns);
+        table->out->columns = emit_copy(e, table->columns.items, table->columns.count, sizeof *table->out->columns);
         table->out->columns_count = table->columns.count;
         tables[i] = table->out;
     }
@@ -224,12 +224,12 @@ void emit_tables(struct emitter *e, const struct path_set *found)
 
 static uint32_t add_capture(struct emitter *e, struct matching *matching, struct program_capture capture)
 {
-    for (uint32_t i = 0; i < matching->kept.captures.count; i++) {
-        const struct program_capture *known = &matching->kept.captures.items[i];
+    for (uint32_t i = 0; i < matching->capture_set.captures.count; i++) {
+        const struct program_capture *known = &matching->capture_set.captures.items[i];
         if (known->kind == capture.kind && known->step == capture.step && known->path == capture.path) return i;
     }
-    PUSH(e->front, &matching->kept.captures, capture);
-    return matching->kept.captures.count - 1;
+    PUSH(e->front, &matching->capture_set.captures, capture);
+    return matching->capture_set.captures.count - 1;
 }
 
 static uint32_t capture_member(struct emitter *e, struct matching *matching, uint32_t step, struct text member)
@@ -258,7 +258,7 @@ uint32_t emit_captured(struct emitter *e, struct text name, const struct text *m
 uint32_t emit_captured_count(struct emitter *e, struct text name)
 {
     uint32_t step = step_named(e->matching, name);
-    if (step == PROGRAM_NONE || !program_loop_is_open(e->matching->match->steps.items[step].step.loop)) return PROGRAM_NONE;
+    if (step == PROGRAM_NONE || !program_loop_repeats(e->matching->match->steps.items[step].step.loop)) return PROGRAM_NONE;
     return add_capture(e, e->matching, (struct program_capture){ .kind = PROGRAM_CAPTURE_COUNT, .step = step, .path = PROGRAM_NONE });
 }
 
@@ -268,7 +268,7 @@ static void capture_loops(struct emitter *e, struct matching *matching)
 {
     for (uint32_t i = 0; i < matching->match->steps.count; i++) {
         struct program_capture capture = { .kind = PROGRAM_CAPTURE_COUNT, .step = i, .path = PROGRAM_NONE };
-        if (!program_loop_is_open(matching->match->steps.items[i].step.loop)) continue;
+        if (!program_loop_repeats(matching->match->steps.items[i].step.loop)) continue;
         (void)add_capture(e, matching, capture);
         capture.kind = PROGRAM_CAPTURE_TIMES;
         if (i == 0) (void)add_capture(e, matching, capture);
@@ -297,10 +297,10 @@ static bool has_part(struct expr *expr, struct text name)
     return search.is_found;
 }
 
-static void split(struct emitter *e, struct expr *expr, struct expr_list *out)
+static void split_conjuncts(struct emitter *e, struct expr *expr, struct expr_list *out)
 {
     bool is_and = expr->kind == EXPR_CHAIN && expr->links.items[0].opcode == OP_AND;
-    for (uint32_t i = 0; is_and && i < expr->operands.count; i++) split(e, expr->operands.items[i], out);
+    for (uint32_t i = 0; is_and && i < expr->operands.count; i++) split_conjuncts(e, expr->operands.items[i], out);
     if (!is_and) PUSH(e->front, out, expr);
 }
 
@@ -337,22 +337,22 @@ static struct program_condition condition_of(struct emitter *e, const struct exp
         else PUSH(e->front, &rest, conjunct);
     }
     out.comparisons = comparisons;
-    if (own.count > 0) out.code = emit_condition(e, emit_joined(e, OP_AND, &own), &out.predicate);
-    if (rest.count > 0) out.rest = emit_expr_code(e, emit_joined(e, OP_AND, &rest));
+    if (own.count > 0) out.code = emit_condition(e, emit_logical_chain(e, OP_AND, &own), &out.predicate);
+    if (rest.count > 0) out.rest = emit_expr_code(e, emit_logical_chain(e, OP_AND, &rest));
     return out;
 }
 
-static void emit_conditions(struct emitter *e, const struct step *step, struct program_condition *condition, struct program_condition *again)
+static void emit_conditions(struct emitter *e, const struct step *step, struct program_condition *condition, struct program_condition *repeat_condition)
 {
     struct expr_list all = { 0 }, first = { 0 }, later = { 0 };
-    if (step->where != NULL) split(e, step->where, &all);
+    if (step->where != NULL) split_conjuncts(e, step->where, &all);
     for (uint32_t i = 0; i < all.count; i++) {
-        bool is_again = again != NULL && step->alias.text.length > 0 && has_part(all.items[i], step->alias.text);
-        if (is_again) PUSH(e->front, &later, all.items[i]);
+        bool reads_own_step = repeat_condition != NULL && step->alias.text.length > 0 && has_part(all.items[i], step->alias.text);
+        if (reads_own_step) PUSH(e->front, &later, all.items[i]);
         else PUSH(e->front, &first, all.items[i]);
     }
     *condition = condition_of(e, &first);
-    if (again != NULL) *again = condition_of(e, &later);
+    if (repeat_condition != NULL) *repeat_condition = condition_of(e, &later);
 }
 
 /* ---- steps ----------------------------------------------------------------------------------------------------------- */
@@ -385,7 +385,7 @@ static struct program_step *emit_steps(struct emitter *e, struct matching *match
         enter_group(matching, i);
         steps[i] = (struct program_step){ .name = part_name(e, match, i), .input = emit_input_of(e, stream, &from->step), .loop = from->step.loop,
                                           .within_ms = from->within, .since_previous_ms = from->since_previous, .group = matching->group };
-        emit_conditions(e, &from->step, &steps[i].condition, &steps[i].again);
+        emit_conditions(e, &from->step, &steps[i].condition, &steps[i].repeat_condition);
     }
     out->steps = steps;
     out->steps_count = match->steps.count;
@@ -427,12 +427,12 @@ static uint32_t equality_with(const struct program_condition *condition, uint32_
 static bool link_input(const struct program_condition *condition, uint32_t capture, uint32_t *link)
 {
     uint32_t at = equality_with(condition, capture);
-    bool is_good = at != PROGRAM_NONE && (*link == PROGRAM_NONE || *link == condition->comparisons[at].path);
-    if (is_good) *link = condition->comparisons[at].path;
-    return is_good;
+    bool is_linkable = at != PROGRAM_NONE && (*link == PROGRAM_NONE || *link == condition->comparisons[at].path);
+    if (is_linkable) *link = condition->comparisons[at].path;
+    return is_linkable;
 }
 
-static void forget_equality(struct program_condition *condition, uint32_t capture)
+static void remove_equality(struct program_condition *condition, uint32_t capture)
 {
     struct program_comparison *comparisons = condition->comparisons;
     uint32_t at = equality_with(condition, capture);
@@ -442,23 +442,23 @@ static void forget_equality(struct program_condition *condition, uint32_t captur
 
 static bool can_link(const struct program_match *match, uint32_t capture, uint32_t *links)
 {
-    bool is_good = match->captures[capture].kind == PROGRAM_CAPTURE_FIELD && match->captures[capture].step == 0;
-    for (uint32_t i = 1; i < match->steps_count && is_good; i++) is_good = link_input(&match->steps[i].condition, capture, &links[match->steps[i].input]);
-    for (uint32_t i = 0; i < match->negations_count && is_good; i++)
-        is_good = link_input(&match->negations[i].condition, capture, &links[match->negations[i].input]);
-    return is_good;
+    bool is_linkable = match->captures[capture].kind == PROGRAM_CAPTURE_FIELD && match->captures[capture].step == 0;
+    for (uint32_t i = 1; i < match->steps_count && is_linkable; i++) is_linkable = link_input(&match->steps[i].condition, capture, &links[match->steps[i].input]);
+    for (uint32_t i = 0; i < match->negations_count && is_linkable; i++)
+        is_linkable = link_input(&match->negations[i].condition, capture, &links[match->negations[i].input]);
+    return is_linkable;
 }
 
 static void find_link(struct emitter *e, const struct program_stream *stream, struct program_step *steps, struct program_negation *negations,
                       struct program_match *match)
 {
     uint32_t *links = arena_alloc(&e->program->arena, stream->inputs_count * sizeof *links);
-    bool can_be = match->groups_count == 1 && !program_loop_is_open(steps[0].loop) && match->steps_count + match->negations_count > 1;
-    for (uint32_t i = 0; i < match->captures_count && can_be; i++) {
+    bool is_eligible = match->groups_count == 1 && !program_loop_repeats(steps[0].loop) && match->steps_count + match->negations_count > 1;
+    for (uint32_t i = 0; i < match->captures_count && is_eligible; i++) {
         for (uint32_t j = 0; j < stream->inputs_count; j++) links[j] = PROGRAM_NONE;
         if (!can_link(match, i, links)) continue;
-        for (uint32_t j = 1; j < match->steps_count; j++) forget_equality(&steps[j].condition, i);
-        for (uint32_t j = 0; j < match->negations_count; j++) forget_equality(&negations[j].condition, i);
+        for (uint32_t j = 1; j < match->steps_count; j++) remove_equality(&steps[j].condition, i);
+        for (uint32_t j = 0; j < match->negations_count; j++) remove_equality(&negations[j].condition, i);
         match->links = links;
         match->link = match->captures[i].path;
         return;
@@ -468,7 +468,7 @@ static void find_link(struct emitter *e, const struct program_stream *stream, st
 struct program_operator emit_match(struct emitter *e, const struct stream_decl *decl, const struct program_stream *stream, const struct match *match,
                                    const struct path_set *reads)
 {
-    struct program_operator out = { .kind = OPERATOR_MATCH, .word = "sequence", .predicate = PROGRAM_NONE, .path = PROGRAM_NONE, .type = stream->name };
+    struct program_operator out = { .kind = OPERATOR_MATCH, .display_name = "sequence", .predicate = PROGRAM_NONE, .path = PROGRAM_NONE, .type = stream->name };
     struct program_match *compiled = arena_zalloc(&e->program->arena, sizeof *compiled);
     struct matching matching = { .match = match };
     e->matching = &matching;
@@ -477,12 +477,12 @@ struct program_operator emit_match(struct emitter *e, const struct stream_decl *
     struct program_negation *negations = emit_negations(e, &matching, stream, compiled);
     struct text names[LIMIT_VPL_STEPS_MAX];
     for (uint32_t i = 0; i < compiled->steps_count; i++) names[i] = steps[i].name;
-    emit_kept(e, reads, names, compiled->steps_count, &matching.kept);
+    emit_captures(e, reads, names, compiled->steps_count, &matching.capture_set);
     e->matching = NULL;
-    compiled->captures = emit_keep(e, matching.kept.captures.items, matching.kept.captures.count, sizeof *compiled->captures);
-    compiled->captures_count = matching.kept.captures.count;
-    compiled->reads = emit_keep(e, matching.kept.reads.items, matching.kept.reads.count, sizeof *compiled->reads);
-    compiled->reads_count = matching.kept.reads.count;
+    compiled->captures = emit_copy(e, matching.capture_set.captures.items, matching.capture_set.captures.count, sizeof *compiled->captures);
+    compiled->captures_count = matching.capture_set.captures.count;
+    compiled->reads = emit_copy(e, matching.capture_set.reads.items, matching.capture_set.reads.count, sizeof *compiled->reads);
+    compiled->reads_count = matching.capture_set.reads.count;
     compiled->is_whole = reads->is_all;
     compiled->inputs_count = stream->inputs_count;
     compiled->groups_count = match->groups.count;

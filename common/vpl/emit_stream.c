@@ -17,11 +17,11 @@ static uint32_t add_argument(struct emitter *e, struct program_window *window, s
 
 static struct program_aggregate aggregate_of(struct emitter *e, struct program_window *window, struct program_argument *arguments, const struct expr *call)
 {
-    struct program_aggregate aggregate = { .kind = (enum aggregate)call->index, .argument = PROGRAM_NONE, .shown = PROGRAM_NONE };
+    struct program_aggregate aggregate = { .kind = (enum aggregate)call->index, .argument = PROGRAM_NONE, .result_argument = PROGRAM_NONE };
     struct expr *const *args = call->operands.items;
     bool is_top = aggregate.kind == AGGREGATE_TOP;
     if (call->operands.count > is_top) aggregate.argument = add_argument(e, window, arguments, args[is_top]);
-    if (is_top && call->operands.count == 3) aggregate.shown = add_argument(e, window, arguments, args[2]);
+    if (is_top && call->operands.count == 3) aggregate.result_argument = add_argument(e, window, arguments, args[2]);
     if (is_top || aggregate.kind == AGGREGATE_PERCENTILE || aggregate.kind == AGGREGATE_EMA) {
         const struct constant *number = &args[!is_top]->literal;
         aggregate.number = number->kind == CONSTANT_INT ? (double)number->integer : number->number;
@@ -92,20 +92,20 @@ static struct program_operator emit_window(struct emitter *e, const struct strea
  * and the calling operator reuses that result. */
 
 /* Limits the search for duplicate prev() arguments, to keep the compile time linear. */
-#define SHARED_SEARCHED_MAX 64u
+#define DEDUP_SEARCH_MAX 64u
 
-struct recalled {
+struct prev_values {
     LIST_OF(struct expr *) values;
-    LIST_OF(struct program_recalled) kept;
+    LIST_OF(struct program_prev_value) histories;
 };
 
-static uint32_t find_value(struct emitter *e, struct recalled *recalled, struct expr *value)
+static uint32_t find_value(struct emitter *e, struct prev_values *prev_values, struct expr *value)
 {
-    for (uint32_t i = 0; i < recalled->values.count && i < SHARED_SEARCHED_MAX; i++)
-        if (expr_equal(recalled->values.items[i], value)) return i;
-    PUSH(e->front, &recalled->values, value);
-    PUSH(e->front, &recalled->kept, (struct program_recalled){ 0 });
-    return recalled->values.count - 1;
+    for (uint32_t i = 0; i < prev_values->values.count && i < DEDUP_SEARCH_MAX; i++)
+        if (expr_equal(prev_values->values.items[i], value)) return i;
+    PUSH(e->front, &prev_values->values, value);
+    PUSH(e->front, &prev_values->histories, (struct program_prev_value){ 0 });
+    return prev_values->values.count - 1;
 }
 
 /* Rewrites an item to reuse the value that the prev operator computed. A plain field path is left alone, because it is
@@ -120,31 +120,31 @@ static void read_given(struct emitter *e, const struct op *op, const struct expr
 }
 
 /* Emits the prev operator for `op`. Returns false if `op` does not call prev(). */
-static bool emit_recall(struct emitter *e, const struct op *op, struct program_operator *out)
+static bool emit_prev(struct emitter *e, const struct op *op, struct program_operator *out)
 {
     struct given_calls calls = { .e = e };
-    struct recalled recalled = { 0 };
+    struct prev_values prev_values = { 0 };
     for (uint32_t i = 0; i < op->args.count; i++) emit_find_given(&calls, op->args.items[i].value);
     if (calls.count == 0) return false;
-    struct program_earlier *earlier = arena_zalloc(&e->program->arena, calls.count * sizeof *earlier);
+    struct program_prev_ref *refs = arena_zalloc(&e->program->arena, calls.count * sizeof *refs);
     for (uint32_t i = 0; i < calls.count; i++) {
         struct expr *of = calls.items[i]->operands.items[0];
         bool is_item = of->kind == EXPR_NAME && of->resolved == RESOLVED_ITEM;
-        uint32_t value = find_value(e, &recalled, is_item ? op->args.items[of->index].value : of);
+        uint32_t value = find_value(e, &prev_values, is_item ? op->args.items[of->index].value : of);
         uint32_t back = calls.items[i]->operands.count == 1 ? 1 : (uint32_t)calls.items[i]->operands.items[1]->literal.integer;
-        earlier[i] = (struct program_earlier){ .value = value, .back = back };
-        if (recalled.kept.items[value].events < back) recalled.kept.items[value].events = back;
+        refs[i] = (struct program_prev_ref){ .value = value, .back = back };
+        if (prev_values.histories.items[value].events < back) prev_values.histories.items[value].events = back;
         calls.items[i]->index = i;
     }
-    for (uint32_t i = 0; i < recalled.values.count; i++) recalled.kept.items[i].value = emit_argument(e, recalled.values.items[i]);
+    for (uint32_t i = 0; i < prev_values.values.count; i++) prev_values.histories.items[i].value = emit_argument(e, prev_values.values.items[i]);
     for (uint32_t i = 0; i < calls.count; i++) {
         const struct expr *of = calls.items[i]->operands.items[0];
-        if (of->kind == EXPR_NAME && of->resolved == RESOLVED_ITEM) read_given(e, op, of, calls.count + earlier[i].value);
+        if (of->kind == EXPR_NAME && of->resolved == RESOLVED_ITEM) read_given(e, op, of, calls.count + refs[i].value);
     }
-    struct program_recall *recall = arena_zalloc(&e->program->arena, sizeof *recall);
-    *recall = (struct program_recall){ .earlier = earlier, .earlier_count = calls.count, .values_count = recalled.values.count,
-                                       .values = emit_keep(e, recalled.kept.items, recalled.kept.count, sizeof *recalled.kept.items) };
-    *out = (struct program_operator){ .kind = OPERATOR_RECALL, .word = "prev", .predicate = PROGRAM_NONE, .path = PROGRAM_NONE, .recall = recall };
+    struct program_prev *prev = arena_zalloc(&e->program->arena, sizeof *prev);
+    *prev = (struct program_prev){ .refs = refs, .refs_count = calls.count, .values_count = prev_values.values.count,
+                                       .values = emit_copy(e, prev_values.histories.items, prev_values.histories.count, sizeof *prev_values.histories.items) };
+    *out = (struct program_operator){ .kind = OPERATOR_PREV, .display_name = "prev", .predicate = PROGRAM_NONE, .path = PROGRAM_NONE, .prev = prev };
     return true;
 }
 
@@ -217,7 +217,7 @@ static void emit_clauses(struct emitter *e, struct expr *expr, uint32_t branch)
     struct program_clause clause = { .text = clause_text(e, expr), .code = emit_expr_code(e, expr), .line = expr->at.line, .branch = branch };
     struct terms terms = { .e = e };
     expr_visit(expr, collect_term, &terms);
-    clause.terms = emit_keep(e, terms.items, terms.count, sizeof *terms.items);
+    clause.terms = emit_copy(e, terms.items, terms.count, sizeof *terms.items);
     clause.terms_count = terms.count;
     clause.reads = emit_reads(e, &reads);
     e->reads = outer;
@@ -225,20 +225,20 @@ static void emit_clauses(struct emitter *e, struct expr *expr, uint32_t branch)
 }
 
 /* Emits the clauses of one or more alternative conditions. Returns NULL unless vpl_options.has_clauses is set. */
-static const struct program_clause *keep_clauses(struct emitter *e, const struct expr_list *conditions, uint32_t *count)
+static const struct program_clause *emit_condition_clauses(struct emitter *e, const struct expr_list *conditions, uint32_t *count)
 {
     if (!e->front->options->has_clauses) return NULL;
     e->clauses.count = 0;
     for (uint32_t i = 0; i < conditions->count; i++) emit_clauses(e, conditions->items[i], i);
     *count = e->clauses.count;
-    return emit_keep(e, e->clauses.items, e->clauses.count, sizeof *e->clauses.items);
+    return emit_copy(e, e->clauses.items, e->clauses.count, sizeof *e->clauses.items);
 }
 
 static struct program_operator emit_where(struct emitter *e, struct expr *condition)
 {
-    struct program_operator op = { .kind = OPERATOR_WHERE, .word = "where", .path = PROGRAM_NONE };
+    struct program_operator op = { .kind = OPERATOR_WHERE, .display_name = "where", .path = PROGRAM_NONE };
     op.code = emit_condition(e, condition, &op.predicate);
-    op.clauses = keep_clauses(e, &(struct expr_list){ .items = &condition, .count = 1 }, &op.clauses_count);
+    op.clauses = emit_condition_clauses(e, &(struct expr_list){ .items = &condition, .count = 1 }, &op.clauses_count);
     return op;
 }
 
@@ -253,7 +253,7 @@ static void emit_items(struct emitter *e, const struct op *op, struct program_op
     }
     out->items = items;
     out->items_count = op->args.count;
-    out->is_all = op->args.count == 0 || op->has_all;
+    out->is_all = op->args.count == 0 || op->copies_all_fields;
     if (out->is_all) e->reads->is_all = true;
 }
 
@@ -382,8 +382,8 @@ static struct program_input emit_from(struct emitter *e, const struct stream_dec
     input.from.dead_letter = emit_text(e, stream->from.dead_letter);
     input.from.sequence = stream->from.share.length > 0 ? TEXT("") : emit_text(e, stream->from.sequence);
     input.from.sequence_path = input.from.sequence.length == 0 ? PROGRAM_NONE : emit_path(e, &input.from.sequence, 1);
-    input.from.type_member = emit_text(e, stream->from.type_member);
-    input.from.type_path = input.from.type_member.length == 0 ? PROGRAM_NONE : emit_path(e, &input.from.type_member, 1);
+    input.from.type_field = emit_text(e, stream->from.type_field);
+    input.from.type_path = input.from.type_field.length == 0 ? PROGRAM_NONE : emit_path(e, &input.from.type_field, 1);
     if (stream->time != NULL) input.from.time = emit_time(e, stream->time);
     e->types.items[input.type].has_from = true;
     return input;
@@ -394,7 +394,7 @@ static bool is_same_source(const struct step *a, const struct step *b)
     return a->stream == b->stream && text_equal(a->source.text, b->source.text);
 }
 
-struct expr *emit_joined(struct emitter *e, enum opcode opcode, const struct expr_list *operands)
+struct expr *emit_logical_chain(struct emitter *e, enum opcode opcode, const struct expr_list *operands)
 {
     if (operands->count == 1) return operands->items[0];
     struct expr *chain = arena_zalloc(&e->front->arena, sizeof *chain);
@@ -417,8 +417,8 @@ static void emit_branches(struct emitter *e, const struct stream_decl *stream, u
         if (branch->where == NULL) return;
         PUSH(e->front, &conditions, branch->where);
     }
-    input->code = emit_condition(e, emit_joined(e, OP_OR, &conditions), &input->predicate);
-    input->clauses = keep_clauses(e, &conditions, &input->clauses_count);
+    input->code = emit_condition(e, emit_logical_chain(e, OP_OR, &conditions), &input->predicate);
+    input->clauses = emit_condition_clauses(e, &conditions, &input->clauses_count);
 }
 
 static uint32_t emit_merge(struct emitter *e, const struct stream_decl *stream, struct program_input *inputs)
@@ -462,7 +462,7 @@ static struct program_operator emit_table(struct emitter *e, const struct op *op
 {
     uint32_t input = out->inputs_count++;
     inputs[input] = input_of(e, &op->step);
-    inputs[input].enters = out->operators_count - 1;
+    inputs[input].entry_operator = out->operators_count - 1;
     out->tables_count++;
     return emit_lookup(e, op, input);
 }
@@ -484,12 +484,12 @@ static bool is_rebuilding(const struct program_operator *op)
 }
 
 /* True if the operator publishes or stores the whole event. */
-static bool is_taking_all(const struct program_operator *op)
+static bool needs_whole_event(const struct program_operator *op)
 {
     return op->kind == OPERATOR_TO || op->kind == OPERATOR_DEBOUNCE || op->kind == OPERATOR_THROTTLE;
 }
 
-static bool is_of_from(const struct op *op) { return op->info->id == OP_ID_ALLOWED_LATENESS || op->info->id == OP_ID_WATERMARK; }
+static bool configures_from(const struct op *op) { return op->info->id == OP_ID_ALLOWED_LATENESS || op->info->id == OP_ID_WATERMARK; }
 
 static struct program_span span_over(struct program_span first, struct program_span last)
 {
@@ -502,18 +502,18 @@ static void emit_chain(struct emitter *e, const struct stream_decl *decl, struct
     if (decl->step.where != NULL) operators[out->operators_count++] = emit_where(e, decl->step.where);
     if (decl->ops.count == 0) return; /* `items` is NULL for an empty list, and NULL + 0 is undefined in C. */
     for (const struct op *op = decl->ops.items, *end = op + decl->ops.count; op < end; op++) {
-        if (op->is_of_match || op->info->id == OP_ID_CONTEXT || is_of_from(op)) continue;
+        if (op->configures_source || op->info->id == OP_ID_CONTEXT || configures_from(op)) continue;
         struct program_operator *first = &operators[out->operators_count++], *next = first;
         const struct op *named = op;
         if (op->info->id == OP_ID_WINDOW || op->info->id == OP_ID_AGGREGATE) op = emit_windowed(e, decl, op, next);
         else if (op->info->id == OP_ID_LOOKUP) *next = emit_table(e, op, out, inputs);
-        else if (emit_recall(e, op, next)) *(next = &operators[out->operators_count++]) = emit_operator(e, decl, op);
+        else if (emit_prev(e, op, next)) *(next = &operators[out->operators_count++]) = emit_operator(e, decl, op);
         else *next = emit_operator(e, decl, op);
-        next->word = named->info->name;
+        next->display_name = named->info->name;
         next->line = named->name.at.line;
         first->span = next->span = span_over(named->span, op->span);
         if (is_rebuilding(next)) e->reads = e->own_reads;
-        else if (is_taking_all(next) && e->reads != e->own_reads) e->reads->is_all = true;
+        else if (needs_whole_event(next) && e->reads != e->own_reads) e->reads->is_all = true;
     }
 }
 
@@ -522,22 +522,22 @@ static void emit_chain(struct emitter *e, const struct stream_decl *decl, struct
 static void emit_with_parts(struct emitter *e, const struct stream_decl *decl, struct program_stream *out, struct program_input *inputs,
                             struct program_operator *operators)
 {
-    struct path_set of_match = { 0 };
+    struct path_set match_reads = { 0 };
     bool is_join = decl->source == SOURCE_JOIN;
     out->operators_count = decl->matches.count + is_join;
-    e->reads = &of_match;
-    if (is_join && decl->join.rest.count > 0) operators[out->operators_count++] = emit_where(e, emit_joined(e, OP_AND, &decl->join.rest));
+    e->reads = &match_reads;
+    if (is_join && decl->join.rest.count > 0) operators[out->operators_count++] = emit_where(e, emit_logical_chain(e, OP_AND, &decl->join.rest));
     emit_chain(e, decl, out, inputs, operators);
-    if (e->reads == &of_match) of_match.is_all = true;
+    if (e->reads == &match_reads) match_reads.is_all = true;
     e->reads = e->own_reads;
-    if (is_join) operators[0] = emit_join(e, decl, &of_match);
-    for (uint32_t i = 0; i < decl->matches.count; i++) operators[i] = emit_match(e, decl, out, decl->matches.items[i], &of_match);
+    if (is_join) operators[0] = emit_join(e, decl, &match_reads);
+    for (uint32_t i = 0; i < decl->matches.count; i++) operators[i] = emit_match(e, decl, out, decl->matches.items[i], &match_reads);
 }
 
 static struct program_operator emit_timer(struct emitter *e, const struct stream_decl *decl, struct program_input *input)
 {
     *input = (struct program_input){ .kind = PROGRAM_INPUT_TIMER, .type = PROGRAM_NONE, .stream = PROGRAM_NONE, .predicate = PROGRAM_NONE };
-    return (struct program_operator){ .kind = OPERATOR_TIMER, .word = "timer", .path = PROGRAM_NONE, .predicate = PROGRAM_NONE,
+    return (struct program_operator){ .kind = OPERATOR_TIMER, .display_name = "timer", .path = PROGRAM_NONE, .predicate = PROGRAM_NONE,
                                       .type = emit_text(e, decl->name.text), .number = decl->timer_ms };
 }
 
@@ -555,7 +555,7 @@ static void emit_stream(struct emitter *e, const struct stream_decl *decl, struc
     if (has_parts) emit_with_parts(e, decl, out, inputs, operators);
     else emit_chain(e, decl, out, inputs, operators);
     out->head = decl->source_span;
-    for (uint32_t i = 0; i < decl->ops.count && decl->ops.items[i].is_of_match; i++) out->head = span_over(out->head, decl->ops.items[i].span);
+    for (uint32_t i = 0; i < decl->ops.count && decl->ops.items[i].configures_source; i++) out->head = span_over(out->head, decl->ops.items[i].span);
     for (uint32_t i = 0; i < out->operators_count; i++)
         if (operators[i].span.line == 0) operators[i].span = out->head;
 }
@@ -577,29 +577,29 @@ struct feed_list {
 
 static void link_feeds(struct emitter *e, struct program_stream *streams, uint32_t count)
 {
-    struct feed_list *of_types = arena_zalloc(&e->front->arena, (e->types.count + 1) * sizeof *of_types);
-    struct feed_list *of_streams = arena_zalloc(&e->front->arena, (count + 1) * sizeof *of_streams);
+    struct feed_list *type_feeds = arena_zalloc(&e->front->arena, (e->types.count + 1) * sizeof *type_feeds);
+    struct feed_list *stream_feeds = arena_zalloc(&e->front->arena, (count + 1) * sizeof *stream_feeds);
     for (uint32_t i = 0; i < count; i++) {
         for (uint32_t j = 0; j < streams[i].inputs_count; j++) {
             struct program_feed feed = { .stream = i, .input = program_input_at(&streams[i], j) };
             const struct program_input *input = &streams[i].inputs[feed.input];
             if (input->kind == PROGRAM_INPUT_TIMER) continue;
-            struct feed_list *list = input->kind == PROGRAM_INPUT_STREAM ? &of_streams[input->stream] : &of_types[input->type];
+            struct feed_list *list = input->kind == PROGRAM_INPUT_STREAM ? &stream_feeds[input->stream] : &type_feeds[input->type];
             PUSH(e->front, list, feed);
         }
     }
     for (uint32_t i = 0; i < e->types.count; i++) {
-        e->types.items[i].feeds = emit_keep(e, of_types[i].items, of_types[i].count, sizeof(struct program_feed));
-        e->types.items[i].feeds_count = of_types[i].count;
+        e->types.items[i].feeds = emit_copy(e, type_feeds[i].items, type_feeds[i].count, sizeof(struct program_feed));
+        e->types.items[i].feeds_count = type_feeds[i].count;
     }
     for (uint32_t i = 0; i < count; i++) {
-        streams[i].consumers = emit_keep(e, of_streams[i].items, of_streams[i].count, sizeof(struct program_feed));
-        streams[i].consumers_count = of_streams[i].count;
+        streams[i].consumers = emit_copy(e, stream_feeds[i].items, stream_feeds[i].count, sizeof(struct program_feed));
+        streams[i].consumers_count = stream_feeds[i].count;
     }
 }
 
 /* Adds the reads of all downstream streams to each stream's set. The stream graph has no cycles. */
-static void spread(struct emitter *e, const struct program_stream *streams, uint32_t count, struct path_set *sets)
+static void propagate_upstream(struct emitter *e, const struct program_stream *streams, uint32_t count, struct path_set *sets)
 {
     for (bool has_grown = true; has_grown;) {
         has_grown = false;
@@ -620,7 +620,7 @@ static void type_reads(struct emitter *e, const struct path_set *sets)
 
 /* Registers all declared event types and stream names. A message whose `type` field has one of these names gets that
  * type, even if no stream reads it. */
-static void name_other_types(struct emitter *e)
+static void register_other_types(struct emitter *e)
 {
     for (uint32_t i = 0; i < e->ast->events.count; i++) {
         uint32_t type = type_of(e, e->ast->events.items[i]->name.text);
@@ -637,7 +637,7 @@ void emit_streams(struct emitter *e)
     struct path_set *found = arena_zalloc(&e->front->arena, (count + 1) * sizeof *found);
     for (uint32_t i = 0; i < count; i++) {
         e->reads = e->own_reads = &sets[i];
-        e->found = &found[i];
+        e->column_reads = &found[i];
         e->stream = i;
         emit_stream(e, e->ast->streams.items[i], &streams[i]);
         streams[i].line = e->ast->streams.items[i]->name.at.line;
@@ -646,12 +646,12 @@ void emit_streams(struct emitter *e)
         streams[i].reads = emit_reads(e, &sets[i]);
     }
     e->reads = NULL;
-    e->found = NULL;
-    name_other_types(e);
+    e->column_reads = NULL;
+    register_other_types(e);
     link_feeds(e, streams, count);
     for (uint32_t i = 0; i < count; i++) streams[i].is_terminal = is_terminal(e->ast->streams.items[i], &streams[i]);
-    spread(e, streams, count, sets);
-    spread(e, streams, count, found);
+    propagate_upstream(e, streams, count, sets);
+    propagate_upstream(e, streams, count, found);
     type_reads(e, sets);
     emit_tables(e, found);
     e->program->streams = streams;

@@ -12,7 +12,7 @@
 struct piece { /* A segment of a loop body: literal text, or a placeholder for the loop value. */
     struct text text;
     struct position at;
-    bool is_hole;
+    bool is_placeholder;
 };
 
 struct loop {
@@ -27,11 +27,11 @@ struct loop {
 struct expansion {
     struct front *front;
     struct text_builder out;
-    LIST_OF(struct seam) seams;
+    LIST_OF(struct source_mapping) source_map;
 };
 
 /* A quick test that avoids an extra lexer pass for programs without loops or imports. */
-static bool may_have_any(struct text source)
+static bool may_need_expansion(struct text source)
 {
     if (source.length > 0 && memmem(source.data, source.length, "import", 6) != NULL) return true;
     const char *at = source.data, *end = source.data + source.length;
@@ -45,7 +45,7 @@ static bool may_have_any(struct text source)
 
 static bool begins_line(const struct token *token)
 {
-    return token->is_first && token->indent == 0;
+    return token->starts_line && token->indent == 0;
 }
 
 /* Recognizes `for V in N..M:` followed by an indented body on a new line. Other forms are left to the parser. `tokens`
@@ -56,7 +56,7 @@ static bool read_loop(const struct tokens *tokens, uint32_t at, struct loop *loo
     if (tokens->count - at < 8 || !begins_line(t) || t[0].kind != TOKEN_NAME || !text_is(t[0].text, "for")) return false;
     bool is_range = t[4].kind == TOKEN_RANGE || t[4].kind == TOKEN_RANGE_INCLUSIVE;
     if (t[1].kind != TOKEN_NAME || t[2].kind != TOKEN_NAME || !text_is(t[2].text, "in") || t[3].kind != TOKEN_INT || !is_range
-        || t[5].kind != TOKEN_INT || t[6].kind != TOKEN_COLON || !t[7].is_first || t[7].indent == 0)
+        || t[5].kind != TOKEN_INT || t[6].kind != TOKEN_COLON || !t[7].starts_line || t[7].indent == 0)
         return false;
     uint64_t end = t[5].integer + (t[4].kind == TOKEN_RANGE_INCLUSIVE);
     *loop = (struct loop){ .header = t, .first = &t[7], .last = &t[7], .name = t[1].text, .from = t[3].integer,
@@ -65,7 +65,7 @@ static bool read_loop(const struct tokens *tokens, uint32_t at, struct loop *loo
     return true;
 }
 
-static bool is_hole(const struct lexer *lexer, struct text name)
+static bool is_placeholder(const struct lexer *lexer, struct text name)
 {
     return (size_t)(lexer->end - lexer->at) >= name.length + 2 && lexer->at[0] == '{' && lexer->at[name.length + 1] == '}'
         && memcmp(lexer->at + 1, name.data, name.length) == 0;
@@ -77,11 +77,11 @@ static void read_pieces(struct front *front, struct loop *loop)
     struct lexer lexer = lexer_at(front, loop->first->from, loop->first->at);
     const char *end = front->source.data + loop->last->to;
     while (lexer.at < end) {
-        struct piece piece = { .text = text_slice(lexer.at, 0), .at = lexer.position, .is_hole = is_hole(&lexer, loop->name) };
-        uint32_t seam = lexer.seam;
+        struct piece piece = { .text = text_slice(lexer.at, 0), .at = lexer.position, .is_placeholder = is_placeholder(&lexer, loop->name) };
+        uint32_t mapping = lexer.next_mapping;
         bool is_line = false;
-        if (piece.is_hole) lexer_skip(&lexer, loop->name.length + 2);
-        while (!piece.is_hole && !is_line && lexer.at < end && lexer.seam == seam && !is_hole(&lexer, loop->name)) {
+        if (piece.is_placeholder) lexer_skip(&lexer, loop->name.length + 2);
+        while (!piece.is_placeholder && !is_line && lexer.at < end && lexer.next_mapping == mapping && !is_placeholder(&lexer, loop->name)) {
             is_line = *lexer.at == '\n';
             lexer_advance(&lexer);
         }
@@ -104,10 +104,10 @@ static struct origin origin_of(const struct front *front, struct position at)
     return at.origin == 0 ? (struct origin){ 0 } : front->origins.items[at.origin - 1];
 }
 
-static void add_seam(struct expansion *x, struct position at)
+static void add_mapping(struct expansion *x, struct position at)
 {
-    struct seam seam = { .from = (uint32_t)x->out.length, .at = at };
-    PUSH(x->front, &x->seams, seam);
+    struct source_mapping mapping = { .from = (uint32_t)x->out.length, .at = at };
+    PUSH(x->front, &x->source_map, mapping);
 }
 
 /* Copies a range of the source unchanged, together with its source map entries. */
@@ -115,11 +115,11 @@ static void copy_between(struct expansion *x, uint32_t from, uint32_t to, struct
 {
     const struct lexer lexer = lexer_at(x->front, from, at);
     uint32_t start = (uint32_t)x->out.length;
-    add_seam(x, lexer.position);
-    for (uint32_t i = lexer.seam; i < x->front->seams.count && x->front->seams.items[i].from < to; i++) {
-        struct seam seam = x->front->seams.items[i];
-        seam.from += start - from;
-        PUSH(x->front, &x->seams, seam);
+    add_mapping(x, lexer.position);
+    for (uint32_t i = lexer.next_mapping; i < x->front->source_map.count && x->front->source_map.items[i].from < to; i++) {
+        struct source_mapping mapping = x->front->source_map.items[i];
+        mapping.from += start - from;
+        PUSH(x->front, &x->source_map, mapping);
     }
     text_append(&x->out, text_slice(x->front->source.data + from, to - from));
 }
@@ -135,7 +135,7 @@ static bool check_size(struct expansion *x, const struct token *latest)
 
 /* ---- loops ---------------------------------------------------------------------------------------------------------- */
 
-static bool write_loop(struct expansion *x, struct loop *loop)
+static bool expand_loop(struct expansion *x, struct loop *loop)
 {
     struct origin copy = origin_of(x->front, loop->header->at);
     if (copy.loops == LIMIT_VPL_LOOPS_NESTED_MAX) {
@@ -154,8 +154,8 @@ static bool write_loop(struct expansion *x, struct loop *loop)
         for (uint32_t i = 0; i < loop->pieces.count; i++) {
             struct piece piece = loop->pieces.items[i];
             piece.at.origin = x->front->origins.count;
-            add_seam(x, piece.at);
-            if (piece.is_hole) text_append_format(&x->out, "%" PRIu64, value);
+            add_mapping(x, piece.at);
+            if (piece.is_placeholder) text_append_format(&x->out, "%" PRIu64, value);
             else text_append(&x->out, piece.text);
         }
         text_append_char(&x->out, '\n');
@@ -171,12 +171,12 @@ static bool write_loop(struct expansion *x, struct loop *loop)
 static uint32_t read_import(const struct tokens *tokens, uint32_t at)
 {
     const struct token *t = &tokens->items[at];
-    if (tokens->count - at < 3 || !t->is_first || t->kind != TOKEN_NAME || !text_is(t->text, "import") || t[1].kind != TOKEN_STRING) return 0;
+    if (tokens->count - at < 3 || !t->starts_line || t->kind != TOKEN_NAME || !text_is(t->text, "import") || t[1].kind != TOKEN_STRING) return 0;
     bool has_alias = t[2].kind == TOKEN_NAME && text_is(t[2].text, "as") && t[3].kind == TOKEN_NAME;
     return at + (has_alias ? 3 : 1);
 }
 
-static bool cannot_import(struct expansion *x, const struct token *import, const char *why)
+static bool report_import_error(struct expansion *x, const struct token *import, const char *why)
 {
     report(x->front, E093, import->at, NULL, "cannot import `%.*s`: %s", TEXT_ARGS(import[1].text), why);
     return false;
@@ -189,24 +189,24 @@ static bool is_imported(const struct front *front, uint32_t number)
     return is_found;
 }
 
-static bool write_import(struct expansion *x, const struct token *import)
+static bool expand_import(struct expansion *x, const struct token *import)
 {
     const struct vpl_files *files = x->front->options->files;
     struct origin origin = origin_of(x->front, import->at);
     const char *why = NULL;
     uint32_t number = 0;
     if (origin.imports == LIMIT_VPL_IMPORTS_NESTED_MAX)
-        return cannot_import(x, import, front_format(x->front, "imports are nested more than %u levels deep", LIMIT_VPL_IMPORTS_NESTED_MAX));
+        return report_import_error(x, import, front_format(x->front, "imports are nested more than %u levels deep", LIMIT_VPL_IMPORTS_NESTED_MAX));
     const struct vpl_file *file = files->open(files->self, origin.file, import[1].text, &number, &why);
-    if (file == NULL) return cannot_import(x, import, why);
+    if (file == NULL) return report_import_error(x, import, why);
     if (is_imported(x->front, number)) return true;
     if (file->source.length > LIMIT_VPL_SOURCE_BYTES_MAX)
-        return cannot_import(x, import, front_format(x->front, "the file is larger than %u KiB", LIMIT_VPL_SOURCE_BYTES_MAX >> 10));
+        return report_import_error(x, import, front_format(x->front, "the file is larger than %u KiB", LIMIT_VPL_SOURCE_BYTES_MAX >> 10));
     PUSH(x->front, &x->front->imported, number);
     origin = (struct origin){ .outer = import->at.origin, .file = number, .loops = origin.loops, .imports = origin.imports + 1,
                               .name = text_of(front_format(x->front, "%s", file->name)), .is_file = true };
     PUSH(x->front, &x->front->origins, origin);
-    add_seam(x, (struct position){ .line = 1, .column = 1, .origin = x->front->origins.count });
+    add_mapping(x, (struct position){ .line = 1, .column = 1, .origin = x->front->origins.count });
     text_append(&x->out, file->source);
     text_append_char(&x->out, '\n');
     return check_size(x, import);
@@ -215,9 +215,9 @@ static bool write_import(struct expansion *x, const struct token *import)
 /* ---- Expansion passes ---- */
 
 /* Runs one pass, which expands the outermost loops and imports. */
-static bool write_out(struct expansion *x, const struct tokens *tokens, bool *has_any)
+static bool expand_once(struct expansion *x, const struct tokens *tokens, bool *has_expanded)
 {
-    bool has_files = x->front->options->files != NULL && x->front->options->mode != VPL_DEPLOY, is_good = true;
+    bool has_files = x->front->options->files != NULL && x->front->options->mode != VPL_DEPLOY, ok = true;
     uint32_t done = 0;
     struct position at = { .line = 1, .column = 1 };
     const struct token *latest = NULL;
@@ -229,37 +229,37 @@ static bool write_out(struct expansion *x, const struct tokens *tokens, bool *ha
         latest = first;
         copy_between(x, done, first->from, at);
         if (import_end > 0) {
-            is_good &= write_import(x, first);
+            ok &= expand_import(x, first);
             i = import_end;
         } else {
             read_pieces(x->front, &loop);
-            if (!write_loop(x, &loop)) return false;
+            if (!expand_loop(x, &loop)) return false;
             i = (uint32_t)(loop.last - tokens->items);
         }
         done = tokens->items[i].to;
         at = end_of(x->front, &tokens->items[i]);
     }
     copy_between(x, done, (uint32_t)x->front->source.length, at);
-    *has_any = latest != NULL;
-    return is_good && (latest == NULL || check_size(x, latest));
+    *has_expanded = latest != NULL;
+    return ok && (latest == NULL || check_size(x, latest));
 }
 
 bool expand_source(struct front *front)
 {
-    bool has_any = true, is_good = true;
-    while (is_good && has_any && may_have_any(front->source)) {
+    bool has_expanded = true, ok = true;
+    while (ok && has_expanded && may_need_expansion(front->source)) {
         struct front quiet = *front;
         quiet.arena = (struct arena){ .block_bytes = front->arena.block_bytes };
         struct tokens tokens = lexer_run(&quiet);
         struct expansion x = { .front = front };
-        is_good = write_out(&x, &tokens, &has_any);
-        if (is_good && has_any) {
+        ok = expand_once(&x, &tokens, &has_expanded);
+        if (ok && has_expanded) {
             front->source = arena_text(&front->arena, text_builder_view(&x.out));
-            front->seams.items = x.seams.items;
-            front->seams.count = x.seams.count;
+            front->source_map.items = x.source_map.items;
+            front->source_map.count = x.source_map.count;
         }
         text_builder_free(&x.out);
         arena_free(&quiet.arena);
     }
-    return is_good;
+    return ok;
 }

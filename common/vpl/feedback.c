@@ -9,11 +9,11 @@
 struct node { /* A stream, with edges to the streams that receive its output directly or through a broker. */
     uint32_t program;         /* index into programs */
     const struct program_stream *stream;
-    uint32_t *takers;         /* indexes of nodes */
-    uint32_t takers_count;
+    uint32_t *receivers;         /* indexes of nodes */
+    uint32_t receivers_count;
     uint32_t seen; /* 1 + the goal node of the last search that visited this node. */
     uint32_t listed; /* 1 + the last node that listed this node as a receiver. Prevents duplicate edges. */
-    bool has_takers; /* True once `receivers` has been computed. */
+    bool has_receivers; /* True once `receivers` has been computed. */
 };
 
 struct graph {
@@ -25,12 +25,12 @@ struct graph {
     uint64_t steps; /* Work done so far, limited by LIMIT_FEEDBACK_STEPS_MAX. */
 };
 
-struct takers {
+struct receivers {
     uint32_t *items;
     uint32_t count;
 };
 
-static bool is_spent(const struct graph *graph)
+static bool is_over_budget(const struct graph *graph)
 {
     return graph->steps >= LIMIT_FEEDBACK_STEPS_MAX;
 }
@@ -112,7 +112,7 @@ static void add_types_before(struct type_walk *walk, const struct program_stream
         }
         is_built |= op->kind == OPERATOR_SELECT;
     }
-    for (uint32_t i = 0; i < stream->inputs_count - stream->tables_count && !is_spent(walk->graph); i++) {
+    for (uint32_t i = 0; i < stream->inputs_count - stream->tables_count && !is_over_budget(walk->graph); i++) {
         const struct program_input *input = &stream->inputs[i];
         walk->graph->steps++;
         if (input->kind != PROGRAM_INPUT_STREAM) {
@@ -190,19 +190,19 @@ static bool is_same_broker(const struct program_connector *a, const struct progr
         && text_equal(param_of(a, "port", TEXT("1883")), param_of(b, "port", TEXT("1883")));
 }
 
-static void add_taker(struct takers *takers, uint32_t node)
+static void add_receiver(struct receivers *receivers, uint32_t node)
 {
-    takers->items = mem_realloc_array(takers->items, takers->count + 1, sizeof *takers->items);
-    takers->items[takers->count++] = node;
+    receivers->items = mem_realloc_array(receivers->items, receivers->count + 1, sizeof *receivers->items);
+    receivers->items[receivers->count++] = node;
 }
 
-static void add_feeds(struct graph *graph, uint32_t program, const struct program_type *type, struct takers *takers)
+static void add_feeds(struct graph *graph, uint32_t program, const struct program_type *type, struct receivers *receivers)
 {
     graph->steps += type->feeds_count;
     for (uint32_t i = 0; i < type->feeds_count; i++) {
         const struct program_stream *stream = &graph->programs[program]->streams[type->feeds[i].stream];
-        bool is_taken = stream->inputs[type->feeds[i].input].kind == PROGRAM_INPUT_TYPE && !program_brings_rows(stream, type->feeds[i].input);
-        if (is_taken) add_taker(takers, graph->first[program] + type->feeds[i].stream);
+        bool is_accepted = stream->inputs[type->feeds[i].input].kind == PROGRAM_INPUT_TYPE && !program_is_table_input(stream, type->feeds[i].input);
+        if (is_accepted) add_receiver(receivers, graph->first[program] + type->feeds[i].stream);
     }
 }
 
@@ -215,50 +215,50 @@ struct publication {
 /* True if the broker can deliver the publication to `input`, whatever its type. */
 static bool receives(const struct program *program, const struct program_input *input, const struct publication *sent)
 {
-    return input->kind == PROGRAM_INPUT_FROM && topic_filters_meet(input->from.topic, sent->filter)
+    return input->kind == PROGRAM_INPUT_FROM && topic_filters_overlap(input->from.topic, sent->filter)
         && is_same_broker(&program->connectors[input->from.connector], sent->connector);
 }
 
 static bool has_default_typing(const struct program_from *from)
 {
-    return from->naming == PROGRAM_NAMED_AS_USUAL && !from->is_value;
+    return from->typing == PROGRAM_TYPING_DEFAULT && !from->is_value;
 }
 
 /* Adds the sources of `type` that accept the publication, and returns true if there are any. Sets *is_delivered if a
  * subscription matches, regardless of the type. */
 static bool add_sources(struct graph *graph, uint32_t program, const struct program_type *type, const struct publication *sent,
-                        struct takers *takers, bool *has_come)
+                        struct receivers *receivers, bool *is_delivered)
 {
     const struct program *p = graph->programs[program];
-    bool is_taken = false, is_type = sent->type.length == 0 || text_equal(sent->type, type->name);
+    bool is_accepted = false, is_type = sent->type.length == 0 || text_equal(sent->type, type->name);
     graph->steps += type->feeds_count;
     for (uint32_t i = 0; i < type->feeds_count; i++) {
         const struct program_input *input = &p->streams[type->feeds[i].stream].inputs[type->feeds[i].input];
         if (!receives(p, input, sent)) continue;
-        *has_come = true;
+        *is_delivered = true;
         if (!is_type && has_default_typing(&input->from)) continue;
-        is_taken = true;
-        add_taker(takers, graph->first[program] + type->feeds[i].stream);
+        is_accepted = true;
+        add_receiver(receivers, graph->first[program] + type->feeds[i].stream);
     }
-    return is_taken;
+    return is_accepted;
 }
 
-static void add_receivers(struct graph *graph, const struct publication *sent, struct takers *takers)
+static void add_receivers(struct graph *graph, const struct publication *sent, struct receivers *receivers)
 {
-    for (uint32_t i = 0; i < graph->programs_count && !is_spent(graph); i++) {
+    for (uint32_t i = 0; i < graph->programs_count && !is_over_budget(graph); i++) {
         const struct program *p = graph->programs[i];
-        bool has_come = false;
+        bool is_delivered = false;
         for (uint32_t t = 0; t < p->types_count; t++)
-            if (add_sources(graph, i, &p->types[t], sent, takers, &has_come) && sent->type.length == 0) add_feeds(graph, i, &p->types[t], takers);
-        for (uint32_t t = 0; has_come && sent->type.length > 0 && t < p->types_count; t++)
-            if (text_equal(p->types[t].name, sent->type)) add_feeds(graph, i, &p->types[t], takers);
+            if (add_sources(graph, i, &p->types[t], sent, receivers, &is_delivered) && sent->type.length == 0) add_feeds(graph, i, &p->types[t], receivers);
+        for (uint32_t t = 0; is_delivered && sent->type.length > 0 && t < p->types_count; t++)
+            if (text_equal(p->types[t].name, sent->type)) add_feeds(graph, i, &p->types[t], receivers);
     }
 }
 
-static struct takers takers_of_sink(struct graph *graph, const struct node *node, uint32_t at)
+static struct receivers receivers_of_sink(struct graph *graph, const struct node *node, uint32_t at)
 {
     const struct program_sink *sink = &node->stream->operators[at].sink;
-    struct takers takers = { 0 };
+    struct receivers receivers = { 0 };
     OWNED(text_builder) filter = { 0 };
     const struct program *program = graph->programs[node->program];
     append_filter(&filter, sink);
@@ -266,37 +266,37 @@ static struct takers takers_of_sink(struct graph *graph, const struct node *node
     for (uint32_t i = 0; sink->pieces_count > 0 && i < types.count; i++) {
         struct publication sent = { .connector = &program->connectors[sink->connector], .filter = text_builder_view(&filter),
                                     .type = types.items[i] };
-        add_receivers(graph, &sent, &takers);
+        add_receivers(graph, &sent, &receivers);
     }
     free(types.items);
-    return takers;
+    return receivers;
 }
 
-static void list_once(struct graph *graph, uint32_t taker, uint32_t of, struct takers *all)
+static void add_unique_receiver(struct graph *graph, uint32_t receiver, uint32_t of, struct receivers *all)
 {
-    if (graph->nodes[taker].listed == of + 1) return;
-    graph->nodes[taker].listed = of + 1;
-    add_taker(all, taker);
+    if (graph->nodes[receiver].listed == of + 1) return;
+    graph->nodes[receiver].listed = of + 1;
+    add_receiver(all, receiver);
 }
 
-static void find_takers(struct graph *graph, uint32_t at)
+static void find_receivers(struct graph *graph, uint32_t at)
 {
     struct node *node = &graph->nodes[at];
-    struct takers all = { 0 };
+    struct receivers all = { 0 };
     for (uint32_t i = 0; i < node->stream->consumers_count; i++) {
         const struct program_feed *feed = &node->stream->consumers[i];
-        bool brings_rows = program_brings_rows(&graph->programs[node->program]->streams[feed->stream], feed->input);
-        if (!brings_rows) list_once(graph, graph->first[node->program] + feed->stream, at, &all);
+        bool brings_rows = program_is_table_input(&graph->programs[node->program]->streams[feed->stream], feed->input);
+        if (!brings_rows) add_unique_receiver(graph, graph->first[node->program] + feed->stream, at, &all);
     }
     for (uint32_t i = 0; i < node->stream->operators_count; i++) {
         if (node->stream->operators[i].kind != OPERATOR_TO) continue;
-        struct takers takers = takers_of_sink(graph, node, i);
-        for (uint32_t k = 0; k < takers.count; k++) list_once(graph, takers.items[k], at, &all);
-        free(takers.items);
+        struct receivers receivers = receivers_of_sink(graph, node, i);
+        for (uint32_t k = 0; k < receivers.count; k++) add_unique_receiver(graph, receivers.items[k], at, &all);
+        free(receivers.items);
     }
-    node->takers = all.items;
-    node->takers_count = all.count;
-    node->has_takers = true;
+    node->receivers = all.items;
+    node->receivers_count = all.count;
+    node->has_receivers = true;
 }
 
 /* ---- Cycle detection ---- */
@@ -308,34 +308,34 @@ static bool leads_to(struct graph *graph, uint32_t from, uint32_t goal, uint32_t
     uint32_t open_count = 0;
     if (graph->nodes[from].seen != goal + 1) open[open_count++] = from;
     graph->nodes[from].seen = goal + 1;
-    while (open_count > 0 && !is_spent(graph)) {
+    while (open_count > 0 && !is_over_budget(graph)) {
         uint32_t at = open[--open_count];
         struct node *node = &graph->nodes[at];
         if (at == goal) return true;
-        if (!node->has_takers) find_takers(graph, at);
-        graph->steps += node->takers_count;
-        for (uint32_t i = 0; i < node->takers_count; i++) {
-            if (graph->nodes[node->takers[i]].seen == goal + 1) continue;
-            graph->nodes[node->takers[i]].seen = goal + 1;
-            open[open_count++] = node->takers[i];
+        if (!node->has_receivers) find_receivers(graph, at);
+        graph->steps += node->receivers_count;
+        for (uint32_t i = 0; i < node->receivers_count; i++) {
+            if (graph->nodes[node->receivers[i]].seen == goal + 1) continue;
+            graph->nodes[node->receivers[i]].seen = goal + 1;
+            open[open_count++] = node->receivers[i];
         }
     }
     return false;
 }
 
-static bool comes_back(struct graph *graph, uint32_t at, uint32_t *open, struct feedback *out)
+static bool find_cycle(struct graph *graph, uint32_t at, uint32_t *open, struct feedback *out)
 {
     const struct node *node = &graph->nodes[at];
     bool is_found = false;
     for (uint32_t i = 0; i < node->stream->operators_count && !is_found; i++) {
         if (node->stream->operators[i].kind != OPERATOR_TO) continue;
-        struct takers takers = takers_of_sink(graph, node, i);
-        for (uint32_t k = 0; k < takers.count && !is_found; k++) {
-            is_found = leads_to(graph, takers.items[k], at, open);
+        struct receivers receivers = receivers_of_sink(graph, node, i);
+        for (uint32_t k = 0; k < receivers.count && !is_found; k++) {
+            is_found = leads_to(graph, receivers.items[k], at, open);
             *out = (struct feedback){ .program = node->program, .stream = node->stream, .sink = &node->stream->operators[i].sink,
-                                      .taker = graph->nodes[takers.items[k]].stream, .taker_program = graph->nodes[takers.items[k]].program };
+                                      .receiver = graph->nodes[receivers.items[k]].stream, .receiver_program = graph->nodes[receivers.items[k]].program };
         }
-        free(takers.items);
+        free(receivers.items);
     }
     return is_found;
 }
@@ -356,7 +356,7 @@ static struct graph graph_of(const struct program *const *programs, uint32_t cou
 
 static void graph_free(struct graph *graph)
 {
-    for (uint32_t i = 0; i < graph->nodes_count; i++) free(graph->nodes[i].takers);
+    for (uint32_t i = 0; i < graph->nodes_count; i++) free(graph->nodes[i].receivers);
     free(graph->nodes);
     free(graph->first);
 }
@@ -366,7 +366,7 @@ uint32_t feedback_find(const struct program *const *programs, uint32_t own_count
     struct graph graph = graph_of(programs, programs_count);
     uint32_t *open = mem_zalloc_array(graph.nodes_count + 1, sizeof *open), found = 0;
     uint32_t end = own_count < programs_count ? graph.first[own_count] : graph.nodes_count;
-    for (uint32_t i = 0; i < end && found < max && !is_spent(&graph); i++) found += comes_back(&graph, i, open, &out[found]);
+    for (uint32_t i = 0; i < end && found < max && !is_over_budget(&graph); i++) found += find_cycle(&graph, i, open, &out[found]);
     graph_free(&graph);
     free(open);
     return found;
@@ -402,7 +402,7 @@ static void add_outputs(struct mismatch_search *search, uint32_t index, uint32_t
     OWNED(text_builder) filter = { 0 };
     append_filter(&filter, sink);
     sent.filter = arena_text(&search->arena, text_builder_view(&filter));
-    for (uint32_t i = 0; i < types.count && !is_spent(&search->graph); i++) {
+    for (uint32_t i = 0; i < types.count && !is_over_budget(&search->graph); i++) {
         sent.type = types.items[i];
         if (sent.type.length == 0) continue;
         struct output *output = arena_alloc(&search->arena, sizeof *output);
@@ -432,7 +432,7 @@ static const struct output *find_ignored(struct mismatch_search *search, const s
 {
     struct graph *graph = &search->graph;
     const struct program *program = graph->programs[reader->program];
-    for (const struct output *o = search->outputs; o != NULL && !is_spent(graph); o = o->next, graph->steps++) {
+    for (const struct output *o = search->outputs; o != NULL && !is_over_budget(graph); o = o->next, graph->steps++) {
         uint32_t producer = graph->nodes[o->node].program;
         if (reader->program >= search->own_count && producer >= search->own_count) break;
         if (producer == reader->program && graph->programs_count > 1) continue;
@@ -443,18 +443,18 @@ static const struct output *find_ignored(struct mismatch_search *search, const s
 
 /* True if the source depends on typed routing: its type has a known producer, or the type prevents a feedback loop.
  * Also true if the step limit leaves the question open. */
-static bool needs_its_type(struct mismatch_search *search, uint32_t reader)
+static bool depends_on_type_routing(struct mismatch_search *search, uint32_t reader)
 {
     struct graph *graph = &search->graph;
     const struct program *program = graph->programs[graph->nodes[reader].program];
     const struct program_input *input = graph->nodes[reader].stream->inputs;
     for (uint32_t i = 0; i < graph->nodes_count; i++, graph->steps++) graph->nodes[i].seen = 0;
-    for (const struct output *o = search->outputs; o != NULL && !is_spent(graph); o = o->next, graph->steps++) {
+    for (const struct output *o = search->outputs; o != NULL && !is_over_budget(graph); o = o->next, graph->steps++) {
         if (!receives(program, input, &o->sent)) continue;
         if (text_equal(o->sent.type, program->types[input->type].name)) return true;
         if (leads_to(graph, reader, o->node, search->open)) return true;
     }
-    return is_spent(graph);
+    return is_over_budget(graph);
 }
 
 static bool find_mismatch(struct mismatch_search *search, uint32_t index, struct feedback_mismatch *out)
@@ -463,11 +463,11 @@ static bool find_mismatch(struct mismatch_search *search, uint32_t index, struct
     const struct program_input *input = reader->stream->inputs;
     if (input->kind != PROGRAM_INPUT_FROM || !has_default_typing(&input->from)) return false;
     const struct output *ignored = find_ignored(search, reader);
-    if (ignored == NULL || needs_its_type(search, index)) return false;
+    if (ignored == NULL || depends_on_type_routing(search, index)) return false;
     const struct node *producer = &search->graph.nodes[ignored->node];
     *out = (struct feedback_mismatch){
         .link = { .program = producer->program, .stream = producer->stream, .sink = ignored->sink,
-                  .taker = reader->stream, .taker_program = reader->program },
+                  .receiver = reader->stream, .receiver_program = reader->program },
         .published = ignored->sent.type,
         .expected = search->graph.programs[reader->program]->types[input->type].name,
     };
@@ -484,7 +484,7 @@ uint32_t feedback_find_mismatches(const struct program *const *programs, uint32_
     search.open = arena_alloc(&search.arena, (graph->nodes_count + 1) * sizeof *search.open);
     for (uint32_t i = 0; i < graph->nodes_count; i++) {
         const struct program_stream *stream = graph->nodes[i].stream;
-        for (uint32_t at = 0; at < stream->operators_count && !is_spent(graph); at++)
+        for (uint32_t at = 0; at < stream->operators_count && !is_over_budget(graph); at++)
             if (stream->operators[at].kind == OPERATOR_TO && stream->operators[at].sink.pieces_count > 0)
                 add_outputs(&search, i, at);
     }
@@ -497,7 +497,7 @@ uint32_t feedback_find_mismatches(const struct program *const *programs, uint32_
 void feedback_describe_mismatch(const struct feedback_mismatch *found, const char *reader_place,
                                 const char *producer_place, struct text_builder *message, struct text_builder *hint)
 {
-    struct text reader = found->link.taker->name;
+    struct text reader = found->link.receiver->name;
     text_append_format(message, "`%.*s`%s ignores the output of `%.*s`%s: its event_type is `%.*s`, not `%.*s`",
                        TEXT_ARGS(reader), reader_place, TEXT_ARGS(found->link.stream->name), producer_place,
                        TEXT_ARGS(found->published), TEXT_ARGS(found->expected));

@@ -13,8 +13,8 @@ struct feedback {
     uint32_t program; /* Index of the publishing program. */
     const struct program_stream *stream; /* The publishing stream. */
     const struct program_sink *sink; /* The sink through which `stream` publishes. */
-    const struct program_stream *taker; /* The first stream that receives the published message. */
-    uint32_t taker_program; /* Index of the program that contains `receiver`. */
+    const struct program_stream *receiver; /* The first stream that receives the published message. */
+    uint32_t receiver_program; /* Index of the program that contains `receiver`. */
 };
 
 /* Finds streams of the first `own_count` programs that can receive their own output. Writes at most `max` results to

@@ -6,7 +6,7 @@
 
 /* Work budget per token of the program. Once the budget is used up, the remaining streams are treated as depending on
  * all declarations. */
-#define WORK_PART 16u
+#define WORK_PER_TOKEN 16u
 
 struct declared {
     const struct statement *statement;
@@ -24,7 +24,7 @@ struct walk {
 
 static uint64_t hash_token(uint64_t hash, const struct token *token, bool with_layout)
 {
-    uint32_t head[] = { (uint32_t)token->kind, (uint32_t)token->text.length, with_layout && token->is_first, with_layout ? token->indent : 0 };
+    uint32_t head[] = { (uint32_t)token->kind, (uint32_t)token->text.length, with_layout && token->starts_line, with_layout ? token->indent : 0 };
     return bytes_hash(bytes_hash(hash, head, sizeof head), token->text.data, token->text.length);
 }
 static uint64_t hash_declaration(const struct statement *statement)
@@ -35,7 +35,7 @@ static uint64_t hash_declaration(const struct statement *statement)
 }
 
 /* ---- streams ---- */
-static bool only_looks(const struct token *token)
+static bool is_output_operator(const struct token *token)
 {
     return token->kind == TOKEN_NAME && (text_is(token->text, "to") || text_is(token->text, "print") || text_is(token->text, "log"));
 }
@@ -55,7 +55,7 @@ static uint64_t hash_stream(const struct statement *statement)
     uint64_t hash = BYTES_HASH_SEED;
     for (uint32_t i = 0; i < statement->count;) {
         const struct token *token = &statement->tokens[i];
-        bool is_skipped = i > 0 && i + 1 < statement->count && only_looks(token) && token[-1].kind == TOKEN_DOT && token[1].kind == TOKEN_PAREN_OPEN;
+        bool is_skipped = i > 0 && i + 1 < statement->count && is_output_operator(token) && token[-1].kind == TOKEN_DOT && token[1].kind == TOKEN_PAREN_OPEN;
         hash = hash_token(hash, token, false);
         i = is_skipped ? skip_arguments(statement, i + 1) : i + 1;
     }
@@ -105,7 +105,7 @@ void fingerprint_streams(struct front *front, const struct statement_list *state
     struct walk walk = { .front = front };
     uint64_t all = 0;
     for (uint32_t i = 0; i < statements->count; i++) {
-        walk.work_left += (uint64_t)statements->items[i].count * WORK_PART;
+        walk.work_left += (uint64_t)statements->items[i].count * WORK_PER_TOKEN;
         if (statements->items[i].stream != NULL) continue;
         add_declaration(&walk, &statements->items[i]);
         all += hash_declaration(&statements->items[i]);

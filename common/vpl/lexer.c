@@ -41,13 +41,13 @@ static bool is_name_char(char c)
 
 /* Updates the position from the source map entries that the lexer has reached. Any text consumed past an entry is ASCII
  * without line breaks, so bytes equal columns. */
-static void cross_seams(struct lexer *lexer)
+static void apply_source_map(struct lexer *lexer)
 {
     const struct front *front = lexer->front;
     uint32_t at = (uint32_t)(lexer->at - front->source.data);
-    for (; lexer->seam < front->seams.count && front->seams.items[lexer->seam].from <= at; lexer->seam++) {
-        lexer->position = front->seams.items[lexer->seam].at;
-        lexer->position.column += at - front->seams.items[lexer->seam].from;
+    for (; lexer->next_mapping < front->source_map.count && front->source_map.items[lexer->next_mapping].from <= at; lexer->next_mapping++) {
+        lexer->position = front->source_map.items[lexer->next_mapping].at;
+        lexer->position.column += at - front->source_map.items[lexer->next_mapping].from;
     }
 }
 
@@ -56,8 +56,8 @@ struct lexer lexer_at(struct front *front, uint32_t from, struct position positi
     struct lexer lexer = { .front = front, .at = front->source.data + from, .end = front->source.data + front->source.length,
                            .position = position, .is_line_start = true };
     lexer.line = lexer.at;
-    while (lexer.seam < front->seams.count && front->seams.items[lexer.seam].from < from) lexer.seam++;
-    cross_seams(&lexer);
+    while (lexer.next_mapping < front->source_map.count && front->source_map.items[lexer.next_mapping].from < from) lexer.next_mapping++;
+    apply_source_map(&lexer);
     return lexer;
 }
 
@@ -65,7 +65,7 @@ void lexer_skip(struct lexer *lexer, size_t length)
 {
     lexer->at += length;
     lexer->position.column += (uint32_t)length;
-    if (lexer->seam < lexer->front->seams.count) cross_seams(lexer);
+    if (lexer->next_mapping < lexer->front->source_map.count) apply_source_map(lexer);
 }
 
 void lexer_advance(struct lexer *lexer)
@@ -81,7 +81,7 @@ void lexer_advance(struct lexer *lexer)
         lexer->at += length == 0 ? 1 : length;
         lexer->position.column++;
     }
-    if (lexer->seam < lexer->front->seams.count) cross_seams(lexer);
+    if (lexer->next_mapping < lexer->front->source_map.count) apply_source_map(lexer);
 }
 
 /* Validates the encoding of the whole source, including comments and strings. Reports one error per run of invalid
@@ -123,7 +123,7 @@ static void skip_block_comment(struct lexer *lexer)
     lexer->is_line_start |= was_line_start;
 }
 
-static void skip_blanks(struct lexer *lexer)
+static void skip_whitespace(struct lexer *lexer)
 {
     while (lexer->at < lexer->end) {
         char c = *lexer->at;
@@ -163,7 +163,7 @@ static const char *skip_digits(const char *at, const char *end)
     return at;
 }
 
-static void malformed(struct lexer *lexer, const struct token *token, const char *what, const char *hint)
+static void report_invalid_literal(struct lexer *lexer, const struct token *token, const char *what, const char *hint)
 {
     report(lexer->front, E016, token->at, hint, "invalid %s `%.*s`", what,
            token->text.length > 40 ? 40 : (int)token->text.length, token->text.data);
@@ -180,7 +180,7 @@ static void set_float(struct lexer *lexer, struct token *token)
     char copy[NUMBER_BYTES_MAX + 1];
     token->kind = TOKEN_FLOAT;
     if (token->text.length > NUMBER_BYTES_MAX) {
-        malformed(lexer, token, "number", "a number can have at most 400 characters");
+        report_invalid_literal(lexer, token, "number", "a number can have at most 400 characters");
         return;
     }
     memcpy(copy, token->text.data, token->text.length);
@@ -188,14 +188,14 @@ static void set_float(struct lexer *lexer, struct token *token)
     token->number = strtod(copy, NULL);
     if (isfinite(token->number)) return;
     token->number = 0;
-    malformed(lexer, token, "number", "the largest float is 1.7976931348623157e308");
+    report_invalid_literal(lexer, token, "number", "the largest float is 1.7976931348623157e308");
 }
 
 static void set_int(struct lexer *lexer, struct token *token)
 {
     token->kind = TOKEN_INT;
     if (!read_u64(token->text, UINT64_C(1) << 63, &token->integer))
-        malformed(lexer, token, "number", "the largest integer is 9223372036854775807");
+        report_invalid_literal(lexer, token, "number", "the largest integer is 9223372036854775807");
 }
 
 /* Returns false if `unit` is not a duration unit. */
@@ -207,7 +207,7 @@ static bool set_duration(struct lexer *lexer, struct token *token, struct text d
         token->kind = TOKEN_DURATION;
         uint64_t max = units[i].ms > 0 ? (uint64_t)(INT64_MAX / units[i].ms) : (uint64_t)INT64_MAX;
         if (!read_u64(digits, max, &count)) {
-            malformed(lexer, token, "duration", "the longest duration is 9223372036854775807 ms");
+            report_invalid_literal(lexer, token, "duration", "the longest duration is 9223372036854775807 ms");
             return true;
         }
         uint64_t per_ms = units[i].ns > 0 ? (uint64_t)(1000000 / units[i].ns) : 1;
@@ -243,7 +243,7 @@ static void lex_number(struct lexer *lexer, struct token *token)
     struct text unit = text_slice(number_end, (size_t)(at - number_end));
     if (!is_float && unit.length > 0 && set_duration(lexer, token, text_slice(start, (size_t)(digits_end - start)), unit)) return;
     token->kind = is_float ? TOKEN_FLOAT : TOKEN_INT;
-    if (unit.length > 0) malformed(lexer, token, "number", "add a space or an operator after the number, or write a duration as an integer with the unit ns, us, ms, s, m, h or d");
+    if (unit.length > 0) report_invalid_literal(lexer, token, "number", "add a space or an operator after the number, or write a duration as an integer with the unit ns, us, ms, s, m, h or d");
     else if (is_float) set_float(lexer, token);
     else set_int(lexer, token);
 }
@@ -253,13 +253,13 @@ static void lex_number(struct lexer *lexer, struct token *token)
 static void lex_timestamp(struct lexer *lexer, struct token *token)
 {
     struct text rest = text_slice(lexer->at + 1, (size_t)(lexer->end - lexer->at) - 1);
-    bool is_bad = clock_take_time(&rest, &token->ms) != 0;
+    bool is_bad = clock_consume_time_literal(&rest, &token->ms) != 0;
     const char *at = rest.data;
     token->kind = TOKEN_TIMESTAMP;
     while (at < lexer->end && (is_name_char(*at) || (is_bad && (*at == ':' || *at == '-')))) at++;
     token->text = text_slice(lexer->at, (size_t)(at - lexer->at));
     lexer_skip(lexer, token->text.length);
-    if (is_bad || at != rest.data) malformed(lexer, token, "timestamp", "write a timestamp like `@2026-03-01T10:00:00Z`, with a year from 1 to 9999");
+    if (is_bad || at != rest.data) report_invalid_literal(lexer, token, "timestamp", "write a timestamp like `@2026-03-01T10:00:00Z`, with a year from 1 to 9999");
 }
 
 /* ---- String literals ---- */
@@ -282,7 +282,7 @@ static uint32_t read_hex(struct lexer *lexer, uint32_t digits_max, uint32_t *val
     return count;
 }
 
-static bool take(struct lexer *lexer, char c)
+static bool accept_char(struct lexer *lexer, char c)
 {
     if (lexer->at == lexer->end || *lexer->at != c) return false;
     lexer_advance(lexer);
@@ -292,8 +292,8 @@ static bool take(struct lexer *lexer, char c)
 /* Reads the rest of a Unicode escape after "\u". Returns false if it is malformed. */
 static bool read_unicode(struct lexer *lexer, uint32_t *value)
 {
-    if (take(lexer, '{'))
-        return read_hex(lexer, 6, value) > 0 && take(lexer, '}') && *value <= 0x10ffff && (*value < 0xd800 || *value > 0xdfff);
+    if (accept_char(lexer, '{'))
+        return read_hex(lexer, 6, value) > 0 && accept_char(lexer, '}') && *value <= 0x10ffff && (*value < 0xd800 || *value > 0xdfff);
     if (read_hex(lexer, 4, value) != 4 || (*value >= 0xdc00 && *value <= 0xdfff)) return false;
     if (*value < 0xd800 || *value > 0xdbff) return true;
     uint32_t low = 0;
@@ -383,7 +383,7 @@ static bool lex_punctuation(struct lexer *lexer, struct token *token)
 }
 
 /* Returns a hint for a character that is common in other languages or in text pasted from a word processor, or NULL. */
-static const char *strange_hint(const struct lexer *lexer)
+static const char *invalid_char_hint(const struct lexer *lexer)
 {
     static const struct { const char *sign, *hint; } hints[] = {
         { "!", "write `not x`" }, { ";", "statements do not end with a semicolon" }, { "≥", "write `>=`" }, { "≤", "write `<=`" }, { "≠", "write `!=`" },
@@ -401,7 +401,7 @@ static bool lex_single_quoted(struct lexer *lexer, struct token *token)
     const char *close = lexer->at + 1;
     while (close < lexer->end && *close != '\'' && *close != '\n') close++;
     if (close >= lexer->end || *close != '\'') return false;
-    report(lexer->front, E014, lexer->position, strange_hint(lexer), "character `'` is not allowed");
+    report(lexer->front, E014, lexer->position, invalid_char_hint(lexer), "character `'` is not allowed");
     token->kind = TOKEN_STRING;
     token->text = text_slice(lexer->at + 1, (size_t)(close - lexer->at - 1));
     while (lexer->at <= close) lexer_advance(lexer);
@@ -410,33 +410,33 @@ static bool lex_single_quoted(struct lexer *lexer, struct token *token)
 
 /* Detects a non-ASCII letter. The UTF-8 lead bytes 0xc2 and 0xe2 are excluded because they start symbols and
  * typographic quotes. */
-static bool is_foreign_letter(const struct lexer *lexer)
+static bool is_non_ascii_letter(const struct lexer *lexer)
 {
     unsigned char first = (unsigned char)*lexer->at;
     return first > 0xc2 && first != 0xe2 && utf8_length(lexer->at, lexer->end) > 1;
 }
 
 /* Skips a word that starts with a non-ASCII letter and reports one error for it. */
-static bool lex_strange_word(struct lexer *lexer)
+static bool skip_non_ascii_word(struct lexer *lexer)
 {
     struct position at = lexer->position;
     const char *begin = lexer->at;
-    if (!is_foreign_letter(lexer)) return false;
-    while (lexer->at < lexer->end && (is_name_char(*lexer->at) || is_foreign_letter(lexer))) lexer_advance(lexer);
+    if (!is_non_ascii_letter(lexer)) return false;
+    while (lexer->at < lexer->end && (is_name_char(*lexer->at) || is_non_ascii_letter(lexer))) lexer_advance(lexer);
     report(lexer->front, E014, at, "names may contain only ASCII letters, digits and `_`; use `Type[\"...\"]` to read a field with any other name", "`%.*s` is not allowed in a name",
            (int)(lexer->at - begin), begin);
     return true;
 }
 
 /* Skips a run of characters that cannot start a token and reports one error for it. */
-static void skip_strange(struct lexer *lexer)
+static void skip_invalid_chars(struct lexer *lexer)
 {
-    if (lex_strange_word(lexer)) return;
+    if (skip_non_ascii_word(lexer)) return;
     struct position at = lexer->position;
     uint32_t length = utf8_length(lexer->at, lexer->end);
     char first = *lexer->at;
     if (length > 0 && (unsigned char)first >= ' ' && first != 0x7f)
-        report(lexer->front, E014, at, strange_hint(lexer), "character `%.*s` is not allowed", (int)length, lexer->at);
+        report(lexer->front, E014, at, invalid_char_hint(lexer), "character `%.*s` is not allowed", (int)length, lexer->at);
     else if (length > 0)
         report(lexer->front, E014, at, NULL, "byte 0x%02x is not allowed", (unsigned char)first);
     do lexer_advance(lexer);
@@ -455,7 +455,7 @@ static bool lex_token(struct lexer *lexer, struct token *token)
     } else if (c == '@') {
         lex_timestamp(lexer, token);
     } else if (!lex_punctuation(lexer, token) && !(c == '\'' && lex_single_quoted(lexer, token))) {
-        skip_strange(lexer);
+        skip_invalid_chars(lexer);
         return false;
     }
     return true;
@@ -471,14 +471,14 @@ struct tokens lexer_run(struct front *front)
 {
     check_utf8(front);
     struct lexer lexer = lexer_at(front, 0, (struct position){ .line = 1, .column = 1 });
-    for (skip_blanks(&lexer); lexer.at < lexer.end; skip_blanks(&lexer)) {
-        struct token token = { .is_first = lexer.is_line_start, .indent = lexer.indent, .at = lexer.position,
+    for (skip_whitespace(&lexer); lexer.at < lexer.end; skip_whitespace(&lexer)) {
+        struct token token = { .starts_line = lexer.is_line_start, .indent = lexer.indent, .at = lexer.position,
                                .from = (uint32_t)(lexer.at - front->source.data) };
         bool is_token = lex_token(&lexer, &token);
         token.to = (uint32_t)(lexer.at - front->source.data);
         if (is_token) push(&lexer, token);
     }
-    push(&lexer, (struct token){ .kind = TOKEN_END, .is_first = true, .at = lexer.position });
+    push(&lexer, (struct token){ .kind = TOKEN_END, .starts_line = true, .at = lexer.position });
     return lexer.out;
 }
 
@@ -486,10 +486,10 @@ size_t lexer_run_placeholder(struct front *front, struct text text, struct posit
 {
     /* The text is not part of front->source, so the source map does not apply. */
     struct lexer lexer = { .front = front, .at = text.data, .end = text.data + text.length, .line = text.data,
-                           .position = at, .seam = front->seams.count };
+                           .position = at, .next_mapping = front->source_map.count };
     for (uint32_t depth = 1; depth > 0;) {
         struct token token = { .at = at };
-        skip_blanks(&lexer);
+        skip_whitespace(&lexer);
         if (lexer.at == lexer.end) return 0;
         lexer.position = at;
         if (!lex_token(&lexer, &token)) continue;

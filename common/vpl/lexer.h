@@ -20,7 +20,7 @@ enum token_kind {
 
 struct token {
     enum token_kind kind;
-    bool is_first; /* True for the first token on a line. */
+    bool starts_line; /* True for the first token on a line. */
     uint32_t indent; /* Number of leading spaces and tabs on the token's line. */
     struct position at;
     struct text text; /* The source text of the token, or the decoded value of a string literal. */
@@ -43,7 +43,7 @@ struct lexer {
     const char *end;
     const char *line; /* Start of the current line. */
     struct position position;
-    uint32_t seam; /* Index of the next entry in front->source_map. */
+    uint32_t next_mapping; /* Index of the next entry in front->source_map. */
     uint32_t indent;
     bool is_line_start; /* True until the first token on the current line. */
     struct tokens out;

@@ -39,9 +39,9 @@ static bool parse_lines(struct parser *p, struct block *out, uint32_t indent)
     p->indent_min = indent;
     for (;;) {
         const struct token *token = parser_peek_at(p, 0);
-        if (token->kind == TOKEN_END || (token->is_first && token->indent < indent)) return true;
+        if (token->kind == TOKEN_END || (token->starts_line && token->indent < indent)) return true;
         p->statement = p->at;
-        if (!token->is_first) return parser_fail(p, "the end of the line", NULL);
+        if (!token->starts_line) return parser_fail(p, "the end of the line", NULL);
         if (token->indent > indent)
             return parser_fail(p, front_format(p->front, "a statement in column %u", indent + 1),
                                "all statements in a block must have the same indentation");
@@ -53,13 +53,13 @@ static bool parse_block(struct parser *p, struct block *out, const struct token 
 {
     const struct token *first = parser_peek_at(p, 0);
     bool is_inside = first->indent > header->indent && first->indent >= p->indent_min;
-    if (first->kind == TOKEN_END || (first->is_first && !is_inside)) {
+    if (first->kind == TOKEN_END || (first->starts_line && !is_inside)) {
         report(p->front, E015, header->at, "add at least one statement after `:`", "`%.*s` block is empty", TEXT_ARGS(header->text));
         return false;
     }
     if (!parser_enter(p)) return false;
     struct layout saved = layout_save(p);
-    bool is_parsed = first->is_first ? parse_lines(p, out, first->indent) : parse_block_stmt(p, out, header->indent);
+    bool is_parsed = first->starts_line ? parse_lines(p, out, first->indent) : parse_block_stmt(p, out, header->indent);
     layout_restore(p, saved);
     parser_leave(p);
     return is_parsed;
@@ -76,16 +76,16 @@ static struct stmt *new_stmt(struct parser *p, enum stmt_kind kind, const struct
 static bool parse_let(struct parser *p, struct stmt *stmt, const struct token *first)
 {
     stmt->is_var = text_is(first->text, "var");
-    parser_take(p);
+    parser_consume(p);
     if (!parser_expect_name(p, &stmt->name, "a name")) return false;
-    if (parser_accept(p, TOKEN_COLON) && (stmt->type = parse_texpr(p)) == NULL) return false;
+    if (parser_accept(p, TOKEN_COLON) && (stmt->type = parse_type_expr(p)) == NULL) return false;
     return parser_expect(p, TOKEN_IS, NULL) && (stmt->expr = parse_expr(p)) != NULL;
 }
 
 static bool parse_assign(struct parser *p, struct stmt *stmt)
 {
     if (!parser_expect_name(p, &stmt->name, "a name")) return false;
-    parser_take(p);
+    parser_consume(p);
     return (stmt->expr = parse_expr(p)) != NULL;
 }
 
@@ -101,8 +101,8 @@ static bool parse_branch(struct parser *p, struct stmt *stmt, struct expr *condi
 static const struct token *accept_branch(struct parser *p, const char *word, const struct token *first)
 {
     const struct token *token = parser_peek(p);
-    if (!parser_is_word(p, word) || (token->is_first && token->indent < first->indent)) return NULL;
-    return parser_take(p);
+    if (!parser_is_word(p, word) || (token->starts_line && token->indent < first->indent)) return NULL;
+    return parser_consume(p);
 }
 
 static bool parse_if_branches(struct parser *p, struct stmt *stmt, struct expr *condition, const struct token *first)
@@ -129,14 +129,14 @@ static bool parse_if_stmt(struct parser *p, struct stmt *stmt, const struct toke
         stmt->kind = STMT_EXPR;
         return (stmt->expr = parse_expr(p)) != NULL;
     }
-    parser_take(p);
+    parser_consume(p);
     struct expr *condition = parse_expr(p);
     return condition != NULL && parse_if_branches(p, stmt, condition, first);
 }
 
 static bool parse_loop(struct parser *p, struct stmt *stmt, const struct token *first)
 {
-    parser_take(p);
+    parser_consume(p);
     if (stmt->kind == STMT_FOR && (!parser_expect_name(p, &stmt->name, "a name") || !parser_accept_word(p, "in")))
         return stmt->name.text.length > 0 && parser_fail(p, "`in`", "write `for x in list:`");
     stmt->expr = parse_expr(p);
@@ -150,7 +150,7 @@ static bool parse_loop(struct parser *p, struct stmt *stmt, const struct token *
 static bool parse_return(struct parser *p, struct stmt *stmt)
 {
     if (p->function == NULL) return parser_fail(p, "a declaration", "`return` is only allowed inside a function");
-    parser_take(p);
+    parser_consume(p);
     bool was_bound = p->is_line_bound;
     p->is_line_bound = true;
     bool is_parsed = parser_is(p, TOKEN_END) || (stmt->expr = parse_expr(p)) != NULL;
@@ -162,13 +162,13 @@ static bool parse_jump(struct parser *p)
 {
     if (p->function == NULL) return parser_fail(p, "a declaration", "`break` and `continue` are only allowed in a loop inside a function");
     if (p->loops == 0) return parser_fail(p, "a statement", "`break` and `continue` are only allowed inside a loop");
-    parser_take(p);
+    parser_consume(p);
     return true;
 }
 
 static bool parse_emit(struct parser *p, struct stmt *stmt)
 {
-    parser_take(p);
+    parser_consume(p);
     if (p->function != NULL) p->function->has_emit = true;
     return parser_expect_name(p, &stmt->name, "an event type") && parse_args(p, &stmt->items, true);
 }
@@ -192,11 +192,11 @@ static bool parse_keyword(struct parser *p, struct stmt *stmt, const struct toke
 
 /* True if the keyword is followed by a variable name. A name on the same line always counts. A name on the next line
  * counts only if `follower` or `word` comes after it, as in `let x =` and `for x in`. */
-static bool has_name(const struct parser *p, enum token_kind behind, const char *word)
+static bool has_name(const struct parser *p, enum token_kind follower, const char *word)
 {
     const struct token *next = parser_peek_at(p, 1), *third = parser_peek_at(p, 2);
     if (next->kind != TOKEN_NAME) return false;
-    return !next->is_first || third->kind == behind || (word != NULL && third->kind == TOKEN_NAME && text_is(third->text, word));
+    return !next->starts_line || third->kind == follower || (word != NULL && third->kind == TOKEN_NAME && text_is(third->text, word));
 }
 
 /* Classifies the next statement. Keywords are contextual, because words such as `emit` and `while` can also be field
@@ -243,8 +243,8 @@ static bool close_angle(struct parser *p)
 
 static bool parse_stream_type(struct parser *p)
 {
-    parser_take(p);
-    return parse_texpr(p) != NULL && close_angle(p);
+    parser_consume(p);
+    return parse_type_expr(p) != NULL && close_angle(p);
 }
 
 static bool parse_bracketed(struct parser *p, enum token_kind open, enum token_kind close, enum token_kind separator, uint32_t min,
@@ -253,39 +253,39 @@ static bool parse_bracketed(struct parser *p, enum token_kind open, enum token_k
     struct bracket bracket;
     if (!parser_open(p, open, &bracket)) return false;
     for (uint32_t i = 0; i < max; i++) {
-        if (parse_texpr(p) == NULL) return false;
+        if (parse_type_expr(p) == NULL) return false;
         if (i + 1 < max && !parser_is(p, separator) && i + 1 >= min) break;
         if (i + 1 < max && !parser_expect(p, separator, NULL)) return false;
     }
     return parser_close(p, close, &bracket);
 }
 
-static bool parse_composite(struct parser *p, struct texpr *type)
+static bool parse_composite(struct parser *p, struct type_expr *type)
 {
     switch (parser_peek(p)->kind) {
     case TOKEN_BRACKET_OPEN:
-        type->kind = TEXPR_ARRAY;
+        type->kind = TYPE_EXPR_ARRAY;
         return parse_bracketed(p, TOKEN_BRACKET_OPEN, TOKEN_BRACKET_CLOSE, TOKEN_COMMA, 1, 1);
     case TOKEN_BRACE_OPEN:
-        type->kind = TEXPR_MAP;
+        type->kind = TYPE_EXPR_MAP;
         return parse_bracketed(p, TOKEN_BRACE_OPEN, TOKEN_BRACE_CLOSE, TOKEN_COLON, 2, 2);
     case TOKEN_PAREN_OPEN:
-        type->kind = TEXPR_TUPLE;
+        type->kind = TYPE_EXPR_TUPLE;
         return parse_bracketed(p, TOKEN_PAREN_OPEN, TOKEN_PAREN_CLOSE, TOKEN_COMMA, 2, UINT32_MAX);
     default: break;
     }
     if (!parser_expect_name(p, &type->name, "a type")) return false;
     if (!text_is(type->name.text, "Stream") || !parser_is(p, TOKEN_LESS)) return true;
-    type->kind = TEXPR_STREAM;
+    type->kind = TYPE_EXPR_STREAM;
     if (!parser_enter(p) || !parse_stream_type(p)) return false;
     parser_leave(p);
     return true;
 }
 
-struct texpr *parse_texpr(struct parser *p)
+struct type_expr *parse_type_expr(struct parser *p)
 {
-    struct texpr *type = arena_zalloc(&p->front->arena, sizeof *type);
-    type->kind = TEXPR_NAME;
+    struct type_expr *type = arena_zalloc(&p->front->arena, sizeof *type);
+    type->kind = TYPE_EXPR_NAME;
     type->name.at = parser_peek(p)->at;
     if (!parse_composite(p, type)) return NULL;
     parser_accept(p, TOKEN_QUESTION);
@@ -298,15 +298,15 @@ static bool parse_connector(struct parser *p)
 {
     struct connector_decl *connector = arena_zalloc(&p->front->arena, sizeof *connector);
     struct bracket bracket;
-    connector->is_broken = true;
-    parser_take(p);
+    connector->has_syntax_error = true;
+    parser_consume(p);
     if (!parser_expect_name(p, &connector->name, "a connector name")) return false;
     PUSH(p->front, &p->ast->connectors, connector);
     if (!parser_expect(p, TOKEN_IS, "write `connector Name = mqtt(host: \"...\")`") || !parser_expect_name(p, &connector->kind, "a connector type")
         || !parser_open(p, TOKEN_PAREN_OPEN, &bracket) || !parse_params(p, &connector->params, TOKEN_PAREN_CLOSE)
         || !parser_close(p, TOKEN_PAREN_CLOSE, &bracket))
         return false;
-    connector->is_broken = false;
+    connector->has_syntax_error = false;
     return true;
 }
 
@@ -314,7 +314,7 @@ static bool parse_field(struct parser *p, struct event_decl *event)
 {
     struct field_decl field = { 0 };
     if (!parser_expect_name(p, &field.name, "a field name") || !parser_expect(p, TOKEN_COLON, "write `name: type`")) return false;
-    field.type = parse_texpr(p);
+    field.type = parse_type_expr(p);
     if (field.type == NULL) return false;
     PUSH(p->front, &event->fields, field);
     parser_accept(p, TOKEN_COMMA);
@@ -327,7 +327,7 @@ static bool parse_fields(struct parser *p, struct event_decl *event, const struc
 {
     const struct token *first = parser_peek_at(p, 0);
     uint32_t indent_min = p->indent_min;
-    if (first->is_first && first->indent > header->indent) p->indent_min = header->indent + 1;
+    if (first->starts_line && first->indent > header->indent) p->indent_min = header->indent + 1;
     bool is_parsed = true;
     while (is_parsed && parser_is(p, TOKEN_NAME) && parser_peek_at(p, 1)->kind == TOKEN_COLON) is_parsed = parse_field(p, event);
     p->indent_min = indent_min;
@@ -337,23 +337,23 @@ static bool parse_fields(struct parser *p, struct event_decl *event, const struc
 static bool parse_event(struct parser *p)
 {
     struct event_decl *event = arena_zalloc(&p->front->arena, sizeof *event);
-    event->is_broken = true;
-    const struct token *header = parser_take(p);
+    event->has_syntax_error = true;
+    const struct token *header = parser_consume(p);
     if (!parser_expect_name(p, &event->name, "an event type name")) return false;
     PUSH(p->front, &p->ast->events, event);
     if (parser_accept_word(p, "extends") && !parser_expect_name(p, &event->parent, "an event type")) return false;
     if (!parser_expect(p, TOKEN_COLON, "write `event Name: field: type`") || !parse_fields(p, event, header)) return false;
-    event->is_broken = false;
+    event->has_syntax_error = false;
     return true;
 }
 
 static bool parse_type(struct parser *p)
 {
     struct type_decl *type = arena_zalloc(&p->front->arena, sizeof *type);
-    parser_take(p);
+    parser_consume(p);
     if (!parser_expect_name(p, &type->name, "a type name")) return false;
     PUSH(p->front, &p->ast->types, type);
-    return parser_expect(p, TOKEN_IS, NULL) && (type->type = parse_texpr(p)) != NULL;
+    return parser_expect(p, TOKEN_IS, NULL) && (type->type = parse_type_expr(p)) != NULL;
 }
 
 static bool parse_global(struct parser *p, bool is_assignment)
@@ -361,10 +361,10 @@ static bool parse_global(struct parser *p, bool is_assignment)
     struct global_decl *global = arena_zalloc(&p->front->arena, sizeof *global);
     global->is_assignment = is_assignment;
     global->is_var = parser_is_word(p, "var");
-    if (!is_assignment) parser_take(p);
+    if (!is_assignment) parser_consume(p);
     if (!parser_expect_name(p, &global->name, "a name")) return false;
     PUSH(p->front, &p->ast->globals, global);
-    if (!is_assignment && parser_accept(p, TOKEN_COLON) && (global->type = parse_texpr(p)) == NULL) return false;
+    if (!is_assignment && parser_accept(p, TOKEN_COLON) && (global->type = parse_type_expr(p)) == NULL) return false;
     return parser_expect(p, is_assignment ? TOKEN_ASSIGN : TOKEN_IS, NULL) && (global->value = parse_expr(p)) != NULL;
 }
 
@@ -375,8 +375,8 @@ static bool parse_fn_param(struct parser *p, struct fn_decl *function)
     struct field_decl param = { 0 };
     struct position at = parser_peek(p)->at;
     if (!parser_expect_name(p, &param.name, "a parameter name")) return false;
-    if (parser_accept(p, TOKEN_COLON) && (param.type = parse_texpr(p)) == NULL) return false;
-    if (!parser_has_room(p, at, function->params.count, LIMIT_VPL_ITEMS_MAX, "parameters")) return false;
+    if (parser_accept(p, TOKEN_COLON) && (param.type = parse_type_expr(p)) == NULL) return false;
+    if (!parser_check_limit(p, at, function->params.count, LIMIT_VPL_ITEMS_MAX, "parameters")) return false;
     PUSH(p->front, &function->params, param);
     return true;
 }
@@ -396,17 +396,17 @@ static bool parse_fn_params(struct parser *p, struct fn_decl *function)
 static bool parse_fn(struct parser *p)
 {
     struct fn_decl *function = arena_zalloc(&p->front->arena, sizeof *function);
-    function->is_broken = true;
-    const struct token *header = parser_take(p);
+    function->has_syntax_error = true;
+    const struct token *header = parser_consume(p);
     if (!parser_expect_name(p, &function->name, "a function name")) return false;
     PUSH(p->front, &p->ast->functions, function);
     if (!parse_fn_params(p, function)) return false;
-    if (parser_accept(p, TOKEN_ARROW) && (function->result = parse_texpr(p)) == NULL) return false;
+    if (parser_accept(p, TOKEN_ARROW) && (function->result = parse_type_expr(p)) == NULL) return false;
     if (!parser_expect(p, TOKEN_COLON, "write `fn name(x): expression`")) return false;
     p->function = function;
     bool is_parsed = parse_block(p, &function->block, header);
     p->function = NULL;
-    function->is_broken = !is_parsed;
+    function->has_syntax_error = !is_parsed;
     return is_parsed;
 }
 
@@ -416,9 +416,9 @@ static bool parse_fn(struct parser *p)
 static bool parse_import(struct parser *p)
 {
     struct name alias;
-    const struct token *first = parser_take(p);
+    const struct token *first = parser_consume(p);
     if (!parser_is(p, TOKEN_STRING)) return parser_fail(p, "a string", "write `import \"other.vpl\"`");
-    struct text path = parser_take(p)->text;
+    struct text path = parser_consume(p)->text;
     if (p->front->options->mode == VPL_DEPLOY) report(p->front, E035, first->at, NULL, "`import` is not available in a deployed pipeline");
     else report(p->front, E093, first->at, "`import` must be at the start of a line", "cannot import `%.*s`", TEXT_ARGS(path));
     return !parser_accept_word(p, "as") || parser_expect_name(p, &alias, "a name");
@@ -427,23 +427,23 @@ static bool parse_import(struct parser *p)
 static bool parse_context(struct parser *p)
 {
     struct name name;
-    report(p->front, W023, parser_take(p)->at, "streams do not need a context, so remove the declaration", "`context` has no effect");
+    report(p->front, W023, parser_consume(p)->at, "streams do not need a context, so remove the declaration", "`context` has no effect");
     return parser_expect_name(p, &name, "a name") && (!parser_is(p, TOKEN_PAREN_OPEN) || parser_skip_balanced(p));
 }
 
 static bool parse_config_lines(struct parser *p, const struct token *header)
 {
     const struct token *first = parser_peek_at(p, 0);
-    if (first->kind == TOKEN_END || (first->is_first && first->indent <= header->indent)) {
+    if (first->kind == TOKEN_END || (first->starts_line && first->indent <= header->indent)) {
         report(p->front, E015, header->at, "add at least one parameter after `:`", "`config` block is empty");
         return false;
     }
-    p->indent_min = first->is_first ? first->indent : p->indent_min;
+    p->indent_min = first->starts_line ? first->indent : p->indent_min;
     bool is_parsed = true;
     while (is_parsed && parser_is(p, TOKEN_NAME) && parser_peek_at(p, 1)->kind == TOKEN_COLON) {
-        parser_take(p);
-        parser_take(p);
-        is_parsed = parse_cval(p) != NULL;
+        parser_consume(p);
+        parser_consume(p);
+        is_parsed = parse_constant(p) != NULL;
     }
     p->indent_min = 0;
     return is_parsed;
@@ -454,7 +454,7 @@ static bool parse_config(struct parser *p)
     struct name kind;
     struct arg_list params = { 0 };
     struct bracket bracket;
-    const struct token *header = parser_take(p);
+    const struct token *header = parser_consume(p);
     report(p->front, W023, header->at, NULL, "`config` has no effect");
     if (parser_accept(p, TOKEN_COLON)) return parse_config_lines(p, header);
     return parser_expect_name(p, &kind, "a name or `:`") && parser_open(p, TOKEN_BRACE_OPEN, &bracket)
@@ -469,15 +469,15 @@ static bool is_bad_loop(const struct parser *p)
 {
     if (!parser_is_word(p, "for") || parser_peek(p)->indent > 0 || parser_peek_at(p, 1)->kind != TOKEN_NAME) return false;
     uint32_t i = 2;
-    for (; !parser_peek_at(p, i)->is_first && parser_peek_at(p, i)->kind != TOKEN_COLON; i++)
+    for (; !parser_peek_at(p, i)->starts_line && parser_peek_at(p, i)->kind != TOKEN_COLON; i++)
         if (parser_peek_at(p, i)->kind == TOKEN_RANGE || parser_peek_at(p, i)->kind == TOKEN_RANGE_INCLUSIVE) return true;
     return false;
 }
 
 static bool skip_bad_loop(struct parser *p)
 {
-    report(p->front, E092, parser_take(p)->at, "use integer bounds, as in `for i in 0..3:`, and indent the declarations on the following lines", "invalid declaration loop");
-    while (parser_peek_at(p, 0)->kind != TOKEN_END && !(parser_peek_at(p, 0)->is_first && parser_peek_at(p, 0)->indent == 0)) parser_take(p);
+    report(p->front, E092, parser_consume(p)->at, "use integer bounds, as in `for i in 0..3:`, and indent the declarations on the following lines", "invalid declaration loop");
+    while (parser_peek_at(p, 0)->kind != TOKEN_END && !(parser_peek_at(p, 0)->starts_line && parser_peek_at(p, 0)->indent == 0)) parser_consume(p);
     return true;
 }
 
@@ -498,10 +498,10 @@ static bool is_global_word(struct text word)
 }
 
 /* Detects and reports a stream declaration without the `stream` keyword, such as `X = ...` or `Reading.from(...)`. */
-static bool is_bare_stream(struct parser *p)
+static bool reject_missing_stream_keyword(struct parser *p)
 {
     const struct token *first = parser_peek(p), *next = parser_peek_at(p, 1);
-    if (first->kind != TOKEN_NAME || next->is_first) return false;
+    if (first->kind != TOKEN_NAME || next->starts_line) return false;
     bool is_chain = next->kind == TOKEN_DOT && parser_peek_at(p, 2)->kind == TOKEN_NAME && parser_peek_at(p, 3)->kind == TOKEN_PAREN_OPEN;
     if (next->kind != TOKEN_IS && !is_chain) return false;
     const char *named = front_format(p->front, "write `stream %.*s = ...` to declare a stream, or use `let` to declare a value", TEXT_ARGS(first->text));
@@ -510,10 +510,10 @@ static bool is_bare_stream(struct parser *p)
 }
 
 /* Detects and reports a misspelled declaration keyword, such as `steam X = ...`, or an SQL query. */
-static bool is_misspelt(struct parser *p)
+static bool reject_misspelled_keyword(struct parser *p)
 {
     const struct token *first = parser_peek(p), *next = parser_peek_at(p, 1);
-    if (first->kind != TOKEN_NAME || next->kind != TOKEN_NAME || next->is_first) return false;
+    if (first->kind != TOKEN_NAME || next->kind != TOKEN_NAME || next->starts_line) return false;
     if (text_is(first->text, "SELECT") || text_is(first->text, "select"))
         return !parser_fail(p, "a declaration", "write `stream X = Event.where(condition).select(name, ...)`");
     struct suggest suggest = suggest_start(p->front, first->text);
@@ -528,9 +528,9 @@ static bool parse_top_stmt(struct parser *p)
     const struct token *first = parser_peek(p);
     /* Reject tokens left over from the previous declaration, such as `for 5m` in `E where x > 80 for 5m`. Programs that
      * a coordinator already accepted are exempt, so that they keep running. */
-    if (!first->is_first && !p->front->options->was_accepted)
+    if (!first->starts_line && !p->front->options->was_accepted)
         return parser_fail(p, "an operator or the end of the line", first->kind == TOKEN_IS ? "use `==` to compare values" : NULL);
-    if (is_misspelt(p) || is_bare_stream(p)) return false;
+    if (reject_misspelled_keyword(p) || reject_missing_stream_keyword(p)) return false;
     bool is_comment = first->kind == TOKEN_MINUS && parser_peek_at(p, 1)->kind == TOKEN_MINUS && !p->front->options->was_accepted;
     if (is_comment || (first->kind != TOKEN_END && !parser_begins_operand(first->kind))) return parser_fail(p, "a declaration", NULL);
     if (parse_stmt(p) == NULL) return false;

@@ -5,7 +5,7 @@
 /* ---- argument lists of operators, sources and connectors ------------------------------------------------------------ */
 static bool push_arg(struct parser *p, struct arg_list *out, struct arg arg, struct position at)
 {
-    if (!parser_has_room(p, at, out->count, LIMIT_VPL_ITEMS_MAX, "items in this list")) return false;
+    if (!parser_check_limit(p, at, out->count, LIMIT_VPL_ITEMS_MAX, "items in this list")) return false;
     PUSH(p->front, out, arg);
     return true;
 }
@@ -17,8 +17,8 @@ static bool parse_arg(struct parser *p, struct arg_list *out, bool is_items)
     bool is_word = first->kind == TOKEN_NAME;
     if (is_word && next->kind == TOKEN_COLON) {
         arg.name = (struct name){ .text = first->text, .at = first->at };
-        parser_take(p);
-        parser_take(p);
+        parser_consume(p);
+        parser_consume(p);
     } else if (is_items && is_word && (next->kind == TOKEN_COMMA || next->kind == TOKEN_PAREN_CLOSE)) {
         arg.name = (struct name){ .text = first->text, .at = first->at };
     }
@@ -58,11 +58,11 @@ static struct expr *parse_array(struct parser *p, struct expr *(*parse_element)(
     return parser_close(p, TOKEN_BRACKET_CLOSE, &bracket) ? expr : NULL;
 }
 
-struct expr *parse_cval(struct parser *p)
+struct expr *parse_constant(struct parser *p)
 {
     const struct token *first = parser_peek(p), *next = parser_peek_at(p, 1);
     switch (first->kind) {
-    case TOKEN_BRACKET_OPEN: return parse_array(p, parse_cval);
+    case TOKEN_BRACKET_OPEN: return parse_array(p, parse_constant);
     case TOKEN_MINUS:
         if (next->kind == TOKEN_INT || next->kind == TOKEN_FLOAT) return parse_unary(p);
         break;
@@ -87,7 +87,7 @@ bool parse_params(struct parser *p, struct arg_list *out, enum token_kind close)
         if (!parser_is(p, TOKEN_NAME)) return parser_fail(p, "a parameter name", "write `name: value`");
         if (!parser_expect_name(p, &arg.name, "a parameter name") || !parser_expect(p, TOKEN_COLON, "write `name: value`")) return false;
         /* The `time:` parameter of .from is evaluated for each event, so it can be any expression. */
-        arg.value = text_is(arg.name.text, "time") ? parse_expr(p) : parse_cval(p);
+        arg.value = text_is(arg.name.text, "time") ? parse_expr(p) : parse_constant(p);
         if (arg.value == NULL || !push_arg(p, out, arg, first->at)) return false;
         bool has_comma = parser_accept(p, TOKEN_COMMA);
         if (!has_comma && close != TOKEN_BRACE_CLOSE) break;
@@ -127,7 +127,7 @@ static struct expr *parse_literal(struct parser *p)
     case TOKEN_STRING: value = (struct constant){ .kind = CONSTANT_STRING, .string = token->text }; break;
     default: return NULL;
     }
-    return literal(p, parser_take(p), value);
+    return literal(p, parser_consume(p), value);
 }
 
 /* Parses call arguments after the "(". Argument names are recorded only for the W020 warning. */
@@ -135,10 +135,10 @@ static bool parse_call_args(struct parser *p, struct expr *call, const struct br
 {
     while (!parser_is(p, TOKEN_PAREN_CLOSE)) {
         if (parser_is(p, TOKEN_NAME) && parser_peek_at(p, 1)->kind == TOKEN_COLON) {
-            const struct token *name = parser_take(p);
-            struct named_arg arg = { .call = call, .place = call->operands.count, .name = { .text = name->text, .at = name->at } };
+            const struct token *name = parser_consume(p);
+            struct named_arg arg = { .call = call, .index = call->operands.count, .name = { .text = name->text, .at = name->at } };
             PUSH(p->front, &p->ast->named_args, arg);
-            parser_take(p);
+            parser_consume(p);
         }
         struct expr *arg = parse_expr(p);
         if (arg == NULL) return false;
@@ -152,7 +152,7 @@ static bool parse_call_args(struct parser *p, struct expr *call, const struct br
 static struct expr *parse_if(struct parser *p)
 {
     if (!parser_enter(p)) return NULL;
-    struct expr *expr = parse_new_expr(p, EXPR_IF, parser_take(p)->at);
+    struct expr *expr = parse_new_expr(p, EXPR_IF, parser_consume(p)->at);
     static const char *const words[] = { "then", "else" };
     for (uint32_t i = 0; i < 3; i++) {
         struct expr *part = parse_expr(p);
@@ -179,13 +179,13 @@ static struct expr *parse_word(struct parser *p)
     if (text_is(token->text, "if")) return parse_if(p);
     bool is_true = text_is(token->text, "true");
     if (is_true || text_is(token->text, "false"))
-        return literal(p, parser_take(p), (struct constant){ .kind = CONSTANT_BOOL, .boolean = is_true });
-    if (text_is(token->text, "null")) return literal(p, parser_take(p), (struct constant){ .kind = CONSTANT_NULL });
+        return literal(p, parser_consume(p), (struct constant){ .kind = CONSTANT_BOOL, .boolean = is_true });
+    if (text_is(token->text, "null")) return literal(p, parser_consume(p), (struct constant){ .kind = CONSTANT_NULL });
     if (is_reserved(token->text)) {
         parser_fail(p, "an expression", NULL);
         return NULL;
     }
-    parser_take(p);
+    parser_consume(p);
     struct expr *expr = parse_new_expr(p, EXPR_NAME, token->at);
     expr->name = token->text;
     if (!parser_is(p, TOKEN_PAREN_OPEN)) return expr;
@@ -208,11 +208,11 @@ static bool parse_entry(struct parser *p, struct expr *map)
 {
     if (!parser_is(p, TOKEN_NAME) && !parser_is(p, TOKEN_STRING)) return parser_fail(p, "a key", "write `{name: value}`");
     const struct token *key = parser_peek(p), *next = parser_peek_at(p, 1);
-    bool is_alone = key->kind == TOKEN_NAME && (next->kind == TOKEN_COMMA || next->kind == TOKEN_BRACE_CLOSE);
+    bool is_shorthand = key->kind == TOKEN_NAME && (next->kind == TOKEN_COMMA || next->kind == TOKEN_BRACE_CLOSE);
     struct map_entry_expr entry = { .key = { .text = key->text, .at = key->at } };
-    if (!is_alone) parser_take(p);
-    if (!is_alone && !parser_expect(p, TOKEN_COLON, "write `{name: value}`")) return false;
-    entry.value = is_alone ? parse_word(p) : parse_expr(p);
+    if (!is_shorthand) parser_consume(p);
+    if (!is_shorthand && !parser_expect(p, TOKEN_COLON, "write `{name: value}`")) return false;
+    entry.value = is_shorthand ? parse_word(p) : parse_expr(p);
     if (entry.value == NULL) return false;
     PUSH(p->front, &map->entries, entry);
     return true;
@@ -265,8 +265,8 @@ static bool parse_method(struct parser *p, struct expr *base)
     const struct token *name = parser_peek_at(p, 1);
     const char *hint = front_format(p->front, "write `%.*s(x)`, not `x.%.*s()`", TEXT_ARGS(name->text), TEXT_ARGS(name->text));
     report(p->front, E050, name->at, hint, "cannot call `.%.*s` as a method", TEXT_ARGS(name->text));
-    parser_take(p);
-    parser_take(p);
+    parser_consume(p);
+    parser_consume(p);
     base->kind = EXPR_ERROR;
     return parser_skip_balanced(p);
 }
@@ -275,17 +275,17 @@ static bool parse_suffix(struct parser *p, struct suffix *suffix)
 {
     *suffix = (struct suffix){ .kind = SUFFIX_MEMBER };
     if (parser_is(p, TOKEN_BRACKET_OPEN)) return parse_index(p, suffix);
-    parser_take(p);
+    parser_consume(p);
     return parser_expect_name(p, &suffix->name, "a field name");
 }
 
 static bool is_method(const struct parser *p)
 {
     return !parser_is(p, TOKEN_BRACKET_OPEN) && parser_peek_at(p, 1)->kind == TOKEN_NAME && parser_peek_at(p, 2)->kind == TOKEN_PAREN_OPEN
-        && !(parser_peek_at(p, 2)->is_first && p->brackets == 0);
+        && !(parser_peek_at(p, 2)->starts_line && p->brackets == 0);
 }
 
-static struct expr *with_place(const struct parser *p, struct expr *expr, uint32_t first)
+static struct expr *with_source_range(const struct parser *p, struct expr *expr, uint32_t first)
 {
     if (expr == NULL) return NULL;
     expr->from = p->tokens.items[first].from;
@@ -296,7 +296,7 @@ static struct expr *with_place(const struct parser *p, struct expr *expr, uint32
 struct expr *parse_primary(struct parser *p)
 {
     uint32_t first = p->at;
-    struct expr *expr = with_place(p, parse_atom(p), first), *access = NULL;
+    struct expr *expr = with_source_range(p, parse_atom(p), first), *access = NULL;
     while (expr != NULL && (parser_is(p, TOKEN_DOT) || parser_is(p, TOKEN_SAFE_DOT) || parser_is(p, TOKEN_BRACKET_OPEN))) {
         if (is_method(p)) {
             if (p->is_step) break;
@@ -311,7 +311,7 @@ struct expr *parse_primary(struct parser *p)
         }
         PUSH(p->front, &access->suffixes, suffix);
     }
-    return access == NULL ? expr : with_place(p, access, first);
+    return access == NULL ? expr : with_source_range(p, access, first);
 }
 
 /* Folds a unary minus into a numeric literal. This allows -9223372036854775808, whose absolute value is out of
@@ -331,7 +331,7 @@ struct expr *parse_unary(struct parser *p)
     if (!is_minus && !parser_is(p, TOKEN_TILDE)) return parse_primary(p);
     if (!parser_enter(p)) return NULL;
     if (is_minus) p->minus = p->at + 1;
-    struct position at = parser_take(p)->at;
+    struct position at = parser_consume(p)->at;
     bool is_number = parser_is(p, TOKEN_INT) || parser_is(p, TOKEN_FLOAT) || parser_is(p, TOKEN_DURATION);
     struct expr *operand = parse_unary(p);
     if (operand == NULL) return NULL;
@@ -424,7 +424,7 @@ static struct expr *extend_chain(struct parser *p, struct expr *chain, struct ex
                                  uint32_t tokens)
 {
     struct chain_link link = { .opcode = opcode, .at = parser_peek(p)->at };
-    for (uint32_t i = 0; i < tokens; i++) parser_take(p);
+    for (uint32_t i = 0; i < tokens; i++) parser_consume(p);
     struct expr *right = parse_level(p, level + 1);
     if (right == NULL) return NULL;
     if (chain == NULL) {
@@ -440,7 +440,7 @@ static struct expr *parse_not(struct parser *p)
 {
     if (!parser_is_word(p, "not")) return parse_level(p, LEVEL_COMPARE);
     if (!parser_enter(p)) return NULL;
-    struct expr *expr = parse_new_expr(p, EXPR_UNARY, parser_take(p)->at);
+    struct expr *expr = parse_new_expr(p, EXPR_UNARY, parser_consume(p)->at);
     expr->opcode = OP_NOT;
     struct expr *operand = parse_not(p);
     if (operand == NULL) return NULL;
@@ -451,7 +451,7 @@ static struct expr *parse_not(struct parser *p)
 
 static struct expr *parse_is(struct parser *p, struct expr *left)
 {
-    struct position at = parser_take(p)->at;
+    struct position at = parser_consume(p)->at;
     struct expr *expr = parse_new_expr(p, EXPR_IS_NULL, left->at);
     expr->opcode = parser_accept_word(p, "not") ? OP_IS_NOT_NULL : OP_IS_NULL;
     PUSH(p->front, &expr->operands, left);
@@ -481,7 +481,7 @@ static struct expr *parse_level(struct parser *p, enum level level)
     if (level == LEVEL_UNARY) return parse_unary(p);
     if (level == LEVEL_NOT) {
         uint32_t first = p->at;
-        return with_place(p, parse_not(p), first);
+        return with_source_range(p, parse_not(p), first);
     }
     if (level == LEVEL_COMPARE) return parse_compare(p);
     struct expr *first = parse_level(p, level + 1), *chain = NULL;
@@ -497,7 +497,7 @@ static struct expr *parse_level(struct parser *p, enum level level)
 static struct expr *parse_or(struct parser *p)
 {
     uint32_t first = p->at;
-    return with_place(p, parse_level(p, LEVEL_OR), first);
+    return with_source_range(p, parse_level(p, LEVEL_OR), first);
 }
 
 struct expr *parse_step_predicate(struct parser *p)
@@ -524,7 +524,7 @@ static bool is_lambda(const struct parser *p)
 static struct expr *parse_lambda(struct parser *p)
 {
     struct expr *expr = parse_new_expr(p, EXPR_ERROR, parser_peek(p)->at);
-    while (parser_take(p)->kind != TOKEN_LAMBDA) continue;
+    while (parser_consume(p)->kind != TOKEN_LAMBDA) continue;
     parser_not_supported(p, expr->at, "a lambda", "declare a function with `fn`");
     if (!parser_enter(p)) return NULL;
     if (parser_is(p, TOKEN_BRACE_OPEN) ? !parser_skip_balanced(p) : parse_expr(p) == NULL) return NULL;
@@ -538,7 +538,7 @@ struct expr *parse_expr(struct parser *p)
     struct expr *from = parse_or(p);
     if (from == NULL || (!parser_is(p, TOKEN_RANGE) && !parser_is(p, TOKEN_RANGE_INCLUSIVE))) return from;
     struct expr *range = parse_new_expr(p, EXPR_RANGE, from->at);
-    range->is_inclusive = parser_take(p)->kind == TOKEN_RANGE_INCLUSIVE;
+    range->is_inclusive = parser_consume(p)->kind == TOKEN_RANGE_INCLUSIVE;
     struct expr *to = parse_or(p);
     if (to == NULL) return NULL;
     PUSH(p->front, &range->operands, from);

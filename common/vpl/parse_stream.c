@@ -9,7 +9,7 @@ static bool is_step_word(const struct token *token)
 static bool parse_where(struct parser *p, struct step *step)
 {
     if (step->where != NULL) return parser_fail(p, "only one `where`", "combine the conditions with `and`");
-    parser_take(p);
+    parser_consume(p);
     step->where = parse_step_predicate(p);
     return step->where != NULL;
 }
@@ -17,7 +17,7 @@ static bool parse_where(struct parser *p, struct step *step)
 static bool parse_as(struct parser *p, struct name *alias)
 {
     if (alias->text.length > 0) return parser_fail(p, "only one alias", NULL);
-    parser_take(p);
+    parser_consume(p);
     return parser_expect_name(p, alias, "an alias");
 }
 
@@ -39,7 +39,7 @@ static bool parse_step(struct parser *p, struct step *step)
 {
     const struct token *next = parser_peek_at(p, 1);
     if (parser_is_word(p, "all") && next->kind == TOKEN_NAME && !is_step_word(next)) {
-        parser_take(p);
+        parser_consume(p);
         step->loop = PROGRAM_LOOP_MANY;
     }
     if (!parser_expect_name(p, &step->source, "a stream or an event type")) return false;
@@ -56,7 +56,7 @@ static bool parse_branch_condition(struct parser *p, struct expr **out, const ch
 {
     struct bracket bracket;
     if (!parser_is(p, TOKEN_DOT)) return true;
-    parser_take(p);
+    parser_consume(p);
     if (!parser_accept_word(p, word)) return parser_fail(p, front_format(p->front, "`%s`", word), NULL);
     if (!parser_open(p, TOKEN_PAREN_OPEN, &bracket)) return false;
     *out = parse_expr(p);
@@ -66,7 +66,7 @@ static bool parse_branch_condition(struct parser *p, struct expr **out, const ch
 static bool parse_branch_source(struct parser *p, struct step *step, enum source_kind kind)
 {
     if (parser_is_word(p, "stream") && parser_peek_at(p, 1)->kind == TOKEN_NAME) {
-        parser_take(p);
+        parser_consume(p);
         if (!parser_expect_name(p, &step->alias, "a name") || !parser_expect(p, TOKEN_IS, NULL)) return false;
     }
     return parser_expect_name(p, &step->source, "a stream or an event type")
@@ -83,7 +83,7 @@ static bool parse_sequence_item(struct parser *p, struct step *step)
 static bool parse_branches(struct parser *p, struct stream_decl *stream)
 {
     struct bracket bracket;
-    parser_take(p);
+    parser_consume(p);
     if (!parser_open(p, TOKEN_PAREN_OPEN, &bracket)) return false;
     for (;;) {
         struct step step = { 0 };
@@ -91,7 +91,7 @@ static bool parse_branches(struct parser *p, struct stream_decl *stream)
         bool is_parsed = stream->source == SOURCE_SEQUENCE ? parse_sequence_item(p, &step) : parse_branch_source(p, &step, stream->source);
         if (!is_parsed) return false;
         uint32_t limit = stream->source == SOURCE_SEQUENCE ? LIMIT_VPL_STEPS_MAX : LIMIT_VPL_ITEMS_MAX;
-        if (!parser_has_room(p, at, stream->branches.count, limit, stream->source == SOURCE_SEQUENCE ? "steps in this sequence" : "items in this list")) return false;
+        if (!parser_check_limit(p, at, stream->branches.count, limit, stream->source == SOURCE_SEQUENCE ? "steps in this sequence" : "items in this list")) return false;
         PUSH(p->front, &stream->branches, step);
         if (!parser_accept(p, TOKEN_COMMA)) return parser_close(p, TOKEN_PAREN_CLOSE, &bracket);
     }
@@ -107,8 +107,8 @@ static bool parse_from(struct parser *p, struct stream_decl *stream)
     struct arg connector = { 0 };
     stream->source = SOURCE_FROM;
     if (!parser_expect_name(p, &stream->step.source, "an event type")) return false;
-    parser_take(p);
-    stream->source_at = parser_take(p)->at;
+    parser_consume(p);
+    stream->source_at = parser_consume(p)->at;
     struct name name;
     if (!parser_open(p, TOKEN_PAREN_OPEN, &bracket)) return false;
     if (!parser_is(p, TOKEN_NAME) || parser_peek_at(p, 1)->kind == TOKEN_COLON) return parser_fail(p, "a connector", FROM_SIGNATURE);
@@ -140,7 +140,7 @@ static bool parse_source(struct parser *p, struct stream_decl *stream)
         if (!parser_is_word(p, words[i].word) || parser_peek_at(p, 1)->kind != TOKEN_PAREN_OPEN) continue;
         stream->source = words[i].kind;
         if (stream->source != SOURCE_TIMER) return parse_branches(p, stream);
-        parser_take(p);
+        parser_consume(p);
         return parse_args(p, &stream->args, false);
     }
     return parse_step(p, &stream->step);
@@ -163,8 +163,8 @@ static bool parse_items(struct parser *p, struct op *op)
 {
     struct bracket bracket;
     if (!parser_open(p, TOKEN_PAREN_OPEN, &bracket)) return false;
-    op->has_all = op->info->id != OP_ID_AGGREGATE && parser_accept(p, TOKEN_STAR);
-    bool has_more = !op->has_all || parser_accept(p, TOKEN_COMMA);
+    op->copies_all_fields = op->info->id != OP_ID_AGGREGATE && parser_accept(p, TOKEN_STAR);
+    bool has_more = !op->copies_all_fields || parser_accept(p, TOKEN_COMMA);
     return (!has_more || parse_more_args(p, &op->args, true)) && parser_close(p, TOKEN_PAREN_CLOSE, &bracket);
 }
 
@@ -186,7 +186,7 @@ static bool parse_op_args(struct parser *p, struct op *op)
 
 static bool parse_call_op(struct parser *p, struct op *op)
 {
-    parser_take(p);
+    parser_consume(p);
     op->kind = OP_KIND_CALL;
     if (!parser_expect_name(p, &op->name, "an operator")) return false;
     op->info = operator_info_find(op->name.text);
@@ -197,10 +197,10 @@ static bool parse_call_op(struct parser *p, struct op *op)
 static bool parse_arrow_op(struct parser *p, struct op *op)
 {
     op->kind = OP_KIND_ARROW;
-    op->name.at = parser_take(p)->at;
+    op->name.at = parser_consume(p)->at;
     const struct token *next = parser_peek_at(p, 1);
     op->step.is_negated = parser_is_word(p, "not") && next->kind == TOKEN_NAME;
-    if (op->step.is_negated) parser_take(p);
+    if (op->step.is_negated) parser_consume(p);
     return parse_step(p, &op->step);
 }
 
@@ -228,7 +228,7 @@ static bool parse_ops(struct parser *p, struct stream_decl *stream)
         } else {
             return true;
         }
-        if (!parser_has_room(p, at, stream->ops.count, LIMIT_VPL_OPERATORS_MAX, "operators in this stream")) return false;
+        if (!parser_check_limit(p, at, stream->ops.count, LIMIT_VPL_OPERATORS_MAX, "operators in this stream")) return false;
         op.span = span_from(p, at);
         PUSH(p->front, &stream->ops, op);
     }
@@ -238,22 +238,22 @@ static bool parse_ops(struct parser *p, struct stream_decl *stream)
 bool parse_stream(struct parser *p)
 {
     struct stream_decl *stream = arena_zalloc(&p->front->arena, sizeof *stream);
-    stream->is_broken = true;
-    parser_take(p);
+    stream->has_syntax_error = true;
+    parser_consume(p);
     if (!parser_expect_name(p, &stream->name, "a stream name")) return false;
     PUSH(p->front, &p->ast->streams, stream);
-    if (parser_accept(p, TOKEN_COLON) && parse_texpr(p) == NULL) return false;
+    if (parser_accept(p, TOKEN_COLON) && parse_type_expr(p) == NULL) return false;
     if (!parser_expect(p, TOKEN_IS, "write `stream Name = Source.operator(...)`")) return false;
     struct position at = parser_peek(p)->at;
     if (!parse_source(p, stream)) return false;
     stream->source_span = span_from(p, at);
     if (!parse_ops(p, stream)) return false;
-    stream->is_broken = false;
+    stream->has_syntax_error = false;
     return true;
 }
 
 /* ---- Named patterns ---- */
-static struct pattern *parse_por(struct parser *p);
+static struct pattern *parse_pattern_or(struct parser *p);
 
 static struct pattern *new_pattern(struct parser *p, enum pattern_kind kind)
 {
@@ -266,22 +266,22 @@ static struct pattern *new_pattern(struct parser *p, enum pattern_kind kind)
 static bool parse_seq(struct parser *p, struct pattern *seq)
 {
     struct bracket bracket;
-    parser_take(p);
+    parser_consume(p);
     if (!parser_open(p, TOKEN_PAREN_OPEN, &bracket)) return false;
     for (;;) {
         struct step step = { 0 };
         struct position at = parser_peek(p)->at;
         step.is_negated = parser_is_word(p, "NOT") && parser_peek_at(p, 1)->kind == TOKEN_NAME;
-        if (step.is_negated) parser_take(p);
+        if (step.is_negated) parser_consume(p);
         if (step.is_negated && seq->steps.count == 0) report(p->front, E025, at, "add a step before it", "a sequence cannot start with `NOT`");
         if (!parse_step(p, &step)) return false;
-        if (!parser_has_room(p, at, seq->steps.count, LIMIT_VPL_STEPS_MAX, "steps in this sequence")) return false;
+        if (!parser_check_limit(p, at, seq->steps.count, LIMIT_VPL_STEPS_MAX, "steps in this sequence")) return false;
         PUSH(p->front, &seq->steps, step);
         if (!parser_accept(p, TOKEN_COMMA)) return parser_close(p, TOKEN_PAREN_CLOSE, &bracket);
     }
 }
 
-static struct pattern *parse_pnot(struct parser *p)
+static struct pattern *parse_pattern_operand(struct parser *p)
 {
     struct pattern *seq = new_pattern(p, PATTERN_SEQ);
     if (parser_is_word(p, "NOT") && parser_peek_at(p, 1)->kind != TOKEN_COMMA && parser_accept_word(p, "NOT"))
@@ -289,7 +289,7 @@ static struct pattern *parse_pnot(struct parser *p)
     if (parser_is_word(p, "SEQ") && parser_peek_at(p, 1)->kind == TOKEN_PAREN_OPEN) return parse_seq(p, seq) ? seq : NULL;
     if (parser_is(p, TOKEN_PAREN_OPEN)) {
         struct bracket bracket;
-        struct pattern *inner = parser_open(p, TOKEN_PAREN_OPEN, &bracket) ? parse_por(p) : NULL;
+        struct pattern *inner = parser_open(p, TOKEN_PAREN_OPEN, &bracket) ? parse_pattern_or(p) : NULL;
         return inner != NULL && parser_close(p, TOKEN_PAREN_CLOSE, &bracket) ? inner : NULL;
     }
     struct step step = { 0 };
@@ -299,7 +299,7 @@ static struct pattern *parse_pnot(struct parser *p)
 }
 
 /* Parses operands separated by `word` (AND or OR). A single operand is returned without a parent node. */
-static struct pattern *parse_joined(struct parser *p, enum pattern_kind kind, const char *word, struct pattern *(*parse)(struct parser *p))
+static struct pattern *parse_pattern_operands(struct parser *p, enum pattern_kind kind, const char *word, struct pattern *(*parse)(struct parser *p))
 {
     struct pattern *joined = new_pattern(p, kind);
     do {
@@ -310,14 +310,14 @@ static struct pattern *parse_joined(struct parser *p, enum pattern_kind kind, co
     return joined->operands.count == 1 ? joined->operands.items[0] : joined;
 }
 
-static struct pattern *parse_pand(struct parser *p)
+static struct pattern *parse_pattern_and(struct parser *p)
 {
-    return parse_joined(p, PATTERN_AND, "AND", parse_pnot);
+    return parse_pattern_operands(p, PATTERN_AND, "AND", parse_pattern_operand);
 }
 
-static struct pattern *parse_por(struct parser *p)
+static struct pattern *parse_pattern_or(struct parser *p)
 {
-    return parse_joined(p, PATTERN_OR, "OR", parse_pand);
+    return parse_pattern_operands(p, PATTERN_OR, "OR", parse_pattern_and);
 }
 
 static bool parse_key(struct parser *p, struct pattern_decl *pattern)
@@ -334,11 +334,11 @@ static bool parse_key(struct parser *p, struct pattern_decl *pattern)
 bool parse_pattern(struct parser *p)
 {
     struct pattern_decl *pattern = arena_zalloc(&p->front->arena, sizeof *pattern);
-    parser_take(p);
+    parser_consume(p);
     if (!parser_expect_name(p, &pattern->name, "a pattern name")) return false;
     PUSH(p->front, &p->ast->patterns, pattern);
     if (!parser_expect(p, TOKEN_IS, "write `pattern Name = SEQ(A, B) within 1m`")) return false;
-    struct pattern *root = parse_por(p);
+    struct pattern *root = parse_pattern_or(p);
     if (root == NULL) return false;
     if (parser_accept_word(p, "within") && (pattern->within = parse_expr(p)) == NULL) return false;
     if (!parse_key(p, pattern)) return false;

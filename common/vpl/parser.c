@@ -7,7 +7,7 @@ static const struct token end_of_statement = { .kind = TOKEN_END };
 
 static bool layout_ends(const struct parser *p, const struct token *token)
 {
-    if (p->brackets > 0 || !token->is_first || p->at == p->statement) return false;
+    if (p->brackets > 0 || !token->starts_line || p->at == p->statement) return false;
     if (p->is_line_bound || token->indent < p->indent_min) return true;
     bool may_begin = token->kind == TOKEN_MINUS || token->kind == TOKEN_PAREN_OPEN || token->kind == TOKEN_BRACKET_OPEN;
     return may_begin && token->indent == p->statement_indent;
@@ -36,7 +36,7 @@ bool parser_is_word(const struct parser *p, const char *word)
     return token->kind == TOKEN_NAME && text_is(token->text, word);
 }
 
-const struct token *parser_take(struct parser *p)
+const struct token *parser_consume(struct parser *p)
 {
     const struct token *token = &p->tokens.items[p->at];
     if (p->at < p->tokens.count - 1) p->at++;
@@ -46,14 +46,14 @@ const struct token *parser_take(struct parser *p)
 bool parser_accept(struct parser *p, enum token_kind kind)
 {
     if (!parser_is(p, kind)) return false;
-    parser_take(p);
+    parser_consume(p);
     return true;
 }
 
 bool parser_accept_word(struct parser *p, const char *word)
 {
     if (!parser_is_word(p, word)) return false;
-    parser_take(p);
+    parser_consume(p);
     return true;
 }
 
@@ -64,7 +64,7 @@ bool parser_begins_declaration(const struct parser *p)
     static const char *const words[] = { "connector", "event", "type", "let", "const", "var", "fn", "stream", "pattern", "context",
                                          "config", "for" };
     const struct token *token = &p->tokens.items[p->at], *next = parser_peek_at(p, 1);
-    if (token->kind != TOKEN_NAME || !token->is_first || token->indent > 0) return false;
+    if (token->kind != TOKEN_NAME || !token->starts_line || token->indent > 0) return false;
     if (next->kind == TOKEN_ASSIGN || (next->kind == TOKEN_STRING && text_is(token->text, "import"))) return true;
     if (next->kind == TOKEN_COLON && text_is(token->text, "config")) return p->bracket == NULL;
     for (uint32_t i = 0; i < ARRAY_COUNT(words) && next->kind == TOKEN_NAME; i++)
@@ -90,7 +90,7 @@ static bool ends_inside_placeholder(const struct token *token)
 }
 
 /* Returns a hint if the unexpected token looks like the syntax of another language, or NULL. */
-static const char *usual_hint(const struct parser *p, const struct token *token)
+static const char *default_syntax_hint(const struct parser *p, const struct token *token)
 {
     bool is_twice = p->at > 0 && token[-1].kind == token->kind, is_in_list = p->bracket != NULL && p->bracket->kind == TOKEN_PAREN_OPEN;
     if (p->at > 0 && ends_inside_placeholder(&token[-1])) return "inside `${...}`, write a quote as `\\\"`";
@@ -106,7 +106,7 @@ static const char *usual_hint(const struct parser *p, const struct token *token)
     case TOKEN_STAR: return is_in_list ? "use `.emit(*, x: 1)` to copy all fields, or `count()` to count all events" : NULL;
     case TOKEN_NAME:
         if (p->at > 0 && token[-1].kind == TOKEN_INT && is_unit(token->text)) return "write a duration without a space, as in `5m`, using the unit ms, s, m, h or d";
-        return is_in_list && text_is(token->text, "as") ? "write `name: value`" : suggest_habit(FOREIGN_WORD, token->text);
+        return is_in_list && text_is(token->text, "as") ? "write `name: value`" : suggest_equivalent(FOREIGN_WORD, token->text);
     default: return NULL;
     }
 }
@@ -114,7 +114,7 @@ static const char *usual_hint(const struct parser *p, const struct token *token)
 bool parser_fail(struct parser *p, const char *expected, const char *hint)
 {
     const struct token *token = &p->tokens.items[p->at];
-    if (hint == NULL) hint = usual_hint(p, token);
+    if (hint == NULL) hint = default_syntax_hint(p, token);
     if (p->bracket != NULL && (token->kind == TOKEN_END || parser_begins_declaration(p))) {
         /* In tokens.def, each closing bracket directly follows its opening bracket. */
         const char *close = token_kind_text(p->bracket->kind + 1);
@@ -142,7 +142,7 @@ bool parser_expect(struct parser *p, enum token_kind kind, const char *hint)
 bool parser_expect_name(struct parser *p, struct name *out, const char *what)
 {
     if (!parser_is(p, TOKEN_NAME)) return parser_fail(p, what, NULL);
-    const struct token *token = parser_take(p);
+    const struct token *token = parser_consume(p);
     *out = (struct name){ .text = token->text, .at = token->at };
     return true;
 }
@@ -164,7 +164,7 @@ bool parser_open(struct parser *p, enum token_kind kind, struct bracket *bracket
     *bracket = (struct bracket){ .at = parser_peek(p)->at, .kind = kind, .was_step = p->is_step, .outer = p->bracket };
     if (!parser_is(p, kind)) return parser_fail(p, token_kind_text(kind), NULL);
     if (!parser_enter(p)) return false;
-    parser_take(p);
+    parser_consume(p);
     p->brackets++;
     p->bracket = bracket;
     p->is_step = false;
@@ -174,7 +174,7 @@ bool parser_open(struct parser *p, enum token_kind kind, struct bracket *bracket
 bool parser_close(struct parser *p, enum token_kind kind, const struct bracket *bracket)
 {
     if (!parser_is(p, kind)) return parser_fail(p, front_format(p->front, "`,` or %s", token_kind_text(kind)), NULL);
-    parser_take(p);
+    parser_consume(p);
     p->brackets--;
     p->bracket = bracket->outer;
     parser_leave(p);
@@ -200,7 +200,7 @@ bool parser_begins_operand(enum token_kind kind)
 /* This function does not recurse, so the nesting limit does not apply. The brackets must still match. */
 bool parser_skip_balanced(struct parser *p)
 {
-    const struct token *opened = parser_take(p);
+    const struct token *opened = parser_consume(p);
     LIST_OF(enum token_kind) stack = { 0 };
     PUSH(p->front, &stack, opened->kind);
     while (stack.count > 0) {
@@ -215,12 +215,12 @@ bool parser_skip_balanced(struct parser *p)
             if (stack.items[stack.count - 1] + 1 != kind) return parser_fail(p, token_kind_text(stack.items[stack.count - 1] + 1), NULL);
             stack.count--;
         }
-        parser_take(p);
+        parser_consume(p);
     }
     return true;
 }
 
-bool parser_has_room(struct parser *p, struct position at, uint32_t count, uint32_t limit, const char *what)
+bool parser_check_limit(struct parser *p, struct position at, uint32_t count, uint32_t limit, const char *what)
 {
     if (count < limit) return true;
     report(p->front, E094, at, front_format(p->front, "the limit is %u", limit), "too many %s", what);
@@ -242,7 +242,7 @@ static void recover(struct parser *p)
 
 /* Records a parsed statement for fingerprinting. Connectors are left out because their settings do not affect stream
  * state. */
-static void take_statement(const struct parser *p, uint32_t streams, uint32_t connectors, struct statement_list *out)
+static void record_statement(const struct parser *p, uint32_t streams, uint32_t connectors, struct statement_list *out)
 {
     const struct ast *ast = p->ast;
     struct statement statement = { .tokens = &p->tokens.items[p->statement], .count = p->at - p->statement };
@@ -259,7 +259,7 @@ struct ast *parser_run(struct front *front, struct tokens tokens)
         p.ast->statements_count++;
         uint32_t streams = p.ast->streams.count, connectors = p.ast->connectors.count;
         if (parse_top_level(&p)) {
-            take_statement(&p, streams, connectors, &statements);
+            record_statement(&p, streams, connectors, &statements);
             continue;
         }
         recover(&p);

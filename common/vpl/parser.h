@@ -45,7 +45,7 @@ const struct token *parser_peek(const struct parser *p);
 const struct token *parser_peek_at(const struct parser *p, uint32_t offset);
 bool parser_is(const struct parser *p, enum token_kind kind);
 bool parser_is_word(const struct parser *p, const char *word);
-const struct token *parser_take(struct parser *p);
+const struct token *parser_consume(struct parser *p);
 bool parser_accept(struct parser *p, enum token_kind kind);
 bool parser_accept_word(struct parser *p, const char *word);
 bool parser_expect(struct parser *p, enum token_kind kind, const char *hint);
@@ -65,7 +65,7 @@ bool parser_begins_operand(enum token_kind kind);
 /* Skips from an opening bracket through its matching closing bracket. */
 bool parser_skip_balanced(struct parser *p);
 /* Returns true if a list of `count` items can take one more. Otherwise reports "too many <what>" at `at`. */
-bool parser_has_room(struct parser *p, struct position at, uint32_t count, uint32_t limit, const char *what);
+bool parser_check_limit(struct parser *p, struct position at, uint32_t count, uint32_t limit, const char *what);
 void parser_not_supported(struct parser *p, struct position at, const char *what, const char *instead);
 
 /* ---- parse_expr.c ---- */
@@ -73,7 +73,7 @@ struct expr *parse_expr(struct parser *p);
 struct expr *parse_unary(struct parser *p);
 struct expr *parse_primary(struct parser *p);
 struct expr *parse_step_predicate(struct parser *p);
-struct expr *parse_cval(struct parser *p);
+struct expr *parse_constant(struct parser *p);
 struct expr *parse_new_expr(struct parser *p, enum expr_kind kind, struct position at);
 /* Parses an argument list, including its parentheses. */
 bool parse_args(struct parser *p, struct arg_list *out, bool is_items);
@@ -86,5 +86,5 @@ bool parse_params(struct parser *p, struct arg_list *out, enum token_kind close)
 bool parse_stream(struct parser *p);
 bool parse_pattern(struct parser *p);
 bool parse_top_level(struct parser *p);
-struct texpr *parse_texpr(struct parser *p);
+struct type_expr *parse_type_expr(struct parser *p);
 bool parser_begins_declaration(const struct parser *p);

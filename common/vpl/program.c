@@ -15,7 +15,7 @@
 #define FRONT_BLOCK_BYTES (64u << 10)
 
 /* Returns the full position of the .to for `sink`. The compiled sink stores only the line and column. */
-static struct position place_of_sink(const struct stream_decl *stream, const struct program_sink *sink)
+static struct position sink_position(const struct stream_decl *stream, const struct program_sink *sink)
 {
     uint32_t i = 0;
     while (stream->ops.items[i].name.at.line != sink->line || stream->ops.items[i].name.at.column != sink->column) i++;
@@ -27,10 +27,10 @@ static void warn_of_feedback(struct front *front, const struct ast *ast, const s
     struct feedback found[LIMIT_VPL_DIAGNOSTICS_MAX];
     uint32_t count = feedback_find(&program, 1, 1, found, ARRAY_COUNT(found));
     for (uint32_t i = 0; i < count; i++) {
-        struct position at = place_of_sink(ast->streams.items[found[i].stream - program->streams], found[i].sink);
-        struct text name = found[i].stream->name, taker = found[i].taker->name;
-        if (found[i].taker == found[i].stream) report(front, W040, at, NULL, "feedback loop: `%.*s` receives its own output", TEXT_ARGS(name));
-        else report(front, W040, at, NULL, "feedback loop: `%.*s` receives its own output through `%.*s`", TEXT_ARGS(name), TEXT_ARGS(taker));
+        struct position at = sink_position(ast->streams.items[found[i].stream - program->streams], found[i].sink);
+        struct text name = found[i].stream->name, receiver = found[i].receiver->name;
+        if (found[i].receiver == found[i].stream) report(front, W040, at, NULL, "feedback loop: `%.*s` receives its own output", TEXT_ARGS(name));
+        else report(front, W040, at, NULL, "feedback loop: `%.*s` receives its own output through `%.*s`", TEXT_ARGS(name), TEXT_ARGS(receiver));
     }
 }
 
@@ -40,7 +40,7 @@ static void warn_of_mismatches(struct front *front, const struct ast *ast, const
     uint32_t count = feedback_find_mismatches(&program, 1, 1, found, ARRAY_COUNT(found));
     for (uint32_t i = 0; i < count; i++) {
         OWNED(text_builder) message = { 0 }, hint = { 0 };
-        struct position at = ast->streams.items[found[i].link.taker - program->streams]->step.source.at;
+        struct position at = ast->streams.items[found[i].link.receiver - program->streams]->step.source.at;
         feedback_describe_mismatch(&found[i], "", "", &message, &hint);
         report(front, W042, at, front_format(front, "%s", text_builder_cstr(&hint)), "%s", text_builder_cstr(&message));
     }
@@ -83,7 +83,7 @@ void program_free(struct program *program)
     arena_free(&arena);
 }
 
-bool program_remembers(const struct program_stream *stream)
+bool program_stream_is_stateful(const struct program_stream *stream)
 {
     for (uint32_t i = 0; i < stream->operators_count; i++) {
         switch (stream->operators[i].kind) {
@@ -139,31 +139,31 @@ static struct program_subscription subscription_of(const struct program_from *fr
 
 /* True if `wide` makes `narrow` redundant. Shared subscriptions need identical filters, because the broker distributes
  * messages separately for each filter. */
-static bool brings(const struct program_subscription *wide, const struct program_subscription *narrow)
+static bool covers(const struct program_subscription *wide, const struct program_subscription *narrow)
 {
     if (wide->connector != narrow->connector || !text_equal(wide->share, narrow->share)) return false;
     return text_equal(wide->filter, narrow->filter) || (wide->share.length == 0 && topic_filter_covers(wide->filter, narrow->filter));
 }
 
-bool program_subscription_brings(const struct program_subscription *subscription, const struct program_from *from)
+bool program_subscription_covers(const struct program_subscription *subscription, const struct program_from *from)
 {
     struct program_subscription own = subscription_of(from);
-    return brings(subscription, &own);
+    return covers(subscription, &own);
 }
 
 /* Adds a subscription, or raises the QoS of an identical one. Returns the new count. */
-static uint32_t subscribe(struct program_subscription *all, uint32_t count, struct program_subscription added)
+static uint32_t add_subscription(struct program_subscription *all, uint32_t count, struct program_subscription added)
 {
     uint32_t at = 0;
-    while (at < count && !(brings(&all[at], &added) && text_equal(all[at].filter, added.filter))) at++;
+    while (at < count && !(covers(&all[at], &added) && text_equal(all[at].filter, added.filter))) at++;
     if (at == count || all[at].qos < added.qos) all[at] = added;
     return count + (at == count);
 }
 
-static bool leave_to_another(struct program_subscription *all, uint32_t count, uint32_t index)
+static bool remove_if_covered(struct program_subscription *all, uint32_t count, uint32_t index)
 {
     for (uint32_t i = 0; i < count; i++) {
-        if (i == index || !brings(&all[i], &all[index])) continue;
+        if (i == index || !covers(&all[i], &all[index])) continue;
         if (all[i].qos < all[index].qos) all[i].qos = all[index].qos;
         memmove(&all[index], &all[index + 1], (count - index - 1) * sizeof *all);
         return true;
@@ -179,10 +179,10 @@ struct program_subscription *program_subscriptions(const struct program *program
     for (uint32_t s = 0; s < program->streams_count; s++)
         for (uint32_t i = 0; i < program->streams[s].inputs_count; i++) {
             const struct program_input *input = &program->streams[s].inputs[i];
-            if (input->kind == PROGRAM_INPUT_FROM) found = subscribe(all, found, subscription_of(&input->from));
+            if (input->kind == PROGRAM_INPUT_FROM) found = add_subscription(all, found, subscription_of(&input->from));
         }
     for (uint32_t i = 0; i < found;)
-        if (leave_to_another(all, found, i)) found--;
+        if (remove_if_covered(all, found, i)) found--;
         else i++;
     *count = found;
     return all;

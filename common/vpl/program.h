@@ -143,7 +143,7 @@ struct program_param {
 };
 
 /* Connectors that differ only in these parameters share a connection. */
-#define PROGRAM_PARAMS_OF_TOPICS "topic", "qos", "dead_letter_topic", "retain"
+#define PROGRAM_TOPIC_PARAMS "topic", "qos", "dead_letter_topic", "retain"
 struct program_connector { /* A connector used by a .from or .to. Connectors are stored in order of first use. */
     struct text name;
     struct text kind; /* The connector type, such as "mqtt", "console" or "file". */
@@ -156,7 +156,7 @@ struct program_global {
     struct text name;
 };
 
-struct program_part { /* The instruction range and source position of one subexpression. */
+struct program_subexpr { /* The instruction range and source position of one subexpression. */
     uint32_t start;
     uint32_t count;
     uint32_t line;
@@ -165,12 +165,12 @@ struct program_part { /* The instruction range and source position of one subexp
 
 /* Initializes or assigns a global. Initializers run once, in order, when the program is loaded. A null result is an
  * error (E042) unless is_null_literal is set. */
-struct program_load {
+struct program_initializer {
     uint32_t global;
     struct program_code code;
     /* All non-literal subexpressions in post-order. Used to report which one evaluated to null. */
-    const struct program_part *parts;
-    uint32_t parts_count;
+    const struct program_subexpr *subexprs;
+    uint32_t subexprs_count;
     uint32_t file; /* Number of the source file, as assigned by vpl_files. */
     uint32_t line;
     uint32_t column;
@@ -235,7 +235,7 @@ enum aggregate {
 struct program_aggregate {
     enum aggregate kind;
     uint32_t argument; /* Index into program_window.arguments, or PROGRAM_NONE for count(). */
-    uint32_t shown; /* The argument whose values top() returns, or PROGRAM_NONE. */
+    uint32_t result_argument; /* The argument whose values top() returns, or PROGRAM_NONE. */
     double number; /* The constant argument of percentile(), ema() or top(). */
 };
 enum program_window_kind {
@@ -264,20 +264,20 @@ struct program_window {
 };
 
 /* ---- prev() and .changed ---- */
-struct program_recalled {
+struct program_prev_value {
     struct program_argument value; /* Evaluated for each event. */
     uint32_t events; /* Number of past values stored per partition. */
 };
-struct program_earlier {
+struct program_prev_ref {
     uint32_t value; /* Index into program_prev.values. */
     uint32_t back; /* How many events to look back. */
 };
 /* The values that the next operator reads with OP_GIVEN. The results of `refs` come first, followed by the current
  * event's `values`. */
-struct program_recall {
-    const struct program_earlier *earlier;
-    uint32_t earlier_count;
-    const struct program_recalled *values;
+struct program_prev {
+    const struct program_prev_ref *refs;
+    uint32_t refs_count;
+    const struct program_prev_value *values;
     uint32_t values_count;
 };
 struct program_changed { /* Passes an event if its values differ from those of the last event that passed. */
@@ -296,7 +296,7 @@ enum program_loop { /* The quantifier of a sequence step. */
     PROGRAM_LOOP_ANY, /* Any number of events (`B*`). */
 };
 static inline bool program_loop_is_optional(enum program_loop loop) { return loop == PROGRAM_LOOP_MAYBE || loop == PROGRAM_LOOP_ANY; }
-static inline bool program_loop_is_open(enum program_loop loop) { return loop >= PROGRAM_LOOP_MANY; }
+static inline bool program_loop_repeats(enum program_loop loop) { return loop >= PROGRAM_LOOP_MANY; }
 enum program_capture_kind {
     PROGRAM_CAPTURE_FIELD, /* The value at `path`. For a repeated step, it comes from the last event. */
     /* Like PROGRAM_CAPTURE_FIELD, but for output. A value that can be copied verbatim is not parsed. */
@@ -339,7 +339,7 @@ struct program_step {
     uint32_t input;           /* index into the stream's inputs */
     enum program_loop loop;
     struct program_condition condition;
-    struct program_condition again; /* An additional condition for the second and later events of a repeated step. */
+    struct program_condition repeat_condition; /* An additional condition for the second and later events of a repeated step. */
     int64_t within_ms; /* Time limit since the first event of the run, or 0 for no limit. */
     int64_t since_previous_ms; /* Time limit since the previous step, or 0 for no limit. */
     uint32_t group;
@@ -401,7 +401,7 @@ struct program_table { /* A stream or event type that is used as a .lookup table
     const struct program_capture *columns; /* The values that expressions read from the rows. */
     uint32_t columns_count;
 };
-#define PROGRAM_ASKED UINT16_MAX /* A pseudo-column for OP_LOOKED_UP that tests whether a row was found. */
+#define PROGRAM_ROW_EXISTS UINT16_MAX /* A pseudo-column for OP_LOOKED_UP that tests whether a row was found. */
 struct program_lookup {
     const struct program_table *table;
     uint32_t input; /* The stream input that delivers table rows directly to this operator. */
@@ -411,7 +411,7 @@ struct program_lookup {
     /* The columns read downstream of this lookup. They are sorted by name, so that other lookups do not affect the
      * state layout. */
     const struct program_capture *columns;
-    const uint32_t *places; /* The index of each column in table->columns. */
+    const uint32_t *column_indexes; /* The index of each column in table->columns. */
     uint32_t columns_count;
 };
 
@@ -444,7 +444,7 @@ struct program_span {
 
 struct program_operator {
     enum operator_kind kind;
-    const char *word; /* The name shown to users. For example, an OPERATOR_LIMIT may be called "first". */
+    const char *display_name; /* The name shown to users. For example, an OPERATOR_LIMIT may be called "first". */
     /* The condition of .where, the key of .partition_by or .distinct, or the call of .process. */
     struct program_code code;
     uint32_t path; /* The path index if `code` only reads a field, otherwise PROGRAM_NONE. */
@@ -462,7 +462,7 @@ struct program_operator {
     struct program_log log;
     const struct program_window *window;
     const struct program_match *match; /* For a sequence. `code` holds the partition key, if there is one. */
-    const struct program_recall *recall;
+    const struct program_prev *prev;
     const struct program_changed *changed;
     const struct program_join *join;
     const struct program_lookup *lookup;
@@ -476,10 +476,10 @@ enum program_input_kind {
     PROGRAM_INPUT_TIMER /* No input. The stream's first operator generates the events. */
 };
 
-enum program_naming { /* How a source determines the event type of a message. */
-    PROGRAM_NAMED_AS_USUAL, /* Use the `event_type` field, or the `type` field if the program mentions that type. */
-    PROGRAM_NAMED_BY_MEMBER, /* Use the field at type_path. */
-    PROGRAM_NAMED_BY_NONE,
+enum program_typing { /* How a source determines the event type of a message. */
+    PROGRAM_TYPING_DEFAULT, /* Use the `event_type` field, or the `type` field if the program mentions that type. */
+    PROGRAM_TYPING_BY_FIELD, /* Use the field at type_path. */
+    PROGRAM_TYPING_NONE,
 };
 
 struct program_from { /* The settings of a .from, with the connector's defaults applied. */
@@ -490,8 +490,8 @@ struct program_from { /* The settings of a .from, with the connector's defaults 
     struct text dead_letter; /* The dead letter topic, or empty. */
     struct text sequence; /* The top-level field that holds a per-topic sequence number, or empty. */
     uint32_t sequence_path; /* The path index of `sequence`, or PROGRAM_NONE. */
-    enum program_naming naming;
-    struct text type_member;
+    enum program_typing typing;
+    struct text type_field;
     uint32_t type_path; /* The path index of `type_field`, or PROGRAM_NONE. */
     bool is_value; /* If true, each payload v becomes the event {"value": v}. */
     /* Yields the event time, in ms or as a string. If the code is empty, the arrival time is used. */
@@ -502,7 +502,7 @@ struct program_from { /* The settings of a .from, with the connector's defaults 
 
 /* One input of a stream. A merge has one input per distinct source, even if several branches use it. */
 struct program_input {
-    uint32_t enters; /* Index of the operator that receives the events. It is 0 except for the rows of a .lookup. */
+    uint32_t entry_operator; /* Index of the operator that receives the events. It is 0 except for the rows of a .lookup. */
     enum program_input_kind kind;
     uint32_t type; /* Index into program.types, or PROGRAM_NONE for stream and timer inputs. */
     uint32_t stream; /* Index into program.streams for a stream input, otherwise PROGRAM_NONE. */
@@ -537,7 +537,7 @@ struct program_stream {
 };
 
 /* True if the input only updates a lookup table, and therefore produces no output. */
-static inline bool program_brings_rows(const struct program_stream *stream, uint32_t input)
+static inline bool program_is_table_input(const struct program_stream *stream, uint32_t input)
 {
     return input >= stream->inputs_count - stream->tables_count;
 }
@@ -576,8 +576,8 @@ struct program {
     uint32_t connectors_count;
     const struct program_global *globals;
     uint32_t globals_count;
-    const struct program_load *loads;
-    uint32_t loads_count;
+    const struct program_initializer *initializers;
+    uint32_t initializers_count;
     const struct program_function *functions;
     uint32_t functions_count;
     /* The `emit` statements in functions. Their items have no code, because the values come from the stack. */
@@ -646,7 +646,7 @@ MUST_CHECK int vpl_compile(struct program **out, struct text source, const struc
 void program_free(struct program *program); /* `program` may be NULL. */
 /* Returns NULL if there is no such stream. */
 const struct program_stream *program_stream_find(const struct program *program, struct text name);
-bool program_remembers(const struct program_stream *stream); /* True if the stream has a stateful operator. */
+bool program_stream_is_stateful(const struct program_stream *stream); /* True if the stream has a stateful operator. */
 
 struct program_subscription { /* A broker subscription. Its strings are borrowed from the program. */
     uint32_t connector;
@@ -658,7 +658,7 @@ struct program_subscription { /* A broker subscription. Its strings are borrowed
 /* Returns the subscriptions that the program needs. Filters covered by a wider one are omitted, because a broker may
  * deliver a message once per matching subscription. The caller frees the array. */
 struct program_subscription *program_subscriptions(const struct program *program, uint32_t *count);
-bool program_subscription_brings(const struct program_subscription *subscription, const struct program_from *from);
+bool program_subscription_covers(const struct program_subscription *subscription, const struct program_from *from);
 
 /* Appends advice on how to make the source of `stream` accept messages of `type`. */
 void program_append_type_fix(struct text_builder *out, struct text stream, struct text type);

@@ -35,10 +35,10 @@ static bool find_in_lookup(const struct program *program, const struct program_l
     return false;
 }
 
-bool program_key_place(const struct program *program, const struct program_stream *stream, uint32_t at, const char *field, struct program_key_place *out)
+bool program_key_position(const struct program *program, const struct program_stream *stream, uint32_t at, const char *field, struct program_key_position *out)
 {
     const struct program_operator *op = &stream->operators[at];
-    *out = (struct program_key_place){ .is_last = op->kind != OPERATOR_JOIN && op->kind != OPERATOR_LOOKUP };
+    *out = (struct program_key_position){ .is_last = op->kind != OPERATOR_JOIN && op->kind != OPERATOR_LOOKUP };
     switch (op->kind) {
     /* A timer has no key. Like events without a key, it belongs to the first replica. */
     case OPERATOR_TIMER: return true;
@@ -55,10 +55,10 @@ bool program_key_place(const struct program *program, const struct program_strea
 
 bool program_is_keyed_by(const struct program *program, const struct program_stream *stream, const char *field)
 {
-    struct program_key_place place;
+    struct program_key_position position;
     for (uint32_t i = 0; i < stream->operators_count; i++) {
-        bool remembers = program_remembers(&(struct program_stream){ .operators = &stream->operators[i], .operators_count = 1 });
-        if (remembers && !program_key_place(program, stream, i, field, &place)) return false;
+        bool is_stateful = program_stream_is_stateful(&(struct program_stream){ .operators = &stream->operators[i], .operators_count = 1 });
+        if (is_stateful && !program_key_position(program, stream, i, field, &position)) return false;
     }
     return true;
 }

@@ -38,7 +38,7 @@ static bool is_after(const struct front *front, struct position a, struct positi
 }
 
 /* Returns the index at which to insert a finding at `at`, after any findings with the same position. */
-static uint32_t place_of(const struct front *front, struct position at)
+static uint32_t insertion_index(const struct front *front, struct position at)
 {
     uint32_t place = front->findings_count;
     while (place > 0 && is_after(front, front->findings[place - 1].at, at)) place--;
@@ -47,7 +47,7 @@ static uint32_t place_of(const struct front *front, struct position at)
 
 /* Chooses the finding to drop from a full list: the last warning, or else the last error. Returns findings_count if the
  * new finding should be dropped. */
-static uint32_t one_too_many(const struct front *front, enum diag_severity severity, uint32_t place)
+static uint32_t choose_dropped(const struct front *front, enum diag_severity severity, uint32_t place)
 {
     uint32_t warnings_end = front->findings_count;
     while (warnings_end > 0 && codes[front->findings[warnings_end - 1].code].severity == DIAG_ERROR) warnings_end--;
@@ -66,34 +66,34 @@ static bool is_repeated(const struct front *front, enum code code, struct positi
 
 /* Appends the values of the enclosing loop variables, such as " (i=3, j=1". Returns false if there is no enclosing loop
  * in the same file. */
-static bool append_copy(const struct front *front, uint32_t index, struct text_builder *out)
+static bool append_loop_values(const struct front *front, uint32_t index, struct text_builder *out)
 {
     if (index == 0 || front->origins.items[index - 1].is_file) return false;
     const struct origin *copy = &front->origins.items[index - 1];
-    bool has_outer = append_copy(front, copy->outer, out);
+    bool has_outer = append_loop_values(front, copy->outer, out);
     text_append_format(out, "%s%.*s=%" PRIu64, has_outer ? ", " : " (", TEXT_ARGS(copy->name), copy->value);
     return true;
 }
 
 void report(struct front *front, enum code code, struct position at, const char *hint, const char *format, ...)
 {
-    uint32_t place = place_of(front, at);
+    uint32_t place = insertion_index(front, at);
     front->errors += codes[code].severity == DIAG_ERROR;
     if (is_repeated(front, code, at, place)) return;
     if (front->findings_count == ARRAY_COUNT(front->findings)) {
-        uint32_t leaving = one_too_many(front, codes[code].severity, place);
+        uint32_t dropped_index = choose_dropped(front, codes[code].severity, place);
         front->dropped++;
-        if (leaving == front->findings_count) return;
+        if (dropped_index == front->findings_count) return;
         front->findings_count--;
-        memmove(&front->findings[leaving], &front->findings[leaving + 1], (front->findings_count - leaving) * sizeof front->findings[0]);
-        place -= leaving < place;
+        memmove(&front->findings[dropped_index], &front->findings[dropped_index + 1], (front->findings_count - dropped_index) * sizeof front->findings[0]);
+        place -= dropped_index < place;
     }
     OWNED(text_builder) message = { 0 };
     va_list args;
     va_start(args, format);
     text_append_format_list(&message, format, args);
     va_end(args);
-    if (append_copy(front, at.origin, &message)) text_append_char(&message, ')');
+    if (append_loop_values(front, at.origin, &message)) text_append_char(&message, ')');
     memmove(&front->findings[place + 1], &front->findings[place], (front->findings_count - place) * sizeof front->findings[0]);
     front->findings[place] = (struct finding){ .code = code, .at = at, .hint = hint == NULL ? codes[code].hint : hint,
                                                .message = arena_strndup(&front->arena, text_builder_cstr(&message), message.length) };
@@ -116,7 +116,7 @@ static struct text line_of(struct text source, uint32_t line)
 /* Records the end of the word that `diag` points at and its suggested replacement, for use by editors. */
 static void mark_word(struct diag *diag, struct text source)
 {
-    struct text line = line_of(source, diag->line), hint = text_of(diag->hint), before = TEXT(SUGGESTION_BEGIN);
+    struct text line = line_of(source, diag->line), hint = text_of(diag->hint), before = TEXT(SUGGESTION_PREFIX);
     size_t at = 0, end;
     for (uint32_t column = 1; column < diag->column && at < line.length; column++)
         for (at++; at < line.length && ((uint8_t)line.data[at] & 0xC0) == 0x80;) at++;
@@ -217,22 +217,22 @@ static uint32_t first_shown(struct text line, uint32_t column)
  * lines up in any terminal. */
 static void append_excerpt(struct text_builder *out, struct text line, uint32_t column)
 {
-    static const char cut[] = "\xe2\x80\xa6";
-    OWNED(text_builder) blanks = { 0 };
+    static const char ellipsis[] = "\xe2\x80\xa6";
+    OWNED(text_builder) padding = { 0 };
     uint32_t first = first_shown(line, column), at = 1;
     size_t i = 0;
     if (line.length == 0) return;
     for (; at < first && i < line.length; at++) i += glyph_at(line, i).length;
-    text_append_format(out, "  %s", first > 1 ? cut : "");
-    text_append_format(&blanks, "  %s", first > 1 ? " " : "");
+    text_append_format(out, "  %s", first > 1 ? ellipsis : "");
+    text_append_format(&padding, "  %s", first > 1 ? " " : "");
     for (; i < line.length && at < first + EXCERPT_COLUMNS_MAX; at++) {
         struct glyph glyph = glyph_at(line, i);
         bool is_tab = text_is(glyph.text, "\t");
         text_append(out, glyph.text);
-        for (uint32_t k = 0; at < column && k < glyph.width; k++) text_append_char(&blanks, is_tab ? '\t' : ' ');
+        for (uint32_t k = 0; at < column && k < glyph.width; k++) text_append_char(&padding, is_tab ? '\t' : ' ');
         i += glyph.length;
     }
-    text_append_format(out, "%s\n%s^\n", i < line.length ? cut : "", text_builder_cstr(&blanks));
+    text_append_format(out, "%s\n%s^\n", i < line.length ? ellipsis : "", text_builder_cstr(&padding));
 }
 
 void vpl_diag_text(struct text_builder *out, const struct vpl_file *files, const struct diag_list *list)
@@ -252,38 +252,38 @@ void vpl_diag_text(struct text_builder *out, const struct vpl_file *files, const
 #define WORK_MAX 4000000u
 
 static const struct {
-    enum habit where;
+    enum foreign_name_context where;
     const char *word, *here;
-} habits[] = {
+} foreign_names[] = {
 #define X(where, word, here) { where, word, here },
 #include "common/vpl/habits.def"
 #undef X
 };
 
-const char *suggest_habit(enum habit where, struct text word)
+const char *suggest_equivalent(enum foreign_name_context where, struct text word)
 {
-    for (uint32_t i = 0; i < ARRAY_COUNT(habits); i++)
-        if (habits[i].where == where && text_is(word, habits[i].word)) return habits[i].here;
+    for (uint32_t i = 0; i < ARRAY_COUNT(foreign_names); i++)
+        if (foreign_names[i].where == where && text_is(word, foreign_names[i].word)) return foreign_names[i].here;
     return NULL;
 }
 
 struct suggest suggest_start(struct front *front, struct text wanted)
 {
-    return (struct suggest){ .front = front, .nearest = nearest_start(wanted), .is_spent = front->suggest_work > WORK_MAX };
+    return (struct suggest){ .front = front, .nearest = nearest_start(wanted), .is_over_budget = front->suggest_work > WORK_MAX };
 }
 
 void suggest_offer(struct suggest *suggest, struct text candidate)
 {
-    if (suggest->is_spent) return;
+    if (suggest->is_over_budget) return;
     suggest->nearest.work = 0;
     nearest_offer(&suggest->nearest, candidate);
     suggest->front->suggest_work += suggest->nearest.work;
-    suggest->is_spent = suggest->front->suggest_work > WORK_MAX;
-    if (suggest->is_spent) suggest->nearest.best = TEXT("");
+    suggest->is_over_budget = suggest->front->suggest_work > WORK_MAX;
+    if (suggest->is_over_budget) suggest->nearest.best = TEXT("");
 }
 
 const char *suggest_hint(struct front *front, const struct suggest *suggest, const char *otherwise)
 {
     if (suggest->nearest.best.length == 0) return otherwise;
-    return front_format(front, SUGGESTION_BEGIN "%.*s`?", TEXT_ARGS(suggest->nearest.best));
+    return front_format(front, SUGGESTION_PREFIX "%.*s`?", TEXT_ARGS(suggest->nearest.best));
 }

@@ -23,7 +23,7 @@ struct origin { /* The origin of expanded text: one iteration of a declaration l
     bool is_file;
 };
 
-struct seam { /* A source map entry. Byte `from` of the expanded source was written at position `at`. */
+struct source_mapping { /* A source map entry. Byte `from` of the expanded source was written at position `at`. */
     uint32_t from;
     struct position at;
 };
@@ -53,7 +53,7 @@ struct finding { /* A diagnostic that is buffered until report_finish(). */
 struct front {
     struct arena arena; /* Holds the tokens, the AST and temporary tables. Freed after compilation. */
     struct text source; /* The program text. expand_source() replaces it with the expanded text. */
-    LIST_OF(struct seam) seams; /* Sorted by offset. Empty if nothing was expanded. */
+    LIST_OF(struct source_mapping) source_map; /* Sorted by offset. Empty if nothing was expanded. */
     LIST_OF(struct origin) origins;
     LIST_OF(uint32_t) imported; /* Numbers of the files imported so far. Each file is imported once. */
     const struct vpl_options *options;
@@ -91,16 +91,16 @@ const char *front_format(struct front *front, const char *format, ...) PRINTF_LI
 struct suggest {
     struct front *front;
     struct nearest nearest;
-    bool is_spent;
+    bool is_over_budget;
 };
 
-enum habit { FOREIGN_OPERATOR, FOREIGN_AGGREGATE, FOREIGN_FUNCTION, FOREIGN_PARAMETER, FOREIGN_WORD };
+enum foreign_name_context { FOREIGN_OPERATOR, FOREIGN_AGGREGATE, FOREIGN_FUNCTION, FOREIGN_PARAMETER, FOREIGN_WORD };
 
 /* Returns a hint with the VPL equivalent of a name from another language, or NULL. */
-const char *suggest_habit(enum habit where, struct text word);
+const char *suggest_equivalent(enum foreign_name_context where, struct text word);
 
 struct suggest suggest_start(struct front *front, struct text wanted);
 void suggest_offer(struct suggest *suggest, struct text candidate);
-#define SUGGESTION_BEGIN "did you mean `"
+#define SUGGESTION_PREFIX "did you mean `"
 /* Returns "did you mean `X`?", or `otherwise` if no candidate is similar enough. */
 const char *suggest_hint(struct front *front, const struct suggest *suggest, const char *otherwise);

@@ -22,12 +22,12 @@ struct scan {
     struct front front;
     struct text source; /* The original text, including comment markers. */
     struct tokens tokens;
-    struct text *shown; /* The masked value of each string token. Empty if the token needs no masking. */
+    struct text *masked; /* The masked value of each string token. Empty if the token needs no masking. */
     /* Maps each global used as a parameter value to its struct param. Secret parameters take priority. */
     struct map named;
     LIST_OF(struct declaration) declarations;
     bool has_new_names;       /* `named` changed since the last pass over the globals began */
-    bool lacks_secrets;
+    bool has_masked_secrets;
 };
 
 static bool is_kind(const struct scan *scan, uint32_t at, enum token_kind kind)
@@ -49,16 +49,16 @@ static struct text name_at(const struct scan *scan, uint32_t at, uint32_t *end)
 
 /* ---- Masking ---- */
 
-static struct text shown_value(struct scan *scan, const struct param *param, struct text value)
+static struct text masked_value(struct scan *scan, const struct param *param, struct text value)
 {
-    OWNED(text_builder) shown = { 0 };
-    connector_param_append_shown(&shown, param->type, param->name, value);
-    return arena_text(&scan->front.arena, text_builder_view(&shown));
+    OWNED(text_builder) masked = { 0 };
+    connector_param_append_masked(&masked, param->type, param->name, value);
+    return arena_text(&scan->front.arena, text_builder_view(&masked));
 }
 
 /* Handles token `at` as a value of `param`. A string is masked if necessary. A name is recorded so that its global can
  * be masked later. */
-static void hide(struct scan *scan, uint32_t at, struct param *param)
+static void mask_token(struct scan *scan, uint32_t at, struct param *param)
 {
     struct text value = scan->tokens.items[at].text;
     if (is_kind(scan, at, TOKEN_NAME)) {
@@ -67,10 +67,10 @@ static void hide(struct scan *scan, uint32_t at, struct param *param)
         if (other == param || (other != NULL && other->is_secret)) return;
         map_put(&scan->named, name, param);
         scan->has_new_names = true;
-    } else if (is_kind(scan, at, TOKEN_STRING) && !text_is(scan->shown[at], CONNECTOR_MASK)) {
-        struct text shown = shown_value(scan, param, value);
-        if (!text_equal(shown, value)) scan->shown[at] = shown;
-        scan->lacks_secrets |= connector_param_is_masked(value);
+    } else if (is_kind(scan, at, TOKEN_STRING) && !text_is(scan->masked[at], CONNECTOR_MASK)) {
+        struct text masked = masked_value(scan, param, value);
+        if (!text_equal(masked, value)) scan->masked[at] = masked;
+        scan->has_masked_secrets |= connector_param_is_masked(value);
     }
 }
 
@@ -82,21 +82,21 @@ static bool begins_global(const struct scan *scan, uint32_t at)
 }
 
 /* Masks the value of a `let NAME [: type] = value` at token `at` if a connector parameter refers to NAME. */
-static void hide_global(struct scan *scan, uint32_t at)
+static void mask_global(struct scan *scan, uint32_t at)
 {
     if (!begins_global(scan, at)) return;
     struct param *param = map_get(&scan->named, name_at(scan, at + 1, &at));
     if (param == NULL) return;
-    for (; at < scan->tokens.count && !is_kind(scan, at, TOKEN_IS) && !scan->tokens.items[at].is_first; at++)
+    for (; at < scan->tokens.count && !is_kind(scan, at, TOKEN_IS) && !scan->tokens.items[at].starts_line; at++)
         if (begins_global(scan, at)) return;
     while (is_kind(scan, at, TOKEN_IS) || is_kind(scan, at, TOKEN_PAREN_OPEN)) at++;
-    if (at < scan->tokens.count) hide(scan, at, param);
+    if (at < scan->tokens.count) mask_token(scan, at, param);
 }
 
 static bool begins_declaration(const struct scan *scan, uint32_t at)
 {
     const struct token *token = &scan->tokens.items[at];
-    return token->is_first && token->indent == 0 && token->kind == TOKEN_NAME && is_kind(scan, at + 1, TOKEN_NAME);
+    return token->starts_line && token->indent == 0 && token->kind == TOKEN_NAME && is_kind(scan, at + 1, TOKEN_NAME);
 }
 
 static bool is_open(enum token_kind kind)
@@ -119,7 +119,7 @@ static uint32_t connector_kind_at(const struct scan *scan, uint32_t at)
 }
 
 /* Masks the parameters of a `connector X = kind(name: value, ...)` at token `at`. */
-static void hide_connector(struct scan *scan, uint32_t at)
+static void mask_connector(struct scan *scan, uint32_t at)
 {
     const struct token *tokens = scan->tokens.items;
     uint32_t kind_at = connector_kind_at(scan, at);
@@ -135,10 +135,10 @@ static void hide_connector(struct scan *scan, uint32_t at)
         if (depth == 1 && is_kind(scan, at, TOKEN_NAME) && is_kind(scan, at + 1, TOKEN_COLON)) {
             param = arena_alloc(&scan->front.arena, sizeof *param);
             *param = (struct param){ .type = type, .name = tokens[at++].text };
-            param->is_secret = text_is(shown_value(scan, param, TEXT("x")), CONNECTOR_MASK);
+            param->is_secret = text_is(masked_value(scan, param, TEXT("x")), CONNECTOR_MASK);
         } else if (param != NULL && at >= name_end) {
             if (is_kind(scan, at, TOKEN_NAME)) (void)name_at(scan, at, &name_end);
-            hide(scan, at, param);
+            mask_token(scan, at, param);
             declaration.is_literal &= tokens[at].kind != TOKEN_NAME || text_is(tokens[at].text, "true") || text_is(tokens[at].text, "false");
         }
         declaration.to = tokens[at].to;
@@ -150,7 +150,7 @@ static void hide_connector(struct scan *scan, uint32_t at)
 
 /* Turns a comment into code by replacing its markers with spaces. Unmatched quotes are also replaced, so that they do
  * not affect the strings after the comment. */
-static void open_comment(char *at, const char *end)
+static void uncomment(char *at, const char *end)
 {
     char *open = NULL;
     bool is_escaped = false;
@@ -166,7 +166,7 @@ static void open_comment(char *at, const char *end)
 }
 
 /* Uncomments all comments in the gap between two tokens. */
-static void open_comments(char *at, char *end)
+static void uncomment_all(char *at, char *end)
 {
     while (at < end) {
         size_t left = (size_t)(end - at), mark = *at == '#' ? 1 : 2;
@@ -176,7 +176,7 @@ static void open_comments(char *at, char *end)
         }
         char *close = memmem(at + mark, left - mark, mark == 1 ? "\n" : "*/", mark);
         close = close == NULL ? end : close + mark;
-        open_comment(at, close);
+        uncomment(at, close);
         at = close;
     }
 }
@@ -188,7 +188,7 @@ static void read_comments(struct scan *scan)
     char *from = opened, *end = opened + scan->source.length;
     for (uint32_t i = 0; i < scan->tokens.count; i++) {
         const struct token *token = &scan->tokens.items[i];
-        open_comments(from, token->kind == TOKEN_END ? end : opened + token->from);
+        uncomment_all(from, token->kind == TOKEN_END ? end : opened + token->from);
         from = opened + token->to;
     }
     scan->front.source.data = opened;
@@ -214,11 +214,11 @@ static void scan_read(struct scan *scan, struct text source, bool with_comments)
     if (!contains(source, "connector")) return;
     scan->tokens = lexer_run(&scan->front);
     if (with_comments) read_comments(scan);
-    scan->shown = arena_zalloc(&scan->front.arena, scan->tokens.count * sizeof *scan->shown);
-    for (uint32_t i = 0; i < scan->tokens.count; i++) hide_connector(scan, i);
+    scan->masked = arena_zalloc(&scan->front.arena, scan->tokens.count * sizeof *scan->masked);
+    for (uint32_t i = 0; i < scan->tokens.count; i++) mask_connector(scan, i);
     for (uint32_t depth = 0; depth < GLOBALS_DEPTH_MAX && scan->has_new_names; depth++) {
         scan->has_new_names = false;
-        for (uint32_t i = 0; i < scan->tokens.count; i++) hide_global(scan, i);
+        for (uint32_t i = 0; i < scan->tokens.count; i++) mask_global(scan, i);
     }
 }
 
@@ -234,17 +234,17 @@ static void append_string(struct text_builder *out, struct text value)
     text_append_char(out, '"');
 }
 
-static void append_shown(struct text_builder *out, struct text source, bool with_comments, bool has_stand_ins)
+static void append_masked(struct text_builder *out, struct text source, bool with_comments, bool use_dummies)
 {
     OWNED(scan) scan;
     size_t copied = 0;
     scan_read(&scan, source, with_comments);
     for (uint32_t i = 0; i < scan.tokens.count; i++) {
-        if (scan.shown[i].length == 0) continue;
+        if (scan.masked[i].length == 0) continue;
         text_append(out, text_slice(source.data + copied, scan.tokens.items[i].from - copied));
         size_t begin = out->length;
-        append_string(out, scan.shown[i]);
-        for (char *mask; has_stand_ins && (mask = memmem(out->data + begin, out->length - begin, CONNECTOR_MASK, strlen(CONNECTOR_MASK))) != NULL;)
+        append_string(out, scan.masked[i]);
+        for (char *mask; use_dummies && (mask = memmem(out->data + begin, out->length - begin, CONNECTOR_MASK, strlen(CONNECTOR_MASK))) != NULL;)
             memset(mask, 'x', strlen(CONNECTOR_MASK));
         copied = scan.tokens.items[i].to;
     }
@@ -252,12 +252,12 @@ static void append_shown(struct text_builder *out, struct text source, bool with
 }
 
 /* The first pass ignores comments, so that no comment can prevent an active secret from being masked. */
-void vpl_append_shown(struct text_builder *out, struct text source)
+void vpl_append_masked(struct text_builder *out, struct text source)
 {
     OWNED(text_builder) program = { 0 };
     bool may_have_comments = contains(source, "#") || contains(source, "/*");
-    append_shown(may_have_comments ? &program : out, source, false, false);
-    if (may_have_comments) append_shown(out, text_builder_view(&program), true, false);
+    append_masked(may_have_comments ? &program : out, source, false, false);
+    if (may_have_comments) append_masked(out, text_builder_view(&program), true, false);
 }
 
 static struct text declaration_text(const struct scan *scan, uint32_t at)
@@ -268,21 +268,21 @@ static struct text declaration_text(const struct scan *scan, uint32_t at)
 
 void vpl_append_restored(struct text_builder *out, struct text source, struct text stored)
 {
-    OWNED(text_builder) shown = { 0 };
-    OWNED(scan) scan, before, before_shown;
+    OWNED(text_builder) masked = { 0 };
+    OWNED(scan) scan, before, before_masked;
     size_t copied = 0;
-    vpl_append_shown(&shown, stored);
-    if (text_equal(source, text_builder_view(&shown))) source = stored;
+    vpl_append_masked(&masked, stored);
+    if (text_equal(source, text_builder_view(&masked))) source = stored;
     scan_read(&scan, source, false);
     scan_read(&before, stored, false);
-    scan_read(&before_shown, text_builder_view(&shown), false);
+    scan_read(&before_masked, text_builder_view(&masked), false);
     /* The stored and masked declarations correspond one to one in a well-formed program. If their counts differ,
      * restore nothing. */
-    uint32_t count = before.declarations.count == before_shown.declarations.count ? before.declarations.count : 0;
+    uint32_t count = before.declarations.count == before_masked.declarations.count ? before.declarations.count : 0;
     for (uint32_t i = 0; i < scan.declarations.count; i++) {
         const struct declaration *declaration = &scan.declarations.items[i];
         uint32_t same = 0;
-        while (same < count && !text_equal(declaration_text(&before_shown, same), declaration_text(&scan, i))) same++;
+        while (same < count && !text_equal(declaration_text(&before_masked, same), declaration_text(&scan, i))) same++;
         if (!declaration->is_literal || same == count) continue;
         text_append(out, text_slice(source.data + copied, declaration->from - copied));
         text_append(out, declaration_text(&before, same));
@@ -291,16 +291,16 @@ void vpl_append_restored(struct text_builder *out, struct text source, struct te
     text_append(out, text_slice(source.data + copied, source.length - copied));
 }
 
-void vpl_append_stood_in(struct text_builder *out, struct text source, struct text stored)
+void vpl_append_dummy_secrets(struct text_builder *out, struct text source, struct text stored)
 {
-    OWNED(text_builder) stand_ins = { 0 };
-    append_shown(&stand_ins, stored, false, true);
-    vpl_append_restored(out, source, text_builder_view(&stand_ins));
+    OWNED(text_builder) dummies = { 0 };
+    append_masked(&dummies, stored, false, true);
+    vpl_append_restored(out, source, text_builder_view(&dummies));
 }
 
-bool vpl_lacks_secrets(struct text source)
+bool vpl_has_masked_secrets(struct text source)
 {
     OWNED(scan) scan;
     scan_read(&scan, source, false);
-    return scan.lacks_secrets;
+    return scan.has_masked_secrets;
 }

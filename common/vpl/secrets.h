@@ -8,7 +8,7 @@
 #include "common/base/text.h"
 
 /* Appends `source` with its secrets masked. */
-void vpl_append_shown(struct text_builder *out, struct text source);
+void vpl_append_masked(struct text_builder *out, struct text source);
 /* Appends `source`, a masked program that a client has sent back, with its secrets restored from `stored`.
  *
  * If the program was edited, a secret is restored only in a connector declaration that is unchanged and does not depend
@@ -17,6 +17,6 @@ void vpl_append_shown(struct text_builder *out, struct text source);
 void vpl_append_restored(struct text_builder *out, struct text source, struct text stored);
 /* Like vpl_append_restored(), but inserts "xxx" for each secret, for a program that will only be compiled. Diagnostic
  * positions then match `source` and do not reveal the length of a secret. */
-void vpl_append_stood_in(struct text_builder *out, struct text source, struct text stored);
+void vpl_append_dummy_secrets(struct text_builder *out, struct text source, struct text stored);
 /* True if any connector parameter is masked. */
-bool vpl_lacks_secrets(struct text source);
+bool vpl_has_masked_secrets(struct text source);

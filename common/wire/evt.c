@@ -28,7 +28,7 @@ static struct text skip(struct text source, size_t bytes)
     return text_slice(source.data + bytes, source.length - bytes);
 }
 
-static struct text cut_word(struct text *source)
+static struct text consume_word(struct text *source)
 {
     size_t length = 0;
     while (length < source->length && is_word(source->data[length])) length++;
@@ -38,7 +38,7 @@ static struct text cut_word(struct text *source)
 }
 
 /* Consumes and returns the input up to the next whitespace. */
-static struct text cut_token(struct text *source)
+static struct text consume_token(struct text *source)
 {
     size_t length = 0;
     while (length < source->length && !isspace((unsigned char)source->data[length])) length++;
@@ -64,7 +64,7 @@ static int parse_duration(struct text source, uint64_t *out_ms)
 }
 
 /* ---- Converting a payload to JSON ---- */
-struct quoting {
+struct converter {
     struct text rest;
     struct text_builder *out;
     bool is_positional; /* Generate the keys field_0, field_1 and so on. */
@@ -72,13 +72,13 @@ struct quoting {
     int depth;
 };
 
-static void copy(struct quoting *q, size_t bytes)
+static void copy(struct converter *q, size_t bytes)
 {
     text_append(q->out, text_slice(q->rest.data, bytes));
     q->rest = skip(q->rest, bytes);
 }
 
-static void copy_string(struct quoting *q)
+static void copy_string(struct converter *q)
 {
     size_t length = 1;
     while (length < q->rest.length && q->rest.data[length] != '"') length += q->rest.data[length] == '\\' ? 2 : 1;
@@ -87,26 +87,26 @@ static void copy_string(struct quoting *q)
 
 /* True if the next non-whitespace character is a colon. text_trim is avoided because it would rescan the end of the
  * line for every word. */
-static bool is_in_front_of_colon(struct text rest)
+static bool starts_with_colon(struct text rest)
 {
     size_t at = 0;
     while (at < rest.length && isspace((unsigned char)rest.data[at])) at++;
     return at < rest.length && rest.data[at] == ':';
 }
 
-static void copy_word(struct quoting *q)
+static void copy_word(struct converter *q)
 {
-    struct text word = cut_word(&q->rest);
-    bool is_key = is_in_front_of_colon(q->rest);
+    struct text word = consume_word(&q->rest);
+    bool is_key = starts_with_colon(q->rest);
     text_append_format(q->out, is_key ? "\"%.*s\"" : "%.*s", TEXT_ARGS(word));
 }
 
-static void begin_positional(struct quoting *q)
+static void begin_positional(struct converter *q)
 {
     if (q->is_positional && q->depth == 0) text_append_format(q->out, "\"field_%u\":", q->position++);
 }
 
-static void copy_mark(struct quoting *q)
+static void copy_punctuation(struct converter *q)
 {
     char mark = q->rest.data[0];
     if (mark == '{' || mark == '[') q->depth++;
@@ -115,15 +115,15 @@ static void copy_mark(struct quoting *q)
     if (mark == ',') begin_positional(q);
 }
 
-static void quote_names(struct quoting *q)
+static void quote_names(struct converter *q)
 {
     if (text_trim(q->rest).length > 0) begin_positional(q);
     while (q->rest.length > 0) {
         char c = q->rest.data[0];
         if (c == '"') copy_string(q);
         else if (is_word_start(c)) copy_word(q);
-        else if (isdigit((unsigned char)c)) text_append(q->out, cut_word(&q->rest));
-        else copy_mark(q);
+        else if (isdigit((unsigned char)c)) text_append(q->out, consume_word(&q->rest));
+        else copy_punctuation(q);
     }
 }
 
@@ -131,7 +131,7 @@ static int read_fields(const struct evt_reader *reader, struct arena *arena, str
                        struct evt_error *why)
 {
     OWNED(text_builder) json = { 0 };
-    struct quoting q = { .rest = inside, .out = &json, .is_positional = is_positional };
+    struct converter q = { .rest = inside, .out = &json, .is_positional = is_positional };
     struct json_error error = { .message = "" };
     text_append_char(&json, '{');
     quote_names(&q);
@@ -149,7 +149,7 @@ static int read_payload(const struct evt_reader *reader, struct arena *arena, st
         return text_ends_with(line, "}") ? 0 : fail(reader, why, "expected '}' at the end");
     }
     if (line.length == 0 || !is_word_start(line.data[0])) return fail(reader, why, "expected an event: Type { name: value }");
-    out->type = cut_word(&line);
+    out->type = consume_word(&line);
     line = text_trim(line);
     bool is_positional = text_starts_with(line, "(");
     if (!is_positional && !text_starts_with(line, "{")) return fail(reader, why, "expected '{' or '(' after the event type");
@@ -171,17 +171,17 @@ static int read_event(struct evt_reader *reader, struct arena *arena, struct tex
 {
     struct evt_event event = { .line = reader->line, .has_time = reader->has_batch, .time_ms = reader->batch_ms };
     if (text_starts_with(line, "@")) {
-        struct text token = cut_token(&line);
+        struct text token = consume_token(&line);
         if (parse_duration(skip(token, 1), &event.time_ms) != 0) return fail(reader, why, "expected a duration such as @5s");
         event.has_time = true;
     }
     if (text_starts_with(line, ">")) {
-        struct text token = cut_token(&line);
+        struct text token = consume_token(&line);
         event.topic = skip(token, 1);
         if (event.topic.length == 0) return fail(reader, why, "expected a topic after '>'");
     }
     int rc = read_payload(reader, arena, line, &event, why);
-    if (rc != 0 && reader->takes_raw) {
+    if (rc != 0 && reader->allows_malformed) {
         event.type = text_slice(NULL, 0);
         event.fields = line;
         rc = 0;

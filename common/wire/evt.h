@@ -34,7 +34,7 @@ struct evt_reader {
     uint64_t batch_ms;
     /* If the caller sets this flag, a malformed payload is returned unchanged instead of causing an error. simulate
      * then treats it as a rejected input. */
-    bool takes_raw;
+    bool allows_malformed;
 };
 
 static inline struct evt_reader evt_reader_of(struct text source)

@@ -4,9 +4,9 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-static void *member(const void *base, size_t at)
+static void *member(const void *base, size_t offset)
 {
-    return (char *)(uintptr_t)base + at;
+    return (char *)(uintptr_t)base + offset;
 }
 
 /* ---- Reading ---- */
@@ -22,18 +22,18 @@ void wire_fail(const struct wire_reader *r, int rc, const char *key, const char 
     va_end(args);
 }
 
-static const char *read_text(const struct wire_reader *r, const struct wire_field *field, const struct json *value, size_t bytes_max)
+static const char *read_string(const struct wire_reader *r, const struct wire_field *field, const struct json *value, size_t bytes_max)
 {
     struct text text;
     if (json_as_text(value, &text) != 0) {
         wire_fail(r, ERR_TYPE, field->key, "must be a string");
         return "";
     }
-    if (field->kind == WIRE_CUT && text.length > WIRE_ERROR_BYTES_MAX) text.length = WIRE_ERROR_BYTES_MAX;
-    while (field->kind == WIRE_CUT && text.length > 0 && !text_is_utf8(text)) text.length--;
+    if (field->kind == WIRE_TRUNCATED && text.length > WIRE_ERROR_BYTES_MAX) text.length = WIRE_ERROR_BYTES_MAX;
+    while (field->kind == WIRE_TRUNCATED && text.length > 0 && !text_is_utf8(text)) text.length--;
     if (field->kind == WIRE_NAME && !text_is_name(text, LIMIT_NAME_BYTES_MAX))
         wire_fail(r, ERR_INVALID, field->key, "must start with a letter or digit, contain only letters, digits, '_', '.' or '-', and have at most %u characters", LIMIT_NAME_BYTES_MAX);
-    else if (field->kind == WIRE_TEXT && text.length > bytes_max) wire_fail(r, ERR_TOO_BIG, field->key, "is longer than %zu bytes", bytes_max);
+    else if (field->kind == WIRE_STRING && text.length > bytes_max) wire_fail(r, ERR_TOO_BIG, field->key, "is longer than %zu bytes", bytes_max);
     else if (text.length < field->min) wire_fail(r, ERR_INVALID, field->key, "must not be empty");
     return arena_strndup(r->arena, text.data, text.length);
 }
@@ -51,13 +51,13 @@ static uint64_t read_number(const struct wire_reader *r, const struct wire_field
 static enum run_state read_state(const struct wire_reader *r, const struct wire_field *field, const struct json *value)
 {
     enum run_state state = RUN_STARTING;
-    const char *word = read_text(r, field, value, LIMIT_NAME_BYTES_MAX);
+    const char *word = read_string(r, field, value, LIMIT_NAME_BYTES_MAX);
     if (!run_state_parse(word, &state))
         wire_fail(r, ERR_INVALID, field->key, "must be starting, running, failed, stopped, fenced, prepared or drained");
     return state;
 }
 
-static struct wire_reader enter(const struct wire_reader *r, const struct json *value, const char *key, int64_t index)
+static struct wire_reader nested_reader(const struct wire_reader *r, const struct json *value, const char *key, int64_t index)
 {
     struct wire_reader inner = { .arena = r->arena, .why = r->why, .rc = r->rc, .object = value };
     char brackets[24] = "";
@@ -82,7 +82,7 @@ static void read_pair(const struct wire_reader *r, const struct wire_field *fiel
         json_put_value(&w, value);
         out->value = arena_text(r->arena, text_builder_view(&written)).data;
     } else {
-        out->value = read_text(r, &text, value, is_param ? LIMIT_CONNECTOR_PARAM_BYTES_MAX : LIMIT_NAME_BYTES_MAX);
+        out->value = read_string(r, &text, value, is_param ? LIMIT_CONNECTOR_PARAM_BYTES_MAX : LIMIT_NAME_BYTES_MAX);
     }
 }
 
@@ -93,35 +93,35 @@ static void read_entries(const struct wire_reader *r, const struct wire_field *f
     bool has_pairs = field->kind == WIRE_LABELS || field->kind == WIRE_PARAMS;
     uint32_t count = json_count(value), index = 0;
     uint64_t max = field->kind == WIRE_LABELS ? LIMIT_LABELS_MAX : field->kind == WIRE_PARAMS ? LIMIT_CONNECTOR_PARAMS_MAX : field->max;
-    size_t size = has_pairs ? sizeof(struct named_text) : field->kind == WIRE_TEXTS ? sizeof(char *) : field->inner->size_bytes;
+    size_t size = has_pairs ? sizeof(struct named_text) : field->kind == WIRE_STRINGS ? sizeof(char *) : field->inner->size_bytes;
     if (!json_is(value, has_pairs ? JSON_OBJECT : JSON_ARRAY)) wire_fail(r, ERR_TYPE, field->key, has_pairs ? "must be an object" : "must be a list");
     else if (count > max) wire_fail(r, ERR_TOO_BIG, field->key, "has more than %" PRIu64 " entries", max);
     if (*r->rc != 0 || count == 0) return;
     char *entries = arena_zalloc(r->arena, count * size);
-    struct wire_reader pairs = has_pairs ? enter(r, value, field->key, -1) : *r;
+    struct wire_reader pairs = has_pairs ? nested_reader(r, value, field->key, -1) : *r;
     for (const struct json *at = json_first(value); at != NULL; at = json_next(at), index++) {
         void *entry = entries + index * size;
         if (has_pairs) {
             read_pair(&pairs, field, at, entry);
-        } else if (field->kind == WIRE_TEXTS) {
-            *(const char **)entry = read_text(r, &(struct wire_field){ .key = field->key }, at, LIMIT_URL_BYTES_MAX);
+        } else if (field->kind == WIRE_STRINGS) {
+            *(const char **)entry = read_string(r, &(struct wire_field){ .key = field->key }, at, LIMIT_URL_BYTES_MAX);
         } else {
-            struct wire_reader inner = enter(r, at, field->key, index);
+            struct wire_reader inner = nested_reader(r, at, field->key, index);
             read_members(&inner, field->inner, entry);
         }
     }
-    *(void **)member(base, field->at) = entries;
-    *(uint32_t *)member(base, field->count) = count;
+    *(void **)member(base, field->offset) = entries;
+    *(uint32_t *)member(base, field->count_offset) = count;
 }
 
 static void read_value(const struct wire_reader *r, const struct wire_field *field, const struct json *value, void *base)
 {
-    void *out = member(base, field->at);
+    void *out = member(base, field->offset);
     uint64_t max = field->max;
     switch (field->kind) {
-    case WIRE_TEXT:
+    case WIRE_STRING:
     case WIRE_NAME:
-    case WIRE_CUT: *(const char **)out = read_text(r, field, value, max > 0 ? max : LIMIT_NAME_BYTES_MAX); return;
+    case WIRE_TRUNCATED: *(const char **)out = read_string(r, field, value, max > 0 ? max : LIMIT_NAME_BYTES_MAX); return;
     case WIRE_U64: *(uint64_t *)out = read_number(r, field, value, max > 0 ? max : JSON_INTEGER_MAX); return;
     case WIRE_U32: *(uint32_t *)out = (uint32_t)read_number(r, field, value, max > 0 ? max : UINT32_MAX); return;
     case WIRE_SECONDS: *(uint64_t *)out = 1000 * read_number(r, field, value, UINT32_MAX / 1000); return;
@@ -129,10 +129,10 @@ static void read_value(const struct wire_reader *r, const struct wire_field *fie
     case WIRE_STATE: *(enum run_state *)out = read_state(r, field, value); return;
     case WIRE_LABELS:
     case WIRE_PARAMS:
-    case WIRE_TEXTS:
+    case WIRE_STRINGS:
     case WIRE_LIST: read_entries(r, field, value, base); return;
     case WIRE_OBJECT: {
-        struct wire_reader inner = enter(r, value, field->key, -1);
+        struct wire_reader inner = nested_reader(r, value, field->key, -1);
         read_members(&inner, field->inner, out);
         return;
     }
@@ -145,12 +145,12 @@ static void read_members(const struct wire_reader *r, const struct wire_fields *
     for (uint32_t i = 0; i < fields->count && *r->rc == 0; i++) {
         const struct wire_field *field = &fields->list[i];
         const struct json *value = json_get(r->object, field->key);
-        bool is_there = value != NULL && !json_is(value, JSON_NULL);
-        if (field->has != 0) *(bool *)member(out, field->has) = is_there;
-        if (is_there) read_value(r, field, value, out);
-        else if (field->need == WIRE_NEEDED) wire_fail(r, ERR_NOT_FOUND, field->key, "is missing");
-        else if (field->need == WIRE_SHOWN && field->kind <= WIRE_CUT) *(const char **)member(out, field->at) = "";
-        else if (field->fallback > 0 && field->fallback > *(uint32_t *)member(out, field->at)) *(uint32_t *)member(out, field->at) = field->fallback;
+        bool is_present = value != NULL && !json_is(value, JSON_NULL);
+        if (field->present_offset != 0) *(bool *)member(out, field->present_offset) = is_present;
+        if (is_present) read_value(r, field, value, out);
+        else if (field->presence == WIRE_REQUIRED) wire_fail(r, ERR_NOT_FOUND, field->key, "is missing");
+        else if (field->presence == WIRE_ALWAYS_WRITTEN && field->kind <= WIRE_TRUNCATED) *(const char **)member(out, field->offset) = "";
+        else if (field->fallback > 0 && field->fallback > *(uint32_t *)member(out, field->offset)) *(uint32_t *)member(out, field->offset) = field->fallback;
         if (field->check != NULL) field->check(r, out);
     }
 }
@@ -170,13 +170,13 @@ int wire_read(void *out, const struct wire_fields *fields, struct arena *arena, 
 }
 
 /* ---- Writing ---- */
-static bool is_something(const struct wire_field *field, const void *base)
+static bool is_set(const struct wire_field *field, const void *base)
 {
-    const void *value = member(base, field->at);
+    const void *value = member(base, field->offset);
     switch (field->kind) {
-    case WIRE_TEXT:
+    case WIRE_STRING:
     case WIRE_NAME:
-    case WIRE_CUT: return *(const char *const *)value != NULL;
+    case WIRE_TRUNCATED: return *(const char *const *)value != NULL;
     case WIRE_U64:
     case WIRE_SECONDS: return *(const uint64_t *)value != 0;
     case WIRE_U32: return *(const uint32_t *)value > field->fallback;
@@ -184,9 +184,9 @@ static bool is_something(const struct wire_field *field, const void *base)
     case WIRE_STATE: return true;
     case WIRE_LABELS:
     case WIRE_PARAMS:
-    case WIRE_TEXTS:
-    case WIRE_LIST: return *(const uint32_t *)member(base, field->count) > 0;
-    case WIRE_OBJECT: return is_something(&field->inner->list[0], value);
+    case WIRE_STRINGS:
+    case WIRE_LIST: return *(const uint32_t *)member(base, field->count_offset) > 0;
+    case WIRE_OBJECT: return is_set(&field->inner->list[0], value);
     }
     UNREACHABLE();
 }
@@ -198,7 +198,7 @@ static void write_entries(struct json_writer *w, const struct wire_field *field,
     else json_begin_array(w);
     for (uint32_t i = 0; i < count; i++) {
         if (has_pairs) json_field_cstr(w, ((const struct named_text *)entries)[i].name, ((const struct named_text *)entries)[i].value);
-        else if (field->kind == WIRE_TEXTS) json_put_cstr(w, ((const char *const *)entries)[i]);
+        else if (field->kind == WIRE_STRINGS) json_put_cstr(w, ((const char *const *)entries)[i]);
         else wire_write_object(w, field->inner, entries + i * field->inner->size_bytes);
     }
     if (has_pairs) json_end_object(w);
@@ -207,11 +207,11 @@ static void write_entries(struct json_writer *w, const struct wire_field *field,
 
 static void write_value(struct json_writer *w, const struct wire_field *field, const void *base)
 {
-    const void *value = member(base, field->at);
+    const void *value = member(base, field->offset);
     switch (field->kind) {
-    case WIRE_TEXT:
+    case WIRE_STRING:
     case WIRE_NAME:
-    case WIRE_CUT: json_put_text(w, text_of(*(const char *const *)value)); return;
+    case WIRE_TRUNCATED: json_put_text(w, text_of(*(const char *const *)value)); return;
     case WIRE_U64: json_put_u64(w, *(const uint64_t *)value); return;
     case WIRE_U32: json_put_u64(w, *(const uint32_t *)value); return;
     case WIRE_SECONDS: json_put_u64(w, *(const uint64_t *)value < 1500 ? 1 : (*(const uint64_t *)value + 500) / 1000); return;
@@ -219,8 +219,8 @@ static void write_value(struct json_writer *w, const struct wire_field *field, c
     case WIRE_STATE: json_put_cstr(w, run_state_name(*(const enum run_state *)value)); return;
     case WIRE_LABELS:
     case WIRE_PARAMS:
-    case WIRE_TEXTS:
-    case WIRE_LIST: write_entries(w, field, *(const char *const *)value, *(const uint32_t *)member(base, field->count)); return;
+    case WIRE_STRINGS:
+    case WIRE_LIST: write_entries(w, field, *(const char *const *)value, *(const uint32_t *)member(base, field->count_offset)); return;
     case WIRE_OBJECT: wire_write_object(w, field->inner, value); return;
     }
     UNREACHABLE();
@@ -230,7 +230,7 @@ void wire_write(struct json_writer *w, const struct wire_fields *fields, const v
 {
     for (uint32_t i = 0; i < fields->count; i++) {
         const struct wire_field *field = &fields->list[i];
-        bool is_written = field->has != 0 ? *(const bool *)member(from, field->has) : field->need != WIRE_OPTIONAL || is_something(field, from);
+        bool is_written = field->present_offset != 0 ? *(const bool *)member(from, field->present_offset) : field->presence != WIRE_OPTIONAL || is_set(field, from);
         if (!is_written) continue;
         json_put_key(w, field->key);
         write_value(w, field, from);

@@ -10,9 +10,9 @@
 #define WIRE_ERROR_BYTES_MAX 4096u
 
 enum wire_kind { /* The C type and JSON encoding of a struct member. */
-    WIRE_TEXT, /* A const char * string. */
+    WIRE_STRING, /* A const char * string. */
     WIRE_NAME, /* A string that must satisfy text_is_name. */
-    WIRE_CUT, /* A string that is truncated to WIRE_ERROR_BYTES_MAX when read. */
+    WIRE_TRUNCATED, /* A string that is truncated to WIRE_ERROR_BYTES_MAX when read. */
     WIRE_U64,
     WIRE_U32,
     WIRE_BOOL,
@@ -21,14 +21,14 @@ enum wire_kind { /* The C type and JSON encoding of a struct member. */
     WIRE_SECONDS,
     WIRE_LABELS, /* An array of struct named_text with a count, encoded as an object. */
     WIRE_PARAMS, /* Like WIRE_LABELS, but numbers and booleans are accepted and converted to strings. */
-    WIRE_TEXTS, /* An array of strings with a count. */
+    WIRE_STRINGS, /* An array of strings with a count. */
     WIRE_LIST, /* An array of structs with a count. */
     WIRE_OBJECT, /* A nested struct. It counts as present if the first field in its table is set. */
 };
-enum wire_need {
+enum wire_presence {
     WIRE_OPTIONAL, /* Omitted when it has the default value. A missing field is read as the default. */
-    WIRE_SHOWN, /* Always written, but optional when reading. A missing string is read as "". */
-    WIRE_NEEDED, /* Always written. A missing field is an error when reading. */
+    WIRE_ALWAYS_WRITTEN, /* Always written, but optional when reading. A missing string is read as "". */
+    WIRE_REQUIRED, /* Always written. A missing field is an error when reading. */
 };
 
 struct wire_reader {
@@ -44,14 +44,14 @@ struct wire_fields;
 struct wire_field {
     const char *key;
     enum wire_kind kind;
-    size_t at; /* Offset of the member in the struct. */
-    enum wire_need need;
+    size_t offset; /* Offset of the member in the struct. */
+    enum wire_presence presence;
     /* Limits on a number's value, a string's length in bytes or a list's length. A `max` of 0 selects the default limit
      * for the type. */
     uint64_t min, max;
     uint32_t fallback; /* Default value of a missing WIRE_U32 field. */
-    size_t count; /* Offset of an array's uint32_t element count. */
-    size_t has; /* Offset of a bool that records whether the field is present, or 0 if there is none. */
+    size_t count_offset; /* Offset of an array's uint32_t element count. */
+    size_t present_offset; /* Offset of a bool that records whether the field is present, or 0 if there is none. */
     const struct wire_fields *inner; /* Table of the nested struct, for WIRE_LIST and WIRE_OBJECT. */
     /* Optional validation callback. It runs after the field is read, even if the field is missing. */
     void (*check)(const struct wire_reader *r, void *object);

@@ -57,20 +57,20 @@ struct wire_heartbeat {
 uint32_t wire_heartbeat_part(const struct wire_heartbeat *whole, uint32_t from, struct wire_heartbeat *part);
 
 /* A worker that dies while using at least this share of its memory limit is assumed to have run out of memory. */
-#define WIRE_MEMORY_SHORT_PERCENT 80u
-static inline bool wire_memory_is_short(uint64_t used_bytes, uint64_t limit_bytes)
+#define WIRE_MEMORY_LOW_PERCENT 80u
+static inline bool wire_memory_is_low(uint64_t used_bytes, uint64_t limit_bytes)
 {
-    return limit_bytes > 0 && used_bytes / WIRE_MEMORY_SHORT_PERCENT >= limit_bytes / 100u;
+    return limit_bytes > 0 && used_bytes / WIRE_MEMORY_LOW_PERCENT >= limit_bytes / 100u;
 }
 
-struct wire_heartbeat_answer { /* Response to a REST heartbeat. */
+struct wire_heartbeat_response { /* Response to a REST heartbeat. */
     uint64_t desired_index;
     bool has_desired; /* Set if the assignments are newer than the index that the worker sent. */
     struct wire_desired desired;
 };
 
 MUST_CHECK int wire_heartbeat_read(struct wire_heartbeat *out, struct arena *arena, const struct json *object, struct text_builder *why);
-MUST_CHECK int wire_heartbeat_answer_read(struct wire_heartbeat_answer *out, struct arena *arena, const struct json *object,
+MUST_CHECK int wire_heartbeat_response_read(struct wire_heartbeat_response *out, struct arena *arena, const struct json *object,
                                           struct text_builder *why);
 void wire_heartbeat_write(struct json_writer *w, const struct wire_heartbeat *heartbeat);
-void wire_heartbeat_answer_write(struct json_writer *w, const struct wire_heartbeat_answer *answer);
+void wire_heartbeat_response_write(struct json_writer *w, const struct wire_heartbeat_response *response);

@@ -4,22 +4,22 @@
 #include "common/base/url.h"
 
 #define AT(type, member) offsetof(struct type, member)
-#define ENTRIES(type, member) .count = AT(type, member##_count), .at = AT(type, member)
+#define ENTRIES(type, member) .count_offset = AT(type, member##_count), .offset = AT(type, member)
 #define INSTANCE_NAME_BYTES_MAX (LIMIT_NAME_BYTES_MAX + sizeof "#63")
 
 /* ---- Instance status reports ---- */
 static const struct wire_field report_rows[] = {
-    { .key = "pipeline_id", WIRE_NAME, AT(run_report, pipeline_id), WIRE_NEEDED },
-    { .key = "epoch", WIRE_U64, AT(run_report, epoch), WIRE_NEEDED, .min = 1 },
-    { .key = "state", WIRE_STATE, AT(run_report, state), WIRE_NEEDED },
-    { .key = "error", WIRE_CUT, AT(run_report, error) },
-    { .key = "connector", WIRE_TEXT, AT(run_report, connector), .max = LIMIT_CONNECTOR_NAME_BYTES_MAX },
+    { .key = "pipeline_id", WIRE_NAME, AT(run_report, pipeline_id), WIRE_REQUIRED },
+    { .key = "epoch", WIRE_U64, AT(run_report, epoch), WIRE_REQUIRED, .min = 1 },
+    { .key = "state", WIRE_STATE, AT(run_report, state), WIRE_REQUIRED },
+    { .key = "error", WIRE_TRUNCATED, AT(run_report, error) },
+    { .key = "connector", WIRE_STRING, AT(run_report, connector), .max = LIMIT_CONNECTOR_NAME_BYTES_MAX },
     { .key = "seq", WIRE_U64, AT(run_report, seq) },
     { .key = "sessions_lost", WIRE_U64, AT(run_report, sessions_lost) },
-    { .key = "can_remember", WIRE_BOOL, AT(run_report, can_remember) },
+    { .key = "can_remember", WIRE_BOOL, AT(run_report, is_stateful) },
     { .key = "has_state", WIRE_BOOL, AT(run_report, has_state) },
-    { .key = "state_lost", WIRE_CUT, AT(run_report, state_lost) },
-    { .key = "former_runs", WIRE_BOOL, AT(run_report, is_former_running) },
+    { .key = "state_lost", WIRE_TRUNCATED, AT(run_report, state_lost) },
+    { .key = "former_runs", WIRE_BOOL, AT(run_report, is_previous_running) },
     { .key = "standby", WIRE_U64, AT(run_report, standby) },
     { .key = "standby_lost", WIRE_U64, AT(run_report, standby_lost) },
 };
@@ -27,50 +27,50 @@ const struct wire_fields wire_report_fields = WIRE_FIELDS(run_report, report_row
 
 /* ---- Assignments ---- */
 static const struct wire_field connector_rows[] = {
-    { .key = "name", WIRE_TEXT, AT(connector_def, name), WIRE_NEEDED, .max = LIMIT_CONNECTOR_NAME_BYTES_MAX },
-    { .key = "connector_type", WIRE_TEXT, AT(connector_def, type), WIRE_NEEDED },
-    { .key = "params", WIRE_PARAMS, ENTRIES(connector_def, params), WIRE_SHOWN },
+    { .key = "name", WIRE_STRING, AT(connector_def, name), WIRE_REQUIRED, .max = LIMIT_CONNECTOR_NAME_BYTES_MAX },
+    { .key = "connector_type", WIRE_STRING, AT(connector_def, type), WIRE_REQUIRED },
+    { .key = "params", WIRE_PARAMS, ENTRIES(connector_def, params), WIRE_ALWAYS_WRITTEN },
 };
 static const struct wire_fields connector_fields = WIRE_FIELDS(connector_def, connector_rows);
 
-static const struct wire_field former_rows[] = {
-    { .key = "source", WIRE_TEXT, AT(run_former, source), WIRE_NEEDED, .max = LIMIT_VPL_SOURCE_BYTES_MAX },
-    { .key = "connectors", WIRE_LIST, ENTRIES(run_former, connectors), WIRE_NEEDED, .max = LIMIT_CONNECTORS_MAX, .inner = &connector_fields },
-    { .key = "replicas", WIRE_U32, AT(run_former, replicas), .min = 1, .max = LIMIT_REPLICAS_MAX, .fallback = 1 },
-    { .key = "partition_key", WIRE_TEXT, AT(run_former, partition_key), .max = LIMIT_CONNECTOR_PARAM_BYTES_MAX },
-    { .key = "has_run", WIRE_BOOL, AT(run_former, has_run) },
+static const struct wire_field previous_rows[] = {
+    { .key = "source", WIRE_STRING, AT(run_previous, source), WIRE_REQUIRED, .max = LIMIT_VPL_SOURCE_BYTES_MAX },
+    { .key = "connectors", WIRE_LIST, ENTRIES(run_previous, connectors), WIRE_REQUIRED, .max = LIMIT_CONNECTORS_MAX, .inner = &connector_fields },
+    { .key = "replicas", WIRE_U32, AT(run_previous, replicas), .min = 1, .max = LIMIT_REPLICAS_MAX, .fallback = 1 },
+    { .key = "partition_key", WIRE_STRING, AT(run_previous, partition_key), .max = LIMIT_CONNECTOR_PARAM_BYTES_MAX },
+    { .key = "has_run", WIRE_BOOL, AT(run_previous, has_run) },
 };
-static const struct wire_fields former_fields = WIRE_FIELDS(run_former, former_rows);
+static const struct wire_fields previous_fields = WIRE_FIELDS(run_previous, previous_rows);
 
 static const struct wire_field origin_rows[] = {
-    { .key = "epoch", WIRE_U64, AT(run_origin, epoch), WIRE_NEEDED, .min = 1 },
-    { .key = "url", WIRE_TEXT, AT(run_origin, urls), .max = (LIMIT_HEIRS_MAX + 1) * LIMIT_URL_BYTES_MAX },
+    { .key = "epoch", WIRE_U64, AT(run_origin, epoch), WIRE_REQUIRED, .min = 1 },
+    { .key = "url", WIRE_STRING, AT(run_origin, urls), .max = (LIMIT_STATE_RECIPIENTS_MAX + 1) * LIMIT_URL_BYTES_MAX },
     { .key = "has_state", WIRE_BOOL, AT(run_origin, has_state) },
-    { .key = "followed", WIRE_BOOL, AT(run_origin, is_followed) },
+    { .key = "followed", WIRE_BOOL, AT(run_origin, has_synced_standby) },
     { .key = "on_other_disk", WIRE_BOOL, AT(run_origin, is_on_other_disk) },
 };
 static const struct wire_fields origin_fields = WIRE_FIELDS(run_origin, origin_rows);
 
 static const struct wire_field standby_rows[] = {
-    { .key = "epoch", WIRE_U64, AT(run_standby, epoch), WIRE_NEEDED, .min = 1 },
-    { .key = "url", WIRE_TEXT, AT(run_standby, url), WIRE_NEEDED, .max = LIMIT_URL_BYTES_MAX },
+    { .key = "epoch", WIRE_U64, AT(run_standby, epoch), WIRE_REQUIRED, .min = 1 },
+    { .key = "url", WIRE_STRING, AT(run_standby, url), WIRE_REQUIRED, .max = LIMIT_URL_BYTES_MAX },
     { .key = "fence", WIRE_BOOL, AT(run_standby, may_fence) },
 };
 static const struct wire_fields standby_fields = WIRE_FIELDS(run_standby, standby_rows);
 
-static const struct wire_field cut_rows[] = {
-    { .key = "phase", WIRE_U32, AT(run_cut, phase), WIRE_NEEDED, .min = RUN_CUT_AHEAD, .max = RUN_CUT_OVER },
-    { .key = "id", WIRE_U64, AT(run_cut, id), WIRE_NEEDED, .min = 1 },
-    { .key = "from", WIRE_U32, AT(run_cut, from), WIRE_NEEDED, .min = 1, .max = LIMIT_REPLICAS_MAX },
-    { .key = "to", WIRE_U32, AT(run_cut, to), WIRE_NEEDED, .min = 1, .max = LIMIT_REPLICAS_MAX },
-    { .key = "topic", WIRE_TEXT, AT(run_cut, topic), WIRE_NEEDED, .min = 1, .max = UINT16_MAX },
-    { .key = "url", WIRE_TEXT, AT(run_cut, urls), .max = LIMIT_REPLICAS_MAX * LIMIT_URL_BYTES_MAX },
+static const struct wire_field barrier_rows[] = {
+    { .key = "phase", WIRE_U32, AT(run_barrier, phase), WIRE_REQUIRED, .min = RUN_BARRIER_PENDING, .max = RUN_BARRIER_PASSED },
+    { .key = "id", WIRE_U64, AT(run_barrier, id), WIRE_REQUIRED, .min = 1 },
+    { .key = "from", WIRE_U32, AT(run_barrier, from), WIRE_REQUIRED, .min = 1, .max = LIMIT_REPLICAS_MAX },
+    { .key = "to", WIRE_U32, AT(run_barrier, to), WIRE_REQUIRED, .min = 1, .max = LIMIT_REPLICAS_MAX },
+    { .key = "topic", WIRE_STRING, AT(run_barrier, topic), WIRE_REQUIRED, .min = 1, .max = UINT16_MAX },
+    { .key = "url", WIRE_STRING, AT(run_barrier, urls), .max = LIMIT_REPLICAS_MAX * LIMIT_URL_BYTES_MAX },
 };
-static const struct wire_fields cut_fields = WIRE_FIELDS(run_cut, cut_rows);
+static const struct wire_fields barrier_fields = WIRE_FIELDS(run_barrier, barrier_rows);
 
 static const struct wire_field dead_letter_rows[] = {
-    { .key = "connector", WIRE_TEXT, AT(run_dead_letter, connector), WIRE_NEEDED, .max = LIMIT_CONNECTOR_NAME_BYTES_MAX },
-    { .key = "topic", WIRE_TEXT, AT(run_dead_letter, topic), WIRE_NEEDED, .max = UINT16_MAX },
+    { .key = "connector", WIRE_STRING, AT(run_dead_letter, connector), WIRE_REQUIRED, .max = LIMIT_CONNECTOR_NAME_BYTES_MAX },
+    { .key = "topic", WIRE_STRING, AT(run_dead_letter, topic), WIRE_REQUIRED, .max = UINT16_MAX },
 };
 static const struct wire_fields dead_letter_fields = WIRE_FIELDS(run_dead_letter, dead_letter_rows);
 
@@ -79,48 +79,48 @@ static void check_replica(const struct wire_reader *r, void *object)
 {
     struct run_assignment *assignment = object;
     uint64_t replicas = 0;
-    bool is_told = json_as_u64(json_get(r->object, "replicas"), &replicas) == 0 && replicas > 0;
-    if (is_told && assignment->replica >= replicas) wire_fail(r, ERR_TOO_BIG, "replica", "must be an integer from 0 to %u", (unsigned)replicas - 1);
+    bool has_replicas = json_as_u64(json_get(r->object, "replicas"), &replicas) == 0 && replicas > 0;
+    if (has_replicas && assignment->replica >= replicas) wire_fail(r, ERR_TOO_BIG, "replica", "must be an integer from 0 to %u", (unsigned)replicas - 1);
     assignment->replicas = assignment->replica + 1;
 }
 static const struct wire_field assignment_rows[] = {
-    { .key = "pipeline_id", WIRE_NAME, AT(run_assignment, pipeline_id), WIRE_NEEDED },
-    { .key = "group", WIRE_NAME, AT(run_assignment, group), WIRE_NEEDED },
-    { .key = "name", WIRE_TEXT, AT(run_assignment, name), WIRE_NEEDED, .min = 1, .max = INSTANCE_NAME_BYTES_MAX },
-    { .key = "replica", WIRE_U32, AT(run_assignment, replica), WIRE_NEEDED, .max = LIMIT_REPLICAS_MAX - 1, .check = check_replica },
-    { .key = "epoch", WIRE_U64, AT(run_assignment, epoch), WIRE_NEEDED, .min = 1 },
-    { .key = "source", WIRE_TEXT, AT(run_assignment, source), WIRE_NEEDED, .max = LIMIT_VPL_SOURCE_BYTES_MAX },
-    { .key = "connectors", WIRE_LIST, ENTRIES(run_assignment, connectors), WIRE_NEEDED, .max = LIMIT_CONNECTORS_MAX, .inner = &connector_fields },
+    { .key = "pipeline_id", WIRE_NAME, AT(run_assignment, pipeline_id), WIRE_REQUIRED },
+    { .key = "group", WIRE_NAME, AT(run_assignment, group), WIRE_REQUIRED },
+    { .key = "name", WIRE_STRING, AT(run_assignment, name), WIRE_REQUIRED, .min = 1, .max = INSTANCE_NAME_BYTES_MAX },
+    { .key = "replica", WIRE_U32, AT(run_assignment, replica), WIRE_REQUIRED, .max = LIMIT_REPLICAS_MAX - 1, .check = check_replica },
+    { .key = "epoch", WIRE_U64, AT(run_assignment, epoch), WIRE_REQUIRED, .min = 1 },
+    { .key = "source", WIRE_STRING, AT(run_assignment, source), WIRE_REQUIRED, .max = LIMIT_VPL_SOURCE_BYTES_MAX },
+    { .key = "connectors", WIRE_LIST, ENTRIES(run_assignment, connectors), WIRE_REQUIRED, .max = LIMIT_CONNECTORS_MAX, .inner = &connector_fields },
     { .key = "version", WIRE_U64, AT(run_assignment, version) },
     { .key = "replicas", WIRE_U32, AT(run_assignment, replicas), .min = 1, .max = LIMIT_REPLICAS_MAX, .fallback = 1 },
-    { .key = "partition_key", WIRE_TEXT, AT(run_assignment, partition_key), .max = LIMIT_CONNECTOR_PARAM_BYTES_MAX },
+    { .key = "partition_key", WIRE_STRING, AT(run_assignment, partition_key), .max = LIMIT_CONNECTOR_PARAM_BYTES_MAX },
     { .key = "dead_letter", WIRE_OBJECT, AT(run_assignment, dead_letter), .inner = &dead_letter_fields },
-    { .key = "state_disk", WIRE_TEXT, AT(run_assignment, state_disk), .max = LIMIT_NAME_BYTES_MAX },
-    { .key = "hold", WIRE_BOOL, AT(run_assignment, is_held) },
+    { .key = "state_disk", WIRE_STRING, AT(run_assignment, state_disk), .max = LIMIT_NAME_BYTES_MAX },
+    { .key = "hold", WIRE_BOOL, AT(run_assignment, is_paused) },
     { .key = "follow", WIRE_BOOL, AT(run_assignment, is_standby) },
-    { .key = "must_reach", WIRE_BOOL, AT(run_assignment, must_reach) },
+    { .key = "must_reach", WIRE_BOOL, AT(run_assignment, must_reach_brokers) },
     { .key = "drain", WIRE_BOOL, AT(run_assignment, is_draining) },
     { .key = "has_run", WIRE_BOOL, AT(run_assignment, has_run) },
     { .key = "origin", WIRE_OBJECT, AT(run_assignment, origin), .inner = &origin_fields },
     { .key = "standby", WIRE_OBJECT, AT(run_assignment, standby), .inner = &standby_fields },
-    { .key = "cut", WIRE_OBJECT, AT(run_assignment, cut), .inner = &cut_fields },
-    { .key = "former", WIRE_LIST, ENTRIES(run_assignment, former), .max = LIMIT_FORMER_PROGRAMS_MAX, .inner = &former_fields },
+    { .key = "cut", WIRE_OBJECT, AT(run_assignment, barrier), .inner = &barrier_fields },
+    { .key = "former", WIRE_LIST, ENTRIES(run_assignment, previous), .max = LIMIT_PREVIOUS_PROGRAMS_MAX, .inner = &previous_fields },
 };
 const struct wire_fields wire_assignment_fields = WIRE_FIELDS(run_assignment, assignment_rows);
 
 static const struct wire_field desired_rows[] = {
-    { .key = "index", WIRE_U64, AT(wire_desired, index), WIRE_NEEDED },
-    { .key = "assignments", WIRE_LIST, ENTRIES(wire_desired, assignments), WIRE_NEEDED, .max = LIMIT_JSON_NODES_MAX, .inner = &wire_assignment_fields },
-    { .key = "undeployed", WIRE_TEXTS, ENTRIES(wire_desired, undeployed), .max = WIRE_UNDEPLOYED_MAX },
+    { .key = "index", WIRE_U64, AT(wire_desired, index), WIRE_REQUIRED },
+    { .key = "assignments", WIRE_LIST, ENTRIES(wire_desired, assignments), WIRE_REQUIRED, .max = LIMIT_JSON_NODES_MAX, .inner = &wire_assignment_fields },
+    { .key = "undeployed", WIRE_STRINGS, ENTRIES(wire_desired, undeployed), .max = WIRE_UNDEPLOYED_MAX },
     { .key = "more", WIRE_BOOL, AT(wire_desired, has_more) },
 };
 const struct wire_fields wire_desired_fields = WIRE_FIELDS(wire_desired, desired_rows);
 
 /* ---- Worker registration ---- */
 static const struct wire_field capacity_rows[] = {
-    { .key = "cpu_cores", WIRE_U32, AT(wire_capacity, cpu_cores), WIRE_NEEDED },
-    { .key = "pipelines_running", WIRE_U32, AT(wire_capacity, pipelines_running), WIRE_NEEDED },
-    { .key = "max_pipelines", WIRE_U32, AT(wire_capacity, max_pipelines), WIRE_NEEDED },
+    { .key = "cpu_cores", WIRE_U32, AT(wire_capacity, cpu_cores), WIRE_REQUIRED },
+    { .key = "pipelines_running", WIRE_U32, AT(wire_capacity, pipelines_running), WIRE_REQUIRED },
+    { .key = "max_pipelines", WIRE_U32, AT(wire_capacity, max_pipelines), WIRE_REQUIRED },
 };
 static const struct wire_fields capacity_fields = WIRE_FIELDS(wire_capacity, capacity_rows);
 
@@ -131,13 +131,13 @@ static void check_address(const struct wire_reader *r, void *object)
     else if (!url_is_address(identity->address)) wire_fail(r, ERR_INVALID, "address", "must be a URL such as http://10.0.0.7:9000, without a path");
 }
 static const struct wire_field identity_rows[] = {
-    { .key = "worker_id", WIRE_NAME, AT(wire_identity, worker_id), WIRE_NEEDED },
-    { .key = "api_key", WIRE_TEXT, AT(wire_identity, api_key), WIRE_NEEDED, .max = LIMIT_HEADER_BYTES_MAX },
+    { .key = "worker_id", WIRE_NAME, AT(wire_identity, worker_id), WIRE_REQUIRED },
+    { .key = "api_key", WIRE_STRING, AT(wire_identity, api_key), WIRE_REQUIRED, .max = LIMIT_HEADER_BYTES_MAX },
     { .key = "incarnation", WIRE_U64, AT(wire_identity, incarnation) },
-    { .key = "address", WIRE_TEXT, AT(wire_identity, address), .max = LIMIT_URL_BYTES_MAX, .check = check_address },
-    { .key = "labels", WIRE_LABELS, ENTRIES(wire_identity, labels), .has = AT(wire_identity, has_labels) },
-    { .key = "version", WIRE_TEXT, AT(wire_identity, version) },
-    { .key = "capacity", WIRE_OBJECT, AT(wire_identity, capacity), .has = AT(wire_identity, has_capacity), .inner = &capacity_fields },
+    { .key = "address", WIRE_STRING, AT(wire_identity, address), .max = LIMIT_URL_BYTES_MAX, .check = check_address },
+    { .key = "labels", WIRE_LABELS, ENTRIES(wire_identity, labels), .present_offset = AT(wire_identity, has_labels) },
+    { .key = "version", WIRE_STRING, AT(wire_identity, version) },
+    { .key = "capacity", WIRE_OBJECT, AT(wire_identity, capacity), .present_offset = AT(wire_identity, has_capacity), .inner = &capacity_fields },
     { .key = "running", WIRE_LIST, ENTRIES(wire_identity, running), .max = LIMIT_JSON_NODES_MAX, .inner = &wire_report_fields },
     { .key = "keeps_state", WIRE_BOOL, AT(wire_identity, keeps_state) },
 };
@@ -148,11 +148,11 @@ static void check_interval(const struct wire_reader *r, void *object)
     if (((const struct wire_welcome *)object)->heartbeat_interval_ms == 0) wire_fail(r, ERR_NOT_FOUND, "heartbeat_interval_secs", "is missing");
 }
 static const struct wire_field welcome_rows[] = {
-    { .key = "heartbeat_interval_secs", WIRE_SECONDS, AT(wire_welcome, heartbeat_interval_ms), WIRE_SHOWN, .min = 1 },
-    { .key = "heartbeat_interval_ms", WIRE_U64, AT(wire_welcome, heartbeat_interval_ms), WIRE_SHOWN, .min = 1, .max = UINT32_MAX, .check = check_interval },
-    { .key = "coordinators", WIRE_TEXTS, ENTRIES(wire_welcome, coordinators), WIRE_NEEDED, .max = LIMIT_RAFT_NODES_MAX * 2 },
-    { .key = "desired_index", WIRE_U64, AT(wire_welcome, desired_index), WIRE_NEEDED },
-    { .key = "cluster_id", WIRE_TEXT, AT(wire_welcome, cluster_id), WIRE_NEEDED },
+    { .key = "heartbeat_interval_secs", WIRE_SECONDS, AT(wire_welcome, heartbeat_interval_ms), WIRE_ALWAYS_WRITTEN, .min = 1 },
+    { .key = "heartbeat_interval_ms", WIRE_U64, AT(wire_welcome, heartbeat_interval_ms), WIRE_ALWAYS_WRITTEN, .min = 1, .max = UINT32_MAX, .check = check_interval },
+    { .key = "coordinators", WIRE_STRINGS, ENTRIES(wire_welcome, coordinators), WIRE_REQUIRED, .max = LIMIT_RAFT_NODES_MAX * 2 },
+    { .key = "desired_index", WIRE_U64, AT(wire_welcome, desired_index), WIRE_REQUIRED },
+    { .key = "cluster_id", WIRE_STRING, AT(wire_welcome, cluster_id), WIRE_REQUIRED },
 };
 const struct wire_fields wire_welcome_fields = WIRE_FIELDS(wire_welcome, welcome_rows);
 
@@ -186,21 +186,21 @@ void wire_registered_write(struct json_writer *w, const char *worker_id, const s
 
 /* ---- Heartbeats ---- */
 static const struct wire_field health_rows[] = {
-    { .key = "connector_name", WIRE_TEXT, AT(wire_connector_health, connector_name), WIRE_NEEDED, .max = LIMIT_CONNECTOR_NAME_BYTES_MAX },
-    { .key = "connector_type", WIRE_TEXT, AT(wire_connector_health, connector_type), WIRE_NEEDED },
-    { .key = "connected", WIRE_BOOL, AT(wire_connector_health, is_connected), WIRE_NEEDED },
-    { .key = "last_error", WIRE_CUT, AT(wire_connector_health, last_error) },
-    { .key = "outputs_lack", WIRE_CUT, AT(wire_connector_health, outputs_lack) },
-    { .key = "messages_received", WIRE_U64, AT(wire_connector_health, messages_received), WIRE_NEEDED },
-    { .key = "seconds_since_last_message", WIRE_U64, AT(wire_connector_health, seconds_since_last_message), WIRE_NEEDED },
+    { .key = "connector_name", WIRE_STRING, AT(wire_connector_health, connector_name), WIRE_REQUIRED, .max = LIMIT_CONNECTOR_NAME_BYTES_MAX },
+    { .key = "connector_type", WIRE_STRING, AT(wire_connector_health, connector_type), WIRE_REQUIRED },
+    { .key = "connected", WIRE_BOOL, AT(wire_connector_health, is_connected), WIRE_REQUIRED },
+    { .key = "last_error", WIRE_TRUNCATED, AT(wire_connector_health, last_error) },
+    { .key = "outputs_lack", WIRE_TRUNCATED, AT(wire_connector_health, outputs_lack) },
+    { .key = "messages_received", WIRE_U64, AT(wire_connector_health, messages_received), WIRE_REQUIRED },
+    { .key = "seconds_since_last_message", WIRE_U64, AT(wire_connector_health, seconds_since_last_message), WIRE_REQUIRED },
 };
 static const struct wire_fields health_fields = WIRE_FIELDS(wire_connector_health, health_rows);
 
 static const struct wire_field pipeline_rows[] = {
-    { .key = "pipeline_name", WIRE_TEXT, AT(wire_pipeline_metrics, pipeline_name), WIRE_NEEDED, .max = INSTANCE_NAME_BYTES_MAX },
-    { .key = "group", WIRE_TEXT, AT(wire_pipeline_metrics, group) },
-    { .key = "events_in", WIRE_U64, AT(wire_pipeline_metrics, events_in), WIRE_NEEDED },
-    { .key = "events_out", WIRE_U64, AT(wire_pipeline_metrics, events_out), WIRE_NEEDED },
+    { .key = "pipeline_name", WIRE_STRING, AT(wire_pipeline_metrics, pipeline_name), WIRE_REQUIRED, .max = INSTANCE_NAME_BYTES_MAX },
+    { .key = "group", WIRE_STRING, AT(wire_pipeline_metrics, group) },
+    { .key = "events_in", WIRE_U64, AT(wire_pipeline_metrics, events_in), WIRE_REQUIRED },
+    { .key = "events_out", WIRE_U64, AT(wire_pipeline_metrics, events_out), WIRE_REQUIRED },
     { .key = "events_filtered", WIRE_U64, AT(wire_pipeline_metrics, events_filtered) },
     { .key = "errors", WIRE_U64, AT(wire_pipeline_metrics, errors) },
     { .key = "rejected", WIRE_U64, AT(wire_pipeline_metrics, rejected) },
@@ -209,19 +209,19 @@ static const struct wire_field pipeline_rows[] = {
     { .key = "repeated", WIRE_U64, AT(wire_pipeline_metrics, repeated) },
     { .key = "lost", WIRE_U64, AT(wire_pipeline_metrics, lost) },
     { .key = "sessions_lost", WIRE_U64, AT(wire_pipeline_metrics, sessions_lost) },
-    { .key = "connector_health", WIRE_LIST, ENTRIES(wire_pipeline_metrics, health), WIRE_SHOWN, .max = LIMIT_CONNECTORS_MAX, .inner = &health_fields },
+    { .key = "connector_health", WIRE_LIST, ENTRIES(wire_pipeline_metrics, health), WIRE_ALWAYS_WRITTEN, .max = LIMIT_CONNECTORS_MAX, .inner = &health_fields },
 };
 static const struct wire_fields pipeline_fields = WIRE_FIELDS(wire_pipeline_metrics, pipeline_rows);
 
 static const struct wire_field heartbeat_rows[] = {
-    { .key = "events_processed", WIRE_U64, AT(wire_heartbeat, events_processed), WIRE_NEEDED },
-    { .key = "pipelines_running", WIRE_U32, AT(wire_heartbeat, pipelines_running), WIRE_NEEDED },
-    { .key = "pipeline_metrics", WIRE_LIST, ENTRIES(wire_heartbeat, pipelines), WIRE_SHOWN, .max = LIMIT_JSON_NODES_MAX, .inner = &pipeline_fields },
-    { .key = "desired_index", WIRE_U64, AT(wire_heartbeat, desired_index), .has = AT(wire_heartbeat, has_desired_index) },
+    { .key = "events_processed", WIRE_U64, AT(wire_heartbeat, events_processed), WIRE_REQUIRED },
+    { .key = "pipelines_running", WIRE_U32, AT(wire_heartbeat, pipelines_running), WIRE_REQUIRED },
+    { .key = "pipeline_metrics", WIRE_LIST, ENTRIES(wire_heartbeat, pipelines), WIRE_ALWAYS_WRITTEN, .max = LIMIT_JSON_NODES_MAX, .inner = &pipeline_fields },
+    { .key = "desired_index", WIRE_U64, AT(wire_heartbeat, desired_index), .present_offset = AT(wire_heartbeat, has_desired_index) },
     { .key = "memory_used_bytes", WIRE_U64, AT(wire_heartbeat, memory_used_bytes) },
     { .key = "memory_limit_bytes", WIRE_U64, AT(wire_heartbeat, memory_limit_bytes) },
     { .key = "incarnation", WIRE_U64, AT(wire_heartbeat, incarnation) },
-    { .key = "running", WIRE_LIST, ENTRIES(wire_heartbeat, running), .has = AT(wire_heartbeat, has_running), .max = LIMIT_JSON_NODES_MAX,
+    { .key = "running", WIRE_LIST, ENTRIES(wire_heartbeat, running), .present_offset = AT(wire_heartbeat, has_running), .max = LIMIT_JSON_NODES_MAX,
       .inner = &wire_report_fields },
 };
 const struct wire_fields wire_heartbeat_fields = WIRE_FIELDS(wire_heartbeat, heartbeat_rows);
@@ -248,20 +248,20 @@ uint32_t wire_heartbeat_part(const struct wire_heartbeat *whole, uint32_t from, 
     return at;
 }
 
-static const struct wire_field answer_rows[] = {
-    { .key = "desired_index", WIRE_U64, AT(wire_heartbeat_answer, desired_index), WIRE_NEEDED },
-    { .key = "desired", WIRE_OBJECT, AT(wire_heartbeat_answer, desired), .has = AT(wire_heartbeat_answer, has_desired), .inner = &wire_desired_fields },
+static const struct wire_field response_rows[] = {
+    { .key = "desired_index", WIRE_U64, AT(wire_heartbeat_response, desired_index), WIRE_REQUIRED },
+    { .key = "desired", WIRE_OBJECT, AT(wire_heartbeat_response, desired), .present_offset = AT(wire_heartbeat_response, has_desired), .inner = &wire_desired_fields },
 };
-static const struct wire_fields answer_fields = WIRE_FIELDS(wire_heartbeat_answer, answer_rows);
+static const struct wire_fields response_fields = WIRE_FIELDS(wire_heartbeat_response, response_rows);
 
-int wire_heartbeat_answer_read(struct wire_heartbeat_answer *out, struct arena *arena, const struct json *object, struct text_builder *why)
+int wire_heartbeat_response_read(struct wire_heartbeat_response *out, struct arena *arena, const struct json *object, struct text_builder *why)
 {
-    return wire_read(out, &answer_fields, arena, object, why);
+    return wire_read(out, &response_fields, arena, object, why);
 }
-void wire_heartbeat_answer_write(struct json_writer *w, const struct wire_heartbeat_answer *answer)
+void wire_heartbeat_response_write(struct json_writer *w, const struct wire_heartbeat_response *response)
 {
     json_begin_object(w);
     json_field_bool(w, "acknowledged", true);
-    wire_write(w, &answer_fields, answer);
+    wire_write(w, &response_fields, response);
     json_end_object(w);
 }

@@ -25,22 +25,22 @@ static enum ws_frame_kind kind_of(struct text word)
 
 /* ---- Message bodies ---- */
 static const struct wire_field bye_rows[] = {
-    { .key = "code", WIRE_U32, offsetof(struct ws_bye, code), WIRE_NEEDED, .min = 1000, .max = 4999 },
-    { .key = "message", WIRE_CUT, offsetof(struct ws_bye, message), WIRE_SHOWN },
+    { .key = "code", WIRE_U32, offsetof(struct ws_bye, code), WIRE_REQUIRED, .min = 1000, .max = 4999 },
+    { .key = "message", WIRE_TRUNCATED, offsetof(struct ws_bye, message), WIRE_ALWAYS_WRITTEN },
 };
 static const struct wire_field error_rows[] = {
-    { .key = "message", WIRE_CUT, offsetof(struct ws_error, message), WIRE_SHOWN },
-    { .key = "code", WIRE_TEXT, offsetof(struct ws_error, code), WIRE_NEEDED },
+    { .key = "message", WIRE_TRUNCATED, offsetof(struct ws_error, message), WIRE_ALWAYS_WRITTEN },
+    { .key = "code", WIRE_STRING, offsetof(struct ws_error, code), WIRE_REQUIRED },
     { .key = "incarnation", WIRE_U64, offsetof(struct ws_error, incarnation) },
 };
 static const struct wire_field assign_rows[] = {
-    { .key = "index", WIRE_U64, offsetof(struct ws_assign, index), WIRE_NEEDED },
-    { .key = "assignment", WIRE_OBJECT, offsetof(struct ws_assign, assignment), WIRE_NEEDED, .inner = &wire_assignment_fields },
+    { .key = "index", WIRE_U64, offsetof(struct ws_assign, index), WIRE_REQUIRED },
+    { .key = "assignment", WIRE_OBJECT, offsetof(struct ws_assign, assignment), WIRE_REQUIRED, .inner = &wire_assignment_fields },
 };
 static const struct wire_field revoke_rows[] = {
-    { .key = "index", WIRE_U64, offsetof(struct ws_revoke, index), WIRE_NEEDED },
-    { .key = "pipeline_id", WIRE_NAME, offsetof(struct ws_revoke, pipeline_id), WIRE_NEEDED },
-    { .key = "epoch", WIRE_U64, offsetof(struct ws_revoke, epoch), WIRE_NEEDED, .min = 1 },
+    { .key = "index", WIRE_U64, offsetof(struct ws_revoke, index), WIRE_REQUIRED },
+    { .key = "pipeline_id", WIRE_NAME, offsetof(struct ws_revoke, pipeline_id), WIRE_REQUIRED },
+    { .key = "epoch", WIRE_U64, offsetof(struct ws_revoke, epoch), WIRE_REQUIRED, .min = 1 },
     { .key = "undeployed", WIRE_BOOL, offsetof(struct ws_revoke, is_undeployed) },
 };
 static const struct wire_fields bye_fields = WIRE_FIELDS(ws_bye, bye_rows), error_fields = WIRE_FIELDS(ws_error, error_rows),
@@ -48,7 +48,7 @@ static const struct wire_fields bye_fields = WIRE_FIELDS(ws_bye, bye_rows), erro
 
 /* Returns the field table for a message type. All members of the union in struct ws_frame share one address, so callers
  * can use any member as the base. */
-static const struct wire_fields *contents_of(enum ws_frame_kind kind)
+static const struct wire_fields *fields_of(enum ws_frame_kind kind)
 {
     switch (kind) {
     case WS_FRAME_IDENTIFY: return &wire_identity_fields;
@@ -69,7 +69,7 @@ static const struct wire_fields *contents_of(enum ws_frame_kind kind)
     UNREACHABLE();
 }
 
-static const struct wire_field type_row = { .key = "type", WIRE_TEXT, 0, WIRE_NEEDED };
+static const struct wire_field type_row = { .key = "type", WIRE_STRING, 0, WIRE_REQUIRED };
 static const struct wire_fields type_fields = { &type_row, 1, sizeof(char *) };
 
 int ws_frame_read(struct ws_frame *out, struct arena *arena, struct text message, struct text_builder *why)
@@ -85,7 +85,7 @@ int ws_frame_read(struct ws_frame *out, struct arena *arena, struct text message
     struct ws_frame frame = { 0 };
     rc = wire_read(&type, &type_fields, arena, root, why);
     frame.kind = kind_of(text_of(type));
-    if (rc == 0) rc = wire_read(&frame.identify, contents_of(frame.kind), arena, root, why);
+    if (rc == 0) rc = wire_read(&frame.identify, fields_of(frame.kind), arena, root, why);
     if (rc == 0) *out = frame;
     json_free(root);
     return rc;
@@ -96,7 +96,7 @@ void ws_frame_write(struct text_builder *out, const struct ws_frame *frame)
     struct json_writer w = json_writer_of(out);
     json_begin_object(&w);
     json_field_cstr(&w, "type", kind_names[frame->kind]);
-    wire_write(&w, contents_of(frame->kind), &frame->identify);
+    wire_write(&w, fields_of(frame->kind), &frame->identify);
     json_end_object(&w);
 }
 
@@ -139,7 +139,7 @@ void ws_desired_send(const struct wire_desired *desired, const struct ws_desired
         }
         bytes += more;
         if (more <= PART_BYTES_MAX) continue;
-        if (sink->left_out != NULL) sink->left_out(sink->arg, &desired->assignments[i]);
+        if (sink->on_oversized != NULL) sink->on_oversized(sink->arg, &desired->assignments[i]);
         first = i + 1;
         bytes = 0;
     }

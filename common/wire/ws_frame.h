@@ -90,7 +90,7 @@ const char *ws_frame_kind_name(enum ws_frame_kind kind);
 struct ws_desired_sink {
     void *arg;
     void (*send)(void *arg, struct text message);
-    void (*left_out)(void *arg, const struct run_assignment *assignment);
+    void (*on_oversized)(void *arg, const struct run_assignment *assignment);
 };
 /* Sends all assignments in one or more Desired messages of at most LIMIT_WS_MESSAGE_BYTES_MAX each. Every message
  * except the last has `more` set. */

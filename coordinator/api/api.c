@@ -98,9 +98,9 @@ static bool is_key_ok(struct request *req)
         return false;
     }
     if (req->role < req->route->role) {
-        static const char *const owners[] = { [API_ROLE_WORKER] = "a worker", [API_ROLE_VIEWER] = "a viewer", [API_ROLE_OPERATOR] = "an operator",
+        static const char *const role_names[] = { [API_ROLE_WORKER] = "a worker", [API_ROLE_VIEWER] = "a viewer", [API_ROLE_OPERATOR] = "an operator",
                                               [API_ROLE_ADMIN] = "an admin" };
-        request_fail(req, 403, "forbidden", "This request requires %s key, but %s key was given", owners[req->route->role], owners[req->role]);
+        request_fail(req, 403, "forbidden", "This request requires %s key, but %s key was given", role_names[req->route->role], role_names[req->role]);
         return false;
     }
     return true;
@@ -157,7 +157,7 @@ static void on_request(void *self, struct http_request *http)
         return;
     }
     if (!find_route(req) || !is_rate_ok(req) || !is_key_ok(req) || !is_query_ok(req)) return;
-    if ((request_waits_for_share(req) || api_read_body(req)) && request_take_key(req)) request_start(req);
+    if ((request_is_throttled(req) || api_read_body(req)) && request_read_idempotency_key(req)) request_start(req);
 }
 
 static void on_gone(void *self, struct http_request *http)

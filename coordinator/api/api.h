@@ -38,22 +38,22 @@ struct api {
     struct list requests;
     struct list waiting;
     struct list streams; /* Open /events/stream responses. */
-    bool is_asking_for_members; /* A request for the leader's member list is in flight on behalf of event streams. */
+    bool is_fetching_members; /* A request for the leader's member list is in flight on behalf of event streams. */
     uint32_t streams_count; /* Number of requests with is_stream set. */
-    uint64_t streams_stopped; /* Incremented by api_events_stream_stop. A trace ends when this value changes. */
+    uint64_t streams_generation; /* Incremented by api_events_stream_stop. A trace ends when this value changes. */
     struct reconciliation reconciled; /* Result of the latest planner run. */
     bool has_reconciled;
     struct job_slots jobs;
-    bool is_stranger_said; /* A warning about gossip from an unknown coordinator has been logged. */
+    bool has_logged_unknown_peer; /* A warning about gossip from an unknown coordinator has been logged. */
     bool is_stopping;
     uint64_t history_seen; /* Log index of the last history event that was logged and counted. */
     uint64_t round_robin; /* Counter that distributes injected events over replicas. */
     /* Monotonic time at which readers will be back within their share of event loop time. Index 1 is for viewers, and
      * index 0 is for requests without a key. */
-    uint64_t readers_even_us[2];
+    uint64_t readers_debt_until_us[2];
     uint64_t loop_lag_ms; /* How late the last tick ran. */
     uint64_t tick_due_ms; /* Monotonic time at which the next tick is due. */
-    uint64_t hand_over_ms; /* Earliest monotonic time of the next leadership transfer because of a full disk. */
+    uint64_t next_transfer_ms; /* Earliest monotonic time of the next leadership transfer because of a full disk. */
     bool is_storage_full; /* Client writes are rejected while this is set. */
     struct http_client_request *webhook_call; /* The scaling webhook call in flight, or NULL. */
     uint64_t webhook_posted_ms; /* Monotonic time of the last webhook call, or 0 if there was none. */

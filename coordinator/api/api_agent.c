@@ -77,8 +77,8 @@ static bool poll_registered(struct request *req, bool is_late)
 {
     const struct registration *registration = req->state;
     const struct worker *worker = control_worker(backend_control(req->backend), registration->identity.worker_id);
-    bool is_there = worker != NULL && worker->session == registration->session;
-    if (!is_there && !is_late) return false;
+    bool is_applied = worker != NULL && worker->session == registration->session;
+    if (!is_applied && !is_late) return false;
     if (worker != NULL) respond_registered(req, worker);
     else request_fail(req, 503, "outcome_unknown", "The worker was registered, but this node did not apply the registration in time");
     return true;
@@ -135,7 +135,7 @@ void api_worker_register(struct request *req)
         fail_worker(req, code, &why);
         return;
     }
-    registration->session = ws_hub_mint_session(req->api->hub);
+    registration->session = ws_hub_new_session_id(req->api->hub);
     (void)poll_join(req, false);
 }
 
@@ -146,24 +146,24 @@ static void ignore_joined(void *arg, int status, int result)
 }
 
 /* Starts a new REST session on this node for a worker that was lost or was attached to another coordinator. */
-static void adopt(struct request *req, const struct worker *worker)
+static void adopt_worker(struct request *req, const struct worker *worker)
 {
     struct ws_hub *hub = req->api->hub;
-    uint64_t here = ws_hub_rest_session(hub, worker->id);
-    if (here != 0 && here != worker->session) return; /* A join is already in progress. */
+    uint64_t local_session = ws_hub_rest_session(hub, worker->id);
+    if (local_session != 0 && local_session != worker->session) return; /* A join is already in progress. */
     struct wire_identity identity = { .worker_id = worker->id, .api_key = "", .incarnation = worker->incarnation };
-    ws_hub_rest_join(hub, &identity, ws_hub_mint_session(hub), ignore_joined, NULL);
+    ws_hub_rest_join(hub, &identity, ws_hub_new_session_id(hub), ignore_joined, NULL);
 }
 
 static void respond_heartbeat(struct request *req, const struct worker *worker, const struct wire_heartbeat *heartbeat)
 {
     OWNED(arena) arena = { 0 };
     struct json_writer *w = request_json(req);
-    struct wire_heartbeat_answer answer = { .desired_index = worker->desired_index };
+    struct wire_heartbeat_response response = { .desired_index = worker->desired_index };
     bool is_behind = !heartbeat->has_desired_index || heartbeat->desired_index < worker->desired_index;
-    answer.has_desired = is_behind && ws_hub_can_confirm(req->api->hub);
-    if (answer.has_desired) push_desired(backend_control(req->backend), worker, heartbeat->running, heartbeat->running_count, &arena, &answer.desired);
-    wire_heartbeat_answer_write(w, &answer);
+    response.has_desired = is_behind && ws_hub_can_confirm(req->api->hub);
+    if (response.has_desired) push_desired(backend_control(req->backend), worker, heartbeat->running, heartbeat->running_count, &arena, &response.desired);
+    wire_heartbeat_response_write(w, &response);
     request_respond_json(req, 200);
 }
 
@@ -197,9 +197,9 @@ void api_worker_heartbeat(struct request *req)
     } else {
         const struct worker *worker = worker_of_heartbeat(req, &heartbeat);
         if (worker != NULL) {
-            bool is_rest = worker->transport == TRANSPORT_REST, is_here = worker->coordinator == req->backend->node_id;
-            if (is_rest && is_here && !worker_is_lost(worker)) ws_hub_rest_heartbeat(req->api->hub, worker->id, worker->session, &heartbeat);
-            else if (is_rest || worker_is_lost(worker)) adopt(req, worker);
+            bool is_rest = worker->transport == TRANSPORT_REST, is_local = worker->coordinator == req->backend->node_id;
+            if (is_rest && is_local && !worker_is_lost(worker)) ws_hub_rest_heartbeat(req->api->hub, worker->id, worker->session, &heartbeat);
+            else if (is_rest || worker_is_lost(worker)) adopt_worker(req, worker);
             respond_heartbeat(req, worker, &heartbeat);
         }
     }

@@ -13,18 +13,18 @@
 /* ---- Masking secrets ---- */
 static void hide_source(char **source)
 {
-    OWNED(text_builder) shown = { 0 };
-    vpl_append_shown(&shown, text_of(*source));
-    mem_replace(source, text_builder_cstr(&shown));
+    OWNED(text_builder) masked = { 0 };
+    vpl_append_masked(&masked, text_of(*source));
+    mem_replace(source, text_builder_cstr(&masked));
 }
 
 static void hide_params(struct connector_spec *connector)
 {
     for (uint32_t i = 0; i < connector->params.count; i++) {
         struct label *param = &connector->params.items[i];
-        OWNED(text_builder) shown = { 0 };
-        connector_param_append_shown(&shown, text_of(connector->type), text_of(param->key), text_of(param->value));
-        mem_replace(&param->value, text_builder_cstr(&shown));
+        OWNED(text_builder) masked = { 0 };
+        connector_param_append_masked(&masked, text_of(connector->type), text_of(param->key), text_of(param->value));
+        mem_replace(&param->value, text_builder_cstr(&masked));
     }
 }
 
@@ -57,10 +57,10 @@ static void hide_version(struct group_version *version)
 
 static void hide_url(char **url)
 {
-    OWNED(text_builder) shown = { 0 };
+    OWNED(text_builder) masked = { 0 };
     if (*url == NULL) return;
-    url_append_masked(&shown, text_of(*url));
-    mem_replace(url, text_builder_cstr(&shown));
+    url_append_masked(&masked, text_of(*url));
+    mem_replace(url, text_builder_cstr(&masked));
 }
 
 void backup_hide_secrets(struct control *c)
@@ -106,13 +106,13 @@ void backup_put_missing(struct json_writer *w, const struct control *c)
             const struct spec_pipeline *pipeline = &group->spec->pipelines.items[i];
             OWNED(text_builder) line = { 0 };
             text_append_format(&line, "program %s/%s", group->name, pipeline->name);
-            if (vpl_lacks_secrets(text_of(pipeline->source))) json_put_text(w, text_builder_view(&line));
+            if (vpl_has_masked_secrets(text_of(pipeline->source))) json_put_text(w, text_builder_view(&line));
         }
     }
 }
 
 /* ---- GET /backup ---- */
-static void on_made(void *arg, struct bytes file)
+static void on_backup_done(void *arg, struct bytes file)
 {
     struct request *req = arg;
     struct text passphrase;
@@ -129,9 +129,9 @@ void api_backup(struct request *req)
 {
     const struct backend *backend = req->backend;
     struct text passphrase;
-    bool is_given = http_request_header(req->received, "x-perun-passphrase", &passphrase);
-    if (is_given && passphrase.length < PASSPHRASE_BYTES_MIN)
+    bool has_passphrase = http_request_header(req->received, "x-perun-passphrase", &passphrase);
+    if (has_passphrase && passphrase.length < PASSPHRASE_BYTES_MIN)
         request_fail(req, 400, "invalid_parameter", "The passphrase must have at least %u characters", PASSPHRASE_BYTES_MIN);
-    else if (backend->backup(backend->self, is_given ? arena_text(&req->arena, passphrase).data : NULL, on_made, req) != 0)
-        on_made(req, (struct bytes){ 0 });
+    else if (backend->backup(backend->self, has_passphrase ? arena_text(&req->arena, passphrase).data : NULL, on_backup_done, req) != 0)
+        on_backup_done(req, (struct bytes){ 0 });
 }

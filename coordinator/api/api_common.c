@@ -7,12 +7,12 @@
 #include "common/json/known_fields.h"
 #include "coordinator/api/api_common.h"
 
-#define ANSWER_RESERVE_MS 200u /* Time reserved before the deadline for responding after a wait. */
+#define RESPONSE_RESERVE_MS 200u /* Time reserved before the deadline for responding after a wait. */
 
 struct plan_input api_plan_input(const struct request *req, const struct plan_policy *policy)
 {
     const struct backend *backend = req->backend;
-    return (struct plan_input){ .control = backend_control(req->backend), .seen = backend->liveness(backend->self), .policy = policy,
+    return (struct plan_input){ .control = backend_control(req->backend), .liveness = backend->liveness(backend->self), .policy = policy,
                                 .now_ms = clock_monotonic_ms(), .wall_ms = clock_wall_ms(), .node = req->backend->node_id,
                                 .ids = &req->api->rng };
 }
@@ -44,8 +44,8 @@ bool api_query_wait(struct request *req, uint64_t *out_ms)
         request_fail(req, 400, "invalid_parameter", "wait must be a number of seconds from 0 to 9");
         return false;
     }
-    uint64_t wait_ms = (uint64_t)(seconds * 1000), left_ms = request_left_ms(req), most_ms = left_ms > ANSWER_RESERVE_MS ? left_ms - ANSWER_RESERVE_MS : 0;
-    *out_ms = wait_ms < most_ms ? wait_ms : most_ms;
+    uint64_t wait_ms = (uint64_t)(seconds * 1000), left_ms = request_left_ms(req), max_ms = left_ms > RESPONSE_RESERVE_MS ? left_ms - RESPONSE_RESERVE_MS : 0;
+    *out_ms = wait_ms < max_ms ? wait_ms : max_ms;
     return true;
 }
 
@@ -63,7 +63,7 @@ void api_respond_page(struct request *req, const char *key, void *const *items, 
     struct json_writer *w = request_json(req);
     json_begin_object(w);
     json_field_array(w, key);
-    for (uint64_t i = page.offset; i < count && api_page_takes(&page, i, w->out->length); i++) put(w, items[i], req);
+    for (uint64_t i = page.offset; i < count && api_page_includes(&page, i, w->out->length); i++) put(w, items[i], req);
     json_end_array(w);
     api_page_write(w, page, count);
     json_end_object(w);
@@ -105,7 +105,7 @@ void api_respond_group(struct request *req, unsigned status, const struct group 
     request_respond_json(req, status);
 }
 
-bool api_is_match(struct request *req, const struct group *group)
+bool api_check_if_match(struct request *req, const struct group *group)
 {
     struct text value;
     uint64_t version = 0;

@@ -41,7 +41,7 @@ struct worker *api_worker(struct request *req);
 void api_respond_group(struct request *req, unsigned status, const struct group *group);
 /* Checks the if-match header against the group's version. `group` is NULL if the group does not exist. On failure,
  * responds with 400 or 412 and returns false. */
-bool api_is_match(struct request *req, const struct group *group);
+bool api_check_if_match(struct request *req, const struct group *group);
 /* Checks that the body has only the fields in `known`, a space-separated list. Otherwise responds with 400 and returns
  * false, so that a misspelled field is not silently ignored. */
 bool api_body_fields(struct request *req, const char *known);

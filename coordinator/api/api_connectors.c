@@ -127,48 +127,48 @@ void api_connector_create(struct request *req)
 }
 
 /* ---- Updating a connector and the pipelines that use it ---- */
-struct rolled {
+struct connector_update {
     const char *name;
     uint64_t index; /* Log index of the update command. */
     uint64_t wait_ms;
-    const char **rolled; /* Names of the affected pipelines, as "group/pipeline". */
+    const char **names; /* Names of the affected pipelines, as "group/pipeline". */
     const char **ids; /* Ids of the affected pipelines. */
     uint32_t count;
 };
 
 /* Collects the pipelines that the PUT will update. New settings affect every pipeline that uses the connector. If the
  * settings equal the stored ones (is_stored), only pipelines that were rolled back to earlier settings are affected. */
-static void find_rolled(struct request *req, bool is_stored, struct rolled *roll)
+static void find_affected_pipelines(struct request *req, bool is_stored, struct connector_update *roll)
 {
     const struct control *control = backend_control(req->backend);
-    roll->rolled = arena_alloc(&req->arena, (control->instances.count + 1) * sizeof *roll->rolled);
+    roll->names = arena_alloc(&req->arena, (control->instances.count + 1) * sizeof *roll->names);
     roll->ids = arena_alloc(&req->arena, (control->instances.count + 1) * sizeof *roll->ids);
     MAP_EACH(entry, &control->instances) {
         const struct instance *instance = entry->value;
-        if (!(is_stored ? instance_lags(instance, roll->name) : instance_uses(instance, roll->name))) continue;
+        if (!(is_stored ? instance_has_old_connector(instance, roll->name) : instance_uses(instance, roll->name))) continue;
         OWNED(text_builder) name = { 0 };
         text_append_format(&name, "%s/%s", instance->group->name, instance->name);
-        roll->rolled[roll->count] = request_copy(req, text_builder_cstr(&name));
+        roll->names[roll->count] = request_copy(req, text_builder_cstr(&name));
         roll->ids[roll->count++] = request_copy(req, instance->pipeline_id);
     }
 }
 
 /* Writes a "not_running" entry unless the pipeline runs with the new settings. A pipeline that caused a rollback is
  * listed too, because it runs with the old settings. */
-static void put_trouble(struct json_writer *w, const char *name, const struct instance *instance)
+static void put_if_not_running(struct json_writer *w, const char *name, const struct instance *instance)
 {
     if (instance == NULL) return;
     const struct rollout *rollout = &instance->group->rollout;
-    bool is_back = rollout->state == ROLLOUT_ROLLED_BACK && strcmp(rollout->failed_pipeline, instance->name) == 0;
-    if (!is_back && instance->status == INSTANCE_RUNNING) return;
+    bool is_rolled_back = rollout->state == ROLLOUT_ROLLED_BACK && strcmp(rollout->failed_pipeline, instance->name) == 0;
+    if (!is_rolled_back && instance->status == INSTANCE_RUNNING) return;
     json_begin_object(w);
     json_field_cstr(w, "pipeline", name);
-    json_field_cstr(w, "status", is_back ? rollout_state_name(rollout->state) : instance_status_name(instance->status));
-    json_field_cstr(w, "error", is_back ? rollout->error : view_reason(instance));
+    json_field_cstr(w, "status", is_rolled_back ? rollout_state_name(rollout->state) : instance_status_name(instance->status));
+    json_field_cstr(w, "error", is_rolled_back ? rollout->error : view_reason(instance));
     json_end_object(w);
 }
 
-static void respond_rolled(struct request *req, const struct rolled *roll, const struct connector_spec *spec)
+static void respond_updated(struct request *req, const struct connector_update *roll, const struct connector_spec *spec)
 {
     struct json_writer *w = request_json(req);
     connector_spec_write(w, spec, false);
@@ -176,19 +176,19 @@ static void respond_rolled(struct request *req, const struct rolled *roll, const
     text_append_cstr(w->out, ",");
     *w = json_writer_of(w->out);
     json_field_array(w, "rolled_pipelines");
-    for (uint32_t i = 0; i < roll->count; i++) json_put_cstr(w, roll->rolled[i]);
+    for (uint32_t i = 0; i < roll->count; i++) json_put_cstr(w, roll->names[i]);
     json_end_array(w);
     json_field_array(w, "not_running");
     for (uint32_t i = 0; i < roll->count && !req->is_dry_run; i++)
-        put_trouble(w, roll->rolled[i], control_instance(backend_control(req->backend), roll->ids[i]));
+        put_if_not_running(w, roll->names[i], control_instance(backend_control(req->backend), roll->ids[i]));
     json_end_array(w);
     text_append_char(w->out, '}');
     request_respond_json(req, 200);
 }
 
-static bool poll_rolled(struct request *req, bool is_late)
+static bool poll_updated(struct request *req, bool is_late)
 {
-    const struct rolled *roll = req->state;
+    const struct connector_update *roll = req->state;
     const struct control *control = backend_control(req->backend);
     const struct connector *connector = control_connector(control, roll->name);
     if (connector == NULL) {
@@ -204,15 +204,15 @@ static bool poll_rolled(struct request *req, bool is_late)
         if (instance == NULL) continue;
         if (instance->roll != ROLL_NONE || instance->status == INSTANCE_DEPLOYING || instance->status == INSTANCE_MIGRATING) return false;
     }
-    respond_rolled(req, roll, &connector->spec);
+    respond_updated(req, roll, &connector->spec);
     return true;
 }
 
 static void on_replaced(struct request *req, uint64_t index, int result)
 {
-    struct rolled *roll = req->state;
+    struct connector_update *roll = req->state;
     roll->index = index;
-    if (result == 0) request_wait(req, clock_monotonic_ms() + roll->wait_ms, poll_rolled);
+    if (result == 0) request_wait(req, clock_monotonic_ms() + roll->wait_ms, poll_updated);
     else if (result == ERR_NOT_FOUND) fail_missing(req);
     else request_fail_refused(req, result);
 }
@@ -224,12 +224,12 @@ void api_connector_put(struct request *req)
     if (!api_query_wait(req, &wait_ms)) return;
     const struct connector *stored = connector_of_path(req);
     if (stored == NULL || !read_connector(req, stored, &spec)) return;
-    struct rolled *roll = request_state(req, sizeof *roll);
+    struct connector_update *roll = request_state(req, sizeof *roll);
     roll->name = request_copy(req, spec.name);
     roll->wait_ms = wait_ms;
     bool is_stored = connector_spec_equal(&stored->spec, &spec);
-    find_rolled(req, is_stored, roll);
-    if (req->is_dry_run || (is_stored && roll->count == 0)) respond_rolled(req, roll, &spec);
+    find_affected_pipelines(req, is_stored, roll);
+    if (req->is_dry_run || (is_stored && roll->count == 0)) respond_updated(req, roll, &spec);
     else request_propose(req, put_command(req, &spec, true), on_replaced);
 }
 

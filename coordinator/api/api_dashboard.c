@@ -15,7 +15,7 @@
 static const struct file {
     const char *name, *content_type;
     const char *plain, *plain_end;
-    const char *packed, *packed_end;
+    const char *gzip, *gzip_end;
 } files[] = {
 #define X(symbol, name, type) \
     { name, type, embedded_##symbol, embedded_##symbol##_end, embedded_##symbol##_gz, embedded_##symbol##_gz_end },
@@ -44,7 +44,7 @@ static void add_policy(struct request *req)
 
 static void respond_file(struct request *req, const struct file *file)
 {
-    struct text plain = text_slice(file->plain, (size_t)(file->plain_end - file->plain)), known = { 0 };
+    struct text plain = text_slice(file->plain, (size_t)(file->plain_end - file->plain)), client_etag = { 0 };
     char etag[24];
     (void)snprintf(etag, sizeof etag, "\"%016" PRIx64 "\"", bytes_hash(BYTES_HASH_SEED, plain.data, plain.length));
     request_header(req, "etag", etag);
@@ -53,13 +53,13 @@ static void respond_file(struct request *req, const struct file *file)
     request_header(req, "x-content-type-options", "nosniff");
     request_header(req, "referrer-policy", "no-referrer");
     add_policy(req);
-    if (http_request_header(req->received, "if-none-match", &known) && text_is(known, etag)) {
+    if (http_request_header(req->received, "if-none-match", &client_etag) && text_is(client_etag, etag)) {
         request_respond_as(req, 304, file->content_type, (struct text){ 0 });
         return;
     }
-    if (request_takes_gzip(req)) {
+    if (request_accepts_gzip(req)) {
         request_header(req, "content-encoding", "gzip");
-        plain = text_slice(file->packed, (size_t)(file->packed_end - file->packed));
+        plain = text_slice(file->gzip, (size_t)(file->gzip_end - file->gzip));
     }
     request_respond_as(req, 200, file->content_type, plain);
 }

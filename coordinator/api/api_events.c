@@ -8,7 +8,7 @@
 
 #define STREAM_COMMENT_MS 15000u
 #define STREAM_COUNTERS_MS 1000u
-#define STREAM_ANSWER_MS 3000u /* Timeout for a request to a worker. */
+#define STREAM_WORKER_TIMEOUT_MS 3000u /* Timeout for a request to a worker. */
 
 static uint64_t last_index(const struct control *control)
 {
@@ -21,7 +21,7 @@ static uint64_t first_index(const struct control *control)
 }
 
 /* Returns the history position of the first event whose log index is greater than `since`. */
-static uint32_t place_behind(const struct control *control, uint64_t since)
+static uint32_t position_after(const struct control *control, uint64_t since)
 {
     uint32_t low = 0, high = control->history_count;
     while (low < high) {
@@ -41,17 +41,17 @@ struct selection {
 };
 
 /* Returns true if the event concerns `subject`. A group name also matches the events of the group's pipelines. */
-static bool is_about(const struct history_event *event, struct text subject)
+static bool matches_subject(const struct history_event *event, struct text subject)
 {
     struct text id = text_of(event->subject_id);
     if (event->subject_type != SUBJECT_PIPELINE || id.length <= subject.length) return text_equal(subject, id);
     return id.data[subject.length] == '/' && text_equal(text_slice(id.data, subject.length), subject);
 }
 
-static bool passes(const struct selection *selection, const struct history_event *event)
+static bool matches_selection(const struct selection *selection, const struct history_event *event)
 {
     if (selection->kind.length > 0 && !text_is(selection->kind, history_kind_name(event->kind))) return false;
-    return selection->subject.length == 0 || is_about(event, selection->subject);
+    return selection->subject.length == 0 || matches_subject(event, selection->subject);
 }
 
 /* Parses the query parameters. On error, responds with 400 and returns false. */
@@ -73,9 +73,9 @@ static bool read_selection(struct request *req, struct selection *out)
 /* Returns the history position at which the response starts. */
 static uint32_t first_selected(const struct control *control, const struct selection *selection)
 {
-    uint32_t first = place_behind(control, selection->since), at = control->history_count;
+    uint32_t first = position_after(control, selection->since), at = control->history_count;
     if (selection->last == 0) return first;
-    for (uint64_t left = selection->last; at > first && left > 0; at--) left -= passes(selection, control_history(control, at - 1));
+    for (uint64_t left = selection->last; at > first && left > 0; at--) left -= matches_selection(selection, control_history(control, at - 1));
     return at;
 }
 
@@ -87,19 +87,19 @@ void api_events_list(struct request *req)
     struct json_writer *w = request_json(req);
     json_begin_object(w);
     json_field_array(w, "events");
-    bool is_cut = false;
+    bool is_page_full = false;
     uint64_t count = 0, next = selection.since;
     for (uint32_t i = first_selected(control, &selection); i < control->history_count; i++) {
         const struct history_event *event = control_history(control, i);
-        if (!passes(&selection, event)) continue;
-        is_cut = selection.last == 0 && count >= selection.limit && event->index != next;
-        if (is_cut) break;
+        if (!matches_selection(&selection, event)) continue;
+        is_page_full = selection.last == 0 && count >= selection.limit && event->index != next;
+        if (is_page_full) break;
         view_event(w, event);
         count++;
         next = event->index;
     }
     json_end_array(w);
-    if (!is_cut && last_index(control) > next) next = last_index(control);
+    if (!is_page_full && last_index(control) > next) next = last_index(control);
     json_field_u64(w, "next_since", next);
     json_field_u64(w, "first_index", first_index(control));
     json_field_u64(w, "last_index", last_index(control));
@@ -110,7 +110,7 @@ void api_events_list(struct request *req)
 
 /* ---- Event stream ---- */
 /* A metrics request to a worker. The response callback frees it, possibly after the stream has ended. */
-struct question {
+struct worker_query {
     struct stream *stream; /* NULL once the stream has ended. */
     struct http_client_request *call;
 };
@@ -123,7 +123,7 @@ struct stream {
     struct net_timer *comment, *counters, *members, *operators;
     bool awaits_members;
     const char *group, *pipeline; /* The pipeline whose operator metrics the client requested, or NULL. */
-    struct question *question; /* The worker request in flight, or NULL. */
+    struct worker_query *worker_query; /* The worker request in flight, or NULL. */
 };
 
 static void stream_free(void *state)
@@ -135,26 +135,26 @@ static void stream_free(void *state)
     net_timer_stop(&stream->members);
     net_timer_stop(&stream->operators);
     list_remove(&stream->node);
-    if (stream->question == NULL) return;
-    stream->question->stream = NULL;
-    http_client_cancel(stream->question->call);
+    if (stream->worker_query == NULL) return;
+    stream->worker_query->stream = NULL;
+    http_client_cancel(stream->worker_query->call);
 }
 
 /* Reserves a stream slot, or responds with 503 and returns false. An API key must leave as many slots free as it holds,
  * so a single key can use at most half of them. */
-static bool take_place(struct request *req)
+static bool reserve_stream_slot(struct request *req)
 {
-    uint32_t held = 0, all = 0;
+    uint32_t own_count = 0, all = 0;
     LIST_EACH(node, &req->api->requests) {
         const struct request *other = container_of(node, struct request, node);
         /* A trace lingers briefly after its client disconnects. */
         if (!other->is_stream || other->http == NULL) continue;
         all++;
-        held += strcmp(other->actor, req->actor) == 0;
+        own_count += strcmp(other->actor, req->actor) == 0;
     }
-    if (all + held >= 2 * LIMIT_STREAMS_MAX) {
+    if (all + own_count >= 2 * LIMIT_STREAMS_MAX) {
         request_fail(req, 503, "overloaded", "Too many open streams on this coordinator (%u with key '%s', %u with other keys). "
-                                             "Close a trace or a dashboard, or use another coordinator", held, req->actor, all - held);
+                                             "Close a trace or a dashboard, or use another coordinator", own_count, req->actor, all - own_count);
         return false;
     }
     req->api->streams_count++;
@@ -168,7 +168,7 @@ bool api_stream_begin(struct request *req)
         request_respond_as(req, 200, "text/event-stream", TEXT(""));
         return false;
     }
-    if (!take_place(req)) return false;
+    if (!reserve_stream_slot(req)) return false;
     request_header(req, "cache-control", "no-store");
     request_add_common_headers(req);
     http_stream_begin(req->http, req->headers.items, req->headers.count, "text/event-stream");
@@ -192,27 +192,27 @@ static void on_stream_gone(struct request *req)
 }
 
 /* Sends a chunk. Closes and frees the stream if the client is too slow. */
-static void stream_put(struct stream *stream, struct text piece)
+static void stream_put(struct stream *stream, struct text chunk)
 {
-    if (piece.length > 0) http_stream_send(stream->req->http, piece);
+    if (chunk.length > 0) http_stream_send(stream->req->http, chunk);
     if (http_stream_unsent_bytes(stream->req->http) > API_STREAM_UNSENT_BYTES_MAX) api_stream_end(stream->req);
 }
 
 static void stream_send(struct stream *stream, const struct control *control)
 {
-    OWNED(text_builder) piece = { 0 };
-    for (uint32_t i = place_behind(control, stream->sent_index); i < control->history_count; i++) {
+    OWNED(text_builder) chunk = { 0 };
+    for (uint32_t i = position_after(control, stream->sent_index); i < control->history_count; i++) {
         const struct history_event *event = control_history(control, i);
-        struct json_writer w = json_writer_of(&piece);
+        struct json_writer w = json_writer_of(&chunk);
         bool is_last = i + 1 == control->history_count || control_history(control, i + 1)->index != event->index;
         /* Only the last event of a log index carries the id, so a client that resumes from that id misses nothing. */
-        if (is_last) text_append_format(&piece, "id: %" PRIu64 "\n", event->index);
-        text_append_format(&piece, "event: %s\ndata: ", history_kind_name(event->kind));
+        if (is_last) text_append_format(&chunk, "id: %" PRIu64 "\n", event->index);
+        text_append_format(&chunk, "event: %s\ndata: ", history_kind_name(event->kind));
         view_event(&w, event);
-        text_append_cstr(&piece, "\n\n");
+        text_append_cstr(&chunk, "\n\n");
     }
     stream->sent_index = last_index(control);
-    stream_put(stream, text_builder_view(&piece));
+    stream_put(stream, text_builder_view(&chunk));
 }
 
 void api_events_stream_wake(struct api *api)
@@ -226,7 +226,7 @@ void api_events_stream_wake(struct api *api)
 
 void api_events_stream_stop(struct api *api)
 {
-    api->streams_stopped++;
+    api->streams_generation++;
     LIST_EACH(node, &api->streams) api_stream_end(container_of(node, struct stream, node)->req);
 }
 
@@ -241,8 +241,8 @@ static void put_memory(struct json_writer *w, const struct backend *backend, uin
     json_field_array(w, "workers");
     MAP_EACH(entry, &backend_control(backend)->workers) {
         const struct worker *worker = entry->value;
-        const struct telemetry_worker *told = telemetry_worker(backend->telemetry, worker->id);
-        if (told == NULL || told->memory_revision <= since) continue;
+        const struct telemetry_worker *reported = telemetry_worker(backend->telemetry, worker->id);
+        if (reported == NULL || reported->memory_revision <= since) continue;
         json_begin_object(w);
         json_field_cstr(w, "id", worker->id);
         telemetry_put_memory(w, backend->telemetry, worker->id);
@@ -256,17 +256,17 @@ static void on_counters(void *arg)
 {
     struct stream *stream = arg;
     const struct backend *backend = stream->req->backend;
-    OWNED(text_builder) piece = { 0 };
-    struct json_writer w = json_writer_of(&piece);
-    text_append_cstr(&piece, "event: counters\ndata: ");
+    OWNED(text_builder) chunk = { 0 };
+    struct json_writer w = json_writer_of(&chunk);
+    text_append_cstr(&chunk, "event: counters\ndata: ");
     json_begin_object(&w);
     json_field_u64(&w, "applied_index", backend_status(backend).applied_index);
     api_put_metrics(&w, backend, stream->sent_revision);
     put_memory(&w, backend, stream->sent_revision);
     json_end_object(&w);
-    text_append_cstr(&piece, "\n\n");
+    text_append_cstr(&chunk, "\n\n");
     stream->sent_revision = backend->telemetry->revision;
-    stream_put(stream, text_builder_view(&piece));
+    stream_put(stream, text_builder_view(&chunk));
 }
 
 static void on_members(void *arg)
@@ -278,36 +278,36 @@ static void on_members(void *arg)
 
 void api_events_stream_members(struct api *api, struct text members)
 {
-    OWNED(text_builder) piece = { 0 };
-    text_append_format(&piece, "event: members\ndata: %.*s\n\n", (int)members.length, members.data);
+    OWNED(text_builder) chunk = { 0 };
+    text_append_format(&chunk, "event: members\ndata: %.*s\n\n", (int)members.length, members.data);
     LIST_EACH(node, &api->streams) {
         struct stream *stream = container_of(node, struct stream, node);
         if (!stream->awaits_members) continue;
         stream->awaits_members = false;
-        stream_put(stream, text_builder_view(&piece));
+        stream_put(stream, text_builder_view(&chunk));
     }
 }
 
 /* Sends an "operators" event. May free the stream. */
 static void send_operators(struct stream *stream, const struct http_response *response)
 {
-    OWNED(text_builder) piece = { 0 };
-    struct json_writer w = json_writer_of(&piece);
-    text_append_cstr(&piece, "event: operators\ndata: ");
+    OWNED(text_builder) chunk = { 0 };
+    struct json_writer w = json_writer_of(&chunk);
+    text_append_cstr(&chunk, "event: operators\ndata: ");
     json_begin_object(&w);
     api_put_operators(&w, response);
     json_end_object(&w);
-    text_append_cstr(&piece, "\n\n");
-    stream_put(stream, text_builder_view(&piece));
+    text_append_cstr(&chunk, "\n\n");
+    stream_put(stream, text_builder_view(&chunk));
 }
 
-static void on_operators_answer(void *arg, const struct http_response *response)
+static void on_operators_response(void *arg, const struct http_response *response)
 {
-    struct question *question = arg;
-    struct stream *stream = question->stream;
-    free(question);
+    struct worker_query *worker_query = arg;
+    struct stream *stream = worker_query->stream;
+    free(worker_query);
     if (stream == NULL) return;
-    stream->question = NULL;
+    stream->worker_query = NULL;
     send_operators(stream, response);
 }
 
@@ -315,7 +315,7 @@ static void on_operators_answer(void *arg, const struct http_response *response)
 static void on_operators(void *arg)
 {
     struct stream *stream = arg;
-    if (stream->question != NULL) return;
+    if (stream->worker_query != NULL) return;
     const struct group *group = control_group(backend_control(stream->req->backend), stream->group);
     const struct instance *instance = group == NULL ? NULL : group_instance(group, stream->pipeline);
     const struct worker *worker = inject_runner(instance);
@@ -323,10 +323,10 @@ static void on_operators(void *arg)
         send_operators(stream, NULL);
         return;
     }
-    stream->req->deadline_ms = clock_monotonic_ms() + STREAM_ANSWER_MS;
-    stream->question = mem_zalloc(sizeof *stream->question);
-    stream->question->stream = stream;
-    stream->question->call = inject_call(stream->req, worker, instance->pipeline_id, "metrics", TEXT(""), on_operators_answer, stream->question);
+    stream->req->deadline_ms = clock_monotonic_ms() + STREAM_WORKER_TIMEOUT_MS;
+    stream->worker_query = mem_zalloc(sizeof *stream->worker_query);
+    stream->worker_query->stream = stream;
+    stream->worker_query->call = inject_call(stream->req, worker, instance->pipeline_id, "metrics", TEXT(""), on_operators_response, stream->worker_query);
 }
 
 /* Parses ?operators=GROUP/PIPELINE, and leaves the outputs unchanged if it is absent. On error, responds with 400 and

@@ -9,7 +9,7 @@
 
 /* Writes the "unreached" field, which lists the connectors that the candidate worker cannot reach. Also appends them to
  * `reason`. */
-static void put_unreached(struct json_writer *w, const struct placement_candidate *candidate, const struct plan_use *use, struct text_builder *reason)
+static void put_unreachable(struct json_writer *w, const struct placement_candidate *candidate, const struct plan_use *use, struct text_builder *reason)
 {
     char since[CLOCK_RFC3339_BYTES];
     json_field_array(w, "unreached");
@@ -28,17 +28,17 @@ static void put_unreached(struct json_writer *w, const struct placement_candidat
 }
 
 /* ---- Candidate workers ---- */
-struct explaining {
+struct explain_context {
     struct placement *placement;
     const struct spec_pipeline *pipeline;
     const struct plan_use *use; /* The connectors that the pipeline uses. */
     struct map existing; /* The group's current instances, if it is already deployed. */
     const char *first_worker; /* The worker chosen for replica 0, or NULL if no worker is eligible. */
     bool moves; /* At least one replica would leave its current worker. */
-    size_t shown_bytes; /* Size of the candidate lists written so far. */
+    size_t candidates_bytes; /* Size of the candidate lists written so far. */
 };
 
-static void put_candidate(struct json_writer *w, const struct explaining *e, const struct placement_candidate *candidate)
+static void put_candidate(struct json_writer *w, const struct explain_context *e, const struct placement_candidate *candidate)
 {
     enum placement_obstacle obstacle = placement_obstacle(candidate, e->pipeline);
     bool is_eligible = obstacle == PLACEMENT_FREE;
@@ -53,7 +53,7 @@ static void put_candidate(struct json_writer *w, const struct explaining *e, con
     json_put_key(w, "score");
     if (is_eligible) json_put_f64(w, score);
     else json_put_null(w);
-    put_unreached(w, candidate, e->use, &reason);
+    put_unreachable(w, candidate, e->use, &reason);
     json_field_text(w, "reason", text_builder_view(&reason));
     json_end_object(w);
 }
@@ -63,7 +63,7 @@ static void put_candidate(struct json_writer *w, const struct explaining *e, con
 
 /* Places one replica and writes the result, with the candidates as they were before the placement. Returns false if no
  * worker is eligible. */
-static bool put_instance(struct json_writer *w, struct explaining *e, uint32_t replica, uint32_t *placed, uint32_t *placed_count)
+static bool put_instance(struct json_writer *w, struct explain_context *e, uint32_t replica, uint32_t *placed, uint32_t *placed_count)
 {
     struct placement *p = e->placement;
     const struct spec_pipeline *pipeline = e->pipeline;
@@ -71,15 +71,15 @@ static bool put_instance(struct json_writer *w, struct explaining *e, uint32_t r
     struct json_writer inner = json_writer_of(&candidates);
     json_begin_array(&inner);
     for (uint32_t i = 0; i < p->count; i++)
-        if (e->shown_bytes + candidates.length < CANDIDATES_BYTES_MAX) put_candidate(&inner, e, &p->candidates[i]);
+        if (e->candidates_bytes + candidates.length < CANDIDATES_BYTES_MAX) put_candidate(&inner, e, &p->candidates[i]);
     json_end_array(&inner);
-    e->shown_bytes += candidates.length;
+    e->candidates_bytes += candidates.length;
     const struct instance *existing = plan_find_existing(&e->existing, pipeline, replica);
-    const struct worker *stay = placement_stay(p, pipeline, existing), *home = existing == NULL ? NULL : existing->current.worker;
+    const struct worker *stay = placement_stay(p, pipeline, existing), *current_worker = existing == NULL ? NULL : existing->current.worker;
     int chosen = placement_choose(p, &(struct placement_request){ .pipeline = pipeline, .use = *e->use, .stay = stay, .placed = placed,
                                                                   .placed_count = *placed_count, .reason = &reason });
     if (chosen >= 0) placed[(*placed_count)++] = (uint32_t)chosen;
-    e->moves |= home != NULL && (chosen < 0 || p->candidates[chosen].worker != home);
+    e->moves |= current_worker != NULL && (chosen < 0 || p->candidates[chosen].worker != current_worker);
     if (replica == 0) e->first_worker = chosen < 0 ? NULL : p->candidates[chosen].worker->id;
     spec_instance_name(&name, pipeline, replica);
     json_begin_object(w);
@@ -134,7 +134,7 @@ static const char *change_of(const struct update *u, uint32_t at, const struct s
     return !program_views_equal(a, b) ? "settings" : effect.has_old_connector ? "connector" : NULL;
 }
 
-static void put_change(struct json_writer *w, const struct update *u, const struct explaining *e, uint32_t at)
+static void put_change(struct json_writer *w, const struct update *u, const struct explain_context *e, uint32_t at)
 {
     const struct spec_pipeline *before = u->group == NULL ? NULL : spec_pipeline_find(u->group->spec, text_of(e->pipeline->name));
     struct effect effect = before == NULL || u->is_same ? (struct effect){ 0 } : effect_of(u, &e->existing, at, before);
@@ -146,13 +146,13 @@ static void put_change(struct json_writer *w, const struct update *u, const stru
         json_field_bool(w, "restarts", effect.restarts);
         json_field_bool(w, "moves", e->moves);
         json_field_bool(w, "has_state", effect.has_state);
-        json_field_bool(w, "keeps_state", !u->compiled->forgets[at]);
+        json_field_bool(w, "keeps_state", !u->compiled->loses_state[at]);
         json_field_cstr(w, "worker_id", e->first_worker);
     }
     json_end_object(w);
 }
 
-static void put_gone(struct json_writer *w, const struct update *u)
+static void put_removed(struct json_writer *w, const struct update *u)
 {
     for (uint32_t i = 0; u->group != NULL && i < u->group->spec->pipelines.count; i++) {
         const char *name = u->group->spec->pipelines.items[i].name;
@@ -171,24 +171,24 @@ static void put_plan(struct json_writer *outer, const struct control *control, c
     OWNED(placement) placement = { 0 };
     OWNED(text_builder) list = { 0 };
     struct json_writer w = json_writer_of(&list);
-    struct explaining explaining = { .placement = &placement };
+    struct explain_context explain_context = { .placement = &placement };
     bool is_feasible = true;
     placement_init(&placement, control, clock_wall_ms());
-    plan_collect_existing(&explaining.existing, u->group);
+    plan_collect_existing(&explain_context.existing, u->group);
     json_begin_array(&w);
     json_field_array(outer, "pipelines");
     for (uint32_t i = 0; i < u->spec->pipelines.count; i++) {
         uint32_t placed[LIMIT_REPLICAS_MAX], placed_count = 0;
-        explaining.pipeline = &u->spec->pipelines.items[i];
-        explaining.use = &u->compiled->uses[i];
-        explaining.moves = false;
-        for (uint32_t r = 0; r < explaining.pipeline->replicas; r++) is_feasible = put_instance(&w, &explaining, r, placed, &placed_count) && is_feasible;
-        put_change(outer, u, &explaining, i);
+        explain_context.pipeline = &u->spec->pipelines.items[i];
+        explain_context.use = &u->compiled->uses[i];
+        explain_context.moves = false;
+        for (uint32_t r = 0; r < explain_context.pipeline->replicas; r++) is_feasible = put_instance(&w, &explain_context, r, placed, &placed_count) && is_feasible;
+        put_change(outer, u, &explain_context, i);
     }
-    put_gone(outer, u);
+    put_removed(outer, u);
     json_end_array(outer);
     json_end_array(&w);
-    map_free(&explaining.existing);
+    map_free(&explain_context.existing);
     json_field_bool(outer, "feasible", is_feasible);
     json_field_raw(outer, "placements", text_builder_view(&list));
 }
@@ -215,17 +215,17 @@ void api_respond_dry_run(struct request *req, struct spec *spec, const struct gr
 
 /* Prevents a viewer from guessing passwords with dry runs. A program that differs from the stored program only in its
  * passwords is treated as unchanged. Any other program gets placeholders instead of the stored passwords. */
-static void level_secrets(struct spec *spec, const struct group *group)
+static void neutralize_secrets(struct spec *spec, const struct group *group)
 {
     for (uint32_t i = 0; group != NULL && i < spec->pipelines.count; i++) {
         struct spec_pipeline *pipeline = &spec->pipelines.items[i];
         const struct spec_pipeline *stored = spec_pipeline_find(group->spec, text_of(pipeline->name));
-        OWNED(text_builder) sent = { 0 }, shown = { 0 }, stood_in = { 0 };
+        OWNED(text_builder) sent = { 0 }, masked = { 0 }, with_placeholders = { 0 };
         if (stored == NULL) continue;
-        vpl_append_shown(&sent, text_of(pipeline->source));
-        vpl_append_shown(&shown, text_of(stored->source));
-        vpl_append_stood_in(&stood_in, text_of(pipeline->source), text_of(stored->source));
-        mem_replace(&pipeline->source, text_equal(text_builder_view(&sent), text_builder_view(&shown)) ? stored->source : text_builder_cstr(&stood_in));
+        vpl_append_masked(&sent, text_of(pipeline->source));
+        vpl_append_masked(&masked, text_of(stored->source));
+        vpl_append_dummy_secrets(&with_placeholders, text_of(pipeline->source), text_of(stored->source));
+        mem_replace(&pipeline->source, text_equal(text_builder_view(&sent), text_builder_view(&masked)) ? stored->source : text_builder_cstr(&with_placeholders));
     }
 }
 
@@ -234,7 +234,7 @@ void api_explain(struct request *req)
     struct spec *spec = api_read_spec(req, NULL);
     if (spec == NULL) return;
     const struct group *group = control_group(backend_control(req->backend), spec->name);
-    if (req->role < API_ROLE_OPERATOR) level_secrets(spec, group);
+    if (req->role < API_ROLE_OPERATOR) neutralize_secrets(spec, group);
     else api_restore_secrets(spec, group);
     api_respond_dry_run(req, spec, group);
     spec_free(spec);

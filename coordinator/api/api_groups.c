@@ -49,13 +49,13 @@ void api_group_history(struct request *req)
     }
     const struct group *group = api_group(req);
     if (group == NULL) return;
-    const struct group_version *one = has_version ? find_version(group, version) : NULL;
-    if (has_version && one == NULL) {
+    const struct group_version *selected = has_version ? find_version(group, version) : NULL;
+    if (has_version && selected == NULL) {
         request_fail(req, 404, "version_not_found", "There is no such version of '%s'", group->name);
         return;
     }
     struct json_writer *w = request_json(req);
-    if (one != NULL) view_version(w, one, true);
+    if (selected != NULL) view_version(w, selected, true);
     else view_history(w, group);
     request_respond_json(req, 200);
 }
@@ -113,7 +113,7 @@ static void begin_deploy(struct request *req, const char *group_id, uint32_t ver
 
 /* If an earlier request with this idempotency key already stored the group, waits for that deployment and returns
  * true. */
-static bool resume(struct request *req, unsigned status)
+static bool resume_deploy(struct request *req, unsigned status)
 {
     uint64_t wait_ms;
     if (req->key.subject == NULL) return false;
@@ -203,7 +203,7 @@ static void propose_put(struct request *req, const struct put *put)
 
 void api_group_create(struct request *req)
 {
-    if (resume(req, 201)) return;
+    if (resume_deploy(req, 201)) return;
     struct spec *spec = api_read_spec(req, NULL);
     if (spec != NULL) {
         const struct group *group = control_group(backend_control(req->backend), spec->name);
@@ -222,7 +222,7 @@ static void create_or_update(struct request *req)
 {
     const struct group *group = control_group(backend_control(req->backend), req->args[0]);
     struct spec *spec = api_read_spec(req, group == NULL ? req->args[0] : group->name);
-    if (spec != NULL && api_is_match(req, group)) {
+    if (spec != NULL && api_check_if_match(req, group)) {
         struct put put = { .spec = spec, .group = group, .action = group == NULL ? VERSION_CREATE : VERSION_UPDATE,
                            .status = group == NULL ? 201 : 200 };
         api_restore_secrets(spec, group);
@@ -247,9 +247,9 @@ void api_group_rollback(struct request *req)
         request_fail(req, 400, "invalid_request", "version must be an integer");
         return;
     }
-    if (resume(req, 200)) return;
+    if (resume_deploy(req, 200)) return;
     const struct group *group = api_group(req);
-    if (group == NULL || !api_is_match(req, group)) return;
+    if (group == NULL || !api_check_if_match(req, group)) return;
     const struct group_version *version = find_version(group, number);
     if (version == NULL) {
         request_fail(req, 404, "version_not_found", "There is no such version of '%s'", group->name);
@@ -279,7 +279,7 @@ void api_group_delete(struct request *req)
 {
     struct text ignored;
     const struct group *group = api_group(req);
-    if (group == NULL || !api_is_match(req, group)) return;
+    if (group == NULL || !api_check_if_match(req, group)) return;
     bool has_match = http_request_header(req->received, "if-match", &ignored) && !text_is(ignored, "*");
     struct command *command = request_command(req, COMMAND_GROUP_DELETED);
     command->group_deleted.id = command_text(command, text_of(group->id));

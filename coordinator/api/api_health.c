@@ -11,7 +11,7 @@
 
 /* Returns the "status" of /health. Worker counts are ignored while there is no leader, because lost workers go
  * undetected then. */
-static const char *health_word(const struct control_counts *counts, const struct replog_status *status)
+static const char *health_status(const struct control_counts *counts, const struct replog_status *status)
 {
     if (!status->is_caught_up) return "not_ready";
     if (status->leader_id == 0) return "no_leader";
@@ -60,7 +60,7 @@ void api_health(struct request *req)
     struct replog_status status = backend_status(api->backend);
     control_count(backend_control(api->backend), &counts);
     json_begin_object(w);
-    json_field_cstr(w, "status", health_word(&counts, &status));
+    json_field_cstr(w, "status", health_status(&counts, &status));
     json_field_cstr(w, "role", "coordinator");
     json_field_cstr(w, "version", version_text());
     json_field_u64(w, "node_id", api->backend->node_id);
@@ -85,9 +85,9 @@ void api_ready(struct request *req)
 }
 
 /* ---- /livez and /readyz ---- */
-static void respond_checks(struct request *req, const char *good, const char *bad, const struct api_check *checks, size_t count)
+static void respond_checks(struct request *req, const char *ok_status, const char *failed_status, const struct api_check *checks, size_t count)
 {
-    bool is_ok = api_append_checks(request_json(req)->out, "coordinator", good, bad, checks, count);
+    bool is_ok = api_append_checks(request_json(req)->out, "coordinator", ok_status, failed_status, checks, count);
     request_respond_json(req, is_ok ? 200 : 503);
 }
 
@@ -117,7 +117,7 @@ void api_readyz(struct request *req)
 }
 
 /* ---- /raft/metrics ---- */
-static const char *state_word(const struct request *req, const struct replog_status *status)
+static const char *raft_state_name(const struct request *req, const struct replog_status *status)
 {
     if (req->api->is_stopping) return "Shutdown";
     switch (status->role) {
@@ -154,7 +154,7 @@ void api_raft_metrics(struct request *req)
     for (uint32_t i = 0; i < status.voters_count; i++) text_append_format(&voters, "%s%u", i == 0 ? "" : ",", status.voters[i]);
     json_begin_object(w);
     json_field_u64(w, "id", req->backend->node_id);
-    json_field_cstr(w, "state", state_word(req, &status));
+    json_field_cstr(w, "state", raft_state_name(req, &status));
     json_field_u64(w, "current_term", status.term);
     put_leader(w, "current_leader", status.leader_id);
     put_applied(w, &status);

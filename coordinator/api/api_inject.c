@@ -24,34 +24,34 @@ static void fail_routing(struct request *req, const char *why)
     request_fail(req, 502, "routing_failed", "Pipeline '%s' did not accept the event: %s", injection->name, why);
 }
 
-static void respond_injected(struct request *req, struct text answer)
+static void respond_injected(struct request *req, struct text body)
 {
     const struct injection *injection = req->state;
     struct json_writer *w = request_json(req);
     json_begin_object(w);
     json_field_cstr(w, "routed_to", injection->name);
     json_field_cstr(w, "worker_id", injection->worker_id);
-    json_field_raw(w, "worker_response", answer);
+    json_field_raw(w, "worker_response", body);
     json_end_object(w);
     request_respond_json(req, 200);
 }
 
-static bool is_json(struct text answer)
+static bool is_json(struct text body)
 {
     struct json *root = NULL;
     struct json_error why;
-    int rc = json_parse(&root, answer, &why);
+    int rc = json_parse(&root, body, &why);
     json_free(root);
     return rc == 0;
 }
 
-static void on_answer(void *arg, const struct http_response *response)
+static void on_response(void *arg, const struct http_response *response)
 {
     struct request *req = arg;
     const struct injection *injection = req->state;
     /* After these errors the event was not processed, so a retry is safe. The pipeline may be starting or migrating. */
-    bool is_not_taken = response->error == ERR_UNREACHABLE || (response->error == 0 && (response->status == 404 || response->status == 503));
-    if (is_not_taken && clock_monotonic_ms() + 50 < injection->until_ms) {
+    bool is_retryable = response->error == ERR_UNREACHABLE || (response->error == 0 && (response->status == 404 || response->status == 503));
+    if (is_retryable && clock_monotonic_ms() + 50 < injection->until_ms) {
         request_retry(req, 20, injection->until_ms, poll_runner);
     } else if (response->error != 0) {
         fail_routing(req, inject_error(response));
@@ -72,7 +72,7 @@ static bool poll_runner(struct request *req, bool is_late)
         return true;
     }
     injection->worker_id = request_copy(req, worker->id);
-    inject_call(req, worker, injection->pipeline_id, "events", injection->body, on_answer, req);
+    inject_call(req, worker, injection->pipeline_id, "events", injection->body, on_response, req);
     return true;
 }
 

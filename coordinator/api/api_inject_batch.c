@@ -9,7 +9,7 @@
 
 #define RUNNER_WAIT_MS 3000u
 
-struct share { /* The events that go to one replica. */
+struct part { /* The events that go to one replica. */
     struct request *req;
     const char *pipeline_id; /* NULL if the replica has no instance. */
     const char *name;
@@ -18,14 +18,14 @@ struct share { /* The events that go to one replica. */
 };
 
 struct batch {
-    struct share *shares; /* One part for each replica of each pipeline, in spec order. */
+    struct part *parts; /* One part for each replica of each pipeline, in spec order. */
     uint32_t count;
-    uint32_t *firsts; /* For each pipeline, the index in `parts` of its replica 0. */
-    uint32_t open; /* Number of worker calls in flight. */
-    bool has_answer; /* At least one worker processed its part, even if individual events failed. */
+    uint32_t *first_parts; /* For each pipeline, the index in `parts` of its replica 0. */
+    uint32_t pending; /* Number of worker calls in flight. */
+    bool has_response; /* At least one worker processed its part, even if individual events failed. */
     uint64_t sent;
     uint64_t failed;
-    uint64_t began_ns;
+    uint64_t started_ns;
     struct text_builder outputs; /* The output events of all responses, as comma-separated JSON. */
     struct text_builder errors;
     const char *first_error; /* The first error message, or NULL. */
@@ -34,7 +34,7 @@ struct batch {
 static void batch_free(void *state)
 {
     struct batch *batch = state;
-    for (uint32_t i = 0; i < batch->count; i++) text_builder_free(&batch->shares[i].events);
+    for (uint32_t i = 0; i < batch->count; i++) text_builder_free(&batch->parts[i].events);
     text_builder_free(&batch->outputs);
     text_builder_free(&batch->errors);
 }
@@ -43,7 +43,7 @@ static void batch_free(void *state)
 static void respond_batch(struct request *req, const struct batch *batch)
 {
     struct json_writer *w = request_json(req);
-    if (batch->failed > 0 && !batch->has_answer) {
+    if (batch->failed > 0 && !batch->has_response) {
         request_fail(req, 502, "routing_failed", "No running instance accepted the events (%s)", batch->first_error);
         return;
     }
@@ -51,36 +51,36 @@ static void respond_batch(struct request *req, const struct batch *batch)
     json_field_u64(w, "events_sent", batch->sent);
     json_field_u64(w, "events_failed", batch->failed);
     text_append_format(w->out, ",\"output_events\":[%s],\"errors\":[%s]", text_builder_cstr(&batch->outputs), text_builder_cstr(&batch->errors));
-    json_field_u64(w, "processing_time_us", (clock_monotonic_ns() - batch->began_ns) / 1000);
+    json_field_u64(w, "processing_time_us", (clock_monotonic_ns() - batch->started_ns) / 1000);
     json_end_object(w);
     request_respond_json(req, 200);
 }
 
 /* Records that `count` events of this part were not accepted. */
-static void share_fail(struct batch *batch, const struct share *share, uint64_t count, const char *why)
+static void part_fail(struct batch *batch, const struct part *part, uint64_t count, const char *why)
 {
     OWNED(text_builder) text = { 0 };
     struct json_writer w = json_writer_of(&batch->errors);
     batch->failed += count;
-    text_append_format(&text, "%s: %s", share->name, why);
+    text_append_format(&text, "%s: %s", part->name, why);
     if (batch->errors.length > 0) text_append_char(&batch->errors, ',');
     json_put_text(&w, text_builder_view(&text));
-    if (batch->first_error == NULL) batch->first_error = request_copy(share->req, text_builder_cstr(&text));
+    if (batch->first_error == NULL) batch->first_error = request_copy(part->req, text_builder_cstr(&text));
 }
 
-static void take_answer(struct batch *batch, const struct share *share, struct text answer)
+static void collect_response(struct batch *batch, const struct part *part, struct text body)
 {
     struct json *root = NULL;
     struct json_error why;
-    if (json_parse_bounded(&root, answer, LIMIT_JSON_NODES_BATCH_MAX, &why) != 0) {
-        share_fail(batch, share, share->count, "the worker's response is not valid JSON");
+    if (json_parse_bounded(&root, body, LIMIT_JSON_NODES_BATCH_MAX, &why) != 0) {
+        part_fail(batch, part, part->count, "the worker's response is not valid JSON");
         return;
     }
-    uint64_t accepted = json_u64_or(root, "accepted", share->count);
-    if (accepted > share->count) accepted = share->count;
-    batch->has_answer = true;
+    uint64_t accepted = json_u64_or(root, "accepted", part->count);
+    if (accepted > part->count) accepted = part->count;
+    batch->has_response = true;
     batch->sent += accepted;
-    if (accepted < share->count) share_fail(batch, share, share->count - accepted, "some events failed, or no stream consumes their event type");
+    if (accepted < part->count) part_fail(batch, part, part->count - accepted, "some events failed, or no stream consumes their event type");
     for (const struct json *item = json_first(json_get(root, "output_events")); item != NULL; item = json_next(item)) {
         struct json_writer w = json_writer_of(&batch->outputs);
         if (batch->outputs.length > 0) text_append_char(&batch->outputs, ',');
@@ -89,23 +89,23 @@ static void take_answer(struct batch *batch, const struct share *share, struct t
     json_free(root);
 }
 
-static void take_refusal(struct batch *batch, const struct share *share, struct text answer)
+static void collect_error(struct batch *batch, const struct part *part, struct text body)
 {
     struct json *root = NULL;
-    const char *why = json_parse(&root, answer, NULL) == 0 ? json_text_or(root, "error", NULL) : NULL;
-    share_fail(batch, share, share->count, why != NULL ? why : "the worker refused the events");
+    const char *why = json_parse(&root, body, NULL) == 0 ? json_text_or(root, "error", NULL) : NULL;
+    part_fail(batch, part, part->count, why != NULL ? why : "the worker refused the events");
     json_free(root);
 }
 
-static void on_answer(void *arg, const struct http_response *response)
+static void on_response(void *arg, const struct http_response *response)
 {
-    struct share *share = arg;
-    struct request *req = share->req;
+    struct part *part = arg;
+    struct request *req = part->req;
     struct batch *batch = req->state;
-    if (response->error != 0) share_fail(batch, share, share->count, inject_error(response));
-    else if (response->status != 200) take_refusal(batch, share, response->body);
-    else take_answer(batch, share, response->body);
-    if (--batch->open == 0) respond_batch(req, batch);
+    if (response->error != 0) part_fail(batch, part, part->count, inject_error(response));
+    else if (response->status != 200) collect_error(batch, part, response->body);
+    else collect_response(batch, part, response->body);
+    if (--batch->pending == 0) respond_batch(req, batch);
 }
 
 /* Waits until all target instances are running, then sends the events. On timeout, sends to the running instances
@@ -115,21 +115,21 @@ static bool poll_runners(struct request *req, bool is_late)
     struct batch *batch = req->state;
     const struct control *control = backend_control(req->backend);
     for (uint32_t i = 0; !is_late && i < batch->count; i++)
-        if (batch->shares[i].count > 0 && inject_runner(control_instance(control, batch->shares[i].pipeline_id)) == NULL) return false;
-    batch->open = 1; /* An extra count that prevents a response before the loop ends. */
+        if (batch->parts[i].count > 0 && inject_runner(control_instance(control, batch->parts[i].pipeline_id)) == NULL) return false;
+    batch->pending = 1; /* An extra count that prevents a response before the loop ends. */
     for (uint32_t i = 0; i < batch->count; i++) {
-        struct share *share = &batch->shares[i];
-        if (share->count == 0) continue;
-        const struct worker *worker = inject_runner(control_instance(control, share->pipeline_id));
+        struct part *part = &batch->parts[i];
+        if (part->count == 0) continue;
+        const struct worker *worker = inject_runner(control_instance(control, part->pipeline_id));
         if (worker == NULL) {
-            share_fail(batch, share, share->count, "no running instance");
+            part_fail(batch, part, part->count, "no running instance");
             continue;
         }
-        text_append_cstr(&share->events, "]}");
-        batch->open++;
-        inject_call(req, worker, share->pipeline_id, "events-batch", text_builder_view(&share->events), on_answer, share);
+        text_append_cstr(&part->events, "]}");
+        batch->pending++;
+        inject_call(req, worker, part->pipeline_id, "events-batch", text_builder_view(&part->events), on_response, part);
     }
-    if (--batch->open == 0) respond_batch(req, batch);
+    if (--batch->pending == 0) respond_batch(req, batch);
     return true;
 }
 
@@ -139,9 +139,9 @@ static void add_event(struct request *req, const struct group *group, struct tex
     struct batch *batch = req->state;
     uint32_t pipeline = inject_pipeline(group, type);
     uint32_t replica = inject_replica(&group->spec->pipelines.items[pipeline], fields, req->api->round_robin++);
-    struct share *share = &batch->shares[batch->firsts[pipeline] + replica];
-    text_append_cstr(&share->events, share->count == 0 ? "{\"events\":[" : ",");
-    struct json_writer w = json_writer_of(&share->events);
+    struct part *part = &batch->parts[batch->first_parts[pipeline] + replica];
+    text_append_cstr(&part->events, part->count == 0 ? "{\"events\":[" : ",");
+    struct json_writer w = json_writer_of(&part->events);
     json_begin_object(&w);
     json_field_text(&w, "event_type", type);
     json_put_key(&w, "fields");
@@ -149,31 +149,31 @@ static void add_event(struct request *req, const struct group *group, struct tex
     else if (fields != NULL) json_put_value(&w, fields);
     else json_put_raw(&w, TEXT("{}"));
     json_end_object(&w);
-    share->count++;
+    part->count++;
 }
 
-static void fail_event(struct request *req, uint64_t place, const char *why)
+static void fail_event(struct request *req, uint64_t position, const char *why)
 {
-    request_fail(req, 422, "invalid_events", "Event %llu: %s", (unsigned long long)place, why);
+    request_fail(req, 422, "invalid_events", "Event %llu: %s", (unsigned long long)position, why);
 }
 
 static bool add_list(struct request *req, const struct group *group, const struct json *list)
 {
-    uint64_t place = 0;
+    uint64_t position = 0;
     for (const struct json *item = json_first(list); item != NULL; item = json_next(item)) {
         struct text type;
         const struct json *fields = json_get(item, "fields");
         OWNED(text_builder) why = { 0 };
-        place++;
+        position++;
         bool is_known = known_fields_check(item, "event_type fields", "", &why) == 0;
-        if (!is_known) fail_event(req, place, text_builder_cstr(&why));
+        if (!is_known) fail_event(req, position, text_builder_cstr(&why));
         if (!is_known) return false;
         if (json_as_text(json_get(item, "event_type"), &type) != 0 || type.length == 0) {
-            fail_event(req, place, "event_type must be a string");
+            fail_event(req, position, "event_type must be a string");
             return false;
         }
         if (fields != NULL && !json_is(fields, JSON_OBJECT) && !json_is(fields, JSON_NULL)) {
-            fail_event(req, place, "fields must be an object");
+            fail_event(req, position, "fields must be an object");
             return false;
         }
         add_event(req, group, type, json_is(fields, JSON_OBJECT) ? fields : NULL, TEXT(""));
@@ -189,19 +189,19 @@ static bool add_line(struct request *req, const struct group *group, const struc
     struct json_error why = { 0 };
     struct text type = event->type;
     OWNED(text_builder) rest = { 0 };
-    bool is_good = json_parse(&fields, event->fields, &why) == 0 && json_is(fields, JSON_OBJECT);
-    if (is_good && type.length == 0) {
-        is_good = json_as_text(json_get(fields, "event_type"), &type) == 0 || json_as_text(json_get(fields, "type"), &type) == 0;
+    bool is_valid = json_parse(&fields, event->fields, &why) == 0 && json_is(fields, JSON_OBJECT);
+    if (is_valid && type.length == 0) {
+        is_valid = json_as_text(json_get(fields, "event_type"), &type) == 0 || json_as_text(json_get(fields, "type"), &type) == 0;
         struct json_writer w = json_writer_of(&rest);
         json_begin_object(&w);
-        for (const struct json *member = json_first(fields); member != NULL; member = json_next(member))
-            if (strcmp(json_key(member), "event_type") != 0) json_field_value(&w, json_key(member), member);
+        for (const struct json *field = json_first(fields); field != NULL; field = json_next(field))
+            if (strcmp(json_key(field), "event_type") != 0) json_field_value(&w, json_key(field), field);
         json_end_object(&w);
     }
-    if (is_good) add_event(req, group, type, fields, rest.length > 0 ? text_builder_view(&rest) : event->fields);
+    if (is_valid) add_event(req, group, type, fields, rest.length > 0 ? text_builder_view(&rest) : event->fields);
     else request_fail(req, 422, "invalid_events", "Line %u: %s", event->line, why.message == NULL ? "the event has no type" : why.message);
     json_free(fields);
-    return is_good;
+    return is_valid;
 }
 
 static bool add_lines(struct request *req, const struct group *group, struct text source)
@@ -212,10 +212,10 @@ static bool add_lines(struct request *req, const struct group *group, struct tex
     for (;;) {
         OWNED(arena) arena = { 0 };
         int rc = evt_next(&reader, &arena, &event, &why);
-        bool is_good = rc == 0 && add_line(req, group, &event);
+        bool is_valid = rc == 0 && add_line(req, group, &event);
         if (rc == ERR_NOT_FOUND) return true;
         if (rc != 0) request_fail(req, 422, "invalid_events", "Line %u: %s", why.line, why.message);
-        if (!is_good) return false;
+        if (!is_valid) return false;
     }
 }
 
@@ -224,26 +224,26 @@ static void begin_batch(struct request *req, const struct group *group)
     struct batch *batch = request_state(req, sizeof *batch);
     const struct spec_pipeline *pipelines = group->spec->pipelines.items;
     req->free_state = batch_free;
-    batch->shares = arena_zalloc(&req->arena, (spec_instances(group->spec) + 1) * sizeof *batch->shares);
-    batch->firsts = arena_zalloc(&req->arena, (group->spec->pipelines.count + 1) * sizeof *batch->firsts);
-    batch->began_ns = clock_monotonic_ns();
+    batch->parts = arena_zalloc(&req->arena, (spec_instances(group->spec) + 1) * sizeof *batch->parts);
+    batch->first_parts = arena_zalloc(&req->arena, (group->spec->pipelines.count + 1) * sizeof *batch->first_parts);
+    batch->started_ns = clock_monotonic_ns();
     for (uint32_t i = 0; i < group->spec->pipelines.count; i++) {
-        batch->firsts[i] = batch->count;
+        batch->first_parts[i] = batch->count;
         for (uint32_t replica = 0; replica < pipelines[i].replicas; replica++) {
             OWNED(text_builder) name = { 0 };
             spec_instance_name(&name, &pipelines[i], replica);
-            batch->shares[batch->count++] = (struct share){ .req = req, .name = request_copy(req, text_builder_cstr(&name)) };
+            batch->parts[batch->count++] = (struct part){ .req = req, .name = request_copy(req, text_builder_cstr(&name)) };
         }
     }
     for (uint32_t i = 0; i < group->instances.count; i++) {
         const struct instance *instance = group->instances.items[i];
         /* Skip instances that are being removed. */
         if (instance->pipeline >= group->spec->pipelines.count || instance->replica >= pipelines[instance->pipeline].replicas) continue;
-        batch->shares[batch->firsts[instance->pipeline] + instance->replica].pipeline_id = request_copy(req, instance->pipeline_id);
+        batch->parts[batch->first_parts[instance->pipeline] + instance->replica].pipeline_id = request_copy(req, instance->pipeline_id);
     }
 }
 
-static const struct json *given(const struct request *req, const char *key)
+static const struct json *optional_field(const struct request *req, const char *key)
 {
     const struct json *value = json_get(req->body, key);
     return json_is(value, JSON_NULL) ? NULL : value;
@@ -252,7 +252,7 @@ static const struct json *given(const struct request *req, const char *key)
 void api_group_inject_batch(struct request *req)
 {
     struct text source = { 0 };
-    const struct json *events = given(req, "events"), *lines = given(req, "events_text");
+    const struct json *events = optional_field(req, "events"), *lines = optional_field(req, "events_text");
     bool has_events = json_is(events, JSON_ARRAY), has_text = json_as_text(lines, &source) == 0;
     if (!api_body_fields(req, "events events_text")) return;
     if ((events == NULL) == (lines == NULL) || has_events == has_text) {

@@ -20,7 +20,7 @@ struct facts {
     struct request *req;
     struct fact_result *results;
     uint32_t count;
-    uint32_t open; /* Number of proposals that have not completed. */
+    uint32_t pending; /* Number of proposals that have not completed. */
 };
 
 static void respond_facts(struct facts *facts)
@@ -45,10 +45,10 @@ static void on_fact(void *arg, int status, uint64_t index, int result)
     (void)index;
     fact->status = status;
     fact->result = result;
-    if (--fact->facts->open == 0) respond_facts(fact->facts);
+    if (--fact->facts->pending == 0) respond_facts(fact->facts);
 }
 
-static void take_closed(struct request *req, uint32_t node)
+static void record_closed_sessions(struct request *req, uint32_t node)
 {
     const struct backend *backend = req->backend;
     const struct json *list = json_get(req->body, "closed");
@@ -65,8 +65,8 @@ static void take_closed(struct request *req, uint32_t node)
 
 static bool is_allowed(enum command_kind kind)
 {
-    bool is_of_session = kind == COMMAND_WORKER_JOINED || kind == COMMAND_WORKER_SILENT || kind == COMMAND_WORKER_DRAINING;
-    return is_of_session || kind == COMMAND_REPORTED || kind == COMMAND_MEMBER_PUT;
+    bool is_session_command = kind == COMMAND_WORKER_JOINED || kind == COMMAND_WORKER_SILENT || kind == COMMAND_WORKER_DRAINING;
+    return is_session_command || kind == COMMAND_REPORTED || kind == COMMAND_MEMBER_PUT;
 }
 
 static int propose_fact(struct request *req, const struct json *item, struct fact_result *result)
@@ -90,7 +90,7 @@ void api_internal_facts(struct request *req)
         request_fail(req, 421, "not_leader", "Not the leader coordinator: node %u is not the leader", req->backend->node_id);
         return;
     }
-    take_closed(req, (uint32_t)json_u64_or(req->body, "node", 0));
+    record_closed_sessions(req, (uint32_t)json_u64_or(req->body, "node", 0));
     struct facts *facts = request_state(req, sizeof *facts);
     facts->req = req;
     facts->count = json_count(list);
@@ -99,13 +99,13 @@ void api_internal_facts(struct request *req)
     for (const struct json *item = json_first(list); item != NULL; item = json_next(item), at++) {
         facts->results[at].facts = facts;
         facts->results[at].status = propose_fact(req, item, &facts->results[at]);
-        if (facts->results[at].status == 0) facts->open++;
+        if (facts->results[at].status == 0) facts->pending++;
     }
-    if (facts->open == 0) respond_facts(facts);
+    if (facts->pending == 0) respond_facts(facts);
 }
 
 /* ---- Gossip and telemetry ---- */
-static void take_claims(struct request *req, uint32_t node, uint64_t now)
+static void record_claims(struct request *req, uint32_t node, uint64_t now)
 {
     const struct backend *backend = req->backend;
     const struct json *list = json_get(req->body, "sessions");
@@ -124,7 +124,7 @@ static void take_claims(struct request *req, uint32_t node, uint64_t now)
                          json_u64_or(item, "memory_limit_bytes", 0));
     }
     for (uint32_t i = 0; i < count; i++)
-        telemetry_told(req->backend->telemetry, claims[i].worker_id, node, claims[i].events_processed, claims[i].pipelines_running, now);
+        telemetry_set_totals(req->backend->telemetry, claims[i].worker_id, node, claims[i].events_processed, claims[i].pipelines_running, now);
     liveness_node_heard(backend->liveness(backend->self), node, claims, count, now);
     free(claims);
 }
@@ -135,8 +135,8 @@ static void check_sender(struct request *req, uint32_t node)
 {
     const struct control *control = backend_control(req->backend);
     bool is_known = control_member(control, node) != NULL || (control->members_removed >> node & 1) != 0;
-    if (control->members_count != 1 || is_known || req->api->is_stranger_said) return;
-    req->api->is_stranger_said = true;
+    if (control->members_count != 1 || is_known || req->api->has_logged_unknown_peer) return;
+    req->api->has_logged_unknown_peer = true;
     OWNED(text_builder) cause = { 0 };
     const char *url = json_text_or(req->body, "url", "URL");
     text_append_format(&cause, "this coordinator forms its own cluster, but %s lists it as a member of another cluster. "
@@ -152,13 +152,13 @@ void api_internal_gossip(struct request *req)
         return;
     }
     check_sender(req, (uint32_t)node);
-    take_claims(req, (uint32_t)node, now);
+    record_claims(req, (uint32_t)node, now);
     req->backend->wake(req->backend->self);
     request_respond(req, 200, TEXT("{}"));
 }
 
 void api_internal_telemetry(struct request *req)
 {
-    telemetry_take(req->backend->telemetry, req->body);
+    telemetry_import(req->backend->telemetry, req->body);
     request_respond(req, 200, TEXT("{}"));
 }

@@ -10,7 +10,7 @@
 #include "coordinator/sessions/peer_http.h"
 
 #define CATCHING_UP_ENTRIES 1000u
-#define ASK_LEADER_MS 1000u
+#define LEADER_TIMEOUT_MS 1000u
 #define TRANSFER_MS 3000u
 
 static bool is_voter(const struct replog_status *status, uint32_t node_id)
@@ -35,7 +35,7 @@ struct cluster_view { /* The Raft status, read once per response. */
     bool is_leader;
 };
 
-static void look(const struct backend *backend, struct cluster_view *out)
+static void read_cluster_view(const struct backend *backend, struct cluster_view *out)
 {
     out->status = backend_status(backend);
     out->peers_count = backend->peers(backend->self, out->peers, ARRAY_COUNT(out->peers));
@@ -47,7 +47,7 @@ static uint64_t lag_of(const struct cluster_view *view, const struct replog_peer
     return view->status.last_log_index > peer->match_index ? view->status.last_log_index - peer->match_index : 0;
 }
 
-static const char *member_word(const struct cluster_view *view, const struct backend *backend, uint32_t node_id)
+static const char *member_status(const struct cluster_view *view, const struct backend *backend, uint32_t node_id)
 {
     const struct replog_peer_status *peer = find_peer(view->peers, view->peers_count, node_id);
     const struct member *member = control_member(backend_control(backend), node_id);
@@ -77,7 +77,7 @@ static void put_positions(struct json_writer *w, const struct cluster_view *view
     else json_put_u64(w, peer->last_contact_ms);
 }
 
-static void put_place(struct json_writer *w, const struct member *member)
+static void put_identity(struct json_writer *w, const struct member *member)
 {
     json_field_u64(w, "node_id", member->node_id);
     json_field_cstr(w, "address", member->address);
@@ -87,10 +87,10 @@ static void put_place(struct json_writer *w, const struct member *member)
 static void put_member(struct json_writer *w, const struct cluster_view *view, const struct backend *backend, const struct member *member)
 {
     json_begin_object(w);
-    put_place(w, member);
+    put_identity(w, member);
     json_field_cstr(w, "role", is_voter(&view->status, member->node_id) ? "voter" : "spare");
     json_field_bool(w, "is_leader", view->status.leader_id == member->node_id);
-    json_field_cstr(w, "status", member_word(view, backend, member->node_id));
+    json_field_cstr(w, "status", member_status(view, backend, member->node_id));
     put_positions(w, view, backend, member->node_id);
     json_field_cstr(w, "version", member->version);
     json_end_object(w);
@@ -101,7 +101,7 @@ static uint32_t healthy_voters(const struct cluster_view *view, const struct bac
 {
     uint32_t count = 0;
     for (uint32_t i = 0; i < view->status.voters_count; i++)
-        if (strcmp(member_word(view, backend, view->status.voters[i]), "UNREACHABLE") != 0) count++;
+        if (strcmp(member_status(view, backend, view->status.voters[i]), "UNREACHABLE") != 0) count++;
     return count;
 }
 
@@ -109,7 +109,7 @@ static void put_members(struct json_writer *w, const struct backend *backend)
 {
     const struct control *control = backend_control(backend);
     struct cluster_view view;
-    look(backend, &view);
+    read_cluster_view(backend, &view);
     uint32_t quorum = view.status.voters_count / 2 + 1, healthy = healthy_voters(&view, backend);
     json_field_array(w, "members");
     for (uint32_t i = 0; i < control->members_count; i++) put_member(w, &view, backend, &control->members[i]);
@@ -151,39 +151,39 @@ static void respond_member(struct request *req)
     if (member == NULL) return;
     struct cluster_view view;
     struct json_writer *w = request_json(req);
-    look(req->backend, &view);
+    read_cluster_view(req->backend, &view);
     put_member(w, &view, req->backend, member);
     request_respond_json(req, 200);
 }
 
-static void respond_here(struct request *req)
+static void respond_locally(struct request *req)
 {
     if (req->args[0] != NULL) respond_member(req);
     else respond_members(req);
 }
 
-static void on_leader_said(void *arg, const struct http_response *response)
+static void on_leader_response(void *arg, const struct http_response *response)
 {
     struct request *req = arg;
     if (response->error == 0 && response->status == 200) request_respond(req, 200, response->body);
-    else respond_here(req);
+    else respond_locally(req);
 }
 
 /* Requests member status from the leader, because only the leader tracks the members' log positions. Returns false if
  * the caller must use the local view, for example because this node is the leader or no leader is known. */
-static bool ask_leader(const struct request *req, const char *node_id, http_done_fn on_done, void *arg)
+static bool query_leader(const struct request *req, const char *node_id, http_done_fn on_done, void *arg)
 {
     struct replog_status status = backend_status(req->backend);
     const struct backend *backend = req->backend;
-    bool is_other = status.leader_id != 0 && status.leader_id != req->backend->node_id && !req->is_forwarded;
-    const char *address = is_other ? backend->address(backend->self, status.leader_id) : NULL;
+    bool has_remote_leader = status.leader_id != 0 && status.leader_id != req->backend->node_id && !req->is_forwarded;
+    const char *address = has_remote_leader ? backend->address(backend->self, status.leader_id) : NULL;
     if (address == NULL) return false;
     OWNED(text_builder) url = { 0 };
     text_append_format(&url, "%s/internal/v1/members", address);
     if (node_id != NULL) text_append_format(&url, "/%s", node_id);
     struct http_header headers[] = { { "x-request-id", req->request_id } };
     struct http_call call = { .method = HTTP_GET, .url = text_builder_cstr(&url), .headers = headers, .headers_count = ARRAY_COUNT(headers),
-                              .seal_keys = &backend->peer_keys, .timeout_ms = ASK_LEADER_MS,
+                              .seal_keys = &backend->peer_keys, .timeout_ms = LEADER_TIMEOUT_MS,
                               .on_done = on_done, .arg = arg };
     (void)http_client_start(req->backend->loop, &call);
     return true;
@@ -191,7 +191,7 @@ static bool ask_leader(const struct request *req, const char *node_id, http_done
 
 void api_members_list(struct request *req)
 {
-    if (!ask_leader(req, req->args[0], on_leader_said, req)) respond_here(req);
+    if (!query_leader(req, req->args[0], on_leader_response, req)) respond_locally(req);
 }
 
 /* ---- Member lists for event streams, which share one request to the leader ---- */
@@ -207,10 +207,10 @@ static void stream_own_view(struct api *api)
     api_events_stream_members(api, text_builder_view(&text));
 }
 
-static void on_leader_said_for_streams(void *arg, const struct http_response *response)
+static void on_leader_response_for_streams(void *arg, const struct http_response *response)
 {
     struct api *api = arg;
-    api->is_asking_for_members = false;
+    api->is_fetching_members = false;
     if (api->streams_count == 0) return;
     if (response->error == 0 && response->status == 200) api_events_stream_members(api, response->body);
     else stream_own_view(api);
@@ -219,9 +219,9 @@ static void on_leader_said_for_streams(void *arg, const struct http_response *re
 void api_members_for_streams(const struct request *req)
 {
     struct api *api = req->api;
-    if (api->is_asking_for_members) return;
-    api->is_asking_for_members = ask_leader(req, NULL, on_leader_said_for_streams, api);
-    if (!api->is_asking_for_members) stream_own_view(api);
+    if (api->is_fetching_members) return;
+    api->is_fetching_members = query_leader(req, NULL, on_leader_response_for_streams, api);
+    if (!api->is_fetching_members) stream_own_view(api);
 }
 
 void api_member_get(struct request *req)
@@ -251,13 +251,13 @@ static void on_added(struct request *req, uint64_t index, int result)
     }
     struct json_writer *w = request_json(req);
     json_begin_object(w);
-    put_place(w, member);
+    put_identity(w, member);
     json_field_cstr(w, "role", "spare");
     json_put_key(w, "members");
     json_begin_array(w);
     for (uint32_t i = 0; i < control->members_count; i++) {
         json_begin_object(w);
-        put_place(w, &control->members[i]);
+        put_identity(w, &control->members[i]);
         json_end_object(w);
     }
     json_end_array(w);
@@ -265,7 +265,7 @@ static void on_added(struct request *req, uint64_t index, int result)
     request_respond_json(req, 202);
 }
 
-static void add(struct request *req, uint32_t node_id, const char *url, const char *raft_address, bool is_spare)
+static void propose_member(struct request *req, uint32_t node_id, const char *url, const char *raft_address, bool is_spare)
 {
     OWNED(text_builder) why = { 0 };
     if (req->backend->open_raft_port(req->backend->self, &why) != 0) {
@@ -285,27 +285,27 @@ static void add(struct request *req, uint32_t node_id, const char *url, const ch
 void api_member_add(struct request *req)
 {
     struct text address, raft_address = { 0 };
-    char *url = NULL, *usual = NULL;
+    char *url = NULL, *default_raft_address = NULL;
     const char *why = "";
     uint64_t node_id = 0;
     bool is_spare = false;
     if (!api_body_fields(req, "node_id address raft_address spare")) return;
     const struct json *number = json_get(req->body, "node_id");
-    bool is_typed = json_as_text(json_get(req->body, "address"), &address) == 0 && (number == NULL || api_is_u64(number, &node_id)) &&
+    bool has_valid_types = json_as_text(json_get(req->body, "address"), &address) == 0 && (number == NULL || api_is_u64(number, &node_id)) &&
                     (json_get(req->body, "raft_address") == NULL || json_as_text(json_get(req->body, "raft_address"), &raft_address) == 0) &&
                     (json_get(req->body, "spare") == NULL || json_as_bool(json_get(req->body, "spare"), &is_spare) == 0);
-    if (!is_typed || (number != NULL && (node_id == 0 || node_id > LIMIT_RAFT_NODES_MAX))) {
+    if (!has_valid_types || (number != NULL && (node_id == 0 || node_id > LIMIT_RAFT_NODES_MAX))) {
         request_fail(req, 400, "invalid_request", "address must be a URL, node_id an integer from 1 to %u, raft_address host:port, spare a boolean",
                      LIMIT_RAFT_NODES_MAX);
         return;
     }
-    if (peer_url_parse(arena_text(&req->arena, address).data, &url, &usual, &why) != 0) {
+    if (peer_url_parse(arena_text(&req->arena, address).data, &url, &default_raft_address, &why) != 0) {
         request_fail(req, 400, "invalid_request", "address %s", why);
         return;
     }
-    add(req, (uint32_t)node_id, url, raft_address.length > 0 ? arena_text(&req->arena, raft_address).data : usual, is_spare);
+    propose_member(req, (uint32_t)node_id, url, raft_address.length > 0 ? arena_text(&req->arena, raft_address).data : default_raft_address, is_spare);
     free(url);
-    free(usual);
+    free(default_raft_address);
 }
 
 /* ---- Peer routes, used by followers to read the leader's view and by new coordinators to join ---- */
@@ -363,11 +363,11 @@ void api_member_remove(struct request *req)
         request_fail(req, 404, "member_not_found", "There is no member %s", req->args[0]);
         return;
     }
-    look(req->backend, &view);
+    read_cluster_view(req->backend, &view);
     uint32_t voters = view.status.voters_count, healthy = healthy_voters(&view, req->backend);
     if (is_voter(&view.status, (uint32_t)node_id)) {
         voters--;
-        healthy -= strcmp(member_word(&view, req->backend, (uint32_t)node_id), "UNREACHABLE") != 0;
+        healthy -= strcmp(member_status(&view, req->backend, (uint32_t)node_id), "UNREACHABLE") != 0;
     }
     if (voters == 0 || (healthy < voters / 2 + 1 && !is_forced)) {
         request_fail(req, 409, "quorum_at_risk", "Removing this member would leave %u of %u voters healthy. Start the other coordinators%s", healthy, voters,
@@ -380,13 +380,13 @@ void api_member_remove(struct request *req)
 }
 
 /* ---- POST /leader ---- */
-static bool poll_leader_is_another(struct request *req, bool is_late)
+static bool poll_leader_changed(struct request *req, bool is_late)
 {
     struct replog_status status = backend_status(req->backend);
     char body[96];
-    bool is_another = status.leader_id != 0 && status.leader_id != req->backend->node_id;
-    if (!is_another && !is_late) return false;
-    if (!is_another) {
+    bool has_changed = status.leader_id != 0 && status.leader_id != req->backend->node_id;
+    if (!has_changed && !is_late) return false;
+    if (!has_changed) {
         request_fail(req, 409, "quorum_at_risk", "No other member took over in time");
         return true;
     }
@@ -405,7 +405,7 @@ static void on_transferred(void *arg, int status, uint64_t index, int result)
     (void)status, (void)index, (void)result;
     /* The response only reports the observed leader, so this node does not need to confirm its own leadership. */
     req->is_unconfirmed = false;
-    request_wait(req, clock_monotonic_ms() + TRANSFER_MS, poll_leader_is_another);
+    request_wait(req, clock_monotonic_ms() + TRANSFER_MS, poll_leader_changed);
 }
 
 static void transfer(struct request *req, uint64_t index, int result)
@@ -441,7 +441,7 @@ void api_leader_transfer(struct request *req)
         request_fail(req, 400, "invalid_request", "node_id must be a positive integer");
         return;
     }
-    look(req->backend, &view);
+    read_cluster_view(req->backend, &view);
     const struct member *member = node_id == 0 ? NULL : control_member(backend_control(req->backend), (uint32_t)node_id);
     if (node_id != 0 && member == NULL) {
         request_fail(req, 404, "member_not_found", "There is no member %u", (unsigned)node_id);
@@ -454,8 +454,8 @@ void api_leader_transfer(struct request *req)
         return;
     }
     bool is_alone = view.status.voters_count < 2 || healthy_voters(&view, req->backend) < 2;
-    bool is_bad = node_id != 0 && (!is_voter(&view.status, (uint32_t)node_id) || strcmp(member_word(&view, req->backend, (uint32_t)node_id), "HEALTHY") != 0);
-    if (is_alone || is_bad) {
+    bool is_ineligible = node_id != 0 && (!is_voter(&view.status, (uint32_t)node_id) || strcmp(member_status(&view, req->backend, (uint32_t)node_id), "HEALTHY") != 0);
+    if (is_alone || is_ineligible) {
         request_fail(req, 409, "quorum_at_risk", "There is no healthy voter to take over");
         return;
     }

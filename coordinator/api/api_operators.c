@@ -4,7 +4,7 @@
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/inject.h"
 
-#define COUNTS_MS 1500u /* After this timeout, the operators are listed without counts. */
+#define COUNTS_TIMEOUT_MS 1500u /* After this timeout, the operators are listed without counts. */
 
 struct listing {
     struct json_writer *w;
@@ -51,7 +51,7 @@ static void put_operators(struct listing *list, const struct program *program)
     for (uint32_t s = 0; s < program->streams_count; s++) {
         const struct program_stream *stream = &program->streams[s];
         if (head_of(stream) != NULL) put_operator(list, stream, head_of(stream), 0, stream->head);
-        for (uint32_t i = 0; i < stream->operators_count; i++) put_operator(list, stream, stream->operators[i].word, i + 1, stream->operators[i].span);
+        for (uint32_t i = 0; i < stream->operators_count; i++) put_operator(list, stream, stream->operators[i].display_name, i + 1, stream->operators[i].span);
     }
     json_end_array(list->w);
     json_field_u64(list->w, "operators_total", list->count);
@@ -83,16 +83,16 @@ static void respond_in_sandbox(struct request *req)
     const struct instance *instance = api_instance(req);
     struct json *parsed = NULL;
     if (instance == NULL) return;
-    bool has_counts = counts->json.length > 0 && instance_version_there(instance) == counts->version;
+    bool has_counts = counts->json.length > 0 && instance_running_version(instance) == counts->version;
     if (has_counts && json_parse(&parsed, counts->json, NULL) != 0) parsed = NULL;
-    struct program_view there = instance_program_there(instance);
+    struct program_view deployed = instance_running_program(instance);
     struct vpl_options options = compile_options(backend_control(req->backend), &req->arena);
     options.has_masks = options.was_accepted = true;
-    vpl_append_shown(&source, text_of(there.pipeline->source));
+    vpl_append_masked(&source, text_of(deployed.pipeline->source));
     struct listing list = { .w = request_json(req), .counted = json_first(json_get(parsed, "operators")) };
     json_begin_object(list.w);
     /* The version is 0 if the pipeline was never assigned. */
-    json_field_u64(list.w, "version", there.version == 0 ? instance->group->version : there.version);
+    json_field_u64(list.w, "version", deployed.version == 0 ? instance->group->version : deployed.version);
     put_program(&list, text_builder_view(&source), &options);
     json_end_object(list.w);
     json_free(parsed);
@@ -112,7 +112,7 @@ void api_pipeline_operators(struct request *req)
     const struct instance *instance = api_instance(req);
     if (instance == NULL) return;
     struct counts *counts = request_state(req, sizeof *counts);
-    counts->version = instance_version_there(instance);
+    counts->version = instance_running_version(instance);
     if (inject_runner(instance) == NULL) job_start(req, JOB_COMPILE, respond_in_sandbox, NULL);
-    else (void)inject_look(req, instance, "metrics", COUNTS_MS, on_counts);
+    else (void)inject_get(req, instance, "metrics", COUNTS_TIMEOUT_MS, on_counts);
 }

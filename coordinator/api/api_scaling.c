@@ -70,15 +70,15 @@ static void on_policy_set(struct request *req, uint64_t index, int result)
     else request_fail_refused(req, result);
 }
 
-static const char *policy_problem(const struct command_scaling_policy_set *policy, uint64_t least, uint64_t most, uint64_t cooldown_s,
+static const char *policy_problem(const struct command_scaling_policy_set *policy, uint64_t min_workers, uint64_t max_workers, uint64_t cooldown_s,
                                   struct text url)
 {
     struct url parsed;
     char *plain = mem_strndup(url.data == NULL ? "" : url.data, url.length);
     bool is_url = url.length == 0 || url_parse(&parsed, plain, URL_HTTP, NULL) == 0;
     free(plain);
-    if (least > most) return "min_workers must not exceed max_workers";
-    if (most > LIMIT_WORKERS_MAX) return "max_workers must not exceed 1000";
+    if (min_workers > max_workers) return "min_workers must not exceed max_workers";
+    if (max_workers > LIMIT_WORKERS_MAX) return "max_workers must not exceed 1000";
     if (policy->down_threshold < 0 || policy->up_threshold <= policy->down_threshold) return "up_threshold must be greater than down_threshold, and neither may be negative";
     if (cooldown_s > UINT32_MAX) return "cooldown_secs is too large";
     if (connector_param_is_masked(url)) return "webhook_url contains the mask \"***\" but differs from the stored URL. Enter the secret again";
@@ -89,34 +89,34 @@ static const char *policy_problem(const struct command_scaling_policy_set *polic
 static struct text stored_url(const struct request *req, struct text url)
 {
     const char *stored = backend_control(req->backend)->scaling.webhook_url;
-    OWNED(text_builder) shown = { 0 };
-    url_append_masked(&shown, text_of(stored));
-    return text_equal(text_builder_view(&shown), url) ? text_of(stored) : url;
+    OWNED(text_builder) masked = { 0 };
+    url_append_masked(&masked, text_of(stored));
+    return text_equal(text_builder_view(&masked), url) ? text_of(stored) : url;
 }
 
 /* Parses and validates the policy in the body. On error, responds and returns false. */
 static bool read_policy(struct request *req, struct command_scaling_policy_set *out, struct text *url)
 {
-    uint64_t least, most, cooldown;
+    uint64_t min_workers, max_workers, cooldown;
     const struct json *webhook = json_get(req->body, "webhook_url");
-    bool is_typed = api_is_u64(json_get(req->body, "min_workers"), &least) && api_is_u64(json_get(req->body, "max_workers"), &most) &&
+    bool has_valid_types = api_is_u64(json_get(req->body, "min_workers"), &min_workers) && api_is_u64(json_get(req->body, "max_workers"), &max_workers) &&
                     json_as_f64(json_get(req->body, "up_threshold"), &out->up_threshold) == 0 &&
                     json_as_f64(json_get(req->body, "down_threshold"), &out->down_threshold) == 0 &&
                     api_is_u64(json_get(req->body, "cooldown_secs"), &cooldown) &&
                     (webhook == NULL || json_is(webhook, JSON_NULL) || json_as_text(webhook, url) == 0);
-    if (!is_typed) {
+    if (!has_valid_types) {
         request_fail(req, 400, "invalid_request",
                       "min_workers, max_workers, up_threshold, down_threshold and cooldown_secs must be numbers, and webhook_url must be a string or null");
         return false;
     }
     *url = stored_url(req, *url);
-    const char *why = policy_problem(out, least, most, cooldown, *url);
+    const char *why = policy_problem(out, min_workers, max_workers, cooldown, *url);
     if (why != NULL) {
         request_fail(req, 422, "invalid_spec", "%s", why);
         return false;
     }
-    out->min_workers = (uint32_t)least;
-    out->max_workers = (uint32_t)most;
+    out->min_workers = (uint32_t)min_workers;
+    out->max_workers = (uint32_t)max_workers;
     out->cooldown_s = (uint32_t)cooldown;
     return true;
 }

@@ -14,15 +14,15 @@ void api_topology(struct request *req)
 /* ---- Placement, operator metrics and checkpoint of one pipeline ---- */
 void api_put_operators(struct json_writer *w, const struct http_response *response)
 {
-    struct json *numbers = NULL;
+    struct json *metrics = NULL;
     struct json_error why;
-    if (response != NULL && response->error == 0 && response->status == 200 && json_parse(&numbers, response->body, &why) != 0) numbers = NULL;
-    static const char *const shown[] = { "events_late", "operators_total", "operators" };
-    for (size_t i = 0; i < ARRAY_COUNT(shown); i++) {
-        json_put_key(w, shown[i]);
-        json_put_value(w, json_get(numbers, shown[i]));
+    if (response != NULL && response->error == 0 && response->status == 200 && json_parse(&metrics, response->body, &why) != 0) metrics = NULL;
+    static const char *const fields[] = { "events_late", "operators_total", "operators" };
+    for (size_t i = 0; i < ARRAY_COUNT(fields); i++) {
+        json_put_key(w, fields[i]);
+        json_put_value(w, json_get(metrics, fields[i]));
     }
-    json_free(numbers);
+    json_free(metrics);
 }
 
 /* `response` holds the worker's metrics. It is NULL if no worker runs the pipeline. */
@@ -50,7 +50,7 @@ void api_pipeline_get(struct request *req)
 }
 
 /* Relays the worker's response to the client. */
-static void on_worker_answer(void *arg, const struct http_response *response)
+static void on_worker_response(void *arg, const struct http_response *response)
 {
     struct request *req = arg;
     if (response->error != 0) request_fail(req, 502, "routing_failed", "Cannot reach the worker of pipeline '%s': %s", req->args[1], inject_error(response));
@@ -59,18 +59,18 @@ static void on_worker_answer(void *arg, const struct http_response *response)
     else request_respond(req, 200, response->body);
 }
 
-static void ask_worker(struct request *req, const char *verb, struct text body)
+static void forward_to_worker(struct request *req, const char *verb, struct text body)
 {
     const struct instance *instance = api_instance(req);
     if (instance == NULL) return;
     const struct worker *worker = inject_runner(instance);
     if (worker == NULL) request_fail(req, 502, "routing_failed", "Pipeline '%s' is not running", req->args[1]);
-    else inject_call(req, worker, instance->pipeline_id, verb, body, on_worker_answer, req);
+    else inject_call(req, worker, instance->pipeline_id, verb, body, on_worker_response, req);
 }
 
 void api_pipeline_checkpoint(struct request *req)
 {
-    ask_worker(req, "checkpoint", TEXT("{}"));
+    forward_to_worker(req, "checkpoint", TEXT("{}"));
 }
 
 /* ---- Listing migrations ---- */
@@ -87,17 +87,17 @@ void api_migrations_list(struct request *req)
     if (!api_query_page(req, &page) || !api_query_bool(req, "active", &is_active)) return;
     const struct map *all = &backend_control(req->backend)->migrations;
     void **newest_first = mem_zalloc_array(all->count + 1, sizeof *newest_first);
-    size_t kept = 0;
+    size_t count = 0;
     MAP_EACH(entry, all) {
         const struct migration *migration = entry->value;
-        if (!is_active || migration->finished_at_ms == 0) newest_first[kept++] = entry->value;
+        if (!is_active || migration->finished_at_ms == 0) newest_first[count++] = entry->value;
     }
-    for (size_t i = 0; i < kept / 2; i++) {
+    for (size_t i = 0; i < count / 2; i++) {
         void *other = newest_first[i];
-        newest_first[i] = newest_first[kept - 1 - i];
-        newest_first[kept - 1 - i] = other;
+        newest_first[i] = newest_first[count - 1 - i];
+        newest_first[count - 1 - i] = other;
     }
-    api_respond_page(req, "migrations", newest_first, kept, page, put_migration);
+    api_respond_page(req, "migrations", newest_first, count, page, put_migration);
     free((void *)newest_first);
 }
 
@@ -114,22 +114,22 @@ void api_migration_get(struct request *req)
 }
 
 /* ---- Manual migration and release from quarantine ---- */
-struct manual {
+struct manual_move {
     const char *migration_id;
     const char *pipeline;
     const char *group_id;
 };
 
-static void respond_migrate(struct request *req, unsigned status, const struct manual *manual, const char *word)
+static void respond_migrate(struct request *req, unsigned status, const struct manual_move *manual_move, const char *status_name)
 {
     struct json_writer *w = request_json(req);
     json_begin_object(w);
-    json_field_cstr(w, "migration_id", manual->migration_id);
-    json_field_cstr(w, "pipeline", manual->pipeline);
-    json_field_cstr(w, "group_id", manual->group_id);
-    json_field_cstr(w, "status", word);
+    json_field_cstr(w, "migration_id", manual_move->migration_id);
+    json_field_cstr(w, "pipeline", manual_move->pipeline);
+    json_field_cstr(w, "group_id", manual_move->group_id);
+    json_field_cstr(w, "status", status_name);
     json_end_object(w);
-    if (manual->migration_id != NULL) request_location(req, "migrations", manual->migration_id);
+    if (manual_move->migration_id != NULL) request_location(req, "migrations", manual_move->migration_id);
     request_respond_json(req, status);
 }
 
@@ -153,10 +153,10 @@ static void fail_target(struct request *req, const struct worker *target, enum p
 
 static void on_migrating(struct request *req, uint64_t index, int result)
 {
-    const struct manual *manual = req->state;
+    const struct manual_move *manual_move = req->state;
     (void)index;
     if (result == 0) {
-        respond_migrate(req, 202, manual, "started");
+        respond_migrate(req, 202, manual_move, "started");
     } else if (result == ERR_STALE && ++req->attempts < 5) {
         request_execute(req); /* The pipeline moved before the command was applied, so plan again. */
     } else {
@@ -169,7 +169,7 @@ static void resume_migrate(struct request *req, const char *migration_id)
     const struct migration *migration = control_migration(backend_control(req->backend), migration_id);
     const struct group *group = control_group(backend_control(req->backend), req->args[0]);
     const char *group_id = migration != NULL ? migration->group_id : group != NULL ? group->id : NULL;
-    respond_migrate(req, 202, &(struct manual){ migration_id, req->args[1], group_id }, "started");
+    respond_migrate(req, 202, &(struct manual_move){ migration_id, req->args[1], group_id }, "started");
 }
 
 static void respond_released(struct request *req, const struct instance *instance)
@@ -237,15 +237,15 @@ void api_migrate(struct request *req)
         else fail_target(req, target, obstacle);
         return;
     }
-    struct manual *manual = request_state(req, sizeof *manual);
-    manual->pipeline = request_copy(req, instance->name);
-    manual->group_id = request_copy(req, instance->group->id);
+    struct manual_move *manual_move = request_state(req, sizeof *manual_move);
+    manual_move->pipeline = request_copy(req, instance->name);
+    manual_move->group_id = request_copy(req, instance->group->id);
     if (rc == ERR_EXISTS) {
-        respond_migrate(req, 200, manual, "unchanged");
+        respond_migrate(req, 200, manual_move, "unchanged");
         return;
     }
-    manual->migration_id = request_copy(req, command->assigned.moves.items[0].migration_id);
-    request_claim(req, command, manual->migration_id);
+    manual_move->migration_id = request_copy(req, command->assigned.moves.items[0].migration_id);
+    request_claim(req, command, manual_move->migration_id);
     request_propose(req, command, on_migrating);
 }
 

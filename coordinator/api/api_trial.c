@@ -8,8 +8,8 @@
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/inject.h"
 
-#define ASK_MS 100u /* Interval between polls for live inputs. */
-#define LAST_ANSWER_MS 200u /* Extra time for the last response after the sampling period ends. */
+#define POLL_INTERVAL_MS 100u /* Interval between polls for live inputs. */
+#define LAST_RESPONSE_GRACE_MS 200u /* Extra time for the last response after the sampling period ends. */
 
 /* ---- Validation and the "against" field ---- */
 struct against {
@@ -38,13 +38,13 @@ void api_validate(struct request *req)
     struct against against;
     struct text source;
     if (!api_body_text(req, "source", &source) || !read_against(req, &against)) return;
-    if (against.pipeline != NULL) vpl_append_stood_in(&restored, source, text_of(against.pipeline->source));
+    if (against.pipeline != NULL) vpl_append_dummy_secrets(&restored, source, text_of(against.pipeline->source));
     compile_validate(request_json(req)->out, backend_control(req->backend), against.pipeline != NULL ? text_builder_view(&restored) : source);
     request_respond_json(req, 200);
 }
 
 /* ---- Running a trial ---- */
-struct trying {
+struct trial_state {
     struct backend_trial trial;
     struct backend_message messages[LIMIT_TRIAL_EVENTS_MAX];
     bool is_live; /* The messages are sampled from a running pipeline. The fields below apply only in that case. */
@@ -56,7 +56,7 @@ struct trying {
     const char *problem; /* The error to report if the worker never responds. NULL after a successful response. */
 };
 
-static void put_live(struct json_writer *w, const struct trying *t)
+static void put_live(struct json_writer *w, const struct trial_state *t)
 {
     json_begin_object(w);
     json_field_array(w, "events");
@@ -73,7 +73,7 @@ static void put_live(struct json_writer *w, const struct trying *t)
 
 static void run_in_sandbox(struct request *req)
 {
-    const struct trying *t = req->state;
+    const struct trial_state *t = req->state;
     struct json_writer *w = request_json(req);
     req->backend->trial(req->backend->self, &t->trial, w->out);
     if (t->is_live) {
@@ -87,22 +87,22 @@ static void run_in_sandbox(struct request *req)
 
 /* ---- Sampling live inputs through the worker's trace endpoint ---- */
 /* Detects duplicates. The trace repeats a message once for each event that the message contains. */
-static bool is_told_again(const struct trying *t, const char *at, struct backend_message message)
+static bool is_duplicate(const struct trial_state *t, const char *at, struct backend_message message)
 {
     if (t->trial.messages_count == 0 || strcmp(at, t->last_at) != 0) return false;
     const struct backend_message *last = &t->messages[t->trial.messages_count - 1];
     return text_equal(last->topic, message.topic) && text_equal(last->payload, message.payload);
 }
 
-static void take_input(struct request *req, const struct json *input)
+static void add_live_input(struct request *req, const struct json *input)
 {
-    struct trying *t = req->state;
+    struct trial_state *t = req->state;
     struct backend_message message;
     const char *at = json_text_or(input, "at", "");
     if (json_as_text(json_get(input, "topic"), &message.topic) != 0 || json_as_text(json_get(input, "payload"), &message.payload) != 0) return;
     if (json_bool_or(input, "truncated", false)) {
         t->too_long++;
-    } else if (!is_told_again(t, at, message)) {
+    } else if (!is_duplicate(t, at, message)) {
         t->messages[t->trial.messages_count++] = (struct backend_message){ arena_text(&req->arena, message.topic), arena_text(&req->arena, message.payload) };
         t->last_at = request_copy(req, at);
     }
@@ -113,24 +113,24 @@ static bool poll_live(struct request *req, bool is_late);
 static void on_inputs(void *arg, const struct http_response *response)
 {
     struct request *req = arg;
-    struct trying *t = req->state;
-    struct json *answer = NULL;
-    if (response->error == 0 && response->status == 200 && json_parse(&answer, response->body, NULL) == 0) {
-        for (const struct json *input = json_first(json_get(answer, "inputs")); input != NULL; input = json_next(input))
-            if (t->trial.messages_count < LIMIT_TRIAL_LIVE_EVENTS_MAX) take_input(req, input);
-        t->epoch = json_u64_or(answer, "epoch", 0);
-        t->count = json_u64_or(answer, "count", 0);
+    struct trial_state *t = req->state;
+    struct json *body = NULL;
+    if (response->error == 0 && response->status == 200 && json_parse(&body, response->body, NULL) == 0) {
+        for (const struct json *input = json_first(json_get(body, "inputs")); input != NULL; input = json_next(input))
+            if (t->trial.messages_count < LIMIT_TRIAL_LIVE_EVENTS_MAX) add_live_input(req, input);
+        t->epoch = json_u64_or(body, "epoch", 0);
+        t->count = json_u64_or(body, "count", 0);
         t->problem = NULL;
     } else if (t->problem != NULL) {
         t->problem = response->error != 0 ? request_copy(req, inject_error(response)) : "the worker is not tracing the pipeline";
     }
-    json_free(answer);
-    request_retry(req, ASK_MS, t->until_ms, poll_live);
+    json_free(body);
+    request_retry(req, POLL_INTERVAL_MS, t->until_ms, poll_live);
 }
 
 static bool poll_live(struct request *req, bool is_late)
 {
-    const struct trying *t = req->state;
+    const struct trial_state *t = req->state;
     const struct instance *instance = control_instance(backend_control(req->backend), t->pipeline_id);
     OWNED(text_builder) verb = { 0 };
     if (is_late && t->problem != NULL) {
@@ -144,7 +144,7 @@ static bool poll_live(struct request *req, bool is_late)
     if (inject_runner(instance) == NULL) return false;
     uint64_t now_ms = clock_monotonic_ms();
     text_append_format(&verb, "trace?epoch=%" PRIu64 "&after=%" PRIu64, t->epoch, t->count);
-    (void)inject_look(req, instance, text_builder_cstr(&verb), (uint32_t)(t->until_ms > now_ms ? t->until_ms - now_ms : 0) + LAST_ANSWER_MS, on_inputs);
+    (void)inject_get(req, instance, text_builder_cstr(&verb), (uint32_t)(t->until_ms > now_ms ? t->until_ms - now_ms : 0) + LAST_RESPONSE_GRACE_MS, on_inputs);
     return true;
 }
 
@@ -167,9 +167,9 @@ static const struct instance *live_instance(struct request *req, struct against 
     return NULL;
 }
 
-static void take_live(struct request *req, struct against against)
+static void start_sampling(struct request *req, struct against against)
 {
-    struct trying *t = req->state;
+    struct trial_state *t = req->state;
     const struct instance *instance = live_instance(req, against);
     if (instance == NULL) return;
     t->is_live = true;
@@ -183,28 +183,28 @@ static void take_live(struct request *req, struct against against)
 /* Copies the sample messages from the body. On error, responds with 400 and returns false. */
 static bool read_messages(struct request *req, const struct json *events)
 {
-    struct trying *t = req->state;
-    bool is_good = json_is(events, JSON_ARRAY) && json_count(events) > 0 && json_count(events) <= LIMIT_TRIAL_EVENTS_MAX;
-    for (const struct json *e = is_good ? json_first(events) : NULL; e != NULL && is_good; e = json_next(e)) {
+    struct trial_state *t = req->state;
+    bool is_valid = json_is(events, JSON_ARRAY) && json_count(events) > 0 && json_count(events) <= LIMIT_TRIAL_EVENTS_MAX;
+    for (const struct json *e = is_valid ? json_first(events) : NULL; e != NULL && is_valid; e = json_next(e)) {
         struct backend_message *message = &t->messages[t->trial.messages_count++];
-        is_good = json_as_text(json_get(e, "topic"), &message->topic) == 0 && json_as_text(json_get(e, "payload"), &message->payload) == 0;
-        if (is_good) *message = (struct backend_message){ arena_text(&req->arena, message->topic), arena_text(&req->arena, message->payload) };
+        is_valid = json_as_text(json_get(e, "topic"), &message->topic) == 0 && json_as_text(json_get(e, "payload"), &message->payload) == 0;
+        if (is_valid) *message = (struct backend_message){ arena_text(&req->arena, message->topic), arena_text(&req->arena, message->payload) };
     }
-    if (!is_good)
+    if (!is_valid)
         request_fail(req, 400, "invalid_request", "events must be \"live\" or an array of 1 to %u objects like {\"topic\":\"..\",\"payload\":\"..\"}", LIMIT_TRIAL_EVENTS_MAX);
-    return is_good;
+    return is_valid;
 }
 
 void api_trial(struct request *req)
 {
-    OWNED(text_builder) shown = { 0 };
+    OWNED(text_builder) masked = { 0 };
     struct against against;
-    struct trying *t = request_state(req, sizeof *t);
+    struct trial_state *t = request_state(req, sizeof *t);
     if (!api_body_fields(req, "source against events") || !api_body_text(req, "source", &t->trial.source) || !read_against(req, &against)) return;
     if (against.pipeline != NULL) {
         /* Mask secrets, because a stream could emit a global variable that holds a password. */
-        vpl_append_shown(&shown, text_of(against.pipeline->source));
-        t->trial.former = arena_text(&req->arena, text_builder_view(&shown));
+        vpl_append_masked(&masked, text_of(against.pipeline->source));
+        t->trial.previous = arena_text(&req->arena, text_builder_view(&masked));
     }
     t->trial.messages = t->messages;
     t->trial.source = arena_text(&req->arena, t->trial.source);
@@ -212,6 +212,6 @@ void api_trial(struct request *req)
     if (!is_live && !read_messages(req, json_get(req->body, "events"))) return;
     json_free(req->body); /* Free the parsed body before waiting. It can be ten times the size of the JSON text. */
     req->body = NULL;
-    if (is_live) take_live(req, against);
+    if (is_live) start_sampling(req, against);
     else job_start(req, JOB_TRIAL, run_in_sandbox, NULL);
 }

@@ -29,11 +29,11 @@ void api_workers_list(struct request *req)
         request_fail(req, 400, "invalid_parameter", "status must be registering, ready, draining, unhealthy or dead");
         return;
     }
-    size_t count, kept = 0;
+    size_t count, matched = 0;
     void **workers = view_sorted(&backend_control(req->backend)->workers, &count);
     for (size_t i = 0; i < count; i++)
-        if (status < 0 || ((const struct worker *)workers[i])->status == (enum worker_status)status) workers[kept++] = workers[i];
-    api_respond_page(req, "workers", workers, kept, page, put_worker);
+        if (status < 0 || ((const struct worker *)workers[i])->status == (enum worker_status)status) workers[matched++] = workers[i];
+    api_respond_page(req, "workers", workers, matched, page, put_worker);
     free((void *)workers);
 }
 
@@ -44,64 +44,64 @@ void api_worker_get(struct request *req)
 }
 
 /* ---- Draining, undraining and deleting workers ---- */
-struct leave { /* State of a drain or delete request. */
+struct drain { /* State of a drain or delete request. */
     const char *id;
     uint64_t wait_ms;
     uint32_t pipelines; /* Number of pipelines on the worker when the drain started. */
     bool is_delete;
 };
 
-static struct leave *leave_begin(struct request *req, const struct worker *worker, bool is_delete)
+static struct drain *drain_begin(struct request *req, const struct worker *worker, bool is_delete)
 {
-    struct leave *leave = request_state(req, sizeof *leave);
-    leave->id = request_copy(req, worker->id);
-    leave->pipelines = worker->assigned_count;
-    leave->is_delete = is_delete;
-    return leave;
+    struct drain *drain = request_state(req, sizeof *drain);
+    drain->id = request_copy(req, worker->id);
+    drain->pipelines = worker->assigned_count;
+    drain->is_delete = is_delete;
+    return drain;
 }
 
-static void respond_left(struct request *req, const struct leave *leave, const struct worker *worker)
+static void respond_drained(struct request *req, const struct drain *drain, const struct worker *worker)
 {
     struct json_writer *w = request_json(req);
-    uint32_t left = worker == NULL ? 0 : worker_pipelines(worker);
-    bool is_over = leave->is_delete ? worker == NULL : left == 0;
+    uint32_t remaining = worker == NULL ? 0 : worker_pipelines(worker);
+    bool is_done = drain->is_delete ? worker == NULL : remaining == 0;
     json_begin_object(w);
-    if (leave->is_delete) {
-        json_field_bool(w, "deleted", is_over);
+    if (drain->is_delete) {
+        json_field_bool(w, "deleted", is_done);
     } else {
-        json_field_cstr(w, "worker_id", leave->id);
-        json_field_u64(w, "pipelines_migrated", leave->pipelines > left ? leave->pipelines - left : 0);
-        if (is_over) json_field_cstr(w, "status", "drained");
+        json_field_cstr(w, "worker_id", drain->id);
+        json_field_u64(w, "pipelines_migrated", drain->pipelines > remaining ? drain->pipelines - remaining : 0);
+        if (is_done) json_field_cstr(w, "status", "drained");
     }
-    if (!is_over) {
+    if (!is_done) {
         json_field_cstr(w, "status", "draining");
-        json_field_u64(w, "pipelines_left", left);
+        json_field_u64(w, "pipelines_left", remaining);
     }
     json_end_object(w);
-    if (!is_over) request_location(req, "workers", leave->id);
-    request_respond_json(req, is_over ? 200 : 202);
+    if (!is_done) request_location(req, "workers", drain->id);
+    request_respond_json(req, is_done ? 200 : 202);
 }
 
-static bool poll_left(struct request *req, bool is_late)
+static bool poll_drained(struct request *req, bool is_late)
 {
-    const struct leave *leave = req->state;
-    const struct worker *worker = control_worker(backend_control(req->backend), leave->id);
-    bool is_over = worker == NULL || (!leave->is_delete && worker_pipelines(worker) == 0);
-    if (!is_over && !is_late) return false;
-    respond_left(req, leave, worker);
+    const struct drain *drain = req->state;
+    const struct worker *worker = control_worker(backend_control(req->backend), drain->id);
+    bool is_done = worker == NULL || (!drain->is_delete && worker_pipelines(worker) == 0);
+    if (!is_done && !is_late) return false;
+    respond_drained(req, drain, worker);
     return true;
 }
 
-static void on_leaving(struct request *req, uint64_t index, int result)
+static void on_draining(struct request *req, uint64_t index, int result)
 {
-    const struct leave *leave = req->state;
+    const struct drain *drain = req->state;
     (void)index;
-    if (result == 0 || result == ERR_EXISTS) request_wait(req, clock_monotonic_ms() + leave->wait_ms, poll_left);
-    else if (result == ERR_NOT_FOUND) request_fail(req, 404, "worker_not_found", "There is no worker '%s'", leave->id);
+    if (result == 0 || result == ERR_EXISTS) request_wait(req, clock_monotonic_ms() + drain->wait_ms, poll_drained);
+    else if (result == ERR_NOT_FOUND) request_fail(req, 404, "worker_not_found", "There is no worker '%s'", drain->id);
     else request_fail_refused(req, result);
 }
 
-static void propose_leaving(struct request *req, const struct worker *worker, enum worker_reason reason, uint64_t timeout_ms)
+static void propose_drain(struct request *req, const struct worker *worker, enum worker_reason reason, uint64_t timeout_ms)
 {
     struct command *command = request_command(req, COMMAND_WORKER_DRAINING);
     command->worker_draining.id = command_text(command, text_of(worker->id));
@@ -112,7 +112,7 @@ static void propose_leaving(struct request *req, const struct worker *worker, en
         request_claim(req, command, pipelines);
     }
     command->worker_draining.deadline_ms = timeout_ms == 0 ? 0 : clock_wall_ms() + timeout_ms;
-    request_propose(req, command, on_leaving);
+    request_propose(req, command, on_draining);
 }
 
 void api_worker_drain(struct request *req)
@@ -128,17 +128,17 @@ void api_worker_drain(struct request *req)
     if (!api_query_wait(req, &wait_ms)) return;
     const struct worker *worker = api_worker(req);
     if (worker == NULL) return;
-    struct leave *leave = leave_begin(req, worker, false);
-    leave->wait_ms = wait_ms;
+    struct drain *drain = drain_begin(req, worker, false);
+    drain->wait_ms = wait_ms;
     if (req->key.subject != NULL) { /* An earlier request with this idempotency key already started the drain. */
         uint64_t pipelines = 0;
         (void)!text_parse_u64(text_of(req->key.subject), UINT32_MAX, &pipelines);
-        leave->pipelines = (uint32_t)pipelines;
-        request_wait(req, clock_monotonic_ms() + wait_ms, poll_left);
+        drain->pipelines = (uint32_t)pipelines;
+        request_wait(req, clock_monotonic_ms() + wait_ms, poll_drained);
         return;
     }
-    if (worker->drain == WORKER_REASON_DRAIN && worker_pipelines(worker) == 0) respond_left(req, leave, worker);
-    else propose_leaving(req, worker, WORKER_REASON_DRAIN, (uint64_t)(timeout_s * 1000));
+    if (worker->drain == WORKER_REASON_DRAIN && worker_pipelines(worker) == 0) respond_drained(req, drain, worker);
+    else propose_drain(req, worker, WORKER_REASON_DRAIN, (uint64_t)(timeout_s * 1000));
 }
 
 static void on_removed(struct request *req, uint64_t index, int result)
@@ -162,8 +162,8 @@ void api_worker_delete(struct request *req)
         request_propose(req, command, on_removed);
         return;
     }
-    leave_begin(req, worker, true)->wait_ms = wait_ms;
-    propose_leaving(req, worker, WORKER_REASON_DELETE, 0);
+    drain_begin(req, worker, true)->wait_ms = wait_ms;
+    propose_drain(req, worker, WORKER_REASON_DELETE, 0);
 }
 
 static void on_undrained(struct request *req, uint64_t index, int result)

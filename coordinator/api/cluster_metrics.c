@@ -19,7 +19,7 @@ static void gauge(struct api *api, const char *name, const char *help, double va
     metric_set(metrics_gauge(api->metrics, name, help, ""), value);
 }
 
-static void labelled(struct api *api, const char *name, const char *help, const char *key, const char *label, double value)
+static void labelled_gauge(struct api *api, const char *name, const char *help, const char *key, const char *label, double value)
 {
     OWNED(text_builder) labels = { 0 };
     metric_labels(&labels, key, label);
@@ -51,17 +51,17 @@ static struct metric *histogram(struct api *api, const char *name, const char *h
 
 static struct metric *failover_histogram(struct api *api)
 {
-    return histogram(api, NAME("failover_duration_seconds"), "Time from the loss of a worker until its failover is complete", METRIC_BUCKETS_B);
+    return histogram(api, NAME("failover_duration_seconds"), "Time from the loss of a worker until its failover is complete", METRIC_BUCKETS_LONG);
 }
 
 static struct metric *reconcile_histogram(struct api *api)
 {
-    return histogram(api, NAME("health_sweep_duration_seconds"), "Duration of one planner run", METRIC_BUCKETS_A);
+    return histogram(api, NAME("health_sweep_duration_seconds"), "Duration of one planner run", METRIC_BUCKETS_SHORT);
 }
 
 static struct metric *log_histogram(struct api *api, const char *name, const char *help)
 {
-    return histogram(api, name, help, METRIC_BUCKETS_A);
+    return histogram(api, name, help, METRIC_BUCKETS_SHORT);
 }
 
 void cluster_metrics_open(struct api *api)
@@ -92,10 +92,10 @@ void cluster_metrics_open(struct api *api)
 
 /* Exports a series that lets an alert name the affected worker or pipeline. A label that does not apply is empty, which
  * Prometheus treats as absent. */
-static void trouble(struct api *api, uint32_t *named, const char *kind, const struct worker *worker, const struct instance *instance)
+static void export_trouble(struct api *api, uint32_t *series_count, const char *kind, const struct worker *worker, const struct instance *instance)
 {
     OWNED(text_builder) labels = { 0 };
-    if ((*named)++ >= TROUBLES_MAX) return;
+    if ((*series_count)++ >= TROUBLES_MAX) return;
     metric_labels(&labels, "kind", kind);
     metric_labels(&labels, "worker", worker == NULL ? "" : worker->id);
     metric_labels(&labels, "group", instance == NULL ? "" : instance->group->name);
@@ -106,12 +106,12 @@ static void trouble(struct api *api, uint32_t *named, const char *kind, const st
 static void collect_troubles(struct api *api)
 {
     const struct control *control = backend_control(api->backend);
-    uint32_t named = 0;
+    uint32_t series_count = 0;
     metrics_remove_named(api->metrics, NAME("trouble"));
     MAP_EACH(entry, &control->workers) {
         const struct worker *worker = entry->value;
-        if (worker->status == WORKER_UNHEALTHY) trouble(api, &named, "worker_unhealthy", worker, NULL);
-        if (worker_is_flapping(worker)) trouble(api, &named, "worker_flapping", worker, NULL);
+        if (worker->status == WORKER_UNHEALTHY) export_trouble(api, &series_count, "worker_unhealthy", worker, NULL);
+        if (worker_is_flapping(worker)) export_trouble(api, &series_count, "worker_flapping", worker, NULL);
     }
     MAP_EACH(entry, &control->groups) {
         const struct group *group = entry->value;
@@ -119,12 +119,12 @@ static void collect_troubles(struct api *api)
         for (uint32_t i = 0; i < group->instances.count; i++) {
             const struct instance *instance = group->instances.items[i];
             if (instance->status == INSTANCE_RUNNING) continue;
-            trouble(api, &named, instance->status == INSTANCE_QUARANTINED ? "quarantined" : "not_running", instance->current.worker, instance);
+            export_trouble(api, &series_count, instance->status == INSTANCE_QUARANTINED ? "quarantined" : "not_running", instance->current.worker, instance);
         }
     }
     LIST_EACH(node, &control->standbys_wanted) {
         const struct instance *instance = container_of(node, struct instance, standby.wanted);
-        trouble(api, &named, "standby_missing", instance->current.worker, instance);
+        export_trouble(api, &series_count, "standby_missing", instance->current.worker, instance);
     }
 }
 
@@ -133,19 +133,19 @@ static void collect_objects(struct api *api)
     struct control_counts counts;
     control_count(backend_control(api->backend), &counts);
     for (int i = 0; i < 5; i++) {
-        labelled(api, NAME("workers"), "Workers, by status", "status", worker_status_name((enum worker_status)i), counts.workers[i]);
+        labelled_gauge(api, NAME("workers"), "Workers, by status", "status", worker_status_name((enum worker_status)i), counts.workers[i]);
         if (i != GROUP_TORN_DOWN)
-            labelled(api, NAME("pipeline_groups"), "Pipeline groups, by status", "status", group_status_name((enum group_status)i), counts.groups[i]);
+            labelled_gauge(api, NAME("pipeline_groups"), "Pipeline groups, by status", "status", group_status_name((enum group_status)i), counts.groups[i]);
     }
     for (int i = 0; i <= INSTANCE_QUARANTINED; i++)
-        labelled(api, NAME("placements"), "Instances, by status", "status", instance_status_name((enum instance_status)i), counts.placements[i]);
+        labelled_gauge(api, NAME("placements"), "Instances, by status", "status", instance_status_name((enum instance_status)i), counts.placements[i]);
     gauge(api, NAME("workers_flapping"), "Workers that get no new pipelines until they are stable", counts.workers_flapping);
     gauge(api, NAME("standbys_missing"), "Running stateful pipelines without an in-sync standby", counts.standbys_wanted);
     gauge(api, NAME("connectors"), "Connectors", counts.connectors);
     gauge(api, NAME("ws_connections"), "Identified worker WebSocket connections on this coordinator", ws_hub_connections(api->hub));
     gauge(api, NAME("sessions_held"), "WebSocket and REST worker sessions on this coordinator",
           liveness_held(api->backend->liveness(api->backend->self)));
-    http_server_measure(api->server, api->metrics);
+    http_server_update_metrics(api->server, api->metrics);
 }
 
 static void collect_reports(struct api *api)
@@ -157,7 +157,7 @@ static void collect_reports(struct api *api)
     for (size_t i = 0; i < ARRAY_COUNT(rows); i++)
         metric_set(metrics_counter(api->metrics, NAME("reports_total"), "Worker reports that were stale, early or duplicated", rows[i].labels),
                    (double)rows[i].value);
-    gauge(api, NAME("reports_held"), "Worker reports that are not yet reflected in the replicated state", counts.held);
+    gauge(api, NAME("reports_held"), "Worker reports that are not yet reflected in the replicated state", counts.pending);
 }
 
 static void collect_members(struct api *api, const struct replog_status *status)
@@ -174,11 +174,11 @@ static void collect_members(struct api *api, const struct replog_status *status)
         else if (!peers[i].is_voter || (status->role == REPLOG_LEADER && lag > 1000)) behind++;
         else healthy++;
         if (status->role == REPLOG_LEADER)
-            labelled(api, NAME("raft_peer_lag_entries"), "Log entries not yet replicated to the member", "peer", id, (double)lag);
+            labelled_gauge(api, NAME("raft_peer_lag_entries"), "Log entries not yet replicated to the member", "peer", id, (double)lag);
     }
-    labelled(api, NAME("members"), "Members, by status", "status", "HEALTHY", healthy);
-    labelled(api, NAME("members"), "Members, by status", "status", "CATCHING_UP", behind);
-    labelled(api, NAME("members"), "Members, by status", "status", "UNREACHABLE", unreachable);
+    labelled_gauge(api, NAME("members"), "Members, by status", "status", "HEALTHY", healthy);
+    labelled_gauge(api, NAME("members"), "Members, by status", "status", "CATCHING_UP", behind);
+    labelled_gauge(api, NAME("members"), "Members, by status", "status", "UNREACHABLE", unreachable);
 }
 
 static double role_number(enum replog_role role)
@@ -209,8 +209,8 @@ static void collect_storage(struct api *api)
 {
     double log_bytes = 0, snapshot_bytes = 0;
     /* The cast is safe because fts_open does not modify the path. */
-    char *folders[] = { (char *)(uintptr_t)api->data_dir, NULL };
-    FTS *tree = api->data_dir == NULL ? NULL : fts_open(folders, FTS_PHYSICAL | FTS_NOCHDIR, NULL);
+    char *directories[] = { (char *)(uintptr_t)api->data_dir, NULL };
+    FTS *tree = api->data_dir == NULL ? NULL : fts_open(directories, FTS_PHYSICAL | FTS_NOCHDIR, NULL);
     if (tree == NULL) return;
     for (FTSENT *entry = fts_read(tree); entry != NULL; entry = fts_read(tree)) {
         if (entry->fts_info != FTS_F) continue;
@@ -218,9 +218,9 @@ static void collect_storage(struct api *api)
         *(is_snapshot ? &snapshot_bytes : &log_bytes) += (double)entry->fts_statp->st_size;
     }
     (void)fts_close(tree);
-    labelled(api, NAME("storage_bytes"), "Disk space used by the Raft log and snapshots, and free disk space", "kind", "log", log_bytes);
-    labelled(api, NAME("storage_bytes"), "Disk space used by the Raft log and snapshots, and free disk space", "kind", "snapshot", snapshot_bytes);
-    labelled(api, NAME("storage_bytes"), "Disk space used by the Raft log and snapshots, and free disk space", "kind", "free", (double)api_storage_free_bytes(api));
+    labelled_gauge(api, NAME("storage_bytes"), "Disk space used by the Raft log and snapshots, and free disk space", "kind", "log", log_bytes);
+    labelled_gauge(api, NAME("storage_bytes"), "Disk space used by the Raft log and snapshots, and free disk space", "kind", "snapshot", snapshot_bytes);
+    labelled_gauge(api, NAME("storage_bytes"), "Disk space used by the Raft log and snapshots, and free disk space", "kind", "free", (double)api_storage_free_bytes(api));
 }
 
 void cluster_metrics_collect(struct api *api)
@@ -261,7 +261,7 @@ void cluster_metrics_apply(struct api *api, double seconds)
 void cluster_metrics_deployed(struct api *api, double seconds, bool is_running)
 {
     metric_observe(metrics_histogram(api->metrics, NAME("deploy_duration_seconds"), "Time from committing a pipeline group until its deployment completes",
-                                     is_running ? "result=\"success\"" : "result=\"failure\"", METRIC_BUCKETS_B), seconds);
+                                     is_running ? "result=\"success\"" : "result=\"failure\"", METRIC_BUCKETS_LONG), seconds);
 }
 
 static void count_migration(struct api *api, const struct history_event *event, bool is_success)
@@ -273,7 +273,7 @@ static void count_migration(struct api *api, const struct history_event *event, 
     metric_labels(&labels, "result", is_success ? "success" : "failure");
     metric_add(metrics_counter(api->metrics, NAME("migrations_total"), "Finished migrations, by reason and result", text_builder_cstr(&labels)), 1);
     metric_observe(metrics_histogram(api->metrics, NAME("migration_duration_seconds"), "Time from the start of a migration until it completes or fails",
-                                     text_builder_cstr(&labels), METRIC_BUCKETS_B),
+                                     text_builder_cstr(&labels), METRIC_BUCKETS_LONG),
                    (double)(event->at_ms - migration->created_at_ms) / 1000);
 }
 
@@ -309,7 +309,7 @@ static enum event log_event_of(enum subject_type subject, enum history_kind kind
     }
 }
 
-static void follow_one(struct api *api, const struct history_event *event)
+static void process_event(struct api *api, const struct history_event *event)
 {
     switch (event->kind) {
     case HISTORY_WORKER_LOST: count_lost(api, event); return;
@@ -322,8 +322,8 @@ static void follow_one(struct api *api, const struct history_event *event)
     }
     if (event->subject_type == SUBJECT_CLUSTER || event->subject_type == SUBJECT_MEMBER || event->subject_type == SUBJECT_SCALING) return;
     /* Per-pipeline events are logged at debug level. Otherwise they would bury the important lines after a failover. */
-    bool is_one_of_many = (event->subject_type == SUBJECT_PIPELINE && event->kind != HISTORY_PLACEMENT_QUARANTINED) || event->subject_type == SUBJECT_MIGRATION;
-    log_event_at(is_one_of_many ? LOG_DEBUG : LOG_INFO, log_event_of(event->subject_type, event->kind), "kind=%s id=%s why=%s index=%llu",
+    bool is_per_pipeline = (event->subject_type == SUBJECT_PIPELINE && event->kind != HISTORY_PLACEMENT_QUARANTINED) || event->subject_type == SUBJECT_MIGRATION;
+    log_event_at(is_per_pipeline ? LOG_DEBUG : LOG_INFO, log_event_of(event->subject_type, event->kind), "kind=%s id=%s why=%s index=%llu",
                  history_kind_name(event->kind), log_quote(event->subject_id), log_quote(event->why), (unsigned long long)event->index);
 }
 
@@ -343,13 +343,13 @@ static void log_waiting(const struct control *control, uint32_t at)
               (unsigned long long)first->index);
 }
 
-void cluster_metrics_follow(struct api *api)
+void cluster_metrics_process_history(struct api *api)
 {
     const struct control *control = backend_control(api->backend);
     bool is_leader = backend_is_leader(api->backend);
     uint32_t at = control->history_count;
     while (at > 0 && control_history(control, at - 1)->index > api->history_seen) at--;
-    for (uint32_t i = at; is_leader && i < control->history_count; i++) follow_one(api, control_history(control, i));
+    for (uint32_t i = at; is_leader && i < control->history_count; i++) process_event(api, control_history(control, i));
     if (is_leader) log_waiting(control, at);
     if (control->history_count > 0) api->history_seen = control_history(control, control->history_count - 1)->index;
 }

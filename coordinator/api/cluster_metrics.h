@@ -9,7 +9,7 @@ void cluster_metrics_open(struct api *api);
 /* Updates the gauges before a scrape. */
 void cluster_metrics_collect(struct api *api);
 /* Logs and counts new history events if this node is the leader. Call it after applying commands. */
-void cluster_metrics_follow(struct api *api);
+void cluster_metrics_process_history(struct api *api);
 /* Each of these records one duration in a histogram. */
 void cluster_metrics_reconciled(struct api *api, double seconds);
 void cluster_metrics_fsync(struct api *api, double seconds);

@@ -10,52 +10,52 @@
 /* ---- Feedback loops and mismatches between pipelines ---- */
 
 /* The programs to analyze. The group's own programs come first, followed by those of other groups. */
-struct field_of_view {
+struct program_set {
     const struct program **programs;
-    struct other { const char *group, *pipeline; struct program *program; } *others;
+    struct other_program { const char *group, *pipeline; struct program *program; } *others;
     uint32_t count, own_count;
     size_t others_bytes; /* Total size of the expanded source compiled for other groups. */
 };
 
-static bool uses_one_of(const struct field_of_view *view, const struct text_list *connectors)
+static bool uses_one_of(const struct program_set *set, const struct text_list *connectors)
 {
-    for (uint32_t i = 0; i < view->own_count; i++)
-        for (uint32_t k = 0; k < view->programs[i]->connectors_count; k++)
+    for (uint32_t i = 0; i < set->own_count; i++)
+        for (uint32_t k = 0; k < set->programs[i]->connectors_count; k++)
             for (uint32_t c = 0; c < connectors->count; c++)
-                if (text_is(view->programs[i]->connectors[k].name, connectors->items[c])) return true;
+                if (text_is(set->programs[i]->connectors[k].name, connectors->items[c])) return true;
     return false;
 }
 
-static void add_group(struct field_of_view *view, const struct group *group, const struct vpl_options *options)
+static void add_group(struct program_set *set, const struct group *group, const struct vpl_options *options)
 {
     for (uint32_t i = 0; i < group->spec->pipelines.count; i++) {
-        if (view->count == view->own_count + LIMIT_FEEDBACK_PROGRAMS_MAX) return;
-        if (view->others_bytes >= LIMIT_FEEDBACK_SOURCE_BYTES_MAX) return;
-        if (!uses_one_of(view, &group->connectors[i])) continue;
+        if (set->count == set->own_count + LIMIT_FEEDBACK_PROGRAMS_MAX) return;
+        if (set->others_bytes >= LIMIT_FEEDBACK_SOURCE_BYTES_MAX) return;
+        if (!uses_one_of(set, &group->connectors[i])) continue;
         const struct spec_pipeline *pipeline = &group->spec->pipelines.items[i];
         OWNED(diag_list) ignored = { 0 };
         struct program *program = NULL;
         int rc = vpl_compile(&program, text_of(pipeline->source), options, &ignored);
-        view->others_bytes += rc == 0 ? program->expanded_bytes : LIMIT_VPL_SOURCE_BYTES_MAX;
+        set->others_bytes += rc == 0 ? program->expanded_bytes : LIMIT_VPL_SOURCE_BYTES_MAX;
         if (rc != 0) continue;
-        view->others[view->count - view->own_count] = (struct other){ group->name, pipeline->name, program };
-        view->programs[view->count++] = program;
+        set->others[set->count - set->own_count] = (struct other_program){ group->name, pipeline->name, program };
+        set->programs[set->count++] = program;
     }
 }
 
-static void append_pipeline(struct text_builder *out, const struct spec *spec, const struct field_of_view *view,
+static void append_pipeline(struct text_builder *out, const struct spec *spec, const struct program_set *set,
                             uint32_t program)
 {
-    const struct other *other = program < view->own_count ? NULL : &view->others[program - view->own_count];
-    if (other == NULL) text_append_format(out, "pipeline %s", spec->pipelines.items[program].name);
-    else text_append_format(out, "pipeline %s/%s", other->group, other->pipeline);
+    const struct other_program *other_program = program < set->own_count ? NULL : &set->others[program - set->own_count];
+    if (other_program == NULL) text_append_format(out, "pipeline %s", spec->pipelines.items[program].name);
+    else text_append_format(out, "pipeline %s/%s", other_program->group, other_program->pipeline);
 }
 
-static void put_warning(struct json_writer *w, const struct spec *spec, const struct field_of_view *view, const struct feedback *found)
+static void put_loop_warning(struct json_writer *w, const struct spec *spec, const struct program_set *set, const struct feedback *found)
 {
     OWNED(text_builder) message = { 0 };
     text_append_format(&message, "feedback loop: the output of `%.*s` returns to its input through ", TEXT_ARGS(found->stream->name));
-    append_pipeline(&message, spec, view, found->taker_program);
+    append_pipeline(&message, spec, set, found->receiver_program);
     /* Use the same code as the compiler does for a loop within one program. */
     struct diag warning = { .severity = DIAG_WARNING, .code = "W040", .line = found->sink->line, .column = found->sink->column,
                             .message = message.data, .hint = (char[]){ "publish to a topic that none of these pipelines subscribes to" } };
@@ -63,31 +63,31 @@ static void put_warning(struct json_writer *w, const struct spec *spec, const st
 }
 
 /* Writes W042 at the reader if it is in this group, otherwise at the producer's sink. */
-static void put_mismatch(struct json_writer *w, const struct spec *spec, const struct field_of_view *view,
+static void put_mismatch(struct json_writer *w, const struct spec *spec, const struct program_set *set,
                          const struct feedback_mismatch *found)
 {
     OWNED(text_builder) place = { 0 }, message = { 0 }, hint = { 0 };
     const struct feedback *link = &found->link;
-    bool is_reader = link->taker_program < view->own_count;
-    uint32_t own = is_reader ? link->taker_program : link->program;
+    bool is_reader = link->receiver_program < set->own_count;
+    uint32_t own = is_reader ? link->receiver_program : link->program;
     text_append_cstr(&place, " in ");
-    append_pipeline(&place, spec, view, is_reader ? link->program : link->taker_program);
+    append_pipeline(&place, spec, set, is_reader ? link->program : link->receiver_program);
     feedback_describe_mismatch(found, is_reader ? "" : place.data, is_reader ? place.data : "", &message, &hint);
     struct diag warning = { .severity = DIAG_WARNING, .code = "W042", .message = message.data, .hint = hint.data,
-                            .line = is_reader ? link->taker->head.line : link->sink->line,
-                            .column = is_reader ? link->taker->head.column : link->sink->column };
+                            .line = is_reader ? link->receiver->head.line : link->sink->line,
+                            .column = is_reader ? link->receiver->head.column : link->sink->column };
     json_put_diag(w, &warning, "pipeline", spec->pipelines.items[own].name);
 }
 
-static void put_mismatches(struct json_writer *w, const struct spec *spec, const struct field_of_view *view)
+static void put_mismatches(struct json_writer *w, const struct spec *spec, const struct program_set *set)
 {
     struct feedback_mismatch found[LIMIT_VPL_DIAGNOSTICS_MAX];
-    uint32_t count = feedback_find_mismatches(view->programs, view->own_count, view->count, found, ARRAY_COUNT(found));
-    for (uint32_t i = 0; i < count; i++) put_mismatch(w, spec, view, &found[i]);
+    uint32_t count = feedback_find_mismatches(set->programs, set->own_count, set->count, found, ARRAY_COUNT(found));
+    for (uint32_t i = 0; i < count; i++) put_mismatch(w, spec, set, &found[i]);
 }
 
 /* Returns true if the stream also loops within its own program. The compiler has already reported such loops. */
-static bool is_told(const struct program *program, const struct feedback *found)
+static bool is_already_reported(const struct program *program, const struct feedback *found)
 {
     struct feedback alone[LIMIT_VPL_DIAGNOSTICS_MAX];
     uint32_t count = feedback_find(&program, 1, 1, alone, ARRAY_COUNT(alone));
@@ -103,20 +103,20 @@ static void put_feedback(struct json_writer *w, const struct control *control, c
                          const struct program *const *programs, const struct vpl_options *options)
 {
     struct feedback found[LIMIT_VPL_DIAGNOSTICS_MAX];
-    struct other others[LIMIT_FEEDBACK_PROGRAMS_MAX];
-    struct field_of_view view = { .others = others, .own_count = spec->pipelines.count, .count = spec->pipelines.count };
-    view.programs = mem_zalloc_array(view.count + LIMIT_FEEDBACK_PROGRAMS_MAX, sizeof *view.programs);
-    for (uint32_t i = 0; i < view.own_count; i++) view.programs[i] = programs[i];
+    struct other_program others[LIMIT_FEEDBACK_PROGRAMS_MAX];
+    struct program_set set = { .others = others, .own_count = spec->pipelines.count, .count = spec->pipelines.count };
+    set.programs = mem_zalloc_array(set.count + LIMIT_FEEDBACK_PROGRAMS_MAX, sizeof *set.programs);
+    for (uint32_t i = 0; i < set.own_count; i++) set.programs[i] = programs[i];
     MAP_EACH(entry, &control->groups) {
         const struct group *group = entry->value;
-        if (strcmp(group->name, spec->name) != 0) add_group(&view, group, options);
+        if (strcmp(group->name, spec->name) != 0) add_group(&set, group, options);
     }
-    if (view.count > 1) put_mismatches(w, spec, &view);
-    uint32_t count = view.count == 1 ? 0 : feedback_find(view.programs, view.own_count, view.count, found, ARRAY_COUNT(found));
+    if (set.count > 1) put_mismatches(w, spec, &set);
+    uint32_t count = set.count == 1 ? 0 : feedback_find(set.programs, set.own_count, set.count, found, ARRAY_COUNT(found));
     for (uint32_t i = 0; i < count; i++)
-        if (!is_told(view.programs[found[i].program], &found[i])) put_warning(w, spec, &view, &found[i]);
-    for (uint32_t i = 0; i < view.count - view.own_count; i++) program_free(others[i].program);
-    free((void *)view.programs);
+        if (!is_already_reported(set.programs[found[i].program], &found[i])) put_loop_warning(w, spec, &set, &found[i]);
+    for (uint32_t i = 0; i < set.count - set.own_count; i++) program_free(others[i].program);
+    free((void *)set.programs);
 }
 
 /* ---- State lost by an update ---- */
@@ -128,14 +128,14 @@ static bool has_state(const struct group *group, uint32_t pipeline)
     return false;
 }
 
-static bool is_shared_alike(const struct spec_pipeline *a, const struct spec_pipeline *b)
+static bool has_same_partitioning(const struct spec_pipeline *a, const struct spec_pipeline *b)
 {
     if (a->replicas <= 1 && b->replicas <= 1) return true;
     if (a->partition_key == NULL || b->partition_key == NULL) return a->partition_key == b->partition_key;
     return a->replicas == b->replicas && strcmp(a->partition_key, b->partition_key) == 0;
 }
 
-static bool keeps_inputs(const struct program_connector *connector)
+static bool has_persistent_session(const struct program_connector *connector)
 {
     for (uint32_t i = 0; i < connector->params_count; i++) {
         struct text name = connector->params[i].name, value = connector->params[i].value;
@@ -156,11 +156,11 @@ static struct text param_of(const struct program_connector *connector, struct te
 /* Returns true if `a` has the same type as `b` and all of b's connection parameters. */
 static bool includes_connection(const struct program_connector *a, const struct program_connector *b)
 {
-    static const char *const of_topics[] = { PROGRAM_PARAMS_OF_TOPICS };
+    static const char *const topic_params[] = { PROGRAM_TOPIC_PARAMS };
     for (uint32_t i = 0; i < b->params_count; i++) {
-        bool is_of_topics = false;
-        for (size_t k = 0; k < ARRAY_COUNT(of_topics); k++) is_of_topics |= text_is(b->params[i].name, of_topics[k]);
-        if (!is_of_topics && !text_equal(param_of(a, b->params[i].name), b->params[i].value)) return false;
+        bool is_topic_param = false;
+        for (size_t k = 0; k < ARRAY_COUNT(topic_params); k++) is_topic_param |= text_is(b->params[i].name, topic_params[k]);
+        if (!is_topic_param && !text_equal(param_of(a, b->params[i].name), b->params[i].value)) return false;
     }
     return text_equal(a->kind, b->kind);
 }
@@ -173,14 +173,14 @@ static bool is_one_connection(const struct program *program, const struct progra
         const struct program_connector *own = &program->connectors[all[i].connector], *first = &program->connectors[all[0].connector];
         if (!includes_connection(own, first) || !includes_connection(first, own)) return false;
         for (uint32_t k = 0; k < i; k++)
-            if (topic_filters_meet(all[k].filter, all[i].filter)) return false;
+            if (topic_filters_overlap(all[k].filter, all[i].filter)) return false;
     }
     return count > 0;
 }
 
 struct session { /* The broker session that delivers all inputs of a program. */
     const struct program_connector *connector; /* NULL unless the program has exactly one session. */
-    bool has_one_order; /* The inputs form one ordered sequence, so a rescale barrier has a defined position in it. */
+    bool is_ordered; /* The inputs form one ordered sequence, so a rescale barrier has a defined position in it. */
 };
 
 static struct session session_of(const struct program *program)
@@ -190,8 +190,8 @@ static struct session session_of(const struct program *program)
     struct session session = { 0 };
     if (is_one_connection(program, all, count)) {
         session.connector = &program->connectors[all[0].connector];
-        session.has_one_order = keeps_inputs(session.connector);
-        for (uint32_t i = 0; i < count; i++) session.has_one_order &= all[i].qos > 0 && all[i].share.length == 0;
+        session.is_ordered = has_persistent_session(session.connector);
+        for (uint32_t i = 0; i < count; i++) session.is_ordered &= all[i].qos > 0 && all[i].share.length == 0;
     }
     free(all);
     return session;
@@ -200,21 +200,21 @@ static struct session session_of(const struct program *program)
 /* Predicts from the programs whether the pipeline can stop at a rescale barrier. The workers make the actual decision.
  * The broker session must stay the same, because a retired session is usually still draining when the barrier
  * arrives. */
-static bool can_stop_at_marker(const struct program *old, const struct program *program)
+static bool can_stop_at_barrier(const struct program *old, const struct program *program)
 {
     struct session before = session_of(old), next = session_of(program);
-    if (before.connector == NULL || !next.has_one_order) return false;
+    if (before.connector == NULL || !next.is_ordered) return false;
     return text_equal(param_of(before.connector, TEXT("client_id")), param_of(next.connector, TEXT("client_id")));
 }
 
 /* Returns true if state that is keyed by the partition key can be redistributed over the new number of replicas. */
-static bool is_shared_anew(const struct group *group, const struct spec_pipeline *before, const struct spec_pipeline *next)
+static bool can_repartition(const struct group *group, const struct spec_pipeline *before, const struct spec_pipeline *next)
 {
     const struct instance *first = inject_instance(group, (uint32_t)(before - group->spec->pipelines.items), 0);
-    return first != NULL && cut_can_lead_to(first, next);
+    return first != NULL && rescale_preserves_state(first, next);
 }
 
-static void put_loss(struct json_writer *w, const struct program_stream *stream, const char *pipeline)
+static void put_reset_warning(struct json_writer *w, const struct program_stream *stream, const char *pipeline)
 {
     OWNED(text_builder) message = { 0 };
     text_append_format(&message, "the state of `%.*s` is reset by this update", TEXT_ARGS(stream->name));
@@ -223,7 +223,7 @@ static void put_loss(struct json_writer *w, const struct program_stream *stream,
 
 /* Writes a warning for each stream whose state the update resets. `program` is the new program of pipeline `at` in
  * `spec`. Returns true if any state is lost, including the state of removed streams. */
-static bool put_forgotten(struct json_writer *w, const struct control *control, const struct spec *spec, uint32_t at, const struct program *program,
+static bool put_state_losses(struct json_writer *w, const struct control *control, const struct spec *spec, uint32_t at, const struct program *program,
                           const struct vpl_options *options)
 {
     const struct spec_pipeline *pipeline = &spec->pipelines.items[at];
@@ -233,17 +233,17 @@ static bool put_forgotten(struct json_writer *w, const struct control *control, 
     struct program *old = NULL;
     if (before == NULL || !has_state(group, (uint32_t)(before - group->spec->pipelines.items))) return false;
     if (vpl_compile(&old, text_of(before->source), options, &ignored) != 0) return true;
-    bool forgets = false, is_cut = is_shared_anew(group, before, pipeline) && can_stop_at_marker(old, program);
+    bool loses_state = false, uses_barrier = can_repartition(group, before, pipeline) && can_stop_at_barrier(old, program);
     for (uint32_t i = 0; i < old->streams_count; i++) {
-        const struct program_stream *former = &old->streams[i], *stream = program_stream_find(program, former->name);
-        bool stays = is_shared_alike(before, pipeline) || (is_cut && program_is_keyed_by(old, former, pipeline->partition_key));
-        bool is_same = stream != NULL && former->fingerprint == stream->fingerprint && stays;
-        if (is_same || !program_remembers(former)) continue;
-        if (stream != NULL) put_loss(w, stream, pipeline->name);
-        forgets = true;
+        const struct program_stream *previous = &old->streams[i], *stream = program_stream_find(program, previous->name);
+        bool keeps_partitions = has_same_partitioning(before, pipeline) || (uses_barrier && program_is_keyed_by(old, previous, pipeline->partition_key));
+        bool is_same = stream != NULL && previous->fingerprint == stream->fingerprint && keeps_partitions;
+        if (is_same || !program_stream_is_stateful(previous)) continue;
+        if (stream != NULL) put_reset_warning(w, stream, pipeline->name);
+        loses_state = true;
     }
     program_free(old);
-    return forgets;
+    return loses_state;
 }
 
 
@@ -270,7 +270,7 @@ static void put_diags(struct json_writer *w, const struct diag_list *list, const
 }
 
 /* Returns true if the program subscribes to the dead letter topic, which would make dead letters loop forever. */
-static bool feeds_itself(const struct program *program, const struct spec *spec)
+static bool consumes_dead_letters(const struct program *program, const struct spec *spec)
 {
     if (spec->dead_letter_connector == NULL || spec->dead_letter_topic == NULL) return false;
     for (uint32_t s = 0; s < program->streams_count; s++) {
@@ -300,7 +300,7 @@ static int compile_program(struct program **out, struct text source, const struc
     return rc;
 }
 
-static void take_uses(struct compiled *out, struct plan_use *use, const struct program *program)
+static void collect_connectors(struct compiled *out, struct plan_use *use, const struct program *program)
 {
     const char **names = arena_alloc(&out->arena, (program->connectors_count + 1) * sizeof *names);
     for (uint32_t i = 0; i < program->connectors_count; i++) {
@@ -310,10 +310,10 @@ static void take_uses(struct compiled *out, struct plan_use *use, const struct p
     use->connectors = names;
 }
 
-static int fail_spec(struct compile_failure *why, const char *sentence, const char *name)
+static int fail_spec(struct compile_failure *why, const char *format, const char *name)
 {
     why->is_spec = true;
-    text_append_format(&why->message, sentence, name);
+    text_append_format(&why->message, format, name);
     return ERR_INVALID;
 }
 
@@ -325,7 +325,7 @@ static const char *first_error(const struct diag_list *list)
 }
 
 static int compile_pipeline(struct compiled *out, const struct control *control, uint32_t at, const struct spec *spec, const struct vpl_options *options,
-                            struct json_writer *warnings, struct compile_failure *why, struct program **kept)
+                            struct json_writer *warnings, struct compile_failure *why, struct program **out_program)
 {
     const struct spec_pipeline *pipeline = &spec->pipelines.items[at];
     struct program *program = NULL;
@@ -341,13 +341,13 @@ static int compile_pipeline(struct compiled *out, const struct control *control,
         json_end_array(&w);
         why->pipeline = mem_strdup(pipeline->name);
         text_append_format(&why->message, "Pipeline '%s' does not compile: %s", pipeline->name, first_error(&list));
-    } else if (feeds_itself(program, spec)) {
+    } else if (consumes_dead_letters(program, spec)) {
         rc = fail_spec(why, "The dead letter topic is a source of pipeline '%s'", pipeline->name);
     } else {
-        take_uses(out, &out->uses[at], program);
+        collect_connectors(out, &out->uses[at], program);
         put_diags(warnings, &list, pipeline->name);
-        out->forgets[at] = put_forgotten(warnings, control, spec, at, program, options);
-        *kept = program;
+        out->loses_state[at] = put_state_losses(warnings, control, spec, at, program, options);
+        *out_program = program;
     }
     if (rc != 0) program_free(program);
     return rc;
@@ -369,7 +369,7 @@ int compile_group(struct compiled *out, const struct control *control, const str
     struct json_writer w = json_writer_of(&diagnostics);
     struct vpl_options options = compile_options(control, &out->arena);
     out->uses = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->uses);
-    out->forgets = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->forgets);
+    out->loses_state = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->loses_state);
     struct program **programs = mem_zalloc_array(spec->pipelines.count + 1, sizeof *programs);
     int rc = check_dead_letter(control, spec, why);
     json_begin_array(&w);

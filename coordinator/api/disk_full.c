@@ -7,7 +7,7 @@
 #include "common/base/log.h"
 #include "coordinator/api/api.h"
 
-#define HAND_OVER_PAUSE_MS 5000u
+#define TRANSFER_INTERVAL_MS 5000u
 
 uint64_t api_storage_free_bytes(const struct api *api)
 {
@@ -18,21 +18,21 @@ uint64_t api_storage_free_bytes(const struct api *api)
 
 /* Transfers leadership, because this node cannot accept writes. The previous leader is the last choice, since its disk
  * may be full too. */
-static void hand_over(struct api *api)
+static void transfer_leadership(struct api *api)
 {
     const struct backend *backend = api->backend;
     struct replog_status status = backend_status(backend);
     uint64_t now = clock_monotonic_ms();
-    if (status.role != REPLOG_LEADER || status.voters_count < 2 || now < api->hand_over_ms) return;
-    api->hand_over_ms = now + HAND_OVER_PAUSE_MS;
-    backend->transfer(backend->self, 0, HAND_OVER_PAUSE_MS, NULL, NULL);
+    if (status.role != REPLOG_LEADER || status.voters_count < 2 || now < api->next_transfer_ms) return;
+    api->next_transfer_ms = now + TRANSFER_INTERVAL_MS;
+    backend->transfer(backend->self, 0, TRANSFER_INTERVAL_MS, NULL, NULL);
 }
 
 void api_check_storage(struct api *api)
 {
     uint64_t free_bytes = api_storage_free_bytes(api);
     bool is_full = free_bytes < LIMIT_STORAGE_FREE_BYTES_MIN;
-    if (is_full) hand_over(api);
+    if (is_full) transfer_leadership(api);
     if (is_full == api->is_storage_full) return;
     api->is_storage_full = is_full;
     if (is_full) log_event(EVENT_STORAGE_FULL, "free_bytes=%" PRIu64 " needed_bytes=%u", free_bytes, LIMIT_STORAGE_FREE_BYTES_MIN);

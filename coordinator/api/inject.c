@@ -5,7 +5,7 @@
 #include "common/base/partition.h"
 #include "coordinator/api/api.h"
 
-#define LOOK_MS_MAX 3000u /* Maximum time that a GET waits for an unresponsive worker. */
+#define GET_TIMEOUT_MS_MAX 3000u /* Maximum time that a GET waits for an unresponsive worker. */
 
 uint32_t inject_pipeline(const struct group *group, struct text event_type)
 {
@@ -20,7 +20,7 @@ uint32_t inject_pipeline(const struct group *group, struct text event_type)
     return 0;
 }
 
-uint32_t inject_replica(const struct spec_pipeline *pipeline, const struct json *fields, uint64_t turn)
+uint32_t inject_replica(const struct spec_pipeline *pipeline, const struct json *fields, uint64_t round_robin)
 {
     if (pipeline->replicas <= 1) return 0;
     const struct json *value = pipeline->partition_key == NULL ? NULL : json_get(fields, pipeline->partition_key);
@@ -30,7 +30,7 @@ uint32_t inject_replica(const struct spec_pipeline *pipeline, const struct json 
     if (json_as_text(value, &text) == 0) return partition_of_text(text, pipeline->replicas);
     if (json_as_f64(value, &number) == 0) return partition_of_number(number, pipeline->replicas);
     if (json_as_bool(value, &is_true) == 0) return partition_of_bool(is_true, pipeline->replicas);
-    return (uint32_t)(turn % pipeline->replicas);
+    return (uint32_t)(round_robin % pipeline->replicas);
 }
 
 const struct instance *inject_instance(const struct group *group, uint32_t pipeline, uint32_t replica)
@@ -46,10 +46,10 @@ const struct worker *inject_runner(const struct instance *instance)
 {
     const struct worker *worker = instance == NULL ? NULL : instance->current.worker;
     if (worker == NULL || worker->address == NULL || worker_is_lost(worker)) return NULL;
-    return instance_is_run(instance) ? worker : NULL;
+    return instance_is_running(instance) ? worker : NULL;
 }
 
-struct called {
+struct call_context {
     char *worker_id;
     http_done_fn done;
     void *arg;
@@ -57,20 +57,20 @@ struct called {
 
 /* Passes the response on only if its x-perun-node header names the expected worker. A worker can register any address,
  * so without this check a coordinator could be used to read from other servers (SSRF). */
-static void on_answer(void *arg, const struct http_response *response)
+static void on_response(void *arg, const struct http_response *response)
 {
-    static const struct http_response other = { .error = ERR_PROTOCOL, .refusal = "a different server responded at the worker's address" };
-    struct called *called = arg;
+    static const struct http_response wrong_server = { .error = ERR_PROTOCOL, .error_detail = "a different server responded at the worker's address" };
+    struct call_context *call_context = arg;
     const char *node = http_response_header(response, "x-perun-node");
-    bool is_worker = node != NULL && strcmp(node, called->worker_id) == 0;
-    called->done(called->arg, response->error != 0 || is_worker ? response : &other);
-    free(called->worker_id);
-    free(called);
+    bool is_worker = node != NULL && strcmp(node, call_context->worker_id) == 0;
+    call_context->done(call_context->arg, response->error != 0 || is_worker ? response : &wrong_server);
+    free(call_context->worker_id);
+    free(call_context);
 }
 
 const char *inject_error(const struct http_response *response)
 {
-    return response->refusal != NULL ? response->refusal : err_text(response->error);
+    return response->error_detail != NULL ? response->error_detail : err_text(response->error);
 }
 
 static struct http_client_request *call_worker(struct request *req, const struct worker *worker, const char *pipeline_id, const char *verb,
@@ -81,15 +81,15 @@ static struct http_client_request *call_worker(struct request *req, const struct
     while (address.length > 0 && address.data[address.length - 1] == '/') address.length--;
     text_append_format(&url, "%.*s/api/v1/pipelines/%s/%s", TEXT_ARGS(address), pipeline_id, verb);
     /* Not allocated in the request's arena, because a trace can keep polling for hours. */
-    struct called *called = mem_zalloc(sizeof *called);
-    *called = (struct called){ .worker_id = mem_strdup(worker->id), .done = done, .arg = arg };
+    struct call_context *call_context = mem_zalloc(sizeof *call_context);
+    *call_context = (struct call_context){ .worker_id = mem_strdup(worker->id), .done = done, .arg = arg };
     struct seal_keys keys = { 0 };
     if (text_of(worker->api_key).length > 0) seal_keys_add(&keys, text_of(worker->api_key), worker->id);
     struct http_header headers[] = { { "x-request-id", req->request_id }, { "x-api-key", worker->api_key } };
     struct http_call call = { .method = body.length == 0 ? HTTP_GET : HTTP_POST, .url = text_builder_cstr(&url), .headers = headers,
                               .headers_count = worker->api_key == NULL ? 1 : 2, .content_type = body.length == 0 ? NULL : API_JSON, .body = body,
                               .seal_keys = keys.count > 0 ? &keys : NULL,
-                              .timeout_ms = timeout_ms, .on_done = on_answer, .arg = called };
+                              .timeout_ms = timeout_ms, .on_done = on_response, .arg = call_context };
     return http_client_start(req->backend->loop, &call);
 }
 
@@ -97,11 +97,11 @@ struct http_client_request *inject_call(struct request *req, const struct worker
                                         http_done_fn done, void *arg)
 {
     uint64_t left_ms = request_left_ms(req) + 1;
-    if (body.length == 0 && left_ms > LOOK_MS_MAX) left_ms = LOOK_MS_MAX;
+    if (body.length == 0 && left_ms > GET_TIMEOUT_MS_MAX) left_ms = GET_TIMEOUT_MS_MAX;
     return call_worker(req, worker, pipeline_id, verb, body, (uint32_t)left_ms, done, arg);
 }
 
-struct http_client_request *inject_look(struct request *req, const struct instance *instance, const char *verb, uint32_t timeout_ms, http_done_fn done)
+struct http_client_request *inject_get(struct request *req, const struct instance *instance, const char *verb, uint32_t timeout_ms, http_done_fn done)
 {
     return call_worker(req, inject_runner(instance), instance->pipeline_id, verb, TEXT(""), timeout_ms, done, req);
 }

@@ -11,7 +11,7 @@
 uint32_t inject_pipeline(const struct group *group, struct text event_type);
 /* Chooses a replica by the partition key's value in `fields`, with the same result on every coordinator. Without such a
  * value, the counter `round_robin` selects the replica. */
-uint32_t inject_replica(const struct spec_pipeline *pipeline, const struct json *fields, uint64_t turn);
+uint32_t inject_replica(const struct spec_pipeline *pipeline, const struct json *fields, uint64_t round_robin);
 /* Returns the instance of a replica, or NULL if there is none. */
 const struct instance *inject_instance(const struct group *group, uint32_t pipeline, uint32_t replica);
 /* Returns the worker that runs the instance, or NULL if no reachable worker does. `instance` may be NULL. */
@@ -23,4 +23,4 @@ const char *inject_error(const struct http_response *response);
 struct http_client_request *inject_call(struct request *req, const struct worker *worker, const char *pipeline_id, const char *verb, struct text body,
                                         http_done_fn done, void *arg);
 /* Sends a GET to the worker of a running instance. `done` receives req as its argument. */
-struct http_client_request *inject_look(struct request *req, const struct instance *instance, const char *verb, uint32_t timeout_ms, http_done_fn done);
+struct http_client_request *inject_get(struct request *req, const struct instance *instance, const char *verb, uint32_t timeout_ms, http_done_fn done);

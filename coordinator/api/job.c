@@ -26,9 +26,9 @@ static bool uses_shared_slot(const struct job *job)
 static void run_in_sandbox(void *arg, struct bytes_buffer *result)
 {
     struct request *req = arg;
-    req->copied_answer = result;
+    req->sandbox_response = result;
     req->job->run(req);
-    req->copied_answer = NULL;
+    req->sandbox_response = NULL;
 }
 
 static void fail_late(struct request *req)
@@ -136,7 +136,7 @@ void job_start(struct request *req, enum job_kind kind, job_run_fn run, job_done
     job->sandbox = (struct backend_job){
         .run = run_in_sandbox, .done = on_done, .arg = req, .cpu_s = cpu_limit_s(job),
         .memory_bytes = is_shared ? LIMIT_TRIAL_MEMORY_BYTES : LIMIT_COMPILE_MEMORY_BYTES,
-        .priority = is_shared ? PROCESS_COPY_BACKGROUND : PROCESS_COPY_NORMAL };
+        .priority = is_shared ? FORKED_CHILD_BACKGROUND : FORKED_CHILD_NORMAL };
     if (is_shared) (void)poll_shared_slot(req, false);
     else request_wait(req, req->deadline_ms - COMMIT_RESERVE_MS, poll_compile_slot);
 }

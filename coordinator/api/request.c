@@ -14,10 +14,10 @@
 
 #define PROPOSE_RESERVE_MS 200u /* Time reserved before the deadline for reporting that a proposal timed out. */
 /* Time reserved before the deadline when waiting for a request with the same idempotency key. */
-#define JOIN_RESERVE_MS 100u
+#define DUPLICATE_RESERVE_MS 100u
 #define RELAY_RESERVE_MS 300u /* Time reserved before the deadline for applying a forwarded write on this node. */
 
-#define PACKED_BYTES_MIN 1024u /* Shorter responses fit in one packet without compression. */
+#define GZIP_BYTES_MIN 1024u /* Shorter responses fit in one packet without compression. */
 #define GZIP_WINDOW (15 + 16) /* zlib windowBits for a 32 KiB window and a gzip header. */
 
 #define READERS_SHARE 3u /* Each class of readers may use 1/READERS_SHARE of the event loop's time. */
@@ -43,7 +43,7 @@ static bool is_read(const struct request *req)
 /* ---- Accepting a request ---- */
 /* Recognizes a request that another coordinator forwarded, and adopts its deadline. That coordinator has already
  * applied the rate limit. */
-static void take_peer_headers(struct request *req)
+static void read_peer_headers(struct request *req)
 {
     struct text value;
     uint64_t left_ms;
@@ -71,11 +71,11 @@ struct request *request_new(struct api *api, struct http_request *http)
     api_request_id(req->received, &api->rng, req->request_id);
     (void)snprintf(req->actor, sizeof req->actor, "anonymous");
     http_request_set_user(http, req);
-    take_peer_headers(req);
+    read_peer_headers(req);
     return req;
 }
 
-bool request_take_key(struct request *req)
+bool request_read_idempotency_key(struct request *req)
 {
     struct text key, body = http_request_body(req->received);
     if ((req->handler->flags & ROUTE_IDEMPOTENT) == 0 || !http_request_header(req->received, "idempotency-key", &key)) return true;
@@ -109,16 +109,16 @@ char *request_copy(struct request *req, const char *text)
 void request_free(struct request *req)
 {
     const struct backend *backend = req->backend;
-    bool may_be_joined = req->key.is_executing && !req->api->is_stopping;
+    bool may_have_waiters = req->key.is_executing && !req->api->is_stopping;
     wait_stop(req);
     list_remove(&req->node);
     if (req->free_state != NULL) req->free_state(req->state);
     json_free(req->body);
     http_request_free(req->received);
-    text_builder_free(&req->answer);
+    text_builder_free(&req->response);
     arena_free(&req->arena);
     free(req);
-    if (may_be_joined) backend->wake(backend->self); /* Wake requests that wait on the same idempotency key. */
+    if (may_have_waiters) backend->wake(backend->self); /* Wake requests that wait on the same idempotency key. */
 }
 
 /* ---- Response headers ---- */
@@ -163,7 +163,7 @@ void request_add_common_headers(struct request *req)
 /* ---- Sending the response ---- */
 /* Matches only a plain `gzip` entry, as browsers send it. An entry with a q-value gets an uncompressed response, which
  * is also valid. */
-bool request_takes_gzip(const struct request *req)
+bool request_accepts_gzip(const struct request *req)
 {
     struct text list = { 0 }, coding;
     (void)http_request_header(req->received, "accept-encoding", &list);
@@ -176,13 +176,13 @@ bool request_takes_gzip(const struct request *req)
 
 /* Compresses the body, which shrinks long pipeline lists about tenfold. Uses the fastest level because it blocks the
  * event loop. */
-static bool pack(struct text body, struct bytes_buffer *out)
+static bool gzip_compress(struct text body, struct bytes_buffer *out)
 {
     z_stream stream = { .next_in = (Bytef *)(uintptr_t)body.data, .avail_in = (uInt)body.length };
     if (deflateInit2(&stream, Z_BEST_SPEED, Z_DEFLATED, GZIP_WINDOW, 8, Z_DEFAULT_STRATEGY) != Z_OK) return false;
-    uLong room = deflateBound(&stream, stream.avail_in);
-    stream.next_out = bytes_buffer_reserve(out, room);
-    stream.avail_out = (uInt)room;
+    uLong capacity = deflateBound(&stream, stream.avail_in);
+    stream.next_out = bytes_buffer_reserve(out, capacity);
+    stream.avail_out = (uInt)capacity;
     bool is_done = deflate(&stream, Z_FINISH) == Z_STREAM_END;
     out->length = stream.total_out;
     (void)deflateEnd(&stream);
@@ -197,56 +197,56 @@ static void log_request(const struct request *req, unsigned status)
               log_quote(req->actor), req->request_id);
 }
 
-static void send_answer(struct request *req, unsigned status, const char *content_type, struct text body)
+static void send_response(struct request *req, unsigned status, const char *content_type, struct text body)
 {
-    OWNED(bytes_buffer) packed = { 0 };
+    OWNED(bytes_buffer) compressed = { 0 };
     request_add_common_headers(req);
-    if (body.length >= PACKED_BYTES_MIN && !has_header(req, "content-encoding") && request_takes_gzip(req) && pack(body, &packed)) {
+    if (body.length >= GZIP_BYTES_MIN && !has_header(req, "content-encoding") && request_accepts_gzip(req) && gzip_compress(body, &compressed)) {
         request_header(req, "content-encoding", "gzip");
-        body = text_slice((const char *)packed.data, packed.length);
+        body = text_slice((const char *)compressed.data, compressed.length);
     }
     if (req->http != NULL) {
         http_request_set_user(req->http, NULL);
         http_respond(req->http, status, req->headers.items, req->headers.count, content_type, body);
     }
-    api_count_answer(req->api->metrics, req->method, req->route == NULL ? "other" : req->route->pattern, status, req->started_us);
+    api_count_response(req->api->metrics, req->method, req->route == NULL ? "other" : req->route->pattern, status, req->started_us);
     log_request(req, status);
     request_free(req);
 }
 
-static void hold(struct request *req, unsigned status, const char *content_type, struct text body)
+static void defer_response(struct request *req, unsigned status, const char *content_type, struct text body)
 {
-    req->held = (struct request_answer){ .status = status, .content_type = request_copy(req, content_type),
+    req->deferred = (struct request_response){ .status = status, .content_type = request_copy(req, content_type),
                                          .body = arena_text(&req->arena, body), .headers = req->headers };
     req->headers.count = 0; /* An error response may still replace the deferred response. */
 }
 
-static void send_held(struct request *req)
+static void send_deferred(struct request *req)
 {
-    req->headers = req->held.headers;
-    send_answer(req, req->held.status, req->held.content_type, req->held.body);
+    req->headers = req->deferred.headers;
+    send_response(req, req->deferred.status, req->deferred.content_type, req->deferred.body);
 }
 
-static void keep_held(struct request *req);
-static void confirm_held(struct request *req);
+static void store_deferred(struct request *req);
+static void confirm_deferred(struct request *req);
 
 void request_respond_as(struct request *req, unsigned status, const char *content_type, struct text body)
 {
-    if (req->copied_answer != NULL) {
-        bytes_buffer_append(req->copied_answer, &status, sizeof status);
-        bytes_buffer_append(req->copied_answer, body.data, body.length);
+    if (req->sandbox_response != NULL) {
+        bytes_buffer_append(req->sandbox_response, &status, sizeof status);
+        bytes_buffer_append(req->sandbox_response, body.data, body.length);
         return;
     }
     /* The statuses 5xx, 421 and 429 ask the client to retry, so they are neither stored nor confirmed. */
     bool is_final = status < 500 && status != 421 && status != 429;
-    bool is_kept = is_final && req->key.is_executing && !req->key.is_answered;
-    if (!is_kept && !(is_final && req->is_unconfirmed)) {
-        send_answer(req, status, content_type, body);
+    bool must_store = is_final && req->key.is_executing && !req->key.is_response_stored;
+    if (!must_store && !(is_final && req->is_unconfirmed)) {
+        send_response(req, status, content_type, body);
         return;
     }
-    hold(req, status, content_type, body);
-    if (is_kept) keep_held(req);
-    else confirm_held(req);
+    defer_response(req, status, content_type, body);
+    if (must_store) store_deferred(req);
+    else confirm_deferred(req);
 }
 
 /* Returns the time for the "stale_since" field, or 0 to omit it. Without a leader the replicated state is not updated,
@@ -274,14 +274,14 @@ void request_respond(struct request *req, unsigned status, struct text json)
 
 struct json_writer *request_json(struct request *req)
 {
-    text_builder_clear(&req->answer);
-    req->writer = json_writer_of(&req->answer);
+    text_builder_clear(&req->response);
+    req->writer = json_writer_of(&req->response);
     return &req->writer;
 }
 
 void request_respond_json(struct request *req, unsigned status)
 {
-    request_respond(req, status, text_builder_view(&req->answer));
+    request_respond(req, status, text_builder_view(&req->response));
 }
 
 static void fail_list(struct request *req, unsigned status, const char *code, const char *extra, const char *format, va_list args)
@@ -415,7 +415,7 @@ static void count_forward(const struct request *req, const char *result)
     count_result(req, "perun_cluster_forwarded_requests_total", "Requests forwarded to the leader", result);
 }
 
-static void send_on(struct request *req, const struct replog_status *status, const char *address);
+static void forward_request(struct request *req, const struct replog_status *status, const char *address);
 
 static bool poll_leader(struct request *req, bool is_late)
 {
@@ -427,7 +427,7 @@ static bool poll_leader(struct request *req, bool is_late)
     const struct backend *backend = req->backend;
     const char *address = status.leader_id == 0 || status.leader_id == status.id ? NULL : backend->address(backend->self, status.leader_id);
     if (address != NULL && !is_late) {
-        send_on(req, &status, address);
+        forward_request(req, &status, address);
         return true;
     }
     if (!is_late) return false;
@@ -438,18 +438,18 @@ static bool poll_leader(struct request *req, bool is_late)
 }
 
 /* Discards the state of the current attempt before the handler runs again, on this node or on another leader. */
-static void forget_attempt(struct request *req)
+static void reset_attempt(struct request *req)
 {
     req->headers.count = 0;
-    req->is_unconfirmed = req->key.is_executing = req->key.is_answered = false;
+    req->is_unconfirmed = req->key.is_executing = req->key.is_response_stored = false;
     req->key.subject = NULL;
 }
 
 /* Resets the request for another attempt. If it was forwarded to this node, responds with 421 and returns false, so
  * that the forwarding node retries instead. */
-static bool may_go_on(struct request *req)
+static bool prepare_retry(struct request *req)
 {
-    forget_attempt(req);
+    reset_attempt(req);
     if (!req->is_forwarded) return true;
     request_fail(req, 421, "not_leader", "Not the leader coordinator: node %u is not the leader", req->backend->node_id);
     return false;
@@ -458,25 +458,25 @@ static bool may_go_on(struct request *req)
 void request_to_leader(struct request *req)
 {
     if (backend_is_leader(req->backend)) request_execute(req);
-    else if (may_go_on(req)) request_wait(req, leader_deadline_ms(req), poll_leader);
+    else if (prepare_retry(req)) request_wait(req, leader_deadline_ms(req), poll_leader);
 }
 
 /* Retries a request that had no effect because this node has lost or is transferring leadership. The retry is delayed,
  * because immediate retries could be rejected in an endless loop. */
 static void on_refused(struct request *req)
 {
-    if (!may_go_on(req)) return;
+    if (!prepare_retry(req)) return;
     if (clock_monotonic_ms() < leader_deadline_ms(req)) request_retry(req, REFUSED_RETRY_MS, leader_deadline_ms(req), poll_leader);
     else request_fail(req, 421, "not_leader", "Not the leader coordinator: leadership is changing");
 }
 
 /* ---- Forwarding to the leader ---- */
-static bool poll_applied_here(struct request *req, bool is_late)
+static bool poll_applied_locally(struct request *req, bool is_late)
 {
     struct replog_status status = backend_status(req->backend);
     bool is_applied = status.applied_index >= req->relayed_index;
     if (!is_applied && !is_late) return false;
-    if (is_applied || req->held.status >= 300) send_held(req);
+    if (is_applied || req->deferred.status >= 300) send_deferred(req);
     else request_fail(req, 503, "outcome_unknown", "The leader completed the request, but node %u did not apply the change in time", req->backend->node_id);
     return true;
 }
@@ -491,8 +491,8 @@ static void relay(struct request *req, const struct http_response *response)
         if (value != NULL) request_header(req, names[i], value);
     }
     if (index == NULL || text_parse_u64(text_of(index), UINT64_MAX, &req->relayed_index) != 0) req->relayed_index = 0;
-    hold(req, response->status, type == NULL ? API_JSON : type, response->body);
-    request_wait(req, req->deadline_ms, poll_applied_here);
+    defer_response(req, response->status, type == NULL ? API_JSON : type, response->body);
+    request_wait(req, req->deadline_ms, poll_applied_locally);
 }
 
 /* Returns true if the node that received the forwarded request is unreachable and has been replaced as leader. No
@@ -515,7 +515,7 @@ static bool poll_call(struct request *req, bool is_late)
     return true;
 }
 
-static void on_answer(void *arg, const struct http_response *response)
+static void on_leader_response(void *arg, const struct http_response *response)
 {
     struct request *req = arg;
     bool is_refused = response->error == 0 && response->status == 421;
@@ -531,7 +531,7 @@ static void on_answer(void *arg, const struct http_response *response)
     }
 }
 
-static void send_on(struct request *req, const struct replog_status *status, const char *address)
+static void forward_request(struct request *req, const struct replog_status *status, const char *address)
 {
     static const char *const names[] = { "x-api-key", "authorization", "traceparent", "if-match", "idempotency-key", "x-perun-passphrase" };
     OWNED(text_builder) url = { 0 };
@@ -549,7 +549,7 @@ static void send_on(struct request *req, const struct replog_status *status, con
     struct http_call call = { .method = req->method, .url = text_builder_cstr(&url), .headers = headers, .headers_count = count,
                               .content_type = body.length > 0 ? API_JSON : NULL, .timeout_ms = (uint32_t)budget_ms + 100, .body = body,
                               .seal_keys = &req->backend->peer_keys,
-                              .answer_bytes_max = LIMIT_BACKUP_BYTES_MAX, .on_done = on_answer, .arg = req };
+                              .response_bytes_max = LIMIT_BACKUP_BYTES_MAX, .on_done = on_leader_response, .arg = req };
     req->forwarded_to = status->leader_id;
     req->call = http_client_start(req->backend->loop, &call);
     request_wait(req, clock_monotonic_ms() + budget_ms + CALL_GRACE_MS, poll_call);
@@ -579,35 +579,35 @@ static void replay(struct request *req, const struct idempotency_record *record)
     request_respond(req, record->status, text_of(record->body));
 }
 
-static bool poll_joined(struct request *req, bool is_late)
+static bool poll_original_request(struct request *req, bool is_late)
 {
     const struct idempotency_record *record = find_record(req);
-    bool is_over = (record != NULL && record->status != 0) || find_running(req) == NULL, is_leader = backend_is_leader(req->backend);
-    if (is_leader && !is_over && !is_late) return false;
-    if (!is_leader || is_over) request_to_leader(req);
+    bool is_done = (record != NULL && record->status != 0) || find_running(req) == NULL, is_leader = backend_is_leader(req->backend);
+    if (is_leader && !is_done && !is_late) return false;
+    if (!is_leader || is_done) request_to_leader(req);
     else request_fail(req, 503, "outcome_unknown", "An earlier request with this idempotency-key is still running. Try again");
     return true;
 }
 
 /* Returns true if the handler should run. A request with a completed idempotency key gets the stored response instead.
  * If another request with the key is still running, this request waits for it. */
-static bool enter_key(struct request *req)
+static bool check_idempotency_key(struct request *req)
 {
     struct request_key *key = &req->key;
     if (key->text[0] == '\0') return true;
     const struct idempotency_record *record = find_record(req);
     const struct request *running = find_running(req);
-    bool is_answered = record != NULL && record->status != 0;
+    bool is_response_stored = record != NULL && record->status != 0;
     if ((record != NULL && record->hash != key->hash) || (running != NULL && running->key.hash != key->hash)) {
         request_fail(req, 409, "idempotency_mismatch", "The idempotency-key was used for another request");
-    } else if (is_answered && record->body != NULL) {
+    } else if (is_response_stored && record->body != NULL) {
         replay(req, record);
-    } else if (running != NULL && !is_answered) {
-        request_wait(req, req->deadline_ms - JOIN_RESERVE_MS, poll_joined);
+    } else if (running != NULL && !is_response_stored) {
+        request_wait(req, req->deadline_ms - DUPLICATE_RESERVE_MS, poll_original_request);
     } else {
         key->is_executing = true;
-        key->is_answered = is_answered; /* If set, the response was too large to store, and the handler rebuilds it. */
-        if (is_answered) request_header(req, "idempotency-replayed", "true");
+        key->is_response_stored = is_response_stored; /* If set, the response was too large to store, and the handler rebuilds it. */
+        if (is_response_stored) request_header(req, "idempotency-replayed", "true");
         if (record != NULL) key->subject = request_copy(req, record->subject);
         if (record != NULL) key->claimed_at_ms = record->at_ms;
         return true;
@@ -618,7 +618,7 @@ static bool enter_key(struct request *req)
 /* ---- Running the handler ---- */
 static void read_body_and_handle(struct request *req)
 {
-    if (!request_waits_for_share(req) || api_read_body(req)) req->handler->handle(req);
+    if (!request_is_throttled(req) || api_read_body(req)) req->handler->handle(req);
 }
 
 static void dispatch_read(struct request *req)
@@ -630,30 +630,30 @@ static void dispatch_read(struct request *req)
 /* Throttles clients without write permission to a share of the event loop's time. One loop iteration handles all
  * pending requests and sends no Raft heartbeat meanwhile, so a few hundred list requests could trigger an election.
  * Viewers and clients without a key have separate shares. */
-static bool poll_share(struct request *req, bool is_late)
+static bool poll_throttle(struct request *req, bool is_late)
 {
-    uint64_t *even_us = &req->api->readers_even_us[req->role == API_ROLE_VIEWER], began_us = clock_monotonic_ns() / 1000;
-    uint64_t ahead_ms = *even_us > began_us ? (*even_us - began_us) / 1000 : 0, allowed_ms = (READERS_SHARE - 1) * LIMIT_READERS_BURST_MS;
-    if (req->http == NULL || (is_late && ahead_ms > allowed_ms)) {
+    uint64_t *debt_until_us = &req->api->readers_debt_until_us[req->role == API_ROLE_VIEWER], started_us = clock_monotonic_ns() / 1000;
+    uint64_t debt_ms = *debt_until_us > started_us ? (*debt_until_us - started_us) / 1000 : 0, allowed_ms = (READERS_SHARE - 1) * LIMIT_READERS_BURST_MS;
+    if (req->http == NULL || (is_late && debt_ms > allowed_ms)) {
         request_fail(req, 503, "overloaded", "This coordinator is overloaded with read requests. Try again, or use another coordinator");
-    } else if (ahead_ms > allowed_ms) {
-        request_retry(req, ahead_ms - allowed_ms, req->started_us / 1000 + LIMIT_READERS_WAIT_MS, poll_share);
+    } else if (debt_ms > allowed_ms) {
+        request_retry(req, debt_ms - allowed_ms, req->started_us / 1000 + LIMIT_READERS_WAIT_MS, poll_throttle);
     } else {
         dispatch_read(req);
-        uint64_t took_us = clock_monotonic_ns() / 1000 - began_us;
-        *even_us = (*even_us > began_us ? *even_us : began_us) + READERS_SHARE * (took_us < READ_COUNTED_US_MAX ? took_us : READ_COUNTED_US_MAX);
+        uint64_t elapsed_us = clock_monotonic_ns() / 1000 - started_us;
+        *debt_until_us = (*debt_until_us > started_us ? *debt_until_us : started_us) + READERS_SHARE * (elapsed_us < READ_COUNTED_US_MAX ? elapsed_us : READ_COUNTED_US_MAX);
     }
     return true;
 }
 
-bool request_waits_for_share(const struct request *req)
+bool request_is_throttled(const struct request *req)
 {
     return req->role < API_ROLE_OPERATOR && (req->handler->flags & (ROUTE_UNLIMITED | ROUTE_WRITE)) == 0;
 }
 
 static void handle_read(struct request *req)
 {
-    if (request_waits_for_share(req)) (void)poll_share(req, false);
+    if (request_is_throttled(req)) (void)poll_throttle(req, false);
     else dispatch_read(req);
 }
 
@@ -669,10 +669,10 @@ static void on_barrier(void *arg, int status, uint64_t index, int result)
 void request_execute(struct request *req)
 {
     const struct backend *backend = req->backend;
-    forget_attempt(req);
+    reset_attempt(req);
     if ((req->handler->flags & ROUTE_WRITE) != 0) {
         req->is_unconfirmed = true;
-        if (enter_key(req)) req->handler->handle(req);
+        if (check_idempotency_key(req)) req->handler->handle(req);
     } else if (backend->barrier(backend->self, LIMIT_LEADER_WAIT_MS, on_barrier, req) != 0) {
         request_fail(req, 421, "not_leader", "Not the leader coordinator: the read could not be confirmed");
     }
@@ -758,7 +758,7 @@ void request_claim(const struct request *req, struct command *command, const cha
 }
 
 /* ---- Storing or confirming a deferred response ---- */
-static struct command *kept_command(struct request *req)
+static struct command *idempotency_command(struct request *req)
 {
     struct command *command = request_command(req, COMMAND_REQUEST_KEPT);
     command->request_kept.key = command_text(command, text_of(req->key.text));
@@ -772,42 +772,42 @@ void request_begin(struct request *req, const char *subject, request_applied_fn 
         begin(req, 0, 0);
         return;
     }
-    struct command *command = kept_command(req);
+    struct command *command = idempotency_command(req);
     command->request_kept.subject = command_text(command, text_of(subject));
     request_propose(req, command, begin);
 }
 
-static void on_kept(struct request *req, uint64_t index, int result)
+static void on_stored(struct request *req, uint64_t index, int result)
 {
     (void)index;
-    if (result == 0) send_held(req);
+    if (result == 0) send_deferred(req);
     else request_fail_refused(req, result);
 }
 
-static void keep_held(struct request *req)
+static void store_deferred(struct request *req)
 {
-    struct command *command = kept_command(req);
-    struct command_request_kept *kept = &command->request_kept;
-    const struct request_answer *held = &req->held;
-    req->key.is_answered = true;
-    kept->status = held->status;
-    for (size_t i = 0; i < held->headers.count; i++) {
-        struct http_header header = held->headers.items[i];
-        if (strcmp(header.name, "etag") == 0) kept->etag = command_text(command, text_of(header.value));
-        if (strcmp(header.name, "location") == 0) kept->location = command_text(command, text_of(header.value));
+    struct command *command = idempotency_command(req);
+    struct command_request_kept *record = &command->request_kept;
+    const struct request_response *deferred = &req->deferred;
+    req->key.is_response_stored = true;
+    record->status = deferred->status;
+    for (size_t i = 0; i < deferred->headers.count; i++) {
+        struct http_header header = deferred->headers.items[i];
+        if (strcmp(header.name, "etag") == 0) record->etag = command_text(command, text_of(header.value));
+        if (strcmp(header.name, "location") == 0) record->location = command_text(command, text_of(header.value));
     }
-    if (held->body.length <= LIMIT_IDEMPOTENCY_BODY_BYTES_MAX) kept->body = command_text(command, held->body);
-    request_propose(req, command, on_kept);
+    if (deferred->body.length <= LIMIT_IDEMPOTENCY_BODY_BYTES_MAX) record->body = command_text(command, deferred->body);
+    request_propose(req, command, on_stored);
 }
 
 static void on_confirmed(void *arg, int status, uint64_t index, int result)
 {
     (void)index, (void)result;
-    if (status == 0) send_held(arg);
+    if (status == 0) send_deferred(arg);
     else on_refused(arg); /* The request changed nothing, so the current leader can evaluate it again. */
 }
 
-static void confirm_held(struct request *req)
+static void confirm_deferred(struct request *req)
 {
     const struct backend *backend = req->backend;
     if (backend->barrier(backend->self, commit_ms(req), on_confirmed, req) != 0) on_refused(req);

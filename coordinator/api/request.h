@@ -55,14 +55,14 @@ struct request_key { /* The request's idempotency key and its processing state. 
     uint64_t hash; /* Hash of the path and the body. */
     /* The handler is running on this node. Other requests with the same key wait for its response. */
     bool is_executing;
-    bool is_answered; /* The response has been proposed or committed to the Raft log. */
+    bool is_response_stored; /* The response has been proposed or committed to the Raft log. */
     /* Set if an earlier request with this key took effect but its response was not stored. Identifies the affected
      * object, so that the handler can rebuild the response. NULL if the handler must perform the write. */
     const char *subject;
     uint64_t claimed_at_ms; /* Wall-clock time at which the earlier request took effect. */
 };
 
-struct request_answer { /* A response that is complete but may not be sent yet. */
+struct request_response { /* A response that is complete but may not be sent yet. */
     unsigned status;
     const char *content_type;
     struct text body;
@@ -106,23 +106,23 @@ struct request {
     request_applied_fn on_applied;
     void *state; /* The handler's state. See request_state. */
     void (*free_state)(void *state); /* Optional destructor for `state`, called when the request is freed. */
-    struct text_builder answer; /* The response body being built. See request_json. */
+    struct text_builder response; /* The response body being built. See request_json. */
     struct json_writer writer;
     struct api_headers headers; /* Response headers. */
-    struct request_answer held;
+    struct request_response deferred;
     struct job *job; /* The request's latest job (job.c), or NULL. */
     struct compilation *compilation; /* The compilation result of a deployment (api_compile.c), or NULL. */
     /* In a forked child, receives the response status (an unsigned) followed by the body. NULL in the main process. */
-    struct bytes_buffer *copied_answer;
+    struct bytes_buffer *sandbox_response;
 };
 
 /* ---- Accepting a request ---- */
 struct request *request_new(struct api *api, struct http_request *http);
 /* Reads the idempotency-key header. If it is malformed, responds with 400 and returns false. */
-bool request_take_key(struct request *req);
+bool request_read_idempotency_key(struct request *req);
 /* Returns true if the request is subject to reader throttling, which applies to clients without write permission. The
  * body of such a request is not parsed until its handler is allowed to run. */
-bool request_waits_for_share(const struct request *req);
+bool request_is_throttled(const struct request *req);
 /* Dispatches the request to its handler. Writes and strongly consistent reads go to the leader, and other requests run
  * locally. */
 void request_start(struct request *req);
@@ -131,7 +131,7 @@ void request_free(struct request *req); /* Frees the request without sending a r
 /* ---- Responding ---- */
 /* Adds a response header. The value is copied, and the name must be a string literal. */
 void request_header(struct request *req, const char *name, const char *value);
-bool request_takes_gzip(const struct request *req);
+bool request_accepts_gzip(const struct request *req);
 /* Sets the location header to /api/v1/cluster/<collection>/<id>. */
 void request_location(struct request *req, const char *collection, const char *id);
 void request_respond(struct request *req, unsigned status, struct text json);

@@ -15,15 +15,15 @@ void trace_view_end(struct json_writer *w)
     text_append_cstr(w->out, "\n\n");
 }
 
-/* Returns the object's outcome, or `FATES` if it is missing or unknown. */
-static enum fate fate_of(const struct json *object)
+/* Returns the object's outcome, or `OUTCOME_COUNT` if it is missing or unknown. */
+static enum outcome outcome_of(const struct json *object)
 {
-    return fate_find(text_of(json_text_or(object, "fate", "")));
+    return outcome_find(text_of(json_text_or(object, "fate", "")));
 }
 
-static void put_fate(struct json_writer *w, enum fate fate, uint64_t line)
+static void put_outcome(struct json_writer *w, enum outcome outcome, uint64_t line)
 {
-    json_field_cstr(w, "fate", fate == FATES ? NULL : fate_names[fate]);
+    json_field_cstr(w, "fate", outcome == OUTCOME_COUNT ? NULL : outcome_names[outcome]);
     if (line == 0) json_field_null(w, "operator");
     else json_field_u64(w, "operator", line);
 }
@@ -39,7 +39,7 @@ static const char *cause_of(const struct trace_view *view, const struct json *in
 /* Appends the explanation of an input. If payloads are hidden, it lists only the rules, which contain no values. */
 static void append_text(const struct trace_view *view, const struct json *input, struct text_builder *out)
 {
-    if (fate_of(input) == FATE_OUT && !view->filter.has_payloads) return;       /* Output topics may contain payload values. */
+    if (outcome_of(input) == OUTCOME_EMITTED && !view->filter.has_payloads) return;       /* Output topics may contain payload values. */
     text_append_cstr(out, cause_of(view, input));
     if (view->filter.has_payloads) return;
     for (const struct json *part = json_first(json_get(input, "reasons")); part != NULL; part = json_next(part)) {
@@ -52,14 +52,14 @@ static void put_input(struct trace_view *view, const struct json *input)
 {
     OWNED(text_builder) text = { 0 };
     const struct json *reasons = json_get(input, "reasons");
-    enum fate fate = fate_of(input);
+    enum outcome outcome = outcome_of(input);
     struct json_writer w = trace_view_begin(view, "input");
     append_text(view, input, &text);
     json_field_value(&w, "at", json_get(input, "at"));
     json_field_value(&w, "topic", json_get(input, "topic"));
     json_field_value(&w, "payload", view->filter.has_payloads ? json_get(input, "payload") : NULL);
     json_field_bool(&w, "truncated", view->filter.has_payloads && json_bool_or(input, "truncated", false));
-    put_fate(&w, fate, json_u64_or(input, "operator", 0));
+    put_outcome(&w, outcome, json_u64_or(input, "operator", 0));
     json_field_text(&w, "text", text_builder_view(&text));
     if (view->filter.has_payloads) {
         json_field_value(&w, "outputs", json_get(input, "outputs"));
@@ -73,37 +73,37 @@ static void put_input(struct trace_view *view, const struct json *input)
 
 static bool is_shown(const struct trace_view *view, const struct json *input)
 {
-    bool is_there = view->filter.line == 0;
-    enum fate fate = fate_of(input);
+    bool matches_line = view->filter.line == 0;
+    enum outcome outcome = outcome_of(input);
     for (const struct json *reason = json_first(json_get(input, "reasons")); reason != NULL; reason = json_next(reason))
-        is_there |= json_u64_or(reason, "line", 0) == view->filter.line;
-    return view->shown_in_second < view->filter.rate && (fate == FATES || (is_there && (view->filter.fates >> fate & 1) != 0));
+        matches_line |= json_u64_or(reason, "line", 0) == view->filter.line;
+    return view->shown_in_second < view->filter.rate && (outcome == OUTCOME_COUNT || (matches_line && (view->filter.outcomes >> outcome & 1) != 0));
 }
 
 /* ---- Summary events ---- */
 /* Counts one occurrence of a reason. `reason` is NULL if only its text is available. */
-static void count_rule(struct trace_view *view, enum fate fate, const char *text, const struct json *reason)
+static void count_rule(struct trace_view *view, enum outcome outcome, const char *text, const struct json *reason)
 {
-    struct fate_reason one = { .fate = fate, .line = json_u64_or(reason, "line", 0), .text = text, .field = json_text_or(reason, "field", ""), .count = 1 };
-    one.numbers = view->filter.has_payloads && json_as_f64(json_get(reason, "value"), &one.low) == 0;
-    one.high = one.low;
-    fate_reasons_add(&view->rules, &one);
+    struct outcome_reason occurrence = { .outcome = outcome, .line = json_u64_or(reason, "line", 0), .text = text, .field = json_text_or(reason, "field", ""), .count = 1 };
+    occurrence.numbers = view->filter.has_payloads && json_as_f64(json_get(reason, "value"), &occurrence.low) == 0;
+    occurrence.high = occurrence.low;
+    outcome_reasons_add(&view->rules, &occurrence);
 }
 
 static void count_reasons(struct trace_view *view, const struct json *input)
 {
     const struct json *reasons = json_get(input, "reasons");
-    enum fate fate = fate_of(input);
-    if (json_count(reasons) == 0 && fate != FATE_OUT) count_rule(view, fate, cause_of(view, input), NULL);
-    else if (fate == FATE_FAILED) count_rule(view, fate, json_text_or(input, "rule", ""), NULL);
+    enum outcome outcome = outcome_of(input);
+    if (json_count(reasons) == 0 && outcome != OUTCOME_EMITTED) count_rule(view, outcome, cause_of(view, input), NULL);
+    else if (outcome == OUTCOME_FAILED) count_rule(view, outcome, json_text_or(input, "rule", ""), NULL);
     for (const struct json *reason = json_first(reasons); reason != NULL; reason = json_next(reason))
-        count_rule(view, fate_of(reason), json_text_or(reason, "rule", ""), reason);
+        count_rule(view, outcome_of(reason), json_text_or(reason, "rule", ""), reason);
 }
 
-static void put_rule(struct json_writer *w, const struct fate_reason *rule)
+static void put_rule(struct json_writer *w, const struct outcome_reason *rule)
 {
     json_begin_object(w);
-    put_fate(w, rule->fate, rule->line);
+    put_outcome(w, rule->outcome, rule->line);
     json_field_cstr(w, "text", rule->text);
     json_field_u64(w, "count", rule->count);
     if (rule->field != NULL) {
@@ -118,53 +118,53 @@ static void put_rule(struct json_writer *w, const struct fate_reason *rule)
 static uint64_t count_inputs(const struct trace_view *view)
 {
     uint64_t inputs = 0;
-    for (size_t i = 0; i < FATES; i++) inputs += view->fates[i];
+    for (size_t i = 0; i < OUTCOME_COUNT; i++) inputs += view->outcomes[i];
     return inputs;
 }
 
-void trace_view_sum(struct trace_view *view, uint64_t now_ms)
+void trace_view_summarize(struct trace_view *view, uint64_t now_ms)
 {
     struct json_writer w = trace_view_begin(view, "reasons");
-    json_field_f64(&w, "seconds", (double)(now_ms - view->summed_ms) / 1000);
+    json_field_f64(&w, "seconds", (double)(now_ms - view->summarized_ms) / 1000);
     json_field_u64(&w, "inputs", count_inputs(view));
     json_field_u64(&w, "explained", view->explained);
     json_field_u64(&w, "shown", view->shown);
     json_field_object(&w, "fates");
-    for (size_t i = 0; i < FATES; i++) json_field_u64(&w, fate_names[i], view->fates[i]);
+    for (size_t i = 0; i < OUTCOME_COUNT; i++) json_field_u64(&w, outcome_names[i], view->outcomes[i]);
     json_end_object(&w);
     json_field_array(&w, "reasons");
     MAP_EACH(entry, &view->rules) put_rule(&w, entry->value);
     json_end_array(&w);
     trace_view_end(&w);
-    fate_reasons_free(&view->rules);
-    memset(view->fates, 0, sizeof view->fates);
+    outcome_reasons_free(&view->rules);
+    memset(view->outcomes, 0, sizeof view->outcomes);
     view->explained = view->shown = 0;
-    view->summed_ms = now_ms;
+    view->summarized_ms = now_ms;
 }
 
 /* ---- Worker responses ---- */
-static void read_counts(const struct json *answer, uint64_t out[FATES])
+static void read_counts(const struct json *response, uint64_t out[OUTCOME_COUNT])
 {
-    const struct json *fates = json_get(answer, "fates");
-    for (size_t i = 0; i < FATES; i++) out[i] = json_u64_or(fates, fate_names[i], 0);
+    const struct json *outcomes = json_get(response, "fates");
+    for (size_t i = 0; i < OUTCOME_COUNT; i++) out[i] = json_u64_or(outcomes, outcome_names[i], 0);
 }
 
-void trace_view_count_from(struct trace_view *view, const struct json *answer)
+void trace_view_set_baseline(struct trace_view *view, const struct json *response)
 {
-    read_counts(answer, view->counted);
+    read_counts(response, view->counted);
 }
 
-void trace_view_take(struct trace_view *view, const struct json *answer, uint64_t now_ms)
+void trace_view_add_response(struct trace_view *view, const struct json *response, uint64_t now_ms)
 {
-    uint64_t counts[FATES];
-    read_counts(answer, counts);
-    for (size_t i = 0; i < FATES; i++) {
-        if (counts[i] > view->counted[i]) view->fates[i] += counts[i] - view->counted[i];
+    uint64_t counts[OUTCOME_COUNT];
+    read_counts(response, counts);
+    for (size_t i = 0; i < OUTCOME_COUNT; i++) {
+        if (counts[i] > view->counted[i]) view->outcomes[i] += counts[i] - view->counted[i];
         view->counted[i] = counts[i];
     }
     if (view->second != now_ms / 1000) view->shown_in_second = 0;
     view->second = now_ms / 1000;
-    for (const struct json *input = json_first(json_get(answer, "inputs")); input != NULL; input = json_next(input)) {
+    for (const struct json *input = json_first(json_get(response, "inputs")); input != NULL; input = json_next(input)) {
         view->explained++;
         count_reasons(view, input);
         if (!is_shown(view, input)) continue;
@@ -172,11 +172,11 @@ void trace_view_take(struct trace_view *view, const struct json *answer, uint64_
         view->shown_in_second++;
         put_input(view, input);
     }
-    if (view->explained + count_inputs(view) > 0) trace_view_sum(view, now_ms);
+    if (view->explained + count_inputs(view) > 0) trace_view_summarize(view, now_ms);
 }
 
 void trace_view_free(struct trace_view *view)
 {
-    fate_reasons_free(&view->rules);
+    outcome_reasons_free(&view->rules);
     text_builder_free(&view->out);
 }

@@ -7,7 +7,7 @@
 #include "common/json/value.h"
 
 struct trace_filter { /* Selects the inputs to show. The summaries count all inputs. */
-    uint32_t fates; /* Bit mask of the outcomes to show. */
+    uint32_t outcomes; /* Bit mask of the outcomes to show. */
     /* Show only inputs that the operator on this source line dropped or buffered. 0 matches any line. */
     uint64_t line;
     uint64_t rate; /* Maximum number of inputs shown per second. */
@@ -17,19 +17,19 @@ struct trace_filter { /* Selects the inputs to show. The summaries count all inp
 struct trace_view {
     struct trace_filter filter;
     struct text_builder out; /* Events that have not been sent yet. */
-    uint64_t counted[FATES]; /* The worker's counters in its last response. */
+    uint64_t counted[OUTCOME_COUNT]; /* The worker's counters in its last response. */
     uint64_t second, shown_in_second; /* State of the rate limit. */
-    uint64_t summed_ms; /* Time of the last `reasons` event. The fields below accumulate from that time. */
-    uint64_t fates[FATES], explained, shown;
-    struct map rules; /* The values are struct fate_reason. */
+    uint64_t summarized_ms; /* Time of the last `reasons` event. The fields below accumulate from that time. */
+    uint64_t outcomes[OUTCOME_COUNT], explained, shown;
+    struct map rules; /* The values are struct outcome_reason. */
 };
 
 /* Uses the counters in `response` as the baseline for later responses. NULL sets the baseline to 0. */
-void trace_view_count_from(struct trace_view *view, const struct json *answer);
+void trace_view_set_baseline(struct trace_view *view, const struct json *response);
 /* Appends an `input` event for each matching input in the response, followed by a `reasons` summary. */
-void trace_view_take(struct trace_view *view, const struct json *answer, uint64_t now_ms);
+void trace_view_add_response(struct trace_view *view, const struct json *response, uint64_t now_ms);
 /* Appends a `reasons` event that summarizes the inputs since the previous summary. */
-void trace_view_sum(struct trace_view *view, uint64_t now_ms);
+void trace_view_summarize(struct trace_view *view, uint64_t now_ms);
 /* Starts an event with the given name. Write its JSON fields, then call trace_view_end. */
 struct json_writer trace_view_begin(struct trace_view *view, const char *event);
 void trace_view_end(struct json_writer *w);

@@ -31,7 +31,7 @@ static uint32_t count_running(const struct worker *worker)
     uint32_t count = 0;
     LIST_EACH(node, &worker->assigned) {
         const struct instance *instance = container_of(node, struct instance, current.node);
-        if (instance_is_run(instance)) count++;
+        if (instance_is_running(instance)) count++;
     }
     return count;
 }
@@ -94,7 +94,7 @@ const char *view_reason(const struct instance *instance)
     bool is_unplaced = instance->status == INSTANCE_DEPLOYING && instance->current.worker == NULL && instance->target.worker == NULL;
     if (error != NULL || !is_unplaced) return error;
     if (instance->roll == ROLL_WAITING) return "waiting for its turn in the rolling update";
-    if (instance->deaths >= QUARANTINE_DEATHS) return "workers ran out of memory while running this pipeline, so it is waiting for a worker with no other suspect pipeline";
+    if (instance->deaths >= QUARANTINE_OOM_COUNT) return "workers ran out of memory while running this pipeline, so it is waiting for a worker with no other suspect pipeline";
     return "no ready worker has free capacity and the required labels";
 }
 
@@ -103,7 +103,7 @@ static void put_standby(struct json_writer *w, const struct control *control, co
 {
     const struct standby *standby = &instance->standby;
     json_put_key(w, "standby");
-    if (!instance_can_remember(instance)) {
+    if (!instance_is_stateful(instance)) {
         json_put_null(w);
         return;
     }
@@ -122,7 +122,7 @@ void view_placement(struct json_writer *w, const struct control *control, const 
     json_field_cstr(w, "pipeline_id", instance->pipeline_id);
     json_field_cstr(w, "status", instance_status_name(instance->status));
     json_field_u64(w, "epoch", instance->current.epoch);
-    json_field_u64(w, "version", instance_version_there(instance));
+    json_field_u64(w, "version", instance_running_version(instance));
     json_field_time(w, "since", instance->since_ms);
     json_field_cstr(w, "target_worker_id", instance->target.worker == NULL ? NULL : instance->target.worker->id);
     json_field_cstr(w, "error", view_reason(instance));
@@ -168,9 +168,9 @@ void view_group(struct json_writer *w, const struct control *control, const stru
     json_end_array(w);
     json_field_object(w, "sources");
     for (uint32_t i = 0; i < group->spec->pipelines.count; i++) {
-        OWNED(text_builder) shown = { 0 };
-        vpl_append_shown(&shown, text_of(group->spec->pipelines.items[i].source));
-        json_field_cstr(w, group->spec->pipelines.items[i].name, text_builder_cstr(&shown));
+        OWNED(text_builder) masked = { 0 };
+        vpl_append_masked(&masked, text_of(group->spec->pipelines.items[i].source));
+        json_field_cstr(w, group->spec->pipelines.items[i].name, text_builder_cstr(&masked));
     }
     json_end_object(w);
     put_rollout(w, &group->rollout);
@@ -184,14 +184,14 @@ void view_group(struct json_writer *w, const struct control *control, const stru
 static void put_spec(struct json_writer *w, const char *stored)
 {
     struct spec *spec = spec_of_normal_form(text_of(stored));
-    OWNED(text_builder) shown = { 0 };
+    OWNED(text_builder) masked = { 0 };
     for (uint32_t i = 0; i < spec->pipelines.count; i++) {
-        vpl_append_shown(&shown, text_of(spec->pipelines.items[i].source));
-        mem_replace(&spec->pipelines.items[i].source, text_builder_cstr(&shown));
-        text_builder_clear(&shown);
+        vpl_append_masked(&masked, text_of(spec->pipelines.items[i].source));
+        mem_replace(&spec->pipelines.items[i].source, text_builder_cstr(&masked));
+        text_builder_clear(&masked);
     }
-    spec_write(&shown, spec);
-    json_field_raw(w, "spec", text_builder_view(&shown));
+    spec_write(&masked, spec);
+    json_field_raw(w, "spec", text_builder_view(&masked));
     spec_free(spec);
 }
 
@@ -363,8 +363,8 @@ void view_event(struct json_writer *w, const struct history_event *event)
 
 void view_scaling_policy(struct json_writer *w, const struct scaling_policy *policy)
 {
-    static const struct scaling_policy never_set = { .max_workers = 100, .up_threshold = 5.0, .down_threshold = 1.0, .cooldown_s = 60 };
-    if (policy->max_workers == 0) policy = &never_set;
+    static const struct scaling_policy defaults = { .max_workers = 100, .up_threshold = 5.0, .down_threshold = 1.0, .cooldown_s = 60 };
+    if (policy->max_workers == 0) policy = &defaults;
     json_begin_object(w);
     json_field_u64(w, "min_workers", policy->min_workers);
     json_field_u64(w, "max_workers", policy->max_workers);

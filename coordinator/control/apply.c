@@ -22,7 +22,7 @@ static int apply_cluster_created(struct change *change, const struct command_clu
     return 0;
 }
 
-static void tell_node(struct change *change, enum history_kind kind, enum subject_type type, uint32_t node_id, const char *why)
+static void add_node_event(struct change *change, enum history_kind kind, enum subject_type type, uint32_t node_id, const char *why)
 {
     char id[16];
     snprintf(id, sizeof id, "%u", node_id);
@@ -34,7 +34,7 @@ static int apply_leader_changed(struct change *change, const struct command_lead
     if (cmd->term < change->c->leader_term) return ERR_STALE;
     change->c->leader_node = cmd->node_id;
     change->c->leader_term = cmd->term;
-    tell_node(change, HISTORY_LEADER_CHANGED, SUBJECT_MEMBER, cmd->node_id, "elected");
+    add_node_event(change, HISTORY_LEADER_CHANGED, SUBJECT_MEMBER, cmd->node_id, "elected");
     return 0;
 }
 
@@ -49,7 +49,7 @@ static struct member *member_insert(struct control *c, uint32_t node_id)
 }
 
 /* Returns a free node id, preferring one that was never used. Returns 0 if all are taken. */
-static uint32_t free_number(const struct control *c)
+static uint32_t free_node_id(const struct control *c)
 {
     uint32_t used = 0;
     for (uint32_t id = 1; id <= LIMIT_RAFT_NODES_MAX; id++) {
@@ -64,12 +64,12 @@ static int apply_member_put(struct change *change, const struct command_member_p
 {
     struct control *c = change->c;
     if (cmd->address == NULL || cmd->node_id > LIMIT_RAFT_NODES_MAX || (cmd->node_id == 0 && !cmd->is_added)) return ERR_INVALID;
-    const struct member *there = control_member_at(c, cmd->address);
-    uint32_t id = cmd->node_id != 0 ? cmd->node_id : there != NULL ? there->node_id : free_number(c);
+    const struct member *existing = control_member_at(c, cmd->address);
+    uint32_t id = cmd->node_id != 0 ? cmd->node_id : existing != NULL ? existing->node_id : free_node_id(c);
     if (id == 0) return ERR_FULL;
     if ((c->members_removed >> id & 1) != 0 && !cmd->is_added) return ERR_REFUSED;
     struct member *member = (struct member *)control_member(c, id);
-    if (cmd->is_added && there != member) return ERR_EXISTS;
+    if (cmd->is_added && existing != member) return ERR_EXISTS;
     bool is_new = member == NULL;
     c->members_removed &= ~(1u << id);
     if (is_new) member = member_insert(c, id);
@@ -78,7 +78,7 @@ static int apply_member_put(struct change *change, const struct command_member_p
     mem_replace(&member->raft_address, cmd->raft_address);
     mem_replace(&member->version, cmd->version);
     member->format = cmd->format;
-    if (is_new) tell_node(change, HISTORY_MEMBER_ADDED, SUBJECT_MEMBER, id, "");
+    if (is_new) add_node_event(change, HISTORY_MEMBER_ADDED, SUBJECT_MEMBER, id, "");
     return 0;
 }
 
@@ -122,7 +122,7 @@ static int apply_member_removed(struct change *change, const struct command_memb
     uint32_t at = (uint32_t)(member - c->members);
     memmove(member, member + 1, (--c->members_count - at) * sizeof *member);
     c->members_removed |= 1u << cmd->node_id;
-    tell_node(change, HISTORY_MEMBER_REMOVED, SUBJECT_MEMBER, cmd->node_id, "");
+    add_node_event(change, HISTORY_MEMBER_REMOVED, SUBJECT_MEMBER, cmd->node_id, "");
     return 0;
 }
 
@@ -148,7 +148,7 @@ static int apply_retention_set(struct change *change, const struct command_reten
 #define RETENTION(name, limit, initial, minimum) .name = cmd->name,
 #include "coordinator/control/retention.def"
     };
-    if (!retention_is_sound(&retention)) return ERR_INVALID;
+    if (!retention_is_valid(&retention)) return ERR_INVALID;
     change->c->retention = retention;
     return 0;
 }

@@ -10,7 +10,7 @@ void connector_free(struct connector *connector)
     free(connector);
 }
 
-static void tell(struct change *change, enum history_kind kind, const struct connector_spec *spec)
+static void add_event(struct change *change, enum history_kind kind, const struct connector_spec *spec)
 {
     struct text_builder detail = { 0 };
     struct json_writer w = json_writer_of(&detail);
@@ -52,7 +52,7 @@ static void create(struct change *change, struct connector_spec spec)
         .changed_index = change->index,
     };
     map_put_cstr(&change->c->connectors, spec.name, connector);
-    tell(change, HISTORY_CONNECTOR_CREATED, &connector->spec);
+    add_event(change, HISTORY_CONNECTOR_CREATED, &connector->spec);
 }
 
 /* Updates a connector. Changing only the description does not restart any pipeline. */
@@ -62,7 +62,7 @@ static void update(struct change *change, struct connector *connector, struct co
     struct connector_spec old = connector->spec;
     connector->spec = spec;
     connector->updated_at_ms = change->cmd->at_ms;
-    tell(change, HISTORY_CONNECTOR_UPDATED, &connector->spec);
+    add_event(change, HISTORY_CONNECTOR_UPDATED, &connector->spec);
     if (!is_same_content) {
         connector->changed_index = change->index;
         MAP_EACH(entry, &change->c->groups) rollout_connector(change, entry->value, &old);
@@ -72,7 +72,7 @@ static void update(struct change *change, struct connector *connector, struct co
 
 static void retry(struct change *change, const char *name)
 {
-    MAP_EACH(entry, &change->c->groups) rollout_connector_again(change, entry->value, name);
+    MAP_EACH(entry, &change->c->groups) rollout_retry_connector(change, entry->value, name);
 }
 
 int apply_connector_put(struct change *change, const struct command_connector_put *cmd)
@@ -105,7 +105,7 @@ int apply_connector_deleted(struct change *change, const struct command_connecto
     uint32_t users_count = control_connector_users(change->c, cmd->name, &users);
     free(users);
     if (users_count > 0) return ERR_BUSY;
-    tell(change, HISTORY_CONNECTOR_DELETED, &connector->spec);
+    add_event(change, HISTORY_CONNECTOR_DELETED, &connector->spec);
     map_remove_cstr(&change->c->connectors, cmd->name);
     connector_free(connector);
     return 0;

@@ -31,7 +31,7 @@ void group_free(struct group *group)
     free(group);
 }
 
-static void tell(struct change *change, enum history_kind kind, const struct group *group)
+static void add_event(struct change *change, enum history_kind kind, const struct group *group)
 {
     struct text_builder detail = { 0 };
     struct json_writer w = json_writer_of(&detail);
@@ -53,7 +53,7 @@ static int parse_spec(struct put *put)
     struct json *parsed = NULL;
     const struct json *body = json_get(json_get(put->change->cmd->tree, "data"), "spec");
     if (body == NULL) {
-        if (json_parse_written(&parsed, text_of(put->cmd->spec)) != 0) return ERR_INVALID;
+        if (json_parse_trusted(&parsed, text_of(put->cmd->spec)) != 0) return ERR_INVALID;
         body = parsed;
     }
     int rc = spec_read_stored(&put->spec, body);
@@ -174,7 +174,7 @@ static void create_group(struct put *put)
 }
 
 /* Evicts the oldest version other than the rollback target. */
-static void forget_version(struct group *group)
+static void evict_version(struct group *group)
 {
     bool is_base = group->base != NULL && group->versions.items[0].version == group->base->version;
     struct group_version *oldest = &group->versions.items[is_base];
@@ -188,7 +188,7 @@ static void add_version(struct put *put)
     const struct command *cmd = put->change->cmd;
     for (uint32_t i = 0; i < group->versions.count; i++)
         if (group->versions.items[i].state == VERSION_ACTIVE) group->versions.items[i].state = VERSION_SUPERSEDED;
-    while (group->versions.count >= put->change->c->retention.versions) forget_version(group);
+    while (group->versions.count >= put->change->c->retention.versions) evict_version(group);
     group->versions.items = mem_realloc_array(group->versions.items, group->versions.count + 1, sizeof *group->versions.items);
     struct group_version *version = &group->versions.items[group->versions.count++];
     *version = (struct group_version){ .version = put->cmd->version, .action = put->cmd->action, .at_ms = cmd->at_ms };
@@ -231,7 +231,7 @@ static struct instance *make_instance(struct put *put, uint32_t pipeline, uint32
     struct instance *instance = instance_new(put->change, put->group, pipeline, replica, placement->pipeline_id);
     struct worker *worker = control_worker(put->change->c, placement->worker_id);
     if (put->cmd->version > 1) instance->roll = ROLL_WAITING;
-    else if (worker != NULL && worker_takes_work(worker) && worker_has_room(worker))
+    else if (worker != NULL && worker_is_ready(worker) && worker_has_capacity(worker))
         instance_assign(put->change, instance, worker, MOVE_DEPLOY, NULL);
     return instance;
 }
@@ -266,15 +266,15 @@ static enum history_kind kind_of(const struct put *put, bool is_update)
     return is_update ? HISTORY_GROUP_UPDATED : HISTORY_GROUP_CREATED;
 }
 
-static void carry_out(struct put *put)
+static void execute(struct put *put)
 {
     bool is_update = put->group != NULL;
-    if (is_update) rollout_keep(put->group, put->spec, put->connectors);
+    if (is_update) rollout_pin_changed(put->group, put->spec, put->connectors);
     else create_group(put);
     add_version(put);
     take_spec(put);
     put->group->instances.count = put->cmd->placements.count;
-    tell(put->change, kind_of(put, is_update), put->group);
+    add_event(put->change, kind_of(put, is_update), put->group);
     match_instances(put);
     if (is_update) rollout_begin(put->change, put->group);
 }
@@ -283,7 +283,7 @@ int apply_group_put(struct change *change, const struct command_group_put *cmd)
 {
     struct put put = { .change = change, .cmd = cmd };
     int rc = check(&put);
-    if (rc == 0) carry_out(&put);
+    if (rc == 0) execute(&put);
     if (put.spec != NULL) uses_free(put.connectors, put.spec->pipelines.count);
     spec_free(put.spec);
     map_free(&put.existing);
@@ -296,7 +296,7 @@ int apply_group_deleted(struct change *change, const struct command_group_delete
     struct group *group = cmd->id == NULL ? NULL : map_get_cstr(&c->groups, cmd->id);
     if (group == NULL) return ERR_NOT_FOUND;
     if (cmd->version != 0 && cmd->version != group->version) return ERR_STALE;
-    tell(change, HISTORY_GROUP_DELETED, group);
+    add_event(change, HISTORY_GROUP_DELETED, group);
     for (uint32_t i = 0; i < group->instances.count; i++) instance_remove(change, group->instances.items[i], "its group was deleted");
     map_remove_cstr(&c->groups_by_name, group->name);
     map_remove_cstr(&c->groups, group->id);

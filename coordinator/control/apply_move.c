@@ -6,19 +6,19 @@
 
 static bool target_fits(const struct instance *instance, const struct worker *target)
 {
-    if (target == NULL || !worker_takes_work(target)) return false;
-    return target == instance->current.worker || target == instance->target.worker || worker_has_room(target);
+    if (target == NULL || !worker_is_ready(target)) return false;
+    return target == instance->current.worker || target == instance->target.worker || worker_has_capacity(target);
 }
 
 /* True if a move should be skipped because the instance is quarantined or is already running on the target. */
-static bool is_pointless(const struct instance *instance, const struct worker *target)
+static bool is_unnecessary(const struct instance *instance, const struct worker *target)
 {
     return instance->status == INSTANCE_QUARANTINED || (target == instance->current.worker && instance->status == INSTANCE_RUNNING);
 }
 
 /* True if a planned move to the standby is in progress. The standby has the full state, so an older failover plan must
  * not replace it. */
-static bool has_successor(const struct instance *instance)
+static bool is_switching_to_standby(const struct instance *instance)
 {
     return instance->target_follows && !worker_is_lost(instance->target.worker);
 }
@@ -27,12 +27,12 @@ static bool has_successor(const struct instance *instance)
  * without the standby's state. */
 static bool has_been_taken_over(const struct instance *instance, enum move_reason reason)
 {
-    bool is_from_before = reason == MOVE_MANUAL || reason == MOVE_DRAIN || reason == MOVE_REBALANCE || reason == MOVE_FAILOVER;
+    bool predates_takeover = reason == MOVE_MANUAL || reason == MOVE_DRAIN || reason == MOVE_REBALANCE || reason == MOVE_FAILOVER;
     /* If the target has reported no error, the connector failure occurred on the lost worker. */
     bool has_not_tried = instance->target.waiting.error == NULL;
-    is_from_before |= reason == MOVE_CONNECTOR_FAILURE && has_not_tried;
-    bool is_arriving = instance->target.worker != NULL && instance_is_gone(instance) && instance->ran_epoch == instance->target.epoch;
-    return is_from_before && is_arriving && !worker_is_lost(instance->target.worker);
+    predates_takeover |= reason == MOVE_CONNECTOR_FAILURE && has_not_tried;
+    bool is_arriving = instance->target.worker != NULL && instance_is_source_gone(instance) && instance->ran_epoch == instance->target.epoch;
+    return predates_takeover && is_arriving && !worker_is_lost(instance->target.worker);
 }
 
 /* Applies one move and returns false if it was skipped. In a failover, an in-sync standby overrides the planned target
@@ -41,24 +41,24 @@ static bool move_apply(struct change *change, struct instance *instance, const s
 {
     struct worker *target = control_worker(change->c, move->worker_id);
     if (move->reason == MOVE_STANDBY) return standby_begin(change, instance, target);
-    if (move->reason == MOVE_FAILOVER && has_successor(instance)) return false;
+    if (move->reason == MOVE_FAILOVER && is_switching_to_standby(instance)) return false;
     if (has_been_taken_over(instance, move->reason)) return false;
     if (move->reason == MOVE_FAILOVER && standby_take_over(change, instance, move->migration_id)) return true;
     if (standby_switch(change, instance, target, move->reason, move->migration_id)) return true;
-    if (!target_fits(instance, target) || is_pointless(instance, target)) return false;
-    if (move->with_former) rollout_put_off(change, instance);
+    if (!target_fits(instance, target) || is_unnecessary(instance, target)) return false;
+    if (move->with_former) rollout_postpone(change, instance);
     instance_assign(change, instance, target, move->reason, move->migration_id);
     return true;
 }
 
 uint32_t moves_apply(struct change *change, const struct command_move *moves, uint32_t count)
 {
-    uint32_t made = 0;
+    uint32_t applied = 0;
     for (uint32_t i = 0; i < count; i++) {
         struct instance *instance = control_instance(change->c, moves[i].pipeline_id);
-        if (instance != NULL && instance->last_epoch == moves[i].after_epoch) made += move_apply(change, instance, &moves[i]);
+        if (instance != NULL && instance->last_epoch == moves[i].after_epoch) applied += move_apply(change, instance, &moves[i]);
     }
-    return made;
+    return applied;
 }
 
 int apply_assigned(struct change *change, const struct command_assigned *cmd)
@@ -73,8 +73,8 @@ int apply_migration_finished(struct change *change, const struct command_migrati
     if (migration->finished_at_ms != 0 || migration->epoch != cmd->epoch) return ERR_STALE;
     struct instance *instance = control_instance(change->c, migration->pipeline_id);
     INVARIANT(instance != NULL && instance->migration == migration);
-    waiting_blame(change, instance, instance->target.worker, &instance->target.waiting);
-    instance_give_up(change, instance, cmd->error == NULL ? "aborted" : cmd->error, true);
+    waiting_record_unreachable(change, instance, instance->target.worker, &instance->target.waiting);
+    instance_abort(change, instance, cmd->error == NULL ? "aborted" : cmd->error, true);
     return 0;
 }
 
@@ -82,10 +82,10 @@ int apply_migration_finished(struct change *change, const struct command_migrati
 
 /* Records that the instance runs its desired program. Its broker session no longer has old subscriptions, and its
  * rollout step is complete. */
-static void has_subscribed(struct change *change, struct instance *instance)
+static void mark_subscribed(struct change *change, struct instance *instance)
 {
     instance->was_down = false;
-    if (instance_is_former_followed(instance)) standby_end(change, instance, NULL, false);
+    if (instance_standby_has_previous(instance)) standby_end(change, instance, NULL, false);
     program_list_free(&instance->previous);
     instance->has_run = true;
     rollout_running(change, instance);
@@ -93,7 +93,7 @@ static void has_subscribed(struct change *change, struct instance *instance)
 
 /* Records that the source of a move runs an older program. The broker sessions now hold only that program's
  * subscriptions. */
-static void source_has_subscribed(struct instance *instance)
+static void mark_source_subscribed(struct instance *instance)
 {
     program_list_free(&instance->previous);
     program_list_add(&instance->previous, program_copy_of(program_view_of(instance->current.program)), UINT32_MAX);
@@ -101,28 +101,28 @@ static void source_has_subscribed(struct instance *instance)
     instance->was_down = false;
 }
 
-static void now_running(struct change *change, struct instance *instance)
+static void mark_running(struct change *change, struct instance *instance)
 {
     instance->failures = 0;
     instance->retry_at_ms = 0;
     mem_replace(&instance->told, NULL);
     instance->current.is_running = true;
     instance_set_status(change, instance, INSTANCE_RUNNING, NULL);
-    has_subscribed(change, instance);
+    mark_subscribed(change, instance);
 }
 
 /* Completes a move whose target is running by making the target the current assignment. */
 static void switch_over(struct change *change, struct instance *instance)
 {
     struct worker *target = instance->target.worker;
-    bool is_left = migration_is_trial(instance->migration) && instance->current.worker != NULL;
-    if (is_left) waiting_blame(change, instance, instance->current.worker, &instance->current.waiting);
+    bool is_probe_success = migration_is_probe(instance->migration) && instance->current.worker != NULL;
+    if (is_probe_success) waiting_record_unreachable(change, instance, instance->current.worker, &instance->current.waiting);
     bool has_record = instance->migration != NULL;
     instance_take_over(change, instance, NULL);
-    now_running(change, instance);
+    mark_running(change, instance);
     /* Place the instance before clearing the target, so that a draining worker never appears empty. */
     instance_place(change, instance, target);
-    instance_aim(change, instance, NULL, 0);
+    instance_set_target(change, instance, NULL, 0);
     if (!has_record) history_add_instance(change, HISTORY_PLACEMENT_RUNNING, instance, "");
 }
 
@@ -135,38 +135,38 @@ static const char *report_text(const struct command_report *report)
 
 /* Handles a failure report. A failure during the instance's rollout step triggers a rollback. Other failures are
  * retried. */
-static void failed(struct change *change, struct instance *instance, const struct command_report *report)
+static void handle_failure(struct change *change, struct instance *instance, const struct command_report *report)
 {
     if (report->state == RUN_FAILED && rollout_failed(change, instance, report_text(report))) return;
     if (draining_failed(change, instance, report_text(report))) return;
-    instance_give_up(change, instance, report_text(report), true);
+    instance_abort(change, instance, report_text(report), true);
 }
 
 /* True if a move should complete even though its target is still waiting for a connector. This requires that the
  * instance was not running on the source either. Otherwise the planner tries other workers first (plan_unreachable.c).
  * A failed probe returns to its source. */
-static bool has_arrived(const struct instance *instance)
+static bool should_stay_on_target(const struct instance *instance)
 {
-    bool is_trial = migration_is_trial(instance->migration) && handover_can_reverse(instance);
-    return instance_is_gone(instance) && !is_trial && !instance->current.is_running;
+    bool is_probe = migration_is_probe(instance->migration) && handover_can_reverse(instance);
+    return instance_is_source_gone(instance) && !is_probe && !instance->current.is_running;
 }
 
-static void target_waits(struct change *change, struct instance *instance, const struct command_report *report)
+static void handle_target_waiting(struct change *change, struct instance *instance, const struct command_report *report)
 {
     waiting_begin(change, instance, &instance->target.waiting, report);
-    if (instance->current.worker == NULL || has_arrived(instance)) instance_arrive(change, instance);
+    if (instance->current.worker == NULL || should_stay_on_target(instance)) instance_settle_on_target(change, instance);
 }
 
 static void target_reported(struct change *change, struct instance *instance, const struct command_report *report)
 {
     if (report->state == RUN_RUNNING) switch_over(change, instance);
-    else if (instance_target_lacks_state(instance, report->state, report->error)) standby_step_in(change, instance, NULL);
+    else if (instance_target_lacks_state(instance, report->state, report->error)) standby_force_takeover(change, instance, NULL);
     else if (report->state == RUN_PREPARED) handover_step(change, instance, HANDOVER_IS_PREPARED);
-    else if (report->state == RUN_STARTING) target_waits(change, instance, report);
-    else failed(change, instance, report);
+    else if (report->state == RUN_STARTING) handle_target_waiting(change, instance, report);
+    else handle_failure(change, instance, report);
 }
 
-static void current_waits(struct change *change, struct instance *instance, const struct command_report *report)
+static void handle_current_waiting(struct change *change, struct instance *instance, const struct command_report *report)
 {
     bool has_ended = instance->current.is_running && !report->is_former_running;
     /* The previous program has stopped, so the outage starts now. */
@@ -179,18 +179,18 @@ static void owner_reported(struct change *change, struct instance *instance, con
 {
     switch (report->state) {
     case RUN_RUNNING:
-        now_running(change, instance);
+        mark_running(change, instance);
         history_add_instance(change, HISTORY_PLACEMENT_RUNNING, instance, "");
         return;
     case RUN_STARTING:
         instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);
-        current_waits(change, instance, report);
+        handle_current_waiting(change, instance, report);
         return;
     case RUN_FAILED:
     case RUN_STOPPED:
     case RUN_DRAINED:
     case RUN_STALE:
-    case RUN_FENCED: failed(change, instance, report); return;
+    case RUN_FENCED: handle_failure(change, instance, report); return;
     case RUN_PREPARED: return;
     }
     UNREACHABLE();
@@ -199,20 +199,20 @@ static void owner_reported(struct change *change, struct instance *instance, con
 /* Handles a report from the source of a move. These reports determine whether the instance can return there. */
 static void source_reported(struct change *change, struct instance *instance, const struct command_report *report)
 {
-    bool is_trial = migration_is_trial(instance->migration) && instance->handover == HANDOVER_PREPARING;
+    bool is_probe = migration_is_probe(instance->migration) && instance->handover == HANDOVER_PREPARING;
     if (report->state == RUN_RUNNING) {
         instance->current.is_running = true;
-        if (instance->current.program != NULL) source_has_subscribed(instance);
+        if (instance->current.program != NULL) mark_source_subscribed(instance);
     }
-    if (report->state == RUN_RUNNING && is_trial) {
-        instance_give_up(change, instance, "the connector is reachable again from the current worker", false);
+    if (report->state == RUN_RUNNING && is_probe) {
+        instance_abort(change, instance, "the connector is reachable again from the current worker", false);
         if (instance->current.epoch == report->epoch && instance->current.program == NULL) owner_reported(change, instance, report);
     } else if (report->state == RUN_RUNNING) {
         waiting_end(&instance->current.waiting);
-        if (instance->current.program == NULL) has_subscribed(change, instance);
+        if (instance->current.program == NULL) mark_subscribed(change, instance);
     } else if (report->state == RUN_STARTING) {
-        current_waits(change, instance, report);
-    } else if (report->state == RUN_STOPPED && handover_is_told_to_stop(instance) && instance_has_heir(instance)) {
+        handle_current_waiting(change, instance, report);
+    } else if (report->state == RUN_STOPPED && handover_is_stop_requested(instance) && instance_has_usable_target(instance)) {
         handover_step(change, instance, HANDOVER_SOURCE_GONE);
     } else if (instance->target.worker != NULL) {
         instance_lose_source(change, instance, report_text(report));
@@ -235,7 +235,7 @@ static bool is_outdated(struct instance *instance, const struct worker *worker, 
  * the report was in flight. */
 static void session_reported(struct change *change, struct instance *instance, const struct command_report *report)
 {
-    if (!instance_lacks_loss(instance, report->epoch, report->sessions_lost)) return;
+    if (!instance_session_loss_is_new(instance, report->epoch, report->sessions_lost)) return;
     instance->sessions_lost = report->sessions_lost;
     instance->sessions_lost_epoch = report->epoch;
     history_add_instance(change, HISTORY_SESSION_LOST, instance, "the broker lost the pipeline's session and the messages published while it was disconnected");
@@ -255,9 +255,9 @@ static void state_reported(struct change *change, struct instance *instance, con
     bool is_new_epoch = report->epoch > instance->ran_epoch;
     instance->has_state = report->has_state || (instance->has_state && !is_new_epoch);
     instance->can_remember = report->can_remember;
-    standby_look(change->c, instance);
+    standby_update_wanted(change->c, instance);
     instance->ran_epoch = report->epoch;
-    instance_forget_heirs(instance, report->epoch);
+    instance_prune_later_owners(instance, report->epoch);
     mem_replace(&instance->ran_on, worker->id);
 }
 
@@ -270,14 +270,14 @@ static void report_apply(struct change *change, const struct command_report *rep
         standby_reported(change, instance, report);
         return;
     }
-    standby_told(change, instance, worker, report);
+    standby_primary_reported(change, instance, worker, report);
     session_reported(change, instance, report);
     state_reported(change, instance, worker, report);
-    struct report_view said = { .epoch = report->epoch, .state = report->state, .error = report->error, .is_former_running = report->is_former_running };
-    if (!instance_report_matters(instance, worker, said)) return;
+    struct report_view view = { .epoch = report->epoch, .state = report->state, .error = report->error, .is_former_running = report->is_former_running };
+    if (!instance_report_changes_state(instance, worker, view)) return;
     if (report->state == RUN_DRAINED && draining_ended(change, instance)) return;
-    if (report->state == RUN_STALE && report->error != NULL) instance_return_to_keeper(change, instance);
-    else if (report->state == RUN_STALE && instance->ran_before_on != NULL) standby_was_stale(change, instance);
+    if (report->state == RUN_STALE && report->error != NULL) instance_return_to_state_holder(change, instance);
+    else if (report->state == RUN_STALE && instance->ran_before_on != NULL) standby_revert_takeover(change, instance);
     else if (instance->target.worker == worker && report->epoch == instance->target.epoch) target_reported(change, instance, report);
     else if (instance->target.worker != NULL || instance_awaits_target(instance)) source_reported(change, instance, report);
     else owner_reported(change, instance, report);
@@ -288,7 +288,7 @@ int apply_reported(struct change *change, const struct command_reported *cmd)
     for (uint32_t i = 0; i < cmd->reports.count; i++) {
         report_apply(change, &cmd->reports.items[i]);
         struct instance *instance = control_instance(change->c, cmd->reports.items[i].pipeline_id);
-        if (instance != NULL) rollout_go_on(change, instance);
+        if (instance != NULL) rollout_resume(change, instance);
     }
     return 0;
 }

@@ -28,7 +28,7 @@ void worker_set_status(struct change *change, struct worker *worker, enum worker
     worker->status_since_ms = change->cmd->at_ms;
 }
 
-static void tell(struct change *change, enum history_kind kind, const struct worker *worker, const char *why)
+static void add_event(struct change *change, enum history_kind kind, const struct worker *worker, const char *why)
 {
     struct text_builder detail = { 0 };
     struct json_writer w = json_writer_of(&detail);
@@ -49,16 +49,16 @@ void worker_check_empty(struct change *change, struct worker *worker)
     if (worker_is_lost(worker)) {
         if (worker->status != WORKER_DRAINING || worker->assigned_count > 0) return;
         worker_set_status(change, worker, WORKER_UNHEALTHY, worker->lost_cause);
-        tell(change, HISTORY_WORKER_UNHEALTHY, worker, worker_reason_name(worker->lost_cause));
+        add_event(change, HISTORY_WORKER_UNHEALTHY, worker, worker_reason_name(worker->lost_cause));
         return;
     }
     if (worker->drain == WORKER_REASON_NONE || worker->is_drained || worker_pipelines(worker) > 0) return;
     worker->is_drained = true;
-    tell(change, HISTORY_WORKER_DRAINED, worker, worker_reason_name(worker->drain));
+    add_event(change, HISTORY_WORKER_DRAINED, worker, worker_reason_name(worker->drain));
 }
 
 /* Sets the status of a connected worker. */
-static void show_connected(struct change *change, struct worker *worker)
+static void set_connected_status(struct change *change, struct worker *worker)
 {
     if (worker->address == NULL) worker_set_status(change, worker, WORKER_REGISTERING, WORKER_REASON_NONE);
     else if (worker->drain != WORKER_REASON_NONE) worker_set_status(change, worker, WORKER_DRAINING, worker->drain);
@@ -67,17 +67,17 @@ static void show_connected(struct change *change, struct worker *worker)
 
 /* ---- flap detection ---- */
 
-static void begin_life(struct change *change, struct worker *worker)
+static void begin_uptime(struct change *change, struct worker *worker)
 {
     worker->joined_at_ms = change->cmd->at_ms;
 }
 
-static void end_life(struct change *change, struct worker *worker)
+static void end_uptime(struct change *change, struct worker *worker)
 {
     uint64_t at_ms = change->cmd->at_ms;
     bool is_short = worker->joined_at_ms != 0 && at_ms >= worker->joined_at_ms && at_ms - worker->joined_at_ms < WORKER_STABLE_MS;
     worker->short_lives = is_short ? worker->short_lives + 1 : 0;
-    if (worker->short_lives == WORKER_FLAPS) tell(change, HISTORY_WORKER_FLAPPING, worker, "the worker was lost repeatedly and gets no new pipelines until it is stable");
+    if (worker->short_lives == WORKER_FLAPS) add_event(change, HISTORY_WORKER_FLAPPING, worker, "the worker was lost repeatedly and gets no new pipelines until it is stable");
 }
 
 int apply_worker_stable(struct change *change, const struct command_worker_stable *cmd)
@@ -86,7 +86,7 @@ int apply_worker_stable(struct change *change, const struct command_worker_stabl
     if (worker == NULL) return ERR_NOT_FOUND;
     if (worker_is_lost(worker) || !worker_is_flapping(worker) || worker->joined_at_ms != cmd->joined_at_ms) return ERR_STALE;
     worker->short_lives = 0;
-    tell(change, HISTORY_WORKER_STABLE, worker, "the connection is stable again");
+    add_event(change, HISTORY_WORKER_STABLE, worker, "the connection is stable again");
     return 0;
 }
 
@@ -122,7 +122,7 @@ static void copy_labels(struct worker *worker, const struct command_worker_joine
     labels_sort(&worker->labels);
 }
 
-static void take_over_fields(struct worker *worker, const struct command_worker_joined *cmd)
+static void copy_registration(struct worker *worker, const struct command_worker_joined *cmd)
 {
     if (cmd->address != NULL) mem_replace(&worker->address, cmd->address);
     if (cmd->api_key != NULL) mem_replace(&worker->api_key, cmd->api_key);
@@ -130,7 +130,7 @@ static void take_over_fields(struct worker *worker, const struct command_worker_
     if (cmd->has_labels) copy_labels(worker, cmd);
     if (cmd->cpu_cores != 0) worker->cpu_cores = cmd->cpu_cores;
     if (cmd->max_pipelines != 0) worker->max_pipelines = cmd->max_pipelines;
-    if (cmd->state_disk != STATE_DISK_NOT_SAID) worker->keeps_state = cmd->state_disk == STATE_DISK_KEPT;
+    if (cmd->state_disk != STATE_DISK_UNSPECIFIED) worker->keeps_state = cmd->state_disk == STATE_DISK_PERSISTENT;
     if (worker->session != 0 && worker->session != cmd->session) worker->superseded_session = worker->session;
     worker->session = cmd->session;
     worker->coordinator = cmd->coordinator;
@@ -148,22 +148,22 @@ static int check_join(const struct change *change, const struct worker *worker, 
     return incarnation == worker->incarnation && cmd->session == worker->superseded_session ? ERR_STALE : 0;
 }
 
-static const char *why_it_waits(const struct change *change, const struct instance *instance, const char *otherwise)
+static const char *wait_reason(const struct change *change, const struct instance *instance, const char *otherwise)
 {
-    const struct worker *keeper = instance_keeper(change->c, instance);
-    return keeper == NULL || !worker_is_lost(keeper) ? otherwise : "waiting for the lost worker that has the pipeline's state on disk";
+    const struct worker *holder = instance_state_holder(change->c, instance);
+    return holder == NULL || !worker_is_lost(holder) ? otherwise : "waiting for the lost worker that has the pipeline's state on disk";
 }
 
 /* True if the instance is moving but only `worker` has its state. The target would start with empty state. */
-static bool moved_with_nothing(const struct change *change, const struct instance *instance, const struct worker *worker)
+static bool move_would_lose_state(const struct change *change, const struct instance *instance, const struct worker *worker)
 {
-    return instance->target.worker != NULL && !instance->target_follows && !instance_is_gone(instance) && instance_keeper(change->c, instance) == worker;
+    return instance->target.worker != NULL && !instance->target_follows && !instance_is_source_gone(instance) && instance_state_holder(change->c, instance) == worker;
 }
 
 /* True if the instance can restart in place. Otherwise the planner chooses a worker. */
-static bool may_restart_on(const struct worker *worker, const struct instance *instance, const struct worker *keeper)
+static bool may_restart_on(const struct worker *worker, const struct instance *instance, const struct worker *holder)
 {
-    return worker_takes_work(worker) && (worker == keeper || !worker_is_flapping(worker)) && instance->deaths < QUARANTINE_DEATHS;
+    return worker_is_ready(worker) && (worker == holder || !worker_is_flapping(worker)) && instance->deaths < QUARANTINE_OOM_COUNT;
 }
 
 /* Handles a restarted worker, which has no running instances. Each instance either gets a new epoch on this worker or
@@ -172,27 +172,27 @@ static void restart_instances(struct change *change, struct worker *worker)
 {
     LIST_EACH(node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
-        const struct label_list *selector = &instance_spec_elsewhere(instance)->worker_selector;
-        const struct worker *keeper = instance_keeper(change->c, instance);
+        const struct label_list *selector = &instance_spec_for_move(instance)->worker_selector;
+        const struct worker *holder = instance_state_holder(change->c, instance);
         /* Prefer the worker's own disk to the standby. The worker may have continued without the standby while no
          * coordinator was reachable. */
-        bool has_heir = instance_has_heir(instance) && !moved_with_nothing(change, instance, worker);
-        bool has_next = (instance->standby.is_in_sync && keeper != worker) || has_heir;
+        bool has_usable_target = instance_has_usable_target(instance) && !move_would_lose_state(change, instance, worker);
+        bool has_next = (instance->standby.is_in_sync && holder != worker) || has_usable_target;
         /* Another worker ran the instance more recently and has newer state. */
-        bool awaits_another = !has_next && keeper != NULL && keeper != worker && worker_is_lost(keeper);
-        if (!has_next && !awaits_another && may_restart_on(worker, instance, keeper) && labels_match(&worker->labels, selector)) {
-            rollout_put_off(change, instance);
+        bool awaits_another = !has_next && holder != NULL && holder != worker && worker_is_lost(holder);
+        if (!has_next && !awaits_another && may_restart_on(worker, instance, holder) && labels_match(&worker->labels, selector)) {
+            rollout_postpone(change, instance);
             instance->current.is_running = false;
             instance_assign(change, instance, worker, MOVE_RETRY, NULL);
             continue;
         }
-        instance_lose_source(change, instance, why_it_waits(change, instance, "its worker was restarted"));
+        instance_lose_source(change, instance, wait_reason(change, instance, "its worker was restarted"));
         if (awaits_another) instance_place(change, instance, NULL);
     }
     LIST_EACH(node, &worker->incoming) {
         struct instance *instance = container_of(node, struct instance, target.node);
-        if (worker_takes_work(worker)) instance_assign(change, instance, worker, MOVE_DEPLOY, NULL);
-        else instance_give_up(change, instance, "the target was restarted", false);
+        if (worker_is_ready(worker)) instance_assign(change, instance, worker, MOVE_DEPLOY, NULL);
+        else instance_abort(change, instance, "the target was restarted", false);
     }
 }
 
@@ -202,14 +202,14 @@ static void resume_instances(struct change *change, struct worker *worker)
 {
     LIST_EACH(node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
-        if (instance->status != INSTANCE_FAILED || instance->retry_at_ms != 0 || instance_is_gone(instance)) continue;
+        if (instance->status != INSTANCE_FAILED || instance->retry_at_ms != 0 || instance_is_source_gone(instance)) continue;
         instance->assigned_at_ms = change->cmd->at_ms;
         if (instance->current.seq > 0) instance->current.seq--; /* Accept a repeat of the worker's last report. */
         instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);
     }
 }
 
-static void forget_removal(struct control *c, const char *id)
+static void delete_tombstone(struct control *c, const char *id)
 {
     struct removed_worker *removed = map_remove_cstr(&c->removed_workers, id);
     if (removed != NULL) removed_worker_free(removed);
@@ -218,10 +218,10 @@ static void forget_removal(struct control *c, const char *id)
 static void rejoin(struct change *change, struct worker *worker, const struct command_worker_joined *cmd, uint64_t incarnation)
 {
     bool was_lost = worker_is_lost(worker), is_new_process = incarnation > worker->incarnation;
-    if (is_new_process && !was_lost) end_life(change, worker);
-    take_over_fields(worker, cmd);
+    if (is_new_process && !was_lost) end_uptime(change, worker);
+    copy_registration(worker, cmd);
     worker->incarnation = incarnation;
-    if (is_new_process || was_lost) begin_life(change, worker);
+    if (is_new_process || was_lost) begin_uptime(change, worker);
     if (is_new_process) {
         worker->drain = WORKER_REASON_NONE;
         worker->drain_deadline_ms = 0;
@@ -230,10 +230,10 @@ static void rejoin(struct change *change, struct worker *worker, const struct co
         worker->desired_index = change->index;
     }
     if (was_lost) worker->reason = WORKER_REASON_NONE; /* Force set_connected_status to detect a change. */
-    show_connected(change, worker);
+    set_connected_status(change, worker);
     if (was_lost) worker->status_since_ms = change->cmd->at_ms;
-    if (was_lost) tell(change, HISTORY_WORKER_RECOVERED, worker, is_new_process ? "the worker restarted" : "the same process reconnected");
-    else if (is_new_process) tell(change, HISTORY_WORKER_REGISTERED, worker, "the worker restarted");
+    if (was_lost) add_event(change, HISTORY_WORKER_RECOVERED, worker, is_new_process ? "the worker restarted" : "the same process reconnected");
+    else if (is_new_process) add_event(change, HISTORY_WORKER_REGISTERED, worker, "the worker restarted");
     if (is_new_process) standby_end_all(change, worker, "its worker was restarted", 0);
     if (is_new_process) restart_instances(change, worker);
     else if (was_lost) resume_instances(change, worker);
@@ -251,13 +251,13 @@ int apply_worker_joined(struct change *change, const struct command_worker_joine
         rejoin(change, worker, cmd, incarnation);
         return 0;
     }
-    forget_removal(change->c, cmd->id);
+    delete_tombstone(change->c, cmd->id);
     worker = worker_create(change, cmd->id);
     worker->incarnation = incarnation;
-    take_over_fields(worker, cmd);
-    begin_life(change, worker);
-    show_connected(change, worker);
-    tell(change, HISTORY_WORKER_REGISTERED, worker, "");
+    copy_registration(worker, cmd);
+    begin_uptime(change, worker);
+    set_connected_status(change, worker);
+    add_event(change, HISTORY_WORKER_REGISTERED, worker, "");
     return 0;
 }
 
@@ -269,11 +269,11 @@ static void drop_incoming(struct change *change, struct worker *worker, bool wit
 {
     LIST_EACH(node, &worker->incoming) {
         struct instance *instance = container_of(node, struct instance, target.node);
-        if (!with_gone_sources && (instance_is_gone(instance) || instance->current.worker == NULL)) continue;
-        instance_give_up(change, instance, why_it_waits(change, instance, "the target worker was lost"), false);
-        bool is_keeper = with_gone_sources && instance_keeper(change->c, instance) == worker;
+        if (!with_gone_sources && (instance_is_source_gone(instance) || instance->current.worker == NULL)) continue;
+        instance_abort(change, instance, wait_reason(change, instance, "the target worker was lost"), false);
+        bool is_holder = with_gone_sources && instance_state_holder(change->c, instance) == worker;
         /* Unassign the source too, because it could return with older state. */
-        if (is_keeper) instance_place(change, instance, NULL);
+        if (is_holder) instance_place(change, instance, NULL);
     }
 }
 
@@ -282,7 +282,7 @@ static void release_moving(struct change *change, struct worker *worker)
     LIST_EACH(node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
         if (instance->target.worker != NULL && standby_take_over(change, instance, NULL)) continue;
-        if (moved_with_nothing(change, instance, worker)) instance_give_up(change, instance, why_it_waits(change, instance, "its worker was lost"), false);
+        if (move_would_lose_state(change, instance, worker)) instance_abort(change, instance, wait_reason(change, instance, "its worker was lost"), false);
         else if (instance->target.worker != NULL) handover_step(change, instance, HANDOVER_SOURCE_GONE);
     }
 }
@@ -292,13 +292,13 @@ static void fail_waiting(struct change *change, struct worker *worker)
     LIST_EACH(node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
         if (instance->target.worker != NULL) continue;
-        const char *why = why_it_waits(change, instance, "its worker was lost and no other worker is available");
-        if (instance->status != INSTANCE_FAILED) instance_give_up(change, instance, why, false);
+        const char *why = wait_reason(change, instance, "its worker was lost and no other worker is available");
+        if (instance->status != INSTANCE_FAILED) instance_abort(change, instance, why, false);
         instance->retry_at_ms = 0;
     }
 }
 
-static const char *loss_sentence(enum worker_reason cause)
+static const char *loss_message(enum worker_reason cause)
 {
     switch (cause) {
     case WORKER_REASON_CLOSED: return "connection closed by peer";
@@ -326,9 +326,9 @@ int apply_worker_lost(struct change *change, const struct command_worker_lost *c
     worker->session = 0;
     worker->coordinator = 0;
     worker->transport = TRANSPORT_NONE;
-    tell(change, HISTORY_WORKER_LOST, worker, loss_sentence(cmd->cause));
-    if (cmd->cause != WORKER_REASON_COORDINATOR_GONE) end_life(change, worker);
-    if (cmd->cause == WORKER_REASON_OUT_OF_MEMORY) quarantine_blame(change, worker);
+    add_event(change, HISTORY_WORKER_LOST, worker, loss_message(cmd->cause));
+    if (cmd->cause != WORKER_REASON_COORDINATOR_GONE) end_uptime(change, worker);
+    if (cmd->cause == WORKER_REASON_OUT_OF_MEMORY) quarantine_record_oom(change, worker);
     if (cmd->cause == WORKER_REASON_OUT_OF_MEMORY) standby_end_all(change, worker, "its worker ran out of memory", STANDBY_PAUSE_MS);
     else standby_end_all(change, worker, "its worker was lost", 0);
     drop_incoming(change, worker, false);
@@ -344,9 +344,9 @@ int apply_worker_silent(struct change *change, const struct command_worker_silen
 {
     struct worker *worker = control_worker(change->c, cmd->id);
     if (worker == NULL) return ERR_NOT_FOUND;
-    if (worker_is_lost(worker) || worker->session != cmd->session || !worker_is_half_of_a_pair(worker)) return ERR_STALE;
-    tell(change, HISTORY_WORKER_SILENT, worker, "pipelines with a standby continue without this worker");
-    standby_leave_out(change, worker, cmd->seed);
+    if (worker_is_lost(worker) || worker->session != cmd->session || !worker_is_in_standby_pair(worker)) return ERR_STALE;
+    add_event(change, HISTORY_WORKER_SILENT, worker, "pipelines with a standby continue without this worker");
+    standby_exclude_worker(change, worker, cmd->seed);
     return 0;
 }
 
@@ -357,7 +357,7 @@ int apply_worker_settled(struct change *change, const struct command_worker_sett
     if (worker->reason != WORKER_REASON_LOST || worker->lost_at_ms != cmd->lost_at_ms) return ERR_STALE;
     LIST_EACH(node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
-        if (instance->target.waiting.error != NULL) instance_arrive(change, instance);
+        if (instance->target.waiting.error != NULL) instance_settle_on_target(change, instance);
         else instance_place(change, instance, NULL);
     }
     return 0; /* Removing the last instance marked the worker as unhealthy. */
@@ -369,7 +369,7 @@ int apply_worker_dead(struct change *change, const struct command_worker_dead *c
     if (worker == NULL) return ERR_NOT_FOUND;
     if (worker->status != WORKER_UNHEALTHY || worker->lost_at_ms != cmd->lost_at_ms) return ERR_STALE;
     worker_set_status(change, worker, WORKER_DEAD, worker->lost_cause);
-    tell(change, HISTORY_WORKER_DEAD, worker, "unreachable for too long");
+    add_event(change, HISTORY_WORKER_DEAD, worker, "unreachable for too long");
     return 0;
 }
 
@@ -380,12 +380,12 @@ int apply_worker_draining(struct change *change, const struct command_worker_dra
     struct worker *worker = control_worker(change->c, cmd->id);
     if (worker == NULL) return ERR_NOT_FOUND;
     if (cmd->reason != WORKER_REASON_DRAIN && cmd->reason != WORKER_REASON_DELETE) return ERR_INVALID;
-    bool was_asked = worker->drain != WORKER_REASON_NONE;
+    bool was_draining = worker->drain != WORKER_REASON_NONE;
     if (worker->drain != WORKER_REASON_DELETE) worker->drain = cmd->reason;
     worker->drain_deadline_ms = worker->drain == WORKER_REASON_DELETE ? 0 : cmd->deadline_ms;
-    if (!worker_is_lost(worker)) show_connected(change, worker);
+    if (!worker_is_lost(worker)) set_connected_status(change, worker);
     standby_end_all(change, worker, "its worker is being drained", 0);
-    if (!was_asked) tell(change, HISTORY_WORKER_DRAINING, worker, worker_reason_name(cmd->reason));
+    if (!was_draining) add_event(change, HISTORY_WORKER_DRAINING, worker, worker_reason_name(cmd->reason));
     worker_check_empty(change, worker);
     return 0;
 }
@@ -398,15 +398,15 @@ int apply_worker_undrained(struct change *change, const struct command_worker_un
     worker->drain = WORKER_REASON_NONE;
     worker->drain_deadline_ms = 0;
     worker->is_drained = false;
-    if (!worker_is_lost(worker)) show_connected(change, worker);
-    tell(change, HISTORY_WORKER_UNDRAINED, worker, cmd->why == NULL ? "" : cmd->why);
+    if (!worker_is_lost(worker)) set_connected_status(change, worker);
+    add_event(change, HISTORY_WORKER_UNDRAINED, worker, cmd->why == NULL ? "" : cmd->why);
     return 0;
 }
 
-static void remember_removal(struct control *c, const struct worker *worker)
+static void add_tombstone(struct control *c, const struct worker *worker)
 {
     size_t position = 0;
-    while (c->removed_workers.count >= c->retention.removed_workers) forget_removal(c, map_next(&c->removed_workers, &position)->key);
+    while (c->removed_workers.count >= c->retention.removed_workers) delete_tombstone(c, map_next(&c->removed_workers, &position)->key);
     struct removed_worker *removed = mem_zalloc(sizeof *removed);
     *removed = (struct removed_worker){ .id = mem_strdup(worker->id), .incarnation = worker->incarnation };
     map_put_cstr(&c->removed_workers, worker->id, removed);
@@ -417,7 +417,7 @@ static void evict(struct change *change, struct worker *worker)
     standby_end_all(change, worker, "its worker was removed", 0);
     LIST_EACH(node, &worker->incoming) {
         struct instance *instance = container_of(node, struct instance, target.node);
-        instance_give_up(change, instance, "the target worker was removed", false);
+        instance_abort(change, instance, "the target worker was removed", false);
     }
     LIST_EACH(node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
@@ -432,8 +432,8 @@ int apply_worker_removed(struct change *change, const struct command_worker_remo
     if (worker == NULL) return ERR_NOT_FOUND;
     if (cmd->must_be_empty && worker_pipelines(worker) > 0) return ERR_BUSY;
     evict(change, worker);
-    tell(change, HISTORY_WORKER_REMOVED, worker, "");
-    remember_removal(change->c, worker);
+    add_event(change, HISTORY_WORKER_REMOVED, worker, "");
+    add_tombstone(change->c, worker);
     map_remove_cstr(&change->c->workers, worker->id);
     worker_free(worker);
     return 0;

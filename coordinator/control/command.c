@@ -138,7 +138,7 @@ static int decode_tree(struct command **out, const struct json *root)
 int command_decode(struct command **out, struct bytes encoded)
 {
     struct json *root;
-    int rc = json_parse_written(&root, text_slice((const char *)encoded.data, encoded.length));
+    int rc = json_parse_trusted(&root, text_slice((const char *)encoded.data, encoded.length));
     if (rc != 0) return rc;
     rc = decode_tree(out, root);
     if (rc == 0) (*out)->tree = root;

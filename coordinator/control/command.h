@@ -21,9 +21,9 @@ enum command_kind {
 };
 
 enum state_disk { /* Whether a joining worker stores pipeline state on disk. */
-    STATE_DISK_NOT_SAID, /* Keep the previous setting. */
+    STATE_DISK_UNSPECIFIED, /* Keep the previous setting. */
     STATE_DISK_NONE,
-    STATE_DISK_KEPT
+    STATE_DISK_PERSISTENT
 };
 
 /* Generates a struct for each list item (such as command_move) and each command (such as command_worker_lost). */

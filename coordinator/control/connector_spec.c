@@ -20,10 +20,10 @@ static bool is_known_type(const char *name)
 
 /* ---- reading ---- */
 
-static int refuse(struct text_builder *why, int rc, const char *subject, const char *what)
+static int refuse(struct text_builder *why, int rc, const char *subject, const char *problem)
 {
     text_builder_clear(why);
-    text_append_format(why, "%s %s", subject, what);
+    text_append_format(why, "%s %s", subject, problem);
     return rc;
 }
 
@@ -110,7 +110,7 @@ static int read_params(struct connector_spec *out, const struct json *body, stru
 
 /* Returns the first changed parameter that affects where secrets are sent or how they are protected in transit, or
  * NULL. */
-static const char *find_moved(const struct connector_spec *spec, const struct connector_spec *stored)
+static const char *find_destination_change(const struct connector_spec *spec, const struct connector_spec *stored)
 {
     static const char *const names[] = { "host", "port", "url", "tls", "ca", "ca_file", "cert_file", "key_file", "client", "websocket" };
     if (strcmp(spec->type, stored->type) != 0) return "connector_type";
@@ -119,10 +119,10 @@ static const char *find_moved(const struct connector_spec *spec, const struct co
     return NULL;
 }
 
-static int refuse_moved(struct text_builder *why, const char *secret, const char *moved)
+static int refuse_destination_change(struct text_builder *why, const char *secret, const char *changed_param)
 {
     text_builder_clear(why);
-    text_append_format(why, "%s is \"***\", but %s has changed; enter the secret again, because stored secrets are not sent to a new destination", secret, moved);
+    text_append_format(why, "%s is \"***\", but %s has changed; enter the secret again, because stored secrets are not sent to a new destination", secret, changed_param);
     return ERR_INVALID;
 }
 
@@ -137,14 +137,14 @@ static int unmask(struct connector_spec *spec, const struct connector_spec *stor
         const char *value = stored == NULL ? NULL : label_get(&stored->params, param->key);
         if (value == NULL || connector_param_is_masked(text_of(value)))
             return refuse(why, ERR_INVALID, param->key, "is \"***\", but there is no stored value to keep; enter the actual value");
-        OWNED(text_builder) shown = { 0 };
-        connector_param_append_shown(&shown, text_of(stored->type), text_of(param->key), text_of(value));
-        if (!text_is(text_builder_view(&shown), param->value)) return refuse_moved(why, param->key, param->key);
+        OWNED(text_builder) masked = { 0 };
+        connector_param_append_masked(&masked, text_of(stored->type), text_of(param->key), text_of(value));
+        if (!text_is(text_builder_view(&masked), param->value)) return refuse_destination_change(why, param->key, param->key);
         mem_replace(&param->value, value);
         secret = param->key;
     }
-    const char *moved = secret == NULL ? NULL : find_moved(spec, stored);
-    return moved == NULL ? 0 : refuse_moved(why, secret, moved);
+    const char *changed_param = secret == NULL ? NULL : find_destination_change(spec, stored);
+    return changed_param == NULL ? 0 : refuse_destination_change(why, secret, changed_param);
 }
 
 static int check_param(const char *type, const struct label *param, struct text_builder *why)
@@ -172,12 +172,12 @@ static bool get_param(const void *params, const char *name, struct text *value)
 
 static int check_params(const struct connector_spec *spec, struct text_builder *why)
 {
-    struct connector_given given = { &spec->params, get_param };
-    struct connector_clash clash;
+    struct connector_param_source given = { &spec->params, get_param };
+    struct connector_conflict clash;
     const char *missing = connector_rules_missing(text_of(spec->type), &given);
     int rc = 0;
     for (uint32_t i = 0; missing == NULL && i < spec->params.count && rc == 0; i++) rc = check_param(spec->type, &spec->params.items[i], why);
-    if (rc != 0 || (missing == NULL && !connector_rules_clash(text_of(spec->type), &given, &clash))) return rc;
+    if (rc != 0 || (missing == NULL && !connector_rules_conflict(text_of(spec->type), &given, &clash))) return rc;
     text_builder_clear(why);
     if (missing != NULL) text_append_format(why, "a connector of type %s needs params.%s", spec->type, missing);
     else text_append_format(why, "params.%s must be %s", clash.name, clash.expected);
@@ -231,15 +231,15 @@ void connector_spec_write(struct json_writer *w, const struct connector_spec *sp
     json_field_cstr(w, "connector_type", spec->type);
     json_put_key(w, "params");
     json_begin_object(w);
-    struct text_builder shown = { 0 };
+    struct text_builder masked = { 0 };
     for (uint32_t i = 0; i < spec->params.count; i++) {
         const struct label *param = &spec->params.items[i];
-        text_builder_clear(&shown);
-        if (with_secrets) text_append_cstr(&shown, param->value);
-        else connector_param_append_shown(&shown, text_of(spec->type), text_of(param->key), text_of(param->value));
-        json_field_cstr(w, param->key, text_builder_cstr(&shown));
+        text_builder_clear(&masked);
+        if (with_secrets) text_append_cstr(&masked, param->value);
+        else connector_param_append_masked(&masked, text_of(spec->type), text_of(param->key), text_of(param->value));
+        json_field_cstr(w, param->key, text_builder_cstr(&masked));
     }
-    text_builder_free(&shown);
+    text_builder_free(&masked);
     json_end_object(w);
     if (spec->description != NULL) json_field_cstr(w, "description", spec->description);
     json_end_object(w);

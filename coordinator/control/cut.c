@@ -39,30 +39,30 @@ static struct instance *subscriber(const struct instance *first, uint32_t replic
     return instance == NULL || instance_is_draining(instance) || instance->status == INSTANCE_STOPPED ? NULL : instance;
 }
 
-bool cut_is_pending(const struct instance *instance)
+bool rescale_is_pending(const struct instance *instance)
 {
     const struct instance *first = instance_sibling(instance, 0);
-    return first != NULL && (first->cut.phase == RUN_CUT_AHEAD || first->cut.phase == RUN_CUT_NOW);
+    return first != NULL && (first->cut.phase == RUN_BARRIER_PENDING || first->cut.phase == RUN_BARRIER_REACHED);
 }
 
-bool cut_can_lead_to(const struct instance *first, const struct spec_pipeline *next)
+bool rescale_preserves_state(const struct instance *first, const struct spec_pipeline *next)
 {
     const struct spec_pipeline *now = instance_spec(first);
     if (now->partition_key == NULL || next->partition_key == NULL) return false;
     if (strcmp(now->partition_key, next->partition_key) != 0) return false;
-    if (first->cut.phase == RUN_CUT_AHEAD) return true;
+    if (first->cut.phase == RUN_BARRIER_PENDING) return true;
     for (uint32_t i = 0; i < now->replicas; i++) {
         const struct instance *instance = subscriber(first, i);
         if (instance == NULL || instance->status != INSTANCE_RUNNING || instance_spec(instance)->replicas != now->replicas) return false;
     }
-    return first->cut.phase != RUN_CUT_NOW && instance_can_remember(first);
+    return first->cut.phase != RUN_BARRIER_REACHED && instance_is_stateful(first);
 }
 
 static void renew_from(struct change *change, const struct instance *first, uint32_t replica)
 {
     for (uint32_t i = replica, end = siblings_end(first); i < end; i++) {
         struct instance *instance = subscriber(first, i);
-        if (instance != NULL) instance_renew(change, instance, NULL);
+        if (instance != NULL) instance_reassign(change, instance, NULL);
     }
 }
 
@@ -71,25 +71,25 @@ static bool is_first(const struct group *group, const struct instance *instance)
     return instance->replica == 0 && instance->pipeline < group->spec->pipelines.count;
 }
 
-void cut_plan(struct change *change, struct group *group)
+void rescale_plan(struct change *change, struct group *group)
 {
     for (uint32_t i = 0; i < group->instances.count; i++) {
         struct instance *first = group->instances.items[i];
         if (!is_first(group, first)) continue;
         const struct spec_pipeline *next = &group->spec->pipelines.items[first->pipeline];
         uint32_t now = instance_spec(first)->replicas;
-        if (first->cut.phase != RUN_CUT_AHEAD && now != next->replicas) {
-            bool is_cut = cut_can_lead_to(first, next);
-            first->cut = is_cut ? (struct cut_record){ .phase = RUN_CUT_AHEAD, .id = change->index, .from = now, .to = now } : (struct cut_record){ 0 };
+        if (first->cut.phase != RUN_BARRIER_PENDING && now != next->replicas) {
+            bool keeps_state = rescale_preserves_state(first, next);
+            first->cut = keeps_state ? (struct rescale_record){ .phase = RUN_BARRIER_PENDING, .id = change->index, .from = now, .to = now } : (struct rescale_record){ 0 };
         }
         /* The rollout skips replicas that are being removed, so reassign them here. */
-        if (first->cut.phase == RUN_CUT_AHEAD) renew_from(change, first, next->replicas);
+        if (first->cut.phase == RUN_BARRIER_PENDING) renew_from(change, first, next->replicas);
     }
 }
 
 /* True if all replicas are running. A replica that is being removed and cannot run is ignored. The other replicas then
  * report its state as lost. */
-static bool all_run(const struct instance *first, uint32_t staying)
+static bool are_all_running(const struct instance *first, uint32_t staying)
 {
     for (uint32_t i = 0, end = siblings_end(first); i < end; i++) {
         const struct instance *instance = subscriber(first, i);
@@ -99,19 +99,19 @@ static bool all_run(const struct instance *first, uint32_t staying)
     return true;
 }
 
-void cut_go_on(struct change *change, const struct group *group)
+void rescale_advance(struct change *change, const struct group *group)
 {
     for (uint32_t i = 0; i < group->instances.count; i++) {
         struct instance *first = group->instances.items[i];
-        if (!is_first(group, first) || first->cut.phase == RUN_CUT_NONE || first->cut.phase == RUN_CUT_OVER) continue;
+        if (!is_first(group, first) || first->cut.phase == RUN_BARRIER_NONE || first->cut.phase == RUN_BARRIER_PASSED) continue;
         const struct spec_pipeline *pipeline = &group->spec->pipelines.items[first->pipeline];
-        if (!all_run(first, pipeline->replicas)) continue;
-        if (first->cut.phase == RUN_CUT_NOW) {
-            first->cut.phase = RUN_CUT_OVER;
+        if (!are_all_running(first, pipeline->replicas)) continue;
+        if (first->cut.phase == RUN_BARRIER_REACHED) {
+            first->cut.phase = RUN_BARRIER_PASSED;
         } else if (pipeline->partition_key == NULL || pipeline->replicas == first->cut.from) {
-            first->cut = (struct cut_record){ 0 };
+            first->cut = (struct rescale_record){ 0 };
         } else {
-            first->cut.phase = RUN_CUT_NOW;
+            first->cut.phase = RUN_BARRIER_REACHED;
             first->cut.to = pipeline->replicas;
             renew_from(change, first, 0);
         }

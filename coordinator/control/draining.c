@@ -11,7 +11,7 @@
 
 #define FAILURES_MAX 5u /* The broker session is abandoned after this many consecutive failures. */
 
-static void take_out(struct change *change, struct instance *instance, const char *why)
+static void retire(struct change *change, struct instance *instance, const char *why)
 {
     struct group *group = instance->group;
     uint32_t count = 0;
@@ -41,7 +41,7 @@ bool draining_ended(struct change *change, struct instance *instance)
     /* The report that would have completed this rollout step was missed. */
     if (instance->has_left && instance->roll == ROLL_STARTED) rollout_running(change, instance);
     if (instance->roll != ROLL_DRAINING) return false;
-    take_out(change, instance, "no longer part of its group");
+    retire(change, instance, "no longer part of its group");
     return true;
 }
 
@@ -49,6 +49,6 @@ bool draining_failed(struct change *change, struct instance *instance, const cha
 {
     if (instance->roll != ROLL_DRAINING || instance->failures + 1 < FAILURES_MAX) return false;
     history_add_instance(change, HISTORY_PLACEMENT_FAILED, instance, error);
-    take_out(change, instance, error);
+    retire(change, instance, error);
     return true;
 }

@@ -23,7 +23,7 @@ void format_scan_snapshot(struct format_scan *scan, struct bytes snapshot)
     struct text line, rest = text_slice((const char *)snapshot.data, snapshot.length);
     while (!scan->is_final && text_cut(rest, '\n', &line, &rest)) {
         struct json *json;
-        if (json_parse_written(&json, line) != 0) return;
+        if (json_parse_trusted(&json, line) != 0) return;
         struct text type = text_of(json_text_or(json, "t", ""));
         uint32_t format = (uint32_t)json_u64_or(json, "format", 0);
         if (text_is(type, "control")) note_negotiated(scan, format);

@@ -22,24 +22,24 @@ void handover_step(struct change *change, struct instance *instance, enum handov
     instance->handover = phase;
     instance->handover_at_ms = phase == HANDOVER_NONE || phase == HANDOVER_GONE ? 0 : change->cmd->at_ms;
     if (phase == HANDOVER_RELEASED && instance->target_follows)
-        standby_has_taken_over(instance, instance->target.worker, instance->target.epoch);
-    if (event >= HANDOVER_GIVEN_UP) return; /* For these events, the caller notifies the workers. */
+        standby_record_takeover(instance, instance->target.worker, instance->target.epoch);
+    if (event >= HANDOVER_ABORTED) return; /* For these events, the caller notifies the workers. */
     if (instance->current.worker != NULL) instance->current.worker->desired_index = change->index;
     if (instance->target.worker != NULL) instance->target.worker->desired_index = change->index;
     if (phase == HANDOVER_STOPPING && instance->migration != NULL) instance->migration->status = MIGRATION_SWITCHING;
 }
 
-bool instance_is_gone(const struct instance *instance)
+bool instance_is_source_gone(const struct instance *instance)
 {
     return instance->handover == HANDOVER_RELEASED || instance->handover == HANDOVER_GONE;
 }
 
-bool handover_is_told_to_stop(const struct instance *instance)
+bool handover_is_stop_requested(const struct instance *instance)
 {
     return instance->handover == HANDOVER_STOPPING || instance->handover == HANDOVER_RELEASED;
 }
 
 bool handover_can_reverse(const struct instance *instance)
 {
-    return handover_is_told_to_stop(instance) && instance->current.worker != NULL && !worker_is_lost(instance->current.worker);
+    return handover_is_stop_requested(instance) && instance->current.worker != NULL && !worker_is_lost(instance->current.worker);
 }

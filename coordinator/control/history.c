@@ -80,7 +80,7 @@ void history_add_instance(struct change *change, enum history_kind kind, const s
     text_builder_free(&detail);
 }
 
-void history_add_trouble(struct change *change, enum history_kind kind, struct instance *instance, const char *why)
+void history_add_error(struct change *change, enum history_kind kind, struct instance *instance, const char *why)
 {
     if (instance->told != NULL && strcmp(instance->told, why) == 0) return;
     history_add_instance(change, kind, instance, why);
@@ -101,13 +101,13 @@ static int compare_instances(const void *a, const void *b)
     return order != 0 ? order : strcmp(x->name, y->name);
 }
 
-static void put_waiting(struct json_writer *w, const struct instance **waiting, size_t count, uint32_t named_max)
+static void put_waiting(struct json_writer *w, const struct instance **waiting, size_t count, uint32_t listed_max)
 {
     OWNED(text_builder) path = { 0 };
     qsort((void *)waiting, count, sizeof(struct instance *), compare_instances);
     json_field_u64(w, "waiting_count", count);
     json_field_array(w, "waiting");
-    for (size_t i = 0; i < count && i < named_max; i++) {
+    for (size_t i = 0; i < count && i < listed_max; i++) {
         text_builder_clear(&path);
         text_append_format(&path, "%s/%s", waiting[i]->group->name, waiting[i]->name);
         json_put_cstr(w, text_builder_cstr(&path));

@@ -60,7 +60,7 @@ static void free_request(struct idempotency_record *request)
     free(request);
 }
 
-static void forget(struct control *c, struct idempotency_record *request)
+static void evict(struct control *c, struct idempotency_record *request)
 {
     struct text_builder id = { 0 };
     append_id(&id, request->actor, request->key);
@@ -71,12 +71,12 @@ static void forget(struct control *c, struct idempotency_record *request)
     free_request(request);
 }
 
-static void forget_old(struct control *c, uint64_t now_ms)
+static void evict_old(struct control *c, uint64_t now_ms)
 {
     while (!list_is_empty(&c->requests_by_age)) {
         struct idempotency_record *oldest = container_of(c->requests_by_age.next, struct idempotency_record, by_age);
         if (c->requests.count <= c->retention.requests && !is_expired(c, oldest, now_ms)) return;
-        forget(c, oldest);
+        evict(c, oldest);
     }
 }
 
@@ -102,7 +102,7 @@ static const char *actor_of(const struct change *change)
     return change->cmd->actor == NULL ? "system" : change->cmd->actor;
 }
 
-static struct idempotency_record *remember(struct change *change, const char *key, uint64_t hash, const char *subject)
+static struct idempotency_record *add_record(struct change *change, const char *key, uint64_t hash, const char *subject)
 {
     struct idempotency_record *request = request_new();
     request->actor = mem_strdup(actor_of(change));
@@ -111,39 +111,39 @@ static struct idempotency_record *remember(struct change *change, const char *ke
     request->at_ms = change->cmd->at_ms;
     mem_replace(&request->subject, subject);
     insert(change->c, request);
-    forget_old(change->c, change->cmd->at_ms);
+    evict_old(change->c, change->cmd->at_ms);
     return request;
 }
 
 /* ---- apply ---- */
 
-static struct idempotency_record *known(struct change *change, const char *key)
+static struct idempotency_record *find_unexpired(struct change *change, const char *key)
 {
     struct idempotency_record *request = find(change->c, actor_of(change), key);
     if (request == NULL || !is_expired(change->c, request, change->cmd->at_ms)) return request;
-    forget(change->c, request);
+    evict(change->c, request);
     return NULL;
 }
 
 int idempotency_check(struct change *change)
 {
     const struct command_claim *claim = &change->cmd->claim;
-    return claim->key != NULL && known(change, claim->key) != NULL ? ERR_REPEATED : 0;
+    return claim->key != NULL && find_unexpired(change, claim->key) != NULL ? ERR_REPEATED : 0;
 }
 
 void idempotency_claim(struct change *change)
 {
     const struct command_claim *claim = &change->cmd->claim;
-    if (claim->key != NULL) remember(change, claim->key, claim->hash, claim->subject);
+    if (claim->key != NULL) add_record(change, claim->key, claim->hash, claim->subject);
 }
 
 /* Status 0 only marks the request as started. It is used for requests whose effect is not a replicated command. */
 int apply_request_kept(struct change *change, const struct command_request_kept *cmd)
 {
     if (cmd->key == NULL) return ERR_INVALID;
-    struct idempotency_record *request = known(change, cmd->key);
+    struct idempotency_record *request = find_unexpired(change, cmd->key);
     if (request != NULL && (request->hash != cmd->hash || request->status != 0 || cmd->status == 0)) return ERR_REPEATED;
-    if (request == NULL) request = remember(change, cmd->key, cmd->hash, cmd->subject);
+    if (request == NULL) request = add_record(change, cmd->key, cmd->hash, cmd->subject);
     request->status = cmd->status;
     request->answered_index = change->index;
     mem_replace(&request->etag, cmd->etag);

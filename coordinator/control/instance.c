@@ -53,9 +53,9 @@ void instance_delete(struct instance *instance)
 
 void instance_remove(struct change *change, struct instance *instance, const char *why)
 {
-    quarantine_forget(change, instance);
+    quarantine_reset(change, instance);
     migration_end(change, instance, why);
-    instance_aim(change, instance, NULL, 0);
+    instance_set_target(change, instance, NULL, 0);
     instance_place(change, instance, NULL);
     instance->group->status_counts[instance->status]--;
     list_remove(&instance->attention);
@@ -81,16 +81,16 @@ void instance_set_status(struct change *change, struct instance *instance, enum 
     bool has_attention = !list_is_empty(&instance->attention);
     if (needs_attention && !has_attention) list_append(&change->c->attention, &instance->attention);
     if (!needs_attention && has_attention) list_remove(&instance->attention);
-    standby_look(change->c, instance);
+    standby_update_wanted(change->c, instance);
 }
 
-static void forget_source_program(struct instance *instance)
+static void clear_source_program(struct instance *instance)
 {
     program_copy_free(instance->current.program);
     instance->current.program = NULL;
 }
 
-static void touch(struct change *change, struct worker *worker)
+static void mark_desired_changed(struct change *change, struct worker *worker)
 {
     worker->desired_index = change->index;
 }
@@ -98,16 +98,16 @@ static void touch(struct change *change, struct worker *worker)
 void instance_place(struct change *change, struct instance *instance, struct worker *worker)
 {
     struct worker *old = instance->current.worker;
-    if (worker != NULL) touch(change, worker);
+    if (worker != NULL) mark_desired_changed(change, worker);
     if (old == worker) return;
     standby_end(change, instance, NULL, false);
     if (old != NULL) {
         list_remove(&instance->current.node);
         old->assigned_count--;
-        touch(change, old);
+        mark_desired_changed(change, old);
     }
     instance->current.worker = worker;
-    if (worker == NULL) forget_source_program(instance);
+    if (worker == NULL) clear_source_program(instance);
     if (worker != NULL) {
         list_append(&worker->assigned, &instance->current.node);
         worker->assigned_count++;
@@ -115,19 +115,19 @@ void instance_place(struct change *change, struct instance *instance, struct wor
     if (old != NULL) worker_check_empty(change, old);
 }
 
-void instance_aim(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch)
+void instance_set_target(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch)
 {
     struct worker *old = instance->target.worker;
     instance->target_follows = false;
     instance->target.epoch = epoch;
     instance->target.seq = 0;
     waiting_end(&instance->target.waiting);
-    if (target != NULL) touch(change, target);
+    if (target != NULL) mark_desired_changed(change, target);
     if (old == target) return;
     if (old != NULL) {
         list_remove(&instance->target.node);
         old->incoming_count--;
-        touch(change, old);
+        mark_desired_changed(change, old);
     }
     instance->target.worker = target;
     if (target != NULL) {
@@ -155,19 +155,19 @@ static bool is_direct(const struct instance *instance, const struct worker *targ
 void instance_end_move(struct change *change, struct instance *instance, const char *why)
 {
     migration_end(change, instance, why);
-    instance_aim(change, instance, NULL, 0);
+    instance_set_target(change, instance, NULL, 0);
 }
 
 static void assign_directly(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch)
 {
-    bool goes_on = instance->current.is_running && instance->current.worker == target && !instance_is_gone(instance);
+    bool keeps_running = instance->current.is_running && instance->current.worker == target && !instance_is_source_gone(instance);
     /* In place, the previous program keeps running until the worker replaces it. */
-    instance->current.is_running = goes_on;
+    instance->current.is_running = keeps_running;
     instance_end_move(change, instance, "replaced by a new assignment");
     instance->current.epoch = epoch;
     instance->current.seq = 0;
     waiting_end(&instance->current.waiting);
-    forget_source_program(instance);
+    clear_source_program(instance);
     handover_step(change, instance, HANDOVER_OVER);
     instance_place(change, instance, target);
     instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);
@@ -180,32 +180,32 @@ static void start_move(struct change *change, struct instance *instance, struct 
     if (instance->current.worker == NULL || worker_is_lost(instance->current.worker) || instance->status == INSTANCE_FAILED)
         handover_step(change, instance, HANDOVER_SOURCE_GONE);
     if (reason == MOVE_CONNECTOR_FAILURE && instance->target.worker != NULL)
-        waiting_blame(change, instance, instance->target.worker, &instance->target.waiting);
-    instance_aim(change, instance, target, epoch);
+        waiting_record_unreachable(change, instance, instance->target.worker, &instance->target.waiting);
+    instance_set_target(change, instance, target, epoch);
     handover_step(change, instance, HANDOVER_BEGINS);
-    if (instance->current.worker != NULL) touch(change, instance->current.worker);
+    if (instance->current.worker != NULL) mark_desired_changed(change, instance->current.worker);
     /* A probe is not shown as migrating, because the instance moves only if the target can connect. */
-    bool is_trial = reason == MOVE_CONNECTOR_FAILURE && !instance_is_gone(instance);
-    instance_set_status(change, instance, is_trial ? INSTANCE_DEPLOYING : INSTANCE_MIGRATING, NULL);
+    bool is_probe = reason == MOVE_CONNECTOR_FAILURE && !instance_is_source_gone(instance);
+    instance_set_status(change, instance, is_probe ? INSTANCE_DEPLOYING : INSTANCE_MIGRATING, NULL);
     if (instance->migration != NULL) migration_retarget(change, instance);
     else if (makes_record(reason)) migration_open(change, instance, migration_id, reason);
     else if (instance->failures == 0) history_add_instance(change, HISTORY_PLACEMENT_ASSIGNED, instance, move_reason_name(reason));
 }
 
 /* ---- later owners that may have fetched the state ---- */
-void instance_forget_heirs(struct instance *instance, uint64_t until_epoch)
+void instance_prune_later_owners(struct instance *instance, uint64_t until_epoch)
 {
-    uint32_t gone = 0;
-    while (gone < instance->heirs.count && instance->heirs.items[gone].epoch <= until_epoch) free(instance->heirs.items[gone++].worker);
-    instance->heirs.count -= gone;
-    if (gone > 0) memmove(instance->heirs.items, instance->heirs.items + gone, instance->heirs.count * sizeof *instance->heirs.items);
+    uint32_t removed = 0;
+    while (removed < instance->heirs.count && instance->heirs.items[removed].epoch <= until_epoch) free(instance->heirs.items[removed++].worker);
+    instance->heirs.count -= removed;
+    if (removed > 0) memmove(instance->heirs.items, instance->heirs.items + removed, instance->heirs.count * sizeof *instance->heirs.items);
 }
-static void add_heir(const struct control *c, struct instance *instance, const struct worker *worker, uint64_t epoch)
+static void add_later_owner(const struct control *c, struct instance *instance, const struct worker *worker, uint64_t epoch)
 {
     if (instance->ran_epoch == 0) return;
-    while (instance->heirs.count >= c->retention.heirs) instance_forget_heirs(instance, instance->heirs.items[0].epoch);
+    while (instance->heirs.count >= c->retention.heirs) instance_prune_later_owners(instance, instance->heirs.items[0].epoch);
     instance->heirs.items = mem_realloc_array(instance->heirs.items, instance->heirs.count + 1, sizeof *instance->heirs.items);
-    instance->heirs.items[instance->heirs.count++] = (struct heir){ .worker = mem_strdup(worker->id), .epoch = epoch };
+    instance->heirs.items[instance->heirs.count++] = (struct later_owner){ .worker = mem_strdup(worker->id), .epoch = epoch };
 }
 
 /* Allocates a new epoch. This drops any standby, whose epoch would no longer be the highest. */
@@ -219,12 +219,12 @@ void instance_assign(struct change *change, struct instance *instance, struct wo
                      const char *migration_id)
 {
     uint64_t epoch = standby_stays(instance, target, reason) ? ++instance->last_epoch : next_epoch(change, instance);
-    add_heir(change->c, instance, target, epoch);
+    add_later_owner(change->c, instance, target, epoch);
     instance->assigned_at_ms = change->cmd->at_ms;
     if (instance->program == NULL) instance->version = instance->group->version;
     if (is_direct(instance, target, reason)) assign_directly(change, instance, target, epoch);
     else start_move(change, instance, target, epoch, reason, migration_id);
-    standby_make_room(change, target);
+    standby_evict_excess(change, target);
 }
 
 void instance_fail_over(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch, const char *migration_id)
@@ -266,29 +266,29 @@ static void return_from_update(struct change *change, struct instance *instance,
     if (was_stopped) {
         instance->current.epoch = next_epoch(change, instance);
         instance->current.seq = 0;
-        add_heir(change->c, instance, instance->current.worker, instance->current.epoch);
+        add_later_owner(change->c, instance, instance->current.worker, instance->current.epoch);
         handover_step(change, instance, HANDOVER_OVER);
         instance->current.is_running = false;
-        touch(change, instance->current.worker);
+        mark_desired_changed(change, instance->current.worker);
     }
     instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);
 }
 
-void instance_give_up(struct change *change, struct instance *instance, const char *error, bool counts)
+void instance_abort(struct change *change, struct instance *instance, const char *error, bool is_failure)
 {
     bool was_move = instance->target.worker != NULL, can_reverse = handover_can_reverse(instance);
-    bool can_return = was_move && instance->current.worker != NULL && !instance_is_gone(instance);
-    bool runs_on = can_return && !can_reverse && !worker_is_lost(instance->current.worker);
-    if (!runs_on && standby_take_over(change, instance, NULL)) {
-        if (counts) history_add_trouble(change, HISTORY_PLACEMENT_FAILED, instance, error);
+    bool can_return = was_move && instance->current.worker != NULL && !instance_is_source_gone(instance);
+    bool keeps_running = can_return && !can_reverse && !worker_is_lost(instance->current.worker);
+    if (!keeps_running && standby_take_over(change, instance, NULL)) {
+        if (is_failure) history_add_error(change, HISTORY_PLACEMENT_FAILED, instance, error);
         return;
     }
-    if (!runs_on) standby_end(change, instance, NULL, false);
-    instance->failures += counts;
-    instance->retry_at_ms = counts ? change->cmd->at_ms + instance_backoff_ms(instance->failures) : 0;
-    handover_step(change, instance, HANDOVER_GIVEN_UP);
+    if (!keeps_running) standby_end(change, instance, NULL, false);
+    instance->failures += is_failure;
+    instance->retry_at_ms = is_failure ? change->cmd->at_ms + instance_backoff_ms(instance->failures) : 0;
+    handover_step(change, instance, HANDOVER_ABORTED);
     instance_end_move(change, instance, error);
-    if (can_reverse) rollout_put_off(change, instance);
+    if (can_reverse) rollout_postpone(change, instance);
     if (instance->current.program != NULL && (can_reverse || can_return)) {
         return_from_update(change, instance, can_reverse);
         return;
@@ -303,26 +303,26 @@ void instance_give_up(struct change *change, struct instance *instance, const ch
     }
     if (can_return) {
         instance_set_status(change, instance, instance_source_status(instance), NULL);
-        rollout_go_on(change, instance);
+        rollout_resume(change, instance);
         return;
     }
     /* Keep the flag set if the retry must start with the previous program. */
-    instance->current.is_running = instance_former(instance) != NULL;
+    instance->current.is_running = instance_previous_program(instance) != NULL;
     instance_set_status(change, instance, INSTANCE_FAILED, error);
-    history_add_trouble(change, HISTORY_PLACEMENT_FAILED, instance, error);
+    history_add_error(change, HISTORY_PLACEMENT_FAILED, instance, error);
 }
 
-bool instance_has_heir(const struct instance *instance)
+bool instance_has_usable_target(const struct instance *instance)
 {
-    return instance->target.worker != NULL && !instance_is_target_tried(instance);
+    return instance->target.worker != NULL && !instance_is_update_preparing(instance);
 }
 
 void instance_lose_source(struct change *change, struct instance *instance, const char *why)
 {
     if (standby_take_over(change, instance, NULL)) return;
-    bool has_heir = instance_has_heir(instance);
+    bool has_usable_target = instance_has_usable_target(instance);
     handover_step(change, instance, HANDOVER_SOURCE_GONE);
-    if (!has_heir) instance_give_up(change, instance, why, false);
+    if (!has_usable_target) instance_abort(change, instance, why, false);
 }
 
 void instance_take_over(struct change *change, struct instance *instance, const char *error)
@@ -330,12 +330,12 @@ void instance_take_over(struct change *change, struct instance *instance, const 
     instance->current.epoch = instance->target.epoch;
     instance->current.seq = instance->target.seq;
     instance->current.is_running = false; /* The caller sets this if the target is running. */
-    forget_source_program(instance);
+    clear_source_program(instance);
     handover_step(change, instance, HANDOVER_OVER);
     migration_end(change, instance, error);
 }
 
-void instance_arrive(struct change *change, struct instance *instance)
+void instance_settle_on_target(struct change *change, struct instance *instance)
 {
     struct worker *target = instance->target.worker;
     struct waiting waiting = instance->target.waiting;
@@ -346,12 +346,12 @@ void instance_arrive(struct change *change, struct instance *instance)
     instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);
     /* Place the instance before clearing the target, so that a draining worker never appears empty. */
     instance_place(change, instance, target);
-    instance_aim(change, instance, NULL, 0);
+    instance_set_target(change, instance, NULL, 0);
 }
 
 void instance_unplace(struct change *change, struct instance *instance, enum instance_status status, const char *why)
 {
-    handover_step(change, instance, HANDOVER_GIVEN_UP);
+    handover_step(change, instance, HANDOVER_ABORTED);
     instance_end_move(change, instance, why);
     instance_place(change, instance, NULL);
     instance->current.is_running = false;
@@ -360,7 +360,7 @@ void instance_unplace(struct change *change, struct instance *instance, enum ins
 }
 
 /* True if the older program assigned to the current worker has become the desired program again. */
-static bool runs_as_told(const struct instance *instance)
+static bool has_desired_program(const struct instance *instance)
 {
     return instance->current.program != NULL && !worker_is_lost(instance->current.worker) &&
            program_views_same(program_view_of(instance->current.program), instance_program(instance));
@@ -368,16 +368,16 @@ static bool runs_as_told(const struct instance *instance)
 
 /* True if a rollback restored the program that the source of a move is still running or starting, so no restart is
  * needed. */
-static bool may_go_on(const struct instance *instance)
+static bool can_keep_assignment(const struct instance *instance)
 {
-    bool is_at_it = instance->current.is_running || instance->current.waiting.error != NULL;
-    return is_at_it && instance->roll == ROLL_NONE && !instance_is_gone(instance) && !handover_is_told_to_stop(instance) && runs_as_told(instance);
+    bool is_active = instance->current.is_running || instance->current.waiting.error != NULL;
+    return is_active && instance->roll == ROLL_NONE && !instance_is_source_gone(instance) && !handover_is_stop_requested(instance) && has_desired_program(instance);
 }
-static void go_on(struct change *change, struct instance *instance)
+static void keep_assignment(struct change *change, struct instance *instance)
 {
     instance->version = instance->current.program->version;
-    forget_source_program(instance);
-    handover_step(change, instance, HANDOVER_GIVEN_UP);
+    clear_source_program(instance);
+    handover_step(change, instance, HANDOVER_ABORTED);
     instance_end_move(change, instance, "the group was rolled back to the running version");
     /* No other program has subscribed in the meantime. */
     if (instance->current.is_running) program_list_free(&instance->previous);
@@ -386,11 +386,11 @@ static void go_on(struct change *change, struct instance *instance)
 
 void instance_drop_update(struct change *change, struct instance *instance)
 {
-    bool is_at_worker = instance->current.worker != NULL && !worker_is_lost(instance->current.worker) && !instance_is_gone(instance);
+    bool is_at_worker = instance->current.worker != NULL && !worker_is_lost(instance->current.worker) && !instance_is_source_gone(instance);
     waiting_end(&instance->current.waiting);
-    if (runs_as_told(instance)) forget_source_program(instance);
-    if (handover_is_told_to_stop(instance)) return;
-    handover_step(change, instance, HANDOVER_GIVEN_UP);
+    if (has_desired_program(instance)) clear_source_program(instance);
+    if (handover_is_stop_requested(instance)) return;
+    handover_step(change, instance, HANDOVER_ABORTED);
     instance_end_move(change, instance, "the update is waiting for a connector; the previous version keeps running");
     if (!is_at_worker) return;
     instance_set_status(change, instance, instance->current.program == NULL ? instance_source_status(instance) : INSTANCE_DEPLOYING, NULL);
@@ -402,37 +402,37 @@ static void await_target(struct change *change, struct instance *instance)
 {
     static const char why[] = "the new version cannot run on the selected worker";
     if (instance->current.worker != NULL && worker_is_lost(instance->current.worker)) handover_step(change, instance, HANDOVER_SOURCE_GONE);
-    if (instance->target.worker != NULL) instance_give_up(change, instance, why, false);
+    if (instance->target.worker != NULL) instance_abort(change, instance, why, false);
     else if (instance_awaits_target(instance)) instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);
     else if (instance->current.worker == NULL || !worker_is_lost(instance->current.worker)) instance_unplace(change, instance, INSTANCE_DEPLOYING, why);
 }
 
 /* True if the pipeline's worker_affinity names `preferred`. */
-static bool is_drawn_to(const struct instance *instance, const struct worker *preferred)
+static bool has_affinity_for(const struct instance *instance, const struct worker *preferred)
 {
     const char *affinity = instance_spec(instance)->worker_affinity;
     return affinity != NULL && strcmp(affinity, preferred->id) == 0;
 }
 
-void instance_renew(struct change *change, struct instance *instance, struct worker *preferred)
+void instance_reassign(struct change *change, struct instance *instance, struct worker *preferred)
 {
-    quarantine_forget(change, instance);
+    quarantine_reset(change, instance);
     mem_replace(&instance->told, NULL);
     instance->failures = 0;
     instance->retry_at_ms = 0;
     const struct label_list *selector = &instance_spec(instance)->worker_selector;
     struct worker *worker = instance->current.worker;
-    bool may_stay = worker != NULL && !worker_is_lost(worker) && !instance_is_gone(instance) && fits_its_worker(instance);
-    bool may_go = preferred != NULL && worker_takes_work(preferred) && (preferred == worker || worker_has_room(preferred));
-    if (may_go_on(instance)) {
-        go_on(change, instance);
+    bool may_stay = worker != NULL && !worker_is_lost(worker) && !instance_is_source_gone(instance) && fits_its_worker(instance);
+    bool may_move = preferred != NULL && worker_is_ready(preferred) && (preferred == worker || worker_has_capacity(preferred));
+    if (can_keep_assignment(instance)) {
+        keep_assignment(change, instance);
         return;
     }
-    if (instance->target.worker != NULL && worker_takes_work(instance->target.worker) && labels_match(&instance->target.worker->labels, selector))
+    if (instance->target.worker != NULL && worker_is_ready(instance->target.worker) && labels_match(&instance->target.worker->labels, selector))
         instance_assign(change, instance, instance->target.worker, MOVE_DEPLOY, NULL);
-    else if (may_stay && !(may_go && is_drawn_to(instance, preferred)))
+    else if (may_stay && !(may_move && has_affinity_for(instance, preferred)))
         instance_assign(change, instance, worker, MOVE_DEPLOY, NULL);
-    else if (may_go)
+    else if (may_move)
         instance_assign(change, instance, preferred, MOVE_DEPLOY, NULL);
     else
         await_target(change, instance);

@@ -7,7 +7,7 @@
 
 #include "common/base/mem.h"
 
-#define FORGET_MS 60000u /* Retention time for sessions that no worker references. */
+#define SESSION_RETENTION_MS 60000u /* Retention time for sessions that no worker references. */
 
 static struct text key_of(const uint64_t *session)
 {
@@ -105,7 +105,7 @@ void liveness_memory(struct liveness *l, uint64_t session, bool is_short)
     if (s != NULL) s->is_short_of_memory = is_short;
 }
 
-enum worker_reason liveness_cause_of_end(const struct liveness *l, uint64_t session)
+enum worker_reason liveness_close_cause(const struct liveness *l, uint64_t session)
 {
     const struct liveness_session *s = find(l, session);
     return s != NULL && s->is_short_of_memory ? WORKER_REASON_OUT_OF_MEMORY : WORKER_REASON_CLOSED;
@@ -128,7 +128,7 @@ void liveness_process_gone(struct liveness *l, uint64_t session, uint64_t now_ms
 void liveness_released(struct liveness *l, uint64_t session, uint64_t now_ms)
 {
     struct liveness_session *s = find(l, session);
-    if (s != NULL && s->holding == LIVENESS_HELD) set_holding(s, LIVENESS_SUPPOSED, now_ms);
+    if (s != NULL && s->holding == LIVENESS_HELD) set_holding(s, LIVENESS_UNCLAIMED, now_ms);
 }
 
 uint32_t liveness_held(const struct liveness *l)
@@ -141,33 +141,33 @@ uint32_t liveness_held(const struct liveness *l)
     return count;
 }
 
-static bool is_over(uint64_t now_ms, uint64_t since_ms, uint64_t span_ms)
+static bool has_elapsed(uint64_t now_ms, uint64_t since_ms, uint64_t span_ms)
 {
     return now_ms >= since_ms && now_ms - since_ms >= span_ms;
 }
 
-void liveness_look(struct liveness *l, uint64_t now_ms)
+void liveness_poll(struct liveness *l, uint64_t now_ms)
 {
-    l->looked_ms = l->look_began_ms;
-    l->look_began_ms = now_ms;
+    l->previous_poll_ms = l->current_poll_ms;
+    l->current_poll_ms = now_ms;
 }
 
 static uint64_t read_until_ms(const struct liveness *l, uint64_t now_ms)
 {
-    return l->looked_ms != 0 && l->looked_ms < now_ms ? l->looked_ms : now_ms;
+    return l->previous_poll_ms != 0 && l->previous_poll_ms < now_ms ? l->previous_poll_ms : now_ms;
 }
 
 bool liveness_own_is_suspect(const struct liveness *l, uint64_t session, uint64_t now_ms)
 {
     const struct liveness_session *s = find(l, session);
-    return s != NULL && l->options.suspicion_ms != 0 && is_over(read_until_ms(l, now_ms), s->heard_ms, l->options.suspicion_ms);
+    return s != NULL && l->options.suspicion_ms != 0 && has_elapsed(read_until_ms(l, now_ms), s->heard_ms, l->options.suspicion_ms);
 }
 
 static enum worker_reason overdue(const struct liveness *l, const struct liveness_session *s, uint64_t now_ms)
 {
     now_ms = read_until_ms(l, now_ms);
-    if (s->transport == TRANSPORT_WS && is_over(now_ms, s->heard_ms, l->options.silence_ms)) return WORKER_REASON_PONG_TIMEOUT;
-    return is_over(now_ms, s->heartbeat_ms, l->options.heartbeat_timeout_ms) ? WORKER_REASON_HEARTBEAT_TIMEOUT : WORKER_REASON_NONE;
+    if (s->transport == TRANSPORT_WS && has_elapsed(now_ms, s->heard_ms, l->options.silence_ms)) return WORKER_REASON_PONG_TIMEOUT;
+    return has_elapsed(now_ms, s->heartbeat_ms, l->options.heartbeat_timeout_ms) ? WORKER_REASON_HEARTBEAT_TIMEOUT : WORKER_REASON_NONE;
 }
 
 enum worker_reason liveness_own_overdue(const struct liveness *l, uint64_t session, uint64_t now_ms)
@@ -205,7 +205,7 @@ void liveness_node_heard(struct liveness *l, uint32_t node, const struct livenes
     MAP_EACH(entry, &l->sessions) {
         struct liveness_session *s = entry->value;
         if (s->node == node && s->holding == LIVENESS_HELD && map_get(&claimed, key_of(&s->session)) == NULL)
-            set_holding(s, LIVENESS_SUPPOSED, now_ms);
+            set_holding(s, LIVENESS_UNCLAIMED, now_ms);
     }
     map_free(&claimed);
 }
@@ -219,7 +219,7 @@ void liveness_tick(struct liveness *l, uint64_t now_ms)
 {
     for (uint32_t node = 1; node <= LIMIT_RAFT_NODES_MAX; node++) {
         struct liveness_node *n = &l->nodes[node];
-        if (n->heard_ms != 0 && is_over(now_ms, n->heard_ms, l->options.node_silence_ms)) liveness_node_gone(l, node, now_ms);
+        if (n->heard_ms != 0 && has_elapsed(now_ms, n->heard_ms, l->options.node_silence_ms)) liveness_node_gone(l, node, now_ms);
     }
 }
 
@@ -241,7 +241,7 @@ void liveness_reset(struct liveness *l, uint64_t now_ms)
     }
 }
 
-static bool is_named(const struct control *c, const struct liveness_session *s)
+static bool is_referenced(const struct control *c, const struct liveness_session *s)
 {
     const struct worker *worker = control_worker(c, s->worker_id);
     return worker != NULL && worker->session == s->session;
@@ -257,7 +257,7 @@ void liveness_sync(struct liveness *l, const struct control *c, uint64_t now_ms)
     MAP_EACH(entry, &l->sessions) {
         struct liveness_session *s = entry->value;
         bool is_held = s->holding == LIVENESS_HELD && !liveness_node_is_gone(l, s->node);
-        if (is_held || !is_over(now_ms, s->since_ms, FORGET_MS) || is_named(c, s)) continue;
+        if (is_held || !has_elapsed(now_ms, s->since_ms, SESSION_RETENTION_MS) || is_referenced(c, s)) continue;
         map_remove(&l->sessions, key_of(&s->session));
         session_free(s);
     }
@@ -273,7 +273,7 @@ static uint64_t later(uint64_t a, uint64_t b)
     return a > b ? a : b;
 }
 
-enum worker_reason liveness_verdict(const struct liveness *l, const struct worker *worker, uint64_t now_ms)
+enum worker_reason liveness_loss_cause(const struct liveness *l, const struct worker *worker, uint64_t now_ms)
 {
     const struct liveness_session *s = worker->session == 0 ? NULL : find(l, worker->session);
     if (s == NULL) return WORKER_REASON_NONE;
@@ -288,7 +288,7 @@ enum worker_reason liveness_verdict(const struct liveness *l, const struct worke
         /* The coordinator that holds the session normally reports the timeout. This fallback adds a margin for gossip
          * delay. */
         uint64_t limit_ms = (uint64_t)l->options.heartbeat_timeout_ms + l->options.node_silence_ms;
-        return is_over(now_ms, s->heartbeat_ms, limit_ms) ? WORKER_REASON_HEARTBEAT_TIMEOUT : WORKER_REASON_NONE;
+        return has_elapsed(now_ms, s->heartbeat_ms, limit_ms) ? WORKER_REASON_HEARTBEAT_TIMEOUT : WORKER_REASON_NONE;
     }
-    return is_over(now_ms, since_ms, grace_ms(l, s->transport)) ? WORKER_REASON_COORDINATOR_GONE : WORKER_REASON_NONE;
+    return has_elapsed(now_ms, since_ms, grace_ms(l, s->transport)) ? WORKER_REASON_COORDINATOR_GONE : WORKER_REASON_NONE;
 }

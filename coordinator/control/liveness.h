@@ -19,7 +19,7 @@ struct liveness_options {
 };
 
 enum liveness_holding {
-    LIVENESS_SUPPOSED, /* No coordinator currently claims to hold the session. */
+    LIVENESS_UNCLAIMED, /* No coordinator currently claims to hold the session. */
     LIVENESS_HELD,
     LIVENESS_CLOSED
 };
@@ -50,8 +50,8 @@ struct liveness {
     struct map sessions; /* Maps a session number (8 raw bytes) to its liveness_session. */
     struct liveness_node nodes[LIMIT_RAFT_NODES_MAX + 1]; /* Indexed by node id. */
     uint64_t leader_since_ms;
-    uint64_t looked_ms; /* All input that arrived before this time has been read. 0 means up to now. */
-    uint64_t look_began_ms;
+    uint64_t previous_poll_ms; /* All input that arrived before this time has been read. 0 means up to now. */
+    uint64_t current_poll_ms;
 };
 
 void liveness_init(struct liveness *l, const struct liveness_options *options);
@@ -64,7 +64,7 @@ void liveness_heard(struct liveness *l, uint64_t session, uint64_t now_ms); /* C
 void liveness_heartbeat(struct liveness *l, uint64_t session, uint64_t events_processed, uint32_t pipelines_running, uint64_t now_ms);
 void liveness_memory(struct liveness *l, uint64_t session, bool is_short);
 /* Returns the cause to record when a local session's connection closes unexpectedly. */
-enum worker_reason liveness_cause_of_end(const struct liveness *l, uint64_t session);
+enum worker_reason liveness_close_cause(const struct liveness *l, uint64_t session);
 /* Marks a session as closed, adding it if it is unknown. Only the first cause is recorded. */
 void liveness_closed(struct liveness *l, const char *worker_id, uint64_t session, uint32_t node, enum worker_reason cause, uint64_t now_ms);
 /* Records an external report that the worker's process has exited. An open WebSocket or a later heartbeat overrides the
@@ -76,7 +76,7 @@ void liveness_released(struct liveness *l, uint64_t session, uint64_t now_ms);
 uint32_t liveness_held(const struct liveness *l); /* Returns the number of local WebSocket and REST sessions. */
 /* Call once per polling cycle. Timeouts are evaluated as of the previous cycle, so a stall of this process does not
  * expire workers whose messages are still unread. */
-void liveness_look(struct liveness *l, uint64_t now_ms);
+void liveness_poll(struct liveness *l, uint64_t now_ms);
 bool liveness_own_is_suspect(const struct liveness *l, uint64_t session, uint64_t now_ms);
 /* Returns the cause for closing a local session that has timed out, or WORKER_REASON_NONE. */
 enum worker_reason liveness_own_overdue(const struct liveness *l, uint64_t session, uint64_t now_ms);
@@ -105,7 +105,7 @@ void liveness_reset(struct liveness *l, uint64_t now_ms);
  * on each tick and after applying changes to workers. */
 void liveness_sync(struct liveness *l, const struct control *c, uint64_t now_ms);
 /* Returns the reason why the worker's current session is lost, or WORKER_REASON_NONE if it is alive. */
-enum worker_reason liveness_verdict(const struct liveness *l, const struct worker *worker, uint64_t now_ms);
+enum worker_reason liveness_loss_cause(const struct liveness *l, const struct worker *worker, uint64_t now_ms);
 /* Returns the time since the session's last message, or 0 if unknown. For an open remote session, this is the time
  * since gossip last listed it. */
 uint64_t liveness_silent_ms(const struct liveness *l, uint64_t session, uint64_t now_ms);

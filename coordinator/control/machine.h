@@ -23,7 +23,7 @@ void history_add(struct change *change, enum history_kind kind, enum subject_typ
 void history_add_instance(struct change *change, enum history_kind kind, const struct instance *instance, const char *why);
 /* Adds an event that explains why an instance is not running. Repeats of the same error are suppressed until the
  * instance runs again. */
-void history_add_trouble(struct change *change, enum history_kind kind, struct instance *instance, const char *why);
+void history_add_error(struct change *change, enum history_kind kind, struct instance *instance, const char *why);
 /* Writes the failover statistics of a lost worker into the open JSON object. */
 void history_put_failover(struct json_writer *w, const struct control *c, const struct worker *lost);
 
@@ -47,19 +47,19 @@ void instance_set_status(struct change *change, struct instance *instance, enum 
 /* Sets the current worker. NULL unassigns the instance. */
 void instance_place(struct change *change, struct instance *instance, struct worker *worker);
 /* Sets the target of a move. Pass NULL and 0 to clear it. */
-void instance_aim(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch);
-void instance_forget_heirs(struct instance *instance, uint64_t until_epoch);
+void instance_set_target(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch);
+void instance_prune_later_owners(struct instance *instance, uint64_t until_epoch);
 void instance_assign(struct change *change, struct instance *instance, struct worker *target, enum move_reason reason,
                      const char *migration_id);
 /* Aborts the current move or start attempt. The instance falls back to its source or standby if possible, and fails
  * otherwise. With `is_failure`, the next attempt is delayed by backoff. */
-void instance_give_up(struct change *change, struct instance *instance, const char *error, bool counts);
+void instance_abort(struct change *change, struct instance *instance, const char *error, bool is_failure);
 /* Makes the target's epoch current and ends the migration with `error` (NULL for success). The caller must then call
  * instance_place. */
 void instance_take_over(struct change *change, struct instance *instance, const char *error);
 /* True if the instance has a move target that can start once the current worker stops. The target of an update does not
  * qualify until it has reached its brokers. */
-bool instance_has_heir(const struct instance *instance);
+bool instance_has_usable_target(const struct instance *instance);
 /* Handles an instance that is no longer running on its current worker. */
 void instance_lose_source(struct change *change, struct instance *instance, const char *why);
 /* Ends the migration and clears the target. */
@@ -67,12 +67,12 @@ void instance_end_move(struct change *change, struct instance *instance, const c
 /* Cancels the move for a postponed update. A worker that still runs the previous program continues with it. */
 void instance_drop_update(struct change *change, struct instance *instance);
 /* Ends a move whose source is gone by placing the instance on the target, which is still waiting for a connector. */
-void instance_arrive(struct change *change, struct instance *instance);
+void instance_settle_on_target(struct change *change, struct instance *instance);
 /* Aborts any move and unassigns the instance from its worker. */
 void instance_unplace(struct change *change, struct instance *instance, enum instance_status status, const char *why);
 /* Assigns a new epoch after a change of program, settings or connectors. Uses the move target, the current worker or
  * `preferred`. */
-void instance_renew(struct change *change, struct instance *instance, struct worker *preferred);
+void instance_reassign(struct change *change, struct instance *instance, struct worker *preferred);
 /* Applies the moves that are still valid and returns their number. */
 uint32_t moves_apply(struct change *change, const struct command_move *moves, uint32_t count);
 
@@ -88,21 +88,21 @@ void instance_switch(struct change *change, struct instance *instance, struct wo
 bool standby_begin(struct change *change, struct instance *instance, struct worker *worker);
 /* Drops the standby, if any. `why` may be NULL and is shown until a new standby is in sync. With `is_failure`, the next
  * attempt uses backoff and prefers another worker. */
-void standby_end(struct change *change, struct instance *instance, const char *why, bool counts);
+void standby_end(struct change *change, struct instance *instance, const char *why, bool is_failure);
 /* Drops all standbys hosted by `worker`. They are not replaced for `pause_ms`. */
 void standby_end_all(struct change *change, struct worker *worker, const char *why, uint64_t pause_ms);
 /* Delay before replacing a standby whose worker ran out of memory. It exceeds QUARANTINE_CLEAR_MS, so that a standby
  * that keeps crashing workers does not get other pipelines quarantined. */
 #define STANDBY_PAUSE_MS 20000u
 /* Drops the newest standbys of a worker until it is within max_pipelines. */
-void standby_make_room(struct change *change, struct worker *worker);
+void standby_evict_excess(struct change *change, struct worker *worker);
 /* Undoes the takeover by a stale standby. The previous primary becomes the state holder again. */
-void standby_was_stale(struct change *change, struct instance *instance);
+void standby_revert_takeover(struct change *change, struct instance *instance);
 /* The assigned worker could not fetch the state. Unassigns the instance, so that the planner returns it to its state
  * holder. */
-void instance_return_to_keeper(struct change *change, struct instance *instance);
+void instance_return_to_state_holder(struct change *change, struct instance *instance);
 /* Records that the latest state is now on `worker`, at `epoch`. */
-void standby_has_taken_over(struct instance *instance, const struct worker *worker, uint64_t epoch);
+void standby_record_takeover(struct instance *instance, const struct worker *worker, uint64_t epoch);
 /* Fails over to the standby after the current worker has stopped running the instance. Returns false if there is no
  * usable standby. */
 bool standby_take_over(struct change *change, struct instance *instance, const char *migration_id);
@@ -113,34 +113,34 @@ bool standby_switch(struct change *change, struct instance *instance, struct wor
 bool standby_stays(const struct instance *instance, const struct worker *target, enum move_reason reason);
 /* Promotes the in-sync standby unconditionally. Use standby_take_over unless it is certain that no move target is
  * running the instance. */
-void standby_step_in(struct change *change, struct instance *instance, const char *migration_id);
+void standby_force_takeover(struct change *change, struct instance *instance, const char *migration_id);
 /* An update drops the standby, like any new assignment. These two functions save the standby and restore it within the
  * same log entry if the previous program keeps running. The saved struct has no worker if there is nothing to
  * restore. */
 struct standby standby_before_update(const struct instance *instance);
 void standby_after_update(struct change *change, struct instance *instance, const struct standby *before, const struct worker *source);
 /* Fails over the primaries on an unresponsive worker and drops the standbys that it hosts. */
-void standby_leave_out(struct change *change, struct worker *worker, uint64_t seed);
+void standby_exclude_worker(struct change *change, struct worker *worker, uint64_t seed);
 /* Handles a report from the standby's worker. */
 void standby_reported(struct change *change, struct instance *instance, const struct command_report *report);
 /* Handles the standby status in a report from the primary. */
-void standby_told(struct change *change, struct instance *instance, const struct worker *worker, const struct command_report *report);
+void standby_primary_reported(struct change *change, struct instance *instance, const struct worker *worker, const struct command_report *report);
 /* Updates the instance's membership in control.standbys_wanted. Call after a change to its status, statefulness or
  * standby. */
-void standby_look(struct control *c, struct instance *instance);
+void standby_update_wanted(struct control *c, struct instance *instance);
 
 /* ---- waiting.c ---- */
 void waiting_begin(struct change *change, struct instance *instance, struct waiting *waiting, const struct command_report *report);
 void waiting_end(struct waiting *waiting);
 /* Records that `worker` could not reach the connector named in `waiting`. */
-void waiting_blame(struct change *change, const struct instance *instance, struct worker *worker, const struct waiting *waiting);
+void waiting_record_unreachable(struct change *change, const struct instance *instance, struct worker *worker, const struct waiting *waiting);
 
 /* ---- handover.c ---- */
 enum handover_event {
     HANDOVER_BEGINS, /* A target was assigned. */
     HANDOVER_IS_PREPARED, /* The target reported that it is ready. */
     HANDOVER_SOURCE_GONE, /* The current worker stopped, failed, or was lost, restarted or removed. */
-    HANDOVER_GIVEN_UP, /* The move was cancelled. */
+    HANDOVER_ABORTED, /* The move was cancelled. */
     HANDOVER_OVER, /* A new assignment became current. */
     HANDOVER_EVENTS
 };
@@ -163,13 +163,13 @@ void idempotency_free(struct control *c);
 /* ---- quarantine.c ---- */
 /* Counts an out-of-memory crash against each instance on the worker, and quarantines the cause if it can be identified.
  * Call before the failover. */
-void quarantine_blame(struct change *change, struct worker *worker);
+void quarantine_record_oom(struct change *change, struct worker *worker);
 /* Resets the instance's out-of-memory count. */
-void quarantine_forget(struct change *change, struct instance *instance);
+void quarantine_reset(struct change *change, struct instance *instance);
 
 /* ---- rollout.c ---- */
 /* Pins the current program of each instance that the new spec changes. Call before replacing the group's spec. */
-void rollout_keep(struct group *group, const struct spec *spec, const struct text_list *connectors);
+void rollout_pin_changed(struct group *group, const struct spec *spec, const struct text_list *connectors);
 /* Saves the group's spec as the rollback target, or frees it if there already is one. */
 void rollout_take_base(struct group *group);
 /* Starts a rollout. The instances must be in the order of the new spec. */
@@ -177,13 +177,13 @@ void rollout_begin(struct change *change, struct group *group);
 /* Rolls out a connector change. `old` holds the previous settings. */
 void rollout_connector(struct change *change, struct group *group, const struct connector_spec *old);
 /* Retries a connector change that was rolled back. Called when the stored settings are submitted again. */
-void rollout_connector_again(struct change *change, struct group *group, const char *connector);
+void rollout_retry_connector(struct change *change, struct group *group, const char *connector);
 void rollout_running(struct change *change, struct instance *instance);
 /* Reverts an instance to its previous program because a failover, restart or move interrupted its pending update. Does
  * nothing if there is no previous program. */
-void rollout_put_off(struct change *change, struct instance *instance);
+void rollout_postpone(struct change *change, struct instance *instance);
 /* Resumes a postponed update once the previous program is running or cannot connect. Call after each report. */
-void rollout_go_on(struct change *change, struct instance *instance);
+void rollout_resume(struct change *change, struct instance *instance);
 /* Rolls the group back if the instance failed during its rollout step. Returns true after a rollback, which may have
  * freed the instance. */
 bool rollout_failed(struct change *change, struct instance *instance, const char *error);
@@ -192,10 +192,10 @@ void rollout_base_free(struct rollout_base *base);
 void uses_free(struct text_list *connectors, uint32_t count);
 
 /* ---- rescale.c ---- */
-void cut_plan(struct change *change, struct group *group); /* Call when a rollout starts. */
+void rescale_plan(struct change *change, struct group *group); /* Call when a rollout starts. */
 /* Advances pending rescales. Call when a rollout ends, or when an instance starts running outside a rollout. */
-void cut_go_on(struct change *change, const struct group *group);
-bool cut_is_pending(const struct instance *instance); /* True if the instance's pipeline is being rescaled. */
+void rescale_advance(struct change *change, const struct group *group);
+bool rescale_is_pending(const struct instance *instance); /* True if the instance's pipeline is being rescaled. */
 
 /* ---- draining.c ---- */
 void draining_begin(struct change *change, struct instance *instance); /* Requires instance->program to be set. */

@@ -34,20 +34,20 @@ void migration_free(struct migration *migration)
     free(migration);
 }
 
-static void forget(struct control *c, struct migration *migration)
+static void remove_migration(struct control *c, struct migration *migration)
 {
     map_remove_cstr(&c->migrations, migration->id);
     migration_free(migration);
 }
 
-static void forget_oldest(struct control *c, size_t keep)
+static void evict_oldest(struct control *c, size_t keep)
 {
     size_t position = 0;
     while (c->migrations.count > keep) {
         struct map_entry *entry = map_next(&c->migrations, &position);
         if (entry == NULL) return;
         struct migration *migration = entry->value;
-        if (migration->finished_at_ms != 0) forget(c, migration);
+        if (migration->finished_at_ms != 0) remove_migration(c, migration);
     }
 }
 
@@ -70,11 +70,11 @@ void migration_open(struct change *change, struct instance *instance, const char
         .epoch = instance->target.epoch,
         .created_at_ms = change->cmd->at_ms,
     };
-    if (c->migrations.count >= (uint64_t)c->retention.migrations + PRUNE_BATCH) forget_oldest(c, c->retention.migrations);
+    if (c->migrations.count >= (uint64_t)c->retention.migrations + PRUNE_BATCH) evict_oldest(c, c->retention.migrations);
     map_put_cstr(&c->migrations, id, migration);
     c->migrations_open++;
     instance->migration = migration;
-    if (!migration_is_trial(migration)) add_event(change, HISTORY_MIGRATION_STARTED, migration, move_reason_name(reason));
+    if (!migration_is_probe(migration)) add_event(change, HISTORY_MIGRATION_STARTED, migration, move_reason_name(reason));
 }
 
 void migration_retarget(struct change *change, struct instance *instance)
@@ -83,7 +83,7 @@ void migration_retarget(struct change *change, struct instance *instance)
     if (migration == NULL) return;
     mem_replace(&migration->target_worker, instance->target.worker->id);
     migration->epoch = instance->target.epoch;
-    if (!migration_is_trial(migration)) add_event(change, HISTORY_MIGRATION_STARTED, migration, "the target worker changed");
+    if (!migration_is_probe(migration)) add_event(change, HISTORY_MIGRATION_STARTED, migration, "the target worker changed");
 }
 
 void migration_end(struct change *change, struct instance *instance, const char *error)
@@ -93,14 +93,14 @@ void migration_end(struct change *change, struct instance *instance, const char 
     uint64_t now_ms = change->cmd->at_ms;
     instance->migration = NULL;
     change->c->migrations_open--;
-    if (migration_is_trial(migration) && error != NULL) {
+    if (migration_is_probe(migration) && error != NULL) {
         if (migration->status != MIGRATION_SWITCHING || instance->current.waiting.is_trial_told) {
-            forget(change->c, migration);
+            remove_migration(change->c, migration);
             return;
         }
         instance->current.waiting.is_trial_told = true;
     }
-    if (migration_is_trial(migration)) add_event(change, HISTORY_MIGRATION_STARTED, migration, move_reason_name(migration->reason));
+    if (migration_is_probe(migration)) add_event(change, HISTORY_MIGRATION_STARTED, migration, move_reason_name(migration->reason));
     migration->status = error == NULL ? MIGRATION_COMPLETED : MIGRATION_FAILED;
     migration->finished_at_ms = now_ms > migration->created_at_ms ? now_ms : migration->created_at_ms;
     if (migration->finished_at_ms == 0) migration->finished_at_ms = 1;        /* 0 means open */
@@ -112,6 +112,6 @@ void migration_prune(struct control *c, uint64_t finished_before_ms)
 {
     MAP_EACH(entry, &c->migrations) {
         struct migration *migration = entry->value;
-        if (migration->finished_at_ms != 0 && migration->finished_at_ms < finished_before_ms) forget(c, migration);
+        if (migration->finished_at_ms != 0 && migration->finished_at_ms < finished_before_ms) remove_migration(c, migration);
     }
 }

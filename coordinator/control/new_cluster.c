@@ -6,7 +6,7 @@
 
 #define EPOCHS_SKIPPED 1000000u /* More epochs than the old cluster can have used for one pipeline since the backup. */
 
-static void forget_members(struct control *c)
+static void clear_members(struct control *c)
 {
     while (c->members_count > 0) fields_free(member_fields(), &c->members[--c->members_count]);
     c->members_removed = 0;
@@ -14,7 +14,7 @@ static void forget_members(struct control *c)
     c->leader_term = 0;
 }
 
-static void forget_workers(struct control *c)
+static void clear_workers(struct control *c)
 {
     MAP_EACH(entry, &c->workers) worker_free(entry->value);
     MAP_EACH(entry, &c->removed_workers) removed_worker_free(entry->value);
@@ -26,7 +26,7 @@ static void forget_workers(struct control *c)
 static void unplace(struct change *change, struct instance *instance)
 {
     bool stays = instance->status == INSTANCE_STOPPED || instance->status == INSTANCE_QUARANTINED;
-    rollout_put_off(change, instance);
+    rollout_postpone(change, instance);
     instance_unplace(change, instance, stays ? instance->status : INSTANCE_DEPLOYING, "the cluster was restored from a backup");
     instance->last_epoch += EPOCHS_SKIPPED;
     instance->failures = 0;
@@ -39,8 +39,8 @@ void control_move_to_new_cluster(struct control *c, const char *cluster_id, uint
     const struct command now = { .at_ms = now_ms };
     struct change change = { .c = c, .index = c->applied_index + 1, .cmd = &now };
     MAP_EACH(entry, &c->instances) unplace(&change, entry->value);
-    forget_workers(c);
-    forget_members(c);
+    clear_workers(c);
+    clear_members(c);
     mem_replace(&c->cluster_id, cluster_id);
     c->applied_index = change.index;
     c->applied_at_ms = now_ms;

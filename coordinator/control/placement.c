@@ -31,7 +31,7 @@ static void hold_back_flapping(struct placement *p)
     bool has_stable = false;
     for (uint32_t i = 0; i < p->count; i++) {
         const struct placement_candidate *candidate = &p->candidates[i];
-        has_stable |= worker_takes_work(candidate->worker) && !candidate->is_excluded && !worker_is_flapping(candidate->worker);
+        has_stable |= worker_is_ready(candidate->worker) && !candidate->is_excluded && !worker_is_flapping(candidate->worker);
     }
     for (uint32_t i = 0; i < p->count; i++) p->candidates[i].is_held_back = has_stable && worker_is_flapping(p->candidates[i].worker);
 }
@@ -58,7 +58,7 @@ static void find_waits(struct placement *p, const struct control *c)
 {
     LIST_EACH(node, &c->attention) {
         const struct instance *instance = container_of(node, struct instance, attention);
-        if (!instance_is_gone(instance)) add_wait(p, instance, instance->current.worker, &instance->current.waiting);
+        if (!instance_is_source_gone(instance)) add_wait(p, instance, instance->current.worker, &instance->current.waiting);
         add_wait(p, instance, instance->target.worker, &instance->target.waiting);
     }
 }
@@ -66,12 +66,12 @@ static void find_waits(struct placement *p, const struct control *c)
 void placement_init(struct placement *p, const struct control *c, uint64_t wall_ms)
 {
     *p = (struct placement){ .candidates = mem_zalloc_array(c->workers.count, sizeof *p->candidates), .control = c, .wall_ms = wall_ms,
-                              .remembers_ms = PLACEMENT_REACHED_MS };
+                              .unreachable_ms = PLACEMENT_UNREACHABLE_MS };
     MAP_EACH(entry, &c->workers) {
         const struct worker *worker = entry->value;
-        bool is_back = worker->lost_at_ms != 0 && placement_is_recent(p, worker->status_since_ms, PLACEMENT_STEADY_MS);
+        bool has_just_recovered = worker->lost_at_ms != 0 && placement_is_recent(p, worker->status_since_ms, PLACEMENT_STEADY_MS);
         p->candidates[p->count++] = (struct placement_candidate){
-            .worker = worker, .load = worker_load(worker), .standbys = worker->standbys_count, .is_unsteady = is_back };
+            .worker = worker, .load = worker_load(worker), .standbys = worker->standbys_count, .is_unsteady = has_just_recovered };
     }
     if (p->count > 1) qsort(p->candidates, p->count, sizeof *p->candidates, compare_candidates);
     hold_back_flapping(p);
@@ -123,33 +123,33 @@ static bool runs_somewhere(struct placement *p, const char *connector)
     return is_reached;
 }
 
-static bool matters(struct placement *p, const struct placement_request *request, const char *connector)
+static bool is_relevant(struct placement *p, const struct placement_request *request, const char *connector)
 {
     bool uses = request->instance != NULL ? instance_uses(request->instance, connector) : plan_use_has(&request->use, connector);
     return uses && runs_somewhere(p, connector);
 }
 
-const char *placement_unreached(struct placement *p, const struct placement_candidate *candidate, const struct placement_request *request)
+const char *placement_unreachable_connector(struct placement *p, const struct placement_candidate *candidate, const struct placement_request *request)
 {
     const struct worker *worker = candidate->worker;
     for (uint32_t i = 0; i < candidate->waits.count; i++)
-        if (matters(p, request, candidate->waits.items[i]->connector)) return candidate->waits.items[i]->connector;
+        if (is_relevant(p, request, candidate->waits.items[i]->connector)) return candidate->waits.items[i]->connector;
     for (uint32_t i = 0; i < worker->unreached.count; i++) {
-        const struct unreached *unreached = &worker->unreached.items[i];
-        bool counts = unreached->declared_by == NULL && placement_is_recent(p, unreached->at_ms, p->remembers_ms);
-        if (counts && matters(p, request, unreached->connector)) return unreached->connector;
+        const struct unreachable_connector *record = &worker->unreached.items[i];
+        bool is_recent = record->declared_by == NULL && placement_is_recent(p, record->at_ms, p->unreachable_ms);
+        if (is_recent && is_relevant(p, request, record->connector)) return record->connector;
     }
     return NULL;
 }
 
 /* ---- out-of-memory suspects ---- */
 
-static void mark_suspect(struct placement *p, const struct worker *worker, bool is_on_trial)
+static void mark_suspect(struct placement *p, const struct worker *worker, bool is_prime_suspect)
 {
     struct placement_candidate *candidate = placement_find(p, worker);
     if (candidate == NULL) return;
     candidate->suspects++;
-    candidate->trials += is_on_trial;
+    candidate->prime_suspects += is_prime_suspect;
 }
 
 void placement_mark_suspects(struct placement *p, const struct control *c, uint64_t wall_ms)
@@ -158,9 +158,9 @@ void placement_mark_suspects(struct placement *p, const struct control *c, uint6
     MAP_EACH(entry, &c->instances) {
         const struct instance *instance = entry->value;
         if (!instance_is_suspect(instance, wall_ms)) continue;
-        bool is_on_trial = instance_is_on_trial(instance, 0, wall_ms);
-        if (instance->target.worker != NULL) mark_suspect(p, instance->target.worker, is_on_trial);
-        if (instance->current.worker != NULL && !instance_is_gone(instance)) mark_suspect(p, instance->current.worker, is_on_trial);
+        bool is_prime_suspect = instance_is_prime_suspect(instance, 0, wall_ms);
+        if (instance->target.worker != NULL) mark_suspect(p, instance->target.worker, is_prime_suspect);
+        if (instance->current.worker != NULL && !instance_is_source_gone(instance)) mark_suspect(p, instance->current.worker, is_prime_suspect);
     }
 }
 
@@ -231,14 +231,14 @@ static bool is_better(struct placement *p, const struct placement_candidate *a, 
     *rule = RULE_STEADY;
     if (a->is_unsteady != b->is_unsteady) return b->is_unsteady;
     *rule = RULE_REACHES;
-    if (request->leaves_for != NULL) {
-        uint64_t tried_a = worker_unreached_at_ms(a->worker, request->instance, request->leaves_for);
-        uint64_t tried_b = worker_unreached_at_ms(b->worker, request->instance, request->leaves_for);
+    if (request->failed_connector != NULL) {
+        uint64_t tried_a = worker_unreachable_at_ms(a->worker, request->instance, request->failed_connector);
+        uint64_t tried_b = worker_unreachable_at_ms(b->worker, request->instance, request->failed_connector);
         if (tried_a != tried_b) return tried_a < tried_b;
     }
-    bool is_cut_a = placement_unreached(p, a, request) != NULL, is_cut_b = placement_unreached(p, b, request) != NULL;
-    if (is_cut_a != is_cut_b) return is_cut_b;
-    bool is_near_a = shares_zone(a->worker, request->follows), is_near_b = shares_zone(b->worker, request->follows);
+    bool is_unreachable_a = placement_unreachable_connector(p, a, request) != NULL, is_unreachable_b = placement_unreachable_connector(p, b, request) != NULL;
+    if (is_unreachable_a != is_unreachable_b) return is_unreachable_b;
+    bool is_near_a = shares_zone(a->worker, request->primary), is_near_b = shares_zone(b->worker, request->primary);
     *rule = RULE_ZONE;
     if (is_near_a != is_near_b) return is_near_b;
     *rule = RULE_SIBLINGS;
@@ -247,9 +247,9 @@ static bool is_better(struct placement *p, const struct placement_candidate *a, 
     return placement_score(a) < placement_score(b);
 }
 
-static bool can_follow(const struct placement_candidate *candidate, const struct worker *source)
+static bool can_host_standby(const struct placement_candidate *candidate, const struct worker *source)
 {
-    return candidate->worker != source && candidate->load < candidate->worker->max_pipelines && candidate->copies_to < PLACEMENT_COPIES_MAX;
+    return candidate->worker != source && candidate->load < candidate->worker->max_pipelines && candidate->syncs_to < PLACEMENT_SYNCS_MAX;
 }
 
 static struct placement_candidate *choose(struct placement *p, const struct placement_request *request)
@@ -259,9 +259,9 @@ static struct placement_candidate *choose(struct placement *p, const struct plac
     const char *affinity = request->pipeline->worker_affinity;
     for (uint32_t i = 0; i < p->count; i++) {
         struct placement_candidate *candidate = &p->candidates[i];
-        if (placement_obstacle(candidate, request->pipeline) != PLACEMENT_FREE || (request->is_on_trial && candidate->trials > 0)) continue;
-        if (request->may_go != NULL && !request->may_go[i]) continue;
-        if (request->follows != NULL && !can_follow(candidate, request->follows)) continue;
+        if (placement_obstacle(candidate, request->pipeline) != PLACEMENT_FREE || (request->is_prime_suspect && candidate->prime_suspects > 0)) continue;
+        if (request->allowed != NULL && !request->allowed[i]) continue;
+        if (request->primary != NULL && !can_host_standby(candidate, request->primary)) continue;
         if (affinity != NULL && candidate->worker != request->avoid && strcmp(affinity, candidate->worker->id) == 0) return candidate;
         if (best == NULL || is_better(p, candidate, best, request, &rule)) best = candidate;
     }
@@ -270,7 +270,7 @@ static struct placement_candidate *choose(struct placement *p, const struct plac
 
 /* Writes the reason for choosing `chosen`. If it is not the least loaded worker, explains why that worker was passed
  * over. */
-static void say_why(struct placement *p, const struct placement_request *request, const struct placement_candidate *chosen)
+static void explain_choice(struct placement *p, const struct placement_request *request, const struct placement_candidate *chosen)
 {
     enum rule rule = RULE_LOAD;
     uint32_t eligible = 0;
@@ -287,17 +287,17 @@ static void say_why(struct placement *p, const struct placement_request *request
     else if (rule == RULE_LOAD) text_append_format(request->reason, "least loaded of %u eligible", eligible);
     else text_append_format(request->reason, "%s is less loaded, but ", idlest->worker->id);
     if (rule == RULE_STEADY) text_append_cstr(request->reason, "has only just reconnected");
-    if (rule == RULE_REACHES) text_append_format(request->reason, "recently failed to reach connector %s", placement_unreached(p, idlest, request));
+    if (rule == RULE_REACHES) text_append_format(request->reason, "recently failed to reach connector %s", placement_unreachable_connector(p, idlest, request));
     if (rule == RULE_SIBLINGS) text_append_cstr(request->reason, "already runs a replica of this pipeline");
 }
 
-static void take_in(struct placement_candidate *candidate, const struct placement_request *request)
+static void reserve(struct placement_candidate *candidate, const struct placement_request *request)
 {
     candidate->load++;
-    candidate->standbys += request->follows != NULL;
-    candidate->copies_to += request->follows != NULL;
+    candidate->standbys += request->primary != NULL;
+    candidate->syncs_to += request->primary != NULL;
     candidate->suspects += request->is_suspect;
-    candidate->trials += request->is_on_trial;
+    candidate->prime_suspects += request->is_prime_suspect;
 }
 
 /* Only a changed affinity causes a move. An instance that was migrated off its affinity worker stays where it is. */
@@ -308,8 +308,8 @@ const struct worker *placement_stay(const struct placement *p, const struct spec
     const char *before = instance_spec(existing)->worker_affinity, *now = pipeline->worker_affinity;
     bool is_new = now != NULL && (before == NULL || strcmp(before, now) != 0);
     const struct placement_candidate *named = is_new ? placement_find(p, control_worker(c, now)) : NULL;
-    bool goes = named != NULL && named->worker != existing->current.worker && placement_obstacle(named, pipeline) == PLACEMENT_FREE;
-    return goes ? NULL : existing->current.worker;
+    bool should_move = named != NULL && named->worker != existing->current.worker && placement_obstacle(named, pipeline) == PLACEMENT_FREE;
+    return should_move ? NULL : existing->current.worker;
 }
 
 int placement_choose(struct placement *p, const struct placement_request *request)
@@ -323,9 +323,9 @@ int placement_choose(struct placement *p, const struct placement_request *reques
     bool is_replicated = request->pipeline->replicas > 1;
     if (is_replicated) count_siblings(p, request);
     chosen = choose(p, request);
-    if (request->reason != NULL) say_why(p, request, chosen);
-    if (chosen != NULL) take_in(chosen, request);
-    else if (request->pipeline->worker_selector.count == 0 && request->may_go == NULL && request->follows == NULL && !request->is_on_trial)
+    if (request->reason != NULL) explain_choice(p, request, chosen);
+    if (chosen != NULL) reserve(chosen, request);
+    else if (request->pipeline->worker_selector.count == 0 && request->allowed == NULL && request->primary == NULL && !request->is_prime_suspect)
         p->is_exhausted = true; /* Skip the scan for the remaining instances in this plan. */
     for (uint32_t i = 0; is_replicated && i < p->count; i++) p->candidates[i].siblings = 0;
     return chosen == NULL ? -1 : (int)(chosen - p->candidates);

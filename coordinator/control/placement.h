@@ -27,14 +27,14 @@ struct placement_candidate {
     const struct worker *worker;
     uint32_t load; /* Current and planned instances, including standbys. */
     uint32_t standbys; /* Standbys included in `load`. They can be evicted for other instances. */
-    uint32_t copies_to, copies_from; /* Initial standby syncs in progress to and from this worker. */
-    bool is_told_lost; /* The plan already contains WORKER_LOST for this worker. */
+    uint32_t syncs_to, syncs_from; /* Initial standby syncs in progress to and from this worker. */
+    bool is_loss_planned; /* The plan already contains WORKER_LOST for this worker. */
     uint32_t siblings; /* Temporary count of the replicas of the pipeline being placed. */
     bool is_excluded;
     /* The worker is flapping and gets no new instances. Not set if all ready workers are flapping. */
     bool is_held_back;
     uint32_t suspects; /* Instances on this worker suspected of exhausting memory. */
-    uint32_t trials; /* Suspects that will be quarantined after one more out-of-memory crash. */
+    uint32_t prime_suspects; /* Suspects that will be quarantined after one more out-of-memory crash. */
     bool is_unsteady; /* The worker recently recovered from a loss, so others are preferred. */
     /* The oldest wait on this worker for each cluster connector. */
     struct { const struct waiting **items; uint32_t count; } waits;
@@ -46,7 +46,7 @@ struct placement {
     const struct control *control;
     uint64_t wall_ms;
     /* How long a connection failure counts against a worker. Defaults to PLACEMENT_UNREACHABLE_MS. */
-    uint64_t remembers_ms;
+    uint64_t unreachable_ms;
     struct map reached; /* Caches, per connector name, whether any running pipeline uses it. */
     bool is_exhausted; /* No worker has spare capacity. */
 };
@@ -62,15 +62,15 @@ struct placement_request {
     uint32_t placed_count;
     const struct worker *stay; /* Chosen whenever it is eligible. May be NULL. */
     bool is_suspect; /* Prefer workers with few out-of-memory suspects. */
-    bool is_on_trial; /* Never share a worker with another prime suspect (see quarantine.c). */
+    bool is_prime_suspect; /* Never share a worker with another prime suspect (see quarantine.c). */
     const struct worker *avoid; /* Chosen only as a last resort. May be NULL. */
     /* The connector that the instance cannot reach, or NULL. Workers that failed to reach it least recently are
      * preferred. */
-    const char *leaves_for;
-    const bool *may_go; /* Allowed workers by candidate index, or NULL to allow all. */
+    const char *failed_connector;
+    const bool *allowed; /* Allowed workers by candidate index, or NULL to allow all. */
     /* When placing a standby, the primary's worker. That worker is excluded, and a different `zone` label is
      * preferred. */
-    const struct worker *follows;
+    const struct worker *primary;
     struct text_builder *reason; /* Receives an explanation of the choice. May be NULL. */
 };
 
@@ -82,12 +82,12 @@ void placement_exclude(struct placement *p, const struct worker *worker);
  * A worker that cannot reach a connector is avoided for pipelines that use it, until PLACEMENT_UNREACHABLE_MS after the
  * failure. This does not apply if no worker can reach the connector. */
 #define PLACEMENT_STEADY_MS 5000u
-#define PLACEMENT_REACHED_MS 30000u
+#define PLACEMENT_UNREACHABLE_MS 30000u
 /* Limit on concurrent initial standby syncs to or from one worker. Workers run fewer if the states are large. */
-#define PLACEMENT_COPIES_MAX 16u
+#define PLACEMENT_SYNCS_MAX 16u
 bool placement_is_recent(const struct placement *p, uint64_t at_ms, uint64_t span_ms);
 /* Returns a connector of the pipeline that other workers can reach but the candidate cannot, or NULL. */
-const char *placement_unreached(struct placement *p, const struct placement_candidate *candidate, const struct placement_request *request);
+const char *placement_unreachable_connector(struct placement *p, const struct placement_candidate *candidate, const struct placement_request *request);
 bool plan_use_has(const struct plan_use *use, const char *connector);
 /* Counts the out-of-memory suspects on each worker, so that they can be kept apart. */
 void placement_mark_suspects(struct placement *p, const struct control *c, uint64_t wall_ms);

@@ -27,12 +27,12 @@ static bool moves_with_target(const struct planner *p, const struct instance *in
 
 static bool lost_its_source(const struct planner *p, const struct instance *instance)
 {
-    return instance_is_gone(instance) || instance->current.worker == NULL || placement_is_excluded(&p->placement, instance->current.worker);
+    return instance_is_source_gone(instance) || instance->current.worker == NULL || placement_is_excluded(&p->placement, instance->current.worker);
 }
 
-static bool is_told_lost(const struct planner *p, const struct worker *worker)
+static bool is_loss_planned(const struct planner *p, const struct worker *worker)
 {
-    return placement_find(&p->placement, worker)->is_told_lost;
+    return placement_find(&p->placement, worker)->is_loss_planned;
 }
 
 /* Downtime of the whole cluster does not count as waiting for a state holder. Otherwise the first worker to return
@@ -40,10 +40,10 @@ static bool is_told_lost(const struct planner *p, const struct worker *worker)
 static bool is_starting_up(const struct planner *p)
 {
     uint64_t wait_ms = p->in->policy->state_wait_ms;
-    if (p->in->now_ms < p->in->seen->leader_since_ms + wait_ms) return true;
+    if (p->in->now_ms < p->in->liveness->leader_since_ms + wait_ms) return true;
     MAP_EACH(entry, &p->in->control->workers) {
         const struct worker *worker = entry->value;
-        if (worker_takes_work(worker) && is_due(p, worker->joined_at_ms, wait_ms)) return false;
+        if (worker_is_ready(worker) && is_due(p, worker->joined_at_ms, wait_ms)) return false;
     }
     return true;
 }
@@ -54,19 +54,19 @@ static bool is_in_state_wait(const struct planner *p, uint64_t since_ms)
 }
 
 /* True if the planner should wait for a lost state holder. Starting the instance elsewhere would reset its state. */
-static bool is_awaited(const struct planner *p, const struct worker *keeper)
+static bool is_awaited(const struct planner *p, const struct worker *holder)
 {
-    if (keeper == NULL || p->in->policy->state_wait_ms == 0) return false;
-    if (worker_is_lost(keeper)) return is_in_state_wait(p, keeper->lost_at_ms);
-    return p->has_placement && placement_is_excluded(&p->placement, keeper);
+    if (holder == NULL || p->in->policy->state_wait_ms == 0) return false;
+    if (worker_is_lost(holder)) return is_in_state_wait(p, holder->lost_at_ms);
+    return p->has_placement && placement_is_excluded(&p->placement, holder);
 }
 
-static bool awaits_keeper(const struct planner *p, const struct instance *instance)
+static bool awaits_state_holder(const struct planner *p, const struct instance *instance)
 {
-    const struct worker *keeper = instance_keeper(p->in->control, instance);
-    if (is_awaited(p, keeper)) return true;
+    const struct worker *holder = instance_state_holder(p->in->control, instance);
+    if (is_awaited(p, holder)) return true;
     /* A draining state holder that failed to transfer the state has probably exited, but is not marked as lost yet. */
-    bool is_draining = keeper != NULL && !worker_is_lost(keeper) && keeper->drain != WORKER_REASON_NONE;
+    bool is_draining = holder != NULL && !worker_is_lost(holder) && holder->drain != WORKER_REASON_NONE;
     return is_draining && instance->declined_epoch == instance->ran_epoch && is_in_state_wait(p, instance->since_ms);
 }
 
@@ -75,25 +75,25 @@ static bool awaits_keeper(const struct planner *p, const struct instance *instan
 static void add_failover(struct planner *p, struct command *cmd, const struct instance *instance)
 {
     const struct standby *standby = &instance->standby;
-    if (standby->is_in_sync && !is_told_lost(p, standby->worker)) planner_move_to(p, cmd, instance, standby->worker, MOVE_FAILOVER);
-    else if (!awaits_keeper(p, instance)) planner_move(p, cmd, instance, instance->target.worker, NULL, MOVE_FAILOVER);
+    if (standby->is_in_sync && !is_loss_planned(p, standby->worker)) planner_move_to(p, cmd, instance, standby->worker, MOVE_FAILOVER);
+    else if (!awaits_state_holder(p, instance)) planner_move(p, cmd, instance, instance->target.worker, NULL, MOVE_FAILOVER);
 }
 
 static void add_failover_moves(struct planner *p, struct command *cmd, const struct worker *worker)
 {
     LIST_EACH(node, &worker->assigned) {
         const struct instance *instance = container_of(node, struct instance, current.node);
-        if (instance->target.worker == NULL || instance_is_target_tried(instance)) add_failover(p, cmd, instance);
+        if (instance->target.worker == NULL || instance_is_update_preparing(instance)) add_failover(p, cmd, instance);
     }
     LIST_EACH(node, &worker->standbys) {
         const struct instance *instance = container_of(node, struct instance, standby.node);
-        bool was_next = instance->standby.is_in_sync && is_told_lost(p, instance->current.worker);
+        bool was_next = instance->standby.is_in_sync && is_loss_planned(p, instance->current.worker);
         bool will_be_awaited = instance_is_on_disk_of(instance, worker) && is_awaited(p, worker);
         if (was_next && !will_be_awaited) planner_move(p, cmd, instance, NULL, NULL, MOVE_FAILOVER);
     }
     LIST_EACH(node, &worker->incoming) {
         const struct instance *instance = container_of(node, struct instance, target.node);
-        if (moves_with_target(p, instance) || !lost_its_source(p, instance) || awaits_keeper(p, instance)) continue;
+        if (moves_with_target(p, instance) || !lost_its_source(p, instance) || awaits_state_holder(p, instance)) continue;
         planner_move(p, cmd, instance, NULL, NULL, MOVE_FAILOVER);
     }
 }
@@ -105,18 +105,18 @@ static void add_loss(struct planner *p, const struct worker *worker, enum worker
     cmd->worker_lost.incarnation = worker->incarnation;
     cmd->worker_lost.session = worker->session;
     cmd->worker_lost.cause = cause;
-    cmd->worker_lost.silent_ms = liveness_silent_ms(p->in->seen, worker->session, p->in->now_ms);
+    cmd->worker_lost.silent_ms = liveness_silent_ms(p->in->liveness, worker->session, p->in->now_ms);
     /* Include the crash that apply is about to count, so that this failover already separates the suspects. */
-    p->deaths = cause == WORKER_REASON_OUT_OF_MEMORY;
+    p->pending_ooms = cause == WORKER_REASON_OUT_OF_MEMORY;
     add_failover_moves(p, cmd, worker);
-    placement_find(&p->placement, worker)->is_told_lost = true;
-    p->deaths = 0;
+    placement_find(&p->placement, worker)->is_loss_planned = true;
+    p->pending_ooms = 0;
 }
 
 static enum worker_reason loss_of(const struct planner *p, const struct worker *worker)
 {
     if (worker_is_lost(worker)) return WORKER_REASON_NONE;
-    return liveness_verdict(p->in->seen, worker, p->in->now_ms);
+    return liveness_loss_cause(p->in->liveness, worker, p->in->now_ms);
 }
 
 /* Excludes all lost workers first, so that no pipeline is placed on another lost worker. */
@@ -145,10 +145,10 @@ static bool is_stuck(const struct planner *p, const struct instance *instance)
 /* True if the source of a migration still has the instance, so the migration can be aborted instead of retargeted. */
 static bool can_return(const struct instance *instance)
 {
-    return instance->migration != NULL && instance->current.worker != NULL && !instance_is_gone(instance);
+    return instance->migration != NULL && instance->current.worker != NULL && !instance_is_source_gone(instance);
 }
 
-static void give_up_migration(struct planner *p, const struct instance *instance, const char *error)
+static void abort_migration(struct planner *p, const struct instance *instance, const char *error)
 {
     struct command *cmd = planner_command(p, COMMAND_MIGRATION_FINISHED);
     cmd->migration_finished.id = command_text(cmd, text_of(instance->migration->id));
@@ -159,10 +159,10 @@ static void give_up_migration(struct planner *p, const struct instance *instance
 /* Places an instance that is not running anywhere, preferring the worker that has its state. */
 static void plan_return(struct planner *p, const struct instance *instance, enum move_reason reason)
 {
-    if (awaits_keeper(p, instance)) return;
-    const struct worker *keeper = instance_is_on_trial(instance, 0, p->in->wall_ms) ? NULL : instance_keeper(p->in->control, instance);
+    if (awaits_state_holder(p, instance)) return;
+    const struct worker *holder = instance_is_prime_suspect(instance, 0, p->in->wall_ms) ? NULL : instance_state_holder(p->in->control, instance);
     planner_placement(p);
-    planner_move(p, planner_moves(p), instance, keeper, NULL, reason);
+    planner_move(p, planner_moves(p), instance, holder, NULL, reason);
 }
 
 static void plan_failed(struct planner *p, const struct instance *instance)
@@ -174,8 +174,8 @@ static void plan_failed(struct planner *p, const struct instance *instance)
         plan_return(p, instance, is_lost ? MOVE_FAILOVER : MOVE_RETRY);
         return;
     }
-    bool is_on_trial = instance_is_on_trial(instance, 0, p->in->wall_ms);
-    bool stays = !is_on_trial && !worker_is_flapping(worker) && instance->failures <= STAY_FAILURES_MAX;
+    bool is_prime_suspect = instance_is_prime_suspect(instance, 0, p->in->wall_ms);
+    bool stays = !is_prime_suspect && !worker_is_flapping(worker) && instance->failures <= STAY_FAILURES_MAX;
     planner_placement(p);
     planner_move(p, planner_moves(p), instance, stays ? worker : NULL, worker, MOVE_RETRY);
 }
@@ -185,7 +185,7 @@ static void plan_failed(struct planner *p, const struct instance *instance)
 static void plan_release(struct planner *p, const struct instance *instance)
 {
     if (!is_due(p, instance->handover_at_ms, p->in->policy->handover_ms)) return;
-    planner_say(p, instance, instance->current.worker, instance->current.epoch, RUN_STOPPED, NULL);
+    planner_report(p, instance, instance->current.worker, instance->current.epoch, RUN_STOPPED, NULL);
 }
 
 /* True if a move whose target cannot connect must return to its stopped source. This applies if the source was running,
@@ -193,7 +193,7 @@ static void plan_release(struct planner *p, const struct instance *instance)
 static bool must_reverse(const struct instance *instance)
 {
     if (instance->migration == NULL || !handover_can_reverse(instance)) return false;
-    return instance->current.is_running || migration_is_trial(instance->migration);
+    return instance->current.is_running || migration_is_probe(instance->migration);
 }
 
 /* Handles an instance that is waiting for a connector. Its worker retries on its own, so no new epoch is needed. A
@@ -204,13 +204,13 @@ static void plan_unconnected(struct planner *p, const struct instance *instance,
     bool is_due_now = is_unprepared || is_due(p, waiting->since_ms, p->in->policy->waiting_ms);
     if (!may_retry(p, instance)) return;
     if (is_unprepared || must_reverse(instance)) {
-        if (is_due_now) give_up_migration(p, instance, waiting->error);
+        if (is_due_now) abort_migration(p, instance, waiting->error);
         return;
     }
     /* The drain moves the instance anyway. */
     if (instance->target.worker == NULL && instance->current.worker->drain != WORKER_REASON_NONE) return;
     planner_placement(p);
-    plan_unreached(p, instance, is_due_now);
+    plan_unreachable(p, instance, is_due_now);
 }
 
 static void plan_waiting(struct planner *p, const struct instance *instance)
@@ -231,7 +231,7 @@ static void plan_waiting(struct planner *p, const struct instance *instance)
         return;
     }
     if (can_return(instance)) {
-        give_up_migration(p, instance, "the target worker did not start the pipeline in time");
+        abort_migration(p, instance, "the target worker did not start the pipeline in time");
         return;
     }
     if (is_unplaced && instance->migration == NULL) {
@@ -248,10 +248,10 @@ static void plan_waiting(struct planner *p, const struct instance *instance)
 static bool is_outage(const struct planner *p, const struct instance *instance)
 {
     const struct waiting *waiting = &instance_next(instance)->waiting;
-    const struct program_copy *former = instance->previous.count == 0 ? NULL : &instance->previous.items[0];
-    if (former == NULL || !instance->has_run || instance->was_down || waiting->error == NULL || instance_is_run(instance)) return false;
-    bool is_same_connector = waiting->connector != NULL && program_view_uses(program_view_of(former), waiting->connector) &&
-                             connector_list_find(&former->contents, waiting->connector) == NULL;
+    const struct program_copy *previous = instance->previous.count == 0 ? NULL : &instance->previous.items[0];
+    if (previous == NULL || !instance->has_run || instance->was_down || waiting->error == NULL || instance_is_running(instance)) return false;
+    bool is_same_connector = waiting->connector != NULL && program_view_uses(program_view_of(previous), waiting->connector) &&
+                             connector_list_find(&previous->contents, waiting->connector) == NULL;
     return !is_same_connector && is_due(p, waiting->since_ms, p->in->policy->outage_ms);
 }
 
@@ -263,8 +263,8 @@ static bool plan_rollout(struct planner *p, const struct instance *instance)
     if (instance->roll != ROLL_STARTED) return false;
     const char *error = instance_error(instance);
     /* The instance was already down before the update, so the rollout need not wait for it. */
-    bool is_in_vain = instance->was_down && instance->current.waiting.error != NULL;
-    if (!is_in_vain && !is_outage(p, instance) && !is_due(p, instance->rolled_at_ms, p->in->policy->stuck_ms)) return false;
+    bool is_still_down = instance->was_down && instance->current.waiting.error != NULL;
+    if (!is_still_down && !is_outage(p, instance) && !is_due(p, instance->rolled_at_ms, p->in->policy->stuck_ms)) return false;
     struct command *cmd = planner_command(p, COMMAND_ROLLOUT_FAILED);
     cmd->rollout_failed.pipeline_id = command_text(cmd, text_of(instance->pipeline_id));
     cmd->rollout_failed.rolled_at_ms = instance->rolled_at_ms;
@@ -292,11 +292,11 @@ static void plan_drain_moves(struct planner *p, const struct worker *worker)
         const struct instance *instance = container_of(node, struct instance, current.node);
         /* Backoff from attempts made before the drain, such as failed probes, must not delay the drain. */
         bool is_first_move = instance->assigned_at_ms < worker->status_since_ms;
-        bool is_moving = instance->target.worker != NULL && !instance_is_target_tried(instance);
+        bool is_moving = instance->target.worker != NULL && !instance_is_update_preparing(instance);
         if (is_moving || instance->status == INSTANCE_FAILED || (!is_first_move && !may_retry(p, instance))) continue;
         planner_placement(p);
         const struct worker *next = instance->standby.is_in_sync ? instance->standby.worker : NULL;
-        if (next != NULL && worker_takes_work(next) && planner_has_room(p, planner_moves(p))) planner_move_to(p, planner_moves(p), instance, next, MOVE_DRAIN);
+        if (next != NULL && worker_is_ready(next) && planner_can_add_move(p, planner_moves(p))) planner_move_to(p, planner_moves(p), instance, next, MOVE_DRAIN);
         else planner_move(p, planner_moves(p), instance, NULL, NULL, MOVE_DRAIN);
     }
 }
@@ -325,8 +325,8 @@ static void plan_lost_worker(struct planner *p, const struct worker *worker)
     const struct plan_policy *policy = p->in->policy;
     if (worker->status == WORKER_DRAINING && is_due(p, worker->lost_at_ms, policy->settle_ms))
         add_worker_command(p, COMMAND_WORKER_SETTLED, worker);
-    bool may_go = policy->remove_after_ms != 0 && worker->status != WORKER_DRAINING && worker_pipelines(worker) == 0;
-    if (may_go && is_due(p, worker->lost_at_ms, policy->remove_after_ms)) add_worker_command(p, COMMAND_WORKER_REMOVED, worker);
+    bool is_removable = policy->remove_after_ms != 0 && worker->status != WORKER_DRAINING && worker_pipelines(worker) == 0;
+    if (is_removable && is_due(p, worker->lost_at_ms, policy->remove_after_ms)) add_worker_command(p, COMMAND_WORKER_REMOVED, worker);
     else if (worker->status == WORKER_UNHEALTHY && is_due(p, worker->lost_at_ms, policy->forget_after_ms))
         add_worker_command(p, COMMAND_WORKER_DEAD, worker);
 }
@@ -350,9 +350,9 @@ static void plan_prune(struct planner *p)
 {
     size_t position = 0;
     const struct map_entry *oldest = map_next(&p->in->control->migrations, &position);
-    if (oldest == NULL || p->in->wall_ms < LIMIT_MIGRATION_KEPT_MS) return;
+    if (oldest == NULL || p->in->wall_ms < LIMIT_MIGRATION_RETENTION_MS) return;
     const struct migration *migration = oldest->value;
-    uint64_t before_ms = p->in->wall_ms - LIMIT_MIGRATION_KEPT_MS;
+    uint64_t before_ms = p->in->wall_ms - LIMIT_MIGRATION_RETENTION_MS;
     if (migration->finished_at_ms == 0 || migration->finished_at_ms >= before_ms) return;
     planner_command(p, COMMAND_PRUNED)->pruned.finished_before_ms = before_ms;
 }

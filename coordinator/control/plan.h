@@ -32,7 +32,7 @@ struct plan_policy {
 
 struct plan_input { /* All pointers are borrowed. */
     const struct control *control;
-    const struct liveness *seen; /* Required only by control_plan. */
+    const struct liveness *liveness; /* Required only by control_plan. */
     const struct plan_policy *policy;
     uint64_t now_ms; /* Monotonic time, on the same clock as liveness. */
     uint64_t wall_ms;

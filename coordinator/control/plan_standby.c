@@ -2,33 +2,33 @@
 #include "coordinator/control/planner.h"
 
 /* Timeout for the initial sync, after which another worker is tried. Enough for 512 MiB at 10 MB/s. */
-#define COPY_MS_MAX 60000u
+#define SYNC_MS_MAX 60000u
 
 /* Counts a sync in progress and fails it on timeout. These instances come first in standbys_wanted, so the counts are
  * complete before new standbys are placed. */
-static void look_at_copy(struct planner *p, const struct instance *instance)
+static void check_sync(struct planner *p, const struct instance *instance)
 {
     const struct standby *standby = &instance->standby;
-    placement_find(&p->placement, standby->worker)->copies_to++;
-    placement_find(&p->placement, instance->current.worker)->copies_from++;
-    if (planner_is_past(p, standby->since_ms + COPY_MS_MAX, 2 * COPY_MS_MAX))
-        planner_say(p, instance, standby->worker, standby->epoch, RUN_FAILED, "the standby did not synchronize in time");
+    placement_find(&p->placement, standby->worker)->syncs_to++;
+    placement_find(&p->placement, instance->current.worker)->syncs_from++;
+    if (planner_is_past(p, standby->since_ms + SYNC_MS_MAX, 2 * SYNC_MS_MAX))
+        planner_report(p, instance, standby->worker, standby->epoch, RUN_FAILED, "the standby did not synchronize in time");
 }
 
-static void look_for_one(struct planner *p, const struct instance *instance)
+static void place_standby(struct planner *p, const struct instance *instance)
 {
     struct placement_candidate *source = placement_find(&p->placement, instance->current.worker);
-    bool is_busy = source->copies_from >= PLACEMENT_COPIES_MAX || source->is_excluded || source->worker->drain != WORKER_REASON_NONE;
+    bool is_busy = source->syncs_from >= PLACEMENT_SYNCS_MAX || source->is_excluded || source->worker->drain != WORKER_REASON_NONE;
     if (is_busy || instance->has_left || !planner_is_past(p, instance->standby.retry_at_ms, 2 * PLANNER_RETRY_MS_MAX)) return;
-    if (planner_standby(p, instance)) source->copies_from++;
+    if (planner_standby(p, instance)) source->syncs_from++;
     /* If no worker is available even without a selector, skip the source's other instances too. */
-    else if (instance_spec(instance)->worker_selector.count == 0) source->copies_from = PLACEMENT_COPIES_MAX;
+    else if (instance_spec(instance)->worker_selector.count == 0) source->syncs_from = PLACEMENT_SYNCS_MAX;
 }
 
 static bool has_two_workers(const struct control *c)
 {
     uint32_t count = 0;
-    MAP_EACH(entry, &c->workers) count += worker_takes_work(entry->value);
+    MAP_EACH(entry, &c->workers) count += worker_is_ready(entry->value);
     return count > 1;
 }
 
@@ -39,7 +39,7 @@ void plan_standbys(struct planner *p)
     planner_placement(p);
     LIST_EACH(node, &c->standbys_wanted) {
         const struct instance *instance = container_of(node, struct instance, standby.wanted);
-        if (instance->standby.worker != NULL) look_at_copy(p, instance);
-        else look_for_one(p, instance);
+        if (instance->standby.worker != NULL) check_sync(p, instance);
+        else place_standby(p, instance);
     }
 }

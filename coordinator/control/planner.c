@@ -25,7 +25,7 @@ bool planner_is_past(const struct planner *p, uint64_t deadline_ms, uint64_t hor
     return wall_ms >= deadline_ms || deadline_ms - wall_ms > horizon_ms;
 }
 
-void planner_say(struct planner *p, const struct instance *instance, const struct worker *worker, uint64_t epoch, enum run_state state, const char *error)
+void planner_report(struct planner *p, const struct instance *instance, const struct worker *worker, uint64_t epoch, enum run_state state, const char *error)
 {
     struct command *cmd = planner_command(p, COMMAND_REPORTED);
     struct command_report *report = command_items(cmd, 1, sizeof *report);
@@ -46,10 +46,10 @@ void planner_finish(struct planner *p)
     if (p->moves != NULL && p->moves->assigned.moves.count > 0) command_list_add(p->out, p->moves);
     else command_free(p->moves);
     p->moves = NULL;
-    MAP_EACH(entry, &p->reached) free(entry->value);
-    MAP_EACH(entry, &p->first) free(entry->value);
-    map_free(&p->reached);
-    map_free(&p->first);
+    MAP_EACH(entry, &p->reachability) free(entry->value);
+    MAP_EACH(entry, &p->longest_waiting) free(entry->value);
+    map_free(&p->reachability);
+    map_free(&p->longest_waiting);
     placement_free(&p->placement);
 }
 
@@ -72,17 +72,17 @@ static uint32_t moves_count(const struct command *cmd)
     return cmd->kind == COMMAND_WORKER_LOST ? cmd->worker_lost.moves.count : cmd->assigned.moves.count;
 }
 
-bool planner_has_room(const struct planner *p, const struct command *cmd)
+bool planner_can_add_move(const struct planner *p, const struct command *cmd)
 {
     return moves_count(cmd) < p->in->policy->moves_max;
 }
 
 /* Returns the previous program if the move interrupts a pending update, otherwise NULL. Deploy moves and probes are
  * part of the update, so they use the new program. */
-static const struct program_copy *former_to_take(const struct instance *instance, enum move_reason reason)
+static const struct program_copy *previous_program_for_move(const struct instance *instance, enum move_reason reason)
 {
-    bool is_of_update = reason == MOVE_DEPLOY || reason == MOVE_CONNECTOR_FAILURE;
-    return is_of_update ? NULL : instance_former(instance);
+    bool is_part_of_update = reason == MOVE_DEPLOY || reason == MOVE_CONNECTOR_FAILURE;
+    return is_part_of_update ? NULL : instance_previous_program(instance);
 }
 
 void planner_move_to(struct planner *p, struct command *cmd, const struct instance *instance, const struct worker *target,
@@ -96,7 +96,7 @@ void planner_move_to(struct planner *p, struct command *cmd, const struct instan
         .worker_id = command_text(cmd, text_of(target->id)),
         .reason = reason,
         .migration_id = command_text(cmd, text_of(id)),
-        .with_former = former_to_take(instance, reason) != NULL,
+        .with_former = previous_program_for_move(instance, reason) != NULL,
     };
 }
 
@@ -115,36 +115,36 @@ static void find_siblings(struct placement_request *request, const struct instan
 
 /* Chooses a worker and adds the move. If no worker can run the previous program in a failover or retry, falls back to
  * the new program. */
-static bool move_as(struct planner *p, struct command *cmd, const struct instance *instance, struct placement_request request,
+static bool place_and_move(struct planner *p, struct command *cmd, const struct instance *instance, struct placement_request request,
                     enum move_reason reason)
 {
-    if (!planner_has_room(p, cmd)) return false; /* The next plan handles the remaining moves. */
-    const struct program_copy *former = former_to_take(instance, reason);
-    request.pipeline = former == NULL ? instance_spec(instance) : &former->pipeline;
-    if (former == NULL) request.instance = instance;
-    else request.use = (struct plan_use){ (const char *const *)former->connectors.items, former->connectors.count };
-    request.is_suspect = p->deaths > 0 || instance_is_suspect(instance, p->in->wall_ms);
-    request.is_on_trial = instance_is_on_trial(instance, p->deaths, p->in->wall_ms);
+    if (!planner_can_add_move(p, cmd)) return false; /* The next plan handles the remaining moves. */
+    const struct program_copy *previous = previous_program_for_move(instance, reason);
+    request.pipeline = previous == NULL ? instance_spec(instance) : &previous->pipeline;
+    if (previous == NULL) request.instance = instance;
+    else request.use = (struct plan_use){ (const char *const *)previous->connectors.items, previous->connectors.count };
+    request.is_suspect = p->pending_ooms > 0 || instance_is_suspect(instance, p->in->wall_ms);
+    request.is_prime_suspect = instance_is_prime_suspect(instance, p->pending_ooms, p->in->wall_ms);
     if (request.pipeline->replicas > 1) find_siblings(&request, instance);
     int at = placement_choose(&p->placement, &request);
     if (at >= 0) planner_move_to(p, cmd, instance, p->placement.candidates[at].worker, reason);
-    else if (former != NULL && (reason == MOVE_FAILOVER || reason == MOVE_RETRY)) return move_as(p, cmd, instance, request, MOVE_DEPLOY);
+    else if (previous != NULL && (reason == MOVE_FAILOVER || reason == MOVE_RETRY)) return place_and_move(p, cmd, instance, request, MOVE_DEPLOY);
     return at >= 0;
 }
 
 void planner_move(struct planner *p, struct command *cmd, const struct instance *instance, const struct worker *stay,
                   const struct worker *avoid, enum move_reason reason)
 {
-    (void)move_as(p, cmd, instance, (struct placement_request){ .stay = stay, .avoid = avoid }, reason);
+    (void)place_and_move(p, cmd, instance, (struct placement_request){ .stay = stay, .avoid = avoid }, reason);
 }
 
 bool planner_standby(struct planner *p, const struct instance *instance)
 {
     const struct worker *failed = control_worker(p->in->control, instance->standby.failed_worker);
-    return move_as(p, planner_moves(p), instance, (struct placement_request){ .avoid = failed, .follows = instance->current.worker }, MOVE_STANDBY);
+    return place_and_move(p, planner_moves(p), instance, (struct placement_request){ .avoid = failed, .primary = instance->current.worker }, MOVE_STANDBY);
 }
 
-void planner_move_among(struct planner *p, struct command *cmd, const struct instance *instance, const bool *may_go, const char *connector)
+void planner_move_among(struct planner *p, struct command *cmd, const struct instance *instance, const bool *allowed, const char *connector)
 {
-    (void)move_as(p, cmd, instance, (struct placement_request){ .may_go = may_go, .leaves_for = connector }, MOVE_CONNECTOR_FAILURE);
+    (void)place_and_move(p, cmd, instance, (struct placement_request){ .allowed = allowed, .failed_connector = connector }, MOVE_CONNECTOR_FAILURE);
 }

@@ -9,10 +9,10 @@ struct planner {
     struct placement placement; /* Initialized on first use. */
     bool has_placement;
     bool is_starting_up; /* True until both the leader and a ready worker have been up for state_wait_ms. */
-    uint32_t deaths; /* Out-of-memory crashes not yet counted for the instances being moved. */
+    uint32_t pending_ooms; /* Out-of-memory crashes not yet counted for the instances being moved. */
     struct command *moves; /* The ASSIGNED command that collects moves, or NULL. */
-    struct map reached; /* Caches each connector's reachability per candidate. */
-    struct map first; /* Caches each connector's longest-waiting instance per candidate. */
+    struct map reachability; /* Caches each connector's reachability per candidate. */
+    struct map longest_waiting; /* Caches each connector's longest-waiting instance per candidate. */
 };
 
 /* Returns the plan's placement, initializing it on first use. */
@@ -29,13 +29,13 @@ struct command *planner_moves(struct planner *p);
 void planner_move(struct planner *p, struct command *cmd, const struct instance *instance, const struct worker *stay,
                   const struct worker *avoid, enum move_reason reason);
 /* Adds a move to the best eligible candidate in `allowed`, for an instance that cannot reach `connector`. */
-void planner_move_among(struct planner *p, struct command *cmd, const struct instance *instance, const bool *may_go, const char *connector);
-bool planner_has_room(const struct planner *p, const struct command *cmd); /* True if another move fits into `cmd`. */
+void planner_move_among(struct planner *p, struct command *cmd, const struct instance *instance, const bool *allowed, const char *connector);
+bool planner_can_add_move(const struct planner *p, const struct command *cmd); /* True if another move fits into `cmd`. */
 /* Adds a move to `target` without checking capacity. The move uses the previous program if it interrupts an update. */
 void planner_move_to(struct planner *p, struct command *cmd, const struct instance *instance, const struct worker *target,
                      enum move_reason reason);
 /* Adds a status report on behalf of a worker that did not report in time. `error` may be NULL. */
-void planner_say(struct planner *p, const struct instance *instance, const struct worker *worker, uint64_t epoch, enum run_state state, const char *error);
+void planner_report(struct planner *p, const struct instance *instance, const struct worker *worker, uint64_t epoch, enum run_state state, const char *error);
 /* Assigns a standby to the instance. Returns false if no worker is eligible or the command is full. */
 bool planner_standby(struct planner *p, const struct instance *instance);
 void planner_finish(struct planner *p);
@@ -51,4 +51,4 @@ void plan_standbys(struct planner *p);
 /* ---- plan_unreachable.c ---- */
 /* Tries to move an instance that is waiting for a connector to a worker that can reach it. Unless `is_due` is set, the
  * instance moves only after another pipeline has left the same worker successfully. */
-void plan_unreached(struct planner *p, const struct instance *instance, bool is_due);
+void plan_unreachable(struct planner *p, const struct instance *instance, bool is_due);

@@ -100,13 +100,13 @@ const struct fields *program_copy_fields(void)
 /* Builds a shallow copy and then deep-copies it. Casting away const is safe because the shallow copy is only read. */
 struct program_copy *program_copy_of(struct program_view view)
 {
-    struct program_copy shell = { .pipeline = *view.pipeline, .connectors = *view.connectors,
+    struct program_copy shallow = { .pipeline = *view.pipeline, .connectors = *view.connectors,
                              .dead_letter_connector = (char *)(uintptr_t)view.dead_letter_connector,
                              .dead_letter_topic = (char *)(uintptr_t)view.dead_letter_topic,
                              .version = view.version, .is_draining = view.is_draining };
-    if (view.contents != NULL) shell.contents = *view.contents;
+    if (view.contents != NULL) shallow.contents = *view.contents;
     struct program_copy *copy = mem_zalloc(sizeof *copy);
-    fields_copy(program_copy_fields(), copy, &shell);
+    fields_copy(program_copy_fields(), copy, &shallow);
     return copy;
 }
 

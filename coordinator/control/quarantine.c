@@ -15,56 +15,56 @@
 
 bool instance_is_suspect(const struct instance *instance, uint64_t now_ms)
 {
-    bool has_run = instance->status == INSTANCE_RUNNING && now_ms >= instance->since_ms && now_ms - instance->since_ms >= QUARANTINE_ACQUITTED_MS;
+    bool has_run = instance->status == INSTANCE_RUNNING && now_ms >= instance->since_ms && now_ms - instance->since_ms >= QUARANTINE_CLEAR_MS;
     return instance->deaths > 0 && !has_run;
 }
 
-bool instance_is_on_trial(const struct instance *instance, uint32_t more, uint64_t now_ms)
+bool instance_is_prime_suspect(const struct instance *instance, uint32_t pending_ooms, uint64_t now_ms)
 {
-    return instance_is_suspect(instance, now_ms) && instance->deaths + more >= QUARANTINE_DEATHS;
+    return instance_is_suspect(instance, now_ms) && instance->deaths + pending_ooms >= QUARANTINE_OOM_COUNT;
 }
 
-static void set_deaths(struct change *change, struct instance *instance, uint32_t deaths)
+static void set_oom_count(struct change *change, struct instance *instance, uint32_t count)
 {
-    change->c->suspects += deaths > 0;
+    change->c->suspects += count > 0;
     change->c->suspects -= instance->deaths > 0;
-    instance->deaths = deaths;
+    instance->deaths = count;
 }
 
-void quarantine_forget(struct change *change, struct instance *instance)
+void quarantine_reset(struct change *change, struct instance *instance)
 {
-    set_deaths(change, instance, 0);
+    set_oom_count(change, instance, 0);
 }
 
 struct verdict {
     struct instance *only; /* The last instance found that reached QUARANTINE_OOM_COUNT. */
     uint32_t count; /* Number of instances that reached QUARANTINE_OOM_COUNT. */
-    struct instance *tried; /* An instance that was a prime suspect before this crash. */
-    uint32_t tried_count;
+    struct instance *prime_suspect; /* An instance that was a prime suspect before this crash. */
+    uint32_t prime_suspect_count;
 };
 
-static void count_death(struct change *change, struct instance *instance, struct verdict *verdict)
+static void count_oom(struct change *change, struct instance *instance, struct verdict *verdict)
 {
-    bool was_on_trial = instance_is_on_trial(instance, 0, change->cmd->at_ms);
-    set_deaths(change, instance, instance_is_suspect(instance, change->cmd->at_ms) ? instance->deaths + 1 : 1);
-    if (instance->deaths < QUARANTINE_DEATHS) return;
+    bool was_prime_suspect = instance_is_prime_suspect(instance, 0, change->cmd->at_ms);
+    set_oom_count(change, instance, instance_is_suspect(instance, change->cmd->at_ms) ? instance->deaths + 1 : 1);
+    if (instance->deaths < QUARANTINE_OOM_COUNT) return;
     verdict->only = instance;
     verdict->count++;
-    if (!was_on_trial) return;
-    verdict->tried = instance;
-    verdict->tried_count++;
+    if (!was_prime_suspect) return;
+    verdict->prime_suspect = instance;
+    verdict->prime_suspect_count++;
 }
 
 static bool ran_here(const struct instance *instance)
 {
-    return instance->status != INSTANCE_FAILED && instance->status != INSTANCE_STOPPED && !instance_is_gone(instance);
+    return instance->status != INSTANCE_FAILED && instance->status != INSTANCE_STOPPED && !instance_is_source_gone(instance);
 }
 
 static void isolate(struct change *change, struct instance *instance)
 {
     static const char why[] = "workers repeatedly ran out of memory while running this pipeline; update it, or release it from quarantine";
     if (rollout_failed(change, instance, why)) return;
-    handover_step(change, instance, HANDOVER_GIVEN_UP);
+    handover_step(change, instance, HANDOVER_ABORTED);
     instance_end_move(change, instance, why);
     instance_place(change, instance, NULL);
     instance->current.is_running = false;
@@ -72,20 +72,20 @@ static void isolate(struct change *change, struct instance *instance)
     history_add_instance(change, HISTORY_PLACEMENT_QUARANTINED, instance, why);
 }
 
-void quarantine_blame(struct change *change, struct worker *worker)
+void quarantine_record_oom(struct change *change, struct worker *worker)
 {
     struct verdict verdict = { 0 };
     LIST_EACH(node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
-        if (ran_here(instance)) count_death(change, instance, &verdict);
+        if (ran_here(instance)) count_oom(change, instance, &verdict);
     }
     LIST_EACH(node, &worker->incoming) {
         struct instance *instance = container_of(node, struct instance, target.node);
-        if (!instance_is_target_held(instance)) count_death(change, instance, &verdict);
+        if (!instance_is_target_paused(instance)) count_oom(change, instance, &verdict);
     }
-    struct instance *culprit = verdict.count == 1 ? verdict.only : verdict.tried_count == 1 ? verdict.tried : NULL;
+    struct instance *culprit = verdict.count == 1 ? verdict.only : verdict.prime_suspect_count == 1 ? verdict.prime_suspect : NULL;
     if (culprit == NULL) return;
-    MAP_EACH(entry, &change->c->instances) set_deaths(change, entry->value, 0);
+    MAP_EACH(entry, &change->c->instances) set_oom_count(change, entry->value, 0);
     isolate(change, culprit);
 }
 
@@ -94,7 +94,7 @@ int apply_placement_released(struct change *change, const struct command_placeme
     struct instance *instance = control_instance(change->c, cmd->pipeline_id);
     if (instance == NULL) return ERR_NOT_FOUND;
     if (instance->status != INSTANCE_QUARANTINED) return ERR_STALE;
-    quarantine_forget(change, instance);
+    quarantine_reset(change, instance);
     mem_replace(&instance->told, NULL);
     instance->failures = 0;
     instance->retry_at_ms = 0;

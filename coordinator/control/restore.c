@@ -36,7 +36,7 @@ static int read_retention(struct control *c, const struct json *line)
 {
     c->retention = (struct retention){ 0 };
     int rc = fields_read(line, retention_fields(), &c->retention, NULL);
-    return rc == 0 && retention_is_sound(&c->retention) ? 0 : ERR_CORRUPT;
+    return rc == 0 && retention_is_valid(&c->retention) ? 0 : ERR_CORRUPT;
 }
 
 static int read_member(struct control *c, const struct json *line)
@@ -163,8 +163,8 @@ static int link_instance(struct control *c, struct instance *instance, const str
     uint64_t at = json_u64_or(line, "at", UINT64_MAX);
     if (group == NULL || at >= group->instances.count || group->instances.items[at] != NULL) return ERR_CORRUPT;
     bool is_in_spec = instance->pipeline < group->spec->pipelines.count;
-    bool is_on_its_way_out = instance->roll == ROLL_LEAVING || instance->roll == ROLL_DRAINING || instance->has_left;
-    if (!is_in_spec && (!is_on_its_way_out || instance->program == NULL)) return ERR_CORRUPT;
+    bool is_being_removed = instance->roll == ROLL_LEAVING || instance->roll == ROLL_DRAINING || instance->has_left;
+    if (!is_in_spec && (!is_being_removed || instance->program == NULL)) return ERR_CORRUPT;
     int rc = put_new(&c->instances, instance->pipeline_id, instance);
     if (rc != 0) return rc;
     group->instances.items[at] = instance;
@@ -175,7 +175,7 @@ static int link_instance(struct control *c, struct instance *instance, const str
     instance->current.worker = control_worker(c, json_text_or(line, "worker", NULL));
     instance->target.worker = control_worker(c, json_text_or(line, "target", NULL));
     instance->standby.worker = control_worker(c, json_text_or(line, "standby", NULL));
-    standby_look(c, instance);
+    standby_update_wanted(c, instance);
     instance->migration = control_migration(c, json_text_or(line, "migration", NULL));
     return 0;
 }
@@ -285,7 +285,7 @@ static int read_line(struct control *c, struct text source, uint32_t *lines_left
 }
 
 /* Checks that no instance is missing and that list memberships match the instances' fields. */
-static int check_whole(const struct control *c)
+static int check_references(const struct control *c)
 {
     MAP_EACH(entry, &c->groups) {
         const struct group *group = entry->value;
@@ -329,9 +329,9 @@ static int check_end(struct text snapshot, struct text *body)
     struct json *line;
     struct json_error why;
     if (json_parse(&line, text_slice(snapshot.data + start, snapshot.length - start), &why) != 0) return ERR_CORRUPT;
-    bool is_whole = is_end(line, *body);
+    bool is_intact = is_end(line, *body);
     json_free(line);
-    return is_whole ? 0 : ERR_CORRUPT;
+    return is_intact ? 0 : ERR_CORRUPT;
 }
 
 static int read_body(struct control *c, struct text body)
@@ -344,7 +344,7 @@ static int read_body(struct control *c, struct text body)
         if (!text_cut(rest, '\n', &line, &body)) return ERR_CORRUPT;
         rc = read_line(c, line, &lines_left);
     }
-    return rc == 0 ? check_whole(c) : rc;
+    return rc == 0 ? check_references(c) : rc;
 }
 
 /* Moves a circular list from `old_head` to `head`. */

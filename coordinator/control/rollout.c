@@ -15,7 +15,7 @@
 #include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot_fields.h"
 
-#define NOWHERE UINT32_MAX /* Value of instance.pipeline for an instance that is not in the active spec. */
+#define NOT_IN_SPEC UINT32_MAX /* Value of instance.pipeline for an instance that is not in the active spec. */
 
 void rollout_base_free(struct rollout_base *base)
 {
@@ -56,10 +56,10 @@ void rollout_take_base(struct group *group)
 
 /* ---- selecting the instances to update ---- */
 
-static uint32_t find_place(const struct spec *spec, const struct map *at, const struct instance *instance)
+static uint32_t find_pipeline_index(const struct spec *spec, const struct map *at, const struct instance *instance)
 {
     const struct spec_pipeline *pipeline = map_get_cstr(at, instance_spec(instance)->name);
-    return pipeline != NULL && instance->replica < pipeline->replicas ? (uint32_t)(pipeline - spec->pipelines.items) : NOWHERE;
+    return pipeline != NULL && instance->replica < pipeline->replicas ? (uint32_t)(pipeline - spec->pipelines.items) : NOT_IN_SPEC;
 }
 
 static void index_pipelines(struct map *at, const struct spec *spec)
@@ -82,7 +82,7 @@ static void add_previous(const struct control *c, struct instance *instance)
 
 /* Saves the current assignment's program before the desired program changes. An assignment must not change within its
  * epoch. */
-static void fix_current_program(struct change *change, struct instance *instance)
+static void pin_current_program(struct change *change, struct instance *instance)
 {
     if (instance->current.program != NULL || instance->current.worker == NULL) return;
     standby_end(change, instance, NULL, false);
@@ -104,33 +104,33 @@ bool instance_must_update(const struct instance *instance, struct program_view n
 {
     bool has_old_contents = instance->program != NULL && instance->program->contents.count > 0;
     /* The subscriptions of an instance that is not running are unknown. */
-    bool is_on_its_way = instance->program != NULL && instance->status != INSTANCE_RUNNING;
-    return instance_is_draining(instance) || has_old_contents || is_on_its_way || !program_views_equal(instance_program(instance), next);
+    bool is_starting = instance->program != NULL && instance->status != INSTANCE_RUNNING;
+    return instance_is_draining(instance) || has_old_contents || is_starting || !program_views_equal(instance_program(instance), next);
 }
 
-static void keep_if_changed(struct instance *instance, const struct spec *spec, const struct text_list *connectors, uint32_t place)
+static void pin_if_changed(struct instance *instance, const struct spec *spec, const struct text_list *connectors, uint32_t pipeline_index)
 {
     if (is_unstarted(instance)) return;
-    if (instance_is_draining(instance) && place == NOWHERE) {
+    if (instance_is_draining(instance) && pipeline_index == NOT_IN_SPEC) {
         instance->roll = ROLL_DRAINING;
         return;
     }
-    if (place == NOWHERE || instance_must_update(instance, program_view_in(spec, connectors, place))) {
+    if (pipeline_index == NOT_IN_SPEC || instance_must_update(instance, program_view_in(spec, connectors, pipeline_index))) {
         pin_program(instance);
-        instance->roll = place == NOWHERE ? ROLL_LEAVING : ROLL_WAITING;
+        instance->roll = pipeline_index == NOT_IN_SPEC ? ROLL_LEAVING : ROLL_WAITING;
         return;
     }
     unpin_program(instance);
     if (instance->roll != ROLL_STARTED) instance->roll = ROLL_NONE;
 }
 
-void rollout_keep(struct group *group, const struct spec *spec, const struct text_list *connectors)
+void rollout_pin_changed(struct group *group, const struct spec *spec, const struct text_list *connectors)
 {
     struct map at = { 0 };
     index_pipelines(&at, spec);
     for (uint32_t i = 0; i < group->instances.count; i++) {
         struct instance *instance = group->instances.items[i];
-        keep_if_changed(instance, spec, connectors, find_place(spec, &at, instance));
+        pin_if_changed(instance, spec, connectors, find_pipeline_index(spec, &at, instance));
     }
     map_free(&at);
 }
@@ -138,7 +138,7 @@ void rollout_keep(struct group *group, const struct spec *spec, const struct tex
 /* ---- steps ---- */
 
 /* True if the instance is down because of its program or connectors. Lack of a worker does not count. */
-static bool is_in_trouble(const struct instance *instance)
+static bool is_failing(const struct instance *instance)
 {
     return instance->current.waiting.error != NULL || (instance->status == INSTANCE_FAILED && instance->failures > 0);
 }
@@ -148,46 +148,46 @@ static void update(struct change *change, struct instance *instance)
     const struct worker *source = instance->current.worker;
     struct standby standby = standby_before_update(instance);
     if (instance->program != NULL) {
-        instance->was_down |= instance->previous.count == 0 && is_in_trouble(instance);
+        instance->was_down |= instance->previous.count == 0 && is_failing(instance);
         add_previous(change->c, instance);
     }
-    fix_current_program(change, instance);
+    pin_current_program(change, instance);
     unpin_program(instance);
     instance->has_left = false;
     instance_rename(instance);
     struct worker *preferred = control_worker(change->c, instance->preferred_worker);
     mem_replace(&instance->preferred_worker, NULL);
-    instance_renew(change, instance, preferred);
+    instance_reassign(change, instance, preferred);
     standby_after_update(change, instance, &standby, source);
 }
 
 /* True if the instance is about to start again after a failover, worker restart or move. */
-static bool is_arriving(const struct instance *instance)
+static bool is_restarting(const struct instance *instance)
 {
     const struct assignment *next = instance_next(instance);
-    bool is_on_its_way = next->worker != NULL && next->waiting.error == NULL && instance->status != INSTANCE_FAILED;
-    bool is_idle = handover_is_told_to_stop(instance) || (instance->has_run && !instance_is_run(instance));
-    return instance->program != NULL && !instance->has_left && is_on_its_way && is_idle;
+    bool is_starting = next->worker != NULL && next->waiting.error == NULL && instance->status != INSTANCE_FAILED;
+    bool is_idle = handover_is_stop_requested(instance) || (instance->has_run && !instance_is_running(instance));
+    return instance->program != NULL && !instance->has_left && is_starting && is_idle;
 }
 
 static void start(struct change *change, struct instance *instance)
 {
     instance->roll = ROLL_STARTED;
     instance->rolled_at_ms = change->cmd->at_ms;
-    if (!is_arriving(instance)) update(change, instance);
+    if (!is_restarting(instance)) update(change, instance);
 }
 
 /* True if the instance's rollout step has started but is waiting for the previous program to run. */
-static bool is_put_off(const struct instance *instance)
+static bool is_postponed(const struct instance *instance)
 {
     return instance->roll == ROLL_STARTED && instance->program != NULL && !instance->has_left;
 }
 
-void rollout_put_off(struct change *change, struct instance *instance)
+void rollout_postpone(struct change *change, struct instance *instance)
 {
-    if (instance_former(instance) == NULL) return;
+    if (instance_previous_program(instance) == NULL) return;
     add_previous(change->c, instance);
-    fix_current_program(change, instance);
+    pin_current_program(change, instance);
     unpin_program(instance);
     instance->program = program_copy_of(program_view_of(&instance->previous.items[0]));
     instance->version = instance->program->version;
@@ -195,19 +195,19 @@ void rollout_put_off(struct change *change, struct instance *instance)
     instance_drop_update(change, instance);
 }
 
-void rollout_go_on(struct change *change, struct instance *instance)
+void rollout_resume(struct change *change, struct instance *instance)
 {
-    if (!is_put_off(instance)) return;
+    if (!is_postponed(instance)) return;
     const struct waiting *waiting = &instance_next(instance)->waiting;
-    bool is_in_vain = waiting->error != NULL && !instance_is_run(instance);
-    if (instance->status == INSTANCE_RUNNING || is_in_vain) update(change, instance);
+    bool cannot_connect = waiting->error != NULL && !instance_is_running(instance);
+    if (instance->status == INSTANCE_RUNNING || cannot_connect) update(change, instance);
 }
 
 static bool is_complete(const struct group *group, const char *pipeline)
 {
     for (uint32_t i = 0; i < group->instances.count; i++) {
         const struct instance *instance = group->instances.items[i];
-        if (instance->pipeline == NOWHERE) break; /* Instances that are being removed come last. */
+        if (instance->pipeline == NOT_IN_SPEC) break; /* Instances that are being removed come last. */
         if (instance->status != INSTANCE_RUNNING && strcmp(instance_spec(instance)->name, pipeline) == 0) return false;
     }
     return true;
@@ -215,12 +215,12 @@ static bool is_complete(const struct group *group, const char *pipeline)
 
 /* Starts draining removed replicas. A replica must keep handling its partitions until all remaining replicas run with
  * the new count. */
-static void let_go(struct change *change, const struct group *group)
+static void drain_removed_replicas(struct change *change, const struct group *group)
 {
-    cut_go_on(change, group);
-    for (uint32_t i = group->instances.count; i > 0 && group->instances.items[i - 1]->pipeline == NOWHERE; i--) {
+    rescale_advance(change, group);
+    for (uint32_t i = group->instances.count; i > 0 && group->instances.items[i - 1]->pipeline == NOT_IN_SPEC; i--) {
         struct instance *instance = group->instances.items[i - 1];
-        if (instance->roll == ROLL_LEAVING && is_complete(group, instance_spec(instance)->name) && !cut_is_pending(instance)) draining_begin(change, instance);
+        if (instance->roll == ROLL_LEAVING && is_complete(group, instance_spec(instance)->name) && !rescale_is_pending(instance)) draining_begin(change, instance);
     }
 }
 
@@ -248,19 +248,19 @@ static void finish(struct change *change, struct group *group)
 {
     group->rollout.state = ROLLOUT_DONE;
     remove_leaving(change, group);
-    let_go(change, group);
+    drain_removed_replicas(change, group);
     rollout_base_free(group->base);
     group->base = NULL;
 }
 
 /* Partitioned replicas are updated from the highest number down. A new replica takes partitions only from
  * lower-numbered replicas, and must be running before they release them. */
-static bool must_go_before(const struct instance *instance, const struct instance *next)
+static bool must_update_before(const struct instance *instance, const struct instance *next)
 {
     return instance->pipeline == next->pipeline && instance_spec(instance)->partition_key != NULL;
 }
 
-static bool is_dealt_out(const struct spec_pipeline *pipeline)
+static bool uses_shared_subscription(const struct spec_pipeline *pipeline)
 {
     return pipeline->replicas > 1 && pipeline->partition_key == NULL;
 }
@@ -269,8 +269,8 @@ static bool is_dealt_out(const struct spec_pipeline *pipeline)
  * to a plain subscription, any replica left in the shared subscription would process duplicates. */
 static struct instance *must_leave_before(const struct group *group, const struct instance *next)
 {
-    bool ends_share = next->status == INSTANCE_RUNNING && is_dealt_out(instance_spec(next)) && !is_dealt_out(&group->spec->pipelines.items[next->pipeline]);
-    for (uint32_t i = group->instances.count; ends_share && i > 0 && group->instances.items[i - 1]->pipeline == NOWHERE; i--) {
+    bool ends_share = next->status == INSTANCE_RUNNING && uses_shared_subscription(instance_spec(next)) && !uses_shared_subscription(&group->spec->pipelines.items[next->pipeline]);
+    for (uint32_t i = group->instances.count; ends_share && i > 0 && group->instances.items[i - 1]->pipeline == NOT_IN_SPEC; i--) {
         struct instance *instance = group->instances.items[i - 1];
         if (instance->roll != ROLL_LEAVING || instance->status != INSTANCE_RUNNING) continue;
         if (strcmp(instance_spec(instance)->name, instance_spec(next)->name) == 0) return instance;
@@ -280,11 +280,11 @@ static struct instance *must_leave_before(const struct group *group, const struc
 
 static void start_leaving(struct change *change, struct instance *instance)
 {
-    fix_current_program(change, instance);
+    pin_current_program(change, instance);
     instance->has_left = true;
     instance->roll = ROLL_STARTED;
     instance->rolled_at_ms = change->cmd->at_ms;
-    instance_renew(change, instance, NULL);
+    instance_reassign(change, instance, NULL);
 }
 
 static void step(struct change *change, struct group *group)
@@ -293,7 +293,7 @@ static void step(struct change *change, struct group *group)
     for (uint32_t i = 0; i < group->instances.count; i++) {
         struct instance *instance = group->instances.items[i];
         if (instance->roll == ROLL_STARTED) return;
-        if (instance->roll == ROLL_WAITING && (next == NULL || must_go_before(instance, next))) next = instance;
+        if (instance->roll == ROLL_WAITING && (next == NULL || must_update_before(instance, next))) next = instance;
     }
     struct instance *leaving = next == NULL ? NULL : must_leave_before(group, next);
     if (leaving != NULL) start_leaving(change, leaving);
@@ -310,7 +310,7 @@ void rollout_begin(struct change *change, struct group *group)
         enum roll roll = group->instances.items[i]->roll;
         group->rollout.total += roll == ROLL_WAITING || roll == ROLL_STARTED;
     }
-    cut_plan(change, group);
+    rescale_plan(change, group);
     step(change, group);
 }
 
@@ -318,28 +318,28 @@ void rollout_begin(struct change *change, struct group *group)
 void rollout_running(struct change *change, struct instance *instance)
 {
     struct group *group = instance->group;
-    if (is_put_off(instance)) return; /* rollout_resume starts the postponed update. */
+    if (is_postponed(instance)) return; /* rollout_resume starts the postponed update. */
     if (instance->roll == ROLL_STARTED) {
         instance->roll = instance->has_left ? ROLL_DRAINING : ROLL_NONE;
         group->rollout.done += !instance->has_left;
         step(change, group);
     } else if (group->rollout.state != ROLLOUT_ROLLING) {
-        let_go(change, group);
+        drain_removed_replicas(change, group);
     }
 }
 
 /* ---- connectors ---- */
 
 /* Pins the old settings of a connector in `program` if the program uses it. */
-static void stay_with(struct program_copy *program, const struct connector_spec *old)
+static void pin_connector(struct program_copy *program, const struct connector_spec *old)
 {
     if (program != NULL && program_view_uses(program_view_of(program), old->name)) connector_list_add(&program->contents, old);
 }
 
 static void connector_changes(struct change *change, struct instance *instance, const struct connector_spec *old)
 {
-    for (uint32_t i = 0; i < instance->previous.count; i++) stay_with(&instance->previous.items[i], old);
-    stay_with(instance->current.program, old);
+    for (uint32_t i = 0; i < instance->previous.count; i++) pin_connector(&instance->previous.items[i], old);
+    pin_connector(instance->current.program, old);
     if (is_unstarted(instance) || !program_view_uses(instance_program(instance), old->name)) return;
     pin_program(instance);
     connector_list_add(&instance->program->contents, old);
@@ -356,8 +356,8 @@ static void connector_changes(struct change *change, struct instance *instance, 
 static const struct connector_spec *content_in_use(const struct group *group, const struct connector_spec *old)
 {
     for (uint32_t i = 0; i < group->instances.count; i++) {
-        const struct program_copy *kept = group->instances.items[i]->program;
-        const struct connector_spec *content = kept == NULL ? NULL : connector_list_find(&kept->contents, old->name);
+        const struct program_copy *pinned = group->instances.items[i]->program;
+        const struct connector_spec *content = pinned == NULL ? NULL : connector_list_find(&pinned->contents, old->name);
         if (content != NULL) return content;
     }
     return old;
@@ -379,18 +379,18 @@ void rollout_connector(struct change *change, struct group *group, const struct 
     if (has_users) rollout_begin(change, group);
 }
 
-bool instance_lags(const struct instance *instance, const char *connector)
+bool instance_has_old_connector(const struct instance *instance, const char *connector)
 {
     return instance->program != NULL && connector_list_find(&instance->program->contents, connector) != NULL;
 }
 
-void rollout_connector_again(struct change *change, struct group *group, const char *connector)
+void rollout_retry_connector(struct change *change, struct group *group, const char *connector)
 {
     uint32_t lagging = 0;
     if (group->rollout.state == ROLLOUT_ROLLING) return;
     for (uint32_t i = 0; i < group->instances.count; i++) {
         struct instance *instance = group->instances.items[i];
-        if (instance->roll != ROLL_NONE || !instance_lags(instance, connector)) continue;
+        if (instance->roll != ROLL_NONE || !instance_has_old_connector(instance, connector)) continue;
         instance->roll = ROLL_WAITING;
         lagging++;
     }
@@ -401,7 +401,7 @@ void rollout_connector_again(struct change *change, struct group *group, const c
 
 /* ---- rollback ---- */
 
-struct back {
+struct rollback {
     struct change *change;
     struct group *group;
     struct rollout_base *base;
@@ -411,91 +411,91 @@ struct back {
     const struct instance *failed; /* The instance that caused the rollback. It is always restarted. */
 };
 
-static bool uses_old_content(const struct back *back, struct program_view view)
+static bool uses_old_content(const struct rollback *rollback, struct program_view view)
 {
-    for (uint32_t i = 0; i < back->base->contents.count; i++)
-        if (program_view_uses(view, back->base->contents.items[i].name)) return true;
+    for (uint32_t i = 0; i < rollback->base->contents.count; i++)
+        if (program_view_uses(view, rollback->base->contents.items[i].name)) return true;
     return false;
 }
 
-static bool must_return(const struct back *back, const struct instance *instance, uint32_t place)
+static bool must_revert(const struct rollback *rollback, const struct instance *instance, uint32_t pipeline_index)
 {
-    struct program_view wanted = program_view_in(back->spec, back->connectors, place);
-    if (instance == back->failed || !program_views_equal(instance_program(instance), wanted)) return true;
-    return instance->program == NULL && uses_old_content(back, wanted);
+    struct program_view wanted = program_view_in(rollback->spec, rollback->connectors, pipeline_index);
+    if (instance == rollback->failed || !program_views_equal(instance_program(instance), wanted)) return true;
+    return instance->program == NULL && uses_old_content(rollback, wanted);
 }
 
-static void give_program(const struct back *back, struct instance *instance)
+static void restore_program(const struct rollback *rollback, struct instance *instance)
 {
-    struct program_view wanted = program_view_in(back->spec, back->connectors, instance->pipeline);
+    struct program_view wanted = program_view_in(rollback->spec, rollback->connectors, instance->pipeline);
     unpin_program(instance);
-    instance->version = back->group->version;
-    if (!uses_old_content(back, wanted)) return;
+    instance->version = rollback->group->version;
+    if (!uses_old_content(rollback, wanted)) return;
     instance->program = program_copy_of(wanted);
-    for (uint32_t i = 0; i < back->base->contents.count; i++)
-        if (program_view_uses(wanted, back->base->contents.items[i].name))
-            connector_list_add(&instance->program->contents, &back->base->contents.items[i]);
+    for (uint32_t i = 0; i < rollback->base->contents.count; i++)
+        if (program_view_uses(wanted, rollback->base->contents.items[i].name))
+            connector_list_add(&instance->program->contents, &rollback->base->contents.items[i]);
 }
 
 /* True if an instance that is not in the restored spec must drain its broker session. This applies only to replicas
  * that have run. */
-static bool may_drain(const struct back *back, const struct instance *instance)
+static bool may_drain(const struct rollback *rollback, const struct instance *instance)
 {
     if (instance->status == INSTANCE_STOPPED) return false;
     if (instance_is_draining(instance)) return true;
     bool has_run = instance->roll != ROLL_STARTED || instance->previous.count > 0;
-    return has_run && !is_unstarted(instance) && map_get_cstr(&back->at, instance_spec(instance)->name) != NULL;
+    return has_run && !is_unstarted(instance) && map_get_cstr(&rollback->at, instance_spec(instance)->name) != NULL;
 }
 
 /* Removes or retires instances that are not in the restored spec. Marks those that must be reverted with
  * ROLL_WAITING. */
-static void sort_out(struct back *back)
+static void classify_instances(struct rollback *rollback)
 {
-    struct group *group = back->group;
+    struct group *group = rollback->group;
     uint32_t count = 0;
     for (uint32_t i = 0; i < group->instances.count; i++) {
         struct instance *instance = group->instances.items[i];
-        uint32_t place = find_place(back->spec, &back->at, instance);
-        if (place == NOWHERE && !may_drain(back, instance)) {
-            instance_remove(back->change, instance, "the group was rolled back to a version without this pipeline");
+        uint32_t pipeline_index = find_pipeline_index(rollback->spec, &rollback->at, instance);
+        if (pipeline_index == NOT_IN_SPEC && !may_drain(rollback, instance)) {
+            instance_remove(rollback->change, instance, "the group was rolled back to a version without this pipeline");
             continue;
         }
         mem_replace(&instance->preferred_worker, NULL);
-        if (place == NOWHERE) {
+        if (pipeline_index == NOT_IN_SPEC) {
             pin_program(instance);
             instance->roll = instance_is_draining(instance) ? ROLL_DRAINING : ROLL_LEAVING;
-            instance->pipeline = NOWHERE;
+            instance->pipeline = NOT_IN_SPEC;
             group->instances.items[count++] = instance;
             continue;
         }
-        instance->roll = instance_is_draining(instance) || must_return(back, instance, place) ? ROLL_WAITING : ROLL_NONE;
+        instance->roll = instance_is_draining(instance) || must_revert(rollback, instance, pipeline_index) ? ROLL_WAITING : ROLL_NONE;
         if (instance->roll == ROLL_WAITING) {
-            add_previous(back->change->c, instance);
-            fix_current_program(back->change, instance);
+            add_previous(rollback->change->c, instance);
+            pin_current_program(rollback->change, instance);
         }
-        instance->pipeline = place;
+        instance->pipeline = pipeline_index;
         group->instances.items[count++] = instance;
     }
     group->instances.count = count;
 }
 
-static int compare_places(const void *a, const void *b)
+static int compare_spec_order(const void *a, const void *b)
 {
     const struct instance *left = *(struct instance *const *)a, *right = *(struct instance *const *)b;
     if (left->pipeline != right->pipeline) return left->pipeline < right->pipeline ? -1 : 1;
     return left->replica < right->replica ? -1 : left->replica > right->replica;
 }
 
-static void restore_spec(struct back *back)
+static void restore_spec(struct rollback *rollback)
 {
-    struct group *group = back->group;
-    if (back->base->spec == NULL) return;
+    struct group *group = rollback->group;
+    if (rollback->base->spec == NULL) return;
     uses_free(group->connectors, group->spec->pipelines.count);
     spec_free(group->spec);
-    group->spec = back->base->spec;
-    group->connectors = back->base->connectors;
-    group->version = back->base->version;
-    back->base->spec = NULL;
+    group->spec = rollback->base->spec;
+    group->connectors = rollback->base->connectors;
+    group->version = rollback->base->version;
+    rollback->base->spec = NULL;
     for (uint32_t i = 0; i < group->versions.count; i++) {
         struct group_version *version = &group->versions.items[i];
         if (version->version == group->version) version->state = VERSION_ACTIVE;
@@ -503,34 +503,34 @@ static void restore_spec(struct back *back)
     }
 }
 
-static void return_instances(struct back *back)
+static void revert_instances(struct rollback *rollback)
 {
-    struct group *group = back->group;
+    struct group *group = rollback->group;
     for (uint32_t i = 0; i < group->instances.count; i++) {
         struct instance *instance = group->instances.items[i];
-        bool returns = instance->roll == ROLL_WAITING;
-        if (instance->pipeline == NOWHERE) continue;
+        bool is_reverted = instance->roll == ROLL_WAITING;
+        if (instance->pipeline == NOT_IN_SPEC) continue;
         instance->roll = ROLL_NONE;
         instance->has_left = false;
-        if (returns) give_program(back, instance);
+        if (is_reverted) restore_program(rollback, instance);
         else if (instance->program != NULL && instance->program->contents.count == 0) unpin_program(instance);
         instance_rename(instance);
-        if (returns) instance_renew(back->change, instance, NULL);
+        if (is_reverted) instance_reassign(rollback->change, instance, NULL);
     }
 }
 
-static void tell(const struct back *back)
+static void add_rollback_event(const struct rollback *rollback)
 {
-    const struct rollout *rollout = &back->group->rollout;
+    const struct rollout *rollout = &rollback->group->rollout;
     struct text_builder detail = { 0 };
     struct json_writer w = json_writer_of(&detail);
     json_begin_object(&w);
-    json_field_cstr(&w, "group_id", back->group->id);
-    json_field_u64(&w, "version", back->group->version);
+    json_field_cstr(&w, "group_id", rollback->group->id);
+    json_field_u64(&w, "version", rollback->group->version);
     json_field_u64(&w, "failed_version", rollout->version);
     json_field_cstr(&w, "failed_pipeline", rollout->failed_pipeline);
     json_end_object(&w);
-    history_add(back->change, HISTORY_GROUP_ROLLED_BACK, SUBJECT_GROUP, back->group->name, rollout->error, text_builder_cstr(&detail));
+    history_add(rollback->change, HISTORY_GROUP_ROLLED_BACK, SUBJECT_GROUP, rollback->group->name, rollout->error, text_builder_cstr(&detail));
     text_builder_free(&detail);
 }
 
@@ -539,29 +539,29 @@ bool rollout_failed(struct change *change, struct instance *instance, const char
     struct group *group = instance->group;
     if (instance->roll != ROLL_STARTED) return false;
     if (instance->was_down) {
-        if (is_put_off(instance)) update(change, instance);
+        if (is_postponed(instance)) update(change, instance);
         /* The previous program was down too, so a rollback would not help. Continue the rollout. */
         rollout_running(change, instance);
         return false;
     }
-    struct back back = { .change = change, .group = group, .base = base_of(group), .failed = instance };
-    bool has_spec = back.base->spec != NULL;
-    back.spec = has_spec ? back.base->spec : group->spec;
-    back.connectors = has_spec ? back.base->connectors : group->connectors;
+    struct rollback rollback = { .change = change, .group = group, .base = base_of(group), .failed = instance };
+    bool has_spec = rollback.base->spec != NULL;
+    rollback.spec = has_spec ? rollback.base->spec : group->spec;
+    rollback.connectors = has_spec ? rollback.base->connectors : group->connectors;
     group->base = NULL;
     group->rollout.state = ROLLOUT_ROLLED_BACK;
     mem_replace(&group->rollout.failed_pipeline, instance->name);
     mem_replace(&group->rollout.error, error);
     group->updated_at_ms = change->cmd->at_ms;
-    index_pipelines(&back.at, back.spec);
-    sort_out(&back);
-    qsort(group->instances.items, group->instances.count, sizeof(struct instance *), compare_places);
-    restore_spec(&back);
-    return_instances(&back);
-    let_go(change, group);
-    tell(&back);
-    map_free(&back.at);
-    rollout_base_free(back.base);
+    index_pipelines(&rollback.at, rollback.spec);
+    classify_instances(&rollback);
+    qsort(group->instances.items, group->instances.count, sizeof(struct instance *), compare_spec_order);
+    restore_spec(&rollback);
+    revert_instances(&rollback);
+    drain_removed_replicas(change, group);
+    add_rollback_event(&rollback);
+    map_free(&rollback.at);
+    rollout_base_free(rollback.base);
     return true;
 }
 

@@ -74,7 +74,7 @@ static void write_group(struct writer *writer, const struct group *group)
     end(writer);
 }
 
-static uint32_t place_in_group(const struct instance *instance)
+static uint32_t index_in_group(const struct instance *instance)
 {
     const struct group *group = instance->group;
     /* The pipeline index is a lower bound for the instance's position. */
@@ -99,7 +99,7 @@ static void write_instance(struct writer *writer, const struct instance *instanc
     write_program(writer, "kept", instance->program);
     write_program(writer, "source_program", instance->current.program);
     json_field_cstr(&writer->w, "group", instance->group->id);
-    json_field_u64(&writer->w, "at", place_in_group(instance));
+    json_field_u64(&writer->w, "at", index_in_group(instance));
     if (instance->current.worker != NULL) json_field_cstr(&writer->w, "worker", instance->current.worker->id);
     if (instance->target.worker != NULL) json_field_cstr(&writer->w, "target", instance->target.worker->id);
     if (instance->standby.worker != NULL) json_field_cstr(&writer->w, "standby", instance->standby.worker->id);
@@ -108,10 +108,10 @@ static void write_instance(struct writer *writer, const struct instance *instanc
 }
 
 /* Writes the ids of a list of instances. `node_offset` is the offset of the list node in struct instance. */
-static void write_ids(struct writer *writer, const char *key, const struct list *instances, size_t node_at)
+static void write_ids(struct writer *writer, const char *key, const struct list *instances, size_t node_offset)
 {
     json_field_array(&writer->w, key);
-    LIST_EACH(node, instances) json_put_cstr(&writer->w, ((const struct instance *)(const void *)((const char *)node - node_at))->pipeline_id);
+    LIST_EACH(node, instances) json_put_cstr(&writer->w, ((const struct instance *)(const void *)((const char *)node - node_offset))->pipeline_id);
     json_end_array(&writer->w);
 }
 
@@ -146,7 +146,7 @@ static void write_all(struct writer *writer, const struct control *c)
     fields_write(&writer->w, control_fields(), c);
     end(writer);
     write_plain(writer, "scaling", scaling_policy_fields(), &c->scaling);
-    if (memcmp(&c->retention, &retention_first, sizeof c->retention) != 0) write_plain(writer, "retention", retention_fields(), &c->retention);
+    if (memcmp(&c->retention, &retention_initial, sizeof c->retention) != 0) write_plain(writer, "retention", retention_fields(), &c->retention);
     for (uint32_t i = 0; i < c->members_count; i++) write_plain(writer, "member", member_fields(), &c->members[i]);
     write_map(writer, "worker", worker_fields(), &c->workers);
     write_map(writer, "removed", removed_worker_fields(), &c->removed_workers);

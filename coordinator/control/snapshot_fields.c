@@ -68,9 +68,9 @@ const struct fields *member_fields(void)
     return &table;
 }
 
-static const struct fields *unreached_fields(void)
+static const struct fields *unreachable_fields(void)
 {
-    typedef struct unreached self;
+    typedef struct unreachable_connector self;
     static const struct field list[] = {
         TEXT_FIELD(connector),
         TEXT_FIELD(declared_by),
@@ -106,7 +106,7 @@ const struct fields *worker_fields(void)
         ENUM_FIELD(worker_reason, lost_cause),
         U64_FIELD(joined_at_ms),
         U32_FIELD(short_lives),
-        LIST_FIELD(unreached_fields, unreached),
+        LIST_FIELD(unreachable_fields, unreached),
         ENUM_FIELD(worker_reason, drain),
         U64_FIELD(drain_deadline_ms),
         BOOL_FIELD(is_drained),
@@ -192,9 +192,9 @@ const struct fields *rollout_base_fields(void)
     return &table;
 }
 
-static const struct fields *heir_fields(void)
+static const struct fields *later_owner_fields(void)
 {
-    typedef struct heir self;
+    typedef struct later_owner self;
     static const struct field list[] = { TEXT_FIELD(worker), U64_FIELD(epoch) };
     static const struct fields table = { list, ARRAY_COUNT(list), sizeof(self) };
     return &table;
@@ -229,7 +229,7 @@ const struct fields *instance_fields(void)
         TEXT_FIELD(ran_before_on),
         U64_FIELD(ran_before_epoch), U64_FIELD(declined_epoch),
         CUT_FIELD(phase, FIELD_U32), CUT_FIELD(from, FIELD_U32), CUT_FIELD(to, FIELD_U32), CUT_FIELD(id, FIELD_U64),
-        LIST_FIELD(heir_fields, heirs),
+        LIST_FIELD(later_owner_fields, heirs),
         BOOL_FIELD(can_remember),
         BOOL_FIELD(target_follows),
         BOOL_FIELD(has_state),

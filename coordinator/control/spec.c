@@ -17,14 +17,14 @@ struct reader {
 
 /* ---- error reporting ---- */
 
-static int complain(struct reader *r, int rc, const char *key, const char *what)
+static int reject(struct reader *r, int rc, const char *key, const char *problem)
 {
     text_builder_clear(r->why);
     size_t length = strlen(r->where);
-    if (key[0] != '\0') text_append_format(r->why, "%s%s %s", r->where, key, what);
+    if (key[0] != '\0') text_append_format(r->why, "%s%s %s", r->where, key, problem);
     /* The prefix is printed without its trailing dot. */
-    else if (length > 0) text_append_format(r->why, "%.*s %s", (int)length - 1, r->where, what);
-    else text_append_cstr(r->why, what);
+    else if (length > 0) text_append_format(r->why, "%.*s %s", (int)length - 1, r->where, problem);
+    else text_append_cstr(r->why, problem);
     return rc;
 }
 
@@ -46,7 +46,7 @@ static void leave(struct reader *r)
 
 /* ---- single values (null is treated as missing) ---- */
 
-static const struct json *member_of(const struct json *object, const char *key)
+static const struct json *field_of(const struct json *object, const char *key)
 {
     const struct json *value = json_get(object, key);
     return json_is(value, JSON_NULL) ? NULL : value;
@@ -54,19 +54,19 @@ static const struct json *member_of(const struct json *object, const char *key)
 
 static int read_text(struct reader *r, const struct json *object, const char *key, bool is_required, char **out)
 {
-    const struct json *value = member_of(object, key);
-    if (value == NULL) return is_required ? complain(r, ERR_TYPE, key, "is missing") : 0;
+    const struct json *value = field_of(object, key);
+    if (value == NULL) return is_required ? reject(r, ERR_TYPE, key, "is missing") : 0;
     struct text text;
-    if (json_as_text(value, &text) != 0) return complain(r, ERR_TYPE, key, "must be a string");
+    if (json_as_text(value, &text) != 0) return reject(r, ERR_TYPE, key, "must be a string");
     *out = mem_strndup(text.data, text.length);
     return 0;
 }
 
 static int read_list(struct reader *r, const struct json *object, const char *key, bool is_required, const struct json **out)
 {
-    const struct json *value = member_of(object, key);
-    if (value == NULL && is_required) return complain(r, ERR_TYPE, key, "is missing");
-    if (value != NULL && !json_is(value, JSON_ARRAY)) return complain(r, ERR_TYPE, key, "must be a list");
+    const struct json *value = field_of(object, key);
+    if (value == NULL && is_required) return reject(r, ERR_TYPE, key, "is missing");
+    if (value != NULL && !json_is(value, JSON_ARRAY)) return reject(r, ERR_TYPE, key, "must be a list");
     *out = value;
     return 0;
 }
@@ -74,27 +74,27 @@ static int read_list(struct reader *r, const struct json *object, const char *ke
 static int read_replicas(struct reader *r, const struct json *object, uint32_t *out)
 {
     *out = 1;
-    const struct json *value = member_of(object, "replicas");
+    const struct json *value = field_of(object, "replicas");
     if (value == NULL) return 0;
     uint64_t count;
     if (!json_is(value, JSON_NUMBER) || json_as_u64(value, &count) != 0)
-        return complain(r, ERR_TYPE, "replicas", "must be a non-negative integer");
-    if (count > UINT32_MAX || breaks_rule(r, count > LIMIT_REPLICAS_MAX)) return complain(r, ERR_TOO_BIG, "replicas", "must be at most 64");
+        return reject(r, ERR_TYPE, "replicas", "must be a non-negative integer");
+    if (count > UINT32_MAX || breaks_rule(r, count > LIMIT_REPLICAS_MAX)) return reject(r, ERR_TOO_BIG, "replicas", "must be at most 64");
     *out = count == 0 ? 1 : (uint32_t)count;
     return 0;
 }
 
 static int read_labels(struct reader *r, const struct json *object, const char *key, struct label_list *out)
 {
-    const struct json *value = member_of(object, key);
+    const struct json *value = field_of(object, key);
     if (value == NULL) return 0;
-    if (!json_is(value, JSON_OBJECT)) return complain(r, ERR_TYPE, key, "must be an object with string values");
+    if (!json_is(value, JSON_OBJECT)) return reject(r, ERR_TYPE, key, "must be an object with string values");
     uint32_t count = json_count(value);
-    if (breaks_rule(r, count > LIMIT_LABELS_MAX)) return complain(r, ERR_TOO_BIG, key, "has more than 32 labels");
+    if (breaks_rule(r, count > LIMIT_LABELS_MAX)) return reject(r, ERR_TOO_BIG, key, "has more than 32 labels");
     out->items = mem_zalloc_array(count, sizeof *out->items);
     for (const struct json *item = json_first(value); item != NULL; item = json_next(item)) {
         struct text text;
-        if (json_as_text(item, &text) != 0) return complain(r, ERR_TYPE, key, "must be an object with string values");
+        if (json_as_text(item, &text) != 0) return reject(r, ERR_TYPE, key, "must be an object with string values");
         out->items[out->count++] = (struct label){ .key = mem_strdup(json_key(item)), .value = mem_strndup(text.data, text.length) };
     }
     labels_sort(out);
@@ -106,31 +106,31 @@ static int read_labels(struct reader *r, const struct json *object, const char *
 static int check_pipeline_name(struct reader *r, const struct spec_pipeline *pipeline, struct map *names)
 {
     if (breaks_rule(r, !text_is_name(text_of(pipeline->name), LIMIT_NAME_BYTES_MAX)))
-        return complain(r, ERR_INVALID, "name", "must match [A-Za-z0-9][A-Za-z0-9_.-]{0,127}");
-    if (map_put_cstr(names, pipeline->name, pipeline->name) != NULL) return complain(r, ERR_INVALID, "name", "is used twice in this group");
+        return reject(r, ERR_INVALID, "name", "must match [A-Za-z0-9][A-Za-z0-9_.-]{0,127}");
+    if (map_put_cstr(names, pipeline->name, pipeline->name) != NULL) return reject(r, ERR_INVALID, "name", "is used twice in this group");
     return 0;
 }
 
 static int read_state(struct reader *r, const struct json *item, struct spec_pipeline *out)
 {
-    const struct json *state = member_of(item, "state");
+    const struct json *state = field_of(item, "state");
     if (state == NULL) return 0;
-    if (!json_is(state, JSON_OBJECT)) return complain(r, ERR_TYPE, "state", "must be an object");
-    if (member_of(state, "disk") == NULL) return 0;
+    if (!json_is(state, JSON_OBJECT)) return reject(r, ERR_TYPE, "state", "must be an object");
+    if (field_of(state, "disk") == NULL) return 0;
     const char *disk = json_text_or(state, "disk", "");
     if (breaks_rule(r, strcmp(disk, "lazy") != 0 && strcmp(disk, "sync") != 0 && strcmp(disk, "off") != 0))
-        return complain(r, ERR_INVALID, "state.disk", "must be lazy, sync or off");
+        return reject(r, ERR_INVALID, "state.disk", "must be lazy, sync or off");
     out->state_disk = mem_strdup(disk);
     return 0;
 }
 
 static int read_pipeline(struct reader *r, const struct json *item, struct spec_pipeline *out, struct map *names)
 {
-    if (!json_is(item, JSON_OBJECT)) return complain(r, ERR_TYPE, "", "must be an object");
+    if (!json_is(item, JSON_OBJECT)) return reject(r, ERR_TYPE, "", "must be an object");
     int rc = read_text(r, item, "name", true, &out->name);
     if (rc == 0) rc = check_pipeline_name(r, out, names);
     if (rc == 0) rc = read_text(r, item, "source", true, &out->source);
-    if (rc == 0 && breaks_rule(r, strlen(out->source) > LIMIT_VPL_SOURCE_BYTES_MAX)) rc = complain(r, ERR_TOO_BIG, "source", "exceeds 64 KiB");
+    if (rc == 0 && breaks_rule(r, strlen(out->source) > LIMIT_VPL_SOURCE_BYTES_MAX)) rc = reject(r, ERR_TOO_BIG, "source", "exceeds 64 KiB");
     if (rc == 0) rc = read_text(r, item, "worker_affinity", false, &out->worker_affinity);
     if (rc == 0) rc = read_labels(r, item, "worker_selector", &out->worker_selector);
     if (rc == 0) rc = read_replicas(r, item, &out->replicas);
@@ -146,8 +146,8 @@ static int read_pipelines(struct reader *r, const struct json *body, struct spec
     if (rc != 0) return rc;
     uint32_t count = json_count(list);
     uint64_t instances = 0;
-    if (count == 0) return complain(r, ERR_INVALID, "pipelines", "needs at least one entry");
-    if (breaks_rule(r, count > LIMIT_PIPELINES_PER_GROUP_MAX)) return complain(r, ERR_TOO_BIG, "pipelines", "has more than 1000 entries");
+    if (count == 0) return reject(r, ERR_INVALID, "pipelines", "needs at least one entry");
+    if (breaks_rule(r, count > LIMIT_PIPELINES_PER_GROUP_MAX)) return reject(r, ERR_TOO_BIG, "pipelines", "has more than 1000 entries");
     spec->pipelines.items = mem_zalloc_array(count, sizeof *spec->pipelines.items);
     for (const struct json *item = json_first(list); item != NULL; item = json_next(item)) {
         enter(r, "pipelines", spec->pipelines.count);
@@ -158,7 +158,7 @@ static int read_pipelines(struct reader *r, const struct json *body, struct spec
     }
     leave(r);
     bool is_too_many = instances > UINT32_MAX || breaks_rule(r, instances > LIMIT_INSTANCES_PER_GROUP_MAX);
-    return is_too_many ? complain(r, ERR_TOO_BIG, "pipelines", "have more than 10000 replicas in total") : 0;
+    return is_too_many ? reject(r, ERR_TOO_BIG, "pipelines", "have more than 10000 replicas in total") : 0;
 }
 
 /* ---- routes ---- */
@@ -175,12 +175,12 @@ static int read_event_types(struct reader *r, const struct json *item, struct te
     int rc = read_list(r, item, "event_types", true, &list);
     if (rc != 0) return rc;
     uint32_t count = json_count(list);
-    if (breaks_rule(r, count == 0)) return complain(r, ERR_INVALID, "event_types", "needs at least one entry");
+    if (breaks_rule(r, count == 0)) return reject(r, ERR_INVALID, "event_types", "needs at least one entry");
     out->items = mem_zalloc_array(count, sizeof *out->items);
     for (const struct json *type = json_first(list); type != NULL; type = json_next(type)) {
         struct text text;
-        if (json_as_text(type, &text) != 0) return complain(r, ERR_TYPE, "event_types", "must be a list of strings");
-        if (breaks_rule(r, !is_event_type_pattern(text))) return complain(r, ERR_INVALID, "event_types", "must contain patterns of the form Name, Prefix* or *");
+        if (json_as_text(type, &text) != 0) return reject(r, ERR_TYPE, "event_types", "must be a list of strings");
+        if (breaks_rule(r, !is_event_type_pattern(text))) return reject(r, ERR_INVALID, "event_types", "must contain patterns of the form Name, Prefix* or *");
         out->items[out->count++] = mem_strndup(text.data, text.length);
     }
     return 0;
@@ -188,14 +188,14 @@ static int read_event_types(struct reader *r, const struct json *item, struct te
 
 static int read_route(struct reader *r, const struct json *item, struct spec_route *out, const struct map *names)
 {
-    if (!json_is(item, JSON_OBJECT)) return complain(r, ERR_TYPE, "", "must be an object");
+    if (!json_is(item, JSON_OBJECT)) return reject(r, ERR_TYPE, "", "must be an object");
     int rc = read_text(r, item, "from_pipeline", true, &out->from_pipeline);
     if (rc == 0) rc = read_text(r, item, "to_pipeline", true, &out->to_pipeline);
     if (rc == 0) rc = read_event_types(r, item, &out->event_types);
     if (rc != 0) return rc;
     if (breaks_rule(r, strcmp(out->from_pipeline, "_external") != 0 && map_get_cstr(names, out->from_pipeline) == NULL))
-        return complain(r, ERR_INVALID, "from_pipeline", "is not a pipeline in this group");
-    if (breaks_rule(r, map_get_cstr(names, out->to_pipeline) == NULL)) return complain(r, ERR_INVALID, "to_pipeline", "is not a pipeline in this group");
+        return reject(r, ERR_INVALID, "from_pipeline", "is not a pipeline in this group");
+    if (breaks_rule(r, map_get_cstr(names, out->to_pipeline) == NULL)) return reject(r, ERR_INVALID, "to_pipeline", "is not a pipeline in this group");
     return 0;
 }
 
@@ -205,7 +205,7 @@ static int read_routes(struct reader *r, const struct json *body, struct spec *s
     int rc = read_list(r, body, "routes", false, &list);
     if (rc != 0) return rc;
     uint32_t count = json_count(list);
-    if (breaks_rule(r, count > LIMIT_ROUTES_PER_GROUP_MAX)) return complain(r, ERR_TOO_BIG, "routes", "has more than 1000 entries");
+    if (breaks_rule(r, count > LIMIT_ROUTES_PER_GROUP_MAX)) return reject(r, ERR_TOO_BIG, "routes", "has more than 1000 entries");
     spec->routes.items = mem_zalloc_array(count, sizeof *spec->routes.items);
     for (const struct json *item = json_first(list); item != NULL; item = json_next(item)) {
         enter(r, "routes", spec->routes.count);
@@ -220,16 +220,16 @@ static int read_routes(struct reader *r, const struct json *body, struct spec *s
 
 static int read_dead_letter(struct reader *r, const struct json *body, struct spec *spec)
 {
-    const struct json *value = member_of(body, "dead_letter");
+    const struct json *value = field_of(body, "dead_letter");
     if (value == NULL) return 0;
-    if (!json_is(value, JSON_OBJECT)) return complain(r, ERR_TYPE, "dead_letter", "must be an object");
+    if (!json_is(value, JSON_OBJECT)) return reject(r, ERR_TYPE, "dead_letter", "must be an object");
     snprintf(r->where, sizeof r->where, "dead_letter.");
     int rc = read_text(r, value, "connector", true, &spec->dead_letter_connector);
     if (rc == 0) rc = read_text(r, value, "topic", true, &spec->dead_letter_topic);
     if (rc != 0) return rc;
-    if (breaks_rule(r, spec->dead_letter_connector[0] == '\0')) return complain(r, ERR_INVALID, "connector", "is empty");
+    if (breaks_rule(r, spec->dead_letter_connector[0] == '\0')) return reject(r, ERR_INVALID, "connector", "is empty");
     if (breaks_rule(r, spec->dead_letter_topic[0] == '\0' || strpbrk(spec->dead_letter_topic, "+#") != NULL))
-        return complain(r, ERR_INVALID, "topic", "must be a topic without wildcards");
+        return reject(r, ERR_INVALID, "topic", "must be a topic without wildcards");
     leave(r);
     return 0;
 }
@@ -250,16 +250,16 @@ static int read_name(struct reader *r, const struct json *body, const char *path
     if (rc != 0) return rc;
     if (spec->name == NULL) spec->name = mem_strdup(path_name);
     if (path_name != NULL && strcmp(spec->name, path_name) != 0)
-        return complain(r, ERR_INVALID, "name", "differs from the name in the path");
+        return reject(r, ERR_INVALID, "name", "differs from the name in the path");
     if (breaks_rule(r, !text_is_name(text_of(spec->name), LIMIT_NAME_BYTES_MAX)))
-        return complain(r, ERR_INVALID, "name", "must match [A-Za-z0-9][A-Za-z0-9_.-]{0,127}");
-    if (breaks_rule(r, is_uuid_form(spec->name))) return complain(r, ERR_INVALID, "name", "must not have the form of a UUID");
+        return reject(r, ERR_INVALID, "name", "must match [A-Za-z0-9][A-Za-z0-9_.-]{0,127}");
+    if (breaks_rule(r, is_uuid_form(spec->name))) return reject(r, ERR_INVALID, "name", "must not have the form of a UUID");
     return 0;
 }
 
 static int read_body(struct reader *r, const struct json *body, const char *path_name, struct spec *spec, struct map *names)
 {
-    if (!json_is(body, JSON_OBJECT)) return complain(r, ERR_TYPE, "", "the specification must be an object");
+    if (!json_is(body, JSON_OBJECT)) return reject(r, ERR_TYPE, "", "the specification must be an object");
     int rc = read_name(r, body, path_name, spec);
     if (rc == 0) rc = read_pipelines(r, body, spec, names);
     if (rc == 0) rc = read_routes(r, body, spec, names);
@@ -316,7 +316,7 @@ struct spec *spec_of_normal_form(struct text normal)
 {
     struct json *root = NULL;
     struct spec *spec = NULL;
-    INVARIANT(json_parse_written(&root, normal) == 0);
+    INVARIANT(json_parse_trusted(&root, normal) == 0);
     INVARIANT(spec_read_stored(&spec, root) == 0);
     json_free(root);
     return spec;

@@ -22,12 +22,12 @@
 
 const struct names run_state_names = { run_state_words, RUN_STATES_COUNT };
 
-const struct retention retention_first = {
+const struct retention retention_initial = {
 #define RETENTION(name, limit, initial, minimum) .name = (initial),
 #include "coordinator/control/retention.def"
 };
 
-bool retention_is_sound(const struct retention *retention)
+bool retention_is_valid(const struct retention *retention)
 {
 #define RETENTION(name, limit, initial, minimum) if ((int64_t)retention->name - (minimum) < 0) return false;
 #include "coordinator/control/retention.def"
@@ -37,7 +37,7 @@ bool retention_is_sound(const struct retention *retention)
 struct control *control_new(void)
 {
     struct control *c = mem_zalloc(sizeof *c);
-    c->retention = retention_first;
+    c->retention = retention_initial;
     list_init(&c->attention);
     list_init(&c->standbys_wanted);
     list_init(&c->requests_by_age);
@@ -139,7 +139,7 @@ bool worker_is_flapping(const struct worker *worker)
     return worker->short_lives >= WORKER_FLAPS;
 }
 
-bool worker_takes_work(const struct worker *worker)
+bool worker_is_ready(const struct worker *worker)
 {
     return worker->status == WORKER_READY;
 }
@@ -154,7 +154,7 @@ uint32_t worker_load(const struct worker *worker)
     return worker_pipelines(worker) + worker->standbys_count;
 }
 
-bool worker_has_room(const struct worker *worker)
+bool worker_has_capacity(const struct worker *worker)
 {
     return worker_pipelines(worker) < worker->max_pipelines;
 }
@@ -185,28 +185,28 @@ const struct assignment *instance_next(const struct instance *instance)
 
 struct program_view instance_program_at(const struct instance *instance, uint64_t epoch)
 {
-    if (epoch == instance->standby.epoch && instance_is_former_followed(instance)) return program_view_of(&instance->previous.items[0]);
-    bool is_former = instance->current.program != NULL && epoch == instance->current.epoch;
-    return is_former ? program_view_of(instance->current.program) : instance_program(instance);
+    if (epoch == instance->standby.epoch && instance_standby_has_previous(instance)) return program_view_of(&instance->previous.items[0]);
+    bool is_previous = instance->current.program != NULL && epoch == instance->current.epoch;
+    return is_previous ? program_view_of(instance->current.program) : instance_program(instance);
 }
 
-const struct program_copy *instance_former(const struct instance *instance)
+const struct program_copy *instance_previous_program(const struct instance *instance)
 {
     bool is_rolling = instance->roll == ROLL_STARTED || instance->roll == ROLL_WAITING || instance->roll == ROLL_LEAVING;
     if (!is_rolling || instance->has_left || !instance->current.is_running || !instance->has_run || instance->previous.count == 0) return NULL;
-    const struct program_copy *former = &instance->previous.items[0]; /* The last program that ran. */
-    return former->is_draining || program_views_same(program_view_of(former), instance_program(instance)) ? NULL : former;
+    const struct program_copy *previous = &instance->previous.items[0]; /* The last program that ran. */
+    return previous->is_draining || program_views_same(program_view_of(previous), instance_program(instance)) ? NULL : previous;
 }
 
-bool instance_is_target_tried(const struct instance *instance)
+bool instance_is_update_preparing(const struct instance *instance)
 {
-    return instance->handover == HANDOVER_PREPARING && instance_former(instance) != NULL;
+    return instance->handover == HANDOVER_PREPARING && instance_previous_program(instance) != NULL;
 }
 
-const struct spec_pipeline *instance_spec_elsewhere(const struct instance *instance)
+const struct spec_pipeline *instance_spec_for_move(const struct instance *instance)
 {
-    const struct program_copy *former = instance_former(instance);
-    return former != NULL ? &former->pipeline : instance_spec(instance);
+    const struct program_copy *previous = instance_previous_program(instance);
+    return previous != NULL ? &previous->pipeline : instance_spec(instance);
 }
 
 /* True if the current worker was assigned a new program but has not reported it as running yet. */
@@ -215,20 +215,20 @@ static bool is_replacing(const struct instance *instance)
     return instance->current.program == NULL && instance->previous.count > 0;
 }
 
-struct program_view instance_program_there(const struct instance *instance)
+struct program_view instance_running_program(const struct instance *instance)
 {
-    const struct program_copy *former = is_replacing(instance) ? instance_former(instance) : NULL;
-    return former != NULL ? program_view_of(former) : instance_program_at(instance, instance->current.epoch);
+    const struct program_copy *previous = is_replacing(instance) ? instance_previous_program(instance) : NULL;
+    return previous != NULL ? program_view_of(previous) : instance_program_at(instance, instance->current.epoch);
 }
 
-uint32_t instance_version_there(const struct instance *instance)
+uint32_t instance_running_version(const struct instance *instance)
 {
-    return instance_program_there(instance).version;
+    return instance_running_program(instance).version;
 }
 
 bool instance_awaits_target(const struct instance *instance)
 {
-    return instance->current.program != NULL && instance->target.worker == NULL && !instance_is_gone(instance);
+    return instance->current.program != NULL && instance->target.worker == NULL && !instance_is_source_gone(instance);
 }
 
 const struct spec_pipeline *instance_spec(const struct instance *instance)
@@ -273,24 +273,24 @@ uint64_t instance_desired_epoch(const struct instance *instance, const struct wo
 {
     if (instance->target.worker == worker) return instance->target.epoch;
     if (instance->standby.worker == worker) return instance->standby.epoch;
-    bool is_told_to_stop = instance_is_gone(instance) || instance->handover == HANDOVER_STOPPING;
-    return instance->current.worker == worker && !is_told_to_stop ? instance->current.epoch : 0;
+    bool is_stop_requested = instance_is_source_gone(instance) || instance->handover == HANDOVER_STOPPING;
+    return instance->current.worker == worker && !is_stop_requested ? instance->current.epoch : 0;
 }
 
-bool instance_is_target_held(const struct instance *instance)
+bool instance_is_target_paused(const struct instance *instance)
 {
     return instance->target.worker != NULL && (instance->handover == HANDOVER_PREPARING || instance->handover == HANDOVER_STOPPING);
 }
 
 bool instance_must_reach(const struct instance *instance)
 {
-    bool is_optional = migration_is_trial(instance->migration) || (instance->migration != NULL && instance->migration->reason == MOVE_REBALANCE);
+    bool is_optional = migration_is_probe(instance->migration) || (instance->migration != NULL && instance->migration->reason == MOVE_REBALANCE);
     /* The previous program keeps running while the target prepares. */
     bool is_update = instance->current.program != NULL && instance->current.is_running;
-    return (is_optional || is_update) && instance_is_target_held(instance);
+    return (is_optional || is_update) && instance_is_target_paused(instance);
 }
 
-bool migration_is_trial(const struct migration *migration)
+bool migration_is_probe(const struct migration *migration)
 {
     return migration != NULL && migration->reason == MOVE_CONNECTOR_FAILURE;
 }
@@ -313,7 +313,7 @@ void control_desired(const struct control *c, const struct worker *worker, contr
     }
 }
 
-static bool is_other_wait(const struct waiting *waiting, const char *error)
+static bool is_new_error(const struct waiting *waiting, const char *error)
 {
     return error != NULL && (waiting->error == NULL || strcmp(waiting->error, error) != 0);
 }
@@ -323,27 +323,27 @@ enum instance_status instance_source_status(const struct instance *instance)
     return instance->current.is_running && !is_replacing(instance) ? INSTANCE_RUNNING : INSTANCE_DEPLOYING;
 }
 
-static bool source_report_matters(const struct instance *instance, struct report_view report)
+static bool source_report_changes_state(const struct instance *instance, struct report_view report)
 {
-    if (instance_is_gone(instance)) return false;
+    if (instance_is_source_gone(instance)) return false;
     bool is_source = instance->target.worker != NULL || instance_awaits_target(instance);
     enum instance_status status = is_source ? instance_source_status(instance) : instance->status;
     if (report.state == RUN_RUNNING) return status == INSTANCE_DEPLOYING || status == INSTANCE_FAILED;
-    bool is_news = is_other_wait(&instance->current.waiting, report.error) ||
+    bool has_changed = is_new_error(&instance->current.waiting, report.error) ||
                    (report.error != NULL && report.is_former_running != instance->current.is_running);
-    if (report.state == RUN_STARTING) return status != INSTANCE_FAILED && is_news;
+    if (report.state == RUN_STARTING) return status != INSTANCE_FAILED && has_changed;
     return is_source || status != INSTANCE_FAILED;
 }
 
 bool instance_target_lacks_state(const struct instance *instance, enum run_state state, const char *error)
 {
-    return state == RUN_PREPARED && error != NULL && instance_is_gone(instance) && instance->standby.is_in_sync;
+    return state == RUN_PREPARED && error != NULL && instance_is_source_gone(instance) && instance->standby.is_in_sync;
 }
 
-static bool target_report_matters(const struct instance *instance, struct report_view report)
+static bool target_report_changes_state(const struct instance *instance, struct report_view report)
 {
     if (report.state == RUN_PREPARED) return instance->handover == HANDOVER_PREPARING || instance_target_lacks_state(instance, report.state, report.error);
-    return report.state != RUN_STARTING || is_other_wait(&instance->target.waiting, report.error);
+    return report.state != RUN_STARTING || is_new_error(&instance->target.waiting, report.error);
 }
 
 bool standby_has_ended(enum run_state state)
@@ -358,27 +358,27 @@ const uint64_t *instance_seq(const struct instance *instance, const struct worke
     return instance->current.worker == worker && epoch == instance->current.epoch ? &instance->current.seq : NULL;
 }
 
-bool instance_report_matters(const struct instance *instance, const struct worker *worker, struct report_view report)
+bool instance_report_changes_state(const struct instance *instance, const struct worker *worker, struct report_view report)
 {
     const uint64_t *seq = instance_seq(instance, worker, report.epoch);
     if (seq == NULL || worker_is_lost(worker) || (report.seq != 0 && report.seq <= *seq)) return false;
-    if (seq == &instance->target.seq) return target_report_matters(instance, report);
+    if (seq == &instance->target.seq) return target_report_changes_state(instance, report);
     if (seq == &instance->standby.seq) return standby_has_ended(report.state);
-    return report.state != RUN_PREPARED && source_report_matters(instance, report);
+    return report.state != RUN_PREPARED && source_report_changes_state(instance, report);
 }
 
-bool instance_lacks_loss(const struct instance *instance, uint64_t epoch, uint64_t sessions_lost)
+bool instance_session_loss_is_new(const struct instance *instance, uint64_t epoch, uint64_t sessions_lost)
 {
     uint64_t known = epoch == instance->sessions_lost_epoch ? instance->sessions_lost : 0;
     return sessions_lost > known && epoch >= instance->sessions_lost_epoch && epoch <= instance->last_epoch;
 }
 
-bool instance_is_run(const struct instance *instance)
+bool instance_is_running(const struct instance *instance)
 {
     const struct worker *worker = instance->current.worker;
     bool is_settled = instance->status != INSTANCE_DEPLOYING && instance->status != INSTANCE_MIGRATING;
     if (is_settled) return instance->status == INSTANCE_RUNNING;
-    return worker != NULL && instance->current.is_running && !worker_is_lost(worker) && !instance_is_gone(instance);
+    return worker != NULL && instance->current.is_running && !worker_is_lost(worker) && !instance_is_source_gone(instance);
 }
 
 const char *instance_error(const struct instance *instance)
@@ -386,7 +386,7 @@ const char *instance_error(const struct instance *instance)
     if (instance->status == INSTANCE_FAILED || instance->status == INSTANCE_QUARANTINED) return instance->error;
     if (instance->target.waiting.error != NULL) return instance->target.waiting.error;
     if (instance_awaits_target(instance)) return "no ready worker has free capacity and matching labels for the new version; the previous version keeps running";
-    return instance_is_gone(instance) && !migration_is_trial(instance->migration) ? NULL : instance->current.waiting.error;
+    return instance_is_source_gone(instance) && !migration_is_probe(instance->migration) ? NULL : instance->current.waiting.error;
 }
 
 /* ---- connectors ---- */
@@ -398,7 +398,7 @@ static bool spec_uses(const struct spec *spec, const struct text_list *connector
     return false;
 }
 
-static bool instance_has(const struct instance *instance, const char *connector)
+static bool instance_references(const struct instance *instance, const char *connector)
 {
     if (instance_uses(instance, connector)) return true;
     if (instance->current.program != NULL && program_view_uses(program_view_of(instance->current.program), connector)) return true;
@@ -414,7 +414,7 @@ static bool group_uses(const struct group *group, const char *connector)
     if (spec_uses(group->spec, group->connectors, connector)) return true;
     if (group->base != NULL && group->base->spec != NULL && spec_uses(group->base->spec, group->base->connectors, connector)) return true;
     for (uint32_t i = 0; i < group->instances.count; i++)
-        if (instance_has(group->instances.items[i], connector)) return true;
+        if (instance_references(group->instances.items[i], connector)) return true;
     return false;
 }
 

@@ -48,13 +48,13 @@ struct group;
 struct instance;
 struct migration;
 
-struct unreached { /* Records that a pipeline could not reach a connector from a worker. */
+struct unreachable_connector { /* Records that a pipeline could not reach a connector from a worker. */
     char *connector;
     char *declared_by; /* The "group/pipeline" that declares the connector, or NULL for a cluster connector. */
     uint64_t at_ms;
 };
 
-struct heir { /* A worker that was assigned an instance after its last run and may have fetched its state. */
+struct later_owner { /* A worker that was assigned an instance after its last run and may have fetched its state. */
     char *worker;
     uint64_t epoch;
 };
@@ -82,7 +82,7 @@ struct worker {
     enum worker_reason lost_cause;
     uint64_t joined_at_ms; /* Time of the last registration, recovery or restart. 0 if unknown. */
     uint32_t short_lives; /* Consecutive losses or restarts within WORKER_STABLE_MS of joining. */
-    struct { struct unreached *items; uint32_t count; } unreached;     /* oldest first */
+    struct { struct unreachable_connector *items; uint32_t count; } unreached;     /* oldest first */
     enum worker_reason drain; /* The requested drain: WORKER_REASON_NONE, _DRAIN or _DELETE. */
     uint64_t drain_deadline_ms; /* 0 if there is no deadline. */
     bool is_drained; /* The drain has completed and is recorded in the history. */
@@ -102,9 +102,9 @@ bool worker_is_flapping(const struct worker *worker);
 /* True if the worker is disconnected, which means that it is being failed over, unhealthy or dead. */
 bool worker_is_lost(const struct worker *worker);
 /* True if the worker's status allows new instances. Capacity is not checked. */
-bool worker_takes_work(const struct worker *worker);
+bool worker_is_ready(const struct worker *worker);
 /* True if the worker has fewer than max_pipelines instances. Standbys are not counted because they can be evicted. */
-bool worker_has_room(const struct worker *worker);
+bool worker_has_capacity(const struct worker *worker);
 uint32_t worker_pipelines(const struct worker *worker); /* Counts assigned and incoming instances. */
 uint32_t worker_load(const struct worker *worker); /* Counts assigned and incoming instances and standbys. */
 
@@ -116,7 +116,7 @@ struct connector {
 };
 
 /* Returns the time of the last recorded failure of `worker` to reach this connector of `instance`, or 0. */
-uint64_t worker_unreached_at_ms(const struct worker *worker, const struct instance *instance, const char *connector);
+uint64_t worker_unreachable_at_ms(const struct worker *worker, const struct instance *instance, const char *connector);
 
 /* A connection failure reported by a worker, which keeps retrying on its own (see waiting.c). */
 struct waiting {
@@ -156,8 +156,8 @@ struct standby {
 };
 
 /* The latest state-preserving change of a pipeline's replica count (see rescale.c). */
-struct cut_record {
-    uint32_t phase;                    /* enum run_cut_phase */
+struct rescale_record {
+    uint32_t phase;                    /* enum run_barrier_phase */
     uint32_t from, to; /* Old and new replica counts. They are equal until the barrier is triggered. */
     uint64_t id; /* Raft index of the entry that planned the rescale. */
 };
@@ -185,7 +185,7 @@ struct instance {
     /* Value of ran_epoch before the last standby takeover. The two are equal if that standby was stale. */
     uint64_t ran_before_epoch;
     uint64_t declined_epoch; /* Value of ran_epoch when a worker last declined to start without the state. */
-    struct { struct heir *items; uint32_t count; } heirs; /* Assignments after ran_epoch, oldest first. */
+    struct { struct later_owner *items; uint32_t count; } heirs; /* Assignments after ran_epoch, oldest first. */
     /* The pipeline has stateful operators. This is reported up front because no coordinator may be reachable when the
      * first input arrives. */
     bool can_remember;
@@ -203,7 +203,7 @@ struct instance {
     uint32_t failures; /* Number of consecutive failures. */
     uint64_t retry_at_ms; /* Earliest time for the next attempt, or 0. */
     uint32_t deaths; /* Consecutive out-of-memory crashes of workers that ran this instance. */
-    struct cut_record cut; /* Used only in replica 0. */
+    struct rescale_record cut; /* Used only in replica 0. */
     enum roll roll;
     bool has_left; /* The replica was asked to unsubscribe and has not been reactivated. */
     bool was_down; /* The instance was already failing before its last update and has not run since. */
@@ -314,8 +314,8 @@ struct retention {
 #define RETENTION(name, limit, initial, minimum) uint32_t name;
 #include "coordinator/control/retention.def"
 };
-extern const struct retention retention_first;
-bool retention_is_sound(const struct retention *retention);
+extern const struct retention retention_initial;
+bool retention_is_valid(const struct retention *retention);
 
 /* The latest comparison of state hashes between coordinators (see coordinator/node_state_check.c). It is not included
  * in snapshots or in the hash. */
@@ -386,31 +386,31 @@ const struct history_event *control_history(const struct control *c, uint32_t at
 enum group_status group_status(const struct group *group);
 const struct spec_pipeline *instance_spec(const struct instance *instance);
 /* Out-of-memory crashes that lead to quarantine, and the run time that resets the count (see quarantine.c). */
-#define QUARANTINE_DEATHS 3u
-#define QUARANTINE_ACQUITTED_MS 10000u
+#define QUARANTINE_OOM_COUNT 3u
+#define QUARANTINE_CLEAR_MS 10000u
 /* True if the instance's worker ran out of memory and the instance has not run for QUARANTINE_CLEAR_MS since. */
 bool instance_is_suspect(const struct instance *instance, uint64_t now_ms);
 /* True if a suspect's crash count plus `pending_ooms` reaches QUARANTINE_OOM_COUNT. Two such instances must not share a
  * worker. */
-bool instance_is_on_trial(const struct instance *instance, uint32_t more, uint64_t now_ms);
+bool instance_is_prime_suspect(const struct instance *instance, uint32_t pending_ooms, uint64_t now_ms);
 /* Returns the target assignment during a move, otherwise the current one. */
 const struct assignment *instance_next(const struct instance *instance);
 /* Returns the program that the instance should run. */
 struct program_view instance_program(const struct instance *instance);
 /* Returns the program that keeps running while an update is pending, or NULL. Moves that are unrelated to the update
  * use this program. */
-const struct program_copy *instance_former(const struct instance *instance);
+const struct program_copy *instance_previous_program(const struct instance *instance);
 /* These return the program that is running on the current worker, and its group version. If none is running, they use
  * the assigned program. */
-struct program_view instance_program_there(const struct instance *instance);
-uint32_t instance_version_there(const struct instance *instance);
+struct program_view instance_running_program(const struct instance *instance);
+uint32_t instance_running_version(const struct instance *instance);
 /* True if the instance must be restarted for a new group version in which its program is `next`. */
 bool instance_must_update(const struct instance *instance, struct program_view next);
 /* True if the target of an update has not reached its brokers yet, so the previous program is still in effect. */
-bool instance_is_target_tried(const struct instance *instance);
+bool instance_is_update_preparing(const struct instance *instance);
 /* Returns the spec to use for a move that is unrelated to an update. This is the previous spec while an update is
  * pending. */
-const struct spec_pipeline *instance_spec_elsewhere(const struct instance *instance);
+const struct spec_pipeline *instance_spec_for_move(const struct instance *instance);
 /* Returns the program assigned at `epoch`. */
 struct program_view instance_program_at(const struct instance *instance, uint64_t epoch);
 /* True if an update has no eligible worker yet. The current worker still runs the previous program, and its reports
@@ -424,20 +424,20 @@ uint64_t instance_desired_epoch(const struct instance *instance, const struct wo
 /* Returns the given replica of the same pipeline, or NULL. */
 struct instance *instance_sibling(const struct instance *instance, uint32_t replica);
 /* True if the pipeline can be rescaled to `next` without losing state. `first` is its replica 0. */
-bool cut_can_lead_to(const struct instance *first, const struct spec_pipeline *next);
+bool rescale_preserves_state(const struct instance *first, const struct spec_pipeline *next);
 /* True if the replica was asked to unsubscribe and process the rest of its broker session. */
 bool instance_is_draining(const struct instance *instance);
 /* Stores the settings of up to `out_max` cluster connectors that the program uses, and returns their total number. Each
  * appears once, with a separate dead letter connector last. `out` may be NULL. */
 uint32_t program_connectors(const struct control *c, struct program_view program, const struct connector_spec **out, uint32_t out_max);
 /* True if the target of a move should prepare but not connect yet. */
-bool instance_is_target_held(const struct instance *instance);
+bool instance_is_target_paused(const struct instance *instance);
 /* True if the target must reach its connectors before it reports as prepared. This applies to probes, rebalancing, and
  * updates of a running instance. */
 bool instance_must_reach(const struct instance *instance);
 /* True for a probe, a migration that completes only if the target can reach a connector that the source cannot. Accepts
  * NULL. */
-bool migration_is_trial(const struct migration *migration);
+bool migration_is_probe(const struct migration *migration);
 /* A worker's status report for an instance. */
 struct report_view {
     uint64_t epoch;
@@ -447,23 +447,23 @@ struct report_view {
     bool is_former_running;
 };
 /* True if applying the report would change the state. Senders repeat a report until this returns false. */
-bool instance_report_matters(const struct instance *instance, const struct worker *worker, struct report_view report);
+bool instance_report_changes_state(const struct instance *instance, const struct worker *worker, struct report_view report);
 /* True if a standby that reports this state has stopped replicating. */
 bool standby_has_ended(enum run_state state);
 /* True if the target of a move reports that it could not fetch the state, and an in-sync standby can take over. */
 bool instance_target_lacks_state(const struct instance *instance, enum run_state state, const char *error);
 /* True if the standby status in the primary's report would change the state. */
-bool instance_lacks_standby_news(const struct instance *instance, const struct worker *worker, uint64_t epoch, uint64_t standby, uint64_t standby_lost);
+bool instance_standby_report_is_new(const struct instance *instance, const struct worker *worker, uint64_t epoch, uint64_t standby, uint64_t standby_lost);
 /* True if COMMAND_WORKER_SILENT would have an effect. This requires the worker to host a standby, or a primary with an
  * in-sync standby, for an instance that is not being moved or updated. */
-bool worker_is_half_of_a_pair(const struct worker *worker);
+bool worker_is_in_standby_pair(const struct worker *worker);
 /* True if an update is pending and the standby still replicates the previous program. */
-bool instance_is_former_followed(const struct instance *instance);
+bool instance_standby_has_previous(const struct instance *instance);
 /* True if the instance is stateful and therefore needs a standby. */
-bool instance_can_remember(const struct instance *instance);
+bool instance_is_stateful(const struct instance *instance);
 /* Returns the worker that has the instance's latest state, normally on disk, or NULL. The worker may be lost. Without
  * it or an in-sync standby, the state is reset. */
-const struct worker *instance_keeper(const struct control *c, const struct instance *instance);
+const struct worker *instance_state_holder(const struct control *c, const struct instance *instance);
 /* True if `worker` must decline the pipeline instead of starting it with empty state. This happens at most once per
  * ran_epoch, so the pipeline still starts if its state holder cannot run it. */
 bool instance_is_on_other_disk(const struct control *c, const struct instance *instance, const struct worker *worker);
@@ -472,27 +472,27 @@ bool instance_is_on_disk_of(const struct instance *instance, const struct worker
 /* Returns the reason why a stateful instance has no standby. Returns NULL if it has one or needs none. */
 const char *instance_standby_obstacle(const struct control *c, const struct instance *instance);
 /* True if a report contains broker session losses that are not recorded yet. The count restarts at 0 in each epoch. */
-bool instance_lacks_loss(const struct instance *instance, uint64_t epoch, uint64_t sessions_lost);
+bool instance_session_loss_is_new(const struct instance *instance, uint64_t epoch, uint64_t sessions_lost);
 /* Returns a pointer to the latest report sequence number for this worker and epoch. Returns NULL unless they match the
  * current, target or standby assignment. */
 const uint64_t *instance_seq(const struct instance *instance, const struct worker *worker, uint64_t epoch);
 /* Returns the reason why the instance has failed or is waiting, or NULL if none is known. */
 const char *instance_error(const struct instance *instance);
 /* True if the current worker no longer runs the instance, which is then omitted from that worker's desired set. */
-bool instance_is_gone(const struct instance *instance);
+bool instance_is_source_gone(const struct instance *instance);
 /* Returns the status that the instance would have if its move were aborted. */
 enum instance_status instance_source_status(const struct instance *instance);
 /* True if the current worker was asked to stop the instance because the target is ready. */
-bool handover_is_told_to_stop(const struct instance *instance);
+bool handover_is_stop_requested(const struct instance *instance);
 /* True if the source was asked to stop but is still connected, so an aborted move can restart the instance there. */
 bool handover_can_reverse(const struct instance *instance);
 /* True if the current worker is running some version of the instance, according to its reports. */
-bool instance_is_run(const struct instance *instance);
+bool instance_is_running(const struct instance *instance);
 /* Lists the groups that use a connector and returns their number. The caller frees the array *out, but not the
  * groups. */
 uint32_t control_connector_users(const struct control *c, const char *name, const struct group ***out);
 /* True if the instance uses older settings of the connector than the stored ones, for example after a rollback. */
-bool instance_lags(const struct instance *instance, const char *connector);
+bool instance_has_old_connector(const struct instance *instance, const char *connector);
 /* True if the instance's program or dead letter output uses the cluster connector. */
 bool instance_uses(const struct instance *instance, const char *connector);
 

@@ -15,7 +15,7 @@ void waiting_begin(struct change *change, struct instance *instance, struct wait
     mem_replace(&waiting->error, report->error);
     mem_replace(&waiting->connector, report->connector);
     if (instance->told != NULL || instance->handover == HANDOVER_PREPARING) return;
-    history_add_trouble(change, HISTORY_PLACEMENT_WAITING, instance, report->error);
+    history_add_error(change, HISTORY_PLACEMENT_WAITING, instance, report->error);
 }
 
 void waiting_end(struct waiting *waiting)
@@ -29,47 +29,47 @@ void waiting_end(struct waiting *waiting)
 
 /* True if the record applies to the instance. A cluster connector's record applies to all its users. The record of a
  * connector declared in a program applies only to that pipeline. */
-static bool is_of(const struct unreached *unreached, const struct instance *instance, const char *connector)
+static bool applies_to(const struct unreachable_connector *record, const struct instance *instance, const char *connector)
 {
-    if (strcmp(unreached->connector, connector) != 0) return false;
-    if (unreached->declared_by == NULL) return instance_uses(instance, connector);
+    if (strcmp(record->connector, connector) != 0) return false;
+    if (record->declared_by == NULL) return instance_uses(instance, connector);
     size_t group_length = strlen(instance->group->name);
-    return strncmp(unreached->declared_by, instance->group->name, group_length) == 0 && unreached->declared_by[group_length] == '/' &&
-           strcmp(unreached->declared_by + group_length + 1, instance_spec(instance)->name) == 0;
+    return strncmp(record->declared_by, instance->group->name, group_length) == 0 && record->declared_by[group_length] == '/' &&
+           strcmp(record->declared_by + group_length + 1, instance_spec(instance)->name) == 0;
 }
 
-static struct unreached *find(const struct worker *worker, const struct instance *instance, const char *connector)
+static struct unreachable_connector *find(const struct worker *worker, const struct instance *instance, const char *connector)
 {
     for (uint32_t i = 0; i < worker->unreached.count; i++)
-        if (is_of(&worker->unreached.items[i], instance, connector)) return &worker->unreached.items[i];
+        if (applies_to(&worker->unreached.items[i], instance, connector)) return &worker->unreached.items[i];
     return NULL;
 }
 
-uint64_t worker_unreached_at_ms(const struct worker *worker, const struct instance *instance, const char *connector)
+uint64_t worker_unreachable_at_ms(const struct worker *worker, const struct instance *instance, const char *connector)
 {
-    const struct unreached *unreached = find(worker, instance, connector);
-    return unreached == NULL ? 0 : unreached->at_ms;
+    const struct unreachable_connector *record = find(worker, instance, connector);
+    return record == NULL ? 0 : record->at_ms;
 }
 
-static void forget(struct worker *worker, struct unreached *unreached)
+static void remove_record(struct worker *worker, struct unreachable_connector *record)
 {
-    free(unreached->connector);
-    free(unreached->declared_by);
-    size_t behind = (size_t)(worker->unreached.items + worker->unreached.count - unreached - 1);
-    memmove(unreached, unreached + 1, behind * sizeof *unreached);
+    free(record->connector);
+    free(record->declared_by);
+    size_t following = (size_t)(worker->unreached.items + worker->unreached.count - record - 1);
+    memmove(record, record + 1, following * sizeof *record);
     worker->unreached.count--;
 }
 
-void waiting_blame(struct change *change, const struct instance *instance, struct worker *worker, const struct waiting *waiting)
+void waiting_record_unreachable(struct change *change, const struct instance *instance, struct worker *worker, const struct waiting *waiting)
 {
     if (waiting->connector == NULL) return;
-    struct unreached *known = find(worker, instance, waiting->connector);
-    if (known != NULL) forget(worker, known);
-    while (worker->unreached.count >= change->c->retention.unreached) forget(worker, worker->unreached.items);
+    struct unreachable_connector *known = find(worker, instance, waiting->connector);
+    if (known != NULL) remove_record(worker, known);
+    while (worker->unreached.count >= change->c->retention.unreached) remove_record(worker, worker->unreached.items);
     struct text_builder declared_by = { 0 };
     if (!instance_uses(instance, waiting->connector)) text_append_format(&declared_by, "%s/%s", instance->group->name, instance_spec(instance)->name);
     worker->unreached.items = mem_realloc_array(worker->unreached.items, worker->unreached.count + 1, sizeof *worker->unreached.items);
-    worker->unreached.items[worker->unreached.count++] = (struct unreached){
+    worker->unreached.items[worker->unreached.count++] = (struct unreachable_connector){
         .connector = mem_strdup(waiting->connector),
         .declared_by = declared_by.length == 0 ? NULL : text_builder_take(&declared_by),
         .at_ms = change->cmd->at_ms,

@@ -11,7 +11,7 @@ static void keys_add(struct auth_keys *keys, const struct api_key *key)
 }
 
 /* A valid pattern is a worker id, or an id prefix followed by "*". */
-static bool is_workers(const char *workers)
+static bool is_worker_pattern(const char *workers)
 {
     struct text name = text_of(workers);
     if (text_is(name, "*")) return true;
@@ -28,7 +28,7 @@ static const char *entry_problem(const struct auth_keys *keys, const struct json
     if (role == NULL || !api_role_parse(role, &out->role)) return "needs a \"role\" of worker, viewer, operator or admin";
     if (!text_is_name(text_of(out->name), LIMIT_NAME_BYTES_MAX)) return "has an invalid \"name\"";
     if ((out->role == API_ROLE_WORKER) != (json_get(entry, "workers") != NULL)) return "must have \"workers\" if and only if its role is worker";
-    if (out->role == API_ROLE_WORKER && (out->workers == NULL || !is_workers(out->workers)))
+    if (out->role == API_ROLE_WORKER && (out->workers == NULL || !is_worker_pattern(out->workers)))
         return "has an invalid \"workers\" value. Use a worker id or a prefix such as \"press-*\"";
     return NULL;
 }
@@ -84,7 +84,7 @@ bool auth_has_role(const struct auth_keys *keys, enum api_role role)
     return false;
 }
 
-static bool is_one_of(const char *workers, const char *id)
+static bool matches_worker_pattern(const char *workers, const char *id)
 {
     struct text prefix = text_of(workers);
     if (!text_ends_with(prefix, "*")) return strcmp(workers, id) == 0;
@@ -101,7 +101,7 @@ const char *auth_worker_refusal(const struct auth_keys *keys, struct text presen
         return "invalid_api_key";
     }
     if (key->role == API_ROLE_WORKER) {
-        if (is_one_of(key->workers, id)) return NULL;
+        if (matches_worker_pattern(key->workers, id)) return NULL;
         text_append_format(why, "The key is for worker %s, not for %s", key->workers, id);
     } else if (key->role != API_ROLE_OPERATOR || auth_has_role(keys, API_ROLE_WORKER)) {
         text_append_cstr(why, "The API key is not a worker key. Use a key with the worker role");

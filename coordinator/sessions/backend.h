@@ -21,7 +21,7 @@ struct backend_message {
 };
 struct backend_trial {
     struct text source; /* The program to try. */
-    struct text former; /* A program to run on the same messages for comparison. May be empty. */
+    struct text previous; /* A program to run on the same messages for comparison. May be empty. */
     const struct backend_message *messages;
     uint32_t messages_count;
 };
@@ -32,7 +32,7 @@ struct backend_job {
     void *arg;
     uint32_t cpu_s, timeout_ms;
     size_t memory_bytes;
-    enum process_copy_priority priority;
+    enum forked_child_priority priority;
 };
 
 struct backend {

@@ -16,7 +16,7 @@ struct peer {
     struct gossip *gossip;
     uint32_t node_id;
     struct http_client_request *call; /* The call in flight, or NULL. */
-    struct peer_http way;
+    struct peer_http health;
 };
 
 struct gossip {
@@ -43,9 +43,9 @@ static void put_session(struct json_writer *w, const struct telemetry *telemetry
 
 static void put_sessions(struct json_writer *w, const struct backend *backend, uint64_t now)
 {
-    const struct liveness *seen = backend->liveness(backend->self);
+    const struct liveness *liveness = backend->liveness(backend->self);
     json_field_array(w, "sessions");
-    MAP_EACH(entry, &seen->sessions) {
+    MAP_EACH(entry, &liveness->sessions) {
         const struct liveness_session *session = entry->value;
         if (session->node == backend->node_id && session->holding == LIVENESS_HELD) put_session(w, backend->telemetry, session, now);
     }
@@ -65,13 +65,13 @@ static void write_message(const struct backend *backend, struct text_builder *ou
     json_end_object(&w);
 }
 
-static void on_told(void *arg, const struct http_response *response)
+static void on_response(void *arg, const struct http_response *response)
 {
     struct peer *peer = arg;
     const struct backend *backend = peer->gossip->backend;
     peer->call = NULL;
     const char *address = backend->address(backend->self, peer->node_id);
-    if (!peer->gossip->is_stopped && address != NULL) peer_http_note(&peer->way, backend, peer->node_id, address, response);
+    if (!peer->gossip->is_stopped && address != NULL) peer_http_record_result(&peer->health, backend, peer->node_id, address, response);
 }
 
 static void on_timer(void *arg)
@@ -83,7 +83,7 @@ static void on_timer(void *arg)
         const char *address = id == backend->node_id || gossip->peers[id].call != NULL ? NULL : backend->address(backend->self, id);
         if (address == NULL) continue;
         if (message.length == 0) write_message(backend, &message);
-        gossip->peers[id].call = peer_http_post(gossip->backend, address, GOSSIP_PATH, text_builder_view(&message), GOSSIP_TIMEOUT_MS, on_told,
+        gossip->peers[id].call = peer_http_post(gossip->backend, address, GOSSIP_PATH, text_builder_view(&message), GOSSIP_TIMEOUT_MS, on_response,
                                                 &gossip->peers[id]);
     }
 }

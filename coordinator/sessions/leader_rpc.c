@@ -8,12 +8,12 @@
 
 #define POST_TIMEOUT_MS 3000u
 /* How long a closed session is tracked. Must outlast any registration that was in flight when the session closed. */
-#define CLOSURE_KEPT_MS 10000u
-#define CLOSURE_RETOLD_MS 100u
+#define CLOSURE_RETENTION_MS 10000u
+#define CLOSURE_RESEND_MS 100u
 
 struct entry { /* A command that has not completed yet. */
     struct list node; /* Link in the queue or in post->entries. Unlinked while the command is proposed locally. */
-    struct list known; /* Link in leader_rpc->outstanding. */
+    struct list outstanding; /* Link in leader_rpc->outstanding. */
     struct leader_rpc *leader_rpc;
     struct command *command;
     leader_rpc_done_fn done; /* NULL after cancellation. */
@@ -27,13 +27,13 @@ struct closure {
     uint64_t session;
     enum worker_reason cause;
     uint64_t since_ms;
-    uint64_t told_ms; /* When the closure was last sent to the leader, or 0 if it must be sent now. */
+    uint64_t sent_ms; /* When the closure was last sent to the leader, or 0 if it must be sent now. */
 };
 
 struct leader_rpc {
     const struct backend *backend;
     struct list queue;
-    struct list known; /* All entries that have not completed. */
+    struct list outstanding; /* All entries that have not completed. */
     struct list closures;
     struct list posts;
     bool is_due;
@@ -64,7 +64,7 @@ static void entry_end(struct entry *entry, int status, int result)
     leader_rpc_done_fn done = entry->done;
     void *arg = entry->arg;
     list_remove(&entry->node);
-    list_remove(&entry->known);
+    list_remove(&entry->outstanding);
     command_free(entry->command);
     free(entry);
     if (done != NULL) done(arg, status, result);
@@ -76,7 +76,7 @@ static void on_proposed(void *arg, int status, uint64_t index, int result)
     entry_end(arg, status, result);
 }
 
-static void propose_here(struct leader_rpc *leader_rpc)
+static void propose_locally(struct leader_rpc *leader_rpc)
 {
     const struct backend *backend = leader_rpc->backend;
     while (!list_is_empty(&leader_rpc->queue)) {
@@ -102,7 +102,7 @@ static void closure_free(struct closure *closure)
 }
 
 /* Returns true if the replicated state still shows the closed session as alive. */
-static bool closure_is_open(const struct leader_rpc *leader_rpc, const struct closure *closure)
+static bool closure_is_pending(const struct leader_rpc *leader_rpc, const struct closure *closure)
 {
     const struct worker *worker = control_worker(backend_control(leader_rpc->backend), closure->worker_id);
     return worker != NULL && worker->session == closure->session && !worker_is_lost(worker);
@@ -110,8 +110,8 @@ static bool closure_is_open(const struct leader_rpc *leader_rpc, const struct cl
 
 static bool closure_is_due(const struct leader_rpc *leader_rpc, const struct closure *closure, uint64_t now)
 {
-    if (closure->told_ms == 0) return true;
-    return closure_is_open(leader_rpc, closure) && now - closure->told_ms >= CLOSURE_RETOLD_MS;
+    if (closure->sent_ms == 0) return true;
+    return closure_is_pending(leader_rpc, closure) && now - closure->sent_ms >= CLOSURE_RESEND_MS;
 }
 
 static bool has_due_closure(const struct leader_rpc *leader_rpc, uint64_t now)
@@ -127,7 +127,7 @@ static void put_closures(struct leader_rpc *leader_rpc, struct json_writer *w, u
     LIST_EACH(node, &leader_rpc->closures) {
         struct closure *closure = container_of(node, struct closure, node);
         if (!closure_is_due(leader_rpc, closure, now)) continue;
-        closure->told_ms = now;
+        closure->sent_ms = now;
         json_begin_object(w);
         json_field_cstr(w, "worker_id", closure->worker_id);
         json_field_u64(w, "session", closure->session);
@@ -138,7 +138,7 @@ static void put_closures(struct leader_rpc *leader_rpc, struct json_writer *w, u
     json_end_array(w);
 }
 
-void leader_rpc_tell_closed(struct leader_rpc *leader_rpc, const char *worker_id, uint64_t session, enum worker_reason cause)
+void leader_rpc_report_closed(struct leader_rpc *leader_rpc, const char *worker_id, uint64_t session, enum worker_reason cause)
 {
     struct closure *closure = mem_zalloc(sizeof *closure);
     closure->worker_id = mem_strdup(worker_id);
@@ -169,7 +169,7 @@ static void on_posted(void *arg, const struct http_response *response)
     struct post *post = arg;
     struct leader_rpc *leader_rpc = post->leader_rpc;
     if (response->error != 0 || response->status != 200) {
-        LIST_EACH(node, &leader_rpc->closures) container_of(node, struct closure, node)->told_ms = 0;
+        LIST_EACH(node, &leader_rpc->closures) container_of(node, struct closure, node)->sent_ms = 0;
         post_end(post, response->error != 0 ? response->error : ERR_REFUSED, NULL);
         return;
     }
@@ -196,7 +196,7 @@ static void put_commands(struct leader_rpc *leader_rpc, struct json_writer *w, c
     json_end_array(w);
 }
 
-static void post_some(struct leader_rpc *leader_rpc, const char *leader_url, uint32_t leader)
+static void post_batch(struct leader_rpc *leader_rpc, const char *leader_url, uint32_t leader)
 {
     const struct backend *backend = leader_rpc->backend;
     struct post *post = mem_zalloc(sizeof *post);
@@ -215,7 +215,7 @@ static void post_some(struct leader_rpc *leader_rpc, const char *leader_url, uin
 }
 
 /* Cancels requests to previous leaders so that their callers can retry. A stalled leader would not respond. */
-static void leave_others(struct leader_rpc *leader_rpc, uint32_t leader)
+static void cancel_stale_posts(struct leader_rpc *leader_rpc, uint32_t leader)
 {
     LIST_EACH(node, &leader_rpc->posts) {
         struct post *post = container_of(node, struct post, node);
@@ -228,7 +228,7 @@ static void drop_old_closures(struct leader_rpc *leader_rpc, uint64_t now)
 {
     LIST_EACH(node, &leader_rpc->closures) {
         struct closure *closure = container_of(node, struct closure, node);
-        if (now - closure->since_ms >= CLOSURE_KEPT_MS && !closure_is_open(leader_rpc, closure)) closure_free(closure);
+        if (now - closure->since_ms >= CLOSURE_RETENTION_MS && !closure_is_pending(leader_rpc, closure)) closure_free(closure);
     }
 }
 
@@ -242,18 +242,18 @@ static void on_due(void *arg)
     if (leader_rpc->is_stopped) return;
     drop_old_closures(leader_rpc, now);
     if (backend_is_leader(backend)) { /* The leader's liveness table already has its own closed sessions. */
-        leave_others(leader_rpc, backend->node_id);
-        propose_here(leader_rpc);
+        cancel_stale_posts(leader_rpc, backend->node_id);
+        propose_locally(leader_rpc);
         return;
     }
     const char *url = backend_leader_url(backend, &leader);
-    if (url != NULL) leave_others(leader_rpc, leader);
+    if (url != NULL) cancel_stale_posts(leader_rpc, leader);
     if (list_is_empty(&leader_rpc->queue) && !has_due_closure(leader_rpc, now)) return;
     if (url == NULL) {
         queue_fail(leader_rpc, ERR_NOT_LEADER);
         return;
     }
-    do post_some(leader_rpc, url, leader);
+    do post_batch(leader_rpc, url, leader);
     while (!list_is_empty(&leader_rpc->queue));
 }
 
@@ -270,14 +270,14 @@ void leader_rpc_propose(struct leader_rpc *leader_rpc, struct command *command, 
     struct entry *entry = mem_zalloc(sizeof *entry);
     *entry = (struct entry){ .leader_rpc = leader_rpc, .command = command, .done = done, .arg = arg, .is_queued = true };
     list_append(&leader_rpc->queue, &entry->node);
-    list_append(&leader_rpc->known, &entry->known);
+    list_append(&leader_rpc->outstanding, &entry->outstanding);
     leader_rpc_wake(leader_rpc);
 }
 
-void leader_rpc_forget(struct leader_rpc *leader_rpc, const void *arg)
+void leader_rpc_cancel(struct leader_rpc *leader_rpc, const void *arg)
 {
-    LIST_EACH(node, &leader_rpc->known) {
-        struct entry *entry = container_of(node, struct entry, known);
+    LIST_EACH(node, &leader_rpc->outstanding) {
+        struct entry *entry = container_of(node, struct entry, outstanding);
         if (entry->arg != arg) continue;
         entry->done = NULL;
         if (entry->is_queued) entry_end(entry, 0, 0);
@@ -289,7 +289,7 @@ struct leader_rpc *leader_rpc_new(const struct backend *backend)
     struct leader_rpc *leader_rpc = mem_zalloc(sizeof *leader_rpc);
     leader_rpc->backend = backend;
     list_init(&leader_rpc->queue);
-    list_init(&leader_rpc->known);
+    list_init(&leader_rpc->outstanding);
     list_init(&leader_rpc->closures);
     list_init(&leader_rpc->posts);
     return leader_rpc;
@@ -303,8 +303,8 @@ void leader_rpc_stop(struct leader_rpc *leader_rpc)
 void leader_rpc_free(struct leader_rpc *leader_rpc)
 {
     if (leader_rpc == NULL) return;
-    LIST_EACH(node, &leader_rpc->known) container_of(node, struct entry, known)->done = NULL;
-    while (!list_is_empty(&leader_rpc->known)) entry_end(container_of(leader_rpc->known.next, struct entry, known), ERR_CLOSED, 0);
+    LIST_EACH(node, &leader_rpc->outstanding) container_of(node, struct entry, outstanding)->done = NULL;
+    while (!list_is_empty(&leader_rpc->outstanding)) entry_end(container_of(leader_rpc->outstanding.next, struct entry, outstanding), ERR_CLOSED, 0);
     LIST_EACH(node, &leader_rpc->closures) closure_free(container_of(node, struct closure, node));
     LIST_EACH(node, &leader_rpc->posts) free(container_of(node, struct post, node));
     free(leader_rpc);

@@ -9,11 +9,11 @@
 #include "common/base/url.h"
 
 /* Delay before a failure is logged, because a starting member opens its Raft port before its HTTP port. */
-#define PATIENCE_MS 2500u
+#define LOG_DELAY_MS 2500u
 
-static int refuse(const char **why, const char *what)
+static int refuse(const char **why, const char *message)
 {
-    *why = what;
+    *why = message;
     return ERR_INVALID;
 }
 
@@ -50,36 +50,36 @@ static bool has_raft_connection(const struct backend *backend, uint32_t node_id)
     return false;
 }
 
-static void tell(uint32_t node_id, const char *address, const struct http_response *response)
+static void log_failure(uint32_t node_id, const char *address, const struct http_response *response)
 {
-    const char *cause = "the peer did not respond in time", *remedy = "check the peer's log";
+    const char *cause = "the peer did not respond in time", *fix = "check the peer's log";
     if (response->status == 401 || response->status == 403) {
         cause = "the peer uses a different cluster secret";
-        remedy = "give all coordinators the same --cluster-secret-file, or the same admin key";
+        fix = "give all coordinators the same --cluster-secret-file, or the same admin key";
     } else if (response->status != 0) {
         cause = "the server at this URL is not a perun coordinator";
-        remedy = "correct the peer's --advertise-address or its URL in --raft-peers";
-    } else if (response->refusal != NULL) {
-        cause = response->refusal;
-        remedy = "give each coordinator a certificate for its advertised address, signed by the CA in --tls-ca-cert";
+        fix = "correct the peer's --advertise-address or its URL in --raft-peers";
+    } else if (response->error_detail != NULL) {
+        cause = response->error_detail;
+        fix = "give each coordinator a certificate for its advertised address, signed by the CA in --tls-ca-cert";
     } else if (response->error == ERR_UNREACHABLE) {
         cause = "no server is listening at this URL";
-        remedy = "correct the peer's --advertise-address or its URL in --raft-peers";
+        fix = "correct the peer's --advertise-address or its URL in --raft-peers";
     }
-    log_event(EVENT_PEER_HTTP_FAILED, "peer=%u url=%s cause=%s remedy=%s", node_id, log_quote(address), log_quote(cause), log_quote(remedy));
+    log_event(EVENT_PEER_HTTP_FAILED, "peer=%u url=%s cause=%s remedy=%s", node_id, log_quote(address), log_quote(cause), log_quote(fix));
 }
 
-void peer_http_note(struct peer_http *way, const struct backend *backend, uint32_t node_id, const char *address, const struct http_response *response)
+void peer_http_record_result(struct peer_http *health, const struct backend *backend, uint32_t node_id, const char *address, const struct http_response *response)
 {
     uint64_t now = clock_monotonic_ms();
-    bool is_good = response->error == 0 && response->status == 200;
-    if (is_good && way->is_told) log_event(EVENT_PEER_HTTP_WORKS, "peer=%u url=%s", node_id, log_quote(address));
-    if (is_good) *way = (struct peer_http){ 0 };
-    else if (!has_raft_connection(backend, node_id)) way->failing_since_ms = 0;
-    else if (way->failing_since_ms == 0) way->failing_since_ms = now;
-    else if (!way->is_told && now - way->failing_since_ms >= PATIENCE_MS) {
-        way->is_told = true;
-        tell(node_id, address, response);
+    bool is_success = response->error == 0 && response->status == 200;
+    if (is_success && health->is_logged) log_event(EVENT_PEER_HTTP_WORKS, "peer=%u url=%s", node_id, log_quote(address));
+    if (is_success) *health = (struct peer_http){ 0 };
+    else if (!has_raft_connection(backend, node_id)) health->failing_since_ms = 0;
+    else if (health->failing_since_ms == 0) health->failing_since_ms = now;
+    else if (!health->is_logged && now - health->failing_since_ms >= LOG_DELAY_MS) {
+        health->is_logged = true;
+        log_failure(node_id, address, response);
     }
 }
 

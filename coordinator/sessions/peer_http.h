@@ -14,11 +14,11 @@ struct peer_http { /* The HTTP health of one peer. Initialize to zero. */
     /* Monotonic time since which calls have failed. 0 if the last call succeeded or the peer's Raft connection is also
      * down. */
     uint64_t failing_since_ms;
-    bool is_told;
+    bool is_logged;
 };
 
 /* Records the result of a call to the member at `address`, and logs a persistent failure or a recovery. */
-void peer_http_note(struct peer_http *way, const struct backend *backend, uint32_t node_id, const char *address, const struct http_response *response);
+void peer_http_record_result(struct peer_http *health, const struct backend *backend, uint32_t node_id, const char *address, const struct http_response *response);
 
 /* Posts a JSON body to {address}{path} as a sealed call (common/net/seal.h). `done` runs once after this function
  * returns. */

@@ -76,7 +76,7 @@ static void propose_all(struct plan_loop *planner, const struct command_list *co
     if (planner->in_flight == 0 && planner->refused > 0) batch_end(planner);
 }
 
-static void tell_reconciled(const struct plan_loop *planner, const struct command_list *commands, uint64_t started_ns)
+static void notify_reconciled(const struct plan_loop *planner, const struct command_list *commands, uint64_t started_ns)
 {
     struct reconciliation done = { .seconds = (double)(clock_monotonic_ns() - started_ns) / 1e9 };
     done.workers_checked = (uint32_t)backend_control(planner->backend)->workers.count;
@@ -93,10 +93,10 @@ static void on_due(void *arg)
     if (planner->is_stopped || planner->in_flight > 0 || planner->backoff != NULL || !backend_is_leader(backend)) return;
     OWNED(command_list) commands = { 0 };
     uint64_t started_ns = clock_monotonic_ns();
-    control_plan(&(struct plan_input){ .control = backend_control(backend), .seen = backend->liveness(backend->self), .policy = &planner->policy,
+    control_plan(&(struct plan_input){ .control = backend_control(backend), .liveness = backend->liveness(backend->self), .policy = &planner->policy,
                                        .now_ms = clock_monotonic_ms(), .wall_ms = clock_wall_ms(), .node = backend->node_id,
                                        .ids = &planner->rng }, &commands);
-    tell_reconciled(planner, &commands, started_ns);
+    notify_reconciled(planner, &commands, started_ns);
     propose_all(planner, &commands);
 }
 

@@ -39,27 +39,27 @@ struct pod_watch {
 static void start(void *arg);
 
 /* ---- Parsing watch events, one per line ---- */
-static void forget_running(struct pod_watch *watch)
+static void clear_running(struct pod_watch *watch)
 {
     MAP_EACH(entry, &watch->running) free(entry->value);
     map_free(&watch->running);
 }
 
-static void take_pod(struct pod_watch *watch, bool is_deleted, const struct json *pod)
+static void handle_pod(struct pod_watch *watch, bool is_deleted, const struct json *pod)
 {
     const struct json *status = json_get(pod, "status");
     const char *uid = json_text_or(json_get(pod, "metadata"), "uid", ""), *phase = json_text_or(status, "phase", ""), *host = json_text_or(status, "podIP", "");
-    bool is_over = is_deleted || strcmp(phase, "Succeeded") == 0 || strcmp(phase, "Failed") == 0;
+    bool is_terminated = is_deleted || strcmp(phase, "Succeeded") == 0 || strcmp(phase, "Failed") == 0;
     /* A hostNetwork pod shares its address with other pods. */
-    bool is_alone = !json_bool_or(json_get(pod, "spec"), "hostNetwork", false);
+    bool has_own_address = !json_bool_or(json_get(pod, "spec"), "hostNetwork", false);
     char *known = map_remove_cstr(&watch->running, uid);
-    if (known != NULL && is_over) watch->on_gone(watch->self, known);
+    if (known != NULL && is_terminated) watch->on_gone(watch->self, known);
     free(known);
-    if (!is_over && is_alone && host[0] != '\0') (void)map_put_cstr(&watch->running, uid, mem_strdup(host));
+    if (!is_terminated && has_own_address && host[0] != '\0') (void)map_put_cstr(&watch->running, uid, mem_strdup(host));
 }
 
 /* Handles one line of the response. Error bodies also arrive here and are ignored, because on_done logs the failure. */
-static void take_event(struct pod_watch *watch, struct text line)
+static void handle_event(struct pod_watch *watch, struct text line)
 {
     struct json *event = NULL;
     if (json_parse(&event, line, NULL) != 0) return;
@@ -68,26 +68,26 @@ static void take_event(struct pod_watch *watch, struct text line)
     if (is_deleted || strcmp(type, "ADDED") == 0 || strcmp(type, "MODIFIED") == 0) {
         if (watch->is_failing) log_event(EVENT_POD_WATCH_WORKS, "%s", "");
         watch->is_failing = false;
-        take_pod(watch, is_deleted, json_get(event, "object"));
+        handle_pod(watch, is_deleted, json_get(event, "object"));
     }
     json_free(event);
 }
 
-static void on_piece(void *arg, struct text piece)
+static void on_piece(void *arg, struct text chunk)
 {
     struct pod_watch *watch = arg;
-    bytes_buffer_append(&watch->line, piece.data, piece.length);
-    struct text rest = text_slice((const char *)watch->line.data, watch->line.length), line, behind;
-    while (text_cut(rest, '\n', &line, &behind)) {
-        take_event(watch, line);
-        rest = behind;
+    bytes_buffer_append(&watch->line, chunk.data, chunk.length);
+    struct text rest = text_slice((const char *)watch->line.data, watch->line.length), line, remainder;
+    while (text_cut(rest, '\n', &line, &remainder)) {
+        handle_event(watch, line);
+        rest = remainder;
     }
     bytes_buffer_consume(&watch->line, watch->line.length - rest.length);
     if (watch->line.length > EVENT_BYTES_MAX) http_client_cancel(watch->call);
 }
 
 /* ---- Starting and restarting the watch ---- */
-static void tell_failure(struct pod_watch *watch, unsigned status, const char *cause)
+static void log_failure(struct pod_watch *watch, unsigned status, const char *cause)
 {
     if (watch->is_failing) return;
     watch->is_failing = true;
@@ -102,11 +102,11 @@ static void on_done(void *arg, const struct http_response *response)
     watch->call = NULL;
     net_timer_stop(&watch->timer);
     if (watch->is_stopped) return;
-    if (response->status != 200) tell_failure(watch, response->status, response->refusal != NULL ? response->refusal : err_text(response->error));
+    if (response->status != 200) log_failure(watch, response->status, response->error_detail != NULL ? response->error_detail : err_text(response->error));
     watch->timer = net_timer_start(watch->loop, PAUSE_MS, 0, start, watch);
 }
 
-static void on_late(void *arg)
+static void on_timeout(void *arg)
 {
     struct pod_watch *watch = arg;
     net_timer_stop(&watch->timer);
@@ -128,10 +128,10 @@ static void start(void *arg)
     struct pod_watch *watch = arg;
     OWNED(text_builder) token = { 0 }, header = { 0 }, why = { 0 };
     net_timer_stop(&watch->timer);
-    forget_running(watch); /* A new watch starts by listing all existing pods. */
+    clear_running(watch); /* A new watch starts by listing all existing pods. */
     watch->line.length = 0;
     if (read_account(watch, "token", &token, &why) != 0) {
-        tell_failure(watch, 0, text_builder_cstr(&why));
+        log_failure(watch, 0, text_builder_cstr(&why));
         watch->timer = net_timer_start(watch->loop, PAUSE_MS, 0, start, watch);
         return;
     }
@@ -139,8 +139,8 @@ static void start(void *arg)
     struct http_header headers[] = { { "authorization", text_builder_cstr(&header) }, { "accept", "application/json" } };
     watch->call = http_client_start(watch->loop, &(struct http_call){
         .method = HTTP_GET, .url = watch->url, .headers = headers, .headers_count = ARRAY_COUNT(headers), .timeout_ms = HEADERS_MS, .tls = watch->tls,
-        .on_piece = on_piece, .on_done = on_done, .arg = watch });
-    watch->timer = net_timer_start(watch->loop, WATCH_MS_MAX, 0, on_late, watch);
+        .on_chunk = on_piece, .on_done = on_done, .arg = watch });
+    watch->timer = net_timer_start(watch->loop, WATCH_MS_MAX, 0, on_timeout, watch);
 }
 
 /* ---- Lifecycle ---- */
@@ -195,7 +195,7 @@ void pod_watch_stop(struct pod_watch *watch)
 void pod_watch_free(struct pod_watch *watch)
 {
     if (watch == NULL) return;
-    forget_running(watch);
+    clear_running(watch);
     tls_context_close(watch->tls);
     bytes_buffer_free(&watch->line);
     free(watch->account);

@@ -31,9 +31,9 @@ static bool has_other_standby(const struct instance *instance, uint64_t epoch)
     return instance->standby.is_in_sync && epoch == instance->target.epoch;
 }
 
-static bool is_held(const struct instance *instance, uint64_t epoch)
+static bool is_paused(const struct instance *instance, uint64_t epoch)
 {
-    return is_standby(instance, epoch) || (instance_is_target_held(instance) && epoch == instance->target.epoch);
+    return is_standby(instance, epoch) || (instance_is_target_paused(instance) && epoch == instance->target.epoch);
 }
 
 static const struct connector_def *connectors_of(const struct control *control, struct program_view program, struct arena *arena, uint32_t *count)
@@ -46,51 +46,51 @@ static const struct connector_def *connectors_of(const struct control *control, 
     return connectors;
 }
 
-static bool is_dealt_out(const struct spec_pipeline *pipeline)
+static bool uses_shared_subscription(const struct spec_pipeline *pipeline)
 {
     return pipeline->replicas > 1 && pipeline->partition_key == NULL;
 }
 
 /* Returns true if the previous program may have different subscriptions. An unchanged program has the same
  * subscriptions, unless its replicas start or stop using a shared subscription. */
-static bool may_subscribe_otherwise(const struct program_copy *former, const struct spec_pipeline *now)
+static bool may_change_subscriptions(const struct program_copy *previous, const struct spec_pipeline *current)
 {
-    bool is_same = former->contents.count == 0 && strcmp(former->pipeline.source, now->source) == 0;
-    return !is_same || is_dealt_out(&former->pipeline) != is_dealt_out(now);
+    bool is_same = previous->contents.count == 0 && strcmp(previous->pipeline.source, current->source) == 0;
+    return !is_same || uses_shared_subscription(&previous->pipeline) != uses_shared_subscription(current);
 }
 
-static void former_of(const struct control *control, const struct instance *instance, const struct spec_pipeline *now, struct arena *arena,
+static void add_previous_programs(const struct control *control, const struct instance *instance, const struct spec_pipeline *current, struct arena *arena,
                       struct run_assignment *out)
 {
     out->has_run = instance->has_run && instance->previous.count == 0;
     if (instance->previous.count == 0) return;
-    struct run_former *list = arena_zalloc(arena, instance->previous.count * sizeof *list);
+    struct run_previous *list = arena_zalloc(arena, instance->previous.count * sizeof *list);
     for (uint32_t i = 0; i < instance->previous.count; i++) {
-        const struct program_copy *former = &instance->previous.items[i];
+        const struct program_copy *previous = &instance->previous.items[i];
         bool has_run = instance->has_run && i == 0;
-        if (!may_subscribe_otherwise(former, now)) {
+        if (!may_change_subscriptions(previous, current)) {
             out->has_run |= has_run;
             continue;
         }
-        struct run_former *to = &list[out->former_count++];
-        *to = (struct run_former){ .source = former->pipeline.source, .replicas = former->pipeline.replicas,
-                                    .partition_key = former->pipeline.partition_key, .has_run = has_run };
-        to->connectors = connectors_of(control, program_view_of(former), arena, &to->connectors_count);
+        struct run_previous *to = &list[out->previous_count++];
+        *to = (struct run_previous){ .source = previous->pipeline.source, .replicas = previous->pipeline.replicas,
+                                    .partition_key = previous->pipeline.partition_key, .has_run = has_run };
+        to->connectors = connectors_of(control, program_view_of(previous), arena, &to->connectors_count);
     }
-    out->former = list;
+    out->previous = list;
 }
 
 /* Appends the URL on `worker` for transferring the pipeline's state from epoch `from` to epoch `to`. */
-static void append_url(const struct instance *instance, const struct worker *worker, const char *what, uint64_t from, uint64_t to, struct text_builder *urls)
+static void append_url(const struct instance *instance, const struct worker *worker, const char *endpoint, uint64_t from, uint64_t to, struct text_builder *urls)
 {
     char ticket[TICKET_BYTES];
     struct text address = text_of(worker->address);
     while (address.length > 0 && address.data[address.length - 1] == '/') address.length--;
     ticket_for_state(ticket, worker->api_key, instance->pipeline_id, from, to);
     text_append_format(urls, "%s%.*s/api/v1/pipelines/%s/%s?epoch=%" PRIu64 "&for=%" PRIu64 "&ticket=%s", urls->length == 0 ? "" : " ",
-                       TEXT_ARGS(address), instance->pipeline_id, what, from, to, ticket);
+                       TEXT_ARGS(address), instance->pipeline_id, endpoint, from, to, ticket);
 }
-static bool is_earlier_heir(const struct instance *instance, uint32_t i)
+static bool is_duplicate_source(const struct instance *instance, uint32_t i)
 {
     for (uint32_t k = i + 1; k < instance->heirs.count; k++)
         if (strcmp(instance->heirs.items[k].worker, instance->heirs.items[i].worker) == 0) return true;
@@ -104,11 +104,11 @@ static const char *state_urls(const struct control *control, const struct instan
     OWNED(text_builder) urls = { 0 };
     for (uint32_t i = instance->heirs.count + 1; i > 0; i--) {
         bool is_heir = i > 1;
-        const struct heir *heir = is_heir ? &instance->heirs.items[i - 2] : NULL;
-        if (is_heir && (heir->epoch >= epoch || is_earlier_heir(instance, i - 2))) continue;
-        const struct worker *former = control_worker(control, is_heir ? heir->worker : instance->ran_on);
-        bool can_ask = former != NULL && former != worker && !worker_is_lost(former) && former->address != NULL;
-        if (can_ask) append_url(instance, former, "state", instance->ran_epoch, epoch, &urls);
+        const struct later_owner *heir = is_heir ? &instance->heirs.items[i - 2] : NULL;
+        if (is_heir && (heir->epoch >= epoch || is_duplicate_source(instance, i - 2))) continue;
+        const struct worker *previous = control_worker(control, is_heir ? heir->worker : instance->ran_on);
+        bool can_fetch = previous != NULL && previous != worker && !worker_is_lost(previous) && previous->address != NULL;
+        if (can_fetch) append_url(instance, previous, "state", instance->ran_epoch, epoch, &urls);
     }
     return urls.length == 0 ? NULL : arena_text(arena, text_builder_view(&urls)).data;
 }
@@ -116,9 +116,9 @@ static const char *state_urls(const struct control *control, const struct instan
 static struct run_origin origin_of(const struct control *control, const struct instance *instance, uint64_t epoch, struct arena *arena)
 {
     const struct worker *worker = epoch == instance->target.epoch ? instance->target.worker : instance->current.worker;
-    bool comes_by_itself = is_standby(instance, epoch);
-    if (instance->ran_epoch == 0 || instance->ran_epoch >= epoch || comes_by_itself) return (struct run_origin){ 0 };
-    return (struct run_origin){ .epoch = instance->ran_epoch, .has_state = instance->has_state, .is_followed = has_other_standby(instance, epoch),
+    bool gets_state_from_primary = is_standby(instance, epoch);
+    if (instance->ran_epoch == 0 || instance->ran_epoch >= epoch || gets_state_from_primary) return (struct run_origin){ 0 };
+    return (struct run_origin){ .epoch = instance->ran_epoch, .has_state = instance->has_state, .has_synced_standby = has_other_standby(instance, epoch),
                                  .is_on_other_disk = instance_is_on_other_disk(control, instance, worker),
                                  .urls = state_urls(control, instance, worker, epoch, arena) };
 }
@@ -136,7 +136,7 @@ static struct run_standby standby_of(const struct instance *instance, uint64_t e
 
 /* Returns one URL per replica for fetching its state at the rescale barrier, or "-" for an unavailable replica. These
  * URLs identify the state by barrier id instead of by epoch. */
-static const char *share_urls(const struct instance *first, uint32_t count, struct arena *arena)
+static const char *barrier_state_urls(const struct instance *first, uint32_t count, struct arena *arena)
 {
     OWNED(text_builder) urls = { 0 };
     for (uint32_t i = 0; i < count; i++) {
@@ -148,19 +148,19 @@ static const char *share_urls(const struct instance *first, uint32_t count, stru
     return arena_text(arena, text_builder_view(&urls)).data;
 }
 
-static struct run_cut cut_of(const struct instance *instance, const struct spec_pipeline *pipeline, struct arena *arena)
+static struct run_barrier barrier_of(const struct instance *instance, const struct spec_pipeline *pipeline, struct arena *arena)
 {
     const struct instance *first = pipeline->partition_key == NULL ? NULL : instance_sibling(instance, 0);
-    if (first == NULL || first->cut.phase == RUN_CUT_NONE) return (struct run_cut){ 0 };
+    if (first == NULL || first->cut.phase == RUN_BARRIER_NONE) return (struct run_barrier){ 0 };
     OWNED(text_builder) topic = { 0 };
-    text_append_format(&topic, RUN_CUT_TOPICS "%s/%" PRIu64, first->pipeline_id, first->cut.id);
-    struct run_cut cut = { .phase = first->cut.phase, .id = first->cut.id, .from = first->cut.from, .to = first->cut.to,
+    text_append_format(&topic, RUN_BARRIER_TOPICS "%s/%" PRIu64, first->pipeline_id, first->cut.id);
+    struct run_barrier barrier = { .phase = first->cut.phase, .id = first->cut.id, .from = first->cut.from, .to = first->cut.to,
                            .topic = arena_text(arena, text_builder_view(&topic)).data };
-    uint32_t members = cut.from > cut.to ? cut.from : cut.to;
+    uint32_t members = barrier.from > barrier.to ? barrier.from : barrier.to;
     /* This replica belongs to a superseded update and never owned a partition. */
-    if (cut.phase == RUN_CUT_NOW && instance->replica >= members) cut.phase = RUN_CUT_OVER;
-    if (cut.phase == RUN_CUT_NOW) cut.urls = share_urls(first, members, arena);
-    return cut;
+    if (barrier.phase == RUN_BARRIER_REACHED && instance->replica >= members) barrier.phase = RUN_BARRIER_PASSED;
+    if (barrier.phase == RUN_BARRIER_REACHED) barrier.urls = barrier_state_urls(first, members, arena);
+    return barrier;
 }
 
 static const char *name_of(const struct spec_pipeline *pipeline, uint32_t replica, struct arena *arena)
@@ -181,12 +181,12 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .replicas = pipeline->replicas, .epoch = epoch, .version = program.version, .source = pipeline->source,
         .connectors = connectors, .connectors_count = count, .partition_key = pipeline->partition_key,
         .dead_letter = { program.dead_letter_connector, program.dead_letter_topic }, .state_disk = pipeline->state_disk,
-        .is_held = is_held(instance, epoch), .must_reach = is_held(instance, epoch) && instance_must_reach(instance),
+        .is_paused = is_paused(instance, epoch), .must_reach_brokers = is_paused(instance, epoch) && instance_must_reach(instance),
         .is_draining = program.is_draining, .origin = origin_of(control, instance, epoch, arena),
         .is_standby = is_standby(instance, epoch), .standby = standby_of(instance, epoch, arena),
-        .cut = cut_of(instance, pipeline, arena),
+        .barrier = barrier_of(instance, pipeline, arena),
     };
-    former_of(control, instance, pipeline, arena, &assignment);
+    add_previous_programs(control, instance, pipeline, arena, &assignment);
     return assignment;
 }
 
@@ -207,15 +207,15 @@ static void collect_one(void *arg, const struct instance *instance, uint64_t epo
 
 static void desired_of(const struct control *control, const struct worker *worker, struct arena *arena, struct wire_desired *out)
 {
-    uint32_t most = worker_load(worker);
-    struct collect collect = { .control = control, .arena = arena, .capacity = most,
-                               .items = arena_alloc(arena, (most + 1) * sizeof *collect.items) };
+    uint32_t capacity = worker_load(worker);
+    struct collect collect = { .control = control, .arena = arena, .capacity = capacity,
+                               .items = arena_alloc(arena, (capacity + 1) * sizeof *collect.items) };
     control_desired(control, worker, collect_one, &collect);
     *out = (struct wire_desired){ .index = worker->desired_index, .assignments = collect.items, .assignments_count = collect.count };
 }
 
 /* ---- Deleted pipelines that the worker still has ---- */
-static const char **undeployed_room(struct arena *arena, uint32_t count)
+static const char **alloc_undeployed(struct arena *arena, uint32_t count)
 {
     return arena_alloc(arena, ((count < WIRE_UNDEPLOYED_MAX ? count : WIRE_UNDEPLOYED_MAX) + 1) * sizeof(const char *));
 }
@@ -228,7 +228,7 @@ static void add_if_undeployed(const struct control *control, const char *pipelin
 void push_desired(const struct control *control, const struct worker *worker, const struct run_report *running, uint32_t running_count,
                   struct arena *arena, struct wire_desired *out)
 {
-    const char **undeployed = undeployed_room(arena, running_count);
+    const char **undeployed = alloc_undeployed(arena, running_count);
     desired_of(control, worker, arena, out);
     for (uint32_t i = 0; i < running_count; i++) add_if_undeployed(control, running[i].pipeline_id, undeployed, &out->undeployed_count);
     out->undeployed = undeployed;
@@ -236,49 +236,49 @@ void push_desired(const struct control *control, const struct worker *worker, co
 
 /* ---- Sending the full set ---- */
 /* The epoch of a sent assignment, and the fields that can change within that epoch. */
-struct told {
+struct sent_assignment {
     uint64_t epoch;
     uint64_t standby; /* The standby's epoch, or 0 if there is no standby. */
-    bool is_held, is_draining, is_followed;
+    bool is_paused, is_draining, has_standby;
     uint64_t index; /* The worker's desired_index when this pipeline was last seen among its assignments. */
 };
 
-static void note(struct map *notes, const char *pipeline_id, struct told told)
+static void record_sent(struct map *records, const char *pipeline_id, struct sent_assignment sent_assignment)
 {
-    struct told *kept = mem_zalloc(sizeof *kept);
-    *kept = told;
-    free(map_put_cstr(notes, pipeline_id, kept));
+    struct sent_assignment *stored = mem_zalloc(sizeof *stored);
+    *stored = sent_assignment;
+    free(map_put_cstr(records, pipeline_id, stored));
 }
 
-static bool is_same(const struct told *a, const struct told *b)
+static bool is_same(const struct sent_assignment *a, const struct sent_assignment *b)
 {
-    return a->epoch == b->epoch && a->standby == b->standby && a->is_held == b->is_held && a->is_draining == b->is_draining &&
-           a->is_followed == b->is_followed;
+    return a->epoch == b->epoch && a->standby == b->standby && a->is_paused == b->is_paused && a->is_draining == b->is_draining &&
+           a->has_standby == b->has_standby;
 }
 
-static void forget_notes(struct map *notes)
+static void free_records(struct map *records)
 {
-    MAP_EACH(entry, notes) free(entry->value);
-    map_free(notes);
+    MAP_EACH(entry, records) free(entry->value);
+    map_free(records);
 }
 
-static void send_everything(struct push *push, const struct control *control, const struct worker *worker, const struct ws_desired_sink *sink)
+static void send_full_set(struct push *push, const struct control *control, const struct worker *worker, const struct ws_desired_sink *sink)
 {
     OWNED(arena) arena = { 0 };
     struct wire_desired desired;
     struct map before = push->sent;
-    const char **undeployed = undeployed_room(&arena, (uint32_t)before.count);
+    const char **undeployed = alloc_undeployed(&arena, (uint32_t)before.count);
     desired_of(control, worker, &arena, &desired);
     MAP_EACH(entry, &before) add_if_undeployed(control, entry->key, undeployed, &desired.undeployed_count);
     desired.undeployed = undeployed;
     push->sent = (struct map){ 0 };
     for (uint32_t i = 0; i < desired.assignments_count; i++) {
         const struct run_assignment *sent = &desired.assignments[i];
-        note(&push->sent, sent->pipeline_id, (struct told){ sent->epoch, sent->standby.epoch, sent->is_held, sent->is_draining,
-                                                                    sent->origin.is_followed, worker->desired_index });
+        record_sent(&push->sent, sent->pipeline_id, (struct sent_assignment){ sent->epoch, sent->standby.epoch, sent->is_paused, sent->is_draining,
+                                                                    sent->origin.has_synced_standby, worker->desired_index });
     }
     ws_desired_send(&desired, sink);
-    forget_notes(&before);
+    free_records(&before);
 }
 
 /* ---- Sending changes ---- */
@@ -293,23 +293,23 @@ static void send_frame(const struct difference *difference, const struct ws_fram
 {
     OWNED(text_builder) message = { 0 };
     ws_frame_write(&message, frame);
-    bool is_left_out = message.length > LIMIT_WS_MESSAGE_BYTES_MAX;
-    if (!is_left_out) difference->sink->send(difference->sink->arg, text_builder_view(&message));
-    else if (frame->kind == WS_FRAME_ASSIGN) difference->sink->left_out(difference->sink->arg, &frame->assign.assignment);
+    bool is_too_large = message.length > LIMIT_WS_MESSAGE_BYTES_MAX;
+    if (!is_too_large) difference->sink->send(difference->sink->arg, text_builder_view(&message));
+    else if (frame->kind == WS_FRAME_ASSIGN) difference->sink->on_oversized(difference->sink->arg, &frame->assign.assignment);
 }
 
 static void assign_if_new(void *arg, const struct instance *instance, uint64_t epoch)
 {
     struct difference *difference = arg;
     uint64_t standby = epoch == instance->current.epoch ? instance->standby.epoch : 0;
-    struct told told = { epoch, standby, is_held(instance, epoch), instance_program_at(instance, epoch).is_draining,
+    struct sent_assignment sent_assignment = { epoch, standby, is_paused(instance, epoch), instance_program_at(instance, epoch).is_draining,
                          has_other_standby(instance, epoch), difference->worker->desired_index };
-    struct told *kept = map_get_cstr(&difference->push->sent, instance->pipeline_id);
-    if (kept != NULL && is_same(kept, &told)) {
-        kept->index = told.index;
+    struct sent_assignment *stored = map_get_cstr(&difference->push->sent, instance->pipeline_id);
+    if (stored != NULL && is_same(stored, &sent_assignment)) {
+        stored->index = sent_assignment.index;
         return;
     }
-    note(&difference->push->sent, instance->pipeline_id, told);
+    record_sent(&difference->push->sent, instance->pipeline_id, sent_assignment);
     OWNED(arena) arena = { 0 };
     struct ws_frame frame = { .kind = WS_FRAME_ASSIGN };
     frame.assign.index = difference->worker->desired_index;
@@ -317,14 +317,14 @@ static void assign_if_new(void *arg, const struct instance *instance, uint64_t e
     send_frame(difference, &frame);
 }
 
-static void revoke_what_is_gone(struct difference *difference)
+static void revoke_removed(struct difference *difference)
 {
     MAP_EACH(entry, &difference->push->sent) {
-        const struct told *told = entry->value;
-        if (told->index == difference->worker->desired_index) continue;
+        const struct sent_assignment *sent_assignment = entry->value;
+        if (sent_assignment->index == difference->worker->desired_index) continue;
         struct ws_frame frame = { .kind = WS_FRAME_REVOKE };
         frame.revoke = (struct ws_revoke){ .index = difference->worker->desired_index, .pipeline_id = entry->key,
-                                           .epoch = told->epoch,
+                                           .epoch = sent_assignment->epoch,
                                            .is_undeployed = control_instance(difference->control, entry->key) == NULL };
         send_frame(difference, &frame);
         free(map_remove_cstr(&difference->push->sent, entry->key));
@@ -335,7 +335,7 @@ static void send_difference(struct push *push, const struct control *control, co
 {
     struct difference difference = { .push = push, .control = control, .worker = worker, .sink = sink };
     control_desired(control, worker, assign_if_new, &difference);
-    revoke_what_is_gone(&difference);
+    revoke_removed(&difference);
 }
 
 void push_step(struct push *push, const struct control *control, const struct worker *worker, const struct ws_desired_sink *sink)
@@ -344,14 +344,14 @@ void push_step(struct push *push, const struct control *control, const struct wo
     if (push->has_sent)
         send_difference(push, control, worker, sink);
     else
-        send_everything(push, control, worker, sink);
+        send_full_set(push, control, worker, sink);
     push->has_sent = true;
     push->sent_index = worker->desired_index;
 }
 
 void push_claim(struct push *push, const char *pipeline_id, uint64_t epoch)
 {
-    if (!push->has_sent) note(&push->sent, pipeline_id, (struct told){ .epoch = epoch });
+    if (!push->has_sent) record_sent(&push->sent, pipeline_id, (struct sent_assignment){ .epoch = epoch });
 }
 
 void push_heartbeat(struct push *push, uint64_t acted_index)
@@ -362,6 +362,6 @@ void push_heartbeat(struct push *push, uint64_t acted_index)
 
 void push_free(struct push *push)
 {
-    forget_notes(&push->sent);
+    free_records(&push->sent);
     *push = (struct push){ 0 };
 }

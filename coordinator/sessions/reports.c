@@ -10,12 +10,12 @@
 #define REPORT_BYTES 512u /* Estimated size of a report, excluding its error message. */
 #define REPORT_RETRY_MS 500u
 #define REPORT_RETRY_FAILED_MS 100u /* Retry delay after a failed proposal, which allows time to elect a leader. */
-#define REPORT_LOOK_MS 100u
-#define CAUSES_EVERY_MS 1000u /* Batching interval for new error messages of pipelines that are already waiting. */
+#define REPORT_RECHECK_MS 100u
+#define ERROR_BATCH_MS 1000u /* Batching interval for new error messages of pipelines that are already waiting. */
 /* When this many pipelines migrate to one worker, their "running" reports are batched every REPORT_RECHECK_MS. */
-#define CROWD 64u
+#define BULK_MIGRATION_MIN 64u
 /* How long to keep a report for an instance or epoch that this node has not applied yet. */
-#define REPORT_KEPT_MS 30000u
+#define REPORT_RETENTION_MS 30000u
 
 struct pending {
     struct list node; /* Link in reports->fresh or reports->waiting. */
@@ -29,9 +29,9 @@ struct pending {
     char *connector;
     uint64_t seq;
     uint64_t sessions_lost;
-    bool can_remember, has_state;
+    bool is_stateful, has_state;
     char *state_lost;
-    bool is_former_running;
+    bool is_previous_running;
     uint64_t standby, standby_lost;
     bool is_early; /* The report is counted in counts.pending_early. */
     uint64_t since_ms;
@@ -47,13 +47,13 @@ struct reports {
     struct reports_counts counts;
     uint32_t in_flight; /* Number of commands that have not completed. */
     uint64_t sent_ms; /* When the last command was sent. */
-    uint64_t looked_index; /* The applied index at the last scan of `waiting`. */
-    uint64_t looked_ms;
+    uint64_t scanned_index; /* The applied index at the last scan of `waiting`. */
+    uint64_t scanned_ms;
 };
 
 static void pending_free(struct reports *reports, struct pending *pending)
 {
-    reports->counts.held_early -= pending->is_early;
+    reports->counts.pending_early -= pending->is_early;
     (void)map_remove_cstr(&reports->by_key, pending->key);
     list_remove(&pending->node);
     free(pending->key);
@@ -89,7 +89,7 @@ static void move_to(struct list *list, struct pending *pending)
 
 /* Returns true if `report` is older than the buffered report. Within an epoch, a report without a sequence number
  * counts as newer. */
-static bool is_overtaken(const struct pending *pending, const struct run_report *report)
+static bool is_outdated(const struct pending *pending, const struct run_report *report)
 {
     return report->epoch < pending->epoch || (report->epoch == pending->epoch && report->seq != 0 && report->seq < pending->seq);
 }
@@ -99,15 +99,15 @@ static const struct control *control_of(const struct reports *reports)
     return backend_control(reports->backend);
 }
 
-static bool tells_loss(const struct reports *reports, const struct pending *pending)
+static bool has_unrecorded_loss(const struct reports *reports, const struct pending *pending)
 {
     const struct instance *instance = pending->sessions_lost == 0 ? NULL : control_instance(control_of(reports), pending->pipeline_id);
-    return instance != NULL && instance_lacks_loss(instance, pending->epoch, pending->sessions_lost);
+    return instance != NULL && instance_session_loss_is_new(instance, pending->epoch, pending->sessions_lost);
 }
 
 /* Moves the report to a separate key, so that the next epoch's report does not overwrite it. Its sessions_lost count
  * must still be delivered, because each epoch counts from zero. */
-static void keep_apart(struct reports *reports, struct pending *pending)
+static void rekey_by_epoch(struct reports *reports, struct pending *pending)
 {
     OWNED(text_builder) key = { 0 };
     text_append_format(&key, "%s@%" PRIu64, pending->key, pending->epoch);
@@ -116,24 +116,24 @@ static void keep_apart(struct reports *reports, struct pending *pending)
     (void)map_put_cstr(&reports->by_key, pending->key, pending);
 }
 
-void reports_take(struct reports *reports, const char *worker_id, uint64_t session, const struct run_report *report, uint64_t now_ms)
+void reports_add(struct reports *reports, const char *worker_id, uint64_t session, const struct run_report *report, uint64_t now_ms)
 {
     struct pending *pending = pending_of(reports, worker_id, report->pipeline_id);
-    if (is_overtaken(pending, report)) {
+    if (is_outdated(pending, report)) {
         reports->counts.stale++;
         return;
     }
-    if (report->epoch > pending->epoch && tells_loss(reports, pending)) {
-        keep_apart(reports, pending);
+    if (report->epoch > pending->epoch && has_unrecorded_loss(reports, pending)) {
+        rekey_by_epoch(reports, pending);
         pending = pending_of(reports, worker_id, report->pipeline_id);
     }
     pending->epoch = report->epoch;
     pending->state = report->state;
     pending->seq = report->seq;
     pending->sessions_lost = report->sessions_lost;
-    pending->can_remember = report->can_remember;
+    pending->is_stateful = report->is_stateful;
     pending->has_state = report->has_state;
-    pending->is_former_running = report->is_former_running;
+    pending->is_previous_running = report->is_previous_running;
     pending->standby = report->standby;
     pending->standby_lost = report->standby_lost;
     mem_replace(&pending->state_lost, report->state_lost);
@@ -145,7 +145,7 @@ void reports_take(struct reports *reports, const char *worker_id, uint64_t sessi
     move_to(&reports->fresh, pending);
 }
 
-static void forget_worker(struct reports *reports, const struct list *list, const char *worker_id)
+static void discard_worker(struct reports *reports, const struct list *list, const char *worker_id)
 {
     LIST_EACH(node, list) {
         struct pending *pending = container_of(node, struct pending, node);
@@ -153,32 +153,32 @@ static void forget_worker(struct reports *reports, const struct list *list, cons
     }
 }
 
-void reports_forget_worker(struct reports *reports, const char *worker_id)
+void reports_discard_worker(struct reports *reports, const char *worker_id)
 {
-    forget_worker(reports, &reports->fresh, worker_id);
-    forget_worker(reports, &reports->waiting, worker_id);
+    discard_worker(reports, &reports->fresh, worker_id);
+    discard_worker(reports, &reports->waiting, worker_id);
 }
 
 /* ---- Evaluating reports ---- */
 static struct report_view view_of(const struct pending *pending)
 {
     return (struct report_view){ .epoch = pending->epoch, .state = pending->state, .error = pending->error, .seq = pending->seq,
-                                 .is_former_running = pending->is_former_running };
+                                 .is_former_running = pending->is_previous_running };
 }
 
 /* Returns true if the report must still be committed. This includes a report that only raises the sequence number.
  * Otherwise an older report that is still in flight could overwrite the current status. */
-static bool is_open(const struct instance *instance, const struct worker *worker, const struct pending *pending)
+static bool needs_commit(const struct instance *instance, const struct worker *worker, const struct pending *pending)
 {
     const uint64_t *seq = instance_seq(instance, worker, pending->epoch);
-    if (!worker_is_lost(worker) && instance_lacks_loss(instance, pending->epoch, pending->sessions_lost)) return true;
-    if (!worker_is_lost(worker) && instance_lacks_standby_news(instance, worker, pending->epoch, pending->standby, pending->standby_lost)) return true;
-    if (instance_report_matters(instance, worker, view_of(pending))) return true;
-    bool says_something = pending->state != RUN_STARTING || pending->error != NULL;
-    return says_something && seq != NULL && *seq < pending->seq && !worker_is_lost(worker);
+    if (!worker_is_lost(worker) && instance_session_loss_is_new(instance, pending->epoch, pending->sessions_lost)) return true;
+    if (!worker_is_lost(worker) && instance_standby_report_is_new(instance, worker, pending->epoch, pending->standby, pending->standby_lost)) return true;
+    if (instance_report_changes_state(instance, worker, view_of(pending))) return true;
+    bool is_informative = pending->state != RUN_STARTING || pending->error != NULL;
+    return is_informative && seq != NULL && *seq < pending->seq && !worker_is_lost(worker);
 }
 
-static bool has_come_in_this(const struct pending *pending, uint64_t period_ms, uint64_t now_ms)
+static bool arrived_in_current_period(const struct pending *pending, uint64_t period_ms, uint64_t now_ms)
 {
     return now_ms / period_ms == pending->since_ms / period_ms;
 }
@@ -189,26 +189,26 @@ static bool has_come_in_this(const struct pending *pending, uint64_t period_ms, 
  *   scan all of the migrating pipelines. */
 static bool is_due(const struct instance *instance, const struct pending *pending, uint64_t now_ms)
 {
-    bool only_retells = pending->state == RUN_STARTING && instance->target.worker == NULL && instance->current.waiting.error != NULL;
-    bool is_of_crowd = pending->state == RUN_RUNNING && pending->epoch == instance->target.epoch && instance->target.worker != NULL &&
-                       instance->target.worker->incoming_count >= CROWD;
-    bool may_wait = (only_retells && has_come_in_this(pending, CAUSES_EVERY_MS, now_ms)) || (is_of_crowd && has_come_in_this(pending, REPORT_LOOK_MS, now_ms));
+    bool only_updates_error = pending->state == RUN_STARTING && instance->target.worker == NULL && instance->current.waiting.error != NULL;
+    bool is_bulk_migration = pending->state == RUN_RUNNING && pending->epoch == instance->target.epoch && instance->target.worker != NULL &&
+                       instance->target.worker->incoming_count >= BULK_MIGRATION_MIN;
+    bool may_wait = (only_updates_error && arrived_in_current_period(pending, ERROR_BATCH_MS, now_ms)) || (is_bulk_migration && arrived_in_current_period(pending, REPORT_RECHECK_MS, now_ms));
     return !may_wait && now_ms >= pending->send_at_ms;
 }
 
 enum verdict { VERDICT_SEND, VERDICT_WAIT, VERDICT_EARLY, VERDICT_DROP };
 
-static enum verdict judge(const struct control *control, const struct pending *pending, uint64_t now_ms)
+static enum verdict evaluate(const struct control *control, const struct pending *pending, uint64_t now_ms)
 {
     const struct instance *instance = control_instance(control, pending->pipeline_id);
     const struct worker *worker = control_worker(control, pending->worker_id);
-    bool is_young = now_ms - pending->since_ms < REPORT_KEPT_MS;
+    bool is_recent = now_ms - pending->since_ms < REPORT_RETENTION_MS;
     if (instance == NULL && pending->state == RUN_STOPPED) return VERDICT_DROP; /* The pipeline was deleted. */
-    if (instance == NULL || worker == NULL || instance->last_epoch < pending->epoch) return is_young ? VERDICT_EARLY : VERDICT_DROP;
+    if (instance == NULL || worker == NULL || instance->last_epoch < pending->epoch) return is_recent ? VERDICT_EARLY : VERDICT_DROP;
     /* A worker reports its pipelines as soon as it connects. Wait until its new session is registered, because until
      * then the loss of its old session may still be applied and make these reports necessary. */
-    if (worker->session != pending->session && is_young) return VERDICT_WAIT;
-    if (!is_open(instance, worker, pending)) return VERDICT_DROP;
+    if (worker->session != pending->session && is_recent) return VERDICT_WAIT;
+    if (!needs_commit(instance, worker, pending)) return VERDICT_DROP;
     return is_due(instance, pending, now_ms) ? VERDICT_SEND : VERDICT_WAIT;
 }
 
@@ -225,15 +225,15 @@ static void drop(struct reports *reports, struct pending *pending)
 
 /* Re-evaluates the waiting reports, but only after a state change or after REPORT_RECHECK_MS. This avoids a full scan
  * for each new report. */
-static void look_at_waiting(struct reports *reports, uint64_t now_ms)
+static void scan_waiting(struct reports *reports, uint64_t now_ms)
 {
     const struct control *control = control_of(reports);
-    if (reports->looked_index == control->applied_index && now_ms - reports->looked_ms < REPORT_LOOK_MS) return;
-    reports->looked_index = control->applied_index;
-    reports->looked_ms = now_ms;
+    if (reports->scanned_index == control->applied_index && now_ms - reports->scanned_ms < REPORT_RECHECK_MS) return;
+    reports->scanned_index = control->applied_index;
+    reports->scanned_ms = now_ms;
     LIST_EACH(node, &reports->waiting) {
         struct pending *pending = container_of(node, struct pending, node);
-        enum verdict verdict = judge(control, pending, now_ms);
+        enum verdict verdict = evaluate(control, pending, now_ms);
         if (verdict == VERDICT_DROP) drop(reports, pending);
         if (verdict == VERDICT_SEND) move_to(&reports->fresh, pending);
     }
@@ -250,25 +250,25 @@ static void fill(struct command *command, struct command_report *item, const str
     item->connector = command_text(command, text_of(pending->connector));
     item->seq = pending->seq;
     item->sessions_lost = pending->sessions_lost;
-    item->can_remember = pending->can_remember;
+    item->can_remember = pending->is_stateful;
     item->has_state = pending->has_state;
-    item->is_former_running = pending->is_former_running;
+    item->is_former_running = pending->is_previous_running;
     item->standby = pending->standby;
     item->standby_lost = pending->standby_lost;
     item->state_lost = command_text(command, text_of(pending->state_lost));
 }
 
 /* Keeps a report until this node has applied its instance and epoch. Drops the report if too many are buffered. */
-static void hold_early(struct reports *reports, struct pending *pending)
+static void defer_early(struct reports *reports, struct pending *pending)
 {
     if (!pending->is_early) {
         reports->counts.early++;
-        if (reports->counts.held_early >= LIMIT_REPORTS_EARLY_MAX) {
+        if (reports->counts.pending_early >= LIMIT_REPORTS_EARLY_MAX) {
             pending_free(reports, pending);
             return;
         }
         pending->is_early = true;
-        reports->counts.held_early++;
+        reports->counts.pending_early++;
     }
     move_to(&reports->waiting, pending);
 }
@@ -282,13 +282,13 @@ static uint32_t take_due(struct reports *reports, const struct pending **due, ui
     size_t bytes = 0;
     while (!list_is_empty(&reports->fresh) && count < REPORTS_PER_COMMAND_MAX && bytes < LIMIT_FACTS_BYTES) {
         struct pending *pending = container_of(reports->fresh.next, struct pending, node);
-        enum verdict verdict = judge(control, pending, now_ms);
+        enum verdict verdict = evaluate(control, pending, now_ms);
         if (verdict == VERDICT_DROP) {
             drop(reports, pending);
             continue;
         }
         if (verdict == VERDICT_EARLY) {
-            hold_early(reports, pending);
+            defer_early(reports, pending);
             continue;
         }
         move_to(&reports->waiting, pending);
@@ -304,7 +304,7 @@ static void on_done(void *arg, int status, int result);
 
 /* Sends one command at a time. Reports that arrive meanwhile are batched into the next command, which saves log
  * entries. */
-static void send_some(struct reports *reports, uint64_t now_ms)
+static void send_batch(struct reports *reports, uint64_t now_ms)
 {
     const struct pending *due[REPORTS_PER_COMMAND_MAX];
     if (reports->in_flight > 0 && now_ms - reports->sent_ms < REPORT_RETRY_MS) return;
@@ -331,19 +331,19 @@ static void on_done(void *arg, int status, int result)
         struct pending *pending = container_of(node, struct pending, node);
         if (status != 0 && pending->send_at_ms > now_ms + REPORT_RETRY_FAILED_MS) pending->send_at_ms = now_ms + REPORT_RETRY_FAILED_MS;
     }
-    send_some(reports, now_ms);
+    send_batch(reports, now_ms);
 }
 
 void reports_count(const struct reports *reports, struct reports_counts *out)
 {
     *out = reports->counts;
-    out->held = (uint32_t)reports->by_key.count;
+    out->pending = (uint32_t)reports->by_key.count;
 }
 
 void reports_wake(struct reports *reports, uint64_t now_ms)
 {
-    look_at_waiting(reports, now_ms);
-    send_some(reports, now_ms);
+    scan_waiting(reports, now_ms);
+    send_batch(reports, now_ms);
 }
 
 struct reports *reports_new(struct leader_rpc *leader_rpc, const struct backend *backend)

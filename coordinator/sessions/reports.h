@@ -11,15 +11,15 @@ struct reports_counts { /* The first three fields are totals since startup. The 
     uint64_t stale; /* Reports that had an old epoch or were superseded by a newer report. */
     uint64_t early; /* Reports for an instance or epoch that this node had not applied yet. */
     uint64_t repeated; /* Reports that changed nothing. */
-    uint32_t held; /* Reports that the replicated state does not reflect yet. */
-    uint32_t held_early; /* Buffered early reports, at most LIMIT_REPORTS_EARLY_MAX. */
+    uint32_t pending; /* Reports that the replicated state does not reflect yet. */
+    uint32_t pending_early; /* Buffered early reports, at most LIMIT_REPORTS_EARLY_MAX. */
 };
 
 struct reports *reports_new(struct leader_rpc *leader_rpc, const struct backend *backend);
 /* Buffers a copy of a report that arrived on the given worker session. */
-void reports_take(struct reports *reports, const char *worker_id, uint64_t session, const struct run_report *report, uint64_t now_ms);
+void reports_add(struct reports *reports, const char *worker_id, uint64_t session, const struct run_report *report, uint64_t now_ms);
 /* Discards the buffered reports of a worker whose session has ended. */
-void reports_forget_worker(struct reports *reports, const char *worker_id);
+void reports_discard_worker(struct reports *reports, const char *worker_id);
 /* Sends the reports that are due. Call it after applies and on each tick. */
 void reports_wake(struct reports *reports, uint64_t now_ms);
 void reports_count(const struct reports *reports, struct reports_counts *out);

@@ -47,9 +47,9 @@ static void row_put(struct telemetry *telemetry, struct telemetry_worker *worker
     struct telemetry_row *row = mem_zalloc(sizeof *row);
     row->json = mem_strndup(json.data, json.length);
     row_key(&key, group, pipeline);
-    struct telemetry_row *former = map_put_cstr(&worker->rows, text_builder_cstr(&key), row);
-    row->revision = former != NULL && is_same_row(former->json, row->json) ? former->revision : ++telemetry->revision;
-    row_free(former);
+    struct telemetry_row *previous = map_put_cstr(&worker->rows, text_builder_cstr(&key), row);
+    row->revision = previous != NULL && is_same_row(previous->json, row->json) ? previous->revision : ++telemetry->revision;
+    row_free(previous);
 }
 
 static struct telemetry_row *row_of(const struct telemetry *telemetry, const struct instance *instance)
@@ -105,7 +105,7 @@ static void row_write(struct text_builder *out, const char *worker_id, const str
 void telemetry_heartbeat(struct telemetry *telemetry, const char *worker_id, uint32_t node, const struct wire_heartbeat *heartbeat, uint64_t now_ms)
 {
     OWNED(text_builder) row = { 0 };
-    telemetry_told(telemetry, worker_id, node, heartbeat->events_processed, heartbeat->pipelines_running, now_ms);
+    telemetry_set_totals(telemetry, worker_id, node, heartbeat->events_processed, heartbeat->pipelines_running, now_ms);
     telemetry_memory(telemetry, worker_id, heartbeat->memory_used_bytes, heartbeat->memory_limit_bytes);
     for (uint32_t i = 0; i < heartbeat->pipelines_count; i++) {
         const struct wire_pipeline_metrics *pipeline = &heartbeat->pipelines[i];
@@ -115,7 +115,7 @@ void telemetry_heartbeat(struct telemetry *telemetry, const char *worker_id, uin
     }
 }
 
-void telemetry_told(struct telemetry *telemetry, const char *worker_id, uint32_t node, uint64_t events_processed, uint32_t pipelines_running,
+void telemetry_set_totals(struct telemetry *telemetry, const char *worker_id, uint32_t node, uint64_t events_processed, uint32_t pipelines_running,
                     uint64_t now_ms)
 {
     struct telemetry_worker *worker = worker_of(telemetry, worker_id);
@@ -143,7 +143,7 @@ void telemetry_put_memory(struct json_writer *w, const struct telemetry *telemet
 /* ---- Messages between coordinators, in the form {"rows":[row, ...]} ---- */
 #define MESSAGE_BEGIN "{\"rows\":["
 
-void telemetry_tell(const struct telemetry *telemetry, uint32_t node, void (*send)(void *arg, struct text message), void *arg)
+void telemetry_export(const struct telemetry *telemetry, uint32_t node, void (*send)(void *arg, struct text message), void *arg)
 {
     OWNED(text_builder) message = { 0 };
     MAP_EACH(entry, &telemetry->workers) {
@@ -164,7 +164,7 @@ void telemetry_tell(const struct telemetry *telemetry, uint32_t node, void (*sen
     }
 }
 
-void telemetry_take(struct telemetry *telemetry, const struct json *message)
+void telemetry_import(struct telemetry *telemetry, const struct json *message)
 {
     OWNED(text_builder) text = { 0 };
     for (const struct json *row = json_first(json_get(message, "rows")); row != NULL; row = json_next(row)) {
@@ -229,7 +229,7 @@ void telemetry_put_sums(struct json_writer *w, const struct telemetry *telemetry
     MAP_EACH(entry, &control->instances) {
         const struct telemetry_row *row = row_of(telemetry, entry->value);
         struct json *counts;
-        if (row == NULL || json_parse_written(&counts, text_of(row->json)) != 0) continue;
+        if (row == NULL || json_parse_trusted(&counts, text_of(row->json)) != 0) continue;
         for (size_t i = 0; i < ARRAY_COUNT(keys); i++) sums[i] += json_u64_or(counts, keys[i], 0);
         json_free(counts);
     }
@@ -239,9 +239,9 @@ void telemetry_put_sums(struct json_writer *w, const struct telemetry *telemetry
 void telemetry_sample(struct telemetry *telemetry, uint64_t now_ms)
 {
     uint64_t total = telemetry_total_events(telemetry);
-    uint64_t passed_ms = now_ms - telemetry->sampled_at_ms;
-    bool has_rate = telemetry->sampled_at_ms != 0 && passed_ms > 0 && total >= telemetry->sampled_total;
-    telemetry->events_per_second = has_rate ? (double)(total - telemetry->sampled_total) * 1000.0 / (double)passed_ms : 0;
+    uint64_t elapsed_ms = now_ms - telemetry->sampled_at_ms;
+    bool has_rate = telemetry->sampled_at_ms != 0 && elapsed_ms > 0 && total >= telemetry->sampled_total;
+    telemetry->events_per_second = has_rate ? (double)(total - telemetry->sampled_total) * 1000.0 / (double)elapsed_ms : 0;
     telemetry->sampled_total = total;
     telemetry->sampled_at_ms = now_ms;
 }

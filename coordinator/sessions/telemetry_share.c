@@ -10,10 +10,10 @@
 #define PAUSE_ROUNDS 4u
 #define TIMEOUT_MS 5000u
 
-struct listener { /* A coordinator that receives telemetry. */
+struct recipient { /* A coordinator that receives telemetry. */
     struct telemetry_share *share;
     uint32_t node_id;
-    size_t told; /* Number of messages sent in this round. */
+    size_t sent_count; /* Number of messages sent in this round. */
     struct http_client_request *call; /* The call in flight, or NULL. */
 };
 
@@ -22,13 +22,13 @@ struct telemetry_share {
     struct net_timer *timer;
     struct text *messages; /* The messages of the current round. Owned. */
     size_t count;
-    struct listener listeners[LIMIT_RAFT_NODES_MAX + 1];
-    uint64_t began_ms;
+    struct recipient recipients[LIMIT_RAFT_NODES_MAX + 1];
+    uint64_t started_ms;
     uint64_t next_ms;
     bool is_stopped;
 };
 
-static void forget_round(struct telemetry_share *share)
+static void free_round(struct telemetry_share *share)
 {
     for (size_t i = 0; i < share->count; i++) free((void *)(uintptr_t)share->messages[i].data);
     free(share->messages);
@@ -43,47 +43,47 @@ static void add_message(void *arg, struct text message)
     share->messages[share->count++] = text_slice(mem_strndup(message.data, message.length), message.length);
 }
 
-static bool is_under_way(const struct telemetry_share *share)
+static bool is_in_flight(const struct telemetry_share *share)
 {
     for (uint32_t id = 1; id <= LIMIT_RAFT_NODES_MAX; id++)
-        if (share->listeners[id].call != NULL) return true;
+        if (share->recipients[id].call != NULL) return true;
     return false;
 }
 
-static void tell_next(struct listener *listener);
+static void send_next(struct recipient *recipient);
 
 /* Sends the peer's next message. After a failure, the peer is skipped until the next round. */
-static void on_told(void *arg, const struct http_response *response)
+static void on_response(void *arg, const struct http_response *response)
 {
-    struct listener *listener = arg;
-    struct telemetry_share *share = listener->share;
-    listener->call = NULL;
+    struct recipient *recipient = arg;
+    struct telemetry_share *share = recipient->share;
+    recipient->call = NULL;
     if (share->is_stopped) return;
-    if (response->status == 200) tell_next(listener);
+    if (response->status == 200) send_next(recipient);
     uint64_t now = clock_monotonic_ms();
-    if (!is_under_way(share)) share->next_ms = now + PAUSE_ROUNDS * (now - share->began_ms);
+    if (!is_in_flight(share)) share->next_ms = now + PAUSE_ROUNDS * (now - share->started_ms);
 }
 
-static void tell_next(struct listener *listener)
+static void send_next(struct recipient *recipient)
 {
-    const struct telemetry_share *share = listener->share;
+    const struct telemetry_share *share = recipient->share;
     const struct backend *backend = share->backend;
-    const char *address = listener->node_id == share->backend->node_id ? NULL : backend->address(backend->self, listener->node_id);
-    if (address == NULL || listener->told == share->count) return;
-    listener->call = peer_http_post(share->backend, address, TELEMETRY_PATH, share->messages[listener->told++], TIMEOUT_MS, on_told, listener);
+    const char *address = recipient->node_id == share->backend->node_id ? NULL : backend->address(backend->self, recipient->node_id);
+    if (address == NULL || recipient->sent_count == share->count) return;
+    recipient->call = peer_http_post(share->backend, address, TELEMETRY_PATH, share->messages[recipient->sent_count++], TIMEOUT_MS, on_response, recipient);
 }
 
 static void on_timer(void *arg)
 {
     struct telemetry_share *share = arg;
     uint64_t now = clock_monotonic_ms();
-    if (now < share->next_ms || is_under_way(share)) return;
-    forget_round(share);
-    telemetry_tell(share->backend->telemetry, share->backend->node_id, add_message, share);
-    share->began_ms = now;
+    if (now < share->next_ms || is_in_flight(share)) return;
+    free_round(share);
+    telemetry_export(share->backend->telemetry, share->backend->node_id, add_message, share);
+    share->started_ms = now;
     for (uint32_t id = 1; id <= LIMIT_RAFT_NODES_MAX; id++) {
-        share->listeners[id].told = 0;
-        tell_next(&share->listeners[id]);
+        share->recipients[id].sent_count = 0;
+        send_next(&share->recipients[id]);
     }
 }
 
@@ -91,7 +91,7 @@ struct telemetry_share *telemetry_share_new(const struct backend *backend)
 {
     struct telemetry_share *share = mem_zalloc(sizeof *share);
     share->backend = backend;
-    for (uint32_t id = 1; id <= LIMIT_RAFT_NODES_MAX; id++) share->listeners[id] = (struct listener){ .share = share, .node_id = id };
+    for (uint32_t id = 1; id <= LIMIT_RAFT_NODES_MAX; id++) share->recipients[id] = (struct recipient){ .share = share, .node_id = id };
     share->timer = net_timer_start(backend->loop, INTERVAL_MS, INTERVAL_MS, on_timer, share);
     return share;
 }
@@ -105,6 +105,6 @@ void telemetry_share_stop(struct telemetry_share *share)
 void telemetry_share_free(struct telemetry_share *share)
 {
     if (share == NULL) return;
-    forget_round(share);
+    free_round(share);
     free(share);
 }

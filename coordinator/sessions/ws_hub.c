@@ -39,7 +39,7 @@ struct ws_session {
     uint64_t incarnation;
     uint64_t opened_ms;
     uint64_t sent_ms; /* When the last message was sent to the worker. */
-    uint64_t told_members; /* Hash of the coordinator addresses last sent to the worker. */
+    uint64_t sent_members_hash; /* Hash of the coordinator addresses last sent to the worker. */
     struct command *join; /* The registration command, or NULL once it has completed. */
     bool is_join_in_flight;
     uint64_t join_retry_ms; /* Earliest time of the next registration attempt. */
@@ -57,7 +57,7 @@ struct ws_hub {
     uint64_t leader_known_ms; /* The last time at which a leader was known. */
     /* Time of the last message from the leader. After a process stall, the leader is still known but this time is
      * old. */
-    uint64_t leader_heard_ms;
+    uint64_t leader_contact_ms;
     struct rng rng;
     void *self;
     void (*on_change)(void *self);
@@ -80,26 +80,26 @@ static struct liveness *liveness_of(const struct ws_hub *hub)
     return backend->liveness(backend->self);
 }
 
-static void tell_closed(struct ws_hub *hub, const char *worker_id, uint64_t session, enum worker_reason cause)
+static void report_closed(struct ws_hub *hub, const char *worker_id, uint64_t session, enum worker_reason cause)
 {
     if (hub->is_stopping) return; /* Sessions closed by this node's shutdown are not worker failures. */
     liveness_closed(liveness_of(hub), worker_id, session, hub->backend->node_id, cause, clock_monotonic_ms());
-    leader_rpc_tell_closed(hub->leader_rpc, worker_id, session, cause);
+    leader_rpc_report_closed(hub->leader_rpc, worker_id, session, cause);
     hub->on_change(hub->self);
 }
 
 /* ---- Contact with the leader ---- */
-static void look_for_leader(struct ws_hub *hub, uint64_t now)
+static void update_leader_contact(struct ws_hub *hub, uint64_t now)
 {
     struct replog_status status = backend_status(hub->backend);
     if (status.leader_id == 0) return;
     hub->leader_known_ms = now;
-    hub->leader_heard_ms = now - status.leader_silent_ms;
+    hub->leader_contact_ms = now - status.leader_silent_ms;
 }
 
 bool ws_hub_can_confirm(const struct ws_hub *hub)
 {
-    return clock_monotonic_ms() - hub->leader_heard_ms <= hub->election_ms;
+    return clock_monotonic_ms() - hub->leader_contact_ms <= hub->election_ms;
 }
 
 bool ws_hub_is_leaderless(const struct ws_hub *hub)
@@ -146,7 +146,7 @@ static bool session_detach(struct ws_session *s, const char *cause)
     struct ws_hub *hub = s->hub;
     enum ws_phase phase = s->phase;
     s->phase = WS_ENDED;
-    leader_rpc_forget(hub->leader_rpc, s);
+    leader_rpc_cancel(hub->leader_rpc, s);
     liveness_released(liveness_of(hub), s->session, clock_monotonic_ms());
     if (phase != WS_PENDING && phase != WS_JOINED) return false;
     hub->connections--;
@@ -157,13 +157,13 @@ static bool session_detach(struct ws_session *s, const char *cause)
     return true;
 }
 
-static void session_lapse(struct ws_session *s, enum worker_reason cause)
+static void session_report_end(struct ws_session *s, enum worker_reason cause)
 {
     struct ws_hub *hub = s->hub;
     if (!session_detach(s, cause == WORKER_REASON_NONE ? "superseded" : worker_reason_name(cause)) || cause == WORKER_REASON_NONE) return;
-    reports_forget_worker(hub->reports, s->worker_id);
-    tell_closed(hub, s->worker_id, s->session, cause);
-    if (s->previous_session != 0) tell_closed(hub, s->worker_id, s->previous_session, cause);
+    reports_discard_worker(hub->reports, s->worker_id);
+    report_closed(hub, s->worker_id, s->session, cause);
+    if (s->previous_session != 0) report_closed(hub, s->worker_id, s->previous_session, cause);
 }
 
 /* Ends the session without reporting the worker as lost. The worker may reconnect within the grace period. */
@@ -171,11 +171,11 @@ static void session_release(struct ws_session *s, const char *cause)
 {
     struct ws_hub *hub = s->hub;
     if (!session_detach(s, cause)) return;
-    reports_forget_worker(hub->reports, s->worker_id);
+    reports_discard_worker(hub->reports, s->worker_id);
     hub->on_change(hub->self);
 }
 
-static void session_hang_up(struct ws_session *s, unsigned code, const char *message, bool is_silent)
+static void session_close_socket(struct ws_session *s, unsigned code, const char *message, bool is_silent)
 {
     OWNED(text_builder) bye = { 0 };
     struct ws_frame frame = { .kind = WS_FRAME_BYE, .bye = { .code = code, .message = message } };
@@ -190,13 +190,13 @@ static void session_hang_up(struct ws_session *s, unsigned code, const char *mes
 static void session_end(struct ws_session *s, unsigned code, enum worker_reason cause, const char *message)
 {
     if (s->phase == WS_ENDED) return;
-    session_hang_up(s, code, message, cause == WORKER_REASON_PONG_TIMEOUT);
-    session_lapse(s, cause);
+    session_close_socket(s, code, message, cause == WORKER_REASON_PONG_TIMEOUT);
+    session_report_end(s, cause);
 }
 
-static void session_send_away(struct ws_session *s)
+static void session_close_leaderless(struct ws_session *s)
 {
-    session_hang_up(s, WS_CLOSE_GOING_AWAY, "The coordinator has no leader", false);
+    session_close_socket(s, WS_CLOSE_GOING_AWAY, "The coordinator has no leader", false);
     session_release(s, "no_leader");
 }
 
@@ -205,9 +205,9 @@ static void on_close(void *self, struct websocket *socket, unsigned code, unsign
     struct ws_session *s = self;
     (void)socket, (void)http_status, (void)reason;
     s->socket = NULL;
-    bool said_goodbye = code == WS_CLOSE_GOING_AWAY;
+    bool is_graceful = code == WS_CLOSE_GOING_AWAY;
     if (code == WS_CLOSE_MOVED && s->phase != WS_ENDED) session_release(s, "moved");
-    else if (s->phase != WS_ENDED) session_lapse(s, said_goodbye ? WORKER_REASON_CLOSED : liveness_cause_of_end(liveness_of(s->hub), s->session));
+    else if (s->phase != WS_ENDED) session_report_end(s, is_graceful ? WORKER_REASON_CLOSED : liveness_close_cause(liveness_of(s->hub), s->session));
     list_remove(&s->node);
     command_free(s->join);
     push_free(&s->push);
@@ -239,14 +239,14 @@ static void send_deleted(struct ws_session *s)
 
 const char *ws_hub_refusal(const struct ws_hub *hub, const struct wire_identity *identity, struct text_builder *why)
 {
-    struct join_facts facts = { .keys = &hub->backend->keys, .control = backend_control(hub->backend), .liveness = liveness_of(hub),
+    struct join_context facts = { .keys = &hub->backend->keys, .control = backend_control(hub->backend), .liveness = liveness_of(hub),
                                 .wall_ms = clock_wall_ms(), .now_ms = clock_monotonic_ms() };
     return join_refusal(identity, &facts, why);
 }
 
 /* Returns true if the worker may join. Otherwise sends an error and closes the connection, except that an invalid
  * message leaves it open. */
-static bool is_welcome(struct ws_session *s, const struct wire_identity *identity)
+static bool check_admission(struct ws_session *s, const struct wire_identity *identity)
 {
     OWNED(text_builder) why = { 0 };
     const char *code = ws_hub_refusal(s->hub, identity, &why);
@@ -276,7 +276,7 @@ static void send_ack(struct ws_session *s)
     OWNED(arena) arena = { 0 };
     struct ws_frame frame = { .kind = WS_FRAME_IDENTIFY_ACK };
     ws_hub_welcome(s->hub, control_worker(backend_control(s->hub->backend), s->worker_id), &arena, &frame.identify_ack);
-    s->told_members = members_hash(s->hub);
+    s->sent_members_hash = members_hash(s->hub);
     session_send(s, &frame);
 }
 
@@ -284,9 +284,9 @@ static void send_ack(struct ws_session *s)
 static bool is_newest_process(struct ws_session *s, const struct wire_identity *identity)
 {
     const struct worker *worker = control_worker(backend_control(s->hub->backend), identity->worker_id);
-    const struct ws_session *here = map_get_cstr(&s->hub->by_worker, identity->worker_id);
+    const struct ws_session *local = map_get_cstr(&s->hub->by_worker, identity->worker_id);
     uint64_t known = worker == NULL ? 0 : worker->incarnation;
-    if (here != NULL && here->incarnation > known) known = here->incarnation;
+    if (local != NULL && local->incarnation > known) known = local->incarnation;
     if (identity->incarnation == 0 || identity->incarnation >= known) return true;
     send_stale(s, known);
     return false;
@@ -296,7 +296,7 @@ static void session_start(struct ws_session *s, const struct wire_identity *iden
 {
     struct ws_hub *hub = s->hub;
     s->worker_id = mem_strdup(identity->worker_id);
-    s->session = ws_hub_mint_session(hub);
+    s->session = ws_hub_new_session_id(hub);
     s->phase = WS_PENDING;
     hub->connections++;
     struct ws_session *previous = map_put_cstr(&hub->by_worker, s->worker_id, s);
@@ -308,7 +308,7 @@ static void session_identify(struct ws_session *s, struct wire_identity *identit
 {
     struct ws_hub *hub = s->hub;
     if (identity->api_key[0] == '\0') identity->api_key = s->key;
-    if (!is_welcome(s, identity)) return;
+    if (!check_admission(s, identity)) return;
     if (s->phase != WS_NEW && strcmp(s->worker_id, identity->worker_id) != 0) {
         session_error(s, "invalid_request", "Invalid message: this connection belongs to worker %s", s->worker_id);
         return;
@@ -323,7 +323,7 @@ static void session_identify(struct ws_session *s, struct wire_identity *identit
     liveness_opened(liveness_of(hub), s->worker_id, s->session, hub->backend->node_id, TRANSPORT_WS, now);
     for (uint32_t i = 0; i < identity->running_count; i++) {
         push_claim(&s->push, identity->running[i].pipeline_id, identity->running[i].epoch);
-        reports_take(hub->reports, s->worker_id, s->session, &identity->running[i], now);
+        reports_add(hub->reports, s->worker_id, s->session, &identity->running[i], now);
     }
     send_ack(s);
     hub->on_change(hub->self);
@@ -363,48 +363,48 @@ static struct command *command_copy(const struct command *command)
 
 /* Reports an assignment that is too large to send as failed. The worker never receives it and cannot report the failure
  * itself. */
-static void on_left_out(void *arg, const struct run_assignment *assignment)
+static void on_too_large(void *arg, const struct run_assignment *assignment)
 {
     const struct ws_session *s = arg;
     struct run_report report = { .pipeline_id = assignment->pipeline_id, .epoch = assignment->epoch, .state = RUN_FAILED,
                                   .error = "the program and its connectors exceed the 1 MiB limit for a message to a worker" };
-    reports_take(s->hub->reports, s->worker_id, s->session, &report, clock_monotonic_ms());
+    reports_add(s->hub->reports, s->worker_id, s->session, &report, clock_monotonic_ms());
 }
 
 static void session_step(struct ws_session *s, uint64_t members, uint64_t now)
 {
     const struct worker *worker = control_worker(backend_control(s->hub->backend), s->worker_id);
-    bool is_named = worker != NULL && worker->session == s->session;
-    bool is_newest_here = map_get_cstr(&s->hub->by_worker, s->worker_id) == s;
+    bool is_registered = worker != NULL && worker->session == s->session;
+    bool is_newest_local = map_get_cstr(&s->hub->by_worker, s->worker_id) == s;
     if (s->phase == WS_JOINED && worker == NULL) {
         send_deleted(s);
         return;
     }
     /* The session was registered and superseded before this node saw the registration. */
     bool was_lost = worker != NULL && worker->superseded_session == s->session;
-    if (!is_named && (s->phase == WS_JOINED || was_lost || !is_newest_here)) {
+    if (!is_registered && (s->phase == WS_JOINED || was_lost || !is_newest_local)) {
         send_superseded(s);
         return;
     }
-    if (is_named) {
+    if (is_registered) {
         s->phase = WS_JOINED;
         s->previous_session = 0;
-        if (s->told_members != members) send_ack(s);
+        if (s->sent_members_hash != members) send_ack(s);
     }
     if (s->join != NULL && !s->is_join_in_flight && now >= s->join_retry_ms) {
         s->is_join_in_flight = true;
         leader_rpc_propose(s->hub->leader_rpc, command_copy(s->join), on_joined, s);
     }
-    if (is_named && ws_hub_can_confirm(s->hub) && websocket_unsent_bytes(s->socket) <= PUSH_UNSENT_BYTES_MAX)
+    if (is_registered && ws_hub_can_confirm(s->hub) && websocket_unsent_bytes(s->socket) <= PUSH_UNSENT_BYTES_MAX)
         push_step(&s->push, backend_control(s->hub->backend), worker,
-                  &(struct ws_desired_sink){ .arg = s, .send = session_send_text, .left_out = on_left_out });
+                  &(struct ws_desired_sink){ .arg = s, .send = session_send_text, .on_oversized = on_too_large });
 }
 
 void ws_hub_wake(struct ws_hub *hub)
 {
     uint64_t now = clock_monotonic_ms();
     if (hub->is_stopping) return;
-    look_for_leader(hub, now);
+    update_leader_contact(hub, now);
     uint64_t members = members_hash(hub);
     LIST_EACH(node, &hub->sessions) {
         struct ws_session *s = container_of(node, struct ws_session, node);
@@ -425,10 +425,10 @@ static void session_suspect(struct ws_session *s, uint64_t now)
     s->is_suspect = s->phase == WS_JOINED && liveness_own_is_suspect(liveness_of(s->hub), s->session, now);
     if (!s->is_suspect || was_suspect) return;
     const struct worker *worker = control_worker(control, s->worker_id);
-    if (worker == NULL || !worker_is_half_of_a_pair(worker)) return;
+    if (worker == NULL || !worker_is_in_standby_pair(worker)) return;
     struct command *command = command_new(COMMAND_WORKER_SILENT, clock_wall_ms(), s->hub->backend->node_id);
     command->worker_silent = (struct command_worker_silent){ .id = command_text(command, text_of(s->worker_id)), .session = s->session,
-                                                             .seed = ws_hub_mint_session(s->hub) };
+                                                             .seed = ws_hub_new_session_id(s->hub) };
     leader_rpc_propose(s->hub->leader_rpc, command, on_proposed, s);
 }
 
@@ -436,18 +436,18 @@ static void session_check(struct ws_session *s, uint64_t now)
 {
     if (s->phase == WS_ENDED) return;
     if (ws_hub_is_leaderless(s->hub)) {
-        session_send_away(s);
+        session_close_leaderless(s);
         return;
     }
     if (s->phase == WS_NEW) {
         if (now - s->opened_ms >= WS_IDENTIFY_TIMEOUT_MS) session_end(s, WS_CLOSE_REFUSED, WORKER_REASON_NONE, "Timed out waiting for the Identify message");
         return;
     }
-    struct liveness *seen = liveness_of(s->hub);
+    struct liveness *liveness = liveness_of(s->hub);
     /* The liveness entry was pruned before the session was registered. */
-    if (liveness_session(seen, s->session) == NULL)
-        liveness_opened(seen, s->worker_id, s->session, s->hub->backend->node_id, TRANSPORT_WS, now);
-    enum worker_reason cause = liveness_own_overdue(seen, s->session, now);
+    if (liveness_session(liveness, s->session) == NULL)
+        liveness_opened(liveness, s->worker_id, s->session, s->hub->backend->node_id, TRANSPORT_WS, now);
+    enum worker_reason cause = liveness_own_overdue(liveness, s->session, now);
     if (cause != WORKER_REASON_NONE) {
         session_end(s, WS_CLOSE_GOING_AWAY, cause, "Timed out waiting for a message from the worker");
         return;
@@ -466,15 +466,15 @@ static void rest_session_free(struct ws_hub *hub, struct rest_session *rest)
 static void rest_check(struct ws_hub *hub, struct rest_session *rest, uint64_t now)
 {
     const struct worker *worker = control_worker(backend_control(hub->backend), rest->worker_id);
-    const struct liveness_session *seen = liveness_session(liveness_of(hub), rest->session);
-    bool is_replaced = worker != NULL && worker->session != rest->session && (seen == NULL || now - seen->since_ms > WS_IDENTIFY_TIMEOUT_MS);
-    bool is_sent_away = ws_hub_is_leaderless(hub);
-    enum worker_reason cause = seen == NULL || is_sent_away ? WORKER_REASON_NONE : liveness_own_overdue(liveness_of(hub), rest->session, now);
+    const struct liveness_session *liveness = liveness_session(liveness_of(hub), rest->session);
+    bool is_replaced = worker != NULL && worker->session != rest->session && (liveness == NULL || now - liveness->since_ms > WS_IDENTIFY_TIMEOUT_MS);
+    bool is_leaderless = ws_hub_is_leaderless(hub);
+    enum worker_reason cause = liveness == NULL || is_leaderless ? WORKER_REASON_NONE : liveness_own_overdue(liveness_of(hub), rest->session, now);
     if (cause != WORKER_REASON_NONE) {
-        reports_forget_worker(hub->reports, rest->worker_id);
-        tell_closed(hub, rest->worker_id, rest->session, cause);
+        reports_discard_worker(hub->reports, rest->worker_id);
+        report_closed(hub, rest->worker_id, rest->session, cause);
     }
-    if (cause == WORKER_REASON_NONE && !is_replaced && !is_sent_away) return;
+    if (cause == WORKER_REASON_NONE && !is_replaced && !is_leaderless) return;
     liveness_released(liveness_of(hub), rest->session, now);
     rest_session_free(hub, rest);
 }
@@ -484,8 +484,8 @@ static void on_tick(void *arg)
     struct ws_hub *hub = arg;
     uint64_t now = clock_monotonic_ms();
     if (hub->is_stopping) return;
-    look_for_leader(hub, now);
-    liveness_look(liveness_of(hub), now);
+    update_leader_contact(hub, now);
+    liveness_poll(liveness_of(hub), now);
     LIST_EACH(node, &hub->sessions) session_check(container_of(node, struct ws_session, node), now);
     MAP_EACH(entry, &hub->rest) rest_check(hub, entry->value, now);
 }
@@ -495,7 +495,7 @@ static void on_heartbeat(struct ws_session *s, const struct wire_heartbeat *hear
 {
     uint64_t now = clock_monotonic_ms();
     liveness_heartbeat(liveness_of(s->hub), s->session, heartbeat->events_processed, heartbeat->pipelines_running, now);
-    liveness_memory(liveness_of(s->hub), s->session, wire_memory_is_short(heartbeat->memory_used_bytes, heartbeat->memory_limit_bytes));
+    liveness_memory(liveness_of(s->hub), s->session, wire_memory_is_low(heartbeat->memory_used_bytes, heartbeat->memory_limit_bytes));
     telemetry_heartbeat(s->hub->backend->telemetry, s->worker_id, s->hub->backend->node_id, heartbeat, now);
     if (heartbeat->has_desired_index) push_heartbeat(&s->push, heartbeat->desired_index);
     session_send(s, &(struct ws_frame){ .kind = WS_FRAME_HEARTBEAT_ACK });
@@ -529,7 +529,7 @@ static void on_frame(struct ws_session *s, struct ws_frame *frame)
     case WS_FRAME_HEARTBEAT: on_heartbeat(s, &frame->heartbeat); return;
     case WS_FRAME_PING: session_send(s, &(struct ws_frame){ .kind = WS_FRAME_PONG }); return;
     case WS_FRAME_REPORT:
-        reports_take(s->hub->reports, s->worker_id, s->session, &frame->report, clock_monotonic_ms());
+        reports_add(s->hub->reports, s->worker_id, s->session, &frame->report, clock_monotonic_ms());
         s->hub->backend->wake(s->hub->backend->self);
         return;
     case WS_FRAME_LEAVING: drain(s); return;
@@ -565,16 +565,16 @@ void ws_hub_accept(struct ws_hub *hub, struct http_request *http, struct text ke
     s->handler = (struct websocket_handler){ .self = s, .on_message = on_message, .on_close = on_close };
     list_append(&hub->sessions, &s->node);
     s->socket = http_upgrade(http, &s->handler);
-    websocket_set_patience(s->socket, liveness_of(hub)->options.silence_ms);
+    websocket_set_stall_timeout(s->socket, liveness_of(hub)->options.silence_ms);
 }
 
 /* ---- REST sessions ---- */
-uint64_t ws_hub_mint_session(struct ws_hub *hub)
+uint64_t ws_hub_new_session_id(struct ws_hub *hub)
 {
     return 1 + rng_below(&hub->rng, SESSION_MAX - 1); /* Ids below 2^53 are exact as JSON numbers. */
 }
 
-static void rest_hold(struct ws_hub *hub, const char *worker_id, uint64_t session, uint64_t now)
+static void rest_keep_alive(struct ws_hub *hub, const char *worker_id, uint64_t session, uint64_t now)
 {
     struct rest_session *rest = map_get_cstr(&hub->rest, worker_id);
     if (rest == NULL) {
@@ -583,14 +583,14 @@ static void rest_hold(struct ws_hub *hub, const char *worker_id, uint64_t sessio
         (void)map_put_cstr(&hub->rest, worker_id, rest);
     }
     rest->session = session;
-    const struct liveness_session *seen = liveness_session(liveness_of(hub), session);
-    if (seen == NULL || seen->holding != LIVENESS_HELD || seen->node != hub->backend->node_id)
+    const struct liveness_session *liveness = liveness_session(liveness_of(hub), session);
+    if (liveness == NULL || liveness->holding != LIVENESS_HELD || liveness->node != hub->backend->node_id)
         liveness_opened(liveness_of(hub), worker_id, session, hub->backend->node_id, TRANSPORT_REST, now);
 }
 
 void ws_hub_rest_join(struct ws_hub *hub, const struct wire_identity *identity, uint64_t session, leader_rpc_done_fn done, void *arg)
 {
-    rest_hold(hub, identity->worker_id, session, clock_monotonic_ms());
+    rest_keep_alive(hub, identity->worker_id, session, clock_monotonic_ms());
     struct command *command = join_command(identity, &(struct join){ .node = hub->backend->node_id, .wall_ms = clock_wall_ms(),
                                                                      .session = session, .transport = TRANSPORT_REST });
     leader_rpc_propose(hub->leader_rpc, command, done, arg);
@@ -605,10 +605,10 @@ uint64_t ws_hub_rest_session(const struct ws_hub *hub, const char *worker_id)
 void ws_hub_rest_heartbeat(struct ws_hub *hub, const char *worker_id, uint64_t session, const struct wire_heartbeat *heartbeat)
 {
     uint64_t now = clock_monotonic_ms();
-    rest_hold(hub, worker_id, session, now);
+    rest_keep_alive(hub, worker_id, session, now);
     liveness_heartbeat(liveness_of(hub), session, heartbeat->events_processed, heartbeat->pipelines_running, now);
     telemetry_heartbeat(hub->backend->telemetry, worker_id, hub->backend->node_id, heartbeat, now);
-    for (uint32_t i = 0; i < heartbeat->running_count; i++) reports_take(hub->reports, worker_id, session, &heartbeat->running[i], now);
+    for (uint32_t i = 0; i < heartbeat->running_count; i++) reports_add(hub->reports, worker_id, session, &heartbeat->running[i], now);
     if (heartbeat->running_count > 0) hub->backend->wake(hub->backend->self);
 }
 

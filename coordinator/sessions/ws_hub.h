@@ -49,7 +49,7 @@ const char *ws_hub_refusal(const struct ws_hub *hub, const struct wire_identity 
 
 /* ---- REST sessions ---- */
 /* Returns a random, nonzero session id. */
-uint64_t ws_hub_mint_session(struct ws_hub *hub);
+uint64_t ws_hub_new_session_id(struct ws_hub *hub);
 /* Registers a REST session for the worker on this node. `done` receives the result of the WORKER_JOINED command (see
  * leader_rpc.h). */
 void ws_hub_rest_join(struct ws_hub *hub, const struct wire_identity *identity, uint64_t session, leader_rpc_done_fn done, void *arg);

@@ -6,7 +6,7 @@
 #include "coordinator/control/liveness.h"
 #include "coordinator/sessions/auth.h"
 
-struct join_facts { /* Inputs to the admission check. All pointers are borrowed. */
+struct join_context { /* Inputs to the admission check. All pointers are borrowed. */
     const struct auth_keys *keys;
     const struct control *control;
     const struct liveness *liveness;
@@ -15,7 +15,7 @@ struct join_facts { /* Inputs to the admission check. All pointers are borrowed.
 };
 /* Returns NULL if the worker may join. Otherwise returns a code from common/net/api_errors.def and appends the reason
  * to `why`. A stale incarnation is rejected later, when the command is applied. */
-const char *join_refusal(const struct wire_identity *identity, const struct join_facts *facts, struct text_builder *why);
+const char *join_refusal(const struct wire_identity *identity, const struct join_context *context, struct text_builder *why);
 
 struct join {
     uint32_t node;

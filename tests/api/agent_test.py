@@ -10,7 +10,7 @@ import uuid
 import pytest
 
 from scripted_coordinator import CLUSTER, ScriptedCoordinator, assignment, frame
-from tests.harness.cluster import PATIENT, binary
+from tests.harness.cluster import RELAXED_PINGS, binary
 from tests.harness.http import Api
 from tests.harness.process import Process, free_port, wait_until
 
@@ -18,11 +18,11 @@ from tests.harness.process import Process, free_port, wait_until
 SEED = int(os.environ.get("PERUN_SEED", "11"))
 
 
-class Managed:
-    def __init__(self, folder, coordinator, *flags):
+class ManagedWorker:
+    def __init__(self, directory, coordinator, *flags):
         self.port = free_port()
-        self.process = Process("w-1", [binary(), "server", "--port", self.port, "--worker-id", "w-1", "--workdir", folder, "--coordinator", coordinator.url,
-                                       "--ping-interval-ms", "100", *PATIENT, *flags], folder)
+        self.process = Process("w-1", [binary(), "server", "--port", self.port, "--worker-id", "w-1", "--workdir", directory, "--coordinator", coordinator.url,
+                                       "--ping-interval-ms", "100", *RELAXED_PINGS, *flags], directory)
         self.api = Api(f"http://127.0.0.1:{self.port}", prefix="/api/v1/pipelines/")
 
     def pipelines(self):
@@ -38,7 +38,7 @@ def fake_coordinator():
 
 @pytest.fixture
 def worker(tmp_path, fake_coordinator):
-    managed = Managed(tmp_path, fake_coordinator)
+    managed = ManagedWorker(tmp_path, fake_coordinator)
     managed.process.start()
     fake_coordinator.wait("Identify")
     wait_until(lambda: managed.api.get("/readyz").status == 200, 8, "the worker to be ready")
@@ -51,9 +51,9 @@ def some_id():
 
 
 def test_identify_describes_the_worker(fake_coordinator, worker):
-    said = fake_coordinator.wait("Identify")
-    assert said["worker_id"] == "w-1" and said["address"] == worker.api.url and said["incarnation"] > 1_600_000_000_000
-    assert set(said["capacity"]) == {"cpu_cores", "pipelines_running", "max_pipelines"} and said["capacity"]["max_pipelines"] == 100
+    message = fake_coordinator.wait("Identify")
+    assert message["worker_id"] == "w-1" and message["address"] == worker.api.url and message["incarnation"] > 1_600_000_000_000
+    assert set(message["capacity"]) == {"cpu_cores", "pipelines_running", "max_pipelines"} and message["capacity"]["max_pipelines"] == 100
     beat = fake_coordinator.wait("Heartbeat")
     assert (beat["events_processed"], beat["pipelines_running"]) == (0, 0)
 
@@ -112,11 +112,11 @@ def test_desired_replaces_all_assignments_unless_its_index_is_stale(fake_coordin
 @pytest.mark.parametrize("body, total, why", [(b"", 100, "the previous worker sent an invalid response"), (b"x", 100, "the previous worker sent an invalid response"),
                                               (b"x" * 100, 100, "corrupt")])
 def test_invalid_state_from_the_previous_worker_is_fetched_only_once(fake_coordinator, worker, body, total, why):
-    asked = []
+    requests = []
 
-    class Former(http.server.BaseHTTPRequestHandler):
+    class PreviousWorker(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
-            asked.append(self.path)
+            requests.append(self.path)
             self.send_response(200)
             self.send_header("x-perun-state-bytes", str(total))
             self.send_header("content-length", str(len(body)))
@@ -126,13 +126,13 @@ def test_invalid_state_from_the_previous_worker_is_fetched_only_once(fake_coordi
         def log_message(self, *_):
             pass
 
-    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Former) as former:
-        threading.Thread(target=former.serve_forever, daemon=True).start()
-        one, origin = some_id(), {"epoch": 1, "url": f"http://127.0.0.1:{former.server_address[1]}/state?epoch=1&for=2", "has_state": True}
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), PreviousWorker) as previous:
+        threading.Thread(target=previous.serve_forever, daemon=True).start()
+        one, origin = some_id(), {"epoch": 1, "url": f"http://127.0.0.1:{previous.server_address[1]}/state?epoch=1&for=2", "has_state": True}
         fake_coordinator.send({"type": "Assign", "index": 1, "assignment": assignment(one, 2, source="stream A = B.limit(1)\n", origin=origin)})
         report = fake_coordinator.wait("Report", pipeline_id=one, epoch=2, state="running")
-        former.shutdown()
-    assert why in report["state_lost"] and len(asked) == 1, (report, asked)
+        previous.shutdown()
+    assert why in report["state_lost"] and len(requests) == 1, (report, requests)
     worker.process.wait_line("state_lost")
 
 
@@ -143,23 +143,23 @@ def test_pipeline_survives_a_disconnect_and_is_reported_on_reconnect(fake_coordi
     since = len(fake_coordinator.received)
     fake_coordinator.connection.shutdown(2)  # The worker may reconnect immediately, so `since` is recorded first.
     fake_coordinator.wait_sessions(2)
-    said = fake_coordinator.wait("Identify", since=since)
+    message = fake_coordinator.wait("Identify", since=since)
     reported = fake_coordinator.wait("Report", pipeline_id=one, state="running")
-    assert said["running"] == [{"pipeline_id": one, "epoch": 1, "state": "running", "seq": reported["seq"]}]
+    assert message["running"] == [{"pipeline_id": one, "epoch": 1, "state": "running", "seq": reported["seq"]}]
 
 
 def test_superseded_or_deleted_worker_exits(tmp_path):
     for code, exit_code in ((4001, 5), (4002, None)):
         fake_coordinator = ScriptedCoordinator()
-        managed = Managed(tmp_path, fake_coordinator)
+        managed = ManagedWorker(tmp_path, fake_coordinator)
         managed.process.start()
         incarnation = fake_coordinator.wait("Identify")["incarnation"]
-        said = [{"type": "Error", "message": "superseded", "code": "superseded", "incarnation": incarnation + 1}] if code == 4001 else []
-        said.append({"type": "Bye", "code": code, "message": "go"})
+        message = [{"type": "Error", "message": "superseded", "code": "superseded", "incarnation": incarnation + 1}] if code == 4001 else []
+        message.append({"type": "Bye", "code": code, "message": "go"})
         # Send all frames in one write, because the worker disconnects after the first frame.
-        fake_coordinator.send_raw(b"".join(frame(json.dumps(m).encode()) for m in said) + frame(code.to_bytes(2, "big"), opcode=8))
-        ended = managed.process.wait()
-        assert exit_code is None or ended == exit_code
+        fake_coordinator.send_raw(b"".join(frame(json.dumps(m).encode()) for m in message) + frame(code.to_bytes(2, "big"), opcode=8))
+        status = managed.process.wait()
+        assert exit_code is None or status == exit_code
         managed.process.stop()
         fake_coordinator.close()
 

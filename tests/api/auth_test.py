@@ -4,17 +4,17 @@ import signal
 
 import pytest
 
-from conftest import FLAGS, is_error, spec
+from conftest import FLAGS, assert_error, spec
 from tests.api.scripted_worker import ScriptedWorker
 from tests.harness.cluster import Cluster
 from tests.harness.http import Api
-from tests.harness.process import PATIENCE_S, wait_until
+from tests.harness.process import TIMEOUT_S_MIN, wait_until
 
 
 def test_history_records_the_key_name_as_the_actor(keyed_cluster):
     api = Api(keyed_cluster.coordinators[0].url, "k-op")
-    answer = api.post("connectors", {"name": "named", "connector_type": "console"}, headers={"x-request-id": "r-77"})
-    assert answer.status == 201
+    response = api.post("connectors", {"name": "named", "connector_type": "console"}, headers={"x-request-id": "r-77"})
+    assert response.status == 201
     event = [e for e in api.get("events?kind=connector_created").json["events"] if e["subject"]["id"] == "named"][0]
     assert (event["actor"], event["request_id"], event["node"]) == ("ci", "r-77", 1)
 
@@ -28,8 +28,8 @@ def test_viewer_trace_excludes_payloads_and_closes_on_key_reload(keyed_cluster):
     coordinator = keyed_cluster.coordinators[0]
     group = {"pipelines": [{"name": "p", "source": "stream S = E.where(x > 1)"}]}
     assert Api(coordinator.url, "k-op").put("pipeline-groups/seen?wait=0", group).status == 201
-    is_error(Api(coordinator.url, "k-view").get("pipelines/seen/p/trace?payload=1"), 403, "forbidden")
-    connection = http.client.HTTPConnection("127.0.0.1", coordinator.port, timeout=PATIENCE_S)
+    assert_error(Api(coordinator.url, "k-view").get("pipelines/seen/p/trace?payload=1"), 403, "forbidden")
+    connection = http.client.HTTPConnection("127.0.0.1", coordinator.port, timeout=TIMEOUT_S_MIN)
     connection.request("GET", "/api/v1/cluster/pipelines/seen/p/trace", headers={"x-api-key": "k-view"})
     stream = connection.getresponse()
     assert stream.readline().startswith(b"event: ")
@@ -42,13 +42,13 @@ def test_viewer_trace_excludes_payloads_and_closes_on_key_reload(keyed_cluster):
 def test_sighup_reloads_keys_and_ignores_an_invalid_file(keyed_cluster):
     coordinator = keyed_cluster.coordinators[0]
     assert Api(coordinator.url, "k-view").delete("workers/none").json["error"] == "This request requires an admin key, but a viewer key was given"
-    connection = http.client.HTTPConnection("127.0.0.1", coordinator.port, timeout=PATIENCE_S)
+    connection = http.client.HTTPConnection("127.0.0.1", coordinator.port, timeout=TIMEOUT_S_MIN)
     connection.request("GET", "/api/v1/cluster/events/stream", headers={"x-api-key": "k-view"})
     stream = connection.getresponse()
     keyed_cluster.key_file.write_text('{"keys":[{"key":"new","role":"admin"}]}')
     coordinator.process.signal(signal.SIGHUP)
     wait_until(lambda: Api(coordinator.url, "new").get("workers").status == 200, 5, "the new key to be accepted")
-    is_error(Api(coordinator.url, "k-admin").get("workers"), 401, "invalid_api_key")
+    assert_error(Api(coordinator.url, "k-admin").get("workers"), 401, "invalid_api_key")
     assert stream.read() == b""  # The stream was closed because its key was removed.
     keyed_cluster.key_file.write_text('{"keys":[]}')
     coordinator.process.signal(signal.SIGHUP)
@@ -85,16 +85,16 @@ def test_worker_key_is_accepted_in_the_header_or_in_identify(keyed_cluster):
 def test_a_wrong_key_in_the_handshake_is_refused_before_the_upgrade(keyed_cluster):
     headers = {"connection": "Upgrade", "upgrade": "websocket", "sec-websocket-version": "13", "sec-websocket-key": "AAAAAAAAAAAAAAAAAAAAAA=="}
     for key, status, code in (("wrong", 401, "invalid_api_key"), ("k-view", 403, "forbidden")):
-        is_error(Api(keyed_cluster.coordinators[0].url, key).get("ws", headers=headers), status, code)
+        assert_error(Api(keyed_cluster.coordinators[0].url, key).get("ws", headers=headers), status, code)
 
 
 def test_rate_limit_applies_to_writes_but_not_reads():
     with Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=FLAGS + ["--rate-limit", "1"]) as cluster:
         api = cluster.coordinators[0].api
-        answers = [api.delete("connectors/none") for _ in range(30)]
-        assert {a.status for a in answers} == {404, 429} and [a.status for a in answers[:2]] == [404] * 2
-        limited = [a for a in answers if a.status == 429][0]
-        body = is_error(limited, 429, "rate_limited")
+        responses = [api.delete("connectors/none") for _ in range(30)]
+        assert {a.status for a in responses} == {404, 429} and [a.status for a in responses[:2]] == [404] * 2
+        limited = [a for a in responses if a.status == 429][0]
+        body = assert_error(limited, 429, "rate_limited")
         assert body["retry_after_seconds"] == int(limited.headers["retry-after"]) == 1
         assert all(api.get("workers").status == 200 for _ in range(30))
         assert api.post("workers/none/heartbeat", {"events_processed": 0, "pipelines_running": 0}).status == 404

@@ -7,7 +7,7 @@ import signal
 
 import pytest
 
-from conftest import is_error, spec
+from conftest import assert_error, spec
 from tests.harness.process import wait_until
 
 LARGE = 'for i in 0..256:\n    stream S{i} = B.from(mq, topic: "in/{i}")' + '.to(mq, topic: "out")' * 20 + "\n"
@@ -36,12 +36,12 @@ def paused_compiler(coordinator):
 
 
 def test_a_deployment_above_the_limits_is_refused(coordinator):
-    answer = coordinator.api.put("pipeline-groups/g?wait=0", group(1000), timeout=60)
+    response = coordinator.api.put("pipeline-groups/g?wait=0", group(1000), timeout=60)
     # On a slow machine the request deadline expires before a limit is reached.
-    if answer.status == 503:
-        assert "could not compile" in is_error(answer, 503, "overloaded")["error"]
+    if response.status == 503:
+        assert "could not compile" in assert_error(response, 503, "overloaded")["error"]
     else:
-        assert "more than 5 s or 128 MiB" in is_error(answer, 422, "invalid_spec")["error"]
+        assert "more than 5 s or 128 MiB" in assert_error(response, 422, "invalid_spec")["error"]
     assert coordinator.api.put("pipeline-groups/g?wait=0", group(1)).status == 201
 
 
@@ -50,7 +50,7 @@ def test_a_connector_can_be_deleted_during_compilation(coordinator):
         deployment = pool.submit(coordinator.api.put, "pipeline-groups/g?wait=0", group(12), timeout=60)
         with paused_compiler(coordinator):
             assert coordinator.api.delete("connectors/mq").status == 200
-        assert "mq" in is_error(deployment.result(), 422, "invalid_vpl")["error"]
+        assert "mq" in assert_error(deployment.result(), 422, "invalid_vpl")["error"]
 
 
 def test_concurrent_deployments_are_queued(coordinator):

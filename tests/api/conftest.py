@@ -9,18 +9,18 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2]))
 from tests.api.scripted_worker import ScriptedWorker        # noqa: E402
 from tests.harness import contract                          # noqa: E402
 from tests.harness.cluster import Cluster                   # noqa: E402
-from tests.harness.guard import children_are_sound, pytest_runtest_protocol      # noqa: E402,F401
+from tests.harness.guard import check_child_errors, pytest_runtest_protocol      # noqa: E402,F401
 from tests.harness.http import Api                          # noqa: E402
 from tests.harness.process import wait_until                # noqa: E402
 
-Api.on_answer = staticmethod(contract.check)
+Api.on_response = staticmethod(contract.check)
 SOURCE = "stream Hot = Reading.where(temperature > 50.0)\n"
 # Long timeouts keep scripted workers from being declared lost. These workers send no heartbeats, and they share the
 # interpreter with a test that may block them for a second. Tests of failure detection set their own flags.
 FLAGS = ["--ping-misses", "100", "--heartbeat-timeout", "600", "--log-level", "debug"]
 
 
-def founded(cluster):
+def wait_bootstrapped(cluster):
     """Wait until every coordinator has the full member list, which marks the end of the startup writes."""
     for coordinator in cluster.coordinators:
         wait_until(lambda c=coordinator: sum(m["version"] is not None for m in c.api.get("members").json["members"]) == len(cluster.coordinators)
@@ -44,20 +44,20 @@ def api(shared_cluster):
 def fresh_cluster():
     """A new coordinator without workers for each test."""
     with Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=FLAGS) as running:
-        yield founded(running)
+        yield wait_bootstrapped(running)
 
 
 @pytest.fixture
 def trio():
     with Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=FLAGS) as running:
-        yield founded(running)
+        yield wait_bootstrapped(running)
 
 
 @pytest.fixture
 def stable_trio():
     """Three coordinators with a long election timeout, so that a stalled test machine does not trigger an election."""
     with Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=FLAGS + ["--raft-election-ms", "5000"]) as running:
-        yield founded(running)
+        yield wait_bootstrapped(running)
 
 
 @pytest.fixture
@@ -74,14 +74,14 @@ def keyed_cluster(tmp_path):
 @pytest.fixture
 def add_worker():
     """Return a function that registers a scripted worker. The workers are closed at the end of the test."""
-    made = []
+    created = []
 
     def make(coordinator, worker_id, **options):
         worker = ScriptedWorker(coordinator, worker_id, **options)
-        made.append(worker)
+        created.append(worker)
         return worker.join()
     yield make
-    for worker in made:
+    for worker in created:
         worker.close()
 
 
@@ -93,13 +93,13 @@ def spec(name, pipelines=("px",), **more):
     return {"name": name, "pipelines": [{"name": p, "source": SOURCE, **more} for p in pipelines]}
 
 
-def is_error(answer, status, code):
+def assert_error(response, status, code):
     """Assert that the response is a standard error with this status and code. Return its body."""
-    assert answer.status == status, answer
-    body = answer.json
+    assert response.status == status, response
+    body = response.json
     assert body["code"] == code, body
     assert isinstance(body["error"], str) and body["error"]
-    assert body["request_id"] == answer.headers["x-request-id"]
+    assert body["request_id"] == response.headers["x-request-id"]
     return body
 
 

@@ -1,25 +1,25 @@
 """Tests the connector routes, including validation and the masking of secrets."""
 import pytest
 
-from conftest import SOURCE, is_error, unique
+from conftest import SOURCE, assert_error, unique
 
 MQTT = {"name": "mq", "connector_type": "mqtt", "params": {"host": "b1", "port": 1883, "password": "secret", "tls": False}, "description": "plant A"}
 
 
 def test_create_get_repeat_conflict_delete(api):
     wanted = dict(MQTT, name="plant")
-    answer = api.post("connectors", wanted)
-    assert answer.status == 201 and answer.headers["location"] == "/api/v1/cluster/connectors/plant"
+    response = api.post("connectors", wanted)
+    assert response.status == 201 and response.headers["location"] == "/api/v1/cluster/connectors/plant"
     shown = {"name": "plant", "connector_type": "mqtt", "params": {"host": "b1", "port": "1883", "password": "***", "tls": "false"},
              "description": "plant A"}
-    assert answer.json == shown == api.get("connectors/plant").json
+    assert response.json == shown == api.get("connectors/plant").json
     assert api.post("connectors", wanted).status == 200
     other = api.post("connectors", dict(wanted, params={"host": "b2"}))
-    assert "already exists" in is_error(other, 409, "connector_exists")["error"]
+    assert "already exists" in assert_error(other, 409, "connector_exists")["error"]
     assert api.get("connectors/plant").json == shown
     assert api.delete("connectors/plant").json == {"deleted": True}
-    is_error(api.get("connectors/plant"), 404, "connector_not_found")
-    is_error(api.delete("connectors/plant"), 404, "connector_not_found")
+    assert_error(api.get("connectors/plant"), 404, "connector_not_found")
+    assert_error(api.delete("connectors/plant"), 404, "connector_not_found")
 
 
 @pytest.mark.parametrize("change, code", [
@@ -37,22 +37,22 @@ def test_invalid_connector_is_not_stored(api, change, code):
     body = dict(MQTT, name=unique("c").replace("-", "_"))
     body.update(change)
     before = api.get("connectors").json["total"]
-    is_error(api.post("connectors", {k: v for k, v in body.items() if v is not None}), 400, code)
+    assert_error(api.post("connectors", {k: v for k, v in body.items() if v is not None}), 400, code)
     assert api.get("connectors").json["total"] == before
 
 
 def test_unknown_type_error_lists_the_supported_types(api):
-    text = is_error(api.post("connectors", {"name": "k", "connector_type": "kafka"}), 400, "connector_validation")["error"]
+    text = assert_error(api.post("connectors", {"name": "k", "connector_type": "kafka"}), 400, "connector_validation")["error"]
     assert all(known in text for known in ("mqtt", "http", "file", "console"))
 
 
 def test_misspelled_parameter_is_rejected_with_a_suggestion(api):
     for change, words in (({"params": {"host": "h", "pasword": "pw"}}, "params.pasword is not a parameter of mqtt connectors (did you mean `password`?)"),
                           ({"params": {"host": "h", "prot": 1}}, "(did you mean `port`?)"), ({"descripton": "x"}, "(did you mean `description`?)")):
-        answer = api.post("connectors", {**MQTT, "name": "typo", **change})
-        assert words in is_error(answer, 400, "connector_validation")["error"]
+        response = api.post("connectors", {**MQTT, "name": "typo", **change})
+        assert words in assert_error(response, 400, "connector_validation")["error"]
     assert api.post("connectors", dict(MQTT, name="by_url", params={"url": "mqtt://u:geheim@b1"})).json["params"] == {"url": "mqtt://u:***@b1"}
-    is_error(api.put("connectors/by_url", dict(MQTT, params={"url": "mqtt://u:***@b2"})), 400, "connector_validation")
+    assert_error(api.put("connectors/by_url", dict(MQTT, params={"url": "mqtt://u:***@b2"})), 400, "connector_validation")
     assert api.put("connectors/by_url", dict(MQTT, params={"url": "mqtt://u:***@b1", "qos": 0})).status == 200
 
 
@@ -71,20 +71,20 @@ def test_changing_the_address_requires_the_secret_again(api, stored, changes, se
     shown = api.post("connectors", connector).json
     assert "***" in shown["params"][secret]
     for change in changes:
-        answer = api.put(f"connectors/{name}", {**shown, "params": {**shown["params"], **change}})
-        text = is_error(answer, 400, "connector_validation")["error"]
+        response = api.put(f"connectors/{name}", {**shown, "params": {**shown["params"], **change}})
+        text = assert_error(response, 400, "connector_validation")["error"]
         assert text.startswith(f'{secret} is "***", but {next(iter(change))} has changed; enter the secret again'), text
     assert api.get(f"connectors/{name}").json == shown and api.put(f"connectors/{name}", shown).json["rolled_pipelines"] == []
 
 
 def test_put_keeps_a_secret_that_is_sent_back_masked(api):
     assert api.post("connectors", dict(MQTT, name="kept")).status == 201
-    answer = api.put("connectors/kept", {"name": "ignored", "connector_type": "mqtt", "params": {**SHOWN, "qos": "0"}})
-    assert answer.status == 200
-    assert answer.json == {"name": "kept", "connector_type": "mqtt", "params": {**SHOWN, "qos": "0"}, "rolled_pipelines": [], "not_running": []}
-    is_error(api.put("connectors/none", MQTT), 404, "connector_not_found")
-    is_error(api.put("connectors/kept", {"connector_type": "mqtt", "params": {}}), 400, "connector_validation")
-    is_error(api.put("connectors/kept?wait=99", MQTT), 400, "invalid_parameter")
+    response = api.put("connectors/kept", {"name": "ignored", "connector_type": "mqtt", "params": {**SHOWN, "qos": "0"}})
+    assert response.status == 200
+    assert response.json == {"name": "kept", "connector_type": "mqtt", "params": {**SHOWN, "qos": "0"}, "rolled_pipelines": [], "not_running": []}
+    assert_error(api.put("connectors/none", MQTT), 404, "connector_not_found")
+    assert_error(api.put("connectors/kept", {"connector_type": "mqtt", "params": {}}), 400, "connector_validation")
+    assert_error(api.put("connectors/kept?wait=99", MQTT), 400, "invalid_parameter")
 
 
 def test_connector_in_use_cannot_be_deleted(fresh_cluster, add_worker):
@@ -95,10 +95,10 @@ def test_connector_in_use_cannot_be_deleted(fresh_cluster, add_worker):
     source = 'stream Hot = Reading.from(mq, topic: "in/1").where(temperature > 50.0).to(mq, topic: "out/1")\n'
     assert api.post("pipeline-groups", {"name": "user", "pipelines": [{"name": "px", "source": source}]}).status == 201
     assert worker.wait("Assign")["assignment"]["connectors"][0]["params"]["password"] == "secret"
-    assert is_error(api.delete("connectors/mq"), 409, "connector_in_use")["used_by"] == ["user"]
+    assert assert_error(api.delete("connectors/mq"), 409, "connector_in_use")["used_by"] == ["user"]
     assert "secret" not in api.get("connectors").body.decode() + api.get("events").body.decode() + api.get("pipeline-groups").body.decode()
-    answer = api.put("connectors/mq", {"connector_type": "mqtt", "params": {"host": "b2", "password": "secret"}})
-    assert answer.status == 200 and answer.json["rolled_pipelines"] == ["user/px"]
+    response = api.put("connectors/mq", {"connector_type": "mqtt", "params": {"host": "b2", "password": "secret"}})
+    assert response.status == 200 and response.json["rolled_pipelines"] == ["user/px"]
     again = worker.wait("Assign", since=worker.received.index(worker.wait("Assign")) + 1)["assignment"]
     assert again["epoch"] == 2 and again["connectors"][0]["params"] == {"host": "b2", "password": "secret"}
     assert api.delete("pipeline-groups/user").status == 200
@@ -107,5 +107,5 @@ def test_connector_in_use_cannot_be_deleted(fresh_cluster, add_worker):
 
 def test_group_with_an_unknown_connector_is_rejected(api):
     source = SOURCE + 'stream Out = Reading.from(nowhere, topic: "a")\n'
-    answer = api.post("pipeline-groups", {"name": "lost", "pipelines": [{"name": "px", "source": source}]})
-    assert is_error(answer, 422, "invalid_vpl")["pipeline"] == "px"
+    response = api.post("pipeline-groups", {"name": "lost", "pipelines": [{"name": "px", "source": source}]})
+    assert assert_error(response, 422, "invalid_vpl")["pipeline"] == "px"

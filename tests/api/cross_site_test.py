@@ -3,7 +3,7 @@ import subprocess
 
 import pytest
 
-from conftest import is_error
+from conftest import assert_error
 from tests.harness.cluster import Cluster, binary
 from tests.harness.seal import sealed_status
 
@@ -33,14 +33,14 @@ def test_foreign_origins_are_refused(server):
     for origin in (FOREIGN, "null", "", "\xff", "http://127.0.0.1:1", "http://app.example", APP + ".site.example"):
         for method, extra in (("GET", {}), ("POST", {}), ("OPTIONS", {}), ("GET", HANDSHAKE)):
             response = server.request(method, "/api/v1/cluster/ws", headers={"origin": origin, **extra})
-            is_error(response, 403, "forbidden")
+            assert_error(response, 403, "forbidden")
             assert "--allow-origin" in response.json["error"] and cors(response) == {}
 
 
 def test_foreign_hosts_are_refused(server):
     for host in ("site.example", "site.example.:80", "127.0.0.1.site.example", "x.perun.example", "1.2.3.de"):
         response = server.get("/health", headers={"host": host})
-        is_error(response, 403, "forbidden")
+        assert_error(response, 403, "forbidden")
         assert "--allow-host" in response.json["error"]
 
 

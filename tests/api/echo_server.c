@@ -19,19 +19,19 @@ struct echo {
     bool prints_closes;
 };
 
-struct late_answer {
+struct delayed_response {
     struct http_request *request;
     struct net_timer *timer;
 };
 
-static void answer(struct http_request *request, unsigned status, struct text body)
+static void respond(struct http_request *request, unsigned status, struct text body)
 {
     struct http_header header = { "x-echo", "1" };
     http_respond(request, status, &header, 1, "text/plain", body);
 }
 
 /* Echoes the method, target, path, `q` parameter, selected headers and body of the request as plain text. */
-static void answer_echo(struct http_request *request)
+static void respond_echo(struct http_request *request)
 {
     struct text_builder out = {0};
     struct text value;
@@ -41,44 +41,44 @@ static void answer_echo(struct http_request *request)
     if (http_request_header(request, "x-api-key", &value)) text_append_format(&out, "x-api-key=%.*s\n", TEXT_ARGS(value));
     if (http_request_header(request, "traceparent", &value)) text_append_format(&out, "traceparent=%.*s\n", TEXT_ARGS(value));
     text_append_format(&out, "body=%.*s\n", TEXT_ARGS(http_request_body(request)));
-    answer(request, 200, text_builder_view(&out));
+    respond(request, 200, text_builder_view(&out));
     text_builder_free(&out);
 }
 
-static void answer_late(void *arg)
+static void respond_delayed(void *arg)
 {
-    struct late_answer *late = arg;
-    net_timer_stop(&late->timer);
-    answer_echo(late->request);
-    free(late);
+    struct delayed_response *delayed = arg;
+    net_timer_stop(&delayed->timer);
+    respond_echo(delayed->request);
+    free(delayed);
 }
 
-static void start_late(struct echo *echo, struct http_request *request)
+static void schedule_response(struct echo *echo, struct http_request *request)
 {
-    struct late_answer *late = mem_zalloc(sizeof *late);
-    late->request = request;
-    http_request_set_user(request, late);
-    late->timer = net_timer_start(echo->loop, 100, 0, answer_late, late);
+    struct delayed_response *delayed = mem_zalloc(sizeof *delayed);
+    delayed->request = request;
+    http_request_set_user(request, delayed);
+    delayed->timer = net_timer_start(echo->loop, 100, 0, respond_delayed, delayed);
 }
 
-static void on_gone(void *self, struct http_request *request)
+static void on_disconnect(void *self, struct http_request *request)
 {
-    struct late_answer *late = http_request_user(request);
+    struct delayed_response *delayed = http_request_user(request);
     (void)self;
-    if (late == NULL) return;
-    net_timer_stop(&late->timer);
-    free(late);
+    if (delayed == NULL) return;
+    net_timer_stop(&delayed->timer);
+    free(delayed);
 }
 
-static void answer_long(struct http_request *request, size_t length)
+static void respond_large(struct http_request *request, size_t length)
 {
     char *data = mem_alloc(length);
     memset(data, 'x', length);
-    answer(request, 200, text_slice(data, length));
+    respond(request, 200, text_slice(data, length));
     free(data);
 }
 
-static void answer_stream(struct http_request *request)
+static void respond_stream(struct http_request *request)
 {
     http_stream_begin(request, NULL, 0, "text/event-stream");
     for (int i = 0; i < 3; i++) http_stream_send(request, TEXT("data: x\n\n"));
@@ -90,20 +90,20 @@ static void on_request(void *self, struct http_request *request)
     struct echo *echo = self;
     struct text path = http_request_path(request), value;
     if (http_request_is_upgrade(request)) {
-        if (http_request_header(request, "origin", &value)) answer(request, 403, TEXT("no browsers"));
+        if (http_request_header(request, "origin", &value)) respond(request, 403, TEXT("no browsers"));
         else if (http_upgrade(request, &echo->socket_handler) != NULL) echo->sockets++;
     } else if (text_is(path, "/ws")) {
-        answer(request, 426, TEXT("upgrade required"));
+        respond(request, 426, TEXT("upgrade required"));
     } else if (text_is(path, "/late")) {
-        start_late(echo, request);
+        schedule_response(echo, request);
     } else if (text_is(path, "/big")) {
-        answer_long(request, 4u << 20);
+        respond_large(request, 4u << 20);
     } else if (text_is(path, "/fat")) {
-        answer_long(request, 20000);
+        respond_large(request, 20000);
     } else if (text_is(path, "/stream")) {
-        answer_stream(request);
+        respond_stream(request);
     } else {
-        answer_echo(request);
+        respond_echo(request);
     }
 }
 
@@ -157,7 +157,7 @@ int main(int argc, char **argv)
     if (net_loop_open(&echo.loop, &loop_options) != 0) return 1;
     echo.socket_handler = (struct websocket_handler){ .self = &echo, .on_message = on_message, .on_close = on_socket_close };
     struct http_handler handler = {
-        .self = &echo, .on_request = on_request, .on_gone = on_gone, .websocket_path = "/ws", .on_refuse = on_refuse,
+        .self = &echo, .on_request = on_request, .on_gone = on_disconnect, .websocket_path = "/ws", .on_refuse = on_refuse,
     };
     struct http_server_options options = {
         .bind = "127.0.0.1", .port = (uint16_t)port, .tls_cert_file = option(argc, argv, "--cert"),

@@ -8,11 +8,11 @@ import pytest
 
 from scripted_coordinator import ScriptedCoordinator, assignment
 from tests.harness.broker import LOGINS, Bridge, kind, new_broker
-from tests.harness.cluster import PATIENT, binary
+from tests.harness.cluster import RELAXED_PINGS, binary
 from tests.harness.http import Api
 from tests.harness.load import Sink
 from tests.harness.process import Process, free_port, on_small_disk, wait_until
-from tests.process.tls_test import authority
+from tests.process.tls_test import create_ca
 
 PROGRAM = """stream Fives = Reading.from(mq, topic: "in/#")
     .window(5)
@@ -22,18 +22,18 @@ PROGRAM = """stream Fives = Reading.from(mq, topic: "in/#")
 BATCH = 100  # Default number of input events per publish() call.
 
 
-class Managed:
+class ManagedWorker:
     """A worker with its own scripted coordinator."""
     program = PROGRAM
     params = {}  # Additional connector parameters.
     standby = {}  # Additional fields for the `standby` object of an assignment.
 
-    def __init__(self, folder, name, flags=(), prefix=()):
+    def __init__(self, directory, name, flags=(), prefix=()):
         self.coordinator = ScriptedCoordinator()
         self.port = port = free_port()
         self.url = f"http://127.0.0.1:{port}"
-        self.process = Process(name, [*prefix, binary(), "server", "--port", port, "--worker-id", name, "--workdir", folder, "--coordinator", self.coordinator.url,
-                                      "--ping-interval-ms", "100", *PATIENT, *flags], folder)
+        self.process = Process(name, [*prefix, binary(), "server", "--port", port, "--worker-id", name, "--workdir", directory, "--coordinator", self.coordinator.url,
+                                      "--ping-interval-ms", "100", *RELAXED_PINGS, *flags], directory)
         self.process.start()
         self.coordinator.wait("Identify")
         self.index = 1
@@ -52,7 +52,7 @@ class Managed:
         self.coordinator.close()
 
 
-class Line(Sink):
+class Traffic(Sink):
     """Publishes inputs and collects outputs. `results` lists all outputs in arrival order, including duplicates."""
 
     def __init__(self, port):
@@ -78,76 +78,76 @@ class Line(Sink):
 
 
 @pytest.fixture
-def world(tmp_path):
+def rig(tmp_path):
     broker = new_broker(tmp_path)
     broker.start()
-    workers = [Managed(tmp_path, f"w-{i}") for i in (1, 2)]
-    line = Line(broker.port)
-    yield broker, workers, line
-    line.close()
+    workers = [ManagedWorker(tmp_path, f"w-{i}") for i in (1, 2)]
+    traffic = Traffic(broker.port)
+    yield broker, workers, traffic
+    traffic.close()
     for worker in workers:
         worker.stop()
     broker.stop()
 
 
-def name_standby(pipeline, broker, primary, standby, epoch, url=None):
+def assign_standby(pipeline, broker, primary, standby, epoch, url=None):
     standby.assign(pipeline, epoch + 1, broker, hold=True, follow=True)
     standby.coordinator.wait("Report", pipeline_id=pipeline, epoch=epoch + 1, state="prepared")
     url = f"{url or standby.url}/api/v1/pipelines/{pipeline}/standby?epoch={epoch}&for={epoch + 1}"
     primary.assign(pipeline, epoch, broker, standby={"epoch": epoch + 1, "url": url, **primary.standby})
 
 
-def follow(pipeline, broker, primary, standby, epoch, url=None):
+def attach_standby(pipeline, broker, primary, standby, epoch, url=None):
     """Attach `standby` to the pipeline that `primary` runs at `epoch`, and wait until it is in sync. `url` overrides
     the address of the standby."""
-    name_standby(pipeline, broker, primary, standby, epoch, url)
+    assign_standby(pipeline, broker, primary, standby, epoch, url)
     primary.coordinator.wait("Report", pipeline_id=pipeline, epoch=epoch, standby=epoch + 1)
 
 
-def test_standby_takes_over_without_losing_state(world):
-    broker, (one, two), line = world
+def test_standby_takes_over_without_losing_state(rig):
+    broker, (one, two), traffic = rig
     pipeline = str(uuid.uuid4())
     one.run(pipeline, 1, broker)
-    line.publish(BATCH + 3)  # Leave three events in an open window.
-    follow(pipeline, broker, one, two, 1)
-    line.publish()
-    line.publish()
+    traffic.publish(BATCH + 3)  # Leave three events in an open window.
+    attach_standby(pipeline, broker, one, two, 1)
+    traffic.publish()
+    traffic.publish()
     one.process.kill()
     two.run(pipeline, 2, broker)
-    line.publish(BATCH + 2)
-    line.check()
+    traffic.publish(BATCH + 2)
+    traffic.check()
 
 
 def running_pair(broker, workers):
     pipeline = str(uuid.uuid4())
     workers[0].run(pipeline, 1, broker)
-    follow(pipeline, broker, *workers, 1)
+    attach_standby(pipeline, broker, *workers, 1)
     return pipeline
 
 
 @pytest.mark.parametrize("end", ["kill", "freeze"])
-def test_outputs_are_deferred_until_a_coordinator_confirms_the_standby_loss(world, end):
-    broker, (one, two), line = world
+def test_outputs_are_deferred_until_a_coordinator_confirms_the_standby_loss(rig, end):
+    broker, (one, two), traffic = rig
     pipeline = running_pair(broker, (one, two))
-    line.publish()
-    line.check()
+    traffic.publish()
+    traffic.check()
     getattr(two.process, end)()
-    line.publish()
+    traffic.publish()
     one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
-    assert max(line.seen("out")) == BATCH  # Outputs are deferred because the standby might have been promoted.
+    assert max(traffic.seen("out")) == BATCH  # Outputs are deferred because the standby might have been promoted.
     one.assign(pipeline, 1, broker)
-    line.check()
+    traffic.check()
 
 
-def test_redelivered_inputs_do_not_wait_for_a_standby_ack(world):
+def test_redelivered_inputs_do_not_wait_for_a_standby_ack(rig):
     """The broker connection drops while acks are deferred. The standby already has the redelivered inputs, so it will
     send no further ack that could release them."""
-    broker, (one, two), line = world
+    broker, (one, two), traffic = rig
     bridge = Bridge(broker.port).open()
     one.program = two.program = PROGRAM.replace("window(5)", "window(50)")
     pipeline = running_pair(bridge, (one, two))
     two.process.freeze()
-    line.publish(40)  # Enough to fill the broker's in-flight limit, but too few to close the window.
+    traffic.publish(40)  # Enough to fill the broker's in-flight limit, but too few to close the window.
     api = Api(one.url, prefix="/api/v1/pipelines/")
     wait_until(lambda: api.get(f"{pipeline}/metrics").json["events_processed"] >= 20, 20, "the broker to wait for acknowledgements")
     since = len(one.coordinator.received)  # Skip earlier `starting` reports, which a slow first connection can cause.
@@ -157,30 +157,30 @@ def test_redelivered_inputs_do_not_wait_for_a_standby_ack(world):
     one.coordinator.wait("Report", since=since, pipeline_id=pipeline, epoch=1, state="starting")
     url = f"{two.url}/api/v1/pipelines/{pipeline}/standby?epoch=1&for=2"
     one.assign(pipeline, 1, bridge, standby={"epoch": 2, "url": url})
-    line.publish(200)
-    assert line.wait_distinct(4) and line.results[3] == (151, 200, 8775)
+    traffic.publish(200)
+    assert traffic.wait_distinct(4) and traffic.results[3] == (151, 200, 8775)
     bridge.cut()
 
 
-def test_primary_continues_without_standby_when_no_coordinator_is_reachable(world):
-    broker, (one, two), line = world
+def test_primary_continues_without_standby_when_no_coordinator_is_reachable(rig):
+    broker, (one, two), traffic = rig
     running_pair(broker, (one, two))
     one.coordinator.disconnect()
     one.process.wait_line("agent_unreachable")
     two.process.kill()
-    line.publish()
+    traffic.publish()
     one.process.wait_line("standby_missed")
-    line.check()
+    traffic.check()
 
 
-def test_standby_loss_is_reported_when_the_coordinators_return(world):
+def test_standby_loss_is_reported_when_the_coordinators_return(rig):
     """The coordinators still assign the old standby. Without the report, they could promote it with stale state."""
-    broker, (one, two), line = world
+    broker, (one, two), traffic = rig
     pipeline = running_pair(broker, (one, two))
     one.coordinator.disconnect()
     one.process.wait_line("agent_unreachable")
     two.process.freeze()
-    line.publish()
+    traffic.publish()
     one.process.wait_line("standby_missed")
     two.process.thaw()
     one.coordinator.listen_again()
@@ -193,79 +193,79 @@ def test_standby_loss_is_reported_when_the_coordinators_return(world):
     one.coordinator.wait_sessions(3)
     known = [r for m in one.coordinator.received[since:] if m["type"] == "Identify" for r in m["running"]]
     assert [r.get("standby_lost") for r in known] == [2]
-    line.publish()
-    line.check()
+    traffic.publish()
+    traffic.check()
 
 
-def test_primary_that_resumes_after_a_takeover_publishes_no_stale_output(world):
-    broker, (one, two), line = world
+def test_primary_that_resumes_after_a_takeover_publishes_no_stale_output(rig):
+    broker, (one, two), traffic = rig
     pipeline = running_pair(broker, (one, two))
-    line.publish()
-    assert line.wait_distinct(1)
+    traffic.publish()
+    assert traffic.wait_distinct(1)
     one.process.freeze()
-    line.publish()
+    traffic.publish()
     two.run(pipeline, 2, broker)
     one.process.thaw()
     # With this report, the old primary checks whether it still owns the pipeline.
     one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, state="starting")
-    line.publish()
-    line.check()
+    traffic.publish()
+    traffic.check()
 
 
-def test_primary_that_reconnects_after_a_takeover_publishes_nothing(world):
+def test_primary_that_reconnects_after_a_takeover_publishes_nothing(rig):
     """The primary got permission to reconnect before the takeover, and it still has unacknowledged outputs."""
-    broker, (one, two), line = world
+    broker, (one, two), traffic = rig
     bridge, pipeline = Bridge(broker.port).open(), str(uuid.uuid4())
     one.run(pipeline, 1, bridge)
-    follow(pipeline, broker, one, two, 1)
+    attach_standby(pipeline, broker, one, two, 1)
     # A broker that sends one message at a time needs the input acks, so start dropping only at the first output.
-    is_deaf = not broker.sends_one_at_a_time
+    is_dropping = not broker.sends_one_at_a_time
 
     def lose(data):
-        nonlocal is_deaf
-        is_deaf = is_deaf or b"Fives" in data
-        return b"" if is_deaf else data
-    bridge.forth = lose
-    line.publish(10)
+        nonlocal is_dropping
+        is_dropping = is_dropping or b"Fives" in data
+        return b"" if is_dropping else data
+    bridge.to_target = lose
+    traffic.publish(10)
     wait_until(lambda: series(one, "mqtt_inflight_messages") == [1 if broker.sends_one_at_a_time else 2], 20, "outputs to be in flight")
     since = len(one.coordinator.received)  # Skip earlier `starting` reports, which a broker without MQTT 5 causes.
     bridge.cut()
     one.coordinator.wait("Report", since=since, pipeline_id=pipeline, epoch=1, state="starting")
     one.assign(pipeline, 1, bridge, standby={"epoch": 2, "url": two.url})
     two.run(pipeline, 2, broker)
-    line.check()
+    traffic.check()
     written = []
-    bridge.forth = lambda data: written.append(data) or data
+    bridge.to_target = lambda data: written.append(data) or data
     bridge.open()
     wait_until(lambda: series(one, "mqtt_connected") == [1], 20, "the old primary to subscribe")
     assert b"Fives" not in b"".join(written)
     bridge.cut()
 
 
-def test_injected_event_is_replicated_before_the_response(world):
-    broker, (one, two), line = world
+def test_injected_event_is_replicated_before_the_response(rig):
+    broker, (one, two), traffic = rig
     pipeline = running_pair(broker, (one, two))
     api = Api(one.url)
     for seq in range(1, 8):
-        answer = api.post(f"/api/v1/pipelines/{pipeline}/events", {"event_type": "Reading", "fields": {"seq": seq}})
-        assert answer.status == 200, answer
+        response = api.post(f"/api/v1/pipelines/{pipeline}/events", {"event_type": "Reading", "fields": {"seq": seq}})
+        assert response.status == 200, response
     one.process.kill()
     two.run(pipeline, 2, broker)
-    line.sent = 7
-    line.publish(BATCH - 7)
-    line.check()
+    traffic.sent = 7
+    traffic.publish(BATCH - 7)
+    traffic.check()
 
 
 def series(worker, name):
     lines = Api(worker.url).get("/metrics").body.decode().splitlines()
-    return [float(line.rsplit(" ", 1)[1]) for line in lines if line.startswith(f"perun_pipeline_{name}{{")]
+    return [float(traffic.rsplit(" ", 1)[1]) for traffic in lines if traffic.startswith(f"perun_pipeline_{name}{{")]
 
 
-def test_replication_metrics(world):
-    broker, (one, two), line = world
+def test_replication_metrics(rig):
+    broker, (one, two), traffic = rig
     pipeline = running_pair(broker, (one, two))
-    line.publish(BATCH + 3)
-    line.check()
+    traffic.publish(BATCH + 3)
+    traffic.check()
     wait_until(lambda: series(one, "state_bytes")[0] > 0, 20, "an open window")
     assert series(one, "standby_in_sync") == [1] and series(one, "state_lost_total") == series(one, "state_diverged_total") == [0]
     assert series(one, "standby_ack_seconds_count")[0] > 0 and series(one, "log_bytes_total")[0] > BATCH * len('{"seq": 1}')
@@ -274,86 +274,86 @@ def test_replication_metrics(world):
     assert series(one, "standby_in_sync") == [0]
 
 
-def test_replication_uses_tls_if_the_standby_api_does(world, tmp_path):
-    broker, workers, line = world
-    authority(tmp_path)
-    one = Managed(tmp_path, "w-3", ["--tls-ca-cert", tmp_path / "ca.crt"])
-    two = Managed(tmp_path, "w-4", ["--tls-cert", tmp_path / "server.crt", "--tls-key", tmp_path / "server.key"])
+def test_replication_uses_tls_if_the_standby_api_does(rig, tmp_path):
+    broker, workers, traffic = rig
+    create_ca(tmp_path)
+    one = ManagedWorker(tmp_path, "w-3", ["--tls-ca-cert", tmp_path / "ca.crt"])
+    two = ManagedWorker(tmp_path, "w-4", ["--tls-cert", tmp_path / "server.crt", "--tls-key", tmp_path / "server.key"])
     workers += [one, two]
     pipeline = str(uuid.uuid4())
     one.run(pipeline, 1, broker)
-    follow(pipeline, broker, one, two, 1, f"https://127.0.0.1:{two.port}")
-    line.publish(BATCH + 3)
-    line.check()
+    attach_standby(pipeline, broker, one, two, 1, f"https://127.0.0.1:{two.port}")
+    traffic.publish(BATCH + 3)
+    traffic.check()
     one.process.kill()
     two.run(pipeline, 2, broker)
-    line.publish(BATCH - 3)
-    line.check()
+    traffic.publish(BATCH - 3)
+    traffic.check()
 
 
-def test_standby_writes_a_large_snapshot_to_disk_before_acknowledging(world, tmp_path):
+def test_standby_writes_a_large_snapshot_to_disk_before_acknowledging(rig, tmp_path):
     """Large snapshots are loaded and written by a separate thread."""
-    broker, workers, line = world
-    one, two = workers[0], Managed(tmp_path, "w-3", ["--state-dir", tmp_path / "state"])
+    broker, workers, traffic = rig
+    one, two = workers[0], ManagedWorker(tmp_path, "w-3", ["--state-dir", tmp_path / "state"])
     workers.append(two)
     one.program = two.program = PROGRAM + 'stream Held = Big.from(mq, topic: "big").window(1000).select(size: len(pad)).to(mq, topic: "never")\n'
     pipeline = str(uuid.uuid4())
     one.run(pipeline, 1, broker)
     for _ in range(30):
-        line.client.publish("big", json.dumps({"event_type": "Big", "pad": "x" * 100000}), qos=1)
-    line.publish(BATCH + 3)
-    line.check()
-    follow(pipeline, broker, one, two, 1)
+        traffic.client.publish("big", json.dumps({"event_type": "Big", "pad": "x" * 100000}), qos=1)
+    traffic.publish(BATCH + 3)
+    traffic.check()
+    attach_standby(pipeline, broker, one, two, 1)
     assert (tmp_path / "state" / f"{pipeline}.journal").stat().st_size > 30 * 100000
-    line.publish()
-    line.check()
+    traffic.publish()
+    traffic.check()
     for worker in (one, two):
         worker.process.kill()
-    three = Managed(tmp_path, "w-3", ["--state-dir", tmp_path / "state"])
+    three = ManagedWorker(tmp_path, "w-3", ["--state-dir", tmp_path / "state"])
     workers.append(three)
     three.program = two.program
     three.assign(pipeline, 3, broker, origin={"epoch": 2, "has_state": True})
-    line.publish(BATCH - 3)
-    line.check()
+    traffic.publish(BATCH - 3)
+    traffic.check()
 
 
 # Fencing a standby through the broker.
-def fenced_pair(broker, one, two, line, url=None):
+def fenced_pair(broker, one, two, traffic, url=None):
     """Start a primary and a standby with fencing enabled. Two replicated batches ensure that the standby has received
     the fencing setting."""
     one.standby, pipeline = {"fence": True}, str(uuid.uuid4())
     one.run(pipeline, 1, broker)
-    follow(pipeline, broker, one, two, 1, url)
+    attach_standby(pipeline, broker, one, two, 1, url)
     for count in (BATCH, BATCH + 3):
-        line.publish(count)
-        line.check()
+        traffic.publish(count)
+        traffic.check()
     return pipeline
 
 
-def test_primary_fences_the_standby_and_continues_without_coordinator_approval(world):
-    broker, (one, two), line = world
-    pipeline = fenced_pair(broker, one, two, line)
+def test_primary_fences_the_standby_and_continues_without_coordinator_approval(rig):
+    broker, (one, two), traffic = rig
+    pipeline = fenced_pair(broker, one, two, traffic)
     two.process.kill()
-    line.publish(BATCH - 3)
-    line.check()
+    traffic.publish(BATCH - 3)
+    traffic.check()
     one.process.wait_line(" standby_fenced ")
     one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
 
 
 @pytest.mark.parametrize("is_restarted", [False, True], ids=["from memory", "from disk"])
-def test_fenced_standby_reports_stale_and_publishes_nothing(world, tmp_path, is_restarted):
-    broker, workers, line = world
-    workers.append(Managed(tmp_path, "w-3", ["--state-dir", tmp_path / "state"]))
+def test_fenced_standby_reports_stale_and_publishes_nothing(rig, tmp_path, is_restarted):
+    broker, workers, traffic = rig
+    workers.append(ManagedWorker(tmp_path, "w-3", ["--state-dir", tmp_path / "state"]))
     one, two, link = workers[0], workers[2], Bridge(workers[2].port).open()
-    pipeline = fenced_pair(broker, one, two, line, f"http://127.0.0.1:{link.port}")
+    pipeline = fenced_pair(broker, one, two, traffic, f"http://127.0.0.1:{link.port}")
     link.cut()
-    line.publish()
-    line.check()
+    traffic.publish()
+    traffic.check()
     one.process.freeze()
-    line.publish()
+    traffic.publish()
     if is_restarted:
         two.process.kill()
-        workers.append(two := Managed(tmp_path, "w-3", ["--state-dir", tmp_path / "state"]))
+        workers.append(two := ManagedWorker(tmp_path, "w-3", ["--state-dir", tmp_path / "state"]))
     epoch, origin = (3, {"origin": {"epoch": 2, "has_state": True}}) if is_restarted else (2, {})
     two.assign(pipeline, epoch, broker, **origin)
     two.coordinator.wait("Report", pipeline_id=pipeline, epoch=epoch, state="stale")
@@ -361,17 +361,17 @@ def test_fenced_standby_reports_stale_and_publishes_nothing(world, tmp_path, is_
     assert series(two, "events_out_total") == [0] and list((tmp_path / "state").glob("*.journal")) == []
     one.process.thaw()
     one.assign(pipeline, 4, broker, origin={"epoch": 1, "has_state": True})
-    line.publish(BATCH - 3)
-    line.check()
+    traffic.publish(BATCH - 3)
+    traffic.check()
 
 
 @pytest.mark.parametrize("is_fenced", [False, True])
-def test_after_a_broker_restart_the_standby_finds_only_a_real_fence(world, is_fenced):
-    broker, (one, two), line = world
+def test_after_a_broker_restart_the_standby_finds_only_a_real_fence(rig, is_fenced):
+    broker, (one, two), traffic = rig
     if not broker.saves_sessions:
         pytest.skip("this broker does not persist sessions")
     link = Bridge(two.port).open()
-    pipeline = fenced_pair(broker, one, two, line, f"http://127.0.0.1:{link.port}")
+    pipeline = fenced_pair(broker, one, two, traffic, f"http://127.0.0.1:{link.port}")
     if is_fenced:
         link.cut()
         one.process.wait_line(" standby_fenced ")
@@ -382,19 +382,19 @@ def test_after_a_broker_restart_the_standby_finds_only_a_real_fence(world, is_fe
         assert "the previous primary set a fence at the broker" in two.process.wait_line(" standby_stale ")
     else:
         two.coordinator.wait("Report", pipeline_id=pipeline, epoch=2, state="running")
-        line.publish(2)
-        line.check()
+        traffic.publish(2)
+        traffic.check()
         link.cut()
 
 
 @pytest.mark.parametrize("is_fetched", [False, True])
-def test_source_of_an_interrupted_migration_resumes_from_its_journal(world, tmp_path, is_fetched):
-    broker, workers, line = world
+def test_source_of_an_interrupted_migration_resumes_from_its_journal(rig, tmp_path, is_fetched):
+    broker, workers, traffic = rig
     pipeline, target, flags = str(uuid.uuid4()), workers[0], ["--state-dir", tmp_path / "state"]
-    workers.append(source := Managed(tmp_path, "w-3", flags))
+    workers.append(source := ManagedWorker(tmp_path, "w-3", flags))
     source.run(pipeline, 1, broker)
-    line.publish(BATCH + 3)
-    line.check()
+    traffic.publish(BATCH + 3)
+    traffic.check()
     source.coordinator.send({"type": "Revoke", "index": 9, "pipeline_id": pipeline, "epoch": 1})
     source.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, state="stopped")
     url = f"{source.url}/api/v1/pipelines/{pipeline}/state?epoch=1&for=2"
@@ -404,150 +404,150 @@ def test_source_of_an_interrupted_migration_resumes_from_its_journal(world, tmp_
     target.coordinator.wait("Report", pipeline_id=pipeline, epoch=2, state="running" if is_fetched else "stale")
     target.process.kill()
     source.process.stop()
-    workers.append(source := Managed(tmp_path, "w-3", flags))
+    workers.append(source := ManagedWorker(tmp_path, "w-3", flags))
     source.assign(pipeline, 3, broker, origin={"epoch": 1, "has_state": True})
     if is_fetched:
         assert "interrupted migration" in source.process.wait_line(" state_lost ")
     else:
-        line.publish(2)
-        line.check()
+        traffic.publish(2)
+        traffic.check()
 
 
-def test_takeover_from_a_live_primary_does_not_trigger_fencing(world):
+def test_takeover_from_a_live_primary_does_not_trigger_fencing(rig):
     """The standby has a slow broker connection, so a fence from the primary would reach the broker first."""
-    broker, (one, two), line = world
+    broker, (one, two), traffic = rig
     slow, is_open = Bridge(broker.port).open(), threading.Event()
-    slow.forth = lambda data: is_open.wait() and data
+    slow.to_target = lambda data: is_open.wait() and data
     two.params = {"port": str(slow.port)}
-    pipeline = fenced_pair(broker, one, two, line)
+    pipeline = fenced_pair(broker, one, two, traffic)
     two.assign(pipeline, 2, broker)
     wait_until(lambda: slow.pairs, 20, "the standby to connect")
-    line.publish(BATCH - 3)
+    traffic.publish(BATCH - 3)
     is_open.set()
     two.coordinator.wait("Report", pipeline_id=pipeline, epoch=2, state="running")
-    line.check()
-    assert [said for said in one.process.lines if " standby_fenced " in said] == []
+    traffic.check()
+    assert [log_line for log_line in one.process.lines if " standby_fenced " in log_line] == []
     slow.cut()
 
 
-@pytest.mark.parametrize("lack, remedy", [("version", "use MQTT 5 for the broker and the connector"), ("permission", "allow the pipeline to subscribe to $perun/alone/+"),
+@pytest.mark.parametrize("missing, fix", [("version", "use MQTT 5 for the broker and the connector"), ("permission", "allow the pipeline to subscribe to $perun/alone/+"),
                                           ("session", "remove the clean and client parameters")])
-def test_primary_that_cannot_fence_logs_the_fix_and_waits_for_a_coordinator(world, lack, remedy):
-    broker, (one, two), line = world
+def test_primary_that_cannot_fence_logs_the_fix_and_waits_for_a_coordinator(rig, missing, fix):
+    broker, (one, two), traffic = rig
     bridge = Bridge(broker.port).open()
-    one.params = two.params = {"version": {"version": "3.1.1"}, "session": {"clean": "true"}, "permission": {}}[lack]
-    if lack == "permission":
+    one.params = two.params = {"version": {"version": "3.1.1"}, "session": {"clean": "true"}, "permission": {}}[missing]
+    if missing == "permission":
         # Change the SUBACK reason code to "not authorized".
-        bridge.back = lambda data: data.replace(b"\x90\4\3\xeb\0\0", b"\x90\4\3\xeb\0\x87")
-    pipeline = fenced_pair(bridge, one, two, line)
-    assert remedy in one.process.wait_line(" fence_refused ")
+        bridge.from_target = lambda data: data.replace(b"\x90\4\3\xeb\0\0", b"\x90\4\3\xeb\0\x87")
+    pipeline = fenced_pair(bridge, one, two, traffic)
+    assert fix in one.process.wait_line(" fence_refused ")
     two.process.kill()
-    line.publish(BATCH - 3)
+    traffic.publish(BATCH - 3)
     one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
-    assert max(line.seen("out")) == 2 * BATCH
+    assert max(traffic.seen("out")) == 2 * BATCH
     one.assign(pipeline, 1, bridge)
-    line.check()
-    assert [said for said in one.process.lines if " standby_fenced " in said] == []
+    traffic.check()
+    assert [log_line for log_line in one.process.lines if " standby_fenced " in log_line] == []
     bridge.cut()
 
 
 # Corrupt replication streams and disk failures.
 @pytest.fixture
-def tampered(world):
+def tampered(rig):
     """A running pipeline, and a proxy through which a test can modify the traffic to its standby."""
-    broker, (one, two), _ = world
+    broker, (one, two), _ = rig
     link, pipeline = Bridge(two.port).open(), str(uuid.uuid4())
     one.run(pipeline, 1, broker)
     yield pipeline, link, f"http://127.0.0.1:{link.port}"
     link.cut()
 
 
-def test_pipeline_keeps_running_when_the_standby_has_an_incompatible_version(world, tampered):
-    (broker, (one, two), line), (pipeline, link, url) = world, tampered
-    link.forth = lambda data: data.replace(b"perun-standby-", b"perun-standby-0")
-    name_standby(pipeline, broker, one, two, 1, url)
-    said = one.process.wait_line(" standby_refused ")
-    assert "run the same version on all workers" in said and "the workers run incompatible versions" in said
-    line.publish()
-    line.check()
+def test_pipeline_keeps_running_when_the_standby_has_an_incompatible_version(rig, tampered):
+    (broker, (one, two), traffic), (pipeline, link, url) = rig, tampered
+    link.to_target = lambda data: data.replace(b"perun-standby-", b"perun-standby-0")
+    assign_standby(pipeline, broker, one, two, 1, url)
+    log_line = one.process.wait_line(" standby_refused ")
+    assert "run the same version on all workers" in log_line and "the workers run incompatible versions" in log_line
+    traffic.publish()
+    traffic.check()
     assert series(one, "standby_in_sync") == [0]
 
 
-def test_truncated_record_is_discarded(world, tampered):
-    (broker, (one, two), line), (pipeline, link, url) = world, tampered
-    follow(pipeline, broker, one, two, 1, url)
-    line.publish(BATCH + 4)
-    line.check()
+def test_truncated_record_is_discarded(rig, tampered):
+    (broker, (one, two), traffic), (pipeline, link, url) = rig, tampered
+    attach_standby(pipeline, broker, one, two, 1, url)
+    traffic.publish(BATCH + 4)
+    traffic.check()
     last = b'{"seq": %d}' % (BATCH + 5)
 
     def half(data):
         if last in data:
-            link.forth = lambda _: b""
+            link.to_target = lambda _: b""
         return data[:data.index(last) + 5] if last in data else data
-    link.forth = half
-    line.publish(1)
+    link.to_target = half
+    traffic.publish(1)
     one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
     assert "no action is needed" in two.process.wait_line(" standby_cut ")
-    assert max(line.seen("out")) == BATCH
+    assert max(traffic.seen("out")) == BATCH
     one.process.kill()
     two.run(pipeline, 2, broker)
-    line.publish(BATCH - 5)
-    line.check()
+    traffic.publish(BATCH - 5)
+    traffic.check()
 
 
-@pytest.mark.parametrize("lie, cause", [("state", "the standby's outputs differ from the primary's"), ("ack", "the standby sent an invalid acknowledgement")])
-def test_diverged_standby_is_dropped(world, tampered, lie, cause):
-    (broker, (one, two), line), (pipeline, link, url) = world, tampered
-    follow(pipeline, broker, one, two, 1, url)
-    if lie == "state":
-        link.forth = lambda data: data.replace(b'{"seq": 7}', b'{"seq": 8}')
+@pytest.mark.parametrize("corruption, cause", [("state", "the standby's outputs differ from the primary's"), ("ack", "the standby sent an invalid acknowledgement")])
+def test_diverged_standby_is_dropped(rig, tampered, corruption, cause):
+    (broker, (one, two), traffic), (pipeline, link, url) = rig, tampered
+    attach_standby(pipeline, broker, one, two, 1, url)
+    if corruption == "state":
+        link.to_target = lambda data: data.replace(b'{"seq": 7}', b'{"seq": 8}')
     else:
-        link.back = lambda data: b"\x7f" * len(data)
-    line.publish()
-    said = one.process.wait_line(" standby_diverged ")
-    assert cause in said and "is being resynchronized" in said
+        link.from_target = lambda data: b"\x7f" * len(data)
+    traffic.publish()
+    log_line = one.process.wait_line(" standby_diverged ")
+    assert cause in log_line and "is being resynchronized" in log_line
     one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
     assert series(one, "state_diverged_total") == [1]
-    if lie == "ack":
+    if corruption == "ack":
         one.assign(pipeline, 1, broker)
-        line.check()
+        traffic.check()
     else:  # If the coordinators promote the diverged standby first, it must report the state loss.
         two.assign(pipeline, 2, broker)
         two.coordinator.wait("Report", pipeline_id=pipeline, epoch=2, state_lost="the standby had diverged from the primary")
 
 
-def test_missing_state_directory_is_logged(world):
-    broker, (one, _), line = world
+def test_missing_state_directory_is_logged(rig):
+    broker, (one, _), traffic = rig
     pipeline = str(uuid.uuid4())
     one.assign(pipeline, 1, broker, state_disk="sync")
     one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, state="running")
     assert "start it with --state-dir" in one.process.wait_line(" state_no_disk ")
 
 
-def test_full_disk_is_logged_and_does_not_stop_the_pipeline(world, tmp_path):
-    broker, workers, line = world
+def test_full_disk_is_logged_and_does_not_stop_the_pipeline(rig, tmp_path):
+    broker, workers, traffic = rig
     disk = tmp_path / "small"
-    one = Managed(tmp_path, "w-3", ["--state-dir", disk / "state"], on_small_disk(disk))
+    one = ManagedWorker(tmp_path, "w-3", ["--state-dir", disk / "state"], on_small_disk(disk))
     workers.append(one)
     pipeline, inside = str(uuid.uuid4()), pathlib.Path(f"/proc/{one.process.pid}/root{disk}")
     one.run(pipeline, 1, broker)
-    line.publish()
-    line.check()
+    traffic.publish()
+    traffic.check()
     with open(inside / "ballast", "wb", buffering=0) as ballast, pytest.raises(OSError, match="No space left"):
         while True:
             ballast.write(bytes(1 << 20))
-    line.publish(3 * BATCH)
-    said = one.process.wait_line(" journal_failed ")
-    assert "No space left on device" in said and "free disk space" in said
-    line.check()
+    traffic.publish(3 * BATCH)
+    log_line = one.process.wait_line(" journal_failed ")
+    assert "No space left on device" in log_line and "free disk space" in log_line
+    traffic.check()
     # The journal is removed because it would restore outdated state.
     assert list((inside / "state").glob("*.journal")) == []
 
 
-def test_standby_with_disk_off_removes_the_previous_journal(world, tmp_path):
+def test_standby_with_disk_off_removes_the_previous_journal(rig, tmp_path):
     """The new assignment arrives while the previous standby instance is still running."""
-    broker, workers, _ = world
-    workers.append(Managed(tmp_path, "w-3", ["--state-dir", tmp_path / "state"]))
+    broker, workers, _ = rig
+    workers.append(ManagedWorker(tmp_path, "w-3", ["--state-dir", tmp_path / "state"]))
     one, two = workers[0], workers[2]
     pipeline = running_pair(broker, (one, two))
     assert len(list((tmp_path / "state").glob("*.journal"))) == 1

@@ -4,12 +4,12 @@ import time
 
 import pytest
 
-from conftest import FLAGS, founded, is_error, spec, wait_status
-from tests.harness.cluster import LONG_REIGN, Cluster
+from conftest import FLAGS, wait_bootstrapped, assert_error, spec, wait_status
+from tests.harness.cluster import STABLE_LEADER, Cluster
 from tests.harness.process import wait_until
 
 
-def parts(cluster):
+def leader_and_followers(cluster):
     leader = cluster.wait_leader()
     return leader, [c for c in cluster.coordinators if c is not leader]
 
@@ -27,32 +27,32 @@ def write(coordinator, body, **more):
 
 
 def test_follower_forwards_a_write_and_then_serves_its_result(stable_trio, add_worker):
-    leader, (follower, other) = parts(stable_trio)
+    leader, (follower, other) = leader_and_followers(stable_trio)
     add_worker(follower, "w-1")
-    answer = follower.api.post("pipeline-groups", spec("grp"), headers={"x-request-id": "r-5"})
-    assert answer.status == 201 and answer.json["status"] == "running"
-    assert (answer.headers["x-perun-node"], answer.headers["x-perun-leader"]) == (str(leader.id),) * 2
-    assert answer.headers["x-request-id"] == "r-5" and answer.headers["etag"] == '"1"' and "location" in answer.headers
+    response = follower.api.post("pipeline-groups", spec("grp"), headers={"x-request-id": "r-5"})
+    assert response.status == 201 and response.json["status"] == "running"
+    assert (response.headers["x-perun-node"], response.headers["x-perun-leader"]) == (str(leader.id),) * 2
+    assert response.headers["x-request-id"] == "r-5" and response.headers["etag"] == '"1"' and "location" in response.headers
     assert follower.api.get("pipeline-groups/grp").status == 200
     assert other.api.get("pipeline-groups/grp?consistency=strong").json == leader.api.get("pipeline-groups/grp").json
     assert other.api.get("pipeline-groups/grp?consistency=strong").headers["x-perun-node"] == str(leader.id)
     assert other.api.get("pipeline-groups").headers["x-perun-node"] == str(other.id)
-    assert is_error(follower.api.post("pipeline-groups", spec("grp", ("z",))), 409, "group_exists")
-    assert is_error(follower.api.put("pipeline-groups/grp", spec("grp", ("z",)), headers={"if-match": '"9"'}), 412, "version_mismatch")
-    is_error(follower.api.delete("workers/none"), 404, "worker_not_found")
+    assert assert_error(follower.api.post("pipeline-groups", spec("grp", ("z",))), 409, "group_exists")
+    assert assert_error(follower.api.put("pipeline-groups/grp", spec("grp", ("z",)), headers={"if-match": '"9"'}), 412, "version_mismatch")
+    assert_error(follower.api.delete("workers/none"), 404, "worker_not_found")
     created = leader.api.get("events?kind=group_created").json["events"][0]
     assert (created["request_id"], created["node"]) == ("r-5", leader.id)
 
 
 def test_key_and_json_are_checked_before_anything_is_forwarded(trio):
-    _, (follower, _) = parts(trio)
-    answer = follower.api.post("pipeline-groups", b"{")
-    is_error(answer, 400, "malformed_json")
-    assert answer.headers["x-perun-node"] == str(follower.id)
+    _, (follower, _) = leader_and_followers(trio)
+    response = follower.api.post("pipeline-groups", b"{")
+    assert_error(response, 400, "malformed_json")
+    assert response.headers["x-perun-node"] == str(follower.id)
 
 
 def test_follower_manages_its_workers_and_detects_their_loss(stable_trio, add_worker):
-    leader, (follower, other) = parts(stable_trio)
+    leader, (follower, other) = leader_and_followers(stable_trio)
     first, second = add_worker(follower, "w-1"), None
     assert leader.api.post("pipeline-groups", spec("grp")).json["status"] == "running"
     second = add_worker(other, "w-2")
@@ -69,16 +69,16 @@ def test_follower_manages_its_workers_and_detects_their_loss(stable_trio, add_wo
 
 
 def test_leader_crash_recovers_quickly_without_losing_workers(stable_trio, add_worker):
-    leader, (follower, other) = parts(stable_trio)
+    leader, (follower, other) = leader_and_followers(stable_trio)
     add_worker(leader, "w-1", incarnation=5)
     group = leader.api.post("pipeline-groups", spec("grp")).json
     wait_until(lambda: follower.api.get("pipeline-groups/grp").status == 200 and follower.api.get("pipeline-groups/grp").json["status"] == "running")
     leader.kill()
-    answer = write(follower, {"name": "after", "connector_type": "console"})
-    if answer.status == 503:
-        is_error(answer, 503, "outcome_unknown")
-        answer = write(follower, {"name": "after", "connector_type": "console"})
-    assert answer.status in (200, 201) and not timeouts(follower)
+    response = write(follower, {"name": "after", "connector_type": "console"})
+    if response.status == 503:
+        assert_error(response, 503, "outcome_unknown")
+        response = write(follower, {"name": "after", "connector_type": "console"})
+    assert response.status in (200, 201) and not timeouts(follower)
     add_worker(other, "w-1", incarnation=5)
     wait_until(lambda: follower.api.get("workers/w-1").json["coordinator"] == other.id, 5, "w-1 to register with the other coordinator")
     shown = follower.api.get("pipeline-groups/grp").json
@@ -90,7 +90,7 @@ def test_leader_crash_recovers_quickly_without_losing_workers(stable_trio, add_w
 
 
 def test_workers_of_a_dead_coordinator_are_lost_unless_they_reconnect(stable_trio, add_worker):
-    _, (follower, other) = parts(stable_trio)
+    _, (follower, other) = leader_and_followers(stable_trio)
     add_worker(follower, "w-1")
     second = add_worker(other, "w-2")
     assert other.api.post("pipeline-groups", spec("grp", worker_affinity="w-1")).json["placements"][0]["worker_id"] == "w-1"
@@ -101,18 +101,18 @@ def test_workers_of_a_dead_coordinator_are_lost_unless_they_reconnect(stable_tri
 
 
 def test_without_quorum_reads_succeed_and_writes_fail_promptly(trio):
-    leader, (follower, other) = parts(trio)
+    leader, (follower, other) = leader_and_followers(trio)
     other.kill()  # Kill the follower first, or the two followers would elect a new leader.
     leader.kill()
     wait_until(lambda: follower.api.get("/raft/metrics").json["current_leader"] is None, 5, "the follower to report no leader")
-    began = time.monotonic()
-    answer = follower.api.post("connectors", {"name": "never", "connector_type": "console"})
-    is_error(answer, 421, "not_leader")
-    assert answer.json["error"] == "Not the leader coordinator: no leader elected yet" and "retry-after" in answer.headers
-    assert time.monotonic() - began > 2.5 and not timeouts(follower)
+    started = time.monotonic()
+    response = follower.api.post("connectors", {"name": "never", "connector_type": "console"})
+    assert_error(response, 421, "not_leader")
+    assert response.json["error"] == "Not the leader coordinator: no leader elected yet" and "retry-after" in response.headers
+    assert time.monotonic() - started > 2.5 and not timeouts(follower)
     assert follower.api.get("/health").status == 200 and follower.api.get("workers").status == 200
     assert follower.api.get("/readyz").status == 503 and follower.api.get("/livez").status == 200
-    is_error(follower.api.get("workers?consistency=strong"), 421, "not_leader")
+    assert_error(follower.api.get("workers?consistency=strong"), 421, "not_leader")
     members = follower.api.get("members").json
     assert members["total"] == 3 and members["leader_id"] is None and all(m["match_index"] is None for m in members["members"])
     other.start(wait=False)
@@ -120,9 +120,9 @@ def test_without_quorum_reads_succeed_and_writes_fail_promptly(trio):
 
 
 def test_leadership_is_handed_over_on_request_and_on_sigterm(stable_trio):
-    leader, (follower, other) = parts(stable_trio)
-    answer = other.api.post("leader", {"node_id": follower.id})
-    assert answer.status == 200 and answer.json["leader_id"] == follower.id
+    leader, (follower, other) = leader_and_followers(stable_trio)
+    response = other.api.post("leader", {"node_id": follower.id})
+    assert response.status == 200 and response.json["leader_id"] == follower.id
     wait_until(lambda: stable_trio.leader() is follower, 5, "the requested coordinator to become leader")
     assert follower.process.terminate() == 0
     assert leader.api.post("connectors", {"name": "quick", "connector_type": "console"}).status == 201
@@ -132,7 +132,7 @@ def test_leadership_is_handed_over_on_request_and_on_sigterm(stable_trio):
 
 
 def test_restart_of_all_coordinators_loses_nothing(trio, add_worker):
-    leader, (follower, _) = parts(trio)
+    leader, (follower, _) = leader_and_followers(trio)
     add_worker(leader, "w-1", incarnation=5)
     group = follower.api.post("pipeline-groups", spec("grp", ("px", "py"))).json
     for coordinator in trio.coordinators:
@@ -149,28 +149,28 @@ def test_restart_of_all_coordinators_loses_nothing(trio, add_worker):
 
 
 def test_worker_belongs_to_the_follower_that_it_registers_with(stable_trio):
-    _, (follower, _) = parts(stable_trio)
+    _, (follower, _) = leader_and_followers(stable_trio)
     body = {"worker_id": "w-r", "address": "http://127.0.0.1:9", "api_key": "", "capacity": {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 1}}
-    answer = follower.api.post("workers/register", body)
-    assert answer.status == 201 and sorted(answer.json["coordinators"]) == sorted(stable_trio.peer_urls)
+    response = follower.api.post("workers/register", body)
+    assert response.status == 201 and sorted(response.json["coordinators"]) == sorted(stable_trio.peer_urls)
     assert follower.api.get("workers/w-r").json["coordinator"] == follower.id
 
 
 def test_write_in_flight_to_a_frozen_leader_returns_after_the_election(trio):
     for attempt in range(5):
-        leader, (follower, _) = parts(trio)
+        leader, (follower, _) = leader_and_followers(trio)
         body, key = {"name": f"silent_{attempt}", "connector_type": "console"}, {"idempotency-key": f"silent-{attempt}"}
         # The kernel keeps accepting data for a stopped process and sends no RST or FIN.
         leader.process.signal(signal.SIGSTOP)
         try:
-            answer = write(follower, body, headers=key)
+            response = write(follower, body, headers=key)
             assert not timeouts(follower)
-            is_late = answer.status == 503
+            is_late = response.status == 503
             if is_late:
-                is_error(answer, 503, "outcome_unknown")
-                answer = write(follower, body, headers=key)
+                assert_error(response, 503, "outcome_unknown")
+                response = write(follower, body, headers=key)
             # The first attempt succeeds if the election finished before the write was sent.
-            assert answer.status == 201
+            assert response.status == 201
         finally:
             leader.process.signal(signal.SIGCONT)
         wait_until(lambda l=leader: l.raft()["leader_id"] not in (None, l.id), 10, "the old leader to become a follower")
@@ -183,21 +183,21 @@ def test_write_in_flight_to_a_frozen_leader_returns_after_the_election(trio):
 def test_leader_confirms_leadership_before_responding_to_no_op_writes():
     """A newer leader may have changed the state. A write that adds no log entry must therefore wait until a quorum
     confirms the leader."""
-    group = Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=FLAGS + LONG_REIGN)
+    group = Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=FLAGS + STABLE_LEADER)
     leader, *followers = group.coordinators
     stored, other = ({"name": "stored", "connector_type": "console", "description": n} for n in "12")
-    asked = [("DELETE", "connectors/none", None, 404), ("PUT", "connectors/none", {**stored, "name": "none"}, 404), ("PUT", "connectors/stored", stored, 200),
+    requests = [("DELETE", "connectors/none", None, 404), ("PUT", "connectors/none", {**stored, "name": "none"}, 404), ("PUT", "connectors/stored", stored, 200),
              ("POST", "connectors", stored, 200), ("POST", "connectors", other, 409), ("POST", "rebalance", None, 200),
              ("DELETE", "workers/none", None, 404), ("DELETE", "pipeline-groups/none", None, 404)]
     with group:
-        founded(group)
+        wait_bootstrapped(group)
         assert followers[0].api.post("leader", {"node_id": leader.id}).status == 200
         group.wait_leader()
         assert leader.api.post("connectors", stored).status == 201
         for follower in followers:
             follower.process.freeze()
         try:
-            for method, path, body, _ in asked:
+            for method, path, body, _ in requests:
                 with pytest.raises(ConnectionError, match="TimeoutError"):
                     leader.api.request(method, path, body, timeout=0.3)
             assert leader.api.get("/raft/metrics").json["state"] == "Leader"
@@ -205,16 +205,16 @@ def test_leader_confirms_leadership_before_responding_to_no_op_writes():
             for follower in followers:
                 follower.process.thaw()
         group.wait_leader()
-        assert [leader.api.request(method, path, body).status for method, path, body, _ in asked] == [status for *_, status in asked]
+        assert [leader.api.request(method, path, body).status for method, path, body, _ in requests] == [status for *_, status in requests]
 
 
 def test_queued_write_keeps_its_parameters_after_the_client_disconnects(trio, add_worker):
     """The writes arrive while there is no leader, and the receiving coordinator then wins the election. It must apply
     the original preconditions and query parameters."""
-    leader, (follower, behind) = parts(trio)
+    leader, (follower, lagging) = leader_and_followers(trio)
     add_worker(follower, "w-1")
     assert leader.api.post("pipeline-groups", spec("grp")).json["version"] == 1
-    behind.kill()
+    lagging.kill()
     # `lagging` misses this entry, so it cannot win the election.
     assert leader.api.post("connectors", {"name": "newer", "connector_type": "console"}).status == 201
     leader.kill()
@@ -222,17 +222,17 @@ def test_queued_write_keeps_its_parameters_after_the_client_disconnects(trio, ad
     # Freeze the follower so that the writes queue in the kernel. Otherwise they could exceed their 3 s wait for a
     # leader while the other coordinator starts.
     follower.process.freeze()
-    asked = [("PUT", "pipeline-groups/grp", spec("grp", ("other",)), {"if-match": '"9"'}),
+    requests = [("PUT", "pipeline-groups/grp", spec("grp", ("other",)), {"if-match": '"9"'}),
              ("DELETE", "pipeline-groups/grp", None, {"if-match": '"9"'}),
              # Without `force`, the drain would never finish because there is no other worker.
              ("DELETE", "workers/w-1?force=true", None, {})]
-    for method, path, body, headers in asked:
+    for method, path, body, headers in requests:
         with pytest.raises(ConnectionError, match="TimeoutError"):
             follower.api.request(method, path, body, headers=headers, timeout=0.1)
-    behind.start()
+    lagging.start()
     follower.process.thaw()
     assert trio.wait_leader() is follower
-    answered = [follower.process.wait_line(f"method={method} path=/api/v1/cluster/{path.split('?')[0]}") for method, path, *_ in asked]
-    assert [line.split("status=")[1].split()[0] for line in answered] == ["412", "412", "200"]
+    log_lines = [follower.process.wait_line(f"method={method} path=/api/v1/cluster/{path.split('?')[0]}") for method, path, *_ in requests]
+    assert [line.split("status=")[1].split()[0] for line in log_lines] == ["412", "412", "200"]
     assert follower.api.get("pipeline-groups/grp").json["version"] == 1
-    is_error(follower.api.get("workers/w-1"), 404, "worker_not_found")
+    assert_error(follower.api.get("workers/w-1"), 404, "worker_not_found")

@@ -3,14 +3,14 @@ import threading
 
 import pytest
 
-from conftest import SOURCE, is_error, spec, unique
+from conftest import SOURCE, assert_error, spec, unique
 from tests.harness.process import wait_until
 
 OTHER = "stream Cold = Reading.where(temperature < 5.0)\n"
 
 
 @pytest.fixture
-def up(fresh_cluster, add_worker):
+def cluster(fresh_cluster, add_worker):
     """A coordinator with one scripted worker."""
     fresh_cluster.one = add_worker(fresh_cluster.coordinators[0], "w-1", address="http://127.0.0.1:9")
     return fresh_cluster
@@ -20,12 +20,12 @@ def api_of(cluster):
     return cluster.coordinators[0].api
 
 
-def test_create_shows_every_field(up):
-    api = api_of(up)
-    answer = api.post("pipeline-groups", spec("grp", ("px", "py")))
-    assert answer.status == 201 and answer.headers["etag"] == '"1"'
-    group = answer.json
-    assert answer.headers["location"] == f"/api/v1/cluster/pipeline-groups/{group['id']}"
+def test_create_shows_every_field(cluster):
+    api = api_of(cluster)
+    response = api.post("pipeline-groups", spec("grp", ("px", "py")))
+    assert response.status == 201 and response.headers["etag"] == '"1"'
+    group = response.json
+    assert response.headers["location"] == f"/api/v1/cluster/pipeline-groups/{group['id']}"
     assert (group["name"], group["status"], group["version"], group["pipeline_count"]) == ("grp", "running", 1, 2)
     assert group["sources"] == {"px": SOURCE, "py": SOURCE} and group["rollout"] is None
     placement = group["placements"][0]
@@ -40,15 +40,15 @@ def test_create_shows_every_field(up):
     assert api.get("pipeline-groups").json["pipeline_groups"] == [group]
 
 
-def test_repeated_create_is_idempotent_and_a_different_spec_conflicts(up):
-    api = api_of(up)
+def test_repeated_create_is_idempotent_and_a_different_spec_conflicts(cluster):
+    api = api_of(cluster)
     first = api.post("pipeline-groups", spec("grp"))
     same = spec("grp")
     same["pipelines"][0].update(replicas=0, worker_affinity=None, worker_selector={}, partition_key=None)
     again = api.post("pipeline-groups", dict(same, routes=[]))
     assert again.status == 200 and again.json["id"] == first.json["id"] and again.json["version"] == 1
-    assert len(up.one.assigned) == 1 and up.one.assigned[first.json["placements"][0]["pipeline_id"]]["epoch"] == 1
-    is_error(api.post("pipeline-groups", spec("grp", ("other",))), 409, "group_exists")
+    assert len(cluster.one.assigned) == 1 and cluster.one.assigned[first.json["placements"][0]["pipeline_id"]]["epoch"] == 1
+    assert_error(api.post("pipeline-groups", spec("grp", ("other",))), 409, "group_exists")
 
 
 @pytest.mark.parametrize("body, status, code", [
@@ -72,27 +72,27 @@ def test_repeated_create_is_idempotent_and_a_different_spec_conflicts(up):
     ({"name": "g", "pipelines": [{"name": "p", "source": "# nothing yet\n\n"}]}, 422, "invalid_vpl"),
 ])
 def test_invalid_group_is_not_stored(api, body, status, code):
-    is_error(api.post("pipeline-groups", body), status, code)
+    assert_error(api.post("pipeline-groups", body), status, code)
     assert api.get("pipeline-groups").json["total"] == 0
 
 
 def test_diagnostics_point_into_the_source(api):
     source = SOURCE + "stream Bad = Reading.where(temperature >)\n"
-    body = is_error(api.post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": source}]}), 422, "invalid_vpl")
+    body = assert_error(api.post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": source}]}), 422, "invalid_vpl")
     first = [d for d in body["diagnostics"] if d["severity"] == "error"][0]
     assert (first["line"], body["pipeline"]) == (2, "p") and first["column"] > 1 and first["message"]
 
 
 def test_without_a_worker_nothing_is_stored(api):
-    is_error(api.post("pipeline-groups", spec("nobody")), 503, "no_workers_available")
-    is_error(api.get("pipeline-groups/nobody"), 404, "group_not_found")
+    assert_error(api.post("pipeline-groups", spec("nobody")), 503, "no_workers_available")
+    assert_error(api.get("pipeline-groups/nobody"), 404, "group_not_found")
 
 
 def test_put_without_workers_deploys_when_a_worker_joins(fresh_cluster, add_worker):
     api = api_of(fresh_cluster)
-    answer = api.put("pipeline-groups/later?wait=0", spec("later"))
-    assert answer.status == 201 and answer.json["placements"][0]["worker_id"] == "" and answer.json["status"] == "deploying"
-    assert answer.json["placements"][0]["error"] == "no ready worker has free capacity and the required labels"
+    response = api.put("pipeline-groups/later?wait=0", spec("later"))
+    assert response.status == 201 and response.json["placements"][0]["worker_id"] == "" and response.json["status"] == "deploying"
+    assert response.json["placements"][0]["error"] == "no ready worker has free capacity and the required labels"
     add_worker(fresh_cluster.coordinators[0], "w-1")
     wait_until(lambda: api.get("pipeline-groups/later").json["status"] == "running", 10, "the group to run")
 
@@ -101,15 +101,15 @@ def test_failed_pipeline_shows_its_error_and_is_retried(fresh_cluster, add_worke
     coordinator = fresh_cluster.coordinators[0]
     worker = add_worker(coordinator, "w-1")
     worker.auto = False
-    answers = []
-    caller = threading.Thread(target=lambda: answers.append(coordinator.api.post("pipeline-groups", spec("sick"))))
+    responses = []
+    caller = threading.Thread(target=lambda: responses.append(coordinator.api.post("pipeline-groups", spec("sick"))))
     caller.start()
     first = worker.wait("Assign")["assignment"]
     worker.auto = True  # Enable automatic reports before the retry can arrive.
     worker.report(first["pipeline_id"], first["epoch"], "failed", error="no broker at b1")
     caller.join()
-    placement = answers[0].json["placements"][0]
-    assert answers[0].status == 201 and answers[0].json["status"] == "failed"
+    placement = responses[0].json["placements"][0]
+    assert responses[0].status == 201 and responses[0].json["status"] == "failed"
     assert placement["status"] == "Failed" and placement["error"] == "no broker at b1"
     second = worker.wait("Assign", since=worker.received.index(worker.wait("Assign")) + 1)["assignment"]
     assert second["pipeline_id"] == first["pipeline_id"] and second["epoch"] > first["epoch"]
@@ -120,54 +120,54 @@ def test_wait_zero_responds_after_the_commit(fresh_cluster, add_worker):
     coordinator = fresh_cluster.coordinators[0]
     worker = add_worker(coordinator, "w-1")
     worker.auto = False
-    answer = coordinator.api.post("pipeline-groups?wait=0", spec("slow"))
-    assert answer.status == 201 and answer.json["status"] == "deploying"
+    response = coordinator.api.post("pipeline-groups?wait=0", spec("slow"))
+    assert response.status == 201 and response.json["status"] == "deploying"
     assert coordinator.api.post("pipeline-groups?wait=0.2", spec("slower")).json["placements"][0]["status"] == "Deploying"
 
 
-def test_update_history_rollback_and_versions(up):
-    api = api_of(up)
+def test_update_history_rollback_and_versions(cluster):
+    api = api_of(cluster)
     first = api.put("pipeline-groups/grp", spec("grp", ("px", "py")))
     assert first.status == 201
     changed = spec("grp", ("px", "py"))
     changed["pipelines"][1]["source"] = OTHER
-    is_error(api.put("pipeline-groups/grp", changed, headers={"if-match": '"7"'}), 412, "version_mismatch")
-    is_error(api.put("pipeline-groups/grp", changed, headers={"if-match": "1"}), 400, "invalid_parameter")
-    answer = api.put("pipeline-groups/grp", changed, headers={"if-match": '"1"'})
-    assert answer.status == 200 and answer.headers["etag"] == '"2"' and answer.json["version"] == 2
-    assert answer.json["status"] == "running" and answer.json["rollout"]["state"] == "done"
-    epochs = {p["pipeline_name"]: (p["epoch"], p["version"]) for p in answer.json["placements"]}
+    assert_error(api.put("pipeline-groups/grp", changed, headers={"if-match": '"7"'}), 412, "version_mismatch")
+    assert_error(api.put("pipeline-groups/grp", changed, headers={"if-match": "1"}), 400, "invalid_parameter")
+    response = api.put("pipeline-groups/grp", changed, headers={"if-match": '"1"'})
+    assert response.status == 200 and response.headers["etag"] == '"2"' and response.json["version"] == 2
+    assert response.json["status"] == "running" and response.json["rollout"]["state"] == "done"
+    epochs = {p["pipeline_name"]: (p["epoch"], p["version"]) for p in response.json["placements"]}
     assert epochs == {"px": (1, 1), "py": (2, 2)}
     assert api.put("pipeline-groups/grp", changed).json["version"] == 2
     history = api.get("pipeline-groups/grp/history").json
     assert (history["name"], history["current"]) == ("grp", 2)
     assert [(v["version"], v["action"], v["state"]) for v in history["versions"]] == [(2, "update", "active"), (1, "create", "superseded")]
     assert api.get("pipeline-groups/grp/history?version=1").json["spec"]["pipelines"][1]["source"] == SOURCE
-    is_error(api.get("pipeline-groups/grp/history?version=9"), 404, "version_not_found")
-    is_error(api.get("pipeline-groups/grp/history?version=x"), 400, "invalid_parameter")
-    is_error(api.post("pipeline-groups/grp/rollback", {"version": 9}), 404, "version_not_found")
-    is_error(api.post("pipeline-groups/grp/rollback", {}), 400, "invalid_request")
+    assert_error(api.get("pipeline-groups/grp/history?version=9"), 404, "version_not_found")
+    assert_error(api.get("pipeline-groups/grp/history?version=x"), 400, "invalid_parameter")
+    assert_error(api.post("pipeline-groups/grp/rollback", {"version": 9}), 404, "version_not_found")
+    assert_error(api.post("pipeline-groups/grp/rollback", {}), 400, "invalid_request")
     back = api.post("pipeline-groups/grp/rollback", {"version": 1})
     assert back.status == 200 and back.json["version"] == 3 and back.json["sources"]["py"] == SOURCE
     assert api.get("pipeline-groups/grp/history").json["versions"][0]["action"] == "rollback"
 
 
-def test_put_takes_the_name_from_the_path(up):
-    api = api_of(up)
+def test_put_takes_the_name_from_the_path(cluster):
+    api = api_of(cluster)
     body = spec("grp")
     del body["name"]
     assert api.put("pipeline-groups/grp", body).json["name"] == "grp"
-    is_error(api.put("pipeline-groups/grp", spec("another")), 422, "invalid_spec")
+    assert_error(api.put("pipeline-groups/grp", spec("another")), 422, "invalid_spec")
 
 
-def test_delete_stops_the_pipeline_on_the_worker(up):
-    api = api_of(up)
+def test_delete_stops_the_pipeline_on_the_worker(cluster):
+    api = api_of(cluster)
     group = api.post("pipeline-groups", spec("gone")).json
-    is_error(api.delete("pipeline-groups/gone", headers={"if-match": '"2"'}), 412, "version_mismatch")
+    assert_error(api.delete("pipeline-groups/gone", headers={"if-match": '"2"'}), 412, "version_mismatch")
     assert api.delete("pipeline-groups/gone", headers={"if-match": '"1"'}).json == {"torn_down": True}
-    assert up.one.wait("Revoke")["pipeline_id"] == group["placements"][0]["pipeline_id"]
-    is_error(api.get("pipeline-groups/gone"), 404, "group_not_found")
-    is_error(api.delete("pipeline-groups/gone"), 404, "group_not_found")
+    assert cluster.one.wait("Revoke")["pipeline_id"] == group["placements"][0]["pipeline_id"]
+    assert_error(api.get("pipeline-groups/gone"), 404, "group_not_found")
+    assert_error(api.delete("pipeline-groups/gone"), 404, "group_not_found")
     assert api.post("pipeline-groups", spec("gone")).json["id"] != group["id"]
 
 
@@ -186,7 +186,7 @@ def test_selectors_are_hard_and_affinity_is_soft(fresh_cluster, add_worker):
     assert api.post("pipeline-groups", spec("sel", worker_selector={"zone": "b"})).json["placements"][0]["worker_id"] == "w-b"
     assert api.post("pipeline-groups", spec("aff", worker_affinity="w-b")).json["placements"][0]["worker_id"] == "w-b"
     assert api.post("pipeline-groups", spec("aff2", worker_affinity="w-none")).status == 201
-    is_error(api.post("pipeline-groups", spec("sel2", worker_selector={"zone": "c"})), 503, "no_workers_available")
+    assert_error(api.post("pipeline-groups", spec("sel2", worker_selector={"zone": "c"})), 503, "no_workers_available")
 
 
 def test_placements_survive_a_coordinator_restart_unchanged(fresh_cluster, add_worker):
@@ -203,7 +203,7 @@ def test_placements_survive_a_coordinator_restart_unchanged(fresh_cluster, add_w
 
 
 def test_program_without_a_stream_is_rejected(api):
-    body = is_error(api.post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": " \n"}]}), 422, "invalid_vpl")
+    body = assert_error(api.post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": " \n"}]}), 422, "invalid_vpl")
     assert body["error"] == "Pipeline 'p' does not compile: the program has no stream" and body["pipeline"] == "p"
     assert [(d["severity"], d["line"], d["column"]) for d in body["diagnostics"]] == [("error", 1, 1)] and body["diagnostics"][0]["hint"]
     shown = api.post("validate", {"source": ""}).json
@@ -215,21 +215,21 @@ def test_validate_returns_200_for_invalid_programs(api):
     assert api.post("validate", {"source": SOURCE}).json["valid"] is True
     wrong = api.post("validate", {"source": "stream = ("})
     assert wrong.status == 200 and wrong.json["valid"] is False and wrong.json["diagnostics"][0]["severity"] == "error"
-    is_error(api.post("validate", {"source": 7}), 400, "invalid_request")
+    assert_error(api.post("validate", {"source": 7}), 400, "invalid_request")
 
 
-def test_groups_are_listed_by_name(up):
+def test_groups_are_listed_by_name(cluster):
     names = sorted(unique("g") for _ in range(3))
     for name in reversed(names):
-        assert api_of(up).post("pipeline-groups", spec(name)).status == 201
-    assert [g["name"] for g in api_of(up).get("pipeline-groups").json["pipeline_groups"]] == names
+        assert api_of(cluster).post("pipeline-groups", spec(name)).status == 201
+    assert [g["name"] for g in api_of(cluster).get("pipeline-groups").json["pipeline_groups"]] == names
 
 
 def test_misspelled_field_is_rejected_with_a_suggestion(api):
     body = {"name": "typo", "pipelines": [{"name": "px", "source": SOURCE, "replica": 2}]}
-    assert "pipelines[0].replica is not a known field (did you mean `replicas`?)" in is_error(api.post("pipeline-groups", body), 422, "invalid_spec")["error"]
+    assert "pipelines[0].replica is not a known field (did you mean `replicas`?)" in assert_error(api.post("pipeline-groups", body), 422, "invalid_spec")["error"]
     program = 'connector Mq = mqtt(host: "b1", pasword: "pw")\n' + SOURCE
-    found = is_error(api.post("pipeline-groups", {"name": "typo", "pipelines": [{"name": "px", "source": program}]}), 422, "invalid_vpl")["diagnostics"]
+    found = assert_error(api.post("pipeline-groups", {"name": "typo", "pipelines": [{"name": "px", "source": program}]}), 422, "invalid_vpl")["diagnostics"]
     assert [(d["line"], d["column"], d["hint"]) for d in found if d["severity"] == "error"] == [(1, 33, "did you mean `password`?")]
     assert "pw" not in str(found)
 
@@ -239,14 +239,14 @@ def test_passwords_in_programs_are_masked_and_survive_a_round_trip(fresh_cluster
     worker = add_worker(fresh_cluster.coordinators[0], "w-1")
     program = 'connector Mq = mqtt(host: "b1", password: "geheim")\nstream Hot = Reading.from(Mq, topic: "in").where(x > %d).to(Mq, topic: "out")\n'
     spec = {"name": "plant", "pipelines": [{"name": "px", "source": program % 1}]}
-    answers = [api.post("pipeline-groups", spec)]
-    assert answers[0].status == 201 and worker.wait("Assign")["assignment"]["source"] == program % 1
+    responses = [api.post("pipeline-groups", spec)]
+    assert responses[0].status == 201 and worker.wait("Assign")["assignment"]["source"] == program % 1
     shown = (program % 1).replace("geheim", "***")
-    answers += [api.get(path) for path in ("pipeline-groups", "pipeline-groups/plant", "pipeline-groups/plant/history?version=1", "topology", "events")]
-    assert answers[2].json["sources"] == {"px": shown} and answers[3].json["spec"]["pipelines"][0]["source"] == shown
-    assert not [a for a in answers if "geheim" in a.body.decode()]
+    responses += [api.get(path) for path in ("pipeline-groups", "pipeline-groups/plant", "pipeline-groups/plant/history?version=1", "topology", "events")]
+    assert responses[2].json["sources"] == {"px": shown} and responses[3].json["spec"]["pipelines"][0]["source"] == shown
+    assert not [a for a in responses if "geheim" in a.body.decode()]
 
-    read = answers[3].json["spec"]
+    read = responses[3].json["spec"]
     assert api.put("pipeline-groups/plant", read).json["version"] == 1  # The masked spec counts as unchanged.
     read["pipelines"][0]["source"] = (program % 2).replace("geheim", "***")
     assert api.put("pipeline-groups/plant", read).json["version"] == 2
@@ -254,8 +254,8 @@ def test_passwords_in_programs_are_masked_and_survive_a_round_trip(fresh_cluster
     assert worker.wait("Assign", since=first + 1)["assignment"]["source"] == program % 2
     moved = {"name": "plant", "pipelines": [{"name": "px", "source": shown.replace("b1", "mine")}]}
     named = {"name": "plant", "pipelines": [{"name": "px", "source": 'let pw = "***"\n' + shown.replace('"***"', "pw").replace(".to(", ".emit(v: pw).to(")}]}
-    for answer in (api.post("pipeline-groups", {**read, "name": "other"}), api.put("pipeline-groups/plant", moved), api.put("pipeline-groups/plant", named)):
-        assert "enter the secret again" in is_error(answer, 422, "invalid_vpl")["diagnostics"][0]["hint"]
+    for response in (api.post("pipeline-groups", {**read, "name": "other"}), api.put("pipeline-groups/plant", moved), api.put("pipeline-groups/plant", named)):
+        assert "enter the secret again" in assert_error(response, 422, "invalid_vpl")["diagnostics"][0]["hint"]
 
 
 def test_cycles_across_groups_produce_a_warning(api):
@@ -264,9 +264,9 @@ def test_cycles_across_groups_produce_a_warning(api):
 
     def warnings(group, *topics):
         pipelines = [{"name": f"p{n}", "source": program % pair} for n, pair in enumerate(topics)]
-        answer = api.put(f"pipeline-groups/{group}?wait=0", {"name": group, "pipelines": pipelines})
-        assert answer.status in (200, 201), answer
-        return [(d["pipeline"], d["message"]) for d in answer.json["diagnostics"]]
+        response = api.put(f"pipeline-groups/{group}?wait=0", {"name": group, "pipelines": pipelines})
+        assert response.status in (200, 201), response
+        return [(d["pipeline"], d["message"]) for d in response.json["diagnostics"]]
 
     assert warnings("one", ("a/+", "b/1")) == []
     assert warnings("two", ("b/#", "c/1")) == []

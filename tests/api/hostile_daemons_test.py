@@ -14,7 +14,7 @@ import time
 
 import pytest
 
-from conftest import FLAGS, SOURCE, is_error
+from conftest import FLAGS, SOURCE, assert_error
 from hostile_http_test import HOST, Reader, frame, get, handshake, post
 from tests.api.scripted_worker import ScriptedWorker
 from tests.harness.cluster import Cluster
@@ -53,7 +53,7 @@ def port(request, pair):
     assert found.is_healthy()
 
 
-def ask(port, data):
+def send_request(port, data):
     """Send raw bytes. Return the response and whether the server then closed the connection."""
     with port.connect() as sock:
         try:
@@ -61,8 +61,8 @@ def ask(port, data):
         except (BrokenPipeError, ConnectionResetError):
             pass
         reader = Reader(sock)
-        answer = reader.read_response()
-        return answer, answer.headers.get("connection") == "close" and reader.at_end()
+        response = reader.read_response()
+        return response, response.headers.get("connection") == "close" and reader.at_end()
 
 
 def target(port):
@@ -83,10 +83,10 @@ def target(port):
     (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + b"\x0a" * 100, 400, "invalid_request"),
 ], ids=range(11))
 def test_invalid_request_head_gets_a_json_error_and_a_close(port, data, status, code):
-    answer, is_closed = ask(port, data)
-    error = answer.error()
-    assert (answer.status, error["code"]) == (status, code) and is_closed
-    assert error["request_id"] == answer.headers["x-request-id"] and answer.headers["x-perun-node"] in ("1", "w1")
+    response, is_closed = send_request(port, data)
+    error = response.error()
+    assert (response.status, error["code"]) == (status, code) and is_closed
+    assert error["request_id"] == response.headers["x-request-id"] and response.headers["x-perun-node"] in ("1", "w1")
 
 
 @pytest.mark.parametrize("body, code", [
@@ -99,9 +99,9 @@ def test_after_a_bad_body_the_connection_is_usable(pair, port, body, code):
     with port.connect() as sock:
         sock.sendall(post(body, path=path) + get(b"/health"))
         reader = Reader(sock)
-        answer = reader.read_response()
-        assert answer.status == 400 or is_worker and answer.status == 404
-        assert answer.error()["code"] == code or is_worker and code == "invalid_request"
+        response = reader.read_response()
+        assert response.status == 400 or is_worker and response.status == 404
+        assert response.error()["code"] == code or is_worker and code == "invalid_request"
         assert reader.read_response().status == 200
 
 
@@ -129,14 +129,14 @@ def test_clients_that_disconnect_mid_request(port):
 def test_slow_heads_get_408_and_connections_over_the_cap_503(port):
     slow = port.connect()
     slow.sendall(b"GET / HTTP/1.1\r\nHost")
-    kept = [port.connect() for _ in range(250)]
-    answers = [port.connect() for _ in range(12)]
+    reserved = [port.connect() for _ in range(250)]
+    responses = [port.connect() for _ in range(12)]
     # The first few connections are still below the limit.
-    assert {Reader(sock).read_response().error()["code"] for sock in answers[-5:]} == {"overloaded"}
-    for sock in kept + answers:
+    assert {Reader(sock).read_response().error()["code"] for sock in responses[-5:]} == {"overloaded"}
+    for sock in reserved + responses:
         sock.close()
-    answer = Reader(slow).read_response()
-    assert answer.status == 408 and answer.error()["code"] == "request_timeout"
+    response = Reader(slow).read_response()
+    assert response.status == 408 and response.error()["code"] == "request_timeout"
     slow.close()
     wait_until(port.is_healthy, 5, "the server to accept connections again")
 
@@ -152,11 +152,11 @@ def test_server_survives_descriptor_exhaustion_without_spinning(port):
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
     try:
         waiting = [port.connect() for _ in range(60)]
-        cpu, began = cpu_s(), time.monotonic()
+        cpu, started = cpu_s(), time.monotonic()
         waiting[-1].settimeout(0.5)
         with pytest.raises(socket.timeout):  # Measure CPU use for 0.5 s while the server cannot accept connections.
             waiting[-1].recv(1)
-        assert cpu_s() - cpu < 0.5 * (time.monotonic() - began)
+        assert cpu_s() - cpu < 0.5 * (time.monotonic() - started)
     finally:
         resource.prlimit(pid, resource.RLIMIT_NOFILE, before)
     for sock in waiting:
@@ -185,23 +185,23 @@ def routes(is_worker):
     return [(m, p) for m, p in found if not p.endswith(("/stream", "/logs"))]
 
 
-WILD = [None, True, 0, -1, 1e308, 2 ** 53, "", "x" * 300, "\u0000", "***", [], {}, [[]], {"": {}}, "grp", "w1", "px", "_external", "𝄞"]
+EDGE_VALUES = [None, True, 0, -1, 1e308, 2 ** 53, "", "x" * 300, "\u0000", "***", [], {}, [[]], {"": {}}, "grp", "w1", "px", "_external", "𝄞"]
 
 
-def damaged(rng, value):
+def mutate(rng, value):
     """Return a copy of the JSON value with one random part replaced or removed."""
     if rng.random() < 0.25:
-        return rng.choice(WILD)
+        return rng.choice(EDGE_VALUES)
     if isinstance(value, dict) and value:
         key = rng.choice(list(value))
-        changed = dict(value, **{key: damaged(rng, value[key])})
+        changed = dict(value, **{key: mutate(rng, value[key])})
         if rng.random() < 0.2:
             del changed[key]
         return changed
     if isinstance(value, list) and value:
         at = rng.randrange(len(value))
-        return value[:at] + [damaged(rng, value[at])] + value[at + 1:]
-    return rng.choice(WILD)
+        return value[:at] + [mutate(rng, value[at])] + value[at + 1:]
+    return rng.choice(EDGE_VALUES)
 
 
 def test_mutated_requests_never_cause_a_500(pair, port):
@@ -209,18 +209,18 @@ def test_mutated_requests_never_cause_a_500(pair, port):
     is_worker = port.port == pair.workers[0].port
     names = ["grp", "w1", "px", "none", "%00", "%ff", "..", "a%2Fb", "1", "x" * 200, "77ab10c2-0000-4000-8000-000000000000"]
     # Writes to these routes must not target w1 or grp, which other tests need.
-    kept = ("/workers/{id}", "/workers/{id}/drain", "/leader", "/pipeline-groups/{id}")
+    reserved = ("/workers/{id}", "/workers/{id}/drain", "/leader", "/pipeline-groups/{id}")
     for method, pattern in routes(is_worker) * 4:
         for body in rng.sample(bodies(), 5):
-            words = [n for n in names if n not in ("grp", "w1") or method == "GET" or not pattern.endswith(kept)]
+            words = [n for n in names if n not in ("grp", "w1") or method == "GET" or not pattern.endswith(reserved)]
             path = re.sub(r"\{\w+\}", lambda _, w=words: rng.choice(w), pattern)
             query = rng.choice(["", "?wait=0", "?limit=0", "?wait=0&limit=1", "?x", "?since=1", "?consistency=strong", "?%"])
-            sent = None if method == "GET" or rng.random() < 0.1 else json.dumps(damaged(rng, body))
+            sent = None if method == "GET" or rng.random() < 0.1 else json.dumps(mutate(rng, body))
             wait = "" if query.startswith("?wait=0") or "?" in query else "?wait=0"
-            answer = port.api.request(method, path + (query or wait), sent)
-            assert answer.status < 500 or answer.status in (502, 503), (method, path, query, sent, answer)
-            if answer.status >= 400:
-                is_error(answer, answer.status, answer.json["code"])
+            response = port.api.request(method, path + (query or wait), sent)
+            assert response.status < 500 or response.status in (502, 503), (method, path, query, sent, response)
+            if response.status >= 400:
+                assert_error(response, response.status, response.json["code"])
     assert port.is_healthy()
 
 
@@ -238,7 +238,7 @@ def test_coordinator_survives_mutated_worker_messages(pair):
         worker = ScriptedWorker(coordinator, "w-noise", auto=False)
         try:
             for _ in range(60):
-                message = damaged(rng, rng.choice(good))
+                message = mutate(rng, rng.choice(good))
                 if isinstance(message, dict) and message.get("worker_id") == "w1":
                     continue
                 worker.send(json.dumps(message) if rng.random() < 0.8 else json.dumps(message)[:rng.randrange(1, 40)])

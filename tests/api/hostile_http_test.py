@@ -19,24 +19,24 @@ import pytest
 import websocket
 
 from tests.harness.cluster import binary
-from tests.harness.process import PATIENCE_S, wait_until
+from tests.harness.process import TIMEOUT_S_MIN, wait_until
 
 HOST = b"Host: h\r\n"
-REST_S = 0.2  # Interval over which the server's CPU use is measured.
+IDLE_WINDOW_S = 0.2  # Interval over which the server's CPU use is measured.
 
 
-def assert_rests(server):
+def assert_idle(server):
     """Wait for an interval in which the server uses almost no CPU. A server in a busy loop fails this check."""
-    began, before = time.monotonic(), server.cpu_s()
+    started, before = time.monotonic(), server.cpu_s()
 
-    def rested():
-        nonlocal began, before
-        if time.monotonic() - began < REST_S:
+    def is_idle():
+        nonlocal started, before
+        if time.monotonic() - started < IDLE_WINDOW_S:
             return False
         used = server.cpu_s() - before
-        began, before = time.monotonic(), server.cpu_s()
-        return used < REST_S / 4
-    wait_until(rested, 10, "the server to become idle", every=0.02)
+        started, before = time.monotonic(), server.cpu_s()
+        return used < IDLE_WINDOW_S / 4
+    wait_until(is_idle, 10, "the server to become idle", every=0.02)
 
 
 def is_acknowledged(sock):
@@ -79,11 +79,11 @@ class Server:
 def server():
     running = Server()
     yield running
-    ask(running, b"GET /alive HTTP/1.1\r\n" + HOST + b"\r\n")  # The server must still respond after all tests.
+    send_request(running, b"GET /alive HTTP/1.1\r\n" + HOST + b"\r\n")  # The server must still respond after all tests.
     running.stop()
 
 
-class Answer:
+class Response:
     def __init__(self, head, body):
         lines = head.decode("latin-1").split("\r\n")
         self.status = int(lines[0].split(" ")[1])
@@ -104,9 +104,9 @@ class Reader:
         self.data = b""
 
     def fill(self):
-        piece = self.sock.recv(65536)
-        self.data += piece
-        return piece != b""
+        chunk = self.sock.recv(65536)
+        self.data += chunk
+        return chunk != b""
 
     def read_response(self, has_body=True):
         while b"\r\n\r\n" not in self.data:
@@ -116,7 +116,7 @@ class Reader:
         while len(self.data) < length:
             assert self.fill()
         body, self.data = self.data[:length], self.data[length:]
-        return Answer(head, body)
+        return Response(head, body)
 
     def at_end(self):
         """Read until the server closes the connection. Return True if no unconsumed data remains."""
@@ -128,14 +128,14 @@ class Reader:
         return self.data == b""
 
 
-def ask(server, data, *, closes=False):
+def send_request(server, data, *, closes=False):
     with server.connect() as sock:
         sock.sendall(data)
         reader = Reader(sock)
-        answer = reader.read_response()
+        response = reader.read_response()
         if closes:
             assert reader.at_end()
-        return answer
+        return response
 
 
 def get(path=b"/"):
@@ -163,7 +163,7 @@ def test_data_after_a_pipelined_body_does_not_hang(server, tail):
         elif tail == b"\r\n":
             sock.sendall(get())
             assert reader.read_response().status == 200
-    assert_rests(server)  # A livelock would keep the CPU busy.
+    assert_idle(server)  # A livelock would keep the CPU busy.
 
 
 def test_pipelined_responses_arrive_in_order(server):
@@ -171,8 +171,8 @@ def test_pipelined_responses_arrive_in_order(server):
         sock.sendall(b"".join(post(b"%d" % i) if i % 2 else get(b"/%d" % i) for i in range(200)))
         reader = Reader(sock)
         for i in range(200):
-            answer = reader.read_response().body
-            assert (b"body=%d\n" % i if i % 2 else b"path=/%d\n" % i) in answer
+            response = reader.read_response().body
+            assert (b"body=%d\n" % i if i % 2 else b"path=/%d\n" % i) in response
 
 
 def test_pipelining_continues_when_responses_exceed_the_gather_limit(server):
@@ -195,9 +195,9 @@ def test_unread_pipelined_responses_use_bounded_memory(server):
     before = server.rss_kib()
     with server.connect() as sock:
         sock.sendall(get(b"/big") * 50)  # The responses total 200 MB.
-        assert_rests(server)  # The server must not spin on the blocked socket.
+        assert_idle(server)  # The server must not spin on the blocked socket.
         assert server.rss_kib() - before < 60000
-        assert ask(server, get()).status == 200
+        assert send_request(server, get()).status == 200
         reader = Reader(sock)
         for _ in range(50):
             assert len(reader.read_response().body) == 4 << 20
@@ -206,12 +206,12 @@ def test_unread_pipelined_responses_use_bounded_memory(server):
 # Request bodies.
 @pytest.mark.parametrize("method", [b"PUT", b"PATCH", b"POST"])
 def test_empty_body_is_accepted(server, method):
-    assert ask(server, post(b"", method=method)).status == 200
+    assert send_request(server, post(b"", method=method)).status == 200
 
 
 @pytest.mark.parametrize("method", [b"POST", b"PUT", b"PATCH", b"DELETE"])
 def test_without_content_length_the_body_is_empty(server, method):
-    assert b"body=\n" in ask(server, method + b" / HTTP/1.1\r\n" + HOST + b"\r\n").body
+    assert b"body=\n" in send_request(server, method + b" / HTTP/1.1\r\n" + HOST + b"\r\n").body
 
 
 @pytest.mark.parametrize("method", [b"GET", b"DELETE", b"OPTIONS"])
@@ -226,24 +226,24 @@ def test_a_body_on_any_method_is_read(server, method):
 @pytest.mark.parametrize("extra", [b"", b"Content-Length: 3\r\n"])
 def test_chunked_requests_get_411(server, extra):
     data = b"POST / HTTP/1.1\r\n" + HOST + b"Transfer-Encoding: chunked\r\n" + extra + b"\r\n3\r\nabc\r\n0\r\n\r\n"
-    assert ask(server, data, closes=True).error()["code"] == "length_required"
+    assert send_request(server, data, closes=True).error()["code"] == "length_required"
 
 
 @pytest.mark.parametrize("length", [b"-1", b"+5", b"5, 5", b"5\r\nContent-Length: 5", b"5\r\nContent-Length: 6", b"0x5", b"", b"5 5", b"1e3",
                                     b"9" * 100])
 def test_bad_content_lengths_get_400(server, length):
-    answer = ask(server, b"POST / HTTP/1.1\r\n" + HOST + b"Content-Length: " + length + b"\r\n\r\nhello", closes=True)
-    assert answer.status == 400
-    assert answer.error()["code"] == "invalid_request"
+    response = send_request(server, b"POST / HTTP/1.1\r\n" + HOST + b"Content-Length: " + length + b"\r\n\r\nhello", closes=True)
+    assert response.status == 400
+    assert response.error()["code"] == "invalid_request"
 
 
 @pytest.mark.parametrize("length", [b"1048577", b"99999999999", b"18446744073709551616"])
 def test_a_body_over_the_limit_gets_413_before_it_is_sent(server, length):
-    answer = ask(server, b"POST / HTTP/1.1\r\n" + HOST + b"X-Request-Id: r-7\r\nContent-Length: " + length + b"\r\n\r\n", closes=True)
-    assert answer.status == 413
-    assert answer.error() == {"error": "the request body exceeds the size limit", "code": "body_too_large", "request_id": "r-7",
+    response = send_request(server, b"POST / HTTP/1.1\r\n" + HOST + b"X-Request-Id: r-7\r\nContent-Length: " + length + b"\r\n\r\n", closes=True)
+    assert response.status == 413
+    assert response.error() == {"error": "the request body exceeds the size limit", "code": "body_too_large", "request_id": "r-7",
                               "limit_bytes": 1048576}
-    assert answer.headers["x-perun-node"] == "echo"
+    assert response.headers["x-perun-node"] == "echo"
 
 
 def test_the_413_reaches_a_client_that_is_still_sending(server):
@@ -270,7 +270,7 @@ def test_disconnect_during_the_body_is_cleaned_up(server):
     for _ in range(20):
         with server.connect() as sock:
             sock.sendall(b"POST / HTTP/1.1\r\n" + HOST + b"Content-Length: 100000\r\n\r\n" + b"x" * 1000)
-    assert ask(server, get()).status == 200
+    assert send_request(server, get()).status == 200
 
 
 # Protocol upgrades.
@@ -286,7 +286,7 @@ def test_an_unknown_upgrade_is_ignored(server, upgrade):
 
 
 def test_the_http2_preface_gets_400(server):
-    assert ask(server, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", closes=True).status == 400
+    assert send_request(server, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", closes=True).status == 400
 
 
 def handshake(path=b"/ws", key=b"dGhlIHNhbXBsZSBub25jZQ==", version=b"13", extra=b""):
@@ -297,9 +297,9 @@ def handshake(path=b"/ws", key=b"dGhlIHNhbXBsZSBub25jZQ==", version=b"13", extra
 def test_rfc_6455_sample_handshake(server):
     with server.connect() as sock:
         sock.sendall(handshake())
-        answer = Reader(sock).read_response(has_body=False)
-        assert answer.status == 101
-        assert answer.headers["sec-websocket-accept"] == "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
+        response = Reader(sock).read_response(has_body=False)
+        assert response.status == 101
+        assert response.headers["sec-websocket-accept"] == "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
 
 
 @pytest.mark.parametrize("data, status", [
@@ -345,9 +345,9 @@ def test_invalid_request_head_gets_a_json_error(server, data, status, code):
         except (BrokenPipeError, ConnectionResetError):
             pass
         reader = Reader(sock)
-        answer = reader.read_response()
-        assert (answer.status, answer.error()["code"]) == (status, code)
-        assert answer.headers["connection"] == "close"
+        response = reader.read_response()
+        assert (response.status, response.error()["code"]) == (status, code)
+        assert response.headers["connection"] == "close"
         assert reader.at_end()
 
 
@@ -362,7 +362,7 @@ def test_request_sent_byte_by_byte_is_parsed(server):
 
 
 def test_target_stays_raw_while_path_and_query_are_decoded(server):
-    body = ask(server, b"GET /a%2Fb%20c/%C3%A9?q=1%202+3&q=4 HTTP/1.1\r\n" + HOST + b"TraceParent: 00-1\r\n\r\n").body
+    body = send_request(server, b"GET /a%2Fb%20c/%C3%A9?q=1%202+3&q=4 HTTP/1.1\r\n" + HOST + b"TraceParent: 00-1\r\n\r\n").body
     assert body.decode() == "GET /a%2Fb%20c/%C3%A9?q=1%202+3&q=4\npath=/a/b c/é\nq=1 2 3\ntraceparent=00-1\nbody=\n"
 
 
@@ -375,7 +375,7 @@ def test_head_gets_the_length_but_no_body(server):
 
 
 def test_http_1_0_closes_unless_keep_alive_is_requested(server):
-    assert ask(server, b"GET / HTTP/1.0\r\n\r\n", closes=True).status == 200
+    assert send_request(server, b"GET / HTTP/1.0\r\n\r\n", closes=True).status == 200
     with server.connect() as sock:
         sock.sendall(b"GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n" * 2)
         reader = Reader(sock)
@@ -405,8 +405,8 @@ def test_slow_heads_and_bodies_get_408(server):
 def test_connection_limit_reserves_capacity_for_websockets():
     limited = Server("--max", "40")
     socks = [limited.connect() for _ in range(30)]
-    assert ask(limited, get(), closes=True).error()["code"] == "overloaded"
-    sockets = [websocket.create_connection(f"ws://127.0.0.1:{limited.port}/ws", timeout=PATIENCE_S, suppress_origin=True) for _ in range(10)]
+    assert send_request(limited, get(), closes=True).error()["code"] == "overloaded"
+    sockets = [websocket.create_connection(f"ws://127.0.0.1:{limited.port}/ws", timeout=TIMEOUT_S_MIN, suppress_origin=True) for _ in range(10)]
     with limited.connect() as sock:
         assert Reader(sock).read_response().error()["code"] == "overloaded"
     for i, sock in enumerate(socks):
@@ -417,19 +417,19 @@ def test_connection_limit_reserves_capacity_for_websockets():
         sock.send("x")
         assert sock.recv() == "x"
         sock.close()
-    assert ask(limited, get()).status == 200
+    assert send_request(limited, get()).status == 200
     limited.stop()
 
 
 def test_per_address_limit_excludes_websockets():
     capped = Server()
-    sockets = [websocket.create_connection(f"ws://127.0.0.1:{capped.port}/ws", timeout=PATIENCE_S, suppress_origin=True) for _ in range(20)]
+    sockets = [websocket.create_connection(f"ws://127.0.0.1:{capped.port}/ws", timeout=TIMEOUT_S_MIN, suppress_origin=True) for _ in range(20)]
     socks = [capped.connect() for _ in range(256)]
     with capped.connect() as sock:
         assert Reader(sock).read_response().error()["code"] == "overloaded"
     for sock in socks + sockets:
         sock.close()
-    wait_until(lambda: ask(capped, get()).status == 200, 5, "the server to accept connections again")
+    wait_until(lambda: send_request(capped, get()).status == 200, 5, "the server to accept connections again")
     capped.stop()
 
 
@@ -437,16 +437,16 @@ def test_server_survives_descriptor_exhaustion_without_spinning():
     import resource
     starved = Server(preexec=lambda: resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64)))
     socks = [starved.connect() for _ in range(150)]
-    assert_rests(starved)
+    assert_idle(starved)
     for sock in socks:
         sock.close()
 
-    def answers():
+    def responds():
         try:
-            return ask(starved, get()).status == 200
+            return send_request(starved, get()).status == 200
         except AssertionError:  # The server may still close new connections immediately.
             return False
-    wait_until(answers, what="the server to respond again")
+    wait_until(responds, what="the server to respond again")
     starved.stop()
 
 
@@ -550,7 +550,7 @@ def test_floods_of_fragments_and_pings_are_bounded(server):
         pass
     sock.sock.close()
     assert server.rss_kib() - before < 20000
-    assert ask(server, get()).status == 200
+    assert send_request(server, get()).status == 200
 
 
 def test_websocket_client_that_never_reads_uses_bounded_memory(server):
@@ -592,4 +592,4 @@ def test_random_bytes_and_mutated_requests(server):
                     sock.recv(4096)
             except (OSError, socket.timeout):
                 pass
-    assert ask(server, get()).status == 200
+    assert send_request(server, get()).status == 200

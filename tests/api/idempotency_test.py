@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from conftest import SOURCE, is_error, spec, unique, wait_status
+from conftest import SOURCE, assert_error, spec, unique, wait_status
 from tests.harness.process import wait_until
 
 CONNECTOR = {"name": "mq", "connector_type": "console", "description": "first"}
@@ -15,12 +15,12 @@ def key(value=None):
     return {"idempotency-key": value or unique("k")}
 
 
-def is_replay(answer, first):
-    assert (answer.status, answer.body) == (first.status, first.body)
-    assert answer.headers["idempotency-replayed"] == "true"
+def assert_replay(response, first):
+    assert (response.status, response.body) == (first.status, first.body)
+    assert response.headers["idempotency-replayed"] == "true"
     assert "idempotency-replayed" not in first.headers
     for name in ("etag", "location"):
-        assert answer.headers.get(name) == first.headers.get(name)
+        assert response.headers.get(name) == first.headers.get(name)
 
 
 def test_retry_replays_the_first_response(api):
@@ -28,48 +28,48 @@ def test_retry_replays_the_first_response(api):
     body = dict(CONNECTOR, name=name)
     first = api.post("connectors", body, headers=key_header)
     assert first.status == 201
-    is_replay(api.post("connectors", body, headers=key_header), first)
+    assert_replay(api.post("connectors", body, headers=key_header), first)
     # Without the key, the response is 200 because the connector already exists.
     assert api.post("connectors", body).status == 200
     assert api.put(f"connectors/{name}", dict(body, description="other")).status == 200
     assert api.delete(f"connectors/{name}").status == 200
-    is_replay(api.post("connectors", body, headers=key_header), first)  # The replay must not recreate the connector.
-    is_error(api.get(f"connectors/{name}"), 404, "connector_not_found")
+    assert_replay(api.post("connectors", body, headers=key_header), first)  # The replay must not recreate the connector.
+    assert_error(api.get(f"connectors/{name}"), 404, "connector_not_found")
 
 
 def test_another_body_or_path_under_the_same_key_is_refused(api):
     name, key_header = unique("c").replace("-", "_"), key()
     assert api.post("connectors", dict(CONNECTOR, name=name), headers=key_header).status == 201
-    is_error(api.post("connectors", dict(CONNECTOR, name=name, description="x"), headers=key_header), 409, "idempotency_mismatch")
-    is_error(api.post("rebalance", dict(CONNECTOR, name=name), headers=key_header), 409, "idempotency_mismatch")
+    assert_error(api.post("connectors", dict(CONNECTOR, name=name, description="x"), headers=key_header), 409, "idempotency_mismatch")
+    assert_error(api.post("rebalance", dict(CONNECTOR, name=name), headers=key_header), 409, "idempotency_mismatch")
     assert api.get(f"connectors/{name}").json["description"] == "first"
 
 
 def test_error_responses_are_replayed(api):
     key_header = key()
     first = api.post("pipeline-groups/none/rollback", {"version": 1}, headers=key_header)
-    is_error(first, 404, "group_not_found")
-    is_replay(api.post("pipeline-groups/none/rollback", {"version": 1}, headers=key_header), first)
+    assert_error(first, 404, "group_not_found")
+    assert_replay(api.post("pipeline-groups/none/rollback", {"version": 1}, headers=key_header), first)
 
 
 def test_retryable_errors_are_not_recorded(fresh_cluster, add_worker):
     api, key_header = fresh_cluster.coordinators[0].api, key()
-    is_error(api.post("pipeline-groups", spec("grp"), headers=key_header), 503, "no_workers_available")
+    assert_error(api.post("pipeline-groups", spec("grp"), headers=key_header), 503, "no_workers_available")
     add_worker(fresh_cluster.coordinators[0], "w-1")
-    answer = api.post("pipeline-groups", spec("grp"), headers=key_header)
-    assert answer.status == 201 and "idempotency-replayed" not in answer.headers
+    response = api.post("pipeline-groups", spec("grp"), headers=key_header)
+    assert response.status == 201 and "idempotency-replayed" not in response.headers
 
 
 @pytest.mark.parametrize("bad", ["", "a b", "x" * 129, "ä".encode().decode("latin-1")])
 def test_malformed_keys_are_refused(api, bad):
-    is_error(api.post("connectors", dict(CONNECTOR, name=unique("c").replace("-", "_")), headers={"idempotency-key": bad}), 400, "invalid_parameter")
+    assert_error(api.post("connectors", dict(CONNECTOR, name=unique("c").replace("-", "_")), headers={"idempotency-key": bad}), 400, "invalid_parameter")
 
 
 def test_key_is_ignored_on_routes_that_do_not_support_it(api):
     name, key_header = unique("c").replace("-", "_"), key()
     assert api.post("connectors", dict(CONNECTOR, name=name), headers=key_header).status == 201
-    answer = api.put(f"connectors/{name}", dict(CONNECTOR, description="new"), headers=key_header)
-    assert answer.status == 200 and answer.json["description"] == "new"
+    response = api.put(f"connectors/{name}", dict(CONNECTOR, description="new"), headers=key_header)
+    assert response.status == 200 and response.json["description"] == "new"
     assert api.post("validate", {"source": SOURCE}, headers=key_header).json["valid"] is True
 
 
@@ -83,17 +83,17 @@ def test_keys_are_scoped_to_the_actor(keyed_cluster):
 def test_concurrent_retries_share_one_response(fresh_cluster, add_worker):
     api, key_header = fresh_cluster.coordinators[0].api, key()
     worker = add_worker(fresh_cluster.coordinators[0], "w-1", auto=False)
-    answers = []
-    callers = [threading.Thread(target=lambda: answers.append(api.post("pipeline-groups?wait=8", spec("grp"), headers=key_header))) for _ in range(3)]
+    responses = []
+    callers = [threading.Thread(target=lambda: responses.append(api.post("pipeline-groups?wait=8", spec("grp"), headers=key_header))) for _ in range(3)]
     for caller in callers:
         caller.start()
     assignment = worker.wait("Assign")["assignment"]
-    is_error(api.post("pipeline-groups", spec("other"), headers=key_header), 409, "idempotency_mismatch")
+    assert_error(api.post("pipeline-groups", spec("other"), headers=key_header), 409, "idempotency_mismatch")
     worker.report(assignment["pipeline_id"], 1, "running")
     for caller in callers:
         caller.join()
-    assert [a.status for a in answers] == [201] * 3 and len({a.body for a in answers}) == 1
-    assert sorted("idempotency-replayed" in a.headers for a in answers) == [False, True, True]
+    assert [a.status for a in responses] == [201] * 3 and len({a.body for a in responses}) == 1
+    assert sorted("idempotency-replayed" in a.headers for a in responses) == [False, True, True]
     assert len(api.get("events?kind=group_created").json["events"]) == 1
 
 
@@ -110,7 +110,7 @@ def test_documented_writes_accept_a_key(fresh_cluster, add_worker):
         first = api.post(path, body, headers=key_header)
         assert status is None or first.status == status, first
         before = api.get("/raft/metrics").json["last_log_index"]
-        is_replay(api.post(path, body, headers=key_header), first)
+        assert_replay(api.post(path, body, headers=key_header), first)
         assert path == "pipelines/grp/px/migrate" or api.get("/raft/metrics").json["last_log_index"] == before
         wait_until(lambda: api.get("migrations?active=true").json["total"] == 0, 5, "the migrations to finish")
 
@@ -123,13 +123,13 @@ def test_every_coordinator_replays_across_a_leader_change(stable_trio, add_worke
     first = followers[0].api.post("pipeline-groups", group, headers=key_header)
     assert first.status == 201 and first.json["status"] == "running"
     for coordinator in stable_trio.coordinators:
-        is_replay(coordinator.api.post("pipeline-groups", group, headers=key_header), first)
+        assert_replay(coordinator.api.post("pipeline-groups", group, headers=key_header), first)
     leader.kill()
-    answer = wait_until(lambda: (lambda a: a if a.status < 421 else None)(followers[0].api.post("pipeline-groups", group, headers=key_header)), 10)
-    is_replay(answer, first)
+    response = wait_until(lambda: (lambda a: a if a.status < 421 else None)(followers[0].api.post("pipeline-groups", group, headers=key_header)), 10)
+    assert_replay(response, first)
     leader.start()
     wait_until(lambda: leader.raft()["leader_id"], 10, "the restarted coordinator to find a leader")
-    is_replay(leader.api.post("pipeline-groups", group, headers=key_header), first)
+    assert_replay(leader.api.post("pipeline-groups", group, headers=key_header), first)
     assert len(leader.api.get("events?kind=group_created&limit=1000").json["events"]) == 1
 
 
@@ -139,13 +139,13 @@ def test_leader_crashes_between_commit_and_response(stable_trio, add_worker):
     leader = stable_trio.wait_leader()
     follower, home = [c for c in stable_trio.coordinators if c is not leader]
     worker = add_worker(home, "w-1", auto=False, incarnation=3)
-    key_header, group, answers = key(), spec("grp"), []
-    caller = threading.Thread(target=lambda: answers.append(follower.api.post("pipeline-groups?wait=8", group, headers=key_header)))
+    key_header, group, responses = key(), spec("grp"), []
+    caller = threading.Thread(target=lambda: responses.append(follower.api.post("pipeline-groups?wait=8", group, headers=key_header)))
     caller.start()
     assignment = worker.wait("Assign")["assignment"]
     leader.kill()
     caller.join()
-    assert answers[0].status == 503 and answers[0].json["code"] == "outcome_unknown"
+    assert responses[0].status == 503 and responses[0].json["code"] == "outcome_unknown"
     wait_until(lambda: follower.raft()["leader_id"] not in (None, leader.id), 10, "another leader")
     worker.report(assignment["pipeline_id"], 1, "running")
     second = wait_until(lambda: (lambda a: a if a.status < 421 else None)(home.api.post("pipeline-groups", group, headers=key_header)), 10)
@@ -162,8 +162,8 @@ def test_retried_leadership_transfer_happens_once(stable_trio):
     first = follower.api.post("leader", {}, headers=key_header)
     assert first.status == 200 and first.json["leader_id"] != leader.id
     for coordinator in stable_trio.coordinators:
-        answer = coordinator.api.post("leader", {}, headers=key_header)
-        assert (answer.status, answer.body) == (200, first.body) and answer.headers["idempotency-replayed"] == "true"
+        response = coordinator.api.post("leader", {}, headers=key_header)
+        assert (response.status, response.body) == (200, first.body) and response.headers["idempotency-replayed"] == "true"
     assert follower.raft()["leader_id"] == first.json["leader_id"]
 
 
@@ -173,7 +173,7 @@ def test_keys_survive_a_restart(fresh_cluster):
     coordinator.kill()
     coordinator.start()
     wait_until(lambda: coordinator.raft()["leader_id"], 10, "a leader after the restart")
-    is_replay(coordinator.api.post("connectors", CONNECTOR, headers=key_header), first)
+    assert_replay(coordinator.api.post("connectors", CONNECTOR, headers=key_header), first)
 
 
 def test_retries_during_leader_changes_take_effect_once(stable_trio):
@@ -181,16 +181,16 @@ def test_retries_during_leader_changes_take_effect_once(stable_trio):
     stable_trio.wait_leader()
     count, problems, expected = 60, [], {}
 
-    def write(number, answers):
+    def write(number, responses):
         body = {"name": f"n{number}", "connector_type": "console"}
         key_header, deadline = key(f"write-{number}"), time.monotonic() + 25
-        while len(answers) < 2 and time.monotonic() < deadline:
+        while len(responses) < 2 and time.monotonic() < deadline:
             for coordinator in stable_trio.coordinators:
-                answer = coordinator.api.post("connectors", body, headers=key_header)
-                if answer.status < 421:
-                    answers.append((answer.status, answer.body))
-                elif answer.status not in (421, 503):
-                    problems.append(answer)
+                response = coordinator.api.post("connectors", body, headers=key_header)
+                if response.status < 421:
+                    responses.append((response.status, response.body))
+                elif response.status not in (421, 503):
+                    problems.append(response)
 
     def run(numbers):
         for number in numbers:
@@ -205,7 +205,7 @@ def test_retries_during_leader_changes_take_effect_once(stable_trio):
     for caller in callers:
         caller.join()
     assert problems == []
-    assert all(len(answers) >= 2 and len(set(answers)) == 1 and answers[0][0] == 201 for answers in expected.values()), expected
+    assert all(len(responses) >= 2 and len(set(responses)) == 1 and responses[0][0] == 201 for responses in expected.values()), expected
     api = stable_trio.coordinators[0].api
     # Use a strong read, because this coordinator may not have applied the last writes yet.
     assert api.get("connectors?limit=1000&consistency=strong").json["total"] == count

@@ -3,7 +3,7 @@ import threading
 
 import pytest
 
-from conftest import SOURCE, is_error, spec
+from conftest import SOURCE, assert_error, spec
 from tests.api.scripted_worker import EventPort
 
 
@@ -21,12 +21,12 @@ def port():
 
 def test_one_event_goes_to_the_worker(fresh_cluster, add_worker, port):
     coordinator = fresh_cluster.coordinators[0]
-    said = {"accepted": True, "output_events": [{"event_type": "Hot", "fields": {"x": 1}}]}
-    target = port(response=said)
+    message = {"accepted": True, "output_events": [{"event_type": "Hot", "fields": {"x": 1}}]}
+    target = port(response=message)
     add_worker(coordinator, "w-1", address=target.url)
     group = coordinator.api.post("pipeline-groups", spec("grp")).json
     response = coordinator.api.post("pipeline-groups/grp/inject", {"event_type": "Reading", "fields": {"temperature": 60.5}})
-    assert response.status == 200 and response.json == {"routed_to": "px", "worker_id": "w-1", "worker_response": said}
+    assert response.status == 200 and response.json == {"routed_to": "px", "worker_id": "w-1", "worker_response": message}
     pipeline_id = group["placements"][0]["pipeline_id"]
     assert target.requests == [(f"/api/v1/pipelines/{pipeline_id}/events", None, {"event_type": "Reading", "fields": {"temperature": 60.5}})]
     coordinator.api.post(f"pipeline-groups/{group['id']}/inject", {"event_type": "Reading"})
@@ -63,9 +63,9 @@ def test_bad_events(fresh_cluster, add_worker):
     add_worker(coordinator, "w-1")
     coordinator.api.post("pipeline-groups", spec("grp"))
     for bad in ({"event_type": ""}, {}, {"event_type": 7}, {"event_type": "A", "fields": []}, {"event_type": "A", "feilds": {}}):
-        is_error(coordinator.api.post("pipeline-groups/grp/inject", bad), 400, "invalid_request")
-    is_error(coordinator.api.post("pipeline-groups/none/inject", {"event_type": "A"}), 404, "group_not_found")
-    is_error(coordinator.api.post("pipeline-groups/none/inject-batch", {"events": []}), 404, "group_not_found")
+        assert_error(coordinator.api.post("pipeline-groups/grp/inject", bad), 400, "invalid_request")
+    assert_error(coordinator.api.post("pipeline-groups/none/inject", {"event_type": "A"}), 404, "group_not_found")
+    assert_error(coordinator.api.post("pipeline-groups/none/inject-batch", {"events": []}), 404, "group_not_found")
 
 
 def test_injection_waits_a_limited_time_for_the_pipeline_to_start(fresh_cluster, add_worker, port):
@@ -73,21 +73,21 @@ def test_injection_waits_a_limited_time_for_the_pipeline_to_start(fresh_cluster,
     worker = add_worker(coordinator, "w-1", address=port().url)
     worker.auto = False
     worker_group = coordinator.api.post("pipeline-groups?wait=0", spec("grp")).json
-    is_error(coordinator.api.post("pipeline-groups/grp/inject", {"event_type": "A"}), 502, "routing_failed")
-    answers = []
-    caller = threading.Thread(target=lambda: answers.append(coordinator.api.post("pipeline-groups/grp/inject", {"event_type": "A"})))
+    assert_error(coordinator.api.post("pipeline-groups/grp/inject", {"event_type": "A"}), 502, "routing_failed")
+    responses = []
+    caller = threading.Thread(target=lambda: responses.append(coordinator.api.post("pipeline-groups/grp/inject", {"event_type": "A"})))
     caller.start()
     worker.report(worker_group["placements"][0]["pipeline_id"], 1, "running")
     caller.join()
-    assert answers[0].status == 200
+    assert responses[0].status == 200
 
 
 def test_worker_error_returns_502(fresh_cluster, add_worker, port):
     coordinator = fresh_cluster.coordinators[0]
     add_worker(coordinator, "w-1", address=port(status=400).url)
     coordinator.api.post("pipeline-groups", spec("grp"))
-    is_error(coordinator.api.post("pipeline-groups/grp/inject", {"event_type": "A"}), 502, "routing_failed")
-    is_error(coordinator.api.post("pipeline-groups/grp/inject-batch", {"events": [{"event_type": "A"}]}), 502, "routing_failed")
+    assert_error(coordinator.api.post("pipeline-groups/grp/inject", {"event_type": "A"}), 502, "routing_failed")
+    assert_error(coordinator.api.post("pipeline-groups/grp/inject-batch", {"events": [{"event_type": "A"}]}), 502, "routing_failed")
 
 
 def test_response_from_an_unexpected_server_is_not_relayed(fresh_cluster, add_worker, port):
@@ -97,11 +97,11 @@ def test_response_from_an_unexpected_server_is_not_relayed(fresh_cluster, add_wo
     coordinator.api.post("pipeline-groups", spec("grp"))
     for path, body in (("inject", {"event_type": "A"}), ("inject-batch", {"events": [{"event_type": "A"}]})):
         response = coordinator.api.post(f"pipeline-groups/grp/{path}", body)
-        is_error(response, 502, "routing_failed")
+        assert_error(response, 502, "routing_failed")
         assert "company" not in response.body.decode()
     assert len(other.requests) == 2
     assert coordinator.api.get("pipelines/grp/px").json["operators"] is None
-    is_error(coordinator.api.post("pipelines/grp/px/checkpoint", {}), 502, "routing_failed")
+    assert_error(coordinator.api.post("pipelines/grp/px/checkpoint", {}), 502, "routing_failed")
 
 
 def test_worker_key_cannot_smuggle_a_request(fresh_cluster, add_worker, port):
@@ -110,7 +110,7 @@ def test_worker_key_cannot_smuggle_a_request(fresh_cluster, add_worker, port):
     add_worker(coordinator, "w-1", address=other.url, key="k\r\n\r\n" + '{"event_type":"A","fields":{}}' + "POST /admin HTTP/1.1\r\ncontent-length: 2\r\n\r\n{}")
     coordinator.api.post("pipeline-groups", spec("grp"))
     response = coordinator.api.post("pipeline-groups/grp/inject", {"event_type": "A"})
-    is_error(response, 502, "routing_failed")
+    assert_error(response, 502, "routing_failed")
     assert other.requests == []
     assert "line break" in response.body.decode()
 
@@ -145,4 +145,4 @@ def test_batches_as_list_and_as_text(fresh_cluster, add_worker, port):
 def test_bad_batches(fresh_cluster, add_worker, body, status, code):
     add_worker(fresh_cluster.coordinators[0], "w-1")
     fresh_cluster.coordinators[0].api.post("pipeline-groups", spec("grp"))
-    is_error(fresh_cluster.coordinators[0].api.post("pipeline-groups/grp/inject-batch", body), status, code)
+    assert_error(fresh_cluster.coordinators[0].api.post("pipeline-groups/grp/inject-batch", body), status, code)

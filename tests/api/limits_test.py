@@ -4,17 +4,17 @@ import socket
 
 import pytest
 
-from conftest import FLAGS, SOURCE, is_error, spec, wait_status
+from conftest import FLAGS, SOURCE, assert_error, spec, wait_status
 from tests.api.scripted_worker import ScriptedWorker
 from tests.harness.cluster import Cluster
-from tests.harness.process import PATIENCE_S, wait_until
+from tests.harness.process import TIMEOUT_S_MIN, wait_until
 
 MIB = 1 << 20
 CAPACITY = {"cpu_cores": 8, "pipelines_running": 0, "max_pipelines": 2000}
 
 
 @pytest.fixture(scope="module")
-def roomy():
+def large_api():
     """A coordinator with one worker that has capacity for 2,000 pipelines."""
     with Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=FLAGS) as cluster:
         worker = ScriptedWorker(cluster.coordinators[0], "w-1", max_pipelines=2000).join()
@@ -33,27 +33,27 @@ def padded(size):
 
 def test_body_size(api):
     assert api.post("validate", padded(MIB)).json["valid"] is True
-    assert is_error(api.post("validate", padded(MIB + 1)), 413, "body_too_large")["limit_bytes"] == MIB
+    assert assert_error(api.post("validate", padded(MIB + 1)), 413, "body_too_large")["limit_bytes"] == MIB
 
 
-def test_batch_body_size(roomy):
-    group = roomy.post("pipeline-groups", spec("batch"))
+def test_batch_body_size(large_api):
+    group = large_api.post("pipeline-groups", spec("batch"))
     assert group.status == 201
     at = '{"events": []}'.ljust(16 * MIB)
-    answer = roomy.post("pipeline-groups/batch/inject-batch", at)
-    assert answer.status == 200 and answer.json["events_sent"] == 0, answer
-    assert is_error(roomy.post("pipeline-groups/batch/inject-batch", at + " "), 413, "body_too_large")["limit_bytes"] == 16 * MIB
+    response = large_api.post("pipeline-groups/batch/inject-batch", at)
+    assert response.status == 200 and response.json["events_sent"] == 0, response
+    assert assert_error(large_api.post("pipeline-groups/batch/inject-batch", at + " "), 413, "body_too_large")["limit_bytes"] == 16 * MIB
 
 
 def raw(api, head):
     """Send raw bytes. Return the HTTP status and the error code, which is None on success."""
-    with socket.create_connection((api.host, api.port), timeout=PATIENCE_S) as connection:
+    with socket.create_connection((api.host, api.port), timeout=TIMEOUT_S_MIN) as connection:
         connection.sendall(head)
         data = b""
         while b"\r\n\r\n" not in data:
-            piece = connection.recv(65536)
-            assert piece, data
-            data += piece
+            chunk = connection.recv(65536)
+            assert chunk, data
+            data += chunk
         status = int(data.split(b" ")[1])
         while status >= 400 and not data.rstrip().endswith(b"}"):
             data += connection.recv(65536)
@@ -89,72 +89,72 @@ def test_json_depth_and_node_count(api):
     def deep(levels):  # The outer object counts as one level.
         return '{"source":"stream A = B","x":' + "[" * (levels - 1) + "]" * (levels - 1) + "}"
     assert api.post("validate", deep(64)).status == 200
-    is_error(api.post("validate", deep(65)), 400, "malformed_json")
+    assert_error(api.post("validate", deep(65)), 400, "malformed_json")
 
     def wide(nodes):  # The object, the source string and the array count as three nodes.
         return json.dumps({"source": "stream A = B", "x": [0] * (nodes - 3)}, separators=(",", ":"))
     assert api.post("validate", wide(100000)).status == 200
-    is_error(api.post("validate", wide(100001)), 400, "malformed_json")
+    assert_error(api.post("validate", wide(100001)), 400, "malformed_json")
 
 
-def test_name_length(roomy):
+def test_name_length(large_api):
     good, long = "n" * 128, "n" * 129
-    assert roomy.post("pipeline-groups", spec(good, (good,))).status == 201
-    is_error(roomy.post("pipeline-groups", spec(long)), 422, "invalid_spec")
-    is_error(roomy.post("pipeline-groups", spec("g", (long,))), 422, "invalid_spec")
-    assert roomy.post("connectors", {"name": "c" * 64, "connector_type": "console"}).status == 201
-    is_error(roomy.post("connectors", {"name": "c" * 65, "connector_type": "console"}), 400, "connector_validation")
+    assert large_api.post("pipeline-groups", spec(good, (good,))).status == 201
+    assert_error(large_api.post("pipeline-groups", spec(long)), 422, "invalid_spec")
+    assert_error(large_api.post("pipeline-groups", spec("g", (long,))), 422, "invalid_spec")
+    assert large_api.post("connectors", {"name": "c" * 64, "connector_type": "console"}).status == 201
+    assert_error(large_api.post("connectors", {"name": "c" * 65, "connector_type": "console"}), 400, "connector_validation")
     body = {"worker_id": good, "address": "http://10.0.0.7:9000", "api_key": "", "capacity": dict(CAPACITY, max_pipelines=0)}
-    assert roomy.post("workers/register", body).status == 201
-    is_error(roomy.post("workers/register", dict(body, worker_id=long)), 400, "invalid_request")
+    assert large_api.post("workers/register", body).status == 201
+    assert_error(large_api.post("workers/register", dict(body, worker_id=long)), 400, "invalid_request")
     for bad in ("", ".a", "a/b", "a b", "ä"):
-        is_error(roomy.post("pipeline-groups", spec(bad)), 422, "invalid_spec")
-    assert roomy.delete(f"workers/{good}?force=true").json == {"deleted": True}
+        assert_error(large_api.post("pipeline-groups", spec(bad)), 422, "invalid_spec")
+    assert large_api.delete(f"workers/{good}?force=true").json == {"deleted": True}
 
 
-def test_source_size(roomy):
+def test_source_size(large_api):
     filled = SOURCE + "#" * (65536 - len(SOURCE) - 1) + "\n"
     body = spec("long")
     body["pipelines"][0]["source"] = filled
-    assert len(filled) == 65536 and roomy.post("pipeline-groups", body).status == 201
+    assert len(filled) == 65536 and large_api.post("pipeline-groups", body).status == 201
     body = spec("longer")
     body["pipelines"][0]["source"] = filled + "\n"
-    is_error(roomy.post("pipeline-groups", body), 422, "invalid_spec")
+    assert_error(large_api.post("pipeline-groups", body), 422, "invalid_spec")
 
 
-def test_pipelines_per_group(roomy):
-    assert roomy.post("pipeline-groups", spec("full", [f"p{n}" for n in range(1000)])).json["pipeline_count"] == 1000
-    is_error(roomy.post("pipeline-groups", spec("over", [f"p{n}" for n in range(1001)])), 422, "invalid_spec")
-    assert roomy.delete("pipeline-groups/full").status == 200
+def test_pipelines_per_group(large_api):
+    assert large_api.post("pipeline-groups", spec("full", [f"p{n}" for n in range(1000)])).json["pipeline_count"] == 1000
+    assert_error(large_api.post("pipeline-groups", spec("over", [f"p{n}" for n in range(1001)])), 422, "invalid_spec")
+    assert large_api.delete("pipeline-groups/full").status == 200
 
 
-def test_routes_per_group(roomy):
+def test_routes_per_group(large_api):
     route = {"from_pipeline": "_external", "to_pipeline": "px", "event_types": ["A"]}
-    assert roomy.post("pipeline-groups", dict(spec("routed"), routes=[route] * 1000)).status == 201
-    is_error(roomy.post("pipeline-groups", dict(spec("routes"), routes=[route] * 1001)), 422, "invalid_spec")
+    assert large_api.post("pipeline-groups", dict(spec("routed"), routes=[route] * 1000)).status == 201
+    assert_error(large_api.post("pipeline-groups", dict(spec("routes"), routes=[route] * 1001)), 422, "invalid_spec")
 
 
-def test_replicas_per_pipeline(roomy):
-    assert len(roomy.post("pipeline-groups", spec("many", replicas=64)).json["placements"]) == 64
-    is_error(roomy.post("pipeline-groups", spec("more", replicas=65)), 422, "invalid_spec")
+def test_replicas_per_pipeline(large_api):
+    assert len(large_api.post("pipeline-groups", spec("many", replicas=64)).json["placements"]) == 64
+    assert_error(large_api.post("pipeline-groups", spec("more", replicas=65)), 422, "invalid_spec")
 
 
 def test_connector_parameter_length(api):
     for length, status in ((4096, 201), (4097, 400)):
-        answer = api.post("connectors", {"name": f"length{length}", "connector_type": "mqtt", "params": {"host": "h", "password": "p" * length}})
-        assert answer.status == status, answer
+        response = api.post("connectors", {"name": f"length{length}", "connector_type": "mqtt", "params": {"host": "h", "password": "p" * length}})
+        assert response.status == status, response
 
 
 def test_labels_per_worker(api):
     body = {"worker_id": "w-labels", "address": "http://10.0.0.7:9000", "api_key": "", "capacity": CAPACITY}
     assert api.post("workers/register", dict(body, labels={f"l{n}": "x" for n in range(32)})).status == 201
-    is_error(api.post("workers/register", dict(body, labels={f"l{n}": "x" for n in range(33)})), 400, "invalid_request")
+    assert_error(api.post("workers/register", dict(body, labels={f"l{n}": "x" for n in range(33)})), 400, "invalid_request")
 
 
 def test_connector_count(fresh_cluster):
     api = fresh_cluster.coordinators[0].api
     assert {api.post("connectors", {"name": f"c{n}", "connector_type": "console"}).status for n in range(1000)} == {201}
-    is_error(api.post("connectors", {"name": "c1000", "connector_type": "console"}), 503, "overloaded")
+    assert_error(api.post("connectors", {"name": "c1000", "connector_type": "console"}), 503, "overloaded")
     assert api.get("connectors").json["total"] == 1000
     assert api.post("connectors", {"name": "c7", "connector_type": "console"}).status == 200
     assert api.delete("connectors/c7").status == 200
@@ -165,17 +165,17 @@ def test_worker_count(fresh_cluster):
     api = fresh_cluster.coordinators[0].api
     body = {"address": "http://10.0.0.7:9000", "api_key": "", "capacity": CAPACITY}
     assert {api.post("workers/register", dict(body, worker_id=f"w{n}")).status for n in range(1000)} == {201}
-    is_error(api.post("workers/register", dict(body, worker_id="w1000")), 503, "overloaded")
+    assert_error(api.post("workers/register", dict(body, worker_id="w1000")), 503, "overloaded")
     assert api.post("workers/register", dict(body, worker_id="w7")).status == 201
     assert api.get("workers").json["total"] == 1000
 
 
-def test_versions_per_group(roomy):
+def test_versions_per_group(large_api):
     for n in range(22):
         body = spec("versioned")
         body["pipelines"][0]["source"] = f"stream Hot = Reading.where(temperature > {n}.5)\n"
-        assert roomy.put("pipeline-groups/versioned", body).json["version"] == n + 1
-    versions = [v["version"] for v in roomy.get("pipeline-groups/versioned/history").json["versions"]]
+        assert large_api.put("pipeline-groups/versioned", body).json["version"] == n + 1
+    versions = [v["version"] for v in large_api.get("pipeline-groups/versioned/history").json["versions"]]
     assert versions == list(range(22, 2, -1))
 
 
@@ -192,12 +192,12 @@ def test_websocket_message_size(shared_cluster):
 
 def test_connections_per_address(fresh_cluster):
     api = fresh_cluster.coordinators[0].api
-    kept = []
+    connections = []
     try:
         for _ in range(256 - 1):  # The API client already uses one connection.
-            kept.append(socket.create_connection((api.host, api.port), timeout=PATIENCE_S))
+            connections.append(socket.create_connection((api.host, api.port), timeout=TIMEOUT_S_MIN))
         assert raw(api, b"") == (503, "overloaded")
     finally:
-        for connection in kept:
+        for connection in connections:
             connection.close()
     wait_until(lambda: raw(api, request()) == (200, None), 5, "the server to accept connections again")

@@ -55,10 +55,10 @@ def expected(table):
 
 
 class Scrape:
-    def __init__(self, answer):
-        assert answer.status == 200 and answer.headers["content-type"].startswith("text/plain; version=0.0.4")
+    def __init__(self, response):
+        assert response.status == 200 and response.headers["content-type"].startswith("text/plain; version=0.0.4")
         self.types, self.series = {}, {}
-        for line in answer.body.decode().splitlines():
+        for line in response.body.decode().splitlines():
             if line.startswith("# TYPE "):
                 _, _, name, kind = line.split(" ")
                 assert name not in self.types, f"{name} is declared twice"
@@ -147,14 +147,14 @@ def test_counters_are_monotonic_and_label_cardinality_is_bounded(busy):
     api = busy.coordinators[2].api
     wait_until(lambda: any(s["route"] == "/internal/v1/telemetry" for s in Scrape(api.get("/metrics")).of("perun_http_requests_total")), 10, "a telemetry request")
 
-    def ask(n):
+    def request_and_scrape(n):
         api.get(f"workers/none-{n}")
         api.get(f"/nowhere/{n}")
         return Scrape(api.get("/metrics"))
-    ask(0)
-    before = ask(1)
+    request_and_scrape(0)
+    before = request_and_scrape(1)
     for n in range(2, 50):
-        after = ask(n)
+        after = request_and_scrape(n)
     assert set(after.series) == set(before.series)
     for key, value in before.series.items():
         if key[0].endswith(("_total", "_count", "_bucket")):

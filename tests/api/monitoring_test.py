@@ -10,7 +10,7 @@ from tests.api.metrics_test import COORDINATOR, WORKER, expected
 from tests.harness.process import ROOT
 
 MONITORING = ROOT / "docker/monitoring"
-OF_TARGETS = {"instance", "job"}  # Prometheus adds these labels to every series.
+TARGET_LABELS = {"instance", "job"}  # Prometheus adds these labels to every series.
 FUNCTIONS = {"sum", "max", "min", "rate", "increase", "histogram_quantile", "by", "without", "and", "or", "unless", "on", "time"}
 KINDS = {"stat", "timeseries", "gauge", "bargauge", "table"}
 GRID_WIDTH = 24
@@ -53,10 +53,10 @@ def test_expression_uses_existing_metrics_and_labels(where, expression):
     matched = set(re.findall(r"(\w+)\s*[=!]~?\"", expression))
     grouped = set(re.findall(r"\w+", " ".join(re.findall(r"\b(?:by|without) \(([^)]*)\)", expression))))
     bare = re.sub(r"\{[^}]*\}|\[[^\]]*\]|\b(?:by|without) \([^)]*\)|\"[^\"]*\"", " ", expression)
-    asked = set(re.findall(r"[a-zA-Z_][\w:]*", bare)) - FUNCTIONS
-    assert asked and asked <= set(names), f"{where} uses unknown metrics {sorted(asked - set(names))}"
-    labels = set.union(OF_TARGETS, *(names[n] for n in asked))
-    assert matched | grouped <= labels, f"{where}: {sorted(asked)} do not have the labels {sorted((matched | grouped) - labels)}"
+    used = set(re.findall(r"[a-zA-Z_][\w:]*", bare)) - FUNCTIONS
+    assert used and used <= set(names), f"{where} uses unknown metrics {sorted(used - set(names))}"
+    labels = set.union(TARGET_LABELS, *(names[n] for n in used))
+    assert matched | grouped <= labels, f"{where}: {sorted(used)} do not have the labels {sorted((matched | grouped) - labels)}"
 
 
 def test_all_rules_are_parsed():

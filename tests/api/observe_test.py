@@ -8,9 +8,9 @@ import time
 
 import pytest
 
-from conftest import is_error, spec
+from conftest import assert_error, spec
 from tests.api.scripted_worker import EventPort
-from tests.harness.process import PATIENCE_S, wait_until
+from tests.harness.process import TIMEOUT_S_MIN, wait_until
 
 METRICS = """perun_cluster_workers perun_cluster_pipeline_groups perun_cluster_placements perun_cluster_connectors perun_cluster_members
 perun_cluster_ws_connections perun_cluster_workers_lost_total perun_cluster_failover_duration_seconds perun_cluster_health_sweep_duration_seconds
@@ -34,33 +34,33 @@ def test_health_without_workers(fresh_cluster):
 def test_health_status_reflects_the_workers(fresh_cluster, add_worker):
     coordinator = fresh_cluster.coordinators[0]
 
-    def word():
+    def health_status():
         return coordinator.api.get("/health").json["status"]
     add_worker(coordinator, "w-1")
-    assert word() == "healthy"
+    assert health_status() == "healthy"
     second = add_worker(coordinator, "w-2")
     second.close()
-    wait_until(lambda: word() == "degraded", 5, "degraded")
+    wait_until(lambda: health_status() == "degraded", 5, "degraded")
     body = coordinator.api.get("/health").json
     assert body["workers"] == {"total": 2, "healthy": 1, "unhealthy": 1, "draining": 0, "dead": 0}
     coordinator.api.post("workers/w-1/drain")
-    assert word() == "critical"
+    assert health_status() == "critical"
 
 
 def test_livez_fails_once_after_a_stall(fresh_cluster):
     coordinator = fresh_cluster.coordinators[0]
-    with socket.create_connection((coordinator.api.host, coordinator.port), timeout=30) as asking:
+    with socket.create_connection((coordinator.api.host, coordinator.port), timeout=30) as connection:
         # This round trip ensures that the first connection is accepted. Its request is then read in the first loop
         # iteration after the stall.
         assert coordinator.api.get("/livez").status == 200
         coordinator.process.signal(signal.SIGSTOP)
         try:
-            asking.sendall(b"GET /livez HTTP/1.1\r\nhost: c1\r\nconnection: close\r\n\r\n")
+            connection.sendall(b"GET /livez HTTP/1.1\r\nhost: c1\r\nconnection: close\r\n\r\n")
             time.sleep(2.3)  # Stall for longer than the 2 s that /livez tolerates.
         finally:
             coordinator.process.signal(signal.SIGCONT)
-        answer = b"".join(iter(lambda: asking.recv(65536), b""))
-    assert answer.startswith(b"HTTP/1.1 503 ") and b'"status":"failed"' in answer and b'"name":"event_loop","ok":false' in answer
+        response = b"".join(iter(lambda: connection.recv(65536), b""))
+    assert response.startswith(b"HTTP/1.1 503 ") and b'"status":"failed"' in response and b'"name":"event_loop","ok":false' in response
     wait_until(lambda: coordinator.api.get("/livez").status == 200, 10, "/livez to recover")
 
 
@@ -72,9 +72,9 @@ def test_ready_livez_readyz(api):
     assert ready.status == 200 and [c["name"] for c in ready.json["checks"]] == ["storage", "leader", "applied", "stopping"]
 
 
-def file_sizes(folder):
+def file_sizes(directory):
     """Return the total sizes of the log files and of the snapshot files, in bytes."""
-    files = [path for path in folder.rglob("*") if path.is_file()]
+    files = [path for path in directory.rglob("*") if path.is_file()]
     return tuple(sum(path.stat().st_size for path in files if path.name.startswith("snapshot") == is_snapshot) for is_snapshot in (False, True))
 
 
@@ -89,8 +89,8 @@ def test_the_storage_metric_is_the_size_of_the_files(fresh_cluster):
         lines = dict(line.rsplit(" ", 1) for line in coordinator.api.get("/metrics").body.decode().splitlines() if "storage_bytes{" in line)
         sizes = tuple(float(lines[f'perun_cluster_storage_bytes{{kind="{kind}"}}']) for kind in ("log", "snapshot"))
         return (before, sizes) if before == file_sizes(coordinator.data_dir) else None
-    files, said = wait_until(shown, 30, "a moment without writes")
-    assert said == files and files[0] > 20000
+    files, reported = wait_until(shown, 30, "a moment without writes")
+    assert reported == files and files[0] > 20000
 
 
 def test_raft_metrics_and_raft(api):
@@ -109,19 +109,19 @@ def test_members_of_a_single_node_cluster(api):
     member = api.get("members/1").json
     assert member == dict(body["members"][0], match_index=member["match_index"])
     assert (member["role"], member["status"], member["is_leader"], member["lag"]) == ("voter", "HEALTHY", True, 0)
-    is_error(api.get("members/9"), 404, "member_not_found")
-    is_error(api.get("members/x"), 400, "invalid_parameter")
-    is_error(api.post("leader"), 409, "quorum_at_risk")
+    assert_error(api.get("members/9"), 404, "member_not_found")
+    assert_error(api.get("members/x"), 400, "invalid_parameter")
+    assert_error(api.post("leader"), 409, "quorum_at_risk")
     assert api.post("leader", {"node_id": 1}).json["leader_id"] == 1
-    is_error(api.post("leader", {"node_id": 9}), 404, "member_not_found")
-    is_error(api.post("leader", {"node_id": "x"}), 400, "invalid_request")
+    assert_error(api.post("leader", {"node_id": 9}), 404, "member_not_found")
+    assert_error(api.post("leader", {"node_id": "x"}), 400, "invalid_request")
 
 
 def test_all_metrics_are_exposed(api):
     api.get("workers")
-    answer = api.get("/metrics")
-    assert answer.status == 200 and answer.headers["content-type"].startswith("text/plain; version=0.0.4")
-    text = answer.body.decode()
+    response = api.get("/metrics")
+    assert response.status == 200 and response.headers["content-type"].startswith("text/plain; version=0.0.4")
+    text = response.body.decode()
     assert [name for name in METRICS if f"# TYPE {name} " not in text] == []
     assert 'perun_http_requests_total{method="GET",route="/api/v1/cluster/workers",status="200"}' in text
     assert 'perun_cluster_workers{status="ready"} 0' in text and 'perun_build_info{version=' in text
@@ -169,7 +169,7 @@ def test_history_pages_never_split_a_log_index(fresh_cluster, add_worker):
     assert api.get("events?last=1&kind=group_created").json["events"] == created
     assert api.get(f"events?last=5&since={everything['last_index']}").json["events"] == []
     for bad in ("since=x", "limit=0", "limit=1001", "last=0", "last=1001", "last=x", "kind=none"):
-        is_error(api.get(f"events?{bad}"), 400, "invalid_parameter")
+        assert_error(api.get(f"events?{bad}"), 400, "invalid_parameter")
 
 
 def read_events(response, count):
@@ -189,7 +189,7 @@ def read_events(response, count):
 
 
 def open_stream(api, query="", headers=None):
-    connection = http.client.HTTPConnection(api.host, api.port, timeout=PATIENCE_S)
+    connection = http.client.HTTPConnection(api.host, api.port, timeout=TIMEOUT_S_MIN)
     connection.request("GET", "/api/v1/cluster/events/stream" + query, headers=headers or {})
     response = connection.getresponse()
     assert response.status == 200 and response.getheader("content-type") == "text/event-stream"
@@ -208,7 +208,7 @@ def test_history_stream_can_be_resumed(fresh_cluster, add_worker):
         connection, response = open_stream(coordinator.api, query, headers)
         assert read_events(response, 1)[0][1] == "connector_created"
         connection.close()
-    is_error(coordinator.api.get("events/stream?since=x"), 400, "invalid_parameter")
+    assert_error(coordinator.api.get("events/stream?since=x"), 400, "invalid_parameter")
 
 
 def test_only_the_last_event_of_a_log_entry_has_an_id(fresh_cluster, add_worker):
@@ -248,17 +248,17 @@ def test_stream_sends_only_changed_counters(fresh_cluster, add_worker):
 
 def test_stream_sends_null_operators_when_they_are_unavailable(fresh_cluster, add_worker):
     coordinator = fresh_cluster.coordinators[0]
-    is_error(coordinator.api.get("events/stream?operators=px"), 400, "invalid_parameter")
-    with socket.create_server(("127.0.0.1", 0)) as mute:
-        mute.settimeout(PATIENCE_S)
-        add_worker(coordinator, "w-1", address=f"http://127.0.0.1:{mute.getsockname()[1]}")
+    assert_error(coordinator.api.get("events/stream?operators=px"), 400, "invalid_parameter")
+    with socket.create_server(("127.0.0.1", 0)) as unresponsive:
+        unresponsive.settimeout(TIMEOUT_S_MIN)
+        add_worker(coordinator, "w-1", address=f"http://127.0.0.1:{unresponsive.getsockname()[1]}")
         assert coordinator.api.post("pipeline-groups", spec("grp", ("px",))).status == 201
         connection, response = open_stream(coordinator.api, "?operators=grp/px")
-        with mute.accept()[0] as question:  # The client disconnects while the request to the worker is in flight.
+        with unresponsive.accept()[0] as request:  # The client disconnects while the request to the worker is in flight.
             response.close()
             connection.close()
-            question.settimeout(PATIENCE_S)
-            while question.recv(4096):
+            request.settimeout(TIMEOUT_S_MIN)
+            while request.recv(4096):
                 pass
     for path in "grp/px", "grp/other", "other/px":
         connection, response = open_stream(coordinator.api, f"?operators={path}")
@@ -283,19 +283,19 @@ def test_follower_stream_relays_the_member_list_and_flags_it_stale_without_a_lea
 
 
 def test_each_key_may_use_half_of_the_remaining_streams(keyed_cluster):
-    open_ones = []
-    for key, name, most in (("k-view", "eye", 64), ("k-op", "ci", 32), ("k-admin", "root", 16)):
-        api, others = keyed_cluster.coordinators[0].api, len(open_ones)
-        open_ones += [open_stream(api, headers={"x-api-key": key}) for _ in range(most)]
-        refusal = is_error(api.get("events/stream", headers={"x-api-key": key}), 503, "overloaded")["error"]
-        assert f"({most} with key '{name}', {others} with other keys). Close a trace or a dashboard" in refusal
+    streams = []
+    for key, name, limit in (("k-view", "eye", 64), ("k-op", "ci", 32), ("k-admin", "root", 16)):
+        api, others = keyed_cluster.coordinators[0].api, len(streams)
+        streams += [open_stream(api, headers={"x-api-key": key}) for _ in range(limit)]
+        refusal = assert_error(api.get("events/stream", headers={"x-api-key": key}), 503, "overloaded")["error"]
+        assert f"({limit} with key '{name}', {others} with other keys). Close a trace or a dashboard" in refusal
 
 
 def test_stream_count_is_limited(fresh_cluster):
     api = fresh_cluster.coordinators[0].api
-    open_ones = [open_stream(api) for _ in range(64)]
-    is_error(api.get("events/stream"), 503, "overloaded")
-    open_ones.pop()[0].close()
+    streams = [open_stream(api) for _ in range(64)]
+    assert_error(api.get("events/stream"), 503, "overloaded")
+    streams.pop()[0].close()
     wait_until(lambda: [open_stream(api)], 5, "a free stream slot")
 
 
@@ -330,4 +330,4 @@ def test_scaling_webhook_is_called_once_per_cooldown(fresh_cluster):
     ({"webhook_url": "ftp://x"}, 422, "invalid_spec"), ({"down_threshold": -1}, 422, "invalid_spec"),
 ])
 def test_bad_scaling_policies(api, change, status, code):
-    is_error(api.put("scaling-policy", dict(POLICY, **change)), status, code)
+    assert_error(api.put("scaling-policy", dict(POLICY, **change)), status, code)

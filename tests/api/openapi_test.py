@@ -19,10 +19,10 @@ def cluster():
 
 def test_coordinator_and_worker_serve_their_openapi_documents(cluster):
     for role, api in (("coordinator", cluster.api()), ("worker", cluster.workers[0].api)):
-        answer = api.get("/api/v1/openapi.json")
-        assert answer.status == 200 and answer.headers["content-type"] == "application/json"
-        assert answer.json == json.loads((ROOT / role / "api/openapi.json").read_text())
-        assert answer.json["info"]["version"] == api.get("/health").json["version"]
+        response = api.get("/api/v1/openapi.json")
+        assert response.status == 200 and response.headers["content-type"] == "application/json"
+        assert response.json == json.loads((ROOT / role / "api/openapi.json").read_text())
+        assert response.json["info"]["version"] == api.get("/health").json["version"]
 
 
 def test_pipeline_trace_and_checkpoint_responses(cluster):

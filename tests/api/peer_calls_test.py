@@ -5,8 +5,8 @@ import threading
 
 import pytest
 
-from conftest import is_error
-from tests.harness.cluster import LONG_REIGN, Cluster
+from conftest import assert_error
+from tests.harness.cluster import STABLE_LEADER, Cluster
 from tests.harness.http import Api
 from tests.harness.process import wait_until
 from tests.harness.seal import CALL_PATH
@@ -37,7 +37,7 @@ class Eavesdropper(http.server.BaseHTTPRequestHandler):
 
 @pytest.fixture(scope="module")
 def tapped():
-    cluster = Cluster(coordinators=2, workers=1, broker=False, key=KEY, coordinator_flags=LONG_REIGN)
+    cluster = Cluster(coordinators=2, workers=1, broker=False, key=KEY, coordinator_flags=STABLE_LEADER)
     with contextlib.ExitStack() as stack:
         for node in cluster.coordinators + cluster.workers:
             node.tap = stack.enter_context(http.server.ThreadingHTTPServer(("127.0.0.1", 0), Eavesdropper))
@@ -72,5 +72,5 @@ def test_a_forged_refusal_is_not_trusted(tapped):
     leader.tap.forged_path = CALL_PATH
     response = follower.api.post("connectors", {"name": "once", "connector_type": "console"})
     leader.tap.forged_path = None
-    is_error(response, 503, "outcome_unknown")
+    assert_error(response, 503, "outcome_unknown")
     assert leader.api.get("connectors/once").status == 200

@@ -1,13 +1,13 @@
 """Tests the quarantine and release of pipelines whose workers repeatedly run out of memory. The workers are
 scripted."""
-from conftest import is_error, spec
+from conftest import assert_error, spec
 
 from tests.harness.process import wait_until
 
 LIMIT = 100_000_000
 
 
-def beat(worker, used):
+def send_heartbeat(worker, used):
     since = len(worker.received)
     worker.send({"type": "Heartbeat", "events_processed": 0, "pipelines_running": 0, "memory_used_bytes": used, "memory_limit_bytes": LIMIT})
     worker.wait("HeartbeatAck", since=since)
@@ -21,11 +21,11 @@ def losses(api):
     return [e["why"] for e in api.get("events?kind=worker_lost").json["events"]]
 
 
-def one_life(api, coordinator, add_worker, number, used, is_goodbye=False):
+def run_and_lose_worker(api, coordinator, add_worker, number, used, is_graceful=False):
     worker = add_worker(coordinator, "w-1", incarnation=number)
     wait_until(lambda: placement(api)["status"] == "Running", 10, "px to run")
-    beat(worker, used)
-    if is_goodbye:
+    send_heartbeat(worker, used)
+    if is_graceful:
         worker.socket.send_close(1001)
     else:
         worker.abort()
@@ -44,7 +44,7 @@ def test_three_out_of_memory_crashes_quarantine_the_pipeline_until_release(fresh
     api = coordinator.api
     deploy(coordinator, add_worker)
     for number in range(2, 5):
-        assert one_life(api, coordinator, add_worker, number, LIMIT * 80 // 100) == "out of memory"
+        assert run_and_lose_worker(api, coordinator, add_worker, number, LIMIT * 80 // 100) == "out of memory"
     shown = placement(api)
     assert (shown["status"], shown["worker_id"]) == ("Quarantined", "") and "out of memory" in shown["error"]
     assert [e["subject"]["id"] for e in api.get("events?kind=placement_quarantined").json["events"]] == ["grp/px"]
@@ -53,8 +53,8 @@ def test_three_out_of_memory_crashes_quarantine_the_pipeline_until_release(fresh
     add_worker(coordinator, "w-1", incarnation=9)
     add_worker(coordinator, "w-2")
     assert placement(api)["status"] == "Quarantined"
-    answer = api.post("pipelines/grp/px/release")
-    assert answer.status == 200 and answer.json["pipeline"] == "px" and answer.json["status"] != "Quarantined"
+    response = api.post("pipelines/grp/px/release")
+    assert response.status == 200 and response.json["pipeline"] == "px" and response.json["status"] != "Quarantined"
     wait_until(lambda: placement(api)["status"] == "Running", 10, "px to run again")
     assert api.post("pipelines/grp/px/release").json["status"] == "Running"
     assert len(api.get("events?kind=placement_released").json["events"]) == 1
@@ -64,13 +64,13 @@ def test_low_memory_crashes_and_graceful_shutdowns_do_not_quarantine(fresh_clust
     coordinator = fresh_cluster.coordinators[0]
     deploy(coordinator, add_worker)
     for number in range(2, 8):
-        is_goodbye = number % 2 == 0
-        used = LIMIT if is_goodbye else LIMIT * 79 // 100
-        assert one_life(coordinator.api, coordinator, add_worker, number, used, is_goodbye) == "connection closed by peer"
+        is_graceful = number % 2 == 0
+        used = LIMIT if is_graceful else LIMIT * 79 // 100
+        assert run_and_lose_worker(coordinator.api, coordinator, add_worker, number, used, is_graceful) == "connection closed by peer"
     assert placement(coordinator.api)["status"] != "Quarantined"
 
 
 def test_release_of_an_unknown_pipeline_returns_404(api):
-    is_error(api.post("pipelines/none/px/release"), 404, "group_not_found")
+    assert_error(api.post("pipelines/none/px/release"), 404, "group_not_found")
     assert api.put("pipeline-groups/some?wait=0", spec("some")).status == 201
-    is_error(api.post("pipelines/some/none/release"), 404, "pipeline_not_found")
+    assert_error(api.post("pipelines/some/none/release"), 404, "pipeline_not_found")

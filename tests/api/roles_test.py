@@ -8,7 +8,7 @@ import signal
 
 import pytest
 
-from conftest import FLAGS, is_error
+from conftest import FLAGS, assert_error
 from tests.api.scripted_worker import ScriptedWorker
 from tests.harness.cluster import Cluster
 from tests.harness.http import Api
@@ -30,18 +30,18 @@ def routes(path, row):
             for method, pattern, role, flags in found]
 
 
-OF_COORDINATORS = routes("coordinator/api/routes.def", r'^X\((\w+), ((?:CLUSTER )?"[^"]+"), (\w+), ([^,]+),')
-OF_WORKERS = routes("worker/api/routes.def", r'^X\(\w+, (\w+), ("[^"]+"), (\w+), ([^,]+),')
+COORDINATOR_ROUTES = routes("coordinator/api/routes.def", r'^X\((\w+), ((?:CLUSTER )?"[^"]+"), (\w+), ([^,]+),')
+WORKER_ROUTES = routes("worker/api/routes.def", r'^X\(\w+, (\w+), ("[^"]+"), (\w+), ([^,]+),')
 
 
 @pytest.fixture(scope="module")
 def guarded(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("keys")
-    (folder / "secret").write_text(SECRET)
-    (folder / "keys").write_text(json.dumps({"keys": [{"key": f"k-{role}", "role": role} for role in ("viewer", "operator", "admin")]
+    directory = tmp_path_factory.mktemp("keys")
+    (directory / "secret").write_text(SECRET)
+    (directory / "keys").write_text(json.dumps({"keys": [{"key": f"k-{role}", "role": role} for role in ("viewer", "operator", "admin")]
                                              + [{"key": "k-worker", "role": "worker", "workers": "w*"}]}))
     with Cluster(coordinators=1, workers=1, broker=False, key="k-admin", worker_flags=["--api-key", "k-worker"],
-                 coordinator_flags=[*FLAGS, "--api-keys", str(folder / "keys"), "--cluster-secret-file", str(folder / "secret")]) as running:
+                 coordinator_flags=[*FLAGS, "--api-keys", str(directory / "keys"), "--cluster-secret-file", str(directory / "secret")]) as running:
         yield running
 
 
@@ -56,30 +56,30 @@ def status_of(api, method, path, key):
     return status
 
 
-def expected(role, flags, who):
+def expected(role, flags, caller):
     """Return the expected rejection status (401 or 403), or 0 if the caller is authorized."""
     if "ROUTE_PEER" in flags:
         return 403
-    if role == "NONE" or who in RANKS[role]:
+    if role == "NONE" or caller in RANKS[role]:
         return 0
-    return 401 if who in ("anonymous", "wrong", "secret") else 403
+    return 401 if caller in ("anonymous", "wrong", "secret") else 403
 
 
 def test_every_route_of_a_coordinator_with_every_key(guarded):
     api = guarded.api()
     wrong = []
-    for method, path, role, flags in OF_COORDINATORS:
-        for who, key in KEYS.items():
+    for method, path, role, flags in COORDINATOR_ROUTES:
+        for caller, key in KEYS.items():
             status = status_of(api, method, path, key)
-            if (status if status in (401, 403) else 0) != expected(role, flags, who):
-                wrong.append((method, path, who, status))
+            if (status if status in (401, 403) else 0) != expected(role, flags, caller):
+                wrong.append((method, path, caller, status))
     assert wrong == []
     assert Api(api.url, "k-viewer").post("rebalance", {}).json["error"] == "This request requires an operator key, but a viewer key was given"
 
 
 def test_the_cluster_secret_opens_peer_routes_only(guarded):
     api = Api(guarded.api().url)
-    for method, path, role, flags in OF_COORDINATORS:
+    for method, path, role, flags in COORDINATOR_ROUTES:
         is_refused = sealed_status(api, SECRET, method, path) in (401, 403)
         assert is_refused == (role != "NONE" and "ROUTE_PEER" not in flags), (method, path)
     assert sealed_status(api, "k-admin", "GET", "/internal/v1/members") == 401
@@ -89,12 +89,12 @@ def test_every_route_of_a_worker_with_every_key(guarded):
     """A worker accepts only its own key, not the cluster's keys. The state route requires a ticket and accepts no
     key."""
     wrong = []
-    for method, path, role, _ in OF_WORKERS:
-        for who, key in KEYS.items():
+    for method, path, role, _ in WORKER_ROUTES:
+        for caller, key in KEYS.items():
             status = status_of(guarded.workers[0].api, method, path, key)
-            is_closed = path.endswith("/state") or (role != "NONE" and who != "worker")
+            is_closed = path.endswith("/state") or (role != "NONE" and caller != "worker")
             if (status == 401) != is_closed:
-                wrong.append((method, path, who, status))
+                wrong.append((method, path, caller, status))
     assert wrong == []
 
 
@@ -112,23 +112,23 @@ def test_worker_id_cannot_be_hijacked(guarded):
     before = guarded.api().get("workers/w1").json
     later = before["incarnation"] + 1000
     assert refused(guarded, "forbidden", worker_id="b-1", key="k-worker") == "The key is for worker w*, not for b-1"
-    for who in ("operator", "viewer"):
-        assert "Use a key with the worker role" in refused(guarded, "forbidden", worker_id="w1", key=f"k-{who}", incarnation=later, address=before["address"])
+    for caller in ("operator", "viewer"):
+        assert "Use a key with the worker role" in refused(guarded, "forbidden", worker_id="w1", key=f"k-{caller}", incarnation=later, address=before["address"])
     for key in ("k-worker", "k-admin"):
         assert before["address"] in refused(guarded, "worker_in_use", worker_id="w1", key=key, incarnation=later)
     assert "Synchronize the clocks" in refused(guarded, "invalid_request", worker_id="w-new", key="k-worker", incarnation=2 ** 53 - 1)
     assert "without a path" in refused(guarded, "invalid_request", worker_id="w-new", key="k-worker", address="http://10.0.0.1/admin?x=")
     body = {**REGISTRATION, "worker_id": "w1"}
-    is_error(Api(guarded.api().url, "k-worker").post("workers/register", body), 409, "worker_in_use")
-    is_error(Api(guarded.api().url, "k-worker").post("workers/b-1/heartbeat", {}), 403, "forbidden")
+    assert_error(Api(guarded.api().url, "k-worker").post("workers/register", body), 409, "worker_in_use")
+    assert_error(Api(guarded.api().url, "k-worker").post("workers/b-1/heartbeat", {}), 403, "forbidden")
     after = guarded.api().get("workers/w1").json
     assert (after["status"], after["incarnation"], after["address"]) == ("ready", before["incarnation"], before["address"])
 
 
 def test_operator_key_becomes_a_worker_key_without_a_worker_restart(tmp_path):
     """Follows the documented procedure for giving workers their own role."""
-    def write_keys(**of_workers):
-        keys = [{"key": "k-admin", "role": "admin"}, {"key": "k-other", "role": "operator"}, {"key": "k-plant", **of_workers}]
+    def write_keys(**worker_key):
+        keys = [{"key": "k-admin", "role": "admin"}, {"key": "k-other", "role": "operator"}, {"key": "k-plant", **worker_key}]
         (tmp_path / "keys").write_text(json.dumps({"keys": keys}))
     write_keys(role="operator")
     with Cluster(coordinators=1, workers=1, broker=False, key="k-admin", worker_flags=["--api-key", "k-plant"],
@@ -140,9 +140,9 @@ def test_operator_key_becomes_a_worker_key_without_a_worker_restart(tmp_path):
         coordinator.process.signal(signal.SIGHUP)
         wait_until(lambda: Api(coordinator.url, "k-plant").get("workers").status == 403, what="the new role")
         coordinator.kill()
-        said = len(coordinator.process.lines)
+        line_count = len(coordinator.process.lines)
         coordinator.start()
-        coordinator.process.wait_line("worker=w1", since=said)
+        coordinator.process.wait_line("worker=w1", since=line_count)
         cluster.wait_workers_ready()
 
 

@@ -7,7 +7,7 @@ import struct
 import threading
 
 from tests.api.scripted_peer import ScriptedPeer
-from tests.harness.process import PATIENCE_S, free_port
+from tests.harness.process import TIMEOUT_S_MIN, free_port
 
 MAGIC = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 CLUSTER = "e0c40000-0000-4000-8000-000000000001"
@@ -109,7 +109,7 @@ class ScriptedCoordinator(ScriptedPeer):
     def state(self):
         return f"{self.sessions} sessions"
 
-    def wait_sessions(self, count, timeout=PATIENCE_S):
+    def wait_sessions(self, count, timeout=TIMEOUT_S_MIN):
         self._wait_for(lambda: self.sessions >= count, f"{count} sessions", timeout)
 
     def disconnect(self):

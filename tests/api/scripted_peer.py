@@ -1,7 +1,7 @@
 """Base class of the scripted coordinator and worker. It stores received messages and lets a test wait for them."""
 import threading
 
-from tests.harness.process import PATIENCE_S, WaitTimeout
+from tests.harness.process import TIMEOUT_S_MIN, WaitTimeout
 
 
 class ScriptedPeer:
@@ -13,14 +13,14 @@ class ScriptedPeer:
         """Describe the connection state for timeout messages."""
         raise NotImplementedError
 
-    def wait(self, kind, timeout=PATIENCE_S, since=0, **fields):
+    def wait(self, kind, timeout=TIMEOUT_S_MIN, since=0, **fields):
         """Wait for the first message in received[since:] with this type and these fields, and return it."""
         return self._wait_for(lambda: next((m for m in self.received[since:] if m.get("type") == kind and all(m.get(k) == v for k, v in fields.items())), None),
                               f"{kind} {fields}", timeout)
 
     def _wait_for(self, condition, what, timeout):
         """Wait until condition() returns a true value, and return that value."""
-        timeout = max(timeout, PATIENCE_S)
+        timeout = max(timeout, TIMEOUT_S_MIN)
         with self._changed:
             found = self._changed.wait_for(condition, timeout)
             if not found:

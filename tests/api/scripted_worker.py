@@ -10,7 +10,7 @@ import threading
 import websocket
 
 from tests.api.scripted_peer import ScriptedPeer
-from tests.harness.process import PATIENCE_S
+from tests.harness.process import TIMEOUT_S_MIN
 
 
 class ScriptedWorker(ScriptedPeer):
@@ -32,7 +32,7 @@ class ScriptedWorker(ScriptedPeer):
             self.identify["labels"] = labels
         header = [f"x-api-key: {header_key}"] if header_key is not None else []
         url = coordinator.url.replace("http", "ws") + "/api/v1/cluster/ws"
-        self.socket = websocket.create_connection(url, timeout=PATIENCE_S, header=header, suppress_origin=True)
+        self.socket = websocket.create_connection(url, timeout=TIMEOUT_S_MIN, header=header, suppress_origin=True)
         threading.Thread(target=self._read, daemon=True).start()
         threading.Thread(target=self._send_pings, daemon=True).start()
 
@@ -57,7 +57,7 @@ class ScriptedWorker(ScriptedPeer):
     def state(self):
         return f"{self.id} has close code {self.closed}"
 
-    def wait_closed(self, timeout=PATIENCE_S):
+    def wait_closed(self, timeout=TIMEOUT_S_MIN):
         self._wait_for(lambda: self.closed is not None, "the connection to close", timeout)
         return self.closed
 
@@ -162,11 +162,11 @@ class EventPort:
                 body = json.loads(self.rfile.read(int(self.headers["content-length"])))
                 port.requests.append((self.path, self.headers.get("x-api-key"), body))
                 if "events" in body:
-                    said = {"accepted": len(body["events"]), "output_events": [{"event_type": e["event_type"], **e["fields"]} for e in body["events"]],
+                    message = {"accepted": len(body["events"]), "output_events": [{"event_type": e["event_type"], **e["fields"]} for e in body["events"]],
                             "processing_time_us": 1}
                 else:
-                    said = response or {"accepted": True, "output_events": []}
-                data = json.dumps(said).encode()
+                    message = response or {"accepted": True, "output_events": []}
+                data = json.dumps(message).encode()
                 self.send_response(status)
                 self.send_header("content-type", "application/json")
                 self.send_header("x-perun-node", worker_id)

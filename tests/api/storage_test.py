@@ -2,7 +2,7 @@
 import os
 
 import pytest
-from conftest import is_error
+from conftest import assert_error
 from tests.harness.cluster import Cluster, binary
 from tests.harness.http import Api
 from tests.harness.process import Process, free_port, on_small_disk, wait_until
@@ -13,10 +13,10 @@ MIB = 2**20
 @pytest.fixture
 def small_disk(tmp_path):
     """A coordinator whose data directory is on a private 64 MiB file system."""
-    port, folder = free_port(2), tmp_path / "data"
-    process = Process("c1", [*on_small_disk(folder), binary(), "coordinator", "--port", port, "--data-dir", folder], tmp_path)
+    port, directory = free_port(2), tmp_path / "data"
+    process = Process("c1", [*on_small_disk(directory), binary(), "coordinator", "--port", port, "--data-dir", directory], tmp_path)
     process.start()
-    process.disk = f"/proc/{process.pid}/root{folder}"
+    process.disk = f"/proc/{process.pid}/root{directory}"
     process.api = Api(f"http://127.0.0.1:{port}")
     wait_until(lambda: process.api.get("/raft/metrics").json["state"] == "Leader", 10, "a leader")
     yield process
@@ -28,13 +28,13 @@ def put(api, name):
 
 
 def storage(api):
-    answer = api.get("/readyz")
-    return answer.status, {c["name"]: c["ok"] for c in answer.json["checks"]}["storage"]
+    response = api.get("/readyz")
+    return response.status, {c["name"]: c["ok"] for c in response.json["checks"]}["storage"]
 
 
 def test_writes_are_refused_while_the_disk_is_nearly_full(small_disk):
     api = small_disk.api
-    wait_until(lambda: put(api, "before").taken(), 10, "a write to succeed")
+    wait_until(lambda: put(api, "before").require_success(), 10, "a write to succeed")
     wait_until(lambda: storage(api) == (200, True), 5, "ready")
     disk = os.statvfs(small_disk.disk)
     left = disk.f_bavail * disk.f_frsize
@@ -42,7 +42,7 @@ def test_writes_are_refused_while_the_disk_is_nearly_full(small_disk):
     with open(f"{small_disk.disk}/filler", "wb") as filler:
         filler.write(bytes(left - 10 * MIB))
     wait_until(lambda: storage(api) == (503, False), 10, "the storage check to fail")
-    is_error(put(api, "refused"), 503, "storage_full")
+    assert_error(put(api, "refused"), 503, "storage_full")
     assert "retry-after" in put(api, "refused").headers
     assert [c["name"] for c in api.get("connectors").json["connectors"]] == ["before"]
     small_disk.wait_line("storage_full")

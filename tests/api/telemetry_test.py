@@ -11,13 +11,13 @@ def health(count):
              "seconds_since_last_message": 1} for n in range(count)]
 
 
-def told(worker, events, connectors=()):
+def send_counters(worker, events, connectors=()):
     rows = [{"pipeline_name": a["name"], "group": a["group"], "events_in": events, "events_out": events, "connector_health": list(connectors)}
             for a in worker.assigned.values()]
     worker.send({"type": "Heartbeat", "events_processed": events, "pipelines_running": len(rows), "pipeline_metrics": rows})
 
 
-def gossip_heard(coordinator):
+def gossip_count(coordinator):
     lines = coordinator.api.get("/metrics").body.decode().splitlines()
     return sum(float(line.split()[-1]) for line in lines if line.startswith("perun_http_requests_total") and 'route="/internal/v1/gossip"' in line)
 
@@ -29,9 +29,9 @@ def test_large_telemetry_does_not_trigger_failure_detection(trio, add_worker):
     assert leader.api.post("pipeline-groups", spec("grp", [f"p{n}" for n in range(WORKERS)])).json["status"] == "running"
     wait_until(lambda: holder.api.get("pipeline-groups/grp").json["status"] == "running", 10, "the workers' coordinator to see the group running, so that it accepts its counters")
     for worker in workers:
-        told(worker, 7, health(240))  # Each heartbeat is nearly 1 MB.
-    heard = gossip_heard(leader)
-    wait_until(lambda: gossip_heard(leader) >= heard + 8, 60, "gossip to continue beyond the failure detection timeouts")
+        send_counters(worker, 7, health(240))  # Each heartbeat is nearly 1 MB.
+    count_before = gossip_count(leader)
+    wait_until(lambda: gossip_count(leader) >= count_before + 8, 60, "gossip to continue beyond the failure detection timeouts")
     assert leader.api.get("events?kind=worker_unhealthy").json["events"] == []
     wait_until(lambda: sorted(len(p["connector_health"]) for p in other.api.get("metrics").json["pipelines"]) == [240] * WORKERS, 60, "all metrics to reach the other coordinator")
 
@@ -42,14 +42,14 @@ def test_pipeline_is_counted_once_after_failover(trio, add_worker):
     first = add_worker(trio.coordinators[0], "w-1")
     assert trio.api().post("pipeline-groups", spec("grp")).json["status"] == "running"
     second = add_worker(trio.coordinators[1], "w-2")
-    told(first, 5)
+    send_counters(first, 5)
     for coordinator in trio.coordinators:
         wait_until(lambda c=coordinator: rows(c) == [("px", "w-1", 5)], 10, "the first worker's count")
     first.abort()
     second.wait("Assign")
     # The coordinator drops the counters from w-2 until it has applied the failover.
     wait_status(trio.coordinators[1].api, "w-1", "unhealthy")
-    told(second, 3)
+    send_counters(second, 3)
     for coordinator in trio.coordinators:
         wait_until(lambda c=coordinator: rows(c) == [("px", "w-2", 3)], 10, "only the second worker's count")
 

@@ -1,7 +1,7 @@
 """Tests the topology route, manual migration, rebalancing and placement dry runs."""
 import pytest
 
-from conftest import is_error, spec
+from conftest import assert_error, spec
 from tests.harness.process import wait_until
 
 
@@ -17,12 +17,12 @@ def pair(fresh_cluster, add_worker):
 
 
 def test_topology_names_workers_groups_and_routes(pair):
-    answer = pair.coordinators[0].api.get("topology").json
-    assert answer["workers"] == [{"id": "w-1", "address": "http://127.0.0.1:9", "status": "ready", "pipeline_groups": ["grp"]},
+    response = pair.coordinators[0].api.get("topology").json
+    assert response["workers"] == [{"id": "w-1", "address": "http://127.0.0.1:9", "status": "ready", "pipeline_groups": ["grp"]},
                                  {"id": "w-2", "address": "http://127.0.0.1:1", "status": "ready", "pipeline_groups": []}]
-    assert answer["routes"] == [{"source_worker": "w-1", "source_pipeline": "px", "target_worker": "w-1", "target_pipeline": "py",
+    assert response["routes"] == [{"source_worker": "w-1", "source_pipeline": "px", "target_worker": "w-1", "target_pipeline": "py",
                                  "route_type": "inter-pipeline"}]
-    group = answer["groups"][0]
+    group = response["groups"][0]
     assert (group["group_id"], group["group_name"]) == (pair.group["id"], "grp")
     assert group["routes"] == [{"from_pipeline": "px", "to_pipeline": "py", "event_types": ["A*"]}]
     assert group["pipelines"] == [{"name": n, "worker_id": "w-1", "worker_address": "http://127.0.0.1:9", "status": "Running", "epoch": 1,
@@ -84,10 +84,10 @@ def test_cause_is_shown_before_the_first_start(fresh_cluster, add_worker):
 
 def test_manual_migration(pair):
     api = pair.coordinators[0].api
-    answer = api.post("pipelines/grp/px/migrate", {"target_worker_id": "w-2"})
-    assert answer.status == 202 and answer.json["status"] == "started" and answer.json["pipeline"] == "px" and answer.json["group_id"] == pair.group["id"]
-    migration_id = answer.json["migration_id"]
-    assert answer.headers["location"] == f"/api/v1/cluster/migrations/{migration_id}"
+    response = api.post("pipelines/grp/px/migrate", {"target_worker_id": "w-2"})
+    assert response.status == 202 and response.json["status"] == "started" and response.json["pipeline"] == "px" and response.json["group_id"] == pair.group["id"]
+    migration_id = response.json["migration_id"]
+    assert response.headers["location"] == f"/api/v1/cluster/migrations/{migration_id}"
     done = wait_until(lambda: (m := api.get(f"migrations/{migration_id}").json)["finished_at"] and m, 5, "the migration to finish")
     assert (done["pipeline_name"], done["source_worker"], done["target_worker"], done["status"], done["reason"], done["epoch"]) == (
         "px", "w-1", "w-2", "completed", "manual", 2)
@@ -100,31 +100,31 @@ def test_manual_migration(pair):
 
 def test_migration_request_is_validated(pair):
     api = pair.coordinators[0].api
-    is_error(api.post("pipelines/none/px/migrate", {"target_worker_id": "w-2"}), 404, "group_not_found")
-    is_error(api.post("pipelines/grp/none/migrate", {"target_worker_id": "w-2"}), 404, "pipeline_not_found")
-    is_error(api.post("pipelines/grp/px/migrate", {"target_worker_id": "w-9"}), 404, "worker_not_found")
-    is_error(api.post("pipelines/grp/px/migrate", {}), 400, "invalid_request")
-    is_error(api.post("pipelines/grp/px/migrate", {"target_worker_id": 7}), 400, "invalid_request")
-    is_error(api.get("migrations/none"), 404, "migration_not_found")
+    assert_error(api.post("pipelines/none/px/migrate", {"target_worker_id": "w-2"}), 404, "group_not_found")
+    assert_error(api.post("pipelines/grp/none/migrate", {"target_worker_id": "w-2"}), 404, "pipeline_not_found")
+    assert_error(api.post("pipelines/grp/px/migrate", {"target_worker_id": "w-9"}), 404, "worker_not_found")
+    assert_error(api.post("pipelines/grp/px/migrate", {}), 400, "invalid_request")
+    assert_error(api.post("pipelines/grp/px/migrate", {"target_worker_id": 7}), 400, "invalid_request")
+    assert_error(api.get("migrations/none"), 404, "migration_not_found")
     pair.second.auto = False
     first = api.post("pipelines/grp/px/migrate", {"target_worker_id": "w-2"}).json["migration_id"]
     shown = api.get("pipeline-groups/grp").json["placements"][0]
     assert (shown["status"], shown["worker_id"], shown["target_worker_id"]) == ("Migrating", "w-1", "w-2")
-    assert is_error(api.post("pipelines/grp/px/migrate", {"target_worker_id": "w-2"}), 409, "move_in_progress")["migration_id"] == first
+    assert assert_error(api.post("pipelines/grp/px/migrate", {"target_worker_id": "w-2"}), 409, "move_in_progress")["migration_id"] == first
     assert [m["id"] for m in api.get("migrations?active=true").json["migrations"]] == [first]
-    is_error(api.get("migrations?active=perhaps"), 400, "invalid_parameter")
+    assert_error(api.get("migrations?active=perhaps"), 400, "invalid_parameter")
 
 
 def test_ineligible_migration_targets_are_rejected(pair, add_worker):
     api = pair.coordinators[0].api
     api.post("workers/w-2/drain")
-    is_error(api.post("pipelines/grp/px/migrate", {"target_worker_id": "w-2"}), 409, "worker_draining")
+    assert_error(api.post("pipelines/grp/px/migrate", {"target_worker_id": "w-2"}), 409, "worker_draining")
     add_worker(pair.coordinators[0], "w-3").close()
     wait_until(lambda: api.get("workers/w-3").json["status"] == "unhealthy", 5)
-    is_error(api.post("pipelines/grp/px/migrate", {"target_worker_id": "w-3"}), 409, "worker_not_ready")
+    assert_error(api.post("pipelines/grp/px/migrate", {"target_worker_id": "w-3"}), 409, "worker_not_ready")
     add_worker(pair.coordinators[0], "w-4", max_pipelines=1)
     assert api.post("pipelines/grp/px/migrate", {"target_worker_id": "w-4"}).status == 202
-    is_error(api.post("pipelines/grp/py/migrate", {"target_worker_id": "w-4"}), 409, "worker_full")
+    assert_error(api.post("pipelines/grp/py/migrate", {"target_worker_id": "w-4"}), 409, "worker_full")
 
 
 def test_replica_names_are_percent_encoded(fresh_cluster, add_worker):
@@ -132,23 +132,23 @@ def test_replica_names_are_percent_encoded(fresh_cluster, add_worker):
     add_worker(coordinator, "w-1")
     coordinator.api.post("pipeline-groups", spec("grp", ("py",), replicas=2))
     add_worker(coordinator, "w-2")
-    answer = coordinator.api.post("pipelines/grp/py%231/migrate", {"target_worker_id": "w-2"})
-    assert answer.status == 202 and answer.json["pipeline"] == "py#1"
+    response = coordinator.api.post("pipelines/grp/py%231/migrate", {"target_worker_id": "w-2"})
+    assert response.status == 202 and response.json["pipeline"] == "py#1"
 
 
 def test_rebalance_levels_the_load(pair):
     api = pair.coordinators[0].api
-    answer = api.post("rebalance").json
-    assert answer["migrations_started"] == len(answer["migration_ids"]) == 1
+    response = api.post("rebalance").json
+    assert response["migrations_started"] == len(response["migration_ids"]) == 1
     wait_until(lambda: {p["worker_id"] for p in api.get("pipeline-groups/grp").json["placements"]} == {"w-1", "w-2"}, 5, "one pipeline on each worker")
     assert api.post("rebalance").json == {"migrations_started": 0, "migration_ids": []}
 
 
 def test_explain_is_a_dry_run(pair):
     api = pair.coordinators[0].api
-    answer = api.post("explain", spec("dry")).json
-    assert answer["feasible"] is True
-    placement = answer["placements"][0]
+    response = api.post("explain", spec("dry")).json
+    assert response["feasible"] is True
+    placement = response["placements"][0]
     assert (placement["pipeline_name"], placement["worker_id"], placement["reason"]) == ("px", "w-2", "least loaded of 2 eligible")
     assert placement["candidates"] == [
         {"worker_id": "w-1", "eligible": True, "score": 0.5, "unreached": [], "reason": "0.50 pipelines per core"},
@@ -156,5 +156,5 @@ def test_explain_is_a_dry_run(pair):
     lost = api.post("explain", spec("dry", worker_selector={"zone": "z"})).json
     assert lost["feasible"] is False and lost["placements"][0]["worker_id"] == ""
     assert not any(c["eligible"] or c["score"] is not None for c in lost["placements"][0]["candidates"])
-    is_error(api.post("explain", {"name": "dry", "pipelines": [{"name": "p", "source": "stream = ("}]}), 422, "invalid_vpl")
+    assert_error(api.post("explain", {"name": "dry", "pipelines": [{"name": "p", "source": "stream = ("}]}), 422, "invalid_vpl")
     assert api.get("pipeline-groups").json["total"] == 1

@@ -4,14 +4,14 @@ import threading
 
 import pytest
 
-from conftest import is_error
+from conftest import assert_error
 from tests.harness.cluster import Cluster
 from tests.harness.http import Api
 from tests.harness.load import Source
 from tests.harness.process import wait_until
 
 PROGRAM = 'stream Hot = Reading.from(mq, topic: "in/+").where(t > {limit}).emit(t: t).to(mq, topic: "out")\n'
-GREEDY = "fn f(x):\n    for i in 10000:\n        for j in 10000: let r = format(x, 1)\n    1\n" + "".join(
+EXPENSIVE = "fn f(x):\n    for i in 10000:\n        for j in 10000: let r = format(x, 1)\n    1\n" + "".join(
     f'stream S{n} = Reading.from(mq, topic: "in/+").where(f(t) > 0).to(mq, topic: "out")\n' for n in range(100))
 
 
@@ -29,9 +29,9 @@ def api(shared_cluster):
 
 def test_trial_compares_outcomes_of_the_new_and_the_deployed_program(api):
     events = [event(20), event(55), event(70), event(70, "elsewhere"), {"topic": "in/1", "payload": "<script>"}]
-    answer = api.post("trial", {"source": PROGRAM.format(limit=60), "against": "tried/hot", "events": events})
-    assert answer.status == 200, answer
-    after, before = answer.json["after"], answer.json["before"]
+    response = api.post("trial", {"source": PROGRAM.format(limit=60), "against": "tried/hot", "events": events})
+    assert response.status == 200, response
+    after, before = response.json["after"], response.json["before"]
     assert [r["fate"] for r in after["results"]] == ["no", "no", "out", "skip", "rejected"]
     assert [r["fate"] for r in before["results"]] == ["no", "out", "out", "skip", "rejected"]
     assert (after["results"][1]["text"], after["results"][1]["operator"]) == ("t > 60 is false (t = 55)", 1)
@@ -42,27 +42,27 @@ def test_trial_compares_outcomes_of_the_new_and_the_deployed_program(api):
 
 
 def test_invalid_trials_report_errors(api):
-    answer = api.post("trial", {"source": "stream (", "events": [event(1)]}).json
-    assert answer["after"]["valid"] is False and answer["after"]["diagnostics"][0]["line"] == 1 and answer["before"] is None
-    is_error(api.post("trial", {"source": "", "events": []}), 400, "invalid_request")
-    is_error(api.post("trial", {"source": "", "events": [event(1)] * 201}), 400, "invalid_request")
-    is_error(api.post("trial", {"source": "", "events": [event(1)], "against": "tried/cold"}), 404, "pipeline_not_found")
+    response = api.post("trial", {"source": "stream (", "events": [event(1)]}).json
+    assert response["after"]["valid"] is False and response["after"]["diagnostics"][0]["line"] == 1 and response["before"] is None
+    assert_error(api.post("trial", {"source": "", "events": []}), 400, "invalid_request")
+    assert_error(api.post("trial", {"source": "", "events": [event(1)] * 201}), 400, "invalid_request")
+    assert_error(api.post("trial", {"source": "", "events": [event(1)], "against": "tried/cold"}), 404, "pipeline_not_found")
 
 
 def test_runaway_program_is_stopped_while_the_coordinator_stays_responsive(api):
-    answers = []
+    responses = []
 
     def try_greedy():  # The expensive trial can also get a 503 while a small trial is running.
-        answer = api.post("trial", {"source": GREEDY, "events": [event(1)] * 200}, timeout=60)
-        return answer if answer.status != 503 else None
-    greedy = threading.Thread(target=lambda: answers.append(wait_until(try_greedy, 60, "the expensive trial to be accepted")))
+        response = api.post("trial", {"source": EXPENSIVE, "events": [event(1)] * 200}, timeout=60)
+        return response if response.status != 503 else None
+    greedy = threading.Thread(target=lambda: responses.append(wait_until(try_greedy, 60, "the expensive trial to be accepted")))
     greedy.start()
     small = {"source": PROGRAM.format(limit=1), "events": [event(2)]}
-    busy = wait_until(lambda: next((a for a in [api.post("trial", small)] if a.status == 503 or answers), None), 30, "a concurrent trial to be rejected")
-    is_error(busy, 503, "overloaded")
+    busy = wait_until(lambda: next((a for a in [api.post("trial", small)] if a.status == 503 or responses), None), 30, "a concurrent trial to be rejected")
+    assert_error(busy, 503, "overloaded")
     assert api.get("/health").status == 200
     greedy.join()
-    is_error(answers[0], 422, "invalid_events")
+    assert_error(responses[0], 422, "invalid_events")
     assert api.post("trial", small).status == 200
 
 
@@ -82,40 +82,40 @@ def test_results_are_bounded_in_number_and_size(api):
 def test_viewer_trials_do_not_leak_secrets(keyed_cluster):
     operator, viewer = (Api(keyed_cluster.coordinators[0].url, key) for key in ("k-op", "k-view"))
     keyed_cluster.add_mqtt_connector(url="mqtt://127.0.0.1:9")
-    telling = ('let pw = "s3cret"\nconnector own = mqtt(host: "127.0.0.1", password: pw)\n'
+    leaking = ('let pw = "s3cret"\nconnector own = mqtt(host: "127.0.0.1", password: pw)\n'
                'stream Tell = Reading.from(own, topic: "in/+").emit(word: pw, size: len(pw)).to(own, topic: "out")\n')
-    assert operator.put("pipeline-groups/g?wait=0", {"pipelines": [{"name": "p", "source": telling}]}).status == 201
+    assert operator.put("pipeline-groups/g?wait=0", {"pipelines": [{"name": "p", "source": leaking}]}).status == 201
     shown = viewer.get("pipeline-groups/g").json["sources"]["p"]
     for api in viewer, viewer, operator:  # The second viewer request is throttled but must still succeed.
-        answer = api.post("trial", {"source": shown, "against": "g/p", "events": [event(1)]}).json
-        told = [json.loads(answer[side]["results"][0]["payloads"][0]) for side in ("after", "before")]
-        assert [(t["word"], t["size"]) for t in told] == [("***", 3)] * 2
-    is_error(viewer.post("trial", {"source": shown, "against": "g/p", "events": "live"}), 403, "forbidden")
-    assert "it exceeded 1 s" in is_error(viewer.post("trial", {"source": GREEDY, "events": [event(1)] * 200}), 422, "invalid_events")["error"]
+        response = api.post("trial", {"source": shown, "against": "g/p", "events": [event(1)]}).json
+        reported = [json.loads(response[side]["results"][0]["payloads"][0]) for side in ("after", "before")]
+        assert [(t["word"], t["size"]) for t in reported] == [("***", 3)] * 2
+    assert_error(viewer.post("trial", {"source": shown, "against": "g/p", "events": "live"}), 403, "forbidden")
+    assert "it exceeded 1 s" in assert_error(viewer.post("trial", {"source": EXPENSIVE, "events": [event(1)] * 200}), 422, "invalid_events")["error"]
     assert operator.post("trial", {"source": shown, "events": [event(1)]}).status == 200
 
 
 def test_live_events_require_a_running_pipeline(api):
-    is_error(api.post("trial", {"source": "", "events": "live"}), 400, "invalid_request")
-    is_error(api.post("trial", {"source": "", "events": "all", "against": "tried/hot"}), 400, "invalid_request")
-    is_error(api.post("trial", {"source": "", "events": "live", "against": "tried/hot"}), 502, "routing_failed")
+    assert_error(api.post("trial", {"source": "", "events": "live"}), 400, "invalid_request")
+    assert_error(api.post("trial", {"source": "", "events": "all", "against": "tried/hot"}), 400, "invalid_request")
+    assert_error(api.post("trial", {"source": "", "events": "live", "against": "tried/hot"}), 502, "routing_failed")
 
 
 def test_live_events_are_the_next_inputs():
     with Cluster(coordinators=1, workers=1) as cluster:
-        api, is_over = cluster.api(), threading.Event()
+        api, stop_event = cluster.api(), threading.Event()
         cluster.add_mqtt_connector()
         assert api.put("pipeline-groups/g?wait=9", {"pipelines": [{"name": "p", "source": PROGRAM.format(limit=50)}]}).json["status"] == "running"
 
         def live(is_enough):
             def attempt():  # Retry, because a slow machine may capture too few events before the time limit.
-                answer = api.post("trial", {"source": PROGRAM.format(limit=60), "against": "g/p", "events": "live"})
-                return answer.status == 200 and is_enough(answer.json["live"]) and answer.json
+                response = api.post("trial", {"source": PROGRAM.format(limit=60), "against": "g/p", "events": "live"})
+                return response.status == 200 and is_enough(response.json["live"]) and response.json
             return wait_until(attempt, 120, "live inputs")
 
         def publish():
             source, n = Source(cluster.broker.port, []), 0
-            while not is_over.wait(0.005):
+            while not stop_event.wait(0.005):
                 n += 1
                 source.client.publish("in/1", json.dumps({"event_type": "Reading", "t": 55, "n": n, "note": "x" * 5000 * (n % 7 == 0)}))
             source.close()
@@ -124,10 +124,10 @@ def test_live_events_are_the_next_inputs():
         publisher = threading.Thread(target=publish)
         publisher.start()
         try:
-            answer = live(lambda taken: len(taken["events"]) >= 50 and taken["too_long"] > 0)
+            response = live(lambda taken: len(taken["events"]) >= 50 and taken["too_long"] > 0)
         finally:
-            is_over.set()
+            stop_event.set()
             publisher.join()
-        numbers = [json.loads(e["payload"])["n"] for e in answer["live"]["events"]]
+        numbers = [json.loads(e["payload"])["n"] for e in response["live"]["events"]]
         assert numbers == sorted(set(numbers))
-        assert [[r["fate"] for r in answer[side]["results"]] for side in ("after", "before")] == [["no"] * 50, ["out"] * 50]
+        assert [[r["fate"] for r in response[side]["results"]] for side in ("after", "before")] == [["no"] * 50, ["out"] * 50]

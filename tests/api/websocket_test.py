@@ -2,15 +2,15 @@
 import json
 import socket
 
-from conftest import is_error, spec, wait_status
+from conftest import assert_error, spec, wait_status
 from tests.api.scripted_worker import ScriptedWorker
 from tests.harness.cluster import Cluster
-from tests.harness.process import PATIENCE_S, wait_until
+from tests.harness.process import TIMEOUT_S_MIN, wait_until
 
 
 def raw_handshake(coordinator, *lines):
     """Send a WebSocket handshake with these additional headers, and return the status line."""
-    with socket.create_connection(("127.0.0.1", coordinator.port), timeout=PATIENCE_S) as connection:
+    with socket.create_connection(("127.0.0.1", coordinator.port), timeout=TIMEOUT_S_MIN) as connection:
         head = ["GET /api/v1/cluster/ws HTTP/1.1", f"Host: 127.0.0.1:{coordinator.port}", "Connection: Upgrade", "Upgrade: websocket",
                 "Sec-WebSocket-Version: 13", "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==", *lines, "", ""]
         connection.sendall("\r\n".join(head).encode())
@@ -18,7 +18,7 @@ def raw_handshake(coordinator, *lines):
 
 
 def test_plain_get_and_browser_origins_are_rejected(shared_cluster, api):
-    is_error(api.get("ws"), 426, "upgrade_required")
+    assert_error(api.get("ws"), 426, "upgrade_required")
     assert " 403 " in raw_handshake(shared_cluster.coordinators[0], "Origin: http://evil") + " "
     assert " 101 " in raw_handshake(shared_cluster.coordinators[0]) + " "
 
@@ -188,7 +188,7 @@ def test_worker_stays_registering_until_it_sends_an_address(fresh_cluster):
     worker.wait("Desired")
     shown = coordinator.api.get("workers/w-1").json
     assert (shown["status"], shown["address"]) == ("registering", None)
-    is_error(coordinator.api.post("pipeline-groups", spec("grp")), 503, "no_workers_available")
+    assert_error(coordinator.api.post("pipeline-groups", spec("grp")), 503, "no_workers_available")
     worker.send(worker.identify)
     wait_status(coordinator.api, "w-1", "ready")
     worker.close()

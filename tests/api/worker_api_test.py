@@ -5,24 +5,24 @@ import re
 
 import pytest
 
-from conftest import SOURCE, is_error, unique
+from conftest import SOURCE, assert_error, unique
 from tests.harness.cluster import Cluster, binary
 from tests.harness.http import Api
-from tests.harness.process import PATIENCE_S, Process, free_port, wait_until
+from tests.harness.process import TIMEOUT_S_MIN, Process, free_port, wait_until
 
 OTHER = "stream Cold = Reading.where(temperature < 5.0)\n"
 HOT = {"event_type": "Reading", "fields": {"temperature": 60.5, "n": 1}}
 COOL = {"event_type": "Reading", "fields": {"temperature": 20}}
-NOBODY = "77ab10c2-0000-4000-8000-000000000000"
+UNKNOWN_ID = "77ab10c2-0000-4000-8000-000000000000"
 
 
 class Standalone:
     """A worker without coordinators."""
 
-    def __init__(self, folder, *flags, key=None):
+    def __init__(self, directory, *flags, key=None):
         self.port = free_port()
-        argv = [binary(), "server", "--port", self.port, "--worker-id", "w-alone", "--workdir", folder, *flags]
-        self.process = Process("w-alone", argv + (["--api-key", key] if key else []), folder)
+        argv = [binary(), "server", "--port", self.port, "--worker-id", "w-alone", "--workdir", directory, *flags]
+        self.process = Process("w-alone", argv + (["--api-key", key] if key else []), directory)
         self.api = Api(f"http://127.0.0.1:{self.port}", key, prefix="/api/v1/pipelines/")
 
     def __enter__(self):
@@ -41,7 +41,7 @@ def worker(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def own(worker):
+def worker_api(worker):
     return worker.api
 
 
@@ -51,28 +51,28 @@ def managed():
         yield running
 
 
-def create(own, source=SOURCE):
-    answer = own.post("/api/v1/pipelines", {"name": unique("p"), "source": source})
-    assert answer.status == 201, answer
-    return answer.json["id"]
+def create(worker_api, source=SOURCE):
+    response = worker_api.post("/api/v1/pipelines", {"name": unique("p"), "source": source})
+    assert response.status == 201, response
+    return response.json["id"]
 
 
-def test_create_repeat_conflict_get_reload_delete(own):
-    answer = own.post("/api/v1/pipelines", {"name": "px", "source": SOURCE})
-    pipeline_id = answer.json["id"]
-    assert answer.status == 201 and answer.json == {"id": pipeline_id, "name": "px", "status": "running"}
-    assert answer.headers["location"] == f"/api/v1/pipelines/{pipeline_id}" and answer.headers["x-perun-node"] == "w-alone"
-    again = own.post("/api/v1/pipelines", {"name": "px", "source": SOURCE})
-    assert again.status == 200 and again.json == answer.json
-    is_error(own.post("/api/v1/pipelines", {"name": "px", "source": OTHER}), 409, "pipeline_exists")
-    shown = own.get(pipeline_id).json
+def test_create_repeat_conflict_get_reload_delete(worker_api):
+    response = worker_api.post("/api/v1/pipelines", {"name": "px", "source": SOURCE})
+    pipeline_id = response.json["id"]
+    assert response.status == 201 and response.json == {"id": pipeline_id, "name": "px", "status": "running"}
+    assert response.headers["location"] == f"/api/v1/pipelines/{pipeline_id}" and response.headers["x-perun-node"] == "w-alone"
+    again = worker_api.post("/api/v1/pipelines", {"name": "px", "source": SOURCE})
+    assert again.status == 200 and again.json == response.json
+    assert_error(worker_api.post("/api/v1/pipelines", {"name": "px", "source": OTHER}), 409, "pipeline_exists")
+    shown = worker_api.get(pipeline_id).json
     assert shown.pop("uptime_secs") >= 0
     assert shown == {"id": pipeline_id, "name": "px", "status": "running", "source": SOURCE, "group": "", "epoch": 1, "error": None}
-    assert own.post(f"{pipeline_id}/reload", {"source": OTHER}).json == {"reloaded": True}
-    wait_until(lambda: (own.get(pipeline_id).json["source"], own.get(pipeline_id).json["status"]) == (OTHER, "running"), 5, "the new program")
-    assert own.delete(pipeline_id).json == {"deleted": True}
-    is_error(own.get(pipeline_id), 404, "pipeline_not_found")
-    is_error(own.delete(pipeline_id), 404, "pipeline_not_found")
+    assert worker_api.post(f"{pipeline_id}/reload", {"source": OTHER}).json == {"reloaded": True}
+    wait_until(lambda: (worker_api.get(pipeline_id).json["source"], worker_api.get(pipeline_id).json["status"]) == (OTHER, "running"), 5, "the new program")
+    assert worker_api.delete(pipeline_id).json == {"deleted": True}
+    assert_error(worker_api.get(pipeline_id), 404, "pipeline_not_found")
+    assert_error(worker_api.delete(pipeline_id), 404, "pipeline_not_found")
 
 
 @pytest.mark.parametrize("body, status, code", [
@@ -81,169 +81,169 @@ def test_create_repeat_conflict_get_reload_delete(own):
     ({"name": "-bad", "source": SOURCE}, 422, "invalid_spec"), ({"name": "bad", "source": "stream = ("}, 422, "invalid_vpl"),
     ({"name": "bad", "source": "x" * 65537}, 422, "invalid_spec"),
 ])
-def test_invalid_pipeline_is_not_created(own, body, status, code):
-    before = own.get("/api/v1/pipelines").json["total"]
-    error = is_error(own.post("/api/v1/pipelines", body), status, code)
-    assert own.get("/api/v1/pipelines").json["total"] == before
+def test_invalid_pipeline_is_not_created(worker_api, body, status, code):
+    before = worker_api.get("/api/v1/pipelines").json["total"]
+    error = assert_error(worker_api.post("/api/v1/pipelines", body), status, code)
+    assert worker_api.get("/api/v1/pipelines").json["total"] == before
     if code == "invalid_vpl":
         assert error["diagnostics"][0]["line"] == 1 and error["diagnostics"][0]["severity"] == "error"
 
 
-def test_a_reload_that_does_not_compile_leaves_the_old_one_running(own):
-    pipeline_id = create(own)
-    is_error(own.post(f"{pipeline_id}/reload", {"source": "stream = ("}), 422, "invalid_vpl")
-    is_error(own.post(f"{pipeline_id}/reload", {}), 400, "invalid_request")
-    is_error(own.post(f"{NOBODY}/reload", {"source": SOURCE}), 404, "pipeline_not_found")
-    assert own.get(pipeline_id).json["source"] == SOURCE and own.get(pipeline_id).json["status"] == "running"
+def test_a_reload_that_does_not_compile_leaves_the_old_one_running(worker_api):
+    pipeline_id = create(worker_api)
+    assert_error(worker_api.post(f"{pipeline_id}/reload", {"source": "stream = ("}), 422, "invalid_vpl")
+    assert_error(worker_api.post(f"{pipeline_id}/reload", {}), 400, "invalid_request")
+    assert_error(worker_api.post(f"{UNKNOWN_ID}/reload", {"source": SOURCE}), 404, "pipeline_not_found")
+    assert worker_api.get(pipeline_id).json["source"] == SOURCE and worker_api.get(pipeline_id).json["status"] == "running"
 
 
-def test_pipeline_list_is_paginated(own):
-    create(own)
-    answer = own.get("/api/v1/pipelines?limit=1").json
-    assert len(answer["pipelines"]) == 1 and answer["pagination"] == {"total": answer["total"], "limit": 1, "offset": 0, "has_more": answer["total"] > 1}
+def test_pipeline_list_is_paginated(worker_api):
+    create(worker_api)
+    response = worker_api.get("/api/v1/pipelines?limit=1").json
+    assert len(response["pipelines"]) == 1 and response["pagination"] == {"total": response["total"], "limit": 1, "offset": 0, "has_more": response["total"] > 1}
     for bad in ("limit=0", "limit=1001", "offset=-1", "limit=x"):
-        is_error(own.get(f"/api/v1/pipelines?{bad}"), 400, "invalid_parameter")
+        assert_error(worker_api.get(f"/api/v1/pipelines?{bad}"), 400, "invalid_parameter")
 
 
-def test_events_one_by_one_and_in_batches_are_counted(own):
-    pipeline_id = create(own)
+def test_events_one_by_one_and_in_batches_are_counted(worker_api):
+    pipeline_id = create(worker_api)
     # The filter outputs the event unchanged.
-    assert own.post(f"{pipeline_id}/events", HOT).json == {"accepted": True, "output_events": [HOT]}
-    assert own.post(f"{pipeline_id}/events", COOL).json == {"accepted": True, "output_events": []}
-    batch = own.post(f"{pipeline_id}/events-batch", {"events": [HOT, COOL, {"fields": {}}, HOT]}).json
+    assert worker_api.post(f"{pipeline_id}/events", HOT).json == {"accepted": True, "output_events": [HOT]}
+    assert worker_api.post(f"{pipeline_id}/events", COOL).json == {"accepted": True, "output_events": []}
+    batch = worker_api.post(f"{pipeline_id}/events-batch", {"events": [HOT, COOL, {"fields": {}}, HOT]}).json
     assert batch.pop("processing_time_us") >= 0
     assert batch == {"accepted": 3, "output_events": [{"event_type": "Reading", **HOT["fields"]}] * 2}
-    assert own.post(f"{pipeline_id}/events-batch", {"events": []}).json["accepted"] == 0
-    numbers = own.get(f"{pipeline_id}/metrics").json
+    assert worker_api.post(f"{pipeline_id}/events-batch", {"events": []}).json["accepted"] == 0
+    numbers = worker_api.get(f"{pipeline_id}/metrics").json
     operators = [(o["operator"], o["position"], o["events_in"], o["events_out"]) for o in numbers.pop("operators")]
     assert numbers == {"pipeline_id": pipeline_id, "events_processed": 5, "output_events_emitted": 3, "events_filtered": 2, "events_late": 0, "errors": 0,
                        "dead_lettered": 0, "operators_total": len(operators)}
     assert operators[-1] == ("where", 1, 5, 3)
-    ready = own.get("/ready").json
+    ready = worker_api.get("/ready").json
     assert ready["status"] == "ready" and ready["engine_loaded"] is True and ready["events_processed"] >= 5 and ready["streams_count"] >= 1
 
 
-def test_events_that_match_no_stream_are_not_accepted(own):
-    pipeline_id = create(own)
-    assert own.post(f"{pipeline_id}/events", {"event_type": "Raeding"}).json == {
+def test_events_that_match_no_stream_are_not_accepted(worker_api):
+    pipeline_id = create(worker_api)
+    assert worker_api.post(f"{pipeline_id}/events", {"event_type": "Raeding"}).json == {
         "accepted": False, "reason": "no stream consumes events of this type", "output_events": []}
-    assert own.post(f"{pipeline_id}/events-batch", {"events": [HOT, {"event_type": "Raeding"}]}).json["accepted"] == 1
+    assert worker_api.post(f"{pipeline_id}/events-batch", {"events": [HOT, {"event_type": "Raeding"}]}).json["accepted"] == 1
 
 
 @pytest.mark.parametrize("body", [{}, {"event_type": 7}, {"event_type": ""}, {"event_type": "A", "fields": []}, [], {**HOT, "timestamp": 1}])
-def test_bad_events(own, body):
-    pipeline_id = create(own)
-    is_error(own.post(f"{pipeline_id}/events-batch", {"events": [HOT], "event": 1}), 400, "invalid_request")
-    is_error(own.post(f"{pipeline_id}/events", body), 400, "invalid_request")
-    is_error(own.post(f"{pipeline_id}/events-batch", {"events": 7}), 400, "invalid_request")
-    assert own.get(f"{pipeline_id}/metrics").json["events_processed"] == 0
+def test_bad_events(worker_api, body):
+    pipeline_id = create(worker_api)
+    assert_error(worker_api.post(f"{pipeline_id}/events-batch", {"events": [HOT], "event": 1}), 400, "invalid_request")
+    assert_error(worker_api.post(f"{pipeline_id}/events", body), 400, "invalid_request")
+    assert_error(worker_api.post(f"{pipeline_id}/events-batch", {"events": 7}), 400, "invalid_request")
+    assert worker_api.get(f"{pipeline_id}/metrics").json["events_processed"] == 0
 
 
-def test_pipeline_resumes_from_a_checkpoint(own):
+def test_pipeline_resumes_from_a_checkpoint(worker_api):
     source = "stream Third = Reading.window(3).aggregate(total: sum(n))\n"
-    first, second, other = create(own, source), create(own, source), create(own)
+    first, second, other = create(worker_api, source), create(worker_api, source), create(worker_api)
     for n in (1, 2):
-        own.post(f"{first}/events", {"event_type": "Reading", "fields": {"n": n}})
-    taken = own.post(f"{first}/checkpoint").json
+        worker_api.post(f"{first}/events", {"event_type": "Reading", "fields": {"n": n}})
+    taken = worker_api.post(f"{first}/checkpoint").json
     assert taken["pipeline_id"] == first and taken["checkpoint"]["version"] == 2 and taken["events_processed"] == 2
-    restored = own.post(f"{second}/restore", {"checkpoint": taken["checkpoint"]})
+    restored = worker_api.post(f"{second}/restore", {"checkpoint": taken["checkpoint"]})
     assert restored.json == {"pipeline_id": second, "restored": True, "events_restored": 2}
     for pipeline_id in (first, second):
-        answer = own.post(f"{pipeline_id}/events", {"event_type": "Reading", "fields": {"n": 4}}).json
-        assert [event["fields"]["total"] for event in answer["output_events"]] == [7]
-    refused = own.post(f"{other}/restore", {"checkpoint": taken["checkpoint"]})
-    is_error(refused, 422, "invalid_checkpoint")
-    is_error(own.post(f"{second}/restore", {"checkpoint": {"version": 99}}), 422, "invalid_checkpoint")
-    is_error(own.post(f"{second}/restore", {}), 400, "invalid_request")
+        response = worker_api.post(f"{pipeline_id}/events", {"event_type": "Reading", "fields": {"n": 4}}).json
+        assert [event["fields"]["total"] for event in response["output_events"]] == [7]
+    refused = worker_api.post(f"{other}/restore", {"checkpoint": taken["checkpoint"]})
+    assert_error(refused, 422, "invalid_checkpoint")
+    assert_error(worker_api.post(f"{second}/restore", {"checkpoint": {"version": 99}}), 422, "invalid_checkpoint")
+    assert_error(worker_api.post(f"{second}/restore", {}), 400, "invalid_request")
 
 
 @pytest.mark.parametrize("method, path, body", [
     ("GET", "", None), ("DELETE", "", None), ("POST", "/reload", {"source": SOURCE}), ("POST", "/events", HOT), ("POST", "/events-batch", {"events": []}),
     ("POST", "/checkpoint", None), ("POST", "/restore", {"checkpoint": {}}), ("GET", "/metrics", None), ("GET", "/logs", None)])
-def test_unknown_pipeline_returns_404(own, method, path, body):
-    is_error(own.request(method, NOBODY + path, body), 404, "pipeline_not_found")
+def test_unknown_pipeline_returns_404(worker_api, method, path, body):
+    assert_error(worker_api.request(method, UNKNOWN_ID + path, body), 404, "pipeline_not_found")
 
 
-def test_paths_and_methods(own):
-    is_error(own.get("/api/v1/cluster/workers"), 404, "not_found")
-    answer = own.put("/api/v1/pipelines", {})
-    is_error(answer, 405, "method_not_allowed")
-    assert set(answer.headers["allow"].split(", ")) == {"GET", "HEAD", "OPTIONS", "POST"}
-    is_error(own.post("/api/v1/pipelines", "{}", headers={"content-type": "text/plain"}), 415, "unsupported_media_type")
-    assert own.request("HEAD", "/health").body == b""
-    assert own.request("OPTIONS", "/api/v1/pipelines").status == 204
+def test_paths_and_methods(worker_api):
+    assert_error(worker_api.get("/api/v1/cluster/workers"), 404, "not_found")
+    response = worker_api.put("/api/v1/pipelines", {})
+    assert_error(response, 405, "method_not_allowed")
+    assert set(response.headers["allow"].split(", ")) == {"GET", "HEAD", "OPTIONS", "POST"}
+    assert_error(worker_api.post("/api/v1/pipelines", "{}", headers={"content-type": "text/plain"}), 415, "unsupported_media_type")
+    assert worker_api.request("HEAD", "/health").body == b""
+    assert worker_api.request("OPTIONS", "/api/v1/pipelines").status == 204
 
 
-def test_logs_route_streams_outputs(own):
-    pipeline_id = create(own)
-    connection = http.client.HTTPConnection(own.host, own.port, timeout=PATIENCE_S)
+def test_logs_route_streams_outputs(worker_api):
+    pipeline_id = create(worker_api)
+    connection = http.client.HTTPConnection(worker_api.host, worker_api.port, timeout=TIMEOUT_S_MIN)
     connection.request("GET", f"/api/v1/pipelines/{pipeline_id}/logs")
     response = connection.getresponse()
     assert response.status == 200 and response.getheader("content-type") == "text/event-stream"
-    own.post(f"{pipeline_id}/events", COOL)
-    own.post(f"{pipeline_id}/events", HOT)
+    worker_api.post(f"{pipeline_id}/events", COOL)
+    worker_api.post(f"{pipeline_id}/events", HOT)
     line = response.readline().decode()
     assert line.startswith("data: ")
-    said = json.loads(line[6:])
-    assert re.match(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z$", said.pop("timestamp"))
-    assert said == {"event_type": "Reading", "data": HOT["fields"]}
+    message = json.loads(line[6:])
+    assert re.match(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z$", message.pop("timestamp"))
+    assert message == {"event_type": "Reading", "data": HOT["fields"]}
     assert response.readline() == b"\n"
-    own.delete(pipeline_id)
+    worker_api.delete(pipeline_id)
     assert response.readline() == b"event: error\n"
     assert set(json.loads(response.readline().decode()[6:])) == {"message"}
     connection.close()
 
 
-def test_stream_count_is_limited(own):
-    pipeline_id = create(own)
+def test_stream_count_is_limited(worker_api):
+    pipeline_id = create(worker_api)
 
     def open_stream():
-        connection = http.client.HTTPConnection(own.host, own.port, timeout=PATIENCE_S)
+        connection = http.client.HTTPConnection(worker_api.host, worker_api.port, timeout=TIMEOUT_S_MIN)
         connection.request("GET", f"/api/v1/pipelines/{pipeline_id}/logs")
         return connection, connection.getresponse()
     streams = [open_stream() for _ in range(64)]
     assert {response.status for _, response in streams} == {200}
-    is_error(own.get(f"{pipeline_id}/logs"), 503, "overloaded")
+    assert_error(worker_api.get(f"{pipeline_id}/logs"), 503, "overloaded")
     for connection, response in streams:
         response.close()
         connection.close()
 
 
-def test_health_of_a_standalone_worker(own):
-    health = own.get("/health").json
+def test_health_of_a_standalone_worker(worker_api):
+    health = worker_api.get("/health").json
     assert health.pop("uptime_seconds") >= 0 and isinstance(health.pop("version"), str)
     assert health == {"status": "healthy", "worker_id": "w-alone", "coordinator": None, "transport": "none"}
-    assert own.get("/ready").status == 200 and own.get("/readyz").status == 200
-    alive = own.get("/livez").json
+    assert worker_api.get("/ready").status == 200 and worker_api.get("/readyz").status == 200
+    alive = worker_api.get("/livez").json
     assert (alive["status"], alive["role"], alive["checks"][0]["name"]) == ("ok", "worker", "event_loop")
 
 
 def test_managed_worker_rejects_direct_deployment(managed):
-    own = managed.workers[0].api
-    for method, path, body in (("POST", "/api/v1/pipelines", {"name": "x", "source": SOURCE}), ("POST", f"{NOBODY}/reload", {"source": SOURCE}),
-                               ("DELETE", NOBODY, None)):
-        is_error(own.request(method, path, body), 409, "managed")
-    health = own.get("/health").json
+    worker_api = managed.workers[0].api
+    for method, path, body in (("POST", "/api/v1/pipelines", {"name": "x", "source": SOURCE}), ("POST", f"{UNKNOWN_ID}/reload", {"source": SOURCE}),
+                               ("DELETE", UNKNOWN_ID, None)):
+        assert_error(worker_api.request(method, path, body), 409, "managed")
+    health = worker_api.get("/health").json
     assert (health["coordinator"], health["transport"], health["worker_id"]) == (managed.coordinators[0].url, "ws", "w1")
-    assert [c["name"] for c in own.get("/readyz").json["checks"]] == ["coordinator", "desired", "stopping"]
+    assert [c["name"] for c in worker_api.get("/readyz").json["checks"]] == ["coordinator", "desired", "stopping"]
 
 
 def test_a_worker_that_finds_no_coordinator_is_alive_but_not_ready(tmp_path):
-    with Standalone(tmp_path, "--coordinator", f"http://127.0.0.1:{free_port()}") as lonely:
-        answer = lonely.api.get("/ready")
-        assert answer.status == 503
-        assert answer.json == {"status": "not_ready", "engine_loaded": False, "reason": "Not connected to a coordinator"}
-        answer = lonely.api.get("/readyz")
-        assert answer.status == 503 and answer.json["status"] == "not_ready"
-        assert [(c["name"], c["ok"]) for c in answer.json["checks"]] == [("coordinator", False), ("desired", False), ("stopping", True)]
-        assert lonely.api.get("/livez").status == 200 and lonely.api.get("/health").json["transport"] == "none"
+    with Standalone(tmp_path, "--coordinator", f"http://127.0.0.1:{free_port()}") as disconnected:
+        response = disconnected.api.get("/ready")
+        assert response.status == 503
+        assert response.json == {"status": "not_ready", "engine_loaded": False, "reason": "Not connected to a coordinator"}
+        response = disconnected.api.get("/readyz")
+        assert response.status == 503 and response.json["status"] == "not_ready"
+        assert [(c["name"], c["ok"]) for c in response.json["checks"]] == [("coordinator", False), ("desired", False), ("stopping", True)]
+        assert disconnected.api.get("/livez").status == 200 and disconnected.api.get("/health").json["transport"] == "none"
 
 
 def test_api_key_is_required_except_for_probes_and_metrics(tmp_path):
     with Standalone(tmp_path, key="k") as worker:
         for wrong in (None, "", "K", "kk"):
-            is_error(Api(worker.api.url, wrong).get("/api/v1/pipelines"), 401, "invalid_api_key")
-            is_error(Api(worker.api.url, wrong).post("/api/v1/pipelines", {"name": "x", "source": SOURCE}), 401, "invalid_api_key")
+            assert_error(Api(worker.api.url, wrong).get("/api/v1/pipelines"), 401, "invalid_api_key")
+            assert_error(Api(worker.api.url, wrong).post("/api/v1/pipelines", {"name": "x", "source": SOURCE}), 401, "invalid_api_key")
         for path in ("/health", "/ready", "/livez", "/readyz", "/metrics"):
             assert Api(worker.api.url, None).get(path).status == 200
         assert worker.api.get("/api/v1/pipelines").json["total"] == 0
@@ -252,10 +252,10 @@ def test_api_key_is_required_except_for_probes_and_metrics(tmp_path):
 def test_rate_limit_applies_only_to_injection(tmp_path):
     with Standalone(tmp_path, "--rate-limit", "1") as worker:
         pipeline_id = create(worker.api)
-        answers = [worker.api.post(f"{pipeline_id}/events", COOL) for _ in range(30)]
-        assert [a.status for a in answers[:2]] == [200] * 2 and {a.status for a in answers} == {200, 429}
-        limited = next(a for a in answers if a.status == 429)
-        assert is_error(limited, 429, "rate_limited")["retry_after_seconds"] == int(limited.headers["retry-after"]) == 1
+        responses = [worker.api.post(f"{pipeline_id}/events", COOL) for _ in range(30)]
+        assert [a.status for a in responses[:2]] == [200] * 2 and {a.status for a in responses} == {200, 429}
+        limited = next(a for a in responses if a.status == 429)
+        assert assert_error(limited, 429, "rate_limited")["retry_after_seconds"] == int(limited.headers["retry-after"]) == 1
         assert all(worker.api.get(pipeline_id).status == 200 for _ in range(30))
 
 
@@ -276,9 +276,9 @@ def test_state_survives_shutdown_and_crash(tmp_path):
     state.mkdir()
 
     def inject(worker, pipeline_id, n):
-        wait_until(lambda: worker.api.get(pipeline_id).json["status"] == "running", PATIENCE_S, "the pipeline to run")
-        answer = worker.api.post(f"{pipeline_id}/events", {"event_type": "Reading", "fields": {"n": n}}).json
-        return [event["fields"]["total"] for event in answer["output_events"]]
+        wait_until(lambda: worker.api.get(pipeline_id).json["status"] == "running", TIMEOUT_S_MIN, "the pipeline to run")
+        response = worker.api.post(f"{pipeline_id}/events", {"event_type": "Reading", "fields": {"n": n}}).json
+        return [event["fields"]["total"] for event in response["output_events"]]
     with Standalone(tmp_path, "--state-dir", state) as first:
         pipeline_id = create(first.api, "stream Third = Reading.window(3).aggregate(total: sum(n))\n")
         fresh_id = create(first.api, "stream Third = Reading.window(3).aggregate(total: sum(n))\n")
@@ -298,7 +298,7 @@ def test_state_survives_shutdown_and_crash(tmp_path):
     with Standalone(tmp_path, "--state-dir", state) as fifth:
         assert inject(fifth, pipeline_id, 4) == [7]
         assert fifth.api.delete(pipeline_id).status in (200, 204)
-        wait_until(lambda: not (state / f"{pipeline_id}.journal").exists(), PATIENCE_S, "the journal to be removed")
+        wait_until(lambda: not (state / f"{pipeline_id}.journal").exists(), TIMEOUT_S_MIN, "the journal to be removed")
         fifth.process.kill()
     journal = state / f"{fresh_id}.journal"
     journal.write_bytes(journal.read_bytes()[:100])
@@ -306,16 +306,16 @@ def test_state_survives_shutdown_and_crash(tmp_path):
         assert "the journal is damaged" in sixth.process.wait_line("state_lost")
 
 
-def test_eviction_at_a_state_limit_is_logged(worker, own):
-    pipeline_id = create(own, "stream Pair = A as a -> B as b .within(1h).emit(n: a.n)\n")
+def test_eviction_at_a_state_limit_is_logged(worker, worker_api):
+    pipeline_id = create(worker_api, "stream Pair = A as a -> B as b .within(1h).emit(n: a.n)\n")
     events = [{"event_type": "A", "fields": {"n": n}} for n in range(10001)]  # Each event starts a partial match.
-    assert own.post(f"{pipeline_id}/events-batch", {"events": events}).json["accepted"] == 10001
-    assert "forgotten=1" in worker.process.wait_line("the program exceeded a runtime limit", PATIENCE_S)
+    assert worker_api.post(f"{pipeline_id}/events-batch", {"events": events}).json["accepted"] == 10001
+    assert "forgotten=1" in worker.process.wait_line("the program exceeded a runtime limit", TIMEOUT_S_MIN)
 
 
 def test_max_pipelines_is_enforced(tmp_path):
     with Standalone(tmp_path, "--max-pipelines", "2") as worker:
         create(worker.api)
         create(worker.api)
-        is_error(worker.api.post("/api/v1/pipelines", {"name": "third", "source": SOURCE}), 503, "overloaded")
+        assert_error(worker.api.post("/api/v1/pipelines", {"name": "third", "source": SOURCE}), 503, "overloaded")
         assert worker.api.get("/api/v1/pipelines").json["total"] == 2

@@ -1,7 +1,7 @@
 """Tests the REST routes for worker registration, heartbeats, draining and deletion."""
 import pytest
 
-from conftest import FLAGS, is_error, spec, wait_status
+from conftest import FLAGS, assert_error, spec, wait_status
 from tests.harness.cluster import Cluster
 from tests.harness.process import wait_until
 
@@ -25,16 +25,16 @@ def quick():
 
 def test_register_returns_the_worker_settings(fresh_cluster):
     coordinator = fresh_cluster.coordinators[0]
-    answer = coordinator.api.post("workers/register", registration("w-7", labels={"zone": "a"}, version="9.9", incarnation=5))
-    assert answer.status == 201 and answer.headers["location"] == "/api/v1/cluster/workers/w-7"
-    body = answer.json
+    response = coordinator.api.post("workers/register", registration("w-7", labels={"zone": "a"}, version="9.9", incarnation=5))
+    assert response.status == 201 and response.headers["location"] == "/api/v1/cluster/workers/w-7"
+    body = response.json
     assert {k: body[k] for k in body if k != "desired_index"} == {
         "worker_id": "w-7", "status": "registered", "heartbeat_interval_secs": 5, "heartbeat_interval_ms": 5000, "coordinators": [coordinator.url],
         "cluster_id": coordinator.api.get("/health").json["cluster_id"]}
     shown = coordinator.api.get("workers/w-7").json
     assert (shown["status"], shown["transport"], shown["coordinator"], shown["version"], shown["incarnation"]) == ("ready", "rest", 1, "9.9", 5)
     assert shown["labels"] == {"zone": "a"} and shown["cpu_cores"] == 8 and shown["max_pipelines"] == 10 and shown["status_reason"] is None
-    is_error(coordinator.api.post("workers/register", registration("w-7", incarnation=4)), 409, "stale_incarnation")
+    assert_error(coordinator.api.post("workers/register", registration("w-7", incarnation=4)), 409, "stale_incarnation")
     assert coordinator.api.post("workers/register", registration("w-7", incarnation=5)).status == 201
 
 
@@ -42,30 +42,30 @@ def test_register_returns_the_worker_settings(fresh_cluster):
 def test_register_validates_required_fields(api, field):
     body = registration("w-req")
     del body[field]
-    is_error(api.post("workers/register", body), 400, "invalid_request")
-    is_error(api.post("workers/register", dict(registration("w-req"), **{field: 7})), 400, "invalid_request")
-    is_error(api.get("workers/w-req"), 404, "worker_not_found")
+    assert_error(api.post("workers/register", body), 400, "invalid_request")
+    assert_error(api.post("workers/register", dict(registration("w-req"), **{field: 7})), 400, "invalid_request")
+    assert_error(api.get("workers/w-req"), 404, "worker_not_found")
 
 
 def test_bad_names_and_too_many_labels(api):
-    is_error(api.post("workers/register", registration("a b")), 400, "invalid_request")
-    is_error(api.post("workers/register", registration("w-l", labels={f"l{n}": "x" for n in range(33)})), 400, "invalid_request")
+    assert_error(api.post("workers/register", registration("a b")), 400, "invalid_request")
+    assert_error(api.post("workers/register", registration("w-l", labels={f"l{n}": "x" for n in range(33)})), 400, "invalid_request")
 
 
 def test_heartbeat_returns_the_desired_assignments(fresh_cluster):
     api = fresh_cluster.coordinators[0].api
     api.post("workers/register", registration("w-7", incarnation=5))
-    is_error(api.post("workers/none/heartbeat", beat()), 404, "worker_not_found")
-    is_error(api.post("workers/w-7/heartbeat", {"events_processed": 0}), 400, "invalid_request")
-    is_error(api.post("workers/w-7/heartbeat", beat(pipelines_running="x")), 400, "invalid_request")
+    assert_error(api.post("workers/none/heartbeat", beat()), 404, "worker_not_found")
+    assert_error(api.post("workers/w-7/heartbeat", {"events_processed": 0}), 400, "invalid_request")
+    assert_error(api.post("workers/w-7/heartbeat", beat(pipelines_running="x")), 400, "invalid_request")
     group = api.post("pipeline-groups?wait=0", spec("grp")).json
-    answer = api.post("workers/w-7/heartbeat", beat(desired_index=0)).json
-    assert answer["acknowledged"] is True and answer["desired"]["index"] == answer["desired_index"]
-    assignment = answer["desired"]["assignments"][0]
+    response = api.post("workers/w-7/heartbeat", beat(desired_index=0)).json
+    assert response["acknowledged"] is True and response["desired"]["index"] == response["desired_index"]
+    assignment = response["desired"]["assignments"][0]
     assert assignment["pipeline_id"] == group["placements"][0]["pipeline_id"]
     running = [{"pipeline_id": assignment["pipeline_id"], "epoch": assignment["epoch"], "state": "running"}]
-    again = api.post("workers/w-7/heartbeat", beat(desired_index=answer["desired_index"], running=running)).json
-    assert again == {"acknowledged": True, "desired_index": answer["desired_index"]}
+    again = api.post("workers/w-7/heartbeat", beat(desired_index=response["desired_index"], running=running)).json
+    assert again == {"acknowledged": True, "desired_index": response["desired_index"]}
     wait_until(lambda: api.get("pipeline-groups/grp").json["status"] == "running", 5, "grp to run")
 
 
@@ -87,7 +87,7 @@ def test_worker_list_is_filtered_by_status(fresh_cluster, add_worker):
     assert [w["id"] for w in coordinator.api.get("workers").json["workers"]] == ["w-1", "w-2", "w-3"]
     assert [w["id"] for w in coordinator.api.get("workers?status=ready").json["workers"]] == ["w-1", "w-2"]
     assert coordinator.api.get("workers?status=unhealthy").json["total"] == 1
-    is_error(coordinator.api.get("workers?status=tired"), 400, "invalid_parameter")
+    assert_error(coordinator.api.get("workers?status=tired"), 400, "invalid_parameter")
 
 
 def test_drain_migrates_all_pipelines_and_undrain_restores_readiness(fresh_cluster, add_worker):
@@ -96,8 +96,8 @@ def test_drain_migrates_all_pipelines_and_undrain_restores_readiness(fresh_clust
     first = add_worker(coordinator, "w-1")
     api.post("pipeline-groups", spec("grp", ("px", "py")))
     add_worker(coordinator, "w-2")
-    answer = api.post("workers/w-1/drain")
-    assert answer.status == 200 and answer.json == {"worker_id": "w-1", "pipelines_migrated": 2, "status": "drained"}
+    response = api.post("workers/w-1/drain")
+    assert response.status == 200 and response.json == {"worker_id": "w-1", "pipelines_migrated": 2, "status": "drained"}
     shown = api.get("workers/w-1").json
     assert (shown["status"], shown["status_reason"], shown["assigned_pipelines"]) == ("draining", "drain", [])
     assert api.post("workers/w-1/drain").json["pipelines_migrated"] == 0
@@ -107,18 +107,18 @@ def test_drain_migrates_all_pipelines_and_undrain_restores_readiness(fresh_clust
     assert back.status == 200 and back.json["status"] == "ready"
     assert api.post("workers/w-1/undrain").status == 200
     for verb in ("drain", "undrain"):
-        is_error(api.post(f"workers/none/{verb}"), 404, "worker_not_found")
-    is_error(api.post("workers/w-1/drain", {"timeout_secs": "x"}), 400, "invalid_request")
-    is_error(api.post("workers/w-1/drain?wait=x"), 400, "invalid_parameter")
+        assert_error(api.post(f"workers/none/{verb}"), 404, "worker_not_found")
+    assert_error(api.post("workers/w-1/drain", {"timeout_secs": "x"}), 400, "invalid_request")
+    assert_error(api.post("workers/w-1/drain?wait=x"), 400, "invalid_parameter")
 
 
 def test_blocked_drain_is_cancelled_at_its_timeout(fresh_cluster, add_worker):
     coordinator = fresh_cluster.coordinators[0]
     add_worker(coordinator, "w-1")
     coordinator.api.post("pipeline-groups", spec("grp"))
-    answer = coordinator.api.post("workers/w-1/drain?wait=0.2", {"timeout_secs": 2})
-    assert answer.status == 202 and answer.json["status"] == "draining" and answer.json["pipelines_left"] == 1
-    assert answer.headers["location"] == "/api/v1/cluster/workers/w-1"
+    response = coordinator.api.post("workers/w-1/drain?wait=0.2", {"timeout_secs": 2})
+    assert response.status == 202 and response.json["status"] == "draining" and response.json["pipelines_left"] == 1
+    assert response.headers["location"] == "/api/v1/cluster/workers/w-1"
     wait_status(coordinator.api, "w-1", "ready")
     assert coordinator.api.get("pipeline-groups/grp").json["status"] == "running"
 
@@ -132,11 +132,11 @@ def test_delete_drains_and_then_notifies_the_worker(fresh_cluster, add_worker):
     add_worker(coordinator, "w-2")
     assert first.wait("Bye")["code"] == 4002
     first.wait_closed()
-    is_error(api.get("workers/w-1"), 404, "worker_not_found")
+    assert_error(api.get("workers/w-1"), 404, "worker_not_found")
     assert api.get("pipeline-groups/grp").json["placements"][0]["worker_id"] == "w-2"
-    is_error(api.delete("workers/w-1"), 404, "worker_not_found")
-    is_error(api.post("workers/register", registration("w-1", incarnation=10)), 410, "worker_deleted")
-    is_error(api.post("workers/w-1/heartbeat", beat(incarnation=10)), 410, "worker_deleted")
+    assert_error(api.delete("workers/w-1"), 404, "worker_not_found")
+    assert_error(api.post("workers/register", registration("w-1", incarnation=10)), 410, "worker_deleted")
+    assert_error(api.post("workers/w-1/heartbeat", beat(incarnation=10)), 410, "worker_deleted")
     assert api.post("workers/register", registration("w-1", incarnation=11)).status == 201
 
 
@@ -147,4 +147,4 @@ def test_forced_delete_is_immediate(fresh_cluster, add_worker):
     assert coordinator.api.delete("workers/w-1?force=true").json == {"deleted": True}
     assert worker.wait("Bye")["code"] == 4002
     assert coordinator.api.get("pipeline-groups/grp").json["placements"][0]["worker_id"] == ""
-    is_error(coordinator.api.delete("workers/w-1?force=maybe"), 400, "invalid_parameter")
+    assert_error(coordinator.api.delete("workers/w-1?force=maybe"), 400, "invalid_parameter")

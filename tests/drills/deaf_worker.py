@@ -24,9 +24,9 @@ class DeafWorker:
                                      "capacity": {"cpu_cores": 4, "pipelines_running": 0, "max_pipelines": 1000}}))
         while json.loads(self.socket.recv())["type"] != "Desired":
             pass
-        threading.Thread(target=self._talk, daemon=True).start()
+        threading.Thread(target=self._send_pings, daemon=True).start()
 
-    def _talk(self):
+    def _send_pings(self):
         pause = threading.Event()
         try:
             while True:
@@ -35,18 +35,18 @@ class DeafWorker:
         except (OSError, websocket.WebSocketException):
             self.refused_ns = time.monotonic_ns()
 
-    def _far_end(self):
+    def _coordinator_socket(self):
         """Return the coordinator's socket for this connection in a list, or [] if the socket no longer exists."""
         return sockets("-p", f"sport = :{self.port} and dport = :{self.local_port}")
 
     def sample(self):
-        found = self._far_end()
+        found = self._coordinator_socket()
         self.waiting_bytes += [one.unsent_bytes for one in found]
         return found
 
     def is_held(self):
         """Return True if a process still has a file descriptor for the coordinator's socket."""
-        return any(one.pids for one in self._far_end())
+        return any(one.pids for one in self._coordinator_socket())
 
     def close(self):
         self.socket.sock.close()

@@ -8,8 +8,8 @@ PERIOD_S = 0.1
 
 
 class DiskProbe:
-    def __init__(self, folder):
-        self.path = pathlib.Path(folder) / "disk-probe"
+    def __init__(self, directory):
+        self.path = pathlib.Path(directory) / "disk-probe"
         self.samples = []  # (start time in ns, duration in ms)
         self._is_over = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
@@ -19,10 +19,10 @@ class DiskProbe:
         fd = os.open(self.path, os.O_WRONLY | os.O_CREAT, 0o600)
         try:
             while True:  # Take at least one sample, even in a very short drill.
-                began = time.monotonic_ns()
+                started = time.monotonic_ns()
                 os.pwrite(fd, b"x" * 4096, 0)
                 os.fdatasync(fd)
-                self.samples.append((began, (time.monotonic_ns() - began) / 1e6))
+                self.samples.append((started, (time.monotonic_ns() - started) / 1e6))
                 if self._is_over.wait(PERIOD_S):
                     break
         finally:

@@ -46,9 +46,9 @@ class Drill:
                 shown = next(iter(self.samples.items()), None)
                 print(f"    {number}/{self.n}" + (f"  {shown[0]} p50 {quantile(shown[1], 0.5):.1f} max {max(shown[1]):.1f} ms" if shown else ""), flush=True)
 
-    def prove(self, what, did_bite):
+    def confirm_fault(self, what, took_effect):
         """Record an injected fault. If the fault had no effect, abort the drill with the outcome ERROR."""
-        if not did_bite:
+        if not took_effect:
             raise AssertionError(f"the injected fault ({what}) had no effect")
         self.proofs[what] = self.proofs.get(what, 0) + 1
 
@@ -79,14 +79,14 @@ class Drill:
         self.gates.append({"name": name, "value": value, "limit": limit, "unit": unit, "n": n, "is_exact": is_exact,
                            "relation": ">=" if is_minimum else "<=", "is_met": is_met})
 
-    def gates_of(self, name, is_wrong):
+    def check_never(self, name, is_wrong):
         """Record one check for a condition that must never occur. close_counts() turns the total into a gate."""
-        wrong, asked = self.counted.get(name, (0, 0))
-        self.counted[name] = (wrong + bool(is_wrong), asked + 1)
+        wrong, checks = self.counted.get(name, (0, 0))
+        self.counted[name] = (wrong + bool(is_wrong), checks + 1)
 
     def close_counts(self):
-        for name, (wrong, asked) in self.counted.items():
-            self.gate(name, wrong, 0, "", n=asked, is_exact=True)
+        for name, (wrong, checks) in self.counted.items():
+            self.gate(name, wrong, 0, "", n=checks, is_exact=True)
 
     def sample(self, name, ms):
         self.samples.setdefault(name, []).append(ms)
@@ -124,15 +124,15 @@ class Drill:
             return "ERROR"
         return "FAIL" if self.missed() else "PASS"
 
-    def keep_logs(self, folder):
+    def keep_logs(self, directory):
         """Copy the process logs to the report directory, replacing the logs of the drill's previous run."""
         if self.logs is None:
             return
-        kept = pathlib.Path(self.logs) / self.id
-        shutil.rmtree(kept, ignore_errors=True)
-        kept.mkdir(parents=True)
-        for file in pathlib.Path(folder).rglob("*.log"):
-            shutil.copy(file, kept)
+        destination = pathlib.Path(self.logs) / self.id
+        shutil.rmtree(destination, ignore_errors=True)
+        destination.mkdir(parents=True)
+        for file in pathlib.Path(directory).rglob("*.log"):
+            shutil.copy(file, destination)
 
     def as_json(self):
         return {"id": self.id, "title": self.about["title"], "outcome": self.outcome(), "is_quick": self.is_quick, "n": self.n, "seed": self.seed, "seconds": round(self.seconds, 1),

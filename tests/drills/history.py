@@ -7,7 +7,7 @@ import math
 from typing import NamedTuple
 
 
-DONE = (409, "superseded")  # The write took effect, but another write undid it before the response was sent.
+SUPERSEDED = (409, "superseded")  # The write took effect, but another write undid it before the response was sent.
 
 
 class Operation(NamedTuple):
@@ -36,13 +36,13 @@ def group(state, operation):
     """Sequential model of a pipeline group. Return (expected response, new state).
 
     The state is (version, content), or None if the group does not exist. Responses include the version."""
-    is_there, wanted = state is not None, operation.version
-    if wanted is not None and (operation.kind == "put" or is_there) and (not is_there or state[0] != wanted):
-        return (412, state[0] if is_there else None), state
+    exists, wanted = state is not None, operation.version
+    if wanted is not None and (operation.kind == "put" or exists) and (not exists or state[0] != wanted):
+        return (412, state[0] if exists else None), state
     if operation.kind == "put":
-        version = 1 if not is_there else state[0] + (state[1] != operation.value)
-        return (200 if is_there else 201, version), (version, operation.value)
-    if not is_there:
+        version = 1 if not exists else state[0] + (state[1] != operation.value)
+        return (200 if exists else 201, version), (version, operation.value)
+    if not exists:
         return (404, None), None
     return ((200, None), None) if operation.kind == "delete" else ((200, state[0]), state)
 
@@ -67,7 +67,7 @@ def contradiction(operations, model):
             response, after = model(state, operation)
             # An operation with an unknown outcome and no effect on the state can be left out.
             is_idle = operation.response is None and after == state
-            fits = operation.response in (None, response) or (operation.response == DONE and response[0] in (200, 201))
+            fits = operation.response in (None, response) or (operation.response == SUPERSEDED and response[0] in (200, 201))
             if not fits or is_idle or (done | 1 << n, after) in seen:
                 continue
             seen.add((done | 1 << n, after))

@@ -7,7 +7,7 @@ import threading
 import time
 
 from tests.harness.cluster import binary
-from tests.harness.process import PATIENCE_S, ROOT, Process, WaitTimeout, wait_until
+from tests.harness.process import TIMEOUT_S_MIN, ROOT, Process, WaitTimeout, wait_until
 
 RECORD = struct.Struct("=QIHBB")
 RECEIVED, SENT, ACKED, SENT_AGAIN = range(4)
@@ -29,12 +29,12 @@ class Load(Process):
     Every second event is "hot", which means that it passes the pipeline's temperature filter."""
     has_stdin = True
 
-    def __init__(self, folder, port, topics=4, into="in/", out="out/", window=1000, host="127.0.0.1", name="load", options=()):
-        self.ledger_path = pathlib.Path(folder) / f"{name}.ledger"
+    def __init__(self, directory, port, topics=4, into="in/", out="out/", window=1000, host="127.0.0.1", name="load", options=()):
+        self.ledger_path = pathlib.Path(directory) / f"{name}.ledger"
         self.topics = topics
         argv = [load_binary(), "--port", port, "--host", host, "--ledger", self.ledger_path, "--topics", topics, "--in", into, "--out", out,
                 "--window", window, *options]
-        super().__init__(name, argv, folder)
+        super().__init__(name, argv, directory)
         self.sent_times = []  # Send time in ns, indexed by sequence number.
         self.sent_again = set()
         self.acked = set()
@@ -63,10 +63,10 @@ class Load(Process):
         """Load the records that were appended to the ledger since the last call."""
         with open(self.ledger_path, "rb") as file:
             file.seek(self._offset)
-            grown = file.read()
-        grown = grown[:len(grown) - len(grown) % RECORD.size]
-        self._offset += len(grown)
-        for ns, seq, topic, kind, flags in RECORD.iter_unpack(grown):
+            appended = file.read()
+        appended = appended[:len(appended) - len(appended) % RECORD.size]
+        self._offset += len(appended)
+        for ns, seq, topic, kind, flags in RECORD.iter_unpack(appended):
             if kind == RECEIVED:
                 if flags and topic < self.topics and any(s == seq for _, s in self.arrivals[topic][-REPEATED_WINDOW:]):
                     # The broker redelivered this output because the load generator's ack was lost. perun did not
@@ -114,12 +114,12 @@ class Load(Process):
     def wait_sent(self, count, timeout):
         wait_until(lambda: len(self.read().sent_times) >= count, timeout, f"{count} events to be sent", every=0.02)
 
-    def wait_some(self, seconds):
+    def run_for(self, seconds):
         """Wait until the load generator has been sending for another `seconds`."""
         moment = time.monotonic_ns() + int(seconds * 1e9)
         wait_until(lambda: self.read().sent_times and self.sent_times[-1] >= moment, seconds * 3 + 15, "the load generator to send more events", every=0.02)
 
-    def finish(self, silent_s=PATIENCE_S, quiet_s=0.5):
+    def finish(self, silent_s=TIMEOUT_S_MIN, quiet_s=0.5):
         """Stop sending, wait for the remaining outputs, and return compare().
 
         The wait ends after `quiet_s` without output if nothing is missing, and after `silent_s` otherwise."""
@@ -140,27 +140,27 @@ class Load(Process):
     def compare(self):
         """Compare the outputs with the inputs. Return the event counts, and lists of (topic, seq, ns) for lost,
         duplicate, unexpected and out-of-order events."""
-        lost, doubled, foreign, disordered, expected, received = [], [], [], [], 0, 0
+        lost, duplicates, unexpected, disordered, expected, received = [], [], [], [], 0, 0
         for topic in range(self.topics):
             wanted = {s for s in range(topic, len(self.sent_times), self.topics) if self.is_hot(s)}
             seen, highest = set(), -1
             for ns, seq in self.arrivals[topic]:
                 if seq in seen and seq not in self.sent_again:
-                    doubled.append((topic, seq, ns))
+                    duplicates.append((topic, seq, ns))
                 elif seq in seen:
                     continue  # The load generator itself sent this event twice.
                 elif seq < highest:
                     disordered.append((topic, seq, ns))
                 if seq not in wanted:
-                    foreign.append((topic, seq, ns))
+                    unexpected.append((topic, seq, ns))
                 seen.add(seq)
                 highest = max(highest, seq)
             expected += len(wanted)
             received += len(self.arrivals[topic])
             lost += [(topic, seq, self.sent_times[seq]) for seq in sorted(wanted - seen)]
-        foreign += [(-1, seq, ns) for ns, seq in self.strays]
+        unexpected += [(-1, seq, ns) for ns, seq in self.strays]
         return {"published": len(self.sent_times), "expected": expected, "received": received, "lost": lost,
-                "doubled": doubled, "foreign": foreign, "disordered": disordered, "sent_again": len(self.sent_again),
+                "doubled": duplicates, "foreign": unexpected, "disordered": disordered, "sent_again": len(self.sent_again),
                 "repeated_to_sink": self.repeated_to_sink}
 
     def largest_gap_ms(self, topic, begin_ns, end_ns):
@@ -168,7 +168,7 @@ class Load(Process):
         times = [begin_ns] + [ns for ns, _ in self.arrivals[topic] if begin_ns < ns < end_ns] + [end_ns]
         return max(b - a for a, b in zip(times, times[1:])) / 1e6
 
-    def share_within(self, topics, begin_ns, end_ns):
+    def counts_within(self, topics, begin_ns, end_ns):
         """Return the numbers of outputs received and of hot events sent on these topics during the interval."""
         received = sum(1 for t in topics for ns, _ in self.arrivals[t] if begin_ns <= ns < end_ns)
         sent = sum(1 for seq, ns in enumerate(self.sent_times) if begin_ns <= ns < end_ns and seq % self.topics in topics and self.is_hot(seq))

@@ -54,14 +54,14 @@ class Proxy:
         try:
             head = await reader.readuntil(b"\r\n\r\n")
             is_upgrade = re.search(rb"\r\nupgrade: *websocket", head, re.IGNORECASE) is not None
-            back, to = await asyncio.open_connection("127.0.0.1", self.target)
+            from_target, to = await asyncio.open_connection("127.0.0.1", self.target)
             # Check the flag after connecting, so that a concurrent block_upgrades() does not miss this connection.
             is_socket = is_upgrade and not self.is_upgrade_blocked
             if is_upgrade and not is_socket:
                 self.refused += 1
                 head = re.sub(rb"\r\n(upgrade|connection):[^\r]*", b"", head, flags=re.IGNORECASE)
             to.write(head)
-            await self._pass_all(reader, writer, back, to, is_socket)
+            await self._pass_all(reader, writer, from_target, to, is_socket)
         except (OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError, asyncio.CancelledError):
             pass
         finally:
@@ -69,11 +69,11 @@ class Proxy:
                 if end:
                     end.transport.abort()
 
-    async def _pass_all(self, reader, writer, back, to, is_socket):
+    async def _pass_all(self, reader, writer, from_target, to, is_socket):
         if is_socket:
             self._sockets.add(asyncio.current_task())
         try:
-            await asyncio.gather(self.pump(reader, to, "up", is_socket), self.pump(back, writer, "down", is_socket))
+            await asyncio.gather(self.pump(reader, to, "up", is_socket), self.pump(from_target, writer, "down", is_socket))
         finally:
             self._sockets.discard(asyncio.current_task())
 
@@ -125,7 +125,7 @@ class Shuffler(Proxy):
 
     New REST connections are delayed too. The ORDERED message types open or close a session and are never delayed."""
     DELAY_S = 2.0
-    DOUBLED = 0.2
+    DUPLICATE_PROBABILITY = 0.2
     ORDERED = ("Identify", "IdentifyAck", "Bye", "Error")
 
     def __init__(self, target):
@@ -133,23 +133,23 @@ class Shuffler(Proxy):
         self.random = random.Random(target)
         self.is_on = False
         self.counts = {"messages": 0, "delayed": 0, "duplicated": 0, "reordered": 0, "requests": 0}
-        self.waiting_most = 0
+        self.queued_max = 0
 
     def delay_s(self):
         """Return a random delay of up to DELAY_S, biased toward short delays."""
         return self.DELAY_S * self.random.random() ** 3
 
-    async def _pass_all(self, reader, writer, back, to, is_socket):
+    async def _pass_all(self, reader, writer, from_target, to, is_socket):
         if not is_socket:
             if self.is_on:
                 self.counts["requests"] += 1
                 # Use a shorter delay, because requests between coordinators also take this path.
                 await asyncio.sleep(self.delay_s() / 4)
-            await super()._pass_all(reader, writer, back, to, False)
+            await super()._pass_all(reader, writer, from_target, to, False)
             return
-        head = await back.readuntil(b"\r\n\r\n")
+        head = await from_target.readuntil(b"\r\n\r\n")
         writer.write(head)
-        await super()._pass_all(reader, writer, back, to, True)
+        await super()._pass_all(reader, writer, from_target, to, True)
 
     async def pump(self, reader, writer, direction, is_socket):
         if not is_socket:
@@ -173,12 +173,12 @@ class Shuffler(Proxy):
                 if not self.is_on or kind is None or kind in self.ORDERED:
                     writer.write(data)
                     continue
-                for copy in range(1 + (self.random.random() < self.DOUBLED)):
+                for copy in range(1 + (self.random.random() < self.DUPLICATE_PROBABILITY)):
                     self.counts["duplicated" if copy else "delayed"] += 1
                     task = asyncio.ensure_future(deliver(arrived, data, self.delay_s()))
                     tasks.add(task)
                     task.add_done_callback(tasks.discard)
-                self.waiting_most = max(self.waiting_most, len(tasks))
+                self.queued_max = max(self.queued_max, len(tasks))
         finally:
             for task in tasks:
                 task.cancel()

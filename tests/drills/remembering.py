@@ -47,9 +47,9 @@ class Readings(Source):
         self.begin_ms = int(time.time() * 1000) - END_MS
         self.payloads = []
 
-    def has_room(self):
+    def has_capacity(self):
         is_queue_full = self.queue_max is not None and self.sent - self.results.inputs_done() >= self.queue_max - QUEUE_SPARE
-        return super().has_room() and not is_queue_full
+        return super().has_capacity() and not is_queue_full
 
     def publish_one(self, later_ms=0):
         seq = self.sent
@@ -90,16 +90,16 @@ def totals_of(count):
     return [(end - WINDOW, end - 1, sum(range(end - WINDOW, end)), end * (end - 1) // 2) for end in range(WINDOW, count + 1, WINDOW)]
 
 
-def simulated(folder, payloads):
+def simulated(directory, payloads):
     """Run PATTERNS through `perun simulate`. Return topic -> expected results in order."""
-    (folder / "patterns.vpl").write_text('connector exact = mqtt(host: "127.0.0.1", port: 1)\n' + PATTERNS)
-    (folder / "readings").write_text("\n".join(payloads) + "\n")
-    argv = [binary(), "simulate", "--program", folder / "patterns.vpl", "--events", folder / "readings", "--time", "ts", "--topic", "--end", "drop"]
+    (directory / "patterns.vpl").write_text('connector exact = mqtt(host: "127.0.0.1", port: 1)\n' + PATTERNS)
+    (directory / "readings").write_text("\n".join(payloads) + "\n")
+    argv = [binary(), "simulate", "--program", directory / "patterns.vpl", "--events", directory / "readings", "--time", "ts", "--topic", "--end", "drop"]
     lines = subprocess.run(argv, capture_output=True, text=True, check=True).stdout.splitlines()
     return {topic: [line.split("\t", 1)[1] for line in lines if line.startswith(topic + "\t")] for topic in PATTERN_TOPICS}
 
 
-class Remembering:
+class StatefulRig:
     """Context manager for a cluster that runs the given stateful programs under load, each with a standby."""
 
     def __init__(self, drill, programs, **cluster_options):
@@ -117,8 +117,8 @@ class Remembering:
             self.cluster.add_mqtt_connector()
             self.cluster.add_mqtt_connector("exact", qos="2")
             spec = {"name": "state", "pipelines": [{"name": name, "source": source} for name, source in self.programs.items()]}
-            answer = self.cluster.api().post("pipeline-groups?wait=9", spec)
-            assert answer.status == 201 and answer.json["status"] == "running", answer
+            response = self.cluster.api().post("pipeline-groups?wait=9", spec)
+            assert response.status == 201 and response.json["status"] == "running", response
             self.results = Results(self.cluster.broker.port, ["out/totals", *(PATTERN_TOPICS if "patterns" in self.programs else [])])
             self.source = Readings(self.cluster.broker, self.drill.seed, self.results).start(EVENTS_S_QUICK if self.drill.is_quick else EVENTS_S)
             self.wait_in_sync()
@@ -176,21 +176,21 @@ class Remembering:
         self.results.wait_quiet()
         self.results.close()
         self.drill.figure("inputs", self.source.sent, "")
-        self.drill.figure("results", sum(len(came) for came in self.results.received.values()), "")
+        self.drill.figure("results", sum(len(received) for received in self.results.received.values()), "")
         self.drill.figure("duplicate results", self.results.duplicate_count(), "")
         return wanted
 
     def totals(self):
-        came = map(json.loads, self.results.deduplicated("out/totals"))
-        return [tuple(result[field] for field in ("first", "seq", "sum", "total")) for result in came]
+        received = map(json.loads, self.results.deduplicated("out/totals"))
+        return [tuple(result[field] for field in ("first", "seq", "sum", "total")) for result in received]
 
-    def compare(self, topic, came, wanted):
+    def compare(self, topic, received, wanted):
         """Add gates for results that are missing, unexpected or out of order compared with an uninterrupted run."""
-        expected, arrived = set(wanted), set(came)
-        missing, foreign = [r for r in wanted if r not in arrived], [r for r in came if r not in expected]
+        expected, arrived = set(wanted), set(received)
+        missing, unexpected = [r for r in wanted if r not in arrived], [r for r in received if r not in expected]
         n = len(wanted)
         self.drill.gate(f"{topic}: missing", len(missing), 0, "", n=n, is_exact=True)
-        self.drill.gate(f"{topic}: wrong", len(foreign), 0, "", n=n, is_exact=True)
-        self.drill.gate(f"{topic}: out of order", int(not missing and not foreign and came != wanted), 0, "", n=n, is_exact=True)
-        if missing or foreign:
-            self.drill.note(f"{topic}: first missing {missing[:2]}, first wrong {foreign[:2]}")
+        self.drill.gate(f"{topic}: wrong", len(unexpected), 0, "", n=n, is_exact=True)
+        self.drill.gate(f"{topic}: out of order", int(not missing and not unexpected and received != wanted), 0, "", n=n, is_exact=True)
+        if missing or unexpected:
+            self.drill.note(f"{topic}: first missing {missing[:2]}, first wrong {unexpected[:2]}")

@@ -10,7 +10,7 @@ from tests.drills.disk_probe import DiskProbe
 from tests.drills.drill import quantile
 from tests.drills.ledger import Load
 from tests.drills.timeline import Timeline, split
-from tests.harness.process import PATIENCE_S, ROOT, Process, WaitTimeout, wait_until
+from tests.harness.process import TIMEOUT_S_MIN, ROOT, Process, WaitTimeout, wait_until
 
 INFLIGHT = 20  # The default in-flight limit, which bounds the duplicates per pipeline and failover.
 FD_SLACK = 1.05
@@ -20,7 +20,7 @@ GROUP_PIPELINES = 100
 # Quick runs use a lower event rate because the load accounts for half of their cost.
 EVENTS_S, EVENTS_S_QUICK = 2000, 500
 LAST_EVENTS_S = 40
-LOSING_S = 5.0  # How long to wait for missing outputs in drills that allow the broker to lose events.
+LOSSY_WAIT_S = 5.0  # How long to wait for missing outputs in drills that allow the broker to lose events.
 MEAN_N_MIN = 20  # Minimum number of samples for enforcing the mean duplicate count in a quick run.
 QUIET_S = 10
 SLOW_MS = 100
@@ -44,10 +44,10 @@ def wait_current(cluster, timeout=HANG_S):
     for worker in cluster.workers:
         if worker.process.is_alive():
             wait_until(lambda w=worker: w.api.get("/readyz").status == 200, timeout, f"/readyz of {worker.id}")
-    wait_until(lambda: cluster.api().get("workers?consistency=strong").taken(), timeout, "the queried coordinator to catch up with the leader")
+    wait_until(lambda: cluster.api().get("workers?consistency=strong").require_success(), timeout, "the queried coordinator to catch up with the leader")
 
 
-def when_quiet(wrong):
+def wait_for_zero(wrong):
     """Poll `wrong()` until it returns 0, so that transient differences are ignored. On timeout, return its value."""
     try:
         wait_until(lambda: wrong() == 0, QUIET_S, "the cluster to converge", every=0.05)
@@ -59,7 +59,7 @@ def when_quiet(wrong):
 class Rig:
     """Context manager for a cluster that runs `pipelines` filter pipelines at a total of `rate` events per second."""
 
-    def __init__(self, drill, coordinators=3, workers=4, pipelines=4, rate=None, broker_extra="", is_walled=False, group_settings=None, is_numbered=False,
+    def __init__(self, drill, coordinators=3, workers=4, pipelines=4, rate=None, broker_extra="", with_firewall=False, group_settings=None, is_numbered=False,
                  connector=None, **cluster_options):
         self.drill = drill
         # If true, the pipelines output every event and report inputs lost by the broker as gaps.
@@ -68,10 +68,10 @@ class Rig:
         options = {**cluster_options, **({"broker_extra": broker_extra} if broker_extra else {})}
         # Quick runs share the machine with other tests, so processes may stall for a second.
         is_patient = drill.is_quick and drill.about.get("relaxed_timeouts", False)
-        self.cluster = drill.runner.cluster(coordinators=coordinators, workers=workers, is_patient=is_patient, **options)
+        self.cluster = drill.runner.cluster(coordinators=coordinators, workers=workers, relaxed_timeouts=is_patient, **options)
         self.group_settings = group_settings or {}
         self.connector = connector or {}  # Additional parameters for the MQTT connector.
-        self.wall = drill.runner.wall(self.cluster) if is_walled else None
+        self.wall = drill.runner.wall(self.cluster) if with_firewall else None
         self.names = [f"{self._group(n)}/p{n % GROUP_PIPELINES}" for n in range(pipelines)]
         self.rate = rate or (EVENTS_S_QUICK if drill.is_quick else EVENTS_S)
         self.load = None
@@ -81,7 +81,7 @@ class Rig:
         self.timeline = Timeline()
         # Time at which the last freeze or partition took effect. The affected worker may have produced output until
         # then.
-        self.stood_ns = 0
+        self.fault_effective_ns = 0
         self.faults = []  # (ns, name, topics) of each fault, for attributing duplicates and losses.
         self.fds_before = {}
         self._tick = threading.Event()
@@ -149,7 +149,7 @@ class Rig:
         program = numbered_program if self.is_numbered else filter_program
         spec = {"name": group, "pipelines": [{"name": f"p{n}", "source": program(i, o)} for n, (i, o) in enumerate(topics)], **settings}
         api = self.cluster.api()
-        wait_until(lambda: api.post("pipeline-groups", spec).taken(), HANG_S, f"the group {group} to be created")
+        wait_until(lambda: api.post("pipeline-groups", spec).require_success(), HANG_S, f"the group {group} to be created")
         wait_until(lambda: api.get(f"pipeline-groups/{group}").json["status"] == "running", HANG_S, f"the group {group} to run")
 
     # Placement and cluster status.
@@ -171,7 +171,7 @@ class Rig:
         """Return pipeline name -> worker id for the pipelines under load."""
         return {name: worker for name, (worker, _) in self.cluster.placements().items() if name in self.names}
 
-    def wait_whole(self, timeout=HANG_S):
+    def wait_healthy(self, timeout=HANG_S):
         """Wait until there is a leader, all live workers are ready and all pipelines are running."""
         self.cluster.wait_leader(timeout)
         wait_current(self.cluster, timeout)
@@ -180,7 +180,7 @@ class Rig:
 
     def pause(self, low=0.05, high=0.3):
         """Let the load run for a random time, so that faults do not align with heartbeats and timers."""
-        self.load.wait_some(self.random.uniform(low, high))
+        self.load.run_for(self.random.uniform(low, high))
 
     # Fault injection. All returned times are monotonic nanoseconds.
     def fault(self, what, topics, moment=None):
@@ -192,7 +192,7 @@ class Rig:
         topics = self.topics_of(node.id)
         moment = self.fault("SIGKILL", topics)
         node.process.kill()
-        self.drill.prove("SIGKILL", node.process.returncode == -signal.SIGKILL)
+        self.drill.confirm_fault("SIGKILL", node.process.returncode == -signal.SIGKILL)
         return moment, topics
 
     kill_worker = kill
@@ -202,8 +202,8 @@ class Rig:
         topics = self.topics_of(node.id)
         moment = self.fault("freeze", topics)
         node.process.freeze()
-        self.stood_ns = time.monotonic_ns()
-        self.drill.prove("freeze", node.process.is_frozen)
+        self.fault_effective_ns = time.monotonic_ns()
+        self.drill.confirm_fault("freeze", node.process.is_frozen)
         return moment, topics
 
     freeze_worker = freeze
@@ -211,7 +211,7 @@ class Rig:
     def thaw(self, node):
         moment = time.monotonic_ns()
         node.process.thaw()
-        self.drill.prove("thaw", not node.process.is_frozen)
+        self.drill.confirm_fault("thaw", not node.process.is_frozen)
         return moment
 
     thaw_worker = thaw
@@ -220,7 +220,7 @@ class Rig:
         """Drop all packets between the workers and the servers (coordinators or brokers). Return the time."""
         topics = sorted(t for w in workers for t in self.topics_of(w.id))
         moment = self.wall.cut(workers, servers)
-        self.stood_ns = time.monotonic_ns()
+        self.fault_effective_ns = time.monotonic_ns()
         return self.fault(what, topics, moment)
 
     def cut_peers(self, coordinator, what):
@@ -236,7 +236,7 @@ class Rig:
         return moment
 
     def heal(self, what):
-        self.drill.prove(what, self.wall.heal() > 0)
+        self.drill.confirm_fault(what, self.wall.heal() > 0)
         return time.monotonic_ns()
 
     # Observing recovery.
@@ -260,7 +260,7 @@ class Rig:
             self._tick.wait(0.004)
         left = deadline - time.monotonic() + 1
         still_delivers = still_delivers or not self.drill.runner.is_instant
-        begins = {t: max(moment, running[t].ns if still_delivers else self.stood_ns) for t in topics}
+        begins = {t: max(moment, running[t].ns if still_delivers else self.fault_effective_ns) for t in topics}
         return {t: (self.load.wait_after([t], begins[t], left)[t], running[t]) for t in topics}
 
     def wait_running_elsewhere(self, moment, victim, topics, timeout=HANG_S):
@@ -271,22 +271,22 @@ class Rig:
     def wait_running_lines(self, moment, victim, topics, timeout=HANG_S):
         wanted = {self.names[t] for t in topics}
 
-        def all_said():
-            said = self.lines().all("pipeline_state", moment, state="running")
-            return wanted <= {s.fields["pipeline"] for s in said if s.process != victim.id}
-        wait_until(all_said, timeout, f"{sorted(wanted)[:5]}... to run on a worker other than {victim.id}", every=0.004)
+        def all_logged():
+            line = self.lines().all("pipeline_state", moment, state="running")
+            return wanted <= {s.fields["pipeline"] for s in line if s.process != victim.id}
+        wait_until(all_logged, timeout, f"{sorted(wanted)[:5]}... to run on a worker other than {victim.id}", every=0.004)
 
     def wait_settled(self):
         """Wait until no migration is active and all pipelines are running."""
         wait_until(lambda: not self.cluster.api().get("migrations?active=true").json["migrations"] and self.all_running(), HANG_S, "migrations to finish")
 
-    def wait_said(self, event, since, timeout=HANG_S, **fields):
+    def wait_log(self, event, since, timeout=HANG_S, **fields):
         """Wait for the first log line with this event and these fields at or after `since`, and return it."""
         return wait_until(lambda: self.lines().first(event, since, **fields), timeout, f"the log event {event} {fields}", every=0.002)
 
     def _running_elsewhere(self, moment, victim, topic):
         found = self.timeline.all("pipeline_state", moment, pipeline=self.names[topic], state="running")
-        return next((said for said in found if said.process != victim.id), None)
+        return next((line for line in found if line.process != victim.id), None)
 
     def measure_failover(self, moment, victim, topics, still_delivers=False):
         """Return the time in ms from the fault until all affected pipelines produce output on other workers. Record the
@@ -301,15 +301,15 @@ class Rig:
         return (resumed - moment) / 1e6
 
     # Delivery checks.
-    def settle(self, doubled_max=INFLIGHT, doubled_mean_max=1.0, lost_max=0, is_ordered=True):
+    def settle(self, duplicates_max=INFLIGHT, duplicates_mean_max=1.0, lost_max=0, is_ordered=True):
         """Stop the load, compare outputs with inputs, and add gates for losses, duplicates and ordering."""
         self._settle_writers()
-        self._say_disk()
+        self._report_disk()
         # A gap is detected only when a later event arrives. Send the last events slowly so that no queue drops them.
         if self.is_numbered:
             self.load.rate(LAST_EVENTS_S).wait_after(range(len(self.names)), time.monotonic_ns())
-        result = self.load.finish(PATIENCE_S if lost_max == 0 else LOSING_S)
-        drill, per_fault = self.drill, self.doubled_per_fault(result)
+        result = self.load.finish(TIMEOUT_S_MIN if lost_max == 0 else LOSSY_WAIT_S)
+        drill, per_fault = self.drill, self.duplicates_per_fault(result)
         worst = max(per_fault.values(), default=0)
         drill.figure("published", result["published"], "events")
         drill.figure("expected", result["expected"], "events")
@@ -322,10 +322,10 @@ class Rig:
             drill.figure("duplicates caused by load generator reconnects", result["sent_again"] + result["repeated_to_sink"], "events")
         hit = sum(max(1, len(topics)) for _, _, topics in self.faults)  # Count each fault once per affected pipeline.
         mean = len(result["doubled"]) / max(1, hit)
-        drill.gate("duplicates per pipeline and fault, max", worst, doubled_max, "events", is_exact=True, n=max(1, len(self.faults)))
+        drill.gate("duplicates per pipeline and fault, max", worst, duplicates_max, "events", is_exact=True, n=max(1, len(self.faults)))
         # The number of events in flight at a fault is random. Quick runs therefore enforce the mean only if there are
         # enough samples or no duplicates are allowed.
-        drill.gate("duplicates per pipeline and fault, mean", mean, doubled_mean_max, "events", is_exact=doubled_mean_max == 0 or hit >= MEAN_N_MIN, n=max(1, hit))
+        drill.gate("duplicates per pipeline and fault, mean", mean, duplicates_mean_max, "events", is_exact=duplicates_mean_max == 0 or hit >= MEAN_N_MIN, n=max(1, hit))
         drill.figure("duplicates", len(result["doubled"]), "events")
         if result["lost"]:
             drill.note(f"lost (topic, seq, sent ns): {result['lost'][:20]}; faults near: {self._faults_near(result['lost'][0][2])}")
@@ -333,7 +333,7 @@ class Rig:
             drill.note(f"out of order (topic, seq, ns): {result['disordered'][:20]}")
         return result
 
-    def _say_disk(self):
+    def _report_disk(self):
         """Report disk latency. For each slow failover, also report the output gap of unaffected pipelines, which
         reveals a stall of the whole machine."""
         self.disk.stop()
@@ -342,11 +342,11 @@ class Rig:
             self.drill.figure(f"disk: 4 KiB synced write, {label}", quantile(values, q), "ms")
         for begin, end, parts, topics in self.slow:
             rounded = {k: round(v, 1) for k, v in (parts or {}).items()}
-            still = max((self.load.largest_gap_ms(t, begin, end) for t in range(self.load.topics) if t not in topics), default=0.0)
+            gap_ms = max((self.load.largest_gap_ms(t, begin, end) for t in range(self.load.topics) if t not in topics), default=0.0)
             self.drill.note(f"slow failover {(end - begin) / 1e6:.0f} ms {rounded}: the slowest concurrent disk write took {self.disk.worst_ms(begin, end):.0f} ms,"
-                            f" and an unaffected pipeline paused for {still:.0f} ms")
+                            f" and an unaffected pipeline paused for {gap_ms:.0f} ms")
 
-    def doubled_per_fault(self, result):
+    def duplicates_per_fault(self, result):
         """Return (number of the preceding fault, topic) -> duplicate count."""
         per_fault = {}
         for topic, _, ns in result["doubled"]:
@@ -375,22 +375,22 @@ class Rig:
     def _faults_near(self, ns):
         return [(n, what, topics, round((at - ns) / 1e6)) for n, (at, what, topics) in enumerate(self.faults) if abs(at - ns) < 2e9]
 
-    def check_after(self):
+    def check_invariants(self):
         """Check that the coordinators agree, no migration is stuck, all inputs are accounted for and no descriptors
         leaked."""
         drill, cluster = self.drill, self.cluster
         wait_until(lambda: len({c.raft()["commit_index"] for c in cluster.alive()}) == 1, HANG_S, "equal commit indexes")
-        drill.gate("diverging cluster views", when_quiet(lambda: self._pictures() - 1), 0, "", is_exact=True, n=len(cluster.alive()))
+        drill.gate("diverging cluster views", wait_for_zero(lambda: self._distinct_views() - 1), 0, "", is_exact=True, n=len(cluster.alive()))
         active = cluster.api().get("migrations?active=true&limit=1000").json["migrations"]
         old = [m for m in active if m.get("elapsed_ms", 0) > MIGRATION_S_MAX * 1000]
         drill.gate("migrations older than 10 s", len(old), 0, "", is_exact=True, n=1)
-        drill.gate("inputs that workers cannot account for", when_quiet(self._unaccounted), 0, "", is_exact=True, n=len(self.names))
-        drill.gate("coordinator descriptors leaked", when_quiet(self._fds_grown), 0, "", is_exact=True, n=len(self.fds_before))
+        drill.gate("inputs that workers cannot account for", wait_for_zero(self._unaccounted), 0, "", is_exact=True, n=len(self.names))
+        drill.gate("coordinator descriptors leaked", wait_for_zero(self._fds_grown), 0, "", is_exact=True, n=len(self.fds_before))
 
     def _unaccounted(self):
         return abs(self.metric("perun_pipeline_events_unaccounted"))
 
-    def _pictures(self):
+    def _distinct_views(self):
         return len({str(sorted(c.api.get("topology").json["groups"], key=str)) for c in self.cluster.alive()})
 
     def _fds(self):

@@ -19,14 +19,14 @@ class Local:
     is_instant = True
 
     @staticmethod
-    def cluster(broker_extra="", is_patient=False, **options):
-        made = Cluster(is_patient=is_patient, **options)
-        if is_patient and made.broker and kind() == "mosquitto":
+    def cluster(broker_extra="", relaxed_timeouts=False, **options):
+        created = Cluster(relaxed_timeouts=relaxed_timeouts, **options)
+        if relaxed_timeouts and created.broker and kind() == "mosquitto":
             broker_extra = NO_AUTOSAVE + broker_extra
         if broker_extra:
-            with open(made.broker.config, "a", encoding="utf-8") as file:
+            with open(created.broker.config, "a", encoding="utf-8") as file:
                 file.write(broker_extra)
-        return made
+        return created
 
     @staticmethod
     def can_cut():
@@ -49,7 +49,7 @@ class Compose:
     is_instant = False
 
     @staticmethod
-    def cluster(broker_extra="", is_patient=False, **options):
+    def cluster(broker_extra="", relaxed_timeouts=False, **options):
         from tests.harness.compose import ComposeCluster  # Imported lazily because it requires a container engine.
         if broker_extra:
             raise Skip("the broker configuration is fixed in the container image")

@@ -12,7 +12,7 @@ FIELD = re.compile(r'(\w+)=("(?:[^"\\]|\\.)*"|\S*)')
 LOG_RESOLUTION_NS = 1_000_000
 
 
-class Said:
+class LogLine:
     """A parsed log line. `ns` is its timestamp on the monotonic clock, with millisecond resolution."""
 
     def __init__(self, ns, process, event, text):
@@ -28,7 +28,7 @@ class Timeline:
 
     def read(self, processes):
         """Add the new log lines of these processes. Processes are tracked by name, which is stable across restarts."""
-        grown = []
+        new_lines = []
         for process in processes:
             if process is None:
                 continue
@@ -40,8 +40,8 @@ class Timeline:
                 if match:
                     at = datetime.datetime.fromisoformat(match[1]).replace(tzinfo=datetime.timezone.utc)
                     wall_ns = round(at.timestamp() * 1000) * 1_000_000
-                    grown.append(Said(wall_ns - self.offset_ns, process.name, match[4], match[5]))
-        self.lines += grown
+                    new_lines.append(LogLine(wall_ns - self.offset_ns, process.name, match[4], match[5]))
+        self.lines += new_lines
         self.lines.sort(key=lambda s: s.ns)
         return self
 

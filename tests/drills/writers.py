@@ -18,9 +18,9 @@ import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2]))
 from tests.harness.http import Api                   # noqa: E402
-from tests.harness.process import PATIENCE_S, wait_until         # noqa: E402
+from tests.harness.process import TIMEOUT_S_MIN, wait_until         # noqa: E402
 
-KEPT_MAX = 20
+CONNECTORS_MAX = 20
 HISTORY_MAX = 200
 GOOD = {"POST": (200, 201), "PUT": (200, 201), "DELETE": (200, 404), "GET": (200,)}
 
@@ -28,45 +28,45 @@ GOOD = {"POST": (200, 201), "PUT": (200, 201), "DELETE": (200, 404), "GET": (200
 class Client:
     """One client. It is the only writer of its connectors, so it can predict their contents."""
 
-    def __init__(self, number, period_s, seed, urls, is_over):
-        self.number, self.period_s, self.is_over = number, period_s, is_over
+    def __init__(self, number, period_s, seed, urls, stop_event):
+        self.number, self.period_s, self.is_over = number, period_s, stop_event
         self.apis = [Api(url) for url in urls]
         self.random = random.Random(f"{seed}/{number}")
         self.known = {}  # name -> last acknowledged content, or None if deleted.
         self.unknown = set()  # Connectors whose last write has an unknown outcome.
         self.operations = self.failed = self.wrong_reads = 0
         self.slowest_ms = 0.0
-        self.may_come_again = False  # True if an attempt of the last write may still take effect.
-        self.is_at_work = threading.Event()  # Set after the first successful request.
+        self.may_apply_late = False  # True if an attempt of the last write may still take effect.
+        self.has_succeeded = threading.Event()  # Set after the first successful request.
         self.problems = []
         self.history = []  # Recent requests as (seconds, method, path, coordinator, status or error).
 
     def send(self, method, path, body=None):
         """Send a request with retries. Return the response, or None on timeout or an unexpected status."""
         headers = {"idempotency-key": f"drill-{os.urandom(8).hex()}"} if method == "POST" else {}
-        self.may_come_again = False
-        began, at = time.monotonic(), self.random.randrange(len(self.apis))
-        while time.monotonic() - began < PATIENCE_S:
+        self.may_apply_late = False
+        started, at = time.monotonic(), self.random.randrange(len(self.apis))
+        while time.monotonic() - started < TIMEOUT_S_MIN:
             try:
-                answer = self.apis[at].request(method, path, body, headers=headers, timeout=3.0)
-                self._note(method, path, at, answer.status)
-                if answer.status in GOOD[method]:
-                    self.is_at_work.set()
-                    self.slowest_ms = max(self.slowest_ms, (time.monotonic() - began) * 1000)
-                    return answer
-                if answer.status not in (421, 503, 504, 500):
-                    self.problems.append(f"{method} {path}: {answer}")
+                response = self.apis[at].request(method, path, body, headers=headers, timeout=3.0)
+                self._record_event(method, path, at, response.status)
+                if response.status in GOOD[method]:
+                    self.has_succeeded.set()
+                    self.slowest_ms = max(self.slowest_ms, (time.monotonic() - started) * 1000)
+                    return response
+                if response.status not in (421, 503, 504, 500):
+                    self.problems.append(f"{method} {path}: {response}")
                     return None
-                self.may_come_again |= answer.status != 421
+                self.may_apply_late |= response.status != 421
             except ConnectionError as error:
-                self._note(method, path, at, type(error).__name__)
-                self.may_come_again = True
+                self._record_event(method, path, at, type(error).__name__)
+                self.may_apply_late = True
             at = (at + 1) % len(self.apis)
             self.is_over.wait(0.02)
-        self.problems.append(f"{method} {path}: no response within {PATIENCE_S} s")
+        self.problems.append(f"{method} {path}: no response within {TIMEOUT_S_MIN} s")
         return None
 
-    def _note(self, method, path, at, outcome):
+    def _record_event(self, method, path, at, outcome):
         self.history = [*self.history[-HISTORY_MAX:], (round(time.time() % 3600, 3), method, path, f"c{at + 1}", outcome)]
 
     def write(self, method, path, name, content):
@@ -77,18 +77,18 @@ class Client:
             self.unknown.add(name)
         else:
             self.known[name] = content
-            if self.may_come_again and method != "POST":
+            if self.may_apply_late and method != "POST":
                 self.unknown.add(name)
 
     def read(self, name):
-        answer = self.send("GET", f"connectors/{name}?consistency=strong")
-        if answer is None:
+        response = self.send("GET", f"connectors/{name}?consistency=strong")
+        if response is None:
             self.failed += 1
-        elif name not in self.unknown and answer.json["description"] != self.known[name]:
+        elif name not in self.unknown and response.json["description"] != self.known[name]:
             self.wrong_reads += 1
-            self.problems.append(f"strong read of {name}: {answer.json['description']}, acknowledged {self.known[name]}; {answer.headers}; {[h for h in self.history if h[2].startswith(f'connectors/{name}') or h[2] == 'connectors'][-8:]}")
+            self.problems.append(f"strong read of {name}: {response.json['description']}, acknowledged {self.known[name]}; {response.headers}; {[h for h in self.history if h[2].startswith(f'connectors/{name}') or h[2] == 'connectors'][-8:]}")
 
-    def make_room(self):
+    def delete_unknown(self):
         """Delete one connector in an unknown state, to stay below the cluster's connector limit."""
         name = self.unknown.pop()
         self.known.pop(name, None)
@@ -96,20 +96,20 @@ class Client:
 
     def step(self):
         self.operations += 1
-        if len(self.unknown) > KEPT_MAX:
-            self.make_room()
-        living = [n for n, content in self.known.items() if content is not None and n not in self.unknown]
+        if len(self.unknown) > CONNECTORS_MAX:
+            self.delete_unknown()
+        alive = [n for n, content in self.known.items() if content is not None and n not in self.unknown]
         choice = self.random.random()
-        if not living or (choice < 0.25 and len(living) < KEPT_MAX):
+        if not alive or (choice < 0.25 and len(alive) < CONNECTORS_MAX):
             name = f"w{self.number}_{self.operations}"
             self.write("POST", "connectors", name, f"{self.operations}")
         elif choice < 0.5:
-            self.read(self.random.choice(living))
+            self.read(self.random.choice(alive))
         elif choice < 0.75:
-            name = self.random.choice(living)
+            name = self.random.choice(alive)
             self.write("PUT", f"connectors/{name}", name, f"{self.operations}")
         else:
-            name = self.random.choice(living)
+            name = self.random.choice(alive)
             self.write("DELETE", f"connectors/{name}", name, None)
 
     def run(self):
@@ -148,15 +148,15 @@ def check(clients, urls):
 
 def main():
     count, operations_s, seed, urls = int(sys.argv[1]), float(sys.argv[2]), sys.argv[3], sys.argv[4:]
-    is_over = threading.Event()
-    clients = [Client(n, count / operations_s, seed, urls, is_over) for n in range(count)]
+    stop_event = threading.Event()
+    clients = [Client(n, count / operations_s, seed, urls, stop_event) for n in range(count)]
     threads = [threading.Thread(target=c.run) for c in clients]
     for thread in threads:
         thread.start()
-    clients[0].is_at_work.wait()
+    clients[0].has_succeeded.wait()
     print("writing", flush=True)
     sys.stdin.readline()
-    is_over.set()
+    stop_event.set()
     for thread in threads:
         thread.join()
     lost = check(clients, urls)

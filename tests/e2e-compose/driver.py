@@ -65,8 +65,8 @@ class Project:
         return {s for s, c in self.inspect().items() if c["State"].get("Health", {}).get("Status") == "healthy"}
 
     def left(self):
-        of_us = ["--filter", f"label=com.docker.compose.project={self.name}"]
-        return sum((self.run("docker", *what, *of_us).split() for what in (("ps", "-aq"), ("network", "ls", "-q"), ("volume", "ls", "-q"))), [])
+        project_filter = ["--filter", f"label=com.docker.compose.project={self.name}"]
+        return sum((self.run("docker", *what, *project_filter).split() for what in (("ps", "-aq"), ("network", "ls", "-q"), ("volume", "ls", "-q"))), [])
 
     def clear(self):
         """Remove services that remain because an earlier phase failed or the shutdown phase was skipped."""
@@ -83,17 +83,17 @@ class Project:
 
 
 def get(url):
-    with urllib.request.urlopen(url, timeout=20) as answer:
-        return json.load(answer)["data"]
+    with urllib.request.urlopen(url, timeout=20) as response:
+        return json.load(response)["data"]
 
 
 def processes_of(project):
     """Return the command lines of all processes that have this project in their environment."""
     mark, found = f"PERUN_E2E_PROJECT={project}\0".encode(), []
-    for folder in pathlib.Path("/proc").glob("[0-9]*"):
+    for directory in pathlib.Path("/proc").glob("[0-9]*"):
         try:
-            if mark in (folder / "environ").read_bytes():
-                found.append((folder / "cmdline").read_text().replace("\0", " "))
+            if mark in (directory / "environ").read_bytes():
+                found.append((directory / "cmdline").read_text().replace("\0", " "))
         except OSError:  # The process belongs to another user or has exited.
             continue
     return found
@@ -105,19 +105,19 @@ def broken_connections(project):
     return [line for log in logs for line in log.splitlines() if "connected=false" in line]
 
 
-def said_by_load(project, output, note):
+def check_load_output(project, output, note):
     line = re.search(r"published (\d+)  expected (\d+)  received (\d+)  lost (\d+)  duplicated (\d+)", output)
-    published, expected, received, lost, doubled = map(int, line.groups())
-    broken = broken_connections(project) if doubled > 0 else []
-    note.say(f"duplicates: {doubled}, broker disconnects: {broken}")
-    note.equal("distinct outputs received", received - doubled, expected)
+    published, expected, received, lost, duplicates = map(int, line.groups())
+    broken = broken_connections(project) if duplicates > 0 else []
+    note.log(f"duplicates: {duplicates}, broker disconnects: {broken}")
+    note.equal("distinct outputs received", received - duplicates, expected)
     # Outputs may be redelivered after a reconnect.
-    assert doubled == 0 or broken, "an event was duplicated although no broker connection was lost"
+    assert duplicates == 0 or broken, "an event was duplicated although no broker connection was lost"
     # Every second event passes the filter.
     assert expected > 0 and lost == 0 and expected in (published // 2, (published + 1) // 2), line[0]
 
 
-def check_memory(project):
+def window_across_crash(project):
     """Inject three events into a window of five, kill and restart the worker, and inject two more. Return the
     output."""
     def inject(n):
@@ -132,14 +132,14 @@ def check_memory(project):
     return inject(5).json["worker_response"]["output_events"]
 
 
-def type_page(project, note):
+def run_tutorial(project, note):
     """Run the tutorial commands from docker/README.md, except `up`, and compare their output."""
     page = (DOCKER / "README.md").read_text().split("## Deploy a rule")[1].split("\n## ")[0]
     (project.results / "rule.yaml").write_text(re.search(r"^```yaml\n(.*?)^```", page, re.M | re.S)[1])
     typed = re.findall(r"^\$ docker compose (.*)\n((?:(?!\$ |```).*\n)*)", page, re.M)
     files = f"-f {DOCKER / 'docker-compose.single.yml'}"
-    for command, answer in typed:
-        note.equal(command.split(" -f ")[0], project.run("bash", "-c", f"cd {project.results} && {os.environ['COMPOSE']} {files} {command}"), answer)
+    for command, response in typed:
+        note.equal(command.split(" -f ")[0], project.run("bash", "-c", f"cd {project.results} && {os.environ['COMPOSE']} {files} {command}"), response)
     assert len(typed) == 2
 
 
@@ -155,17 +155,17 @@ def build(project):
 
     @suite.phase(0, "cluster: one command starts eight healthy containers")
     def _(note):
-        began = time.monotonic()
+        started = time.monotonic()
         project.up(["docker-compose.yml"], CLUSTER)
-        note.figure("time until all containers are healthy", (time.monotonic() - began) * 1000)
+        note.figure("time until all containers are healthy", (time.monotonic() - started) * 1000)
         check_hardened(project)
         for number in (1, 2, 3):
             wait_until(lambda n=number: project.api(n).get("/health").json["workers"]["healthy"] == 4, 20, f"four workers at coordinator {number}")
-        note.say("every coordinator reports four healthy workers; all containers are non-root, read-only and without capabilities")
+        note.log("every coordinator reports four healthy workers; all containers are non-root, read-only and without capabilities")
 
     @suite.phase(1, "load profile: no event is lost")
     def _(note):
-        said_by_load(project, project.compose(["docker-compose.yml"], "--profile", "load", "run", "-T", "--rm", "load"), note)
+        check_load_output(project, project.compose(["docker-compose.yml"], "--profile", "load", "run", "-T", "--rm", "load"), note)
 
     @suite.phase(2, "monitoring profile: all targets are up and all rules load", "slow")
     def _(note):
@@ -174,7 +174,7 @@ def build(project):
         wait_until(lambda: [t["health"] for t in get(f"{base}/targets")["activeTargets"]] == ["up"] * 7, 60, "seven targets to be up", every=0.2)
         written = len(re.findall(r"- (?:record|alert):", (DOCKER / "monitoring/rules.yml").read_text()))
         wait_until(lambda: [r["health"] for g in get(f"{base}/rules")["groups"] for r in g["rules"]] == ["ok"] * written, 60, f"{written} rules to be ok", every=0.2)
-        note.say(f"7 targets up, {written} rules evaluated")
+        note.log(f"7 targets up, {written} rules evaluated")
 
     @suite.phase(3, "shutdown: one command removes everything")
     def _(note):
@@ -186,12 +186,12 @@ def build(project):
         files = ["docker-compose.single.yml"]
         project.up(files, {"mosquitto", "coordinator", "worker"})
         check_hardened(project)
-        type_page(project, note)
-        said_by_load(project, project.run("docker", "run", "--rm", "--network", f"{project.name}_default", "--label", f"com.docker.compose.project={project.name}",
+        run_tutorial(project, note)
+        check_load_output(project, project.run("docker", "run", "--rm", "--network", f"{project.name}_default", "--label", f"com.docker.compose.project={project.name}",
                                  f"perun-driver:{os.environ['PERUN_IMAGE_TAG']}", "docker/load.py",
                                  "--coordinators", "http://coordinator:9100", "--broker", "mosquitto",
                                  "--rate", "500", "--seconds", "3"), note)
-        note.equal("window sum after the crash", [e["fields"]["sum"] for e in check_memory(project)], [15])
+        note.equal("window sum after the crash", [e["fields"]["sum"] for e in window_across_crash(project)], [15])
         project.down(note, files)
 
     @suite.phase(5, "API keys from secret files")
@@ -209,8 +209,8 @@ def build(project):
         wait_until(lambda: [w["status"] for w in project.api(key=KEYS["admin"]).get("workers").json["workers"]] == ["ready"] * 4, 20, "four workers to authenticate")
         # This worker's command starts with a flag, so the health check must find the role in a later argument.
         container = project.inspect()["worker-1"]["Id"]
-        asked = project.run("docker", "exec", container, "sh", "-c", "sh -x /usr/local/bin/perun-healthcheck 2>&1")
-        assert "http://127.0.0.1:9000/readyz" in asked, f"the health check did not request /readyz: {asked}"
+        trace = project.run("docker", "exec", container, "sh", "-c", "sh -x /usr/local/bin/perun-healthcheck 2>&1")
+        assert "http://127.0.0.1:9000/readyz" in trace, f"the health check did not request /readyz: {trace}"
         shown = json.dumps(project.inspect())
         note.equal("keys exposed by docker inspect", [role for role, key in KEYS.items() if key in shown], [])
         project.down(note, files)

@@ -36,8 +36,8 @@ class Run:
             c = self.cluster.coordinators
             self.cluster.deploy(c["coordinator-1"].api, "plants-a", {"p0": "worker-1", "p1": "worker-2"}, TOPICS[:2])
             self.cluster.deploy(c["coordinator-3"].api, "plants-b", {"p2": "worker-3", "p3": "worker-4"}, TOPICS[2:], connector=False)
-            answer = self.cluster.post(c["coordinator-2"].api, "connectors", {"name": "probe", "connector_type": "mqtt", "params": {"host": "mosquitto"}})
-            assert answer.status in (200, 201), answer
+            response = self.cluster.post(c["coordinator-2"].api, "connectors", {"name": "probe", "connector_type": "mqtt", "params": {"host": "mosquitto"}})
+            assert response.status in (200, 201), response
             self.is_deployed = True
         return self.cluster
 
@@ -65,10 +65,10 @@ def percentile(values, share):
 def add_member(cluster, node):
     """Start an empty coordinator, add it to the Raft cluster and wait until it is a voter."""
     node.start()
-    answer = cluster.post(cluster.coordinators["coordinator-1"].api, "members", {"node_id": node.number, "address": f"http://{node.name}:9100"})
-    if answer.status in (404, 405, 501):
-        raise Skip(f"POST /members returned {answer.status}: membership changes are not supported")
-    assert answer.status == 202, answer
+    response = cluster.post(cluster.coordinators["coordinator-1"].api, "members", {"node_id": node.number, "address": f"http://{node.name}:9100"})
+    if response.status in (404, 405, 501):
+        raise Skip(f"POST /members returned {response.status}: membership changes are not supported")
+    assert response.status == 202, response
 
     def votes():
         return any(m["node_id"] == node.number and m["role"] == "voter" for m in cluster.coordinators["coordinator-1"].api.get("members").json["members"])
@@ -85,7 +85,7 @@ def cut_from_peers(run, leader):
     return heal
 
 
-def cut_from_everybody(run, leader):
+def disconnect_from_network(run, leader):
     """Disconnect the leader from the network. Return a function that reconnects it."""
     place = leader.container.disconnect()
     leader.is_up = False
@@ -105,8 +105,8 @@ def partition(run, note, traffic, what, cut):
         heal = cut(run, leader)
 
         def stepped_down():
-            said = leader.container.run("curl", "-s", "-m", "1", "http://127.0.0.1:9100/raft/metrics")
-            return said and "Leader" not in json.loads(said)["state"]
+            output = leader.container.run("curl", "-s", "-m", "1", "http://127.0.0.1:9100/raft/metrics")
+            return output and "Leader" not in json.loads(output)["state"]
         wait_until(stepped_down, 10, "the isolated leader to step down")
         note.figure(f"partition {what}: time until the leader steps down (upper bound)", (time.monotonic() - moment) * 1000)
         successor = cluster.wait_leader(20, others)
@@ -131,7 +131,7 @@ def build(run):
     def _(note):
         started = [cluster.broker] + [n.container for n in cluster.nodes() if n.is_up]
         assert len(started) == 8, [c.service for c in started]
-        cluster.wait_answering()
+        cluster.wait_responsive()
         note.figure("from compose up to ready", (time.time() - int(os.environ["BEGAN_MS"]) / 1000) * 1000)
         # Coordinators are promoted to voters one at a time.
         wait_until(lambda: all(cluster.raft(c)["state"] != "Learner" for c in cluster.up()), 30, "all coordinators to become voters")
@@ -144,11 +144,11 @@ def build(run):
         cluster.wait_sockets({"coordinator-1": 2, "coordinator-2": 1, "coordinator-3": 1})
         for c in cluster.up():
             note.equal(f"healthy workers reported by {c.name}", c.health()["workers"]["healthy"], 4)
-        note.say(f"leader {leader.name}, term {cluster.raft(leader)['current_term']}")
+        note.log(f"leader {leader.name}, term {cluster.raft(leader)['current_term']}")
         for node in cluster.nodes():
             settings = node.container.inspect()
             assert settings["HostConfig"]["ReadonlyRootfs"] and settings["HostConfig"]["CapDrop"] == ["ALL"] and settings["Config"]["User"] == "10001:10001"
-        note.say("all nodes are non-root, read-only and without capabilities")
+        note.log("all nodes are non-root, read-only and without capabilities")
 
     @suite.phase(1, "replication: writes to different coordinators are visible on all of them")
     def _(note):
@@ -191,7 +191,7 @@ def build(run):
         note.figure("worker failover", traffic.gap_ms(topics, moment))
         note.exact("QoS 1 during the failover", traffic.result, IN_FLIGHT * max(1, len(topics)))
         assert "WebSocket disconnected" in home.container.logs(tail=100), "coordinator-1 did not log the disconnect"
-        note.say("coordinator-1 logged the disconnect, and its WebSocket connections dropped from 2 to 1")
+        note.log("coordinator-1 logged the disconnect, and its WebSocket connections dropped from 2 to 1")
         note.exact("QoS 0 after the failover", exact_events(PAIRS, 500, 0))
 
     @suite.phase(4, "migration across coordinators: coordinator-1 loses all its workers", "destructive")
@@ -223,7 +223,7 @@ def build(run):
             writer.wait_after(moment + 0.5)
             successor = cluster.wait_leader()
         note.figure("leader failover, gap between acknowledged writes", writer.gap_ms(moment))
-        note.say(f"{leader.name} -> {successor.name}, term {cluster.raft(successor)['current_term']}")
+        note.log(f"{leader.name} -> {successor.name}, term {cluster.raft(successor)['current_term']}")
         cluster.wait_ready()
         note.equal("placements unchanged", cluster.placements() == before, True)
         note.exact("QoS 0 without the old leader", exact_events(PAIRS, 500, 0))
@@ -257,7 +257,7 @@ def build(run):
 
     @suite.phase(8, "partition: the leader is isolated from its peers, then from the network", "slow", "destructive")
     def _(note):
-        for what, cut in (("from its peers", cut_from_peers), ("from the network", cut_from_everybody)):
+        for what, cut in (("from its peers", cut_from_peers), ("from the network", disconnect_from_network)):
             run.restore()
             before = cluster.placements()
             with Traffic(PAIRS, 100) as traffic:
@@ -270,7 +270,7 @@ def build(run):
     def _(note):
         run.restore()
         run.spread()
-        with Traffic(PAIRS, 100, is_lasting=True) as traffic:
+        with Traffic(PAIRS, 100, persistent_session=True) as traffic:
             for node in [cluster.workers[n] for n in HOMES] + cluster.followers() + [cluster.wait_leader()]:
                 code = node.stop()
                 assert code == 0, f"{node.name} exited with status {code}"
@@ -280,12 +280,12 @@ def build(run):
                 cluster.wait_running()
             traffic.run_for(0.5)
         note.exact("QoS 1 during seven graceful restarts", traffic.result, IN_FLIGHT * len(HOMES))
-        note.say("every node exited with status 0")
-        with Traffic(PAIRS, 100, is_lasting=True) as traffic:
+        note.log("every node exited with status 0")
+        with Traffic(PAIRS, 100, persistent_session=True) as traffic:
             traffic.run_for(1)
             cluster.broker.stop()
             cluster.broker.start()
-            cluster.wait_answering()
+            cluster.wait_responsive()
             cluster.wait_running()
             traffic.run_for(1)
         note.exact("QoS 1 during a graceful broker restart", traffic.result, traffic.result["published"])
@@ -297,16 +297,16 @@ def build(run):
         with Traffic(PAIRS, 200) as traffic:
             traffic.run_for(0.5)
             for name in ("worker-3", "worker-4"):
-                answer = cluster.any().api.post(f"workers/{name}/drain?wait=9", {"timeout_secs": 60})
-                assert answer.status == 200 and answer.json["status"] == "drained", answer
+                response = cluster.any().api.post(f"workers/{name}/drain?wait=9", {"timeout_secs": 60})
+                assert response.status == 200 and response.json["status"] == "drained", response
                 assert name not in {w for w, _, _ in cluster.placements().values()}
                 cluster.workers[name].stop()
             traffic.run_for(1)
             for name in ("worker-3", "worker-4", "worker-5"):
                 cluster.workers[name].start()
             cluster.wait_ready()
-            answer = cluster.any().api.post("rebalance")
-            assert answer.status == 200, answer
+            response = cluster.any().api.post("rebalance")
+            assert response.status == 200, response
             wait_until(lambda: cluster.any().api.get("migrations?active=true").json["total"] == 0, 15, "all migrations to finish")
             cluster.wait_running()
             traffic.run_for(1)
@@ -361,7 +361,7 @@ def build(run):
         run.restore()
         run.spread()
         worker_ms, leader_ms = [], []
-        doubled = 0
+        duplicates = 0
         for n in range(run.options.kills):
             victim = cluster.workers[f"worker-{n % 4 + 1}"]
             if not run.topics_of(victim):
@@ -375,12 +375,12 @@ def build(run):
                 cluster.wait_status(victim, "unhealthy")
             worker_ms.append(traffic.gap_ms(topics, moment))
             assert traffic.result["lost"] == [], f"kill {n + 1}: lost {traffic.result['lost'][:10]}"
-            doubled += len(traffic.result["doubled"])
+            duplicates += len(traffic.result["doubled"])
             victim.start()
             cluster.wait_ready()
         note.figure(f"worker failover p50 of {len(worker_ms)}", percentile(worker_ms, 0.5))
         note.figure(f"worker failover p99 of {len(worker_ms)}", percentile(worker_ms, 0.99))
-        note.say(f"QoS 1 events lost 0, duplicates {doubled}; failover times in ms: {' '.join(f'{v:.0f}' for v in worker_ms)}")
+        note.log(f"QoS 1 events lost 0, duplicates {duplicates}; failover times in ms: {' '.join(f'{v:.0f}' for v in worker_ms)}")
         for n in range(run.options.kills):
             leader = cluster.wait_leader()
             with Writer(cluster.followers()) as writer:
@@ -392,9 +392,9 @@ def build(run):
             cluster.wait_leader(20)
         note.figure(f"leader failover p50 of {len(leader_ms)}", percentile(leader_ms, 0.5))
         note.figure(f"leader failover p99 of {len(leader_ms)}", percentile(leader_ms, 0.99))
-        note.say(f"failover times in ms: {' '.join(f'{v:.0f}' for v in leader_ms)}")
+        note.log(f"failover times in ms: {' '.join(f'{v:.0f}' for v in leader_ms)}")
         if percentile(worker_ms, 0.99) > WORKER_GATE_MS or percentile(leader_ms, 0.99) > LEADER_GATE_MS:
-            note.say(f"p99 exceeds the targets for an idle machine (worker {WORKER_GATE_MS} ms, leader {LEADER_GATE_MS} ms); load average is {os.getloadavg()[0]:.1f}")
+            note.log(f"p99 exceeds the targets for an idle machine (worker {WORKER_GATE_MS} ms, leader {LEADER_GATE_MS} ms); load average is {os.getloadavg()[0]:.1f}")
 
     return suite
 

@@ -61,7 +61,7 @@ class Run:
                 node.start()
         # Check the processes directly first, because a coordinator may still show a worker's status from before the
         # restart.
-        self.cluster.wait_answering()
+        self.cluster.wait_responsive()
         self.wait_ready()
         self.cluster.wait_sockets({"coordinator-1": 2, "coordinator-2": 1})
 
@@ -82,7 +82,7 @@ def build(run):
     def _(note):
         started = [cluster.broker] + [n.container for n in cluster.nodes() if n.is_up]
         note.equal("containers", len(started), 7 if run.is_raft else 6)
-        cluster.wait_answering()
+        cluster.wait_responsive()
         note.figure("from compose up to ready", (time.time() - int(os.environ["BEGAN_MS"]) / 1000) * 1000)
         run.deploy()
         run.wait_ready()
@@ -123,9 +123,9 @@ def build(run):
             traffic.run_for(1)
         note.figure("worker failover", traffic.gap_ms(topics, moment))
         note.exact("QoS 1 during the failover", traffic.result, IN_FLIGHT * len(topics))
-        note.say("WebSocket connections of coordinator-1 dropped from 2 to 1")
+        note.log("WebSocket connections of coordinator-1 dropped from 2 to 1")
         assert "WebSocket disconnected" in c1.container.logs(tail=100), "coordinator-1 did not log the disconnect"
-        note.say("coordinator-1 logged: WebSocket disconnected")
+        note.log("coordinator-1 logged: WebSocket disconnected")
         moved = [m for m in c1.api.get("migrations?limit=1000").json["migrations"] if m["reason"] == "failover" and m["status"] == "completed"]
         note.equal("at least one failover migration completed", len(moved) >= 1, True)
         assert victim.name not in {w for w, _, _ in cluster.placements(c1).values()}
@@ -192,7 +192,7 @@ def build(run):
             traffic.run_for(seconds * 0.3)
         note.exact(f"QoS 1 at 100/s for {seconds} s", traffic.result)
         run.restore()
-        note.say("the cluster has recovered")
+        note.log("the cluster has recovered")
 
     @suite.phase(8, "QoS 0 traffic during a coordinator kill: the data path is unaffected", "destructive")
     def _(note):

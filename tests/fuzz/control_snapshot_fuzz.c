@@ -11,7 +11,7 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-static void check_again(struct control *control)
+static void check_round_trip(struct control *control)
 {
     struct bytes_buffer first = { 0 }, second = { 0 };
     control_snapshot(control, &first);
@@ -34,9 +34,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     bytes_buffer_append(&snapshot, data, size);
     bytes_buffer_append(&snapshot, end, (size_t)length);
     if (control_restore(control, bytes_buffer_view(&snapshot)) == 0) {
-        check_again(control);
+        check_round_trip(control);
         control_move_to_new_cluster(control, "new", 1);
-        check_again(control);
+        check_round_trip(control);
     }
     control_free(control);
     bytes_buffer_free(&snapshot);

@@ -66,7 +66,7 @@ static void append_expected(struct text_builder *out, struct oracle *o, const st
     struct oracle_value v = oracle_walk(o, node);
     append_head(out, "Value");
     append_field(out, TEXT("r"), v);
-    text_append_format(out, ",\"k\":\"%s\"", oracle_kind_name(v.kind));
+    text_append_format(out, ",\"k\":\"%s\"", oracle_type_name(v.kind));
     append_field(out, TEXT("f"), v);
     text_append_cstr(out, "}\n");
     append_all(out, &o->event);
@@ -88,26 +88,26 @@ static void append_expected(struct text_builder *out, struct oracle *o, const st
 /* ---- Test program ---- */
 static void append_program(struct text_builder *out, const struct oracle_node *node, bool has_conditions)
 {
-    struct text_builder full = { 0 }, sparse = { 0 };
+    struct text_builder full = { 0 }, minimal = { 0 };
     expression_print(&full, node, false);
-    expression_print(&sparse, node, true);
+    expression_print(&minimal, node, true);
     const char *e = text_builder_cstr(&full);
-    text_append_format(out, "fn whole():\n    return %s\nstream Value = E.emit(r: %s, k: type_of(%s), f: whole())\n", text_builder_cstr(&sparse), e, e);
+    text_append_format(out, "fn whole():\n    return %s\nstream Value = E.emit(r: %s, k: type_of(%s), f: whole())\n", text_builder_cstr(&minimal), e, e);
     text_append_cstr(out, "stream All = E.emit()\nstream Fields = E.select(a, b, c, d, e)\nstream Copy = Fields.where(true)\n");
     text_append_format(out, "stream Again = Fields.emit(r: %s)\n", e);
     if (has_conditions)
         text_append_format(out, "stream Yes = E.where(%s).emit(none: null)\nstream No = E.where(not %s).emit(none: null)\n"
                                 "stream If = E.where((%s) == true).emit(none: null)\nstream Else = E.where(not (whole() == true)).emit(none: null)\n", e, e, e);
     text_builder_free(&full);
-    text_builder_free(&sparse);
+    text_builder_free(&minimal);
 }
 
 /* Aborts unless every compile error is a type error (E060 or E061). */
-static void check_refusal(const struct diag_list *why, struct text source)
+static void check_compile_errors(const struct diag_list *why, struct text source)
 {
     for (uint32_t i = 0; i < why->count; i++) {
-        bool is_kind = strcmp(why->items[i].code, "E060") == 0 || strcmp(why->items[i].code, "E061") == 0;
-        if (why->items[i].severity != DIAG_ERROR || is_kind) continue;
+        bool is_type_error = strcmp(why->items[i].code, "E060") == 0 || strcmp(why->items[i].code, "E061") == 0;
+        if (why->items[i].severity != DIAG_ERROR || is_type_error) continue;
         fprintf(stderr, "%.*s%s: %s\n", TEXT_ARGS(source), why->items[i].code, why->items[i].message);
         abort();
     }
@@ -118,7 +118,7 @@ static void run_event(struct pipeline *pipeline, struct text event, struct text_
     struct pipeline_result result;
     text_builder_clear(outputs);
     pipeline_input(pipeline, PIPELINE_INJECTED, text_slice(NULL, 0), bytes_of(event.data, event.length), TIME_MS, &result);
-    INVARIANT(result.fate == PIPELINE_PASSED);
+    INVARIANT(result.outcome == PIPELINE_PASSED);
     pipeline_batch_end(pipeline);
 }
 
@@ -130,10 +130,10 @@ static void run(const struct program *program, struct text source, struct text e
     struct pipeline_options options = { .on_output = on_output, .self = &outputs };
     int rc = pipeline_create(&pipeline, program, &options, &why);
     INVARIANT(rc == 0);
-    for (int turn = 0; turn < 2; turn++) {
+    for (int pass = 0; pass < 2; pass++) {
         run_event(pipeline, event, &outputs);
         if (text_equal(text_builder_view(&outputs), expected) && pipeline_counters(pipeline)->errors_eval == 0) continue;
-        fprintf(stderr, "%.*s%.*s\npass %d, actual output:\n%sexpected output:\n%.*s", TEXT_ARGS(source), TEXT_ARGS(event), turn, text_builder_cstr(&outputs),
+        fprintf(stderr, "%.*s%.*s\npass %d, actual output:\n%sexpected output:\n%.*s", TEXT_ARGS(source), TEXT_ARGS(event), pass, text_builder_cstr(&outputs),
                 TEXT_ARGS(expected));
         abort();
     }
@@ -150,17 +150,17 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct vpl_options options = { .mode = VPL_SIMULATE };
     struct diag_list why = { 0 };
     struct program *program = NULL;
-    o.is_heavy = false;
+    o.is_too_large = false;
     o.time_ms = TIME_MS;
     unsigned want = expression_byte(&bytes, WANT_TIME + 3);
     bool has_conditions = want >= WANT_TIME + 1 || want == WANT_BOOL;
     expression_make_event(&o, &bytes, &event);
     const struct oracle_node *node = want == WANT_TIME + 1 ? expression_make_condition(&o, &bytes, 3)
-                                   : expression_make(&o, &bytes, has_conditions ? WANT_BOOL : (enum expression_kind)want, EXPRESSION_DEPTH_MAX);
+                                   : expression_make(&o, &bytes, has_conditions ? WANT_BOOL : (enum expression_type)want, EXPRESSION_DEPTH_MAX);
     append_program(&source, node, has_conditions);
     append_expected(&expected, &o, node, has_conditions);
-    if (vpl_compile(&program, text_builder_view(&source), &options, &why) != 0) check_refusal(&why, text_builder_view(&source));
-    else if (!o.is_heavy) run(program, text_builder_view(&source), text_builder_view(&event), text_builder_view(&expected));
+    if (vpl_compile(&program, text_builder_view(&source), &options, &why) != 0) check_compile_errors(&why, text_builder_view(&source));
+    else if (!o.is_too_large) run(program, text_builder_view(&source), text_builder_view(&event), text_builder_view(&expected));
     program_free(program);
     diag_list_free(&why);
     text_builder_free(&event);

@@ -60,7 +60,7 @@ static void feed_payload(struct pipeline *p, struct bytes payload)
         for (; result.has_more; events++) pipeline_next(p, &result);
         pipeline_batch_end(p);
     }
-    for (uint32_t i = 0; i < PIPELINE_FATES; i++) outcomes += pipeline_counters(p)->events_by_fate[i];
+    for (uint32_t i = 0; i < PIPELINE_OUTCOMES; i++) outcomes += pipeline_counters(p)->events_by_outcome[i];
     INVARIANT(pipeline_counters(p)->events_in == events && outcomes == events);
 }
 

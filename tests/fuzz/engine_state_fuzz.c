@@ -10,7 +10,7 @@
 #include "common/vpl/program.h"
 #include "worker/engine/pipeline.h"
 
-#define BEGIN_MS UINT64_C(1772359203123)
+#define START_MS UINT64_C(1772359203123)
 #define OUTPUTS_MAX 200000u /* Detects runaway output. Valid state produces far fewer outputs. */
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
@@ -64,16 +64,16 @@ static void on_output(void *self, const struct pipeline_output *output)
 }
 
 /* Sends events of types A and B at 500 ms intervals. */
-static void run(struct pipeline *p, uint32_t from, uint32_t to)
+static void feed_events(struct pipeline *p, uint32_t from, uint32_t to)
 {
     struct pipeline_result result;
     char event[160];
     for (uint32_t i = from; i < to; i++) {
-        uint64_t now_ms = BEGIN_MS + 500 * (uint64_t)i;
+        uint64_t now_ms = START_MS + 500 * (uint64_t)i;
         /* The huge exponent forces sums into their wide representation. */
-        const char *rest = i % 5 == 0 ? "e200" : i % 2 == 0 ? ".5" : "";
+        const char *suffix = i % 5 == 0 ? "e200" : i % 2 == 0 ? ".5" : "";
         int length = snprintf(event, sizeof event, "{\"event_type\":\"%s\",\"k\":%u,\"v\":%u%s,\"t\":\"a text %u\",\"ts\":%" PRIu64 "}",
-                              i % 3 == 2 ? "B" : "A", i % 4 / 2, i * 7 % 11, rest, i % 3, now_ms - i % 3 * 700);
+                              i % 3 == 2 ? "B" : "A", i % 4 / 2, i * 7 % 11, suffix, i % 3, now_ms - i % 3 * 700);
         pipeline_input(p, PIPELINE_INJECTED, TEXT("in"), bytes_of(event, (size_t)length), now_ms, &result);
         pipeline_batch_end(p);
     }
@@ -81,7 +81,7 @@ static void run(struct pipeline *p, uint32_t from, uint32_t to)
 
 static struct pipeline *create(const struct program *program, uint32_t *outputs)
 {
-    struct pipeline_options options = { .on_output = on_output, .self = outputs, .outputs_at_once = 20 };
+    struct pipeline_options options = { .on_output = on_output, .self = outputs, .outputs_per_advance = 20 };
     struct diag_list why = { 0 };
     struct pipeline *p = NULL;
     int rc = pipeline_create(&p, program, &options, &why);
@@ -103,10 +103,10 @@ static const struct program *program_at(size_t at) /* Each program is compiled o
 }
 
 /* Overwrites part of the state. The four bytes in `data` select the offset, width and value. */
-static void change(struct bytes_buffer *state, const uint8_t *data)
+static void corrupt_state(struct bytes_buffer *state, const uint8_t *data)
 {
-    static const int64_t numbers[] = { 0, 1, -1, 2, 255, UINT16_MAX, INT32_MAX, UINT32_MAX, INT64_MAX, INT64_MAX - 1, INT64_MIN, BEGIN_MS, BEGIN_MS + 9000,
-                                       BEGIN_MS - 86400000, 253402300799999, -62135596800000 };
+    static const int64_t numbers[] = { 0, 1, -1, 2, 255, UINT16_MAX, INT32_MAX, UINT32_MAX, INT64_MAX, INT64_MAX - 1, INT64_MIN, START_MS, START_MS + 9000,
+                                       START_MS - 86400000, 253402300799999, -62135596800000 };
     size_t at = (size_t)(data[0] | data[1] << 8) % state->length, width = data[2] % 3 == 0 ? 1 : data[2] % 3 == 1 ? 4 : 8;
     int64_t number = width == 1 ? data[3] : numbers[data[3] % ARRAY_COUNT(numbers)];
     if (width > state->length - at) width = state->length - at;
@@ -118,25 +118,25 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     uint32_t outputs = 0, events = size > 1 ? data[1] % 32 : 0;
     const struct program *program = program_at(size > 0 ? data[0] % ARRAY_COUNT(programs) : 0);
     struct bytes_buffer state = { 0 };
-    struct text_builder forgotten = { 0 };
+    struct text_builder reset_operators = { 0 };
     struct pipeline *p = create(program, &outputs);
-    run(p, 0, events);
+    feed_events(p, 0, events);
     pipeline_write_state(p, &state);
     pipeline_free(p);
-    for (size_t i = 2; i + 4 <= size; i += 4) change(&state, data + i);
+    for (size_t i = 2; i + 4 <= size; i += 4) corrupt_state(&state, data + i);
     p = create(program, &outputs);
-    int rc = pipeline_read_state(p, bytes_buffer_view(&state), &forgotten);
+    int rc = pipeline_read_state(p, bytes_buffer_view(&state), &reset_operators);
     INVARIANT(rc == 0 || size >= 6); /* Shorter inputs leave the state intact, so it must be accepted. */
     if (rc == 0) {
-        run(p, events, events + 12);
-        for (uint64_t s = 0; s < 20; s++) pipeline_advance(p, BEGIN_MS + 500 * events + 6000 + 1000 * s);
+        feed_events(p, events, events + 12);
+        for (uint64_t s = 0; s < 20; s++) pipeline_advance(p, START_MS + 500 * events + 6000 + 1000 * s);
         pipeline_write_state(p, &state);
         pipeline_flush(p);
     } else {
         INVARIANT(!pipeline_has_state(p));
     }
     pipeline_free(p);
-    text_builder_free(&forgotten);
+    text_builder_free(&reset_operators);
     bytes_buffer_free(&state);
     return 0;
 }

@@ -13,16 +13,16 @@ struct expression_source {
     unsigned nodes_left;
 };
 
-enum expression_kind { WANT_ANY, WANT_NUMBER, WANT_STRING, WANT_BOOL, WANT_ARRAY, WANT_MAP, WANT_TIME };
+enum expression_type { WANT_ANY, WANT_NUMBER, WANT_STRING, WANT_BOOL, WANT_ARRAY, WANT_MAP, WANT_TIME };
 
 /* Consumes one input byte and returns a number less than `limit`. */
-unsigned expression_byte(struct expression_source *source, unsigned below);
+unsigned expression_byte(struct expression_source *source, unsigned limit);
 /* Generates an expression of type `want` in the oracle's arena. */
-struct oracle_node *expression_make(struct oracle *o, struct expression_source *source, enum expression_kind want, unsigned depth);
+struct oracle_node *expression_make(struct oracle *o, struct expression_source *source, enum expression_type want, unsigned depth);
 /* Generates field-to-literal comparisons combined with `and`, `or` and `not`. */
 struct oracle_node *expression_make_condition(struct oracle *o, struct expression_source *source, unsigned depth);
 /* Appends the VPL source of an expression. It is fully parenthesized unless `is_minimal` is set. */
-void expression_print(struct text_builder *out, const struct oracle_node *node, bool is_sparse);
+void expression_print(struct text_builder *out, const struct oracle_node *node, bool is_minimal);
 /* Generates an event and stores it in o->event. Appends its JSON text, with random whitespace and escapes, to
  * `json`. */
 void expression_make_event(struct oracle *o, struct expression_source *source, struct text_builder *json);

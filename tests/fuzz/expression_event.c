@@ -19,7 +19,7 @@ static void put(struct writer *w, const char *text)
 
 static struct oracle_value make_number(struct writer *w)
 {
-    static const char *const odd[] = { "0", "-0", "-0.0", "1", "1.0", "1.50", "9223372036854775807", "9223372036854775808", "-9223372036854775808",
+    static const char *const edge_cases[] = { "0", "-0", "-0.0", "1", "1.0", "1.50", "9223372036854775807", "9223372036854775808", "-9223372036854775808",
                                        "-9223372036854775809", "9007199254740993", "9007199254740993.0", "1e400", "-1E+400", "1e-400", "0.1", "1E2", "2.5e-3",
                                        "0.30000000000000004", "123456789012345678901234567890", "0.000001", "10000000000000000.0", "5e-324", "100.000",
                                        "12345678.12345678", "1.7976931348623157e308", "-17", "0.00001", "63", "3", "2", "2.0", "1.5", "0.5", "64",
@@ -29,18 +29,18 @@ static struct oracle_value make_number(struct writer *w)
     char text[40];
     unsigned choice = expression_byte(w->source, 8);
     if (choice < 3) {
-        const char *from = odd[expression_byte(w->source, ARRAY_COUNT(odd))];
+        const char *from = edge_cases[expression_byte(w->source, ARRAY_COUNT(edge_cases))];
         put(w, from);
         return oracle_read_number(text_of(from));
     }
-    unsigned whole = expression_byte(w->source, 200), fraction = expression_byte(w->source, 250);
-    if (choice < 5) whole %= 4; /* A small range often produces equal ints and floats. */
-    snprintf(text, sizeof text, choice == 3 ? "%u" : choice == 4 ? "%u.0" : choice == 5 ? "%u.%u" : "-%u.%03u", whole, fraction);
+    unsigned integer = expression_byte(w->source, 200), fraction = expression_byte(w->source, 250);
+    if (choice < 5) integer %= 4; /* A small range often produces equal ints and floats. */
+    snprintf(text, sizeof text, choice == 3 ? "%u" : choice == 4 ? "%u.0" : choice == 5 ? "%u.%u" : "-%u.%03u", integer, fraction);
     put(w, text);
     return oracle_read_number(text_of(text));
 }
 
-static struct text make_text(struct writer *w)
+static struct text make_string(struct writer *w)
 {
     static const struct { const char *json; struct text bytes; } pieces[] = {
         { "a", { "a", 1 } }, { "b", { "b", 1 } }, { "ab", { "ab", 2 } }, { "1", { "1", 1 } }, { "-2.5", { "-2.5", 4 } }, { " ", { " ", 1 } },
@@ -49,16 +49,16 @@ static struct text make_text(struct writer *w)
         { "\\ud83d\\ude00", { "\xf0\x9f\x98\x80", 4 } }, { "\xc3\xa9", { "\xc3\xa9", 2 } }, { "\\u00e9", { "\xc3\xa9", 2 } }, { "\x7f", { "\x7f", 1 } },
         { "e5", { "e5", 2 } },
     };
-    struct text_builder bytes = { 0 }, spelled = { 0 };
-    text_append_char(&spelled, '"');
+    struct text_builder bytes = { 0 }, encoded = { 0 };
+    text_append_char(&encoded, '"');
     for (unsigned count = expression_byte(w->source, 4); count > 0; count--) {
         unsigned i = expression_byte(w->source, ARRAY_COUNT(pieces));
-        text_append_cstr(&spelled, pieces[i].json);
+        text_append_cstr(&encoded, pieces[i].json);
         text_append(&bytes, pieces[i].bytes);
     }
-    text_append_char(&spelled, '"');
-    put(w, oracle_keep(w->o, &spelled).data);
-    return oracle_keep(w->o, &bytes);
+    text_append_char(&encoded, '"');
+    put(w, oracle_copy_text(w->o, &encoded).data);
+    return oracle_copy_text(w->o, &bytes);
 }
 
 static struct oracle_value make_value(struct writer *w, unsigned depth);
@@ -92,7 +92,7 @@ static struct oracle_value make_value(struct writer *w, unsigned depth)
     case 1: put(w, "true"); return oracle_bool(true);
     case 2: put(w, "false"); return oracle_bool(false);
     case 3: case 4: return make_number(w);
-    case 5: return oracle_string(make_text(w));
+    case 5: return oracle_string(make_string(w));
     case 6: return make_container(w, false, depth);
     default: return make_container(w, true, depth);
     }

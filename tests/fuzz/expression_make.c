@@ -4,9 +4,9 @@
 
 #include "tests/fuzz/expression.h"
 
-unsigned expression_byte(struct expression_source *s, unsigned below)
+unsigned expression_byte(struct expression_source *s, unsigned limit)
 {
-    return s->at < s->size ? s->data[s->at++] % below : 0;
+    return s->at < s->size ? s->data[s->at++] % limit : 0;
 }
 
 #define PICK(source, list) (list)[expression_byte(source, ARRAY_COUNT(list))]
@@ -29,18 +29,18 @@ static struct oracle_node *literal(struct oracle *o, const char *text, struct or
 /* ---- Literals ---- */
 static struct oracle_node *make_number(struct oracle *o, struct expression_source *s)
 {
-    static const char *const odd[] = { "0", "1", "2", "63", "64", "9223372036854775807", "0.0", "0.1", "0.5", "1.5", "2.0", "9007199254740993",
+    static const char *const edge_cases[] = { "0", "1", "2", "63", "64", "9223372036854775807", "0.0", "0.1", "0.5", "1.5", "2.0", "9007199254740993",
                                        "9007199254740992.0", "9223372036854775808.0", "1e16", "9999999999999998.0", "0.00001", "9e-6", "1e308", "5e-324",
                                        "123456789.123456789", "4611686018427387904", "1e22", "2.5e-7", "1000" };
     char text[32];
     if (expression_byte(s, 3) == 0) {
-        const char *from = PICK(s, odd);
+        const char *from = PICK(s, edge_cases);
         return literal(o, from, oracle_read_number(text_of(from)));
     }
-    unsigned whole = expression_byte(s, 5), fraction = expression_byte(s, 40);
-    snprintf(text, sizeof text, fraction < 20 ? "%u" : fraction < 25 ? "%u.0" : "%u.%u", whole, fraction);
-    const char *kept = arena_strndup(&o->arena, text, strlen(text));
-    return literal(o, kept, oracle_read_number(text_of(kept)));
+    unsigned integer = expression_byte(s, 5), fraction = expression_byte(s, 40);
+    snprintf(text, sizeof text, fraction < 20 ? "%u" : fraction < 25 ? "%u.0" : "%u.%u", integer, fraction);
+    const char *copy = arena_strndup(&o->arena, text, strlen(text));
+    return literal(o, copy, oracle_read_number(text_of(copy)));
 }
 
 static struct oracle_node *make_string(struct oracle *o, struct expression_source *s)
@@ -59,8 +59,8 @@ static struct oracle_node *make_string(struct oracle *o, struct expression_sourc
         text_append_cstr(&bytes, pieces[i].bytes);
     }
     text_append_char(&vpl, '"');
-    struct text kept = oracle_keep(o, &bytes);
-    return literal(o, oracle_keep(o, &vpl).data, oracle_string(kept));
+    struct text copy = oracle_copy_text(o, &bytes);
+    return literal(o, oracle_copy_text(o, &vpl).data, oracle_string(copy));
 }
 
 static struct oracle_node *make_time(struct oracle *o, struct expression_source *s)
@@ -96,15 +96,15 @@ static struct oracle_node *make_comparison(struct oracle *o, struct expression_s
         negative->children[negative->count++] = value;
         value = negative;
     }
-    bool is_turned = expression_byte(s, 4) == 0;
+    bool is_swapped = expression_byte(s, 4) == 0;
     struct oracle_node *node = new_node(o, NODE_BINARY, PICK(s, operators));
     node->count = 2;
-    node->children[is_turned] = path;
-    node->children[!is_turned] = value;
+    node->children[is_swapped] = path;
+    node->children[!is_swapped] = value;
     return node;
 }
 
-static struct oracle_node *make_leaf(struct oracle *o, struct expression_source *s, enum expression_kind want)
+static struct oracle_node *make_leaf(struct oracle *o, struct expression_source *s, enum expression_type want)
 {
     if (expression_byte(s, 2) == 0) return make_field(o, s);
     switch (want) {
@@ -119,16 +119,16 @@ static struct oracle_node *make_leaf(struct oracle *o, struct expression_source 
     case WANT_ANY: break;
     }
     if (expression_byte(s, 3) == 0) return literal(o, "null", oracle_null());
-    return make_leaf(o, s, (enum expression_kind)expression_byte(s, WANT_TIME + 1));
+    return make_leaf(o, s, (enum expression_type)expression_byte(s, WANT_TIME + 1));
 }
 
 /* ---- Operator and function signatures ---- */
 struct rule {
-    enum expression_kind result;
+    enum expression_type result;
     enum oracle_node_kind node;
     const char *name;
     unsigned count;
-    enum expression_kind wants[ORACLE_CHILDREN_MAX];
+    enum expression_type operand_types[ORACLE_CHILDREN_MAX];
 };
 
 static const struct rule rules[] = {
@@ -244,11 +244,11 @@ static const struct rule rules[] = {
     { WANT_ANY, NODE_UNARY, "-", 1, { WANT_TIME } },
 };
 
-static const struct rule *pick_rule(struct expression_source *s, enum expression_kind want)
+static const struct rule *pick_rule(struct expression_source *s, enum expression_type want)
 {
-    unsigned fitting = 0;
-    for (size_t i = 0; i < ARRAY_COUNT(rules); i++) fitting += want == WANT_ANY || rules[i].result == want;
-    unsigned chosen = expression_byte(s, fitting);
+    unsigned candidates = 0;
+    for (size_t i = 0; i < ARRAY_COUNT(rules); i++) candidates += want == WANT_ANY || rules[i].result == want;
+    unsigned chosen = expression_byte(s, candidates);
     for (size_t i = 0;; i++) {
         if (want != WANT_ANY && rules[i].result != want) continue;
         if (chosen-- == 0) return &rules[i];
@@ -272,7 +272,7 @@ struct oracle_node *expression_make_condition(struct oracle *o, struct expressio
     return node;
 }
 
-static struct oracle_node *make_choice(struct oracle *o, struct expression_source *s, enum expression_kind want, unsigned depth)
+static struct oracle_node *make_conditional(struct oracle *o, struct expression_source *s, enum expression_type want, unsigned depth)
 {
     bool is_if = expression_byte(s, 2) == 0;
     struct oracle_node *node = new_node(o, is_if ? NODE_IF : NODE_BINARY, is_if ? "if" : "??");
@@ -282,18 +282,18 @@ static struct oracle_node *make_choice(struct oracle *o, struct expression_sourc
     return node;
 }
 
-struct oracle_node *expression_make(struct oracle *o, struct expression_source *s, enum expression_kind want, unsigned depth)
+struct oracle_node *expression_make(struct oracle *o, struct expression_source *s, enum expression_type want, unsigned depth)
 {
     unsigned choice = depth == EXPRESSION_DEPTH_MAX ? 7 : expression_byte(s, 8);
     if (depth == 0 || choice < 2 || s->nodes_left == 0) return make_leaf(o, s, want);
     s->nodes_left--;
-    if (choice == 2) return make_choice(o, s, want, depth);
+    if (choice == 2) return make_conditional(o, s, want, depth);
     const struct rule *rule = pick_rule(s, want);
     struct oracle_node *node = new_node(o, rule->node, rule->name);
     node->count = rule->count;
     for (unsigned i = 0; i < rule->count; i++) {
         bool is_open = rule->node == NODE_SLICE && i > 0 && expression_byte(s, 4) == 0;
-        if (!is_open) node->children[i] = expression_make(o, s, rule->wants[i], depth - 1);
+        if (!is_open) node->children[i] = expression_make(o, s, rule->operand_types[i], depth - 1);
         if (rule->node == NODE_MAP) node->keys[i] = make_key(s);
     }
     return node;

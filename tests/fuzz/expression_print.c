@@ -6,7 +6,7 @@ enum level { LEVEL_RANGE, LEVEL_OR, LEVEL_AND, LEVEL_NOT, LEVEL_COMPARE, LEVEL_C
 
 struct printer {
     struct text_builder *out;
-    bool is_sparse;
+    bool is_minimal;
 };
 
 static int level_of_operator(const char *name)
@@ -96,8 +96,8 @@ static void print_if(const struct printer *p, const struct oracle_node *node)
 static void print(const struct printer *p, const struct oracle_node *node, int level_min)
 {
     /* Fields are never parenthesized, because (a).b might not be compiled as a field path. */
-    bool is_in_brackets = p->is_sparse ? level_of(node) < level_min : node->kind != NODE_FIELD;
-    if (is_in_brackets) text_append_char(p->out, '(');
+    bool needs_parentheses = p->is_minimal ? level_of(node) < level_min : node->kind != NODE_FIELD;
+    if (needs_parentheses) text_append_char(p->out, '(');
     switch (node->kind) {
     case NODE_LITERAL: case NODE_FIELD: text_append_cstr(p->out, node->name); break;
     case NODE_UNARY: print_unary(p, node); break;
@@ -111,10 +111,10 @@ static void print(const struct printer *p, const struct oracle_node *node, int l
         print_list(p, node, "(", ")");
         break;
     }
-    if (is_in_brackets) text_append_char(p->out, ')');
+    if (needs_parentheses) text_append_char(p->out, ')');
 }
 
-void expression_print(struct text_builder *out, const struct oracle_node *node, bool is_sparse)
+void expression_print(struct text_builder *out, const struct oracle_node *node, bool is_minimal)
 {
-    print(&(struct printer){ .out = out, .is_sparse = is_sparse }, node, LEVEL_RANGE);
+    print(&(struct printer){ .out = out, .is_minimal = is_minimal }, node, LEVEL_RANGE);
 }

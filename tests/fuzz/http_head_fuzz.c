@@ -9,9 +9,9 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-static void check_within(const char *start, size_t length, const char *piece, size_t piece_length)
+static void check_within(const char *start, size_t length, const char *slice, size_t slice_length)
 {
-    INVARIANT(piece >= start && piece + piece_length <= start + length);
+    INVARIANT(slice >= start && slice + slice_length <= start + length);
 }
 
 static void check_head(const struct http_head *head, const char *copy, size_t length, bool is_request)
@@ -45,17 +45,17 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     bool is_request = (data[0] & 1) != 0;
     struct text bytes = text_slice((const char *)data + 1, size - 1);
     struct http_problem why = { 0 };
-    size_t first = data[0] < bytes.length ? data[0] : bytes.length, scanned = 0, again = 0;
+    size_t first = data[0] < bytes.length ? data[0] : bytes.length, scanned = 0, full_scanned = 0;
     size_t early = http_head_end(text_slice(bytes.data, first), &scanned);
-    size_t length = http_head_end(bytes, &again);
+    size_t length = http_head_end(bytes, &full_scanned);
     if (early != 0) INVARIANT(early == length);
     else INVARIANT(http_head_end(bytes, &scanned) == length);
     if (length == 0 && http_head_is_over_limit(bytes, &why)) INVARIANT(why.status >= 400 && why.code != NULL);
-    if (length == 0 || length == HTTP_HEAD_BROKEN) return 0;
+    if (length == 0 || length == HTTP_HEAD_MALFORMED) return 0;
     char *copy = mem_alloc(length);
     struct http_head *head = mem_zalloc(sizeof *head);
     memcpy(copy, bytes.data, length);
-    bool is_ok = is_request ? http_head_read_request(copy, length, head, &why) : http_head_read_answer(copy, length, head, &why);
+    bool is_ok = is_request ? http_head_read_request(copy, length, head, &why) : http_head_read_response(copy, length, head, &why);
     if (is_ok) check_head(head, copy, length, is_request);
     else INVARIANT(why.status >= 400 && why.code != NULL && why.text != NULL);
     if (is_ok && is_request) decode_target(head->target);

@@ -21,7 +21,7 @@ static void compare_field(const struct json *body, const char *name, const struc
     double number;
     INVARIANT((expected == NULL) == (found->kind == SCAN_MISSING));
     if (expected == NULL) return;
-    INVARIANT(json_is(expected, JSON_TEXT) == (found->kind == SCAN_STRING || found->kind == SCAN_ESCAPED));
+    INVARIANT(json_is(expected, JSON_STRING) == (found->kind == SCAN_STRING || found->kind == SCAN_ESCAPED));
     INVARIANT(json_is(expected, JSON_OBJECT) == (found->kind == SCAN_OBJECT));
     INVARIANT(json_is(expected, JSON_ARRAY) == (found->kind == SCAN_ARRAY));
     if (json_as_text(expected, &text) == 0 && memchr(text.data, 0xef, text.length) == NULL) INVARIANT(scan_text_equal(found, text));
@@ -53,9 +53,9 @@ static void check_same(const struct scan_event *event, const struct scan_value *
 static void compare_with_strict(struct scan_keys *keys, const struct scan_path *paths, struct text messages)
 {
     struct text message;
-    for (bool goes_on = true; goes_on;) {
-        goes_on = text_cut(messages, '\n', &message, &messages);
-        for (unsigned turn = 0; turn < 2; turn++) {
+    for (bool has_more = true; has_more;) {
+        has_more = text_cut(messages, '\n', &message, &messages);
+        for (unsigned pass = 0; pass < 2; pass++) {
             struct scan_value values[NAMES + PATHS], expected[NAMES + PATHS];
             struct scan_event event, expected_event;
             enum scan_status status = scan_event(keys, message, &event, values);
@@ -63,8 +63,8 @@ static void compare_with_strict(struct scan_keys *keys, const struct scan_path *
             if (status != SCAN_OK) continue;
             check_same(&event, values, &expected_event, expected);
             for (size_t i = 0; i < PATHS; i++) {
-                struct scan_value inside = scan_path(&values[paths[i].field], paths[i].segments, paths[i].segments_count);
-                INVARIANT(values[NAMES + i].kind == SCAN_UNREAD || same_value(&values[NAMES + i], &inside));
+                struct scan_value nested = scan_path(&values[paths[i].field], paths[i].segments, paths[i].segments_count);
+                INVARIANT(values[NAMES + i].kind == SCAN_UNREAD || same_value(&values[NAMES + i], &nested));
             }
         }
     }
@@ -76,12 +76,12 @@ static void compare_widths(const struct scan_keys *keys, struct text messages)
 {
     const struct shape_vectors *vectors[SHAPE_VECTORS];
     struct shapes *shapes[SHAPE_VECTORS];
-    uint32_t count = shape_vectors_here(vectors);
+    uint32_t count = shape_vectors_supported(vectors);
     struct text message;
     for (uint32_t i = 0; i < count; i++) shapes[i] = shapes_create(NAMES, vectors[i]);
-    for (bool goes_on = true; goes_on;) {
-        goes_on = text_cut(messages, '\n', &message, &messages);
-        for (unsigned turn = 0; turn < 3; turn++) {
+    for (bool has_more = true; has_more;) {
+        has_more = text_cut(messages, '\n', &message, &messages);
+        for (unsigned pass = 0; pass < 3; pass++) {
             struct scan_value values[NAMES], expected[NAMES];
             struct scan_event event, expected_event;
             enum scan_status status = scan_event_strictly(keys, message, &expected_event, expected);
@@ -101,15 +101,15 @@ static void compare_widths(const struct scan_keys *keys, struct text messages)
 }
 
 /* Returns true if the parser error concerns JSON that the control plane rejects but event payloads may contain. */
-static bool is_stricter(const char *message)
+static bool is_control_plane_restriction(const char *message)
 {
     return strstr(message, "number") != NULL || strstr(message, "\\u") != NULL || strstr(message, "surrogate") != NULL || strstr(message, "NUL") != NULL;
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
-    const struct text down[] = { TEXT("a"), TEXT("k") }, deeper[] = { TEXT("k"), TEXT("a"), TEXT("k") };
-    const struct scan_path paths[PATHS] = { { 1, down, ARRAY_COUNT(down) }, { 2, deeper, ARRAY_COUNT(deeper) } };
+    const struct text short_path[] = { TEXT("a"), TEXT("k") }, long_path[] = { TEXT("k"), TEXT("a"), TEXT("k") };
+    const struct scan_path paths[PATHS] = { { 1, short_path, ARRAY_COUNT(short_path) }, { 2, long_path, ARRAY_COUNT(long_path) } };
     struct text names[NAMES] = { TEXT("temperature"), TEXT("a"), TEXT("k") };
     struct text source = text_slice((const char *)data, size);
     struct scan_keys *keys = scan_keys_create(names, ARRAY_COUNT(names));
@@ -126,7 +126,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     } else if (rc == 0) {
         INVARIANT(status == SCAN_NOT_OBJECT);
     } else if (status == SCAN_OK) {
-        INVARIANT(rc == ERR_EXISTS || rc == ERR_TOO_BIG || is_stricter(why.message));
+        INVARIANT(rc == ERR_EXISTS || rc == ERR_TOO_BIG || is_control_plane_restriction(why.message));
     }
     compare_widths(keys, source);
     scan_keys_add_paths(keys, paths, PATHS);

@@ -8,15 +8,15 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 static void check_publish(uint8_t first, struct bytes body, bool is_v5)
 {
-    struct mqtt_publish got, again;
-    if (mqtt_publish_read(first, body, is_v5, &got) != 0) return;
-    INVARIANT(got.topic.length + got.payload.length <= body.length);
+    struct mqtt_publish decoded, round_trip;
+    if (mqtt_publish_read(first, body, is_v5, &decoded) != 0) return;
+    INVARIANT(decoded.topic.length + decoded.payload.length <= body.length);
     struct bytes_buffer out = { 0 };
     struct mqtt_frame frame;
-    mqtt_publish_write(&out, &got, is_v5);
+    mqtt_publish_write(&out, &decoded, is_v5);
     INVARIANT(mqtt_frame_read(bytes_buffer_view(&out), &frame) == 0 && frame.head_bytes + frame.body_bytes == out.length);
-    INVARIANT(mqtt_publish_read(out.data[0], bytes_of(out.data + frame.head_bytes, frame.body_bytes), is_v5, &again) == 0);
-    INVARIANT(text_equal(got.topic, again.topic) && got.payload.length == again.payload.length && got.id == again.id && got.qos == again.qos);
+    INVARIANT(mqtt_publish_read(out.data[0], bytes_of(out.data + frame.head_bytes, frame.body_bytes), is_v5, &round_trip) == 0);
+    INVARIANT(text_equal(decoded.topic, round_trip.topic) && decoded.payload.length == round_trip.payload.length && decoded.id == round_trip.id && decoded.qos == round_trip.qos);
     bytes_buffer_free(&out);
 }
 

@@ -46,7 +46,7 @@ struct oracle {
     struct arena arena;
     struct oracle_value event; /* The fields of the current event, as a map. */
     int64_t time_ms;
-    bool is_heavy; /* Set when a value is large enough that it might hit an engine limit. */
+    bool is_too_large; /* Set when a value is large enough that it might hit an engine limit. */
 };
 
 /* ---- Values and operators (oracle_value.c) ---- */
@@ -56,7 +56,7 @@ struct oracle_value oracle_int(int64_t i);
 struct oracle_value oracle_float(double f); /* Returns null if `f` is not finite. */
 struct oracle_value oracle_string(struct text text);
 /* Returns a timestamp or duration, or null if `ms` is out of range. */
-struct oracle_value oracle_moment(enum oracle_kind kind, oracle_wide_int ms);
+struct oracle_value oracle_time(enum oracle_kind kind, oracle_wide_int ms);
 struct oracle_value oracle_wide(oracle_wide_int exact); /* Returns an int, or the nearest float on overflow. */
 struct oracle_value oracle_array(struct oracle *o, size_t count); /* Returns an array of `count` nulls. */
 struct oracle_value oracle_map(struct oracle *o, size_t capacity); /* Returns an empty map. */
@@ -74,13 +74,13 @@ struct oracle_value oracle_negate(struct oracle_value v);
 struct oracle_value oracle_read_number(struct text json);
 void oracle_write(struct text_builder *out, struct oracle_value v); /* Appends the value as JSON. */
 void oracle_write_string(struct text_builder *out, struct text text);
-struct text oracle_text_form(struct oracle *o, struct oracle_value v);
+struct text oracle_to_string(struct oracle *o, struct oracle_value v);
 /* Copies the builder's text into the arena and frees the builder. */
-struct text oracle_keep(struct oracle *o, struct text_builder *built);
+struct text oracle_copy_text(struct oracle *o, struct text_builder *built);
 /* ---- Built-in functions, indexing and slicing (oracle_call.c) ---- */
 struct oracle_value oracle_call(struct oracle *o, const char *name, const struct oracle_value *args, unsigned count);
 struct oracle_value oracle_index(struct oracle_value container, struct oracle_value index);
 struct oracle_value oracle_slice(struct oracle *o, struct oracle_value container, const struct oracle_value *from, const struct oracle_value *to);
-const char *oracle_kind_name(enum oracle_kind kind);
+const char *oracle_type_name(enum oracle_kind kind);
 /* ---- Evaluation (oracle_walk.c) ---- */
 struct oracle_value oracle_walk(struct oracle *o, const struct oracle_node *node);

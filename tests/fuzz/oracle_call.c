@@ -5,24 +5,24 @@
 #include "tests/fuzz/oracle.h"
 #include "tests/unit/plain_sum.h"
 
-const char *oracle_kind_name(enum oracle_kind kind)
+const char *oracle_type_name(enum oracle_kind kind)
 {
     static const char *const names[] = { "null", "bool", "int", "float", "string", "timestamp", "duration", "array", "map" };
     return names[kind];
 }
 
 /* ---- Indexing and slicing ---- */
-static size_t next_point(struct text s, size_t at)
+static size_t next_code_point(struct text s, size_t at)
 {
     for (at++; at < s.length && ((unsigned char)s.data[at] & 0xc0) == 0x80;) at++;
     return at;
 }
 
 /* Returns the byte offset of code point `n`, or the string's length if there are fewer code points. */
-static size_t point_at(struct text s, size_t n)
+static size_t code_point_offset(struct text s, size_t n)
 {
     size_t at = 0;
-    for (; n > 0 && at < s.length; n--) at = next_point(s, at);
+    for (; n > 0 && at < s.length; n--) at = next_code_point(s, at);
     return at;
 }
 
@@ -30,13 +30,13 @@ static size_t length_of(struct oracle_value v)
 {
     if (v.kind != O_STRING) return v.count;
     size_t points = 0;
-    for (size_t at = 0; at < v.string.length; at = next_point(v.string, at)) points++;
+    for (size_t at = 0; at < v.string.length; at = next_code_point(v.string, at)) points++;
     return points;
 }
 
 static struct text points(struct text s, size_t from, size_t to)
 {
-    size_t start = point_at(s, from), end = point_at(s, to);
+    size_t start = code_point_offset(s, from), end = code_point_offset(s, to);
     return text_slice(s.data + start, end - start);
 }
 
@@ -70,27 +70,27 @@ struct oracle_value oracle_slice(struct oracle *o, struct oracle_value container
 }
 
 /* ---- Numbers ---- */
-static struct oracle_value whole(struct oracle_value v, double (*round_to)(double))
+static struct oracle_value round_to_int(struct oracle_value v, double (*round_to)(double))
 {
     if (v.kind != O_FLOAT) return v.kind == O_INT ? v : oracle_null();
     double f = round_to(v.number);
     return f >= -0x1p63 && f < 0x1p63 ? oracle_int((int64_t)f) : oracle_float(f);
 }
 
-static struct oracle_value whole_quotient(struct oracle *o, struct oracle_value a, struct oracle_value b)
+static struct oracle_value integer_divide(struct oracle *o, struct oracle_value a, struct oracle_value b)
 {
     bool is_exact = a.kind == b.kind && (a.kind == O_INT || a.kind == O_DURATION);
-    if (!is_exact) return oracle_is_number(a) && oracle_is_number(b) ? whole(oracle_arithmetic(o, "/", a, b), trunc) : oracle_null();
+    if (!is_exact) return oracle_is_number(a) && oracle_is_number(b) ? round_to_int(oracle_arithmetic(o, "/", a, b), trunc) : oracle_null();
     return b.integer == 0 ? oracle_null() : oracle_wide(((oracle_wide_int)a.integer - (oracle_wide_int)a.integer % b.integer) / b.integer);
 }
 
-static struct oracle_value choose(struct oracle_value a, struct oracle_value b, bool wants_less)
+static struct oracle_value min_or_max(struct oracle_value a, struct oracle_value b, bool is_min)
 {
     if (!oracle_can_order(a, b)) return oracle_null();
-    return (wants_less ? oracle_less(b, a) : oracle_less(a, b)) ? b : a;
+    return (is_min ? oracle_less(b, a) : oracle_less(a, b)) ? b : a;
 }
 
-static struct oracle_value add_up(struct oracle_value array, bool is_average)
+static struct oracle_value sum_or_average(struct oracle_value array, bool is_average)
 {
     struct plain_sum sum = { 0 };
     oracle_wide_int exact = 0;
@@ -138,7 +138,7 @@ static struct oracle_value to_number(struct oracle_value v)
 
 static struct oracle_value to_int(struct oracle_value v)
 {
-    v = whole(to_number(v), trunc);
+    v = round_to_int(to_number(v), trunc);
     return v.kind == O_INT ? v : oracle_null();
 }
 
@@ -149,7 +149,7 @@ static struct oracle_value to_float(struct oracle_value v)
 }
 
 /* ---- Strings ---- */
-static bool is_at(struct text s, size_t at, struct text part)
+static bool matches_at(struct text s, size_t at, struct text part)
 {
     return at + part.length <= s.length && (part.length == 0 || memcmp(s.data + at, part.data, part.length) == 0);
 }
@@ -158,11 +158,11 @@ static struct oracle_value replace(struct oracle *o, struct text s, struct text 
 {
     struct text_builder out = { 0 };
     for (size_t i = 0; i < s.length;) {
-        bool is_here = from.length > 0 && is_at(s, i, from);
-        text_append(&out, is_here ? to : text_slice(s.data + i, 1));
-        i += is_here ? from.length : 1;
+        bool is_match = from.length > 0 && matches_at(s, i, from);
+        text_append(&out, is_match ? to : text_slice(s.data + i, 1));
+        i += is_match ? from.length : 1;
     }
-    return oracle_string(oracle_keep(o, &out));
+    return oracle_string(oracle_copy_text(o, &out));
 }
 
 static struct oracle_value split(struct oracle *o, struct text s, struct text separator)
@@ -171,7 +171,7 @@ static struct oracle_value split(struct oracle *o, struct text s, struct text se
     parts.count = 0;
     size_t start = 0;
     for (size_t i = 0; separator.length > 0 && i < s.length;) {
-        if (is_at(s, i, separator)) {
+        if (matches_at(s, i, separator)) {
             parts.items[parts.count++] = oracle_string(text_slice(s.data + start, i - start));
             start = i += separator.length;
         } else {
@@ -179,7 +179,7 @@ static struct oracle_value split(struct oracle *o, struct text s, struct text se
         }
     }
     if (separator.length > 0) parts.items[parts.count++] = oracle_string(text_slice(s.data + start, s.length - start));
-    else for (; point_at(s, parts.count) < s.length; parts.count++) parts.items[parts.count] = oracle_string(points(s, parts.count, parts.count + 1));
+    else for (; code_point_offset(s, parts.count) < s.length; parts.count++) parts.items[parts.count] = oracle_string(points(s, parts.count, parts.count + 1));
     return parts;
 }
 
@@ -190,14 +190,14 @@ static struct oracle_value change_case(struct oracle *o, struct text s, bool is_
         char c = s.data[i];
         if (is_upper && c >= 'a' && c <= 'z') c = (char)(c - 32);
         else if (!is_upper && c >= 'A' && c <= 'Z') c = (char)(c + 32);
-        else if (is_at(s, i, TEXT("\xc3\xa9")) || is_at(s, i, TEXT("\xc3\x89"))) {
+        else if (matches_at(s, i, TEXT("\xc3\xa9")) || matches_at(s, i, TEXT("\xc3\x89"))) {
             text_append_cstr(&out, is_upper ? "\xc3\x89" : "\xc3\xa9");
             i++;
             continue;
         }
         text_append_char(&out, c);
     }
-    return oracle_string(oracle_keep(o, &out));
+    return oracle_string(oracle_copy_text(o, &out));
 }
 
 static struct oracle_value trim(struct text s)
@@ -212,9 +212,9 @@ static struct oracle_value join(struct oracle *o, const struct oracle_value *ite
     struct text_builder out = { 0 };
     for (size_t i = 0; i < count; i++) {
         if (i > 0) text_append(&out, separator);
-        if (items[i].kind != O_NULL || !skips_null) text_append(&out, oracle_text_form(o, items[i]));
+        if (items[i].kind != O_NULL || !skips_null) text_append(&out, oracle_to_string(o, items[i]));
     }
-    return oracle_string(oracle_keep(o, &out));
+    return oracle_string(oracle_copy_text(o, &out));
 }
 
 static struct oracle_value format(struct oracle *o, struct text t, const struct oracle_value *args, unsigned count)
@@ -222,11 +222,11 @@ static struct oracle_value format(struct oracle *o, struct text t, const struct 
     struct text_builder out = { 0 };
     unsigned next = 0;
     for (size_t i = 0; i < t.length; i++) {
-        bool is_here = next < count && is_at(t, i, TEXT("{}"));
-        text_append(&out, is_here ? oracle_text_form(o, args[next++]) : text_slice(t.data + i, 1));
-        i += is_here;
+        bool is_match = next < count && matches_at(t, i, TEXT("{}"));
+        text_append(&out, is_match ? oracle_to_string(o, args[next++]) : text_slice(t.data + i, 1));
+        i += is_match;
     }
-    return oracle_string(oracle_keep(o, &out));
+    return oracle_string(oracle_copy_text(o, &out));
 }
 
 /* ---- Arrays and maps ---- */
@@ -276,7 +276,7 @@ static struct oracle_value range(struct oracle *o, struct oracle_value from, str
 {
     if (from.kind != O_INT || to.kind != O_INT) return oracle_null();
     oracle_wide_int count = (oracle_wide_int)to.integer - from.integer;
-    o->is_heavy |= count > 200;
+    o->is_too_large |= count > 200;
     if (count > 10000) return oracle_null();
     struct oracle_value out = oracle_array(o, count < 0 ? 0 : (size_t)count);
     for (size_t i = 0; i < out.count; i++) out.items[i] = oracle_int(from.integer + (int64_t)i);
@@ -298,7 +298,7 @@ static struct oracle_value set(struct oracle *o, struct oracle_value x, struct o
     return copy;
 }
 
-static struct oracle_value members(struct oracle *o, struct oracle_value m, bool wants_keys)
+static struct oracle_value keys_or_values(struct oracle *o, struct oracle_value m, bool wants_keys)
 {
     struct oracle_value out = oracle_array(o, m.count);
     for (size_t i = 0; i < m.count; i++) out.items[i] = wants_keys ? oracle_string(m.keys[i]) : m.items[i];
@@ -308,9 +308,9 @@ static struct oracle_value members(struct oracle *o, struct oracle_value m, bool
 static struct oracle_value to_timestamp(struct oracle_value v)
 {
     if (v.kind == O_TIMESTAMP) return v;
-    if (v.kind == O_FLOAT && fabs(v.number) < 1e15) return oracle_moment(O_TIMESTAMP, (int64_t)v.number);
+    if (v.kind == O_FLOAT && fabs(v.number) < 1e15) return oracle_time(O_TIMESTAMP, (int64_t)v.number);
     /* The generator never produces timestamp strings. */
-    return v.kind == O_INT ? oracle_moment(O_TIMESTAMP, v.integer) : oracle_null();
+    return v.kind == O_INT ? oracle_time(O_TIMESTAMP, v.integer) : oracle_null();
 }
 
 /* ---- Dispatch by function name ---- */
@@ -323,19 +323,19 @@ static struct oracle_value call_any(struct oracle *o, const char *name, const st
             if (a[i].kind != O_NULL) return a[i];
         return oracle_null();
     }
-    if (is(name, "type_of")) return oracle_string(text_of(oracle_kind_name(a[0].kind)));
-    if (is(name, "to_string")) return oracle_string(oracle_text_form(o, a[0]));
+    if (is(name, "type_of")) return oracle_string(text_of(oracle_type_name(a[0].kind)));
+    if (is(name, "to_string")) return oracle_string(oracle_to_string(o, a[0]));
     if (is(name, "to_int")) return to_int(a[0]);
     if (is(name, "to_float")) return to_float(a[0]);
     if (is(name, "timestamp")) return to_timestamp(a[0]);
-    if (is(name, "div")) return whole_quotient(o, a[0], a[1]);
+    if (is(name, "div")) return integer_divide(o, a[0], a[1]);
     if (is(name, "concat")) return join(o, a, count, TEXT(""), true);
     if (is(name, "contains")) return oracle_bool(oracle_in(a[1], a[0]));
-    if (is(name, "event_time")) return oracle_moment(O_TIMESTAMP, o->time_ms);
-    if (is(name, "min") || is(name, "max")) return choose(a[0], a[1], is(name, "min"));
-    if (is(name, "clamp")) return choose(choose(a[0], a[1], false), a[2], true);
+    if (is(name, "event_time")) return oracle_time(O_TIMESTAMP, o->time_ms);
+    if (is(name, "min") || is(name, "max")) return min_or_max(a[0], a[1], is(name, "min"));
+    if (is(name, "clamp")) return min_or_max(min_or_max(a[0], a[1], false), a[2], true);
     if (is(name, "range")) return count == 1 ? range(o, oracle_int(0), a[0]) : range(o, a[0], a[1]);
-    if (strncmp(name, "is_", 3) == 0) return oracle_bool(is(name + 3, oracle_kind_name(a[0].kind)));
+    if (strncmp(name, "is_", 3) == 0) return oracle_bool(is(name + 3, oracle_type_name(a[0].kind)));
     UNREACHABLE();
 }
 
@@ -345,25 +345,25 @@ static struct oracle_value call_number(struct oracle *o, const char *name, const
     if (!oracle_is_number(a[0])) return oracle_null();
     double f = a[0].kind == O_INT ? (double)a[0].integer : a[0].number;
     if (is(name, "abs")) return a[0].kind == O_FLOAT ? oracle_float(fabs(f)) : a[0].integer < 0 ? oracle_negate(a[0]) : a[0];
-    if (is(name, "floor")) return whole(a[0], floor);
-    if (is(name, "ceil")) return whole(a[0], ceil);
-    if (is(name, "round")) return whole(a[0], round);
+    if (is(name, "floor")) return round_to_int(a[0], floor);
+    if (is(name, "ceil")) return round_to_int(a[0], ceil);
+    if (is(name, "round")) return round_to_int(a[0], round);
     if (is(name, "sqrt")) return oracle_float(sqrt(f));
     UNREACHABLE();
 }
 
 static struct oracle_value call_string(struct oracle *o, const char *name, const struct oracle_value *a, unsigned count)
 {
-    bool is_first = a[0].kind == O_STRING, are_two = is_first && count > 1 && a[1].kind == O_STRING;
+    bool is_string = a[0].kind == O_STRING, are_both_strings = is_string && count > 1 && a[1].kind == O_STRING;
     struct text s = a[0].string;
-    if (is(name, "substring")) return is_first ? oracle_slice(o, a[0], &a[1], count == 3 ? &a[2] : NULL) : oracle_null();
-    if (is(name, "format")) return is_first ? format(o, s, a + 1, count - 1) : oracle_null();
-    if (is(name, "lower") || is(name, "upper")) return is_first ? change_case(o, s, is(name, "upper")) : oracle_null();
-    if (is(name, "trim")) return is_first ? trim(s) : oracle_null();
-    if (!are_two) return oracle_null();
+    if (is(name, "substring")) return is_string ? oracle_slice(o, a[0], &a[1], count == 3 ? &a[2] : NULL) : oracle_null();
+    if (is(name, "format")) return is_string ? format(o, s, a + 1, count - 1) : oracle_null();
+    if (is(name, "lower") || is(name, "upper")) return is_string ? change_case(o, s, is(name, "upper")) : oracle_null();
+    if (is(name, "trim")) return is_string ? trim(s) : oracle_null();
+    if (!are_both_strings) return oracle_null();
     if (is(name, "replace")) return a[2].kind == O_STRING ? replace(o, s, a[1].string, a[2].string) : oracle_null();
-    if (is(name, "starts_with")) return oracle_bool(is_at(s, 0, a[1].string));
-    if (is(name, "ends_with")) return oracle_bool(a[1].string.length <= s.length && is_at(s, s.length - a[1].string.length, a[1].string));
+    if (is(name, "starts_with")) return oracle_bool(matches_at(s, 0, a[1].string));
+    if (is(name, "ends_with")) return oracle_bool(a[1].string.length <= s.length && matches_at(s, s.length - a[1].string.length, a[1].string));
     if (is(name, "split")) return split(o, s, a[1].string);
     UNREACHABLE();
 }
@@ -382,8 +382,8 @@ static struct oracle_value call_container(struct oracle *o, const char *name, co
         return found.kind == O_NULL && count == 3 ? a[2] : found;
     }
     if (is(name, "set")) return set(o, a[0], a[1], a[2]);
-    if (is(name, "keys") || is(name, "values")) return is_map ? members(o, a[0], is(name, "keys")) : oracle_null();
-    if (is(name, "sum") || is(name, "avg")) return add_up(a[0], is(name, "avg"));
+    if (is(name, "keys") || is(name, "values")) return is_map ? keys_or_values(o, a[0], is(name, "keys")) : oracle_null();
+    if (is(name, "sum") || is(name, "avg")) return sum_or_average(a[0], is(name, "avg"));
     if (!is_array) return oracle_null();
     if (is(name, "first") || is(name, "last")) return oracle_index(a[0], oracle_int(is(name, "first") ? 0 : -1));
     if (is(name, "join")) return a[1].kind == O_STRING ? join(o, a[0].items, a[0].count, a[1].string, false) : oracle_null();

@@ -7,12 +7,12 @@
 
 #include "tests/fuzz/oracle.h"
 
-struct text oracle_keep(struct oracle *o, struct text_builder *built)
+struct text oracle_copy_text(struct oracle *o, struct text_builder *built)
 {
-    struct text kept = arena_text(&o->arena, text_builder_view(built));
-    o->is_heavy |= kept.length > 4096;
+    struct text copy = arena_text(&o->arena, text_builder_view(built));
+    o->is_too_large |= copy.length > 4096;
     text_builder_free(built);
-    return kept;
+    return copy;
 }
 
 struct oracle_value oracle_read_number(struct text json)
@@ -91,18 +91,18 @@ void oracle_write_string(struct text_builder *out, struct text text)
     text_append_char(out, '"');
 }
 
-static void write_moment(struct text_builder *out, int64_t ms)
+static void write_timestamp(struct text_builder *out, int64_t ms)
 {
-    int64_t seconds = ms / 1000, rest = ms % 1000;
-    if (rest < 0) {
-        rest += 1000;
+    int64_t seconds = ms / 1000, millis = ms % 1000;
+    if (millis < 0) {
+        millis += 1000;
         seconds--;
     }
     struct tm tm;
     time_t when = (time_t)seconds;
     gmtime_r(&when, &tm);
     text_append_format(out, "%04d-%02d-%02dT%02d:%02d:%02d.%03dZ", tm.tm_year + 1900, tm.tm_mon + 1, tm.tm_mday, tm.tm_hour, tm.tm_min, tm.tm_sec,
-                       (int)rest);
+                       (int)millis);
 }
 
 static void write_container(struct text_builder *out, struct oracle_value v)
@@ -129,7 +129,7 @@ void oracle_write(struct text_builder *out, struct oracle_value v)
     case O_STRING: oracle_write_string(out, v.string); return;
     case O_TIMESTAMP:
         text_append_char(out, '"');
-        write_moment(out, v.integer);
+        write_timestamp(out, v.integer);
         text_append_char(out, '"');
         return;
     case O_ARRAY: case O_MAP:
@@ -139,11 +139,11 @@ void oracle_write(struct text_builder *out, struct oracle_value v)
     }
 }
 
-struct text oracle_text_form(struct oracle *o, struct oracle_value v)
+struct text oracle_to_string(struct oracle *o, struct oracle_value v)
 {
     struct text_builder out = { 0 };
     if (v.kind == O_STRING) return v.string;
-    if (v.kind == O_TIMESTAMP) write_moment(&out, v.integer);
+    if (v.kind == O_TIMESTAMP) write_timestamp(&out, v.integer);
     else oracle_write(&out, v);
-    return oracle_keep(o, &out);
+    return oracle_copy_text(o, &out);
 }

@@ -8,7 +8,7 @@
 
 typedef oracle_wide_int wide;
 __extension__ typedef unsigned __int128 carry_int;
-#define HEAVY 200u
+#define LARGE_ARRAY_COUNT 200u
 
 struct oracle_value oracle_null(void) { return (struct oracle_value){ .kind = O_NULL }; }
 struct oracle_value oracle_bool(bool b) { return (struct oracle_value){ .kind = O_BOOL, .boolean = b }; }
@@ -16,7 +16,7 @@ struct oracle_value oracle_int(int64_t i) { return (struct oracle_value){ .kind 
 struct oracle_value oracle_float(double f) { return isfinite(f) ? (struct oracle_value){ .kind = O_FLOAT, .number = f } : oracle_null(); }
 struct oracle_value oracle_string(struct text text) { return (struct oracle_value){ .kind = O_STRING, .string = text }; }
 
-struct oracle_value oracle_moment(enum oracle_kind kind, wide ms)
+struct oracle_value oracle_time(enum oracle_kind kind, wide ms)
 {
     wide low = kind == O_TIMESTAMP ? CLOCK_MS_MIN : INT64_MIN, high = kind == O_TIMESTAMP ? CLOCK_MS_MAX : INT64_MAX;
     if (ms < low || ms > high) return oracle_null();
@@ -30,7 +30,7 @@ struct oracle_value oracle_wide(wide exact)
 
 struct oracle_value oracle_array(struct oracle *o, size_t count)
 {
-    o->is_heavy |= count > HEAVY;
+    o->is_too_large |= count > LARGE_ARRAY_COUNT;
     struct oracle_value *items = arena_zalloc(&o->arena, (count + 1) * sizeof *items);
     return (struct oracle_value){ .kind = O_ARRAY, .items = items, .count = count };
 }
@@ -129,7 +129,7 @@ static struct oracle_value exact_power(int64_t base, int64_t exponent)
     uint64_t magnitude = base < 0 ? 0 - (uint64_t)base : (uint64_t)base;
     if (exponent == 0) return oracle_int(1);
     if (magnitude <= 1) return oracle_int(base < 0 && exponent % 2 == 0 ? 1 : base);
-    for (int64_t turn = 0; turn < exponent; turn++) {
+    for (int64_t step = 0; step < exponent; step++) {
         carry_int carry = 0;
         for (unsigned i = 0; i < ARRAY_COUNT(digits); i++) {
             carry += (carry_int)digits[i] * magnitude;
@@ -148,13 +148,13 @@ static struct oracle_value exact_power(int64_t base, int64_t exponent)
     return oracle_float(is_negative ? -nearest : nearest);
 }
 
-static struct oracle_value int_arithmetic(char operator, bool is_double, int64_t a, int64_t b)
+static struct oracle_value int_arithmetic(char operator, bool is_power, int64_t a, int64_t b)
 {
     switch (operator) {
     case '+': return oracle_wide((wide)a + b);
     case '-': return oracle_wide((wide)a - b);
     case '*':
-        if (!is_double) return oracle_wide((wide)a * b);
+        if (!is_power) return oracle_wide((wide)a * b);
         return b < 0 ? oracle_float(pow((double)a, (double)b)) : exact_power(a, b);
     case '/':
         if (b == 0) return oracle_null();
@@ -168,12 +168,12 @@ static struct oracle_value int_arithmetic(char operator, bool is_double, int64_t
     }
 }
 
-static struct oracle_value float_arithmetic(char operator, bool is_double, double a, double b)
+static struct oracle_value float_arithmetic(char operator, bool is_power, double a, double b)
 {
     switch (operator) {
     case '+': return oracle_float(a + b);
     case '-': return oracle_float(a - b);
-    case '*': return oracle_float(is_double ? pow(a, b) : a * b);
+    case '*': return oracle_float(is_power ? pow(a, b) : a * b);
     case '/': return b == 0 ? oracle_null() : oracle_float(a / b);
     case '%': return b == 0 ? oracle_null() : oracle_float(fmod(a, b));
     default: return oracle_null();
@@ -182,34 +182,34 @@ static struct oracle_value float_arithmetic(char operator, bool is_double, doubl
 
 static struct oracle_value time_arithmetic(char operator, struct oracle_value a, struct oracle_value b)
 {
-    bool is_span = a.kind == O_DURATION && b.kind == O_DURATION, is_time = a.kind == O_TIMESTAMP && b.kind == O_DURATION;
-    if (operator == '+' && (is_span || is_time)) return oracle_moment(a.kind, (wide)a.integer + b.integer);
-    if (operator == '-' && (is_span || is_time)) return oracle_moment(a.kind, (wide)a.integer - b.integer);
-    if (operator == '-' && a.kind == O_TIMESTAMP && b.kind == O_TIMESTAMP) return oracle_moment(O_DURATION, (wide)a.integer - b.integer);
+    bool is_duration = a.kind == O_DURATION && b.kind == O_DURATION, is_time = a.kind == O_TIMESTAMP && b.kind == O_DURATION;
+    if (operator == '+' && (is_duration || is_time)) return oracle_time(a.kind, (wide)a.integer + b.integer);
+    if (operator == '-' && (is_duration || is_time)) return oracle_time(a.kind, (wide)a.integer - b.integer);
+    if (operator == '-' && a.kind == O_TIMESTAMP && b.kind == O_TIMESTAMP) return oracle_time(O_DURATION, (wide)a.integer - b.integer);
     if (a.kind != O_DURATION) return oracle_null();
-    if (operator == '*' && b.kind == O_INT) return oracle_moment(O_DURATION, (wide)a.integer * b.integer);
+    if (operator == '*' && b.kind == O_INT) return oracle_time(O_DURATION, (wide)a.integer * b.integer);
     if (operator != '/' || b.integer == 0) return oracle_null();
-    if (b.kind == O_INT) return oracle_moment(O_DURATION, (wide)a.integer / b.integer);
+    if (b.kind == O_INT) return oracle_time(O_DURATION, (wide)a.integer / b.integer);
     return b.kind == O_DURATION ? oracle_float((double)a.integer / (double)b.integer) : oracle_null();
 }
 
 struct oracle_value oracle_arithmetic(struct oracle *o, const char *operator, struct oracle_value a, struct oracle_value b)
 {
-    bool is_double = operator[1] == '*';
-    if (a.kind == O_INT && b.kind == O_INT) return int_arithmetic(operator[0], is_double, a.integer, b.integer);
-    if (oracle_is_number(a) && oracle_is_number(b)) return float_arithmetic(operator[0], is_double, as_double(a), as_double(b));
+    bool is_power = operator[1] == '*';
+    if (a.kind == O_INT && b.kind == O_INT) return int_arithmetic(operator[0], is_power, a.integer, b.integer);
+    if (oracle_is_number(a) && oracle_is_number(b)) return float_arithmetic(operator[0], is_power, as_double(a), as_double(b));
     if (a.kind == O_STRING && b.kind == O_STRING && operator[0] == '+') {
         struct text_builder joined = { 0 };
         text_append(&joined, a.string);
         text_append(&joined, b.string);
-        return oracle_string(oracle_keep(o, &joined));
+        return oracle_string(oracle_copy_text(o, &joined));
     }
-    return is_double ? oracle_null() : time_arithmetic(operator[0], a, b);
+    return is_power ? oracle_null() : time_arithmetic(operator[0], a, b);
 }
 
 struct oracle_value oracle_negate(struct oracle_value v)
 {
     if (v.kind == O_INT) return oracle_wide(-(wide)v.integer);
     if (v.kind == O_FLOAT) return oracle_float(-v.number);
-    return v.kind == O_DURATION ? oracle_moment(O_DURATION, -(wide)v.integer) : oracle_null();
+    return v.kind == O_DURATION ? oracle_time(O_DURATION, -(wide)v.integer) : oracle_null();
 }

@@ -4,7 +4,7 @@
 static bool is(const char *name, const char *other) { return strcmp(name, other) == 0; }
 
 /* Evaluates the short-circuit operators `and`, `or` and `??`. Returns false for any other operator. */
-static bool walk_lazily(struct oracle *o, const struct oracle_node *node, struct oracle_value *out)
+static bool walk_short_circuit(struct oracle *o, const struct oracle_node *node, struct oracle_value *out)
 {
     if (is(node->name, "??")) {
         *out = oracle_walk(o, node->children[0]);
@@ -22,7 +22,7 @@ static struct oracle_value walk_binary(struct oracle *o, const struct oracle_nod
 {
     struct oracle_value out;
     const char *op = node->name;
-    if (walk_lazily(o, node, &out)) return out;
+    if (walk_short_circuit(o, node, &out)) return out;
     struct oracle_value a = oracle_walk(o, node->children[0]), b = oracle_walk(o, node->children[1]);
     if (is(op, "==")) return oracle_bool(oracle_equal(a, b));
     if (is(op, "!=")) return oracle_bool(!oracle_equal(a, b));
@@ -33,13 +33,13 @@ static struct oracle_value walk_binary(struct oracle *o, const struct oracle_nod
     if (is(op, "in")) return oracle_bool(oracle_in(a, b));
     if (is(op, "not in")) return oracle_bool(!oracle_in(a, b));
     if (is(op, "..") || is(op, "..=")) {
-        bool is_one_more = is(op, "..=") && b.kind == O_INT;
+        bool is_inclusive = is(op, "..=") && b.kind == O_INT;
         /* Skip this case, because the exclusive upper bound would overflow. */
-        if (is_one_more && b.integer == INT64_MAX) {
-            o->is_heavy = true;
+        if (is_inclusive && b.integer == INT64_MAX) {
+            o->is_too_large = true;
             return oracle_null();
         }
-        return oracle_call(o, "range", (struct oracle_value[]){ a, is_one_more ? oracle_int(b.integer + 1) : b }, 2);
+        return oracle_call(o, "range", (struct oracle_value[]){ a, is_inclusive ? oracle_int(b.integer + 1) : b }, 2);
     }
     return oracle_arithmetic(o, op, a, b);
 }
@@ -56,7 +56,7 @@ static struct oracle_value walk_unary(struct oracle *o, const struct oracle_node
 static struct oracle_value walk_field(struct oracle *o, const struct oracle_node *node)
 {
     struct oracle_value v = oracle_index(o->event, oracle_string(text_of(node->name)));
-    return v.kind == O_NULL && is(node->name, "timestamp") ? oracle_moment(O_TIMESTAMP, o->time_ms) : v;
+    return v.kind == O_NULL && is(node->name, "timestamp") ? oracle_time(O_TIMESTAMP, o->time_ms) : v;
 }
 
 static struct oracle_value walk_slice(struct oracle *o, const struct oracle_node *node)
@@ -108,6 +108,6 @@ static struct oracle_value walk(struct oracle *o, const struct oracle_node *node
 /* Evaluation stops once a value is too large. Such results are never compared and would be slow to compute. */
 struct oracle_value oracle_walk(struct oracle *o, const struct oracle_node *node)
 {
-    struct oracle_value v = o->is_heavy ? oracle_null() : walk(o, node);
-    return o->is_heavy ? oracle_null() : v;
+    struct oracle_value v = o->is_too_large ? oracle_null() : walk(o, node);
+    return o->is_too_large ? oracle_null() : v;
 }

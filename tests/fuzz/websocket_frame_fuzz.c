@@ -8,20 +8,20 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 #define MESSAGE_BYTES_MAX 1024u
 
-struct tally { /* A digest of the decoder's results. */
+struct digest { /* A digest of the decoder's results. */
     uint64_t hash;
     unsigned count;
 };
 
-static void note(struct tally *tally, uint64_t kind, const void *bytes, size_t length)
+static void digest_add(struct digest *digest, uint64_t kind, const void *bytes, size_t length)
 {
     const uint8_t *at = bytes;
-    tally->hash = (tally->hash ^ kind) * UINT64_C(0x100000001b3);
-    for (size_t i = 0; i < length; i++) tally->hash = (tally->hash ^ at[i]) * UINT64_C(0x100000001b3);
-    tally->count++;
+    digest->hash = (digest->hash ^ kind) * UINT64_C(0x100000001b3);
+    for (size_t i = 0; i < length; i++) digest->hash = (digest->hash ^ at[i]) * UINT64_C(0x100000001b3);
+    digest->count++;
 }
 
-static void send_on(const struct bytes_buffer *message)
+static void check_round_trip(const struct bytes_buffer *message)
 {
     static const uint8_t mask[4] = { 1, 2, 3, 4 };
     struct bytes_buffer frame = { 0 };
@@ -37,48 +37,48 @@ static void send_on(const struct bytes_buffer *message)
 }
 
 /* Decodes one chunk. Returns false on a protocol error. */
-static bool decode_piece(struct websocket_decoder *decoder, struct bytes piece, struct tally *tally)
+static bool decode_chunk(struct websocket_decoder *decoder, struct bytes chunk, struct digest *digest)
 {
     for (;;) {
-        enum websocket_found found = websocket_decode(decoder, &piece);
-        if (found == WEBSOCKET_FOUND_NOTHING) {
-            INVARIANT(piece.length == 0);
+        enum websocket_found result = websocket_decode(decoder, &chunk);
+        if (result == WEBSOCKET_FOUND_NOTHING) {
+            INVARIANT(chunk.length == 0);
             return true;
         }
-        if (found == WEBSOCKET_FOUND_BREACH) {
-            INVARIANT(decoder->breach != NULL && decoder->close_code >= 1002 && decoder->close_code < 1012);
-            note(tally, found, decoder->breach, strlen(decoder->breach));
+        if (result == WEBSOCKET_FOUND_ERROR) {
+            INVARIANT(decoder->error != NULL && decoder->close_code >= 1002 && decoder->close_code < 1012);
+            digest_add(digest, result, decoder->error, strlen(decoder->error));
             return false;
         }
-        if (found == WEBSOCKET_FOUND_MESSAGE) {
+        if (result == WEBSOCKET_FOUND_MESSAGE) {
             INVARIANT(decoder->message.length <= MESSAGE_BYTES_MAX);
-            note(tally, found, decoder->message.data, decoder->message.length);
-            send_on(&decoder->message);
+            digest_add(digest, result, decoder->message.data, decoder->message.length);
+            check_round_trip(&decoder->message);
         } else {
             INVARIANT(decoder->control_length <= WEBSOCKET_CONTROL_BYTES_MAX);
-            note(tally, found, decoder->control, decoder->control_length);
+            digest_add(digest, result, decoder->control, decoder->control_length);
         }
     }
 }
 
-static struct tally decode(const uint8_t *data, size_t size, bool expects_mask, size_t piece_bytes)
+static struct digest decode(const uint8_t *data, size_t size, bool expects_mask, size_t chunk_bytes)
 {
     struct websocket_decoder decoder = { .expects_mask = expects_mask, .message_bytes_max = MESSAGE_BYTES_MAX };
-    struct tally tally = { .hash = 1 };
-    for (size_t at = 0; at < size; at += piece_bytes) {
+    struct digest digest = { .hash = 1 };
+    for (size_t at = 0; at < size; at += chunk_bytes) {
         size_t left = size - at;
-        if (!decode_piece(&decoder, bytes_of(data + at, left < piece_bytes ? left : piece_bytes), &tally)) break;
+        if (!decode_chunk(&decoder, bytes_of(data + at, left < chunk_bytes ? left : chunk_bytes), &digest)) break;
     }
     websocket_decoder_free(&decoder);
-    return tally;
+    return digest;
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     if (size < 2) return 0;
     bool expects_mask = (data[0] & 1) != 0;
-    struct tally whole = decode(data + 1, size - 1, expects_mask, size);
-    struct tally pieces = decode(data + 1, size - 1, expects_mask, 1 + data[0] / 2 % 16);
-    INVARIANT(whole.hash == pieces.hash && whole.count == pieces.count);
+    struct digest whole = decode(data + 1, size - 1, expects_mask, size);
+    struct digest chunked = decode(data + 1, size - 1, expects_mask, 1 + data[0] / 2 % 16);
+    INVARIANT(whole.hash == chunked.hash && whole.count == chunked.count);
     return 0;
 }

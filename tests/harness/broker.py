@@ -29,16 +29,16 @@ class Broker:
     queue_max = None  # Maximum number of queued messages per session. None if no test reaches the limit.
 
     def __init__(self, folder, port=None, extra="", name="broker"):
-        self._place(folder, name, port)
+        self._init_location(folder, name, port)
         self.config, self.saved = self.folder / "mosquitto.conf", self.folder / "mosquitto.db"
         shipped = (ROOT / "docker/mosquitto.conf").read_text()
-        kept = [l for l in shipped.split("\n") if not l.startswith(("listener", "persistence_location", "user ", "log_dest", "include_dir"))]
+        settings = [l for l in shipped.split("\n") if not l.startswith(("listener", "persistence_location", "user ", "log_dest", "include_dir"))]
         user = "user root\n" if os.geteuid() == 0 else ""
-        self.config.write_text("\n".join(kept) + f"\nlistener {self.port} 127.0.0.1\npersistence_location {self.folder}/\nlog_dest stderr\n{user}{extra}\n")
+        self.config.write_text("\n".join(settings) + f"\nlistener {self.port} 127.0.0.1\npersistence_location {self.folder}/\nlog_dest stderr\n{user}{extra}\n")
         path = shutil.which("mosquitto") or "/usr/sbin/mosquitto"
         self.process = Process(name, [path, "-c", self.config], self.folder)
 
-    def _place(self, folder, name, port=None):
+    def _init_location(self, folder, name, port=None):
         self.folder = pathlib.Path(folder) / name
         self.folder.mkdir(parents=True, exist_ok=True)
         self.saved = self.folder / "data"
@@ -48,10 +48,10 @@ class Broker:
     def start(self):
         return self._start("running", START_TIMEOUT_S)
 
-    def _start(self, last_words, timeout):
+    def _start(self, ready_message, timeout):
         since = len(self.process.lines)
         self.process.start()
-        self.process.wait_line(last_words, timeout, since=since)
+        self.process.wait_line(ready_message, timeout, since=since)
         wait_until(self.is_responding, timeout, f"a response from {self.process.name}")
         return self
 
@@ -87,7 +87,7 @@ class Ejabberd(Broker):
     queue_max = 5000  # Above this limit, ejabberd discards the session and all of its queued messages.
 
     def __init__(self, folder, name="broker"):
-        self._place(folder, name)
+        self._init_location(folder, name)
         config = self.folder / "ejabberd.yml"
         config.write_text(f"""hosts: [localhost]
 auth_method: anonymous
@@ -111,11 +111,11 @@ class RabbitMQ(Broker):
     starts_slowly = True
 
     def __init__(self, folder, name="broker"):
-        self._place(folder, name)
-        names_port, node_port = free_port(), free_port()
+        self._init_location(folder, name)
+        epmd_port, node_port = free_port(), free_port()
         (self.folder / "rabbitmq.conf").write_text(f"listeners.tcp = none\nmqtt.listeners.tcp.1 = 127.0.0.1:{self.port}\nlog.console = true\nlog.file = false\n")
         (self.folder / "plugins").write_text("[rabbitmq_mqtt].")
-        env = {"HOME": str(self.folder), "ERL_EPMD_PORT": str(names_port), "ERL_EPMD_ADDRESS": "127.0.0.1",
+        env = {"HOME": str(self.folder), "ERL_EPMD_PORT": str(epmd_port), "ERL_EPMD_ADDRESS": "127.0.0.1",
                "RABBITMQ_NODENAME": "perun@localhost", "RABBITMQ_DIST_PORT": str(node_port),
                "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "-kernel inet_dist_use_interface {127,0,0,1}",
                "RABBITMQ_CONFIG_FILE": str(self.folder / "rabbitmq"), "RABBITMQ_ENABLED_PLUGINS_FILE": str(self.folder / "plugins"),
@@ -150,7 +150,7 @@ class Bridge:
         self.target = target
         self.port = free_port()
         self.pairs = []
-        self.forth = self.back = bytes  # Hooks that transform each chunk sent to and received from the target.
+        self.to_target = self.from_target = bytes  # Hooks that transform each chunk sent to and received from the target.
 
     def open(self):
         self.listener = socket.create_server(("127.0.0.1", self.port))
@@ -168,16 +168,16 @@ class Bridge:
     def _accept(self, listener):
         with contextlib.suppress(OSError):
             while True:
-                here, _ = listener.accept()  # Raises OSError when cut() closes the listener.
-                there = socket.create_connection(("127.0.0.1", self.target))
-                self.pairs.append((here, there))
-                for ends in ((here, there, True), (there, here, False)):
-                    threading.Thread(target=self._pass, args=ends, daemon=True).start()
+                client, _ = listener.accept()  # Raises OSError when cut() closes the listener.
+                upstream = socket.create_connection(("127.0.0.1", self.target))
+                self.pairs.append((client, upstream))
+                for ends in ((client, upstream, True), (upstream, client, False)):
+                    threading.Thread(target=self._forward, args=ends, daemon=True).start()
 
-    def _pass(self, source, sink, is_forth):
+    def _forward(self, source, sink, is_to_target):
         with contextlib.suppress(OSError):
             while data := source.recv(65536):
-                data = (self.forth if is_forth else self.back)(data)
+                data = (self.to_target if is_to_target else self.from_target)(data)
                 # Ignore send errors, because data from the closed peer may still be in flight. The thread for the
                 # opposite direction forwards that data and then closes both sockets.
                 with contextlib.suppress(OSError):

@@ -8,15 +8,15 @@ import signal
 
 import websocket
 
-from .preload import still_network
+from .preload import no_netlink
 from .process import Process, WaitTimeout, wait_until
 
 START_TIMEOUT_S = 60
-FILES = ("[...performance.getEntriesByType('navigation'), ...performance.getEntriesByType('resource')]"
+LOADED_BYTES_SCRIPT = ("[...performance.getEntriesByType('navigation'), ...performance.getEntriesByType('resource')]"
          ".filter(e => e.name.includes('/ui/')).reduce((sum, e) => sum + e.decodedBodySize, 0)")
 # JavaScript that lists visible text whose WCAG 2 contrast ratio is below 4.5 in either theme. The script uses a canvas
 # to parse CSS colors and to blend the background layers.
-FAINT = """(() => {
+LOW_CONTRAST_SCRIPT = """(() => {
   const pen = new OffscreenCanvas(1, 1).getContext('2d', { willReadFrequently: true }), known = new Map(), faint = [], root = document.documentElement;
   const light = layers => {
     if (!known.has(`${layers}`)) {
@@ -54,7 +54,7 @@ class Page:
     def __init__(self, folder, width=1440, height=900):
         path = shutil.which("chromium-headless-shell") or "/usr/bin/chromium-headless-shell"
         self.process = Process("browser", [path, "--headless", "--no-sandbox", "--disable-gpu", "--hide-scrollbars", "--remote-debugging-port=0",
-                                           f"--user-data-dir={folder}/browser", f"--window-size={width},{height}", "about:blank"], folder, env=still_network())
+                                           f"--user-data-dir={folder}/browser", f"--window-size={width},{height}", "about:blank"], folder, env=no_netlink())
         self.problems = []
         self.requests = []
         self._calls = 0
@@ -90,9 +90,9 @@ class Page:
                     raise ConnectionError(f"{method}: the page is navigating: {message['error']}")
                 assert "error" not in message, (method, message["error"])
                 return message["result"]
-            self._note(message)
+            self._record_event(message)
 
-    def _note(self, message):
+    def _record_event(self, message):
         if message["method"] == "Runtime.exceptionThrown" or message["method"] == "Log.entryAdded" and message["params"]["entry"]["level"] == "error":
             self.problems.append(message["params"])
         elif message["method"] == "Network.requestWillBeSent":
@@ -103,9 +103,9 @@ class Page:
 
     def run(self, script):
         """Evaluates a JavaScript expression and returns its value. Promises are awaited."""
-        answer = self("Runtime.evaluate", expression=script, awaitPromise=True, returnByValue=True)
-        assert "exceptionDetails" not in answer, answer["exceptionDetails"]
-        return answer["result"].get("value")
+        response = self("Runtime.evaluate", expression=script, awaitPromise=True, returnByValue=True)
+        assert "exceptionDetails" not in response, response["exceptionDetails"]
+        return response["result"].get("value")
 
     def text(self, selector="body"):
         """Returns the visible text of the first matching element, or "" if no element matches."""
@@ -121,12 +121,12 @@ class Page:
         except WaitTimeout as timeout_:
             raise WaitTimeout(f"{timeout_}\npage text: {self.text()[:500]!r}\nproblems: {self.problems[:3]}") from None
 
-    def faint_texts(self):
-        return self.run(FAINT)
+    def low_contrast_texts(self):
+        return self.run(LOW_CONTRAST_SCRIPT)
 
     def file_bytes(self):
         """Returns the total uncompressed size of the dashboard files loaded so far."""
-        return self.run(FILES)
+        return self.run(LOADED_BYTES_SCRIPT)
 
     def screenshot(self, path):
         path.write_bytes(base64.b64decode(self("Page.captureScreenshot", format="png")["data"]))

@@ -10,9 +10,9 @@ from .process import ROOT, Process, free_port, wait_until
 
 
 LAST_LINES = 40
-PATIENT = ["--ping-misses", "50"]  # Close a worker connection only after 5 s without a message.
+RELAXED_PINGS = ["--ping-misses", "50"]  # Close a worker connection only after 5 s without a message.
 # Prevents spurious elections on a busy machine. The leader changes only if it exits or transfers leadership.
-LONG_REIGN = ["--raft-election-ms", "20000"]
+STABLE_LEADER = ["--raft-election-ms", "20000"]
 
 
 def binary():
@@ -89,19 +89,19 @@ class Cluster:
     that measure the detection time must pass relaxed_timeouts=False."""
 
     def __init__(self, coordinators=3, workers=4, key=None, broker=True, env=None, coordinator_flags=(), worker_flags=(), homes=None, keep=None,
-                 is_patient=True):
-        patience = PATIENT if is_patient else []
+                 relaxed_timeouts=True):
+        ping_flags = RELAXED_PINGS if relaxed_timeouts else []
         self.folder = pathlib.Path(keep or tempfile.mkdtemp(prefix="perun-"))
         self.folder.mkdir(parents=True, exist_ok=True)
-        self.is_kept = keep is not None
+        self.keep_files = keep is not None
         self.key = key
         self.env = env
         ports = [free_port(2) for _ in range(coordinators)]
         self.peer_urls = [f"http://127.0.0.1:{port}" for port in ports]
         self.broker = new_broker(self.folder) if broker else None
-        self.coordinators = [Coordinator(self, n + 1, ports[n], [*patience, *coordinator_flags]) for n in range(coordinators)]
+        self.coordinators = [Coordinator(self, n + 1, ports[n], [*ping_flags, *coordinator_flags]) for n in range(coordinators)]
         homes = homes or [n % coordinators for n in range(workers)]
-        self.workers = [Worker(self, f"w{n + 1}", self.coordinators[homes[n]], [*patience, *worker_flags]) for n in range(workers)]
+        self.workers = [Worker(self, f"w{n + 1}", self.coordinators[homes[n]], [*ping_flags, *worker_flags]) for n in range(workers)]
 
     def __enter__(self):
         try:
@@ -120,9 +120,9 @@ class Cluster:
     def print_last_lines(self):
         """Prints the end of each node's log. pytest includes it in the failure report, which helps to debug rare
         failures."""
-        for part in self.coordinators + self.workers:
-            lines = part.process.lines if part.process else []
-            print("", f"the last {LAST_LINES} of {len(lines)} lines of {part.name if part in self.coordinators else part.id}:", *lines[-LAST_LINES:], sep="\n")
+        for node in self.coordinators + self.workers:
+            lines = node.process.lines if node.process else []
+            print("", f"the last {LAST_LINES} of {len(lines)} lines of {node.name if node in self.coordinators else node.id}:", *lines[-LAST_LINES:], sep="\n")
 
     def start(self):
         if self.broker:
@@ -141,12 +141,12 @@ class Cluster:
         return self
 
     def stop(self):
-        for part in self.workers + self.coordinators:
-            if part.process:
-                part.process.stop()
+        for node in self.workers + self.coordinators:
+            if node.process:
+                node.process.stop()
         if self.broker:
             self.broker.stop()
-        if not self.is_kept:
+        if not self.keep_files:
             shutil.rmtree(self.folder, ignore_errors=True)
 
     def alive(self):
@@ -156,10 +156,10 @@ class Cluster:
     def leader(self, among=None):
         """Returns the leader if all coordinators in `among` (default: all running ones) agree on it, otherwise None."""
         alive = among or self.alive()
-        named = {c.raft()["leader_id"] for c in alive}
-        if len(named) != 1 or None in named:
+        leader_ids = {c.raft()["leader_id"] for c in alive}
+        if len(leader_ids) != 1 or None in leader_ids:
             return None
-        leader = self.coordinators[named.pop() - 1]
+        leader = self.coordinators[leader_ids.pop() - 1]
         return leader if leader in alive else None
 
     def wait_leader(self, timeout=START_TIMEOUT_S, among=None):
@@ -170,8 +170,8 @@ class Cluster:
         survive a failure before then."""
         def all_vote():
             leader = self.leader()
-            answer = leader and leader.api.get("members")
-            return answer and answer.status == 200 and [m["role"] for m in answer.json["members"]] == ["voter"] * len(self.coordinators)
+            response = leader and leader.api.get("members")
+            return response and response.status == 200 and [m["role"] for m in response.json["members"]] == ["voter"] * len(self.coordinators)
         wait_until(all_vote, START_TIMEOUT_S, "all coordinators to become voters")
 
     def api(self):
@@ -205,9 +205,9 @@ class Cluster:
         spec = {"name": name, "connector_type": "mqtt", "params": params}
         last = []
 
-        def is_taken():  # Retry during a leader change. Repeating the request is safe and returns 200.
+        def try_create():  # Retry during a leader change. Repeating the request is safe and returns 200.
             last[:] = [(api or self.api()).post("connectors", spec)]
             assert last[0].status in (200, 201, 421, 503), last[0]
             return last[0].status in (200, 201)
-        wait_until(is_taken, 30, f"connector {name} to be created")
+        wait_until(try_create, 30, f"connector {name} to be created")
         return last[0]

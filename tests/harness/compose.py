@@ -12,7 +12,7 @@ from . import engine
 from .cluster import Cluster, Coordinator, Worker
 from .http import Api
 from .phases import Skip
-from .process import BROKEN_WORDS, PATIENCE_S, Process, broken, wait_until
+from .process import FATAL_MARKERS, TIMEOUT_S_MIN, Process, fatal_errors, wait_until
 
 BROKER = "mosquitto"
 TOOLS_IMAGE = f"perun-driver:{os.environ.get('PERUN_IMAGE_TAG', 'local')}"
@@ -37,14 +37,14 @@ class ContainerProcess(Process):
     def _follow(self, since_ns):
         rest = b""
         with open(self.log_path, "ab", buffering=0) as log:
-            for piece in self.container.follow(since_ns):
-                log.write(piece)
-                *whole, rest = (rest + piece).split(b"\n")
+            for chunk in self.container.follow(since_ns):
+                log.write(chunk)
+                *complete_lines, rest = (rest + chunk).split(b"\n")
                 with self._changed:
-                    for line in whole:
+                    for line in complete_lines:
                         self.lines.append(line.decode(errors="replace"))
-                        if any(word in self.lines[-1] for word in BROKEN_WORDS):
-                            broken.append((self, len(self.lines) - 1))
+                        if any(word in self.lines[-1] for word in FATAL_MARKERS):
+                            fatal_errors.append((self, len(self.lines) - 1))
                     self._changed.notify_all()
 
     @property
@@ -71,12 +71,12 @@ class ContainerProcess(Process):
         """Converts Docker's exit code for a killed process (128 + signal) to Python's convention (-signal)."""
         return EXIT_BY_SIGNAL - exit_code if exit_code > EXIT_BY_SIGNAL else exit_code
 
-    def wait(self, timeout=PATIENCE_S):
+    def wait(self, timeout=TIMEOUT_S_MIN):
         code = self._code(self.container.wait(timeout))
         self._reader.join(5)
         return code
 
-    def terminate(self, timeout=PATIENCE_S):
+    def terminate(self, timeout=TIMEOUT_S_MIN):
         self.container.stop(int(timeout))
         return self.wait(60)
 
@@ -163,7 +163,7 @@ class ComposeCluster(Cluster):
         self.project = os.environ["PROJECT"]
         self.parts = engine.containers(self.project)
         self.folder = pathlib.Path(tempfile.mkdtemp(prefix="perun-"))
-        self.is_kept, self.key = False, None
+        self.keep_files, self.key = False, None
         names = [f"coordinator-{n + 1}" for n in range(coordinators)], [f"worker-{n + 1}" for n in range(workers)]
         missing = [n for n in sum(names, []) if n not in self.parts]
         if missing:
@@ -200,12 +200,12 @@ class ComposeCluster(Cluster):
         shutil.rmtree(self.folder, ignore_errors=True)
 
     def _kill_all(self):
-        def end(container):
+        def kill(container):
             if container.is_running():
                 container.kill()
                 container.wait()
         with concurrent.futures.ThreadPoolExecutor(max_workers=4) as pool:
-            list(pool.map(end, self.parts.values()))
+            list(pool.map(kill, self.parts.values()))
 
     def _empty_volumes(self):
         volumes = sorted({v for container in self.parts.values() for v in container.volumes()})

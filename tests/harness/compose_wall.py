@@ -16,8 +16,8 @@ CAPABILITIES = ["NET_ADMIN", "NET_RAW"]
 def drop(peer, port, is_local_port=False):
     """Returns nft rules that drop TCP traffic to and from `peer`. `port` is the peer's port, or a local port if
     is_local_port is set."""
-    there, here = ("sport", "dport") if is_local_port else ("dport", "sport")
-    flow_out, flow_in = f"ip daddr {peer} tcp {there} {port}", f"ip saddr {peer} tcp {here} {port}"
+    out_field, in_field = ("sport", "dport") if is_local_port else ("dport", "sport")
+    flow_out, flow_in = f"ip daddr {peer} tcp {out_field} {port}", f"ip saddr {peer} tcp {in_field} {port}"
     chain_out, chain_in = f"add rule {link.TABLE} out", f"add rule {link.TABLE} in"
     return (f"{chain_out} {flow_out} tcp flags syn counter name syns drop\n{chain_out} {flow_out} counter name dropped drop\n"
             f"{chain_in} {flow_in} counter name dropped drop\n")
@@ -37,12 +37,12 @@ class ContainerWall:
         last rule took effect."""
         self.partitioned.update({container.id: container for container in rules})
         with concurrent.futures.ThreadPoolExecutor(max_workers=4) as pool:
-            return max(int(said) for said in pool.map(lambda item: self._run_in_namespace(item[0], ["apply", item[1]]), rules.items()))
+            return max(int(output) for output in pool.map(lambda item: self._run_in_namespace(item[0], ["apply", item[1]]), rules.items()))
 
     def cut(self, nodes, servers):
         """Drops all traffic between `nodes` and the listening ports of `servers`, in both directions."""
-        ends = [(server.container.address(), server.port) for server in servers]
-        return self._apply({node.container: "".join(drop(*end) for end in ends) for node in nodes})
+        endpoints = [(server.container.address(), server.port) for server in servers]
+        return self._apply({node.container: "".join(drop(*end) for end in endpoints) for node in nodes})
 
     def cut_peers(self, node, peers):
         """Drops Raft traffic between the coordinator `node` and `peers`. Other traffic is not affected."""
@@ -67,9 +67,9 @@ class ContainerWall:
     def heal(self):
         """Removes all partitions and delays. Returns the number of packets that were dropped or delayed."""
         count = 0
-        living = [c for c in self.partitioned.values() if c.is_running()]
+        running = [c for c in self.partitioned.values() if c.is_running()]
         with concurrent.futures.ThreadPoolExecutor(max_workers=4) as pool:
-            count += sum(sum(json.loads(said).values()) for said in pool.map(lambda c: self._run_in_namespace(c, ["heal"]), living))
+            count += sum(sum(json.loads(output).values()) for output in pool.map(lambda c: self._run_in_namespace(c, ["heal"]), running))
         self.partitioned.clear()
         while self.delays:
             helper = self.delays.pop()

@@ -65,16 +65,16 @@ class ContainerCluster:
     def any(self):
         return self.up()[0]
 
-    def wait_answering(self):
+    def wait_responsive(self):
         """Waits until every started node passes /readyz and the broker accepts connections."""
-        def all_are():
+        def all_ready():
             assert all(part.is_running() for part in [self.broker, *(n.container for n in self.nodes() if n.is_up)]), "a container has exited"
             socket.create_connection((BROKER, 1883), 3.0).close()
-            silent = [n.name for n in self.nodes() if n.is_up and n.api.get("/readyz", timeout=3.0).status != 200]
-            if silent:
-                raise ValueError(f"not ready: {silent}")
+            not_ready = [n.name for n in self.nodes() if n.is_up and n.api.get("/readyz", timeout=3.0).status != 200]
+            if not_ready:
+                raise ValueError(f"not ready: {not_ready}")
             return True
-        wait_until(all_are, 300, "the cluster to respond")
+        wait_until(all_ready, 300, "the cluster to respond")
 
     # Queries of the cluster status
     def worker_states(self, at=None):
@@ -91,12 +91,12 @@ class ContainerCluster:
     def leader(self, among=None):
         """Returns the leader if all coordinators in `among` (default: all running ones) agree on it, including the
         leader itself. Otherwise returns None."""
-        said = {node.name: self.raft(node) for node in among or self.up()}
-        named = {r["current_leader"] for r in said.values()}
-        if len(named) != 1 or None in named:
+        metrics = {node.name: self.raft(node) for node in among or self.up()}
+        leader_ids = {r["current_leader"] for r in metrics.values()}
+        if len(leader_ids) != 1 or None in leader_ids:
             return None
-        leader = self.coordinators[f"coordinator-{named.pop()}"]
-        return leader if leader.is_up and leader.name in said and said[leader.name]["state"] == "Leader" else None
+        leader = self.coordinators[f"coordinator-{leader_ids.pop()}"]
+        return leader if leader.is_up and leader.name in metrics and metrics[leader.name]["state"] == "Leader" else None
 
     def wait_leader(self, timeout=15.0, among=None):
         return wait_until(lambda: self.leader(among), timeout, "all coordinators to agree on a leader")
@@ -108,8 +108,8 @@ class ContainerCluster:
     def sockets(self):
         return {c.name: c.health()["ws_connections"] for c in self.up()}
 
-    def wait_sockets(self, wanted, timeout=20.0):
-        return wait_until(lambda: {n: self.coordinators[n].health()["ws_connections"] for n in wanted} == wanted, timeout, f"worker sockets {wanted}")
+    def wait_sockets(self, expected, timeout=20.0):
+        return wait_until(lambda: {n: self.coordinators[n].health()["ws_connections"] for n in expected} == expected, timeout, f"worker sockets {expected}")
 
     def wait_status(self, worker, status, at=None, timeout=15.0):
         return wait_until(lambda: self.worker_states(at).get(worker.name) == status, timeout, f"{worker.name} to be {status}")
@@ -130,28 +130,28 @@ class ContainerCluster:
         headers = {"idempotency-key": f"e2e-{os.urandom(8).hex()}"}
 
         def attempt():
-            answer = api.post(path, body, headers=headers)
-            return answer if answer.status not in (421, 503) else None
+            response = api.post(path, body, headers=headers)
+            return response if response.status not in (421, 503) else None
         return wait_until(attempt, 20, f"a response to POST {path}", every=0.05)
 
     def deploy(self, api, group, pipelines, topics, connector=True):
         """Deploys a group with one filter pipeline per topic. `pipelines` maps each pipeline name to its preferred
         worker. Returns a map from input topic to output topic."""
         if connector:
-            answer = self.post(api, "connectors", {"name": "mq", "connector_type": "mqtt", "params": {"host": BROKER, "port": "1883"}})
-            assert answer.status in (200, 201), answer
+            response = self.post(api, "connectors", {"name": "mq", "connector_type": "mqtt", "params": {"host": BROKER, "port": "1883"}})
+            assert response.status in (200, 201), response
         pairs = {f"{t}/in": f"{t}/hot" for t in topics}
-        listed = [{"name": name, "worker_affinity": worker, "source": filter_program(f"{t}/in", f"{t}/hot")}
+        specs = [{"name": name, "worker_affinity": worker, "source": filter_program(f"{t}/in", f"{t}/hot")}
                   for (name, worker), t in zip(pipelines.items(), topics)]
-        answer = self.post(api, "pipeline-groups", {"name": group, "pipelines": listed})
-        assert answer.status in (200, 201) and answer.json["status"] == "running", answer
+        response = self.post(api, "pipeline-groups", {"name": group, "pipelines": specs})
+        assert response.status in (200, 201) and response.json["status"] == "running", response
         return pairs
 
     def move(self, pipeline, worker):
         """Migrates a pipeline to `worker` and waits until it is running there."""
         if self.placements()[pipeline][0] != worker:
-            answer = self.post(self.any().api, f"pipelines/{pipeline}/migrate", {"target_worker_id": worker})
-            assert answer.status in (200, 202), answer
+            response = self.post(self.any().api, f"pipelines/{pipeline}/migrate", {"target_worker_id": worker})
+            assert response.status in (200, 202), response
             wait_until(lambda: self.placements()[pipeline][:2] == (worker, "Running"), 10, f"{pipeline} on {worker}")
 
     def save_logs(self, folder):
@@ -165,7 +165,7 @@ class ContainerCluster:
             if not node.container.is_running() and (node.name in self.homes or node.name in self.homes.values()):
                 node.start()
         # Check the nodes directly first, because a worker's status at the coordinator may predate its restart.
-        self.wait_answering()
+        self.wait_responsive()
         self.wait_leader(30)
         self.wait_ready([self.workers[n] for n in self.homes])
         self.wait_running()
@@ -176,10 +176,10 @@ class Traffic:
     comparison of expected and received outputs."""
     number = 0
 
-    def __init__(self, pairs, rate, qos=1, is_lasting=False):
+    def __init__(self, pairs, rate, qos=1, persistent_session=False):
         Traffic.number += 1
         self.pairs, self.rate, self.qos = pairs, rate, qos
-        self.sink = Sink(1883, list(pairs.values()), qos=qos, client_id=f"sink-{Traffic.number}", host=BROKER, clean=not is_lasting)
+        self.sink = Sink(1883, list(pairs.values()), qos=qos, client_id=f"sink-{Traffic.number}", host=BROKER, clean=not persistent_session)
         self.source = Source(1883, list(pairs), qos=qos, client_id=f"source-{Traffic.number}", host=BROKER)
         self.result = None
 

@@ -10,7 +10,7 @@ from .process import ROOT
 
 # Characters of numbers, timestamps and ids. Responses that differ only in these characters are validated once.
 VARYING = b"0123456789abcdef"
-REFUSED = {"operationId": None, "responses": {"default": {"content": {"application/json": {"schema": {"$ref": "#/components/schemas/Error"}}}}}}
+UNKNOWN_OPERATION = {"operationId": None, "responses": {"default": {"content": {"application/json": {"schema": {"$ref": "#/components/schemas/Error"}}}}}}
 
 
 class Contract:
@@ -24,24 +24,24 @@ class Contract:
 
     @functools.lru_cache(maxsize=1000)
     def operation(self, method, path):
-        return next((operations[method] for pattern, operations in self.paths if method in operations and pattern.fullmatch(path)), REFUSED)
+        return next((operations[method] for pattern, operations in self.paths if method in operations and pattern.fullmatch(path)), UNKNOWN_OPERATION)
 
-    def problem(self, method, path, answer):
+    def problem(self, method, path, response):
         """Returns a description of how the response violates the schema, or None if it is valid."""
         operation = self.operation(method.replace("HEAD", "GET").lower(), path)
-        media_type = answer.headers.get("content-type", "").split(";")[0]
-        shape = (operation["operationId"], answer.status, media_type, hash(answer.body.translate(None, VARYING)))
+        media_type = response.headers.get("content-type", "").split(";")[0]
+        shape = (operation["operationId"], response.status, media_type, hash(response.body.translate(None, VARYING)))
         if shape in self.checked:
             return None
-        spec = operation["responses"].get(str(answer.status), operation["responses"]["default"])
+        spec = operation["responses"].get(str(response.status), operation["responses"]["default"])
         if "$ref" in spec:
             spec = self.resolver.resolve(spec["$ref"])[1]
         content = spec.get("content", {media_type: {}})
         if media_type not in content and "*/*" not in content:
             return f"the content type is {media_type or 'missing'}, expected {' or '.join(content)}"
-        if media_type == "application/json" and answer.body:
+        if media_type == "application/json" and response.body:
             validator = jsonschema.Draft202012Validator(content[media_type].get("schema", True), resolver=self.resolver)
-            error = jsonschema.exceptions.best_match(validator.iter_errors(answer.json))
+            error = jsonschema.exceptions.best_match(validator.iter_errors(response.json))
             if error:
                 return f"{error.json_path}: {error.message[:500]}"
         self.checked.add(shape)
@@ -51,10 +51,10 @@ class Contract:
 contract = functools.lru_cache(maxsize=None)(Contract)
 
 
-def check(method, path, answer):
+def check(method, path, response):
     path = urllib.parse.unquote(path.split("?")[0])
-    if "x-perun-node" not in answer.headers or method == "OPTIONS" or path.startswith("/internal/"):
+    if "x-perun-node" not in response.headers or method == "OPTIONS" or path.startswith("/internal/"):
         return  # The response is not part of perun's public API.
-    role = "coordinator" if "x-perun-leader" in answer.headers else "worker"
-    problem = contract(role).problem(method, path, answer)
-    assert not problem, f"{method} {path}: response {answer.status} does not match {role}/api/openapi.json: {problem} (see docs/openapi.yaml)"
+    role = "coordinator" if "x-perun-leader" in response.headers else "worker"
+    problem = contract(role).problem(method, path, response)
+    assert not problem, f"{method} {path}: response {response.status} does not match {role}/api/openapi.json: {problem} (see docs/openapi.yaml)"

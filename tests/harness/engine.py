@@ -26,17 +26,17 @@ class EngineError(Exception):
 def call(method, path, body=None, timeout=60.0, **query):
     """Sends a request. Returns the parsed JSON response (None if empty), or bytes if the response is not JSON."""
     connection = _UnixConnection("engine", timeout=timeout)
-    given = {k: json.dumps(v) if isinstance(v, (dict, list)) else str(v) for k, v in query.items()}
-    target = path + ("?" + urllib.parse.urlencode(given) if given else "")
+    params = {k: json.dumps(v) if isinstance(v, (dict, list)) else str(v) for k, v in query.items()}
+    target = path + ("?" + urllib.parse.urlencode(params) if params else "")
     try:
         connection.request(method, target, body=json.dumps(body) if body is not None else None, headers={"content-type": "application/json"})
-        answer = connection.getresponse()
-        content = answer.read()
+        response = connection.getresponse()
+        content = response.read()
     finally:
         connection.close()
-    if answer.status >= 400:
-        raise EngineError(f"{method} {path}: {answer.status} {content[:300]!r}")
-    if "json" in (answer.getheader("content-type") or ""):
+    if response.status >= 400:
+        raise EngineError(f"{method} {path}: {response.status} {content[:300]!r}")
+    if "json" in (response.getheader("content-type") or ""):
         return json.loads(content) if content.strip() else None
     return content
 
@@ -46,11 +46,11 @@ def _stream(path, **query):
     connection = _UnixConnection("engine", timeout=None)
     try:
         connection.request("GET", path + "?" + urllib.parse.urlencode(query))
-        answer = connection.getresponse()
-        if answer.status >= 400:
-            raise EngineError(f"GET {path}: {answer.status} {answer.read()[:300]!r}")
-        while len(head := answer.read(8)) == 8:
-            yield answer.read(struct.unpack(">I", head[4:])[0])
+        response = connection.getresponse()
+        if response.status >= 400:
+            raise EngineError(f"GET {path}: {response.status} {response.read()[:300]!r}")
+        while len(head := response.read(8)) == 8:
+            yield response.read(struct.unpack(">I", head[4:])[0])
     finally:
         connection.close()
 
@@ -122,8 +122,8 @@ class Container:
 
     def run(self, *argv):
         """Runs a command in the container and returns its standard output. Also works during a network partition."""
-        made = call("POST", f"/containers/{self.id}/exec", {"AttachStdout": True, "Cmd": list(argv)})
-        return _unframe(call("POST", f"/exec/{made['Id']}/start", {"Detach": False, "Tty": False}))
+        created = call("POST", f"/containers/{self.id}/exec", {"AttachStdout": True, "Cmd": list(argv)})
+        return _unframe(call("POST", f"/exec/{created['Id']}/start", {"Detach": False, "Tty": False}))
 
     def disconnect(self):
         """Disconnects the container from its network. Pass the return value to connect() to reconnect it."""
@@ -131,9 +131,9 @@ class Container:
         call("POST", f"/networks/{settings['NetworkID']}/disconnect", {"Container": self.id, "Force": True})
         return {"network": settings["NetworkID"], "name": name, "address": settings["IPAddress"]}
 
-    def connect(self, place):
-        settings = {"Aliases": [self.service], "IPAMConfig": {"IPv4Address": place["address"]} if place.get("keep_address") else None}
-        call("POST", f"/networks/{place['network']}/connect", {"Container": self.id, "EndpointConfig": settings})
+    def connect(self, endpoint):
+        settings = {"Aliases": [self.service], "IPAMConfig": {"IPv4Address": endpoint["address"]} if endpoint.get("keep_address") else None}
+        call("POST", f"/networks/{endpoint['network']}/connect", {"Container": self.id, "EndpointConfig": settings})
 
 
 def helper(project, image, argv, **host_config):
@@ -141,25 +141,25 @@ def helper(project, image, argv, **host_config):
     finds it."""
     body = {"Image": image, "Entrypoint": argv[:1], "Cmd": argv[1:], "User": "0:0", "Labels": {HELPER_LABEL: project},
             "HostConfig": {"NetworkMode": "none", "CapDrop": ["ALL"], "ReadonlyRootfs": True, "Tmpfs": {"/run": ""}, **host_config}}
-    made = Container("helper", call("POST", "/containers/create", body)["Id"])
+    created = Container("helper", call("POST", "/containers/create", body)["Id"])
     try:
-        made.start()
+        created.start()
     except EngineError:
-        made.remove()
+        created.remove()
         raise
-    return made
+    return created
 
 
 def run_helper(project, image, argv, **host_config):
     """Runs a command in a helper container, waits for it to finish and returns its output."""
-    made = helper(project, image, argv, **host_config)
+    created = helper(project, image, argv, **host_config)
     try:
-        code, said = made.wait(), made.logs()
+        code, output = created.wait(), created.logs()
     finally:
-        made.remove()
+        created.remove()
     if code != 0:
-        raise EngineError(f"{argv[:3]} exited with status {code}: {said[-500:]}")
-    return said
+        raise EngineError(f"{argv[:3]} exited with status {code}: {output[-500:]}")
+    return output
 
 
 def containers(project):

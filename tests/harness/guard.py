@@ -4,7 +4,7 @@ import signal
 
 import pytest
 
-from .process import WaitTimeout, broken
+from .process import WaitTimeout, fatal_errors
 
 TEST_SECONDS_MAX = 600  # Time limit for one test, including its fixtures.
 
@@ -21,8 +21,8 @@ def pytest_runtest_protocol(item):
 
 
 @pytest.fixture(autouse=True)
-def children_are_sound():
+def check_child_errors():
     yield
-    said = ["\n  ".join([process.name, *process.lines[at:at + 40]]) for process, at in broken[:3]]
-    broken.clear()
-    assert not said, "\n".join(said)
+    reports = ["\n  ".join([process.name, *process.lines[at:at + 40]]) for process, at in fatal_errors[:3]]
+    fatal_errors.clear()
+    assert not reports, "\n".join(reports)

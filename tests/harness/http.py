@@ -7,15 +7,15 @@ import threading
 import time
 import urllib.parse
 
-from .process import PATIENCE_S, WaitTimeout, wait_until
+from .process import TIMEOUT_S_MIN, WaitTimeout, wait_until
 
 # Matches write requests for which the server waits until the change takes effect, with the default or a near-maximum
 # timeout. That timeout is only a few seconds and can expire on a busy machine.
-WAITS = re.compile(r"(pipeline-groups(/[^/?]+(/rollback)?)?|(?P<worker>workers/[^/?]+)/drain)(\?wait=[89])?")
+BLOCKING_WRITES = re.compile(r"(pipeline-groups(/[^/?]+(/rollback)?)?|(?P<worker>workers/[^/?]+)/drain)(\?wait=[89])?")
 WAIT_S_MIN = 5
 
 
-class Answer:
+class Response:
     def __init__(self, status, headers, body):
         self.status = status
         self.headers = headers
@@ -25,7 +25,7 @@ class Answer:
     def json(self):
         return json.loads(gzip.decompress(self.body) if self.headers.get("content-encoding") == "gzip" else self.body)
 
-    def taken(self):
+    def require_success(self):
         """Returns True for status 200 or 201. Otherwise raises ValueError, so that wait_until() retries and shows the
         response on timeout."""
         if self.status not in (200, 201):
@@ -42,7 +42,7 @@ def _is_deploying(group):
 
 class Api:
     """Client for one coordinator or worker. `prefix` is prepended to paths that do not start with a slash."""
-    on_answer = None  # Optional callback(method, path, response). tests/api uses it to validate every response.
+    on_response = None  # Optional callback(method, path, response). tests/api uses it to validate every response.
 
     def __init__(self, url, key=None, prefix="/api/v1/cluster/"):
         parts = urllib.parse.urlsplit(url)
@@ -52,7 +52,7 @@ class Api:
         self.prefix = prefix
         self._local = threading.local()
 
-    def request(self, method, path, body=None, headers=None, timeout=PATIENCE_S):
+    def request(self, method, path, body=None, headers=None, timeout=TIMEOUT_S_MIN):
         if not path.startswith("/"):
             path = self.prefix + path
         sent = dict(headers or {})
@@ -72,20 +72,20 @@ class Api:
                 if connection.sock is not None:
                     connection.sock.settimeout(timeout)
                 connection.request(method, path, body=data, headers=sent)
-                answer = connection.getresponse()
-                content = answer.read()
+                response = connection.getresponse()
+                content = response.read()
                 break
             except (OSError, http.client.HTTPException) as error:
                 connection.close()
                 self._local.connection = connection = None
                 if is_fresh or attempt == 2 or isinstance(error, TimeoutError):
                     raise ConnectionError(f"{method} {self.url}{path}: {error!r}") from error
-        self._local.connection = None if answer.will_close else connection
-        if answer.will_close:
+        self._local.connection = None if response.will_close else connection
+        if response.will_close:
             connection.close()
-        received = Answer(answer.status, {k.lower(): v for k, v in answer.getheaders()}, content)
-        if self.on_answer:
-            self.on_answer(method, path, received)
+        received = Response(response.status, {k.lower(): v for k, v in response.getheaders()}, content)
+        if self.on_response:
+            self.on_response(method, path, received)
         return received
 
     def get(self, path, **kw):
@@ -100,24 +100,24 @@ class Api:
     def _write(self, method, path, body, **kw):
         """Sends a write request. If the coordinator's wait times out, polls until the change takes effect and returns
         an equivalent response. To observe a change in progress, pass a short ?wait."""
-        began, waits = time.monotonic(), WAITS.fullmatch(path)
-        answer = self.request(method, path, body, **kw)
-        if not waits or answer.status >= 300 or time.monotonic() - began < WAIT_S_MIN:
-            return answer
+        started, waits = time.monotonic(), BLOCKING_WRITES.fullmatch(path)
+        response = self.request(method, path, body, **kw)
+        if not waits or response.status >= 300 or time.monotonic() - started < WAIT_S_MIN:
+            return response
 
         def settled():
-            group = self.get(f"pipeline-groups/{answer.json['id']}")
-            return not _is_deploying(group.json) and Answer(answer.status, group.headers, group.body)
+            group = self.get(f"pipeline-groups/{response.json['id']}")
+            return not _is_deploying(group.json) and Response(response.status, group.headers, group.body)
 
         def drained():
-            moved = answer.json["pipelines_migrated"] + answer.json["pipelines_left"]
-            told = {"worker_id": answer.json["worker_id"], "pipelines_migrated": moved, "status": "drained"}
-            return self.get(waits["worker"]).json["assigned_pipelines"] == [] and Answer(200, {}, json.dumps(told).encode())
-        is_under_way = answer.status == 202 if waits["worker"] else _is_deploying(answer.json)
+            moved = response.json["pipelines_migrated"] + response.json["pipelines_left"]
+            result = {"worker_id": response.json["worker_id"], "pipelines_migrated": moved, "status": "drained"}
+            return self.get(waits["worker"]).json["assigned_pipelines"] == [] and Response(200, {}, json.dumps(result).encode())
+        is_in_progress = response.status == 202 if waits["worker"] else _is_deploying(response.json)
         try:
-            return wait_until(drained if waits["worker"] else settled) if is_under_way else answer
+            return wait_until(drained if waits["worker"] else settled) if is_in_progress else response
         except WaitTimeout:
-            return answer
+            return response
 
     def delete(self, path, **kw):
         return self.request("DELETE", path, **kw)

@@ -12,10 +12,10 @@ from .process import wait_until
 
 INFLIGHT_MAX = 1000  # Maximum number of unacknowledged messages, including those queued in Paho.
 WINDOW = 200  # Paho's in-flight window. It is small because Paho scans the whole window on every ack.
-SILENT_S = 20.0  # A wait fails after this long without progress. A busy machine is slow but still makes progress.
+STALL_TIMEOUT_S = 20.0  # A wait fails after this long without progress. A busy machine is slow but still makes progress.
 
 
-def _wait_while_it_goes_on(changed, is_done, progress, silent_s):
+def _wait_while_progressing(changed, is_done, progress, silent_s):
     """Waits until is_done() is true. Returns False if progress() does not change for silent_s seconds. The caller must
     hold the lock of the condition variable `changed`."""
     while not is_done():
@@ -73,10 +73,10 @@ class Sink:
         with self._changed:
             return set(self.arrivals.get(topic, {}))
 
-    def wait_distinct(self, count, silent_s=SILENT_S, topic=None):
+    def wait_distinct(self, count, silent_s=STALL_TIMEOUT_S, topic=None):
         """Waits until `count` distinct events have arrived. Returns False if nothing arrives for silent_s seconds."""
         with self._changed:
-            return _wait_while_it_goes_on(self._changed, lambda: sum(len(s) for t, s in self.arrivals.items() if topic in (None, t)) >= count, lambda: self.count,
+            return _wait_while_progressing(self._changed, lambda: sum(len(s) for t, s in self.arrivals.items() if topic in (None, t)) >= count, lambda: self.count,
                                           silent_s)
 
     def wait_quiet(self, quiet_s=0.3, timeout=20.0):
@@ -172,17 +172,17 @@ class Source:
             self.publish_one()
         return self
 
-    def has_room(self):
+    def has_capacity(self):
         return self.sent - self._acked < INFLIGHT_MAX
 
     def start(self, rate):
         """Publishes `rate` events per second from a thread until stop() is called. Slows down if acks lag behind,
         because a long queue makes Paho even slower."""
         def run():
-            began, sent = time.monotonic(), 0
+            started, sent = time.monotonic(), 0
             while not self._stop.wait(0.005):
-                due = int((time.monotonic() - began) * rate)
-                while sent < due and self.has_room():
+                due = int((time.monotonic() - started) * rate)
+                while sent < due and self.has_capacity():
                     self.publish_one()
                     sent += 1
         self._stop.clear()
@@ -197,9 +197,9 @@ class Source:
             self._thread = None
         return self
 
-    def wait_acked(self, silent_s=SILENT_S):
+    def wait_acked(self, silent_s=STALL_TIMEOUT_S):
         with self._changed:
-            is_acked = _wait_while_it_goes_on(self._changed, lambda: self._acked >= self.sent, lambda: self._acked, silent_s)
+            is_acked = _wait_while_progressing(self._changed, lambda: self._acked >= self.sent, lambda: self._acked, silent_s)
             assert is_acked, f"the broker acknowledged only {self._acked} of {self.sent} messages and then stalled for {silent_s} s"
 
     def expected(self, topic):
@@ -216,16 +216,16 @@ class Source:
 def compare(source, sink, pairs):
     """Compares the received outputs with the expected ones. `pairs` maps input topics to output topics. Returns the
     counts, and lists of the lost, duplicated and unexpected sequence numbers."""
-    lost, doubled, expected, received, foreign = [], [], 0, 0, []
+    lost, duplicates, expected, received, unexpected = [], [], 0, 0, []
     for topic_in, topic_out in pairs.items():
         wanted = source.expected(topic_in)
         arrived = sink.arrivals.get(topic_out, {})
         expected += len(wanted)
         received += sum(len(times) for times in arrived.values())
         lost += sorted(wanted - set(arrived))
-        foreign += sorted(set(arrived) - wanted)
-        doubled += sorted(seq for seq, times in arrived.items() for _ in times[1:])
-    return {"published": source.sent, "expected": expected, "received": received, "lost": lost, "doubled": doubled, "foreign": foreign}
+        unexpected += sorted(set(arrived) - wanted)
+        duplicates += sorted(seq for seq, times in arrived.items() for _ in times[1:])
+    return {"published": source.sent, "expected": expected, "received": received, "lost": lost, "doubled": duplicates, "foreign": unexpected}
 
 
 __all__ = ["Sink", "Source", "compare", "wait_until"]

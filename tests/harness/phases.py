@@ -21,33 +21,33 @@ class Phase:
         self.state, self.seconds, self.notes, self.problem, self.figures = "NOT RUN", 0.0, [], None, {}
 
 
-class Note:
+class PhaseLog:
     """Records the log lines, measurements and checks of a running phase."""
 
     def __init__(self, phase):
         self.phase = phase
 
-    def say(self, text):
+    def log(self, text):
         self.phase.notes.append(text)
         print(f"      {text}", flush=True)
 
     def figure(self, name, value, unit="ms"):
         self.phase.figures[name] = round(value, 1)
-        self.say(f"{name}: {value:.0f} {unit}")
+        self.log(f"{name}: {value:.0f} {unit}")
 
-    def equal(self, what, got, wanted):
-        assert got == wanted, f"{what}: {got!r}, expected {wanted!r}"
-        self.say(f"{what}: {got}")
+    def equal(self, what, actual, expected):
+        assert actual == expected, f"{what}: {actual!r}, expected {expected!r}"
+        self.log(f"{what}: {actual}")
 
-    def exact(self, what, result, doubled_max=0):
+    def exact(self, what, result, duplicates_max=0):
         """Asserts that exactly the expected outputs arrived. A limited number of duplicates can be allowed, because QoS
         1 redelivers the in-flight messages of a killed worker."""
         received = result["expected"] - len(result["lost"])
         line = f"{what}: {received}/{result['expected']} of {result['published']} published, duplicates {len(result['doubled'])}"
         assert received == result["expected"], f"{line}; lost {result['lost'][:10]}"
         assert result["foreign"] == [], f"{line}; unexpected {result['foreign'][:10]}"
-        assert len(result["doubled"]) <= doubled_max, f"{line}; at most {doubled_max} allowed"
-        self.say(line)
+        assert len(result["doubled"]) <= duplicates_max, f"{line}; at most {duplicates_max} allowed"
+        self.log(line)
 
 
 class Suite:
@@ -66,7 +66,7 @@ class Suite:
     def run(self, only=(), skip_marks=()):
         """Runs phase 0 and the selected phases. Stops if phase 0 does not pass, because all other phases depend on
         it."""
-        began = time.monotonic()
+        started = time.monotonic()
         unknown = sorted(set(only) - {p.number for p in self.phases})
         if unknown:
             raise SystemExit(f"{self.name} has no phase {unknown[0]}; valid phases are 0 to {self.phases[-1].number}")
@@ -78,7 +78,7 @@ class Suite:
             self._run_one(phase)
             if phase.number == 0 and phase.state != "PASS":
                 break
-        self.seconds = time.monotonic() - began
+        self.seconds = time.monotonic() - started
         self.report()
         return not any(p.state == "FAIL" for p in self.phases)
 
@@ -88,16 +88,16 @@ class Suite:
 
     def _run_one(self, phase):
         print(f"--- phase {phase.number}: {phase.title}", flush=True)
-        began = time.monotonic()
+        started = time.monotonic()
         try:
-            phase.function(Note(phase))
+            phase.function(PhaseLog(phase))
             phase.state = "PASS"
         except Skip as why:
             phase.state, phase.problem = "SKIP", str(why)
         except Exception as problem:  # An exception fails only this phase. The remaining phases still run.
             phase.state, phase.problem = "FAIL", f"{type(problem).__name__}: {problem}"
             phase.notes.append(traceback.format_exc())
-        phase.seconds = time.monotonic() - began
+        phase.seconds = time.monotonic() - started
         print(f"{phase.state}  phase {phase.number}: {phase.title}  {phase.seconds:.1f} s" + (f"  ({phase.problem})" if phase.problem else ""), flush=True)
 
     # Report generation
@@ -109,13 +109,13 @@ class Suite:
 
     def report(self):
         self.results.mkdir(parents=True, exist_ok=True)
-        self._box()
+        self._print_summary()
         (self.results / "report.json").write_text(json.dumps(self._as_json(), indent=1) + "\n")
         (self.results / "junit.xml").write_text(self._as_junit())
         (self.results / "report.md").write_text(self._as_markdown())
         (self.results / "counts").write_text(f"{self.count('PASS')} {self.count('FAIL')} {self.count('SKIP')}\n")
 
-    def _box(self):
+    def _print_summary(self):
         rows = [f"{p.state:<5} {p.number:>2}  {p.title:<72.72} {p.seconds:6.1f} s" for p in self.ran()]
         total = f"{self.name}: {self.count('PASS')} passed, {self.count('FAIL')} failed, {self.count('SKIP')} skipped in {self.seconds:.1f} s"
         width = max(map(len, rows + [total])) + 2

@@ -6,25 +6,25 @@ import tempfile
 FOLDER = pathlib.Path(__file__).parent
 
 
-def _built(name):
+def _build_library(name):
     source = FOLDER / name
     library = pathlib.Path(tempfile.gettempdir()) / f"perun-{source.stem}-{source.stat().st_mtime_ns}.so"
     if not library.exists():
-        made = pathlib.Path(tempfile.mkstemp(prefix=library.name)[1])
-        subprocess.run(["cc", "-shared", "-fPIC", "-O1", "-D_GNU_SOURCE", "-o", made, source, "-ldl"], check=True)
-        made.rename(library)  # The rename is atomic, so concurrent tests never load a partial file.
+        temp_file = pathlib.Path(tempfile.mkstemp(prefix=library.name)[1])
+        subprocess.run(["cc", "-shared", "-fPIC", "-O1", "-D_GNU_SOURCE", "-o", temp_file, source, "-ldl"], check=True)
+        temp_file.rename(library)  # The rename is atomic, so concurrent tests never load a partial file.
     return str(library)
 
 
 def slow_disk(sync_ms):
     """Returns an environment that delays every fsync by `sync_ms` milliseconds."""
-    return {"LD_PRELOAD": _built("slow_disk.c"), "SLOW_SYNC_MS": str(sync_ms)}
+    return {"LD_PRELOAD": _build_library("slow_disk.c"), "SLOW_SYNC_MS": str(sync_ms)}
 
 
 def failing_call(kind, at):
     """Returns an environment in which call number `at` of the category `kind` fails. The categories are write, sync,
     send, open and allocate. With at=0, calls are only counted."""
-    return {"LD_PRELOAD": _built("failing_call.c"), "FAIL_CALL": kind, "FAIL_AT": str(at)}
+    return {"LD_PRELOAD": _build_library("failing_call.c"), "FAIL_CALL": kind, "FAIL_AT": str(at)}
 
 
 class PowerCut:
@@ -35,33 +35,33 @@ class PowerCut:
         (folder / "synced").mkdir(parents=True)
         self.boots = 0
         self._boot()
-        self.env = {"LD_PRELOAD": _built("power_cut.c"), "SYNCED": str(folder / "synced"), "BOOT_ID": str(folder / "boot")}
+        self.env = {"LD_PRELOAD": _build_library("power_cut.c"), "SYNCED": str(folder / "synced"), "BOOT_ID": str(folder / "boot")}
 
     def _boot(self):
         self.boots += 1
         (self.folder / "boot").write_text(f"{self.boots:08d}-0000-4000-8000-000000000000\n")
 
-    def _on_disk(self, path):
-        known = self.folder / "synced" / str(path.stat().st_ino)
-        return int(known.read_text()) if known.exists() else 0
+    def _synced_size(self, path):
+        record = self.folder / "synced" / str(path.stat().st_ino)
+        return int(record.read_text()) if record.exists() else 0
 
     def has_synced(self, state_dir):
-        return any(self._on_disk(path) > 0 for path in state_dir.glob("*.journal"))
+        return any(self._synced_size(path) > 0 for path in state_dir.glob("*.journal"))
 
     def cut(self, state_dir):
         """Discards unsynced journal data and changes the boot id. The worker must already have been killed."""
         for path in state_dir.glob("*.journal"):
             with open(path, "r+b") as file:
-                file.truncate(self._on_disk(path))
+                file.truncate(self._synced_size(path))
         self._boot()
 
 
-def clock_that_can_go_back(sign, seconds):
+def rewindable_clock(trigger, seconds):
     """Returns an environment in which the wall clock jumps back by `seconds` when the file `trigger` is created."""
-    return {"LD_PRELOAD": _built("clock_back.c"), "CLOCK_BACK_TRIGGER": str(sign), "CLOCK_BACK_S": str(seconds)}
+    return {"LD_PRELOAD": _build_library("clock_back.c"), "CLOCK_BACK_TRIGGER": str(trigger), "CLOCK_BACK_S": str(seconds)}
 
 
-def still_network():
+def no_netlink():
     """Returns an environment that hides network interface changes from Chromium. Otherwise, starting or stopping a
     container can abort a page load."""
-    return {"LD_PRELOAD": _built("no_netlink.c")}
+    return {"LD_PRELOAD": _build_library("no_netlink.c")}

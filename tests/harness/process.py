@@ -19,15 +19,15 @@ PORTS, PORT_BLOCK = range(10000, 30000), 100
 # The sockets that reserve our port blocks, and the unused ports of the newest block.
 _port_blocks, _ports, _ports_lock = [], [], threading.Lock()
 # Output that indicates a sanitizer error or a failed invariant in a child process.
-BROKEN_WORDS = ("ERROR: AddressSanitizer", "ERROR: LeakSanitizer", "runtime error:", "broken invariant")
-IS_LEAK_HUNT = "detect_leaks=1" in os.environ.get("ASAN_OPTIONS", "") and "asan" in os.environ.get("PERUN_BINARY", "")
+FATAL_MARKERS = ("ERROR: AddressSanitizer", "ERROR: LeakSanitizer", "runtime error:", "broken invariant")
+DETECTS_LEAKS = "detect_leaks=1" in os.environ.get("ASAN_OPTIONS", "") and "asan" in os.environ.get("PERUN_BINARY", "")
 # (process, line index) for each fatal error in a child's output. guard.py checks this list after every test.
-broken = []
+fatal_errors = []
 
 
 # Minimum timeout of every wait, long enough for a busy machine. It must stay below the 30 s keep-alive interval, or a
 # keep-alive could hide a missed wakeup.
-PATIENCE_S = 20.0
+TIMEOUT_S_MIN = 20.0
 PAUSE_S_MIN, PAUSE_S_MAX = 0.01, 0.05  # Bounds of the polling interval in wait_until().
 os.environ.setdefault("PERUN_TIMEOUT", "60")  # CLI commands also need long timeouts on a busy machine.
 os.environ.setdefault("PERUN_WAIT", "30")
@@ -37,13 +37,13 @@ class WaitTimeout(AssertionError):
     """A wait timed out. The message contains the condition and the last observed value."""
 
 
-def wait_until(condition, timeout=PATIENCE_S, what="condition", every=None):
+def wait_until(condition, timeout=TIMEOUT_S_MIN, what="condition", every=None):
     """Polls condition() until it returns a true value, and returns that value.
 
     Retries after OSError, KeyError and ValueError. The timeout is at least TIMEOUT_S_MIN. The polling interval grows
     over time to save CPU. Pass `every` (seconds) to use a fixed interval for measurements."""
-    timeout = max(timeout, PATIENCE_S)
-    began = time.monotonic()
+    timeout = max(timeout, TIMEOUT_S_MIN)
+    started = time.monotonic()
     pause = threading.Event()
     last = None
     while True:
@@ -53,7 +53,7 @@ def wait_until(condition, timeout=PATIENCE_S, what="condition", every=None):
                 return last
         except (OSError, ConnectionError, KeyError, ValueError) as error:
             last = error
-        waited = time.monotonic() - began
+        waited = time.monotonic() - started
         if waited > timeout:
             raise WaitTimeout(f"timed out after {timeout} s waiting for {what}; last seen: {last!r}")
         pause.wait(max(PAUSE_S_MIN, min(waited / 10, PAUSE_S_MAX)) if every is None else every)
@@ -67,13 +67,13 @@ def _port_block():
     blocks = list(range(PORTS.start, PORTS.stop, PORT_BLOCK))
     random.shuffle(blocks)
     for first in blocks:
-        owned = socket.socket(socket.AF_UNIX)
+        reservation = socket.socket(socket.AF_UNIX)
         try:
-            owned.bind(f"\0perun-test-ports-{first}")
-            _port_blocks.append(owned)
+            reservation.bind(f"\0perun-test-ports-{first}")
+            _port_blocks.append(reservation)
             return list(range(first, first + PORT_BLOCK))
         except OSError:
-            owned.close()
+            reservation.close()
     raise RuntimeError("all port blocks are reserved by other tests")
 
 
@@ -92,9 +92,9 @@ def free_port(count=1):
         while True:
             if len(_ports) < count:
                 _ports[:] = _port_block()
-            given = [_ports.pop(0) for _ in range(count)]
-            if all(_is_free(port) for port in given):
-                return given[0]
+            ports = [_ports.pop(0) for _ in range(count)]
+            if all(_is_free(port) for port in ports):
+                return ports[0]
 
 
 def on_small_disk(folder):
@@ -123,8 +123,8 @@ class Process:
     def start(self):
         environment = {key: value for key, value in os.environ.items() if not key.startswith("PERUN_")}
         # Set the variables through env(1), so that LD_PRELOAD does not affect setpriv.
-        own = ["env", *(f"{key}={value}" for key, value in self.env.items())] if self.env else []
-        self.child = subprocess.Popen([*DIES_WITH_PARENT, *own, *self.argv], stdin=subprocess.PIPE if self.has_stdin else subprocess.DEVNULL,
+        env_prefix = ["env", *(f"{key}={value}" for key, value in self.env.items())] if self.env else []
+        self.child = subprocess.Popen([*DIES_WITH_PARENT, *env_prefix, *self.argv], stdin=subprocess.PIPE if self.has_stdin else subprocess.DEVNULL,
                                       stdout=subprocess.PIPE, stderr=subprocess.STDOUT, env=environment, cwd=self.cwd, process_group=0)
         _children.append(self.child)
         self._reader = threading.Thread(target=self._read, args=(self.child,), daemon=True)
@@ -138,8 +138,8 @@ class Process:
                 line = raw.decode(errors="replace").rstrip("\n")
                 with self._changed:
                     self.lines.append(line)
-                    if any(word in line for word in BROKEN_WORDS):
-                        broken.append((self, len(self.lines) - 1))
+                    if any(word in line for word in FATAL_MARKERS):
+                        fatal_errors.append((self, len(self.lines) - 1))
                     self._changed.notify_all()
         # Close the pipe now. A long run starts thousands of children, and select(2) cannot handle descriptors above
         # 1023.
@@ -147,9 +147,9 @@ class Process:
         with self._changed:
             self._changed.notify_all()
 
-    def wait_line(self, part, timeout=PATIENCE_S, since=0):
+    def wait_line(self, part, timeout=TIMEOUT_S_MIN, since=0):
         """Waits for an output line at index `since` or later that contains `part`, and returns the line."""
-        timeout = max(timeout, PATIENCE_S)
+        timeout = max(timeout, TIMEOUT_S_MIN)
         deadline = time.monotonic() + timeout
         with self._changed:
             at = since
@@ -160,8 +160,8 @@ class Process:
                     at += 1
                 left = deadline - time.monotonic()
                 # The pipe may still contain output after the child has exited.
-                is_over = not self.is_alive() and not self._reader.is_alive()
-                if left <= 0 or (is_over and at >= len(self.lines) and left < timeout - 1):
+                has_exited = not self.is_alive() and not self._reader.is_alive()
+                if left <= 0 or (has_exited and at >= len(self.lines) and left < timeout - 1):
                     tail = "\n  ".join(self.lines[-15:])
                     raise WaitTimeout(f"{self.name}: no line contains {part!r}; the process {'is running' if self.is_alive() else 'has exited'}; last lines:\n  {tail}")
                 self._changed.wait(min(left, 0.2))
@@ -190,11 +190,11 @@ class Process:
         """The exit code, or the negated signal number if the child was killed. None while the child is running."""
         return self.child.poll()
 
-    def wait(self, timeout=PATIENCE_S):
+    def wait(self, timeout=TIMEOUT_S_MIN):
         """Waits for the child to exit and returns its exit code."""
-        return self.child.wait(max(timeout, PATIENCE_S))
+        return self.child.wait(max(timeout, TIMEOUT_S_MIN))
 
-    def terminate(self, timeout=PATIENCE_S):
+    def terminate(self, timeout=TIMEOUT_S_MIN):
         """Sends SIGTERM, waits for the child to exit and returns its exit code."""
         if self.is_alive():
             self.child.terminate()
@@ -219,7 +219,7 @@ class Process:
         """Kills the child if it is still running. Used for cleanup at the end of a test."""
         if self.child is not None and self.child.poll() is None:
             self.child.send_signal(signal.SIGCONT)
-            if IS_LEAK_HUNT:  # LeakSanitizer reports leaks only on a normal exit.
+            if DETECTS_LEAKS:  # LeakSanitizer reports leaks only on a normal exit.
                 try:
                     self.terminate(8)
                 except subprocess.TimeoutExpired:
@@ -237,11 +237,11 @@ class Process:
         return len(os.listdir(f"/proc/{self.pid}/fd"))
 
 
-def _end_all():
+def _kill_all():
     for child in _children:
         if child.poll() is None:
             child.kill()
             child.wait()
 
 
-atexit.register(_end_all)
+atexit.register(_kill_all)

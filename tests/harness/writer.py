@@ -4,10 +4,10 @@ import time
 
 from .process import wait_until
 
-ANSWER_S_MAX = 1.0
+REQUEST_TIMEOUT_S = 1.0
 
 
-def content(number):
+def connector_spec(number):
     return {"name": "write_probe", "connector_type": "console", "description": str(number)}
 
 
@@ -18,7 +18,7 @@ class Writer:
         self.nodes = nodes
         self.acknowledged = []  # Monotonic time of each acknowledged write, in seconds.
         self._stop = threading.Event()
-        wait_until(lambda: nodes[0].api.post("connectors", content(0)).status in (200, 201, 409), 15, "the write_probe connector to be created")
+        wait_until(lambda: nodes[0].api.post("connectors", connector_spec(0)).status in (200, 201, 409), 15, "the write_probe connector to be created")
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
 
@@ -35,7 +35,7 @@ class Writer:
             number += 1
             api = self.nodes[number % len(self.nodes)].api
             try:
-                if api.put("connectors/write_probe?wait=0", content(number), timeout=ANSWER_S_MAX).status in (200, 201):
+                if api.put("connectors/write_probe?wait=0", connector_spec(number), timeout=REQUEST_TIMEOUT_S).status in (200, 201):
                     self.acknowledged.append(time.monotonic())
                     continue
             except (ConnectionError, OSError, ValueError):

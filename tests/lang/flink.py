@@ -108,8 +108,8 @@ def simulate(perun, program, events, results):
     source = results.with_suffix(".vpl")
     source.write_text(SOURCE + program + "\n", encoding="utf-8")
     with open(results, "w", encoding="utf-8") as file:
-        done = subprocess.run([perun, "simulate", "-p", str(source), "-e", str(events)], check=True, stdout=file, stderr=subprocess.PIPE, text=True)
-    return done.stderr.splitlines()[-1]
+        process = subprocess.run([perun, "simulate", "-p", str(source), "-e", str(events)], check=True, stdout=file, stderr=subprocess.PIPE, text=True)
+    return process.stderr.splitlines()[-1]
 
 
 def compare(perun, directory, names, count, keys, seed):
@@ -125,10 +125,10 @@ def compare(perun, directory, names, count, keys, seed):
         assert parts, f"{name}: no results; increase --events"
         with open(parts[0], encoding="utf-8") as file:
             fields = list(json.loads(file.readline()))
-        theirs, ours = count_rows(parts, fields), count_rows([directory / "ours"], fields)
-        missing, surplus = theirs - ours, ours - theirs
+        flink_rows, perun_rows = count_rows(parts, fields), count_rows([directory / "ours"], fields)
+        missing, surplus = flink_rows - perun_rows, perun_rows - flink_rows
         differences = missing.total() + surplus.total()
-        print(f"{name:<12}{keys:>6}{seed:>6}{count:>10}{ours.total():>10}{differences:>13}", flush=True)
+        print(f"{name:<12}{keys:>6}{seed:>6}{count:>10}{perun_rows.total():>10}{differences:>13}", flush=True)
         for system, rows in (("Flink", missing), ("perun", surplus)):
             for row in list(rows)[:3]:
                 print(f"    only {system}: {json.dumps(dict(zip(fields, row)))}")

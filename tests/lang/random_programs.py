@@ -184,17 +184,17 @@ def run(perun, program, events, end, extra_flags=()):
     with tempfile.NamedTemporaryFile("w", suffix=".vpl") as file:
         file.write(program)
         file.flush()
-        done = subprocess.run([perun, "simulate", "-p", file.name, "-e", "-", "--end", end, *extra_flags], text=True, timeout=TIMEOUT_S, input="\n".join(events) + "\n",
+        process = subprocess.run([perun, "simulate", "-p", file.name, "-e", "-", "--end", end, *extra_flags], text=True, timeout=TIMEOUT_S, input="\n".join(events) + "\n",
                               stdout=subprocess.PIPE, stderr=subprocess.PIPE)
-    return done.stdout if done.returncode == 0 else "exit code %d\n%s" % (done.returncode, done.stderr)
+    return process.stdout if process.returncode == 0 else "exit code %d\n%s" % (process.returncode, process.stderr)
 
 
 def differs(perun, program, events, end):
-    wanted = expected(program, events, end)
+    expected_output = expected(program, events, end)
     for extra_flags in ((), ("--follower", "--restart-every", "1")):
-        got = run(perun, program, events, end, extra_flags)
-        if got != wanted:
-            return wanted, got, extra_flags
+        actual_output = run(perun, program, events, end, extra_flags)
+        if actual_output != expected_output:
+            return expected_output, actual_output, extra_flags
     return None
 
 
@@ -204,9 +204,9 @@ def shrink(perun, program, events, end):
     while size > 0:
         at = 0
         while at < len(events):
-            fewer = events[:at] + events[at + size:]
-            if fewer and differs(perun, program, fewer, end):
-                events = fewer
+            candidate = events[:at] + events[at + size:]
+            if candidate and differs(perun, program, candidate, end):
+                events = candidate
             else:
                 at += size
         size //= 2
@@ -220,8 +220,8 @@ def check(job):
     if differs(perun, program, events, end) is None:
         return None
     events = shrink(perun, program, events, end)
-    wanted, got, extra_flags = differs(perun, program, events, end)
-    return "seed %d --end %s %s\n%s\n%s\n  expected\n%s  got\n%s" % (seed, end, " ".join(extra_flags), program, "\n".join(events), wanted, got)
+    expected_output, actual_output, extra_flags = differs(perun, program, events, end)
+    return "seed %d --end %s %s\n%s\n%s\n  expected\n%s  got\n%s" % (seed, end, " ".join(extra_flags), program, "\n".join(events), expected_output, actual_output)
 
 
 def main():

@@ -62,7 +62,7 @@ class Case:
         self.number, self.line, self.expected, self.outcome = number, line, [], None
 
 
-def show(lines):
+def format_lines(lines):
     return "\n           ".join(line if len(line) < 1000 else line[:1000] + "..." for line in lines) or "-"
 
 
@@ -94,8 +94,8 @@ class Script:
         if kind == "input":
             self.cases.append(Case(number, repeat(rest)))
         elif kind in ("fails", "warns"):
-            code, position, words = (rest + "  ").split(" ", 2)
-            (self.fails if kind == "fails" else self.warns).append((code + " " + position, words.strip()))
+            code, position, expected_text = (rest + "  ").split(" ", 2)
+            (self.fails if kind == "fails" else self.warns).append((code + " " + position, expected_text.strip()))
         elif kind == "fate":
             self.cases[-1].outcome = rest
         elif kind == "line":
@@ -114,16 +114,16 @@ class Script:
 def simulate(perun, path, cases, mode):
     """Returns a list of (output lines, outcomes) per input, and the raw transcript. The list is None if the program did
     not start."""
-    done = subprocess.run([perun, "simulate", "-p", str(path), "-e", "-", "--topic", "-v", *mode], text=True, timeout=TIMEOUT_S,
+    process = subprocess.run([perun, "simulate", "-p", str(path), "-e", "-", "--topic", "-v", *mode], text=True, timeout=TIMEOUT_S,
                           input="".join(case.line + "\n" for case in cases), stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
-    if "\nprogram: " not in "\n" + done.stdout:
-        return None, done.stdout
-    transcript = ("\n" + done.stdout).split("\nprogram: ", 1)[1].splitlines()[1:]
-    caused, current = [([], []) for _ in cases], []
+    if "\nprogram: " not in "\n" + process.stdout:
+        return None, process.stdout
+    transcript = ("\n" + process.stdout).split("\nprogram: ", 1)[1].splitlines()[1:]
+    results, current = [([], []) for _ in cases], []
     for text in transcript:
         match = re.match(r"event (\d+): (.*)$", text)
         if match and int(match.group(1)) <= len(cases):
-            lines, outcomes = caused[int(match.group(1)) - 1]
+            lines, outcomes = results[int(match.group(1)) - 1]
             lines += current
             outcomes.append(match.group(2))
             current = []
@@ -131,21 +131,21 @@ def simulate(perun, path, cases, mode):
             break
         else:
             current.append(text)
-    return caused, done.stdout
+    return results, process.stdout
 
 
 def check_cases(perun, script, mode):
     passed, failures = 0, []
-    caused, transcript = simulate(perun, script.path, script.cases, MODES[mode])
-    if caused is None:
+    results, transcript = simulate(perun, script.path, script.cases, MODES[mode])
+    if results is None:
         return 0, ["%s:%s failed to start:\n%s" % (script.name, mode, transcript)]
     if "\nperun simulate: " in transcript:
         failures.append("%s:%s\n%s" % (script.name, mode, transcript[transcript.index("\nperun simulate: ") + 1:]))
-    for case, (lines, outcomes) in zip(script.cases, caused):
+    for case, (lines, outcomes) in zip(script.cases, results):
         if lines != case.expected:
-            failures.append("%s:%d:%s %s\n  expected %s\n  got      %s" % (script.name, case.number, mode, show([case.line]), show(case.expected), show(lines)))
+            failures.append("%s:%d:%s %s\n  expected %s\n  got      %s" % (script.name, case.number, mode, format_lines([case.line]), format_lines(case.expected), format_lines(lines)))
         elif case.outcome is not None and not any(re.match(re.escape(case.outcome) + r"($|[:; ])", outcome) for outcome in outcomes):
-            failures.append("%s:%d:%s %s\n  expected %s\n  got      %s" % (script.name, case.number, mode, show([case.line]), case.outcome, outcomes))
+            failures.append("%s:%d:%s %s\n  expected %s\n  got      %s" % (script.name, case.number, mode, format_lines([case.line]), case.outcome, outcomes))
         else:
             passed += max(1, len(case.expected)) + (case.outcome is not None)
     return passed, failures
@@ -153,22 +153,22 @@ def check_cases(perun, script, mode):
 
 def compare(script, kind, expected, found):
     """Compares the codes and positions of the diagnostics, then checks their text."""
-    got = ["%s %d:%d" % (d["code"], d["line"], d["column"]) for d in found]
-    if got != [place for place, _ in expected]:
-        return 0, ["%s: %s\n  expected %s\n  got      %s" % (script.name, kind, [place for place, _ in expected], got)]
+    actual = ["%s %d:%d" % (d["code"], d["line"], d["column"]) for d in found]
+    if actual != [location for location, _ in expected]:
+        return 0, ["%s: %s\n  expected %s\n  got      %s" % (script.name, kind, [location for location, _ in expected], actual)]
     texts = ["%s (%s)" % (d["message"], d["hint"]) for d in found]
-    failures = ["%s: %s %s has the text %s\n  expected %s" % (script.name, kind, place, text, words)
-                for (place, words), text in zip(expected, texts) if words not in text]
-    return len(expected) + sum(words != "" for _, words in expected) - len(failures), failures
+    failures = ["%s: %s %s has the text %s\n  expected %s" % (script.name, kind, location, text, expected_text)
+                for (location, expected_text), text in zip(expected, texts) if expected_text not in text]
+    return len(expected) + sum(expected_text != "" for _, expected_text in expected) - len(failures), failures
 
 
 def check_diagnostics(perun, script):
-    done = subprocess.run([perun, "check", "-o", "json", "--for", *script.use.split(), str(script.path)], text=True, timeout=TIMEOUT_S, stdout=subprocess.PIPE,
+    process = subprocess.run([perun, "check", "-o", "json", "--for", *script.use.split(), str(script.path)], text=True, timeout=TIMEOUT_S, stdout=subprocess.PIPE,
                           stderr=subprocess.PIPE)
     try:
-        report = json.loads(done.stdout)
+        report = json.loads(process.stdout)
     except ValueError:
-        return 0, ["%s: perun check printed invalid JSON: %s %s" % (script.name, done.stdout, done.stderr)]
+        return 0, ["%s: perun check printed invalid JSON: %s %s" % (script.name, process.stdout, process.stderr)]
     found = {severity: [d for d in report["diagnostics"] if d["severity"] == severity] for severity in ("error", "warning")}
     passed, failures = compare(script, "fails", script.fails, found["error"])
     if script.warns:
@@ -176,8 +176,8 @@ def check_diagnostics(perun, script):
         passed, failures = passed + more_passed, failures + more_failures
     if script.more is not None and script.more != report["more"]:
         failures.append("%s: %d more diagnostics, expected %d" % (script.name, report["more"], script.more))
-    if done.returncode != (1 if script.fails else 0):
-        failures.append("%s: exit code %d" % (script.name, done.returncode))
+    if process.returncode != (1 if script.fails else 0):
+        failures.append("%s: exit code %d" % (script.name, process.returncode))
     return passed + (script.more is not None), failures
 
 
@@ -226,7 +226,7 @@ def readme_with(index):
 
 def check_coverage(scripts):
     codes = re.findall(r"^X\(([EW]\d+)", (ROOT / "common/vpl/diagnostics.def").read_text(), re.M)
-    triggered = {place.split()[0] for script in scripts for place, _ in script.fails + script.warns}
+    triggered = {location.split()[0] for script in scripts for location, _ in script.fails + script.warns}
     rules = reference_rules()
     documented = re.findall(r"^\| ([EW]\d+) \|", (REFERENCE / "diagnostics.md").read_text(encoding="utf-8"), re.M)
     failures = ["no script triggers %s" % code for code in codes if code not in triggered]
@@ -241,11 +241,11 @@ def check_coverage(scripts):
 # ---- golden tests, whose expected outputs were computed by reference.py ----
 
 def check_golden(perun, programs, mode):
-    done = subprocess.run([perun, "test", "--simulate", " ".join(MODES[mode]), *programs], text=True, timeout=TIMEOUT_S, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
-    output, summary = done.stdout.rstrip("\n").rsplit("\n", 1)
+    process = subprocess.run([perun, "test", "--simulate", " ".join(MODES[mode]), *programs], text=True, timeout=TIMEOUT_S, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+    output, summary = process.stdout.rstrip("\n").rsplit("\n", 1)
     numbers = re.fullmatch(r"(\d+) passed, (\d+) failed", summary)
     if numbers is None:
-        return 0, ["golden:%s %s" % (mode, done.stdout)]
+        return 0, ["golden:%s %s" % (mode, process.stdout)]
     failures = re.findall(r"^FAIL (.*(?:\n  .*)*)", output, re.M)
     return int(numbers[1]), ["%s%s" % (failure, mode) for failure in failures]
 
@@ -267,12 +267,12 @@ def check_example(perun, directory, program, events, expected, ignored, mode=())
     simulation options."""
     (directory / "example.vpl").write_text(program, encoding="utf-8")
     options = " ".join(re.findall(r"^# with (--.*)$", events, re.M)).split() + list(mode)
-    done = subprocess.run([perun, "simulate", "--topic", "-p", directory / "example.vpl", "-e", "-", *options], input=events, text=True, timeout=TIMEOUT_S,
+    process = subprocess.run([perun, "simulate", "--topic", "-p", directory / "example.vpl", "-e", "-", *options], input=events, text=True, timeout=TIMEOUT_S,
                           stdout=subprocess.PIPE, stderr=subprocess.PIPE)
-    diagnostics = [line for line in done.stderr.splitlines() if re.search(r": (error|warning) (?!%s)" % ignored, line)]
-    if done.returncode == 0 and done.stdout == expected and not diagnostics:
+    diagnostics = [line for line in process.stderr.splitlines() if re.search(r": (error|warning) (?!%s)" % ignored, line)]
+    if process.returncode == 0 and process.stdout == expected and not diagnostics:
         return []
-    return ["%s\n  expected %s\n  got      %s" % (program, show(expected.splitlines()), show(done.stdout.splitlines() + diagnostics))]
+    return ["%s\n  expected %s\n  got      %s" % (program, format_lines(expected.splitlines()), format_lines(process.stdout.splitlines() + diagnostics))]
 
 
 def example_of_values(text):
@@ -284,8 +284,8 @@ def example_of_values(text):
 
 def dead_links(text):
     """Returns a failure for each link to a missing heading on the same page."""
-    places = {slug(title) for title in re.findall(r"^#+ (.*)$", text, re.M)}
-    return ["no heading for the link #" + place for place in re.findall(r"\]\(#([^)]*)\)", text) if place not in places]
+    anchors = {slug(title) for title in re.findall(r"^#+ (.*)$", text, re.M)}
+    return ["no heading for the link #" + location for location in re.findall(r"\]\(#([^)]*)\)", text) if location not in anchors]
 
 
 def check_document(perun, directory, name, ignored):
@@ -329,7 +329,7 @@ def main():
         checks += checks_of(sys.argv[1], scripts, golden)
         with concurrent.futures.ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:
             results = list(pool.map(lambda check: check[0](*check[1:]), checks))
-    passed = sum(good for good, _ in results)
+    passed = sum(count for count, _ in results)
     failures = [failure for _, found in results for failure in found]
     for failure in failures:
         print("FAILED " + failure)

@@ -38,12 +38,12 @@ LONG = {
 }
 
 
-def build(model, folder, is_long):
+def build(model, directory, is_long):
     """Compiles the model's verifier. Optimization takes half a minute, so it is used only for long runs."""
-    (folder / model).write_text((HERE / model).read_text())
-    subprocess.run(["spin", "-a", model], cwd=folder, check=True, stdout=subprocess.DEVNULL)
+    (directory / model).write_text((HERE / model).read_text())
+    subprocess.run(["spin", "-a", model], cwd=directory, check=True, stdout=subprocess.DEVNULL)
     subprocess.run(["gcc", *(["-O2", "-DCOLLAPSE"] if is_long else ["-O0"]), "-w", "-DSAFETY", "-DNOREDUCE", "-DVECTORSZ=1024", f"-DMEMLIM={MEMORY_MB}",
-                    "-o", "pan", "pan.c"], cwd=folder, check=True)
+                    "-o", "pan", "pan.c"], cwd=directory, check=True)
 
 
 def rules(model):
@@ -51,24 +51,24 @@ def rules(model):
     return {int(number): name for name, number in re.findall(r"#define (RULE_\w+|ASSUMED_\w+) +\(without != (\d+)\)", (HERE / model).read_text())}
 
 
-def environment_of(events, without):
-    return {**os.environ, **dict(event.split("=") for event in events.split()), "WITHOUT": str(without)}
+def environment_of(events, disabled_rule):
+    return {**os.environ, **dict(parameter.split("=") for parameter in events.split()), "WITHOUT": str(disabled_rule)}
 
 
-def look(folder, events, without):
+def verify(directory, events, disabled_rule):
     """Runs the verifier. Returns whether the model holds (None if the search was incomplete) and the number of
     states."""
-    for trail in folder.glob("*.trail"):
+    for trail in directory.glob("*.trail"):
         trail.unlink()
-    output = subprocess.run(["./pan", f"-m{DEPTH_MAX}", "-w20"], cwd=folder, env=environment_of(events, without), capture_output=True, text=True,
+    output = subprocess.run(["./pan", f"-m{DEPTH_MAX}", "-w20"], cwd=directory, env=environment_of(events, disabled_rule), capture_output=True, text=True,
                             timeout=SECONDS_MAX, check=False).stdout
     states = re.search(r"(\d+) states, stored", output)
-    is_whole = "errors: 0" in output and not re.search(r"Search not completed|max search depth too small", output)
-    return True if is_whole else False if "assertion violated" in output else None, int(states[1]) if states else 0
+    is_verified = "errors: 0" in output and not re.search(r"Search not completed|max search depth too small", output)
+    return True if is_verified else False if "assertion violated" in output else None, int(states[1]) if states else 0
 
 
-def path_to_failure(folder, events, without):
-    output = subprocess.run(["./pan", "-r", "-n"], cwd=folder, env=environment_of(events, without), capture_output=True, text=True, check=False).stdout
+def counterexample(directory, events, disabled_rule):
+    output = subprocess.run(["./pan", "-r", "-n"], cwd=directory, env=environment_of(events, disabled_rule), capture_output=True, text=True, check=False).stdout
     return [f"      {line}" for line in output.split("pan:1:")[0].split("\n") if line.strip()]
 
 
@@ -82,18 +82,18 @@ def main():
     for name, runs in (LONG if options.long else SHORT).items():
         if name not in (options.models or SHORT):
             continue
-        with tempfile.TemporaryDirectory() as folder:
-            build(f"{name}.pml", pathlib.Path(folder), options.long)
+        with tempfile.TemporaryDirectory() as directory:
+            build(f"{name}.pml", pathlib.Path(directory), options.long)
             names = rules(f"{name}.pml")
-            for events, without in [(events, one) for events, left_out in runs for one in left_out or [0]]:
-                began = time.monotonic()
-                holds, states = look(pathlib.Path(folder), events, without)
-                is_right = holds is (without == 0)
-                passed, failed = passed + is_right, failed + (not is_right)
-                said = {True: "holds", False: "fails", None: "search incomplete"}[holds] + (f" without {names[without]}" if without else "")
-                print(f"{'ok    ' if is_right else 'FAILED'} {name} {events:<56} {said:<38} {states:>9} states {time.monotonic() - began:6.1f} s", flush=True)
-                if holds is False and (options.show or not is_right):
-                    print("\n".join(path_to_failure(folder, events, without)))
+            for parameters, disabled_rule in [(parameters, rule) for parameters, disabled_rules in runs for rule in disabled_rules or [0]]:
+                started = time.monotonic()
+                holds, states = verify(pathlib.Path(directory), parameters, disabled_rule)
+                is_expected = holds is (disabled_rule == 0)
+                passed, failed = passed + is_expected, failed + (not is_expected)
+                verdict = {True: "holds", False: "fails", None: "search incomplete"}[holds] + (f" without {names[disabled_rule]}" if disabled_rule else "")
+                print(f"{'ok    ' if is_expected else 'FAILED'} {name} {parameters:<56} {verdict:<38} {states:>9} states {time.monotonic() - started:6.1f} s", flush=True)
+                if holds is False and (options.show or not is_expected):
+                    print("\n".join(counterexample(directory, parameters, disabled_rule)))
     used = resource.getrusage(resource.RUSAGE_CHILDREN)
     print(f"{used.ru_utime + used.ru_stime:.0f} s of CPU time")
     print(f"{passed} passed, {failed} failed")

@@ -19,9 +19,9 @@ CMD ["/lib/systemd/systemd"]
 
 
 def run(*argv, **options):
-    done = subprocess.run([str(a) for a in argv], capture_output=True, text=True, **options)
-    assert done.returncode == 0, f"{argv}: {(done.stdout + done.stderr)[-3000:]}"
-    return done.stdout
+    result = subprocess.run([str(a) for a in argv], capture_output=True, text=True, **options)
+    assert result.returncode == 0, f"{argv}: {(result.stdout + result.stderr)[-3000:]}"
+    return result.stdout
 
 
 def has_engine():
@@ -73,9 +73,9 @@ def test_install_start_upgrade_and_purge(tmp_path):
         machine.install(make_package(tmp_path, "0.1.0"))
         assert "fault-tolerant complex event processing for MQTT" in machine("man", "perun") and "--state-dir" in machine("man", "perun")
         assert "_perun" in machine("bash", "-c", "source /usr/share/bash-completion/completions/perun && complete -p perun")
-        enable, look = re.findall(r"^(?:systemctl|perun) .*", (ROOT / "deploy/README.md").read_text(), re.M)
+        enable, status_command = re.findall(r"^(?:systemctl|perun) .*", (ROOT / "deploy/README.md").read_text(), re.M)
         machine(*enable.split())
-        wait_until(lambda: "ready" in machine.output_of(*look.split()), 30, "the worker to be ready")
+        wait_until(lambda: "ready" in machine.output_of(*status_command.split()), 30, "the worker to be ready")
         assert machine("ps", "-o", "user=", "-C", "perun").split() == ["perun", "perun"]
         machine("sh", "-c", "echo 'worker-id: press-line' >>/etc/perun/worker.yaml && systemctl restart perun-worker")
         machine("sh", "-c", """echo '{"name":"g","pipelines":[{"name":"p","source":"stream A = B.from(mq, topic: \\"t\\")"}]}' >/tmp/g.json""")

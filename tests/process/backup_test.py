@@ -7,7 +7,7 @@ import shutil
 import subprocess
 import threading
 
-from tests.harness.cluster import LONG_REIGN, Cluster, binary
+from tests.harness.cluster import STABLE_LEADER, Cluster, binary
 from tests.harness.http import Api
 from tests.harness.load import Sink, Source
 from tests.harness.process import ROOT, Process, free_port, wait_until
@@ -18,12 +18,12 @@ HTTP = {"connector_type": "http", "params": {"url": "http://h/"}}
 
 
 def perun(*arguments, code=0):
-    done = subprocess.run([binary(), *map(str, arguments)], capture_output=True, text=True, check=False)
-    assert done.returncode == code, done
-    return done.stdout if code == 0 else done.stderr
+    result = subprocess.run([binary(), *map(str, arguments)], capture_output=True, text=True, check=False)
+    assert result.returncode == code, result
+    return result.stdout if code == 0 else result.stderr
 
 
-def about(path, *flags):
+def inspect_backup(path, *flags):
     return json.loads(perun("backup", "inspect", path, "-o", "json", *flags))
 
 
@@ -53,7 +53,7 @@ def wait_running(cluster, group="filters"):
 
 
 def test_restored_cluster_resumes_broker_sessions_while_old_workers_still_run():
-    with Cluster(coordinators=3, workers=2, coordinator_flags=LONG_REIGN) as old:
+    with Cluster(coordinators=3, workers=2, coordinator_flags=STABLE_LEADER) as old:
         path, phrase = old.folder / "c.backup", old.folder / "phrase"
         phrase.write_text(PASSPHRASE + "\n")
         pairs = deploy_filters(old)
@@ -64,8 +64,8 @@ def test_restored_cluster_resumes_broker_sessions_while_old_workers_still_run():
         assert old.api().put("scaling-policy", {"min_workers": 2, "max_workers": 9, "up_threshold": 5, "down_threshold": 1, "cooldown_secs": 7,
                                                 "webhook_url": None}).status == 200
         follower = next(c for c in old.coordinators if c is not old.wait_leader())
-        said = perun("backup", "save", path, "--server", follower.url, "--with-secrets", "--passphrase-file", phrase)
-        assert re.fullmatch(rf"{path}: log index \d+, groups: 1, connectors: 1, with secrets, encrypted, {path.stat().st_size} bytes\n", said), said
+        output = perun("backup", "save", path, "--server", follower.url, "--with-secrets", "--passphrase-file", phrase)
+        assert re.fullmatch(rf"{path}: log index \d+, groups: 1, connectors: 1, with secrets, encrypted, {path.stat().st_size} bytes\n", output), output
         assert "actor=anonymous secrets=true" in old.wait_leader().process.wait_line("backup_made")
         assert path.stat().st_mode & 0o777 == 0o600 and SECRET.encode() not in path.read_bytes()
         before, old_epochs = configuration(old.api()), epochs(old.api())
@@ -91,9 +91,9 @@ def test_running_workers_reconnect_to_a_restored_coordinator():
     with Cluster(coordinators=1, workers=2) as cluster:
         pairs, coordinator, path = deploy_filters(cluster), cluster.coordinators[0], cluster.folder / "c.backup"
         perun("backup", "save", path, "--server", coordinator.url)
-        since = filter_program("in/late", "out/late")
-        assert coordinator.api.post("pipeline-groups?wait=9", {"name": "late", "pipelines": [{"name": "p", "source": since}]}).json["status"] == "running"
-        ran = {worker.id: len(worker.process.lines) for worker in cluster.workers}
+        late_program = filter_program("in/late", "out/late")
+        assert coordinator.api.post("pipeline-groups?wait=9", {"name": "late", "pipelines": [{"name": "p", "source": late_program}]}).json["status"] == "running"
+        log_offsets = {worker.id: len(worker.process.lines) for worker in cluster.workers}
         sink = Sink(cluster.broker.port, list(pairs.values()))
         source = Source(cluster.broker.port, list(pairs)).start(500)
         coordinator.kill()
@@ -108,15 +108,15 @@ def test_running_workers_reconnect_to_a_restored_coordinator():
         sink.close()
         assert coordinator.api.get("pipeline-groups/late").status == 404
         assert wait_until(lambda: any("pipeline=late/p " in line and "state=stopped" in line
-                                      for worker in cluster.workers for line in worker.process.lines[ran[worker.id]:]), 30, "the pipeline deployed after the backup to stop")
+                                      for worker in cluster.workers for line in worker.process.lines[log_offsets[worker.id]:]), 30, "the pipeline deployed after the backup to stop")
 
 
 def test_backup_is_a_prefix_of_the_writes_that_includes_all_acknowledged_ones():
-    with Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=LONG_REIGN) as cluster:
-        is_over, written = threading.Event(), []
+    with Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=STABLE_LEADER) as cluster:
+        stop_event, written = threading.Event(), []
 
         def write():
-            while not is_over.is_set():
+            while not stop_event.is_set():
                 assert cluster.coordinators[len(written) % 3].api.post("connectors", {"name": f"c{len(written)}", **HTTP}).status == 201
                 written.append(len(written))
         writer = threading.Thread(target=write)
@@ -125,9 +125,9 @@ def test_backup_is_a_prefix_of_the_writes_that_includes_all_acknowledged_ones():
             wait_until(lambda n=n: len(written) > 20 * n, 60, "writes")
             acknowledged = len(written)
             perun("backup", "save", cluster.folder / f"{n}", "--server", cluster.coordinators[n % 3].url)
-            saved = about(cluster.folder / f"{n}")["connectors"]
+            saved = inspect_backup(cluster.folder / f"{n}")["connectors"]
             assert saved == [f"c{i}" for i in range(len(saved))] and len(saved) >= acknowledged
-        is_over.set()
+        stop_event.set()
         writer.join()
 
 
@@ -144,13 +144,13 @@ def test_backup_without_secrets_lists_them_and_works_once_they_are_supplied():
         spec = {"name": "filters", "pipelines": [{"name": name, "source": source} for name, source in sources.items()]}
         assert old.api().post("pipeline-groups?wait=9", spec).json["status"] == "running"
         perun("backup", "save", path, "--server", old.coordinators[0].url)
-        away = {"connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": str(free_port()), "username": "u", "password": SECRET}}
+        unreachable = {"connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": str(free_port()), "username": "u", "password": SECRET}}
         # During an update, the cluster state also holds the previous connector settings.
-        assert old.api().put("connectors/mq?wait=0", away).status == 200
+        assert old.api().put("connectors/mq?wait=0", unreachable).status == 200
         perun("backup", "save", old.folder / "updating", "--server", old.coordinators[0].url)
         updating = (old.folder / "updating").read_bytes()
         assert SECRET.encode() not in path.read_bytes() + updating and b"env:PERUN_SECRET_WORD" in updating and updating.count(b'"contents":') >= 2
-        assert about(path)["missing"] == ["connector mq: password", "program filters/alone"]
+        assert inspect_backup(path)["missing"] == ["connector mq: password", "program filters/alone"]
         assert "omitted secrets (2): connector mq: password, program filters/alone" in perun("backup", "inspect", path)
         for part in old.workers + old.coordinators:
             part.kill()
@@ -189,11 +189,11 @@ def test_the_path_of_a_webhook_url_is_a_secret():
         assert shown == source.replace("services/pathSecret", "***")
         assert deploy(shown)["version"] == 1
         for route in "connectors", "events", "pipeline-groups/g/history?version=1", "pipelines/g/p/operators":
-            answer = api.get(route)
-            assert answer.status == 200 and b"pathSecret" not in answer.body, route
+            response = api.get(route)
+            assert response.status == 200 and b"pathSecret" not in response.body, route
         perun("backup", "save", path, "--server", cluster.coordinators[0].url)
         assert b"pathSecret" not in path.read_bytes()
-        assert about(path)["missing"] == ["scaling policy: webhook_url", "connector hook: url", "program g/p"]
+        assert inspect_backup(path)["missing"] == ["scaling policy: webhook_url", "connector hook: url", "program g/p"]
         for part in cluster.coordinators + cluster.workers:
             assert "pathSecret" not in "".join(part.process.lines)
 
@@ -206,29 +206,29 @@ def test_documented_backup_commands_work(tmp_path):
         assert cluster.api().post("connectors", {"name": "kept", **HTTP}).status == 201
         env = {**os.environ, "PERUN_SERVER": cluster.coordinators[0].url}
         for command in commands[:-1]:
-            done = subprocess.run([binary(), *command.split()[1:]], cwd=tmp_path, env=env, capture_output=True, text=True, check=False)
-            assert done.returncode == 0 and done.stderr == "", (command, done)
+            result = subprocess.run([binary(), *command.split()[1:]], cwd=tmp_path, env=env, capture_output=True, text=True, check=False)
+            assert result.returncode == 0 and result.stderr == "", (command, result)
     port = free_port(2)
-    begun = Process("restored", [binary(), *commands[-1].split()[1:], "--port", port], tmp_path, cwd=tmp_path)
-    begun.start()
+    coordinator = Process("restored", [binary(), *commands[-1].split()[1:], "--port", port], tmp_path, cwd=tmp_path)
+    coordinator.start()
     api = Api(f"http://127.0.0.1:{port}")
     wait_until(lambda: api.get("connectors").json["connectors"][0]["name"] == "kept", 30, "the restored cluster")
-    begun.stop()
+    coordinator.stop()
 
 
-def sealed(text):
+def with_checksum(text):
     return text + hashlib.sha256(text).hexdigest().encode() + b"\n"
 
 
-DAMAGES = {
+CORRUPTIONS = {
     "the file is empty": lambda data: b"",
     "the file is not a perun backup": lambda data: b"PK" + data,
     "the backup is truncated": lambda data: data[:-1],
     "the backup is truncated. Use": lambda data: data[:40],
     "checksum mismatch": lambda data: data[:len(data) // 2] + bytes([data[len(data) // 2] ^ 1]) + data[len(data) // 2 + 1:],
     "the backup is damaged": lambda data: data + b"\n",
-    "older perun (format 6,": lambda data: sealed(re.sub(rb'"format":\d+', b'"format":6', data[:-65])),
-    "created by perun 99.0.0, which is newer": lambda data: sealed(re.sub(rb'"version":"[^"]*"', b'"version":"99.0.0"',
+    "older perun (format 6,": lambda data: with_checksum(re.sub(rb'"format":\d+', b'"format":6', data[:-65])),
+    "created by perun 99.0.0, which is newer": lambda data: with_checksum(re.sub(rb'"version":"[^"]*"', b'"version":"99.0.0"',
                                                                             re.sub(rb'"format":\d+', b'"format":999', data[:-65], count=1), count=1)),
 }
 
@@ -243,10 +243,10 @@ def test_invalid_backups_and_overwrites_are_rejected():
         assert "already exists; use --force to overwrite it" in perun("backup", "save", path, "--server", url, code=1)
         perun("backup", "save", path, "--server", url, "--force")
         data = path.read_bytes()
-        for message, damage in DAMAGES.items():
+        for message, damage in CORRUPTIONS.items():
             (folder / "bad").write_bytes(damage(data))
             for command in (["inspect"], ["restore", "--data-dir", folder / "never"]):
-                assert f"{folder / 'bad'}: " in (said := perun("backup", *command, folder / "bad", code=1)) and message in said, (message, said)
+                assert f"{folder / 'bad'}: " in (output := perun("backup", *command, folder / "bad", code=1)) and message in output, (message, output)
         assert not (folder / "never").exists()
         assert "must be used together" in perun("backup", "save", folder / "s", "--server", url, "--with-secrets", code=2)
         assert "at least 8" in perun("backup", "save", folder / "s", "--server", url, "--with-secrets", "--passphrase-file", short, code=1)

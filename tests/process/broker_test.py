@@ -9,13 +9,13 @@ import time
 import pytest
 
 from tests.harness.broker import Bridge
-from tests.harness.cluster import LONG_REIGN, Cluster
+from tests.harness.cluster import STABLE_LEADER, Cluster
 from tests.harness.load import Sink, Source, compare, new_client
 from tests.harness.process import wait_until
 from tests.process.cluster_test import INFLIGHT
 from tests.process.conftest import filter_program
 
-QUICK = ["--heartbeat-interval", "1"]
+FAST_HEARTBEAT = ["--heartbeat-interval", "1"]
 
 
 def worker_view(cluster):
@@ -27,7 +27,7 @@ def health(cluster):
     return cluster.api().get("metrics").json["pipelines"][0]["connector_health"][0]
 
 
-def assert_all_comes_out(cluster, count=200):
+def assert_all_delivered(cluster, count=200):
     sink = Sink(cluster.broker.port, ["out/0"])
     source = Source(cluster.broker.port, ["in/0"]).publish(count)
     source.wait_acked()
@@ -40,17 +40,17 @@ def assert_all_comes_out(cluster, count=200):
 
 
 def test_pipeline_reports_a_broker_outage_and_recovers():
-    with Cluster(coordinators=1, workers=1, coordinator_flags=QUICK) as cluster:
+    with Cluster(coordinators=1, workers=1, coordinator_flags=FAST_HEARTBEAT) as cluster:
         cluster.broker.process.terminate()
         cluster.add_mqtt_connector()
         spec = {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0")}]}
-        answer = cluster.api().post("pipeline-groups?wait=0.2", spec)
-        assert answer.status == 201 and answer.json["status"] == "deploying"
+        response = cluster.api().post("pipeline-groups?wait=0.2", spec)
+        assert response.status == 201 and response.json["status"] == "deploying"
         refused = f"broker 127.0.0.1:{cluster.broker.port}: connection refused"
         assert wait_until(lambda: worker_view(cluster)["error"], 5, "the worker to report the error") == refused and worker_view(cluster)["status"] == "starting"
-        told_of = lambda: [h for p in cluster.api().get("metrics").json["pipelines"] for h in p["connector_health"] if h["last_error"]]
+        failing_connectors = lambda: [h for p in cluster.api().get("metrics").json["pipelines"] for h in p["connector_health"] if h["last_error"]]
         # The first heartbeat may have been sent before the first connection attempt.
-        seen = wait_until(told_of, 5, "the coordinator to report the error")[0]
+        seen = wait_until(failing_connectors, 5, "the coordinator to report the error")[0]
         assert (seen["connector_name"], seen["connected"], seen["last_error"]) == ("mq", False, refused)
         assert "connected=false" in cluster.workers[0].process.wait_line("connector state changed")
         metrics = cluster.workers[0].api.get("/metrics").body.decode()
@@ -59,17 +59,17 @@ def test_pipeline_reports_a_broker_outage_and_recovers():
         cluster.broker.start()
         wait_until(lambda: cluster.api().get("pipeline-groups/g").json["status"] == "running", 10, "the pipeline to run")
         assert worker_view(cluster)["error"] is None
-        assert_all_comes_out(cluster)
+        assert_all_delivered(cluster)
         cluster.broker.process.terminate()  # Repeat the outage while the pipeline is running.
         wait_until(lambda: worker_view(cluster)["error"] is not None and not health(cluster)["connected"], 5, "the outage to be reported")
         placement = cluster.api().get("pipeline-groups/g").json["placements"][0]
         assert (placement["worker_id"], placement["epoch"]) == ("w1", 1)  # The outage does not trigger a migration.
         cluster.broker.start()
         wait_until(lambda: health(cluster)["connected"] and worker_view(cluster)["status"] == "running", 10, "the pipeline to reconnect")
-        assert_all_comes_out(cluster)
+        assert_all_delivered(cluster)
 
 
-def told(coordinator):
+def coordinator_view(coordinator):
     """Returns the status of group g, followed by two lists of (worker, status, error) for its pipelines. The first list
     comes from the group API and the second from the topology API."""
     group = coordinator.api.get("pipeline-groups/g").json
@@ -84,20 +84,20 @@ def expected(status, placement_status, error):
 
 
 def test_every_coordinator_reports_a_broker_outage_and_the_recovery():
-    with Cluster(coordinators=3, workers=2, coordinator_flags=LONG_REIGN) as cluster:
+    with Cluster(coordinators=3, workers=2, coordinator_flags=STABLE_LEADER) as cluster:
         cluster.add_mqtt_connector()
         spec = {"name": "g", "pipelines": [{"name": f"p{n}", "source": filter_program(f"in/{n}", f"out/{n}")} for n in range(4)]}
         assert cluster.api().post("pipeline-groups", spec).json["status"] == "running"
         running = expected("running", "Running", None)
         for coordinator in cluster.coordinators:
-            wait_until(lambda c=coordinator: told(c) == running, 10, "all pipelines to be reported as running")
+            wait_until(lambda c=coordinator: coordinator_view(c) == running, 10, "all pipelines to be reported as running")
         since = cluster.api().get("events?limit=1000").json["last_index"]
         for _ in range(2):
             cluster.broker.process.terminate()
             refused = f"broker 127.0.0.1:{cluster.broker.port}: connection refused"
-            away = expected("deploying", "Deploying", refused)
+            during_outage = expected("deploying", "Deploying", refused)
             for coordinator in cluster.coordinators:
-                wait_until(lambda c=coordinator: told(c) == away, 10, f"{coordinator.name} to report the broker outage")
+                wait_until(lambda c=coordinator: coordinator_view(c) == during_outage, 10, f"{coordinator.name} to report the broker outage")
                 assert coordinator.api.get("summary").json["active_pipeline_groups"] == 0
                 metrics = coordinator.api.get("/metrics").body.decode()
                 assert 'perun_cluster_placements{status="Deploying"} 4' in metrics and 'perun_cluster_pipeline_groups{status="deploying"} 1' in metrics
@@ -105,7 +105,7 @@ def test_every_coordinator_reports_a_broker_outage_and_the_recovery():
                                                      for h in p["connector_health"]), 10, f"{coordinator.name} to report the error for every connector")
             cluster.broker.start()
             for coordinator in cluster.coordinators:
-                wait_until(lambda c=coordinator: told(c) == running, 20, f"{coordinator.name} to report the recovery")
+                wait_until(lambda c=coordinator: coordinator_view(c) == running, 20, f"{coordinator.name} to report the recovery")
         events = cluster.api().get(f"events?since={since}&limit=1000").json["events"]
         kinds = [(e["kind"], e["subject"]["id"]) for e in events]
         for n in range(4):
@@ -130,12 +130,12 @@ def test_secret_files_are_read_only_from_the_secrets_directory(tmp_path):
         cluster.add_mqtt_connector(url="file:url")
         assert cluster.api().post("pipeline-groups", group).json["status"] == "running"
         params = {"url": f"file:{tmp_path}/outside"}
-        answer = cluster.api().put("connectors/mq", {"connector_type": "mqtt", "params": params}).json
-        assert "there is no file" in answer["not_running"][0]["error"], answer
+        response = cluster.api().put("connectors/mq", {"connector_type": "mqtt", "params": params}).json
+        assert "there is no file" in response["not_running"][0]["error"], response
 
 
 def test_pipelines_migrate_away_from_a_worker_that_cannot_reach_the_broker():
-    cluster = Cluster(coordinators=3, workers=2, coordinator_flags=LONG_REIGN)
+    cluster = Cluster(coordinators=3, workers=2, coordinator_flags=STABLE_LEADER)
     bridge = Bridge(cluster.broker.port).open()
     for worker, port in zip(cluster.workers, (bridge.port, cluster.broker.port)):
         worker.prefix = ["env", f"PERUN_SECRET_URL=mqtt://127.0.0.1:{port}"]
@@ -143,13 +143,13 @@ def test_pipelines_migrate_away_from_a_worker_that_cannot_reach_the_broker():
         cluster.add_mqtt_connector(url="env:PERUN_SECRET_URL")
         pipelines = [{"name": f"p{n}", "source": filter_program(f"in/{n}", f"out/{n}")} for n in range(4)]
         assert cluster.api().post("pipeline-groups", {"name": "g", "pipelines": pipelines}).json["status"] == "running"
-        assert [p[0] for p in told(cluster.coordinators[0])[1]] == ["w1", "w2", "w1", "w2"]
+        assert [p[0] for p in coordinator_view(cluster.coordinators[0])[1]] == ["w1", "w2", "w1", "w2"]
         sink, source = Sink(cluster.broker.port, [f"out/{n}" for n in range(4)]), Source(cluster.broker.port, [f"in/{n}" for n in range(4)])
         source.publish(400)
         bridge.cut()
         moved = ["running", *2 * [[("w2", "Running", None)] * 4]]
         for coordinator in cluster.coordinators:
-            wait_until(lambda c=coordinator: told(c) == moved, 20, f"{coordinator.name} to report all pipelines on w2")
+            wait_until(lambda c=coordinator: coordinator_view(c) == moved, 20, f"{coordinator.name} to report all pipelines on w2")
         source.publish(400)
         source.wait_acked()
         sink.wait_distinct(400)
@@ -164,13 +164,13 @@ def test_pipelines_migrate_away_from_a_worker_that_cannot_reach_the_broker():
         assert sorted((m["pipeline_name"], m["source_worker"], m["target_worker"], m["reason"], m["status"]) for m in records) == [
             (name, "w1", "w2", "connector_failure", "completed") for name in ("p0", "p2")]
         assert cluster.api().get("workers/w1").json["status"] == "ready"
-        since, asked = cluster.api().get("events?last=1").json["last_index"], desired_index(cluster.workers[0])
+        since, index_before = cluster.api().get("events?last=1").json["last_index"], desired_index(cluster.workers[0])
         # Now no worker can reach the broker. The idle worker w1 probes it, but no pipeline may move.
         cluster.broker.process.terminate()
-        wait_until(lambda: told(cluster.coordinators[0])[0] == "deploying", 20, "the outage to be reported")
-        wait_until(lambda: desired_index(cluster.workers[0]) > asked, 30, "w1 to probe the broker")
+        wait_until(lambda: coordinator_view(cluster.coordinators[0])[0] == "deploying", 20, "the outage to be reported")
+        wait_until(lambda: desired_index(cluster.workers[0]) > index_before, 30, "w1 to probe the broker")
         cluster.broker.start()
-        wait_until(lambda: told(cluster.coordinators[0]) == moved, 30, "all pipelines to resume on the same worker")
+        wait_until(lambda: coordinator_view(cluster.coordinators[0]) == moved, 30, "all pipelines to resume on the same worker")
         # Failed probes are not recorded as migrations.
         assert len(cluster.api().get("migrations").json["migrations"]) == 2
         kinds = [(e["kind"], e["subject"]["id"]) for e in cluster.api().get(f"events?since={since}&limit=1000").json["events"]]
@@ -189,10 +189,10 @@ def test_probe_that_fails_after_the_tcp_connect_does_not_move_the_pipeline():
         assert cluster.api().post("pipeline-groups", {"name": "g", "pipelines": pipelines}).json["status"] == "running"
         bridge.cut()
         placements = lambda: cluster.api().get("pipeline-groups/g").json["placements"]
-        trials = lambda: set(re.findall(r"pipeline=g/(p\d) \S+ (epoch=\d+) state=starting", "\n".join(cluster.workers[1].process.lines)))
-        wait_until(lambda: len(trials()) >= 3, 30, "three probes")
+        probes = lambda: set(re.findall(r"pipeline=g/(p\d) \S+ (epoch=\d+) state=starting", "\n".join(cluster.workers[1].process.lines)))
+        wait_until(lambda: len(probes()) >= 3, 30, "three probes")
         # Only one pipeline probes the broker, and its backoff applies to the other pipelines too.
-        assert len({name for name, _ in trials()}) == 1, trials()
+        assert len({name for name, _ in probes()}) == 1, probes()
         assert {p["epoch"] for p in placements()} == {1}, placements()
         assert {(p["worker_id"], p["status"]) for p in placements()} == {("w1", "Deploying")}
         events = cluster.api().get("events?limit=1000").json["events"]
@@ -203,12 +203,12 @@ def test_probe_that_fails_after_the_tcp_connect_does_not_move_the_pipeline():
         assert first == {"mq": f"broker 127.0.0.1:{bridge.port}: connection refused"} and set(second) <= {"mq"}, explained
         assert "connector mq unreachable from this worker since 20" in explained[0]["reason"] and first["mq"] in explained[0]["reason"]
         bridge.open()
-        back = ["running", *2 * [[("w1", "Running", None)] * 3]]
-        wait_until(lambda: told(cluster.coordinators[0]) == back, 30, "all pipelines to resume on the same worker")
+        recovered = ["running", *2 * [[("w1", "Running", None)] * 3]]
+        wait_until(lambda: coordinator_view(cluster.coordinators[0]) == recovered, 30, "all pipelines to resume on the same worker")
         bridge.cut()
 
 
-class Refusing:
+class DisconnectingServer:
     """A TCP server that records the time of each connection and closes it immediately."""
 
     def __init__(self):
@@ -232,17 +232,17 @@ class Refusing:
 
 def test_reconnects_use_backoff_with_jitter():
     with Cluster(coordinators=1, workers=1, broker=False) as cluster:
-        ports = [Refusing(), Refusing()]
+        ports = [DisconnectingServer(), DisconnectingServer()]
         for n, port in enumerate(ports):
             params = {"host": "127.0.0.1", "port": str(port.port)}
             assert cluster.api().post("connectors", {"name": f"mq{n}", "connector_type": "mqtt", "params": params}).status == 201
         pipelines = [{"name": f"p{n}", "source": filter_program("a", "b").replace("mq,", f"mq{n},")} for n in range(2)]
-        began = time.monotonic()
+        started = time.monotonic()
         assert cluster.api().post("pipeline-groups?wait=0", {"name": "g", "pipelines": pipelines}).status == 201
         # Each attempt opens two connections, first with MQTT 5 and then with MQTT 3.1.1.
         wait_until(lambda: all(len(p.times) >= 11 for p in ports), what="six attempts each")
         for port in ports:  # The delays are 50% to 100% of 0.1, 0.2, 0.4, 0.8 and 1 s.
-            assert port.times[10] - began >= sum(min(0.1 * 2 ** n, 1.0) / 2 for n in range(5)), port.gaps()
+            assert port.times[10] - started >= sum(min(0.1 * 2 ** n, 1.0) / 2 for n in range(5)), port.gaps()
         assert [round(g, 3) for g in ports[0].gaps()] != [round(g, 3) for g in ports[1].gaps()]
         for port in ports:
             port.listener.close()
@@ -259,7 +259,7 @@ def test_output_rejected_by_the_broker_is_logged_and_counted(tmp_path):
             cluster.add_mqtt_connector(client=client)
             spec = {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in/0", "kept/out")}, {"name": "q", "source": filter_program("in/0", "out/0")}]}
             assert cluster.api().post("pipeline-groups", spec).json["status"] == "running"
-            assert_all_comes_out(cluster)
+            assert_all_delivered(cluster)
             worker = cluster.workers[0]
             worker.process.wait_line("output refused pipeline=g/p connector=mq topic=kept/out reason=\"not authorized\" not_shown=")
             wait_until(lambda: 'perun_pipeline_errors_total{group="g",pipeline="p",reason="publish"} 100\n' in worker.api.get("/metrics").body.decode(), 5, "all publish errors to be counted")
@@ -273,8 +273,8 @@ def test_input_overflow_does_not_block_output_acks(qos):
     """The broker sends 50 MB of inputs before its first PUBACK. No QoS 1 input may be lost. Dropped QoS 0 inputs must
     be counted and logged."""
     count, payload = 500, json.dumps({"x": "x" * 100_000})
-    patience = ["--ping-misses", "600"]  # The worker must not time out while it is frozen during publishing.
-    with Cluster(coordinators=1, workers=1, coordinator_flags=["--heartbeat-timeout", "600", *patience], worker_flags=patience, is_patient=False) as cluster:
+    ping_flags = ["--ping-misses", "600"]  # The worker must not time out while it is frozen during publishing.
+    with Cluster(coordinators=1, workers=1, coordinator_flags=["--heartbeat-timeout", "600", *ping_flags], worker_flags=ping_flags, relaxed_timeouts=False) as cluster:
         cluster.add_mqtt_connector(inflight="1000", window="2", answer_ms="60000")
         source = f'stream S = E.from(mq, topic: "in", qos: {qos}).emit(n: 1).to(mq, topic: "out", qos: 1)'
         assert cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": source}]}).json["status"] == "running"
@@ -306,21 +306,21 @@ def test_output_that_makes_the_broker_disconnect_is_dropped_without_a_migration(
             cluster.add_mqtt_connector(client=client, version="3.1.1")
             twice = 'stream Twice = SensorReading.from(mq, topic: "in/0").where(x != null).emit(a: x, b: x).to(mq, topic: "twice")\n'
             spec = {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0") + "\n" + twice}]}
-            answer = cluster.api().post("pipeline-groups?wait=8", spec)
-            home = answer.json["placements"][0]
+            response = cluster.api().post("pipeline-groups?wait=8", spec)
+            home = response.json["placements"][0]
             source = Source(cluster.broker.port, ["in/0"])
             source.client.publish("in/0", json.dumps({"event_type": "SensorReading", "x": "x" * 1200}), qos=1)
             worker = next(worker for worker in cluster.workers if worker.id == home["worker_id"])
             worker.process.wait_line('topic=twice reason="the broker disconnects on this output', 20)
             source.close()
-            assert_all_comes_out(cluster)
+            assert_all_delivered(cluster)
             assert cluster.api().get("pipeline-groups/g").json["placements"][0]["epoch"] == home["epoch"]
 
 
 def test_injected_events_produce_the_same_outputs_as_mqtt_events():
     """Numbers keep their type and precision through the coordinator and worker APIs, both for single events and for
     batches."""
-    with Cluster(coordinators=1, workers=1, coordinator_flags=QUICK) as cluster:
+    with Cluster(coordinators=1, workers=1, coordinator_flags=FAST_HEARTBEAT) as cluster:
         cluster.add_mqtt_connector()
         program = 'stream S = E.from(mq, topic: "in").emit(half: x * 0.5, sum: x + 1, kind: type_of(x), big: big + 1, d: d).to(mq, topic: "out")\n'
         assert cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": program}]}).json["status"] == "running"
@@ -330,24 +330,24 @@ def test_injected_events_produce_the_same_outputs_as_mqtt_events():
         fields = '{"x":7.0,"big":9007199254740993,"d":{"a":[1e2,-0,2.50]}}'
         one = '{"event_type":"E","fields":%s}' % fields
         api = cluster.api()
-        answers = [api.post("pipeline-groups/g/inject", one), api.post("pipeline-groups/g/inject-batch", '{"events":[%s]}' % one),
+        responses = [api.post("pipeline-groups/g/inject", one), api.post("pipeline-groups/g/inject-batch", '{"events":[%s]}' % one),
                    api.post("pipeline-groups/g/inject-batch", {"events_text": '{"event_type":"E",%s' % fields[1:]}),
                    api.post("pipeline-groups/g/inject-batch", {"events_text": "E { x: 7.0, big: 9007199254740993, d: { a: [1e2, -0, 2.50] } }"})]
         worker, pipeline_id = cluster.workers[0].api, worker_view(cluster)["id"]
-        answers += [worker.post(f"{pipeline_id}/events", one), worker.post(f"{pipeline_id}/events-batch", '{"events":[%s]}' % one)]
+        responses += [worker.post(f"{pipeline_id}/events", one), worker.post(f"{pipeline_id}/events-batch", '{"events":[%s]}' % one)]
         source = Source(cluster.broker.port, ["in"])
         source.client.publish("in", fields, qos=1)
-        wanted = '"half":3.5,"sum":8.0,"kind":"float","big":9007199254740994,"d":{"a":[1e2,-0,2.50]}}'
+        expected = '"half":3.5,"sum":8.0,"kind":"float","big":9007199254740994,"d":{"a":[1e2,-0,2.50]}}'
         wait_until(lambda: len(outputs) == 7, 20, "seven outputs")
-        assert outputs == [b'{"event_type":"S",' + wanted.encode()] * 7
-        for answer in answers:
-            assert wanted in answer.body.decode(), answer.body
+        assert outputs == [b'{"event_type":"S",' + expected.encode()] * 7
+        for response in responses:
+            assert expected in response.body.decode(), response.body
         source.close()
         sink.close()
 
 
 def test_undecodable_inputs_become_dead_letters_and_the_pipeline_continues():
-    with Cluster(coordinators=1, workers=1, coordinator_flags=QUICK) as cluster:
+    with Cluster(coordinators=1, workers=1, coordinator_flags=FAST_HEARTBEAT) as cluster:
         cluster.add_mqtt_connector(dead_letter_topic="dead/default")
         spec = {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0")}]}
         assert cluster.api().post("pipeline-groups", spec).json["status"] == "running"
@@ -363,8 +363,8 @@ def test_undecodable_inputs_become_dead_letters_and_the_pipeline_continues():
             for _, payload in bad:
                 source.client.publish(topic, payload, qos=1)
         wait_until(lambda: len(letters) == 2 * len(bad), 10, "all dead letters")
-        for wanted, pipeline, topic in (("dead/default", "g/p", "in/0"), ("dead/h", "h/q", "in/1")):
-            found = [letter for where, letter in letters if where == wanted]
+        for expected, pipeline, topic in (("dead/default", "g/p", "in/0"), ("dead/h", "h/q", "in/1")):
+            found = [letter for where, letter in letters if where == expected]
             assert sorted((one["reason"], base64.b64decode(one["payload"])) for one in found) == sorted(bad)
             assert {(one["topic"], one["pipeline"], one["worker"], one["truncated"]) for one in found} == {(topic, pipeline, "w1", False)}
         large = b'{"event_type":"SensorReading","temperature":60,"x":"%s"}' % (b"x" * (1 << 20))
@@ -374,17 +374,17 @@ def test_undecodable_inputs_become_dead_letters_and_the_pipeline_continues():
         assert base64.b64decode(letters[-1][1]["payload"]) == large[:65536]
         source.close()
         sink.close()
-        assert_all_comes_out(cluster)
+        assert_all_delivered(cluster)
         metrics = cluster.workers[0].api.get("/metrics").body.decode()
         for reason, count in {"malformed_json": 2, "not_an_object": 1, "invalid_utf8": 1, "too_deep": 1, "too_large": 1}.items():
             assert f'perun_pipeline_dead_lettered_total{{group="g",pipeline="p",reason="{reason}"}} {count}\n' in metrics
         assert "no json" in cluster.workers[0].process.wait_line("input rejected")
         refused = {"name": "loop", "dead_letter": {"connector": "mq", "topic": "in/0"}, "pipelines": [{"name": "p", "source": filter_program("in/+", "o")}]}
-        answer = cluster.api().post("pipeline-groups", refused)
-        assert (answer.status, answer.json["code"]) == (422, "invalid_spec")
+        response = cluster.api().post("pipeline-groups", refused)
+        assert (response.status, response.json["code"]) == (422, "invalid_spec")
 
 
-REMEMBERS = '''stream In = SensorReading.from(mq, topic: "in/0")
+STATEFUL_PROGRAM = '''stream In = SensorReading.from(mq, topic: "in/0")
 stream Count = In.emit(n: (prev(n) ?? -1) + 1).emit(seq: n).to(mq, topic: "out/count")
 stream First = In.distinct(seq).emit(seq).to(mq, topic: "out/first")
 '''
@@ -395,13 +395,13 @@ def test_inputs_redelivered_after_a_disconnect_count_once():
     bridge = Bridge(cluster.broker.port).open()
     with cluster:
         cluster.add_mqtt_connector(port=str(bridge.port))
-        assert cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": REMEMBERS}]}).json["status"] == "running"
+        assert cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": STATEFUL_PROGRAM}]}).json["status"] == "running"
         sink, source = Sink(cluster.broker.port, ["out/count", "out/first"]), Source(cluster.broker.port, ["in/0"]).start(2000)
-        for turn in range(12):
+        for iteration in range(12):
             sink.wait_distinct(sink.distinct() + 300)
             bridge.cut()
             bridge.open()
-            if turn % 4 == 3:  # A migration must also transfer the deduplication window.
+            if iteration % 4 == 3:  # A migration must also transfer the deduplication window.
                 old = cluster.placements()["g/p"][0]
                 assert cluster.api().post(f"workers/{old}/drain?wait=9", {}).json["status"] == "drained"
                 assert cluster.api().post(f"workers/{old}/undrain", {}).status == 200

@@ -10,7 +10,7 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source, compare
 from tests.harness.process import wait_until
 from tests.process.standby_test import standby, wait_in_sync
-from tests.process.state_test import PROGRAM, Results, expected, once
+from tests.process.state_test import PROGRAM, Results, expected, deduplicated
 
 KILLS = int(os.environ.get("PERUN_KILLS", "3"))
 # Events published before each kill. The burst is small because ejabberd delivers one message at a time and discards a
@@ -61,7 +61,7 @@ def test_every_event_counts_once_across_worker_crashes(broker):
         assert any(" fence_refused " in line for worker in cluster.workers for line in worker.process.lines)
         # With RabbitMQ, results may be duplicated, and redelivered inputs may arrive after newer ones.
         if broker == "rabbitmq":
-            fives = once(results.results)["out/fives"]
+            fives = deduplicated(results.results)["out/fives"]
             assert (len(fives), sum(five["sum"] for five in fives)) == (source.sent // 5, sum(range(source.sent)))
             assert any('lack="QoS 2"' in line for worker in cluster.workers for line in worker.process.lines)
         else:

@@ -60,7 +60,7 @@ def test_a_worker_logs_a_source_that_accepts_nothing_once(single):
 ], ids=["unknown", "stream_name", "event_time", "type_field", "accepted", "routed", "routed_100"])
 def test_simulate_reports_a_source_that_accepts_nothing(tmp_path, program, events, count):
     (tmp_path / "p.vpl").write_text(program)
-    done = subprocess.run([binary(), "simulate", "-p", tmp_path / "p.vpl", "-e", "-"], input=events, text=True,
+    result = subprocess.run([binary(), "simulate", "-p", tmp_path / "p.vpl", "-e", "-"], input=events, text=True,
                           capture_output=True, timeout=60, check=True)
     expected = f"`Hot` accepted no message: it expects the type `Reading` and received `Metric` ({FIX})"
-    assert [line for line in done.stderr.splitlines() if "accepted no message" in line] == [expected] * count
+    assert [line for line in result.stderr.splitlines() if "accepted no message" in line] == [expected] * count

@@ -33,30 +33,30 @@ def write_specs(tmp_path, cluster):
 
 def test_apply_get_describe_migrate_drain_delete(cluster, tmp_path):
     spec = write_specs(tmp_path, cluster)
-    done = perun(cluster, "apply", "-f", str(spec))
-    assert (done.returncode, done.stdout) == (0, "connector mq: created\ngroup plant: created, running\n"), done
-    done = perun(cluster, "apply", "-f", str(spec))
-    assert (done.returncode, done.stdout) == (0, "connector mq: up to date\ngroup plant: up to date, running\n"), done
+    result = perun(cluster, "apply", "-f", str(spec))
+    assert (result.returncode, result.stdout) == (0, "connector mq: created\ngroup plant: created, running\n"), result
+    result = perun(cluster, "apply", "-f", str(spec))
+    assert (result.returncode, result.stdout) == (0, "connector mq: up to date\ngroup plant: up to date, running\n"), result
 
-    done = perun(cluster, "get", "pipelines")
-    header, row = done.stdout.split("\n")[:2]
+    result = perun(cluster, "get", "pipelines")
+    header, row = result.stdout.split("\n")[:2]
     assert header.split() == ["GROUP", "PIPELINE", "WORKER", "STATUS", "EPOCH", "STANDBY", "REASON"]
     assert row.split()[:2] == ["plant", "hot"] and row.split()[3:] == ["Running", "1", "-", "-"]
     source = row.split()[2]
     target = next(w.id for w in cluster.workers if w.id != source)
-    done = perun(cluster, "migrate", "plant", "hot", "--to", target)
-    assert done.returncode == 0 and f"plant/hot: {source} -> {target} completed" in done.stdout, done
+    result = perun(cluster, "migrate", "plant", "hot", "--to", target)
+    assert result.returncode == 0 and f"plant/hot: {source} -> {target} completed" in result.stdout, result
     back = perun(cluster, "migrate", "plant/hot", "--to", source, "-o", "json")
     assert json.loads(back.stdout)["pipeline"] == "hot" and "completed" in back.stderr, back
     assert perun(cluster, "migrate", "plant", "hot", "--to", target).returncode == 0
-    done = perun(cluster, "drain", target)
-    assert done.returncode == 0 and done.stdout == f"worker {target}: drained, 1 pipelines moved\n", done
+    result = perun(cluster, "drain", target)
+    assert result.returncode == 0 and result.stdout == f"worker {target}: drained, 1 pipelines moved\n", result
     assert cluster.worker_states()[target] == "draining"
-    done = perun(cluster, "drain", target, "--undo")
-    assert (done.returncode, done.stdout) == (0, f"worker {target}: ready\n"), done
+    result = perun(cluster, "drain", target, "--undo")
+    assert (result.returncode, result.stdout) == (0, f"worker {target}: ready\n"), result
 
-    done = perun(cluster, "describe", "group", "plant")
-    assert done.returncode == 0 and "group_created" in done.stdout and "placement_running" in done.stdout, done
+    result = perun(cluster, "describe", "group", "plant")
+    assert result.returncode == 0 and "group_created" in result.stdout and "placement_running" in result.stdout, result
     for kind in ["workers", "groups", "connectors", "migrations", "members", "events", "scaling"]:
         assert perun(cluster, "get", kind).returncode == 0, kind
         json.loads(perun(cluster, "get", kind, "-o", "json").stdout)
@@ -68,8 +68,8 @@ def test_apply_get_describe_migrate_drain_delete(cluster, tmp_path):
         # The event names the pipeline instead of the migration's UUID.
         assert "pipeline plant/hot" in line and f"{source} -> {target}, manual, " in line, line
 
-    done = perun(cluster, "delete", "connector", "mq")
-    assert done.returncode == 1 and "in use by plant (409 connector_in_use); change or delete" in done.stderr, done
+    result = perun(cluster, "delete", "connector", "mq")
+    assert result.returncode == 1 and "in use by plant (409 connector_in_use); change or delete" in result.stderr, result
     assert perun(cluster, "delete", "group", "plant").returncode == 0
     assert perun(cluster, "delete", "connector", "mq").returncode == 0
 
@@ -84,12 +84,12 @@ def test_documented_commands_produce_the_documented_output(single, tmp_path):
     (tmp_path / "rule.vpl").write_text(first["vpl"])
     (tmp_path / "rule.evt").write_text(first["events"])
     (tmp_path / "plant.json").write_text(first["json"].replace('"1883"', f'"{single.broker.port}"'))
-    typed = [re.match(r"\$ perun (.*)\n", text) for kind, text in blocks if kind == "console"]
-    assert len(typed) == 3
-    for command in typed:
-        done = subprocess.run([binary(), *command[1].split()], env={"PERUN_SERVER": single.peer_urls[0], "PERUN_WAIT": "30"}, cwd=tmp_path,
+    commands = [re.match(r"\$ perun (.*)\n", text) for kind, text in blocks if kind == "console"]
+    assert len(commands) == 3
+    for command in commands:
+        result = subprocess.run([binary(), *command[1].split()], env={"PERUN_SERVER": single.peer_urls[0], "PERUN_WAIT": "30"}, cwd=tmp_path,
                               capture_output=True, text=True, timeout=60)
-        assert (done.returncode, done.stdout) == (0, command.string[command.end():]), done
+        assert (result.returncode, result.stdout) == (0, command.string[command.end():]), result
 
 
 def test_why_uses_the_state_of_a_running_pipeline_without_changing_it(single):
@@ -103,18 +103,18 @@ def test_why_uses_the_state_of_a_running_pipeline_without_changing_it(single):
     def inputs_processed():
         return sum(p["events_in"] for p in single.api().get("metrics").json["pipelines"] if p["pipeline_name"] == "p")
     wait_until(lambda: inputs_processed() == 7, 30, "the inputs to be processed")
-    asked = '>in/0 {"event_type":"SensorReading","seq":1}\n>in/0 {"event_type":"SensorReading","seq":7}\n'
+    event_lines = '>in/0 {"event_type":"SensorReading","seq":1}\n>in/0 {"event_type":"SensorReading","seq":7}\n'
     for _ in range(2):
-        done = perun(single, "why", "why", "p", "-", stdin=asked)
-        assert done.returncode == 0 and [line for line in done.stderr.splitlines() if line.startswith("event ")] == [
-            "event 1: no: seq > 2 is false (seq = 1)", "event 2: no: sum > 30 is false (sum = 25)"], done
-    done = perun(single, "why", "why", "p", "-", stdin=asked.replace('"seq":7', '"seq":17'))
-    assert json.loads(done.stdout.strip().split("\t")[-1])["sum"] == 35 and inputs_processed() == 7, done
-    spread = json.dumps({"event_type": "SensorReading", "seq": 1}, indent=2)  # Pretty-printed JSON is also accepted.
+        result = perun(single, "why", "why", "p", "-", stdin=event_lines)
+        assert result.returncode == 0 and [line for line in result.stderr.splitlines() if line.startswith("event ")] == [
+            "event 1: no: seq > 2 is false (seq = 1)", "event 2: no: sum > 30 is false (sum = 25)"], result
+    result = perun(single, "why", "why", "p", "-", stdin=event_lines.replace('"seq":7', '"seq":17'))
+    assert json.loads(result.stdout.strip().split("\t")[-1])["sum"] == 35 and inputs_processed() == 7, result
+    pretty = json.dumps({"event_type": "SensorReading", "seq": 1}, indent=2)  # Pretty-printed JSON is also accepted.
     for end in ("", "\n"):
-        done = perun(single, "why", "why", "p", "-", stdin=spread + end)
-        assert (done.returncode, done.stdout, done.stderr) == (0, "", "event 1: no: seq > 2 is false (seq = 1)\n"), done
-    assert perun(single, "why", "why", "p", "-", "-o", "json", stdin=spread).returncode == 2
+        result = perun(single, "why", "why", "p", "-", stdin=pretty + end)
+        assert (result.returncode, result.stdout, result.stderr) == (0, "", "event 1: no: seq > 2 is false (seq = 1)\n"), result
+    assert perun(single, "why", "why", "p", "-", "-o", "json", stdin=pretty).returncode == 2
     assert perun(single, "why", "why", "nobody", "-", stdin="").returncode == 1
     assert perun(single, "delete", "group", "why").returncode == 0
 
@@ -124,13 +124,13 @@ def test_why_reports_the_outcome_for_each_replica(single, tmp_path):
     source = 'stream A = R.from(mq, topic: "in").where(v > 2).to(mq, topic: "out")'
     group = {"name": "g", "pipelines": [{"name": "p", "source": source, "replicas": 2, "partition_key": "id"}]}
     assert perun(single, "apply", "-f", "-", stdin=json.dumps(group)).returncode == 0
-    asked = '>in {"id":3,"v":1}\n{"id":3,"v":1}\nR { id: 3, v: 1 }\n'
-    (tmp_path / "asked").write_text(asked)
-    other, own = ([f"event {n}: {fate}" for n in (1, 2, 3)] for fate in ("not taken: handled by another replica", "no: v > 2 is false (v = 1)"))
+    event_lines = '>in {"id":3,"v":1}\n{"id":3,"v":1}\nR { id: 3, v: 1 }\n'
+    (tmp_path / "asked").write_text(event_lines)
+    other, own = ([f"event {n}: {outcome}" for n in (1, 2, 3)] for outcome in ("not taken: handled by another replica", "no: v > 2 is false (v = 1)"))
     for events in "-", "/dev/stdin", str(tmp_path / "asked"):
-        done = perun(single, "why", "g", "p", events, stdin=asked)
-        assert (done.returncode, done.stderr.splitlines()) == (0, ["g/p#0:", *other, "g/p#1:", *own]), done
-    assert perun(single, "why", "g", "p#0", "-", stdin=asked).stderr.splitlines() == other
+        result = perun(single, "why", "g", "p", events, stdin=event_lines)
+        assert (result.returncode, result.stderr.splitlines()) == (0, ["g/p#0:", *other, "g/p#1:", *own]), result
+    assert perun(single, "why", "g", "p#0", "-", stdin=event_lines).stderr.splitlines() == other
     assert perun(single, "why", "g", "p#0", "-", stdin="").stderr == "perun why: - contains no events\n"
 
 
@@ -154,8 +154,8 @@ def test_describe_does_not_blame_the_worker_for_a_broker_outage(single):
 
 def test_describe_escapes_special_characters_in_group_names(single):
     for name in "a b", "圧力", "g?x=":
-        done = perun(single, "describe", "pipeline", f"{name}/p")
-        assert (done.returncode, f"There is no pipeline group '{name}'" in done.stderr) == (1, True), done
+        result = perun(single, "describe", "pipeline", f"{name}/p")
+        assert (result.returncode, f"There is no pipeline group '{name}'" in result.stderr) == (1, True), result
 
 
 def test_apply_reports_the_result_of_an_update(single):
@@ -165,17 +165,17 @@ def test_apply_reports_the_result_of_an_update(single):
     single.add_mqtt_connector("locked", password="env:PERUN_SECRET_NOT_SET")
 
     def apply(source):
-        done = perun(single, "apply", "-f", "-", stdin=json.dumps({"name": "g", "pipelines": [{"name": "p", "source": source}]}))
-        return done.returncode, done.stdout, done.stderr
+        result = perun(single, "apply", "-f", "-", stdin=json.dumps({"name": "g", "pipelines": [{"name": "p", "source": source}]}))
+        return result.returncode, result.stdout, result.stderr
     assert apply(filter_program("a", "b")) == (0, "group g: created, running\n", "")
     assert apply(filter_program("a", "c")) == (0, "group g: updated, running\n", "")
     code, output, reason = apply(filter_program("a", "c").replace("from(mq", "from(locked"))
     assert (code, output) == (1, "group g: rolled back, running\n") and "pipeline p: " in reason and "PERUN_SECRET_NOT_SET" in reason, reason
     assert apply(filter_program("a", "c")) == (0, "group g: up to date, running\n", "")
-    homeless = {"name": "h", "pipelines": [{"name": "p", "source": filter_program("d", "e"), "worker_selector": {"zone": "none"}}]}
-    done = perun(single, "apply", "-f", "-", "--wait", "0.1", stdin=json.dumps(homeless))
-    assert (done.returncode, done.stdout) == (4, "group h: created, deploying\n"), done
-    assert done.stderr == "perun: group h, pipeline p: Deploying: no ready worker has free capacity and the required labels\n"
+    unplaceable = {"name": "h", "pipelines": [{"name": "p", "source": filter_program("d", "e"), "worker_selector": {"zone": "none"}}]}
+    result = perun(single, "apply", "-f", "-", "--wait", "0.1", stdin=json.dumps(unplaceable))
+    assert (result.returncode, result.stdout) == (4, "group h: created, deploying\n"), result
+    assert result.stderr == "perun: group h, pipeline p: Deploying: no ready worker has free capacity and the required labels\n"
     row = next(line for line in perun(single, "get", "pipelines").stdout.split("\n") if line.startswith("h "))
     assert row.split(maxsplit=6)[2:] == ["(unplaced)", "Deploying", "0", "-", "no ready worker has free capacity and the required labels"], row
 
@@ -187,8 +187,8 @@ def test_apply_reports_pipelines_that_fail_after_a_connector_update(single):
 
     def apply(*flags, **params):
         connector = {"name": "mq", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": str(free_port()), **params}}
-        done = perun(single, "apply", "-f", "-", *flags, stdin=json.dumps({"connectors": [connector]}))
-        return done.returncode, done.stdout, done.stderr
+        result = perun(single, "apply", "-f", "-", *flags, stdin=json.dumps({"connectors": [connector]}))
+        return result.returncode, result.stdout, result.stderr
     code, output, reason = apply(password="env:PERUN_SECRET_NOT_SET")
     assert (code, output) == (1, "connector mq: updated\n") and "PERUN_SECRET_NOT_SET" in reason, reason
     assert reason.startswith("perun: connector mq, pipeline g/p: rolled_back: ") and "rolled back to the previous connector settings" in reason, reason
@@ -198,16 +198,16 @@ def test_apply_reports_pipelines_that_fail_after_a_connector_update(single):
 
 
 def test_apply_reports_validation_errors_of_a_new_connector(single):
-    done = perun(single, "apply", "-f", "-", stdin=json.dumps({"connectors": [{"name": "k", "connector_type": "kafka", "params": {}}], "groups": []}))
-    assert done.returncode == 1 and "400 connector_validation" in done.stderr and "not_found" not in done.stderr, done
+    result = perun(single, "apply", "-f", "-", stdin=json.dumps({"connectors": [{"name": "k", "connector_type": "kafka", "params": {}}], "groups": []}))
+    assert result.returncode == 1 and "400 connector_validation" in result.stderr and "not_found" not in result.stderr, result
 
 
 def test_duplicate_names_are_rejected_before_anything_is_applied(single, tmp_path):
     group = {"name": "g", "pipelines": [{"name": "p", "source": filter_program("a", "b")}]}
     spec = tmp_path / "twice.json"
     spec.write_text(json.dumps({"connectors": [{"name": "g", "connector_type": "console", "params": {}}], "groups": [group, group]}))
-    done = perun(single, "apply", "-f", str(spec))
-    assert (done.returncode, done.stdout, done.stderr) == (1, "", f"perun: {spec}: group g is already defined in this file; rename one of them\n"), done
+    result = perun(single, "apply", "-f", str(spec))
+    assert (result.returncode, result.stdout, result.stderr) == (1, "", f"perun: {spec}: group g is already defined in this file; rename one of them\n"), result
     assert single.api().get("connectors").json["total"] == 0
 
 
@@ -223,11 +223,11 @@ def test_apply_locates_each_error_and_continues_with_the_other_objects(single, t
               {"name": "good", "pipelines": [{"name": "p", "source_file": "good.vpl"}]}]
     spec = tmp_path / "all.json"
     spec.write_text(json.dumps({"groups": groups, "connectors": [{"name": "x", "connector_type": "mqt", "params": {}}]}))
-    done = perun(single, "apply", "-f", str(spec))
-    assert (done.returncode, done.stdout) == (1, "group odd: created, running\ngroup good: created, running\n"), done
+    result = perun(single, "apply", "-f", str(spec))
+    assert (result.returncode, result.stdout) == (1, "group odd: created, running\ngroup good: created, running\n"), result
     for part in (f"perun: {spec}: connector x: ", f"perun: {spec}: group refused: ", f"{tmp_path}/bad.vpl:2:14: error E021: ", "(did you mean `emit`?)",
                  f"{spec}: group inline, source of p:1:", f"{tmp_path}/odd.vpl:1:17: warning W031: ", f"{spec}: group misspelt: pipelines[0].replica ", "(did you mean `replicas`?)"):
-        assert part in done.stderr, (part, done.stderr)
+        assert part in result.stderr, (part, result.stderr)
 
 
 def test_get_lists_all_pages_as_table_and_json(single):
@@ -251,17 +251,17 @@ def test_get_lists_all_pages_as_table_and_json(single):
 
 
 def on_terminal(columns, *argv, exit_code=0):
-    ours, theirs = pty.openpty()
-    fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 24, columns, 0, 0))
-    command = subprocess.Popen([binary(), *argv], stdin=theirs, stdout=theirs, stderr=theirs)
-    os.close(theirs)
+    master, slave = pty.openpty()
+    fcntl.ioctl(slave, termios.TIOCSWINSZ, struct.pack("HHHH", 24, columns, 0, 0))
+    command = subprocess.Popen([binary(), *argv], stdin=slave, stdout=slave, stderr=slave)
+    os.close(slave)
     text = b""
     try:
-        while piece := os.read(ours, 65536):
+        while piece := os.read(master, 65536):
             text += piece
     except OSError:  # Reading a pty fails with EIO after the other side has closed it.
         pass
-    os.close(ours)
+    os.close(master)
     assert command.wait(20) == exit_code, text
     return text.decode().replace("\r\n", "\n")
 
@@ -326,10 +326,10 @@ def test_apply_reports_a_state_reset_and_drain_reports_remaining_pipelines(singl
     wait_until(lambda: single.api().get("pipeline-groups/g").json["placements"][0]["has_state"], 30, "the pipeline to report state")
     row = next(line for line in perun(single, "get", "pipelines").stdout.split("\n") if line.startswith("g "))
     assert row.split(maxsplit=5)[5] == "none: only one worker  -", row
-    done = apply(60)
-    assert (done.returncode, done.stdout) == (0, "group g: updated, running\n") and "the update reset some operator state" in done.stderr, done
-    done = perun(single, "drain", "w1", "--wait", "0.3")
-    assert (done.returncode, done.stdout) == (4, "worker w1: draining, 1 pipelines left\n"), done
+    result = apply(60)
+    assert (result.returncode, result.stdout) == (0, "group g: updated, running\n") and "the update reset some operator state" in result.stderr, result
+    result = perun(single, "drain", "w1", "--wait", "0.3")
+    assert (result.returncode, result.stdout) == (4, "worker w1: draining, 1 pipelines left\n"), result
 
 
 def test_client_suggests_https_if_the_server_closes_the_connection():
@@ -340,9 +340,9 @@ def test_client_suggests_https_if_the_server_closes_the_connection():
             peer.shutdown(socket.SHUT_RDWR)
         thread = threading.Thread(target=hang_up)
         thread.start()
-        done = subprocess.run([binary(), "get", "workers", "--server", f"http://127.0.0.1:{server.getsockname()[1]}"], capture_output=True, text=True, timeout=60)
+        result = subprocess.run([binary(), "get", "workers", "--server", f"http://127.0.0.1:{server.getsockname()[1]}"], capture_output=True, text=True, timeout=60)
         thread.join()
-    assert done.returncode == 3 and "if the coordinator uses TLS, use an https:// URL" in done.stderr, done
+    assert result.returncode == 3 and "if the coordinator uses TLS, use an https:// URL" in result.stderr, result
 
 
 def test_deploy_reads_stdin_and_rejects_an_existing_group(single):
@@ -350,8 +350,8 @@ def test_deploy_reads_stdin_and_rejects_an_existing_group(single):
     spec = {"name": "g", "pipelines": [{"name": "p", "source": filter_program("a", "b")}]}
     assert perun(single, "deploy", "-f", "-", stdin=json.dumps(spec)).returncode == 0
     spec["pipelines"][0]["source"] = filter_program("a", "c")
-    done = perun(single, "deploy", "-f", "-", stdin=json.dumps(spec))
-    assert done.returncode == 1 and "group_exists" in done.stderr, done
+    result = perun(single, "deploy", "-f", "-", stdin=json.dumps(spec))
+    assert result.returncode == 1 and "group_exists" in result.stderr, result
 
 
 def test_events_follow_accepts_a_server_url_with_a_trailing_slash(single, tmp_path):
@@ -370,14 +370,14 @@ def test_validate_prints_errors_with_their_location(single, tmp_path):
     good.write_text(filter_program("a", "b"))
     bad.write_text('stream A = B.from(mqq, topic: "x")\n')
     assert perun(single, "validate", str(good)).returncode == 0
-    done = perun(single, "validate", str(bad))
-    assert done.returncode == 1 and ":1:" in done.stdout and "mqq" in done.stdout, done
-    done = perun(single, "check", str(good))  # The check command ignores PERUN_SERVER.
-    assert done.returncode == 0 and "warning W033" in done.stderr, done
-    done = perun(None, "check", "--server", single.peer_urls[0], str(good))
-    assert (done.returncode, done.stderr) == (0, ""), done
-    done = perun(None, "check", "--server", single.peer_urls[0], str(bad))
-    assert done.returncode == 1 and "error E030" in done.stderr, done
+    result = perun(single, "validate", str(bad))
+    assert result.returncode == 1 and ":1:" in result.stdout and "mqq" in result.stdout, result
+    result = perun(single, "check", str(good))  # The check command ignores PERUN_SERVER.
+    assert result.returncode == 0 and "warning W033" in result.stderr, result
+    result = perun(None, "check", "--server", single.peer_urls[0], str(good))
+    assert (result.returncode, result.stderr) == (0, ""), result
+    result = perun(None, "check", "--server", single.peer_urls[0], str(bad))
+    assert result.returncode == 1 and "error E030" in result.stderr, result
 
 
 def test_exit_codes(single, tmp_path):
@@ -389,25 +389,25 @@ def test_exit_codes(single, tmp_path):
     assert perun(single, "drain").returncode == 2
     assert perun(single, "--version").stdout.startswith("perun ")
     for command in ["coordinator", "server", "run", "check", "simulate", "apply", "get", "drain", "top", "events"]:
-        done = perun(single, command, "--help")
-        assert done.returncode == 0 and "--" in done.stdout, command
-    for content, said in (('{"name": ', "broken.json:1:"), ("[]", "broken.json:1:1: expected a group"), ('{"conectors":[]}', "broken.json: expected a group"),
+        result = perun(single, command, "--help")
+        assert result.returncode == 0 and "--" in result.stdout, command
+    for content, output in (('{"name": ', "broken.json:1:"), ("[]", "broken.json:1:1: expected a group"), ('{"conectors":[]}', "broken.json: expected a group"),
                           ('{"groups":{"name":"g"}}', "broken.json: expected a group"),
                           ('{"pipelines":[]}', "broken.json: group without a name: "),
                           ('{"name":"g","pipelines":[{"name":"p","source_file":"none.vpl"}]}', "broken.json: cannot read the source_file of pipeline p")):
         (tmp_path / "broken.json").write_text(content)
-        done = perun(single, "apply", "-f", str(tmp_path / "broken.json"))
-        assert done.returncode == 1 and said in done.stderr, done
+        result = perun(single, "apply", "-f", str(tmp_path / "broken.json"))
+        assert result.returncode == 1 and output in result.stderr, result
 
 
 def test_config_file_sets_options_and_unknown_keys_are_rejected(single, tmp_path):
     config = tmp_path / "perun.json"
     config.write_text(json.dumps({"server": [f"http://127.0.0.1:{free_port()}", single.peer_urls[0]], "output": "json"}))
-    done = subprocess.run([binary(), "--config", str(config), "get", "workers"], capture_output=True, text=True, env={}, timeout=30)
-    assert done.returncode == 0 and json.loads(done.stdout)["total"] == 1, done
+    result = subprocess.run([binary(), "--config", str(config), "get", "workers"], capture_output=True, text=True, env={}, timeout=30)
+    assert result.returncode == 0 and json.loads(result.stdout)["total"] == 1, result
     config.write_text(json.dumps({"sever": "x"}))
-    done = subprocess.run([binary(), "-c", str(config), "get", "workers"], capture_output=True, text=True, env={}, timeout=30)
-    assert done.returncode == 2 and "sever" in done.stderr, done
+    result = subprocess.run([binary(), "-c", str(config), "get", "workers"], capture_output=True, text=True, env={}, timeout=30)
+    assert result.returncode == 2 and "sever" in result.stderr, result
 
 
 def test_the_next_server_is_tried_when_one_is_down(cluster):
@@ -435,20 +435,20 @@ def test_help_version_and_completion(single):
     assert "(did you mean `apply`?)" in perun(None, "aply").stderr
     deploy_filters(single)
     assert perun(single, "get", "worker").stdout == perun(single, "get", "workers").stdout != ""
-    for line, wanted in (("perun dra", "drain"), ("perun get conn", "connectors"), ("perun apply --dry", "--dry-run"), ("perun backup ins", "inspect"),
+    for line, expected in (("perun dra", "drain"), ("perun get conn", "connectors"), ("perun apply --dry", "--dry-run"), ("perun backup ins", "inspect"),
                          ("perun drain w", "w1"), ("perun describe worker w", "w1"), ("perun trace fil", "filters"), ("perun trace filters p", "p0 p1 p2 p3"),
                          ("perun backup save --for", "--force"), ("perun describe pipeline filters/p1", "filters/p1")):
         script = f'export PERUN_SERVER={single.peer_urls[0]} PATH={os.path.dirname(binary())}:$PATH; source <(perun completion bash); COMP_WORDS=({line}); COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1)); _perun; echo "${{COMPREPLY[@]}}"'
-        done = subprocess.run(["bash", "-c", script], capture_output=True, text=True, check=True)
-        assert done.stdout == wanted + "\n", done
+        result = subprocess.run(["bash", "-c", script], capture_output=True, text=True, check=True)
+        assert result.stdout == expected + "\n", result
     assert perun(None, "completion", "fish").returncode == 2
 
 
 def test_write_errors_are_reported_and_follow_exits_on_a_closed_pipe(single):
     server = single.coordinators[0].url
-    done = subprocess.run([binary(), "get", "events", "-o", "json", "--server", server], stdout=open("/dev/full", "w", encoding="utf-8"), stderr=subprocess.PIPE,
+    result = subprocess.run([binary(), "get", "events", "-o", "json", "--server", server], stdout=open("/dev/full", "w", encoding="utf-8"), stderr=subprocess.PIPE,
                           text=True, timeout=60, check=False)
-    assert (done.returncode, done.stderr) == (1, "perun: cannot write the output: No space left on device\n")
+    assert (result.returncode, result.stderr) == (1, "perun: cannot write the output: No space left on device\n")
     reader, writer = os.pipe()
     following = subprocess.Popen([binary(), "events", "--follow", "--server", server], stdout=writer, stderr=subprocess.DEVNULL)
     os.close(writer)
@@ -466,17 +466,17 @@ def test_every_client_command_explains_connection_and_authorization_errors(tmp_p
         assert cluster.api().put("pipeline-groups/filters?wait=9", group).status == 200
         (tmp_path / "g.json").write_text(json.dumps(group))
         (tmp_path / "p.vpl").write_text(filter_program("a", "b"))
-        reading = ["diff -f g.json", "explain -f g.json", "doctor", "get pipelines", "describe pipeline filters/p0", "history filters", "members",
+        read_only = ["diff -f g.json", "explain -f g.json", "doctor", "get pipelines", "describe pipeline filters/p0", "history filters", "members",
                    "trace filters --for 0.1", "validate p.vpl", "events", "top --interval 0.1"]
         others = ["apply -f g.json", "deploy -f g.json", "rollback filters", "delete group filters", "drain w1", "migrate filters p0 --to w2",
                   "release filters p0", "members remove 1", "leader transfer", "backup save copy", "why filters p0 p.vpl", "rebalance"]
         listed = re.findall(r"^  ([a-z]+) ", perun(None, "--help").stdout.split("client commands:")[1].split("\n\n")[0], re.M)
         # The restore command does not contact a server.
-        assert {line.split()[0] for line in reading + others} == set(listed) - {"restore"}
-        for line in reading + others:
+        assert {line.split()[0] for line in read_only + others} == set(listed) - {"restore"}
+        for line in read_only + others:
             argv = [str(tmp_path / word) if word in ("g.json", "p.vpl", "copy") else word for word in line.split()]
-            alone, wrong, viewer = perun(None, *argv), perun(cluster, *argv, "--api-key", "wrong"), perun(cluster, *argv, "--api-key", "look")
-            assert alone.returncode == (2 if line == "doctor" else 3) and "--server or PERUN_SERVER" in alone.stderr, alone
+            no_server, wrong, viewer = perun(None, *argv), perun(cluster, *argv, "--api-key", "wrong"), perun(cluster, *argv, "--api-key", "look")
+            assert no_server.returncode == (2 if line == "doctor" else 3) and "--server or PERUN_SERVER" in no_server.stderr, no_server
             assert wrong.returncode == (2 if line == "doctor" else 1) and "--api-key or PERUN_API_KEY" in wrong.stderr, wrong
             # Doctor exits with status 1 because it warns about the single coordinator.
             assert viewer.returncode == (line in others or line == "doctor"), viewer

@@ -4,17 +4,17 @@ import queue
 
 from tests.harness.cluster import Cluster
 from tests.harness.load import new_client
-from tests.harness.preload import clock_that_can_go_back
+from tests.harness.preload import rewindable_clock
 from tests.harness.process import wait_until
 
 
 def test_event_time_keeps_advancing_when_the_clock_is_set_back(tmp_path):
-    sign, arrived = tmp_path / "back", queue.Queue()
-    with Cluster(coordinators=1, workers=1, env=clock_that_can_go_back(sign, 7200)) as cluster:
+    trigger, arrived = tmp_path / "back", queue.Queue()
+    with Cluster(coordinators=1, workers=1, env=rewindable_clock(trigger, 7200)) as cluster:
         cluster.add_mqtt_connector()
         source = 'stream S = R.from(mq, topic: "in").emit(at: to_int(event_time())).to(mq, topic: "out")'
-        answer = cluster.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": source}]})
-        assert answer.status == 201 and answer.json["status"] == "running", answer
+        response = cluster.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": source}]})
+        assert response.status == 201 and response.json["status"] == "running", response
         client = new_client("watch")
         client.on_message = lambda _client_, _data, message: arrived.put(json.loads(message.payload)["at"])
         client.connect(cluster.broker.host, cluster.broker.port)
@@ -25,7 +25,7 @@ def test_event_time_keeps_advancing_when_the_clock_is_set_back(tmp_path):
             client.publish("in", "{}", qos=1)
             return arrived.get(timeout=30)
         before = time_of_next_event()
-        sign.touch()
+        trigger.touch()
         at = time_of_next_event()
         assert before <= at < before + 3600000
         wait_until(lambda: time_of_next_event() > at + 50, 30, "event time to advance")

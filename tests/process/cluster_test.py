@@ -74,7 +74,7 @@ def test_leader_failover_loses_no_events_and_writes_resume(cluster):
         leader = cluster.wait_leader()
         leader.kill()
         body = {"name": "probe", "connector_type": "console", "params": {}}
-        wait_until(lambda: cluster.api().post("connectors", body).taken(), 10, "a write under a new leader")
+        wait_until(lambda: cluster.api().post("connectors", body).require_success(), 10, "a write under a new leader")
         cluster.wait_workers_ready()
         leader.start()
     assert_exact(drive(cluster, pairs, 2000, kill))
@@ -187,8 +187,8 @@ def test_paused_coordinator_does_not_mark_its_workers_lost():
             coordinator.process.wait_line(f"worker={worker.id} cause=moved")
         cluster.wait_workers_ready(20)
         assert cluster.placements() == before
-        told = [line for line in coordinator.process.lines if " worker_lost " in line]
-        assert told == []
+        lost_lines = [line for line in coordinator.process.lines if " worker_lost " in line]
+        assert lost_lines == []
 
 
 def test_deleted_group_stops_publishing(single):
@@ -209,8 +209,8 @@ def test_pipelines_wait_for_the_broker_to_start():
         cluster.broker.process.terminate()
         cluster.add_mqtt_connector()
         source = 'stream Hot = SensorReading.from(mq, topic: "in/0").where(temperature > 50.0).to(mq, topic: "out/0")'
-        answer = cluster.api().post("pipeline-groups?wait=1", {"name": "early", "pipelines": [{"name": "p", "source": source}]})
-        assert answer.status == 201 and answer.json["status"] == "deploying", answer
+        response = cluster.api().post("pipeline-groups?wait=1", {"name": "early", "pipelines": [{"name": "p", "source": source}]})
+        assert response.status == 201 and response.json["status"] == "deploying", response
         cluster.broker.start()
         wait_until(lambda: cluster.api().get("pipeline-groups/early").json["status"] == "running", 10, "the pipeline to run")
         assert_exact(drive(cluster, {"in/0": "out/0"}, 400))
@@ -235,13 +235,13 @@ def test_compose_load_generator_counts_its_events():
     with Cluster(coordinators=1, workers=1) as cluster:
         argv = ["/usr/bin/python3", ROOT / "docker/load.py", "--coordinators", cluster.coordinators[0].url, "--broker", "127.0.0.1",
                 "--broker-port", cluster.broker.port, "--rate", 200, "--seconds", 1]
-        done = subprocess.run([str(a) for a in argv], capture_output=True, text=True, timeout=120, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
-    expected, received, lost, duplicated = map(int, re.search(r"expected (\d+)  received (\d+)  lost (\d+)  duplicated (\d+)", done.stdout).groups())
-    assert expected > 0 and (received, lost, duplicated) == (expected, 0, 0), done.stdout
+        result = subprocess.run([str(a) for a in argv], capture_output=True, text=True, timeout=120, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
+    expected, received, lost, duplicated = map(int, re.search(r"expected (\d+)  received (\d+)  lost (\d+)  duplicated (\d+)", result.stdout).groups())
+    assert expected > 0 and (received, lost, duplicated) == (expected, 0, 0), result.stdout
 
 
-def gossip_heard(coordinator):
+def gossip_count(coordinator):
     """Returns the number of gossip requests that the coordinator has received."""
     lines = coordinator.api.get("/metrics").body.decode().splitlines()
     return sum(float(line.split()[-1]) for line in lines if line.startswith("perun_http_requests_total") and 'route="/internal/v1/gossip"' in line)
@@ -250,10 +250,10 @@ def gossip_heard(coordinator):
 def test_worker_reports_do_not_trigger_gossip(cluster):
     """Coordinators gossip only once per second and when a worker connects or disconnects."""
     cluster.add_mqtt_connector()
-    began, before = time.monotonic(), [gossip_heard(c) for c in cluster.coordinators]
+    started, before = time.monotonic(), [gossip_count(c) for c in cluster.coordinators]
     for n in range(30):
         spec = {"name": f"g{n}", "pipelines": [{"name": "p", "source": filter_program(f"in/{n}", f"out/{n}")}]}
         assert cluster.api().post("pipeline-groups?wait=9", spec).json["status"] == "running"
-    heard = [gossip_heard(c) - b for c, b in zip(cluster.coordinators, before)]
-    came = len(cluster.workers)  # Allow for gossip about workers that connected just before the test.
-    assert max(heard) <= 2 * (time.monotonic() - began + 1) + came, heard
+    received = [gossip_count(c) - b for c, b in zip(cluster.coordinators, before)]
+    recent_joins = len(cluster.workers)  # Allow for gossip about workers that connected just before the test.
+    assert max(received) <= 2 * (time.monotonic() - started + 1) + recent_joins, received

@@ -10,11 +10,11 @@ from tests.harness.preload import slow_disk
 from tests.harness.process import free_port, wait_until
 
 # Long Raft timeouts prevent spurious elections on a busy machine.
-PATIENT = ["--raft-heartbeat-ms", "200", "--raft-election-ms", "20000"]
-FAILED = "peer_http_failed another coordinator is running but cannot be reached over HTTP"
+SLOW_ELECTIONS = ["--raft-heartbeat-ms", "200", "--raft-election-ms", "20000"]
+PEER_HTTP_FAILED = "peer_http_failed another coordinator is running but cannot be reached over HTTP"
 
 
-def complaints(coordinator):
+def peer_http_errors(coordinator):
     return [line for line in coordinator.process.lines if " peer_http_failed " in line]
 
 
@@ -40,7 +40,7 @@ def test_mismatched_secrets_are_logged_and_a_shared_secret_file_fixes_them(tmp_p
         follower = next(c for c in cluster.coordinators if c is not cluster.leader())
         assert follower.api.get("connectors").status == 200
         assert secret.stat().st_mode & 0o777 == 0o600 and len(secret.read_text()) == 65
-        assert [len(complaints(c)) for c in cluster.coordinators] == [0, 0, 0]
+        assert [len(peer_http_errors(c)) for c in cluster.coordinators] == [0, 0, 0]
     finally:
         cluster.stop()
 
@@ -55,17 +55,17 @@ def test_cluster_secret_can_be_rotated_without_downtime(tmp_path):
     with cluster:
         leader = cluster.wait_leader()
         for number in range(len(cluster.coordinators)):
-            assert cluster.api().post("connectors", {"name": f"c{number}", "connector_type": "console"}).taken()
+            assert cluster.api().post("connectors", {"name": f"c{number}", "connector_type": "console"}).require_success()
         order = [*(c for c in cluster.coordinators if c is not leader), leader]
         for secrets in (f"{new}\n{old}", new):
             for coordinator in order:
                 files[coordinator].write_text(secrets)
                 coordinator.process.signal(signal.SIGHUP)
                 # Write through every coordinator, because followers need the secret to forward requests to the leader.
-                for number, asked in enumerate(cluster.coordinators):
+                for number, target in enumerate(cluster.coordinators):
                     spec = {"name": f"c{number}", "connector_type": "console", "description": f"{secrets} {coordinator.id}"}
-                    wait_until(lambda a=asked, s=spec: a.api.put(f"connectors/{s['name']}", s).taken(), 30, "a write")
-        assert [len(complaints(c)) for c in cluster.coordinators] == [0, 0, 0]
+                    wait_until(lambda a=target, s=spec: a.api.put(f"connectors/{s['name']}", s).require_success(), 30, "a write")
+        assert [len(peer_http_errors(c)) for c in cluster.coordinators] == [0, 0, 0]
 
 
 def test_unauthenticated_traffic_on_the_raft_port_is_ignored():
@@ -73,7 +73,7 @@ def test_unauthenticated_traffic_on_the_raft_port_is_ignored():
     cluster without a leader."""
     words = (1, 1, 24), (1, 40, 2**64 - 1, 0, 0, 0, 0)
     old = struct.pack("<3Q", *words[0]) + b"127.0.0.1:1!1".ljust(24, b"\0") + struct.pack("<7Q", *words[1])
-    with Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=PATIENT) as cluster:
+    with Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=SLOW_ELECTIONS) as cluster:
         before = [c.raft()["term"] for c in cluster.coordinators]
         for coordinator in cluster.coordinators:
             for packet in (old, b"GET / HTTP/1.1\r\n\r\n", bytes(range(256)) * 20):
@@ -82,38 +82,38 @@ def test_unauthenticated_traffic_on_the_raft_port_is_ignored():
                     while connection.recv(4096):
                         pass
         assert [c.raft()["term"] for c in cluster.coordinators] == before
-        assert cluster.api().post("connectors", {"name": "mq", "connector_type": "mqtt", "params": {"host": "h"}}).taken()
+        assert cluster.api().post("connectors", {"name": "mq", "connector_type": "mqtt", "params": {"host": "h"}}).require_success()
 
 
 def test_unreachable_advertise_address_is_logged_by_the_peers():
     """The test misconfigures a follower. Addresses are announced to the leader over HTTP, so the leader must stay
     reachable."""
-    with Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=PATIENT) as cluster:
-        lost = next(c for c in cluster.coordinators if c is not cluster.leader())
-        others = [c for c in cluster.coordinators if c is not lost]
+    with Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=SLOW_ELECTIONS) as cluster:
+        misconfigured = next(c for c in cluster.coordinators if c is not cluster.leader())
+        others = [c for c in cluster.coordinators if c is not misconfigured]
         term = cluster.leader().raft()["term"]
-        lost.kill()
-        lost.flags = [*lost.flags, "--advertise-address", f"http://127.0.0.1:{free_port()}"]
-        lost.start()
+        misconfigured.kill()
+        misconfigured.flags = [*misconfigured.flags, "--advertise-address", f"http://127.0.0.1:{free_port()}"]
+        misconfigured.start()
         for coordinator in others:
-            line = coordinator.process.wait_line(f"{FAILED} peer={lost.id}", 30)
+            line = coordinator.process.wait_line(f"{PEER_HTTP_FAILED} peer={misconfigured.id}", 30)
             assert 'cause="no server is listening at this URL"' in line and "remedy=" in line
-        assert lost.api.get("connectors").status == 200
-        assert [len(complaints(c)) for c in others] == [1, 1] and complaints(lost) == []
+        assert misconfigured.api.get("connectors").status == 200
+        assert [len(peer_http_errors(c)) for c in others] == [1, 1] and peer_http_errors(misconfigured) == []
         assert [c.raft()["term"] for c in others] == [term] * 2
 
 
 def test_restarted_coordinator_serves_no_state_until_it_has_caught_up():
     with Cluster(coordinators=3, workers=0, broker=False) as cluster:
         spec = {"name": "mq", "connector_type": "mqtt", "params": {"host": "h"}}
-        wait_until(lambda: cluster.api().post("connectors", spec).taken(), 30, "the connector")
+        wait_until(lambda: cluster.api().post("connectors", spec).require_success(), 30, "the connector")
         for coordinator in cluster.coordinators:
             coordinator.kill()
         first, second, _ = cluster.coordinators
         first.start()
         for path in ("connectors", "connectors/mq", "workers", "topology", "members", "summary"):
-            answer = first.api.get(path)
-            assert (answer.status, answer.json["code"]) == (503, "not_ready"), answer
+            response = first.api.get(path)
+            assert (response.status, response.json["code"]) == (503, "not_ready"), response
         assert (first.api.get("/ready").status, first.api.get("/ready").json["status"]) == (503, "not_ready")
         health = first.api.get("/health")
         assert (health.status, health.json["status"]) == (200, "not_ready")
@@ -129,7 +129,7 @@ def test_leader_is_elected_when_fsync_is_slower_than_the_election_timeout():
     cluster = Cluster(coordinators=3, workers=0, broker=False, env=slow_disk(sync_ms=200), coordinator_flags=["--raft-heartbeat-ms", "20", "--raft-election-ms", "150"])
     with cluster:  # Starting the cluster waits for a leader.
         spec = {"name": "mq", "connector_type": "mqtt", "params": {"host": "h"}}
-        wait_until(lambda: cluster.api().post("connectors", spec).taken(), 30, "a write")
+        wait_until(lambda: cluster.api().post("connectors", spec).require_success(), 30, "a write")
 
 
 def test_reads_without_a_leader_are_marked_stale():
@@ -148,8 +148,8 @@ def test_reads_without_a_leader_are_marked_stale():
             assert survivor.api.get(path).json["stale_since"] == since, path
         assert survivor.api.get("/health").json["status"] == "no_leader"
         for command in (["get", "workers"], ["get", "pipelines"], ["top", "--once"], ["events"], ["describe", "worker", "w1"]):
-            done = perun(*command)
-            assert done.returncode == 4 and done.stderr.startswith(f"perun: no leader since {since}, "), done
+            result = perun(*command)
+            assert result.returncode == 4 and result.stderr.startswith(f"perun: no leader since {since}, "), result
         assert f"no leader since {since}" in perun("top", "--once").stdout
         assert json.loads(perun("get", "workers", "-o", "json").stdout)["stale_since"] == since
         survivor.process.wait_line(" warn c1 leader_missing no Raft leader; ", 30)

@@ -13,7 +13,7 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source
 from tests.harness.process import wait_until
 
-CUTS = int(os.environ.get("PERUN_CUTS", "1"))
+RESCALES = int(os.environ.get("PERUN_CUTS", "1"))
 RATE = 500
 SENSORS = 97  # Number of sensor ids that Source cycles through.
 LENGTH = 5
@@ -59,15 +59,15 @@ def deploy(cluster, replicas, source=PROGRAM, **connector):
     return sums, events
 
 
-def change(cluster, replicas, source=PROGRAM):
+def rescale(cluster, replicas, source=PROGRAM):
     """Changes the number of replicas and returns the warnings about state resets."""
-    answer = cluster.api().put("pipeline-groups/g?wait=9", group(replicas, source))
-    assert answer.json["status"] == "running", answer
+    response = cluster.api().put("pipeline-groups/g?wait=9", group(replicas, source))
+    assert response.json["status"] == "running", response
     wait_until(lambda: len(instances(cluster)) == replicas, 30, "the removed replicas to stop")
-    return [d["message"] for d in answer.json["diagnostics"] if "is reset" in d["message"]]
+    return [d["message"] for d in response.json["diagnostics"] if "is reset" in d["message"]]
 
 
-def go_on(sums):
+def wait_for_progress(sums):
     assert sums.wait_distinct(sums.distinct() + SENSORS)
 
 
@@ -81,7 +81,7 @@ def check_exact(cluster, sums, events):
     assert (sorted((got - wanted).elements())[:10], sorted((wanted - got).elements())[:10]) == ([], []), "the first unexpected results and the first missing results"
 
 
-def causes(cluster, count):
+def reset_causes(cluster, count):
     wait_until(lambda: len(cluster.events_of("state_lost")) >= count, 30, "the replicas to report a state reset")
     return {e["why"] for e in cluster.events_of("state_lost")}
 
@@ -90,9 +90,9 @@ def test_rescaling_under_load_keeps_the_state_of_every_key():
     with Cluster(coordinators=1, workers=3) as cluster:
         sums, events = deploy(cluster, 2)
         events.start(RATE)
-        for replicas in [5, 3, 2] * (CUTS - 1) + [5, 3]:
-            assert change(cluster, replicas) == []
-            go_on(sums)
+        for replicas in [5, 3, 2] * (RESCALES - 1) + [5, 3]:
+            assert rescale(cluster, replicas) == []
+            wait_for_progress(sums)
         check_exact(cluster, sums, events)
 
 
@@ -104,8 +104,8 @@ def test_rescaling_from_and_to_one_replica_hides_the_barrier_from_wildcards():
         sums, events = deploy(cluster, 1, source)
         events.start(RATE)
         for replicas in (3, 1):
-            assert change(cluster, replicas, source) == []
-            go_on(sums)
+            assert rescale(cluster, replicas, source) == []
+            wait_for_progress(sums)
         check_exact(cluster, sums, events)
         dead.close()
         assert letters == []
@@ -116,28 +116,28 @@ def test_standby_of_a_new_replica_has_its_partitions():
     with Cluster(coordinators=1, workers=3) as cluster:
         sums, events = deploy(cluster, 2, source)
         events.start(RATE)
-        assert change(cluster, 3, source) == []
+        assert rescale(cluster, 3, source) == []
         wait_until(lambda: all((p["standby"] or {}).get("in_sync") for p in instances(cluster)), 30, "all replicas to have an in-sync standby")
         cluster.worker(instances(cluster)[2]["worker_id"]).kill()
-        go_on(sums)
+        wait_for_progress(sums)
         check_exact(cluster, sums, events)
 
 
-def others(*topics, connector="mq", qos=1):
+def extra_sources(*topics, connector="mq", qos=1):
     return "".join(f'stream {connector}{n} = Other.from({connector}, topic: "{topic}", qos: {qos})\n' for n, topic in enumerate(topics))
 
 
 @pytest.mark.parametrize("source", [
-    PROGRAM + others("a/+/c", "a/b/+", "a/#"),
-    PROGRAM + others("in/0", qos=0),
-    PROGRAM + others("a", connector="twin"),
+    PROGRAM + extra_sources("a/+/c", "a/b/+", "a/#"),
+    PROGRAM + extra_sources("in/0", qos=0),
+    PROGRAM + extra_sources("a", connector="twin"),
 ], ids=["overlapping-inside-a-third", "qos-0-inside-qos-1", "connectors-of-one-connection"])
 def test_state_is_kept_if_all_inputs_share_one_connection(source):
     with Cluster(coordinators=1, workers=1) as cluster:
         cluster.add_mqtt_connector("twin", topic="a")
         sums, events = deploy(cluster, 2, source)
         assert cluster.api().post("explain", group(3, source)).json["pipelines"][0]["keeps_state"] is True
-        assert change(cluster, 3, source) == []
+        assert rescale(cluster, 3, source) == []
         check_exact(cluster, sums, events.start(RATE))
 
 
@@ -146,18 +146,18 @@ def test_state_is_kept_if_all_inputs_share_one_connection(source):
     (PROGRAM.replace('"in/0"', '"in/0", qos: 0'), {}, "; an input uses `qos: 0` or `clean: true`"),
     (PROGRAM, {"client": "paho"}, "; the input connector uses `client: paho`"),
     (PROGRAM, {"clean": "true"}, "; an input uses `qos: 0` or `clean: true`"),
-    (PROGRAM + others("a/+", "+/b"), {}, "; the pipeline reads from more than one connection"),
+    (PROGRAM + extra_sources("a/+", "+/b"), {}, "; the pipeline reads from more than one connection"),
 ], ids=["computed-key", "qos-0", "paho", "clean", "overlapping"])
 def test_unavoidable_state_reset_is_predicted_and_reported(source, connector, cause):
     with Cluster(coordinators=1, workers=1) as cluster:
         sums, events = deploy(cluster, 2, source, **connector)
         assert cluster.api().post("explain", group(3, source)).json["pipelines"][0]["keeps_state"] is False
-        assert change(cluster, 3, source) == ["the state of `Sums` is reset by this update"]
-        assert causes(cluster, 2) == {"the update changed the partitioning of Sums" + cause}
-        check_anew(sums, events)
+        assert rescale(cluster, 3, source) == ["the state of `Sums` is reset by this update"]
+        assert reset_causes(cluster, 2) == {"the update changed the partitioning of Sums" + cause}
+        check_state_reset(sums, events)
 
 
-@pytest.mark.parametrize("source, connector", [(PROGRAM + others("a/+", "+/b"), {}), (PROGRAM, {"client_id": "old"})], ids=["overlapping", "client-id"])
+@pytest.mark.parametrize("source, connector", [(PROGRAM + extra_sources("a/+", "+/b"), {}), (PROGRAM, {"client_id": "old"})], ids=["overlapping", "client-id"])
 def test_explain_predicts_a_state_reset_if_the_rescale_also_drops_a_session(source, connector):
     with Cluster(coordinators=1, workers=1) as cluster:
         cluster.add_mqtt_connector("plain")
@@ -168,7 +168,7 @@ def test_explain_predicts_a_state_reset_if_the_rescale_also_drops_a_session(sour
         assert [plan["keeps_state"] for plan in plans] == [True, False]
 
 
-def check_anew(sums, events):
+def check_state_reset(sums, events):
     """Asserts that the two events per key from deploy() were lost, and that all later events were counted."""
     events.publish(LENGTH * SENSORS).close()
     assert sums.wait_distinct(SENSORS)
@@ -177,7 +177,7 @@ def check_anew(sums, events):
     assert sorted(sums.sums) == [(seq + 2 * SENSORS, n, total + 2 * SENSORS * LENGTH) for seq, n, total in expected(LENGTH * SENSORS)]
 
 
-def without_markers(workers, allowed=""):
+def cluster_rejecting_barriers(workers, allowed=""):
     cluster = Cluster(coordinators=1, workers=workers)
     (cluster.broker.folder / "acl").write_text("topic readwrite in/#\ntopic readwrite out/#\n" + allowed)
     with cluster.broker.config.open("a") as config:
@@ -186,23 +186,23 @@ def without_markers(workers, allowed=""):
 
 
 def test_pipeline_continues_if_the_broker_rejects_the_barrier():
-    with without_markers(workers=1) as cluster:
+    with cluster_rejecting_barriers(workers=1) as cluster:
         sums, events = deploy(cluster, 3)
-        change(cluster, 2)
-        assert causes(cluster, 3) == {"the number of replicas changed, and the rescale marker did not arrive in time; "
+        rescale(cluster, 2)
+        assert reset_causes(cluster, 3) == {"the number of replicas changed, and the rescale marker did not arrive in time; "
                                       "let any backlog drain first, and allow $perun/cut/# at the broker"}
-        check_anew(sums, events)
+        check_state_reset(sums, events)
 
 
 def test_barrier_falls_back_to_a_topic_without_a_dollar_that_other_pipelines_ignore():
     """ejabberd is an example of a broker that rejects topics starting with $."""
     other = 'stream All = Any.from(mq, topic: "perun/#", dead_letter: "out/other").to(mq, topic: "out/other")\n'
-    with without_markers(workers=1, allowed="topic readwrite perun/#\n") as cluster:
+    with cluster_rejecting_barriers(workers=1, allowed="topic readwrite perun/#\n") as cluster:
         sums, events = deploy(cluster, 2)
         assert cluster.api().post("pipeline-groups?wait=9", {"name": "other", "pipelines": [{"name": "p", "source": other}]}).json["status"] == "running"
         passed = Sink(cluster.broker.port, ["out/other"], client_id="test-other")
         events.start(RATE)
-        assert change(cluster, 3) == []
+        assert rescale(cluster, 3) == []
         check_exact(cluster, sums, events)
         passed.client.publish("perun/last", '{"seq": 1}', qos=1)
         assert passed.wait_distinct(1) and (passed.seen("out/other"), passed.count) == ({1}, 1)
@@ -225,25 +225,25 @@ def with_subscriptions(*topics):
 def test_broker_need_not_allow_the_fallback_barrier_topic():
     with with_subscriptions("$perun/cut/#") as cluster:
         sums, events = deploy(cluster, 2)
-        assert change(cluster, 3) == []
+        assert rescale(cluster, 3) == []
         check_exact(cluster, sums, events)
 
 
 def test_pipeline_continues_if_the_broker_rejects_the_barrier_subscription():
     with with_subscriptions() as cluster:
         sums, events = deploy(cluster, 2)
-        change(cluster, 3)
-        assert causes(cluster, 3) == {"the number of replicas changed, and the broker refused a subscription to $perun/cut/#; allow it in the broker's ACL"}
-        check_anew(sums, events)
+        rescale(cluster, 3)
+        assert reset_causes(cluster, 3) == {"the number of replicas changed, and the broker refused a subscription to $perun/cut/#; allow it in the broker's ACL"}
+        check_state_reset(sums, events)
 
 
 def test_worker_crash_during_a_rescale_is_reported_and_the_pipeline_continues():
     """The broker rejects the barrier message, which keeps the rescale in progress until the worker is killed."""
-    with without_markers(workers=3) as cluster:
+    with cluster_rejecting_barriers(workers=3) as cluster:
         sums, events = deploy(cluster, 2)
         assert cluster.api().put("pipeline-groups/g", group(3, PROGRAM)).status in (200, 202)
         wait_until(lambda: cluster.api().get("pipeline-groups/g").json["rollout"]["state"] == "done", 30, "the rescale to start")
         cluster.worker(instances(cluster)[1]["worker_id"]).kill()
-        assert causes(cluster, 3)
+        assert reset_causes(cluster, 3)
         wait_until(lambda: cluster.api().get("pipeline-groups/g").json["status"] == "running", 60, "all replicas to run")
-        check_anew(sums, events)
+        check_state_reset(sums, events)

@@ -12,7 +12,7 @@ import pytest
 
 from tests.harness.cluster import Cluster, binary
 from tests.harness.http import Api
-from tests.harness.process import PATIENCE_S, Process, free_port, wait_until
+from tests.harness.process import TIMEOUT_S_MIN, Process, free_port, wait_until
 
 COORDINATOR_FLAGS = """port bind advertise-address api-key api-keys heartbeat-interval heartbeat-timeout reconnect-grace worker-forget-after ping-interval-ms
 ping-misses raft raft-node-id raft-peers raft-join join raft-bind raft-heartbeat-ms raft-election-ms data-dir raft-data-dir ephemeral cluster-secret-file
@@ -42,7 +42,7 @@ def daemon(tmp_path):
         process.stop()
 
 
-def up(port):
+def wait_healthy(port):
     api = Api(f"http://127.0.0.1:{port}")
     wait_until(lambda: api.get("/health").status == 200, 10, f"port {port}")
     return api
@@ -51,9 +51,9 @@ def up(port):
 # Flags and configuration
 @pytest.mark.parametrize("command, flags", [("coordinator", COORDINATOR_FLAGS), ("server", WORKER_FLAGS), ("worker", WORKER_FLAGS)])
 def test_help_lists_every_flag(command, flags):
-    done = perun(command, "--help")
-    assert done.returncode == 0 and done.stderr == ""
-    assert [flag for flag in flags if f"--{flag}" not in done.stdout.replace(",", " ").split()] == []
+    result = perun(command, "--help")
+    assert result.returncode == 0 and result.stderr == ""
+    assert [flag for flag in flags if f"--{flag}" not in result.stdout.replace(",", " ").split()] == []
 
 
 @pytest.mark.parametrize("command", [None, *COMMANDS])
@@ -82,8 +82,8 @@ def test_help_and_version_everywhere(command):
     ["get", "workers", "--timeout", "-1"], ["get", "workers", "--wait", "-1"],
 ])
 def test_usage_error_exits_with_2_and_a_message(argv):
-    done = perun(*argv)
-    assert done.returncode == 2 and done.stdout + done.stderr != "", done
+    result = perun(*argv)
+    assert result.returncode == 2 and result.stdout + result.stderr != "", result
 
 
 def test_unknown_variables_and_perun_port_are_ignored(daemon):
@@ -91,7 +91,7 @@ def test_unknown_variables_and_perun_port_are_ignored(daemon):
     env = {"PERUN_PORT": str(free_port()), "PERUN_BIND": "127.0.0.9", "PERUN_TOMORROW": "x", "PERUN_EPHEMERAL": "true", "PERUN_LOG_FORMAT": "json",
            "PERUN_COORDINATOR_RATE_LIMIT": "1"}
     process = daemon("coordinator", "--port", port, env=env)
-    api = up(port)
+    api = wait_healthy(port)
     line = json.loads(process.wait_line('"listening"'))
     assert set(line) >= {"ts", "level", "node", "event", "msg"} and line["event"] == "listening" and line["level"] == "info"
     assert 429 in [api.delete("connectors/none").status for _ in range(5)]
@@ -105,7 +105,7 @@ def test_kubernetes_service_variables_are_ignored(daemon):
         "_SERVICE_HOST": "10.0.0.1", "_SERVICE_PORT": "9100", "_PORT": address, "_PORT_9100_TCP": address, "_PORT_9100_TCP_PROTO": "tcp",
         "_PORT_9100_TCP_PORT": "9100", "_PORT_9100_TCP_ADDR": "10.0.0.1"}.items()}
     daemon("server", "--port", port, env=env)
-    up(port)
+    wait_healthy(port)
 
 
 def test_flag_overrides_environment_which_overrides_config_file(daemon, tmp_path):
@@ -113,9 +113,9 @@ def test_flag_overrides_environment_which_overrides_config_file(daemon, tmp_path
     ports = [free_port(), free_port()]
     config.write_text(json.dumps({"port": ports[0], "worker-id": "from-file", "max-pipelines": 7, "label": ["zone=a"]}))
     daemon("-c", config, "server", "--port", ports[1], env={"PERUN_WORKER_ID": "from-env"})
-    assert up(ports[1]).get("/health").json["worker_id"] == "from-env"
+    assert wait_healthy(ports[1]).get("/health").json["worker_id"] == "from-env"
     daemon("-c", config, "server")
-    assert up(ports[0]).get("/health").json["worker_id"] == "from-file"
+    assert wait_healthy(ports[0]).get("/health").json["worker_id"] == "from-file"
     daemon("-c", config, "server", "--port", ports[1] + 0, "--worker-id", "from-flag", env={"PERUN_WORKER_ID": "from-env"}).wait_line("cannot start")
 
 
@@ -123,8 +123,8 @@ def test_flag_overrides_environment_which_overrides_config_file(daemon, tmp_path
 def test_invalid_config_file_is_a_usage_error(tmp_path, content):
     config = tmp_path / "perun.json"
     config.write_text(content)
-    done = perun("--config", config, "coordinator")
-    assert done.returncode == 2 and done.stdout + done.stderr != "", done
+    result = perun("--config", config, "coordinator")
+    assert result.returncode == 2 and result.stdout + result.stderr != "", result
 
 
 # Startup and shutdown
@@ -132,7 +132,7 @@ def test_invalid_config_file_is_a_usage_error(tmp_path, content):
 def test_signals_stop_cleanly(daemon, tmp_path, number):
     ports = [free_port(), free_port()]
     for process, port in ((daemon("coordinator", "--port", ports[0], "--data-dir", tmp_path / "d"), ports[0]), (daemon("server", "--port", ports[1]), ports[1])):
-        up(port)
+        wait_healthy(port)
         process.signal(number)
         assert process.wait() == 0
         process.wait_line("stopping")
@@ -149,7 +149,7 @@ def test_inherited_child_processes_are_reaped(daemon, tmp_path, argv):
     process = Process("adopts", ["sh", "-c", 'cat "$0" & exec "$@"', fifo, binary(), *argv, "--port", port], tmp_path, cwd=tmp_path)
     process.start()
     try:
-        up(port)
+        wait_healthy(port)
         wait_until(lambda: len(children()) == 1, 5, "the inherited child")
         fifo.write_text("")
         wait_until(lambda: children() == [], 5, "the exited child to be reaped")
@@ -160,54 +160,54 @@ def test_inherited_child_processes_are_reaped(daemon, tmp_path, argv):
 AT_NICENESS = "import os, sys; os.setpriority(os.PRIO_PROCESS, 0, int(sys.argv[1])); os.execvp(sys.argv[2], sys.argv[2:])"
 
 
-@pytest.mark.parametrize("given, wanted", [(0, -10), (1, 1)])
-def test_coordinator_raises_its_priority_unless_a_nice_value_is_set(tmp_path, given, wanted):
+@pytest.mark.parametrize("given, expected", [(0, -10), (1, 1)])
+def test_coordinator_raises_its_priority_unless_a_nice_value_is_set(tmp_path, given, expected):
     if subprocess.run([sys.executable, "-c", AT_NICENESS, "-10", "true"], capture_output=True, check=False).returncode != 0:
         # Use the smallest possible nice value, or the process could starve on a busy machine.
-        given = wanted = max(1, os.getpriority(os.PRIO_PROCESS, 0))
+        given = expected = max(1, os.getpriority(os.PRIO_PROCESS, 0))
     process = Process("c", [sys.executable, "-c", AT_NICENESS, given, binary(), "coordinator", "--port", free_port(), "--ephemeral"], tmp_path).start()
     process.wait_line(" listening ")
-    assert os.getpriority(os.PRIO_PROCESS, process.pid) == wanted
+    assert os.getpriority(os.PRIO_PROCESS, process.pid) == expected
     process.stop()
 
 
 def test_shutdown_finishes_pending_requests_and_rejects_new_ones(daemon, tmp_path):
     port = free_port()
     process = daemon("coordinator", "--port", port, "--data-dir", tmp_path / "d")
-    up(port)
+    wait_healthy(port)
     spec = {"name": "g", "pipelines": [{"name": "p", "source": PROGRAM}]}
-    api, answers = Api(f"http://127.0.0.1:{port}"), []
+    api, responses = Api(f"http://127.0.0.1:{port}"), []
     capacity = {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 10}
     worker = {"worker_id": "w1", "address": "http://127.0.0.1:1", "api_key": "", "capacity": capacity}
     wait_until(lambda: api.post("workers/register", worker).status == 201, 10, "the fake worker to be registered")
-    caller = threading.Thread(target=lambda: answers.append(Api(api.url).post("pipeline-groups?wait=9", spec)))
+    caller = threading.Thread(target=lambda: responses.append(Api(api.url).post("pipeline-groups?wait=9", spec)))
     caller.start()
     wait_until(lambda: api.get("pipeline-groups/g").status == 200, 5, "the group to be created")
     process.signal(signal.SIGTERM)
-    refused = wait_until(lambda: (answer := api.get("pipeline-groups/g")).status != 200 and answer, 5, "a request to be rejected")
+    refused = wait_until(lambda: (response := api.get("pipeline-groups/g")).status != 200 and response, 5, "a request to be rejected")
     assert (refused.status, refused.json["code"]) == (503, "shutting_down")
     caller.join()
-    assert answers[0].status == 201 and answers[0].json["status"] == "deploying", answers
+    assert responses[0].status == 201 and responses[0].json["status"] == "deploying", responses
     assert process.wait() == 0
 
 
 def test_startup_fails_if_the_port_or_data_directory_is_in_use(daemon, tmp_path):
     port = free_port()
     daemon("coordinator", "--port", port, "--data-dir", tmp_path / "d")
-    up(port)
+    wait_healthy(port)
     for argv in (["coordinator", "--port", port, "--data-dir", tmp_path / "e"], ["coordinator", "--port", free_port(), "--data-dir", tmp_path / "d"],
                  ["server", "--port", port]):
         process = daemon(*argv)
         assert "cannot start" in process.wait_line("start_failed")
         assert process.wait() == 1
-    assert up(port).get("/livez").status == 200
+    assert wait_healthy(port).get("/livez").status == 200
 
 
 def test_data_directory_of_another_node_is_rejected(daemon, tmp_path):
     ports = [free_port(2), free_port(2)]
     peers = ",".join(f"http://127.0.0.1:{p}" for p in ports)
     first = daemon("coordinator", "--port", ports[0], "--raft-peers", peers, "--raft-node-id", 1, "--data-dir", tmp_path / "d")
-    up(ports[0])
+    wait_healthy(ports[0])
     assert first.terminate() == 0
     second = daemon("coordinator", "--port", ports[1], "--raft-peers", peers, "--raft-node-id", 2, "--data-dir", tmp_path / "d")
     assert str(tmp_path / "d") in second.wait_line("start_failed")
@@ -218,11 +218,11 @@ def test_state_persists_with_data_dir_but_not_with_ephemeral(daemon, tmp_path):
     port = free_port()
     for flags, left in ((["--ephemeral"], 0), (["--data-dir", tmp_path / "d"], 1)):
         process = daemon("coordinator", "--port", port, *flags)
-        api = up(port)
+        api = wait_healthy(port)
         wait_until(lambda a=api: a.post("connectors", {"name": "c", "connector_type": "console"}).status == 201, 5, "a write")
         assert process.terminate() == 0
         process = daemon("coordinator", "--port", port, *flags)
-        api = up(port)
+        api = wait_healthy(port)
         wait_until(lambda a=api: a.get("/readyz").status == 200, 5, "ready")
         assert api.get("connectors").json["total"] == left
         process.stop()
@@ -231,14 +231,14 @@ def test_state_persists_with_data_dir_but_not_with_ephemeral(daemon, tmp_path):
 
 def test_superseded_worker_exits_with_5():
     """A second worker registers with the same id while the first worker is frozen."""
-    with Cluster(coordinators=1, workers=1, broker=False, is_patient=False) as cluster:
+    with Cluster(coordinators=1, workers=1, broker=False, relaxed_timeouts=False) as cluster:
         first = cluster.workers[0].process
         first.wait_line("identified via WebSocket")  # Both processes append their output to the same list of lines.
         first.freeze()
-        said = len(first.lines)
+        log_offset = len(first.lines)
         cluster.workers[0].port = free_port()
         second = cluster.workers[0].start().process
-        second.wait_line("identified via WebSocket", since=said)
+        second.wait_line("identified via WebSocket", since=log_offset)
         first.thaw()
         assert first.wait() == 5
         wait_until(lambda: cluster.worker_states()["w1"] == "ready", 5, "the new worker to be ready")
@@ -258,7 +258,7 @@ def test_worker_supports_port_0_and_a_separate_metrics_port(daemon):
     extra = free_port()
     process = daemon("server", "--port", 0, "--metrics", "--metrics-port", extra)
     process.wait_line("listening")
-    assert b"perun_build_info" in wait_until(lambda: urllib.request.urlopen(f"http://127.0.0.1:{extra}/metrics", timeout=PATIENCE_S).read(), 5)
+    assert b"perun_build_info" in wait_until(lambda: urllib.request.urlopen(f"http://127.0.0.1:{extra}/metrics", timeout=TIMEOUT_S_MIN).read(), 5)
 
 
 # Log messages
@@ -299,16 +299,16 @@ def test_check_reports_success_or_the_error_location(tmp_path):
     good, bad = tmp_path / "good.vpl", tmp_path / "bad.vpl"
     good.write_text(PROGRAM + "let x = 1\n")
     bad.write_text(PROGRAM + "stream Bad = Reading.where(temperature >)\n")
-    done = perun("check", good)
-    assert done.returncode == 0 and "Syntax OK" in done.stdout and "Statements: 2" in done.stdout, done
-    done = perun("check", bad)
-    assert done.returncode == 1 and f"{bad}:2:" in done.stdout + done.stderr and "error E" in done.stdout + done.stderr, done
+    result = perun("check", good)
+    assert result.returncode == 0 and "Syntax OK" in result.stdout and "Statements: 2" in result.stdout, result
+    result = perun("check", bad)
+    assert result.returncode == 1 and f"{bad}:2:" in result.stdout + result.stderr and "error E" in result.stdout + result.stderr, result
     assert perun("check", tmp_path / "none.vpl").returncode == 1
 
 
 def test_run_without_a_source_prints_a_hint():
-    done = perun("run", "-c", PROGRAM)
-    assert done.returncode == 0 and done.stdout + done.stderr != "", done
+    result = perun("run", "-c", PROGRAM)
+    assert result.returncode == 0 and result.stdout + result.stderr != "", result
     assert perun("run", "-c", "stream = (").returncode == 1
 
 
@@ -318,10 +318,10 @@ def test_simulate_counts(tmp_path, events, name):
     (tmp_path / "p.vpl").write_text(PROGRAM)
     (tmp_path / name).write_text(events)
     for flags in ([], ["--immediate"], ["--preload"], ["-q"], ["-v"], ["-w", "2", "--partition-by", "temperature"]):
-        done = perun("simulate", "-p", tmp_path / "p.vpl", "-e", tmp_path / name, *flags)
-        assert done.returncode == 0, done
+        result = perun("simulate", "-p", tmp_path / "p.vpl", "-e", tmp_path / name, *flags)
+        assert result.returncode == 0, result
         for part in ("Events processed: 2", "Output events emitted: 1", "Event rate:"):
-            assert part in " ".join((done.stdout + done.stderr).split()), (flags, done)
+            assert part in " ".join((result.stdout + result.stderr).split()), (flags, result)
 
 
 def test_wait_timeout_exits_with_4_and_unreachable_server_with_3():
@@ -329,6 +329,6 @@ def test_wait_timeout_exits_with_4_and_unreachable_server_with_3():
         env = {"PERUN_SERVER": cluster.peer_urls[0], "PERUN_WAIT": "30"}
         group = json.dumps({"name": "g", "pipelines": [{"name": "p", "source": PROGRAM}]})
         assert perun("deploy", "-f", "-", env=env, stdin=group).returncode == 0
-        done = perun("drain", "w1", "--wait", "0.3", env=env)
-        assert done.returncode == 4, done
+        result = perun("drain", "w1", "--wait", "0.3", env=env)
+        assert result.returncode == 4, result
     assert perun("get", "workers", env=env).returncode == 3

@@ -13,7 +13,7 @@ import pytest
 
 from tests.harness.cluster import Cluster
 from tests.harness.process import wait_until
-from tests.process.members_test import names, write
+from tests.process.members_test import connector_names, write
 
 # Enough log entries to trigger one state comparison between the coordinators (see node_state_check.c).
 COMPARED_ENTRIES = 1100
@@ -25,15 +25,15 @@ def newest_log(folder):
     return next(path for path in sorted(folder.glob("raft/log-*"), reverse=True) if b'"n19"' in path.read_bytes())
 
 
-def change(path, how):
-    path.write_bytes(how(path.read_bytes()))
+def change(path, transform):
+    path.write_bytes(transform(path.read_bytes()))
 
 
-def one_bit(folder, _):
+def bit_flipped(folder, _):
     change(newest_log(folder), lambda data: data.replace(b'"n5"', b'"n4"', 1))
 
 
-def cut(folder, _):
+def truncated(folder, _):
     change(newest_log(folder), lambda data: data[:data.index(b'"n5"')])
 
 
@@ -45,7 +45,7 @@ def deleted(folder, _):
     newest_log(folder).unlink()
 
 
-def garbage_behind(folder, _):
+def trailing_garbage(folder, _):
     change(newest_log(folder), lambda data: data.rstrip(b"\0") + bytes(64) + b"garbage" * 100)
 
 
@@ -61,53 +61,53 @@ def emptied(folder, _):
     shutil.rmtree(folder)
 
 
-def older_copy_instead(folder, older):
+def replaced_by_old_copy(folder, older):
     shutil.rmtree(folder)
     shutil.copytree(older, folder)
 
 
-def older_copy_over_it(folder, older):
+def overwritten_by_old_copy(folder, older):
     # Like cp -a, this overwrites the files in place and keeps their inodes.
     shutil.copytree(older, folder, dirs_exist_ok=True)
 
 
-FOLLOWS, ENDS = "votes=false", "start_failed"
-DAMAGES = [(one_bit, FOLLOWS, "log-0"), (cut, FOLLOWS, "log-0"), (zeroed, FOLLOWS, "log-0"), (deleted, FOLLOWS, "log-0"),
-           (older_file_missing, FOLLOWS, "before log-0"), (garbage_behind, None, None), (emptied, None, None), (vote_changed, ENDS, "the file vote"),
-           (older_copy_instead, ENDS, "is a copy"), (older_copy_over_it, ENDS, "is a copy")]
+NON_VOTING, EXITS = "votes=false", "start_failed"
+DAMAGES = [(bit_flipped, NON_VOTING, "log-0"), (truncated, NON_VOTING, "log-0"), (zeroed, NON_VOTING, "log-0"), (deleted, NON_VOTING, "log-0"),
+           (older_file_missing, NON_VOTING, "before log-0"), (trailing_garbage, None, None), (emptied, None, None), (vote_changed, EXITS, "the file vote"),
+           (replaced_by_old_copy, EXITS, "is a copy"), (overwritten_by_old_copy, EXITS, "is a copy")]
 
 
-@pytest.mark.parametrize("damage, outcome, words", DAMAGES, ids=[row[0].__name__ for row in DAMAGES])
-def test_disk_corruption_loses_no_acknowledged_write(damage, outcome, words):
+@pytest.mark.parametrize("damage, outcome, message", DAMAGES, ids=[row[0].__name__ for row in DAMAGES])
+def test_disk_corruption_loses_no_acknowledged_write(damage, outcome, message):
     with Cluster(coordinators=3, workers=0, broker=False) as cluster:
-        hurt, sound, away = cluster.coordinators
+        corrupted, intact, lagging = cluster.coordinators
         older = cluster.folder / "older"
         write(cluster, "first")
-        wait_until(lambda: all(names(c) == {"first"} for c in cluster.coordinators), 30, "all coordinators to apply the membership changes and the first write")
-        hurt.kill()
-        shutil.copytree(hurt.data_dir, older)
-        away.kill()
-        hurt.start()
+        wait_until(lambda: all(connector_names(c) == {"first"} for c in cluster.coordinators), 30, "all coordinators to apply the membership changes and the first write")
+        corrupted.kill()
+        shutil.copytree(corrupted.data_dir, older)
+        lagging.kill()
+        corrupted.start()
         for name in WRITTEN:
             write(cluster, name)
-        hurt.kill()
-        sound.kill()
-        damage(hurt.data_dir, older)
-        away.start()
-        hurt.start(wait=False)
+        corrupted.kill()
+        intact.kill()
+        damage(corrupted.data_dir, older)
+        lagging.start()
+        corrupted.start(wait=False)
         if outcome:
-            said = wait_until(lambda: [line for line in hurt.process.lines if outcome in line], 30, f"a line with {outcome}")
-            assert len(said) == 1 and words in said[0], said
-        if outcome == ENDS:
-            assert "empty" in said[0] and hurt.process.wait() == 1
-            shutil.rmtree(hurt.data_dir)
-            hurt.start(wait=False)
-        sound.start()
+            reports = wait_until(lambda: [line for line in corrupted.process.lines if outcome in line], 30, f"a line with {outcome}")
+            assert len(reports) == 1 and message in reports[0], reports
+        if outcome == EXITS:
+            assert "empty" in reports[0] and corrupted.process.wait() == 1
+            shutil.rmtree(corrupted.data_dir)
+            corrupted.start(wait=False)
+        intact.start()
         for coordinator in cluster.coordinators:
-            wait_until(lambda c=coordinator: names(c) == {"first", *WRITTEN}, 60, f"all writes on {coordinator.name}")
+            wait_until(lambda c=coordinator: connector_names(c) == {"first", *WRITTEN}, 60, f"all writes on {coordinator.name}")
 
 
-def turn_memory(process, old, new):
+def patch_memory(process, old, new):
     """Replaces every occurrence of `old` with `new` in the heap of a stopped process."""
     areas = [line.split() for line in pathlib.Path(f"/proc/{process.pid}/maps").read_text().splitlines()]
     with open(f"/proc/{process.pid}/mem", "r+b", buffering=0) as memory:
@@ -124,7 +124,7 @@ def write_past_a_comparison(cluster):
         wait_until(lambda: cluster.api().post("connectors", new).status in (200, 201, 409), 30, "a connector")
         for number in range(COMPARED_ENTRIES // WRITERS):
             spec = {"name": f"c{writer}", "connector_type": "console", "description": f"{leader.id} {number}"}
-            wait_until(lambda: cluster.api().put(f"connectors/c{writer}", spec).taken(), 30, "a write")
+            wait_until(lambda: cluster.api().put(f"connectors/c{writer}", spec).require_success(), 30, "a write")
     with ThreadPoolExecutor(WRITERS) as pool:
         list(pool.map(write, range(WRITERS)))
 
@@ -132,20 +132,20 @@ def write_past_a_comparison(cluster):
 def test_coordinator_logs_diverged_state():
     with Cluster(coordinators=3, workers=0, broker=False) as cluster:
         spec = {"name": "turned", "connector_type": "console", "description": "as it was written"}
-        wait_until(lambda: cluster.api().post("connectors", spec).taken(), 30, "a connector")
-        wait_until(lambda: all(names(c) == {"turned"} for c in cluster.coordinators), 30, "the connector on all coordinators")
+        wait_until(lambda: cluster.api().post("connectors", spec).require_success(), 30, "a connector")
+        wait_until(lambda: all(connector_names(c) == {"turned"} for c in cluster.coordinators), 30, "the connector on all coordinators")
         leader = cluster.wait_leader()
-        hurt = next(c for c in cluster.coordinators if c is not leader)
-        hurt.process.freeze()  # Prevent the process from freeing memory while it is being patched.
-        turn_memory(hurt.process, b"as it was written", b"as a bug makes it")
-        hurt.process.thaw()
+        corrupted = next(c for c in cluster.coordinators if c is not leader)
+        corrupted.process.freeze()  # Prevent the process from freeing memory while it is being patched.
+        patch_memory(corrupted.process, b"as it was written", b"as a bug makes it")
+        corrupted.process.thaw()
 
-        def is_said():
+        def diverged_nodes():
             return [c for c in cluster.coordinators if any(" state_diverged " in line for line in c.process.lines)]
         write_past_a_comparison(cluster)
-        said = wait_until(is_said, 30, "state_diverged")
+        reports = wait_until(diverged_nodes, 30, "state_diverged")
         # If the corrupted coordinator became the leader, the other coordinators report the divergence instead.
-        assert said == [hurt] or cluster.leader() is not leader
+        assert reports == [corrupted] or cluster.leader() is not leader
         for coordinator in cluster.coordinators:
             coordinator.process.stop()
             coordinator.process.lines.clear()  # Cluster.__exit__ would fail the test if it found a state_diverged line.

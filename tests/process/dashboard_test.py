@@ -49,8 +49,8 @@ def test_overview_shows_a_worker_failover(cluster, page):
         page.wait_text("1 coordinator unreachable", "h1")
     finally:
         source.close()
-    ours = [c.url + "/" for c in cluster.coordinators]
-    assert [url for url in page.requests if not url.startswith(tuple(ours))] == []
+    own_urls = [c.url + "/" for c in cluster.coordinators]
+    assert [url for url in page.requests if not url.startswith(tuple(own_urls))] == []
     # Network errors are expected from the killed coordinator.
     assert [p for p in page.problems if p.get("entry", {}).get("source") != "network"] == []
 
@@ -140,13 +140,13 @@ def test_cluster_screen_shows_fault_tolerance_and_versions(page):
 
 
 WINDOW = 'stream W = SensorReading.from(mq, topic: "in/w").window(1000).aggregate(n: count()).to(mq, topic: "out/w")\n'
-NOWHERE = 'stream N = SensorReading.from(mq, topic: "in/n").to(mq, topic: "out/${place}")\n'
+UNROUTABLE = 'stream N = SensorReading.from(mq, topic: "in/n").to(mq, topic: "out/${place}")\n'
 
 
 def test_state_resets_and_dropped_outputs_are_shown_as_losses(page):
     with Cluster(coordinators=1, workers=2) as cluster:
         cluster.add_mqtt_connector()
-        pipelines = [{"name": name, "source": source} for name, source in {"w": WINDOW, "n": NOWHERE}.items()]
+        pipelines = [{"name": name, "source": source} for name, source in {"w": WINDOW, "n": UNROUTABLE}.items()]
         assert cluster.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": pipelines}).json["status"] == "running"
         page.open(f"{cluster.coordinators[0].url}/ui")
         page.wait_text("No input lost", ".verdict")
@@ -154,22 +154,22 @@ def test_state_resets_and_dropped_outputs_are_shown_as_losses(page):
         page.wait_text("3 events lost", "h1")
         source.close()
         Source(cluster.broker.port, ["in/w"]).publish(3).close()
-        heir = next(w for w in cluster.workers if w.id != cluster.placements()["g/w"][0])
+        survivor = next(w for w in cluster.workers if w.id != cluster.placements()["g/w"][0])
         wait_until(lambda: any(p["has_state"] for p in cluster.api().get("pipeline-groups/g").json["placements"]), 30, "the pipeline to report state")
         for worker in cluster.workers:  # Kill both workers, or the standby would take over with the state intact.
             worker.kill()
-        heir.start()
+        survivor.start()
         page.wait_text("State reset in 1 pipeline", ".verdict")
         page.wait_text("3 events lost", "h1")  # The count must survive the loss of the worker that reported it.
         assert "No input lost" not in page.text(".verdict")
         assert page.wait_text("g/w lost its state", "main").count("the worker that had the state is unavailable") == 1
 
 
-@pytest.mark.parametrize("screen, sees", [("pipelines", "filters/p3"), ("p/filters/p0", "where(temperature > 50.0)"), ("deploy/filters/p0", "no changes"),
+@pytest.mark.parametrize("screen, expected_text", [("pipelines", "filters/p3"), ("p/filters/p0", "where(temperature > 50.0)"), ("deploy/filters/p0", "no changes"),
                                           ("connectors", "mq"), ("events", "Group filters was created")])
-def test_every_screen_shows_the_cluster(deployed, page, screen, sees):
+def test_every_screen_shows_the_cluster(deployed, page, screen, expected_text):
     page.open(f"{deployed.coordinators[0].url}/ui/#/{screen}")
-    page.wait_text(sees)
+    page.wait_text(expected_text)
     assert page.problems == []
 
 
@@ -198,9 +198,9 @@ def test_sample_program_deploys_unchanged(deployed, page):
 def test_invalid_name_is_explained_and_a_connector_link_selects_its_row(deployed, page):
     page.open(f"{deployed.coordinators[0].url}/ui/#/deploy")
     page.wait_text("no problems", "#check")
-    for name, selector, said in ("炉 <b>", "#go", "name must match [A-Za-z0-9]"), ("oven", "#placement", "will run on w1"):
+    for name, selector, expected_text in ("炉 <b>", "#go", "name must match [A-Za-z0-9]"), ("oven", "#placement", "will run on w1"):
         page.run(f"(e => {{ e.value = '{name}'; e.dispatchEvent(new Event('input', {{bubbles: true}})); }})(document.querySelector('#group'))")
-        page.wait_text(said, selector)
+        page.wait_text(expected_text, selector)
     assert "must match" not in page.text("#go")
     page.run("location.hash = '#/connectors/mq'")
     page.wait_text("mq", "main [aria-current]")
@@ -230,11 +230,11 @@ def test_live_events_can_be_tested_before_deploying_a_change(deployed, page):
     assert page.run("[...document.querySelectorAll('.diff mark')].map(m => m.textContent)") == ["50", "60"]
     source = Source(deployed.broker.port, [])
 
-    def publish_until_taken():
+    def publish_and_capture():
         page.run("document.querySelector('#events').value || document.querySelector('#take').click()")
         source.client.publish("in/1", '{"event_type":"SensorReading","temperature":55.5,"note":"<script>alert(1)</script>"}', qos=1).wait_for_publish(10)
         return "a different outcome" in page.text("#test")
-    wait_until(publish_until_taken, 60, "live inputs to be tested")
+    wait_until(publish_and_capture, 60, "live inputs to be tested")
     source.close()
     page.wait_text("no: temperature > 60.0 is false (temperature = 55.5)", "#test")
     page.wait_text("Deployed version: out: out/1", "#test")
@@ -248,16 +248,16 @@ def test_captured_inputs_are_tested_unchanged(single, page):
     """The input has spaces in its topic and line breaks in its payload."""
     single.add_mqtt_connector()
     program = 'stream S = R.from(mq, topic: "hall 2/+").where(t > 50).to(mq, topic: "out")'
-    assert single.api().put("pipeline-groups/blanks", {"pipelines": [{"name": "p", "source": program}]}).taken()
+    assert single.api().put("pipeline-groups/blanks", {"pipelines": [{"name": "p", "source": program}]}).require_success()
     page.open(f"{single.coordinators[0].url}/ui/#/deploy/blanks/p")
     page.wait_text("no changes")
     source = Source(single.broker.port, [])
 
-    def publish_until_taken():
+    def publish_and_capture():
         page.run("document.querySelector('#events').value || document.querySelector('#take').click()")
         source.client.publish("hall 2/oven 1", '{\n "t": 7\n}\n', qos=1).wait_for_publish(10)
         return page.text(".tried")
-    assert "no: t > 50 is false (t = 7)" in wait_until(publish_until_taken, 60, "live inputs to be tested")
+    assert "no: t > 50 is false (t = 7)" in wait_until(publish_and_capture, 60, "live inputs to be tested")
     source.close()
 
 
@@ -312,11 +312,11 @@ def test_trace_follows_a_failover_and_pauses_on_hover(page):
         deploy_filters(cluster, 1)
         page.open(f"{cluster.coordinators[0].url}/ui/#/p/filters/p0")
         page.wait_text("Waiting for the first input", "#trace")
-        victim, heir = sorted(cluster.workers, key=lambda w: w.id != cluster.placements()["filters/p0"][0])
+        victim, survivor = sorted(cluster.workers, key=lambda w: w.id != cluster.placements()["filters/p0"][0])
         victim.kill()
-        page.wait_text(f"{victim.id} was lost. Resumed on {heir.id}", "#trace")
+        page.wait_text(f"{victim.id} was lost. Resumed on {survivor.id}", "#trace")
         # Wait for the final layout. The header is taller until the pipeline is running.
-        page.wait_text(f"running on {heir.id}", "#head")
+        page.wait_text(f"running on {survivor.id}", "#head")
         box = page.run("document.querySelector('#trace').getBoundingClientRect().toJSON()")
         page("Input.dispatchMouseEvent", type="mouseMoved", x=box["x"] + box["width"] / 2, y=box["y"] + box["height"] / 2)
         wait_until(lambda: page.run("document.querySelector('#trace').matches(':hover')"), 30, "the pointer on the list")
@@ -335,7 +335,7 @@ def test_group_screen_shows_versions_and_previews_a_rollback(deployed, page):
     api, hot = deployed.api(), filter_program("in/g", "out/g")
     for source in hot, "# <img src=x onerror=alert(1)>\n" + hot.replace("50.0", "60.0"):
         pipelines = [{"name": "hot", "source": source}, {"name": "same", "source": hot.replace("/g", "/s")}]
-        assert api.put("pipeline-groups/versions", {"name": "versions", "pipelines": pipelines}).taken()
+        assert api.put("pipeline-groups/versions", {"name": "versions", "pipelines": pipelines}).require_success()
         wait_until(lambda: api.get("pipeline-groups/versions").json["status"] == "running", 60, "the group to run")
     page.open(f"{deployed.coordinators[0].url}/ui/#/p/versions/hot")
     page.wait_text("version 2", ".facts")
@@ -360,7 +360,7 @@ def test_group_screen_shows_versions_and_previews_a_rollback(deployed, page):
 def test_replicas_share_one_row_and_the_screen_follows_an_update(deployed, page):
     def put(limit):
         program = filter_program("in/r", "out/r").replace("50.0", limit)
-        assert deployed.api().put("pipeline-groups/shared?wait=9", {"pipelines": [{"name": "many", "source": program, "replicas": 3}]}).taken()
+        assert deployed.api().put("pipeline-groups/shared?wait=9", {"pipelines": [{"name": "many", "source": program, "replicas": 3}]}).require_success()
     put("51.0")
     page.open(f"{deployed.coordinators[0].url}/ui/#/pipelines/shared")
     wait_until(lambda: page.text("#rows .why") == "3 replicas", 60, "one row for all replicas")
@@ -375,7 +375,7 @@ def test_replicas_share_one_row_and_the_screen_follows_an_update(deployed, page)
 
 def test_editor_preserves_passwords_and_offers_completions(deployed, page):
     program = f'connector own = mqtt(host: "127.0.0.1", port: {deployed.broker.port}, password: "s3cret")\nstream A = B.from(own, topic: "in/own")'
-    assert deployed.api().put("pipeline-groups/own?wait=9", {"pipelines": [{"name": "p", "source": program}]}).taken()
+    assert deployed.api().put("pipeline-groups/own?wait=9", {"pipelines": [{"name": "p", "source": program}]}).require_success()
     page.open(f"{deployed.coordinators[0].url}/ui/#/deploy/own/p")
     page.wait_text("no changes")
     page.run("(s => { s.focus(); s.selectionStart = s.value.length; })(document.querySelector('#source'))")
@@ -470,7 +470,7 @@ def test_event_data_and_names_are_html_escaped(deployed, page):
     page.wait_text("<b>bold</b>")
     assert page.run("document.querySelectorAll('main img, main b b').length") == 0
     program = filter_program("any/#", "out/any")
-    assert api.put("pipeline-groups/odd", {"name": "odd", "pipelines": [{"name": "any", "source": program}]}).taken()
+    assert api.put("pipeline-groups/odd", {"name": "odd", "pipelines": [{"name": "any", "source": program}]}).require_success()
     page.run("location.hash = '#/p/odd/any'")
     page.wait_text("Waiting for the first input", "#trace")
     source, markup = Source(deployed.broker.port, []), "<script>alert(1)</script>"
@@ -583,16 +583,16 @@ PLANT = {"ovens": {"hot": rule("Ovens above 80 degrees, with the door shut.", "O
          "audit": {"doors": rule("Doors that are open.", "Door", "doors/+", "open == true", "audit/doors").replace("from(plant", "from(gatehouse")}}
 
 
-def machines(client, is_over):
+def publish_readings(client, stop_event):
     """Publishes simulated machine readings until the stop event is set."""
-    dice = random.Random(7)
-    while not is_over.wait(0.04):
-        n = dice.randrange(1, 9)
-        for topic, event in ((f"ovens/{n}/state", {"event_type": "Oven", "celsius": round(dice.gauss(73, 6), 1), "door": dice.random() < 0.1}),
-                             (f"press/{n}/state", {"event_type": "Press", "bar": round(dice.gauss(84, 4), 1), "running": dice.random() < 0.9}),
-                             (f"packing/{n}/belt", {"event_type": "Belt", "speed": round(dice.random(), 2)}),
-                             (f"packing/{n}/box", {"event_type": "Box", "grams": dice.randrange(470, 530)})):
-            if dice.random() < 0.6:
+    rng = random.Random(7)
+    while not stop_event.wait(0.04):
+        n = rng.randrange(1, 9)
+        for topic, event in ((f"ovens/{n}/state", {"event_type": "Oven", "celsius": round(rng.gauss(73, 6), 1), "door": rng.random() < 0.1}),
+                             (f"press/{n}/state", {"event_type": "Press", "bar": round(rng.gauss(84, 4), 1), "running": rng.random() < 0.9}),
+                             (f"packing/{n}/belt", {"event_type": "Belt", "speed": round(rng.random(), 2)}),
+                             (f"packing/{n}/box", {"event_type": "Box", "grams": rng.randrange(470, 530)})):
+            if rng.random() < 0.6:
                 client.publish(topic, json.dumps(event), qos=1)
 
 
@@ -608,18 +608,18 @@ def plant():
         for group, sources in PLANT.items():
             pipelines = [{"name": name, "source": source} for name, source in sources.items()]
             assert cluster.api().post("pipeline-groups?wait=0", {"name": group, "pipelines": pipelines}).status == 201
-        source, is_over = Source(cluster.broker.port, []), threading.Event()
-        speaker = threading.Thread(target=machines, args=(source.client, is_over))
-        speaker.start()
+        source, stop_event = Source(cluster.broker.port, []), threading.Event()
+        publisher = threading.Thread(target=publish_readings, args=(source.client, stop_event))
+        publisher.start()
         try:
             yield cluster
         finally:
-            is_over.set()
-            speaker.join()
+            stop_event.set()
+            publisher.join()
             source.close()
 
 
-def spoken(page, screen):
+def accessibility_tree(page, screen):
     """Returns (role, name, heading level or pressed state) for each node of the accessibility tree, in reading order.
     Asserts that every control has a name."""
     nodes = {node["nodeId"]: node for node in page("Accessibility.getFullAXTree")["nodes"]}
@@ -646,16 +646,16 @@ def test_every_screen_is_accessible_during_an_incident(plant, page):
     page.open(f"{plant.coordinators[0].url}/ui/")
     page.wait_text("6 of 7 pipelines running", "h1")
     plant.worker(plant.placements()["ovens/hot"][0]).kill()
-    for screen, sight, picture in SCREENS:
+    for screen, expected_text, picture in SCREENS:
         page.run(f"location.hash = '#/{screen}'")
         if screen == "deploy/ovens/hot":
             page.wait_text("no changes")
             change_source(page, "80 and", "70 and")
-            wait_until(lambda s=sight: s in page.text("#test") or page.run("document.querySelector('#take').click()"), 120, "live inputs to be tested", every=0.5)
-        page.wait_text(sight, "main")
-        assert page.faint_texts() == [], screen
+            wait_until(lambda s=expected_text: s in page.text("#test") or page.run("document.querySelector('#take').click()"), 120, "live inputs to be tested", every=0.5)
+        page.wait_text(expected_text, "main")
+        assert page.low_contrast_texts() == [], screen
         assert page.run("[...document.querySelectorAll('[id]')].filter(e => document.getElementById(e.id) !== e).map(e => e.id)") == [], screen
-        parts = spoken(page, screen)
+        parts = accessibility_tree(page, screen)
         levels = [level for role, _, level in parts if role == "heading"]
         assert levels[0] == 1 and levels.count(1) == 1 and all(after <= before + 1 for before, after in zip(levels, levels[1:])), (screen, levels)
         assert [role for role, _, _ in parts if role in ("banner", "navigation", "main")] == ["banner", "navigation", "main"], screen
@@ -667,8 +667,8 @@ def test_every_screen_is_accessible_during_an_incident(plant, page):
             # The third line contains the condition.
             page.wait_text(" out", "#program .code > :nth-child(3) span.count")
         if screen == "pipelines":
-            wanted = {("button", "all 7", "true"), ("button", "running 6", "false"), ("columnheader", "Worker", None)}
-            wait_until(lambda w=wanted: w <= set(spoken(page, "pipelines")), 60, "the pipeline list to reflect the failover")
+            expected = {("button", "all 7", "true"), ("button", "running 6", "false"), ("columnheader", "Worker", None)}
+            wait_until(lambda w=expected: w <= set(accessibility_tree(page, "pipelines")), 60, "the pipeline list to reflect the failover")
         page("Emulation.setDeviceMetricsOverride", width=360, height=700, deviceScaleFactor=1, mobile=False)
         wait_until(lambda: page.run("[innerWidth, document.documentElement.scrollWidth]") == [360, 360], 30, f"{screen!r} to fit on a phone")
         page("Emulation.clearDeviceMetricsOverride")
@@ -678,14 +678,14 @@ def test_every_screen_is_accessible_during_an_incident(plant, page):
             page.screenshot(ROOT / f"docs/pictures/{picture[0]}.png")
     page.run("document.querySelector('#find').click()")
     page.wait_text("select", "#palette")
-    assert "combobox" in {role for role, _, _ in spoken(page, "find")}
+    assert "combobox" in {role for role, _, _ in accessibility_tree(page, "find")}
     assert [p for p in page.problems if p.get("entry", {}).get("source") != "network"] == []
 
 
 
 def fetch(url, **headers):
-    with urllib.request.urlopen(urllib.request.Request(url, headers={k.replace("_", "-"): v for k, v in headers.items()}), timeout=10) as answer:
-        return answer.status, answer.headers, answer.read()
+    with urllib.request.urlopen(urllib.request.Request(url, headers={k.replace("_", "-"): v for k, v in headers.items()}), timeout=10) as response:
+        return response.status, response.headers, response.read()
 
 
 def test_static_files_support_gzip_and_etags(deployed):
@@ -696,8 +696,8 @@ def test_static_files_support_gzip_and_etags(deployed):
     assert len({fetch(coordinator.url + "/ui")[2] for coordinator in deployed.coordinators}) == 1
     policy = headers["content-security-policy"]
     assert "default-src 'none'" in policy and deployed.coordinators[0].url in policy
-    _, headers, packed = fetch(url, accept_encoding="gzip, deflate")
-    assert headers["content-encoding"] == "gzip" and gzip.decompress(packed) == plain
+    _, headers, compressed = fetch(url, accept_encoding="gzip, deflate")
+    assert headers["content-encoding"] == "gzip" and gzip.decompress(compressed) == plain
     with pytest.raises(urllib.error.HTTPError) as unchanged:
         fetch(url, if_none_match=headers["etag"])
     assert unchanged.value.code == 304

@@ -13,35 +13,35 @@ from tests.process.conftest import filter_program
 
 def change(spec, **changed):
     """Edits a spec file. The optional callbacks `group` and `connector` modify its first group and first connector."""
-    whole = json.loads(spec.read_text())
-    changed.get("group", lambda g: None)(whole["groups"][0])
-    changed.get("connector", lambda c: None)(whole["connectors"][0])
-    spec.write_text(json.dumps(whole))
+    content = json.loads(spec.read_text())
+    changed.get("group", lambda g: None)(content["groups"][0])
+    changed.get("connector", lambda c: None)(content["connectors"][0])
+    spec.write_text(json.dumps(content))
 
 
 def test_diff_shows_changes_without_applying_them(single, tmp_path):
     spec = write_specs(tmp_path, single)
-    done = perun(single, "diff", "-f", spec)
-    assert (done.returncode, done.stdout) == (6, "connector mq: new\ngroup plant: new\n  pipeline hot: new\n"), done
-    assert "group plant cannot be checked until the new connectors exist" in done.stderr
+    result = perun(single, "diff", "-f", spec)
+    assert (result.returncode, result.stdout) == (6, "connector mq: new\ngroup plant: new\n  pipeline hot: new\n"), result
+    assert "group plant cannot be checked until the new connectors exist" in result.stderr
     assert perun(single, "get", "groups", "-o", "json").stdout.count("plant") == 0
-    whole = spec.read_text()
+    content = spec.read_text()
     change(spec, group=lambda g: g.update(pipelines=[{"name": "broken", "source": 'stream A = B.from(mq, topic: "in").wher(t > 1)'}]))
-    done = perun(single, "apply", "--dry-run", "-f", spec)
+    result = perun(single, "apply", "--dry-run", "-f", spec)
     # The program is checked even though its connector does not exist yet.
-    assert done.returncode == 1 and "did you mean `where`" in done.stderr, done
-    spec.write_text(whole)
+    assert result.returncode == 1 and "did you mean `where`" in result.stderr, result
+    spec.write_text(content)
 
     assert perun(single, "apply", "-f", spec).returncode == 0
-    done = perun(single, "diff", "-f", spec)
-    assert (done.returncode, done.stdout, done.stderr) == (0, "connector mq: up to date\ngroup plant: up to date\n", ""), done
+    result = perun(single, "diff", "-f", spec)
+    assert (result.returncode, result.stdout, result.stderr) == (0, "connector mq: up to date\ngroup plant: up to date\n", ""), result
 
     program = filter_program("in/0", "out/0")
     (tmp_path / "hot.vpl").write_text("# Which ovens?\n" + program.replace("50.0", "60.0") + "\n\nstream Other = X.from(mq, topic: \"in/9\")\n")
     change(spec, group=lambda g: g["pipelines"].append({"name": "more", "source": program, "replicas": 2}))
     change(spec, group=lambda g: g["pipelines"][0].update(worker_selector={"zone": "a"}), connector=lambda c: c["params"].update(keepalive="30"))
     old, new = (text.rstrip("\n") for text in (program, program.replace("50.0", "60.0")))
-    wanted = f"""connector mq: changed
+    expected = f"""connector mq: changed
   keepalive: none -> 30
   pipeline plant/hot: will restart with the new settings and keep its state
 group plant: changed
@@ -56,20 +56,20 @@ group plant: changed
   pipeline more: new, on w1, w1
 """
     for command, code in ((["diff"], 6), (["apply", "--dry-run"], 0)):
-        done = perun(single, *command, "-f", spec)
-        assert (done.returncode, done.stdout) == (code, wanted), done
+        result = perun(single, *command, "-f", spec)
+        assert (result.returncode, result.stdout) == (code, expected), result
     assert json.loads(perun(single, "describe", "group", "plant", "-o", "json").stdout)["version"] == 1
 
     change(spec, group=lambda g: g.update(pipelines=[{"name": "broken", "source": "stream A = B.frm(mq)"}]))
-    done = perun(single, "diff", "-f", spec)
-    assert done.returncode == 1 and "did you mean `from`" in done.stderr, done
+    result = perun(single, "diff", "-f", spec)
+    assert result.returncode == 1 and "did you mean `from`" in result.stderr, result
 
 
 def test_diff_validates_a_connector_and_lists_all_affected_pipelines(single, tmp_path):
     spec = write_specs(tmp_path, single)
     change(spec, connector=lambda c: c["params"].update(pasword="x"))
-    done = perun(single, "diff", "-f", spec)
-    assert done.returncode == 1 and "did you mean" in done.stderr and "connector mq" not in done.stdout, done
+    result = perun(single, "diff", "-f", spec)
+    assert result.returncode == 1 and "did you mean" in result.stderr and "connector mq" not in result.stdout, result
     change(spec, connector=lambda c: c["params"].update(username="u", password=c["params"].pop("pasword")))
     assert perun(single, "apply", "--dry-run", "-f", spec).returncode == 0 and single.api().get("connectors/mq").status == 404
     assert perun(single, "apply", "-f", spec).returncode == 0
@@ -80,13 +80,13 @@ def test_diff_validates_a_connector_and_lists_all_affected_pipelines(single, tmp
     change(spec, connector=lambda c: c["params"].update(password="an0ther"))
     users = "".join(f"  pipeline {name}: will restart with the new settings and keep its state\n" for name in ("other/p#0", "other/p#1", "plant/hot"))
     for _ in range(2):  # The second run shows that the first run changed nothing.
-        done = perun(single, "diff", "-f", spec)
-        assert (done.returncode, done.stdout) == (6, f"connector mq: changed\n  a password changed, or a change that was rolled back will be retried\n{users}"
-                                                     "group plant: up to date\n"), done
+        result = perun(single, "diff", "-f", spec)
+        assert (result.returncode, result.stdout) == (6, f"connector mq: changed\n  a password changed, or a change that was rolled back will be retried\n{users}"
+                                                     "group plant: up to date\n"), result
     assert single.placements() == before
     change(spec, connector=lambda c: c["params"].update(keepalive="soon"))
-    done = perun(single, "diff", "-f", spec)
-    assert done.returncode == 1 and "keepalive" in done.stderr, done
+    result = perun(single, "diff", "-f", spec)
+    assert result.returncode == 1 and "keepalive" in result.stderr, result
 
 
 def test_diff_hides_passwords_and_reports_state_resets(single, tmp_path):
@@ -96,18 +96,18 @@ def test_diff_hides_passwords_and_reports_state_resets(single, tmp_path):
     path = tmp_path / "g.json"
     path.write_text(json.dumps(spec))
     assert perun(single, "apply", "-f", path).returncode == 0
-    done = perun(single, "diff", "-f", path)
-    assert (done.returncode, done.stdout) == (0, "group g: up to date\n"), done
+    result = perun(single, "diff", "-f", path)
+    assert (result.returncode, result.stdout) == (0, "group g: up to date\n"), result
     path.write_text(json.dumps(spec).replace("s3cret", "0ther"))
-    done = perun(single, "diff", "-f", path)
-    assert (done.returncode, done.stdout) == (6, "group g: changed\n  pipeline p: changed, will restart on w1\n    a password changed\n"), done
+    result = perun(single, "diff", "-f", path)
+    assert (result.returncode, result.stdout) == (6, "group g: changed\n  pipeline p: changed, will restart on w1\n    a password changed\n"), result
     spec["pipelines"][0]["source"] = program.replace("window(5)", "window(6)").replace('"127.0.0.1"', '"localhost"')
     path.write_text(json.dumps(spec))
     single.api().post("pipeline-groups/g/inject", {"event_type": "Reading", "fields": {"n": 1}})
     wait_until(lambda: single.api().get("pipeline-groups/g").json["placements"][0]["has_state"], 30, "the pipeline to report state")
-    done = perun(single, "diff", "-f", path)
-    assert done.returncode == 6 and "s3cret" not in done.stdout and 'host: "localhost"' in done.stdout and "the state of `Sums` is reset by this update" in done.stderr, done
-    assert "state will be kept" not in done.stdout and "some of its state will be reset" in done.stdout
+    result = perun(single, "diff", "-f", path)
+    assert result.returncode == 6 and "s3cret" not in result.stdout and 'host: "localhost"' in result.stdout and "the state of `Sums` is reset by this update" in result.stderr, result
+    assert "state will be kept" not in result.stdout and "some of its state will be reset" in result.stdout
     path.write_text(json.dumps(spec).replace("Sums", "Renamed"))
     assert "some of its state will be reset" in perun(single, "diff", "-f", path).stdout
 
@@ -139,12 +139,12 @@ def test_update_matches_the_placement_and_state_that_diff_predicted(tmp_path):
 def test_history_and_rollback(single, tmp_path):
     spec = write_specs(tmp_path, single)
     assert perun(single, "apply", "-f", spec).returncode == 0
-    done = perun(single, "rollback", "plant")
-    assert done.returncode == 1 and "has no previous version" in done.stderr, done
+    result = perun(single, "rollback", "plant")
+    assert result.returncode == 1 and "has no previous version" in result.stderr, result
     (tmp_path / "hot.vpl").write_text(filter_program("in/0", "out/0").replace("50.0", "60.0"))
     assert perun(single, "apply", "-f", spec).returncode == 0
-    done = perun(single, "rollback", "plant")
-    assert (done.returncode, done.stdout) == (0, "group plant: restored version 1 as version 3, running\n"), done
+    result = perun(single, "rollback", "plant")
+    assert (result.returncode, result.stdout) == (0, "group plant: restored version 1 as version 3, running\n"), result
     rows = [line.split()[:4] for line in perun(single, "history", "plant").stdout.splitlines()]
     assert rows == [["VERSION", "ACTION", "STATE", "ACTOR"], ["3", "rollback", "active", "anonymous"], ["2", "update", "superseded", "anonymous"],
                     ["1", "create", "superseded", "anonymous"]]
@@ -178,22 +178,22 @@ def test_directory_of_yaml_and_json_files_is_applied(single, tmp_path):
     (tmp_path / "more").mkdir()
     (tmp_path / "more/b.json").write_text(json.dumps({"name": "c", "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0").replace("mq", "plant")}]}))
     (tmp_path / "notes.txt").write_text("no spec")
-    done = perun(single, "apply", "-f", tmp_path)
-    assert (done.returncode, done.stdout) == (0, "connector plant: created\ngroup ovens: created, running\ngroup no: created, running\n"
-                                                 "group c: created, running\n"), done
+    result = perun(single, "apply", "-f", tmp_path)
+    assert (result.returncode, result.stdout) == (0, "connector plant: created\ngroup ovens: created, running\ngroup no: created, running\n"
+                                                 "group c: created, running\n"), result
     assert single.api().get("pipeline-groups/ovens").json["sources"]["hot"].endswith('.to(plant, topic: "alerts/hot")\n')
-    done = perun(single, "diff", "-f", tmp_path)
-    assert (done.returncode, done.stdout.count("up to date")) == (0, 4), done
+    result = perun(single, "diff", "-f", tmp_path)
+    assert (result.returncode, result.stdout.count("up to date")) == (0, 4), result
     assert "the directory contains no .json, .yaml or .yml files" in perun(single, "apply", "-f", "/proc/self/fd").stderr
     assert "rule.vpl is a program, but -f expects a group spec" in perun(single, "apply", "-f", "rule.vpl").stderr
 
 
-@pytest.mark.parametrize("text, said", [("a: [1, 2", "2:1: did not find expected ',' or ']'"), ("a: &x 1\nb: *x", "2:4: anchors and aliases (& and *) are not supported"),
+@pytest.mark.parametrize("text, output", [("a: [1, 2", "2:1: did not find expected ',' or ']'"), ("a: &x 1\nb: *x", "2:4: anchors and aliases (& and *) are not supported"),
                                         ("? [a]\n: 1", "1:3: a key must be a string"), ("- 1", "expected a group"), ('{"name": ', "1:10: ")])
-def test_parse_errors_include_the_location(single, tmp_path, text, said):
+def test_parse_errors_include_the_location(single, tmp_path, text, output):
     (tmp_path / "x.yml").write_text(text)
-    done = perun(single, "diff", "-f", tmp_path / "x.yml")
-    assert done.returncode == 1 and f"{tmp_path}/x.yml" in done.stderr and said in done.stderr, done
+    result = perun(single, "diff", "-f", tmp_path / "x.yml")
+    assert result.returncode == 1 and f"{tmp_path}/x.yml" in result.stderr and output in result.stderr, result
 
 
 def test_diff_reports_only_effective_changes(single, tmp_path):
@@ -204,30 +204,30 @@ def test_diff_reports_only_effective_changes(single, tmp_path):
              "dead_letter": {"topic": "dead", "connector": "mq"}}
     path.write_text(json.dumps({"connectors": [connector], "groups": [group]}))
     assert perun(single, "apply", "-f", path).returncode == 0
-    done = perun(single, "diff", "-f", path)
-    assert (done.returncode, done.stdout) == (0, "connector mq: up to date (passwords are not compared)\ngroup g: up to date\n"), done
-    for change, said in ((lambda: group["pipelines"].reverse(), "the order of the pipelines changed"), (lambda: group["pipelines"][0].update(source=source.rstrip()), "the final newline changed"),
+    result = perun(single, "diff", "-f", path)
+    assert (result.returncode, result.stdout) == (0, "connector mq: up to date (passwords are not compared)\ngroup g: up to date\n"), result
+    for change, output in ((lambda: group["pipelines"].reverse(), "the order of the pipelines changed"), (lambda: group["pipelines"][0].update(source=source.rstrip()), "the final newline changed"),
                          (lambda: connector.update(params={"url": "mqtt://u:S3CRET@localhost"}), "mqtt://")):
         change()
         path.write_text(json.dumps({"connectors": [connector], "groups": [group]}))
-        done = perun(single, "diff", "-f", path)
-        assert done.returncode == 6 and said in done.stdout and "s3cret" not in done.stdout.lower(), done
+        result = perun(single, "diff", "-f", path)
+        assert result.returncode == 6 and output in result.stdout and "s3cret" not in result.stdout.lower(), result
 
 
 def test_explain_shows_placement_decisions(single, tmp_path):
     spec = write_specs(tmp_path, single)
     assert perun(single, "apply", "-f", spec).returncode == 0
-    done = perun(single, "explain", "-f", spec)
-    assert done.returncode == 0 and done.stdout.startswith("plant/hot: on w1: stays on its current worker\n  WORKER  ELIGIBLE  REASON\n  w1      yes  "), done
+    result = perun(single, "explain", "-f", spec)
+    assert result.returncode == 0 and result.stdout.startswith("plant/hot: on w1: stays on its current worker\n  WORKER  ELIGIBLE  REASON\n  w1      yes  "), result
     change(spec, group=lambda g: g["pipelines"][0].update(worker_selector={"zone": "a"}))
-    done = perun(single, "explain", "-f", spec)
-    assert (done.returncode, done.stdout) == (1, "plant/hot: cannot be placed: no worker is eligible\n  WORKER  ELIGIBLE  REASON\n  w1      no        labels do not match\n"), done
+    result = perun(single, "explain", "-f", spec)
+    assert (result.returncode, result.stdout) == (1, "plant/hot: cannot be placed: no worker is eligible\n  WORKER  ELIGIBLE  REASON\n  w1      no        labels do not match\n"), result
     assert json.loads(perun(single, "explain", "-f", spec, "-o", "json").stdout)["feasible"] is False
 
 
 def test_explain_warns_that_it_ignores_connectors_in_the_file(single, tmp_path):
-    done = perun(single, "explain", "-f", write_specs(tmp_path, single))
-    assert (done.returncode, done.stderr.splitlines()[0]) == (
+    result = perun(single, "explain", "-f", write_specs(tmp_path, single))
+    assert (result.returncode, result.stderr.splitlines()[0]) == (
         1, "perun: group plant: explain uses only connectors that exist in the cluster; apply the new connectors first")
 
 
@@ -235,9 +235,9 @@ def test_the_paho_warning_follows_the_current_cluster_connector(single, tmp_path
     spec, program = write_specs(tmp_path, single), tmp_path / "hot.vpl"
 
     def warnings(*arguments):
-        done = perun(single, *arguments)
-        assert done.returncode == 0, done
-        return done.stderr.count("W036")
+        result = perun(single, *arguments)
+        assert result.returncode == 0, result
+        return result.stderr.count("W036")
     for client, count in (("paho", 1), ("native", 0), ("paho", 1)):
         change(spec, connector=lambda c: c["params"].update(client=client))
         # Both the connector and the program that reads from it get a warning.
@@ -268,8 +268,8 @@ def test_connector_update_keeps_state_and_a_viewer_gets_a_partial_diff(tmp_path)
         connector, path = cluster.api().get("connectors/mq").json, tmp_path / "x.json"
         connector["params"]["keepalive"] = "30"
         path.write_text(json.dumps({"connectors": [connector]}))
-        done = perun(cluster, "diff", "-f", path, "--api-key", "look")
-        assert (done.returncode, done.stdout) == (6, "connector mq: changed\n  keepalive: none -> 30\n") and "an operator key is required" in done.stderr, done
+        result = perun(cluster, "diff", "-f", path, "--api-key", "look")
+        assert (result.returncode, result.stdout) == (6, "connector mq: changed\n  keepalive: none -> 30\n") and "an operator key is required" in result.stderr, result
         assert "g/p: will restart with the new settings and keep its state" in perun(cluster, "diff", "-f", path, "--api-key", "boss").stdout
         assert perun(cluster, "apply", "-f", path, "--api-key", "boss").returncode == 0
         assert state_test.finish(source.publish(13), results) == results.results and cluster.events_of("state_lost") == []

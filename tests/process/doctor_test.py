@@ -6,8 +6,8 @@ import subprocess
 
 from tests.harness.cluster import Cluster, binary
 from tests.harness.load import Source
-from tests.harness.preload import clock_that_can_go_back
-from tests.harness.process import PATIENCE_S, ROOT, Process, free_port, on_small_disk, wait_until
+from tests.harness.preload import rewindable_clock
+from tests.harness.process import TIMEOUT_S_MIN, ROOT, Process, free_port, on_small_disk, wait_until
 from tests.process.conftest import deploy_filters, filter_program
 from tests.process.tls_test import folder  # noqa: F401 (pytest fixture)
 
@@ -21,9 +21,9 @@ def doctor(urls, *flags, key=None):
 
 def findings(urls, *flags, **more):
     """Returns the exit code, the last finding of each kind, and the skipped checks."""
-    done = doctor(urls, "-o", "json", *flags, **more)
-    told = json.loads(done.stdout)
-    return done.returncode, {f["kind"]: f for f in told["findings"]}, told["not_seen"]
+    result = doctor(urls, "-o", "json", *flags, **more)
+    report = json.loads(result.stdout)
+    return result.returncode, {f["kind"]: f for f in report["findings"]}, report["not_seen"]
 
 
 def wait_for(urls, *kinds, flags=(), **more):
@@ -44,8 +44,8 @@ def wait_for(urls, *kinds, flags=(), **more):
 def test_healthy_cluster_has_no_findings_and_each_node_failure_adds_one():
     with Cluster(coordinators=3, workers=2) as cluster:
         deploy_filters(cluster, 2)
-        nothing = 0, "no problems found (coordinators 3, workers 2, pipelines 2)\n"
-        wait_until(lambda: (done := doctor(cluster.peer_urls)) and (done.returncode, done.stdout) == nothing, 30, "doctor to report no problems")
+        healthy = 0, "no problems found (coordinators 3, workers 2, pipelines 2)\n"
+        wait_until(lambda: (result := doctor(cluster.peer_urls)) and (result.returncode, result.stdout) == healthy, 30, "doctor to report no problems")
         cluster.workers[1].kill()
         # Doctor reads the history before the worker list, so an earlier run could see the loss without its cause.
         wait_until(lambda: cluster.worker_states()["w2"] == "unhealthy", 30, "w2 to be marked unhealthy")
@@ -60,8 +60,8 @@ def test_healthy_cluster_has_no_findings_and_each_node_failure_adds_one():
         code, found, _ = wait_for(cluster.peer_urls, "no_leader")
         assert (code, found["no_leader"]["level"]) == (1, "critical")
         cluster.coordinators[2].kill()
-        done = doctor(cluster.peer_urls)
-        assert (done.returncode, done.stdout) == (2, "") and "no coordinator reachable" in done.stderr and "set the coordinator URLs with --server or PERUN_SERVER" in done.stderr
+        result = doctor(cluster.peer_urls)
+        assert (result.returncode, result.stdout) == (2, "") and "no coordinator reachable" in result.stderr and "set the coordinator URLs with --server or PERUN_SERVER" in result.stderr
 
 
 def test_pipeline_problems_are_reported_with_a_fix():
@@ -75,8 +75,8 @@ def test_pipeline_problems_are_reported_with_a_fix():
                    "fails": filter_program("c", "d").replace("from(mq", "from(locked")}
         spec = {"name": "g", "pipelines": [{"name": name, "source": source} for name, source in sources.items()]}
         assert api.post("pipeline-groups?wait=1", spec).status == 201
-        homeless = {"name": "h", "pipelines": [{"name": "p", "source": filter_program("a", "b"), "worker_selector": {"zone": "none"}}]}
-        assert api.put("pipeline-groups/h?wait=0", homeless).status == 201
+        unplaceable = {"name": "h", "pipelines": [{"name": "p", "source": filter_program("a", "b"), "worker_selector": {"zone": "none"}}]}
+        assert api.put("pipeline-groups/h?wait=0", unplaceable).status == 201
         wait_until(lambda: all(cluster.placements()[name][1] == "Running" for name in ("g/hot", "g/avg")), 30, "both pipelines on in/0 to run")
         events = Source(cluster.broker.port, ["in/0"]).publish(3)
         events.client.publish("in/0", b"no json", qos=1).wait_for_publish(30)
@@ -91,9 +91,9 @@ def test_pipeline_problems_are_reported_with_a_fix():
         assert found["worker_full"]["cause"] == "4 pipelines"
         wait_until(lambda: findings(url)[1]["dead_letters"]["cause"] == "2 inputs in total", 30, "one finding that covers both pipelines")
         assert found["pipeline_failed"]["mend"].endswith("perun rollback g")
-        told = doctor(url).stdout
-        assert re.search(r"^critical  h/p: pipeline is not assigned to a worker: no ready worker .*\n  impact  .*\n     fix  .*\n     see  PerunPipelineNotRunning in ", told, re.M), told
-        assert told.index("critical") < told.index("warning") and told.splitlines()[-1].endswith(" (coordinators 1, workers 1, pipelines 5)")
+        report = doctor(url).stdout
+        assert re.search(r"^critical  h/p: pipeline is not assigned to a worker: no ready worker .*\n  impact  .*\n     fix  .*\n     see  PerunPipelineNotRunning in ", report, re.M), report
+        assert report.index("critical") < report.index("warning") and report.splitlines()[-1].endswith(" (coordinators 1, workers 1, pipelines 5)")
 
 
 def test_broker_without_qos_2_is_reported():
@@ -113,9 +113,9 @@ def test_broker_without_qos_2_is_reported():
 
 def test_two_coordinators_and_an_older_rest_worker_are_reported():
     with Cluster(coordinators=2, workers=1, broker=False) as cluster:
-        former = {"worker_id": "former", "address": f"http://127.0.0.1:{free_port()}", "api_key": "", "version": "0.0.1",
+        old_worker = {"worker_id": "former", "address": f"http://127.0.0.1:{free_port()}", "api_key": "", "version": "0.0.1",
                   "capacity": {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 9}}
-        assert cluster.api().post("workers/register", former).status == 201
+        assert cluster.api().post("workers/register", old_worker).status == 201
         code, found, not_seen = wait_for(cluster.peer_urls, "two_coordinators", "versions_differ", "worker_no_websocket")
         assert code == 1 and found["versions_differ"]["subjects"] == ["worker former"] and found["versions_differ"]["cause"] == "0.0.1"
         assert len(not_seen) == 1 and "worker former" in not_seen[0] and "is unreachable from this host" in not_seen[0]
@@ -127,9 +127,9 @@ def test_doctor_requires_at_least_a_viewer_key(tmp_path):
     with Cluster(coordinators=1, workers=1, key="boss", coordinator_flags=["--api-keys", str(keys)]) as cluster:
         code, found, not_seen = findings(cluster.peer_urls, key="wall")
         assert (code, set(found), not_seen) == (1, {"one_coordinator", "one_worker"}, [])
-        for key, said in (("guess", "set the key with --api-key or PERUN_API_KEY"), (None, "set the key with --api-key or PERUN_API_KEY"), ("press", "a higher role")):
-            done = doctor(cluster.peer_urls, key=key)
-            assert (done.returncode, done.stdout) == (2, "") and said in done.stderr, done
+        for key, output in (("guess", "set the key with --api-key or PERUN_API_KEY"), (None, "set the key with --api-key or PERUN_API_KEY"), ("press", "a higher role")):
+            result = doctor(cluster.peer_urls, key=key)
+            assert (result.returncode, result.stdout) == (2, "") and output in result.stderr, result
 
 
 def test_open_api_and_skipped_checks_are_reported():
@@ -165,18 +165,18 @@ def test_low_disk_space_is_reported(tmp_path):
 
 
 def test_clock_skew_is_reported(tmp_path):
-    sign = tmp_path / "back"
+    trigger = tmp_path / "back"
     with Cluster(coordinators=3, workers=0, broker=False) as cluster:
-        cluster.env = clock_that_can_go_back(sign, 7200)
+        cluster.env = rewindable_clock(trigger, 7200)
         cluster.coordinators[0].kill()
         cluster.coordinators[0].start()
         cluster.wait_leader()
         assert "clocks_apart" not in findings(cluster.peer_urls)[1]
-        sign.touch()
+        trigger.touch()
         _, found, _ = wait_for(cluster.peer_urls, "clocks_apart")
         ahead = re.fullmatch(r"coordinator [23] is (\d+) s ahead of coordinator 1", found["clocks_apart"]["cause"])
         # Doctor reports a lower bound, because it subtracts the response times.
-        assert ahead and 7200 - PATIENCE_S < int(ahead[1]) <= 7200, found
+        assert ahead and 7200 - TIMEOUT_S_MIN < int(ahead[1]) <= 7200, found
 
 
 def alerts():

@@ -11,21 +11,21 @@ from tests.harness.process import ROOT
 RUNNER = ROOT / "tests/drills/run"
 
 
-def said(*words):
-    done = subprocess.run([RUNNER, *words], capture_output=True, text=True, check=False, timeout=60)
-    return done.returncode, done.stdout, done.stderr
+def run_drills(*arguments):
+    result = subprocess.run([RUNNER, *arguments], capture_output=True, text=True, check=False, timeout=60)
+    return result.returncode, result.stdout, result.stderr
 
 
 def test_run_subcommand_is_optional():
-    assert said("run", "list") == said("list")
-    code, out, _ = said("list")
+    assert run_drills("run", "list") == run_drills("list")
+    code, out, _ = run_drills("list")
     listed = [line.split()[0] for line in out.splitlines()]
-    wanted = [f"D-W{n:02}" for n in range(1, 15)] + ["D-N05", "D-N06"] + [f"D-B{n:02}" for n in range(1, 8)] + ["D-S01", "D-S02", "D-S03", "campaign", "S-01", "S-16"]
-    assert code == 0 and [i for i in wanted if i not in listed] == []
+    expected = [f"D-W{n:02}" for n in range(1, 15)] + ["D-N05", "D-N06"] + [f"D-B{n:02}" for n in range(1, 8)] + ["D-S01", "D-S02", "D-S03", "campaign", "S-01", "S-16"]
+    assert code == 0 and [i for i in expected if i not in listed] == []
 
 
 def test_each_drill_has_exactly_one_readiness_level():
-    listed = {line.split()[0] for line in said("list")[1].splitlines() if " n " in line}
+    listed = {line.split()[0] for line in run_drills("list")[1].splitlines() if " n " in line}
     levels = " ".join(readiness.LEVELS.values()).split()
     assert len(levels) == len(set(levels)) and set(levels) == listed
 
@@ -38,7 +38,7 @@ def test_readiness_page_is_up_to_date():
 def test_a_report_replaces_the_results_of_its_own_drills(tmp_path):
     def run(lost, n):
         drill = Drill({"id": "D-W01", "title": "Crash detection"}, n, 7)
-        drill.prove("SIGKILL", True)
+        drill.confirm_fault("SIGKILL", True)
         drill.gate("lost", lost, 0, "events", n=1000, is_exact=True)
         drill.samples["elsewhere_ms"] = [1.0] * n
         drill.gate_samples("elsewhere_ms", p99=250)
@@ -53,21 +53,21 @@ def test_a_report_replaces_the_results_of_its_own_drills(tmp_path):
     assert "| **failed** | **lost: 3 events**; 3 of 1,000 events lost" in run(lost=3, n=300)["D-W01"] and "**no-go**: D-W01" in page.read_text()
 
 
-@pytest.mark.parametrize("words", [["run"], ["D-W01", "--n", "0"], ["run", "D-W01", "--n", "-1"], ["campaign", "--kills", "0"], []])
-def test_usage_error_exits_with_2_and_runs_nothing(words):
-    code, out, complaint = said(*words)
-    assert (code, out) == (2, "") and "error: " in complaint
+@pytest.mark.parametrize("arguments", [["run"], ["D-W01", "--n", "0"], ["run", "D-W01", "--n", "-1"], ["campaign", "--kills", "0"], []])
+def test_usage_error_exits_with_2_and_runs_nothing(arguments):
+    code, out, errors = run_drills(*arguments)
+    assert (code, out) == (2, "") and "error: " in errors
 
 
 def test_unknown_drill_is_rejected_before_anything_runs(monkeypatch):
     monkeypatch.setenv("PERUN_BINARY", "/nowhere")
-    code, out, complaint = said("run", "D-X99")
-    assert (code, out, complaint) == (1, "", "unknown drill D-X99; see tests/drills/run list\n")
+    code, out, errors = run_drills("run", "D-X99")
+    assert (code, out, errors) == (1, "", "unknown drill D-X99; see tests/drills/run list\n")
 
 
 def test_the_report_splits_each_failover_into_its_four_parts(tmp_path):
     drill = Drill({"id": "D-X01", "title": "Example"}, 2, 7)
-    drill.prove("SIGKILL", True)
+    drill.confirm_fault("SIGKILL", True)
     drill.parts = [{"detect": 1.0, "decide": 2.0, "assign": 3.0, "resume": 1.0}, {"detect": 1000.0, "decide": 2.0, "assign": 3.0, "resume": 1.0}]
     report.write([drill], tmp_path / "r.json", 1.0)
     written = json.loads((tmp_path / "r.json").read_text())

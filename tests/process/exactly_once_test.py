@@ -27,7 +27,7 @@ TIMEOUT_S = 300  # Generous, because the machine may be busy.
 QUOTA = 20  # Maximum number of in-flight QoS 2 messages that Mosquitto accepts from one client.
 
 
-class Wire:
+class CountingProxy:
     """A single-threaded TCP proxy between the worker and the broker that can stop after an exact number of bytes."""
 
     def __init__(self, broker):
@@ -81,17 +81,17 @@ class Wire:
 
 @pytest.mark.parametrize("version, inputs", [("3.1.1", 1), ("5", 2)])
 def test_worker_crash_at_any_byte_loses_and_duplicates_nothing(tmp_path, version, inputs):
-    chance, outputs = random.Random(f"{SEED} {inputs}"), ["out/a", "out/b"]
+    rng, outputs = random.Random(f"{SEED} {inputs}"), ["out/a", "out/b"]
     broker = Broker(tmp_path)
     broker.config.write_text(f"listener {broker.port} 127.0.0.1\nallow_anonymous true\nlog_dest stderr\n")
     broker.start()
-    wire = Wire(broker)
-    program = f'connector mq = mqtt(host: "127.0.0.1", port: {wire.port}, qos: 2, version: "{version}", client_id: "exact")\n'
+    proxy = CountingProxy(broker)
+    program = f'connector mq = mqtt(host: "127.0.0.1", port: {proxy.port}, qos: 2, version: "{version}", client_id: "exact")\n'
     for number, topic in enumerate(outputs):  # Each matching input produces two outputs.
         program += f'stream S{number} = SensorReading.from(mq, topic: "in").where(temperature > 50.0).to(mq, topic: "{topic}")\n'
     (tmp_path / "exact.vpl").write_text(program)
     worker = Process("perun", [binary(), "run", "-f", tmp_path / "exact.vpl"], tmp_path).start()
-    wire.run(lambda: any("state=running" in line for line in worker.lines))
+    proxy.run(lambda: any("state=running" in line for line in worker.lines))
     sink, source = Sink(broker.port, outputs, qos=2), Source(broker.port, ["in"], qos=inputs)
     source.client.max_inflight_messages_set(QUOTA)
 
@@ -99,14 +99,14 @@ def test_worker_crash_at_any_byte_loses_and_duplicates_nothing(tmp_path, version
         return sink.distinct() >= len(outputs) * len(source.expected("in"))
     for death in range(DEATHS):
         if death % PAUSE_EVERY == 0:
-            wire.run(has_all)
+            proxy.run(has_all)
         source.publish(ROUND)
-        wire.run(has_all, chance.randint(BYTES_MIN[inputs], BYTES_MAX))
+        proxy.run(has_all, rng.randint(BYTES_MIN[inputs], BYTES_MAX))
         worker.kill()
-        wire.cut(is_reset=chance.random() < 0.5)
+        proxy.cut(is_reset=rng.random() < 0.5)
         worker.start()
-    wire.run(has_all)
-    wire.run(lambda: sink.wait_quiet(0.05))
+    proxy.run(has_all)
+    proxy.run(lambda: sink.wait_quiet(0.05))
     source.close()
     for topic in outputs:
         result = compare(source, sink, {"in": topic})

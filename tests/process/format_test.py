@@ -7,8 +7,8 @@ import pytest
 
 from tests.harness.cluster import Cluster
 from tests.harness.process import wait_until
-from tests.process.backup_test import about, perun
-from tests.process.members_test import names, write
+from tests.process.backup_test import inspect_backup, perun
+from tests.process.members_test import connector_names, write
 
 HEADER_BYTES = 56  # Header size of log files and snapshot files.
 RECORD_BYTES = 32  # Size of struct record in raft/log_files.c.
@@ -55,7 +55,7 @@ def wait_negotiated(cluster):
 
     def index():
         perun("backup", "save", path, "--force", "--server", cluster.coordinators[0].url)
-        backup = about(path)
+        backup = inspect_backup(path)
         return backup["format"] > OLD and backup["index"]
     return wait_until(index, what="a negotiated format")
 
@@ -113,13 +113,13 @@ def test_an_older_control_format_is_rejected(stopped, negotiated):
 def test_older_entries_before_a_current_snapshot_are_ignored(stopped):
     rewrite_log(stopped.data_dir, OLD, OLD)
     stopped.start()
-    wait_until(lambda: len(names(stopped)) == 17, what="all connectors")
+    wait_until(lambda: len(connector_names(stopped)) == 17, what="all connectors")
 
 
 def test_a_downgrade_works_before_the_format_is_raised(stopped):
     rewrite_log(stopped.data_dir, 0, NEW)
     stopped.start()
-    wait_until(lambda: names(stopped) == {"first"}, what="the connector")
+    wait_until(lambda: connector_names(stopped) == {"first"}, what="the connector")
     wait_negotiated(stopped.cluster)
 
 

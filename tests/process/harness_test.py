@@ -35,17 +35,17 @@ def test_wait_line_fails_early_if_the_process_has_exited(tmp_path):
 def test_bridge_delivers_pending_data_from_a_closed_peer():
     """The bridge uses one thread per direction. A write error in one thread must not discard data that the other has
     yet to forward."""
-    pieces, may_pass = queue.SimpleQueue(), threading.Event()
+    chunks, may_pass = queue.SimpleQueue(), threading.Event()
     with socket.create_server(("127.0.0.1", 0)) as server:
         bridge = Bridge(server.getsockname()[1]).open()
-        bridge.forth = lambda data: pieces.put(data) or data
-        bridge.back = lambda data: may_pass.wait() and data
+        bridge.to_target = lambda data: chunks.put(data) or data
+        bridge.from_target = lambda data: may_pass.wait() and data
         with socket.create_connection(("127.0.0.1", bridge.port), 30) as client:
             with server.accept()[0] as far:
                 far.sendall(b"last words")
             for piece in (b"brings a reset", b"cannot be written", b"nor can this"):
                 client.sendall(piece)
-                assert pieces.get(timeout=30) == piece
+                assert chunks.get(timeout=30) == piece
             may_pass.set()
             assert client.recv(100) == b"last words" and client.recv(100) == b""
         bridge.cut()

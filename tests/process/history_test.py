@@ -39,13 +39,13 @@ def test_write_without_a_response_takes_effect_at_most_once():
 @pytest.mark.parametrize("seed", range(10))
 def test_random_linearizable_history_passes_until_a_response_is_altered(seed):
     """Each operation takes effect at a whole second, and starts and ends within three seconds of that time."""
-    chance, state, history = random.Random(seed), None, []
+    rng, state, history = random.Random(seed), None, []
     for moment in range(200):
-        kind = chance.choice(["get", "get", "put", "put", "post", "delete"])
-        asked = Operation(kind, moment - 3 * chance.random(), moment + 3 * chance.random(), None, f"v{moment}" if kind in ("put", "post") else None)
-        answer, state = connector(state, asked)
-        is_unknown = kind != "get" and chance.random() < 0.05
-        history.append(asked._replace(end=math.inf) if is_unknown else asked._replace(response=answer))
+        kind = rng.choice(["get", "get", "put", "put", "post", "delete"])
+        operation = Operation(kind, moment - 3 * rng.random(), moment + 3 * rng.random(), None, f"v{moment}" if kind in ("put", "post") else None)
+        response, state = connector(state, operation)
+        is_unknown = kind != "get" and rng.random() < 0.05
+        history.append(operation._replace(end=math.inf) if is_unknown else operation._replace(response=response))
     assert contradiction(history, connector) is None
     read = next(n for n in range(100, 200) if history[n].kind == "get")
     old = next(o.value for o in history if o.kind == "put" and o.response == (200, None))

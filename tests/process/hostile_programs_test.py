@@ -17,7 +17,7 @@ from tests.harness.cluster import binary            # noqa: E402
 
 SIZE = 65536
 # Slowdown of debug and sanitizer builds, relative to process startup.
-SLOWER = 6 if "debug" in binary() or "asan" in binary() else 1
+SLOWDOWN = 6 if "debug" in binary() or "asan" in binary() else 1
 
 
 def filled(size, piece, head="", tail=""):
@@ -42,7 +42,7 @@ def word(n, length=12):
     return "".join(made.choice("abcdefgh") for _ in range(length))
 
 
-def near(n, of=40):
+def misspelled(n, of=40):
     """Returns a name that differs in one letter from word(n % of)."""
     made, letters = random.Random(n), list(word(n % of))
     letters[made.randrange(len(letters))] = made.choice("xyz")
@@ -80,13 +80,13 @@ SHAPES = {
     "long_if": ("x+", "fn f(x):\n    if ", "x: 1\n"), "busy_global": lambda size: filled(size, "# \n", "fn f(x):\n    for i in 10000:\n        for j in 10000: x := i\nlet a = f(1)\n"),
     "connectors": (lambda n: f'connector C{n} = mqtt(host: "a")\n',), "connector_parameters": (lambda n: f"p{n}: 1, ", 'connector C = mqtt(host: "a", ', ")"),
     "repeated_parameters": ("qos: 1,", MQ + "stream S = E.from(C, ", "qos: 1)"), "topic_holes": ("${a.b}", MQ + 'stream S = E.to(C, topic: "', '")'),
-    "near_fields": lambda size: filled(size, lambda n: f"{near(n, 2000)} == 1 and ", "event E: " + "".join(f"{word(i)}: int " for i in range(size // 40)) + "\n" + S, "x)\n"),
-    "near_long_fields": lambda size: filled(size, lambda n: f"{'a' * 110}{near(n)} == 1 and ",
+    "near_fields": lambda size: filled(size, lambda n: f"{misspelled(n, 2000)} == 1 and ", "event E: " + "".join(f"{word(i)}: int " for i in range(size // 40)) + "\n" + S, "x)\n"),
+    "near_long_fields": lambda size: filled(size, lambda n: f"{'a' * 110}{misspelled(n)} == 1 and ",
                                             "event E: " + "".join(f"{'a' * 110}{word(i)}: int " for i in range(size // 280)) + "\n" + S, "x)\n"),
-    "near_functions": lambda size: filled(size, lambda n: f"{near(n)}(1) + ", "".join(f"fn {word(i)}(a): 1\n" for i in range(size // 300)) + X, "x)\n"),
-    "near_types": lambda size: filled(size, lambda n: f"stream S{n} = {near(n)}.where(x == 1)\n", "".join(f"event {word(i)}: a: int\n" for i in range(size // 60))),
-    "near_globals": lambda size: filled(size, lambda n: near(n) + ":=1\n", "".join(f"let {word(i)}=1\n" for i in range(size // 40))),
-    "near_connectors": (lambda n: f'stream S{n} = E.from({near(n)}, topic: "a")\n', "".join(f'connector {word(i)} = mqtt(host: "a")\n' for i in range(40))),
+    "near_functions": lambda size: filled(size, lambda n: f"{misspelled(n)}(1) + ", "".join(f"fn {word(i)}(a): 1\n" for i in range(size // 300)) + X, "x)\n"),
+    "near_types": lambda size: filled(size, lambda n: f"stream S{n} = {misspelled(n)}.where(x == 1)\n", "".join(f"event {word(i)}: a: int\n" for i in range(size // 60))),
+    "near_globals": lambda size: filled(size, lambda n: misspelled(n) + ":=1\n", "".join(f"let {word(i)}=1\n" for i in range(size // 40))),
+    "near_connectors": (lambda n: f'stream S{n} = E.from({misspelled(n)}, topic: "a")\n', "".join(f'connector {word(i)} = mqtt(host: "a")\n' for i in range(40))),
     "long_name": ("a", "let ", " = 1"), "long_names": (lambda n: "let " + "a" * 120 + f"{n} = 1\n",), "long_string": ("x", 'let a = "', '"'),
     "open_string": ("x\n", 'let a = "'), "unknown_escapes": ("\\d", 'let a = "', '"'), "bad_escapes": ("\\u{zz}", 'let a = "', '"'), "quotes": ('"\n',),
     "open_comment": ("/*",), "comments": ("/**/",), "line_comments": ("#\n",), "line_feeds": ("\n",), "blanks": (" ",), "digits": ("9", "let a = "),
@@ -108,36 +108,36 @@ def program(shape, size):
     return made[:size]
 
 
-def cost(path, source, runs=3):
+def measure_check(path, source, runs=3):
     """Runs `perun check` several times. Returns the lowest CPU time in seconds and the last result."""
     path.write_bytes(source)
     least = None
     for _ in range(runs):
         before = resource.getrusage(resource.RUSAGE_CHILDREN)
-        done = subprocess.run([binary(), "check", "-o", "json", str(path)], capture_output=True, timeout=60, check=False)
+        result = subprocess.run([binary(), "check", "-o", "json", str(path)], capture_output=True, timeout=60, check=False)
         after = resource.getrusage(resource.RUSAGE_CHILDREN)
         spent = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
         least = spent if least is None else min(least, spent)
-    return least, done
+    return least, result
 
 
 @pytest.mark.parametrize("shape", SHAPES)
 def test_hostile_program_is_checked_in_linear_time(tmp_path, shape):
-    large, done = cost(tmp_path / "p.vpl", program(shape, SIZE))
-    answer = json.loads(done.stdout)
-    assert done.returncode == (0 if answer["valid"] else 1), done.stderr[-2000:]
-    assert answer["valid"] or answer["diagnostics"][0]["message"] != "", answer
-    assert len(answer["diagnostics"]) <= 20
-    (empty, _), (small, _) = cost(tmp_path / "p.vpl", b""), cost(tmp_path / "p.vpl", program(shape, SIZE // 8))
+    large, result = measure_check(tmp_path / "p.vpl", program(shape, SIZE))
+    response = json.loads(result.stdout)
+    assert result.returncode == (0 if response["valid"] else 1), result.stderr[-2000:]
+    assert response["valid"] or response["diagnostics"][0]["message"] != "", response
+    assert len(response["diagnostics"]) <= 20
+    (empty, _), (small, _) = measure_check(tmp_path / "p.vpl", b""), measure_check(tmp_path / "p.vpl", program(shape, SIZE // 8))
     times = f"empty program: {empty * 1000:.0f} ms, one eighth size: {small * 1000:.0f} ms, full size: {large * 1000:.0f} ms"
-    assert large < 70 * SLOWER * empty, times
-    assert large < 20 * small + 14 * SLOWER * empty, f"{times}: more than linear"
+    assert large < 70 * SLOWDOWN * empty, times
+    assert large < 20 * small + 14 * SLOWDOWN * empty, f"{times}: more than linear"
 
 
 if __name__ == "__main__":
     import tempfile
     with tempfile.TemporaryDirectory() as folder:
         path = pathlib.Path(folder) / "p.vpl"
-        rows = sorted(((*(cost(path, program(shape, size), 5)[0] * 1000 for size in (SIZE, SIZE // 2, SIZE // 8)), shape) for shape in SHAPES), reverse=True)
+        rows = sorted(((*(measure_check(path, program(shape, size), 5)[0] * 1000 for size in (SIZE, SIZE // 2, SIZE // 8)), shape) for shape in SHAPES), reverse=True)
     for row in rows:
         print("%6.1f ms 64 KiB  %6.1f ms 32 KiB  %6.1f ms 8 KiB  %s" % row)

@@ -68,11 +68,11 @@ class Server:
 def deploy(cluster, server, program=PROGRAM, dead_letter=None, **params):
     cluster.add_mqtt_connector()
     params = {"url": f"http://127.0.0.1:{server.port}/hook?a=1", **params}
-    answer = cluster.api().post("connectors", {"name": "hook", "connector_type": "http", "params": params})
-    assert answer.status == 201, answer
-    answer = cluster.api().post("pipeline-groups?wait=5", {"name": "g", "dead_letter": dead_letter, "pipelines": [{"name": "p", "source": program}]})
-    assert answer.status == 201, answer
-    return answer.json
+    response = cluster.api().post("connectors", {"name": "hook", "connector_type": "http", "params": params})
+    assert response.status == 201, response
+    response = cluster.api().post("pipeline-groups?wait=5", {"name": "g", "dead_letter": dead_letter, "pipelines": [{"name": "p", "source": program}]})
+    assert response.status == 201, response
+    return response.json
 
 
 def metrics(worker):
@@ -147,31 +147,31 @@ def test_unreachable_server_causes_backpressure_without_loss():
         absent = type("Absent", (), {"port": port})
         assert deploy(cluster, absent)["status"] == "deploying"
         worker = cluster.workers[0]
-        shown = lambda: worker.api.get("/api/v1/pipelines").json["pipelines"][0]
-        assert wait_until(lambda: shown()["error"], 5, "the connection error") == f"http://127.0.0.1:{port}: connection refused"
+        pipeline_status = lambda: worker.api.get("/api/v1/pipelines").json["pipelines"][0]
+        assert wait_until(lambda: pipeline_status()["error"], 5, "the connection error") == f"http://127.0.0.1:{port}: connection refused"
         params = {"url": f"https://127.0.0.1:{port}/"}
         assert cluster.api().put("connectors/hook?wait=0", {"name": "hook", "connector_type": "http", "params": params}).status == 200
-        wait_until(lambda: shown()["error"] == f"https://127.0.0.1:{port}: connection refused", 5, "the connection error for the new URL")
+        wait_until(lambda: pipeline_status()["error"] == f"https://127.0.0.1:{port}: connection refused", 5, "the connection error for the new URL")
         params = {"url": f"http://127.0.0.1:{port}/"}
         assert cluster.api().put("connectors/hook?wait=0", {"name": "hook", "connector_type": "http", "params": params}).status == 200
         server = Server(port)
-        wait_until(lambda: shown()["status"] == "running" and shown()["error"] is None, 20, "the pipeline to run")
+        wait_until(lambda: pipeline_status()["status"] == "running" and pipeline_status()["error"] is None, 20, "the pipeline to run")
         source = Source(cluster.broker.port, ["in/0"]).publish(200)
         wait_until(lambda: len(server.accepted()) >= 50, 20, "the first half of the outputs")
         server.stop()
         source.publish(400)
         source.wait_acked()
-        again = Server(port)
-        wait_until(lambda: len(set(server.accepted() + again.accepted())) == 300, 30, "all outputs")
-        assert sorted(set(server.accepted() + again.accepted())) == hot(source)
-        again.stop()
+        restarted = Server(port)
+        wait_until(lambda: len(set(server.accepted() + restarted.accepted())) == 300, 30, "all outputs")
+        assert sorted(set(server.accepted() + restarted.accepted())) == hot(source)
+        restarted.stop()
         source.close()
 
 
 def test_worker_crash_loses_no_http_outputs():
     server = Server()
 
-    def flows_until(is_enough):
+    def publish_until(is_enough):
         """Publishes until is_enough() is true, with at most 16 inputs in flight. With a backlog, Mosquitto would exceed
         the worker's receive maximum and cause more duplicates."""
         def step():
@@ -184,10 +184,10 @@ def test_worker_crash_loses_no_http_outputs():
         group = deploy(cluster, server)
         victim = cluster.worker(group["placements"][0]["worker_id"])
         source = Source(cluster.broker.port, ["in/0"])
-        flows_until(lambda: len(server.accepted()) > 200)
+        publish_until(lambda: len(server.accepted()) > 200)
         victim.kill()
         seen = len(server.accepted())
-        flows_until(lambda: len(server.accepted()) > seen + 200)
+        publish_until(lambda: len(server.accepted()) > seen + 200)
         source.wait_acked()
         wait_until(lambda: len(set(server.accepted())) == len(hot(source)), 20, "all outputs")
         assert sorted(set(server.accepted())) == hot(source)
@@ -196,7 +196,7 @@ def test_worker_crash_loses_no_http_outputs():
     server.stop()
 
 
-def letters_of(cluster):
+def subscribe_dead_letters(cluster):
     """Subscribes to the dead letters. Returns the sink and a list that collects (cause, sequence number)."""
     found = []
     sink = Sink(cluster.broker.port, ["dead"], client_id="test-letters")  # The constructor waits for the SUBACK.
@@ -230,7 +230,7 @@ def test_one_failing_event_does_not_affect_the_others(status, dead_letter):
     server = Server(respond=lambda seq, number: status if seq == 20 else 200)
     with Cluster(coordinators=1, workers=1) as cluster:
         deploy(cluster, server, dead_letter=dead_letter, tries="3")
-        letter_sink, letters = letters_of(cluster)
+        letter_sink, letters = subscribe_dead_letters(cluster)
         source = Source(cluster.broker.port, ["in/0"]).publish(80)
         wait_until(lambda: len(server.accepted()) == 39, 60, "all other events")
         assert sorted(server.accepted()) == [seq for seq in hot(source) if seq != 20]
@@ -264,7 +264,7 @@ def test_unreachable_server_yields_dead_letters_and_does_not_block_other_streams
     port = free_port()
     with Cluster(coordinators=1, workers=1) as cluster:
         deploy(cluster, type("Absent", (), {"port": port}), PROGRAM + COLD, {"connector": "mq", "topic": "dead"}, tries="2")
-        (letter_sink, letters), cold = letters_of(cluster), Sink(cluster.broker.port, ["out/0"])
+        (letter_sink, letters), cold = subscribe_dead_letters(cluster), Sink(cluster.broker.port, ["out/0"])
         source = Source(cluster.broker.port, ["in/0"]).publish(400)
         cold.wait_distinct(200)
         wait_until(lambda: len(letters) >= 196, 60, "dead letters for all but the last few events")
@@ -273,8 +273,8 @@ def test_unreachable_server_yields_dead_letters_and_does_not_block_other_streams
         wait_until(lambda: len({seq for _, seq in letters} | set(server.accepted())) == 200, 60, "every event to be delivered or dead-lettered")
         assert sorted({seq for _, seq in letters} | set(server.accepted())) == hot(source)
         wait_until(lambda: metrics(cluster.workers[0])["perun_pipeline_errors_total/publish"] == len(letters), 10, "the errors to be counted")
-        for end in (letter_sink, cold, source):
-            end.close()
+        for client in (letter_sink, cold, source):
+            client.close()
         server.stop()
 
 
@@ -314,8 +314,8 @@ def test_other_streams_continue_until_1000_inputs_are_pending(fault):
         wait_until(lambda: len(server.accepted()) == 1050, 120, "the pending outputs")
         cold.wait_distinct(1050)
         assert sorted(server.accepted()) == hot(source)
-        for end in (cold, source):
-            end.close()
+        for client in (cold, source):
+            client.close()
         server.stop()
 
 
@@ -324,8 +324,8 @@ def test_invalid_token_is_reported():
     with Cluster(coordinators=1, workers=1) as cluster:
         deploy(cluster, server, token="wrong")
         source = Source(cluster.broker.port, ["in/0"]).publish(2)
-        shown = lambda: cluster.workers[0].api.get("/api/v1/pipelines").json["pipelines"][0]
-        cause = wait_until(lambda: shown()["error"], 10, "the error")
+        pipeline_status = lambda: cluster.workers[0].api.get("/api/v1/pipelines").json["pipelines"][0]
+        cause = wait_until(lambda: pipeline_status()["error"], 10, "the error")
         assert cause == f"http://127.0.0.1:{server.port}: the server returned 401 Unauthorized"
         server.respond = lambda seq, number: 200
         wait_until(lambda: len(server.accepted()) == 1, 40, "the event")
@@ -359,11 +359,11 @@ class RawServer:
                 if line == b"":
                     continue  # A connection without a request is a reachability probe.
                 seq = json.loads(lines.read(length))["seq"]
-                answer = self.responses[number] if number < len(self.responses) else b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
+                response = self.responses[number] if number < len(self.responses) else b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
                 number += 1
-                if answer.startswith((b"HTTP/1.1 2", b"HTTP/1.1 1")):
+                if response.startswith((b"HTTP/1.1 2", b"HTTP/1.1 1")):
                     self.accepted.append(seq)
-                peer.sendall(answer)
+                peer.sendall(response)
 
 
 def test_unusual_responses_are_parsed_and_invalid_ones_are_retried():
@@ -392,7 +392,7 @@ def test_server_errors_do_not_trigger_a_migration():
     server = Server(respond=lambda seq, number: 503)
     with Cluster(coordinators=1, workers=2) as cluster:
         group = deploy(cluster, server, dead_letter={"connector": "mq", "topic": "dead"}, tries="6")
-        letters, found = letters_of(cluster)
+        letters, found = subscribe_dead_letters(cluster)
         source = Source(cluster.broker.port, ["in/0"]).publish(80)
         wait_until(lambda: len({seq for _, seq in found}) == 40, 60, "a dead letter for each event")
         placement = cluster.api().get("pipeline-groups/g").json["placements"][0]
@@ -414,9 +414,9 @@ def test_server_unreachable_from_all_workers_causes_no_migration_or_duplicates()
         copies = Sink(cluster.broker.port, ["out/0"])
         source = Source(cluster.broker.port, ["in/0"]).publish(20)
         copies.wait_distinct(20)
-        said = f'state=starting error="http://127.0.0.1:{absent.port}: connection refused"'
-        trials = lambda: {line.split("epoch=")[1].split()[0] for line in other.process.lines if said in line}
-        wait_until(lambda: len(trials()) >= 3, 60, "three probes")
+        output = f'state=starting error="http://127.0.0.1:{absent.port}: connection refused"'
+        probes = lambda: {line.split("epoch=")[1].split()[0] for line in other.process.lines if output in line}
+        wait_until(lambda: len(probes()) >= 3, 60, "three probes")
         placement = cluster.api().get("pipeline-groups/g").json["placements"][0]
         assert (placement["worker_id"], placement["epoch"], copies.count) == (home, 1, 20)
         server = Server(absent.port)

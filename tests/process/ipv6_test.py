@@ -51,5 +51,5 @@ def test_coordinators_a_worker_and_a_broker_on_ipv6():
         assert shown["params"]["url"] == f"mqtt://us%40er:***@[::1]:{port}/"
         # The mask "***" keeps the stored password.
         assert cluster.api().put("connectors/mq", shown).json["rolled_pipelines"] == []
-        answer = cluster.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in", "out")}]})
-        assert answer.json["status"] == "running", answer
+        response = cluster.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in", "out")}]})
+        assert response.json["status"] == "running", response

@@ -34,10 +34,10 @@ def simulate(tmp_path, events, *flags, program=PROGRAM):
     return perun("simulate", "-p", path, "-e", "-", *flags, stdin=events)
 
 
-def summary(done):
+def summary(result):
     """Parses the summary line of `perun simulate` into a dictionary of numbers."""
-    name, *pairs = done.stderr.decode().strip().split("\n")[-1].split(" ")
-    assert name == "simulate:", done
+    name, *pairs = result.stderr.decode().strip().split("\n")[-1].split(" ")
+    assert name == "simulate:", result
     return {key: float(value) for key, value in (pair.split("=") for pair in pairs)}
 
 
@@ -49,9 +49,9 @@ def event(x):
 def test_check_shows_each_error_with_its_line_and_a_caret(tmp_path):
     path = tmp_path / "bad.vpl"
     path.write_text('connector Broker = mqtt(host: "localhost")\nstream A = E.from(Brokr, topic: "in")\n\tstream B = A.whree(x > "漢字")\nlet c = 5x\n')
-    done = perun("check", path)
-    assert (done.returncode, done.stdout) == (1, b""), done
-    assert done.stderr.decode() == (
+    result = perun("check", path)
+    assert (result.returncode, result.stdout) == (1, b""), result
+    assert result.stderr.decode() == (
         f'{path}:2:19: warning W033: connector `Brokr` is not declared in this program, so the cluster must provide it (did you mean `Broker`?)\n'
         '  stream A = E.from(Brokr, topic: "in")\n'
         '                    ^\n'
@@ -70,34 +70,34 @@ def test_check_and_simulate_read_connectors_from_a_file(tmp_path):
     known.write_text('{"connectors":[{"name":"plant","connector_type":"mqtt","params":{"host":"b1","port":1883,"topic":"out"}}]}')
     assert b"warning W033" in perun("check", program).stderr
     assert perun("check", "--connectors", known, program).stderr == b""
-    done = perun("simulate", "-p", program, "-e", "-", "--topic", "--connectors", known, stdin=b'>in/1 {"x":1}\n')
-    assert (done.returncode, done.stdout) == (0, b'out\t{"x":1}\n'), done
+    result = perun("simulate", "-p", program, "-e", "-", "--topic", "--connectors", known, stdin=b'>in/1 {"x":1}\n')
+    assert (result.returncode, result.stdout) == (0, b'out\t{"x":1}\n'), result
     # The spec file format of `perun apply` is also accepted.
     known.write_text("connectors:\n  - {name: plant, connector_type: mqtt, params: {host: b1, port: 1883, topic: out}}\n---\nname: g\npipelines: []\n")
     assert perun("check", "--connectors", known, program).stderr == b""
     known.write_text('{"connectors":[]}')
-    done = perun("check", "--connectors", known, program)
-    assert done.returncode == 1 and b'error E030: no connector named "plant"' in done.stderr, done
+    result = perun("check", "--connectors", known, program)
+    assert result.returncode == 1 and b'error E030: no connector named "plant"' in result.stderr, result
     known.write_text("[]")
-    done = perun("check", "--connectors", known, program)
-    assert done.returncode == 1 and b'expected {"connectors":[...]}' in done.stderr, done
+    result = perun("check", "--connectors", known, program)
+    assert result.returncode == 1 and b'expected {"connectors":[...]}' in result.stderr, result
 
 
 
 def test_check_prints_json_diagnostics(tmp_path):
     path = tmp_path / "p.vpl"
     path.write_text("stream A = E.whree(x > 1)\n")
-    done = perun("check", "-o", "json", path)
-    assert done.returncode == 1 and done.stderr == b"", done
-    answer = json.loads(done.stdout)
-    assert answer == {"valid": False, "streams": 0, "statements": 0, "more": 0, "diagnostics": [
+    result = perun("check", "-o", "json", path)
+    assert result.returncode == 1 and result.stderr == b"", result
+    response = json.loads(result.stdout)
+    assert response == {"valid": False, "streams": 0, "statements": 0, "more": 0, "diagnostics": [
         {"code": "W031", "severity": "warning", "line": 1, "column": 12, "end_column": 13, "message": "event type `E` has no source", "hint": "add a stream with `E.from(...)`"},
         {"code": "E021", "severity": "error", "line": 1, "column": 14, "end_column": 19, "message": "unknown operator `whree`", "hint": "did you mean `where`?",
          "fix": {"from": 14, "to": 19, "text": "where"}}]}
     path.write_text(PROGRAM)
-    done = perun("check", "--output", "json", path)
-    answer = json.loads(done.stdout)
-    assert done.returncode == 0 and (answer["valid"], answer["streams"], answer["statements"]) == (True, 1, 1), done
+    result = perun("check", "--output", "json", path)
+    response = json.loads(result.stdout)
+    assert result.returncode == 0 and (response["valid"], response["streams"], response["statements"]) == (True, 1, 1), result
 
 
 def test_errors_in_imports_name_the_imported_file(tmp_path):
@@ -118,27 +118,27 @@ def test_failed_imports_report_the_file_and_the_reason(tmp_path):
     (tmp_path / "10.vpl").write_text("")
     (tmp_path / "large.vpl").write_bytes(b"#" * 65537)
     assert perun("check", tmp_path / "2.vpl").returncode == 0
-    done = perun("check", tmp_path / "1.vpl")
-    assert done.returncode == 1 and b"/9.vpl:1:1: error E093: cannot import `10.vpl`: imports are nested more than 8 levels deep\n" in done.stderr, done
-    done = perun("check", "-", stdin=b'import "none.vpl"\nimport "/"\nimport "%s"\n' % bytes(tmp_path / "large.vpl"))
-    reasons = [line.rsplit(b": ", 1)[1] for line in done.stderr.split(b"\n") if b"error E093" in line]
-    assert reasons == [b"No such file or directory", b"Is a directory", b"the file is larger than 64 KiB"], done
+    result = perun("check", tmp_path / "1.vpl")
+    assert result.returncode == 1 and b"/9.vpl:1:1: error E093: cannot import `10.vpl`: imports are nested more than 8 levels deep\n" in result.stderr, result
+    result = perun("check", "-", stdin=b'import "none.vpl"\nimport "/"\nimport "%s"\n' % bytes(tmp_path / "large.vpl"))
+    reasons = [line.rsplit(b": ", 1)[1] for line in result.stderr.split(b"\n") if b"error E093" in line]
+    assert reasons == [b"No such file or directory", b"Is a directory", b"the file is larger than 64 KiB"], result
 
 
 def test_check_reads_stdin_and_counts_omitted_diagnostics():
-    done = perun("check", "-", stdin=b"let a = 1\nstream A = E.where(x == 1)\n")
-    assert done.returncode == 0 and done.stdout == b"ok: 1 streams\nSyntax OK\nStatements: 2\n", done
-    done = perun("check", "-", stdin=b"".join(b"let a%d = $ 1\n" % n for n in range(25)))
-    assert done.returncode == 1 and done.stderr.endswith(b"\n-: 5 more not shown\n") and done.stderr.count(b"error E014") == 20, done
+    result = perun("check", "-", stdin=b"let a = 1\nstream A = E.where(x == 1)\n")
+    assert result.returncode == 0 and result.stdout == b"ok: 1 streams\nSyntax OK\nStatements: 2\n", result
+    result = perun("check", "-", stdin=b"".join(b"let a%d = $ 1\n" % n for n in range(25)))
+    assert result.returncode == 1 and result.stderr.endswith(b"\n-: 5 more not shown\n") and result.stderr.count(b"error E014") == 20, result
 
 
 @pytest.mark.parametrize("use, codes", [("any", ["W032"]), ("simulate", ["W032"]), ("run", ["E032"]), ("deploy", ["E032"])])
 def test_check_severity_depends_on_the_intended_use(tmp_path, use, codes):
     path = tmp_path / "p.vpl"
     path.write_text('connector Old = kafka(x: 1)\nstream A = E.from(Old, topic: "x")\n')
-    done = perun("check", "--for", use, "-o", "json", path)
-    assert [d["code"] for d in json.loads(done.stdout)["diagnostics"]] == codes, done
-    assert done.returncode == (0 if codes == ["W032"] else 1), done
+    result = perun("check", "--for", use, "-o", "json", path)
+    assert [d["code"] for d in json.loads(result.stdout)["diagnostics"]] == codes, result
+    assert result.returncode == (0 if codes == ["W032"] else 1), result
 
 
 @pytest.mark.parametrize("argv", [["check"], ["check", "a", "b"], ["check", "-o", "xml", "a"], ["check", "--for", "fun", "a"], ["run"], ["run", "-c", "", "-f", "x"],
@@ -146,32 +146,32 @@ def test_check_severity_depends_on_the_intended_use(tmp_path, use, codes):
                                   ["simulate", "-p", "x", "-e", "x", "y"], ["simulate", "-p", "x", "-e", "x", "--end", "never"],
                                   ["simulate", "-p", "x", "-e", "x", "--start", "noon"], ["simulate", "-p", "x", "-e", "x", "-w", "many"]])
 def test_usage_error_exits_with_2(argv):
-    done = perun(*argv)
-    assert done.returncode == 2 and b"--help" in done.stderr, done
+    result = perun(*argv)
+    assert result.returncode == 2 and b"--help" in result.stderr, result
 
 
 @pytest.mark.parametrize("program", [b"let a = 1\0\nlet b = ", b"\0", b"\xff\xfe", b"let a = \"\0\"", b"\xef\xbb\xbflet a = 1", bytes(range(256)) * 16])
 def test_check_handles_arbitrary_bytes(tmp_path, program):
     path = tmp_path / "p.vpl"
     path.write_bytes(program)
-    done = perun("check", "-o", "json", path)
-    assert done.returncode in (0, 1) and isinstance(json.loads(done.stdout)["diagnostics"], list), done
-    assert (done.returncode == 0) == (program == b"let a = \"\0\""), done
-    assert perun("check", path).returncode == done.returncode
+    result = perun("check", "-o", "json", path)
+    assert result.returncode in (0, 1) and isinstance(json.loads(result.stdout)["diagnostics"], list), result
+    assert (result.returncode == 0) == (program == b"let a = \"\0\""), result
+    assert perun("check", path).returncode == result.returncode
 
 
 def test_unreadable_files_are_reported(tmp_path):
     for path in (tmp_path, tmp_path / "none"):
         for argv in (["check", path], ["run", "-f", path], ["simulate", "-p", path, "-e", "-"]):
-            done = perun(*argv)
-            assert done.returncode == 1 and str(path).encode() in done.stderr, done
+            result = perun(*argv)
+            assert result.returncode == 1 and str(path).encode() in result.stderr, result
     (tmp_path / "p.vpl").write_text(PROGRAM)
-    done = perun("simulate", "-p", tmp_path / "p.vpl", "-e", tmp_path / "none")
-    assert done.returncode == 1 and b"none: No such file" in done.stderr, done
+    result = perun("simulate", "-p", tmp_path / "p.vpl", "-e", tmp_path / "none")
+    assert result.returncode == 1 and b"none: No such file" in result.stderr, result
     (tmp_path / "large").write_bytes(b"#" * 65537)
     assert b"E019" in perun("check", tmp_path / "large").stderr
-    done = perun("check", "/dev/zero")
-    assert done.returncode == 1 and b"/dev/zero: larger than 64 MiB" in done.stderr, done
+    result = perun("check", "/dev/zero")
+    assert result.returncode == 1 and b"/dev/zero: larger than 64 MiB" in result.stderr, result
 
 
 # perun simulate: input handling
@@ -179,70 +179,70 @@ def test_pipes_and_files_give_the_same_output_in_both_formats(tmp_path):
     lines = {"e.evt": b"# comment\n@1s E { x: 2 }\nE(3)\n\n// another\nBATCH 500\nE { x: 4 }\n",
              "e.jsonl": b'@1s {"event_type":"E","x":2}\n{"event_type":"E","field_0":3}\n{"event_type":"E","x":4}'}
     (tmp_path / "p.vpl").write_text("stream S = E.emit(x: x ?? field_0)\n")
-    wanted = b"".join(b'{"event_type":"S","timestamp":"1970-01-01T00:00:01.000Z","x":%d}\n' % x for x in (2, 3, 4))
+    expected = b"".join(b'{"event_type":"S","timestamp":"1970-01-01T00:00:01.000Z","x":%d}\n' % x for x in (2, 3, 4))
     for name, content in lines.items():
         (tmp_path / name).write_bytes(content)
         from_file = perun("simulate", "-p", tmp_path / "p.vpl", "-e", tmp_path / name)
         from_pipe = perun("simulate", "-p", tmp_path / "p.vpl", "-e", "-", stdin=content)
-        for done in (from_file, from_pipe):
-            assert (done.returncode, done.stdout) == (0, wanted), done
-            assert (summary(done)["events"], summary(done)["outputs"], summary(done)["rejected"], summary(done)["late"]) == (3, 3, 0, 0)
+        for result in (from_file, from_pipe):
+            assert (result.returncode, result.stdout) == (0, expected), result
+            assert (summary(result)["events"], summary(result)["outputs"], summary(result)["rejected"], summary(result)["late"]) == (3, 3, 0, 0)
 
 
 def test_lines_may_cross_read_buffer_boundaries(tmp_path):
     """Uses line lengths around the read buffer size. The last line has no newline."""
     sizes = [40, 262144 - 40, 262143, 262144, 262145, 524288, 1, 1048576, 100]
     lines = [b'{"type":"E","x":2,"pad":"%s"}' % (b"x" * size) for size in sizes]
-    done = simulate(tmp_path, b"\n".join(lines))
+    result = simulate(tmp_path, b"\n".join(lines))
     accepted = [line for line in lines if len(line) <= 1048576]
-    assert done.returncode == 0 and done.stdout == b"".join(line + b"\n" for line in accepted), summary(done)
-    assert (summary(done)["events"], summary(done)["rejected"]) == (len(lines), len(lines) - len(accepted))
+    assert result.returncode == 0 and result.stdout == b"".join(line + b"\n" for line in accepted), summary(result)
+    assert (summary(result)["events"], summary(result)["rejected"]) == (len(lines), len(lines) - len(accepted))
 
 
 def test_oversized_line_is_rejected_and_reading_continues(tmp_path):
-    done = simulate(tmp_path, event(2) + b"x" * (20 << 20) + b"\n" + event(3) + b"y" * (9 << 20), "-v")
-    assert done.returncode == 0 and done.stdout == event(2) + event(3), summary(done)
-    assert done.stderr.count(b": rejected: too large\n") == 2 and summary(done)["events"] == 4
+    result = simulate(tmp_path, event(2) + b"x" * (20 << 20) + b"\n" + event(3) + b"y" * (9 << 20), "-v")
+    assert result.returncode == 0 and result.stdout == event(2) + event(3), summary(result)
+    assert result.stderr.count(b": rejected: too large\n") == 2 and summary(result)["events"] == 4
 
 
 def test_malformed_events_are_rejected_individually(tmp_path):
     bad = [(b'{"type":"E","x":"\0"}', "invalid JSON at byte 18"), (b"\0", "invalid JSON at byte 1"), (b'{"type":"E","x":"\xff"}', "invalid UTF-8"), (b"[2]", "not a JSON object"),
            (b'{"x":' + b"[" * 64 + b"]" * 64 + b"}", "nested too deeply"), (b"{", "invalid JSON at byte 2")]
-    done = simulate(tmp_path, b"".join(line + b"\n" + event(2) for line, _ in bad), "-v")
-    assert done.returncode == 0 and done.stdout == event(2) * len(bad), done
-    fates = [line.split(": ", 1)[1] for line in done.stderr.decode().split("\n") if line.startswith("event ")]
-    assert fates[::2] == [f"rejected: {reason}" for _, reason in bad] and set(fates[1::2]) == {"out: Hot"}
-    assert summary(done)["rejected"] == len(bad)
+    result = simulate(tmp_path, b"".join(line + b"\n" + event(2) for line, _ in bad), "-v")
+    assert result.returncode == 0 and result.stdout == event(2) * len(bad), result
+    outcomes = [line.split(": ", 1)[1] for line in result.stderr.decode().split("\n") if line.startswith("event ")]
+    assert outcomes[::2] == [f"rejected: {reason}" for _, reason in bad] and set(outcomes[1::2]) == {"out: Hot"}
+    assert summary(result)["rejected"] == len(bad)
 
 
 def test_invalid_line_fails_the_run_but_other_lines_are_processed(tmp_path):
-    done = simulate(tmp_path, event(2) + b"@soon {}\n" + event(3) + b"BATCH x\n> {}\n")
-    assert done.returncode == 1 and done.stdout == event(2) + event(3), done
+    result = simulate(tmp_path, event(2) + b"@soon {}\n" + event(3) + b"BATCH x\n> {}\n")
+    assert result.returncode == 1 and result.stdout == event(2) + event(3), result
     for line in (2, 4, 5):
-        assert f"perun simulate: -:{line}: expected".encode() in done.stderr, done
+        assert f"perun simulate: -:{line}: expected".encode() in result.stderr, result
 
 
 # perun simulate: options
 def test_options_do_not_affect_output_order(tmp_path):
     events = b"".join(event(n % 5) for n in range(500))
-    wanted = b"".join(event(n % 5) for n in range(500) if n % 5 > 1)
+    expected = b"".join(event(n % 5) for n in range(500) if n % 5 > 1)
     for flags in ([], ["--immediate"], ["--preload"], ["--workers", "8"], ["-w", "3", "--partition-by", "x"], ["--end", "flush"], ["--end", "drop"],
                   ["--end", "run-out"]):
-        done = simulate(tmp_path, events, *flags)
-        assert (done.returncode, done.stdout) == (0, wanted), flags
-        assert [line.split(b":")[0] for line in done.stderr.split(b"\n")[-5:-1]] == [b"Events processed", b"Output events emitted", b"Event rate", b"simulate"]
-    done = simulate(tmp_path, events, "-q")
-    assert done.stdout.startswith(b"Events processed: 500\nOutput events emitted: 300\nEvent rate: ") and summary(done)["outputs"] == 300, done
+        result = simulate(tmp_path, events, *flags)
+        assert (result.returncode, result.stdout) == (0, expected), flags
+        assert [line.split(b":")[0] for line in result.stderr.split(b"\n")[-5:-1]] == [b"Events processed", b"Output events emitted", b"Event rate", b"simulate"]
+    result = simulate(tmp_path, events, "-q")
+    assert result.stdout.startswith(b"Events processed: 500\nOutput events emitted: 300\nEvent rate: ") and summary(result)["outputs"] == 300, result
 
 
 def test_topics_and_outcomes_are_shown_on_request(tmp_path):
     program = 'connector Mq = mqtt(host: "x")\nstream A = E.from(Mq, topic: "in", dead_letter: "dead").to(Mq, topic: "out")\n'
-    done = simulate(tmp_path, b">in " + event(1) + b">in " + event(2) + b">no " + event(3) + b">in oops\n", "--topic", "-v", program=program)
-    assert done.returncode == 0, done
-    assert done.stdout == b"out\t" + event(1) + b"out\t" + event(2) + b"dead\toops\n"
+    result = simulate(tmp_path, b">in " + event(1) + b">in " + event(2) + b">no " + event(3) + b">in oops\n", "--topic", "-v", program=program)
+    assert result.returncode == 0, result
+    assert result.stdout == b"out\t" + event(1) + b"out\t" + event(2) + b"dead\toops\n"
     quiet = simulate(tmp_path, b">in " + event(1) + b">no " + event(3) + b">in oops\n>no {}\n", program=program)
     assert quiet.stderr.startswith(b"rejected: 1, first at event 3: invalid JSON at byte 1; sent to dead (use -v to list all)\nnot taken: 2, first at event 2: no source subscribes to this topic (use -v to list all)\n"), quiet
-    assert b"program: 1 streams\nevent 1: out: out\nevent 2: out: out\nevent 3: not taken: no source subscribes to this topic\nevent 4: rejected: invalid JSON at byte 1; sent to dead\n" in done.stderr
+    assert b"program: 1 streams\nevent 1: out: out\nevent 2: out: out\nevent 3: not taken: no source subscribes to this topic\nevent 4: rejected: invalid JSON at byte 1; sent to dead\n" in result.stderr
 
 
 def test_eviction_is_identical_after_restoring_a_snapshot(tmp_path):
@@ -251,9 +251,9 @@ def test_eviction_is_identical_after_restoring_a_snapshot(tmp_path):
     program = "for i in 1..=63:\n    stream X{i} = Never.distinct(x)\nstream S = E.partition_by(k).emit(k, n: len(prev(t)))\n"
     lengths = [(0, 2000, 900), (0, 2000, 900), (0, 2000, 300), (0, 2000, 300), (2000, 5000, 900), (0, 4000, 100)]
     events = b"".join(b'{"event_type":"E","k":%d,"t":"%s"}\n' % (k, b"a" * length) for first, end, length in lengths for k in range(first, end))
-    alone, moved = simulate(tmp_path, events, program=program), simulate(tmp_path, events, "--restart-every", "8000", program=program)
-    assert b"forgotten=" in alone.stderr and b"forgotten=" in moved.stderr, alone.stderr
-    assert alone.stdout == moved.stdout
+    uninterrupted, restored = simulate(tmp_path, events, program=program), simulate(tmp_path, events, "--restart-every", "8000", program=program)
+    assert b"forgotten=" in uninterrupted.stderr and b"forgotten=" in restored.stderr, uninterrupted.stderr
+    assert uninterrupted.stdout == restored.stdout
 
 
 def test_simulate_reports_reached_limits(tmp_path):
@@ -266,9 +266,9 @@ stream Loop = E.where(ts == 7).emit(never: forever(ts)).to(Mq, topic: "loop/${ne
 """
     events = b"".join(b'>in {"type":"E","ts":%d}\n' % n for n in [*range(100005), 3])
     for flags in ([], ["-q"]):
-        done = simulate(tmp_path, events, *flags, program=program)
-        assert done.returncode == 0, done.stderr
-        assert done.stderr.decode().split("\nEvents processed: ")[0].split("\nsimulate: ")[0].split("\n") == [
+        result = simulate(tmp_path, events, *flags, program=program)
+        assert result.returncode == 0, result.stderr
+        assert result.stderr.decode().split("\nEvents processed: ")[0].split("\nsimulate: ")[0].split("\n") == [
             "late: 1, first at event 100006: the clock had already passed the event's timestamp (use -v to list all)",
             "the program reached limits: stream=Loop evaluations=1 (too many steps, iterations, calls or values, so the result was null or omitted)",
             'the program reached limits: stream=C operator="1 window" forgotten=5 (entries were evicted at the operator\'s state limit, so results may be wrong)',
@@ -283,23 +283,23 @@ stream Warm = Mean.where(c > 20).emit(c, state: stat)
 stream Pair = E as a -> E as b .within(1m).emit(first: a.celsius, second: b.celcius)
 """
     events = b'{"event_type":"E","device":1,"celsius":21,"text":"units"}\nE { device: 2, celsius: 22 }\n'
-    told = simulate(tmp_path, events, program=program).stderr.decode()
-    assert set(re.search("no event contains (.*); check", told)[1].split(", ")) == {"`devcie`", "`unit`", "`stat`", "`celcius`"}
+    report = simulate(tmp_path, events, program=program).stderr.decode()
+    assert set(re.search("no event contains (.*); check", report)[1].split(", ")) == {"`devcie`", "`unit`", "`stat`", "`celcius`"}
     assert b"no event contains" not in simulate(tmp_path, events + b'{"event_type":"E","devcie":1,"unit":1,"stat":1,"celcius":1}\n', program=program).stderr
 
 
 def test_the_clock_is_virtual(tmp_path):
     program = "stream S = E.emit(t: now())\n"
     stamp = b'{"event_type":"S","timestamp":"%s","t":"%s"}\n'
-    done = simulate(tmp_path, b"{\"type\":\"E\"}\n@1h {\"type\":\"E\"}\n@5s {\"type\":\"E\"}\n", "--start", "2026-03-01T10:00:00Z", program=program)
-    assert done.stdout == b"".join(stamp % (t, t) for t in (b"2026-03-01T10:00:00.000Z", b"2026-03-01T11:00:00.000Z", b"2026-03-01T11:00:00.000Z")), done
+    result = simulate(tmp_path, b"{\"type\":\"E\"}\n@1h {\"type\":\"E\"}\n@5s {\"type\":\"E\"}\n", "--start", "2026-03-01T10:00:00Z", program=program)
+    assert result.stdout == b"".join(stamp % (t, t) for t in (b"2026-03-01T10:00:00.000Z", b"2026-03-01T11:00:00.000Z", b"2026-03-01T11:00:00.000Z")), result
     lines = b'{"type":"E","at":{"ms":1500}}\n{"type":"E","at":{"ms":"1970-01-01T00:00:02Z"}}\n{"type":"E","at":{"ms":1}}\n{"type":"E","data":{"at":{"ms":2500.9}}}\n{"type":"E"}\n'
-    done = simulate(tmp_path, lines, "--time", "at.ms", program=program)
-    assert done.stdout == b"".join(stamp % (t, t) for t in [b"1970-01-01T00:00:0%s00Z" % s for s in (b"1.5", b"2.0", b"2.0", b"2.5", b"2.5")]), done
+    result = simulate(tmp_path, lines, "--time", "at.ms", program=program)
+    assert result.stdout == b"".join(stamp % (t, t) for t in [b"1970-01-01T00:00:0%s00Z" % s for s in (b"1.5", b"2.0", b"2.0", b"2.5", b"2.5")]), result
 
 
 # perun simulate: pipes, terminals and signals
-class Running:
+class Simulation:
     """A `perun simulate` process that reads events from a pipe as the test writes them."""
 
     def __init__(self, tmp_path, program=PROGRAM, flags=(), **streams):
@@ -318,7 +318,7 @@ class Running:
 
 
 def test_outputs_are_flushed_before_the_input_ends(tmp_path):
-    running = Running(tmp_path)
+    running = Simulation(tmp_path)
     for x in (2, 3, 4):
         running.write(event(1) + event(x))
         assert running.child.stdout.readline() == event(x)
@@ -335,7 +335,7 @@ def memory(process, what):
 def test_memory_is_released_when_partitions_expire_in_random_order(tmp_path):
     """With a random order, the longest-lived allocations are spread over all pages."""
     keys = list(range(100_000))
-    running = Running(tmp_path, "stream W = E.partition_by(x).debounce(1m).where(x < 0)\nstream Now = E.where(x == -2)\n")
+    running = Simulation(tmp_path, "stream W = E.partition_by(x).debounce(1m).where(x < 0)\nstream Now = E.where(x == -2)\n")
     running.write(b"@0s " + event(-2))
     assert b"-2" in running.child.stdout.readline()
     before = memory(running.child, "VmRSS")
@@ -351,7 +351,7 @@ def test_memory_is_released_when_partitions_expire_in_random_order(tmp_path):
 
 def test_memory_of_expired_partitions_is_released(tmp_path):
     keys = 100_000
-    running = Running(tmp_path, "stream W = E.partition_by(x).window(1m).aggregate(x, n: count()).where(x >= %d)\n" % (keys - 1))
+    running = Simulation(tmp_path, "stream W = E.partition_by(x).window(1m).aggregate(x, n: count()).where(x >= %d)\n" % (keys - 1))
     running.write(b"@0s " + event(keys) + b"@61s " + event(-1))
     assert b'"x":%d,' % keys in running.child.stdout.readline()
     before = memory(running.child, "VmRSS")
@@ -364,7 +364,7 @@ def test_memory_of_expired_partitions_is_released(tmp_path):
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_signal_stops_simulate_and_the_summary_is_printed_last(tmp_path, number):
-    running = Running(tmp_path)
+    running = Simulation(tmp_path)
     running.write(event(2))
     assert running.child.stdout.readline() == event(2)
     running.child.send_signal(number)
@@ -386,14 +386,14 @@ def test_signal_interrupts_a_long_input_file(tmp_path):
 def test_outputs_that_cannot_be_written_are_an_error(tmp_path):
     events = event(2) * 100_000
     with open("/dev/full", "wb", buffering=0) as full:
-        running = Running(tmp_path, stdout=full)
+        running = Simulation(tmp_path, stdout=full)
         with pytest.raises(BrokenPipeError):
             for _ in range(100):
                 running.write(events)
         running.child.stdin = None
         _, stderr, code = running.end()
     assert code == 1 and b"cannot write the outputs: No space left on device" in stderr and b"\nsimulate: events=" in stderr, stderr
-    running = Running(tmp_path)
+    running = Simulation(tmp_path)
     running.child.stdout.close()
     running.child.stdout = None
     with pytest.raises(BrokenPipeError):
@@ -429,7 +429,7 @@ class Terminal:
 
 def test_progress_is_shown_on_a_terminal_and_cleared_at_the_end(tmp_path):
     terminal = Terminal()
-    running = Running(tmp_path, flags=["-q"], stderr=terminal.slave)
+    running = Simulation(tmp_path, flags=["-q"], stderr=terminal.slave)
 
     def is_shown():
         running.write(event(1) * 2048)
@@ -460,8 +460,8 @@ def test_progress_is_hidden_without_a_terminal_or_when_outputs_go_to_it(tmp_path
     (tmp_path / "events").write_bytes(event(1) * 2000)
     (tmp_path / "p.vpl").write_text(SLOW)
     argv = [binary(), "simulate", "-p", str(tmp_path / "p.vpl"), "-e", str(tmp_path / "events")]
-    done = subprocess.run(argv, env={}, capture_output=True, timeout=120, check=True)
-    assert b"\r" not in done.stderr and b"\x1b" not in done.stderr, done.stderr
+    result = subprocess.run(argv, env={}, capture_output=True, timeout=120, check=True)
+    assert b"\r" not in result.stderr and b"\x1b" not in result.stderr, result.stderr
     terminal = Terminal()
     subprocess.run(argv, env={}, stdin=subprocess.DEVNULL, stdout=terminal.slave, stderr=terminal.slave, timeout=120, check=True)
     assert b"\x1b" not in terminal.close()
@@ -471,8 +471,8 @@ def test_explanations_escape_control_characters_from_events(tmp_path):
     (tmp_path / "p.vpl").write_text("stream S = E.where(c > 80)\n")
     events = '{"event_type":"E","c":"\u009b2J"}\n{"event_type":"\u009b2J"}\n'
     for flags, count in (["--why"], 2), ([], 1):
-        said = subprocess.run([binary(), "simulate", *flags, "-p", tmp_path / "p.vpl", "-e", "-"], input=events.encode(), capture_output=True, check=True).stderr
-        assert said.count(rb"\u009b2J") == count and b"\xc2\x9b" not in said, said
+        output = subprocess.run([binary(), "simulate", *flags, "-p", tmp_path / "p.vpl", "-e", "-"], input=events.encode(), capture_output=True, check=True).stderr
+        assert output.count(rb"\u009b2J") == count and b"\xc2\x9b" not in output, output
 
 
 # perun run
@@ -496,9 +496,9 @@ class Listener:
 
 @pytest.fixture
 def broker(tmp_path):
-    made = Broker(tmp_path)
-    yield made
-    made.stop()
+    instance = Broker(tmp_path)
+    yield instance
+    instance.stop()
 
 
 RUN = """connector Mq = mqtt(host: "127.0.0.1", port: PORT)
@@ -687,15 +687,15 @@ def test_run_waits_for_the_broker_and_reconnects(tmp_path, broker):
     running.wait_line("connect", 20)
     broker.start()
     running.wait_line("running", 30)
-    for turn in range(2):
+    for attempt in range(2):
         listener = Listener(broker, ["hot/#"])
 
         def comes_through():
-            listener.client.publish("in/x", b'{"value":30,"room":"%d"}' % turn, qos=1).wait_for_publish(10)
-            return any(topic == f"hot/{turn}" for topic, *_ in listener.got)
+            listener.client.publish("in/x", b'{"value":30,"room":"%d"}' % attempt, qos=1).wait_for_publish(10)
+            return any(topic == f"hot/{attempt}" for topic, *_ in listener.got)
         wait_until(comes_through, 30, "an event through the new connection", every=0.1)
         listener.close()
-        if turn == 0:
+        if attempt == 0:
             broker.restart()
     running.signal(signal.SIGINT)
     assert running.wait(20) == 0
@@ -706,8 +706,8 @@ def test_run_exits_with_an_error_if_the_broker_denies_access(tmp_path):
     broker.config.write_text(f"listener {broker.port} 127.0.0.1\nallow_anonymous false\nlog_dest stderr\n")
     broker.process.start()
     broker.process.wait_line("running", 20)
-    done = perun("run", "-c", RUN.replace("PORT", str(broker.port)).replace(")", ', password: "wrong", username: "u")', 1))
-    assert done.returncode == 1 and f"perun run: broker 127.0.0.1:{broker.port}: not authorized\n".encode() in done.stderr, done
+    result = perun("run", "-c", RUN.replace("PORT", str(broker.port)).replace(")", ', password: "wrong", username: "u")', 1))
+    assert result.returncode == 1 and f"perun run: broker 127.0.0.1:{broker.port}: not authorized\n".encode() in result.stderr, result
     broker.stop()
 
 
@@ -755,19 +755,19 @@ def test_run_logs_output_write_errors(tmp_path, broker):
 
 def test_run_rejects_invalid_programs_and_options(tmp_path):
     for text, code in [("stream = (", "E013"), ('connector C = kafka()\nstream A = E.from(C, topic: "x")\n', "E032"), ("let a = sqrt(0 - 1)\n", "E042")]:
-        done = perun("run", "-c", text)
-        assert done.returncode == 1 and code.encode() in done.stderr, done
-    done = perun("run", "-c", PROGRAM)
-    assert done.returncode == 0 and b"the program would receive no events" in done.stdout, done
-    done = perun("run", "-c", PROGRAM, "--log-level", "loud")
-    assert (done.returncode, done.stdout) == (2, b"") and b"--log-level must be error, warn, info or debug" in done.stderr, done
+        result = perun("run", "-c", text)
+        assert result.returncode == 1 and code.encode() in result.stderr, result
+    result = perun("run", "-c", PROGRAM)
+    assert result.returncode == 0 and b"the program would receive no events" in result.stdout, result
+    result = perun("run", "-c", PROGRAM, "--log-level", "loud")
+    assert (result.returncode, result.stdout) == (2, b"") and b"--log-level must be error, warn, info or debug" in result.stderr, result
 
 
 def test_simulate_prints_the_first_invalid_lines_and_counts_the_rest(tmp_path):
-    done = simulate(tmp_path, event(2) + b"@soon\n" * 300 + event(3))
-    said = done.stderr.decode().split("\n")
-    assert done.returncode == 1 and summary(done)["events"] == 2
-    assert [line for line in said if line.startswith("perun simulate: -:")] == [
+    result = simulate(tmp_path, event(2) + b"@soon\n" * 300 + event(3))
+    output = result.stderr.decode().split("\n")
+    assert result.returncode == 1 and summary(result)["events"] == 2
+    assert [line for line in output if line.startswith("perun simulate: -:")] == [
         *[f"perun simulate: -:{n}: expected a duration such as @5s" for n in range(2, 22)], "perun simulate: -: 280 more lines are not valid events"]
 
 
@@ -781,14 +781,14 @@ stream Mean = Oven.where(celsius > 10).window(2).aggregate(c: avg(celsius)).havi
 stream Once = Oven.limit(1)
 """
     events = b'Oven { celsius: 72 }\nOven { celsius: 85, state: "off", id: 4 }\nOven { celsius: 85, hall: { nr: "' + b"x" * 99 + b'" } }\nOther {}\n'
-    done = simulate(tmp_path, events, "--why", program=program)
-    assert [line for line in done.stderr.decode().splitlines() if line.startswith("event ")] == [
+    result = simulate(tmp_path, events, "--why", program=program)
+    assert [line for line in result.stderr.decode().splitlines() if line.startswith("event ")] == [
         "event 1: out: Once; Hot: celsius > 80 is false (celsius = 72); Mean: window is waiting for more events",
         'event 2: no: Hot: (state != "off" or id == 3) is false (state = "off", id = 4); Mean: c > 90 is false (c = 78.5); '
         "Once: dropped by `limit`",
         'event 3: held: Hot: hall.nr is null is false (hall.nr = "' + "x" * 59 + "...); Mean: window is waiting for more events; Once: dropped by `limit`",
         "event 4: not taken: no stream reads event type Other"]
-    assert done.stdout == simulate(tmp_path, events, program=program).stdout
+    assert result.stdout == simulate(tmp_path, events, program=program).stdout
 
 
 @pytest.mark.parametrize("program, events, reasons", [
@@ -800,8 +800,8 @@ stream Once = Oven.limit(1)
     ("Oven.lookup(Limit, id).where(Limit is null)", "Limit { id: 1 }\nOven { id: 1 }", "Limit is null is false"),
 ], ids=["merge", "prev", "no-prev", "lookup", "row"])
 def test_explanation_shows_all_values_of_the_condition(tmp_path, program, events, reasons):
-    done = simulate(tmp_path, events.encode() + b"\n", "--why", program=f"stream S = {program}\n")
-    assert [line for line in done.stderr.decode().splitlines() if line.startswith("event ")][-1].split(": ", 1)[1] == f"no: {reasons}", done
+    result = simulate(tmp_path, events.encode() + b"\n", "--why", program=f"stream S = {program}\n")
+    assert [line for line in result.stderr.decode().splitlines() if line.startswith("event ")][-1].split(": ", 1)[1] == f"no: {reasons}", result
 
 
 # perun test
@@ -818,8 +818,8 @@ def rules(tmp_path, **files):
 
 
 def run_tests(folder, *argv):
-    done = subprocess.run([binary(), "test", *map(str, argv)], env={}, cwd=folder, capture_output=True, text=True, timeout=60, check=False)
-    return done.returncode, done.stdout, done.stderr
+    result = subprocess.run([binary(), "test", *map(str, argv)], env={}, cwd=folder, capture_output=True, text=True, timeout=60, check=False)
+    return result.returncode, result.stdout, result.stderr
 
 
 def test_rule_tests_pass_until_the_output_changes(tmp_path):

@@ -16,17 +16,17 @@ def write(cluster, name):
     wait_until(is_written, 30, f"connector {name} to be written")
 
 
-def names(coordinator):
-    answer = coordinator.api.get("connectors?limit=1000")
-    return {c["name"] for c in answer.json["connectors"]} if answer.status == 200 else set()
+def connector_names(coordinator):
+    response = coordinator.api.get("connectors?limit=1000")
+    return {c["name"] for c in response.json["connectors"]} if response.status == 200 else set()
 
 
 def voters(coordinator):
-    answer = coordinator.api.get("members")
-    return {m["node_id"] for m in answer.json["members"] if m["role"] == "voter"} if answer.status == 200 else None
+    response = coordinator.api.get("members")
+    return {m["node_id"] for m in response.json["members"] if m["role"] == "voter"} if response.status == 200 else None
 
 
-def joining(cluster, number, *flags):
+def add_coordinator(cluster, number, *flags):
     coordinator = Coordinator(cluster, number, free_port(2), list(flags))
     cluster.coordinators.append(coordinator)
     return coordinator
@@ -38,15 +38,15 @@ def test_cluster_grows_and_shrinks_during_writes():
         first = cluster.coordinators[0]
         written = set()
         for number in (2, 3):
-            joining(cluster, number, "--join", first.url).start()
+            add_coordinator(cluster, number, "--join", first.url).start()
             for n in range(10):
                 written.add(f"c{number}{n}")
                 write(cluster, f"c{number}{n}")
             wait_until(lambda: voters(first) == set(range(1, number + 1)), 30, f"{number} voters")
         for coordinator in cluster.coordinators:
-            wait_until(lambda c=coordinator: names(c) == written, 30, f"all writes on {coordinator.name}")
-        done = subprocess.run([binary(), "members", "remove", "1", "--server", first.url], capture_output=True, text=True)
-        assert done.returncode == 0 and "removed" in done.stdout, done
+            wait_until(lambda c=coordinator: connector_names(c) == written, 30, f"all writes on {coordinator.name}")
+        result = subprocess.run([binary(), "members", "remove", "1", "--server", first.url], capture_output=True, text=True)
+        assert result.returncode == 0 and "removed" in result.stdout, result
         rest = cluster.coordinators[1:]
         wait_until(lambda: all(voters(c) == {2, 3} for c in rest), 30, "two voters")
         first.process.wait_line("peer_refuses another coordinator rejected the connection", 30)
@@ -54,34 +54,34 @@ def test_cluster_grows_and_shrinks_during_writes():
         write(cluster, "after")
         lines = cluster.workers[0].process.lines
         wait_until(lambda: any("agent_identified" in line and c.url in line for line in lines for c in rest), 30, "the worker to connect to another coordinator")
-        assert all(wait_until(lambda c=c: names(c) == written | {"after"}, 30, "the last write") for c in rest)
+        assert all(wait_until(lambda c=c: connector_names(c) == written | {"after"}, 30, "the last write") for c in rest)
 
 
 def test_members_add_works_and_rejects_a_duplicate_node_id():
     with Cluster(coordinators=3, workers=0, broker=False) as cluster:
-        fourth = joining(cluster, 4, "--raft-join")
+        fourth = add_coordinator(cluster, 4, "--raft-join")
         fourth.start()
         leader = cluster.wait_leader(among=cluster.coordinators[:3])
-        taken = leader.api.post("members", {"node_id": 3, "address": fourth.url})
-        assert (taken.status, taken.json["code"]) == (409, "member_exists"), taken
-        done = subprocess.run([binary(), "members", "add", fourth.url, "--node-id", "4", "--server", leader.url], capture_output=True, text=True)
-        assert done.returncode == 0 and "member 4" in done.stdout, done
+        conflict = leader.api.post("members", {"node_id": 3, "address": fourth.url})
+        assert (conflict.status, conflict.json["code"]) == (409, "member_exists"), conflict
+        result = subprocess.run([binary(), "members", "add", fourth.url, "--node-id", "4", "--server", leader.url], capture_output=True, text=True)
+        assert result.returncode == 0 and "member 4" in result.stdout, result
         wait_until(lambda: voters(fourth) == {1, 2, 3, 4}, 30, "four voters")
         assert leader.api.delete("members/9").status == 404
         to = next(c for c in cluster.coordinators[:3] if c is not leader)
-        done = subprocess.run([binary(), "leader", "transfer", str(to.id), "--server", leader.url], capture_output=True, text=True)
-        assert (done.returncode, done.stdout) == (0, f"member {to.id} is now the leader\n"), done
+        result = subprocess.run([binary(), "leader", "transfer", str(to.id), "--server", leader.url], capture_output=True, text=True)
+        assert (result.returncode, result.stdout) == (0, f"member {to.id} is now the leader\n"), result
         wait_until(lambda: cluster.leader() is to, 30, f"coordinator {to.id} to become the leader")
 
 
 def test_spare_replicates_the_log_and_votes_after_promotion():
     with Cluster(coordinators=1, workers=0, broker=False) as cluster:
-        first, spare = cluster.coordinators[0], joining(cluster, 2, "--raft-join")
+        first, spare = cluster.coordinators[0], add_coordinator(cluster, 2, "--raft-join")
         spare.start()
         added = subprocess.run([binary(), "members", "add", spare.url, "--spare", "--server", first.url], capture_output=True, text=True)
         assert added.returncode == 0 and "when it is promoted" in added.stdout, added
         write(cluster, "copied")
-        wait_until(lambda: names(spare) == {"copied"}, 30, "the write on the spare")
+        wait_until(lambda: connector_names(spare) == {"copied"}, 30, "the write on the spare")
         shown = wait_until(lambda: (m := first.api.get("members/2").json)["status"] == "HEALTHY" and m, 30, "the spare to be healthy")
         assert shown["role"] == "spare" and voters(first) == {1}
         # Rejoining, as after a disk loss, must not promote the spare.
@@ -92,7 +92,7 @@ def test_spare_replicates_the_log_and_votes_after_promotion():
         cluster.wait_leader()  # The spare receives the next request and must be able to forward it to the leader.
         promoted = subprocess.run([binary(), "members", "promote", "2", "--server", spare.url], capture_output=True, text=True)
         assert promoted.returncode == 0, promoted
-        wait_until(lambda: voters(first) == {1, 2} and names(spare) == {"copied", "without_it"}, 30, "two voters")
+        wait_until(lambda: voters(first) == {1, 2} and connector_names(spare) == {"copied", "without_it"}, 30, "two voters")
         assert first.api.post("members/2/promote").json["role"] == "voter"
         assert first.api.post("members/9/promote").status == 404
 
@@ -108,14 +108,14 @@ def test_each_coordinator_rejoins_after_losing_its_disk():
             shutil.rmtree(coordinator.data_dir)
             write(cluster, f"without_{coordinator.id}")
             coordinator.start()
-            wait_until(lambda c=coordinator: voters(c) == {1, 2, 3} and "kept" in names(c), 30, f"{coordinator.name} to rejoin")
+            wait_until(lambda c=coordinator: voters(c) == {1, 2, 3} and "kept" in connector_names(c), 30, f"{coordinator.name} to rejoin")
 
 
 def test_founding_coordinator_can_rejoin_after_losing_its_disk():
     with Cluster(coordinators=1, workers=0, broker=False) as cluster:
         first = cluster.coordinators[0]
         for number in (2, 3):
-            joining(cluster, number, "--join", first.url).start()
+            add_coordinator(cluster, number, "--join", first.url).start()
             wait_until(lambda: voters(first) == set(range(1, number + 1)), 30, f"{number} voters")
         write(cluster, "kept")
         first.kill()
@@ -126,7 +126,7 @@ def test_founding_coordinator_can_rejoin_after_losing_its_disk():
         shutil.rmtree(first.data_dir)
         first.flags += ["--join", cluster.coordinators[1].url]
         first.start()
-        wait_until(lambda: voters(first) == {1, 2, 3} and names(first) == {"kept"}, 30, "the first coordinator to rejoin")
+        wait_until(lambda: voters(first) == {1, 2, 3} and connector_names(first) == {"kept"}, 30, "the first coordinator to rejoin")
 
 
 def test_all_coordinators_can_change_their_addresses():
@@ -144,17 +144,17 @@ def test_all_coordinators_can_change_their_addresses():
             coordinator.start(wait=False)
         cluster.wait_leader()
         write(cluster, "moved")
-        assert wait_until(lambda: all(names(c) == {"kept", "moved"} for c in cluster.coordinators), 30, "both writes")
+        assert wait_until(lambda: all(connector_names(c) == {"kept", "moved"} for c in cluster.coordinators), 30, "both writes")
 
 
 def test_mismatch_between_raft_peers_and_members_is_logged():
     with Cluster(coordinators=3, workers=0, broker=False) as cluster:
         first, urls = cluster.coordinators[0], cluster.peer_urls
-        fourth = joining(cluster, 4)
-        for cluster.peer_urls, words in ((urls[:2], "coordinator 3 is a member but is not in --raft-peers"),
+        fourth = add_coordinator(cluster, 4)
+        for cluster.peer_urls, message in ((urls[:2], "coordinator 3 is a member but is not in --raft-peers"),
                                          ([*urls, fourth.url], "coordinator 4 is in --raft-peers but is not a member yet")):
             first.kill()
-            first.start().process.wait_line(words, 30)
+            first.start().process.wait_line(message, 30)
         assert sum("--raft-peers" in line for line in first.process.lines) == 2 and voters(first) == {1, 2, 3}
         for coordinator in cluster.coordinators[1:3]:
             coordinator.kill()
@@ -168,7 +168,7 @@ def test_coordinator_that_generates_the_secret_logs_a_working_join_command(tmp_p
         first = cluster.coordinators[0]
         command = first.process.wait_line("secret_made", 30).split('"')[1].split()
         assert command[:2] == ["perun", "coordinator"] and command[-2:] == ["--data-dir", "DIR"]
-        second = joining(cluster, 2, *command[2:-2]).start()
+        second = add_coordinator(cluster, 2, *command[2:-2]).start()
         wait_until(lambda: voters(first) == {1, 2}, 30, "two voters")
         assert not any("secret_made" in line for line in second.process.lines)
 
@@ -176,24 +176,24 @@ def test_coordinator_that_generates_the_secret_logs_a_working_join_command(tmp_p
 def test_recover_turns_a_survivor_into_a_single_node_cluster():
     with Cluster(coordinators=3, workers=0, broker=False) as cluster:
         write(cluster, "kept")
-        wait_until(lambda: all(names(c) == {"kept"} for c in cluster.coordinators), 30, "the write")
-        left, *gone = cluster.coordinators
+        wait_until(lambda: all(connector_names(c) == {"kept"} for c in cluster.coordinators), 30, "the write")
+        survivor, *lost = cluster.coordinators
         for coordinator in cluster.coordinators:
             coordinator.kill()
-        command = [binary(), "coordinator", "recover", "--data-dir", left.data_dir]
-        asked = subprocess.run(command, capture_output=True, text=True)
-        assert asked.returncode == 2 and "--accept-loss" in asked.stdout, asked
-        done = subprocess.run([*command, "--accept-loss"], capture_output=True, text=True)
-        assert done.returncode == 0 and "now forms a single-node cluster" in done.stdout, done
+        command = [binary(), "coordinator", "recover", "--data-dir", survivor.data_dir]
+        dry_run = subprocess.run(command, capture_output=True, text=True)
+        assert dry_run.returncode == 2 and "--accept-loss" in dry_run.stdout, dry_run
+        result = subprocess.run([*command, "--accept-loss"], capture_output=True, text=True)
+        assert result.returncode == 0 and "now forms a single-node cluster" in result.stdout, result
         again = subprocess.run([*command, "--accept-loss"], capture_output=True, text=True)
         assert again.returncode == 0, again
-        left.start()
+        survivor.start()
         cluster.wait_leader()
-        assert names(left) == {"kept"}
-        gone[0].start()  # This coordinator still has the data directory of the old cluster.
-        gone[0].process.wait_line("belongs to another cluster", 30)
-        gone[0].kill()
-        for coordinator in gone:
+        assert connector_names(survivor) == {"kept"}
+        lost[0].start()  # This coordinator still has the data directory of the old cluster.
+        lost[0].process.wait_line("belongs to another cluster", 30)
+        lost[0].kill()
+        for coordinator in lost:
             shutil.rmtree(coordinator.data_dir)
             coordinator.start()
-        wait_until(lambda: all(voters(c) == {1, 2, 3} and names(c) == {"kept"} for c in cluster.coordinators), 30, "three voters again")
+        wait_until(lambda: all(voters(c) == {1, 2, 3} and connector_names(c) == {"kept"} for c in cluster.coordinators), 30, "three voters again")

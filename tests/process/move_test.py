@@ -12,30 +12,30 @@ MOVES = int(os.environ.get("PERUN_MOVES", "3"))
 RATE = 1000
 
 
-def place_of(cluster, name="filters/p0"):
+def placement_of(cluster, name="filters/p0"):
     return cluster.placements()[name]
 
 
 def wait_moved(cluster, old):
     def is_elsewhere():
-        worker, status = place_of(cluster)
+        worker, status = placement_of(cluster)
         return status == "Running" and worker != old
     wait_until(is_elsewhere, 10, f"the pipeline to leave {old}")
 
 
 def drain(cluster):
-    old = place_of(cluster)[0]
-    answer = cluster.api().post(f"workers/{old}/drain", {})
-    assert answer.status in (200, 202), answer
+    old = placement_of(cluster)[0]
+    response = cluster.api().post(f"workers/{old}/drain", {})
+    assert response.status in (200, 202), response
     wait_moved(cluster, old)
     return lambda: cluster.api().post(f"workers/{old}/undrain", {})
 
 
 def migrate(cluster):
-    old = place_of(cluster)[0]
+    old = placement_of(cluster)[0]
     target = next(w.id for w in cluster.workers if w.id != old)
-    answer = cluster.api().post("pipelines/filters/p0/migrate", {"target_worker_id": target})
-    assert answer.status in (200, 202), answer
+    response = cluster.api().post("pipelines/filters/p0/migrate", {"target_worker_id": target})
+    assert response.status in (200, 202), response
     wait_moved(cluster, old)
     return lambda: None
 
@@ -52,11 +52,11 @@ def move_under_load(cluster, move):
     sink.wait_distinct(RATE // 4)
     moments = []
     for _ in range(MOVES):
-        began = time.monotonic()
+        started = time.monotonic()
         undo = move(cluster)
         # Let events flow between migrations, so that their output gaps do not overlap.
         sink.wait_distinct(sink.distinct() + RATE // 12)
-        moments.append((began, time.monotonic()))
+        moments.append((started, time.monotonic()))
         undo()
     source.close()
     sink.wait_distinct(len(source.expected("in/0")))
@@ -81,12 +81,12 @@ def test_pipelines_are_rebalanced_to_a_recovered_worker():
     """Automatic rebalancing starts after one second and must not lose or duplicate events."""
     with Cluster(coordinators=3, workers=2, coordinator_flags=["--rebalance-after", "1"]) as cluster:
         pairs = deploy_filters(cluster, count=4)
-        back = cluster.workers[1]
-        back.kill()
+        returning = cluster.workers[1]
+        returning.kill()
         wait_until(lambda: {worker for worker, _ in cluster.placements().values()} == {"w1"}, 20, "the failover")
         sink = Sink(cluster.broker.port, list(pairs.values()))
         source = Source(cluster.broker.port, list(pairs)).start(RATE)
-        back.start()
+        returning.start()
         even = sorted([("w1", "Running")] * 2 + [("w2", "Running")] * 2)
         wait_until(lambda: sorted(cluster.placements().values()) == even, 60, "two pipelines to move to w2")
         sink.wait_distinct(sink.distinct() + RATE // 4)

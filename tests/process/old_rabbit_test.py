@@ -9,7 +9,7 @@ import socket
 import threading
 
 from tests.harness.cluster import Cluster
-from tests.harness.process import PATIENCE_S, free_port
+from tests.harness.process import TIMEOUT_S_MIN, free_port
 
 PROGRAM = 'stream Pairs = Reading.from(mq, topic: "in").window(2).aggregate(first: first(n), last: last(n)).to(mq, topic: "out")\n'
 CONNECT, PUBLISH, SUBSCRIBE, PINGREQ, DISCONNECT = 1, 3, 8, 12, 14
@@ -67,7 +67,7 @@ class OldRabbit:
                     return
 
     def next_result(self, skip=None):
-        result = self.results.get(timeout=PATIENCE_S)
+        result = self.results.get(timeout=TIMEOUT_S_MIN)
         return self.next_result(skip) if result == skip else result
 
 
@@ -75,7 +75,7 @@ class OldRabbit:
 def pipeline_on(rabbit):
     with rabbit.listener, Cluster(coordinators=1, workers=1, broker=False) as cluster:
         cluster.add_mqtt_connector(url=f"mqtt://127.0.0.1:{rabbit.port}")
-        assert cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": PROGRAM}]}).taken()
+        assert cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": PROGRAM}]}).require_success()
         yield rabbit, cluster
 
 

@@ -23,8 +23,8 @@ def test_paho_uses_qos_2_and_loses_nothing(version, inputs):
     with cluster:
         api = cluster.api()
         cluster.add_mqtt_connector(client="paho", qos="2", version=version)
-        answer = api.post("pipeline-groups?wait=8", {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0")}]})
-        assert answer.status == 201 and answer.json["status"] == "running", answer
+        response = api.post("pipeline-groups?wait=8", {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0")}]})
+        assert response.status == 201 and response.json["status"] == "running", response
         sink, source = Sink(cluster.broker.port, ["out/0"], qos=2, clean=False), Source(cluster.broker.port, ["in/0"], qos=2)
         source.publish(ROUND).wait_acked()
         assert sink.wait_distinct(ROUND // 2)
@@ -36,7 +36,7 @@ def test_paho_uses_qos_2_and_loses_nothing(version, inputs):
         assert lines_from_perun(cluster.broker, rf"Sending PUBLISH to US \(d0, q{inputs}, ") == ROUND
         assert lines_from_perun(cluster.broker, r"Received PUBLISH from US \(d0, q2, ") == ROUND // 2
         source.publish(ROUND)
-        assert api.post(f"workers/{answer.json['placements'][0]['worker_id']}/drain").json["status"] == "drained"
+        assert api.post(f"workers/{response.json['placements'][0]['worker_id']}/drain").json["status"] == "drained"
         source.publish(ROUND)
         assert sink.wait_distinct(3 * ROUND // 2)
         source.publish(ROUND)

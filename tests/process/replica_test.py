@@ -12,12 +12,12 @@ WINDOW = 20
 def deploy(cluster, **settings):
     cluster.add_mqtt_connector()
     spec = {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0"), **settings}]}
-    answer = cluster.api().post("pipeline-groups?wait=8", spec)
-    assert answer.status == 201 and answer.json["status"] == "running", answer
-    return {p["pipeline_name"]: p["worker_id"] for p in answer.json["placements"]}
+    response = cluster.api().post("pipeline-groups?wait=8", spec)
+    assert response.status == 201 and response.json["status"] == "running", response
+    return {p["pipeline_name"]: p["worker_id"] for p in response.json["placements"]}
 
 
-def handled(cluster):
+def replica_counters(cluster):
     """Returns the event counters of each replica, summed over the running workers."""
     found = {}
     for worker in cluster.workers:
@@ -31,7 +31,7 @@ def handled(cluster):
     return found
 
 
-def run_through(cluster, count):
+def assert_all_delivered(cluster, count):
     sink = Sink(cluster.broker.port, ["out/0"])
     source = Source(cluster.broker.port, ["in/0"]).publish(count)
     source.wait_acked()
@@ -47,21 +47,21 @@ def test_events_are_distributed_round_robin_without_a_partition_key():
     with Cluster(coordinators=1, workers=3) as cluster:
         placed = deploy(cluster, replicas=3)
         assert sorted(placed) == ["p#0", "p#1", "p#2"] and len(set(placed.values())) == 3
-        run_through(cluster, 600)
-        seen = wait_until(lambda: (h := handled(cluster)) and sum(v["events_in_total"] for v in h.values()) == 600 and h, 5, "600 inputs")
+        assert_all_delivered(cluster, 600)
+        seen = wait_until(lambda: (h := replica_counters(cluster)) and sum(v["events_in_total"] for v in h.values()) == 600 and h, 5, "600 inputs")
         assert [v["events_in_total"] for v in seen.values()] == [200, 200, 200]
 
 
 def test_events_are_partitioned_by_key_and_invalid_inputs_count_once():
     with Cluster(coordinators=1, workers=3) as cluster:
         deploy(cluster, replicas=3, partition_key="sensor")
-        run_through(cluster, 600)
+        assert_all_delivered(cluster, 600)
         bad = Source(cluster.broker.port, ["in/0"], client_id="bad")
         for payload in ("no json", "[1]", '{"temperature":80}', '{"temperature":80,"sensor":null}', '{"temperature":80,"sensor":{"a":1}}'):
             bad.client.publish("in/0", payload, qos=1).wait_for_publish()
         bad.close()
         counts = lambda h: (sum(v["events_in_total"] for v in h.values()), sum(v["events_out_total"] for v in h.values()))
-        seen = wait_until(lambda: (h := handled(cluster)) and counts(h) == (3 * 605, 303) and h, 15, "the inputs and the outputs")
+        seen = wait_until(lambda: (h := replica_counters(cluster)) and counts(h) == (3 * 605, 303) and h, 15, "the inputs and the outputs")
         assert seen["p#0"]["dead_lettered_total"] == 2 and sum(v["dead_lettered_total"] for v in seen.values()) == 2
         assert all(v["events_out_total"] > 50 for v in seen.values())
 
@@ -73,21 +73,21 @@ def test_injected_event_goes_to_the_same_replica_as_an_mqtt_event():
         source = Source(cluster.broker.port, ["in/0"])
         values = ["a", "b\u00e9\"", 1, 2, 2.5, -7, 1e300, True, False, "", "1"]
         for at, value in enumerate(values):
-            before = handled(cluster)
+            before = replica_counters(cluster)
             event = {"event_type": "SensorReading", "seq": at, "temperature": 80.0, "k": value}
             source.client.publish("in/0", json.dumps(event), qos=1).wait_for_publish()
             assert sink.wait_distinct(at + 1)
-            after = wait_until(lambda: (h := handled(cluster)) and sum(v["events_out_total"] for v in h.values()) == 2 * at + 1 and h, 5, "the output to be counted")
-            mine = next(name for name in after if after[name]["events_out_total"] > before[name]["events_out_total"])
+            after = wait_until(lambda: (h := replica_counters(cluster)) and sum(v["events_out_total"] for v in h.values()) == 2 * at + 1 and h, 5, "the output to be counted")
+            handler = next(name for name in after if after[name]["events_out_total"] > before[name]["events_out_total"])
             fields = {"temperature": 80.0, "k": value, "seq": 1000}
-            answer = cluster.api().post("pipeline-groups/g/inject", {"event_type": "SensorReading", "fields": fields})
-            assert answer.json["routed_to"] == mine, (value, mine, answer)
-            wait_until(lambda: sum(v["events_out_total"] for v in handled(cluster).values()) == 2 * at + 2, 5, "the output of the injected event")
+            response = cluster.api().post("pipeline-groups/g/inject", {"event_type": "SensorReading", "fields": fields})
+            assert response.json["routed_to"] == handler, (value, handler, response)
+            wait_until(lambda: sum(v["events_out_total"] for v in replica_counters(cluster).values()) == 2 * at + 2, 5, "the output of the injected event")
         source.close()
         sink.close()
 
 
-def lives_through_a_kill(**settings):
+def check_failover(**settings):
     with Cluster(coordinators=1, workers=3) as cluster:
         placed = deploy(cluster, **settings)
         sink = Sink(cluster.broker.port, ["out/0"])
@@ -110,8 +110,8 @@ def lives_through_a_kill(**settings):
 
 
 def test_round_robin_replica_fails_over_without_loss():
-    lives_through_a_kill(replicas=2)
+    check_failover(replicas=2)
 
 
 def test_partitioned_replica_fails_over_without_loss():
-    lives_through_a_kill(replicas=2, partition_key="sensor")
+    check_failover(replicas=2, partition_key="sensor")

@@ -12,7 +12,7 @@ REASON = "lost: 3 events, wanted <= 0, n 9"
 
 def failed_drill():
     drill = Drill({"id": "D-X01", "title": "Example"}, 2, 7, is_quick=True)
-    drill.prove("kill", True)
+    drill.confirm_fault("kill", True)
     drill.gate("slow_ms.max", 9, 1, "ms")  # Quick runs show timing gates but do not enforce them.
     drill.gate("fine", 0, 0, "", is_exact=True)
     drill.gate("lost", 3, 0, "events", n=9, is_exact=True)
@@ -33,7 +33,7 @@ def test_drill_prints_failed_gates_first_and_last(capsys):
 
 def test_passing_drill_prints_no_reason(capsys):
     drill = Drill({"id": "D-X02", "title": "Example"}, 1, 7)
-    drill.prove("kill", True)
+    drill.confirm_fault("kill", True)
     report.print_drill(drill)
     report.print_failures([drill])
     assert capsys.readouterr().out.splitlines()[-1] == "PASS  D-X02 Example  0.0 s"

@@ -6,7 +6,7 @@ import pytest
 from tests.harness.cluster import Cluster, binary
 from tests.harness.load import Source
 from tests.harness.process import Process, wait_until
-from tests.process.standby_test import SUMS, disks, wait_in_sync
+from tests.process.standby_test import SUMS, with_state_dirs, wait_in_sync
 from tests.process.state_test import Results, deploy
 
 # Each order lists the groups of processes that stop together.
@@ -22,7 +22,7 @@ ORDERS = {
                                                     *((3, order, signal.SIGTERM) for order in ORDERS)])
 def test_state_survives_a_graceful_restart(tmp_path, workers, order, number):
     cluster = Cluster(coordinators=1, workers=workers, coordinator_flags=["--state-wait", "600"])
-    with disks(cluster, tmp_path):
+    with with_state_dirs(cluster, tmp_path):
         deploy(cluster, SUMS.replace('fives")', 'fives", qos: 2)'))
         results, source = Results(cluster.broker.port, qos=2), Source(cluster.broker.port, ["in/0"]).start(100)
         assert results.wait_distinct(5)

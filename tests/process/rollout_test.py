@@ -16,7 +16,7 @@ def spec_of(pairs, **programs):
                                              for n, (i, o) in enumerate(pairs.items())]}
 
 
-def changed(pairs, number, connector="mq"):
+def equivalent_program(pairs, number, connector="mq"):
     """Returns a different but equivalent filter program for pipeline `number`."""
     topic_in, topic_out = list(pairs.items())[number]
     return (f'stream Warm = SensorReading.from({connector}, topic: "{topic_in}").where(temperature > 50.0 and temperature > 49.0)'
@@ -32,9 +32,9 @@ def test_update_under_load_loses_nothing_and_restarts_only_changed_pipelines(clu
     api = cluster.api()
 
     def update(_):
-        answer = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=changed(pairs, 0), p2=changed(pairs, 2)))
-        assert answer.status == 200 and answer.json["status"] == "running", answer
-        assert answer.json["rollout"] == {"version": 2, "state": "done", "done": 2, "total": 2, "failed_pipeline": None, "error": None}
+        response = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=equivalent_program(pairs, 0), p2=equivalent_program(pairs, 2)))
+        assert response.status == 200 and response.json["status"] == "running", response
+        assert response.json["rollout"] == {"version": 2, "state": "done", "done": 2, "total": 2, "failed_pipeline": None, "error": None}
     result = drive(cluster, pairs, 2000, update)
     assert result["lost"] == [] and result["foreign"] == [], result
     assert len(result["doubled"]) <= 2 * INFLIGHT
@@ -51,8 +51,8 @@ def test_updates_that_rename_the_connector_lose_nothing(cluster):
 
     def update(_):
         for n in range(100):
-            answer = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=changed(pairs, 0, ["again", "mq"][n % 2])))
-            assert answer.status == 200 and answer.json["status"] == "running", answer
+            response = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=equivalent_program(pairs, 0, ["again", "mq"][n % 2])))
+            assert response.status == 200 and response.json["status"] == "running", response
     result = drive(cluster, pairs, 2000, update, rate=1500)
     assert result["lost"] == [] and result["foreign"] == [], result
     assert placements(api)["p0"]["version"] == 101
@@ -68,9 +68,9 @@ def test_updates_that_replace_the_connector_lose_nothing(cluster):
 
     def update(_):
         for n in range(20):
-            source = changed(pairs, 0, ["again", "mq"][n % 2]) + 'stream Other = F.from(other, topic: "z").to(other, topic: "y")\n'
-            answer = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=source))
-            assert answer.status == 200 and answer.json["status"] == "running", answer
+            source = equivalent_program(pairs, 0, ["again", "mq"][n % 2]) + 'stream Other = F.from(other, topic: "z").to(other, topic: "y")\n'
+            response = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=source))
+            assert response.status == 200 and response.json["status"] == "running", response
     result = drive(cluster, pairs, 2000, update, rate=1500)
     assert result["lost"] == [] and result["foreign"] == [], result
 
@@ -99,8 +99,8 @@ def test_replaced_connectors_keep_separate_backlogs_and_an_abandoned_session_is_
     deploy(A="a")
     deploy(A="b")
     worker.process.wait_line("session_left")
-    for end in (sink, *sources):
-        end.close()
+    for client in (sink, *sources):
+        client.close()
     second.stop()
 
 
@@ -110,8 +110,8 @@ def test_failed_update_rolls_back_to_the_last_good_version(cluster):
     api.post("connectors", {"name": "nowhere", "connector_type": "mqtt", "params": {"url": "env:PERUN_SECRET_NOT_SET"}})
 
     def update(_):
-        answer = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=changed(pairs, 0), p1=changed(pairs, 1, "nowhere"), p3=changed(pairs, 3)))
-        assert answer.status == 200, answer
+        response = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=equivalent_program(pairs, 0), p1=equivalent_program(pairs, 1, "nowhere"), p3=equivalent_program(pairs, 3)))
+        assert response.status == 200, response
         rollout = wait_until(lambda: (lambda r: r if r["state"] != "rolling" else None)(api.get("pipeline-groups/filters").json["rollout"]), 40)
         assert rollout["state"] == "rolled_back" and rollout["failed_pipeline"] == "p1" and rollout["version"] == 2 and rollout["error"]
         wait_until(lambda: api.get("pipeline-groups/filters").json["status"] == "running", 10, "the old version to run")
@@ -123,22 +123,22 @@ def test_failed_update_rolls_back_to_the_last_good_version(cluster):
     states = [(v["version"], v["state"]) for v in api.get("pipeline-groups/filters/history").json["versions"]]
     assert states == [(2, "rolled_back"), (1, "active")]
     assert api.get("events?kind=group_rolled_back").json["events"][0]["subject"]["id"] == "filters"
-    answer = api.put("pipeline-groups/filters", spec_of(pairs, p0=changed(pairs, 0)))
-    assert answer.json["version"] == 3 and answer.json["rollout"]["state"] == "done"
+    response = api.put("pipeline-groups/filters", spec_of(pairs, p0=equivalent_program(pairs, 0)))
+    assert response.json["version"] == 3 and response.json["rollout"]["state"] == "done"
 
 
 def test_invalid_connector_update_is_rolled_back(cluster):
     pairs = deploy_filters(cluster)
     api = cluster.api()
     params = {"url": "env:PERUN_SECRET_NOT_SET"}
-    answer = api.put("connectors/mq?wait=9", {"name": "mq", "connector_type": "mqtt", "params": params})
-    assert answer.status == 200 and sorted(answer.json["rolled_pipelines"]) == [f"filters/p{n}" for n in range(4)]
+    response = api.put("connectors/mq?wait=9", {"name": "mq", "connector_type": "mqtt", "params": params})
+    assert response.status == 200 and sorted(response.json["rolled_pipelines"]) == [f"filters/p{n}" for n in range(4)]
     wait_until(lambda: api.get("pipeline-groups/filters").json["rollout"]["state"] == "rolled_back", 40, "the rollback")
     wait_until(lambda: api.get("pipeline-groups/filters").json["status"] == "running", 10, "the group to run with the old address")
     again = api.put("connectors/mq?wait=9", {"name": "mq", "connector_type": "mqtt", "params": params})
     # Repeating the request retries the update.
     assert sorted(again.json["rolled_pipelines"]) == [f"filters/p{n}" for n in range(4)] and again.json["not_running"], again
-    update = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=changed(pairs, 0)))
+    update = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=equivalent_program(pairs, 0)))
     assert update.json["rollout"]["state"] == "rolled_back" and {p["version"] for p in update.json["placements"]} == {1}, update
     wait_until(lambda: api.get("pipeline-groups/filters").json["status"] == "running", 10, "the group to run after the second rollback")
     result = drive(cluster, pairs, 2000)
@@ -148,23 +148,23 @@ def test_invalid_connector_update_is_rolled_back(cluster):
 def test_superseded_update_returns_409_to_the_waiting_client(cluster):
     pairs = deploy_filters(cluster, 1)
     api = cluster.api()
-    nowhere = spec_of(pairs, p0=changed(pairs, 0))
-    nowhere["pipelines"][0]["worker_selector"] = {"zone": "none"}
-    answers = []
-    caller = threading.Thread(target=lambda: answers.append(cluster.api().put("pipeline-groups/filters?wait=9", nowhere)))
+    unplaceable = spec_of(pairs, p0=equivalent_program(pairs, 0))
+    unplaceable["pipelines"][0]["worker_selector"] = {"zone": "none"}
+    responses = []
+    caller = threading.Thread(target=lambda: responses.append(cluster.api().put("pipeline-groups/filters?wait=9", unplaceable)))
     caller.start()
     wait_until(lambda: api.get("pipeline-groups/filters").json["version"] == 2, 5, "the first update")
-    second = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=changed(pairs, 0)))
+    second = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=equivalent_program(pairs, 0)))
     caller.join()
     assert second.status == 200 and second.json["version"] == 3 and second.json["status"] == "running", second
-    assert answers[0].status == 409 and answers[0].json["code"] == "superseded" and "version 3" in answers[0].json["error"], answers
+    assert responses[0].status == 409 and responses[0].json["code"] == "superseded" and "version 3" in responses[0].json["error"], responses
 
 
 def test_new_leader_continues_the_rollout(cluster):
     pairs = deploy_filters(cluster)
     leader = cluster.wait_leader()
     other = next(c for c in cluster.coordinators if c is not leader)
-    body = spec_of(pairs, **{f"p{n}": changed(pairs, n) for n in range(4)})
+    body = spec_of(pairs, **{f"p{n}": equivalent_program(pairs, n) for n in range(4)})
     caller = threading.Thread(target=lambda: other.api.put("pipeline-groups/filters?wait=0", body))
     caller.start()
     wait_until(lambda: other.api.get("pipeline-groups/filters").json["version"] == 2, 10, "the update to be stored")

@@ -63,7 +63,7 @@ def spec_of(source, **settings):
 def deploy(cluster, source, **settings):
     """Creates or updates the group and waits until it is running. Retries the write, because a disk stall can leave its
     outcome unknown."""
-    wait_until(lambda: cluster.api().put("pipeline-groups/g", spec_of(source, **settings)).taken(), 60, "the group to be accepted")
+    wait_until(lambda: cluster.api().put("pipeline-groups/g", spec_of(source, **settings)).require_success(), 60, "the group to be accepted")
 
     def runs():
         group = cluster.api().get("pipeline-groups/g").json

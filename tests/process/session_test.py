@@ -8,30 +8,30 @@ import pytest
 from tests.drills.proxy import behind_proxies
 from tests.harness.cluster import Broker, Cluster
 from tests.harness.load import Sink, Source
-from tests.harness.process import PATIENCE_S, wait_until
+from tests.harness.process import TIMEOUT_S_MIN, wait_until
 from tests.process.conftest import filter_program
 
-QUICK = ["--heartbeat-interval", "1"]
+FAST_HEARTBEAT = ["--heartbeat-interval", "1"]
 
 
 def has_session(port, client_id):
     """Connects as `client_id` and returns the Session Present flag. No other client may be connected with that id."""
     name = client_id.encode()
     body = b"\x00\x04MQTT\x04\x00\x00\x3c" + struct.pack(">H", len(name)) + name
-    with socket.create_connection(("127.0.0.1", port), PATIENCE_S) as asking:
-        asking.sendall(b"\x10" + bytes([len(body)]) + body)
-        answer = asking.recv(4, socket.MSG_WAITALL)
-        asking.sendall(b"\xe0\x00")
-    assert answer[:2] == b"\x20\x02" and answer[3] == 0, answer
-    return answer[2] == 1
+    with socket.create_connection(("127.0.0.1", port), TIMEOUT_S_MIN) as connection:
+        connection.sendall(b"\x10" + bytes([len(body)]) + body)
+        response = connection.recv(4, socket.MSG_WAITALL)
+        connection.sendall(b"\xe0\x00")
+    assert response[:2] == b"\x20\x02" and response[3] == 0, response
+    return response[2] == 1
 
 
 def deploy(cluster, **connector):
     """Deploys a group with one pipeline and returns the pipeline's MQTT client id."""
     cluster.add_mqtt_connector(**connector)
-    answer = cluster.api().post("pipeline-groups?wait=8", {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0")}]})
-    assert answer.status == 201 and answer.json["status"] == "running", answer
-    return f"perun-{answer.json['placements'][0]['pipeline_id']}"
+    response = cluster.api().post("pipeline-groups?wait=8", {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0")}]})
+    assert response.status == 201 and response.json["status"] == "running", response
+    return f"perun-{response.json['placements'][0]['pipeline_id']}"
 
 
 def wait_stopped(cluster, since=0):
@@ -64,7 +64,7 @@ def test_session_is_deleted_when_a_frozen_worker_resumes():
 
 
 def test_session_is_deleted_by_a_worker_on_the_rest_transport():
-    cluster = Cluster(coordinators=1, workers=1, coordinator_flags=QUICK)
+    cluster = Cluster(coordinators=1, workers=1, coordinator_flags=FAST_HEARTBEAT)
     proxies = behind_proxies(cluster)
     proxies[0].block_upgrades()
     with cluster:
@@ -95,12 +95,12 @@ def test_retained_message_is_processed_once_across_migrations(client):
 
 def test_loss_of_inputs_acknowledged_by_paho_is_logged():
     with Cluster(coordinators=1, workers=1) as cluster:
-        away, source = Broker(cluster.folder, name="away").start(), Source(cluster.broker.port, ["in/0"])
+        sink_broker, source = Broker(cluster.folder, name="away").start(), Source(cluster.broker.port, ["in/0"])
         cluster.add_mqtt_connector(client="paho")
-        cluster.add_mqtt_connector("away", port=str(away.port))
+        cluster.add_mqtt_connector("away", port=str(sink_broker.port))
         program = 'stream A = Ev.from(mq, topic: "in/0").to(away, topic: "out")'
         assert cluster.api().post("pipeline-groups?wait=8", {"name": "g", "pipelines": [{"name": "p", "source": program}]}).json["status"] == "running"
-        away.process.kill()
+        sink_broker.process.kill()
         for _ in range(5):
             source.client.publish("in/0", "{}", qos=1)
         worker = cluster.workers[0]
@@ -108,7 +108,7 @@ def test_loss_of_inputs_acknowledged_by_paho_is_logged():
         assert cluster.api().delete("pipeline-groups/g").status == 200
         assert "pipeline=g/p inputs=0 outputs=5" in worker.process.wait_line("left_undone")
         source.close()
-        away.stop()
+        sink_broker.stop()
 
 
 def sessions_lost(cluster):
@@ -119,9 +119,9 @@ def wait_running(cluster, worker_id):
     wait_until(lambda: set(cluster.placements().values()) == {(worker_id, "Running")}, 30, f"all pipelines to run on {worker_id}")
 
 
-KEEPS = 'stream A = Ev.from(mq, topic: "in/a/+").to(mq, topic: "out")\n'
-CROSSES = KEEPS + 'stream B = Ev.from(mq, topic: "in/+/b").to(mq, topic: "out")\n'
-PROGRAMS = {"keeps": KEEPS,
+PERSISTENT = 'stream A = Ev.from(mq, topic: "in/a/+").to(mq, topic: "out")\n'
+OVERLAPPING = PERSISTENT + 'stream B = Ev.from(mq, topic: "in/+/b").to(mq, topic: "out")\n'
+PROGRAMS = {"keeps": PERSISTENT,
             "forgets": 'stream A = Ev.from(mq, topic: "in/0", qos: 0).to(mq, topic: "out", qos: 1)\n',
             "clean": 'stream A = Ev.from(clean, topic: "in/1").to(mq, topic: "out")\n'}
 
@@ -132,7 +132,7 @@ def put(cluster, wait=9, **changed):
 
 
 def test_session_lost_while_the_worker_was_down_is_reported():
-    with Cluster(coordinators=3, workers=1, coordinator_flags=QUICK) as cluster:
+    with Cluster(coordinators=3, workers=1, coordinator_flags=FAST_HEARTBEAT) as cluster:
         worker = cluster.workers[0]
         cluster.add_mqtt_connector()
         cluster.add_mqtt_connector("clean", clean="true")
@@ -154,7 +154,7 @@ def test_session_lost_while_the_worker_was_down_is_reported():
             wait_until(lambda c=coordinator: {p["pipeline_name"]: p["sessions_lost"] for p in c.api.get("metrics").json["pipelines"]} ==
                        {"keeps": 1, "forgets": 0, "clean": 0}, 10, f"{coordinator.name} to count the lost session")
         # Neither an update that needs additional sessions nor reverting that update counts as a session loss.
-        assert put(cluster, keeps=CROSSES) == "running" and put(cluster) == "running"
+        assert put(cluster, keeps=OVERLAPPING) == "running" and put(cluster) == "running"
         assert sessions_lost(cluster) == ["g/keeps"]
 
 

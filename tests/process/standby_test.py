@@ -13,18 +13,18 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source, new_client
 from tests.harness.preload import PowerCut
 from tests.harness.process import wait_until
-from tests.process.state_test import LONG, PROGRAM, RATE, Results, as_promised, deploy, differences, finish, once, place, states, wait_elsewhere
+from tests.process.state_test import LONG, PROGRAM, RATE, Results, deduplicated_unless_exact, deploy, differences, finish, deduplicated, placement_of, placement_field, wait_moved
 
 KILLS = int(os.environ.get("PERUN_KILLS", "4"))
 
 
 def standby(cluster, name="p"):
-    return states(cluster, "standby")[name]
+    return placement_field(cluster, "standby")[name]
 
 
 def wait_in_sync(cluster, name="p"):
     """Waits until the pipeline has an in-sync standby, and returns the standby's worker id."""
-    return wait_until(lambda: (of := standby(cluster, name) or {}).get("in_sync") and of["worker_id"], 30, "an in-sync standby")
+    return wait_until(lambda: (info := standby(cluster, name) or {}).get("in_sync") and info["worker_id"], 30, "an in-sync standby")
 
 
 @pytest.mark.parametrize("qos", [1, 2])
@@ -37,21 +37,21 @@ def test_state_survives_a_crash_of_the_primary_or_the_standby(qos):
         for at in range(KILLS):
             results.wait_distinct(results.distinct() + RATE // 20)
             # Look up the roles just before the kill, because a stall on a busy machine can change the standby.
-            heir, owner = wait_in_sync(cluster), place(cluster)[0]
-            victim = next(w for w in cluster.workers if w.id == (heir if at % 4 == 3 else owner))
+            standby_worker, primary = wait_in_sync(cluster), placement_of(cluster)[0]
+            victim = next(w for w in cluster.workers if w.id == (standby_worker if at % 4 == 3 else primary))
             victim.process.kill()
-            if victim.id == owner:
-                wait_elsewhere(cluster, owner)
-                assert place(cluster)[0] == heir
+            if victim.id == primary:
+                wait_moved(cluster, primary)
+                assert placement_of(cluster)[0] == standby_worker
             wait_until(lambda: (standby(cluster) or {}).get("worker_id") not in (None, victim.id), 30, "another standby")
             victim.start()
-        wanted = finish(source, results)
-        assert source.sent > LONG and differences(as_promised(results.results, qos, cluster.broker), wanted) == []
-        assert cluster.events_of("state_lost") == [] and states(cluster, "states_lost") == {"p": 0}
+        expected = finish(source, results)
+        assert source.sent > LONG and differences(deduplicated_unless_exact(results.results, qos, cluster.broker), expected) == []
+        assert cluster.events_of("state_lost") == [] and placement_field(cluster, "states_lost") == {"p": 0}
         # Reports about operator state or the standby must not log the same pipeline status again.
         for worker in cluster.workers:
-            said = [line.split(" pipeline_state ")[1] for line in worker.process.lines if " pipeline_state " in line]
-            assert [line for line, before in zip(said[1:], said) if line == before] == []
+            logged = [line.split(" pipeline_state ")[1] for line in worker.process.lines if " pipeline_state " in line]
+            assert [line for line, before in zip(logged[1:], logged) if line == before] == []
 
 
 def test_standby_takes_over_when_the_backlog_exceeds_the_input_queue():
@@ -67,10 +67,10 @@ def test_standby_takes_over_when_the_backlog_exceeds_the_input_queue():
         device.publish("in", '{"seq":450}', 1)
         sink.wait_distinct(1)
         wait_in_sync(cluster)
-        owner = cluster.worker(place(cluster)[0])
-        owner.process.freeze()
+        primary = cluster.worker(placement_of(cluster)[0])
+        primary.process.freeze()
         [device.publish("in", json.dumps({"seq": seq, "x": "x" * 100_000}), 1) for seq in range(450)][-1].wait_for_publish()
-        owner.process.kill()
+        primary.process.kill()
         sink.wait_distinct(451)
         assert sink.distinct() == 451
         sink.close()
@@ -78,7 +78,7 @@ def test_standby_takes_over_when_the_backlog_exceeds_the_input_queue():
         device.loop_stop()
 
 
-def hang_up_on_the_fence(data):
+def disconnect_on_fence(data):
     if b"$perun/alone/yes" in data:
         raise ConnectionResetError
     return data
@@ -89,25 +89,25 @@ def test_pipeline_runs_without_a_fence_if_the_broker_disconnects_on_it():
     each."""
     with Cluster(coordinators=1, workers=2) as cluster:
         bridge = Bridge(cluster.broker.port).open()
-        bridge.forth = hang_up_on_the_fence
+        bridge.to_target = disconnect_on_fence
         cluster.add_mqtt_connector(port=str(bridge.port))
         program = 'stream S = SensorReading.from(mq, topic: "in/0").window(1).aggregate(seq: max(seq)).to(mq, topic: "out")'
-        cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": program}]}).taken()
-        said = wait_until(lambda: [line for w in cluster.workers for line in w.process.lines if " fence_refused " in line], 30, "the fence_refused log line")[0]
-        assert "the connection ended twice before the broker responded" in said
-        assert "subscribe to $perun/alone/+" in said and "perun migrate" in said
+        cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": program}]}).require_success()
+        logged = wait_until(lambda: [line for w in cluster.workers for line in w.process.lines if " fence_refused " in line], 30, "the fence_refused log line")[0]
+        assert "the connection ended twice before the broker responded" in logged
+        assert "subscribe to $perun/alone/+" in logged and "perun migrate" in logged
         sink = Sink(cluster.broker.port, ["out"])
         Source(cluster.broker.port, ["in/0"]).publish(5)
         assert sink.wait_distinct(5) and sink.seen("out") == set(range(5))
         bridge.cut()
 
 
-def begin_move_past_standby(cluster):
+def start_migration_to_third_worker(cluster):
     """Starts a migration to the worker that is neither primary nor standby, and returns the primary's id. Returns None
     if that worker is rejected, for example because it is flapping."""
-    heir, owner = wait_in_sync(cluster), place(cluster)[0]
-    third = next(w.id for w in cluster.workers if w.id not in (heir, owner))
-    return owner if cluster.api().post("pipelines/g/p/migrate", {"target_worker_id": third}).status in (200, 202) else None
+    standby_worker, primary = wait_in_sync(cluster), placement_of(cluster)[0]
+    third = next(w.id for w in cluster.workers if w.id not in (standby_worker, primary))
+    return primary if cluster.api().post("pipelines/g/p/migrate", {"target_worker_id": third}).status in (200, 202) else None
 
 
 def test_state_survives_a_crash_of_the_primary_during_a_migration():
@@ -119,17 +119,17 @@ def test_state_survives_a_crash_of_the_primary_during_a_migration():
         source = Source(cluster.broker.port, ["in/0"]).start(RATE)
         for at in range(2 * KILLS):
             results.wait_distinct(results.distinct() + RATE // 20)
-            victim = cluster.worker(wait_until(lambda: begin_move_past_standby(cluster), 60, "the migration to be accepted"))
+            victim = cluster.worker(wait_until(lambda: start_migration_to_third_worker(cluster), 60, "the migration to be accepted"))
             moment.wait(at / 1000)
             victim.process.kill()
-            wait_elsewhere(cluster, victim.id)
+            wait_moved(cluster, victim.id)
             victim.start()
-        wanted = finish(source, results)
-        assert source.sent > LONG and differences(results.results, wanted) == []
-        assert cluster.events_of("state_lost") == [] and states(cluster, "states_lost") == {"p": 0}
+        expected = finish(source, results)
+        assert source.sent > LONG and differences(results.results, expected) == []
+        assert cluster.events_of("state_lost") == [] and placement_field(cluster, "states_lost") == {"p": 0}
 
 
-def disks(cluster, folder):
+def with_state_dirs(cluster, folder):
     """Gives each worker its own state directory."""
     for worker in cluster.workers:
         worker.flags += ["--state-dir", folder / worker.id]
@@ -140,39 +140,39 @@ def disks(cluster, folder):
 def test_state_survives_a_simultaneous_crash_of_all_workers(tmp_path, qos):
     """The last primary has the complete state on disk. The pipeline waits for that worker, even if other workers
     restart first."""
-    with disks(Cluster(coordinators=3, workers=3, key="secret", coordinator_flags=["--state-wait", "600"]), tmp_path) as cluster:
+    with with_state_dirs(Cluster(coordinators=3, workers=3, key="secret", coordinator_flags=["--state-wait", "600"]), tmp_path) as cluster:
         deploy(cluster, PROGRAM.replace(")\n", f", qos: {qos})\n"))
         results = Results(cluster.broker.port, qos=qos)
         source = Source(cluster.broker.port, ["in/0"]).start(RATE)
         for at in range(KILLS):
             results.wait_distinct(results.distinct() + RATE // 20)
-            heir, owner = wait_in_sync(cluster), place(cluster)[0]
-            first = heir if at % 2 else owner
+            standby_worker, primary = wait_in_sync(cluster), placement_of(cluster)[0]
+            first = standby_worker if at % 2 else primary
             for worker in sorted(cluster.workers, key=lambda w: w.id != first):
                 worker.process.kill()
-            for worker in sorted(cluster.workers, key=lambda w: (w.id == heir, w.id == owner), reverse=at % 4 > 1):
+            for worker in sorted(cluster.workers, key=lambda w: (w.id == standby_worker, w.id == primary), reverse=at % 4 > 1):
                 worker.start()
                 wait_until(lambda w=worker: cluster.api().get(f"workers/{w.id}").json["status"] == "ready", 30, f"{worker.id} to be ready")
         wait_until(lambda: source.sent > LONG, 30, "the long window to be full")
-        wanted = finish(source, results)
-        assert differences(as_promised(results.results, qos, cluster.broker), wanted) == []
+        expected = finish(source, results)
+        assert differences(deduplicated_unless_exact(results.results, qos, cluster.broker), expected) == []
         assert cluster.events_of("state_lost") == []
 
 
 def test_pipeline_restarts_without_state_after_state_wait_expires(tmp_path):
-    with disks(Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "8"]), tmp_path) as cluster:
+    with with_state_dirs(Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "8"]), tmp_path) as cluster:
         deploy(cluster)
         results, source = Results(cluster.broker.port), Source(cluster.broker.port, ["in/0"]).publish(13)
         assert results.wait_distinct(2)
-        wait_until(lambda: states(cluster, "has_state")["p"], 30, "the pipeline to report state")
-        heir, owner = cluster.worker(wait_in_sync(cluster)), cluster.worker(place(cluster)[0])
-        heir.kill()
+        wait_until(lambda: placement_field(cluster, "has_state")["p"], 30, "the pipeline to report state")
+        standby_worker, primary = cluster.worker(wait_in_sync(cluster)), cluster.worker(placement_of(cluster)[0])
+        standby_worker.kill()
         wait_until(lambda: standby(cluster)["worker_id"] is None, 30, "the standby to be removed")
-        owner.kill()
-        heir.start()
+        primary.kill()
+        standby_worker.start()
         why = "waiting for the lost worker that has the pipeline's state on disk"
         wait_until(lambda: cluster.api().get("pipeline-groups/g").json["placements"][0]["error"] == why, 30, "the reason for waiting to be reported")
-        wait_until(lambda: place(cluster) == (heir.id, "Running"), 30, "the pipeline to restart without its state")
+        wait_until(lambda: placement_of(cluster) == (standby_worker.id, "Running"), 30, "the pipeline to restart without its state")
         source.publish(12).close()
         assert results.wait_distinct(4)
         results.close()
@@ -181,25 +181,25 @@ def test_pipeline_restarts_without_state_after_state_wait_expires(tmp_path):
 
 def test_primary_that_ran_alone_is_preferred_over_its_stale_standby(tmp_path):
     """The coordinator is down when the standby fails, so the Raft log still lists the standby."""
-    with disks(Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "600"]), tmp_path) as cluster:
+    with with_state_dirs(Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "600"]), tmp_path) as cluster:
         deploy(cluster, SUMS)
         results, source = Results(cluster.broker.port), Source(cluster.broker.port, ["in/0"]).publish(5)
-        heir, owner = cluster.worker(wait_in_sync(cluster)), cluster.worker(place(cluster)[0])
+        standby_worker, primary = cluster.worker(wait_in_sync(cluster)), cluster.worker(placement_of(cluster)[0])
         assert results.wait_distinct(5)
         cluster.coordinators[0].kill()
-        owner.process.wait_line("agent_unreachable")
-        heir.kill()
+        primary.process.wait_line("agent_unreachable")
+        standby_worker.kill()
         source.publish(5)
         assert results.wait_distinct(10)
-        owner.kill()
+        primary.kill()
         cluster.coordinators[0].start()
-        owner.start()
-        wait_until(lambda: cluster.api().get(f"workers/{owner.id}").json["status"] == "ready", 30, "the primary to be ready")
-        heir.start()
+        primary.start()
+        wait_until(lambda: cluster.api().get(f"workers/{primary.id}").json["status"] == "ready", 30, "the primary to be ready")
+        standby_worker.start()
         source.publish(5).close()
         assert results.wait_distinct(15)
         results.close()
-        assert once(results.results)["out/fives"] == [{"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(15)]
+        assert deduplicated(results.results)["out/fives"] == [{"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(15)]
 
 
 def test_pipeline_returns_from_a_stale_standby_to_the_previous_primary():
@@ -208,22 +208,22 @@ def test_pipeline_returns_from_a_stale_standby_to_the_previous_primary():
     with Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "600"]) as cluster:
         deploy(cluster, SUMS.replace('fives")', 'fives", qos: 2)'))
         results, source = Results(cluster.broker.port, qos=2), Source(cluster.broker.port, ["in/0"])
-        heir, owner = cluster.worker(wait_in_sync(cluster)), cluster.worker(place(cluster)[0])
+        standby_worker, primary = cluster.worker(wait_in_sync(cluster)), cluster.worker(placement_of(cluster)[0])
         for count in (5, 10):
             source.publish(5)
             assert results.wait_distinct(count)
         cluster.coordinators[0].kill()
-        heir.process.freeze()
+        standby_worker.process.freeze()
         source.publish(5)
-        owner.process.wait_line(" standby_fenced ", 30)
+        primary.process.wait_line(" standby_fenced ", 30)
         assert results.wait_distinct(15)
-        owner.process.freeze()
-        heir.process.thaw()
+        primary.process.freeze()
+        standby_worker.process.thaw()
         source.publish(5)
         cluster.coordinators[0].start()
-        heir.process.wait_line(" standby_stale ", 60)
+        standby_worker.process.wait_line(" standby_stale ", 60)
         wait_until(lambda: any("stale" in e["why"] for e in cluster.events_of("standby_failed")), 30, "the coordinator to record the stale standby")
-        owner.process.thaw()
+        primary.process.thaw()
         source.publish(5).close()
         assert results.wait_distinct(25)
         results.close()
@@ -239,10 +239,10 @@ LARGE, LARGE_BYTES = 700, 100000  # Enough data to trigger a journal compaction.
 def test_state_created_during_a_coordinator_outage_survives(tmp_path, first):
     """The first inputs arrive during the outage, so the coordinator never receives a report that the pipeline holds
     state."""
-    with disks(Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "600"]), tmp_path) as cluster:
+    with with_state_dirs(Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "600"]), tmp_path) as cluster:
         deploy(cluster, SUMS)
         results, source = Results(cluster.broker.port), Source(cluster.broker.port, ["in/0"])
-        both = {"standby": cluster.worker(wait_in_sync(cluster)), "primary": cluster.worker(place(cluster)[0])}
+        both = {"standby": cluster.worker(wait_in_sync(cluster)), "primary": cluster.worker(placement_of(cluster)[0])}
         cluster.coordinators[0].process.freeze()
         source.publish(5)
         assert results.wait_distinct(5)
@@ -256,7 +256,7 @@ def test_state_created_during_a_coordinator_outage_survives(tmp_path, first):
         source.publish(5).close()
         assert results.wait_distinct(10)
         results.close()
-        assert once(results.results)["out/fives"] == [{"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(10)]
+        assert deduplicated(results.results)["out/fives"] == [{"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(10)]
         assert cluster.events_of("state_lost") == []
 
 
@@ -274,16 +274,16 @@ def test_power_failure_loses_state_only_without_sync(tmp_path, flags, disk, cuts
         for _ in range(cuts):
             wait_until(lambda: power.has_synced(state), 30, "part of the journal to be synced")
             results.wait_distinct(results.distinct() + RATE // 20)
-            epoch = states(cluster, "epoch")["p"]
+            epoch = placement_field(cluster, "epoch")["p"]
             cluster.workers[0].process.kill()
             power.cut(state)
             cluster.workers[0].start()
-            wait_until(lambda: states(cluster, "epoch")["p"] > epoch and place(cluster)[1] == "Running", 30, "the pipeline to run again")
-        wanted = finish(source, results)
+            wait_until(lambda: placement_field(cluster, "epoch")["p"] > epoch and placement_of(cluster)[1] == "Running", 30, "the pipeline to run again")
+        expected = finish(source, results)
         # Check this last, because a loss is reported only after the pipeline has restarted.
         lost = [e["why"] for e in cluster.events_of("state_lost")]
         if disk == "sync" or (flags and not disk):
-            assert differences(once(results.results), wanted) == [] and lost == []
+            assert differences(deduplicated(results.results), expected) == [] and lost == []
         else:
             assert lost == ["the machine restarted; up to 1 s of inputs may be missing"] * cuts
 
@@ -291,46 +291,46 @@ def test_power_failure_loses_state_only_without_sync(tmp_path, flags, disk, cuts
 def test_pipeline_with_disk_off_relies_on_its_standby(tmp_path):
     """An update disables the journal but keeps the state in memory. A restarted worker then has no state, so the
     pipeline does not wait for it."""
-    with disks(Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "600"]), tmp_path) as cluster:
+    with with_state_dirs(Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "600"]), tmp_path) as cluster:
         deploy(cluster, SUMS)
         results, source = Results(cluster.broker.port), Source(cluster.broker.port, ["in/0"]).publish(5)
         wait_in_sync(cluster)
         assert results.wait_distinct(5) and len(list(tmp_path.glob("*/*.journal"))) == 2
-        answer = cluster.api().put("pipeline-groups/g?wait=9", {"pipelines": [{"name": "p", "source": SUMS, "state": {"disk": "off"}}]})
-        assert answer.status == 200 and answer.json["version"] == 2, answer
+        response = cluster.api().put("pipeline-groups/g?wait=9", {"pipelines": [{"name": "p", "source": SUMS, "state": {"disk": "off"}}]})
+        assert response.status == 200 and response.json["version"] == 2, response
         wait_until(lambda: list(tmp_path.glob("*/*.journal")) == [], 30, "the journals to be deleted")
         wait_in_sync(cluster)
-        owner = cluster.worker(place(cluster)[0])
-        owner.kill()
+        primary = cluster.worker(placement_of(cluster)[0])
+        primary.kill()
         source.publish(5).close()
         assert results.wait_distinct(10) and list(tmp_path.glob("*/*.journal")) == []
         results.close()
-        assert once(results.results)["out/fives"] == [{"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(10)]
-        wait_elsewhere(cluster, owner.id)
-        cluster.worker(place(cluster)[0]).kill()
-        owner.start()
+        assert deduplicated(results.results)["out/fives"] == [{"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(10)]
+        wait_moved(cluster, primary.id)
+        cluster.worker(placement_of(cluster)[0]).kill()
+        primary.start()
         assert [e["why"] for e in wait_until(lambda: cluster.events_of("state_lost"), 30, "the state reset")] == ["the worker that had the state is unavailable"]
 
 
 def test_journal_compaction_keeps_outputs_that_wait_for_the_standby(tmp_path):
-    with disks(Cluster(coordinators=1, workers=2), tmp_path) as cluster:
+    with with_state_dirs(Cluster(coordinators=1, workers=2), tmp_path) as cluster:
         deploy(cluster, SUMS)
         results, source = Results(cluster.broker.port), Source(cluster.broker.port, ["in/0"])
         source.publish(1)
-        heir, owner = cluster.worker(wait_in_sync(cluster)), cluster.worker(place(cluster)[0])
+        standby_worker, primary = cluster.worker(wait_in_sync(cluster)), cluster.worker(placement_of(cluster)[0])
         for seq in range(1, LARGE):
             source.client.publish("in/0", json.dumps({"event_type": "SensorReading", "seq": seq, "pad": "x" * LARGE_BYTES}), qos=1)
             source.sent += 1
             assert seq % 20 != 0 or results.wait_distinct(seq)
         assert results.wait_distinct(LARGE)
-        assert next((tmp_path / owner.id).glob("*.journal")).stat().st_size < LARGE * LARGE_BYTES / 2
-        heir.kill()
+        assert next((tmp_path / primary.id).glob("*.journal")).stat().st_size < LARGE * LARGE_BYTES / 2
+        standby_worker.kill()
         wait_until(lambda: standby(cluster)["worker_id"] is None, 30, "the standby to be removed")
-        owner.kill()
-        owner.start()
+        primary.kill()
+        primary.start()
         source.publish(5).close()
         assert results.wait_distinct(LARGE + 5)
         results.wait_quiet()
         results.close()
-        assert once(results.results)["out/fives"] == [{"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(LARGE + 5)]
+        assert deduplicated(results.results)["out/fives"] == [{"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(LARGE + 5)]
         assert cluster.events_of("state_lost") == []

@@ -11,23 +11,23 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.process import wait_until
 from tests.process.standby_test import wait_in_sync
-from tests.process.state_test import PROGRAM, Results, as_promised, deploy, differences, finish, place, wait_elsewhere
+from tests.process.state_test import PROGRAM, Results, deduplicated_unless_exact, deploy, differences, finish, placement_of, wait_moved
 
 EXACT = PROGRAM.replace(")\n", ", qos: 2)\n")
 
 
-def series(worker, name):
+def metric_sum(worker, name):
     return sum(float(line.rsplit(" ", 1)[1]) for line in worker.api.get("/metrics").body.decode().splitlines() if line.startswith(name + "{"))
 
 
-@pytest.mark.parametrize("forgets", [False, True], ids=["graceful", "killed"])
-def test_windows_survive_a_broker_restart(forgets):
+@pytest.mark.parametrize("is_killed", [False, True], ids=["graceful", "killed"])
+def test_windows_survive_a_broker_restart(is_killed):
     """A killed broker loses the session and its packet ids. The test then kills the primary to check that the standby
     stayed consistent."""
     with Cluster(coordinators=1, workers=2) as cluster:
         deploy(cluster, EXACT)
         results, source = Results(cluster.broker.port, clean=False), Source(cluster.broker.port, ["in/0"])
-        owner = cluster.worker(place(cluster)[0])
+        primary = cluster.worker(placement_of(cluster)[0])
 
         def publish(count):
             source.publish(count).wait_acked()
@@ -35,34 +35,34 @@ def test_windows_survive_a_broker_restart(forgets):
             results.wait_acknowledged()
         publish(105)
         wait_in_sync(cluster)
-        if forgets:
+        if is_killed:
             wait_until(cluster.broker.saved.exists, 30, "the broker to write its database")
             cluster.broker.process.kill()
             cluster.broker.restart_empty()
         else:
             cluster.broker.restart()
-        is_session_lost = forgets or not cluster.broker.saves_sessions
+        is_session_lost = is_killed or not cluster.broker.saves_sessions
         if is_session_lost:
             wait_until(lambda: cluster.events_of("session_lost"), 30, "the session_lost event")
-            said = wait_until(lambda: [line for w in cluster.workers for line in w.process.lines if " session_lost " in line], 30, "the session_lost log line")
-            assert "enable session persistence at the broker" in said[0]
+            logged = wait_until(lambda: [line for w in cluster.workers for line in w.process.lines if " session_lost " in line], 30, "the session_lost log line")
+            assert "enable session persistence at the broker" in logged[0]
 
         # After a broker outage of 5 s, the pipeline may migrate. The new worker's first connection does not count as a
         # reconnect.
-        def is_back():
-            worker, status = place(cluster)
-            has_reconnected = sum(series(w, "perun_pipeline_mqtt_reconnects_total") for w in cluster.workers) > 0
-            return status == "Running" and (has_reconnected or (cluster.broker.starts_slowly and worker != owner.id))
-        wait_until(is_back, 30, "the pipeline to reconnect")
+        def has_resumed():
+            worker, status = placement_of(cluster)
+            has_reconnected = sum(metric_sum(w, "perun_pipeline_mqtt_reconnects_total") for w in cluster.workers) > 0
+            return status == "Running" and (has_reconnected or (cluster.broker.starts_slowly and worker != primary.id))
+        wait_until(has_resumed, 30, "the pipeline to reconnect")
         source.wait_connected()
         results.wait_acknowledged()
         publish(103)
         wait_in_sync(cluster)
-        owner = cluster.worker(place(cluster)[0])
-        owner.kill()
+        primary = cluster.worker(placement_of(cluster)[0])
+        primary.kill()
         publish(102)
-        wanted = finish(source, results)
-        assert differences(as_promised(results.results, 2, cluster.broker), wanted) == [] and cluster.events_of("state_lost") == []
+        expected = finish(source, results)
+        assert differences(deduplicated_unless_exact(results.results, 2, cluster.broker), expected) == [] and cluster.events_of("state_lost") == []
         assert len(cluster.events_of("session_lost")) == is_session_lost
 
 
@@ -79,8 +79,8 @@ def test_expired_inputs_are_reported_as_a_sequence_gap():
             subprocess.run(["mosquitto_pub", "-p", str(cluster.broker.port), "-V", "5", "-q", "1", "-t", topic, "-m", json.dumps({"seq": seq}), *options], check=True)
 
         def has_expired():
-            asked = subprocess.run(["mosquitto_sub", "-p", str(cluster.broker.port), "-t", "clock/a", "-t", "clock/b", "-C", "1"], capture_output=True, check=True)
-            return json.loads(asked.stdout)["seq"] == 0
+            result = subprocess.run(["mosquitto_sub", "-p", str(cluster.broker.port), "-t", "clock/a", "-t", "clock/b", "-C", "1"], capture_output=True, check=True)
+            return json.loads(result.stdout)["seq"] == 0
         worker.process.freeze()
         source.publish(20).wait_acked()  # Fill the in-flight window, so that later messages queue at the broker.
         for seq in (25, 26, 27):
@@ -93,8 +93,8 @@ def test_expired_inputs_are_reported_as_a_sequence_gap():
         source.close()
         for seq in range(28, 33):
             publish("in/0", seq)
-        said = worker.process.wait_line(" input_gap ")
-        assert "missing=3 before=28" in said and "expiry" in said
+        logged = worker.process.wait_line(" input_gap ")
+        assert "missing=3 before=28" in logged and "expiry" in logged
         assert results.wait_distinct(6)
         results.close()
         assert [r["first"] for r in results.results["out/fives"]] == [0, 5, 10, 15, 20, 28]
@@ -102,24 +102,24 @@ def test_expired_inputs_are_reported_as_a_sequence_gap():
 
 def test_primary_and_standby_evict_the_same_entries_at_the_state_limit():
     """Each of the 64 operators may use 4 MiB."""
-    held = "".join(f'stream Held{n} = Big.from(mq, topic: "big/{n}").partition_by(dev).window(2).select(seq, size: len(pad)).to(mq, topic: "out/fives", qos: 2)\n'
+    program = "".join(f'stream Held{n} = Big.from(mq, topic: "big/{n}").partition_by(dev).window(2).select(seq, size: len(pad)).to(mq, topic: "out/fives", qos: 2)\n'
                    for n in range(64))
     with Cluster(coordinators=1, workers=2) as cluster:
-        deploy(cluster, held)
+        deploy(cluster, program)
         results, source = Results(cluster.broker.port), Source(cluster.broker.port, [])
         wait_in_sync(cluster)
-        owner = cluster.worker(place(cluster)[0])
+        primary = cluster.worker(placement_of(cluster)[0])
 
         def publish(dev, seq):
             source.client.publish("big/0", json.dumps({"dev": dev, "seq": seq, "pad": "x" * 100000}), qos=1).wait_for_publish(30)
         for dev in range(60):
             publish(dev, dev)
-        said = owner.process.wait_line(" pipeline_error ")
-        assert "forgotten=0" not in said and "more replicas" in said
+        logged = primary.process.wait_line(" pipeline_error ")
+        assert "forgotten=0" not in logged and "more replicas" in logged
         publish(59, 100)
         assert results.wait_distinct(2)
-        owner.kill()
-        wait_elsewhere(cluster, owner.id)
+        primary.kill()
+        wait_moved(cluster, primary.id)
         for dev, seq in ((0, 101), (58, 102)):  # Device 0 was evicted, but the more recent device 58 was not.
             publish(dev, seq)
         assert results.wait_distinct(4)

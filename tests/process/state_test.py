@@ -56,42 +56,42 @@ def finish(source, results):
 
 def deploy(cluster, source=PROGRAM, **fields):
     cluster.add_mqtt_connector()
-    answer = cluster.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": source, **fields}]})
-    assert answer.status == 201 and answer.json["status"] == "running", answer
+    response = cluster.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": source, **fields}]})
+    assert response.status == 201 and response.json["status"] == "running", response
 
 
-def place(cluster):
+def placement_of(cluster):
     return cluster.placements()["g/p"]
 
 
-def wait_elsewhere(cluster, old):
-    wait_until(lambda: place(cluster)[1] == "Running" and place(cluster)[0] != old, 30, f"the pipeline to leave {old}")
+def wait_moved(cluster, old):
+    wait_until(lambda: placement_of(cluster)[1] == "Running" and placement_of(cluster)[0] != old, 30, f"the pipeline to leave {old}")
 
 
-def states(cluster, field):
+def placement_field(cluster, field):
     return {p["pipeline_name"]: p[field] for p in cluster.api().get("pipeline-groups/g").json["placements"]}
 
 
 def drain(cluster):
-    old = place(cluster)[0]
+    old = placement_of(cluster)[0]
     assert cluster.api().post(f"workers/{old}/drain", {}).status in (200, 202)
-    wait_elsewhere(cluster, old)
+    wait_moved(cluster, old)
     assert cluster.api().post(f"workers/{old}/undrain", {}).status == 200
 
 
 def migrate(cluster):
-    old = place(cluster)[0]
+    old = placement_of(cluster)[0]
     target = next(w.id for w in cluster.workers if w.id != old)
     assert cluster.api().post("pipelines/g/p/migrate", {"target_worker_id": target}).status in (200, 202)
-    wait_elsewhere(cluster, old)
+    wait_moved(cluster, old)
 
 
 def update(cluster):
     """Restarts the pipeline with an update that changes only a comment."""
     version = cluster.api().get("pipeline-groups/g").json["version"]
     spec = {"name": "g", "pipelines": [{"name": "p", "source": PROGRAM + f"# version {version + 1}\n"}]}
-    answer = cluster.api().put("pipeline-groups/g?wait=9", spec)
-    assert answer.json["status"] == "running" and answer.json["version"] == version + 1, answer
+    response = cluster.api().put("pipeline-groups/g?wait=9", spec)
+    assert response.json["status"] == "running" and response.json["version"] == version + 1, response
 
 
 def test_drains_migrations_and_updates_preserve_state():
@@ -102,34 +102,34 @@ def test_drains_migrations_and_updates_preserve_state():
         for at in range(MOVES):
             results.wait_distinct(results.distinct() + RATE // 20)
             (drain, migrate, update)[at % 3](cluster)
-        wanted = finish(source, results)
-        assert source.sent > LONG and differences(results.results, wanted) == []
+        expected = finish(source, results)
+        assert source.sent > LONG and differences(results.results, expected) == []
         assert cluster.events_of("state_lost") == []
 
 
-def once(results):
+def deduplicated(results):
     """Removes duplicates from the results, keeping the first occurrence."""
     return {topic: [json.loads(r) for r in dict.fromkeys(json.dumps(r) for r in of_topic)] for topic, of_topic in results.items()}
 
 
-def as_promised(results, qos, broker):
+def deduplicated_unless_exact(results, qos, broker):
     """Removes duplicates from the results, unless exactly-once delivery applies."""
-    return results if qos == 2 and broker.has_qos_2 else once(results)
+    return results if qos == 2 and broker.has_qos_2 else deduplicated(results)
 
 
-def differences(results, wanted):
+def differences(results, expected):
     """Returns a description of the mismatch for each topic whose results are not as expected."""
     found = []
-    for topic, right in wanted.items():
-        came, right = ([json.dumps(r) for r in of_topic] for of_topic in (results[topic], right))
-        at = next((i for i, (a, b) in enumerate(zip(came, right)) if a != b), min(len(came), len(right)))
-        if came != right:
-            found.append(f"{topic}: {len(set(right) - set(came))} missing, {len(came) - len(set(came))} repeated, {len(set(came) - set(right))} wrong; "
-                         f"result {at} is {came[at:at + 2]}, not {right[at:at + 2]}")
+    for topic, correct in expected.items():
+        actual, correct = ([json.dumps(r) for r in of_topic] for of_topic in (results[topic], correct))
+        at = next((i for i, (a, b) in enumerate(zip(actual, correct)) if a != b), min(len(actual), len(correct)))
+        if actual != correct:
+            found.append(f"{topic}: {len(set(correct) - set(actual))} missing, {len(actual) - len(set(actual))} repeated, {len(set(actual) - set(correct))} wrong; "
+                         f"result {at} is {actual[at:at + 2]}, not {correct[at:at + 2]}")
     return found
 
 
-class Alone:
+class Standalone:
     """A standalone worker with a state directory, and its broker."""
 
     def __init__(self, folder):
@@ -180,19 +180,19 @@ class Alone:
 
 
 def test_acknowledged_result_is_not_republished_after_a_crash(tmp_path):
-    with Alone(tmp_path) as alone:
-        results, source = Results(alone.broker.port), Source(alone.broker.port, ["in/0"])
+    with Standalone(tmp_path) as standalone:
+        results, source = Results(standalone.broker.port), Source(standalone.broker.port, ["in/0"])
         for number in range(1, 4):
             source.publish(5)
             assert results.wait_distinct(number)
-            alone.wait_settled()
-            alone.stop_worker()
-            alone.start()
-        wanted = finish(source, results)
-        assert differences(results.results, wanted) == []
+            standalone.wait_settled()
+            standalone.stop_worker()
+            standalone.start()
+        expected = finish(source, results)
+        assert differences(results.results, expected) == []
 
 
-def spoil(journal):
+def corrupt(journal):
     """Flips a bit in a journal record after the snapshot."""
     content = bytearray(journal.read_bytes())
     content[-300] ^= 1
@@ -207,23 +207,23 @@ def cut_power(journal):
     journal.write_bytes(content + bytes(4096))
 
 
-@pytest.mark.parametrize("damage, why", [(spoil, "the journal is damaged; the inputs after the damaged block are missing"),
+@pytest.mark.parametrize("damage, why", [(corrupt, "the journal is damaged; the inputs after the damaged block are missing"),
                                          (cut_power, "the machine restarted; up to 1 s of inputs may be missing")])
 def test_journal_damage_is_logged(tmp_path, damage, why):
-    with Alone(tmp_path) as alone:
-        results, source = Results(alone.broker.port), Source(alone.broker.port, ["in/0"])
+    with Standalone(tmp_path) as standalone:
+        results, source = Results(standalone.broker.port), Source(standalone.broker.port, ["in/0"])
         source.publish(10).close()
         assert results.wait_distinct(2)
-        alone.stop_worker()
+        standalone.stop_worker()
         damage(next((tmp_path / "state").glob("*.journal")))
-        alone.start()
-        assert f'cause="{why}"' in alone.worker.wait_line(" state_lost ")
+        standalone.start()
+        assert f'cause="{why}"' in standalone.worker.wait_line(" state_lost ")
         results.close()
 
 
 def test_state_directory_cannot_be_shared(tmp_path):
-    with Alone(tmp_path) as alone:
-        second = Process("second", [*alone.worker.argv[:3], free_port(), *alone.worker.argv[4:]], tmp_path)
+    with Standalone(tmp_path) as standalone:
+        second = Process("second", [*standalone.worker.argv[:3], free_port(), *standalone.worker.argv[4:]], tmp_path)
         second.start()
         assert second.wait() != 0
         assert "the directory is in use by another worker; give each worker its own --state-dir" in second.wait_line("cannot")
@@ -231,15 +231,15 @@ def test_state_directory_cannot_be_shared(tmp_path):
 
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_standalone_worker_resumes_after_a_restart(tmp_path, is_killed):
-    with Alone(tmp_path) as alone:
-        results = Results(alone.broker.port)
-        source = Source(alone.broker.port, ["in/0"]).start(RATE)
+    with Standalone(tmp_path) as standalone:
+        results = Results(standalone.broker.port)
+        source = Source(standalone.broker.port, ["in/0"]).start(RATE)
         for _ in range(4):
             results.wait_distinct(results.distinct() + RATE // 5)
-            alone.stop_worker(is_killed)
-            alone.start()
-        wanted = finish(source, results)
-        assert source.sent > LONG and differences(once(results.results) if is_killed else results.results, wanted) == []
+            standalone.stop_worker(is_killed)
+            standalone.start()
+        expected = finish(source, results)
+        assert source.sent > LONG and differences(deduplicated(results.results) if is_killed else results.results, expected) == []
 
 
 @pytest.mark.parametrize("qos", [1, 2])
@@ -252,8 +252,8 @@ def test_state_survives_a_crash_of_the_only_worker(tmp_path, qos):
             results.wait_distinct(results.distinct() + RATE // 10)
             cluster.workers[0].kill()
             cluster.workers[0].start()
-        wanted = finish(source, results)
-        assert source.sent > LONG and differences(results.results if qos == 2 else once(results.results), wanted) == []
+        expected = finish(source, results)
+        assert source.sent > LONG and differences(results.results if qos == 2 else deduplicated(results.results), expected) == []
         assert cluster.events_of("state_lost") == []
 
 
@@ -276,7 +276,7 @@ def test_timer_continues_across_migrations():
         assert cluster.events_of("state_lost") == []
 
 
-AWAY = 'stream Fives = SensorReading.from(mq, topic: "in/0").window(5).aggregate(first: first(seq), seq: last(seq), sum: sum(seq)).to(away, topic: "out/fives")\n'
+REMOTE_SINK = 'stream Fives = SensorReading.from(mq, topic: "in/0").window(5).aggregate(first: first(seq), seq: last(seq), sum: sum(seq)).to(away, topic: "out/fives")\n'
 
 
 def test_pending_outputs_are_transferred_in_a_migration(tmp_path):
@@ -284,7 +284,7 @@ def test_pending_outputs_are_transferred_in_a_migration(tmp_path):
     sink = Broker(tmp_path, name="sink").start()
     with Cluster(coordinators=1, workers=2) as cluster:
         cluster.add_mqtt_connector("away", port=str(sink.port))
-        deploy(cluster, AWAY)
+        deploy(cluster, REMOTE_SINK)
         results = Results(sink.port, clean=False)
         source = Source(cluster.broker.port, ["in/0"]).publish(5)
         assert results.wait_distinct(1)
@@ -292,7 +292,7 @@ def test_pending_outputs_are_transferred_in_a_migration(tmp_path):
         sink.process.terminate()
         source.publish(23)
         wait_until(lambda: sum(p["events_in"] for p in cluster.api().get("metrics").json["pipelines"]) == 28, 30, "the inputs to be processed")
-        old = place(cluster)[0]
+        old = placement_of(cluster)[0]
         assert cluster.api().post(f"workers/{old}/drain?wait=9", {}).json["status"] == "drained"
         sink.start()
         source.publish(2).close()
@@ -304,7 +304,7 @@ def test_pending_outputs_are_transferred_in_a_migration(tmp_path):
     sink.stop()
 
 
-SILENT = 'stream Idle = Nobody.from(mq, topic: "in/none").window(5).aggregate(n: count()).to(mq, topic: "out/none")\n'
+IDLE = 'stream Idle = Nobody.from(mq, topic: "in/none").window(5).aggregate(n: count()).to(mq, topic: "out/none")\n'
 STATELESS = 'stream Hot = SensorReading.from(mq, topic: "in/0").where(temperature > 50.0).to(mq, topic: "out/hot")\n'
 
 
@@ -315,13 +315,13 @@ def test_crash_without_a_standby_reports_one_state_reset():
         home = cluster.workers[0].id
         cluster.workers[1].kill()
         pipelines = [{"name": name, "source": source, "worker_affinity": home} for name, source in
-                     {"p": PROGRAM, "silent": SILENT, "stateless": STATELESS}.items()]
+                     {"p": PROGRAM, "silent": IDLE, "stateless": STATELESS}.items()]
         assert cluster.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": pipelines}).json["status"] == "running"
         results = Results(cluster.broker.port)
         source = Source(cluster.broker.port, ["in/0"]).publish(13)
-        taken = 'perun_pipeline_events_in_total{group="g",pipeline="p"} 13\n'
-        wait_until(lambda: taken in cluster.worker(home).api.get("/metrics").body.decode(), 30, "all inputs to be processed")
-        wait_until(lambda: states(cluster, "has_state")["p"], 30, "the pipeline to report state")
+        metric_line = 'perun_pipeline_events_in_total{group="g",pipeline="p"} 13\n'
+        wait_until(lambda: metric_line in cluster.worker(home).api.get("/metrics").body.decode(), 30, "all inputs to be processed")
+        wait_until(lambda: placement_field(cluster, "has_state")["p"], 30, "the pipeline to report state")
         assert results.wait_distinct(2)
         cluster.worker(home).kill()
         cluster.workers[1].start()
@@ -332,11 +332,11 @@ def test_crash_without_a_standby_reports_one_state_reset():
         results.close()
         fives = results.results["out/fives"]
         # The first new window can start early, because the broker redelivers inputs whose acks were lost in the crash.
-        begun = fives[2]["first"]
-        assert 5 <= begun <= 13 and fives == [{"first": at, "seq": at + 4, "sum": 5 * at + 10} for at in (0, 5, *range(begun, 21, 5))]
+        first_seq = fives[2]["first"]
+        assert 5 <= first_seq <= 13 and fives == [{"first": at, "seq": at + 4, "sum": 5 * at + 10} for at in (0, 5, *range(first_seq, 21, 5))]
         lost = cluster.events_of("state_lost")
         assert [(e["subject"]["id"], e["why"]) for e in lost] == [("g/p", "the worker that had the state is unavailable")]
-        assert states(cluster, "states_lost") == {"p": 1, "silent": 0, "stateless": 0}
+        assert placement_field(cluster, "states_lost") == {"p": 1, "silent": 0, "stateless": 0}
         assert "perun_cluster_states_lost_total 1\n" in cluster.wait_leader().api.get("/metrics").body.decode()
 
 
@@ -369,8 +369,8 @@ def test_stateful_replicas_must_use_the_partition_key():
         results.close()
         source.close()
         firsts = [dev + half * 5 * devices for dev in range(devices) for half in range(rounds // 5)]
-        wanted = [{"first": at, "seq": at + 4 * devices, "sum": 5 * at + 10 * devices} for at in sorted(firsts)]
-        assert sorted(results.results["out/fives"], key=lambda r: r["first"]) == wanted
+        expected = [{"first": at, "seq": at + 4 * devices, "sum": 5 * at + 10 * devices} for at in sorted(firsts)]
+        assert sorted(results.results["out/fives"], key=lambda r: r["first"]) == expected
         assert cluster.events_of("state_lost") == []
 
 
@@ -380,11 +380,11 @@ def test_update_keeps_the_state_of_unchanged_streams():
         results = Results(cluster.broker.port)
         source = Source(cluster.broker.port, ["in/0"]).publish(8)
         assert results.wait_distinct(1)
-        wait_until(lambda: states(cluster, "has_state")["p"], 30, "the pipeline to report state")
+        wait_until(lambda: placement_field(cluster, "has_state")["p"], 30, "the pipeline to report state")
         changed = PROGRAM.replace("sliding: 5", "sliding: 10") + 'stream More = In.window(3).aggregate(n: count()).to(mq, topic: "out/more")\n'
-        answer = cluster.api().put("pipeline-groups/g?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": changed}]})
-        assert answer.json["status"] == "running"
-        notes = [d for d in answer.json["diagnostics"] if "state" in d["message"]]
+        response = cluster.api().put("pipeline-groups/g?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": changed}]})
+        assert response.json["status"] == "running"
+        notes = [d for d in response.json["diagnostics"] if "state" in d["message"]]
         assert [(d["severity"], d["pipeline"], d["message"]) for d in notes] == [("warning", "p", "the state of `Long` is reset by this update")]
         source.publish(2).close()
         assert results.wait_distinct(2)
@@ -428,8 +428,8 @@ def test_describe_shows_the_number_of_late_events():
         def counted():  # Operator counters are updated immediately, but pipeline counters only at the end of a batch.
             pipeline = cluster.api().get("pipelines/g/p").json
             return pipeline["events_late"], [(o["stream"], o["operator"], o["events_in"], o["events_out"], o["late"]) for o in pipeline["operators"] or []]
-        wanted = 2, [("In", "from", 4, 2, 2), ("Other", "from", 1, 1, 0)]
-        wait_until(lambda: counted() == wanted, 10, f"the counts {wanted}")
+        expected = 2, [("In", "from", 4, 2, 2), ("Other", "from", 1, 1, 0)]
+        wait_until(lambda: counted() == expected, 10, f"the counts {expected}")
         described = subprocess.run([binary(), "describe", "pipeline", "g/p", "--server", cluster.coordinators[0].url], capture_output=True, text=True, timeout=30)
         assert described.returncode == 0 and "\n  events_late: 2\n" in described.stdout, described
         source.close()
@@ -524,12 +524,12 @@ def test_worker_hands_over_its_state_on_sigterm():
         source = Source(cluster.broker.port, ["in/0"]).start(RATE)
         for _ in range(3):
             results.wait_distinct(results.distinct() + RATE // 20)
-            worker = next(w for w in cluster.workers if w.id == place(cluster)[0])
+            worker = next(w for w in cluster.workers if w.id == placement_of(cluster)[0])
             worker.process.signal(signal.SIGTERM)
             assert worker.process.wait(30) == 0
-            wait_elsewhere(cluster, worker.id)
+            wait_moved(cluster, worker.id)
             worker.start()
-        wanted = finish(source, results)
+        expected = finish(source, results)
         assert [e["detail"]["reason"] for e in cluster.events_of("migration_completed")] == ["drain"] * 3
-        assert differences(results.results, wanted) == []
+        assert differences(results.results, expected) == []
         assert cluster.events_of("state_lost") == []

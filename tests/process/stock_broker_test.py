@@ -13,7 +13,7 @@ import pytest
 from tests.harness.broker import Broker
 from tests.harness.cluster import binary
 from tests.harness.load import new_client
-from tests.harness.process import PATIENCE_S, Process
+from tests.harness.process import TIMEOUT_S_MIN, Process
 
 PAIRS = 60
 DELAYED_ACK_S = 0.03
@@ -36,12 +36,12 @@ def round_trips(folder, name, setting, client):
     device.socket().setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     device.subscribe("out")
     device.loop_start()
-    assert subscribed.wait(PATIENCE_S)
+    assert subscribed.wait(TIMEOUT_S_MIN)
 
     def seconds():
-        began = time.monotonic()
+        started = time.monotonic()
         device.publish("in", "{}")
-        return arrived.get(timeout=PATIENCE_S) - began
+        return arrived.get(timeout=TIMEOUT_S_MIN) - started
     yield seconds
     device.disconnect()
     device.loop_stop()

@@ -18,8 +18,8 @@ from tests.harness.process import wait_until
 from tests.process.cli_test import perun
 from tests.process.conftest import GRACE, deploy_filters, filter_program, read_until
 
-LEFT = b"\x1b[?25h\x1b[?1049l"  # Escape sequences that show the cursor and leave the alternate screen.
-PIECE = re.compile(r"\x1b\[(\d+);(\d+)H|\x1b\[([?\d]*[A-Za-z])|([^\x1b])")
+LEAVE_SCREEN = b"\x1b[?25h\x1b[?1049l"  # Escape sequences that show the cursor and leave the alternate screen.
+TOKEN = re.compile(r"\x1b\[(\d+);(\d+)H|\x1b\[([?\d]*[A-Za-z])|([^\x1b])")
 
 
 class Top:
@@ -51,24 +51,24 @@ class Top:
         while not re.search(pattern, screen := "\n".join("".join(row).rstrip() for row in self.cells), re.M):
             assert select.select([self.master], [], [], 30)[0] and len(self.written) < 20000, screen
             self.unread += self.decoder.decode(os.read(self.master, 65536))
-            while piece := PIECE.match(self.unread):
-                self.unread, self.written = self.unread[piece.end():], self.written + piece[0]
-                if piece[1]:
-                    self.row, self.column = int(piece[1]) - 1, int(piece[2]) - 1
-                elif piece[3] == "K":
+            while token := TOKEN.match(self.unread):
+                self.unread, self.written = self.unread[token.end():], self.written + token[0]
+                if token[1]:
+                    self.row, self.column = int(token[1]) - 1, int(token[2]) - 1
+                elif token[3] == "K":
                     self.cells[self.row][self.column:] = " " * (len(self.cells[0]) - self.column)
-                elif piece[4]:
-                    self.cells[self.row][self.column] = piece[4]
+                elif token[4]:
+                    self.cells[self.row][self.column] = token[4]
                     self.column += 1
         return screen
 
     def read_after(self, text):
         """Reads until `text` appears after top has left the alternate screen, and returns the output since then."""
-        seen = read_until(self.master, LEFT)
-        return read_until(self.master, text, seen[seen.index(LEFT) + len(LEFT):])
+        seen = read_until(self.master, LEAVE_SCREEN)
+        return read_until(self.master, text, seen[seen.index(LEAVE_SCREEN) + len(LEAVE_SCREEN):])
 
 
-def deploy_homeless(cluster):
+def deploy_unplaceable(cluster):
     pipeline = {"name": "doors", "source": filter_program("a", "b"), "worker_selector": {"zone": "none"}}
     assert cluster.api().put("pipeline-groups/audit?wait=0", {"name": "audit", "pipelines": [pipeline]}).status == 201
 
@@ -79,7 +79,7 @@ def test_top_restores_the_terminal_on_exit(single):
             top.wait_for("pipelines up")
             assert termios.tcgetattr(top.slave) != top.settings  # Echo and line buffering are disabled.
             ending(top)
-            assert b"xq" not in read_until(top.master, LEFT) and top.child.wait(20) == exit_code
+            assert b"xq" not in read_until(top.master, LEAVE_SCREEN) and top.child.wait(20) == exit_code
             assert termios.tcgetattr(top.slave) == top.settings
 
 
@@ -87,16 +87,16 @@ def test_wide_layout_shows_all_sections_and_redraws_only_changes(single):
     single.add_mqtt_connector()
     program = 'stream A = SensorReading.from(mq, topic: "in/0").where(seq < 0).to(mq, topic: "out")\n'
     assert single.api().post("pipeline-groups", {"name": "alerts", "pipelines": [{"name": "hot", "source": program}]}).json["status"] == "running"
-    deploy_homeless(single)
+    deploy_unplaceable(single)
     source = Source(single.broker.port, ["in/0"]).start(50)
     busy = r"● alerts/hot {14}w1 {14}[ \d.]{6} {7}0  seq < 0 {23}100 %"
-    wanted = [r"perun   1 of 2 pipelines up   lost 0   rejected 0   duplicates 0 +in \d+/s  out 0/s  \d\d:\d\d:\d\d", r"◷ audit/doors is waiting: .+", "",
+    expected = [r"perun   1 of 2 pipelines up   lost 0   rejected 0   duplicates 0 +in \d+/s  out 0/s  \d\d:\d\d:\d\d", r"◷ audit/doors is waiting: .+", "",
               r"Coordinators  1 leader, term \d+ +tolerates no failures", "",
               "WORKER          IN/S  SHARE                 PIPELINES   MEMORY", r"w1 {12}[ \d.]{6}  █{20} +1 of \d+ [ \d]{3} MiB", "",
               "PIPELINE                  WORKER            IN/S   OUT/S  FILTERED BY", r"◷ audit/doors {13}- {20}0 {7}0  .+", busy, "",
               "RECENT EVENTS", *[r"[ \d]{4} s  \S.+"] * 4, ""]
     with Top(single, 30, 100) as top:
-        lines = top.wait_for("\n".join([*wanted, r"↑↓ select  Enter trace  m move  / find  p pause  \? help  q quit"])).split("\n")
+        lines = top.wait_for("\n".join([*expected, r"↑↓ select  Enter trace  m move  / find  p pause  \? help  q quit"])).split("\n")
         assert len(lines[0]) == len(lines[3]) == 100 and top.written.count("FILTERED BY") == 1
         top.type("?")
         top.wait_for("● running  → migrating\n◷ waiting  ✕ failed or lost")
@@ -127,13 +127,13 @@ def test_narrow_layout_supports_rates_filter_and_pause(single):
 def test_top_summarizes_a_failover_in_one_line():
     with Cluster(coordinators=1, workers=2) as cluster:
         deploy_filters(cluster, 12)
-        had = sum(place[0] == "w2" for place in cluster.placements().values())
+        moved = sum(place[0] == "w2" for place in cluster.placements().values())
         cluster.worker("w2").kill()
-        how = rf": connection closed by peer; {had} pipelines failed over in \d+ ms\n"
-        wait_until(lambda: re.search(rf"\nx w2 lost \d+ s ago{how}", perun(cluster, "top").stdout), 30, "the failover to be shown")
+        summary = rf": connection closed by peer; {moved} pipelines failed over in \d+ ms\n"
+        wait_until(lambda: re.search(rf"\nx w2 lost \d+ s ago{summary}", perun(cluster, "top").stdout), 30, "the failover to be shown")
         # Run top again. It fetches the failover last, so the other sections of the previous output may be older.
         shown = perun(cluster, "top").stdout
-        assert re.search(rf"\nRECENT EVENTS\n +\d+ s  w2 was lost{how}", shown) and "Group filters was created" in shown, shown
+        assert re.search(rf"\nRECENT EVENTS\n +\d+ s  w2 was lost{summary}", shown) and "Group filters was created" in shown, shown
         assert re.search(r"\nw2 +-  lost \d+ s ago\n", shown), shown
 
 
@@ -154,7 +154,7 @@ def test_top_truncates_long_lists_to_the_window(single):
     single.add_mqtt_connector()
     pipelines = [{"name": f"p{n:02}", "source": filter_program(f"a/{n}", f"b/{n}")} for n in range(30)]
     assert single.api().post("pipeline-groups", {"name": "g", "pipelines": pipelines}).json["status"] == "running"
-    deploy_homeless(single)
+    deploy_unplaceable(single)
     with Top(single, 12, 60) as top:
         top.wait_for(r"\Aperun   30 of 31 pipelines up.*\n◷ audit/doors is waiting.*\n(.*\n)*PIPELINE .*\n◷ audit/doors .*\n(● g/.*\n)*  and \d+ more running\n\n↑↓ select")
         top.type("\x1b[B" * 31)
@@ -189,7 +189,7 @@ def test_top_reloads_lists_only_on_changes_and_switches_coordinators():
                     break
             else:
                 pytest.fail("top reloads the lists on every refresh")
-            deploy_homeless(cluster)
+            deploy_unplaceable(cluster)
             top.wait_for("1 of 2 pipelines up")
             cluster.coordinators[0].kill()
             top.wait_for(r"\Aperun   1 of 2 (.*\n)*Coordinators  1 [A-Z]+ .*tolerates no failures")

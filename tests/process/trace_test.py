@@ -19,7 +19,7 @@ from tests.harness.load import Sink, Source
 from tests.harness.process import wait_until
 from tests.process.cli_test import perun
 from tests.process.conftest import GRACE, deploy_filters, read_until
-from tests.process.state_test import deploy, place
+from tests.process.state_test import deploy, placement_of
 
 PROGRAM = """stream Hot = Reading.from(mq, topic: "in/+")
     .where(celsius > 80 and ok)
@@ -29,7 +29,7 @@ stream Jumps = Reading.from(mq, topic: "in/+").where(prev(celsius) == null or ce
 """
 FILTER = PROGRAM.split("stream Sums")[0]
 INPUTS = ['{"celsius":81,"ok":true}', '{"celsius":72}', "no JSON", '{"event_type":"Other"}', '{"celsius":95,"ok":false}', '{"celsius":82,"ok":true}', '["list"]', "{}"]
-FATE = re.compile(r"event \d+: (.*)")
+OUTCOME = re.compile(r"event \d+: (.*)")
 OPENING = r"g/p is running on (w\d), version 1, 0 inputs/s\. Press Ctrl-C for a summary\."
 
 
@@ -75,7 +75,7 @@ def publish(source, payloads):
         source.client.publish("in/1", payload, qos=1).wait_for_publish(10)
 
 
-def wait_through(worker, inputs):
+def wait_processed(worker, inputs):
     """Waits until the worker has received `inputs` inputs in total and has nothing in flight. events_in_total alone
     would not be enough, because it includes in-flight inputs."""
     def sums():
@@ -89,8 +89,8 @@ def simulated(folder, program, payloads):
     """Returns the explanation of each payload from `perun simulate --why`."""
     (folder / "p.vpl").write_text('connector mq = mqtt(host: "127.0.0.1")\n' + program)
     (folder / "events").write_text("".join(f">in/1 {payload}\n" for payload in payloads))
-    done = subprocess.run([binary(), "simulate", "--why", "--end", "drop", "-p", folder / "p.vpl", "-e", folder / "events"], capture_output=True, text=True, check=True)
-    return [FATE.match(line)[1] for line in done.stderr.splitlines() if FATE.match(line)]
+    result = subprocess.run([binary(), "simulate", "--why", "--end", "drop", "-p", folder / "p.vpl", "-e", folder / "events"], capture_output=True, text=True, check=True)
+    return [OUTCOME.match(line)[1] for line in result.stderr.splitlines() if OUTCOME.match(line)]
 
 
 @pytest.mark.parametrize("program", [FILTER, PROGRAM], ids=["filter", "stateful"])
@@ -101,15 +101,15 @@ def test_trace_matches_simulate(tmp_path, program):
         with Tracing(cluster, "g", "p", "-o", "json") as trace:
             assert trace.events("running", 1) == [{"event": "running", "group": "g", "pipeline": "p", "worker_id": "w1", "epoch": 1, "version": 1}]
             publish(source, INPUTS)
-            said = trace.events("input", len(INPUTS))
+            output = trace.events("input", len(INPUTS))
             trace.end()
         source.close()
-        assert [(s["pipeline"], s["topic"], s["payload"]) for s in said] == [("p", "in/1", i) for i in INPUTS]
-        beside = [[f"{r['stream']}: {r['text']}" for r in s["reasons"] if s["fate"] == "out"] for s in said]
-        assert ["; ".join([f"{s['fate'].replace('skip', 'not taken')}: {s['text']}", *more]) for s, more in zip(said, beside)] == simulated(tmp_path, program, INPUTS)
-        assert said[0]["outputs"] == (["out/hot"] if program == FILTER else ["out/hot", "out/jumps"])
-        assert "celsius > 80 is false (celsius = 72)" in said[1]["reasons"][0]["text"]
-        assert [(s["reasons"][0].get("field"), s["reasons"][0].get("value")) for s in (said[1], said[4], said[7])] == [
+        assert [(s["pipeline"], s["topic"], s["payload"]) for s in output] == [("p", "in/1", i) for i in INPUTS]
+        extra_reasons = [[f"{r['stream']}: {r['text']}" for r in s["reasons"] if s["fate"] == "out"] for s in output]
+        assert ["; ".join([f"{s['fate'].replace('skip', 'not taken')}: {s['text']}", *more]) for s, more in zip(output, extra_reasons)] == simulated(tmp_path, program, INPUTS)
+        assert output[0]["outputs"] == (["out/hot"] if program == FILTER else ["out/hot", "out/jumps"])
+        assert "celsius > 80 is false (celsius = 72)" in output[1]["reasons"][0]["text"]
+        assert [(s["reasons"][0].get("field"), s["reasons"][0].get("value")) for s in (output[1], output[4], output[7])] == [
             # No value is reported for `ok`, which is not a number, or for the empty last input.
             ("celsius", 72), (None, None), (None, None)]
 
@@ -118,7 +118,7 @@ def test_trace_follows_a_failover_and_prints_a_summary():
     with Cluster(coordinators=1, workers=2) as cluster:
         deploy(cluster, FILTER.replace('"in/+"', '"in/+", dead_letter: "dead/in"'))
         source = Source(cluster.broker.port, [])
-        owner = cluster.worker(place(cluster)[0])
+        owner = cluster.worker(placement_of(cluster)[0])
         with Tracing(cluster, "g") as trace:
             assert re.fullmatch(OPENING, trace.lines(1)[0])[1] == owner.id
             publish(source, ['{"celsius":70}', '{"celsius":99,"ok":true,"note":"\u009b31m"}', '{"celsius": x'])
@@ -128,18 +128,18 @@ def test_trace_follows_a_failover_and_prints_a_summary():
             assert re.match(r"\S+  out: out/hot +in/1  ", second) and "\u009b" not in second
             assert third[12:] == "  rejected: invalid JSON at byte 13; sent to dead/in"
             assert third_payload[14:] == " " * 48 + 'in/1  {"celsius": x'
-            wait_through(owner, 3)  # Unfinished inputs would be redelivered after the kill.
+            wait_processed(owner, 3)  # Unfinished inputs would be redelivered after the kill.
             owner.kill()
             # Skip any earlier line that reports the pipeline as waiting.
             assert re.fullmatch(rf"\S+  -- {owner.id} was lost; running on w\d after \d+ ms --\n", trace.line_with("running on"))
             publish(source, ['{"celsius":60}', '{"event_type":"Heartbeat"}', '{}'])
-            said = [line[14:] for line in trace.lines(4)]
-            assert "celsius = 60" in said[0] and "celsius missing" in said[3]
-            assert said[1:3] == ["not taken: no stream reads event type Heartbeat", " " * 48 + 'in/1  {"event_type":"Heartbeat"}']
-            ended = trace.end()
+            output = [line[14:] for line in trace.lines(4)]
+            assert "celsius = 60" in output[0] and "celsius missing" in output[3]
+            assert output[1:3] == ["not taken: no stream reads event type Heartbeat", " " * 48 + 'in/1  {"event_type":"Heartbeat"}']
+            summary = trace.end()
         source.close()
-        assert re.fullmatch(r"6 inputs in \d+ s, 6 shown: 1 out, 3 no, 1 not taken, 1 rejected", ended[0])
-        assert ended[1:] == ["    3  line 2  celsius > 80 is false; celsius was 60 to 70, or not a number",
+        assert re.fullmatch(r"6 inputs in \d+ s, 6 shown: 1 out, 3 no, 1 not taken, 1 rejected", summary[0])
+        assert summary[1:] == ["    3  line 2  celsius > 80 is false; celsius was 60 to 70, or not a number",
                              "    1          no stream reads event type Heartbeat",
                              "    1          invalid JSON at byte 13; sent to dead/in",
                              "a worker or coordinator stopped responding, so some inputs may be missing from this trace"]
@@ -160,21 +160,21 @@ def test_trace_switches_to_another_coordinator():
         source.close()
 
 
-@pytest.mark.parametrize("columns, colour, wanted", [
+@pytest.mark.parametrize("columns, colour, expected", [
     (80, {}, b'  \x1b[32mout: out/hot\x1b[0m' + b" " * 36 + b'in/1  {"celsius":>\r\n'),
     (40, {"NO_COLOR": "1"}, b"  out: out/hot\r\n")])
-def test_trace_uses_color_and_truncates_columns_on_a_terminal(single, columns, colour, wanted):
+def test_trace_uses_color_and_truncates_columns_on_a_terminal(single, columns, colour, expected):
     deploy(single, FILTER)
     source = Source(single.broker.port, [])
-    ours, theirs = pty.openpty()
-    fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 24, columns, 0, 0))
-    with subprocess.Popen([binary(), "trace", "g", "--once", "2", "--for", "60", "--server", single.peer_urls[0]], stdout=theirs, stderr=theirs, env=colour):
-        os.close(theirs)
-        read_until(ours, b"for a summary")
+    master, slave = pty.openpty()
+    fcntl.ioctl(slave, termios.TIOCSWINSZ, struct.pack("HHHH", 24, columns, 0, 0))
+    with subprocess.Popen([binary(), "trace", "g", "--once", "2", "--for", "60", "--server", single.peer_urls[0]], stdout=slave, stderr=slave, env=colour):
+        os.close(slave)
+        read_until(master, b"for a summary")
         publish(source, ['{"celsius":99,"ok":true}', '{"celsius":70}'])
-        seen = read_until(ours, b"2 shown")
-    assert wanted in seen and b"  no: celsius > 80 is false (celsius = 70)" in seen, seen
-    os.close(ours)
+        seen = read_until(master, b"2 shown")
+    assert expected in seen and b"  no: celsius > 80 is false (celsius = 70)" in seen, seen
+    os.close(master)
     source.close()
 
 
@@ -199,10 +199,10 @@ def test_without_payloads_event_types_and_output_topics_are_hidden(single):
     with urllib.request.urlopen(f"{single.peer_urls[0]}/api/v1/cluster/pipelines/g/p/trace?payload=0", timeout=60) as stream:
         next(line for line in stream if line == b"event: running\n")
         publish(source, ['{"celsius":99,"ok":true}', '{"event_type":"Secret"}'])
-        said = b""
-        while said.count(b"no stream reads") < 2:  # The reason appears once for the input and once in the summary.
-            said += next(stream)
-    assert b'"fate":"out"' in said and b"out/hot" not in said and b"Secret" not in said, said
+        output = b""
+        while output.count(b"no stream reads") < 2:  # The reason appears once for the input and once in the summary.
+            output += next(stream)
+    assert b'"fate":"out"' in output and b"out/hot" not in output and b"Secret" not in output, output
     source.close()
 
 
@@ -223,7 +223,7 @@ def test_inputs_around_a_migration_or_an_update_are_traced():
             sink.wait_distinct(number + 1)
 
         def move():
-            assert perun(cluster, "migrate", "g", "p", "--to", "w2" if place(cluster)[0] == "w1" else "w1").returncode == 0
+            assert perun(cluster, "migrate", "g", "p", "--to", "w2" if placement_of(cluster)[0] == "w1" else "w1").returncode == 0
 
         def update():
             spec = {"name": "g", "pipelines": [{"name": "p", "source": FILTER.replace("80", "81")}]}
@@ -237,10 +237,10 @@ def test_inputs_around_a_migration_or_an_update_are_traced():
                 assert f'"celsius": 9{number}' in trace.line_with("celsius")
                 trace.line_with(("-- moved from w", "-- restarted on ")[number])
             assert '"celsius": 92' in trace.line_with("celsius")
-            ended = trace.end()
+            summary = trace.end()
         source.close()
         sink.close()
-        assert len(ended) == 1 and re.fullmatch(r"3 inputs in \d+ s, 3 shown: 3 out", ended[0]), ended
+        assert len(summary) == 1 and re.fullmatch(r"3 inputs in \d+ s, 3 shown: 3 out", summary[0]), summary
 
 
 def test_input_counts_once_across_replicas_and_having_reports_it_as_filtered():
@@ -253,12 +253,12 @@ def test_input_counts_once_across_replicas_and_having_reports_it_as_filtered():
             trace.lines(3)
             publish(source, ['{"dev":1}', '{"dev":1}'])
             assert "  no: n > 5 is false (n = 2) " in trace.lines(1)[0]
-            wait_through(cluster.workers[0], 3 * 2)  # Each replica receives both inputs.
+            wait_processed(cluster.workers[0], 3 * 2)  # Each replica receives both inputs.
 
-            def fates():
+            def outcomes():
                 ids = [cluster.api().get(f"pipelines/g/p%23{n}").json["pipeline_id"] for n in range(3)]
-                return [{fate: n for fate, n in cluster.workers[0].api.get(f"{each}/trace").json["fates"].items() if n} for each in ids]
-            assert sorted(fates(), key=len) == [{}, {}, {"no": 1, "held": 1}]
+                return [{outcome: n for outcome, n in cluster.workers[0].api.get(f"{each}/trace").json["fates"].items() if n} for each in ids]
+            assert sorted(outcomes(), key=len) == [{}, {}, {"no": 1, "held": 1}]
         source.close()
 
 
@@ -267,8 +267,8 @@ def test_trace_warns_if_the_operator_filter_matches_nothing():
         deploy(cluster, FILTER)
         with Tracing(cluster, "g", "p", "--operator", "99") as trace:
             trace.lines(1)
-            ended = trace.end()
-        assert "no sampled input stopped or was buffered at line 99; check that an operator starts on that line" in ended, ended
+            summary = trace.end()
+        assert "no sampled input stopped or was buffered at line 99; check that an operator starts on that line" in summary, summary
 
 
 def test_trace_samples_a_busy_pipeline_and_exits_after_the_limit():
@@ -282,7 +282,7 @@ def test_trace_samples_a_busy_pipeline_and_exits_after_the_limit():
             out, _ = trace.child.communicate(timeout=60)
             source.stop()
             assert trace.child.returncode == 0 and len([line for line in out.splitlines() if "in/0" in line]) == 25
-        wait_through(cluster.workers[0], source.sent)
+        wait_processed(cluster.workers[0], source.sent)
         # A new trace does not replay the inputs of an earlier trace.
         assert perun(cluster, "trace", "g", "p", "--for", "0.1").stdout.count("in/0") == 0
         source.close()
@@ -295,8 +295,8 @@ def test_large_state_is_not_copied_for_tracing():
         source = Source(cluster.broker.port, [])
         for _ in range(12):
             source.client.publish("in/1", json.dumps({"text": "x" * 100000}), qos=1).wait_for_publish(10)
-        taken = 'perun_pipeline_events_in_total{group="g",pipeline="p"} 12\n'
-        wait_until(lambda: taken in cluster.workers[0].api.get("/metrics").body.decode(), 30, "all inputs to be processed")
+        metric_line = 'perun_pipeline_events_in_total{group="g",pipeline="p"} 12\n'
+        wait_until(lambda: metric_line in cluster.workers[0].api.get("/metrics").body.decode(), 30, "all inputs to be processed")
         with Tracing(cluster, "g", "p") as trace:
             trace.lines(1)
             publish(source, ["{}"])
@@ -306,21 +306,21 @@ def test_large_state_is_not_copied_for_tracing():
 
 def test_trace_reports_invalid_arguments_and_idle_pipelines(single):
     deploy(single, FILTER)
-    for argv, code, said in [(["nothing"], 1, "'nothing'"), (["g", "q"], 1, "pipeline 'q' not found in group 'g'; available pipelines: p"), ([], 2, "expected a group name"),
+    for argv, code, output in [(["nothing"], 1, "'nothing'"), (["g", "q"], 1, "pipeline 'q' not found in group 'g'; available pipelines: p"), ([], 2, "expected a group name"),
                              (["g", "p", "--fate", "no,gone"], 2, "invalid --fate; valid values are out, no, skip"), (["g", "p", "x"], 2, "expected a group name")]:
-        done = perun(single, "trace", *argv)
-        assert done.returncode == code and said in done.stderr, done
+        result = perun(single, "trace", *argv)
+        assert result.returncode == code and output in result.stderr, result
     for path, status, code in [("p/trace?fate=passed", 400, "invalid_parameter"), ("p/trace?for=x", 400, "invalid_parameter"), ("q/trace", 404, "pipeline_not_found")]:
-        answer = single.api().get(f"pipelines/g/{path}")
-        assert (answer.status, answer.json["code"]) == (status, code)
-    began = time.monotonic()
-    done = perun(single, "trace", "g", "--for", "0.5")
-    assert done.returncode == 0 and time.monotonic() - began >= 0.5 and "0 inputs in " in done.stdout
+        response = single.api().get(f"pipelines/g/{path}")
+        assert (response.status, response.json["code"]) == (status, code)
+    started = time.monotonic()
+    result = perun(single, "trace", "g", "--for", "0.5")
+    assert result.returncode == 0 and time.monotonic() - started >= 0.5 and "0 inputs in " in result.stdout
     with Tracing(single, "g") as trace:
         trace.lines(1)
         assert trace.end()[1].startswith("no inputs were received; ")
     single.broker.stop()
-    wait_until(lambda: place(single)[1] == "Deploying", 30, "the pipeline to lose its broker connection")
+    wait_until(lambda: placement_of(single)[1] == "Deploying", 30, "the pipeline to lose its broker connection")
     with Tracing(single, "g") as trace:
         assert re.fullmatch(r"\S+  -- not running: .*broker.* --", trace.lines(1)[0])
         assert re.fullmatch(r"0 inputs in \d+ s, 0 shown", "\n".join(trace.end()))
@@ -334,14 +334,14 @@ def test_trace_follows_a_rescale_and_exits_when_the_group_is_deleted(tmp_path):
         with Tracing(cluster, "g/p", "--api-key", "secret") as trace:
             assert sorted(line.split()[0] for line in trace.lines(2)) == ["g/p#0", "g/p#1"]
             publish(source, [json.dumps({"dev": n}) for n in range(6)])
-            said = trace.lines(6)  # Each input appears once, from the replica that owns its key.
-            assert sorted(re.search(r'"dev": (\d)', line)[1] for line in said) == list("012345") and all("  held: window is waiting for more events " in line for line in said)
+            output = trace.lines(6)  # Each input appears once, from the replica that owns its key.
+            assert sorted(re.search(r'"dev": (\d)', line)[1] for line in output) == list("012345") and all("  held: window is waiting for more events " in line for line in output)
             event = tmp_path / "event.evt"
             event.write_text('>in/1 {"dev":1}\n')
             whys = sorted(perun(cluster, "why", "g", f"p#{replica}", str(event), "--api-key", "secret").stderr for replica in (0, 1))
             assert whys == ["event 1: not taken: handled by another replica\n", "event 1: out: out/a\n"], whys
-            answer = cluster.api().put("pipeline-groups/g?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": program}]})
-            assert answer.json["status"] == "running"
+            response = cluster.api().put("pipeline-groups/g?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": program}]})
+            assert response.json["status"] == "running"
             trace.line_with("g/p is running on")
             assert cluster.api().request("DELETE", "pipeline-groups/g").status in (200, 202, 204)
             out, errors = trace.child.communicate(timeout=30)
@@ -370,11 +370,11 @@ def test_trace_of_a_large_group_names_the_traced_range(single):
     deploy_filters(single, 49)
     names = [p["pipeline_name"] for p in single.api().get("pipeline-groups/filters").json["placements"]]
     more = "only pipelines 1 to 48 of 49 are traced; use `--offset 48` for the next pipelines, or `perun trace filters PIPELINE` for a specific one"
-    for offset, said in ((0, more), (1, "only pipelines 2 to 49 of 49 are traced"), (48, "only pipelines 49 to 49 of 49 are traced")):
+    for offset, output in ((0, more), (1, "only pipelines 2 to 49 of 49 are traced"), (48, "only pipelines 49 to 49 of 49 are traced")):
         with Tracing(single, "filters", "--offset", str(offset)) as trace:
             first, *others = trace.lines(1 + len(names[offset:][:48]))
-            assert first == said and sorted(line.split()[0] for line in others) == sorted(f"filters/{name}" for name in names[offset:][:48])
-            assert trace.end()[-1] == said
+            assert first == output and sorted(line.split()[0] for line in others) == sorted(f"filters/{name}" for name in names[offset:][:48])
+            assert trace.end()[-1] == output
     assert "--offset skips all pipelines; it must be less than 49" in perun(single, "trace", "filters", "--offset", "49").stderr
     assert perun(single, "trace", "filters", "q").stderr.endswith(f"{names[19]} and 29 more (see 'perun get pipelines')\n")
 
@@ -393,17 +393,17 @@ def test_traces_on_one_thread_share_a_cpu_budget():
         def traces():
             return [worker.api.get(f"{each}/trace").json for each in ids]
 
-        def processor_s():
+        def cpu_seconds():
             # This is the clock id that clock_getcpuclockid(3) returns on Linux.
             return time.clock_gettime(~worker.process.pid << 3 | 2)
         with Tracing(cluster, "g") as trace:
             trace.lines(pipelines)
             traces()  # Poll every trace once, so that each one accounts for the others in its budget.
-            began, used = time.monotonic(), processor_s()
+            started, used = time.monotonic(), cpu_seconds()
             publish(source, ['{"n":300}'] * inputs)
             wait_until(lambda: all(each["fates"]["no"] == inputs and each["count"] > 0 for each in traces()), 60,
                        "all inputs to be processed and explained")
-            passed, used, explained = time.monotonic() - began, processor_s() - used, [each["count"] for each in traces()]
+            passed, used, explained = time.monotonic() - started, cpu_seconds() - used, [each["count"] for each in traces()]
         source.close()
     cost = 2 * used / (pipelines * inputs + 2 * sum(explained))
     # The budget allows a burst of one second.
@@ -419,8 +419,8 @@ def test_traces_on_one_thread_share_a_cpu_budget():
     ('where(wide(n) < 0).to(mq, topic: "out")', {"n": 25}, "evaluation exceeded the step limit; A: ")], ids=["null", "array", "topic", "size", "calls", "steps"])
 def test_failed_input_is_explained(tmp_path, rest, payload, cause):
     functions = "fn deep(n): if n > 0 then deep(n - 1) + 1 else 0\nfn wide(n): if n > 0 then wide(n - 1) + wide(n - 1) else 1\n"
-    said, = simulated(tmp_path, f'{functions}stream A = Reading.from(mq, topic: "in/+").{rest}\n', [json.dumps(payload)])
-    assert said.startswith(f"failed: A: {cause}"), said
+    output, = simulated(tmp_path, f'{functions}stream A = Reading.from(mq, topic: "in/+").{rest}\n', [json.dumps(payload)])
+    assert output.startswith(f"failed: A: {cause}"), output
 
 
 def test_viewer_sees_failure_causes_but_cannot_access_the_worker(tmp_path):
@@ -443,15 +443,15 @@ def test_viewer_sees_failure_causes_but_cannot_access_the_worker(tmp_path):
 
 def test_why_uses_the_pipeline_name_in_diagnostics(single):
     deploy(single, FILTER + "stream Lost = Nothing.where(x > 1)\n")
-    said = perun(single, "why", "g", "p", "-", stdin="").stderr
-    assert said.startswith("g/p:4:15: warning W031"), said
+    output = perun(single, "why", "g", "p", "-", stdin="").stderr
+    assert output.startswith("g/p:4:15: warning W031"), output
 
 
 def test_stream_limit_error_is_explained(single):
     deploy(single, FILTER)
     others = [urllib.request.urlopen(f"{single.peer_urls[0]}/api/v1/cluster/events/stream", timeout=60) for _ in range(64)]
     for argv in (["trace", "g"], ["events", "--follow"]):
-        done = perun(single, *argv)
-        assert done.returncode == 1 and "64 with key 'anonymous', 0 with other keys). Close a trace" in done.stderr, done
+        result = perun(single, *argv)
+        assert result.returncode == 1 and "64 with key 'anonymous', 0 with other keys). Close a trace" in result.stderr, result
     for other in others:
         other.close()

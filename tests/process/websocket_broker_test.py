@@ -14,12 +14,12 @@ def test_websocket_pipeline_survives_a_migration_and_a_broker_restart():
         api = cluster.api()
         cluster.add_mqtt_connector(port=str(port), client="paho", websocket="/mqtt")
         spec = {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0")}]}
-        answer = api.post("pipeline-groups?wait=8", spec)
-        assert answer.status == 201 and answer.json["status"] == "running", answer
+        response = api.post("pipeline-groups?wait=8", spec)
+        assert response.status == 201 and response.json["status"] == "running", response
         sink, source = Sink(cluster.broker.port, ["out/0"], clean=False), Source(cluster.broker.port, ["in/0"])
         source.publish(200)
         assert sink.wait_distinct(100)
-        assert api.post(f"workers/{answer.json['placements'][0]['worker_id']}/drain").json["status"] == "drained"
+        assert api.post(f"workers/{response.json['placements'][0]['worker_id']}/drain").json["status"] == "drained"
         source.publish(200)
         assert sink.wait_distinct(200)
         cluster.broker.restart()
@@ -35,5 +35,5 @@ def test_websocket_pipeline_survives_a_migration_and_a_broker_restart():
 def test_native_client_rejects_websocket_and_suggests_paho():
     with Cluster(coordinators=1, workers=1) as cluster:
         connector = {"name": "mq", "connector_type": "mqtt", "params": {"host": "b", "websocket": "/mqtt"}}
-        answer = cluster.api().post("connectors", connector)
-        assert answer.status == 400 and "params.client must be paho when connecting to the broker over WebSocket" in str(answer.json)
+        response = cluster.api().post("connectors", connector)
+        assert response.status == 400 and "params.client must be paho when connecting to the broker over WebSocket" in str(response.json)

@@ -51,11 +51,11 @@ struct cluster_pipeline *cluster_pipeline(struct cluster *cluster, const char *p
     return pipeline;
 }
 
-void cluster_violation(struct cluster *cluster, const char *what, const char *pipeline_id, uint64_t epoch)
+void cluster_violation(struct cluster *cluster, const char *message, const char *pipeline_id, uint64_t epoch)
 {
     fprintf(stderr, "%.*s\nVIOLATION at %" PRIu64 ": %s, pipeline %s epoch %" PRIu64 "\n", TEXT_ARGS(sim_trace_text(cluster->sim)),
-            sim_now_ms(cluster->sim), what, pipeline_id, epoch);
-    panic_at(__FILE__, __LINE__, what);
+            sim_now_ms(cluster->sim), message, pipeline_id, epoch);
+    panic_at(__FILE__, __LINE__, message);
 }
 
 void cluster_note_epoch(struct cluster *cluster, const char *pipeline_id, uint64_t last_epoch)
@@ -67,25 +67,25 @@ void cluster_note_epoch(struct cluster *cluster, const char *pipeline_id, uint64
 void cluster_note_runner(struct cluster *cluster, const char *pipeline_id, uint64_t epoch, const char *worker, uint64_t incarnation)
 {
     struct cluster_pipeline *pipeline = cluster_pipeline(cluster, pipeline_id);
-    char key[24], who[40];
+    char key[24], process[40];
     snprintf(key, sizeof key, "%" PRIu64, epoch);
-    snprintf(who, sizeof who, "%s#%" PRIu64, worker, incarnation);
+    snprintf(process, sizeof process, "%s#%" PRIu64, worker, incarnation);
     const char *before = map_get_cstr(&pipeline->runners, key);
-    if (before == NULL) map_put_cstr(&pipeline->runners, key, mem_strdup(who));
-    else if (strcmp(before, who) != 0) cluster_violation(cluster, "two processes ran the same epoch", pipeline_id, epoch);
+    if (before == NULL) map_put_cstr(&pipeline->runners, key, mem_strdup(process));
+    else if (strcmp(before, process) != 0) cluster_violation(cluster, "two processes ran the same epoch", pipeline_id, epoch);
     if (epoch > pipeline->last_epoch) cluster_violation(cluster, "a worker runs an epoch that no coordinator has issued", pipeline_id, epoch);
 }
 
 /* ---- Commands for the leader ---- */
 
-static bool leads(void *arg)
+static bool has_leader(void *arg)
 {
     return sim_leader(((struct cluster *)arg)->sim) != 0;
 }
 
 static void *leader_app(struct cluster *cluster)
 {
-    if (!sim_run_until(cluster->sim, leads, cluster, 10000)) return NULL;
+    if (!sim_run_until(cluster->sim, has_leader, cluster, 10000)) return NULL;
     return sim_app(cluster->sim, sim_leader(cluster->sim));
 }
 
@@ -207,7 +207,7 @@ struct control *cluster_state(const struct cluster *cluster)
     return node == 0 ? NULL : cluster_node_control(sim_app(cluster->sim, node));
 }
 
-static bool runs_where_the_state_says(struct cluster *cluster, const struct instance *instance)
+static bool runs_as_assigned(struct cluster *cluster, const struct instance *instance)
 {
     if (instance->status != INSTANCE_RUNNING) return false;
     const void *model = sim_model(cluster->sim, instance->current.worker->id);
@@ -227,39 +227,39 @@ static bool worker_is_settled(const struct cluster *cluster, const struct worker
     return !worker_is_lost(worker) && worker->status != WORKER_REGISTERING && cluster_worker_instances(model) == wanted;
 }
 
-const char *cluster_complaint(struct cluster *cluster)
+const char *cluster_convergence_problem(struct cluster *cluster)
 {
-    static char complaint[160];
+    static char problem[160];
     const struct control *c = cluster_state(cluster);
     if (sim_leader(cluster->sim) == 0 || c == NULL) return "there is no leader";
-    if (!sim_is_level(cluster->sim)) return "the coordinators have different applied indexes";
+    if (!sim_is_caught_up(cluster->sim)) return "the coordinators have different applied indexes";
     MAP_EACH(entry, &c->instances) {
         const struct instance *instance = entry->value;
-        if (runs_where_the_state_says(cluster, instance)) continue;
+        if (runs_as_assigned(cluster, instance)) continue;
         const void *model = instance->current.worker == NULL ? NULL : sim_model(cluster->sim, instance->current.worker->id);
-        snprintf(complaint, sizeof complaint, "%s is %s on %s@%" PRIu64 ", worker state %s, broker session held by %s", instance->name,
+        snprintf(problem, sizeof problem, "%s is %s on %s@%" PRIu64 ", worker state %s, broker session held by %s", instance->name,
                  instance_status_name(instance->status), instance->current.worker == NULL ? "-" : instance->current.worker->id, instance->current.epoch,
                  model == NULL ? "dead" : cluster_worker_state(model, instance->pipeline_id),
                  cluster_pipeline(cluster, instance->pipeline_id)->holder);
-        return complaint;
+        return problem;
     }
     MAP_EACH(entry, &c->workers) {
         const struct worker *worker = entry->value;
         if (worker_is_settled(cluster, worker)) continue;
-        snprintf(complaint, sizeof complaint, "%s is %s with %u pipelines", worker->id, worker_status_name(worker->status), worker->assigned_count);
-        return complaint;
+        snprintf(problem, sizeof problem, "%s is %s with %u pipelines", worker->id, worker_status_name(worker->status), worker->assigned_count);
+        return problem;
     }
     return c->migrations_open == 0 ? "" : "a migration is open";
 }
 
-bool cluster_is_calm(void *arg)
+bool cluster_is_converged(void *arg)
 {
-    return cluster_complaint(arg)[0] == '\0';
+    return cluster_convergence_problem(arg)[0] == '\0';
 }
 
-bool cluster_is_safe(void *arg)
+bool cluster_is_replicated(void *arg)
 {
-    if (!cluster_is_calm(arg)) return false;
+    if (!cluster_is_converged(arg)) return false;
     MAP_EACH(entry, &cluster_state(arg)->instances)
         if (!((const struct instance *)entry->value)->standby.is_in_sync) return false;
     return true;

@@ -39,7 +39,7 @@ struct cluster {
     uint32_t workers;
     uint32_t fail_percent; /* Percentage of pipeline starts that fail. */
     bool has_state; /* True if the pipelines are stateful. */
-    const char *away; /* Programs with this source text use a second broker that is unreachable. May be NULL. */
+    const char *unreachable_source; /* Programs with this source text use a second broker that is unreachable. May be NULL. */
     struct cluster_pipeline pipelines[CLUSTER_PIPELINES_MAX];
     uint32_t pipelines_count;
 };
@@ -69,11 +69,11 @@ bool cluster_drain(struct cluster *cluster, const char *worker);
 void cluster_repair(struct cluster *cluster);
 /* Returns true if the cluster has converged. There is a leader, all live coordinators have applied the same index, and
  * all live workers are registered. Every instance runs only on its assigned worker, and no migration is open. */
-bool cluster_is_calm(void *cluster);
+bool cluster_is_converged(void *cluster);
 /* Returns true if the cluster has converged and every instance has an in-sync standby. */
-bool cluster_is_safe(void *cluster);
+bool cluster_is_replicated(void *cluster);
 /* Returns the reason why the cluster has not converged, or "" if it has. */
-const char *cluster_complaint(struct cluster *cluster);
+const char *cluster_convergence_problem(struct cluster *cluster);
 /* Returns the control state of the leader, or of any live coordinator if there is no leader. Returns NULL if all
  * coordinators are down. */
 struct control *cluster_state(const struct cluster *cluster);
@@ -91,7 +91,7 @@ uint32_t cluster_worker_instances(const void *model);
 struct cluster_pipeline *cluster_pipeline(struct cluster *cluster, const char *pipeline_id);
 void cluster_note_epoch(struct cluster *cluster, const char *pipeline_id, uint64_t last_epoch);
 void cluster_note_runner(struct cluster *cluster, const char *pipeline_id, uint64_t epoch, const char *worker, uint64_t incarnation);
-void cluster_violation(struct cluster *cluster, const char *what, const char *pipeline_id, uint64_t epoch);
+void cluster_violation(struct cluster *cluster, const char *message, const char *pipeline_id, uint64_t epoch);
 /* Returns a hash of the assignment's program and connector settings. */
 uint64_t cluster_program(const struct run_assignment *assignment);
 uint64_t cluster_worker_program(const void *model, const char *pipeline_id);

@@ -90,7 +90,7 @@ static void *app_create(struct sim *sim, uint32_t id, void *arg)
     app->policy = PLAN_POLICY_DEFAULT;
     (void)snprintf(app->name, sizeof app->name, "c%u", id % 10);
     read_options(app, id);
-    sim_is_app(sim, id, app);
+    sim_register_app(sim, id, app);
     int rc = node_open(&app->node, rng_next(sim_rng(sim)), &why);
     INVARIANT(rc == 0);
     return app;
@@ -112,7 +112,7 @@ struct plan_input cluster_node_plan_input(void *app)
 {
     struct node *node = &((struct app *)app)->node;
     uint64_t now_ms = sim_now_ms(((struct app *)app)->cluster->sim);
-    return (struct plan_input){ .control = node->control, .seen = &node->liveness, .policy = &((struct app *)app)->policy, .now_ms = now_ms,
+    return (struct plan_input){ .control = node->control, .liveness = &node->liveness, .policy = &((struct app *)app)->policy, .now_ms = now_ms,
                                 .wall_ms = now_ms + SIM_WALL_MS, .node = node->config.id, .ids = sim_rng(((struct app *)app)->cluster->sim) };
 }
 static void ignore(void *arg, int status, uint64_t index, int result)

@@ -14,10 +14,10 @@
 #include "tests/sim/cluster.h"
 #include "worker/agent/agent.h"
 
-enum link { LINK_NONE, LINK_COPIES, LINK_IN_SYNC, LINK_LOST };
+enum link { LINK_NONE, LINK_SYNCING, LINK_IN_SYNC, LINK_LOST };
 struct run {
     struct model *model;
-    uint64_t known; /* Number of the last input included in the state. */
+    uint64_t last_input; /* Number of the last input included in the state. */
     bool is_standby, was_standby;
     char origin[160]; /* Space-separated URLs of the workers that may have the state. */
     uint64_t origin_epoch; /* Epoch whose state is to be fetched. */
@@ -30,17 +30,17 @@ struct run {
     char pipeline_id[40];
     uint64_t epoch, seq;
     uint64_t program; /* Hash of the assigned program. */
-    bool is_cut_off; /* True if the program uses the second broker, which may be unreachable. */
+    bool uses_second_broker; /* True if the program uses the second broker, which may be unreachable. */
     bool must_reach;
     enum run_state state;
-    bool is_held, is_draining;
+    bool is_paused, is_draining;
     bool is_stopping;
     bool is_waiting; /* True while waiting for a coordinator's permission to connect. */
-    bool has_complained; /* True once the unreachable broker has been reported. */
+    bool is_outage_reported; /* True once the unreachable broker has been reported. */
     struct net_timer *timer; /* Set while the instance is starting or stopping. */
 };
 struct savepoint { /* The final state of an instance that stopped on this worker. */
-    uint64_t epoch, known;
+    uint64_t epoch, last_input;
 };
 struct model {
     struct cluster *cluster;
@@ -53,7 +53,7 @@ struct model {
     struct map runs; /* Maps a pipeline id to its struct run. */
 };
 
-static uint64_t chance_ms(const struct model *m, uint64_t from, uint64_t below)
+static uint64_t random_ms(const struct model *m, uint64_t from, uint64_t below)
 {
     return from + rng_below(sim_rng(m->cluster->sim), below);
 }
@@ -73,27 +73,27 @@ static bool is_replacing(const struct run *run)
 }
 static void report(struct run *run, enum run_state state, bool needs_confirm)
 {
-    struct run_report said = { .pipeline_id = run->pipeline_id, .epoch = run->epoch, .state = state, .is_former_running = is_replacing(run),
+    struct run_report message = { .pipeline_id = run->pipeline_id, .epoch = run->epoch, .state = state, .is_previous_running = is_replacing(run),
                                 .error = state == RUN_FAILED ? "broken" : state == RUN_STARTING && run->link != LINK_LOST ? "away" : NULL,
-                                .can_remember = run->model->cluster->has_state, .has_state = run->known > 0, .state_lost = run->state_lost,
+                                .is_stateful = run->model->cluster->has_state, .has_state = run->last_input > 0, .state_lost = run->state_lost,
                                 .standby = run->link == LINK_IN_SYNC ? run->standby : 0, .standby_lost = run->link == LINK_LOST ? run->standby : 0 };
     run->state = state;
-    agent_report(run->model->agent, &said, needs_confirm);
+    agent_report(run->model->agent, &message, needs_confirm);
 }
 
 /* ---- Pipeline state ---- */
 static void leave_savepoint(const struct run *run)
 {
     struct savepoint *savepoint = mem_zalloc(sizeof *savepoint);
-    *savepoint = (struct savepoint){ .epoch = run->epoch, .known = run->known };
+    *savepoint = (struct savepoint){ .epoch = run->epoch, .last_input = run->last_input };
     free(map_put_cstr(&run->model->savepoints, run->pipeline_id, savepoint));
 }
-static void look_at(struct run *run, const char *worker)
+static void fetch_savepoint(struct run *run, const char *worker)
 {
     struct sim *sim = run->model->cluster->sim;
-    const struct model *model = sim_are_in_touch(sim, run->model->name, worker) ? sim_model(sim, worker) : NULL;
+    const struct model *model = sim_can_communicate(sim, run->model->name, worker) ? sim_model(sim, worker) : NULL;
     const struct savepoint *savepoint = model == NULL ? NULL : map_get_cstr(&model->savepoints, run->pipeline_id);
-    if (savepoint != NULL && savepoint->epoch == run->origin_epoch && savepoint->known > run->known) run->known = savepoint->known;
+    if (savepoint != NULL && savepoint->epoch == run->origin_epoch && savepoint->last_input > run->last_input) run->last_input = savepoint->last_input;
 }
 /* Extracts the host name from a URL such as "http://w2:9000/path". */
 static void copy_host(char to[8], const char *url)
@@ -103,26 +103,26 @@ static void copy_host(char to[8], const char *url)
 }
 /* Returns true if a newer epoch has run while this worker was frozen or partitioned. A superseded instance processes no
  * inputs and will be revoked. */
-static bool is_overtaken(const struct run *run)
+static bool is_superseded(const struct run *run)
 {
     return run->epoch < cluster_pipeline(run->model->cluster, run->pipeline_id)->newest_epoch;
 }
-static void begin_with_state(struct run *run)
+static void restore_state(struct run *run)
 {
     struct cluster_pipeline *pipeline = cluster_pipeline(run->model->cluster, run->pipeline_id);
-    if (is_overtaken(run)) return;
+    if (is_superseded(run)) return;
     pipeline->newest_epoch = run->epoch;
-    if (run->was_standby && run->known < pipeline->acknowledged)
+    if (run->was_standby && run->last_input < pipeline->acknowledged)
         cluster_violation(run->model->cluster, "a standby took over without all acknowledged inputs", run->pipeline_id, run->epoch);
-    look_at(run, run->model->name);
+    fetch_savepoint(run, run->model->name);
     for (const char *url = run->origin; *url != '\0'; url += strcspn(url, " "), url += strspn(url, " ")) {
         char host[8];
         copy_host(host, url);
-        look_at(run, host);
+        fetch_savepoint(run, host);
     }
-    if (run->known >= pipeline->acknowledged) return;
+    if (run->last_input >= pipeline->acknowledged) return;
     pipeline->states_lost++;
-    run->known = pipeline->acknowledged;
+    run->last_input = pipeline->acknowledged;
     run->state_lost = "the worker that had the state was lost";
 }
 
@@ -137,21 +137,21 @@ static void take_session(struct run *run)
         return;
     }
     pipeline->takeovers += pipeline->holder[0] != '\0' && strcmp(pipeline->holder, run->model->name) != 0;
-    if (cluster->has_state) begin_with_state(run);
+    if (cluster->has_state) restore_state(run);
     cluster_note_runner(cluster, run->pipeline_id, run->epoch, run->model->name, run->model->incarnation);
     (void)snprintf(pipeline->holder, sizeof pipeline->holder, "%s", run->model->name);
     pipeline->holder_epoch = run->epoch;
     pipeline->program = run->program;
     report(run, RUN_RUNNING, false);
 }
-static void on_made(void *arg)
+static void on_built(void *arg)
 {
     struct run *run = arg;
     net_timer_stop(&run->timer);
-    if (run->is_cut_off && run->model->cluster->away != NULL && (run->must_reach || !run->is_held)) {
-        if (!run->has_complained) report(run, RUN_STARTING, false);
-        run->has_complained = true;
-        run->timer = net_timer_start(run->model->loop, 1000, 0, on_made, run);
+    if (run->uses_second_broker && run->model->cluster->unreachable_source != NULL && (run->must_reach || !run->is_paused)) {
+        if (!run->is_outage_reported) report(run, RUN_STARTING, false);
+        run->is_outage_reported = true;
+        run->timer = net_timer_start(run->model->loop, 1000, 0, on_built, run);
         return;
     }
     /* The standby belongs to the previous program. Report it as lost and wait for on_confirm(). */
@@ -159,10 +159,10 @@ static void on_made(void *arg)
         run->link = LINK_LOST;
         run->is_waiting = true;
         report(run, RUN_STARTING, false);
-    } else if (run->is_held) report(run, RUN_PREPARED, false);
+    } else if (run->is_paused) report(run, RUN_PREPARED, false);
     else take_session(run);
 }
-static void forget(struct run *run)
+static void remove_run(struct run *run)
 {
     leave_savepoint(run);
     release(run);
@@ -181,20 +181,20 @@ static int on_run(void *self, const struct run_assignment *assignment)
 {
     struct model *m = self;
     struct run *run = map_get_cstr(&m->runs, assignment->pipeline_id);
-    if (run != NULL && !run->is_stopping && !assignment->is_held && is_holder(run))
+    if (run != NULL && !run->is_stopping && !assignment->is_paused && is_holder(run))
         cluster_pipeline(m->cluster, run->pipeline_id)->holder_epoch = assignment->epoch;
-    if (run != NULL) forget(run);
+    if (run != NULL) remove_run(run);
     run = mem_zalloc(sizeof *run);
-    *run = (struct run){ .model = m, .epoch = assignment->epoch, .program = cluster_program(assignment), .is_held = assignment->is_held,
-                         .is_draining = assignment->is_draining, .state = RUN_STARTING, .must_reach = assignment->must_reach,
-                         .is_cut_off = m->cluster->away != NULL && strcmp(assignment->source, m->cluster->away) == 0 };
+    *run = (struct run){ .model = m, .epoch = assignment->epoch, .program = cluster_program(assignment), .is_paused = assignment->is_paused,
+                         .is_draining = assignment->is_draining, .state = RUN_STARTING, .must_reach = assignment->must_reach_brokers,
+                         .uses_second_broker = m->cluster->unreachable_source != NULL && strcmp(assignment->source, m->cluster->unreachable_source) == 0 };
     (void)snprintf(run->pipeline_id, sizeof run->pipeline_id, "%s", assignment->pipeline_id);
     run->is_standby = assignment->is_standby;
     run->origin_epoch = assignment->origin.epoch;
     if (assignment->origin.urls != NULL) (void)snprintf(run->origin, sizeof run->origin, "%s", assignment->origin.urls);
     set_standby(run, &assignment->standby);
     map_put_cstr(&m->runs, run->pipeline_id, run);
-    run->timer = net_timer_start(m->loop, chance_ms(m, 5, 60), 0, on_made, run);
+    run->timer = net_timer_start(m->loop, random_ms(m, 5, 60), 0, on_built, run);
     return 0;
 }
 static void on_confirm(void *self, const struct run_assignment *assignment)
@@ -202,12 +202,12 @@ static void on_confirm(void *self, const struct run_assignment *assignment)
     struct model *m = self;
     struct run *run = map_get_cstr(&m->runs, assignment->pipeline_id);
     if (run == NULL || run->epoch != assignment->epoch || run->is_stopping) return;
-    bool may_connect = run->is_waiting || (run->is_held && run->state == RUN_PREPARED);
-    run->is_held = false;
+    bool may_connect = run->is_waiting || (run->is_paused && run->state == RUN_PREPARED);
+    run->is_paused = false;
     run->was_standby |= run->is_standby;
     run->is_standby = false;
     set_standby(run, &assignment->standby);
-    if (may_connect && run->timer == NULL) run->timer = net_timer_start(m->loop, 1, 0, on_made, run);
+    if (may_connect && run->timer == NULL) run->timer = net_timer_start(m->loop, 1, 0, on_built, run);
 }
 
 /* ---- Stopping (in-flight inputs are processed before the connection closes) ---- */
@@ -218,16 +218,16 @@ static void on_stopped(void *arg)
     enum run_state state = run->is_draining ? RUN_DRAINED : RUN_STOPPED;
     char pipeline_id[sizeof run->pipeline_id];
     memcpy(pipeline_id, run->pipeline_id, sizeof pipeline_id);
-    struct run_report said = { .pipeline_id = pipeline_id, .epoch = run->epoch, .state = state };
-    forget(run);
-    agent_report(m->agent, &said, false);
+    struct run_report message = { .pipeline_id = pipeline_id, .epoch = run->epoch, .state = state };
+    remove_run(run);
+    agent_report(m->agent, &message, false);
 }
 static void stop(struct run *run)
 {
     if (run->is_stopping) return;
     run->is_stopping = true;
     net_timer_stop(&run->timer);
-    run->timer = net_timer_start(run->model->loop, chance_ms(run->model, 1, 30), 0, on_stopped, run);
+    run->timer = net_timer_start(run->model->loop, random_ms(run->model, 1, 30), 0, on_stopped, run);
 }
 static bool on_end(void *self, const char *pipeline_id, uint64_t epoch, bool is_undeployed)
 {
@@ -279,51 +279,51 @@ static struct run *standby_of(const struct run *run)
     struct run *standby = model == NULL ? NULL : map_get_cstr(&model->runs, run->pipeline_id);
     return standby != NULL && standby->epoch == run->standby && standby->is_standby && standby->state == RUN_PREPARED ? standby : NULL;
 }
-static void copy(struct run *run, struct run *standby, bool has_answered)
+static void advance_sync(struct run *run, struct run *standby, bool has_responded)
 {
-    if (standby == NULL || !has_answered) {
+    if (standby == NULL || !has_responded) {
         run->link = LINK_NONE;
     } else if (run->link == LINK_NONE) {
-        run->link = LINK_COPIES;
-        run->link_ticks = (uint32_t)chance_ms(run->model, 1, 10);
+        run->link = LINK_SYNCING;
+        run->link_ticks = (uint32_t)random_ms(run->model, 1, 10);
     } else if (--run->link_ticks == 0) {
-        standby->known = run->known;
+        standby->last_input = run->last_input;
         run->link = LINK_IN_SYNC;
         report(run, RUN_RUNNING, false);
     }
 }
 /* Advances replication by one tick. Returns true if the last input may be acknowledged. */
-static bool is_followed(struct run *run)
+static bool replicate(struct run *run)
 {
     if (run->standby == 0) return true;
     /* The standby may be taking over, so wait for the coordinator's decision. */
     if (run->link == LINK_LOST) return false;
     struct run *standby = standby_of(run);
-    bool has_answered = sim_are_in_touch(run->model->cluster->sim, run->model->name, run->standby_on);
+    bool has_responded = sim_can_communicate(run->model->cluster->sim, run->model->name, run->standby_on);
     if (run->link != LINK_IN_SYNC) {
-        copy(run, standby, has_answered);
+        advance_sync(run, standby, has_responded);
         return true;
     }
-    run->link_ticks = has_answered ? 0 : run->link_ticks + 1;
+    run->link_ticks = has_responded ? 0 : run->link_ticks + 1;
     if (standby == NULL || run->link_ticks > 2) {
         run->link = LINK_LOST;
         report(run, RUN_RUNNING, false);
         return false;
     }
-    bool had_it = standby->known >= run->known;
-    if (has_answered) standby->known = run->known;
-    return had_it && has_answered;
+    bool was_replicated = standby->last_input >= run->last_input;
+    if (has_responded) standby->last_input = run->last_input;
+    return was_replicated && has_responded;
 }
 /* Processes at most one input. Called once per tick. */
 static void read_input(struct run *run)
 {
     struct cluster_pipeline *pipeline = cluster_pipeline(run->model->cluster, run->pipeline_id);
-    if (is_overtaken(run)) return;
-    if (run->known < pipeline->acknowledged) cluster_violation(run->model->cluster, "the state of a running pipeline lacks acknowledged inputs", run->pipeline_id, run->epoch);
-    if (!is_followed(run)) return;
-    pipeline->acknowledged = run->known;
-    run->known++;
-    if (run->known == 1) report(run, RUN_RUNNING, false); /* Report that the pipeline now has state. */
+    if (is_superseded(run)) return;
+    if (run->last_input < pipeline->acknowledged) cluster_violation(run->model->cluster, "the state of a running pipeline lacks acknowledged inputs", run->pipeline_id, run->epoch);
+    if (!replicate(run)) return;
+    pipeline->acknowledged = run->last_input;
+    run->last_input++;
+    if (run->last_input == 1) report(run, RUN_RUNNING, false); /* Report that the pipeline now has state. */
 }
 
 /* ---- Lifecycle ---- */
@@ -362,8 +362,8 @@ static void *model_create(struct sim *sim, const char *name, void *arg)
         .version = "sim",
         .session = { .worker_id = name, .incarnation = m->incarnation, .urls = list, .urls_count = m->cluster->coordinators, .ping_interval_ms = 100,
                      .ping_misses = 10, .seed = rng_next(sim_rng(sim)) },
-        .work = { .self = m, .run = on_run, .confirm = on_confirm, .drain = on_drain, .end = on_end, .set_link = on_link,
-                  .forget_epochs = on_forget_epochs, .states_left = on_states_left, .fill_heartbeat = on_fill_heartbeat, .on_exit = on_exit_code } });
+        .work = { .self = m, .run = on_run, .confirm = on_confirm, .drain = on_drain, .stop = on_end, .set_link = on_link,
+                  .reset_epochs = on_forget_epochs, .pending_state_bytes = on_states_left, .fill_heartbeat = on_fill_heartbeat, .on_exit = on_exit_code } });
     return m;
 }
 /* Kills the worker, which also closes its broker connections. */
@@ -372,7 +372,7 @@ static void model_destroy(void *self)
     struct model *m = self;
     while (m->runs.count > 0) {
         size_t position = 0;
-        forget(map_next(&m->runs, &position)->value);
+        remove_run(map_next(&m->runs, &position)->value);
     }
     map_free(&m->runs);
     MAP_EACH(entry, &m->savepoints) free(entry->value);

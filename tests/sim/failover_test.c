@@ -4,13 +4,13 @@
 
 /* Starts a converged cluster with three coordinators. The home coordinator is c1 for w1 and w4, c2 for w2, and c3 for
  * w3. */
-static struct cluster *started(uint32_t workers, uint32_t pipelines, uint64_t seed)
+static struct cluster *start_cluster(uint32_t workers, uint32_t pipelines, uint64_t seed)
 {
     struct cluster *cluster = cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = workers, .seed = seed });
     INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
     sim_run_ms(cluster->sim, 1000);
     INVARIANT(cluster_deploy(cluster, "g", pipelines));
-    INVARIANT(sim_run_until(cluster->sim, cluster_is_calm, cluster, 5000));
+    INVARIANT(sim_run_until(cluster->sim, cluster_is_converged, cluster, 5000));
     sim_trace_clear(cluster->sim);
     return cluster;
 }
@@ -29,10 +29,10 @@ static uint64_t epoch_of(const struct cluster *cluster, const char *pipeline)
 
 TEST(killed_worker_fails_over_within_250_ms)
 {
-    struct cluster *cluster = started(3, 4, 42);
+    struct cluster *cluster = start_cluster(3, 4, 42);
     uint64_t start_ms = sim_now_ms(cluster->sim);
     sim_kill_worker(cluster->sim, "w1");
-    CHECK(sim_run_until(cluster->sim, cluster_is_calm, cluster, 1000));
+    CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 1000));
     CHECK(sim_now_ms(cluster->sim) - start_ms <= 250);
     CHECK_TRACE(cluster->sim,
                 "[1591] c1 worker_lost w1\n"
@@ -46,7 +46,7 @@ TEST(killed_worker_fails_over_within_250_ms)
 
 TEST(frozen_worker_times_out_and_rejoins_without_pipelines)
 {
-    struct cluster *cluster = started(3, 3, 43);
+    struct cluster *cluster = start_cluster(3, 3, 43);
     uint64_t start_ms = sim_now_ms(cluster->sim);
     sim_hang(cluster->sim, "w2");
     sim_run_ms(cluster->sim, 800);
@@ -54,7 +54,7 @@ TEST(frozen_worker_times_out_and_rejoins_without_pipelines)
     sim_run_ms(cluster->sim, 700);
     CHECK_STR(worker_status_name(control_worker(cluster_state(cluster), "w2")->status), "unhealthy");
     sim_resume(cluster->sim, "w2");
-    CHECK(sim_run_until(cluster->sim, cluster_is_calm, cluster, 2000));
+    CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 2000));
     CHECK(sim_now_ms(cluster->sim) - start_ms <= 2000);
     CHECK_TRACE(cluster->sim,
                 "[2525] c1 worker_lost w2\n"
@@ -67,15 +67,15 @@ TEST(frozen_worker_times_out_and_rejoins_without_pipelines)
 
 TEST(workers_of_a_killed_coordinator_reconnect_without_moving_pipelines)
 {
-    struct cluster *cluster = started(4, 4, 44);
+    struct cluster *cluster = start_cluster(4, 4, 44);
     const char *victim = sim_leader(cluster->sim) == 1 ? "c2" : "c1";
     sim_kill(cluster->sim, victim);
     sim_run_ms(cluster->sim, 10000);
-    CHECK(cluster_is_calm(cluster));
+    CHECK(cluster_is_converged(cluster));
     CHECK_TRACE(cluster->sim, "");
     sim_restart(cluster->sim, victim);
     sim_run_ms(cluster->sim, 10000);
-    CHECK(cluster_is_calm(cluster));
+    CHECK(cluster_is_converged(cluster));
     for (uint32_t i = 1; i <= 4; i++) {
         char name[4] = { 'w', (char)('0' + i), '\0' };
         CHECK_INT(control_worker(cluster_state(cluster), name)->coordinator, (i - 1) % 3 + 1);
@@ -85,10 +85,10 @@ TEST(workers_of_a_killed_coordinator_reconnect_without_moving_pipelines)
 
 TEST(killing_the_leader_moves_no_pipelines)
 {
-    struct cluster *cluster = started(4, 4, 45);
+    struct cluster *cluster = start_cluster(4, 4, 45);
     sim_kill(cluster->sim, leader(cluster));
     sim_run_ms(cluster->sim, 10000);
-    CHECK(cluster_is_calm(cluster));
+    CHECK(cluster_is_converged(cluster));
     CHECK_TRACE(cluster->sim, "");
     cluster_free(cluster);
 }
@@ -101,13 +101,13 @@ static bool c3_leads(void *sim)
 /* Kills `worker` and the leader c3 at the same time, and returns the cluster once it has converged. */
 static struct cluster *killed_with_the_leader(const char *worker)
 {
-    struct cluster *cluster = started(3, 3, 46);
-    sim_hand_over(cluster->sim, 3);
+    struct cluster *cluster = start_cluster(3, 3, 46);
+    sim_transfer_leadership(cluster->sim, 3);
     INVARIANT(sim_run_until(cluster->sim, c3_leads, cluster->sim, 1000));
     sim_run_ms(cluster->sim, 1000);
     sim_kill_worker(cluster->sim, worker);
     sim_kill(cluster->sim, "c3");
-    INVARIANT(sim_run_until(cluster->sim, cluster_is_calm, cluster, 5000));
+    INVARIANT(sim_run_until(cluster->sim, cluster_is_converged, cluster, 5000));
     return cluster;
 }
 
@@ -135,7 +135,7 @@ TEST(worker_killed_with_its_coordinator_fails_over_after_the_grace_period)
 
 TEST(restarting_all_coordinators_restarts_no_pipelines)
 {
-    struct cluster *cluster = started(3, 6, 47);
+    struct cluster *cluster = start_cluster(3, 6, 47);
     sim_kill(cluster->sim, "c1");
     sim_kill(cluster->sim, "c2");
     sim_kill(cluster->sim, "c3");
@@ -144,7 +144,7 @@ TEST(restarting_all_coordinators_restarts_no_pipelines)
     sim_restart(cluster->sim, "c2");
     sim_restart(cluster->sim, "c3");
     sim_run_ms(cluster->sim, 15000);
-    CHECK(cluster_is_calm(cluster));
+    CHECK(cluster_is_converged(cluster));
     CHECK_TRACE(cluster->sim, "");
     for (uint32_t i = 0; i < 6; i++) {
         char name[4] = { 'p', (char)('0' + i), '\0' };
@@ -155,11 +155,11 @@ TEST(restarting_all_coordinators_restarts_no_pipelines)
 
 TEST(isolated_worker_fails_over_and_rejoins_without_pipelines)
 {
-    struct cluster *cluster = started(3, 3, 48);
+    struct cluster *cluster = start_cluster(3, 3, 48);
     sim_isolate(cluster->sim, "w1");
     sim_run_ms(cluster->sim, 2000);
     sim_heal_all(cluster->sim);
-    CHECK(sim_run_until(cluster->sim, cluster_is_calm, cluster, 3000));
+    CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 3000));
     CHECK_TRACE(cluster->sim,
                 "[2524] c1 worker_lost w1\n"
                 "[2524] c1 migration_started p0 w1>w2@2 failover\n"
@@ -171,32 +171,32 @@ TEST(isolated_worker_fails_over_and_rejoins_without_pipelines)
 
 TEST(worker_partitioned_from_its_coordinator_connects_to_another)
 {
-    struct cluster *cluster = started(3, 3, 49);
-    sim_cut(cluster->sim, "w1", "c1");
+    struct cluster *cluster = start_cluster(3, 3, 49);
+    sim_partition(cluster->sim, "w1", "c1");
     sim_run_ms(cluster->sim, 5000);
-    CHECK(cluster_is_calm(cluster));
+    CHECK(cluster_is_converged(cluster));
     CHECK_TRACE(cluster->sim, "");
     cluster_free(cluster);
 }
 
 /* Partitions c3 and w3 from the rest of the cluster. */
-static void cut_in_two(struct cluster *cluster)
+static void partition(struct cluster *cluster)
 {
-    static const char *const near[] = { "c3", "w3" }, *const far[] = { "c1", "c2", "w1", "w2" };
-    for (size_t i = 0; i < ARRAY_COUNT(near); i++)
-        for (size_t k = 0; k < ARRAY_COUNT(far); k++) sim_cut(cluster->sim, near[i], far[k]);
+    static const char *const minority[] = { "c3", "w3" }, *const majority[] = { "c1", "c2", "w1", "w2" };
+    for (size_t i = 0; i < ARRAY_COUNT(minority); i++)
+        for (size_t k = 0; k < ARRAY_COUNT(majority); k++) sim_partition(cluster->sim, minority[i], majority[k]);
 }
 
 TEST(worker_in_a_minority_partition_does_not_reclaim_its_broker_sessions)
 {
     for (uint64_t seed = 60; seed < TEST_MANY(80, 63); seed++) {
-        struct cluster *cluster = started(3, 6, seed);
-        cut_in_two(cluster);
+        struct cluster *cluster = start_cluster(3, 6, seed);
+        partition(cluster);
         sim_run_ms(cluster->sim, 20000);
         CHECK_INT(control_worker(cluster_state(cluster), "w3")->assigned_count, 0);
         for (uint32_t i = 0; i < cluster->pipelines_count; i++) CHECK(strcmp(cluster->pipelines[i].holder, "w3") != 0);
         sim_heal_all(cluster->sim);
-        CHECK(sim_run_until(cluster->sim, cluster_is_calm, cluster, 5000));
+        CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 5000));
         uint32_t takeovers = 0;
         for (uint32_t i = 0; i < cluster->pipelines_count; i++) takeovers += cluster->pipelines[i].takeovers;
         CHECK_INT(takeovers, 2);
@@ -206,15 +206,15 @@ TEST(worker_in_a_minority_partition_does_not_reclaim_its_broker_sessions)
 
 TEST(workers_leave_a_leaderless_coordinator_without_moving_pipelines)
 {
-    struct cluster *cluster = started(3, 3, 81);
-    sim_cut(cluster->sim, "c3", "c1");
-    sim_cut(cluster->sim, "c3", "c2");
+    struct cluster *cluster = start_cluster(3, 3, 81);
+    sim_partition(cluster->sim, "c3", "c1");
+    sim_partition(cluster->sim, "c3", "c2");
     sim_run_ms(cluster->sim, 10000);
     CHECK(control_worker(cluster_state(cluster), "w3")->coordinator != 3);
     CHECK_TRACE(cluster->sim, "");
     sim_heal_all(cluster->sim);
     sim_run_ms(cluster->sim, 10000);
-    CHECK(cluster_is_calm(cluster));
+    CHECK(cluster_is_converged(cluster));
     CHECK_INT(control_worker(cluster_state(cluster), "w3")->coordinator, 3);
     CHECK_TRACE(cluster->sim, "");
     cluster_free(cluster);
@@ -222,27 +222,27 @@ TEST(workers_leave_a_leaderless_coordinator_without_moving_pipelines)
 
 TEST(leaderless_coordinator_does_not_confirm_ownership)
 {
-    struct cluster *cluster = started(3, 3, 80);
+    struct cluster *cluster = start_cluster(3, 3, 80);
     struct cluster_pipeline *pipeline = NULL;
     for (uint32_t i = 0; i < cluster->pipelines_count; i++)
         if (strcmp(cluster->pipelines[i].holder, "w3") == 0) pipeline = &cluster->pipelines[i];
-    cut_in_two(cluster);
+    partition(cluster);
     sim_run_ms(cluster->sim, 1000); /* c3 has lost the leader, but w3 is still connected to c3. */
     (void)snprintf(pipeline->holder, sizeof pipeline->holder, "w9");
     sim_run_ms(cluster->sim, 500);
     CHECK_STR(pipeline->holder, "w9");
     sim_heal_all(cluster->sim);
-    CHECK(sim_run_until(cluster->sim, cluster_is_calm, cluster, 2000));
+    CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 2000));
     CHECK_STR(pipeline->holder, "w3");
     cluster_free(cluster);
 }
 
 TEST(drained_worker_hands_over_all_pipelines)
 {
-    struct cluster *cluster = started(2, 2, 50);
+    struct cluster *cluster = start_cluster(2, 2, 50);
     CHECK(cluster_drain(cluster, "w1"));
     sim_run_ms(cluster->sim, 500);
-    CHECK(cluster_is_calm(cluster));
+    CHECK(cluster_is_converged(cluster));
     CHECK_TRACE(cluster->sim,
                 "[1592] c1 worker_draining w1\n"
                 "[1596] c1 migration_started p0 w1>w2@2 drain\n"
@@ -253,14 +253,14 @@ TEST(drained_worker_hands_over_all_pipelines)
 
 TEST(first_worker_to_return_after_a_total_outage_takes_over)
 {
-    struct cluster *cluster = started(2, 2, 53);
+    struct cluster *cluster = start_cluster(2, 2, 53);
     sim_kill_worker(cluster->sim, "w1");
     sim_kill_worker(cluster->sim, "w2");
     sim_run_ms(cluster->sim, 6000);
     CHECK_INT(group_status(control_group(cluster_state(cluster), "g")), GROUP_FAILED);
     sim_restart(cluster->sim, "w2");
     uint64_t start_ms = sim_now_ms(cluster->sim);
-    CHECK(sim_run_until(cluster->sim, cluster_is_calm, cluster, 2000));
+    CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 2000));
     CHECK(sim_now_ms(cluster->sim) - start_ms <= 500);
     CHECK_TRACE(cluster->sim,
                 "[1591] c1 worker_lost w1\n"
@@ -281,12 +281,12 @@ TEST(first_worker_to_return_after_a_total_outage_takes_over)
 
 TEST(only_worker_keeps_its_epochs_after_a_partition)
 {
-    struct cluster *cluster = started(1, 2, 52);
+    struct cluster *cluster = start_cluster(1, 2, 52);
     sim_isolate(cluster->sim, "w1");
     sim_run_ms(cluster->sim, 5000);
     sim_heal_all(cluster->sim);
     uint64_t start_ms = sim_now_ms(cluster->sim);
-    CHECK(sim_run_until(cluster->sim, cluster_is_calm, cluster, 60000));
+    CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 60000));
     CHECK(sim_now_ms(cluster->sim) - start_ms <= 1000);
     CHECK_INT(epoch_of(cluster, "p0"), 1);
     cluster_free(cluster);

@@ -22,7 +22,7 @@ static void flap(uint64_t seed)
     struct cluster *cluster = cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = 4, .seed = seed });
     INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
     sim_run_ms(cluster->sim, 1000);
-    INVARIANT(cluster_deploy(cluster, "g", 8) && sim_run_until(cluster->sim, cluster_is_calm, cluster, 5000));
+    INVARIANT(cluster_deploy(cluster, "g", 8) && sim_run_until(cluster->sim, cluster_is_converged, cluster, 5000));
     for (uint32_t i = 0; i < TIMES; i++) {
         char leader[4] = "";
         if (i == TIMES / 2) snprintf(leader, sizeof leader, "c%u", sim_leader(cluster->sim));
@@ -42,7 +42,7 @@ static void flap(uint64_t seed)
     }
     sim_run_ms(cluster->sim, WORKER_STABLE_MS + 1000);
     CHECK(!is_w1_flapping(cluster));
-    CHECK(sim_run_until(cluster->sim, cluster_is_calm, cluster, 5000));
+    CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 5000));
     cluster_free(cluster);
 }
 

@@ -4,7 +4,7 @@
 
 #define SEEDS 20u
 
-static void member_dies(struct cluster *cluster, uint32_t count)
+static void crash_random_member(struct cluster *cluster, uint32_t count)
 {
     struct sim *sim = cluster->sim;
     char name[4] = { 'c', (char)('1' + rng_below(sim_rng(sim), count)), '\0' };
@@ -21,7 +21,7 @@ static void change(struct cluster *cluster, uint32_t node, bool is_added)
     for (uint32_t i = 0; i < 20; i++) {
         if (sim_run_until_leader(cluster->sim, 5000) != 0 && (control_member(cluster_state(cluster), node) != NULL) == is_added) break;
         (void)cluster_change_members(cluster, node, is_added);
-        member_dies(cluster, 5);
+        crash_random_member(cluster, 5);
     }
 }
 
@@ -35,18 +35,18 @@ static uint32_t voters(struct cluster *cluster)
 
 static bool has_five_voters(void *cluster)
 {
-    return voters(cluster) == 5 && cluster_is_calm(cluster);
+    return voters(cluster) == 5 && cluster_is_converged(cluster);
 }
 
 static bool has_three_voters(void *cluster)
 {
-    return voters(cluster) == 3 && cluster_is_calm(cluster);
+    return voters(cluster) == 3 && cluster_is_converged(cluster);
 }
 
-static void must(struct cluster *cluster, bool (*is_true)(void *arg), uint64_t seed)
+static void wait_or_fail(struct cluster *cluster, bool (*is_true)(void *arg), uint64_t seed)
 {
     if (!sim_run_until(cluster->sim, is_true, cluster, 20000))
-        test_fail(__FILE__, __LINE__, "seed %u: %u voters, %s\n%.*s", (unsigned)seed, voters(cluster), cluster_complaint(cluster),
+        test_fail(__FILE__, __LINE__, "seed %u: %u voters, %s\n%.*s", (unsigned)seed, voters(cluster), cluster_convergence_problem(cluster),
                   TEXT_ARGS(sim_trace_text(cluster->sim)));
 }
 
@@ -61,7 +61,7 @@ static void grow_and_shrink(uint64_t seed)
     for (uint32_t node = 4; node <= 5; node++) {
         change(cluster, node, true);
     }
-    must(cluster, has_five_voters, seed);
+    wait_or_fail(cluster, has_five_voters, seed);
     uint32_t first = 1 + (uint32_t)rng_below(sim_rng(sim), 5), second = first % 5 + 1;
     for (uint32_t i = 0; i < 2; i++) {
         change(cluster, i == 0 ? first : second, false);
@@ -69,7 +69,7 @@ static void grow_and_shrink(uint64_t seed)
     sim_run_ms(sim, 3000);
     char removed[2][4] = { { 'c', (char)('0' + first) }, { 'c', (char)('0' + second) } };
     for (uint32_t i = 0; i < 2; i++) sim_kill(sim, removed[i]);
-    must(cluster, has_three_voters, seed);
+    wait_or_fail(cluster, has_three_voters, seed);
     cluster_free(cluster);
 }
 

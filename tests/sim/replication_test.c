@@ -8,7 +8,7 @@
 struct tally {
     uint64_t acknowledged; /* Sum of the amounts whose proposals succeeded. */
     uint64_t proposed; /* Sum of all proposed amounts. */
-    unsigned answers;
+    unsigned responses;
 };
 
 struct addition {
@@ -20,7 +20,7 @@ static void on_added(void *arg, int status, uint64_t index, int result)
 {
     struct addition *addition = arg;
     (void)index, (void)result;
-    addition->tally->answers++;
+    addition->tally->responses++;
     if (status == 0) addition->tally->acknowledged += addition->amount;
     addition->amount = 0;
 }
@@ -30,9 +30,9 @@ static uint64_t value_of(struct sim *sim, uint32_t node)
     return ((struct sim_counter *)sim_app(sim, node))->value;
 }
 
-static bool is_level(void *sim)
+static bool is_caught_up(void *sim)
 {
-    return sim_leader(sim) != 0 && sim_is_level(sim);
+    return sim_leader(sim) != 0 && sim_is_caught_up(sim);
 }
 
 TEST(single_node_elects_itself_and_applies_commands)
@@ -51,7 +51,7 @@ TEST(killed_leader_is_replaced_before_the_election_timeout)
     uint32_t first = sim_run_until_leader(sim, 3000);
     CHECK(first != 0);
     CHECK_INT(sim_counter_add(sim, first, 3, NULL, NULL), 0);
-    CHECK(sim_run_until(sim, is_level, sim, 1000));
+    CHECK(sim_run_until(sim, is_caught_up, sim, 1000));
     char name[] = { 'c', (char)('0' + first), '\0' };
     uint64_t killed_ms = sim_now_ms(sim);
     sim_kill(sim, name);
@@ -60,7 +60,7 @@ TEST(killed_leader_is_replaced_before_the_election_timeout)
     CHECK(sim_now_ms(sim) - killed_ms < 100);
     CHECK_INT(value_of(sim, second), 3);
     sim_restart(sim, name);
-    CHECK(sim_run_until(sim, is_level, sim, 3000));
+    CHECK(sim_run_until(sim, is_caught_up, sim, 3000));
     CHECK_INT(value_of(sim, first), 3);
     sim_free(sim);
 }
@@ -78,7 +78,7 @@ TEST(isolated_leader_steps_down_and_discards_uncommitted_entries)
     CHECK_INT(sim_counter_add(sim, second, 1, NULL, NULL), 0);
     sim_heal_all(sim);
     sim_run_ms(sim, 2000);
-    CHECK(sim_is_level(sim));
+    CHECK(sim_is_caught_up(sim));
     CHECK_INT(value_of(sim, first), 1);
     sim_free(sim);
 }
@@ -95,7 +95,7 @@ TEST(frozen_leader_is_replaced_and_steps_down_when_resumed)
     sim_resume(sim, name);
     sim_run_ms(sim, 500);
     CHECK(sim_leader(sim) != first);
-    CHECK(sim_is_level(sim));
+    CHECK(sim_is_caught_up(sim));
     sim_free(sim);
 }
 
@@ -128,7 +128,7 @@ static void add_some(struct sim *sim, struct tally *tally, struct addition *addi
 #define ROUNDS 25
 #define ADDITIONS 20
 
-static void campaign(uint64_t seed, struct text_builder *trace)
+static void run_seed(uint64_t seed, struct text_builder *trace)
 {
     struct sim *sim = sim_new(&(struct sim_options){ .coordinators = 3, .seed = seed, .snapshot_threshold = 40 });
     struct tally tally = { 0 };
@@ -138,10 +138,10 @@ static void campaign(uint64_t seed, struct text_builder *trace)
         add_some(sim, &tally, additions + round * ADDITIONS, ADDITIONS);
         random_fault(sim);
     }
-    bool is_calm = sim_run_until(sim, is_level, sim, 10000);
+    bool is_converged = sim_run_until(sim, is_caught_up, sim, 10000);
     sim_run_ms(sim, 1000);
-    uint64_t value = is_calm ? value_of(sim, sim_leader(sim)) : 0;
-    CHECK(is_calm);
+    uint64_t value = is_converged ? value_of(sim, sim_leader(sim)) : 0;
+    CHECK(is_converged);
     CHECK(value >= tally.acknowledged && value <= tally.proposed);
     CHECK(tally.acknowledged > 0);
     for (uint32_t id = 1; id <= 3; id++) CHECK_INT(value_of(sim, id), value);
@@ -154,15 +154,15 @@ static void campaign(uint64_t seed, struct text_builder *trace)
 TEST(acknowledged_commands_survive_random_faults)
 {
     uint64_t first = test_setting("SIM_SEED", 1), count = test_setting("SIM_SEEDS", 40);
-    for (uint64_t seed = first; seed < first + count; seed++) campaign(seed, NULL);
+    for (uint64_t seed = first; seed < first + count; seed++) run_seed(seed, NULL);
 }
 
 TEST(the_same_seed_gives_the_same_trace)
 {
     struct text_builder first = { 0 }, second = { 0 }, other = { 0 };
-    campaign(99, &first);
-    campaign(99, &second);
-    campaign(100, &other);
+    run_seed(99, &first);
+    run_seed(99, &second);
+    run_seed(100, &other);
     CHECK(first.length > 100);
     CHECK_TEXT(text_builder_view(&second), text_builder_cstr(&first));
     CHECK(!text_equal(text_builder_view(&first), text_builder_view(&other)));

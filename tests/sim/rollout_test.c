@@ -13,7 +13,7 @@ static struct cluster *start_cluster(uint64_t seed, uint32_t fail_percent)
     INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
     sim_run_ms(cluster->sim, 1000);
     INVARIANT(cluster_deploy(cluster, "g", PIPELINES));
-    INVARIANT(sim_run_until(cluster->sim, cluster_is_calm, cluster, 60000));
+    INVARIANT(sim_run_until(cluster->sim, cluster_is_converged, cluster, 60000));
     return cluster;
 }
 
@@ -56,13 +56,13 @@ static uint32_t count_started(const struct cluster *cluster)
     return started;
 }
 
-static bool is_over(void *cluster)
+static bool is_finished(void *cluster)
 {
-    return group(cluster)->last_version == 2 && group(cluster)->rollout.state != ROLLOUT_ROLLING && cluster_is_calm(cluster);
+    return group(cluster)->last_version == 2 && group(cluster)->rollout.state != ROLLOUT_ROLLING && cluster_is_converged(cluster);
 }
 
 /* Checks that every instance runs the group's active version. */
-static void check_whole(const struct cluster *cluster)
+static void check_active_version(const struct cluster *cluster)
 {
     const char *wanted = group(cluster)->version == 2 ? "new" : group(cluster)->spec->pipelines.items[0].source;
     CHECK_INT(group(cluster)->instances.count, PIPELINES);
@@ -76,14 +76,14 @@ TEST(rollout_updates_one_instance_at_a_time)
 {
     struct cluster *cluster = start_cluster(1, 0);
     update(cluster);
-    while (!is_over(cluster)) {
+    while (!is_finished(cluster)) {
         sim_run_ms(cluster->sim, 1);
         CHECK(count_started(cluster) <= 1);
         if (sim_now_ms(cluster->sim) > 60000) break;
     }
     CHECK_STR(rollout_state_name(group(cluster)->rollout.state), "done");
     CHECK_INT(group(cluster)->rollout.done, PIPELINES);
-    check_whole(cluster);
+    check_active_version(cluster);
     cluster_free(cluster);
 }
 
@@ -105,9 +105,9 @@ TEST(rollout_completes_after_a_crash_at_any_point)
         sim_run_ms(cluster->sim, 3000);
         /* Resubmit the update if it was lost with the leader. */
         if (group(cluster)->last_version == 1) update(cluster);
-        CHECK(sim_run_until(cluster->sim, is_over, cluster, 120000));
+        CHECK(sim_run_until(cluster->sim, is_finished, cluster, 120000));
         CHECK_STR(rollout_state_name(group(cluster)->rollout.state), "done");
-        check_whole(cluster);
+        check_active_version(cluster);
         cluster_free(cluster);
     }
 }
@@ -121,7 +121,7 @@ static const char *idle_pipeline(struct cluster *cluster)
         if (cluster->pipelines[i].holder[0] == '\0') return cluster->pipelines[i].pipeline_id;
     return NULL;
 }
-static void trouble(struct cluster *cluster)
+static void random_fault(struct cluster *cluster)
 {
     struct sim *sim = cluster->sim;
     char name[4] = { 'w', (char)('1' + rng_below(sim_rng(sim), cluster->workers)), '\0' };
@@ -138,11 +138,11 @@ TEST(previous_program_survives_faults_while_an_update_waits)
     uint64_t first = test_setting("SIM_SEED", 1), count = test_setting("SIM_SEEDS", 60), longest_ms = 0;
     for (uint64_t seed = first; seed < first + count; seed++) {
         struct cluster *cluster = start_cluster(seed, 0);
-        cluster->away = "new";
+        cluster->unreachable_source = "new";
         update(cluster);
         sim_run_ms(cluster->sim, rng_below(sim_rng(cluster->sim), 2000));
-        trouble(cluster);
-        for (uint64_t idle_ms = 0; sim_now_ms(cluster->sim) < 60000 && !is_over(cluster); sim_run_ms(cluster->sim, 20)) {
+        random_fault(cluster);
+        for (uint64_t idle_ms = 0; sim_now_ms(cluster->sim) < 60000 && !is_finished(cluster); sim_run_ms(cluster->sim, 20)) {
             idle_ms = idle_pipeline(cluster) == NULL ? 0 : idle_ms + 20;
             if (idle_ms > longest_ms) longest_ms = idle_ms;
             if (idle_ms > IDLE_MS_MAX) {
@@ -150,11 +150,11 @@ TEST(previous_program_survives_faults_while_an_update_waits)
                           idle_pipeline(cluster));
                 break;
             }
-            if (seed % 2 == 0 && sim_now_ms(cluster->sim) > 20000) cluster->away = NULL;
+            if (seed % 2 == 0 && sim_now_ms(cluster->sim) > 20000) cluster->unreachable_source = NULL;
         }
-        CHECK(sim_run_until(cluster->sim, is_over, cluster, 60000));
+        CHECK(sim_run_until(cluster->sim, is_finished, cluster, 60000));
         CHECK_STR(rollout_state_name(group(cluster)->rollout.state), seed % 2 == 0 ? "done" : "rolled_back");
-        check_whole(cluster);
+        check_active_version(cluster);
         cluster_free(cluster);
     }
     printf("%u waiting updates, longest pipeline downtime %u ms\n", (unsigned)count, (unsigned)longest_ms);
@@ -166,9 +166,9 @@ TEST(failed_start_rolls_back_the_whole_group)
     for (uint64_t seed = 1; seed <= TEST_MANY(40, 12); seed++) {
         struct cluster *cluster = start_cluster(seed, 10);
         update(cluster);
-        CHECK(sim_run_until(cluster->sim, is_over, cluster, 200000));
+        CHECK(sim_run_until(cluster->sim, is_finished, cluster, 200000));
         rolled_back += group(cluster)->rollout.state == ROLLOUT_ROLLED_BACK;
-        check_whole(cluster);
+        check_active_version(cluster);
         cluster_free(cluster);
     }
     /* The seeds must cover both completed and rolled-back updates. */

@@ -30,35 +30,35 @@ static void set_log(bool is_on)
 
 /* ---- Actor lifecycle ---- */
 
-struct turn { /* The periodic tick of one incarnation of a worker. */
+struct ticker { /* The periodic tick of one incarnation of a worker. */
     struct sim_actor *actor;
-    uint32_t life;
+    uint32_t incarnation;
 };
 
-static void turn_run(void *arg)
+static void ticker_run(void *arg)
 {
-    struct turn *turn = arg;
-    struct sim_actor *actor = turn->actor;
-    if (!actor->is_alive || actor->life != turn->life) {
-        free(turn);
+    struct ticker *ticker = arg;
+    struct sim_actor *actor = ticker->actor;
+    if (!actor->is_alive || actor->incarnation != ticker->incarnation) {
+        free(ticker);
         return;
     }
-    sim_schedule(actor->sim, actor->sim->now_ms + actor->sim->options.tick_ms, turn_run, free, turn);
+    sim_schedule(actor->sim, actor->sim->now_ms + actor->sim->options.tick_ms, ticker_run, free, ticker);
     if (!actor->is_hung) actor->sim->options.model->on_tick(actor->self);
 }
 
 static void begin_ticks(struct sim_actor *actor)
 {
     struct sim *sim = actor->sim;
-    struct turn *turn = mem_zalloc(sizeof *turn);
-    *turn = (struct turn){ .actor = actor, .life = actor->life };
-    sim_schedule(sim, sim->now_ms + sim_chance_ms(sim, sim->options.tick_ms), turn_run, free, turn);
+    struct ticker *ticker = mem_zalloc(sizeof *ticker);
+    *ticker = (struct ticker){ .actor = actor, .incarnation = actor->incarnation };
+    sim_schedule(sim, sim->now_ms + sim_random_ms(sim, sim->options.tick_ms), ticker_run, free, ticker);
 }
 
 static void actor_start(struct sim_actor *actor)
 {
     struct sim *sim = actor->sim;
-    actor->life++;
+    actor->incarnation++;
     actor->is_alive = true;
     actor->is_hung = false;
     sim_enter(sim, actor->name);
@@ -73,7 +73,7 @@ static void actor_stop(struct sim_actor *actor)
     wire_kill(actor);
     set_log(false);
     actor->is_alive = false;
-    actor->life++;
+    actor->incarnation++;
     if (actor->node != NULL) {
         sim_node_kill(actor->node);
         actor->sim->options.app->destroy(actor->self);
@@ -115,7 +115,7 @@ void sim_hang(struct sim *sim, const char *name)
 
 void sim_set_clock(struct sim *sim, const char *name, int64_t ms)
 {
-    find(sim, name)->clock_ms = ms;
+    find(sim, name)->clock_offset_ms = ms;
 }
 
 void sim_resume(struct sim *sim, const char *name)
@@ -123,20 +123,20 @@ void sim_resume(struct sim *sim, const char *name)
     find(sim, name)->is_hung = false;
 }
 
-static void set_cut(struct sim_actor *a, struct sim_actor *b, bool is_cut)
+static void set_blocked(struct sim_actor *a, struct sim_actor *b, bool is_blocked)
 {
-    a->is_cut[b->at] = is_cut;
-    b->is_cut[a->at] = is_cut;
+    a->is_blocked[b->index] = is_blocked;
+    b->is_blocked[a->index] = is_blocked;
 }
 
-void sim_cut(struct sim *sim, const char *a, const char *b)
+void sim_partition(struct sim *sim, const char *a, const char *b)
 {
-    set_cut(find(sim, a), find(sim, b), true);
+    set_blocked(find(sim, a), find(sim, b), true);
 }
 
-void sim_cut_one_way(struct sim *sim, const char *from, const char *to)
+void sim_partition_one_way(struct sim *sim, const char *from, const char *to)
 {
-    find(sim, from)->is_cut[find(sim, to)->at] = true;
+    find(sim, from)->is_blocked[find(sim, to)->index] = true;
 }
 
 void sim_reset(struct sim *sim, const char *a, const char *b)
@@ -147,21 +147,21 @@ void sim_reset(struct sim *sim, const char *a, const char *b)
 void sim_isolate(struct sim *sim, const char *name)
 {
     for (unsigned i = 0; i < sim->actors_count; i++) {
-        if (strcmp(sim->actors[i].name, name) != 0) set_cut(find(sim, name), &sim->actors[i], true);
+        if (strcmp(sim->actors[i].name, name) != 0) set_blocked(find(sim, name), &sim->actors[i], true);
     }
 }
 
-bool sim_are_in_touch(const struct sim *sim, const char *a, const char *b)
+bool sim_can_communicate(const struct sim *sim, const char *a, const char *b)
 {
     const struct sim_actor *one = find(sim, a), *other = find(sim, b);
-    bool do_work = one->is_alive && other->is_alive && !one->is_hung && !other->is_hung;
-    return do_work && !one->is_cut[other->at] && !other->is_cut[one->at];
+    bool are_running = one->is_alive && other->is_alive && !one->is_hung && !other->is_hung;
+    return are_running && !one->is_blocked[other->index] && !other->is_blocked[one->index];
 }
 
 void sim_heal_all(struct sim *sim)
 {
     for (unsigned i = 0; i < sim->actors_count; i++) {
-        for (unsigned j = 0; j < i; j++) set_cut(&sim->actors[i], &sim->actors[j], false);
+        for (unsigned j = 0; j < i; j++) set_blocked(&sim->actors[i], &sim->actors[j], false);
     }
 }
 
@@ -234,7 +234,7 @@ uint32_t sim_leader(const struct sim *sim)
     return found;
 }
 
-bool sim_is_level(const struct sim *sim)
+bool sim_is_caught_up(const struct sim *sim)
 {
     uint64_t applied = UINT64_MAX;
     for (uint32_t id = 1; id <= sim->options.coordinators + sim->options.spares; id++) {
@@ -259,11 +259,11 @@ void *sim_model(const struct sim *sim, const char *name)
 
 /* ---- Trace ---- */
 
-void sim_trace(struct sim *sim, const char *who, const char *format, ...)
+void sim_trace(struct sim *sim, const char *actor, const char *format, ...)
 {
     va_list args;
     va_start(args, format);
-    text_append_format(&sim->trace, "[%llu] %s ", (unsigned long long)sim->now_ms, who);
+    text_append_format(&sim->trace, "[%llu] %s ", (unsigned long long)sim->now_ms, actor);
     text_append_format_list(&sim->trace, format, args);
     text_append_char(&sim->trace, '\n');
     va_end(args);
@@ -302,7 +302,7 @@ static void set_defaults(struct sim_options *o)
 static struct sim_actor *add_actor(struct sim *sim, char kind, unsigned number)
 {
     struct sim_actor *actor = &sim->actors[sim->actors_count];
-    *actor = (struct sim_actor){ .sim = sim, .at = sim->actors_count++ };
+    *actor = (struct sim_actor){ .sim = sim, .index = sim->actors_count++ };
     (void)snprintf(actor->name, sizeof actor->name, "%c%u", kind, number % 1000);
     return actor;
 }

@@ -73,8 +73,8 @@ void sim_hang(struct sim *sim, const char *name);
 void sim_set_clock(struct sim *sim, const char *name, int64_t ms); /* Sets the offset of the actor's wall clock. */
 void sim_resume(struct sim *sim, const char *name);
 /* Blocks traffic between two actors in both directions. */
-void sim_cut(struct sim *sim, const char *a, const char *b);
-void sim_cut_one_way(struct sim *sim, const char *from, const char *to);
+void sim_partition(struct sim *sim, const char *a, const char *b);
+void sim_partition_one_way(struct sim *sim, const char *from, const char *to);
 /* Closes all connections between two actors, as a firewall reset would. Both ends see the close. */
 void sim_reset(struct sim *sim, const char *a, const char *b);
 void sim_isolate(struct sim *sim, const char *name); /* Blocks all traffic to and from an actor. */
@@ -82,31 +82,31 @@ void sim_heal_all(struct sim *sim);
 static inline void sim_kill_worker(struct sim *sim, const char *name) { sim_kill(sim, name); }
 bool sim_is_alive(const struct sim *sim, const char *name); /* A hung actor counts as alive. */
 /* Returns true if both actors are alive, neither is hung, and no traffic between them is blocked. */
-bool sim_are_in_touch(const struct sim *sim, const char *a, const char *b);
+bool sim_can_communicate(const struct sim *sim, const char *a, const char *b);
 
 /* ---- Interface for applications and models ---- */
 uint64_t sim_now_ms(const struct sim *sim);
 const struct sim_options *sim_options_of(const struct sim *sim);
 struct rng *sim_rng(struct sim *sim); /* Returns the seeded generator that all random choices must use. */
 /* Registers a node's application. Must be called before the node applies its first command. */
-void sim_is_app(struct sim *sim, uint32_t node, void *app);
+void sim_register_app(struct sim *sim, uint32_t node, void *app);
 /* Selects the actor that owns the next event loop to be opened. The actor's name is also its host name. */
 void sim_enter(struct sim *sim, const char *actor);
 /* Calls replog_propose() on a node. `done` may be NULL. */
 MUST_CHECK int sim_propose(struct sim *sim, uint32_t node, struct bytes command, replog_done_fn done, void *arg);
 /* Transfers Raft leadership to `node`. */
-void sim_hand_over(struct sim *sim, uint32_t node);
+void sim_transfer_leadership(struct sim *sim, uint32_t node);
 void sim_status(const struct sim *sim, uint32_t node, struct replog_status *out);
 /* Returns the id of the leader with the highest term, or 0 if there is none. */
 uint32_t sim_leader(const struct sim *sim);
 void *sim_app(const struct sim *sim, uint32_t node); /* Returns NULL if the coordinator is down. */
 void *sim_model(const struct sim *sim, const char *name); /* Returns NULL if the worker is down. */
 /* Returns true if all live coordinators have applied the same index. */
-bool sim_is_level(const struct sim *sim);
+bool sim_is_caught_up(const struct sim *sim);
 
 /* ---- Trace ---- */
 /* Appends the line "[<time>] <actor> <message>" to the trace. */
-void sim_trace(struct sim *sim, const char *who, const char *format, ...) PRINTF_LIKE(3, 4);
+void sim_trace(struct sim *sim, const char *actor, const char *format, ...) PRINTF_LIKE(3, 4);
 struct text sim_trace_text(const struct sim *sim);
 void sim_trace_clear(struct sim *sim);
 #define CHECK_TRACE(sim, expected) CHECK_TEXT(sim_trace_text(sim), (expected))

@@ -49,13 +49,13 @@ static uint64_t counter_hash(const void *app)
 static void counter_change(void *self, const struct replog_status *status)
 {
     struct sim_counter *counter = self;
-    char who[16];
+    char actor[16];
     if (status->role != REPLOG_LEADER) return;
     struct text_builder name = { 0 };
     text_append_format(&name, "c%u", counter->node);
-    memcpy(who, text_builder_cstr(&name), name.length + 1);
+    memcpy(actor, text_builder_cstr(&name), name.length + 1);
     text_builder_free(&name);
-    sim_trace(counter->sim, who, "elected term=%llu value=%llu", (unsigned long long)status->term, (unsigned long long)counter->value);
+    sim_trace(counter->sim, actor, "elected term=%llu value=%llu", (unsigned long long)status->term, (unsigned long long)counter->value);
 }
 
 static void *counter_create(struct sim *sim, uint32_t node, void *arg)
@@ -72,7 +72,7 @@ static void *counter_create(struct sim *sim, uint32_t node, void *arg)
         (void)snprintf(addresses[i], sizeof addresses[i], "c%u:9101", (i + 1) % 10);
         peers[i] = (struct replog_peer){ .id = i + 1, .address = addresses[i] };
     }
-    sim_is_app(sim, node, counter);
+    sim_register_app(sim, node, counter);
     int rc = net_loop_open(&counter->loop, NULL);
     if (rc == 0) rc = replog_open(&counter->log, net_loop_uv(counter->loop), &(struct replog_options){
         .id = node, .peers = peers, .peers_count = o->coordinators, .bind = "0.0.0.0:9101", .keys = &key, .keys_count = 1,

@@ -55,7 +55,7 @@ void sim_drop_events(struct sim *sim)
     sim->events_count = sim->events_capacity = 0;
 }
 
-uint64_t sim_chance_ms(struct sim *sim, uint32_t max_ms)
+uint64_t sim_random_ms(struct sim *sim, uint32_t max_ms)
 {
     return 1 + (max_ms <= 1 ? 0 : rng_below(&sim->rng, max_ms));
 }

@@ -21,15 +21,15 @@ struct sim_node;
 
 struct sim_actor {
     struct sim *sim;
-    unsigned at; /* Index in sim->actors. */
+    unsigned index; /* Index in sim->actors. */
     char name[8];
     bool is_alive;
     bool is_hung;
-    int64_t clock_ms; /* Offset of the actor's wall clock. */
-    uint32_t life; /* Incremented on every start and stop. Events of an earlier incarnation are ignored. */
+    int64_t clock_offset_ms; /* Offset of the actor's wall clock. */
+    uint32_t incarnation; /* Incremented on every start and stop. Events of an earlier incarnation are ignored. */
     void *self; /* The object returned by the create callback. */
     struct sim_node *node; /* NULL for workers. */
-    bool is_cut[SIM_ACTORS_MAX]; /* Element i is true if traffic from this actor to actor i is blocked. */
+    bool is_blocked[SIM_ACTORS_MAX]; /* Element i is true if traffic from this actor to actor i is blocked. */
 };
 
 struct sim_node { /* The storage and replicated log of a simulated coordinator. */
@@ -40,7 +40,7 @@ struct sim_node { /* The storage and replicated log of a simulated coordinator. 
     uint64_t owner; /* Raft id that owns the data directory, or 0 if the directory is empty. */
     bool is_used;
     struct replog *log; /* NULL while the coordinator is down. */
-    struct replog_options product; /* The options that the application passed to replog_open(). */
+    struct replog_options app_options; /* The options that the application passed to replog_open(). */
 };
 
 struct sim {
@@ -67,11 +67,11 @@ struct sim {
 void sim_schedule(struct sim *sim, uint64_t at_ms, void (*run)(void *arg), void (*drop)(void *arg), void *arg);
 bool sim_pop(struct sim *sim, uint64_t until_ms, struct sim_event *out);
 void sim_drop_events(struct sim *sim);
-uint64_t sim_chance_ms(struct sim *sim, uint32_t max_ms); /* Returns a random duration from 1 to max_ms. */
+uint64_t sim_random_ms(struct sim *sim, uint32_t max_ms); /* Returns a random duration from 1 to max_ms. */
 
 /* ---- sim_node.c ---- */
 /* Makes the node's disk fail within a few operations. Call before destroying the application. */
 void sim_node_kill(struct sim_node *node);
 /* Simulates a power failure of the node's disk. Call after destroying the application. */
 void sim_node_end(struct sim_node *node);
-__attribute__((noreturn)) void sim_violation(struct sim *sim, const char *what);
+__attribute__((noreturn)) void sim_violation(struct sim *sim, const char *message);

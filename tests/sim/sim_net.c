@@ -46,19 +46,19 @@ static void run_tasks(struct virtual_loop *loop)
         task->fn(task->arg);
     }
 }
-static void on_turn(void *arg);
-static void want_turn(struct virtual_loop *loop)
+static void on_iteration(void *arg);
+static void schedule_iteration(struct virtual_loop *loop)
 {
-    if (loop->has_turn || loop->is_dead || list_is_empty(&loop->loop.tasks)) return;
-    loop->has_turn = true;
-    (void)wire_call(loop, 0, false, on_turn, loop);
+    if (loop->is_scheduled || loop->is_dead || list_is_empty(&loop->loop.tasks)) return;
+    loop->is_scheduled = true;
+    (void)wire_call(loop, 0, false, on_iteration, loop);
 }
-static void on_turn(void *arg)
+static void on_iteration(void *arg)
 {
     struct virtual_loop *loop = arg;
-    loop->has_turn = false;
+    loop->is_scheduled = false;
     run_tasks(loop);
-    want_turn(loop);
+    schedule_iteration(loop);
 }
 void loop_task_init(struct loop_task *task, net_timer_fn fn, void *arg)
 {
@@ -71,7 +71,7 @@ void loop_task_post(struct net_loop *net_loop, struct loop_task *task)
     struct virtual_loop *loop = virtual_of(net_loop);
     if (!list_is_empty(&task->node)) return;
     list_append(&net_loop->tasks, &task->node);
-    want_turn(loop);
+    schedule_iteration(loop);
 }
 void loop_task_cancel(struct loop_task *task)
 {
@@ -120,7 +120,7 @@ void net_timer_stop(struct net_timer **timer)
     if (stopped == NULL) return;
     *timer = NULL;
     list_remove(&stopped->node);
-    wire_take_back(&stopped->call);
+    wire_cancel_call(&stopped->call);
     free(stopped);
 }
 
@@ -130,7 +130,7 @@ static struct wire_stream *stream_of(const struct connection *c)
     return (struct wire_stream *)(void *)c->wsi;
 }
 /* Closes and frees the connection. on_closed is the last callback that the owner receives. */
-static void connection_over(struct connection *c)
+static void connection_destroy(struct connection *c)
 {
     struct net_loop *loop = c->loop;
     if (stream_of(c) != NULL) wire_close(stream_of(c));
@@ -155,7 +155,7 @@ static void on_end(void *self)
 {
     struct connection *c = self;
     wire_enter(virtual_of(c->loop));
-    connection_over(c);
+    connection_destroy(c);
 }
 static bool is_reading(const void *self)
 {
@@ -163,7 +163,7 @@ static bool is_reading(const void *self)
 }
 static void kill_now(void *arg)
 {
-    connection_over(arg);
+    connection_destroy(arg);
 }
 struct connection *connection_new(struct net_loop *loop, const struct connection_events *events, void *self)
 {
@@ -209,8 +209,8 @@ static void ignore_closed(void *self)
 }
 void connection_detach(struct connection *c)
 {
-    static const struct connection_events nobody = { .on_data = ignore_data, .on_closed = ignore_closed };
-    c->events = &nobody;
+    static const struct connection_events ignore_events = { .on_data = ignore_data, .on_closed = ignore_closed };
+    c->events = &ignore_events;
     c->self = NULL;
 }
 /* Ends the output and waits for the peer to close. The deadline closes the connection if the peer never does. */
@@ -221,7 +221,7 @@ void connection_finish(struct connection *c, uint64_t flush_ms)
     else wire_send(stream_of(c), NULL, 0, true);
     connection_set_deadline(c, flush_ms + 1000);
 }
-void connections_hurry(struct net_loop *loop)
+void connections_shorten_close_timeouts(struct net_loop *loop)
 {
     (void)loop;
 }
@@ -247,7 +247,7 @@ size_t connection_unacknowledged_bytes(const struct connection *c)
     /* Data remains unacknowledged only during a network partition. */
     return stream_of(c) != NULL && wire_is_stuck(stream_of(c));
 }
-void connection_bound_output(struct connection *c, int bytes_max)
+void connection_limit_send_buffer(struct connection *c, int bytes_max)
 {
     (void)c, (void)bytes_max;
 }
@@ -297,7 +297,7 @@ static void on_dialled(void *self, struct wire_stream *s)
     free(dial);
     c->dial = NULL;
     if (s == NULL) {
-        connection_over(c);
+        connection_destroy(c);
         return;
     }
     attach(c, s);
@@ -312,13 +312,13 @@ void connection_dial(struct connection *c, const char *host, uint16_t port, bool
 }
 void dial_abort(struct dial *dial)
 {
-    wire_give_up(dial->wire);
+    wire_cancel_dial(dial->wire);
     free(dial);
 }
 static void on_accept(void *self, struct wire_stream *s)
 {
     struct listener *l = self;
-    l->on_accept(l->self, (int)s->at, s->peer->actor->name, false);
+    l->on_accept(l->self, (int)s->index, s->peer->actor->name, false);
 }
 int listener_open(struct listener **out, struct net_loop *loop, const char *address, uint16_t port, bool is_plain, listener_fn accept, void *self,
                   struct text_builder *why)
@@ -352,7 +352,7 @@ void loop_member_remove(struct loop_member *member)
 {
     list_remove(&member->node);
 }
-void loop_connection_gone(struct net_loop *loop)
+void loop_connection_closed(struct net_loop *loop)
 {
     (void)loop;
 }
@@ -415,10 +415,10 @@ int net_loop_run_until(struct net_loop *loop, const bool *is_done, uint64_t time
 void net_loop_run(struct net_loop *net_loop)
 {
     struct virtual_loop *loop = virtual_of(net_loop);
-    while (wire_end_one(loop) || !list_is_empty(&net_loop->tasks) || !list_is_empty(&net_loop->connections)) {
+    while (wire_flush_one(loop) || !list_is_empty(&net_loop->tasks) || !list_is_empty(&net_loop->connections)) {
         run_tasks(loop);
         if (list_is_empty(&net_loop->tasks) && !list_is_empty(&net_loop->connections))
-            connection_over(container_of(net_loop->connections.next, struct connection, node));
+            connection_destroy(container_of(net_loop->connections.next, struct connection, node));
     }
 }
 void net_loop_close(struct net_loop *loop)

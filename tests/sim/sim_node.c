@@ -10,8 +10,8 @@
 #include "raft/transport.h"
 #include "tests/sim/sim_wire.h"
 
-#define LOG_FILE_BYTES_HERE 8192u /* Log files are small so that they rotate often. */
-#define CALLS_OF_A_BATCH 6u /* Approximate number of disk operations in a write batch that starts a new log file. */
+#define SIM_LOG_FILE_BYTES 8192u /* Log files are small so that they rotate often. */
+#define DISK_CALLS_PER_BATCH 6u /* Approximate number of disk operations in a write batch that starts a new log file. */
 #define PROPOSAL_MS 5000u
 
 static struct sim *sim_of(const struct sim_node *node)
@@ -19,11 +19,11 @@ static struct sim *sim_of(const struct sim_node *node)
     return node->actor->sim;
 }
 
-void sim_violation(struct sim *sim, const char *what)
+void sim_violation(struct sim *sim, const char *message)
 {
-    fprintf(stderr, "seed %llu, [%llu]: %s\n%s", (unsigned long long)sim->options.seed, (unsigned long long)sim->now_ms, what,
+    fprintf(stderr, "seed %llu, [%llu]: %s\n%s", (unsigned long long)sim->options.seed, (unsigned long long)sim->now_ms, message,
             text_builder_cstr(&sim->trace));
-    panic_at(__FILE__, __LINE__, what);
+    panic_at(__FILE__, __LINE__, message);
 }
 
 /* ---- Data directory (the path is the actor's name) ---- */
@@ -78,7 +78,7 @@ void replog_inspect(const char *path, replog_visit_fn visit, void *arg)
     UNREACHABLE();
 }
 
-int replog_begin(const char *path, uint32_t id, struct bytes state, uint64_t index, struct text_builder *why)
+int replog_create(const char *path, uint32_t id, struct bytes state, uint64_t index, struct text_builder *why)
 {
     (void)path, (void)id, (void)state, (void)index, (void)why;
     UNREACHABLE(); /* The simulation does not test restoring a backup. */
@@ -100,13 +100,13 @@ void __wrap_disk_close(struct disk *disk)
 }
 
 /* Refuses to fork, which makes the log write its snapshots in the current process. */
-int process_copy_begin(struct process_copy *copy, process_copy_fn write, void *self)
+int forked_child_start(struct forked_child *copy, forked_child_fn write, void *self)
 {
     (void)copy, (void)write, (void)self;
     return ERR_FULL;
 }
 
-int process_copy_finish(struct process_copy *copy, struct bytes_buffer *out)
+int forked_child_finish(struct forked_child *copy, struct bytes_buffer *out)
 {
     (void)copy, (void)out;
     UNREACHABLE();
@@ -151,7 +151,7 @@ static int node_apply(void *self, uint64_t index, struct bytes command)
 {
     struct sim_node *node = self;
     const struct sim_app *app = sim_of(node)->options.app;
-    int result = node->product.machine.apply(node->product.machine.self, index, command);
+    int result = node->app_options.machine.apply(node->app_options.machine.self, index, command);
     check_hashes(sim_of(node), index, bytes_hash(BYTES_HASH_SEED, command.data, command.length), app->hash(node->actor->self));
     if (app->on_apply != NULL) app->on_apply(node->actor->self, index);
     return result;
@@ -159,13 +159,13 @@ static int node_apply(void *self, uint64_t index, struct bytes command)
 
 static int node_snapshot(void *self, struct bytes_buffer *out)
 {
-    const struct replog_machine *machine = &((struct sim_node *)self)->product.machine;
+    const struct replog_machine *machine = &((struct sim_node *)self)->app_options.machine;
     return machine->snapshot(machine->self, out);
 }
 
 static int node_restore(void *self, struct bytes snapshot)
 {
-    const struct replog_machine *machine = &((struct sim_node *)self)->product.machine;
+    const struct replog_machine *machine = &((struct sim_node *)self)->app_options.machine;
     return machine->restore(machine->self, snapshot);
 }
 
@@ -178,24 +178,24 @@ static void on_change(void *self)
     sim_status(sim_of(node), node->id, &status);
     if (status.role == REPLOG_LEADER) check_one_leader(sim_of(node), status.term, node->id);
     if (app->on_change != NULL) app->on_change(node->actor->self, &status);
-    if (node->product.on_change != NULL) node->product.on_change(node->product.machine.self);
+    if (node->app_options.on_change != NULL) node->app_options.on_change(node->app_options.machine.self);
 }
 
 static void on_applied(void *self)
 {
     struct sim_node *node = self;
-    if (node->product.on_applied != NULL) node->product.on_applied(node->product.machine.self);
+    if (node->app_options.on_applied != NULL) node->app_options.on_applied(node->app_options.machine.self);
 }
 
 static void on_peer_gone(void *self, uint32_t id)
 {
     struct sim_node *node = self;
-    if (node->product.on_peer_gone != NULL) node->product.on_peer_gone(node->product.machine.self, id);
+    if (node->app_options.on_peer_gone != NULL) node->app_options.on_peer_gone(node->app_options.machine.self, id);
 }
 
-static void on_fatal(void *self, const char *what)
+static void on_fatal(void *self, const char *message)
 {
-    sim_violation(sim_of(self), what);
+    sim_violation(sim_of(self), message);
 }
 
 int __real_replog_open(struct replog **out, uv_loop_t *loop, const struct replog_options *options, struct text_builder *why);
@@ -204,17 +204,17 @@ int __wrap_replog_open(struct replog **out, uv_loop_t *loop, const struct replog
 int __wrap_replog_open(struct replog **out, uv_loop_t *loop, const struct replog_options *options, struct text_builder *why)
 {
     struct sim_node *node = wire_loop_of(loop)->actor->node;
-    struct replog_options own = *options;
-    node->product = *options;
-    own.directory = node->actor->name;
-    own.log_file_bytes = LOG_FILE_BYTES_HERE;
-    own.snapshot_threshold = sim_of(node)->options.snapshot_threshold;
-    own.machine = (struct replog_machine){ .self = node, .apply = node_apply, .snapshot = node_snapshot, .restore = node_restore };
-    own.on_change = on_change;
-    own.on_applied = on_applied;
-    own.on_peer_gone = on_peer_gone;
-    own.on_fatal = on_fatal;
-    int rc = __real_replog_open(out, loop, &own, why);
+    struct replog_options wrapped = *options;
+    node->app_options = *options;
+    wrapped.directory = node->actor->name;
+    wrapped.log_file_bytes = SIM_LOG_FILE_BYTES;
+    wrapped.snapshot_threshold = sim_of(node)->options.snapshot_threshold;
+    wrapped.machine = (struct replog_machine){ .self = node, .apply = node_apply, .snapshot = node_snapshot, .restore = node_restore };
+    wrapped.on_change = on_change;
+    wrapped.on_applied = on_applied;
+    wrapped.on_peer_gone = on_peer_gone;
+    wrapped.on_fatal = on_fatal;
+    int rc = __real_replog_open(out, loop, &wrapped, why);
     node->log = rc == 0 ? *out : NULL;
     return rc;
 }
@@ -240,13 +240,13 @@ int sim_propose(struct sim *sim, uint32_t id, struct bytes command, replog_done_
     return replog_propose(node->log, command, PROPOSAL_MS, done == NULL ? ignore : done, arg);
 }
 
-void sim_hand_over(struct sim *sim, uint32_t id)
+void sim_transfer_leadership(struct sim *sim, uint32_t id)
 {
     struct sim_node *leader = &sim->nodes[sim_leader(sim) - 1];
     replog_transfer(leader->log, id, PROPOSAL_MS, NULL, NULL);
 }
 
-void sim_is_app(struct sim *sim, uint32_t id, void *app)
+void sim_register_app(struct sim *sim, uint32_t id, void *app)
 {
     sim->nodes[id - 1].actor->self = app;
 }
@@ -256,7 +256,7 @@ void sim_is_app(struct sim *sim, uint32_t id, void *app)
 void sim_node_kill(struct sim_node *node)
 {
     node->log = NULL;
-    node->disk.fails_at = node->disk.calls + 1 + (unsigned)rng_below(&node->disk_rng, CALLS_OF_A_BATCH);
+    node->disk.fails_at = node->disk.calls + 1 + (unsigned)rng_below(&node->disk_rng, DISK_CALLS_PER_BATCH);
 }
 
 void sim_node_end(struct sim_node *node)

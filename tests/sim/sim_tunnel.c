@@ -27,7 +27,7 @@ void __wrap_http_tunnel_open(struct http_request *request, void (*done)(void *se
     struct tunnel *t = mem_zalloc(sizeof *t);
     struct connection *c = http_connection_release(request->connection, &events, t, &early);
     struct wire_stream *stream = (struct wire_stream *)(void *)c->wsi;
-    *t = (struct tunnel){ .tunnel.fd = WIRE_FIRST_FD + (int)stream->at, .done = done, .self = self };
+    *t = (struct tunnel){ .tunnel.fd = WIRE_FIRST_FD + (int)stream->index, .done = done, .self = self };
     stream->events = NULL;
     c->wsi = NULL;
     connection_abort(c);

@@ -22,7 +22,7 @@ struct tcp { /* Simulation state of a uv_tcp_t. */
     struct wire_port port;
     uint16_t number;
     struct wire_stream *arrived; /* Incoming connection that is waiting for uv_accept(). */
-    unsigned patience_ms;
+    unsigned user_timeout_ms;
     bool is_reading, is_listening;
 };
 
@@ -52,7 +52,7 @@ int uv_timer_init(uv_loop_t *loop, uv_timer_t *timer)
 int uv_timer_stop(uv_timer_t *timer)
 {
     struct wire_call *call = timer->u.reserved[0];
-    wire_take_back(&call);
+    wire_cancel_call(&call);
     timer->u.reserved[0] = NULL;
     return 0;
 }
@@ -119,7 +119,7 @@ int uv_queue_work(uv_loop_t *loop, uv_work_t *work, uv_work_cb run, uv_after_wor
     work->loop = loop;
     work->work_cb = run;
     work->after_work_cb = done;
-    (void)wire_call(on, sim_chance_ms(wire_sim(), wire_sim()->options.disk_ms_max), false, on_work, work);
+    (void)wire_call(on, sim_random_ms(wire_sim(), wire_sim()->options.disk_ms_max), false, on_work, work);
     return 0;
 }
 
@@ -160,7 +160,7 @@ int uv_getaddrinfo(uv_loop_t *loop, uv_getaddrinfo_t *lookup, uv_getaddrinfo_cb 
     lookup->addrinfo = found == NULL ? NULL : &found->info;
     if (found != NULL) {
         found->address = (struct sockaddr_in){ .sin_family = AF_INET, .sin_port = htons((uint16_t)atoi(service)),
-                                               .sin_addr.s_addr = htonl(FIRST_ADDRESS + actor->at) };
+                                               .sin_addr.s_addr = htonl(FIRST_ADDRESS + actor->index) };
         found->info = (struct addrinfo){ .ai_family = AF_INET, .ai_addr = (struct sockaddr *)&found->address, .ai_addrlen = sizeof found->address };
     }
     (void)wire_call(wire_loop_of(loop), 1, false, on_resolved, lookup);
@@ -212,7 +212,7 @@ static void attach(struct tcp *tcp, struct wire_stream *stream)
 {
     static const struct wire_events events = { .on_data = on_data, .on_end = on_end, .is_reading = is_reading };
     tcp->stream = stream;
-    stream->patience_ms = tcp->patience_ms;
+    stream->user_timeout_ms = tcp->user_timeout_ms;
     wire_attach(stream, &events, tcp);
 }
 
@@ -243,12 +243,12 @@ int uv_fileno(const uv_handle_t *handle, uv_os_fd_t *fd)
 int uv_tcp_open(uv_tcp_t *handle, uv_os_sock_t fd)
 {
     struct tcp *tcp = tcp_of((uv_handle_t *)handle);
-    socklen_t length = sizeof tcp->patience_ms;
+    socklen_t length = sizeof tcp->user_timeout_ms;
     if (fd >= WIRE_FIRST_FD) {
         attach(tcp, wire_stream_at(fd - WIRE_FIRST_FD));
         return 0;
     }
-    (void)getsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &tcp->patience_ms, &length);
+    (void)getsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &tcp->user_timeout_ms, &length);
     (void)close(fd);
     return 0;
 }
@@ -328,7 +328,7 @@ int uv_write(uv_write_t *write, uv_stream_t *stream, const uv_buf_t buffers[], u
 {
     struct tcp *tcp = tcp_of((uv_handle_t *)stream);
     write->cb = done;
-    write->error = tcp->stream == NULL || tcp->stream->is_over ? UV_ECANCELED : 0;
+    write->error = tcp->stream == NULL || tcp->stream->is_closed ? UV_ECANCELED : 0;
     for (unsigned i = 0; i < count && write->error == 0; i++) wire_send(tcp->stream, buffers[i].base, buffers[i].len, false);
     (void)wire_call(wire_loop_of(stream->loop), 0, false, on_written, write);
     return 0;
@@ -337,7 +337,7 @@ int uv_write(uv_write_t *write, uv_stream_t *stream, const uv_buf_t buffers[], u
 int uv_try_write(uv_stream_t *stream, const uv_buf_t buffers[], unsigned count)
 {
     struct tcp *tcp = tcp_of((uv_handle_t *)stream);
-    if (count != 1 || tcp->stream == NULL || tcp->stream->is_over) return UV_EAGAIN;
+    if (count != 1 || tcp->stream == NULL || tcp->stream->is_closed) return UV_EAGAIN;
     wire_send(tcp->stream, buffers->base, buffers->len, false);
     return (int)buffers->len;
 }
@@ -365,7 +365,7 @@ static void end_tcp(struct tcp *tcp)
 {
     tcp->is_reading = false;
     if (tcp->stream != NULL) wire_close(tcp->stream);
-    if (tcp->dial != NULL) wire_give_up(tcp->dial);
+    if (tcp->dial != NULL) wire_cancel_dial(tcp->dial);
     if (tcp->is_listening) list_remove(&tcp->port.node);
 }
 

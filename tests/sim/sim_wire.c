@@ -7,10 +7,10 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 
-#define AGAIN_MS 5u /* Retry interval for events that are blocked by a partition or a hung process. */
+#define RETRY_MS 5u /* Retry interval for events that are blocked by a partition or a hung process. */
 #define STREAMS_MAX (1u << 20)
 
-struct piece { /* Stream data in flight. */
+struct segment { /* Stream data in flight. */
     struct list node;
     struct bytes_buffer bytes;
     uint64_t arrives_ms;
@@ -58,7 +58,7 @@ uint64_t __wrap_clock_monotonic_ns(void)
 uint64_t __wrap_clock_wall_ms(void)
 {
     const struct sim_actor *actor = wire.sim == NULL ? NULL : wire.current != NULL ? wire.current->actor : wire.entered;
-    return __wrap_clock_monotonic_ms() + SIM_WALL_MS + (uint64_t)(actor == NULL ? 0 : actor->clock_ms);
+    return __wrap_clock_monotonic_ms() + SIM_WALL_MS + (uint64_t)(actor == NULL ? 0 : actor->clock_offset_ms);
 }
 
 /* ---- Loops ---- */
@@ -119,7 +119,7 @@ static void on_call(void *arg)
 {
     struct wire_call *call = arg;
     if (call->run != NULL && !call->loop->is_dead && call->loop->actor->is_hung) {
-        sim_schedule(wire.sim, wire.sim->now_ms + AGAIN_MS, on_call, free, call);
+        sim_schedule(wire.sim, wire.sim->now_ms + RETRY_MS, on_call, free, call);
         return;
     }
     if (call->run != NULL && !call->loop->is_dead) {
@@ -138,7 +138,7 @@ struct wire_call *wire_call(struct virtual_loop *loop, uint64_t after_ms, bool i
     return call;
 }
 
-void wire_take_back(struct wire_call **call)
+void wire_cancel_call(struct wire_call **call)
 {
     if (*call == NULL) return;
     (*call)->run = NULL;
@@ -146,7 +146,7 @@ void wire_take_back(struct wire_call **call)
     *call = NULL;
 }
 
-bool wire_end_one(struct virtual_loop *loop)
+bool wire_flush_one(struct virtual_loop *loop)
 {
     LIST_EACH(node, &loop->calls) {
         struct wire_call *call = container_of(node, struct wire_call, node);
@@ -157,7 +157,7 @@ bool wire_end_one(struct virtual_loop *loop)
     return false;
 }
 
-void wire_end_first_timer(struct virtual_loop *loop)
+void wire_fire_first_timer(struct virtual_loop *loop)
 {
     INVARIANT(!list_is_empty(&loop->calls));
     make_call(container_of(loop->calls.next, struct wire_call, node));
@@ -184,10 +184,10 @@ void wire_attach(struct wire_stream *s, const struct wire_events *events, void *
 void wire_send(struct wire_stream *s, const void *data, size_t length, bool is_end)
 {
     struct wire_stream *to = s->peer;
-    if (s->has_said_end) return;
-    s->has_said_end = is_end;
-    struct piece *last = list_is_empty(&to->incoming) ? NULL : container_of(to->incoming.previous, struct piece, node);
-    uint64_t arrives_ms = wire.sim->now_ms + sim_chance_ms(wire.sim, wire.sim->options.network_ms_max);
+    if (s->has_sent_fin) return;
+    s->has_sent_fin = is_end;
+    struct segment *last = list_is_empty(&to->incoming) ? NULL : container_of(to->incoming.previous, struct segment, node);
+    uint64_t arrives_ms = wire.sim->now_ms + sim_random_ms(wire.sim, wire.sim->options.network_ms_max);
     if (arrives_ms < to->last_arrival_ms) arrives_ms = to->last_arrival_ms;
     if (last == NULL || is_end || last->is_end || last->arrives_ms != arrives_ms) {
         last = mem_zalloc(sizeof *last);
@@ -203,7 +203,7 @@ void wire_send(struct wire_stream *s, const void *data, size_t length, bool is_e
 void wire_close(struct wire_stream *s)
 {
     wire_send(s, NULL, 0, true);
-    s->is_over = true;
+    s->is_closed = true;
 }
 
 void wire_reset(const struct sim_actor *a, const struct sim_actor *b)
@@ -216,25 +216,25 @@ void wire_reset(const struct sim_actor *a, const struct sim_actor *b)
     }
 }
 
-static void piece_free(struct piece *piece)
+static void segment_free(struct segment *segment)
 {
-    list_remove(&piece->node);
-    bytes_buffer_free(&piece->bytes);
-    free(piece);
+    list_remove(&segment->node);
+    bytes_buffer_free(&segment->bytes);
+    free(segment);
 }
 
 bool wire_is_stuck(const struct wire_stream *s)
 {
-    return s->actor->is_cut[s->peer->actor->at] && !list_is_empty(&s->peer->incoming);
+    return s->actor->is_blocked[s->peer->actor->index] && !list_is_empty(&s->peer->incoming);
 }
 
 /* Closes the sending end if its user timeout has expired, and returns true in that case. The unreachable peer is not
  * notified. */
-static bool has_lost_patience(struct wire_stream *s, const struct piece *unacknowledged)
+static bool check_user_timeout(struct wire_stream *s, const struct segment *unacknowledged)
 {
-    bool is_late = s->patience_ms != 0 && wire.sim->now_ms > unacknowledged->arrives_ms + s->patience_ms;
-    if (!is_late || s->is_over || s->events == NULL || s->actor->is_hung || !s->actor->is_alive) return false;
-    s->is_over = s->has_said_end = true;
+    bool is_late = s->user_timeout_ms != 0 && wire.sim->now_ms > unacknowledged->arrives_ms + s->user_timeout_ms;
+    if (!is_late || s->is_closed || s->events == NULL || s->actor->is_hung || !s->actor->is_alive) return false;
+    s->is_closed = s->has_sent_fin = true;
     s->events->on_end(s->self);
     return true;
 }
@@ -243,28 +243,28 @@ static void on_incoming(void *arg)
 {
     struct wire_stream *s = arg;
     s->has_event = false;
-    if (s->is_over || s->actor->life != s->life) {
-        while (!list_is_empty(&s->incoming)) piece_free(container_of(s->incoming.next, struct piece, node));
+    if (s->is_closed || s->actor->incarnation != s->incarnation) {
+        while (!list_is_empty(&s->incoming)) segment_free(container_of(s->incoming.next, struct segment, node));
         return;
     }
-    struct piece *piece = container_of(s->incoming.next, struct piece, node);
-    bool is_cut = s->peer->actor->is_cut[s->actor->at], is_reading = s->events != NULL && s->events->is_reading(s->self);
-    if (is_cut) (void)has_lost_patience(s->peer, piece);
-    if (piece->arrives_ms > wire.sim->now_ms || s->actor->is_hung || is_cut || !is_reading) {
-        await_incoming(s, piece->arrives_ms > wire.sim->now_ms ? piece->arrives_ms : wire.sim->now_ms + AGAIN_MS);
+    struct segment *segment = container_of(s->incoming.next, struct segment, node);
+    bool is_blocked = s->peer->actor->is_blocked[s->actor->index], is_reading = s->events != NULL && s->events->is_reading(s->self);
+    if (is_blocked) (void)check_user_timeout(s->peer, segment);
+    if (segment->arrives_ms > wire.sim->now_ms || s->actor->is_hung || is_blocked || !is_reading) {
+        await_incoming(s, segment->arrives_ms > wire.sim->now_ms ? segment->arrives_ms : wire.sim->now_ms + RETRY_MS);
         return;
     }
-    list_remove(&piece->node);
-    if (piece->is_end) s->events->on_end(s->self);
-    else s->events->on_data(s->self, bytes_buffer_view(&piece->bytes));
-    piece_free(piece);
+    list_remove(&segment->node);
+    if (segment->is_end) s->events->on_end(s->self);
+    else s->events->on_data(s->self, bytes_buffer_view(&segment->bytes));
+    segment_free(segment);
     await_incoming(s, wire.sim->now_ms);
 }
 
 static struct wire_stream *stream_new(struct sim_actor *actor)
 {
     struct wire_stream *s = mem_zalloc(sizeof *s);
-    *s = (struct wire_stream){ .at = wire.streams_count, .actor = actor, .life = actor->life };
+    *s = (struct wire_stream){ .index = wire.streams_count, .actor = actor, .incarnation = actor->incarnation };
     list_init(&s->incoming);
     if ((wire.streams_count & (wire.streams_count - 1)) == 0)
         wire.streams = mem_realloc_array(wire.streams, wire.streams_count == 0 ? 1 : 2 * wire.streams_count, sizeof *wire.streams);
@@ -312,9 +312,9 @@ static void on_arrival(void *arg)
 {
     struct arrival *arrival = arg;
     struct wire_stream *s = arrival->stream;
-    struct wire_port *port = s->actor->life == s->life ? find_port(s->actor, arrival->port) : NULL;
+    struct wire_port *port = s->actor->incarnation == s->incarnation ? find_port(s->actor, arrival->port) : NULL;
     if (port != NULL && s->actor->is_hung) {
-        sim_schedule(wire.sim, wire.sim->now_ms + AGAIN_MS, on_arrival, free, arrival);
+        sim_schedule(wire.sim, wire.sim->now_ms + RETRY_MS, on_arrival, free, arrival);
         return;
     }
     free(arrival);
@@ -334,8 +334,8 @@ static void on_dial(void *arg)
         return;
     }
     struct sim_actor *from = dial->from->actor, *to = dial->to;
-    if (from->is_hung || from->is_cut[to->at] || to->is_cut[from->at]) {
-        sim_schedule(wire.sim, wire.sim->now_ms + AGAIN_MS, on_dial, free, dial);
+    if (from->is_hung || from->is_blocked[to->index] || to->is_blocked[from->index]) {
+        sim_schedule(wire.sim, wire.sim->now_ms + RETRY_MS, on_dial, free, dial);
         return;
     }
     struct wire_dial done = *dial;
@@ -358,11 +358,11 @@ struct wire_dial *wire_dial(struct virtual_loop *loop, struct sim_actor *to, uin
     struct wire_dial *dial = mem_zalloc(sizeof *dial);
     INVARIANT(to != NULL);
     *dial = (struct wire_dial){ .from = loop, .to = to, .port = port, .on_done = on_done, .self = self };
-    sim_schedule(wire.sim, wire.sim->now_ms + sim_chance_ms(wire.sim, wire.sim->options.network_ms_max), on_dial, free, dial);
+    sim_schedule(wire.sim, wire.sim->now_ms + sim_random_ms(wire.sim, wire.sim->options.network_ms_max), on_dial, free, dial);
     return dial;
 }
 
-void wire_give_up(struct wire_dial *dial)
+void wire_cancel_dial(struct wire_dial *dial)
 {
     dial->on_done = NULL;
 }
@@ -372,7 +372,7 @@ void wire_give_up(struct wire_dial *dial)
 void wire_kill(struct sim_actor *actor)
 {
     for (uint32_t i = 0; i < wire.streams_count; i++)
-        if (wire.streams[i]->actor == actor && !wire.streams[i]->is_over) wire_close(wire.streams[i]);
+        if (wire.streams[i]->actor == actor && !wire.streams[i]->is_closed) wire_close(wire.streams[i]);
     LIST_EACH(node, &wire.loops) {
         struct virtual_loop *loop = container_of(node, struct virtual_loop, node);
         if (loop->actor == actor) loop->is_dead = true;
@@ -390,7 +390,7 @@ void wire_begin(struct sim *sim)
 void wire_end(void)
 {
     for (uint32_t i = 0; i < wire.streams_count; i++) {
-        while (!list_is_empty(&wire.streams[i]->incoming)) piece_free(container_of(wire.streams[i]->incoming.next, struct piece, node));
+        while (!list_is_empty(&wire.streams[i]->incoming)) segment_free(container_of(wire.streams[i]->incoming.next, struct segment, node));
         free(wire.streams[i]);
     }
     free(wire.streams);

@@ -15,7 +15,7 @@ struct virtual_loop {
     struct sim_actor *actor;
     struct list calls; /* Pending calls (struct wire_call). */
     struct list prepares; /* Active prepare callbacks (struct wire_prepare). */
-    bool has_turn; /* True if an event is scheduled to run the pending tasks. */
+    bool is_scheduled; /* True if an event is scheduled to run the pending tasks. */
     bool is_dead;
 };
 
@@ -36,10 +36,10 @@ struct wire_call {
     bool is_timer;
 };
 struct wire_call *wire_call(struct virtual_loop *loop, uint64_t after_ms, bool is_timer, void (*run)(void *arg), void *arg);
-void wire_take_back(struct wire_call **call);
+void wire_cancel_call(struct wire_call **call);
 /* Runs the next pending non-timer call of a dead process. Returns false if there is none. */
-bool wire_end_one(struct virtual_loop *loop);
-void wire_end_first_timer(struct virtual_loop *loop); /* Fires the loop's oldest timer before it is due. */
+bool wire_flush_one(struct virtual_loop *loop);
+void wire_fire_first_timer(struct virtual_loop *loop); /* Fires the loop's oldest timer before it is due. */
 
 /* ---- Callbacks at the end of each loop iteration ---- */
 struct wire_prepare {
@@ -56,19 +56,19 @@ struct wire_events { /* Callbacks for one end of a stream. */
 };
 /* One end of a stream. It stays allocated until the simulation ends, because pending events may refer to it. */
 struct wire_stream {
-    uint32_t at; /* Index in the array of all streams. */
+    uint32_t index; /* Index in the array of all streams. */
     struct sim_actor *actor;
-    uint32_t life;
+    uint32_t incarnation;
     struct wire_stream *peer;
     const struct wire_events *events; /* NULL until the connection is accepted. */
     void *self;
     /* Like TCP_USER_TIMEOUT, closes the stream if sent data stays undelivered for this long. 0 disables the timeout. */
-    uint32_t patience_ms;
+    uint32_t user_timeout_ms;
     struct list incoming;
     uint64_t last_arrival_ms;
     bool has_event; /* True if an event is scheduled to deliver `incoming`. */
-    bool is_over; /* True if this end is closed and discards incoming data. */
-    bool has_said_end;
+    bool is_closed; /* True if this end is closed and discards incoming data. */
+    bool has_sent_fin;
 };
 void wire_attach(struct wire_stream *stream, const struct wire_events *events, void *self);
 /* Sends data to the peer. Writes that arrive in the same millisecond are delivered together. */
@@ -92,7 +92,7 @@ void wire_listen(struct wire_port *port, struct virtual_loop *loop, uint16_t num
 /* Called when a connection attempt completes. `stream` is NULL if the connection was refused. */
 typedef void (*wire_dialled_fn)(void *self, struct wire_stream *stream);
 struct wire_dial *wire_dial(struct virtual_loop *loop, struct sim_actor *to, uint16_t port, wire_dialled_fn on_done, void *self);
-void wire_give_up(struct wire_dial *dial); /* Cancels a connection attempt without calling its callback. */
+void wire_cancel_dial(struct wire_dial *dial); /* Cancels a connection attempt without calling its callback. */
 
 struct sim_actor *wire_actor(const char *name); /* Returns NULL if no actor has this name. */
 struct sim *wire_sim(void);

@@ -21,7 +21,7 @@ struct system_counts {
     uint64_t inputs, acknowledged, results;
     /* Inputs that the broker redelivered, and results that a worker retransmitted before releasing them. */
     uint64_t inputs_repeated, results_repeated;
-    uint64_t releases_in_vain; /* PUBREL packets with an unknown packet id. */
+    uint64_t unmatched_releases; /* PUBREL packets with an unknown packet id. */
     uint64_t fences, stale; /* Fences that primaries set, and fences that stale standbys detected. */
 };
 enum system_marks { SYSTEM_KEEPS_MARKS, SYSTEM_REFUSES_MARKS, SYSTEM_FINDS_ANY_MARK, SYSTEM_FINDS_NO_MARK, SYSTEM_DISCONNECTS_ON_MARKS, SYSTEM_MARKS };
@@ -30,7 +30,7 @@ enum system_marks { SYSTEM_KEEPS_MARKS, SYSTEM_REFUSES_MARKS, SYSTEM_FINDS_ANY_M
 extern const struct sim_model system_model;
 /* Stores in `count` the number of results that the instance at `epoch` has produced. Returns false if the worker has no
  * such instance. */
-bool system_worker_results(const void *worker, const char *pipeline_id, uint64_t epoch, uint64_t *made);
+bool system_worker_results(const void *worker, const char *pipeline_id, uint64_t epoch, uint64_t *count);
 
 /* ---- system_broker.c ---- */
 struct system_broker *system_broker_new(struct cluster *cluster);

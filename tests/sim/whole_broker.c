@@ -17,7 +17,7 @@ struct client {
     struct system_broker *broker;
     struct wire_stream *stream;
     struct bytes_buffer in;
-    bool is_cut; /* True if the connection is to be closed after the current packet. */
+    bool should_close; /* True if the connection is to be closed after the current packet. */
 };
 struct input { /* An input that was sent and awaits PUBACK. */
     uint64_t number;
@@ -35,9 +35,9 @@ struct system_broker {
     struct list clients;
     struct client *holder; /* Client that holds the session, or NULL. */
     bool has_session, is_subscribed, reuses_ids, has_load;
-    enum system_marks treatment;
+    enum system_marks mark_mode;
     bool has_mark[128]; /* Fence marks, indexed by the last character of their topic. */
-    uint32_t answers_to_lose;
+    uint32_t responses_to_drop;
     uint64_t sent; /* Number of inputs sent, excluding redeliveries. */
     uint16_t last_id;
     struct input inputs[WINDOW];
@@ -48,12 +48,12 @@ struct system_broker {
 };
 
 /* ---- Invariants ---- */
-static void require(const struct system_broker *b, bool is_true, const char *what, uint64_t number)
+static void require(const struct system_broker *b, bool is_true, const char *problem, uint64_t number)
 {
-    char sentence[160];
+    char message[160];
     if (is_true) return;
-    (void)snprintf(sentence, sizeof sentence, "%s (number %" PRIu64 ", %" PRIu64 " results so far)", what, number, b->counts.results);
-    sim_violation(wire_sim(), sentence);
+    (void)snprintf(message, sizeof message, "%s (number %" PRIu64 ", %" PRIu64 " results so far)", problem, number, b->counts.results);
+    sim_violation(wire_sim(), message);
 }
 /* Returns the most recent control state of any coordinator. A worker may act on an entry that only one coordinator has
  * applied. */
@@ -66,23 +66,23 @@ static const struct control *newest_state(const struct cluster *cluster)
     }
     return newest;
 }
-static void require_known_by(const struct system_broker *b, const struct instance *instance, const struct worker *worker, uint64_t epoch, uint64_t number)
+static void require_replicated_to(const struct system_broker *b, const struct instance *instance, const struct worker *worker, uint64_t epoch, uint64_t number)
 {
     const void *process = sim_model(wire_sim(), worker->id);
-    uint64_t made;
-    if (process == NULL || !system_worker_results(process, instance->pipeline_id, epoch, &made)) return;
-    require(b, made >= number, "the standby lacks an input that was acknowledged or whose result was published", number);
+    uint64_t produced;
+    if (process == NULL || !system_worker_results(process, instance->pipeline_id, epoch, &produced)) return;
+    require(b, produced >= number, "the standby lacks an input that was acknowledged or whose result was published", number);
 }
-static void require_known(const struct system_broker *b, uint64_t number)
+static void require_replicated(const struct system_broker *b, uint64_t number)
 {
     const struct control *c = newest_state(b->cluster);
     const struct group *group = c == NULL ? NULL : control_group(c, "g");
     /* A fenced standby may be stale. Mark 1 is the last fence mark that a standby consumes. */
-    if (group == NULL || (b->has_mark['1'] && b->treatment == SYSTEM_KEEPS_MARKS)) return;
+    if (group == NULL || (b->has_mark['1'] && b->mark_mode == SYSTEM_KEEPS_MARKS)) return;
     const struct instance *instance = group->instances.items[0];
     bool is_promoted = instance->target.worker != NULL && (instance->target_follows || instance->ran_epoch == instance->target.epoch);
-    if (is_promoted) require_known_by(b, instance, instance->target.worker, instance->target.epoch, number);
-    if (instance->standby.is_in_sync && !instance_is_gone(instance)) require_known_by(b, instance, instance->standby.worker, instance->standby.epoch, number);
+    if (is_promoted) require_replicated_to(b, instance, instance->target.worker, instance->target.epoch, number);
+    if (instance->standby.is_in_sync && !instance_is_source_gone(instance)) require_replicated_to(b, instance, instance->standby.worker, instance->standby.epoch, number);
 }
 static uint64_t field_of(struct bytes payload, const char *name)
 {
@@ -93,7 +93,7 @@ static uint64_t field_of(struct bytes payload, const char *name)
     json_free(object);
     return value;
 }
-static void pass_on(struct system_broker *b, struct bytes payload)
+static void deliver_result(struct system_broker *b, struct bytes payload)
 {
     uint64_t number = field_of(payload, "n");
     require(b, number > b->counts.results, "a result was delivered twice", number);
@@ -115,13 +115,13 @@ static void send_ack(const struct client *client, enum mqtt_type type, uint16_t 
     mqtt_ack_write(&packet, type, id);
     send_bytes(client, packet.data, packet.length);
 }
-static void send_input(const struct system_broker *b, const struct input *input, bool is_again)
+static void send_input(const struct system_broker *b, const struct input *input, bool is_duplicate)
 {
     OWNED(bytes_buffer) packet = { 0 };
     char payload[32];
     int length = snprintf(payload, sizeof payload, "{\"n\":%" PRIu64 "}", input->number);
     mqtt_publish_write(&packet, &(struct mqtt_publish){ .topic = TEXT("in"), .payload = bytes_of(payload, (size_t)length), .id = input->id, .qos = 1,
-                                                        .is_duplicate = is_again }, true);
+                                                        .is_duplicate = is_duplicate }, true);
     send_bytes(b->holder, packet.data, packet.length);
 }
 static uint32_t find_input(const struct system_broker *b, uint16_t id)
@@ -178,7 +178,7 @@ static void on_puback(struct system_broker *b, uint16_t id)
 {
     uint32_t at = find_input(b, id);
     require(b, at < b->inputs_count, "received PUBACK for an input that is not in flight", id);
-    require_known(b, b->inputs[at].number);
+    require_replicated(b, b->inputs[at].number);
     memmove(&b->inputs[at], &b->inputs[at + 1], (--b->inputs_count - at) * sizeof *b->inputs);
     b->counts.acknowledged++;
 }
@@ -193,7 +193,7 @@ static void on_publish(struct system_broker *b, const struct mqtt_publish *publi
     uint64_t number = field_of(publish->payload, "n");
     struct result *result = find_result(b, publish->id);
     require(b, publish->qos == 2, "a result was not published with QoS 2", number);
-    require_known(b, number);
+    require_replicated(b, number);
     if (result != NULL) {
         bool is_same = result->payload.length == publish->payload.length && memcmp(result->payload.data, publish->payload.data, result->payload.length) == 0;
         require(b, is_same, "a result was retransmitted with a different payload", number);
@@ -210,37 +210,37 @@ static void on_pubrel(struct system_broker *b, uint16_t id)
 {
     struct result *result = find_result(b, id);
     send_ack(b->holder, MQTT_PUBCOMP, id);
-    b->counts.releases_in_vain += result == NULL;
+    b->counts.unmatched_releases += result == NULL;
     if (result == NULL) return;
-    pass_on(b, bytes_buffer_view(&result->payload));
+    deliver_result(b, bytes_buffer_view(&result->payload));
     result->id = 0;
     result->payload.length = 0;
 }
 /* Handles a SUBSCRIBE or UNSUBSCRIBE for one fence mark. Returns the MQTT reason code. */
 static uint8_t on_mark(struct system_broker *b, bool is_added, uint8_t letter)
 {
-    bool was_there = b->has_mark[letter];
-    if (b->treatment == SYSTEM_REFUSES_MARKS) return 0x87;
+    bool existed = b->has_mark[letter];
+    if (b->mark_mode == SYSTEM_REFUSES_MARKS) return 0x87;
     b->has_mark[letter] = is_added;
-    if (is_added || b->treatment == SYSTEM_FINDS_ANY_MARK) return 0;
-    return was_there && b->treatment != SYSTEM_FINDS_NO_MARK ? 0 : 0x11;
+    if (is_added || b->mark_mode == SYSTEM_FINDS_ANY_MARK) return 0;
+    return existed && b->mark_mode != SYSTEM_FINDS_NO_MARK ? 0 : 0x11;
 }
 static void on_marks(struct client *client, bool is_added, struct bytes body)
 {
     struct system_broker *b = client->broker;
-    uint8_t answer[32] = { is_added ? MQTT_SUBACK << 4 : MQTT_UNSUBACK << 4, 3, body.data[0], body.data[1], 0 };
+    uint8_t response[32] = { is_added ? MQTT_SUBACK << 4 : MQTT_UNSUBACK << 4, 3, body.data[0], body.data[1], 0 };
     uint32_t count = 0;
     for (size_t at = 3; at < body.length; at += 2u + body.data[at + 1] + is_added)
-        answer[5 + count++] = on_mark(b, is_added, body.data[at + 1 + body.data[at + 1]]);
-    bool is_look = !is_added && count == 1, is_fence = is_added && count > 1, is_lost = is_look && b->answers_to_lose > 0;
-    if (is_look || is_fence) sim_trace(wire_sim(), "broker", "%s %s", client->stream->peer->actor->name, is_look ? "checks for a fence" : "sets its fence");
-    require(b, !(is_look || is_fence) || b->treatment == SYSTEM_KEEPS_MARKS, "a worker used a fence although the broker does not support fence marks", count);
+        response[5 + count++] = on_mark(b, is_added, body.data[at + 1 + body.data[at + 1]]);
+    bool is_check = !is_added && count == 1, is_fence = is_added && count > 1, is_lost = is_check && b->responses_to_drop > 0;
+    if (is_check || is_fence) sim_trace(wire_sim(), "broker", "%s %s", client->stream->peer->actor->name, is_check ? "checks for a fence" : "sets its fence");
+    require(b, !(is_check || is_fence) || b->mark_mode == SYSTEM_KEEPS_MARKS, "a worker used a fence although the broker does not support fence marks", count);
     b->counts.fences += is_fence;
-    b->counts.stale += is_look && !is_lost && answer[5] == 0;
-    b->answers_to_lose -= is_lost;
-    client->is_cut = is_lost || b->treatment == SYSTEM_DISCONNECTS_ON_MARKS;
-    answer[1] = (uint8_t)(3 + count);
-    if (!client->is_cut) send_bytes(client, answer, 5 + count);
+    b->counts.stale += is_check && !is_lost && response[5] == 0;
+    b->responses_to_drop -= is_lost;
+    client->should_close = is_lost || b->mark_mode == SYSTEM_DISCONNECTS_ON_MARKS;
+    response[1] = (uint8_t)(3 + count);
+    if (!client->should_close) send_bytes(client, response, 5 + count);
 }
 static void on_packet(struct client *client, const struct mqtt_frame *frame, struct bytes body)
 {
@@ -266,7 +266,7 @@ static void on_data(void *self, struct bytes data)
     while (mqtt_frame_read(bytes_buffer_view(&client->in), &frame) == 0 && client->in.length >= frame.head_bytes + frame.body_bytes) {
         on_packet(client, &frame, bytes_of(client->in.data + frame.head_bytes, frame.body_bytes));
         bytes_buffer_consume(&client->in, frame.head_bytes + frame.body_bytes);
-        if (mqtt_frame_type(&frame) != MQTT_DISCONNECT && !client->is_cut) continue;
+        if (mqtt_frame_type(&frame) != MQTT_DISCONNECT && !client->should_close) continue;
         client_end(client);
         return;
     }
@@ -311,15 +311,15 @@ void system_broker_reuse_ids(struct system_broker *b)
 }
 void system_broker_set_marks(struct system_broker *b, enum system_marks marks)
 {
-    b->treatment = marks;
+    b->mark_mode = marks;
 }
 bool system_broker_keeps_marks(const struct system_broker *b)
 {
-    return b->treatment == SYSTEM_KEEPS_MARKS;
+    return b->mark_mode == SYSTEM_KEEPS_MARKS;
 }
 void system_broker_drop_responses(struct system_broker *b, uint32_t count)
 {
-    b->answers_to_lose = count;
+    b->responses_to_drop = count;
 }
 void system_broker_set_load(struct system_broker *b, bool is_on)
 {

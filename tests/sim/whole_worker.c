@@ -55,7 +55,7 @@ void __wrap_mailbox_post(struct mailbox *mailbox, struct mailbox_item *item)
 void __wrap_mailbox_close(struct mailbox *mailbox, void (*done)(void *arg), void *arg)
 {
     while (mailbox->first != NULL) {
-        wire_take_back(&mailbox->call);
+        wire_cancel_call(&mailbox->call);
         on_mail(mailbox);
     }
     if (done != NULL) (void)wire_call(mailbox->loop, 0, false, done, arg);
@@ -66,7 +66,7 @@ int __wrap_data_thread_start(struct data_thread **out)
 {
     struct data_thread *thread = *out = mem_zalloc(sizeof *thread);
     list_init(&thread->connect_queue);
-    list_init(&thread->gates);
+    list_init(&thread->breakers);
     rng_init(&thread->rng, rng_next(sim_rng(wire_sim())));
     thread->loop.data = opening;
     return __wrap_mailbox_open(&thread->mailbox, &thread->loop, thread_task_run, thread);
@@ -75,7 +75,7 @@ int __wrap_data_thread_start(struct data_thread **out)
 void __wrap_data_thread_join(struct data_thread *thread)
 {
     __wrap_mailbox_close(thread->mailbox, NULL, NULL);
-    while (wire_end_one(thread->loop.data)) continue;
+    while (wire_flush_one(thread->loop.data)) continue;
     free(thread);
 }
 
@@ -122,7 +122,7 @@ static void worker_free(struct node *node)
 {
     struct virtual_loop *loop = wire_loop_of(net_loop_uv(node->loop));
     node_close(node, 0);
-    for (net_loop_run(node->loop); node->api != NULL; net_loop_run(node->loop)) wire_end_first_timer(loop);
+    for (net_loop_run(node->loop); node->api != NULL; net_loop_run(node->loop)) wire_fire_first_timer(loop);
     net_loop_close(node->loop);
     metrics_free(node->metrics);
     free(node);
@@ -145,11 +145,11 @@ static void destroy(void *model)
 }
 const struct sim_model system_model = { .create = create, .destroy = destroy };
 
-bool system_worker_results(const void *worker, const char *pipeline_id, uint64_t epoch, uint64_t *made)
+bool system_worker_results(const void *worker, const char *pipeline_id, uint64_t epoch, uint64_t *count)
 {
-    const struct entry *entry = host_entry(((const struct node *)worker)->host, pipeline_id);
+    const struct pipeline_slot *entry = host_slot(((const struct node *)worker)->host, pipeline_id);
     const struct instance *instance = entry == NULL ? NULL : entry->instance != NULL && entry->instance->epoch == epoch ? entry->instance : entry->next;
     if (instance == NULL || instance->epoch != epoch) return false;
-    *made = instance->lanes[0].made;
+    *count = instance->channels[0].last_output_number;
     return true;
 }

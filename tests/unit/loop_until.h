@@ -5,7 +5,7 @@
 #include <stdbool.h>
 #include <uv.h>
 
-#define LOOP_LOOK_MS 5
+#define LOOP_POLL_MS 5
 
 /* Runs the loop until is_true(arg) holds. Returns false after timeout_ms. If is_true is NULL, the loop runs until the
  * timeout.
@@ -16,12 +16,12 @@
 static inline bool loop_until(uv_loop_t *loop, bool (*is_true)(void *arg), void *arg, uint64_t timeout_ms)
 {
     uv_update_time(loop);
-    uint64_t late_at_ms = uv_now(loop) + timeout_ms;
-    for (unsigned turns = 0; is_true == NULL || !is_true(arg); turns++) {
-        if (turns > 0 && uv_now(loop) >= late_at_ms) return false;
+    uint64_t deadline_ms = uv_now(loop) + timeout_ms;
+    for (unsigned iterations = 0; is_true == NULL || !is_true(arg); iterations++) {
+        if (iterations > 0 && uv_now(loop) >= deadline_ms) return false;
         int due_ms = uv_loop_alive(loop) ? uv_backend_timeout(loop) : -1;
         struct pollfd events = { .fd = uv_backend_fd(loop), .events = POLLIN };
-        if (turns > 0) (void)poll(&events, 1, due_ms >= 0 && due_ms < LOOP_LOOK_MS ? due_ms : LOOP_LOOK_MS);
+        if (iterations > 0) (void)poll(&events, 1, due_ms >= 0 && due_ms < LOOP_POLL_MS ? due_ms : LOOP_POLL_MS);
         (void)uv_run(loop, UV_RUN_NOWAIT);
     }
     return true;

@@ -40,7 +40,7 @@ static inline void plain_add(struct plain_sum *to, double x)
 }
 
 /* Propagates carries until every position is 0 or 1. */
-static inline void plain_settle(struct plain_sum *n)
+static inline void plain_normalize(struct plain_sum *n)
 {
     int64_t carry = 0;
     for (int i = 0; i < PLAIN_PLACES; i++) {
@@ -51,7 +51,7 @@ static inline void plain_settle(struct plain_sum *n)
     if (carry == 0) return; /* A remaining carry means that the sum is negative. */
     for (int i = 0; i < PLAIN_PLACES; i++) n->at[i] = -n->at[i];
     n->at[PLAIN_PLACES - 1] += 2; /* The magnitude is the two's complement, 2^PLAIN_PLACES - n. */
-    plain_settle(n);
+    plain_normalize(n);
     n->is_negative = !n->is_negative;
 }
 
@@ -71,7 +71,7 @@ static inline double plain_divide(struct plain_sum *n, uint64_t divisor)
 {
     char text[PLAIN_DIGITS + 32] = "0x";
     uint64_t rest = 0;
-    plain_settle(n);
+    plain_normalize(n);
     for (int digit = 0; digit < PLAIN_DIGITS; digit++) {
         unsigned value = 0;
         for (int i = 0; i < 4; i++) {

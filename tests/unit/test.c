@@ -48,15 +48,15 @@ void test_fail(const char *file, int line, const char *format, ...)
     has_failed = true;
 }
 
-void test_check_text(const char *file, int line, const char *what, struct text got, struct text expected)
+void test_check_text(const char *file, int line, const char *expression, struct text got, struct text expected)
 {
     if (text_equal(got, expected)) return;
-    test_fail(file, line, "%s is\n  %.*s\nexpected\n  %.*s", what, TEXT_ARGS(got), TEXT_ARGS(expected));
+    test_fail(file, line, "%s is\n  %.*s\nexpected\n  %.*s", expression, TEXT_ARGS(got), TEXT_ARGS(expected));
 }
 
 /* Reserves a block of ports and returns its first port. An abstract Unix socket serves as the lock, because its name
  * can be bound only once and is released when the process exits. */
-static unsigned take_port_block(void)
+static unsigned reserve_port_block(void)
 {
     for (unsigned i = 0; i < PORT_BLOCKS; i++) {
         unsigned first = PORT_FIRST + ((unsigned)getpid() * 31u + i) % PORT_BLOCKS * PORT_BLOCK;
@@ -76,18 +76,18 @@ size_t test_heap_bytes(void) { return __sanitizer_get_current_allocated_bytes();
 size_t test_heap_bytes(void) { return mallinfo2().uordblks + mallinfo2().hblkhd; }
 #endif
 
-uint64_t test_setting(const char *name, uint64_t otherwise)
+uint64_t test_setting(const char *name, uint64_t fallback)
 {
     const char *value = getenv(name);
     uint64_t number;
-    return value != NULL && text_parse_u64(text_of(value), UINT64_MAX, &number) == 0 ? number : otherwise;
+    return value != NULL && text_parse_u64(text_of(value), UINT64_MAX, &number) == 0 ? number : fallback;
 }
 
 uint16_t test_port(void)
 {
     static unsigned next;
     for (;;) {
-        if (next % PORT_BLOCK == 0) next = take_port_block();
+        if (next % PORT_BLOCK == 0) next = reserve_port_block();
         struct sockaddr_in address = { .sin_family = AF_INET, .sin_port = htons((uint16_t)next++) };
         address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
         int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
@@ -100,9 +100,9 @@ uint16_t test_port(void)
 /* Signal handler. Must call only async-signal-safe functions. */
 static void on_alarm(int number)
 {
-    static const char what[] = "\nFAILED: test exceeded TEST_SECONDS_MAX: ";
+    static const char message[] = "\nFAILED: test exceeded TEST_SECONDS_MAX: ";
     (void)number;
-    (void)!write(STDERR_FILENO, what, sizeof what - 1);
+    (void)!write(STDERR_FILENO, message, sizeof message - 1);
     (void)!write(STDERR_FILENO, running, strlen(running));
     (void)!write(STDERR_FILENO, "\n", 1);
     abort();

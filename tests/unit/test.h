@@ -12,7 +12,7 @@
 
 /* Maximum time to wait for an expected event. The value is generous so that tests pass on a busy machine. It must stay
  * below the 30 s keepalive interval, or a keepalive could wake a stuck connection and hide a bug. */
-#define TEST_PATIENCE_MS 20000u
+#define TEST_TIMEOUT_MS 20000u
 /* Time limit for a whole test. If a test exceeds the limit, the runner prints the test's name and aborts. */
 #define TEST_SECONDS_MAX 900u
 
@@ -25,7 +25,7 @@
 
 /* Returns the numeric value of an environment variable, or `fallback` if the variable is unset or invalid. Use this to
  * make randomized tests run longer on demand. */
-uint64_t test_setting(const char *name, uint64_t otherwise);
+uint64_t test_setting(const char *name, uint64_t fallback);
 
 /* Returns the number of heap bytes in use. Also works under sanitizers, whose allocators bypass mallinfo2(). */
 size_t test_heap_bytes(void);
@@ -36,7 +36,7 @@ uint16_t test_port(void);
 typedef void (*test_fn)(void);
 void test_register(const char *name, const char *file, test_fn run);
 void test_fail(const char *file, int line, const char *format, ...) PRINTF_LIKE(3, 4);
-void test_check_text(const char *file, int line, const char *what, struct text got, struct text expected);
+void test_check_text(const char *file, int line, const char *expression, struct text got, struct text expected);
 
 #define TEST(name) \
     static void test_##name(void); \

@@ -5,10 +5,10 @@
 #include "common/base/mem.h"
 #include "common/base/url.h"
 
-#define LEAVE_LOOK_MS 20u
+#define HANDOVER_POLL_MS 20u
 /* Stop waiting after this long without progress, which usually means that no other worker is available. */
-#define LEAVE_QUIET_MS 1500u
-#define LEAVE_MS_MAX 6000u /* Stopping can take another 3 s, and Docker kills the process after 10 s. */
+#define HANDOVER_STALL_MS 1500u
+#define HANDOVER_MS_MAX 6000u /* Stopping can take another 3 s, and Docker kills the process after 10 s. */
 #define MEMORY_WATCH_MS 20u /* Poll often, because memory can run out quickly. */
 
 /* ---- sockets ---- */
@@ -57,23 +57,23 @@ static void on_close(void *self, struct websocket *websocket UNUSED, unsigned co
     if (link != 0)
         agent_step(agent, (struct session_event){ .kind = SESSION_LINK_CLOSED, .link = link, .code = code, .http_status = http_status,
                                                   .reason = reason });
-    agent_end_if_idle(agent);
+    agent_free_if_idle(agent);
 }
 
 /* ---- follow-up events ---- */
-static void add_news(struct agent *agent, struct agent_news news)
+static void queue_followup(struct agent *agent, struct agent_followup followup)
 {
-    if (agent->news_count == agent->news_capacity) {
-        agent->news_capacity = agent->news_capacity == 0 ? 8 : agent->news_capacity * 2;
-        agent->news = mem_realloc_array(agent->news, agent->news_capacity, sizeof *agent->news);
+    if (agent->followups_count == agent->followups_capacity) {
+        agent->followups_capacity = agent->followups_capacity == 0 ? 8 : agent->followups_capacity * 2;
+        agent->followups = mem_realloc_array(agent->followups, agent->followups_capacity, sizeof *agent->followups);
     }
-    agent->news[agent->news_count++] = news;
+    agent->followups[agent->followups_count++] = followup;
 }
 
-static struct session_event event_of(const struct agent_news *news, struct run_report *report)
+static struct session_event event_of(const struct agent_followup *followup, struct run_report *report)
 {
-    *report = (struct run_report){ .pipeline_id = news->pipeline_id, .epoch = news->epoch, .state = news->state, .error = news->error };
-    return (struct session_event){ .kind = news->kind, .link = news->link, .code = WS_CLOSE_LOST, .reason = news->error, .report = report };
+    *report = (struct run_report){ .pipeline_id = followup->pipeline_id, .epoch = followup->epoch, .state = followup->state, .error = followup->error };
+    return (struct session_event){ .kind = followup->kind, .link = followup->link, .code = WS_CLOSE_LOST, .reason = followup->error, .report = report };
 }
 
 /* ---- effects ---- */
@@ -89,12 +89,12 @@ static void dial(struct agent *agent, const struct session_effect *effect)
         rc = websocket_connect(&socket->socket, agent->loop, text_builder_cstr(&agent->text), &key, agent->api_key == NULL ? 0 : 1,
                                DIAL_TIMEOUT_MS, &socket->handler);
     if (rc == 0) {
-        websocket_set_patience(socket->socket, agent->silence_ms);
+        websocket_set_stall_timeout(socket->socket, agent->silence_ms);
         agent->sockets = socket;
         return;
     }
     free(socket);
-    add_news(agent, (struct agent_news){ .kind = SESSION_LINK_CLOSED, .link = effect->link, .error = err_text(rc) });
+    queue_followup(agent, (struct agent_followup){ .kind = SESSION_LINK_CLOSED, .link = effect->link, .error = err_text(rc) });
 }
 
 static int write_frame(struct agent *agent, struct agent_socket *socket, const struct ws_frame *frame)
@@ -118,7 +118,7 @@ static int write_heartbeat(struct agent *agent, struct agent_socket *socket, con
 
 static void send_frame(struct agent *agent, struct agent_socket *socket, struct ws_frame *frame)
 {
-    agent_complete(agent, frame);
+    agent_complete_frame(agent, frame);
     int rc = frame->kind == WS_FRAME_HEARTBEAT ? write_heartbeat(agent, socket, &frame->heartbeat) : write_frame(agent, socket, frame);
     if (rc == ERR_FULL) websocket_abort(socket->socket); /* The session is notified later, through on_close. */
     if (frame->kind == WS_FRAME_REPORT && rc == 0) agent_count_report(agent, frame->report.state);
@@ -138,18 +138,18 @@ static void close_socket(struct agent_socket *socket, unsigned code, const char 
     websocket_close(socket->socket, code, text);
 }
 
-static void run(struct agent *agent, const struct run_assignment *assignment)
+static void start_instance(struct agent *agent, const struct run_assignment *assignment)
 {
     int rc = agent->work.run(agent->work.self, assignment);
     if (rc == 0) return;
-    add_news(agent, (struct agent_news){ .kind = SESSION_INSTANCE, .pipeline_id = mem_strdup(assignment->pipeline_id),
+    queue_followup(agent, (struct agent_followup){ .kind = SESSION_INSTANCE, .pipeline_id = mem_strdup(assignment->pipeline_id),
                                          .epoch = assignment->epoch, .state = RUN_FAILED, .error = err_text(rc) });
 }
 
-static void end(struct agent *agent, const struct session_effect *effect)
+static void stop_instance(struct agent *agent, const struct session_effect *effect)
 {
-    if (agent->work.end(agent->work.self, effect->pipeline_id, effect->epoch, effect->is_undeployed)) return;
-    add_news(agent, (struct agent_news){ .kind = SESSION_INSTANCE, .pipeline_id = mem_strdup(effect->pipeline_id), .epoch = effect->epoch,
+    if (agent->work.stop(agent->work.self, effect->pipeline_id, effect->epoch, effect->is_undeployed)) return;
+    queue_followup(agent, (struct agent_followup){ .kind = SESSION_INSTANCE, .pipeline_id = mem_strdup(effect->pipeline_id), .epoch = effect->epoch,
                                          .state = RUN_STOPPED });
 }
 
@@ -178,11 +178,11 @@ static void perform(struct agent *agent, struct session_effect *effect)
     case SESSION_EFFECT_PROBE: agent_probe(agent, effect->url); return;
     case SESSION_EFFECT_REGISTER: agent_register(agent, effect->url, &effect->frame); return;
     case SESSION_EFFECT_HEARTBEAT: agent_heartbeat(agent, effect->url, &effect->frame); return;
-    case SESSION_EFFECT_RUN: run(agent, effect->assignment); return;
+    case SESSION_EFFECT_RUN: start_instance(agent, effect->assignment); return;
     case SESSION_EFFECT_CONFIRM: agent->work.confirm(agent->work.self, effect->assignment); return;
     case SESSION_EFFECT_DRAIN: agent->work.drain(agent->work.self, effect->pipeline_id, effect->epoch); return;
-    case SESSION_EFFECT_END: end(agent, effect); return;
-    case SESSION_EFFECT_FORGET_EPOCHS: agent->work.forget_epochs(agent->work.self); return;
+    case SESSION_EFFECT_END: stop_instance(agent, effect); return;
+    case SESSION_EFFECT_FORGET_EPOCHS: agent->work.reset_epochs(agent->work.self); return;
     case SESSION_EFFECT_LINK_UP: agent->work.set_link(agent->work.self, true); return;
     case SESSION_EFFECT_LINK_DOWN: agent->work.set_link(agent->work.self, false); return;
     case SESSION_EFFECT_LOG_IDENTIFIED:
@@ -206,7 +206,7 @@ static void on_timer(void *arg)
 }
 
 /* An early tick is harmless, so the timer is restarted only if it would fire too late. */
-static void arm(struct agent *agent)
+static void arm_timer(struct agent *agent)
 {
     uint64_t wakeup_ms = session_wakeup_ms(agent->session), now_ms = net_loop_now_ms(agent->loop);
     if (wakeup_ms == UINT64_MAX || agent->is_closing || (agent->timer != NULL && agent->timer_at_ms <= wakeup_ms)) return;
@@ -228,16 +228,16 @@ void agent_step(struct agent *agent, struct session_event event)
     INVARIANT(!agent->is_stepping);
     agent->is_stepping = true;
     step_once(agent, &event);
-    for (uint32_t i = 0; i < agent->news_count; i++) {
-        struct agent_news news = agent->news[i];
+    for (uint32_t i = 0; i < agent->followups_count; i++) {
+        struct agent_followup followup = agent->followups[i];
         struct run_report report;
-        struct session_event next = event_of(&news, &report);
+        struct session_event next = event_of(&followup, &report);
         step_once(agent, &next);
-        free(news.pipeline_id);
+        free(followup.pipeline_id);
     }
-    agent->news_count = 0;
+    agent->followups_count = 0;
     agent->is_stepping = false;
-    arm(agent);
+    arm_timer(agent);
 }
 
 static bool is_any_address(const char *bind)
@@ -256,7 +256,7 @@ static const char *address_of(struct agent *agent)
     return copy.data;
 }
 
-void agent_complete(struct agent *agent, struct ws_frame *frame)
+void agent_complete_frame(struct agent *agent, struct ws_frame *frame)
 {
     struct wire_heartbeat counters = { 0 };
     arena_reset(&agent->out);
@@ -284,9 +284,9 @@ static void on_memory_timer(void *arg)
 {
     struct agent *agent = arg;
     struct memory_use use = memory_use_now(&agent->memory);
-    bool was_short = agent->is_short_of_memory;
-    agent->is_short_of_memory = wire_memory_is_short(use.used_bytes, use.limit_bytes);
-    if (agent->is_short_of_memory && !was_short) agent_step(agent, (struct session_event){ .kind = SESSION_PULSE });
+    bool was_low = agent->is_memory_low;
+    agent->is_memory_low = wire_memory_is_low(use.used_bytes, use.limit_bytes);
+    if (agent->is_memory_low && !was_low) agent_step(agent, (struct session_event){ .kind = SESSION_PULSE });
 }
 
 static void watch_memory(struct agent *agent)
@@ -342,18 +342,18 @@ void agent_report(struct agent *agent, const struct run_report *report, bool nee
  * complete. */
 static uint64_t work_left(const struct agent *agent)
 {
-    struct session_view view = session_look(agent->session);
-    return view.transport == SESSION_TRANSPORT_WS ? view.remembering + agent->work.states_left(agent->work.self) : 0;
+    struct session_view view = session_get_view(agent->session);
+    return view.transport == SESSION_TRANSPORT_WS ? view.instances_with_state + agent->work.pending_state_bytes(agent->work.self) : 0;
 }
-static void on_leaving(void *arg)
+static void on_handover_timer(void *arg)
 {
     struct agent *agent = arg;
     uint64_t left = work_left(agent), now_ms = net_loop_now_ms(agent->loop);
-    if (left != agent->work_left) agent->went_on_ms = now_ms;
+    if (left != agent->work_left) agent->last_progress_ms = now_ms;
     agent->work_left = left;
-    bool is_stuck = now_ms - agent->went_on_ms >= LEAVE_QUIET_MS || now_ms >= agent->leave_until_ms;
+    bool is_stuck = now_ms - agent->last_progress_ms >= HANDOVER_STALL_MS || now_ms >= agent->handover_deadline_ms;
     if (left > 0 && !is_stuck) return;
-    net_timer_stop(&agent->leaving);
+    net_timer_stop(&agent->handover_timer);
     agent_step(agent, (struct session_event){ .kind = SESSION_STOP });
 }
 void agent_stop(struct agent *agent)
@@ -363,15 +363,15 @@ void agent_stop(struct agent *agent)
         agent_step(agent, (struct session_event){ .kind = SESSION_STOP });
         return;
     }
-    agent->went_on_ms = net_loop_now_ms(agent->loop);
-    agent->leave_until_ms = agent->went_on_ms + LEAVE_MS_MAX;
-    agent->leaving = net_timer_start(agent->loop, LEAVE_LOOK_MS, LEAVE_LOOK_MS, on_leaving, agent);
+    agent->last_progress_ms = net_loop_now_ms(agent->loop);
+    agent->handover_deadline_ms = agent->last_progress_ms + HANDOVER_MS_MAX;
+    agent->handover_timer = net_timer_start(agent->loop, HANDOVER_POLL_MS, HANDOVER_POLL_MS, on_handover_timer, agent);
     agent_step(agent, (struct session_event){ .kind = SESSION_LEAVE });
 }
 
-struct session_view agent_look(const struct agent *agent)
+struct session_view agent_get_view(const struct agent *agent)
 {
-    return session_look(agent->session);
+    return session_get_view(agent->session);
 }
 
 static void agent_free(void *arg)
@@ -386,7 +386,7 @@ static void agent_free(void *arg)
         free((void *)(uintptr_t)agent->labels[i].value);
     }
     free(agent->labels);
-    free(agent->news);
+    free(agent->followups);
     arena_free(&agent->in);
     arena_free(&agent->out);
     text_builder_free(&agent->text);
@@ -400,10 +400,10 @@ static void agent_free(void *arg)
     if (done != NULL) done(done_arg);
 }
 
-void agent_end_if_idle(struct agent *agent)
+void agent_free_if_idle(struct agent *agent)
 {
-    if (!agent->is_closing || agent->is_ending || agent->sockets != NULL || agent->probe != NULL || agent->call != NULL) return;
-    agent->is_ending = true;
+    if (!agent->is_closing || agent->is_free_scheduled || agent->sockets != NULL || agent->probe != NULL || agent->call != NULL) return;
+    agent->is_free_scheduled = true;
     net_loop_defer(agent->loop, agent_free, agent); /* Deferred because agent_step may still be on the call stack. */
 }
 
@@ -414,12 +414,12 @@ void agent_close(struct agent *agent, void (*done)(void *arg), void *arg)
     agent->done_arg = arg;
     net_timer_stop(&agent->timer);
     net_timer_stop(&agent->memory_timer);
-    net_timer_stop(&agent->leaving);
+    net_timer_stop(&agent->handover_timer);
     for (struct agent_socket *socket = agent->sockets; socket != NULL; socket = socket->next) {
         if (socket->link != 0) websocket_abort(socket->socket);
         socket->link = 0;
     }
     if (agent->probe != NULL) http_client_cancel(agent->probe);
     if (agent->call != NULL) http_client_cancel(agent->call);
-    agent_end_if_idle(agent);
+    agent_free_if_idle(agent);
 }

@@ -19,11 +19,11 @@ struct agent_work { /* Callbacks that control pipelines. They must remain valid 
     void (*drain)(void *self, const char *pipeline_id, uint64_t epoch);
     /* Stops an instance and reports the result later. Returns false if nothing is running, in which case the instance
      * counts as stopped. */
-    bool (*end)(void *self, const char *pipeline_id, uint64_t epoch, bool is_undeployed);
+    bool (*stop)(void *self, const char *pipeline_id, uint64_t epoch, bool is_undeployed);
     void (*set_link)(void *self, bool is_up);
-    void (*forget_epochs)(void *self);
+    void (*reset_epochs)(void *self);
     /* Returns the size of the state of stopped instances that their new workers have not fetched yet. */
-    uint64_t (*states_left)(void *self);
+    uint64_t (*pending_state_bytes)(void *self);
     /* Fills in the counters and connector health. Referenced data must be allocated from `arena`. */
     void (*fill_heartbeat)(void *self, struct arena *arena, struct wire_heartbeat *heartbeat);
     /* The session has ended and its instances are stopped. The owner must now close the agent. */
@@ -58,6 +58,6 @@ void agent_report(struct agent *agent, const struct run_report *report, bool nee
 void agent_stop(struct agent *agent);
 /* Aborts any open connections, frees the agent and then calls `done`. */
 void agent_close(struct agent *agent, void (*done)(void *arg), void *arg);
-struct session_view agent_look(const struct agent *agent);
+struct session_view agent_get_view(const struct agent *agent);
 /* Updates the agent's metrics. Call this before rendering them. */
 void agent_collect_metrics(struct agent *agent);

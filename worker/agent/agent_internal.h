@@ -18,7 +18,7 @@ struct agent_socket { /* A WebSocket to a coordinator. Freed in its on_close cal
     struct websocket_handler handler;
 };
 
-struct agent_news { /* An event caused by performing an effect. It is passed to the session after the current step. */
+struct agent_followup { /* An event caused by performing an effect. It is passed to the session after the current step. */
     enum session_event_kind kind; /* SESSION_INSTANCE or SESSION_LINK_CLOSED. */
     uint32_t link;
     char *pipeline_id;
@@ -49,35 +49,35 @@ struct agent {
     uint32_t silence_ms; /* Disconnect from a coordinator that stops reading for this long. */
     struct memory_limits memory;
     /* During shutdown, polls whether other workers have taken over the stateful pipelines. */
-    struct net_timer *leaving;
-    uint64_t work_left, went_on_ms, leave_until_ms;
+    struct net_timer *handover_timer;
+    uint64_t work_left, last_progress_ms, handover_deadline_ms;
     struct net_timer *memory_timer; /* NULL if the process has no memory limit. */
-    bool is_short_of_memory;
+    bool is_memory_low;
     struct net_timer *timer;
     uint64_t timer_at_ms;
     struct agent_socket *sockets;
     struct http_client_request *probe;
     struct http_client_request *call; /* The register or heartbeat request in flight. */
     /* Index of the first pipeline in the next REST heartbeat. Needed when the pipelines do not fit into one message. */
-    uint32_t told_pipelines;
+    uint32_t heartbeat_cursor;
     struct arena in; /* Memory for the incoming message. */
     struct arena out; /* Memory for the outgoing message. */
     struct text_builder text;
-    struct agent_news *news;
-    uint32_t news_count;
-    uint32_t news_capacity;
+    struct agent_followup *followups;
+    uint32_t followups_count;
+    uint32_t followups_capacity;
     bool is_stepping;
     bool is_closing;
-    bool is_ending; /* agent_free has been scheduled. */
+    bool is_free_scheduled; /* agent_free has been scheduled. */
     void (*done)(void *arg);
     void *done_arg;
 };
 
 /* agent.c */
 void agent_step(struct agent *agent, struct session_event event);
-void agent_end_if_idle(struct agent *agent);
+void agent_free_if_idle(struct agent *agent);
 /* Fills in the fields that the session does not have, such as the address, labels and counters. */
-void agent_complete(struct agent *agent, struct ws_frame *frame);
+void agent_complete_frame(struct agent *agent, struct ws_frame *frame);
 /* agent_rest.c */
 void agent_probe(struct agent *agent, const char *url);
 void agent_register(struct agent *agent, const char *url, struct ws_frame *frame);

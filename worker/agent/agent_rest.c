@@ -3,19 +3,19 @@
 
 #define WORKERS_PATH "/api/v1/cluster/workers/"
 
-struct rest_answer {
+struct rest_reply {
     struct json *body; /* NULL if the body is missing or is not JSON. */
     const char *code;
     uint64_t incarnation;
 };
 
-static struct rest_answer read_answer(const struct http_response *response)
+static struct rest_reply parse_reply(const struct http_response *response)
 {
-    struct rest_answer answer = { 0 };
-    if (response->status == 0 || json_parse(&answer.body, response->body, NULL) != 0) return answer;
-    answer.code = json_text_or(answer.body, "code", NULL);
-    answer.incarnation = json_u64_or(answer.body, "incarnation", 0);
-    return answer;
+    struct rest_reply reply = { 0 };
+    if (response->status == 0 || json_parse(&reply.body, response->body, NULL) != 0) return reply;
+    reply.code = json_text_or(reply.body, "code", NULL);
+    reply.incarnation = json_u64_or(reply.body, "incarnation", 0);
+    return reply;
 }
 
 static void on_probed(void *arg, const struct http_response *response)
@@ -23,7 +23,7 @@ static void on_probed(void *arg, const struct http_response *response)
     struct agent *agent = arg;
     agent->probe = NULL;
     agent_step(agent, (struct session_event){ .kind = SESSION_PROBED, .http_status = response->status });
-    agent_end_if_idle(agent);
+    agent_free_if_idle(agent);
 }
 
 void agent_probe(struct agent *agent, const char *url)
@@ -52,38 +52,38 @@ static void on_registered(void *arg, const struct http_response *response)
     struct agent *agent = arg;
     struct wire_welcome welcome;
     agent->call = NULL;
-    struct rest_answer answer = read_answer(response);
+    struct rest_reply reply = parse_reply(response);
     arena_reset(&agent->in);
-    bool is_read = response->status == 201 && wire_welcome_read(&welcome, &agent->in, answer.body, NULL) == 0;
-    agent_step(agent, (struct session_event){ .kind = SESSION_REGISTERED, .http_status = response->status, .code_text = answer.code,
-                                              .reason = json_text_or(answer.body, "error", NULL),
-                                              .incarnation = answer.incarnation, .welcome = is_read ? &welcome : NULL });
-    json_free(answer.body);
-    agent_end_if_idle(agent);
+    bool is_parsed = response->status == 201 && wire_welcome_read(&welcome, &agent->in, reply.body, NULL) == 0;
+    agent_step(agent, (struct session_event){ .kind = SESSION_REGISTERED, .http_status = response->status, .error_code = reply.code,
+                                              .reason = json_text_or(reply.body, "error", NULL),
+                                              .incarnation = reply.incarnation, .welcome = is_parsed ? &welcome : NULL });
+    json_free(reply.body);
+    agent_free_if_idle(agent);
 }
 
 void agent_register(struct agent *agent, const char *url, struct ws_frame *frame)
 {
     OWNED(text_builder) body = { 0 };
     struct json_writer w = json_writer_of(&body);
-    agent_complete(agent, frame);
+    agent_complete_frame(agent, frame);
     wire_register_write(&w, &frame->identify);
     post(agent, url, "register", text_builder_view(&body), on_registered);
 }
 
-static void on_answered(void *arg, const struct http_response *response)
+static void on_heartbeat_response(void *arg, const struct http_response *response)
 {
     struct agent *agent = arg;
-    struct wire_heartbeat_answer content;
+    struct wire_heartbeat_response content;
     agent->call = NULL;
-    struct rest_answer answer = read_answer(response);
+    struct rest_reply reply = parse_reply(response);
     arena_reset(&agent->in);
-    bool is_read = response->status == 200 && wire_heartbeat_answer_read(&content, &agent->in, answer.body, NULL) == 0;
-    agent_count_heartbeat(agent, "rest", is_read ? "ok" : "failed");
+    bool is_parsed = response->status == 200 && wire_heartbeat_response_read(&content, &agent->in, reply.body, NULL) == 0;
+    agent_count_heartbeat(agent, "rest", is_parsed ? "ok" : "failed");
     agent_step(agent, (struct session_event){ .kind = SESSION_HEARTBEAT_ANSWERED, .http_status = response->status,
-                                              .incarnation = answer.incarnation, .answer = is_read ? &content : NULL });
-    json_free(answer.body);
-    agent_end_if_idle(agent);
+                                              .incarnation = reply.incarnation, .response = is_parsed ? &content : NULL });
+    json_free(reply.body);
+    agent_free_if_idle(agent);
 }
 
 void agent_heartbeat(struct agent *agent, const char *url, struct ws_frame *frame)
@@ -91,11 +91,11 @@ void agent_heartbeat(struct agent *agent, const char *url, struct ws_frame *fram
     OWNED(text_builder) body = { 0 }, path = { 0 };
     struct json_writer w = json_writer_of(&body);
     struct wire_heartbeat part;
-    agent_complete(agent, frame);
-    if (agent->told_pipelines >= frame->heartbeat.pipelines_count) agent->told_pipelines = 0;
-    agent->told_pipelines = wire_heartbeat_part(&frame->heartbeat, agent->told_pipelines, &part);
+    agent_complete_frame(agent, frame);
+    if (agent->heartbeat_cursor >= frame->heartbeat.pipelines_count) agent->heartbeat_cursor = 0;
+    agent->heartbeat_cursor = wire_heartbeat_part(&frame->heartbeat, agent->heartbeat_cursor, &part);
     part.has_desired_index = frame->heartbeat.has_desired_index;
     wire_heartbeat_write(&w, &part);
     text_append_format(&path, "%s/heartbeat", agent->worker_id);
-    post(agent, url, text_builder_cstr(&path), text_builder_view(&body), on_answered);
+    post(agent, url, text_builder_cstr(&path), text_builder_view(&body), on_heartbeat_response);
 }

@@ -18,8 +18,8 @@ bool memory_limit_path(const char *groups, bool is_v1, struct text_builder *out)
     while (rest.length > 0) {
         if (!text_cut(rest, '\n', &line, &rest)) rest = TEXT("");
         if (!text_cut(line, ':', &id, &path) || !text_cut(path, ':', &controllers, &path)) continue;
-        bool is_it = is_v1 ? text_equal(controllers, TEXT("memory")) : controllers.length == 0;
-        if (!is_it) continue;
+        bool is_match = is_v1 ? text_equal(controllers, TEXT("memory")) : controllers.length == 0;
+        if (!is_match) continue;
         text_append_format(out, "/sys/fs/cgroup%s%.*s/%s", is_v1 ? "/memory" : "", TEXT_ARGS(path), is_v1 ? "memory.limit_in_bytes" : "memory.max");
         return true;
     }
@@ -32,25 +32,25 @@ uint64_t memory_limit_of(const char *content)
     return bytes >= NO_LIMIT_BYTES ? 0 : bytes;
 }
 
-static void take_nearest(struct memory_use *nearest, uint64_t used_bytes, uint64_t limit_bytes)
+static void update_tightest(struct memory_use *tightest, uint64_t used_bytes, uint64_t limit_bytes)
 {
     if (limit_bytes == 0) return;
     double share = (double)used_bytes / (double)limit_bytes;
-    if (nearest->limit_bytes != 0 && share <= (double)nearest->used_bytes / (double)nearest->limit_bytes) return;
-    *nearest = (struct memory_use){ .used_bytes = used_bytes, .limit_bytes = limit_bytes };
+    if (tightest->limit_bytes != 0 && share <= (double)tightest->used_bytes / (double)tightest->limit_bytes) return;
+    *tightest = (struct memory_use){ .used_bytes = used_bytes, .limit_bytes = limit_bytes };
 }
 
 struct memory_use memory_use_of(const struct memory_limits *limits, const char *statm, uint64_t page_bytes)
 {
-    struct memory_use nearest = { 0 };
+    struct memory_use tightest = { 0 };
     uint64_t size, resident, shared, text, library, data;
     if (sscanf(statm, "%" SCNu64 " %" SCNu64 " %" SCNu64 " %" SCNu64 " %" SCNu64 " %" SCNu64, &size, &resident, &shared, &text, &library, &data) != 6)
-        return nearest;
-    nearest.used_bytes = resident * page_bytes;
-    take_nearest(&nearest, resident * page_bytes, limits->resident);
-    take_nearest(&nearest, size * page_bytes, limits->size);
-    take_nearest(&nearest, data * page_bytes, limits->data);
-    return nearest;
+        return tightest;
+    tightest.used_bytes = resident * page_bytes;
+    update_tightest(&tightest, resident * page_bytes, limits->resident);
+    update_tightest(&tightest, size * page_bytes, limits->size);
+    update_tightest(&tightest, data * page_bytes, limits->data);
+    return tightest;
 }
 
 /* ---- reading limits and usage ---- */
@@ -63,7 +63,7 @@ static bool read_file(const char *path, char *out)
     return length > 0;
 }
 
-static uint64_t group_limit(bool is_v1)
+static uint64_t cgroup_limit(bool is_v1)
 {
     char content[FILE_BYTES_MAX];
     OWNED(text_builder) path = { 0 };
@@ -81,7 +81,7 @@ static uint64_t resource_limit(int resource)
 
 void memory_limits_read(struct memory_limits *out)
 {
-    uint64_t v1 = group_limit(true), v2 = group_limit(false);
+    uint64_t v1 = cgroup_limit(true), v2 = cgroup_limit(false);
     *out = (struct memory_limits){ .resident = v1 != 0 && (v2 == 0 || v1 < v2) ? v1 : v2, .size = resource_limit(RLIMIT_AS),
                                    .data = resource_limit(RLIMIT_DATA) };
 }

@@ -60,7 +60,7 @@ struct session *session_new(const struct session_options *options)
     s->urls = mem_zalloc_array(options->urls_count, sizeof *s->urls);
     for (uint32_t i = 0; i < options->urls_count; i++) s->urls[i] = copy_url(options->urls[i]);
     s->urls_count = s->urls_configured = options->urls_count;
-    s->dial_at_ms = s->probe_at_ms = s->heartbeat_at_ms = s->ask_at_ms = s->stop_at_ms = NEVER;
+    s->dial_at_ms = s->probe_at_ms = s->heartbeat_at_ms = s->confirm_request_at_ms = s->stop_at_ms = NEVER;
     s->backoff_ms = BACKOFF_FIRST_MS;
     return s;
 }
@@ -72,7 +72,7 @@ void session_free(struct session *s)
     free(s->urls);
     session_work_free(s);
     free(s->current.url);
-    free(s->homing.url);
+    free(s->pending_home.url);
     free(s->rest.url);
     free(s->last_url);
     free(s->refusal);
@@ -121,7 +121,7 @@ void session_step(struct session *s, const struct session_event *event, struct s
     case SESSION_FRAME:
     case SESSION_NOISE: session_links_frame(s, event); break;
     case SESSION_REGISTERED: session_rest_registered(s, event); break;
-    case SESSION_HEARTBEAT_ANSWERED: session_rest_answered(s, event); break;
+    case SESSION_HEARTBEAT_ANSWERED: session_rest_heartbeat_done(s, event); break;
     case SESSION_PROBED: session_links_probed(s, event->http_status); break;
     case SESSION_INSTANCE: session_work_instance(s, event->report, event->needs_confirm); break;
     case SESSION_PULSE:
@@ -147,14 +147,14 @@ uint64_t session_wakeup_ms(const struct session *s)
     uint64_t wakeup_ms = earlier(session_links_wakeup_ms(s), s->stop_at_ms);
     if (s->is_stopping) return wakeup_ms;
     if (s->rest.state == REST_ON && !s->rest.is_waiting) wakeup_ms = earlier(wakeup_ms, s->rest.heartbeat_at_ms);
-    return earlier(wakeup_ms, s->ask_at_ms);
+    return earlier(wakeup_ms, s->confirm_request_at_ms);
 }
 
-struct session_view session_look(const struct session *s)
+struct session_view session_get_view(const struct session *s)
 {
     struct session_view view = { .has_desired = s->has_desired, .is_stopping = s->is_stopping,
                                  .desired_index = s->desired_index, .incarnation = s->incarnation, .switches = s->switches,
-                                 .stale_orders = s->stale_orders, .early_orders = s->early_orders, .fenced = s->fenced };
+                                 .stale_commands = s->stale_commands, .early_commands = s->early_commands, .fenced = s->fenced };
     if (s->current.state == LINK_ACTIVE) {
         view.transport = SESSION_TRANSPORT_WS;
         view.coordinator = s->current.url;
@@ -166,7 +166,7 @@ struct session_view session_look(const struct session *s)
         const struct instance *instance = entry->value;
         if (instance->epoch == 0 || instance->state == RUN_STOPPED || instance->state == RUN_DRAINED) continue;
         view.instances[instance->state]++;
-        view.remembering += instance->has_state;
+        view.instances_with_state += instance->has_state;
     }
     return view;
 }

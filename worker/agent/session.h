@@ -57,11 +57,11 @@ struct session_event { /* All pointers are borrowed for the duration of session_
     unsigned code; /* WebSocket close code. */
     unsigned http_status; /* 0 if no response was received. */
     const char *reason; /* May be NULL. */
-    const char *code_text; /* The `code` field of an error response, or NULL. */
+    const char *error_code; /* The `code` field of an error response, or NULL. */
     uint64_t incarnation; /* The incarnation from a stale_incarnation error, or 0. */
     const struct ws_frame *frame;
     const struct wire_welcome *welcome;
-    const struct wire_heartbeat_answer *answer;
+    const struct wire_heartbeat_response *response;
     const struct run_report *report;
     bool needs_confirm;
 };
@@ -135,10 +135,10 @@ struct session_view { /* Valid until the next session_step. */
     uint64_t desired_index;
     uint64_t incarnation;
     uint64_t switches; /* Number of switches to a different coordinator. */
-    uint64_t stale_orders; /* Commands ignored because a newer one had already arrived. */
-    uint64_t early_orders; /* Commands that arrived before their connection was acknowledged. */
+    uint64_t stale_commands; /* Commands ignored because a newer one had already arrived. */
+    uint64_t early_commands; /* Commands that arrived before their connection was acknowledged. */
     uint64_t fenced; /* Instances whose broker session was taken over. */
     uint32_t instances[RUN_STATES_COUNT]; /* Number of instances per state, excluding stopped and drained instances. */
-    uint32_t remembering; /* Number of active instances that have operator state. */
+    uint32_t instances_with_state; /* Number of active instances that have operator state. */
 };
-struct session_view session_look(const struct session *session);
+struct session_view session_get_view(const struct session *session);

@@ -19,9 +19,9 @@
 #define STOP_DEADLINE_MS 3000u
 /* Delay before requesting confirmation of ownership. If another worker took over the broker session, a Revoke is
  * already on its way and should arrive first. */
-#define ASK_FIRST_MS 100u
+#define CONFIRM_DELAY_MS 100u
 /* Stopped instances and their epochs are not pruned until the table reaches this size. */
-#define INSTANCES_ROOM_MIN 1000u
+#define PRUNE_THRESHOLD_MIN 1000u
 #define REPORT_BYTES 512u /* Size estimate for one report, excluding its error message. */
 #define NEVER UINT64_MAX
 
@@ -34,7 +34,7 @@ struct link {
     uint32_t id;
     char *url;
     uint64_t since_ms; /* When the link entered its current state. */
-    uint64_t heard_ms;
+    uint64_t received_ms;
     uint64_t sent_ms;
 };
 
@@ -59,9 +59,9 @@ struct instance {
     char *connector; /* The connector that `error` refers to, or NULL. */
     uint64_t seq; /* Sequence number of the latest change. */
     uint64_t sessions_lost; /* Broker sessions lost during this epoch. */
-    bool can_remember, has_state; /* See struct run_report. */
+    bool is_stateful, has_state; /* See struct run_report. */
     char *state_lost;
-    bool is_former_running;
+    bool is_previous_running;
     uint64_t standby, standby_lost;
     uint64_t stopped_ms;
     uint64_t mark; /* Value of session->mark for the latest Desired set that included this instance. */
@@ -83,8 +83,8 @@ struct session {
     uint32_t urls_count;
     uint32_t urls_configured;
     struct link current;
-    struct link homing; /* A new link to the home coordinator, set up while `current` is still in use. */
-    uint32_t links_made;
+    struct link pending_home; /* A new link to the home coordinator, set up while `current` is still in use. */
+    uint32_t last_link_id;
     uint32_t url_next;
     uint32_t round_left; /* Number of URLs not yet tried in this round. */
     uint32_t rounds_failed; /* Consecutive failed rounds. */
@@ -99,7 +99,7 @@ struct session {
     bool is_link_up;
     bool has_identified; /* A coordinator has accepted this process at least once. */
     /* This incarnation is in the replicated state, as shown by a Desired message or a successful REST registration. */
-    bool is_known;
+    bool is_registered;
     char *last_url; /* The most recently used coordinator. Needed to count switches. */
     char *refusal; /* The last logged reason for a rejection. NULL once a coordinator accepts the worker. */
     uint64_t switches;
@@ -108,16 +108,16 @@ struct session {
     char *cluster_id;
     uint64_t desired_index; /* Raft index of the latest applied command. */
     uint64_t full_index; /* Raft index of the latest complete Desired set. */
-    uint64_t stale_orders; /* Commands ignored because a newer one had already arrived. */
-    uint64_t early_orders; /* Commands that arrived before their connection was acknowledged. */
+    uint64_t stale_commands; /* Commands ignored because a newer one had already arrived. */
+    uint64_t early_commands; /* Commands that arrived before their connection was acknowledged. */
     bool has_desired;
     uint64_t mark;
     uint64_t mark_index; /* Raft index of the multi-part Desired set being received. */
     bool is_receiving;
     struct map instances;
-    size_t instances_room; /* Table size at which long-stopped instances are pruned. */
+    size_t prune_threshold; /* Table size at which long-stopped instances are pruned. */
     uint32_t waiting_confirms;
-    uint64_t ask_at_ms; /* When to request confirmation of ownership, or NEVER. */
+    uint64_t confirm_request_at_ms; /* When to request confirmation of ownership, or NEVER. */
     uint64_t fenced;
     uint64_t seq; /* Incremented on every change of an instance. */
     struct run_report *reports; /* Buffer for the result of session_work_running. */
@@ -147,16 +147,16 @@ void session_links_count_switch(struct session *s, const char *url);
 void session_links_stale(struct session *s, uint64_t incarnation, const char *url);
 void session_links_log_refused(struct session *s, const char *url, const char *cause);
 void session_links_redial(struct session *s);
-void session_links_set_up(struct session *s, bool is_up);
+void session_links_set_connected(struct session *s, bool is_up);
 uint64_t session_links_wakeup_ms(const struct session *s);
 struct ws_frame session_links_identify(struct session *s);
 /* session_rest.c */
 void session_rest_begin(struct session *s);
 void session_rest_end(struct session *s);
-void session_rest_plan_dial(struct session *s);
+void session_rest_schedule_dial(struct session *s);
 void session_rest_tick(struct session *s);
 void session_rest_registered(struct session *s, const struct session_event *event);
-void session_rest_answered(struct session *s, const struct session_event *event);
+void session_rest_heartbeat_done(struct session *s, const struct session_event *event);
 /* session_work.c */
 void session_work_desired(struct session *s, const struct wire_desired *desired);
 void session_work_assign(struct session *s, const struct ws_assign *assign);
@@ -170,5 +170,5 @@ bool session_work_is_idle(const struct session *s);
 /* Returns as many instance reports as fit into one message. The next call continues with the remainder. Instances that
  * do not fit into an Identify message are sent later as Report messages. include_stopped adds recently stopped
  * instances. The result is valid until the next call. */
-const struct run_report *session_work_running(struct session *s, bool with_all, uint32_t *count);
+const struct run_report *session_work_running(struct session *s, bool include_stopped, uint32_t *count);
 void session_work_free(struct session *s);

@@ -11,14 +11,14 @@
 static struct link *link_of(struct session *s, uint32_t id)
 {
     if (s->current.state != LINK_NONE && s->current.id == id) return &s->current;
-    if (s->homing.state != LINK_NONE && s->homing.id == id) return &s->homing;
+    if (s->pending_home.state != LINK_NONE && s->pending_home.id == id) return &s->pending_home;
     return NULL;
 }
 
 static void link_set(struct session *s, struct link *link, enum link_state state)
 {
     link->state = state;
-    link->since_ms = link->heard_ms = s->now_ms;
+    link->since_ms = link->received_ms = s->now_ms;
 }
 
 static void link_drop(struct link *link)
@@ -40,14 +40,14 @@ static void link_close(struct session *s, struct link *link, unsigned code, cons
 static void dial(struct session *s, struct link *link, const char *url)
 {
     mem_replace(&link->url, url);
-    link->id = ++s->links_made;
+    link->id = ++s->last_link_id;
     link_set(s, link, LINK_DIALING);
     struct session_effect *effect = session_emit(s, SESSION_EFFECT_DIAL);
     effect->link = link->id;
     effect->url = link->url;
 }
 
-void session_links_set_up(struct session *s, bool is_up)
+void session_links_set_connected(struct session *s, bool is_up)
 {
     if (s->is_link_up != is_up) session_emit(s, is_up ? SESSION_EFFECT_LINK_UP : SESSION_EFFECT_LINK_DOWN);
     s->is_link_up = is_up;
@@ -72,18 +72,18 @@ static void end_round(struct session *s)
 {
     s->rounds_failed++;
     if (s->rest.state == REST_ON) {
-        session_rest_plan_dial(s);
+        session_rest_schedule_dial(s);
         return;
     }
     if (s->rounds_failed == 1)
         session_emit(s, SESSION_EFFECT_LOG_UNREACHABLE)->text = s->has_upgrade_refused ? "no coordinator accepts a WebSocket connection"
                                                                 : s->is_leader_missing ? "no reachable coordinator has a leader"
                                                                                        : "no coordinator responds";
-    session_links_set_up(s, false);
+    session_links_set_connected(s, false);
     s->dial_at_ms = s->now_ms + jittered(s, s->backoff_ms);
     s->backoff_ms = s->backoff_ms * 2 < BACKOFF_LAST_MS ? s->backoff_ms * 2 : BACKOFF_LAST_MS;
-    bool may_rest_help = s->has_upgrade_refused || (s->rounds_failed >= REST_AFTER_ROUNDS && !s->is_leader_missing);
-    if (s->rest.state == REST_OFF && may_rest_help) session_rest_begin(s);
+    bool should_try_rest = s->has_upgrade_refused || (s->rounds_failed >= REST_AFTER_ROUNDS && !s->is_leader_missing);
+    if (s->rest.state == REST_OFF && should_try_rest) session_rest_begin(s);
 }
 
 static void dial_next(struct session *s)
@@ -141,7 +141,7 @@ static bool is_url_known(const struct session *s, uint32_t count, const char *ur
 }
 
 /* Replaces the discovered coordinator URLs with the current Raft members. Configured URLs are always kept. */
-static void learn_urls(struct session *s, const struct wire_welcome *welcome)
+static void update_discovered_urls(struct session *s, const struct wire_welcome *welcome)
 {
     OWNED(text_builder) ignored = { 0 };
     for (uint32_t i = s->urls_configured; i < s->urls_count; i++) free(s->urls[i]);
@@ -170,7 +170,7 @@ void session_links_welcome(struct session *s, const struct wire_welcome *welcome
     /* Heartbeats carry counters that must be at most 2 s old. That allows 1 s for the heartbeat and 1 s for the
      * exchange between coordinators. */
     s->heartbeat_interval_ms = welcome->heartbeat_interval_ms < COUNTERS_EVERY_MS ? welcome->heartbeat_interval_ms : COUNTERS_EVERY_MS;
-    learn_urls(s, welcome);
+    update_discovered_urls(s, welcome);
     session_work_cluster(s, welcome->cluster_id);
     mem_free_at(&s->refusal);
     s->has_identified = true;
@@ -179,44 +179,44 @@ void session_links_welcome(struct session *s, const struct wire_welcome *welcome
 }
 
 /* Starts using the current link for commands, reports and heartbeats. */
-static void serve(struct session *s)
+static void activate_link(struct session *s)
 {
     link_set(s, &s->current, LINK_ACTIVE);
     session_links_count_switch(s, s->current.url);
     session_rest_end(s);
     session_emit(s, SESSION_EFFECT_LOG_IDENTIFIED)->url = s->current.url;
-    session_links_set_up(s, true);
+    session_links_set_connected(s, true);
     s->is_receiving = false;
     s->heartbeat_at_ms = s->now_ms + s->heartbeat_interval_ms;
     s->probe_at_ms = strcmp(s->current.url, s->urls[0]) == 0 ? NEVER : s->now_ms + HOME_PROBE_MS;
     session_work_report_all(s);
 }
 
-static void take_homing(struct session *s)
+static void promote_home_link(struct session *s)
 {
-    s->current = s->homing;
-    s->homing = (struct link){ 0 };
-    if (s->current.state == LINK_ACKNOWLEDGED) serve(s);
+    s->current = s->pending_home;
+    s->pending_home = (struct link){ 0 };
+    if (s->current.state == LINK_ACKNOWLEDGED) activate_link(s);
     else begin_round(s, 1);
 }
 
-static void move_home(struct session *s)
+static void switch_to_home(struct session *s)
 {
     link_close(s, &s->current, WS_CLOSE_GOING_AWAY, "switched to the home coordinator");
-    take_homing(s);
+    promote_home_link(s);
 }
 
-static void acknowledged(struct session *s, struct link *link, const struct wire_welcome *welcome)
+static void on_acknowledged(struct session *s, struct link *link, const struct wire_welcome *welcome)
 {
     bool is_first = !s->has_identified;
     link_set(s, link, LINK_ACKNOWLEDGED);
     session_links_welcome(s, welcome);
     if (is_first) session_emit(s, SESSION_EFFECT_LOG_REGISTERED)->url = link->url;
-    if (link == &s->current) serve(s);
+    if (link == &s->current) activate_link(s);
 }
 
 /* ---- connection failures ---- */
-static uint32_t index_behind(const struct session *s, const char *url)
+static uint32_t index_after(const struct session *s, const char *url)
 {
     for (uint32_t i = 0; i < s->urls_count; i++)
         if (strcmp(s->urls[i], url) == 0) return i + 1;
@@ -231,14 +231,14 @@ static void log_text(struct session *s, enum session_effect_kind kind, const cha
 }
 
 /* Handles the loss of the active link by immediately trying the next coordinator. */
-static void lost(struct session *s, const char *cause)
+static void on_link_lost(struct session *s, const char *cause)
 {
-    uint32_t next = index_behind(s, s->current.url);
-    if (s->homing.state != LINK_ACKNOWLEDGED) log_text(s, SESSION_EFFECT_LOG_DISCONNECTED, s->last_url, cause);
+    uint32_t next = index_after(s, s->current.url);
+    if (s->pending_home.state != LINK_ACKNOWLEDGED) log_text(s, SESSION_EFFECT_LOG_DISCONNECTED, s->last_url, cause);
     link_drop(&s->current);
     s->heartbeat_at_ms = s->probe_at_ms = NEVER;
-    if (s->homing.state != LINK_NONE) {
-        take_homing(s);
+    if (s->pending_home.state != LINK_NONE) {
+        promote_home_link(s);
         return;
     }
     begin_round(s, next);
@@ -249,24 +249,24 @@ static void lost(struct session *s, const char *cause)
 void session_links_log_refused(struct session *s, const char *url, const char *cause)
 {
     /* Use the copy in s->urls, because the link's URL may be freed before the effect is performed. */
-    uint32_t behind = index_behind(s, url);
+    uint32_t next_index = index_after(s, url);
     if (s->refusal != NULL && strcmp(s->refusal, cause) == 0) return;
     mem_replace(&s->refusal, cause);
-    log_text(s, SESSION_EFFECT_LOG_REFUSED, behind == 0 ? NULL : s->urls[behind - 1], s->refusal);
+    log_text(s, SESSION_EFFECT_LOG_REFUSED, next_index == 0 ? NULL : s->urls[next_index - 1], s->refusal);
 }
 
-static void refused(struct session *s, struct link *link, unsigned http_status)
+static void on_upgrade_refused(struct session *s, struct link *link, unsigned http_status)
 {
     bool is_temporary = http_status == 0 || http_status == 421 || http_status == 429 || http_status >= 500;
-    bool is_key = http_status == 401 || http_status == 403;
-    if (link == &s->current && !is_temporary && !is_key) s->has_upgrade_refused = true;
+    bool is_auth_error = http_status == 401 || http_status == 403;
+    if (link == &s->current && !is_temporary && !is_auth_error) s->has_upgrade_refused = true;
     if (link == &s->current && http_status == 421) s->is_leader_missing = true;
     if (http_status == 401) session_links_log_refused(s, link->url, "the coordinator does not accept the API key");
     if (http_status == 403)
         session_links_log_refused(s, link->url, "the coordinator does not accept the API key, or needs --allow-host");
 }
 
-static void deleted(struct session *s)
+static void on_worker_deleted(struct session *s)
 {
     link_drop(&s->current);
     log_text(s, SESSION_EFFECT_LOG_SUPERSEDED, s->last_url, "this worker was deleted from the cluster");
@@ -274,7 +274,7 @@ static void deleted(struct session *s)
 }
 
 /* Handles the failure of a link that never became active. */
-static void failed(struct session *s, struct link *link)
+static void on_link_failed(struct session *s, struct link *link)
 {
     bool is_current = link == &s->current;
     link_drop(link);
@@ -286,11 +286,11 @@ void session_links_closed(struct session *s, const struct session_event *event)
 {
     struct link *link = link_of(s, event->link);
     if (link == NULL) return;
-    if (event->code == WS_CLOSE_DELETED) deleted(s);
-    else if (link->state == LINK_ACTIVE) lost(s, event->reason == NULL || *event->reason == '\0' ? "connection closed" : event->reason);
+    if (event->code == WS_CLOSE_DELETED) on_worker_deleted(s);
+    else if (link->state == LINK_ACTIVE) on_link_lost(s, event->reason == NULL || *event->reason == '\0' ? "connection closed" : event->reason);
     else {
-        refused(s, link, event->http_status);
-        failed(s, link);
+        on_upgrade_refused(s, link, event->http_status);
+        on_link_failed(s, link);
     }
 }
 
@@ -299,7 +299,7 @@ void session_links_closed(struct session *s, const struct session_event *event)
  * whose clock was ahead, so this process raises its own incarnation. */
 void session_links_stale(struct session *s, uint64_t incarnation, const char *url)
 {
-    if (s->is_known) {
+    if (s->is_registered) {
         log_text(s, SESSION_EFFECT_LOG_SUPERSEDED, url, "another process is running with this worker id");
         session_end(s, SESSION_EXIT_SUPERSEDED);
         return;
@@ -319,7 +319,7 @@ static void on_error(struct session *s, struct link *link, const struct ws_error
         if (error->incarnation > s->incarnation) session_links_stale(s, error->incarnation, s->last_url);
     } else if (strcmp(error->code, "worker_deleted") == 0) {
         link_close(s, link, WS_CLOSE_GOING_AWAY, "deleted");
-        deleted(s);
+        on_worker_deleted(s);
     } else {
         session_links_log_refused(s, link->url, error->message);
     }
@@ -338,12 +338,12 @@ static void on_bye(struct session *s, struct link *link, const struct ws_bye *by
 static void on_desired(struct session *s, struct link *link, const struct wire_desired *desired)
 {
     if (s->is_stopping) return;
-    if (link == &s->homing && link->state == LINK_ACKNOWLEDGED) {
-        move_home(s);
+    if (link == &s->pending_home && link->state == LINK_ACKNOWLEDGED) {
+        switch_to_home(s);
         link = &s->current;
     }
     if (link == &s->current && link->state == LINK_ACTIVE) session_work_desired(s, desired);
-    else s->early_orders++;
+    else s->early_commands++;
 }
 
 static void on_frame(struct session *s, struct link *link, const struct ws_frame *frame)
@@ -351,8 +351,8 @@ static void on_frame(struct session *s, struct link *link, const struct ws_frame
     bool is_serving = link == &s->current && link->state == LINK_ACTIVE && !s->is_stopping;
     switch (frame->kind) {
     case WS_FRAME_IDENTIFY_ACK:
-        if (link->state == LINK_IDENTIFYING && !s->is_stopping) acknowledged(s, link, &frame->identify_ack);
-        else if (is_serving) learn_urls(s, &frame->identify_ack); /* The Raft membership has changed. */
+        if (link->state == LINK_IDENTIFYING && !s->is_stopping) on_acknowledged(s, link, &frame->identify_ack);
+        else if (is_serving) update_discovered_urls(s, &frame->identify_ack); /* The Raft membership has changed. */
         return;
     case WS_FRAME_PING: session_send(s, link, &(struct ws_frame){ .kind = WS_FRAME_PONG }); return;
     case WS_FRAME_BYE: on_bye(s, link, &frame->bye); return;
@@ -360,11 +360,11 @@ static void on_frame(struct session *s, struct link *link, const struct ws_frame
     case WS_FRAME_DESIRED: on_desired(s, link, &frame->desired); return;
     case WS_FRAME_ASSIGN:
         if (is_serving) session_work_assign(s, &frame->assign);
-        else s->early_orders++;
+        else s->early_commands++;
         return;
     case WS_FRAME_REVOKE:
         if (is_serving) session_work_revoke(s, &frame->revoke);
-        else s->early_orders++;
+        else s->early_commands++;
         return;
     case WS_FRAME_HEARTBEAT_ACK:
     case WS_FRAME_PONG:
@@ -381,32 +381,32 @@ void session_links_frame(struct session *s, const struct session_event *event)
 {
     struct link *link = link_of(s, event->link);
     if (link == NULL) return;
-    link->heard_ms = s->now_ms;
+    link->received_ms = s->now_ms;
     if (event->kind == SESSION_FRAME) on_frame(s, link, event->frame);
 }
 
 /* ---- timeouts ---- */
-static uint64_t silence_ends_ms(const struct session *s, const struct link *link)
+static uint64_t silence_deadline_ms(const struct session *s, const struct link *link)
 {
-    return link->heard_ms + (uint64_t)s->ping_interval_ms * s->ping_misses;
+    return link->received_ms + (uint64_t)s->ping_interval_ms * s->ping_misses;
 }
 
-static bool is_unsettled(const struct link *link)
+static bool is_handshaking(const struct link *link)
 {
     return link->state == LINK_IDENTIFYING || link->state == LINK_ACKNOWLEDGED;
 }
 
 static uint64_t link_wakeup_ms(const struct session *s, const struct link *link)
 {
-    if (is_unsettled(link)) return link->since_ms + IDENTIFY_ACK_TIMEOUT_MS;
+    if (is_handshaking(link)) return link->since_ms + IDENTIFY_ACK_TIMEOUT_MS;
     if (link->state != LINK_ACTIVE) return NEVER;
-    uint64_t ping_ms = link->sent_ms + s->ping_interval_ms, silence_ms = silence_ends_ms(s, link);
+    uint64_t ping_ms = link->sent_ms + s->ping_interval_ms, silence_ms = silence_deadline_ms(s, link);
     return ping_ms < silence_ms ? ping_ms : silence_ms;
 }
 
 uint64_t session_links_wakeup_ms(const struct session *s)
 {
-    uint64_t candidates[] = { link_wakeup_ms(s, &s->current), link_wakeup_ms(s, &s->homing), s->dial_at_ms, s->probe_at_ms,
+    uint64_t candidates[] = { link_wakeup_ms(s, &s->current), link_wakeup_ms(s, &s->pending_home), s->dial_at_ms, s->probe_at_ms,
                               s->current.state == LINK_ACTIVE ? s->heartbeat_at_ms : NEVER };
     uint64_t first = NEVER;
     for (size_t i = 0; i < ARRAY_COUNT(candidates); i++)
@@ -416,7 +416,7 @@ uint64_t session_links_wakeup_ms(const struct session *s)
 
 /* Closes with WS_CLOSE_MOVED because the coordinator may only be stalled. When it resumes, this code stops it from
  * treating the worker as dead. */
-static void give_up(struct session *s, const struct link *link)
+static void close_unresponsive(struct session *s, const struct link *link)
 {
     struct session_effect *effect = session_emit(s, SESSION_EFFECT_CLOSE);
     effect->link = link->id;
@@ -424,19 +424,19 @@ static void give_up(struct session *s, const struct link *link)
     effect->text = "silent";
 }
 
-static void close_unsettled(struct session *s, struct link *link)
+static void check_handshake_timeout(struct session *s, struct link *link)
 {
-    if (!is_unsettled(link) || s->now_ms < link->since_ms + IDENTIFY_ACK_TIMEOUT_MS) return;
-    give_up(s, link);
-    failed(s, link);
+    if (!is_handshaking(link) || s->now_ms < link->since_ms + IDENTIFY_ACK_TIMEOUT_MS) return;
+    close_unresponsive(s, link);
+    on_link_failed(s, link);
 }
 
 static void keep_alive(struct session *s)
 {
     if (s->current.state != LINK_ACTIVE) return;
-    if (s->now_ms >= silence_ends_ms(s, &s->current)) {
-        give_up(s, &s->current);
-        lost(s, "silent");
+    if (s->now_ms >= silence_deadline_ms(s, &s->current)) {
+        close_unresponsive(s, &s->current);
+        on_link_lost(s, "silent");
         return;
     }
     if (s->now_ms >= s->heartbeat_at_ms) {
@@ -452,7 +452,7 @@ static void probe_home(struct session *s)
 {
     if (s->now_ms < s->probe_at_ms) return;
     s->probe_at_ms = s->now_ms + HOME_PROBE_MS;
-    if (s->is_probing || s->homing.state != LINK_NONE) return;
+    if (s->is_probing || s->pending_home.state != LINK_NONE) return;
     s->is_probing = true;
     session_emit(s, SESSION_EFFECT_PROBE)->url = s->urls[0];
 }
@@ -460,14 +460,14 @@ static void probe_home(struct session *s)
 void session_links_probed(struct session *s, unsigned http_status)
 {
     s->is_probing = false;
-    if (http_status != 200 || s->is_stopping || s->current.state != LINK_ACTIVE || s->homing.state != LINK_NONE) return;
-    if (strcmp(s->current.url, s->urls[0]) != 0) dial(s, &s->homing, s->urls[0]);
+    if (http_status != 200 || s->is_stopping || s->current.state != LINK_ACTIVE || s->pending_home.state != LINK_NONE) return;
+    if (strcmp(s->current.url, s->urls[0]) != 0) dial(s, &s->pending_home, s->urls[0]);
 }
 
 void session_links_tick(struct session *s)
 {
-    close_unsettled(s, &s->homing);
-    close_unsettled(s, &s->current);
+    check_handshake_timeout(s, &s->pending_home);
+    check_handshake_timeout(s, &s->current);
     keep_alive(s);
     if (!s->is_stopping && s->current.state == LINK_ACTIVE) probe_home(s);
     if (s->now_ms < s->dial_at_ms) return;
@@ -477,6 +477,6 @@ void session_links_tick(struct session *s)
 
 void session_links_close_all(struct session *s, unsigned code, const char *text)
 {
-    link_close(s, &s->homing, code, text);
+    link_close(s, &s->pending_home, code, text);
     link_close(s, &s->current, code, text);
 }

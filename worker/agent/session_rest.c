@@ -28,13 +28,13 @@ void session_rest_end(struct session *s)
 }
 
 /* Schedules the next WebSocket attempt, with exponential backoff. */
-void session_rest_plan_dial(struct session *s)
+void session_rest_schedule_dial(struct session *s)
 {
     s->dial_at_ms = s->now_ms + s->rest.retry_ms;
     s->rest.retry_ms = s->rest.retry_ms * 2 < REST_RETRY_LAST_MS ? s->rest.retry_ms * 2 : REST_RETRY_LAST_MS;
 }
 
-static void give_up(struct session *s, const char *cause)
+static void on_rest_failed(struct session *s, const char *cause)
 {
     bool was_on = s->rest.state == REST_ON;
     if (was_on) {
@@ -46,7 +46,7 @@ static void give_up(struct session *s, const char *cause)
     if (was_on || s->dial_at_ms >= s->now_ms + BACKOFF_LAST_MS) session_links_redial(s);
 }
 
-static void end_deleted(struct session *s)
+static void on_worker_deleted(struct session *s)
 {
     struct session_effect *effect = session_emit(s, SESSION_EFFECT_LOG_SUPERSEDED);
     effect->url = s->rest.url;
@@ -55,52 +55,52 @@ static void end_deleted(struct session *s)
     session_end(s, SESSION_EXIT_SUPERSEDED);
 }
 
-static void switched_on(struct session *s, const struct wire_welcome *welcome)
+static void activate_rest(struct session *s, const struct wire_welcome *welcome)
 {
     s->rest.state = REST_ON;
     s->rest.is_waiting = s->rest.is_dirty = false;
-    s->is_known = true;
+    s->is_registered = true;
     session_links_welcome(s, welcome);
     session_links_count_switch(s, s->rest.url);
     session_emit(s, SESSION_EFFECT_LOG_REGISTERED)->url = s->rest.url;
-    session_links_set_up(s, true);
+    session_links_set_connected(s, true);
     s->rest.heartbeat_at_ms = s->now_ms;
     s->rest.retry_ms = REST_RETRY_FIRST_MS;
-    session_rest_plan_dial(s);
+    session_rest_schedule_dial(s);
 }
 
 void session_rest_registered(struct session *s, const struct session_event *event)
 {
     if (s->rest.state != REST_REGISTERING || s->is_stopping) return;
     if (event->http_status == 201 && event->welcome != NULL) {
-        switched_on(s, event->welcome);
+        activate_rest(s, event->welcome);
     } else if (event->http_status == 410) {
-        end_deleted(s);
-    } else if (event->http_status == 409 && event->code_text != NULL && strcmp(event->code_text, "stale_incarnation") == 0) {
+        on_worker_deleted(s);
+    } else if (event->http_status == 409 && event->error_code != NULL && strcmp(event->error_code, "stale_incarnation") == 0) {
         session_links_stale(s, event->incarnation, s->rest.url);
         if (!s->is_stopping) post_register(s);
     } else {
         bool is_refused = event->http_status >= 400 && event->http_status < 500 && event->http_status != 421 && event->http_status != 429;
         if (is_refused && event->reason != NULL) session_links_log_refused(s, s->rest.url, event->reason);
-        give_up(s, "registration failed");
+        on_rest_failed(s, "registration failed");
     }
 }
 
-void session_rest_answered(struct session *s, const struct session_event *event)
+void session_rest_heartbeat_done(struct session *s, const struct session_event *event)
 {
     if (s->rest.state != REST_ON || s->is_stopping) return;
     s->rest.is_waiting = false;
-    if (event->http_status == 200 && event->answer != NULL) {
-        if (event->answer->has_desired) session_work_desired(s, &event->answer->desired);
+    if (event->http_status == 200 && event->response != NULL) {
+        if (event->response->has_desired) session_work_desired(s, &event->response->desired);
         if (s->rest.is_dirty) s->rest.heartbeat_at_ms = s->now_ms;
     } else if (event->http_status == 404) {
         post_register(s);
     } else if (event->http_status == 410) {
-        end_deleted(s);
+        on_worker_deleted(s);
     } else if (event->http_status == 409) {
         session_links_stale(s, event->incarnation, s->rest.url);
     } else {
-        give_up(s, "heartbeat failed");
+        on_rest_failed(s, "heartbeat failed");
     }
 }
 

@@ -26,21 +26,21 @@ static void instance_free(struct instance *instance)
 
 /* Removes long-stopped instances so that the table does not grow without bound. Runs each time the table has doubled in
  * size. */
-static void forget_stopped(struct session *s)
+static void prune_stopped(struct session *s)
 {
     MAP_EACH(entry, &s->instances) {
         const struct instance *instance = entry->value;
         bool is_old = s->now_ms - instance->stopped_ms >= STOPPED_REPORTED_MS;
         if (!is_live(instance) && is_old) instance_free(map_remove_cstr(&s->instances, entry->key));
     }
-    s->instances_room = s->instances.count * 2 > INSTANCES_ROOM_MIN ? s->instances.count * 2 : INSTANCES_ROOM_MIN;
+    s->prune_threshold = s->instances.count * 2 > PRUNE_THRESHOLD_MIN ? s->instances.count * 2 : PRUNE_THRESHOLD_MIN;
 }
 
 static struct instance *instance_of(struct session *s, const char *pipeline_id)
 {
     struct instance *instance = map_get_cstr(&s->instances, pipeline_id);
     if (instance != NULL) return instance;
-    if (s->instances.count >= s->instances_room) forget_stopped(s);
+    if (s->instances.count >= s->prune_threshold) prune_stopped(s);
     instance = mem_zalloc(sizeof *instance);
     instance->pipeline_id = mem_strdup(pipeline_id);
     instance->state = RUN_STOPPED;
@@ -71,16 +71,16 @@ static struct run_report report_of(const struct instance *instance)
 {
     return (struct run_report){ .pipeline_id = instance->pipeline_id, .epoch = instance->epoch, .state = instance->state,
                                  .error = instance->error, .connector = instance->connector, .seq = instance->seq,
-                                 .sessions_lost = instance->sessions_lost, .can_remember = instance->can_remember, .has_state = instance->has_state,
+                                 .sessions_lost = instance->sessions_lost, .is_stateful = instance->is_stateful, .has_state = instance->has_state,
                                  .state_lost = instance->state_lost,
-                                 .is_former_running = instance->is_former_running, .standby = instance->standby,
+                                 .is_previous_running = instance->is_previous_running, .standby = instance->standby,
                                  .standby_lost = instance->standby_lost };
 }
 
-static bool is_told(const struct session *s, const struct instance *instance, bool with_all)
+static bool should_report(const struct session *s, const struct instance *instance, bool include_stopped)
 {
     if (instance->epoch == 0) return false;
-    return is_live(instance) || (with_all && s->now_ms - instance->stopped_ms < STOPPED_REPORTED_MS);
+    return is_live(instance) || (include_stopped && s->now_ms - instance->stopped_ms < STOPPED_REPORTED_MS);
 }
 
 static size_t report_bytes_max(const struct run_report *report)
@@ -88,14 +88,14 @@ static size_t report_bytes_max(const struct run_report *report)
     return REPORT_BYTES + (report->error == NULL ? 0 : strlen(report->error));
 }
 
-const struct run_report *session_work_running(struct session *s, bool with_all, uint32_t *count)
+const struct run_report *session_work_running(struct session *s, bool include_stopped, uint32_t *count)
 {
     uint32_t total = 0;
     size_t bytes = 0;
     free(s->reports);
     s->reports = mem_zalloc_array(s->instances.count + 1, sizeof *s->reports);
     MAP_EACH(entry, &s->instances) {
-        if (is_told(s, entry->value, with_all)) s->reports[total++] = report_of(entry->value);
+        if (should_report(s, entry->value, include_stopped)) s->reports[total++] = report_of(entry->value);
     }
     uint32_t first = s->running_at < total ? s->running_at : 0, end = first;
     while (end < total && bytes < LIMIT_FACTS_BYTES) bytes += report_bytes_max(&s->reports[end++]);
@@ -108,10 +108,10 @@ void session_work_report_all(struct session *s)
 {
     MAP_EACH(entry, &s->instances) {
         struct run_report report = report_of(entry->value);
-        if (is_told(s, entry->value, true)) send_report(s, &report);
+        if (should_report(s, entry->value, true)) send_report(s, &report);
     }
     /* Delay the request, because the Desired message on a new connection may already confirm ownership. */
-    if (s->waiting_confirms > 0) s->ask_at_ms = s->now_ms + s->ping_interval_ms;
+    if (s->waiting_confirms > 0) s->confirm_request_at_ms = s->now_ms + s->ping_interval_ms;
 }
 
 /* After losing its broker connection, an instance waits until a coordinator confirms that this worker still owns it. */
@@ -121,16 +121,16 @@ static void set_needs_confirm(struct session *s, struct instance *instance, bool
     instance->needs_confirm = needs_confirm;
     if (needs_confirm) s->waiting_confirms++;
     else s->waiting_confirms--;
-    if (s->waiting_confirms == 0) s->ask_at_ms = NEVER;
-    else if (s->ask_at_ms == NEVER) s->ask_at_ms = s->now_ms + ASK_FIRST_MS;
+    if (s->waiting_confirms == 0) s->confirm_request_at_ms = NEVER;
+    else if (s->confirm_request_at_ms == NEVER) s->confirm_request_at_ms = s->now_ms + CONFIRM_DELAY_MS;
 }
 
 /* Sends a heartbeat with desired_index 0, which makes the coordinator resend the Desired set. One request covers all
  * waiting instances. */
-static void ask(struct session *s)
+static void request_confirmation(struct session *s)
 {
-    if (s->now_ms < s->ask_at_ms) return;
-    s->ask_at_ms = s->now_ms + s->ping_interval_ms;
+    if (s->now_ms < s->confirm_request_at_ms) return;
+    s->confirm_request_at_ms = s->now_ms + s->ping_interval_ms;
     if (s->rest.state == REST_ON) s->rest.is_dirty = true, s->rest.heartbeat_at_ms = s->now_ms;
     if (s->current.state != LINK_ACTIVE) return;
     struct ws_frame frame = { .kind = WS_FRAME_HEARTBEAT, .heartbeat = { .has_desired_index = true } };
@@ -139,11 +139,11 @@ static void ask(struct session *s)
 
 void session_work_tick(struct session *s)
 {
-    if (!s->is_stopping) ask(s);
+    if (!s->is_stopping) request_confirmation(s);
 }
 
 /* ---- commands ---- */
-static void run(struct session *s, struct instance *instance, const struct run_assignment *assignment)
+static void start_instance(struct session *s, struct instance *instance, const struct run_assignment *assignment)
 {
     instance->epoch_seen = instance->epoch = assignment->epoch;
     instance->state = RUN_STARTING;
@@ -151,7 +151,7 @@ static void run(struct session *s, struct instance *instance, const struct run_a
     instance->seq = ++s->seq;
     mem_free_at(&instance->error);
     mem_free_at(&instance->connector);
-    instance->can_remember = instance->has_state = instance->is_former_running = false;
+    instance->is_stateful = instance->has_state = instance->is_previous_running = false;
     instance->standby = instance->standby_lost = 0;
     mem_free_at(&instance->state_lost);
     set_needs_confirm(s, instance, false);
@@ -175,31 +175,31 @@ static void drain(struct session *s, const struct instance *instance)
 }
 
 /* Records the index of a command. Returns false if a newer command for this pipeline has already arrived. */
-static bool is_newest_order(struct session *s, struct instance *instance, uint64_t index)
+static bool accept_command_index(struct session *s, struct instance *instance, uint64_t index)
 {
     if (index < s->full_index || index < instance->index_seen) {
-        s->stale_orders++;
+        s->stale_commands++;
         return false;
     }
     instance->index_seen = index;
     return true;
 }
 
-static void acted(struct session *s, uint64_t index)
+static void advance_desired_index(struct session *s, uint64_t index)
 {
     if (s->has_desired && index > s->desired_index) s->desired_index = index;
 }
 
-static void take(struct session *s, const struct run_assignment *assignment, uint64_t index)
+static void apply_assignment(struct session *s, const struct run_assignment *assignment, uint64_t index)
 {
     struct instance *instance = instance_of(s, assignment->pipeline_id);
     instance->mark = s->mark;
-    if (!is_newest_order(s, instance, index)) return;
+    if (!accept_command_index(s, instance, index)) return;
     if (assignment->epoch < instance->epoch_seen) return;
     if (assignment->epoch > instance->epoch_seen || instance->epoch == 0) {
-        run(s, instance, assignment);
+        start_instance(s, instance, assignment);
     } else if (is_live(instance)) {
-        if (!assignment->is_held) confirm(s, instance, assignment);
+        if (!assignment->is_paused) confirm(s, instance, assignment);
         if (assignment->is_draining) drain(s, instance);
     } else {
         bool is_drained = instance->state == RUN_DRAINED && instance->epoch == assignment->epoch;
@@ -219,7 +219,7 @@ static void stop_instance(struct session *s, struct instance *instance, bool is_
 }
 
 /* Stops the instances that are missing from the Desired set, unless a newer command assigned them. */
-static void end_unmarked(struct session *s, uint64_t index)
+static void stop_unmarked(struct session *s, uint64_t index)
 {
     MAP_EACH(entry, &s->instances) {
         struct instance *instance = entry->value;
@@ -243,32 +243,32 @@ static void mark_undeployed(struct session *s, const struct wire_desired *desire
 void session_work_desired(struct session *s, const struct wire_desired *desired)
 {
     if (desired->index < s->full_index) {
-        s->stale_orders++;
+        s->stale_commands++;
         return;
     }
     if (!s->is_receiving || desired->index != s->mark_index) s->mark++;
     s->mark_index = desired->index;
     s->is_receiving = desired->has_more;
-    for (uint32_t i = 0; i < desired->assignments_count; i++) take(s, &desired->assignments[i], desired->index);
+    for (uint32_t i = 0; i < desired->assignments_count; i++) apply_assignment(s, &desired->assignments[i], desired->index);
     mark_undeployed(s, desired);
     if (desired->has_more) return;
-    end_unmarked(s, desired->index);
+    stop_unmarked(s, desired->index);
     s->full_index = desired->index;
-    s->has_desired = s->is_known = true;
-    acted(s, desired->index);
+    s->has_desired = s->is_registered = true;
+    advance_desired_index(s, desired->index);
 }
 
 void session_work_assign(struct session *s, const struct ws_assign *assign)
 {
-    take(s, &assign->assignment, assign->index);
-    acted(s, assign->index);
+    apply_assignment(s, &assign->assignment, assign->index);
+    advance_desired_index(s, assign->index);
 }
 
 void session_work_revoke(struct session *s, const struct ws_revoke *revoke)
 {
     struct instance *instance = instance_of(s, revoke->pipeline_id);
-    if (!is_newest_order(s, instance, revoke->index)) return;
-    acted(s, revoke->index);
+    if (!accept_command_index(s, instance, revoke->index)) return;
+    advance_desired_index(s, revoke->index);
     if (revoke->epoch < instance->epoch) return;
     if (revoke->epoch > instance->epoch_seen) instance->epoch_seen = revoke->epoch;
     if (is_live(instance)) {
@@ -288,9 +288,9 @@ void session_work_instance(struct session *s, const struct run_report *report, b
     if (report->state == RUN_FENCED && instance->state != RUN_FENCED) s->fenced++;
     instance->state = report->state;
     if (report->sessions_lost > instance->sessions_lost) instance->sessions_lost = report->sessions_lost;
-    instance->can_remember = report->can_remember;
+    instance->is_stateful = report->is_stateful;
     instance->has_state |= report->has_state;
-    instance->is_former_running = report->is_former_running;
+    instance->is_previous_running = report->is_previous_running;
     instance->standby = report->standby;
     instance->standby_lost = report->standby_lost;
     if (report->state_lost != NULL) mem_replace(&instance->state_lost, report->state_lost);
@@ -307,9 +307,9 @@ void session_work_instance(struct session *s, const struct run_report *report, b
 void session_work_cluster(struct session *s, const char *cluster_id)
 {
     if (*cluster_id == '\0') return;
-    bool is_other = s->cluster_id != NULL && strcmp(s->cluster_id, cluster_id) != 0;
+    bool has_changed = s->cluster_id != NULL && strcmp(s->cluster_id, cluster_id) != 0;
     mem_replace(&s->cluster_id, cluster_id);
-    if (!is_other) return;
+    if (!has_changed) return;
     s->desired_index = s->full_index = 0;
     s->is_receiving = false;
     MAP_EACH(entry, &s->instances) {

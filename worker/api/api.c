@@ -33,7 +33,7 @@ void call_count(const struct call *call, unsigned status)
 {
     const char *route = call->route == NULL ? "none" : call->route->pattern;
     if (call->api->metrics == NULL) return;
-    api_count_answer(call->api->metrics, call->method, route, status, call->started_us);
+    api_count_response(call->api->metrics, call->method, route, status, call->started_us);
     bool is_write = call->method != HTTP_GET && call->method != HTTP_HEAD && call->method != HTTP_OPTIONS;
     log_event(is_write ? EVENT_HTTP_WRITE : EVENT_HTTP_READ, "method=%s route=%s status=%u request_id=%s", http_method_name(call->method),
               route, status, call->request_id);
@@ -45,14 +45,14 @@ void call_free(struct call *call)
     json_free(call->body);
     free(call->id);
     free(call->location);
-    text_builder_free(&call->answer);
+    text_builder_free(&call->response);
     free(call);
 }
 static void call_end(struct call *call, unsigned status)
 {
     call_count(call, status);
     call->http = NULL;
-    if (!call->is_awaited) call_free(call);
+    if (!call->has_pending_callback) call_free(call);
 }
 void call_upgraded(struct call *call)
 {
@@ -65,13 +65,13 @@ void call_respond(struct call *call, unsigned status, const char *content_type, 
 }
 struct json_writer *call_json(struct call *call)
 {
-    text_builder_clear(&call->answer);
-    call->writer = json_writer_of(&call->answer);
+    text_builder_clear(&call->response);
+    call->writer = json_writer_of(&call->response);
     return &call->writer;
 }
 void call_respond_json(struct call *call, unsigned status)
 {
-    call_respond(call, status, API_JSON, text_builder_view(&call->answer));
+    call_respond(call, status, API_JSON, text_builder_view(&call->response));
 }
 void call_fail_extra(struct call *call, unsigned status, const char *code, const char *extra, const char *message)
 {
@@ -108,13 +108,13 @@ void call_wait(struct call *call, const struct host_view *pipeline, int rc)
         call_fail(call, 503, "not_ready", "the pipeline is %s%s%s", run_state_name(pipeline->state), pipeline->error == NULL ? "" : ": ",
                   pipeline->error == NULL ? "" : pipeline->error);
     } else {
-        call->is_awaited = true;
+        call->has_pending_callback = true;
         call->timer = net_timer_start(call->api->loop, LIMIT_REQUEST_DEADLINE_MS - 500, 0, on_wait_timeout, call);
     }
 }
-bool call_is_back(struct call *call)
+bool call_resume(struct call *call)
 {
-    call->is_awaited = false;
+    call->has_pending_callback = false;
     net_timer_stop(&call->timer);
     if (call->http != NULL) return true;
     call_free(call);

@@ -11,11 +11,11 @@
 
 /* ---- event injection ---- */
 /* Responds with 400 and returns false if the body contains an unknown field. */
-static bool has_known_fields(struct call *call, const char *known, const char *known_of_events)
+static bool has_known_fields(struct call *call, const char *known, const char *known_event_fields)
 {
     OWNED(text_builder) why = { 0 };
     int rc = known_fields_check(call->body, known, "", &why);
-    if (rc == 0 && known_of_events != NULL) rc = known_fields_check_list(json_get(call->body, "events"), known_of_events, "events", &why);
+    if (rc == 0 && known_event_fields != NULL) rc = known_fields_check_list(json_get(call->body, "events"), known_event_fields, "events", &why);
     if (rc != 0) call_fail(call, 400, "invalid_request", "%s", text_builder_cstr(&why));
     return rc == 0;
 }
@@ -39,7 +39,7 @@ static void call_inject(struct call *call, const struct host_event *events, size
  * freed. */
 static bool is_injected(struct call *call, const struct host_injection *injection)
 {
-    if (!call_is_back(call)) return false;
+    if (!call_resume(call)) return false;
     if (injection->result == 0) return true;
     call_fail(call, 503, "not_ready", "the pipeline stopped");
     return false;
@@ -216,25 +216,25 @@ void worker_api_pipeline_logs(struct call *call)
 void worker_api_pipeline_trace(struct call *call)
 {
     struct host_view pipeline;
-    struct host_trace_place after = { 0 };
+    struct host_trace_cursor after = { 0 };
     struct text given;
     bool is_first = !http_request_query(call->http, "epoch", &given) && !http_request_query(call->http, "after", &given);
     if (!is_first && (!call_query_u64(call, "epoch", &after.epoch) || !call_query_u64(call, "after", &after.count))) {
         call_fail(call, 400, "invalid_parameter", "epoch and after must be numbers; use `epoch` and `count` from the previous response");
         return;
     }
-    bool is_rest = http_request_query(call->http, "ended", &given) && text_is(given, "true");
-    if (!is_rest && http_request_query(call->http, "ended", &given) && !text_is(given, "false")) {
+    bool is_ended = http_request_query(call->http, "ended", &given) && text_is(given, "true");
+    if (!is_ended && http_request_query(call->http, "ended", &given) && !text_is(given, "false")) {
         call_fail(call, 400, "invalid_parameter", "ended must be true or false");
         return;
     }
-    if (!is_rest && !call_pipeline(call, &pipeline)) return;
+    if (!is_ended && !call_pipeline(call, &pipeline)) return;
     struct json_writer *w = call_json(call);
     json_begin_object(w);
     json_field_cstr(w, "worker_id", call->api->worker_id);
-    int rc = is_rest ? host_trace_rest(call->api->backend.host, call->id, after, w) : host_trace(call->api->backend.host, call->id, after, w);
+    int rc = is_ended ? host_trace_rest(call->api->backend.host, call->id, after, w) : host_trace(call->api->backend.host, call->id, after, w);
     json_end_object(w);
     if (rc == 0) call_respond_json(call, 200);
-    else if (is_rest) call_fail(call, 404, "pipeline_not_found", "this worker has no finished trace for this epoch");
+    else if (is_ended) call_fail(call, 404, "pipeline_not_found", "this worker has no finished trace for this epoch");
     else call_fail(call, 503, "not_ready", "the pipeline is not running");
 }

@@ -81,7 +81,7 @@ void worker_api_metrics(struct call *call)
     if (api->metrics != NULL) {
         api->backend.collect_metrics(api->backend.self);
         metrics_collect_process(api->metrics);
-        if (api->server != NULL) http_server_measure(api->server, api->metrics);
+        if (api->server != NULL) http_server_update_metrics(api->server, api->metrics);
         metrics_render(api->metrics, &body);
     }
     http_respond(call->http, 200, call->headers.items, call->headers.count, "text/plain; version=0.0.4", text_builder_view(&body));

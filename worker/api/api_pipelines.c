@@ -11,13 +11,13 @@
 static void put_pipeline(struct json_writer *w, const struct host_view *p)
 {
     uint64_t now_ms = clock_wall_ms();
-    OWNED(text_builder) shown = { 0 };
+    OWNED(text_builder) redacted = { 0 };
     json_begin_object(w);
     json_field_cstr(w, "id", p->pipeline_id);
     json_field_cstr(w, "name", p->name);
     json_field_cstr(w, "status", run_state_name(p->state));
-    vpl_append_shown(&shown, p->source);
-    json_field_text(w, "source", text_builder_view(&shown));
+    vpl_append_masked(&redacted, p->source);
+    json_field_text(w, "source", text_builder_view(&redacted));
     json_field_u64(w, "uptime_secs", now_ms > p->started_wall_ms ? (now_ms - p->started_wall_ms) / 1000 : 0);
     json_field_cstr(w, "group", p->group);
     json_field_u64(w, "epoch", p->epoch);
@@ -35,7 +35,7 @@ static void on_listed(void *arg, const struct host_view *pipeline)
 {
     struct listing *listing = arg;
     if (pipeline->state == RUN_STOPPED) return;
-    if (api_page_takes(&listing->page, listing->total++, listing->writer->out->length)) put_pipeline(listing->writer, pipeline);
+    if (api_page_includes(&listing->page, listing->total++, listing->writer->out->length)) put_pipeline(listing->writer, pipeline);
 }
 void worker_api_pipelines_list(struct call *call)
 {
@@ -109,14 +109,14 @@ static void respond_started(struct call *call, const struct host_view *pipeline,
     call_respond_json(call, call->wait_status);
 }
 /* Responds once the pipeline has left the starting state or the wait has timed out. */
-static void on_started_state(struct call *call, bool is_late)
+static void on_started_state(struct call *call, bool is_timed_out)
 {
     struct host_view pipeline;
     if (!call_pipeline(call, &pipeline)) return;
-    if (!is_late && pipeline.state == RUN_STARTING) return;
+    if (!is_timed_out && pipeline.state == RUN_STARTING) return;
     respond_started(call, &pipeline, call->wait_status == 200);
 }
-static void on_wait_over(void *arg)
+static void on_wait_timeout(void *arg)
 {
     struct call *call = arg;
     call->on_state(call, true);
@@ -142,7 +142,7 @@ static void call_start(struct call *call, const char *id, const char *name, stru
     }
     call->wait_status = status;
     call->on_state = on_started_state;
-    call->timer = net_timer_start(call->api->loop, WAIT_RUNNING_MS, 0, on_wait_over, call);
+    call->timer = net_timer_start(call->api->loop, WAIT_RUNNING_MS, 0, on_wait_timeout, call);
     on_started_state(call, false);
 }
 struct name_search {

@@ -16,19 +16,19 @@ static bool has_ticket(const struct call *call, const struct host_state_request 
     struct text presented = TEXT("");
     if (call->api->keys_count == 0) return true;
     ticket_for_state(ticket, call->api->key.key, call->id, request->epoch, request->for_epoch);
-    return http_request_query(call->http, "ticket", &presented) && ticket_is(ticket, presented);
+    return http_request_query(call->http, "ticket", &presented) && ticket_matches(ticket, presented);
 }
-static void respond_piece(struct call *call, const struct host_state_piece *piece)
+static void respond_chunk(struct call *call, const struct host_state_chunk *chunk)
 {
     char total[24];
-    (void)snprintf(total, sizeof total, "%zu", piece->total);
+    (void)snprintf(total, sizeof total, "%zu", chunk->total);
     api_headers_add(&call->headers, "x-perun-state-bytes", total);
-    call_respond(call, 200, "application/octet-stream", text_slice((const char *)piece->bytes.data, piece->bytes.length));
+    call_respond(call, 200, "application/octet-stream", text_slice((const char *)chunk->bytes.data, chunk->bytes.length));
 }
 void worker_api_pipeline_state(struct call *call)
 {
     struct host_state_request request = { 0 };
-    struct host_state_piece piece;
+    struct host_state_chunk chunk;
     if (!call_query_u64(call, "epoch", &request.epoch) || !call_query_u64(call, "for", &request.for_epoch) || !call_query_u64(call, "from", &request.from)) {
         call_fail(call, 400, "invalid_parameter", "the query parameters `epoch`, `for` and `from` must be numbers");
         return;
@@ -37,8 +37,8 @@ void worker_api_pipeline_state(struct call *call)
         call_fail(call, 401, "invalid_api_key", "this request requires a valid ticket from a coordinator");
         return;
     }
-    switch (host_give_state(call->api->backend.host, call->id, &request, &piece)) {
-    case 0: respond_piece(call, &piece); return;
+    switch (host_read_savepoint(call->api->backend.host, call->id, &request, &chunk)) {
+    case 0: respond_chunk(call, &chunk); return;
     case ERR_BUSY: call_fail(call, 503, "not_ready", "the pipeline is still running on this worker"); return;
     case ERR_CONFLICT: call_fail(call, 409, "state_given", "the state was already transferred to another worker"); return;
     case ERR_TOO_BIG: call_fail(call, 413, "body_too_large", "the state is too large to transfer"); return;
@@ -54,10 +54,10 @@ void worker_api_pipeline_standby(struct call *call)
         call_fail(call, 400, "invalid_parameter", "the query parameters `epoch` and `for` must be numbers");
     } else if (!has_ticket(call, &request)) {
         call_fail(call, 401, "invalid_api_key", "this request requires a valid ticket from a coordinator");
-    } else if (!http_tunnel_is_wanted(call->http, HOST_FOLLOW_PROTOCOL)) {
-        call_fail(call, 426, "upgrade_required", "the workers run different versions; this worker requires the protocol %s", HOST_FOLLOW_PROTOCOL);
+    } else if (!http_tunnel_is_requested(call->http, HOST_REPLICATION_PROTOCOL)) {
+        call_fail(call, 426, "upgrade_required", "the workers run different versions; this worker requires the protocol %s", HOST_REPLICATION_PROTOCOL);
     } else {
-        int rc = host_follow(call->api->backend.host, call->id, request.for_epoch, call->http);
+        int rc = host_accept_replication(call->api->backend.host, call->id, request.for_epoch, call->http);
         if (rc == 0) call_upgraded(call);
         else if (rc == ERR_BUSY) call_fail(call, 503, "not_ready", "the standby is not ready yet");
         else call_fail(call, 404, "pipeline_not_found", "this worker is not a standby for pipeline %s", call->id);
@@ -69,7 +69,7 @@ static void on_checkpoint(void *arg, const struct pipeline_checkpoint *checkpoin
 {
     struct call *call = arg;
     struct json_writer *w = call_json(call);
-    if (!call_is_back(call)) return;
+    if (!call_resume(call)) return;
     if (checkpoint->state.length > LIMIT_CHECKPOINT_BYTES_MAX) {
         call_fail(call, 413, "body_too_large", "the pipeline has %zu bytes of state, which exceeds the checkpoint limit of %u bytes", checkpoint->state.length,
                   LIMIT_CHECKPOINT_BYTES_MAX);
@@ -97,7 +97,7 @@ static void on_restored(void *arg, const struct pipeline_checkpoint *checkpoint)
 {
     struct call *call = arg;
     struct json_writer *w = call_json(call);
-    if (!call_is_back(call)) return;
+    if (!call_resume(call)) return;
     if (checkpoint->result != 0) {
         call_fail(call, 422, "invalid_checkpoint", "the checkpoint is corrupt or belongs to a different program; the pipeline's state is unchanged");
         return;
@@ -122,10 +122,10 @@ void worker_api_pipeline_restore(struct call *call)
         call_fail(call, 400, "invalid_request", "checkpoint must be an object");
         return;
     }
-    bool is_good = json_as_u64(json_get(checkpoint, "version"), &version) == 0 && version == CHECKPOINT_VERSION &&
+    bool is_valid = json_as_u64(json_get(checkpoint, "version"), &version) == 0 && version == CHECKPOINT_VERSION &&
                    json_as_u64(json_get(checkpoint, "events_processed"), &events) == 0 &&
                    json_as_text(json_get(checkpoint, "state"), &source) == 0 && base64_read(source, &state) == 0;
     struct bytes given = bytes_buffer_view(&state);
-    if (is_good) call_wait(call, &pipeline, host_take_checkpoint(call->api->backend.host, call->id, &given, on_restored, call));
+    if (is_valid) call_wait(call, &pipeline, host_take_checkpoint(call->api->backend.host, call->id, &given, on_restored, call));
     else call_fail(call, 422, "invalid_checkpoint", "expected a valid checkpoint of version %u", CHECKPOINT_VERSION);
 }

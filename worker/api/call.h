@@ -51,12 +51,12 @@ struct call {
     uint64_t started_us;
     struct api_headers headers;
     char *location; /* Value of the Location header, owned by the call. */
-    struct text_builder answer; /* The response body, written through call_json. */
+    struct text_builder response; /* The response body, written through call_json. */
     struct json_writer writer;
     struct net_timer *timer;
     /* Called when the status of pipeline `id` changes or the wait times out. */
-    void (*on_state)(struct call *call, bool is_late);
-    bool is_awaited; /* A backend callback is pending, so the call must not be freed yet. */
+    void (*on_state)(struct call *call, bool is_timed_out);
+    bool has_pending_callback; /* A backend callback is pending, so the call must not be freed yet. */
     unsigned wait_status;
     /* Fields for live output streams. */
     struct host_tap *tap;
@@ -82,7 +82,7 @@ bool call_query_u64(const struct call *call, const char *name, uint64_t *out);
 void call_wait(struct call *call, const struct host_view *pipeline, int rc);
 /* Ends the wait started by call_wait. If the client has disconnected or the wait has timed out, frees the call and
  * returns false. */
-bool call_is_back(struct call *call);
+bool call_resume(struct call *call);
 /* Records the response in the request metrics and the log. */
 void call_count(const struct call *call, unsigned status);
 

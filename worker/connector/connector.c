@@ -19,11 +19,11 @@ static bool param_get(const void *params, const char *name, struct text *value)
     if (found != NULL) *value = text_of(found);
     return found != NULL;
 }
-int connector_params_agree(const struct connector_params *params, const char *type, struct text_builder *why)
+int connector_params_check_conflicts(const struct connector_params *params, const char *type, struct text_builder *why)
 {
-    struct connector_given given = { params, param_get };
-    struct connector_clash clash;
-    if (!connector_rules_clash(text_of(type), &given, &clash)) return 0;
+    struct connector_param_source given = { params, param_get };
+    struct connector_conflict clash;
+    if (!connector_rules_conflict(text_of(type), &given, &clash)) return 0;
     text_append_format(why, "parameter %s must be %s", clash.name, clash.expected);
     return ERR_INVALID;
 }

@@ -30,7 +30,7 @@ MUST_CHECK int connector_params_add(struct connector_params *params, struct text
                                     struct text_builder *why);
 const char *connector_param(const struct connector_params *params, const char *name, const char *fallback);
 /* Returns ERR_INVALID if two parameters conflict. The check includes values that were resolved from secrets. */
-MUST_CHECK int connector_params_agree(const struct connector_params *params, const char *type, struct text_builder *why);
+MUST_CHECK int connector_params_check_conflicts(const struct connector_params *params, const char *type, struct text_builder *why);
 /* Reads an integer parameter, or `fallback` if it is missing. Returns ERR_INVALID with a message in *why if the value
  * is not a number from min to max. */
 MUST_CHECK int connector_param_u32(const struct connector_params *params, const char *name, uint32_t fallback, uint32_t min,
@@ -53,7 +53,7 @@ enum connection_end {
     /* An established connection ended, and the client cannot distinguish a close from a network failure. */
     CONNECTION_GONE,
     /* The broker disconnected because of a publication, such as an oversized one. A failover would not help. */
-    CONNECTION_CUT,
+    CONNECTION_PUBLISH_REJECTED,
     CONNECTION_LOST, /* An established connection ended with a network error, a timeout or an error from the peer. */
     CONNECTION_TAKEN_OVER, /* The broker reported that another client took over the session. */
 };
@@ -96,25 +96,25 @@ struct connection_events {
     /* Called before each on_message. Returning false pauses delivery until connection_class.resume. */
     bool (*can_take)(void *self);
     void (*on_message)(void *self, const struct connection_message *message);
-    void (*on_coming)(void *self, struct bytes payload); /* See connection.lookahead. */
+    void (*on_lookahead)(void *self, struct bytes payload); /* See connection.lookahead. */
     void (*on_batch_end)(void *self); /* Called after the last on_message of a batch. */
     /* Stateful pipelines only. The broker has read the acknowledgements of all inputs except the newest
      * `unconfirmed_count`, so the older inputs will not be redelivered. */
-    void (*on_inputs_known)(void *self, uint64_t but);
+    void (*on_acks_confirmed)(void *self, uint64_t unconfirmed_count);
     /* Publications were acknowledged or discarded. See connection.settled. */
     void (*on_settled)(void *self, uint32_t failed);
     /* Called for each publication that on_settled will count as failed. on_refused and on_downgraded may run inside
      * publish and flush, so they must not publish. */
     void (*on_refused)(void *self, const struct connection_publication *publication, const char *reason);
     /* The broker does not support `feature` (a static string). This output and later ones are sent without it. */
-    void (*on_reduced)(void *self, struct text topic, const char *lack);
-    void (*on_room)(void *self); /* is_full changed from true to false. */
+    void (*on_downgraded)(void *self, struct text topic, const char *feature);
+    void (*on_capacity)(void *self); /* is_full changed from true to false. */
     /* Completes connection_class.mark. `refusal` is a static error message, or NULL on success. Bit i of `found` is set
      * if the session contained removed[i]. */
     void (*on_marked)(void *self, const char *refusal, uint32_t found);
     void (*on_drained)(void *self); /* Completes connection_class.drain. */
     /* Called just before on_closed for each unacknowledged publication, oldest first. May be NULL. */
-    void (*on_left)(void *self, const struct connection_publication *publication);
+    void (*on_undelivered)(void *self, const struct connection_publication *publication);
     void (*on_closed)(void *self); /* The connection has been freed. */
 };
 
@@ -133,7 +133,7 @@ struct connection_options { /* All pointers must stay valid until on_closed. */
     const char *client_id;
     const char *workdir;
     bool has_dead_letters; /* Discarded outputs become dead letters. */
-    bool has_memory; /* The pipeline skips redelivered inputs, so the connection must resend their outputs. */
+    bool is_stateful; /* The pipeline skips redelivered inputs, so the connection must resend their outputs. */
     /* The program publishes on several connections. While one is down, its inputs stay unacknowledged and other inputs
      * overtake them. */
     bool has_several_sinks;
@@ -150,8 +150,8 @@ struct connection_filters {
     uint32_t subscription; /* MQTT 5 subscription identifier, or 0 for none. */
     const struct connection_filter *items;
     size_t count;
-    char *const *former;
-    size_t former_count;
+    char *const *previous;
+    size_t previous_count;
 };
 /* Marks are subscriptions to unused topics. They store flags in the broker session for its next owner. */
 struct connection_marks {
@@ -161,7 +161,7 @@ struct connection_marks {
 };
 enum connection_close {
     CONNECTION_KEEP_SESSION, /* If connected, finish the accepted inputs and send their outputs first. */
-    CONNECTION_FORGET_SESSION, /* Like CONNECTION_KEEP_SESSION, but also delete the broker session. */
+    CONNECTION_DELETE_SESSION, /* Like CONNECTION_KEEP_SESSION, but also delete the broker session. */
     CONNECTION_ABANDON, /* Send nothing more, because the pipeline has another owner. */
 };
 /* The close timeout is counted in ticks, so that a stall of this process uses up one tick instead of the whole
@@ -211,7 +211,7 @@ struct connection_class {
     void (*disconnect)(struct connection *connection);
     /* Called when other connections to the same address have timed out. If the peer does not respond promptly, on_ended
      * follows. May be NULL. */
-    void (*doubt)(struct connection *connection);
+    void (*check_liveness)(struct connection *connection);
     /* Completes with on_closed. */
     void (*close)(struct connection *connection, enum connection_close how, uint32_t timeout_ms);
 };
@@ -230,7 +230,7 @@ struct connection { /* The first member of each implementation's struct. */
     uint64_t unreleased_from;
     /* Set by the owner. Buffered messages may be passed to on_lookahead this many messages early. 0 disables
      * lookahead. */
-    uint32_t tells_ahead;
+    uint32_t lookahead;
     uint8_t qos_max; /* Highest QoS that the broker grants. Valid in on_subscribed. */
     bool is_muted; /* Set by the owner to stop sending and releasing publications. Call `resume` after clearing it. */
     bool was_reached; /* Valid in on_ended. The peer is reachable but failing, so a failover would not help. */

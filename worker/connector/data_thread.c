@@ -30,7 +30,7 @@ int data_thread_start(struct data_thread **out)
 {
     struct data_thread *thread = mem_zalloc(sizeof *thread);
     list_init(&thread->connect_queue);
-    list_init(&thread->gates);
+    list_init(&thread->breakers);
     rng_init(&thread->rng, rng_seed_from_system());
     if (uv_loop_init(&thread->loop) != 0) {
         free(thread);
@@ -74,31 +74,31 @@ void data_thread_join(struct data_thread *thread)
 }
 
 /* ---- Connect permits ---- */
-static void turns_give(struct data_thread *thread)
+static void permits_grant(struct data_thread *thread)
 {
-    if (thread->is_giving) return;
-    thread->is_giving = true;
+    if (thread->is_granting) return;
+    thread->is_granting = true;
     while (thread->connects < DATA_THREAD_CONNECTS_MAX && !list_is_empty(&thread->connect_queue)) {
-        struct connect_turn *turn = container_of(thread->connect_queue.next, struct connect_turn, node);
-        list_remove(&turn->node);
-        turn->is_queued = false;
-        turn->is_held = true;
+        struct connect_permit *permit = container_of(thread->connect_queue.next, struct connect_permit, node);
+        list_remove(&permit->node);
+        permit->is_queued = false;
+        permit->is_granted = true;
         thread->connects++;
-        turn->on_turn(turn);
+        permit->on_granted(permit);
     }
-    thread->is_giving = false;
+    thread->is_granting = false;
 }
-void connect_turn_request(struct data_thread *thread, struct connect_turn *turn)
+void connect_permit_request(struct data_thread *thread, struct connect_permit *permit)
 {
-    if (turn->is_queued || turn->is_held) return;
-    turn->is_queued = true;
-    list_append(&thread->connect_queue, &turn->node);
-    turns_give(thread);
+    if (permit->is_queued || permit->is_granted) return;
+    permit->is_queued = true;
+    list_append(&thread->connect_queue, &permit->node);
+    permits_grant(thread);
 }
-void connect_turn_end(struct data_thread *thread, struct connect_turn *turn)
+void connect_permit_release(struct data_thread *thread, struct connect_permit *permit)
 {
-    if (turn->is_queued) list_remove(&turn->node);
-    if (turn->is_held) thread->connects--;
-    turn->is_queued = turn->is_held = false;
-    turns_give(thread);
+    if (permit->is_queued) list_remove(&permit->node);
+    if (permit->is_granted) thread->connects--;
+    permit->is_queued = permit->is_granted = false;
+    permits_grant(thread);
 }

@@ -28,9 +28,9 @@ struct data_thread {
     struct rng rng; /* Source of jitter. Data thread only. */
     struct list connect_queue; /* List of struct connect_permit. */
     uint32_t connects; /* Connection attempts in progress. */
-    uint32_t large_copies; /* Large snapshot transfers to standbys in progress. */
-    struct list gates; /* One circuit breaker per broker. See circuit_breaker.h. */
-    bool is_giving; /* Reentrancy guard, because on_granted may release or request a permit. */
+    uint32_t large_snapshots; /* Large snapshot transfers to standbys in progress. */
+    struct list breakers; /* One circuit breaker per broker. See circuit_breaker.h. */
+    bool is_granting; /* Reentrancy guard, because on_granted may release or request a permit. */
     bool is_running;
 };
 
@@ -52,14 +52,14 @@ static inline uint64_t timer_wait_ms(uint64_t then_ms, uint64_t now_ms)
     return then_ms > now_ms ? then_ms - now_ms : 1;
 }
 
-struct connect_turn { /* Permission for one connection attempt. Idle when zeroed. Data thread only. */
+struct connect_permit { /* Permission for one connection attempt. Idle when zeroed. Data thread only. */
     struct list node;
     bool is_queued;
-    bool is_held;
-    void (*on_turn)(struct connect_turn *turn);
+    bool is_granted;
+    void (*on_granted)(struct connect_permit *permit);
 };
 /* Requests a permit. on_granted may run before this function returns. The caller must later call
  * connect_permit_release. */
-void connect_turn_request(struct data_thread *thread, struct connect_turn *turn);
+void connect_permit_request(struct data_thread *thread, struct connect_permit *permit);
 /* Releases the permit or cancels the request. Safe to call on an idle permit. */
-void connect_turn_end(struct data_thread *thread, struct connect_turn *turn);
+void connect_permit_release(struct data_thread *thread, struct connect_permit *permit);

@@ -8,7 +8,7 @@
 #include "common/base/mem.h"
 #include "worker/connector/connector.h"
 
-enum sink_news { NEWS_CONNECTED = 1, NEWS_ENDED = 2, NEWS_PUBLISHED = 4, NEWS_CLOSED = 8 };
+enum sink_event { SINK_EVENT_CONNECTED = 1, SINK_EVENT_ENDED = 2, SINK_EVENT_PUBLISHED = 4, SINK_EVENT_CLOSED = 8 };
 
 struct sink {
     struct connection base;
@@ -18,7 +18,7 @@ struct sink {
     struct bytes_buffer lengths; /* One size_t per output in `lines`, because plain text may contain line breaks. */
     uint32_t lines_count;
     uint32_t published, failed; /* Not yet reported through on_settled. */
-    unsigned news; /* Bit set of enum sink_event. */
+    unsigned pending_events; /* Bit set of enum sink_event. */
     bool is_posted;
     struct thread_task task;
     char *error;
@@ -28,9 +28,9 @@ static struct sink *sink_of(struct connection *connection)
 {
     return container_of(connection, struct sink, base);
 }
-static void sink_tell(struct sink *sink, enum sink_news news)
+static void sink_notify(struct sink *sink, enum sink_event event)
 {
-    sink->news |= news;
+    sink->pending_events |= event;
     if (sink->is_posted) return;
     sink->is_posted = true;
     data_thread_post(sink->base.options.thread, &sink->task);
@@ -46,23 +46,23 @@ static void sink_free(struct sink *sink)
     free(sink);
     events->on_closed(self);
 }
-static void on_news(struct thread_task *task)
+static void on_pending_events(struct thread_task *task)
 {
     struct sink *sink = container_of(task, struct sink, task);
     const struct connection_events *events = sink->base.options.events;
     void *self = sink->base.options.self;
-    unsigned news = sink->news;
-    sink->news = 0;
+    unsigned pending_events = sink->pending_events;
+    sink->pending_events = 0;
     sink->is_posted = false;
-    if ((news & NEWS_CLOSED) == 0 && (news & NEWS_CONNECTED) != 0) events->on_connected(self, false);
-    if ((news & NEWS_CLOSED) == 0 && (news & NEWS_ENDED) != 0) events->on_ended(self, CONNECTION_REFUSED, sink->error);
-    if ((news & NEWS_PUBLISHED) != 0) {
+    if ((pending_events & SINK_EVENT_CLOSED) == 0 && (pending_events & SINK_EVENT_CONNECTED) != 0) events->on_connected(self, false);
+    if ((pending_events & SINK_EVENT_CLOSED) == 0 && (pending_events & SINK_EVENT_ENDED) != 0) events->on_ended(self, CONNECTION_REFUSED, sink->error);
+    if ((pending_events & SINK_EVENT_PUBLISHED) != 0) {
         uint32_t published = sink->published, failed = sink->failed;
         sink->published = sink->failed = 0;
         sink->base.settled += published + failed;
         events->on_settled(self, failed);
     }
-    if ((news & NEWS_CLOSED) != 0) sink_free(sink);
+    if ((pending_events & SINK_EVENT_CLOSED) != 0) sink_free(sink);
 }
 
 /* ---- Writing ---- */
@@ -120,7 +120,7 @@ static void sink_flush(struct connection *connection)
     }
     sink->lines.length = sink->lengths.length = 0;
     sink->lines_count = 0;
-    sink_tell(sink, NEWS_PUBLISHED);
+    sink_notify(sink, SINK_EVENT_PUBLISHED);
 }
 static bool sink_is_full(const struct connection *connection)
 {
@@ -134,7 +134,7 @@ static int sink_open(struct connection **out, const struct connection_options *o
     struct sink *sink = mem_zalloc(sizeof *sink);
     sink->base = (struct connection){ .class = class, .options = *options };
     sink->fd = -1;
-    sink->task.run = on_news;
+    sink->task.run = on_pending_events;
     *out = &sink->base;
     return 0;
 }
@@ -154,7 +154,7 @@ static int file_open(struct connection **out, const struct connection_options *o
 static void console_connect(struct connection *connection)
 {
     sink_of(connection)->fd = STDOUT_FILENO;
-    sink_tell(sink_of(connection), NEWS_CONNECTED);
+    sink_notify(sink_of(connection), SINK_EVENT_CONNECTED);
 }
 static void file_connect(struct connection *connection)
 {
@@ -166,13 +166,13 @@ static void file_connect(struct connection *connection)
     sink->is_owned = true;
     sink->fd = open(text_builder_cstr(&full), O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644);
     if (sink->fd >= 0) {
-        sink_tell(sink, NEWS_CONNECTED);
+        sink_notify(sink, SINK_EVENT_CONNECTED);
     } else {
         struct text_builder error = { 0 };
         text_append_format(&error, "file %s: %s", path, strerror(errno));
         free(sink->error);
         sink->error = text_builder_take(&error);
-        sink_tell(sink, NEWS_ENDED);
+        sink_notify(sink, SINK_EVENT_ENDED);
     }
 }
 static void sink_disconnect(struct connection *connection)
@@ -186,7 +186,7 @@ static void sink_close(struct connection *connection, enum connection_close how,
     (void)how;
     (void)timeout_ms;
     sink_flush(connection);
-    sink_tell(sink_of(connection), NEWS_CLOSED);
+    sink_notify(sink_of(connection), SINK_EVENT_CLOSED);
 }
 
 #define SINK_METHODS \

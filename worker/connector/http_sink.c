@@ -11,7 +11,7 @@
  * at fault and all outputs are resent.
  *
  * If dead letters are configured, all queued outputs become dead letters after `tries` attempts. Other streams share
- * the input window and would otherwise stall after LIMIT_INPUTS_PASSED_MAX inputs. A few outputs stay queued to detect
+ * the input window and would otherwise stall after LIMIT_SINK_BACKLOG_MAX inputs. A few outputs stay queued to detect
  * when the server recovers. */
 
 #include "common/base/limits.h"
@@ -26,8 +26,8 @@
 #define TIMEOUT_MS_MAX 600000u
 #define TRIES_DEFAULT 10u /* About 15 s, including backoff. */
 #define TRIES_MAX 1000u
-#define GIVEN_UP_DOWN 2u /* Consecutive discards after which the server is considered down. */
-#define HELD_WHILE_DOWN 4u
+#define DISCARDS_UNTIL_DOWN 2u /* Consecutive discards after which the server is considered down. */
+#define QUEUED_WHILE_DOWN 4u
 #define SUSPECTS_MAX 32u /* Consecutive suspects after which the server is considered at fault. */
 #define FULL_REQUESTS 32u /* Queue limit for a healthy server. It is small because a close drains the queue. */
 #define FULL_BYTES (1u << 20)
@@ -37,7 +37,7 @@ enum http_phase {
     HTTP_IDLE, /* Not connected. */
     HTTP_CONNECTING, /* Lasts until the first response, or until the socket opens if there is nothing to send. */
     HTTP_UP,
-    HTTP_EMPTYING, /* Sending the queued outputs before closing. */
+    HTTP_DRAINING, /* Sending the queued outputs before closing. */
     HTTP_CLOSED, /* The next wake-up frees the sink. */
 };
 struct http_sink {
@@ -51,28 +51,28 @@ struct http_sink {
     struct tcp_link *link; /* If NULL, the next request opens a link. */
     bool is_open;
     bool is_used; /* The link has carried a response, so the server may close it between requests. */
-    bool is_asked;
-    uint64_t asked; /* Outbox position of the request in flight. */
+    bool is_request_in_flight;
+    uint64_t request_position; /* Outbox position of the request in flight. */
     bool was_full;
     /* Raises the queue limit from a server failure until the backlog is sent, so that other streams are not blocked. */
-    bool is_behind;
+    bool has_backlog;
     struct bytes_buffer in;
     size_t scanned;
     uint64_t skip_bytes; /* Bytes of the response body that remain to be skipped. */
     uint32_t settled, failed; /* Not yet reported through on_settled. */
     uint32_t tries_max;
     uint32_t tries; /* Failed attempts since an output was last accepted, rejected or discarded. */
-    uint32_t given_up; /* Consecutive discards. */
+    uint32_t discarded; /* Consecutive discards. */
     char *cause; /* Reason for the last failed attempt. */
     /* Position of an output that settled after some suspects. Earlier outputs that fail again are discarded. */
-    uint64_t witness;
-    bool has_taken; /* The server has accepted an event, so the URL and token are valid. */
+    uint64_t accepted_position;
+    bool has_accepted; /* The server has accepted an event, so the URL and token are valid. */
     uv_timer_t timer;
     struct thread_task wake;
     bool is_awake;
 };
 
-static void sink_ask(struct http_sink *sink);
+static void sink_send_next(struct http_sink *sink);
 
 static struct http_sink *sink_of(struct connection *connection)
 {
@@ -91,7 +91,7 @@ static void sink_close_link(struct http_sink *sink)
 {
     tcp_link_drop(sink->link);
     sink->link = NULL;
-    sink->is_open = sink->is_used = sink->is_asked = false;
+    sink->is_open = sink->is_used = sink->is_request_in_flight = false;
     sink->in.length = 0;
     sink->scanned = 0;
     sink->skip_bytes = 0;
@@ -109,17 +109,17 @@ static void sink_finish(struct http_sink *sink)
     sink->phase = HTTP_CLOSED;
     sink_wake(sink);
 }
-static void sink_tell_refused(const struct http_sink *sink, const struct outbox_item *item, const char *why)
+static void sink_report_refused(const struct http_sink *sink, const struct outbox_item *item, const char *why)
 {
     struct connection_publication publication = outbox_publication(item);
     publication.topic = text_of(""); /* Remove the placeholder topic that sink_publish added. */
     sink->base.options.events->on_refused(sink->base.options.self, &publication, why);
 }
 /* Discards `item`, which must be the next unsent output in the outbox. */
-static void sink_give_up(struct http_sink *sink, const struct outbox_item *item)
+static void sink_discard(struct http_sink *sink, const struct outbox_item *item)
 {
     uint64_t position = item->position;
-    sink_tell_refused(sink, item, sink->cause);
+    sink_report_refused(sink, item, sink->cause);
     outbox_sent(&sink->outbox, 0);
     outbox_done(&sink->outbox, position);
     sink->failed++;
@@ -127,10 +127,10 @@ static void sink_give_up(struct http_sink *sink, const struct outbox_item *item)
 }
 static bool sink_is_down(const struct http_sink *sink)
 {
-    return sink->given_up >= GIVEN_UP_DOWN;
+    return sink->discarded >= DISCARDS_UNTIL_DOWN;
 }
 /* True for a 5xx status that a particular event might have caused. */
-static bool may_be_of_the_event(unsigned status)
+static bool may_be_event_error(unsigned status)
 {
     return status >= 500 && (status < 502 || status > 504);
 }
@@ -139,20 +139,20 @@ static bool may_be_of_the_event(unsigned status)
 static void sink_count_try(struct http_sink *sink, unsigned status, bool is_alone, const char *why)
 {
     struct outbox_item item;
-    bool has_dead_letters = sink->base.options.has_dead_letters, is_one = is_alone && (may_be_of_the_event(status) || (has_dead_letters && status != 0));
+    bool has_dead_letters = sink->base.options.has_dead_letters, is_event_at_fault = is_alone && (may_be_event_error(status) || (has_dead_letters && status != 0));
     mem_replace(&sink->cause, why);
     sink->tries++;
-    if ((sink->tries < sink->tries_max && !sink_is_down(sink)) || (!has_dead_letters && !is_one)) return;
+    if ((sink->tries < sink->tries_max && !sink_is_down(sink)) || (!has_dead_letters && !is_event_at_fault)) return;
     sink->tries = 0;
-    if (has_dead_letters) sink->given_up += is_one ? 1 : GIVEN_UP_DOWN;
+    if (has_dead_letters) sink->discarded += is_event_at_fault ? 1 : DISCARDS_UNTIL_DOWN;
     while (outbox_peek(&sink->outbox, &item)) {
-        sink_give_up(sink, &item);
-        if (is_one) return;
+        sink_discard(sink, &item);
+        if (is_event_at_fault) return;
     }
 }
-static void sink_end_by(struct http_sink *sink, enum connection_end end, unsigned status, const char *why)
+static void sink_end_with_status(struct http_sink *sink, enum connection_end end, unsigned status, const char *why)
 {
-    if (sink->phase == HTTP_EMPTYING) {
+    if (sink->phase == HTTP_DRAINING) {
         sink_finish(sink);
         return;
     }
@@ -163,23 +163,23 @@ static void sink_end_by(struct http_sink *sink, enum connection_end end, unsigne
     sink_drop_link(sink);
     sink_count_try(sink, status, is_alone, why);
     sink->phase = HTTP_IDLE;
-    sink->is_behind = true;
+    sink->has_backlog = true;
     sink_wake(sink); /* The outbox may have capacity again. */
     sink->base.options.events->on_ended(sink->base.options.self, end, text_builder_cstr(&reason));
 }
 static void sink_end(struct http_sink *sink, enum connection_end end, const char *why)
 {
-    sink_end_by(sink, end, 0, why);
+    sink_end_with_status(sink, end, 0, why);
 }
 
 /* ---- Responses ---- */
 static bool sink_is_full(const struct connection *connection)
 {
     const struct http_sink *sink = container_of(connection, const struct http_sink, base);
-    bool has_many = sink->is_behind ? sink->outbox.sent + sink->outbox.waiting > LIMIT_INPUTS_PASSED_MAX : sink->outbox.waiting > FULL_REQUESTS;
+    bool has_many = sink->has_backlog ? sink->outbox.sent + sink->outbox.waiting > LIMIT_SINK_BACKLOG_MAX : sink->outbox.waiting > FULL_REQUESTS;
     return has_many || sink->outbox.waiting_bytes >= FULL_BYTES;
 }
-static void sink_tell(struct http_sink *sink)
+static void sink_notify(struct http_sink *sink)
 {
     const struct connection_events *events = sink->base.options.events;
     uint32_t settled = sink->settled, failed = sink->failed;
@@ -188,9 +188,9 @@ static void sink_tell(struct http_sink *sink)
     if (settled + failed > 0) events->on_settled(sink->base.options.self, failed);
     if (!sink->was_full || sink_is_full(&sink->base)) return;
     sink->was_full = false;
-    events->on_room(sink->base.options.self);
+    events->on_capacity(sink->base.options.self);
 }
-static bool is_of_the_event(unsigned status)
+static bool is_event_error(unsigned status)
 {
     return status == 400 || status == 409 || status == 413 || status == 415 || status == 422;
 }
@@ -199,22 +199,22 @@ static bool is_refusal(unsigned status)
 {
     return status >= 300 && status < 500 && status != 408 && status != 425 && status != 429;
 }
-static void sink_in_trouble(struct http_sink *sink, unsigned status, const char *why)
+static void sink_on_server_error(struct http_sink *sink, unsigned status, const char *why)
 {
     enum connection_end end = sink->phase == HTTP_CONNECTING ? CONNECTION_UNREACHABLE : CONNECTION_LOST;
-    if (is_refusal(status) && !sink->has_taken) end = CONNECTION_REFUSED; /* The URL or token is probably wrong. */
-    sink_end_by(sink, end, status, why);
+    if (is_refusal(status) && !sink->has_accepted) end = CONNECTION_REFUSED; /* The URL or token is probably wrong. */
+    sink_end_with_status(sink, end, status, why);
 }
 static void sink_event_refused(struct http_sink *sink, const char *why)
 {
     struct outbox_item item;
-    outbox_get(&sink->outbox, sink->asked, &item);
-    sink_tell_refused(sink, &item, why);
+    outbox_get(&sink->outbox, sink->request_position, &item);
+    sink_report_refused(sink, &item, why);
     sink->failed++;
 }
 /* Makes the failed output a suspect, so that the next output can show whether the server works. Returns false if the
  * output should be retried first, no other output is queued, or there are too many suspects. */
-static bool sink_suspects(struct http_sink *sink, unsigned status)
+static bool sink_add_suspect(struct http_sink *sink, unsigned status)
 {
     /* Reserve the last attempt for the retry after the following outputs. */
     bool was_tried = sink->tries + 2 >= sink->tries_max || sink_is_down(sink);
@@ -223,27 +223,27 @@ static bool sink_suspects(struct http_sink *sink, unsigned status)
     return true;
 }
 /* Handles the status of the request in flight. Returns false if the link was closed. */
-static bool sink_answered(struct http_sink *sink, unsigned status)
+static bool sink_on_response(struct http_sink *sink, unsigned status)
 {
-    bool is_done = status >= 200 && status < 300, is_refused = !is_done && (is_of_the_event(status) || sink->asked < sink->witness);
+    bool is_done = status >= 200 && status < 300, is_refused = !is_done && (is_event_error(status) || sink->request_position < sink->accepted_position);
     char why[96];
     (void)snprintf(why, sizeof why, "the server returned %u %s", status, http_reason(status));
     if (!is_done && !is_refused) {
-        if (!sink_suspects(sink, status)) sink_in_trouble(sink, status, why);
+        if (!sink_add_suspect(sink, status)) sink_on_server_error(sink, status, why);
         return false;
     }
     if (is_done) sink->settled++;
     else sink_event_refused(sink, why);
-    outbox_done(&sink->outbox, sink->asked);
+    outbox_done(&sink->outbox, sink->request_position);
     if (sink->outbox.sent > 0) { /* Retry the suspects once, because the server may have just recovered. */
-        sink->witness = sink->asked;
+        sink->accepted_position = sink->request_position;
         outbox_rewind(&sink->outbox);
     }
-    sink->has_taken |= is_done;
-    sink->is_behind &= sink->outbox.waiting > FULL_REQUESTS;
-    sink->is_asked = false;
+    sink->has_accepted |= is_done;
+    sink->has_backlog &= sink->outbox.waiting > FULL_REQUESTS;
+    sink->is_request_in_flight = false;
     sink->is_used = true;
-    sink->tries = sink->given_up = 0;
+    sink->tries = sink->discarded = 0;
     (void)uv_timer_stop(&sink->timer);
     return true;
 }
@@ -252,23 +252,23 @@ static bool sink_take_head(struct http_sink *sink)
 {
     struct http_head head;
     size_t length;
-    if (!http_head_take_answer(&sink->in, &sink->scanned, &head, &length)) return false;
-    if (head.status == 0 || head.status == 101 || !sink->is_asked) {
+    if (!http_head_try_read_response(&sink->in, &sink->scanned, &head, &length)) return false;
+    if (head.status == 0 || head.status == 101 || !sink->is_request_in_flight) {
         sink_end(sink, sink->phase == HTTP_CONNECTING ? CONNECTION_UNREACHABLE : CONNECTION_LOST, "the response is not HTTP/1.1");
         return false;
     }
     unsigned status = head.status;
-    bool is_bodiless = status == 204 || status == 304, is_kept = head.keep_alive && (is_bodiless || head.has_length);
+    bool is_bodiless = status == 204 || status == 304, is_keep_alive = head.keep_alive && (is_bodiless || head.has_length);
     uint64_t body_bytes = is_bodiless || !head.has_length ? 0 : head.length;
     bytes_buffer_consume(&sink->in, length);
     sink->scanned = 0;
     if (status < 200) return true; /* An interim response. The final response follows. */
-    if (!sink_answered(sink, status)) return false;
-    if (is_kept && body_bytes <= SKIPPED_BYTES_MAX) sink->skip_bytes = body_bytes;
+    if (!sink_on_response(sink, status)) return false;
+    if (is_keep_alive && body_bytes <= SKIPPED_BYTES_MAX) sink->skip_bytes = body_bytes;
     else sink_drop_link(sink);
     return true;
 }
-static void sink_came_up(struct http_sink *sink)
+static void sink_set_connected(struct http_sink *sink)
 {
     if (sink->phase != HTTP_CONNECTING) return;
     sink->phase = HTTP_UP;
@@ -278,17 +278,17 @@ static void on_bytes(void *self, struct bytes bytes)
 {
     struct http_sink *sink = self;
     bytes_buffer_append(&sink->in, bytes.data, bytes.length);
-    bool goes_on = true;
-    while (goes_on && sink->link != NULL && sink->in.length > 0) {
+    bool should_continue = true;
+    while (should_continue && sink->link != NULL && sink->in.length > 0) {
         size_t skipped = sink->skip_bytes < sink->in.length ? (size_t)sink->skip_bytes : sink->in.length;
         bytes_buffer_consume(&sink->in, skipped);
         sink->skip_bytes -= skipped;
-        if (sink->in.length > 0) goes_on = sink_take_head(sink);
+        if (sink->in.length > 0) should_continue = sink_take_head(sink);
     }
     if (sink->phase == HTTP_IDLE || sink->phase == HTTP_CLOSED) return;
-    if (sink->outbox.sent == 0) sink_came_up(sink);
-    sink_ask(sink);
-    sink_tell(sink);
+    if (sink->outbox.sent == 0) sink_set_connected(sink);
+    sink_send_next(sink);
+    sink_notify(sink);
 }
 
 /* ---- Requests ---- */
@@ -301,8 +301,8 @@ static void sink_write(struct http_sink *sink, const struct outbox_item *item)
     bytes_buffer_append(out, sink->head, strlen(sink->head));
     bytes_buffer_append(out, rest, (size_t)rest_bytes);
     bytes_buffer_append(out, item->payload.data, item->payload.length);
-    sink->asked = item->position;
-    sink->is_asked = true;
+    sink->request_position = item->position;
+    sink->is_request_in_flight = true;
     outbox_sent(&sink->outbox, 0);
     tcp_link_flush(sink->link);
 }
@@ -312,9 +312,9 @@ static void on_open(void *self)
     sink->is_open = true;
     if (outbox_is_empty(&sink->outbox)) {
         (void)uv_timer_stop(&sink->timer);
-        sink_came_up(sink);
+        sink_set_connected(sink);
     }
-    sink_ask(sink);
+    sink_send_next(sink);
 }
 /* A server may close a keep-alive connection at any time. In that case, retry the request once on a new connection. */
 static void on_end(void *self, const char *reason)
@@ -322,7 +322,7 @@ static void on_end(void *self, const char *reason)
     struct http_sink *sink = self;
     if (sink->is_used && sink->phase != HTTP_CONNECTING) {
         sink_drop_link(sink);
-        sink_ask(sink);
+        sink_send_next(sink);
         return;
     }
     sink_end(sink, sink->phase == HTTP_CONNECTING ? CONNECTION_UNREACHABLE : CONNECTION_LOST, reason);
@@ -341,12 +341,12 @@ static void sink_open_link(struct http_sink *sink)
     (void)uv_timer_start(&sink->timer, on_timeout, sink->timeout_ms, 0);
 }
 /* Sends the next request if none is in flight. Finishes a pending close when no output is left. */
-static void sink_ask(struct http_sink *sink)
+static void sink_send_next(struct http_sink *sink)
 {
     struct outbox_item item;
-    if (sink->is_asked || sink->skip_bytes > 0 || sink->phase == HTTP_IDLE || sink->phase == HTTP_CLOSED) return;
+    if (sink->is_request_in_flight || sink->skip_bytes > 0 || sink->phase == HTTP_IDLE || sink->phase == HTTP_CLOSED) return;
     if (!outbox_peek(&sink->outbox, &item)) {
-        if (sink->phase == HTTP_EMPTYING) sink_finish(sink);
+        if (sink->phase == HTTP_DRAINING) sink_finish(sink);
         return;
     }
     if (sink->link == NULL) {
@@ -363,8 +363,8 @@ static int sink_publish(struct connection *connection, const struct connection_p
     struct http_sink *sink = sink_of(connection);
     struct connection_publication request = *publication;
     struct outbox_item oldest;
-    while (sink_is_down(sink) && sink->outbox.sent + sink->outbox.waiting >= HELD_WHILE_DOWN && outbox_peek(&sink->outbox, &oldest))
-        sink_give_up(sink, &oldest);
+    while (sink_is_down(sink) && sink->outbox.sent + sink->outbox.waiting >= QUEUED_WHILE_DOWN && outbox_peek(&sink->outbox, &oldest))
+        sink_discard(sink, &oldest);
     request.topic = TEXT("http"); /* A placeholder, because the outbox requires a valid topic. */
     int rc = outbox_add(&sink->outbox, &request, 0, 0);
     if (rc == 0 && sink_is_full(connection)) sink->was_full = true;
@@ -373,7 +373,7 @@ static int sink_publish(struct connection *connection, const struct connection_p
 static void sink_flush(struct connection *connection)
 {
     struct http_sink *sink = sink_of(connection);
-    if (sink->phase == HTTP_UP) sink_ask(sink);
+    if (sink->phase == HTTP_UP) sink_send_next(sink);
 }
 static void sink_connect(struct connection *connection)
 {
@@ -396,7 +396,7 @@ static void sink_close(struct connection *connection, enum connection_close how,
         return;
     }
     if (sink->timeout_ms > timeout_ms) sink->timeout_ms = timeout_ms;
-    sink->phase = HTTP_EMPTYING;
+    sink->phase = HTTP_DRAINING;
     sink_wake(sink);
 }
 /* ---- Lifecycle ---- */
@@ -405,7 +405,7 @@ static void on_timer_closed(uv_handle_t *handle)
     struct http_sink *sink = container_of((uv_timer_t *)handle, struct http_sink, timer);
     const struct connection_events *events = sink->base.options.events;
     void *self = sink->base.options.self;
-    outbox_leave(&sink->outbox, events, self);
+    outbox_close(&sink->outbox, events, self);
     bytes_buffer_free(&sink->in);
     tls_context_close(sink->tls);
     free(sink->head);
@@ -418,9 +418,9 @@ static void on_wake(struct thread_task *task)
     struct http_sink *sink = container_of(task, struct http_sink, wake);
     bool is_last = sink->phase == HTTP_CLOSED;
     sink->is_awake = is_last; /* Prevent further wake-ups while the sink is being freed. */
-    sink_tell(sink);
+    sink_notify(sink);
     if (is_last) uv_close((uv_handle_t *)&sink->timer, on_timer_closed);
-    else if (sink->phase == HTTP_EMPTYING) sink_ask(sink);
+    else if (sink->phase == HTTP_DRAINING) sink_send_next(sink);
 }
 static char *request_head(const struct http_sink *sink, const struct connector_params *params)
 {
@@ -439,7 +439,7 @@ static bool has_line_break(const char *value)
 static int read_params(struct http_sink *sink, const struct connector_params *params, struct text_builder *why)
 {
     const char *url = connector_param(params, "url", ""), *ca_file = connector_param(params, "ca_file", NULL), *problem = "";
-    int rc = connector_params_agree(params, "http", why);
+    int rc = connector_params_check_conflicts(params, "http", why);
     if (rc == 0) rc = connector_param_u32(params, "timeout_ms", TIMEOUT_MS_DEFAULT, 1, TIMEOUT_MS_MAX, &sink->timeout_ms, why);
     if (rc == 0) rc = connector_param_u32(params, "tries", TRIES_DEFAULT, 1, TRIES_MAX, &sink->tries_max, why);
     if (rc != 0) return rc;

@@ -29,7 +29,7 @@ static struct record *record_at(const struct outbox *outbox, size_t offset)
 {
     return (struct record *)(void *)(outbox->data + offset);
 }
-static void outbox_make_room(struct outbox *outbox, size_t needed)
+static void outbox_reserve(struct outbox *outbox, size_t needed)
 {
     if (outbox->capacity - outbox->end >= needed) return;
     if (outbox->head > outbox->capacity / 2) {
@@ -51,7 +51,7 @@ int outbox_add(struct outbox *outbox, const struct connection_publication *publi
     if (publication->payload.length > LIMIT_PAYLOAD_BYTES_MAX) return ERR_TOO_BIG;
     size_t topic_length = publication->topic.length, payload_length = publication->payload.length;
     size_t length = (sizeof(struct record) + topic_length + 1 + payload_length + 7u) & ~(size_t)7u;
-    outbox_make_room(outbox, length);
+    outbox_reserve(outbox, length);
     struct record *record = record_at(outbox, outbox->end);
     *record = (struct record){ .length = (uint32_t)length, .payload_bytes = (uint32_t)payload_length, .topic_bytes = (uint16_t)topic_length,
                                .qos = publication->qos, .retain = publication->retain, .input = input, .id = id, .number = publication->number };
@@ -84,14 +84,14 @@ bool outbox_peek(const struct outbox *outbox, struct outbox_item *out)
     outbox_get(outbox, outbox->base + outbox->next, out);
     return true;
 }
-static bool is_to_send(const struct record *record)
+static bool should_send(const struct record *record)
 {
     return !record->is_done && !record->is_withheld && !record->is_released;
 }
 /* Advances `next` past records that must not be sent. After outbox_rewind, these can be anywhere in the buffer. */
 static void outbox_skip_done(struct outbox *outbox)
 {
-    while (outbox->next < outbox->end && !is_to_send(record_at(outbox, outbox->next))) outbox->next += record_at(outbox, outbox->next)->length;
+    while (outbox->next < outbox->end && !should_send(record_at(outbox, outbox->next))) outbox->next += record_at(outbox, outbox->next)->length;
 }
 static void outbox_trim(struct outbox *outbox)
 {
@@ -132,7 +132,7 @@ void outbox_done(struct outbox *outbox, uint64_t position)
 void outbox_rewind(struct outbox *outbox)
 {
     for (size_t at = outbox->head; at < outbox->next; at += record_at(outbox, at)->length) {
-        if (!is_to_send(record_at(outbox, at))) continue;
+        if (!should_send(record_at(outbox, at))) continue;
         outbox->waiting++;
         outbox->waiting_bytes += record_at(outbox, at)->length;
         outbox->sent--;
@@ -144,7 +144,7 @@ void outbox_released(struct outbox *outbox, uint64_t position)
 {
     record_at(outbox, (size_t)(position - outbox->base))->is_released = true;
 }
-void outbox_forget_released(struct outbox *outbox)
+void outbox_requeue_released(struct outbox *outbox)
 {
     for (size_t at = outbox->head; at < outbox->end && outbox->sent > 0; at += record_at(outbox, at)->length) {
         struct record *record = record_at(outbox, at);
@@ -179,7 +179,7 @@ void outbox_withhold(struct outbox *outbox)
 {
     for (size_t at = outbox->head; at < outbox->end; at += record_at(outbox, at)->length) {
         struct record *record = record_at(outbox, at);
-        if (!is_to_send(record) || record->input == 0) continue;
+        if (!should_send(record) || record->input == 0) continue;
         record->is_withheld = true;
         outbox->withheld++;
         outbox->waiting--;
@@ -187,7 +187,7 @@ void outbox_withhold(struct outbox *outbox)
     }
     outbox_skip_done(outbox);
 }
-static void record_give_up(struct outbox *outbox, struct record *record)
+static void record_discard(struct outbox *outbox, struct record *record)
 {
     record->is_withheld = false;
     record->is_done = true;
@@ -198,7 +198,7 @@ uint32_t outbox_drop_withheld(struct outbox *outbox, uint16_t input)
     uint32_t before = outbox->withheld;
     for (size_t at = outbox->head; at < outbox->end && outbox->withheld > 0; at += record_at(outbox, at)->length) {
         struct record *record = record_at(outbox, at);
-        if (record->is_withheld && record->input == input) record_give_up(outbox, record);
+        if (record->is_withheld && record->input == input) record_discard(outbox, record);
     }
     if (outbox->withheld == before) return 0;
     outbox_skip_done(outbox);
@@ -207,16 +207,16 @@ uint32_t outbox_drop_withheld(struct outbox *outbox, uint16_t input)
 }
 /* The records are copied to the end, because `next` may already have passed them. The loop uses positions instead of
  * offsets, because reserving space can compact the buffer. */
-uint32_t outbox_release(struct outbox *outbox)
+uint32_t outbox_requeue_withheld(struct outbox *outbox)
 {
     uint32_t released = outbox->withheld;
     for (uint64_t at = outbox->base + outbox->head; outbox->withheld > 0;) {
         size_t length = record_at(outbox, (size_t)(at - outbox->base))->length;
         if (record_at(outbox, (size_t)(at - outbox->base))->is_withheld) {
-            outbox_make_room(outbox, length);
+            outbox_reserve(outbox, length);
             struct record *record = record_at(outbox, (size_t)(at - outbox->base)), *copy = record_at(outbox, outbox->end);
             memcpy(copy, record, length);
-            record_give_up(outbox, record);
+            record_discard(outbox, record);
             record->is_moved = true;
             copy->is_withheld = false;
             copy->input = 0; /* The input will not be redelivered. */
@@ -240,18 +240,18 @@ void outbox_each(const struct outbox *outbox, outbox_visit_fn visit, void *arg)
         visit(arg, &publication);
     }
 }
-struct leaving {
+struct close_context {
     const struct connection_events *events;
     void *self;
 };
-static void leave_one(void *arg, const struct connection_publication *publication)
+static void report_undelivered(void *arg, const struct connection_publication *publication)
 {
-    const struct leaving *leaving = arg;
-    leaving->events->on_left(leaving->self, publication);
+    const struct close_context *close_context = arg;
+    close_context->events->on_undelivered(close_context->self, publication);
 }
-void outbox_leave(struct outbox *outbox, const struct connection_events *events, void *self)
+void outbox_close(struct outbox *outbox, const struct connection_events *events, void *self)
 {
-    if (events->on_left != NULL) outbox_each(outbox, leave_one, &(struct leaving){ events, self });
+    if (events->on_undelivered != NULL) outbox_each(outbox, report_undelivered, &(struct close_context){ events, self });
     outbox_free(outbox);
 }
 void outbox_free(struct outbox *outbox)

@@ -56,7 +56,7 @@ void outbox_sent(struct outbox *outbox, uint16_t id);
  * session. */
 void outbox_released(struct outbox *outbox, uint64_t position);
 /* Requeues released publications after the session was lost. Call directly after outbox_rewind. */
-void outbox_forget_released(struct outbox *outbox);
+void outbox_requeue_released(struct outbox *outbox);
 /* Iterates over the packet ids of publications that are neither settled nor released. Gets the first id at or after
  * *position and advances *position. Returns false at the end. */
 bool outbox_next_id(const struct outbox *outbox, uint64_t *position, uint16_t *id);
@@ -71,7 +71,7 @@ void outbox_withhold(struct outbox *outbox);
 /* Drops the withheld outputs of a redelivered input and returns their count. */
 uint32_t outbox_drop_withheld(struct outbox *outbox, uint16_t input);
 /* Moves all withheld outputs to the end of the queue and returns their count. Call when redelivery has finished. */
-uint32_t outbox_release(struct outbox *outbox);
+uint32_t outbox_requeue_withheld(struct outbox *outbox);
 static inline bool outbox_is_empty(const struct outbox *outbox)
 {
     return outbox->sent == 0 && outbox->waiting == 0;
@@ -80,5 +80,5 @@ static inline bool outbox_is_empty(const struct outbox *outbox)
 typedef void (*outbox_visit_fn)(void *arg, const struct connection_publication *publication);
 void outbox_each(const struct outbox *outbox, outbox_visit_fn visit, void *arg);
 /* Passes each publication that is neither settled nor released to on_undelivered, then frees the outbox. */
-void outbox_leave(struct outbox *outbox, const struct connection_events *events, void *self);
+void outbox_close(struct outbox *outbox, const struct connection_events *events, void *self);
 void outbox_free(struct outbox *outbox);

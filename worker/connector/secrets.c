@@ -29,10 +29,10 @@ static int param_from_environment(const char *variable, char **out, struct text_
  * file is missing or outside secrets_dir. The two failures are deliberately indistinguishable. */
 static char *resolve_inside(const char *secrets_dir, const char *path)
 {
-    char *folder = realpath(secrets_dir, NULL), *file = realpath(path, NULL);
-    size_t length = folder == NULL ? 0 : strlen(folder);
-    bool is_inside = length > 0 && file != NULL && strncmp(file, folder, length) == 0 && file[length] == '/';
-    free(folder);
+    char *directory = realpath(secrets_dir, NULL), *file = realpath(path, NULL);
+    size_t length = directory == NULL ? 0 : strlen(directory);
+    bool is_inside = length > 0 && file != NULL && strncmp(file, directory, length) == 0 && file[length] == '/';
+    free(directory);
     if (!is_inside) mem_free_at(&file);
     return file;
 }

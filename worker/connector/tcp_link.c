@@ -11,7 +11,7 @@
 
 #define READ_BYTES 65536u /* Size of the per-thread read buffer. Link owners must copy incomplete packets. */
 #define OUT_KEPT_BYTES 65536u /* A larger buffer is freed when it becomes empty. */
-#define LOOKS 4u /* Checks per silence_ms while data is in flight. */
+#define SILENCE_CHECKS 4u /* Checks per silence_ms while data is in flight. */
 
 struct tcp_link {
     uv_tcp_t tcp;
@@ -33,12 +33,12 @@ struct tcp_link {
     bool is_writing;
     bool is_resolving;
     bool is_closed;
-    bool is_between; /* The handle is being closed in order to try the next address. */
+    bool is_switching_address; /* The handle is being closed in order to try the next address. */
     bool is_reading;
     bool is_open;
-    bool is_last_look;
+    bool is_last_check;
     bool was_closed;
-    bool is_ours;
+    bool is_peer_worker;
     bool has_written; /* Data was written since the last read. */
     struct addrinfo *found; /* All resolved addresses. Owned. */
     struct addrinfo *next; /* The address to try if the current one fails. */
@@ -84,7 +84,7 @@ static void on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buffer)
 static const char *tls_reason(const struct tls *tls, int rc)
 {
     if (rc == ERR_CLOSED) return "connection closed by peer";
-    return tls_refusal(tls) != NULL ? tls_refusal(tls) : "TLS: the peer refused the connection or does not support TLS";
+    return tls_auth_error(tls) != NULL ? tls_auth_error(tls) : "TLS: the peer refused the connection or does not support TLS";
 }
 /* Feeds received bytes to TLS. Empty data starts the handshake. Any callback may drop the link, but its memory stays
  * valid until a later loop iteration. */
@@ -92,7 +92,7 @@ static void link_take_tls(struct tcp_link *link, struct bytes data)
 {
     OWNED(bytes_buffer) plain = { 0 };
     bool was_open = tls_is_open(link->tls);
-    int rc = tls_take(link->tls, data, &plain, &link->wire);
+    int rc = tls_receive(link->tls, data, &plain, &link->wire);
     bool is_open = tls_is_open(link->tls);
     tcp_link_flush(link);
     if (is_open && !was_open) link->events->on_open(link->self);
@@ -139,7 +139,7 @@ static void on_acknowledge_timer(uv_timer_t *timer)
  * time. */
 static void link_acknowledge(struct tcp_link *link)
 {
-    if (link->events == NULL || link->has_written || link->is_ours) return;
+    if (link->events == NULL || link->has_written || link->is_peer_worker) return;
     if (uv_now(link->tcp.loop) != link->acknowledged_ms) link_acknowledge_now(link);
     else if (!uv_is_active((const uv_handle_t *)&link->acknowledge)) (void)uv_timer_start(&link->acknowledge, on_acknowledge_timer, 1, 0);
 }
@@ -181,18 +181,18 @@ static void link_watch_silence(const struct tcp_link *link)
 static void on_watch(uv_timer_t *timer)
 {
     struct tcp_link *link = container_of(timer, struct tcp_link, watch);
-    uint64_t now_ms = uv_now(timer->loop), wait_ms = link->silence_ms / LOOKS + 1;
+    uint64_t now_ms = uv_now(timer->loop), wait_ms = link->silence_ms / SILENCE_CHECKS + 1;
     uv_os_fd_t fd;
     if (link->events == NULL || uv_fileno((const uv_handle_t *)&link->tcp, &fd) != 0) return;
-    tcp_silence_look(&link->silence, fd, link->is_writing ? now_ms : link->written_ms, now_ms);
-    if (!link->silence.is_under_way) return;
+    tcp_silence_check(&link->silence, fd, link->is_writing ? now_ms : link->written_ms, now_ms);
+    if (!link->silence.is_in_flight) return;
     uint64_t over_ms = link->silence.since_ms + link->silence_ms;
-    bool is_over = now_ms >= over_ms && link->silence.was_repeated;
-    if (is_over && link->is_last_look) {
+    bool is_over = now_ms >= over_ms && link->silence.was_retransmitted;
+    if (is_over && link->is_last_check) {
         link_broken(link, UV_ETIMEDOUT);
         return;
     }
-    link->is_last_look = is_over;
+    link->is_last_check = is_over;
     /* Read once more before failing. After a process stall, timers run before pending data is read. */
     if (is_over) wait_ms = 1;
     else if (over_ms > now_ms && over_ms - now_ms < wait_ms) wait_ms = over_ms - now_ms;
@@ -203,8 +203,8 @@ static void link_wrote(struct tcp_link *link)
     link->has_written = true;
     link->written_ms = uv_now(link->tcp.loop);
     if (link->silence_ms == 0 || uv_is_active((const uv_handle_t *)&link->watch)) return;
-    link->is_last_look = false;
-    (void)uv_timer_start(&link->watch, on_watch, link->silence_ms / LOOKS + 1, 0);
+    link->is_last_check = false;
+    (void)uv_timer_start(&link->watch, on_watch, link->silence_ms / SILENCE_CHECKS + 1, 0);
 }
 static int link_connect(struct tcp_link *link, const struct sockaddr *address)
 {
@@ -217,7 +217,7 @@ static void on_closed_for_next(uv_handle_t *handle)
 {
     struct tcp_link *link = container_of((uv_tcp_t *)handle, struct tcp_link, tcp);
     INVARIANT(uv_tcp_init(handle->loop, &link->tcp) == 0);
-    link->is_between = false;
+    link->is_switching_address = false;
     if (link->events == NULL) {
         uv_close((uv_handle_t *)&link->tcp, on_handle_closed);
         return;
@@ -233,7 +233,7 @@ static void link_connect_failed(struct tcp_link *link, int status)
         link_end(link, uv_strerror(status));
         return;
     }
-    link->is_between = true;
+    link->is_switching_address = true;
     uv_close((uv_handle_t *)&link->tcp, on_closed_for_next);
 }
 static void on_connected(uv_connect_t *request, int status)
@@ -287,7 +287,7 @@ struct tcp_link *tcp_link_adopt(uv_loop_t *loop, int fd, struct tls *tls, const 
 {
     struct tcp_link *link = link_new(loop, events, self);
     link->tls = tls;
-    link->is_open = link->is_ours = true;
+    link->is_open = link->is_peer_worker = true;
     INVARIANT(uv_tcp_open(&link->tcp, fd) == 0);
     link_read(link);
     return link;
@@ -298,7 +298,7 @@ struct tcp_link *tcp_link_open(uv_loop_t *loop, const struct tcp_link_target *ta
     char service[8];
     struct addrinfo hints = { .ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM };
     link->silence_ms = target->silence_ms;
-    link->is_ours = target->is_ours;
+    link->is_peer_worker = target->is_peer_worker;
     if (target->tls != NULL) link->tls = tls_connect(target->tls, target->host);
     if (link_connect_numeric(link, target->host, target->port)) return link;
     (void)snprintf(service, sizeof service, "%u", target->port);
@@ -372,7 +372,7 @@ void tcp_link_resume(struct tcp_link *link)
 {
     link_read(link);
 }
-void tcp_link_gather(const struct tcp_link *link, uint32_t bytes)
+void tcp_link_set_read_threshold(const struct tcp_link *link, uint32_t bytes)
 {
     link_set(link, SOL_SOCKET, SO_RCVLOWAT, (int)bytes);
 }
@@ -382,5 +382,5 @@ void tcp_link_drop(struct tcp_link *link)
     link->events = NULL;
     (void)uv_timer_stop(&link->watch);
     if (link->is_resolving) (void)uv_cancel((uv_req_t *)&link->resolve);
-    if (!link->is_between) uv_close((uv_handle_t *)&link->tcp, on_handle_closed);
+    if (!link->is_switching_address) uv_close((uv_handle_t *)&link->tcp, on_handle_closed);
 }

@@ -22,7 +22,7 @@ struct tcp_link_target { /* Borrowed only during tcp_link_open. */
     uint16_t port;
     struct tls_context *tls; /* NULL for plain TCP. The context may be closed before its links. */
     uint32_t silence_ms; /* The link ends if packets stay unacknowledged for this long. 0 uses the kernel default. */
-    bool is_ours; /* The peer is a perun worker, which does not wait for TCP ACKs before sending more. */
+    bool is_peer_worker; /* The peer is a perun worker, which does not wait for TCP ACKs before sending more. */
 };
 /* Starts connecting. The result is always reported asynchronously through on_open or on_end. */
 struct tcp_link *tcp_link_open(uv_loop_t *loop, const struct tcp_link_target *target, const struct tcp_link_events *events, void *self);
@@ -40,6 +40,6 @@ void tcp_link_pause(struct tcp_link *link); /* Stops reading until tcp_link_resu
 void tcp_link_resume(struct tcp_link *link);
 /* Delays on_bytes until `bytes` bytes have arrived or the receive buffer is full (SO_RCVLOWAT). `bytes` must be
  * positive. 1 restores immediate delivery. */
-void tcp_link_gather(const struct tcp_link *link, uint32_t bytes);
+void tcp_link_set_read_threshold(const struct tcp_link *link, uint32_t bytes);
 /* Closes and frees the link without further callbacks. Unsent data is lost. Accepts NULL. */
 void tcp_link_drop(struct tcp_link *link);

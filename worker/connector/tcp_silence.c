@@ -9,13 +9,13 @@
 #include <netinet/in.h>
 #include <sys/socket.h>
 
-void tcp_silence_look(struct tcp_silence *silence, int fd, uint64_t written_ms, uint64_t now_ms)
+void tcp_silence_check(struct tcp_silence *silence, int fd, uint64_t written_ms, uint64_t now_ms)
 {
     struct tcp_info info = { 0 };
     socklen_t length = sizeof info;
     (void)getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &length);
-    silence->is_under_way = info.tcpi_unacked > 0 || info.tcpi_notsent_bytes > 0;
-    silence->was_repeated = info.tcpi_unacked > 0 ? info.tcpi_retransmits > 0 : info.tcpi_probes > 1;
+    silence->is_in_flight = info.tcpi_unacked > 0 || info.tcpi_notsent_bytes > 0;
+    silence->was_retransmitted = info.tcpi_unacked > 0 ? info.tcpi_retransmits > 0 : info.tcpi_probes > 1;
     if (info.tcpi_unacked == 0) {
         if (info.tcpi_probes == 0) silence->since_ms = 0;
         else if (silence->since_ms < now_ms - info.tcpi_last_ack_recv) silence->since_ms = now_ms;

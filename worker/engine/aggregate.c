@@ -14,7 +14,7 @@ enum part_kind { PART_COUNT, PART_SUM, PART_SQUARES, PART_MIN, PART_MAX, PART_FI
 struct part {
     enum part_kind kind;
     uint32_t argument;
-    uint32_t shown; /* The argument that top() outputs, or PROGRAM_NONE. */
+    uint32_t output_argument; /* The argument that top() outputs, or PROGRAM_NONE. */
     double number; /* The parameter n of ema() and top(). */
     /* Index of the part's first retained value in the record. A sum stores its wide form there, if it needs one.
      * PART_TOP stores a struct top there. */
@@ -26,18 +26,18 @@ struct aggregates {
     struct part *parts;
     uint32_t parts_count;
     uint32_t *part_of; /* Index of each aggregate's part, or PROGRAM_NONE. */
-    uint32_t *kept; /* Indexes of the arguments whose values are buffered. */
-    uint32_t kept_count;
+    uint32_t *buffered; /* Indexes of the arguments whose values are buffered. */
+    uint32_t buffered_count;
     struct store_record record;
-    uint32_t count_at; /* Byte offset of the event count, which follows the retained values. */
-    struct held *merged; /* Scratch record for aggregates_merged(). */
+    uint32_t count_offset; /* Byte offset of the event count, which follows the retained values. */
+    struct retained *merged; /* Scratch record for aggregates_merged(). */
 };
 #define COUNT_BYTES 8u /* The raw bytes of a record start with the event count. */
 /* The first word of a sum holds the number of terms and the following flags. */
 #define HAS_FLOATS (UINT64_C(1) << 63)
-#define IS_OF_DURATIONS (UINT64_C(1) << 62) /* Only durations have been added so far. */
-#define HAS_SEEN_TIMES (UINT64_C(1) << 61) /* A timestamp was seen. The sum of timestamps alone is null, not 0. */
-#define SUM_COUNT (HAS_SEEN_TIMES - 1)
+#define IS_DURATION_SUM (UINT64_C(1) << 62) /* Only durations have been added so far. */
+#define HAS_TIMESTAMPS (UINT64_C(1) << 61) /* A timestamp was seen. The sum of timestamps alone is null, not 0. */
+#define SUM_COUNT (HAS_TIMESTAMPS - 1)
 
 /* ---- Creation and record layout ---- */
 static uint32_t part_bytes(enum part_kind kind)
@@ -53,16 +53,16 @@ static uint32_t part_bytes(enum part_kind kind)
 }
 static uint32_t part_values(enum part_kind kind)
 {
-    if (kind == PART_TOP) return sizeof(struct top) / sizeof(struct held);
+    if (kind == PART_TOP) return sizeof(struct top) / sizeof(struct retained);
     return kind != PART_COUNT && kind != PART_EMA;
 }
 static bool is_same_part(const struct part *a, const struct part *b)
 {
-    return a->kind == b->kind && a->argument == b->argument && a->shown == b->shown && a->number >= b->number && a->number <= b->number;
+    return a->kind == b->kind && a->argument == b->argument && a->output_argument == b->output_argument && a->number >= b->number && a->number <= b->number;
 }
 static uint32_t add_part(struct aggregates *a, enum part_kind kind, const struct program_aggregate *aggregate)
 {
-    struct part part = { .kind = kind, .argument = aggregate->argument, .shown = aggregate->shown, .number = aggregate->number,
+    struct part part = { .kind = kind, .argument = aggregate->argument, .output_argument = aggregate->result_argument, .number = aggregate->number,
                          .value = a->record.values, .bytes = a->record.bytes };
     for (uint32_t i = 0; i < a->parts_count; i++)
         if (is_same_part(&a->parts[i], &part)) return i;
@@ -80,9 +80,9 @@ static bool needs_values(const struct program_window *window, const struct progr
     };
     /* An EMA depends on the order of all events, so it cannot be merged from panes. */
     if (aggregate->kind == AGGREGATE_EMA) return window->slide > 0;
-    return keeps[aggregate->kind] && !(aggregate->kind == AGGREGATE_TOP && aggregate->number <= TOP_LISTED_MAX);
+    return keeps[aggregate->kind] && !(aggregate->kind == AGGREGATE_TOP && aggregate->number <= TOP_INCREMENTAL_MAX);
 }
-static uint32_t parts_of(struct aggregates *a, const struct program_aggregate *aggregate)
+static uint32_t add_parts(struct aggregates *a, const struct program_aggregate *aggregate)
 {
     if (needs_values(a->window, aggregate)) return PROGRAM_NONE;
     switch (aggregate->kind) {
@@ -102,15 +102,15 @@ static uint32_t parts_of(struct aggregates *a, const struct program_aggregate *a
     default: return PROGRAM_NONE;
     }
 }
-static uint32_t kept_at(const struct aggregates *a, uint32_t argument)
+static uint32_t buffered_index(const struct aggregates *a, uint32_t argument)
 {
     uint32_t i = 0;
-    while (i < a->kept_count && a->kept[i] != argument) i++;
+    while (i < a->buffered_count && a->buffered[i] != argument) i++;
     return i;
 }
-static void keep(struct aggregates *a, uint32_t argument)
+static void buffer_argument(struct aggregates *a, uint32_t argument)
 {
-    if (argument != PROGRAM_NONE && kept_at(a, argument) == a->kept_count) a->kept[a->kept_count++] = argument;
+    if (argument != PROGRAM_NONE && buffered_index(a, argument) == a->buffered_count) a->buffered[a->buffered_count++] = argument;
 }
 struct aggregates *aggregates_create(const struct program_window *window)
 {
@@ -118,16 +118,16 @@ struct aggregates *aggregates_create(const struct program_window *window)
     a->window = window;
     a->parts = mem_zalloc_array(2 * window->aggregates_count + 1, sizeof *a->parts);
     a->part_of = mem_zalloc_array(window->aggregates_count + 1, sizeof *a->part_of);
-    a->kept = mem_zalloc_array(2 * window->aggregates_count + 1, sizeof *a->kept);
+    a->buffered = mem_zalloc_array(2 * window->aggregates_count + 1, sizeof *a->buffered);
     a->record.bytes = COUNT_BYTES;
     for (uint32_t i = 0; i < window->aggregates_count; i++) {
         const struct program_aggregate *aggregate = &window->aggregates[i];
-        a->part_of[i] = parts_of(a, aggregate);
-        if (needs_values(window, aggregate)) keep(a, aggregate->argument), keep(a, aggregate->shown);
+        a->part_of[i] = add_parts(a, aggregate);
+        if (needs_values(window, aggregate)) buffer_argument(a, aggregate->argument), buffer_argument(a, aggregate->result_argument);
     }
-    a->count_at = a->record.values * sizeof(struct held);
-    for (uint32_t i = 0; i < a->parts_count; i++) a->parts[i].bytes += a->count_at;
-    a->merged = mem_zalloc(a->count_at + a->record.bytes);
+    a->count_offset = a->record.values * sizeof(struct retained);
+    for (uint32_t i = 0; i < a->parts_count; i++) a->parts[i].bytes += a->count_offset;
+    a->merged = mem_zalloc(a->count_offset + a->record.bytes);
     return a;
 }
 void aggregates_free(struct aggregates *a)
@@ -135,17 +135,17 @@ void aggregates_free(struct aggregates *a)
     if (a == NULL) return;
     free(a->parts);
     free(a->part_of);
-    free(a->kept);
+    free(a->buffered);
     free(a->merged);
     free(a);
 }
 struct store_record aggregates_record(const struct aggregates *a) { return a->record; }
-uint32_t aggregates_kept_count(const struct aggregates *a) { return a->kept_count; }
-uint32_t aggregates_kept(const struct aggregates *a, uint32_t i) { return a->kept[i]; }
+uint32_t aggregates_buffered_count(const struct aggregates *a) { return a->buffered_count; }
+uint32_t aggregates_buffered_argument(const struct aggregates *a, uint32_t i) { return a->buffered[i]; }
 
 /* Casting away const is safe because records are always in writable memory. */
-static uint64_t *numbers_at(const struct held *record, uint32_t at) { return (uint64_t *)((uintptr_t)record + at); }
-uint64_t aggregates_count(const struct aggregates *a, const struct held *record) { return *numbers_at(record, a->count_at); }
+static uint64_t *numbers_at(const struct retained *record, uint32_t at) { return (uint64_t *)((uintptr_t)record + at); }
+uint64_t aggregates_count(const struct aggregates *a, const struct retained *record) { return *numbers_at(record, a->count_offset); }
 
 /* ---- Sums in short and wide form ---- */
 #define WIDE_BYTES (EXACT_WIDE_LIMBS * sizeof(uint64_t))
@@ -155,28 +155,28 @@ struct sum {
     uint64_t limbs[EXACT_WIDE_LIMBS];
 };
 static enum exact_form short_form(const struct part *part) { return part->kind == PART_SUM ? EXACT_SUM : EXACT_SQUARES; }
-static uint64_t *short_limbs(const struct part *part, const struct held *record)
+static uint64_t *short_limbs(const struct part *part, const struct retained *record)
 {
     return numbers_at(record, part->bytes) + (part->kind == PART_SUM);
 }
-static inline void sum_load(const struct part *part, const struct held *record, struct work *work, struct sum *sum)
+static inline void sum_load(const struct part *part, const struct retained *record, struct work *work, struct sum *sum)
 {
-    const struct held *wide = &record[part->value];
+    const struct retained *wide = &record[part->value];
     sum->form = wide->kind == VALUE_NULL ? short_form(part) : EXACT_WIDE;
-    if (sum->form == EXACT_WIDE) memcpy(sum->limbs, held_get(wide, work).string, WIDE_BYTES);
+    if (sum->form == EXACT_WIDE) memcpy(sum->limbs, retained_get(wide, work).string, WIDE_BYTES);
     else if (sum->form == EXACT_SUM) memcpy(sum->limbs, short_limbs(part, record), EXACT_SUM_LIMBS * sizeof(uint64_t));
     else memcpy(sum->limbs, short_limbs(part, record), EXACT_SQUARES_LIMBS * sizeof(uint64_t));
 }
-static void sum_store_wide(const struct part *part, struct pool *pool, struct held *record, struct work *work, const struct sum *sum)
+static void sum_store_wide(const struct part *part, struct pool *pool, struct retained *record, struct work *work, const struct sum *sum)
 {
-    held_set(pool, &record[part->value], work, value_string(text_slice((const char *)sum->limbs, WIDE_BYTES)));
+    retained_set(pool, &record[part->value], work, value_string(text_slice((const char *)sum->limbs, WIDE_BYTES)));
 }
 static inline bool add_number(const struct part *part, enum exact_form form, uint64_t *limbs, struct value v)
 {
     if (part->kind == PART_SUM) return v.kind == VALUE_INT ? exact_add_int(form, limbs, v.integer) : exact_add(form, limbs, v.number);
     return v.kind == VALUE_INT ? exact_add_square_int(form, limbs, v.integer) : exact_add_square(form, limbs, v.number);
 }
-__attribute__((noinline)) static void add_wide(const struct part *part, struct pool *pool, struct held *record, struct work *work, struct value v)
+__attribute__((noinline)) static void add_wide(const struct part *part, struct pool *pool, struct retained *record, struct work *work, struct value v)
 {
     struct sum sum;
     sum_load(part, record, work, &sum);
@@ -185,7 +185,7 @@ __attribute__((noinline)) static void add_wide(const struct part *part, struct p
     INVARIANT(is_added);
     sum_store_wide(part, pool, record, work, &sum);
 }
-__attribute__((noinline)) static void merge_wide(const struct part *part, struct pool *pool, struct held *record, struct work *work, const struct held *later)
+__attribute__((noinline)) static void merge_wide(const struct part *part, struct pool *pool, struct retained *record, struct work *work, const struct retained *later)
 {
     struct sum sum, more;
     sum_load(part, record, work, &sum);
@@ -198,40 +198,40 @@ __attribute__((noinline)) static void merge_wide(const struct part *part, struct
 }
 
 /* Returns true if the sum is in short form and is not a sum of durations. */
-static inline bool is_plain_sum(const struct part *part, const struct held *record)
+static inline bool is_plain_sum(const struct part *part, const struct retained *record)
 {
-    return record[part->value].kind == VALUE_NULL && (*numbers_at(record, part->bytes) & IS_OF_DURATIONS) == 0;
+    return record[part->value].kind == VALUE_NULL && (*numbers_at(record, part->bytes) & IS_DURATION_SUM) == 0;
 }
 static inline uint64_t merged_counts(uint64_t a, uint64_t b) { return ((a & SUM_COUNT) + (b & SUM_COUNT)) | ((a | b) & ~SUM_COUNT); }
 
 /* Returns true if `sum` describes a sum of durations and `by` a sum of numbers. Numbers take precedence, so the
  * durations are then discarded. */
-static bool is_displaced(uint64_t sum, uint64_t by) { return (sum & IS_OF_DURATIONS) != 0 && (by & SUM_COUNT) > 0 && (by & IS_OF_DURATIONS) == 0; }
-static void sum_clear(const struct part *part, struct pool *pool, struct held *record)
+static bool is_displaced(uint64_t sum, uint64_t by) { return (sum & IS_DURATION_SUM) != 0 && (by & SUM_COUNT) > 0 && (by & IS_DURATION_SUM) == 0; }
+static void sum_clear(const struct part *part, struct pool *pool, struct retained *record)
 {
-    held_clear(pool, &record[part->value]);
+    retained_clear(pool, &record[part->value]);
     memset(numbers_at(record, part->bytes), 0, part_bytes(PART_SUM));
 }
 
 /* ---- Adding an event ---- */
 /* Returns true if `v` is the new minimum or maximum. If the types differ, the higher value_rank() wins. On a tie, the
  * earlier value wins. */
-static inline bool is_better(const struct part *part, const struct held *best, struct work *work, struct value v)
+static inline bool is_new_extreme(const struct part *part, const struct retained *best, struct work *work, struct value v)
 {
     uint32_t rank = value_rank(v.kind), best_rank = value_rank(best->kind);
     if (rank != best_rank || rank == 0) return rank > best_rank;
-    return value_compare(v, held_get(best, work)) == (part->kind == PART_MIN ? VALUE_BELOW : VALUE_ABOVE);
+    return value_compare(v, retained_get(best, work)) == (part->kind == PART_MIN ? VALUE_LESS : VALUE_GREATER);
 }
 /* Fast path that updates a minimum or maximum with a float, without unpredictable branches. Returns false if the
  * current value is neither a float nor null. */
-static inline bool keep_better(const struct part *part, struct held *best, double x)
+static inline bool update_float_extreme(const struct part *part, struct retained *best, double x)
 {
     static const double none[] = { [VALUE_NULL] = INFINITY, [VALUE_FLOAT] = 0 };
     if ((1u << best->kind & (1u << VALUE_NULL | 1u << VALUE_FLOAT)) == 0) return false;
     /* best->number is 0 for null, which makes the result positive or negative infinity. */
-    double so_far = best->number - (part->kind == PART_MIN ? 0 - none[best->kind] : none[best->kind]);
-    if (part->kind == PART_MIN) best->number = x < so_far ? x : so_far;
-    else best->number = x > so_far ? x : so_far;
+    double current = best->number - (part->kind == PART_MIN ? 0 - none[best->kind] : none[best->kind]);
+    if (part->kind == PART_MIN) best->number = x < current ? x : current;
+    else best->number = x > current ? x : current;
     best->kind = VALUE_FLOAT;
     return true;
 }
@@ -245,10 +245,10 @@ static void add_ema(double *ema, double n, struct value v)
     ema[0] = 1;
 }
 static struct value ema_result(const double *ema) { return ema[0] > 0 ? value_float(ema[1]) : value_null(); }
-static void add_to_sum(const struct part *part, struct pool *pool, struct held *record, struct work *work, struct value v)
+static void add_to_sum(const struct part *part, struct pool *pool, struct retained *record, struct work *work, struct value v)
 {
-    uint64_t *numbers = numbers_at(record, part->bytes), kind = v.kind == VALUE_FLOAT ? HAS_FLOATS : v.kind == VALUE_DURATION ? IS_OF_DURATIONS : 0;
-    if (v.kind == VALUE_TIMESTAMP) *numbers |= HAS_SEEN_TIMES;
+    uint64_t *numbers = numbers_at(record, part->bytes), kind = v.kind == VALUE_FLOAT ? HAS_FLOATS : v.kind == VALUE_DURATION ? IS_DURATION_SUM : 0;
+    if (v.kind == VALUE_TIMESTAMP) *numbers |= HAS_TIMESTAMPS;
     if (!value_is_number(v) && v.kind != VALUE_DURATION) return;
     if (is_displaced(1 | kind, *numbers)) return;
     if (is_displaced(*numbers, 1 | kind)) sum_clear(part, pool, record);
@@ -256,7 +256,7 @@ static void add_to_sum(const struct part *part, struct pool *pool, struct held *
     if (v.kind == VALUE_DURATION) v = value_int(v.integer);
     if (record[part->value].kind != VALUE_NULL || !add_number(part, EXACT_SUM, numbers + 1, v)) add_wide(part, pool, record, work, v);
 }
-__attribute__((noinline)) static void add_to_part(const struct part *part, struct pool *pool, struct held *record, struct work *work,
+__attribute__((noinline)) static void add_to_part(const struct part *part, struct pool *pool, struct retained *record, struct work *work,
                                                   const struct value *values, bool is_first)
 {
     uint64_t *numbers = numbers_at(record, part->bytes);
@@ -269,31 +269,31 @@ __attribute__((noinline)) static void add_to_part(const struct part *part, struc
         if (record[part->value].kind != VALUE_NULL || !add_number(part, EXACT_SQUARES, numbers, v)) add_wide(part, pool, record, work, v);
         return;
     case PART_MIN: case PART_MAX:
-        if (is_better(part, &record[part->value], work, v)) held_set(pool, &record[part->value], work, v);
+        if (is_new_extreme(part, &record[part->value], work, v)) retained_set(pool, &record[part->value], work, v);
         return;
     case PART_FIRST:
-        if (is_first) held_set(pool, &record[part->value], work, v);
+        if (is_first) retained_set(pool, &record[part->value], work, v);
         return;
-    case PART_LAST: held_set(pool, &record[part->value], work, v); return;
+    case PART_LAST: retained_set(pool, &record[part->value], work, v); return;
     case PART_EMA: add_ema((double *)(void *)numbers, part->number, v); return;
     case PART_TOP:
-        top_add(pool, (void *)&record[part->value], (uint32_t)part->number, work, v, part->shown == PROGRAM_NONE ? NULL : &values[part->shown]);
+        top_add(pool, (void *)&record[part->value], (uint32_t)part->number, work, v, part->output_argument == PROGRAM_NONE ? NULL : &values[part->output_argument]);
         return;
     }
 }
 /* Fast path that adds a float to a minimum, a maximum or a short sum. Returns false if the caller must use
  * add_to_part(). */
-static inline bool add_float(const struct part *part, struct held *record, double x)
+static inline bool add_float(const struct part *part, struct retained *record, double x)
 {
-    if (is_extreme(part)) return keep_better(part, &record[part->value], x);
+    if (is_extreme(part)) return update_float_extreme(part, &record[part->value], x);
     uint64_t *numbers = numbers_at(record, part->bytes);
     if (part->kind != PART_SUM || !is_plain_sum(part, record) || !exact_add(EXACT_SUM, numbers + 1, x)) return false;
     *numbers = (*numbers + 1) | HAS_FLOATS;
     return true;
 }
-void aggregates_add(const struct aggregates *a, struct pool *pool, struct held *record, struct work *work, const struct value *values)
+void aggregates_add(const struct aggregates *a, struct pool *pool, struct retained *record, struct work *work, const struct value *values)
 {
-    bool is_first = (*numbers_at(record, a->count_at))++ == 0;
+    bool is_first = (*numbers_at(record, a->count_offset))++ == 0;
     for (const struct part *part = a->parts, *end = part + a->parts_count; part < end; part++) {
         const struct value *v = &values[part->argument];
         if (UNLIKELY(v->kind != VALUE_FLOAT || !add_float(part, record, v->number))) add_to_part(part, pool, record, work, values, is_first);
@@ -301,12 +301,12 @@ void aggregates_add(const struct aggregates *a, struct pool *pool, struct held *
 }
 
 /* ---- Merging and validating records ---- */
-__attribute__((noinline)) static void merge_part(const struct part *part, struct pool *pool, struct held *record, struct work *work,
-                                                 const struct held *later, bool is_first)
+__attribute__((noinline)) static void merge_part(const struct part *part, struct pool *pool, struct retained *record, struct work *work,
+                                                 const struct retained *later, bool is_first)
 {
     uint64_t *numbers = numbers_at(record, part->bytes), more = part->kind == PART_SUM || part->kind == PART_COUNT ? *numbers_at(later, part->bytes) : 0;
-    struct held *own = &record[part->value];
-    const struct held *other = &later[part->value];
+    struct retained *own = &record[part->value];
+    const struct retained *other = &later[part->value];
     switch (part->kind) {
     case PART_COUNT: *numbers += more; return;
     case PART_SUM:
@@ -316,12 +316,12 @@ __attribute__((noinline)) static void merge_part(const struct part *part, struct
         break;
     case PART_SQUARES: break;
     case PART_MIN: case PART_MAX:
-        if (is_better(part, own, work, held_get(other, work))) held_copy(pool, own, other);
+        if (is_new_extreme(part, own, work, retained_get(other, work))) retained_copy(pool, own, other);
         return;
     case PART_FIRST:
-        if (is_first) held_copy(pool, own, other);
+        if (is_first) retained_copy(pool, own, other);
         return;
-    case PART_LAST: held_copy(pool, own, other); return;
+    case PART_LAST: retained_copy(pool, own, other); return;
     case PART_TOP:
         top_merge(pool, (void *)own, (uint32_t)part->number, work, (const void *)other);
         return;
@@ -331,59 +331,59 @@ __attribute__((noinline)) static void merge_part(const struct part *part, struct
     if (!are_short || !exact_merge(short_form(part), short_limbs(part, record), short_limbs(part, later))) merge_wide(part, pool, record, work, later);
 }
 /* Fast path that merges short sums and float minima or maxima. Returns false if the caller must use merge_part(). */
-static inline bool merge_plain(const struct part *part, struct held *record, const struct held *later)
+static inline bool merge_fast(const struct part *part, struct retained *record, const struct retained *later)
 {
-    if (is_extreme(part)) return later[part->value].kind == VALUE_FLOAT && keep_better(part, &record[part->value], later[part->value].number);
+    if (is_extreme(part)) return later[part->value].kind == VALUE_FLOAT && update_float_extreme(part, &record[part->value], later[part->value].number);
     uint64_t *numbers = numbers_at(record, part->bytes), *more = numbers_at(later, part->bytes);
     if (part->kind != PART_SUM || !is_plain_sum(part, record) || !is_plain_sum(part, later) || !exact_merge(EXACT_SUM, numbers + 1, more + 1)) return false;
     *numbers = merged_counts(*numbers, *more);
     return true;
 }
-void aggregates_merge(const struct aggregates *a, struct pool *pool, struct held *record, struct work *work, const struct held *later)
+void aggregates_merge(const struct aggregates *a, struct pool *pool, struct retained *record, struct work *work, const struct retained *later)
 {
-    uint64_t *count = numbers_at(record, a->count_at), more = aggregates_count(a, later);
+    uint64_t *count = numbers_at(record, a->count_offset), more = aggregates_count(a, later);
     if (more == 0) return;
     for (const struct part *part = a->parts, *end = part + a->parts_count; part < end; part++)
-        if (UNLIKELY(!merge_plain(part, record, later))) merge_part(part, pool, record, work, later, *count == 0);
+        if (UNLIKELY(!merge_fast(part, record, later))) merge_part(part, pool, record, work, later, *count == 0);
     *count += more;
 }
-const struct held *aggregates_merged(const struct aggregates *a, struct pool *pool, const struct held *first, struct work *work, const struct held *later)
+const struct retained *aggregates_merged(const struct aggregates *a, struct pool *pool, const struct retained *first, struct work *work, const struct retained *later)
 {
-    struct held *record = a->merged;
-    memcpy(record, first, a->count_at + a->record.bytes);
-    for (const struct held *value = first, *end = first + a->record.values; held_may_have_block(pool) && value < end; value++)
-        if (value->form != HELD_PLAIN) held_share(pool, value);
+    struct retained *record = a->merged;
+    memcpy(record, first, a->count_offset + a->record.bytes);
+    for (const struct retained *value = first, *end = first + a->record.values; retained_may_have_block(pool) && value < end; value++)
+        if (value->form != RETAINED_INLINE) retained_share(pool, value);
     aggregates_merge(a, pool, record, work, later);
     return record;
 }
-void aggregates_release_merged(const struct aggregates *a, struct pool *pool) { held_release_all(pool, a->merged, a->record.values); }
-void aggregates_clear(const struct aggregates *a, struct pool *pool, struct held *record)
+void aggregates_release_merged(const struct aggregates *a, struct pool *pool) { retained_release_all(pool, a->merged, a->record.values); }
+void aggregates_clear(const struct aggregates *a, struct pool *pool, struct retained *record)
 {
-    held_release_all(pool, record, a->record.values);
-    memset(record, 0, a->count_at + a->record.bytes);
+    retained_release_all(pool, record, a->record.values);
+    memset(record, 0, a->count_offset + a->record.bytes);
 }
 
 /* Limit for the top limb of a restored wide sum. Real sums stay far below it. The headroom ensures that merging many
  * panes cannot overflow. */
 #define WIDE_TOP_MAX (INT64_C(1) << 40)
-static bool is_sum_good(const struct held *wide)
+static bool is_sum_valid(const struct retained *wide)
 {
     struct work none = { 0 };
     int64_t top;
     if (wide->kind == VALUE_NULL) return true;
     if (wide->kind != VALUE_STRING || wide->length != WIDE_BYTES) return false;
-    memcpy(&top, held_get(wide, &none).string + WIDE_BYTES - sizeof top, sizeof top);
+    memcpy(&top, retained_get(wide, &none).string + WIDE_BYTES - sizeof top, sizeof top);
     return top <= WIDE_TOP_MAX && top >= -WIDE_TOP_MAX;
 }
-bool aggregates_are_good(const struct aggregates *a, const struct held *record)
+bool aggregates_are_valid(const struct aggregates *a, const struct retained *record)
 {
     for (const struct part *part = a->parts, *end = part + a->parts_count; part < end; part++) {
-        const struct held *values = &record[part->value];
-        bool is_good = true;
-        if (part->kind == PART_SUM || part->kind == PART_SQUARES) is_good = is_sum_good(values);
-        else if (part->kind == PART_TOP) is_good = top_is_good((const void *)values, (uint32_t)part->number, part->shown != PROGRAM_NONE);
-        else is_good = held_are_values(values, part_values(part->kind));
-        if (!is_good) return false;
+        const struct retained *values = &record[part->value];
+        bool is_valid = true;
+        if (part->kind == PART_SUM || part->kind == PART_SQUARES) is_valid = is_sum_valid(values);
+        else if (part->kind == PART_TOP) is_valid = top_is_valid((const void *)values, (uint32_t)part->number, part->output_argument != PROGRAM_NONE);
+        else is_valid = retained_are_values(values, part_values(part->kind));
+        if (!is_valid) return false;
     }
     return true;
 }
@@ -393,30 +393,30 @@ static struct value sum_result(const struct sum *sum, uint64_t numbers)
 {
     int64_t whole;
     bool is_whole = (numbers & HAS_FLOATS) == 0 && exact_as_int(sum->form, sum->limbs, &whole);
-    if ((numbers & IS_OF_DURATIONS) != 0) return is_whole ? value_duration(whole) : value_null();
+    if ((numbers & IS_DURATION_SUM) != 0) return is_whole ? value_duration(whole) : value_null();
     return is_whole ? value_int(whole) : value_float(exact_round(sum->form, sum->limbs));
 }
 static struct value mean_result(const struct sum *sum, uint64_t numbers)
 {
     uint64_t count = numbers & SUM_COUNT;
-    if ((numbers & IS_OF_DURATIONS) != 0) return value_divide(sum_result(sum, numbers), value_int((int64_t)count));
+    if ((numbers & IS_DURATION_SUM) != 0) return value_divide(sum_result(sum, numbers), value_int((int64_t)count));
     return value_float(exact_mean(sum->form, sum->limbs, count));
 }
-__attribute__((noinline)) static struct value spread_result(const struct aggregates *a, const struct part *squares, const struct held *record,
+__attribute__((noinline)) static struct value variance_result(const struct aggregates *a, const struct part *squares, const struct retained *record,
                                                             struct work *work, bool is_variance)
 {
     const struct part *part = a->parts;
     struct sum sum, square;
     while (part->kind != PART_SUM || part->argument != squares->argument) part++;
     uint64_t numbers = *numbers_at(record, part->bytes), count = numbers & SUM_COUNT;
-    if (count < 2 || (numbers & IS_OF_DURATIONS) != 0) return value_null();
+    if (count < 2 || (numbers & IS_DURATION_SUM) != 0) return value_null();
     sum_load(part, record, work, &sum);
     sum_load(squares, record, work, &square);
     double variance = exact_variance(sum.form, sum.limbs, square.form, square.limbs, count);
     return value_float(is_variance ? variance : sqrt(variance));
 }
 __attribute__((noinline)) static struct value part_result(const struct aggregates *a, enum aggregate kind, const struct part *part,
-                                                          const struct held *record, struct work *work)
+                                                          const struct retained *record, struct work *work)
 {
     /* Not dereferenced here because some parts have no raw bytes. */
     uint64_t *numbers = numbers_at(record, part->bytes);
@@ -424,11 +424,11 @@ __attribute__((noinline)) static struct value part_result(const struct aggregate
     switch (part->kind) {
     case PART_COUNT: return value_int((int64_t)*numbers);
     case PART_SUM:
-        if ((*numbers & SUM_COUNT) == 0 && (kind == AGGREGATE_AVG || (*numbers & HAS_SEEN_TIMES) != 0)) return value_null();
+        if ((*numbers & SUM_COUNT) == 0 && (kind == AGGREGATE_AVG || (*numbers & HAS_TIMESTAMPS) != 0)) return value_null();
         sum_load(part, record, work, &sum);
         return kind == AGGREGATE_AVG ? mean_result(&sum, *numbers) : sum_result(&sum, *numbers);
-    case PART_SQUARES: return spread_result(a, part, record, work, kind == AGGREGATE_VARIANCE);
-    case PART_MIN: case PART_MAX: case PART_FIRST: case PART_LAST: return held_get(&record[part->value], work);
+    case PART_SQUARES: return variance_result(a, part, record, work, kind == AGGREGATE_VARIANCE);
+    case PART_MIN: case PART_MAX: case PART_FIRST: case PART_LAST: return retained_get(&record[part->value], work);
     case PART_EMA: return ema_result((const double *)(const void *)numbers);
     case PART_TOP: return top_result((const void *)&record[part->value], work);
     }
@@ -439,32 +439,32 @@ __attribute__((noinline)) static struct value part_result(const struct aggregate
 static bool is_less(const void *a, const void *b) { return *(const double *)a < *(const double *)b; }
 /* Interpolates linearly between a and b. The midpoint is rounded only once, so the median of 0.2 and 3 is exactly
  * 1.6. */
-static double between(double a, double b, double part)
+static double interpolate(double a, double b, double fraction)
 {
-    if (part < 0.5 || part > 0.5) return a + part * (b - a);
+    if (fraction < 0.5 || fraction > 0.5) return a + fraction * (b - a);
     return isfinite(a + b) ? (a + b) / 2 : a / 2 + b / 2;
 }
 #define DURATION_MS_END 9223372036854775808.0               /* 2^63 */
 static struct value percentile(struct work *work, const struct value *column, uint32_t stride, uint64_t count, double p)
 {
-    double *numbers = work_alloc_structure(work, (2 * count + 1) * sizeof *numbers);
+    double *numbers = work_alloc_uncharged(work, (2 * count + 1) * sizeof *numbers);
     uint64_t n = 0;
     for (uint64_t i = 0; numbers != NULL && i < count; i++)
         if (value_is_number(column[i * stride])) numbers[n++] = value_as_double(column[i * stride]);
-    bool is_of_durations = n == 0;
-    for (uint64_t i = 0; is_of_durations && numbers != NULL && i < count; i++)
+    bool uses_durations = n == 0;
+    for (uint64_t i = 0; uses_durations && numbers != NULL && i < count; i++)
         if (column[i * stride].kind == VALUE_DURATION) numbers[n++] = (double)column[i * stride].integer;
     if (n == 0) return value_null();
     sort_stable(numbers, numbers + count, n, sizeof *numbers, is_less);
     double rank = p * (double)(n - 1) / 100;
     uint64_t at = (uint64_t)rank;
-    double result = at + 1 >= n ? numbers[at] : between(numbers[at], numbers[at + 1], rank - (double)at);
-    if (!is_of_durations) return value_float(result);
+    double result = at + 1 >= n ? numbers[at] : interpolate(numbers[at], numbers[at + 1], rank - (double)at);
+    if (!uses_durations) return value_float(result);
     return fabs(result) < DURATION_MS_END ? value_duration((int64_t)result) : value_null();
 }
 static struct value collect(struct work *work, const struct value *column, uint32_t stride, uint64_t count)
 {
-    struct value *items = work_alloc_structure(work, (count + 1) * sizeof *items);
+    struct value *items = work_alloc_uncharged(work, (count + 1) * sizeof *items);
     uint64_t n = 0;
     for (uint64_t i = 0; items != NULL && i < count; i++)
         if (column[i * stride].kind != VALUE_NULL) items[n++] = column[i * stride];
@@ -486,16 +486,16 @@ struct seen {
     size_t at, length; /* Position of the encoded value in `keys`. */
     const struct bytes_buffer *keys;
 };
-static struct text key_seen(const struct seen *seen) { return text_slice((const char *)seen->keys->data + seen->at, seen->length); }
-static bool is_seen_before(const void *a, const void *b)
+static struct text entry_key(const struct seen *seen) { return text_slice((const char *)seen->keys->data + seen->at, seen->length); }
+static bool is_entry_less(const void *a, const void *b)
 {
     const struct seen *x = a, *y = b;
-    return x->hash != y->hash ? x->hash < y->hash : text_compare(key_seen(x), key_seen(y)) < 0;
+    return x->hash != y->hash ? x->hash < y->hash : text_compare(entry_key(x), entry_key(y)) < 0;
 }
 static struct value count_distinct(struct work *work, const struct value *column, uint32_t stride, uint64_t count)
 {
-    struct seen *seen = work_alloc_structure(work, (2 * count + 1) * sizeof *seen);
-    struct bytes_buffer *keys = &work->held;
+    struct seen *seen = work_alloc_uncharged(work, (2 * count + 1) * sizeof *seen);
+    struct bytes_buffer *keys = &work->encode_buffer;
     uint64_t n = 0, repeated = 0;
     if (seen == NULL) return value_null();
     keys->length = 0;
@@ -506,40 +506,40 @@ static struct value count_distinct(struct work *work, const struct value *column
         struct key key = { .data = (const char *)keys->data + at, .length = (uint32_t)(keys->length - at) };
         seen[n++] = (struct seen){ .hash = key_hash(key, 0), .at = at, .length = key.length, .keys = keys };
     }
-    sort_stable(seen, seen + count, n, sizeof *seen, is_seen_before);
-    for (uint64_t i = 1; i < n; i++) repeated += !is_seen_before(&seen[i - 1], &seen[i]);
+    sort_stable(seen, seen + count, n, sizeof *seen, is_entry_less);
+    for (uint64_t i = 1; i < n; i++) repeated += !is_entry_less(&seen[i - 1], &seen[i]);
     return value_int((int64_t)(n - repeated));
 }
 
 __attribute__((noinline)) static struct value result_of_values(const struct aggregates *a, const struct program_aggregate *aggregate, struct work *work,
                                                                const struct value *rows, uint64_t count)
 {
-    uint32_t stride = a->kept_count;
-    const struct value *column = rows + kept_at(a, aggregate->argument);
-    const struct value *shown = aggregate->shown == PROGRAM_NONE ? column : rows + kept_at(a, aggregate->shown);
+    uint32_t stride = a->buffered_count;
+    const struct value *column = rows + buffered_index(a, aggregate->argument);
+    const struct value *outputs = aggregate->result_argument == PROGRAM_NONE ? column : rows + buffered_index(a, aggregate->result_argument);
     switch (aggregate->kind) {
     case AGGREGATE_MEDIAN: return percentile(work, column, stride, count, 50);
     case AGGREGATE_PERCENTILE: return percentile(work, column, stride, count, aggregate->number);
     case AGGREGATE_COLLECT: return collect(work, column, stride, count);
     case AGGREGATE_COUNT_DISTINCT: return count_distinct(work, column, stride, count);
     case AGGREGATE_EMA: return ema(column, stride, count, aggregate->number);
-    case AGGREGATE_TOP: return top_of_values(work, column, shown, stride, count, (uint32_t)aggregate->number);
+    case AGGREGATE_TOP: return top_of_values(work, column, outputs, stride, count, (uint32_t)aggregate->number);
     default: UNREACHABLE();
     }
 }
 
-static inline struct value usual_result(const struct aggregates *a, enum aggregate kind, const struct part *part, const struct held *record, struct work *work)
+static inline struct value part_result_fast(const struct aggregates *a, enum aggregate kind, const struct part *part, const struct retained *record, struct work *work)
 {
-    if (is_extreme(part)) return held_get(&record[part->value], work);
+    if (is_extreme(part)) return retained_get(&record[part->value], work);
     const uint64_t *numbers = numbers_at(record, part->bytes);
     bool is_plain_mean = kind == AGGREGATE_AVG && is_plain_sum(part, record) && (*numbers & SUM_COUNT) > 0;
     return LIKELY(is_plain_mean) ? value_float(exact_mean(EXACT_SUM, numbers + 1, *numbers & SUM_COUNT)) : part_result(a, kind, part, record, work);
 }
-void aggregates_results(const struct aggregates *a, const struct held *record, struct work *work, struct aggregate_rows rows, struct value *results)
+void aggregates_results(const struct aggregates *a, const struct retained *record, struct work *work, struct aggregate_rows rows, struct value *results)
 {
     const uint32_t *part = a->part_of;
     for (const struct program_aggregate *aggregate = a->window->aggregates, *end = aggregate + a->window->aggregates_count; aggregate < end; aggregate++) {
-        if (*part != PROGRAM_NONE) *results = usual_result(a, aggregate->kind, &a->parts[*part], record, work);
+        if (*part != PROGRAM_NONE) *results = part_result_fast(a, aggregate->kind, &a->parts[*part], record, work);
         else if (aggregate->kind == AGGREGATE_COUNT) *results = value_int((int64_t)aggregates_count(a, record));
         else *results = result_of_values(a, aggregate, work, rows.values, rows.count);
         part++, results++;

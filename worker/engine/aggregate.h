@@ -19,27 +19,27 @@ void aggregates_free(struct aggregates *aggregates);
 struct store_record aggregates_record(const struct aggregates *aggregates);
 /* The caller must buffer the values of some arguments. These functions return the number of such arguments and the
  * argument index of the i-th one. */
-uint32_t aggregates_kept_count(const struct aggregates *aggregates);
-uint32_t aggregates_kept(const struct aggregates *aggregates, uint32_t i);
+uint32_t aggregates_buffered_count(const struct aggregates *aggregates);
+uint32_t aggregates_buffered_argument(const struct aggregates *aggregates, uint32_t i);
 
 /* Returns true if a record that was read from a snapshot is well formed. */
-bool aggregates_are_good(const struct aggregates *aggregates, const struct held *record);
+bool aggregates_are_valid(const struct aggregates *aggregates, const struct retained *record);
 
 /* Returns the number of events in the record. */
-uint64_t aggregates_count(const struct aggregates *aggregates, const struct held *record);
+uint64_t aggregates_count(const struct aggregates *aggregates, const struct retained *record);
 /* Adds one event to the record. `values` has one value per window argument. */
-void aggregates_add(const struct aggregates *aggregates, struct pool *pool, struct held *record, struct work *work, const struct value *values);
+void aggregates_add(const struct aggregates *aggregates, struct pool *pool, struct retained *record, struct work *work, const struct value *values);
 /* Merges `later` into `record`. The events in `later` must be newer than those in `record`. */
-void aggregates_merge(const struct aggregates *aggregates, struct pool *pool, struct held *record, struct work *work, const struct held *later);
+void aggregates_merge(const struct aggregates *aggregates, struct pool *pool, struct retained *record, struct work *work, const struct retained *later);
 /* Merges `first` and `later` into the single scratch record of `aggregates` and returns that record. The caller must
  * release it with aggregates_release_merged(). */
-const struct held *aggregates_merged(const struct aggregates *aggregates, struct pool *pool, const struct held *first, struct work *work,
-                                     const struct held *later);
+const struct retained *aggregates_merged(const struct aggregates *aggregates, struct pool *pool, const struct retained *first, struct work *work,
+                                     const struct retained *later);
 void aggregates_release_merged(const struct aggregates *aggregates, struct pool *pool);
-void aggregates_clear(const struct aggregates *aggregates, struct pool *pool, struct held *record);
+void aggregates_clear(const struct aggregates *aggregates, struct pool *pool, struct retained *record);
 struct aggregate_rows { /* Buffered argument values, one row per event. Zeroed if nothing is buffered. */
     const struct value *values;
     uint64_t count;
 };
 /* Writes one value per aggregate to `results`. */
-void aggregates_results(const struct aggregates *aggregates, const struct held *record, struct work *work, struct aggregate_rows rows, struct value *results);
+void aggregates_results(const struct aggregates *aggregates, const struct retained *record, struct work *work, struct aggregate_rows rows, struct value *results);

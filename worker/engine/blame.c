@@ -9,21 +9,21 @@
 
 #define STEPS_MAX 100000u /* Step budget for one search. */
 
-static bool is_null_part(struct vm *vm, struct instruction *code, const struct program_part *part, uint32_t stack_max)
+static bool is_null_part(struct vm *vm, struct instruction *code, const struct program_subexpr *part, uint32_t stack_max)
 {
-    struct instruction behind = code[part->start + part->count];
+    struct instruction saved = code[part->start + part->count];
     code[part->start + part->count] = (struct instruction){ .opcode = OP_RETURN };
     struct value value = vm_evaluate(vm, &(struct program_code){ .start = part->start, .count = part->count + 1, .stack_max = stack_max });
-    code[part->start + part->count] = behind;
+    code[part->start + part->count] = saved;
     return value_is_null(value);
 }
 /* Returns the innermost null part. Parts are stored in post-order, so nested parts precede their parent. */
-static const struct program_part *innermost(struct vm *vm, struct instruction *code, const struct program_load *load)
+static const struct program_subexpr *innermost(struct vm *vm, struct instruction *code, const struct program_initializer *load)
 {
-    const struct program_part *found = &load->parts[load->parts_count - 1];
+    const struct program_subexpr *found = &load->subexprs[load->subexprs_count - 1];
     uint32_t end = found->start + found->count;
-    for (uint32_t i = load->parts_count - 1; i-- > 0;) {
-        const struct program_part *part = &load->parts[i];
+    for (uint32_t i = load->subexprs_count - 1; i-- > 0;) {
+        const struct program_subexpr *part = &load->subexprs[i];
         if (part->start < found->start || part->start + part->count > end) continue;
         bool is_null = is_null_part(vm, code, part, load->code.stack_max);
         if (is_null) found = part;
@@ -31,7 +31,7 @@ static const struct program_part *innermost(struct vm *vm, struct instruction *c
     }
     return found;
 }
-static void append_part(const struct program *program, const struct program_part *part, struct text_builder *out)
+static void append_part(const struct program *program, const struct program_subexpr *part, struct text_builder *out)
 {
     const struct instruction *last = &program->instructions[part->start + part->count - 1];
     struct text name = text_of(opcode_name((enum opcode)last->opcode));
@@ -40,11 +40,11 @@ static void append_part(const struct program *program, const struct program_part
     if (last->opcode == OP_GLOBAL) name = program->globals[last->a].name;
     text_append_format(out, "`%.*s` at %u:%u evaluates to null", TEXT_ARGS(name), part->line, part->column);
 }
-void blame_append(struct vm *vm, const struct program_load *load, struct text_builder *out)
+void blame_append(struct vm *vm, const struct program_initializer *load, struct text_builder *out)
 {
     const struct program *program = vm->program;
     uint64_t steps_left = vm->work.steps_left;
-    if (steps_left == 0 || load->parts_count == 0) {
+    if (steps_left == 0 || load->subexprs_count == 0) {
         text_append_cstr(out, "evaluating the globals exceeded the step limit");
         return;
     }
@@ -54,8 +54,8 @@ void blame_append(struct vm *vm, const struct program_load *load, struct text_bu
     copy.instructions = code;
     vm->program = &copy;
     vm->work.steps_left = STEPS_MAX;
-    const struct program_part *part = innermost(vm, code, load);
-    append_part(program, work_is_spent(&vm->work) ? &load->parts[load->parts_count - 1] : part, out);
+    const struct program_subexpr *part = innermost(vm, code, load);
+    append_part(program, work_is_exhausted(&vm->work) ? &load->subexprs[load->subexprs_count - 1] : part, out);
     vm->program = program;
     vm->work.steps_left = steps_left;
     free(code);

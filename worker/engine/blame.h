@@ -5,4 +5,4 @@
 
 /* Appends a hint such as "`sqrt` at 2:9 evaluates to null". Call this right after `load` has evaluated to null. If the
  * search exceeds its step limit, the hint names the whole expression. */
-void blame_append(struct vm *vm, const struct program_load *load, struct text_builder *out);
+void blame_append(struct vm *vm, const struct program_initializer *load, struct text_builder *out);

@@ -95,29 +95,29 @@ BUILTIN(BUILTIN_REVERSE)
 
 /* ---- unique() ---- */
 /* Looks up `v` in a hash table of indexes into the result array. Inserts it and returns true if it is absent. */
-static bool is_new(struct vm *vm, uint32_t *slots, uint32_t mask, const struct value *kept, uint32_t kept_count, struct value v)
+static bool insert_if_new(struct vm *vm, uint32_t *slots, uint32_t mask, const struct value *unique, uint32_t unique_count, struct value v)
 {
     uint64_t hash = value_hash(&vm->work, v);
     uint32_t slot = (uint32_t)(hash ^ hash >> 29) & mask;
     for (; slots[slot] != 0; slot = (slot + 1) & mask)
-        if (!work_charge(&vm->work, 1) || value_equal(&vm->work, kept[slots[slot] - 1], v)) return false;
-    slots[slot] = kept_count + 1;
+        if (!work_charge(&vm->work, 1) || value_equal(&vm->work, unique[slots[slot] - 1], v)) return false;
+    slots[slot] = unique_count + 1;
     return true;
 }
 
 BUILTIN(BUILTIN_UNIQUE)
 {
-    uint32_t length, kept_count = 0, size = 16;
+    uint32_t length, unique_count = 0, size = 16;
     if (args[0].kind != VALUE_ARRAY) return value_null();
     const struct value *items = value_items(&vm->work, args[0], &length);
-    struct value *kept = new_items(vm, length);
+    struct value *unique = new_items(vm, length);
     while (size < length * 2) size *= 2;
     uint32_t *slots = work_alloc(&vm->work, size * sizeof *slots);
-    if (kept == NULL || slots == NULL) return value_null();
+    if (unique == NULL || slots == NULL) return value_null();
     memset(slots, 0, size * sizeof *slots);
     for (uint32_t i = 0; i < length && work_charge(&vm->work, 1); i++)
-        if (is_new(vm, slots, size - 1, kept, kept_count, items[i])) kept[kept_count++] = items[i];
-    return value_array(kept, kept_count);
+        if (insert_if_new(vm, slots, size - 1, unique, unique_count, items[i])) unique[unique_count++] = items[i];
+    return value_array(unique, unique_count);
 }
 
 BUILTIN(BUILTIN_FLATTEN)
@@ -159,7 +159,7 @@ BUILTIN(BUILTIN_ZIP)
 }
 
 /* ---- sort() and range() ---- */
-static bool is_below(const void *a, const void *b) { return value_compare(*(const struct value *)a, *(const struct value *)b) == VALUE_BELOW; }
+static bool is_below(const void *a, const void *b) { return value_compare(*(const struct value *)a, *(const struct value *)b) == VALUE_LESS; }
 
 /* Returns true if the elements are all numbers or all strings. Also charges for the sort, assuming 14 comparisons per
  * element. */
@@ -178,10 +178,10 @@ BUILTIN(BUILTIN_SORT)
     uint32_t length;
     if (args[0].kind != VALUE_ARRAY) return value_null();
     const struct value *items = value_items(&vm->work, args[0], &length);
-    struct value *sorted = new_items(vm, length), *spare = new_items(vm, length);
-    if (sorted == NULL || spare == NULL || !are_sortable(vm, items, length)) return value_null();
+    struct value *sorted = new_items(vm, length), *scratch = new_items(vm, length);
+    if (sorted == NULL || scratch == NULL || !are_sortable(vm, items, length)) return value_null();
     copy_items(sorted, items, length);
-    sort_stable(sorted, spare, length, sizeof *sorted, is_below);
+    sort_stable(sorted, scratch, length, sizeof *sorted, is_below);
     return value_array(sorted, length);
 }
 

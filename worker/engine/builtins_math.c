@@ -46,7 +46,7 @@ static bool fits_int(double whole)
     return whole >= -9223372036854775808.0 && whole < 9223372036854775808.0;
 }
 
-static struct value to_whole(double (*function)(double), struct value n)
+static struct value to_integer(double (*function)(double), struct value n)
 {
     if (n.kind == VALUE_INT) return n;
     if (n.kind != VALUE_FLOAT) return value_null();
@@ -60,17 +60,17 @@ BUILTIN(BUILTIN_DIV)
     bool is_exact = args[0].kind == args[1].kind && (args[0].kind == VALUE_INT || args[0].kind == VALUE_DURATION);
     if (is_exact) return args[1].integer == 0 ? value_null() : value_of_wide((int128)args[0].integer / args[1].integer);
     if (!value_is_number(args[0]) || !value_is_number(args[1])) return value_null();
-    return to_whole(trunc, value_divide(args[0], args[1]));
+    return to_integer(trunc, value_divide(args[0], args[1]));
 }
 
 BUILTIN(BUILTIN_FLOOR)
 {
-    return to_whole(floor, args[0]);
+    return to_integer(floor, args[0]);
 }
 
 BUILTIN(BUILTIN_CEIL)
 {
-    return to_whole(ceil, args[0]);
+    return to_integer(ceil, args[0]);
 }
 
 /* Rounds n to the given number of decimal places, with halves rounded away from zero. Scaling n introduces a rounding
@@ -80,15 +80,15 @@ static struct value to_decimals(double n, int64_t decimals)
 {
     static const double powers[] = { 1, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15 };
     if (decimals < 0 || (uint64_t)decimals >= ARRAY_COUNT(powers)) return value_null();
-    double scale = powers[decimals], shifted = fabs(n) * scale, lost = fma(fabs(n), scale, -shifted), whole = floor(shifted);
+    double scale = powers[decimals], shifted = fabs(n) * scale, scaling_error = fma(fabs(n), scale, -shifted), whole = floor(shifted);
     if (shifted >= 9007199254740992.0) return value_float(n);
-    if (shifted - whole - 0.5 >= -lost) whole++;
+    if (shifted - whole - 0.5 >= -scaling_error) whole++;
     return value_float(n < 0 && whole > 0 ? -(whole / scale) : whole / scale);
 }
 
 BUILTIN(BUILTIN_ROUND)
 {
-    if (count == 1 || args[0].kind != VALUE_FLOAT) return count == 1 || args[1].kind == VALUE_INT ? to_whole(round, args[0]) : value_null();
+    if (count == 1 || args[0].kind != VALUE_FLOAT) return count == 1 || args[1].kind == VALUE_INT ? to_integer(round, args[0]) : value_null();
     return args[1].kind == VALUE_INT ? to_decimals(args[0].number, args[1].integer) : value_null();
 }
 
@@ -101,17 +101,17 @@ static struct value choose(struct vm *vm, struct value a, struct value b, enum v
 
 BUILTIN(BUILTIN_MIN)
 {
-    return choose(vm, args[0], args[1], VALUE_BELOW);
+    return choose(vm, args[0], args[1], VALUE_LESS);
 }
 
 BUILTIN(BUILTIN_MAX)
 {
-    return choose(vm, args[0], args[1], VALUE_ABOVE);
+    return choose(vm, args[0], args[1], VALUE_GREATER);
 }
 
 BUILTIN(BUILTIN_CLAMP)
 {
-    return choose(vm, choose(vm, args[0], args[1], VALUE_ABOVE), args[2], VALUE_BELOW);
+    return choose(vm, choose(vm, args[0], args[1], VALUE_GREATER), args[2], VALUE_LESS);
 }
 
 /* ---- sum() and avg(), which skip non-numeric elements ---- */
@@ -127,7 +127,7 @@ static bool add_number(struct total *total, struct value n)
     return n.kind == VALUE_INT ? exact_add_int(total->form, total->limbs, n.integer) : exact_add(total->form, total->limbs, n.number);
 }
 
-static bool add_up(struct vm *vm, struct value array, struct total *total)
+static bool sum_array(struct vm *vm, struct value array, struct total *total)
 {
     uint32_t count;
     total->form = EXACT_SUM;
@@ -154,7 +154,7 @@ BUILTIN(BUILTIN_SUM)
 {
     struct total total;
     int64_t whole;
-    if (!add_up(vm, args[0], &total)) return value_null();
+    if (!sum_array(vm, args[0], &total)) return value_null();
     if (!total.has_float && exact_as_int(total.form, total.limbs, &whole)) return value_int(whole);
     return value_float(exact_round(total.form, total.limbs));
 }
@@ -162,7 +162,7 @@ BUILTIN(BUILTIN_SUM)
 BUILTIN(BUILTIN_AVG)
 {
     struct total total;
-    if (!add_up(vm, args[0], &total) || total.count == 0) return value_null();
+    if (!sum_array(vm, args[0], &total) || total.count == 0) return value_null();
     return value_float(exact_mean(total.form, total.limbs, total.count));
 }
 

@@ -84,7 +84,7 @@ static const char *find(struct text whole, struct text part)
     return whole.length < part.length ? NULL : memmem(whole.data, whole.length, part.data, part.length);
 }
 
-static struct text behind(struct text whole, const char *at)
+static struct text suffix_from(struct text whole, const char *at)
 {
     return text_slice(at, (size_t)(whole.data + whole.length - at));
 }
@@ -95,7 +95,7 @@ BUILTIN(BUILTIN_REPLACE)
     struct text rest = value_text(args[0]), from = value_text(args[1]), to = value_text(args[2]);
     if (from.length == 0) return limited(rest);
     struct text_builder *out = scratch(vm);
-    for (const char *at; (at = find(rest, from)) != NULL; rest = behind(rest, at + from.length)) {
+    for (const char *at; (at = find(rest, from)) != NULL; rest = suffix_from(rest, at + from.length)) {
         text_append(out, text_slice(rest.data, (size_t)(at - rest.data)));
         text_append(out, to);
         if (!fits(vm, (size_t)(at - rest.data) + to.length + WORK_BYTES_PER_STEP)) return value_null();
@@ -132,7 +132,7 @@ static struct text next_part(struct text *rest, struct text separator, bool *is_
     struct text part = *rest;
     if (separator.length == 0) {
         part.length = utf8_decode(rest->data, &point);
-        *rest = behind(*rest, rest->data + part.length);
+        *rest = suffix_from(*rest, rest->data + part.length);
         *is_last = rest->length == 0;
         return part;
     }
@@ -140,7 +140,7 @@ static struct text next_part(struct text *rest, struct text separator, bool *is_
     *is_last = at == NULL;
     if (at == NULL) return part;
     part.length = (size_t)(at - rest->data);
-    *rest = behind(*rest, at + separator.length);
+    *rest = suffix_from(*rest, at + separator.length);
     return part;
 }
 
@@ -148,7 +148,7 @@ static size_t count_parts(struct text whole, struct text separator)
 {
     if (separator.length == 0) return text_count_points(whole);
     size_t parts = 1;
-    for (const char *at; (at = find(whole, separator)) != NULL; whole = behind(whole, at + separator.length)) parts++;
+    for (const char *at; (at = find(whole, separator)) != NULL; whole = suffix_from(whole, at + separator.length)) parts++;
     return parts;
 }
 
@@ -192,7 +192,7 @@ BUILTIN(BUILTIN_FORMAT)
     struct text rest = value_text(args[0]);
     struct text_builder *out = scratch(vm);
     uint32_t next = 1;
-    for (const char *at; next < count && (at = find(rest, TEXT("{}"))) != NULL; rest = behind(rest, at + 2)) {
+    for (const char *at; next < count && (at = find(rest, TEXT("{}"))) != NULL; rest = suffix_from(rest, at + 2)) {
         text_append(out, text_slice(rest.data, (size_t)(at - rest.data)));
         if (!append(vm, args[next++])) return value_null();
     }
@@ -231,7 +231,7 @@ BUILTIN(BUILTIN_TIMESTAMP)
 
 /* Converts a time and an optional time zone argument to local time, in milliseconds since 1970. Returns false if either
  * argument is invalid. */
-static bool read_clock(struct vm *vm, const struct value *args, uint32_t count, int64_t *ms)
+static bool read_local_time(struct vm *vm, const struct value *args, uint32_t count, int64_t *ms)
 {
     int64_t zone_ms = 0;
     struct value time = run_BUILTIN_TIMESTAMP(vm, args, 1);
@@ -245,19 +245,19 @@ static int64_t day_of(int64_t ms) { return (ms - CLOCK_MS_MIN) / DAY_MS + CLOCK_
 BUILTIN(BUILTIN_HOUR)
 {
     int64_t ms;
-    return read_clock(vm, args, count, &ms) ? value_int((ms - day_of(ms) * DAY_MS) / HOUR_MS) : value_null();
+    return read_local_time(vm, args, count, &ms) ? value_int((ms - day_of(ms) * DAY_MS) / HOUR_MS) : value_null();
 }
 /* Returns the ISO 8601 weekday, where Monday is 1. January 1, 1970 was a Thursday. */
 BUILTIN(BUILTIN_WEEKDAY)
 {
     int64_t ms;
-    return read_clock(vm, args, count, &ms) ? value_int(((day_of(ms) + 3) % 7 + 7) % 7 + 1) : value_null();
+    return read_local_time(vm, args, count, &ms) ? value_int(((day_of(ms) + 3) % 7 + 7) % 7 + 1) : value_null();
 }
 BUILTIN(BUILTIN_DATE)
 {
     int64_t ms;
     char text[CLOCK_RFC3339_BYTES];
-    if (!read_clock(vm, args, count, &ms)) return value_null();
+    if (!read_local_time(vm, args, count, &ms)) return value_null();
     clock_format_rfc3339(ms, text);
     return value_string_copy(&vm->work, text_slice(text, sizeof "2026-03-01" - 1));
 }

@@ -6,7 +6,7 @@
 #include "common/base/mem.h"
 #include "worker/engine/streams.h"
 
-struct counting {
+struct stats_entry {
     uint32_t stream;
     struct stage *stage; /* NULL if this entry covers all sources, or all merge conditions, of the stream. */
     bool is_merge;
@@ -27,29 +27,29 @@ static bool has_branches(const struct program_stream *stream)
     return false;
 }
 
-static bool is_counting(const struct stage *stage)
+static bool has_stats(const struct stage *stage)
 {
     return stage->class != NULL || stage->op->kind == OPERATOR_WHERE || stage->op->kind == OPERATOR_PROCESS;
 }
 
-void counts_open(struct pipeline *p)
+void stats_open(struct pipeline *p)
 {
     const struct program *program = p->program;
-    uint32_t most = 0;
-    for (uint32_t s = 0; s < program->streams_count; s++) most += 2 + program->streams[s].operators_count;
+    uint32_t capacity = 0;
+    for (uint32_t s = 0; s < program->streams_count; s++) capacity += 2 + program->streams[s].operators_count;
     p->merges = mem_zalloc_array(program->streams_count + 1, sizeof *p->merges);
-    p->counting = mem_zalloc_array(most + 1, sizeof *p->counting);
+    p->stats_entries = mem_zalloc_array(capacity + 1, sizeof *p->stats_entries);
     for (uint32_t s = 0; s < program->streams_count; s++) {
-        if (has_source(&program->streams[s])) p->counting[p->counting_count++] = (struct counting){ .stream = s };
-        if (has_branches(&program->streams[s])) p->counting[p->counting_count++] = (struct counting){ .stream = s, .is_merge = true };
+        if (has_source(&program->streams[s])) p->stats_entries[p->stats_entries_count++] = (struct stats_entry){ .stream = s };
+        if (has_branches(&program->streams[s])) p->stats_entries[p->stats_entries_count++] = (struct stats_entry){ .stream = s, .is_merge = true };
         for (uint32_t i = 0; i < program->streams[s].operators_count; i++)
-            if (is_counting(&p->stages[s][i])) p->counting[p->counting_count++] = (struct counting){ .stream = s, .stage = &p->stages[s][i] };
+            if (has_stats(&p->stages[s][i])) p->stats_entries[p->stats_entries_count++] = (struct stats_entry){ .stream = s, .stage = &p->stages[s][i] };
     }
 }
 
 uint32_t pipeline_operators_count(const struct pipeline *p)
 {
-    return p->counting_count;
+    return p->stats_entries_count;
 }
 
 /* ---- Functions for the pipeline's thread ---- */
@@ -62,13 +62,13 @@ void pipeline_reset_counters(struct pipeline *p)
 {
     p->counters = (struct pipeline_counters){ .last_event_ms = p->counters.last_event_ms };
     p->vm.work.faults = 0;
-    for (uint32_t i = 0; i < p->counting_count; i++) {
-        struct stage *stage = p->counting[i].stage;
+    for (uint32_t i = 0; i < p->stats_entries_count; i++) {
+        struct stage *stage = p->stats_entries[i].stage;
         if (stage != NULL) stage->events_in = stage->events_out = stage->store.evicted = 0;
     }
     for (uint32_t i = 0; i < p->sources_count; i++) p->sources[i].events_in = p->sources[i].events_out = p->sources[i].events_late = 0;
     for (uint32_t i = 0; i < p->sources_count; i++) p->sources[i].mismatch = (struct mismatch){ 0 };
-    for (uint32_t i = 0; i < p->program->types_count; i++) p->routes[i].events = 0;
+    for (uint32_t i = 0; i < p->program->types_count; i++) p->type_routes[i].events = 0;
     for (uint32_t i = 0; i < p->program->streams_count; i++) p->merges[i].events_in = p->merges[i].events_out = 0;
 }
 
@@ -80,7 +80,7 @@ bool pipeline_next_mismatch(struct pipeline *p, struct pipeline_mismatch *out)
         source->mismatch.state = MISMATCH_DONE;
         if (source->events_in + source->events_out + source->events_late > 0) continue;
         *out = (struct pipeline_mismatch){ .stream = p->program->streams[source->stream].name,
-                                           .filter = source->from->topic, .expected = p->routes[source->type].type,
+                                           .filter = source->from->topic, .expected = p->type_routes[source->type].type,
                                            .received = { source->mismatch.type, source->mismatch.type_length } };
         return true;
     }
@@ -91,8 +91,8 @@ bool pipeline_next_mismatch(struct pipeline *p, struct pipeline_mismatch *out)
 uint64_t pipeline_measure(struct pipeline *p)
 {
     uint64_t evicted = 0;
-    for (uint32_t i = 0; i < p->keepers_count; i++) {
-        struct stage *stage = p->keepers[i];
+    for (uint32_t i = 0; i < p->stateful_count; i++) {
+        struct stage *stage = p->stateful_stages[i];
         atomic_store_explicit(&stage->partitions, stage->store.count, memory_order_relaxed);
         atomic_store_explicit(&stage->bytes, stage->store.pool.used_bytes, memory_order_relaxed);
         atomic_store_explicit(&stage->evicted, stage->store.evicted, memory_order_relaxed);
@@ -104,12 +104,12 @@ uint64_t pipeline_measure(struct pipeline *p)
 uint64_t pipeline_memory_bytes(const struct pipeline *p)
 {
     uint64_t bytes = 0;
-    for (uint32_t i = 0; i < p->keepers_count; i++) bytes += p->keepers[i]->store.pool.used_bytes;
+    for (uint32_t i = 0; i < p->stateful_count; i++) bytes += p->stateful_stages[i]->store.pool.used_bytes;
     return bytes;
 }
 
 /* ---- Functions for any thread ---- */
-static uint64_t shown(const _Atomic uint64_t *number)
+static uint64_t counter_load(const _Atomic uint64_t *number)
 {
     return atomic_load_explicit(number, memory_order_relaxed);
 }
@@ -117,59 +117,59 @@ static uint64_t shown(const _Atomic uint64_t *number)
 static const struct source *source_of(const struct pipeline *p, uint32_t stream, uint32_t input)
 {
     uint32_t source = p->source_of_input[p->inputs_first[stream] + input];
-    return source == PROGRAM_NONE ? NULL : p->sources[source].same;
+    return source == PROGRAM_NONE ? NULL : p->sources[source].canonical;
 }
 
 static void add_stage(const struct pipeline *p, const struct stage *stage, struct pipeline_operator *out)
 {
     const struct program_stream *stream = &p->program->streams[stage->stream];
     /* Read the output count first so that it does not get ahead of the input count. */
-    out->events_out = shown(&stage->events_out);
-    out->events_in = shown(&stage->events_in);
-    out->partitions = shown(&stage->partitions);
-    out->bytes = shown(&stage->bytes);
-    out->evicted = shown(&stage->evicted);
+    out->events_out = counter_load(&stage->events_out);
+    out->events_in = counter_load(&stage->events_in);
+    out->partitions = counter_load(&stage->partitions);
+    out->bytes = counter_load(&stage->bytes);
+    out->evicted = counter_load(&stage->evicted);
     for (uint32_t i = 0; stage->index == 0 && i < stream->inputs_count; i++) {
         const struct source *source = source_of(p, stage->stream, i);
-        if (routes_ask_first(p, stage->stream, i)) out->events_in += shown(source == NULL ? &p->routes[stream->inputs[i].type].events : &source->events_out);
+        if (routes_tests_first_condition(p, stage->stream, i)) out->events_in += counter_load(source == NULL ? &p->type_routes[stream->inputs[i].type].events : &source->events_out);
     }
 }
 
 /* Sums the counters of a stream's sources. All sources share one reorder buffer, whose size is reported with the first
  * source of the program. */
-static void add_sources(const struct pipeline *p, const struct counting *counting, struct pipeline_operator *out)
+static void add_sources(const struct pipeline *p, const struct stats_entry *stats_entry, struct pipeline_operator *out)
 {
-    for (uint32_t i = 0; i < p->program->streams[counting->stream].inputs_count; i++) {
-        const struct source *source = source_of(p, counting->stream, i);
+    for (uint32_t i = 0; i < p->program->streams[stats_entry->stream].inputs_count; i++) {
+        const struct source *source = source_of(p, stats_entry->stream, i);
         if (source == NULL) continue;
-        uint64_t left = shown(&source->events_out), came = shown(&source->events_in), late = shown(&source->events_late);
-        out->events_out += left;
-        out->events_in += (came > left ? came : left) + late;
+        uint64_t forwarded = counter_load(&source->events_out), received = counter_load(&source->events_in), late = counter_load(&source->events_late);
+        out->events_out += forwarded;
+        out->events_in += (received > forwarded ? received : forwarded) + late;
         out->late += late;
     }
-    if (p->event_time == NULL || counting->stream != p->sources->stream) return;
-    out->partitions = shown(&p->event_time->room.partitions);
-    out->bytes = shown(&p->event_time->room.bytes);
+    if (p->event_time == NULL || stats_entry->stream != p->sources->stream) return;
+    out->partitions = counter_load(&p->event_time->reorder_buffer.partitions);
+    out->bytes = counter_load(&p->event_time->reorder_buffer.bytes);
 }
 
 struct pipeline_operator pipeline_operator(const struct pipeline *p, uint32_t index)
 {
-    const struct counting *counting = &p->counting[index];
-    struct pipeline_operator operator = { .stream = p->program->streams[counting->stream].name, .name = "from" };
-    operator.line = p->program->streams[counting->stream].line;
-    if (counting->is_merge) {
+    const struct stats_entry *stats_entry = &p->stats_entries[index];
+    struct pipeline_operator operator = { .stream = p->program->streams[stats_entry->stream].name, .name = "from" };
+    operator.line = p->program->streams[stats_entry->stream].line;
+    if (stats_entry->is_merge) {
         operator.name = "merge";
-        operator.events_out = shown(&p->merges[counting->stream].events_out);
-        operator.events_in = shown(&p->merges[counting->stream].events_in);
-    } else if (counting->stage == NULL) {
-        add_sources(p, counting, &operator);
+        operator.events_out = counter_load(&p->merges[stats_entry->stream].events_out);
+        operator.events_in = counter_load(&p->merges[stats_entry->stream].events_in);
+    } else if (stats_entry->stage == NULL) {
+        add_sources(p, stats_entry, &operator);
     } else {
-        operator.name = counting->stage->op->word;
-        if (counting->stage->op->line != 0) operator.line = counting->stage->op->line;
-        operator.clauses = counting->stage->op->clauses;
-        operator.clauses_count = counting->stage->op->clauses_count;
-        operator.position = counting->stage->index + 1;
-        add_stage(p, counting->stage, &operator);
+        operator.name = stats_entry->stage->op->display_name;
+        if (stats_entry->stage->op->line != 0) operator.line = stats_entry->stage->op->line;
+        operator.clauses = stats_entry->stage->op->clauses;
+        operator.clauses_count = stats_entry->stage->op->clauses_count;
+        operator.position = stats_entry->stage->index + 1;
+        add_stage(p, stats_entry->stage, &operator);
     }
     return operator;
 }

@@ -18,7 +18,7 @@ static struct value built_field(const struct event *event, struct text name)
     return value_null();
 }
 
-static struct value follow(struct work *work, struct value value, const struct program_path *path)
+static struct value follow_path(struct work *work, struct value value, const struct program_path *path)
 {
     for (uint32_t i = 1; i < path->segments_count && value.kind != VALUE_NULL; i++)
         value = value_member(work, value, path->segments[i]);
@@ -49,13 +49,13 @@ static struct value part_path(struct work *work, const struct event *event, cons
     uint32_t count;
     const struct value *part = find_field(event->fields, event->fields_count, path->segments[0]);
     if (part != NULL && path->segments_count == 2 && text_is(path->segments[1], PROGRAM_LENGTH_MEMBER)) return value_int(part->count);
-    if (part != NULL) return path->segments_count == 1 ? *part : follow(work, last_of(work, *part), path);
+    if (part != NULL) return path->segments_count == 1 ? *part : follow_path(work, last_of(work, *part), path);
     for (uint32_t i = 0; i < event->fields_count; i++) {
         struct value part_value = last_of(work, event->fields[i].value);
         if (part_value.kind != VALUE_MAP) continue; /* Skip plain fields added by `emit(*, x: 1)`. */
         const struct value_member *members = value_members(work, part_value, &count);
         const struct value *field = find_field(members, count, path->segments[0]);
-        if (field != NULL) return follow(work, *field, path);
+        if (field != NULL) return follow_path(work, *field, path);
     }
     return value_null();
 }
@@ -73,16 +73,16 @@ struct event_slot *event_slots_create(const struct program_part_read *reads, uin
 struct value event_captured(struct work *work, const struct event *event, uint32_t index)
 {
     struct event_slot slot = event->captures->slots[index];
-    const struct held *held = &event->captures->values[slot.first], *end = held + slot.count;
-    while (held < end && held_is_missing(held)) held++;
-    return held == end ? value_null() : held_get(held, work);
+    const struct retained *retained = &event->captures->values[slot.first], *end = retained + slot.count;
+    while (retained < end && retained_is_missing(retained)) retained++;
+    return retained == end ? value_null() : retained_get(retained, work);
 }
 
 struct value event_as_part(struct work *work, const struct event *event)
 {
     uint32_t count;
     const struct value_member *fields = event_fields(work, event, &count);
-    struct value_member *members = work_alloc_structure(work, (count + 1) * sizeof *members);
+    struct value_member *members = work_alloc_uncharged(work, (count + 1) * sizeof *members);
     if (members == NULL) return value_null();
     for (uint32_t i = 0; i < count; i++) members[i] = (struct value_member){ .key = fields[i].key, .value = read_number(fields[i].value) };
     members[count] = (struct value_member){ .key = TEXT("timestamp"), .value = value_timestamp(event->time_ms) };
@@ -110,7 +110,7 @@ __attribute__((noinline)) static struct value find_path(struct work *work, const
     const struct program_path *path = &program->paths[index];
     if (event->kind != EVENT_BUILT) return event->cache[index] = read_path(work, event, path, event->nested[index]);
     if (event->has_parts && event->captures != NULL) return read_number(event_captured(work, event, index));
-    return event->has_parts ? part_path(work, event, path) : follow(work, built_field(event, path->segments[0]), path);
+    return event->has_parts ? part_path(work, event, path) : follow_path(work, built_field(event, path->segments[0]), path);
 }
 
 __attribute__((noinline)) static struct value read_long_number(struct text text, struct value *cached)
@@ -141,14 +141,14 @@ struct value event_item(struct work *work, const struct event *event, const stru
     const struct program_path *path = &program->paths[index];
     if (event->kind != EVENT_BUILT && path->segments_count == 1) {
         const struct scan_value *found = &event->values[path->field];
-        if (found->kind == SCAN_MISSING) return held_missing();
+        if (found->kind == SCAN_MISSING) return retained_missing();
         if (found->kind == SCAN_STRING) return value_string_of_input(found->text);
-        if (found->kind == SCAN_NUMBER && number_is_shortest(found->text)) return value_unread(found->text);
+        if (found->kind == SCAN_NUMBER && number_is_shortest(found->text)) return value_unparsed(found->text);
     } else if (event->kind == EVENT_BUILT && event->has_parts && event->captures != NULL) {
         return event_captured(work, event, index);
     }
     struct value v = event_path(work, event, program, index);
-    return v.kind == VALUE_NULL && !event_has_field(event, program, index) ? held_missing() : v;
+    return v.kind == VALUE_NULL && !event_has_field(event, program, index) ? retained_missing() : v;
 }
 
 struct value event_capture(struct work *work, const struct event *event, const struct program *program, const struct program_capture *capture)
@@ -158,30 +158,30 @@ struct value event_capture(struct work *work, const struct event *event, const s
     struct value v = event_path(work, event, program, capture->path);
     if (v.kind != VALUE_NULL) return v;
     if (capture->kind == PROGRAM_CAPTURE_TIME) return value_timestamp(event->time_ms);
-    return event_has_field(event, program, capture->path) ? v : held_missing();
+    return event_has_field(event, program, capture->path) ? v : retained_missing();
 }
 
-struct value event_looked_up(const struct event *event, uint32_t table, uint32_t column)
+struct value event_lookup_column(const struct event *event, uint32_t table, uint32_t column)
 {
-    const struct event_found *found = event->found;
-    while (found != NULL && found->lookup->table->number != table) found = found->before;
+    const struct event_lookup_result *found = event->lookups;
+    while (found != NULL && found->lookup->table->number != table) found = found->previous;
     if (found == NULL || found->row == NULL) return value_null();
-    return column == PROGRAM_ASKED ? value_bool(true) : found->row[column];
+    return column == PROGRAM_ROW_EXISTS ? value_bool(true) : found->row[column];
 }
 
 /* ---- Listing all fields ---- */
 static const struct value_member *scanned_fields(struct work *work, const struct event *event, uint32_t *count)
 {
-    uint32_t total, kept = 0;
+    uint32_t total, copied = 0;
     const struct value_member *members = value_members_of_json(work, event->scan.body, true, &total);
     struct value_member *fields = members == NULL ? NULL : work_alloc(work, ((size_t)total + 1) * sizeof *fields);
     *count = 0;
     if (fields == NULL) return NULL;
     for (uint32_t i = 0; i < total; i++)
-        if (!text_is(members[i].key, "event_type")) fields[kept++] = members[i];
+        if (!text_is(members[i].key, "event_type")) fields[copied++] = members[i];
     if (event->scan.timestamp.kind != SCAN_MISSING)
-        fields[kept++] = (struct value_member){ .key = TEXT("timestamp"), .value = value_of_scan(work, &event->scan.timestamp) };
-    *count = kept;
+        fields[copied++] = (struct value_member){ .key = TEXT("timestamp"), .value = value_of_scan(work, &event->scan.timestamp) };
+    *count = copied;
     return fields;
 }
 
@@ -258,7 +258,7 @@ static void append_time(struct work *work, struct text_builder *out, int64_t ms)
 }
 
 /* Returns true if the event time is in the range that append_time() supports. */
-static bool has_own_time(const struct event *event)
+static bool is_time_in_range(const struct event *event)
 {
     return event->time_ms >= 0 && event->time_ms <= CLOCK_MS_MAX;
 }
@@ -270,7 +270,7 @@ static void append_head(struct text_builder *out, struct text type)
     text_append(out, TEXT(",\"timestamp\":"));
 }
 
-static inline bool is_short_unread(struct value v) { return v.kind == VALUE_UNSET && v.count - 1 < sizeof(uint64_t); }
+static inline bool is_short_unparsed(struct value v) { return v.kind == VALUE_UNSET && v.count - 1 < sizeof(uint64_t); }
 /* Copies an unparsed number of up to 8 bytes and returns its length. Always writes 8 bytes. */
 static inline size_t copy_short(char *to, struct value v)
 {
@@ -280,11 +280,11 @@ static inline size_t copy_short(char *to, struct value v)
 }
 
 /* Produces the same output as append_built(), but faster, by using the template prepared at load time. */
-static inline bool append_formed(struct work *work, const struct event *event, struct text_builder *out)
+static inline bool append_from_template(struct work *work, const struct event *event, struct text_builder *out)
 {
-    const struct event_form *form = event->form;
+    const struct event_template *json_template = event->json_template;
     size_t length_max = out->length + LIMIT_PAYLOAD_BYTES_MAX;
-    if (form->head.length > 0) append_blocks(out, form->head.data, form->head.length);
+    if (json_template->head.length > 0) append_blocks(out, json_template->head.data, json_template->head.length);
     else append_head(out, event->type);
     append_time(work, out, event->time_ms);
     bool is_ok = true;
@@ -294,7 +294,7 @@ static inline bool append_formed(struct work *work, const struct event *event, s
         out->length = length;
         if (field->value.kind == VALUE_INT && length <= length_max) out->length = length + number_format_i64(field->value.integer, at);
         else if (field->value.kind == VALUE_FLOAT && length <= length_max) out->length = length + number_format_f64(field->value.number, at);
-        else if (is_short_unread(field->value) && length <= length_max) out->length = length + copy_short(at, field->value);
+        else if (is_short_unparsed(field->value) && length <= length_max) out->length = length + copy_short(at, field->value);
         else is_ok = append_value(out, field->value, length_max);
     }
     text_append_char(out, '}');
@@ -311,7 +311,7 @@ __attribute__((noinline)) static bool append_built(struct work *work, const stru
     bool is_ok = true;
     append_head(out, event->type);
     if (timestamp != NULL) is_ok = append_value(out, *timestamp, length_max);
-    else if (has_own_time(event)) append_time(work, out, event->time_ms);
+    else if (is_time_in_range(event)) append_time(work, out, event->time_ms);
     else is_ok = append_value(out, value_timestamp(event->time_ms), length_max);
     for (uint32_t i = 0; i < count && is_ok; i++) {
         if (fields[i].value.kind == VALUE_NULL || is_timestamp(fields[i].key)) continue;
@@ -325,7 +325,7 @@ __attribute__((noinline)) static bool append_built(struct work *work, const stru
 
 bool event_append_json(struct work *work, const struct event *event, struct text_builder *out)
 {
-    if (LIKELY(event->kind == EVENT_BUILT && event->form != NULL && has_own_time(event))) return append_formed(work, event, out);
+    if (LIKELY(event->kind == EVENT_BUILT && event->json_template != NULL && is_time_in_range(event))) return append_from_template(work, event, out);
     if (event->kind != EVENT_ORIGINAL) return append_built(work, event, out);
     text_append(out, event->payload);
     return true;

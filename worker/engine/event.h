@@ -18,8 +18,8 @@ enum event_kind {
     EVENT_BUILT,
 };
 
-struct event_found { /* The result of one .lookup for an event. */
-    const struct event_found *before; /* The result of the preceding .lookup, or NULL. */
+struct event_lookup_result { /* The result of one .lookup for an event. */
+    const struct event_lookup_result *previous; /* The result of the preceding .lookup, or NULL. */
     const struct value *row; /* The matching row, indexed by table column. NULL if no row matched. */
     const struct program_lookup *lookup;
 };
@@ -29,7 +29,7 @@ struct event_slot { /* The range of captures that can supply a path. The first c
 };
 struct event_captures { /* The captured fields of a join or match result that does not store its complete events. */
     const struct event_slot *slots; /* Indexed like program.paths. */
-    const struct held *values;
+    const struct retained *values;
 };
 
 /* Builds the table that maps each path to its captures. The caller frees the result. */
@@ -39,7 +39,7 @@ struct event { /* An event owns no memory. Its pointers are valid at most until 
     enum event_kind kind;
     struct text type;
     int64_t time_ms;
-    const struct event_found *found; /* Lookup results, newest first. NULL if there are none. */
+    const struct event_lookup_result *lookups; /* Lookup results, newest first. NULL if there are none. */
     /* Fields for original and injected events. */
     struct text payload;
     /* scan.body contains the event's fields. scan.timestamp is the envelope's timestamp, if any, and counts as an
@@ -54,29 +54,29 @@ struct event { /* An event owns no memory. Its pointers are valid at most until 
     bool has_parts; /* True for a join or match result, whose fields ("parts") are events or arrays of events. */
     /* Replaces `fields` in a join or match result if the program reads only individual fields. Otherwise NULL. */
     const struct event_captures *captures;
-    const struct event_form *form; /* NULL selects the generic serializer. */
+    const struct event_template *json_template; /* NULL selects the generic serializer. */
 };
 
 /* Initializes an empty built event. Only the relevant members are set, because zeroing the whole struct takes longer
  * than most operators do. */
-static inline void event_begin(struct event *event, struct text type, int64_t time_ms)
+static inline void event_init(struct event *event, struct text type, int64_t time_ms)
 {
     event->kind = EVENT_BUILT;
     event->type = type;
     event->time_ms = time_ms;
-    event->found = NULL;
+    event->lookups = NULL;
     event->fields = NULL;
     event->fields_count = 0;
     event->has_parts = false;
     event->captures = NULL;
-    event->form = NULL;
+    event->json_template = NULL;
 }
 
 /* Template fragments are copied in blocks of this many bytes, so they must be padded to a multiple of it. */
 #define EVENT_TEXT_BLOCK 16u
 /* Precomputed JSON for the events of one select or emit. Each field name of such an event must point into a padded
  * fragment of the form ,"name": in memory. */
-struct event_form {
+struct event_template {
     struct text head; /* The prefix {"event_type":"...","timestamp": or empty if the event type varies. */
 };
 
@@ -85,8 +85,8 @@ struct value event_read_path(struct work *work, const struct event *event, const
 /* Returns the value at program.paths[path], or null if any segment of the path is missing. */
 static inline struct value event_path(struct work *work, const struct event *event, const struct program *program, uint32_t path)
 {
-    bool is_known = event->kind != EVENT_BUILT && event->cache[path].kind != VALUE_UNSET;
-    return is_known ? event->cache[path] : event_read_path(work, event, program, path);
+    bool is_cached = event->kind != EVENT_BUILT && event->cache[path].kind != VALUE_UNSET;
+    return is_cached ? event->cache[path] : event_read_path(work, event, program, path);
 }
 /* Reads a path whose value will be copied into a built event. A number that is already in output format stays unparsed
  * (VALUE_UNSET). Returns retained_missing() if the field does not exist. */
@@ -96,8 +96,8 @@ struct value event_captured(struct work *work, const struct event *event, uint32
 /* Returns true if the event has the top-level field of the path, even if its value is null. */
 bool event_has_field(const struct event *event, const struct program *program, uint32_t path);
 /* Returns a column of the row that .lookup found in `table`, or null if no row matched. For the pseudo-column
- * PROGRAM_ASKED, the value is true if a row matched. */
-struct value event_looked_up(const struct event *event, uint32_t table, uint32_t column);
+ * PROGRAM_ROW_EXISTS, the value is true if a row matched. */
+struct value event_lookup_column(const struct event *event, uint32_t table, uint32_t column);
 /* Returns the value that a sequence, join or lookup table stores for `capture`. This is a field, the event time or the
  * whole event. An absent field yields retained_missing(). */
 struct value event_capture(struct work *work, const struct event *event, const struct program *program, const struct program_capture *capture);

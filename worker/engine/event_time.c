@@ -8,12 +8,12 @@
 #include "common/json/number_short.h"
 #include "worker/engine/streams.h"
 
-enum waiting { WAITING_SOURCE, WAITING_PAYLOAD, WAITING_TYPE, WAITING_TOPIC, WAITING_ROUTE, WAITING_VALUES };
+enum buffered_field { BUFFERED_JSON, BUFFERED_PAYLOAD, BUFFERED_TYPE, BUFFERED_TOPIC, BUFFERED_ROUTE, BUFFERED_VALUES };
 
 /* ---- Creation and destruction ---- */
-static void waiting_due(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms);
-static bool waiting_check(struct pipeline *p, const struct stage *stage, struct cell *cell);
-static const struct operator_class waiting_class = { .due = waiting_due, .check = waiting_check };
+static void reorder_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms);
+static bool reorder_validate(struct pipeline *p, const struct stage *stage, struct cell *cell);
+static const struct operator_class reorder_class = { .on_timer = reorder_on_timer, .validate = reorder_validate };
 
 void event_time_open(struct pipeline *p)
 {
@@ -30,23 +30,23 @@ void event_time_open(struct pipeline *p)
     struct event_time *time = mem_zalloc(sizeof *time);
     time->lateness_ms = lateness_ms;
     time->target_ms = INT64_MIN;
-    time->room = (struct stage){ .class = &waiting_class, .stream = WORK_NOBODY };
-    store_init(&time->room.store, &(struct store_form){ .head = { .values = WAITING_VALUES }, .is_numbered = true, .cells_max = UINT32_MAX },
+    time->reorder_buffer = (struct stage){ .class = &reorder_class, .stream = WORK_NO_STREAM };
+    store_init(&time->reorder_buffer.store, &(struct store_layout){ .head = { .values = BUFFERED_VALUES }, .has_tick_keys = true, .cells_max = UINT32_MAX },
                p->options.seed);
     p->event_time = time;
 }
 void event_time_close(struct pipeline *p)
 {
     if (p->event_time == NULL) return;
-    store_free(&p->event_time->room.store);
+    store_free(&p->event_time->reorder_buffer.store);
     text_builder_free(&p->event_time->topic);
     free(p->event_time);
 }
 
 /* ---- Processing an event ---- */
-__attribute__((noinline)) static struct value read_any_time(struct pipeline *p, const struct program_from *from)
+__attribute__((noinline)) static struct value read_time_slow(struct pipeline *p, const struct program_from *from)
 {
-    if (from->time.path == PROGRAM_NONE) stream_forget_values(p);
+    if (from->time.path == PROGRAM_NONE) stream_clear_cache(p);
     else p->cache[from->time.path].kind = VALUE_UNSET;
     p->original.time_ms = (int64_t)p->counters.last_event_ms;
     struct value field = stage_read(p, &p->original, &from->time.code, from->time.path);
@@ -59,12 +59,12 @@ static inline bool read_time(struct pipeline *p, const struct source *source, in
     uint64_t ms;
     const struct scan_value *field = source->time_field == PROGRAM_NONE ? NULL : &p->values[source->time_field];
     bool is_ms = field != NULL && field->kind == SCAN_NUMBER && number_read_digits(field->text, &ms);
-    struct value time = LIKELY(is_ms) ? value_timestamp((int64_t)ms) : read_any_time(p, source->from);
+    struct value time = LIKELY(is_ms) ? value_timestamp((int64_t)ms) : read_time_slow(p, source->from);
     *time_ms = time.integer;
     return time.kind == VALUE_TIMESTAMP;
 }
 /* Advances the watermark. Timers that fire as a result are not charged to the current input's budget. */
-static void reach(struct pipeline *p, int64_t time_ms)
+static void advance_watermark(struct pipeline *p, int64_t time_ms)
 {
     uint64_t output_bytes_left = p->vm.work.output_bytes_left;
     /* Written without a branch because equal timestamps occur unpredictably. */
@@ -73,85 +73,85 @@ static void reach(struct pipeline *p, int64_t time_ms)
     work_begin(&p->vm.work);
     p->vm.work.output_bytes_left = output_bytes_left;
 }
-static void wait_by(struct pipeline *p, const struct source *way, const struct arrival *arrival, int64_t time_ms)
+static void buffer_for_route(struct pipeline *p, const struct source *source, const struct arrival *arrival, int64_t time_ms)
 {
-    struct stage *room = &p->event_time->room;
-    struct key number = { .data = (const char *)&(uint64_t){ room->store.turn }, .length = sizeof(uint64_t) };
-    struct cell *cell = store_make(&room->store, number);
-    struct text texts[] = { [WAITING_SOURCE] = arrival->source, [WAITING_PAYLOAD] = arrival->payload, [WAITING_TYPE] = arrival->type,
-                            [WAITING_TOPIC] = text_builder_view(&p->matched_topic) };
-    bool is_whole = arrival->payload.data == arrival->source.data && arrival->payload.length == arrival->source.length;
-    for (uint32_t i = 0; i < WAITING_ROUTE; i++)
-        if (i != WAITING_PAYLOAD || !is_whole) held_set(&room->store.pool, &cell->head[i], &p->vm.work, value_string(texts[i]));
+    struct stage *buffer = &p->event_time->reorder_buffer;
+    struct key number = { .data = (const char *)&(uint64_t){ buffer->store.tick }, .length = sizeof(uint64_t) };
+    struct cell *cell = store_get_or_create(&buffer->store, number);
+    struct text texts[] = { [BUFFERED_JSON] = arrival->json, [BUFFERED_PAYLOAD] = arrival->payload, [BUFFERED_TYPE] = arrival->type,
+                            [BUFFERED_TOPIC] = text_builder_view(&p->matched_topic) };
+    bool is_whole = arrival->payload.data == arrival->json.data && arrival->payload.length == arrival->json.length;
+    for (uint32_t i = 0; i < BUFFERED_ROUTE; i++)
+        if (i != BUFFERED_PAYLOAD || !is_whole) retained_set(&buffer->store.pool, &cell->head[i], &p->vm.work, value_string(texts[i]));
     /* The route id has 63 bits, so the shift loses nothing. */
-    uint64_t route = routes_name_of_way(p, way) << 1 | p->rest.is_value;
-    held_set(&room->store.pool, &cell->head[WAITING_ROUTE], &p->vm.work, value_int((int64_t)route));
-    stage_set_due(p, room, cell, time_ms);
+    uint64_t route = routes_encode_id(p, source) << 1 | p->pending_events.is_value;
+    retained_set(&buffer->store.pool, &cell->head[BUFFERED_ROUTE], &p->vm.work, value_int((int64_t)route));
+    stage_set_due(p, buffer, cell, time_ms);
 }
-__attribute__((noinline)) static void wait_for(struct pipeline *p, const struct arrival *arrival, int64_t time_ms)
+__attribute__((noinline)) static void buffer_event(struct pipeline *p, const struct arrival *arrival, int64_t time_ms)
 {
-    const struct source *way = routes_next_way(p, NULL);
-    do wait_by(p, way, arrival, time_ms);
-    while ((way = routes_next_way(p, way)) != NULL);
+    const struct source *source = routes_next_source(p, NULL);
+    do buffer_for_route(p, source, arrival, time_ms);
+    while ((source = routes_next_source(p, source)) != NULL);
 }
 static struct arrival arrival_of(struct pipeline *p, const struct cell *cell)
 {
-    struct text texts[WAITING_TOPIC];
-    for (uint32_t i = 0; i < WAITING_TOPIC; i++) texts[i] = value_text(held_get(&cell->head[i], &p->vm.work));
-    bool is_whole = cell->head[WAITING_PAYLOAD].kind == VALUE_NULL;
-    return (struct arrival){ .source = texts[WAITING_SOURCE], .payload = texts[is_whole ? WAITING_SOURCE : WAITING_PAYLOAD], .type = texts[WAITING_TYPE] };
+    struct text texts[BUFFERED_TOPIC];
+    for (uint32_t i = 0; i < BUFFERED_TOPIC; i++) texts[i] = value_text(retained_get(&cell->head[i], &p->vm.work));
+    bool is_whole = cell->head[BUFFERED_PAYLOAD].kind == VALUE_NULL;
+    return (struct arrival){ .json = texts[BUFFERED_JSON], .payload = texts[is_whole ? BUFFERED_JSON : BUFFERED_PAYLOAD], .type = texts[BUFFERED_TYPE] };
 }
-void event_time_read_waiting(struct pipeline *p, const struct cell *cell)
+void event_time_scan_buffered(struct pipeline *p, const struct cell *cell)
 {
     struct arrival arrival = arrival_of(p, cell);
-    (void)input_can_run_again(p, &arrival);
+    (void)input_rescan(p, &arrival);
 }
 /* Validates a buffered event from a snapshot. The payload may be arbitrary bytes if the event was parsed from separate
  * JSON text. */
-static bool waiting_check(struct pipeline *p, const struct stage *stage, struct cell *cell)
+static bool reorder_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
 {
-    const struct held *head = cell->head;
+    const struct retained *head = cell->head;
     (void)stage;
-    for (uint32_t i = 0; i < WAITING_ROUTE; i++)
-        if (head[i].kind != VALUE_STRING && (i != WAITING_PAYLOAD || head[i].kind != VALUE_NULL)) return false;
-    if (head[WAITING_ROUTE].kind != VALUE_INT || !held_is_value(&head[WAITING_TYPE]) || !held_is_value(&head[WAITING_TOPIC])) return false;
+    for (uint32_t i = 0; i < BUFFERED_ROUTE; i++)
+        if (head[i].kind != VALUE_STRING && (i != BUFFERED_PAYLOAD || head[i].kind != VALUE_NULL)) return false;
+    if (head[BUFFERED_ROUTE].kind != VALUE_INT || !retained_is_value(&head[BUFFERED_TYPE]) || !retained_is_value(&head[BUFFERED_TOPIC])) return false;
     struct arrival arrival = arrival_of(p, cell);
-    return input_can_run_again(p, &arrival);
+    return input_rescan(p, &arrival);
 }
-static struct text topic_of(struct pipeline *p, const struct cell *cell) { return value_text(held_get(&cell->head[WAITING_TOPIC], &p->vm.work)); }
+static struct text topic_of(struct pipeline *p, const struct cell *cell) { return value_text(retained_get(&cell->head[BUFFERED_TOPIC], &p->vm.work)); }
 static uint32_t route_of(struct pipeline *p, const struct cell *cell)
 {
-    return routes_route_of_source(p, (uint64_t)cell->head[WAITING_ROUTE].integer >> 1, topic_of(p, cell));
+    return routes_decode_id(p, (uint64_t)cell->head[BUFFERED_ROUTE].integer >> 1, topic_of(p, cell));
 }
-static void waiting_due(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
+static void reorder_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
     struct arrival arrival = arrival_of(p, cell);
-    bool is_value = p->rest.is_value;
-    p->rest.is_value = cell->head[WAITING_ROUTE].integer & 1;
-    input_run_again(p, route_of(p, cell), topic_of(p, cell), &arrival, due_ms);
-    p->rest.is_value = is_value;
+    bool is_value = p->pending_events.is_value;
+    p->pending_events.is_value = cell->head[BUFFERED_ROUTE].integer & 1;
+    input_replay(p, route_of(p, cell), topic_of(p, cell), &arrival, due_ms);
+    p->pending_events.is_value = is_value;
     store_remove(&stage->store, cell);
 }
-uint32_t event_time_drop_unwanted(struct pipeline *p)
+uint32_t event_time_drop_unsubscribed(struct pipeline *p)
 {
-    struct store *room = &p->event_time->room.store;
-    uint32_t count = room->count;
-    for (uint32_t i = 0; i < room->cells_used; i++)
-        if (room->cells[i] != NULL && route_of(p, room->cells[i]) == PIPELINE_NO_ROUTE) store_remove(room, room->cells[i]);
-    return count - room->count;
+    struct store *buffer = &p->event_time->reorder_buffer.store;
+    uint32_t count = buffer->count;
+    for (uint32_t i = 0; i < buffer->cells_used; i++)
+        if (buffer->cells[i] != NULL && route_of(p, buffer->cells[i]) == PIPELINE_NO_ROUTE) store_remove(buffer, buffer->cells[i]);
+    return count - buffer->count;
 }
 /* Advances the watermark and releases buffered events. Releasing them overwrites the source match of the current
  * message. The match is restored afterwards because the message may contain more events. */
-__attribute__((noinline)) static void let_others_run(struct pipeline *p, int64_t time_ms)
+__attribute__((noinline)) static void release_buffered(struct pipeline *p, int64_t time_ms)
 {
     struct event_time *time = p->event_time;
     uint32_t route = p->matched_route;
     text_builder_clear(&time->topic);
     text_append(&time->topic, text_builder_view(&p->matched_topic));
-    reach(p, time_ms);
-    while (time->room.store.count > LIMIT_WAITING_EVENTS_MAX) {
+    advance_watermark(p, time_ms);
+    while (time->reorder_buffer.store.count > LIMIT_WAITING_EVENTS_MAX) {
         p->counters.events_early++;
-        reach(p, store_due_ms(&time->room.store));
+        advance_watermark(p, store_due_ms(&time->reorder_buffer.store));
     }
     input_match(p, route, text_builder_view(&time->topic));
 }
@@ -159,53 +159,53 @@ __attribute__((noinline)) static void let_others_run(struct pipeline *p, int64_t
 /* Counts the event at every source that accepts it, although only the first source determines its timestamp. */
 static void count_sources(struct pipeline *p, bool is_late)
 {
-    for (struct source **source = p->counted, **end = source + p->counted_count; source != end; source++)
-        count(is_late ? &(*source)->events_late : &(*source)->events_in, (*source)->is_taking);
+    for (struct source **source = p->distinct_sources, **end = source + p->distinct_sources_count; source != end; source++)
+        counter_add(is_late ? &(*source)->events_late : &(*source)->events_in, (*source)->is_accepting);
 }
 
-static bool is_ahead(const struct pipeline *p, const struct program_from *from, int64_t time_ms)
+static bool is_too_far_ahead(const struct pipeline *p, const struct program_from *from, int64_t time_ms)
 {
     return !p->options.is_replay && time_ms - (int64_t)p->counters.last_event_ms > from->ahead_ms_max;
 }
 
-void event_time_see(struct pipeline *p, const struct source *source)
+void event_time_observe(struct pipeline *p, const struct source *source)
 {
     int64_t time_ms;
-    if (!read_time(p, source, &time_ms) || is_ahead(p, source->from, time_ms)) return;
-    let_others_run(p, time_ms - p->event_time->lateness_ms);
+    if (!read_time(p, source, &time_ms) || is_too_far_ahead(p, source->from, time_ms)) return;
+    release_buffered(p, time_ms - p->event_time->lateness_ms);
     p->outputs = p->dropped = 0;
-    p->is_kept = false;
+    p->is_buffered = false;
 }
 
-bool event_time_take(struct pipeline *p, struct source *source, const struct arrival *arrival, struct pipeline_result *result)
+bool event_time_admit(struct pipeline *p, struct source *source, const struct arrival *arrival, struct pipeline_result *result)
 {
     const struct program_from *from = source->from;
     int64_t time_ms;
     if (UNLIKELY(!read_time(p, source, &time_ms))) {
         input_reject(p, PIPELINE_REJECTED_NO_TIME, arrival->payload, result);
-    } else if (UNLIKELY(is_ahead(p, from, time_ms))) {
+    } else if (UNLIKELY(is_too_far_ahead(p, from, time_ms))) {
         input_reject(p, PIPELINE_REJECTED_AHEAD, arrival->payload, result);
     } else if (UNLIKELY(time_ms < p->vm.now_ms || time_ms < p->event_time->target_ms)) {
         p->counters.events_late++;
         count_sources(p, true);
         p->counters.last_late_by_ms = (uint64_t)((p->vm.now_ms > p->event_time->target_ms ? p->vm.now_ms : p->event_time->target_ms) - time_ms);
-        result->fate = PIPELINE_FILTERED;
+        result->outcome = PIPELINE_FILTERED;
         result->is_late = true;
-    } else if (p->event_time->lateness_ms == 0 && !p->event_time->is_behind && p->event_time->room.store.count == 0) {
+    } else if (p->event_time->lateness_ms == 0 && !p->event_time->is_behind && p->event_time->reorder_buffer.store.count == 0) {
         /* The event can bypass the reorder buffer because no buffered event has to run first. */
         count_sources(p, false);
-        reach(p, time_ms);
+        advance_watermark(p, time_ms);
         p->outputs = p->dropped = 0;
-        p->is_kept = false;
+        p->is_buffered = false;
         if (LIKELY(!p->event_time->is_behind)) return true;
-        wait_for(p, arrival, time_ms);
-        result->fate = PIPELINE_PASSED;
+        buffer_event(p, arrival, time_ms);
+        result->outcome = PIPELINE_PASSED;
         result->is_waiting = true;
     } else {
         count_sources(p, false);
-        wait_for(p, arrival, time_ms);
-        let_others_run(p, time_ms - p->event_time->lateness_ms);
-        result->fate = PIPELINE_PASSED;
+        buffer_event(p, arrival, time_ms);
+        release_buffered(p, time_ms - p->event_time->lateness_ms);
+        result->outcome = PIPELINE_PASSED;
         result->is_waiting = true;
     }
     return false;

@@ -32,9 +32,9 @@ static void add_at(uint64_t *limbs, uint32_t count, uint32_t position, uint128 m
         limbs[i] = (uint64_t)sum;
         carry = (uint64_t)(sum >> 64);
     }
-    for (bool goes_on = carry != is_negative; goes_on && i < count; i++) {
+    for (bool has_carry = carry != is_negative; has_carry && i < count; i++) {
         limbs[i] += flip | 1; /* Adds 1 or -1. */
-        goes_on = limbs[i] == flip;
+        has_carry = limbs[i] == flip;
     }
 }
 
@@ -83,13 +83,13 @@ static bool add_square(enum exact_form form, uint64_t *limbs, struct parts x)
     return add(form, limbs, (uint128)x.magnitude * x.magnitude, 2 * x.exponent, false);
 }
 
-bool exact_add_any(enum exact_form form, uint64_t *limbs, double x)
+bool exact_add_slow(enum exact_form form, uint64_t *limbs, double x)
 {
     struct parts parts = parts_of(x);
     return add(form, limbs, parts.magnitude, parts.exponent, parts.is_negative);
 }
 
-bool exact_add_any_int(enum exact_form form, uint64_t *limbs, int64_t x)
+bool exact_add_int_slow(enum exact_form form, uint64_t *limbs, int64_t x)
 {
     struct parts parts = parts_of_int(x);
     return add(form, limbs, parts.magnitude, parts.exponent, parts.is_negative);
@@ -106,22 +106,22 @@ bool exact_add_square_int(enum exact_form form, uint64_t *limbs, int64_t x)
 }
 
 /* Adds `other` to `limbs`. If `is_negative` is set, subtracts it by adding its two's complement. */
-static void add_all(uint64_t *limbs, const uint64_t *more, uint32_t count, bool is_negative)
+static void add_all(uint64_t *limbs, const uint64_t *other, uint32_t count, bool is_negative)
 {
     uint64_t carry = is_negative;
     for (uint32_t i = 0; i < count; i++) {
-        uint128 sum = (uint128)limbs[i] + (is_negative ? ~more[i] : more[i]) + carry;
+        uint128 sum = (uint128)limbs[i] + (is_negative ? ~other[i] : other[i]) + carry;
         limbs[i] = (uint64_t)sum;
         carry = (uint64_t)(sum >> 64);
     }
 }
 
-bool exact_merge_any(enum exact_form form, uint64_t *limbs, const uint64_t *more)
+bool exact_merge_slow(enum exact_form form, uint64_t *limbs, const uint64_t *other)
 {
-    bool was_negative = is_below_zero(form, limbs), is_negative = is_below_zero(form, more);
-    add_all(limbs, more, forms[form].limbs, false);
+    bool was_negative = is_below_zero(form, limbs), is_negative = is_below_zero(form, other);
+    add_all(limbs, other, forms[form].limbs, false);
     if (was_negative != is_negative || is_below_zero(form, limbs) == is_negative) return true;
-    add_all(limbs, more, forms[form].limbs, true);
+    add_all(limbs, other, forms[form].limbs, true);
     return false;
 }
 
@@ -145,16 +145,16 @@ static bool magnitude_of(enum exact_form form, const uint64_t *limbs, struct nat
     uint32_t shift = (uint32_t)forms[form].lowest % 64;
     uint64_t carry = is_negative, before = 0;
     out->count = 0;
-    out->place = (forms[form].lowest - (int32_t)shift) / 64;
+    out->limb_offset = (forms[form].lowest - (int32_t)shift) / 64;
     for (uint32_t i = 0; i <= forms[form].limbs; i++) {
         uint64_t limb = i == forms[form].limbs ? 0 : is_negative ? ~limbs[i] + carry : limbs[i];
         uint64_t shifted = limb << shift | before >> 1 >> (63 - shift);
         carry &= limb == 0;
         before = limb;
-        if (shifted == 0 && out->count == 0) out->place++;
-        else out->at[out->count++] = shifted;
+        if (shifted == 0 && out->count == 0) out->limb_offset++;
+        else out->limbs[out->count++] = shifted;
     }
-    while (out->count > 0 && out->at[out->count - 1] == 0) out->count--;
+    while (out->count > 0 && out->limbs[out->count - 1] == 0) out->count--;
     return is_negative;
 }
 
@@ -183,15 +183,15 @@ static double mean_of_short(const uint64_t *limbs, int64_t count)
     magnitude = magnitude << up >> 1; /* Normalize to 127 bits. */
     double inverse = 1 / (double)count;
     int64_t quotient = (int64_t)((double)(int64_t)(magnitude >> 64) * (inverse * power_of_two(64 - down))) - ESTIMATE_ERROR_MAX;
-    int64_t rest = (int64_t)((uint64_t)(magnitude >> down) - (uint64_t)quotient * (uint64_t)count);
+    int64_t residual = (int64_t)((uint64_t)(magnitude >> down) - (uint64_t)quotient * (uint64_t)count);
     /* Adding 0.5 keeps the product far enough from an integer that rounding cannot change the result. */
-    int64_t more = (int64_t)(((double)rest + 0.5) * inverse);
-    bool has_rest = (rest != more * count) | (magnitude << (128 - down) != 0);
-    double mean = (double)((quotient + more) | has_rest) * power_of_two(EXACT_SUM_LOWEST + down + 1 - up);
+    int64_t correction = (int64_t)(((double)residual + 0.5) * inverse);
+    bool is_inexact = (residual != correction * count) | (magnitude << (128 - down) != 0);
+    double mean = (double)((quotient + correction) | is_inexact) * power_of_two(EXACT_SUM_LOWEST + down + 1 - up);
     return is_negative ? -mean : mean;
 }
 
-__attribute__((noinline)) static double mean_of_any(enum exact_form form, const uint64_t *limbs, uint64_t count)
+__attribute__((noinline)) static double mean_slow(enum exact_form form, const uint64_t *limbs, uint64_t count)
 {
     struct natural magnitude;
     bool is_negative = magnitude_of(form, limbs, &magnitude);
@@ -201,7 +201,7 @@ __attribute__((noinline)) static double mean_of_any(enum exact_form form, const 
 
 double exact_mean(enum exact_form form, const uint64_t *limbs, uint64_t count)
 {
-    return form == EXACT_SUM && count < SHORT_COUNT_END ? mean_of_short(limbs, (int64_t)count) : mean_of_any(form, limbs, count);
+    return form == EXACT_SUM && count < SHORT_COUNT_END ? mean_of_short(limbs, (int64_t)count) : mean_slow(form, limbs, count);
 }
 
 double exact_round(enum exact_form form, const uint64_t *limbs)
@@ -217,8 +217,8 @@ bool exact_as_int(enum exact_form form, const uint64_t *limbs, int64_t *out)
         *out = 0;
         return true;
     }
-    if (magnitude.count != 1 || magnitude.place != 0 || magnitude.at[0] > (uint64_t)INT64_MAX + is_negative) return false;
-    *out = (int64_t)(is_negative ? 0 - magnitude.at[0] : magnitude.at[0]);
+    if (magnitude.count != 1 || magnitude.limb_offset != 0 || magnitude.limbs[0] > (uint64_t)INT64_MAX + is_negative) return false;
+    *out = (int64_t)(is_negative ? 0 - magnitude.limbs[0] : magnitude.limbs[0]);
     return true;
 }
 

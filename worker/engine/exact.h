@@ -27,12 +27,12 @@ enum exact_form {
 
 /* The add and merge functions return false and leave the sum unchanged if the result does not fit. They always succeed
  * in the wide form. */
-MUST_CHECK bool exact_add_any(enum exact_form form, uint64_t *limbs, double x);
-MUST_CHECK bool exact_add_any_int(enum exact_form form, uint64_t *limbs, int64_t x);
+MUST_CHECK bool exact_add_slow(enum exact_form form, uint64_t *limbs, double x);
+MUST_CHECK bool exact_add_int_slow(enum exact_form form, uint64_t *limbs, int64_t x);
 /* Adds x * x exactly. x must be finite. */
 MUST_CHECK bool exact_add_square(enum exact_form form, uint64_t *limbs, double x);
 MUST_CHECK bool exact_add_square_int(enum exact_form form, uint64_t *limbs, int64_t x);
-MUST_CHECK bool exact_merge_any(enum exact_form form, uint64_t *limbs, const uint64_t *more);
+MUST_CHECK bool exact_merge_slow(enum exact_form form, uint64_t *limbs, const uint64_t *other);
 /* Converts a sum to the wide form. `wide` may be the same pointer as `limbs`. */
 void exact_widen(enum exact_form form, const uint64_t *limbs, uint64_t *wide);
 
@@ -62,18 +62,18 @@ MUST_CHECK static inline bool exact_add(enum exact_form form, uint64_t *limbs, d
     uint64_t mantissa = (bits & ((UINT64_C(1) << 52) - 1)) | UINT64_C(1) << 52;
     /* For zero and very small values, the shift wraps around and selects the slow path. */
     uint32_t shift = (uint32_t)(bits >> 52 & 0x7ff) - (1075 + EXACT_SUM_LOWEST);
-    if (form != EXACT_SUM || shift > 127 - 53) return exact_add_any(form, limbs, x);
+    if (form != EXACT_SUM || shift > 127 - 53) return exact_add_slow(form, limbs, x);
     uint128 term = (uint128)mantissa << shift;
     return exact_add_short(limbs, bits >> 63 != 0 ? 0 - term : term);
 }
 MUST_CHECK static inline bool exact_add_int(enum exact_form form, uint64_t *limbs, int64_t x)
 {
     const int64_t end = INT64_C(1) << (127 + EXACT_SUM_LOWEST);
-    if (form != EXACT_SUM || x <= -end || x >= end) return exact_add_any_int(form, limbs, x);
+    if (form != EXACT_SUM || x <= -end || x >= end) return exact_add_int_slow(form, limbs, x);
     return exact_add_short(limbs, (uint128)x << -EXACT_SUM_LOWEST);
 }
 /* Adds another sum to `limbs`. Both sums must have the same form and must not overlap. */
-MUST_CHECK static inline bool exact_merge(enum exact_form form, uint64_t *limbs, const uint64_t *more)
+MUST_CHECK static inline bool exact_merge(enum exact_form form, uint64_t *limbs, const uint64_t *other)
 {
-    return form == EXACT_SUM ? exact_add_short(limbs, (uint128)more[1] << 64 | more[0]) : exact_merge_any(form, limbs, more);
+    return form == EXACT_SUM ? exact_add_short(limbs, (uint128)other[1] << 64 | other[0]) : exact_merge_slow(form, limbs, other);
 }

@@ -16,13 +16,13 @@ struct explanation { /* Collects the outputs and reasons of one input. A zeroed 
     struct text_builder stops;
     uint32_t stops_count;
     uint32_t line; /* Source line of the first operator that buffered the event, or else of the first reason. */
-    bool is_held; /* An operator has buffered the event. */
+    bool is_buffered; /* An operator has buffered the event. */
 };
 
 /* Call these from the pipeline's on_output and on_reason callbacks. */
 void explanation_add_output(struct explanation *explanation, const struct pipeline_output *output);
 void explanation_add_reason(struct explanation *explanation, const struct pipeline_reason *reason);
-enum fate explanation_fate(const struct explanation *explanation, const struct pipeline_result *result);
+enum outcome explanation_outcome(const struct explanation *explanation, const struct pipeline_result *result);
 /* Appends the cause that can be derived from `result` alone, such as "invalid JSON at byte 18; sent to dead/in". May
  * append nothing. */
 void explanation_append_cause(const struct pipeline_result *result, struct text_builder *out);

@@ -29,8 +29,8 @@ struct feed_index {
     struct path_index *paths;
     uint32_t paths_count;
     uint32_t words_count;
-    bool has_always;
-    uint64_t *always; /* Bitmap of the unindexed feeds, which are always candidates. */
+    bool has_unindexed;
+    uint64_t *unindexed; /* Bitmap of the unindexed feeds, which are always candidates. */
     uint64_t *candidates; /* Bitmap of candidate feeds. feed_index_next() clears each bit that it returns. */
     uint64_t *summary; /* One bit per nonzero word of `candidates`, to iterate quickly over a sparse bitmap. */
 };
@@ -50,7 +50,7 @@ static bool first_comparison(const struct program *program, const struct predica
                              struct predicate_comparison *out)
 {
     const struct program_stream *stream = &program->streams[feed->stream];
-    if (stream->inputs[feed->input].code.count > 0 || stream->inputs[feed->input].enters > 0) return false;
+    if (stream->inputs[feed->input].code.count > 0 || stream->inputs[feed->input].entry_operator > 0) return false;
     if (stream->operators_count == 0 || stream->operators[0].kind != OPERATOR_WHERE) return false;
     return stream->operators[0].predicate != PROGRAM_NONE && predicate_as_comparison(predicates, stream->operators[0].predicate, out);
 }
@@ -111,7 +111,7 @@ static bool add(struct feed_index *index, const struct predicate_comparison *com
 static int compare_thresholds(const void *a, const void *b)
 {
     enum value_order order = value_compare(((const struct threshold *)a)->value, ((const struct threshold *)b)->value);
-    return order == VALUE_BELOW ? -1 : order == VALUE_ABOVE;
+    return order == VALUE_LESS ? -1 : order == VALUE_GREATER;
 }
 
 static void sort_thresholds(struct feed_index *index)
@@ -139,15 +139,15 @@ struct feed_index *feed_index_create(const struct vm *vm, const struct predicate
     struct feed_index *index = mem_zalloc(sizeof *index);
     uint32_t indexed = 0;
     index->words_count = (type->feeds_count + 63) / 64;
-    index->always = mem_zalloc_array(index->words_count, sizeof *index->always);
+    index->unindexed = mem_zalloc_array(index->words_count, sizeof *index->unindexed);
     index->candidates = mem_zalloc_array(index->words_count, sizeof *index->candidates);
     index->summary = mem_zalloc_array(index->words_count / 64 + 1, sizeof *index->summary);
     for (uint32_t i = 0; i < type->feeds_count; i++) {
         struct predicate_comparison comparison;
         bool is_indexed = first_comparison(vm->program, predicates, &type->feeds[i], &comparison) && add(index, &comparison, i);
         if (is_indexed) indexed++;
-        else set_bit(index->always, i);
-        index->has_always |= !is_indexed;
+        else set_bit(index->unindexed, i);
+        index->has_unindexed |= !is_indexed;
     }
     sort_thresholds(index);
     if (indexed >= FEED_INDEX_MIN) return index;
@@ -163,7 +163,7 @@ void feed_index_free(struct feed_index *index)
         free(index->paths[i].texts);
     }
     free(index->paths);
-    free(index->always);
+    free(index->unindexed);
     free(index->candidates);
     free(index->summary);
     free(index);
@@ -177,7 +177,7 @@ static uint32_t bound(const struct threshold *from, uint32_t count, struct value
     while (low < count) {
         uint32_t middle = low + (count - low) / 2;
         enum value_order order = value_compare(from[middle].value, v);
-        if (order == VALUE_BELOW || (is_upper && order == VALUE_SAME)) low = middle + 1;
+        if (order == VALUE_LESS || (is_upper && order == VALUE_EQUAL)) low = middle + 1;
         else count = middle;
     }
     return low;
@@ -203,9 +203,9 @@ static void mark_texts(struct feed_index *index, const struct path_index *at, st
 
 void feed_index_find(struct feed_index *index, struct vm *vm, const struct event *event)
 {
-    for (uint32_t i = 0; index->has_always && i < index->words_count; i++) {
-        if (index->always[i] == 0) continue;
-        index->candidates[i] = index->always[i];
+    for (uint32_t i = 0; index->has_unindexed && i < index->words_count; i++) {
+        if (index->unindexed[i] == 0) continue;
+        index->candidates[i] = index->unindexed[i];
         set_bit(index->summary, i);
     }
     for (uint32_t i = 0; i < index->paths_count; i++) {

@@ -27,5 +27,5 @@ struct gap_watch { /* A zeroed struct is ready for use. */
 };
 /* Records the next sequence number on `topic` and returns how many numbers were skipped before it. Set `is_redelivery`
  * if the broker marked the message as a redelivery. Allocates memory only for a new topic. */
-uint64_t gap_watch_take(struct gap_watch *watch, struct text topic, uint64_t number, bool is_again);
+uint64_t gap_watch_record(struct gap_watch *watch, struct text topic, uint64_t number, bool is_redelivery);
 void gap_watch_free(struct gap_watch *watch);

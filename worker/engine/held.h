@@ -10,15 +10,15 @@
 #include "worker/engine/pool.h"
 #include "worker/engine/value.h"
 
-#define HELD_TEXT_BYTES 8u
+#define RETAINED_INLINE_BYTES 8u
 
-enum held_form {
-    HELD_PLAIN, /* A scalar, or up to RETAINED_INLINE_BYTES of data in `text`. */
-    HELD_SHARED, /* The data is in the reference-counted `block`. */
-    HELD_LIST, /* An array whose elements are separate retained values in `block`. */
+enum retained_form {
+    RETAINED_INLINE, /* A scalar, or up to RETAINED_INLINE_BYTES of data in `text`. */
+    RETAINED_SHARED, /* The data is in the reference-counted `block`. */
+    RETAINED_LIST, /* An array whose elements are separate retained values in `block`. */
 };
-struct held_block;
-struct held { /* A zeroed struct is the null value. */
+struct retained_block;
+struct retained { /* A zeroed struct is the null value. */
     uint8_t kind; /* An enum value_kind. */
     uint8_t form; /* An enum retained_form. */
     bool has_time; /* See value.has_time. */
@@ -28,92 +28,92 @@ struct held { /* A zeroed struct is the null value. */
         bool boolean;
         int64_t integer;
         double number;
-        char text[HELD_TEXT_BYTES];
-        struct held_block *block;
+        char text[RETAINED_INLINE_BYTES];
+        struct retained_block *block;
     };
 };
 
 /* Marker for a field that an event did not have. It differs from null because an unqualified field name in a join or
  * match resolves to the first event that has the field. */
-static inline struct value held_missing(void) { return (struct value){ .kind = VALUE_UNSET }; }
-static inline bool held_is_missing(const struct held *held) { return held->kind == VALUE_UNSET && held->length == 0; }
+static inline struct value retained_missing(void) { return (struct value){ .kind = VALUE_UNSET }; }
+static inline bool retained_is_missing(const struct retained *retained) { return retained->kind == VALUE_UNSET && retained->length == 0; }
 /* Returns true for the types whose value fits in one word. */
-static inline bool held_is_scalar(uint8_t kind)
+static inline bool retained_is_scalar(uint8_t kind)
 {
     return (1u << kind & (1u << VALUE_NULL | 1u << VALUE_BOOL | 1u << VALUE_INT | 1u << VALUE_FLOAT | 1u << VALUE_TIMESTAMP | 1u << VALUE_DURATION)) != 0;
 }
-void held_set_any(struct pool *pool, struct held *held, struct work *work, struct value v);
+void retained_set_slow(struct pool *pool, struct retained *retained, struct work *work, struct value v);
 /* Replaces the retained value with a copy of `v`. */
-static inline void held_set(struct pool *pool, struct held *held, struct work *work, struct value v)
+static inline void retained_set(struct pool *pool, struct retained *retained, struct work *work, struct value v)
 {
-    if (value_is_number(v) && held->form == HELD_PLAIN) *held = (struct held){ .kind = v.kind, .integer = v.integer };
-    else held_set_any(pool, held, work, v);
+    if (value_is_number(v) && retained->form == RETAINED_INLINE) *retained = (struct retained){ .kind = v.kind, .integer = v.integer };
+    else retained_set_slow(pool, retained, work, v);
 }
-struct value held_get_any(const struct held *held, struct work *work);
+struct value retained_get_slow(const struct retained *retained, struct work *work);
 /* Returns the stored value. Strings in the result are valid until the retained value changes. */
-static inline struct value held_get(const struct held *held, struct work *work)
+static inline struct value retained_get(const struct retained *retained, struct work *work)
 {
-    if (LIKELY(held_is_scalar(held->kind))) return (struct value){ .kind = held->kind, .integer = held->integer };
-    bool is_short_text = held->form == HELD_PLAIN && (held->kind == VALUE_STRING || held->kind == VALUE_UNSET);
-    if (!is_short_text) return held_get_any(held, work);
-    return (struct value){ .kind = held->kind, .is_source = held->is_source, .count = held->length, .string = held->text };
+    if (LIKELY(retained_is_scalar(retained->kind))) return (struct value){ .kind = retained->kind, .integer = retained->integer };
+    bool is_short_text = retained->form == RETAINED_INLINE && (retained->kind == VALUE_STRING || retained->kind == VALUE_UNSET);
+    if (!is_short_text) return retained_get_slow(retained, work);
+    return (struct value){ .kind = retained->kind, .is_source = retained->is_source, .count = retained->length, .string = retained->text };
 }
 /* Like retained_get(), but returns null for a missing field. */
-static inline struct value held_get_field(const struct held *held, struct work *work)
+static inline struct value retained_get_field(const struct retained *retained, struct work *work)
 {
-    return held_is_missing(held) ? value_null() : held_get(held, work);
+    return retained_is_missing(retained) ? value_null() : retained_get(retained, work);
 }
 /* These functions use an array as a queue. retained_push() appends an element and treats null as an empty array.
  * retained_shift() removes the first `count` elements. */
-void held_push(struct pool *pool, struct held *array, struct work *work, struct value v);
-void held_shift(struct pool *pool, struct held *array, struct work *work, uint32_t count);
+void retained_push(struct pool *pool, struct retained *array, struct work *work, struct value v);
+void retained_shift(struct pool *pool, struct retained *array, struct work *work, uint32_t count);
 /* Decodes all elements of a queue, even beyond the size limit of VPL arrays. Returns NULL if the queue is null or the
  * memory budget is exhausted. */
-const struct value *held_items(const struct held *array, struct work *work, uint32_t *count);
+const struct value *retained_items(const struct retained *array, struct work *work, uint32_t *count);
 /* Returns false if no value in the pool has a block. Old values can then be discarded without reading them, which
  * avoids cache misses. */
-static inline bool held_may_have_block(const struct pool *pool) { return UNLIKELY(pool->blocks > 0); }
+static inline bool retained_may_have_block(const struct pool *pool) { return UNLIKELY(pool->blocks > 0); }
 /* Drops the block reference of a non-inline value. The value must not be used afterwards. */
-void held_release(struct pool *pool, const struct held *held);
+void retained_release(struct pool *pool, const struct retained *retained);
 /* Drops the block references, if any, of `count` values. Does not reset the values to null. */
-static inline void held_release_all(struct pool *pool, const struct held *values, uint32_t count)
+static inline void retained_release_all(struct pool *pool, const struct retained *values, uint32_t count)
 {
-    if (!held_may_have_block(pool)) return;
-    for (const struct held *end = values + count; values < end; values++)
-        if (values->form != HELD_PLAIN) held_release(pool, values);
+    if (!retained_may_have_block(pool)) return;
+    for (const struct retained *end = values + count; values < end; values++)
+        if (values->form != RETAINED_INLINE) retained_release(pool, values);
 }
 /* Releases the value and resets it to null. */
-static inline void held_clear(struct pool *pool, struct held *held)
+static inline void retained_clear(struct pool *pool, struct retained *retained)
 {
-    if (UNLIKELY(held->form != HELD_PLAIN)) held_release(pool, held);
-    *held = (struct held){ 0 };
+    if (UNLIKELY(retained->form != RETAINED_INLINE)) retained_release(pool, retained);
+    *retained = (struct retained){ 0 };
 }
 /* Adds a block reference after a non-inline value has been copied bytewise. */
-void held_share(struct pool *pool, const struct held *copy);
-static inline void held_copy(struct pool *pool, struct held *held, const struct held *from)
+void retained_share(struct pool *pool, const struct retained *copy);
+static inline void retained_copy(struct pool *pool, struct retained *retained, const struct retained *from)
 {
-    struct held copy = *from;
-    if (UNLIKELY(copy.form != HELD_PLAIN)) held_share(pool, from);
-    held_release_all(pool, held, 1);
-    *held = copy;
+    struct retained copy = *from;
+    if (UNLIKELY(copy.form != RETAINED_INLINE)) retained_share(pool, from);
+    retained_release_all(pool, retained, 1);
+    *retained = copy;
 }
 
 /* Lists are arrays that support insertion at any position. Null is an empty list. Do not use retained_push() or
  * retained_shift() on a list. */
-uint32_t held_list_count(const struct held *list);
-const struct held *held_list_item(const struct held *list, uint32_t at);
+uint32_t retained_list_count(const struct retained *list);
+const struct retained *retained_list_item(const struct retained *list, uint32_t at);
 /* Inserts a null element at index `at`, which must be less than `max`, and returns it. If the list already has `max`
  * elements, the last one is dropped. */
-struct held *held_list_insert(struct pool *pool, struct held *list, uint32_t at, uint32_t max);
+struct retained *retained_list_insert(struct pool *pool, struct retained *list, uint32_t at, uint32_t max);
 
 /* Serializes a retained value. Equal values that were built in the same way produce identical bytes. */
-void held_write(const struct held *held, struct bytes_buffer *out);
+void retained_write(const struct retained *retained, struct bytes_buffer *out);
 /* Deserializes a retained value and advances *in past it. Returns false if the data is malformed. */
-MUST_CHECK bool held_read(struct pool *pool, struct held *held, struct bytes *in);
+MUST_CHECK bool retained_read(struct pool *pool, struct retained *retained, struct bytes *in);
 /* Returns true if the retained value is a valid VPL value. This check is needed after retained_read(), which also
  * accepts the internal data of operators. */
-bool held_is_value(const struct held *held);
-bool held_are_values(const struct held *values, uint32_t count);
+bool retained_is_value(const struct retained *retained);
+bool retained_are_values(const struct retained *values, uint32_t count);
 void value_write(struct work *work, struct value v, struct bytes_buffer *out);
 /* Deserializes a value written by value_write(). Strings borrow from *in. Returns false if the data is malformed or the
  * memory budget is exhausted. */

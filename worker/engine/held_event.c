@@ -24,69 +24,69 @@ static struct value text_of_event(struct work *work, const struct event *event)
 }
 static uint64_t id_of(const struct pipeline *p, const struct program_lookup *lookup)
 {
-    const struct known_lookup *known = p->lookups;
-    while (known->lookup != lookup) known++;
-    return known->id;
+    const struct lookup_entry *entry = p->lookups;
+    while (entry->lookup != lookup) entry++;
+    return entry->id;
 }
-static struct value value_of_row(struct work *work, const struct event_found *found)
+static struct value value_of_row(struct work *work, const struct event_lookup_result *found)
 {
     const struct program_lookup *lookup = found->lookup;
-    struct value *values = found->row == NULL ? NULL : work_alloc_structure(work, (lookup->columns_count + 1) * sizeof *values);
-    for (uint32_t i = 0; values != NULL && i < lookup->columns_count; i++) values[i] = found->row[lookup->places[i]];
+    struct value *values = found->row == NULL ? NULL : work_alloc_uncharged(work, (lookup->columns_count + 1) * sizeof *values);
+    for (uint32_t i = 0; values != NULL && i < lookup->columns_count; i++) values[i] = found->row[lookup->column_indexes[i]];
     return values == NULL ? value_null() : value_array(values, lookup->columns_count);
 }
 /* Encodes the lookup results as an array of alternating lookup ids and rows, newest first. The row is null if the
  * lookup found no match. */
-static struct value value_of_found(struct pipeline *p, const struct event *event)
+static struct value encode_lookups(struct pipeline *p, const struct event *event)
 {
     struct work *work = &p->vm.work;
     uint32_t count = 0;
-    for (const struct event_found *found = event->found; found != NULL; found = found->before) count += 2;
-    struct value *items = count == 0 ? NULL : work_alloc_structure(work, count * sizeof *items), *next = items;
+    for (const struct event_lookup_result *found = event->lookups; found != NULL; found = found->previous) count += 2;
+    struct value *items = count == 0 ? NULL : work_alloc_uncharged(work, count * sizeof *items), *next = items;
     if (items == NULL) return value_null();
-    for (const struct event_found *found = event->found; found != NULL; found = found->before) {
+    for (const struct event_lookup_result *found = event->lookups; found != NULL; found = found->previous) {
         *next++ = value_int((int64_t)id_of(p, found->lookup));
         *next++ = value_of_row(work, found);
     }
     return value_array(items, count);
 }
-void held_event_set(struct pipeline *p, struct stage *stage, struct held *values, const struct event *event)
+void retained_event_set(struct pipeline *p, struct stage *stage, struct retained *values, const struct event *event)
 {
     struct pool *pool = &stage->store.pool;
     struct work *work = &p->vm.work;
-    p->is_kept = true;
+    p->is_buffered = true;
     /* Storing an event is free, so that it cannot affect the program's results. */
     uint64_t steps_left = work_suspend(work);
-    held_set(pool, &values[HELD_EVENT_TEXT], work, text_of_event(work, event));
-    held_set(pool, &values[HELD_EVENT_TYPE], work, value_string(event->type));
-    held_set(pool, &values[HELD_EVENT_TIME], work, value_int(event->time_ms));
-    held_set(pool, &values[HELD_EVENT_TOPIC], work, value_string(text_builder_view(p->vm.topic)));
-    held_set(pool, &values[HELD_EVENT_SOURCE], work, source_of(event));
-    held_set(pool, &values[HELD_EVENT_FOUND], work, value_of_found(p, event));
+    retained_set(pool, &values[RETAINED_EVENT_TEXT], work, text_of_event(work, event));
+    retained_set(pool, &values[RETAINED_EVENT_TYPE], work, value_string(event->type));
+    retained_set(pool, &values[RETAINED_EVENT_TIME], work, value_int(event->time_ms));
+    retained_set(pool, &values[RETAINED_EVENT_TOPIC], work, value_string(text_builder_view(p->vm.topic)));
+    retained_set(pool, &values[RETAINED_EVENT_SOURCE], work, source_of(event));
+    retained_set(pool, &values[RETAINED_EVENT_LOOKUPS], work, encode_lookups(p, event));
     work_resume(work, steps_left);
 }
 
 /* ---- Restoring events ---- */
-static bool read_original(struct pipeline *p, const struct held *values, struct event *event, struct scan_value *found)
+static bool read_original(struct pipeline *p, const struct retained *values, struct event *event, struct scan_value *found)
 {
-    const struct held *held = &values[HELD_EVENT_SOURCE];
+    const struct retained *retained = &values[RETAINED_EVENT_SOURCE];
     struct text source = event->payload;
-    if (held->kind == VALUE_STRING) source = value_text(held_get(held, &p->vm.work));
+    if (retained->kind == VALUE_STRING) source = value_text(retained_get(retained, &p->vm.work));
     if (text_starts_with(source, "\xef\xbb\xbf")) source = text_slice(source.data + 3, source.length - 3);
     enum scan_status status = scan_event(p->keys, source, &event->scan, found);
-    if (status == SCAN_OK && event->scan.is_envelope && held->kind != VALUE_NULL) {
+    if (status == SCAN_OK && event->scan.is_envelope && retained->kind != VALUE_NULL) {
         event->scan.is_envelope = false;
         event->scan.timestamp.kind = SCAN_MISSING;
         status = scan_fields(p->keys, source, &event->scan.body, found);
     }
     return status == SCAN_OK;
 }
-static bool read_scanned(struct pipeline *p, const struct held *values, struct event *event)
+static bool read_scanned(struct pipeline *p, const struct retained *values, struct event *event)
 {
     struct work *work = &p->vm.work;
-    struct scan_value *found = work_alloc_structure(work, (scan_keys_count(p->keys) + 1) * sizeof *found);
-    struct value *cache = work_alloc_structure(work, stream_cache_bytes(p->program));
-    struct value text = held_get(&values[HELD_EVENT_TEXT], work);
+    struct scan_value *found = work_alloc_uncharged(work, (scan_keys_count(p->keys) + 1) * sizeof *found);
+    struct value *cache = work_alloc_uncharged(work, stream_cache_bytes(p->program));
+    struct value text = retained_get(&values[RETAINED_EVENT_TEXT], work);
     if (found == NULL || cache == NULL) return false;
     for (uint32_t i = 0; i < p->program->paths_count; i++) cache[i].kind = VALUE_UNSET;
     event->values = found;
@@ -103,17 +103,17 @@ static bool read_scanned(struct pipeline *p, const struct held *values, struct e
 }
 static const struct program_lookup *lookup_of(const struct pipeline *p, uint64_t id)
 {
-    const struct known_lookup *known = p->lookups;
-    while (known < p->lookups + p->lookups_count && known->id != id) known++;
-    return known < p->lookups + p->lookups_count ? known->lookup : NULL;
+    const struct lookup_entry *entry = p->lookups;
+    while (entry < p->lookups + p->lookups_count && entry->id != id) entry++;
+    return entry < p->lookups + p->lookups_count ? entry->lookup : NULL;
 }
-static bool read_found(struct pipeline *p, const struct held *held, struct event *event)
+static bool decode_lookups(struct pipeline *p, const struct retained *retained, struct event *event)
 {
     struct work *work = &p->vm.work;
     uint32_t count = 0, values_count;
-    if (held->kind == VALUE_NULL) return true;
-    const struct value *items = value_items(work, held_get(held, work), &count);
-    struct event_found *found = work_alloc_structure(work, (count / 2 + 1) * sizeof *found);
+    if (retained->kind == VALUE_NULL) return true;
+    const struct value *items = value_items(work, retained_get(retained, work), &count);
+    struct event_lookup_result *found = work_alloc_uncharged(work, (count / 2 + 1) * sizeof *found);
     if (items == NULL || found == NULL) return false;
     for (uint32_t i = 0; i < count / 2; i++) {
         const struct program_lookup *lookup = lookup_of(p, (uint64_t)items[2 * i].integer);
@@ -121,61 +121,61 @@ static bool read_found(struct pipeline *p, const struct held *held, struct event
         struct value *row = items[2 * i + 1].kind == VALUE_NULL ? NULL : lookup_row(work, lookup);
         const struct value *values = row == NULL ? NULL : value_items(work, items[2 * i + 1], &values_count);
         if (values != NULL && values_count != lookup->columns_count) return false;
-        for (uint32_t k = 0; values != NULL && k < lookup->columns_count; k++) row[lookup->places[k]] = values[k];
-        found[i] = (struct event_found){ .lookup = lookup, .row = row, .before = 2 * i + 2 < count ? &found[i + 1] : NULL };
+        for (uint32_t k = 0; values != NULL && k < lookup->columns_count; k++) row[lookup->column_indexes[k]] = values[k];
+        found[i] = (struct event_lookup_result){ .lookup = lookup, .row = row, .previous = 2 * i + 2 < count ? &found[i + 1] : NULL };
     }
-    event->found = found;
+    event->lookups = found;
     return true;
 }
-static bool read_event(struct pipeline *p, const struct held *values, struct event *event)
+static bool read_event(struct pipeline *p, const struct retained *values, struct event *event)
 {
     struct work *work = &p->vm.work;
-    const struct held *text = &values[HELD_EVENT_TEXT];
-    *event = (struct event){ .kind = EVENT_BUILT, .type = value_text(held_get(&values[HELD_EVENT_TYPE], work)), .time_ms = values[HELD_EVENT_TIME].integer };
-    if (!read_found(p, &values[HELD_EVENT_FOUND], event)) return false;
+    const struct retained *text = &values[RETAINED_EVENT_TEXT];
+    *event = (struct event){ .kind = EVENT_BUILT, .type = value_text(retained_get(&values[RETAINED_EVENT_TYPE], work)), .time_ms = values[RETAINED_EVENT_TIME].integer };
+    if (!decode_lookups(p, &values[RETAINED_EVENT_LOOKUPS], event)) return false;
     if (text->kind == VALUE_STRING || text->is_source) return read_scanned(p, values, event);
-    event->fields = value_members(work, held_get(text, work), &event->fields_count);
-    event->has_parts = values[HELD_EVENT_SOURCE].boolean;
+    event->fields = value_members(work, retained_get(text, work), &event->fields_count);
+    event->has_parts = values[RETAINED_EVENT_SOURCE].boolean;
     return true;
 }
-bool held_event_get(struct pipeline *p, const struct held *values, struct event *event)
+bool retained_event_get(struct pipeline *p, const struct retained *values, struct event *event)
 {
     uint64_t steps_left = work_suspend(&p->vm.work);
     bool is_read = read_event(p, values, event);
     work_resume(&p->vm.work, steps_left);
     return is_read;
 }
-static bool is_container(const struct held *held, uint8_t kind) { return held->kind == kind && !held->is_source && held_is_value(held); }
+static bool is_container(const struct retained *retained, uint8_t kind) { return retained->kind == kind && !retained->is_source && retained_is_value(retained); }
 /* Checks the types of the stored values. The payload of an original event may be arbitrary bytes if the event was
  * parsed from separate JSON text. */
-static bool has_good_kinds(const struct held *values)
+static bool has_valid_types(const struct retained *values)
 {
-    const struct held *text = &values[HELD_EVENT_TEXT], *source = &values[HELD_EVENT_SOURCE], *found = &values[HELD_EVENT_FOUND];
+    const struct retained *text = &values[RETAINED_EVENT_TEXT], *source = &values[RETAINED_EVENT_SOURCE], *found = &values[RETAINED_EVENT_LOOKUPS];
     bool is_original = text->kind == VALUE_STRING, is_built = is_container(text, VALUE_MAP);
-    if (values[HELD_EVENT_TYPE].kind != VALUE_STRING || values[HELD_EVENT_TOPIC].kind != VALUE_STRING) return false;
-    if (!held_are_values(&values[HELD_EVENT_TYPE], HELD_EVENT_VALUES - HELD_EVENT_TYPE)) return false;
-    if (values[HELD_EVENT_TIME].kind != VALUE_INT || value_timestamp(values[HELD_EVENT_TIME].integer).kind == VALUE_NULL) return false;
+    if (values[RETAINED_EVENT_TYPE].kind != VALUE_STRING || values[RETAINED_EVENT_TOPIC].kind != VALUE_STRING) return false;
+    if (!retained_are_values(&values[RETAINED_EVENT_TYPE], RETAINED_EVENT_VALUES - RETAINED_EVENT_TYPE)) return false;
+    if (values[RETAINED_EVENT_TIME].kind != VALUE_INT || value_timestamp(values[RETAINED_EVENT_TIME].integer).kind == VALUE_NULL) return false;
     if (found->kind != VALUE_NULL && !is_container(found, VALUE_ARRAY)) return false;
     if (is_built) return source->kind == VALUE_BOOL;
-    return is_original || (text->kind == VALUE_MAP && held_is_value(text));
+    return is_original || (text->kind == VALUE_MAP && retained_is_value(text));
 }
-bool held_event_is_good(struct pipeline *p, const struct held *values)
+bool retained_event_is_valid(struct pipeline *p, const struct retained *values)
 {
     struct event event;
-    return values[HELD_EVENT_TYPE].kind == VALUE_NULL || (has_good_kinds(values) && held_event_get(p, values, &event));
+    return values[RETAINED_EVENT_TYPE].kind == VALUE_NULL || (has_valid_types(values) && retained_event_get(p, values, &event));
 }
-void held_event_pass(struct pipeline *p, struct stage *stage, struct key key, const struct held *values)
+void retained_event_emit(struct pipeline *p, struct stage *stage, struct key key, const struct retained *values)
 {
     struct event event;
     /* The memory budget is exhausted. The allocator has already counted the fault. */
-    if (!held_event_get(p, values, &event)) return;
-    struct text topic = value_text(held_get(&values[HELD_EVENT_TOPIC], &p->vm.work));
-    struct text_builder its_topic = { .data = (char *)(uintptr_t)topic.data, .length = topic.length };
+    if (!retained_event_get(p, values, &event)) return;
+    struct text topic = value_text(retained_get(&values[RETAINED_EVENT_TOPIC], &p->vm.work));
+    struct text_builder event_topic = { .data = (char *)(uintptr_t)topic.data, .length = topic.length };
     const struct text_builder *topic_before = p->vm.topic;
     struct value *cache_before = p->cache;
-    p->vm.topic = &its_topic;
+    p->vm.topic = &event_topic;
     if (event.kind != EVENT_BUILT) p->cache = event.cache;
-    stage_pass(p, stage, key, &event);
+    stage_emit(p, stage, key, &event);
     p->cache = cache_before;
     p->vm.topic = topic_before;
 }

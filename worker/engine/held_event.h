@@ -5,27 +5,27 @@
 #include "worker/engine/streams.h"
 
 /* Indexes of the retained values that represent one event. All values are null if no event is stored. */
-enum held_event {
+enum retained_event {
     /* The payload of an original event, the JSON fields of an injected event, or the field map of a built event. */
-    HELD_EVENT_TEXT,
-    HELD_EVENT_TYPE,
-    HELD_EVENT_TIME,
-    HELD_EVENT_TOPIC,
+    RETAINED_EVENT_TEXT,
+    RETAINED_EVENT_TYPE,
+    RETAINED_EVENT_TIME,
+    RETAINED_EVENT_TOPIC,
     /* For a built event, the has_parts flag. For an original event, this value specifies how to parse it again:
      * - null means that the payload is an envelope.
      * - true means that the payload is a flat object.
      * - A string is the JSON text to parse instead of the payload. */
-    HELD_EVENT_SOURCE,
-    HELD_EVENT_FOUND, /* The event's lookup results. */
-    HELD_EVENT_VALUES
+    RETAINED_EVENT_SOURCE,
+    RETAINED_EVENT_LOOKUPS, /* The event's lookup results. */
+    RETAINED_EVENT_VALUES
 };
 
 /* Copies the event and the current topic into `values`, using the stage's pool. */
-void held_event_set(struct pipeline *p, struct stage *stage, struct held *values, const struct event *event);
+void retained_event_set(struct pipeline *p, struct stage *stage, struct retained *values, const struct event *event);
 /* Reconstructs the event, which borrows from `values` and the work arena. Returns false if the memory budget is
  * exhausted or the data is invalid. */
-MUST_CHECK bool held_event_get(struct pipeline *p, const struct held *values, struct event *event);
+MUST_CHECK bool retained_event_get(struct pipeline *p, const struct retained *values, struct event *event);
 /* Returns true if values that were read from a snapshot are a valid event or are empty. */
-bool held_event_is_good(struct pipeline *p, const struct held *values);
+bool retained_event_is_valid(struct pipeline *p, const struct retained *values);
 /* Sends the stored event downstream of the stage, with its original time and topic. */
-void held_event_pass(struct pipeline *p, struct stage *stage, struct key key, const struct held *values);
+void retained_event_emit(struct pipeline *p, struct stage *stage, struct key key, const struct retained *values);

@@ -17,18 +17,18 @@ static inline void begin_input(struct pipeline *p, uint64_t now_ms, struct pipel
     work_begin(&p->vm.work);
     p->outputs = 0;
     p->dropped = 0;
-    p->is_kept = false;
+    p->is_buffered = false;
     p->counters.events_in++;
     p->counters.last_event_ms = p->event_time == NULL ? (uint64_t)p->vm.now_ms : now_ms;
-    *result = (struct pipeline_result){ .fate = PIPELINE_UNROUTED };
+    *result = (struct pipeline_result){ .outcome = PIPELINE_UNROUTED };
 }
 
 static void end_input(struct pipeline *p, struct pipeline_result *result)
 {
     result->outputs = p->outputs;
-    turn_end(p);
-    p->counters.events_by_fate[result->fate]++;
-    if (result->fate == PIPELINE_PASSED && result->outputs == 0) p->counters.events_held++;
+    evaluation_end(p);
+    p->counters.events_by_outcome[result->outcome]++;
+    if (result->outcome == PIPELINE_PASSED && result->outputs == 0) p->counters.events_buffered++;
 }
 
 /* The previous match is reused because consecutive messages often have the same topic. */
@@ -39,30 +39,30 @@ bool input_match(struct pipeline *p, uint32_t route, struct text topic)
     return p->has_matched;
 }
 
-__attribute__((noinline)) static bool is_partition_ours(struct pipeline *p, bool is_event)
+__attribute__((noinline)) static bool owns_partition(struct pipeline *p, bool is_event)
 {
-    if (p->options.partition_key == NULL || (p->matched_route == PIPELINE_INJECTED && !p->options.do_all_get_injected)) return true;
+    if (p->options.partition_key == NULL || (p->matched_route == PIPELINE_INJECTED && !p->options.is_inject_broadcast)) return true;
     if (!is_event) return p->options.replica == 0;
     struct value value = value_of_scan(&p->vm.work, &p->values[p->partition_field]);
-    if (share_of_value(value, p->options.replicas) == p->options.replica) return true;
-    return p->replicas_too > 0 && share_of_value(value, p->replicas_too) == p->options.replica;
+    if (replica_of_value(value, p->options.replicas) == p->options.replica) return true;
+    return p->alternate_replicas > 0 && replica_of_value(value, p->alternate_replicas) == p->options.replica;
 }
 
-static void leave_to_another(struct pipeline *p, struct pipeline_result *result)
+static void skip_for_other_replica(struct pipeline *p, struct pipeline_result *result)
 {
-    result->fate = PIPELINE_FILTERED;
-    result->is_of_another = true;
-    p->counters.events_of_others++;
+    result->outcome = PIPELINE_FILTERED;
+    result->is_for_other_replica = true;
+    p->counters.events_for_other_replicas++;
 }
 
 void input_reject(struct pipeline *p, uint32_t reason, struct text payload, struct pipeline_result *result)
 {
-    if (p->is_shared && !is_partition_ours(p, false)) {
-        leave_to_another(p, result);
+    if (p->is_partitioned && !owns_partition(p, false)) {
+        skip_for_other_replica(p, result);
         return;
     }
     result->rejected = bytes_of(payload.data, payload.length);
-    result->fate = PIPELINE_REJECTED;
+    result->outcome = PIPELINE_REJECTED;
     result->reason = pipeline_reject_reasons[reason];
     p->counters.rejected_by_reason[reason]++;
     for (uint32_t i = 0; i < p->sources_count; i++) {
@@ -79,19 +79,19 @@ static void reject(struct pipeline *p, enum scan_status status, struct text payl
     input_reject(p, status - SCAN_MALFORMED, payload, result);
 }
 
-__attribute__((noinline)) static struct type_route *search_route(struct pipeline *p, struct text type)
+__attribute__((noinline)) static struct type_route *search_type_route(struct pipeline *p, struct text type)
 {
     for (uint32_t i = 0; i < p->program->types_count; i++)
-        if (text_equal(p->routes[i].type, type)) return p->last_route = &p->routes[i];
+        if (text_equal(p->type_routes[i].type, type)) return p->last_type_route = &p->type_routes[i];
     return NULL;
 }
 
-static inline struct type_route *find_route(struct pipeline *p, struct text type)
+static inline struct type_route *find_type_route(struct pipeline *p, struct text type)
 {
-    return LIKELY(p->last_route != NULL && text_equal_short(p->last_route->type, type)) ? p->last_route : search_route(p, type);
+    return LIKELY(p->last_type_route != NULL && text_equal_short(p->last_type_route->type, type)) ? p->last_type_route : search_type_route(p, type);
 }
 
-static inline bool takes(const struct feed *feed)
+static inline bool feed_matches(const struct feed *feed)
 {
     return feed->source == NULL || feed->source->is_matched;
 }
@@ -99,48 +99,48 @@ static inline bool takes(const struct feed *feed)
 /* Delivers the event to one feed. Returns false if the feed's source does not match the message. */
 static inline bool deliver_to(struct pipeline *p, const struct event *event, const struct feed *feed)
 {
-    if (UNLIKELY(!takes(feed))) return false;
+    if (UNLIKELY(!feed_matches(feed))) return false;
     stream_begin(p, feed->stream);
-    p->input = feed->at;
-    if (UNLIKELY(feed->input != NULL) && !stream_input_takes(p, feed->stream, feed->input, event)) {
-        if (p->options.on_reason != NULL) reason_of_branch(p, feed->stream, feed->input, event);
+    p->input = feed->input_index;
+    if (UNLIKELY(feed->input != NULL) && !stream_input_accepts(p, feed->stream, feed->input, event)) {
+        if (p->options.on_reason != NULL) reason_report_branch(p, feed->stream, feed->input, event);
         return true;
     }
     p->vm.event = event;
     if (feed->where != NULL) {
         if (!predicate_is_true(p->predicates, &p->vm, feed->where)) return true;
-        count(&p->stages[feed->stream]->events_out, 1);
+        counter_add(&p->stages[feed->stream]->events_out, 1);
     }
-    stream_run(p, feed->stream, feed->enters, event);
+    stream_run(p, feed->stream, feed->first_operator, event);
     return true;
 }
 
 static inline bool deliver_to_all(struct pipeline *p, const struct event *event, const struct type_route *route)
 {
     const struct feed *feed = route->feeds, *end = feed + route->feeds_count;
-    bool is_taken = false;
-    for (; feed < end; feed++) is_taken |= deliver_to(p, event, feed);
-    return is_taken;
+    bool is_routed = false;
+    for (; feed < end; feed++) is_routed |= deliver_to(p, event, feed);
+    return is_routed;
 }
 
 __attribute__((noinline)) static bool deliver_to_candidates(struct pipeline *p, const struct event *event, const struct type_route *route)
 {
-    bool is_taken = false;
+    bool is_routed = false;
     uint32_t feed;
     uint64_t steps_left = work_suspend(&p->vm.work);
     feed_index_find(route->index, &p->vm, event);
     work_resume(&p->vm.work, steps_left);
-    while (feed_index_next(route->index, &feed)) is_taken |= deliver_to(p, event, &route->feeds[feed]);
+    while (feed_index_next(route->index, &feed)) is_routed |= deliver_to(p, event, &route->feeds[feed]);
     /* If the index excluded a matching feed, the event counts as filtered rather than unrouted. */
-    for (uint32_t i = 0; i < route->feeds_count && !is_taken; i++) is_taken = takes(&route->feeds[i]);
-    return is_taken;
+    for (uint32_t i = 0; i < route->feeds_count && !is_routed; i++) is_routed = feed_matches(&route->feeds[i]);
+    return is_routed;
 }
 
-static inline void find_fate(struct pipeline *p, bool is_taken, uint64_t faults_before, struct pipeline_result *result)
+static inline void determine_outcome(struct pipeline *p, bool is_routed, uint64_t faults_before, struct pipeline_result *result)
 {
     uint64_t faults = p->vm.work.faults - faults_before;
-    if (is_taken) result->fate = p->outputs > 0 || p->is_kept ? PIPELINE_PASSED : faults + p->dropped > 0 ? PIPELINE_FAILED : PIPELINE_FILTERED;
-    if (is_taken && result->fate == PIPELINE_FAILED) result->reason = reason_of_failure(p, faults > 0);
+    if (is_routed) result->outcome = p->outputs > 0 || p->is_buffered ? PIPELINE_PASSED : faults + p->dropped > 0 ? PIPELINE_FAILED : PIPELINE_FILTERED;
+    if (is_routed && result->outcome == PIPELINE_FAILED) result->reason = reason_format_failure(p, faults > 0);
 }
 
 /* When several event types share a topic, a source's own type may take a while to appear. Report a mismatch only after
@@ -151,12 +151,12 @@ __attribute__((noinline)) static void record_mismatch(struct pipeline *p, struct
 {
     const struct program_from *from = source->from;
     struct mismatch *mismatch = &source->mismatch;
-    if (p->matched_route == PIPELINE_INJECTED || from->is_value != p->rest.is_value) return;
+    if (p->matched_route == PIPELINE_INJECTED || from->is_value != p->pending_events.is_value) return;
     struct text type = p->original.scan.type.text;
-    if (from->naming == PROGRAM_NAMED_BY_MEMBER) type = p->values[p->program->paths[from->type_path].field].text;
-    const struct type_route *route = find_route(p, type);
+    if (from->typing == PROGRAM_TYPING_BY_FIELD) type = p->values[p->program->paths[from->type_path].field].text;
+    const struct type_route *route = find_type_route(p, type);
     bool is_routed = false;
-    for (uint32_t i = 0; route != NULL && i < route->feeds_count; i++) is_routed |= takes(&route->feeds[i]);
+    for (uint32_t i = 0; route != NULL && i < route->feeds_count; i++) is_routed |= feed_matches(&route->feeds[i]);
     if (is_routed && ++mismatch->routed_count < MISMATCH_ROUTED_MIN) return;
     mismatch->type_length = (uint32_t)text_prefix(type, sizeof mismatch->type).length;
     memcpy(mismatch->type, type.data, mismatch->type_length);
@@ -166,15 +166,15 @@ __attribute__((noinline)) static void record_mismatch(struct pipeline *p, struct
 
 static inline void count_at_source(struct pipeline *p, struct source *source, bool is_accepted)
 {
-    if (LIKELY(is_accepted)) count(&source->events_out, 1);
+    if (LIKELY(is_accepted)) counter_add(&source->events_out, 1);
     else if (source->mismatch.state == MISMATCH_WATCHING) record_mismatch(p, source);
 }
 
 static inline void count_input(struct pipeline *p, struct type_route *route)
 {
-    count(&route->events, 1);
-    for (struct source **source = p->counted, **end = source + p->counted_count; source != end; source++)
-        count_at_source(p, *source, &p->routes[(*source)->type] == route);
+    counter_add(&route->events, 1);
+    for (struct source **source = p->distinct_sources, **end = source + p->distinct_sources_count; source != end; source++)
+        count_at_source(p, *source, &p->type_routes[(*source)->type] == route);
 }
 
 static inline void deliver(struct pipeline *p, struct event *event, struct type_route *route, struct pipeline_result *result)
@@ -182,8 +182,8 @@ static inline void deliver(struct pipeline *p, struct event *event, struct type_
     uint64_t faults = p->vm.work.faults;
     count_input(p, route);
     event->type = route->type; /* Use the program's copy of the type name. */
-    bool is_taken = LIKELY(route->index == NULL) ? deliver_to_all(p, event, route) : deliver_to_candidates(p, event, route);
-    find_fate(p, is_taken, faults, result);
+    bool is_routed = LIKELY(route->index == NULL) ? deliver_to_all(p, event, route) : deliver_to_candidates(p, event, route);
+    determine_outcome(p, is_routed, faults, result);
 }
 
 static struct text type_text(struct pipeline *p, const struct scan_value *type)
@@ -192,8 +192,8 @@ static struct text type_text(struct pipeline *p, const struct scan_value *type)
 }
 
 /* ---- Determining the event type ---- */
-struct naming {
-    bool is_named; /* The message specifies its type. */
+struct message_type {
+    bool is_explicit; /* The message specifies its type. */
     struct type_route *route; /* The entry for the specified type. NULL if the program does not define it. */
 };
 
@@ -210,59 +210,59 @@ __attribute__((noinline)) static bool has_event_type(struct text source)
     return is_name(&type);
 }
 
-static struct naming read_naming(struct pipeline *p, struct text source)
+static struct message_type read_message_type(struct pipeline *p, struct text source)
 {
     const struct scan_value *type = &p->original.scan.type;
-    if (type->kind == SCAN_MISSING) return (struct naming){ .is_named = false };
-    struct type_route *route = find_route(p, type_text(p, type));
-    return (struct naming){ .is_named = route != NULL || has_event_type(source), .route = route };
+    if (type->kind == SCAN_MISSING) return (struct message_type){ .is_explicit = false };
+    struct type_route *route = find_type_route(p, type_text(p, type));
+    return (struct message_type){ .is_explicit = route != NULL || has_event_type(source), .route = route };
 }
 
 /* Determines the message's type according to the rules of one source. Returns NULL if the program does not define that
  * type. */
-static struct type_route *route_for(struct pipeline *p, const struct source *source, const struct naming *naming)
+static struct type_route *type_route_for(struct pipeline *p, const struct source *source, const struct message_type *message_type)
 {
     const struct program_from *from = source->from;
-    struct type_route *own = &p->routes[source->type];
-    if (from->is_value || from->naming == PROGRAM_NAMED_BY_NONE) return own;
-    if (from->naming == PROGRAM_NAMED_AS_USUAL) return naming->is_named ? naming->route : own;
+    struct type_route *default_type = &p->type_routes[source->type];
+    if (from->is_value || from->typing == PROGRAM_TYPING_NONE) return default_type;
+    if (from->typing == PROGRAM_TYPING_DEFAULT) return message_type->is_explicit ? message_type->route : default_type;
     const struct scan_value *member = &p->values[p->program->paths[from->type_path].field];
-    return is_name(member) ? find_route(p, type_text(p, member)) : own;
+    return is_name(member) ? find_type_route(p, type_text(p, member)) : default_type;
 }
 
-static void ask_sources(struct pipeline *p, const struct naming *naming)
+static void resolve_source_types(struct pipeline *p, const struct message_type *message_type)
 {
-    for (uint32_t i = 0; i < p->program->types_count; i++) p->routes[i].is_met = false;
+    for (uint32_t i = 0; i < p->program->types_count; i++) p->type_routes[i].is_matched = false;
     for (uint32_t i = 0; i < p->sources_count; i++) {
         struct source *source = &p->sources[i];
-        bool is_asked = source->is_matched && source->from->is_value == p->rest.is_value;
-        struct type_route *route = is_asked ? route_for(p, source, naming) : NULL;
-        source->is_taking = route == &p->routes[source->type];
-        if (LIKELY(route != NULL)) route->is_met = true;
+        bool is_eligible = source->is_matched && source->from->is_value == p->pending_events.is_value;
+        struct type_route *route = is_eligible ? type_route_for(p, source, message_type) : NULL;
+        source->is_accepting = route == &p->type_routes[source->type];
+        if (LIKELY(route != NULL)) route->is_matched = true;
     }
     for (uint32_t i = 0; i < p->sources_count; i++) {
-        struct type_route *route = p->sources[i].is_earlier && p->sources[i].from->is_value == p->rest.is_value ? route_for(p, &p->sources[i], naming) : NULL;
-        if (LIKELY(route != NULL)) route->is_met = false;
+        struct type_route *route = p->sources[i].has_earlier_copy && p->sources[i].from->is_value == p->pending_events.is_value ? type_route_for(p, &p->sources[i], message_type) : NULL;
+        if (LIKELY(route != NULL)) route->is_matched = false;
     }
-    for (uint32_t i = 0; i < p->program->types_count; i++) count(&p->routes[i].events, p->routes[i].is_met);
-    for (uint32_t i = 0; i < p->counted_count; i++) count_at_source(p, p->counted[i], p->counted[i]->is_taking);
+    for (uint32_t i = 0; i < p->program->types_count; i++) counter_add(&p->type_routes[i].events, p->type_routes[i].is_matched);
+    for (uint32_t i = 0; i < p->distinct_sources_count; i++) count_at_source(p, p->distinct_sources[i], p->distinct_sources[i]->is_accepting);
 }
 
 /* Delivers a message whose type depends on the source. Each accepting stream receives it as the type that the stream
  * reads, in declaration order. */
-__attribute__((noinline)) static void deliver_to_each(struct pipeline *p, const struct naming *naming, struct pipeline_result *result)
+__attribute__((noinline)) static void deliver_to_each(struct pipeline *p, const struct message_type *message_type, struct pipeline_result *result)
 {
     struct event *event = &p->original;
     uint64_t faults = p->vm.work.faults;
-    bool is_taken = false;
-    ask_sources(p, naming);
+    bool is_routed = false;
+    resolve_source_types(p, message_type);
     for (const struct feed *feed = p->feeds, *end = feed + p->feeds_count; feed < end; feed++) {
-        const struct type_route *route = &p->routes[feed->type];
-        if (feed->source == NULL ? !route->is_met : !feed->source->is_taking) continue;
+        const struct type_route *route = &p->type_routes[feed->type];
+        if (feed->source == NULL ? !route->is_matched : !feed->source->is_accepting) continue;
         event->type = route->type;
-        is_taken |= deliver_to(p, event, feed);
+        is_routed |= deliver_to(p, event, feed);
     }
-    find_fate(p, is_taken, faults, result);
+    determine_outcome(p, is_routed, faults, result);
 }
 
 /* Scans the message again as a flat object. A `data` field indicates an envelope only if the message also specifies a
@@ -276,45 +276,45 @@ __attribute__((noinline)) static void read_flat(struct pipeline *p, struct text 
     scan->is_envelope = false;
 }
 
-__attribute__((noinline)) static void deliver_unnamed(struct pipeline *p, struct text source, struct pipeline_result *result)
+__attribute__((noinline)) static void resolve_type_and_deliver(struct pipeline *p, struct text source, struct pipeline_result *result)
 {
-    struct naming naming = read_naming(p, source);
-    if (!naming.is_named && p->original.scan.is_envelope) read_flat(p, source);
-    struct type_route *route = naming.is_named ? naming.route : p->plain;
-    if (p->has_own_rules || (route == NULL && !naming.is_named)) deliver_to_each(p, &naming, result);
+    struct message_type message_type = read_message_type(p, source);
+    if (!message_type.is_explicit && p->original.scan.is_envelope) read_flat(p, source);
+    struct type_route *route = message_type.is_explicit ? message_type.route : p->default_type_route;
+    if (p->has_source_rules || (route == NULL && !message_type.is_explicit)) deliver_to_each(p, &message_type, result);
     else if (LIKELY(route != NULL)) deliver(p, &p->original, route, result);
-    else for (uint32_t i = 0; i < p->counted_count; i++) count_at_source(p, p->counted[i], false);
-    if (route == NULL && naming.is_named && result->fate == PIPELINE_UNROUTED) result->unknown_type = p->original.scan.type.text;
+    else for (uint32_t i = 0; i < p->distinct_sources_count; i++) count_at_source(p, p->distinct_sources[i], false);
+    if (route == NULL && message_type.is_explicit && result->outcome == PIPELINE_UNROUTED) result->unknown_type = p->original.scan.type.text;
 }
 
 /* Fast type lookup for a message that names a known type and has no per-source rules. Returns NULL in all other
  * cases. */
-static inline struct type_route *usual_route(struct pipeline *p)
+static inline struct type_route *find_type_route_fast(struct pipeline *p)
 {
     const struct scan_value *type = &p->original.scan.type;
-    return type->kind == SCAN_STRING && !p->has_own_rules ? find_route(p, type->text) : NULL;
+    return type->kind == SCAN_STRING && !p->has_source_rules ? find_type_route(p, type->text) : NULL;
 }
 
 /* ---- Parsing payloads ---- */
-static void read_number(const struct pipeline *p, struct pipeline_result *result)
+static void read_sequence_number(const struct pipeline *p, struct pipeline_result *result)
 {
     const struct scan_value *value = &p->values[p->sequence_field];
-    bool is_integer = value->kind == SCAN_NUMBER && text_parse_u64(value->text, PIPELINE_NUMBER_MAX, &result->number) == 0;
-    result->numbered = is_integer ? PIPELINE_NUMBERED : PIPELINE_NUMBER_MISSING;
+    bool is_integer = value->kind == SCAN_NUMBER && text_parse_u64(value->text, PIPELINE_SEQUENCE_MAX, &result->sequence_number) == 0;
+    result->sequence_status = is_integer ? PIPELINE_SEQUENCE_FOUND : PIPELINE_SEQUENCE_MISSING;
 }
 
 #define BYTE_ORDER_MARK "\xef\xbb\xbf"
 
-static void read_again(struct pipeline *p, struct text source, struct text payload, struct pipeline_result *result);
+static void read_original_noinline(struct pipeline *p, struct text source, struct text payload, struct pipeline_result *result);
 
 static void read_element(struct pipeline *p, struct pipeline_result *result)
 {
     struct scan_value element;
-    bool is_there = scan_next_element(&p->rest.elements, &element);
-    INVARIANT(is_there); /* open_array() has counted the elements. */
-    p->rest.elements_count--;
-    read_again(p, element.text, element.text, result);
-    result->has_more = p->rest.elements_count > 0 || p->rest.has_value;
+    bool has_element = scan_next_element(&p->pending_events.elements, &element);
+    INVARIANT(has_element); /* open_array() has counted the elements. */
+    p->pending_events.elements_count--;
+    read_original_noinline(p, element.text, element.text, result);
+    result->has_more = p->pending_events.elements_count > 0 || p->pending_events.has_value;
 }
 
 /* Prepares to read an array of objects as one event per element. Returns SCAN_NOT_OBJECT if the text is not such an
@@ -327,24 +327,24 @@ static enum scan_status open_array(struct pipeline *p, struct text source)
     for (struct scan_cursor cursor = scan_cursor_of(root.text); scan_next_element(&cursor, &element); count++)
         if (element.kind != SCAN_OBJECT) return SCAN_NOT_OBJECT;
     if (count > LIMIT_PAYLOAD_EVENTS_MAX) return SCAN_TOO_LARGE;
-    p->rest.elements = scan_cursor_of(root.text);
-    p->rest.elements_count = count;
+    p->pending_events.elements = scan_cursor_of(root.text);
+    p->pending_events.elements_count = count;
     return SCAN_OK;
 }
 
 /* Handles a payload that did not scan as a JSON object. It may be an array of objects or start with a byte order mark.
  * Any other payload is rejected. */
-__attribute__((noinline)) static void read_other(struct pipeline *p, enum scan_status status, struct text source, struct text payload,
+__attribute__((noinline)) static void read_non_object(struct pipeline *p, enum scan_status status, struct text source, struct text payload,
                                                  struct pipeline_result *result)
 {
     /* Skip a byte order mark only at the start of the payload. This also bounds the recursion. */
     if (status == SCAN_MALFORMED && source.data == payload.data && text_starts_with(source, BYTE_ORDER_MARK)) {
-        read_again(p, text_slice(source.data + 3, source.length - 3), payload, result);
+        read_original_noinline(p, text_slice(source.data + 3, source.length - 3), payload, result);
         return;
     }
     if (status == SCAN_NOT_OBJECT) status = open_array(p, source);
-    if (status == SCAN_OK && p->rest.elements_count > 0) read_element(p, result);
-    else if (status == SCAN_OK) result->fate = PIPELINE_FILTERED; /* The array is empty. */
+    if (status == SCAN_OK && p->pending_events.elements_count > 0) read_element(p, result);
+    else if (status == SCAN_OK) result->outcome = PIPELINE_FILTERED; /* The array is empty. */
     else reject(p, status, payload, result);
 }
 
@@ -354,19 +354,19 @@ static inline void run_original(struct pipeline *p, struct type_route *route, st
 {
     p->original.time_ms = time_ms;
     p->original.payload = payload;
-    stream_forget_values(p);
+    stream_clear_cache(p);
     if (LIKELY(route != NULL)) deliver(p, &p->original, route, result);
-    else deliver_unnamed(p, source, result);
+    else resolve_type_and_deliver(p, source, result);
 }
 
 /* ---- Injected events and event time ---- */
 __attribute__((noinline)) static void run_injected(struct pipeline *p, struct text type, int64_t time_ms, struct pipeline_result *result)
 {
     struct event event = p->original;
-    struct type_route *route = find_route(p, type);
+    struct type_route *route = find_type_route(p, type);
     event.kind = EVENT_INJECTED;
     event.time_ms = time_ms;
-    stream_forget_values(p);
+    stream_clear_cache(p);
     if (LIKELY(route != NULL)) deliver(p, &event, route, result);
     else result->unknown_type = type;
 }
@@ -375,7 +375,7 @@ __attribute__((noinline)) static void run_injected(struct pipeline *p, struct te
 __attribute__((noinline)) static void input_run(struct pipeline *p, const struct arrival *arrival, int64_t time_ms, struct pipeline_result *result)
 {
     if (arrival->type.length > 0) run_injected(p, arrival->type, time_ms, result);
-    else run_original(p, usual_route(p), arrival->source, arrival->payload, time_ms, result);
+    else run_original(p, find_type_route_fast(p), arrival->json, arrival->payload, time_ms, result);
 }
 
 static enum scan_status scan_injected(struct pipeline *p, struct text fields)
@@ -385,18 +385,18 @@ static enum scan_status scan_injected(struct pipeline *p, struct text fields)
     return scan_fields(p->keys, fields, &p->original.scan.body, p->values);
 }
 
-bool input_can_run_again(struct pipeline *p, const struct arrival *arrival)
+bool input_rescan(struct pipeline *p, const struct arrival *arrival)
 {
-    if (arrival->type.length > 0) return scan_injected(p, arrival->source) == SCAN_OK;
-    return scan_event(p->keys, arrival->source, &p->original.scan, p->values) == SCAN_OK;
+    if (arrival->type.length > 0) return scan_injected(p, arrival->json) == SCAN_OK;
+    return scan_event(p->keys, arrival->json, &p->original.scan, p->values) == SCAN_OK;
 }
 
-void input_run_again(struct pipeline *p, uint32_t route, struct text topic, const struct arrival *arrival, int64_t time_ms)
+void input_replay(struct pipeline *p, uint32_t route, struct text topic, const struct arrival *arrival, int64_t time_ms)
 {
     struct pipeline_result result; /* Discarded, because the outcome was reported when the event was buffered. */
     (void)input_match(p, route, topic);
     p->vm.topic = &p->matched_topic;
-    bool is_event = input_can_run_again(p, arrival);
+    bool is_event = input_rescan(p, arrival);
     INVARIANT(is_event); /* The event was validated before it was buffered. */
     input_run(p, arrival, time_ms, &result);
 }
@@ -406,34 +406,34 @@ void input_run_again(struct pipeline *p, uint32_t route, struct text topic, cons
 __attribute__((noinline)) static struct source *timing_source(struct pipeline *p, const struct arrival *arrival)
 {
     bool is_injected = arrival->type.length > 0;
-    struct naming naming = { .is_named = true };
-    if (is_injected) naming.route = find_route(p, arrival->type);
-    else naming = read_naming(p, arrival->source);
-    if (!naming.is_named && p->original.scan.is_envelope) read_flat(p, arrival->source);
+    struct message_type message_type = { .is_explicit = true };
+    if (is_injected) message_type.route = find_type_route(p, arrival->type);
+    else message_type = read_message_type(p, arrival->json);
+    if (!message_type.is_explicit && p->original.scan.is_envelope) read_flat(p, arrival->json);
     struct source *first = NULL;
-    for (uint32_t i = 0; i < p->counted_count; i++) {
-        struct source *source = p->counted[i];
-        bool is_asked = is_injected || source->from->is_value == p->rest.is_value;
-        source->is_taking = is_asked && (is_injected ? naming.route : route_for(p, source, &naming)) == &p->routes[source->type];
-        if (source->is_taking && first == NULL) first = source;
+    for (uint32_t i = 0; i < p->distinct_sources_count; i++) {
+        struct source *source = p->distinct_sources[i];
+        bool is_eligible = is_injected || source->from->is_value == p->pending_events.is_value;
+        source->is_accepting = is_eligible && (is_injected ? message_type.route : type_route_for(p, source, &message_type)) == &p->type_routes[source->type];
+        if (source->is_accepting && first == NULL) first = source;
     }
     return first;
 }
 
-__attribute__((noinline)) static void see_time(struct pipeline *p, const struct arrival *arrival)
+__attribute__((noinline)) static void observe_event_time(struct pipeline *p, const struct arrival *arrival)
 {
     const struct source *source = timing_source(p, arrival);
-    if (source != NULL) event_time_see(p, source);
+    if (source != NULL) event_time_observe(p, source);
 }
 
-__attribute__((noinline)) static void take_timed(struct pipeline *p, const struct arrival *arrival, struct pipeline_result *result)
+__attribute__((noinline)) static void process_with_event_time(struct pipeline *p, const struct arrival *arrival, struct pipeline_result *result)
 {
-    struct type_route *route = arrival->type.length > 0 ? NULL : usual_route(p);
-    bool are_all = route != NULL && route == p->plain;
-    for (struct source **one = p->counted, **end = one + p->counted_count; are_all && one != end; one++) (*one)->is_taking = true;
-    struct source *source = are_all ? p->counted[0] : timing_source(p, arrival);
-    if (LIKELY(source != NULL) && !event_time_take(p, source, arrival, result)) return;
-    if (LIKELY(route != NULL)) run_original(p, route, arrival->source, arrival->payload, p->vm.now_ms, result);
+    struct type_route *route = arrival->type.length > 0 ? NULL : find_type_route_fast(p);
+    bool all_accept = route != NULL && route == p->default_type_route;
+    for (struct source **one = p->distinct_sources, **end = one + p->distinct_sources_count; all_accept && one != end; one++) (*one)->is_accepting = true;
+    struct source *source = all_accept ? p->distinct_sources[0] : timing_source(p, arrival);
+    if (LIKELY(source != NULL) && !event_time_admit(p, source, arrival, result)) return;
+    if (LIKELY(route != NULL)) run_original(p, route, arrival->json, arrival->payload, p->vm.now_ms, result);
     else input_run(p, arrival, p->vm.now_ms, result);
 }
 
@@ -443,21 +443,21 @@ __attribute__((always_inline)) static inline void read_original(struct pipeline 
 {
     enum scan_status status = scan_event(p->keys, source, &p->original.scan, p->values);
     if (UNLIKELY(status != SCAN_OK)) {
-        read_other(p, status, source, payload, result);
+        read_non_object(p, status, source, payload, result);
         return;
     }
-    if (UNLIKELY(p->sequence_field != PROGRAM_NONE)) read_number(p, result);
-    if (UNLIKELY(p->is_shared) && !is_partition_ours(p, true)) {
-        if (p->event_time != NULL) see_time(p, &(struct arrival){ .source = source, .payload = payload });
-        leave_to_another(p, result);
+    if (UNLIKELY(p->sequence_field != PROGRAM_NONE)) read_sequence_number(p, result);
+    if (UNLIKELY(p->is_partitioned) && !owns_partition(p, true)) {
+        if (p->event_time != NULL) observe_event_time(p, &(struct arrival){ .json = source, .payload = payload });
+        skip_for_other_replica(p, result);
         return;
     }
-    if (p->event_time != NULL) take_timed(p, &(struct arrival){ .source = source, .payload = payload }, result);
-    else run_original(p, usual_route(p), source, payload, p->vm.now_ms, result);
+    if (p->event_time != NULL) process_with_event_time(p, &(struct arrival){ .json = source, .payload = payload }, result);
+    else run_original(p, find_type_route_fast(p), source, payload, p->vm.now_ms, result);
 }
 
 /* Out-of-line copy of read_original() for the uncommon paths, such as array elements. The common path inlines it. */
-__attribute__((noinline)) static void read_again(struct pipeline *p, struct text source, struct text payload, struct pipeline_result *result)
+__attribute__((noinline)) static void read_original_noinline(struct pipeline *p, struct text source, struct text payload, struct pipeline_result *result)
 {
     read_original(p, source, payload, result);
 }
@@ -478,27 +478,27 @@ static void read_value(struct pipeline *p, struct text payload, struct pipeline_
     if (status == SCAN_OK) text_append(&p->value, text_trim(source));
     else json_append_text(&p->value, source);
     text_append_char(&p->value, '}');
-    p->rest.is_value = true;
-    read_again(p, text_builder_view(&p->value), payload, result);
-    p->rest.is_value = false;
+    p->pending_events.is_value = true;
+    read_original_noinline(p, text_builder_view(&p->value), payload, result);
+    p->pending_events.is_value = false;
 }
 
 /* Reads a message under per-source rules. If only some of its sources use format: "value", the message is processed
  * once in each format. */
-__attribute__((noinline)) static void read_for_each(struct pipeline *p, struct text payload, struct pipeline_result *result)
+__attribute__((noinline)) static void read_with_source_rules(struct pipeline *p, struct text payload, struct pipeline_result *result)
 {
     bool has_objects = false;
-    p->rest = (struct rest){ .payload = payload };
+    p->pending_events = (struct pending_events){ .payload = payload };
     for (uint32_t i = 0; i < p->sources_count; i++) {
         const struct source *source = &p->sources[i];
-        p->rest.has_value |= source->is_matched && source->from->is_value;
+        p->pending_events.has_value |= source->is_matched && source->from->is_value;
         has_objects |= source->is_matched && !source->from->is_value;
     }
     if (has_objects) {
-        read_again(p, payload, payload, result);
-        result->has_more |= p->rest.has_value;
+        read_original_noinline(p, payload, payload, result);
+        result->has_more |= p->pending_events.has_value;
     } else {
-        p->rest.has_value = false;
+        p->pending_events.has_value = false;
         read_value(p, payload, result);
     }
 }
@@ -511,7 +511,7 @@ void pipeline_input(struct pipeline *p, uint32_t route, struct text topic, struc
     begin_input(p, now_ms, result);
     if (route == PIPELINE_INJECTED) topic = text_slice(NULL, 0);
     if (LIKELY(input_match(p, route, topic))) {
-        if (UNLIKELY(p->has_own_rules)) read_for_each(p, source, result);
+        if (UNLIKELY(p->has_source_rules)) read_with_source_rules(p, source, result);
         else read_original(p, source, source, result);
     }
     end_input(p, result);
@@ -524,11 +524,11 @@ void pipeline_next(struct pipeline *p, struct pipeline_result *result)
     if (p->event_time == NULL) catch_up(p, p->counters.last_event_ms);
     begin_input(p, p->counters.last_event_ms, result);
     p->vm.work.output_bytes_left = output_bytes_left;
-    if (p->rest.elements_count > 0) {
+    if (p->pending_events.elements_count > 0) {
         read_element(p, result);
     } else {
-        p->rest.has_value = false;
-        read_value(p, p->rest.payload, result);
+        p->pending_events.has_value = false;
+        read_value(p, p->pending_events.payload, result);
     }
     end_input(p, result);
 }
@@ -536,21 +536,21 @@ void pipeline_next(struct pipeline *p, struct pipeline_result *result)
 void pipeline_set_replicas(struct pipeline *p, uint32_t replicas)
 {
     p->options.replicas = replicas & UINT8_MAX;
-    p->replicas_too = replicas >> 8;
-    p->is_shared = replicas > 1 || (replicas == 1 && p->options.replica > 0);
+    p->alternate_replicas = replicas >> 8;
+    p->is_partitioned = replicas > 1 || (replicas == 1 && p->options.replica > 0);
 }
 
 void pipeline_inject(struct pipeline *p, struct text event_type, struct bytes fields, uint64_t now_ms, struct pipeline_result *result)
 {
     catch_up(p, now_ms);
     begin_input(p, now_ms, result);
-    struct arrival arrival = { .source = fields.length == 0 ? TEXT("{}") : text_slice((const char *)fields.data, fields.length), .type = event_type };
-    arrival.payload = arrival.source;
+    struct arrival arrival = { .json = fields.length == 0 ? TEXT("{}") : text_slice((const char *)fields.data, fields.length), .type = event_type };
+    arrival.payload = arrival.json;
     (void)input_match(p, PIPELINE_INJECTED, text_slice(NULL, 0));
-    enum scan_status status = scan_injected(p, arrival.source);
-    if (UNLIKELY(status != SCAN_OK)) reject(p, status, arrival.source, result);
-    else if (p->is_shared && !is_partition_ours(p, true)) leave_to_another(p, result);
-    else if (p->event_time != NULL) take_timed(p, &arrival, result);
+    enum scan_status status = scan_injected(p, arrival.json);
+    if (UNLIKELY(status != SCAN_OK)) reject(p, status, arrival.json, result);
+    else if (p->is_partitioned && !owns_partition(p, true)) skip_for_other_replica(p, result);
+    else if (p->event_time != NULL) process_with_event_time(p, &arrival, result);
     else run_injected(p, event_type, p->vm.now_ms, result);
     end_input(p, result);
 }

@@ -21,26 +21,26 @@ static bool append_key(struct pipeline *p, struct stage *stage, struct value v)
 }
 
 /* ---- Capturing fields ---- */
-static void keep(struct pipeline *p, struct stage *stage, const struct program_capture *captures, uint32_t count, struct cell *cell, uint32_t side,
+static void store_captures(struct pipeline *p, struct stage *stage, const struct program_capture *captures, uint32_t count, struct cell *cell, uint32_t side,
                  const struct event *event)
 {
     /* Storing an event is free, so that it cannot affect the program's results. */
     uint64_t steps_left = work_suspend(&p->vm.work);
     for (uint32_t i = 0; i < count; i++)
-        if (captures[i].step == side) held_set(&stage->store.pool, &cell->head[i], &p->vm.work, event_capture(&p->vm.work, event, p->program, &captures[i]));
+        if (captures[i].step == side) retained_set(&stage->store.pool, &cell->head[i], &p->vm.work, event_capture(&p->vm.work, event, p->program, &captures[i]));
     work_resume(&p->vm.work, steps_left);
 }
 
 /* ---- Join ---- */
 /* A join cell holds the captured fields and the expiry time of the latest event from each side. */
-static void join_open(struct stage *stage, struct store_form *form)
+static void join_open(struct stage *stage, struct store_layout *form)
 {
     const struct program_join *join = stage->op->join;
     form->head.values = join->captures_count;
     form->head.bytes = join->sides_count * (uint32_t)sizeof(int64_t);
-    stage->own = event_slots_create(join->reads, join->reads_count);
+    stage->context = event_slots_create(join->reads, join->reads_count);
 }
-static void join_close(struct stage *stage) { free(stage->own); }
+static void join_close(struct stage *stage) { free(stage->context); }
 static bool read_join_key(struct pipeline *p, struct stage *stage, const struct program_side *side, const struct event *event)
 {
     stage->key.length = 0;
@@ -53,54 +53,54 @@ static bool read_join_key(struct pipeline *p, struct stage *stage, const struct 
     }
     return true;
 }
-static void pass_joined(struct pipeline *p, struct stage *stage, const struct cell *cell)
+static void emit_joined(struct pipeline *p, struct stage *stage, const struct cell *cell)
 {
     const struct program_join *join = stage->op->join;
-    struct event_captures captures = { .slots = stage->own, .values = cell->head };
+    struct event_captures captures = { .slots = stage->context, .values = cell->head };
     struct event joined;
-    event_begin(&joined, stage->op->type, p->vm.now_ms);
+    event_init(&joined, stage->op->type, p->vm.now_ms);
     joined.has_parts = true;
     joined.captures = &captures;
     if (join->is_whole) {
-        struct value_member *parts = work_alloc_structure(&p->vm.work, join->sides_count * sizeof *parts);
+        struct value_member *parts = work_alloc_uncharged(&p->vm.work, join->sides_count * sizeof *parts);
         if (parts == NULL) return;
         for (uint32_t i = 0; i < join->sides_count; i++)
-            parts[i] = (struct value_member){ .key = join->sides[i].name, .value = held_get(&cell->head[i], &p->vm.work) };
+            parts[i] = (struct value_member){ .key = join->sides[i].name, .value = retained_get(&cell->head[i], &p->vm.work) };
         joined.fields = parts;
         joined.fields_count = join->sides_count;
         joined.captures = NULL;
     }
-    stage_pass(p, stage, (struct key){ 0 }, &joined);
+    stage_emit(p, stage, (struct key){ 0 }, &joined);
 }
-static bool join_take(struct pipeline *p, struct stage *stage, const struct event *event)
+static bool join_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
 {
     const struct program_join *join = stage->op->join;
     uint32_t side = p->input;
     if (!read_join_key(p, stage, &join->sides[side], event)) return false;
-    struct cell *cell = store_make(&stage->store, key_of_stage(stage));
-    p->is_kept = true;
-    int64_t *until_ms = cell_bytes(&stage->store, cell), now_ms = p->vm.now_ms;
+    struct cell *cell = store_get_or_create(&stage->store, key_of_stage(stage));
+    p->is_buffered = true;
+    int64_t *expires_ms = cell_bytes(&stage->store, cell), now_ms = p->vm.now_ms;
     bool is_new = cell->due_ms == STORE_NEVER, is_complete = true;
-    for (uint32_t i = 0; i < join->sides_count && is_new; i++) until_ms[i] = INT64_MIN;
-    keep(p, stage, join->captures, join->captures_count, cell, side, event);
-    until_ms[side] = now_ms + join->length_ms;
-    stage_set_due(p, stage, cell, until_ms[side] + 1);
-    for (uint32_t i = 0; i < join->sides_count; i++) is_complete &= until_ms[i] >= now_ms;
-    if (is_complete) pass_joined(p, stage, cell);
+    for (uint32_t i = 0; i < join->sides_count && is_new; i++) expires_ms[i] = INT64_MIN;
+    store_captures(p, stage, join->captures, join->captures_count, cell, side, event);
+    expires_ms[side] = now_ms + join->length_ms;
+    stage_set_due(p, stage, cell, expires_ms[side] + 1);
+    for (uint32_t i = 0; i < join->sides_count; i++) is_complete &= expires_ms[i] >= now_ms;
+    if (is_complete) emit_joined(p, stage, cell);
     return false;
 }
 /* Removes a cell after all of its events have expired. */
-static void join_due(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
+static void join_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
     (void)p;
     (void)due_ms;
     store_remove(&stage->store, cell);
 }
-const struct operator_class join_class = { .open = join_open, .close = join_close, .take = join_take, .due = join_due };
+const struct operator_class join_class = { .open = join_open, .close = join_close, .on_event = join_on_event, .on_timer = join_on_timer };
 
 /* ---- Lookup ---- */
 /* A lookup cell holds one table row. */
-static void lookup_open(struct stage *stage, struct store_form *form)
+static void lookup_open(struct stage *stage, struct store_layout *form)
 {
     form->head.values = stage->op->lookup->columns_count;
 }
@@ -114,23 +114,23 @@ static bool read_lookup_key(struct pipeline *p, struct stage *stage, const struc
 static const struct value *read_row(struct pipeline *p, const struct program_lookup *lookup, const struct cell *cell)
 {
     struct value *row = lookup_row(&p->vm.work, lookup);
-    for (uint32_t i = 0; row != NULL && i < lookup->columns_count; i++) row[lookup->places[i]] = held_get_field(&cell->head[i], &p->vm.work);
+    for (uint32_t i = 0; row != NULL && i < lookup->columns_count; i++) row[lookup->column_indexes[i]] = retained_get_field(&cell->head[i], &p->vm.work);
     return row;
 }
-static bool lookup_take(struct pipeline *p, struct stage *stage, const struct event *event)
+static bool lookup_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
 {
     const struct program_lookup *lookup = stage->op->lookup;
     bool is_row = p->input == lookup->input;
     bool has_key = read_lookup_key(p, stage, is_row ? lookup->fields : lookup->values, event);
     if (is_row) {
-        if (has_key) keep(p, stage, lookup->columns, lookup->columns_count, store_make(&stage->store, key_of_stage(stage)), 0, event);
+        if (has_key) store_captures(p, stage, lookup->columns, lookup->columns_count, store_get_or_create(&stage->store, key_of_stage(stage)), 0, event);
         return false;
     }
     const struct cell *cell = has_key ? store_find(&stage->store, key_of_stage(stage)) : NULL;
-    struct event_found found = { .before = event->found, .lookup = lookup, .row = cell == NULL ? NULL : read_row(p, lookup, cell) };
+    struct event_lookup_result found = { .previous = event->lookups, .lookup = lookup, .row = cell == NULL ? NULL : read_row(p, lookup, cell) };
     struct event with_row = *event;
-    with_row.found = &found;
-    stage_pass(p, stage, p->key, &with_row);
+    with_row.lookups = &found;
+    stage_emit(p, stage, p->key, &with_row);
     return false;
 }
-const struct operator_class lookup_class = { .open = lookup_open, .take = lookup_take };
+const struct operator_class lookup_class = { .open = lookup_open, .on_event = lookup_on_event };

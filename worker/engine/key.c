@@ -78,22 +78,22 @@ void key_append(struct work *work, struct bytes_buffer *memory, struct value v)
     UNREACHABLE();
 }
 
-struct key key_of_any(struct work *work, struct bytes_buffer *memory, struct value v)
+struct key key_of_slow(struct work *work, struct bytes_buffer *memory, struct value v)
 {
     memory->length = 0;
     /* A single string needs no length prefix. */
     if (v.kind == VALUE_STRING) append_tagged(memory, VALUE_STRING, v.string, v.count);
     else key_append(work, memory, v);
     size_t length = memory->length;
-    bool is_written_otherwise = (v.kind == VALUE_FLOAT && memory->data[0] == VALUE_INT) || v.kind == VALUE_ARRAY || v.kind == VALUE_MAP;
-    if (is_written_otherwise) value_write(work, v, memory);
+    bool needs_original_form = (v.kind == VALUE_FLOAT && memory->data[0] == VALUE_INT) || v.kind == VALUE_ARRAY || v.kind == VALUE_MAP;
+    if (needs_original_form) value_write(work, v, memory);
     if (memory->length - length > UINT16_MAX) memory->length = length;
-    return (struct key){ .data = (const char *)memory->data, .length = (uint32_t)length, .more = (uint32_t)(memory->length - length) };
+    return (struct key){ .data = (const char *)memory->data, .length = (uint32_t)length, .extra_length = (uint32_t)(memory->length - length) };
 }
 
-__attribute__((noinline)) static struct value value_as_written(struct work *work, struct key key)
+__attribute__((noinline)) static struct value original_value(struct work *work, struct key key)
 {
-    struct bytes written = bytes_of(key.data + key.length, key.more);
+    struct bytes written = bytes_of(key.data + key.length, key.extra_length);
     struct value v;
     return value_read(work, &written, &v) ? v : value_null();
 }
@@ -102,7 +102,7 @@ struct value key_value(struct work *work, struct key key)
 {
     struct value v = { .kind = key.length == 0 ? VALUE_NULL : (uint8_t)key.data[0] };
     int64_t bits = 0;
-    if (key.more > 0) return value_as_written(work, key);
+    if (key.extra_length > 0) return original_value(work, key);
     if (v.kind == VALUE_STRING) return value_string(text_slice(key.data + 1, key.length - 1));
     if (v.kind == VALUE_ARRAY || v.kind == VALUE_MAP) { /* The original form was too long to be stored with the key. */
         work_fault(work, "partition key is too long");
@@ -113,7 +113,7 @@ struct value key_value(struct work *work, struct key key)
     return (struct value){ .kind = v.kind, .integer = bits };
 }
 
-static bool take_text(struct bytes *in, struct value *out)
+static bool read_text(struct bytes *in, struct value *out)
 {
     uint32_t length;
     struct bytes text;
@@ -121,7 +121,7 @@ static bool take_text(struct bytes *in, struct value *out)
     *out = value_string(text_slice((const char *)text.data, length));
     return true;
 }
-static bool take_nested(struct bytes *in, struct value *out, uint32_t depth)
+static bool read_nested(struct bytes *in, struct value *out, uint32_t depth)
 {
     uint8_t kind, is_true;
     uint32_t count;
@@ -130,7 +130,7 @@ static bool take_nested(struct bytes *in, struct value *out, uint32_t depth)
     if (depth > 2 * LIMIT_PAYLOAD_DEPTH_MAX || !bytes_take(in, &kind, 1)) return false;
     switch (kind) {
     case VALUE_NULL: return true;
-    case VALUE_STRING: return take_text(in, out);
+    case VALUE_STRING: return read_text(in, out);
     case VALUE_BOOL:
         if (!bytes_take(in, &is_true, 1)) return false;
         *out = value_bool(is_true != 0);
@@ -138,24 +138,24 @@ static bool take_nested(struct bytes *in, struct value *out, uint32_t depth)
     case VALUE_ARRAY: case VALUE_MAP:
         if (!bytes_take(in, &count, sizeof count)) return false;
         for (; count > 0; count--)
-            if ((kind == VALUE_MAP && !take_text(in, &part)) || !take_nested(in, &part, depth + 1)) return false;
+            if ((kind == VALUE_MAP && !read_text(in, &part)) || !read_nested(in, &part, depth + 1)) return false;
         return true;
     default:
         out->kind = kind;
         return kind < VALUE_UNSET && bytes_take(in, &out->integer, sizeof out->integer);
     }
 }
-bool key_take(struct bytes *in, struct value *out)
+bool key_read_component(struct bytes *in, struct value *out)
 {
-    return take_nested(in, out, 0);
+    return read_nested(in, out, 0);
 }
 
-bool key_is_good(struct key key)
+bool key_is_valid(struct key key)
 {
-    struct bytes scalar = bytes_of(key.data, key.length), written = bytes_of(key.data + key.length, key.more);
+    struct bytes scalar = bytes_of(key.data, key.length), written = bytes_of(key.data + key.length, key.extra_length);
     if (key.length == 0) return true;
     if ((uint8_t)key.data[0] >= VALUE_UNSET) return false;
-    if (key.more > 0) return value_skip(&written) && written.length == 0;
+    if (key.extra_length > 0) return value_skip(&written) && written.length == 0;
     if (key.data[0] == VALUE_STRING) return text_is_utf8(text_slice(key.data + 1, key.length - 1));
     /* key_value() does not decode these bytes. */
     if (key.data[0] == VALUE_ARRAY || key.data[0] == VALUE_MAP) return true;

@@ -10,18 +10,18 @@ struct key {
     uint32_t length; /* Number of bytes that are compared. 0 means no key. */
     /* Number of extra bytes after the key, at most UINT16_MAX. They preserve the original form of the value, such as
      * 1.0 instead of 1. */
-    uint32_t more;
+    uint32_t extra_length;
 };
 /* Appends one component of a composite key to `memory`. Used by joins, lookups and `distinct`. */
 void key_append(struct work *work, struct bytes_buffer *memory, struct value v);
 /* Encodes a single value as a key. Overwrites `memory`, which the key borrows. key_of() does the same with a fast path
  * for integers. */
-struct key key_of_any(struct work *work, struct bytes_buffer *memory, struct value v);
+struct key key_of_slow(struct work *work, struct bytes_buffer *memory, struct value v);
 #define KEY_NUMBER_BYTES 9u /* A type tag and a 64-bit value. */
 static inline struct key key_of(struct work *work, struct bytes_buffer *memory, struct value v)
 {
     uint8_t *data = memory->data;
-    if (UNLIKELY(v.kind != VALUE_INT || memory->capacity < KEY_NUMBER_BYTES)) return key_of_any(work, memory, v);
+    if (UNLIKELY(v.kind != VALUE_INT || memory->capacity < KEY_NUMBER_BYTES)) return key_of_slow(work, memory, v);
     data[0] = VALUE_INT;
     memcpy(data + 1, &v.integer, sizeof v.integer);
     memory->length = KEY_NUMBER_BYTES;
@@ -31,8 +31,8 @@ static inline struct key key_of(struct work *work, struct bytes_buffer *memory, 
 struct value key_value(struct work *work, struct key key);
 /* Decodes one component written by key_append() and advances *in past it. Arrays and maps are returned as null. Returns
  * false if the data is malformed. */
-bool key_take(struct bytes *in, struct value *out);
-bool key_is_good(struct key key); /* Returns true if a key from a snapshot can safely be passed to key_value(). */
+bool key_read_component(struct bytes *in, struct value *out);
+bool key_is_valid(struct key key); /* Returns true if a key from a snapshot can safely be passed to key_value(). */
 
 /* The hash multiplies two words to 128 bits and XORs the halves, as in Wang Yi's wyhash. */
 #define KEY_ODD_0 UINT64_C(0x9e3779b97f4a7c15) /* Arbitrary odd constants with well-mixed bits. */
@@ -59,7 +59,7 @@ static inline uint64_t key_hash(struct key key, uint64_t seed)
     return key_fold(KEY_ODD_2, key_fold(number ^ seed ^ KEY_ODD_1, number ^ tagged ^ KEY_ODD_0));
 }
 
-static inline bool key_is_there(struct key key) { return key.length > 0; }
+static inline bool key_is_set(struct key key) { return key.length > 0; }
 /* Compares two keys. The tag byte is compared separately because it was just written by a separate store. Loading a
  * word that spans two recent stores causes a store-forwarding stall. */
 static inline bool key_equal(struct key a, struct key b)

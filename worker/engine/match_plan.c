@@ -12,37 +12,37 @@ static int64_t shorter(int64_t a, int64_t b_ms) { return b_ms > 0 && b_ms < a ? 
 static void find_lifetime(const struct match *m, uint32_t at, uint32_t end)
 {
     const struct program_step *steps = m->program->steps;
-    struct way *way = &m->ways[at];
-    uint32_t next = way->required;
-    way->since_first = way->since_last = STORE_NEVER;
-    for (uint32_t i = next; i < end; i = m->ways[i].required) way->since_first = shorter(way->since_first, steps[i].within_ms);
-    if (next < end && next == at + 1) way->since_last = shorter(way->since_last, steps[next].since_previous_ms);
-    if (next == end) way->since_first = shorter(way->since_first, steps[end - 1].within_ms);
-    if (next == end && !m->program->is_absence) way->since_last = shorter(way->since_last, steps[end - 1].since_previous_ms);
+    struct step_plan *plan = &m->step_plans[at];
+    uint32_t next = plan->required;
+    plan->since_first = plan->since_last = STORE_NEVER;
+    for (uint32_t i = next; i < end; i = m->step_plans[i].required) plan->since_first = shorter(plan->since_first, steps[i].within_ms);
+    if (next < end && next == at + 1) plan->since_last = shorter(plan->since_last, steps[next].since_previous_ms);
+    if (next == end) plan->since_first = shorter(plan->since_first, steps[end - 1].within_ms);
+    if (next == end && !m->program->is_absence) plan->since_last = shorter(plan->since_last, steps[end - 1].since_previous_ms);
 }
 /* Returns true if both steps make the same single comparison, possibly against different captures. */
-static bool asks_alike(const struct program_step *a, const struct program_step *b)
+static bool has_same_comparison(const struct program_step *a, const struct program_step *b)
 {
     const struct program_condition *x = &a->condition, *y = &b->condition;
     if (a->input != b->input || x->comparisons_count != 1 || y->comparisons_count != 1 || x->rest.count > 0 || y->rest.count > 0) return false;
     return x->comparisons[0].kind == y->comparisons[0].kind && x->comparisons[0].path == y->comparisons[0].path;
 }
-static void find_straight(struct match *m, uint32_t at)
+static void classify_step(struct match *m, uint32_t at)
 {
     const struct program_match *program = m->program;
-    bool is_straight = program->groups_count == 1 && m->ways[at].required == at + 1 && at + 1 < program->steps_count;
-    is_straight &= !program_loop_is_open(program->steps[at].loop);
-    for (uint32_t i = 0; i < program->negations_count; i++) is_straight &= (program->negations[i].active >> at & 1) == 0;
-    m->ways[at].bound = PROGRAM_NONE;
-    if (!is_straight) return;
-    m->straight |= UINT32_C(1) << at;
+    bool is_linear = program->groups_count == 1 && m->step_plans[at].required == at + 1 && at + 1 < program->steps_count;
+    is_linear &= !program_loop_repeats(program->steps[at].loop);
+    for (uint32_t i = 0; i < program->negations_count; i++) is_linear &= (program->negations[i].active >> at & 1) == 0;
+    m->step_plans[at].bound = PROGRAM_NONE;
+    if (!is_linear) return;
+    m->linear_steps |= UINT32_C(1) << at;
     const struct program_condition *next = &program->steps[at + 1].condition;
-    if (next->code.count == 0) m->plain |= UINT32_C(1) << at;
-    if (next->comparisons_count > 0) m->ways[at].bound = next->comparisons[0].capture;
-    bool are_plain = at > 0 && (m->plain >> (at - 1) & 3) == 3;
-    m->ways[at].shares_gate = are_plain && asks_alike(&program->steps[at], &program->steps[at + 1]);
+    if (next->code.count == 0) m->eager_steps |= UINT32_C(1) << at;
+    if (next->comparisons_count > 0) m->step_plans[at].bound = next->comparisons[0].capture;
+    bool are_eager = at > 0 && (m->eager_steps >> (at - 1) & 3) == 3;
+    m->step_plans[at].shares_prefilter = are_eager && has_same_comparison(&program->steps[at], &program->steps[at + 1]);
 }
-static void find_ways(struct match *m)
+static void plan_steps(struct match *m)
 {
     const struct program_match *program = m->program;
     uint32_t groups = 0;
@@ -52,26 +52,26 @@ static void find_ways(struct match *m)
     for (uint32_t g = groups; g > 0; g--) {
         uint32_t end = m->group_steps[g], next = end;
         for (uint32_t i = end; i > m->group_steps[g - 1]; i--) {
-            m->ways[i - 1].required = next;
-            m->ways[i - 1].group = program->steps[i - 1].group;
-            m->ways[i - 1].is_match = next == end && groups == 1 && !program->is_absence;
-            if (next == end) m->complete |= UINT32_C(1) << (i - 1);
+            m->step_plans[i - 1].required = next;
+            m->step_plans[i - 1].group = program->steps[i - 1].group;
+            m->step_plans[i - 1].is_match = next == end && groups == 1 && !program->is_absence;
+            if (next == end) m->final_steps |= UINT32_C(1) << (i - 1);
             if (!program_loop_is_optional(program->steps[i - 1].loop)) next = i - 1;
         }
         for (uint32_t i = m->group_steps[g - 1]; i < end; i++) find_lifetime(m, i, end);
     }
-    for (uint32_t i = 0; i < program->steps_count; i++) find_straight(m, i);
+    for (uint32_t i = 0; i < program->steps_count; i++) classify_step(m, i);
 }
 /* Determines whether runs need a struct run_extra. They do not if the pattern has one input and one group, and every
  * run has the same fixed lifetime. Absence patterns and timed leading loops always need it. */
-static void find_length(struct match *m)
+static void plan_run_layout(struct match *m)
 {
     const struct program_match *program = m->program;
-    m->length_ms = m->ways[0].since_first;
-    m->has_more = program->inputs_count > 1 || program->groups_count > 1 || m->times != PROGRAM_NONE || program->is_absence;
+    m->length_ms = m->step_plans[0].since_first;
+    m->has_extra = program->inputs_count > 1 || program->groups_count > 1 || m->times != PROGRAM_NONE || program->is_absence;
     for (uint32_t i = 0; i < program->steps_count; i++) {
         int64_t within_ms = program->steps[i].within_ms;
-        m->has_more |= m->ways[i].since_last != STORE_NEVER || m->ways[i].since_first != m->length_ms || (within_ms > 0 && within_ms != m->length_ms);
+        m->has_extra |= m->step_plans[i].since_last != STORE_NEVER || m->step_plans[i].since_first != m->length_ms || (within_ms > 0 && within_ms != m->length_ms);
     }
 }
 
@@ -80,10 +80,10 @@ static void find_length(struct match *m)
 static bool is_shared(const struct program_match *program, uint32_t index)
 {
     const struct program_capture *capture = &program->captures[index];
-    bool is_growing = program_loop_is_open(program->steps[capture->step].loop) && capture->kind == PROGRAM_CAPTURE_EVENT;
+    bool is_growing = program_loop_repeats(program->steps[capture->step].loop) && capture->kind == PROGRAM_CAPTURE_EVENT;
     return index < MATCH_SHARED_MAX && !is_growing && capture->kind != PROGRAM_CAPTURE_COUNT && capture->kind != PROGRAM_CAPTURE_TIMES;
 }
-static uint32_t first_like(const struct program_match *program, uint32_t index)
+static uint32_t first_equivalent(const struct program_match *program, uint32_t index)
 {
     const struct program_capture *capture = &program->captures[index];
     for (uint32_t i = 0; i < index; i++)
@@ -95,11 +95,11 @@ static void sort_captures(struct match *m)
     const struct program_match *program = m->program;
     for (uint32_t pass = 0; pass < 2; pass++) {
         for (uint32_t i = 0; i < program->captures_count; i++) {
-            struct way *way = &m->ways[program->captures[i].step];
+            struct step_plan *plan = &m->step_plans[program->captures[i].step];
             if (is_shared(program, i) != (pass == 0)) continue;
-            way->captures = mem_realloc_array(way->captures, way->captures_count + 1, sizeof *way->captures);
-            way->captures[way->captures_count++] = (struct way_capture){ .index = i, .shared = first_like(program, i) };
-            way->shared_count += pass == 0;
+            plan->captures = mem_realloc_array(plan->captures, plan->captures_count + 1, sizeof *plan->captures);
+            plan->captures[plan->captures_count++] = (struct step_capture){ .index = i, .shared = first_equivalent(program, i) };
+            plan->shared_count += pass == 0;
         }
     }
 }
@@ -114,11 +114,11 @@ static void find_captures(struct match *m)
         bool is_any = program->steps[capture->step].loop == PROGRAM_LOOP_ANY;
         if (capture->kind == PROGRAM_CAPTURE_COUNT) m->counts[capture->step] = i;
         if (capture->kind == PROGRAM_CAPTURE_EVENT) m->events[capture->step] = i;
-        m->keeps_loops |= capture->kind == PROGRAM_CAPTURE_EVENT && program_loop_is_open(program->steps[capture->step].loop);
+        m->captures_loops |= capture->kind == PROGRAM_CAPTURE_EVENT && program_loop_repeats(program->steps[capture->step].loop);
         if (capture->kind == PROGRAM_CAPTURE_TIMES) m->times = i;
-        if (capture->kind == PROGRAM_CAPTURE_COUNT && is_any) m->blank[i].kind = VALUE_INT;
-        else if (capture->kind == PROGRAM_CAPTURE_EVENT && is_any) m->blank[i] = (struct held){ .kind = VALUE_ARRAY, .length = sizeof(uint32_t) };
-        else if (is_shared(program, i)) m->blank[i].kind = VALUE_UNSET;
+        if (capture->kind == PROGRAM_CAPTURE_COUNT && is_any) m->initial_captures[i].kind = VALUE_INT;
+        else if (capture->kind == PROGRAM_CAPTURE_EVENT && is_any) m->initial_captures[i] = (struct retained){ .kind = VALUE_ARRAY, .length = sizeof(uint32_t) };
+        else if (is_shared(program, i)) m->initial_captures[i].kind = VALUE_UNSET;
     }
     sort_captures(m);
 }
@@ -128,35 +128,35 @@ struct match *match_create(const struct program_match *program)
 {
     struct match *m = mem_zalloc(sizeof *m);
     *m = (struct match){ .program = program, .times = PROGRAM_NONE, .slots = event_slots_create(program->reads, program->reads_count) };
-    m->ways = mem_zalloc_array(program->steps_count, sizeof *m->ways);
-    m->gates = mem_zalloc_array(MATCH_GATES, sizeof *m->gates);
-    for (uint32_t i = 0; i < MATCH_GATES; i++) m->gates[i] = MATCH_GATE_OPEN;
+    m->step_plans = mem_zalloc_array(program->steps_count, sizeof *m->step_plans);
+    m->prefilters = mem_zalloc_array(MATCH_PREFILTERS, sizeof *m->prefilters);
+    for (uint32_t i = 0; i < MATCH_PREFILTERS; i++) m->prefilters[i] = MATCH_PREFILTER_ALL;
     m->counts = mem_zalloc_array(program->steps_count, sizeof *m->counts);
     m->events = mem_zalloc_array(program->steps_count, sizeof *m->events);
-    m->blank = mem_zalloc_array(program->captures_count + 1, sizeof *m->blank);
+    m->initial_captures = mem_zalloc_array(program->captures_count + 1, sizeof *m->initial_captures);
     m->shared = mem_zalloc_array(program->captures_count + 1, sizeof *m->shared);
     m->given = mem_zalloc_array(program->captures_count + 1, sizeof *m->given);
     find_captures(m);
-    find_ways(m);
-    find_length(m);
-    m->matches_once = program->groups_count > 1 || !program_loop_is_open(program->steps[program->steps_count - 1].loop);
+    plan_steps(m);
+    plan_run_layout(m);
+    m->matches_once = program->groups_count > 1 || !program_loop_repeats(program->steps[program->steps_count - 1].loop);
     const struct program_condition *first = &program->steps[0].condition;
-    m->begins_plainly = program->groups_count == 1 && !program_loop_is_open(program->steps[0].loop) && first->comparisons_count == 0 && first->rest.count == 0;
-    m->wakes = mem_zalloc_array(program->inputs_count, sizeof *m->wakes);
+    m->has_simple_start = program->groups_count == 1 && !program_loop_repeats(program->steps[0].loop) && first->comparisons_count == 0 && first->rest.count == 0;
+    m->affects_runs = mem_zalloc_array(program->inputs_count, sizeof *m->affects_runs);
     for (uint32_t i = 0; i < program->steps_count; i++)
-        m->wakes[program->steps[i].input] |= i > 0 || program_loop_is_open(program->steps[i].loop) || program->groups_count > 1;
-    for (uint32_t i = 0; i < program->negations_count; i++) m->wakes[program->negations[i].input] = true;
+        m->affects_runs[program->steps[i].input] |= i > 0 || program_loop_repeats(program->steps[i].loop) || program->groups_count > 1;
+    for (uint32_t i = 0; i < program->negations_count; i++) m->affects_runs[program->negations[i].input] = true;
     return m;
 }
 void match_free(struct match *m)
 {
-    for (uint32_t i = 0; i < m->program->steps_count; i++) free(m->ways[i].captures);
-    free(m->ways);
-    free(m->gates);
+    for (uint32_t i = 0; i < m->program->steps_count; i++) free(m->step_plans[i].captures);
+    free(m->step_plans);
+    free(m->prefilters);
     free(m->counts);
     free(m->events);
-    free(m->wakes);
-    free(m->blank);
+    free(m->affects_runs);
+    free(m->initial_captures);
     free(m->shared);
     free(m->given);
     free(m->slots);

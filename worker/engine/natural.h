@@ -8,8 +8,8 @@
 
 struct natural { /* The value is the sum of limbs[i] * 2^(64 * (limb_offset + i)). */
     uint32_t count; /* Number of limbs. The highest limb is never 0, so the value 0 has no limbs. */
-    int32_t place;
-    uint64_t at[NATURAL_LIMBS_MAX];
+    int32_t limb_offset;
+    uint64_t limbs[NATURAL_LIMBS_MAX];
 };
 
 /* Multiplies in place by a nonzero factor. The result grows by at most one limb. */

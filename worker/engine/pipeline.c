@@ -11,9 +11,9 @@ static bool load_globals(struct pipeline *p, struct diag_list *why)
 {
     bool is_ok = true;
     work_begin(&p->vm.work); /* All globals share one budget, so loading has the same limits as one input. */
-    for (uint32_t i = 0; i < p->program->loads_count; i++) {
-        const struct program_load *load = &p->program->loads[i];
-        struct value v = vm_keep(&p->vm, vm_evaluate(&p->vm, &load->code));
+    for (uint32_t i = 0; i < p->program->initializers_count; i++) {
+        const struct program_initializer *load = &p->program->initializers[i];
+        struct value v = vm_persist(&p->vm, vm_evaluate(&p->vm, &load->code));
         p->vm.globals[load->global] = v;
         if (!value_is_null(v) || load->is_null_literal) continue;
         struct text name = p->program->globals[load->global].name;
@@ -32,7 +32,7 @@ static const struct operator_class *class_of(enum operator_kind kind)
     case OPERATOR_WINDOW: return &window_class;
     case OPERATOR_DISTINCT: return &distinct_class;
     case OPERATOR_LIMIT: return &limit_class;
-    case OPERATOR_RECALL: return &recall_class;
+    case OPERATOR_PREV: return &prev_class;
     case OPERATOR_CHANGED: return &changed_class;
     case OPERATOR_DEBOUNCE: return &debounce_class;
     case OPERATOR_THROTTLE: return &throttle_class;
@@ -44,10 +44,10 @@ static const struct operator_class *class_of(enum operator_kind kind)
     }
 }
 
-static void add_keeper(struct pipeline *p, struct stage *stage)
+static void add_stateful_stage(struct pipeline *p, struct stage *stage)
 {
-    p->keepers = mem_realloc_array(p->keepers, p->keepers_count + 1, sizeof(struct stage *));
-    p->keepers[p->keepers_count++] = stage;
+    p->stateful_stages = mem_realloc_array(p->stateful_stages, p->stateful_count + 1, sizeof(struct stage *));
+    p->stateful_stages[p->stateful_count++] = stage;
 }
 
 static void open_stage(struct pipeline *p, struct stage *stage, uint32_t stream, uint32_t index)
@@ -56,11 +56,11 @@ static void open_stage(struct pipeline *p, struct stage *stage, uint32_t stream,
     *stage = (struct stage){ .op = op, .class = class_of(op->kind), .stream = stream, .index = index };
     if (op->kind == OPERATOR_SELECT || op->kind == OPERATOR_EMIT || op->kind == OPERATOR_WINDOW) stage->build = build_create(p->program, op);
     if (stage->class == NULL) return;
-    struct store_form form = { .cells_max = LIMIT_PARTITIONS_MAX };
-    if (stage->class->open != NULL) stage->class->open(stage, &form);
-    store_init(&stage->store, &form, p->options.seed);
-    if (stage->class->begin != NULL) p->due_ms = 0;
-    add_keeper(p, stage);
+    struct store_layout layout = { .cells_max = LIMIT_PARTITIONS_MAX };
+    if (stage->class->open != NULL) stage->class->open(stage, &layout);
+    store_init(&stage->store, &layout, p->options.seed);
+    if (stage->class->start != NULL) p->due_ms = 0;
+    add_stateful_stage(p, stage);
 }
 
 static void open_stages(struct pipeline *p)
@@ -73,11 +73,11 @@ static void open_stages(struct pipeline *p)
         p->stages[s] = mem_zalloc_array(count + 1, sizeof **p->stages);
         for (uint32_t i = 0; i < count; i++) open_stage(p, &p->stages[s][i], s, i);
     }
-    for (uint32_t i = 0; i < p->keepers_count; i++) p->keepers[i]->store.form.bytes_max = LIMIT_STATE_BYTES_MAX / p->keepers_count;
+    for (uint32_t i = 0; i < p->stateful_count; i++) p->stateful_stages[i]->store.layout.bytes_max = LIMIT_STATE_BYTES_MAX / p->stateful_count;
     p->emits = mem_zalloc_array(program->emits_count + 1, sizeof *p->emits);
     for (uint32_t i = 0; i < program->emits_count; i++) p->emits[i] = build_create(program, &program->emits[i]);
     event_time_open(p);
-    if (p->event_time != NULL) add_keeper(p, &p->event_time->room);
+    if (p->event_time != NULL) add_stateful_stage(p, &p->event_time->reorder_buffer);
 }
 
 static void close_stage(struct stage *stage)
@@ -96,7 +96,7 @@ static void close_stages(struct pipeline *p)
         free(p->stages[s]);
     }
     free(p->stages);
-    free(p->keepers);
+    free(p->stateful_stages);
     free(p->lookups);
     for (uint32_t i = 0; p->emits != NULL && i < p->program->emits_count; i++) build_free(p->emits[i]);
     free(p->emits);
@@ -164,7 +164,7 @@ int pipeline_create(struct pipeline **out, const struct program *program, const 
     routes_open(p);
     open_stages(p);
     state_open(p);
-    counts_open(p);
+    stats_open(p);
     p->original = (struct event){ .kind = EVENT_ORIGINAL, .values = p->values, .nested = p->nested, .cache = p->cache };
     *out = p;
     return 0;
@@ -178,8 +178,8 @@ void pipeline_free(struct pipeline *p)
     vm_free(&p->vm);
     predicate_set_free(p->predicates);
     scan_keys_free(p->keys);
-    prefetch_free(&p->ahead);
-    free(p->counting);
+    prefetch_free(&p->prefetch);
+    free(p->stats_entries);
     free(p->merges);
     free(p->scan_paths);
     free(p->nested);

@@ -19,7 +19,7 @@ struct pipeline;
 struct program;
 
 #define PIPELINE_INJECTED UINT32_MAX /* Route of an event injected through the API. It matches every subscription. */
-#define PIPELINE_NUMBER_MAX ((UINT64_C(1) << 53) - 1)
+#define PIPELINE_SEQUENCE_MAX ((UINT64_C(1) << 53) - 1)
 
 /* ---- Outputs ---- */
 enum pipeline_output_kind {
@@ -55,7 +55,7 @@ void pipeline_output_fields(const struct pipeline_output *output, struct text_bu
 struct pipeline_reason { /* Explains why a stream dropped or buffered an event. Valid only during the callback. */
     struct text stream;
     uint32_t line; /* Source line of the condition or operator. */
-    bool is_held; /* The operator buffered the event instead of dropping it. */
+    bool is_buffered; /* The operator buffered the event instead of dropping it. */
     struct text text; /* For example, "t > 80 is false (t = 72)" or "window until 12:42:00". */
     struct text rule; /* The text without event-specific values, such as "t > 80 is false". */
     struct text field; /* The first field that the condition read. Empty if its value is not a number. */
@@ -78,12 +78,12 @@ struct pipeline_options {
     /* Index of this replica and the replica count. With a count of 0, all messages are handled. A replica whose index
      * is beyond a nonzero count handles none. See also pipeline_set_replicas(). */
     uint32_t replica, replicas;
-    bool do_all_get_injected;
+    bool is_inject_broadcast;
     bool is_replay; /* Recorded events are being replayed, so event times are not checked against the arrival time. */
     /* Limits the outputs of one advance of the event-time clock, since a large jump can close millions of windows. At
      * the limit, the clock pauses and new events are buffered until pipeline_advance() has caught up. 0 means no
      * limit. */
-    uint32_t outputs_at_once;
+    uint32_t outputs_per_advance;
     uint64_t seed; /* Hash seed for partition keys. Use a random value to prevent crafted collisions. */
 };
 
@@ -109,7 +109,7 @@ void pipeline_set_route(struct pipeline *pipeline, uint32_t subscription, uint32
 /* Records that the subscription `filter` on `route` was served by `previous_route` in the previous program version. If
  * a message for that version is queued on several routes, the subscription's streams accept only the copy from
  * `previous_route`. */
-void pipeline_set_former(struct pipeline *pipeline, uint32_t route, struct text filter, uint32_t former);
+void pipeline_set_previous_route(struct pipeline *pipeline, uint32_t route, struct text filter, uint32_t previous_route);
 /* Assigns an origin id to each route. Routes to the same broker have the same id. Messages queued for a previous
  * program version then go only to sources with the same origin. The array is copied. */
 void pipeline_set_origins(struct pipeline *pipeline, const uint32_t *origins, uint32_t count);
@@ -117,31 +117,31 @@ void pipeline_set_origins(struct pipeline *pipeline, const uint32_t *origins, ui
 bool pipeline_is_subscribed(const struct pipeline *pipeline, uint32_t connector, struct text topic);
 
 /* ---- Inputs ---- */
-#define PIPELINE_FATES 5
+#define PIPELINE_OUTCOMES 5
 /* Every input has exactly one outcome. The order must match the counters in struct pipeline_counters. */
-enum pipeline_fate {
+enum pipeline_outcome {
     PIPELINE_PASSED, /* Produced an output, or was buffered by an operator such as a window, join or sequence. */
     PIPELINE_FILTERED, /* Was processed, but produced no output and was not buffered. */
     PIPELINE_REJECTED, /* Is not a valid event. It goes to the dead letter topic, if there is one. */
     PIPELINE_UNROUTED, /* No stream reads this event type from this source. */
     PIPELINE_FAILED, /* Produced no output because of a limit or an invalid output topic. */
 };
-enum pipeline_number { /* Result of reading the field named by the `sequence` parameter of `.from`. */
-    PIPELINE_NOT_NUMBERED, /* The source has no `sequence` parameter. */
-    PIPELINE_NUMBERED,
-    PIPELINE_NUMBER_MISSING, /* The field is absent or is not an integer from 0 to PIPELINE_SEQUENCE_MAX. */
+enum pipeline_sequence_status { /* Result of reading the field named by the `sequence` parameter of `.from`. */
+    PIPELINE_SEQUENCE_UNUSED, /* The source has no `sequence` parameter. */
+    PIPELINE_SEQUENCE_FOUND,
+    PIPELINE_SEQUENCE_MISSING, /* The field is absent or is not an integer from 0 to PIPELINE_SEQUENCE_MAX. */
 };
 struct pipeline_result {
-    enum pipeline_fate fate;
-    enum pipeline_number numbered;
-    uint64_t number;
+    enum pipeline_outcome outcome;
+    enum pipeline_sequence_status sequence_status;
+    uint64_t sequence_number;
     uint32_t outputs; /* Number of published and terminal outputs passed to on_output. */
     bool has_more; /* The message contains another event. Call pipeline_next() to process it. */
     /* For a rejected input, one of pipeline_reject_reasons. For a failed input, an error message that is valid until
      * the next input. */
     const char *reason;
     bool is_late; /* The event was filtered because it is older than the watermark. */
-    bool is_of_another; /* The event was filtered because it belongs to another replica. */
+    bool is_for_other_replica; /* The event was filtered because it belongs to another replica. */
     bool is_waiting; /* The event waits in the reorder buffer for the watermark. It counts as passed. */
     union {
         struct bytes rejected; /* For a rejected input, the invalid payload or array element. */
@@ -158,7 +158,7 @@ struct pipeline_result {
  * published, which may predate a rescale. */
 void pipeline_set_replicas(struct pipeline *pipeline, uint32_t replicas);
 /* Combines two counts for pipeline_set_replicas(). The replica handles the messages that it owns under either count. */
-#define PIPELINE_EITHER(some, others) ((some) | (others) << 8)
+#define PIPELINE_EITHER_COUNT(some, others) ((some) | (others) << 8)
 /* Processes a message, or its first event if it contains several. This function cannot fail, and reports the outcome in
  * *result.
  *
@@ -169,10 +169,10 @@ void pipeline_input(struct pipeline *pipeline, uint32_t route, struct text topic
                     struct pipeline_result *result);
 /* Returns true if the state has enough partitions to benefit from pipeline_prefetch(). This scans all stateful
  * operators, so call it only occasionally. */
-bool pipeline_wants_prefetch(struct pipeline *pipeline);
+bool pipeline_should_prefetch(struct pipeline *pipeline);
 /* pipeline_prefetch() loads the state for an upcoming message into the CPU cache. Call it this many inputs in advance.
  * The payload may be arbitrary bytes, and prefetching never affects results. */
-#define PIPELINE_AHEAD 3u
+#define PIPELINE_PREFETCH_DISTANCE 3u
 void pipeline_prefetch(struct pipeline *pipeline, struct bytes payload);
 /* Processes the next event of the last message as a separate input. Call it only if the last result had `has_more` set.
  * The topic and payload must still be valid. */
@@ -193,24 +193,24 @@ bool pipeline_is_behind(const struct pipeline *pipeline);
 void pipeline_advance(struct pipeline *pipeline, uint64_t now_ms);
 /* Advances the clock to the next timer and fires it, for use after the last input. Returns false if no timer remains.
  * timer() sources stop after the last event. */
-bool pipeline_run_on(struct pipeline *pipeline);
+bool pipeline_fire_next_timer(struct pipeline *pipeline);
 /* Processes all events in the reorder buffer, and the timers due before them, in time order. For use after the last
  * input. */
-void pipeline_run_waiting(struct pipeline *pipeline);
+void pipeline_drain_reorder_buffer(struct pipeline *pipeline);
 /* Emits all open windows and buffered events, in stream and operator order. For use after the last input. */
 void pipeline_flush(struct pipeline *pipeline);
 
 /* ---- State and snapshots ---- */
 /* pipeline_is_stateful() returns true if the program has stateful operators. pipeline_has_state() returns true if any
  * of them currently holds state. */
-bool pipeline_can_remember(const struct pipeline *pipeline);
+bool pipeline_is_stateful(const struct pipeline *pipeline);
 bool pipeline_has_state(const struct pipeline *pipeline);
 /* Appends a snapshot of the operator state and the clock. Identical histories produce identical bytes. */
 void pipeline_write_state(const struct pipeline *pipeline, struct bytes_buffer *out);
 /* Restores a snapshot into a new pipeline. A stream's state is discarded if its definition or the partitioning across
  * replicas has changed. The reason and the affected streams are appended to `reset_reason`. On ERR_CORRUPT, the
  * pipeline is left without state. */
-MUST_CHECK int pipeline_read_state(struct pipeline *pipeline, struct bytes state, struct text_builder *forgotten);
+MUST_CHECK int pipeline_read_state(struct pipeline *pipeline, struct bytes state, struct text_builder *reset_reason);
 
 /* Replaces the state of a running pipeline. Returns ERR_INVALID if the snapshot does not fully match the program, or
  * ERR_CORRUPT if it is malformed. The state is unchanged on error. */
@@ -224,11 +224,11 @@ struct pipeline_share {
  * replica. All snapshots must have been taken after the same input. Streams whose state is discarded are listed in
  * `reset_reason`, including those not keyed by the partition key. Returns ERR_CONFLICT if the snapshot does not belong
  * to `from`, or ERR_CORRUPT if it is malformed. Any error clears all state. */
-MUST_CHECK int pipeline_take_share(struct pipeline *pipeline, struct bytes state, struct pipeline_share from, struct text_builder *forgotten);
+MUST_CHECK int pipeline_import_share(struct pipeline *pipeline, struct bytes state, struct pipeline_share from, struct text_builder *reset_reason);
 /* Call this directly after the last pipeline_import_share(). It advances the clock to that of the latest snapshot and
  * fires the timers that become due. */
-void pipeline_join_shares(struct pipeline *pipeline);
-void pipeline_forget(struct pipeline *pipeline);
+void pipeline_finish_import(struct pipeline *pipeline);
+void pipeline_clear_state(struct pipeline *pipeline);
 
 struct pipeline_checkpoint { /* A snapshot of a running pipeline. Valid only during the callback. */
     int result; /* The result of pipeline_replace_state(), if a restore was requested. */
@@ -263,12 +263,12 @@ struct pipeline_counters {
             uint64_t events_unrouted;
             uint64_t events_failed;
         };
-        uint64_t events_by_fate[PIPELINE_FATES];
+        uint64_t events_by_outcome[PIPELINE_OUTCOMES];
     };
-    uint64_t events_held; /* Inputs that passed without producing an immediate output. */
+    uint64_t events_buffered; /* Inputs that passed without producing an immediate output. */
     uint64_t events_late; /* Events filtered because they were older than the watermark. */
     uint64_t last_late_by_ms; /* How far the most recent late event was behind the watermark. */
-    uint64_t events_of_others; /* Events filtered because they belong to another replica. */
+    uint64_t events_for_other_replicas; /* Events filtered because they belong to another replica. */
     uint64_t events_early; /* Events released early because the reorder buffer exceeded LIMIT_WAITING_EVENTS_MAX. */
     uint64_t rejected_by_reason[PIPELINE_REJECT_REASONS]; /* Indexed like pipeline_reject_reasons. */
     uint64_t outputs_published;

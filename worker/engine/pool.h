@@ -13,31 +13,31 @@
 
 #define POOL_SIZES 113u /* Number of size classes. Chunks above 64 KiB bypass the free lists. */
 
-struct pool_size {
+struct pool_size_class {
     void *free; /* Free list. The first word of each chunk points to the next chunk. */
-    uint32_t given; /* Chunks that were returned to the system and not yet allocated again. */
+    uint32_t released; /* Chunks that were returned to the system and not yet allocated again. */
 };
 struct pool { /* A zeroed pool is ready for use. */
-    struct pool_size *sizes; /* POOL_SIZES entries. Allocated on first use because most operators never need them. */
-    uint32_t hand; /* Round-robin cursor that selects the size class to shrink. */
+    struct pool_size_class *sizes; /* POOL_SIZES entries. Allocated on first use because most operators never need them. */
+    uint32_t release_cursor; /* Round-robin cursor that selects the size class to shrink. */
     size_t free_bytes;
     size_t used_bytes; /* Memory currently allocated to operators. */
     /* Size of the state without unused capacity, counting shared blocks once per reference. Equal states have equal
      * sizes, so they reach the state limit at the same point. */
-    size_t held_bytes;
+    size_t logical_bytes;
     size_t blocks; /* Number of blocks owned by retained values. */
-    size_t most_bytes; /* Maximum of used_bytes since the last trim. */
+    size_t peak_bytes; /* Maximum of used_bytes since the last trim. */
     size_t trimmed_bytes; /* used_bytes at the last trim, or 0 if that was negligible. */
     size_t spare_bytes; /* Extra free memory that the pool may cache. Grows when released chunks are needed again. */
-    size_t least_free_bytes; /* Minimum of free_bytes since the last pool_review(). */
+    size_t min_free_bytes; /* Minimum of free_bytes since the last pool_review(). */
     uintptr_t last_page; /* Number of the highest huge page that contains a chunk. */
 };
 /* Returns the usable size of a chunk allocated with `size_bytes`. */
-size_t pool_room(size_t size_bytes);
+size_t pool_usable_size(size_t size_bytes);
 /* Returns uninitialized memory. */
 void *pool_alloc(struct pool *pool, size_t size_bytes);
 /* Frees a chunk. Pass the size that it was allocated with. Accepts NULL. */
-void pool_free(struct pool *pool, void *piece, size_t size_bytes);
+void pool_free(struct pool *pool, void *chunk, size_t size_bytes);
 /* True if the pool caches extra memory that pool_review() may release. */
 bool pool_has_spare(const struct pool *pool);
 /* Releases the cached memory if too much of it went unused since the last call. */

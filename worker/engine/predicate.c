@@ -13,10 +13,10 @@
 static uint8_t orders_of(enum predicate_kind kind)
 {
     switch (kind) {
-    case PREDICATE_LESS: return ORDER_BIT(VALUE_BELOW);
-    case PREDICATE_LESS_EQUAL: return ORDER_BIT(VALUE_BELOW) | ORDER_BIT(VALUE_SAME);
-    case PREDICATE_GREATER: return ORDER_BIT(VALUE_ABOVE);
-    case PREDICATE_GREATER_EQUAL: return ORDER_BIT(VALUE_ABOVE) | ORDER_BIT(VALUE_SAME);
+    case PREDICATE_LESS: return ORDER_BIT(VALUE_LESS);
+    case PREDICATE_LESS_EQUAL: return ORDER_BIT(VALUE_LESS) | ORDER_BIT(VALUE_EQUAL);
+    case PREDICATE_GREATER: return ORDER_BIT(VALUE_GREATER);
+    case PREDICATE_GREATER_EQUAL: return ORDER_BIT(VALUE_GREATER) | ORDER_BIT(VALUE_EQUAL);
     case PREDICATE_AND: case PREDICATE_OR: case PREDICATE_NOT: case PREDICATE_TRUE: case PREDICATE_EQUAL: case PREDICATE_NOT_EQUAL:
     case PREDICATE_IN: case PREDICATE_NOT_IN: case PREDICATE_IS_NULL: case PREDICATE_IS_NOT_NULL: return 0;
     }
@@ -37,8 +37,8 @@ static struct neighbours neighbours_of_int(int64_t i)
     struct neighbours n = { .int_floor = i, .int_ceil = i, .has_int_floor = true, .has_int_ceil = true };
     double nearest = (double)i;
     enum value_order order = value_compare(value_float(nearest), value_int(i));
-    n.float_floor = order == VALUE_ABOVE ? nextafter(nearest, -INFINITY) : nearest;
-    n.float_ceil = order == VALUE_BELOW ? nextafter(nearest, INFINITY) : nearest;
+    n.float_floor = order == VALUE_GREATER ? nextafter(nearest, -INFINITY) : nearest;
+    n.float_ceil = order == VALUE_LESS ? nextafter(nearest, INFINITY) : nearest;
     return n;
 }
 
@@ -50,9 +50,9 @@ static struct neighbours neighbours_of_float(double f)
     return n;
 }
 
-static const struct predicate_ranges nothing = { .int_low = 1, .int_high = 0, .float_low = 1, .float_high = 0 };
+static const struct predicate_ranges empty_ranges = { .int_low = 1, .int_high = 0, .float_low = 1, .float_high = 0 };
 
-static void end_below(struct predicate_ranges *r, const struct neighbours *n, bool is_inclusive)
+static void set_upper_bound(struct predicate_ranges *r, const struct neighbours *n, bool is_inclusive)
 {
     bool is_int = n->has_int_floor && n->has_int_ceil && n->int_floor == n->int_ceil, is_float = n->float_floor == n->float_ceil;
     bool is_stepped = !is_inclusive && is_int;
@@ -63,7 +63,7 @@ static void end_below(struct predicate_ranges *r, const struct neighbours *n, bo
     r->int_high = n->int_floor - is_stepped;
 }
 
-static void begin_above(struct predicate_ranges *r, const struct neighbours *n, bool is_inclusive)
+static void set_lower_bound(struct predicate_ranges *r, const struct neighbours *n, bool is_inclusive)
 {
     bool is_int = n->has_int_floor && n->has_int_ceil && n->int_floor == n->int_ceil, is_float = n->float_floor == n->float_ceil;
     bool is_stepped = !is_inclusive && is_int;
@@ -77,11 +77,11 @@ static void begin_above(struct predicate_ranges *r, const struct neighbours *n, 
 static struct predicate_ranges ranges_of(enum predicate_kind kind, struct value number)
 {
     struct neighbours n = number.kind == VALUE_INT ? neighbours_of_int(number.integer) : neighbours_of_float(number.number);
-    struct predicate_ranges r = nothing;
+    struct predicate_ranges r = empty_ranges;
     if (kind == PREDICATE_LESS || kind == PREDICATE_LESS_EQUAL) {
-        end_below(&r, &n, kind == PREDICATE_LESS_EQUAL);
+        set_upper_bound(&r, &n, kind == PREDICATE_LESS_EQUAL);
     } else if (kind == PREDICATE_GREATER || kind == PREDICATE_GREATER_EQUAL) {
-        begin_above(&r, &n, kind == PREDICATE_GREATER_EQUAL);
+        set_lower_bound(&r, &n, kind == PREDICATE_GREATER_EQUAL);
     } else {
         if (n.has_int_floor && n.has_int_ceil && n.int_floor == n.int_ceil) r.int_low = r.int_high = n.int_floor;
         if (n.float_floor == n.float_ceil) r.float_low = r.float_high = n.float_floor;
@@ -136,7 +136,7 @@ struct predicate_set *predicate_set_create(const struct vm *vm)
         test->field = is_field ? program->paths[from->path].field : PROGRAM_NONE;
         test->orders = orders_of(test->kind);
         test->is_range = is_comparison(test->kind) && value_is_number(test->value);
-        test->is_outside = test->kind == PREDICATE_NOT_EQUAL;
+        test->is_negated = test->kind == PREDICATE_NOT_EQUAL;
         if (!test->is_range) continue;
         test->ranges = ranges_of(test->kind, test->value);
         for (uint32_t d = 0; d <= NUMBER_SHORT_DECIMALS_MAX; d++) test->decimals[d] = decimals_of(&test->ranges, d);
@@ -150,7 +150,7 @@ void predicate_set_free(struct predicate_set *set)
     free(set);
 }
 
-__attribute__((noinline)) static bool any_is_within(struct vm *vm, const struct predicate_test *test)
+__attribute__((noinline)) static bool range_is_true_slow(struct vm *vm, const struct predicate_test *test)
 {
     return predicate_is_within(test, event_path(&vm->work, vm->event, vm->program, test->path));
 }
@@ -159,16 +159,16 @@ __attribute__((noinline)) static bool range_is_true(struct vm *vm, const struct 
 {
     const struct event *event = vm->event;
     struct number_short simple;
-    if (UNLIKELY(event->kind == EVENT_BUILT || test->field == PROGRAM_NONE)) return any_is_within(vm, test);
+    if (UNLIKELY(event->kind == EVENT_BUILT || test->field == PROGRAM_NONE)) return range_is_true_slow(vm, test);
     const struct scan_value *found = &event->values[test->field];
-    if (UNLIKELY(found->kind != SCAN_NUMBER || !number_read_short(found->text, &simple))) return any_is_within(vm, test);
+    if (UNLIKELY(found->kind != SCAN_NUMBER || !number_read_short(found->text, &simple))) return range_is_true_slow(vm, test);
     if (UNLIKELY(test->is_path_shared)) {
         struct number number = number_of_short(&simple);
         event->cache[test->path] = (struct value){ .kind = number.kind == NUMBER_INT ? VALUE_INT : VALUE_FLOAT, .integer = number.i };
     }
     int32_t digits = simple.is_negative ? -(int32_t)simple.digits : (int32_t)simple.digits;
     const struct predicate_decimals *r = &test->decimals[simple.decimals];
-    return ((r->low <= digits) & (digits <= r->high)) != test->is_outside;
+    return ((r->low <= digits) & (digits <= r->high)) != test->is_negated;
 }
 
 static bool is_true(const struct predicate_set *set, struct vm *vm, const struct predicate_test *test);
@@ -177,8 +177,8 @@ static bool is_true(const struct predicate_set *set, struct vm *vm, const struct
 static inline bool is_child_true(const struct predicate_set *set, struct vm *vm, uint32_t index)
 {
     const struct predicate_test *test = &set->tests[index];
-    bool is_known = test->is_range && vm->event->kind != EVENT_BUILT && vm->event->cache[test->path].kind != VALUE_UNSET;
-    return is_known ? predicate_is_within(test, vm->event->cache[test->path]) : is_true(set, vm, test);
+    bool is_cached = test->is_range && vm->event->kind != EVENT_BUILT && vm->event->cache[test->path].kind != VALUE_UNSET;
+    return is_cached ? predicate_is_within(test, vm->event->cache[test->path]) : is_true(set, vm, test);
 }
 
 static bool all_children(const struct predicate_set *set, struct vm *vm, const struct predicate_test *test)
@@ -233,7 +233,7 @@ __attribute__((noinline)) static bool tree_is_true(const struct predicate_set *s
     return is_true(set, vm, test);
 }
 
-bool predicate_ask(const struct predicate_set *set, struct vm *vm, const struct predicate_test *test)
+bool predicate_evaluate(const struct predicate_set *set, struct vm *vm, const struct predicate_test *test)
 {
     return test->is_range ? range_is_true(vm, test) : tree_is_true(set, vm, test);
 }

@@ -24,7 +24,7 @@ struct predicate_decimals {
 struct predicate_test {
     enum predicate_kind kind;
     bool is_range; /* The test is a numeric comparison, so `ranges` is valid. */
-    bool is_outside; /* The range test is negated (for !=). */
+    bool is_negated; /* The range test is negated (for !=). */
     bool is_path_shared; /* Other tests read the same path, so the parsed number is worth caching. */
     uint8_t orders; /* For <, <=, > and >=, a bitmap of the enum value_order results that satisfy the test. */
     uint32_t path;
@@ -55,16 +55,16 @@ static inline bool predicate_is_within(const struct predicate_test *test, struct
     bool is_inside = false;
     if (LIKELY(v.kind == VALUE_FLOAT)) is_inside = (r->float_low <= v.number) & (v.number <= r->float_high);
     else if (v.kind == VALUE_INT) is_inside = (r->int_low <= v.integer) & (v.integer <= r->int_high);
-    return is_inside != test->is_outside;
+    return is_inside != test->is_negated;
 }
 
 /* Slow path of predicate_is_true(), used unless the test is a range test on a cached value. */
-bool predicate_ask(const struct predicate_set *set, struct vm *vm, const struct predicate_test *test);
+bool predicate_evaluate(const struct predicate_set *set, struct vm *vm, const struct predicate_test *test);
 /* Tests vm->event. As with bytecode, the result is false once the step budget is exhausted. */
 static inline bool predicate_is_true(const struct predicate_set *set, struct vm *vm, const struct predicate_test *test)
 {
-    bool is_known = test->is_range && vm->event->kind != EVENT_BUILT && vm->event->cache[test->path].kind != VALUE_UNSET;
-    return (is_known ? predicate_is_within(test, vm->event->cache[test->path]) : predicate_ask(set, vm, test)) && !work_is_spent(&vm->work);
+    bool is_cached = test->is_range && vm->event->kind != EVENT_BUILT && vm->event->cache[test->path].kind != VALUE_UNSET;
+    return (is_cached ? predicate_is_within(test, vm->event->cache[test->path]) : predicate_evaluate(set, vm, test)) && !work_is_exhausted(&vm->work);
 }
 
 /* A single comparison between a path and a value that is fixed at load time. */

@@ -9,7 +9,7 @@
 #include "common/json/number_short.h"
 #include "worker/engine/streams.h"
 
-#define CELLS_MANY 100000u /* Smaller stores mostly fit in the CPU cache, so prefetching does not pay off. */
+#define PREFETCH_CELLS_MIN 100000u /* Smaller stores mostly fit in the CPU cache, so prefetching does not pay off. */
 
 /* Returns the name of the message field that probably holds the stage's key. The result is empty if the stage has no
  * key or a computed key. */
@@ -17,49 +17,49 @@ static struct text field_of_key(const struct pipeline *p, const struct stage *st
 {
     if (stage->op == NULL) return TEXT("");
     const struct program_operator *op = stage->op, *first = op - stage->index;
-    bool has_own = op->kind == OPERATOR_MATCH;
-    while (!has_own && op > first && op->kind != OPERATOR_PARTITION_BY) op--;
-    if ((!has_own && op->kind != OPERATOR_PARTITION_BY) || op->code.count == 0 || op->path == PROGRAM_NONE) return TEXT("");
+    bool has_own_key = op->kind == OPERATOR_MATCH;
+    while (!has_own_key && op > first && op->kind != OPERATOR_PARTITION_BY) op--;
+    if ((!has_own_key && op->kind != OPERATOR_PARTITION_BY) || op->code.count == 0 || op->path == PROGRAM_NONE) return TEXT("");
     const struct program_path *path = &p->program->paths[op->path];
     return path->segments[path->segments_count - 1];
 }
 
-bool pipeline_wants_prefetch(struct pipeline *p)
+bool pipeline_should_prefetch(struct pipeline *p)
 {
-    struct prefetch *ahead = &p->ahead;
+    struct prefetch *prefetch = &p->prefetch;
     const struct stage *largest = NULL;
-    uint32_t most = CELLS_MANY;
-    for (uint32_t i = 0; i < p->keepers_count; i++) {
-        if (p->keepers[i]->store.count < most || field_of_key(p, p->keepers[i]).length == 0) continue;
-        largest = p->keepers[i];
-        most = largest->store.count;
+    uint32_t max_cells = PREFETCH_CELLS_MIN;
+    for (uint32_t i = 0; i < p->stateful_count; i++) {
+        if (p->stateful_stages[i]->store.count < max_cells || field_of_key(p, p->stateful_stages[i]).length == 0) continue;
+        largest = p->stateful_stages[i];
+        max_cells = largest->store.count;
     }
-    ahead->store = largest == NULL ? NULL : &largest->store;
+    prefetch->store = largest == NULL ? NULL : &largest->store;
     if (largest == NULL) return false;
-    text_builder_clear(&ahead->name);
-    text_append_char(&ahead->name, '"');
-    text_append(&ahead->name, field_of_key(p, largest));
-    text_append(&ahead->name, TEXT("\":"));
+    text_builder_clear(&prefetch->name);
+    text_append_char(&prefetch->name, '"');
+    text_append(&prefetch->name, field_of_key(p, largest));
+    text_append(&prefetch->name, TEXT("\":"));
     return true;
 }
 
 /* Returns the payload text after the key's field name. Tries the offset from the previous message first. */
-static struct text behind_name(struct prefetch *ahead, struct text payload)
+static struct text text_after_name(struct prefetch *prefetch, struct text payload)
 {
-    struct text name = text_builder_view(&ahead->name);
-    if (ahead->name_at + name.length > payload.length || !text_equal_short(name, text_slice(payload.data + ahead->name_at, name.length))) {
+    struct text name = text_builder_view(&prefetch->name);
+    if (prefetch->name_offset + name.length > payload.length || !text_equal_short(name, text_slice(payload.data + prefetch->name_offset, name.length))) {
         const char *found = memmem(payload.data, payload.length, name.data, name.length);
         if (found == NULL) return TEXT("");
-        ahead->name_at = (size_t)(found - payload.data);
+        prefetch->name_offset = (size_t)(found - payload.data);
     }
-    size_t at = ahead->name_at + name.length;
+    size_t at = prefetch->name_offset + name.length;
     at += at < payload.length && payload.data[at] == ' ';
     return text_slice(payload.data + at, payload.length - at);
 }
 
 /* Guesses the JSON value at the start of `rest`, which may be arbitrary bytes. The guess is correct for unescaped
  * strings and non-negative integers. */
-static struct value value_in_front(struct text rest)
+static struct value guess_value(struct text rest)
 {
     if (rest.length > 0 && rest.data[0] == '"') {
         const char *end = memchr(rest.data + 1, '"', rest.length - 1);
@@ -67,7 +67,7 @@ static struct value value_in_front(struct text rest)
     }
     uint64_t number = 0;
     if (rest.length >= NUMBER_SHORT_DIGITS) {
-        uint64_t digits = number_load_digits(rest.data, NUMBER_SHORT_DIGITS), others = number_others_than_digits(digits);
+        uint64_t digits = number_load_digits(rest.data, NUMBER_SHORT_DIGITS), others = number_non_digits(digits);
         if (others != 0) return value_int(number_join_digits(digits << 8 << (63 - __builtin_ctzll(others))));
     }
     for (size_t i = 0; i < rest.length && rest.data[i] >= '0' && rest.data[i] <= '9'; i++) number = number * 10 + (uint64_t)(rest.data[i] - '0');
@@ -78,14 +78,14 @@ static struct value value_in_front(struct text rest)
  * in parallel. */
 void pipeline_prefetch(struct pipeline *p, struct bytes payload)
 {
-    struct prefetch *ahead = &p->ahead;
-    if (ahead->store == NULL) return;
-    struct value value = value_in_front(behind_name(ahead, text_slice((const char *)payload.data, payload.length)));
-    store_fetch_ahead(ahead->store, key_of(&p->vm.work, &ahead->key, value), ahead->hashes);
+    struct prefetch *prefetch = &p->prefetch;
+    if (prefetch->store == NULL) return;
+    struct value value = guess_value(text_after_name(prefetch, text_slice((const char *)payload.data, payload.length)));
+    store_prefetch_key(prefetch->store, key_of(&p->vm.work, &prefetch->key, value), prefetch->hashes);
 }
 
-void prefetch_free(struct prefetch *ahead)
+void prefetch_free(struct prefetch *prefetch)
 {
-    text_builder_free(&ahead->name);
-    bytes_buffer_free(&ahead->key);
+    text_builder_free(&prefetch->name);
+    bytes_buffer_free(&prefetch->key);
 }

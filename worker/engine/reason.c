@@ -6,7 +6,7 @@
 #define DAY_MS 86400000
 #define VALUE_BYTES_MAX 60u /* Longer values are truncated in messages. */
 
-static void tell(const struct pipeline *p, uint32_t stream, struct pipeline_reason *reason)
+static void report(const struct pipeline *p, uint32_t stream, struct pipeline_reason *reason)
 {
     reason->stream = p->program->streams[stream].name;
     if (reason->line == 0) reason->line = p->program->streams[stream].line;
@@ -58,7 +58,7 @@ static double read_number(struct pipeline *p, const struct event *event, const s
 }
 
 /* Reports the clause if the event does not satisfy it. Returns true if a reason was reported. */
-static bool tell_clause(struct pipeline *p, uint32_t stream, const struct program_clause *clause, const struct event *event)
+static bool report_clause(struct pipeline *p, uint32_t stream, const struct program_clause *clause, const struct event *event)
 {
     OWNED(text_builder) text = { 0 }, field = { 0 };
     struct value value = stage_read(p, event, &clause->code, PROGRAM_NONE);
@@ -67,74 +67,74 @@ static bool tell_clause(struct pipeline *p, uint32_t stream, const struct progra
     size_t rule_bytes = text.length;
     append_values(p, event, clause, &text);
     double number = read_number(p, event, &clause->reads, &field);
-    tell(p, stream, &(struct pipeline_reason){ .line = clause->line, .text = text_builder_view(&text), .rule = text_slice(text.data, rule_bytes),
+    report(p, stream, &(struct pipeline_reason){ .line = clause->line, .text = text_builder_view(&text), .rule = text_slice(text.data, rule_bytes),
                                                .field = text_builder_view(&field), .value = number });
     return true;
 }
 
 /* Reports the first unsatisfied clause of each branch. */
-static void tell_clauses(struct pipeline *p, uint32_t stream, const struct program_clause *clauses, uint32_t count, const struct event *event)
+static void report_clauses(struct pipeline *p, uint32_t stream, const struct program_clause *clauses, uint32_t count, const struct event *event)
 {
     struct work *work = &p->vm.work;
-    uint64_t steps_left = work->steps_left, faults = work->faults, own_faults = work->budgets[stream].faults;
-    uint32_t told = PROGRAM_NONE;
+    uint64_t steps_left = work->steps_left, faults = work->faults, stream_faults = work->budgets[stream].faults;
+    uint32_t reported_branch = PROGRAM_NONE;
     void (*on_print)(void *self, const struct value *args, uint32_t args_count) = p->vm.on_print;
     p->vm.on_print = NULL; /* Suppress print(), which already ran in the first evaluation. */
     work->steps_left = LIMIT_EVALUATION_STEPS_MAX;
     for (uint32_t i = 0; i < count; i++)
-        if (clauses[i].branch != told && tell_clause(p, stream, &clauses[i], event)) told = clauses[i].branch;
-    if (told == PROGRAM_NONE)
-        tell(p, stream, &(struct pipeline_reason){ .text = text_of(steps_left == 0 ? "the condition exceeded the step limit" : "the condition is not true") });
+        if (clauses[i].branch != reported_branch && report_clause(p, stream, &clauses[i], event)) reported_branch = clauses[i].branch;
+    if (reported_branch == PROGRAM_NONE)
+        report(p, stream, &(struct pipeline_reason){ .text = text_of(steps_left == 0 ? "the condition exceeded the step limit" : "the condition is not true") });
     p->vm.on_print = on_print;
     work->steps_left = steps_left;
     work->faults = faults;
-    work->budgets[stream].faults = own_faults;
+    work->budgets[stream].faults = stream_faults;
 }
 
-void reason_of_condition(struct pipeline *p, uint32_t stream, const struct program_operator *op, const struct event *event)
+void reason_report_condition(struct pipeline *p, uint32_t stream, const struct program_operator *op, const struct event *event)
 {
-    tell_clauses(p, stream, op->clauses, op->clauses_count, event);
+    report_clauses(p, stream, op->clauses, op->clauses_count, event);
 }
 
-void reason_of_branch(struct pipeline *p, uint32_t stream, const struct program_input *input, const struct event *event)
+void reason_report_branch(struct pipeline *p, uint32_t stream, const struct program_input *input, const struct event *event)
 {
-    tell_clauses(p, stream, input->clauses, input->clauses_count, event);
+    report_clauses(p, stream, input->clauses, input->clauses_count, event);
 }
 
 /* Describes a buffered event, such as "window until 12:42:00". The time is in UTC and includes the date if it is at
  * least a day away. */
-static void append_held(const struct pipeline *p, struct stage *stage, struct text_builder *out)
+static void append_buffered(const struct pipeline *p, struct stage *stage, struct text_builder *out)
 {
     char until[CLOCK_RFC3339_BYTES];
     const struct cell *cell = stage->op->kind == OPERATOR_WINDOW ? store_find(&stage->store, p->key) : NULL;
     if (cell == NULL || cell->due_ms > CLOCK_MS_MAX || cell->due_ms < 0) {
-        text_append_format(out, "%s is waiting for more events", stage->op->word);
+        text_append_format(out, "%s is waiting for more events", stage->op->display_name);
         return;
     }
     clock_format_rfc3339(cell->due_ms, until);
-    if (cell->due_ms - p->vm.now_ms < DAY_MS) text_append_format(out, "%s until %.8s", stage->op->word, until + 11);
-    else text_append_format(out, "%s until %.10s %.8s", stage->op->word, until, until + 11);
+    if (cell->due_ms - p->vm.now_ms < DAY_MS) text_append_format(out, "%s until %.8s", stage->op->display_name, until + 11);
+    else text_append_format(out, "%s until %.10s %.8s", stage->op->display_name, until, until + 11);
 }
 
-void reason_of_stage(const struct pipeline *p, struct stage *stage, uint64_t events_out_before)
+void reason_report_stage(const struct pipeline *p, struct stage *stage, uint64_t events_out_before)
 {
     /* A lookup forwards every event. It consumes only table rows, which need no reason. */
     bool is_row = stage->op->kind == OPERATOR_LOOKUP;
     if (is_row || stage->events_out > events_out_before) return;
     OWNED(text_builder) text = { 0 };
-    if (p->is_kept) append_held(p, stage, &text);
+    if (p->is_buffered) append_buffered(p, stage, &text);
     else if (stage->op->kind == OPERATOR_MATCH) text_append_cstr(&text, "the event does not start or advance the sequence");
-    else text_append_format(&text, "dropped by `%s`", stage->op->word);
-    tell(p, stage->stream, &(struct pipeline_reason){ .line = stage->op->line, .is_held = p->is_kept, .text = text_builder_view(&text),
-                                                      .rule = text_of(p->is_kept ? stage->op->word : "") });
+    else text_append_format(&text, "dropped by `%s`", stage->op->display_name);
+    report(p, stage->stream, &(struct pipeline_reason){ .line = stage->op->line, .is_buffered = p->is_buffered, .text = text_builder_view(&text),
+                                                      .rule = text_of(p->is_buffered ? stage->op->display_name : "") });
 }
 
-const char *reason_of_failure(struct pipeline *p, bool is_fault)
+const char *reason_format_failure(struct pipeline *p, bool is_fault)
 {
     struct work_fault failure = is_fault ? p->vm.work.fault : p->drop;
     struct text_builder *out = &p->failure;
     text_builder_clear(out);
-    if (failure.stream != WORK_NOBODY) {
+    if (failure.stream != WORK_NO_STREAM) {
         text_append(out, p->program->streams[failure.stream].name);
         text_append_cstr(out, ": ");
     }

@@ -17,7 +17,7 @@ static uint64_t source_id(const struct program *program, const struct program_fr
 static bool is_same_source(const struct source *a, const struct source *b)
 {
     const struct program_from *x = a->from, *y = b->from;
-    return a->id == b->id && a->type == b->type && x->naming == y->naming && x->type_path == y->type_path && x->is_value == y->is_value;
+    return a->id == b->id && a->type == b->type && x->typing == y->typing && x->type_path == y->type_path && x->is_value == y->is_value;
 }
 
 static void add_source(struct pipeline *p, uint32_t stream, const struct program_input *input)
@@ -26,9 +26,9 @@ static void add_source(struct pipeline *p, uint32_t stream, const struct program
     uint32_t i = 0;
     *source = (struct source){ .from = &input->from, .stream = stream, .type = input->type, .id = source_id(p->program, &input->from),
                                .route = input->from.connector };
-    while (i < p->counted_count && !is_same_source(p->counted[i], source)) i++;
-    if (i == p->counted_count) p->counted[p->counted_count++] = source;
-    source->same = p->counted[i];
+    while (i < p->distinct_sources_count && !is_same_source(p->distinct_sources[i], source)) i++;
+    if (i == p->distinct_sources_count) p->distinct_sources[p->distinct_sources_count++] = source;
+    source->canonical = p->distinct_sources[i];
 }
 
 static void collect_sources(struct pipeline *p)
@@ -42,7 +42,7 @@ static void collect_sources(struct pipeline *p)
     }
     p->source_of_input = mem_zalloc_array(inputs + 1, sizeof *p->source_of_input);
     p->sources = mem_zalloc_array(inputs + 1, sizeof *p->sources);
-    p->counted = mem_zalloc_array(inputs + 1, sizeof(struct source *));
+    p->distinct_sources = mem_zalloc_array(inputs + 1, sizeof(struct source *));
     for (uint32_t s = 0; s < program->streams_count; s++) {
         for (uint32_t i = 0; i < program->streams[s].inputs_count; i++) {
             const struct program_input *input = &program->streams[s].inputs[i];
@@ -53,13 +53,13 @@ static void collect_sources(struct pipeline *p)
     }
 }
 
-bool routes_ask_first(const struct pipeline *p, uint32_t stream, uint32_t index)
+bool routes_tests_first_condition(const struct pipeline *p, uint32_t stream, uint32_t index)
 {
-    const struct program_stream *of = &p->program->streams[stream];
-    const struct program_input *input = &of->inputs[index];
+    const struct program_stream *definition = &p->program->streams[stream];
+    const struct program_input *input = &definition->inputs[index];
     bool is_event = input->kind == PROGRAM_INPUT_FROM || input->kind == PROGRAM_INPUT_TYPE;
-    if (!is_event || input->code.count > 0 || input->enters > 0 || p->options.on_reason != NULL) return false;
-    return of->operators_count > 0 && of->operators[0].kind == OPERATOR_WHERE && of->operators[0].predicate != PROGRAM_NONE;
+    if (!is_event || input->code.count > 0 || input->entry_operator > 0 || p->options.on_reason != NULL) return false;
+    return definition->operators_count > 0 && definition->operators[0].kind == OPERATOR_WHERE && definition->operators[0].predicate != PROGRAM_NONE;
 }
 
 static struct feed feed_of(const struct pipeline *p, const struct program_feed *from)
@@ -67,8 +67,8 @@ static struct feed feed_of(const struct pipeline *p, const struct program_feed *
     const struct program_stream *stream = &p->program->streams[from->stream];
     const struct program_input *input = &stream->inputs[from->input];
     uint32_t source = p->source_of_input[p->inputs_first[from->stream] + from->input];
-    bool is_where = routes_ask_first(p, from->stream, from->input);
-    return (struct feed){ .stream = from->stream, .at = from->input, .enters = input->enters + is_where, .type = input->type,
+    bool is_where = routes_tests_first_condition(p, from->stream, from->input);
+    return (struct feed){ .stream = from->stream, .input_index = from->input, .first_operator = input->entry_operator + is_where, .type = input->type,
                           .source = source == PROGRAM_NONE ? NULL : &p->sources[source],
                           .input = input->code.count > 0 ? input : NULL,
                           .where = is_where ? predicate_get(p->predicates, stream->operators[0].predicate) : NULL };
@@ -88,13 +88,13 @@ static void collect_feeds(struct pipeline *p)
         }
 }
 
-static void collect_routes(struct pipeline *p)
+static void collect_type_routes(struct pipeline *p)
 {
     const struct program *program = p->program;
-    p->routes = mem_zalloc_array(program->types_count + 1, sizeof *p->routes);
+    p->type_routes = mem_zalloc_array(program->types_count + 1, sizeof *p->type_routes);
     for (uint32_t t = 0; t < program->types_count; t++) {
         const struct program_type *type = &program->types[t];
-        struct type_route *route = &p->routes[t];
+        struct type_route *route = &p->type_routes[t];
         *route = (struct type_route){ .type = type->name, .feeds_count = type->feeds_count };
         route->feeds = mem_zalloc_array(type->feeds_count + 1, sizeof *route->feeds);
         for (uint32_t i = 0; i < type->feeds_count; i++) route->feeds[i] = feed_of(p, &type->feeds[i]);
@@ -105,18 +105,18 @@ static void collect_routes(struct pipeline *p)
 void routes_close(struct pipeline *p)
 {
     free(p->sources);
-    free(p->counted);
+    free(p->distinct_sources);
     free(p->source_of_input);
     free(p->inputs_first);
     free(p->subscriptions);
     free(p->origins);
     free(p->feeds);
     text_builder_free(&p->matched_topic);
-    for (uint32_t i = 0; p->routes != NULL && i < p->program->types_count; i++) {
-        free(p->routes[i].feeds);
-        feed_index_free(p->routes[i].index);
+    for (uint32_t i = 0; p->type_routes != NULL && i < p->program->types_count; i++) {
+        free(p->type_routes[i].feeds);
+        feed_index_free(p->type_routes[i].index);
     }
-    free(p->routes);
+    free(p->type_routes);
 }
 
 /* ---- Subscriptions ---- */
@@ -129,21 +129,21 @@ const struct program_subscription *pipeline_subscriptions(const struct pipeline 
 void pipeline_set_route(struct pipeline *p, uint32_t subscription, uint32_t route, uint32_t broker)
 {
     for (uint32_t i = 0; i < p->sources_count; i++) {
-        if (!program_subscription_brings(&p->subscriptions[subscription], p->sources[i].from)) continue;
+        if (!program_subscription_covers(&p->subscriptions[subscription], p->sources[i].from)) continue;
         p->sources[i].route = route;
         p->sources[i].broker = broker;
     }
     p->has_routes = true;
 }
 
-void pipeline_set_former(struct pipeline *p, uint32_t route, struct text filter, uint32_t former)
+void pipeline_set_previous_route(struct pipeline *p, uint32_t route, struct text filter, uint32_t previous_route)
 {
     for (uint32_t i = 0; i < p->sources_count; i++) {
         struct source *source = &p->sources[i];
-        bool is_known = source->former_routes > 0 && source->former_route == former;
+        bool is_known = source->previous_routes_count > 0 && source->previous_route == previous_route;
         if (source->route != route || is_known || !topic_filter_covers(filter, source->from->topic)) continue;
-        source->former_route = former;
-        source->former_routes++;
+        source->previous_route = previous_route;
+        source->previous_routes_count++;
     }
 }
 
@@ -164,7 +164,7 @@ void routes_open(struct pipeline *p)
 {
     collect_sources(p);
     p->subscriptions = program_subscriptions(p->program, &p->subscriptions_count);
-    collect_routes(p);
+    collect_type_routes(p);
     collect_feeds(p);
     routes_mark_sources(p, PIPELINE_INJECTED, text_slice(NULL, 0));
 }
@@ -173,7 +173,7 @@ void routes_open(struct pipeline *p)
 /* If two connectors subscribe to the same topic, the topic alone does not identify a message's sources. The route id is
  * then scoped to the connector by a hash of its name in the upper 32 bits. */
 #define CONNECTOR_SHIFT 32
-static uint64_t narrow_id(const struct pipeline *p, const struct source *source)
+static uint64_t scoped_id(const struct pipeline *p, const struct source *source)
 {
     uint64_t connector = text_hash(BYTES_HASH_SEED, p->program->connectors[source->from->connector].name) >> (CONNECTOR_SHIFT + 1) | 1;
     return connector << CONNECTOR_SHIFT | (uint32_t)(source->id & ~SOURCE_ID_BIT);
@@ -184,37 +184,37 @@ static bool is_topic_shared(const struct pipeline *p, uint32_t connector)
         if (other->from->connector != connector && !other->is_matched && topic_matches(other->from->topic, text_builder_view(&p->matched_topic))) return true;
     return false;
 }
-const struct source *routes_next_way(const struct pipeline *p, const struct source *before)
+const struct source *routes_next_source(const struct pipeline *p, const struct source *previous)
 {
     const struct source *next = NULL;
-    if (p->matched_route == PIPELINE_INJECTED || (before != NULL && before->route == p->matched_route)) return NULL;
+    if (p->matched_route == PIPELINE_INJECTED || (previous != NULL && previous->route == p->matched_route)) return NULL;
     for (const struct source *source = p->sources, *end = source + p->sources_count; source < end; source++) {
         if (!source->is_matched) continue;
         /* The arrival route matched, so no other route is involved. */
         if (source->route == p->matched_route) return source;
-        if ((before == NULL || source->route > before->route) && (next == NULL || source->route < next->route)) next = source;
+        if ((previous == NULL || source->route > previous->route) && (next == NULL || source->route < next->route)) next = source;
     }
     return next;
 }
-uint64_t routes_name_of_way(const struct pipeline *p, const struct source *way)
+uint64_t routes_encode_id(const struct pipeline *p, const struct source *route_source)
 {
-    if (way == NULL) return 0;
-    return is_topic_shared(p, way->from->connector) ? narrow_id(p, way) : way->id;
+    if (route_source == NULL) return 0;
+    return is_topic_shared(p, route_source->from->connector) ? scoped_id(p, route_source) : route_source->id;
 }
-static uint32_t route_of_narrow(const struct pipeline *p, uint64_t id, struct text topic)
+static uint32_t route_of_scoped_id(const struct pipeline *p, uint64_t id, struct text topic)
 {
     uint32_t route = PIPELINE_NO_ROUTE;
     for (const struct source *source = p->sources, *end = source + p->sources_count; source < end; source++) {
-        uint64_t own = narrow_id(p, source);
-        if (own == id) return source->route;
-        if (own >> CONNECTOR_SHIFT == id >> CONNECTOR_SHIFT && topic_matches(source->from->topic, topic)) route = source->route;
+        uint64_t candidate = scoped_id(p, source);
+        if (candidate == id) return source->route;
+        if (candidate >> CONNECTOR_SHIFT == id >> CONNECTOR_SHIFT && topic_matches(source->from->topic, topic)) route = source->route;
     }
     return route;
 }
-uint32_t routes_route_of_source(const struct pipeline *p, uint64_t id, struct text topic)
+uint32_t routes_decode_id(const struct pipeline *p, uint64_t id, struct text topic)
 {
     if (id == 0) return PIPELINE_INJECTED;
-    if (id > 1 && (id & SOURCE_ID_BIT) == 0) return route_of_narrow(p, id, topic);
+    if (id > 1 && (id & SOURCE_ID_BIT) == 0) return route_of_scoped_id(p, id, topic);
     for (uint32_t i = 0; i < p->sources_count; i++)
         if (p->sources[i].id == id) return p->sources[i].route;
     return PIPELINE_UNKNOWN_ROUTE;
@@ -231,44 +231,44 @@ static uint32_t sequence_field(const struct pipeline *p)
 
 /* Collects the distinct matched sources and determines the default event type. A message without an explicit type has
  * type X for each matched source `X.from`. */
-static void find_plain(struct pipeline *p)
+static void find_default_type(struct pipeline *p)
 {
     uint32_t type = PROGRAM_NONE;
-    bool is_one = true;
-    p->has_own_rules = false;
-    p->counted_count = 0;
+    bool has_single_type = true;
+    p->has_source_rules = false;
+    p->distinct_sources_count = 0;
     for (uint32_t i = 0; i < p->sources_count; i++) {
         struct source *source = &p->sources[i];
         if (!source->is_matched) continue;
-        if (source->same == source) p->counted[p->counted_count++] = source;
-        p->has_own_rules |= source->from->naming != PROGRAM_NAMED_AS_USUAL || source->from->is_value;
-        is_one &= type == PROGRAM_NONE || type == source->type;
+        if (source->canonical == source) p->distinct_sources[p->distinct_sources_count++] = source;
+        p->has_source_rules |= source->from->typing != PROGRAM_TYPING_DEFAULT || source->from->is_value;
+        has_single_type &= type == PROGRAM_NONE || type == source->type;
         type = source->type;
     }
-    p->plain = is_one && type != PROGRAM_NONE ? &p->routes[type] : NULL;
+    p->default_type_route = has_single_type && type != PROGRAM_NONE ? &p->type_routes[type] : NULL;
 }
 
 /* Returns true if the source gets its copy of a message queued for the previous program version from a different
  * route. */
-static bool has_former_copy(const struct source *source, uint32_t route)
+static bool has_copy_on_previous_route(const struct source *source, uint32_t route)
 {
-    return route != PIPELINE_INJECTED && source->former_routes == 1 && source->former_route != route;
+    return route != PIPELINE_INJECTED && source->previous_routes_count == 1 && source->previous_route != route;
 }
 
-static bool is_from_elsewhere(const struct pipeline *p, const struct source *source, uint32_t route)
+static bool has_other_origin(const struct pipeline *p, const struct source *source, uint32_t route)
 {
     return route < p->origins_count && p->origins[route] != p->origins[source->route];
 }
 
 /* Marks the sources that match the message and returns true if there are any. `is_leftover` means that only a previous
  * program version subscribed to the message on this route. */
-static bool mark_sources_of(struct pipeline *p, uint32_t route, struct text topic, bool is_left)
+static bool mark_sources_of(struct pipeline *p, uint32_t route, struct text topic, bool is_leftover)
 {
     bool has_matched = false;
     for (uint32_t i = 0; i < p->sources_count; i++) {
         struct source *source = &p->sources[i];
-        bool may_take = is_left ? !has_former_copy(source, route) && !is_from_elsewhere(p, source, route) : source->route == route;
-        source->is_matched = may_take && topic_matches(source->from->topic, topic);
+        bool is_eligible = is_leftover ? !has_copy_on_previous_route(source, route) && !has_other_origin(p, source, route) : source->route == route;
+        source->is_matched = is_eligible && topic_matches(source->from->topic, topic);
         has_matched |= source->is_matched;
     }
     return has_matched;
@@ -276,17 +276,17 @@ static bool mark_sources_of(struct pipeline *p, uint32_t route, struct text topi
 
 /* Marks the sources that receive an earlier copy of the message. Overlapping filters use separate routes, so each gets
  * a copy. Streams that read by event type must accept only the first copy. */
-static void mark_earlier(struct pipeline *p, uint32_t route, struct text topic)
+static void mark_earlier_copies(struct pipeline *p, uint32_t route, struct text topic)
 {
     uint32_t broker = PROGRAM_NONE;
     for (uint32_t i = 0; i < p->sources_count; i++)
         if (p->sources[i].is_matched && p->sources[i].route == route) broker = p->sources[i].broker;
     for (uint32_t i = 0; i < p->sources_count; i++) {
         struct source *source = &p->sources[i];
-        bool has_copy = broker == PROGRAM_NONE ? has_former_copy(source, route) && !is_from_elsewhere(p, source, route)
+        bool has_copy = broker == PROGRAM_NONE ? has_copy_on_previous_route(source, route) && !has_other_origin(p, source, route)
                                                : source->broker == broker && source->route < route;
-        source->is_earlier = has_copy && topic_matches(source->from->topic, topic);
-        p->has_own_rules |= source->is_earlier;
+        source->has_earlier_copy = has_copy && topic_matches(source->from->topic, topic);
+        p->has_source_rules |= source->has_earlier_copy;
     }
 }
 
@@ -299,6 +299,6 @@ void routes_mark_sources(struct pipeline *p, uint32_t route, struct text topic)
     p->matched_route = route;
     text_builder_clear(&p->matched_topic);
     text_append(&p->matched_topic, topic);
-    find_plain(p);
-    if (p->has_routes) mark_earlier(p, route, topic);
+    find_default_type(p);
+    if (p->has_routes) mark_earlier_copies(p, route, topic);
 }

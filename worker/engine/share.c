@@ -6,7 +6,7 @@
 #include "common/vpl/program_key.h"
 #include "worker/engine/streams.h"
 
-uint32_t share_of_value(struct value value, uint32_t replicas)
+uint32_t replica_of_value(struct value value, uint32_t replicas)
 {
     switch (value.kind) {
     case VALUE_STRING: return partition_of_text(value_text(value), replicas);
@@ -17,46 +17,46 @@ uint32_t share_of_value(struct value value, uint32_t replicas)
     }
 }
 
-bool share_is_known(const struct pipeline *p, const struct stage *stage)
+bool repartition_is_supported(const struct pipeline *p, const struct stage *stage)
 {
-    return stage->stream == WORK_NOBODY || program_is_keyed_by(p->program, &p->program->streams[stage->stream], p->options.partition_key);
+    return stage->stream == WORK_NO_STREAM || program_is_keyed_by(p->program, &p->program->streams[stage->stream], p->options.partition_key);
 }
 
 /* Extracts the value of the partition key from a cell. Returns false if the cell's key is malformed. */
-static bool read_shared_value(struct pipeline *p, const struct stage *stage, const struct cell *cell, struct value *out)
+static bool read_partition_value(struct pipeline *p, const struct stage *stage, const struct cell *cell, struct value *out)
 {
-    if (stage->stream == WORK_NOBODY) {
-        event_time_read_waiting(p, cell);
+    if (stage->stream == WORK_NO_STREAM) {
+        event_time_scan_buffered(p, cell);
         *out = value_of_scan(&p->vm.work, &p->values[p->partition_field]);
         return true;
     }
-    struct program_key_place place;
+    struct program_key_position place;
     struct key key = cell_key(&stage->store, cell);
     struct bytes rest = bytes_of(key.data, key.length);
-    (void)program_key_place(p->program, &p->program->streams[stage->stream], stage->index, p->options.partition_key, &place);
+    (void)program_key_position(p->program, &p->program->streams[stage->stream], stage->index, p->options.partition_key, &place);
     for (uint32_t i = 0; i < place.values_before; i++)
-        if (!key_take(&rest, out)) return false;
+        if (!key_read_component(&rest, out)) return false;
     *out = value_null();
     if (place.is_last && rest.length == 0) return true;
-    if (!place.is_last || rest.data[0] != VALUE_STRING) return key_take(&rest, out);
+    if (!place.is_last || rest.data[0] != VALUE_STRING) return key_read_component(&rest, out);
     *out = value_string(text_slice((const char *)rest.data + 1, rest.length - 1));
     return true;
 }
 
-int share_write(struct pipeline *p, const struct stage *stage, struct pipeline_share from, struct bytes_buffer *out)
+int repartition_write(struct pipeline *p, const struct stage *stage, struct pipeline_share from, struct bytes_buffer *out)
 {
-    struct cell **cells = store_by_age(&stage->store);
-    uint32_t ours = 0;
+    struct cell **cells = store_cells_by_age(&stage->store);
+    uint32_t owned_count = 0;
     int rc = 0;
     for (uint32_t i = 0; rc == 0 && i < stage->store.count; i++) {
         struct value value;
-        if (!read_shared_value(p, stage, cells[i], &value)) rc = ERR_CORRUPT;
+        if (!read_partition_value(p, stage, cells[i], &value)) rc = ERR_CORRUPT;
         /* A timer() cell exists on every replica, so it is not a conflict. */
-        else if (share_of_value(value, from.replicas) != from.replica) rc = stage->class->begin != NULL ? 0 : ERR_CONFLICT;
-        else if (share_of_value(value, p->options.replicas) == p->options.replica) cells[ours++] = cells[i];
-        if (p->vm.work.bytes_used > WORK_KEPT_BYTES) work_batch_end(&p->vm.work);
+        else if (replica_of_value(value, from.replicas) != from.replica) rc = stage->class->start != NULL ? 0 : ERR_CONFLICT;
+        else if (replica_of_value(value, p->options.replicas) == p->options.replica) cells[owned_count++] = cells[i];
+        if (p->vm.work.bytes_used > WORK_RECLAIM_BYTES) work_batch_end(&p->vm.work);
     }
-    if (rc == 0 && ours > 0) store_write_cells(&stage->store, cells, ours, out);
+    if (rc == 0 && owned_count > 0) store_write_cells(&stage->store, cells, owned_count, out);
     free(cells);
     return rc;
 }

@@ -8,10 +8,10 @@
 
 /* Sorts `count` items of `size` bytes. `scratch` must be as large as `items`. Forced inlining lets the compiler
  * specialize the code for the size and the comparison function. */
-__attribute__((always_inline)) static inline void sort_stable(void *items, void *spare, size_t count, size_t size,
+__attribute__((always_inline)) static inline void sort_stable(void *items, void *scratch, size_t count, size_t size,
                                                               bool (*is_before)(const void *a, const void *b))
 {
-    char *from = items, *to = spare;
+    char *from = items, *to = scratch;
     for (size_t width = 1; width < count; width *= 2) {
         for (size_t start = 0; start < count; start += 2 * width) {
             size_t middle = start + width < count ? start + width : count, end = middle + width < count ? middle + width : count;

@@ -19,7 +19,7 @@ static uint64_t hash_captures(uint64_t id, const struct program *program, const 
 
 /* Returns true if the operator stores events. Join, match and lookup results contain only the fields that some stream
  * reads. The state id of an operator that stores such results therefore depends on that set of fields. */
-static bool keeps_events(const struct program_operator *op)
+static bool stores_events(const struct program_operator *op)
 {
     switch (op->kind) {
     case OPERATOR_DEBOUNCE: case OPERATOR_THROTTLE: case OPERATOR_JOIN: case OPERATOR_MATCH: case OPERATOR_LOOKUP: return true;
@@ -29,7 +29,7 @@ static bool keeps_events(const struct program_operator *op)
     default: return false;
     }
 }
-static bool builds_anew(const struct program_operator *op)
+static bool builds_new_event(const struct program_operator *op)
 {
     bool is_built = op->kind == OPERATOR_SELECT || op->kind == OPERATOR_EMIT || op->kind == OPERATOR_PROCESS;
     return (is_built && !op->is_all) || (op->kind == OPERATOR_WINDOW && op->window->has_aggregate);
@@ -40,11 +40,11 @@ static void add_captures(const struct pipeline *p, uint32_t stream, uint32_t fro
 {
     const struct program_stream *s = &p->program->streams[stream];
     for (uint32_t i = from; i < s->operators_count; i++) {
-        if (keeps_events(&s->operators[i])) p->stages[stream][i].captures_id += id;
-        if (builds_anew(&s->operators[i])) return;
+        if (stores_events(&s->operators[i])) p->stages[stream][i].captures_id += id;
+        if (builds_new_event(&s->operators[i])) return;
     }
     for (uint32_t i = 0; i < s->consumers_count; i++) {
-        uint32_t next = s->consumers[i].stream, enters = p->program->streams[next].inputs[s->consumers[i].input].enters;
+        uint32_t next = s->consumers[i].stream, enters = p->program->streams[next].inputs[s->consumers[i].input].entry_operator;
         if (entered[next] > 0 && entered[next] <= enters + 1) continue;
         entered[next] = enters + 1;
         add_captures(p, next, enters, id, entered);
@@ -68,47 +68,47 @@ static void add_operator(struct pipeline *p, uint32_t stream, uint32_t at)
     free(entered);
     if (op->lookup == NULL) return;
     p->lookups = mem_realloc_array(p->lookups, p->lookups_count + 1, sizeof *p->lookups);
-    p->lookups[p->lookups_count++] = (struct known_lookup){ .id = id, .lookup = op->lookup };
+    p->lookups[p->lookups_count++] = (struct lookup_entry){ .id = id, .lookup = op->lookup };
 }
 
-static uint64_t shares_id_of(const struct pipeline *p, uint32_t replicas)
+static uint64_t partitioning_id_of(const struct pipeline *p, uint32_t replicas)
 {
     /* The events are not partitioned. */
     if (p->options.partition_key == NULL || replicas <= 1) return BYTES_HASH_SEED;
     return bytes_hash(bytes_hash(BYTES_HASH_SEED, &replicas, sizeof replicas), p->options.partition_key, strlen(p->options.partition_key));
 }
 
-static uint64_t state_id_of(const struct pipeline *p, const struct stage *stage, uint64_t shares_id)
+static uint64_t state_id_of(const struct pipeline *p, const struct stage *stage, uint64_t partitioning_id)
 {
-    const struct store_form *form = &stage->store.form;
-    bool is_of_all = stage->stream == WORK_NOBODY; /* The reorder buffer belongs to no stream. */
-    uint64_t own[] = { is_of_all ? 0 : p->program->streams[stage->stream].fingerprint, stage->captures_id };
+    const struct store_layout *layout = &stage->store.layout;
+    bool is_reorder_buffer = stage->stream == WORK_NO_STREAM; /* The reorder buffer belongs to no stream. */
+    uint64_t hashed[] = { is_reorder_buffer ? 0 : p->program->streams[stage->stream].fingerprint, stage->captures_id };
     /* The id of the reorder buffer ignores partitioning, because the replica that buffered an event must also process
      * it. */
-    uint64_t id = bytes_hash(is_of_all ? BYTES_HASH_SEED : shares_id, own, sizeof own);
-    id = bytes_hash(bytes_hash(id, &stage->index, sizeof stage->index), &form->head, sizeof form->head);
-    return bytes_hash(id, &form->row, sizeof form->row);
+    uint64_t id = bytes_hash(is_reorder_buffer ? BYTES_HASH_SEED : partitioning_id, hashed, sizeof hashed);
+    id = bytes_hash(bytes_hash(id, &stage->index, sizeof stage->index), &layout->head, sizeof layout->head);
+    return bytes_hash(id, &layout->row, sizeof layout->row);
 }
 
 void state_open(struct pipeline *p)
 {
     const struct program *program = p->program;
-    p->shares_id = shares_id_of(p, p->options.replicas);
+    p->partitioning_id = partitioning_id_of(p, p->options.replicas);
     for (uint32_t s = 0; s < program->streams_count; s++)
         for (uint32_t i = 0; i < program->streams[s].operators_count; i++) add_operator(p, s, i);
-    for (uint32_t i = 0; i < p->keepers_count; i++) p->keepers[i]->state_id = state_id_of(p, p->keepers[i], p->shares_id);
+    for (uint32_t i = 0; i < p->stateful_count; i++) p->stateful_stages[i]->state_id = state_id_of(p, p->stateful_stages[i], p->partitioning_id);
 }
 
 /* ---- Writing snapshots ---- */
-bool pipeline_can_remember(const struct pipeline *p)
+bool pipeline_is_stateful(const struct pipeline *p)
 {
-    return p->keepers_count > 0;
+    return p->stateful_count > 0;
 }
 
 bool pipeline_has_state(const struct pipeline *p)
 {
-    for (uint32_t i = 0; i < p->keepers_count; i++)
-        if (p->keepers[i]->store.count > 0) return true;
+    for (uint32_t i = 0; i < p->stateful_count; i++)
+        if (p->stateful_stages[i]->store.count > 0) return true;
     return false;
 }
 
@@ -122,9 +122,9 @@ struct section {
 /* The section name is part of the snapshot, so changing its text changes the snapshot bytes. */
 static void write_section(const struct pipeline *p, const struct stage *stage, struct bytes_buffer *out)
 {
-    struct text name = stage->stream == WORK_NOBODY ? TEXT("events that wait for their time") : p->program->streams[stage->stream].name;
+    struct text name = stage->stream == WORK_NO_STREAM ? TEXT("events that wait for their time") : p->program->streams[stage->stream].name;
     /* Omit the name for timer(), which restarts by itself and is never reported as reset. */
-    if (stage->class->begin != NULL) name = TEXT("");
+    if (stage->class->start != NULL) name = TEXT("");
     struct section section = { .id = stage->state_id, .stream = stage->stream, .name_bytes = (uint32_t)name.length };
     size_t at = out->length;
     bytes_buffer_append(out, &section, sizeof section);
@@ -137,11 +137,11 @@ static void write_section(const struct pipeline *p, const struct stage *stage, s
 
 void pipeline_write_state(const struct pipeline *p, struct bytes_buffer *out)
 {
-    uint64_t head[4] = { STATE_MAGIC, (uint64_t)p->vm.now_ms, p->vm.work.input, pipeline_is_behind(p) ? (uint64_t)p->event_time->target_ms : 0 };
+    uint64_t head[4] = { STATE_MAGIC, (uint64_t)p->vm.now_ms, p->vm.work.input_number, pipeline_is_behind(p) ? (uint64_t)p->event_time->target_ms : 0 };
     bytes_buffer_append(out, head, sizeof head);
-    if (p->options.partition_key != NULL) bytes_buffer_append(out, &(struct section){ .id = p->shares_id }, sizeof(struct section));
-    for (uint32_t i = 0; i < p->keepers_count; i++)
-        if (p->keepers[i]->store.count > 0) write_section(p, p->keepers[i], out);
+    if (p->options.partition_key != NULL) bytes_buffer_append(out, &(struct section){ .id = p->partitioning_id }, sizeof(struct section));
+    for (uint32_t i = 0; i < p->stateful_count; i++)
+        if (p->stateful_stages[i]->store.count > 0) write_section(p, p->stateful_stages[i], out);
 }
 
 /* ---- Validating and restoring snapshots ---- */
@@ -150,59 +150,59 @@ void pipeline_write_state(const struct pipeline *p, struct bytes_buffer *out)
 bool state_has_values(const struct stage *stage, const struct cell *cell)
 {
     const struct store *store = &stage->store;
-    bool are_values = held_are_values(cell->head, store->form.head.values);
-    for (uint32_t i = 0; are_values && i < cell->rows_count; i++) are_values = held_are_values(cell_row(store, cell, i), store->form.row.values);
+    bool are_values = retained_are_values(cell->head, store->layout.head.values);
+    for (uint32_t i = 0; are_values && i < cell->rows_count; i++) are_values = retained_are_values(cell_row(store, cell, i), store->layout.row.values);
     return are_values;
 }
 /* Validates a cell's due time. A time before the snapshot's clock is invalid because the timer would fire repeatedly
  * until it caught up. timer() is exempt because it starts from the wall clock, which may have been set back. */
-static bool is_time_good(const struct pipeline *p, const struct stage *stage, int64_t due_ms)
+static bool is_due_time_valid(const struct pipeline *p, const struct stage *stage, int64_t due_ms)
 {
     if (due_ms == STORE_NEVER) return true;
-    return stage->class->due != NULL && due_ms >= (stage->class->begin != NULL ? CLOCK_MS_MIN : p->vm.now_ms) && due_ms <= DUE_MS_MAX;
+    return stage->class->on_timer != NULL && due_ms >= (stage->class->start != NULL ? CLOCK_MS_MIN : p->vm.now_ms) && due_ms <= DUE_MS_MAX;
 }
-static bool is_stage_good(struct pipeline *p, const struct stage *stage)
+static bool is_stage_valid(struct pipeline *p, const struct stage *stage)
 {
-    bool is_good = true;
-    for (uint32_t i = 0; is_good && i < stage->store.cells_used; i++) {
+    bool is_valid = true;
+    for (uint32_t i = 0; is_valid && i < stage->store.cells_used; i++) {
         struct cell *cell = stage->store.cells[i];
-        is_good = is_time_good(p, stage, cell->due_ms) && (stage->class->check == NULL ? state_has_values(stage, cell) : stage->class->check(p, stage, cell));
-        if (p->vm.work.bytes_used > WORK_KEPT_BYTES) work_batch_end(&p->vm.work);
+        is_valid = is_due_time_valid(p, stage, cell->due_ms) && (stage->class->validate == NULL ? state_has_values(stage, cell) : stage->class->validate(p, stage, cell));
+        if (p->vm.work.bytes_used > WORK_RECLAIM_BYTES) work_batch_end(&p->vm.work);
     }
-    return is_good;
+    return is_valid;
 }
 
 static int read_store(struct pipeline *p, struct stage *stage, struct bytes content)
 {
     int rc = stage->store.count > 0 ? ERR_CORRUPT : store_read(&stage->store, &content);
-    return rc == 0 && (content.length > 0 || !is_stage_good(p, stage)) ? ERR_CORRUPT : rc;
+    return rc == 0 && (content.length > 0 || !is_stage_valid(p, stage)) ? ERR_CORRUPT : rc;
 }
 
 static int read_stage(struct pipeline *p, uint64_t id, struct bytes content, bool *is_known)
 {
-    for (uint32_t i = 0; i < p->keepers_count; i++) {
-        if (p->keepers[i]->state_id != id) continue;
+    for (uint32_t i = 0; i < p->stateful_count; i++) {
+        if (p->stateful_stages[i]->state_id != id) continue;
         *is_known = true;
-        return read_store(p, p->keepers[i], content);
+        return read_store(p, p->stateful_stages[i], content);
     }
     return 0;
 }
 
-static bool is_missed(const struct pipeline *p, uint32_t stream, struct text name)
+static bool should_report_reset(const struct pipeline *p, uint32_t stream, struct text name)
 {
-    if (stream == WORK_NOBODY) return true;
+    if (stream == WORK_NO_STREAM) return true;
     for (uint32_t i = 0; i < p->program->streams_count; i++)
         if (text_equal(p->program->streams[i].name, name)) return true;
     return false;
 }
 
-static bool take_head(struct bytes *in, uint64_t head[4])
+static bool read_header(struct bytes *in, uint64_t head[4])
 {
     if (!bytes_take(in, head, 4 * sizeof *head) || head[0] != STATE_MAGIC) return false;
     return value_timestamp((int64_t)head[1]).kind != VALUE_NULL && value_timestamp((int64_t)head[3]).kind != VALUE_NULL;
 }
 
-static bool take_section(struct bytes *in, struct section *section, struct text *name, struct bytes *content)
+static bool read_section(struct bytes *in, struct section *section, struct text *name, struct bytes *content)
 {
     struct bytes name_bytes;
     if (!bytes_take(in, section, sizeof *section) || !bytes_cut(in, section->name_bytes, &name_bytes)) return false;
@@ -210,76 +210,76 @@ static bool take_section(struct bytes *in, struct section *section, struct text 
     return bytes_cut(in, section->bytes, content);
 }
 
-static uint32_t keepers_of(const struct pipeline *p, struct text stream)
+static uint32_t count_stateful_stages(const struct pipeline *p, struct text stream)
 {
     uint32_t count = 0;
-    for (uint32_t i = 0; i < p->keepers_count; i++)
-        count += p->keepers[i]->stream != WORK_NOBODY && text_equal(p->program->streams[p->keepers[i]->stream].name, stream);
+    for (uint32_t i = 0; i < p->stateful_count; i++)
+        count += p->stateful_stages[i]->stream != WORK_NO_STREAM && text_equal(p->program->streams[p->stateful_stages[i]->stream].name, stream);
     return count;
 }
 
 /* Restores all sections. Sets *is_fully_reset if no remaining operator depends on the snapshot's clock. */
-static int read_sections(struct pipeline *p, struct bytes in, struct text_builder *forgotten, bool *is_all_new)
+static int read_sections(struct pipeline *p, struct bytes in, struct text_builder *reset_reason, bool *is_fully_reset)
 {
     /* Stages count as unchanged until a section shows otherwise. */
-    uint32_t unchanged = p->keepers_count - (p->event_time != NULL);
-    bool is_other = false;
+    uint32_t unchanged = p->stateful_count - (p->event_time != NULL);
+    bool has_unknown_section = false;
     uint32_t last = PROGRAM_NONE - 1; /* The last stream reported, so that each stream is listed only once. */
-    uint64_t shares_id = BYTES_HASH_SEED; /* The default applies to a pipeline without a partition key. */
+    uint64_t partitioning_id = BYTES_HASH_SEED; /* The default applies to a pipeline without a partition key. */
     while (in.length > 0) {
         struct section section;
         bool is_known = false;
         struct text name;
         struct bytes content;
-        if (!take_section(&in, &section, &name, &content)) return ERR_CORRUPT;
+        if (!read_section(&in, &section, &name, &content)) return ERR_CORRUPT;
         if (section.bytes == 0) {
-            shares_id = section.id;
+            partitioning_id = section.id;
             continue;
         }
         int rc = read_stage(p, section.id, content, &is_known);
         if (rc != 0) return rc;
-        is_other |= !is_known;
-        if (!is_known && section.stream != last && is_missed(p, section.stream, name)) {
-            const char *why = shares_id == p->shares_id ? "the update changed " : "the update changed the partitioning of ";
-            text_append_format(forgotten, "%s%.*s", forgotten->length == 0 ? why : ", ", TEXT_ARGS(name));
+        has_unknown_section |= !is_known;
+        if (!is_known && section.stream != last && should_report_reset(p, section.stream, name)) {
+            const char *why = partitioning_id == p->partitioning_id ? "the update changed " : "the update changed the partitioning of ";
+            text_append_format(reset_reason, "%s%.*s", reset_reason->length == 0 ? why : ", ", TEXT_ARGS(name));
             last = section.stream;
-            unchanged -= keepers_of(p, name);
+            unchanged -= count_stateful_stages(p, name);
         }
     }
-    *is_all_new = is_other && unchanged == 0 && !pipeline_has_state(p);
+    *is_fully_reset = has_unknown_section && unchanged == 0 && !pipeline_has_state(p);
     return 0;
 }
 
-void pipeline_forget(struct pipeline *p)
+void pipeline_clear_state(struct pipeline *p)
 {
-    for (uint32_t i = 0; i < p->keepers_count; i++) {
-        struct store *store = &p->keepers[i]->store;
-        struct store_form form = store->form;
+    for (uint32_t i = 0; i < p->stateful_count; i++) {
+        struct store *store = &p->stateful_stages[i]->store;
+        struct store_layout layout = store->layout;
         uint64_t seed = store->seed;
         store_free(store);
-        store_init(store, &form, seed);
+        store_init(store, &layout, seed);
     }
 }
 
-int pipeline_read_state(struct pipeline *p, struct bytes state, struct text_builder *forgotten)
+int pipeline_read_state(struct pipeline *p, struct bytes state, struct text_builder *reset_reason)
 {
     uint64_t head[4];
-    if (!take_head(&state, head)) return ERR_CORRUPT;
+    if (!read_header(&state, head)) return ERR_CORRUPT;
     int64_t now_ms = p->vm.now_ms;
     p->due_ms = INT64_MIN; /* Force the next clock advance to recompute the due time. */
     p->vm.now_ms = (int64_t)head[1];
-    bool is_all_new = false;
-    int rc = read_sections(p, state, forgotten, &is_all_new);
+    bool is_fully_reset = false;
+    int rc = read_sections(p, state, reset_reason, &is_fully_reset);
     /* Discard the snapshot's clock too. It may be far ahead or use another time base (event or arrival time). */
-    if (rc != 0 || is_all_new) {
-        pipeline_forget(p);
+    if (rc != 0 || is_fully_reset) {
+        pipeline_clear_state(p);
         p->vm.now_ms = now_ms;
         return rc;
     }
-    p->vm.work.input = head[2];
-    uint32_t dropped = p->event_time == NULL ? 0 : event_time_drop_unwanted(p);
+    p->vm.work.input_number = head[2];
+    uint32_t dropped = p->event_time == NULL ? 0 : event_time_drop_unsubscribed(p);
     if (dropped > 0)
-        text_append_format(forgotten, "%sthe source of buffered events (%u dropped)", forgotten->length == 0 ? "the update changed " : ", ", dropped);
+        text_append_format(reset_reason, "%sthe source of buffered events (%u dropped)", reset_reason->length == 0 ? "the update changed " : ", ", dropped);
     if (p->event_time != NULL && head[3] != 0) {
         p->event_time->target_ms = (int64_t)head[3];
         p->event_time->is_behind = true;
@@ -291,15 +291,15 @@ int pipeline_read_state(struct pipeline *p, struct bytes state, struct text_buil
 int pipeline_replace_state(struct pipeline *p, struct bytes state)
 {
     OWNED(bytes_buffer) before = { 0 }, after = { 0 };
-    OWNED(text_builder) forgotten = { 0 };
+    OWNED(text_builder) reset_reason = { 0 };
     pipeline_write_state(p, &before);
-    pipeline_forget(p);
-    int rc = pipeline_read_state(p, state, &forgotten);
+    pipeline_clear_state(p);
+    int rc = pipeline_read_state(p, state, &reset_reason);
     if (rc == 0) pipeline_write_state(p, &after);
     if (rc == 0 && (after.length != state.length || memcmp(after.data, state.data, state.length) != 0)) rc = ERR_INVALID;
     if (rc != 0) {
-        pipeline_forget(p);
-        INVARIANT(pipeline_read_state(p, bytes_buffer_view(&before), &forgotten) == 0);
+        pipeline_clear_state(p);
+        INVARIANT(pipeline_read_state(p, bytes_buffer_view(&before), &reset_reason) == 0);
     }
     return rc;
 }
@@ -307,77 +307,77 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
 /* ---- Rescaling ---- */
 /* Imports this replica's share of one section. The whole section is first loaded into a temporary store so that it gets
  * the usual validation. */
-static int take_stage_share(struct pipeline *p, struct stage *stage, struct bytes content, struct pipeline_share from)
+static int import_stage_share(struct pipeline *p, struct stage *stage, struct bytes content, struct pipeline_share from)
 {
-    OWNED(bytes_buffer) ours = { 0 };
-    struct store taken = stage->store;
-    store_init(&stage->store, &taken.form, taken.seed);
+    OWNED(bytes_buffer) owned = { 0 };
+    struct store imported = stage->store;
+    store_init(&stage->store, &imported.layout, imported.seed);
     int rc = read_store(p, stage, content);
-    if (rc == 0) rc = share_write(p, stage, from, &ours);
+    if (rc == 0) rc = repartition_write(p, stage, from, &owned);
     store_free(&stage->store);
-    stage->store = taken;
-    content = bytes_buffer_view(&ours);
-    return rc != 0 || ours.length == 0 ? rc : store_read(&stage->store, &content);
+    stage->store = imported;
+    content = bytes_buffer_view(&owned);
+    return rc != 0 || owned.length == 0 ? rc : store_read(&stage->store, &content);
 }
 
-static void name_once(struct text_builder *forgotten, struct text name)
+static void append_reset_stream(struct text_builder *reset_reason, struct text name)
 {
     static const char why[] = "the update changed the partitioning of";
-    struct text named, left = text_builder_view(forgotten);
+    struct text named, left = text_builder_view(reset_reason);
     for (bool has_more = left.length > 0; has_more;) {
         has_more = text_cut(left, ' ', &named, &left);
         /* Compare without the trailing comma. */
         if (text_equal(text_slice(named.data, named.length - has_more), name)) return;
     }
-    text_append_format(forgotten, "%s %.*s", forgotten->length == 0 ? why : ",", TEXT_ARGS(name));
+    text_append_format(reset_reason, "%s %.*s", reset_reason->length == 0 ? why : ",", TEXT_ARGS(name));
 }
 
-static int take_shares(struct pipeline *p, struct bytes in, struct pipeline_share from, struct text_builder *forgotten)
+static int import_sections(struct pipeline *p, struct bytes in, struct pipeline_share from, struct text_builder *reset_reason)
 {
-    uint64_t shares_id = shares_id_of(p, from.replicas);
+    uint64_t partitioning_id = partitioning_id_of(p, from.replicas);
     struct section section;
     struct text name;
     struct bytes content;
-    if (!take_section(&in, &section, &name, &content)) return ERR_CORRUPT;
-    int rc = section.id == shares_id ? 0 : ERR_CONFLICT;
+    if (!read_section(&in, &section, &name, &content)) return ERR_CORRUPT;
+    int rc = section.id == partitioning_id ? 0 : ERR_CONFLICT;
     while (rc == 0 && in.length > 0) {
         uint32_t i = 0;
-        if (!take_section(&in, &section, &name, &content)) return ERR_CORRUPT;
-        while (i < p->keepers_count && state_id_of(p, p->keepers[i], shares_id) != section.id) i++;
-        if (i < p->keepers_count && share_is_known(p, p->keepers[i])) rc = take_stage_share(p, p->keepers[i], content, from);
-        else if (is_missed(p, section.stream, name)) name_once(forgotten, name);
+        if (!read_section(&in, &section, &name, &content)) return ERR_CORRUPT;
+        while (i < p->stateful_count && state_id_of(p, p->stateful_stages[i], partitioning_id) != section.id) i++;
+        if (i < p->stateful_count && repartition_is_supported(p, p->stateful_stages[i])) rc = import_stage_share(p, p->stateful_stages[i], content, from);
+        else if (should_report_reset(p, section.stream, name)) append_reset_stream(reset_reason, name);
     }
     return rc;
 }
 
 /* During the import, the clock stays at the earliest time of the snapshots that contributed state, so no timer is in
  * the past. */
-int pipeline_take_share(struct pipeline *p, struct bytes state, struct pipeline_share from, struct text_builder *forgotten)
+int pipeline_import_share(struct pipeline *p, struct bytes state, struct pipeline_share from, struct text_builder *reset_reason)
 {
     uint64_t head[4] = { 0 };
     int64_t earliest_ms = pipeline_has_state(p) ? p->vm.now_ms : INT64_MAX, now_ms = p->vm.now_ms;
-    int rc = take_head(&state, head) ? 0 : ERR_CORRUPT;
+    int rc = read_header(&state, head) ? 0 : ERR_CORRUPT;
     p->due_ms = INT64_MIN;
     p->vm.now_ms = (int64_t)head[1];
-    if (rc == 0) rc = take_shares(p, state, from, forgotten);
+    if (rc == 0) rc = import_sections(p, state, from, reset_reason);
     if (rc != 0) {
-        pipeline_forget(p);
+        pipeline_clear_state(p);
         p->vm.now_ms = now_ms;
         return rc;
     }
-    if (p->shares_ms == 0 || p->vm.now_ms > p->shares_ms) p->shares_ms = p->vm.now_ms;
-    if (head[3] != 0 && (int64_t)head[3] > p->shares_ms) p->shares_ms = (int64_t)head[3];
+    if (p->imported_clock_ms == 0 || p->vm.now_ms > p->imported_clock_ms) p->imported_clock_ms = p->vm.now_ms;
+    if (head[3] != 0 && (int64_t)head[3] > p->imported_clock_ms) p->imported_clock_ms = (int64_t)head[3];
     if (earliest_ms < p->vm.now_ms) p->vm.now_ms = earliest_ms;
-    if (head[2] > p->vm.work.input) p->vm.work.input = head[2];
+    if (head[2] > p->vm.work.input_number) p->vm.work.input_number = head[2];
     return 0;
 }
 
 /* The output limit is lifted here because the state is not a valid snapshot until the clock has fully advanced. */
-void pipeline_join_shares(struct pipeline *p)
+void pipeline_finish_import(struct pipeline *p)
 {
-    uint32_t outputs_at_once = p->options.outputs_at_once;
-    p->options.outputs_at_once = 0;
-    if (p->shares_ms > p->vm.now_ms) clock_advance(p, p->shares_ms);
-    p->options.outputs_at_once = outputs_at_once;
-    p->shares_ms = 0;
+    uint32_t outputs_per_advance = p->options.outputs_per_advance;
+    p->options.outputs_per_advance = 0;
+    if (p->imported_clock_ms > p->vm.now_ms) clock_advance(p, p->imported_clock_ms);
+    p->options.outputs_per_advance = outputs_per_advance;
+    p->imported_clock_ms = 0;
 }

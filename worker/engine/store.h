@@ -16,24 +16,24 @@ struct store_record { /* Layout of a head or row record. */
     uint32_t values; /* Number of retained values. */
     uint32_t bytes; /* Number of raw bytes after the values, a multiple of 8. They must not contain pointers. */
 };
-struct store_form {
+struct store_layout {
     struct store_record head, row;
     /* Store the raw bytes of all rows in a separate array, for operators that scan all rows per event. */
-    bool is_row_apart;
-    bool is_numbered; /* Each cell's key is the store's tick just before the cell was created. */
+    bool has_split_rows;
+    bool has_tick_keys; /* Each cell's key is the store's tick just before the cell was created. */
     uint32_t cells_max; /* At this limit, adding a cell evicts the least recently used one. */
     size_t bytes_max; /* Enforced by store_enforce_limit(). */
 };
 struct cell { /* Keep this struct small, because stores with a million cells are common. */
-    uint32_t at; /* Index in store.cells. */
+    uint32_t index; /* Index in store.cells. */
     uint32_t key_length;
-    uint16_t key_more;
-    uint16_t ticket; /* Identifies the cell's current entry in the timer queue. */
+    uint16_t key_extra_length;
+    uint16_t timer_id; /* Identifies the cell's current entry in the timer queue. */
     uint32_t rows_count;
-    uint64_t born; /* Store tick at creation. Breaks ties between timers. */
-    uint64_t used; /* Store tick at the last access, for LRU eviction. */
+    uint64_t created_tick; /* Store tick at creation. Breaks ties between timers. */
+    uint64_t access_tick; /* Store tick at the last access, for LRU eviction. */
     int64_t due_ms;
-    struct held head[]; /* Followed by the head's raw bytes, struct cell_rows (if the layout has rows) and the key. */
+    struct retained head[]; /* Followed by the head's raw bytes, struct cell_rows (if the layout has rows) and the key. */
 };
 struct cell_rows {
     char *data;
@@ -43,8 +43,8 @@ struct cell_rows {
 struct store_entry {
     int64_t first;
     uint64_t second;
-    uint32_t at;
-    uint16_t ticket;
+    uint32_t cell_index;
+    uint16_t timer_id;
 };
 struct store_heap {
     struct store_entry *items;
@@ -52,7 +52,7 @@ struct store_heap {
 };
 /* Most timers are set in the order in which they fire and go into a FIFO. The others go into a heap. */
 struct store_timers {
-    struct store_entry *row;
+    struct store_entry *fifo;
     uint32_t first, end, capacity;
     struct store_heap heap;
 };
@@ -61,10 +61,10 @@ struct store_slot { /* A hash table slot. */
     uint32_t hash;
 };
 struct store {
-    struct store_form form;
+    struct store_layout layout;
     size_t head_bytes, row_bytes; /* Record sizes, including the retained values. */
-    size_t row_step; /* Distance in bytes between the values of consecutive rows. */
-    size_t key_at; /* Byte offset of the key from the start of the head. */
+    size_t row_stride; /* Distance in bytes between the values of consecutive rows. */
+    size_t key_offset; /* Byte offset of the key from the start of the head. */
     uint64_t seed;
     struct pool pool;
     struct cell **cells; /* Indexed by cell.index. Unused entries are NULL. */
@@ -74,13 +74,13 @@ struct store {
     uint32_t slots_count;
     /* Ordered by due time, then creation tick. May contain stale entries (see cell.timer_id). */
     struct store_timers timers;
-    struct store_heap ages; /* One entry per cell index, ordered by last access. Built on the first eviction. */
-    uint64_t turn; /* Logical clock, incremented whenever a cell is created or accessed. */
-    uint16_t tickets;
+    struct store_heap lru; /* One entry per cell index, ordered by last access. Built on the first eviction. */
+    uint64_t tick; /* Logical clock, incremented whenever a cell is created or accessed. */
+    uint16_t last_timer_id;
     uint64_t evicted; /* Number of cells, events and matches dropped because of a limit. */
 };
 
-void store_init(struct store *store, const struct store_form *form, uint64_t seed);
+void store_init(struct store *store, const struct store_layout *layout, uint64_t seed);
 void store_free(struct store *store);
 
 /* ---- Cells ----
@@ -88,23 +88,23 @@ void store_free(struct store *store);
  * A cell pointer is valid until the cell is removed or another cell is created. */
 struct cell *store_find(struct store *store, struct key key); /* Returns NULL if the key has no cell. */
 /* Returns the cell for the key. If there is none, creates one with a zeroed head. */
-struct cell *store_make(struct store *store, struct key key);
+struct cell *store_get_or_create(struct store *store, struct key key);
 /* store_prefetch_key() prefetches upcoming keys in three stages. Each call fetches the hash slot of `key`, the cell of
  * the previous key and the rows of the key before that. `hashes` carries the earlier keys between calls and may start
  * with any values. */
-#define STORE_FETCH_STEPS 3u
-void store_fetch_ahead(const struct store *store, struct key key, uint32_t hashes[STORE_FETCH_STEPS - 1]);
+#define STORE_PREFETCH_STAGES 3u
+void store_prefetch_key(const struct store *store, struct key key, uint32_t hashes[STORE_PREFETCH_STAGES - 1]);
 void store_remove(struct store *store, struct cell *cell);
 /* Evicts the least recently used cells until the state fits in bytes_max. */
-void store_keep_within(struct store *store);
-static inline void *cell_bytes(const struct store *store, struct cell *cell) { return cell->head + store->form.head.values; }
+void store_enforce_limit(struct store *store);
+static inline void *cell_bytes(const struct store *store, struct cell *cell) { return cell->head + store->layout.head.values; }
 static inline struct key cell_key(const struct store *store, const struct cell *cell)
 {
-    return (struct key){ .data = (const char *)cell->head + store->key_at, .length = cell->key_length, .more = cell->key_more };
+    return (struct key){ .data = (const char *)cell->head + store->key_offset, .length = cell->key_length, .extra_length = cell->key_extra_length };
 }
 
 /* Returns all cells in creation order. The caller frees the array. */
-struct cell **store_by_age(const struct store *store);
+struct cell **store_cells_by_age(const struct store *store);
 
 /* ---- Rows ----
  *
@@ -113,27 +113,27 @@ static inline struct cell_rows *cell_rows(const struct store *store, const struc
 {
     return (struct cell_rows *)((uintptr_t)cell->head + store->head_bytes);
 }
-static inline struct held *cell_row(const struct store *store, const struct cell *cell, uint32_t index)
+static inline struct retained *cell_row(const struct store *store, const struct cell *cell, uint32_t index)
 {
     const struct cell_rows *rows = cell_rows(store, cell);
-    return (struct held *)(void *)(rows->data + (size_t)(rows->first + index) * store->row_step);
+    return (struct retained *)(void *)(rows->data + (size_t)(rows->first + index) * store->row_stride);
 }
 /* Returns the raw bytes of a row. Not valid if the layout has `has_split_rows` set. */
-static inline void *row_bytes(const struct store *store, struct held *row) { return row + store->form.row.values; }
+static inline void *row_bytes(const struct store *store, struct retained *row) { return row + store->layout.row.values; }
 static inline void *cell_row_bytes(const struct store *store, const struct cell *cell, uint32_t index)
 {
     const struct cell_rows *rows = cell_rows(store, cell);
-    if (!store->form.is_row_apart) return row_bytes(store, cell_row(store, cell, index));
-    return rows->data + rows->capacity * store->row_step + (size_t)(rows->first + index) * store->form.row.bytes;
+    if (!store->layout.has_split_rows) return row_bytes(store, cell_row(store, cell, index));
+    return rows->data + rows->capacity * store->row_stride + (size_t)(rows->first + index) * store->layout.row.bytes;
 }
-struct held *cell_push(struct store *store, struct cell *cell); /* Appends a zeroed row and returns it. */
+struct retained *cell_push(struct store *store, struct cell *cell); /* Appends a zeroed row and returns it. */
 void cell_shift(struct store *store, struct cell *cell, uint32_t count); /* Removes the `count` oldest rows. */
 /* Removes the rows in [first, end) for which the callback returns true. The other rows keep their order. */
-void cell_filter(struct store *store, struct cell *cell, uint32_t first, uint32_t end, bool (*is_gone)(const void *bytes));
+void cell_filter(struct store *store, struct cell *cell, uint32_t first, uint32_t end, bool (*should_remove)(const void *bytes));
 
 /* Prefetches three cache lines, which covers a cell or two typical rows. Functions that only prefetch must be
  * force-inlined. GCC otherwise treats them as having no effect and removes the calls. */
-__attribute__((always_inline)) static inline void store_fetch(const void *from)
+__attribute__((always_inline)) static inline void store_prefetch(const void *from)
 {
     for (uintptr_t i = 0; i < 3; i++) __builtin_prefetch((const void *)((uintptr_t)from + i * 64));
 }
@@ -145,11 +145,11 @@ int64_t store_due_ms(struct store *store); /* Returns the time of the next timer
 static inline bool store_may_be_due(const struct store *store, int64_t now_ms)
 {
     const struct store_timers *t = &store->timers;
-    return (t->first < t->end && t->row[t->first].first <= now_ms) || (t->heap.count > 0 && t->heap.items[0].first <= now_ms);
+    return (t->first < t->end && t->fifo[t->first].first <= now_ms) || (t->heap.count > 0 && t->heap.items[0].first <= now_ms);
 }
 /* Returns the next cell that is due at or before `now_ms` and clears its timer. Older cells come first on a tie.
  * Returns NULL if no cell is due. */
-struct cell *store_take_due(struct store *store, int64_t now_ms);
+struct cell *store_pop_due(struct store *store, int64_t now_ms);
 
 /* ---- Serialization ---- */
 void store_write(const struct store *store, struct bytes_buffer *out);

@@ -23,7 +23,7 @@ static inline void begin_output(struct pipeline_output *output, enum pipeline_ou
     output->retain = false;
 }
 
-static void hand_out(struct pipeline *p, struct pipeline_output *output, const struct event *event)
+static void deliver_output(struct pipeline *p, struct pipeline_output *output, const struct event *event)
 {
     struct output_context context = { .work = &p->vm.work, .event = event };
     output->stream = p->program->streams[p->vm.work.stream].name;
@@ -73,7 +73,7 @@ static bool write_value(struct pipeline *p, const struct event *event, const str
 }
 
 /* Records why an output was dropped. Always returns false. */
-static bool drop(struct pipeline *p, const char *cause, uint32_t path)
+static bool drop_output(struct pipeline *p, const char *cause, uint32_t path)
 {
     p->dropped++;
     p->drop = (struct work_fault){ cause, p->vm.work.stream };
@@ -85,9 +85,9 @@ static bool drop(struct pipeline *p, const char *cause, uint32_t path)
  * because outputs stay in memory until the sinks accept them. */
 static bool check_size(struct pipeline *p, bool is_written, const struct bytes *payload)
 {
-    if (LIKELY(is_written && work_take_output(&p->vm.work, p->program->streams_count, payload->length))) return true;
+    if (LIKELY(is_written && work_charge_output(&p->vm.work, p->program->streams_count, payload->length))) return true;
     p->counters.outputs_dropped_size++;
-    return drop(p, "output is too large", PROGRAM_NONE);
+    return drop_output(p, "output is too large", PROGRAM_NONE);
 }
 
 static void append_topic_text(struct text_builder *out, struct text text)
@@ -107,10 +107,10 @@ static bool append_piece(struct pipeline *p, const struct event *event, const st
         return true;
     }
     struct value v = stage_read(p, event, &piece->code, piece->path);
-    if (v.kind == VALUE_NULL) return drop(p, "a value in the output topic is missing or null", piece->path);
-    if (v.kind == VALUE_ARRAY || v.kind == VALUE_MAP) return drop(p, "a value in the output topic is an array or a map", piece->path);
+    if (v.kind == VALUE_NULL) return drop_output(p, "a value in the output topic is missing or null", piece->path);
+    if (v.kind == VALUE_ARRAY || v.kind == VALUE_MAP) return drop_output(p, "a value in the output topic is an array or a map", piece->path);
     text_builder_clear(&p->vm.work.text);
-    if (!value_append_text(&p->vm.work.text, v, UINT16_MAX)) return drop(p, "a value in the output topic is too long", piece->path);
+    if (!value_append_text(&p->vm.work.text, v, UINT16_MAX)) return drop_output(p, "a value in the output topic is too long", piece->path);
     append_topic_text(&p->topic, text_builder_view(&p->vm.work.text));
     return true;
 }
@@ -129,7 +129,7 @@ static bool write_topic(struct pipeline *p, const struct event *event, const str
     for (uint32_t i = 0; i < sink->pieces_count; i++)
         if (!append_piece(p, event, &sink->pieces[i])) return false;
     *topic = text_builder_view(&p->topic);
-    return topic_is_valid(*topic) || drop(p, "output topic is invalid or too long", PROGRAM_NONE);
+    return topic_is_valid(*topic) || drop_output(p, "output topic is invalid or too long", PROGRAM_NONE);
 }
 
 __attribute__((noinline)) static void run_to(struct pipeline *p, const struct event *event, const struct program_sink *sink)
@@ -146,7 +146,7 @@ __attribute__((noinline)) static void run_to(struct pipeline *p, const struct ev
                                                             : write_value(p, event, &sink->payload, &output.payload);
     if (!check_size(p, is_written, &output.payload)) return;
     p->counters.outputs_published++;
-    hand_out(p, &output, event);
+    deliver_output(p, &output, event);
 }
 
 __attribute__((noinline)) static void run_terminal(struct pipeline *p, const struct event *event)
@@ -155,7 +155,7 @@ __attribute__((noinline)) static void run_terminal(struct pipeline *p, const str
     begin_output(&output, PIPELINE_OUTPUT_TERMINAL, PROGRAM_NONE);
     if (!check_size(p, write_payload(p, event, &output.payload), &output.payload)) return;
     p->counters.outputs_terminal++;
-    hand_out(p, &output, event);
+    deliver_output(p, &output, event);
 }
 
 /* ---- Log lines ---- */
@@ -174,11 +174,11 @@ static bool may_write_line(struct pipeline *p)
     return false;
 }
 
-static void begin_line(struct pipeline *p, const char *what)
+static void begin_line(struct pipeline *p, const char *prefix)
 {
     text_builder_clear(&p->payload);
-    text_append_cstr(&p->payload, what);
-    if (p->vm.work.stream != WORK_NOBODY) {
+    text_append_cstr(&p->payload, prefix);
+    if (p->vm.work.stream != WORK_NO_STREAM) {
         text_append_char(&p->payload, ' ');
         text_append(&p->payload, p->program->streams[p->vm.work.stream].name);
     }
@@ -191,11 +191,11 @@ static void append_word(struct pipeline *p, struct value v)
     (void)value_append_text(&p->payload, v, LIMIT_PAYLOAD_BYTES_MAX);
 }
 
-static void hand_out_line(struct pipeline *p, enum pipeline_level level)
+static void deliver_line(struct pipeline *p, enum pipeline_level level)
 {
     struct pipeline_output output = { .kind = PIPELINE_OUTPUT_LINE, .level = level, .connector = PROGRAM_NONE,
                                       .payload = bytes_of(p->payload.data, p->payload.length) };
-    if (p->vm.work.stream != WORK_NOBODY) output.stream = p->program->streams[p->vm.work.stream].name;
+    if (p->vm.work.stream != WORK_NO_STREAM) output.stream = p->program->streams[p->vm.work.stream].name;
     p->options.on_output(p->options.self, &output);
 }
 
@@ -205,7 +205,7 @@ void stream_print_values(void *pipeline, const struct value *args, uint32_t args
     if (!may_write_line(p)) return;
     begin_line(p, "print");
     for (uint32_t i = 0; i < args_count; i++) append_word(p, args[i]);
-    hand_out_line(p, PIPELINE_INFO);
+    deliver_line(p, PIPELINE_INFO);
 }
 
 __attribute__((noinline)) static void run_print(struct pipeline *p, const struct event *event, const struct program_operator *op)
@@ -221,7 +221,7 @@ __attribute__((noinline)) static void run_print(struct pipeline *p, const struct
         text_append_char(&p->payload, ' ');
         (void)event_append_json(&p->vm.work, event, &p->payload);
     }
-    hand_out_line(p, PIPELINE_INFO);
+    deliver_line(p, PIPELINE_INFO);
 }
 
 __attribute__((noinline)) static void run_log(struct pipeline *p, const struct event *event, const struct program_log *log)
@@ -235,7 +235,7 @@ __attribute__((noinline)) static void run_log(struct pipeline *p, const struct e
     begin_line(p, "log");
     if (log->message.count > 0) append_word(p, message);
     if (log->data.count > 0) append_word(p, data);
-    hand_out_line(p, levels[log->level]);
+    deliver_line(p, levels[log->level]);
 }
 
 /* ---- Conditions ---- */
@@ -246,13 +246,13 @@ static bool is_condition_true(struct pipeline *p, const struct event *event, con
     return value_is_true(vm_evaluate(&p->vm, code));
 }
 
-__attribute__((noinline)) bool stream_input_takes(struct pipeline *p, uint32_t stream, const struct program_input *input, const struct event *event)
+__attribute__((noinline)) bool stream_input_accepts(struct pipeline *p, uint32_t stream, const struct program_input *input, const struct event *event)
 {
     if (input->code.count == 0) return true;
-    bool is_taken = is_condition_true(p, event, &input->code, input->predicate);
-    count(&p->merges[stream].events_in, 1);
-    count(&p->merges[stream].events_out, is_taken);
-    return is_taken;
+    bool is_accepted = is_condition_true(p, event, &input->code, input->predicate);
+    counter_add(&p->merges[stream].events_in, 1);
+    counter_add(&p->merges[stream].events_out, is_accepted);
+    return is_accepted;
 }
 
 /* ---- The .process operator ---- */
@@ -264,14 +264,14 @@ struct emission { /* An emitted event, queued in the arena until the function re
 void stream_emit(void *pipeline, uint32_t emit, const struct value *values)
 {
     struct pipeline *p = pipeline;
-    struct emission *made = p->emitted == LIMIT_PROCESS_EVENTS_MAX ? NULL : work_alloc_structure(&p->vm.work, sizeof *made);
-    if (made == NULL || !build_run_values(p->emits[emit], &p->vm, values, &made->event)) {
+    struct emission *result = p->emitted == LIMIT_PROCESS_EVENTS_MAX ? NULL : work_alloc_uncharged(&p->vm.work, sizeof *result);
+    if (result == NULL || !build_run_values(p->emits[emit], &p->vm, values, &result->event)) {
         work_fault(&p->vm.work, "`.process` exceeded the limit on the number or size of emitted events");
         return;
     }
-    made->next = NULL;
-    *p->emitted_end = made;
-    p->emitted_end = &made->next;
+    result->next = NULL;
+    *p->emitted_end = result;
+    p->emitted_end = &result->next;
     p->emitted++;
 }
 
@@ -287,28 +287,28 @@ __attribute__((noinline)) static void run_process(struct pipeline *p, uint32_t s
     p->emitted = 0;
     (void)stage_read(p, event, &p->program->streams[stream].operators[at].code, PROGRAM_NONE);
     work->floor = work_mark(work);
-    count(&p->stages[stream][at].events_in, 1);
-    count(&p->stages[stream][at].events_out, p->emitted);
-    for (const struct emission *made = first; made != NULL; made = made->next) {
+    counter_add(&p->stages[stream][at].events_in, 1);
+    counter_add(&p->stages[stream][at].events_out, p->emitted);
+    for (const struct emission *result = first; result != NULL; result = result->next) {
         stream_begin(p, stream);
-        work_release(work);
+        work_refill(work);
         p->key = key;
-        stream_run(p, stream, at + 1, &made->event);
+        stream_run(p, stream, at + 1, &result->event);
     }
     work->floor = floor;
 }
 
 /* ---- Passing events between streams ---- */
-void stream_change(struct pipeline *p, uint32_t stream)
+void stream_switch(struct pipeline *p, uint32_t stream)
 {
     struct work *work = &p->vm.work;
-    work_change_stream(work, stream);
-    if (work->bytes_used - work->floor.bytes_used <= WORK_KEPT_BYTES) return;
+    work_switch_stream(work, stream);
+    if (work->bytes_used - work->floor.bytes_used <= WORK_RECLAIM_BYTES) return;
     work_rewind(work, work->floor);
-    stream_forget_values(p);
+    stream_clear_cache(p);
 }
 
-__attribute__((noinline)) static void pass_on(struct pipeline *p, const struct program_stream *stream, const struct event *event)
+__attribute__((noinline)) static void deliver_to_consumers(struct pipeline *p, const struct program_stream *stream, const struct event *event)
 {
     struct work *work = &p->vm.work;
     struct work_mark floor = work->floor;
@@ -318,22 +318,22 @@ __attribute__((noinline)) static void pass_on(struct pipeline *p, const struct p
         stream_begin(p, feed->stream);
         p->input = feed->input;
         if (!work_charge(work, WORK_STEPS_PER_DELIVERY)) continue;
-        if (LIKELY(input->code.count == 0) || stream_input_takes(p, feed->stream, input, event)) stream_run(p, feed->stream, input->enters, event);
-        else if (p->options.on_reason != NULL) reason_of_branch(p, feed->stream, input, event);
+        if (LIKELY(input->code.count == 0) || stream_input_accepts(p, feed->stream, input, event)) stream_run(p, feed->stream, input->entry_operator, event);
+        else if (p->options.on_reason != NULL) reason_report_branch(p, feed->stream, input, event);
     }
     work->floor = floor;
 }
 
 /* ---- Stateful operators ---- */
-void stage_pass(struct pipeline *p, struct stage *stage, struct key key, const struct event *event)
+void stage_emit(struct pipeline *p, struct stage *stage, struct key key, const struct event *event)
 {
     struct work *work = &p->vm.work;
     struct work_mark floor = work->floor;
     work->floor = work_mark(work);
-    count(&stage->events_out, 1);
+    counter_add(&stage->events_out, 1);
     uint32_t input = p->input;
     p->key = key;
-    work_release_kept(work);
+    work_refill_buffered(work);
     /* The event's original input is unknown here. Input 0 is safe because it never carries lookup rows. */
     p->input = 0;
     stream_run(p, stage->stream, stage->index + 1, event);
@@ -344,7 +344,7 @@ void stage_pass(struct pipeline *p, struct stage *stage, struct key key, const s
 
 /* Fires the stage's due timers before an event enters it. The event's key, input and topic are restored afterwards. The
  * timers do not see its topic. */
-__attribute__((noinline)) static void settle_before(struct pipeline *p, struct stage *stage)
+__attribute__((noinline)) static void fire_stage_timers(struct pipeline *p, struct stage *stage)
 {
     struct key key = p->key;
     uint32_t input = p->input;
@@ -352,36 +352,36 @@ __attribute__((noinline)) static void settle_before(struct pipeline *p, struct s
     struct work_mark mark = work_mark(&p->vm.work);
     struct cell *cell;
     int64_t due_ms;
-    p->vm.topic = &turn_no_topic;
-    while ((due_ms = store_due_ms(&stage->store)) <= p->vm.now_ms && (cell = store_take_due(&stage->store, p->vm.now_ms)) != NULL) {
-        stage->class->due(p, stage, cell, due_ms);
-        work_tidy(&p->vm.work, mark);
+    p->vm.topic = &timer_empty_topic;
+    while ((due_ms = store_due_ms(&stage->store)) <= p->vm.now_ms && (cell = store_pop_due(&stage->store, p->vm.now_ms)) != NULL) {
+        stage->class->on_timer(p, stage, cell, due_ms);
+        work_reclaim(&p->vm.work, mark);
     }
     p->vm.topic = topic;
     p->key = key;
     p->input = input;
 }
 
-__attribute__((always_inline)) static inline bool stage_take(struct pipeline *p, struct stage *stage, const struct event *event)
+__attribute__((always_inline)) static inline bool stage_process(struct pipeline *p, struct stage *stage, const struct event *event)
 {
-    if (UNLIKELY(store_may_be_due(&stage->store, p->vm.now_ms))) settle_before(p, stage);
-    bool is_row = UNLIKELY(stage->op->kind == OPERATOR_LOOKUP) && program_brings_rows(&p->program->streams[stage->stream], p->input);
-    count(&stage->events_in, !is_row); /* Lookup rows are never forwarded, so they are not counted. */
+    if (UNLIKELY(store_may_be_due(&stage->store, p->vm.now_ms))) fire_stage_timers(p, stage);
+    bool is_row = UNLIKELY(stage->op->kind == OPERATOR_LOOKUP) && program_is_table_input(&p->program->streams[stage->stream], p->input);
+    counter_add(&stage->events_in, !is_row); /* Lookup rows are never forwarded, so they are not counted. */
     uint64_t events_out = stage->events_out;
-    bool was_kept = p->is_kept;
-    p->is_kept = false;
-    bool is_passed = stage->class->take(p, stage, event);
-    if (UNLIKELY(p->options.on_reason != NULL && !is_passed)) reason_of_stage(p, stage, events_out);
-    p->is_kept |= was_kept;
-    if (UNLIKELY(stage->store.pool.held_bytes > stage->store.form.bytes_max)) store_keep_within(&stage->store);
-    if (is_passed) count(&stage->events_out, 1);
+    bool was_buffered = p->is_buffered;
+    p->is_buffered = false;
+    bool is_passed = stage->class->on_event(p, stage, event);
+    if (UNLIKELY(p->options.on_reason != NULL && !is_passed)) reason_report_stage(p, stage, events_out);
+    p->is_buffered |= was_buffered;
+    if (UNLIKELY(stage->store.pool.logical_bytes > stage->store.layout.bytes_max)) store_enforce_limit(&stage->store);
+    if (is_passed) counter_add(&stage->events_out, 1);
     return is_passed;
 }
 
 static inline void run_end(struct pipeline *p, const struct program_stream *stream, const struct event *event)
 {
     if (stream->is_terminal) run_terminal(p, event);
-    if (stream->consumers_count > 0) pass_on(p, stream, event);
+    if (stream->consumers_count > 0) deliver_to_consumers(p, stream, event);
 }
 
 __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t index, uint32_t first, const struct event *event)
@@ -393,17 +393,17 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
         const struct program_operator *op = &stream->operators[i];
         switch (op->kind) {
         case OPERATOR_WHERE:
-            count(&stages[i].events_in, 1);
+            counter_add(&stages[i].events_in, 1);
             if (!is_condition_true(p, event, &op->code, op->predicate)) {
-                if (p->options.on_reason != NULL) reason_of_condition(p, index, op, event);
+                if (p->options.on_reason != NULL) reason_report_condition(p, index, op, event);
                 return;
             }
-            count(&stages[i].events_out, 1);
+            counter_add(&stages[i].events_out, 1);
             break;
         case OPERATOR_SELECT: case OPERATOR_EMIT: {
-            struct event *made = &built[event == &built[0]];
-            if (!build_run(stages[i].build, &p->vm, event, made)) return;
-            event = made;
+            struct event *result = &built[event == &built[0]];
+            if (!build_run(stages[i].build, &p->vm, event, result)) return;
+            event = result;
             break;
         }
         case OPERATOR_PROCESS: run_process(p, index, i, event); return;
@@ -411,13 +411,13 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
         case OPERATOR_PRINT: run_print(p, event, op); break;
         case OPERATOR_LOG: run_log(p, event, &op->log); break;
         case OPERATOR_PARTITION_BY: p->key = key_of(&p->vm.work, &stages[i].key, stage_read(p, event, &op->code, op->path)); break;
-        case OPERATOR_WINDOW: case OPERATOR_DISTINCT: case OPERATOR_LIMIT: case OPERATOR_RECALL: case OPERATOR_CHANGED:
+        case OPERATOR_WINDOW: case OPERATOR_DISTINCT: case OPERATOR_LIMIT: case OPERATOR_PREV: case OPERATOR_CHANGED:
         case OPERATOR_DEBOUNCE: case OPERATOR_THROTTLE: case OPERATOR_JOIN: case OPERATOR_LOOKUP:
-            if (!stage_take(p, &stages[i], event)) return;
+            if (!stage_process(p, &stages[i], event)) return;
             break;
         case OPERATOR_MATCH:
             if (first > 0) break; /* The event is the result of an earlier alternative, so skip the remaining ones. */
-            (void)stage_take(p, &stages[i], event);
+            (void)stage_process(p, &stages[i], event);
             if (i + 1 == stream->operators_count || stream->operators[i + 1].kind != OPERATOR_MATCH) return;
             break;
         /* Timer events start at the operator after timer(). */

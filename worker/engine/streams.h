@@ -16,20 +16,20 @@ struct stage;
 /* The callbacks of a stateful operator. The operator must keep all of its state in the stage's store. */
 struct operator_class {
     /* Prepares the stage and sets the cell layout. NULL if cells hold only a key. */
-    void (*open)(struct stage *stage, struct store_form *form);
+    void (*open)(struct stage *stage, struct store_layout *layout);
     void (*close)(struct stage *stage); /* Frees the stage's context. May be NULL. */
     /* Handles an event, after the stage's due timers have fired. Returns true to forward the event itself. Other events
      * are emitted with stage_emit(). */
-    bool (*take)(struct pipeline *p, struct stage *stage, const struct event *event);
+    bool (*on_event)(struct pipeline *p, struct stage *stage, const struct event *event);
     /* Creates the initial cell when the clock first advances. NULL if only events create cells. */
-    void (*begin)(struct pipeline *p, struct stage *stage, int64_t now_ms);
+    void (*start)(struct pipeline *p, struct stage *stage, int64_t now_ms);
     /* Handles a cell's timer, which was due at `due_ms` and has been cleared. NULL if the operator has no timers. */
-    void (*due)(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms);
+    void (*on_timer)(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms);
     /* Emits the cell's pending results at the end of the input. NULL if there is nothing to flush. */
     void (*flush)(struct pipeline *p, struct stage *stage, struct cell *cell);
     /* Validates a cell from a snapshot so that the other callbacks can trust it. p->vm.now_ms is the snapshot's clock.
      * If NULL, the cell only has to contain valid values. */
-    bool (*check)(struct pipeline *p, const struct stage *stage, struct cell *cell);
+    bool (*validate)(struct pipeline *p, const struct stage *stage, struct cell *cell);
 };
 struct stage { /* The runtime instance of one operator in a stream. */
     const struct program_operator *op;
@@ -38,7 +38,7 @@ struct stage { /* The runtime instance of one operator in a stream. */
     struct build *build; /* Builds the output events of select, emit and window. NULL for other operators. */
     struct store store;
     struct bytes_buffer key; /* Buffer for the encoded key of the current event. */
-    void *own; /* Operator-specific data, created by the `open` callback. */
+    void *context; /* Operator-specific data, created by the `open` callback. */
     uint64_t captures_id; /* Hash of the captured fields in the events that this stage stores. */
     uint64_t state_id; /* State can be restored only into a stage with the same id. */
     /* If a stream's first condition is tested during routing, events_in omits those events. See stats.c. */
@@ -46,7 +46,7 @@ struct stage { /* The runtime instance of one operator in a stream. */
     _Atomic uint64_t partitions, bytes, evicted; /* Store statistics as of the last pipeline_measure(). */
 };
 
-struct rest { /* The unprocessed events of a message that contains several. */
+struct pending_events { /* The unprocessed events of a message that contains several. */
     struct text payload;
     struct scan_cursor elements;
     uint32_t elements_count;
@@ -58,18 +58,18 @@ struct event_time { /* Watermark and reorder buffer of a program whose sources u
     int64_t lateness_ms; /* How far the watermark trails the latest event time. */
     int64_t target_ms; /* The watermark, to which the clock advances. */
     bool is_behind; /* The clock paused before target_ms. See pipeline_options.outputs_per_advance. */
-    struct stage room; /* Holds events until the clock reaches their time. Always the last stateful stage. */
+    struct stage reorder_buffer; /* Holds events until the clock reaches their time. Always the last stateful stage. */
     struct text_builder topic; /* Saves the current message's topic while buffered events are processed. */
 };
 struct prefetch { /* State for guessing the keys of upcoming messages. See prefetch.c. */
     const struct store *store; /* The largest store, or NULL if no store is worth prefetching. */
     struct text_builder name; /* The key's field name as it appears in JSON, with quotes and colon. */
-    size_t name_at; /* Offset of `name` in the last message that contained it. */
-    uint32_t hashes[STORE_FETCH_STEPS - 1];
+    size_t name_offset; /* Offset of `name` in the last message that contained it. */
+    uint32_t hashes[STORE_PREFETCH_STAGES - 1];
     struct bytes_buffer key;
 };
 struct arrival { /* A received event in raw form. */
-    struct text source; /* The JSON text to parse. */
+    struct text json; /* The JSON text to parse. */
     struct text payload; /* The bytes to publish if the event is forwarded unchanged. */
     /* For pipeline_inject(), the event type. The JSON text then holds only the fields. Otherwise empty. */
     struct text type;
@@ -84,8 +84,8 @@ struct pipeline {
     /* Input processing. */
     struct scan_keys *keys; /* The fields to scan for, which are program->fields and the partition key. */
     uint32_t partition_field; /* Index of the partition key in `values`. */
-    bool is_shared; /* Some events may belong to other replicas. */
-    uint32_t replicas_too; /* A second replica count under which this replica also accepts events, or 0. */
+    bool is_partitioned; /* Some events may belong to other replicas. */
+    uint32_t alternate_replicas; /* A second replica count under which this replica also accepts events, or 0. */
     struct scan_path *scan_paths; /* The nested paths that the scanner resolves. */
     uint32_t *nested; /* For each nested path, its index in `values`, or PROGRAM_NONE. */
     struct scan_value *values; /* Scan results for the current input. Top-level fields precede nested paths. */
@@ -100,49 +100,49 @@ struct pipeline {
     uint32_t sequence_field; /* Index of the sequence number field of the matched sources, or PROGRAM_NONE. */
     bool has_matched; /* At least one source matches the current message. */
     /* A matched source uses `type:` or `format:`, or another source gets an earlier copy of the message. */
-    bool has_own_rules;
+    bool has_source_rules;
     /* Used for a message without an explicit type. NULL if the matched sources have different types. */
-    struct type_route *plain;
+    struct type_route *default_type_route;
     /* The matched sources without duplicates, in declaration order. Events are counted at these sources. */
-    struct source **counted;
-    uint32_t counted_count;
-    struct rest rest;
+    struct source **distinct_sources;
+    uint32_t distinct_sources_count;
+    struct pending_events pending_events;
     struct text_builder value; /* Buffer for the {"value": payload} wrapper. */
     struct event original; /* The current input event. An injected event uses a copy. */
     struct program_subscription *subscriptions;
     uint32_t subscriptions_count;
-    struct type_route *routes; /* Indexed like program->types. */
+    struct type_route *type_routes; /* Indexed like program->types. */
     struct feed *feeds; /* All stream inputs that read from a source or an event type, in declaration order. */
     uint32_t feeds_count;
-    struct type_route *last_route; /* Caches the last type lookup. May be NULL. */
+    struct type_route *last_type_route; /* Caches the last type lookup. May be NULL. */
     struct stage **stages; /* Indexed by stream, then by operator. */
-    struct stage **keepers; /* The stateful stages, in program order. */
-    uint32_t keepers_count;
-    struct counting *counting; /* The operators that report statistics, in program order. */
-    uint32_t counting_count;
+    struct stage **stateful_stages; /* The stateful stages, in program order. */
+    uint32_t stateful_count;
+    struct stats_entry *stats_entries; /* The operators that report statistics, in program order. */
+    uint32_t stats_entries_count;
     /* For each stream, the events tested and accepted by its merge conditions. */
-    struct passage { _Atomic uint64_t events_in, events_out; } *merges;
-    uint64_t shares_id; /* Hash of the partition key name and the replica count. */
+    struct merge_counters { _Atomic uint64_t events_in, events_out; } *merges;
+    uint64_t partitioning_id; /* Hash of the partition key name and the replica count. */
     /* Stable ids by which retained events refer to lookups. */
-    struct known_lookup { uint64_t id; const struct program_lookup *lookup; } *lookups;
+    struct lookup_entry { uint64_t id; const struct program_lookup *lookup; } *lookups;
     uint32_t lookups_count;
     int64_t due_ms; /* Lower bound for the time of the next timer. */
     int64_t review_ms; /* Wall-clock time of the next pool_review(). Not included in snapshots. */
-    int64_t shares_ms; /* The latest clock among the snapshots imported during a rescale, or 0. */
-    int64_t reached_ms; /* Target time of the current clock_advance(). */
+    int64_t imported_clock_ms; /* The latest clock among the snapshots imported during a rescale, or 0. */
+    int64_t advance_target_ms; /* Target time of the current clock_advance(). */
     struct event_time *event_time; /* NULL if the pipeline uses arrival time. */
     struct key key; /* Partition key of the current event. The length is 0 if there is none. */
     struct build **emits; /* One builder per entry of program->emits. */
     struct emission **emitted_end; /* Tail of the list of events emitted by the running `.process`. */
     uint32_t emitted; /* Number of events emitted by the running `.process`. */
     uint32_t input; /* Index of the stream input that delivered the current event. */
-    struct prefetch ahead;
+    struct prefetch prefetch;
     /* Output processing. */
     struct text_builder payload; /* Scratch buffer for output payloads and log lines. */
     struct text_builder topic; /* Scratch buffer for output topics. */
     uint32_t outputs; /* Number of outputs produced by the current input. */
     uint32_t dropped; /* Number of outputs dropped for the current input. */
-    bool is_kept; /* An operator has stored the current input and may produce a result from it later. */
+    bool is_buffered; /* An operator has stored the current input and may produce a result from it later. */
     uint64_t lines_second; /* The second to which lines_count applies, for rate-limiting log lines. */
     uint32_t lines_count;
     struct work_fault drop; /* The reason for the most recently dropped output. */
@@ -171,16 +171,16 @@ struct source {
     uint64_t id; /* Hash of the subscription. Stable across program versions. */
     uint32_t route; /* The route that delivers this source's messages. */
     uint32_t broker; /* The first route to the same broker. */
-    uint32_t former_route; /* The route that delivered these messages to the previous program version. */
+    uint32_t previous_route; /* The route that delivered these messages to the previous program version. */
     /* Number of previous routes. Only if there was exactly one is it certain to have a copy of every message queued for
      * this source. */
-    uint32_t former_routes;
+    uint32_t previous_routes_count;
     bool is_matched; /* The source matches the route and topic of the current input. */
     /* This source's route delivers another copy of the current input, and that copy takes precedence. */
-    bool is_earlier;
+    bool has_earlier_copy;
     /* The current event has this source's type and format. Updated only with per-source rules or event time. */
-    bool is_taking;
-    struct source *same; /* The first equivalent source, possibly this one. It holds the counters for all of them. */
+    bool is_accepting;
+    struct source *canonical; /* The first equivalent source, possibly this one. It holds the counters for all of them. */
     _Atomic uint64_t events_in; /* Counted only with event time. Excludes late events. */
     _Atomic uint64_t events_out, events_late;
     struct mismatch mismatch;
@@ -192,9 +192,9 @@ struct feed {
     /* The input whose merge condition must hold, or NULL if there is no condition. */
     const struct program_input *input;
     uint32_t stream;
-    uint32_t at; /* Index among the stream's inputs. */
+    uint32_t input_index; /* Index among the stream's inputs. */
     uint32_t type;
-    uint32_t enters; /* Index of the first operator to run, after `where` has been tested. */
+    uint32_t first_operator; /* Index of the first operator to run, after `where` has been tested. */
     /* The stream's leading condition if it is tested during routing, otherwise NULL. */
     const struct predicate_test *where;
 };
@@ -203,26 +203,26 @@ struct type_route { /* Lists the feeds that receive the events of one type. */
     struct text type;
     struct feed *feeds; /* Runtime form of program_type.feeds. Owned by this struct. */
     uint32_t feeds_count;
-    bool is_met; /* The current event has this type. Updated only if the type depends on the source. */
+    bool is_matched; /* The current event has this type. Updated only if the type depends on the source. */
     struct feed_index *index; /* Owned by this struct. If NULL, every feed is tested. */
     _Atomic uint64_t events;
 };
 
 /* ---- stats.c ---- */
 /* Adds to a counter. No atomic read-modify-write is needed because only the pipeline's thread writes counters. */
-static inline void count(_Atomic uint64_t *number, uint64_t more)
+static inline void counter_add(_Atomic uint64_t *number, uint64_t amount)
 {
-    atomic_store_explicit(number, atomic_load_explicit(number, memory_order_relaxed) + more, memory_order_relaxed);
+    atomic_store_explicit(number, atomic_load_explicit(number, memory_order_relaxed) + amount, memory_order_relaxed);
 }
-void counts_open(struct pipeline *p);
+void stats_open(struct pipeline *p);
 
 /* ---- prefetch.c ---- */
-void prefetch_free(struct prefetch *ahead);
+void prefetch_free(struct prefetch *prefetch);
 
 /* ---- routes.c ---- */
 /* Returns true if the stream's first condition is tested during routing for this input. The stage then counts only the
  * events that pass. */
-bool routes_ask_first(const struct pipeline *p, uint32_t stream, uint32_t input);
+bool routes_tests_first_condition(const struct pipeline *p, uint32_t stream, uint32_t input);
 void routes_open(struct pipeline *p);
 void routes_close(struct pipeline *p);
 /* Marks the sources that match the route and topic, and determines the default event type. */
@@ -231,19 +231,19 @@ void routes_mark_sources(struct pipeline *p, uint32_t route, struct text topic);
 /* Iterates over the routes of the current message and returns the first matched source of each. Normally this is only
  * the arrival route. If only a previous program version subscribed to the message, these are the routes that would
  * deliver it now. Pass NULL to start. Returns NULL at the end and for injected events. */
-const struct source *routes_next_way(const struct pipeline *p, const struct source *before);
+const struct source *routes_next_source(const struct pipeline *p, const struct source *previous);
 /* Convert a source's route to an id that can be stored in a snapshot, and back. If the source no longer exists, the
  * message goes to the sources that match its topic. It stays on its original connector if another connector also
  * subscribed to that topic. */
-uint64_t routes_name_of_way(const struct pipeline *p, const struct source *way);
-uint32_t routes_route_of_source(const struct pipeline *p, uint64_t id, struct text topic);
+uint64_t routes_encode_id(const struct pipeline *p, const struct source *route_source);
+uint32_t routes_decode_id(const struct pipeline *p, uint64_t id, struct text topic);
 #define PIPELINE_UNKNOWN_ROUTE (PIPELINE_INJECTED - 1)
 #define PIPELINE_NO_ROUTE (PIPELINE_INJECTED - 2) /* No source subscribes to the message any longer. */
 
 /* Allocates a lookup row with all columns set to null. Returns NULL if the memory budget is exhausted. */
 static inline struct value *lookup_row(struct work *work, const struct program_lookup *lookup)
 {
-    struct value *row = work_alloc_structure(work, (lookup->table->columns_count + 1) * sizeof *row);
+    struct value *row = work_alloc_uncharged(work, (lookup->table->columns_count + 1) * sizeof *row);
     for (uint32_t i = 0; row != NULL && i < lookup->table->columns_count; i++) row[i] = value_null();
     return row;
 }
@@ -258,13 +258,13 @@ static inline bool state_is_past(const struct pipeline *p, int64_t ms) { return 
 
 /* ---- repartition.c ---- */
 /* Returns the replica that owns a value of the partition key. */
-uint32_t share_of_value(struct value value, uint32_t replicas);
+uint32_t replica_of_value(struct value value, uint32_t replicas);
 /* Returns true if the owning replica can be determined for each cell of the stage. */
-bool share_is_known(const struct pipeline *p, const struct stage *stage);
+bool repartition_is_supported(const struct pipeline *p, const struct stage *stage);
 /* Serializes the cells that this replica owns, for store_read(). The stage must hold the state of replica `from`.
  * Writes nothing if no cell qualifies. Returns ERR_CONFLICT if a cell does not belong to `from`, or ERR_CORRUPT if a
  * key is malformed. */
-MUST_CHECK int share_write(struct pipeline *p, const struct stage *stage, struct pipeline_share from, struct bytes_buffer *out);
+MUST_CHECK int repartition_write(struct pipeline *p, const struct stage *stage, struct pipeline_share from, struct bytes_buffer *out);
 
 /* ---- input.c ---- */
 /* Marks the sources that match the route and topic. Returns false if there are none. */
@@ -272,23 +272,23 @@ bool input_match(struct pipeline *p, uint32_t route, struct text topic);
 void input_reject(struct pipeline *p, uint32_t reason, struct text payload, struct pipeline_result *result);
 /* input_rescan() scans a buffered event again and returns false if it is invalid. input_replay() also delivers it to
  * the streams. */
-bool input_can_run_again(struct pipeline *p, const struct arrival *arrival);
-void input_run_again(struct pipeline *p, uint32_t route, struct text topic, const struct arrival *arrival, int64_t time_ms);
-void stream_change(struct pipeline *p, uint32_t stream);
+bool input_rescan(struct pipeline *p, const struct arrival *arrival);
+void input_replay(struct pipeline *p, uint32_t route, struct text topic, const struct arrival *arrival, int64_t time_ms);
+void stream_switch(struct pipeline *p, uint32_t stream);
 /* Makes `stream` the current stream, so that evaluation is charged to its budget. */
 static inline void stream_begin(struct pipeline *p, uint32_t stream)
 {
-    if (UNLIKELY(p->vm.work.steps_left != p->vm.work.steps_untouched)) stream_change(p, stream);
+    if (UNLIKELY(p->vm.work.steps_left != p->vm.work.steps_untouched)) stream_switch(p, stream);
     p->vm.work.stream = stream;
     p->key.length = 0;
 }
 /* Cleans up after an input or a timer has been processed. */
-static inline void turn_end(struct pipeline *p)
+static inline void evaluation_end(struct pipeline *p)
 {
     p->counters.errors_eval = p->vm.work.faults;
-    p->vm.work.stream = WORK_NOBODY;
+    p->vm.work.stream = WORK_NO_STREAM;
     p->vm.event = NULL;
-    if (UNLIKELY(p->vm.work.bytes_used > WORK_KEPT_BYTES)) work_batch_end(&p->vm.work);
+    if (UNLIKELY(p->vm.work.bytes_used > WORK_RECLAIM_BYTES)) work_batch_end(&p->vm.work);
 }
 #define PIPELINE_CACHE_STEP 4u /* The value cache is cleared in groups of this many entries. */
 /* Returns the size required for any array that is used as pipeline.cache. */
@@ -297,7 +297,7 @@ static inline size_t stream_cache_bytes(const struct program *program)
     return (program->paths_count / PIPELINE_CACHE_STEP + 1) * PIPELINE_CACHE_STEP * sizeof(struct value);
 }
 /* Invalidates the decoded values of the current input. */
-static inline void stream_forget_values(struct pipeline *p)
+static inline void stream_clear_cache(struct pipeline *p)
 {
     struct value *v = p->cache, *end = v + p->program->paths_count;
     do v[0].kind = v[1].kind = v[2].kind = v[3].kind = VALUE_UNSET;
@@ -307,14 +307,14 @@ static inline void stream_forget_values(struct pipeline *p)
 void stream_run(struct pipeline *p, uint32_t stream, uint32_t first, const struct event *event);
 /* Sends an event from `stage` to the downstream operators with partition key `key`. Earlier arena allocations remain
  * valid. */
-void stage_pass(struct pipeline *p, struct stage *stage, struct key key, const struct event *event);
+void stage_emit(struct pipeline *p, struct stage *stage, struct key key, const struct event *event);
 /* Sets the cell's timer and updates the pipeline's next due time. */
 static inline void stage_set_due(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
     cell_set_due(&stage->store, cell, due_ms);
     if (due_ms < p->due_ms) p->due_ms = due_ms;
 }
-extern const struct text_builder turn_no_topic; /* The topic of events that a timer produces. */
+extern const struct text_builder timer_empty_topic; /* The topic of events that a timer produces. */
 /* Advances the program clock to `to_ms` and fires the due timers in order, each at its scheduled time. */
 void clock_advance(struct pipeline *p, int64_t to_ms);
 
@@ -323,19 +323,19 @@ void event_time_open(struct pipeline *p);
 void event_time_close(struct pipeline *p);
 /* After a restore, drops the buffered events whose connector was removed or no longer subscribes to their topic.
  * Returns the number of dropped events. */
-uint32_t event_time_drop_unwanted(struct pipeline *p);
+uint32_t event_time_drop_unsubscribed(struct pipeline *p);
 /* Scans the fields of a buffered event into p->values. */
-void event_time_read_waiting(struct pipeline *p, const struct cell *cell);
+void event_time_scan_buffered(struct pipeline *p, const struct cell *cell);
 /* Advances the watermark for a scanned event that belongs to another replica, so that all replicas have the same
  * clock. */
-void event_time_see(struct pipeline *p, const struct source *source);
+void event_time_observe(struct pipeline *p, const struct source *source);
 /* Applies event-time ordering to the scanned event. Returns true if the caller must process it now, in which case the
  * clock equals its time. Returns false if the event was buffered, late or rejected. */
-MUST_CHECK bool event_time_take(struct pipeline *p, struct source *source, const struct arrival *arrival, struct pipeline_result *result);
+MUST_CHECK bool event_time_admit(struct pipeline *p, struct source *source, const struct arrival *arrival, struct pipeline_result *result);
 
 /* ---- streams.c ---- */
 /* Returns true if the event satisfies the merge condition of `input`. */
-bool stream_input_takes(struct pipeline *p, uint32_t stream, const struct program_input *input, const struct event *event);
+bool stream_input_accepts(struct pipeline *p, uint32_t stream, const struct program_input *input, const struct event *event);
 /* VM callback for the statement `emit T(...)`. */
 void stream_emit(void *pipeline, uint32_t emit, const struct value *values);
 static inline struct value stage_read(struct pipeline *p, const struct event *event, const struct program_code *code, uint32_t path)
@@ -345,7 +345,7 @@ static inline struct value stage_read(struct pipeline *p, const struct event *ev
 }
 
 /* The stateful operators, defined in window.c, history.c, match.c, join.c and timer.c. */
-extern const struct operator_class window_class, distinct_class, limit_class, recall_class, changed_class, debounce_class, throttle_class, match_class;
+extern const struct operator_class window_class, distinct_class, limit_class, prev_class, changed_class, debounce_class, throttle_class, match_class;
 extern const struct operator_class join_class, lookup_class, timer_class;
 /* VM callback for print(). */
 void stream_print_values(void *pipeline, const struct value *args, uint32_t args_count);

@@ -16,22 +16,22 @@ const char *value_kind_name(enum value_kind kind)
 
 static enum value_order order_of_ints(int64_t a, int64_t b)
 {
-    return a < b ? VALUE_BELOW : a > b ? VALUE_ABOVE : VALUE_SAME;
+    return a < b ? VALUE_LESS : a > b ? VALUE_GREATER : VALUE_EQUAL;
 }
 
 static enum value_order order_int_float(int64_t i, double f)
 {
-    if (f >= TWO_63) return VALUE_BELOW;
-    if (f < -TWO_63) return VALUE_ABOVE;
+    if (f >= TWO_63) return VALUE_LESS;
+    if (f < -TWO_63) return VALUE_GREATER;
     enum value_order whole = order_of_ints(i, (int64_t)f);
-    if (whole != VALUE_SAME) return whole;
+    if (whole != VALUE_EQUAL) return whole;
     double fraction = f - trunc(f);
-    return fraction > 0 ? VALUE_BELOW : fraction < 0 ? VALUE_ABOVE : VALUE_SAME;
+    return fraction > 0 ? VALUE_LESS : fraction < 0 ? VALUE_GREATER : VALUE_EQUAL;
 }
 
 static enum value_order reverse(enum value_order order)
 {
-    return order == VALUE_BELOW ? VALUE_ABOVE : order == VALUE_ABOVE ? VALUE_BELOW : order;
+    return order == VALUE_LESS ? VALUE_GREATER : order == VALUE_GREATER ? VALUE_LESS : order;
 }
 
 enum value_order value_compare(struct value a, struct value b)
@@ -39,10 +39,10 @@ enum value_order value_compare(struct value a, struct value b)
     if (a.kind == b.kind) {
         switch ((enum value_kind)a.kind) {
         case VALUE_INT: case VALUE_TIMESTAMP: case VALUE_DURATION: return order_of_ints(a.integer, b.integer);
-        case VALUE_FLOAT: return a.number < b.number ? VALUE_BELOW : a.number > b.number ? VALUE_ABOVE : VALUE_SAME;
+        case VALUE_FLOAT: return a.number < b.number ? VALUE_LESS : a.number > b.number ? VALUE_GREATER : VALUE_EQUAL;
         case VALUE_STRING: {
             int order = text_compare(value_text(a), value_text(b));
-            return order < 0 ? VALUE_BELOW : order > 0 ? VALUE_ABOVE : VALUE_SAME;
+            return order < 0 ? VALUE_LESS : order > 0 ? VALUE_GREATER : VALUE_EQUAL;
         }
         case VALUE_NULL: case VALUE_BOOL: case VALUE_ARRAY: case VALUE_MAP: case VALUE_UNSET: return VALUE_UNORDERED;
         }
@@ -105,7 +105,7 @@ bool value_equal(struct work *work, struct value a, struct value b)
         case VALUE_INT: case VALUE_FLOAT: case VALUE_TIMESTAMP: case VALUE_DURATION: case VALUE_UNSET: break;
         }
     }
-    return value_compare(a, b) == VALUE_SAME;
+    return value_compare(a, b) == VALUE_EQUAL;
 }
 
 static uint64_t hash_number(uint64_t seed, struct value v)
@@ -215,7 +215,7 @@ static struct value slice_of_text(struct text source, size_t from, size_t to)
 
 /* Gets the length of an array, or of a string in code points. Returns false for other types or if the budget is
  * exhausted. */
-static bool measure(struct work *work, struct value container, int64_t *length)
+static bool get_length(struct work *work, struct value container, int64_t *length)
 {
     uint32_t count = 0;
     if (container.kind == VALUE_ARRAY) {
@@ -233,7 +233,7 @@ struct value value_index(struct work *work, struct value container, struct value
     if (container.kind == VALUE_MAP)
         return index.kind == VALUE_STRING ? value_member(work, container, value_text(index)) : value_null();
     int64_t length;
-    if (index.kind != VALUE_INT || !measure(work, container, &length)) return value_null();
+    if (index.kind != VALUE_INT || !get_length(work, container, &length)) return value_null();
     int64_t at = index.integer < 0 ? index.integer + length : index.integer;
     if (at < 0 || at >= length) return value_null();
     if (container.kind == VALUE_STRING) return slice_of_text(value_text(container), (size_t)at, (size_t)at + 1);
@@ -253,7 +253,7 @@ static bool read_bound(const struct value *bound, int64_t length, int64_t *out)
 struct value value_slice(struct work *work, struct value container, const struct value *from, const struct value *to)
 {
     int64_t length, start = 0;
-    if (!measure(work, container, &length)) return value_null();
+    if (!get_length(work, container, &length)) return value_null();
     int64_t end = length;
     if (!read_bound(from, length, &start) || !read_bound(to, length, &end)) return value_null();
     if (start > end) end = start;

@@ -32,7 +32,7 @@ struct value_member;
 /* The JSON text of an array or map from an input. It is parsed on first access and is serialized from the text. */
 struct value_source {
     struct text text;
-    uint32_t parsed_in; /* work.generation + 1 at the time of parsing, or 0 if not yet parsed. */
+    uint32_t parsed_generation; /* work.generation + 1 at the time of parsing, or 0 if not yet parsed. */
     uint32_t count;
     const void *parsed; /* Array of struct value or struct value_member. */
 };
@@ -110,7 +110,7 @@ static inline struct value value_string_of_input(struct text text)
     return (struct value){ .kind = VALUE_STRING, .is_source = true, .count = (uint32_t)text.length, .string = text.data };
 }
 /* Wraps the text of a number without parsing it. A built event copies the text to its output unchanged. */
-static inline struct value value_unread(struct text number)
+static inline struct value value_unparsed(struct text number)
 {
     return (struct value){ .kind = VALUE_UNSET, .count = (uint32_t)number.length, .string = number.data };
 }
@@ -142,7 +142,7 @@ const struct value_member *value_members(struct work *work, struct value map, ui
 const struct value_member *value_members_of_json(struct work *work, struct text object, bool is_event, uint32_t *count);
 
 /* ---- Comparison ---- */
-enum value_order { VALUE_BELOW, VALUE_SAME, VALUE_ABOVE, VALUE_UNORDERED };
+enum value_order { VALUE_LESS, VALUE_EQUAL, VALUE_GREATER, VALUE_UNORDERED };
 /* Returns VALUE_UNORDERED if the operator < is not defined for the two types. */
 enum value_order value_compare(struct value a, struct value b);
 /* Returns the precedence of a type, or 0 if the type has no order. Values of the same rank are comparable. Given mixed

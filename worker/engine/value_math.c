@@ -25,7 +25,7 @@ static bool are_numbers(struct value a, struct value b)
     return value_is_number(a) && value_is_number(b);
 }
 
-static bool are(struct value a, enum value_kind a_kind, struct value b, enum value_kind b_kind)
+static bool have_types(struct value a, enum value_kind a_kind, struct value b, enum value_kind b_kind)
 {
     return a.kind == a_kind && b.kind == b_kind;
 }
@@ -49,9 +49,9 @@ struct value value_add(struct work *work, struct value a, struct value b)
         return value_of_wide((int128)a.integer + b.integer);
     }
     if (are_numbers(a, b)) return value_float(value_as_double(a) + value_as_double(b));
-    if (are(a, VALUE_STRING, b, VALUE_STRING)) return concatenate(work, a, b);
-    bool is_time = are(a, VALUE_TIMESTAMP, b, VALUE_DURATION), is_span = are(a, VALUE_DURATION, b, VALUE_DURATION);
-    if (!(is_time || is_span) || __builtin_add_overflow(a.integer, b.integer, &sum)) return value_null();
+    if (have_types(a, VALUE_STRING, b, VALUE_STRING)) return concatenate(work, a, b);
+    bool is_time = have_types(a, VALUE_TIMESTAMP, b, VALUE_DURATION), is_duration = have_types(a, VALUE_DURATION, b, VALUE_DURATION);
+    if (!(is_time || is_duration) || __builtin_add_overflow(a.integer, b.integer, &sum)) return value_null();
     return is_time ? value_timestamp(sum) : value_duration(sum);
 }
 
@@ -63,9 +63,9 @@ struct value value_subtract(struct value a, struct value b)
         return value_of_wide((int128)a.integer - b.integer);
     }
     if (are_numbers(a, b)) return value_float(value_as_double(a) - value_as_double(b));
-    bool is_time = are(a, VALUE_TIMESTAMP, b, VALUE_DURATION);
-    bool is_span = are(a, VALUE_DURATION, b, VALUE_DURATION) || are(a, VALUE_TIMESTAMP, b, VALUE_TIMESTAMP);
-    if (!(is_time || is_span) || __builtin_sub_overflow(a.integer, b.integer, &difference)) return value_null();
+    bool is_time = have_types(a, VALUE_TIMESTAMP, b, VALUE_DURATION);
+    bool is_duration = have_types(a, VALUE_DURATION, b, VALUE_DURATION) || have_types(a, VALUE_TIMESTAMP, b, VALUE_TIMESTAMP);
+    if (!(is_time || is_duration) || __builtin_sub_overflow(a.integer, b.integer, &difference)) return value_null();
     return is_time ? value_timestamp(difference) : value_duration(difference);
 }
 
@@ -77,7 +77,7 @@ struct value value_multiply(struct value a, struct value b)
         return value_of_wide((int128)a.integer * b.integer);
     }
     if (are_numbers(a, b)) return value_float(value_as_double(a) * value_as_double(b));
-    if (!are(a, VALUE_DURATION, b, VALUE_INT) || __builtin_mul_overflow(a.integer, b.integer, &product)) return value_null();
+    if (!have_types(a, VALUE_DURATION, b, VALUE_INT) || __builtin_mul_overflow(a.integer, b.integer, &product)) return value_null();
     return value_duration(product);
 }
 
@@ -113,11 +113,11 @@ static struct value power_of_ints(int64_t base, int64_t exponent)
     if (magnitude <= 1) return value_int(exponent == 0 ? 1 : is_negative ? -(int64_t)magnitude : (int64_t)magnitude);
     struct natural n;
     n.count = 1;
-    n.place = 0;
-    n.at[0] = 1;
+    n.limb_offset = 0;
+    n.limbs[0] = 1;
     for (int64_t i = 0; i < exponent && n.count <= POWER_LIMBS_MAX; i++) natural_multiply(&n, magnitude);
-    if (n.count == 1 && n.at[0] <= (uint64_t)INT64_MAX + is_negative)
-        return value_int(is_negative ? (int64_t)(0 - n.at[0]) : (int64_t)n.at[0]);
+    if (n.count == 1 && n.limbs[0] <= (uint64_t)INT64_MAX + is_negative)
+        return value_int(is_negative ? (int64_t)(0 - n.limbs[0]) : (int64_t)n.limbs[0]);
     double nearest = natural_divide(&n, 1, 1);
     return value_float(is_negative ? -nearest : nearest);
 }

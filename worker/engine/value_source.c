@@ -4,7 +4,7 @@
 #include "worker/engine/value.h"
 
 /* ---- Arrays and maps ---- */
-static uint8_t deeper(uint8_t depth, struct value v)
+static uint8_t depth_with(uint8_t depth, struct value v)
 {
     bool is_container = v.kind == VALUE_ARRAY || v.kind == VALUE_MAP;
     return is_container && v.depth >= depth ? (uint8_t)(v.depth + 1) : depth;
@@ -14,7 +14,7 @@ struct value value_array(const struct value *items, size_t count)
 {
     uint8_t depth = 1;
     if (count > LIMIT_EXPRESSION_ELEMENTS_MAX) return value_null();
-    for (size_t i = 0; i < count; i++) depth = deeper(depth, items[i]);
+    for (size_t i = 0; i < count; i++) depth = depth_with(depth, items[i]);
     if (depth > VALUE_DEPTH_MAX) return value_null();
     return (struct value){ .kind = VALUE_ARRAY, .depth = depth, .count = (uint32_t)count, .items = items };
 }
@@ -23,7 +23,7 @@ struct value value_map(const struct value_member *members, size_t count)
 {
     uint8_t depth = 1;
     if (count > LIMIT_EXPRESSION_ELEMENTS_MAX) return value_null();
-    for (size_t i = 0; i < count; i++) depth = deeper(depth, members[i].value);
+    for (size_t i = 0; i < count; i++) depth = depth_with(depth, members[i].value);
     if (depth > VALUE_DEPTH_MAX) return value_null();
     return (struct value){ .kind = VALUE_MAP, .depth = depth, .count = (uint32_t)count, .members = members };
 }
@@ -38,10 +38,10 @@ static struct text unescaped(struct work *work, const struct scan_value *string)
 
 static struct value container_value(struct work *work, const struct scan_value *source)
 {
-    struct value_source *kept = work_alloc(work, sizeof *kept);
-    if (kept == NULL) return value_null();
-    *kept = (struct value_source){ .text = source->text };
-    return (struct value){ .kind = source->kind == SCAN_ARRAY ? VALUE_ARRAY : VALUE_MAP, .is_source = true, .source = kept };
+    struct value_source *lazy = work_alloc(work, sizeof *lazy);
+    if (lazy == NULL) return value_null();
+    *lazy = (struct value_source){ .text = source->text };
+    return (struct value){ .kind = source->kind == SCAN_ARRAY ? VALUE_ARRAY : VALUE_MAP, .is_source = true, .source = lazy };
 }
 
 struct value value_of_scan(struct work *work, const struct scan_value *source)
@@ -97,9 +97,9 @@ const struct value *value_items(struct work *work, struct value array, uint32_t 
     *count = array.count;
     if (!array.is_source) return array.items;
     struct value_source *source = array.source;
-    if (source->parsed_in != work->generation + 1) {
+    if (source->parsed_generation != work->generation + 1) {
         source->parsed = parse_items(work, source->text, &source->count);
-        source->parsed_in = source->parsed == NULL ? 0 : work->generation + 1;
+        source->parsed_generation = source->parsed == NULL ? 0 : work->generation + 1;
     }
     *count = source->count;
     return source->parsed;
@@ -156,8 +156,8 @@ const struct value_member *value_members_of_json(struct work *work, struct text 
         struct text name = unescaped(work, &key);
         uint32_t at = key_index_add(&index, work, members, done, name);
         if (at == done) members[done++].key = name;
-        bool is_unread = is_event && value.kind == SCAN_NUMBER && number_is_shortest(value.text);
-        members[at].value = is_unread ? value_unread(value.text) : value_of_scan(work, &value);
+        bool is_unparsed = is_event && value.kind == SCAN_NUMBER && number_is_shortest(value.text);
+        members[at].value = is_unparsed ? value_unparsed(value.text) : value_of_scan(work, &value);
     }
     *count = done;
     return members;
@@ -168,16 +168,16 @@ const struct value_member *value_members(struct work *work, struct value map, ui
     *count = map.count;
     if (!map.is_source) return map.members;
     struct value_source *source = map.source;
-    if (source->parsed_in != work->generation + 1) {
+    if (source->parsed_generation != work->generation + 1) {
         source->parsed = value_members_of_json(work, source->text, false, &source->count);
-        source->parsed_in = source->parsed == NULL ? 0 : work->generation + 1;
+        source->parsed_generation = source->parsed == NULL ? 0 : work->generation + 1;
     }
     *count = source->count;
     return source->parsed;
 }
 
 /* Parses a value recursively for parse(), whose result must obey the same limits as any other expression result. */
-static struct value made_anew(struct work *work, struct value v)
+static struct value materialize(struct work *work, struct value v)
 {
     uint32_t count;
     if (v.kind == VALUE_STRING) return v.count > LIMIT_EXPRESSION_BYTES_MAX ? value_null() : v;
@@ -185,7 +185,7 @@ static struct value made_anew(struct work *work, struct value v)
         const struct value *items = value_items(work, v, &count);
         struct value *copies = work_alloc(work, count * sizeof *copies);
         if (copies == NULL || count > LIMIT_EXPRESSION_ELEMENTS_MAX) return value_null();
-        for (uint32_t i = 0; i < count; i++) copies[i] = made_anew(work, items[i]);
+        for (uint32_t i = 0; i < count; i++) copies[i] = materialize(work, items[i]);
         return value_array(copies, count);
     }
     if (v.kind == VALUE_MAP) {
@@ -193,7 +193,7 @@ static struct value made_anew(struct work *work, struct value v)
         struct value_member *copies = work_alloc(work, count * sizeof *copies);
         if (copies == NULL || count > LIMIT_EXPRESSION_ELEMENTS_MAX) return value_null();
         for (uint32_t i = 0; i < count; i++)
-            copies[i] = (struct value_member){ .key = members[i].key, .value = made_anew(work, members[i].value) };
+            copies[i] = (struct value_member){ .key = members[i].key, .value = materialize(work, members[i].value) };
         return value_map(copies, count);
     }
     return v;
@@ -203,5 +203,5 @@ struct value value_parse(struct work *work, struct text json)
 {
     struct scan_value root;
     if (!work_charge(work, json.length / WORK_BYTES_PER_STEP) || scan_document(json, &root) != SCAN_OK) return value_null();
-    return made_anew(work, value_of_scan(work, &root));
+    return materialize(work, value_of_scan(work, &root));
 }

@@ -19,12 +19,12 @@ static struct value constant_value(struct vm *vm, uint32_t index)
     case CONSTANT_DURATION: return value_duration(constant->integer);
     case CONSTANT_ARRAY: break;
     }
-    struct value *items = arena_alloc(&vm->kept, (constant->array.count + 1) * sizeof *items);
+    struct value *items = arena_alloc(&vm->persistent, (constant->array.count + 1) * sizeof *items);
     for (uint32_t i = 0; i < constant->array.count; i++) items[i] = vm->constants[constant->array.items[i]];
     return value_array(items, constant->array.count);
 }
 
-static uint32_t calls_needed(const struct program *program)
+static uint32_t call_stack_size(const struct program *program)
 {
     uint64_t frame_max = 0; /* Only functions have local variables. */
     for (uint32_t i = 0; i < program->functions_count; i++) {
@@ -39,48 +39,48 @@ static uint32_t calls_needed(const struct program *program)
 void vm_init(struct vm *vm, const struct program *program)
 {
     *vm = (struct vm){ .program = program };
-    vm->kept.block_bytes = 1024;
+    vm->persistent.block_bytes = 1024;
     vm->work.arena.block_bytes = 4096;
-    vm->work.stream = WORK_NOBODY;
+    vm->work.stream = WORK_NO_STREAM;
     vm->work.budgets = mem_zalloc_array(program->streams_count + 1, sizeof *vm->work.budgets);
     vm->constants = mem_zalloc_array(program->constants_count + 1, sizeof *vm->constants);
     for (uint32_t i = 0; i < program->constants_count; i++) vm->constants[i] = constant_value(vm, i);
     vm->globals = mem_zalloc_array(program->globals_count + 1, sizeof *vm->globals);
-    vm->calls_size = calls_needed(program);
+    vm->calls_size = call_stack_size(program);
 }
 
 void vm_free(struct vm *vm)
 {
     work_free(&vm->work);
-    arena_free(&vm->kept);
+    arena_free(&vm->persistent);
     free(vm->constants);
     free(vm->globals);
     free(vm->stack);
 }
 
-static struct text keep_text(struct vm *vm, struct text source)
+static struct text persist_text(struct vm *vm, struct text source)
 {
-    return arena_text(&vm->kept, source);
+    return arena_text(&vm->persistent, source);
 }
 
-struct value vm_keep(struct vm *vm, struct value v)
+struct value vm_persist(struct vm *vm, struct value v)
 {
     uint32_t count;
     if (v.kind == VALUE_STRING && !work_charge(&vm->work, v.count / WORK_BYTES_PER_STEP)) return value_null();
-    if (v.kind == VALUE_STRING) return value_string(keep_text(vm, value_text(v)));
+    if (v.kind == VALUE_STRING) return value_string(persist_text(vm, value_text(v)));
     if (v.kind == VALUE_ARRAY) {
         const struct value *items = value_items(&vm->work, v, &count);
         if (!work_charge(&vm->work, count)) return value_null();
-        struct value *copies = arena_alloc(&vm->kept, (count + 1) * sizeof *copies);
-        for (uint32_t i = 0; i < count; i++) copies[i] = vm_keep(vm, items[i]);
+        struct value *copies = arena_alloc(&vm->persistent, (count + 1) * sizeof *copies);
+        for (uint32_t i = 0; i < count; i++) copies[i] = vm_persist(vm, items[i]);
         return value_array(copies, count);
     }
     if (v.kind == VALUE_MAP) {
         const struct value_member *members = value_members(&vm->work, v, &count);
         if (!work_charge(&vm->work, count)) return value_null();
-        struct value_member *copies = arena_alloc(&vm->kept, (count + 1) * sizeof *copies);
+        struct value_member *copies = arena_alloc(&vm->persistent, (count + 1) * sizeof *copies);
         for (uint32_t i = 0; i < count; i++)
-            copies[i] = (struct value_member){ .key = keep_text(vm, members[i].key), .value = vm_keep(vm, members[i].value) };
+            copies[i] = (struct value_member){ .key = persist_text(vm, members[i].key), .value = vm_persist(vm, members[i].value) };
         return value_map(copies, count);
     }
     return v;
@@ -118,23 +118,23 @@ static struct value call(struct vm *vm, const struct program_function *function,
 
 /* Initializes the three slots of a `for` loop. They hold the container or the start of the range, the number of
  * completed iterations, and the total number of iterations. */
-static void loop_start(struct value *slots, struct value over, int128 count)
+static void loop_start(struct value *slots, struct value iterable, int128 count)
 {
-    slots[0] = over;
+    slots[0] = iterable;
     slots[1] = value_int(0);
-    slots[2] = value_int(count < 0 ? 0 : count > LIMIT_LOOP_TURNS_MAX ? LIMIT_LOOP_TURNS_MAX + 1 : (int64_t)count);
+    slots[2] = value_int(count < 0 ? 0 : count > LIMIT_LOOP_ITERATIONS_MAX ? LIMIT_LOOP_ITERATIONS_MAX + 1 : (int64_t)count);
 }
 
-static void loop_start_over(struct vm *vm, struct value *slots, struct value over)
+static void loop_start_iterable(struct vm *vm, struct value *slots, struct value iterable)
 {
     uint32_t count = 0;
-    if (over.kind == VALUE_INT) {
-        loop_start(slots, value_int(0), over.integer);
+    if (iterable.kind == VALUE_INT) {
+        loop_start(slots, value_int(0), iterable.integer);
         return;
     }
-    if (over.kind == VALUE_ARRAY) (void)value_items(&vm->work, over, &count);
-    else if (over.kind == VALUE_MAP) (void)value_members(&vm->work, over, &count);
-    loop_start(slots, over, count);
+    if (iterable.kind == VALUE_ARRAY) (void)value_items(&vm->work, iterable, &count);
+    else if (iterable.kind == VALUE_MAP) (void)value_members(&vm->work, iterable, &count);
+    loop_start(slots, iterable, count);
 }
 
 static void loop_start_range(struct value *slots, struct value from, struct value to, bool is_inclusive)
@@ -159,7 +159,7 @@ static bool loop_next(struct vm *vm, struct value *slots, struct value *element)
     int64_t at = slots[1].integer;
     uint32_t count;
     if (at >= slots[2].integer) return false;
-    if (at == LIMIT_LOOP_TURNS_MAX) {
+    if (at == LIMIT_LOOP_ITERATIONS_MAX) {
         (void)fault(vm, "`for` loop exceeded the iteration limit");
         return false;
     }
@@ -170,9 +170,9 @@ static bool loop_next(struct vm *vm, struct value *slots, struct value *element)
     return true;
 }
 
-static bool while_turn(struct vm *vm, struct value *slots)
+static bool while_next(struct vm *vm, struct value *slots)
 {
-    if (slots[0].integer++ < (int64_t)LIMIT_LOOP_TURNS_MAX) return true;
+    if (slots[0].integer++ < (int64_t)LIMIT_LOOP_ITERATIONS_MAX) return true;
     (void)fault(vm, "`while` loop exceeded the iteration limit");
     return false;
 }
@@ -185,16 +185,16 @@ static struct value make_array(struct vm *vm, const struct value *items, uint32_
     return value_array(copy, count);
 }
 
-static struct value make_map(struct vm *vm, const struct value *pairs, uint32_t count, bool has_repeats)
+static struct value make_map(struct vm *vm, const struct value *pairs, uint32_t count, bool has_duplicates)
 {
     struct value_member *members = work_alloc(&vm->work, count * sizeof *members);
     uint32_t done = 0;
     if (members == NULL) return value_null();
     for (uint32_t i = 0; i < count; i++) {
         struct text key = value_text(pairs[2 * i]);
-        uint32_t at = has_repeats ? 0 : done;
+        uint32_t at = has_duplicates ? 0 : done;
         while (at < done && !text_equal(members[at].key, key)) at++;
-        if (has_repeats && !work_charge(&vm->work, at / 8)) return value_null();
+        if (has_duplicates && !work_charge(&vm->work, at / 8)) return value_null();
         members[at] = (struct value_member){ .key = key, .value = pairs[2 * i + 1] };
         done += at == done;
     }
@@ -217,10 +217,10 @@ static bool is_order(struct vm *vm, uint16_t opcode, struct value a, struct valu
 {
     enum value_order order = value_compare_charged(&vm->work, a, b);
     switch (opcode) {
-    case OP_LESS: return order == VALUE_BELOW;
-    case OP_LESS_EQUAL: return order == VALUE_BELOW || order == VALUE_SAME;
-    case OP_GREATER: return order == VALUE_ABOVE;
-    default: return order == VALUE_ABOVE || order == VALUE_SAME;
+    case OP_LESS: return order == VALUE_LESS;
+    case OP_LESS_EQUAL: return order == VALUE_LESS || order == VALUE_EQUAL;
+    case OP_GREATER: return order == VALUE_GREATER;
+    default: return order == VALUE_GREATER || order == VALUE_EQUAL;
     }
 }
 
@@ -259,7 +259,7 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
         case OP_EVENT_TYPE: *top++ = vm->event == NULL ? value_null() : value_string(vm->event->type); break;
         case OP_LOCAL: *top++ = locals[in.a]; break;
         case OP_GLOBAL: *top++ = vm->globals[in.a]; break;
-        case OP_LOOKED_UP: *top++ = vm->event == NULL ? value_null() : event_looked_up(vm->event, in.a, in.b); break;
+        case OP_LOOKED_UP: *top++ = vm->event == NULL ? value_null() : event_lookup_column(vm->event, in.a, in.b); break;
         case OP_GIVEN: *top++ = vm->given[in.a]; break;
         case OP_POP: top--; break;
         case OP_SET_LOCAL: locals[in.a] = *--top; break;
@@ -338,8 +338,8 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
             top -= program->emits[in.a].items_count;
             vm->on_emit(vm->self, in.a, top);
             break;
-        case OP_RETURN: return work_is_spent(work) ? value_null() : top[-1];
-        case OP_FOR: loop_start_over(vm, &locals[in.b], *--top); break;
+        case OP_RETURN: return work_is_exhausted(work) ? value_null() : top[-1];
+        case OP_FOR: loop_start_iterable(vm, &locals[in.b], *--top); break;
         case OP_FOR_RANGE:
             top -= 2;
             loop_start_range(&locals[in.b], top[0], top[1], in.a == 1);
@@ -349,8 +349,8 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
             else at = &program->instructions[in.a];
             break;
         case OP_WHILE: locals[in.b] = value_int(0); break;
-        case OP_WHILE_TURN:
-            if (!while_turn(vm, &locals[in.b])) at = &program->instructions[in.a];
+        case OP_WHILE_NEXT:
+            if (!while_next(vm, &locals[in.b])) at = &program->instructions[in.a];
             break;
         case OP_COUNT: UNREACHABLE();
         }

@@ -16,7 +16,7 @@ struct vm {
     struct work work;
     struct value *constants; /* The program's constants. Array elements are allocated in `persistent`. */
     struct value *globals;
-    struct arena kept; /* Holds data that lives until vm_free(). */
+    struct arena persistent; /* Holds data that lives until vm_free(). */
     struct value *stack;
     uint32_t stack_size;
     uint32_t calls_size; /* Stack slots reserved for function calls at the maximum call depth. */
@@ -43,10 +43,10 @@ struct value vm_evaluate(struct vm *vm, const struct program_code *code);
 static inline struct value vm_read(struct vm *vm, const struct program_code *code, uint32_t path)
 {
     if (path == PROGRAM_NONE) return vm_evaluate(vm, code);
-    return UNLIKELY(work_is_spent(&vm->work)) ? value_null() : event_path(&vm->work, vm->event, vm->program, path);
+    return UNLIKELY(work_is_exhausted(&vm->work)) ? value_null() : event_path(&vm->work, vm->event, vm->program, path);
 }
 /* Returns a deep copy that is valid until vm_free(). Used for globals. */
-struct value vm_keep(struct vm *vm, struct value v);
+struct value vm_persist(struct vm *vm, struct value v);
 
 /* Calls a built-in function. Implemented in builtins.c. */
 struct value builtin_call(struct vm *vm, enum builtin builtin, const struct value *args, uint32_t args_count);

@@ -20,13 +20,13 @@
 /* Cost of passing an event to another stream. This bounds diamond-shaped merges, each of which doubles the
  * deliveries. */
 #define WORK_STEPS_PER_DELIVERY 100u
-#define WORK_STEPS_PER_RELEASE 10000u /* Steps guaranteed to each stream for every event that an operator emits. */
+#define WORK_STEPS_PER_REFILL 10000u /* Steps guaranteed to each stream for every event that an operator emits. */
 /* Maximum number of refills per input. Further events use the remaining steps. */
-#define WORK_RELEASES_MAX LIMIT_PARTITIONS_MAX
+#define WORK_REFILLS_MAX LIMIT_PARTITIONS_MAX
 /* Arena size limit. Enough for four chained streams that spend all their steps on memory. */
 #define WORK_BYTES_MAX (256u << 20)
-#define WORK_KEPT_BYTES (256u << 10) /* Temporary data in the arena is freed once it exceeds this size. */
-#define WORK_NOBODY UINT32_MAX /* Stream index used outside any stream, such as for globals and routing. */
+#define WORK_RECLAIM_BYTES (256u << 10) /* Temporary data in the arena is freed once it exceeds this size. */
+#define WORK_NO_STREAM UINT32_MAX /* Stream index used outside any stream, such as for globals and routing. */
 
 struct work_mark { /* A position in the arena. A zeroed mark is the start. */
     struct arena_mark arena;
@@ -34,9 +34,9 @@ struct work_mark { /* A position in the arena. A zeroed mark is the start. */
 };
 struct work_budget { /* The saved budget of one stream. steps_left is valid only for the input `input_number`. */
     uint64_t faults; /* Number of times that the stream has hit a limit since the pipeline started. */
-    uint64_t input;
+    uint64_t input_number;
     uint64_t steps_left;
-    uint32_t release; /* The value of work.refills when the budget was saved. */
+    uint32_t refills; /* The value of work.refills when the budget was saved. */
     uint32_t reserve_bytes; /* Bytes used from the output reserve. See work_charge_reserve(). */
 };
 struct work_fault {
@@ -50,17 +50,17 @@ struct work {
     /* Equals steps_left until a step is charged for this input. Until then, switching streams needs no bookkeeping. */
     uint64_t steps_untouched;
     uint32_t stream; /* The current stream, or WORK_NO_STREAM. */
-    uint32_t release; /* Number of budget refills during this input. */
+    uint32_t refills; /* Number of budget refills during this input. */
     uint32_t generation; /* Incremented on each rewind, which invalidates parse results cached in the arena. */
-    uint64_t input; /* Sequence number of the current input. */
+    uint64_t input_number; /* Sequence number of the current input. */
     struct work_budget *budgets; /* One entry per stream. Owned by this struct. */
     uint64_t bytes_used; /* Bytes allocated from the arena. */
     struct work_mark floor; /* Allocations above this mark may be freed when the next stream starts. */
     uint64_t output_bytes_left;
-    bool has_kept; /* The output budget has been raised because this input releases buffered events. */
+    bool has_raised_output_budget; /* The output budget has been raised because this input releases buffered events. */
     uint64_t faults; /* Number of times that a limit was hit since the pipeline started. */
     struct text_builder text; /* Scratch buffer for one string operation at a time. */
-    struct bytes_buffer held; /* Scratch buffer for serializing values. */
+    struct bytes_buffer encode_buffer; /* Scratch buffer for serializing values. */
     int64_t second; /* The second that second_text represents. Timestamps within it differ only in three digits. */
     char second_text[32]; /* Cached RFC 3339 timestamp, including its quotes. */
     struct work_fault fault; /* The most recent fault. */
@@ -71,11 +71,11 @@ static inline void work_begin(struct work *work)
 {
     work->steps_left = work->steps_untouched = LIMIT_EVALUATION_STEPS_MAX;
     work->output_bytes_left = LIMIT_OUTPUT_BYTES_MAX + LIMIT_OUTPUT_RESERVE_BYTES;
-    work->release = 0;
-    work->has_kept = false;
-    work->input++;
+    work->refills = 0;
+    work->has_raised_output_budget = false;
+    work->input_number++;
 }
-static inline bool work_is_spent(const struct work *work)
+static inline bool work_is_exhausted(const struct work *work)
 {
     return work->steps_left == 0;
 }
@@ -84,7 +84,7 @@ static inline void work_fault(struct work *work, const char *cause)
 {
     work->faults++;
     work->fault = (struct work_fault){ cause, work->stream };
-    if (work->stream != WORK_NOBODY) work->budgets[work->stream].faults++;
+    if (work->stream != WORK_NO_STREAM) work->budgets[work->stream].faults++;
 }
 /* Deducts `steps` from the budget. If that exhausts the budget, records a fault and returns false. */
 static inline bool work_charge(struct work *work, uint64_t steps)
@@ -98,37 +98,37 @@ static inline bool work_charge(struct work *work, uint64_t steps)
     return false;
 }
 /* Tops up the step budget for an event emitted by a stateful operator or by `.process`. */
-static inline void work_release(struct work *work)
+static inline void work_refill(struct work *work)
 {
-    if (work->release == WORK_RELEASES_MAX) return;
-    work->release++;
-    if (work->steps_left < WORK_STEPS_PER_RELEASE) work->steps_left = WORK_STEPS_PER_RELEASE;
+    if (work->refills == WORK_REFILLS_MAX) return;
+    work->refills++;
+    if (work->steps_left < WORK_STEPS_PER_REFILL) work->steps_left = WORK_STEPS_PER_REFILL;
 }
 /* Like work_refill(), but also raises the output budget once per input. Buffered events come from earlier inputs, which
  * had output budgets of their own. */
-static inline void work_release_kept(struct work *work)
+static inline void work_refill_buffered(struct work *work)
 {
-    if (!work->has_kept) work->output_bytes_left += LIMIT_STATE_BYTES_MAX;
-    work->has_kept = true;
-    work_release(work);
+    if (!work->has_raised_output_budget) work->output_bytes_left += LIMIT_STATE_BYTES_MAX;
+    work->has_raised_output_budget = true;
+    work_refill(work);
 }
 /* Charges an output to the reserve at the end of the output budget. Each stream may use at most LIMIT_PAYLOAD_BYTES_MAX
  * of the reserve, so one stream cannot starve the others. Returns false if the output does not fit. */
-bool work_take_reserve(struct work *work, uint32_t streams_count, size_t bytes);
+bool work_charge_reserve(struct work *work, uint32_t streams_count, size_t bytes);
 /* Charges `bytes` to the output budget. Returns false if the output does not fit. */
-static inline bool work_take_output(struct work *work, uint32_t streams_count, size_t bytes)
+static inline bool work_charge_output(struct work *work, uint32_t streams_count, size_t bytes)
 {
-    if (UNLIKELY(work->output_bytes_left < LIMIT_OUTPUT_RESERVE_BYTES + bytes)) return work_take_reserve(work, streams_count, bytes);
+    if (UNLIKELY(work->output_bytes_left < LIMIT_OUTPUT_RESERVE_BYTES + bytes)) return work_charge_reserve(work, streams_count, bytes);
     work->output_bytes_left -= bytes;
     return true;
 }
 /* Saves the current stream's budget and switches to the budget of `stream`. */
-void work_change_stream(struct work *work, uint32_t stream);
+void work_switch_stream(struct work *work, uint32_t stream);
 /* Allocates from the arena and charges steps for the size. Returns NULL if the budget is exhausted. */
 void *work_alloc(struct work *work, size_t size_bytes);
 /* Allocates from the arena without charging steps, because events must still be built after the steps are exhausted.
  * Returns NULL if the arena would exceed WORK_BYTES_MAX. */
-static inline void *work_alloc_structure(struct work *work, size_t size_bytes)
+static inline void *work_alloc_uncharged(struct work *work, size_t size_bytes)
 {
     if (UNLIKELY(work->bytes_used + size_bytes > WORK_BYTES_MAX)) {
         work_fault(work, "evaluation exceeded the memory limit");
@@ -145,9 +145,9 @@ static inline struct work_mark work_mark(const struct work *work)
 void work_rewind(struct work *work, struct work_mark mark);
 /* Rewinds to `mark` if more than WORK_RECLAIM_BYTES were allocated since. Call this in loops over an unbounded number
  * of events. */
-static inline void work_tidy(struct work *work, struct work_mark mark)
+static inline void work_reclaim(struct work *work, struct work_mark mark)
 {
-    if (UNLIKELY(work->bytes_used - mark.bytes_used > WORK_KEPT_BYTES)) work_rewind(work, mark);
+    if (UNLIKELY(work->bytes_used - mark.bytes_used > WORK_RECLAIM_BYTES)) work_rewind(work, mark);
 }
 /* Disables step accounting until the returned value is passed to work_resume(). Internal work, such as serializing an
  * output, must not affect the program's results. */

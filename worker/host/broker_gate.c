@@ -9,12 +9,12 @@
 #define PAUSE_FIRST_MS 1000u
 #define PAUSE_MAX_MS 4000u
 
-struct broker_gate {
+struct circuit_breaker {
     struct list node;
     char *address;
     struct list waiting; /* List of struct breaker_member, in FIFO order. */
     struct list all; /* List of struct breaker_member. */
-    struct gate_turn *scout; /* The only member that may connect. NULL while the breaker is closed. */
+    struct breaker_member *probe; /* The only member that may connect. NULL while the breaker is closed. */
     uint32_t members;
     uint32_t up; /* Number of connected members. */
     uint64_t lost; /* Total number of established connections that have ended. */
@@ -22,148 +22,148 @@ struct broker_gate {
     char *reason; /* NULL while the breaker is closed. */
 };
 
-void gate_join(struct list *gates, struct gate_turn *turn, const char *address)
+void breaker_join(struct list *breakers, struct breaker_member *member, const char *address)
 {
-    struct broker_gate *gate = NULL;
+    struct circuit_breaker *breaker = NULL;
     if (address == NULL) return;
-    LIST_EACH(node, gates) {
-        struct broker_gate *known = container_of(node, struct broker_gate, node);
-        if (strcmp(known->address, address) == 0) gate = known;
+    LIST_EACH(node, breakers) {
+        struct circuit_breaker *existing = container_of(node, struct circuit_breaker, node);
+        if (strcmp(existing->address, address) == 0) breaker = existing;
     }
-    if (gate == NULL) {
-        gate = mem_zalloc(sizeof *gate);
-        gate->address = mem_strdup(address);
-        list_init(&gate->waiting);
-        list_init(&gate->all);
-        list_append(gates, &gate->node);
+    if (breaker == NULL) {
+        breaker = mem_zalloc(sizeof *breaker);
+        breaker->address = mem_strdup(address);
+        list_init(&breaker->waiting);
+        list_init(&breaker->all);
+        list_append(breakers, &breaker->node);
     }
-    gate->members++;
-    list_append(&gate->all, &turn->member);
-    turn->gate = gate;
+    breaker->members++;
+    list_append(&breaker->all, &member->all_node);
+    member->breaker = breaker;
 }
-static void turn_wait(struct gate_turn *turn)
+static void member_enqueue(struct breaker_member *member)
 {
-    if (turn->is_waiting) list_remove(&turn->node);
-    list_append(&turn->gate->waiting, &turn->node);
-    turn->is_waiting = true;
+    if (member->is_waiting) list_remove(&member->node);
+    list_append(&member->breaker->waiting, &member->node);
+    member->is_waiting = true;
 }
-static void turn_wait_no_more(struct gate_turn *turn)
+static void member_dequeue(struct breaker_member *member)
 {
-    if (turn->is_waiting) list_remove(&turn->node);
-    turn->is_waiting = false;
+    if (member->is_waiting) list_remove(&member->node);
+    member->is_waiting = false;
 }
-static void gate_choose_scout(struct broker_gate *gate)
+static void breaker_choose_probe(struct circuit_breaker *breaker)
 {
-    if (gate->scout != NULL || list_is_empty(&gate->waiting)) return;
-    struct gate_turn *first = container_of(gate->waiting.next, struct gate_turn, node);
-    gate->scout = first;
-    first->on_scout(first, gate->failures - 1);
+    if (breaker->probe != NULL || list_is_empty(&breaker->waiting)) return;
+    struct breaker_member *first = container_of(breaker->waiting.next, struct breaker_member, node);
+    breaker->probe = first;
+    first->on_probe(first, breaker->failures - 1);
 }
-static void gate_open(struct broker_gate *gate)
+static void breaker_close(struct circuit_breaker *breaker)
 {
-    gate->scout = NULL;
-    gate->failures = 0;
-    mem_replace(&gate->reason, NULL);
-    while (gate->reason == NULL && !list_is_empty(&gate->waiting)) {
-        struct gate_turn *turn = container_of(gate->waiting.next, struct gate_turn, node);
-        turn_wait_no_more(turn);
-        turn->on_open(turn);
-    }
-}
-void gate_lost(struct gate_turn *turn)
-{
-    if (!turn->is_up) return;
-    turn->is_up = false;
-    turn->gate->up--;
-    turn->gate->lost++;
-    turn->lost++;
-}
-uint32_t gate_others_up(const struct gate_turn *turn)
-{
-    return turn->gate == NULL ? 0 : turn->gate->up - turn->is_up;
-}
-uint64_t gate_others_lost(const struct gate_turn *turn)
-{
-    return turn->gate == NULL ? 0 : turn->gate->lost - turn->lost;
-}
-void gate_silent(struct gate_turn *turn)
-{
-    if (turn->gate == NULL) return;
-    LIST_EACH(node, &turn->gate->all) {
-        struct gate_turn *other = container_of(node, struct gate_turn, member);
-        if (other != turn && other->is_up) other->on_doubt(other);
+    breaker->probe = NULL;
+    breaker->failures = 0;
+    mem_replace(&breaker->reason, NULL);
+    while (breaker->reason == NULL && !list_is_empty(&breaker->waiting)) {
+        struct breaker_member *member = container_of(breaker->waiting.next, struct breaker_member, node);
+        member_dequeue(member);
+        member->on_allowed(member);
     }
 }
-void gate_leave(struct gate_turn *turn)
+void breaker_on_disconnect(struct breaker_member *member)
 {
-    struct broker_gate *gate = turn->gate;
-    if (gate == NULL) return;
-    gate_lost(turn);
-    turn_wait_no_more(turn);
-    list_remove(&turn->member);
-    turn->gate = NULL;
-    if (gate->scout == turn) gate->scout = NULL;
-    if (--gate->members == 0) {
-        list_remove(&gate->node);
-        free(gate->address);
-        free(gate->reason);
-        free(gate);
-    } else if (gate->reason != NULL) {
-        gate_choose_scout(gate);
+    if (!member->is_up) return;
+    member->is_up = false;
+    member->breaker->up--;
+    member->breaker->lost++;
+    member->lost++;
+}
+uint32_t breaker_others_up(const struct breaker_member *member)
+{
+    return member->breaker == NULL ? 0 : member->breaker->up - member->is_up;
+}
+uint64_t breaker_others_lost(const struct breaker_member *member)
+{
+    return member->breaker == NULL ? 0 : member->breaker->lost - member->lost;
+}
+void breaker_on_timeout(struct breaker_member *member)
+{
+    if (member->breaker == NULL) return;
+    LIST_EACH(node, &member->breaker->all) {
+        struct breaker_member *other = container_of(node, struct breaker_member, all_node);
+        if (other != member && other->is_up) other->on_check_liveness(other);
     }
 }
-bool gate_enter(struct gate_turn *turn)
+void breaker_leave(struct breaker_member *member)
 {
-    struct broker_gate *gate = turn->gate;
-    if (gate == NULL || gate->reason == NULL) return true;
-    if (gate->scout == turn) {
-        turn_wait_no_more(turn);
+    struct circuit_breaker *breaker = member->breaker;
+    if (breaker == NULL) return;
+    breaker_on_disconnect(member);
+    member_dequeue(member);
+    list_remove(&member->all_node);
+    member->breaker = NULL;
+    if (breaker->probe == member) breaker->probe = NULL;
+    if (--breaker->members == 0) {
+        list_remove(&breaker->node);
+        free(breaker->address);
+        free(breaker->reason);
+        free(breaker);
+    } else if (breaker->reason != NULL) {
+        breaker_choose_probe(breaker);
+    }
+}
+bool breaker_try_enter(struct breaker_member *member)
+{
+    struct circuit_breaker *breaker = member->breaker;
+    if (breaker == NULL || breaker->reason == NULL) return true;
+    if (breaker->probe == member) {
+        member_dequeue(member);
         return true;
     }
-    turn_wait(turn);
-    gate_choose_scout(gate);
+    member_enqueue(member);
+    breaker_choose_probe(breaker);
     return false;
 }
-void gate_answered(struct gate_turn *turn, bool is_up)
+void breaker_on_response(struct breaker_member *member, bool is_up)
 {
-    struct broker_gate *gate = turn->gate;
-    if (gate == NULL) return;
-    if (is_up && !turn->is_up) gate->up++;
-    turn->is_up |= is_up;
-    turn_wait_no_more(turn);
-    gate_open(gate);
+    struct circuit_breaker *breaker = member->breaker;
+    if (breaker == NULL) return;
+    if (is_up && !member->is_up) breaker->up++;
+    member->is_up |= is_up;
+    member_dequeue(member);
+    breaker_close(breaker);
 }
-bool gate_unanswered(struct gate_turn *turn, const char *reason)
+bool breaker_on_unreachable(struct breaker_member *member, const char *reason)
 {
-    struct broker_gate *gate = turn->gate;
-    if (gate == NULL) return false;
-    bool was_scout = gate->scout == turn;
-    if (gate->up > 0) return false;
-    if (was_scout) gate->scout = NULL;
-    if (was_scout || gate->reason == NULL) gate->failures++;
-    mem_replace(&gate->reason, reason);
-    turn_wait(turn);
-    gate_choose_scout(gate);
+    struct circuit_breaker *breaker = member->breaker;
+    if (breaker == NULL) return false;
+    bool was_probe = breaker->probe == member;
+    if (breaker->up > 0) return false;
+    if (was_probe) breaker->probe = NULL;
+    if (was_probe || breaker->reason == NULL) breaker->failures++;
+    mem_replace(&breaker->reason, reason);
+    member_enqueue(member);
+    breaker_choose_probe(breaker);
     return true;
 }
-const char *gate_reason(const struct gate_turn *turn)
+const char *breaker_reason(const struct breaker_member *member)
 {
-    return turn->gate == NULL || turn->gate->reason == NULL ? "" : turn->gate->reason;
+    return member->breaker == NULL || member->breaker->reason == NULL ? "" : member->breaker->reason;
 }
 
 /* ---- Session takeover detection ---- */
 bool takeover_on_closed(struct takeover_watch *watch, const struct takeover_others *others, uint64_t now_ms)
 {
-    if (now_ms - watch->up_ms >= SETTLED_MS) watch->in_a_row = 0;
+    if (now_ms - watch->up_ms >= SETTLED_MS) watch->consecutive = 0;
     watch->is_suspect = true;
     watch->others = others->up;
     watch->losses = others->losses;
-    return watch->in_a_row > 0;
+    return watch->consecutive > 0;
 }
 void takeover_on_explained(struct takeover_watch *watch)
 {
     watch->is_suspect = false;
-    watch->in_a_row = 0;
+    watch->consecutive = 0;
 }
 bool takeover_on_up(struct takeover_watch *watch, const struct takeover_others *others, uint64_t now_ms)
 {
@@ -171,15 +171,15 @@ bool takeover_on_up(struct takeover_watch *watch, const struct takeover_others *
     if (!watch->is_suspect) return false;
     watch->is_suspect = false;
     if (others->losses != watch->losses) { /* Other connections were lost too, which indicates a broker outage. */
-        watch->in_a_row = 0;
+        watch->consecutive = 0;
         return false;
     }
-    return ++watch->in_a_row == 1 && watch->others > 0;
+    return ++watch->consecutive == 1 && watch->others > 0;
 }
 uint64_t takeover_pause_ms(const struct takeover_watch *watch)
 {
     uint64_t pause_ms = PAUSE_FIRST_MS;
-    if (watch->in_a_row == 0) return 0;
-    for (uint32_t i = 1; i < watch->in_a_row && pause_ms < PAUSE_MAX_MS; i++) pause_ms *= 2;
+    if (watch->consecutive == 0) return 0;
+    for (uint32_t i = 1; i < watch->consecutive && pause_ms < PAUSE_MAX_MS; i++) pause_ms *= 2;
     return pause_ms;
 }

@@ -13,44 +13,44 @@
 
 #include "common/base/list.h"
 
-struct broker_gate;
-struct gate_turn { /* A connection's membership in a breaker. A zeroed struct belongs to no breaker. */
+struct circuit_breaker;
+struct breaker_member { /* A connection's membership in a breaker. A zeroed struct belongs to no breaker. */
     struct list node; /* Node in the list of waiting members. */
-    struct list member;
-    struct broker_gate *gate; /* If NULL, the connection is never blocked. */
+    struct list all_node;
+    struct circuit_breaker *breaker; /* If NULL, the connection is never blocked. */
     bool is_up, is_waiting;
     uint64_t lost; /* Number of established connections that this member has lost. */
-    void (*on_open)(struct gate_turn *turn); /* The breaker closed. The member may connect now. */
+    void (*on_allowed)(struct breaker_member *member); /* The breaker closed. The member may connect now. */
     /* The member is now the probe and must retry after a backoff. */
-    void (*on_scout)(struct gate_turn *turn, uint32_t doublings);
+    void (*on_probe)(struct breaker_member *member, uint32_t doublings);
     /* Another member timed out, so this connected member should check that the broker is alive. */
-    void (*on_doubt)(struct gate_turn *turn);
+    void (*on_check_liveness)(struct breaker_member *member);
 };
 
 /* Adds the member to the breaker for `address` in the thread's list, creating the breaker if needed. Copies the
  * address. Does nothing if the address is NULL. */
-void gate_join(struct list *gates, struct gate_turn *turn, const char *address);
+void breaker_join(struct list *breakers, struct breaker_member *member, const char *address);
 /* Removes the member and chooses a new probe if needed. Safe to call without breaker_join. */
-void gate_leave(struct gate_turn *turn);
+void breaker_leave(struct breaker_member *member);
 /* Returns true if the member may connect now. Otherwise it waits for on_allowed or on_probe. */
-bool gate_enter(struct gate_turn *turn);
+bool breaker_try_enter(struct breaker_member *member);
 /* Records a response from the broker, which closes the breaker. `is_up` means that the broker also accepted the
  * connection. */
-void gate_answered(struct gate_turn *turn, bool is_up);
+void breaker_on_response(struct breaker_member *member, bool is_up);
 /* Records the end of an established connection. */
-void gate_lost(struct gate_turn *turn);
+void breaker_on_disconnect(struct breaker_member *member);
 /* Records a network failure and calls on_check_liveness for all other connected members. */
-void gate_silent(struct gate_turn *turn);
+void breaker_on_timeout(struct breaker_member *member);
 /* Records an attempt that got no response. If other members are connected, returns false and the caller retries on its
  * own. Otherwise opens the breaker, copies `reason` and returns true. The member then waits for on_allowed or
  * on_probe. */
-bool gate_unanswered(struct gate_turn *turn, const char *reason);
+bool breaker_on_unreachable(struct breaker_member *member, const char *reason);
 /* These return the number of other members that are connected, and the total number of connections that other members
  * have lost. */
-uint32_t gate_others_up(const struct gate_turn *turn);
-uint64_t gate_others_lost(const struct gate_turn *turn);
+uint32_t breaker_others_up(const struct breaker_member *member);
+uint64_t breaker_others_lost(const struct breaker_member *member);
 /* Returns the error that opened the breaker, or "" if the breaker is closed. */
-const char *gate_reason(const struct gate_turn *turn);
+const char *breaker_reason(const struct breaker_member *member);
 
 /* ---- Session takeover detection ---- */
 /* Detects that another client has taken over a connection's session. Brokers rarely report this. Mosquitto 2.0 just
@@ -66,7 +66,7 @@ struct takeover_watch { /* Per-connection state. Zero-initialize before use. */
     bool is_suspect; /* The broker closed the connection for an unknown reason. */
     uint32_t others; /* Value of takeover_others.up at the disconnect. */
     uint64_t losses; /* Value of takeover_others.losses at the disconnect. */
-    uint32_t in_a_row; /* Consecutive disconnects after which the first reconnect succeeded. */
+    uint32_t consecutive; /* Consecutive disconnects after which the first reconnect succeeded. */
 };
 struct takeover_others { /* Counters for the thread's other connections to the same broker. */
     uint32_t up;

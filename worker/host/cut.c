@@ -8,163 +8,163 @@
 #define MARKER "[]" /* An empty batch is harmless to pipelines whose wildcard matches the fallback topic. */
 
 /* Returns the marker topic for brokers such as ejabberd, which forbid publishing to topics that start with $. */
-static const char *plain_topic(const struct cut *cut)
+static const char *fallback_topic(const struct rescale *rescale)
 {
-    return cut->topic + (cut->topic[0] == '$');
+    return rescale->topic + (rescale->topic[0] == '$');
 }
 
 /* ---- Setup ---- */
 /* Finds the only source channel, or returns the reason that no barrier is possible. Messages on different connections
  * have no defined order. */
-static const char *find_lane(struct instance *instance, struct lane **out)
+static const char *find_channel(struct instance *instance, struct channel **out)
 {
-    struct lane *found = NULL;
-    for (uint32_t i = 0; i < instance->lanes_count; i++) {
-        struct lane *lane = &instance->lanes[i];
-        if (lane->filters_count == 0) continue;
+    struct channel *found = NULL;
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        struct channel *channel = &instance->channels[i];
+        if (channel->filters_count == 0) continue;
         if (found != NULL) return "the pipeline reads from more than one connection";
-        found = lane;
+        found = channel;
     }
     if (found == NULL) return "the pipeline has no broker input";
     if (found->class->acks_early) return "the input connector uses `client: paho`";
     for (uint32_t i = 0; i < found->filters_count; i++) {
-        if (found->filters[i].qos == 0 || !found->is_kept) return "an input uses `qos: 0` or `clean: true`";
+        if (found->filters[i].qos == 0 || !found->is_persistent) return "an input uses `qos: 0` or `clean: true`";
         if (text_starts_with(text_of(found->filters[i].filter), "$share/")) return "an input uses a shared subscription (`share`)";
     }
     *out = found;
     return NULL;
 }
-const char *cut_make(struct instance *instance, const struct run_cut *order)
+const char *rescale_init(struct instance *instance, const struct run_barrier *request)
 {
-    struct cut *cut = &instance->cut;
-    struct lane *lane = NULL;
-    if (order->phase == RUN_CUT_NONE || instance->partition_key == NULL) return NULL;
-    const char *lack = instance->has_memory ? find_lane(instance, &lane) : "the pipeline is stateless";
-    if (lack != NULL) return lack;
-    *cut = (struct cut){ .phase = order->phase, .id = order->id, .from = order->from, .to = order->to, .topic = mem_strdup(order->topic),
-                         .urls = mem_strdup(order->urls == NULL ? "" : order->urls), .last_input = CUT_NO_INPUT };
-    if (cut->phase != RUN_CUT_AHEAD) return NULL;
-    lane->filters = mem_realloc_array(lane->filters, lane->filters_count + 2, sizeof *lane->filters);
-    lane->filters[lane->filters_count++] = (struct connection_filter){ .filter = mem_strdup(cut->topic), .qos = 1 };
-    lane->filters[lane->filters_count++] = (struct connection_filter){ .filter = mem_strdup(plain_topic(cut)), .qos = 1 };
-    lane->has_marker = true;
-    cut->plain = CUT_PLAIN_SUBSCRIBED;
+    struct rescale *rescale = &instance->rescale;
+    struct channel *channel = NULL;
+    if (request->phase == RUN_BARRIER_NONE || instance->partition_key == NULL) return NULL;
+    const char *reason = instance->is_stateful ? find_channel(instance, &channel) : "the pipeline is stateless";
+    if (reason != NULL) return reason;
+    *rescale = (struct rescale){ .phase = request->phase, .id = request->id, .from = request->from, .to = request->to, .topic = mem_strdup(request->topic),
+                         .urls = mem_strdup(request->urls == NULL ? "" : request->urls), .last_input = RESCALE_NO_INPUT };
+    if (rescale->phase != RUN_BARRIER_PENDING) return NULL;
+    channel->filters = mem_realloc_array(channel->filters, channel->filters_count + 2, sizeof *channel->filters);
+    channel->filters[channel->filters_count++] = (struct connection_filter){ .filter = mem_strdup(rescale->topic), .qos = 1 };
+    channel->filters[channel->filters_count++] = (struct connection_filter){ .filter = mem_strdup(fallback_topic(rescale)), .qos = 1 };
+    channel->has_marker = true;
+    rescale->fallback = RESCALE_FALLBACK_SUBSCRIBED;
     return NULL;
 }
-void cut_free(struct cut *cut)
+void rescale_free(struct rescale *rescale)
 {
-    free(cut->topic);
-    free(cut->urls);
-    text_builder_free(&cut->failure);
-    text_builder_free(&cut->forgotten);
+    free(rescale->topic);
+    free(rescale->urls);
+    text_builder_free(&rescale->failure);
+    text_builder_free(&rescale->reset_streams);
 }
 
 /* ---- Waiting for the marker and the successor ---- */
-static struct lane *marked_lane(const struct instance *instance)
+static struct channel *marked_channel(const struct instance *instance)
 {
-    for (uint32_t i = 0; i < instance->lanes_count; i++)
-        if (instance->lanes[i].has_marker) return &instance->lanes[i];
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (instance->channels[i].has_marker) return &instance->channels[i];
     return NULL;
 }
-static void give_up(struct lane *lane, const char *why)
+static void abandon_barrier(struct channel *channel, const char *why)
 {
-    lane->has_marker = false;
-    lane->instance->cut.is_reached = false;
-    lane->instance->cut.lack = why;
+    channel->has_marker = false;
+    channel->instance->rescale.is_reached = false;
+    channel->instance->rescale.skip_reason = why;
 }
 static void wait_for(struct instance *instance, uint64_t ms)
 {
-    instance->cut.until_ms = uv_now(&instance->thread->loop) + ms;
+    instance->rescale.until_ms = uv_now(&instance->thread->loop) + ms;
     instance_arm_timer(instance);
 }
 /* The fallback filter is removed first, because the $ topic alone is sufficient. */
-bool cut_on_refused(struct lane *lane)
+bool rescale_on_refused(struct channel *channel)
 {
-    struct cut *cut = &lane->instance->cut;
-    if (!lane->has_marker || lane->filters_count == 0) return false;
-    free(lane->filters[--lane->filters_count].filter);
-    if (cut->plain == CUT_PLAIN_NONE) give_up(lane, "the broker refused a subscription to " RUN_CUT_TOPICS "#; allow it in the broker's ACL");
-    cut->plain = CUT_PLAIN_NONE;
+    struct rescale *rescale = &channel->instance->rescale;
+    if (!channel->has_marker || channel->filters_count == 0) return false;
+    free(channel->filters[--channel->filters_count].filter);
+    if (rescale->fallback == RESCALE_FALLBACK_NONE) abandon_barrier(channel, "the broker refused a subscription to " RUN_BARRIER_TOPICS "#; allow it in the broker's ACL");
+    rescale->fallback = RESCALE_FALLBACK_NONE;
     return true;
 }
-static void publish_marker(struct lane *lane, const char *topic)
+static void publish_marker(struct channel *channel, const char *topic)
 {
-    lane_publish(lane, &(struct connection_publication){ .topic = text_of(topic), .payload = bytes_of(MARKER, sizeof MARKER - 1), .qos = 1 });
-    instance_flush(lane->instance);
+    channel_publish(channel, &(struct connection_publication){ .topic = text_of(topic), .payload = bytes_of(MARKER, sizeof MARKER - 1), .qos = 1 });
+    instance_flush(channel->instance);
 }
-static bool is_plain_topic(const struct cut *cut, struct text topic)
+static bool is_fallback_topic(const struct rescale *rescale, struct text topic)
 {
-    return cut->topic != NULL && text_is(topic, plain_topic(cut));
+    return rescale->topic != NULL && text_is(topic, fallback_topic(rescale));
 }
 /* The timer publishes the fallback marker, because this callback may run inside a publish call. */
-bool cut_on_marker_refused(struct lane *lane, struct text topic, const char *reason)
+bool rescale_on_marker_refused(struct channel *channel, struct text topic, const char *reason)
 {
-    struct cut *cut = &lane->instance->cut;
-    if (!text_starts_with(topic, RUN_CUT_TOPICS) && !is_plain_topic(cut, topic)) return false;
-    if (cut->plain != CUT_PLAIN_SUBSCRIBED || !cut->is_due) {
-        lane_say_refused(lane, topic, reason);
+    struct rescale *rescale = &channel->instance->rescale;
+    if (!text_starts_with(topic, RUN_BARRIER_TOPICS) && !is_fallback_topic(rescale, topic)) return false;
+    if (rescale->fallback != RESCALE_FALLBACK_SUBSCRIBED || !rescale->is_due) {
+        channel_log_refused(channel, topic, reason);
         return true;
     }
-    cut->plain = CUT_PLAIN_DUE;
-    wait_for(lane->instance, 0);
+    rescale->fallback = RESCALE_FALLBACK_DUE;
+    wait_for(channel->instance, 0);
     return true;
 }
-void cut_close(struct instance *instance)
+void rescale_close(struct instance *instance)
 {
-    struct cut *cut = &instance->cut;
-    struct lane *lane = marked_lane(instance);
+    struct rescale *rescale = &instance->rescale;
+    struct channel *channel = marked_channel(instance);
     if (instance->is_closing) return;
-    cut->is_due = true;
-    wait_for(instance, lane == NULL || cut->is_reached ? 0 : WAIT_MS);
-    if (lane != NULL && instance->replica == 0 && !cut->is_reached) publish_marker(lane, cut->topic);
+    rescale->is_due = true;
+    wait_for(instance, channel == NULL || rescale->is_reached ? 0 : WAIT_MS);
+    if (channel != NULL && instance->replica == 0 && !rescale->is_reached) publish_marker(channel, rescale->topic);
 }
-void cut_on_time(struct instance *instance)
+void rescale_on_timeout(struct instance *instance)
 {
-    struct cut *cut = &instance->cut;
-    struct lane *lane = marked_lane(instance);
-    cut->until_ms = 0;
-    if (!cut->is_due) {
-        if (lane == NULL) return;
-        give_up(lane, "the replica timed out at the rescale marker while waiting for a coordinator");
-        lane_on_room(lane);
+    struct rescale *rescale = &instance->rescale;
+    struct channel *channel = marked_channel(instance);
+    rescale->until_ms = 0;
+    if (!rescale->is_due) {
+        if (channel == NULL) return;
+        abandon_barrier(channel, "the replica timed out at the rescale marker while waiting for a coordinator");
+        channel_on_capacity(channel);
         return;
     }
-    if (lane != NULL && !cut->is_reached && cut->plain == CUT_PLAIN_DUE) {
-        cut->plain = CUT_PLAIN_PUBLISHED;
+    if (channel != NULL && !rescale->is_reached && rescale->fallback == RESCALE_FALLBACK_DUE) {
+        rescale->fallback = RESCALE_FALLBACK_PUBLISHED;
         wait_for(instance, WAIT_MS);
-        publish_marker(lane, plain_topic(cut));
+        publish_marker(channel, fallback_topic(rescale));
         return;
     }
-    if (lane != NULL && !cut->is_reached)
-        give_up(lane, "the rescale marker did not arrive in time; let any backlog drain first, and allow " RUN_CUT_TOPICS "# at the broker");
+    if (channel != NULL && !rescale->is_reached)
+        abandon_barrier(channel, "the rescale marker did not arrive in time; let any backlog drain first, and allow " RUN_BARRIER_TOPICS "# at the broker");
     instance->is_handed_over = true;
     instance_close(instance, CONNECTION_KEEP_SESSION);
 }
 
 /* ---- Messages ---- */
-static void reach(struct lane *lane)
+static void on_marker(struct channel *channel)
 {
-    struct instance *instance = lane->instance;
-    instance->cut.is_reached = true;
-    for (uint32_t i = 0; i < instance->lanes_count; i++)
-        if (instance->lanes[i].is_former && !instance->lanes[i].is_drained) give_up(lane, "the broker session of an earlier version still had unprocessed inputs");
-    if (instance->cut.is_due || instance->cut.is_reached) wait_for(instance, instance->cut.is_due ? 0 : WAIT_MS);
+    struct instance *instance = channel->instance;
+    instance->rescale.is_reached = true;
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (instance->channels[i].is_retired && !instance->channels[i].is_drained) abandon_barrier(channel, "the broker session of an earlier version still had unprocessed inputs");
+    if (instance->rescale.is_due || instance->rescale.is_reached) wait_for(instance, instance->rescale.is_due ? 0 : WAIT_MS);
 }
-const struct connection_message *cut_look(struct lane *lane, const struct connection_message *message, struct connection_message *room)
+const struct connection_message *rescale_inspect(struct channel *channel, const struct connection_message *message, struct connection_message *scratch)
 {
-    struct instance *instance = lane->instance;
-    struct cut *cut = &instance->cut;
-    bool is_plain = is_plain_topic(cut, message->topic);
-    if (is_plain || (message->topic.length > 0 && message->topic.data[0] == '$' && text_starts_with(message->topic, RUN_CUT_TOPICS))) {
-        if (lane->has_marker && (is_plain || text_is(message->topic, cut->topic))) reach(lane);
+    struct instance *instance = channel->instance;
+    struct rescale *rescale = &instance->rescale;
+    bool is_fallback = is_fallback_topic(rescale, message->topic);
+    if (is_fallback || (message->topic.length > 0 && message->topic.data[0] == '$' && text_starts_with(message->topic, RUN_BARRIER_TOPICS))) {
+        if (channel->has_marker && (is_fallback || text_is(message->topic, rescale->topic))) on_marker(channel);
         return NULL;
     }
-    if (lane->has_marker && !message->is_retained) cut->last_input = bytes_hash(BYTES_HASH_SEED, message->payload.data, message->payload.length) | 2;
-    if (message->subscription == instance->shared_among) return message;
+    if (channel->has_marker && !message->is_retained) rescale->last_input = bytes_hash(BYTES_HASH_SEED, message->payload.data, message->payload.length) | 2;
+    if (message->subscription == instance->partition_replicas) return message;
     /* The message was published before this replica subscribed with the current replica count. Without a completed
      * barrier, it is unknown where the other replicas stopped, so prefer a duplicate to a loss. */
-    *room = *message;
-    if (cut->made_to != 0) room->subscription = instance->shared_among;
-    else if (cut->phase >= RUN_CUT_NOW && message->subscription == cut->from) room->subscription = PIPELINE_EITHER(cut->from, cut->to);
-    return room;
+    *scratch = *message;
+    if (rescale->completed_to != 0) scratch->subscription = instance->partition_replicas;
+    else if (rescale->phase >= RUN_BARRIER_REACHED && message->subscription == rescale->from) scratch->subscription = PIPELINE_EITHER_COUNT(rescale->from, rescale->to);
+    return scratch;
 }

@@ -47,7 +47,7 @@ void dead_letter_append_sample(struct text_builder *out, struct bytes payload, s
 
 /* ---- Undecodable inputs ---- */
 #define SHOWN_TOPIC_BYTES 128
-static void show_topic(char shown[SHOWN_TOPIC_BYTES], struct text topic)
+static void copy_topic(char shown[SHOWN_TOPIC_BYTES], struct text topic)
 {
     size_t length = topic.length < SHOWN_TOPIC_BYTES - 1 ? topic.length : SHOWN_TOPIC_BYTES - 1;
     memcpy(shown, topic.data == NULL ? "" : topic.data, length);
@@ -55,13 +55,13 @@ static void show_topic(char shown[SHOWN_TOPIC_BYTES], struct text topic)
 }
 static void dead_letter_sample(struct instance *instance, const char *reason, struct text topic, struct bytes payload, uint64_t now_ms)
 {
-    if (instance->following != NULL) return; /* Only the primary logs. */
+    if (instance->standby != NULL) return; /* Only the primary logs. */
     if (instance->last_sample_ms != 0 && now_ms - instance->last_sample_ms < SAMPLE_EVERY_MS) {
         instance->samples_skipped++;
         return;
     }
     char shown_topic[SHOWN_TOPIC_BYTES];
-    show_topic(shown_topic, topic);
+    copy_topic(shown_topic, topic);
     text_builder_clear(&instance->scratch);
     dead_letter_append_sample(&instance->scratch, payload, SAMPLE_BYTES_MAX);
     log_event(EVENT_DEAD_LETTER, "pipeline=%s reason=%s topic=%s bytes=%zu not_shown=%" PRIu64 " payload=%s", log_quote(instance->label),
@@ -74,89 +74,89 @@ void instance_dead_letter(struct instance *instance, uint32_t connector, struct 
     const struct dead_letter_target *target = &instance->dead_letters[connector];
     dead_letter_sample(instance, result->reason, topic, result->rejected, now_ms);
     if (result->dead_letter_topic.length > 0) /* A dead-letter topic set in the program receives the raw payload. */
-        instance_publish(instance, instance->lane_of_connector[result->dead_letter_connector],
+        instance_publish(instance, instance->channel_of_connector[result->dead_letter_connector],
                          &(struct connection_publication){ .topic = result->dead_letter_topic, .payload = result->rejected, .qos = 1 });
-    if (target->lane == PROGRAM_NONE) return;
+    if (target->channel == PROGRAM_NONE) return;
     text_builder_clear(&instance->scratch);
     dead_letter_append(&instance->scratch, &(struct dead_letter){ .reason = result->reason, .topic = topic,
                                                                   .pipeline = instance->label, .worker = instance->worker_id,
                                                                   .at_wall_ms = now_ms, .payload = result->rejected });
-    instance_publish(instance, target->lane,
+    instance_publish(instance, target->channel,
                      &(struct connection_publication){ .topic = text_of(target->topic), .qos = 1,
                                                        .payload = bytes_of(instance->scratch.data, instance->scratch.length) });
 }
 
 /* ---- Refused outputs ---- */
-void lane_say_refused(const struct lane *lane, struct text topic, const char *reason)
+void channel_log_refused(const struct channel *channel, struct text topic, const char *reason)
 {
-    struct instance *instance = lane->instance;
+    struct instance *instance = channel->instance;
     uint64_t now_ms = uv_now(&instance->thread->loop);
     if (instance->last_refusal_ms != 0 && now_ms - instance->last_refusal_ms < SAMPLE_EVERY_MS) {
         instance->refusals_skipped++;
         return;
     }
     char shown_topic[SHOWN_TOPIC_BYTES];
-    show_topic(shown_topic, topic);
-    log_event(EVENT_OUTPUT_REFUSED, "pipeline=%s connector=%s topic=%s reason=%s not_shown=%" PRIu64, log_quote(instance->label), lane->name,
+    copy_topic(shown_topic, topic);
+    log_event(EVENT_OUTPUT_REFUSED, "pipeline=%s connector=%s topic=%s reason=%s not_shown=%" PRIu64, log_quote(instance->label), channel->name,
               log_quote(shown_topic), log_quote(reason), instance->refusals_skipped);
     instance->last_refusal_ms = now_ms;
     instance->refusals_skipped = 0;
 }
-static bool is_letter(const struct lane *lane, const struct connection_publication *publication)
+static bool is_dead_letter(const struct channel *channel, const struct connection_publication *publication)
 {
-    const struct instance *instance = lane->instance;
+    const struct instance *instance = channel->instance;
     for (uint32_t i = 0; i < instance->program->connectors_count; i++) {
         const struct dead_letter_target *target = &instance->dead_letters[i];
-        if (target->lane == lane->first && text_is(publication->topic, target->topic)) return true;
+        if (target->channel == channel->first && text_is(publication->topic, target->topic)) return true;
     }
     return false;
 }
-void lane_on_refused(void *self, const struct connection_publication *publication, const char *reason)
+void channel_on_refused(void *self, const struct connection_publication *publication, const char *reason)
 {
-    struct lane *lane = self;
-    struct instance *instance = lane->instance;
-    const struct dead_letter_target *target = lane->outputs_dead_letter;
-    bool is_of_letter = is_letter(lane, publication), is_lost = target == NULL || is_of_letter;
+    struct channel *channel = self;
+    struct instance *instance = channel->instance;
+    const struct dead_letter_target *target = channel->outputs_dead_letter;
+    bool was_dead_letter = is_dead_letter(channel, publication), is_lost = target == NULL || was_dead_letter;
     /* A rescale marker does not count as an output. */
-    if (cut_on_marker_refused(lane, publication->topic, reason)) return;
-    lane_say_refused(lane, publication->topic, reason);
-    instance->outputs_refused += !is_of_letter;
+    if (rescale_on_marker_refused(channel, publication->topic, reason)) return;
+    channel_log_refused(channel, publication->topic, reason);
+    instance->outputs_refused += !was_dead_letter;
     instance->refused_lost += is_lost;
     if (is_lost) return; /* A refused dead letter never produces another dead letter. */
-    dead_letter_append(&lane->letters, &(struct dead_letter){ .reason = "output_refused", .cause = reason, .connector = lane->name,
+    dead_letter_append(&channel->dead_letters, &(struct dead_letter){ .reason = "output_refused", .cause = reason, .connector = channel->name,
                                                               .topic = publication->topic, .pipeline = instance->label,
                                                               .worker = instance->worker_id, .at_wall_ms = clock_wall_ms(),
                                                               .payload = publication->payload });
-    text_append_char(&lane->letters, '\n');
-    instance->has_letters = true;
+    text_append_char(&channel->dead_letters, '\n');
+    instance->has_dead_letters = true;
 }
 /* Publishes the channel's queued dead letters. channel_on_refused cannot do this, because it may run inside a publish
  * call. Inputs that were waiting for a refused output now also wait for its dead letter. */
-static void lane_send_letters(struct lane *lane)
+static void channel_send_dead_letters(struct channel *channel)
 {
-    struct instance *instance = lane->instance;
-    const struct dead_letter_target *target = lane->outputs_dead_letter;
-    OWNED(text_builder) letters = lane->letters;
-    lane->letters = (struct text_builder){ 0 };
-    struct text rest = text_builder_view(&letters), line;
-    struct lane *to = &instance->lanes[target->lane];
+    struct instance *instance = channel->instance;
+    const struct dead_letter_target *target = channel->outputs_dead_letter;
+    OWNED(text_builder) dead_letters = channel->dead_letters;
+    channel->dead_letters = (struct text_builder){ 0 };
+    struct text rest = text_builder_view(&dead_letters), line;
+    struct channel *to = &instance->channels[target->channel];
     while (text_cut(rest, '\n', &line, &rest))
-        lane_publish(to, &(struct connection_publication){ .topic = text_of(target->topic), .payload = bytes_of(line.data, line.length), .qos = 1 });
+        channel_publish(to, &(struct connection_publication){ .topic = text_of(target->topic), .payload = bytes_of(line.data, line.length), .qos = 1 });
     if (to->connection != NULL) to->class->flush(to->connection);
-    lane_acks_wait_for(lane, to);
+    channel_acks_wait_for(channel, to);
 }
-void instance_send_letters(struct instance *instance)
+void instance_send_dead_letters(struct instance *instance)
 {
-    instance->has_letters = false;
-    for (uint32_t i = 0; i < instance->lanes_count; i++)
-        if (instance->lanes[i].letters.length > 0) lane_send_letters(&instance->lanes[i]);
+    instance->has_dead_letters = false;
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (instance->channels[i].dead_letters.length > 0) channel_send_dead_letters(&instance->channels[i]);
 }
-void lane_on_reduced(void *self, struct text topic, const char *lack)
+void channel_on_downgraded(void *self, struct text topic, const char *feature)
 {
-    struct lane *lane = self;
+    struct channel *channel = self;
     char shown_topic[SHOWN_TOPIC_BYTES];
-    show_topic(shown_topic, topic);
-    atomic_store_explicit(&lane->outputs_lack, lack, memory_order_relaxed);
-    log_event(EVENT_OUTPUT_REDUCED, "pipeline=%s connector=%s topic=%s lack=%s remedy=%s", log_quote(lane->instance->label), lane->name,
-              log_quote(shown_topic), log_quote(lack), log_quote("enable the feature at the broker, or lower qos or disable retain in .to"));
+    copy_topic(shown_topic, topic);
+    atomic_store_explicit(&channel->unsupported_feature, feature, memory_order_relaxed);
+    log_event(EVENT_OUTPUT_REDUCED, "pipeline=%s connector=%s topic=%s lack=%s remedy=%s", log_quote(channel->instance->label), channel->name,
+              log_quote(shown_topic), log_quote(feature), log_quote("enable the feature at the broker, or lower qos or disable retain in .to"));
 }

@@ -8,83 +8,83 @@
 #include "worker/host/journal.h"
 #include "worker/host/standby.h"
 
-struct kept { /* One channel's outputs, oldest first, in the format of pending_output_write. */
+struct output_buffer { /* One channel's outputs, oldest first, in the format of pending_output_write. */
     struct bytes_buffer outputs;
     size_t from;
     uint64_t unreleased_from; /* The last value received from the primary. */
 };
-struct following {
+struct standby_state {
     struct bytes_buffer in; /* An incomplete record. */
-    uint64_t known;
-    struct kept *kept; /* Indexed by channel. */
+    uint64_t applied;
+    struct output_buffer *buffers; /* Indexed by channel. */
     bool has_journal, has_diverged;
 };
 
-void instance_start_following(struct instance *instance)
+void standby_start(struct instance *instance)
 {
     journal_close(instance); /* Close the journal of the previous replication connection. */
-    following_free(instance->following, instance->lanes_count);
-    instance->following = mem_zalloc(sizeof *instance->following);
-    instance->following->kept = mem_zalloc_array(instance->lanes_count, sizeof *instance->following->kept);
+    standby_free(instance->standby, instance->channels_count);
+    instance->standby = mem_zalloc(sizeof *instance->standby);
+    instance->standby->buffers = mem_zalloc_array(instance->channels_count, sizeof *instance->standby->buffers);
     instance->outputs_hash = 0;
 }
-void following_keep_journal(struct instance *instance)
+void standby_enable_journal(struct instance *instance)
 {
-    instance->following->has_journal = true;
+    instance->standby->has_journal = true;
 }
-bool following_is_in_record(const struct instance *instance)
+bool standby_has_partial_record(const struct instance *instance)
 {
-    return instance->following->in.length > 0;
+    return instance->standby->in.length > 0;
 }
-const char *following_lack(const struct instance *instance)
+const char *standby_unusable_reason(const struct instance *instance)
 {
-    const struct following *following = instance->following;
-    if (following == NULL || following->known == 0) return "the standby had not received a snapshot yet";
-    return following->has_diverged ? "the standby had diverged from the primary" : NULL;
+    const struct standby_state *standby = instance->standby;
+    if (standby == NULL || standby->applied == 0) return "the standby had not received a snapshot yet";
+    return standby->has_diverged ? "the standby had diverged from the primary" : NULL;
 }
-void following_free(struct following *following, uint32_t lanes_count)
+void standby_free(struct standby_state *standby, uint32_t channels_count)
 {
-    if (following == NULL) return;
-    for (uint32_t i = 0; i < lanes_count; i++) bytes_buffer_free(&following->kept[i].outputs);
-    bytes_buffer_free(&following->in);
-    free(following->kept);
-    free(following);
+    if (standby == NULL) return;
+    for (uint32_t i = 0; i < channels_count; i++) bytes_buffer_free(&standby->buffers[i].outputs);
+    bytes_buffer_free(&standby->in);
+    free(standby->buffers);
+    free(standby);
 }
-void following_keep_output(const struct lane *lane, const struct connection_publication *publication)
+void standby_buffer_output(const struct channel *channel, const struct connection_publication *publication)
 {
-    owed_write(&lane->instance->following->kept[lane->index].outputs, lane->name, publication);
+    pending_output_write(&channel->instance->standby->buffers[channel->index].outputs, channel->name, publication);
 }
-struct bytes following_kept(const struct instance *instance, uint32_t lane)
+struct bytes standby_buffered_outputs(const struct instance *instance, uint32_t channel)
 {
-    const struct kept *kept = &instance->following->kept[lane];
-    return bytes_of(kept->outputs.data + kept->from, kept->outputs.length - kept->from);
+    const struct output_buffer *output_buffer = &instance->standby->buffers[channel];
+    return bytes_of(output_buffer->outputs.data + output_buffer->from, output_buffer->outputs.length - output_buffer->from);
 }
 /* The value is reliable only for a live standby that will check the fence. A journal may be outdated, and only the
  * fence check proves that the primary did not continue alone. */
-uint64_t following_unreleased_from(const struct instance *instance, uint32_t lane)
+uint64_t standby_unreleased_from(const struct instance *instance, uint32_t channel)
 {
-    const struct following *following = instance->following;
-    bool is_newest = following != NULL && following->has_journal && following_lack(instance) == NULL && fence_is_unread(&instance->fence);
-    return is_newest ? following->kept[lane].unreleased_from : 0;
+    const struct standby_state *standby = instance->standby;
+    bool is_newest = standby != NULL && standby->has_journal && standby_unusable_reason(instance) == NULL && fence_needs_check(&instance->fence);
+    return is_newest ? standby->buffers[channel].unreleased_from : 0;
 }
-static void take_settled(const struct instance *instance, const struct input_record *record)
+static void apply_settled(const struct instance *instance, const struct input_record *record)
 {
-    struct kept *kept = &instance->following->kept[record->lane];
-    struct bytes rest = following_kept(instance, record->lane), payload = record->payload;
-    if (!bytes_take(&payload, &kept->unreleased_from, sizeof kept->unreleased_from)) kept->unreleased_from = 0;
+    struct output_buffer *output_buffer = &instance->standby->buffers[record->channel];
+    struct bytes rest = standby_buffered_outputs(instance, record->channel), payload = record->payload;
+    if (!bytes_take(&payload, &output_buffer->unreleased_from, sizeof output_buffer->unreleased_from)) output_buffer->unreleased_from = 0;
     struct text connector;
     struct connection_publication publication;
-    for (struct bytes next = rest; owed_read(&next, &connector, &publication) && publication.number <= record->number;) rest = next;
-    kept->from = kept->outputs.length - rest.length;
-    if (kept->from * 2 < kept->outputs.length) return;
-    bytes_buffer_consume(&kept->outputs, kept->from);
-    kept->from = 0;
+    for (struct bytes next = rest; pending_output_read(&next, &connector, &publication) && publication.number <= record->number;) rest = next;
+    output_buffer->from = output_buffer->outputs.length - rest.length;
+    if (output_buffer->from * 2 < output_buffer->outputs.length) return;
+    bytes_buffer_consume(&output_buffer->outputs, output_buffer->from);
+    output_buffer->from = 0;
 }
-static void each_kept(const struct instance *instance, uint32_t lane, void (*fn)(void *arg, const struct connection_publication *publication), void *arg)
+static void each_buffered(const struct instance *instance, uint32_t channel, void (*fn)(void *arg, const struct connection_publication *publication), void *arg)
 {
     struct text connector;
     struct connection_publication publication;
-    for (struct bytes left = following_kept(instance, lane); owed_read(&left, &connector, &publication);) fn(arg, &publication);
+    for (struct bytes left = standby_buffered_outputs(instance, channel); pending_output_read(&left, &connector, &publication);) fn(arg, &publication);
 }
 /* Returns a hash that identifies the program. */
 static uint64_t program_id(const struct instance *instance)
@@ -94,88 +94,88 @@ static uint64_t program_id(const struct instance *instance)
         id = bytes_hash(id, &instance->program->streams[i].fingerprint, sizeof instance->program->streams[i].fingerprint);
     return id;
 }
-static int take_state(struct instance *instance, const struct input_record *record, struct text_builder *why)
+static int apply_state(struct instance *instance, const struct input_record *record, struct text_builder *why)
 {
-    OWNED(text_builder) forgotten = { 0 };
+    OWNED(text_builder) reset_streams = { 0 };
     if (record->number != program_id(instance)) {
         text_append_cstr(why, "the state belongs to a different program");
         return ERR_CONFLICT;
     }
-    int rc = instance_read_memory(instance, record->payload, &forgotten);
+    int rc = instance_read_state(instance, record->payload, &reset_streams);
     if (rc != 0) text_append_cstr(why, "the state cannot be read");
     return rc;
 }
 /* Compares the output hashes. Journal replay skips the check, because a journal can start at any hash and a later perun
  * version may format outputs differently. */
-static int take_hash(const struct instance *instance, const struct input_record *record, struct text_builder *why)
+static int apply_hash(const struct instance *instance, const struct input_record *record, struct text_builder *why)
 {
-    if (!instance->following->has_journal || record->number == instance->outputs_hash) return 0;
-    instance->following->has_diverged = true;
-    text_append_format(why, "the standby's outputs differ from the primary's before record %" PRIu64, instance->following->known + 1);
+    if (!instance->standby->has_journal || record->number == instance->outputs_hash) return 0;
+    instance->standby->has_diverged = true;
+    text_append_format(why, "the standby's outputs differ from the primary's before record %" PRIu64, instance->standby->applied + 1);
     return ERR_STALE;
 }
-static int take_record(struct instance *instance, const struct input_record *record, struct text_builder *why)
+static int apply_record(struct instance *instance, const struct input_record *record, struct text_builder *why)
 {
     struct pipeline_result result;
     uint64_t now_ms = record->number;
-    if (instance->following->known == 0 && record->kind != INPUT_STATE) return ERR_PROTOCOL;
-    bool has_lane = record->kind == INPUT_MESSAGE || record->kind == INPUT_PENDING || record->kind == INPUT_SETTLED || record->kind == INPUT_KNOWN;
-    if (has_lane && record->lane >= instance->lanes_count) return ERR_PROTOCOL;
-    struct lane *lane = has_lane ? &instance->lanes[record->lane] : NULL;
+    if (instance->standby->applied == 0 && record->kind != INPUT_STATE) return ERR_PROTOCOL;
+    bool has_channel = record->kind == INPUT_MESSAGE || record->kind == INPUT_PENDING || record->kind == INPUT_SETTLED || record->kind == INPUT_ACKS_CONFIRMED;
+    if (has_channel && record->channel >= instance->channels_count) return ERR_PROTOCOL;
+    struct channel *channel = has_channel ? &instance->channels[record->channel] : NULL;
     switch (record->kind) {
-    case INPUT_SETTLED: take_settled(instance, record); return 0;
-    case INPUT_KNOWN: recent_forget(&lane->recent, record->number); return 0;
-    case INPUT_ASK: return 0;
-    case INPUT_FENCE: return fence_take_unread(&instance->fence, record->number) ? 0 : ERR_PROTOCOL;
-    case INPUT_HASH: return take_hash(instance, record, why);
-    case INPUT_STATE: return take_state(instance, record, why);
+    case INPUT_SETTLED: apply_settled(instance, record); return 0;
+    case INPUT_ACKS_CONFIRMED: dedup_window_trim(&channel->dedup, record->number); return 0;
+    case INPUT_PING: return 0;
+    case INPUT_FENCE: return fence_restore(&instance->fence, record->number) ? 0 : ERR_PROTOCOL;
+    case INPUT_HASH: return apply_hash(instance, record, why);
+    case INPUT_STATE: return apply_state(instance, record, why);
     case INPUT_PENDING:
-        following_keep_output(lane, &(struct connection_publication){ record->topic, record->payload, (uint8_t)record->packet_id,
+        standby_buffer_output(channel, &(struct connection_publication){ record->topic, record->payload, (uint8_t)record->packet_id,
                                                                       record->subscription != 0, record->number });
         return 0;
     case INPUT_CLOCK: pipeline_advance(instance->pipeline, now_ms); return 0;
     case INPUT_EVENT: pipeline_inject(instance->pipeline, record->topic, record->payload, now_ms, &result); return 0;
     case INPUT_MESSAGE:
-        (void)lane_take(lane, &(struct connection_message){ .topic = record->topic, .payload = record->payload, .ack = record->packet_id,
+        (void)channel_process(channel, &(struct connection_message){ .topic = record->topic, .payload = record->payload, .ack = record->packet_id,
                                                             .subscription = record->subscription }, now_ms);
         return 0;
     }
     UNREACHABLE();
 }
-int instance_follow(struct instance *instance, struct bytes bytes, uint64_t *known, struct text_builder *why)
+int standby_apply(struct instance *instance, struct bytes bytes, uint64_t *applied, struct text_builder *why)
 {
-    struct following *following = instance->following;
+    struct standby_state *standby = instance->standby;
     struct input_record record;
     enum input_found found;
     int rc = 0;
-    bool has_begun = following->in.length > 0;
-    if (has_begun) bytes_buffer_append(&following->in, bytes.data, bytes.length);
-    struct bytes all = has_begun ? bytes_buffer_view(&following->in) : bytes, rest = all;
+    bool has_partial = standby->in.length > 0;
+    if (has_partial) bytes_buffer_append(&standby->in, bytes.data, bytes.length);
+    struct bytes all = has_partial ? bytes_buffer_view(&standby->in) : bytes, rest = all;
     while (rc == 0 && (found = input_record_read(&rest, &record)) == INPUT_FOUND) {
-        rc = take_record(instance, &record, why);
-        following->known += record.kind != INPUT_PENDING;
+        rc = apply_record(instance, &record, why);
+        standby->applied += record.kind != INPUT_PENDING;
     }
     pipeline_batch_end(instance->pipeline);
-    if (following->has_journal && rc == 0 && rest.length < all.length) journal_follow(instance, bytes_of(all.data, all.length - rest.length));
-    if (has_begun) bytes_buffer_consume(&following->in, all.length - rest.length);
-    else bytes_buffer_append(&following->in, rest.data, rest.length);
-    *known = following->known;
-    if (rc == 0 && found == INPUT_BROKEN) rc = ERR_PROTOCOL;
+    if (standby->has_journal && rc == 0 && rest.length < all.length) journal_append_replicated(instance, bytes_of(all.data, all.length - rest.length));
+    if (has_partial) bytes_buffer_consume(&standby->in, all.length - rest.length);
+    else bytes_buffer_append(&standby->in, rest.data, rest.length);
+    *applied = standby->applied;
+    if (rc == 0 && found == INPUT_CORRUPT) rc = ERR_PROTOCOL;
     if (rc != 0 && why->length == 0) text_append_cstr(why, "invalid replication record");
     return rc;
 }
 static void publish(void *arg, const struct connection_publication *publication)
 {
-    struct lane *lane = arg;
-    if (lane->instance->series.outputs_repeated != NULL) metric_add(lane->instance->series.outputs_repeated, 1);
-    lane_publish(lane, publication);
+    struct channel *channel = arg;
+    if (channel->instance->series.outputs_repeated != NULL) metric_add(channel->instance->series.outputs_repeated, 1);
+    channel_publish(channel, publication);
 }
-void instance_stop_following(struct instance *instance)
+void standby_promote(struct instance *instance)
 {
-    struct following *following = instance->following;
-    for (uint32_t i = 0; i < instance->lanes_count; i++) each_kept(instance, i, publish, &instance->lanes[i]);
-    instance->following = NULL;
-    following_free(following, instance->lanes_count);
+    struct standby_state *standby = instance->standby;
+    for (uint32_t i = 0; i < instance->channels_count; i++) each_buffered(instance, i, publish, &instance->channels[i]);
+    instance->standby = NULL;
+    standby_free(standby, instance->channels_count);
     pipeline_reset_counters(instance->pipeline);
 }
 
@@ -183,16 +183,16 @@ void instance_stop_following(struct instance *instance)
 static void write_state(const struct instance *instance, void (*take)(void *arg, const struct input_record *record), void *arg)
 {
     OWNED(bytes_buffer) state = { 0 };
-    instance_write_memory(instance, &state);
+    instance_write_state(instance, &state);
     take(arg, &(struct input_record){ .kind = INPUT_STATE, .number = program_id(instance), .payload = bytes_buffer_view(&state) });
 }
-static void tell(void *arg, const struct input_record *record)
+static void replicate(void *arg, const struct input_record *record)
 {
-    instance_tell(arg, record);
+    instance_replicate(arg, record);
 }
-void instance_tell_state(struct instance *instance)
+void instance_replicate_state(struct instance *instance)
 {
-    write_state(instance, tell, instance);
+    write_state(instance, replicate, instance);
 }
 static void append(void *arg, const struct input_record *record)
 {
@@ -200,23 +200,23 @@ static void append(void *arg, const struct input_record *record)
 }
 struct pending {
     struct bytes_buffer *out;
-    uint16_t lane;
+    uint16_t channel;
 };
 static void append_pending(void *arg, const struct connection_publication *publication)
 {
     const struct pending *pending = arg;
-    append(pending->out, &(struct input_record){ .kind = INPUT_PENDING, .lane = pending->lane, .number = publication->number,
+    append(pending->out, &(struct input_record){ .kind = INPUT_PENDING, .channel = pending->channel, .number = publication->number,
                                                  .packet_id = publication->qos, .subscription = publication->retain, .topic = publication->topic,
                                                  .payload = publication->payload });
 }
-void following_begin(const struct instance *instance, struct bytes_buffer *out)
+void instance_write_snapshot(const struct instance *instance, struct bytes_buffer *out)
 {
     write_state(instance, append, out);
-    for (uint32_t i = 0; i < instance->lanes_count; i++) {
-        const struct connection *connection = instance->lanes[i].connection;
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct connection *connection = instance->channels[i].connection;
         struct pending pending = { out, (uint16_t)i };
-        if (instance->following != NULL) each_kept(instance, i, append_pending, &pending);
+        if (instance->standby != NULL) each_buffered(instance, i, append_pending, &pending);
         if (connection != NULL && connection->outbox != NULL) outbox_each(connection->outbox, append_pending, &pending);
-        if (instance->standby != NULL) standby_each_held(&instance->lanes[i], append_pending, &pending);
+        if (instance->primary != NULL) primary_each_deferred(&instance->channels[i], append_pending, &pending);
     }
 }

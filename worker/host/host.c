@@ -9,27 +9,27 @@
 #include "worker/host/journal.h"
 
 /* ---- Opening ---- */
-static void entry_free(struct entry *entry)
+static void slot_free(struct pipeline_slot *slot)
 {
-    entry_metrics_drop(entry);
-    entry_drop_state(entry);
-    instance_free(entry->before);
-    entry_trace_free(entry);
-    free(entry->state_lost);
-    free(entry->origin_urls);
-    free(entry->told_standby_url);
-    free(entry->pipeline_id);
-    free(entry->group);
-    free(entry->name);
-    free(entry->source);
-    free(entry->error);
-    free(entry);
+    slot_metrics_drop(slot);
+    slot_drop_state(slot);
+    instance_free(slot->previous);
+    slot_trace_free(slot);
+    free(slot->state_lost);
+    free(slot->origin_urls);
+    free(slot->assigned_standby_url);
+    free(slot->pipeline_id);
+    free(slot->group);
+    free(slot->name);
+    free(slot->source);
+    free(slot->error);
+    free(slot);
 }
 static void host_free(struct host *host)
 {
     for (uint32_t i = 0; i < host->threads_count; i++) data_thread_join(host->threads[i]);
-    MAP_EACH(at, &host->entries) entry_free(at->value);
-    map_free(&host->entries);
+    MAP_EACH(at, &host->slots) slot_free(at->value);
+    map_free(&host->slots);
     free(host->threads);
     free(host->loads);
     free(host->views);
@@ -72,7 +72,7 @@ int host_open(struct host **out, uv_loop_t *control_loop, const struct host_opti
         host_free(host);
         return rc;
     }
-    host_making_open(host);
+    host_builder_open(host);
     host_savepoint_open(host);
     *out = host;
     return 0;
@@ -98,309 +98,309 @@ void instance_post(struct instance *instance, void (*fn)(struct instance *instan
     task->fn = fn;
     data_thread_post(instance->thread, &task->task);
 }
-static void close_keeping(struct instance *instance)
+static void close_and_keep_session(struct instance *instance)
 {
     instance_close(instance, CONNECTION_KEEP_SESSION);
 }
-static void close_handing_over(struct instance *instance)
+static void close_and_hand_over(struct instance *instance)
 {
     instance->is_handed_over = true;
     instance_close(instance, CONNECTION_KEEP_SESSION);
 }
-static void close_forgetting(struct instance *instance)
+static void close_and_delete_session(struct instance *instance)
 {
-    instance_close(instance, CONNECTION_FORGET_SESSION);
+    instance_close(instance, CONNECTION_DELETE_SESSION);
 }
 
 /* ---- Pipeline slots ---- */
-struct entry *host_entry(const struct host *host, const char *pipeline_id)
+struct pipeline_slot *host_slot(const struct host *host, const char *pipeline_id)
 {
-    return map_get_cstr(&host->entries, pipeline_id);
+    return map_get_cstr(&host->slots, pipeline_id);
 }
-static struct entry *entry_new(struct host *host, const char *pipeline_id)
+static struct pipeline_slot *slot_new(struct host *host, const char *pipeline_id)
 {
-    struct entry *entry = mem_zalloc(sizeof *entry);
-    entry->host = host;
-    entry->pipeline_id = mem_strdup(pipeline_id);
-    entry->state = RUN_STOPPED;
-    entry->is_stopped = true;
-    entry->group = mem_strdup("");
-    entry->name = mem_strdup("");
-    list_init(&entry->taps);
-    list_init(&entry->stopped);
+    struct pipeline_slot *slot = mem_zalloc(sizeof *slot);
+    slot->host = host;
+    slot->pipeline_id = mem_strdup(pipeline_id);
+    slot->state = RUN_STOPPED;
+    slot->is_stopped = true;
+    slot->group = mem_strdup("");
+    slot->name = mem_strdup("");
+    list_init(&slot->taps);
+    list_init(&slot->stopped);
     for (uint32_t i = 1; i < host->threads_count; i++)
-        if (host->loads[i] < host->loads[entry->thread_index]) entry->thread_index = i;
-    host->loads[entry->thread_index]++;
-    (void)map_put_cstr(&host->entries, pipeline_id, entry);
-    return entry;
+        if (host->loads[i] < host->loads[slot->thread_index]) slot->thread_index = i;
+    host->loads[slot->thread_index]++;
+    (void)map_put_cstr(&host->slots, pipeline_id, slot);
+    return slot;
 }
 /* Removes the slot from the list of stopped slots. That bounded list preserves the epochs of the most recently stopped
  * pipelines. */
-static void entry_recall(struct entry *entry)
+static void slot_unlist_stopped(struct pipeline_slot *slot)
 {
-    if (list_is_empty(&entry->stopped)) return;
-    list_remove(&entry->stopped);
-    entry->host->stopped_count--;
+    if (list_is_empty(&slot->stopped)) return;
+    list_remove(&slot->stopped);
+    slot->host->stopped_count--;
 }
-static void host_forget_oldest(struct host *host)
+static void host_evict_stopped(struct host *host)
 {
     LIST_EACH(node, &host->stopped) {
-        struct entry *entry = container_of(node, struct entry, stopped);
+        struct pipeline_slot *slot = container_of(node, struct pipeline_slot, stopped);
         if (host->stopped_count <= LIMIT_STOPPED_PIPELINES_MAX) return;
-        if (entry->tasks > 0) continue;
-        entry_recall(entry);
-        host->loads[entry->thread_index]--;
-        (void)map_remove_cstr(&host->entries, entry->pipeline_id);
-        entry_free(entry);
+        if (slot->tasks > 0) continue;
+        slot_unlist_stopped(slot);
+        host->loads[slot->thread_index]--;
+        (void)map_remove_cstr(&host->slots, slot->pipeline_id);
+        slot_free(slot);
     }
 }
-static void entry_remember(struct entry *entry)
+static void slot_list_stopped(struct pipeline_slot *slot)
 {
-    entry_recall(entry);
-    list_append(&entry->host->stopped, &entry->stopped);
-    entry->host->stopped_count++;
-    mem_free_at(&entry->source);
-    entry->source_bytes = 0;
-    instance_free(entry->before);
-    entry->before = NULL;
-    host_forget_oldest(entry->host);
+    slot_unlist_stopped(slot);
+    list_append(&slot->host->stopped, &slot->stopped);
+    slot->host->stopped_count++;
+    mem_free_at(&slot->source);
+    slot->source_bytes = 0;
+    instance_free(slot->previous);
+    slot->previous = NULL;
+    host_evict_stopped(slot->host);
 }
 /* Warns if a required state directory is missing. If this version writes no journal, removes the old journal, which
  * would become stale. */
-static void entry_look_at_disk(const struct entry *entry, const struct instance *instance)
+static void slot_check_journal(const struct pipeline_slot *slot, const struct instance *instance)
 {
-    if (instance->lacks_disk) log_event(EVENT_STATE_NO_DISK, "pipeline=%s", log_quote(instance->label));
-    if (instance->state_dir == NULL && entry->host->state_dir != NULL) journal_remove(entry->host->state_dir, entry->pipeline_id);
+    if (instance->is_state_dir_missing) log_event(EVENT_STATE_NO_DISK, "pipeline=%s", log_quote(instance->label));
+    if (instance->state_dir == NULL && slot->host->state_dir != NULL) journal_remove(slot->host->state_dir, slot->pipeline_id);
 }
-static void entry_open_next(struct entry *entry)
+static void slot_open_next(struct pipeline_slot *slot)
 {
-    entry_stop_reaching(entry);
-    if (entry_asks_to_end_standby(entry)) entry_set_state(entry, RUN_STARTING, NULL, NULL, false);
-    if (entry->former_standby != 0 || entry->follower != NULL || entry_awaits_state(entry)) return;
-    struct instance *instance = entry->next;
-    struct host *host = entry->host;
-    entry_use_up_state(entry);
-    entry_look_at_disk(entry, instance);
-    entry->next = NULL;
-    entry->instance = instance;
-    entry->is_instance_closing = false;
-    entry->started_wall_ms = clock_wall_ms();
-    instance->thread = host->threads[entry->thread_index];
+    slot_stop_preflight(slot);
+    if (slot_request_standby_removal(slot)) slot_set_state(slot, RUN_STARTING, NULL, NULL, false);
+    if (slot->previous_standby != 0 || slot->standby_session != NULL || slot_awaits_state(slot)) return;
+    struct instance *instance = slot->next;
+    struct host *host = slot->host;
+    slot_consume_savepoint(slot);
+    slot_check_journal(slot, instance);
+    slot->next = NULL;
+    slot->instance = instance;
+    slot->is_instance_closing = false;
+    slot->started_wall_ms = clock_wall_ms();
+    instance->thread = host->threads[slot->thread_index];
     instance->control = host->mailbox;
     instance->on_report = host_on_report;
-    instance->owner = entry;
+    instance->owner = slot;
     host->instances++;
-    entry_metrics_make(entry, instance);
-    entry_taps_attach(entry, instance);
-    entry_trace_go_on(entry);
+    slot_metrics_create(slot, instance);
+    slot_taps_attach(slot, instance);
+    slot_trace_resume(slot);
     instance_post(instance, instance_open);
-    entry_tell_standby(entry);
-    if (entry->is_draining) instance_post(instance, instance_drain);
-    entry_refresh_state(entry);
+    slot_configure_replication(slot);
+    if (slot->is_draining) instance_post(instance, instance_drain);
+    slot_refresh_state(slot);
 }
 /* Called when `next` is built and the slot has no open instance. */
-static void entry_next_is_ready(struct entry *entry)
+static void slot_next_is_ready(struct pipeline_slot *slot)
 {
-    if (entry->is_held) entry_prepare(entry);
-    else entry_open_next(entry);
+    if (slot->is_paused) slot_prepare(slot);
+    else slot_open_next(slot);
 }
-struct entry_task { /* Defers work, because on_state must not run inside a call to a host function. */
+struct slot_task { /* Defers work, because on_state must not run inside a call to a host function. */
     struct thread_task task;
-    struct entry *entry;
+    struct pipeline_slot *slot;
 };
-static void entry_post(struct entry *entry, void (*run)(struct thread_task *task))
+static void slot_post(struct pipeline_slot *slot, void (*run)(struct thread_task *task))
 {
-    struct entry_task *task = mem_zalloc(sizeof *task);
+    struct slot_task *task = mem_zalloc(sizeof *task);
     task->task.run = run;
-    task->entry = entry;
-    entry->tasks++;
-    mailbox_post(entry->host->mailbox, &task->task.item);
+    task->slot = slot;
+    slot->tasks++;
+    mailbox_post(slot->host->mailbox, &task->task.item);
 }
-static struct entry *entry_of_task(struct thread_task *task)
+static struct pipeline_slot *slot_of_task(struct thread_task *task)
 {
-    struct entry_task *entry_task = container_of(task, struct entry_task, task);
-    struct entry *entry = entry_task->entry;
-    entry->tasks--;
-    free(entry_task);
-    return entry;
+    struct slot_task *slot_task = container_of(task, struct slot_task, task);
+    struct pipeline_slot *slot = slot_task->slot;
+    slot->tasks--;
+    free(slot_task);
+    return slot;
 }
-void entry_go_on(struct entry *entry)
+void slot_try_open(struct pipeline_slot *slot)
 {
-    if (!entry->is_held && entry->next != NULL && entry->instance == NULL) entry_open_next(entry);
+    if (!slot->is_paused && slot->next != NULL && slot->instance == NULL) slot_open_next(slot);
 }
-static void on_release_task(struct thread_task *task)
+static void on_resume_task(struct thread_task *task)
 {
-    entry_go_on(entry_of_task(task));
+    slot_try_open(slot_of_task(task));
 }
-void entry_release(struct entry *entry)
+void slot_resume(struct pipeline_slot *slot)
 {
-    entry->is_held = false;
-    entry_stop_following(entry);
-    if (entry->next != NULL && entry->instance == NULL) entry_post(entry, on_release_task);
+    slot->is_paused = false;
+    slot_stop_standby(slot);
+    if (slot->next != NULL && slot->instance == NULL) slot_post(slot, on_resume_task);
 }
-static void entry_close_instance(struct entry *entry, bool forget_session)
+static void slot_close_instance(struct pipeline_slot *slot, bool delete_session)
 {
-    if (entry->instance == NULL || entry->is_instance_closing) return;
-    entry->is_instance_closing = true;
-    bool is_kept = !entry->host->is_closing || entry->instance->state_dir != NULL;
-    bool has_heir = !forget_session && is_kept && pipeline_can_remember(entry->instance->pipeline);
-    bool is_cut = entry->next != NULL && entry->next->cut.phase == RUN_CUT_NOW && entry->instance->cut.phase == RUN_CUT_AHEAD;
-    instance_post(entry->instance, forget_session ? close_forgetting : !has_heir ? close_keeping : is_cut ? cut_close : close_handing_over);
+    if (slot->instance == NULL || slot->is_instance_closing) return;
+    slot->is_instance_closing = true;
+    bool is_state_preserved = !slot->host->is_closing || slot->instance->state_dir != NULL;
+    bool has_successor = !delete_session && is_state_preserved && pipeline_is_stateful(slot->instance->pipeline);
+    bool is_rescale = slot->next != NULL && slot->next->rescale.phase == RUN_BARRIER_REACHED && slot->instance->rescale.phase == RUN_BARRIER_PENDING;
+    instance_post(slot->instance, delete_session ? close_and_delete_session : !has_successor ? close_and_keep_session : is_rescale ? rescale_close : close_and_hand_over);
 }
-void entry_replace_now(struct entry *entry)
+void slot_replace_now(struct pipeline_slot *slot)
 {
-    entry_stop_reaching(entry);
-    entry_close_instance(entry, false);
+    slot_stop_preflight(slot);
+    slot_close_instance(slot, false);
 }
 /* Transfers the broker sessions once the successor is built and the previous instance is closed. An open instance could
  * still change its subscriptions. */
-static void entry_inherit(struct entry *entry)
+static void slot_inherit(struct pipeline_slot *slot)
 {
-    if (entry->before == NULL || entry->next == NULL) return;
-    instance_inherit(entry->next, entry->before, entry->sessions_told);
-    instance_free(entry->before);
-    entry->before = NULL;
+    if (slot->previous == NULL || slot->next == NULL) return;
+    instance_inherit(slot->next, slot->previous, slot->sessions_reported);
+    instance_free(slot->previous);
+    slot->previous = NULL;
 }
-static void entry_has_stopped(struct entry *entry)
+static void slot_on_stopped(struct pipeline_slot *slot)
 {
-    entry_taps_end(entry, "the pipeline stopped");
-    entry_retire_journal(entry);
-    entry_set_state(entry, entry->is_drained ? RUN_DRAINED : RUN_STOPPED, NULL, NULL, false);
-    entry_remember(entry);
+    slot_taps_end(slot, "the pipeline stopped");
+    slot_retire_journal(slot);
+    slot_set_state(slot, slot->is_drained ? RUN_DRAINED : RUN_STOPPED, NULL, NULL, false);
+    slot_list_stopped(slot);
 }
-void entry_on_instance_closed(struct entry *entry)
+void slot_on_instance_closed(struct pipeline_slot *slot)
 {
-    struct host *host = entry->host;
+    struct host *host = slot->host;
     struct host_counts counts;
-    instance_counts(entry->instance, &counts);
+    instance_counts(slot->instance, &counts);
     host_counts_add(&host->ended, &counts);
-    entry_trace_end(entry, &counts);
-    entry_metrics_drop(entry);
-    entry->before = entry->instance;
-    entry->instance = NULL;
-    entry->is_instance_closing = false;
+    slot_trace_end(slot, &counts);
+    slot_metrics_drop(slot);
+    slot->previous = slot->instance;
+    slot->instance = NULL;
+    slot->is_instance_closing = false;
     host->instances--;
-    entry_inherit(entry);
-    if (entry->next != NULL) {
-        entry_next_is_ready(entry);
-    } else if (entry->is_stopped) {
-        entry_has_stopped(entry);
+    slot_inherit(slot);
+    if (slot->next != NULL) {
+        slot_next_is_ready(slot);
+    } else if (slot->is_stopped) {
+        slot_on_stopped(slot);
     }
     host_finish_if_closed(host);
 }
 
-void entry_on_made(struct entry *entry, const struct made *made)
+void slot_on_built(struct pipeline_slot *slot, const struct build_result *made)
 {
-    entry->job = NULL;
-    entry->next = made->instance;
-    entry_inherit(entry);
-    if (entry->instance != NULL) entry_replace(entry);
-    else if (entry->next != NULL) entry_next_is_ready(entry);
-    if (made->rc != 0) entry_set_state(entry, RUN_FAILED, made->why, NULL, false);
+    slot->job = NULL;
+    slot->next = made->instance;
+    slot_inherit(slot);
+    if (slot->instance != NULL) slot_replace(slot);
+    else if (slot->next != NULL) slot_next_is_ready(slot);
+    if (made->rc != 0) slot_set_state(slot, RUN_FAILED, made->why, NULL, false);
 }
 
 /* ---- Starting and stopping ---- */
-static void entry_take_spec(struct entry *entry, const struct run_assignment *spec)
+static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_assignment *spec)
 {
-    const struct instance *last = entry->instance != NULL ? entry->instance : entry->before;
-    if (last != NULL && last->epoch == entry->epoch) entry->sessions_told = entry->sessions_lost;
-    entry_recall(entry);
-    mem_replace(&entry->group, spec->group == NULL ? "" : spec->group);
-    mem_replace(&entry->name, spec->name);
-    free(entry->source);
-    entry->source = mem_strdup(spec->source);
-    entry->source_bytes = strlen(spec->source);
-    entry->replica = spec->replica;
-    entry->replicas = spec->replicas == 0 ? 1 : spec->replicas;
-    entry->epoch = spec->epoch;
-    entry->is_stopped = false;
-    entry->is_held = spec->is_held;
-    entry->is_standby = spec->is_standby;
-    entry_take_standby(entry, &spec->standby);
-    entry->must_reach = spec->must_reach;
-    entry->is_draining = spec->is_draining;
-    entry->is_drained = false;
-    entry->sessions_lost = 0;
-    entry->has_state = entry->has_news = entry->is_former_running = false;
-    mem_free_at(&entry->state_lost);
-    entry_set_origin(entry, &spec->origin);
-    entry_overtake_reading(entry);
-    entry->state = RUN_STARTING;
-    entry->started_wall_ms = clock_wall_ms();
-    mem_replace(&entry->error, NULL);
-    entry_stop_reaching(entry);
-    entry_drop_next(entry); /* Discard a successor that was superseded before it opened. */
+    const struct instance *last = slot->instance != NULL ? slot->instance : slot->previous;
+    if (last != NULL && last->epoch == slot->epoch) slot->sessions_reported = slot->sessions_lost;
+    slot_unlist_stopped(slot);
+    mem_replace(&slot->group, spec->group == NULL ? "" : spec->group);
+    mem_replace(&slot->name, spec->name);
+    free(slot->source);
+    slot->source = mem_strdup(spec->source);
+    slot->source_bytes = strlen(spec->source);
+    slot->replica = spec->replica;
+    slot->replicas = spec->replicas == 0 ? 1 : spec->replicas;
+    slot->epoch = spec->epoch;
+    slot->is_stopped = false;
+    slot->is_paused = spec->is_paused;
+    slot->is_standby = spec->is_standby;
+    slot_assign_standby(slot, &spec->standby);
+    slot->must_reach = spec->must_reach_brokers;
+    slot->is_draining = spec->is_draining;
+    slot->is_drained = false;
+    slot->sessions_lost = 0;
+    slot->has_state = slot->needs_report = slot->is_previous_running = false;
+    mem_free_at(&slot->state_lost);
+    slot_set_origin(slot, &spec->origin);
+    slot_cancel_state_load(slot);
+    slot->state = RUN_STARTING;
+    slot->started_wall_ms = clock_wall_ms();
+    mem_replace(&slot->error, NULL);
+    slot_stop_preflight(slot);
+    slot_drop_next(slot); /* Discard a successor that was superseded before it opened. */
 }
 int host_start(struct host *host, const struct run_assignment *spec)
 {
     if (host->is_closing) return ERR_CLOSED;
     if (strlen(spec->source) > LIMIT_VPL_SOURCE_BYTES_MAX) return ERR_TOO_BIG;
-    struct entry *entry = host_entry(host, spec->pipeline_id);
-    if (entry == NULL) entry = entry_new(host, spec->pipeline_id);
-    if (spec->epoch < entry->epoch || (spec->epoch == entry->epoch && entry->is_stopped && entry->epoch > 0)) return ERR_STALE;
-    if (spec->epoch == entry->epoch && !entry->is_stopped) {
-        if (spec->is_held) return 0;
-        entry_set_origin(entry, &spec->origin);
+    struct pipeline_slot *slot = host_slot(host, spec->pipeline_id);
+    if (slot == NULL) slot = slot_new(host, spec->pipeline_id);
+    if (spec->epoch < slot->epoch || (spec->epoch == slot->epoch && slot->is_stopped && slot->epoch > 0)) return ERR_STALE;
+    if (spec->epoch == slot->epoch && !slot->is_stopped) {
+        if (spec->is_paused) return 0;
+        slot_set_origin(slot, &spec->origin);
         host_confirm(host, spec->pipeline_id, spec->epoch);
         return 0;
     }
-    entry_take_spec(entry, spec);
-    entry_tell_standby(entry);
-    entry_make(entry, spec);
+    slot_apply_assignment(slot, spec);
+    slot_configure_replication(slot);
+    slot_build(slot, spec);
     return 0;
 }
 static void on_stopped_task(struct thread_task *task)
 {
-    struct entry *entry = entry_of_task(task);
-    if (entry->is_stopped && entry->instance == NULL) entry_has_stopped(entry);
+    struct pipeline_slot *slot = slot_of_task(task);
+    if (slot->is_stopped && slot->instance == NULL) slot_on_stopped(slot);
 }
-static void entry_stop(struct entry *entry, bool forget_session)
+static void slot_stop(struct pipeline_slot *slot, bool delete_session)
 {
-    entry->is_stopped = true;
-    entry->is_undeployed = forget_session;
-    entry->job = NULL; /* The result of the pending build will be discarded. */
-    entry_overtake_reading(entry);
-    entry_stop_reaching(entry);
-    entry_drop_next(entry);
-    entry_close_instance(entry, forget_session);
-    if (entry->instance == NULL) entry_post(entry, on_stopped_task);
+    slot->is_stopped = true;
+    slot->is_undeployed = delete_session;
+    slot->job = NULL; /* The result of the pending build will be discarded. */
+    slot_cancel_state_load(slot);
+    slot_stop_preflight(slot);
+    slot_drop_next(slot);
+    slot_close_instance(slot, delete_session);
+    if (slot->instance == NULL) slot_post(slot, on_stopped_task);
 }
-bool host_stop(struct host *host, const char *pipeline_id, uint64_t epoch, bool forget_session)
+bool host_stop(struct host *host, const char *pipeline_id, uint64_t epoch, bool delete_session)
 {
-    struct entry *entry = host_entry(host, pipeline_id);
-    if (entry == NULL) { /* Record the epoch in order to reject a delayed start. */
-        entry = entry_new(host, pipeline_id);
-        entry->epoch = epoch;
-        entry_remember(entry);
+    struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    if (slot == NULL) { /* Record the epoch in order to reject a delayed start. */
+        slot = slot_new(host, pipeline_id);
+        slot->epoch = epoch;
+        slot_list_stopped(slot);
         return false;
     }
-    if (entry->epoch > epoch) return false;
-    entry->epoch = epoch;
+    if (slot->epoch > epoch) return false;
+    slot->epoch = epoch;
     /* If the instance is still closing, the caller must wait for the RUN_STOPPED report. */
-    if (entry->is_stopped) return entry->instance != NULL;
-    entry_stop(entry, forget_session);
+    if (slot->is_stopped) return slot->instance != NULL;
+    slot_stop(slot, delete_session);
     return true;
 }
-void entry_drained(struct entry *entry)
+void slot_drained(struct pipeline_slot *slot)
 {
-    entry->is_drained = true;
-    entry_stop(entry, true);
+    slot->is_drained = true;
+    slot_stop(slot, true);
 }
 void host_drain(struct host *host, const char *pipeline_id, uint64_t epoch)
 {
-    struct entry *entry = host_entry(host, pipeline_id);
-    if (entry == NULL || entry->is_stopped || entry->epoch != epoch || entry->is_draining) return;
-    entry->is_draining = true;
-    bool is_of_epoch = entry->instance != NULL && entry->instance->epoch == epoch && !entry->is_instance_closing;
-    if (is_of_epoch) instance_post(entry->instance, instance_drain);
+    struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    if (slot == NULL || slot->is_stopped || slot->epoch != epoch || slot->is_draining) return;
+    slot->is_draining = true;
+    bool is_current_epoch = slot->instance != NULL && slot->instance->epoch == epoch && !slot->is_instance_closing;
+    if (is_current_epoch) instance_post(slot->instance, instance_drain);
 }
-void host_forget_epochs(struct host *host)
+void host_reset_epochs(struct host *host)
 {
-    MAP_EACH(at, &host->entries) {
-        struct entry *entry = at->value;
-        if (!entry->is_stopped) continue;
-        entry->epoch = 0;
-        if (entry->reading == NULL) entry_drop_state(entry);
+    MAP_EACH(at, &host->slots) {
+        struct pipeline_slot *slot = at->value;
+        if (!slot->is_stopped) continue;
+        slot->epoch = 0;
+        if (slot->load_job == NULL) slot_drop_state(slot);
     }
 }
 
@@ -412,13 +412,13 @@ static void on_savepoint_closed(struct host *host)
     host_free(host);
     if (done != NULL) done(done_arg);
 }
-static void on_making_closed(struct host *host)
+static void on_builder_closed(struct host *host)
 {
     host_savepoint_close(host, on_savepoint_closed);
 }
 static void on_mailbox_closed(void *arg)
 {
-    host_making_close(arg, on_making_closed);
+    host_builder_close(arg, on_builder_closed);
 }
 void host_finish_if_closed(struct host *host)
 {
@@ -432,10 +432,10 @@ void host_close(struct host *host, void (*done)(void *arg), void *arg)
     host->is_closing = true;
     host->on_closed = done;
     host->on_closed_arg = arg;
-    MAP_EACH(at, &host->entries) {
-        struct entry *entry = at->value;
-        if (!entry->is_stopped) entry_stop(entry, false);
+    MAP_EACH(at, &host->slots) {
+        struct pipeline_slot *slot = at->value;
+        if (!slot->is_stopped) slot_stop(slot, false);
     }
-    host_making_drop(host);
+    host_builder_cancel(host);
     host_finish_if_closed(host);
 }

@@ -76,7 +76,7 @@ MUST_CHECK int host_start(struct host *host, const struct run_assignment *assign
 /* Stops the instance if its epoch is at most `epoch`. RUN_STOPPED is reported after its connections have closed. Set
  * delete_session for an undeploy. Otherwise the broker session is preserved for the next owner. Returns false, and
  * reports nothing, if there is nothing to stop. */
-bool host_stop(struct host *host, const char *pipeline_id, uint64_t epoch, bool forget_session);
+bool host_stop(struct host *host, const char *pipeline_id, uint64_t epoch, bool delete_session);
 /* Records that a coordinator confirmed this worker as the owner of the epoch. A pipeline that was waiting for
  * confirmation connects. */
 void host_confirm(struct host *host, const char *pipeline_id, uint64_t epoch);
@@ -85,13 +85,13 @@ void host_confirm(struct host *host, const char *pipeline_id, uint64_t epoch);
 void host_drain(struct host *host, const char *pipeline_id, uint64_t epoch);
 /* Returns the approximate number of savepoint bytes that other workers have yet to fetch, or 0 if no transfer is
  * pending. */
-uint64_t host_states_left(const struct host *host);
+uint64_t host_pending_state_bytes(const struct host *host);
 /* Updates the location of the pipeline's previous state. Call before host_confirm resumes a paused assignment. */
 void host_set_origin(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_origin *origin);
 void host_set_link(struct host *host, enum host_link link);
 /* Resets the epochs of stopped pipelines after the worker joins a different cluster. Running instances are
  * unaffected. */
-void host_forget_epochs(struct host *host);
+void host_reset_epochs(struct host *host);
 
 /* ---- State transfer between workers ---- */
 /* Completes fetch_state and takes ownership of *state. `error` is NULL on success. An empty buffer means that the
@@ -104,8 +104,8 @@ struct host_state_request {
     uint64_t for_epoch;
     size_t from; /* Byte offset. */
 };
-struct host_state_piece { /* Valid until the next call into the host. */
-    struct bytes bytes; /* At most LIMIT_STATE_PIECE_BYTES. */
+struct host_state_chunk { /* Valid until the next call into the host. */
+    struct bytes bytes; /* At most LIMIT_STATE_CHUNK_BYTES. */
     size_t total;
 };
 /* Gets one chunk of a savepoint. Errors:
@@ -114,16 +114,16 @@ struct host_state_piece { /* Valid until the next call into the host. */
  * - ERR_CONFLICT: another epoch has resumed from the savepoint.
  * - ERR_TOO_BIG: the state exceeded the size limit.
  * - ERR_INVALID: the offset is out of range. */
-MUST_CHECK int host_give_state(struct host *host, const char *pipeline_id, const struct host_state_request *request, struct host_state_piece *out);
+MUST_CHECK int host_read_savepoint(struct host *host, const char *pipeline_id, const struct host_state_request *request, struct host_state_chunk *out);
 
 /* ---- Standbys (docs/adr/0013) ---- */
 /* Sets or removes the standby of a pipeline that runs here at this epoch. */
 void host_set_standby(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_standby *standby);
 /* The HTTP Upgrade token. Increment the number when the record format changes. */
-#define HOST_FOLLOW_PROTOCOL "perun-standby-3"
+#define HOST_REPLICATION_PROTOCOL "perun-standby-3"
 /* Accepts a primary's replication connection for the local standby at `epoch`. On success, the request becomes a tunnel
  * and must not be used again. Returns ERR_NOT_FOUND if there is no such standby and ERR_BUSY if it is not ready. */
-MUST_CHECK int host_follow(struct host *host, const char *pipeline_id, uint64_t epoch, struct http_request *request);
+MUST_CHECK int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t epoch, struct http_request *request);
 
 /* ---- Status and counters ---- */
 enum host_dead_letter { /* In the same order as pipeline_reject_reasons. */
@@ -155,7 +155,7 @@ struct host_counts {
     uint64_t errors_state;
     uint64_t events_late; /* Filtered inputs that arrived after the watermark. */
     uint64_t events_unrouted; /* Filtered inputs whose type no stream reads. */
-    uint64_t events_held; /* Matched inputs that produced no immediate output. */
+    uint64_t events_buffered; /* Matched inputs that produced no immediate output. */
     uint64_t events_of_others; /* Filtered inputs that belong to another replica. */
     uint64_t input_gaps; /* Missing sequence numbers in streams with a `sequence` option. */
     uint64_t input_repeats; /* Inputs that were redelivered or repeated a sequence number. */
@@ -187,7 +187,7 @@ struct host_connection_view { /* The source of connector health and of the perun
     bool is_connected;
     const char *last_error; /* May be NULL. */
     /* A feature that outputs were sent without because the broker does not support it, or NULL. */
-    const char *outputs_lack;
+    const char *unsupported_feature;
     uint64_t messages_received;
     uint64_t last_message_wall_ms; /* 0 before the first message. */
     uint64_t inflight_messages; /* Outputs that the broker has not acknowledged yet. */
@@ -266,13 +266,13 @@ struct host_tap_events { /* Callbacks run on the control loop. */
 MUST_CHECK int host_tap_open(struct host_tap **out, struct host *host, const char *pipeline_id, const struct host_tap_events *events);
 void host_tap_close(struct host_tap *tap); /* No callback runs afterwards. Accepts NULL. */
 
-struct host_trace_place { /* The position from the previous trace response. Zeroed for the first request. */
+struct host_trace_cursor { /* The position from the previous trace response. Zeroed for the first request. */
     uint64_t epoch, count;
 };
 /* Writes the outcomes of the inputs sampled since `after` as fields of the JSON object that is open in `w`. The first
  * call only starts tracing, which continues as long as calls arrive every few seconds. Returns the errors of
  * host_inject, or ERR_INVALID if the tracer cannot be created. */
-MUST_CHECK int host_trace(struct host *host, const char *pipeline_id, struct host_trace_place after, struct json_writer *w);
+MUST_CHECK int host_trace(struct host *host, const char *pipeline_id, struct host_trace_cursor after, struct json_writer *w);
 /* Writes the rest of the trace of an epoch that ended on this worker. Only the most recent such trace is available.
  * Returns ERR_NOT_FOUND for any other epoch. */
-MUST_CHECK int host_trace_rest(const struct host *host, const char *pipeline_id, struct host_trace_place after, struct json_writer *w);
+MUST_CHECK int host_trace_rest(const struct host *host, const char *pipeline_id, struct host_trace_cursor after, struct json_writer *w);

@@ -37,7 +37,7 @@ static void on_inject(struct thread_task *task) /* Runs on the data thread. */
     struct instance *instance = injection->instance;
     instance_inject(instance, injection);
     injection->task.run = injection->on_done;
-    if (standby_is_holding(instance)) standby_hold_answer(instance, &injection->task);
+    if (primary_is_deferring(instance)) primary_defer_response(instance, &injection->task);
     else mailbox_post(instance->control, &injection->task.item);
 }
 static void injection_copy_events(struct injection *injection, const struct host_event *events, size_t count)
@@ -59,10 +59,10 @@ static void injection_copy_events(struct injection *injection, const struct host
 }
 int host_find_running(const struct host *host, const char *pipeline_id, struct instance **out)
 {
-    const struct entry *entry = host_entry(host, pipeline_id);
-    if (entry == NULL || entry->is_stopped) return ERR_NOT_FOUND;
-    if ((entry->state != RUN_RUNNING && !entry->is_former_running) || entry->instance == NULL || entry->is_instance_closing) return ERR_BUSY;
-    *out = entry->instance;
+    const struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    if (slot == NULL || slot->is_stopped) return ERR_NOT_FOUND;
+    if ((slot->state != RUN_RUNNING && !slot->is_previous_running) || slot->instance == NULL || slot->is_instance_closing) return ERR_BUSY;
+    *out = slot->instance;
     return 0;
 }
 int host_inject(struct host *host, const char *pipeline_id, const struct host_event *events, size_t events_count,
@@ -106,7 +106,7 @@ static void on_take_checkpoint(struct thread_task *task) /* Runs on the data thr
     struct instance *instance = checkpoint->instance;
     if (checkpoint->is_given) {
         checkpoint->result = pipeline_replace_state(instance->pipeline, bytes_buffer_view(&checkpoint->state));
-        instance_tell_state(instance);
+        instance_replicate_state(instance);
         instance_batch_end(instance); /* Reschedule the timer for the restored state. */
     }
     checkpoint->state.length = 0;
@@ -128,19 +128,19 @@ int host_take_checkpoint(struct host *host, const char *pipeline_id, const struc
 }
 
 /* ---- Output taps ---- */
-static void entry_count_taps(struct entry *entry, int change)
+static void slot_count_taps(struct pipeline_slot *slot, int change)
 {
-    if (entry->instance != NULL) atomic_fetch_add_explicit(&entry->instance->taps, (uint32_t)change, memory_order_relaxed);
+    if (slot->instance != NULL) atomic_fetch_add_explicit(&slot->instance->taps, (uint32_t)change, memory_order_relaxed);
 }
 int host_tap_open(struct host_tap **out, struct host *host, const char *pipeline_id, const struct host_tap_events *events)
 {
-    struct entry *entry = host_entry(host, pipeline_id);
-    if (entry == NULL || entry->is_stopped) return ERR_NOT_FOUND;
+    struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    if (slot == NULL || slot->is_stopped) return ERR_NOT_FOUND;
     struct host_tap *tap = mem_zalloc(sizeof *tap);
-    tap->entry = entry;
+    tap->slot = slot;
     tap->events = *events;
-    list_append(&entry->taps, &tap->node);
-    entry_count_taps(entry, 1);
+    list_append(&slot->taps, &tap->node);
+    slot_count_taps(slot, 1);
     *out = tap;
     return 0;
 }
@@ -148,32 +148,32 @@ void host_tap_close(struct host_tap *tap)
 {
     if (tap == NULL) return;
     list_remove(&tap->node);
-    entry_count_taps(tap->entry, -1);
+    slot_count_taps(tap->slot, -1);
     free(tap);
 }
-void entry_taps_attach(struct entry *entry, struct instance *instance)
+void slot_taps_attach(struct pipeline_slot *slot, struct instance *instance)
 {
     uint32_t count = 0;
-    LIST_EACH(node, &entry->taps) count++;
+    LIST_EACH(node, &slot->taps) count++;
     atomic_store_explicit(&instance->taps, count, memory_order_relaxed);
 }
-void entry_taps_end(struct entry *entry, const char *reason)
+void slot_taps_end(struct pipeline_slot *slot, const char *reason)
 {
-    while (!list_is_empty(&entry->taps)) {
-        struct host_tap *tap = container_of(entry->taps.next, struct host_tap, node);
+    while (!list_is_empty(&slot->taps)) {
+        struct host_tap *tap = container_of(slot->taps.next, struct host_tap, node);
         list_remove(&tap->node);
         tap->events.on_ended(tap->events.arg, reason);
         free(tap);
     }
 }
-void entry_on_output(struct entry *entry, struct instance_report *report)
+void slot_on_output(struct pipeline_slot *slot, struct instance_report *report)
 {
     const char *text = text_builder_cstr(&report->text);
     struct host_output output = { .type = text_slice(text, report->type_bytes),
                                   .fields = text_slice(text + report->type_bytes, report->text.length - report->type_bytes),
                                   .timestamp_ms = report->timestamp_ms };
     atomic_fetch_sub_explicit(&report->instance->taps_waiting, 1, memory_order_relaxed);
-    LIST_EACH(node, &entry->taps) {
+    LIST_EACH(node, &slot->taps) {
         struct host_tap *tap = container_of(node, struct host_tap, node);
         struct host_tap_events events = tap->events;
         if (report->number > 0) events.on_skipped(events.arg, report->number);

@@ -7,20 +7,20 @@
 #include "common/base/mem.h"
 #include "worker/host/host_internal.h"
 
-#define FRESH_BURST 16u
-#define FRESH_STEP 16u
-#define FRESH_STEP_MS 20u
+#define FIRST_START_BURST 16u
+#define FIRST_START_STEP 16u
+#define FIRST_START_STEP_MS 20u
 
-struct making_job {
+struct build_job {
     uv_work_t work;
     struct list node; /* Node in host->builder.queue. */
     struct host *host;
-    struct entry *entry;
+    struct pipeline_slot *slot;
     struct arena arena; /* Owns the copy of the assignment. */
     struct run_assignment spec;
     bool is_local;
     const struct vpl_files *files;
-    struct instance *made;
+    struct instance *built;
     struct text_builder why;
     int rc;
 };
@@ -40,11 +40,11 @@ static struct connector_def *copy_connectors(struct arena *arena, const struct c
     }
     return to;
 }
-static const struct run_former *copy_former(struct arena *arena, const struct run_former *from, size_t count)
+static const struct run_previous *copy_previous(struct arena *arena, const struct run_previous *from, size_t count)
 {
-    struct run_former *to = arena_zalloc(arena, (count + 1) * sizeof *to);
+    struct run_previous *to = arena_zalloc(arena, (count + 1) * sizeof *to);
     for (size_t i = 0; i < count; i++)
-        to[i] = (struct run_former){ .source = copy_cstr(arena, from[i].source),
+        to[i] = (struct run_previous){ .source = copy_cstr(arena, from[i].source),
                                       .connectors = copy_connectors(arena, from[i].connectors, from[i].connectors_count),
                                       .connectors_count = from[i].connectors_count,
                                       .replicas = from[i].replicas,
@@ -59,15 +59,15 @@ static void spec_copy(struct run_assignment *to, const struct run_assignment *fr
     to->group = copy_cstr(arena, from->group == NULL ? "" : from->group);
     to->name = copy_cstr(arena, from->name);
     to->partition_key = copy_cstr(arena, from->partition_key);
-    to->cut.topic = copy_cstr(arena, from->cut.topic);
-    to->cut.urls = copy_cstr(arena, from->cut.urls);
+    to->barrier.topic = copy_cstr(arena, from->barrier.topic);
+    to->barrier.urls = copy_cstr(arena, from->barrier.urls);
     to->state_disk = copy_cstr(arena, from->state_disk);
     to->source = copy_cstr(arena, from->source);
     to->connectors = copy_connectors(arena, from->connectors, from->connectors_count);
     to->dead_letter = (struct run_dead_letter){ copy_cstr(arena, from->dead_letter.connector), copy_cstr(arena, from->dead_letter.topic) };
-    to->former = copy_former(arena, from->former, from->former_count);
+    to->previous = copy_previous(arena, from->previous, from->previous_count);
 }
-static struct instance_spec spec_for(const struct making_job *job, const struct run_assignment *spec)
+static struct instance_spec spec_for(const struct build_job *job, const struct run_assignment *spec)
 {
     const struct host *host = job->host;
     return (struct instance_spec){ .spec = spec, .worker_id = host->worker_id, .workdir = host->workdir, .secrets_dir = host->secrets_dir,
@@ -75,80 +75,80 @@ static struct instance_spec spec_for(const struct making_job *job, const struct 
                                    .is_local = job->is_local, .files = job->files };
 }
 /* Compiles an earlier version only to find its subscriptions. A version that fails to compile never subscribed. */
-static void inherit_former(struct making_job *job, const struct run_former *former)
+static void inherit_previous(struct build_job *job, const struct run_previous *previous)
 {
     OWNED(text_builder) why = { 0 };
     struct run_assignment spec = job->spec;
     struct instance *before;
-    spec.source = former->source;
-    spec.connectors = former->connectors;
-    spec.connectors_count = former->connectors_count;
-    spec.partition_key = former->partition_key;
-    spec.cut = (struct run_cut){ 0 };
-    spec.has_run = former->has_run;
-    spec.replicas = former->replicas > spec.replica ? former->replicas : spec.replica + 1;
+    spec.source = previous->source;
+    spec.connectors = previous->connectors;
+    spec.connectors_count = previous->connectors_count;
+    spec.partition_key = previous->partition_key;
+    spec.barrier = (struct run_barrier){ 0 };
+    spec.has_run = previous->has_run;
+    spec.replicas = previous->replicas > spec.replica ? previous->replicas : spec.replica + 1;
     spec.dead_letter = (struct run_dead_letter){ 0 };
     struct instance_spec from = spec_for(job, &spec);
     if (instance_create(&before, &from, &why) == 0) {
-        instance_inherit(job->made, before, 0);
+        instance_inherit(job->built, before, 0);
         instance_free(before);
     }
 }
-static void on_make(uv_work_t *work)
+static void on_build(uv_work_t *work)
 {
-    struct making_job *job = container_of(work, struct making_job, work);
+    struct build_job *job = container_of(work, struct build_job, work);
     struct instance_spec from = spec_for(job, &job->spec);
-    job->rc = instance_create(&job->made, &from, &job->why);
-    for (size_t i = 0; job->rc == 0 && i < job->spec.former_count; i++) inherit_former(job, &job->spec.former[i]);
+    job->rc = instance_create(&job->built, &from, &job->why);
+    for (size_t i = 0; job->rc == 0 && i < job->spec.previous_count; i++) inherit_previous(job, &job->spec.previous[i]);
 }
-static void job_end(struct making_job *job)
+static void job_end(struct build_job *job)
 {
     struct host *host = job->host;
     host->jobs--;
-    job->entry->tasks--;
-    instance_free(job->made);
+    job->slot->tasks--;
+    instance_free(job->built);
     text_builder_free(&job->why);
     arena_free(&job->arena);
     free(job);
     host_finish_if_closed(host);
 }
-static bool is_overtaken(const struct making_job *job) /* True after a later start or stop. */
+static bool is_superseded(const struct build_job *job) /* True after a later start or stop. */
 {
-    return job->entry->job != job;
+    return job->slot->job != job;
 }
-static void on_made(uv_work_t *work, int status)
+static void on_built(uv_work_t *work, int status)
 {
-    struct making_job *job = container_of(work, struct making_job, work);
-    struct made made = { .instance = job->made, .why = text_builder_cstr(&job->why), .rc = job->rc };
+    struct build_job *job = container_of(work, struct build_job, work);
+    struct build_result built = { .instance = job->built, .why = text_builder_cstr(&job->why), .rc = job->rc };
     (void)status;
-    if (!is_overtaken(job)) {
-        job->made = NULL;
-        entry_on_made(job->entry, &made);
+    if (!is_superseded(job)) {
+        job->built = NULL;
+        slot_on_built(job->slot, &built);
     }
     job_end(job);
 }
-static void job_begin(struct making_job *job)
+static void job_begin(struct build_job *job)
 {
-    if (is_overtaken(job)) job_end(job);
-    else INVARIANT(uv_queue_work(job->host->control_loop, &job->work, on_make, on_made) == 0);
+    if (is_superseded(job)) job_end(job);
+    else INVARIANT(uv_queue_work(job->host->control_loop, &job->work, on_build, on_built) == 0);
 }
 
 /* ---- Rate limiting ---- */
 static void queue_step(struct host *host)
 {
-    struct host_making *making = &host->making;
-    while (making->fresh_left > 0 && !list_is_empty(&making->queue)) {
-        struct making_job *job = container_of(making->queue.next, struct making_job, node);
+    struct host_builder *builder = &host->builder;
+    while (builder->first_starts_left > 0 && !list_is_empty(&builder->queue)) {
+        struct build_job *job = container_of(builder->queue.next, struct build_job, node);
         list_remove(&job->node);
-        making->fresh_left--;
+        builder->first_starts_left--;
         job_begin(job);
     }
 }
 static void on_pace(uv_timer_t *timer)
 {
-    struct host *host = container_of(timer, struct host, making.pace);
-    bool is_over = list_is_empty(&host->making.queue);
-    host->making.fresh_left = is_over ? FRESH_BURST : FRESH_STEP;
+    struct host *host = container_of(timer, struct host, builder.pace);
+    bool is_over = list_is_empty(&host->builder.queue);
+    host->builder.first_starts_left = is_over ? FIRST_START_BURST : FIRST_START_STEP;
     if (is_over) (void)uv_timer_stop(timer);
     else queue_step(host);
 }
@@ -156,26 +156,26 @@ static bool is_paced(const struct host *host, const struct run_assignment *spec)
 {
     return spec->epoch == 1 && host->link != HOST_LINK_STANDALONE;
 }
-void entry_make(struct entry *entry, const struct run_assignment *spec)
+void slot_build(struct pipeline_slot *slot, const struct run_assignment *spec)
 {
-    struct host *host = entry->host;
-    struct making_job *job = mem_zalloc(sizeof *job);
+    struct host *host = slot->host;
+    struct build_job *job = mem_zalloc(sizeof *job);
     list_init(&job->node);
     job->host = host;
-    job->entry = entry;
+    job->slot = slot;
     job->is_local = host->is_local;
     job->files = host->files;
     spec_copy(&job->spec, spec, &job->arena);
-    entry->job = job;
-    entry->tasks++;
+    slot->job = job;
+    slot->tasks++;
     host->jobs++;
     if (!is_paced(host, spec)) {
         job_begin(job);
         return;
     }
-    list_append(&host->making.queue, &job->node);
+    list_append(&host->builder.queue, &job->node);
     queue_step(host);
-    if (!uv_is_active((uv_handle_t *)&host->making.pace)) (void)uv_timer_start(&host->making.pace, on_pace, FRESH_STEP_MS, FRESH_STEP_MS);
+    if (!uv_is_active((uv_handle_t *)&host->builder.pace)) (void)uv_timer_start(&host->builder.pace, on_pace, FIRST_START_STEP_MS, FIRST_START_STEP_MS);
 }
 
 /* ---- Warm-up ---- */
@@ -186,14 +186,14 @@ static void on_warm_up(uv_work_t *work)
     static const struct run_assignment filter = { .pipeline_id = "-", .group = "", .name = "-", .epoch = 1, .connectors = &connector, .connectors_count = 1,
                                                   .source = "stream S = E.from(mq, topic: \"in\").where(x > 0.0).to(mq, topic: \"out\")" };
     OWNED(text_builder) why = { 0 };
-    struct instance *made;
+    struct instance *built;
     (void)work;
-    INVARIANT(instance_create(&made, &(struct instance_spec){ .spec = &filter, .worker_id = "-", .workdir = ".", .secrets_dir = "" }, &why) == 0);
-    instance_free(made);
+    INVARIANT(instance_create(&built, &(struct instance_spec){ .spec = &filter, .worker_id = "-", .workdir = ".", .secrets_dir = "" }, &why) == 0);
+    instance_free(built);
 }
 static void on_warm(uv_work_t *work, int status)
 {
-    struct host *host = container_of(work, struct host, making.warm_up);
+    struct host *host = container_of(work, struct host, builder.warm_up);
     (void)status;
     host->jobs--;
     host_finish_if_closed(host);
@@ -201,30 +201,30 @@ static void on_warm(uv_work_t *work, int status)
 void host_warm_up(struct host *host)
 {
     host->jobs++;
-    INVARIANT(uv_queue_work(host->control_loop, &host->making.warm_up, on_warm_up, on_warm) == 0);
+    INVARIANT(uv_queue_work(host->control_loop, &host->builder.warm_up, on_warm_up, on_warm) == 0);
 }
 
 /* ---- Lifecycle ---- */
-void host_making_open(struct host *host)
+void host_builder_open(struct host *host)
 {
-    list_init(&host->making.queue);
-    host->making.fresh_left = FRESH_BURST;
-    (void)uv_timer_init(host->control_loop, &host->making.pace);
+    list_init(&host->builder.queue);
+    host->builder.first_starts_left = FIRST_START_BURST;
+    (void)uv_timer_init(host->control_loop, &host->builder.pace);
 }
-void host_making_drop(struct host *host)
+void host_builder_cancel(struct host *host)
 {
-    LIST_EACH(node, &host->making.queue) {
+    LIST_EACH(node, &host->builder.queue) {
         list_remove(node);
-        job_end(container_of(node, struct making_job, node));
+        job_end(container_of(node, struct build_job, node));
     }
 }
 static void on_pace_closed(uv_handle_t *handle)
 {
-    struct host *host = container_of((uv_timer_t *)(void *)handle, struct host, making.pace);
-    host->making.on_closed(host);
+    struct host *host = container_of((uv_timer_t *)(void *)handle, struct host, builder.pace);
+    host->builder.on_closed(host);
 }
-void host_making_close(struct host *host, void (*on_closed)(struct host *host))
+void host_builder_close(struct host *host, void (*on_closed)(struct host *host))
 {
-    host->making.on_closed = on_closed;
-    uv_close((uv_handle_t *)&host->making.pace, on_pace_closed);
+    host->builder.on_closed = on_closed;
+    uv_close((uv_handle_t *)&host->builder.pace, on_pace_closed);
 }

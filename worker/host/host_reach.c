@@ -13,147 +13,147 @@
 #include "worker/host/host_internal.h"
 #include "worker/mqtt/probe.h"
 
-#define PATIENCE_MS 1000u /* Short, because another worker may be able to accept the migration. */
-#define AGAIN_MS 1000u /* Delay between attempts. */
-#define HTTP_ANSWER_MS 5000u /* Timeout for updates. Matches the default of the HTTP sink. */
+#define MIGRATION_TIMEOUT_MS 1000u /* Short, because another worker may be able to accept the migration. */
+#define RETRY_MS 1000u /* Delay between attempts. */
+#define HTTP_RESPONSE_MS 5000u /* Timeout for updates. Matches the default of the HTTP sink. */
 
-struct reaching {
-    struct entry *entry; /* NULL after cancellation. */
-    uv_timer_t again;
+struct preflight {
+    struct pipeline_slot *slot; /* NULL after cancellation. */
+    uv_timer_t retry_timer;
     struct mqtt_probe *probe; /* The probe in progress, or NULL. */
-    uint32_t lane; /* Index of the channel of slot->next that is being checked. */
+    uint32_t channel; /* Index of the channel of slot->next that is being checked. */
     char *why; /* The error of the last probe, or NULL. */
 };
 
 static void on_timer_closed(uv_handle_t *handle)
 {
-    struct reaching *r = container_of((uv_timer_t *)(void *)handle, struct reaching, again);
-    free(r->why);
-    free(r);
+    struct preflight *check = container_of((uv_timer_t *)(void *)handle, struct preflight, retry_timer);
+    free(check->why);
+    free(check);
 }
-void entry_stop_reaching(struct entry *entry)
+void slot_stop_preflight(struct pipeline_slot *slot)
 {
-    struct reaching *r = entry->reaching;
-    if (r == NULL) return;
-    entry->reaching = NULL;
-    r->entry = NULL;
-    mqtt_probe_drop(r->probe);
-    uv_close((uv_handle_t *)&r->again, on_timer_closed);
+    struct preflight *check = slot->preflight;
+    if (check == NULL) return;
+    slot->preflight = NULL;
+    check->slot = NULL;
+    mqtt_probe_drop(check->probe);
+    uv_close((uv_handle_t *)&check->retry_timer, on_timer_closed);
 }
-static void try_next(struct reaching *r);
+static void try_next(struct preflight *check);
 
-static void on_again(uv_timer_t *timer)
+static void on_retry(uv_timer_t *timer)
 {
-    try_next(container_of(timer, struct reaching, again));
+    try_next(container_of(timer, struct preflight, retry_timer));
 }
-static void on_answered(void *self, const char *why_not)
+static void on_probe_result(void *self, const char *error)
 {
-    struct reaching *r = self;
-    mem_replace(&r->why, why_not);
-    mqtt_probe_drop(r->probe);
-    r->probe = NULL;
-    if (why_not == NULL) {
-        r->lane++;
-        try_next(r);
+    struct preflight *check = self;
+    mem_replace(&check->why, error);
+    mqtt_probe_drop(check->probe);
+    check->probe = NULL;
+    if (error == NULL) {
+        check->channel++;
+        try_next(check);
         return;
     }
-    (void)uv_timer_start(&r->again, on_again, AGAIN_MS, 0);
-    entry_say_waiting(r->entry);
+    (void)uv_timer_start(&check->retry_timer, on_retry, RETRY_MS, 0);
+    slot_report_waiting(check->slot);
 }
-void entry_say_waiting(struct entry *entry)
+void slot_report_waiting(struct pipeline_slot *slot)
 {
-    const struct reaching *r = entry->reaching;
+    const struct preflight *check = slot->preflight;
     bool needs_confirm = false;
-    for (uint32_t i = 0; entry->instance != NULL && i < entry->instance->lanes_count; i++) needs_confirm |= entry->instance->lanes[i].is_waiting;
-    entry_set_state(entry, RUN_STARTING, r->why, r->why == NULL ? NULL : entry->next->lanes[r->lane].name,
-                    needs_confirm && entry->host->link == HOST_LINK_UP);
+    for (uint32_t i = 0; slot->instance != NULL && i < slot->instance->channels_count; i++) needs_confirm |= slot->instance->channels[i].is_waiting;
+    slot_set_state(slot, RUN_STARTING, check->why, check->why == NULL ? NULL : slot->next->channels[check->channel].name,
+                    needs_confirm && slot->host->link == HOST_LINK_UP);
 }
 
 /* ---- Choosing the servers to probe ---- */
-static bool is_http(const struct lane *lane)
+static bool is_http(const struct channel *channel)
 {
-    return strcmp(lane->class->type, "http") == 0;
+    return strcmp(channel->class->type, "http") == 0;
 }
 /* Gets the channel's server, or returns false if it has none. The caller owns *out. For HTTP, only the address, timeout
  * and TLS fields are set. */
-static bool lane_server(struct mqtt_options *out, const struct lane *lane)
+static bool channel_server(struct mqtt_options *out, const struct channel *channel)
 {
     struct url url;
     struct text_builder address = { 0 };
-    if (!is_http(lane)) return lane_broker(out, lane);
-    if (url_parse(&url, connector_param(&lane->params, "url", ""), URL_HTTP, NULL) != 0) return false;
+    if (!is_http(channel)) return channel_broker(out, channel);
+    if (url_parse(&url, connector_param(&channel->params, "url", ""), URL_HTTP, NULL) != 0) return false;
     text_append_format(&address, "%s://%s", url.is_tls ? "https" : "http", url.authority);
     *out = (struct mqtt_options){ .host = mem_strdup(url.host), .port = url.port, .address = text_builder_take(&address), .is_tls = url.is_tls,
-                                  .ca_file = connector_param(&lane->params, "ca_file", NULL), .answer_ms = HTTP_ANSWER_MS };
+                                  .ca_file = connector_param(&channel->params, "ca_file", NULL), .response_timeout_ms = HTTP_RESPONSE_MS };
     return true;
 }
 static bool is_connected_to(const struct instance *instance, const char *address)
 {
-    bool is_there = false;
-    for (uint32_t i = 0; instance != NULL && i < instance->lanes_count && !is_there; i++) {
+    bool is_found = false;
+    for (uint32_t i = 0; instance != NULL && i < instance->channels_count && !is_found; i++) {
         OWNED(mqtt_options) options = { 0 };
-        if (instance->lanes[i].is_former || !lane_server(&options, &instance->lanes[i])) continue;
-        is_there = strcmp(options.address, address) == 0;
+        if (instance->channels[i].is_retired || !channel_server(&options, &instance->channels[i])) continue;
+        is_found = strcmp(options.address, address) == 0;
     }
-    return is_there;
+    return is_found;
 }
-static void go_on(struct entry *entry)
+static void finish_preflight(struct pipeline_slot *slot)
 {
-    if (entry_asks_to_end_standby(entry)) {
-        entry_say_waiting(entry);
+    if (slot_request_standby_removal(slot)) {
+        slot_report_waiting(slot);
         return;
     }
-    entry_stop_reaching(entry);
-    if (entry->is_held) entry_set_state(entry, RUN_PREPARED, NULL, NULL, false);
-    else entry_replace_now(entry);
+    slot_stop_preflight(slot);
+    if (slot->is_paused) slot_set_state(slot, RUN_PREPARED, NULL, NULL, false);
+    else slot_replace_now(slot);
 }
-static void try_next(struct reaching *r)
+static void try_next(struct preflight *check)
 {
-    struct entry *entry = r->entry;
-    for (; r->lane < entry->next->lanes_count; r->lane++) {
+    struct pipeline_slot *slot = check->slot;
+    for (; check->channel < slot->next->channels_count; check->channel++) {
         struct mqtt_options options = { 0 };
-        if (entry->next->lanes[r->lane].is_former || !lane_server(&options, &entry->next->lanes[r->lane])) continue;
-        if (!is_connected_to(entry->instance, options.address)) {
-            struct mqtt_probe_target target = { .broker = options, .is_http = is_http(&entry->next->lanes[r->lane]),
-                                                .client_id = entry->next->lanes[r->lane].client_id,
-                                                .patience_ms = entry->is_held ? PATIENCE_MS : options.answer_ms };
-            r->probe = mqtt_probe_open(entry->host->control_loop, &target, on_answered, r);
+        if (slot->next->channels[check->channel].is_retired || !channel_server(&options, &slot->next->channels[check->channel])) continue;
+        if (!is_connected_to(slot->instance, options.address)) {
+            struct mqtt_probe_target target = { .broker = options, .is_http = is_http(&slot->next->channels[check->channel]),
+                                                .client_id = slot->next->channels[check->channel].client_id,
+                                                .timeout_ms = slot->is_paused ? MIGRATION_TIMEOUT_MS : options.response_timeout_ms };
+            check->probe = mqtt_probe_open(slot->host->control_loop, &target, on_probe_result, check);
             return;
         }
         mqtt_options_free(&options);
     }
-    go_on(entry);
+    finish_preflight(slot);
 }
-static void begin(struct entry *entry, uint32_t first_lane)
+static void begin(struct pipeline_slot *slot, uint32_t first_channel)
 {
-    struct reaching *r = mem_zalloc(sizeof *r);
-    r->entry = entry;
-    r->lane = first_lane;
-    entry->reaching = r;
-    (void)uv_timer_init(entry->host->control_loop, &r->again);
-    try_next(r);
+    struct preflight *check = mem_zalloc(sizeof *check);
+    check->slot = slot;
+    check->channel = first_channel;
+    slot->preflight = check;
+    (void)uv_timer_init(slot->host->control_loop, &check->retry_timer);
+    try_next(check);
 }
-void entry_look_reached(struct entry *entry)
+void slot_on_standby_removed(struct pipeline_slot *slot)
 {
-    if (entry->reaching != NULL && entry->reaching->lane == entry->next->lanes_count) go_on(entry);
-    else if (entry->instance == NULL) entry_release(entry);
+    if (slot->preflight != NULL && slot->preflight->channel == slot->next->channels_count) finish_preflight(slot);
+    else if (slot->instance == NULL) slot_resume(slot);
 }
-void entry_prepare(struct entry *entry)
+void slot_prepare(struct pipeline_slot *slot)
 {
-    if (entry->must_reach) begin(entry, 0);
-    else go_on(entry);
+    if (slot->must_reach) begin(slot, 0);
+    else finish_preflight(slot);
 }
 
 /* True if all current channels are connected. Otherwise there is no working instance to protect, and the check is
  * skipped. */
-static bool runs(const struct instance *instance)
+static bool is_fully_connected(const struct instance *instance)
 {
-    for (uint32_t i = 0; i < instance->lanes_count; i++)
-        if (!instance->lanes[i].is_connected && !instance->lanes[i].is_former) return false;
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (!instance->channels[i].is_connected && !instance->channels[i].is_retired) return false;
     return true;
 }
-void entry_replace(struct entry *entry)
+void slot_replace(struct pipeline_slot *slot)
 {
-    if (entry->next == NULL || entry->is_instance_closing || entry->is_held) entry_replace_now(entry);
-    else begin(entry, runs(entry->instance) ? 0 : entry->next->lanes_count);
+    if (slot->next == NULL || slot->is_instance_closing || slot->is_paused) slot_replace_now(slot);
+    else begin(slot, is_fully_connected(slot->instance) ? 0 : slot->next->channels_count);
 }

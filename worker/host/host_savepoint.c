@@ -14,63 +14,63 @@
 #include "worker/host/host_internal.h"
 #include "worker/host/journal.h"
 
-#define KEPT_MS 60000u /* The next owner normally fetches the savepoint immediately. */
-#define LOOK_MS 10000u
+#define RETENTION_MS 60000u /* The next owner normally fetches the savepoint immediately. */
+#define EXPIRY_CHECK_MS 10000u
 #define FENCE_NAME "$fence" /* Pseudo client id that stores fence.unchecked. Readers skip unknown ids. */
 #define MARKER_NAME "$marker" /* Pseudo client id that stores rescale.last_input if the marker was reached. */
-#define CUT_NAME "$cut" /* Pseudo client id that stores rescale.completed_to. */
+#define RESCALE_NAME "$cut" /* Pseudo client id that stores rescale.completed_to. */
 
 struct state_job { /* Runs on the thread pool, because a large state would block the loop for too long. */
     uv_work_t work;
-    struct entry *entry;
+    struct pipeline_slot *slot;
     struct instance *instance; /* Owned by the job while loading. */
     struct bytes_buffer bytes;
-    struct text_builder forgotten; /* Describes the streams that were reset and the reasons. */
+    struct text_builder reset_streams; /* Describes the streams that were reset and the reasons. */
     bool is_journal;
     int rc;
-    bool is_overtaken;
+    bool is_superseded;
 };
-static struct state_job *job_new(struct entry *entry, struct instance *instance)
+static struct state_job *job_new(struct pipeline_slot *slot, struct instance *instance)
 {
     struct state_job *job = mem_zalloc(sizeof *job);
-    *job = (struct state_job){ .entry = entry, .instance = instance };
-    entry->tasks++;
-    entry->host->jobs++;
+    *job = (struct state_job){ .slot = slot, .instance = instance };
+    slot->tasks++;
+    slot->host->jobs++;
     return job;
 }
 static void job_end(struct state_job *job)
 {
-    job->entry->tasks--;
-    job->entry->host->jobs--;
-    text_builder_free(&job->forgotten);
+    job->slot->tasks--;
+    job->slot->host->jobs--;
+    text_builder_free(&job->reset_streams);
     free(job);
 }
 
 /* ---- Retention ---- */
-void entry_drop_state(struct entry *entry)
+void slot_drop_state(struct pipeline_slot *slot)
 {
-    struct savepoint *savepoint = &entry->savepoint;
+    struct savepoint *savepoint = &slot->savepoint;
     if (savepoint->epoch == 0) return;
-    entry->host->savepoint_bytes -= savepoint->bytes.length;
+    slot->host->savepoint_bytes -= savepoint->bytes.length;
     list_remove(&savepoint->node);
     bytes_buffer_free(&savepoint->bytes);
     *savepoint = (struct savepoint){ 0 };
 }
-void entry_use_up_state(struct entry *entry)
+void slot_consume_savepoint(struct pipeline_slot *slot)
 {
-    const struct cut *cut = &entry->next->cut;
-    bool is_unsaid = cut->phase == RUN_CUT_NOW && cut->made_to == 0 && entry->state_lost == NULL;
-    if (is_unsaid) entry_say_state_lost(entry, "the pipeline lost its worker while the number of replicas changed");
+    const struct rescale *rescale = &slot->next->rescale;
+    bool is_unreported = rescale->phase == RUN_BARRIER_REACHED && rescale->completed_to == 0 && slot->state_lost == NULL;
+    if (is_unreported) slot_record_state_lost(slot, "the pipeline lost its worker while the number of replicas changed");
     /* Keep the savepoint, because other replicas may still fetch it. */
-    if (cut->phase == RUN_CUT_NOW && entry->savepoint.cut == cut->id) entry->savepoint.given_to = entry->epoch;
-    else entry_drop_state(entry);
+    if (rescale->phase == RUN_BARRIER_REACHED && slot->savepoint.rescale_id == rescale->id) slot->savepoint.transferred_to = slot->epoch;
+    else slot_drop_state(slot);
 }
 static void drop_oldest(struct host *host)
 {
     LIST_EACH(node, &host->savepoints) {
-        struct entry *entry = container_of(node, struct entry, savepoint.node);
-        if (host->savepoint_bytes <= LIMIT_STATES_KEPT_BYTES_MAX) return;
-        if (entry->reading == NULL) entry_drop_state(entry);
+        struct pipeline_slot *slot = container_of(node, struct pipeline_slot, savepoint.node);
+        if (host->savepoint_bytes <= LIMIT_STATES_RETAINED_BYTES_MAX) return;
+        if (slot->load_job == NULL) slot_drop_state(slot);
     }
 }
 /* Returns true if journals remain. Without a coordinator a move cannot finish, so the retention period restarts. */
@@ -79,429 +79,429 @@ static bool expire_journals(struct host *host)
     uint64_t now_ms = uv_now(host->control_loop);
     bool has_more = false;
     LIST_EACH(node, &host->stopped) {
-        struct entry *entry = container_of(node, struct entry, stopped);
-        if (entry->journal_until_ms == 0) continue;
-        if (host->link != HOST_LINK_UP) entry->journal_until_ms = now_ms + KEPT_MS;
-        if (entry->journal_until_ms > now_ms) {
+        struct pipeline_slot *slot = container_of(node, struct pipeline_slot, stopped);
+        if (slot->journal_until_ms == 0) continue;
+        if (host->link != HOST_LINK_UP) slot->journal_until_ms = now_ms + RETENTION_MS;
+        if (slot->journal_until_ms > now_ms) {
             has_more = true;
             continue;
         }
-        journal_remove(host->state_dir, entry->pipeline_id);
-        entry->journal_until_ms = 0;
+        journal_remove(host->state_dir, slot->pipeline_id);
+        slot->journal_until_ms = 0;
     }
     return has_more;
 }
-static void on_look(uv_timer_t *timer)
+static void on_expiry_timer(uv_timer_t *timer)
 {
-    struct host *host = container_of(timer, struct host, savepoint_look);
+    struct host *host = container_of(timer, struct host, expiry_timer);
     LIST_EACH(node, &host->savepoints) {
-        struct entry *entry = container_of(node, struct entry, savepoint.node);
-        if (entry->savepoint.until_ms <= uv_now(host->control_loop) && entry->reading == NULL) entry_drop_state(entry);
+        struct pipeline_slot *slot = container_of(node, struct pipeline_slot, savepoint.node);
+        if (slot->savepoint.until_ms <= uv_now(host->control_loop) && slot->load_job == NULL) slot_drop_state(slot);
     }
     if (!expire_journals(host) && list_is_empty(&host->savepoints)) (void)uv_timer_stop(timer);
 }
 static void start_expiry_timer(struct host *host)
 {
-    if (host->is_closing || uv_is_active((uv_handle_t *)&host->savepoint_look)) return;
-    (void)uv_timer_start(&host->savepoint_look, on_look, LOOK_MS, LOOK_MS);
+    if (host->is_closing || uv_is_active((uv_handle_t *)&host->expiry_timer)) return;
+    (void)uv_timer_start(&host->expiry_timer, on_expiry_timer, EXPIRY_CHECK_MS, EXPIRY_CHECK_MS);
 }
-void entry_retire_journal(struct entry *entry)
+void slot_retire_journal(struct pipeline_slot *slot)
 {
-    struct host *host = entry->host;
+    struct host *host = slot->host;
     if (host->state_dir == NULL) return;
-    entry->journal_until_ms = entry->is_undeployed ? 0 : uv_now(host->control_loop) + KEPT_MS;
-    if (entry->is_undeployed) journal_remove(host->state_dir, entry->pipeline_id);
+    slot->journal_until_ms = slot->is_undeployed ? 0 : uv_now(host->control_loop) + RETENTION_MS;
+    if (slot->is_undeployed) journal_remove(host->state_dir, slot->pipeline_id);
     else start_expiry_timer(host);
 }
 /* Stores a savepoint and takes ownership of *bytes. */
-static void keep(struct entry *entry, uint64_t epoch, struct bytes_buffer *bytes)
+static void store_savepoint(struct pipeline_slot *slot, uint64_t epoch, struct bytes_buffer *bytes)
 {
-    struct host *host = entry->host;
+    struct host *host = slot->host;
     if (host->is_closing) {
         bytes_buffer_free(bytes);
         return;
     }
-    entry_drop_state(entry);
-    entry->savepoint = (struct savepoint){ .epoch = epoch, .until_ms = uv_now(host->control_loop) + KEPT_MS };
-    if (bytes->length > LIMIT_STATE_WRITTEN_BYTES_MAX) {
-        entry->savepoint.why_not = "the state was too large to transfer";
+    slot_drop_state(slot);
+    slot->savepoint = (struct savepoint){ .epoch = epoch, .until_ms = uv_now(host->control_loop) + RETENTION_MS };
+    if (bytes->length > LIMIT_STATE_SERIALIZED_BYTES_MAX) {
+        slot->savepoint.error = "the state was too large to transfer";
         bytes_buffer_free(bytes);
     }
-    entry->savepoint.bytes = *bytes;
+    slot->savepoint.bytes = *bytes;
     host->savepoint_bytes += bytes->length;
     *bytes = (struct bytes_buffer){ 0 };
-    list_append(&host->savepoints, &entry->savepoint.node);
+    list_append(&host->savepoints, &slot->savepoint.node);
     drop_oldest(host);
     start_expiry_timer(host);
 }
 
 /* ---- Serialization ---- */
 /* Writes the client id, last output number and dedup window of one broker session. */
-static void write_session(const char *name, uint64_t number, const struct recent *recent, struct bytes_buffer *out)
+static void write_session(const char *name, uint64_t number, const struct dedup_window *dedup, struct bytes_buffer *out)
 {
     uint32_t length = (uint32_t)strlen(name);
-    if (recent->inputs == NULL && number == 0) return;
+    if (dedup->inputs == NULL && number == 0) return;
     bytes_buffer_append(out, &length, sizeof length);
     bytes_buffer_append(out, name, length);
     bytes_buffer_append(out, &number, sizeof number);
-    recent_write(recent, out);
+    dedup_window_write(dedup, out);
 }
-static void write_recent(const struct instance *instance, struct bytes_buffer *out)
+static void write_sessions(const struct instance *instance, struct bytes_buffer *out)
 {
-    for (uint32_t i = 0; i < instance->lanes_count; i++) write_session(instance->lanes[i].client_id, instance->lanes[i].made, &instance->lanes[i].recent, out);
-    write_session(FENCE_NAME, instance->fence.unread, &(struct recent){ 0 }, out);
-    write_session(MARKER_NAME, instance->cut.is_reached ? instance->cut.last_input : 0, &(struct recent){ 0 }, out);
-    write_session(CUT_NAME, instance->cut.made_to, &(struct recent){ 0 }, out);
+    for (uint32_t i = 0; i < instance->channels_count; i++) write_session(instance->channels[i].client_id, instance->channels[i].last_output_number, &instance->channels[i].dedup, out);
+    write_session(FENCE_NAME, instance->fence.unchecked, &(struct dedup_window){ 0 }, out);
+    write_session(MARKER_NAME, instance->rescale.is_reached ? instance->rescale.last_input : 0, &(struct dedup_window){ 0 }, out);
+    write_session(RESCALE_NAME, instance->rescale.completed_to, &(struct dedup_window){ 0 }, out);
     bytes_buffer_append(out, &(uint32_t){ 0 }, sizeof(uint32_t));
 }
 /* Reads the per-session records. For another replica's state, `instance` is NULL and only *last_input is set. */
-static bool read_recent(struct instance *instance, struct bytes *in, uint64_t *last_input)
+static bool read_sessions(struct instance *instance, struct bytes *in, uint64_t *last_input)
 {
     uint32_t length;
     struct bytes id;
     while (bytes_take(in, &length, sizeof length)) {
-        struct lane nobody = { 0 }, *lane = &nobody;
+        struct channel placeholder = { 0 }, *channel = &placeholder;
         if (length == 0) return true;
         if (!bytes_cut(in, length, &id)) return false;
         struct text client_id = text_slice((const char *)id.data, length);
-        for (uint32_t i = 0; instance != NULL && i < instance->lanes_count; i++)
-            if (text_is(client_id, instance->lanes[i].client_id)) lane = &instance->lanes[i];
-        bool is_read = bytes_take(in, &lane->made, sizeof lane->made) && recent_read(&lane->recent, in);
-        recent_free(&nobody.recent);
+        for (uint32_t i = 0; instance != NULL && i < instance->channels_count; i++)
+            if (text_is(client_id, instance->channels[i].client_id)) channel = &instance->channels[i];
+        bool is_read = bytes_take(in, &channel->last_output_number, sizeof channel->last_output_number) && dedup_window_read(&channel->dedup, in);
+        dedup_window_free(&placeholder.dedup);
         if (!is_read) return false;
-        if (text_is(client_id, MARKER_NAME)) *last_input = nobody.made;
+        if (text_is(client_id, MARKER_NAME)) *last_input = placeholder.last_output_number;
         if (instance == NULL) continue;
-        if (text_is(client_id, CUT_NAME) && nobody.made == instance->shared_among) instance->cut.made_to = nobody.made;
-        if (text_is(client_id, FENCE_NAME) && !fence_take_unread(&instance->fence, nobody.made)) return false;
+        if (text_is(client_id, RESCALE_NAME) && placeholder.last_output_number == instance->partition_replicas) instance->rescale.completed_to = placeholder.last_output_number;
+        if (text_is(client_id, FENCE_NAME) && !fence_restore(&instance->fence, placeholder.last_output_number)) return false;
     }
     return false;
 }
-void instance_write_memory(const struct instance *instance, struct bytes_buffer *out)
+void instance_write_state(const struct instance *instance, struct bytes_buffer *out)
 {
-    uint64_t length = instance->owed.length;
+    uint64_t length = instance->pending_outputs.length;
     bytes_buffer_append(out, &length, sizeof length);
-    bytes_buffer_append(out, instance->owed.data, instance->owed.length);
-    write_recent(instance, out);
+    bytes_buffer_append(out, instance->pending_outputs.data, instance->pending_outputs.length);
+    write_sessions(instance, out);
     pipeline_write_state(instance->pipeline, out);
 }
 /* Reads the pending outputs and session records that precede the engine's state. `instance` is NULL for another
  * replica's state. */
 static bool read_deliveries(struct instance *instance, struct bytes *in, uint64_t *last_input)
 {
-    struct bytes owed;
+    struct bytes pending_outputs;
     uint64_t length;
     *last_input = 0;
-    if (!bytes_take(in, &length, sizeof length) || !bytes_cut(in, length, &owed)) return false;
-    return (instance == NULL || instance_take_owed(instance, owed)) && read_recent(instance, in, last_input);
+    if (!bytes_take(in, &length, sizeof length) || !bytes_cut(in, length, &pending_outputs)) return false;
+    return (instance == NULL || instance_load_pending_outputs(instance, pending_outputs)) && read_sessions(instance, in, last_input);
 }
 /* On error, the partially loaded state is discarded. */
-int instance_read_memory(struct instance *instance, struct bytes in, struct text_builder *forgotten)
+int instance_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams)
 {
     uint64_t last_input;
     bool is_read = read_deliveries(instance, &in, &last_input);
     int rc = !is_read ? ERR_CORRUPT : pipeline_has_state(instance->pipeline) ? pipeline_replace_state(instance->pipeline, in)
-                                                                             : pipeline_read_state(instance->pipeline, in, forgotten);
+                                                                             : pipeline_read_state(instance->pipeline, in, reset_streams);
     if (rc == 0) return 0;
-    bytes_buffer_free(&instance->owed);
-    for (uint32_t i = 0; i < instance->lanes_count; i++) recent_free(&instance->lanes[i].recent);
+    bytes_buffer_free(&instance->pending_outputs);
+    for (uint32_t i = 0; i < instance->channels_count; i++) dedup_window_free(&instance->channels[i].dedup);
     return rc;
 }
 static void on_write(uv_work_t *work)
 {
     struct state_job *job = container_of(work, struct state_job, work);
-    instance_write_memory(job->instance, &job->bytes);
+    instance_write_state(job->instance, &job->bytes);
 }
 static void on_written(uv_work_t *work, int status UNUSED)
 {
     struct state_job *job = container_of(work, struct state_job, work);
-    struct entry *entry = job->entry;
-    if (job->instance->epoch == entry->epoch) entry->has_state |= pipeline_has_state(job->instance->pipeline);
-    keep(entry, job->instance->epoch, &job->bytes);
-    if (entry->savepoint.epoch != 0 && job->instance->cut.phase == RUN_CUT_AHEAD) {
-        entry->savepoint.cut = job->instance->cut.id;
-        entry->savepoint.cut_lack = job->instance->cut.lack;
+    struct pipeline_slot *slot = job->slot;
+    if (job->instance->epoch == slot->epoch) slot->has_state |= pipeline_has_state(job->instance->pipeline);
+    store_savepoint(slot, job->instance->epoch, &job->bytes);
+    if (slot->savepoint.epoch != 0 && job->instance->rescale.phase == RUN_BARRIER_PENDING) {
+        slot->savepoint.rescale_id = job->instance->rescale.id;
+        slot->savepoint.rescale_skip_reason = job->instance->rescale.skip_reason;
     }
     job_end(job);
-    entry_on_instance_closed(entry);
+    slot_on_instance_closed(slot);
 }
-void entry_keep_state(struct entry *entry)
+void slot_save_state(struct pipeline_slot *slot)
 {
-    struct instance *instance = entry->instance;
-    bool is_wanted = instance->is_handed_over && !entry->host->is_closing;
-    bool is_lost = entry->host->is_closing && instance->state_dir == NULL && instance->how == CONNECTION_KEEP_SESSION;
+    struct instance *instance = slot->instance;
+    bool should_save = instance->is_handed_over && !slot->host->is_closing;
+    bool is_lost = slot->host->is_closing && instance->state_dir == NULL && instance->how == CONNECTION_KEEP_SESSION;
     if (is_lost && pipeline_has_state(instance->pipeline))
         log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(instance->label), instance->epoch, log_quote("the worker is shutting down"));
-    if (is_wanted) { /* Save even an empty state, in order to preserve the pipeline's clock. */
-        INVARIANT(uv_queue_work(entry->host->control_loop, &job_new(entry, instance)->work, on_write, on_written) == 0);
+    if (should_save) { /* Save even an empty state, in order to preserve the pipeline's clock. */
+        INVARIANT(uv_queue_work(slot->host->control_loop, &job_new(slot, instance)->work, on_write, on_written) == 0);
         return;
     }
-    entry_on_instance_closed(entry);
+    slot_on_instance_closed(slot);
 }
 
 /* ---- Loading ---- */
-void entry_say_state_lost(struct entry *entry, const char *why)
+void slot_record_state_lost(struct pipeline_slot *slot, const char *why)
 {
-    entry->has_news = true;
-    mem_replace(&entry->state_lost, why);
-    log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(entry->next->label), entry->epoch, log_quote(why));
+    slot->needs_report = true;
+    mem_replace(&slot->state_lost, why);
+    log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(slot->next->label), slot->epoch, log_quote(why));
 }
 /* Accepts and reports a loss of state. If the previous owner's standby has the state and should take over, pauses the
  * assignment instead and returns false. Resuming the assignment retries the load. */
-static bool begin_anew(struct entry *entry, const char *why)
+static bool accept_state_loss(struct pipeline_slot *slot, const char *why)
 {
-    if (entry->origin.is_followed) {
-        entry->next->is_state_settled = false;
-        entry->is_held = true;
-        entry_set_state(entry, RUN_PREPARED, why, NULL, false);
+    if (slot->origin.has_synced_standby) {
+        slot->next->is_state_settled = false;
+        slot->is_paused = true;
+        slot_set_state(slot, RUN_PREPARED, why, NULL, false);
         return false;
     }
-    entry->next->is_state_settled = true;
-    entry_say_state_lost(entry, why);
+    slot->next->is_state_settled = true;
+    slot_record_state_lost(slot, why);
     return true;
 }
 static void on_read(uv_work_t *work)
 {
     struct state_job *job = container_of(work, struct state_job, work);
-    if (job->is_journal) job->rc = journal_read(job->instance, job->entry->host->state_dir, job->entry->origin.epoch, &job->forgotten);
-    else job->rc = instance_read_memory(job->instance, bytes_buffer_view(&job->entry->savepoint.bytes), &job->forgotten);
+    if (job->is_journal) job->rc = journal_read(job->instance, job->slot->host->state_dir, job->slot->origin.epoch, &job->reset_streams);
+    else job->rc = instance_read_state(job->instance, bytes_buffer_view(&job->slot->savepoint.bytes), &job->reset_streams);
 }
 static void on_read_done(uv_work_t *work, int status UNUSED)
 {
     struct state_job *job = container_of(work, struct state_job, work);
-    struct entry *entry = job->entry;
-    struct host *host = entry->host;
-    entry->reading = NULL;
-    if (job->is_overtaken) {
+    struct pipeline_slot *slot = job->slot;
+    struct host *host = slot->host;
+    slot->load_job = NULL;
+    if (job->is_superseded) {
         instance_free(job->instance);
     } else {
-        entry->next = job->instance;
-        entry->next->has_no_journal = job->is_journal && job->rc == ERR_NOT_FOUND;
-        entry->next->is_state_settled = !entry->next->has_no_journal;
-        if (job->forgotten.length > 0 && entry->next->cut.lack != NULL) text_append_format(&job->forgotten, "; %s", entry->next->cut.lack);
-        if (entry->next->has_no_journal) job->forgotten.length = 0;
-        else if (job->rc != 0) (void)begin_anew(entry, job->forgotten.length > 0 ? text_builder_cstr(&job->forgotten) : err_text(job->rc));
-        else if (job->forgotten.length > 0) (void)begin_anew(entry, text_builder_cstr(&job->forgotten));
-        entry->has_state = entry->next->has_told_state = pipeline_has_state(entry->next->pipeline);
-        entry->has_news = true;
+        slot->next = job->instance;
+        slot->next->has_no_journal = job->is_journal && job->rc == ERR_NOT_FOUND;
+        slot->next->is_state_settled = !slot->next->has_no_journal;
+        if (job->reset_streams.length > 0 && slot->next->rescale.skip_reason != NULL) text_append_format(&job->reset_streams, "; %s", slot->next->rescale.skip_reason);
+        if (slot->next->has_no_journal) job->reset_streams.length = 0;
+        else if (job->rc != 0) (void)accept_state_loss(slot, job->reset_streams.length > 0 ? text_builder_cstr(&job->reset_streams) : err_text(job->rc));
+        else if (job->reset_streams.length > 0) (void)accept_state_loss(slot, text_builder_cstr(&job->reset_streams));
+        slot->has_state = slot->next->has_reported_state = pipeline_has_state(slot->next->pipeline);
+        slot->needs_report = true;
     }
     job_end(job);
-    entry_go_on(entry);
+    slot_try_open(slot);
     host_finish_if_closed(host);
 }
-static bool read_next(struct entry *entry, bool is_journal)
+static bool read_next(struct pipeline_slot *slot, bool is_journal)
 {
-    entry->reading = job_new(entry, entry->next);
-    entry->reading->is_journal = is_journal;
-    entry->next = NULL;
-    INVARIANT(uv_queue_work(entry->host->control_loop, &entry->reading->work, on_read, on_read_done) == 0);
+    slot->load_job = job_new(slot, slot->next);
+    slot->load_job->is_journal = is_journal;
+    slot->next = NULL;
+    INVARIANT(uv_queue_work(slot->host->control_loop, &slot->load_job->work, on_read, on_read_done) == 0);
     return true;
 }
-static bool read_savepoint(struct entry *entry)
+static bool read_savepoint(struct pipeline_slot *slot)
 {
-    if (entry->savepoint.why_not != NULL && !begin_anew(entry, entry->savepoint.why_not)) return true;
-    return entry->savepoint.bytes.length > 0 && read_next(entry, false);
+    if (slot->savepoint.error != NULL && !accept_state_loss(slot, slot->savepoint.error)) return true;
+    return slot->savepoint.bytes.length > 0 && read_next(slot, false);
 }
-void entry_overtake_reading(struct entry *entry)
+void slot_cancel_state_load(struct pipeline_slot *slot)
 {
-    if (entry->reading != NULL) entry->reading->is_overtaken = true;
+    if (slot->load_job != NULL) slot->load_job->is_superseded = true;
 }
-static bool fetch(struct entry *entry, const struct run_origin *from)
+static bool fetch(struct pipeline_slot *slot, const struct run_origin *from)
 {
-    struct host *host = entry->host;
-    entry->fetching_for = entry->epoch;
-    entry->fetching = from->epoch;
-    entry->tasks++;
+    struct host *host = slot->host;
+    slot->fetching_for = slot->epoch;
+    slot->fetching = from->epoch;
+    slot->tasks++;
     host->jobs++;
-    host->events.fetch_state(host->events.self, entry->pipeline_id, from);
+    host->events.fetch_state(host->events.self, slot->pipeline_id, from);
     return true;
 }
 
 /* ---- Collecting partitions from each replica after a rescale barrier ---- */
-static void skip_share(struct cut *cut, const char *why)
+static void skip_share(struct rescale *rescale, const char *why)
 {
-    if (cut->failure.length == 0) text_append_format(&cut->failure, "the number of replicas changed without the state of replica %u: %s", cut->gathered, why);
-    cut->gathered++;
+    if (rescale->failure.length == 0) text_append_format(&rescale->failure, "the number of replicas changed without the state of replica %u: %s", rescale->gathered, why);
+    rescale->gathered++;
 }
 /* Merges this replica's partitions from one state. Returns NULL on success, or the reason for the failure. Comparing
  * the last inputs usually detects a broker that ordered the sessions differently. */
-static const char *take_share(struct instance *instance, struct bytes in)
+static const char *merge_share(struct instance *instance, struct bytes in)
 {
-    struct cut *cut = &instance->cut;
+    struct rescale *rescale = &instance->rescale;
     uint64_t last_input;
-    if (!read_deliveries(cut->gathered == instance->replica ? instance : NULL, &in, &last_input)) return "the state cannot be read";
-    if (cut->failure.length > 0) return "";
+    if (!read_deliveries(rescale->gathered == instance->replica ? instance : NULL, &in, &last_input)) return "the state cannot be read";
+    if (rescale->failure.length > 0) return "";
     if (last_input == 0) return "the replica did not stop at the rescale marker";
-    if (cut->last_input == CUT_NO_INPUT) cut->last_input = last_input;
-    if (last_input != CUT_NO_INPUT && last_input != cut->last_input) return "the broker delivered inputs to the replicas in different orders";
-    int rc = pipeline_take_share(instance->pipeline, in, (struct pipeline_share){ cut->gathered, cut->from }, &cut->forgotten);
+    if (rescale->last_input == RESCALE_NO_INPUT) rescale->last_input = last_input;
+    if (last_input != RESCALE_NO_INPUT && last_input != rescale->last_input) return "the broker delivered inputs to the replicas in different orders";
+    int rc = pipeline_import_share(instance->pipeline, in, (struct pipeline_share){ rescale->gathered, rescale->from }, &rescale->reset_streams);
     if (rc == ERR_CONFLICT) return "the state contains keys of another replica, possibly from injected events";
     return rc == 0 ? NULL : "the state cannot be read, or there are too many partitions for one replica";
 }
 static void on_gather(uv_work_t *work)
 {
     struct state_job *job = container_of(work, struct state_job, work);
-    struct cut *cut = &job->instance->cut;
-    const char *why = take_share(job->instance, bytes_buffer_view(cut->gathered == job->instance->replica ? &job->entry->savepoint.bytes : &job->bytes));
+    struct rescale *rescale = &job->instance->rescale;
+    const char *why = merge_share(job->instance, bytes_buffer_view(rescale->gathered == job->instance->replica ? &job->slot->savepoint.bytes : &job->bytes));
     bytes_buffer_free(&job->bytes);
-    if (why != NULL) skip_share(cut, why);
-    else cut->gathered++;
+    if (why != NULL) skip_share(rescale, why);
+    else rescale->gathered++;
 }
 static void on_gathered(uv_work_t *work, int status UNUSED)
 {
     struct state_job *job = container_of(work, struct state_job, work);
-    struct entry *entry = job->entry;
-    struct host *host = entry->host;
-    entry->reading = NULL;
-    if (job->is_overtaken) instance_free(job->instance);
-    else entry->next = job->instance;
+    struct pipeline_slot *slot = job->slot;
+    struct host *host = slot->host;
+    slot->load_job = NULL;
+    if (job->is_superseded) instance_free(job->instance);
+    else slot->next = job->instance;
     job_end(job);
-    entry_go_on(entry);
+    slot_try_open(slot);
     host_finish_if_closed(host);
 }
 /* Merges one replica's state on the thread pool. Takes ownership of *state. */
-static bool read_share(struct entry *entry, struct bytes_buffer *state)
+static bool read_share(struct pipeline_slot *slot, struct bytes_buffer *state)
 {
-    entry->reading = job_new(entry, entry->next);
-    entry->reading->bytes = *state;
+    slot->load_job = job_new(slot, slot->next);
+    slot->load_job->bytes = *state;
     *state = (struct bytes_buffer){ 0 };
-    entry->next = NULL;
-    INVARIANT(uv_queue_work(entry->host->control_loop, &entry->reading->work, on_gather, on_gathered) == 0);
+    slot->next = NULL;
+    INVARIANT(uv_queue_work(slot->host->control_loop, &slot->load_job->work, on_gather, on_gathered) == 0);
     return true;
 }
-static bool fetch_share(struct entry *entry, const struct cut *cut)
+static bool fetch_share(struct pipeline_slot *slot, const struct rescale *rescale)
 {
-    struct text url, left = text_of(cut->urls);
-    for (uint32_t i = 0; i <= cut->gathered; i++) (void)text_cut(left, ' ', &url, &left);
-    if (url.length <= 1 || entry->host->events.fetch_state == NULL) return false;
+    struct text url, left = text_of(rescale->urls);
+    for (uint32_t i = 0; i <= rescale->gathered; i++) (void)text_cut(left, ' ', &url, &left);
+    if (url.length <= 1 || slot->host->events.fetch_state == NULL) return false;
     OWNED(text_builder) copy = { 0 };
     text_append(&copy, url);
-    return fetch(entry, &(struct run_origin){ .urls = text_builder_cstr(&copy) });
+    return fetch(slot, &(struct run_origin){ .urls = text_builder_cstr(&copy) });
 }
 /* Fetches the state of each replica in turn, and returns true while that is in progress. Continues even after a
  * failure, which ensures that no replica still uses the old replica count when this one subscribes. */
-static bool gather(struct entry *entry)
+static bool gather(struct pipeline_slot *slot)
 {
-    struct instance *next = entry->next;
-    struct cut *cut = &next->cut;
-    if (entry->savepoint.cut_lack != NULL && cut->failure.length == 0)
-        text_append_format(&cut->failure, "the number of replicas changed, and %s", entry->savepoint.cut_lack);
-    for (; cut->gathered < cut_members(cut); skip_share(cut, "its worker is unavailable"))
-        if (cut->gathered == next->replica ? read_share(entry, &(struct bytes_buffer){ 0 }) : fetch_share(entry, cut)) return true;
-    struct text_builder *lost = cut->failure.length > 0 ? &cut->failure : &cut->forgotten;
-    if (cut->failure.length > 0) pipeline_forget(next->pipeline);
-    cut->made_to = cut->failure.length > 0 ? 0 : cut->to;
-    if (lost->length > 0) entry_say_state_lost(entry, text_builder_cstr(lost));
-    next->is_state_settled = entry->has_news = true;
-    entry->has_state = next->has_told_state = pipeline_has_state(next->pipeline);
+    struct instance *next = slot->next;
+    struct rescale *rescale = &next->rescale;
+    if (slot->savepoint.rescale_skip_reason != NULL && rescale->failure.length == 0)
+        text_append_format(&rescale->failure, "the number of replicas changed, and %s", slot->savepoint.rescale_skip_reason);
+    for (; rescale->gathered < rescale_members(rescale); skip_share(rescale, "its worker is unavailable"))
+        if (rescale->gathered == next->replica ? read_share(slot, &(struct bytes_buffer){ 0 }) : fetch_share(slot, rescale)) return true;
+    struct text_builder *lost = rescale->failure.length > 0 ? &rescale->failure : &rescale->reset_streams;
+    if (rescale->failure.length > 0) pipeline_clear_state(next->pipeline);
+    rescale->completed_to = rescale->failure.length > 0 ? 0 : rescale->to;
+    if (lost->length > 0) slot_record_state_lost(slot, text_builder_cstr(lost));
+    next->is_state_settled = slot->needs_report = true;
+    slot->has_state = next->has_reported_state = pipeline_has_state(next->pipeline);
     return false;
 }
-static void take_fetched_share(struct entry *entry, struct bytes_buffer *state, const char *error)
+static void take_fetched_share(struct pipeline_slot *slot, struct bytes_buffer *state, const char *error)
 {
-    if (error == NULL) (void)read_share(entry, state);
-    else skip_share(&entry->next->cut, error);
+    if (error == NULL) (void)read_share(slot, state);
+    else skip_share(&slot->next->rescale, error);
 }
 
 /* ---- Choosing the source of the state ---- */
-static bool may_have_journal(const struct entry *entry)
+static bool may_have_journal(const struct pipeline_slot *slot)
 {
-    return entry->host->state_dir != NULL && !entry->next->has_no_journal && entry->origin.epoch > 0;
+    return slot->host->state_dir != NULL && !slot->next->has_no_journal && slot->origin.epoch > 0;
 }
 /* No other worker supplied the state. Returns false if the pipeline starts empty. */
-static bool fall_back(struct entry *entry, const char *why)
+static bool fall_back(struct pipeline_slot *slot, const char *why)
 {
-    if (may_have_journal(entry)) return read_next(entry, true);
-    if (entry->origin.is_on_other_disk && !entry->origin.is_followed) {
-        entry->is_held = true;
-        entry_set_state(entry, RUN_STALE, why, NULL, false);
+    if (may_have_journal(slot)) return read_next(slot, true);
+    if (slot->origin.is_on_other_disk && !slot->origin.has_synced_standby) {
+        slot->is_paused = true;
+        slot_set_state(slot, RUN_STALE, why, NULL, false);
         return true;
     }
-    if (entry->origin.has_state) return !begin_anew(entry, why);
-    entry->next->is_state_settled = true;
+    if (slot->origin.has_state) return !accept_state_loss(slot, why);
+    slot->next->is_state_settled = true;
     return false;
 }
 /* The newest local savepoint is preferred, even if its epoch is newer than the one that the coordinators recorded. */
-bool entry_awaits_state(struct entry *entry)
+bool slot_awaits_state(struct pipeline_slot *slot)
 {
-    const struct savepoint *savepoint = &entry->savepoint;
-    const struct run_origin *origin = &entry->origin;
-    if (entry->fetching_for != 0 || entry->reading != NULL) return true;
-    if (entry->next->is_state_settled || !pipeline_can_remember(entry->next->pipeline)) return false;
-    const struct cut *cut = &entry->next->cut;
-    bool is_here = savepoint->epoch > 0 && savepoint->epoch >= origin->epoch && savepoint->given_to == 0;
-    if (cut->phase == RUN_CUT_NOW && (cut->gathered > 0 || (is_here && savepoint->cut == cut->id))) return gather(entry);
-    if (is_here) return read_savepoint(entry);
+    const struct savepoint *savepoint = &slot->savepoint;
+    const struct run_origin *origin = &slot->origin;
+    if (slot->fetching_for != 0 || slot->load_job != NULL) return true;
+    if (slot->next->is_state_settled || !pipeline_is_stateful(slot->next->pipeline)) return false;
+    const struct rescale *rescale = &slot->next->rescale;
+    bool is_local = savepoint->epoch > 0 && savepoint->epoch >= origin->epoch && savepoint->transferred_to == 0;
+    if (rescale->phase == RUN_BARRIER_REACHED && (rescale->gathered > 0 || (is_local && savepoint->rescale_id == rescale->id))) return gather(slot);
+    if (is_local) return read_savepoint(slot);
     /* After a handover the receiver may have a newer state than the local journal, so the fetch comes first. */
-    if (savepoint->given_to == 0 && may_have_journal(entry)) return read_next(entry, true);
-    if (origin->urls != NULL && entry->host->events.fetch_state != NULL) return fetch(entry, origin);
-    return fall_back(entry, "the worker that had the state is unavailable");
+    if (savepoint->transferred_to == 0 && may_have_journal(slot)) return read_next(slot, true);
+    if (origin->urls != NULL && slot->host->events.fetch_state != NULL) return fetch(slot, origin);
+    return fall_back(slot, "the worker that had the state is unavailable");
 }
 void host_take_state(struct host *host, const char *pipeline_id, struct bytes_buffer *state, const char *error)
 {
-    struct entry *entry = host_entry(host, pipeline_id);
-    uint64_t asked_for = entry->fetching_for;
-    entry->fetching_for = 0;
-    entry->tasks--;
+    struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    uint64_t requested_for = slot->fetching_for;
+    slot->fetching_for = 0;
+    slot->tasks--;
     host->jobs--;
-    bool is_awaited = entry->next != NULL && entry->epoch == asked_for;
-    if (entry->fetching != 0 && error == NULL) keep(entry, entry->fetching, state);
-    else if (is_awaited && entry->fetching == 0) take_fetched_share(entry, state, error);
-    else if (is_awaited) (void)fall_back(entry, error);
+    bool is_awaited = slot->next != NULL && slot->epoch == requested_for;
+    if (slot->fetching != 0 && error == NULL) store_savepoint(slot, slot->fetching, state);
+    else if (is_awaited && slot->fetching == 0) take_fetched_share(slot, state, error);
+    else if (is_awaited) (void)fall_back(slot, error);
     bytes_buffer_free(state);
-    entry_go_on(entry);
+    slot_try_open(slot);
     host_finish_if_closed(host);
 }
-void entry_set_origin(struct entry *entry, const struct run_origin *origin)
+void slot_set_origin(struct pipeline_slot *slot, const struct run_origin *origin)
 {
-    mem_replace(&entry->origin_urls, origin->urls);
-    entry->origin = *origin;
-    entry->origin.urls = entry->origin_urls;
+    mem_replace(&slot->origin_urls, origin->urls);
+    slot->origin = *origin;
+    slot->origin.urls = slot->origin_urls;
 }
 void host_set_origin(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_origin *origin)
 {
-    struct entry *entry = host_entry(host, pipeline_id);
-    if (entry != NULL && entry->epoch == epoch && !entry->is_stopped) entry_set_origin(entry, origin);
+    struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    if (slot != NULL && slot->epoch == epoch && !slot->is_stopped) slot_set_origin(slot, origin);
 }
 
 /* ---- Serving savepoints to other workers ---- */
-static int may_give_share(const struct entry *entry, uint64_t cut)
+static int check_share_request(const struct pipeline_slot *slot, uint64_t rescale)
 {
-    if (cut != 0 && entry->savepoint.cut == cut) return entry->savepoint.why_not != NULL ? ERR_TOO_BIG : 0;
-    return entry->instance != NULL && entry->instance->cut.phase == RUN_CUT_AHEAD && entry->instance->cut.id == cut ? ERR_BUSY : ERR_NOT_FOUND;
+    if (rescale != 0 && slot->savepoint.rescale_id == rescale) return slot->savepoint.error != NULL ? ERR_TOO_BIG : 0;
+    return slot->instance != NULL && slot->instance->rescale.phase == RUN_BARRIER_PENDING && slot->instance->rescale.id == rescale ? ERR_BUSY : ERR_NOT_FOUND;
 }
-static int may_give_all(const struct entry *entry, const struct host_state_request *request)
+static int check_state_request(const struct pipeline_slot *slot, const struct host_state_request *request)
 {
-    const struct savepoint *savepoint = &entry->savepoint;
-    if (entry->fetching_for != 0 || (entry->instance != NULL && entry->instance->epoch < request->for_epoch)) return ERR_BUSY;
+    const struct savepoint *savepoint = &slot->savepoint;
+    if (slot->fetching_for != 0 || (slot->instance != NULL && slot->instance->epoch < request->for_epoch)) return ERR_BUSY;
     if (savepoint->epoch < request->epoch || savepoint->epoch >= request->for_epoch) return ERR_NOT_FOUND;
-    if (savepoint->why_not != NULL) return ERR_TOO_BIG;
-    return savepoint->given_to != 0 && savepoint->given_to != request->for_epoch ? ERR_CONFLICT : 0;
+    if (savepoint->error != NULL) return ERR_TOO_BIG;
+    return savepoint->transferred_to != 0 && savepoint->transferred_to != request->for_epoch ? ERR_CONFLICT : 0;
 }
-static void note_handed_over(struct entry *entry, uint64_t to_epoch)
+static void note_handed_over(struct pipeline_slot *slot, uint64_t to_epoch)
 {
-    entry->savepoint.given_to = to_epoch;
-    if (entry->host->state_dir != NULL) journal_mark_handed_over(entry->host->state_dir, entry->pipeline_id, to_epoch);
+    slot->savepoint.transferred_to = to_epoch;
+    if (slot->host->state_dir != NULL) journal_mark_handed_over(slot->host->state_dir, slot->pipeline_id, to_epoch);
 }
-int host_give_state(struct host *host, const char *pipeline_id, const struct host_state_request *request, struct host_state_piece *out)
+int host_read_savepoint(struct host *host, const char *pipeline_id, const struct host_state_request *request, struct host_state_chunk *out)
 {
-    struct entry *entry = host_entry(host, pipeline_id);
-    if (entry == NULL) return ERR_NOT_FOUND;
-    struct savepoint *savepoint = &entry->savepoint;
-    int rc = request->for_epoch == 0 ? may_give_share(entry, request->epoch) : may_give_all(entry, request);
+    struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    if (slot == NULL) return ERR_NOT_FOUND;
+    struct savepoint *savepoint = &slot->savepoint;
+    int rc = request->for_epoch == 0 ? check_share_request(slot, request->epoch) : check_state_request(slot, request);
     if (rc != 0) return rc;
     if (request->from > savepoint->bytes.length) return ERR_INVALID;
     size_t left = savepoint->bytes.length - request->from;
-    *out = (struct host_state_piece){ .bytes = bytes_of(savepoint->bytes.data + request->from, left), .total = savepoint->bytes.length };
-    if (left > LIMIT_STATE_PIECE_BYTES) out->bytes.length = LIMIT_STATE_PIECE_BYTES;
-    else if (request->for_epoch != 0) note_handed_over(entry, request->for_epoch);
-    savepoint->given_bytes = request->from;
+    *out = (struct host_state_chunk){ .bytes = bytes_of(savepoint->bytes.data + request->from, left), .total = savepoint->bytes.length };
+    if (left > LIMIT_STATE_CHUNK_BYTES) out->bytes.length = LIMIT_STATE_CHUNK_BYTES;
+    else if (request->for_epoch != 0) note_handed_over(slot, request->for_epoch);
+    savepoint->transferred_bytes = request->from;
     return 0;
 }
-uint64_t host_states_left(const struct host *host)
+uint64_t host_pending_state_bytes(const struct host *host)
 {
     uint64_t bytes = 0;
     LIST_EACH(node, &host->savepoints) {
-        const struct entry *entry = container_of(node, struct entry, savepoint.node);
-        if (entry->has_state && entry->savepoint.given_to == 0) bytes += 1 + entry->savepoint.bytes.length - entry->savepoint.given_bytes;
+        const struct pipeline_slot *slot = container_of(node, struct pipeline_slot, savepoint.node);
+        if (slot->has_state && slot->savepoint.transferred_to == 0) bytes += 1 + slot->savepoint.bytes.length - slot->savepoint.transferred_bytes;
     }
     return bytes;
 }
@@ -510,15 +510,15 @@ uint64_t host_states_left(const struct host *host)
 void host_savepoint_open(struct host *host)
 {
     list_init(&host->savepoints);
-    (void)uv_timer_init(host->control_loop, &host->savepoint_look);
+    (void)uv_timer_init(host->control_loop, &host->expiry_timer);
 }
-static void on_look_closed(uv_handle_t *handle)
+static void on_expiry_timer_closed(uv_handle_t *handle)
 {
-    struct host *host = container_of((uv_timer_t *)(void *)handle, struct host, savepoint_look);
+    struct host *host = container_of((uv_timer_t *)(void *)handle, struct host, expiry_timer);
     host->on_savepoint_closed(host);
 }
 void host_savepoint_close(struct host *host, void (*on_closed)(struct host *host))
 {
     host->on_savepoint_closed = on_closed;
-    uv_close((uv_handle_t *)&host->savepoint_look, on_look_closed);
+    uv_close((uv_handle_t *)&host->expiry_timer, on_expiry_timer_closed);
 }

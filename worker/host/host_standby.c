@@ -15,203 +15,203 @@
 struct standby_task {
     struct thread_task task;
     struct instance *instance;
-    struct standby_order order;
+    struct standby_config config;
     char *url; /* Owns the URL that `config` points to. */
 };
 static void on_standby_task(struct thread_task *task)
 {
-    struct standby_task *told = container_of(task, struct standby_task, task);
-    instance_set_standby(told->instance, &told->order);
-    free(told->url);
-    free(told);
+    struct standby_task *request = container_of(task, struct standby_task, task);
+    instance_set_standby(request->instance, &request->config);
+    free(request->url);
+    free(request);
 }
 /* True if an instance that awaits replacement by an update should run without a standby. This does not apply if it
  * still has its standby, or if another worker has run the pipeline since. */
-static bool goes_on_alone(const struct entry *entry)
+static bool should_run_alone(const struct pipeline_slot *slot)
 {
-    return entry->instance->epoch != entry->epoch && entry->instance->epoch == entry->origin.epoch &&
-           (entry->former_standby == 0 || entry->told_standby == 0);
+    return slot->instance->epoch != slot->epoch && slot->instance->epoch == slot->origin.epoch &&
+           (slot->previous_standby == 0 || slot->assigned_standby == 0);
 }
-void entry_tell_standby(struct entry *entry)
+void slot_configure_replication(struct pipeline_slot *slot)
 {
-    if (entry->instance == NULL || entry->is_instance_closing) return;
-    bool is_alone = goes_on_alone(entry);
-    if (!is_alone && entry->instance->epoch != entry->epoch) return;
+    if (slot->instance == NULL || slot->is_instance_closing) return;
+    bool is_alone = should_run_alone(slot);
+    if (!is_alone && slot->instance->epoch != slot->epoch) return;
     struct standby_task *task = mem_zalloc(sizeof *task);
-    *task = (struct standby_task){ .task.run = on_standby_task, .instance = entry->instance,
-                                   .url = is_alone || entry->told_standby_url == NULL ? NULL : mem_strdup(entry->told_standby_url) };
-    task->order = (struct standby_order){ .standby = { is_alone ? 0 : entry->told_standby, task->url, entry->may_fence },
-                                          .silence_ms = entry->host->silence_ms, .is_unasked = entry->told_standby == 0 && entry->standby_lost != 0 };
-    data_thread_post(entry->instance->thread, &task->task);
+    *task = (struct standby_task){ .task.run = on_standby_task, .instance = slot->instance,
+                                   .url = is_alone || slot->assigned_standby_url == NULL ? NULL : mem_strdup(slot->assigned_standby_url) };
+    task->config = (struct standby_config){ .standby = { is_alone ? 0 : slot->assigned_standby, task->url, slot->may_fence },
+                                          .silence_ms = slot->host->silence_ms, .is_unconfirmed = slot->assigned_standby == 0 && slot->standby_lost != 0 };
+    data_thread_post(slot->instance->thread, &task->task);
 }
-static void note_standby(struct entry *entry, const struct run_standby *standby)
+static void note_standby(struct pipeline_slot *slot, const struct run_standby *standby)
 {
-    entry->told_standby = standby->epoch;
-    mem_replace(&entry->told_standby_url, standby->url);
-    entry->may_fence = standby->may_fence;
-    entry->standby = entry->standby_lost = entry->former_standby = 0;
+    slot->assigned_standby = standby->epoch;
+    mem_replace(&slot->assigned_standby_url, standby->url);
+    slot->may_fence = standby->may_fence;
+    slot->standby = slot->standby_lost = slot->previous_standby = 0;
 }
 /* A standby with an older epoch still belongs to the instance from before this update, so its recorded status stays
  * valid. */
-void entry_take_standby(struct entry *entry, const struct run_standby *standby)
+void slot_assign_standby(struct pipeline_slot *slot, const struct run_standby *standby)
 {
-    if (standby->epoch != 0 && standby->epoch < entry->epoch) entry->former_standby = standby->epoch;
-    else note_standby(entry, standby);
+    if (standby->epoch != 0 && standby->epoch < slot->epoch) slot->previous_standby = standby->epoch;
+    else note_standby(slot, standby);
 }
 /* The old standby must be removed first, or it could take over with state from before the update. */
-bool entry_asks_to_end_standby(struct entry *entry)
+bool slot_request_standby_removal(struct pipeline_slot *slot)
 {
-    if (entry->former_standby == 0) return false;
-    entry->standby = 0;
-    entry->standby_lost = entry->former_standby;
-    entry->has_news = true;
+    if (slot->previous_standby == 0) return false;
+    slot->standby = 0;
+    slot->standby_lost = slot->previous_standby;
+    slot->needs_report = true;
     return true;
 }
 void host_set_standby(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_standby *standby)
 {
-    struct entry *entry = host_entry(host, pipeline_id);
-    if (entry == NULL || entry->epoch != epoch || entry->is_stopped) return;
-    bool ends_former = entry->former_standby != 0 && standby->epoch != entry->former_standby;
-    if (!ends_former && (entry->told_standby == standby->epoch || entry->former_standby != 0)) return;
+    struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    if (slot == NULL || slot->epoch != epoch || slot->is_stopped) return;
+    bool ends_previous = slot->previous_standby != 0 && standby->epoch != slot->previous_standby;
+    if (!ends_previous && (slot->assigned_standby == standby->epoch || slot->previous_standby != 0)) return;
     /* The coordinators have not yet recorded the loss of this standby. */
-    if (standby->epoch != 0 && standby->epoch == entry->standby_lost) return;
-    note_standby(entry, standby);
-    entry_tell_standby(entry);
-    if (ends_former) entry_look_reached(entry);
+    if (standby->epoch != 0 && standby->epoch == slot->standby_lost) return;
+    note_standby(slot, standby);
+    slot_configure_replication(slot);
+    if (ends_previous) slot_on_standby_removed(slot);
 }
-void entry_on_standby(struct entry *entry, const struct instance_report *report)
+void slot_on_standby(struct pipeline_slot *slot, const struct instance_report *report)
 {
-    if (entry->instance != report->instance || entry->told_standby != report->number) return;
-    if (report->kind == REPORT_STANDBY_MISSED) {
-        if (entry->host->link == HOST_LINK_UP) return;
+    if (slot->instance != report->instance || slot->assigned_standby != report->number) return;
+    if (report->kind == REPORT_STANDBY_STILL_LOST) {
+        if (slot->host->link == HOST_LINK_UP) return;
         log_event(EVENT_STANDBY_MISSED, "pipeline=%s standby_epoch=%" PRIu64, log_quote(report->instance->label), report->number);
-        entry->told_standby = 0;
-        entry_tell_standby(entry);
+        slot->assigned_standby = 0;
+        slot_configure_replication(slot);
         return;
     }
-    entry->standby = report->kind == REPORT_STANDBY ? report->number : 0;
-    entry->standby_lost = report->kind == REPORT_STANDBY_LOST ? report->number : 0;
-    entry->has_news = true;
-    entry_refresh_state(entry);
+    slot->standby = report->kind == REPORT_STANDBY_IN_SYNC ? report->number : 0;
+    slot->standby_lost = report->kind == REPORT_STANDBY_LOST ? report->number : 0;
+    slot->needs_report = true;
+    slot_refresh_state(slot);
 }
 
 /* ---- Standbys on this worker ---- */
 /* Lends slot->next to its data thread, from the first tunnel until the stop task returns. */
-struct follower {
+struct standby_session {
     struct thread_task stop; /* Posted to the data thread, then back to the control loop. */
-    struct entry *entry;
+    struct pipeline_slot *slot;
     struct instance *instance;
-    struct follower_link *link;
+    struct standby_link *link;
     uint32_t openings; /* Number of tunnels still being detached from the HTTP server. */
-    bool is_stopping, is_back;
-    bool was_released; /* The stop is for a takeover. Read by the data thread. */
+    bool is_stopping, is_stopped;
+    bool is_takeover; /* The stop is for a takeover. Read by the data thread. */
     bool is_dropped; /* The instance will be freed instead of taking over. */
 };
 struct tunnel_task {
     struct thread_task task;
-    struct follower_link *link;
+    struct standby_link *link;
     struct http_tunnel tunnel;
     const struct instance *instance;
     const char *state_dir; /* The worker's state directory, or NULL. */
 };
-static void follower_free_when_done(struct follower *f)
+static void standby_session_free_when_done(struct standby_session *session)
 {
-    struct host *host = f->entry->host;
-    if (!f->is_back || f->openings > 0) return;
-    f->entry->tasks--;
+    struct host *host = session->slot->host;
+    if (!session->is_stopped || session->openings > 0) return;
+    session->slot->tasks--;
     host->jobs--;
-    free(f);
+    free(session);
     host_finish_if_closed(host);
 }
-static void on_back(struct thread_task *task)
+static void on_stopped(struct thread_task *task)
 {
-    struct follower *f = container_of(task, struct follower, stop);
-    struct entry *entry = f->entry;
-    f->is_back = true;
-    if (f->is_dropped) {
-        instance_post(f->instance, instance_free); /* The journal must be closed on the data thread. */
+    struct standby_session *session = container_of(task, struct standby_session, stop);
+    struct pipeline_slot *slot = session->slot;
+    session->is_stopped = true;
+    if (session->is_dropped) {
+        instance_post(session->instance, instance_free); /* The journal must be closed on the data thread. */
         /* The standby may have created a journal since the stop. */
-        if (entry->is_stopped) entry_retire_journal(entry);
+        if (slot->is_stopped) slot_retire_journal(slot);
     } else {
-        const char *lack = following_lack(f->instance);
-        entry->follower = NULL;
-        f->instance->is_state_settled = true;
-        if (lack != NULL) entry_say_state_lost(entry, lack);
-        entry_go_on(entry);
+        const char *reason = standby_unusable_reason(session->instance);
+        slot->standby_session = NULL;
+        session->instance->is_state_settled = true;
+        if (reason != NULL) slot_record_state_lost(slot, reason);
+        slot_try_open(slot);
     }
-    follower_free_when_done(f);
+    standby_session_free_when_done(session);
 }
 static void on_link_closed(void *arg) /* Runs on the data thread. */
 {
-    struct follower *f = arg;
-    f->stop.run = on_back;
-    mailbox_post(f->instance->control, &f->stop.item);
+    struct standby_session *session = arg;
+    session->stop.run = on_stopped;
+    mailbox_post(session->instance->control, &session->stop.item);
 }
 static void on_stop(struct thread_task *task) /* Runs on the data thread. */
 {
-    struct follower *f = container_of(task, struct follower, stop);
-    follower_link_close(f->link, f->was_released, on_link_closed, f);
+    struct standby_session *session = container_of(task, struct standby_session, stop);
+    standby_link_close(session->link, session->is_takeover, on_link_closed, session);
 }
-void entry_stop_following(struct entry *entry)
+void slot_stop_standby(struct pipeline_slot *slot)
 {
-    struct follower *f = entry->follower;
-    if (f == NULL || f->is_stopping) return;
-    f->is_stopping = true;
-    f->was_released = !f->is_dropped;
-    f->stop.run = on_stop;
-    data_thread_post(f->instance->thread, &f->stop);
+    struct standby_session *session = slot->standby_session;
+    if (session == NULL || session->is_stopping) return;
+    session->is_stopping = true;
+    session->is_takeover = !session->is_dropped;
+    session->stop.run = on_stop;
+    data_thread_post(session->instance->thread, &session->stop);
 }
-void entry_drop_next(struct entry *entry)
+void slot_drop_next(struct pipeline_slot *slot)
 {
-    struct instance *next = entry->next;
-    if (entry->follower != NULL) entry->follower->is_dropped = true;
+    struct instance *next = slot->next;
+    if (slot->standby_session != NULL) slot->standby_session->is_dropped = true;
     else if (next != NULL && next->thread != NULL) instance_post(next, instance_free);
     else instance_free(next);
-    entry_stop_following(entry);
-    entry->follower = NULL;
-    entry->next = NULL;
+    slot_stop_standby(slot);
+    slot->standby_session = NULL;
+    slot->next = NULL;
 }
 
 static void on_tunnel_task(struct thread_task *task) /* Runs on the data thread. */
 {
-    struct tunnel_task *given = container_of(task, struct tunnel_task, task);
+    struct tunnel_task *request = container_of(task, struct tunnel_task, task);
     /* If this standby writes no journal, remove the previous standby's journal. That standby ran on this thread and has
      * finished writing. */
-    if (given->instance->state_dir == NULL && given->state_dir != NULL) journal_remove(given->state_dir, given->instance->pipeline_id);
-    follower_link_accept(given->link, given->tunnel);
-    free(given);
+    if (request->instance->state_dir == NULL && request->state_dir != NULL) journal_remove(request->state_dir, request->instance->pipeline_id);
+    standby_link_accept(request->link, request->tunnel);
+    free(request);
 }
 static void on_tunnel(void *self, struct http_tunnel tunnel)
 {
-    struct follower *f = self;
-    f->openings--;
-    if (f->is_stopping) {
+    struct standby_session *session = self;
+    session->openings--;
+    if (session->is_stopping) {
         http_tunnel_close(tunnel);
-        follower_free_when_done(f);
+        standby_session_free_when_done(session);
         return;
     }
     struct tunnel_task *task = mem_zalloc(sizeof *task);
-    *task = (struct tunnel_task){ .task.run = on_tunnel_task, .link = f->link, .tunnel = tunnel, .instance = f->instance,
-                                  .state_dir = f->entry->host->state_dir };
-    data_thread_post(f->instance->thread, &task->task);
+    *task = (struct tunnel_task){ .task.run = on_tunnel_task, .link = session->link, .tunnel = tunnel, .instance = session->instance,
+                                  .state_dir = session->slot->host->state_dir };
+    data_thread_post(session->instance->thread, &task->task);
 }
-static struct follower *follower_new(struct entry *entry)
+static struct standby_session *standby_session_new(struct pipeline_slot *slot)
 {
-    struct follower *f = mem_zalloc(sizeof *f);
-    *f = (struct follower){ .entry = entry, .instance = entry->next, .link = follower_link_new(entry->next) };
-    f->instance->thread = entry->host->threads[entry->thread_index];
-    f->instance->control = entry->host->mailbox;
-    entry->tasks++;
-    entry->host->jobs++;
-    return f;
+    struct standby_session *session = mem_zalloc(sizeof *session);
+    *session = (struct standby_session){ .slot = slot, .instance = slot->next, .link = standby_link_new(slot->next) };
+    session->instance->thread = slot->host->threads[slot->thread_index];
+    session->instance->control = slot->host->mailbox;
+    slot->tasks++;
+    slot->host->jobs++;
+    return session;
 }
-int host_follow(struct host *host, const char *pipeline_id, uint64_t epoch, struct http_request *request)
+int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t epoch, struct http_request *request)
 {
-    struct entry *entry = host_entry(host, pipeline_id);
-    if (entry == NULL || entry->epoch != epoch || !entry->is_standby) return ERR_NOT_FOUND;
-    if (host->is_closing || !entry->is_held || entry->next == NULL || entry->state != RUN_PREPARED) return ERR_BUSY;
-    if (entry->follower == NULL) entry->follower = follower_new(entry);
-    entry->follower->openings++;
-    http_tunnel_open(request, on_tunnel, entry->follower);
+    struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    if (slot == NULL || slot->epoch != epoch || !slot->is_standby) return ERR_NOT_FOUND;
+    if (host->is_closing || !slot->is_paused || slot->next == NULL || slot->state != RUN_PREPARED) return ERR_BUSY;
+    if (slot->standby_session == NULL) slot->standby_session = standby_session_new(slot);
+    slot->standby_session->openings++;
+    http_tunnel_open(request, on_tunnel, slot->standby_session);
     return 0;
 }

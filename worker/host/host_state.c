@@ -15,137 +15,137 @@ static bool is_same_text(const char *a, const char *b)
     return a == b || (a != NULL && b != NULL && strcmp(a, b) == 0);
 }
 /* Also covers an instance that has just closed, because its last losses would otherwise go unreported. */
-static uint64_t entry_sessions_lost(const struct entry *entry)
+static uint64_t slot_sessions_lost(const struct pipeline_slot *slot)
 {
-    const struct instance *instance = entry->instance != NULL ? entry->instance : entry->before;
-    return instance == NULL || instance->epoch != entry->epoch ? 0 : instance_sessions_lost(instance);
+    const struct instance *instance = slot->instance != NULL ? slot->instance : slot->previous;
+    return instance == NULL || instance->epoch != slot->epoch ? 0 : instance_sessions_lost(instance);
 }
-static bool can_remember(const struct entry *entry)
+static bool is_stateful(const struct pipeline_slot *slot)
 {
-    const struct instance *instance = entry->instance;
-    return instance != NULL && instance->epoch == entry->epoch && pipeline_can_remember(instance->pipeline);
+    const struct instance *instance = slot->instance;
+    return instance != NULL && instance->epoch == slot->epoch && pipeline_is_stateful(instance->pipeline);
 }
-static void log_state(const struct entry *entry)
+static void log_state(const struct pipeline_slot *slot)
 {
-    log_event_at(entry->state == RUN_FAILED ? LOG_ERROR : LOG_INFO, EVENT_PIPELINE_STATE, "pipeline=%s%s%s id=%s epoch=%" PRIu64 " state=%s error=%s",
-                 entry->group, entry->group[0] == '\0' ? "" : "/", entry->name, entry->pipeline_id, entry->epoch, run_state_name(entry->state),
-                 log_quote(entry->error));
+    log_event_at(slot->state == RUN_FAILED ? LOG_ERROR : LOG_INFO, EVENT_PIPELINE_STATE, "pipeline=%s%s%s id=%s epoch=%" PRIu64 " state=%s error=%s",
+                 slot->group, slot->group[0] == '\0' ? "" : "/", slot->name, slot->pipeline_id, slot->epoch, run_state_name(slot->state),
+                 log_quote(slot->error));
 }
-void entry_set_state(struct entry *entry, enum run_state state, const char *error, const char *connector, bool needs_confirm)
+void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char *error, const char *connector, bool needs_confirm)
 {
-    struct host *host = entry->host;
-    bool is_asking = needs_confirm && !entry->needs_confirm, is_former_running = entry->reaching != NULL && entry->instance != NULL;
-    uint64_t sessions_lost = entry_sessions_lost(entry);
-    entry->needs_confirm = needs_confirm;
-    bool is_said = entry->state == state && is_same_text(entry->error, error);
-    bool is_known = is_said && entry->sessions_lost == sessions_lost && entry->is_former_running == is_former_running;
-    if (is_known && !is_asking && !entry->has_news) return;
-    entry->has_news = false;
-    entry->state = state;
-    entry->sessions_lost = sessions_lost;
-    entry->is_former_running = is_former_running;
-    mem_replace(&entry->error, error);
-    if (!is_said) log_state(entry);
+    struct host *host = slot->host;
+    bool is_new_request = needs_confirm && !slot->needs_confirm, is_previous_running = slot->preflight != NULL && slot->instance != NULL;
+    uint64_t sessions_lost = slot_sessions_lost(slot);
+    slot->needs_confirm = needs_confirm;
+    bool is_logged = slot->state == state && is_same_text(slot->error, error);
+    bool is_reported = is_logged && slot->sessions_lost == sessions_lost && slot->is_previous_running == is_previous_running;
+    if (is_reported && !is_new_request && !slot->needs_report) return;
+    slot->needs_report = false;
+    slot->state = state;
+    slot->sessions_lost = sessions_lost;
+    slot->is_previous_running = is_previous_running;
+    mem_replace(&slot->error, error);
+    if (!is_logged) log_state(slot);
     if (host->is_closing || host->events.on_state == NULL) return;
-    struct run_report report = { .pipeline_id = entry->pipeline_id, .epoch = entry->epoch, .state = state, .error = entry->error, .connector = connector,
-                                 .sessions_lost = sessions_lost, .can_remember = can_remember(entry), .has_state = entry->has_state,
-                                 .state_lost = entry->state_lost,
-                                 .is_former_running = is_former_running, .standby = entry->standby, .standby_lost = entry->standby_lost };
+    struct run_report report = { .pipeline_id = slot->pipeline_id, .epoch = slot->epoch, .state = state, .error = slot->error, .connector = connector,
+                                 .sessions_lost = sessions_lost, .is_stateful = is_stateful(slot), .has_state = slot->has_state,
+                                 .state_lost = slot->state_lost,
+                                 .is_previous_running = is_previous_running, .standby = slot->standby, .standby_lost = slot->standby_lost };
     host->events.on_state(host->events.self, &report, needs_confirm);
 }
 /* True if another worker may have taken the channel's session and no coordinator is available to confirm ownership. */
-static bool lane_yields(const struct host *host, const struct lane *lane)
+static bool channel_may_be_taken_over(const struct host *host, const struct channel *channel)
 {
-    return lane->is_waiting && host->link == HOST_LINK_DOWN && lane->seen != REPORT_AWAY && lane->seen != REPORT_BACK;
+    return channel->is_waiting && host->link == HOST_LINK_DOWN && channel->broker_status != REPORT_UNREACHABLE && channel->broker_status != REPORT_RECOVERED;
 }
-static enum run_state lane_state(const struct lane *lane)
+static enum run_state channel_state(const struct channel *channel)
 {
-    if (lane->is_connected) return RUN_RUNNING;
-    if (lane->last_error == NULL) return RUN_STARTING;
-    if (lane->end == CONNECTION_REFUSED) return RUN_FAILED;
-    if (lane->end == CONNECTION_TAKEN_OVER && lane->is_waiting) return RUN_FENCED;
+    if (channel->is_connected) return RUN_RUNNING;
+    if (channel->last_error == NULL) return RUN_STARTING;
+    if (channel->end == CONNECTION_REFUSED) return RUN_FAILED;
+    if (channel->end == CONNECTION_TAKEN_OVER && channel->is_waiting) return RUN_FENCED;
     return RUN_STARTING;
 }
 /* Returns the channel's error message, which is borrowed from the channel or from `scratch`. */
-static const char *lane_error(const struct host *host, const struct lane *lane, struct text_builder *room)
+static const char *channel_error(const struct host *host, const struct channel *channel, struct text_builder *scratch)
 {
-    if (!lane_yields(host, lane) || lane->seen != REPORT_TAKEN) return lane->last_error;
-    text_builder_clear(room);
-    text_append_format(room, "%s; another worker may own the pipeline, so it waits for a coordinator with a leader", lane->last_error);
-    return text_builder_cstr(room);
+    if (!channel_may_be_taken_over(host, channel) || channel->broker_status != REPORT_TAKEN_OVER) return channel->last_error;
+    text_builder_clear(scratch);
+    text_append_format(scratch, "%s; another worker may own the pipeline, so it waits for a coordinator with a leader", channel->last_error);
+    return text_builder_cstr(scratch);
 }
 /* The worst channel determines the run state, in the order fenced, failed, starting, running. A retired channel counts
  * only until it has unsubscribed or failed. */
-void entry_refresh_state(struct entry *entry)
+void slot_refresh_state(struct pipeline_slot *slot)
 {
     static const int ranks[] = { [RUN_RUNNING] = 0, [RUN_STARTING] = 1, [RUN_FAILED] = 2, [RUN_FENCED] = 3 };
-    const struct instance *instance = entry->instance;
+    const struct instance *instance = slot->instance;
     enum run_state state = RUN_RUNNING;
     const char *error = NULL, *connector = NULL;
     bool is_waiting = false;
     OWNED(text_builder) why = { 0 };
-    if (entry->reaching != NULL) {
-        entry_say_waiting(entry);
+    if (slot->preflight != NULL) {
+        slot_report_waiting(slot);
         return;
     }
-    if (instance == NULL || entry->is_instance_closing || entry->is_stopped || instance->epoch != entry->epoch) return;
+    if (instance == NULL || slot->is_instance_closing || slot->is_stopped || instance->epoch != slot->epoch) return;
     if (instance->is_stale) {
-        entry_set_state(entry, RUN_STALE, NULL, NULL, false);
+        slot_set_state(slot, RUN_STALE, NULL, NULL, false);
         return;
     }
-    for (uint32_t i = 0; i < instance->lanes_count; i++) {
-        const struct lane *lane = &instance->lanes[i];
-        enum run_state of_lane = lane_state(lane);
-        is_waiting |= lane->is_waiting;
-        if (ranks[of_lane] <= ranks[state] || (lane->is_former && lane->last_error != NULL)) continue;
-        state = of_lane;
-        error = lane_error(entry->host, lane, &why);
-        connector = lane->last_error == NULL || lane->is_same_anywhere ? NULL : lane->name;
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct channel *channel = &instance->channels[i];
+        enum run_state candidate = channel_state(channel);
+        is_waiting |= channel->is_waiting;
+        if (ranks[candidate] <= ranks[state] || (channel->is_retired && channel->last_error != NULL)) continue;
+        state = candidate;
+        error = channel_error(slot->host, channel, &why);
+        connector = channel->last_error == NULL || channel->is_worker_independent ? NULL : channel->name;
     }
-    entry_set_state(entry, state, error, connector, is_waiting && entry->host->link == HOST_LINK_UP);
+    slot_set_state(slot, state, error, connector, is_waiting && slot->host->link == HOST_LINK_UP);
 }
 
 /* ---- Reconnecting ---- */
-static void entry_allow(struct entry *entry)
+static void slot_allow_reconnect(struct pipeline_slot *slot)
 {
-    for (uint32_t i = 0; i < entry->instance->lanes_count; i++) entry->instance->lanes[i].is_waiting = false;
-    instance_post(entry->instance, instance_allow);
+    for (uint32_t i = 0; i < slot->instance->channels_count; i++) slot->instance->channels[i].is_waiting = false;
+    instance_post(slot->instance, instance_allow_reconnect);
 }
 /* Reconnects unless a coordinator must confirm the epoch or a session may have been taken over. Without a coordinator,
  * the broker must first be reachable for a while. After a network partition, this gives the worker time to reach the
  * coordinators again. */
-static void entry_return(struct entry *entry)
+static void slot_try_reconnect(struct pipeline_slot *slot)
 {
-    const struct host *host = entry->host;
-    bool is_waiting = false, is_away = false;
-    for (uint32_t i = 0; i < entry->instance->lanes_count; i++) {
-        const struct lane *lane = &entry->instance->lanes[i];
-        if (!lane->is_waiting) continue;
-        if (host->link == HOST_LINK_UP || lane_yields(host, lane)) return;
+    const struct host *host = slot->host;
+    bool is_waiting = false, is_unreachable = false;
+    for (uint32_t i = 0; i < slot->instance->channels_count; i++) {
+        const struct channel *channel = &slot->instance->channels[i];
+        if (!channel->is_waiting) continue;
+        if (host->link == HOST_LINK_UP || channel_may_be_taken_over(host, channel)) return;
         is_waiting = true;
-        is_away |= host->link == HOST_LINK_DOWN && lane->seen == REPORT_AWAY;
+        is_unreachable |= host->link == HOST_LINK_DOWN && channel->broker_status == REPORT_UNREACHABLE;
     }
-    if (is_away) instance_post(entry->instance, instance_return);
-    else if (is_waiting) entry_allow(entry);
+    if (is_unreachable) instance_post(slot->instance, instance_await_brokers);
+    else if (is_waiting) slot_allow_reconnect(slot);
 }
-static bool entry_is_live(const struct entry *entry)
+static bool slot_is_live(const struct pipeline_slot *slot)
 {
-    return entry->instance != NULL && !entry->is_instance_closing;
+    return slot->instance != NULL && !slot->is_instance_closing;
 }
 void host_confirm(struct host *host, const char *pipeline_id, uint64_t epoch)
 {
-    struct entry *entry = host_entry(host, pipeline_id);
-    if (entry == NULL || entry->is_stopped || entry->epoch != epoch) return;
-    if (entry->is_held) {
-        entry_release(entry);
+    struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    if (slot == NULL || slot->is_stopped || slot->epoch != epoch) return;
+    if (slot->is_paused) {
+        slot_resume(slot);
         return;
     }
-    if (!entry_is_live(entry)) return;
+    if (!slot_is_live(slot)) return;
     bool is_waiting = false;
-    for (uint32_t i = 0; i < entry->instance->lanes_count; i++) is_waiting |= entry->instance->lanes[i].is_waiting;
+    for (uint32_t i = 0; i < slot->instance->channels_count; i++) is_waiting |= slot->instance->channels[i].is_waiting;
     if (!is_waiting) return;
-    entry->needs_confirm = false;
-    entry_allow(entry);
+    slot->needs_confirm = false;
+    slot_allow_reconnect(slot);
 }
 struct link_task { /* Defers reports, because on_state must not run inside host_set_link. */
     struct thread_task task;
@@ -154,17 +154,17 @@ struct link_task { /* Defers reports, because on_state must not run inside host_
 static void on_link_task(struct thread_task *task)
 {
     struct link_task *link_task = container_of(task, struct link_task, task);
-    MAP_EACH(at, &link_task->host->entries) entry_refresh_state(at->value);
+    MAP_EACH(at, &link_task->host->slots) slot_refresh_state(at->value);
     free(link_task);
 }
 void host_set_link(struct host *host, enum host_link link)
 {
     if (host->link == link || host->is_closing) return;
     host->link = link;
-    MAP_EACH(at, &host->entries) {
-        struct entry *entry = at->value;
-        if (link != HOST_LINK_UP) entry->needs_confirm = false;
-        if (entry_is_live(entry)) entry_return(entry);
+    MAP_EACH(at, &host->slots) {
+        struct pipeline_slot *slot = at->value;
+        if (link != HOST_LINK_UP) slot->needs_confirm = false;
+        if (slot_is_live(slot)) slot_try_reconnect(slot);
     }
     struct link_task *task = mem_zalloc(sizeof *task);
     task->task.run = on_link_task;
@@ -174,85 +174,85 @@ void host_set_link(struct host *host, enum host_link link)
 
 /* ---- Reports from data threads ---- */
 /* Errors are warnings only in local runs. In a cluster, a coordinator warns once for all affected pipelines. */
-static void log_lane(const struct host *host, const struct lane *lane, const char *error)
+static void log_channel(const struct host *host, const struct channel *channel, const char *error)
 {
     log_event_at(error == NULL ? LOG_DEBUG : host->is_local ? LOG_WARN : LOG_INFO, EVENT_CONNECTOR_STATE,
-                 "pipeline=%s connector=%s connected=%s error=%s", log_quote(lane->instance->label), lane->name,
+                 "pipeline=%s connector=%s connected=%s error=%s", log_quote(channel->instance->label), channel->name,
                  error == NULL ? "true" : "false", log_quote(error));
 }
-static void on_lane_report(struct entry *entry, struct instance_report *report)
+static void on_channel_report(struct pipeline_slot *slot, struct instance_report *report)
 {
-    struct lane *lane = &report->instance->lanes[report->lane];
+    struct channel *channel = &report->instance->channels[report->channel];
     const char *error = report->kind == REPORT_READY ? NULL : text_builder_cstr(&report->text);
-    if (!is_same_text(lane->last_error, error)) log_lane(entry->host, lane, error);
-    lane->is_connected = report->kind == REPORT_READY;
-    mem_replace(&lane->last_error, error);
-    if (entry->instance != report->instance || entry->is_instance_closing) return;
+    if (!is_same_text(channel->last_error, error)) log_channel(slot->host, channel, error);
+    channel->is_connected = report->kind == REPORT_READY;
+    mem_replace(&channel->last_error, error);
+    if (slot->instance != report->instance || slot->is_instance_closing) return;
     if (report->kind == REPORT_DOWN) {
-        lane->end = report->end;
-        lane->is_same_anywhere = report->is_same_anywhere;
+        channel->end = report->end;
+        channel->is_worker_independent = report->is_worker_independent;
         if (connection_end_was_up(report->end)) {
-            lane->is_waiting = true;
-            lane->seen = report->end == CONNECTION_TAKEN_OVER ? REPORT_TAKEN : report->end == CONNECTION_LOST ? REPORT_AWAY : REPORT_DOWN;
+            channel->is_waiting = true;
+            channel->broker_status = report->end == CONNECTION_TAKEN_OVER ? REPORT_TAKEN_OVER : report->end == CONNECTION_LOST ? REPORT_UNREACHABLE : REPORT_DOWN;
         }
-        entry_return(entry);
+        slot_try_reconnect(slot);
     }
-    entry_refresh_state(entry);
+    slot_refresh_state(slot);
 }
-static void on_broker_seen(struct entry *entry, const struct instance_report *report)
+static void on_broker_status(struct pipeline_slot *slot, const struct instance_report *report)
 {
-    struct lane *lane = &report->instance->lanes[report->lane];
-    if (entry->instance != report->instance || entry->is_instance_closing) return;
-    lane->seen = report->kind;
-    entry_return(entry);
-    entry_refresh_state(entry);
+    struct channel *channel = &report->instance->channels[report->channel];
+    if (slot->instance != report->instance || slot->is_instance_closing) return;
+    channel->broker_status = report->kind;
+    slot_try_reconnect(slot);
+    slot_refresh_state(slot);
 }
 /* Reports a slow attempt, unless the channel already has a more informative error. */
-static void on_lane_slow(struct entry *entry, struct instance_report *report)
+static void on_channel_slow(struct pipeline_slot *slot, struct instance_report *report)
 {
-    struct lane *lane = &report->instance->lanes[report->lane];
-    if (lane->last_error != NULL || lane->is_connected || entry->instance != report->instance || entry->is_instance_closing) return;
-    mem_replace(&lane->last_error, text_builder_cstr(&report->text));
-    log_lane(entry->host, lane, lane->last_error);
-    entry_refresh_state(entry);
+    struct channel *channel = &report->instance->channels[report->channel];
+    if (channel->last_error != NULL || channel->is_connected || slot->instance != report->instance || slot->is_instance_closing) return;
+    mem_replace(&channel->last_error, text_builder_cstr(&report->text));
+    log_channel(slot->host, channel, channel->last_error);
+    slot_refresh_state(slot);
 }
-static void on_drained(struct entry *entry, const struct instance *instance)
+static void on_drained(struct pipeline_slot *slot, const struct instance *instance)
 {
     /* The successor that is being built will inherit the session. */
-    bool has_successor = instance->epoch != entry->epoch;
-    if (entry->instance == instance && !has_successor && !entry->is_instance_closing && !entry->is_stopped) entry_drained(entry);
+    bool has_successor = instance->epoch != slot->epoch;
+    if (slot->instance == instance && !has_successor && !slot->is_instance_closing && !slot->is_stopped) slot_drained(slot);
 }
-static void on_remembers(struct entry *entry, const struct instance *instance)
+static void on_has_state(struct pipeline_slot *slot, const struct instance *instance)
 {
-    if (entry->instance != instance || instance->epoch != entry->epoch) return;
-    entry->has_state = entry->has_news = true;
-    entry_refresh_state(entry);
+    if (slot->instance != instance || instance->epoch != slot->epoch) return;
+    slot->has_state = slot->needs_report = true;
+    slot_refresh_state(slot);
 }
-static void on_stale(struct entry *entry, struct instance *instance)
+static void on_stale(struct pipeline_slot *slot, struct instance *instance)
 {
     instance->is_stale = true;
-    entry_refresh_state(entry);
+    slot_refresh_state(slot);
 }
 void host_on_report(struct thread_task *task)
 {
     struct instance_report *report = container_of(task, struct instance_report, task);
-    struct entry *entry = report->instance->owner;
+    struct pipeline_slot *slot = report->instance->owner;
     switch (report->kind) {
     case REPORT_READY:
-    case REPORT_DOWN: on_lane_report(entry, report); break;
-    case REPORT_TAKEN:
-    case REPORT_AWAY:
-    case REPORT_BACK: on_broker_seen(entry, report); break;
-    case REPORT_SLOW: on_lane_slow(entry, report); break;
-    case REPORT_DRAINED: on_drained(entry, report->instance); break;
-    case REPORT_OUTPUT: entry_on_output(entry, report); break;
-    case REPORT_TRACED: entry_on_traced(entry, report); break;
-    case REPORT_REMEMBERS: on_remembers(entry, report->instance); break;
-    case REPORT_STANDBY:
+    case REPORT_DOWN: on_channel_report(slot, report); break;
+    case REPORT_TAKEN_OVER:
+    case REPORT_UNREACHABLE:
+    case REPORT_RECOVERED: on_broker_status(slot, report); break;
+    case REPORT_SLOW: on_channel_slow(slot, report); break;
+    case REPORT_DRAINED: on_drained(slot, report->instance); break;
+    case REPORT_OUTPUT: slot_on_output(slot, report); break;
+    case REPORT_TRACED: slot_on_traced(slot, report); break;
+    case REPORT_HAS_STATE: on_has_state(slot, report->instance); break;
+    case REPORT_STANDBY_IN_SYNC:
     case REPORT_STANDBY_LOST:
-    case REPORT_STANDBY_MISSED: entry_on_standby(entry, report); break;
-    case REPORT_STALE: on_stale(entry, report->instance); break;
-    case REPORT_CLOSED: entry_keep_state(entry); break;
+    case REPORT_STANDBY_STILL_LOST: slot_on_standby(slot, report); break;
+    case REPORT_STALE: on_stale(slot, report->instance); break;
+    case REPORT_CLOSED: slot_save_state(slot); break;
     }
     text_builder_free(&report->text);
     free(report);

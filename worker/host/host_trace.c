@@ -7,11 +7,11 @@
 #include "worker/host/host_internal.h"
 #include "worker/host/trace.h"
 
-#define KEPT 256u
-#define ASKED_MS 5000u /* Tracing stops after this long without a request. */
+#define TRACED_INPUTS_MAX 256u
+#define IDLE_TIMEOUT_MS 5000u /* Tracing stops after this long without a request. */
 
 struct trace {
-    char *inputs[KEPT]; /* Ring buffer of JSON objects. Unused elements are NULL. */
+    char *inputs[TRACED_INPUTS_MAX]; /* Ring buffer of JSON objects. Unused elements are NULL. */
     uint64_t count; /* Total number of traced inputs. */
     uint64_t stopped; /* Traced inputs that an operator buffered, but whose result was filtered out. */
     uint64_t epoch; /* The counters restart with each epoch. */
@@ -21,81 +21,81 @@ struct trace {
 
 static void trace_free(struct trace **trace)
 {
-    for (uint32_t i = 0; *trace != NULL && i < KEPT; i++) free((*trace)->inputs[i]);
+    for (uint32_t i = 0; *trace != NULL && i < TRACED_INPUTS_MAX; i++) free((*trace)->inputs[i]);
     free(*trace);
     *trace = NULL;
 }
-void entry_trace_free(struct entry *entry)
+void slot_trace_free(struct pipeline_slot *slot)
 {
-    trace_free(&entry->trace);
-    trace_free(&entry->ended_trace);
+    trace_free(&slot->trace);
+    trace_free(&slot->ended_trace);
 }
-void entry_on_traced(struct entry *entry, struct instance_report *report)
+void slot_on_traced(struct pipeline_slot *slot, struct instance_report *report)
 {
-    struct trace *trace = entry->trace;
+    struct trace *trace = slot->trace;
     if (trace == NULL || report->instance->epoch != trace->epoch) return;
-    char **place = &trace->inputs[trace->count++ % KEPT];
+    char **element = &trace->inputs[trace->count++ % TRACED_INPUTS_MAX];
     trace->stopped += report->number;
-    free(*place);
-    *place = text_builder_take(&report->text);
+    free(*element);
+    *element = text_builder_take(&report->text);
 }
 
-static bool is_looked_at(const struct trace *trace) { return trace != NULL && trace->until_ms > clock_monotonic_ms(); }
+static bool is_active(const struct trace *trace) { return trace != NULL && trace->until_ms > clock_monotonic_ms(); }
 
 static uint32_t count_traced(const struct host *host, uint32_t thread_index)
 {
     uint32_t count = 0;
-    MAP_EACH(item, &host->entries) {
-        const struct entry *entry = item->value;
-        count += entry->thread_index == thread_index && is_looked_at(entry->trace);
+    MAP_EACH(item, &host->slots) {
+        const struct pipeline_slot *slot = item->value;
+        count += slot->thread_index == thread_index && is_active(slot->trace);
     }
     return count;
 }
 /* Starts tracing or extends it to until_ms. */
-static int keep_tracing(struct entry *entry, uint64_t until_ms)
+static int keep_tracing(struct pipeline_slot *slot, uint64_t until_ms)
 {
-    struct instance *instance = entry->instance;
-    if (entry->trace == NULL) entry->trace = mem_zalloc(sizeof *entry->trace);
-    bool is_running = entry->trace->until_ms > clock_monotonic_ms();
-    entry->trace->epoch = instance->epoch;
-    entry->trace->until_ms = until_ms;
+    struct instance *instance = slot->instance;
+    if (slot->trace == NULL) slot->trace = mem_zalloc(sizeof *slot->trace);
+    bool is_running = slot->trace->until_ms > clock_monotonic_ms();
+    slot->trace->epoch = instance->epoch;
+    slot->trace->until_ms = until_ms;
     atomic_store_explicit(&instance->traced_until_ms, until_ms, memory_order_relaxed);
-    atomic_store_explicit(&instance->traced_count, count_traced(entry->host, entry->thread_index), memory_order_relaxed);
+    atomic_store_explicit(&instance->traced_count, count_traced(slot->host, slot->thread_index), memory_order_relaxed);
     return is_running ? 0 : tracer_start(instance);
 }
 
-void entry_trace_end(struct entry *entry, const struct host_counts *counts)
+void slot_trace_end(struct pipeline_slot *slot, const struct host_counts *counts)
 {
-    if (is_looked_at(entry->trace)) {
-        trace_free(&entry->ended_trace);
-        entry->trace->counts = *counts;
-        entry->ended_trace = entry->trace;
-        entry->trace = NULL;
+    if (is_active(slot->trace)) {
+        trace_free(&slot->ended_trace);
+        slot->trace->counts = *counts;
+        slot->ended_trace = slot->trace;
+        slot->trace = NULL;
     }
-    trace_free(&entry->trace);
+    trace_free(&slot->trace);
 }
-void entry_trace_go_on(struct entry *entry)
+void slot_trace_resume(struct pipeline_slot *slot)
 {
-    if (is_looked_at(entry->ended_trace) && keep_tracing(entry, entry->ended_trace->until_ms) != 0) trace_free(&entry->trace);
+    if (is_active(slot->ended_trace) && keep_tracing(slot, slot->ended_trace->until_ms) != 0) trace_free(&slot->trace);
 }
 
-static void put_fates(const struct trace *trace, struct json_writer *w)
+static void put_outcomes(const struct trace *trace, struct json_writer *w)
 {
     const struct host_counts *c = &trace->counts;
-    uint64_t stopped = trace->stopped < c->events_held ? trace->stopped : c->events_held;
-    uint64_t fates[FATES] = { [FATE_OUT] = c->events_matched - c->events_held, [FATE_SKIP] = c->events_unrouted, [FATE_HELD] = c->events_held - stopped,
-                              [FATE_NO] = c->events_filtered - c->events_of_others - c->events_unrouted + stopped,
-                              [FATE_REJECTED] = c->events_dead_lettered, [FATE_FAILED] = c->events_failed };
+    uint64_t stopped = trace->stopped < c->events_buffered ? trace->stopped : c->events_buffered;
+    uint64_t outcomes[OUTCOME_COUNT] = { [OUTCOME_EMITTED] = c->events_matched - c->events_buffered, [OUTCOME_SKIPPED] = c->events_unrouted, [OUTCOME_BUFFERED] = c->events_buffered - stopped,
+                              [OUTCOME_FILTERED] = c->events_filtered - c->events_of_others - c->events_unrouted + stopped,
+                              [OUTCOME_REJECTED] = c->events_dead_lettered, [OUTCOME_FAILED] = c->events_failed };
     json_field_object(w, "fates");
-    for (size_t i = 0; i < FATES; i++) json_field_u64(w, fate_names[i], fates[i]);
+    for (size_t i = 0; i < OUTCOME_COUNT; i++) json_field_u64(w, outcome_names[i], outcomes[i]);
     json_end_object(w);
 }
 
 /* With a partition key, every replica receives every input. Only the replica that processes an input counts it. */
-static void put_trace(const struct trace *trace, struct host_trace_place after, struct json_writer *w)
+static void put_trace(const struct trace *trace, struct host_trace_cursor after, struct json_writer *w)
 {
     const struct host_counts *counts = &trace->counts;
-    uint64_t first = trace->count > KEPT ? trace->count - KEPT : 0;
+    uint64_t first = trace->count > TRACED_INPUTS_MAX ? trace->count - TRACED_INPUTS_MAX : 0;
     if (after.epoch == trace->epoch && after.count > first) first = after.count;
     /* A new client skips the inputs that were traced before its first request. */
     if (after.epoch == 0) first = trace->count;
@@ -106,26 +106,26 @@ static void put_trace(const struct trace *trace, struct host_trace_place after, 
     json_field_u64(w, "events_filtered", counts->events_filtered - counts->events_of_others);
     json_field_u64(w, "events_rejected", counts->events_dead_lettered);
     json_field_u64(w, "events_failed", counts->events_failed);
-    put_fates(trace, w);
+    put_outcomes(trace, w);
     json_field_array(w, "inputs");
-    for (uint64_t at = first; at < trace->count; at++) json_put_raw(w, text_of(trace->inputs[at % KEPT]));
+    for (uint64_t at = first; at < trace->count; at++) json_put_raw(w, text_of(trace->inputs[at % TRACED_INPUTS_MAX]));
     json_end_array(w);
 }
-int host_trace(struct host *host, const char *pipeline_id, struct host_trace_place after, struct json_writer *w)
+int host_trace(struct host *host, const char *pipeline_id, struct host_trace_cursor after, struct json_writer *w)
 {
     struct instance *instance;
-    struct entry *entry = host_entry(host, pipeline_id);
+    struct pipeline_slot *slot = host_slot(host, pipeline_id);
     int rc = host_find_running(host, pipeline_id, &instance);
-    if (rc == 0) rc = keep_tracing(entry, clock_monotonic_ms() + ASKED_MS);
+    if (rc == 0) rc = keep_tracing(slot, clock_monotonic_ms() + IDLE_TIMEOUT_MS);
     if (rc != 0) return rc;
-    instance_counts(instance, &entry->trace->counts);
-    put_trace(entry->trace, after, w);
+    instance_counts(instance, &slot->trace->counts);
+    put_trace(slot->trace, after, w);
     return 0;
 }
-int host_trace_rest(const struct host *host, const char *pipeline_id, struct host_trace_place after, struct json_writer *w)
+int host_trace_rest(const struct host *host, const char *pipeline_id, struct host_trace_cursor after, struct json_writer *w)
 {
-    const struct entry *entry = host_entry(host, pipeline_id);
-    if (entry == NULL || entry->ended_trace == NULL || entry->ended_trace->epoch != after.epoch) return ERR_NOT_FOUND;
-    put_trace(entry->ended_trace, after, w);
+    const struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    if (slot == NULL || slot->ended_trace == NULL || slot->ended_trace->epoch != after.epoch) return ERR_NOT_FOUND;
+    put_trace(slot->ended_trace, after, w);
     return 0;
 }

@@ -11,53 +11,53 @@ static uint64_t stat_read(const _Atomic uint64_t *value)
 {
     return atomic_load_explicit(value, memory_order_relaxed);
 }
-static void lane_add_to(const struct lane *lane, struct host_connection_view *out)
+static void channel_add_to(const struct channel *channel, struct host_connection_view *out)
 {
-    uint64_t last_ms = stat_read(&lane->stats.last_message_wall_ms);
-    out->is_connected &= lane->is_connected;
-    if (out->last_error == NULL) out->last_error = lane->last_error;
-    if (out->outputs_lack == NULL) out->outputs_lack = atomic_load_explicit(&lane->outputs_lack, memory_order_relaxed);
+    uint64_t last_ms = stat_read(&channel->stats.last_message_wall_ms);
+    out->is_connected &= channel->is_connected;
+    if (out->last_error == NULL) out->last_error = channel->last_error;
+    if (out->unsupported_feature == NULL) out->unsupported_feature = atomic_load_explicit(&channel->unsupported_feature, memory_order_relaxed);
     if (last_ms > out->last_message_wall_ms) out->last_message_wall_ms = last_ms;
-    out->messages_received += stat_read(&lane->stats.messages_received);
-    out->inflight_messages += stat_read(&lane->stats.inflight_messages);
-    out->reconnects += stat_read(&lane->reconnects);
-    out->session_takeovers += stat_read(&lane->takeovers);
-    out->sessions_lost += stat_read(&lane->sessions_lost);
-    out->window_exceeded += stat_read(&lane->stats.window_exceeded);
+    out->messages_received += stat_read(&channel->stats.messages_received);
+    out->inflight_messages += stat_read(&channel->stats.inflight_messages);
+    out->reconnects += stat_read(&channel->reconnects);
+    out->session_takeovers += stat_read(&channel->takeovers);
+    out->sessions_lost += stat_read(&channel->sessions_lost);
+    out->window_exceeded += stat_read(&channel->stats.window_exceeded);
 }
 /* A connector is shown once, even if its filters need several connections. */
-static bool lane_is_shown(const struct lane *lane)
+static bool channel_is_shown(const struct channel *channel)
 {
-    return lane->first == lane->index && !lane->is_former;
+    return channel->first == channel->index && !channel->is_retired;
 }
-static struct host_connection_view lane_view(const struct lane *lane)
+static struct host_connection_view channel_view(const struct channel *channel)
 {
-    const struct instance *instance = lane->instance;
-    struct host_connection_view view = { .connector_name = lane->name, .connector_type = lane->class->type, .is_connected = true };
-    for (uint32_t i = lane->index; i < instance->lanes_count; i++)
-        if (instance->lanes[i].first == lane->index) lane_add_to(&instance->lanes[i], &view);
+    const struct instance *instance = channel->instance;
+    struct host_connection_view view = { .connector_name = channel->name, .connector_type = channel->class->type, .is_connected = true };
+    for (uint32_t i = channel->index; i < instance->channels_count; i++)
+        if (instance->channels[i].first == channel->index) channel_add_to(&instance->channels[i], &view);
     return view;
 }
-static void entry_view(struct entry *entry, struct host_view *out)
+static void slot_view(struct pipeline_slot *slot, struct host_view *out)
 {
-    struct host *host = entry->host;
-    struct instance *instance = entry->instance;
-    *out = (struct host_view){ .pipeline_id = entry->pipeline_id,
-                               .group = entry->group,
-                               .name = entry->name,
-                               .replica = entry->replica,
-                               .epoch = entry->epoch,
-                               .state = entry->state,
-                               .error = entry->error,
-                               .source = text_slice(entry->source, entry->source_bytes),
-                               .started_wall_ms = entry->started_wall_ms };
+    struct host *host = slot->host;
+    struct instance *instance = slot->instance;
+    *out = (struct host_view){ .pipeline_id = slot->pipeline_id,
+                               .group = slot->group,
+                               .name = slot->name,
+                               .replica = slot->replica,
+                               .epoch = slot->epoch,
+                               .state = slot->state,
+                               .error = slot->error,
+                               .source = text_slice(slot->source, slot->source_bytes),
+                               .started_wall_ms = slot->started_wall_ms };
     if (instance == NULL) return;
-    if (instance->lanes_count > host->views_capacity) {
-        host->views_capacity = instance->lanes_count;
+    if (instance->channels_count > host->views_capacity) {
+        host->views_capacity = instance->channels_count;
         host->views = mem_realloc_array(host->views, host->views_capacity, sizeof *host->views);
     }
-    for (uint32_t i = 0; i < instance->lanes_count; i++)
-        if (lane_is_shown(&instance->lanes[i])) host->views[out->connections_count++] = lane_view(&instance->lanes[i]);
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (channel_is_shown(&instance->channels[i])) host->views[out->connections_count++] = channel_view(&instance->channels[i]);
     out->pipeline = instance->pipeline;
     out->streams_count = instance->program->streams_count;
     out->sessions_lost = instance_sessions_lost(instance);
@@ -65,32 +65,32 @@ static void entry_view(struct entry *entry, struct host_view *out)
     instance_counts(instance, &out->counts);
 }
 /* A stopped or stopping slot is hidden, because it exists only to record its epoch. */
-static bool entry_is_shown(const struct entry *entry)
+static bool slot_is_shown(const struct pipeline_slot *slot)
 {
-    return !entry->is_stopped;
+    return !slot->is_stopped;
 }
 void host_each(struct host *host, void (*fn)(void *arg, const struct host_view *view), void *arg)
 {
-    MAP_EACH(at, &host->entries) {
+    MAP_EACH(at, &host->slots) {
         struct host_view view;
-        if (!entry_is_shown(at->value)) continue;
-        entry_view(at->value, &view);
+        if (!slot_is_shown(at->value)) continue;
+        slot_view(at->value, &view);
         fn(arg, &view);
     }
 }
 bool host_get(struct host *host, const char *pipeline_id, struct host_view *out)
 {
-    struct entry *entry = host_entry(host, pipeline_id);
-    if (entry == NULL || !entry_is_shown(entry)) return false;
-    entry_view(entry, out);
+    struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    if (slot == NULL || !slot_is_shown(slot)) return false;
+    slot_view(slot, out);
     return true;
 }
 uint32_t host_running_count(const struct host *host)
 {
     uint32_t count = 0;
-    MAP_EACH(at, &host->entries) {
-        const struct entry *entry = at->value;
-        if (!entry->is_stopped && entry->state == RUN_RUNNING) count++;
+    MAP_EACH(at, &host->slots) {
+        const struct pipeline_slot *slot = at->value;
+        if (!slot->is_stopped && slot->state == RUN_RUNNING) count++;
     }
     return count;
 }
@@ -106,10 +106,10 @@ void host_counts_add(struct host_counts *sum, const struct host_counts *counts)
 struct host_counts host_totals(struct host *host)
 {
     struct host_counts sum = host->ended, counts;
-    MAP_EACH(at, &host->entries) {
-        struct entry *entry = at->value;
-        if (entry->instance == NULL) continue;
-        instance_counts(entry->instance, &counts);
+    MAP_EACH(at, &host->slots) {
+        struct pipeline_slot *slot = at->value;
+        if (slot->instance == NULL) continue;
+        instance_counts(slot->instance, &counts);
         host_counts_add(&sum, &counts);
     }
     return sum;
@@ -121,12 +121,12 @@ struct series {
     struct metrics *metrics;
     struct text_builder labels;
     size_t base_bytes;
-    /* metric_hold or metric_release, so that the same code registers and removes the series. */
-    void (*act)(struct metric *metric);
+    /* metric_retain or metric_release, so that the same code registers and removes the series. */
+    void (*visit)(struct metric *metric);
 };
-static struct metric *acted(const struct series *s, struct metric *metric)
+static struct metric *visit_metric(const struct series *s, struct metric *metric)
 {
-    s->act(metric);
+    s->visit(metric);
     return metric;
 }
 static const char *labels_with(struct series *s, const char *key, const char *value)
@@ -136,22 +136,22 @@ static const char *labels_with(struct series *s, const char *key, const char *va
     if (key != NULL) metric_labels(&s->labels, key, value);
     return text_builder_cstr(&s->labels);
 }
-static void series_init(struct series *s, struct metrics *metrics, const struct instance *instance, void (*act)(struct metric *metric))
+static void series_init(struct series *s, struct metrics *metrics, const struct instance *instance, void (*visit)(struct metric *metric))
 {
-    *s = (struct series){ .metrics = metrics, .act = act };
+    *s = (struct series){ .metrics = metrics, .visit = visit };
     metric_labels(&s->labels, "group", instance->group);
     metric_labels(&s->labels, "pipeline", instance->name);
     s->base_bytes = s->labels.length;
 }
 static struct metric *gauge(struct series *s, const char *name, const char *help)
 {
-    return acted(s, metrics_gauge(s->metrics, name, help, labels_with(s, NULL, NULL)));
+    return visit_metric(s, metrics_gauge(s->metrics, name, help, labels_with(s, NULL, NULL)));
 }
 static struct metric *counter(struct series *s, const char *name, const char *help)
 {
-    return acted(s, metrics_counter(s->metrics, name, help, labels_with(s, NULL, NULL)));
+    return visit_metric(s, metrics_counter(s->metrics, name, help, labels_with(s, NULL, NULL)));
 }
-static void pipeline_series(struct series *s, struct entry_metrics *m)
+static void pipeline_series(struct series *s, struct slot_metrics *m)
 {
     m->up = gauge(s, "perun_pipeline_up", "1 if the pipeline is running");
     m->epoch = gauge(s, "perun_pipeline_epoch", "Epoch of the assignment");
@@ -169,69 +169,69 @@ static void pipeline_series(struct series *s, struct entry_metrics *m)
     m->unnumbered = counter(s, "perun_pipeline_input_unnumbered_total", "Inputs without a valid sequence number in streams with a sequence option");
     m->last_event = gauge(s, "perun_pipeline_last_event_timestamp_seconds", "Time of the last input");
     for (size_t i = 0; i < ARRAY_COUNT(error_reasons); i++)
-        m->errors[i] = acted(s, metrics_counter(s->metrics, "perun_pipeline_errors_total", "Errors by reason",
+        m->errors[i] = visit_metric(s, metrics_counter(s->metrics, "perun_pipeline_errors_total", "Errors by reason",
                                                 labels_with(s, "reason", error_reasons[i])));
     for (size_t i = 0; i < HOST_DEAD_LETTERS; i++)
-        m->dead_letters[i] = acted(s, metrics_counter(s->metrics, "perun_pipeline_dead_lettered_total", "Inputs that could not be decoded",
+        m->dead_letters[i] = visit_metric(s, metrics_counter(s->metrics, "perun_pipeline_dead_lettered_total", "Inputs that could not be decoded",
                                                       labels_with(s, "reason", pipeline_reject_reasons[i])));
-    m->processing = acted(s, metrics_histogram(s->metrics, "perun_pipeline_processing_duration_seconds",
-                                               "Time from receiving an input to passing its outputs to the sink", labels_with(s, NULL, NULL), METRIC_BUCKETS_A));
+    m->processing = visit_metric(s, metrics_histogram(s->metrics, "perun_pipeline_processing_duration_seconds",
+                                               "Time from receiving an input to passing its outputs to the sink", labels_with(s, NULL, NULL), METRIC_BUCKETS_SHORT));
 }
-static void state_series(struct series *s, struct entry_metrics *m, struct instance *instance)
+static void state_series(struct series *s, struct slot_metrics *m, struct instance *instance)
 {
     struct state_series *own = &instance->series;
-    if (!instance->has_memory) return;
+    if (!instance->is_stateful) return;
     m->in_sync = gauge(s, "perun_pipeline_standby_in_sync", "1 if a standby has the complete state of the pipeline");
     m->state_bytes = gauge(s, "perun_pipeline_state_bytes", "Size of the pipeline's operator state in bytes");
     m->state_lost = counter(s, "perun_pipeline_state_lost_total", "1 if the pipeline lost state when it started on this worker");
     own->diverged = counter(s, "perun_pipeline_state_diverged_total", "Standbys dropped because of diverging outputs or invalid acknowledgements");
     own->log_bytes = counter(s, "perun_pipeline_log_bytes_total", "Bytes replicated to standbys, excluding initial snapshots");
     own->outputs_repeated = counter(s, "perun_pipeline_outputs_repeated_total", "Outputs resent after a takeover because their delivery was unconfirmed");
-    own->ack_seconds = acted(s, metrics_histogram(s->metrics, "perun_pipeline_standby_ack_seconds", "Time from sending records to the standby until it acknowledges them",
-                                                  labels_with(s, NULL, NULL), METRIC_BUCKETS_A));
+    own->ack_seconds = visit_metric(s, metrics_histogram(s->metrics, "perun_pipeline_standby_ack_seconds", "Time from sending records to the standby until it acknowledges them",
+                                                  labels_with(s, NULL, NULL), METRIC_BUCKETS_SHORT));
 }
-static void lane_series(struct series *s, const struct lane *lane, struct lane_metrics *m)
+static void channel_series(struct series *s, const struct channel *channel, struct channel_metrics *m)
 {
-    if (strcmp(lane->class->type, "mqtt") != 0 || !lane_is_shown(lane)) return;
-    const char *labels = labels_with(s, "connector", lane->name);
-    m->connected = acted(s, metrics_gauge(s->metrics, "perun_pipeline_mqtt_connected", "1 while connected and subscribed", labels));
-    m->inflight = acted(s, metrics_gauge(s->metrics, "perun_pipeline_mqtt_inflight_messages", "Outputs sent and not acknowledged", labels));
-    m->reconnects = acted(s, metrics_counter(s->metrics, "perun_pipeline_mqtt_reconnects_total", "Successful reconnects to the broker", labels));
-    m->takeovers = acted(s, metrics_counter(s->metrics, "perun_pipeline_mqtt_session_takeovers_total",
+    if (strcmp(channel->class->type, "mqtt") != 0 || !channel_is_shown(channel)) return;
+    const char *labels = labels_with(s, "connector", channel->name);
+    m->connected = visit_metric(s, metrics_gauge(s->metrics, "perun_pipeline_mqtt_connected", "1 while connected and subscribed", labels));
+    m->inflight = visit_metric(s, metrics_gauge(s->metrics, "perun_pipeline_mqtt_inflight_messages", "Outputs sent and not acknowledged", labels));
+    m->reconnects = visit_metric(s, metrics_counter(s->metrics, "perun_pipeline_mqtt_reconnects_total", "Successful reconnects to the broker", labels));
+    m->takeovers = visit_metric(s, metrics_counter(s->metrics, "perun_pipeline_mqtt_session_takeovers_total",
                                             "Broker sessions taken over by another client", labels));
-    m->sessions_lost = acted(s, metrics_counter(s->metrics, "perun_pipeline_mqtt_sessions_lost_total",
+    m->sessions_lost = visit_metric(s, metrics_counter(s->metrics, "perun_pipeline_mqtt_sessions_lost_total",
                                                 "Sessions that were missing at the broker when the pipeline reconnected", labels));
-    m->window_exceeded = acted(s, metrics_counter(s->metrics, "perun_pipeline_mqtt_window_exceeded_total",
+    m->window_exceeded = visit_metric(s, metrics_counter(s->metrics, "perun_pipeline_mqtt_window_exceeded_total",
                                                   "Inputs that the broker sent in excess of the client's Receive Maximum", labels));
 }
-void entry_metrics_make(struct entry *entry, struct instance *instance)
+void slot_metrics_create(struct pipeline_slot *slot, struct instance *instance)
 {
-    struct entry_metrics *m = &entry->metrics;
+    struct slot_metrics *m = &slot->metrics;
     struct series series;
-    if (entry->host->metrics == NULL) return;
-    series_init(&series, entry->host->metrics, instance, metric_hold);
+    if (slot->host->metrics == NULL) return;
+    series_init(&series, slot->host->metrics, instance, metric_retain);
     pipeline_series(&series, m);
     state_series(&series, m, instance);
     instance->processing_seconds = m->processing;
-    m->lanes_count = instance->lanes_count;
-    m->lanes = mem_zalloc_array(instance->lanes_count + 1, sizeof *m->lanes);
-    for (uint32_t i = 0; i < instance->lanes_count; i++) lane_series(&series, &instance->lanes[i], &m->lanes[i]);
+    m->channels_count = instance->channels_count;
+    m->channels = mem_zalloc_array(instance->channels_count + 1, sizeof *m->channels);
+    for (uint32_t i = 0; i < instance->channels_count; i++) channel_series(&series, &instance->channels[i], &m->channels[i]);
     text_builder_free(&series.labels);
 }
-void entry_metrics_drop(struct entry *entry)
+void slot_metrics_drop(struct pipeline_slot *slot)
 {
-    struct entry_metrics *m = &entry->metrics;
+    struct slot_metrics *m = &slot->metrics;
     struct series series;
     if (m->up == NULL) return;
-    series_init(&series, entry->host->metrics, entry->instance, metric_release);
+    series_init(&series, slot->host->metrics, slot->instance, metric_release);
     pipeline_series(&series, m);
-    state_series(&series, m, entry->instance);
-    for (uint32_t i = 0; i < m->lanes_count; i++) lane_series(&series, &entry->instance->lanes[i], &m->lanes[i]);
+    state_series(&series, m, slot->instance);
+    for (uint32_t i = 0; i < m->channels_count; i++) channel_series(&series, &slot->instance->channels[i], &m->channels[i]);
     text_builder_free(&series.labels);
-    free(m->lanes);
-    entry->metrics = (struct entry_metrics){ 0 };
+    free(m->channels);
+    slot->metrics = (struct slot_metrics){ 0 };
 }
-static void counts_show(const struct entry_metrics *m, const struct host_counts *c)
+static void export_counts(const struct slot_metrics *m, const struct host_counts *c)
 {
     uint64_t errors[] = { c->errors_eval, c->errors_publish, c->errors_state };
     metric_set(m->in, (double)c->events_in);
@@ -249,15 +249,15 @@ static void counts_show(const struct entry_metrics *m, const struct host_counts 
     for (size_t i = 0; i < ARRAY_COUNT(errors); i++) metric_set(m->errors[i], (double)errors[i]);
     for (size_t i = 0; i < HOST_DEAD_LETTERS; i++) metric_set(m->dead_letters[i], (double)c->dead_letters[i]);
 }
-static void state_show(const struct entry *entry)
+static void export_state(const struct pipeline_slot *slot)
 {
-    const struct entry_metrics *m = &entry->metrics;
-    const struct pipeline *pipeline = entry->instance->pipeline;
+    const struct slot_metrics *m = &slot->metrics;
+    const struct pipeline *pipeline = slot->instance->pipeline;
     uint64_t bytes = 0;
     for (uint32_t i = 0; i < pipeline_operators_count(pipeline); i++) bytes += pipeline_operator(pipeline, i).bytes;
     metric_set(m->state_bytes, (double)bytes);
-    metric_set(m->in_sync, entry->standby != 0 ? 1 : 0);
-    metric_set(m->state_lost, entry->state_lost != NULL ? 1 : 0);
+    metric_set(m->in_sync, slot->standby != 0 ? 1 : 0);
+    metric_set(m->state_lost, slot->state_lost != NULL ? 1 : 0);
 }
 /* ---- Operator metrics, which are recreated on each scrape and limited in number ---- */
 static const struct {
@@ -270,7 +270,7 @@ static const struct {
     { "perun_operator_evicted_total", "State entries that the operator evicted at a state limit" },
     { "perun_operator_late_total", "Late events received from the source" },
 };
-static void operator_show(struct host *host, const struct instance *instance, const struct pipeline_operator *operator)
+static void export_operator(struct host *host, const struct instance *instance, const struct pipeline_operator *operator)
 {
     OWNED(text_builder) labels = { 0 }, name = { 0 };
     text_append_format(&name, "%.*s", TEXT_ARGS(operator->stream));
@@ -286,43 +286,43 @@ static void operator_show(struct host *host, const struct instance *instance, co
         metric_set(make(host->metrics, operator_series[i].name, operator_series[i].help, text_builder_cstr(&labels)), (double)operator->numbers[i]);
     }
 }
-static void operators_show(struct host *host)
+static void export_operators(struct host *host)
 {
     uint32_t count = 0;
     if (host->metrics == NULL) return;
     for (size_t i = 0; i < ARRAY_COUNT(operator_series); i++) metrics_remove_named(host->metrics, operator_series[i].name);
-    MAP_EACH(at, &host->entries) {
-        struct entry *entry = at->value;
-        for (uint32_t i = 0; entry->instance != NULL && i < pipeline_operators_count(entry->instance->pipeline); i++) {
+    MAP_EACH(at, &host->slots) {
+        struct pipeline_slot *slot = at->value;
+        for (uint32_t i = 0; slot->instance != NULL && i < pipeline_operators_count(slot->instance->pipeline); i++) {
             if (count++ >= LIMIT_OPERATORS_SHOWN_MAX) continue;
-            struct pipeline_operator operator = pipeline_operator(entry->instance->pipeline, i);
-            operator_show(host, entry->instance, &operator);
+            struct pipeline_operator operator = pipeline_operator(slot->instance->pipeline, i);
+            export_operator(host, slot->instance, &operator);
         }
     }
     metric_set(metrics_gauge(host->metrics, "perun_worker_operators", "Operators that can filter or buffer events; only the first 1000 have per-operator metrics", ""), count);
 }
 void host_collect_metrics(struct host *host)
 {
-    operators_show(host);
-    MAP_EACH(at, &host->entries) {
-        struct entry *entry = at->value;
-        const struct entry_metrics *m = &entry->metrics;
+    export_operators(host);
+    MAP_EACH(at, &host->slots) {
+        struct pipeline_slot *slot = at->value;
+        const struct slot_metrics *m = &slot->metrics;
         struct host_counts counts;
         if (m->up == NULL) continue;
-        metric_set(m->up, entry->state == RUN_RUNNING ? 1 : 0);
-        metric_set(m->epoch, (double)entry->epoch);
-        instance_counts(entry->instance, &counts);
-        counts_show(m, &counts);
-        if (m->in_sync != NULL) state_show(entry);
-        for (uint32_t i = 0; i < m->lanes_count; i++) {
-            if (m->lanes[i].connected == NULL) continue;
-            struct host_connection_view view = lane_view(&entry->instance->lanes[i]);
-            metric_set(m->lanes[i].connected, view.is_connected ? 1 : 0);
-            metric_set(m->lanes[i].inflight, (double)view.inflight_messages);
-            metric_set(m->lanes[i].reconnects, (double)view.reconnects);
-            metric_set(m->lanes[i].takeovers, (double)view.session_takeovers);
-            metric_set(m->lanes[i].sessions_lost, (double)view.sessions_lost);
-            metric_set(m->lanes[i].window_exceeded, (double)view.window_exceeded);
+        metric_set(m->up, slot->state == RUN_RUNNING ? 1 : 0);
+        metric_set(m->epoch, (double)slot->epoch);
+        instance_counts(slot->instance, &counts);
+        export_counts(m, &counts);
+        if (m->in_sync != NULL) export_state(slot);
+        for (uint32_t i = 0; i < m->channels_count; i++) {
+            if (m->channels[i].connected == NULL) continue;
+            struct host_connection_view view = channel_view(&slot->instance->channels[i]);
+            metric_set(m->channels[i].connected, view.is_connected ? 1 : 0);
+            metric_set(m->channels[i].inflight, (double)view.inflight_messages);
+            metric_set(m->channels[i].reconnects, (double)view.reconnects);
+            metric_set(m->channels[i].takeovers, (double)view.session_takeovers);
+            metric_set(m->channels[i].sessions_lost, (double)view.sessions_lost);
+            metric_set(m->channels[i].window_exceeded, (double)view.window_exceeded);
         }
     }
 }

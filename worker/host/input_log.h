@@ -19,15 +19,15 @@ enum input_kind {
     INPUT_EVENT, /* An injected event. `topic` is its type and `payload` contains its fields. */
     /* The channel's outputs up to `number` are delivered. `payload` is connection.unreleased_from or empty. */
     INPUT_SETTLED,
-    INPUT_KNOWN, /* Only the channel's newest `number` messages can still be redelivered. */
+    INPUT_ACKS_CONFIRMED, /* Only the channel's newest `number` messages can still be redelivered. */
     INPUT_HASH, /* `number` is the hash of all outputs since the first snapshot. Sent only to standbys. */
-    INPUT_ASK, /* Requests an acknowledgement. Sent only to standbys. */
+    INPUT_PING, /* Requests an acknowledgement. Sent only to standbys. */
     INPUT_FENCE, /* `number` is the new value of fence.unchecked. */
 };
 #define INPUT_DIVERGED UINT64_MAX /* A standby sends this instead of a count if its output hash differs. */
 struct input_record { /* A decoded record borrows from the input buffer. */
     enum input_kind kind;
-    uint16_t lane; /* Channel index, for records that refer to a channel. */
+    uint16_t channel; /* Channel index, for records that refer to a channel. */
     uint16_t packet_id; /* Packet id of a message, or 0 at QoS 0. */
     uint16_t subscription; /* Subscription identifier of a message. */
     uint64_t number; /* Time in milliseconds, unless enum input_kind specifies otherwise. */
@@ -36,6 +36,6 @@ struct input_record { /* A decoded record borrows from the input buffer. */
 };
 
 void input_record_write(struct bytes_buffer *out, const struct input_record *record);
-enum input_found { INPUT_FOUND, INPUT_INCOMPLETE, INPUT_BROKEN };
+enum input_found { INPUT_FOUND, INPUT_INCOMPLETE, INPUT_CORRUPT };
 /* Decodes the record at the front of *in. Advances *in only if the result is INPUT_FOUND. */
 enum input_found input_record_read(struct bytes *in, struct input_record *out);

@@ -15,8 +15,8 @@
 
 #define TAPS_WAITING_MAX 1000u
 #define GAP_LINE_EVERY_MS 1000u
-#define SAID_EVERY_MS 60000u
-#define DUE_AGAIN_MS 10u /* Retry interval for time-driven work under backpressure. */
+#define LOG_INTERVAL_MS 60000u
+#define DUE_RETRY_MS 10u /* Retry interval for time-driven work under backpressure. */
 
 /* ---- Counters ---- */
 _Static_assert(sizeof(struct host_counts) % sizeof(uint64_t) == 0, "struct host_counts is an array of numbers");
@@ -31,67 +31,67 @@ static void counts_collect(const struct instance *instance, struct host_counts *
                                  .events_filtered = c->events_filtered + c->events_unrouted,
                                  .events_late = c->events_late,
                                  .events_unrouted = c->events_unrouted,
-                                 .events_held = c->events_held,
-                                 .events_of_others = c->events_of_others,
+                                 .events_buffered = c->events_buffered,
+                                 .events_of_others = c->events_for_other_replicas,
                                  .events_dead_lettered = c->events_rejected,
                                  .events_failed = c->events_failed,
                                  .events_out = c->outputs_published + c->outputs_terminal,
                                  .outputs_refused = instance->outputs_refused,
-                                 .lost = instance->refused_lost + instance->outputs_left + c->outputs_dropped_topic + c->outputs_dropped_size,
+                                 .lost = instance->refused_lost + instance->outputs_undelivered + c->outputs_dropped_topic + c->outputs_dropped_size,
                                  .errors_eval = c->errors_eval,
                                  .errors_publish = instance->errors_publish + c->outputs_dropped_topic + c->outputs_dropped_size,
                                  .last_event_wall_ms = c->last_event_ms };
     for (uint32_t i = 0; i < HOST_DEAD_LETTERS; i++) out->dead_letters[i] = c->rejected_by_reason[i];
-    for (uint32_t i = 0; i < instance->lanes_count; i++) {
-        const struct gap_counts *numbers = &instance->lanes[i].sequence.counts;
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct gap_counts *numbers = &instance->channels[i].sequence.counts;
         out->input_gaps += numbers->missing;
-        out->input_repeats += numbers->repeated + instance->lanes[i].sent_again;
+        out->input_repeats += numbers->repeated + instance->channels[i].redelivered;
         out->input_restarts += numbers->restarts;
         out->input_unnumbered += numbers->unnumbered;
     }
 }
 static void counts_publish(struct instance *instance)
 {
-    instance->forgotten = pipeline_measure(instance->pipeline);
+    instance->evicted = pipeline_measure(instance->pipeline);
     struct host_counts now;
     uint64_t words[SHARED_WORDS];
     struct shared_counts *shared = &instance->counts;
     counts_collect(instance, &now);
     memcpy(words, &now, sizeof words);
-    uint64_t turn = atomic_load_explicit(&shared->turn, memory_order_relaxed);
-    atomic_store_explicit(&shared->turn, turn + 1, memory_order_relaxed);
+    uint64_t sequence = atomic_load_explicit(&shared->sequence, memory_order_relaxed);
+    atomic_store_explicit(&shared->sequence, sequence + 1, memory_order_relaxed);
     atomic_thread_fence(memory_order_release);
     for (size_t i = 0; i < SHARED_WORDS; i++) atomic_store_explicit(&shared->words[i], words[i], memory_order_relaxed);
-    atomic_store_explicit(&shared->taken, instance->taken, memory_order_relaxed);
-    atomic_store_explicit(&shared->turn, turn + 2, memory_order_release);
+    atomic_store_explicit(&shared->consumed, instance->consumed, memory_order_relaxed);
+    atomic_store_explicit(&shared->sequence, sequence + 2, memory_order_release);
 }
 /* Reads the counters under the seqlock. The reader retries during a write, so the writer never blocks. */
 static uint64_t counts_read(struct shared_counts *shared, uint64_t words[SHARED_WORDS])
 {
-    uint64_t before, after, taken;
+    uint64_t before, after, consumed;
     do {
-        before = atomic_load_explicit(&shared->turn, memory_order_acquire);
+        before = atomic_load_explicit(&shared->sequence, memory_order_acquire);
         for (size_t i = 0; i < SHARED_WORDS; i++) words[i] = atomic_load_explicit(&shared->words[i], memory_order_relaxed);
-        taken = atomic_load_explicit(&shared->taken, memory_order_relaxed);
+        consumed = atomic_load_explicit(&shared->consumed, memory_order_relaxed);
         atomic_thread_fence(memory_order_acquire);
-        after = atomic_load_explicit(&shared->turn, memory_order_relaxed);
+        after = atomic_load_explicit(&shared->sequence, memory_order_relaxed);
     } while (before != after || (before & 1u) != 0);
-    return taken;
+    return consumed;
 }
 uint64_t instance_inputs_dropped(const struct instance *instance)
 {
     uint64_t dropped = 0;
-    for (uint32_t i = 0; i < instance->lanes_count; i++) dropped += atomic_load_explicit(&instance->lanes[i].stats.messages_dropped, memory_order_relaxed);
+    for (uint32_t i = 0; i < instance->channels_count; i++) dropped += atomic_load_explicit(&instance->channels[i].stats.messages_dropped, memory_order_relaxed);
     return dropped;
 }
 void instance_counts(struct instance *instance, struct host_counts *out)
 {
     uint64_t words[SHARED_WORDS], received = 0;
-    uint64_t taken = counts_read(&instance->counts, words);
+    uint64_t consumed = counts_read(&instance->counts, words);
     memcpy(out, words, sizeof words);
     uint64_t dropped = instance_inputs_dropped(instance);
-    for (uint32_t i = 0; i < instance->lanes_count; i++) received += atomic_load_explicit(&instance->lanes[i].stats.messages_received, memory_order_relaxed);
-    out->events_in_flight = received > taken + dropped ? received - taken - dropped : 0;
+    for (uint32_t i = 0; i < instance->channels_count; i++) received += atomic_load_explicit(&instance->channels[i].stats.messages_received, memory_order_relaxed);
+    out->events_in_flight = received > consumed + dropped ? received - consumed - dropped : 0;
     out->events_failed += dropped;
     out->errors_state += dropped;
     out->lost += dropped;
@@ -99,34 +99,34 @@ void instance_counts(struct instance *instance, struct host_counts *out)
 }
 
 /* ---- Outputs ---- */
-void lane_publish(struct lane *lane, const struct connection_publication *publication)
+void channel_publish(struct channel *channel, const struct connection_publication *publication)
 {
-    struct instance *instance = lane->instance;
-    int rc = lane->connection == NULL ? ERR_CLOSED : lane->class->publish(lane->connection, publication);
+    struct instance *instance = channel->instance;
+    int rc = channel->connection == NULL ? ERR_CLOSED : channel->class->publish(channel->connection, publication);
     if (rc == 0) {
-        lane->published++;
-        lane->published_for = instance->cause;
+        channel->published++;
+        channel->published_for = instance->cause;
         return;
     }
     instance->errors_publish++;
-    lane_on_refused(lane, publication, rc == ERR_CLOSED ? "the connection is closed" : "the topic is invalid or the payload is too large");
+    channel_on_refused(channel, publication, rc == ERR_CLOSED ? "the connection is closed" : "the topic is invalid or the payload is too large");
 }
 /* If the input arrived on one of the target connector's channels, the output uses the same channel. It then precedes
  * the input's acknowledgement in the stream. */
-void instance_publish(struct instance *instance, uint32_t lane_index, struct connection_publication *publication)
+void instance_publish(struct instance *instance, uint32_t channel_index, struct connection_publication *publication)
 {
-    bool is_own = instance->input != NULL && instance->input->first == lane_index;
-    struct lane *lane = &instance->lanes[is_own ? instance->input->index : lane_index];
-    if (instance->has_memory) publication->number = ++lane->made;
-    if (instance->following != NULL) following_keep_output(lane, publication);
-    else if (standby_is_holding(instance)) standby_hold_output(lane, publication);
-    else lane_publish(lane, publication);
+    bool is_own = instance->input != NULL && instance->input->first == channel_index;
+    struct channel *channel = &instance->channels[is_own ? instance->input->index : channel_index];
+    if (instance->is_stateful) publication->number = ++channel->last_output_number;
+    if (instance->standby != NULL) standby_buffer_output(channel, publication);
+    else if (primary_is_deferring(instance)) primary_defer_output(channel, publication);
+    else channel_publish(channel, publication);
 }
 static void instance_log_line(const struct instance *instance, const struct pipeline_output *output)
 {
     static const enum log_level levels[] = { LOG_DEBUG, LOG_INFO, LOG_WARN, LOG_ERROR };
     char line[512];
-    if (instance->following != NULL) return; /* Only the primary logs. */
+    if (instance->standby != NULL) return; /* Only the primary logs. */
     size_t length = output->payload.length < sizeof line - 1 ? output->payload.length : sizeof line - 1;
     memcpy(line, output->payload.data, length);
     line[length] = '\0';
@@ -147,7 +147,7 @@ static void instance_capture(struct injection *injection, const struct pipeline_
     pipeline_output_fields(output, &injection->output);
     captured->fields_bytes = injection->output.length - captured->fields_at;
 }
-static void instance_show(struct instance *instance, const struct pipeline_output *output)
+static void instance_send_to_taps(struct instance *instance, const struct pipeline_output *output)
 {
     if (atomic_load_explicit(&instance->taps_waiting, memory_order_relaxed) >= TAPS_WAITING_MAX) {
         instance->taps_skipped++;
@@ -176,34 +176,34 @@ void instance_on_output(void *self, const struct pipeline_output *output)
         instance_log_line(instance, output);
         return;
     }
-    if (output->kind == PIPELINE_OUTPUT_PUBLISH && (instance->standby != NULL || instance->following != NULL)) hash_output(instance, output);
+    if (output->kind == PIPELINE_OUTPUT_PUBLISH && (instance->primary != NULL || instance->standby != NULL)) hash_output(instance, output);
     if (output->kind == PIPELINE_OUTPUT_PUBLISH)
-        instance_publish(instance, instance->lane_of_connector[output->connector],
+        instance_publish(instance, instance->channel_of_connector[output->connector],
                          &(struct connection_publication){ output->topic, output->payload, output->qos, output->retain, 0 });
-    else if (instance->terminal_lane != PROGRAM_NONE)
-        instance_publish(instance, instance->terminal_lane, &(struct connection_publication){ .payload = output->payload });
+    else if (instance->terminal_channel != PROGRAM_NONE)
+        instance_publish(instance, instance->terminal_channel, &(struct connection_publication){ .payload = output->payload });
     if (instance->injection != NULL) instance_capture(instance->injection, output);
-    if (atomic_load_explicit(&instance->taps, memory_order_relaxed) > 0) instance_show(instance, output);
+    if (atomic_load_explicit(&instance->taps, memory_order_relaxed) > 0) instance_send_to_taps(instance, output);
 }
 
 /* ---- Inputs ---- */
 /* Returns the index of the connector that a message belongs to, since connectors can share a channel. A retired channel
  * can match any connector. */
-static uint32_t lane_connector(const struct lane *lane, struct text topic)
+static uint32_t channel_connector(const struct channel *channel, struct text topic)
 {
-    const struct instance *instance = lane->instance;
+    const struct instance *instance = channel->instance;
     uint32_t first = PROGRAM_NONE;
     for (uint32_t i = 0; i < instance->program->connectors_count; i++) {
-        if (instance->lane_of_connector[i] != lane->first && !lane->is_former) continue;
+        if (instance->channel_of_connector[i] != channel->first && !channel->is_retired) continue;
         if (pipeline_is_subscribed(instance->pipeline, i, topic)) return i;
         if (first == PROGRAM_NONE) first = i;
     }
     return first;
 }
 /* Logs a sequence gap, at most once per second and pipeline. The metric counts all gaps. */
-static void gap_say(struct instance *instance, struct text topic, uint64_t number, uint64_t missing, uint64_t now_ms)
+static void log_gap(struct instance *instance, struct text topic, uint64_t number, uint64_t missing, uint64_t now_ms)
 {
-    if (instance->following != NULL || (instance->last_gap_line_ms != 0 && now_ms - instance->last_gap_line_ms < GAP_LINE_EVERY_MS)) return;
+    if (instance->standby != NULL || (instance->last_gap_line_ms != 0 && now_ms - instance->last_gap_line_ms < GAP_LINE_EVERY_MS)) return;
     instance->last_gap_line_ms = now_ms;
     text_builder_clear(&instance->scratch);
     text_append(&instance->scratch, topic);
@@ -211,177 +211,177 @@ static void gap_say(struct instance *instance, struct text topic, uint64_t numbe
               log_quote(text_builder_cstr(&instance->scratch)), missing, number,
               log_quote("check the device, and the broker's queue limit and message expiry"));
 }
-static void lane_watch_numbers(struct lane *lane, const struct connection_message *message, const struct pipeline_result *result, uint64_t now_ms)
+static void channel_check_sequence(struct channel *channel, const struct connection_message *message, const struct pipeline_result *result, uint64_t now_ms)
 {
-    if (result->numbered == PIPELINE_NOT_NUMBERED || lane->instance->is_one_of_many) return;
-    if (result->numbered == PIPELINE_NUMBER_MISSING) {
-        lane->sequence.counts.unnumbered++;
+    if (result->sequence_status == PIPELINE_SEQUENCE_UNUSED || channel->instance->is_load_balanced) return;
+    if (result->sequence_status == PIPELINE_SEQUENCE_MISSING) {
+        channel->sequence.counts.unnumbered++;
         return;
     }
-    uint64_t missing = gap_watch_take(&lane->sequence, message->topic, result->number, message->is_duplicate);
-    if (missing > 0) gap_say(lane->instance, message->topic, result->number, missing, now_ms);
+    uint64_t missing = gap_watch_record(&channel->sequence, message->topic, result->sequence_number, message->is_duplicate);
+    if (missing > 0) log_gap(channel->instance, message->topic, result->sequence_number, missing, now_ms);
 }
-static void lane_take_result(struct lane *lane, const struct connection_message *message, const struct pipeline_result *result, uint64_t now_ms)
+static void channel_handle_result(struct channel *channel, const struct connection_message *message, const struct pipeline_result *result, uint64_t now_ms)
 {
-    lane->sent_again += message->is_duplicate;
-    lane_watch_numbers(lane, message, result, now_ms);
-    if (result->fate == PIPELINE_REJECTED) instance_dead_letter(lane->instance, lane_connector(lane, message->topic), message->topic, result, now_ms);
+    channel->redelivered += message->is_duplicate;
+    channel_check_sequence(channel, message, result, now_ms);
+    if (result->outcome == PIPELINE_REJECTED) instance_dead_letter(channel->instance, channel_connector(channel, message->topic), message->topic, result, now_ms);
 }
 /* A channel that failed to open has no capacity. Otherwise inputs would be acknowledged and their outputs lost. */
-static bool lane_has_room(const struct lane *lane)
+static bool channel_has_capacity(const struct channel *channel)
 {
-    if (lane->is_former) return true; /* A retired channel receives no outputs. */
-    if (lane->connection == NULL) return lane->instance->is_closing;
-    return !lane->class->is_full(lane->connection);
+    if (channel->is_retired) return true; /* A retired channel receives no outputs. */
+    if (channel->connection == NULL) return channel->instance->is_closing;
+    return !channel->class->is_full(channel->connection);
 }
-static bool instance_has_room(const struct instance *instance)
+static bool instance_has_capacity(const struct instance *instance)
 {
-    if (instance->cut.is_reached) return false;
-    if (instance->is_settling || fence_is_unread(&instance->fence) || (instance->standby != NULL && !standby_has_room(instance))) return false;
-    for (uint32_t i = 0; i < instance->lanes_count; i++)
-        if (!lane_has_room(&instance->lanes[i])) return false;
+    if (instance->rescale.is_reached) return false;
+    if (instance->is_settling || fence_needs_check(&instance->fence) || (instance->primary != NULL && !primary_has_capacity(instance))) return false;
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (!channel_has_capacity(&instance->channels[i])) return false;
     return true;
 }
-bool lane_can_take(void *self)
+bool channel_can_take(void *self)
 {
-    const struct lane *lane = self;
-    return !pipeline_is_behind(lane->instance->pipeline) && instance_has_room(lane->instance);
+    const struct channel *channel = self;
+    return !pipeline_is_behind(channel->instance->pipeline) && instance_has_capacity(channel->instance);
 }
 /* False on a standby, which journals the received records directly (see standby.c). */
-static bool instance_has_followers(const struct instance *instance)
+static bool instance_is_replicating(const struct instance *instance)
 {
-    return instance->following == NULL && (instance->standby != NULL || instance->journal != NULL);
+    return instance->standby == NULL && (instance->primary != NULL || instance->journal != NULL);
 }
-void instance_tell(struct instance *instance, const struct input_record *record)
+void instance_replicate(struct instance *instance, const struct input_record *record)
 {
-    if (instance->standby != NULL) standby_tell(instance, record);
-    if (instance->journal != NULL) journal_tell(instance, record);
+    if (instance->primary != NULL) primary_replicate(instance, record);
+    if (instance->journal != NULL) journal_append(instance, record);
 }
-static void flush_followers(struct instance *instance)
+static void flush_replication(struct instance *instance)
 {
-    if (instance->standby != NULL) standby_flush(instance);
+    if (instance->primary != NULL) primary_flush(instance);
     if (instance->journal != NULL) journal_flush(instance);
 }
-void lane_release(const struct lane *lane, uint64_t number)
+void channel_release(const struct channel *channel, uint64_t number)
 {
-    if (lane->connection != NULL && lane->class->release != NULL) lane->class->release(lane->connection, number);
+    if (channel->connection != NULL && channel->class->release != NULL) channel->class->release(channel->connection, number);
 }
-static struct input_record lane_settled(const struct lane *lane)
+static struct input_record channel_settled(const struct channel *channel)
 {
-    const uint64_t *from = &lane->connection->unreleased_from;
-    return (struct input_record){ .kind = INPUT_SETTLED, .lane = (uint16_t)lane->index, .number = lane->connection->outbox->settled_number,
+    const uint64_t *from = &channel->connection->unreleased_from;
+    return (struct input_record){ .kind = INPUT_SETTLED, .channel = (uint16_t)channel->index, .number = channel->connection->outbox->settled_number,
                                   .payload = bytes_of(from, *from == 0 ? 0 : sizeof *from) };
 }
-void lane_tell_unreleased(const struct lane *lane)
+void channel_replicate_unreleased(const struct channel *channel)
 {
-    if (lane->instance->standby == NULL || lane->qos_2_sinks == 0 || lane->connection == NULL || lane->connection->outbox == NULL) return;
-    struct input_record settled = lane_settled(lane);
-    standby_tell(lane->instance, &settled);
-    standby_flush(lane->instance);
+    if (channel->instance->primary == NULL || channel->qos_2_sinks == 0 || channel->connection == NULL || channel->connection->outbox == NULL) return;
+    struct input_record settled = channel_settled(channel);
+    primary_replicate(channel->instance, &settled);
+    primary_flush(channel->instance);
 }
 /* Replicates the delivery before sending PUBREL. Otherwise the standby would publish these outputs again after a
  * takeover. */
-static void lane_settle_outputs(const struct lane *lane)
+static void channel_settle_outputs(const struct channel *channel)
 {
-    struct instance *instance = lane->instance;
-    const struct outbox *outbox = lane->connection->outbox;
-    if (outbox == NULL || !instance->has_memory) return;
-    struct input_record settled = lane_settled(lane);
-    instance_tell(instance, &settled);
-    bool is_held = standby_is_holding(instance);
-    if (is_held) standby_hold_release(lane, outbox->settled_number);
-    flush_followers(instance);
-    if (!is_held) lane_release(lane, outbox->settled_number);
+    struct instance *instance = channel->instance;
+    const struct outbox *outbox = channel->connection->outbox;
+    if (outbox == NULL || !instance->is_stateful) return;
+    struct input_record settled = channel_settled(channel);
+    instance_replicate(instance, &settled);
+    bool is_deferred = primary_is_deferring(instance);
+    if (is_deferred) primary_defer_release(channel, outbox->settled_number);
+    flush_replication(instance);
+    if (!is_deferred) channel_release(channel, outbox->settled_number);
 }
-static bool lane_has_taken(struct lane *lane, uint16_t id, const struct connection_message *message)
+static bool channel_is_duplicate(struct channel *channel, uint16_t id, const struct connection_message *message)
 {
-    if (message->is_duplicate && message->has_new_id && recent_came_before(&lane->recent, message->topic, message->payload)) return true;
-    return recent_take(&lane->recent, id, message->topic, message->payload, message->is_duplicate);
+    if (message->is_duplicate && message->has_new_id && dedup_window_match_content(&channel->dedup, message->topic, message->payload)) return true;
+    return dedup_window_check_and_add(&channel->dedup, id, message->topic, message->payload, message->is_duplicate);
 }
-bool lane_take(struct lane *lane, const struct connection_message *message, uint64_t now_ms)
+bool channel_process(struct channel *channel, const struct connection_message *message, uint64_t now_ms)
 {
-    struct instance *instance = lane->instance;
+    struct instance *instance = channel->instance;
     struct pipeline_result result;
     uint16_t id = (uint16_t)message->ack;
-    if (instance->has_memory && id != 0 && lane_has_taken(lane, id, message)) return false;
-    if (instance_has_followers(instance))
-        instance_tell(instance, &(struct input_record){ .kind = INPUT_MESSAGE, .lane = (uint16_t)lane->index, .packet_id = id, .number = now_ms,
+    if (instance->is_stateful && id != 0 && channel_is_duplicate(channel, id, message)) return false;
+    if (instance_is_replicating(instance))
+        instance_replicate(instance, &(struct input_record){ .kind = INPUT_MESSAGE, .channel = (uint16_t)channel->index, .packet_id = id, .number = now_ms,
                                                         .subscription = (uint16_t)message->subscription, .topic = message->topic,
                                                         .payload = message->payload });
-    if (instance->shared_among > 0) pipeline_set_replicas(instance->pipeline, message->subscription);
-    if (instance->tracer != NULL) trace_message(instance, lane, message, now_ms);
-    instance->input = lane;
-    pipeline_input(instance->pipeline, lane->index, message->topic, message->payload, now_ms, &result);
-    lane_take_result(lane, message, &result, now_ms);
+    if (instance->partition_replicas > 0) pipeline_set_replicas(instance->pipeline, message->subscription);
+    if (instance->tracer != NULL) trace_message(instance, channel, message, now_ms);
+    instance->input = channel;
+    pipeline_input(instance->pipeline, channel->index, message->topic, message->payload, now_ms, &result);
+    channel_handle_result(channel, message, &result, now_ms);
     while (result.has_more) {
         pipeline_next(instance->pipeline, &result);
-        lane_take_result(lane, message, &result, now_ms);
+        channel_handle_result(channel, message, &result, now_ms);
     }
     instance->input = NULL;
     return true;
 }
 /* Acknowledges an input once it is replicated and its outputs are sent. */
-static void lane_let_go(struct lane *lane, uint64_t ack, bool is_again)
+static void channel_ack_when_safe(struct channel *channel, uint64_t ack, bool is_duplicate)
 {
-    if (standby_is_holding(lane->instance)) standby_hold_ack(lane, ack, is_again);
-    else if (is_again) lane_acknowledge_again(lane, ack);
-    else lane_acknowledge(lane, ack);
+    if (primary_is_deferring(channel->instance)) primary_defer_ack(channel, ack, is_duplicate);
+    else if (is_duplicate) channel_acknowledge_duplicate(channel, ack);
+    else channel_acknowledge(channel, ack);
 }
-void lane_on_message(void *self, const struct connection_message *message)
+void channel_on_message(void *self, const struct connection_message *message)
 {
-    struct lane *lane = self;
-    struct instance *instance = lane->instance;
+    struct channel *channel = self;
+    struct instance *instance = channel->instance;
     /* Read the clock once per batch, because that costs as much as evaluating a filter. */
-    if (message->received_ns != lane->received_ns) {
-        lane->received_ns = message->received_ns;
-        lane->received_wall_ms = clock_event_ms();
+    if (message->received_ns != channel->received_ns) {
+        channel->received_ns = message->received_ns;
+        channel->received_wall_ms = clock_event_ms();
     }
-    instance->cause = ++instance->taken;
-    struct connection_message room;
-    const struct connection_message *input = instance->shared_among > 0 ? cut_look(lane, message, &room) : message;
-    bool is_new = input != NULL && lane_take(lane, input, lane->received_wall_ms);
+    instance->cause = ++instance->consumed;
+    struct connection_message scratch;
+    const struct connection_message *input = instance->partition_replicas > 0 ? rescale_inspect(channel, message, &scratch) : message;
+    bool is_new = input != NULL && channel_process(channel, input, channel->received_wall_ms);
     if (is_new && instance->processing_seconds != NULL)
         metric_observe(instance->processing_seconds, (double)(clock_monotonic_ns() - message->received_ns) / 1e9);
-    if (instance->has_letters) instance_send_letters(instance);
-    lane_let_go(lane, message->ack, !is_new);
+    if (instance->has_dead_letters) instance_send_dead_letters(instance);
+    channel_ack_when_safe(channel, message->ack, !is_new);
 }
 /* True if the counter grew and was last logged over a minute ago. */
-static bool must_say(const struct instance *instance, struct said *said, uint64_t count)
+static bool should_log(const struct instance *instance, struct log_throttle *throttle, uint64_t count)
 {
     uint64_t now_ms = uv_now(&instance->thread->loop);
-    if (count == said->count || (said->at_ms != 0 && now_ms - said->at_ms < SAID_EVERY_MS)) return false;
-    *said = (struct said){ .at_ms = now_ms, .count = count };
+    if (count == throttle->count || (throttle->at_ms != 0 && now_ms - throttle->at_ms < LOG_INTERVAL_MS)) return false;
+    *throttle = (struct log_throttle){ .at_ms = now_ms, .count = count };
     return true;
 }
 /* Logs the cumulative counts of evaluation errors and exceeded runtime limits. */
-static void limits_say(struct instance *instance)
+static void log_limits(struct instance *instance)
 {
     const struct pipeline_counters *c = pipeline_counters(instance->pipeline);
-    uint64_t reached = c->errors_eval + c->outputs_dropped_topic + c->outputs_dropped_size + instance->forgotten + c->events_early;
-    if (!must_say(instance, &instance->limits_said, reached)) return;
-    const char *remedy = instance->forgotten > 0 ? "use shorter windows, fewer fields, or more replicas with a partition_key" : "run perun trace to inspect the inputs";
+    uint64_t reached = c->errors_eval + c->outputs_dropped_topic + c->outputs_dropped_size + instance->evicted + c->events_early;
+    if (!should_log(instance, &instance->limits_log, reached)) return;
+    const char *fix = instance->evicted > 0 ? "use shorter windows, fewer fields, or more replicas with a partition_key" : "run perun trace to inspect the inputs";
     log_event(EVENT_PIPELINE_ERROR, "pipeline=%s evaluations=%" PRIu64 " outputs_without_topic=%" PRIu64 " outputs_too_large=%" PRIu64 " forgotten=%" PRIu64
               " events_early=%" PRIu64 " remedy=%s", log_quote(instance->label), c->errors_eval, c->outputs_dropped_topic, c->outputs_dropped_size,
-              instance->forgotten, c->events_early, log_quote(remedy));
+              instance->evicted, c->events_early, log_quote(fix));
 }
-static void dropped_say(struct instance *instance)
+static void log_dropped(struct instance *instance)
 {
     uint64_t dropped = instance_inputs_dropped(instance);
-    if (!must_say(instance, &instance->dropped_said, dropped)) return;
+    if (!should_log(instance, &instance->dropped_log, dropped)) return;
     log_event(EVENT_INPUTS_DROPPED, "pipeline=%s inputs=%" PRIu64 " remedy=%s", log_quote(instance->label), dropped,
               log_quote("publish and subscribe with QoS 1 and use the native client, so that the broker queues the inputs"));
 }
-static void late_say(struct instance *instance)
+static void log_late(struct instance *instance)
 {
     const struct pipeline_counters *c = pipeline_counters(instance->pipeline);
-    if (!must_say(instance, &instance->late_said, c->events_late)) return;
+    if (!should_log(instance, &instance->late_log, c->events_late)) return;
     log_event(EVENT_EVENTS_LATE, "pipeline=%s events=%" PRIu64 " last_late_by_ms=%" PRIu64 " remedy=%s", log_quote(instance->label), c->events_late,
               c->last_late_by_ms, log_quote("increase allowed_lateness, or decrease max_ahead if device clocks run fast"));
 }
 static void log_mismatches(struct instance *instance)
 {
     struct pipeline_mismatch found;
-    while (instance->following == NULL && pipeline_next_mismatch(instance->pipeline, &found)) {
+    while (instance->standby == NULL && pipeline_next_mismatch(instance->pipeline, &found)) {
         OWNED(text_builder) filter = { 0 }, received = { 0 }, fix = { 0 };
         text_append(&filter, found.filter);
         text_append(&received, found.received);
@@ -401,7 +401,7 @@ static void instance_set_due(struct instance *instance, uint64_t due_ms)
     if (due_ms == UINT64_MAX) (void)uv_timer_stop(&instance->due);
     else (void)uv_timer_start(&instance->due, instance_on_due, timer_wait_ms(due_ms, now_ms), 0);
 }
-void instance_look_ahead(struct instance *instance)
+void instance_schedule_due(struct instance *instance)
 {
     int64_t due_ms = pipeline_due_ms(instance->pipeline);
     instance_set_due(instance, due_ms == INT64_MAX ? UINT64_MAX : (uint64_t)due_ms);
@@ -413,96 +413,96 @@ void instance_on_due(uv_timer_t *timer)
     instance->due_ms = UINT64_MAX;
     if (instance->is_closing) return;
     bool was_behind = pipeline_is_behind(instance->pipeline);
-    if (!instance_has_room(instance)) {
-        instance_set_due(instance, now_ms + DUE_AGAIN_MS);
+    if (!instance_has_capacity(instance)) {
+        instance_set_due(instance, now_ms + DUE_RETRY_MS);
         return;
     }
-    instance_tell(instance, &(struct input_record){ .kind = INPUT_CLOCK, .number = now_ms });
+    instance_replicate(instance, &(struct input_record){ .kind = INPUT_CLOCK, .number = now_ms });
     pipeline_advance(instance->pipeline, now_ms);
     instance_batch_end(instance);
-    if (was_behind && !pipeline_is_behind(instance->pipeline)) lane_on_room(&instance->lanes[0]);
+    if (was_behind && !pipeline_is_behind(instance->pipeline)) channel_on_capacity(&instance->channels[0]);
 }
-static void tell_state(struct instance *instance)
+static void report_has_state(struct instance *instance)
 {
-    instance->has_told_state = true;
-    instance_report_kind(instance, REPORT_REMEMBERS);
+    instance->has_reported_state = true;
+    instance_report_kind(instance, REPORT_HAS_STATE);
 }
 void instance_flush(struct instance *instance)
 {
-    if (instance->has_letters) instance_send_letters(instance);
-    for (uint32_t i = 0; i < instance->lanes_count; i++)
-        if (instance->lanes[i].connection != NULL) instance->lanes[i].class->flush(instance->lanes[i].connection);
+    if (instance->has_dead_letters) instance_send_dead_letters(instance);
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (instance->channels[i].connection != NULL) instance->channels[i].class->flush(instance->channels[i].connection);
 }
 void instance_batch_end(struct instance *instance)
 {
     pipeline_batch_end(instance->pipeline);
-    if (instance->standby != NULL) standby_tell_hash(instance);
-    flush_followers(instance); /* Replicate and journal the inputs before sending their outputs. */
+    if (instance->primary != NULL) primary_replicate_hash(instance);
+    flush_replication(instance); /* Replicate and journal the inputs before sending their outputs. */
     instance_flush(instance);
     counts_publish(instance);
     if (instance->tracer != NULL) trace_flush(instance);
-    limits_say(instance);
-    late_say(instance);
+    log_limits(instance);
+    log_late(instance);
     log_mismatches(instance);
-    dropped_say(instance);
-    instance_look_ahead(instance);
-    if (!instance->has_told_state && pipeline_has_state(instance->pipeline)) tell_state(instance);
+    log_dropped(instance);
+    instance_schedule_due(instance);
+    if (!instance->has_reported_state && pipeline_has_state(instance->pipeline)) report_has_state(instance);
 }
-void lane_on_coming(void *self, struct bytes payload)
+void channel_on_lookahead(void *self, struct bytes payload)
 {
-    const struct lane *lane = self;
-    pipeline_prefetch(lane->instance->pipeline, payload);
+    const struct channel *channel = self;
+    pipeline_prefetch(channel->instance->pipeline, payload);
 }
-void lane_on_batch_end(void *self)
+void channel_on_batch_end(void *self)
 {
-    const struct lane *lane = self;
-    if (lane->instance->has_memory) lane->connection->tells_ahead = pipeline_wants_prefetch(lane->instance->pipeline) ? PIPELINE_AHEAD : 0;
-    instance_batch_end(lane->instance);
+    const struct channel *channel = self;
+    if (channel->instance->is_stateful) channel->connection->lookahead = pipeline_should_prefetch(channel->instance->pipeline) ? PIPELINE_PREFETCH_DISTANCE : 0;
+    instance_batch_end(channel->instance);
 }
-void lane_on_inputs_known(void *self, uint64_t but)
+void channel_on_acks_confirmed(void *self, uint64_t unconfirmed_count)
 {
-    struct lane *lane = self;
-    recent_forget(&lane->recent, but);
-    instance_tell(lane->instance, &(struct input_record){ .kind = INPUT_KNOWN, .lane = (uint16_t)lane->index, .number = but });
-    flush_followers(lane->instance);
+    struct channel *channel = self;
+    dedup_window_trim(&channel->dedup, unconfirmed_count);
+    instance_replicate(channel->instance, &(struct input_record){ .kind = INPUT_ACKS_CONFIRMED, .channel = (uint16_t)channel->index, .number = unconfirmed_count });
+    flush_replication(channel->instance);
 }
-void lane_on_settled(void *self, uint32_t failed)
+void channel_on_settled(void *self, uint32_t failed)
 {
-    struct lane *lane = self;
-    if (lane->instance->has_letters) instance_send_letters(lane->instance);
-    lane->settled = lane->connection->settled;
-    lane_settle_outputs(lane);
-    instance_release_acks(lane->instance);
+    struct channel *channel = self;
+    if (channel->instance->has_dead_letters) instance_send_dead_letters(channel->instance);
+    channel->settled = channel->connection->settled;
+    channel_settle_outputs(channel);
+    instance_release_acks(channel->instance);
     if (failed > 0) {
-        lane->instance->errors_publish += failed;
-        counts_publish(lane->instance);
+        channel->instance->errors_publish += failed;
+        counts_publish(channel->instance);
     }
-    instance_look_settled(lane->instance);
+    instance_check_settled(channel->instance);
 }
-void lane_on_room(void *self)
+void channel_on_capacity(void *self)
 {
-    const struct lane *lane = self;
-    struct instance *instance = lane->instance;
+    const struct channel *channel = self;
+    struct instance *instance = channel->instance;
     /* The timer finishes the pending work first and then resumes the inputs. */
     if (pipeline_is_behind(instance->pipeline)) {
         instance_set_due(instance, 0);
         return;
     }
-    for (uint32_t i = 0; i < instance->lanes_count; i++)
-        if (instance->lanes[i].connection != NULL && instance->lanes[i].class->is_source) instance->lanes[i].class->resume(instance->lanes[i].connection);
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (instance->channels[i].connection != NULL && instance->channels[i].class->is_source) instance->channels[i].class->resume(instance->channels[i].connection);
 }
 
 /* ---- Pending outputs for the next instance ---- */
 /* Header of a serialized undelivered output. Its input is already part of the state and will not be processed again, so
  * the next instance publishes the output before its own. */
-struct owed {
+struct pending_output {
     uint64_t number;
     uint32_t connector_bytes, topic_bytes, payload_bytes;
     uint8_t qos, retain;
 };
-void owed_write(struct bytes_buffer *out, const char *connector, const struct connection_publication *publication)
+void pending_output_write(struct bytes_buffer *out, const char *connector, const struct connection_publication *publication)
 {
-    struct owed head = { .connector_bytes = (uint32_t)strlen(connector), .topic_bytes = (uint32_t)publication->topic.length,
+    struct pending_output head = { .connector_bytes = (uint32_t)strlen(connector), .topic_bytes = (uint32_t)publication->topic.length,
                          .payload_bytes = (uint32_t)publication->payload.length, .qos = publication->qos, .retain = publication->retain,
                          .number = publication->number };
     bytes_buffer_append(out, &head, sizeof head);
@@ -512,44 +512,44 @@ void owed_write(struct bytes_buffer *out, const char *connector, const struct co
 }
 /* Counts an undelivered output as lost if inputs are acknowledged on arrival. Otherwise its input will be
  * redelivered. */
-static void instance_leave_output(struct instance *instance)
+static void instance_count_undelivered(struct instance *instance)
 {
     bool is_lost = false;
-    for (uint32_t i = 0; i < instance->lanes_count; i++) is_lost |= instance->lanes[i].class->acks_early;
-    instance->outputs_left += is_lost;
+    for (uint32_t i = 0; i < instance->channels_count; i++) is_lost |= instance->channels[i].class->acks_early;
+    instance->outputs_undelivered += is_lost;
 }
-void lane_on_left(void *self, const struct connection_publication *publication)
+void channel_on_undelivered(void *self, const struct connection_publication *publication)
 {
-    const struct lane *lane = self;
-    struct bytes_buffer *owed = &lane->instance->owed;
-    if (!lane->instance->is_handed_over || lane->is_former) {
-        instance_leave_output(lane->instance);
+    const struct channel *channel = self;
+    struct bytes_buffer *pending_outputs = &channel->instance->pending_outputs;
+    if (!channel->instance->is_handed_over || channel->is_retired) {
+        instance_count_undelivered(channel->instance);
         return;
     }
     struct connection_publication left = *publication;
     /* The output will be resent on the connector's first channel, which has its own numbering. */
-    if (lane->first != lane->index) left.number = 0;
-    owed_write(owed, lane->name, &left);
+    if (channel->first != channel->index) left.number = 0;
+    pending_output_write(pending_outputs, channel->name, &left);
 }
-static uint32_t lane_of_name(const struct instance *instance, struct text connector)
+static uint32_t channel_of_name(const struct instance *instance, struct text connector)
 {
     for (uint32_t i = 0; i < instance->program->connectors_count; i++)
-        if (text_equal(instance->program->connectors[i].name, connector)) return instance->lane_of_connector[i];
+        if (text_equal(instance->program->connectors[i].name, connector)) return instance->channel_of_connector[i];
     return PROGRAM_NONE;
 }
-static void publish_owed(struct instance *instance, struct text connector, const struct connection_publication *publication)
+static void publish_pending_output(struct instance *instance, struct text connector, const struct connection_publication *publication)
 {
-    uint32_t lane = lane_of_name(instance, connector);
-    if (lane != PROGRAM_NONE) {
-        lane_publish(&instance->lanes[lane], publication);
+    uint32_t channel = channel_of_name(instance, connector);
+    if (channel != PROGRAM_NONE) {
+        channel_publish(&instance->channels[channel], publication);
         return;
     }
     instance->errors_publish++;
-    lane_say_refused(&instance->lanes[0], publication->topic, "the output's connector was removed from the program");
+    channel_log_refused(&instance->channels[0], publication->topic, "the output's connector was removed from the program");
 }
-bool owed_read(struct bytes *in, struct text *connector, struct connection_publication *out)
+bool pending_output_read(struct bytes *in, struct text *connector, struct connection_publication *out)
 {
-    struct owed head;
+    struct pending_output head;
     struct bytes name, topic, payload;
     if (!bytes_take(in, &head, sizeof head) || head.qos > 2 || head.retain > 1) return false;
     if (!bytes_cut(in, head.connector_bytes, &name) || !bytes_cut(in, head.topic_bytes, &topic) || !bytes_cut(in, head.payload_bytes, &payload)) return false;
@@ -557,21 +557,21 @@ bool owed_read(struct bytes *in, struct text *connector, struct connection_publi
     *out = (struct connection_publication){ text_slice((const char *)topic.data, topic.length), payload, head.qos, head.retain == 1, head.number };
     return true;
 }
-bool instance_take_owed(struct instance *instance, struct bytes owed)
+bool instance_load_pending_outputs(struct instance *instance, struct bytes pending_outputs)
 {
     struct text connector;
     struct connection_publication publication;
-    for (struct bytes left = owed; left.length > 0;)
-        if (!owed_read(&left, &connector, &publication)) return false;
-    bytes_buffer_append(&instance->owed, owed.data, owed.length);
+    for (struct bytes left = pending_outputs; left.length > 0;)
+        if (!pending_output_read(&left, &connector, &publication)) return false;
+    bytes_buffer_append(&instance->pending_outputs, pending_outputs.data, pending_outputs.length);
     return true;
 }
-void instance_publish_owed(struct instance *instance)
+void instance_publish_pending_outputs(struct instance *instance)
 {
     struct text connector;
     struct connection_publication publication;
-    for (struct bytes left = bytes_buffer_view(&instance->owed); owed_read(&left, &connector, &publication);) publish_owed(instance, connector, &publication);
-    bytes_buffer_free(&instance->owed);
+    for (struct bytes left = bytes_buffer_view(&instance->pending_outputs); pending_output_read(&left, &connector, &publication);) publish_pending_output(instance, connector, &publication);
+    bytes_buffer_free(&instance->pending_outputs);
 }
 
 /* ---- Injection ---- */
@@ -584,11 +584,11 @@ void instance_inject(struct instance *instance, struct injection *injection)
         struct text fields = injection->events[i].fields;
         struct input_record event = { .kind = INPUT_EVENT, .number = clock_event_ms(), .topic = injection->events[i].type,
                                       .payload = bytes_of(fields.data, fields.length) };
-        instance_tell(instance, &event);
+        instance_replicate(instance, &event);
         if (instance->tracer != NULL) trace_event(instance, event.topic, event.payload, event.number);
         pipeline_inject(instance->pipeline, event.topic, event.payload, event.number, &result);
-        if (result.fate == PIPELINE_REJECTED || result.fate == PIPELINE_FAILED) injection->failed++;
-        else if (result.fate == PIPELINE_UNROUTED) injection->unrouted++;
+        if (result.outcome == PIPELINE_REJECTED || result.outcome == PIPELINE_FAILED) injection->failed++;
+        else if (result.outcome == PIPELINE_UNROUTED) injection->unrouted++;
         else injection->accepted++;
     }
     instance->injection = NULL;

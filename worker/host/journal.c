@@ -15,9 +15,9 @@
 
 #define JOURNAL_MAGIC UINT64_C(0x324c4e4a4e555250)       /* "PRUNJNL2" */
 /* The journal is compacted at this size, provided that it is at least four times as large as its snapshot. */
-#define ANEW_BYTES (64u << 20)
+#define COMPACT_BYTES (64u << 20)
 #define SYNC_MS 1000u
-#define AGAIN_MS 60000u /* Retry interval after a write error, such as a full disk. */
+#define RETRY_MS 60000u /* Retry interval after a write error, such as a full disk. */
 
 #define BOOT_BYTES 40u
 struct head {
@@ -26,7 +26,7 @@ struct head {
     uint64_t flags;
 };
 enum {
-    OF_STANDBY = 1, /* Written by a standby that has not taken over. */
+    WRITTEN_BY_STANDBY = 1, /* Written by a standby that has not taken over. */
     SYNCED = 2, /* Every block was synced when it was written. */
     HANDED_OVER = 4, /* Another worker fetched this state and may have processed more inputs. */
 };
@@ -37,16 +37,16 @@ struct journal_file { /* A snapshot file that is written on the thread pool. */
     struct head head;
     int fd; /* An unnamed file, or -1 after a failure or once the journal has adopted the file. */
     uint64_t bytes;
-    char folder[];
+    char directory[];
 };
-static const struct block the_end = { .crc = 0x21444e45 }; /* Marks a cleanly closed journal. */
+static const struct block end_marker = { .crc = 0x21444e45 }; /* Marks a cleanly closed journal. */
 struct journal {
     struct instance *instance;
-    struct memory_copy *copy; /* The forked snapshot for a compaction in progress, or NULL. */
-    struct journal_file *fresh; /* The file being written. Owned by `snapshot`. */
-    bool has_since; /* The current block is newer than the forked snapshot. */
-    struct bytes_buffer since; /* Blocks written since the fork, which must also be appended to the new file. */
-    bool fails_aside; /* The last forked snapshot failed, so the next snapshot is written inline. */
+    struct fork_snapshot *snapshot; /* The forked snapshot for a compaction in progress, or NULL. */
+    struct journal_file *new_file; /* The file being written. Owned by `snapshot`. */
+    bool is_after_fork; /* The current block is newer than the forked snapshot. */
+    struct bytes_buffer tail; /* Blocks written since the fork, which must also be appended to the new file. */
+    bool has_fork_failed; /* The last forked snapshot failed, so the next snapshot is written inline. */
     int fd; /* -1 after a write error. */
     struct bytes_buffer out; /* The block being assembled. */
     uint64_t bytes, state_bytes; /* Size of all blocks, and of the snapshot block alone. */
@@ -71,7 +71,7 @@ static void read_boot(char boot[BOOT_BYTES])
 /* ---- Writing ---- */
 static uint64_t flags_of(const struct instance *instance)
 {
-    return (instance->following != NULL ? OF_STANDBY : 0) | (instance->is_state_synced ? SYNCED : 0);
+    return (instance->standby != NULL ? WRITTEN_BY_STANDBY : 0) | (instance->is_state_synced ? SYNCED : 0);
 }
 static struct head head_of(const struct instance *instance)
 {
@@ -98,25 +98,25 @@ static bool write_block(struct journal *j, int fd)
     struct block block = { .length = (uint32_t)(j->out.length - sizeof block) };
     block.crc = bytes_crc32c(0, j->out.data + sizeof block, block.length);
     memcpy(j->out.data, &block, sizeof block);
-    if (j->has_since) bytes_buffer_append(&j->since, j->out.data, j->out.length);
+    if (j->is_after_fork) bytes_buffer_append(&j->tail, j->out.data, j->out.length);
     bool is_written = file_write(fd, j->out.data, j->out.length) && sync_written(j, fd);
     j->bytes += j->out.length;
     j->out.length = 0;
     return is_written;
 }
-static void on_begin_again(uv_timer_t *timer);
+static void on_retry_timer(uv_timer_t *timer);
 
-static void drop_copy(struct journal *j)
+static void drop_snapshot(struct journal *j)
 {
-    memory_copy_forget(j->copy); /* The unnamed file is deleted automatically. */
-    j->copy = NULL;
-    j->has_since = false;
-    bytes_buffer_free(&j->since);
+    fork_snapshot_cancel(j->snapshot); /* The unnamed file is deleted automatically. */
+    j->snapshot = NULL;
+    j->is_after_fork = false;
+    bytes_buffer_free(&j->tail);
 }
 /* Handles a write error. Removes the journal, which would become stale, and schedules a retry. */
-static void give_up(struct journal *j)
+static void on_write_error(struct journal *j)
 {
-    drop_copy(j);
+    drop_snapshot(j);
     log_event(EVENT_JOURNAL_FAILED, "pipeline=%s folder=%s cause=%s remedy=%s", log_quote(j->instance->label), log_quote(j->instance->state_dir),
               log_quote(strerror(errno)), log_quote("free disk space or repair the disk; the write is retried every minute"));
     journal_remove(j->instance->state_dir, j->instance->pipeline_id);
@@ -124,52 +124,52 @@ static void give_up(struct journal *j)
     j->fd = -1;
     j->is_dirty = false;
     bytes_buffer_free(&j->out);
-    (void)uv_timer_start(&j->timer, on_begin_again, AGAIN_MS, 0);
+    (void)uv_timer_start(&j->timer, on_retry_timer, RETRY_MS, 0);
 }
 /* Atomically replaces the journal with a complete new file. */
-static bool replace_with(const struct instance *instance, const struct text_builder *fresh)
+static bool replace_with(const struct instance *instance, const struct text_builder *new_file)
 {
     OWNED(text_builder) path = { 0 };
     path_of(&path, instance->state_dir, instance->pipeline_id, "");
-    return rename(text_builder_cstr(fresh), text_builder_cstr(&path)) == 0 &&
-           (!instance->is_state_synced || file_sync_folder_of(text_builder_cstr(&path)));
+    return rename(text_builder_cstr(new_file), text_builder_cstr(&path)) == 0 &&
+           (!instance->is_state_synced || file_sync_parent_directory(text_builder_cstr(&path)));
 }
-static bool begin(struct journal *j)
+static bool rewrite(struct journal *j)
 {
     const struct instance *instance = j->instance;
-    OWNED(text_builder) fresh = { 0 };
+    OWNED(text_builder) new_file = { 0 };
     struct head head = head_of(instance);
-    path_of(&fresh, instance->state_dir, instance->pipeline_id, ".new");
-    int fd = open(text_builder_cstr(&fresh), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
+    path_of(&new_file, instance->state_dir, instance->pipeline_id, ".new");
+    int fd = open(text_builder_cstr(&new_file), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
     if (fd < 0) return false;
     j->bytes = j->out.length = 0;
     begin_block(j);
-    following_begin(instance, &j->out);
-    bool is_written = file_write(fd, &head, sizeof head) && write_block(j, fd) && replace_with(instance, &fresh);
+    instance_write_snapshot(instance, &j->out);
+    bool is_written = file_write(fd, &head, sizeof head) && write_block(j, fd) && replace_with(instance, &new_file);
     if (j->fd >= 0) (void)close(j->fd);
     j->fd = fd;
     j->state_bytes = j->bytes;
-    j->fails_aside = false;
+    j->has_fork_failed = false;
     return is_written;
 }
 /* ---- Background compaction. Inputs are appended to the old file until the new one is ready. ---- */
-static void store(void *place, struct bytes bytes)
+static void store(void *target, struct bytes bytes)
 {
-    struct journal_file *fresh = place;
+    struct journal_file *new_file = target;
     struct block block = { .length = (uint32_t)bytes.length, .crc = bytes_crc32c(0, bytes.data, bytes.length) };
-    fresh->fd = open(fresh->folder, O_TMPFILE | O_WRONLY | O_CLOEXEC, 0600);
-    fresh->bytes = sizeof block + bytes.length;
-    bool is_written = fresh->fd >= 0 && file_write(fresh->fd, &fresh->head, sizeof fresh->head) && file_write(fresh->fd, &block, sizeof block) &&
-                      file_write(fresh->fd, bytes.data, bytes.length) && fdatasync(fresh->fd) == 0;
-    if (fresh->fd >= 0 && !is_written) (void)close(fresh->fd);
-    if (!is_written) fresh->fd = -1;
+    new_file->fd = open(new_file->directory, O_TMPFILE | O_WRONLY | O_CLOEXEC, 0600);
+    new_file->bytes = sizeof block + bytes.length;
+    bool is_written = new_file->fd >= 0 && file_write(new_file->fd, &new_file->head, sizeof new_file->head) && file_write(new_file->fd, &block, sizeof block) &&
+                      file_write(new_file->fd, bytes.data, bytes.length) && fdatasync(new_file->fd) == 0;
+    if (new_file->fd >= 0 && !is_written) (void)close(new_file->fd);
+    if (!is_written) new_file->fd = -1;
 }
 static struct journal_file *file_new(const struct instance *instance)
 {
     size_t length = strlen(instance->state_dir);
     struct journal_file *file = mem_zalloc(sizeof *file + length + 1);
     *file = (struct journal_file){ .fd = -1, .head = head_of(instance) };
-    memcpy(file->folder, instance->state_dir, length + 1);
+    memcpy(file->directory, instance->state_dir, length + 1);
     return file;
 }
 struct journal_file *journal_file_write(const struct instance *instance)
@@ -177,7 +177,7 @@ struct journal_file *journal_file_write(const struct instance *instance)
     if (instance->state_dir == NULL) return NULL;
     OWNED(bytes_buffer) state = { 0 };
     struct journal_file *file = file_new(instance);
-    following_begin(instance, &state);
+    instance_write_snapshot(instance, &state);
     store(file, bytes_buffer_view(&state));
     return file;
 }
@@ -186,52 +186,52 @@ void journal_file_free(struct journal_file *file)
     if (file != NULL && file->fd >= 0) (void)close(file->fd);
     free(file);
 }
-static void drop_fresh(void *place)
+static void drop_new_file(void *target)
 {
-    journal_file_free(place);
+    journal_file_free(target);
 }
-static bool replace_with_nameless(const struct journal *j, int fd)
+static bool replace_with_unnamed(const struct journal *j, int fd)
 {
-    OWNED(text_builder) fresh = { 0 };
+    OWNED(text_builder) new_file = { 0 };
     char from[32];
-    path_of(&fresh, j->instance->state_dir, j->instance->pipeline_id, ".new");
+    path_of(&new_file, j->instance->state_dir, j->instance->pipeline_id, ".new");
     (void)snprintf(from, sizeof from, "/proc/self/fd/%d", fd);
-    (void)unlink(text_builder_cstr(&fresh));
-    return linkat(AT_FDCWD, from, AT_FDCWD, text_builder_cstr(&fresh), AT_SYMLINK_FOLLOW) == 0 && replace_with(j->instance, &fresh);
+    (void)unlink(text_builder_cstr(&new_file));
+    return linkat(AT_FDCWD, from, AT_FDCWD, text_builder_cstr(&new_file), AT_SYMLINK_FOLLOW) == 0 && replace_with(j->instance, &new_file);
 }
 /* Appends the blocks written since the snapshot and makes the new file the journal. */
-static bool adopt(struct journal *j, struct journal_file *fresh)
+static bool adopt(struct journal *j, struct journal_file *new_file)
 {
-    if (fresh->fd < 0 || !file_write(fresh->fd, j->since.data, j->since.length) || !sync_written(j, fresh->fd) || !replace_with_nameless(j, fresh->fd))
+    if (new_file->fd < 0 || !file_write(new_file->fd, j->tail.data, j->tail.length) || !sync_written(j, new_file->fd) || !replace_with_unnamed(j, new_file->fd))
         return false;
     if (j->fd >= 0) (void)close(j->fd);
-    j->fd = fresh->fd;
-    fresh->fd = -1;
-    j->state_bytes = fresh->bytes;
-    j->bytes = fresh->bytes + j->since.length;
+    j->fd = new_file->fd;
+    new_file->fd = -1;
+    j->state_bytes = new_file->bytes;
+    j->bytes = new_file->bytes + j->tail.length;
     return true;
 }
 static void on_stored(void *self, struct bytes_buffer *bytes)
 {
     struct journal *j = self;
-    j->copy = NULL;
-    j->fails_aside = bytes == NULL || !adopt(j, j->fresh);
-    bytes_buffer_free(&j->since);
+    j->snapshot = NULL;
+    j->has_fork_failed = bytes == NULL || !adopt(j, j->new_file);
+    bytes_buffer_free(&j->tail);
 }
 /* Starts a background compaction unless one is running. Returns false if the caller must compact inline. */
-static bool begin_aside(struct journal *j)
+static bool rewrite_in_background(struct journal *j)
 {
-    if (j->copy != NULL || j->fails_aside) return j->copy != NULL;
-    struct journal_file *fresh = file_new(j->instance);
-    j->copy = memory_copy_begin(j->instance, &(struct memory_copy_events){ .self = j, .done = on_stored, .store = store, .drop = drop_fresh, .place = fresh });
-    j->fresh = fresh;
-    if (j->copy == NULL) free(fresh);
-    return j->copy != NULL;
+    if (j->snapshot != NULL || j->has_fork_failed) return j->snapshot != NULL;
+    struct journal_file *new_file = file_new(j->instance);
+    j->snapshot = fork_snapshot_begin(j->instance, &(struct fork_snapshot_events){ .self = j, .done = on_stored, .store = store, .drop = drop_new_file, .target = new_file });
+    j->new_file = new_file;
+    if (j->snapshot == NULL) free(new_file);
+    return j->snapshot != NULL;
 }
-static void on_begin_again(uv_timer_t *timer)
+static void on_retry_timer(uv_timer_t *timer)
 {
     struct journal *j = container_of(timer, struct journal, timer);
-    if (!begin(j)) give_up(j);
+    if (!rewrite(j)) on_write_error(j);
 }
 
 /* ---- Periodic sync ---- */
@@ -256,10 +256,10 @@ static void on_sync_timer(uv_timer_t *timer)
 }
 
 /* ---- Data path ---- */
-static void go_on(struct journal *j)
+static void update_flags(struct journal *j)
 {
     uint64_t flags = flags_of(j->instance); /* Clear the standby flag after a takeover. */
-    if (j->fd >= 0 && pwrite(j->fd, &flags, sizeof flags, offsetof(struct head, flags)) != sizeof flags) give_up(j);
+    if (j->fd >= 0 && pwrite(j->fd, &flags, sizeof flags, offsetof(struct head, flags)) != sizeof flags) on_write_error(j);
 }
 void journal_open(struct instance *instance)
 {
@@ -267,15 +267,15 @@ void journal_open(struct instance *instance)
 }
 void journal_open_with(struct instance *instance, struct journal_file *file)
 {
-    if (instance->journal != NULL) go_on(instance->journal);
-    if (instance->journal != NULL || instance->state_dir == NULL || !instance->has_memory) return;
+    if (instance->journal != NULL) update_flags(instance->journal);
+    if (instance->journal != NULL || instance->state_dir == NULL || !instance->is_stateful) return;
     struct journal *j = instance->journal = mem_zalloc(sizeof *j);
     j->instance = instance;
     j->fd = -1;
     (void)uv_timer_init(&instance->thread->loop, &j->timer);
-    if ((file == NULL || !adopt(j, file)) && !begin(j)) give_up(j);
+    if ((file == NULL || !adopt(j, file)) && !rewrite(j)) on_write_error(j);
 }
-void journal_tell(struct instance *instance, const struct input_record *record)
+void journal_append(struct instance *instance, const struct input_record *record)
 {
     struct journal *j = instance->journal;
     if (j->fd < 0) return;
@@ -286,12 +286,12 @@ void journal_flush(struct instance *instance)
 {
     struct journal *j = instance->journal;
     if (j->out.length == 0) return;
-    bool is_long = j->bytes >= ANEW_BYTES && j->bytes / 4 >= j->state_bytes;
-    j->has_since = j->copy != NULL;
-    bool is_anew = is_long && !begin_aside(j);
-    if (!(is_anew ? begin(j) : write_block(j, j->fd))) give_up(j);
+    bool is_long = j->bytes >= COMPACT_BYTES && j->bytes / 4 >= j->state_bytes;
+    j->is_after_fork = j->snapshot != NULL;
+    bool should_rewrite = is_long && !rewrite_in_background(j);
+    if (!(should_rewrite ? rewrite(j) : write_block(j, j->fd))) on_write_error(j);
 }
-void journal_follow(struct instance *instance, struct bytes records)
+void journal_append_replicated(struct instance *instance, struct bytes records)
 {
     struct journal *j = instance->journal;
     if (j == NULL) {
@@ -314,8 +314,8 @@ void journal_close(struct instance *instance)
     struct journal *j = instance->journal;
     if (j == NULL) return;
     instance->journal = NULL;
-    drop_copy(j);
-    if (j->fd >= 0) (void)!file_write(j->fd, &the_end, sizeof the_end);
+    drop_snapshot(j);
+    if (j->fd >= 0) (void)!file_write(j->fd, &end_marker, sizeof end_marker);
     if (j->fd >= 0) (void)close(j->fd);
     uv_close((uv_handle_t *)&j->timer, on_closed);
 }
@@ -341,7 +341,7 @@ void journal_mark_handed_over(const char *state_dir, const char *pipeline_id, ui
     if (fd >= 0) (void)close(fd);
     if (!is_ok) journal_remove(state_dir, pipeline_id);
 }
-enum ending { ENDING_CLOSED, ENDING_CUT, ENDING_DAMAGED };
+enum ending { ENDING_CLOSED, ENDING_TRUNCATED, ENDING_DAMAGED };
 
 /* Reads one block, or returns false and sets *ending. A truncated block results from a crash during the write. It can
  * be ignored, because none of its outputs were sent. */
@@ -349,23 +349,23 @@ static bool read_block(FILE *file, struct bytes_buffer *content, enum ending *en
 {
     struct block block;
     content->length = 0;
-    *ending = ENDING_CUT;
+    *ending = ENDING_TRUNCATED;
     if (fread(&block, sizeof block, 1, file) != 1) return false;
     /* A power failure can leave zeros at the end of the file. */
-    bool is_nothing = block.length == 0 && block.crc == 0;
-    *ending = memcmp(&block, &the_end, sizeof block) == 0 ? ENDING_CLOSED : is_nothing ? ENDING_CUT : ENDING_DAMAGED;
-    if (block.length == 0 || block.length > LIMIT_STATE_WRITTEN_BYTES_MAX + ANEW_BYTES) return false;
+    bool is_zeroed = block.length == 0 && block.crc == 0;
+    *ending = memcmp(&block, &end_marker, sizeof block) == 0 ? ENDING_CLOSED : is_zeroed ? ENDING_TRUNCATED : ENDING_DAMAGED;
+    if (block.length == 0 || block.length > LIMIT_STATE_SERIALIZED_BYTES_MAX + COMPACT_BYTES) return false;
     content->length = fread(bytes_buffer_reserve(content, block.length), 1, block.length, file);
-    if (content->length != block.length) *ending = ENDING_CUT;
+    if (content->length != block.length) *ending = ENDING_TRUNCATED;
     return content->length == block.length && bytes_crc32c(0, content->data, block.length) == block.crc;
 }
 static int read_blocks(FILE *file, struct instance *instance, enum ending *ending, struct text_builder *why)
 {
     OWNED(bytes_buffer) content = { 0 };
-    uint64_t known = 0;
+    uint64_t applied = 0;
     int rc = 0;
-    while (rc == 0 && read_block(file, &content, ending)) rc = instance_follow(instance, bytes_buffer_view(&content), &known, why);
-    if (known > 0) return 0;
+    while (rc == 0 && read_block(file, &content, ending)) rc = standby_apply(instance, bytes_buffer_view(&content), &applied, why);
+    if (applied > 0) return 0;
     if (rc == 0) text_append_cstr(why, "the journal is damaged");
     return ERR_CORRUPT;
 }
@@ -373,15 +373,15 @@ int journal_read(struct instance *instance, const char *state_dir, uint64_t epoc
 {
     struct head head;
     char boot[BOOT_BYTES];
-    enum ending ending = ENDING_CUT;
+    enum ending ending = ENDING_TRUNCATED;
     OWNED(text_builder) path = { 0 };
     path_of(&path, state_dir, instance->pipeline_id, "");
     FILE *file = fopen(text_builder_cstr(&path), "rbe");
     if (file == NULL) return ERR_NOT_FOUND;
     int rc = fread(&head, sizeof head, 1, file) != 1 || head.magic != JOURNAL_MAGIC || head.epoch < epoch ? ERR_NOT_FOUND : 0;
-    if (rc == 0 && (head.flags & OF_STANDBY) != 0 && head.epoch != epoch) rc = ERR_NOT_FOUND;
+    if (rc == 0 && (head.flags & WRITTEN_BY_STANDBY) != 0 && head.epoch != epoch) rc = ERR_NOT_FOUND;
     if (rc == 0) {
-        instance_start_following(instance);
+        standby_start(instance);
         rc = read_blocks(file, instance, &ending, why);
     }
     (void)fclose(file);
@@ -389,7 +389,7 @@ int journal_read(struct instance *instance, const char *state_dir, uint64_t epoc
     if (rc == 0 && why->length == 0 && (head.flags & HANDED_OVER) != 0)
         text_append_cstr(why, "resumed from the state before an interrupted migration; any inputs that the target processed are missing");
     if (rc != 0 || why->length > 0 || ending == ENDING_CLOSED) return rc;
-    bool is_complete = (head.flags & SYNCED) != 0 && ending == ENDING_CUT;
+    bool is_complete = (head.flags & SYNCED) != 0 && ending == ENDING_TRUNCATED;
     if (memcmp(boot, head.boot, sizeof boot) != 0 && !is_complete) text_append_cstr(why, "the machine restarted; up to 1 s of inputs may be missing");
     else if (ending == ENDING_DAMAGED) text_append_cstr(why, "the journal is damaged; the inputs after the damaged block are missing");
     return rc;

@@ -18,9 +18,9 @@ void journal_open(struct instance *instance);
 /* Like journal_open, but adopts a snapshot from journal_file_write if `file` is not NULL. */
 void journal_open_with(struct instance *instance, struct journal_file *file);
 /* Appends records that a standby has already applied. The first call opens the journal with a snapshot instead. */
-void journal_follow(struct instance *instance, struct bytes records);
+void journal_append_replicated(struct instance *instance, struct bytes records);
 /* Buffers a record. journal_append and journal_flush require instance->journal to be set. */
-void journal_tell(struct instance *instance, const struct input_record *record);
+void journal_append(struct instance *instance, const struct input_record *record);
 void journal_flush(struct instance *instance); /* Writes all buffered records as one block. */
 void journal_close(struct instance *instance); /* Leaves the file on disk. Does nothing if no journal is open. */
 

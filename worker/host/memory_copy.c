@@ -5,68 +5,68 @@
 #include "common/base/process_copy.h"
 #include "worker/host/follower.h"
 
-struct memory_copy {
+struct fork_snapshot {
     uv_work_t work;
-    struct memory_copy_events events;
-    struct process_copy process;
+    struct fork_snapshot_events events;
+    struct forked_child process;
     struct bytes_buffer bytes;
     int rc;
-    bool is_forgotten;
+    bool is_canceled;
 };
 
-static int write_memory(void *self, struct bytes_buffer *out)
+static int write_snapshot(void *self, struct bytes_buffer *out)
 {
-    following_begin(self, out);
+    instance_write_snapshot(self, out);
     return 0;
 }
 static void on_read(uv_work_t *work)
 {
-    struct memory_copy *copy = container_of(work, struct memory_copy, work);
-    copy->rc = process_copy_finish(&copy->process, &copy->bytes);
-    if (copy->rc == 0 && copy->events.store != NULL) copy->events.store(copy->events.place, bytes_buffer_view(&copy->bytes));
+    struct fork_snapshot *snapshot = container_of(work, struct fork_snapshot, work);
+    snapshot->rc = forked_child_finish(&snapshot->process, &snapshot->bytes);
+    if (snapshot->rc == 0 && snapshot->events.store != NULL) snapshot->events.store(snapshot->events.target, bytes_buffer_view(&snapshot->bytes));
 }
 static void on_done(uv_work_t *work, int status UNUSED)
 {
-    struct memory_copy *copy = container_of(work, struct memory_copy, work);
-    if (!copy->is_forgotten) copy->events.done(copy->events.self, copy->rc == 0 ? &copy->bytes : NULL);
-    memory_free_aside(work->loop, &copy->bytes);
-    if (copy->events.drop != NULL) copy->events.drop(copy->events.place);
-    free(copy);
+    struct fork_snapshot *snapshot = container_of(work, struct fork_snapshot, work);
+    if (!snapshot->is_canceled) snapshot->events.done(snapshot->events.self, snapshot->rc == 0 ? &snapshot->bytes : NULL);
+    snapshot_free_async(work->loop, &snapshot->bytes);
+    if (snapshot->events.drop != NULL) snapshot->events.drop(snapshot->events.target);
+    free(snapshot);
 }
-struct memory_copy *memory_copy_begin(struct instance *instance, const struct memory_copy_events *events)
+struct fork_snapshot *fork_snapshot_begin(struct instance *instance, const struct fork_snapshot_events *events)
 {
-    struct process_copy process;
-    if (pipeline_memory_bytes(instance->pipeline) < MEMORY_SMALL_BYTES || process_copy_begin(&process, write_memory, instance) != 0) return NULL;
-    struct memory_copy *copy = mem_zalloc(sizeof *copy);
-    *copy = (struct memory_copy){ .process = process, .events = *events };
-    INVARIANT(uv_queue_work(&instance->thread->loop, &copy->work, on_read, on_done) == 0);
-    return copy;
+    struct forked_child process;
+    if (pipeline_memory_bytes(instance->pipeline) < SNAPSHOT_INLINE_BYTES || forked_child_start(&process, write_snapshot, instance) != 0) return NULL;
+    struct fork_snapshot *snapshot = mem_zalloc(sizeof *snapshot);
+    *snapshot = (struct fork_snapshot){ .process = process, .events = *events };
+    INVARIANT(uv_queue_work(&instance->thread->loop, &snapshot->work, on_read, on_done) == 0);
+    return snapshot;
 }
-void memory_copy_forget(struct memory_copy *copy)
+void fork_snapshot_cancel(struct fork_snapshot *snapshot)
 {
-    if (copy != NULL) copy->is_forgotten = true;
+    if (snapshot != NULL) snapshot->is_canceled = true;
 }
 
-struct freeing {
+struct free_job {
     uv_work_t work;
     struct bytes_buffer bytes;
 };
 static void on_free(uv_work_t *work)
 {
-    bytes_buffer_free(&container_of(work, struct freeing, work)->bytes);
+    bytes_buffer_free(&container_of(work, struct free_job, work)->bytes);
 }
 static void on_freed(uv_work_t *work, int status UNUSED)
 {
-    free(container_of(work, struct freeing, work));
+    free(container_of(work, struct free_job, work));
 }
-void memory_free_aside(uv_loop_t *loop, struct bytes_buffer *bytes)
+void snapshot_free_async(uv_loop_t *loop, struct bytes_buffer *bytes)
 {
-    if (bytes->capacity < MEMORY_SMALL_BYTES) {
+    if (bytes->capacity < SNAPSHOT_INLINE_BYTES) {
         bytes_buffer_free(bytes);
         return;
     }
-    struct freeing *freeing = mem_zalloc(sizeof *freeing);
-    freeing->bytes = *bytes;
+    struct free_job *free_job = mem_zalloc(sizeof *free_job);
+    free_job->bytes = *bytes;
     *bytes = (struct bytes_buffer){ 0 };
-    INVARIANT(uv_queue_work(loop, &freeing->work, on_free, on_freed) == 0);
+    INVARIANT(uv_queue_work(loop, &free_job->work, on_free, on_freed) == 0);
 }

@@ -4,23 +4,23 @@
 
 #include "worker/host/instance.h"
 
-#define MEMORY_SMALL_BYTES (1u << 20) /* A smaller state takes only a few milliseconds to write or read inline. */
+#define SNAPSHOT_INLINE_BYTES (1u << 20) /* A smaller state takes only a few milliseconds to write or read inline. */
 
-struct memory_copy;
-struct memory_copy_events {
+struct fork_snapshot;
+struct fork_snapshot_events {
     void *self;
     /* Receives the snapshot as of fork_snapshot_begin, or NULL on failure. The callback may take ownership of the
      * buffer. */
     void (*done)(void *self, struct bytes_buffer *bytes);
     /* Stores the snapshot before `done` is called. Runs on the thread pool. `store` and `drop` may both be NULL. */
-    void (*store)(void *place, struct bytes bytes);
-    void (*drop)(void *place); /* Frees `target`. Called last, even after a failure or cancellation. */
-    void *place;
+    void (*store)(void *target, struct bytes bytes);
+    void (*drop)(void *target); /* Frees `target`. Called last, even after a failure or cancellation. */
+    void *target;
 };
 
 /* Starts a snapshot. Returns NULL if the state is small or the fork fails. The caller then still owns `target` and
  * should write the snapshot inline. */
-struct memory_copy *memory_copy_begin(struct instance *instance, const struct memory_copy_events *events);
-void memory_copy_forget(struct memory_copy *copy); /* Suppresses the `done` callback. Accepts NULL. */
+struct fork_snapshot *fork_snapshot_begin(struct instance *instance, const struct fork_snapshot_events *events);
+void fork_snapshot_cancel(struct fork_snapshot *snapshot); /* Suppresses the `done` callback. Accepts NULL. */
 /* Frees a buffer, using the thread pool if it is large. Unmapping 100 MB takes several milliseconds. */
-void memory_free_aside(uv_loop_t *loop, struct bytes_buffer *bytes);
+void snapshot_free_async(uv_loop_t *loop, struct bytes_buffer *bytes);

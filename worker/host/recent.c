@@ -7,98 +7,98 @@
 #define SIZE_FIRST 256u
 #define SIZE_KEPT 4096u /* A larger ring shrinks again after a burst. */
 
-static uint64_t mark_of(uint16_t id, struct text topic, struct bytes payload)
+static uint64_t fingerprint_of(uint16_t id, struct text topic, struct bytes payload)
 {
     return key_hash_bytes(text_slice((const char *)payload.data, payload.length), 0, key_hash_bytes(topic, 0, id)) << 16 | id;
 }
-static uint64_t *at(const struct recent *recent, uint32_t position)
+static uint64_t *at(const struct dedup_window *dedup, uint32_t position)
 {
-    return &recent->inputs[position & (recent->size - 1)];
+    return &dedup->inputs[position & (dedup->size - 1)];
 }
 /* True if the window contains the input. Packet ids are reused after acknowledgement, so the search stops at the newest
  * input with the same id. */
-static bool has_come(struct recent *recent, uint64_t mark)
+static bool contains(struct dedup_window *dedup, uint64_t fingerprint)
 {
-    uint32_t expected_back = recent->next - recent->expected;
-    if (expected_back >= 1 && expected_back <= recent->count && *at(recent, recent->expected) == mark) {
-        recent->expected++;
+    uint32_t expected_back = dedup->next - dedup->expected;
+    if (expected_back >= 1 && expected_back <= dedup->count && *at(dedup, dedup->expected) == fingerprint) {
+        dedup->expected++;
         return true;
     }
-    for (uint32_t i = 1; i <= recent->count; i++) {
-        uint64_t known = *at(recent, recent->next - i);
-        if ((uint16_t)known != (uint16_t)mark) continue;
-        recent->expected = recent->next - i + 1;
-        return known == mark;
+    for (uint32_t i = 1; i <= dedup->count; i++) {
+        uint64_t stored = *at(dedup, dedup->next - i);
+        if ((uint16_t)stored != (uint16_t)fingerprint) continue;
+        dedup->expected = dedup->next - i + 1;
+        return stored == fingerprint;
     }
     return false;
 }
-static void resize(struct recent *recent, uint32_t size)
+static void resize(struct dedup_window *dedup, uint32_t size)
 {
     uint64_t *inputs = mem_zalloc_array(size, sizeof *inputs);
-    for (uint32_t i = 1; i <= recent->count; i++) inputs[(recent->next - i) & (size - 1)] = *at(recent, recent->next - i);
-    free(recent->inputs);
-    recent->inputs = inputs;
-    recent->size = size;
+    for (uint32_t i = 1; i <= dedup->count; i++) inputs[(dedup->next - i) & (size - 1)] = *at(dedup, dedup->next - i);
+    free(dedup->inputs);
+    dedup->inputs = inputs;
+    dedup->size = size;
 }
-static void append(struct recent *recent, uint64_t mark)
+static void append(struct dedup_window *dedup, uint64_t fingerprint)
 {
-    if (recent->count == recent->size && recent->size < RECENT_INPUTS_MAX) resize(recent, recent->size == 0 ? SIZE_FIRST : recent->size * 2);
-    *at(recent, recent->next++) = mark;
-    if (recent->count < recent->size) recent->count++;
+    if (dedup->count == dedup->size && dedup->size < DEDUP_WINDOW_INPUTS_MAX) resize(dedup, dedup->size == 0 ? SIZE_FIRST : dedup->size * 2);
+    *at(dedup, dedup->next++) = fingerprint;
+    if (dedup->count < dedup->size) dedup->count++;
 }
 
-bool recent_take(struct recent *recent, uint16_t id, struct text topic, struct bytes payload, bool is_duplicate)
+bool dedup_window_check_and_add(struct dedup_window *dedup, uint16_t id, struct text topic, struct bytes payload, bool is_duplicate)
 {
-    uint64_t mark = mark_of(id, topic, payload);
-    if (is_duplicate && has_come(recent, mark)) return true;
-    append(recent, mark);
+    uint64_t fingerprint = fingerprint_of(id, topic, payload);
+    if (is_duplicate && contains(dedup, fingerprint)) return true;
+    append(dedup, fingerprint);
     return false;
 }
-void recent_on_connected(struct recent *recent)
+void dedup_window_on_connected(struct dedup_window *dedup)
 {
-    recent->earlier = recent->next;
-    recent->has_order = false;
+    dedup->connection_start = dedup->next;
+    dedup->has_order = false;
 }
-bool recent_came_before(struct recent *recent, struct text topic, struct bytes payload)
+bool dedup_window_match_content(struct dedup_window *dedup, struct text topic, struct bytes payload)
 {
     uint32_t found = 0, last = 0;
-    for (uint32_t i = recent->next - recent->earlier + 1; i <= recent->count; i++) {
-        uint32_t position = recent->next - i;
-        if (recent->has_order && position + 1 == recent->expected) break;
-        uint64_t known = *at(recent, position);
-        if (mark_of((uint16_t)known, topic, payload) != known) continue;
-        found = recent->has_order && position == recent->expected ? 1 : found + 1;
+    for (uint32_t i = dedup->next - dedup->connection_start + 1; i <= dedup->count; i++) {
+        uint32_t position = dedup->next - i;
+        if (dedup->has_order && position + 1 == dedup->expected) break;
+        uint64_t stored = *at(dedup, position);
+        if (fingerprint_of((uint16_t)stored, topic, payload) != stored) continue;
+        found = dedup->has_order && position == dedup->expected ? 1 : found + 1;
         last = position;
     }
     if (found != 1) return false;
-    recent->expected = last + 1;
-    recent->has_order = true;
+    dedup->expected = last + 1;
+    dedup->has_order = true;
     return true;
 }
-void recent_forget(struct recent *recent, uint64_t kept)
+void dedup_window_trim(struct dedup_window *dedup, uint64_t kept)
 {
-    if (kept < recent->count) recent->count = (uint32_t)kept;
-    if (recent->size > SIZE_KEPT && recent->count <= recent->size / 8) resize(recent, recent->size / 4);
+    if (kept < dedup->count) dedup->count = (uint32_t)kept;
+    if (dedup->size > SIZE_KEPT && dedup->count <= dedup->size / 8) resize(dedup, dedup->size / 4);
 }
 
 /* Serializes the window, oldest input first. */
-void recent_write(const struct recent *recent, struct bytes_buffer *out)
+void dedup_window_write(const struct dedup_window *dedup, struct bytes_buffer *out)
 {
-    bytes_buffer_append(out, &recent->count, sizeof recent->count);
-    for (uint32_t i = recent->count; i >= 1; i--) bytes_buffer_append(out, at(recent, recent->next - i), sizeof *recent->inputs);
+    bytes_buffer_append(out, &dedup->count, sizeof dedup->count);
+    for (uint32_t i = dedup->count; i >= 1; i--) bytes_buffer_append(out, at(dedup, dedup->next - i), sizeof *dedup->inputs);
 }
-bool recent_read(struct recent *recent, struct bytes *in)
+bool dedup_window_read(struct dedup_window *dedup, struct bytes *in)
 {
     uint32_t count;
-    uint64_t mark;
-    recent_free(recent);
-    if (!bytes_take(in, &count, sizeof count) || count > RECENT_INPUTS_MAX || in->length / sizeof mark < count) return false;
-    for (uint32_t i = 0; i < count && bytes_take(in, &mark, sizeof mark); i++) append(recent, mark);
+    uint64_t fingerprint;
+    dedup_window_free(dedup);
+    if (!bytes_take(in, &count, sizeof count) || count > DEDUP_WINDOW_INPUTS_MAX || in->length / sizeof fingerprint < count) return false;
+    for (uint32_t i = 0; i < count && bytes_take(in, &fingerprint, sizeof fingerprint); i++) append(dedup, fingerprint);
     return true;
 }
 
-void recent_free(struct recent *recent)
+void dedup_window_free(struct dedup_window *dedup)
 {
-    free(recent->inputs);
-    *recent = (struct recent){ 0 };
+    free(dedup->inputs);
+    *dedup = (struct dedup_window){ 0 };
 }

@@ -13,28 +13,28 @@
 #include "common/base/bytes.h"
 #include "common/base/text.h"
 
-#define RECENT_INPUTS_MAX 65536u /* The oldest input is evicted at this limit. */
+#define DEDUP_WINDOW_INPUTS_MAX 65536u /* The oldest input is evicted at this limit. */
 
-struct recent { /* A zeroed struct is empty. */
+struct dedup_window { /* A zeroed struct is empty. */
     uint64_t *inputs; /* Ring buffer. Each element has a 48-bit hash and a 16-bit packet id. */
     uint32_t size; /* Capacity of the ring, which is 0 or a power of 2. */
     uint32_t count;
     uint32_t next; /* Next write position, modulo `size`. */
     uint32_t expected; /* Position of the next expected duplicate. Redeliveries keep their original order. */
-    uint32_t earlier; /* Position at which the current connection's inputs start. */
+    uint32_t connection_start; /* Position at which the current connection's inputs start. */
     bool has_order; /* A duplicate was matched on this connection, so `expected` is reliable. */
 };
 
 /* Returns true if the input is a duplicate. Otherwise adds it to the window and returns false. */
-bool recent_take(struct recent *recent, uint16_t id, struct text topic, struct bytes payload, bool is_duplicate);
+bool dedup_window_check_and_add(struct dedup_window *dedup, uint16_t id, struct text topic, struct bytes payload, bool is_duplicate);
 /* Marks the start of a new connection's inputs. */
-void recent_on_connected(struct recent *recent);
+void dedup_window_on_connected(struct dedup_window *dedup);
 /* Detects a duplicate by its content, for brokers such as RabbitMQ that renumber redeliveries. The input must match the
  * next expected input, or exactly one input, of an earlier connection. An ambiguous match returns false, so identical
  * events may be counted twice but are never dropped. */
-bool recent_came_before(struct recent *recent, struct text topic, struct bytes payload);
+bool dedup_window_match_content(struct dedup_window *dedup, struct text topic, struct bytes payload);
 /* Removes all but the newest `kept` inputs. */
-void recent_forget(struct recent *recent, uint64_t kept);
-void recent_write(const struct recent *recent, struct bytes_buffer *out);
-bool recent_read(struct recent *recent, struct bytes *in); /* Returns false if the data is malformed. */
-void recent_free(struct recent *recent);
+void dedup_window_trim(struct dedup_window *dedup, uint64_t kept);
+void dedup_window_write(const struct dedup_window *dedup, struct bytes_buffer *out);
+bool dedup_window_read(struct dedup_window *dedup, struct bytes *in); /* Returns false if the data is malformed. */
+void dedup_window_free(struct dedup_window *dedup);

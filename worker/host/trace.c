@@ -8,12 +8,12 @@
 
 /* Sampling is limited by both rate and CPU time, so an expensive input is followed by a long pause. The traced
  * pipelines of a thread share the CPU budget equally. */
-#define EVERY_NS 50000000u
+#define SAMPLE_INTERVAL_NS 50000000u
 #define BURST_NS UINT64_C(1000000000)
-#define PAUSES 50u /* Limits tracing to 2% of the thread's time. */
-#define PAUSES_OF_MUCH 200u /* Higher, because copying a large state also evicts the live state from the CPU caches. */
-#define MUCH_BYTES (1u << 15)
-#define BEHIND_NS_MAX (2 * BURST_NS)
+#define COST_FACTOR 50u /* Limits tracing to 2% of the thread's time. */
+#define LARGE_STATE_COST_FACTOR 200u /* Higher, because copying a large state also evicts the live state from the CPU caches. */
+#define LARGE_STATE_BYTES (1u << 15)
+#define DELAY_NS_MAX (2 * BURST_NS)
 #define PAYLOAD_BYTES_MAX 400u
 #define STATE_BYTES_MAX (1u << 20) /* A larger state takes too long to copy between two inputs. */
 
@@ -21,7 +21,7 @@ struct tracer {
     struct thread_task task;
     struct instance *instance;
     struct pipeline *pipeline;
-    uint64_t free_ns; /* Time up to which the tracing budget has been spent. */
+    uint64_t spent_until_ns; /* Time up to which the tracing budget has been spent. */
     struct bytes_buffer state;
     struct explanation explanation; /* Describes the current event. */
     struct instance_report **explained; /* The reports of the current batch. Owned. */
@@ -57,7 +57,7 @@ int tracer_start(struct instance *instance)
     uint32_t subscriptions;
     struct tracer *tracer = mem_zalloc(sizeof *tracer);
     struct pipeline_options options = { .on_output = on_output, .on_reason = on_reason, .self = tracer, .partition_key = instance->partition_key,
-                                        .replica = instance->replica, .replicas = instance->shared_among, .seed = rng_seed_from_system() };
+                                        .replica = instance->replica, .replicas = instance->partition_replicas, .seed = rng_seed_from_system() };
     int rc = pipeline_create(&tracer->pipeline, instance->program, &options, &why);
     if (rc != 0) {
         free(tracer);
@@ -65,8 +65,8 @@ int tracer_start(struct instance *instance)
     }
     (void)pipeline_subscriptions(tracer->pipeline, &subscriptions);
     for (uint32_t i = 0; i < subscriptions; i++) {
-        uint32_t lane = instance->lane_of_subscription[i];
-        pipeline_set_route(tracer->pipeline, i, lane, instance->lanes[lane].first);
+        uint32_t channel = instance->channel_of_subscription[i];
+        pipeline_set_route(tracer->pipeline, i, channel, instance->channels[channel].first);
     }
     tracer->instance = instance;
     tracer->task.run = on_start;
@@ -75,10 +75,10 @@ int tracer_start(struct instance *instance)
 }
 
 /* ---- Tracing an input ---- */
-static bool has_turn(const struct tracer *t, uint64_t now_ns) { return t->free_ns <= now_ns + BURST_NS; }
+static bool has_budget(const struct tracer *t, uint64_t now_ns) { return t->spent_until_ns <= now_ns + BURST_NS; }
 
 /* Frees the tracer and returns false if tracing has expired. */
-static bool is_wanted(struct instance *instance, uint64_t now_ns)
+static bool check_active(struct instance *instance, uint64_t now_ns)
 {
     if (now_ns / 1000000 > atomic_load_explicit(&instance->traced_until_ms, memory_order_relaxed)) {
         tracer_free(instance->tracer);
@@ -87,9 +87,9 @@ static bool is_wanted(struct instance *instance, uint64_t now_ns)
     }
     return true;
 }
-static bool share_memory(struct tracer *t)
+static bool copy_state(struct tracer *t)
 {
-    if (!t->instance->has_memory) return true;
+    if (!t->instance->is_stateful) return true;
     if (pipeline_memory_bytes(t->instance->pipeline) > STATE_BYTES_MAX) return false;
     t->state.length = 0;
     pipeline_write_state(t->instance->pipeline, &t->state);
@@ -120,12 +120,12 @@ static void put_known(struct tracer *t, const struct pipeline_result *result, st
     json_field_text(w, "rule", text_builder_view(&rule));
 }
 /* Queues the report for one input. `result` is NULL if the input could not be traced. */
-static void tell(struct tracer *t, struct text topic, struct text payload, uint64_t now_ms, const struct pipeline_result *result)
+static void queue_report(struct tracer *t, struct text topic, struct text payload, uint64_t now_ms, const struct pipeline_result *result)
 {
-    if (result != NULL && result->is_of_another) return; /* Each replica reports only its own inputs. */
+    if (result != NULL && result->is_for_other_replica) return; /* Each replica reports only its own inputs. */
     struct instance_report *report = mem_zalloc(sizeof *report);
     struct json_writer w = json_writer_of(&report->text);
-    report->number = result != NULL && result->fate == PIPELINE_PASSED && explanation_fate(&t->explanation, result) == FATE_NO;
+    report->number = result != NULL && result->outcome == PIPELINE_PASSED && explanation_outcome(&t->explanation, result) == OUTCOME_FILTERED;
     json_begin_object(&w);
     json_field_time(&w, "at", now_ms);
     json_field_text(&w, "topic", topic);
@@ -145,51 +145,51 @@ void trace_flush(struct instance *instance)
 }
 /* Charges a traced input to the budget. began_ns is thread CPU time, so preemption is normally not charged. After
  * copying a large state, the input's wall-clock delay is charged too, which protects a thread that is short of CPU. */
-static void count_time(struct tracer *t, uint64_t now_ns, uint64_t began_ns)
+static void charge_budget(struct tracer *t, uint64_t now_ns, uint64_t began_ns)
 {
-    uint64_t used_ns = (clock_thread_ns() - began_ns) * (t->state.length > MUCH_BYTES ? PAUSES_OF_MUCH : PAUSES);
-    uint64_t behind_ns = t->state.length > MUCH_BYTES ? (clock_monotonic_ns() - now_ns) * PAUSES : 0;
-    used_ns += behind_ns < BEHIND_NS_MAX ? behind_ns : BEHIND_NS_MAX;
+    uint64_t used_ns = (clock_thread_ns() - began_ns) * (t->state.length > LARGE_STATE_BYTES ? LARGE_STATE_COST_FACTOR : COST_FACTOR);
+    uint64_t delay_ns = t->state.length > LARGE_STATE_BYTES ? (clock_monotonic_ns() - now_ns) * COST_FACTOR : 0;
+    used_ns += delay_ns < DELAY_NS_MAX ? delay_ns : DELAY_NS_MAX;
     used_ns *= atomic_load_explicit(&t->instance->traced_count, memory_order_relaxed);
-    t->free_ns = (t->free_ns > now_ns ? t->free_ns : now_ns) + (used_ns > EVERY_NS ? used_ns : EVERY_NS);
+    t->spent_until_ns = (t->spent_until_ns > now_ns ? t->spent_until_ns : now_ns) + (used_ns > SAMPLE_INTERVAL_NS ? used_ns : SAMPLE_INTERVAL_NS);
 }
-__attribute__((noinline)) static void explain_message(struct instance *instance, const struct lane *lane, const struct connection_message *message,
+__attribute__((noinline)) static void explain_message(struct instance *instance, const struct channel *channel, const struct connection_message *message,
                                                       uint64_t now_ms)
 {
     struct pipeline_result result;
-    if (!is_wanted(instance, message->received_ns)) return;
+    if (!check_active(instance, message->received_ns)) return;
     struct tracer *t = instance->tracer;
     struct text payload = text_slice((const char *)message->payload.data, message->payload.length);
     uint64_t began_ns = clock_thread_ns();
-    if (!share_memory(t)) {
-        tell(t, message->topic, payload, now_ms, NULL);
+    if (!copy_state(t)) {
+        queue_report(t, message->topic, payload, now_ms, NULL);
     } else {
-        if (instance->shared_among > 0) pipeline_set_replicas(t->pipeline, message->subscription);
-        pipeline_input(t->pipeline, lane->index, message->topic, message->payload, now_ms, &result);
-        tell(t, message->topic, payload, now_ms, &result);
+        if (instance->partition_replicas > 0) pipeline_set_replicas(t->pipeline, message->subscription);
+        pipeline_input(t->pipeline, channel->index, message->topic, message->payload, now_ms, &result);
+        queue_report(t, message->topic, payload, now_ms, &result);
         while (result.has_more) {
             pipeline_next(t->pipeline, &result);
-            tell(t, message->topic, payload, now_ms, &result);
+            queue_report(t, message->topic, payload, now_ms, &result);
         }
         pipeline_batch_end(t->pipeline);
     }
-    count_time(t, message->received_ns, began_ns);
+    charge_budget(t, message->received_ns, began_ns);
 }
 /* Most inputs incur only this budget check. */
-void trace_message(struct instance *instance, const struct lane *lane, const struct connection_message *message, uint64_t now_ms)
+void trace_message(struct instance *instance, const struct channel *channel, const struct connection_message *message, uint64_t now_ms)
 {
-    if (has_turn(instance->tracer, message->received_ns)) explain_message(instance, lane, message, now_ms);
+    if (has_budget(instance->tracer, message->received_ns)) explain_message(instance, channel, message, now_ms);
 }
 void trace_event(struct instance *instance, struct text type, struct bytes fields, uint64_t now_ms)
 {
     struct pipeline_result result;
     uint64_t now_ns = clock_monotonic_ns();
-    if (!has_turn(instance->tracer, now_ns) || !is_wanted(instance, now_ns)) return;
+    if (!has_budget(instance->tracer, now_ns) || !check_active(instance, now_ns)) return;
     struct tracer *t = instance->tracer;
     uint64_t began_ns = clock_thread_ns();
-    bool is_shared = share_memory(t);
-    if (is_shared) pipeline_inject(t->pipeline, type, fields, now_ms, &result);
-    tell(t, type, text_slice((const char *)fields.data, fields.length), now_ms, is_shared ? &result : NULL);
-    if (is_shared) pipeline_batch_end(t->pipeline);
-    count_time(t, now_ns, began_ns);
+    bool is_copied = copy_state(t);
+    if (is_copied) pipeline_inject(t->pipeline, type, fields, now_ms, &result);
+    queue_report(t, type, text_slice((const char *)fields.data, fields.length), now_ms, is_copied ? &result : NULL);
+    if (is_copied) pipeline_batch_end(t->pipeline);
+    charge_budget(t, now_ns, began_ns);
 }

@@ -21,78 +21,78 @@
 
 #include "worker/connector/outbox.h"
 
-#define ACCEPTANCE_STOOD_MS 500u /* Minimum age of a connection before a suspect is tested on it. */
-#define ACCEPTANCE_CUTS 3u /* Consecutive disconnects before a suspect is first discarded. */
-#define ACCEPTANCE_BARRED_AFTER 3u /* Consecutive discards before similar outputs are discarded unsent. */
-#define ACCEPTANCE_BARRED_MS 60000u
-#define ACCEPTANCE_SUSPECTS_MAX 8u /* The oldest suspect is evicted at this limit. */
-#define ACCEPTANCE_CUT "closed by the broker while an output was in flight"
+#define PUBLISH_LIMITS_STABLE_MS 500u /* Minimum age of a connection before a suspect is tested on it. */
+#define PUBLISH_LIMITS_DISCONNECTS 3u /* Consecutive disconnects before a suspect is first discarded. */
+#define PUBLISH_LIMITS_BLOCKED_AFTER 3u /* Consecutive discards before similar outputs are discarded unsent. */
+#define PUBLISH_LIMITS_BLOCKED_MS 60000u
+#define PUBLISH_LIMITS_SUSPECTS_MAX 8u /* The oldest suspect is evicted at this limit. */
+#define PUBLISH_LIMITS_DISCONNECT_REASON "closed by the broker while an output was in flight"
 
-struct acceptance_limits { /* The limits that the broker announced. */
+struct broker_limits { /* The limits that the broker announced. */
     uint32_t packet_bytes_max; /* UINT32_MAX if not announced. */
     uint8_t qos_max;
     bool has_retain;
-    bool names_refused; /* Acknowledgements carry a reason code (MQTT 5). */
+    bool has_reason_codes; /* Acknowledgements carry a reason code (MQTT 5). */
 };
-struct acceptance_suspect { /* Outputs with the same topic, QoS and retain flag, and a size of at least `bytes`. */
+struct publish_limits_suspect { /* Outputs with the same topic, QoS and retain flag, and a size of at least `bytes`. */
     uint64_t hash;
     size_t bytes;
-    uint32_t cuts; /* Consecutive disconnects directly after such an output was sent alone. */
-    uint32_t given_up; /* Consecutive discards. */
-    uint64_t barred_until_ms;
-    const char *told; /* NULL if the broker gave no reason. */
+    uint32_t disconnects; /* Consecutive disconnects directly after such an output was sent alone. */
+    uint32_t discarded; /* Consecutive discards. */
+    uint64_t blocked_until_ms;
+    const char *broker_reason; /* NULL if the broker gave no reason. */
 };
-struct acceptance { /* Per-connection state. Zero-initialize before use. */
-    struct acceptance_limits limits;
-    bool has_told_qos, has_told_retain;
-    uint32_t alone; /* Outputs still to be sent one at a time in the search for the offender. */
-    uint32_t searched; /* Length of the current search, in outputs. */
-    uint32_t late_cuts; /* Consecutive disconnects that did not occur right after connecting. */
-    struct acceptance_suspect suspects[ACCEPTANCE_SUSPECTS_MAX];
+struct publish_limits { /* Per-connection state. Zero-initialize before use. */
+    struct broker_limits broker;
+    bool has_reported_qos, has_reported_retain;
+    uint32_t search_remaining; /* Outputs still to be sent one at a time in the search for the offender. */
+    uint32_t search_length; /* Length of the current search, in outputs. */
+    uint32_t late_disconnects; /* Consecutive disconnects that did not occur right after connecting. */
+    struct publish_limits_suspect suspects[PUBLISH_LIMITS_SUSPECTS_MAX];
     uint32_t suspects_count;
     const char *reason; /* Reason for the last PUBLISH_LIMITS_DISCARD verdict. */
     /* The following fields are reset on each connect. */
     uint64_t up_ms;
     uint64_t sent_ms; /* Send time of the last output that no ping response has confirmed, or 0. */
-    uint64_t unnamed_ms; /* Like sent_ms, but only for outputs that get no reason code. */
+    uint64_t sent_without_code_ms; /* Like sent_ms, but only for outputs that get no reason code. */
     /* The output that the broker's last response rejected. Valid if broker_reason is set. */
-    struct acceptance_suspect refused;
-    bool is_lone; /* The output described by `isolated` is the only one in flight. */
-    struct acceptance_suspect lone;
+    struct publish_limits_suspect refused;
+    bool is_isolated; /* The output described by `isolated` is the only one in flight. */
+    struct publish_limits_suspect isolated;
 };
-enum acceptance_verdict {
-    ACCEPTANCE_SEND,
-    ACCEPTANCE_SEND_ALONE,
-    ACCEPTANCE_WAIT, /* Wait for the outputs in flight, or until publish_limits_wake_ms. */
-    ACCEPTANCE_GIVE_UP, /* See publish_limits.reason. */
+enum publish_limits_verdict {
+    PUBLISH_LIMITS_SEND,
+    PUBLISH_LIMITS_SEND_ALONE,
+    PUBLISH_LIMITS_WAIT, /* Wait for the outputs in flight, or until publish_limits_wake_ms. */
+    PUBLISH_LIMITS_DISCARD, /* See publish_limits.reason. */
 };
-void acceptance_on_up(struct acceptance *acceptance, const struct acceptance_limits *limits, uint64_t now_ms);
+void publish_limits_on_up(struct publish_limits *publish_limits, const struct broker_limits *limits, uint64_t now_ms);
 /* Downgrades the output's QoS and retain flag to the broker's limits. Returns the name of an unsupported feature the
  * first time it is encountered, and NULL otherwise. */
-const char *acceptance_fit(struct acceptance *acceptance, struct outbox_item *item);
+const char *publish_limits_downgrade(struct publish_limits *publish_limits, struct outbox_item *item);
 /* Decides whether to send an output now. `bytes` is its packet size, and `in_flight` is the number of unacknowledged
  * outputs. */
-enum acceptance_verdict acceptance_ask(struct acceptance *acceptance, const struct outbox_item *item, size_t bytes, uint32_t under_way,
+enum publish_limits_verdict publish_limits_check(struct publish_limits *publish_limits, const struct outbox_item *item, size_t bytes, uint32_t in_flight,
                                        uint64_t now_ms);
-void acceptance_on_sent(struct acceptance *acceptance, const struct outbox_item *item, size_t bytes, bool is_alone, uint64_t now_ms);
+void publish_limits_on_sent(struct publish_limits *publish_limits, const struct outbox_item *item, size_t bytes, bool is_alone, uint64_t now_ms);
 /* Records that the broker rejected an output with a reason code. */
-void acceptance_on_refused(struct acceptance *acceptance, const struct outbox_item *item, const char *told);
+void publish_limits_on_refused(struct publish_limits *publish_limits, const struct outbox_item *item, const char *broker_reason);
 /* The broker stayed connected after a rejection. */
-static inline void acceptance_on_survived(struct acceptance *acceptance)
+static inline void publish_limits_on_survived(struct publish_limits *publish_limits)
 {
-    acceptance->refused.told = NULL;
+    publish_limits->refused.broker_reason = NULL;
 }
 /* Call when the broker responds to a ping that followed all sent outputs. */
-void acceptance_on_answer(struct acceptance *acceptance);
+void publish_limits_on_pingresp(struct publish_limits *publish_limits);
 /* Records a disconnect by the broker. `broker_reason` may be NULL. Returns true if an output is the likely cause. */
-bool acceptance_on_cut(struct acceptance *acceptance, const char *told, uint64_t now_ms);
+bool publish_limits_on_disconnect(struct publish_limits *publish_limits, const char *broker_reason, uint64_t now_ms);
 /* Resets the search, because an outage explains the disconnects. */
-void acceptance_on_away(struct acceptance *acceptance);
+void publish_limits_on_unreachable(struct publish_limits *publish_limits);
 /* True if each write must be followed by a ping, so that a disconnect can be attributed to an output. This applies
  * while an output is sent alone and after a recent disconnect. */
-bool acceptance_is_wary(const struct acceptance *acceptance, uint64_t now_ms);
+bool publish_limits_needs_ping(const struct publish_limits *publish_limits, uint64_t now_ms);
 /* Returns the time at which to retry after PUBLISH_LIMITS_WAIT, or 0 if no timer is needed. */
-static inline uint64_t acceptance_wake_ms(const struct acceptance *acceptance)
+static inline uint64_t publish_limits_wake_ms(const struct publish_limits *publish_limits)
 {
-    return acceptance->suspects_count > 0 ? acceptance->up_ms + ACCEPTANCE_STOOD_MS : 0;
+    return publish_limits->suspects_count > 0 ? publish_limits->up_ms + PUBLISH_LIMITS_STABLE_MS : 0;
 }

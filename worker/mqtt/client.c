@@ -16,15 +16,15 @@
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 
-#define DOUBT_MS 500u /* Response timeout after other connections to the same broker have timed out. */
-#define CLOSE_MORE_MS 2000u /* Timeout of the extra connection that deletes an MQTT 3.1.1 session. */
+#define LIVENESS_TIMEOUT_MS 500u /* Response timeout after other connections to the same broker have timed out. */
+#define DELETE_SESSION_TIMEOUT_MS 2000u /* Timeout of the extra connection that deletes an MQTT 3.1.1 session. */
 /* A fixed delay, because the broker does not signal when the previous connection is closed. */
-#define EVICTION_STAY_MS 50u
-#define EVICTION_LEAVE_MS 500u /* A timeout, because a broker is not required to close the socket after DISCONNECT. */
-#define DRAIN_ASK_MS 100u /* Interval between the pings that test whether the session is empty. */
-#define DRAIN_ANSWERS 2u
-#define KNOWN_INPUTS 128u /* Confirm acknowledgements after this many inputs. */
-#define KNOWN_MS 1000u /* Confirm acknowledgements after this time, even with fewer inputs. */
+#define EVICTION_WAIT_MS 50u
+#define EVICTION_DISCONNECT_MS 500u /* A timeout, because a broker is not required to close the socket after DISCONNECT. */
+#define DRAIN_PING_MS 100u /* Interval between the pings that test whether the session is empty. */
+#define DRAIN_RESPONSES 2u
+#define CONFIRM_INPUTS 128u /* Confirm acknowledgements after this many inputs. */
+#define CONFIRM_MS 1000u /* Confirm acknowledgements after this time, even with fewer inputs. */
 #define FULL_PUBLICATIONS 4096u
 #define FULL_BYTES (1u << 20)
 #define WINDOW_DEFAULT 256u /* Maximum number of publications in flight. */
@@ -40,11 +40,11 @@ void client_wake(struct mqtt_client *c)
 
 /* ---- Sending ---- */
 /* Discards the next unsent output and reports it as refused. */
-static void client_give_up(struct mqtt_client *c, const struct outbox_item *item)
+static void client_discard(struct mqtt_client *c, const struct outbox_item *item)
 {
     uint64_t position = item->position;
     struct connection_publication publication = outbox_publication(item);
-    c->base.options.events->on_refused(c->base.options.self, &publication, c->acceptance.reason);
+    c->base.options.events->on_refused(c->base.options.self, &publication, c->publish_limits.reason);
     outbox_sent(&c->outbox, 0);
     outbox_done(&c->outbox, position);
     c->written++;
@@ -56,7 +56,7 @@ static void client_write_item(struct mqtt_client *c, const struct outbox_item *i
         publish->id = c->free_ids[--c->free_ids_count];
         c->positions[publish->id - 1] = item->position;
     }
-    if (publish->qos == 2) publish->is_duplicate |= once_on_sent(&c->once, publish->id, item->input, item->position);
+    if (publish->qos == 2) publish->is_duplicate |= qos2_on_sent(&c->qos2, publish->id, item->input, item->position);
     mqtt_publish_write(tcp_link_out(c->link), publish, c->is_v5);
     uint64_t position = item->position;
     outbox_sent(&c->outbox, publish->qos == 2 ? publish->id : 0);
@@ -68,34 +68,34 @@ static void client_write_item(struct mqtt_client *c, const struct outbox_item *i
 /* Writes or discards an output. Returns false if the output must wait. */
 static bool client_write_publication(struct mqtt_client *c, struct outbox_item *item)
 {
-    const char *lack = acceptance_fit(&c->acceptance, item);
+    const char *unsupported = publish_limits_downgrade(&c->publish_limits, item);
     struct mqtt_publish publish = { .topic = text_of(item->topic), .payload = item->payload, .qos = item->qos,
                                     .is_duplicate = item->was_sent && item->qos > 0, .is_retained = item->retain };
     size_t bytes = mqtt_publish_bytes(&publish, c->is_v5);
-    if (lack != NULL) c->base.options.events->on_reduced(c->base.options.self, publish.topic, lack);
-    if (publish.qos == 2 && (publish.id = once_sendable(&c->once, item->id)) == 0) return false;
-    enum acceptance_verdict verdict = acceptance_ask(&c->acceptance, item, bytes, c->outbox.sent, client_now_ms(c));
-    if (verdict == ACCEPTANCE_WAIT) return false;
-    if (verdict == ACCEPTANCE_GIVE_UP) {
-        client_give_up(c, item);
+    if (unsupported != NULL) c->base.options.events->on_downgraded(c->base.options.self, publish.topic, unsupported);
+    if (publish.qos == 2 && (publish.id = qos2_sendable(&c->qos2, item->id)) == 0) return false;
+    enum publish_limits_verdict verdict = publish_limits_check(&c->publish_limits, item, bytes, c->outbox.sent, client_now_ms(c));
+    if (verdict == PUBLISH_LIMITS_WAIT) return false;
+    if (verdict == PUBLISH_LIMITS_DISCARD) {
+        client_discard(c, item);
         return true;
     }
-    acceptance_on_sent(&c->acceptance, item, bytes, verdict == ACCEPTANCE_SEND_ALONE, client_now_ms(c));
+    publish_limits_on_sent(&c->publish_limits, item, bytes, verdict == PUBLISH_LIMITS_SEND_ALONE, client_now_ms(c));
     client_write_item(c, item, &publish);
     return true;
 }
 void client_release(void *self, uint16_t id)
 {
     struct mqtt_client *c = self;
-    const struct once_output *output = once_output(&c->once, id);
-    if (output->phase != ONCE_FREE && output->position != UINT64_MAX) outbox_released(&c->outbox, output->position);
-    once_on_released(&c->once, id);
+    const struct qos2_output *output = qos2_output(&c->qos2, id);
+    if (output->phase != QOS2_FREE && output->position != UINT64_MAX) outbox_released(&c->outbox, output->position);
+    qos2_on_released(&c->qos2, id);
     mqtt_ack_write(tcp_link_out(c->link), MQTT_PUBREL, id);
 }
 /* Releases an input's QoS 2 outputs in the same write as its final acknowledgement. */
-static void client_forget_input(struct mqtt_client *c, uint16_t id)
+static void client_complete_input(struct mqtt_client *c, uint16_t id)
 {
-    once_end(&c->once, id, client_release, c);
+    qos2_complete_input(&c->qos2, id, client_release, c);
     if (c->is_paused) client_wake(c); /* The client may have been paused at the QoS 2 input limit. */
 }
 static inline void client_write_ack(struct mqtt_client *c, uint16_t id, bool is_qos_2)
@@ -103,14 +103,14 @@ static inline void client_write_ack(struct mqtt_client *c, uint16_t id, bool is_
     mqtt_ack_write(tcp_link_out(c->link), is_qos_2 ? MQTT_PUBREC : MQTT_PUBACK, id);
     c->acks_unsent++;
     if (c->unacked > 0) c->unacked--;
-    if (c->once.rows == 0) return;
+    if (c->qos2.rows == 0) return;
     if (is_qos_2) c->incomplete++;
-    else client_forget_input(c, id);
+    else client_complete_input(c, id);
 }
 /* True if QoS 2 outputs require the acknowledgement of this input to be deferred. See qos2.h. */
 static bool client_must_wait(const struct mqtt_client *c, uint16_t id, bool is_qos_2)
 {
-    return c->once.rows > 0 && (c->once.is_recovering || (!is_qos_2 && once_is_awaited(&c->once, id)));
+    return c->qos2.rows > 0 && (c->qos2.is_recovering || (!is_qos_2 && qos2_is_awaited(&c->qos2, id)));
 }
 static void client_release_acks(struct mqtt_client *c)
 {
@@ -130,12 +130,12 @@ static void client_release_completes(struct mqtt_client *c)
     for (size_t at = 0; at < c->waiting_completes.length; at += sizeof(uint16_t)) {
         uint16_t id;
         memcpy(&id, c->waiting_completes.data + at, sizeof id);
-        if (once_is_awaited(&c->once, id)) {
+        if (qos2_is_awaited(&c->qos2, id)) {
             memcpy(c->waiting_completes.data + kept, &id, sizeof id);
             kept += sizeof id;
             continue;
         }
-        client_forget_input(c, id);
+        client_complete_input(c, id);
         mqtt_ack_write(tcp_link_out(c->link), MQTT_PUBCOMP, id);
         if (c->incomplete > 0) c->incomplete--;
     }
@@ -144,40 +144,40 @@ static void client_release_completes(struct mqtt_client *c)
 void client_on_released(struct mqtt_client *c, uint16_t id)
 {
     bytes_buffer_append(&c->waiting_completes, &id, sizeof id);
-    if (!c->once.is_recovering) return;
+    if (!c->qos2.is_recovering) return;
     c->incomplete++; /* A previous connection sent the PUBREC. */
     c->settled += outbox_drop_withheld(&c->outbox, id);
-    once_end_former(&c->once, id, client_release, c);
+    qos2_complete_previous_input(&c->qos2, id, client_release, c);
 }
 static void client_send_waiting(struct mqtt_client *c)
 {
     struct outbox_item item;
-    while (client_is_up(c) && !c->base.is_muted && c->outbox.sent < c->places && outbox_peek(&c->outbox, &item))
+    while (client_is_up(c) && !c->base.is_muted && c->outbox.sent < c->send_quota && outbox_peek(&c->outbox, &item))
         if (!client_write_publication(c, &item)) break;
     if (client_is_up(c) && c->waiting_acks.length > 0) client_release_acks(c);
-    if (client_is_up(c) && c->waiting_completes.length > 0 && !c->once.is_recovering) client_release_completes(c);
+    if (client_is_up(c) && c->waiting_completes.length > 0 && !c->qos2.is_recovering) client_release_completes(c);
     atomic_store_explicit(&c->base.options.stats->inflight_messages, c->outbox.sent, memory_order_relaxed);
 }
 /* True if QoS 2 recovery needs nothing more from the broker: all redelivered inputs have arrived, and the SUBACK has
  * shown whether the broker supports QoS 2. */
 static bool client_is_recovery_due(const struct mqtt_client *c)
 {
-    return c->once.is_recovering && c->once.has_all_come && !client_is_asking(c) && !c->base.is_muted;
+    return c->qos2.is_recovering && c->qos2.is_redelivery_done && !client_is_subscription_pending(c) && !c->base.is_muted;
 }
 /* A stateless pipeline must process redelivered inputs before recovery, because they determine the packet ids of its
  * outputs. A stateful pipeline derives the ids from output numbers. */
 static bool client_recovery_needs_inputs(const struct mqtt_client *c)
 {
-    return c->once.rows > 0 && !client_has_many(c);
+    return c->qos2.rows > 0 && !client_is_at_input_limit(c);
 }
 bool client_is_full(const struct connection *connection)
 {
     const struct mqtt_client *c = container_of(connection, const struct mqtt_client, base);
     /* The outbox cannot drain before recovery, so backpressure on the inputs that recovery needs would deadlock.
-     * The excess is bounded by ONCE_INPUTS_MAX, and by CLIENT_PAUSED_BYTES_MAX for QoS 0 inputs. */
+     * The excess is bounded by QOS2_INPUTS_MAX, and by CLIENT_PAUSED_BYTES_MAX for QoS 0 inputs. */
     if (client_is_recovery_due(c) && client_recovery_needs_inputs(c)) return false;
     /* Queued outputs do not cause backpressure during recovery, because recovery waits for inputs. */
-    bool is_stuck = c->outbox.waiting > 0 && client_is_up(c) && !c->once.is_recovering;
+    bool is_stuck = c->outbox.waiting > 0 && client_is_up(c) && !c->qos2.is_recovering;
     return is_stuck || c->outbox.waiting >= FULL_PUBLICATIONS || c->outbox.waiting_bytes >= FULL_BYTES ||
            (c->link != NULL && tcp_link_unsent_bytes(c->link) >= FULL_BYTES);
 }
@@ -186,8 +186,8 @@ static int client_publish(struct connection *connection, const struct connection
     struct mqtt_client *c = client_of(connection);
     /* Output numbers require a persistent session, or the broker would lose unreleased outputs on disconnect. */
     bool has_number = publication->number > 0 && !c->mqtt.is_clean;
-    uint16_t id = publication->qos < 2 ? 0 : has_number ? once_claim_number(&c->once, publication->number)
-                                                        : once_claim(&c->once, c->input, c->is_input_repeated);
+    uint16_t id = publication->qos < 2 ? 0 : has_number ? qos2_claim_number(&c->qos2, publication->number)
+                                                        : qos2_claim(&c->qos2, c->input, c->is_input_redelivered);
     int rc = outbox_add(&c->outbox, publication, c->input, id);
     if (rc != 0) return rc;
     if (publication->qos == 2 && !has_number) {
@@ -226,14 +226,14 @@ static void client_recover(struct mqtt_client *c)
     uint64_t position = 0;
     uint16_t id;
     while (outbox_next_id(&c->outbox, &position, &id)) {
-        uint64_t superseded = once_is_numbered(&c->once, id) ? UINT64_MAX : once_keep(&c->once, id);
+        uint64_t superseded = qos2_is_numbered(&c->qos2, id) ? UINT64_MAX : qos2_reserve(&c->qos2, id);
         if (superseded != UINT64_MAX) client_on_done(c, superseded);
     }
     uint64_t next_number = outbox_first_number(&c->outbox), settled = c->outbox.settled_number > c->released ? c->outbox.settled_number : c->released;
     /* Without QoS 2 there is nothing to release, and RabbitMQ never responds to PUBREL. */
-    if (c->acceptance.limits.qos_max < 2) (void)once_on_up(&c->once, false, c->once.quota);
-    else once_recover(&c->once, next_number > 0 ? next_number : settled + 1, c->base.unreleased_from, client_release, c);
-    once_release(&c->once, c->released, client_release, c);
+    if (c->publish_limits.broker.qos_max < 2) (void)qos2_on_up(&c->qos2, false, c->qos2.quota);
+    else qos2_recover(&c->qos2, next_number > 0 ? next_number : settled + 1, c->base.unreleased_from, client_release, c);
+    qos2_release(&c->qos2, c->released, client_release, c);
     /* Complete these inputs before sending any output, because their packet ids will be reused. */
     client_release_completes(c);
 }
@@ -241,59 +241,59 @@ static void client_release_numbers(struct connection *connection, uint64_t numbe
 {
     struct mqtt_client *c = client_of(connection);
     c->released = number;
-    if (!client_is_up(c) || c->once.is_recovering || c->once.outputs == NULL) return;
-    once_release(&c->once, number, client_release, c);
+    if (!client_is_up(c) || c->qos2.is_recovering || c->qos2.outputs == NULL) return;
+    qos2_release(&c->qos2, number, client_release, c);
     tcp_link_flush(c->link);
 }
 /* True if a response from the broker is outstanding, not counting `ignored_pings` pings. */
-static bool client_is_owed(const struct mqtt_client *c, uint32_t but_pings)
+static bool client_awaits_response(const struct mqtt_client *c, uint32_t ignored_pings)
 {
-    return c->outbox.sent > 0 || c->once.leftovers > 0 || client_is_asking(c) || c->pings > but_pings || c->marking.added + c->marking.removed > 0;
+    return c->outbox.sent > 0 || c->qos2.leftovers > 0 || client_is_subscription_pending(c) || c->pings > ignored_pings || c->marking.added + c->marking.removed > 0;
 }
-bool client_is_deaf(const struct mqtt_client *c)
+bool client_is_read_blocked(const struct mqtt_client *c)
 {
-    return c->rx.length > CLIENT_PAUSED_BYTES_MAX && !client_is_owed(c, c->deaf_pings) && !client_is_full(&c->base) && !client_has_many(c);
+    return c->rx.length > CLIENT_PAUSED_BYTES_MAX && !client_awaits_response(c, c->blocked_pings) && !client_is_full(&c->base) && !client_is_at_input_limit(c);
 }
-static void client_note_owed(struct mqtt_client *c)
+static void client_update_deadline(struct mqtt_client *c)
 {
-    if (c->is_paused && !client_is_deaf(c)) tcp_link_resume(c->link);
-    if (!client_is_owed(c, 0)) {
-        c->owed_ms = 0;
+    if (c->is_paused && !client_is_read_blocked(c)) tcp_link_resume(c->link);
+    if (!client_awaits_response(c, 0)) {
+        c->awaiting_since_ms = 0;
         return;
     }
-    if (c->owed_ms != 0) return;
-    c->owed_ms = client_now_ms(c);
-    if (c->phase == CLIENT_UP && c->look_ms > c->owed_ms + c->mqtt.answer_ms) client_watch(c);
+    if (c->awaiting_since_ms != 0) return;
+    c->awaiting_since_ms = client_now_ms(c);
+    if (c->phase == CLIENT_UP && c->check_ms > c->awaiting_since_ms + c->mqtt.response_timeout_ms) client_arm_timer(c);
 }
-static void client_ask_for_known(struct mqtt_client *c)
+static void client_request_confirmation(struct mqtt_client *c)
 {
-    struct client_known *known = &c->known;
+    struct client_confirmation *confirmation = &c->confirmation;
     uint64_t now_ms = client_now_ms(c);
-    bool is_due = c->inputs - known->inputs >= KNOWN_INPUTS || (c->inputs > known->inputs && now_ms - known->asked_ms >= KNOWN_MS);
-    if (!is_due || known->answers > 0 || c->unacked > 0 || c->is_paused || c->phase != CLIENT_UP) return;
+    bool is_due = c->inputs - confirmation->inputs >= CONFIRM_INPUTS || (c->inputs > confirmation->inputs && now_ms - confirmation->ping_ms >= CONFIRM_MS);
+    if (!is_due || confirmation->responses > 0 || c->unacked > 0 || c->is_paused || c->phase != CLIENT_UP) return;
     client_ping(c);
-    *known = (struct client_known){ .answers = c->pings, .asked = c->once.has_all_come ? c->inputs : 0, .inputs = known->inputs, .asked_ms = now_ms };
+    *confirmation = (struct client_confirmation){ .responses = c->pings, .inputs_at_ping = c->qos2.is_redelivery_done ? c->inputs : 0, .inputs = confirmation->inputs, .ping_ms = now_ms };
 }
-void client_known_answered(struct mqtt_client *c)
+void client_confirm_on_pingresp(struct mqtt_client *c)
 {
-    struct client_known *known = &c->known;
+    struct client_confirmation *confirmation = &c->confirmation;
     /* A PINGRESP confirms nothing while paused, because inputs that preceded it are still unprocessed. */
-    if (known->answers == 0 || --known->answers > 0 || known->asked == 0 || c->is_paused) return;
-    known->inputs = known->asked;
-    c->base.options.events->on_inputs_known(c->base.options.self, c->inputs - known->inputs);
+    if (confirmation->responses == 0 || --confirmation->responses > 0 || confirmation->inputs_at_ping == 0 || c->is_paused) return;
+    confirmation->inputs = confirmation->inputs_at_ping;
+    c->base.options.events->on_acks_confirmed(c->base.options.self, c->inputs - confirmation->inputs);
 }
 static void client_flush(struct connection *connection)
 {
     struct mqtt_client *c = client_of(connection);
     if (c->link == NULL) return;
     client_send_waiting(c);
-    if (c->base.options.has_memory) client_ask_for_known(c);
-    if (c->written != c->pinged && client_is_up(c) && acceptance_is_wary(&c->acceptance, client_now_ms(c))) client_ping(c);
+    if (c->base.options.is_stateful) client_request_confirmation(c);
+    if (c->written != c->pinged && client_is_up(c) && publish_limits_needs_ping(&c->publish_limits, client_now_ms(c))) client_ping(c);
     if (tcp_link_unsent_bytes(c->link) > 0) c->sent_ms = client_now_ms(c);
     tcp_link_flush(c->link);
     c->acks_unsent = 0;
-    client_note_owed(c);
-    if (c->settled + c->failed > 0 && !c->is_ending_turn) client_wake(c);
+    client_update_deadline(c);
+    if (c->settled + c->failed > 0 && !c->is_ending_batch) client_wake(c);
 }
 
 /* ---- Disconnects and timeouts ---- */
@@ -304,25 +304,25 @@ static void client_drop_link(struct mqtt_client *c)
     c->generation++;
     c->rx.length = 0;
     c->skip_bytes = 0;
-    c->is_subscribing = c->is_unsubscribing = c->is_last_look = false;
-    c->pings = c->deaf_pings = 0;
-    c->doubtful = (struct client_answer){ 0 };
+    c->is_subscribing = c->is_unsubscribing = c->is_last_check = false;
+    c->pings = c->blocked_pings = 0;
+    c->deferred_response = (struct client_response){ 0 };
     c->drain = (struct client_drain){ 0 };
-    c->known = (struct client_known){ 0 };
+    c->confirmation = (struct client_confirmation){ 0 };
     c->marking = (struct client_marking){ 0 };
     c->eviction.phase = EVICTION_NONE;
     c->unacked = c->acks_unsent = 0;
-    c->owed_ms = c->doubt_ms = 0;
+    c->awaiting_since_ms = c->liveness_check_ms = 0;
     c->used_bytes = c->waiting_bytes = 0;
     c->waiting_acks.length = c->waiting_completes.length = 0;
     c->incomplete = 0;
     c->is_paused = false;
     outbox_rewind(&c->outbox);
-    once_on_down(&c->once);
+    qos2_on_down(&c->qos2);
     c->base.unreleased_from = 0; /* The broker may restart with an older state. */
     atomic_store_explicit(&c->base.options.stats->inflight_messages, 0, memory_order_relaxed);
     c->pace = (struct pace){ 0 };
-    c->is_awaiting = false;
+    c->is_flow_controlled = false;
     (void)uv_timer_stop(&c->pace_timer);
     (void)uv_timer_stop(&c->timer);
     if (c->was_full) client_wake(c); /* Backpressure may end, because the queue limit is higher while disconnected. */
@@ -333,7 +333,7 @@ void client_finish(struct mqtt_client *c)
     c->phase = CLIENT_CLOSED;
     client_wake(c);
 }
-static void client_left(struct mqtt_client *c);
+static void client_on_disconnected(struct mqtt_client *c);
 static void client_connect_again(struct mqtt_client *c);
 static void client_open_link(struct mqtt_client *c);
 
@@ -351,16 +351,16 @@ bool client_try_other_version(struct mqtt_client *c)
 
 void client_end(struct mqtt_client *c, enum connection_end end, const char *why)
 {
-    if (c->phase == CLIENT_LEAVING) {
-        client_left(c);
+    if (c->phase == CLIENT_DISCONNECTING) {
+        client_on_disconnected(c);
         return;
     }
-    if (c->phase == CLIENT_EMPTYING || c->phase == CLIENT_FAREWELL) {
+    if (c->phase == CLIENT_DRAINING || c->phase == CLIENT_DELETING_SESSION) {
         client_finish(c);
         return;
     }
     OWNED(text_builder) reason = { 0 };
-    if (end == CONNECTION_UNREACHABLE) acceptance_on_away(&c->acceptance);
+    if (end == CONNECTION_UNREACHABLE) publish_limits_on_unreachable(&c->publish_limits);
     mqtt_append_broker(&reason, &c->mqtt);
     text_append_cstr(&reason, why);
     client_drop_link(c);
@@ -374,15 +374,15 @@ static void on_link_end(void *self, const char *reason)
         client_connect_again(c);
         return;
     }
-    bool was_up = c->phase == CLIENT_UP, is_tls_trouble = c->tls != NULL && tcp_link_is_open(c->link);
+    bool was_up = c->phase == CLIENT_UP, is_tls_error = c->tls != NULL && tcp_link_is_open(c->link);
     enum connection_end end_of_link = tcp_link_was_closed(c->link) ? CONNECTION_CLOSED : CONNECTION_LOST;
     /* An MQTT 3.1.1 broker may close the socket in response to an MQTT 5 CONNECT. */
-    if (c->phase == CLIENT_CONNECTING && c->sent_ms != 0 && !c->has_answered && client_try_other_version(c)) return;
-    if (was_up && acceptance_on_cut(&c->acceptance, NULL, client_now_ms(c))) {
-        end_of_link = CONNECTION_CUT;
-        reason = ACCEPTANCE_CUT;
+    if (c->phase == CLIENT_CONNECTING && c->sent_ms != 0 && !c->has_connack && client_try_other_version(c)) return;
+    if (was_up && publish_limits_on_disconnect(&c->publish_limits, NULL, client_now_ms(c))) {
+        end_of_link = CONNECTION_PUBLISH_REJECTED;
+        reason = PUBLISH_LIMITS_DISCONNECT_REASON;
     }
-    client_end(c, was_up ? end_of_link : is_tls_trouble ? CONNECTION_BUSY : CONNECTION_UNREACHABLE, reason);
+    client_end(c, was_up ? end_of_link : is_tls_error ? CONNECTION_BUSY : CONNECTION_UNREACHABLE, reason);
 }
 
 static void on_timer(uv_timer_t *timer);
@@ -393,10 +393,10 @@ static uint64_t later_of(uint64_t a, uint64_t b)
 }
 /* Returns the deadline for the broker's response. Any received byte extends it, unless a subscription request is
  * pending. */
-static uint64_t client_answer_due_ms(const struct mqtt_client *c)
+static uint64_t client_response_due_ms(const struct mqtt_client *c)
 {
-    if (c->doubt_ms != 0) return c->doubt_ms + DOUBT_MS;
-    return (client_is_asking(c) ? c->owed_ms : later_of(c->owed_ms, c->read_ms)) + c->mqtt.answer_ms;
+    if (c->liveness_check_ms != 0) return c->liveness_check_ms + LIVENESS_TIMEOUT_MS;
+    return (client_is_subscription_pending(c) ? c->awaiting_since_ms : later_of(c->awaiting_since_ms, c->read_ms)) + c->mqtt.response_timeout_ms;
 }
 /* Returns the time of the next ping. The broker disconnects a client that is silent for 1.5 keepalive intervals, even
  * if responses are outstanding. Pings also detect a hung broker on an idle connection, since its kernel still
@@ -404,7 +404,7 @@ static uint64_t client_answer_due_ms(const struct mqtt_client *c)
 static uint64_t client_ping_due_ms(const struct mqtt_client *c)
 {
     uint64_t silent_since_ms = c->pings == 0 && c->read_ms < c->sent_ms ? c->read_ms : c->sent_ms;
-    return silent_since_ms + (c->mqtt.answer_ms < c->mqtt.keepalive_s * 500u ? c->mqtt.answer_ms : c->mqtt.keepalive_s * 500u);
+    return silent_since_ms + (c->mqtt.response_timeout_ms < c->mqtt.keepalive_s * 500u ? c->mqtt.response_timeout_ms : c->mqtt.keepalive_s * 500u);
 }
 void client_ping(struct mqtt_client *c)
 {
@@ -412,90 +412,90 @@ void client_ping(struct mqtt_client *c)
     c->pings++;
     c->pinged = c->written;
 }
-void client_watch(struct mqtt_client *c)
+void client_arm_timer(struct mqtt_client *c)
 {
     uint64_t now_ms = client_now_ms(c);
-    c->look_ms = client_ping_due_ms(c);
-    if (c->owed_ms != 0 && client_answer_due_ms(c) < c->look_ms) c->look_ms = client_answer_due_ms(c);
-    if (c->drain.ask_at_ms != 0 && c->drain.ask_at_ms < c->look_ms) c->look_ms = c->drain.ask_at_ms;
-    uint64_t stood_ms = acceptance_wake_ms(&c->acceptance);
-    if (now_ms < stood_ms && stood_ms < c->look_ms) c->look_ms = stood_ms;
-    (void)uv_timer_start(&c->timer, on_timer, timer_wait_ms(c->look_ms, now_ms), 0);
+    c->check_ms = client_ping_due_ms(c);
+    if (c->awaiting_since_ms != 0 && client_response_due_ms(c) < c->check_ms) c->check_ms = client_response_due_ms(c);
+    if (c->drain.ping_at_ms != 0 && c->drain.ping_at_ms < c->check_ms) c->check_ms = c->drain.ping_at_ms;
+    uint64_t stable_ms = publish_limits_wake_ms(&c->publish_limits);
+    if (now_ms < stable_ms && stable_ms < c->check_ms) c->check_ms = stable_ms;
+    (void)uv_timer_start(&c->timer, on_timer, timer_wait_ms(c->check_ms, now_ms), 0);
 }
-static void client_drain_ask(struct mqtt_client *c)
+static void client_drain_ping(struct mqtt_client *c)
 {
     bool is_busy = c->pings > 0 || c->is_paused || c->unacked > 0 || c->outbox.withheld > 0;
-    c->drain.ask_at_ms = is_busy ? client_now_ms(c) + DRAIN_ASK_MS : 0;
+    c->drain.ping_at_ms = is_busy ? client_now_ms(c) + DRAIN_PING_MS : 0;
     if (is_busy) return;
     c->drain.inputs = c->inputs;
     client_ping(c);
     client_flush(&c->base);
 }
-void client_drain_answered(struct mqtt_client *c)
+void client_drain_on_pingresp(struct mqtt_client *c)
 {
     struct client_drain *drain = &c->drain;
     bool is_idle = drain->inputs == c->inputs && c->unacked == 0;
-    if (!drain->is_on || drain->ask_at_ms != 0) return;
-    drain->idle_answers = is_idle ? drain->idle_answers + 1 : 0;
+    if (!drain->is_on || drain->ping_at_ms != 0) return;
+    drain->idle_responses = is_idle ? drain->idle_responses + 1 : 0;
     drain->inputs = UINT64_MAX;
-    drain->ask_at_ms = client_now_ms(c) + DRAIN_ASK_MS;
-    if (drain->idle_answers < DRAIN_ANSWERS) {
-        client_watch(c);
+    drain->ping_at_ms = client_now_ms(c) + DRAIN_PING_MS;
+    if (drain->idle_responses < DRAIN_RESPONSES) {
+        client_arm_timer(c);
         return;
     }
     *drain = (struct client_drain){ 0 };
     c->base.options.events->on_drained(c->base.options.self);
 }
 /* Handles the timer while connected. Checks for overdue responses and sends the pings that are due. */
-static void client_look(struct mqtt_client *c)
+static void client_check_deadlines(struct mqtt_client *c)
 {
     uint64_t now_ms = client_now_ms(c);
-    bool is_late = c->owed_ms != 0 && now_ms >= client_answer_due_ms(c);
-    bool is_deaf = client_is_deaf(c); /* If reading is blocked, the response may be unread in the socket. */
-    if (is_late && is_deaf) c->read_ms = now_ms;
-    if (is_late && !is_deaf && c->is_last_look) {
-        client_end(c, CONNECTION_LOST, client_is_asking(c) ? "the subscription request timed out" : "no response");
+    bool is_late = c->awaiting_since_ms != 0 && now_ms >= client_response_due_ms(c);
+    bool is_read_blocked = client_is_read_blocked(c); /* If reading is blocked, the response may be unread in the socket. */
+    if (is_late && is_read_blocked) c->read_ms = now_ms;
+    if (is_late && !is_read_blocked && c->is_last_check) {
+        client_end(c, CONNECTION_LOST, client_is_subscription_pending(c) ? "the subscription request timed out" : "no response");
         return;
     }
-    c->is_last_look = is_late && !is_deaf;
+    c->is_last_check = is_late && !is_read_blocked;
     /* Read once more before failing. After a process stall, timers run before pending data is read. */
-    if (c->is_last_look) {
+    if (c->is_last_check) {
         (void)uv_timer_start(&c->timer, on_timer, 1, 0);
         return;
     }
-    if (c->drain.ask_at_ms != 0 && now_ms >= c->drain.ask_at_ms) client_drain_ask(c);
+    if (c->drain.ping_at_ms != 0 && now_ms >= c->drain.ping_at_ms) client_drain_ping(c);
     if (now_ms >= client_ping_due_ms(c)) {
-        c->deaf_pings += is_deaf;
+        c->blocked_pings += is_read_blocked;
         client_ping(c);
         client_flush(&c->base);
     }
     /* Send the suspect outputs that were waiting for a stable connection. */
-    if (acceptance_wake_ms(&c->acceptance) != 0) client_flush(&c->base);
-    client_watch(c);
+    if (publish_limits_wake_ms(&c->publish_limits) != 0) client_flush(&c->base);
+    client_arm_timer(c);
 }
-static void client_doubt(struct connection *connection)
+static void client_check_liveness(struct connection *connection)
 {
     struct mqtt_client *c = client_of(connection);
-    if (c->phase != CLIENT_UP || c->doubt_ms != 0 || client_is_asking(c)) return;
-    c->doubt_ms = client_now_ms(c);
+    if (c->phase != CLIENT_UP || c->liveness_check_ms != 0 || client_is_subscription_pending(c)) return;
+    c->liveness_check_ms = client_now_ms(c);
     if (c->pings == 0) client_ping(c);
     client_flush(connection);
-    client_watch(c);
+    client_arm_timer(c);
 }
-void client_turn_end(struct mqtt_client *c)
+void client_end_batch(struct mqtt_client *c)
 {
     const struct connection_events *events = c->base.options.events;
     void *self = c->base.options.self;
-    c->is_ending_turn = true; /* The flushes below need no wake-up, because this function reports their results. */
+    c->is_ending_batch = true; /* The flushes below need no wake-up, because this function reports their results. */
     if (c->messages > 0) {
         atomic_store_explicit(&c->base.options.stats->last_message_wall_ms, clock_wall_ms(), memory_order_relaxed);
         c->messages = 0;
         events->on_batch_end(self);
     }
     client_recover(c);
-    if (c->phase == CLIENT_UP && once_has_completed(&c->once) && !c->has_unnumbered && !c->mqtt.is_clean) c->base.unreleased_from = c->released + 1;
+    if (c->phase == CLIENT_UP && qos2_has_completed(&c->qos2) && !c->has_unnumbered && !c->mqtt.is_clean) c->base.unreleased_from = c->released + 1;
     client_flush(&c->base);
-    c->is_ending_turn = false;
+    c->is_ending_batch = false;
     if (c->settled + c->failed > 0) {
         uint32_t failed = c->failed;
         c->settled = c->failed = 0;
@@ -506,7 +506,7 @@ void client_turn_end(struct mqtt_client *c)
         c->was_full = true; /* Outputs queued while disconnected may exceed the lower limit that now applies. */
     } else if (c->was_full) {
         c->was_full = false;
-        events->on_room(self);
+        events->on_capacity(self);
     }
 }
 static void on_pace_timer(uv_timer_t *timer)
@@ -518,16 +518,16 @@ static void on_pace_timer(uv_timer_t *timer)
 void client_set_pace(struct mqtt_client *c)
 {
     bool is_gathering = c->pace.gather_bytes > 0;
-    tcp_link_gather(c->link, is_gathering ? c->pace.gather_bytes : 1);
+    tcp_link_set_read_threshold(c->link, is_gathering ? c->pace.gather_bytes : 1);
     if (!is_gathering) (void)uv_timer_stop(&c->pace_timer);
     else if (!uv_is_active((uv_handle_t *)&c->pace_timer)) (void)uv_timer_start(&c->pace_timer, on_pace_timer, PACE_TICK_MS, PACE_TICK_MS);
 }
 static void on_link_open(void *self)
 {
     struct mqtt_client *c = self;
-    bool is_farewell = c->phase == CLIENT_FAREWELL;
+    bool is_deleting_session = c->phase == CLIENT_DELETING_SESSION;
     struct mqtt_connect connect = { .client_id = c->base.options.client_id, .username = c->mqtt.username, .password = c->mqtt.password,
-                                    .keepalive_s = (uint16_t)c->mqtt.keepalive_s, .is_v5 = c->is_v5, .is_clean = c->mqtt.is_clean || is_farewell,
+                                    .keepalive_s = (uint16_t)c->mqtt.keepalive_s, .is_v5 = c->is_v5, .is_clean = c->mqtt.is_clean || is_deleting_session,
                                     .session_expiry_s = c->mqtt.session_expiry_s, .receive_max = (uint16_t)c->mqtt.inflight };
     mqtt_connect_write(tcp_link_out(c->link), &connect);
     c->sent_ms = client_now_ms(c);
@@ -536,7 +536,7 @@ static void on_link_open(void *self)
 static void on_link_drained(void *self)
 {
     struct mqtt_client *c = self;
-    client_turn_end(c);
+    client_end_batch(c);
     client_close_step(c);
 }
 static const struct tcp_link_events link_events = {
@@ -544,13 +544,13 @@ static const struct tcp_link_events link_events = {
 /* ---- Connecting and subscribing ---- */
 static void client_open_link(struct mqtt_client *c)
 {
-    c->has_answered = false;
+    c->has_connack = false;
     c->sent_ms = 0;
     c->read_ms = client_now_ms(c);
     for (uint32_t i = 0; i < c->window; i++) c->positions[i] = UINT64_MAX;
     struct tcp_link_target target = { .host = c->mqtt.host, .port = c->mqtt.port, .tls = c->tls, .silence_ms = c->mqtt.silence_ms };
     c->link = tcp_link_open(&c->base.options.thread->loop, &target, &link_events, c);
-    (void)uv_timer_start(&c->timer, on_timer, c->mqtt.answer_ms, 0);
+    (void)uv_timer_start(&c->timer, on_timer, c->mqtt.response_timeout_ms, 0);
 }
 static void client_connect(struct connection *connection)
 {
@@ -562,9 +562,9 @@ static void client_connect(struct connection *connection)
 /* RabbitMQ cannot be identified at this point, so eviction applies to every broker that refused MQTT 5. */
 bool client_evict(struct mqtt_client *c)
 {
-    if (!c->base.options.has_memory || !c->mqtt.is_v5 || c->is_v5 || c->eviction.phase == EVICTION_DONE) return false;
-    c->eviction = (struct client_eviction){ .phase = EVICTION_STAYING };
-    (void)uv_timer_start(&c->timer, on_timer, EVICTION_STAY_MS, 0);
+    if (!c->base.options.is_stateful || !c->mqtt.is_v5 || c->is_v5 || c->eviction.phase == EVICTION_DONE) return false;
+    c->eviction = (struct client_eviction){ .phase = EVICTION_WAITING };
+    (void)uv_timer_start(&c->timer, on_timer, EVICTION_WAIT_MS, 0);
     return true;
 }
 static void client_connect_again(struct mqtt_client *c)
@@ -577,10 +577,10 @@ static void client_on_connect_time(struct mqtt_client *c)
 {
     switch (c->eviction.phase) {
     case EVICTION_NONE: case EVICTION_DONE: client_end(c, CONNECTION_UNREACHABLE, "no response"); return;
-    case EVICTION_LEAVING: client_connect_again(c); return;
-    case EVICTION_STAYING:
-        c->eviction.phase = EVICTION_LEAVING;
-        (void)uv_timer_start(&c->timer, on_timer, EVICTION_LEAVE_MS, 0);
+    case EVICTION_DISCONNECTING: client_connect_again(c); return;
+    case EVICTION_WAITING:
+        c->eviction.phase = EVICTION_DISCONNECTING;
+        (void)uv_timer_start(&c->timer, on_timer, EVICTION_DISCONNECT_MS, 0);
         mqtt_disconnect_write(tcp_link_out(c->link), false, false);
         tcp_link_flush(c->link);
         return;
@@ -591,25 +591,25 @@ static void on_timer(uv_timer_t *timer)
     struct mqtt_client *c = container_of(timer, struct mqtt_client, timer);
     switch (c->phase) {
     case CLIENT_CONNECTING: client_on_connect_time(c); return;
-    case CLIENT_EMPTYING: case CLIENT_LEAVING: case CLIENT_FAREWELL:
+    case CLIENT_DRAINING: case CLIENT_DISCONNECTING: case CLIENT_DELETING_SESSION:
         if (uv_timer_get_repeat(timer) == 0 || ++c->close_ticks == CONNECTION_CLOSE_TICKS) client_finish(c);
         return;
     case CLIENT_IDLE: case CLIENT_CLOSED: return;
-    case CLIENT_UP: client_look(c); return;
+    case CLIENT_UP: client_check_deadlines(c); return;
     }
 }
 static void client_write_subscribe(struct mqtt_client *c, const struct connection_filter *filters, size_t count)
 {
     struct mqtt_filter *list = mem_zalloc_array(count + 1, sizeof *list);
-    c->qos_asked = 0;
+    c->qos_requested = 0;
     c->is_sharing = false;
     for (size_t i = 0; i < count; i++) {
         list[i] = (struct mqtt_filter){ .filter = filters[i].filter, .qos = filters[i].qos };
-        if (filters[i].qos > c->qos_asked) c->qos_asked = filters[i].qos;
+        if (filters[i].qos > c->qos_requested) c->qos_requested = filters[i].qos;
         c->is_sharing |= strncmp(filters[i].filter, "$share/", 7) == 0;
     }
-    c->is_asking_qos_2 = !c->is_v5 && (c->once.outputs != NULL || c->is_sharing) && c->qos_asked < 2;
-    if (c->is_asking_qos_2) list[count++] = (struct mqtt_filter){ .filter = QOS_2_FILTER, .qos = 2 };
+    c->is_probing_qos_2 = !c->is_v5 && (c->qos2.outputs != NULL || c->is_sharing) && c->qos_requested < 2;
+    if (c->is_probing_qos_2) list[count++] = (struct mqtt_filter){ .filter = QOS_2_FILTER, .qos = 2 };
     mqtt_subscribe_write(tcp_link_out(c->link),
                          &(struct mqtt_subscribe){ .id = CLIENT_SUBSCRIBE_ID, .subscription = c->has_subscription_ids ? c->subscription : 0,
                                                    .filters = list, .count = count }, c->is_v5);
@@ -624,11 +624,11 @@ static void client_subscribe(struct connection *connection, const struct connect
     c->refused = 0;
     c->subscription = filters->subscription;
     if (filters->count > 0) client_write_subscribe(c, filters->items, filters->count);
-    if (filters->former_count > 0) {
-        mqtt_unsubscribe_write(tcp_link_out(c->link), CLIENT_UNSUBSCRIBE_ID, (const char *const *)filters->former, filters->former_count, c->is_v5);
+    if (filters->previous_count > 0) {
+        mqtt_unsubscribe_write(tcp_link_out(c->link), CLIENT_UNSUBSCRIBE_ID, (const char *const *)filters->previous, filters->previous_count, c->is_v5);
         c->is_unsubscribing = true;
     }
-    c->owed_ms = 0; /* Restart the response timeout for this request. */
+    c->awaiting_since_ms = 0; /* Restart the response timeout for this request. */
     client_flush(connection);
 }
 /* Marks require MQTT 5, whose UNSUBACK reports whether a subscription existed (section 3.11.3). */
@@ -636,7 +636,7 @@ static bool client_mark(struct connection *connection, const struct connection_m
 {
     struct mqtt_client *c = client_of(connection);
     struct mqtt_filter added[32];
-    c->marking.lacks_v5 = !c->is_v5;
+    c->marking.needs_v5 = !c->is_v5;
     if (!c->is_v5 || c->phase != CLIENT_UP) return c->is_v5;
     for (uint32_t i = 0; i < marks->added_count; i++) added[i] = (struct mqtt_filter){ .filter = marks->added[i] };
     if (marks->added_count > 0)
@@ -650,8 +650,8 @@ static void client_drain(struct connection *connection)
 {
     struct mqtt_client *c = client_of(connection);
     if (c->phase != CLIENT_UP || c->drain.is_on) return;
-    c->drain = (struct client_drain){ .is_on = true, .inputs = UINT64_MAX, .ask_at_ms = client_now_ms(c) };
-    client_watch(c);
+    c->drain = (struct client_drain){ .is_on = true, .inputs = UINT64_MAX, .ping_at_ms = client_now_ms(c) };
+    client_arm_timer(c);
 }
 static void client_resume(struct connection *connection)
 {
@@ -661,7 +661,7 @@ static void client_disconnect(struct connection *connection)
 {
     struct mqtt_client *c = client_of(connection);
     /* Retry MQTT 5, because an unrelated disconnect may have caused the fallback to 3.1.1. */
-    if (c->marking.lacks_v5) c->is_v5 = c->mqtt.is_v5;
+    if (c->marking.needs_v5) c->is_v5 = c->mqtt.is_v5;
     client_drop_link(c);
     c->phase = CLIENT_IDLE;
 }
@@ -671,23 +671,23 @@ static void client_disconnect(struct connection *connection)
  * data resets the connection. The broker could then miss the final acknowledgements and redeliver their inputs. */
 void client_close_step(struct mqtt_client *c)
 {
-    if (c->phase != CLIENT_EMPTYING || !outbox_is_empty(&c->outbox) || tcp_link_unsent_bytes(c->link) > 0) return;
-    c->phase = CLIENT_LEAVING;
-    mqtt_disconnect_write(tcp_link_out(c->link), c->is_v5, c->how == CONNECTION_FORGET_SESSION);
+    if (c->phase != CLIENT_DRAINING || !outbox_is_empty(&c->outbox) || tcp_link_unsent_bytes(c->link) > 0) return;
+    c->phase = CLIENT_DISCONNECTING;
+    mqtt_disconnect_write(tcp_link_out(c->link), c->is_v5, c->how == CONNECTION_DELETE_SESSION);
     tcp_link_flush(c->link);
     tcp_link_resume(c->link);
 }
-static void client_say_farewell(struct mqtt_client *c, uint64_t timeout_ms)
+static void client_delete_session(struct mqtt_client *c, uint64_t timeout_ms)
 {
     client_drop_link(c);
-    c->phase = CLIENT_FAREWELL;
+    c->phase = CLIENT_DELETING_SESSION;
     client_open_link(c);
     (void)uv_timer_start(&c->timer, on_timer, timeout_ms, 0);
 }
 /* In MQTT 5, DISCONNECT can delete the session. MQTT 3.1.1 requires another connection with a clean start. */
-static void client_left(struct mqtt_client *c)
+static void client_on_disconnected(struct mqtt_client *c)
 {
-    if (c->how == CONNECTION_FORGET_SESSION && !c->is_v5) client_say_farewell(c, CLOSE_MORE_MS);
+    if (c->how == CONNECTION_DELETE_SESSION && !c->is_v5) client_delete_session(c, DELETE_SESSION_TIMEOUT_MS);
     else client_finish(c);
 }
 static void client_close(struct connection *connection, enum connection_close how, uint32_t timeout_ms)
@@ -700,10 +700,10 @@ static void client_close(struct connection *connection, enum connection_close ho
         return;
     }
     if (!was_up) {
-        client_say_farewell(c, timeout_ms);
+        client_delete_session(c, timeout_ms);
         return;
     }
-    c->phase = CLIENT_EMPTYING;
+    c->phase = CLIENT_DRAINING;
     client_flush(connection);
     client_wake(c);
     (void)uv_timer_start(&c->timer, on_timer, timeout_ms / CONNECTION_CLOSE_TICKS, timeout_ms / CONNECTION_CLOSE_TICKS);
@@ -713,11 +713,11 @@ static void on_timers_closed(uv_handle_t *handle)
     struct mqtt_client *c = container_of((uv_timer_t *)handle, struct mqtt_client, pace_timer);
     const struct connection_events *events = c->base.options.events;
     void *self = c->base.options.self;
-    outbox_leave(&c->outbox, events, self);
+    outbox_close(&c->outbox, events, self);
     bytes_buffer_free(&c->rx);
     bytes_buffer_free(&c->waiting_acks);
     bytes_buffer_free(&c->waiting_completes);
-    once_free(&c->once);
+    qos2_free(&c->qos2);
     mqtt_options_free(&c->mqtt);
     tls_context_close(c->tls);
     free(c->positions);
@@ -737,8 +737,8 @@ static void on_wake(struct thread_task *task)
         uv_close((uv_handle_t *)&c->timer, on_timer_closed);
         return;
     }
-    client_take_rest(c);
-    client_turn_end(c);
+    client_process_buffered(c);
+    client_end_batch(c);
     client_close_step(c);
 }
 static int client_open_tls(struct mqtt_client *c, struct text_builder *why)
@@ -764,10 +764,10 @@ static int client_open(struct connection **out, const struct connection_options 
     c->window = connector_param(options->params, "window", NULL) == NULL ? WINDOW_DEFAULT : c->mqtt.window;
     c->positions = mem_zalloc_array(c->window, sizeof *c->positions);
     c->free_ids = mem_zalloc_array(c->window, sizeof *c->free_ids);
-    if (options->qos_2_sinks > 0) once_open(&c->once, options->has_memory ? 0 : options->qos_2_sinks);
+    if (options->qos_2_sinks > 0) qos2_open(&c->qos2, options->is_stateful ? 0 : options->qos_2_sinks);
     bool has_inflight = connector_param(options->params, "inflight", NULL) != NULL;
-    if (options->has_several_sinks && !has_inflight) c->mqtt.inflight = LIMIT_INPUTS_PASSED_MAX;
-    if (c->once.rows > 0 && (!has_inflight || c->mqtt.inflight > ONCE_INPUTS_MAX)) c->mqtt.inflight = ONCE_INPUTS_MAX;
+    if (options->has_several_sinks && !has_inflight) c->mqtt.inflight = LIMIT_SINK_BACKLOG_MAX;
+    if (c->qos2.rows > 0 && (!has_inflight || c->mqtt.inflight > QOS2_INPUTS_MAX)) c->mqtt.inflight = QOS2_INPUTS_MAX;
     c->wake.run = on_wake;
     (void)uv_timer_init(&options->thread->loop, &c->timer);
     (void)uv_timer_init(&options->thread->loop, &c->pace_timer);
@@ -791,6 +791,6 @@ const struct connection_class mqtt_native_class = {
     .release = client_release_numbers,
     .resume = client_resume,
     .disconnect = client_disconnect,
-    .doubt = client_doubt,
+    .check_liveness = client_check_liveness,
     .close = client_close,
 };

@@ -240,8 +240,8 @@ static void end(struct bytes_buffer *out, const uint8_t *at)
 void mqtt_connect_write(struct bytes_buffer *out, const struct mqtt_connect *c)
 {
     struct text id = text_of(c->client_id), username = text_of(c->username), password = text_of(c->password);
-    bool is_kept = !c->is_clean;
-    size_t properties = c->is_v5 ? (is_kept ? 5u : 0u) + 3u : 0u;
+    bool is_persistent = !c->is_clean;
+    size_t properties = c->is_v5 ? (is_persistent ? 5u : 0u) + 3u : 0u;
     size_t body = 10 + (c->is_v5 ? 1 + properties : 0) + 2 + id.length + (c->username == NULL ? 0 : 2 + username.length) +
                   (c->password == NULL ? 0 : 2 + password.length);
     uint32_t flags = (c->is_clean ? 0x02u : 0) | (c->username == NULL ? 0 : 0x80u) | (c->password == NULL ? 0 : 0x40u);
@@ -252,7 +252,7 @@ void mqtt_connect_write(struct bytes_buffer *out, const struct mqtt_connect *c)
     at = put_u16(at, c->keepalive_s);
     if (c->is_v5) {
         at = put_varint(at, properties);
-        if (is_kept) at = put_u32(put_u8(at, 0x11), c->session_expiry_s);
+        if (is_persistent) at = put_u32(put_u8(at, 0x11), c->session_expiry_s);
         at = put_u16(put_u8(at, 0x21), c->receive_max);
     }
     at = put_string(at, id);
@@ -315,9 +315,9 @@ void mqtt_pingreq_write(struct bytes_buffer *out)
     end(out, begin(out, MQTT_PINGREQ << 4, 0));
 }
 
-void mqtt_disconnect_write(struct bytes_buffer *out, bool is_v5, bool is_forgetting)
+void mqtt_disconnect_write(struct bytes_buffer *out, bool is_v5, bool deletes_session)
 {
-    uint8_t *at = begin(out, (uint8_t)(MQTT_DISCONNECT << 4), is_v5 && is_forgetting ? 7 : 0);
-    if (is_v5 && is_forgetting) at = put_u32(put_u8(put_u8(put_u8(at, 0), 5), 0x11), 0);
+    uint8_t *at = begin(out, (uint8_t)(MQTT_DISCONNECT << 4), is_v5 && deletes_session ? 7 : 0);
+    if (is_v5 && deletes_session) at = put_u32(put_u8(put_u8(put_u8(at, 0), 5), 0x11), 0);
     end(out, at);
 }

@@ -91,6 +91,6 @@ void mqtt_subscribe_write(struct bytes_buffer *out, const struct mqtt_subscribe 
 void mqtt_unsubscribe_write(struct bytes_buffer *out, uint16_t id, const char *const *filters, size_t count, bool is_v5);
 void mqtt_pingreq_write(struct bytes_buffer *out);
 /* In MQTT 5, `deletes_session` sets the session expiry to 0, so that the broker deletes the session. */
-void mqtt_disconnect_write(struct bytes_buffer *out, bool is_v5, bool is_forgetting);
+void mqtt_disconnect_write(struct bytes_buffer *out, bool is_v5, bool deletes_session);
 /* Returns the encoded size of a PUBLISH packet in bytes. */
 size_t mqtt_publish_bytes(const struct mqtt_publish *publish, bool is_v5);

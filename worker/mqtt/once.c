@@ -8,193 +8,193 @@
 /* Returns the packet id for a row and slot. Row 0 is for outputs without an input. */
 static uint16_t id_at(uint32_t row, uint32_t slot)
 {
-    return (uint16_t)(ONCE_FIRST_ID + row * ONCE_SLOTS + slot);
+    return (uint16_t)(QOS2_FIRST_ID + row * QOS2_SLOTS + slot);
 }
-static void make_ids(struct once *once, uint32_t rows)
+static void make_ids(struct qos2 *qos2, uint32_t rows)
 {
-    once->rows = rows;
-    once->ids = (rows > 0 ? rows + 1 : 3) * ONCE_SLOTS;
-    once->outputs = mem_zalloc_array(once->ids, sizeof *once->outputs);
+    qos2->rows = rows;
+    qos2->ids = (rows > 0 ? rows + 1 : 3) * QOS2_SLOTS;
+    qos2->outputs = mem_zalloc_array(qos2->ids, sizeof *qos2->outputs);
 }
-void once_open(struct once *once, uint32_t outputs)
+void qos2_open(struct qos2 *qos2, uint32_t outputs)
 {
-    *once = (struct once){ 0 };
-    make_ids(once, outputs < ONCE_ROWS_MAX ? outputs : ONCE_ROWS_MAX);
+    *qos2 = (struct qos2){ 0 };
+    make_ids(qos2, outputs < QOS2_ROWS_MAX ? outputs : QOS2_ROWS_MAX);
 }
-void once_free(struct once *once)
+void qos2_free(struct qos2 *qos2)
 {
-    free(once->outputs);
-    *once = (struct once){ 0 };
+    free(qos2->outputs);
+    *qos2 = (struct qos2){ 0 };
 }
 /* The state of released outputs survives a reconnect only if the broker still has the session. */
-bool once_on_up(struct once *once, bool has_session, uint32_t quota)
+bool qos2_on_up(struct qos2 *qos2, bool has_session, uint32_t quota)
 {
-    once->quota = quota;
-    once->is_recovering = has_session && once->outputs != NULL;
-    for (uint32_t i = 0; once->outputs != NULL && !has_session && i < once->ids; i++) once->outputs[i] = (struct once_output){ 0 };
-    if (!has_session) once->under_way = 0;
-    return once->is_recovering;
+    qos2->quota = quota;
+    qos2->is_recovering = has_session && qos2->outputs != NULL;
+    for (uint32_t i = 0; qos2->outputs != NULL && !has_session && i < qos2->ids; i++) qos2->outputs[i] = (struct qos2_output){ 0 };
+    if (!has_session) qos2->in_flight = 0;
+    return qos2->is_recovering;
 }
-void once_on_down(struct once *once)
+void qos2_on_down(struct qos2 *qos2)
 {
-    once->under_way = once->leftovers = 0;
-    once->is_recovering = once->has_all_come = false;
-    memset(once->inputs, 0, sizeof once->inputs);
-    for (uint32_t i = 0; once->outputs != NULL && i < once->ids; i++) {
-        struct once_output *output = &once->outputs[i];
-        bool is_to_be_released = output->phase == ONCE_RECEIVED && once_is_numbered(once, (uint16_t)(ONCE_FIRST_ID + i));
-        if (is_to_be_released || (output->phase == ONCE_RELEASED && output->position != UINT64_MAX)) once->under_way++;
-        else *output = (struct once_output){ 0 };
+    qos2->in_flight = qos2->leftovers = 0;
+    qos2->is_recovering = qos2->is_redelivery_done = false;
+    memset(qos2->inputs, 0, sizeof qos2->inputs);
+    for (uint32_t i = 0; qos2->outputs != NULL && i < qos2->ids; i++) {
+        struct qos2_output *output = &qos2->outputs[i];
+        bool is_to_be_released = output->phase == QOS2_RECEIVED && qos2_is_numbered(qos2, (uint16_t)(QOS2_FIRST_ID + i));
+        if (is_to_be_released || (output->phase == QOS2_RELEASED && output->position != UINT64_MAX)) qos2->in_flight++;
+        else *output = (struct qos2_output){ 0 };
     }
 }
-uint64_t once_keep(struct once *once, uint16_t id)
+uint64_t qos2_reserve(struct qos2 *qos2, uint16_t id)
 {
-    uint64_t superseded = once_on_complete(once, id);
-    once_output(once, id)->phase = ONCE_KEPT;
+    uint64_t superseded = qos2_on_complete(qos2, id);
+    qos2_output(qos2, id)->phase = QOS2_RESERVED;
     return superseded;
 }
-static void recover_id(const struct once *once, uint16_t id, void (*release)(void *self, uint16_t id), void *self)
+static void recover_id(const struct qos2 *qos2, uint16_t id, void (*release)(void *self, uint16_t id), void *self)
 {
-    struct once_output *output = once_output(once, id);
-    if (output->phase == ONCE_KEPT) output->phase = ONCE_FREE;
-    else if (output->phase != ONCE_RECEIVED) release(self, id);
+    struct qos2_output *output = qos2_output(qos2, id);
+    if (output->phase == QOS2_RESERVED) output->phase = QOS2_FREE;
+    else if (output->phase != QOS2_RECEIVED) release(self, id);
 }
-void once_recover(struct once *once, uint64_t next_number, uint64_t unreleased_from, void (*release)(void *self, uint16_t id), void *self)
+void qos2_recover(struct qos2 *qos2, uint64_t next_number, uint64_t unreleased_from, void (*release)(void *self, uint16_t id), void *self)
 {
-    for (uint16_t id = ONCE_FIRST_ID; unreleased_from == 0 && !once_is_numbered(once, id); id++) recover_id(once, id, release, self);
+    for (uint16_t id = QOS2_FIRST_ID; unreleased_from == 0 && !qos2_is_numbered(qos2, id); id++) recover_id(qos2, id, release, self);
     /* Skip the ids of the next QOS2_SLOTS outputs, which may have been sent already and must stay unreleased. */
-    for (uint64_t at = next_number + ONCE_SLOTS; once->rows == 0 && at < next_number + 2 * ONCE_SLOTS; at++)
-        if (unreleased_from == 0 || at >= unreleased_from + 2 * ONCE_SLOTS) recover_id(once, once_claim_number(once, at), release, self);
-    once->is_recovering = false;
+    for (uint64_t at = next_number + QOS2_SLOTS; qos2->rows == 0 && at < next_number + 2 * QOS2_SLOTS; at++)
+        if (unreleased_from == 0 || at >= unreleased_from + 2 * QOS2_SLOTS) recover_id(qos2, qos2_claim_number(qos2, at), release, self);
+    qos2->is_recovering = false;
 }
 
 /* ---- Inputs ---- */
-static struct once_input *input_find(const struct once *once, uint16_t id)
+static struct qos2_input *input_find(const struct qos2 *qos2, uint16_t id)
 {
-    const struct once_input *input = &once->inputs[id % ONCE_SLOTS];
-    return id != 0 && input->id == id ? (struct once_input *)(uintptr_t)input : NULL;
+    const struct qos2_input *input = &qos2->inputs[id % QOS2_SLOTS];
+    return id != 0 && input->id == id ? (struct qos2_input *)(uintptr_t)input : NULL;
 }
-void once_end_input(struct once *once, uint16_t id, bool is_acknowledged)
+void qos2_on_input_processed(struct qos2 *qos2, uint16_t id, bool is_acknowledged)
 {
-    struct once_input *input = input_find(once, id);
-    if (input != NULL && !is_acknowledged) input->is_loose = true;
+    struct qos2_input *input = input_find(qos2, id);
+    if (input != NULL && !is_acknowledged) input->is_at_least_once = true;
 }
-bool once_is_awaited(const struct once *once, uint16_t id)
+bool qos2_is_awaited(const struct qos2 *qos2, uint16_t id)
 {
-    const struct once_input *input = input_find(once, id);
-    return input != NULL && !input->is_loose && input->awaited > 0;
+    const struct qos2_input *input = input_find(qos2, id);
+    return input != NULL && !input->is_at_least_once && input->awaited > 0;
 }
-void once_end(struct once *once, uint16_t id, void (*release)(void *self, uint16_t id), void *self)
+void qos2_complete_input(struct qos2 *qos2, uint16_t id, void (*release)(void *self, uint16_t id), void *self)
 {
-    struct once_input *input = input_find(once, id);
+    struct qos2_input *input = input_find(qos2, id);
     if (input == NULL) return;
     for (uint32_t i = 0; i < input->outputs; i++) {
-        uint16_t output = id_at(1 + i, id % ONCE_SLOTS);
-        if (once_output(once, output)->phase == ONCE_RECEIVED) release(self, output);
-        once_output(once, output)->input = 0; /* The broker may reuse the input's packet id. */
+        uint16_t output = id_at(1 + i, id % QOS2_SLOTS);
+        if (qos2_output(qos2, output)->phase == QOS2_RECEIVED) release(self, output);
+        qos2_output(qos2, output)->input = 0; /* The broker may reuse the input's packet id. */
     }
-    *input = (struct once_input){ 0 };
+    *input = (struct qos2_input){ 0 };
 }
-void once_end_former(struct once *once, uint16_t id, void (*release)(void *self, uint16_t id), void *self)
+void qos2_complete_previous_input(struct qos2 *qos2, uint16_t id, void (*release)(void *self, uint16_t id), void *self)
 {
-    for (uint32_t row = 1; row <= once->rows; row++) release(self, id_at(row, id % ONCE_SLOTS));
+    for (uint32_t row = 1; row <= qos2->rows; row++) release(self, id_at(row, id % QOS2_SLOTS));
 }
 
 /* ---- Outputs ---- */
-uint16_t once_claim(struct once *once, uint16_t id, bool is_repeated)
+uint16_t qos2_claim(struct qos2 *qos2, uint16_t id, bool is_redelivered)
 {
-    struct once_input *input = &once->inputs[id % ONCE_SLOTS];
+    struct qos2_input *input = &qos2->inputs[id % QOS2_SLOTS];
     /* The QoS 2 output may be inherited from an earlier version of the program. */
-    if (once->outputs == NULL) make_ids(once, 0);
-    if (id == 0 || once->rows == 0 || (input->id != 0 && input->id != id)) return 0;
+    if (qos2->outputs == NULL) make_ids(qos2, 0);
+    if (id == 0 || qos2->rows == 0 || (input->id != 0 && input->id != id)) return 0;
     input->id = id;
-    input->is_repeated = is_repeated;
-    if (input->outputs < once->rows && input->outputs < once->quota) return id_at(++input->outputs, id % ONCE_SLOTS);
-    input->is_loose = true;
+    input->is_redelivered = is_redelivered;
+    if (input->outputs < qos2->rows && input->outputs < qos2->quota) return id_at(++input->outputs, id % QOS2_SLOTS);
+    input->is_at_least_once = true;
     return 0;
 }
-uint16_t once_claim_number(struct once *once, uint64_t number)
+uint16_t qos2_claim_number(struct qos2 *qos2, uint64_t number)
 {
-    if (once->outputs == NULL) make_ids(once, 0);
-    return id_at(once->rows + 1, (uint32_t)(number % (2 * ONCE_SLOTS)));
+    if (qos2->outputs == NULL) make_ids(qos2, 0);
+    return id_at(qos2->rows + 1, (uint32_t)(number % (2 * QOS2_SLOTS)));
 }
-void once_on_received_number(struct once *once, uint16_t id, uint64_t number)
+void qos2_on_received_number(struct qos2 *qos2, uint16_t id, uint64_t number)
 {
-    struct once_output *output = once_output(once, id);
-    output->phase = ONCE_RECEIVED;
+    struct qos2_output *output = qos2_output(qos2, id);
+    output->phase = QOS2_RECEIVED;
     output->position = number;
 }
-void once_release(struct once *once, uint64_t number, void (*release)(void *self, uint16_t id), void *self)
+void qos2_release(struct qos2 *qos2, uint64_t number, void (*release)(void *self, uint16_t id), void *self)
 {
     /* Release the oldest output first, because the broker forwards outputs in PUBREL order. */
-    for (uint64_t at = number + 1; at <= number + 2 * ONCE_SLOTS && once->outputs != NULL && once->rows == 0; at++) {
-        uint16_t id = once_claim_number(once, at);
-        struct once_output *output = once_output(once, id);
-        if (output->phase != ONCE_RECEIVED || output->position > number) continue;
+    for (uint64_t at = number + 1; at <= number + 2 * QOS2_SLOTS && qos2->outputs != NULL && qos2->rows == 0; at++) {
+        uint16_t id = qos2_claim_number(qos2, at);
+        struct qos2_output *output = qos2_output(qos2, id);
+        if (output->phase != QOS2_RECEIVED || output->position > number) continue;
         /* The output stops counting against the quota when the broker reads the PUBREL. */
-        *output = (struct once_output){ 0 };
-        once->under_way--;
+        *output = (struct qos2_output){ 0 };
+        qos2->in_flight--;
         release(self, id);
     }
 }
 /* Returns the id of the output QOS2_SLOTS numbers earlier, which must complete before `id` can be used. */
-static uint16_t id_before(const struct once *once, uint16_t id)
+static uint16_t id_before(const struct qos2 *qos2, uint16_t id)
 {
-    return id_at(once->rows + 1, ((uint32_t)id - id_at(once->rows + 1, 0) + ONCE_SLOTS) % (2 * ONCE_SLOTS));
+    return id_at(qos2->rows + 1, ((uint32_t)id - id_at(qos2->rows + 1, 0) + QOS2_SLOTS) % (2 * QOS2_SLOTS));
 }
-uint16_t once_sendable(const struct once *once, uint16_t id)
+uint16_t qos2_sendable(const struct qos2 *qos2, uint16_t id)
 {
-    if (once->is_recovering || once->under_way >= once->quota) return 0;
-    if (id != 0 && once_is_numbered(once, id) && once_output(once, id_before(once, id))->phase != ONCE_FREE) return 0;
-    if (id != 0) return once_output(once, id)->phase == ONCE_FREE ? id : 0;
-    for (uint32_t slot = 0; slot < ONCE_SLOTS; slot++)
-        if (once_output(once, id_at(0, slot))->phase == ONCE_FREE) return id_at(0, slot);
+    if (qos2->is_recovering || qos2->in_flight >= qos2->quota) return 0;
+    if (id != 0 && qos2_is_numbered(qos2, id) && qos2_output(qos2, id_before(qos2, id))->phase != QOS2_FREE) return 0;
+    if (id != 0) return qos2_output(qos2, id)->phase == QOS2_FREE ? id : 0;
+    for (uint32_t slot = 0; slot < QOS2_SLOTS; slot++)
+        if (qos2_output(qos2, id_at(0, slot))->phase == QOS2_FREE) return id_at(0, slot);
     return 0;
 }
-bool once_on_sent(struct once *once, uint16_t id, uint16_t input_id, uint64_t position)
+bool qos2_on_sent(struct qos2 *qos2, uint16_t id, uint16_t input_id, uint64_t position)
 {
-    struct once_input *input = id >= id_at(1, 0) ? input_find(once, input_id) : NULL;
-    *once_output(once, id) = (struct once_output){ .position = position, .input = input == NULL ? 0 : input_id, .phase = ONCE_PUBLISHED };
-    once->under_way++;
+    struct qos2_input *input = id >= id_at(1, 0) ? input_find(qos2, input_id) : NULL;
+    *qos2_output(qos2, id) = (struct qos2_output){ .position = position, .input = input == NULL ? 0 : input_id, .phase = QOS2_PUBLISHED };
+    qos2->in_flight++;
     if (input != NULL) input->awaited++;
-    return input != NULL && input->is_repeated;
+    return input != NULL && input->is_redelivered;
 }
-static struct once_input *output_answered(struct once *once, const struct once_output *output)
+static struct qos2_input *output_on_response(struct qos2 *qos2, const struct qos2_output *output)
 {
-    struct once_input *input = input_find(once, output->input);
+    struct qos2_input *input = input_find(qos2, output->input);
     if (input != NULL) input->awaited--;
     return input;
 }
-bool once_on_received(struct once *once, uint16_t id)
+bool qos2_on_received(struct qos2 *qos2, uint16_t id)
 {
-    struct once_output *output = once_output(once, id);
-    const struct once_input *input = output_answered(once, output);
-    output->phase = ONCE_RECEIVED;
-    return input == NULL || input->is_loose;
+    struct qos2_output *output = qos2_output(qos2, id);
+    const struct qos2_input *input = output_on_response(qos2, output);
+    output->phase = QOS2_RECEIVED;
+    return input == NULL || input->is_at_least_once;
 }
-void once_on_refused(struct once *once, uint16_t id)
+void qos2_on_refused(struct qos2 *qos2, uint16_t id)
 {
-    struct once_output *output = once_output(once, id);
-    (void)output_answered(once, output);
-    *output = (struct once_output){ 0 };
-    once->under_way--;
+    struct qos2_output *output = qos2_output(qos2, id);
+    (void)output_on_response(qos2, output);
+    *output = (struct qos2_output){ 0 };
+    qos2->in_flight--;
 }
-void once_on_released(struct once *once, uint16_t id)
+void qos2_on_released(struct qos2 *qos2, uint16_t id)
 {
-    struct once_output *output = once_output(once, id);
-    if (output->phase == ONCE_FREE) {
+    struct qos2_output *output = qos2_output(qos2, id);
+    if (output->phase == QOS2_FREE) {
         output->position = UINT64_MAX;
-        once->leftovers++;
+        qos2->leftovers++;
     }
-    output->phase = ONCE_RELEASED;
+    output->phase = QOS2_RELEASED;
 }
-uint64_t once_on_complete(struct once *once, uint16_t id)
+uint64_t qos2_on_complete(struct qos2 *qos2, uint16_t id)
 {
-    struct once_output *output = once_output(once, id);
-    if (output == NULL || output->phase != ONCE_RELEASED) return UINT64_MAX;
+    struct qos2_output *output = qos2_output(qos2, id);
+    if (output == NULL || output->phase != QOS2_RELEASED) return UINT64_MAX;
     uint64_t position = output->position;
-    *output = (struct once_output){ 0 };
-    if (position == UINT64_MAX) once->leftovers--;
-    else once->under_way--;
+    *output = (struct qos2_output){ 0 };
+    if (position == UINT64_MAX) qos2->leftovers--;
+    else qos2->in_flight--;
     return position;
 }

@@ -38,113 +38,113 @@
 
 /* Packet ids form rows of this length, with one column per input. Row 0 is for outputs without an input, and row n is
  * for the nth output of each input. */
-#define ONCE_SLOTS 32u
+#define QOS2_SLOTS 32u
 /* Limit on unacknowledged inputs. One slot is reserved for unreleased outputs of the preceding input. */
-#define ONCE_INPUTS_MAX (ONCE_SLOTS - 1)
-#define ONCE_ROWS_MAX 8u /* Maximum number of exactly-once outputs per input. */
-#define ONCE_FIRST_ID 1024u /* QoS 1 publications use lower ids. */
+#define QOS2_INPUTS_MAX (QOS2_SLOTS - 1)
+#define QOS2_ROWS_MAX 8u /* Maximum number of exactly-once outputs per input. */
+#define QOS2_FIRST_ID 1024u /* QoS 1 publications use lower ids. */
 /* In-flight limit for MQTT 3.1.1, which has no Receive Maximum. Matches the Mosquitto default. */
-#define ONCE_QUOTA_V3 20u
+#define QOS2_QUOTA_V3 20u
 
-enum once_phase {
-    ONCE_FREE,
-    ONCE_PUBLISHED, /* Waiting for PUBREC. */
-    ONCE_RECEIVED, /* PUBREC has arrived, and PUBREL is deferred. */
-    ONCE_RELEASED, /* Waiting for PUBCOMP. */
-    ONCE_KEPT, /* Reserved during recovery for an output that is about to be sent. */
+enum qos2_phase {
+    QOS2_FREE,
+    QOS2_PUBLISHED, /* Waiting for PUBREC. */
+    QOS2_RECEIVED, /* PUBREC has arrived, and PUBREL is deferred. */
+    QOS2_RELEASED, /* Waiting for PUBCOMP. */
+    QOS2_RESERVED, /* Reserved during recovery for an output that is about to be sent. */
 };
-struct once_output { /* The state of one packet id. */
+struct qos2_output { /* The state of one packet id. */
     /* Outbox position, or UINT64_MAX if the output is not in the outbox. For a numbered output in QOS2_RECEIVED, this
      * is the output number instead. */
     uint64_t position;
     uint16_t input;
-    uint8_t phase;                       /* enum once_phase */
+    uint8_t phase;                       /* enum qos2_phase */
 };
-struct once_input { /* An unfinished input that has QoS 2 outputs. */
+struct qos2_input { /* An unfinished input that has QoS 2 outputs. */
     uint16_t id; /* 0 if the slot is free. */
     uint8_t outputs;
     uint8_t awaited; /* Number of outputs that are waiting for PUBREC. */
-    bool is_loose; /* The input and its outputs are acknowledged independently. */
-    bool is_repeated; /* The input was redelivered, so its outputs may have been sent before. */
+    bool is_at_least_once; /* The input and its outputs are acknowledged independently. */
+    bool is_redelivered; /* The input was redelivered, so its outputs may have been sent before. */
 };
-struct once { /* Per-connection state. Stays zeroed if there are no QoS 2 outputs. */
-    struct once_output *outputs; /* Indexed by packet id - QOS2_FIRST_ID. Owned. */
+struct qos2 { /* Per-connection state. Stays zeroed if there are no QoS 2 outputs. */
+    struct qos2_output *outputs; /* Indexed by packet id - QOS2_FIRST_ID. Owned. */
     uint32_t rows; /* Number of rows for outputs that derive their id from an input. */
     uint32_t ids; /* Length of `outputs`. Covers row 0 and either the input rows or two rows for numbered outputs. */
-    struct once_input inputs[ONCE_SLOTS];
+    struct qos2_input inputs[QOS2_SLOTS];
     uint32_t quota; /* Maximum number of QoS 2 publications in flight. */
-    uint32_t under_way;
+    uint32_t in_flight;
     /* Released ids that await PUBCOMP and have no outbox record, such as those of a previous owner. */
     uint32_t leftovers;
     bool is_recovering; /* The outputs left by the previous connection have not been released yet. */
-    bool has_all_come; /* All redelivered inputs have arrived, although some may still be buffered. */
+    bool is_redelivery_done; /* All redelivered inputs have arrived, although some may still be buffered. */
 };
 
 /* `outputs` is the maximum number of outputs per input. Pass 0 if outputs are numbered or cannot be delivered exactly
  * once. */
-void once_open(struct once *once, uint32_t outputs);
-void once_free(struct once *once);
-static inline bool once_is_id(uint16_t id)
+void qos2_open(struct qos2 *qos2, uint32_t outputs);
+void qos2_free(struct qos2 *qos2);
+static inline bool qos2_is_id(uint16_t id)
 {
-    return id >= ONCE_FIRST_ID;
+    return id >= QOS2_FIRST_ID;
 }
 /* Call after connecting. Returns true if recovery is needed. In that case, nothing may be published or acknowledged
  * before qos2_recover. */
-bool once_on_up(struct once *once, bool has_session, uint32_t quota);
-void once_on_down(struct once *once);
+bool qos2_on_up(struct qos2 *qos2, bool has_session, uint32_t quota);
+void qos2_on_down(struct qos2 *qos2);
 /* Recovery runs after the redelivered inputs are processed. Call qos2_reserve for the id of each queued output, then
  * qos2_recover, which calls `release` for the other ids. next_number is the number of the first queued or future
  * output. For unreleased_from, see struct connection.
  *
  * qos2_reserve returns the outbox position of a superseded copy of the output, which the caller must settle, or
  * UINT64_MAX. Such a copy exists if the broker missed its PUBREL and redelivered the input. */
-uint64_t once_keep(struct once *once, uint16_t id);
-void once_recover(struct once *once, uint64_t next_number, uint64_t unreleased_from, void (*release)(void *self, uint16_t id), void *self);
+uint64_t qos2_reserve(struct qos2 *qos2, uint16_t id);
+void qos2_recover(struct qos2 *qos2, uint64_t next_number, uint64_t unreleased_from, void (*release)(void *self, uint16_t id), void *self);
 
 /* ---- Sending ---- */
 /* Returns the packet id for the next output of `input`, or 0 if any free id can be assigned when sending. */
-uint16_t once_claim(struct once *once, uint16_t input, bool is_repeated);
+uint16_t qos2_claim(struct qos2 *qos2, uint16_t input, bool is_redelivered);
 /* Call after processing an input. `is_acknowledged` means that all of its outputs use this connection. */
-void once_end_input(struct once *once, uint16_t input, bool is_acknowledged);
+void qos2_on_input_processed(struct qos2 *qos2, uint16_t input, bool is_acknowledged);
 /* Returns the packet id for a numbered output. */
-uint16_t once_claim_number(struct once *once, uint64_t number);
-static inline bool once_is_numbered(const struct once *once, uint16_t id)
+uint16_t qos2_claim_number(struct qos2 *qos2, uint64_t number);
+static inline bool qos2_is_numbered(const struct qos2 *qos2, uint16_t id)
 {
-    return (uint32_t)id - ONCE_FIRST_ID >= (once->rows + 1) * ONCE_SLOTS;
+    return (uint32_t)id - QOS2_FIRST_ID >= (qos2->rows + 1) * QOS2_SLOTS;
 }
 /* Returns the packet id to send with, or 0 if the output must wait. If `id` is 0, a free id is chosen. */
-uint16_t once_sendable(const struct once *once, uint16_t id);
+uint16_t qos2_sendable(const struct qos2 *qos2, uint16_t id);
 /* Records a sent output. Returns true if it may have been sent before. */
-bool once_on_sent(struct once *once, uint16_t id, uint16_t input, uint64_t position);
+bool qos2_on_sent(struct qos2 *qos2, uint16_t id, uint16_t input, uint64_t position);
 
 /* ---- Responses ---- */
 /* NULL if the id is out of range. */
-static inline struct once_output *once_output(const struct once *once, uint16_t id)
+static inline struct qos2_output *qos2_output(const struct qos2 *qos2, uint16_t id)
 {
-    uint32_t index = (uint32_t)id - ONCE_FIRST_ID;
-    return once->outputs != NULL && id >= ONCE_FIRST_ID && index < once->ids ? &once->outputs[index] : NULL;
+    uint32_t index = (uint32_t)id - QOS2_FIRST_ID;
+    return qos2->outputs != NULL && id >= QOS2_FIRST_ID && index < qos2->ids ? &qos2->outputs[index] : NULL;
 }
 /* Handles PUBREC. Returns true if the output must be released now, and false if it is released together with its
  * input. */
-bool once_on_received(struct once *once, uint16_t id);
+bool qos2_on_received(struct qos2 *qos2, uint16_t id);
 /* Handles PUBREC for a numbered output, which qos2_release releases later. */
-void once_on_received_number(struct once *once, uint16_t id, uint64_t number);
-void once_release(struct once *once, uint64_t number, void (*release)(void *self, uint16_t id), void *self);
+void qos2_on_received_number(struct qos2 *qos2, uint16_t id, uint64_t number);
+void qos2_release(struct qos2 *qos2, uint64_t number, void (*release)(void *self, uint16_t id), void *self);
 /* True if outputs are numbered and the broker has confirmed every PUBREL, including those sent during recovery. */
-static inline bool once_has_completed(const struct once *once)
+static inline bool qos2_has_completed(const struct qos2 *qos2)
 {
-    return once->outputs != NULL && once->rows == 0 && !once->is_recovering && once->leftovers == 0;
+    return qos2->outputs != NULL && qos2->rows == 0 && !qos2->is_recovering && qos2->leftovers == 0;
 }
-void once_on_refused(struct once *once, uint16_t id);
-void once_on_released(struct once *once, uint16_t id); /* Records that PUBREL was written. */
+void qos2_on_refused(struct qos2 *qos2, uint16_t id);
+void qos2_on_released(struct qos2 *qos2, uint16_t id); /* Records that PUBREL was written. */
 /* Handles PUBCOMP. Returns the outbox position of the completed publication, or UINT64_MAX if there is none. */
-uint64_t once_on_complete(struct once *once, uint16_t id);
+uint64_t qos2_on_complete(struct qos2 *qos2, uint16_t id);
 
 /* ---- Inputs ---- */
 /* True if outputs of the input still await PUBREC, so its final acknowledgement must be deferred. */
-bool once_is_awaited(const struct once *once, uint16_t input);
+bool qos2_is_awaited(const struct qos2 *qos2, uint16_t input);
 /* Call with the final acknowledgement of an input. Calls `release` for each of its outputs that the broker has
  * received. */
-void once_end(struct once *once, uint16_t input, void (*release)(void *self, uint16_t id), void *self);
+void qos2_complete_input(struct qos2 *qos2, uint16_t input, void (*release)(void *self, uint16_t id), void *self);
 /* Releases all possible outputs of an input that a previous connection acknowledged. */
-void once_end_former(struct once *once, uint16_t input, void (*release)(void *self, uint16_t id), void *self);
+void qos2_complete_previous_input(struct qos2 *qos2, uint16_t input, void (*release)(void *self, uint16_t id), void *self);

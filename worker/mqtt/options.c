@@ -4,7 +4,7 @@
 #include "common/base/mem.h"
 #include "common/base/url.h"
 
-#define PATIENCE_MS_MAX 600000u
+#define TIMEOUT_MS_MAX 600000u
 #define WINDOW_DEFAULT 64u /* Larger windows are slower, because Paho searches its lists for each message. */
 
 /* Parses scheme://[user[:password]@]host[:port][/path], where the scheme is mqtt, mqtts, ws or wss. */
@@ -53,7 +53,7 @@ static int read_websocket(struct mqtt_options *o, const struct connector_params 
     text_append_cstr(why, "parameter websocket must be a path such as /mqtt");
     return ERR_INVALID;
 }
-static uint16_t usual_port(const struct mqtt_options *o)
+static uint16_t default_port(const struct mqtt_options *o)
 {
     if (o->websocket_path != NULL) return o->is_tls ? 443 : 80;
     return o->is_tls ? 8883 : 1883;
@@ -61,7 +61,7 @@ static uint16_t usual_port(const struct mqtt_options *o)
 static int read_port(struct mqtt_options *o, const struct connector_params *params, uint16_t url_port, struct text_builder *why)
 {
     uint32_t port;
-    int rc = connector_param_u32(params, "port", url_port == 0 ? usual_port(o) : url_port, 1, 65535, &port, why);
+    int rc = connector_param_u32(params, "port", url_port == 0 ? default_port(o) : url_port, 1, 65535, &port, why);
     if (rc == 0) o->port = (uint16_t)port;
     return rc;
 }
@@ -73,10 +73,10 @@ static int read_version(struct mqtt_options *o, const struct connector_params *p
     text_append_cstr(why, "parameter version must be 5 or 3.1.1");
     return ERR_INVALID;
 }
-static int read_patience(struct mqtt_options *o, const struct connector_params *params, struct text_builder *why)
+static int read_timeouts(struct mqtt_options *o, const struct connector_params *params, struct text_builder *why)
 {
-    int rc = connector_param_u32(params, "silence_ms", 1500, 0, PATIENCE_MS_MAX, &o->silence_ms, why);
-    if (rc == 0) rc = connector_param_u32(params, "answer_ms", 5000, 100, PATIENCE_MS_MAX, &o->answer_ms, why);
+    int rc = connector_param_u32(params, "silence_ms", 1500, 0, TIMEOUT_MS_MAX, &o->silence_ms, why);
+    if (rc == 0) rc = connector_param_u32(params, "answer_ms", 5000, 100, TIMEOUT_MS_MAX, &o->response_timeout_ms, why);
     return rc;
 }
 int mqtt_options_read(struct mqtt_options *out, const struct connector_params *params, struct text_builder *why)
@@ -86,18 +86,18 @@ int mqtt_options_read(struct mqtt_options *out, const struct connector_params *p
                               .key_file = connector_param(params, "key_file", NULL) };
     uint16_t url_port = 0;
     int rc = read_address(&o, params, &url_port, why);
-    bool asks_for_tls = o.is_tls || o.ca_file != NULL || o.cert_file != NULL || o.key_file != NULL;
-    if (rc == 0) rc = connector_param_bool(params, "tls", asks_for_tls, &o.is_tls, why);
+    bool implies_tls = o.is_tls || o.ca_file != NULL || o.cert_file != NULL || o.key_file != NULL;
+    if (rc == 0) rc = connector_param_bool(params, "tls", implies_tls, &o.is_tls, why);
     if (rc == 0) rc = read_websocket(&o, params, why);
     if (rc == 0) rc = read_port(&o, params, url_port, why);
     if (rc == 0) rc = read_version(&o, params, why);
     if (rc == 0) rc = connector_param_bool(params, "clean", false, &o.is_clean, why);
     if (rc == 0) rc = connector_param_u32(params, "keepalive", 60, 1, 65535, &o.keepalive_s, why);
-    if (rc == 0) rc = read_patience(&o, params, why);
+    if (rc == 0) rc = read_timeouts(&o, params, why);
     if (rc == 0) rc = connector_param_u32(params, "session_expiry", 3600, 1, UINT32_MAX - 1, &o.session_expiry_s, why);
     if (rc == 0) rc = connector_param_u32(params, "window", WINDOW_DEFAULT, 1, 1000, &o.window, why);
     if (rc == 0) rc = connector_param_u32(params, "inflight", 20, 1, 65535, &o.inflight, why);
-    if (rc == 0) rc = connector_params_agree(params, "mqtt", why);
+    if (rc == 0) rc = connector_params_check_conflicts(params, "mqtt", why);
     if (rc != 0) {
         mqtt_options_free(&o);
         return rc;

@@ -26,7 +26,7 @@ struct mqtt_options { /* Strings are borrowed from the connector parameters unle
     bool is_v5;
     uint32_t keepalive_s;
     uint32_t silence_ms; /* Timeout for TCP acknowledgements. 0 uses the kernel default. */
-    uint32_t answer_ms; /* Timeout for the broker's response to an MQTT request. */
+    uint32_t response_timeout_ms; /* Timeout for the broker's response to an MQTT request. */
     uint32_t session_expiry_s; /* How long the broker keeps a disconnected session. MQTT 5 only. */
     uint32_t window; /* Maximum number of unacknowledged outputs. */
     uint32_t inflight; /* Maximum number of unacknowledged inputs. */

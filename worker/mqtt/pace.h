@@ -17,13 +17,13 @@
 #define PACE_TICK_MS 1u /* Coalescing stops if no read occurs for a whole tick. */
 
 struct pace { /* Per-connection state. Coalescing is off in a zeroed struct. */
-    uint64_t look_ns; /* Start of the current rate sample. */
+    uint64_t sample_start_ns; /* Start of the current rate sample. */
     uint64_t bytes;
     uint32_t messages, reads;
     uint32_t gather_bytes; /* The computed read threshold, or 0 if coalescing is off. */
     uint64_t began_ns; /* Time at which coalescing started. */
     uint64_t not_before_ns; /* End of the backoff after a stall. */
-    uint32_t wrong_in_a_row;
+    uint32_t consecutive_stalls;
     bool has_read; /* A read occurred since the last tick. */
 };
 /* Records one read. `window` is the sender's limit on unacknowledged messages, or UINT32_MAX if there is no limit. */

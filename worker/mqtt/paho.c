@@ -17,31 +17,31 @@
 #define FULL_PUBLICATIONS 1024u
 #define FULL_BYTES (1u << 20)
 /* Paho does not expose pings, so the session counts as empty after this long without a message. */
-#define DRAIN_LOOK_MS 1000u
+#define DRAIN_CHECK_MS 1000u
 /* Ticks without progress before a close is aborted. The limit is generous, because queued inputs are already
  * acknowledged and would be lost. */
 #define CLOSE_IDLE_TICKS (5u * CONNECTION_CLOSE_TICKS)
-#define WHY_MS 1000u /* How long the TLS diagnosis waits for the broker to reject the client certificate. */
+#define TLS_DIAGNOSIS_MS 1000u /* How long the TLS diagnosis waits for the broker to reject the client certificate. */
 
 enum paho_phase {
     PHASE_IDLE,
     PHASE_CONNECTING,
     PHASE_UP,
-    PHASE_EMPTYING, /* Closing. Still connected, processes no inputs and drains the outbox. */
-    PHASE_WORKING_OFF, /* Closing. Disconnected, and processes the queued inputs. */
-    PHASE_FAREWELL, /* Closing. The final connection is being established or is up. */
+    PHASE_DRAINING_OUTPUTS, /* Closing. Still connected, processes no inputs and drains the outbox. */
+    PHASE_DRAINING_INPUTS, /* Closing. Disconnected, and processes the queued inputs. */
+    PHASE_FINAL_CONNECTION, /* Closing. The final connection is being established or is up. */
     PHASE_CLOSED, /* The next wake-up frees the connection. */
 };
 struct paho {
     struct connection base;
     struct mqtt_options mqtt;
     struct paho_link link;
-    struct tcp_link *why; /* Non-NULL while paho_diagnose_tls is in progress. */
+    struct tcp_link *diagnosis_link; /* Non-NULL while paho_diagnose_tls is in progress. */
     struct outbox outbox;
-    struct acceptance acceptance;
+    struct publish_limits publish_limits;
     enum paho_phase phase;
     bool is_v5; /* The next attempt uses MQTT 5. */
-    bool is_farewell_up;
+    bool is_final_connection_up;
     bool was_full;
     bool has_sent; /* A packet was sent during this wake-up, so no separate TCP ACK is needed. */
     enum connection_close how;
@@ -49,16 +49,16 @@ struct paho {
     struct thread_task wake;
     _Atomic bool is_awake; /* A wake-up is already posted. */
     uv_timer_t timer; /* Shared by the stability delay, the TLS diagnosis, drain checks and the close timeout. */
-    char *const *former; /* Filters to unsubscribe from after subscribing. Borrowed. */
-    size_t former_count;
+    char *const *previous; /* Filters to unsubscribe from after subscribing. Borrowed. */
+    size_t previous_count;
     uint32_t subscription; /* Subscription identifier of the current filters. */
     bool has_subscription_ids; /* The broker supports subscription identifiers. */
     uint64_t drain_received; /* Message count at the last drain check. */
     uint32_t failed; /* Discarded publications not yet reported through on_settled. */
-    uint64_t worked; /* Number of processed inputs plus settled outputs. */
-    uint64_t close_worked; /* Value of `progress` at the last close tick. */
+    uint64_t progress; /* Number of processed inputs plus settled outputs. */
+    uint64_t close_progress; /* Value of `progress` at the last close tick. */
     unsigned close_idle_ticks;
-    bool is_farewell_due; /* Cleared after a failed attempt, to delay the retry until the next tick. */
+    bool is_final_connection_due; /* Cleared after a failed attempt, to delay the retry until the next tick. */
 };
 
 static struct paho *paho_of(struct connection *connection)
@@ -81,7 +81,7 @@ static void paho_set_inflight(struct paho *paho)
 }
 static bool paho_can_send(const struct paho *paho)
 {
-    return paho->phase == PHASE_UP || paho->phase == PHASE_EMPTYING || (paho->phase == PHASE_FAREWELL && paho->is_farewell_up);
+    return paho->phase == PHASE_UP || paho->phase == PHASE_DRAINING_OUTPUTS || (paho->phase == PHASE_FINAL_CONNECTION && paho->is_final_connection_up);
 }
 static uint64_t paho_now_ms(const struct paho *paho)
 {
@@ -94,19 +94,19 @@ static void paho_refused(const struct paho *paho, const struct outbox_item *item
 }
 static enum paho_send paho_send_one(struct paho *paho, struct outbox_item *item)
 {
-    const char *lack = acceptance_fit(&paho->acceptance, item);
+    const char *unsupported = publish_limits_downgrade(&paho->publish_limits, item);
     struct mqtt_publish publish = { .topic = text_of(item->topic), .payload = item->payload, .qos = item->qos };
     size_t bytes = mqtt_publish_bytes(&publish, paho->link.is_v5);
-    if (lack != NULL) paho->base.options.events->on_reduced(paho->base.options.self, publish.topic, lack);
-    enum acceptance_verdict verdict = acceptance_ask(&paho->acceptance, item, bytes, paho->outbox.sent, paho_now_ms(paho));
-    if (verdict == ACCEPTANCE_WAIT) return PAHO_SEND_LATER;
-    if (verdict == ACCEPTANCE_GIVE_UP) {
-        paho_refused(paho, item, paho->acceptance.reason);
+    if (unsupported != NULL) paho->base.options.events->on_downgraded(paho->base.options.self, publish.topic, unsupported);
+    enum publish_limits_verdict verdict = publish_limits_check(&paho->publish_limits, item, bytes, paho->outbox.sent, paho_now_ms(paho));
+    if (verdict == PUBLISH_LIMITS_WAIT) return PAHO_SEND_LATER;
+    if (verdict == PUBLISH_LIMITS_DISCARD) {
+        paho_refused(paho, item, paho->publish_limits.reason);
         return PAHO_SEND_NEVER;
     }
     enum paho_send sent = paho_link_send(&paho->link, item);
     paho->has_sent |= sent == PAHO_SENT;
-    if (sent == PAHO_SENT) acceptance_on_sent(&paho->acceptance, item, bytes, verdict == ACCEPTANCE_SEND_ALONE, paho_now_ms(paho));
+    if (sent == PAHO_SENT) publish_limits_on_sent(&paho->publish_limits, item, bytes, verdict == PUBLISH_LIMITS_SEND_ALONE, paho_now_ms(paho));
     if (sent == PAHO_SEND_NEVER) paho_refused(paho, item, "rejected by the Paho client library");
     return sent;
 }
@@ -150,14 +150,14 @@ static void paho_connect(struct connection *connection)
     paho_link_connect(&paho->link, &(struct paho_connect){ .mqtt = &paho->mqtt, .client_id = paho->base.options.client_id,
                                                            .is_v5 = paho->is_v5, .is_clean = paho->mqtt.is_clean });
 }
-static void on_stood_timer(uv_timer_t *timer)
+static void on_stable_timer(uv_timer_t *timer)
 {
     paho_wake(container_of(timer, struct paho, timer));
 }
 static void paho_link_down(struct paho *paho)
 {
-    tcp_link_drop(paho->why);
-    paho->why = NULL;
+    tcp_link_drop(paho->diagnosis_link);
+    paho->diagnosis_link = NULL;
     paho_link_destroy(&paho->link);
     if (paho->link.slots != NULL) paho_link_slots_reset(&paho->link);
     outbox_rewind(&paho->outbox);
@@ -169,12 +169,12 @@ static void paho_finish(struct paho *paho)
     paho->phase = PHASE_CLOSED;
     paho_wake(paho); /* The handle is destroyed, so no callback will post the final wake-up. */
 }
-static void paho_farewell(struct paho *paho)
+static void paho_open_final_connection(struct paho *paho)
 {
-    bool is_forgetting = paho->how == CONNECTION_FORGET_SESSION;
+    bool deletes_session = paho->how == CONNECTION_DELETE_SESSION;
     char client_id[320];
-    (void)snprintf(client_id, sizeof client_id, "%s%s", paho->base.options.client_id, is_forgetting ? "" : "-bye");
-    paho->phase = PHASE_FAREWELL;
+    (void)snprintf(client_id, sizeof client_id, "%s%s", paho->base.options.client_id, deletes_session ? "" : "-bye");
+    paho->phase = PHASE_FINAL_CONNECTION;
     paho_link_connect(&paho->link, &(struct paho_connect){ .mqtt = &paho->mqtt, .client_id = client_id, .is_v5 = paho->is_v5,
                                                            .is_clean = true });
 }
@@ -188,39 +188,39 @@ static void paho_interrupted(struct paho *paho)
         return;
     }
     paho_link_down(paho);
-    paho->phase = PHASE_WORKING_OFF;
-    paho->is_farewell_up = paho->is_farewell_due = false;
+    paho->phase = PHASE_DRAINING_INPUTS;
+    paho->is_final_connection_up = paho->is_final_connection_due = false;
     paho_wake(paho);
 }
 
 /* ---- Link events ---- */
 static void paho_on_connected(struct paho *paho, const struct paho_event *event)
 {
-    paho_link_settle(&paho->link);
+    paho_link_end_attempt(&paho->link);
     paho->link.socket = event->socket;
     paho->window = paho->mqtt.window;
     if (event->receive_max > 0 && event->receive_max < paho->window) paho->window = event->receive_max;
-    acceptance_on_up(&paho->acceptance, &event->limits, paho_now_ms(paho));
-    if (paho->phase == PHASE_FAREWELL) {
-        paho->is_farewell_up = true;
+    publish_limits_on_up(&paho->publish_limits, &event->limits, paho_now_ms(paho));
+    if (paho->phase == PHASE_FINAL_CONNECTION) {
+        paho->is_final_connection_up = true;
         return;
     }
     if (paho->phase != PHASE_CONNECTING) return;
     paho->phase = PHASE_UP;
     paho->has_subscription_ids = event->has_subscription_ids;
     paho->base.qos_max = event->limits.qos_max;
-    if (acceptance_wake_ms(&paho->acceptance) != 0) (void)uv_timer_start(&paho->timer, on_stood_timer, ACCEPTANCE_STOOD_MS, 0);
+    if (publish_limits_wake_ms(&paho->publish_limits) != 0) (void)uv_timer_start(&paho->timer, on_stable_timer, PUBLISH_LIMITS_STABLE_MS, 0);
     paho->base.options.events->on_connected(paho->base.options.self, event->has_session);
 }
-static void paho_append_place(const struct paho *paho, struct text_builder *out)
+static void paho_append_broker(const struct paho *paho, struct text_builder *out)
 {
     mqtt_append_broker(out, &paho->mqtt);
 }
 static void paho_end(struct paho *paho, enum connection_end end, const char *why)
 {
     OWNED(text_builder) reason = { 0 };
-    if (end == CONNECTION_UNREACHABLE) acceptance_on_away(&paho->acceptance);
-    paho_append_place(paho, &reason);
+    if (end == CONNECTION_UNREACHABLE) publish_limits_on_unreachable(&paho->publish_limits);
+    paho_append_broker(paho, &reason);
     text_append_cstr(&reason, why);
     paho_link_down(paho);
     paho->phase = PHASE_IDLE;
@@ -238,24 +238,24 @@ static void paho_choose_version(struct paho *paho, const struct paho_event *even
 
 /* Paho gives no reason for a TLS failure, so paho_diagnose_tls repeats the handshake on a tcp_link. The link stays open
  * briefly, because a broker may report a missing client certificate only after the handshake. */
-static void on_why_known(void *self, const char *reason)
+static void on_diagnosis_end(void *self, const char *reason)
 {
     paho_end(self, CONNECTION_UNREACHABLE, reason);
 }
-static void on_why_timer(uv_timer_t *timer)
+static void on_diagnosis_timer(uv_timer_t *timer)
 {
     paho_end(container_of(timer, struct paho, timer), CONNECTION_UNREACHABLE, "not reachable over TLS");
 }
-static void on_why_open(void *self)
+static void on_diagnosis_open(void *self)
 {
     (void)self;
 }
-static void on_why_bytes(void *self, struct bytes bytes)
+static void on_diagnosis_bytes(void *self, struct bytes bytes)
 {
     (void)self, (void)bytes;
 }
-static const struct tcp_link_events why_events = { .on_open = on_why_open, .on_bytes = on_why_bytes, .on_drained = on_why_open, .on_end = on_why_known };
-static void paho_ask_why(struct paho *paho)
+static const struct tcp_link_events diagnosis_events = { .on_open = on_diagnosis_open, .on_bytes = on_diagnosis_bytes, .on_drained = on_diagnosis_open, .on_end = on_diagnosis_end };
+static void paho_diagnose_tls(struct paho *paho)
 {
     const struct mqtt_options *o = &paho->mqtt;
     struct tls_context *tls;
@@ -265,13 +265,13 @@ static void paho_ask_why(struct paho *paho)
     }
     paho_link_down(paho);
     struct tcp_link_target target = { .host = o->host, .port = o->port, .tls = tls, .silence_ms = o->silence_ms };
-    paho->why = tcp_link_open(&paho->base.options.thread->loop, &target, &why_events, paho);
+    paho->diagnosis_link = tcp_link_open(&paho->base.options.thread->loop, &target, &diagnosis_events, paho);
     tls_context_close(tls);
-    (void)uv_timer_start(&paho->timer, on_why_timer, WHY_MS, 0);
+    (void)uv_timer_start(&paho->timer, on_diagnosis_timer, TLS_DIAGNOSIS_MS, 0);
 }
 static void paho_on_connect_failed(struct paho *paho, const struct paho_event *event)
 {
-    if (paho->phase == PHASE_FAREWELL) {
+    if (paho->phase == PHASE_FINAL_CONNECTION) {
         paho_interrupted(paho);
         return;
     }
@@ -281,30 +281,30 @@ static void paho_on_connect_failed(struct paho *paho, const struct paho_event *e
         paho_end(paho, mqtt_is_version_refusal(event->code) ? CONNECTION_BUSY : mqtt_connack_end(event->code),
                  mqtt_reason_text(event->code));
     else if (paho->mqtt.is_tls)
-        paho_ask_why(paho);
+        paho_diagnose_tls(paho);
     else
         paho_end(paho, CONNECTION_UNREACHABLE, event->text[0] != '\0' ? event->text : "not reachable");
 }
 static void paho_on_lost(struct paho *paho, const struct paho_event *event)
 {
-    bool may_be_cut = event->code == 0 || mqtt_is_publication_refusal(event->code);
-    const char *told = event->code == 0 ? NULL : mqtt_reason_text(event->code);
-    bool is_cut = may_be_cut && acceptance_on_cut(&paho->acceptance, told, paho_now_ms(paho));
-    if (paho->phase == PHASE_EMPTYING || paho->phase == PHASE_FAREWELL) {
+    bool may_be_rejection = event->code == 0 || mqtt_is_publication_refusal(event->code);
+    const char *broker_reason = event->code == 0 ? NULL : mqtt_reason_text(event->code);
+    bool is_publish_rejected = may_be_rejection && publish_limits_on_disconnect(&paho->publish_limits, broker_reason, paho_now_ms(paho));
+    if (paho->phase == PHASE_DRAINING_OUTPUTS || paho->phase == PHASE_FINAL_CONNECTION) {
         paho_interrupted(paho);
         return;
     }
     if (paho->phase != PHASE_UP) return;
-    const char *why = event->code != 0 ? mqtt_reason_text(event->code) : is_cut ? ACCEPTANCE_CUT : "connection lost";
+    const char *why = event->code != 0 ? mqtt_reason_text(event->code) : is_publish_rejected ? PUBLISH_LIMITS_DISCONNECT_REASON : "connection lost";
     enum connection_end end = event->code == 0 ? CONNECTION_GONE : CONNECTION_LOST;
-    paho_end(paho, event->code == 0x8E ? CONNECTION_TAKEN_OVER : is_cut ? CONNECTION_CUT : end, why);
+    paho_end(paho, event->code == 0x8E ? CONNECTION_TAKEN_OVER : is_publish_rejected ? CONNECTION_PUBLISH_REJECTED : end, why);
 }
 /* Unsubscribes from the previous filters after the current filters are subscribed. */
-static void paho_give_up_former(struct paho *paho)
+static void paho_unsubscribe_previous(struct paho *paho)
 {
-    size_t count = paho->former_count;
-    paho->former_count = 0;
-    if (count > 0 && paho_link_unsubscribe(&paho->link, paho->former, count) == 0) return;
+    size_t count = paho->previous_count;
+    paho->previous_count = 0;
+    if (count > 0 && paho_link_unsubscribe(&paho->link, paho->previous, count) == 0) return;
     if (count > 0) return; /* The connection is ending, and PAHO_LOST will follow. */
     paho->base.options.events->on_subscribed(paho->base.options.self, 0, "");
 }
@@ -312,25 +312,25 @@ static void paho_on_subscribed(struct paho *paho, const struct paho_event *event
 {
     if (paho->phase != PHASE_UP) return;
     if (event->code == 0) {
-        paho_give_up_former(paho);
+        paho_unsubscribe_previous(paho);
         return;
     }
     OWNED(text_builder) reason = { 0 };
-    paho_append_place(paho, &reason);
+    paho_append_broker(paho, &reason);
     text_append_format(&reason, "subscription refused: %s", mqtt_reason_text(event->code));
     paho->base.options.events->on_subscribed(paho->base.options.self, ERR_REFUSED, text_builder_cstr(&reason));
 }
 static void paho_on_settled(struct paho *paho, const struct paho_event *event)
 {
-    uint64_t position = paho_link_slot_take(&paho->link, event->slot);
+    uint64_t position = paho_link_slot_release(&paho->link, event->slot);
     struct outbox_item item;
     outbox_get(&paho->outbox, position, &item);
-    acceptance_on_survived(&paho->acceptance);
+    publish_limits_on_survived(&paho->publish_limits);
     /* Paho cannot ping on demand, so treat the last outstanding acknowledgement as a PINGRESP. */
-    if (paho->outbox.sent == 1) acceptance_on_answer(&paho->acceptance);
+    if (paho->outbox.sent == 1) publish_limits_on_pingresp(&paho->publish_limits);
     if (event->kind == PAHO_PUBLISH_FAILED) {
         paho_refused(paho, &item, mqtt_reason_text(event->code));
-        acceptance_on_refused(&paho->acceptance, &item, mqtt_reason_text(event->code));
+        publish_limits_on_refused(&paho->publish_limits, &item, mqtt_reason_text(event->code));
     }
     outbox_done(&paho->outbox, position);
 }
@@ -342,7 +342,7 @@ static void paho_on_event(struct paho *paho, const struct paho_event *event, uin
     case PAHO_LOST: paho_on_lost(paho, event); return;
     case PAHO_SUBSCRIBED: paho_on_subscribed(paho, event); return;
     case PAHO_UNSUBSCRIBED:
-        if (paho->phase == PHASE_UP) paho_give_up_former(paho);
+        if (paho->phase == PHASE_UP) paho_unsubscribe_previous(paho);
         return;
     case PAHO_PUBLISHED:
     case PAHO_PUBLISH_FAILED:
@@ -372,7 +372,7 @@ static void paho_drain_events(struct paho *paho)
         paho_on_event(paho, &event, &published, &failed);
     }
     paho->base.settled = paho->outbox.settled;
-    paho->worked += published + failed;
+    paho->progress += published + failed;
     if (published + failed > 0) paho->base.options.events->on_settled(paho->base.options.self, failed);
 }
 static void paho_deliver(struct paho *paho, struct bytes record)
@@ -394,13 +394,13 @@ static void paho_drain_messages(struct paho *paho)
     const struct connection_events *events = paho->base.options.events;
     struct bytes record;
     uint32_t count = 0;
-    if (paho->phase == PHASE_EMPTYING || paho->phase == PHASE_CLOSED) return;
+    if (paho->phase == PHASE_DRAINING_OUTPUTS || paho->phase == PHASE_CLOSED) return;
     while (count < BATCH_MESSAGES_MAX && paho_queue_peek(&paho->link.messages, &record) && events->can_take(paho->base.options.self)) {
         paho_deliver(paho, record);
         paho_queue_pop(&paho->link.messages);
         count++;
     }
-    paho->worked += count;
+    paho->progress += count;
     if (count > 0) events->on_batch_end(paho->base.options.self);
     if (count == BATCH_MESSAGES_MAX) paho_wake(paho);
 }
@@ -409,18 +409,18 @@ static void paho_drain_messages(struct paho *paho)
 static void paho_close_step(struct paho *paho)
 {
     struct bytes record;
-    if (paho->phase == PHASE_EMPTYING && outbox_is_empty(&paho->outbox)) {
+    if (paho->phase == PHASE_DRAINING_OUTPUTS && outbox_is_empty(&paho->outbox)) {
         paho_link_down(paho);
-        paho->phase = PHASE_WORKING_OFF;
+        paho->phase = PHASE_DRAINING_INPUTS;
         paho_drain_messages(paho);
     }
     bool has_messages = paho_queue_peek(&paho->link.messages, &record);
-    if (paho->phase == PHASE_WORKING_OFF && (!has_messages || paho_is_full(&paho->base))) {
-        bool has_more = has_messages || !outbox_is_empty(&paho->outbox) || paho->how == CONNECTION_FORGET_SESSION;
+    if (paho->phase == PHASE_DRAINING_INPUTS && (!has_messages || paho_is_full(&paho->base))) {
+        bool has_more = has_messages || !outbox_is_empty(&paho->outbox) || paho->how == CONNECTION_DELETE_SESSION;
         if (!has_more) paho_finish(paho);
-        else if (paho->is_farewell_due) paho_farewell(paho);
+        else if (paho->is_final_connection_due) paho_open_final_connection(paho);
     }
-    if (paho->phase == PHASE_FAREWELL && paho->is_farewell_up && !has_messages && outbox_is_empty(&paho->outbox)) paho_finish(paho);
+    if (paho->phase == PHASE_FINAL_CONNECTION && paho->is_final_connection_up && !has_messages && outbox_is_empty(&paho->outbox)) paho_finish(paho);
 }
 /* Counts the queued inputs as dropped. Paho has acknowledged them, so they will not be redelivered. */
 static void paho_drop_messages(struct paho *paho)
@@ -436,7 +436,7 @@ static void on_timer_closed(uv_handle_t *handle)
     void *self = paho->base.options.self;
     paho_drop_messages(paho);
     paho_link_free(&paho->link);
-    outbox_leave(&paho->outbox, events, self);
+    outbox_close(&paho->outbox, events, self);
     mqtt_options_free(&paho->mqtt);
     free(paho);
     events->on_closed(self);
@@ -444,9 +444,9 @@ static void on_timer_closed(uv_handle_t *handle)
 static void on_close_tick(uv_timer_t *timer)
 {
     struct paho *paho = container_of(timer, struct paho, timer);
-    paho->close_idle_ticks = paho->worked == paho->close_worked ? paho->close_idle_ticks + 1 : 0;
-    paho->close_worked = paho->worked;
-    paho->is_farewell_due = true;
+    paho->close_idle_ticks = paho->progress == paho->close_progress ? paho->close_idle_ticks + 1 : 0;
+    paho->close_progress = paho->progress;
+    paho->is_final_connection_due = true;
     if (paho->close_idle_ticks < CLOSE_IDLE_TICKS) {
         paho_wake(paho);
         return;
@@ -459,14 +459,14 @@ static void paho_close(struct connection *connection, enum connection_close how,
     struct paho *paho = paho_of(connection);
     bool was_up = paho->phase == PHASE_UP;
     paho->how = how;
-    paho->is_farewell_due = true;
+    paho->is_final_connection_due = true;
     (void)uv_timer_start(&paho->timer, on_close_tick, timeout_ms / CONNECTION_CLOSE_TICKS, timeout_ms / CONNECTION_CLOSE_TICKS);
     if (how == CONNECTION_ABANDON || (how == CONNECTION_KEEP_SESSION && !was_up)) {
         paho_finish(paho);
         return;
     }
     if (!was_up) paho_link_down(paho);
-    paho->phase = was_up ? PHASE_EMPTYING : PHASE_WORKING_OFF;
+    paho->phase = was_up ? PHASE_DRAINING_OUTPUTS : PHASE_DRAINING_INPUTS;
     paho_send_waiting(paho);
     paho_wake(paho);
 }
@@ -492,7 +492,7 @@ static void on_wake(struct thread_task *task)
     paho_send_waiting(paho);
     if (paho->was_full && !paho_is_full(&paho->base)) {
         paho->was_full = false;
-        paho->base.options.events->on_room(paho->base.options.self);
+        paho->base.options.events->on_capacity(paho->base.options.self);
     }
     paho_drain_messages(paho);
     if (!paho->has_sent) paho_link_acknowledge(&paho->link);
@@ -514,17 +514,17 @@ static void paho_drain(struct connection *connection)
 {
     struct paho *paho = paho_of(connection);
     paho->drain_received = UINT64_MAX;
-    (void)uv_timer_start(&paho->timer, on_drain_timer, DRAIN_LOOK_MS, DRAIN_LOOK_MS);
+    (void)uv_timer_start(&paho->timer, on_drain_timer, DRAIN_CHECK_MS, DRAIN_CHECK_MS);
 }
 static void paho_subscribe(struct connection *connection, const struct connection_filters *filters)
 {
     struct paho *paho = paho_of(connection);
     if (paho->phase != PHASE_UP) return;
-    paho->former = filters->former;
-    paho->former_count = filters->former_count;
+    paho->previous = filters->previous;
+    paho->previous_count = filters->previous_count;
     paho->subscription = filters->subscription;
     if (filters->count == 0) {
-        paho_give_up_former(paho);
+        paho_unsubscribe_previous(paho);
         return;
     }
     uint32_t subscription = paho->has_subscription_ids ? paho->subscription : 0;

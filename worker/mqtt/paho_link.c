@@ -448,14 +448,14 @@ void paho_link_connect(struct paho_link *link, const struct paho_connect *connec
     paho_link_destroy(link); /* Stop the callbacks first, because the event queue allows only one producer. */
     connect_failed(link, rc, text);
 }
-void paho_link_settle(struct paho_link *link)
+void paho_link_end_attempt(struct paho_link *link)
 {
     if (link->is_attempting) waker_end();
     link->is_attempting = false;
 }
 void paho_link_destroy(struct paho_link *link)
 {
-    paho_link_settle(link);
+    paho_link_end_attempt(link);
     if (link->handle == NULL) return;
     (void)pthread_mutex_lock(&calls_lock);
     MQTTAsync_destroy(&link->handle);
@@ -530,7 +530,7 @@ void paho_link_slots_reset(struct paho_link *link)
         link->slots[i] = (struct paho_slot){ .link = link, .next_free = i + 1 < link->slots_count ? i + 1 : SLOT_NONE };
     link->slot_free = 0;
 }
-uint64_t paho_link_slot_take(struct paho_link *link, uint32_t slot)
+uint64_t paho_link_slot_release(struct paho_link *link, uint32_t slot)
 {
     link->slots[slot].next_free = link->slot_free;
     link->slot_free = slot;

@@ -29,7 +29,7 @@ struct paho_event {
     uint32_t slot;
     uint32_t filter;
     uint32_t receive_max; /* 0 if not announced. */
-    struct acceptance_limits limits;
+    struct broker_limits limits;
     bool has_session;
     bool has_subscription_ids;
     char text[80];
@@ -74,7 +74,7 @@ void paho_link_init(struct paho_link *link, struct connection_stats *stats, uint
 void paho_link_free(struct paho_link *link); /* The handle must already be destroyed. */
 /* Creates a handle and starts one attempt, which always results in PAHO_CONNECTED or PAHO_CONNECT_FAILED. */
 void paho_link_connect(struct paho_link *link, const struct paho_connect *connect);
-void paho_link_settle(struct paho_link *link); /* Call when the attempt has succeeded or failed. */
+void paho_link_end_attempt(struct paho_link *link); /* Call when the attempt has succeeded or failed. */
 /* Destroys the handle, sending DISCONNECT if connected. No callback runs afterwards. Queued records are preserved. */
 void paho_link_destroy(struct paho_link *link);
 /* Forces an immediate TCP ACK. See link_acknowledge in tcp_link.c. */
@@ -87,5 +87,5 @@ MUST_CHECK int paho_link_unsubscribe(struct paho_link *link, char *const *filter
 enum paho_send { PAHO_SENT, PAHO_SEND_LATER, PAHO_SEND_NEVER };
 enum paho_send paho_link_send(struct paho_link *link, const struct outbox_item *item);
 /* Frees the slot and returns the outbox position of its publication. */
-uint64_t paho_link_slot_take(struct paho_link *link, uint32_t slot);
+uint64_t paho_link_slot_release(struct paho_link *link, uint32_t slot);
 void paho_link_slots_reset(struct paho_link *link); /* Frees all slots. Call after paho_link_destroy. */

@@ -17,10 +17,10 @@ struct mqtt_probe_target {
     struct mqtt_options broker;
     bool is_http; /* The target is an HTTP server. Only test that it accepts connections. */
     const char *client_id; /* The pipeline's client id, to which the probe appends "-probe". */
-    uint32_t patience_ms;
+    uint32_t timeout_ms;
 };
 /* Receives the failure reason, or NULL if the broker is reachable. Called once, never inside mqtt_probe_open. The owner
  * must then call mqtt_probe_drop. */
-typedef void (*mqtt_probe_fn)(void *self, const char *why_not);
-struct mqtt_probe *mqtt_probe_open(uv_loop_t *loop, const struct mqtt_probe_target *target, mqtt_probe_fn answered, void *self);
+typedef void (*mqtt_probe_fn)(void *self, const char *error);
+struct mqtt_probe *mqtt_probe_open(uv_loop_t *loop, const struct mqtt_probe_target *target, mqtt_probe_fn on_result, void *self);
 void mqtt_probe_drop(struct mqtt_probe *probe); /* Cancels and frees the probe. Accepts NULL. */

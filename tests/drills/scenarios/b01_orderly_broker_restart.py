@@ -5,20 +5,20 @@ import time
 from tests.drills.rig import Rig
 
 ABOUT = {"id": "D-B01", "title": "Graceful broker restart", "n": 20, "quick": 2, "relaxed_timeouts": True}
-AWAY_S = 2.0
+OUTAGE_S = 2.0
 FLOW_MS_MAX = 2000
 
 
 def inject_fault(drill, rig):
     everything = list(range(rig.load.topics))
     rig.fault("broker SIGTERM", everything)
-    drill.prove("broker SIGTERM", rig.cluster.broker.process.terminate() == 0)
-    threading.Event().wait(AWAY_S)
+    drill.confirm_fault("broker SIGTERM", rig.cluster.broker.process.terminate() == 0)
+    threading.Event().wait(OUTAGE_S)
     rig.cluster.broker.start()
     listening = time.monotonic_ns()
     delivered = rig.load.wait_after(everything, listening)
     drill.sample("flow_after_listening_ms", (max(delivered.values()) - listening) / 1e6)
-    rig.wait_whole()
+    rig.wait_healthy()
 
 
 def run(drill):
@@ -27,5 +27,5 @@ def run(drill):
             rig.pause()
             inject_fault(drill, rig)
         rig.settle()
-        rig.check_after()
+        rig.check_invariants()
     drill.gate_samples("flow_after_listening_ms", max=FLOW_MS_MAX)

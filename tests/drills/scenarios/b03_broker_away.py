@@ -7,7 +7,7 @@ from tests.drills.rig import Rig, filter_program
 from tests.harness.process import wait_until
 
 ABOUT = {"id": "D-B03", "title": "Broker unreachable for a minute", "n": 1, "quick": 0, "namespace": True}
-AWAY_S = 60.0
+OUTAGE_S = 60.0
 CONNECTS_PER_S_MAX = 20
 FLOW_MS_MAX = 2000
 
@@ -18,28 +18,28 @@ def disconnected(rig):
 
 
 def run(drill):
-    with Rig(drill, is_walled=True) as rig:
+    with Rig(drill, with_firewall=True) as rig:
         everything = list(range(rig.load.topics))
         for _ in drill.repeat():
             moment = rig.cut(rig.cluster.workers, [rig.cluster.broker], "partition from the broker")
             try:
-                wait_until(lambda: disconnected(rig) == len(everything), AWAY_S / 2, "every pipeline to report the broker as disconnected", every=0.2)
+                wait_until(lambda: disconnected(rig) == len(everything), OUTAGE_S / 2, "every pipeline to report the broker as disconnected", every=0.2)
                 drill.sample("cause_visible_ms", (time.monotonic_ns() - moment) / 1e6)
             except AssertionError as problem:
                 drill.note(str(problem))
             spec = {"name": "meanwhile", "pipelines": [{"name": "p", "source": filter_program("m/in", "m/out")}]}
-            drill.gates_of("deployments rejected during the outage", rig.cluster.api().post("pipeline-groups?wait=0", spec).status not in (200, 201))
-            left = AWAY_S - (time.monotonic_ns() - moment) / 1e9
-            rig.load.wait_some(max(0.1, left))
-            drill.gates_of("coordinators not ready during the outage", any(c.api.get("/readyz").status != 200 for c in rig.cluster.coordinators))
-            drill.gate("connection attempts per second", rig.wall.counted("syns") / AWAY_S, CONNECTS_PER_S_MAX, "1/s", n=1, is_exact=True)
+            drill.check_never("deployments rejected during the outage", rig.cluster.api().post("pipeline-groups?wait=0", spec).status not in (200, 201))
+            left = OUTAGE_S - (time.monotonic_ns() - moment) / 1e9
+            rig.load.run_for(max(0.1, left))
+            drill.check_never("coordinators not ready during the outage", any(c.api.get("/readyz").status != 200 for c in rig.cluster.coordinators))
+            drill.gate("connection attempts per second", rig.wall.counted("syns") / OUTAGE_S, CONNECTS_PER_S_MAX, "1/s", n=1, is_exact=True)
             healed = rig.heal("partition")
             flowing = [rig.load.wait_arrival(topic, healed, 30) for topic in everything]
             drill.sample("flow_after_return_ms", (max(flowing) - healed) / 1e6)
             caught_up = rig.load.wait_after(everything, healed, 120)
             drill.figure("time to drain the backlog", (max(caught_up.values()) - healed) / 1e6, "ms")
-            rig.wait_whole(60)
+            rig.wait_healthy(60)
         rig.settle()
-        rig.check_after()
+        rig.check_invariants()
     drill.gate("outages shown with their cause", len(drill.samples.get("cause_visible_ms", [])), drill.n, "", is_exact=True, is_minimum=True)
     drill.gate_samples("flow_after_return_ms", max=FLOW_MS_MAX)

@@ -17,14 +17,14 @@ def run(drill):
             enough = len(rig.load.read().acked) + rig.load.topics * (INFLIGHT + QUEUE + MISSED)
             wait_until(lambda: len(rig.load.read().acked) >= enough, HANG_S, "the broker queue to overflow")
             rig.thaw_worker(victim)
-            rig.wait_whole()
-            rig.load.wait_some(1.0)
+            rig.wait_healthy()
+            rig.load.run_for(1.0)
         result = rig.settle(lost_max=float("inf"))
         try:
             wait_until(lambda: rig.metric("perun_pipeline_input_gap_total") == len(result["lost"]), REPORTED_S_MAX, "every loss to be reported", every=0.1)
         except AssertionError as problem:
             drill.note(str(problem))
         reported = rig.metric("perun_pipeline_input_gap_total")
-        rig.check_after()
-    drill.prove("queue overflow", len(result["lost"]) > 0)
+        rig.check_invariants()
+    drill.confirm_fault("queue overflow", len(result["lost"]) > 0)
     drill.gate("difference between lost events and reported gaps", abs(len(result["lost"]) - reported), 0, "events", n=len(result["lost"]), is_exact=True)

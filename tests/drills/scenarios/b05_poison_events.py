@@ -65,15 +65,15 @@ def run(drill):
             payload, reason = poison(number)
             sent[key(payload)] = reason
             dead.client.publish(f"in/{number % rig.load.topics}", payload, qos=1)
-            rig.load.wait_some(100 / rig.rate)
+            rig.load.run_for(100 / rig.rate)
         dead.wait(len(sent))
         dead.close()
-        drill.prove("poison", len(sent) == drill.n)
+        drill.confirm_fault("poison", len(sent) == drill.n)
         got = {}
         for letter in dead.letters:
             got.setdefault(key(base64.b64decode(letter["payload"])), []).append(letter["reason"])
-        rig.settle(doubled_max=0, doubled_mean_max=0)
-        rig.check_after()
+        rig.settle(duplicates_max=0, duplicates_mean_max=0)
+        rig.check_invariants()
     wrong = [(k, sent[k], got[k]) for k in sent if k in got and set(got[k]) != {sent[k]}]
     drill.gate("invalid events without a dead letter", sum(k not in got for k in sent), 0, "events", n=len(sent), is_exact=True)
     drill.gate("invalid events with several dead letters", sum(len(v) > 1 for v in got.values()), 0, "events", n=len(sent), is_exact=True)

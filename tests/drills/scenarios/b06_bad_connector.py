@@ -21,8 +21,8 @@ def cpu_seconds(pid):
 
 
 def idle(seconds):
-    began = time.monotonic()
-    wait_until(lambda: time.monotonic() - began > seconds, seconds + 1, "time to pass", every=0.1)
+    started = time.monotonic()
+    wait_until(lambda: time.monotonic() - started > seconds, seconds + 1, "time to pass", every=0.1)
 
 
 def bad_connectors(rig, guarded):
@@ -50,8 +50,8 @@ def run(drill):
                 name = f"{kind}_{number}"
                 names.append(name)
                 moment = rig.fault(name, [])
-                answer = rig.cluster.api().post("connectors", {"name": name, "connector_type": "mqtt", "params": params})
-                assert answer.status in (200, 201), answer
+                response = rig.cluster.api().post("connectors", {"name": name, "connector_type": "mqtt", "params": params})
+                assert response.status in (200, 201), response
                 source = f'stream Hot = E.from({name}, topic: "bad/in").where(x > 1).to({name}, topic: "bad/out")\n'
                 rig.cluster.api().post("pipeline-groups?wait=0", {"name": name, "pipelines": [{"name": "p", "source": source}]})
                 try:
@@ -60,20 +60,20 @@ def run(drill):
                     drill.note(f"{name}: {cause}")
                 except AssertionError as problem:
                     drill.note(f"{name}: {problem}")
-                drill.prove(name, True)
+                drill.confirm_fault(name, True)
         rig.load.rate(0)
         idle(SETTLE_S)
-        before, began = [cpu_seconds(w.process.pid) for w in rig.cluster.workers], time.monotonic()
+        before, started = [cpu_seconds(w.process.pid) for w in rig.cluster.workers], time.monotonic()
         idle(IDLE_S)
-        shares = [(cpu_seconds(w.process.pid) - b) / (time.monotonic() - began) for w, b in zip(rig.cluster.workers, before)]
+        shares = [(cpu_seconds(w.process.pid) - b) / (time.monotonic() - started) for w, b in zip(rig.cluster.workers, before)]
         # Delete the failing groups, because their retries would keep changing the cluster views that are compared
         # below.
         for name in names:
-            answer = rig.cluster.api().delete(f"pipeline-groups/{name}")
-            assert answer.status == 200, answer
+            response = rig.cluster.api().delete(f"pipeline-groups/{name}")
+            assert response.status == 200, response
         guarded.stop()
-        rig.settle(doubled_max=0, doubled_mean_max=0)
-        rig.check_after()
+        rig.settle(duplicates_max=0, duplicates_mean_max=0)
+        rig.check_invariants()
     drill.gate("bad connectors with a visible cause", len(drill.samples.get("cause_visible_ms", [])), 4 * drill.n, "", is_exact=True, is_minimum=True)
     drill.gate_samples("cause_visible_ms", max=VISIBLE_MS_MAX)
     drill.gate("CPU share used by retries", max(shares), CPU_SHARE_MAX, "", n=len(shares))

@@ -18,8 +18,8 @@ def inject_fault(drill, rig):
         writer.wait_after(time.monotonic())
     drill.sample("write_gap_ms", writer.gap_ms(moment / 1e9))
     leader.start()
-    rig.wait_whole()
-    drill.gates_of("leader crashes that moved a pipeline", rig.owners() != before)
+    rig.wait_healthy()
+    drill.check_never("leader crashes that moved a pipeline", rig.owners() != before)
 
 
 def run(drill):
@@ -27,7 +27,7 @@ def run(drill):
         for _ in drill.repeat():
             rig.pause()
             inject_fault(drill, rig)
-        rig.settle(doubled_max=0, doubled_mean_max=0)
-        rig.check_after()
+        rig.settle(duplicates_max=0, duplicates_mean_max=0)
+        rig.check_invariants()
     drill.gate_samples("write_gap_ms", p99=1000)
     drill.gate_samples("agreed_ms", p99=1500)

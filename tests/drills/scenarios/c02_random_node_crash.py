@@ -4,7 +4,7 @@ import time
 from tests.drills.rig import Rig
 
 ABOUT = {"id": "D-C02", "title": "Random node crash", "n": 200, "quick": 3, "relaxed_timeouts": True}
-AWAY_S_MAX = 3.0
+OUTAGE_S_MAX = 3.0
 
 
 def inject_fault(drill, rig):
@@ -12,10 +12,10 @@ def inject_fault(drill, rig):
     moment, topics = rig.kill(victim)
     if topics:
         drill.sample("elsewhere_ms", rig.measure_failover(moment, victim, topics))
-    rig.load.wait_some(rig.random.uniform(0, AWAY_S_MAX))
+    rig.load.run_for(rig.random.uniform(0, OUTAGE_S_MAX))
     begin = time.monotonic_ns()
     victim.start()
-    rig.wait_whole()
+    rig.wait_healthy()
     drill.sample("recovery_ms", (time.monotonic_ns() - begin) / 1e6)
 
 
@@ -25,7 +25,7 @@ def run(drill):
             rig.pause()
             inject_fault(drill, rig)
         rig.settle()
-        rig.check_after()
+        rig.check_invariants()
     drill.gate_samples("recovery_ms", p99=3000)
     if "elsewhere_ms" in drill.samples:
         drill.gate_samples("elsewhere_ms", p99=250)

@@ -18,13 +18,13 @@ def inject_fault(drill, rig):
         try:
             rig.cluster.wait_leader(among=others)
             writer.wait_after(time.monotonic())
-            rig.load.wait_some(max(0.0, rig.random.uniform(*PAUSE_S) - (time.monotonic_ns() - moment) / 1e9))
+            rig.load.run_for(max(0.0, rig.random.uniform(*PAUSE_S) - (time.monotonic_ns() - moment) / 1e9))
         finally:
             thawed = rig.thaw(leader)
     drill.sample("write_gap_ms", writer.gap_ms(moment / 1e9))
     rig.cluster.wait_leader()
     drill.sample("agreed_after_thaw_ms", (time.monotonic_ns() - thawed) / 1e6)
-    rig.wait_whole()
+    rig.wait_healthy()
 
 
 def run(drill):
@@ -34,8 +34,8 @@ def run(drill):
             rig.pause()
             inject_fault(drill, rig)
         lost = rig.lines().all("worker_lost", begin)
-        rig.settle(doubled_max=0, doubled_mean_max=0)
-        rig.check_after()
+        rig.settle(duplicates_max=0, duplicates_mean_max=0)
+        rig.check_invariants()
     drill.gate("workers declared lost", len(lost), 0, "", is_exact=True)
     drill.gate_samples("write_gap_ms", p99=1200)
     drill.gate_samples("agreed_after_thaw_ms", p99=1500)

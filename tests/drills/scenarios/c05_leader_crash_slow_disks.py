@@ -20,12 +20,12 @@ def inject_fault(drill, rig):
         return not all(c.process.is_alive() for c in others)
     rig.kill(leader)
     wait_until(lambda: has_ended() or rig.cluster.leader(others), HANG_S, "another leader")
-    rig.load.wait_some(2 * WRITE_MS / 1000)  # Let the disk writes that were in progress at the crash complete.
-    drill.gates_of("leader crashes followed by a follower crash", has_ended())
+    rig.load.run_for(2 * WRITE_MS / 1000)  # Let the disk writes that were in progress at the crash complete.
+    drill.check_never("leader crashes followed by a follower crash", has_ended())
     for coordinator in rig.cluster.coordinators:
         if not coordinator.process.is_alive():
             coordinator.start()
-    rig.wait_whole()
+    rig.wait_healthy()
 
 
 def mean_write_ms(coordinator):
@@ -41,4 +41,4 @@ def run(drill):
             rig.pause()
             inject_fault(drill, rig)
         rig.settle()
-        rig.check_after()
+        rig.check_invariants()

@@ -8,30 +8,30 @@ from tests.drills.rig import HANG_S, Rig
 from tests.harness.process import wait_until
 
 ABOUT = {"id": "D-C06", "title": "Quorum lost", "n": 20, "quick": 1, "relaxed_timeouts": True}
-AWAY_S = 5.0
+OUTAGE_S = 5.0
 REFUSED_MS_MAX = 9500  # The API must respond to every request within this time.
 
 
 def inject_fault(drill, rig):
-    left = rig.random.choice(rig.cluster.coordinators)
-    others = [c for c in rig.cluster.coordinators if c is not left]
+    survivor = rig.random.choice(rig.cluster.coordinators)
+    others = [c for c in rig.cluster.coordinators if c is not survivor]
     before = rig.owners()
     for coordinator in others:
         rig.kill(coordinator)
-    wait_until(lambda: left.raft()["leader_id"] is None, HANG_S, "the remaining coordinator to report no leader")
-    asked = time.monotonic_ns()
-    answer = left.api.post("connectors", {"name": "refused", "connector_type": "console", "params": {}})
-    drill.sample("refused_ms", (time.monotonic_ns() - asked) / 1e6)
-    drill.gates_of("writes accepted without a quorum", answer.status not in (421, 503))
-    threading.Event().wait(AWAY_S)
+    wait_until(lambda: survivor.raft()["leader_id"] is None, HANG_S, "the remaining coordinator to report no leader")
+    sent_ns = time.monotonic_ns()
+    response = survivor.api.post("connectors", {"name": "refused", "connector_type": "console", "params": {}})
+    drill.sample("refused_ms", (time.monotonic_ns() - sent_ns) / 1e6)
+    drill.check_never("writes accepted without a quorum", response.status not in (421, 503))
+    threading.Event().wait(OUTAGE_S)
     rig.load.wait_after(range(rig.load.topics), time.monotonic_ns())
     others[0].start()
     back = time.monotonic_ns()
     rig.cluster.wait_leader()
     drill.sample("leader_after_return_ms", (time.monotonic_ns() - back) / 1e6)
     others[1].start()
-    rig.wait_whole()
-    drill.gates_of("quorum losses that moved a pipeline", rig.owners() != before)
+    rig.wait_healthy()
+    drill.check_never("quorum losses that moved a pipeline", rig.owners() != before)
 
 
 def run(drill):
@@ -40,7 +40,7 @@ def run(drill):
         for _ in drill.repeat():
             rig.pause()
             inject_fault(drill, rig)
-        rig.settle(doubled_max=0, doubled_mean_max=0)
-        rig.check_after()
+        rig.settle(duplicates_max=0, duplicates_mean_max=0)
+        rig.check_invariants()
     drill.gate_samples("refused_ms", max=REFUSED_MS_MAX)
     drill.gate_samples("leader_after_return_ms", max=3000)

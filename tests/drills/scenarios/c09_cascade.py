@@ -15,16 +15,16 @@ def inject_fault(drill, rig):
     home = worker.home if worker.home is not leader else rig.random.choice(followers)
     _, topics = rig.kill(worker)
     for node in (home, leader):
-        rig.load.wait_some(rig.random.uniform(0, BETWEEN_S_MAX))
+        rig.load.run_for(rig.random.uniform(0, BETWEEN_S_MAX))
         rig.kill(node)
-    rig.load.wait_some(rig.random.uniform(*WITHOUT_MAJORITY_S))
+    rig.load.run_for(rig.random.uniform(*WITHOUT_MAJORITY_S))
     begin = time.monotonic_ns()
     home.start(wait=False)
     rig.load.wait_after(topics, begin)
     drill.sample("delivered_by_survivors_ms", (time.monotonic_ns() - begin) / 1e6)
     leader.start()
     worker.start()
-    rig.wait_whole()
+    rig.wait_healthy()
 
 
 def run(drill):
@@ -33,5 +33,5 @@ def run(drill):
             rig.pause()
             inject_fault(drill, rig)
         rig.settle()
-        rig.check_after()
+        rig.check_invariants()
     drill.gate_samples("delivered_by_survivors_ms", p99=2500)

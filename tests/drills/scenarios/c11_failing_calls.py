@@ -15,7 +15,7 @@ from tests.harness.process import wait_until
 ABOUT = {"id": "D-C11", "title": "Failing system calls", "n": 1000, "quick": 10, "local_only": "uses a preloaded library to intercept system calls"}
 WRITES = 6
 KINDS = ("write", "sync", "open", "send", "allocate")
-SAYS_WHY = (" error ", "broken invariant", "perun: ")
+ERROR_MARKERS = (" error ", "broken invariant", "perun: ")
 
 
 def is_up(node):
@@ -49,12 +49,12 @@ def run_failing(drill, node, numbers, where):
     wait_until(lambda: not node.process.is_alive() or all_run(node), 30, f"{where}: the pipelines to run")
     code = node.process.terminate()
     node.process.stop()  # stop() also waits until all log output has been read.
-    said = node.process.lines[since:]
-    is_silent = code != 0 and (code != 1 or not any(word in line for line in said for word in SAYS_WHY))
+    log_lines = node.process.lines[since:]
+    is_silent = code != 0 and (code != 1 or not any(word in line for line in log_lines for word in ERROR_MARKERS))
     if not where.startswith("allocate"):
-        drill.gates_of("crashes and exits without an error message", is_silent and drill.note(f"{where}: exit code {code}; {said[-3:]}") is None)
-    if any("a call fails" in line for line in said):
-        drill.prove("failed call", True)
+        drill.check_never("crashes and exits without an error message", is_silent and drill.note(f"{where}: exit code {code}; {log_lines[-3:]}") is None)
+    if any("a call fails" in line for line in log_lines):
+        drill.confirm_fault("failed call", True)
     return written
 
 
@@ -69,10 +69,10 @@ def try_call(drill, cluster, kind, at):
     node.start(wait=False)
     wait_until(lambda: is_up(node) and node.process.is_alive(), 30, f"{where}: the coordinator to restart without faults")
     lost = [path for path in written if node.api.get(path).status != 200]
-    drill.gates_of("acknowledged writes lost", lost and drill.note(f"{where}: {lost}") is None)
+    drill.check_never("acknowledged writes lost", lost and drill.note(f"{where}: {lost}") is None)
     wait_until(lambda: all_run(node), 30, f"{where}: the pipelines to run afterwards")
     if at == 0:
-        drill.prove("snapshot", any(node.data_dir.glob("raft/snap-*")))
+        drill.confirm_fault("snapshot", any(node.data_dir.glob("raft/snap-*")))
     node.process.terminate()
     worker.process.stop()
     shutil.rmtree(node.data_dir)

@@ -3,13 +3,13 @@ from tests.drills.rig import Rig
 
 ABOUT = {"id": "campaign", "title": "Worker kill campaign", "n": 200, "quick": 0}
 EVENTS_PER_KILL = 1000
-CONTROL_S = 5.0
+BASELINE_S = 5.0
 
 
-def control(drill, rig):
+def baseline(drill, rig):
     """Run the load without faults to measure the noise from the load generator and the machine."""
     begin = rig.fault("none", [])
-    rig.load.wait_some(CONTROL_S)
+    rig.load.run_for(BASELINE_S)
     end = rig.load.sent_times[-1]
     drill.figure("baseline: longest output gap", max(rig.load.largest_gap_ms(t, begin, end) for t in range(rig.load.topics)), "ms")
     drill.gate("baseline: duplicates", len(rig.load.compare()["doubled"]), 0, "events", n=len(rig.load.sent_times), is_exact=True)
@@ -18,7 +18,7 @@ def control(drill, rig):
 
 def run(drill):
     with Rig(drill) as rig:
-        control(drill, rig)
+        baseline(drill, rig)
         before = len(rig.load.sent_times)
         for number in drill.repeat():
             rig.pause()
@@ -27,10 +27,10 @@ def run(drill):
             moment, topics = rig.kill_worker(victim)
             drill.sample("elsewhere_ms", rig.measure_failover(moment, victim, topics))
             victim.start()
-            rig.wait_whole()
+            rig.wait_healthy()
             rig.load.wait_sent(before + number * EVENTS_PER_KILL, 30)
         result = rig.settle()
-        rig.check_after()
+        rig.check_invariants()
     drill.gate("duplicates per kill, mean", len(result["doubled"]) / drill.n, 1, "events", n=drill.n, is_exact=True)
     drill.gate("events published", result["published"], drill.n * EVENTS_PER_KILL, "events", n=1, is_exact=True, is_minimum=True)
     drill.gate_samples("elsewhere_ms", p50=15, p99=100)

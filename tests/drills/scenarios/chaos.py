@@ -38,22 +38,22 @@ def failures(rig, names):
 
 def run(drill):
     names = possible(drill)
-    with Rig(drill, is_walled=drill.runner.can_cut()) as rig:
+    with Rig(drill, with_firewall=drill.runner.can_cut()) as rig:
         drill.log(f"chaos for {drill.duration or DURATION_S:.0f} s, seed {drill.seed}, on {drill.runner.name}: {health(rig)}")
         deadline = time.monotonic() + (drill.duration or DURATION_S)
         for name in failures(rig, names):
-            began = time.monotonic()
+            started = time.monotonic()
             try:
                 FAILURES[name].inject_fault(drill, rig)
             except Exception as problem:
                 drill.log(f"{name}: {type(problem).__name__}: {problem}")
                 raise
-            drill.log(f"{name:<15}{time.monotonic() - began:6.1f} s  {health(rig)}")
-            drill.sample(f"recovery time in ms after {name}", (time.monotonic() - began) * 1000)
+            drill.log(f"{name:<15}{time.monotonic() - started:6.1f} s  {health(rig)}")
+            drill.sample(f"recovery time in ms after {name}", (time.monotonic() - started) * 1000)
             if time.monotonic() > deadline:
                 break
-        result = rig.settle(doubled_mean_max=INFLIGHT)
-        rig.check_after()
+        result = rig.settle(duplicates_mean_max=INFLIGHT)
+        rig.check_invariants()
         drill.log(f"expected {result['expected']}, received {result['received']}, lost {len(result['lost'])}, duplicates {len(result['doubled'])}")
     for name, values in drill.samples.items():
         drill.figure(f"{name}, worst of {len(values)}", max(values), "")

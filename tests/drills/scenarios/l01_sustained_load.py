@@ -10,21 +10,21 @@ PERIOD_S = 2.0
 def inject_fault(drill, rig):
     leader, before = rig.cluster.wait_leader(), rig.owners()
     begin = rig.fault("none", [])
-    rig.load.wait_some(PERIOD_S)
+    rig.load.run_for(PERIOD_S)
     end = rig.load.sent_times[-1]
     drill.sample("silence_ms", max(rig.load.largest_gap_ms(t, begin, end) for t in range(rig.load.topics)))
     drill.sample("worker_rss_mib", max(w.process.rss_bytes() for w in rig.cluster.workers) / 2**20)
     drill.sample("leader_changes", rig.cluster.wait_leader() is not leader)
-    drill.gates_of("periods in which a pipeline moved", rig.owners() != before)
-    drill.prove("nothing", all(node.process.is_alive() for node in [*rig.cluster.workers, *rig.cluster.coordinators]))
+    drill.check_never("periods in which a pipeline moved", rig.owners() != before)
+    drill.confirm_fault("nothing", all(node.process.is_alive() for node in [*rig.cluster.workers, *rig.cluster.coordinators]))
 
 
 def run(drill):
     with Rig(drill) as rig:
         for _ in drill.repeat():
             inject_fault(drill, rig)
-        rig.settle(doubled_max=0, doubled_mean_max=0)
-        rig.check_after()
+        rig.settle(duplicates_max=0, duplicates_mean_max=0)
+        rig.check_invariants()
     drill.gate("leader changes", sum(drill.samples.pop("leader_changes")), 0, "", n=drill.n)
     drill.gate_samples("silence_ms")
     drill.figure_samples("worker_rss_mib", "MiB")

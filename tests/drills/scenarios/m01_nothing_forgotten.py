@@ -5,13 +5,13 @@ import re
 import threading
 import time
 
-from tests.drills.remembering import PATTERN_TOPICS, PATTERNS, TOTALS, Remembering, totals_of
+from tests.drills.remembering import PATTERN_TOPICS, PATTERNS, TOTALS, StatefulRig, totals_of
 from tests.drills.rig import HANG_S
 from tests.harness.process import wait_until
 
 ABOUT = {"id": "D-M01", "title": "State survives single worker faults", "n": 20, "quick": 1, "local_only": "needs direct access to the primary and standby processes"}
 # Suspect a worker only after 1.5 s of silence, which is longer than a stall on a busy machine.
-PATIENCE = ["--ping-misses", "22"]
+RELAXED_PINGS = ["--ping-misses", "22"]
 EXTRA = 'stream Extra = In.window({size}s, sliding: 1000s).aggregate(n: count()).to(mq, topic: "out/extra")\n'
 RESULTS_BETWEEN = 30  # Results to wait for between two consecutive kills.
 
@@ -19,20 +19,20 @@ RESULTS_BETWEEN = 30  # Results to wait for between two consecutive kills.
 def kill(load, worker):
     moment = time.monotonic()
     worker.process.kill()
-    load.drill.prove("SIGKILL", worker.process.returncode == -9)
+    load.drill.confirm_fault("SIGKILL", worker.process.returncode == -9)
     return moment
 
 
-def wait_moved(load, owner):
-    wait_until(lambda: load.placements()["totals"]["worker_id"] not in ("", None, owner.id), HANG_S, f"the pipeline to leave {owner.id}", every=0.005)
+def wait_moved(load, primary):
+    wait_until(lambda: load.placements()["totals"]["worker_id"] not in ("", None, primary.id), HANG_S, f"the pipeline to leave {primary.id}", every=0.005)
 
 
 def kill_owner(load):
-    owner, heir = load.pair()
-    load.drill.sample("recovery after primary crash", load.wait_results(kill(load, owner)))
-    wait_moved(load, owner)
-    load.drill.gates_of("not taken over by the standby", load.owner() is not heir)
-    owner.start()
+    primary, successor = load.pair()
+    load.drill.sample("recovery after primary crash", load.wait_results(kill(load, primary)))
+    wait_moved(load, primary)
+    load.drill.check_never("not taken over by the standby", load.owner() is not successor)
+    primary.start()
 
 
 def kill_standby(load):
@@ -56,40 +56,40 @@ def kill_one_after_the_other(load):
 
 def freeze_owner(load):
     """Freeze the primary until the standby has taken over. The old primary must publish nothing when it resumes."""
-    owner, moment = load.owner(), time.monotonic()
-    owner.process.freeze()
-    load.drill.prove("SIGSTOP", owner.process.is_frozen)
+    primary, moment = load.owner(), time.monotonic()
+    primary.process.freeze()
+    load.drill.confirm_fault("SIGSTOP", primary.process.is_frozen)
     load.drill.sample("recovery after primary freeze", load.wait_results(time.monotonic(), since=moment))
-    wait_moved(load, owner)
+    wait_moved(load, primary)
     load.pause()
-    owner.process.thaw()
+    primary.process.thaw()
 
 
 def freeze_standby(load):
     _, standby = load.pair()
     moment = time.monotonic()
     standby.process.freeze()
-    load.drill.prove("SIGSTOP", standby.process.is_frozen)
+    load.drill.confirm_fault("SIGSTOP", standby.process.is_frozen)
     load.drill.sample("recovery after standby freeze", load.wait_results(moment))
     standby.process.thaw()
 
 
 def cut_link(load):
     """Partition the primary from its standby. The pipeline must stay on the primary."""
-    owner, standby = load.pair()
-    load.wall.cut([owner], [standby])
+    primary, standby = load.pair()
+    load.wall.cut([primary], [standby])
     load.drill.sample("recovery after replication link loss", load.wait_results(time.monotonic()))
-    load.drill.gates_of("failovers caused by replication link loss", load.placements()["totals"]["worker_id"] != owner.id)
-    load.drill.prove("partition from the standby", load.wall.heal() > 0)
+    load.drill.check_never("failovers caused by replication link loss", load.placements()["totals"]["worker_id"] != primary.id)
+    load.drill.confirm_fault("partition from the standby", load.wall.heal() > 0)
 
 
 def cut_from_coordinators(load):
     """Partition the primary from the coordinators. The primary and the standby can still reach the broker."""
-    owner = load.owner()
-    load.wall.cut([owner], load.cluster.coordinators)
-    wait_moved(load, owner)
+    primary = load.owner()
+    load.wall.cut([primary], load.cluster.coordinators)
+    wait_moved(load, primary)
     load.pause()
-    load.drill.prove("partition from the coordinators", load.wall.heal() > 0)
+    load.drill.confirm_fault("partition from the coordinators", load.wall.heal() > 0)
 
 
 def lose_coordinators(load):
@@ -97,16 +97,16 @@ def lose_coordinators(load):
 
     No coordinator can confirm the loss. The primary must continue anyway, after fencing the standby if the broker
     supports that."""
-    owner, standby = load.pair()
+    primary, standby = load.pair()
     load.pause()
-    since = len(owner.process.lines)
+    since = len(primary.process.lines)
     for coordinator in load.cluster.coordinators:
         coordinator.kill()
     load.drill.sample("recovery without coordinators and standby", load.wait_results(kill(load, standby)))
-    said = wait_until(lambda: [line for line in owner.process.lines[since:] if re.search(" standby_(fenced|missed) .*state/totals", line)], HANG_S,
+    log_lines = wait_until(lambda: [line for line in primary.process.lines[since:] if re.search(" standby_(fenced|missed) .*state/totals", line)], HANG_S,
                       "the primary to log that it runs without a standby")
     if load.cluster.broker.has_fence:
-        load.drill.gates_of("primaries that continued without fencing", " standby_missed " in said[-1])
+        load.drill.check_never("primaries that continued without fencing", " standby_missed " in log_lines[-1])
     for coordinator in load.cluster.coordinators:
         coordinator.start(wait=False)
     load.cluster.wait_leader(HANG_S)
@@ -116,48 +116,48 @@ def lose_coordinators(load):
 def move(load):
     """Migrate the pipeline, then drain its worker. Planned migrations must not produce duplicates."""
     repeated = load.results.duplicate_count()
-    owner, target = load.pair()  # Target the standby, because another worker may be rejected as flapping.
+    primary, target = load.pair()  # Target the standby, because another worker may be rejected as flapping.
     assert load.cluster.api().post("pipelines/state/totals/migrate", {"target_worker_id": target.id}).status in (200, 202)
-    wait_moved(load, owner)
+    wait_moved(load, primary)
     load.wait_results(time.monotonic())
     load.wait_in_sync()
-    owner = load.owner()
-    assert load.cluster.api().post(f"workers/{owner.id}/drain?wait=9", {}).json["status"] == "drained"
+    primary = load.owner()
+    assert load.cluster.api().post(f"workers/{primary.id}/drain?wait=9", {}).json["status"] == "drained"
     load.wait_results(time.monotonic())
-    assert load.cluster.api().post(f"workers/{owner.id}/undrain", {}).status == 200
-    load.drill.prove("drain", True)
-    load.drill.gates_of("planned migrations with duplicate results", load.results.duplicate_count() > repeated)
+    assert load.cluster.api().post(f"workers/{primary.id}/undrain", {}).status == 200
+    load.drill.confirm_fault("drain", True)
+    load.drill.check_never("planned migrations with duplicate results", load.results.duplicate_count() > repeated)
 
 
 def kill_while_moving(load):
     """Kill the primary at a random point of a migration. The standby must have the full state at every point."""
-    owner, target = load.pair()
-    asking = threading.Thread(target=lambda: load.cluster.api().post("pipelines/state/totals/migrate", {"target_worker_id": target.id}))
-    asking.start()
+    primary, target = load.pair()
+    request = threading.Thread(target=lambda: load.cluster.api().post("pipelines/state/totals/migrate", {"target_worker_id": target.id}))
+    request.start()
     time.sleep(load.random.random() / 100)
-    moment = kill(load, owner)
-    asking.join()
+    moment = kill(load, primary)
+    request.join()
     load.drill.sample("recovery after crash during migration", load.wait_results(moment))
-    wait_moved(load, owner)
-    owner.start()
+    wait_moved(load, primary)
+    primary.start()
 
 
 def update(load):
     """Apply three updates, all of which must preserve the state of Totals. Only the stream whose window changes is
     reset, and the response must name that stream."""
-    for more, anew in ((f"# {load.source.sent}\n", []), (EXTRA.format(size=5000), []), (EXTRA.format(size=6000), ["Extra"])):
+    for more, expected_resets in ((f"# {load.source.sent}\n", []), (EXTRA.format(size=5000), []), (EXTRA.format(size=6000), ["Extra"])):
         programs = {**load.programs, "totals": TOTALS + more}
         spec = {"name": "state", "pipelines": [{"name": name, "source": source} for name, source in programs.items()]}
-        answer = load.cluster.api().put("pipeline-groups/state", spec)
-        assert answer.status == 200, answer
-        notes = [d["message"] for d in answer.json["diagnostics"]]
-        load.drill.gates_of("updates that reported the wrong state resets", [note.split("`")[1] for note in notes if "is reset by this update" in note] != anew)
+        response = load.cluster.api().put("pipeline-groups/state", spec)
+        assert response.status == 200, response
+        notes = [d["message"] for d in response.json["diagnostics"]]
+        load.drill.check_never("updates that reported the wrong state resets", [note.split("`")[1] for note in notes if "is reset by this update" in note] != expected_resets)
         wait_until(lambda: load.cluster.api().get("pipeline-groups/state").json["rollout"]["state"] == "done", HANG_S, "the rollout to finish")
         load.wait_results(time.monotonic())
         load.wait_in_sync()
         wait_until(lambda: load.placements()["totals"]["has_state"], HANG_S, "the placement to report has_state")
-        load.losses += len(anew)
-    load.drill.prove("update", True)
+        load.losses += len(expected_resets)
+    load.drill.confirm_fault("update", True)
 
 
 FAULTS = {"kill-owner": kill_owner, "kill-standby": kill_standby, "kill-one-after-the-other": kill_one_after_the_other, "freeze-owner": freeze_owner,
@@ -166,16 +166,16 @@ FAULTS = {"kill-owner": kill_owner, "kill-standby": kill_standby, "kill-one-afte
 NEEDS_WALL = ("cut-link", "cut-from-coordinators")
 
 
-def gate_once(load):
+def gate_exactly_once(load):
     """Require exactly-once results. If the broker does not support QoS 2, require a log message about that instead."""
     if load.cluster.broker.has_qos_2:
         load.drill.gate("duplicate results at QoS 2", load.results.duplicate_count(PATTERN_TOPICS), 0, "", is_exact=True, n=load.results.count)
         return
-    is_said = any('lack="QoS 2"' in line for worker in load.cluster.workers for line in worker.process.lines)
-    load.drill.gates_of("missing QoS 2 support not logged", not is_said)
+    is_logged = any('lack="QoS 2"' in line for worker in load.cluster.workers for line in worker.process.lines)
+    load.drill.check_never("missing QoS 2 support not logged", not is_logged)
 
 
-def run(drill, only=(), inputs_each=0, gates=None, ping_flags=PATIENCE):
+def run(drill, only=(), inputs_each=0, gates=None, ping_flags=RELAXED_PINGS):
     """Run the drill. `only` selects the faults, `inputs_each` is the minimum number of inputs per repetition, and
     `gates` holds the recovery time limits for gate_samples()."""
     names = list(only) or drill.only or [name for name in FAULTS if drill.runner.can_cut() or name not in NEEDS_WALL]
@@ -183,11 +183,11 @@ def run(drill, only=(), inputs_each=0, gates=None, ping_flags=PATIENCE):
     assert not unknown, f"unknown faults {unknown}; choose from {', '.join(FAULTS)}"
     programs = {"totals": TOTALS, "patterns": PATTERNS}
     flags = {"coordinator_flags": ping_flags, "worker_flags": ping_flags}
-    with Remembering(drill, programs, workers=3, **flags) as load:
+    with StatefulRig(drill, programs, workers=3, **flags) as load:
         rounds = 0
         for _ in drill.repeat():
             for name in load.random.sample(names, len(names)):
-                began, repeated = time.monotonic(), load.results.duplicate_count()
+                started, repeated = time.monotonic(), load.results.duplicate_count()
                 # Drain the backlog from the previous fault, so that it does not distort the next measurement.
                 load.wait_results(time.monotonic())
                 load.pause()
@@ -195,14 +195,14 @@ def run(drill, only=(), inputs_each=0, gates=None, ping_flags=PATIENCE):
                 FAULTS[name](load)
                 load.wait_in_sync()
                 more = load.results.duplicate_count() - repeated
-                drill.log(f"{name:<26}{time.monotonic() - began:6.1f} s  {load.results.count} results, {more} duplicates")
+                drill.log(f"{name:<26}{time.monotonic() - started:6.1f} s  {load.results.count} results, {more} duplicates")
             rounds += 1
             wait_until(lambda: load.source.sent >= rounds * inputs_each, HANG_S, "the inputs of this round")
         # Use the placement counters, because the event history drops its oldest entries.
         lost = sum(p["states_lost"] for p in load.placements().values())
         patterns = load.finish()
         drill.gate("states lost", abs(lost - load.losses), 0, "", is_exact=True)
-        gate_once(load)
+        gate_exactly_once(load)
         load.compare("out/totals", load.totals(), totals_of(load.source.sent))
         for topic, wanted in patterns.items():
             load.compare(topic, load.results.deduplicated(topic), wanted)

@@ -1,7 +1,7 @@
 """D-M02: Kill the primary and the standby at the same time.
 
 The state must be reset exactly once and the loss must be reported. Later results must come from complete windows."""
-from tests.drills.remembering import TOTALS, WINDOW, Remembering
+from tests.drills.remembering import TOTALS, WINDOW, StatefulRig
 from tests.drills.rig import HANG_S, INFLIGHT
 from tests.harness.process import wait_until
 
@@ -21,7 +21,7 @@ def inject_fault(load):
     for victim in victims:
         victim.process.child.kill()
     for victim in victims:
-        load.drill.prove("SIGKILL", victim.process.wait() == -9)
+        load.drill.confirm_fault("SIGKILL", victim.process.wait() == -9)
     wait_until(lambda: len(load.cluster.events_of("state_lost")) > lost, HANG_S, "the state_lost event")
     load.pause()
     for victim in victims:
@@ -30,16 +30,16 @@ def inject_fault(load):
 
 
 def run(drill):
-    with Remembering(drill, {"totals": TOTALS}, workers=3, is_patient=drill.is_quick) as load:
+    with StatefulRig(drill, {"totals": TOTALS}, workers=3, relaxed_timeouts=drill.is_quick) as load:
         for _ in drill.repeat():
             load.pause()
             load.wait_in_sync()
             inject_fault(load)
         lost = load.cluster.events_of("state_lost")
         load.finish()
-        came = load.totals()
+        received = load.totals()
     begins = wrong = missing = again = next_first = total = 0
-    for first, last, numbers, so_far in came:
+    for first, last, numbers, so_far in received:
         is_first = so_far == numbers
         total = numbers if is_first else total + numbers
         begins += is_first
@@ -48,7 +48,7 @@ def run(drill):
         wrong += (first != next_first and not is_first) or (last, numbers, so_far) != result_of(first, total)
         next_first = last + 1
     drill.gate("missing or extra state_lost events", abs(len(lost) - drill.n), 0, "", is_exact=True, n=drill.n)
-    drill.gate("wrong results", wrong, 0, "", is_exact=True, n=len(came))
+    drill.gate("wrong results", wrong, 0, "", is_exact=True, n=len(received))
     drill.gate("missing or extra resets of the total", abs(begins - 1 - drill.n), 0, "", is_exact=True, n=drill.n)
     drill.gate("inputs missing from the results", missing, drill.n * (WINDOW - 1), "", is_exact=True, n=load.source.sent)
     drill.gate("inputs counted twice after a lost ack", again, drill.n * INFLIGHT, "", is_exact=True, n=load.source.sent)

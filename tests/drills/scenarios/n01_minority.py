@@ -7,7 +7,7 @@ import time
 from tests.drills.rig import Rig
 
 ABOUT = {"id": "D-N01", "title": "Minority partition with workers", "n": 10, "quick": 1, "namespace": True, "relaxed_timeouts": True}
-APART_S = 6.0  # How long the partition lasts after the failover.
+PARTITION_S = 6.0  # How long the partition lasts after the failover.
 AFTER_S = 5.0
 SILENT_MS_MAX = 500
 
@@ -19,23 +19,23 @@ def takeovers(rig, since):
 
 def inject_fault(drill, rig, reaches_broker):
     # Never isolate the first coordinator, because the harness queries it.
-    alone = rig.random.choice(rig.cluster.coordinators[1:])
-    others = [c for c in rig.cluster.coordinators if c is not alone]
-    near = [w for w in rig.cluster.workers if w.home is alone]
-    far = [w for w in rig.cluster.workers if w.home is not alone]
-    topics = [t for w in near for t in rig.topics_of(w.id)]
+    isolated = rig.random.choice(rig.cluster.coordinators[1:])
+    others = [c for c in rig.cluster.coordinators if c is not isolated]
+    minority_workers = [w for w in rig.cluster.workers if w.home is isolated]
+    majority_workers = [w for w in rig.cluster.workers if w.home is not isolated]
+    topics = [t for w in minority_workers for t in rig.topics_of(w.id)]
     since = len(rig.cluster.broker.process.lines)
-    moment = rig.cut([alone, *near], others, "partition")
-    rig.wall.cut([*others, *far], [alone])
-    rig.wall.cut_peers(alone, others)
+    moment = rig.cut([isolated, *minority_workers], others, "partition")
+    rig.wall.cut([*others, *majority_workers], [isolated])
+    rig.wall.cut_peers(isolated, others)
     if not reaches_broker:
-        rig.wall.cut(near, [rig.cluster.broker])
-    rig.wait_running_elsewhere(moment, near[0], topics)
+        rig.wall.cut(minority_workers, [rig.cluster.broker])
+    rig.wait_running_elsewhere(moment, minority_workers[0], topics)
     drill.sample("elsewhere_ms", (time.monotonic_ns() - moment) / 1e6)
-    rig.load.wait_some(APART_S)
+    rig.load.run_for(PARTITION_S)
     apart = takeovers(rig, since)
     healed = rig.heal("partition")
-    rig.load.wait_some(AFTER_S)
+    rig.load.run_for(AFTER_S)
     end = time.monotonic_ns()
     rig.load.wait_after(topics, end)
     for topic in topics:
@@ -46,18 +46,18 @@ def inject_fault(drill, rig, reaches_broker):
     drill.sample("bystander_silent_after_healing_ms", rig.load.largest_gap_ms(bystander, healed, end))
     drill.sample("takeovers_apart", apart / len(topics))
     drill.sample("takeovers_after_healing", (takeovers(rig, since) - apart) / len(topics))
-    rig.wait_whole()
+    rig.wait_healthy()
     rig.cluster.api().post("rebalance")
     rig.wait_settled()
 
 
 def run(drill):
-    with Rig(drill, is_walled=True) as rig:
+    with Rig(drill, with_firewall=True) as rig:
         for number in drill.repeat():
             rig.pause()
             inject_fault(drill, rig, reaches_broker=number % 2 == 1)
         rig.settle()
-        rig.check_after()
+        rig.check_invariants()
     drill.gate("takeovers per session during the partition", max(drill.samples["takeovers_apart"]), 1, "", n=drill.n, is_exact=True)
     drill.gate("takeovers per session after healing", max(drill.samples["takeovers_after_healing"]), 0, "", n=drill.n, is_exact=True)
     for name in ("takeovers_apart", "takeovers_after_healing"):

@@ -31,23 +31,23 @@ def inject_fault(drill, rig):
         drill.sample("step_down_ms", max(0.0, (time.monotonic_ns() - moment) / 1e6))
         rig.cluster.wait_leader(among=others)
         writer.wait_after(time.monotonic())
-        drill.gates_of("writes acknowledged by an isolated leader", not is_refused(old, len(rig.faults)))
-        rig.load.wait_some(max(0.0, rig.random.uniform(*CUT_S) - (time.monotonic_ns() - moment) / 1e9))
+        drill.check_never("writes acknowledged by an isolated leader", not is_refused(old, len(rig.faults)))
+        rig.load.run_for(max(0.0, rig.random.uniform(*CUT_S) - (time.monotonic_ns() - moment) / 1e9))
         healed = rig.heal("partition from peers")
         rig.cluster.wait_leader()
         drill.sample("agreed_after_healing_ms", (time.monotonic_ns() - healed) / 1e6)
     drill.sample("write_gap_ms", writer.gap_ms(moment / 1e9))
-    rig.wait_whole()
-    drill.gates_of("Raft partitions that moved a pipeline", rig.owners() != before)
+    rig.wait_healthy()
+    drill.check_never("Raft partitions that moved a pipeline", rig.owners() != before)
 
 
 def run(drill):
-    with Rig(drill, is_walled=True) as rig:
+    with Rig(drill, with_firewall=True) as rig:
         for _ in drill.repeat():
             rig.pause()
             inject_fault(drill, rig)
-        rig.settle(doubled_max=0, doubled_mean_max=0)
-        rig.check_after()
+        rig.settle(duplicates_max=0, duplicates_mean_max=0)
+        rig.check_invariants()
     drill.gate_samples("write_gap_ms", p99=1200)
     drill.gate_samples("step_down_ms")
     drill.gate_samples("agreed_after_healing_ms", p99=2000)

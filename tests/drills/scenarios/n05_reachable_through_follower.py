@@ -9,24 +9,24 @@ ABOUT = {"id": "D-N05", "title": "Worker reachable through a follower only", "n"
 
 
 def run(drill):
-    with Rig(drill, is_walled=True) as rig:
+    with Rig(drill, with_firewall=True) as rig:
         leader = rig.cluster.wait_leader()
         worker = next(w for w in rig.cluster.workers if w.home is not leader)
         begin = rig.cut([worker], [leader], "partition from the leader")
         rig.wall.cut_server(worker)
         failed = 0
         for number in drill.repeat():
-            began = time.monotonic()
+            started = time.monotonic()
             body = {"name": f"via{number}", "pipelines": [{"name": "p", "source": filter_program(f"v/{number}", f"vo/{number}"), "worker_affinity": worker.id}]}
-            answer = leader.api.post("pipeline-groups", body)
-            drill.sample("deploy_ms", (time.monotonic() - began) * 1000)
-            failed += answer.status != 201 or answer.json["status"] != "running" or answer.json["placements"][0]["worker_id"] != worker.id
-        answer = leader.api.post("pipeline-groups/via1/inject", {"event_type": "SensorReading", "fields": {"temperature": 60.0}})
-        drill.figure("HTTP status of an event injection", answer.status, "")
+            response = leader.api.post("pipeline-groups", body)
+            drill.sample("deploy_ms", (time.monotonic() - started) * 1000)
+            failed += response.status != 201 or response.json["status"] != "running" or response.json["placements"][0]["worker_id"] != worker.id
+        response = leader.api.post("pipeline-groups/via1/inject", {"event_type": "SensorReading", "fields": {"temperature": 60.0}})
+        drill.figure("HTTP status of an event injection", response.status, "")
         lost = rig.lines().all("worker_lost", begin)
         rig.heal("partition")
-        rig.settle(doubled_max=0, doubled_mean_max=0)
-        rig.check_after()
+        rig.settle(duplicates_max=0, duplicates_mean_max=0)
+        rig.check_invariants()
     drill.gate("failed deployments", failed, 0, "", n=drill.n, is_exact=True)
     drill.gate("workers declared lost", len(lost), 0, "", is_exact=True)
     drill.gate_samples("deploy_ms", max=500)

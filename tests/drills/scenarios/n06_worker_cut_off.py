@@ -14,7 +14,7 @@ WAIT_S = 12.0
 
 def run(drill):
     stayed, kinds = 0, drill.only or list(LIMITS_MS)
-    with Rig(drill, is_walled=True) as rig:
+    with Rig(drill, with_firewall=True) as rig:
         for number in drill.repeat():
             kind = kinds[number % len(kinds)]
             rig.pause()
@@ -26,12 +26,12 @@ def run(drill):
                 stayed += not moved_from_broker(drill, rig, moment, victim, topics)
             else:
                 drill.sample(f"elsewhere_ms, partitioned from {kind}", rig.measure_failover(moment, victim, topics, kind == "coordinators"))
-            rig.load.wait_some(0.3)
+            rig.load.run_for(0.3)
             rig.heal(f"partitioned from {kind}")
             rig.load.wait_after(topics, time.monotonic_ns())
-            rig.wait_whole()
+            rig.wait_healthy()
         rig.settle()
-        rig.check_after()
+        rig.check_invariants()
     drill.gate("broker partitions without a failover", stayed, 0, "", n=drill.n // len(kinds), is_exact=True)
     for kind, limit in LIMITS_MS.items():
         if f"elsewhere_ms, partitioned from {kind}" in drill.samples:

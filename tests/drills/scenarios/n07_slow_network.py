@@ -18,22 +18,22 @@ def inject_fault(drill, rig):
     rig.delay(DELAY_MS, JITTER_MS, "delay")
     with Writer(rig.cluster.coordinators) as writer:
         begin, count = writer.acknowledged[-1], len(writer.acknowledged)
-        rig.load.wait_some(SLOW_S)
+        rig.load.run_for(SLOW_S)
         writer.wait_after(begin + SLOW_S / 2)
     times = writer.acknowledged[count - 1:]
     drill.sample("write_ms", (times[-1] - times[0]) / (len(times) - 1) * 1000)
     rig.heal("delay")
     drill.sample("elections", term(rig) - before)
-    rig.wait_whole()
+    rig.wait_healthy()
 
 
 def run(drill):
-    with Rig(drill, is_walled=True) as rig:
+    with Rig(drill, with_firewall=True) as rig:
         for _ in drill.repeat():
             rig.pause()
             inject_fault(drill, rig)
-        rig.settle(doubled_max=0, doubled_mean_max=0)
-        rig.check_after()
+        rig.settle(duplicates_max=0, duplicates_mean_max=0)
+        rig.check_invariants()
     drill.gate("elections", sum(drill.samples.pop("elections")), 0, "", n=drill.n)
     drill.gate("fastest write", min(drill.samples["write_ms"]), 2 * (DELAY_MS - JITTER_MS), "ms", n=drill.n, is_exact=True, is_minimum=True)
     drill.gate_samples("write_ms")

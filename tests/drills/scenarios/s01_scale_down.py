@@ -21,18 +21,18 @@ def run(drill):
             for worker in leaving:
                 topics = rig.topics_of(worker.id)
                 moment = rig.fault("drain", topics)
-                answer = api.post(f"workers/{worker.id}/drain?wait=9", {"timeout_secs": 30})
+                response = api.post(f"workers/{worker.id}/drain?wait=9", {"timeout_secs": 30})
                 drill.sample("drain_ms", (time.monotonic_ns() - moment) / 1e6)
-                drill.prove("drain", answer.status == 200 and answer.json["pipelines_migrated"] == len(topics))
-            drill.gates_of("uneven placements after scaling down", spread(rig, staying) > 1)
-            rig.load.wait_some(0.3)
+                drill.confirm_fault("drain", response.status == 200 and response.json["pipelines_migrated"] == len(topics))
+            drill.check_never("uneven placements after scaling down", spread(rig, staying) > 1)
+            rig.load.run_for(0.3)
             for worker in leaving:
                 assert api.post(f"workers/{worker.id}/undrain").status == 200
             rig.cluster.wait_workers_ready()
             assert api.post("rebalance").status == 200
             rig.wait_settled()
         failures = rig.lines().all("pipeline_state", 0, state="failed")
-        rig.settle(doubled_max=0, doubled_mean_max=0)
-        rig.check_after()
+        rig.settle(duplicates_max=0, duplicates_mean_max=0)
+        rig.check_invariants()
     drill.gate("failed pipelines", len(failures), 0, "", is_exact=True)
     drill.gate_samples("drain_ms", max=5000)

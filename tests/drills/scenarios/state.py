@@ -26,8 +26,8 @@ def tests(*names, times=None):
         for _ in [1] if times else drill.repeat():
             done = subprocess.run([sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *names], cwd=ROOT, capture_output=True, text=True,
                                   env={**os.environ, **({times: str(drill.n)} if times else {})}, check=False)
-            drill.gates_of("failed test runs", done.returncode != 0)
-            drill.prove("test run", re.search(r"\d+ (passed|failed)", done.stdout))
+            drill.check_never("failed test runs", done.returncode != 0)
+            drill.confirm_fault("test run", re.search(r"\d+ (passed|failed)", done.stdout))
             if done.returncode != 0:
                 # Repeat the assertion lines, because captured logs may push them out of the output tail.
                 failures = [line[:500] for line in done.stdout.splitlines() if line.startswith("E ")]

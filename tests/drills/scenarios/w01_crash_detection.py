@@ -17,16 +17,16 @@ def run(drill):
             victim = rig.random.choice(rig.cluster.workers)
             before = sockets(rig.cluster)
             moment, _ = rig.kill_worker(victim)
-            lost = rig.wait_said("worker_lost", moment, worker=victim.id)
+            lost = rig.wait_log("worker_lost", moment, worker=victim.id)
             wait_until(lambda: sockets(rig.cluster) == before - 1, HANG_S, "ws_connections to decrease by one")
             gauge_off += sockets(rig.cluster) != before - 1
             drill.sample("detection_ms", max(0.0, (lost.ns - moment) / 1e6))
             victim.start()
-            rig.wait_whole()
+            rig.wait_healthy()
             # Count distinct log indexes, because a new leader may log the same entry again.
-            events_off += len({said.fields["index"] for said in rig.lines().all("worker_lost", moment)}) - 1
+            events_off += len({line.fields["index"] for line in rig.lines().all("worker_lost", moment)}) - 1
         rig.settle()
-        rig.check_after()
+        rig.check_invariants()
     drill.gate_samples("detection_ms", p99=20)
     drill.gate("extra worker_lost events", events_off, 0, "", n=drill.n, is_exact=True)
     drill.gate("kills with a wrong ws_connections count", gauge_off, 0, "", n=drill.n, is_exact=True)

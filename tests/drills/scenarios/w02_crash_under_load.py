@@ -14,7 +14,7 @@ def inject_fault(drill, rig):
         drill.sample("elsewhere_ms", rig.measure_failover(moment, victim, topics))
     drill.sample("worker_rss_mib", rss)
     victim.start()
-    rig.wait_whole()
+    rig.wait_healthy()
     return moment, topics
 
 
@@ -25,9 +25,9 @@ def run(drill):
             rig.pause()
             moment, topics = inject_fault(drill, rig)
             windows.append((moment, [t for t in range(rig.load.topics) if t not in topics]))
-        received, due = map(sum, zip(*(rig.load.share_within(others, at, at + WINDOW_NS) for at, others in windows)))
+        received, due = map(sum, zip(*(rig.load.counts_within(others, at, at + WINDOW_NS) for at, others in windows)))
         rig.settle()
-        rig.check_after()
+        rig.check_invariants()
     drill.gate_samples("elsewhere_ms", p99=250)
     drill.figure_samples("worker_rss_mib", "MiB")
     drill.gate("relative throughput of unaffected pipelines", received / max(1, due), 0.95, "", n=due, is_minimum=True)

@@ -12,16 +12,16 @@ ABOUT = {"id": "D-W03", "title": "Drain and graceful shutdown", "n": 100, "quick
 def drain(drill, rig, victim, topics):
     """Drain the worker through the API and then stop it. Return the start time."""
     moment = rig.fault("drain", topics)
-    answer = rig.cluster.api().post(f"workers/{victim.id}/drain?wait=9", {"timeout_secs": 30})
-    assert answer.status == 200 and answer.json["status"] == "drained", answer
-    drill.prove("drain", answer.json["pipelines_migrated"] == len(topics))
-    drill.prove("exit after drain", victim.process.terminate() == 0)
+    response = rig.cluster.api().post(f"workers/{victim.id}/drain?wait=9", {"timeout_secs": 30})
+    assert response.status == 200 and response.json["status"] == "drained", response
+    drill.confirm_fault("drain", response.json["pipelines_migrated"] == len(topics))
+    drill.confirm_fault("exit after drain", victim.process.terminate() == 0)
     return moment
 
 
 def undrain(rig, victim):
-    answer = rig.cluster.api().post(f"workers/{victim.id}/undrain")
-    assert answer.status == 200, answer
+    response = rig.cluster.api().post(f"workers/{victim.id}/undrain")
+    assert response.status == 200, response
 
 
 def stop(drill, rig, victim, topics):
@@ -30,8 +30,8 @@ def stop(drill, rig, victim, topics):
     victim.process.signal(signal.SIGTERM)
     code = victim.process.wait(HANG_S)
     drill.sample("exit_ms", (time.monotonic_ns() - moment) / 1e6)
-    drill.prove("SIGTERM", code != -signal.SIGKILL)
-    drill.gates_of("exit codes other than 0", code != 0)
+    drill.confirm_fault("SIGTERM", code != -signal.SIGKILL)
+    drill.check_never("exit codes other than 0", code != 0)
     return moment
 
 
@@ -45,14 +45,14 @@ def run(drill):
             is_drain = number % 2 == 0
             moment = (drain if is_drain else stop)(drill, rig, victim, topics)
             rig.wait_running_elsewhere(moment, victim, topics)
-            rig.load.wait_some(0.15)
+            rig.load.run_for(0.15)
             gaps.append((is_drain, moment, time.monotonic_ns(), topics))
             victim.start()
             if is_drain:
                 undrain(rig, victim)
-            rig.wait_whole()
-        result = rig.settle(doubled_max=0, doubled_mean_max=0)
-        rig.check_after()
+            rig.wait_healthy()
+        result = rig.settle(duplicates_max=0, duplicates_mean_max=0)
+        rig.check_invariants()
         for is_drain, begin, end, topics in gaps:
             drill.sample("drain_gap_ms" if is_drain else "sigterm_gap_ms", max(rig.load.largest_gap_ms(t, begin, end) for t in topics))
     assert result["published"] > 0

@@ -23,14 +23,14 @@ def inject_fault(drill, rig, seconds=None):
     """Freeze and resume a worker. Return True if it was declared lost, which is guaranteed if `seconds` is given."""
     victim = rig.loaded_worker()
     moment, topics = rig.freeze(victim)
-    rig.load.wait_some(seconds or freeze_s(drill, rig))
+    rig.load.run_for(seconds or freeze_s(drill, rig))
     if seconds:
-        rig.wait_said("worker_lost", moment, worker=victim.id)
+        rig.wait_log("worker_lost", moment, worker=victim.id)
     was_lost = rig.lines().first("worker_lost", moment, worker=victim.id) is not None
     thawed = rig.thaw(victim)
-    rig.wait_whole()
+    rig.wait_healthy()
     if was_lost:
-        drill.gates_of("zombies that did not stop their pipelines", not measure_zombie(drill, rig, victim, topics, thawed))
+        drill.check_never("zombies that did not stop their pipelines", not measure_zombie(drill, rig, victim, topics, thawed))
     return was_lost
 
 
@@ -42,9 +42,9 @@ def run(drill):
             rig.pause()
             takeovers += inject_fault(drill, rig, longest if number == 2 else None)
         result = rig.settle()
-        rig.check_after()
+        rig.check_invariants()
     assert result["received"] > 0
-    drill.prove("takeover", takeovers > 0)
+    drill.confirm_fault("takeover", takeovers > 0)
     if "zombie_silent_ms" in drill.samples:
         drill.gate_samples("zombie_silent_ms", max=SILENT_MS)
 
@@ -52,8 +52,8 @@ def run(drill):
 def measure_zombie(drill, rig, victim, topics, thawed):
     """Record how long the resumed worker's old pipelines take to leave the running state. Return False on timeout."""
     def ended():
-        said = [s for s in rig.lines().all("pipeline_state", thawed) if s.process == victim.id and s.fields.get("state") != "running"]
-        firsts = [next((s for s in said if s.fields["pipeline"] == rig.names[topic]), None) for topic in topics]
+        log_lines = [s for s in rig.lines().all("pipeline_state", thawed) if s.process == victim.id and s.fields.get("state") != "running"]
+        firsts = [next((s for s in log_lines if s.fields["pipeline"] == rig.names[topic]), None) for topic in topics]
         return None not in firsts and firsts
     try:
         ends = wait_until(ended, HANG_S, "the resumed worker's old pipelines to stop")

@@ -11,7 +11,7 @@ from tests.harness.process import wait_until
 
 ABOUT = {"id": "D-W07", "title": "Half-open TCP", "n": 20, "quick": 1, "namespace": True, "relaxed_timeouts": True}
 NOTICED_MS_MAX = 1500
-HELD_BYTES_MAX = 256 << 10
+QUEUED_BYTES_MAX = 256 << 10
 SOURCE_BYTES = 60 << 10
 GROUPS = 6
 GONE_MS_MAX = 5000
@@ -29,7 +29,7 @@ def cut(drill, rig):
     held = {ends for ends in rig.wall.connections_of(victim) if ends[1] in ports}
     moment = rig.cut([victim], rig.cluster.coordinators, "partition from the coordinators")
     drill.sample("elsewhere_ms", rig.measure_failover(moment, victim, topics, still_delivers=True))
-    coordinator = rig.wait_said("worker_disconnected", moment, worker=victim.id)
+    coordinator = rig.wait_log("worker_disconnected", moment, worker=victim.id)
     worker = wait_until(lambda: noticed_by(rig, moment, victim), HANG_S, "the worker to detect the disconnect")
     drill.sample("noticed_by_coordinator_ms", (coordinator.ns - moment) / 1e6)
     drill.sample("noticed_by_worker_ms", (worker.ns - moment) / 1e6)
@@ -37,7 +37,7 @@ def cut(drill, rig):
     wait_until(lambda: not held & rig.wall.connections_of(victim), HANG_S, "the connections from before the partition to close")
     drill.sample("connections_gone_ms", (time.monotonic_ns() - noticed) / 1e6)
     rig.heal("partition")
-    rig.wait_whole()
+    rig.wait_healthy()
 
 
 def fill(rig, label):
@@ -47,8 +47,8 @@ def fill(rig, label):
         spec = {"name": f"{label}-{number}", "pipelines": [{"name": "p", "source": padding + 'stream A = B.from(mq, topic: "none")\n',
                                                             "worker_selector": {"zone": label}}]}
         # PUT stores the group even if the worker has already been declared lost.
-        answer = rig.cluster.api().put(f"pipeline-groups/{label}-{number}?wait=0", spec)
-        assert answer.status == 201, answer
+        response = rig.cluster.api().put(f"pipeline-groups/{label}-{number}?wait=0", spec)
+        assert response.status == 201, response
 
 
 def zero_window(drill, rig, number):
@@ -57,13 +57,13 @@ def zero_window(drill, rig, number):
     begin = time.monotonic_ns()
     threading.Thread(target=fill, args=(rig, label), daemon=True).start()
     full = wait_until(lambda: worker.sample() and worker.waiting_bytes[-1] > 0 and time.monotonic_ns(), HANG_S, "the TCP window to close", every=0.005)
-    drill.prove("zero window", full > begin)
+    drill.confirm_fault("zero window", full > begin)
     wait_until(lambda: not worker.sample() or worker.refused_ns, HANG_S, "the connection to be closed", every=0.02)
-    said = rig.wait_said("worker_disconnected", begin, worker=label)
+    line = rig.wait_log("worker_disconnected", begin, worker=label)
     wait_until(lambda: worker.refused_ns, HANG_S, "the non-reading worker's pings to fail")
-    drill.sample("closed_after_window_ms", (said.ns - full) / 1e6)
+    drill.sample("closed_after_window_ms", (line.ns - full) / 1e6)
     drill.sample("refused_after_window_ms", (worker.refused_ns - full) / 1e6)
-    drill.gate(f"bytes in the kernel send queue, peer {number}", max(worker.waiting_bytes), HELD_BYTES_MAX, "B", n=len(worker.waiting_bytes), is_exact=True)
+    drill.gate(f"bytes in the kernel send queue, peer {number}", max(worker.waiting_bytes), QUEUED_BYTES_MAX, "B", n=len(worker.waiting_bytes), is_exact=True)
     refused = time.monotonic_ns()
     wait_until(lambda: not worker.is_held(), HANG_S, "the coordinator to close the descriptor")
     drill.sample("descriptor_gone_ms", (time.monotonic_ns() - refused) / 1e6)
@@ -75,14 +75,14 @@ def zero_window(drill, rig, number):
 
 
 def run(drill):
-    with Rig(drill, is_walled=True) as rig:
+    with Rig(drill, with_firewall=True) as rig:
         for number in drill.repeat():
             cut(drill, rig)
             # The fake worker and `ss` must run in the coordinators' network namespace.
             if drill.runner.name == "local":
                 zero_window(drill, rig, number)
         rig.settle()
-        rig.check_after()
+        rig.check_invariants()
     for side in ("noticed_by_coordinator_ms", "noticed_by_worker_ms", "closed_after_window_ms", "refused_after_window_ms"):
         if side in drill.samples:
             drill.gate_samples(side, max=NOTICED_MS_MAX)

@@ -34,10 +34,10 @@ def start_over_rest(drill, rig, victim):
 def crash_over_rest(drill, rig, victim, topics):
     moment = rig.fault("SIGKILL over REST", topics)
     victim.process.kill()
-    drill.prove("SIGKILL over REST", victim.process.child.returncode == -signal.SIGKILL)
-    lost = rig.wait_said("worker_lost", moment, worker=victim.id)
+    drill.confirm_fault("SIGKILL over REST", victim.process.child.returncode == -signal.SIGKILL)
+    lost = rig.wait_log("worker_lost", moment, worker=victim.id)
     drill.sample("crash_found_ms", (lost.ns - moment) / 1e6)
-    drill.gates_of("losses with a cause other than heartbeat_timeout", lost.fields.get("cause") != "heartbeat_timeout")
+    drill.check_never("losses with a cause other than heartbeat_timeout", lost.fields.get("cause") != "heartbeat_timeout")
     rig.wait_running_elsewhere(moment, victim, topics)
 
 
@@ -50,24 +50,24 @@ def run(drill):
             rig.pause()
             for proxy in proxies:
                 proxy.block_upgrades()
-            began = rig.fault("upgrade blocked", list(range(rig.load.topics)))
+            started = rig.fault("upgrade blocked", list(range(rig.load.topics)))
             wait_transport(rig, ids, "rest")
-            drill.sample("all_by_rest_ms", (time.monotonic_ns() - began) / 1e6)
+            drill.sample("all_by_rest_ms", (time.monotonic_ns() - started) / 1e6)
             rig.load.wait_after(range(rig.load.topics), time.monotonic_ns())
             # Some workers are declared lost before they reconnect over REST, which triggers failovers.
             rig.wait_settled()
             victim = rig.loaded_worker()
             crash_over_rest(drill, rig, victim, rig.topics_of(victim.id))
             start_over_rest(drill, rig, victim)
-            drill.prove("upgrade blocked", sum(p.refused for p in proxies) > 0)
+            drill.confirm_fault("upgrade blocked", sum(p.refused for p in proxies) > 0)
             for proxy in proxies:
                 proxy.allow_upgrades()
             healed = time.monotonic_ns()
             wait_transport(rig, ids, "ws")
             drill.sample("returned_ms", (time.monotonic_ns() - healed) / 1e6)
-            rig.wait_whole()
+            rig.wait_healthy()
         rig.settle()
-        rig.check_after()
+        rig.check_invariants()
     for proxy in proxies:
         proxy.stop()
     drill.gate_samples("usable_ms", max=USABLE_MS)

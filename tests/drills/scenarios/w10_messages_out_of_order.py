@@ -13,7 +13,7 @@ ABOUT = {"id": "D-W10", "title": "Delayed, duplicated and reordered messages", "
 # Raise the ping timeout to 6 s, so that a delay of 2 s in each direction does not trigger it.
 FLAGS = ["--ping-misses", "60", "--reconnect-grace", "8"]
 MOVE_MS_MAX = 10_000
-HELD_MAX = 1000
+PENDING_MAX = 1000
 # Legal state transitions within one epoch of a pipeline, as logged by its worker.
 LEGAL = {None: {"starting", "prepared", "running", "failed", "stopped"}, "starting": {"starting", "prepared", "running", "failed", "stopped", "fenced"},
          "prepared": {"prepared", "starting", "running", "failed", "stopped"}, "running": {"running", "starting", "failed", "stopped", "fenced"},
@@ -40,23 +40,23 @@ def check_trace(drill, rig):
     for event in rig.cluster.api().get("events?limit=1000").json["events"]:
         if event["kind"] in ("placement_running", "placement_assigned"):
             name, epoch = event["subject"]["id"], event["detail"]["epoch"]
-            drill.gates_of("decreasing epochs", epoch < epochs.get(name, 0))
+            drill.check_never("decreasing epochs", epoch < epochs.get(name, 0))
             epochs[name] = max(epoch, epochs.get(name, 0))
-    for said in rig.lines().all("pipeline_state", 0):
-        key = said.process, said.fields["id"], said.fields["epoch"]
-        drill.gates_of("illegal pipeline state transitions", said.fields["state"] not in LEGAL[last.get(key)])
-        last[key] = said.fields["state"]
+    for line in rig.lines().all("pipeline_state", 0):
+        key = line.process, line.fields["id"], line.fields["epoch"]
+        drill.check_never("illegal pipeline state transitions", line.fields["state"] not in LEGAL[last.get(key)])
+        last[key] = line.fields["state"]
 
 
-def trouble(drill, rig, number):
+def change_cluster(drill, rig, number):
     """Migrate a pipeline, drain a worker or transfer leadership, depending on `number`."""
     api, kind = rig.cluster.api(), number % 3
     if kind == 0:
         name = rig.random.choice(rig.names)
         here = rig.cluster.placements()[name][0]
         target = rig.random.choice([w.id for w in rig.cluster.workers if w.id != here])
-        answer = api.post(f"pipelines/{name}/migrate", {"target_worker_id": target})
-        assert answer.status in (200, 202), answer
+        response = api.post(f"pipelines/{name}/migrate", {"target_worker_id": target})
+        assert response.status in (200, 202), response
     elif kind == 1:
         victim = rig.loaded_worker()
         assert api.post(f"workers/{victim.id}/drain?wait=0").status in (200, 202)
@@ -64,22 +64,22 @@ def trouble(drill, rig, number):
     else:
         rig.cluster.wait_leader()
         assert api.post("leader", {"node_id": None}).status == 200
-        drill.prove("leader changed", True)
+        drill.confirm_fault("leader changed", True)
 
 
 def run(drill):
     rig = Rig(drill, coordinator_flags=FLAGS, worker_flags=["--ping-misses", "60"])
     proxies = behind_proxies(rig.cluster, Shuffler)
-    held = []
+    pending = []
     with rig:
         for proxy in proxies:
             proxy.is_on = True
-        began = rig.fault("shuffled", list(range(rig.load.topics)))
+        started = rig.fault("shuffled", list(range(rig.load.topics)))
         for number in drill.repeat():
             for step in range(3):
-                trouble(drill, rig, step)
-                rig.load.wait_some(0.3)
-                held += coordinator_metric(rig, "perun_cluster_reports_held")
+                change_cluster(drill, rig, step)
+                rig.load.run_for(0.3)
+                pending += coordinator_metric(rig, "perun_cluster_reports_held")
             moment = time.monotonic_ns()
             wait_until(lambda: not rig.cluster.api().get("migrations?active=true").json["migrations"] and rig.all_running(), HANG_S, "migrations to finish")
             drill.sample("settled_ms", (time.monotonic_ns() - moment) / 1e6)
@@ -90,19 +90,19 @@ def run(drill):
         for proxy in proxies:
             proxy.is_on = False
         for what in ("delayed", "duplicated", "reordered"):
-            drill.prove(what, counts[what] > 0)
+            drill.confirm_fault(what, counts[what] > 0)
             drill.figure(f"messages {what}", counts[what], "")
         check_trace(drill, rig)
-        rig.wait_whole()
+        rig.wait_healthy()
         rig.settle(is_ordered=True)
-        rig.check_after()
+        rig.check_invariants()
     for proxy in proxies:
         proxy.stop()
-    assert began > 0
+    assert started > 0
     for move in moves:
         drill.sample("move_ms", move["elapsed_ms"])
     drill.gate_samples("move_ms", max=MOVE_MS_MAX)
-    drill.gate("pending reports on a coordinator", max(held), HELD_MAX, "messages", n=len(held), is_exact=True)
+    drill.gate("pending reports on a coordinator", max(pending), PENDING_MAX, "messages", n=len(pending), is_exact=True)
     drill.gate("out-of-order messages counted", stale, 1, "", is_exact=True, is_minimum=True)
-    drill.figure("messages queued in a proxy, max", max(p.waiting_most for p in proxies), "")
+    drill.figure("messages queued in a proxy, max", max(p.queued_max for p in proxies), "")
     drill.gate_samples("settled_ms", max=MOVE_MS_MAX)

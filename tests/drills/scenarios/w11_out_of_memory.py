@@ -32,11 +32,11 @@ EVENT_BYTES = 1 << 20
 STEP_BYTES = 4 * EVENT_BYTES
 EVENTS = 160  # Together, these events exceed the worker's memory limit.
 WINDOW = 200
-DEATHS_MAX = 3
+CRASHES_MAX = 3
 ROOT_V2 = pathlib.Path("/sys/fs/cgroup")
 ROOT_V1 = ROOT_V2 / "memory"
 # A long connector timeout ensures that the pipeline runs out of memory first, even on a slow machine.
-PATIENCE = {"answer_ms": "600000"}
+LONG_TIMEOUT = {"answer_ms": "600000"}
 # A worker under memory pressure may stall. It must not time out before the kernel kills it.
 FLAGS = ["--ping-misses", "100"]
 # Suppress periodic heartbeats, so that only high memory use triggers a heartbeat.
@@ -81,17 +81,17 @@ class Valve(Bridge):
     def __init__(self, target, workers):
         super().__init__(target)
         self.workers = workers
-        self.back = self._hold
+        self.from_target = self._hold
         self.passed_bytes = 0
         # Maps reported values to a pid, because the API still shows the previous process's values after a restart.
-        self.said_by = {}
+        self.reported_by = {}
 
     def _hold(self, data):
         self.passed_bytes += len(data)
         if self.passed_bytes >= STEP_BYTES:
             self.passed_bytes = 0
             wait_until(self._is_all_read, HANG_S, "the worker to read the forwarded data")
-            wait_until(lambda: all(map(self._has_said, self.workers)), HANG_S, "the worker to report high memory use")
+            wait_until(lambda: all(map(self._has_reported, self.workers)), HANG_S, "the worker to report high memory use")
         return data
 
     def _is_all_read(self):
@@ -99,13 +99,13 @@ class Valve(Bridge):
         ends = sockets(f"sport = :{self.port} or dport = :{self.port}")
         return all(one.unread_bytes == one.unsent_bytes == 0 for one in ends if one.state == "ESTAB")
 
-    def _has_said(self, worker):
+    def _has_reported(self, worker):
         process = worker.process
         if not process.is_alive() or process.rss_bytes() < SHORT_BYTES:
             return True
         known = worker.home.api.get(f"workers/{worker.id}").json
         figures = worker.id, known["memory_used_bytes"], known["events_processed"]
-        return known["memory_used_bytes"] >= SHORT_BYTES and self.said_by.setdefault(figures, process.pid) == process.pid
+        return known["memory_used_bytes"] >= SHORT_BYTES and self.reported_by.setdefault(figures, process.pid) == process.pid
 
 
 def hierarchy():
@@ -129,35 +129,35 @@ class Limits:
         # Use a random name, because pids repeat across namespaces and a killed run leaves its cgroups behind.
         run_id = os.urandom(4).hex()
         self.folders = [self.root / f"perun-drill-{run_id}-{w.id}" for w in cluster.workers]
-        for worker, folder in zip(cluster.workers, self.folders):
-            folder.mkdir()
-            (folder / limit).write_text(str(LIMIT_BYTES))
+        for worker, directory in zip(cluster.workers, self.folders):
+            directory.mkdir()
+            (directory / limit).write_text(str(LIMIT_BYTES))
             # With cgroup v2, disable swap so that exceeding the limit causes an OOM kill.
-            if (folder / "memory.swap.max").exists():
-                (folder / "memory.swap.max").write_text("0")
-            worker.prefix = ["sh", "-c", f'echo $$ > {folder}/cgroup.procs && exec "$@"', "sh"]
+            if (directory / "memory.swap.max").exists():
+                (directory / "memory.swap.max").write_text("0")
+            worker.prefix = ["sh", "-c", f'echo $$ > {directory}/cgroup.procs && exec "$@"', "sh"]
 
     def killed(self):
         return sum(int(line.split()[1]) for f in self.folders for line in (f / self.account).read_text().split("\n") if line.startswith("oom_kill "))
 
     def close(self):
-        for folder in self.folders:
-            wait_until(lambda f=folder: f.rmdir() is None, HANG_S, "the cgroup to be empty")
+        for directory in self.folders:
+            wait_until(lambda f=directory: f.rmdir() is None, HANG_S, "the cgroup to be empty")
 
 
 def add_connectors(rig, source, sink):
     api = rig.cluster.api()
-    params = {"host": "127.0.0.1", "port": str(sink.port), **PATIENCE}
+    params = {"host": "127.0.0.1", "port": str(sink.port), **LONG_TIMEOUT}
     assert api.post("connectors", {"name": "far", "connector_type": "mqtt", "params": params}).status in (200, 201)
-    params = {"host": "127.0.0.1", "port": str(source.port), "inflight": str(WINDOW), **PATIENCE}
+    params = {"host": "127.0.0.1", "port": str(source.port), "inflight": str(WINDOW), **LONG_TIMEOUT}
     assert api.post("connectors", {"name": "wide", "connector_type": "mqtt", "params": params}).status in (200, 201)
 
 
-def deploy_guilty(rig):
+def deploy_offender(rig):
     """Deploy the offending pipeline. It stays idle until feed() publishes the large events."""
     source = 'stream Fat = Fat.from(wide, topic: "fat").to(far, topic: "fat-out")\n'
-    answer = rig.cluster.api().post("pipeline-groups", {"name": "guilty", "pipelines": [{"name": "fat", "source": source}]})
-    assert answer.status == 201 and answer.json["status"] == "running", answer
+    response = rig.cluster.api().post("pipeline-groups", {"name": "guilty", "pipelines": [{"name": "fat", "source": source}]})
+    assert response.status == 201 and response.json["status"] == "running", response
 
 
 def placement(rig):
@@ -169,7 +169,7 @@ def feed(source):
     publish.multiple([("fat", payload, 1, False)] * EVENTS, hostname="127.0.0.1", port=source.port)
 
 
-def revive(rig, seen):
+def restart_dead_workers(rig, seen):
     """Restart dead workers as a supervisor would, and append their ids and exit codes to `seen`."""
     for worker in rig.cluster.workers:
         if not worker.process.is_alive():
@@ -177,48 +177,48 @@ def revive(rig, seen):
             worker.start()
 
 
-def ran_on(rig, topic, said):
+def ran_on(rig, topic, line):
     """Return True if this pipeline ran on the lost worker at the time of the given worker_lost log line."""
-    before = [s for s in rig.timeline.all("pipeline_state", 0, said.ns, pipeline=rig.names[topic], state="running")]
-    return bool(before) and before[-1].process == said.fields["worker"]
+    before = [s for s in rig.timeline.all("pipeline_state", 0, line.ns, pipeline=rig.names[topic], state="running")]
+    return bool(before) and before[-1].process == line.fields["worker"]
 
 
-def measure_others(drill, rig, said):
+def measure_others(drill, rig, line):
     """Record the time from a worker loss until all other pipelines of that worker produce output again."""
-    others = [t for t in range(rig.load.topics) if ran_on(rig, t, said)]
+    others = [t for t in range(rig.load.topics) if ran_on(rig, t, line)]
     if others:
-        delivered = rig.load.wait_after(others, said.ns)
-        drill.sample("others_back_ms", (max(delivered.values()) - said.ns) / 1e6)
+        delivered = rig.load.wait_after(others, line.ns)
+        drill.sample("others_back_ms", (max(delivered.values()) - line.ns) / 1e6)
 
 
-def one_culprit(drill, rig, limits, source):
+def run_once(drill, rig, limits, source):
     dead = []
     killed, everything = limits.killed(), list(range(rig.load.topics))
-    deploy_guilty(rig)
+    deploy_offender(rig)
     begin = rig.fault("out of memory", everything)
     group = rig.cluster.api().get("pipeline-groups/guilty").json["id"]
     feed(source)
-    wait_until(lambda: revive(rig, dead) or placement(rig)["status"] == "Quarantined", 3 * HANG_S, "the offending pipeline to be quarantined")
+    wait_until(lambda: restart_dead_workers(rig, dead) or placement(rig)["status"] == "Quarantined", 3 * HANG_S, "the offending pipeline to be quarantined")
     # The cluster detects a crash when the connections close, which can be before the process has exited.
-    wait_until(lambda: revive(rig, dead) or len(dead) >= limits.killed() - killed, HANG_S, "the killed workers to exit")
-    drill.prove("out of memory", limits.killed() - killed >= DEATHS_MAX)
-    drill.gates_of(f"quarantines after more than {DEATHS_MAX} crashes", len(dead) > DEATHS_MAX)
+    wait_until(lambda: restart_dead_workers(rig, dead) or len(dead) >= limits.killed() - killed, HANG_S, "the killed workers to exit")
+    drill.confirm_fault("out of memory", limits.killed() - killed >= CRASHES_MAX)
+    drill.check_never(f"quarantines after more than {CRASHES_MAX} crashes", len(dead) > CRASHES_MAX)
     for _, code in dead:
-        drill.gates_of("exits not caused by SIGKILL", code != -signal.SIGKILL)
+        drill.check_never("exits not caused by SIGKILL", code != -signal.SIGKILL)
     moves = [m for m in rig.cluster.api().get("migrations?limit=1000").json["migrations"] if m["pipeline_name"] == "fat" and m["group_id"] == group and
              m["reason"] == "failover"]
-    drill.gates_of(f"offending pipelines placed more than {DEATHS_MAX} times", 1 + len(moves) > DEATHS_MAX)
+    drill.check_never(f"offending pipelines placed more than {CRASHES_MAX} times", 1 + len(moves) > CRASHES_MAX)
     lost = rig.lines().all("worker_lost", begin)
-    for said in lost:
-        drill.gates_of("losses with a cause other than out_of_memory", said.fields.get("cause") != "out_of_memory")
-    rig.wait_whole()
+    for line in lost:
+        drill.check_never("losses with a cause other than out_of_memory", line.fields.get("cause") != "out_of_memory")
+    rig.wait_healthy()
     for name, (_, status) in rig.cluster.placements().items():
         if name != "guilty/fat":
-            drill.gates_of("other pipelines in quarantine", status == "Quarantined")
-    for said in lost:
-        measure_others(drill, rig, said)
-    rig.load.wait_some(2)
-    drill.gates_of("crashes after the quarantine", not all(w.process.is_alive() for w in rig.cluster.workers))
+            drill.check_never("other pipelines in quarantine", status == "Quarantined")
+    for line in lost:
+        measure_others(drill, rig, line)
+    rig.load.run_for(2)
+    drill.check_never("crashes after the quarantine", not all(w.process.is_alive() for w in rig.cluster.workers))
     clean_up(drill, rig)
 
 
@@ -226,12 +226,12 @@ def clean_up(drill, rig):
     """Release the pipeline by updating its program, then delete it. The new program has no sink, so the backlog
     drains."""
     events = rig.cluster.api().get("events?kind=placement_quarantined&limit=1000").json["events"]
-    drill.gates_of("quarantine events for other pipelines", any(e["subject"]["id"] != "guilty/fat" for e in events))
+    drill.check_never("quarantine events for other pipelines", any(e["subject"]["id"] != "guilty/fat" for e in events))
     source = 'stream Fat = Fat.from(wide, topic: "fat").where(size > 1)\n'
-    answer = rig.cluster.api().put("pipeline-groups/guilty", {"name": "guilty", "pipelines": [{"name": "fat", "source": source}]})
-    assert answer.status == 200, answer
+    response = rig.cluster.api().put("pipeline-groups/guilty", {"name": "guilty", "pipelines": [{"name": "fat", "source": source}]})
+    assert response.status == 200, response
     wait_until(lambda: placement(rig)["status"] == "Running", HANG_S, "the changed pipeline to run")
-    rig.load.wait_some(2)
+    rig.load.run_for(2)
     assert rig.cluster.api().delete("pipeline-groups/guilty").status == 200
 
 
@@ -246,10 +246,10 @@ def run(drill):
             add_connectors(rig, valve if drill.is_quick else source, sink)
             for _ in drill.repeat():
                 rig.pause()
-                one_culprit(drill, rig, limits, source)
+                run_once(drill, rig, limits, source)
                 wait_until(lambda: not any(w.get("flapping") for w in rig.cluster.api().get("workers").json["workers"]), HANG_S, "stable workers")
             rig.settle()
-            rig.check_after()
+            rig.check_invariants()
     finally:
         valve.cut()
         source.stop()

@@ -3,7 +3,7 @@ from tests.drills.rig import HANG_S, Rig
 from tests.harness.process import wait_until
 
 ABOUT = {"id": "D-W12", "title": "All workers crash", "n": 20, "quick": 2, "relaxed_timeouts": True}
-AWAY_S = 1.0
+OUTAGE_S = 1.0
 
 
 def run(drill):
@@ -14,17 +14,17 @@ def run(drill):
             for worker in rig.cluster.workers:
                 rig.kill_worker(worker)
             wait_until(lambda: not any(status == "Running" for _, status in rig.cluster.placements().values()), HANG_S, "no pipeline to run")
-            rig.load.wait_some(AWAY_S)
+            rig.load.run_for(OUTAGE_S)
             first = rig.random.choice(rig.cluster.workers)
             begin = rig.fault("return", everything)
             first.start()
-            registered = rig.wait_said("agent_registered", begin)
+            registered = rig.wait_log("agent_registered", begin)
             delivered = rig.load.wait_after(everything, begin)
             drill.sample("running_after_registration_ms", (max(delivered.values()) - registered.ns) / 1e6)
             for worker in rig.cluster.workers:
                 if worker is not first:
                     worker.start()
-            rig.wait_whole()
+            rig.wait_healthy()
         rig.settle()
-        rig.check_after()
+        rig.check_invariants()
     drill.gate_samples("running_after_registration_ms", max=500)

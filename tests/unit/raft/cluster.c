@@ -28,7 +28,7 @@ static int machine_snapshot(void *self, struct bytes_buffer *out)
     struct node *node = self;
     uint64_t words[3] = { node->commands, node->hash, node->last_index };
     if (node->gate != NULL) INVARIANT(sem_wait(node->gate) == 0);
-    if (node->dies_aside && getpid() != node->process) _exit(1);
+    if (node->child_fails && getpid() != node->process) _exit(1);
     node->snapshots++;
     bytes_buffer_append(out, words, sizeof words);
     return 0;
@@ -57,9 +57,9 @@ static void on_applied(void *self)
     ((struct node *)self)->applied_calls++;
 }
 
-static void on_fatal(void *self, const char *what)
+static void on_fatal(void *self, const char *reason)
 {
-    mem_replace(&((struct node *)self)->fatal, what);
+    mem_replace(&((struct node *)self)->fatal, reason);
 }
 
 /* ---- Nodes ---- */
@@ -90,14 +90,14 @@ int node_open(struct node *node, struct text_builder *why)
     struct cluster *cluster = node->cluster;
     struct text_builder ignored = { 0 };
     struct replog_peer peers[NODES_MAX];
-    unsigned named = cluster->founders == 0 ? cluster->count : cluster->founders;
-    for (unsigned i = 0; i < named; i++) peers[i] = (struct replog_peer){ .id = i + 1, .address = cluster->nodes[i].name };
-    if (node->id > named) peers[named++] = (struct replog_peer){ .id = node->id, .address = node->name };
+    unsigned peers_count = cluster->initial_members == 0 ? cluster->count : cluster->initial_members;
+    for (unsigned i = 0; i < peers_count; i++) peers[i] = (struct replog_peer){ .id = i + 1, .address = cluster->nodes[i].name };
+    if (node->id > peers_count) peers[peers_count++] = (struct replog_peer){ .id = node->id, .address = node->name };
     struct replog_options options = {
         .id = node->id,
         .peers = peers,
-        .peers_count = named,
-        .is_joining = cluster->founders != 0 && node->id > cluster->founders,
+        .peers_count = peers_count,
+        .is_joining = cluster->initial_members != 0 && node->id > cluster->initial_members,
         .bind = node->address,
         .keys = &cluster_key,
         .keys_count = 1,
@@ -197,12 +197,12 @@ static void cluster_print(const struct cluster *cluster)
 
 bool cluster_wait(struct cluster *cluster, bool (*is_true)(void *arg), void *arg)
 {
-    bool has_come = cluster_wait_within(cluster, is_true, arg, TEST_PATIENCE_MS);
-    if (!has_come) {
-        fprintf(stderr, "timed out after %u ms; node status:\n", TEST_PATIENCE_MS);
+    bool is_met = cluster_wait_within(cluster, is_true, arg, TEST_TIMEOUT_MS);
+    if (!is_met) {
+        fprintf(stderr, "timed out after %u ms; node status:\n", TEST_TIMEOUT_MS);
         cluster_print(cluster);
     }
-    return has_come;
+    return is_met;
 }
 
 void cluster_run_ms(struct cluster *cluster, unsigned ms)
@@ -232,7 +232,7 @@ struct node *cluster_wait_leader(struct cluster *cluster)
     return cluster_leader(cluster);
 }
 
-static bool is_founded(void *arg)
+static bool is_bootstrapped(void *arg)
 {
     struct cluster *cluster = arg;
     for (unsigned i = 0; i < cluster->count; i++) {
@@ -243,10 +243,10 @@ static bool is_founded(void *arg)
     return has_leader(cluster);
 }
 
-struct node *cluster_found(struct cluster *cluster)
+struct node *cluster_bootstrap(struct cluster *cluster)
 {
     cluster_open_all(cluster);
-    INVARIANT(cluster_wait(cluster, is_founded, cluster));
+    INVARIANT(cluster_wait(cluster, is_bootstrapped, cluster));
     return cluster_leader(cluster);
 }
 
@@ -265,7 +265,7 @@ void outcome_done(void *arg, int status, uint64_t index, int result)
     *outcome = (struct outcome){ .calls = outcome->calls + 1, .status = status, .index = index, .result = result };
 }
 
-bool outcome_is_in(void *outcome)
+bool outcome_is_done(void *outcome)
 {
     return ((struct outcome *)outcome)->calls > 0;
 }
@@ -274,9 +274,9 @@ int node_propose(struct node *node, const void *data, size_t length, struct outc
 {
     struct outcome local = { 0 }, *outcome = out == NULL ? &local : out;
     *outcome = (struct outcome){ 0 };
-    int rc = replog_propose(node->log, bytes_of(data, length), TEST_PATIENCE_MS / 2, outcome_done, outcome);
+    int rc = replog_propose(node->log, bytes_of(data, length), TEST_TIMEOUT_MS / 2, outcome_done, outcome);
     if (rc != 0) return rc;
-    INVARIANT(outcome->calls == 0 && cluster_wait(node->cluster, outcome_is_in, outcome));
+    INVARIANT(outcome->calls == 0 && cluster_wait(node->cluster, outcome_is_done, outcome));
     if (outcome->status != 0) {
         fprintf(stderr, "proposal to node %u failed: %s; node status:\n", node->id, err_text(outcome->status));
         cluster_print(node->cluster);
@@ -303,7 +303,7 @@ bool cluster_wait_equal(struct cluster *cluster)
 
 /* ---- File corruption ---- */
 
-void text_file_flip_bit(const char *path, long offset)
+void file_flip_bit(const char *path, long offset)
 {
     FILE *file = fopen(path, "r+b");
     INVARIANT(file != NULL && fseek(file, offset, SEEK_SET) == 0);
@@ -311,10 +311,10 @@ void text_file_flip_bit(const char *path, long offset)
     INVARIANT(byte != EOF && fseek(file, offset, SEEK_SET) == 0 && fputc(byte ^ 1, file) != EOF && fclose(file) == 0);
 }
 
-static bool is_written(const char *folder, const char *name)
+static bool is_written(const char *directory, const char *name)
 {
     struct text_builder path = { 0 };
-    text_append_format(&path, "%s/%s", folder, name);
+    text_append_format(&path, "%s/%s", directory, name);
     FILE *file = fopen(text_builder_cstr(&path), "rb");
     bool has_header = file != NULL && fgetc(file) > 0;
     if (file != NULL) fclose(file);

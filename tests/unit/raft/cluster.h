@@ -28,7 +28,7 @@ struct node {
     uint64_t snapshots; /* Number of snapshots written in this process instead of a forked child. */
     pid_t process;
     sem_t *gate; /* Process-shared semaphore that each snapshot waits for, or NULL. */
-    bool dies_aside; /* If true, the forked child exits instead of writing the snapshot. */
+    bool child_fails; /* If true, the forked child exits instead of writing the snapshot. */
     uint64_t changes;
     uint64_t applied_calls;
     bool is_closed;
@@ -40,7 +40,7 @@ struct cluster {
     char *root;
     struct node nodes[NODES_MAX];
     unsigned count;
-    unsigned founders; /* Number of nodes in the initial configuration. 0 means all nodes. */
+    unsigned initial_members; /* Number of nodes in the initial configuration. 0 means all nodes. */
     uint32_t snapshot_threshold;
     uint32_t check_ms;
     uint32_t heartbeat_ms;
@@ -71,16 +71,16 @@ struct node *cluster_leader(struct cluster *cluster); /* Returns NULL if there i
 struct node *cluster_wait_leader(struct cluster *cluster);
 /* Opens all nodes of a new Raft cluster and returns the leader. Waits until all nodes are voters, because a slow
  * bootstrap can elect a leader with only a majority. */
-struct node *cluster_found(struct cluster *cluster);
+struct node *cluster_bootstrap(struct cluster *cluster);
 /* Returns a running node that is not the leader, or NULL. */
 struct node *cluster_follower(struct cluster *cluster);
 void outcome_done(void *arg, int status, uint64_t index, int result);
-bool outcome_is_in(void *outcome);
+bool outcome_is_done(void *outcome);
 /* Proposes a command and waits for its completion. Returns 0 or the proposal's error code. */
 int node_propose(struct node *node, const void *data, size_t length, struct outcome *out);
 /* Waits until all running nodes have the leader's command count and hash. Returns false on timeout. */
 bool cluster_wait_equal(struct cluster *cluster);
 void node_wipe(struct node *node); /* Deletes the data directory of a closed node. */
-void text_file_flip_bit(const char *path, long offset);
+void file_flip_bit(const char *path, long offset);
 /* Returns the name of the node's newest written log file, or NULL. The caller frees the string. */
 char *node_log_file(struct node *node);

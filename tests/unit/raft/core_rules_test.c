@@ -27,7 +27,7 @@ struct rig {
     struct raft_message sent; /* The last message sent. Its payload and address must not be used. */
     struct raft_io_send *sends[SENDS_MAX];
     unsigned sends_count;
-    bool is_cut_off;
+    bool is_disconnected;
     struct raft_barrier barrier; /* The barrier that a new leader appends, as in replog.c. */
     raft_term barrier_term;
     bool has_barriers;
@@ -59,7 +59,7 @@ static void store_log(const char *directory, raft_term term, unsigned count, raf
     for (unsigned i = 0; i <= count; i++) {
         struct raft_entry entry = { .term = entries_term, .type = RAFT_COMMAND, .buf = { (void *)(uintptr_t)payload, sizeof payload } };
         if (i == 0) entry = (struct raft_entry){ .term = 1, .type = RAFT_CHANGE, .buf = { encoded.data, encoded.length } };
-        log_files_add(&store.log, log_store_take(&store, &entry, 1), &entry, 1);
+        log_files_add(&store.log, log_store_track(&store, &entry, 1), &entry, 1);
     }
     INVARIANT(log_files_flush(&store.log, &why) == 0 && vote_file_set(&store.vote, term, 0, &why) == 0);
     bytes_buffer_free(&encoded);
@@ -72,7 +72,7 @@ static bool on_send(void *self, struct raft_io_send *req, const struct raft_mess
     struct rig *rig = self;
     INVARIANT(message->server_id != 0 && strlen(message->server_address) > 0);
     rig->sent = *message;
-    if (rig->is_cut_off) return false;
+    if (rig->is_disconnected) return false;
     INVARIANT(rig->sends_count < SENDS_MAX);
     if (req->cb != NULL) rig->sends[rig->sends_count++] = req;
     return true;
@@ -126,7 +126,7 @@ static void rig_start(struct rig *rig)
                                       .seed = 1, .self = rig, .send = on_send, .on_step = on_step, .on_written = on_written };
     INVARIANT(log_io_open(&rig->io, &options, &why) == 0);
     rig->fsm = (struct raft_fsm){ .version = 1, .apply = machine_apply, .snapshot = machine_snapshot, .restore = machine_restore };
-    INVARIANT(raft_init(&rig->raft, log_io_of_core(rig->io), &rig->fsm, 1, "one") == 0);
+    INVARIANT(raft_init(&rig->raft, log_io_raft_io(rig->io), &rig->fsm, 1, "one") == 0);
     raft_set_heartbeat_timeout(&rig->raft, HOUR_MS);
     raft_set_election_timeout(&rig->raft, 5 * HOUR_MS);
     INVARIANT(raft_start(&rig->raft) == 0);
@@ -158,7 +158,7 @@ static bool is_written(void *arg)
 static void wait_for_write(struct rig *rig, unsigned i)
 {
     rig->wanted = i + 1;
-    CHECK(loop_until(&rig->loop, is_written, rig, TEST_PATIENCE_MS));
+    CHECK(loop_until(&rig->loop, is_written, rig, TEST_TIMEOUT_MS));
     finish_sends(rig);
 }
 
@@ -182,7 +182,7 @@ static void rig_stop(struct rig *rig)
 {
     finish_sends(rig);
     raft_close(&rig->raft, on_closed);
-    CHECK(loop_until(&rig->loop, is_closed, rig, TEST_PATIENCE_MS));
+    CHECK(loop_until(&rig->loop, is_closed, rig, TEST_TIMEOUT_MS));
     log_io_free(rig->io);
     rig->is_closed = false;
 }
@@ -192,13 +192,13 @@ static void rig_free(struct rig *rig)
     struct disk disk;
     struct text_builder why = { 0 };
     rig_stop(rig);
-    INVARIANT(uv_loop_close(&rig->loop) == 0 && disk_open(&disk, rig->directory, &why) == 0 && disk.each(disk.self, remove_file, &disk) == 0);
+    INVARIANT(uv_loop_close(&rig->loop) == 0 && disk_open(&disk, rig->directory, &why) == 0 && disk.list(disk.self, remove_file, &disk) == 0);
     disk_close(&disk);
     (void)rmdir(rig->directory);
     free(rig);
 }
 
-static void hear(struct rig *rig, raft_id from, struct raft_message message)
+static void receive(struct rig *rig, raft_id from, struct raft_message message)
 {
     message.server_id = from;
     message.server_address = from == 2 ? "two" : "three";
@@ -207,24 +207,24 @@ static void hear(struct rig *rig, raft_id from, struct raft_message message)
 }
 
 /* Injects an AppendEntries request from node 2, the leader of `term`, with `count` entries of term `entries_term`. */
-static void hear_entries(struct rig *rig, raft_term term, raft_index prev_index, raft_term prev_term, raft_index commit, unsigned count, raft_term entries_term)
+static void receive_entries(struct rig *rig, raft_term term, raft_index prev_index, raft_term prev_term, raft_index commit, unsigned count, raft_term entries_term)
 {
     struct raft_entry *entries = count == 0 ? NULL : raft_calloc(count, sizeof *entries);
     uint8_t *batch = count == 0 ? NULL : raft_calloc(count, 8);
     for (unsigned i = 0; i < count; i++)
         entries[i] = (struct raft_entry){ .term = entries_term, .type = RAFT_COMMAND, .buf = { batch + 8 * i, 8 }, .batch = batch };
-    hear(rig, 2, (struct raft_message){ .type = RAFT_IO_APPEND_ENTRIES, .append_entries = {
+    receive(rig, 2, (struct raft_message){ .type = RAFT_IO_APPEND_ENTRIES, .append_entries = {
         .term = term, .prev_log_index = prev_index, .prev_log_term = prev_term, .leader_commit = commit, .entries = entries, .n_entries = count } });
 }
 
 /* Injects a response in which node `from` acknowledges all entries up to `index`. */
-static void hear_copies(struct rig *rig, raft_id from, raft_index index)
+static void receive_ack(struct rig *rig, raft_id from, raft_index index)
 {
-    hear(rig, from, (struct raft_message){ .type = RAFT_IO_APPEND_ENTRIES_RESULT,
+    receive(rig, from, (struct raft_message){ .type = RAFT_IO_APPEND_ENTRIES_RESULT,
                                            .append_entries_result = { .term = rig->raft.current_term, .last_log_index = index } });
 }
 
-static void run_out_of_patience(struct rig *rig)
+static void expire_election_timer(struct rig *rig)
 {
     log_io_expire(rig->io, false);
     log_io_step(rig->io);
@@ -233,8 +233,8 @@ static void run_out_of_patience(struct rig *rig)
 
 static void elect(struct rig *rig)
 {
-    run_out_of_patience(rig);
-    hear(rig, 2, (struct raft_message){ .type = RAFT_IO_REQUEST_VOTE_RESULT, .request_vote_result = {
+    expire_election_timer(rig);
+    receive(rig, 2, (struct raft_message){ .type = RAFT_IO_REQUEST_VOTE_RESULT, .request_vote_result = {
         .term = rig->raft.current_term, .vote_granted = true, .pre_vote = raft_tribool_false } });
     INVARIANT(rig->raft.state == RAFT_LEADER);
 }
@@ -251,7 +251,7 @@ static void propose(struct rig *rig, struct raft_apply *req)
 static bool votes_for(struct rig *rig, raft_id candidate, raft_term term)
 {
     rig->sent = (struct raft_message){ 0 };
-    hear(rig, candidate, (struct raft_message){ .type = RAFT_IO_REQUEST_VOTE, .request_vote = {
+    receive(rig, candidate, (struct raft_message){ .type = RAFT_IO_REQUEST_VOTE, .request_vote = {
         .term = term, .candidate_id = candidate, .last_log_index = 9, .last_log_term = 3 } });
     return rig->sent.type == RAFT_IO_REQUEST_VOTE_RESULT && rig->sent.request_vote_result.vote_granted;
 }
@@ -262,7 +262,7 @@ TEST(node_votes_once_per_term_during_a_leadership_transfer)
     struct raft_transfer transfer;
     elect(rig);
     CHECK_INT(raft_transfer(&rig->raft, &transfer, 3, NULL), 0);
-    hear(rig, 2, (struct raft_message){ .type = RAFT_IO_APPEND_ENTRIES_RESULT,
+    receive(rig, 2, (struct raft_message){ .type = RAFT_IO_APPEND_ENTRIES_RESULT,
                                         .append_entries_result = { .term = 4, .rejected = 1, .last_log_index = 1 } });
     CHECK(votes_for(rig, 2, 4));
     CHECK(!votes_for(rig, 3, 4)); /* Even the transfer target does not get a second vote in this term. */
@@ -273,9 +273,9 @@ TEST(node_votes_once_per_term_during_a_leadership_transfer)
 TEST(new_leader_does_not_commit_an_inherited_entry_that_is_still_being_written)
 {
     struct rig *rig = rig_new(2, 0, 0);
-    hear_entries(rig, 2, 1, 1, 1, 1, 2);
+    receive_entries(rig, 2, 1, 1, 1, 1, 2);
     elect(rig); /* The node campaigns with entry 2, which is not on disk yet. */
-    hear_copies(rig, 2, 2);
+    receive_ack(rig, 2, 2);
     CHECK_INT(rig->raft.commit_index, 1);
     wait_for_write(rig, 0);
     CHECK_INT(rig->raft.commit_index, 1);
@@ -289,14 +289,14 @@ TEST(entries_of_older_terms_commit_only_with_an_entry_of_the_current_term)
     struct rig *rig = rig_new(3, 1, 2);
     rig->has_barriers = true;
     elect(rig);
-    hear_copies(rig, 2, 2);
+    receive_ack(rig, 2, 2);
     /* A majority has entry 2, but an entry of an older term can still be replaced (Raft paper, figure 8). */
     CHECK_INT(rig->raft.commit_index, 1);
     wait_for_write(rig, 0);
     CHECK_INT(rig->raft.commit_index, 1);
-    hear_copies(rig, 3, 2);
+    receive_ack(rig, 3, 2);
     CHECK_INT(rig->raft.commit_index, 1);
-    hear_copies(rig, 2, 3);
+    receive_ack(rig, 2, 3);
     CHECK_INT(rig->raft.commit_index, 3);
     rig_free(rig);
 }
@@ -307,15 +307,15 @@ TEST(late_write_completion_does_not_commit_an_entry_of_an_older_term)
     struct raft_apply apply;
     elect(rig);
     propose(rig, &apply); /* Appends entry 2 in term 3. Its disk write stays pending. */
-    hear_entries(rig, 4, 1, 1, 1, 0, 0); /* Node 2 briefly becomes the leader. */
+    receive_entries(rig, 4, 1, 1, 1, 0, 0); /* Node 2 briefly becomes the leader. */
     elect(rig);
-    hear_copies(rig, 2, 2);
+    receive_ack(rig, 2, 2);
     wait_for_write(rig, 0);
     CHECK_INT(rig->raft.commit_index, 1);
     CHECK_INT(rig->raft.last_stored, 2);
     propose(rig, &apply);
     wait_for_write(rig, 1);
-    hear_copies(rig, 2, 3);
+    receive_ack(rig, 2, 3);
     CHECK_INT(rig->raft.commit_index, 3);
     rig_free(rig);
 }
@@ -328,7 +328,7 @@ TEST(majority_index_is_committed_while_the_leader_has_newer_entries)
     for (unsigned i = 0; i < 8; i++) {
         propose(rig, &applies[i]);
         wait_for_write(rig, i);
-        if (i > 0) hear_copies(rig, 2, i + 1); /* The follower always lags by one entry. */
+        if (i > 0) receive_ack(rig, 2, i + 1); /* The follower always lags by one entry. */
     }
     CHECK_INT(rig->raft.commit_index, 8);
     rig_free(rig);
@@ -339,14 +339,14 @@ TEST(send_failure_is_reported_to_the_leader_asynchronously)
     struct rig *rig = rig_new(2, 0, 0);
     struct raft_apply apply;
     elect(rig);
-    hear_copies(rig, 2, 1);
-    rig->is_cut_off = true;
+    receive_ack(rig, 2, 1);
+    rig->is_disconnected = true;
     /* libraft frees the request in its callback but still uses it after the send call, so the callback must be
      * deferred. */
     propose(rig, &apply);
     wait_for_write(rig, 0);
     CHECK_INT(rig->raft.state, RAFT_LEADER);
-    hear_copies(rig, 2, 2);
+    receive_ack(rig, 2, 2);
     CHECK_INT(rig->raft.commit_index, 2);
     rig_free(rig);
 }
@@ -356,7 +356,7 @@ TEST(send_failure_is_reported_to_the_leader_asynchronously)
 TEST(heartbeat_acknowledges_and_commits_only_matching_entries)
 {
     struct rig *rig = rig_new(3, 2, 2); /* Entries 2 and 3 came from a deposed leader. */
-    hear_entries(rig, 3, 1, 1, 3, 0, 0);
+    receive_entries(rig, 3, 1, 1, 3, 0, 0);
     CHECK_INT(rig->sent.append_entries_result.last_log_index, 1);
     CHECK_INT(rig->raft.last_applied, 1);
     rig_free(rig);
@@ -365,15 +365,15 @@ TEST(heartbeat_acknowledges_and_commits_only_matching_entries)
 TEST(commit_notification_gets_no_redundant_response)
 {
     struct rig *rig = rig_new(2, 0, 0);
-    hear_entries(rig, 2, 1, 1, 1, 2, 2);
+    receive_entries(rig, 2, 1, 1, 1, 2, 2);
     wait_for_write(rig, 0);
     CHECK_INT(rig->sent.append_entries_result.last_log_index, 3);
     rig->sent = (struct raft_message){ 0 };
-    hear_entries(rig, 2, 3, 2, 2, 0, 0);
+    receive_entries(rig, 2, 3, 2, 2, 0, 0);
     CHECK_INT(rig->raft.last_applied, 2);
     CHECK_INT(rig->sent.type, 0);
     /* A heartbeat always gets a response, so that the leader can track liveness. */
-    hear_entries(rig, 2, 3, 2, 2, 0, 0);
+    receive_entries(rig, 2, 3, 2, 2, 0, 0);
     CHECK_INT(rig->sent.append_entries_result.last_log_index, 3);
     rig_free(rig);
 }
@@ -381,14 +381,14 @@ TEST(commit_notification_gets_no_redundant_response)
 TEST(truncated_entry_is_accepted_again_only_after_its_pending_write_completes)
 {
     struct rig *rig = rig_new(2, 0, 0);
-    hear_entries(rig, 2, 1, 1, 1, 1, 2); /* The first leader sends entry 2, whose write stays pending. */
-    hear_entries(rig, 3, 1, 1, 1, 1, 3); /* A second leader replaces entry 2. */
-    hear_entries(rig, 4, 1, 1, 1, 1, 2); /* A third leader resends the original entry 2. */
+    receive_entries(rig, 2, 1, 1, 1, 1, 2); /* The first leader sends entry 2, whose write stays pending. */
+    receive_entries(rig, 3, 1, 1, 1, 1, 3); /* A second leader replaces entry 2. */
+    receive_entries(rig, 4, 1, 1, 1, 1, 2); /* A third leader resends the original entry 2. */
     CHECK_INT(rig->sent.append_entries_result.last_log_index, 1);
     CHECK_INT(rig->raft.follower_state.current_leader.id, 2);
     wait_for_write(rig, 0);
     CHECK_INT(rig->sent.append_entries_result.last_log_index, 1);
-    hear_entries(rig, 4, 1, 1, 1, 1, 2);
+    receive_entries(rig, 4, 1, 1, 1, 1, 2);
     wait_for_write(rig, 1);
     CHECK_INT(rig->sent.append_entries_result.last_log_index, 1);
     wait_for_write(rig, 2);
@@ -400,8 +400,8 @@ TEST(truncated_entry_is_accepted_again_only_after_its_pending_write_completes)
 TEST(entries_are_acknowledged_in_order_after_they_are_written)
 {
     struct rig *rig = rig_new(2, 0, 0);
-    hear_entries(rig, 2, 1, 1, 1, 1, 2);
-    hear_entries(rig, 2, 2, 2, 1, 2, 2);
+    receive_entries(rig, 2, 1, 1, 1, 1, 2);
+    receive_entries(rig, 2, 2, 2, 1, 2, 2);
     CHECK(rig->sent.append_entries_result.last_log_index <= 1);
     while (rig->raft.last_stored < 4 && rig->written < 2) {
         wait_for_write(rig, rig->written);
@@ -414,8 +414,8 @@ TEST(entries_are_acknowledged_in_order_after_they_are_written)
 TEST(write_completion_sends_no_response_if_the_leader_is_unknown)
 {
     struct rig *rig = rig_new(2, 0, 0);
-    hear_entries(rig, 2, 1, 1, 1, 1, 2);
-    run_out_of_patience(rig); /* The leader times out before node 3 requests a vote. */
+    receive_entries(rig, 2, 1, 1, 1, 1, 2);
+    expire_election_timer(rig); /* The leader times out before node 3 requests a vote. */
     CHECK(votes_for(rig, 3, 9));
     CHECK(rig->raft.state == RAFT_FOLLOWER && rig->raft.follower_state.current_leader.id == 0);
     wait_for_write(rig, 0);
@@ -426,22 +426,22 @@ TEST(write_completion_sends_no_response_if_the_leader_is_unknown)
 TEST(failure_to_send_a_response_is_harmless)
 {
     struct rig *rig = rig_new(2, 0, 0);
-    rig->is_cut_off = true;
-    hear_entries(rig, 2, 5, 2, 1, 1, 2);
+    rig->is_disconnected = true;
+    receive_entries(rig, 2, 5, 2, 1, 1, 2);
     CHECK_INT(rig->raft.state, RAFT_FOLLOWER);
-    run_out_of_patience(rig);
+    expire_election_timer(rig);
     CHECK_INT(rig->raft.state, RAFT_CANDIDATE);
     rig_free(rig);
 }
 
 /* ---- Snapshots ---- */
 
-static void hear_snapshot(struct rig *rig)
+static void receive_snapshot(struct rig *rig)
 {
     struct raft_message message = { .type = RAFT_IO_INSTALL_SNAPSHOT, .install_snapshot = {
         .term = 2, .last_index = 50, .last_term = 2, .conf_index = 1, .data = { .base = raft_calloc(1, 8), .len = 8 } } };
     three_voters(&message.install_snapshot.conf);
-    hear(rig, 2, message);
+    receive(rig, 2, message);
 }
 
 static bool has_snapshot(void *arg)
@@ -451,26 +451,26 @@ static bool has_snapshot(void *arg)
 
 static void store_snapshot(struct rig *rig)
 {
-    CHECK(loop_until(&rig->loop, has_snapshot, rig, TEST_PATIENCE_MS));
+    CHECK(loop_until(&rig->loop, has_snapshot, rig, TEST_TIMEOUT_MS));
     finish_sends(rig);
 }
 
 TEST(node_does_not_campaign_while_installing_a_snapshot)
 {
     struct rig *rig = rig_new(2, 0, 0);
-    hear_snapshot(rig);
-    run_out_of_patience(rig);
-    hear(rig, 2, (struct raft_message){ .type = RAFT_IO_TIMEOUT_NOW, .timeout_now = { .term = 2, .last_log_index = 50, .last_log_term = 2 } });
+    receive_snapshot(rig);
+    expire_election_timer(rig);
+    receive(rig, 2, (struct raft_message){ .type = RAFT_IO_TIMEOUT_NOW, .timeout_now = { .term = 2, .last_log_index = 50, .last_log_term = 2 } });
     CHECK_INT(rig->raft.state, RAFT_FOLLOWER);
     store_snapshot(rig);
     CHECK_INT(rig->sent.append_entries_result.last_log_index, 50);
-    run_out_of_patience(rig);
+    expire_election_timer(rig);
     CHECK_INT(rig->raft.state, RAFT_CANDIDATE);
     rig_free(rig);
 }
 
 /* Injects a configuration entry of term 2 that adds a fourth member. All earlier entries are marked as committed. */
-static void hear_change(struct rig *rig, raft_index prev_index, raft_term prev_term)
+static void receive_member_change(struct rig *rig, raft_index prev_index, raft_term prev_term)
 {
     struct raft_configuration members;
     struct bytes_buffer encoded = { 0 };
@@ -483,7 +483,7 @@ static void hear_change(struct rig *rig, raft_index prev_index, raft_term prev_t
     memcpy(entry->buf.base, encoded.data, encoded.length);
     entry->batch = entry->buf.base;
     bytes_buffer_free(&encoded);
-    hear(rig, 2, (struct raft_message){ .type = RAFT_IO_APPEND_ENTRIES, .append_entries = {
+    receive(rig, 2, (struct raft_message){ .type = RAFT_IO_APPEND_ENTRIES, .append_entries = {
         .term = 2, .prev_log_index = prev_index, .prev_log_term = prev_term, .leader_commit = prev_index, .entries = entry, .n_entries = 1 } });
 }
 
@@ -491,10 +491,10 @@ static void hear_change(struct rig *rig, raft_index prev_index, raft_term prev_t
 TEST(snapshot_clears_a_pending_membership_change_that_it_covers)
 {
     struct rig *rig = rig_new(2, 0, 0);
-    hear_change(rig, 1, 1);
+    receive_member_change(rig, 1, 1);
     wait_for_write(rig, 0);
     CHECK_INT(rig->raft.configuration_uncommitted_index, 2);
-    hear_snapshot(rig);
+    receive_snapshot(rig);
     store_snapshot(rig);
     /* Otherwise the node would reject all membership changes as leader. */
     CHECK_INT(rig->raft.configuration_uncommitted_index, 0);
@@ -511,14 +511,14 @@ TEST(membership_change_is_rolled_back_after_the_previous_configuration_was_compa
     struct rig *rig = rig_new(2, 0, 0);
     raft_set_snapshot_threshold(&rig->raft, 20);
     raft_set_snapshot_trailing(&rig->raft, 5);
-    hear_entries(rig, 2, 1, 1, 1, 40, 2);
+    receive_entries(rig, 2, 1, 1, 1, 40, 2);
     wait_for_write(rig, 0);
-    hear_entries(rig, 2, 41, 2, 41, 0, 0);
-    CHECK(loop_until(&rig->loop, is_compacted, rig, TEST_PATIENCE_MS));
-    hear_change(rig, 41, 2);
+    receive_entries(rig, 2, 41, 2, 41, 0, 0);
+    CHECK(loop_until(&rig->loop, is_compacted, rig, TEST_TIMEOUT_MS));
+    receive_member_change(rig, 41, 2);
     wait_for_write(rig, rig->written);
     CHECK_INT(rig->raft.configuration.n, 4);
-    hear_entries(rig, 3, 41, 2, 41, 1, 3);
+    receive_entries(rig, 3, 41, 2, 41, 1, 3);
     CHECK_INT(rig->raft.configuration.n, 3);
     rig_free(rig);
 }
@@ -526,12 +526,12 @@ TEST(membership_change_is_rolled_back_after_the_previous_configuration_was_compa
 TEST(membership_change_is_rolled_back_after_a_restart)
 {
     struct rig *rig = rig_new(2, 0, 0);
-    hear_change(rig, 1, 1);
+    receive_member_change(rig, 1, 1);
     wait_for_write(rig, 0);
     rig_stop(rig);
     rig_start(rig);
     CHECK_INT(rig->raft.configuration.n, 4);
-    hear_entries(rig, 3, 1, 1, 1, 1, 3);
+    receive_entries(rig, 3, 1, 1, 1, 1, 3);
     CHECK_INT(rig->raft.configuration.n, 3);
     rig_free(rig);
 }
@@ -539,13 +539,13 @@ TEST(membership_change_is_rolled_back_after_a_restart)
 TEST(follower_with_a_newer_snapshot_than_the_leader_resumes_from_its_snapshot)
 {
     struct rig *rig = rig_new(2, 0, 0);
-    hear_snapshot(rig);
+    receive_snapshot(rig);
     store_snapshot(rig);
     /* The new leader sends entries after index 46, which the local snapshot already covers. */
-    hear_entries(rig, 3, 46, 2, 46, 2, 2);
+    receive_entries(rig, 3, 46, 2, 46, 2, 2);
     CHECK_INT(rig->sent.append_entries_result.rejected, 0);
     CHECK_INT(rig->sent.append_entries_result.last_log_index, 50);
-    hear_entries(rig, 3, 46, 2, 46, 6, 2);
+    receive_entries(rig, 3, 46, 2, 46, 6, 2);
     wait_for_write(rig, 0);
     CHECK_INT(rig->sent.append_entries_result.last_log_index, 52);
     rig_free(rig);

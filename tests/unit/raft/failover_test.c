@@ -5,7 +5,7 @@
 #include "tests/unit/raft/cluster.h"
 #include "tests/unit/test.h"
 
-static bool all_name_one_leader(void *arg)
+static bool all_agree_on_leader(void *arg)
 {
     struct cluster *cluster = arg;
     struct node *leader = cluster_leader(cluster);
@@ -43,7 +43,7 @@ static bool is_in_contact(void *arg)
     return replog_peers(((struct node *)arg)->log, peers, NODES_MAX) == 2 && peers[0].last_contact_ms < 1000 && peers[1].last_contact_ms < 1000;
 }
 
-static bool peers_have_all(void *arg)
+static bool peers_are_caught_up(void *arg)
 {
     const struct node *node = arg;
     struct replog_peer_status peers[NODES_MAX];
@@ -57,20 +57,20 @@ static bool has_no_leader(void *arg)
 
 static void settle(struct cluster *cluster)
 {
-    (void)cluster_found(cluster);
-    INVARIANT(cluster_wait(cluster, all_name_one_leader, cluster));
+    (void)cluster_bootstrap(cluster);
+    INVARIANT(cluster_wait(cluster, all_agree_on_leader, cluster));
     for (unsigned i = 0; i < cluster->count; i++)
         INVARIANT(cluster_wait(cluster, peers_are_reachable, &cluster->nodes[i]));
 }
 
 /* Restarts the followers with an election timeout of 15 seconds. */
-static void make_patient(struct cluster *cluster, struct node *leader)
+static void extend_election_timeout(struct cluster *cluster, struct node *leader)
 {
     cluster->election_ms = 15000;
     for (unsigned i = 0; i < cluster->count; i++) {
         if (&cluster->nodes[i] == leader) continue;
         node_close(&cluster->nodes[i]);
-        INVARIANT(node_open(&cluster->nodes[i], NULL) == 0 && cluster_wait(cluster, all_name_one_leader, cluster));
+        INVARIANT(node_open(&cluster->nodes[i], NULL) == 0 && cluster_wait(cluster, all_agree_on_leader, cluster));
         INVARIANT(cluster_wait(cluster, peers_are_reachable, leader));
     }
 }
@@ -81,7 +81,7 @@ TEST(a_closed_leader_is_replaced_long_before_the_election_timeout)
     struct outcome outcome;
     cluster_init(&cluster, 3);
     settle(&cluster);
-    make_patient(&cluster, cluster_leader(&cluster));
+    extend_election_timeout(&cluster, cluster_leader(&cluster));
     struct node *old = cluster_leader(&cluster);
     CHECK_INT(node_propose(old, "before", 6, NULL), 0);
     uint64_t started_ms = uv_now(&cluster.loop);
@@ -123,7 +123,7 @@ TEST(false_failure_report_does_not_depose_the_leader)
     /* Only one follower gets the false report, so its pre-vote fails. */
     replog_peers_on_gone(follower->log, leader->id);
     cluster_run_ms(&cluster, 600);
-    CHECK(cluster_wait(&cluster, all_name_one_leader, &cluster));
+    CHECK(cluster_wait(&cluster, all_agree_on_leader, &cluster));
     CHECK(cluster_leader(&cluster) == leader);
     replog_status(leader->log, &after);
     CHECK_INT(after.term, before.term);
@@ -137,15 +137,15 @@ TEST(leadership_is_handed_over_on_request)
     cluster_init(&cluster, 3);
     settle(&cluster);
     struct node *old = cluster_leader(&cluster), *target = cluster_follower(&cluster);
-    replog_transfer(old->log, target->id, TEST_PATIENCE_MS / 2, outcome_done, &outcome);
+    replog_transfer(old->log, target->id, TEST_TIMEOUT_MS / 2, outcome_done, &outcome);
     CHECK_INT(outcome.calls, 0);
-    CHECK(cluster_wait(&cluster, outcome_is_in, &outcome));
+    CHECK(cluster_wait(&cluster, outcome_is_done, &outcome));
     CHECK_INT(outcome.status, 0);
     CHECK(cluster_wait_leader(&cluster) == target);
     CHECK_INT(node_propose(target, "x", 1, NULL), 0);
     memset(&outcome, 0, sizeof outcome);
-    replog_transfer(target->log, 0, TEST_PATIENCE_MS / 2, outcome_done, &outcome);
-    CHECK(cluster_wait(&cluster, outcome_is_in, &outcome));
+    replog_transfer(target->log, 0, TEST_TIMEOUT_MS / 2, outcome_done, &outcome);
+    CHECK(cluster_wait(&cluster, outcome_is_done, &outcome));
     CHECK_INT(outcome.status, 0);
     CHECK(cluster_wait_leader(&cluster) != target);
     cluster_free(&cluster);
@@ -159,15 +159,15 @@ TEST(leadership_transfer_without_a_target_fails_once)
     cluster_open_all(&cluster);
     struct node *node = cluster_wait_leader(&cluster);
     replog_transfer(node->log, 0, 1000, outcome_done, &outcome);
-    CHECK(cluster_wait(&cluster, outcome_is_in, &outcome));
+    CHECK(cluster_wait(&cluster, outcome_is_done, &outcome));
     CHECK_INT(outcome.status, ERR_INVALID);
     CHECK_INT(outcome.calls, 1);
     struct outcome twice[2] = { 0 };
     replog_transfer(node->log, 0, 1000, outcome_done, &twice[0]);
     replog_transfer(node->log, 0, 1000, outcome_done, &twice[1]);
     CHECK_INT(twice[1].calls, 0);
-    CHECK(cluster_wait(&cluster, outcome_is_in, &twice[0]));
-    CHECK(cluster_wait(&cluster, outcome_is_in, &twice[1]));
+    CHECK(cluster_wait(&cluster, outcome_is_done, &twice[0]));
+    CHECK(cluster_wait(&cluster, outcome_is_done, &twice[1]));
     CHECK_INT(twice[1].status, ERR_BUSY);
     CHECK_INT(node_propose(node, "x", 1, NULL), 0);
     cluster_free(&cluster);
@@ -187,7 +187,7 @@ TEST(leader_without_a_quorum_times_out_proposals_and_steps_down)
     replog_status(leader->log, &status);
     if (status.role == REPLOG_LEADER) {
         CHECK_INT(replog_propose(leader->log, bytes_of("x", 1), 100, outcome_done, &outcome), 0);
-        CHECK(cluster_wait(&cluster, outcome_is_in, &outcome));
+        CHECK(cluster_wait(&cluster, outcome_is_done, &outcome));
         CHECK_INT(outcome.status, ERR_TIMEOUT);
     }
     CHECK(cluster_wait(&cluster, has_no_leader, &cluster));
@@ -237,7 +237,7 @@ TEST(peer_status_shows_reachability_and_match_index)
     CHECK_INT(node_propose(leader, "x", 1, &outcome), 0);
     CHECK(cluster_wait_equal(&cluster));
     /* A follower may apply an entry before its response reaches the leader. */
-    CHECK(cluster_wait(&cluster, peers_have_all, leader));
+    CHECK(cluster_wait(&cluster, peers_are_caught_up, leader));
     CHECK(cluster_wait(&cluster, is_in_contact, leader));
     CHECK_INT(replog_peers(leader->log, peers, NODES_MAX), 2);
     CHECK_INT(peers[0].match_index, outcome.index);
@@ -258,9 +258,9 @@ TEST(barrier_waits_for_earlier_proposals)
     cluster_init(&cluster, 3);
     settle(&cluster);
     struct node *leader = cluster_leader(&cluster);
-    CHECK_INT(replog_propose(leader->log, bytes_of("x", 1), TEST_PATIENCE_MS / 2, outcome_done, &proposed), 0);
-    CHECK_INT(replog_barrier(leader->log, TEST_PATIENCE_MS / 2, outcome_done, &barrier), 0);
-    CHECK(cluster_wait(&cluster, outcome_is_in, &barrier));
+    CHECK_INT(replog_propose(leader->log, bytes_of("x", 1), TEST_TIMEOUT_MS / 2, outcome_done, &proposed), 0);
+    CHECK_INT(replog_barrier(leader->log, TEST_TIMEOUT_MS / 2, outcome_done, &barrier), 0);
+    CHECK(cluster_wait(&cluster, outcome_is_done, &barrier));
     CHECK_INT(barrier.status, 0);
     CHECK_INT(proposed.calls, 1);
     CHECK_INT(barrier.index, proposed.index + 1);

@@ -23,7 +23,7 @@ static bool fails(struct fake_disk *d)
     return d->fails_at != 0 && d->calls >= d->fails_at;
 }
 
-static struct fake_file *free_place(struct fake_disk *d)
+static struct fake_file *free_slot(struct fake_disk *d)
 {
     for (unsigned i = 0; i < FAKE_FILES_MAX; i++)
         if (d->files[i].name[0] == '\0' && d->files[i].durable_name[0] == '\0') return &d->files[i];
@@ -43,7 +43,7 @@ static int fake_open(void *self, const char *name, bool is_new)
     if (!is_new) return file == NULL ? -ENOENT : (int)(file - d->files);
     if (fails(d)) return -EIO;
     if (file != NULL) unlink_file(file);
-    file = free_place(d);
+    file = free_slot(d);
     free(file->data);
     free(file->durable);
     *file = (struct fake_file){ .inode = ++d->inodes };
@@ -82,7 +82,7 @@ static int fake_write(void *self, int file, const void *data, size_t length, uin
     return 0;
 }
 
-static int fake_cut(void *self, int file, uint64_t length)
+static int fake_truncate(void *self, int file, uint64_t length)
 {
     if (fails(self)) return -EIO;
     struct fake_file *f = &((struct fake_disk *)self)->files[file];
@@ -123,7 +123,7 @@ static int fake_remove(void *self, const char *name)
     return 0;
 }
 
-static int fake_sync_names(void *self)
+static int fake_sync_directory(void *self)
 {
     struct fake_disk *d = self;
     if (fails(d)) return -EIO;
@@ -131,7 +131,7 @@ static int fake_sync_names(void *self)
     return 0;
 }
 
-static int fake_each(void *self, void (*visit)(void *arg, const char *name), void *arg)
+static int fake_list(void *self, void (*visit)(void *arg, const char *name), void *arg)
 {
     struct fake_disk *d = self;
     for (unsigned i = 0; i < FAKE_FILES_MAX; i++)
@@ -149,8 +149,8 @@ static int fake_identify(void *self, int file, uint64_t out[2])
 void fake_disk_init(struct fake_disk *d)
 {
     *d = (struct fake_disk){ .disk = {
-        .self = d, .open = fake_open, .close = fake_close, .size = fake_size, .read = fake_read, .write = fake_write, .cut = fake_cut, .sync = fake_sync,
-        .rename = fake_rename, .remove = fake_remove, .sync_names = fake_sync_names, .each = fake_each, .identify = fake_identify } };
+        .self = d, .open = fake_open, .close = fake_close, .size = fake_size, .read = fake_read, .write = fake_write, .truncate = fake_truncate, .sync = fake_sync,
+        .rename = fake_rename, .remove = fake_remove, .sync_directory = fake_sync_directory, .list = fake_list, .identify = fake_identify } };
 }
 
 void fake_disk_free(struct fake_disk *d)
@@ -177,7 +177,7 @@ void fake_disk_copy(struct fake_disk *to, const struct fake_disk *from)
 
 /* Applies a power failure to one file. Each unsynced sector, and the file length, randomly keeps its old or new
  * value. */
-static void settle(struct fake_file *f, struct rng *rng)
+static void lose_unsynced(struct fake_file *f, struct rng *rng)
 {
     size_t length = rng_below(rng, 2) == 0 ? f->durable_length : f->length;
     uint8_t *data = mem_zalloc(length + 1);
@@ -185,8 +185,8 @@ static void settle(struct fake_file *f, struct rng *rng)
         size_t piece = length - at < SECTOR ? length - at : SECTOR;
         bool is_new = rng_below(rng, 2) == 0;
         const uint8_t *from = is_new ? f->data : f->durable;
-        size_t there = is_new ? f->length : f->durable_length;
-        if (at < there) memcpy(data + at, from + at, there - at < piece ? there - at : piece);
+        size_t source_length = is_new ? f->length : f->durable_length;
+        if (at < source_length) memcpy(data + at, from + at, source_length - at < piece ? source_length - at : piece);
     }
     free(f->data);
     f->data = data;
@@ -203,7 +203,7 @@ void fake_disk_cut_power(struct fake_disk *d, struct rng *rng)
         struct fake_file *f = &d->files[i];
         if (!has_names) memcpy(f->name, f->durable_name, sizeof f->name);
         memcpy(f->durable_name, f->name, sizeof f->name);
-        settle(f, rng);
+        lose_unsynced(f, rng);
     }
     d->fails_at = 0;
 }

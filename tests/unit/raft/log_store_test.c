@@ -40,7 +40,7 @@ static size_t payload_of(uint8_t out[128], uint64_t term, uint64_t index)
     return length;
 }
 
-static void founders(struct raft_configuration *out)
+static void initial_members(struct raft_configuration *out)
 {
     raft_configuration_init(out);
     INVARIANT(raft_configuration_add(out, NODE, "seven:1", RAFT_VOTER) == 0 && raft_configuration_add(out, 8, "eight:1", RAFT_VOTER) == 0);
@@ -60,7 +60,7 @@ static bool append(struct session *s, uint64_t term, unsigned count)
     }
     struct log_position last = { term, index + count - 1 };
     s->pending = index;
-    log_files_add(&s->store.log, log_store_take(&s->store, entries, count), entries, count);
+    log_files_add(&s->store.log, log_store_track(&s->store, entries, count), entries, count);
     bool is_good = log_files_flush(&s->store.log, &why) == 0 && vote_file_raise_mark(&s->store.vote, last, &why) == 0;
     text_builder_free(&why);
     if (!is_good) return false;
@@ -76,7 +76,7 @@ static bool take_snapshot(struct session *s, uint64_t index, bool replaces_log)
     struct raft_buffer data = { &word, sizeof word };
     struct raft_snapshot snapshot = { .index = index, .term = term, .configuration_index = 1, .bufs = &data, .n_bufs = 1 };
     struct text_builder why = { 0 };
-    founders(&snapshot.configuration);
+    initial_members(&snapshot.configuration);
     int rc = snapshot_files_write(&s->disk.disk, &snapshot, &why);
     if (rc == 0) s->model.snapshot = index;
     if (rc == 0) rc = snapshot_files_prune(&s->disk.disk, replaces_log ? 1 : 2, &oldest, &why);
@@ -150,9 +150,9 @@ static const char *missing(const struct log_loaded *loaded, const struct log_sto
     for (uint64_t index = covered + 1; index <= model->last; index++) {
         uint8_t payload[128];
         size_t at = index - first, length = payload_of(payload, model->terms[index], index);
-        bool is_there = index >= first && at < loaded->entries_count && loaded->entries[at].term == model->terms[index];
-        if (is_there && index > 1) is_there = loaded->entries[at].buf.len == length && memcmp(loaded->entries[at].buf.base, payload, length) == 0;
-        if (is_there) continue;
+        bool is_present = index >= first && at < loaded->entries_count && loaded->entries[at].term == model->terms[index];
+        if (is_present && index > 1) is_present = loaded->entries[at].buf.len == length && memcmp(loaded->entries[at].buf.base, payload, length) == 0;
+        if (is_present) continue;
         if (index >= pending && index >= first && at < loaded->entries_count && loaded->entries[at].term > model->terms[index]) break;
         (void)snprintf(text, sizeof text, "entry %llu of term %llu", (unsigned long long)index, (unsigned long long)model->terms[index]);
         return text;
@@ -168,10 +168,10 @@ static void session_init(struct session *s, uint64_t seed)
     *s = (struct session){ .term = 1 };
     fake_disk_init(&s->disk);
     rng_init(&s->rng, seed);
-    founders(&configuration);
+    initial_members(&configuration);
     INVARIANT(log_store_open(&s->store, &s->disk.disk, NODE, seed, LOG_STORE_NEW, &why) == 0);
     s->store.log.size = FILE_BYTES;
-    INVARIANT(log_store_begin(&s->store, &configuration, &why) == 0);
+    INVARIANT(log_store_bootstrap(&s->store, &configuration, &why) == 0);
     raft_configuration_close(&configuration);
     log_store_close(&s->store);
     s->model = (struct model){ .last = 1, .term = 1 };
@@ -211,7 +211,7 @@ static bool survives(uint64_t seed, unsigned call, bool is_power_cut, bool *is_d
         if (is_power_cut && round == 0) fake_disk_cut_power(&s->disk, &s->rng);
         if (start(s, &loaded, &why) != 0) lost = text_builder_cstr(&why);
         else lost = missing(&loaded, &s->store, &s->model, s->has_failed ? s->pending : UINT64_MAX);
-        if (lost[0] == '\0' && log_store_is_behind(&s->store)) lost = "none, but the store reports lost entries";
+        if (lost[0] == '\0' && log_store_has_lost_entries(&s->store)) lost = "none, but the store reports lost entries";
         if (lost[0] != '\0') fprintf(stderr, "seed %llu, %s at call %u, restart %u, missing data: %s\n", (unsigned long long)seed,
                                      is_power_cut ? "power cut" : "failure", call, round + 1, lost);
         free_loaded(&loaded);
@@ -245,7 +245,7 @@ TEST(io_error_at_any_operation_loses_no_acknowledged_data)
 }
 
 /* Loads a corrupted copy of the store. Returns false if data is missing and the store does not report it. */
-static bool is_noticed(struct session *s, struct fake_disk *damaged, const char *how, const char *name, size_t at)
+static bool is_detected(struct session *s, struct fake_disk *damaged, const char *how, const char *name, size_t at)
 {
     struct log_loaded loaded = { 0 };
     struct text_builder why = { 0 };
@@ -253,7 +253,7 @@ static bool is_noticed(struct session *s, struct fake_disk *damaged, const char 
     copy.disk.disk.self = &copy.disk;
     rng_init(&copy.rng, 1);
     int rc = start(&copy, &loaded, &why);
-    const char *lost = rc == 0 && !log_store_is_behind(&copy.store) ? missing(&loaded, &copy.store, &s->model, UINT64_MAX) : "";
+    const char *lost = rc == 0 && !log_store_has_lost_entries(&copy.store) ? missing(&loaded, &copy.store, &s->model, UINT64_MAX) : "";
     if (lost[0] != '\0') fprintf(stderr, "%s %s at byte %zu: %s is missing, but the store reported no loss\n", how, name, at, lost);
     free_loaded(&loaded);
     text_builder_free(&why);
@@ -272,13 +272,13 @@ static void check_damage(uint64_t seed, size_t stride)
         for (size_t at = 0; at < file->length + 3; at += at < file->length ? stride : 1) {
             struct fake_disk damaged;
             fake_disk_copy(&damaged, &s->disk);
-            struct fake_file *hurt = &damaged.files[file - s->disk.files];
+            struct fake_file *target = &damaged.files[file - s->disk.files];
             const char *how = "flipped a bit in";
-            if (at < file->length) hurt->data[at] ^= (uint8_t)(1u << (at % 8));
-            else if (at == file->length) how = "truncated", hurt->length /= 2;
-            else if (at == file->length + 1) how = "zeroed", memset(hurt->data, 0, hurt->length);
-            else how = "removed", hurt->name[0] = '\0';
-            bool is_good = is_noticed(s, &damaged, how, file->name, at);
+            if (at < file->length) target->data[at] ^= (uint8_t)(1u << (at % 8));
+            else if (at == file->length) how = "truncated", target->length /= 2;
+            else if (at == file->length + 1) how = "zeroed", memset(target->data, 0, target->length);
+            else how = "removed", target->name[0] = '\0';
+            bool is_good = is_detected(s, &damaged, how, file->name, at);
             fake_disk_free(&damaged);
             if (!is_good) test_fail(__FILE__, __LINE__, "seed %llu", (unsigned long long)seed);
             if (at >= file->length + 2) break;
@@ -298,13 +298,13 @@ TEST(store_overwritten_with_an_older_live_copy_is_rejected)
     struct fake_disk *disk = mem_alloc(sizeof *disk), *older = mem_alloc(sizeof *older);
     struct vote_file votes;
     OWNED(text_builder) why = { 0 };
-    for (unsigned promise = 0; promise < 3; promise++) {
+    for (unsigned change = 0; change < 3; change++) {
         fake_disk_init(disk);
-        CHECK_INT(vote_file_make(&votes, &disk->disk, 1, &why), 0);
+        CHECK_INT(vote_file_create(&votes, &disk->disk, 1, &why), 0);
         votes.is_mark_synced = true;
         fake_disk_copy(older, disk);
-        if (promise == 1) CHECK_INT(vote_file_set(&votes, 2, 3, &why), 0);
-        if (promise == 2) CHECK_INT(vote_file_raise_mark(&votes, (struct log_position){ 1, 1 }, &why), 0);
+        if (change == 1) CHECK_INT(vote_file_set(&votes, 2, 3, &why), 0);
+        if (change == 2) CHECK_INT(vote_file_raise_mark(&votes, (struct log_position){ 1, 1 }, &why), 0);
         vote_file_close(&votes);
         const struct fake_file *from;
         for (unsigned n = 0; (from = fake_disk_find(older, "", n)) != NULL; n++) {
@@ -312,7 +312,7 @@ TEST(store_overwritten_with_an_older_live_copy_is_rejected)
             CHECK_INT(disk->disk.write(disk, file, from->data, from->length, 0), 0);
         }
         /* The copy is accepted only if no vote or entry was recorded after it was made. */
-        CHECK_INT(vote_file_open(&votes, &disk->disk, 1, false, &why), promise == 0 ? 0 : ERR_CONFLICT);
+        CHECK_INT(vote_file_open(&votes, &disk->disk, 1, false, &why), change == 0 ? 0 : ERR_CONFLICT);
         vote_file_close(&votes);
         fake_disk_free(older);
         fake_disk_free(disk);

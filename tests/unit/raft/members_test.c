@@ -34,13 +34,13 @@ static bool wait_voters(struct cluster *cluster, unsigned count)
     return cluster_wait(cluster, have_voters, &(struct wanted_voters){ cluster, count });
 }
 
-static void want(struct cluster *cluster, unsigned count, unsigned removed)
+static void set_desired_members(struct cluster *cluster, unsigned count, unsigned removed)
 {
     struct replog_member members[NODES_MAX];
     for (unsigned i = 0; i < count; i++)
         members[i] = (struct replog_member){ .id = i + 1, .address = cluster->nodes[i].name, .is_removed = i + 1 == removed };
     for (unsigned i = 0; i < cluster->count; i++)
-        if (cluster->nodes[i].log != NULL) replog_want_members(cluster->nodes[i].log, members, count);
+        if (cluster->nodes[i].log != NULL) replog_set_desired_members(cluster->nodes[i].log, members, count);
 }
 
 TEST(new_cluster_bootstraps_when_all_members_are_up)
@@ -61,7 +61,7 @@ TEST(wiped_member_rejoins_automatically)
 {
     struct cluster cluster;
     cluster_init(&cluster, 3);
-    struct node *leader = cluster_found(&cluster);
+    struct node *leader = cluster_bootstrap(&cluster);
     for (unsigned i = 0; i < 50; i++) CHECK_INT(node_propose(leader, &i, sizeof i, NULL), 0);
     /* Wipe each node in turn. Node 1 must rejoin instead of bootstrapping a new cluster. */
     for (unsigned i = 0; i < 3; i++) {
@@ -109,7 +109,7 @@ TEST(cluster_grows_from_one_to_five_members_and_removes_the_first)
     struct cluster cluster;
     uint32_t number = 0;
     cluster_init(&cluster, 5);
-    cluster.founders = 1;
+    cluster.initial_members = 1;
     CHECK_INT(node_open(&cluster.nodes[0], NULL), 0);
     struct node *first = cluster_wait_leader(&cluster);
     for (; number < 10; number++) CHECK_INT(node_propose(first, &number, sizeof number, NULL), 0);
@@ -117,11 +117,11 @@ TEST(cluster_grows_from_one_to_five_members_and_removes_the_first)
     CHECK_INT(replog_listen(first->log, &why), 0);
     for (unsigned count = 2; count <= 5; count++) {
         CHECK_INT(node_open(&cluster.nodes[count - 1], NULL), 0);
-        want(&cluster, count, 0);
+        set_desired_members(&cluster, count, 0);
         for (unsigned i = 0; i < 10; i++, number++) CHECK_INT(node_propose(first, &number, sizeof number, NULL), 0);
         CHECK(wait_voters(&cluster, count));
     }
-    want(&cluster, 5, 1); /* Node 1 is the leader, so it must transfer leadership before it is removed. */
+    set_desired_members(&cluster, 5, 1); /* Node 1 is the leader, so it must transfer leadership before it is removed. */
     CHECK(cluster_wait(&cluster, has_left, first));
     node_close(first); /* A removed node is not notified. It only logs that its connections are rejected. */
     CHECK(wait_voters(&cluster, 4));
@@ -169,14 +169,14 @@ TEST(membership_changes_run_one_at_a_time_in_priority_order)
 {
     struct member_view views[VIEWS] = { [1] = { .id = 1, .role = RAFT_VOTER, .is_wanted = true }, [2] = { .is_wanted = true } };
     check_step(views, MEMBER_STEP_NONE, 0); /* Node 2 is not connected. */
-    views[2].present = 2;
+    views[2].connected_id = 2;
     check_step(views, MEMBER_STEP_NONE, 0); /* Node 2 has the log of another cluster. */
     views[2].is_blank = true;
     check_step(views, MEMBER_STEP_ADD, 2);
     views[2].id = 2;
     views[2].role = RAFT_SPARE;
-    views[3] = (struct member_view){ .is_wanted = true, .present = 3, .is_blank = true };
-    check_step(views, MEMBER_STEP_COPY, 2);
+    views[3] = (struct member_view){ .is_wanted = true, .connected_id = 3, .is_blank = true };
+    check_step(views, MEMBER_STEP_REPLICATE, 2);
     views[2].role = RAFT_STANDBY;
     check_step(views, MEMBER_STEP_ADD, 3);
     views[2].is_caught_up = views[2].is_spare = true;
@@ -184,9 +184,9 @@ TEST(membership_changes_run_one_at_a_time_in_priority_order)
     views[2].is_spare = false;
     check_step(views, MEMBER_STEP_PROMOTE, 2);
     views[2].role = RAFT_VOTER;
-    views[2].present = 1 << 16 | 2; /* Node 2 has reconnected with a new disk, and therefore a new Raft id. */
+    views[2].connected_id = 1 << 16 | 2; /* Node 2 has reconnected with a new disk, and therefore a new Raft id. */
     check_step(views, MEMBER_STEP_REMOVE, 2);
     views[2].is_blank = false;
     views[1].is_removed = true;
-    check_step(views, MEMBER_STEP_HAND_OVER, 1);
+    check_step(views, MEMBER_STEP_TRANSFER, 1);
 }

@@ -61,7 +61,7 @@ TEST(followers_apply_commits_without_waiting_for_a_heartbeat)
     cluster_init(&cluster, 3);
     cluster.heartbeat_ms = 400;
     cluster.election_ms = 4000;
-    struct node *leader = cluster_found(&cluster);
+    struct node *leader = cluster_bootstrap(&cluster);
     CHECK(leader != NULL);
     CHECK_INT(node_propose(leader, "first", 5, NULL), 0); /* Bring the followers up to date before measuring. */
     CHECK(cluster_wait_equal(&cluster));
@@ -81,7 +81,7 @@ TEST(three_nodes_agree_and_a_follower_refuses_proposals)
     struct cluster cluster;
     struct outcome outcome = { 0 };
     cluster_init(&cluster, 3);
-    struct node *leader = cluster_found(&cluster);
+    struct node *leader = cluster_bootstrap(&cluster);
     for (unsigned i = 0; i < 50; i++) CHECK_INT(node_propose(leader, &i, sizeof i, NULL), 0);
     CHECK(cluster_wait_equal(&cluster));
     CHECK_INT(leader->commands, 50);
@@ -96,7 +96,7 @@ TEST(state_survives_a_restart_of_all_nodes)
 {
     struct cluster cluster;
     cluster_init(&cluster, 3);
-    struct node *leader = cluster_found(&cluster);
+    struct node *leader = cluster_bootstrap(&cluster);
     for (unsigned i = 0; i < 20; i++) CHECK_INT(node_propose(leader, &i, sizeof i, NULL), 0);
     CHECK(cluster_wait_equal(&cluster));
     uint64_t hash = leader->hash;

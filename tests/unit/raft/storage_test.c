@@ -22,9 +22,9 @@ static char *path_in(const struct node *node, const char *name)
     return text_builder_take(&path);
 }
 
-static bool says(const struct text_builder *why, const char *what)
+static bool contains(const struct text_builder *why, const char *expected)
 {
-    return strstr(text_builder_cstr(why), what) != NULL;
+    return strstr(text_builder_cstr(why), expected) != NULL;
 }
 
 TEST(data_directory_has_mode_0700)
@@ -47,7 +47,7 @@ TEST(a_directory_of_another_node_is_refused)
     for (unsigned i = 0; i < 3; i++) node_close(&cluster.nodes[i]);
     mem_replace(&cluster.nodes[0].directory, cluster.nodes[1].directory);
     CHECK_INT(node_open(&cluster.nodes[0], &why), ERR_CONFLICT);
-    CHECK(says(&why, "belongs to node 2, but this is node 1"));
+    CHECK(contains(&why, "belongs to node 2, but this is node 1"));
     text_builder_free(&why);
     cluster_free(&cluster);
 }
@@ -60,7 +60,7 @@ TEST(directory_with_unrelated_files_is_rejected)
     char *file = path_in(&cluster.nodes[0], "letter");
     CHECK(mkdir(cluster.nodes[0].directory, 0700) == 0 && close(open(file, O_CREAT | O_WRONLY, 0600)) == 0);
     CHECK_INT(node_open(&cluster.nodes[0], &why), ERR_CONFLICT);
-    CHECK(says(&why, "is not empty and is not a perun data directory"));
+    CHECK(contains(&why, "is not empty and is not a perun data directory"));
     free(file);
     text_builder_free(&why);
     cluster_free(&cluster);
@@ -74,7 +74,7 @@ TEST(data_directory_cannot_be_opened_twice)
     cluster_open_all(&cluster);
     struct node second = { .cluster = &cluster, .id = 1, .directory = cluster.nodes[0].directory };
     CHECK_INT(node_open(&second, &why), ERR_BUSY);
-    CHECK(says(&why, "in use by another process"));
+    CHECK(contains(&why, "in use by another process"));
     text_builder_free(&why);
     cluster_free(&cluster);
 }
@@ -87,12 +87,12 @@ TEST(used_data_directory_with_a_missing_log_is_rejected)
     cluster_open_all(&cluster);
     CHECK(cluster_wait_leader(&cluster) != NULL);
     node_close(&cluster.nodes[0]);
-    char *log = path_in(&cluster.nodes[0], "raft"), *aside = path_in(&cluster.nodes[0], "aside");
-    CHECK_INT(rename(log, aside), 0);
+    char *log = path_in(&cluster.nodes[0], "raft"), *temporary = path_in(&cluster.nodes[0], "aside");
+    CHECK_INT(rename(log, temporary), 0);
     CHECK_INT(node_open(&cluster.nodes[0], &why), ERR_CORRUPT);
-    CHECK(says(&why, "is missing or incomplete"));
+    CHECK(contains(&why, "is missing or incomplete"));
     free(log);
-    free(aside);
+    free(temporary);
     text_builder_free(&why);
     cluster_free(&cluster);
 }
@@ -105,9 +105,9 @@ TEST(a_damaged_marker_is_refused)
     cluster_open_all(&cluster);
     node_close(&cluster.nodes[0]);
     char *marker = path_in(&cluster.nodes[0], "node");
-    text_file_flip_bit(marker, 0);
+    file_flip_bit(marker, 0);
     CHECK_INT(node_open(&cluster.nodes[0], &why), ERR_CORRUPT);
-    CHECK(says(&why, "marker"));
+    CHECK(contains(&why, "marker"));
     free(marker);
     text_builder_free(&why);
     cluster_free(&cluster);
@@ -125,11 +125,11 @@ TEST(a_sole_voter_that_has_lost_entries_does_not_start_and_names_the_file)
     char *segment = node_log_file(node);
     CHECK(segment != NULL);
     text_append_format(&path, "%s/raft/%s", node->directory, segment);
-    text_file_flip_bit(text_builder_cstr(&path), 2000);
+    file_flip_bit(text_builder_cstr(&path), 2000);
     int rc = node_open(node, &why);
     CHECK_INT(rc, ERR_CORRUPT);
-    CHECK(says(&why, segment));
-    CHECK(says(&why, "is damaged and cannot be used"));
+    CHECK(contains(&why, segment));
+    CHECK(contains(&why, "is damaged and cannot be used"));
     cluster_run_ms(&cluster, 50); /* Let the handles from the failed open finish closing. */
     free(segment);
     text_builder_free(&why);
@@ -149,8 +149,8 @@ TEST(port_in_use_is_reported)
                                       .election_ms = 300, .directory = cluster.nodes[1].directory };
     struct replog *log = NULL;
     CHECK_INT(replog_open(&log, &cluster.loop, &options, &why), ERR_IO);
-    CHECK(says(&why, "cannot listen on"));
-    CHECK(says(&why, "in use"));
+    CHECK(contains(&why, "cannot listen on"));
+    CHECK(contains(&why, "in use"));
     text_builder_free(&why);
     cluster_free(&cluster);
 }
@@ -165,12 +165,12 @@ TEST(invalid_options_are_rejected_with_a_message)
                                       .election_ms = 300 };
     uv_loop_init(&loop);
     CHECK_INT(replog_open(&log, &loop, &options, &why), ERR_INVALID);
-    CHECK(says(&why, "two Raft peers have the id 1"));
+    CHECK(contains(&why, "two Raft peers have the id 1"));
     peers[1].id = 2;
     CHECK_INT(replog_open(&log, &loop, &options, &why), ERR_INVALID);
     options.bind = "somewhere:21998";
     CHECK_INT(replog_open(&log, &loop, &options, &why), ERR_INVALID);
-    CHECK(says(&why, "an IP address"));
+    CHECK(contains(&why, "an IP address"));
     options.bind = "127.0.0.1:21998";
     options.id = 7;
     CHECK_INT(replog_open(&log, &loop, &options, &why), ERR_INVALID);
@@ -205,7 +205,7 @@ TEST(maximum_size_commands_are_persisted_and_larger_commands_are_rejected)
     struct outcome outcome = { 0 };
     cluster_init(&cluster, 3);
     cluster.election_ms = 3000; /* Three nodes handle megabytes of data on one thread, which delays heartbeats. */
-    struct node *leader = cluster_found(&cluster);
+    struct node *leader = cluster_bootstrap(&cluster);
     uint8_t *big = mem_zalloc(LIMIT_COMMAND_BYTES_MAX + 1);
     for (size_t i = 0; i < LIMIT_COMMAND_BYTES_MAX; i++) big[i] = (uint8_t)(i * 7 + 1);
     CHECK_INT(replog_propose(leader->log, bytes_of(big, LIMIT_COMMAND_BYTES_MAX + 1), 1000, outcome_done, &outcome), ERR_TOO_BIG);
@@ -248,7 +248,7 @@ TEST(restarted_follower_catches_up_from_the_log)
 {
     struct cluster cluster;
     cluster_init(&cluster, 3);
-    struct node *leader = cluster_found(&cluster), *follower = cluster_follower(&cluster);
+    struct node *leader = cluster_bootstrap(&cluster), *follower = cluster_follower(&cluster);
     node_close(follower);
     for (unsigned i = 0; i < 100; i++) CHECK_INT(node_propose(leader, &i, sizeof i, NULL), 0);
     CHECK_INT(node_open(follower, NULL), 0);
@@ -288,7 +288,7 @@ TEST(follower_catches_up_from_a_snapshot_after_log_compaction)
     struct replog_status status;
     cluster_init(&cluster, 3);
     cluster.snapshot_threshold = 16;
-    struct node *leader = cluster_found(&cluster), *follower = cluster_follower(&cluster);
+    struct node *leader = cluster_bootstrap(&cluster), *follower = cluster_follower(&cluster);
     uint64_t proposed = 0;
     /* Retry if queued messages let the follower catch up without a snapshot. */
     for (unsigned i = 0; i < 10 && follower->restores == 0; i++) {
@@ -418,7 +418,7 @@ TEST(snapshot_is_written_in_process_if_the_forked_child_fails)
     cluster.snapshot_threshold = 16;
     cluster_open_all(&cluster);
     struct node *node = cluster_wait_leader(&cluster);
-    node->dies_aside = true;
+    node->child_fails = true;
     (void)propose_until_snapshots(node, 17);
     CHECK(node->snapshots > 0);
     cluster_free(&cluster);
@@ -447,7 +447,7 @@ TEST(disk_error_is_fatal_and_fails_pending_proposals_once)
     struct node *node = cluster_wait_leader(&cluster);
     (void)signal(SIGXFSZ, SIG_IGN);
     limit_files(0);
-    for (unsigned i = 0; i < 2; i++) CHECK_INT(replog_propose(node->log, bytes_of("x", 1), TEST_PATIENCE_MS, outcome_done, &outcomes[i]), 0);
+    for (unsigned i = 0; i < 2; i++) CHECK_INT(replog_propose(node->log, bytes_of("x", 1), TEST_TIMEOUT_MS, outcome_done, &outcomes[i]), 0);
     CHECK(cluster_wait(&cluster, is_fatal, node));
     limit_files(RLIM_INFINITY);
     CHECK(strstr(node->fatal, node->directory) != NULL);
@@ -460,21 +460,21 @@ TEST(disk_error_is_fatal_and_fails_pending_proposals_once)
 
 /* ---- Corruption at run time ---- */
 
-static void see_older(void *arg, const char *name)
+static void track_oldest(void *arg, const char *name)
 {
     char **oldest = arg;
     if (strncmp(name, "snap-", 5) == 0 && (*oldest == NULL || strcmp(name, *oldest) < 0)) mem_replace(oldest, name);
 }
 
 /* Returns the name of the node's oldest snapshot file, or NULL. The caller frees the string. */
-static char *older_snapshot(const struct node *node)
+static char *oldest_snapshot(const struct node *node)
 {
     struct disk disk;
     struct text_builder why = { 0 };
-    char *folder = path_in(node, "raft"), *oldest = NULL;
-    INVARIANT(disk_open(&disk, folder, &why) == 0 && disk.each(disk.self, see_older, &oldest) == 0);
+    char *directory = path_in(node, "raft"), *oldest = NULL;
+    INVARIANT(disk_open(&disk, directory, &why) == 0 && disk.list(disk.self, track_oldest, &oldest) == 0);
     disk_close(&disk);
-    free(folder);
+    free(directory);
     return oldest;
 }
 
@@ -485,16 +485,16 @@ static bool is_damaged(void *node)
     return status.is_damaged;
 }
 
-static bool is_sound(void *node)
+static bool is_intact(void *node)
 {
     return !is_damaged(node);
 }
 
 static bool has_file(const struct node *node, const char *name)
 {
-    char folder[16 + 40];
-    (void)snprintf(folder, sizeof folder, "raft/%s", name);
-    char *path = path_in(node, folder);
+    char directory[16 + 40];
+    (void)snprintf(directory, sizeof directory, "raft/%s", name);
+    char *path = path_in(node, directory);
     bool has = access(path, F_OK) == 0;
     free(path);
     return has;
@@ -512,7 +512,7 @@ static bool propose_until(struct node *node, bool (*is_true)(void *node))
 }
 
 /* Returns true if no new snapshot is due, so the oldest snapshot is not about to be deleted. */
-static bool has_all_snapshots(void *node)
+static bool has_no_snapshot_due(void *node)
 {
     struct replog_status status;
     replog_status(((struct node *)node)->log, &status);
@@ -521,17 +521,17 @@ static bool has_all_snapshots(void *node)
 
 /* Flips a bit in a file of a running node. Checks that the node reports the corruption, replaces the file with a new
  * snapshot, and then restarts normally. */
-static void damage(struct node *node, const char *name, long offset)
+static void check_corruption_repaired(struct node *node, const char *name, long offset)
 {
     char inner[16 + 40];
     struct cluster *cluster = node->cluster;
     (void)snprintf(inner, sizeof inner, "raft/%s", name);
     char *path = path_in(node, inner);
-    CHECK(has_file(node, name) && is_sound(node));
-    text_file_flip_bit(path, offset);
+    CHECK(has_file(node, name) && is_intact(node));
+    file_flip_bit(path, offset);
     free(path);
     CHECK(cluster_wait(cluster, is_damaged, node));
-    CHECK(propose_until(node, is_sound));
+    CHECK(propose_until(node, is_intact));
     CHECK(!has_file(node, name) && node->fatal == NULL);
     node_close(node);
     CHECK_INT(node_open(node, NULL), 0);
@@ -544,14 +544,14 @@ TEST(bit_flip_in_a_closed_log_file_or_snapshot_is_detected_and_repaired)
     struct cluster cluster;
     cluster_init(&cluster, 3);
     cluster.check_ms = 50;
-    struct node *node = cluster_found(&cluster);
+    struct node *node = cluster_bootstrap(&cluster);
     for (unsigned i = 0; i < 100; i++) CHECK_INT(node_propose(node, &i, sizeof i, NULL), 0);
     char *closed = node_log_file(node);
     node_close(node); /* After a restart, the node writes to a new log file. */
     CHECK_INT(node_open(node, NULL), 0);
     (void)cluster_wait_leader(&cluster);
     CHECK(cluster_wait_equal(&cluster));
-    damage(node, closed, 2000);
+    check_corruption_repaired(node, closed, 2000);
     free(closed);
     cluster.snapshot_threshold = 16;
     for (unsigned i = 0; i < 3; i++) {
@@ -560,9 +560,9 @@ TEST(bit_flip_in_a_closed_log_file_or_snapshot_is_detected_and_repaired)
     }
     uint64_t first = snapshot_index(node);
     (void)propose_until_snapshots(cluster_wait_leader(&cluster), first + 50);
-    CHECK(propose_until(node, has_all_snapshots));
-    char *older = older_snapshot(node);
-    damage(node, older, 60);
+    CHECK(propose_until(node, has_no_snapshot_due));
+    char *older = oldest_snapshot(node);
+    check_corruption_repaired(node, older, 60);
     free(older);
     cluster_free(&cluster);
 }
@@ -578,12 +578,12 @@ TEST(leader_with_missing_snapshots_keeps_running_and_sends_the_next_snapshot)
     char inner[16 + 40];
     cluster_init(&cluster, 3);
     cluster.snapshot_threshold = 16;
-    struct node *leader = cluster_found(&cluster), *follower = cluster_follower(&cluster);
+    struct node *leader = cluster_bootstrap(&cluster), *follower = cluster_follower(&cluster);
     node_close(follower);
     (void)propose_until_snapshots(leader, 100);
     CHECK(cluster_wait(&cluster, writes_no_snapshot, leader));
     char *name;
-    while ((name = older_snapshot(leader)) != NULL) {
+    while ((name = oldest_snapshot(leader)) != NULL) {
         (void)snprintf(inner, sizeof inner, "raft/%s", name);
         char *path = path_in(leader, inner);
         CHECK_INT(unlink(path), 0);
@@ -608,12 +608,12 @@ TEST(snapshot_write_failure_and_missing_old_log_file_are_not_fatal)
     cluster.snapshot_threshold = 16;
     cluster_open_all(&cluster);
     struct node *node = cluster_wait_leader(&cluster);
-    char *aside = path_in(node, "raft/new-snap"), *oldest = node_log_file(node);
-    CHECK_INT(mkdir(aside, 0700), 0); /* A directory at the temporary path makes snapshot writes fail. */
+    char *temporary = path_in(node, "raft/new-snap"), *oldest = node_log_file(node);
+    CHECK_INT(mkdir(temporary, 0700), 0); /* A directory at the temporary path makes snapshot writes fail. */
     for (unsigned i = 0; i < 60; i++) CHECK_INT(node_propose(node, &i, sizeof i, NULL), 0);
     CHECK(cluster_wait(&cluster, writes_no_snapshot, node));
     CHECK(node->fatal == NULL && snapshot_index(node) == 0);
-    CHECK_INT(rmdir(aside), 0);
+    CHECK_INT(rmdir(temporary), 0);
     node_close(node);
     CHECK_INT(node_open(node, NULL), 0); /* The restart begins a new log file. */
     (void)cluster_wait_leader(&cluster);
@@ -626,6 +626,6 @@ TEST(snapshot_write_failure_and_missing_old_log_file_are_not_fatal)
     free(path);
     free(inner);
     free(oldest);
-    free(aside);
+    free(temporary);
     cluster_free(&cluster);
 }

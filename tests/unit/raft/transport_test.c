@@ -18,14 +18,14 @@
 
 #define SNAPSHOT_BYTES (24u << 20)
 
-struct end {
+struct endpoint {
     struct transport *transport;
     uv_loop_t *loop;
     raft_id id;
     char address[32];
     unsigned links, gone, messages, entries;
     /* `heartbeat_was_first` is true if a heartbeat arrived before the snapshot. */
-    bool is_up, is_closed, has_snapshot, was_first;
+    bool is_up, is_closed, has_snapshot, heartbeat_was_first;
     struct raft_message last; /* The last message received. Its payload has been freed. */
     char refusal[160];
 };
@@ -34,82 +34,82 @@ static const struct replog_key key_a = { "name a", "the key of secret a" }, key_
 
 static void on_message(void *self, struct raft_message *message)
 {
-    struct end *end = self;
-    end->messages++;
-    end->last = *message;
+    struct endpoint *endpoint = self;
+    endpoint->messages++;
+    endpoint->last = *message;
     if (message->type == RAFT_IO_APPEND_ENTRIES) {
-        end->entries += message->append_entries.n_entries;
-        end->was_first = end->was_first || !end->has_snapshot;
+        endpoint->entries += message->append_entries.n_entries;
+        endpoint->heartbeat_was_first = endpoint->heartbeat_was_first || !endpoint->has_snapshot;
     }
     if (message->type == RAFT_IO_INSTALL_SNAPSHOT) {
         const uint8_t *data = message->install_snapshot.data.base;
-        end->has_snapshot = message->install_snapshot.data.len == SNAPSHOT_BYTES && data[0] == 1 && data[SNAPSHOT_BYTES - 1] == 9;
+        endpoint->has_snapshot = message->install_snapshot.data.len == SNAPSHOT_BYTES && data[0] == 1 && data[SNAPSHOT_BYTES - 1] == 9;
     }
     message_free_payload(message);
 }
 
 static void on_link(void *self, raft_id peer, bool is_up)
 {
-    struct end *end = self;
+    struct endpoint *endpoint = self;
     (void)peer;
-    end->links += is_up;
-    end->is_up = is_up;
+    endpoint->links += is_up;
+    endpoint->is_up = is_up;
 }
 
 static void on_gone(void *self, raft_id peer)
 {
     (void)peer;
-    ((struct end *)self)->gone++;
+    ((struct endpoint *)self)->gone++;
 }
 
 static void on_refused(void *self, raft_id peer, const char *why)
 {
-    struct end *end = self;
+    struct endpoint *endpoint = self;
     (void)peer;
-    (void)snprintf(end->refusal, sizeof end->refusal, "%s", why);
+    (void)snprintf(endpoint->refusal, sizeof endpoint->refusal, "%s", why);
 }
 
-static void end_open(struct end *end, uv_loop_t *loop, raft_id id, const struct replog_key *key)
+static void endpoint_open(struct endpoint *endpoint, uv_loop_t *loop, raft_id id, const struct replog_key *key)
 {
     struct text_builder why = { 0 };
-    if (end->address[0] == '\0') (void)snprintf(end->address, sizeof end->address, "127.0.0.1:%u", test_port());
-    end->loop = loop;
-    end->id = id;
-    end->is_closed = end->is_up = false;
-    struct transport_options options = { .loop = loop, .bind = end->address, .address = end->address, .id = id, .keys = { *key }, .keys_count = 1,
-                                         .silence_ms = 5000, .self = end, .on_message = on_message, .on_link = on_link, .on_gone = on_gone,
+    if (endpoint->address[0] == '\0') (void)snprintf(endpoint->address, sizeof endpoint->address, "127.0.0.1:%u", test_port());
+    endpoint->loop = loop;
+    endpoint->id = id;
+    endpoint->is_closed = endpoint->is_up = false;
+    struct transport_options options = { .loop = loop, .bind = endpoint->address, .address = endpoint->address, .id = id, .keys = { *key }, .keys_count = 1,
+                                         .idle_timeout_ms = 5000, .self = endpoint, .on_message = on_message, .on_link = on_link, .on_gone = on_gone,
                                          .on_refused = on_refused };
-    end->transport = transport_open(&options);
-    INVARIANT(transport_listen(end->transport, &why) == 0);
+    endpoint->transport = transport_open(&options);
+    INVARIANT(transport_listen(endpoint->transport, &why) == 0);
 }
 
 static void on_closed(void *arg)
 {
-    ((struct end *)arg)->is_closed = true;
+    ((struct endpoint *)arg)->is_closed = true;
 }
 
 static bool is_closed(void *arg)
 {
-    return ((struct end *)arg)->is_closed;
+    return ((struct endpoint *)arg)->is_closed;
 }
 
-static void end_close(struct end *end)
+static void endpoint_close(struct endpoint *endpoint)
 {
-    transport_close(end->transport, on_closed, end);
-    INVARIANT(loop_until(end->loop, is_closed, end, TEST_PATIENCE_MS));
+    transport_close(endpoint->transport, on_closed, endpoint);
+    INVARIANT(loop_until(endpoint->loop, is_closed, endpoint, TEST_TIMEOUT_MS));
 }
 
 struct pair {
     uv_loop_t loop;
-    struct end a, b;
+    struct endpoint a, b;
 };
 
-static struct pair *pair_new(const struct replog_key *of_b)
+static struct pair *pair_new(const struct replog_key *key_of_b)
 {
     struct pair *pair = mem_zalloc(sizeof *pair);
     INVARIANT(uv_loop_init(&pair->loop) == 0);
-    end_open(&pair->a, &pair->loop, 1, &key_a);
-    end_open(&pair->b, &pair->loop, 2, of_b);
+    endpoint_open(&pair->a, &pair->loop, 1, &key_a);
+    endpoint_open(&pair->b, &pair->loop, 2, key_of_b);
     transport_add_peer(pair->a.transport, 2, pair->b.address);
     transport_add_peer(pair->b.transport, 1, pair->a.address);
     return pair;
@@ -117,8 +117,8 @@ static struct pair *pair_new(const struct replog_key *of_b)
 
 static void pair_free(struct pair *pair)
 {
-    if (!pair->a.is_closed) end_close(&pair->a);
-    if (!pair->b.is_closed) end_close(&pair->b);
+    if (!pair->a.is_closed) endpoint_close(&pair->a);
+    if (!pair->b.is_closed) endpoint_close(&pair->b);
     (void)uv_run(&pair->loop, UV_RUN_DEFAULT);
     INVARIANT(uv_loop_close(&pair->loop) == 0);
     free(pair);
@@ -175,14 +175,14 @@ static bool has_count(void *arg)
 
 static bool wait_for(struct pair *pair, const unsigned *value, unsigned wanted)
 {
-    return loop_until(&pair->loop, has_count, &(struct count){ value, wanted }, TEST_PATIENCE_MS);
+    return loop_until(&pair->loop, has_count, &(struct count){ value, wanted }, TEST_TIMEOUT_MS);
 }
 
 TEST(messages_arrive_as_they_were_sent)
 {
     struct pair *pair = pair_new(&key_a);
     struct sent sent;
-    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_PATIENCE_MS));
+    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
     send_to_b(pair, &sent, (struct raft_message){ .type = RAFT_IO_REQUEST_VOTE, .request_vote = {
         .term = 4, .candidate_id = 1, .last_log_index = 7, .last_log_term = 3, .pre_vote = true } });
     CHECK(wait_for(pair, &pair->b.messages, 1));
@@ -205,7 +205,7 @@ TEST(unrelated_openssl_errors_do_not_close_connections)
     struct pair *pair = pair_new(&key_a);
     struct sent sent;
     ERR_raise(ERR_LIB_SSL, ERR_R_INTERNAL_ERROR);
-    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_PATIENCE_MS));
+    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
     for (unsigned i = 1; i <= 3; i++) {
         ERR_raise(ERR_LIB_SSL, ERR_R_INTERNAL_ERROR);
         send_to_b(pair, &sent, heartbeat());
@@ -222,7 +222,7 @@ TEST(large_append_is_split_and_its_commit_index_is_capped)
     struct pair *pair = pair_new(&key_a);
     struct raft_entry entries[8];
     struct sent sent;
-    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_PATIENCE_MS));
+    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
     for (unsigned i = 0; i < ARRAY_COUNT(entries); i++)
         entries[i] = (struct raft_entry){ .term = 3, .type = RAFT_COMMAND, .buf = { mem_zalloc(700000), 700000 } };
     struct raft_message message = heartbeat();
@@ -233,7 +233,7 @@ TEST(large_append_is_split_and_its_commit_index_is_capped)
     CHECK(wait_for(pair, &pair->b.entries, ARRAY_COUNT(entries)));
     CHECK_INT(pair->b.messages, 4);
     CHECK_INT(pair->b.last.append_entries.leader_commit, 9 + ARRAY_COUNT(entries));
-    CHECK(loop_until(&pair->loop, is_sent, &sent, TEST_PATIENCE_MS) && sent.status == 0);
+    CHECK(loop_until(&pair->loop, is_sent, &sent, TEST_TIMEOUT_MS) && sent.status == 0);
     for (unsigned i = 0; i < ARRAY_COUNT(entries); i++) free(entries[i].buf.base);
     pair_free(pair);
 }
@@ -249,13 +249,13 @@ TEST(large_snapshot_does_not_delay_heartbeats)
     INVARIANT(raft_configuration_add(&message.install_snapshot.conf, 1, "one:1", RAFT_VOTER) == 0);
     data[0] = 1;
     data[SNAPSHOT_BYTES - 1] = 9;
-    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_PATIENCE_MS));
+    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
     send_to_b(pair, &snapshot, message);
     CHECK(transport_is_sending_snapshot(pair->a.transport, 2));
     send_to_b(pair, &beat, heartbeat());
     CHECK(wait_for(pair, &pair->b.messages, 2));
-    CHECK(pair->b.was_first && pair->b.has_snapshot);
-    CHECK(loop_until(&pair->loop, is_sent, &snapshot, TEST_PATIENCE_MS) && snapshot.status == 0 && beat.status == 0);
+    CHECK(pair->b.heartbeat_was_first && pair->b.has_snapshot);
+    CHECK(loop_until(&pair->loop, is_sent, &snapshot, TEST_TIMEOUT_MS) && snapshot.status == 0 && beat.status == 0);
     CHECK(!transport_is_sending_snapshot(pair->a.transport, 2));
     raft_configuration_close(&message.install_snapshot.conf);
     free(data);
@@ -266,9 +266,9 @@ TEST(send_to_a_disconnected_peer_fails_asynchronously)
 {
     struct pair *pair = pair_new(&key_a);
     struct sent sent;
-    end_close(&pair->b);
+    endpoint_close(&pair->b);
     send_to_b(pair, &sent, heartbeat());
-    CHECK(loop_until(&pair->loop, is_sent, &sent, TEST_PATIENCE_MS));
+    CHECK(loop_until(&pair->loop, is_sent, &sent, TEST_TIMEOUT_MS));
     CHECK_INT(sent.status, RAFT_NOCONNECTION);
     CHECK_INT(sent.calls, 1);
     pair_free(pair);
@@ -277,13 +277,13 @@ TEST(send_to_a_disconnected_peer_fails_asynchronously)
 TEST(peer_exit_and_restart_are_detected)
 {
     struct pair *pair = pair_new(&key_a);
-    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_PATIENCE_MS));
-    end_close(&pair->b);
+    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
+    endpoint_close(&pair->b);
     CHECK(wait_for(pair, &pair->a.gone, 1));
     CHECK(!pair->a.is_up);
-    end_open(&pair->b, &pair->loop, 2, &key_a);
+    endpoint_open(&pair->b, &pair->loop, 2, &key_a);
     transport_add_peer(pair->b.transport, 1, pair->a.address);
-    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_PATIENCE_MS));
+    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
     CHECK_INT(pair->a.links, 2);
     pair_free(pair);
 }
@@ -291,25 +291,25 @@ TEST(peer_exit_and_restart_are_detected)
 TEST(peer_announces_its_new_address)
 {
     struct pair *pair = pair_new(&key_a);
-    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_PATIENCE_MS));
-    end_close(&pair->b);
+    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
+    endpoint_close(&pair->b);
     pair->b.address[0] = '\0';
-    end_open(&pair->b, &pair->loop, 2, &key_a);
+    endpoint_open(&pair->b, &pair->loop, 2, &key_a);
     transport_add_peer(pair->b.transport, 1, pair->a.address);
-    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_PATIENCE_MS));
+    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
     pair_free(pair);
 }
 
 static bool has_refusal(void *arg)
 {
-    return ((struct end *)arg)->refusal[0] != '\0';
+    return ((struct endpoint *)arg)->refusal[0] != '\0';
 }
 
 TEST(secret_mismatch_is_reported_on_both_sides)
 {
     struct pair *pair = pair_new(&key_b);
-    CHECK(loop_until(&pair->loop, has_refusal, &pair->a, TEST_PATIENCE_MS));
-    CHECK(loop_until(&pair->loop, has_refusal, &pair->b, TEST_PATIENCE_MS));
+    CHECK(loop_until(&pair->loop, has_refusal, &pair->a, TEST_TIMEOUT_MS));
+    CHECK(loop_until(&pair->loop, has_refusal, &pair->b, TEST_TIMEOUT_MS));
     CHECK(strstr(pair->a.refusal, "--cluster-secret-file") != NULL);
     CHECK(!pair->a.is_up && !pair->b.is_up);
     pair_free(pair);
@@ -319,18 +319,18 @@ TEST(secret_can_be_rotated_without_a_restart)
 {
     struct pair *pair = pair_new(&key_a);
     const struct replog_key new_and_old[] = { key_b, key_a };
-    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_PATIENCE_MS));
+    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
     transport_set_keys(pair->a.transport, new_and_old, 2);
     CHECK(pair->a.is_up); /* Connections stay open while their secret is still accepted. */
-    end_close(&pair->b);
-    end_open(&pair->b, &pair->loop, 2, &key_a); /* Node 2 has only the old secret. */
+    endpoint_close(&pair->b);
+    endpoint_open(&pair->b, &pair->loop, 2, &key_a); /* Node 2 has only the old secret. */
     transport_add_peer(pair->b.transport, 1, pair->a.address);
-    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_PATIENCE_MS));
+    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
     transport_set_keys(pair->b.transport, new_and_old, 2);
     transport_set_keys(pair->a.transport, &key_b, 1);
     transport_set_keys(pair->b.transport, &key_b, 1);
     CHECK(!pair->a.is_up && !pair->b.is_up); /* Removing the old secret closes the connections that used it. */
-    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_PATIENCE_MS));
+    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
     pair_free(pair);
 }
 
@@ -338,16 +338,16 @@ TEST(connection_to_the_wrong_node_is_rejected_with_both_ids)
 {
     struct pair *pair = pair_new(&key_a);
     transport_add_peer(pair->a.transport, 3, pair->b.address);
-    CHECK(loop_until(&pair->loop, has_refusal, &pair->a, TEST_PATIENCE_MS));
+    CHECK(loop_until(&pair->loop, has_refusal, &pair->a, TEST_TIMEOUT_MS));
     CHECK_STR(pair->a.refusal, "this is coordinator 2, not 3");
     pair_free(pair);
 }
 
 /* ---- Unauthenticated peers ---- */
 
-static int dial(const struct end *end)
+static int dial(const struct endpoint *endpoint)
 {
-    struct sockaddr_in to = { .sin_family = AF_INET, .sin_port = htons((uint16_t)strtoul(strchr(end->address, ':') + 1, NULL, 10)) };
+    struct sockaddr_in to = { .sin_family = AF_INET, .sin_port = htons((uint16_t)strtoul(strchr(endpoint->address, ':') + 1, NULL, 10)) };
     int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     INVARIANT(inet_pton(AF_INET, "127.0.0.1", &to.sin_addr) == 1 && fd >= 0 && connect(fd, (struct sockaddr *)&to, sizeof to) == 0);
     return fd;
@@ -364,22 +364,22 @@ TEST(unauthenticated_clients_are_disconnected_without_affecting_peers)
 {
     struct pair *pair = pair_new(&key_a);
     /* A message in libraft's native wire format with an enormous entry count. */
-    uint64_t stock[] = { 1, 1, 24, 0, 0, 0, 1, 40, UINT64_MAX, 0, 0, 0, 0 };
+    uint64_t libraft_message[] = { 1, 1, 24, 0, 0, 0, 1, 40, UINT64_MAX, 0, 0, 0, 0 };
     uint8_t noise[3000];
     int silent[100];
     struct sent sent;
     for (size_t i = 0; i < sizeof noise; i++) noise[i] = (uint8_t)(i * 31 + 7);
-    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_PATIENCE_MS));
+    CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
     for (unsigned i = 0; i < ARRAY_COUNT(silent); i++) silent[i] = dial(&pair->b);
     for (unsigned i = 0; i < 50; i++) {
         int fd = dial(&pair->b);
-        const void *bytes = i % 2 == 0 ? (const void *)stock : noise;
-        CHECK(send(fd, bytes, i % 2 == 0 ? sizeof stock : sizeof noise - i * 50, MSG_NOSIGNAL) > 0);
-        CHECK(loop_until(&pair->loop, is_closed_by_peer, &fd, TEST_PATIENCE_MS));
+        const void *bytes = i % 2 == 0 ? (const void *)libraft_message : noise;
+        CHECK(send(fd, bytes, i % 2 == 0 ? sizeof libraft_message : sizeof noise - i * 50, MSG_NOSIGNAL) > 0);
+        CHECK(loop_until(&pair->loop, is_closed_by_peer, &fd, TEST_TIMEOUT_MS));
         (void)close(fd);
     }
     for (unsigned i = 0; i < ARRAY_COUNT(silent); i++) {
-        CHECK(loop_until(&pair->loop, is_closed_by_peer, &silent[i], TEST_PATIENCE_MS));
+        CHECK(loop_until(&pair->loop, is_closed_by_peer, &silent[i], TEST_TIMEOUT_MS));
         (void)close(silent[i]);
     }
     CHECK(pair->a.links == 1 && pair->b.links == 1 && is_linked(pair));
@@ -403,7 +403,7 @@ static int listen_at(char address[32])
 static void *impostor_run(void *arg)
 {
     /* The frame length, the response frame type and the 64-bit node id. */
-    static const uint32_t answer[] = { 8, 4, 2, 0 };
+    static const uint32_t response[] = { 8, 4, 2, 0 };
     struct identity identity;
     identity_make(&identity);
     SSL_CTX *context = SSL_CTX_new(TLS_server_method());
@@ -412,17 +412,17 @@ static void *impostor_run(void *arg)
     for (int client; (client = accept(*(const int *)arg, NULL, NULL)) >= 0; (void)close(client)) {
         char bytes[256];
         SSL *tls = SSL_new(context);
-        bool is_believed = SSL_set_fd(tls, client) == 1 && SSL_accept(tls) == 1 && SSL_write(tls, answer, sizeof answer) > 0;
-        while (is_believed && SSL_read(tls, bytes, sizeof bytes) > 0) continue;
+        bool is_accepted = SSL_set_fd(tls, client) == 1 && SSL_accept(tls) == 1 && SSL_write(tls, response, sizeof response) > 0;
+        while (is_accepted && SSL_read(tls, bytes, sizeof bytes) > 0) continue;
         SSL_free(tls);
     }
     SSL_CTX_free(context);
     return NULL;
 }
 
-static bool has_judged(void *arg)
+static bool is_linked_or_refused(void *arg)
 {
-    return has_refusal(arg) || ((struct end *)arg)->links > 0;
+    return has_refusal(arg) || ((struct endpoint *)arg)->links > 0;
 }
 
 TEST(impostor_without_the_secret_is_not_accepted_as_a_peer)
@@ -432,9 +432,9 @@ TEST(impostor_without_the_secret_is_not_accepted_as_a_peer)
     int listener = listen_at(pair->b.address);
     CHECK(uv_loop_init(&pair->loop) == 0 && pthread_create(&thread, NULL, impostor_run, &listener) == 0);
     pair->b.is_closed = true;
-    end_open(&pair->a, &pair->loop, 1, &key_a);
+    endpoint_open(&pair->a, &pair->loop, 1, &key_a);
     transport_add_peer(pair->a.transport, 2, pair->b.address);
-    CHECK(loop_until(&pair->loop, has_judged, &pair->a, TEST_PATIENCE_MS));
+    CHECK(loop_until(&pair->loop, is_linked_or_refused, &pair->a, TEST_TIMEOUT_MS));
     CHECK_INT(pair->a.links, 0);
     (void)shutdown(listener, SHUT_RDWR);
     pair_free(pair);
@@ -446,11 +446,11 @@ TEST(impostor_without_the_secret_is_not_accepted_as_a_peer)
 
 struct relay { /* A TCP proxy that corrupts one byte per connection and direction. */
     int listener;
-    const struct end *to;
+    const struct endpoint *to;
     _Atomic unsigned connections;
 };
 
-static bool pass(int from, int to, size_t *passed, size_t changed)
+static bool forward(int from, int to, size_t *passed, size_t changed)
 {
     uint8_t bytes[4096];
     ssize_t got = recv(from, bytes, sizeof bytes, 0);
@@ -472,7 +472,7 @@ static void *relay_run(void *arg)
         /* Close the connection eventually, because TLS ignores changes to some handshake bytes. */
         while (is_open && passed[0] < changed + 1000 && poll(ends, 2, -1) > 0)
             for (unsigned i = 0; i < 2 && is_open; i++)
-                if (ends[i].revents != 0) is_open = pass(ends[i].fd, ends[1 - i].fd, &passed[i], changed);
+                if (ends[i].revents != 0) is_open = forward(ends[i].fd, ends[1 - i].fd, &passed[i], changed);
         (void)close(client);
         (void)close(server);
     }
@@ -487,20 +487,20 @@ TEST(corrupted_byte_closes_only_the_affected_connection)
     pthread_t thread;
     struct sent sent;
     CHECK_INT(uv_loop_init(&pair->loop), 0);
-    end_open(&pair->a, &pair->loop, 1, &key_a);
-    end_open(&pair->b, &pair->loop, 2, &key_a);
+    endpoint_open(&pair->a, &pair->loop, 1, &key_a);
+    endpoint_open(&pair->b, &pair->loop, 2, &key_a);
     CHECK_INT(pthread_create(&thread, NULL, relay_run, &relay), 0);
     transport_add_peer(pair->b.transport, 1, "");
     transport_add_peer(pair->a.transport, 2, address);
     while (!is_linked(pair)) { /* The nodes eventually exchange their real addresses and bypass the relay. */
         send_to_b(pair, &sent, heartbeat());
-        CHECK(loop_until(&pair->loop, is_sent, &sent, TEST_PATIENCE_MS));
+        CHECK(loop_until(&pair->loop, is_sent, &sent, TEST_TIMEOUT_MS));
         (void)loop_until(&pair->loop, NULL, NULL, 2);
     }
     CHECK(relay.connections >= 5);
     while (pair->b.messages == 0) { /* Retry, because the latest connection may still use the relay. */
         send_to_b(pair, &sent, heartbeat());
-        CHECK(loop_until(&pair->loop, is_sent, &sent, TEST_PATIENCE_MS));
+        CHECK(loop_until(&pair->loop, is_sent, &sent, TEST_TIMEOUT_MS));
         (void)loop_until(&pair->loop, NULL, NULL, 5);
     }
     CHECK(pair->b.last.append_entries.prev_log_index == 9);

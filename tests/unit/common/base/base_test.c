@@ -109,7 +109,7 @@ TEST(arena_rewind_releases_allocations_after_the_mark)
     char *kept = arena_strndup(&arena, "kept", 4);
     struct arena_mark mark = arena_mark(&arena);
     char *next = arena_alloc(&arena, 16);
-    for (int turn = 0; turn < 2; turn++) {
+    for (int round = 0; round < 2; round++) {
         for (int i = 0; i < 100; i++) memset(arena_alloc(&arena, 40), i, 40);
         arena_rewind(&arena, mark);
         CHECK(arena_alloc(&arena, 16) == next);
@@ -143,9 +143,9 @@ TEST(nul_and_invalid_utf8_are_detected_at_every_offset)
 }
 TEST(strings_are_truncated_at_character_boundaries)
 {
-    static const struct { size_t bytes_max; const char *is; } cases[] = { { 0, "" }, { 1, "a" }, { 2, "a" }, { 3, "a\xc3\xa9" }, { 6, "a\xc3\xa9" },
+    static const struct { size_t bytes_max; const char *expected; } cases[] = { { 0, "" }, { 1, "a" }, { 2, "a" }, { 3, "a\xc3\xa9" }, { 6, "a\xc3\xa9" },
                                                                           { 7, "a\xc3\xa9\xf0\x9f\x98\x80" }, { 99, "a\xc3\xa9\xf0\x9f\x98\x80" } };
-    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) CHECK(text_is(text_prefix(TEXT("a\xc3\xa9\xf0\x9f\x98\x80"), cases[i].bytes_max), cases[i].is));
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) CHECK(text_is(text_prefix(TEXT("a\xc3\xa9\xf0\x9f\x98\x80"), cases[i].bytes_max), cases[i].expected));
     CHECK_INT(text_prefix(text_of(NULL), 5).length, 0);
 }
 
@@ -230,12 +230,12 @@ TEST(time_parser_accepts_offsets_and_fractions_and_rejects_invalid_input)
 TEST(event_clock_advances_when_the_wall_clock_is_set_back)
 {
     int64_t ahead_ms = INT64_MIN;
-    CHECK_INT(clock_go_on_ms(&ahead_ms, 10000000, 500), 10000000);
-    CHECK_INT(clock_go_on_ms(&ahead_ms, 2800010, 510), 10000010); /* The wall clock is set back two hours. */
-    CHECK_INT(clock_go_on_ms(&ahead_ms, 2801000, 1500), 10001000);
+    CHECK_INT(clock_compute_event_ms(&ahead_ms, 10000000, 500), 10000000);
+    CHECK_INT(clock_compute_event_ms(&ahead_ms, 2800010, 510), 10000010); /* The wall clock is set back two hours. */
+    CHECK_INT(clock_compute_event_ms(&ahead_ms, 2801000, 1500), 10001000);
     /* The wall clock jumps ahead of the event clock. */
-    CHECK_INT(clock_go_on_ms(&ahead_ms, 10009000, 1600), 10009000);
-    CHECK_INT(clock_go_on_ms(&ahead_ms, 10009100, 1700), 10009100);
+    CHECK_INT(clock_compute_event_ms(&ahead_ms, 10009000, 1600), 10009000);
+    CHECK_INT(clock_compute_event_ms(&ahead_ms, 10009100, 1700), 10009100);
     uint64_t wall_ms = clock_wall_ms(), event_ms = clock_event_ms();
     CHECK(event_ms >= wall_ms && clock_event_ms() >= event_ms);
 }

@@ -25,7 +25,7 @@ TEST(histograms_count_each_observation_once_in_cumulative_buckets)
 {
     struct metrics *m = metrics_new();
     struct text_builder out = { 0 };
-    struct metric *h = metrics_histogram(m, "perun_s", "S.", "", METRIC_BUCKETS_A);
+    struct metric *h = metrics_histogram(m, "perun_s", "S.", "", METRIC_BUCKETS_SHORT);
     metric_observe(h, 0.0001);
     metric_observe(h, 0.3);
     metric_observe(h, 7);
@@ -44,12 +44,12 @@ TEST(series_is_removed_when_its_last_reference_is_released)
     struct text_builder out = { 0 };
     metric_add(metrics_counter(m, "a_total", "A.", "pipeline=\"x\""), 1);
     metric_add(metrics_counter(m, "a_total", "A.", "pipeline=\"y\""), 1);
-    struct metric *held = metrics_counter(m, "a_total", "A.", "pipeline=\"x\"");
-    metric_hold(held);
-    metric_hold(held);
-    metric_release(held);
-    CHECK(metrics_counter(m, "a_total", "A.", "pipeline=\"x\"") == held);
-    metric_release(held);
+    struct metric *series = metrics_counter(m, "a_total", "A.", "pipeline=\"x\"");
+    metric_retain(series);
+    metric_retain(series);
+    metric_release(series);
+    CHECK(metrics_counter(m, "a_total", "A.", "pipeline=\"x\"") == series);
+    metric_release(series);
     metrics_render(m, &out);
     CHECK_STR(text_builder_cstr(&out), "# HELP a_total A.\n# TYPE a_total counter\na_total{pipeline=\"y\"} 1\n");
     text_builder_free(&out);

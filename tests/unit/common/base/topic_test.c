@@ -32,14 +32,14 @@ TEST(filter_covers_equal_and_narrower_filters)
 
 TEST(filters_overlap_if_a_topic_matches_both)
 {
-    static const struct { const char *a, *b; bool meet; } cases[] = {
+    static const struct { const char *a, *b; bool overlap; } cases[] = {
         { "a", "a", true }, { "a", "b", false }, { "a/+", "+/b", true }, { "a/+", "b/+", false }, { "a/#", "a", true }, { "a/#", "+/b/c", true },
         { "a/b", "a", false }, { "#", "a/b", true }, { "#", "$SYS/x", false }, { "+/x", "$SYS/x", false }, { "$SYS/#", "$SYS/+", true },
         { "a/+/c", "a/b/+/d", false }, { "a/", "a/+", true }, { "+", "a/b", false },
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++)
-        if (topic_filters_meet(text_of(cases[i].a), text_of(cases[i].b)) != cases[i].meet
-            || topic_filters_meet(text_of(cases[i].b), text_of(cases[i].a)) != cases[i].meet)
+        if (topic_filters_overlap(text_of(cases[i].a), text_of(cases[i].b)) != cases[i].overlap
+            || topic_filters_overlap(text_of(cases[i].b), text_of(cases[i].a)) != cases[i].overlap)
             test_fail(__FILE__, __LINE__, "%s and %s", cases[i].a, cases[i].b);
 }
 

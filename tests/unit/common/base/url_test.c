@@ -86,17 +86,17 @@ TEST(addresses_are_formatted_and_url_secrets_are_masked)
     CHECK_STR(host, "::1");
     CHECK_INT(port, 9101);
     CHECK_INT(url_split_address("c1", host, &port), ERR_INVALID);
-    static const char *const shown[][2] = { { "mqtt://u:secret@h:1/", "mqtt://u:***@h:1/" }, { "mqtt://u@h/a:b@c", "mqtt://u@h/a:b@c" },
+    static const char *const masked[][2] = { { "mqtt://u:secret@h:1/", "mqtt://u:***@h:1/" }, { "mqtt://u@h/a:b@c", "mqtt://u@h/a:b@c" },
                                             { "env:URL", "env:URL" }, { "http://h:1/x", "http://h:1/***" },
                                             { "HTTPS://h/a/b&c@d/", "HTTPS://h/***" }, { "http://h/", "http://h/" },
                                             { "wss://h/mqtt?k=v", "wss://h/mqtt?k=***" },
                                             { "https://u:pw@h/x?a=1&token=t&&b=&flag", "https://u:***@h/***?a=***&token=***&&b=&***" },
                                             { "http://h?q=a:b@c/d", "http://h?q=***" }, { "a/b?c=d", "a/b?c=d" },
                                             { "/mqtt?token=t://u", "/mqtt?token=***" } };
-    for (size_t i = 0; i < ARRAY_COUNT(shown); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(masked); i++) {
         text_builder_clear(&out);
-        url_append_masked(&out, text_of(shown[i][0]));
-        CHECK_STR(text_builder_cstr(&out), shown[i][1]);
+        url_append_masked(&out, text_of(masked[i][0]));
+        CHECK_STR(text_builder_cstr(&out), masked[i][1]);
     }
     text_builder_free(&out);
 }

@@ -92,7 +92,7 @@ TEST(depth_is_limited_exactly)
     CHECK_INT(nested(65, '{', '}'), SCAN_TOO_DEEP);
 }
 
-static enum scan_status with_members(uint32_t count)
+static enum scan_status scan_with_field_count(uint32_t count)
 {
     struct text_builder json = { 0 };
     text_append_char(&json, '{');
@@ -105,8 +105,8 @@ static enum scan_status with_members(uint32_t count)
 
 TEST(size_and_field_count_limits_are_exact)
 {
-    CHECK_INT(with_members(LIMIT_PAYLOAD_MEMBERS_MAX), SCAN_OK);
-    CHECK_INT(with_members(LIMIT_PAYLOAD_MEMBERS_MAX + 1), SCAN_TOO_LARGE);
+    CHECK_INT(scan_with_field_count(LIMIT_PAYLOAD_FIELDS_MAX), SCAN_OK);
+    CHECK_INT(scan_with_field_count(LIMIT_PAYLOAD_FIELDS_MAX + 1), SCAN_TOO_LARGE);
     size_t length = LIMIT_PAYLOAD_BYTES_MAX + 1;
     char *big = malloc(length);
     memset(big, ' ', length);

@@ -29,14 +29,14 @@ static void append_scalar(struct text_builder *out, struct rng *rng)
     else text_append_cstr(out, others[rng_below(rng, ARRAY_COUNT(others))]);
 }
 
-static void append_members(struct text_builder *out, struct rng *rng, unsigned depth)
+static void append_object(struct text_builder *out, struct rng *rng, unsigned depth)
 {
     static const char *const keys[] = { "event_type", "type", "temperature", "a", "note", "timestamp", "d", "data", "\\u0061", "k", "caf\xc3\xa9",
                                         "a_name_that_is_longer_than_one_vector_of_any_kind_there_is" };
     text_append_char(out, '{');
     for (uint64_t i = 0, count = rng_below(rng, 7); i < count; i++) {
         text_append_format(out, "%s\"%s\":%s", i > 0 ? "," : "", keys[rng_below(rng, ARRAY_COUNT(keys))], rng_below(rng, 8) == 0 ? " " : "");
-        if (depth > 0 && rng_below(rng, 4) == 0) append_members(out, rng, depth - 1);
+        if (depth > 0 && rng_below(rng, 4) == 0) append_object(out, rng, depth - 1);
         else if (rng_below(rng, 8) == 0) text_append_cstr(out, "[1,\"b\",[]]");
         else append_scalar(out, rng);
     }
@@ -69,15 +69,15 @@ static unsigned compare_with_strict(struct shapes *shapes, const struct scan_key
     struct scan_value expected[VALUES], found[VALUES];
     struct scan_event expected_event, event;
     enum scan_status status = scan_event_strictly(keys, source, &expected_event, expected);
-    bool is_known = shapes_read(shapes, source, &event, found);
-    if (is_known) {
+    bool is_hit = shapes_read(shapes, source, &event, found);
+    if (is_hit) {
         bool is_same = status == SCAN_OK && same_event(&event, &expected_event);
         for (size_t i = 0; is_same && i < VALUES; i++) is_same = same_value(&found[i], &expected[i]);
         if (!is_same) test_fail(__FILE__, __LINE__, "result differs from the strict scanner: %.*s", (int)source.length, source.data);
     }
     bool is_empty_type = memmem(source.data, source.length, "type\":\"\"", 8) != NULL || memmem(source.data, source.length, "type\": \"\"", 9) != NULL;
-    if (learns && !is_known && status == SCAN_OK && !is_empty_type && shapes_may_learn(shapes)) shapes_learn(shapes, source, &expected_event, expected);
-    return is_known;
+    if (learns && !is_hit && status == SCAN_OK && !is_empty_type && shapes_may_learn(shapes)) shapes_learn(shapes, source, &expected_event, expected);
+    return is_hit;
 }
 
 /* Randomly replaces, truncates or duplicates up to two bytes. Most replacement bytes are valid inside JSON scalars. */
@@ -89,10 +89,10 @@ static void mutate(struct text_builder *out, struct rng *rng)
         if (rng_below(rng, 3) > 0) out->data[at] = bytes[rng_below(rng, sizeof bytes - 1)];
         else if (rng_below(rng, 2) == 0) out->length -= rng_below(rng, 3) < out->length ? rng_below(rng, 2) : 0;
         else {
-            char again = out->data[at];
+            char duplicate = out->data[at];
             text_append_char(out, 'x');
             memmove(out->data + at + 1, out->data + at, out->length - at - 1);
-            out->data[at] = again;
+            out->data[at] = duplicate;
         }
     }
 }
@@ -117,14 +117,14 @@ TEST(all_simd_implementations_match_the_strict_scanner)
     struct shapes *shapes[SHAPE_VECTORS];
     struct rng rng;
     rng_init(&rng, 42);
-    uint32_t count = shape_vectors_here(vectors);
-    unsigned known = 0;
+    uint32_t count = shape_vectors_supported(vectors);
+    unsigned hits = 0;
     struct scan_keys *keys = scan_keys_create(names, VALUES);
     struct text_builder sample = { 0 }, other = { 0 };
     for (unsigned round = 0; round < 3000; round++) {
         for (uint32_t w = 0; w < count; w++) shapes[w] = shapes_create(VALUES, vectors[w]);
         text_builder_clear(&sample);
-        append_members(&sample, &rng, 2);
+        append_object(&sample, &rng, 2);
         for (uint32_t w = 0; w < count; w++) (void)compare_with_strict(shapes[w], keys, text_builder_view(&sample), true);
         for (unsigned i = 0; i < 12; i++) {
             change_scalars(&other, text_builder_view(&sample), &rng);
@@ -133,12 +133,12 @@ TEST(all_simd_implementations_match_the_strict_scanner)
             unsigned first = compare_with_strict(shapes[0], keys, text_slice(copy, other.length), false);
             for (uint32_t w = 1; w < count; w++)
                 CHECK_INT(compare_with_strict(shapes[w], keys, text_slice(copy, other.length), false), first);
-            known += first;
+            hits += first;
             free(copy);
         }
         for (uint32_t w = 0; w < count; w++) shapes_free(shapes[w]);
     }
-    CHECK(known > 1000); /* Results are compared only on cache hits, so require enough hits. */
+    CHECK(hits > 1000); /* Results are compared only on cache hits, so require enough hits. */
     text_builder_free(&sample);
     text_builder_free(&other);
     scan_keys_free(keys);
@@ -148,13 +148,13 @@ TEST(alternating_message_layouts_are_all_cached)
 {
     struct scan_keys *keys = scan_keys_create(names, VALUES);
     struct shapes *shapes = shapes_create(VALUES, NULL);
-    unsigned known = 0;
+    unsigned hits = 0;
     char message[128];
     for (unsigned i = 0; i < 400; i++) {
         int length = snprintf(message, sizeof message, "{\"type\":\"Kind%u\",\"member_%u\":%u,\"temperature\":%u.5}", i, i % SHAPES_MAX, i, i);
-        known += compare_with_strict(shapes, keys, text_slice(message, (size_t)length), true);
+        hits += compare_with_strict(shapes, keys, text_slice(message, (size_t)length), true);
     }
-    CHECK_INT(known, 400 - SHAPES_MAX);
+    CHECK_INT(hits, 400 - SHAPES_MAX);
     shapes_free(shapes);
     scan_keys_free(keys);
 }
@@ -239,13 +239,13 @@ TEST(commas_inside_strings_do_not_cause_cache_misses)
     struct scan_keys *keys = scan_keys_create(names, VALUES);
     struct shapes *shapes = shapes_create(VALUES, NULL);
     static const char *const notes[] = { "a, b", "a: {1, 2}", ",,,", "plain", "still plain", "x,y" };
-    unsigned known = 0;
+    unsigned hits = 0;
     char message[128];
     for (unsigned i = 0; i < 60; i++) {
         int length = snprintf(message, sizeof message, "{\"type\":\"Kind\",\"note\":\"%s\",\"temperature\":%u.5}", notes[i % ARRAY_COUNT(notes)], i);
-        known += compare_with_strict(shapes, keys, text_slice(message, (size_t)length), true);
+        hits += compare_with_strict(shapes, keys, text_slice(message, (size_t)length), true);
     }
-    CHECK_INT(known, 59);
+    CHECK_INT(hits, 59);
     shapes_free(shapes);
     scan_keys_free(keys);
 }
@@ -255,13 +255,13 @@ TEST(escaped_strings_match_a_shape_and_are_marked_as_escaped)
     struct scan_keys *keys = scan_keys_create(names, VALUES);
     struct shapes *shapes = shapes_create(VALUES, NULL);
     static const char *const notes[] = { "plain", "K\\u00f6ln", "a\\/b\\n", "", "\\\\u0061", "caf\xc3\xa9 \\t", "a\\\"b" };
-    unsigned known = 0;
+    unsigned hits = 0;
     char message[128];
     for (unsigned i = 0; i < 60; i++) {
         int length = snprintf(message, sizeof message, "{\"type\":\"Kind\",\"note\":\"%s\",\"temperature\":%u.5}", notes[i % ARRAY_COUNT(notes)], i);
-        known += compare_with_strict(shapes, keys, text_slice(message, (size_t)length), true);
+        hits += compare_with_strict(shapes, keys, text_slice(message, (size_t)length), true);
     }
-    CHECK_INT(known, 59);
+    CHECK_INT(hits, 59);
     static const char *const bad[] = { "\\", "\\x", "\\u12g4", "a\\u123", "\x01", "\\n\xff", "a\"b" };
     for (unsigned i = 0; i < ARRAY_COUNT(bad); i++) {
         int length = snprintf(message, sizeof message, "{\"type\":\"Kind\",\"note\":\"%s\",\"temperature\":%u.5}", bad[i], i);

@@ -32,14 +32,14 @@ TEST(writer_separates_fields_and_elements_with_commas)
 
 /* Checks the output for a string of `length` characters with `special` at `position`. If `position` is out of range,
  * the string has no special character. */
-static void check_text(size_t length, size_t place, const char *special, const char *escaped)
+static void check_text(size_t length, size_t position, const char *special, const char *escaped)
 {
     struct text_builder source = { 0 }, expected = { 0 }, out = { 0 };
     struct json_writer w = json_writer_of(&out);
     text_append_char(&expected, '"');
     for (size_t i = 0; i < length; i++) {
-        text_append_cstr(&source, i == place ? special : "x");
-        text_append_cstr(&expected, i == place ? escaped : "x");
+        text_append_cstr(&source, i == position ? special : "x");
+        text_append_cstr(&expected, i == position ? escaped : "x");
     }
     text_append_char(&expected, '"');
     json_put_text(&w, text_builder_view(&source));
@@ -54,8 +54,8 @@ TEST(special_characters_are_handled_at_every_offset)
     static const char *const specials[][2] = { { "\"", "\\\"" }, { "\\", "\\\\" }, { "\n", "\\n" }, { "\x01", "\\u0001" },
                                                { "\xff", "\xef\xbf\xbd" }, { "\xc3\xa9", "\xc3\xa9" }, { "\x7f", "\x7f" } };
     for (size_t length = 0; length <= 33; length++)
-        for (size_t place = 0; place <= length; place++)
-            for (size_t i = 0; i < ARRAY_COUNT(specials); i++) check_text(length, place, specials[i][0], specials[i][1]);
+        for (size_t position = 0; position <= length; position++)
+            for (size_t i = 0; i < ARRAY_COUNT(specials); i++) check_text(length, position, specials[i][0], specials[i][1]);
 }
 
 static void check_number(double value, const char *expected)
@@ -150,15 +150,15 @@ TEST(strings_are_escaped_and_invalid_utf8_is_replaced)
 TEST(document_round_trips)
 {
     static const char source[] = "{\"b\":[1,-2.5,\"x\\ny\",true,false,null,{},[]],\"a\":{\"\\\"k\":1e+300}}";
-    struct json *root, *again;
+    struct json *root, *reparsed;
     struct text_builder out = { 0 };
     struct json_writer w = json_writer_of(&out);
     CHECK_INT(json_parse(&root, text_of(source), NULL), 0);
     json_put_value(&w, root);
     CHECK_STR(text_builder_cstr(&out), source);
-    CHECK_INT(json_parse(&again, text_builder_view(&out), NULL), 0);
-    CHECK(json_equal(root, again));
+    CHECK_INT(json_parse(&reparsed, text_builder_view(&out), NULL), 0);
+    CHECK(json_equal(root, reparsed));
     json_free(root);
-    json_free(again);
+    json_free(reparsed);
     text_builder_free(&out);
 }

@@ -9,7 +9,7 @@ static const struct api_route routes[] = {
     { HTTP_GET, "/a/special", API_ROLE_VIEWER, 3, NULL },
     { HTTP_POST, "/a/{group}/{id}/move", API_ROLE_VIEWER, 4, NULL },
 };
-static int found(enum http_method method, const char *path, struct api_match *match)
+static int find_route(enum http_method method, const char *path, struct api_match *match)
 {
     enum api_found result = api_route_find(routes, ARRAY_COUNT(routes), method, text_of(path), match);
     return result == API_FOUND ? match->route->id : result == API_FOUND_PATH_ONLY ? -405 : -404;
@@ -17,19 +17,19 @@ static int found(enum http_method method, const char *path, struct api_match *ma
 TEST(routes_are_found_by_method_and_segments)
 {
     struct api_match match;
-    CHECK_INT(found(HTTP_GET, "/a", &match), 0);
-    CHECK_INT(found(HTTP_HEAD, "/a", &match), 0);
-    CHECK_INT(found(HTTP_POST, "/a", &match), 1);
-    CHECK_INT(found(HTTP_GET, "/a/x y", &match), 2);
+    CHECK_INT(find_route(HTTP_GET, "/a", &match), 0);
+    CHECK_INT(find_route(HTTP_HEAD, "/a", &match), 0);
+    CHECK_INT(find_route(HTTP_POST, "/a", &match), 1);
+    CHECK_INT(find_route(HTTP_GET, "/a/x y", &match), 2);
     CHECK_TEXT(match.params[0], "x y");
-    CHECK_INT(found(HTTP_GET, "/a/special", &match), 3); /* A literal segment takes precedence over a parameter. */
-    CHECK_INT(found(HTTP_POST, "/a/g/py#1/move", &match), 4);
+    CHECK_INT(find_route(HTTP_GET, "/a/special", &match), 3); /* A literal segment takes precedence over a parameter. */
+    CHECK_INT(find_route(HTTP_POST, "/a/g/py#1/move", &match), 4);
     CHECK_INT(match.params_count, 2);
     CHECK_TEXT(match.params[1], "py#1");
-    CHECK_INT(found(HTTP_DELETE, "/a", &match), -405);
+    CHECK_INT(find_route(HTTP_DELETE, "/a", &match), -405);
     CHECK_STR(match.allow, "GET, HEAD, POST, OPTIONS");
-    static const char *const nothing[] = { "", "/", "a", "/a/", "/a//", "/ab", "/a/x/y", "/a/g/p/move/", "//a" };
-    for (size_t i = 0; i < ARRAY_COUNT(nothing); i++) CHECK_INT(found(HTTP_GET, nothing[i], &match), -404);
+    static const char *const unmatched[] = { "", "/", "a", "/a/", "/a//", "/ab", "/a/x/y", "/a/g/p/move/", "//a" };
+    for (size_t i = 0; i < ARRAY_COUNT(unmatched); i++) CHECK_INT(find_route(HTTP_GET, unmatched[i], &match), -404);
 }
 TEST(api_keys_map_to_roles)
 {
@@ -80,9 +80,9 @@ TEST(pagination_reports_has_more)
 TEST(page_ends_after_the_item_that_reaches_the_size_limit)
 {
     struct api_page page = { .limit = 5, .offset = 2 };
-    CHECK(!api_page_takes(&page, 1, 0) && api_page_takes(&page, 2, LIMIT_PAGE_BYTES_MAX) && api_page_takes(&page, 3, LIMIT_PAGE_BYTES_MAX - 1));
+    CHECK(!api_page_includes(&page, 1, 0) && api_page_includes(&page, 2, LIMIT_PAGE_BYTES_MAX) && api_page_includes(&page, 3, LIMIT_PAGE_BYTES_MAX - 1));
     CHECK_INT((int64_t)page.limit, 5);
-    CHECK(!api_page_takes(&page, 4, LIMIT_PAGE_BYTES_MAX) && !api_page_takes(&page, 5, 0));
+    CHECK(!api_page_includes(&page, 4, LIMIT_PAGE_BYTES_MAX) && !api_page_includes(&page, 5, 0));
     CHECK_INT((int64_t)page.limit, 2);
 }
 TEST(error_body_is_valid_json_for_any_message)

@@ -5,7 +5,7 @@
 
 #include "common/base/mem.h"
 
-static void answer_with(struct http_request *request, unsigned status, struct text body)
+static void respond_with(struct http_request *request, unsigned status, struct text body)
 {
     struct text value;
     char echo[FIXTURE_TEXT_BYTES] = "";
@@ -14,11 +14,11 @@ static void answer_with(struct http_request *request, unsigned status, struct te
     http_respond(request, status, &header, 1, "text/plain", body);
 }
 
-static void answer_big(struct http_request *request)
+static void respond_big(struct http_request *request)
 {
     char *data = mem_alloc(3u << 20);
     memset(data, 'b', 3u << 20);
-    answer_with(request, 200, text_slice(data, 3u << 20));
+    respond_with(request, 200, text_slice(data, 3u << 20));
     free(data);
 }
 
@@ -29,30 +29,30 @@ static void on_request(void *self, struct http_request *request)
     snprintf(f->last_path, sizeof f->last_path, "%.*s", TEXT_ARGS(http_request_path(request)));
     if (http_request_is_upgrade(request)) {
         struct text key;
-        if (http_request_header(request, "x-api-key", &key) && text_is(key, "wrong")) answer_with(request, 401, TEXT("no"));
+        if (http_request_header(request, "x-api-key", &key) && text_is(key, "wrong")) respond_with(request, 401, TEXT("no"));
         else f->socket = http_upgrade(request, &f->socket_handler);
     } else if (strcmp(f->last_path, "/hold") == 0) {
-        f->held = request;
-        f->is_held = true;
+        f->pending = request;
+        f->has_pending = true;
     } else if (strcmp(f->last_path, "/stream") == 0) {
         http_stream_begin(request, NULL, 0, "text/event-stream");
-        f->held = request;
-        f->is_held = true;
+        f->pending = request;
+        f->has_pending = true;
     } else if (strcmp(f->last_path, "/big") == 0) {
-        answer_big(request);
+        respond_big(request);
     } else if (strcmp(f->last_path, "/nothing") == 0) {
-        answer_with(request, 204, TEXT(""));
+        respond_with(request, 204, TEXT(""));
     } else {
-        answer_with(request, 200, http_request_body(request));
+        respond_with(request, 200, http_request_body(request));
     }
 }
 
 static void on_gone(void *self, struct http_request *request)
 {
     struct fixture *f = self;
-    f->gone += request == f->held;
-    f->held = NULL;
-    f->is_gone = true;
+    f->disconnects += request == f->pending;
+    f->pending = NULL;
+    f->is_disconnected = true;
 }
 
 static void on_refuse(void *self, struct http_request *request, struct text_builder *extra_headers)
@@ -111,47 +111,47 @@ void fixture_close(struct fixture *f)
 
 bool fixture_wait(struct fixture *f, const bool *is_done)
 {
-    bool has_come = net_loop_run_until(f->loop, is_done, TEST_PATIENCE_MS) == 0;
-    if (!has_come)
-        fprintf(stderr, "timed out after %u ms: %d requests (last %s), %d refused, %d disconnects, %d messages, %d closes\n", TEST_PATIENCE_MS, f->requests,
-                f->last_path, f->refused, f->gone, f->messages, f->closes);
-    return has_come;
+    bool is_in_time = net_loop_run_until(f->loop, is_done, TEST_TIMEOUT_MS) == 0;
+    if (!is_in_time)
+        fprintf(stderr, "timed out after %u ms: %d requests (last %s), %d refused, %d disconnects, %d messages, %d closes\n", TEST_TIMEOUT_MS, f->requests,
+                f->last_path, f->refused, f->disconnects, f->messages, f->closes);
+    return is_in_time;
 }
 
 static void on_done(void *arg, const struct http_response *response)
 {
-    struct answer *answer = arg;
+    struct reply *reply = arg;
     const char *echo = http_response_header(response, "x-echo");
-    answer->is_done = true;
-    answer->calls++;
-    answer->error = response->error;
-    answer->refusal = response->refusal;
-    answer->status = response->status;
-    snprintf(answer->echo, sizeof answer->echo, "%s", echo == NULL ? "" : echo);
-    if (response->body.length > 0) text_append(&answer->body, response->body);
+    reply->is_done = true;
+    reply->calls++;
+    reply->error = response->error;
+    reply->refusal = response->error_detail;
+    reply->status = response->status;
+    snprintf(reply->echo, sizeof reply->echo, "%s", echo == NULL ? "" : echo);
+    if (response->body.length > 0) text_append(&reply->body, response->body);
 }
 
-struct http_client_request *fixture_start(struct fixture *f, struct answer *answer, enum http_method method, const char *path,
+struct http_client_request *fixture_start(struct fixture *f, struct reply *reply, enum http_method method, const char *path,
                                           struct text body)
 {
     char url[FIXTURE_TEXT_BYTES];
     snprintf(url, sizeof url, "%s%s", f->base, path);
     struct http_header header = { "x-custom", "c" };
-    *answer = (struct answer){0};
+    *reply = (struct reply){0};
     struct http_call call = {
         .method = method, .url = url, .headers = &header, .headers_count = 1, .content_type = body.length > 0 ? "text/plain" : NULL,
-        .body = body, .is_persistent = f->is_persistent, .timeout_ms = TEST_PATIENCE_MS / 2, .on_done = on_done, .arg = answer,
+        .body = body, .is_persistent = f->is_persistent, .timeout_ms = TEST_TIMEOUT_MS / 2, .on_done = on_done, .arg = reply,
     };
     return http_client_start(f->loop, &call);
 }
 
-void fixture_call(struct fixture *f, struct answer *answer, enum http_method method, const char *path, struct text body)
+void fixture_call(struct fixture *f, struct reply *reply, enum http_method method, const char *path, struct text body)
 {
-    fixture_start(f, answer, method, path, body);
-    fixture_wait(f, &answer->is_done);
+    fixture_start(f, reply, method, path, body);
+    fixture_wait(f, &reply->is_done);
 }
 
-void answer_free(struct answer *answer)
+void reply_free(struct reply *reply)
 {
-    text_builder_free(&answer->body);
+    text_builder_free(&reply->body);
 }

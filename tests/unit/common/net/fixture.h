@@ -14,22 +14,22 @@ struct fixture {
     struct net_loop *loop;
     struct http_server *server;
     struct http_handler handler;
-    struct http_request *held; /* The open request to /hold or /stream, which the test must complete. */
-    int requests, gone, refused;
+    struct http_request *pending; /* The open request to /hold or /stream, which the test must complete. */
+    int requests, disconnects, refused;
     char last_path[FIXTURE_TEXT_BYTES];
     char base[64]; /* Base URL, such as http://127.0.0.1:PORT. */
     struct websocket_handler socket_handler;
     struct websocket *socket; /* The most recently accepted WebSocket. */
     int messages, closes;
     unsigned close_code;
-    bool is_held, is_gone, has_message, is_closed;
+    bool has_pending, is_disconnected, has_message, is_closed;
     bool is_persistent; /* If true, fixture_start() uses persistent connections. */
 };
 
 /* The result of a client request. */
-struct answer {
+struct reply {
     bool is_done;
-    int calls, error, pieces;
+    int calls, error, chunks;
     const char *refusal;
     unsigned status;
     char echo[FIXTURE_TEXT_BYTES]; /* Value of the x-echo response header. */
@@ -42,7 +42,7 @@ void fixture_open_with(struct fixture *f, const struct net_loop_options *loop_op
 void fixture_close(struct fixture *f);
 /* Runs the loop until *is_done is true. Returns false after TEST_TIMEOUT_MS. */
 bool fixture_wait(struct fixture *f, const bool *is_done);
-struct http_client_request *fixture_start(struct fixture *f, struct answer *answer, enum http_method method, const char *path,
+struct http_client_request *fixture_start(struct fixture *f, struct reply *reply, enum http_method method, const char *path,
                                           struct text body);
-void fixture_call(struct fixture *f, struct answer *answer, enum http_method method, const char *path, struct text body);
-void answer_free(struct answer *answer);
+void fixture_call(struct fixture *f, struct reply *reply, enum http_method method, const char *path, struct text body);
+void reply_free(struct reply *reply);

@@ -12,7 +12,7 @@ static unsigned read_request(const char *source)
 {
     struct http_problem why = {0};
     size_t scanned = 0, length = http_head_end(text_of(source), &scanned);
-    if (length == HTTP_HEAD_BROKEN) return 400;
+    if (length == HTTP_HEAD_MALFORMED) return 400;
     if (length == 0) return 1;
     char *copy = mem_strndup(source, length);
     struct http_head head;
@@ -153,12 +153,12 @@ TEST(response_head_is_parsed)
     char source[] = "HTTP/1.1 421 Misdirected Request\r\nContent-Length: 0\r\n\r\n";
     struct http_head head;
     struct http_problem why;
-    CHECK(http_head_read_answer(source, strlen(source), &head, &why));
+    CHECK(http_head_read_response(source, strlen(source), &head, &why));
     CHECK_INT(head.status, 421);
     char without_reason[] = "HTTP/1.1 200\r\n\r\n";
-    CHECK(http_head_read_answer(without_reason, strlen(without_reason), &head, &why));
+    CHECK(http_head_read_response(without_reason, strlen(without_reason), &head, &why));
     char broken[] = "HTTP/1.1 2x0 OK\r\n\r\n";
-    CHECK(!http_head_read_answer(broken, strlen(broken), &head, &why));
+    CHECK(!http_head_read_response(broken, strlen(broken), &head, &why));
 }
 
 TEST(random_mutations_do_not_crash_the_head_parser)
@@ -173,7 +173,7 @@ TEST(random_mutations_do_not_crash_the_head_parser)
         struct http_head head;
         struct http_problem why;
         size_t scanned = 0, length = http_head_end(text_slice(copy, sizeof source - 1), &scanned);
-        if (length != 0 && length != HTTP_HEAD_BROKEN) {
+        if (length != 0 && length != HTTP_HEAD_MALFORMED) {
             /* Use a buffer of the exact size so that AddressSanitizer detects overreads. */
             char *exact = mem_strndup(copy, length);
             good += http_head_read_request(exact, length, &head, &why);

@@ -59,7 +59,7 @@ void identity_free(struct identity *identity)
     rmdir(identity->directory);
 }
 
-struct http_server_options identity_serving(const struct identity *identity)
+struct http_server_options identity_server_options(const struct identity *identity)
 {
     return (struct http_server_options){ .tls_cert_file = identity->cert, .tls_key_file = identity->key };
 }

@@ -16,4 +16,4 @@ void identity_free(struct identity *identity);
 /* Replaces the certificate and key files of `identity` with those of `other`. */
 void identity_replace(struct identity *identity, const struct identity *other);
 /* Returns the options for an HTTPS server that uses this certificate. */
-struct http_server_options identity_serving(const struct identity *identity);
+struct http_server_options identity_server_options(const struct identity *identity);

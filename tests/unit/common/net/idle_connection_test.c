@@ -13,7 +13,7 @@
 
 struct scene {
     struct fixture f;
-    struct answer answer;
+    struct reply reply;
     struct http_client_request *call;
     int listener;
 };
@@ -32,7 +32,7 @@ static void scene_open(struct scene *s)
 
 static void scene_close(struct scene *s)
 {
-    answer_free(&s->answer);
+    reply_free(&s->reply);
     fixture_close(&s->f);
     close(s->listener);
 }
@@ -40,7 +40,7 @@ static void scene_close(struct scene *s)
 static void run_until_readable(struct scene *s, int fd)
 {
     static const bool never = false;
-    uint64_t end_ms = clock_monotonic_ms() + TEST_PATIENCE_MS;
+    uint64_t end_ms = clock_monotonic_ms() + TEST_TIMEOUT_MS;
     while (poll(&(struct pollfd){ .fd = fd, .events = POLLIN }, 1, 0) == 0) {
         INVARIANT(clock_monotonic_ms() < end_ms);
         INVARIANT(net_loop_run_until(s->f.loop, &never, 1) == ERR_TIMEOUT);
@@ -49,11 +49,11 @@ static void run_until_readable(struct scene *s, int fd)
 
 /* Sends a request and reads it from the server-side socket `fd`. If `fd` is -1, accepts a new connection. Returns the
  * socket. */
-static int ask(struct scene *s, int fd)
+static int send_request(struct scene *s, int fd)
 {
     char request[512];
-    answer_free(&s->answer);
-    s->call = fixture_start(&s->f, &s->answer, HTTP_GET, "/", TEXT(""));
+    reply_free(&s->reply);
+    s->call = fixture_start(&s->f, &s->reply, HTTP_GET, "/", TEXT(""));
     if (fd < 0) {
         run_until_readable(s, s->listener);
         fd = accept4(s->listener, NULL, NULL, SOCK_CLOEXEC);
@@ -63,19 +63,19 @@ static int ask(struct scene *s, int fd)
     return fd;
 }
 
-static void say(int fd, const char *bytes)
+static void write_string(int fd, const char *bytes)
 {
     INVARIANT(write(fd, bytes, strlen(bytes)) == (ssize_t)strlen(bytes));
 }
 
-static bool is_answered(struct scene *s, int fd, const char *answer)
+static bool respond_and_check(struct scene *s, int fd, const char *reply)
 {
-    say(fd, answer);
-    return fixture_wait(&s->f, &s->answer.is_done) && s->answer.error == 0 && strcmp(text_builder_cstr(&s->answer.body), "ok") == 0;
+    write_string(fd, reply);
+    return fixture_wait(&s->f, &s->reply.is_done) && s->reply.error == 0 && strcmp(text_builder_cstr(&s->reply.body), "ok") == 0;
 }
 
 /* Returns true if the client closes the connection without sending more data. Closes `fd`. */
-static bool has_ended(struct scene *s, int fd)
+static bool is_closed_by_client(struct scene *s, int fd)
 {
     char byte;
     run_until_readable(s, fd);
@@ -90,31 +90,31 @@ TEST(persistent_requests_share_a_connection_until_the_idle_timeout)
     scene_open(&s);
     int fd = -1;
     for (int i = 0; i < 3; i++) {
-        fd = ask(&s, fd);
-        CHECK(is_answered(&s, fd, OK));
+        fd = send_request(&s, fd);
+        CHECK(respond_and_check(&s, fd, OK));
     }
     s.f.is_persistent = false;
-    int other = ask(&s, -1);
-    CHECK(is_answered(&s, other, OK) && has_ended(&s, other));
-    CHECK(has_ended(&s, fd));
+    int other = send_request(&s, -1);
+    CHECK(respond_and_check(&s, other, OK) && is_closed_by_client(&s, other));
+    CHECK(is_closed_by_client(&s, fd));
     scene_close(&s);
 }
 
 TEST(connection_is_not_reused_after_a_close_header_or_extra_data)
 {
-    static const char *const answers[] = { "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\nok",
+    static const char *const responses[] = { "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\nok",
                                            "HTTP/1.0 200 OK\r\ncontent-length: 2\r\n\r\nok", OK OK };
     struct scene s;
     scene_open(&s);
-    for (size_t i = 0; i < ARRAY_COUNT(answers); i++) {
-        int fd = ask(&s, -1);
-        CHECK(is_answered(&s, fd, answers[i]));
-        int next = ask(&s, -1);
-        CHECK(has_ended(&s, fd));
-        CHECK(is_answered(&s, next, OK));
-        if (i % 2 == 0) say(next, OK); /* Send unsolicited data on the idle connection. */
+    for (size_t i = 0; i < ARRAY_COUNT(responses); i++) {
+        int fd = send_request(&s, -1);
+        CHECK(respond_and_check(&s, fd, responses[i]));
+        int next = send_request(&s, -1);
+        CHECK(is_closed_by_client(&s, fd));
+        CHECK(respond_and_check(&s, next, OK));
+        if (i % 2 == 0) write_string(next, OK); /* Send unsolicited data on the idle connection. */
         else shutdown(next, SHUT_WR);
-        CHECK(has_ended(&s, next));
+        CHECK(is_closed_by_client(&s, next));
     }
     scene_close(&s);
 }
@@ -124,17 +124,17 @@ TEST(failed_request_is_not_retried_and_its_connection_is_closed)
     struct scene s;
     scene_open(&s);
     for (int is_canceled = 0; is_canceled < 2; is_canceled++) {
-        int fd = ask(&s, -1);
-        CHECK(is_answered(&s, fd, OK));
-        (void)ask(&s, fd);
+        int fd = send_request(&s, -1);
+        CHECK(respond_and_check(&s, fd, OK));
+        (void)send_request(&s, fd);
         if (is_canceled) http_client_cancel(s.call);
         else shutdown(fd, SHUT_WR);
-        CHECK(fixture_wait(&s.f, &s.answer.is_done));
-        CHECK_INT(s.answer.error, is_canceled ? ERR_CANCELED : ERR_CLOSED);
-        CHECK(has_ended(&s, fd));
+        CHECK(fixture_wait(&s.f, &s.reply.is_done));
+        CHECK_INT(s.reply.error, is_canceled ? ERR_CANCELED : ERR_CLOSED);
+        CHECK(is_closed_by_client(&s, fd));
     }
-    int fd = ask(&s, -1);
-    CHECK(is_answered(&s, fd, OK));
+    int fd = send_request(&s, -1);
+    CHECK(respond_and_check(&s, fd, OK));
     scene_close(&s); /* Shut down while an idle connection is still open. */
     close(fd);
 }

@@ -29,7 +29,7 @@ TEST(a_timer_repeats_until_it_is_stopped_inside_its_callback)
     struct trace trace = {0};
     CHECK_INT(net_loop_open(&trace.loop, NULL), 0);
     trace.timer = net_timer_start(trace.loop, 1, 1, count_and_stop, &trace);
-    CHECK_INT(net_loop_run_until(trace.loop, &trace.is_done, TEST_PATIENCE_MS), 0);
+    CHECK_INT(net_loop_run_until(trace.loop, &trace.is_done, TEST_TIMEOUT_MS), 0);
     CHECK_INT(trace.calls, 3);
     CHECK(trace.timer == NULL);
     net_loop_run(trace.loop); /* Returns immediately because no timer is active. */
@@ -83,7 +83,7 @@ TEST(run_until_sees_a_flag_set_by_a_timer_before_blocking)
     /* Let the loop finish its own startup work. */
     for (int i = 0; i < 10; i++) uv_run(net_loop_uv(trace.loop), UV_RUN_NOWAIT);
     struct net_timer *now = net_timer_start(trace.loop, 0, 0, set_done, &trace.is_done);
-    CHECK_INT(net_loop_run_until(trace.loop, &trace.is_done, TEST_PATIENCE_MS), 0);
+    CHECK_INT(net_loop_run_until(trace.loop, &trace.is_done, TEST_TIMEOUT_MS), 0);
     CHECK(!is_late);
     net_timer_stop(&now);
     net_timer_stop(&late);
@@ -94,7 +94,7 @@ TEST(a_loop_with_a_running_timer_stops_and_closes)
 {
     struct trace trace = {0};
     CHECK_INT(net_loop_open(&trace.loop, NULL), 0);
-    trace.timer = net_timer_start(trace.loop, TEST_PATIENCE_MS, TEST_PATIENCE_MS, count, &trace);
+    trace.timer = net_timer_start(trace.loop, TEST_TIMEOUT_MS, TEST_TIMEOUT_MS, count, &trace);
     net_loop_stop(trace.loop);
     net_loop_run(trace.loop);
     CHECK_INT(trace.calls, 0);
@@ -114,7 +114,7 @@ TEST(signals_arrive_on_the_loop)
     CHECK_INT(net_loop_open(&trace.loop, NULL), 0);
     net_loop_on_signal(trace.loop, on_signal, &trace);
     raise(SIGHUP);
-    CHECK_INT(net_loop_run_until(trace.loop, &trace.is_done, TEST_PATIENCE_MS), 0);
+    CHECK_INT(net_loop_run_until(trace.loop, &trace.is_done, TEST_TIMEOUT_MS), 0);
     CHECK_INT(trace.calls, SIGHUP);
     net_loop_close(trace.loop);
 }
@@ -132,38 +132,38 @@ TEST(two_loops_can_coexist)
 #define POSTERS 3
 #define POSTS 2000
 
-struct letter {
+struct message {
     struct mailbox_item item;
     int poster, number;
 };
-struct office {
+struct receiver {
     struct mailbox *mailbox;
     int next[POSTERS];
-    int total, disorder;
+    int total, out_of_order;
     bool is_done, is_closed;
 };
 struct poster {
-    struct office *office;
+    struct receiver *receiver;
     int number;
 };
 
 static void on_item(void *self, struct mailbox_item *item)
 {
-    struct office *office = self;
-    struct letter *letter = container_of(item, struct letter, item);
-    office->disorder += letter->number != office->next[letter->poster]++;
-    office->is_done = ++office->total == POSTERS * POSTS;
-    free(letter);
+    struct receiver *receiver = self;
+    struct message *message = container_of(item, struct message, item);
+    receiver->out_of_order += message->number != receiver->next[message->poster]++;
+    receiver->is_done = ++receiver->total == POSTERS * POSTS;
+    free(message);
 }
 
 static void run_poster(void *arg)
 {
     struct poster *poster = arg;
     for (int i = 0; i < POSTS; i++) {
-        struct letter *letter = mem_zalloc(sizeof *letter);
-        letter->poster = poster->number;
-        letter->number = i;
-        mailbox_post(poster->office->mailbox, &letter->item);
+        struct message *message = mem_zalloc(sizeof *message);
+        message->poster = poster->number;
+        message->number = i;
+        mailbox_post(poster->receiver->mailbox, &message->item);
     }
 }
 
@@ -175,24 +175,24 @@ static void on_mailbox_closed(void *arg)
 TEST(mailbox_preserves_the_order_of_each_posting_thread)
 {
     struct net_loop *loop;
-    struct office office = {0};
+    struct receiver receiver = {0};
     CHECK_INT(net_loop_open(&loop, NULL), 0);
-    CHECK_INT(mailbox_open(&office.mailbox, net_loop_uv(loop), on_item, &office), 0);
+    CHECK_INT(mailbox_open(&receiver.mailbox, net_loop_uv(loop), on_item, &receiver), 0);
     uv_thread_t threads[POSTERS];
     struct poster posters[POSTERS];
     for (int i = 0; i < POSTERS; i++) {
-        posters[i] = (struct poster){ .office = &office, .number = i };
+        posters[i] = (struct poster){ .receiver = &receiver, .number = i };
         CHECK_INT(uv_thread_create(&threads[i], run_poster, &posters[i]), 0);
     }
-    CHECK_INT(net_loop_run_until(loop, &office.is_done, TEST_PATIENCE_MS), 0);
+    CHECK_INT(net_loop_run_until(loop, &receiver.is_done, TEST_TIMEOUT_MS), 0);
     for (int i = 0; i < POSTERS; i++) uv_thread_join(&threads[i]);
-    CHECK_INT(office.total, POSTERS * POSTS);
-    CHECK_INT(office.disorder, 0);
-    struct letter *last = mem_zalloc(sizeof *last);
+    CHECK_INT(receiver.total, POSTERS * POSTS);
+    CHECK_INT(receiver.out_of_order, 0);
+    struct message *last = mem_zalloc(sizeof *last);
     last->number = POSTS;
-    mailbox_post(office.mailbox, &last->item);
-    mailbox_close(office.mailbox, on_mailbox_closed, &office.is_closed);
-    CHECK_INT(office.total, POSTERS * POSTS + 1); /* Closing the mailbox delivers the remaining items. */
-    CHECK_INT(net_loop_run_until(loop, &office.is_closed, TEST_PATIENCE_MS), 0);
+    mailbox_post(receiver.mailbox, &last->item);
+    mailbox_close(receiver.mailbox, on_mailbox_closed, &receiver.is_closed);
+    CHECK_INT(receiver.total, POSTERS * POSTS + 1); /* Closing the mailbox delivers the remaining items. */
+    CHECK_INT(net_loop_run_until(loop, &receiver.is_closed, TEST_TIMEOUT_MS), 0);
     net_loop_close(loop);
 }

@@ -11,46 +11,46 @@ TEST(http_works_over_tls)
 {
     struct identity identity;
     struct fixture f;
-    struct answer answer;
+    struct reply reply;
     identity_make(&identity);
-    fixture_open_with(&f, &(struct net_loop_options){ .tls_ca_file = identity.cert }, identity_serving(&identity));
-    fixture_call(&f, &answer, HTTP_POST, "/x", TEXT("secret"));
-    CHECK_INT(answer.error, 0);
-    CHECK_STR(text_builder_cstr(&answer.body), "secret");
-    answer_free(&answer);
-    fixture_call(&f, &answer, HTTP_GET, "/big", TEXT(""));
-    CHECK_INT(answer.body.length, 3 << 20);
-    answer_free(&answer);
+    fixture_open_with(&f, &(struct net_loop_options){ .tls_ca_file = identity.cert }, identity_server_options(&identity));
+    fixture_call(&f, &reply, HTTP_POST, "/x", TEXT("secret"));
+    CHECK_INT(reply.error, 0);
+    CHECK_STR(text_builder_cstr(&reply.body), "secret");
+    reply_free(&reply);
+    fixture_call(&f, &reply, HTTP_GET, "/big", TEXT(""));
+    CHECK_INT(reply.body.length, 3 << 20);
+    reply_free(&reply);
     fixture_close(&f);
     identity_free(&identity);
 }
 
 TEST(client_rejects_an_untrusted_server)
 {
-    struct identity identity, stranger;
+    struct identity identity, unrelated;
     struct fixture f;
-    struct answer answer;
+    struct reply reply;
     identity_make(&identity);
-    identity_make(&stranger);
-    fixture_open_with(&f, &(struct net_loop_options){ .tls_ca_file = stranger.cert }, identity_serving(&identity));
-    fixture_call(&f, &answer, HTTP_GET, "/", TEXT(""));
-    CHECK_INT(answer.error, ERR_UNREACHABLE);
+    identity_make(&unrelated);
+    fixture_open_with(&f, &(struct net_loop_options){ .tls_ca_file = unrelated.cert }, identity_server_options(&identity));
+    fixture_call(&f, &reply, HTTP_GET, "/", TEXT(""));
+    CHECK_INT(reply.error, ERR_UNREACHABLE);
     CHECK_INT(f.requests, 0);
     fixture_close(&f);
     identity_free(&identity);
-    identity_free(&stranger);
+    identity_free(&unrelated);
 }
 
 TEST(a_certificate_for_another_name_is_refused)
 {
     struct identity identity;
     struct fixture f;
-    struct answer answer;
+    struct reply reply;
     identity_make(&identity);
-    fixture_open_with(&f, &(struct net_loop_options){ .tls_ca_file = identity.cert }, identity_serving(&identity));
+    fixture_open_with(&f, &(struct net_loop_options){ .tls_ca_file = identity.cert }, identity_server_options(&identity));
     snprintf(f.base, sizeof f.base, "https://localhost:%u", http_server_port(f.server));
-    fixture_call(&f, &answer, HTTP_GET, "/", TEXT(""));
-    CHECK_INT(answer.error, ERR_UNREACHABLE);
+    fixture_call(&f, &reply, HTTP_GET, "/", TEXT(""));
+    CHECK_INT(reply.error, ERR_UNREACHABLE);
     CHECK_INT(f.requests, 0);
     fixture_close(&f);
     identity_free(&identity);
@@ -58,20 +58,20 @@ TEST(a_certificate_for_another_name_is_refused)
 
 /* Starts a handshake between a server that presents `identity` and a client that trusts `authority` and expects `host`.
  * Returns the client's error message, or NULL if the client accepts the certificate. */
-static const char *refusal_of(const struct identity *identity, const struct identity *authority, const char *host)
+static const char *handshake_error(const struct identity *identity, const struct identity *authority, const char *host)
 {
     struct tls_context *server, *client;
     struct bytes_buffer up = { 0 }, down = { 0 }, plain = { 0 };
     INVARIANT(tls_context_open(&server, TLS_SERVER, &(struct tls_files){ .cert = identity->cert, .key = identity->key }) == 0);
     INVARIANT(tls_context_open(&client, TLS_CLIENT, &(struct tls_files){ .ca = authority->cert }) == 0);
-    struct tls *near = tls_connect(client, host), *far = tls_accept(server);
-    INVARIANT(tls_take(near, (struct bytes){ 0 }, &plain, &up) == 0 && tls_take(far, bytes_buffer_view(&up), &plain, &down) == 0);
+    struct tls *client_tls = tls_connect(client, host), *server_tls = tls_accept(server);
+    INVARIANT(tls_receive(client_tls, (struct bytes){ 0 }, &plain, &up) == 0 && tls_receive(server_tls, bytes_buffer_view(&up), &plain, &down) == 0);
     up.length = 0;
-    int rc = tls_take(near, bytes_buffer_view(&down), &plain, &up);
-    const char *refusal = tls_refusal(near);
+    int rc = tls_receive(client_tls, bytes_buffer_view(&down), &plain, &up);
+    const char *refusal = tls_auth_error(client_tls);
     INVARIANT(rc == (refusal == NULL ? 0 : ERR_AUTH));
-    tls_free(near);
-    tls_free(far);
+    tls_free(client_tls);
+    tls_free(server_tls);
     tls_context_close(client);
     tls_context_close(server);
     bytes_buffer_free(&up);
@@ -86,12 +86,12 @@ TEST(certificate_errors_report_the_cause)
     identity_make(&good);
     identity_make_for(&expired, -60);
     identity_make_between(&early, 3600, 7200);
-    CHECK(refusal_of(&good, &good, "127.0.0.1") == NULL);
-    CHECK_STR(refusal_of(&expired, &expired, "127.0.0.1"), "the peer's certificate has expired");
-    CHECK_STR(refusal_of(&early, &early, "127.0.0.1"), "the peer's certificate is not valid yet according to this host's clock");
-    CHECK_STR(refusal_of(&good, &good, "127.0.0.2"), "the peer's certificate is for another host");
-    CHECK_STR(refusal_of(&good, &good, "node2"), "the peer's certificate is for another host");
-    CHECK_STR(refusal_of(&good, &expired, "127.0.0.1"), "the peer's certificate is signed by an unknown certificate authority");
+    CHECK(handshake_error(&good, &good, "127.0.0.1") == NULL);
+    CHECK_STR(handshake_error(&expired, &expired, "127.0.0.1"), "the peer's certificate has expired");
+    CHECK_STR(handshake_error(&early, &early, "127.0.0.1"), "the peer's certificate is not valid yet according to this host's clock");
+    CHECK_STR(handshake_error(&good, &good, "127.0.0.2"), "the peer's certificate is for another host");
+    CHECK_STR(handshake_error(&good, &good, "node2"), "the peer's certificate is for another host");
+    CHECK_STR(handshake_error(&good, &expired, "127.0.0.1"), "the peer's certificate is signed by an unknown certificate authority");
     identity_free(&good);
     identity_free(&expired);
     identity_free(&early);
@@ -100,9 +100,9 @@ TEST(certificate_errors_report_the_cause)
 TEST(client_certificates_can_be_made_mandatory)
 {
     struct identity identity;
-    struct answer answer;
+    struct reply reply;
     identity_make(&identity);
-    struct http_server_options options = identity_serving(&identity);
+    struct http_server_options options = identity_server_options(&identity);
     options.tls_client_ca_file = identity.cert;
     for (int has_certificate = 0; has_certificate < 2; has_certificate++) {
         struct fixture f;
@@ -112,12 +112,12 @@ TEST(client_certificates_can_be_made_mandatory)
             loop_options.tls_key_file = identity.key;
         }
         fixture_open_with(&f, &loop_options, options);
-        fixture_call(&f, &answer, HTTP_GET, "/", TEXT(""));
-        CHECK_INT(answer.status, has_certificate ? 200 : 0);
+        fixture_call(&f, &reply, HTTP_GET, "/", TEXT(""));
+        CHECK_INT(reply.status, has_certificate ? 200 : 0);
         CHECK_INT(f.requests, has_certificate);
         if (!has_certificate) {
-            CHECK_INT(answer.error, ERR_UNREACHABLE);
-            CHECK_STR(answer.refusal, "the peer requires a client certificate");
+            CHECK_INT(reply.error, ERR_UNREACHABLE);
+            CHECK_STR(reply.refusal, "the peer requires a client certificate");
         }
         fixture_close(&f);
     }
@@ -126,9 +126,9 @@ TEST(client_certificates_can_be_made_mandatory)
 
 static int error_of_call(struct fixture *f)
 {
-    struct answer answer;
-    fixture_call(f, &answer, HTTP_GET, "/", TEXT(""));
-    return answer.error;
+    struct reply reply;
+    fixture_call(f, &reply, HTTP_GET, "/", TEXT(""));
+    return reply.error;
 }
 
 TEST(renewed_certificate_is_reloaded_and_corrupt_files_are_ignored)
@@ -137,7 +137,7 @@ TEST(renewed_certificate_is_reloaded_and_corrupt_files_are_ignored)
     struct fixture f;
     identity_make(&identity);
     identity_make(&renewed);
-    fixture_open_with(&f, &(struct net_loop_options){ .tls_ca_file = renewed.cert }, identity_serving(&identity));
+    fixture_open_with(&f, &(struct net_loop_options){ .tls_ca_file = renewed.cert }, identity_server_options(&identity));
     CHECK_INT(error_of_call(&f), ERR_UNREACHABLE);
     identity_replace(&identity, &renewed);
     CHECK_INT(error_of_call(&f), 0);
@@ -151,11 +151,11 @@ TEST(renewed_certificate_is_reloaded_and_corrupt_files_are_ignored)
 
 TEST(expired_or_mismatched_certificate_is_not_reloaded)
 {
-    struct identity identity, expired, stranger;
+    struct identity identity, expired, unrelated;
     struct tls_context *context;
     identity_make(&identity);
     identity_make_for(&expired, -60);
-    identity_make(&stranger);
+    identity_make(&unrelated);
     struct tls_files files = { .cert = identity.cert, .key = identity.key };
     CHECK_INT(tls_context_open(&context, TLS_SERVER, &files), 0);
     uint64_t expires_ms = tls_context_expires_ms(context);
@@ -163,12 +163,12 @@ TEST(expired_or_mismatched_certificate_is_not_reloaded)
     identity_replace(&identity, &expired);
     CHECK_INT((int64_t)tls_context_expires_ms(context), (int64_t)expires_ms);
     /* Install a certificate that does not match the key. */
-    INVARIANT(unlink(identity.cert) == 0 && link(stranger.cert, identity.cert) == 0);
+    INVARIANT(unlink(identity.cert) == 0 && link(unrelated.cert, identity.cert) == 0);
     CHECK_INT((int64_t)tls_context_expires_ms(context), (int64_t)expires_ms);
     tls_context_close(context);
     identity_free(&identity);
     identity_free(&expired);
-    identity_free(&stranger);
+    identity_free(&unrelated);
 }
 
 struct peer {
@@ -206,10 +206,10 @@ TEST(websockets_work_over_tls)
     struct websocket *socket;
     struct websocket_handler handler = { .self = &peer, .on_open = on_open, .on_message = on_message, .on_close = on_close };
     identity_make(&identity);
-    fixture_open_with(&f, &(struct net_loop_options){ .tls_ca_file = identity.cert }, identity_serving(&identity));
+    fixture_open_with(&f, &(struct net_loop_options){ .tls_ca_file = identity.cert }, identity_server_options(&identity));
     char url[FIXTURE_TEXT_BYTES];
     snprintf(url, sizeof url, "wss%s/ws", f.base + 5);
-    CHECK_INT(websocket_connect(&socket, f.loop, url, NULL, 0, TEST_PATIENCE_MS / 2, &handler), 0);
+    CHECK_INT(websocket_connect(&socket, f.loop, url, NULL, 0, TEST_TIMEOUT_MS / 2, &handler), 0);
     CHECK(fixture_wait(&f, &peer.is_closed));
     CHECK_INT(peer.code, 4002);
     CHECK(fixture_wait(&f, &f.is_closed));

@@ -55,7 +55,7 @@ static void dial(struct fixture *f, struct peer *peer, const char *path, const c
     struct http_header header = { "x-api-key", key };
     *peer = (struct peer){ .handler = { .self = peer, .on_open = on_open, .on_message = on_message, .on_close = on_close } };
     snprintf(url, sizeof url, "ws%s%s", f->base + 4, path);
-    INVARIANT(websocket_connect(&peer->socket, f->loop, url, &header, 1, TEST_PATIENCE_MS / 2, &peer->handler) == 0);
+    INVARIANT(websocket_connect(&peer->socket, f->loop, url, &header, 1, TEST_TIMEOUT_MS / 2, &peer->handler) == 0);
 }
 
 static bool open_pair(struct fixture *f, struct peer *peer)
@@ -240,13 +240,13 @@ TEST(killed_peer_is_detected_immediately)
 }
 
 /* Sends a message every 10 ms until a send fails or `max_count` is reached. Returns the number of messages sent. */
-static int send_until_refused(struct fixture *f, int most, int *rc)
+static int send_until_refused(struct fixture *f, int max_count, int *rc)
 {
     static char data[16384];
     bool never = false;
     int sent = 0;
     *rc = 0;
-    while (sent < most && *rc == 0) {
+    while (sent < max_count && *rc == 0) {
         *rc = websocket_send(f->socket, text_slice(data, sizeof data));
         sent += *rc == 0;
         (void)!net_loop_run_until(f->loop, &never, 10);
@@ -259,7 +259,7 @@ static int send_until_refused(struct fixture *f, int most, int *rc)
 static bool wait_until_all_is_sent(struct fixture *f)
 {
     bool never = false;
-    for (unsigned ms = 0; websocket_unsent_bytes(f->socket) > 0 && ms < TEST_PATIENCE_MS; ms += 10) (void)!net_loop_run_until(f->loop, &never, 10);
+    for (unsigned ms = 0; websocket_unsent_bytes(f->socket) > 0 && ms < TEST_TIMEOUT_MS; ms += 10) (void)!net_loop_run_until(f->loop, &never, 10);
     return websocket_unsent_bytes(f->socket) == 0;
 }
 
@@ -271,7 +271,7 @@ TEST(send_times_out_before_the_queue_fills_if_the_peer_stops_reading)
     pid_t child = fork();
     if (child == 0) run_child(f.base);
     CHECK(fixture_wait(&f, &f.has_message));
-    websocket_set_patience(f.socket, 300);
+    websocket_set_stall_timeout(f.socket, 300);
     /* Sends succeed while the peer is reading. */
     for (int i = 0; i < 100; i++) CHECK(send_until_refused(&f, 1, &rc) == 1 && wait_until_all_is_sent(&f));
     kill(child, SIGSTOP);

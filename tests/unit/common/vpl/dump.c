@@ -180,19 +180,19 @@ static void dump_window(const struct program *p, const struct program_operator *
     }
     for (uint32_t i = 0; i < window->aggregates_count; i++)
         text_append_format(out, "   given %u: %s %d %d %g\n", i + 1, names[window->aggregates[i].kind], (int)window->aggregates[i].argument,
-                           (int)window->aggregates[i].shown, window->aggregates[i].number);
+                           (int)window->aggregates[i].result_argument, window->aggregates[i].number);
     if (window->has_aggregate) dump_items(p, op, out);
 }
 
-static void dump_recall(const struct program *p, const struct program_recall *recall, struct text_builder *out)
+static void dump_prev(const struct program *p, const struct program_prev *prev, struct text_builder *out)
 {
     text_append_char(out, '\n');
-    for (uint32_t i = 0; i < recall->values_count; i++) {
-        text_append_format(out, "   given %u: value %u of this event, %u stored\n", recall->earlier_count + i, i, recall->values[i].events);
-        dump_code(p, recall->values[i].value.code, out);
+    for (uint32_t i = 0; i < prev->values_count; i++) {
+        text_append_format(out, "   given %u: value %u of this event, %u stored\n", prev->refs_count + i, i, prev->values[i].events);
+        dump_code(p, prev->values[i].value.code, out);
     }
-    for (uint32_t i = 0; i < recall->earlier_count; i++)
-        text_append_format(out, "   given %u: value %u, %u back\n", i, recall->earlier[i].value, recall->earlier[i].back);
+    for (uint32_t i = 0; i < prev->refs_count; i++)
+        text_append_format(out, "   given %u: value %u, %u back\n", i, prev->refs[i].value, prev->refs[i].back);
 }
 
 static void dump_changed(const struct program *p, const struct program_changed *changed, struct text_builder *out)
@@ -231,7 +231,7 @@ static void dump_match(const struct program *p, const struct program_match *matc
         text_append_format(out, "   step %u %.*s%s group %u input %u within %" PRId64 " since previous %" PRId64 "\n", i, TEXT_ARGS(step->name),
                            loops[step->loop], step->group, step->input, step->within_ms, step->since_previous_ms);
         dump_condition_of_step(p, "if", &step->condition, out);
-        dump_condition_of_step(p, "again if", &step->again, out);
+        dump_condition_of_step(p, "again if", &step->repeat_condition, out);
     }
     for (uint32_t i = 0; i < match->negations_count; i++) {
         text_append_format(out, "   not input %u after %x\n", match->negations[i].input, match->negations[i].active);
@@ -281,7 +281,7 @@ static void dump_operator(const struct program *p, const struct program_operator
         text_append_cstr(out, op->is_all ? " all\n" : "\n");
         dump_code(p, op->code, out);
         return;
-    case OPERATOR_RECALL: dump_recall(p, op->recall, out); return;
+    case OPERATOR_PREV: dump_prev(p, op->prev, out); return;
     case OPERATOR_CHANGED: dump_changed(p, op->changed, out); return;
     case OPERATOR_JOIN: dump_join(p, op->join, out); return;
     case OPERATOR_LOOKUP:
@@ -358,10 +358,10 @@ static void dump_connector(const struct program_connector *connector, struct tex
 void program_dump(const struct program *p, struct text_builder *out)
 {
     for (uint32_t i = 0; i < p->connectors_count; i++) dump_connector(&p->connectors[i], out);
-    for (uint32_t i = 0; i < p->loads_count; i++) {
-        text_append_format(out, "load %.*s at %u:%u%s\n", TEXT_ARGS(p->globals[p->loads[i].global].name), p->loads[i].line,
-                           p->loads[i].column, p->loads[i].is_null_literal ? " null" : "");
-        dump_code(p, p->loads[i].code, out);
+    for (uint32_t i = 0; i < p->initializers_count; i++) {
+        text_append_format(out, "load %.*s at %u:%u%s\n", TEXT_ARGS(p->globals[p->initializers[i].global].name), p->initializers[i].line,
+                           p->initializers[i].column, p->initializers[i].is_null_literal ? " null" : "");
+        dump_code(p, p->initializers[i].code, out);
     }
     for (uint32_t i = 0; i < p->functions_count; i++) {
         const struct program_function *function = &p->functions[i];

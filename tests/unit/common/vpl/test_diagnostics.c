@@ -83,16 +83,16 @@ TEST(excerpts_replace_terminal_control_characters)
 
 TEST(a_long_line_is_shown_around_the_caret)
 {
-    char expected[600], before[62], behind[40];
+    char expected[600], before[62], after[40];
     memset(before, 'x', 61);
-    memset(behind, 'x', 39);
-    before[61] = behind[39] = '\0';
+    memset(after, 'x', 39);
+    before[61] = after[39] = '\0';
     /* A line of 100 columns is shown in full. A longer line is truncated to 60 columns before the caret and 39 after
      * it. */
     CHECK(strstr(excerpt_of(repeated("let a = 1 #", "x", 88, "\xff")), "\xe2\x80\xa6") == NULL);
     snprintf(expected, sizeof expected, "  \xe2\x80\xa6%.60s\xef\xbf\xbd\n   %60s^\n", before, "");
     CHECK_STR(excerpt_of(repeated("let a = 1 #", "x", 89, "\xff")), expected);
-    snprintf(expected, sizeof expected, "  \xe2\x80\xa6%.60s\xef\xbf\xbd%s\xe2\x80\xa6\n   %60s^\n", before, behind, "");
+    snprintf(expected, sizeof expected, "  \xe2\x80\xa6%.60s\xef\xbf\xbd%s\xe2\x80\xa6\n   %60s^\n", before, after, "");
     char source[400];
     snprintf(source, sizeof source, "let a = 1 #%061d\xff%040d", 0, 0);
     for (char *at = strchr(source, '#') + 1; *at != '\0'; at++) *at = *at == '0' ? 'x' : *at;

@@ -9,7 +9,7 @@
 struct seen {
     unsigned messages;
     unsigned assignments;
-    unsigned left_out;
+    unsigned omitted;
     unsigned undeployed;
     size_t longest;
     bool is_last_seen;
@@ -34,17 +34,17 @@ static void on_message(void *arg, struct text message)
     arena_free(&arena);
 }
 
-static void on_left_out(void *arg, const struct run_assignment *assignment)
+static void on_omitted(void *arg, const struct run_assignment *assignment)
 {
     struct seen *seen = arg;
-    seen->left_out++;
+    seen->omitted++;
     seen->is_wrong |= strcmp(assignment->name, "p") != 0;
 }
 
 static struct seen send_set(const struct run_assignment *assignments, uint32_t count)
 {
     struct seen seen = { 0 };
-    struct ws_desired_sink sink = { .arg = &seen, .send = on_message, .left_out = on_left_out };
+    struct ws_desired_sink sink = { .arg = &seen, .send = on_message, .on_oversized = on_omitted };
     ws_desired_send(&(struct wire_desired){ .index = 7, .assignments = assignments, .assignments_count = count }, &sink);
     return seen;
 }
@@ -69,7 +69,7 @@ TEST(a_large_set_is_split_and_nothing_is_lost)
     CHECK_INT(seen.messages, 7); /* Each message has room for 15 assignments of 64 KiB. */
     CHECK_INT(seen.assignments, COUNT);
     CHECK(seen.longest <= LIMIT_WS_MESSAGE_BYTES_MAX);
-    CHECK(seen.is_last_seen && !seen.is_wrong && seen.left_out == 0);
+    CHECK(seen.is_last_seen && !seen.is_wrong && seen.omitted == 0);
 }
 
 /* The assignments alone almost fill one message, and the undeployed pipelines have names of the maximum length. */
@@ -122,7 +122,7 @@ TEST(oversized_assignment_is_omitted)
     struct seen seen = send_set(assignments, ARRAY_COUNT(assignments));
     arena_free(&arena);
     CHECK(!seen.is_wrong && seen.is_last_seen);
-    CHECK_INT(seen.left_out, 1);
+    CHECK_INT(seen.omitted, 1);
     CHECK_INT(seen.assignments, 3);
     CHECK(seen.longest <= LIMIT_WS_MESSAGE_BYTES_MAX);
 }

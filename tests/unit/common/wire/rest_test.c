@@ -34,7 +34,7 @@ TEST(register_requires_fields_that_are_optional_in_identify)
 }
 
 /* Parses `source` into `value` and checks that serializing the value reproduces `source`. */
-#define CHECK_WRITTEN_AS_READ(value, read, write, source) \
+#define CHECK_ROUND_TRIP(value, read, write, source) \
     do { \
         struct arena arena = { 0 }; \
         struct text_builder written = { 0 }; \
@@ -53,7 +53,7 @@ TEST(register_request_round_trips)
     static const char source[] = "{\"worker_id\":\"w\",\"api_key\":\"k\",\"address\":\"http://a:1\","
                                  "\"capacity\":{\"cpu_cores\":1,\"pipelines_running\":0,\"max_pipelines\":1}}";
     struct wire_identity identity;
-    CHECK_WRITTEN_AS_READ(&identity, wire_register_read, wire_register_write, source);
+    CHECK_ROUND_TRIP(&identity, wire_register_read, wire_register_write, source);
 }
 
 TEST(register_response_has_an_interval_of_at_least_one_second)
@@ -73,8 +73,8 @@ TEST(heartbeat_response_can_include_the_desired_assignments)
 {
     static const char source[] = "{\"acknowledged\":true,\"desired_index\":812,\"desired\":{\"index\":812,\"assignments\":[{\"pipeline_id\":\"i\","
                                  "\"group\":\"g\",\"name\":\"p\",\"replica\":0,\"epoch\":1,\"source\":\"s\",\"connectors\":[]}]}}";
-    struct wire_heartbeat_answer answer;
-    CHECK_WRITTEN_AS_READ(&answer, wire_heartbeat_answer_read, wire_heartbeat_answer_write, source);
+    struct wire_heartbeat_response response;
+    CHECK_ROUND_TRIP(&response, wire_heartbeat_response_read, wire_heartbeat_response_write, source);
 }
 
 TEST(rest_heartbeat_includes_pipeline_status)
@@ -82,15 +82,15 @@ TEST(rest_heartbeat_includes_pipeline_status)
     static const char source[] = "{\"events_processed\":1,\"pipelines_running\":0,\"pipeline_metrics\":[],\"incarnation\":9,"
                                  "\"running\":[{\"pipeline_id\":\"p\",\"epoch\":2,\"state\":\"failed\",\"error\":\"broken\"}]}";
     struct wire_heartbeat heartbeat;
-    CHECK_WRITTEN_AS_READ(&heartbeat, wire_heartbeat_read, wire_heartbeat_write, source);
+    CHECK_ROUND_TRIP(&heartbeat, wire_heartbeat_read, wire_heartbeat_write, source);
     CHECK(heartbeat.has_running && heartbeat.running_count == 1);
 }
 
 TEST(memory_is_low_at_80_percent_of_the_limit)
 {
-    static const struct { uint64_t used, limit; bool is_short; } cases[] = {
+    static const struct { uint64_t used, limit; bool is_low; } cases[] = {
         { 79999, 100000, false }, { 80000, 100000, true }, { 80001, 100000, true }, { 0, 0, false }, { 5, 0, false },
         { UINT64_C(9000000000000000), UINT64_C(9007199254740991), true },
     };
-    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) CHECK_INT(wire_memory_is_short(cases[i].used, cases[i].limit), cases[i].is_short);
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) CHECK_INT(wire_memory_is_low(cases[i].used, cases[i].limit), cases[i].is_low);
 }

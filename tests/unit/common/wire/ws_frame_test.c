@@ -3,7 +3,7 @@
 #include "common/wire/ws_frame.h"
 #include "tests/unit/test.h"
 
-static void check_same(const char *file, int line, const char *source)
+static void check_round_trip(const char *file, int line, const char *source)
 {
     struct arena arena = { 0 };
     struct text_builder why = { 0 }, written = { 0 };
@@ -16,7 +16,7 @@ static void check_same(const char *file, int line, const char *source)
     text_builder_free(&why);
     arena_free(&arena);
 }
-#define CHECK_SAME(source) check_same(__FILE__, __LINE__, source)
+#define CHECK_ROUND_TRIP(source) check_round_trip(__FILE__, __LINE__, source)
 
 static void check_refused(const char *file, int line, const char *source, const char *expected)
 {
@@ -32,38 +32,38 @@ static void check_refused(const char *file, int line, const char *source, const 
 
 TEST(every_message_type_round_trips)
 {
-    CHECK_SAME("{\"type\":\"Identify\",\"worker_id\":\"w-7\",\"api_key\":\"k\",\"incarnation\":1767225600123,\"address\":\"http://10.0.0.7:9000\","
+    CHECK_ROUND_TRIP("{\"type\":\"Identify\",\"worker_id\":\"w-7\",\"api_key\":\"k\",\"incarnation\":1767225600123,\"address\":\"http://10.0.0.7:9000\","
                "\"labels\":{\"zone\":\"a\"},\"version\":\"1.0.0\",\"capacity\":{\"cpu_cores\":8,\"pipelines_running\":1,\"max_pipelines\":100},"
                "\"running\":[{\"pipeline_id\":\"77ab\",\"epoch\":4,\"state\":\"running\"}]}");
-    CHECK_SAME("{\"type\":\"Identify\",\"worker_id\":\"w-7\",\"api_key\":\"\"}");
-    CHECK_SAME("{\"type\":\"IdentifyAck\",\"heartbeat_interval_secs\":3,\"heartbeat_interval_ms\":3000,"
+    CHECK_ROUND_TRIP("{\"type\":\"Identify\",\"worker_id\":\"w-7\",\"api_key\":\"\"}");
+    CHECK_ROUND_TRIP("{\"type\":\"IdentifyAck\",\"heartbeat_interval_secs\":3,\"heartbeat_interval_ms\":3000,"
                "\"coordinators\":[\"http://c1:9100\",\"http://c2:9100\"],\"desired_index\":812,\"cluster_id\":\"e0c4\"}");
-    CHECK_SAME("{\"type\":\"Heartbeat\",\"events_processed\":9,\"pipelines_running\":1,\"pipeline_metrics\":[],\"desired_index\":812}");
-    CHECK_SAME("{\"type\":\"Heartbeat\",\"events_processed\":9,\"pipelines_running\":1,\"pipeline_metrics\":[],"
+    CHECK_ROUND_TRIP("{\"type\":\"Heartbeat\",\"events_processed\":9,\"pipelines_running\":1,\"pipeline_metrics\":[],\"desired_index\":812}");
+    CHECK_ROUND_TRIP("{\"type\":\"Heartbeat\",\"events_processed\":9,\"pipelines_running\":1,\"pipeline_metrics\":[],"
                "\"memory_used_bytes\":81,\"memory_limit_bytes\":100}");
-    CHECK_SAME("{\"type\":\"Heartbeat\",\"events_processed\":9,\"pipelines_running\":1,\"pipeline_metrics\":[{\"pipeline_name\":\"px\","
+    CHECK_ROUND_TRIP("{\"type\":\"Heartbeat\",\"events_processed\":9,\"pipelines_running\":1,\"pipeline_metrics\":[{\"pipeline_name\":\"px\","
                "\"group\":\"grp\",\"events_in\":9,\"events_out\":4,\"events_filtered\":3,\"errors\":1,\"rejected\":1,\"missing\":2,"
                "\"unaccounted\":7,\"lost\":3,\"sessions_lost\":1,"
                "\"connector_health\":[{\"connector_name\":\"mq\",\"connector_type\":\"mqtt\","
                "\"connected\":false,\"last_error\":\"refused\",\"messages_received\":5,\"seconds_since_last_message\":2}]}]}");
-    CHECK_SAME("{\"type\":\"HeartbeatAck\"}");
-    CHECK_SAME("{\"type\":\"Ping\"}");
-    CHECK_SAME("{\"type\":\"Pong\"}");
-    CHECK_SAME("{\"type\":\"Bye\",\"code\":1001,\"message\":\"going away\"}");
-    CHECK_SAME("{\"type\":\"Error\",\"message\":\"Invalid API key\",\"code\":\"invalid_api_key\"}");
-    CHECK_SAME("{\"type\":\"Error\",\"message\":\"old\",\"code\":\"stale_incarnation\",\"incarnation\":7}");
-    CHECK_SAME("{\"type\":\"Revoke\",\"index\":820,\"pipeline_id\":\"77ab\",\"epoch\":4}");
-    CHECK_SAME("{\"type\":\"Report\",\"pipeline_id\":\"9d02\",\"epoch\":2,\"state\":\"running\",\"seq\":9,\"sessions_lost\":1}");
-    CHECK_SAME("{\"type\":\"Report\",\"pipeline_id\":\"9d02\",\"epoch\":2,\"state\":\"failed\",\"error\":\"line 1\"}");
+    CHECK_ROUND_TRIP("{\"type\":\"HeartbeatAck\"}");
+    CHECK_ROUND_TRIP("{\"type\":\"Ping\"}");
+    CHECK_ROUND_TRIP("{\"type\":\"Pong\"}");
+    CHECK_ROUND_TRIP("{\"type\":\"Bye\",\"code\":1001,\"message\":\"going away\"}");
+    CHECK_ROUND_TRIP("{\"type\":\"Error\",\"message\":\"Invalid API key\",\"code\":\"invalid_api_key\"}");
+    CHECK_ROUND_TRIP("{\"type\":\"Error\",\"message\":\"old\",\"code\":\"stale_incarnation\",\"incarnation\":7}");
+    CHECK_ROUND_TRIP("{\"type\":\"Revoke\",\"index\":820,\"pipeline_id\":\"77ab\",\"epoch\":4}");
+    CHECK_ROUND_TRIP("{\"type\":\"Report\",\"pipeline_id\":\"9d02\",\"epoch\":2,\"state\":\"running\",\"seq\":9,\"sessions_lost\":1}");
+    CHECK_ROUND_TRIP("{\"type\":\"Report\",\"pipeline_id\":\"9d02\",\"epoch\":2,\"state\":\"failed\",\"error\":\"line 1\"}");
 }
 
 TEST(assignments_round_trip)
 {
-    CHECK_SAME("{\"type\":\"Desired\",\"index\":812,\"assignments\":[{\"pipeline_id\":\"77ab\",\"group\":\"grp\",\"name\":\"px\",\"replica\":0,"
+    CHECK_ROUND_TRIP("{\"type\":\"Desired\",\"index\":812,\"assignments\":[{\"pipeline_id\":\"77ab\",\"group\":\"grp\",\"name\":\"px\",\"replica\":0,"
                "\"epoch\":4,\"source\":\"stream A = B\",\"connectors\":[{\"name\":\"mq\",\"connector_type\":\"mqtt\","
                "\"params\":{\"host\":\"b1\",\"port\":\"1883\"}}]}]}");
-    CHECK_SAME("{\"type\":\"Desired\",\"index\":0,\"assignments\":[],\"more\":true}");
-    CHECK_SAME("{\"type\":\"Assign\",\"index\":815,\"assignment\":{\"pipeline_id\":\"9d02\",\"group\":\"grp\",\"name\":\"py#1\",\"replica\":1,"
+    CHECK_ROUND_TRIP("{\"type\":\"Desired\",\"index\":0,\"assignments\":[],\"more\":true}");
+    CHECK_ROUND_TRIP("{\"type\":\"Assign\",\"index\":815,\"assignment\":{\"pipeline_id\":\"9d02\",\"group\":\"grp\",\"name\":\"py#1\",\"replica\":1,"
                "\"epoch\":2,\"source\":\"s\",\"connectors\":[],\"version\":3,\"replicas\":2,\"partition_key\":\"id\","
                "\"dead_letter\":{\"connector\":\"mq\",\"topic\":\"dl\"},\"has_run\":true,"
                "\"former\":[{\"source\":\"t\",\"connectors\":[],\"replicas\":2,\"partition_key\":\"id\",\"has_run\":true}]}}");

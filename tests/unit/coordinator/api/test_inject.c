@@ -39,8 +39,8 @@ TEST(same_key_value_always_goes_to_the_same_replica)
     const struct spec_pipeline *pipeline = &control_group(f.control, "grp")->spec->pipelines.items[1];
     CHECK_INT(json_parse(&fields, TEXT("{\"k\":\"device-1\",\"x\":1}"), &why), 0);
     CHECK_INT(json_parse(&without, TEXT("{\"x\":1}"), &why), 0);
-    for (uint64_t turn = 0; turn < 5; turn++) CHECK_INT(inject_replica(pipeline, fields, turn), inject_replica(pipeline, fields, 0));
-    for (uint64_t turn = 0; turn < 5; turn++) CHECK_INT(inject_replica(pipeline, without, turn), turn % 3);
+    for (uint64_t sequence = 0; sequence < 5; sequence++) CHECK_INT(inject_replica(pipeline, fields, sequence), inject_replica(pipeline, fields, 0));
+    for (uint64_t sequence = 0; sequence < 5; sequence++) CHECK_INT(inject_replica(pipeline, without, sequence), sequence % 3);
     CHECK_INT(inject_replica(pipeline, NULL, 4), 1);
     json_free(fields);
     json_free(without);

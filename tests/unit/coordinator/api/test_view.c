@@ -23,7 +23,7 @@ TEST(worker_view_omits_the_api_key)
     struct text_builder out = { 0 };
     struct json_writer w = json_writer_of(&out);
     fill(&f);
-    telemetry_told(&telemetry, "w-7", 1, 1200, 2, 5);
+    telemetry_set_totals(&telemetry, "w-7", 1, 1200, 2, 5);
     telemetry_memory(&telemetry, "w-7", 81, 100);
     view_worker(&w, control_worker(f.control, "w-7"), &telemetry);
     CHECK_STR(text_builder_cstr(&out),

@@ -5,11 +5,11 @@
 #define AFTER_MS 300000u
 
 /* Runs the planner once per second for `ms` milliseconds. Returns the number of migrations started. */
-static uint32_t go_on(struct world *w, uint64_t ms)
+static uint32_t run_for(struct world *w, uint64_t ms)
 {
     size_t before = w->control->migrations.count;
     for (uint64_t i = 0; i < ms / 1000; i++) {
-        world_pass(w, 1000);
+        world_advance(w, 1000);
         world_run(w);
         world_settle(w);
     }
@@ -22,12 +22,12 @@ static uint32_t load(const struct world *w, const char *id)
 }
 
 /* Sets up w1 and w2 with 6 pipelines each, and w3, which has just rejoined and has no pipelines. */
-static void w3_is_back(struct world *w)
+static void setup_rejoined_worker(struct world *w)
 {
     world_init(w);
     INVARIANT(world_join(w, "w1", 1) == 0 && world_join(w, "w2", 1) == 0 && world_join(w, "w3", 1) == 0 && world_deploy(w, 12) == 0);
     world_settle(w);
-    world_pass(w, 10000);
+    world_advance(w, 10000);
     world_close(w, "w3");
     world_run(w);
     world_settle(w);
@@ -37,20 +37,20 @@ static void w3_is_back(struct world *w)
 TEST(rejoined_worker_gets_pipelines_after_the_balance_delay)
 {
     struct world w;
-    w3_is_back(&w);
-    CHECK_INT(go_on(&w, AFTER_MS - 1000), 0);
-    CHECK_INT(go_on(&w, 20000), 3); /* The remaining imbalance is too small for a fourth move. */
+    setup_rejoined_worker(&w);
+    CHECK_INT(run_for(&w, AFTER_MS - 1000), 0);
+    CHECK_INT(run_for(&w, 20000), 3); /* The remaining imbalance is too small for a fourth move. */
     CHECK(load(&w, "w1") + load(&w, "w2") == 9 && load(&w, "w3") == 3);
-    CHECK_INT(go_on(&w, 3 * AFTER_MS), 0);
+    CHECK_INT(run_for(&w, 3 * AFTER_MS), 0);
     world_free(&w);
 }
 
 TEST(unstable_worker_gets_no_pipelines_from_rebalancing)
 {
     struct world w;
-    w3_is_back(&w);
+    setup_rejoined_worker(&w);
     for (uint32_t i = 0; i < 20; i++) {
-        CHECK_INT(go_on(&w, AFTER_MS - 10000), 0);
+        CHECK_INT(run_for(&w, AFTER_MS - 10000), 0);
         world_close(&w, "w3");
         world_run(&w);
         CHECK_INT(world_join(&w, "w3", 3 + i), 0);
@@ -61,9 +61,9 @@ TEST(unstable_worker_gets_no_pipelines_from_rebalancing)
 TEST(automatic_rebalancing_can_be_disabled)
 {
     struct world w;
-    w3_is_back(&w);
+    setup_rejoined_worker(&w);
     w.policy.balance_after_ms = 0;
-    CHECK_INT(go_on(&w, 3 * AFTER_MS), 0);
+    CHECK_INT(run_for(&w, 3 * AFTER_MS), 0);
     CHECK_INT(load(&w, "w3"), 0);
     world_free(&w);
 }
@@ -79,7 +79,7 @@ TEST(small_imbalance_moves_no_pipelines)
     CHECK_INT(world_put(&w, "{'name':'i','pipelines':[{'name':'a','source':'s','worker_affinity':'w1'}]}", NULL), 0);
     world_settle(&w);
     CHECK(load(&w, "w1") == 7 && load(&w, "w2") == 6);
-    CHECK_INT(go_on(&w, 2 * AFTER_MS), 0);
+    CHECK_INT(run_for(&w, 2 * AFTER_MS), 0);
     world_free(&w);
 }
 
@@ -90,11 +90,11 @@ TEST(rebalancing_moves_pipelines_in_batches)
     CHECK(world_join(&w, "w1", 1) == 0 && world_deploy(&w, 90) == 0);
     world_settle(&w);
     CHECK_INT(world_join(&w, "w2", 1), 0);
-    world_pass(&w, AFTER_MS);
+    world_advance(&w, AFTER_MS);
     CHECK_INT(world_run(&w), 1);
     CHECK_INT(w.control->migrations_open, 10);
     world_settle(&w);
-    CHECK_INT(go_on(&w, 60000), 30); /* Rebalancing stops at 50 and 40 pipelines, which differ by at most 25%. */
+    CHECK_INT(run_for(&w, 60000), 30); /* Rebalancing stops at 50 and 40 pipelines, which differ by at most 25%. */
     CHECK_INT(load(&w, "w2"), 40);
     world_free(&w);
 }
@@ -110,7 +110,7 @@ TEST(rebalancing_keeps_replicas_on_separate_workers)
     world_settle(&w);
     CHECK(load(&w, "w1") == 4 && load(&w, "w2") == 1);
     /* Pipelines a, b and c have an affinity for w1. p#0 cannot move because w2 already runs p#1. */
-    CHECK_INT(go_on(&w, 2 * AFTER_MS), 0);
+    CHECK_INT(run_for(&w, 2 * AFTER_MS), 0);
     struct plan_input in = { .control = w.control, .policy = &w.policy, .wall_ms = w.wall_ms, .node = 1, .ids = &w.ids };
     CHECK(plan_rebalance(&in) == NULL);
     world_free(&w);

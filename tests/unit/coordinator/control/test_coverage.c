@@ -14,12 +14,12 @@
 struct broker_session { /* Models the broker session of one instance. */
     char pipeline_id[40];
     uint32_t replica;
-    uint32_t among; /* Replica count of the current subscription, or 0 if not subscribed. */
+    uint32_t replicas; /* Replica count of the current subscription, or 0 if not subscribed. */
     /* Replica count of an assignment that is being deployed and may subscribe at any time, or 0 if there is none. */
-    uint32_t next;
-    bool is_there;
+    uint32_t pending_replicas;
+    bool exists;
 };
-struct scene {
+struct scenario {
     struct world world;
     struct rng rng;
     bool has_key; /* Without a partition key, the broker distributes events among the subscribers. */
@@ -27,7 +27,7 @@ struct scene {
     uint32_t count;
 };
 
-static struct broker_session *session_of(struct scene *s, const struct instance *instance)
+static struct broker_session *session_of(struct scenario *s, const struct instance *instance)
 {
     uint32_t at = 0;
     while (at < s->count && strcmp(s->sessions[at].pipeline_id, instance->pipeline_id) != 0) at++;
@@ -39,57 +39,57 @@ static struct broker_session *session_of(struct scene *s, const struct instance 
     return &s->sessions[at];
 }
 /* Updates the modeled sessions from the control state, assuming that workers act on commands immediately. */
-static void look(struct scene *s)
+static void sync_sessions(struct scenario *s)
 {
     const struct group *group = control_group(s->world.control, "g");
     uint32_t count = 0;
-    for (uint32_t i = 0; i < s->count; i++) s->sessions[i].is_there = false;
+    for (uint32_t i = 0; i < s->count; i++) s->sessions[i].exists = false;
     for (uint32_t i = 0; i < group->instances.count; i++) {
         const struct instance *instance = group->instances.items[i];
         struct broker_session *session = session_of(s, instance);
-        session->is_there = true;
-        session->next = instance->status == INSTANCE_DEPLOYING && instance->current.worker != NULL ? instance_spec(instance)->replicas : 0;
-        if (instance_is_draining(instance)) session->among = session->next = 0;
+        session->exists = true;
+        session->pending_replicas = instance->status == INSTANCE_DEPLOYING && instance->current.worker != NULL ? instance_spec(instance)->replicas : 0;
+        if (instance_is_draining(instance)) session->replicas = session->pending_replicas = 0;
     }
     for (uint32_t i = 0; i < s->count; i++)
-        if (s->sessions[i].is_there) s->sessions[count++] = s->sessions[i];
+        if (s->sessions[i].exists) s->sessions[count++] = s->sessions[i];
     s->count = count;
 }
 /* Returns true if some replica handles the key hash. Bit i of `subscribed_mask` is set if the pending assignment of
  * session i has already subscribed. */
-static bool is_handled(const struct scene *s, uint64_t hash, uint32_t turned)
+static bool is_handled(const struct scenario *s, uint64_t hash, uint32_t subscribed_mask)
 {
     for (uint32_t i = 0; i < s->count; i++) {
         const struct broker_session *session = &s->sessions[i];
-        uint32_t among = session->next > 0 && (turned >> i & 1u) != 0 ? session->next : session->among;
-        if (among > 0 && !s->has_key) return true;
-        if (among > 0 && partition_of_hash(hash, among) == session->replica) return true;
+        uint32_t replicas = session->pending_replicas > 0 && (subscribed_mask >> i & 1u) != 0 ? session->pending_replicas : session->replicas;
+        if (replicas > 0 && !s->has_key) return true;
+        if (replicas > 0 && partition_of_hash(hash, replicas) == session->replica) return true;
     }
     return false;
 }
-static uint32_t count_unhandled(const struct scene *s)
+static uint32_t count_unhandled(const struct scenario *s)
 {
     uint32_t unhandled = 0;
-    for (uint32_t turned = 0; turned < 1u << s->count; turned++)
-        for (uint64_t value = 0; value < VALUES; value++) unhandled += !is_handled(s, bytes_hash(BYTES_HASH_SEED, &value, sizeof value), turned);
+    for (uint32_t subscribed_mask = 0; subscribed_mask < 1u << s->count; subscribed_mask++)
+        for (uint64_t value = 0; value < VALUES; value++) unhandled += !is_handled(s, bytes_hash(BYTES_HASH_SEED, &value, sizeof value), subscribed_mask);
     return unhandled;
 }
 
-static void put(struct scene *s)
+static void put(struct scenario *s)
 {
     char spec[128];
     (void)snprintf(spec, sizeof spec, "{'name':'g','pipelines':[{'name':'p','source':'a',%s'replicas':%u}]}",
                    s->has_key ? "'partition_key':'k'," : "", (unsigned)(1 + rng_below(&s->rng, REPLICAS_MAX)));
     (void)world_put(&s->world, spec, NULL);
 }
-static void report(struct scene *s)
+static void report(struct scenario *s)
 {
     const struct group *group = control_group(s->world.control, "g");
     const struct instance *instance = group->instances.items[rng_below(&s->rng, group->instances.count)];
     if (instance->current.worker == NULL) return;
     bool fails = rng_below(&s->rng, 8) == 0, is_draining = instance_is_draining(instance);
     if (instance->status != INSTANCE_DEPLOYING && !is_draining) return;
-    if (!fails && !is_draining) session_of(s, instance)->among = instance_spec(instance)->replicas;
+    if (!fails && !is_draining) session_of(s, instance)->replicas = instance_spec(instance)->replicas;
     (void)world_report(&s->world, instance->current.worker->id, "g", instance->name, instance->current.epoch,
                        is_draining ? RUN_DRAINED : fails ? RUN_FAILED : RUN_RUNNING);
 }
@@ -97,25 +97,25 @@ static void report(struct scene *s)
 TEST(every_event_is_handled_by_a_replica_during_random_updates)
 {
     for (uint64_t seed = 1; seed <= 200; seed++) {
-        struct scene s = { .has_key = seed % 4 != 0 };
+        struct scenario s = { .has_key = seed % 4 != 0 };
         world_init(&s.world);
         rng_init(&s.rng, seed);
         CHECK_INT(world_join(&s.world, "w1", 1), 0);
         put(&s);
         world_settle(&s.world);
-        look(&s);
-        for (uint32_t i = 0; i < s.count; i++) s.sessions[i].among = s.count;
+        sync_sessions(&s);
+        for (uint32_t i = 0; i < s.count; i++) s.sessions[i].replicas = s.count;
         for (uint32_t step = 0; step < 60; step++) {
             if (rng_below(&s.rng, 6) == 0) put(&s);
             else report(&s);
-            look(&s);
+            sync_sessions(&s);
             uint32_t unhandled = count_unhandled(&s);
             if (unhandled > 0) (void)fprintf(stderr, "seed %u, step %u\n", (unsigned)seed, (unsigned)step);
             CHECK_INT(unhandled, 0);
             if (unhandled > 0) break;
-            world_pass(&s.world, 100);
+            world_advance(&s.world, 100);
             (void)world_run(&s.world);
-            look(&s);
+            sync_sessions(&s);
         }
         world_free(&s.world);
     }

@@ -60,7 +60,7 @@ TEST(draining_replica_is_reassigned_if_it_stops_early)
     start_draining(&w);
     CHECK_INT(world_report(&w, "w2", "g", "p#1", 1, RUN_STOPPED), 0);
     CHECK_STR(world_show(&w, "p#1"), "p#1 Failed w2@1");
-    world_pass(&w, 1000);
+    world_advance(&w, 1000);
     CHECK(world_run(&w) > 0);
     CHECK(instance_is_draining(world_instance(&w, "p#1")));
     CHECK_INT(world_instance(&w, "p#1")->last_epoch, 2);
@@ -94,7 +94,7 @@ TEST(draining_is_abandoned_after_repeated_failures)
         const struct instance *instance = world_instance(&w, "p#1");
         CHECK(instance != NULL);
         CHECK_INT(world_report(&w, instance->current.worker->id, "g", "p#1", instance->current.epoch, RUN_FAILED), 0);
-        world_pass(&w, 30000);
+        world_advance(&w, 30000);
         (void)world_run(&w);
     }
     CHECK(world_instance(&w, "p#1") == NULL);
@@ -244,7 +244,7 @@ TEST(new_keyed_replicas_start_before_existing_replicas_release_keys)
 
 /* ---- Previous programs, whose subscriptions may remain in the broker session ---- */
 
-static const char *former(struct world *w, const char *name)
+static const char *previous_programs(struct world *w, const char *name)
 {
     static struct text_builder text;
     const struct program_list *list = &world_instance(w, name)->previous;
@@ -258,19 +258,19 @@ TEST(previous_program_is_recorded_until_the_new_version_runs)
 {
     struct world w;
     start(&w, REPLICAS(1));
-    CHECK_STR(former(&w, "p"), "");
+    CHECK_STR(previous_programs(&w, "p"), "");
     CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p','source':'b'}]}", NULL), 0);
-    CHECK_STR(former(&w, "p"), "a/1");
+    CHECK_STR(previous_programs(&w, "p"), "a/1");
     CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p','source':'c'}]}", NULL), 0);
     CHECK_INT(world_lose(&w, "w1"), 0);
     (void)world_run(&w);
     (void)world_run(&w);
     check_snapshot(&w);
-    CHECK(strncmp(former(&w, "p"), "a/1", 3) == 0);
+    CHECK(strncmp(previous_programs(&w, "p"), "a/1", 3) == 0);
     world_settle(&w);
     world_settle(&w);
     CHECK_STR(instance_spec(world_instance(&w, "p"))->source, "c");
-    CHECK_STR(former(&w, "p"), "");
+    CHECK_STR(previous_programs(&w, "p"), "");
     world_free(&w);
 }
 
@@ -281,10 +281,10 @@ TEST(failed_program_is_recorded_during_rollback)
     CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p','source':'b'}]}", NULL), 0);
     CHECK_INT(world_report(&w, "w1", "g", "p", 2, RUN_FAILED), 0);
     CHECK_STR(instance_spec(world_instance(&w, "p"))->source, "a");
-    CHECK_STR(former(&w, "p"), "a/1 b/1");
+    CHECK_STR(previous_programs(&w, "p"), "a/1 b/1");
     check_snapshot(&w);
     world_settle(&w);
-    CHECK_STR(former(&w, "p"), "");
+    CHECK_STR(previous_programs(&w, "p"), "");
     world_free(&w);
 }
 
@@ -293,24 +293,24 @@ TEST(previous_program_list_is_bounded_and_keeps_the_oldest_entry)
     struct world w;
     char spec[128];
     start(&w, REPLICAS(1));
-    for (unsigned i = 0; i < 2 * LIMIT_FORMER_PROGRAMS_MAX; i++) {
+    for (unsigned i = 0; i < 2 * LIMIT_PREVIOUS_PROGRAMS_MAX; i++) {
         (void)snprintf(spec, sizeof spec, "{'name':'g','pipelines':[{'name':'p','source':'b%u'}]}", i);
         CHECK_INT(world_put(&w, spec, NULL), 0);
-        CHECK(world_instance(&w, "p")->previous.count <= LIMIT_FORMER_PROGRAMS_MAX);
+        CHECK(world_instance(&w, "p")->previous.count <= LIMIT_PREVIOUS_PROGRAMS_MAX);
         CHECK_STR(world_instance(&w, "p")->previous.items[0].pipeline.source, "a");
     }
     world_free(&w);
 }
 
 /* ---- Rescaling stateful pipelines ---- */
-static const struct cut_record *start_remembering(struct world *w, const char *spec)
+static const struct rescale_record *start_stateful(struct world *w, const char *spec)
 {
     start(w, spec);
-    (void)world_says(w, "p#0", 0, 0);
+    (void)world_report_primary(w, "p#0", 0, 0);
     return &world_instance(w, "p#0")->cut;
 }
 
-static void runs(struct world *w, const char *name)
+static void report_running(struct world *w, const char *name)
 {
     const struct instance *instance = world_instance(w, name);
     CHECK_INT(world_report(w, instance->current.worker->id, "g", name, instance->current.epoch, RUN_RUNNING), 0);
@@ -319,20 +319,20 @@ static void runs(struct world *w, const char *name)
 TEST(rescale_barrier_waits_for_all_replicas_and_precedes_draining)
 {
     struct world w;
-    const struct cut_record *cut = start_remembering(&w, KEYED(3));
+    const struct rescale_record *rescale = start_stateful(&w, KEYED(3));
     CHECK_INT(world_put(&w, KEYED(2), NULL), 0);
-    runs(&w, "p#1");
-    runs(&w, "p#0");
-    CHECK(cut->phase == RUN_CUT_AHEAD && cut->from == 3);
+    report_running(&w, "p#1");
+    report_running(&w, "p#0");
+    CHECK(rescale->phase == RUN_BARRIER_PENDING && rescale->from == 3);
     check_snapshot(&w);
-    runs(&w, "p#2");
-    CHECK(cut->phase == RUN_CUT_NOW && cut->to == 2);
+    report_running(&w, "p#2");
+    CHECK(rescale->phase == RUN_BARRIER_REACHED && rescale->to == 2);
     CHECK_STR(world_show(&w, "p#2"), "p#2 Deploying w1@3");
-    runs(&w, "p#0");
-    runs(&w, "p#1");
+    report_running(&w, "p#0");
+    report_running(&w, "p#1");
     CHECK(!instance_is_draining(world_instance(&w, "p#2")));
-    runs(&w, "p#2");
-    CHECK(cut->phase == RUN_CUT_OVER && instance_is_draining(world_instance(&w, "p#2")));
+    report_running(&w, "p#2");
+    CHECK(rescale->phase == RUN_BARRIER_PASSED && instance_is_draining(world_instance(&w, "p#2")));
     check_snapshot(&w);
     world_free(&w);
 }
@@ -340,18 +340,18 @@ TEST(rescale_barrier_waits_for_all_replicas_and_precedes_draining)
 TEST(rollback_cancels_the_rescale_barrier_but_a_superseding_update_does_not)
 {
     struct world w;
-    const struct cut_record *cut = start_remembering(&w, KEYED(2));
+    const struct rescale_record *rescale = start_stateful(&w, KEYED(2));
     CHECK_INT(world_put(&w, KEYED(3), NULL), 0);
-    runs(&w, "p#2");
+    report_running(&w, "p#2");
     CHECK_INT(world_report(&w, "w2", "g", "p#1", world_instance(&w, "p#1")->current.epoch, RUN_FAILED), 0);
     world_settle(&w);
-    CHECK(cut->phase == RUN_CUT_NONE && instance_is_draining(world_instance(&w, "p#2")));
-    CHECK_INT(world_says(&w, "p#0", 0, 0), 0);
+    CHECK(rescale->phase == RUN_BARRIER_NONE && instance_is_draining(world_instance(&w, "p#2")));
+    CHECK_INT(world_report_primary(&w, "p#0", 0, 0), 0);
     CHECK_INT(world_put(&w, KEYED(5), NULL), 0);
-    runs(&w, "p#4");
+    report_running(&w, "p#4");
     CHECK_INT(world_put(&w, KEYED(3), NULL), 0);
     /* One step for each of the three replicas, and one for the barrier. */
     for (uint32_t step = 0; step < 4; step++) world_settle(&w);
-    CHECK(cut->phase == RUN_CUT_OVER && cut->from == 2 && cut->to == 3);
+    CHECK(rescale->phase == RUN_BARRIER_PASSED && rescale->from == 2 && rescale->to == 3);
     world_free(&w);
 }

@@ -8,9 +8,9 @@ static const struct worker *worker(struct world *w, const char *id)
 }
 
 /* Kills the worker after `uptime_ms` and immediately restarts it as a new process. */
-static void live(struct world *w, const char *id, uint64_t life_ms)
+static void restart_after(struct world *w, const char *id, uint64_t uptime_ms)
 {
-    world_pass(w, life_ms);
+    world_advance(w, uptime_ms);
     world_close(w, id);
     world_run(w);
     world_settle(w);
@@ -19,7 +19,7 @@ static void live(struct world *w, const char *id, uint64_t life_ms)
 
 static void make_flapping(struct world *w, const char *id)
 {
-    for (uint32_t i = 0; i < WORKER_FLAPS; i++) live(w, id, 300);
+    for (uint32_t i = 0; i < WORKER_FLAPS; i++) restart_after(w, id, 300);
     CHECK(worker_is_flapping(worker(w, id)));
     struct control_counts counts;
     control_count(w->control, &counts);
@@ -32,7 +32,7 @@ TEST(third_quick_loss_marks_a_worker_as_flapping_and_records_one_event)
     world_init(&w);
     CHECK(world_join(&w, "w1", 1) == 0 && world_join(&w, "w2", 1) == 0);
     for (uint32_t i = 1; i <= 2 * WORKER_FLAPS; i++) {
-        world_pass(&w, 300);
+        world_advance(&w, 300);
         CHECK_INT(world_lose(&w, "w1"), 0);
         CHECK_STR(world_events(&w), i == WORKER_FLAPS ? "worker_lost worker_flapping worker_unhealthy" : "worker_lost worker_unhealthy");
         CHECK_INT(worker_is_flapping(worker(&w, "w1")), i >= WORKER_FLAPS);
@@ -44,14 +44,14 @@ TEST(third_quick_loss_marks_a_worker_as_flapping_and_records_one_event)
 
 TEST(loss_counts_as_a_flap_only_below_the_stability_threshold)
 {
-    static const struct { uint64_t life_ms; bool is_short; } cases[] = { { WORKER_STABLE_MS - 1, true }, { WORKER_STABLE_MS, false },
+    static const struct { uint64_t uptime_ms; bool is_short; } cases[] = { { WORKER_STABLE_MS - 1, true }, { WORKER_STABLE_MS, false },
                                                                          { WORKER_STABLE_MS + 1, false } };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         struct world w;
         world_init(&w);
         CHECK_INT(world_join(&w, "w1", 1), 0);
-        for (uint32_t k = 0; k + 1 < WORKER_FLAPS; k++) live(&w, "w1", 300);
-        live(&w, "w1", cases[i].life_ms);
+        for (uint32_t k = 0; k + 1 < WORKER_FLAPS; k++) restart_after(&w, "w1", 300);
+        restart_after(&w, "w1", cases[i].uptime_ms);
         CHECK_INT(worker_is_flapping(worker(&w, "w1")), cases[i].is_short);
         CHECK_INT(worker(&w, "w1")->short_lives, cases[i].is_short ? WORKER_FLAPS : 0);
         world_free(&w);
@@ -90,9 +90,9 @@ TEST(flapping_worker_gets_no_new_pipelines_until_it_is_stable)
     CHECK_STR(placement_obstacle_text(obstacle), "flapping");
     CHECK(plan_rebalance(&in) == NULL);
     world_settle(&w);
-    world_pass(&w, WORKER_STABLE_MS - 1);
+    world_advance(&w, WORKER_STABLE_MS - 1);
     CHECK_STR(world_plan(&w), "");
-    world_pass(&w, 1);
+    world_advance(&w, 1);
     CHECK_INT(world_run(&w), 1);
     CHECK_STR(world_events(&w), "worker_stable");
     cmd = plan_rebalance(&in);
@@ -114,7 +114,7 @@ TEST(failover_avoids_a_flapping_worker_even_if_stable_workers_are_full)
     world_close(&w, "w3");
     world_run(&w);
     CHECK_STR(world_show(&w, "p1"), "p1 Failed w3@1"); /* The only stable worker, w2, is full. */
-    world_pass(&w, WORKER_STABLE_MS);
+    world_advance(&w, WORKER_STABLE_MS);
     world_run(&w);
     CHECK_STR(world_show(&w, "p1"), "p1 Deploying w1@2");
     world_free(&w);
@@ -141,7 +141,7 @@ TEST(restart_before_the_loss_is_detected_counts_as_a_flap)
     CHECK(world_join(&w, "w1", 1) == 0 && world_deploy(&w, 1) == 0 && world_join(&w, "w2", 1) == 0);
     world_settle(&w);
     for (uint64_t incarnation = 2; incarnation < 2 + WORKER_FLAPS; incarnation++) {
-        world_pass(&w, 300);
+        world_advance(&w, 300);
         CHECK_INT(world_join(&w, "w1", incarnation), 0);
     }
     CHECK(worker_is_flapping(worker(&w, "w1")));

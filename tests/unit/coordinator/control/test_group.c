@@ -163,9 +163,9 @@ TEST(selector_change_moves_the_pipeline_to_a_matching_worker)
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w3@2");
     world_settle(&w);
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w3@2");
-    CHECK(instance_is_run(world_instance(&w, "p0")));
+    CHECK(instance_is_running(world_instance(&w, "p0")));
     CHECK(strstr(instance_error(world_instance(&w, "p0")), "no ready worker has free capacity and matching labels") != NULL);
-    world_pass(&w, w.policy.stuck_ms);
+    world_advance(&w, w.policy.stuck_ms);
     CHECK_INT(world_run(&w), 1);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w3@2");
     CHECK_INT(control_group(w.control, "g")->rollout.state, ROLLOUT_ROLLED_BACK);

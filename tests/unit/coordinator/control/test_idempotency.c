@@ -18,7 +18,7 @@ static struct command *connector_of(struct world *w, const char *actor, const ch
     return cmd;
 }
 
-static int keep(struct world *w, const char *key, uint64_t hash, uint32_t status, struct text body)
+static int store_response(struct world *w, const char *key, uint64_t hash, uint32_t status, struct text body)
 {
     struct command *cmd = world_command(w, COMMAND_REQUEST_KEPT);
     cmd->actor = command_text(cmd, TEXT("ci"));
@@ -27,7 +27,7 @@ static int keep(struct world *w, const char *key, uint64_t hash, uint32_t status
     return world_apply(w, cmd);
 }
 
-static const struct idempotency_record *look(const struct world *w, const char *actor, const char *key)
+static const struct idempotency_record *find_record(const struct world *w, const char *actor, const char *key)
 {
     return control_request(w->control, actor, key, w->wall_ms);
 }
@@ -50,13 +50,13 @@ TEST(command_and_its_key_are_applied_atomically_and_only_once)
     struct world w;
     world_init(&w);
     CHECK_INT(world_apply(&w, connector_of(&w, "ci", "k", "a")), 0);
-    CHECK(look(&w, "ci", "k")->hash == UINT64_MAX - 7);
-    CHECK_STR(look(&w, "ci", "k")->subject, "a");
-    CHECK_INT(look(&w, "ci", "k")->status, 0);
+    CHECK(find_record(&w, "ci", "k")->hash == UINT64_MAX - 7);
+    CHECK_STR(find_record(&w, "ci", "k")->subject, "a");
+    CHECK_INT(find_record(&w, "ci", "k")->status, 0);
     CHECK_INT(world_apply(&w, connector_of(&w, "ci", "k", "b")), ERR_REPEATED);
     CHECK(control_connector(w.control, "b") == NULL);
     CHECK_INT(world_apply(&w, connector_of(&w, "other", "k", "b")), 0);
-    CHECK(look(&w, "nobody", "k") == NULL);
+    CHECK(find_record(&w, "nobody", "k") == NULL);
     world_free(&w);
 }
 
@@ -68,7 +68,7 @@ TEST(rejected_command_stores_no_key)
     cmd->connector_deleted.name = command_text(cmd, TEXT("none"));
     cmd->claim.key = command_text(cmd, TEXT("k"));
     CHECK_INT(world_apply(&w, cmd), ERR_NOT_FOUND);
-    CHECK(look(&w, "system", "k") == NULL);
+    CHECK(find_record(&w, "system", "k") == NULL);
     world_free(&w);
 }
 
@@ -77,14 +77,14 @@ TEST(only_the_first_response_is_stored)
     struct world w;
     world_init(&w);
     CHECK_INT(world_apply(&w, connector_of(&w, "ci", "k", "a")), 0);
-    CHECK_INT(keep(&w, "k", 5, 201, TEXT("{}")), ERR_REPEATED); /* The hash belongs to a different request. */
-    CHECK_INT(keep(&w, "k", UINT64_MAX - 7, 201, TEXT("{\"a\":\"\\u0000 \xc3\xa4\"}")), 0);
-    CHECK_INT(keep(&w, "k", UINT64_MAX - 7, 200, TEXT("{}")), ERR_REPEATED);
-    CHECK_INT(look(&w, "ci", "k")->status, 201);
-    CHECK_STR(look(&w, "ci", "k")->body, "{\"a\":\"\\u0000 \xc3\xa4\"}");
-    CHECK_STR(look(&w, "ci", "k")->etag, "\"1\"");
+    CHECK_INT(store_response(&w, "k", 5, 201, TEXT("{}")), ERR_REPEATED); /* The hash belongs to a different request. */
+    CHECK_INT(store_response(&w, "k", UINT64_MAX - 7, 201, TEXT("{\"a\":\"\\u0000 \xc3\xa4\"}")), 0);
+    CHECK_INT(store_response(&w, "k", UINT64_MAX - 7, 200, TEXT("{}")), ERR_REPEATED);
+    CHECK_INT(find_record(&w, "ci", "k")->status, 201);
+    CHECK_STR(find_record(&w, "ci", "k")->body, "{\"a\":\"\\u0000 \xc3\xa4\"}");
+    CHECK_STR(find_record(&w, "ci", "k")->etag, "\"1\"");
     /* A response can be stored for a request that changed nothing. */
-    CHECK_INT(keep(&w, "refused", 9, 404, TEXT("{\"code\":\"x\"}")), 0);
+    CHECK_INT(store_response(&w, "refused", 9, 404, TEXT("{\"code\":\"x\"}")), 0);
     CHECK(survives_a_snapshot(&w));
     world_free(&w);
 }
@@ -93,12 +93,12 @@ TEST(keys_expire_after_a_day)
 {
     struct world w;
     world_init(&w);
-    CHECK_INT(keep(&w, "k", 1, 201, TEXT("{}")), 0);
-    world_pass(&w, LIMIT_IDEMPOTENCY_KEPT_MS - 1);
-    CHECK_INT(keep(&w, "k", 1, 201, TEXT("{}")), ERR_REPEATED);
-    world_pass(&w, 1);
-    CHECK(look(&w, "ci", "k") == NULL);
-    CHECK_INT(keep(&w, "k", 2, 200, TEXT("{}")), 0);
+    CHECK_INT(store_response(&w, "k", 1, 201, TEXT("{}")), 0);
+    world_advance(&w, LIMIT_IDEMPOTENCY_RETENTION_MS - 1);
+    CHECK_INT(store_response(&w, "k", 1, 201, TEXT("{}")), ERR_REPEATED);
+    world_advance(&w, 1);
+    CHECK(find_record(&w, "ci", "k") == NULL);
+    CHECK_INT(store_response(&w, "k", 2, 200, TEXT("{}")), 0);
     CHECK_INT(w.control->requests.count, 1);
     CHECK_INT(w.control->requests_bytes, 2);
     world_free(&w);
@@ -111,11 +111,11 @@ TEST(oldest_keys_are_evicted_at_the_limit)
     world_init(&w);
     for (uint32_t i = 0; i < LIMIT_IDEMPOTENCY_KEYS_MAX + 3; i++) {
         (void)snprintf(key, sizeof key, "k%u", i);
-        CHECK_INT(keep(&w, key, i, 200, TEXT("{}")), 0);
+        CHECK_INT(store_response(&w, key, i, 200, TEXT("{}")), 0);
     }
     CHECK_INT(w.control->requests.count, LIMIT_IDEMPOTENCY_KEYS_MAX);
-    CHECK(look(&w, "ci", "k2") == NULL);
-    CHECK(look(&w, "ci", "k3") != NULL);
+    CHECK(find_record(&w, "ci", "k2") == NULL);
+    CHECK(find_record(&w, "ci", "k3") != NULL);
     CHECK(survives_a_snapshot(&w));
     world_free(&w);
 }
@@ -129,11 +129,11 @@ TEST(old_response_bodies_are_evicted_but_their_keys_remain)
     memset(body, 'x', LIMIT_IDEMPOTENCY_BODY_BYTES_MAX);
     for (uint32_t i = 0; i < fit + 2; i++) {
         (void)snprintf(key, sizeof key, "k%u", i);
-        CHECK_INT(keep(&w, key, i, 200, text_of(body)), 0);
+        CHECK_INT(store_response(&w, key, i, 200, text_of(body)), 0);
     }
     CHECK_INT(w.control->requests_bytes, LIMIT_IDEMPOTENCY_BYTES_MAX);
-    CHECK(look(&w, "ci", "k1")->body == NULL && look(&w, "ci", "k1")->status == 200);
-    CHECK(look(&w, "ci", "k2")->body != NULL);
+    CHECK(find_record(&w, "ci", "k1")->body == NULL && find_record(&w, "ci", "k1")->status == 200);
+    CHECK(find_record(&w, "ci", "k2")->body != NULL);
     CHECK(survives_a_snapshot(&w));
     struct command *cmd = world_command(&w, COMMAND_REQUEST_KEPT);
     cmd->request_kept.key = command_text(cmd, TEXT("big"));

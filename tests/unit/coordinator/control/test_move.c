@@ -25,7 +25,7 @@ static int move(struct world *w, const char *name, uint64_t after_epoch, const c
 }
 
 /* Sets up two workers and starts migration m1, which moves p0 from w1 to w2. */
-static void p0_on_its_way(struct world *w)
+static void setup_migration(struct world *w)
 {
     two_workers(w, 1);
     INVARIANT(move(w, "p0", 1, "w2", MOVE_MANUAL, "m1") == 0);
@@ -85,7 +85,7 @@ TEST(full_or_draining_worker_is_rejected_as_a_target)
 TEST(a_failed_target_returns_the_pipeline_to_its_source)
 {
     struct world w;
-    p0_on_its_way(&w);
+    setup_migration(&w);
     CHECK_INT(world_report(&w, "w2", "g", "p0", 2, RUN_FAILED), 0);
     CHECK_STR(world_events(&w), "migration_failed");
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1");
@@ -99,15 +99,15 @@ TEST(a_failed_target_returns_the_pipeline_to_its_source)
 TEST(pipeline_fails_if_its_source_is_fenced_and_its_target_fails)
 {
     struct world w;
-    p0_on_its_way(&w);
+    setup_migration(&w);
     CHECK_INT(world_report(&w, "w1", "g", "p0", 1, RUN_FENCED), 0);
     CHECK_INT(instance_desired_epoch(world_instance(&w, "p0"), control_worker(w.control, "w1")), 0);
     CHECK_INT(world_report(&w, "w2", "g", "p0", 2, RUN_FAILED), 0);
     CHECK_STR(world_events(&w), "migration_failed placement_failed");
     CHECK_STR(world_show(&w, "p0"), "p0 Failed w1@1");
-    world_pass(&w, 999);
+    world_advance(&w, 999);
     CHECK_STR(world_plan(&w), "");
-    world_pass(&w, 1);
+    world_advance(&w, 1);
     CHECK_STR(world_plan(&w), "ASSIGNED p0@3>w1 retry\n");
     world_free(&w);
 }
@@ -123,9 +123,9 @@ TEST(failures_are_retried_with_backoff_in_place_and_then_on_other_workers)
         CHECK_INT(world_report(&w, at, "g", "p0", i + 1, RUN_FAILED), 0);
         CHECK_INT(world_instance(&w, "p0")->status, INSTANCE_FAILED);
         CHECK_STR(world_instance(&w, "p0")->error, "broken");
-        world_pass(&w, waits_ms[i] - 1);
+        world_advance(&w, waits_ms[i] - 1);
         CHECK_STR(world_plan(&w), "");
-        world_pass(&w, 1);
+        world_advance(&w, 1);
         CHECK_INT(world_run(&w), 1);
         CHECK_STR(world_instance(&w, "p0")->current.worker->id, workers[i]);
     }
@@ -148,14 +148,14 @@ TEST(setting_the_wall_clock_back_does_not_delay_a_retry)
 TEST(losing_the_target_cancels_a_planned_move_but_redirects_a_failover)
 {
     struct world w;
-    p0_on_its_way(&w);
+    setup_migration(&w);
     CHECK_INT(world_join(&w, "w3", 1), 0);
     world_close(&w, "w2");
     CHECK_STR(world_plan(&w), "WORKER_LOST w2 closed\n");
     world_run(&w);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1");
     CHECK_INT(world_join(&w, "w2", 1), 0);
-    world_pass(&w, PLACEMENT_STEADY_MS);
+    world_advance(&w, PLACEMENT_STEADY_MS);
     world_close(&w, "w1");
     world_run(&w);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@3");
@@ -174,7 +174,7 @@ TEST(losing_the_target_cancels_a_planned_move_but_redirects_a_failover)
 TEST(losing_source_and_target_together_fails_over_to_a_third_worker)
 {
     struct world w;
-    p0_on_its_way(&w);
+    setup_migration(&w);
     CHECK_INT(world_join(&w, "w3", 1), 0);
     world_close(&w, "w1");
     world_close(&w, "w2");
@@ -207,18 +207,18 @@ TEST(first_worker_to_join_after_a_total_outage_gets_all_pipelines)
 TEST(unresponsive_target_is_abandoned_after_the_stuck_timeout)
 {
     struct world w;
-    p0_on_its_way(&w);
+    setup_migration(&w);
     CHECK_INT(world_join(&w, "w3", 1), 0);
-    world_pass(&w, 29999);
+    world_advance(&w, 29999);
     CHECK_STR(world_plan(&w), "");
-    world_pass(&w, 1);
+    world_advance(&w, 1);
     CHECK_STR(world_plan(&w), "MIGRATION_FINISHED\n");
     world_run(&w);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1");
     world_close(&w, "w1");
     world_run(&w);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@3");
-    world_pass(&w, 30000);
+    world_advance(&w, 30000);
     CHECK_STR(world_plan(&w), "WORKER_SETTLED w1\nASSIGNED p0@4>w3 failover\n");
     world_run(&w);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating -@1>w3@4");
@@ -233,7 +233,7 @@ TEST(stuck_deployment_is_retried_on_another_worker)
     struct world w;
     world_init(&w);
     CHECK(world_join(&w, "w1", 1) == 0 && world_join(&w, "w2", 1) == 0 && world_deploy(&w, 1) == 0);
-    world_pass(&w, 30000);
+    world_advance(&w, 30000);
     CHECK_STR(world_plan(&w), "ASSIGNED p0@2>w2 retry\n");
     world_free(&w);
 }
@@ -241,7 +241,7 @@ TEST(stuck_deployment_is_retried_on_another_worker)
 TEST(finishing_an_unknown_or_stale_migration_is_rejected)
 {
     struct world w;
-    p0_on_its_way(&w);
+    setup_migration(&w);
     CHECK_INT(finish(&w, "m2", 2), ERR_NOT_FOUND);
     CHECK_INT(finish(&w, "m1", 3), ERR_STALE);
     world_settle(&w);
@@ -253,11 +253,11 @@ TEST(finishing_an_unknown_or_stale_migration_is_rejected)
 TEST(finished_migrations_are_pruned_after_a_day)
 {
     struct world w;
-    p0_on_its_way(&w);
+    setup_migration(&w);
     world_settle(&w);
-    world_pass(&w, LIMIT_MIGRATION_KEPT_MS);
+    world_advance(&w, LIMIT_MIGRATION_RETENTION_MS);
     CHECK_STR(world_plan(&w), "");
-    world_pass(&w, 1);
+    world_advance(&w, 1);
     CHECK_STR(world_plan(&w), "PRUNED\n");
     world_run(&w);
     CHECK_INT(w.control->migrations.count, 0);
@@ -344,7 +344,7 @@ TEST(worker_with_an_incoming_move_is_not_drained)
 TEST(a_target_that_restarts_gets_the_move_at_a_new_epoch)
 {
     struct world w;
-    p0_on_its_way(&w);
+    setup_migration(&w);
     CHECK_INT(world_join(&w, "w2", 2), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@3");
     CHECK_INT(control_migration(w.control, "m1")->epoch, 3);
@@ -358,7 +358,7 @@ TEST(a_target_that_restarts_gets_the_move_at_a_new_epoch)
 TEST(source_that_restarts_during_a_move_loses_its_assignment)
 {
     struct world w;
-    p0_on_its_way(&w);
+    setup_migration(&w);
     CHECK_INT(world_join(&w, "w1", 2), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");
     CHECK_INT(instance_desired_epoch(world_instance(&w, "p0"), control_worker(w.control, "w1")), 0);

@@ -41,7 +41,7 @@ static int put_connector(struct world *w, uint32_t number, uint32_t connectors_m
 static int put_spec(struct world *w, struct text normal)
 {
     struct spec *spec = spec_of_normal_form(normal);
-    struct plan_input in = { .control = w->control, .seen = &w->seen, .policy = &w->policy, .wall_ms = w->wall_ms, .node = 1, .ids = &w->ids };
+    struct plan_input in = { .control = w->control, .liveness = &w->liveness, .policy = &w->policy, .wall_ms = w->wall_ms, .node = 1, .ids = &w->ids };
     uint32_t unplaced;
     struct command *cmd = plan_group_put(&in, spec, NULL, NULL, NULL, VERSION_CREATE, &unplaced);
     spec_free(spec);

@@ -100,7 +100,7 @@ TEST(recently_lost_worker_is_avoided_if_another_is_available)
     CHECK_INT(world_join(&w, "w1", 2), 0);
     CHECK_INT(world_put(&w, "{'name':'h','pipelines':[{'name':'q','source':'s'}]}", NULL), 0);
     CHECK_STR(group_instance(control_group(w.control, "h"), "q")->current.worker->id, "w2");
-    world_pass(&w, PLACEMENT_STEADY_MS);
+    world_advance(&w, PLACEMENT_STEADY_MS);
     CHECK_INT(world_put(&w, "{'name':'i','pipelines':[{'name':'q','source':'s'}]}", NULL), 0);
     CHECK_STR(group_instance(control_group(w.control, "i"), "q")->current.worker->id, "w1");
     world_free(&w);

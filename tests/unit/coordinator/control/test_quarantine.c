@@ -12,17 +12,17 @@ static void join_all(struct world *w, uint32_t workers)
 }
 
 /* Simulates an out-of-memory crash of the worker and lets its pipelines fail over. */
-static void die(struct world *w, const char *id)
+static void crash_oom(struct world *w, const char *id)
 {
     const struct worker *worker = control_worker(w->control, id);
-    liveness_closed(&w->seen, id, worker->session, 1, WORKER_REASON_OUT_OF_MEMORY, w->now_ms);
+    liveness_closed(&w->liveness, id, worker->session, 1, WORKER_REASON_OUT_OF_MEMORY, w->now_ms);
     world_run(w);
     world_settle(w);
 }
 
-static void die_and_return(struct world *w, const char *id)
+static void crash_oom_and_restart(struct world *w, const char *id)
 {
-    die(w, id);
+    crash_oom(w, id);
     CHECK_INT(world_join(w, id, control_worker(w->control, id)->incarnation + 1), 0);
     world_run(w);
     world_settle(w);
@@ -41,20 +41,20 @@ TEST(only_the_pipeline_involved_in_three_oom_crashes_is_quarantined)
     join_all(&w, 4);
     CHECK_INT(world_deploy(&w, 8), 0);
     world_settle(&w);
-    for (uint32_t deaths = 1; deaths <= QUARANTINE_DEATHS; deaths++) {
+    for (uint32_t crashes = 1; crashes <= QUARANTINE_OOM_COUNT; crashes++) {
         CHECK_STR(instance_status_name(world_instance(&w, "p0")->status), "Running");
-        world_pass(&w, 500);
-        die_and_return(&w, worker_of(&w, "p0"));
+        world_advance(&w, 500);
+        crash_oom_and_restart(&w, worker_of(&w, "p0"));
     }
     CHECK_STR(instance_status_name(world_instance(&w, "p0")->status), "Quarantined");
     CHECK_STR(worker_of(&w, "p0"), "");
-    CHECK_INT(world_instance(&w, "p0")->last_epoch, QUARANTINE_DEATHS);
+    CHECK_INT(world_instance(&w, "p0")->last_epoch, QUARANTINE_OOM_COUNT);
     char name[8];
     for (uint32_t i = 1; i < 8; i++) {
         snprintf(name, sizeof name, "p%u", i);
         CHECK_STR(instance_status_name(world_instance(&w, name)->status), "Running");
     }
-    world_pass(&w, 3600000);
+    world_advance(&w, 3600000);
     CHECK_INT(world_run(&w) <= 4, 1); /* The planner only marks workers as stable. p0 remains unassigned. */
     CHECK_STR(instance_status_name(world_instance(&w, "p0")->status), "Quarantined");
     CHECK_STR(group_status_name(group_status(world_instance(&w, "p0")->group)), "partially_running");
@@ -70,7 +70,7 @@ TEST(crashes_without_oom_create_no_suspects)
     world_settle(&w);
     for (uint32_t i = 0; i < 20; i++) {
         const char *id = worker_of(&w, "p0");
-        world_pass(&w, 300);
+        world_advance(&w, 300);
         world_close(&w, id);
         world_run(&w);
         world_settle(&w);
@@ -83,18 +83,18 @@ TEST(crashes_without_oom_create_no_suspects)
 
 TEST(oom_count_is_reset_after_running_long_enough)
 {
-    static const struct { uint64_t ms; const char *status; } cases[] = { { QUARANTINE_ACQUITTED_MS - 1, "Quarantined" },
-                                                                         { QUARANTINE_ACQUITTED_MS, "Running" },
-                                                                         { QUARANTINE_ACQUITTED_MS + 1, "Running" } };
+    static const struct { uint64_t ms; const char *status; } cases[] = { { QUARANTINE_CLEAR_MS - 1, "Quarantined" },
+                                                                         { QUARANTINE_CLEAR_MS, "Running" },
+                                                                         { QUARANTINE_CLEAR_MS + 1, "Running" } };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         struct world w;
         world_init(&w);
         join_all(&w, 4);
         CHECK_INT(world_deploy(&w, 1), 0);
         world_settle(&w);
-        for (uint32_t k = 0; k + 1 < QUARANTINE_DEATHS; k++) die_and_return(&w, worker_of(&w, "p0"));
-        world_pass(&w, cases[i].ms);
-        die(&w, worker_of(&w, "p0"));
+        for (uint32_t k = 0; k + 1 < QUARANTINE_OOM_COUNT; k++) crash_oom_and_restart(&w, worker_of(&w, "p0"));
+        world_advance(&w, cases[i].ms);
+        crash_oom(&w, worker_of(&w, "p0"));
         CHECK_STR(instance_status_name(world_instance(&w, "p0")->status), cases[i].status);
         world_free(&w);
     }
@@ -109,27 +109,27 @@ TEST(suspects_on_a_single_worker_run_one_at_a_time)
     join_all(&w, 1);
     CHECK_INT(world_deploy(&w, 3), 0);
     world_settle(&w);
-    uint32_t deaths = 0, runs[3] = { 0 };
+    uint32_t crashes = 0, runs[3] = { 0 };
     for (uint32_t step = 0; step < 60; step++) {
         static const char *const names[] = { "p0", "p1", "p2" };
-        uint32_t here = 0;
+        uint32_t running_count = 0;
         for (uint32_t i = 0; i < 3; i++) {
-            bool is_here = world_instance(&w, names[i])->status == INSTANCE_RUNNING;
-            here += is_here;
-            runs[i] += is_here;
+            bool is_running = world_instance(&w, names[i])->status == INSTANCE_RUNNING;
+            running_count += is_running;
+            runs[i] += is_running;
         }
-        if (deaths > QUARANTINE_DEATHS) CHECK(here > 0);
-        bool is_guilty_here = world_instance(&w, "p1")->status == INSTANCE_RUNNING;
-        world_pass(&w, 1000);
-        if (is_guilty_here) {
-            die_and_return(&w, "w1");
-            deaths++;
+        if (crashes > QUARANTINE_OOM_COUNT) CHECK(running_count > 0);
+        bool is_culprit_running = world_instance(&w, "p1")->status == INSTANCE_RUNNING;
+        world_advance(&w, 1000);
+        if (is_culprit_running) {
+            crash_oom_and_restart(&w, "w1");
+            crashes++;
         } else {
             world_run(&w);
             world_settle(&w);
         }
     }
-    CHECK_INT(deaths, QUARANTINE_DEATHS + 1);
+    CHECK_INT(crashes, QUARANTINE_OOM_COUNT + 1);
     CHECK_STR(instance_status_name(world_instance(&w, "p1")->status), "Quarantined");
     CHECK_STR(instance_status_name(world_instance(&w, "p0")->status), "Running");
     CHECK_STR(instance_status_name(world_instance(&w, "p2")->status), "Running");
@@ -148,12 +148,12 @@ TEST(two_consecutive_culprits_are_quarantined_without_false_positives)
     world_settle(&w);
     static const char *const culprits[] = { "p0", "p5" };
     for (size_t i = 0; i < ARRAY_COUNT(culprits); i++) {
-        uint32_t deaths = 0;
-        for (; world_instance(&w, culprits[i])->status == INSTANCE_RUNNING && deaths < 10; deaths++) {
-            world_pass(&w, 300);
-            die_and_return(&w, worker_of(&w, culprits[i]));
+        uint32_t crashes = 0;
+        for (; world_instance(&w, culprits[i])->status == INSTANCE_RUNNING && crashes < 10; crashes++) {
+            world_advance(&w, 300);
+            crash_oom_and_restart(&w, worker_of(&w, culprits[i]));
         }
-        CHECK_INT(deaths, QUARANTINE_DEATHS);
+        CHECK_INT(crashes, QUARANTINE_OOM_COUNT);
         CHECK_INT(w.control->suspects, 0);
     }
     CHECK_INT(world_instance(&w, "p0")->group->status_counts[INSTANCE_QUARANTINED], 2);
@@ -168,7 +168,7 @@ TEST(released_pipeline_is_placed_again_with_a_reset_oom_count)
     join_all(&w, 4);
     CHECK_INT(world_deploy(&w, 1), 0);
     world_settle(&w);
-    for (uint32_t i = 0; i < QUARANTINE_DEATHS; i++) die_and_return(&w, worker_of(&w, "p0"));
+    for (uint32_t i = 0; i < QUARANTINE_OOM_COUNT; i++) crash_oom_and_restart(&w, worker_of(&w, "p0"));
     struct command *cmd = world_command(&w, COMMAND_PLACEMENT_RELEASED);
     cmd->placement_released.pipeline_id = command_text(cmd, text_of(world_instance(&w, "p0")->pipeline_id));
     CHECK_INT(world_apply(&w, cmd), 0);
@@ -182,7 +182,7 @@ TEST(released_pipeline_is_placed_again_with_a_reset_oom_count)
     cmd = world_command(&w, COMMAND_PLACEMENT_RELEASED);
     cmd->placement_released.pipeline_id = command_text(cmd, TEXT("nobody"));
     CHECK_INT(world_apply(&w, cmd), ERR_NOT_FOUND);
-    for (uint32_t i = 0; i < QUARANTINE_DEATHS; i++) die_and_return(&w, worker_of(&w, "p0"));
+    for (uint32_t i = 0; i < QUARANTINE_OOM_COUNT; i++) crash_oom_and_restart(&w, worker_of(&w, "p0"));
     CHECK_STR(instance_status_name(world_instance(&w, "p0")->status), "Quarantined");
     world_free(&w);
 }
@@ -194,7 +194,7 @@ TEST(updating_the_program_releases_a_pipeline_from_quarantine)
     join_all(&w, 4);
     CHECK_INT(world_deploy(&w, 2), 0);
     world_settle(&w);
-    for (uint32_t i = 0; i < QUARANTINE_DEATHS; i++) die_and_return(&w, worker_of(&w, "p0"));
+    for (uint32_t i = 0; i < QUARANTINE_OOM_COUNT; i++) crash_oom_and_restart(&w, worker_of(&w, "p0"));
     CHECK_STR(instance_status_name(world_instance(&w, "p0")->status), "Quarantined");
     CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'stream N = Other'},{'name':'p1','source':'stream S = Event'}]}", NULL), 0);
     for (uint32_t i = 0; i < 4; i++) {
@@ -213,8 +213,8 @@ TEST(quarantine_and_suspicion_survive_a_snapshot)
     join_all(&w, 4);
     CHECK_INT(world_deploy(&w, 6), 0);
     world_settle(&w);
-    for (uint32_t i = 0; i < QUARANTINE_DEATHS; i++) die_and_return(&w, worker_of(&w, "p0"));
-    die_and_return(&w, worker_of(&w, "p1"));
+    for (uint32_t i = 0; i < QUARANTINE_OOM_COUNT; i++) crash_oom_and_restart(&w, worker_of(&w, "p0"));
+    crash_oom_and_restart(&w, worker_of(&w, "p1"));
     struct bytes_buffer snapshot = { 0 };
     struct control *copy = control_new();
     control_snapshot(w.control, &snapshot);

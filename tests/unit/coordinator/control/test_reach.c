@@ -7,7 +7,7 @@
 
 #define SEEDS 150u
 #define FAULTS 12u
-#define CALM_MS 400000u
+#define SETTLE_MS 400000u
 
 static const char *const ids[] = { "w1", "w2", "w3" };
 
@@ -26,45 +26,45 @@ struct visit {
 
 /* Applies a report if it changes the state, and returns true in that case. Reports are sent one at a time because each
  * may change the worker's desired set. */
-static bool say(const struct visit *v, const struct instance *instance, uint64_t epoch, enum run_state state, const char *error)
+static bool send_report(const struct visit *v, const struct instance *instance, uint64_t epoch, enum run_state state, const char *error)
 {
     struct report_view view = { .epoch = epoch, .state = state, .error = error };
-    if (!instance_report_matters(instance, v->worker, view)) return false;
+    if (!instance_report_changes_state(instance, v->worker, view)) return false;
     int rc = error == NULL ? world_report(&v->net->w, v->worker->id, instance->group->name, instance->name, epoch, state)
-                           : world_waits(&v->net->w, v->worker->id, instance->group->name, instance->name, epoch, error, 0);
+                           : world_report_waiting(&v->net->w, v->worker->id, instance->group->name, instance->name, epoch, error, 0);
     INVARIANT(rc == 0);
     return true;
 }
 
-static bool answer(const struct visit *v, const struct instance *instance)
+static bool report_instance(const struct visit *v, const struct instance *instance)
 {
     uint64_t epoch = instance_desired_epoch(instance, v->worker);
-    bool is_held = instance->target.worker == v->worker && instance_is_target_held(instance), reaches = v->net->reaches[v->at];
-    bool is_told_to_stop = instance->current.worker == v->worker && epoch == 0 && instance->handover == HANDOVER_STOPPING && !instance_is_gone(instance);
-    if (is_told_to_stop) return say(v, instance, instance->current.epoch, RUN_STOPPED, NULL);
+    bool is_paused = instance->target.worker == v->worker && instance_is_target_paused(instance), reaches = v->net->reaches[v->at];
+    bool is_stop_requested = instance->current.worker == v->worker && epoch == 0 && instance->handover == HANDOVER_STOPPING && !instance_is_source_gone(instance);
+    if (is_stop_requested) return send_report(v, instance, instance->current.epoch, RUN_STOPPED, NULL);
     if (epoch == 0) return false;
-    if (!reaches && (!is_held || instance_must_reach(instance))) return say(v, instance, epoch, RUN_STARTING, "refused");
-    return say(v, instance, epoch, is_held ? RUN_PREPARED : RUN_RUNNING, NULL);
+    if (!reaches && (!is_paused || instance_must_reach(instance))) return send_report(v, instance, epoch, RUN_STARTING, "refused");
+    return send_report(v, instance, epoch, is_paused ? RUN_PREPARED : RUN_RUNNING, NULL);
 }
 
-static void answer_all(struct net *net)
+static void report_all(struct net *net)
 {
     for (uint32_t i = 0; i < ARRAY_COUNT(ids); i++) {
         struct visit v = { .net = net, .worker = control_worker(net->w.control, ids[i]), .at = i };
-        for (bool has_said = true; has_said && v.worker->session != 0;) {
-            has_said = false;
+        for (bool has_reported = true; has_reported && v.worker->session != 0;) {
+            has_reported = false;
             MAP_EACH(entry, &net->w.control->instances)
-                if (!has_said) has_said = answer(&v, entry->value);
+                if (!has_reported) has_reported = report_instance(&v, entry->value);
         }
     }
 }
 
-static void go_on(struct net *net, uint64_t ms, uint64_t step_ms)
+static void run_for(struct net *net, uint64_t ms, uint64_t step_ms)
 {
     for (uint64_t i = 0; i < ms; i += step_ms) {
-        world_pass(&net->w, step_ms);
+        world_advance(&net->w, step_ms);
         (void)world_run(&net->w);
-        answer_all(net);
+        report_all(net);
     }
 }
 
@@ -94,17 +94,17 @@ static void fault(struct net *net)
 
 static void check(struct net *net, uint64_t seed)
 {
-    bool is_anybody_there = false, can_run = false;
+    bool has_ready_worker = false, can_run = false;
     for (uint32_t i = 0; i < ARRAY_COUNT(ids); i++) {
-        bool is_ready = worker_takes_work(control_worker(net->w.control, ids[i]));
-        is_anybody_there |= is_ready;
+        bool is_ready = worker_is_ready(control_worker(net->w.control, ids[i]));
+        has_ready_worker |= is_ready;
         can_run |= is_ready && net->reaches[i];
     }
     MAP_EACH(entry, &net->w.control->instances) {
         const struct instance *instance = entry->value;
         bool runs = instance->status == INSTANCE_RUNNING, is_placed = instance->current.worker != NULL && !worker_is_lost(instance->current.worker);
-        bool is_true = runs ? is_placed && net->reaches[instance->current.worker->id[1] - '1'] : instance_error(instance) != NULL || !is_anybody_there;
-        if (is_true && (runs || !can_run) && (is_placed || !is_anybody_there)) continue;
+        bool is_accurate = runs ? is_placed && net->reaches[instance->current.worker->id[1] - '1'] : instance_error(instance) != NULL || !has_ready_worker;
+        if (is_accurate && (runs || !can_run) && (is_placed || !has_ready_worker)) continue;
         test_fail(__FILE__, __LINE__, "seed %llu: %s: %s, reached from %d%d%d", (unsigned long long)seed, instance->name,
                   world_show(&net->w, instance->name), net->reaches[0], net->reaches[1], net->reaches[2]);
     }
@@ -121,13 +121,13 @@ TEST(pipelines_run_if_the_broker_is_reachable_and_otherwise_report_one_error)
         put(&net);
         for (uint32_t i = 0; i < FAULTS; i++) {
             fault(&net);
-            go_on(&net, rng_below(&net.rng, 8000), 200);
+            run_for(&net, rng_below(&net.rng, 8000), 200);
         }
-        go_on(&net, CALM_MS, 1000);
+        run_for(&net, SETTLE_MS, 1000);
         check(&net, seed);
-        uint64_t told = control_history(net.w.control, net.w.control->history_count - 1)->index;
-        go_on(&net, CALM_MS, 1000);
-        CHECK_INT((int64_t)control_history(net.w.control, net.w.control->history_count - 1)->index, (int64_t)told);
+        uint64_t last_event_index = control_history(net.w.control, net.w.control->history_count - 1)->index;
+        run_for(&net, SETTLE_MS, 1000);
+        CHECK_INT((int64_t)control_history(net.w.control, net.w.control->history_count - 1)->index, (int64_t)last_event_index);
         world_free(&net.w);
     }
 }

@@ -103,9 +103,9 @@ TEST(update_that_does_not_start_in_time_is_rolled_back)
     struct world w;
     start(&w);
     CHECK_INT(world_put(&w, THREE("a2", "b", "c"), "mq"), 0);
-    world_pass(&w, w.policy.stuck_ms - 1);
+    world_advance(&w, w.policy.stuck_ms - 1);
     CHECK_STR(world_plan(&w), "");
-    world_pass(&w, 1);
+    world_advance(&w, 1);
     CHECK(strstr(world_plan(&w), "ROLLOUT_FAILED") != NULL);
     CHECK_INT(world_run(&w), 1);
     CHECK_STR(state_of(&w), "rolled_back");
@@ -120,12 +120,12 @@ TEST(pipeline_that_was_already_down_does_not_trigger_a_rollback)
 {
     struct world w;
     start(&w);
-    CHECK_INT(world_waits(&w, "w1", "g", "p1", 1, "gone", 0), 0);
+    CHECK_INT(world_report_waiting(&w, "w1", "g", "p1", 1, "gone", 0), 0);
     for (uint32_t version = 2; version < 4; version++) {
         CHECK_INT(world_put(&w, version == 2 ? THREE("a2", "b2", "c2") : THREE("a3", "b3", "c3"), "mq"), 0);
         CHECK_INT(report(&w, "p0", RUN_RUNNING), 0);
         CHECK_STR(world_plan(&w), ""); /* The rollout waits for p1, because its new version might run. */
-        CHECK_INT(world_waits(&w, "w1", "g", "p1", version, "gone", 0), 0);
+        CHECK_INT(world_report_waiting(&w, "w1", "g", "p1", version, "gone", 0), 0);
         CHECK(world_survives_snapshot(&w));
         CHECK_INT(world_run(&w), 1);
         CHECK_INT(report(&w, "p2", RUN_RUNNING), 0);
@@ -206,7 +206,7 @@ TEST(connector_change_is_rolled_out_and_rolled_back_like_an_update)
     world_free(&w);
 }
 
-static void take_back_connector(struct world *w)
+static void setup_connector_rollback(struct world *w)
 {
     start(w);
     CHECK_INT(world_connector(w, "mq", "b2"), 0);
@@ -219,7 +219,7 @@ static void take_back_connector(struct world *w)
 TEST(later_rollback_restores_the_connector_settings_that_last_ran)
 {
     struct world w;
-    take_back_connector(&w);
+    setup_connector_rollback(&w);
     CHECK_INT(world_put(&w, THREE("a2", "b", "c"), "mq"), 0);
     CHECK_STR(host(&w, "p0"), "b2");
     CHECK(world_survives_snapshot(&w));
@@ -237,7 +237,7 @@ TEST(later_rollback_restores_the_connector_settings_that_last_ran)
 TEST(resubmitting_a_rolled_back_connector_retries_the_rollout)
 {
     struct world w;
-    take_back_connector(&w);
+    setup_connector_rollback(&w);
     CHECK_INT(world_connector(&w, "mq", "b2"), 0);
     CHECK_STR(state_of(&w), "rolling");
     CHECK_STR(host(&w, "p0"), "b2");

@@ -33,7 +33,7 @@ TEST(failover_of_250_pipelines_takes_one_command)
     world_settle(&w);
     world_close(&w, "w0");
     struct plan_input in = {
-        .control = w.control, .seen = &w.seen, .policy = &w.policy, .now_ms = w.now_ms, .wall_ms = w.wall_ms, .node = 1, .ids = &w.ids};
+        .control = w.control, .liveness = &w.liveness, .policy = &w.policy, .now_ms = w.now_ms, .wall_ms = w.wall_ms, .node = 1, .ids = &w.ids};
     struct command_list list = { 0 };
     uint64_t start_us = cpu_us();
     control_plan(&in, &list);

@@ -43,7 +43,7 @@ static void random_report(struct world *w, struct rng *rng)
     const struct worker *worker = instance->target.worker != NULL && rng_below(rng, 2) == 0 ? instance->target.worker : instance->current.worker;
     uint64_t epoch = instance->last_epoch - (rng_below(rng, 4) == 0 ? 1 : 0);
     if (worker == NULL) return;
-    if (rng_below(rng, 3) == 0) (void)!world_remembers(w, worker->id, instance, epoch, rng_below(rng, 2) * instance->standby.epoch, 0);
+    if (rng_below(rng, 3) == 0) (void)!world_report_stateful(w, worker->id, instance, epoch, rng_below(rng, 2) * instance->standby.epoch, 0);
     else (void)!world_report(w, worker->id, instance->group->name, instance->name, epoch, (enum run_state)rng_below(rng, 5));
 }
 
@@ -63,28 +63,28 @@ static void random_removal(struct world *w, struct rng *rng)
     (void)!world_apply(w, cmd);
 }
 
-static void random_worker_step(struct world *w, struct rng *rng, uint64_t what)
+static void random_worker_step(struct world *w, struct rng *rng, uint64_t choice)
 {
     const char *id = pick(rng, worker_ids, ARRAY_COUNT(worker_ids));
     const struct worker *worker = control_worker(w->control, id);
-    if (what == 0 || worker == NULL) (void)!world_join(w, id, 1 + rng_below(rng, 4));
-    else if (what == 1)
+    if (choice == 0 || worker == NULL) (void)!world_join(w, id, 1 + rng_below(rng, 4));
+    else if (choice == 1)
         (void)!world_drain(w, id, rng_below(rng, 3) == 0 ? WORKER_REASON_DELETE : WORKER_REASON_DRAIN, w->wall_ms + rng_below(rng, 9000));
-    else if (what == 2 && rng_below(rng, 4) == 0) (void)!world_lose(w, id);
+    else if (choice == 2 && rng_below(rng, 4) == 0) (void)!world_lose(w, id);
     else if (worker->session != 0) world_close(w, id);
 }
 
 static void random_step(struct world *w, struct rng *rng)
 {
-    uint64_t what = rng_below(rng, 16);
-    world_pass(w, rng_below(rng, 2000));
-    if (what < 4) random_worker_step(w, rng, what);
-    else if (what == 4) random_put(w, rng);
-    else if (what == 5 && rng_below(rng, 4) == 0) random_delete(w, rng);
-    else if (what == 6 && rng_below(rng, 8) == 0) random_removal(w, rng);
-    else if (what == 7) (void)!world_connector(w, "mq", rng_below(rng, 2) == 0 ? "b1" : "b2");
-    else if (what < 12) random_report(w, rng);
-    else if (what == 12) world_settle(w);
+    uint64_t choice = rng_below(rng, 16);
+    world_advance(w, rng_below(rng, 2000));
+    if (choice < 4) random_worker_step(w, rng, choice);
+    else if (choice == 4) random_put(w, rng);
+    else if (choice == 5 && rng_below(rng, 4) == 0) random_delete(w, rng);
+    else if (choice == 6 && rng_below(rng, 8) == 0) random_removal(w, rng);
+    else if (choice == 7) (void)!world_connector(w, "mq", rng_below(rng, 2) == 0 ? "b1" : "b2");
+    else if (choice < 12) random_report(w, rng);
+    else if (choice == 12) world_settle(w);
     else world_run(w);
 }
 
@@ -101,18 +101,18 @@ static void check_state(const struct control *c)
         incoming += i->target.worker != NULL;
         standbys += i->standby.worker != NULL;
         with_record += i->migration != NULL;
-        bool may_follow = i->current.worker != NULL && i->current.worker != i->standby.worker && i->target.worker == NULL && i->current.program == NULL;
-        CHECK(i->standby.worker == NULL ? i->standby.epoch == 0 && !i->standby.is_in_sync : may_follow && i->standby.epoch == i->last_epoch);
+        bool may_have_standby = i->current.worker != NULL && i->current.worker != i->standby.worker && i->target.worker == NULL && i->current.program == NULL;
+        CHECK(i->standby.worker == NULL ? i->standby.epoch == 0 && !i->standby.is_in_sync : may_have_standby && i->standby.epoch == i->last_epoch);
         CHECK(list_is_empty(&i->standby.wanted) == !(i->has_state && i->status == INSTANCE_RUNNING && !i->standby.is_in_sync));
         CHECK(i->current.epoch <= i->last_epoch && i->target.epoch <= i->last_epoch);
         CHECK((i->target.worker == NULL) == (i->target.epoch == 0));
-        bool is_trial = migration_is_trial(i->migration);
-        CHECK(i->target.worker == NULL ? i->status != INSTANCE_MIGRATING : i->status == INSTANCE_MIGRATING || (is_trial && i->status == INSTANCE_DEPLOYING));
-        CHECK(i->status != INSTANCE_RUNNING || (i->current.worker != NULL && !instance_is_gone(i) && !worker_is_lost(i->current.worker)));
+        bool is_probe = migration_is_probe(i->migration);
+        CHECK(i->target.worker == NULL ? i->status != INSTANCE_MIGRATING : i->status == INSTANCE_MIGRATING || (is_probe && i->status == INSTANCE_DEPLOYING));
+        CHECK(i->status != INSTANCE_RUNNING || (i->current.worker != NULL && !instance_is_source_gone(i) && !worker_is_lost(i->current.worker)));
         CHECK((i->status == INSTANCE_RUNNING) == list_is_empty(&i->attention));
         CHECK(i->target.worker == NULL || (!worker_is_lost(i->target.worker) && i->target.worker != i->current.worker));
-        bool is_on_its_way_out = i->roll == ROLL_LEAVING || instance_is_draining(i);
-        CHECK(i->group->instances.count > 0 && (i->pipeline < i->group->spec->pipelines.count || is_on_its_way_out));
+        bool is_being_removed = i->roll == ROLL_LEAVING || instance_is_draining(i);
+        CHECK(i->group->instances.count > 0 && (i->pipeline < i->group->spec->pipelines.count || is_being_removed));
     }
     CHECK_INT(with_record, open);
     MAP_EACH(entry, &c->workers) {
@@ -120,7 +120,7 @@ static void check_state(const struct control *c)
         assigned -= worker->assigned_count;
         incoming -= worker->incoming_count;
         standbys -= worker->standbys_count;
-        CHECK(worker->standbys_count == 0 || worker_takes_work(worker));
+        CHECK(worker->standbys_count == 0 || worker_is_ready(worker));
         CHECK(worker->status != WORKER_UNHEALTHY || worker->assigned_count == 0);
     }
     CHECK_INT(assigned, 0);
@@ -174,7 +174,7 @@ TEST(repeated_restores_do_not_change_the_final_state)
     }
 }
 
-static void some_state(struct world *w)
+static void setup_sample_state(struct world *w)
 {
     world_init(w);
     INVARIANT(world_join(w, "w1", 1) == 0 && world_join(w, "w2", 1) == 0 && world_connector(w, "mq", "b1") == 0);
@@ -188,7 +188,7 @@ TEST(corrupt_snapshots_are_rejected_without_changing_the_state)
 {
     struct world w;
     struct bytes_buffer snapshot = { 0 };
-    some_state(&w);
+    setup_sample_state(&w);
     uint64_t hash = control_hash(w.control);
     control_snapshot(w.control, &snapshot);
     CHECK_INT(control_restore(w.control, (struct bytes){ 0 }), ERR_CORRUPT);
@@ -241,7 +241,7 @@ TEST(inconsistent_snapshots_are_rejected)
         "\"replicas\":4000000000}]},\"connectors\":[[]]}\n",
     };
     struct world w;
-    some_state(&w);
+    setup_sample_state(&w);
     uint64_t hash = control_hash(w.control);
     for (size_t i = 0; i < ARRAY_COUNT(bodies); i++) CHECK_INT(restore_text(&w, bodies[i]), ERR_CORRUPT);
     CHECK(control_hash(w.control) == hash);
@@ -258,7 +258,7 @@ TEST(log_with_duplicate_commands_produces_equal_states)
     struct bytes_buffer log[400] = { { 0 } };
     struct control *a = control_new(), *b = control_new();
     struct rng rng;
-    some_state(&w);
+    setup_sample_state(&w);
     rng_init(&rng, 3);
     for (uint32_t i = 0; i < ARRAY_COUNT(log); i++) {
         struct command *cmd = world_command(&w, rng_below(&rng, 2) == 0 ? COMMAND_WORKER_JOINED : COMMAND_WORKER_LOST);

@@ -7,7 +7,7 @@
 #include "common/base/mem.h"
 #include "tests/unit/test.h"
 
-struct reading {
+struct parse_result {
     int rc;
     struct spec *spec;
     struct text_builder why;
@@ -27,16 +27,16 @@ static struct json *parse(const char *json)
     return body;
 }
 
-static void read_spec(struct reading *r, const char *json, const char *path_name)
+static void read_spec(struct parse_result *r, const char *json, const char *path_name)
 {
-    *r = (struct reading){ 0 };
+    *r = (struct parse_result){ 0 };
     struct json *body = parse(json);
     r->rc = spec_parse(&r->spec, body, path_name, &r->why);
     if (r->rc == 0) spec_write(&r->normal, r->spec);
     json_free(body);
 }
 
-static void done(struct reading *r)
+static void parse_result_free(struct parse_result *r)
 {
     spec_free(r->spec);
     text_builder_free(&r->why);
@@ -45,7 +45,7 @@ static void done(struct reading *r)
 
 TEST(the_normal_form_has_every_default_and_no_unknown_field)
 {
-    struct reading r;
+    struct parse_result r;
     read_spec(
         &r,
         "{'extra':1,'pipelines':[{'source':'s','name':'p','replicas':0,'worker_selector':{'b':'2','a':'1'},'colour':'red'}],'name':'g'}",
@@ -54,7 +54,7 @@ TEST(the_normal_form_has_every_default_and_no_unknown_field)
     CHECK_STR(text_builder_cstr(&r.normal), "{\"name\":\"g\",\"pipelines\":[{\"name\":\"p\",\"source\":\"s\",\"worker_affinity\":null,"
                                             "\"worker_selector\":{\"a\":\"1\",\"b\":\"2\"},"
                                             "\"replicas\":1,\"partition_key\":null}],\"routes\":[],\"dead_letter\":null}");
-    done(&r);
+    parse_result_free(&r);
 }
 
 TEST(misspelled_fields_are_rejected_with_a_suggestion)
@@ -80,7 +80,7 @@ TEST(misspelled_fields_are_rejected_with_a_suggestion)
 
 TEST(a_full_spec_survives_its_normal_form)
 {
-    struct reading first, second;
+    struct parse_result first, second;
     read_spec(&first,
               "{'name':'g','pipelines':[{'name':'p','source':'s\\n','worker_affinity':'w1','replicas':64,'partition_key':'k'},{'name':'q','"
               "source':''}],"
@@ -94,8 +94,8 @@ TEST(a_full_spec_survives_its_normal_form)
     CHECK_INT(spec_instances(first.spec), 65);
     CHECK(spec_pipeline_find(first.spec, TEXT("q")) == &first.spec->pipelines.items[1]);
     CHECK(spec_pipeline_find(first.spec, TEXT("z")) == NULL);
-    done(&first);
-    done(&second);
+    parse_result_free(&first);
+    parse_result_free(&second);
 }
 
 TEST(normal_form_includes_the_disk_mode_only_if_specified)
@@ -105,13 +105,13 @@ TEST(normal_form_includes_the_disk_mode_only_if_specified)
         { "{'disk':'fast'}", "pipelines[0].state.disk must be lazy, sync or off", ERR_INVALID }, { "'off'", "pipelines[0].state must be an object", ERR_TYPE },
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
-        struct reading r;
+        struct parse_result r;
         char json[128];
         (void)snprintf(json, sizeof json, "{'name':'g','pipelines':[{'name':'p','source':'s','state':%s}]}", cases[i].state);
         read_spec(&r, json, NULL);
         CHECK_INT(r.rc, cases[i].rc);
         CHECK(strstr(text_builder_cstr(r.rc == 0 ? &r.normal : &r.why), cases[i].end) != NULL);
-        done(&r);
+        parse_result_free(&r);
     }
 }
 
@@ -164,26 +164,26 @@ TEST(validation_errors_include_the_field_path)
          "dead_letter.topic must be a topic without wildcards"},
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
-        struct reading r;
+        struct parse_result r;
         read_spec(&r, cases[i].json, NULL);
         CHECK_STR(text_builder_cstr(&r.why), cases[i].why);
         CHECK_INT(r.rc, cases[i].rc);
         CHECK(r.spec == NULL);
-        done(&r);
+        parse_result_free(&r);
     }
 }
 
 TEST(the_name_may_come_from_the_path_and_must_not_contradict_it)
 {
-    struct reading r;
+    struct parse_result r;
     read_spec(&r, "{'pipelines':[{'name':'p','source':'s'}]}", "g");
     CHECK_INT(r.rc, 0);
     CHECK_STR(r.spec->name, "g");
-    done(&r);
+    parse_result_free(&r);
     read_spec(&r, "{'name':'h','pipelines':[{'name':'p','source':'s'}]}", "g");
     CHECK_INT(r.rc, ERR_INVALID);
     CHECK_STR(text_builder_cstr(&r.why), "name differs from the name in the path");
-    done(&r);
+    parse_result_free(&r);
 }
 
 static int parse_with(uint32_t pipelines, uint32_t replicas, uint32_t source_bytes, uint32_t routes, uint32_t labels)
@@ -199,10 +199,10 @@ static int parse_with(uint32_t pipelines, uint32_t replicas, uint32_t source_byt
     for (uint32_t i = 0; i < routes; i++)
         text_append_format(&json, "%s{'from_pipeline':'_external','to_pipeline':'p0','event_types':['A']}", i == 0 ? "" : ",");
     text_append_cstr(&json, "]}");
-    struct reading r;
+    struct parse_result r;
     read_spec(&r, text_builder_cstr(&json), NULL);
     int rc = r.rc;
-    done(&r);
+    parse_result_free(&r);
     text_builder_free(&json);
     text_builder_free(&source);
     text_builder_free(&selector);

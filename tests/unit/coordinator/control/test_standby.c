@@ -5,7 +5,7 @@
 #include "tests/unit/test.h"
 
 /* Sets up the stateful pipeline p0 on w1, and the idle workers w2 and w3. */
-static void begin_with(struct world *w, bool has_disks)
+static void setup_with(struct world *w, bool has_disks)
 {
     world_init(w);
     w->has_disks = has_disks;
@@ -13,29 +13,29 @@ static void begin_with(struct world *w, bool has_disks)
     CHECK_INT(world_deploy(w, 1), 0);
     CHECK_INT(world_join(w, "w2", 1), 0);
     CHECK_INT(world_join(w, "w3", 1), 0);
-    CHECK_INT(world_says(w, "p0", 0, 0), 0);
+    CHECK_INT(world_report_primary(w, "p0", 0, 0), 0);
 }
 
-static void begin(struct world *w)
+static void setup(struct world *w)
 {
-    begin_with(w, false);
+    setup_with(w, false);
 }
 
 /* Sets up the stateful pipeline p0 on w1, an in-sync standby on w2 at epoch 2, and the idle worker w3. */
-static void begin_in_sync_with(struct world *w, bool has_disks)
+static void setup_in_sync_with(struct world *w, bool has_disks)
 {
-    begin_with(w, has_disks);
+    setup_with(w, has_disks);
     CHECK_INT(world_run(w), 1);
-    CHECK_INT(world_says(w, "p0", 2, 0), 0);
+    CHECK_INT(world_report_primary(w, "p0", 2, 0), 0);
     CHECK_STR(world_show(w, "p0"), "p0 Running w1@1+w2@2");
 }
 
-static void begin_in_sync(struct world *w)
+static void setup_in_sync(struct world *w)
 {
-    begin_in_sync_with(w, false);
+    setup_in_sync_with(w, false);
 }
 
-static void end(struct world *w)
+static void teardown(struct world *w)
 {
     CHECK(world_survives_snapshot(w));
     world_free(w);
@@ -50,41 +50,41 @@ TEST(stateful_pipeline_gets_a_standby)
     CHECK_INT(world_deploy(&w, 2), 0);
     world_settle(&w);
     CHECK_STR(world_plan(&w), "");
-    CHECK_INT(world_says(&w, "p0", 0, 0), 0);
+    CHECK_INT(world_report_primary(&w, "p0", 0, 0), 0);
     CHECK_STR(world_plan(&w), "ASSIGNED p0@2>w2 standby\n");
     CHECK_INT(world_run(&w), 1);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1~w2@2");
     CHECK_STR(world_show(&w, "p1"), "p1 Running w2@1");
     CHECK_INT(world_report(&w, "w2", "g", "p0", 2, RUN_PREPARED), 0);
-    CHECK_INT(world_says(&w, "p0", 2, 0), 0);
+    CHECK_INT(world_report_primary(&w, "p0", 2, 0), 0);
     CHECK_STR(world_events(&w), "standby_in_sync");
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1+w2@2");
-    CHECK_INT(world_says(&w, "p0", 2, 0), 0);
+    CHECK_INT(world_report_primary(&w, "p0", 2, 0), 0);
     CHECK_STR(world_events(&w), "");
     CHECK_STR(world_plan(&w), "");
-    end(&w);
+    teardown(&w);
 }
 
 TEST(a_standby_in_sync_takes_over_at_its_own_epoch)
 {
     struct world w;
-    begin_in_sync(&w);
+    setup_in_sync(&w);
     world_close(&w, "w1");
     CHECK_STR(world_plan(&w), "WORKER_LOST w1 closed p0@3>w2 failover\n");
     CHECK_INT(world_run(&w), 1);
     CHECK_STR(world_events(&w), "worker_lost migration_started");
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");
-    CHECK(!instance_is_target_held(world_instance(&w, "p0")));
+    CHECK(!instance_is_target_paused(world_instance(&w, "p0")));
     CHECK_INT(world_report(&w, "w2", "g", "p0", 2, RUN_RUNNING), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w2@2");
     CHECK_INT(world_instance(&w, "p0")->states_lost, 0);
-    CHECK_INT(world_says(&w, "p0", 0, 0), 0);
+    CHECK_INT(world_report_primary(&w, "p0", 0, 0), 0);
     CHECK_STR(world_plan(&w), "ASSIGNED p0@3>w3 standby\n");
-    end(&w);
+    teardown(&w);
 }
 
 /* Builds a command that marks w1 as lost and moves p0 to `target`, as if planned when p0's last epoch was 2. */
-static struct command *loss(struct world *w, const char *target)
+static struct command *loss_command(struct world *w, const char *target)
 {
     struct command *cmd = world_command(w, COMMAND_WORKER_LOST);
     struct command_move *move = command_items(cmd, 1, sizeof *move);
@@ -99,78 +99,78 @@ static struct command *loss(struct world *w, const char *target)
 TEST(in_sync_standby_takes_over_regardless_of_the_planned_target)
 {
     struct world w;
-    begin(&w);
+    setup(&w);
     CHECK_INT(world_run(&w), 1);
-    struct command *cmd = loss(&w, "w3");
-    CHECK_INT(world_says(&w, "p0", 2, 0), 0);
+    struct command *cmd = loss_command(&w, "w3");
+    CHECK_INT(world_report_primary(&w, "p0", 2, 0), 0);
     CHECK_INT(world_apply(&w, cmd), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");
-    end(&w);
-    begin_in_sync(&w);
+    teardown(&w);
+    setup_in_sync(&w);
     CHECK_INT(world_lose(&w, "w1"), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");
-    end(&w);
+    teardown(&w);
 }
 
 TEST(standby_that_is_not_in_sync_does_not_take_over)
 {
     struct world w;
-    begin(&w);
+    setup(&w);
     CHECK_INT(world_run(&w), 1);
     world_close(&w, "w1");
     CHECK_INT(world_run(&w), 1);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w3@3");
     CHECK_STR(world_events(&w), "worker_lost migration_started");
-    end(&w);
+    teardown(&w);
 }
 
 /* The order of the log entries decides whether the standby or the primary failed first. */
 TEST(standby_reported_as_lost_does_not_take_over)
 {
     struct world w;
-    begin_in_sync(&w);
-    CHECK_INT(world_says(&w, "p0", 0, 2), 0);
+    setup_in_sync(&w);
+    CHECK_INT(world_report_primary(&w, "p0", 0, 2), 0);
     CHECK_STR(world_events(&w), "standby_failed");
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1");
     /* The primary is notified to continue without a standby. */
     CHECK_INT(control_worker(w.control, "w1")->desired_index, w.index);
-    CHECK_INT(world_says(&w, "p0", 2, 0), 0); /* This in-sync report is stale. */
+    CHECK_INT(world_report_primary(&w, "p0", 2, 0), 0); /* This in-sync report is stale. */
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1");
     CHECK_INT(world_lose(&w, "w1"), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Failed w1@1");
-    end(&w);
+    teardown(&w);
 }
 
 TEST(standby_loss_report_after_a_takeover_is_ignored)
 {
     struct world w;
-    begin_in_sync(&w);
+    setup_in_sync(&w);
     CHECK_INT(world_lose(&w, "w1"), 0);
     CHECK_INT(world_join(&w, "w1", 1), 0);
-    CHECK_INT(world_says(&w, "p0", 0, 2), 0);
+    CHECK_INT(world_report_primary(&w, "p0", 0, 2), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");
-    end(&w);
+    teardown(&w);
 }
 
 TEST(standby_takes_over_when_the_primary_fails_or_restarts)
 {
     struct world w;
-    begin_in_sync(&w);
+    setup_in_sync(&w);
     CHECK_INT(world_report(&w, "w1", "g", "p0", 1, RUN_FAILED), 0);
     CHECK_STR(world_events(&w), "placement_failed");
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");
-    end(&w);
-    begin_in_sync(&w);
+    teardown(&w);
+    setup_in_sync(&w);
     CHECK_INT(world_join(&w, "w1", 2), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");
     CHECK_INT(instance_desired_epoch(world_instance(&w, "p0"), control_worker(w.control, "w1")), 0);
-    end(&w);
+    teardown(&w);
 }
 
 TEST(standby_is_removed_when_its_worker_is_lost_drained_or_restarted)
 {
     struct world w;
-    begin_in_sync(&w);
+    setup_in_sync(&w);
     CHECK_INT(world_lose(&w, "w2"), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1");
     CHECK_INT(control_worker(w.control, "w1")->desired_index, w.index);
@@ -180,11 +180,11 @@ TEST(standby_is_removed_when_its_worker_is_lost_drained_or_restarted)
     CHECK_STR(world_events(&w), "worker_draining worker_drained");
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1");
     CHECK_STR(instance_standby_obstacle(w.control, world_instance(&w, "p0")), "only one worker");
-    end(&w);
-    begin_in_sync(&w);
+    teardown(&w);
+    setup_in_sync(&w);
     CHECK_INT(world_join(&w, "w2", 2), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1");
-    end(&w);
+    teardown(&w);
 }
 
 /* The pipeline moves to the third worker, regardless of which loss is applied first. */
@@ -196,23 +196,23 @@ TEST(losing_primary_and_standby_together_causes_one_failover)
         world_init(&w);
         for (size_t k = 0; k < 2; k++) CHECK_INT(world_join(&w, ids[i][k], 1), 0);
         CHECK_INT(world_deploy(&w, 1), 0);
-        CHECK_INT(world_says(&w, "p0", 0, 0), 0);
+        CHECK_INT(world_report_primary(&w, "p0", 0, 0), 0);
         CHECK_INT(world_run(&w), 1);
-        CHECK_INT(world_says(&w, "p0", 2, 0), 0);
+        CHECK_INT(world_report_primary(&w, "p0", 2, 0), 0);
         CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1+w2@2");
         CHECK_INT(world_join(&w, "w3", 1), 0);
         world_close(&w, "w1");
         world_close(&w, "w2");
         CHECK_INT(world_run(&w), 2);
         CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w3@3");
-        end(&w);
+        teardown(&w);
     }
 }
 
 TEST(failed_standby_is_retried_on_another_worker_with_backoff)
 {
     struct world w;
-    begin(&w);
+    setup(&w);
     CHECK_INT(world_run(&w), 1);
     CHECK_INT(world_report(&w, "w2", "g", "p0", 2, RUN_FAILED), 0);
     CHECK_STR(world_events(&w), "standby_failed");
@@ -222,15 +222,15 @@ TEST(failed_standby_is_retried_on_another_worker_with_backoff)
     CHECK_INT(world_report(&w, "w3", "g", "p0", 3, RUN_FAILED), 0);
     CHECK_STR(world_events(&w), ""); /* A repeated error adds no history event. */
     CHECK_STR(world_plan(&w), "");
-    world_pass(&w, 1000);
+    world_advance(&w, 1000);
     CHECK_STR(world_plan(&w), "ASSIGNED p0@4>w2 standby\n");
     CHECK_INT(world_run(&w), 1);
     CHECK_INT(world_report(&w, "w2", "g", "p0", 4, RUN_FAILED), 0);
-    world_pass(&w, 1999);
+    world_advance(&w, 1999);
     CHECK_STR(world_plan(&w), "");
-    world_pass(&w, 1);
+    world_advance(&w, 1);
     CHECK_STR(world_plan(&w), "ASSIGNED p0@5>w3 standby\n");
-    end(&w);
+    teardown(&w);
 }
 
 /* A standby needs as much memory as its primary. Replacing it at once could crash more workers and get their pipelines
@@ -238,50 +238,50 @@ TEST(failed_standby_is_retried_on_another_worker_with_backoff)
 TEST(standby_replacement_is_delayed_after_an_oom_crash)
 {
     struct world w;
-    begin_in_sync(&w);
+    setup_in_sync(&w);
     const struct worker *worker = control_worker(w.control, "w2");
-    liveness_closed(&w.seen, "w2", worker->session, worker->coordinator, WORKER_REASON_OUT_OF_MEMORY, w.now_ms);
+    liveness_closed(&w.liveness, "w2", worker->session, worker->coordinator, WORKER_REASON_OUT_OF_MEMORY, w.now_ms);
     CHECK_INT(world_run(&w), 1);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1");
-    world_pass(&w, 19999);
+    world_advance(&w, 19999);
     CHECK_STR(world_plan(&w), "");
-    world_pass(&w, 1);
+    world_advance(&w, 1);
     CHECK_STR(world_plan(&w), "ASSIGNED p0@3>w3 standby\n");
-    end(&w);
+    teardown(&w);
 }
 
 TEST(lost_in_sync_standby_is_always_replaced_within_a_second)
 {
     struct world w;
-    begin(&w);
+    setup(&w);
     for (uint64_t epoch = 2; epoch < 12; epoch++) {
         CHECK_INT(world_run(&w), 1);
-        CHECK_INT(world_says(&w, "p0", epoch, 0), 0);
-        CHECK_INT(world_says(&w, "p0", 0, epoch), 0);
-        world_pass(&w, 1000);
+        CHECK_INT(world_report_primary(&w, "p0", epoch, 0), 0);
+        CHECK_INT(world_report_primary(&w, "p0", 0, epoch), 0);
+        world_advance(&w, 1000);
     }
-    end(&w);
+    teardown(&w);
 }
 
 TEST(standby_that_does_not_sync_in_time_is_replaced)
 {
     struct world w;
-    begin(&w);
+    setup(&w);
     CHECK_INT(world_run(&w), 1);
-    world_pass(&w, 59999);
+    world_advance(&w, 59999);
     CHECK_STR(world_plan(&w), "");
-    world_pass(&w, 1);
+    world_advance(&w, 1);
     CHECK_STR(world_plan(&w), "REPORTED\n");
     CHECK_INT(world_run(&w), 2);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1~w3@3");
-    end(&w);
+    teardown(&w);
 }
 
-static void begin_updating(struct world *w)
+static void setup_updating(struct world *w)
 {
-    begin_in_sync(w);
+    setup_in_sync(w);
     CHECK_INT(world_put(w, "{'name':'g','pipelines':[{'name':'p0','source':'t'}]}", NULL), 0);
-    CHECK_INT(world_waits_to_replace(w, "w1", "g", "p0", 3, "away"), 0);
+    CHECK_INT(world_report_update_waiting(w, "w1", "g", "p0", 3, "away"), 0);
     CHECK_STR(world_show(w, "p0"), "p0 Deploying w1@3+w2@2");
     CHECK(strcmp(instance_program_at(world_instance(w, "p0"), 2).pipeline->source, "t") != 0);
 }
@@ -289,36 +289,36 @@ static void begin_updating(struct world *w)
 TEST(standby_takes_over_with_the_previous_program_during_a_waiting_update)
 {
     struct world w;
-    begin_updating(&w);
+    setup_updating(&w);
     world_close(&w, "w1");
     CHECK_INT(world_run(&w), 1);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@3>w2@2");
     CHECK(strcmp(instance_program_at(world_instance(&w, "p0"), 2).pipeline->source, "t") != 0);
-    CHECK_INT(world_remembers(&w, "w2", world_instance(&w, "p0"), 2, 0, 0), 0);
+    CHECK_INT(world_report_stateful(&w, "w2", world_instance(&w, "p0"), 2, 0, 0), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w2@4");
     CHECK_STR(instance_program_at(world_instance(&w, "p0"), 4).pipeline->source, "t");
-    end(&w);
+    teardown(&w);
 }
 
 TEST(waiting_update_with_a_standby_probes_another_worker_only_near_its_timeout)
 {
     struct world w;
-    begin_updating(&w);
-    world_pass(&w, 19999);
+    setup_updating(&w);
+    world_advance(&w, 19999);
     CHECK_STR(world_plan(&w), "");
-    world_pass(&w, 1);
+    world_advance(&w, 1);
     CHECK_STR(world_plan(&w), "ASSIGNED p0@4>w3 connector_failure\n");
-    end(&w);
+    teardown(&w);
 }
 
 TEST(completed_update_removes_the_old_standby)
 {
     struct world w;
-    begin_updating(&w);
-    CHECK_INT(world_says(&w, "p0", 0, 2), 0);
+    setup_updating(&w);
+    CHECK_INT(world_report_primary(&w, "p0", 0, 2), 0);
     CHECK_STR(world_events(&w), "placement_running");
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@3");
-    end(&w);
+    teardown(&w);
 }
 
 TEST(updated_pipeline_gets_a_standby_before_the_rollout_ends)
@@ -330,21 +330,21 @@ TEST(updated_pipeline_gets_a_standby_before_the_rollout_ends)
     world_settle(&w);
     CHECK_INT(world_join(&w, "w2", 1), 0);
     CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'t'},{'name':'p1','source':'t'}]}", NULL), 0);
-    CHECK_INT(world_says(&w, "p0", 0, 0), 0);
+    CHECK_INT(world_report_primary(&w, "p0", 0, 0), 0);
     CHECK_STR(world_show(&w, "p1"), "p1 Deploying w1@2");
     CHECK_STR(world_plan(&w), "ASSIGNED p0@3>w2 standby\n");
-    end(&w);
+    teardown(&w);
 }
 
 TEST(drain_moves_the_pipeline_to_its_standby)
 {
     struct world w;
-    begin_in_sync(&w);
+    setup_in_sync(&w);
     CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
     CHECK_INT(world_run(&w), 1);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");
-    CHECK(instance_is_target_held(world_instance(&w, "p0")));
-    end(&w);
+    CHECK(instance_is_target_paused(world_instance(&w, "p0")));
+    teardown(&w);
 }
 
 /* Both workers have the full state until the source reports that it has stopped. After that, the target is the state
@@ -352,50 +352,50 @@ TEST(drain_moves_the_pipeline_to_its_standby)
 TEST(planned_move_to_the_standby_is_a_switchover)
 {
     struct world w;
-    begin_in_sync(&w);
+    setup_in_sync(&w);
     const struct instance *instance = world_instance(&w, "p0");
     CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
     CHECK_STR(world_plan(&w), "ASSIGNED p0@3>w2 drain\n");
     CHECK_INT(world_run(&w), 1);
-    CHECK(instance->target_follows && instance_is_target_held(instance));
+    CHECK(instance->target_follows && instance_is_target_paused(instance));
     /* The source's assignment is revoked immediately. */
     CHECK_INT(instance_desired_epoch(instance, control_worker(w.control, "w1")), 0);
     CHECK_STR(instance->ran_on, "w1");
     CHECK_INT(world_report(&w, "w1", "g", "p0", 1, RUN_STOPPED), 0);
-    CHECK(!instance_is_target_held(instance));
+    CHECK(!instance_is_target_paused(instance));
     CHECK_STR(instance->ran_on, "w2");
     CHECK_INT(instance->ran_epoch, 2);
     CHECK_INT(world_report(&w, "w2", "g", "p0", 2, RUN_RUNNING), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w2@2");
-    end(&w);
-    begin_in_sync(&w); /* If the target fails before the source stops, the source restarts with its own state. */
+    teardown(&w);
+    setup_in_sync(&w); /* If the target fails before the source stops, the source restarts with its own state. */
     CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
     CHECK_INT(world_run(&w), 1);
     CHECK_INT(world_lose(&w, "w2"), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@3");
     CHECK_STR(world_instance(&w, "p0")->ran_on, "w1");
-    end(&w);
-    begin_in_sync(&w); /* The source fails, and its failover was planned before the move started. */
-    struct command *cmd = loss(&w, "w2");
+    teardown(&w);
+    setup_in_sync(&w); /* The source fails, and its failover was planned before the move started. */
+    struct command *cmd = loss_command(&w, "w2");
     CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
     CHECK_INT(world_run(&w), 1);
     CHECK_INT(world_apply(&w, cmd), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");
-    CHECK(!instance_is_target_held(world_instance(&w, "p0")));
-    end(&w);
-    begin_in_sync(&w); /* The source fails, and the loss command contains no moves. */
+    CHECK(!instance_is_target_paused(world_instance(&w, "p0")));
+    teardown(&w);
+    setup_in_sync(&w); /* The source fails, and the loss command contains no moves. */
     CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
     CHECK_INT(world_run(&w), 1);
     CHECK_INT(world_lose(&w, "w1"), 0);
-    CHECK(!instance_is_target_held(world_instance(&w, "p0")));
+    CHECK(!instance_is_target_paused(world_instance(&w, "p0")));
     CHECK_STR(world_instance(&w, "p0")->ran_on, "w2");
-    end(&w);
+    teardown(&w);
 }
 
 /* Sets up a failed takeover. w1 is declared lost, but it had already fenced its standby and continued alone. */
-static void begin_stale(struct world *w)
+static void setup_stale(struct world *w)
 {
-    begin_in_sync(w);
+    setup_in_sync(w);
     CHECK_INT(world_lose(w, "w1"), 0);
     CHECK_INT(world_report(w, "w2", "g", "p0", 2, RUN_STALE), 0);
     CHECK(strstr(world_events(w), "standby_failed") != NULL);
@@ -409,27 +409,27 @@ static void begin_stale(struct world *w)
 TEST(pipeline_returns_to_the_previous_primary_if_the_standby_was_stale)
 {
     struct world w;
-    begin_stale(&w);
+    setup_stale(&w);
     CHECK_INT(world_join(&w, "w1", 1), 0);
     (void)world_run(&w);
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@3");
-    end(&w);
+    teardown(&w);
 }
 
 TEST(wait_for_the_previous_primary_of_a_stale_standby_times_out)
 {
     struct world w;
-    begin_stale(&w);
-    world_pass(&w, 4999);
+    setup_stale(&w);
+    world_advance(&w, 4999);
     (void)world_run(&w);
     CHECK_STR(world_show(&w, "p0"), "p0 Failed -@1");
-    world_pass(&w, 1);
+    world_advance(&w, 1);
     (void)world_run(&w);
     const struct instance *instance = world_instance(&w, "p0");
     CHECK_INT(instance->status, INSTANCE_DEPLOYING);
     /* The state is still recorded, so the new worker will report its loss. */
     CHECK(instance->has_state && instance->ran_epoch == 1);
-    end(&w);
+    teardown(&w);
 }
 
 /* The move was planned while the primary was alive, but is committed after the primary's loss. */
@@ -438,7 +438,7 @@ TEST(late_move_does_not_interrupt_a_takeover)
     static const enum move_reason reasons[] = { MOVE_MANUAL, MOVE_DRAIN, MOVE_REBALANCE, MOVE_FAILOVER, MOVE_CONNECTOR_FAILURE };
     for (size_t i = 0; i < 2 * ARRAY_COUNT(reasons); i++) {
         struct world w;
-        begin_in_sync(&w);
+        setup_in_sync(&w);
         struct command *cmd = world_command(&w, COMMAND_ASSIGNED);
         struct command_move *move = command_items(cmd, 1, sizeof *move);
         *move = (struct command_move){ .pipeline_id = command_text(cmd, text_of(world_instance(&w, "p0")->pipeline_id)), .after_epoch = 2,
@@ -448,7 +448,7 @@ TEST(late_move_does_not_interrupt_a_takeover)
         CHECK_INT(world_lose(&w, "w1"), 0);
         CHECK_INT(world_apply(&w, cmd), ERR_STALE);
         CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");
-        end(&w);
+        teardown(&w);
     }
 }
 
@@ -456,7 +456,7 @@ TEST(late_move_does_not_interrupt_a_takeover)
 TEST(move_is_aborted_to_wait_for_the_disk_state_of_a_lost_source)
 {
     struct world w;
-    begin_with(&w, true);
+    setup_with(&w, true);
     CHECK_INT(world_move(&w, world_instance(&w, "p0"), "w3"), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w3@2");
     CHECK_INT(world_lose(&w, "w1"), 0);
@@ -464,19 +464,19 @@ TEST(move_is_aborted_to_wait_for_the_disk_state_of_a_lost_source)
     CHECK_STR(world_plan(&w), "");
     CHECK_INT(world_join(&w, "w1", 2), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@3");
-    end(&w);
-    begin_in_sync_with(&w, true); /* The source restarts before its loss is detected. */
+    teardown(&w);
+    setup_in_sync_with(&w, true); /* The source restarts before its loss is detected. */
     CHECK_INT(world_move(&w, world_instance(&w, "p0"), "w3"), 0);
     CHECK_INT(world_join(&w, "w1", 2), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@4");
-    end(&w);
+    teardown(&w);
 }
 
 /* Starts moving p0 from w1 to w3 while its standby is on w2. With `is_prepared`, the move advances until w1 is asked to
  * stop. */
-static void begin_moving_past_it(struct world *w, bool is_prepared)
+static void setup_move_to_third(struct world *w, bool is_prepared)
 {
-    begin_in_sync(w);
+    setup_in_sync(w);
     CHECK_INT(world_move(w, world_instance(w, "p0"), "w3"), 0);
     CHECK_STR(world_show(w, "p0"), "p0 Migrating w1@1>w3@3+w2@2");
     CHECK_INT(instance_desired_epoch(world_instance(w, "p0"), control_worker(w->control, "w2")), 2);
@@ -487,19 +487,19 @@ static void begin_moving_past_it(struct world *w, bool is_prepared)
 TEST(standby_is_kept_during_a_move_to_a_third_worker)
 {
     struct world w;
-    begin_moving_past_it(&w, true);
+    setup_move_to_third(&w, true);
     CHECK_INT(world_report(&w, "w1", "g", "p0", 1, RUN_STOPPED), 0);
-    CHECK(!instance_is_target_held(world_instance(&w, "p0")));
+    CHECK(!instance_is_target_paused(world_instance(&w, "p0")));
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w3@3+w2@2");
     CHECK_INT(world_report(&w, "w3", "g", "p0", 3, RUN_RUNNING), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w3@3");
-    end(&w);
+    teardown(&w);
     for (int i = 0; i < 2; i++) { /* If the target is lost or fails, the primary and the standby are unchanged. */
-        begin_moving_past_it(&w, false);
+        setup_move_to_third(&w, false);
         if (i == 0) CHECK_INT(world_lose(&w, "w3"), 0);
         else CHECK_INT(world_report(&w, "w3", "g", "p0", 3, RUN_FAILED), 0);
         CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1+w2@2");
-        end(&w);
+        teardown(&w);
     }
 }
 
@@ -507,18 +507,18 @@ TEST(standby_takes_over_if_the_source_of_a_move_is_lost)
 {
     struct world w;
     for (int is_prepared = 0; is_prepared < 2; is_prepared++) {
-        begin_moving_past_it(&w, is_prepared);
+        setup_move_to_third(&w, is_prepared);
         world_close(&w, "w1");
         CHECK_STR(world_plan(&w), "WORKER_LOST w1 closed\n");
         CHECK_INT(world_run(&w), 1);
         CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");
-        CHECK(!instance_is_target_held(world_instance(&w, "p0")));
+        CHECK(!instance_is_target_paused(world_instance(&w, "p0")));
         CHECK_INT(instance_desired_epoch(world_instance(&w, "p0"), control_worker(w.control, "w3")), 0);
         CHECK_INT(world_report(&w, "w2", "g", "p0", 2, RUN_RUNNING), 0);
         CHECK_STR(world_show(&w, "p0"), "p0 Running w2@2");
-        CHECK_INT(world_says(&w, "p0", 0, 0), 0);
+        CHECK_INT(world_report_primary(&w, "p0", 0, 0), 0);
         CHECK_STR(world_plan(&w), "ASSIGNED p0@4>w3 standby\n");
-        end(&w);
+        teardown(&w);
     }
 }
 
@@ -527,20 +527,20 @@ TEST(standby_takes_over_if_the_source_of_a_move_is_lost)
 TEST(standby_takes_over_if_the_move_target_did_not_receive_the_state)
 {
     struct world w;
-    begin_moving_past_it(&w, true);
+    setup_move_to_third(&w, true);
     CHECK_INT(world_report(&w, "w1", "g", "p0", 1, RUN_STOPPED), 0);
     CHECK_INT(world_lose(&w, "w1"), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w3@3+w2@2");
-    CHECK_INT(world_lacks_state(&w, world_instance(&w, "p0")), 0);
+    CHECK_INT(world_report_missing_state(&w, world_instance(&w, "p0")), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");
     CHECK_INT(world_instance(&w, "p0")->states_lost, 0);
-    end(&w);
-    begin_moving_past_it(&w, true); /* A lost target may already have run, so the standby may be stale. */
+    teardown(&w);
+    setup_move_to_third(&w, true); /* A lost target may already have run, so the standby may be stale. */
     CHECK_INT(world_report(&w, "w1", "g", "p0", 1, RUN_STOPPED), 0);
     CHECK_INT(world_lose(&w, "w3"), 0);
     CHECK(world_instance(&w, "p0")->standby.worker == NULL);
     CHECK_INT(world_instance(&w, "p0")->current.epoch, 4);
-    end(&w);
+    teardown(&w);
 }
 
 TEST(standby_prefers_a_different_zone)
@@ -549,13 +549,13 @@ TEST(standby_prefers_a_different_zone)
     world_init(&w);
     CHECK_INT(world_join_with(&w, "w1", 1, 4, 100, "zone", "a"), 0);
     CHECK_INT(world_deploy(&w, 1), 0);
-    CHECK_INT(world_says(&w, "p0", 0, 0), 0);
+    CHECK_INT(world_report_primary(&w, "p0", 0, 0), 0);
     CHECK_STR(world_plan(&w), "");
     CHECK_INT(world_join_with(&w, "w2", 1, 4, 100, "zone", "a"), 0);
     CHECK_STR(world_plan(&w), "ASSIGNED p0@2>w2 standby\n");
     CHECK_INT(world_join_with(&w, "w3", 1, 4, 100, "zone", "b"), 0);
     CHECK_STR(world_plan(&w), "ASSIGNED p0@2>w3 standby\n");
-    end(&w);
+    teardown(&w);
 }
 
 TEST(concurrent_standby_syncs_are_limited)
@@ -567,15 +567,15 @@ TEST(concurrent_standby_syncs_are_limited)
     CHECK_INT(world_deploy(&w, 20), 0);
     for (unsigned i = 0; i < 20; i++) {
         (void)snprintf(name, sizeof name, "p%u", i);
-        CHECK_INT(world_says(&w, name, 0, 0), 0);
+        CHECK_INT(world_report_primary(&w, name, 0, 0), 0);
     }
     for (uint32_t i = 2; i <= 3; i++) CHECK_INT(world_join(&w, (char[]){ 'w', (char)('0' + i), '\0' }, 1), 0);
     CHECK_INT(world_run(&w), 1);
     CHECK_INT(control_worker(w.control, "w2")->standbys_count, 8);
     CHECK_INT(control_worker(w.control, "w3")->standbys_count, 8);
-    CHECK_INT(world_says(&w, "p0", 2, 0), 0);
+    CHECK_INT(world_report_primary(&w, "p0", 2, 0), 0);
     CHECK_STR(world_plan(&w), "ASSIGNED p16@2>w2 standby\n");
-    end(&w);
+    teardown(&w);
 }
 
 TEST(standby_is_evicted_to_free_capacity_for_a_pipeline)
@@ -585,14 +585,14 @@ TEST(standby_is_evicted_to_free_capacity_for_a_pipeline)
     CHECK_INT(world_join_with(&w, "w1", 1, 4, 1, NULL, NULL), 0);
     CHECK_INT(world_deploy(&w, 1), 0);
     CHECK_INT(world_join_with(&w, "w2", 1, 4, 1, NULL, NULL), 0);
-    CHECK_INT(world_says(&w, "p0", 0, 0), 0);
+    CHECK_INT(world_report_primary(&w, "p0", 0, 0), 0);
     CHECK_INT(world_run(&w), 1);
     CHECK_INT(world_put(&w, "{'name':'h','pipelines':[{'name':'q','source':'s'}]}", NULL), 0);
     CHECK_STR(group_instance(control_group(w.control, "h"), "q")->current.worker->id, "w2");
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1");
     CHECK_STR(world_plan(&w), "");
     CHECK_STR(instance_standby_obstacle(w.control, world_instance(&w, "p0")), "the standby was evicted because its worker is full");
-    end(&w);
+    teardown(&w);
 }
 
 /* ---- State on disk ---- */
@@ -601,7 +601,7 @@ TEST(standby_is_evicted_to_free_capacity_for_a_pipeline)
  * holder. */
 static void lose_both(struct world *w)
 {
-    begin_in_sync_with(w, true);
+    setup_in_sync_with(w, true);
     world_close(w, "w1");
     world_close(w, "w2");
     CHECK_STR(world_plan(w), "WORKER_LOST w1 closed p0@3>w2 failover\nWORKER_LOST w2 closed\n");
@@ -622,25 +622,25 @@ TEST(a_pipeline_waits_for_the_worker_that_has_its_state_on_disk)
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w2@3");
     CHECK_STR(world_instance(&w, "p0")->ran_on, "w2");
     CHECK_INT(world_instance(&w, "p0")->ran_epoch, 2);
-    end(&w);
+    teardown(&w);
 }
 
 TEST(wait_for_state_times_out_and_is_skipped_for_diskless_workers)
 {
     struct world w;
     lose_both(&w);
-    world_pass(&w, w.policy.state_wait_ms - 1);
+    world_advance(&w, w.policy.state_wait_ms - 1);
     CHECK_STR(world_plan(&w), "");
-    world_pass(&w, 1);
+    world_advance(&w, 1);
     (void)world_run(&w);
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w3@3");
-    end(&w);
-    begin_in_sync(&w);
+    teardown(&w);
+    setup_in_sync(&w);
     world_close(&w, "w1");
     world_close(&w, "w2");
     (void)world_run(&w);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w3@3");
-    end(&w);
+    teardown(&w);
 }
 
 TEST(cluster_downtime_does_not_count_as_waiting_for_state)
@@ -649,15 +649,15 @@ TEST(cluster_downtime_does_not_count_as_waiting_for_state)
         struct world w;
         lose_both(&w);
         if (!is_leader_new) CHECK_INT(world_lose(&w, "w3"), 0);
-        world_pass(&w, w.policy.state_wait_ms);
-        if (is_leader_new) liveness_reset(&w.seen, w.now_ms);
+        world_advance(&w, w.policy.state_wait_ms);
+        if (is_leader_new) liveness_reset(&w.liveness, w.now_ms);
         else CHECK_INT(world_join(&w, "w3", 2), 0);
-        world_pass(&w, w.policy.state_wait_ms - 1);
+        world_advance(&w, w.policy.state_wait_ms - 1);
         CHECK_STR(world_plan(&w), "");
-        world_pass(&w, 1);
+        world_advance(&w, 1);
         (void)world_run(&w);
         CHECK_STR(world_show(&w, "p0"), "p0 Deploying w3@3");
-        end(&w);
+        teardown(&w);
     }
 }
 
@@ -665,7 +665,7 @@ TEST(declined_pipeline_returns_to_its_state_holder_or_starts_empty_after_the_wai
 {
     for (int returns = 0; returns < 2; returns++) {
         struct world w;
-        begin_with(&w, true);
+        setup_with(&w, true);
         const struct instance *instance = world_instance(&w, "p0");
         CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
         (void)world_run(&w);
@@ -680,36 +680,36 @@ TEST(declined_pipeline_returns_to_its_state_holder_or_starts_empty_after_the_wai
         CHECK_INT(world_apply(&w, cmd), 0);
         CHECK_STR(world_plan(&w), "");
         if (returns) CHECK_INT(world_join(&w, "w1", 2), 0);
-        else world_pass(&w, w.policy.state_wait_ms);
+        else world_advance(&w, w.policy.state_wait_ms);
         (void)world_run(&w);
         CHECK_STR(world_show(&w, "p0"), returns ? "p0 Deploying w1@3" : "p0 Deploying w2@3");
         CHECK(!instance_is_on_other_disk(w.control, instance, instance->current.worker));
-        end(&w);
+        teardown(&w);
     }
 }
 
 TEST(flapping_worker_keeps_a_pipeline_whose_state_is_only_on_its_disk)
 {
     struct world w;
-    begin_with(&w, true);
+    setup_with(&w, true);
     CHECK_INT(world_lose(&w, "w2"), 0);
     CHECK_INT(world_lose(&w, "w3"), 0);
-    for (uint64_t life = 2; life < 6; life++) {
+    for (uint64_t incarnation = 2; incarnation < 6; incarnation++) {
         CHECK_INT(world_lose(&w, "w1"), 0);
-        CHECK_INT(world_join(&w, "w1", life), 0);
-        CHECK_INT(world_join(&w, "w2", life), 0);
+        CHECK_INT(world_join(&w, "w1", incarnation), 0);
+        CHECK_INT(world_join(&w, "w2", incarnation), 0);
         CHECK(strcmp(world_instance(&w, "p0")->current.worker->id, "w1") == 0);
         CHECK_INT(world_lose(&w, "w2"), 0);
     }
     CHECK(worker_is_flapping(control_worker(w.control, "w1")));
-    end(&w);
+    teardown(&w);
 }
 
 /* The previous primary restarts before the loss of the promoted standby is detected. */
 TEST(restarted_primary_does_not_reclaim_the_pipeline_from_a_lost_promoted_standby)
 {
     struct world w;
-    begin_in_sync_with(&w, true);
+    setup_in_sync_with(&w, true);
     CHECK_INT(world_lose(&w, "w1"), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");
     CHECK_INT(world_join(&w, "w1", 2), 0);
@@ -719,64 +719,64 @@ TEST(restarted_primary_does_not_reclaim_the_pipeline_from_a_lost_promoted_standb
     CHECK_INT(world_join(&w, "w2", 2), 0);
     (void)world_run(&w);
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w2@3");
-    end(&w);
+    teardown(&w);
 }
 
 TEST(in_sync_standby_takes_over_from_a_silent_worker)
 {
     struct world w;
-    begin(&w);
+    setup(&w);
     CHECK_INT(world_run(&w), 1);
     /* The standby is not in sync yet, so a takeover would reset the state. */
     CHECK_INT(world_silent(&w, "w1"), ERR_STALE);
-    CHECK_INT(world_says(&w, "p0", 2, 0), 0);
+    CHECK_INT(world_report_primary(&w, "p0", 2, 0), 0);
     CHECK_INT(world_silent(&w, "w3"), ERR_STALE);
     CHECK_INT(world_silent(&w, "w1"), 0);
     CHECK_STR(world_events(&w), "worker_silent migration_started");
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");
-    CHECK(worker_takes_work(control_worker(w.control, "w1")));
+    CHECK(worker_is_ready(control_worker(w.control, "w1")));
     CHECK_INT(instance_desired_epoch(world_instance(&w, "p0"), control_worker(w.control, "w1")), 0);
-    CHECK_INT(world_remembers(&w, "w2", world_instance(&w, "p0"), 2, 0, 0), 0);
+    CHECK_INT(world_report_stateful(&w, "w2", world_instance(&w, "p0"), 2, 0, 0), 0);
     CHECK_INT(world_run(&w), 1);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w2@2~w3@3");
-    end(&w);
+    teardown(&w);
 }
 
 TEST(silent_standby_is_replaced)
 {
     struct world w;
-    begin_in_sync(&w);
+    setup_in_sync(&w);
     CHECK_INT(world_silent(&w, "w2"), 0);
     CHECK_STR(world_events(&w), "worker_silent standby_failed");
     CHECK_INT(world_run(&w), 1);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1~w3@3");
-    end(&w);
+    teardown(&w);
 }
 
 /* The primary's network fails. Its broker connection breaks first, and its coordinator connection later. */
 TEST(standby_is_kept_while_a_third_worker_is_probed)
 {
     struct world w;
-    begin_in_sync(&w);
-    CHECK_INT(world_waits(&w, "w1", "g", "p0", 1, "away", 0), 0);
-    world_pass(&w, 1000);
+    setup_in_sync(&w);
+    CHECK_INT(world_report_waiting(&w, "w1", "g", "p0", 1, "away", 0), 0);
+    world_advance(&w, 1000);
     CHECK_INT(world_run(&w), 1);
     CHECK(world_instance(&w, "p0")->target.worker == control_worker(w.control, "w3") && world_instance(&w, "p0")->standby.is_in_sync);
     world_close(&w, "w1");
     CHECK_INT(world_run(&w), 1);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");
-    end(&w);
+    teardown(&w);
 }
 
 TEST(standby_worker_is_probed_only_after_a_delay)
 {
     struct world w;
-    begin_in_sync(&w);
+    setup_in_sync(&w);
     CHECK_INT(world_lose(&w, "w3"), 0);
-    CHECK_INT(world_waits(&w, "w1", "g", "p0", 1, "away", 0), 0);
-    world_pass(&w, 4999);
+    CHECK_INT(world_report_waiting(&w, "w1", "g", "p0", 1, "away", 0), 0);
+    world_advance(&w, 4999);
     CHECK_STR(world_plan(&w), "");
-    world_pass(&w, 1);
+    world_advance(&w, 1);
     CHECK_STR(world_plan(&w), "ASSIGNED p0@3>w2 connector_failure\n");
-    end(&w);
+    teardown(&w);
 }

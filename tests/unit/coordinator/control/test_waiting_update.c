@@ -24,12 +24,12 @@ static void start(struct world *w)
     world_settle(w);
     CHECK_INT(world_put(w, GROUP("b"), "mq"), 0);
     CHECK_STR(world_show(w, "p0"), "p0 Deploying w1@2");
-    CHECK_INT(world_waits_to_replace(w, "w1", "g", "p0", 2, "refused"), 0);
-    CHECK(instance_is_run(p0(w)) && instance_version_there(p0(w)) == 1);
+    CHECK_INT(world_report_update_waiting(w, "w1", "g", "p0", 2, "refused"), 0);
+    CHECK(instance_is_running(p0(w)) && instance_running_version(p0(w)) == 1);
     CHECK_STR(instance_error(p0(w)), "refused");
 }
 /* Checks that the worker first runs program "a" at `epoch`, and that the update then resumes and completes. */
-static void check_goes_on(struct world *w, const char *worker, uint64_t epoch)
+static void check_update_resumes(struct world *w, const char *worker, uint64_t epoch)
 {
     CHECK_STR(source(w), "a");
     CHECK(world_survives_snapshot(w));
@@ -39,7 +39,7 @@ static void check_goes_on(struct world *w, const char *worker, uint64_t epoch)
     CHECK(world_survives_snapshot(w));
     CHECK_INT(world_report(w, worker, "g", "p0", epoch + 1, RUN_RUNNING), 0);
     CHECK_INT(control_group(w->control, "g")->rollout.state, ROLLOUT_DONE);
-    CHECK(p0(w)->previous.count == 0 && instance_version_there(p0(w)) == 2);
+    CHECK(p0(w)->previous.count == 0 && instance_running_version(p0(w)) == 2);
 }
 
 TEST(failover_starts_the_previous_program)
@@ -49,7 +49,7 @@ TEST(failover_starts_the_previous_program)
     world_close(&w, "w1");
     CHECK_STR(world_plan(&w), "WORKER_LOST w1 closed p0@3>w2 failover\n");
     world_run(&w);
-    check_goes_on(&w, "w2", 3);
+    check_update_resumes(&w, "w2", 3);
     world_free(&w);
 }
 
@@ -61,7 +61,7 @@ TEST(previous_program_is_retried_if_it_fails_on_a_restarted_worker)
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@3");
     CHECK_INT(world_report(&w, "w1", "g", "p0", 3, RUN_FAILED), 0);
     CHECK_STR(source(&w), "a");
-    world_pass(&w, 2000);
+    world_advance(&w, 2000);
     CHECK_STR(world_plan(&w), "");
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@4");
     world_free(&w);
@@ -73,7 +73,7 @@ TEST(restarted_worker_starts_the_previous_program)
     start(&w);
     CHECK_INT(world_join_with(&w, "w1", 2, 4, 100, "zone", "a"), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@3");
-    check_goes_on(&w, "w1", 3);
+    check_update_resumes(&w, "w1", 3);
     world_free(&w);
 }
 
@@ -84,28 +84,28 @@ TEST(drain_moves_the_previous_program)
     CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
     world_run(&w);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@2>w2@3");
-    CHECK(instance_is_run(p0(&w)) && instance_is_target_held(p0(&w)));
+    CHECK(instance_is_running(p0(&w)) && instance_is_target_paused(p0(&w)));
     CHECK_INT(world_report(&w, "w2", "g", "p0", 3, RUN_PREPARED), 0);
     CHECK_INT(world_report(&w, "w1", "g", "p0", 2, RUN_STOPPED), 0);
-    check_goes_on(&w, "w2", 3);
+    check_update_resumes(&w, "w2", 3);
     world_free(&w);
 }
 
 TEST(previous_program_takes_priority_over_an_update_being_prepared_elsewhere)
 {
-    for (uint32_t what = 0; what < 3; what++) {
+    for (uint32_t variant = 0; variant < 3; variant++) {
         struct world w;
         start(&w);
         CHECK_INT(world_join_with(&w, "w3", 1, 4, 100, "zone", "b"), 0);
         CHECK_INT(world_put(&w, IN_ZONE("b", "b"), "mq"), 0);
         CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@2>w3@3");
         CHECK(instance_must_reach(p0(&w)));
-        if (what == 0) world_close(&w, "w1");
-        else if (what == 1) CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
+        if (variant == 0) world_close(&w, "w1");
+        else if (variant == 1) CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
         else CHECK_INT(world_join_with(&w, "w1", 2, 4, 100, "zone", "a"), 0);
         world_run(&w);
         CHECK_STR(source(&w), "a");
-        CHECK_STR(world_show(&w, "p0"), what == 0 ? "p0 Migrating w1@2>w3@4" : what == 1 ? "p0 Migrating w1@2>w2@4" : "p0 Deploying w1@4");
+        CHECK_STR(world_show(&w, "p0"), variant == 0 ? "p0 Migrating w1@2>w3@4" : variant == 1 ? "p0 Migrating w1@2>w2@4" : "p0 Deploying w1@4");
         CHECK(world_survives_snapshot(&w));
         for (uint32_t i = 0; i < 3; i++) {
             world_settle(&w);
@@ -123,7 +123,7 @@ TEST(update_resumes_immediately_if_the_previous_program_cannot_connect)
     start(&w);
     world_close(&w, "w1");
     world_run(&w);
-    CHECK_INT(world_waits(&w, "w2", "g", "p0", 3, "its own broker is away", 0), 0);
+    CHECK_INT(world_report_waiting(&w, "w2", "g", "p0", 3, "its own broker is away", 0), 0);
     CHECK_STR(source(&w), "b");
     CHECK_INT(p0(&w)->last_epoch, 4);
     world_free(&w);
@@ -133,13 +133,13 @@ TEST(update_that_cannot_connect_after_replacing_the_program_is_rolled_back_early
 {
     struct world w;
     start(&w);
-    world_pass(&w, w.policy.outage_ms + 1);
+    world_advance(&w, w.policy.outage_ms + 1);
     CHECK(strstr(world_plan(&w), "ROLLOUT_FAILED") == NULL); /* Program "a" is still running. */
-    CHECK_INT(world_waits(&w, "w1", "g", "p0", 2, "refused", 0), 0); /* The worker no longer runs program "a". */
-    CHECK(!instance_is_run(p0(&w)) && instance_version_there(p0(&w)) == 2);
-    world_pass(&w, w.policy.outage_ms - 1);
+    CHECK_INT(world_report_waiting(&w, "w1", "g", "p0", 2, "refused", 0), 0); /* The worker no longer runs program "a". */
+    CHECK(!instance_is_running(p0(&w)) && instance_running_version(p0(&w)) == 2);
+    world_advance(&w, w.policy.outage_ms - 1);
     CHECK(strstr(world_plan(&w), "ROLLOUT_FAILED") == NULL);
-    world_pass(&w, 1);
+    world_advance(&w, 1);
     CHECK(strstr(world_plan(&w), "ROLLOUT_FAILED") != NULL);
     world_run(&w);
     CHECK_STR(source(&w), "a");
@@ -154,10 +154,10 @@ TEST(outage_of_a_broker_used_by_both_versions_gets_the_full_timeout)
     CHECK(world_join(&w, "w1", 1) == 0 && world_connector(&w, "mq", "b1") == 0 && world_put(&w, GROUP("a"), "mq") == 0);
     world_settle(&w);
     CHECK_INT(world_put(&w, GROUP("b"), "mq"), 0);
-    CHECK_INT(world_waits(&w, "w1", "g", "p0", 2, "refused", 0), 0);
-    world_pass(&w, w.policy.stuck_ms - 1);
+    CHECK_INT(world_report_waiting(&w, "w1", "g", "p0", 2, "refused", 0), 0);
+    world_advance(&w, w.policy.stuck_ms - 1);
     CHECK(strstr(world_plan(&w), "ROLLOUT_FAILED") == NULL);
-    world_pass(&w, 1);
+    world_advance(&w, 1);
     CHECK(strstr(world_plan(&w), "ROLLOUT_FAILED") != NULL);
     world_free(&w);
 }

@@ -12,24 +12,24 @@ void world_init(struct world *w)
     *w = (struct world){ .control = control_new(), .policy = PLAN_POLICY_DEFAULT, .wall_ms = 1000000, .now_ms = 5000 };
     w->control->format = CONTROL_FORMAT;
     rng_init(&w->ids, 7);
-    liveness_init(&w->seen, &(struct liveness_options){
+    liveness_init(&w->liveness, &(struct liveness_options){
                                 .self = 1, .silence_ms = 1000, .heartbeat_timeout_ms = 15000, .grace_ms = 3000, .node_silence_ms = 3000 });
 }
 
 void world_free(struct world *w)
 {
     control_free(w->control);
-    liveness_free(&w->seen);
+    liveness_free(&w->liveness);
     text_builder_free(&w->trace);
 }
 
-void world_pass(struct world *w, uint64_t ms)
+void world_advance(struct world *w, uint64_t ms)
 {
     w->wall_ms += ms;
     w->now_ms += ms;
     MAP_EACH(entry, &w->control->workers) {
         const struct worker *worker = entry->value;
-        liveness_heartbeat(&w->seen, worker->session, 0, 0, w->now_ms);
+        liveness_heartbeat(&w->liveness, worker->session, 0, 0, w->now_ms);
     }
 }
 
@@ -66,14 +66,14 @@ int world_join_with(struct world *w, const char *id, uint64_t incarnation, uint3
         .transport = TRANSPORT_WS,
         .session = ++w->session,
         .workers_max = LIMIT_WORKERS_MAX,
-        .state_disk = w->has_disks ? STATE_DISK_KEPT : STATE_DISK_NONE,
+        .state_disk = w->has_disks ? STATE_DISK_PERSISTENT : STATE_DISK_NONE,
     };
     if (label != NULL) {
         joined->labels.items = command_items(cmd, 1, sizeof *joined->labels.items);
         joined->labels.items[joined->labels.count++] =
             (struct command_label){.key = command_text(cmd, text_of(label)), .value = command_text(cmd, text_of(value))};
     }
-    liveness_opened(&w->seen, id, w->session, 1, TRANSPORT_WS, w->now_ms);
+    liveness_opened(&w->liveness, id, w->session, 1, TRANSPORT_WS, w->now_ms);
     return world_apply(w, cmd);
 }
 
@@ -85,7 +85,7 @@ int world_join(struct world *w, const char *id, uint64_t incarnation)
 void world_close(struct world *w, const char *id)
 {
     const struct worker *worker = control_worker(w->control, id);
-    liveness_closed(&w->seen, id, worker->session, worker->coordinator, WORKER_REASON_CLOSED, w->now_ms);
+    liveness_closed(&w->liveness, id, worker->session, worker->coordinator, WORKER_REASON_CLOSED, w->now_ms);
 }
 
 int world_lose(struct world *w, const char *id)
@@ -155,7 +155,7 @@ struct spec *world_spec(const char *json)
 static struct plan_input input_of(struct world *w)
 {
     return (struct plan_input){.control = w->control,
-                               .seen = &w->seen,
+                               .liveness = &w->liveness,
                                .policy = &w->policy,
                                .now_ms = w->now_ms,
                                .wall_ms = w->wall_ms,
@@ -217,7 +217,7 @@ int world_report(struct world *w, const char *worker, const char *group, const c
     return world_apply(w, cmd);
 }
 
-static int waits(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch, const char *error, uint64_t seq,
+static int report_waiting(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch, const char *error, uint64_t seq,
                  bool is_former_running)
 {
     struct command *cmd = world_command(w, COMMAND_REPORTED);
@@ -230,14 +230,14 @@ static int waits(struct world *w, const char *worker, const char *group, const c
     return world_apply(w, cmd);
 }
 
-int world_waits(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch, const char *error, uint64_t seq)
+int world_report_waiting(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch, const char *error, uint64_t seq)
 {
-    return waits(w, worker, group, instance, epoch, error, seq, false);
+    return report_waiting(w, worker, group, instance, epoch, error, seq, false);
 }
 
-int world_waits_to_replace(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch, const char *error)
+int world_report_update_waiting(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch, const char *error)
 {
-    return waits(w, worker, group, instance, epoch, error, 0, true);
+    return report_waiting(w, worker, group, instance, epoch, error, 0, true);
 }
 
 int world_move(struct world *w, const struct instance *instance, const char *target)
@@ -249,7 +249,7 @@ int world_move(struct world *w, const struct instance *instance, const char *tar
     return rc != 0 ? rc : world_apply(w, cmd);
 }
 
-int world_lacks_state(struct world *w, const struct instance *instance)
+int world_report_missing_state(struct world *w, const struct instance *instance)
 {
     struct command *cmd = world_command(w, COMMAND_REPORTED);
     struct command_report *report = one_report(cmd, instance->target.worker->id, instance->pipeline_id, instance->target.epoch, RUN_PREPARED);
@@ -257,7 +257,7 @@ int world_lacks_state(struct world *w, const struct instance *instance)
     return world_apply(w, cmd);
 }
 
-int world_remembers(struct world *w, const char *worker, const struct instance *instance, uint64_t epoch, uint64_t standby, uint64_t standby_lost)
+int world_report_stateful(struct world *w, const char *worker, const struct instance *instance, uint64_t epoch, uint64_t standby, uint64_t standby_lost)
 {
     struct command *cmd = world_command(w, COMMAND_REPORTED);
     struct command_report *report = one_report(cmd, worker, instance->pipeline_id, epoch, RUN_RUNNING);
@@ -267,10 +267,10 @@ int world_remembers(struct world *w, const char *worker, const struct instance *
     return world_apply(w, cmd);
 }
 
-int world_says(struct world *w, const char *name, uint64_t standby, uint64_t standby_lost)
+int world_report_primary(struct world *w, const char *name, uint64_t standby, uint64_t standby_lost)
 {
     const struct instance *instance = world_instance(w, name);
-    return world_remembers(w, instance->current.worker->id, instance, instance->current.epoch, standby, standby_lost);
+    return world_report_stateful(w, instance->current.worker->id, instance, instance->current.epoch, standby, standby_lost);
 }
 
 struct collector {

@@ -8,7 +8,7 @@
 
 struct world {
     struct control *control;
-    struct liveness seen;
+    struct liveness liveness;
     struct plan_policy policy;
     struct rng ids;
     uint64_t index;
@@ -22,7 +22,7 @@ struct world {
 void world_init(struct world *w);
 void world_free(struct world *w);
 /* Advances both clocks and records a heartbeat from every worker. */
-void world_pass(struct world *w, uint64_t ms);
+void world_advance(struct world *w, uint64_t ms);
 
 /* Encodes, decodes and applies a command, as the replicated log would. Frees `cmd`. */
 int world_apply(struct world *w, struct command *cmd);
@@ -50,19 +50,19 @@ int world_deploy(struct world *w, uint32_t pipelines);
 int world_report(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch, enum run_state state);
 /* Reports that an instance is waiting for the connector `mq` because of `error`. Pass 0 for `seq` to omit the sequence
  * number. */
-int world_waits(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch, const char *error, uint64_t seq);
+int world_report_waiting(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch, const char *error, uint64_t seq);
 /* Reports that an update is waiting for the connector `mq` while the previous program keeps running. */
-int world_waits_to_replace(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch, const char *error);
+int world_report_update_waiting(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch, const char *error);
 /* Starts a manual migration of the instance to the worker `target`. */
 int world_move(struct world *w, const struct instance *instance, const char *target);
 /* Reports that the target of the instance's move could not fetch the state from the source, so the standby should take
  * over. */
-int world_lacks_state(struct world *w, const struct instance *instance);
+int world_report_missing_state(struct world *w, const struct instance *instance);
 /* Reports that `worker` is running the instance with state. `standby` is the epoch of an in-sync standby and
  * `standby_lost` is the epoch of a lost standby. Use 0 for none. */
-int world_remembers(struct world *w, const char *worker, const struct instance *instance, uint64_t epoch, uint64_t standby, uint64_t standby_lost);
+int world_report_stateful(struct world *w, const char *worker, const struct instance *instance, uint64_t epoch, uint64_t standby, uint64_t standby_lost);
 /* Calls world_report_stateful() for the instance `name` of group "g", using its current worker and epoch. */
-int world_says(struct world *w, const char *name, uint64_t standby, uint64_t standby_lost);
+int world_report_primary(struct world *w, const char *name, uint64_t standby, uint64_t standby_lost);
 /* Makes every connected worker report all of its assignments as running. */
 void world_settle(struct world *w);
 

@@ -23,86 +23,86 @@ TEST(worker_identity_is_converted_to_a_join_command)
     command_free(command);
 }
 
-struct door { /* A cluster without API keys. */
+struct fixture { /* A cluster without API keys. */
     struct state state;
     struct auth_keys keys;
     struct liveness liveness;
     struct text_builder why;
 };
 
-static void door_init(struct door *door)
+static void fixture_init(struct fixture *fixture)
 {
-    *door = (struct door){ 0 };
-    state_init(&door->state);
-    liveness_init(&door->liveness, &(struct liveness_options){ .self = 1, .silence_ms = 1000, .heartbeat_timeout_ms = 15000, .grace_ms = 3000 });
+    *fixture = (struct fixture){ 0 };
+    state_init(&fixture->state);
+    liveness_init(&fixture->liveness, &(struct liveness_options){ .self = 1, .silence_ms = 1000, .heartbeat_timeout_ms = 15000, .grace_ms = 3000 });
 }
 
-static void door_free(struct door *door)
+static void fixture_free(struct fixture *fixture)
 {
-    liveness_free(&door->liveness);
-    state_free(&door->state);
-    text_builder_free(&door->why);
+    liveness_free(&fixture->liveness);
+    state_free(&fixture->state);
+    text_builder_free(&fixture->why);
 }
 
 /* Returns "" if the worker may join, and the error code otherwise. */
-static const char *knock(struct door *door, const struct wire_identity *identity, uint64_t now_ms)
+static const char *try_join(struct fixture *fixture, const struct wire_identity *identity, uint64_t now_ms)
 {
-    struct join_facts facts = { .keys = &door->keys, .control = door->state.control, .liveness = &door->liveness, .wall_ms = NOW_MS, .now_ms = now_ms };
-    text_builder_clear(&door->why);
-    const char *code = join_refusal(identity, &facts, &door->why);
-    INVARIANT((code == NULL) == (door->why.length == 0));
+    struct join_context context = { .keys = &fixture->keys, .control = fixture->state.control, .liveness = &fixture->liveness, .wall_ms = NOW_MS, .now_ms = now_ms };
+    text_builder_clear(&fixture->why);
+    const char *code = join_refusal(identity, &context, &fixture->why);
+    INVARIANT((code == NULL) == (fixture->why.length == 0));
     return code == NULL ? "" : code;
 }
 
 TEST(names_and_labels_have_limits)
 {
-    struct door door;
-    door_init(&door);
+    struct fixture fixture;
+    fixture_init(&fixture);
     struct wire_identity identity = { .worker_id = "w", .api_key = "", .labels_count = LIMIT_LABELS_MAX };
-    CHECK_STR(knock(&door, &identity, 0), "");
+    CHECK_STR(try_join(&fixture, &identity, 0), "");
     identity.labels_count++;
-    CHECK_STR(knock(&door, &identity, 0), "invalid_request");
-    CHECK_STR(knock(&door, &(struct wire_identity){ .worker_id = "-w", .api_key = "" }, 0), "invalid_request");
-    door_free(&door);
+    CHECK_STR(try_join(&fixture, &identity, 0), "invalid_request");
+    CHECK_STR(try_join(&fixture, &(struct wire_identity){ .worker_id = "-w", .api_key = "" }, 0), "invalid_request");
+    fixture_free(&fixture);
 }
 
 TEST(incarnation_over_a_day_ahead_is_rejected_unless_it_follows_the_previous_one)
 {
-    struct door door;
-    door_init(&door);
+    struct fixture fixture;
+    fixture_init(&fixture);
     struct wire_identity identity = { .worker_id = "w-1", .api_key = "", .address = "http://w-1", .incarnation = NOW_MS + DAY_MS };
-    CHECK_STR(knock(&door, &identity, 0), "");
+    CHECK_STR(try_join(&fixture, &identity, 0), "");
     identity.incarnation++;
-    CHECK_STR(knock(&door, &identity, 0), "invalid_request");
-    CHECK_STR(text_builder_cstr(&door.why), "the start time (incarnation) of worker w-1 is 24 hours ahead of the coordinator's clock. Synchronize the clocks");
+    CHECK_STR(try_join(&fixture, &identity, 0), "invalid_request");
+    CHECK_STR(text_builder_cstr(&fixture.why), "the start time (incarnation) of worker w-1 is 24 hours ahead of the coordinator's clock. Synchronize the clocks");
     /* A stored incarnation can be in the future if the coordinator's clock was set back. */
-    state_join(&door.state, "w-1", NOW_MS + 9 * DAY_MS);
+    state_join(&fixture.state, "w-1", NOW_MS + 9 * DAY_MS);
     identity.incarnation = NOW_MS + 9 * DAY_MS + 1;
-    CHECK_STR(knock(&door, &identity, 0), "");
+    CHECK_STR(try_join(&fixture, &identity, 0), "");
     identity.incarnation++;
-    CHECK_STR(knock(&door, &identity, 0), "invalid_request");
-    door_free(&door);
+    CHECK_STR(try_join(&fixture, &identity, 0), "invalid_request");
+    fixture_free(&fixture);
 }
 
 TEST(worker_id_in_use_is_granted_only_to_a_successor_process)
 {
-    struct door door;
-    door_init(&door);
-    state_join(&door.state, "w-1", 5);
-    struct worker *worker = control_worker(door.state.control, "w-1");
+    struct fixture fixture;
+    fixture_init(&fixture);
+    state_join(&fixture.state, "w-1", 5);
+    struct worker *worker = control_worker(fixture.state.control, "w-1");
     mem_replace(&worker->address, "http://a:9000");
-    liveness_opened(&door.liveness, "w-1", worker->session, 1, TRANSPORT_WS, 100);
+    liveness_opened(&fixture.liveness, "w-1", worker->session, 1, TRANSPORT_WS, 100);
     struct wire_identity other = { .worker_id = "w-1", .api_key = "", .incarnation = 6, .address = "http://b:9000" };
-    CHECK_STR(knock(&door, &other, 200), "worker_in_use");
+    CHECK_STR(try_join(&fixture, &other, 200), "worker_in_use");
     /* The same address implies a restart, because two processes cannot listen on it. */
     other.address = "http://a:9000";
-    CHECK_STR(knock(&door, &other, 200), "");
+    CHECK_STR(try_join(&fixture, &other, 200), "");
     other = (struct wire_identity){ .worker_id = "w-1", .api_key = "", .incarnation = 5, .address = "http://b:9000" };
-    CHECK_STR(knock(&door, &other, 200), ""); /* The same process is switching to another coordinator. */
+    CHECK_STR(try_join(&fixture, &other, 200), ""); /* The same process is switching to another coordinator. */
     other.incarnation = 6;
-    CHECK_STR(knock(&door, &other, 1099), "worker_in_use");
-    CHECK_STR(knock(&door, &other, 1100), ""); /* The old process has timed out, so its machine may have failed. */
-    liveness_closed(&door.liveness, "w-1", worker->session, 1, WORKER_REASON_CLOSED, 300);
-    CHECK_STR(knock(&door, &other, 300), "");
-    door_free(&door);
+    CHECK_STR(try_join(&fixture, &other, 1099), "worker_in_use");
+    CHECK_STR(try_join(&fixture, &other, 1100), ""); /* The old process has timed out, so its machine may have failed. */
+    liveness_closed(&fixture.liveness, "w-1", worker->session, 1, WORKER_REASON_CLOSED, 300);
+    CHECK_STR(try_join(&fixture, &other, 300), "");
+    fixture_free(&fixture);
 }

@@ -14,7 +14,7 @@
 
 #define WAIT_MS 20000u
 
-struct desk {
+struct fixture {
     struct state state;
     struct net_loop *loop;
     struct backend backend;
@@ -29,34 +29,34 @@ struct desk {
 
 static void status(void *self, struct replog_status *out)
 {
-    uint32_t leader = ((const struct desk *)self)->leader;
+    uint32_t leader = ((const struct fixture *)self)->leader;
     *out = (struct replog_status){ .id = 1, .leader_id = leader, .role = leader == 1 ? REPLOG_LEADER : REPLOG_FOLLOWER };
 }
 
 static const char *url_of(void *self, uint32_t node_id)
 {
     (void)node_id;
-    return ((const struct desk *)self)->url;
+    return ((const struct fixture *)self)->url;
 }
 
 static int propose(void *self, const struct command *command, uint32_t timeout_ms, replog_done_fn done, void *arg)
 {
     (void)command, (void)timeout_ms, (void)done, (void)arg;
-    ((struct desk *)self)->proposals++;
+    ((struct fixture *)self)->proposals++;
     return ERR_NOT_LEADER;
 }
 
 static const struct control *control_of(void *self)
 {
-    return ((struct desk *)self)->state.control;
+    return ((struct fixture *)self)->state.control;
 }
 
 static void on_done(void *arg, int status, int result)
 {
-    struct desk *desk = arg;
+    struct fixture *fixture = arg;
     (void)result;
-    desk->status = status;
-    desk->is_done = true;
+    fixture->status = status;
+    fixture->is_done = true;
 }
 
 static void set_true(void *arg)
@@ -64,117 +64,117 @@ static void set_true(void *arg)
     *(bool *)arg = true;
 }
 
-static void turns(struct desk *desk)
+static void run_loop(struct fixture *fixture)
 {
     for (int i = 0; i < 3; i++) {
         bool is_over = false;
-        net_loop_defer(desk->loop, set_true, &is_over);
-        INVARIANT(net_loop_run_until(desk->loop, &is_over, WAIT_MS) == 0);
+        net_loop_defer(fixture->loop, set_true, &is_over);
+        INVARIANT(net_loop_run_until(fixture->loop, &is_over, WAIT_MS) == 0);
     }
 }
 
-static void desk_open(struct desk *desk)
+static void fixture_open(struct fixture *fixture)
 {
     struct sockaddr_in address = { .sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK) };
     socklen_t length = sizeof address;
-    *desk = (struct desk){ .frozen = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0), .leader = 2 };
-    INVARIANT(bind(desk->frozen, (struct sockaddr *)&address, length) == 0 && listen(desk->frozen, 8) == 0);
-    INVARIANT(getsockname(desk->frozen, (struct sockaddr *)&address, &length) == 0);
-    snprintf(desk->url, sizeof desk->url, "http://127.0.0.1:%u", ntohs(address.sin_port));
-    state_init(&desk->state);
-    INVARIANT(net_loop_open(&desk->loop, NULL) == 0);
-    desk->backend = (struct backend){ .self = desk, .loop = desk->loop, .node_id = 1, .status = status, .propose = propose, .address = url_of,
+    *fixture = (struct fixture){ .frozen = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0), .leader = 2 };
+    INVARIANT(bind(fixture->frozen, (struct sockaddr *)&address, length) == 0 && listen(fixture->frozen, 8) == 0);
+    INVARIANT(getsockname(fixture->frozen, (struct sockaddr *)&address, &length) == 0);
+    snprintf(fixture->url, sizeof fixture->url, "http://127.0.0.1:%u", ntohs(address.sin_port));
+    state_init(&fixture->state);
+    INVARIANT(net_loop_open(&fixture->loop, NULL) == 0);
+    fixture->backend = (struct backend){ .self = fixture, .loop = fixture->loop, .node_id = 1, .status = status, .propose = propose, .address = url_of,
                                       .control = control_of };
-    desk->leader_rpc = leader_rpc_new(&desk->backend);
+    fixture->leader_rpc = leader_rpc_new(&fixture->backend);
 }
 
-static void desk_close(struct desk *desk)
+static void fixture_close(struct fixture *fixture)
 {
-    leader_rpc_stop(desk->leader_rpc);
-    net_loop_close(desk->loop);
-    leader_rpc_free(desk->leader_rpc);
-    state_free(&desk->state);
-    close(desk->frozen);
+    leader_rpc_stop(fixture->leader_rpc);
+    net_loop_close(fixture->loop);
+    leader_rpc_free(fixture->leader_rpc);
+    state_free(&fixture->state);
+    close(fixture->frozen);
 }
 
-static void propose_join_at(struct desk *desk, struct text address)
+static void propose_join_at(struct fixture *fixture, struct text address)
 {
     struct command *command = command_new(COMMAND_WORKER_JOINED, 1000, 1);
     command->worker_joined.id = command_text(command, TEXT("w-1"));
     command->worker_joined.address = command_text(command, address);
-    leader_rpc_propose(desk->leader_rpc, command, on_done, desk);
+    leader_rpc_propose(fixture->leader_rpc, command, on_done, fixture);
 }
 
-static void propose_join(struct desk *desk)
+static void propose_join(struct fixture *fixture)
 {
-    propose_join_at(desk, TEXT("http://w-1"));
+    propose_join_at(fixture, TEXT("http://w-1"));
 }
 
 /* Runs the event loop until the leader has received `count` connections. */
-static void await_requests(struct desk *desk, int count)
+static void await_requests(struct fixture *fixture, int count)
 {
     for (int i = 0; i < count; i++) {
-        struct pollfd arrival = { .fd = desk->frozen, .events = POLLIN };
-        while (poll(&arrival, 1, 0) == 0) uv_run(net_loop_uv(desk->loop), UV_RUN_ONCE);
-        close(accept(desk->frozen, NULL, NULL));
+        struct pollfd arrival = { .fd = fixture->frozen, .events = POLLIN };
+        while (poll(&arrival, 1, 0) == 0) uv_run(net_loop_uv(fixture->loop), UV_RUN_ONCE);
+        close(accept(fixture->frozen, NULL, NULL));
     }
 }
 
 /* Checks that a leader change cancels the pending request. ERR_TIMEOUT would mean that the request kept waiting for the
  * frozen leader. */
-static void check_asked_again(uint32_t next_leader)
+static void check_canceled_on_leader_change(uint32_t next_leader)
 {
-    struct desk desk;
-    desk_open(&desk);
-    propose_join(&desk);
-    turns(&desk);
-    CHECK(!desk.is_done);
-    desk.leader = 0; /* The request stays pending during an election, because the old leader may win again. */
-    leader_rpc_wake(desk.leader_rpc);
-    turns(&desk);
-    CHECK(!desk.is_done);
-    desk.leader = next_leader;
-    leader_rpc_wake(desk.leader_rpc);
-    INVARIANT(net_loop_run_until(desk.loop, &desk.is_done, WAIT_MS) == 0);
-    CHECK_INT(desk.status, ERR_CANCELED);
-    desk_close(&desk);
+    struct fixture fixture;
+    fixture_open(&fixture);
+    propose_join(&fixture);
+    run_loop(&fixture);
+    CHECK(!fixture.is_done);
+    fixture.leader = 0; /* The request stays pending during an election, because the old leader may win again. */
+    leader_rpc_wake(fixture.leader_rpc);
+    run_loop(&fixture);
+    CHECK(!fixture.is_done);
+    fixture.leader = next_leader;
+    leader_rpc_wake(fixture.leader_rpc);
+    INVARIANT(net_loop_run_until(fixture.loop, &fixture.is_done, WAIT_MS) == 0);
+    CHECK_INT(fixture.status, ERR_CANCELED);
+    fixture_close(&fixture);
 }
 
 TEST(request_to_a_frozen_leader_is_canceled_when_another_node_is_elected)
 {
-    check_asked_again(3);
+    check_canceled_on_leader_change(3);
 }
 
 TEST(request_to_a_frozen_leader_is_canceled_when_this_node_is_elected)
 {
-    check_asked_again(1);
+    check_canceled_on_leader_change(1);
 }
 
 TEST(command_canceled_before_sending_is_not_proposed)
 {
-    struct desk desk;
-    desk_open(&desk);
-    desk.leader = 1;
-    propose_join(&desk);
-    leader_rpc_forget(desk.leader_rpc, &desk);
-    turns(&desk);
-    CHECK_INT(desk.proposals, 0);
-    CHECK(!desk.is_done);
-    propose_join(&desk);
-    turns(&desk);
-    CHECK_INT(desk.proposals, 1);
-    CHECK_INT(desk.status, ERR_NOT_LEADER);
-    desk_close(&desk);
+    struct fixture fixture;
+    fixture_open(&fixture);
+    fixture.leader = 1;
+    propose_join(&fixture);
+    leader_rpc_cancel(fixture.leader_rpc, &fixture);
+    run_loop(&fixture);
+    CHECK_INT(fixture.proposals, 0);
+    CHECK(!fixture.is_done);
+    propose_join(&fixture);
+    run_loop(&fixture);
+    CHECK_INT(fixture.proposals, 1);
+    CHECK_INT(fixture.status, ERR_NOT_LEADER);
+    fixture_close(&fixture);
 }
 
 TEST(large_batch_of_commands_is_split_into_several_requests)
 {
-    struct desk desk;
-    desk_open(&desk);
+    struct fixture fixture;
+    fixture_open(&fixture);
     char *address = mem_alloc(LIMIT_FACTS_BYTES / 2 + 1);
     memset(address, 'a', LIMIT_FACTS_BYTES / 2 + 1);
-    for (int i = 0; i < 6; i++) propose_join_at(&desk, text_slice(address, LIMIT_FACTS_BYTES / 2 + 1));
-    await_requests(&desk, 3);
+    for (int i = 0; i < 6; i++) propose_join_at(&fixture, text_slice(address, LIMIT_FACTS_BYTES / 2 + 1));
+    await_requests(&fixture, 3);
     free(address);
-    desk_close(&desk);
+    fixture_close(&fixture);
 }

@@ -10,48 +10,48 @@
 struct world {
     struct state state;
     struct push push;
-    struct text_builder heard; /* One line per message, with its type, pipeline and epoch. */
+    struct text_builder received; /* One line per message, with its type, pipeline and epoch. */
     struct text_builder urls; /* State transfer and standby URLs of the last assignment. */
 };
 
-static void hear(void *arg, struct text message)
+static void on_message(void *arg, struct text message)
 {
     struct world *world = arg;
     struct arena arena = { 0 };
     struct text_builder why = { 0 };
     struct ws_frame frame;
     INVARIANT(ws_frame_read(&frame, &arena, message, &why) == 0);
-    text_append_cstr(&world->heard, ws_frame_kind_name(frame.kind));
+    text_append_cstr(&world->received, ws_frame_kind_name(frame.kind));
     const struct run_assignment *list = frame.kind == WS_FRAME_DESIRED ? frame.desired.assignments : &frame.assign.assignment;
     uint32_t count = frame.kind == WS_FRAME_DESIRED ? frame.desired.assignments_count : frame.kind == WS_FRAME_ASSIGN;
     for (uint32_t i = 0; i < count; i++) {
-        text_append_format(&world->heard, " %s/%s@%u%s%s", list[i].group, list[i].name, (unsigned)list[i].epoch, list[i].is_held ? " paused" : "",
+        text_append_format(&world->received, " %s/%s@%u%s%s", list[i].group, list[i].name, (unsigned)list[i].epoch, list[i].is_paused ? " paused" : "",
                            list[i].is_standby ? " standby" : "");
-        if (list[i].standby.epoch != 0) text_append_format(&world->heard, " standby@%u", (unsigned)list[i].standby.epoch);
+        if (list[i].standby.epoch != 0) text_append_format(&world->received, " standby@%u", (unsigned)list[i].standby.epoch);
     }
     text_builder_clear(&world->urls);
     if (count > 0 && list[count - 1].origin.urls != NULL) text_append_cstr(&world->urls, list[count - 1].origin.urls);
     if (count > 0 && list[count - 1].standby.url != NULL) text_append_cstr(&world->urls, list[count - 1].standby.url);
     for (uint32_t i = 0; frame.kind == WS_FRAME_DESIRED && i < frame.desired.undeployed_count; i++)
-        text_append_format(&world->heard, " without %s", frame.desired.undeployed[i]);
+        text_append_format(&world->received, " without %s", frame.desired.undeployed[i]);
     if (frame.kind == WS_FRAME_REVOKE)
-        text_append_format(&world->heard, " @%u%s", (unsigned)frame.revoke.epoch, frame.revoke.is_undeployed ? " undeployed" : "");
-    text_append_char(&world->heard, '\n');
+        text_append_format(&world->received, " @%u%s", (unsigned)frame.revoke.epoch, frame.revoke.is_undeployed ? " undeployed" : "");
+    text_append_char(&world->received, '\n');
     arena_free(&arena);
 }
 
-static void miss(void *arg, const struct run_assignment *assignment)
+static void on_oversized(void *arg, const struct run_assignment *assignment)
 {
     struct world *world = arg;
-    text_append_format(&world->heard, "oversized: %s/%s@%u\n", assignment->group, assignment->name, (unsigned)assignment->epoch);
+    text_append_format(&world->received, "oversized: %s/%s@%u\n", assignment->group, assignment->name, (unsigned)assignment->epoch);
 }
 
 static const char *step(struct world *world, const char *worker)
 {
-    struct ws_desired_sink sink = { .arg = world, .send = hear, .left_out = miss };
-    text_builder_clear(&world->heard);
+    struct ws_desired_sink sink = { .arg = world, .send = on_message, .on_oversized = on_oversized };
+    text_builder_clear(&world->received);
     push_step(&world->push, world->state.control, control_worker(world->state.control, worker), &sink);
-    return text_builder_cstr(&world->heard);
+    return text_builder_cstr(&world->received);
 }
 
 static void world_init(struct world *world)
@@ -64,7 +64,7 @@ static void world_init(struct world *world)
 static void world_free(struct world *world)
 {
     push_free(&world->push);
-    text_builder_free(&world->heard);
+    text_builder_free(&world->received);
     text_builder_free(&world->urls);
     state_free(&world->state);
 }
@@ -90,7 +90,7 @@ TEST(reconnected_worker_is_notified_of_deleted_pipelines)
 {
     struct world world;
     struct arena arena = { 0 };
-    struct wire_desired answer;
+    struct wire_desired response;
     world_init(&world);
     state_deploy(&world.state, "a");
     const char *id = group_instance(control_group(world.state.control, "a"), "p")->pipeline_id;
@@ -99,10 +99,10 @@ TEST(reconnected_worker_is_notified_of_deleted_pipelines)
     CHECK_STR(step(&world, "w-1"), "Desired a/p@1 without deleted\n");
     push_claim(&world.push, "too late", 1);
     CHECK_STR(step(&world, "w-1"), "");
-    push_desired(world.state.control, control_worker(world.state.control, "w-1"), running, ARRAY_COUNT(running), &arena, &answer);
-    CHECK_INT(answer.assignments_count, 1);
-    CHECK_INT(answer.undeployed_count, 1);
-    CHECK_STR(answer.undeployed[0], "deleted");
+    push_desired(world.state.control, control_worker(world.state.control, "w-1"), running, ARRAY_COUNT(running), &arena, &response);
+    CHECK_INT(response.assignments_count, 1);
+    CHECK_INT(response.undeployed_count, 1);
+    CHECK_STR(response.undeployed[0], "deleted");
     arena_free(&arena);
     world_free(&world);
 }
@@ -124,7 +124,7 @@ TEST(resent_desired_set_lists_deleted_pipelines)
     world_free(&world);
 }
 
-static void remember(struct world *world, const char *worker, const char *group, uint64_t epoch, enum run_state state, bool has_state, uint64_t standby)
+static void report_with_state(struct world *world, const char *worker, const char *group, uint64_t epoch, enum run_state state, bool has_state, uint64_t standby)
 {
     struct command *c = command_new(COMMAND_REPORTED, 1000, 1);
     c->reported.reports.items = command_items(c, 1, sizeof *c->reported.reports.items);
@@ -137,7 +137,7 @@ static void remember(struct world *world, const char *worker, const char *group,
 
 static void report(struct world *world, const char *worker, const char *group, uint64_t epoch, enum run_state state)
 {
-    remember(world, worker, group, epoch, state, false, 0);
+    report_with_state(world, worker, group, epoch, state, false, 0);
 }
 
 static void migrate(struct world *world, const char *group, const char *to)
@@ -225,12 +225,12 @@ TEST(assignment_lists_every_worker_that_may_have_the_state)
 }
 
 /* Checks the messages that are pushed to w-1 and then to w-2. */
-static void check_both(struct world *world, struct push *second, const char *first_hears, const char *second_hears)
+static void check_both(struct world *world, struct push *second, const char *first_expected, const char *second_expected)
 {
-    CHECK_STR(step(world, "w-1"), first_hears);
+    CHECK_STR(step(world, "w-1"), first_expected);
     struct push first = world->push;
     world->push = *second;
-    CHECK_STR(step(world, "w-2"), second_hears);
+    CHECK_STR(step(world, "w-2"), second_expected);
     *second = world->push;
     world->push = first;
 }
@@ -242,7 +242,7 @@ TEST(standby_changes_are_pushed_to_both_workers_without_a_new_primary_epoch)
     world_init(&world);
     state_join(&world.state, "w-2", 1);
     state_deploy(&world.state, "a");
-    remember(&world, "w-1", "a", 1, RUN_RUNNING, true, 0);
+    report_with_state(&world, "w-1", "a", 1, RUN_RUNNING, true, 0);
     check_both(&world, &second, "Desired a/p@1\n", "Desired\n");
     assign(&world, "a", "w-2", 1, MOVE_STANDBY);
     CHECK_STR(step(&world, "w-1"), "Assign a/p@1 standby@2\n");
@@ -254,17 +254,17 @@ TEST(standby_changes_are_pushed_to_both_workers_without_a_new_primary_epoch)
     check_both(&world, &second, "", "Assign a/p@2 paused standby\n");
     /* The standby needs no URL, because the primary sends it the state. */
     CHECK_STR(text_builder_cstr(&world.urls), "");
-    remember(&world, "w-2", "a", 2, RUN_PREPARED, true, 0);
-    remember(&world, "w-1", "a", 1, RUN_RUNNING, true, 2);
+    report_with_state(&world, "w-2", "a", 2, RUN_PREPARED, true, 0);
+    report_with_state(&world, "w-1", "a", 1, RUN_RUNNING, true, 2);
     check_both(&world, &second, "", "");
     /* The primary fails, and w-2 takes over with its replicated state. */
-    remember(&world, "w-1", "a", 1, RUN_FAILED, true, 2);
+    report_with_state(&world, "w-1", "a", 1, RUN_FAILED, true, 2);
     check_both(&world, &second, "Revoke @1\n", "Assign a/p@2\n");
     CHECK_STR(text_builder_cstr(&world.urls), "");
-    remember(&world, "w-2", "a", 2, RUN_RUNNING, true, 0);
+    report_with_state(&world, "w-2", "a", 2, RUN_RUNNING, true, 0);
     assign(&world, "a", "w-1", 2, MOVE_STANDBY);
     check_both(&world, &second, "Assign a/p@3 paused standby\n", "Assign a/p@2 standby@3\n");
-    remember(&world, "w-1", "a", 3, RUN_FAILED, false, 0);
+    report_with_state(&world, "w-1", "a", 3, RUN_FAILED, false, 0);
     check_both(&world, &second, "Revoke @3\n", "Assign a/p@2\n");
     push_free(&second);
     world_free(&world);

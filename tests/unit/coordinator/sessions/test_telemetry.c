@@ -14,16 +14,16 @@
 
 static const struct wire_connector_health health = { .connector_name = "mq", .connector_type = "mqtt", .is_connected = true, .messages_received = 3,
                                                      .seconds_since_last_message = 1 };
-static const struct wire_pipeline_metrics counted = { .pipeline_name = "p", .group = "grp", .events_in = 9, .events_out = 4, .events_filtered = 5,
+static const struct wire_pipeline_metrics metrics = { .pipeline_name = "p", .group = "grp", .events_in = 9, .events_out = 4, .events_filtered = 5,
                                                       .missing = 2, .health = &health, .health_count = 1 };
-static const struct wire_heartbeat heartbeat = { .events_processed = 9, .pipelines_running = 1, .pipelines = &counted, .pipelines_count = 1 };
+static const struct wire_heartbeat heartbeat = { .events_processed = 9, .pipelines_running = 1, .pipelines = &metrics, .pipelines_count = 1 };
 
 TEST(totals_use_the_latest_heartbeat_of_each_worker)
 {
     struct telemetry telemetry = { 0 };
     telemetry_heartbeat(&telemetry, "w-1", 1, &heartbeat, 10);
-    telemetry_told(&telemetry, "w-2", 2, 5, 1, 10);
-    telemetry_told(&telemetry, "w-2", 2, 7, 1, 20);
+    telemetry_set_totals(&telemetry, "w-2", 2, 5, 1, 10);
+    telemetry_set_totals(&telemetry, "w-2", 2, 7, 1, 20);
     CHECK_INT(telemetry_total_events(&telemetry), 16);
     telemetry_free(&telemetry);
 }
@@ -61,7 +61,7 @@ TEST(row_revision_ignores_elapsed_time)
     struct state state;
     const struct instance *instance = deploy(&state);
     struct wire_connector_health later = health;
-    struct wire_pipeline_metrics row = counted;
+    struct wire_pipeline_metrics row = metrics;
     struct wire_heartbeat next = { .pipelines = &row, .pipelines_count = 1 };
     telemetry_heartbeat(&telemetry, "w-1", 1, &heartbeat, 10);
     uint64_t first = telemetry_row(&telemetry, instance)->revision;
@@ -78,30 +78,30 @@ TEST(row_revision_ignores_elapsed_time)
     state_free(&state);
 }
 
-struct heard {
+struct receiver {
     struct telemetry telemetry;
     int messages;
     size_t bytes_max;
 };
 
-static void hear(void *arg, struct text message)
+static void on_message(void *arg, struct text message)
 {
-    struct heard *heard = arg;
+    struct receiver *receiver = arg;
     struct json *root;
-    heard->messages++;
-    if (message.length > heard->bytes_max) heard->bytes_max = message.length;
+    receiver->messages++;
+    if (message.length > receiver->bytes_max) receiver->bytes_max = message.length;
     CHECK_INT(json_parse(&root, message, NULL), 0);
-    telemetry_take(&heard->telemetry, root);
+    telemetry_import(&receiver->telemetry, root);
     json_free(root);
 }
 
 TEST(export_sends_all_local_rows_in_bounded_messages)
 {
     struct telemetry telemetry = { 0 };
-    struct heard heard = { 0 };
+    struct receiver receiver = { 0 };
     struct state state;
     char name[32];
-    struct wire_pipeline_metrics one = counted;
+    struct wire_pipeline_metrics one = metrics;
     struct wire_heartbeat big = { .pipelines = &one, .pipelines_count = 1 };
     const struct instance *instance = deploy(&state);
     telemetry_heartbeat(&telemetry, "w-1", 1, &heartbeat, 10);
@@ -112,13 +112,13 @@ TEST(export_sends_all_local_rows_in_bounded_messages)
         snprintf(name, sizeof name, "p%d", i);
         telemetry_heartbeat(&telemetry, "w-1", 1, &big, 10);
     }
-    telemetry_tell(&telemetry, 1, hear, &heard);
-    CHECK(heard.messages > 10);
-    CHECK(heard.bytes_max < LIMIT_TELEMETRY_BYTES + 1000);
-    CHECK_INT(telemetry_worker(&heard.telemetry, "w-1")->rows.count, 5001);
-    CHECK(telemetry_worker(&heard.telemetry, "w-2") == NULL);
-    CHECK_STR(telemetry_row(&heard.telemetry, instance)->json, ROW_OF("w-1"));
-    telemetry_free(&heard.telemetry);
+    telemetry_export(&telemetry, 1, on_message, &receiver);
+    CHECK(receiver.messages > 10);
+    CHECK(receiver.bytes_max < LIMIT_TELEMETRY_BYTES + 1000);
+    CHECK_INT(telemetry_worker(&receiver.telemetry, "w-1")->rows.count, 5001);
+    CHECK(telemetry_worker(&receiver.telemetry, "w-2") == NULL);
+    CHECK_STR(telemetry_row(&receiver.telemetry, instance)->json, ROW_OF("w-1"));
+    telemetry_free(&receiver.telemetry);
     telemetry_free(&telemetry);
     state_free(&state);
 }
@@ -129,9 +129,9 @@ TEST(unknown_workers_are_pruned)
     struct state state;
     state_init(&state);
     state_join(&state, "w-2", 1);
-    telemetry_told(&telemetry, "w-1", 1, 9, 1, 10);
-    telemetry_told(&telemetry, "w-2", 2, 7, 1, 10);
-    telemetry_told(&telemetry, "w-3", 2, 5, 1, 10);
+    telemetry_set_totals(&telemetry, "w-1", 1, 9, 1, 10);
+    telemetry_set_totals(&telemetry, "w-2", 2, 7, 1, 10);
+    telemetry_set_totals(&telemetry, "w-3", 2, 5, 1, 10);
     telemetry_prune(&telemetry, state.control);
     CHECK(telemetry_worker(&telemetry, "w-1") == NULL && telemetry_worker(&telemetry, "w-3") == NULL);
     CHECK_INT(telemetry_total_events(&telemetry), 7);
@@ -142,14 +142,14 @@ TEST(unknown_workers_are_pruned)
 TEST(event_rate_is_computed_between_two_samples)
 {
     struct telemetry telemetry = { 0 };
-    telemetry_told(&telemetry, "w-1", 1, 100, 1, 1);
+    telemetry_set_totals(&telemetry, "w-1", 1, 100, 1, 1);
     telemetry_sample(&telemetry, 1000);
     CHECK(telemetry.events_per_second == 0);
-    telemetry_told(&telemetry, "w-1", 1, 400, 1, 2);
+    telemetry_set_totals(&telemetry, "w-1", 1, 400, 1, 2);
     telemetry_sample(&telemetry, 3000);
     CHECK(telemetry.events_per_second == 150);
     /* A restart resets the counter, which must not produce a negative rate. */
-    telemetry_told(&telemetry, "w-1", 1, 10, 1, 3);
+    telemetry_set_totals(&telemetry, "w-1", 1, 10, 1, 3);
     telemetry_sample(&telemetry, 4000);
     CHECK(telemetry.events_per_second == 0);
     telemetry_free(&telemetry);

@@ -36,7 +36,7 @@ static void scene_start(struct scene *scene)
     struct agent_options options = {
         .loop = scene->loop,
         .session = { .worker_id = "w-7", .incarnation = 100, .urls = urls, .urls_count = 2, .ping_interval_ms = 250,
-                     .ping_misses = TEST_PATIENCE_MS / 250, .seed = 1 },
+                     .ping_misses = TEST_TIMEOUT_MS / 250, .seed = 1 },
         .api_key = "secret", .bind = scene->bind, .port = 9000, .labels = labels, .labels_count = 1, .cpu_cores = 3, .max_pipelines = 10,
         .version = "1.0.0", .metrics = scene->metrics, .work = pipelines_work(&scene->pipelines),
     };
@@ -46,13 +46,13 @@ static void scene_start(struct scene *scene)
 static void scene_free(struct scene *scene)
 {
     agent_close(scene->pipelines.agent, pipelines_on_closed, &scene->pipelines);
-    if (net_loop_run_until(scene->loop, &scene->pipelines.is_closed, TEST_PATIENCE_MS) != 0) test_fail(__FILE__, __LINE__, "timed out waiting for the agent to close");
+    if (net_loop_run_until(scene->loop, &scene->pipelines.is_closed, TEST_TIMEOUT_MS) != 0) test_fail(__FILE__, __LINE__, "timed out waiting for the agent to close");
     net_loop_stop(scene->loop);
     net_loop_run(scene->loop);
     net_loop_close(scene->loop);
     peer_free(scene->peers[0]);
     peer_free(scene->peers[1]);
-    text_builder_free(&scene->pipelines.told);
+    text_builder_free(&scene->pipelines.calls);
     metrics_free(scene->metrics);
     free(scene);
 }
@@ -68,10 +68,10 @@ static bool has_metric(struct scene *scene, const char *line)
 }
 
 /* Returns how many times the fake coordinator received `line`. */
-static unsigned heard(struct peer *peer, const char *line)
+static unsigned received_count(struct peer *peer, const char *line)
 {
     unsigned count = 0;
-    for (const char *at = text_builder_cstr(&peer->heard); (at = strstr(at, line)) != NULL; at += strlen(line)) count++;
+    for (const char *at = text_builder_cstr(&peer->received); (at = strstr(at, line)) != NULL; at += strlen(line)) count++;
     return count;
 }
 
@@ -84,8 +84,8 @@ TEST(agent_identifies_starts_assignments_and_reports_status)
     scene_start(scene);
     CHECK(peer_wait(home, "Report p 1 running"));
     CHECK(peer_wait(home, "Heartbeat"));
-    CHECK_STR(text_builder_cstr(&scene->pipelines.told), "up\nrun p 1\n");
-    CHECK(strstr(text_builder_cstr(&home->heard), "Identify w-7 running=0 cores=3\n") != NULL);
+    CHECK_STR(text_builder_cstr(&scene->pipelines.calls), "up\nrun p 1\n");
+    CHECK(strstr(text_builder_cstr(&home->received), "Identify w-7 running=0 cores=3\n") != NULL);
     CHECK_STR(home->key, "secret");
     CHECK_STR(home->address, "http://127.0.0.1:9000");
     CHECK(has_metric(scene, "perun_worker_connected{transport=\"ws\"} 1\n"));
@@ -95,7 +95,7 @@ TEST(agent_identifies_starts_assignments_and_reports_status)
     agent_stop(scene->pipelines.agent);
     /* After the close, the coordinator has received every heartbeat that was sent. */
     CHECK(peer_wait(home, "closed"));
-    (void)snprintf(heartbeats, sizeof heartbeats, "perun_worker_heartbeats_total{transport=\"ws\",result=\"ok\"} %u\n", heard(home, "Heartbeat\n"));
+    (void)snprintf(heartbeats, sizeof heartbeats, "perun_worker_heartbeats_total{transport=\"ws\",result=\"ok\"} %u\n", received_count(home, "Heartbeat\n"));
     CHECK(has_metric(scene, heartbeats));
     scene_free(scene);
 }
@@ -108,9 +108,9 @@ TEST(agent_fails_over_and_reports_its_running_pipelines)
     CHECK(peer_wait(scene->peers[0], "Report p 1 running"));
     websocket_abort(scene->peers[0]->socket);
     CHECK(peer_wait(scene->peers[1], "Report p 1 running"));
-    CHECK(strstr(text_builder_cstr(&scene->peers[1]->heard), "Identify w-7 running=1 cores=3\n") != NULL);
+    CHECK(strstr(text_builder_cstr(&scene->peers[1]->received), "Identify w-7 running=1 cores=3\n") != NULL);
     CHECK(peer_wait(scene->peers[1], "Heartbeat"));
-    CHECK_STR(text_builder_cstr(&scene->pipelines.told), "up\nrun p 1\nconfirm p 1\n");
+    CHECK_STR(text_builder_cstr(&scene->pipelines.calls), "up\nrun p 1\nconfirm p 1\n");
     CHECK(has_metric(scene, "perun_worker_coordinator_switches_total 1\n"));
     scene_free(scene);
 }
@@ -143,11 +143,11 @@ TEST(agent_runs_assignments_over_rest_if_the_upgrade_is_refused)
     CHECK(peer_wait(scene->peers[0], "POST /api/v1/cluster/workers/register\n"));
     for (int i = 0; i < 2; i++) { /* The agent may retry the WebSocket upgrade between the two heartbeats. */
         CHECK(peer_wait(scene->peers[0], "POST /api/v1/cluster/workers/w-7/heartbeat\n"));
-        CHECK(heard(scene->peers[0], "/register\n") == (i == 0));
-        text_builder_clear(&scene->peers[0]->heard);
+        CHECK(received_count(scene->peers[0], "/register\n") == (i == 0));
+        text_builder_clear(&scene->peers[0]->received);
     }
-    CHECK(strstr(text_builder_cstr(&scene->pipelines.told), "up\nrun p 1\n") != NULL);
-    CHECK_INT(agent_look(scene->pipelines.agent).transport, SESSION_TRANSPORT_REST);
+    CHECK(strstr(text_builder_cstr(&scene->pipelines.calls), "up\nrun p 1\n") != NULL);
+    CHECK_INT(agent_get_view(scene->pipelines.agent).transport, SESSION_TRANSPORT_REST);
     CHECK(has_metric(scene, "perun_worker_connected{transport=\"rest\"} 1\n"));
     scene_free(scene);
 }
@@ -162,7 +162,7 @@ TEST(invalid_messages_are_ignored)
     peer_send(scene->peers[0], "nonsense");
     peer_send(scene->peers[0], "{\"type\":\"Revoke\",\"index\":6,\"pipeline_id\":\"p\",\"epoch\":1}");
     CHECK(peer_wait(scene->peers[0], "Report p 1 stopped"));
-    CHECK(strstr(text_builder_cstr(&scene->peers[0]->heard), "closed") == NULL);
+    CHECK(strstr(text_builder_cstr(&scene->peers[0]->received), "closed") == NULL);
     scene_free(scene);
 }
 
@@ -173,7 +173,7 @@ TEST(agent_shuts_down_gracefully)
     scene_start(scene);
     CHECK(peer_wait(scene->peers[0], "Report p 1 running"));
     agent_stop(scene->pipelines.agent);
-    CHECK_INT(net_loop_run_until(scene->loop, &scene->pipelines.is_exited, TEST_PATIENCE_MS), 0);
+    CHECK_INT(net_loop_run_until(scene->loop, &scene->pipelines.is_exited, TEST_TIMEOUT_MS), 0);
     CHECK_INT(scene->pipelines.exit_code, 0);
     CHECK(peer_wait(scene->peers[0], "Report p 1 stopped\nBye\nclosed\n"));
     CHECK_INT(scene->peers[0]->close_code, 1001);

@@ -6,10 +6,10 @@
 #include "common/base/mem.h"
 
 /* ---- Fake coordinator ---- */
-static void hear(struct peer *peer, const char *line)
+static void record(struct peer *peer, const char *line)
 {
-    text_append_format(&peer->heard, "%s\n", line);
-    peer->has_wanted = peer->wanted != NULL && strstr(text_builder_cstr(&peer->heard), peer->wanted) != NULL;
+    text_append_format(&peer->received, "%s\n", line);
+    peer->has_expected = peer->expected != NULL && strstr(text_builder_cstr(&peer->received), peer->expected) != NULL;
 }
 
 void peer_send(struct peer *peer, const char *message)
@@ -17,7 +17,7 @@ void peer_send(struct peer *peer, const char *message)
     if (peer->socket != NULL && websocket_send(peer->socket, text_of(message)) != 0) test_fail(__FILE__, __LINE__, "cannot send");
 }
 
-static void hear_frame(struct peer *peer, const struct ws_frame *frame)
+static void record_frame(struct peer *peer, const struct ws_frame *frame)
 {
     char line[256];
     snprintf(line, sizeof line, "%s", ws_frame_kind_name(frame->kind));
@@ -29,10 +29,10 @@ static void hear_frame(struct peer *peer, const struct ws_frame *frame)
                  frame->identify.capacity.cpu_cores);
         snprintf(peer->address, sizeof peer->address, "%s", frame->identify.address);
     }
-    hear(peer, line);
+    record(peer, line);
 }
 
-static void welcome(struct peer *peer)
+static void send_identify_ack(struct peer *peer)
 {
     peer_send(peer, "{\"type\":\"IdentifyAck\",\"heartbeat_interval_secs\":1,\"heartbeat_interval_ms\":100,\"coordinators\":[],"
                     "\"desired_index\":5,\"cluster_id\":\"k\"}");
@@ -48,12 +48,12 @@ static void on_message(void *self, struct websocket *socket UNUSED, struct text 
     struct arena arena = { 0 };
     struct ws_frame frame;
     if (ws_frame_read(&frame, &arena, message, NULL) != 0) {
-        hear(peer, "unreadable");
+        record(peer, "unreadable");
     } else if (frame.kind == WS_FRAME_PING) {
         peer_send(peer, "{\"type\":\"Pong\"}");
     } else if (frame.kind != WS_FRAME_PONG) {
-        hear_frame(peer, &frame);
-        if (frame.kind == WS_FRAME_IDENTIFY) welcome(peer);
+        record_frame(peer, &frame);
+        if (frame.kind == WS_FRAME_IDENTIFY) send_identify_ack(peer);
     }
     arena_free(&arena);
 }
@@ -63,7 +63,7 @@ static void on_close(void *self, struct websocket *socket, unsigned code, unsign
     struct peer *peer = self;
     if (peer->socket == socket) peer->socket = NULL;
     peer->close_code = code;
-    hear(peer, "closed");
+    record(peer, "closed");
 }
 
 static void respond(struct peer *peer, struct http_request *request)
@@ -89,7 +89,7 @@ static void on_request(void *self, struct http_request *request)
         return;
     }
     snprintf(line, sizeof line, "%s %.*s", http_method_name(http_request_method(request)), TEXT_ARGS(http_request_path(request)));
-    hear(peer, line);
+    record(peer, line);
     if (http_request_is_upgrade(request)) http_respond(request, 404, NULL, 0, "application/json", TEXT("{}"));
     else respond(peer, request);
 }
@@ -109,17 +109,17 @@ struct peer *peer_new(struct net_loop *loop)
 
 void peer_free(struct peer *peer)
 {
-    text_builder_free(&peer->heard);
+    text_builder_free(&peer->received);
     free(peer);
 }
 
-bool peer_wait(struct peer *peer, const char *wanted)
+bool peer_wait(struct peer *peer, const char *expected)
 {
-    peer->wanted = wanted;
-    peer->has_wanted = strstr(text_builder_cstr(&peer->heard), wanted) != NULL;
-    bool is_heard = net_loop_run_until(peer->loop, &peer->has_wanted, TEST_PATIENCE_MS) == 0;
-    if (!is_heard) test_fail(__FILE__, __LINE__, "timed out waiting for: %s\nreceived:\n%s", wanted, text_builder_cstr(&peer->heard));
-    return is_heard;
+    peer->expected = expected;
+    peer->has_expected = strstr(text_builder_cstr(&peer->received), expected) != NULL;
+    bool is_received = net_loop_run_until(peer->loop, &peer->has_expected, TEST_TIMEOUT_MS) == 0;
+    if (!is_received) test_fail(__FILE__, __LINE__, "timed out waiting for: %s\nreceived:\n%s", expected, text_builder_cstr(&peer->received));
+    return is_received;
 }
 
 /* ---- Fake pipeline host ---- */
@@ -130,7 +130,7 @@ static void report_later(void *arg)
     agent_report(p->agent, &report, false);
 }
 
-static void change(struct pipelines *p, const char *id, uint64_t epoch, enum run_state state)
+static void set_state(struct pipelines *p, const char *id, uint64_t epoch, enum run_state state)
 {
     snprintf(p->id, sizeof p->id, "%s", id);
     p->epoch = epoch;
@@ -141,38 +141,38 @@ static void change(struct pipelines *p, const char *id, uint64_t epoch, enum run
 static int on_run(void *self, const struct run_assignment *assignment)
 {
     struct pipelines *p = self;
-    text_append_format(&p->told, "run %s %llu\n", assignment->pipeline_id, (unsigned long long)assignment->epoch);
+    text_append_format(&p->calls, "run %s %llu\n", assignment->pipeline_id, (unsigned long long)assignment->epoch);
     if (strcmp(assignment->source, "broken") == 0) return ERR_TOO_BIG;
-    change(p, assignment->pipeline_id, assignment->epoch, RUN_RUNNING);
+    set_state(p, assignment->pipeline_id, assignment->epoch, RUN_RUNNING);
     return 0;
 }
 
 static void on_confirm(void *self, const struct run_assignment *assignment)
 {
     struct pipelines *p = self;
-    text_append_format(&p->told, "confirm %s %llu\n", assignment->pipeline_id, (unsigned long long)assignment->epoch);
+    text_append_format(&p->calls, "confirm %s %llu\n", assignment->pipeline_id, (unsigned long long)assignment->epoch);
 }
 
 static bool on_end(void *self, const char *pipeline_id, uint64_t epoch, bool is_undeployed UNUSED)
 {
     struct pipelines *p = self;
-    text_append_format(&p->told, "end %s %llu\n", pipeline_id, (unsigned long long)epoch);
+    text_append_format(&p->calls, "end %s %llu\n", pipeline_id, (unsigned long long)epoch);
     if (p->state == RUN_FAILED) return false;
-    change(p, pipeline_id, epoch, RUN_STOPPED);
+    set_state(p, pipeline_id, epoch, RUN_STOPPED);
     return true;
 }
 
 static void on_link(void *self, bool is_up)
 {
     struct pipelines *p = self;
-    text_append_cstr(&p->told, is_up ? "up\n" : "down\n");
+    text_append_cstr(&p->calls, is_up ? "up\n" : "down\n");
 }
 
 static uint64_t on_states_left(void *self UNUSED) { return 0; }
 static void on_forget(void *self)
 {
     struct pipelines *p = self;
-    text_append_cstr(&p->told, "forget\n");
+    text_append_cstr(&p->calls, "forget\n");
 }
 
 static void on_fill(void *self UNUSED, struct arena *arena UNUSED, struct wire_heartbeat *heartbeat)
@@ -189,8 +189,8 @@ static void on_session_end(void *self, int exit_code)
 
 struct agent_work pipelines_work(struct pipelines *pipelines)
 {
-    return (struct agent_work){ .self = pipelines, .run = on_run, .confirm = on_confirm, .end = on_end, .set_link = on_link,
-                                .forget_epochs = on_forget, .fill_heartbeat = on_fill, .states_left = on_states_left,
+    return (struct agent_work){ .self = pipelines, .run = on_run, .confirm = on_confirm, .stop = on_end, .set_link = on_link,
+                                .reset_epochs = on_forget, .fill_heartbeat = on_fill, .pending_state_bytes = on_states_left,
                                 .on_exit = on_session_end };
 }
 

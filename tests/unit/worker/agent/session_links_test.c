@@ -18,7 +18,7 @@ TEST(session_connects_to_the_home_coordinator_and_identifies)
     run->now_ms = 3;
     run_frame(run, 1, ACK);
     CHECK_TRACE(run, "[3] log-registered http://c1\n[3] log-identified http://c1\n[3] link-up\n");
-    struct session_view view = session_look(run->session);
+    struct session_view view = session_get_view(run->session);
     CHECK_INT(view.transport, SESSION_TRANSPORT_WS);
     CHECK_STR(view.coordinator, "http://c1");
     CHECK_INT(view.switches, 0);
@@ -92,7 +92,7 @@ TEST(session_reconnects_to_discovered_coordinators_in_order)
     run_ack(run, 3);
     CHECK_TRACE(run, "[10] log-disconnected http://c1 (connection closed)\n[10] dial 2 http://c2\n[10] dial 3 http://c3\n"
                      "[10] send 3 Identify 100\n[10] log-identified http://c3\n");
-    CHECK_INT(session_look(run->session).switches, 1);
+    CHECK_INT(session_get_view(run->session).switches, 1);
     run_free(run);
 }
 
@@ -105,7 +105,7 @@ TEST(link_is_down_only_after_all_coordinators_fail)
     run_clear(run);
     run_closed(run, 4, 1006, 0);
     CHECK_TRACE(run, "[0] log-unreachable (no coordinator responds)\n[0] link-down\n");
-    CHECK_INT(session_look(run->session).transport, SESSION_TRANSPORT_NONE);
+    CHECK_INT(session_get_view(run->session).transport, SESSION_TRANSPORT_NONE);
     run_free(run);
 }
 
@@ -132,13 +132,13 @@ TEST(session_returns_home_before_closing_the_old_socket)
     run_opened(run, 3);
     run_frame(run, 3, ACK);
     CHECK_TRACE(run, "[10000] dial 3 http://c1\n[10000] send 3 Identify 100\n");
-    CHECK_STR(session_look(run->session).coordinator, "http://c2");
+    CHECK_STR(session_get_view(run->session).coordinator, "http://c2");
     run->now_ms = 10020;
     run_frame(run, 3, DESIRED("5", ASSIGNMENT("p", "1")));
     CHECK_TRACE(run, "[10020] close 2 1001 (switched to the home coordinator)\n[10020] log-identified http://c1\n[10020] run p 1\n");
     run_closed(run, 2, 4001, 0);
     CHECK_TRACE(run, "");
-    CHECK_STR(session_look(run->session).coordinator, "http://c1");
+    CHECK_STR(session_get_view(run->session).coordinator, "http://c1");
     run_free(run);
 }
 
@@ -155,7 +155,7 @@ TEST(return_home_is_abandoned_if_home_goes_silent)
         run_frame(run, 2, "{\"type\":\"Pong\"}");
     }
     CHECK(strstr(text_builder_cstr(&run->trace), "[1500] close 3 4003 (silent)\n") != NULL);
-    CHECK_STR(session_look(run->session).coordinator, "http://c2");
+    CHECK_STR(session_get_view(run->session).coordinator, "http://c2");
     run_free(run);
 }
 
@@ -214,7 +214,7 @@ TEST(stale_incarnation_is_raised_on_first_identify)
     run_clear(run);
     run_frame(run, 1, "{\"type\":\"Error\",\"message\":\"old\",\"code\":\"stale_incarnation\",\"incarnation\":500}");
     CHECK_TRACE(run, "[0] send 1 Identify 501\n");
-    CHECK_INT(session_look(run->session).incarnation, 501);
+    CHECK_INT(session_get_view(run->session).incarnation, 501);
     run_free(run);
 }
 

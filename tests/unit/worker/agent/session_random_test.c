@@ -26,13 +26,13 @@ struct world {
 
 static const char *const ids[PIPELINES] = { "p0", "p1", "p2", "p3" };
 
-static void broken(struct world *w, const char *promise)
+static void report_violation(struct world *w, const char *message)
 {
-    if (!w->is_broken) test_fail(__FILE__, __LINE__, "seed %llu at %llu ms: %s", (unsigned long long)w->seed, (unsigned long long)w->now_ms, promise);
+    if (!w->is_broken) test_fail(__FILE__, __LINE__, "seed %llu at %llu ms: %s", (unsigned long long)w->seed, (unsigned long long)w->now_ms, message);
     w->is_broken = true;
 }
 
-static void link_gone(struct world *w, uint32_t link)
+static void remove_link(struct world *w, uint32_t link)
 {
     for (uint32_t i = 0; i < w->links_count; i++)
         if (w->links[i] == link) w->links[i] = w->links[--w->links_count];
@@ -42,24 +42,24 @@ static void check_run(struct world *w, const struct run_assignment *assignment)
 {
     for (int i = 0; i < PIPELINES; i++) {
         if (strcmp(ids[i], assignment->pipeline_id) != 0) continue;
-        if (assignment->epoch <= w->epochs[i]) broken(w, "a pipeline was started with a repeated or lower epoch");
+        if (assignment->epoch <= w->epochs[i]) report_violation(w, "a pipeline was started with a repeated or lower epoch");
         w->epochs[i] = assignment->epoch;
     }
 }
 
 static void check_effect(struct world *w, const struct session_effect *effect)
 {
-    if (w->is_ended) broken(w, "the session produced an effect after exiting");
+    if (w->is_ended) report_violation(w, "the session produced an effect after exiting");
     switch (effect->kind) {
     case SESSION_EFFECT_DIAL:
         w->links[w->links_count++] = effect->link;
-        if (w->links_count > 2) broken(w, "more than two sockets are open");
+        if (w->links_count > 2) report_violation(w, "more than two sockets are open");
         return;
-    case SESSION_EFFECT_CLOSE: link_gone(w, effect->link); return;
+    case SESSION_EFFECT_CLOSE: remove_link(w, effect->link); return;
     case SESSION_EFFECT_RUN: check_run(w, effect->assignment); return;
     case SESSION_EFFECT_REGISTER:
     case SESSION_EFFECT_HEARTBEAT:
-        if (w->has_call) broken(w, "more than one REST request is in flight");
+        if (w->has_call) report_violation(w, "more than one REST request is in flight");
         w->has_call = true;
         return;
     case SESSION_EFFECT_EXIT: w->is_ended = true; return;
@@ -86,7 +86,7 @@ static struct run_assignment assignment(struct world *w)
                                      .source = "" };
 }
 
-static void send_order(struct world *w, uint32_t link)
+static void send_command(struct world *w, uint32_t link)
 {
     struct run_assignment assignments[2] = { assignment(w), assignment(w) };
     struct ws_frame frame = { .kind = WS_FRAME_DESIRED };
@@ -123,7 +123,7 @@ static void send_other(struct world *w, uint32_t link)
     step(w, (struct session_event){ .kind = SESSION_FRAME, .link = link, .frame = &frame });
 }
 
-static void happen_on_link(struct world *w)
+static void random_link_event(struct world *w)
 {
     static const unsigned statuses[] = { 0, 0, 401, 404, 503 };
     if (w->links_count == 0) return;
@@ -131,37 +131,37 @@ static void happen_on_link(struct world *w)
     if (chance(w, 25)) {
         step(w, (struct session_event){ .kind = SESSION_LINK_OPENED, .link = link });
     } else if (chance(w, 15)) {
-        link_gone(w, link);
+        remove_link(w, link);
         step(w, (struct session_event){ .kind = SESSION_LINK_CLOSED, .link = link, .code = chance(w, 5) ? 4001 : 1006,
                                         .http_status = statuses[rng_below(&w->rng, ARRAY_COUNT(statuses))] });
     } else if (chance(w, 60)) {
-        send_order(w, link);
+        send_command(w, link);
     } else {
         send_other(w, link);
     }
 }
 
-static void answer_call(struct world *w)
+static void complete_request(struct world *w)
 {
     static const unsigned statuses[] = { 0, 200, 200, 201, 201, 404, 409, 500 };
     static const char *const urls[] = { "http://c1" };
     struct wire_welcome welcome = { .heartbeat_interval_ms = 500, .coordinators = urls, .coordinators_count = 1, .cluster_id = "k" };
-    struct wire_heartbeat_answer answer = { .desired_index = w->index };
+    struct wire_heartbeat_response response = { .desired_index = w->index };
     unsigned status = statuses[rng_below(&w->rng, ARRAY_COUNT(statuses))];
     if (!w->has_call) return;
     w->has_call = false;
     step(w, (struct session_event){ .kind = SESSION_REGISTERED, .http_status = status, .welcome = status == 201 ? &welcome : NULL });
-    step(w, (struct session_event){ .kind = SESSION_HEARTBEAT_ANSWERED, .http_status = status, .answer = status == 200 ? &answer : NULL });
+    step(w, (struct session_event){ .kind = SESSION_HEARTBEAT_ANSWERED, .http_status = status, .response = status == 200 ? &response : NULL });
 }
 
-static void happen_to_instance(struct world *w)
+static void random_instance_event(struct world *w)
 {
     size_t i = rng_below(&w->rng, PIPELINES);
     struct run_report report = { .pipeline_id = ids[i], .epoch = w->epochs[i], .state = (enum run_state)rng_below(&w->rng, RUN_STATES_COUNT) };
     step(w, (struct session_event){ .kind = SESSION_INSTANCE, .report = &report, .needs_confirm = chance(w, 20) });
 }
 
-static void pass_time(struct world *w)
+static void advance_time(struct world *w)
 {
     uint64_t until_ms = w->now_ms + rng_below(&w->rng, 400);
     for (unsigned ticks = 0; session_wakeup_ms(w->session) <= until_ms; ticks++) {
@@ -169,20 +169,20 @@ static void pass_time(struct world *w)
         if (wakeup_ms > w->now_ms) w->now_ms = wakeup_ms;
         step(w, (struct session_event){ .kind = SESSION_TICK });
         if (ticks > 100) {
-            broken(w, "the wake-up time does not advance");
+            report_violation(w, "the wake-up time does not advance");
             return;
         }
     }
     w->now_ms = until_ms;
 }
 
-static void check_at_rest(struct world *w)
+static void check_not_stuck(struct world *w)
 {
     bool is_alive = w->links_count > 0 || w->has_call || session_wakeup_ms(w->session) != UINT64_MAX;
-    if (!w->is_ended && !is_alive) broken(w, "the session is stuck with no connection, request or timer");
+    if (!w->is_ended && !is_alive) report_violation(w, "the session is stuck with no connection, request or timer");
 }
 
-static bool survives(uint64_t seed)
+static bool run_seed(uint64_t seed)
 {
     static const char *const urls[] = { "http://c1", "http://c2" };
     struct world w = { .seed = seed };
@@ -191,18 +191,18 @@ static bool survives(uint64_t seed)
                                                        .ping_interval_ms = 250, .ping_misses = 4, .seed = seed });
     step(&w, (struct session_event){ .kind = SESSION_START });
     for (int i = 0; i < STEPS && !w.is_broken; i++) {
-        uint64_t what = rng_below(&w.rng, 100);
-        if (what < 60) happen_on_link(&w);
-        else if (what < 70) answer_call(&w);
-        else if (what < 80) happen_to_instance(&w);
-        else if (what < 82) step(&w, (struct session_event){ .kind = SESSION_PROBED, .http_status = chance(&w, 50) ? 200 : 0 });
-        else pass_time(&w);
-        check_at_rest(&w);
+        uint64_t choice = rng_below(&w.rng, 100);
+        if (choice < 60) random_link_event(&w);
+        else if (choice < 70) complete_request(&w);
+        else if (choice < 80) random_instance_event(&w);
+        else if (choice < 82) step(&w, (struct session_event){ .kind = SESSION_PROBED, .http_status = chance(&w, 50) ? 200 : 0 });
+        else advance_time(&w);
+        check_not_stuck(&w);
     }
     if (!w.is_ended) step(&w, (struct session_event){ .kind = SESSION_STOP });
     w.now_ms += 3000;
     if (!w.is_ended) step(&w, (struct session_event){ .kind = SESSION_TICK });
-    if (!w.is_ended) broken(&w, "shutdown did not finish before its deadline");
+    if (!w.is_ended) report_violation(&w, "shutdown did not finish before its deadline");
     session_free(w.session);
     session_effects_free(&w.effects);
     return !w.is_broken;
@@ -211,5 +211,5 @@ static bool survives(uint64_t seed)
 TEST(session_invariants_hold_for_random_event_sequences)
 {
     for (uint64_t seed = 1; seed <= 500; seed++)
-        if (!survives(seed)) return;
+        if (!run_seed(seed)) return;
 }

@@ -34,7 +34,7 @@ void run_clear(struct run *run);
             "\"coordinators\":[\"http://c1\",\"http://c2/\",\"http://c3\"],\"desired_index\":5,\"cluster_id\":\"k\"}"
 #define ASSIGNMENT(id, epoch) "{\"pipeline_id\":\"" id "\",\"group\":\"g\",\"name\":\"" id "\",\"replica\":0,\"epoch\":" epoch \
                               ",\"source\":\"s\",\"connectors\":[]}"
-#define HELD(id, epoch) "{\"pipeline_id\":\"" id "\",\"group\":\"g\",\"name\":\"" id "\",\"replica\":0,\"epoch\":" epoch \
+#define PAUSED(id, epoch) "{\"pipeline_id\":\"" id "\",\"group\":\"g\",\"name\":\"" id "\",\"replica\":0,\"epoch\":" epoch \
                         ",\"source\":\"s\",\"connectors\":[],\"hold\":true}"
 #define DESIRED(index, assignments) "{\"type\":\"Desired\",\"index\":" index ",\"assignments\":[" assignments "]}"
 #define DESIRED_PART(index, assignments) "{\"type\":\"Desired\",\"index\":" index ",\"assignments\":[" assignments "],\"more\":true}"

@@ -30,8 +30,8 @@ TEST(desired_set_starts_new_pipelines_and_stops_missing_ones)
     CHECK_TRACE(run, "[0] send 1 Report p 2 running\n");
     run_frame(run, 1, DESIRED("6", ASSIGNMENT("q", "1") "," ASSIGNMENT("r", "1")));
     CHECK_TRACE(run, "[0] confirm q 1\n[0] run r 1\n[0] end p 2\n");
-    CHECK_INT(session_look(run->session).desired_index, 6);
-    CHECK(session_look(run->session).has_desired);
+    CHECK_INT(session_get_view(run->session).desired_index, 6);
+    CHECK(session_get_view(run->session).has_desired);
     run_free(run);
 }
 
@@ -40,7 +40,7 @@ TEST(desired_set_can_span_several_messages)
     struct run *run = running();
     run_frame(run, 1, DESIRED_PART("6", ASSIGNMENT("q", "1")));
     run_frame(run, 1, DESIRED_PART("6", ""));
-    CHECK_INT(session_look(run->session).desired_index, 5);
+    CHECK_INT(session_get_view(run->session).desired_index, 5);
     run_frame(run, 1, DESIRED("6", ASSIGNMENT("r", "1")));
     CHECK_TRACE(run, "[0] run q 1\n[0] run r 1\n[0] end p 2\n");
     run_frame(run, 1, DESIRED_PART("7", ASSIGNMENT("q", "1")));
@@ -95,7 +95,7 @@ TEST(older_indices_and_epochs_are_ignored)
     run_frame(run, 1, ASSIGN("6", ASSIGNMENT("p", "1")));
     run_frame(run, 1, REVOKE("6", "p", "1"));
     CHECK_TRACE(run, "");
-    CHECK_INT(session_look(run->session).desired_index, 6);
+    CHECK_INT(session_get_view(run->session).desired_index, 6);
     run_frame(run, 1, DESIRED("7", ASSIGNMENT("p", "1")));
     CHECK_TRACE(run, "");
     run_free(run);
@@ -131,12 +131,12 @@ TEST(revoked_epoch_is_never_restarted)
 TEST(paused_assignment_is_confirmed_only_when_resumed)
 {
     struct run *run = connected();
-    run_frame(run, 1, DESIRED("5", HELD("p", "2")));
+    run_frame(run, 1, DESIRED("5", PAUSED("p", "2")));
     CHECK_TRACE(run, "[0] run p 2\n");
     run_instance(run, "p", 2, RUN_PREPARED, false);
     CHECK_TRACE(run, "[0] send 1 Report p 2 prepared\n");
-    run_frame(run, 1, DESIRED("5", HELD("p", "2")));
-    run_frame(run, 1, ASSIGN("6", HELD("p", "2")));
+    run_frame(run, 1, DESIRED("5", PAUSED("p", "2")));
+    run_frame(run, 1, ASSIGN("6", PAUSED("p", "2")));
     CHECK_TRACE(run, "");
     run_frame(run, 1, ASSIGN("7", ASSIGNMENT("p", "2")));
     CHECK_TRACE(run, "[0] confirm p 2\n");
@@ -171,7 +171,7 @@ TEST(pipelines_keep_running_without_a_coordinator)
     run_until_ms(run, 20);
     CHECK_TRACE(run, "[0] log-disconnected http://c1 (connection closed)\n[0] dial 2 http://c2\n[0] dial 3 http://c3\n[0] dial 4 http://c1\n"
                      "[0] log-unreachable (no coordinator responds)\n[0] link-down\n");
-    CHECK_INT(session_look(run->session).instances[RUN_RUNNING], 1);
+    CHECK_INT(session_get_view(run->session).instances[RUN_RUNNING], 1);
     run_free(run);
 }
 
@@ -194,7 +194,7 @@ TEST(fenced_instance_is_reported_and_restarts_when_reassigned)
     struct run *run = running();
     run_instance(run, "p", 2, RUN_FENCED, false);
     CHECK_TRACE(run, "[0] send 1 Report p 2 fenced\n");
-    CHECK_INT(session_look(run->session).fenced, 1);
+    CHECK_INT(session_get_view(run->session).fenced, 1);
     run_frame(run, 1, DESIRED("6", ASSIGNMENT("p", "3")));
     CHECK_TRACE(run, "[0] run p 3\n");
     run_free(run);
@@ -213,25 +213,25 @@ TEST(another_cluster_resets_indices_and_epochs)
 }
 
 /* ---- Reordered commands ---- */
-#define ORDERS 5
+#define COMMAND_COUNT 5
 
-static void play(struct run *run, const char *const *orders, const uint32_t *at)
+static void play(struct run *run, const char *const *commands, const uint32_t *at)
 {
-    for (uint32_t i = 0; i < ORDERS; i++) {
-        run_frame(run, 1, orders[at[i]]);
-        run_frame(run, 1, orders[at[i]]); /* Deliver each command twice. */
+    for (uint32_t i = 0; i < COMMAND_COUNT; i++) {
+        run_frame(run, 1, commands[at[i]]);
+        run_frame(run, 1, commands[at[i]]); /* Deliver each command twice. */
     }
 }
 
 static bool next_permutation(uint32_t *at)
 {
-    int i = ORDERS - 2, j = ORDERS - 1;
+    int i = COMMAND_COUNT - 2, j = COMMAND_COUNT - 1;
     while (i >= 0 && at[i] >= at[i + 1]) i--;
     if (i < 0) return false;
     while (at[j] <= at[i]) j--;
     uint32_t swapped = at[i];
     at[i] = at[j], at[j] = swapped;
-    for (int a = i + 1, b = ORDERS - 1; a < b; a++, b--) swapped = at[a], at[a] = at[b], at[b] = swapped;
+    for (int a = i + 1, b = COMMAND_COUNT - 1; a < b; a++, b--) swapped = at[a], at[a] = at[b], at[b] = swapped;
     return true;
 }
 
@@ -239,23 +239,23 @@ static bool next_permutation(uint32_t *at)
  * never started. */
 TEST(reordered_and_duplicated_commands_converge)
 {
-    static const char *const orders[ORDERS] = { DESIRED("6", ASSIGNMENT("p", "2") "," ASSIGNMENT("q", "1")), ASSIGN("7", ASSIGNMENT("r", "4")),
+    static const char *const commands[COMMAND_COUNT] = { DESIRED("6", ASSIGNMENT("p", "2") "," ASSIGNMENT("q", "1")), ASSIGN("7", ASSIGNMENT("r", "4")),
                                                 REVOKE("8", "q", "1"), ASSIGN("5", ASSIGNMENT("s", "1")), ASSIGN("9", ASSIGNMENT("t", "2")) };
-    uint32_t at[ORDERS] = { 0, 1, 2, 3, 4 }, sequences = 0;
+    uint32_t at[COMMAND_COUNT] = { 0, 1, 2, 3, 4 }, sequences = 0;
     do {
         struct run *run = running();
-        play(run, orders, at);
-        struct session_view view = session_look(run->session);
-        char what[ORDERS + 1] = { 0 };
-        for (uint32_t i = 0; i < ORDERS; i++) what[i] = (char)('0' + at[i]);
+        play(run, commands, at);
+        struct session_view view = session_get_view(run->session);
+        char permutation[COMMAND_COUNT + 1] = { 0 };
+        for (uint32_t i = 0; i < COMMAND_COUNT; i++) permutation[i] = (char)('0' + at[i]);
         bool q_ends = strstr(text_builder_cstr(&run->trace), "end q 1") != NULL, q_runs = strstr(text_builder_cstr(&run->trace), "run q 1") != NULL;
         bool s_ends = strstr(text_builder_cstr(&run->trace), "end s 1") != NULL, s_runs = strstr(text_builder_cstr(&run->trace), "run s 1") != NULL;
         bool is_right = view.desired_index == 9 && q_ends == q_runs && s_ends == s_runs && strstr(text_builder_cstr(&run->trace), "end p") == NULL &&
                         strstr(text_builder_cstr(&run->trace), "run r 4") != NULL && strstr(text_builder_cstr(&run->trace), "end r") == NULL &&
                         strstr(text_builder_cstr(&run->trace), "run t 2") != NULL && strstr(text_builder_cstr(&run->trace), "end t") == NULL;
-        CHECK_STR(is_right ? "" : what, "");
+        CHECK_STR(is_right ? "" : permutation, "");
         /* The Assign of s at index 5 is stale because the full set at index 6 arrived first. */
-        if (sequences == 0) CHECK_INT(view.stale_orders, 2);
+        if (sequences == 0) CHECK_INT(view.stale_commands, 2);
         run_free(run);
         sequences++;
     } while (next_permutation(at));
@@ -272,7 +272,7 @@ TEST(commands_before_identify_ack_are_ignored_and_counted)
     run_frame(run, 1, ASSIGN("6", ASSIGNMENT("q", "1")));
     run_frame(run, 1, REVOKE("7", "p", "2"));
     CHECK_TRACE(run, "");
-    CHECK_INT(session_look(run->session).early_orders, 3);
+    CHECK_INT(session_get_view(run->session).early_commands, 3);
     run_ack(run, 1);
     run_clear(run);
     run_frame(run, 1, DESIRED("7", ASSIGNMENT("q", "1")));

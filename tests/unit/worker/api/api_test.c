@@ -8,9 +8,9 @@
 
 #define HOT "stream Hot = Reading.where(n > 10)"
 
-static struct rig_answer rig_delete(struct rig *rig, const char *path)
+static struct rig_reply rig_delete(struct rig *rig, const char *path)
 {
-    return rig_ask(rig, &(struct rig_request){ .method = HTTP_DELETE, .path = path });
+    return rig_send(rig, &(struct rig_request){ .method = HTTP_DELETE, .path = path });
 }
 
 TEST(pipelines_are_listed_in_pages)
@@ -22,20 +22,20 @@ TEST(pipelines_are_listed_in_pages)
         (void)snprintf(name, sizeof name, "p%u", i);
         (void)rig_add(&rig, name, HOT);
     }
-    struct rig_answer answer = rig_get(&rig, "/api/v1/pipelines?limit=2&offset=1");
-    CHECK_INT(answer.status, 200);
-    CHECK_INT(json_count(json_get(answer.json, "pipelines")), 2);
-    CHECK_INT(json_u64_or(answer.json, "total", 0), 3);
-    const struct json *page = json_get(answer.json, "pagination");
+    struct rig_reply reply = rig_get(&rig, "/api/v1/pipelines?limit=2&offset=1");
+    CHECK_INT(reply.status, 200);
+    CHECK_INT(json_count(json_get(reply.json, "pipelines")), 2);
+    CHECK_INT(json_u64_or(reply.json, "total", 0), 3);
+    const struct json *page = json_get(reply.json, "pagination");
     CHECK_INT(json_u64_or(page, "limit", 0), 2);
     CHECK_INT(json_u64_or(page, "offset", 0), 1);
     CHECK_INT(json_bool_or(page, "has_more", true), false);
-    const struct json *p = json_first(json_get(answer.json, "pipelines"));
+    const struct json *p = json_first(json_get(reply.json, "pipelines"));
     CHECK_STR(json_text_or(p, "name", ""), "p1");
     CHECK_STR(json_text_or(p, "status", ""), "running");
     CHECK_STR(json_text_or(p, "source", ""), HOT);
     CHECK(json_is(json_get(p, "error"), JSON_NULL));
-    rig_answer_free(&answer);
+    rig_reply_free(&reply);
     CHECK_STR(rig_error(rig_get(&rig, "/api/v1/pipelines?limit=0")), "400 invalid_parameter");
     CHECK_STR(rig_error(rig_get(&rig, "/api/v1/pipelines?limit=1001")), "400 invalid_parameter");
     CHECK_STR(rig_error(rig_get(&rig, "/api/v1/pipelines?offset=x")), "400 invalid_parameter");
@@ -45,15 +45,15 @@ TEST(responses_include_the_request_id_and_worker_id)
 {
     struct rig rig;
     rig_open(&rig, &(struct rig_options){ .is_managed = true });
-    struct rig_answer answer = rig_ask(&rig, &(struct rig_request){ .path = "/health", .request_id = "r-1" });
-    CHECK_STR(rig_header(&answer, "x-request-id"), "r-1");
-    CHECK_STR(rig_header(&answer, "x-perun-node"), "w-1");
-    CHECK_STR(json_text_or(answer.json, "status", ""), "healthy");
-    CHECK_STR(json_text_or(answer.json, "worker_id", ""), "w-1");
-    rig_answer_free(&answer);
-    answer = rig_ask(&rig, &(struct rig_request){ .path = "/health", .request_id = "not allowed!" });
-    CHECK_INT(strlen(rig_header(&answer, "x-request-id")), 36);
-    rig_answer_free(&answer);
+    struct rig_reply reply = rig_send(&rig, &(struct rig_request){ .path = "/health", .request_id = "r-1" });
+    CHECK_STR(rig_header(&reply, "x-request-id"), "r-1");
+    CHECK_STR(rig_header(&reply, "x-perun-node"), "w-1");
+    CHECK_STR(json_text_or(reply.json, "status", ""), "healthy");
+    CHECK_STR(json_text_or(reply.json, "worker_id", ""), "w-1");
+    rig_reply_free(&reply);
+    reply = rig_send(&rig, &(struct rig_request){ .path = "/health", .request_id = "not allowed!" });
+    CHECK_INT(strlen(rig_header(&reply, "x-request-id")), 36);
+    rig_reply_free(&reply);
     rig_close(&rig);
 }
 TEST(unknown_paths_and_methods_are_rejected)
@@ -66,12 +66,12 @@ TEST(unknown_paths_and_methods_are_rejected)
     CHECK_STR(rig_error(rig_get(&rig, "/api/v1/pipelines/x/logs")), "404 pipeline_not_found");
     CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines/x/checkpoint", NULL)), "404 pipeline_not_found");
     CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines/x/events", "{\"event_type\":\"A\"}")), "404 pipeline_not_found");
-    struct rig_answer answer = rig_ask(&rig, &(struct rig_request){ .method = HTTP_PUT, .path = "/api/v1/pipelines", .body = "{}" });
-    CHECK_STR(rig_header(&answer, "allow"), "GET, HEAD, POST, OPTIONS");
-    CHECK_STR(rig_error(answer), "405 method_not_allowed");
-    answer = rig_ask(&rig, &(struct rig_request){ .method = HTTP_OPTIONS, .path = "/api/v1/pipelines" });
-    CHECK_INT(answer.status, 204);
-    rig_answer_free(&answer);
+    struct rig_reply reply = rig_send(&rig, &(struct rig_request){ .method = HTTP_PUT, .path = "/api/v1/pipelines", .body = "{}" });
+    CHECK_STR(rig_header(&reply, "allow"), "GET, HEAD, POST, OPTIONS");
+    CHECK_STR(rig_error(reply), "405 method_not_allowed");
+    reply = rig_send(&rig, &(struct rig_request){ .method = HTTP_OPTIONS, .path = "/api/v1/pipelines" });
+    CHECK_INT(reply.status, 204);
+    rig_reply_free(&reply);
     rig_close(&rig);
 }
 TEST(api_key_is_required_only_for_api_routes)
@@ -79,18 +79,18 @@ TEST(api_key_is_required_only_for_api_routes)
     struct rig rig;
     rig_open(&rig, &(struct rig_options){ .is_managed = true, .api_key = "s3cret" });
     struct rig_request request = { .path = "/api/v1/pipelines" };
-    CHECK_STR(rig_error(rig_ask(&rig, &request)), "401 invalid_api_key");
+    CHECK_STR(rig_error(rig_send(&rig, &request)), "401 invalid_api_key");
     request.key = "s3cres";
-    CHECK_STR(rig_error(rig_ask(&rig, &request)), "401 invalid_api_key");
+    CHECK_STR(rig_error(rig_send(&rig, &request)), "401 invalid_api_key");
     request.key = "s3cret";
-    struct rig_answer answer = rig_ask(&rig, &request);
-    CHECK_INT(answer.status, 200);
-    rig_answer_free(&answer);
+    struct rig_reply reply = rig_send(&rig, &request);
+    CHECK_INT(reply.status, 200);
+    rig_reply_free(&reply);
     static const char *const open[] = { "/health", "/ready", "/livez", "/readyz", "/metrics" };
     for (size_t i = 0; i < ARRAY_COUNT(open); i++) {
-        answer = rig_get(&rig, open[i]);
-        CHECK_INT(answer.status, 200);
-        rig_answer_free(&answer);
+        reply = rig_get(&rig, open[i]);
+        CHECK_INT(reply.status, 200);
+        rig_reply_free(&reply);
     }
     rig_close(&rig);
 }
@@ -99,36 +99,36 @@ TEST(readiness_depends_on_the_coordinator_connection)
     struct rig rig;
     rig_open(&rig, &(struct rig_options){ .is_managed = true });
     rig.status = (struct worker_status){ .transport = "none" };
-    struct rig_answer answer = rig_get(&rig, "/ready");
-    CHECK_INT(answer.status, 503);
-    CHECK_STR(json_text_or(answer.json, "reason", ""), "Not connected to a coordinator");
-    rig_answer_free(&answer);
-    answer = rig_get(&rig, "/readyz");
-    CHECK_INT(answer.status, 503);
-    CHECK_STR(json_text_or(answer.json, "status", ""), "not_ready");
-    CHECK_INT(json_count(json_get(answer.json, "checks")), 3);
-    rig_answer_free(&answer);
+    struct rig_reply reply = rig_get(&rig, "/ready");
+    CHECK_INT(reply.status, 503);
+    CHECK_STR(json_text_or(reply.json, "reason", ""), "Not connected to a coordinator");
+    rig_reply_free(&reply);
+    reply = rig_get(&rig, "/readyz");
+    CHECK_INT(reply.status, 503);
+    CHECK_STR(json_text_or(reply.json, "status", ""), "not_ready");
+    CHECK_INT(json_count(json_get(reply.json, "checks")), 3);
+    rig_reply_free(&reply);
     rig.status = (struct worker_status){ .coordinator = "http://c1:9100", .transport = "ws", .is_identified = true, .has_desired = true,
                                          .streams_count = 2 };
-    answer = rig_get(&rig, "/ready");
-    CHECK_INT(answer.status, 200);
-    CHECK_INT(json_u64_or(answer.json, "streams_count", 0), 2);
-    rig_answer_free(&answer);
-    answer = rig_get(&rig, "/health");
-    CHECK_STR(json_text_or(answer.json, "coordinator", ""), "http://c1:9100");
-    CHECK_STR(json_text_or(answer.json, "transport", ""), "ws");
-    rig_answer_free(&answer);
-    answer = rig_get(&rig, "/readyz");
-    CHECK_INT(answer.status, 200);
-    rig_answer_free(&answer);
+    reply = rig_get(&rig, "/ready");
+    CHECK_INT(reply.status, 200);
+    CHECK_INT(json_u64_or(reply.json, "streams_count", 0), 2);
+    rig_reply_free(&reply);
+    reply = rig_get(&rig, "/health");
+    CHECK_STR(json_text_or(reply.json, "coordinator", ""), "http://c1:9100");
+    CHECK_STR(json_text_or(reply.json, "transport", ""), "ws");
+    rig_reply_free(&reply);
+    reply = rig_get(&rig, "/readyz");
+    CHECK_INT(reply.status, 200);
+    rig_reply_free(&reply);
     worker_api_on_stopping(rig.api);
-    answer = rig_get(&rig, "/readyz");
-    CHECK_INT(answer.status, 503);
-    rig_answer_free(&answer);
-    answer = rig_get(&rig, "/livez");
-    CHECK_INT(answer.status, 200);
-    CHECK_STR(json_text_or(json_first(json_get(answer.json, "checks")), "name", ""), "event_loop");
-    rig_answer_free(&answer);
+    reply = rig_get(&rig, "/readyz");
+    CHECK_INT(reply.status, 503);
+    rig_reply_free(&reply);
+    reply = rig_get(&rig, "/livez");
+    CHECK_INT(reply.status, 200);
+    CHECK_STR(json_text_or(json_first(json_get(reply.json, "checks")), "name", ""), "event_loop");
+    rig_reply_free(&reply);
     rig_close(&rig);
 }
 
@@ -150,24 +150,24 @@ TEST(a_standalone_worker_creates_reloads_and_deletes)
 {
     struct rig rig;
     rig_open(&rig, &(struct rig_options){ 0 });
-    struct rig_answer answer = rig_post(&rig, "/api/v1/pipelines", "{\"name\":\"px\",\"source\":\"" HOT "\"}");
-    CHECK_INT(answer.status, 201);
-    CHECK_STR(answer.body, "{\"id\":\"id-1\",\"name\":\"px\",\"status\":\"running\"}");
-    CHECK_STR(rig_header(&answer, "location"), "/api/v1/pipelines/id-1");
-    rig_answer_free(&answer);
-    answer = rig_post(&rig, "/api/v1/pipelines", "{\"name\":\"px\",\"source\":\"" HOT "\"}");
-    CHECK_INT(answer.status, 200);
-    CHECK_STR(answer.body, "{\"id\":\"id-1\",\"name\":\"px\",\"status\":\"running\"}");
-    rig_answer_free(&answer);
+    struct rig_reply reply = rig_post(&rig, "/api/v1/pipelines", "{\"name\":\"px\",\"source\":\"" HOT "\"}");
+    CHECK_INT(reply.status, 201);
+    CHECK_STR(reply.body, "{\"id\":\"id-1\",\"name\":\"px\",\"status\":\"running\"}");
+    CHECK_STR(rig_header(&reply, "location"), "/api/v1/pipelines/id-1");
+    rig_reply_free(&reply);
+    reply = rig_post(&rig, "/api/v1/pipelines", "{\"name\":\"px\",\"source\":\"" HOT "\"}");
+    CHECK_INT(reply.status, 200);
+    CHECK_STR(reply.body, "{\"id\":\"id-1\",\"name\":\"px\",\"status\":\"running\"}");
+    rig_reply_free(&reply);
     CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines", "{\"name\":\"px\",\"source\":\"stream A = B\"}")), "409 pipeline_exists");
-    answer = rig_post(&rig, "/api/v1/pipelines/id-1/reload", "{\"source\":\"stream A = B\"}");
-    CHECK_INT(answer.status, 200);
-    CHECK_STR(answer.body, "{\"reloaded\":true}");
-    rig_answer_free(&answer);
+    reply = rig_post(&rig, "/api/v1/pipelines/id-1/reload", "{\"source\":\"stream A = B\"}");
+    CHECK_INT(reply.status, 200);
+    CHECK_STR(reply.body, "{\"reloaded\":true}");
+    rig_reply_free(&reply);
     CHECK_INT(rig.pipelines[0].epoch, 2);
-    answer = rig_delete(&rig, "/api/v1/pipelines/id-1");
-    CHECK_STR(answer.body, "{\"deleted\":true}");
-    rig_answer_free(&answer);
+    reply = rig_delete(&rig, "/api/v1/pipelines/id-1");
+    CHECK_STR(reply.body, "{\"deleted\":true}");
+    rig_reply_free(&reply);
     CHECK_STR(rig_error(rig_get(&rig, "/api/v1/pipelines/id-1")), "404 pipeline_not_found");
     CHECK_STR(rig_error(rig_delete(&rig, "/api/v1/pipelines/id-1")), "404 pipeline_not_found");
     rig.capacity = rig.pipelines_count;
@@ -190,12 +190,12 @@ TEST(invalid_deployments_are_rejected)
     struct rig rig;
     rig_open(&rig, &(struct rig_options){ 0 });
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines", cases[i][0])), cases[i][1]);
-    struct rig_answer answer = rig_post(&rig, "/api/v1/pipelines", "{\"name\":\"px\",\"source\":\"stream A = \"}");
-    const struct json *d = json_first(json_get(answer.json, "diagnostics"));
+    struct rig_reply reply = rig_post(&rig, "/api/v1/pipelines", "{\"name\":\"px\",\"source\":\"stream A = \"}");
+    const struct json *d = json_first(json_get(reply.json, "diagnostics"));
     CHECK_STR(json_text_or(d, "severity", ""), "error");
     CHECK_INT(json_u64_or(d, "line", 0), 1);
-    rig_answer_free(&answer);
-    CHECK_STR(rig_error(rig_ask(&rig, &(struct rig_request){ .method = HTTP_POST, .path = "/api/v1/pipelines", .body = "{}",
+    rig_reply_free(&reply);
+    CHECK_STR(rig_error(rig_send(&rig, &(struct rig_request){ .method = HTTP_POST, .path = "/api/v1/pipelines", .body = "{}",
                                                               .content_type = "text/plain" })), "415 unsupported_media_type");
     CHECK_INT(rig.pipelines_count, 0);
     rig_close(&rig);
@@ -205,14 +205,14 @@ TEST(invalid_deployments_are_rejected)
 #define EVENT "{\"event_type\":\"Reading\",\"fields\":{\"n\":11}}"
 static char *checkpoint_of(struct rig *rig)
 {
-    struct rig_answer answer = rig_post(rig, "/api/v1/pipelines/id-1/checkpoint", NULL);
+    struct rig_reply reply = rig_post(rig, "/api/v1/pipelines/id-1/checkpoint", NULL);
     struct text_builder body = { 0 };
     struct json_writer w = json_writer_of(&body);
     json_begin_object(&w);
     json_put_key(&w, "checkpoint");
-    json_put_value(&w, json_get(answer.json, "checkpoint"));
+    json_put_value(&w, json_get(reply.json, "checkpoint"));
     json_end_object(&w);
-    rig_answer_free(&answer);
+    rig_reply_free(&reply);
     return text_builder_take(&body);
 }
 TEST(checkpoint_restores_operator_state)
@@ -221,30 +221,30 @@ TEST(checkpoint_restores_operator_state)
     rig_open(&rig, &(struct rig_options){ .is_managed = true });
     (void)rig_add(&rig, "px", "stream Second = Reading.limit(1)\n");
     char *empty = checkpoint_of(&rig);
-    struct rig_answer answer = rig_post(&rig, "/api/v1/pipelines/id-1/events", EVENT);
+    struct rig_reply reply = rig_post(&rig, "/api/v1/pipelines/id-1/events", EVENT);
     CHECK_INT(rig.injected.outputs_count, 1);
-    rig_answer_free(&answer);
+    rig_reply_free(&reply);
     char *full = checkpoint_of(&rig);
     CHECK(strcmp(empty, full) != 0);
-    answer = rig_post(&rig, "/api/v1/pipelines/id-1/events", EVENT);
+    reply = rig_post(&rig, "/api/v1/pipelines/id-1/events", EVENT);
     CHECK_INT(rig.injected.outputs_count, 0);
-    rig_answer_free(&answer);
-    answer = rig_post(&rig, "/api/v1/pipelines/id-1/restore", empty);
-    CHECK_STR(answer.body, "{\"pipeline_id\":\"id-1\",\"restored\":true,\"events_restored\":1}");
-    rig_answer_free(&answer);
-    answer = rig_post(&rig, "/api/v1/pipelines/id-1/events", EVENT);
+    rig_reply_free(&reply);
+    reply = rig_post(&rig, "/api/v1/pipelines/id-1/restore", empty);
+    CHECK_STR(reply.body, "{\"pipeline_id\":\"id-1\",\"restored\":true,\"events_restored\":1}");
+    rig_reply_free(&reply);
+    reply = rig_post(&rig, "/api/v1/pipelines/id-1/events", EVENT);
     CHECK_INT(rig.injected.outputs_count, 1);
-    rig_answer_free(&answer);
-    char *again = checkpoint_of(&rig);
-    CHECK(strcmp(again, empty) != 0);
+    rig_reply_free(&reply);
+    char *before_failure = checkpoint_of(&rig);
+    CHECK(strcmp(before_failure, empty) != 0);
     CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines/id-1/restore",
                                  "{\"checkpoint\":{\"version\":2,\"events_processed\":9,\"state\":\"AAAA\"}}")), "422 invalid_checkpoint");
-    char *unharmed = checkpoint_of(&rig);
-    CHECK_STR(unharmed, again);
+    char *after_failure = checkpoint_of(&rig);
+    CHECK_STR(after_failure, before_failure);
     free(empty);
     free(full);
-    free(again);
-    free(unharmed);
+    free(before_failure);
+    free(after_failure);
     rig_close(&rig);
 }
 TEST(invalid_checkpoints_are_rejected)
@@ -262,12 +262,12 @@ TEST(invalid_checkpoints_are_rejected)
     }
     CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines/id-1/restore", "{}")), "400 invalid_request");
     CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines/x/restore", "{\"checkpoint\":{}}")), "404 pipeline_not_found");
-    struct rig_answer answer = rig_post(&rig, "/api/v1/pipelines/id-1/events", EVENT);
-    rig_answer_free(&answer);
-    answer = rig_get(&rig, "/api/v1/pipelines/id-1/metrics");
-    CHECK_STR(answer.body, "{\"pipeline_id\":\"id-1\",\"events_processed\":1,\"output_events_emitted\":1,\"events_filtered\":0,\"events_late\":0,\"errors\":0,"
+    struct rig_reply reply = rig_post(&rig, "/api/v1/pipelines/id-1/events", EVENT);
+    rig_reply_free(&reply);
+    reply = rig_get(&rig, "/api/v1/pipelines/id-1/metrics");
+    CHECK_STR(reply.body, "{\"pipeline_id\":\"id-1\",\"events_processed\":1,\"output_events_emitted\":1,\"events_filtered\":0,\"events_late\":0,\"errors\":0,"
                            "\"dead_lettered\":0,\"operators_total\":0,\"operators\":[]}");
-    rig_answer_free(&answer);
+    rig_reply_free(&reply);
     rig_close(&rig);
 }
 TEST(requests_are_counted_by_route)
@@ -276,11 +276,11 @@ TEST(requests_are_counted_by_route)
     rig_open(&rig, &(struct rig_options){ .is_managed = true });
     CHECK_STR(rig_error(rig_get(&rig, "/api/v1/pipelines/x")), "404 pipeline_not_found");
     CHECK_STR(rig_error(rig_get(&rig, "/api/v1/pipelines/y")), "404 pipeline_not_found");
-    struct rig_answer answer = rig_get(&rig, "/metrics");
-    CHECK(strstr(answer.body, "perun_http_requests_total{method=\"GET\",route=\"/api/v1/pipelines/{id}\",status=\"404\"} 2\n") != NULL);
-    CHECK(strstr(answer.body, "perun_build_info{version=\"") != NULL);
-    CHECK(strstr(answer.body, "process_resident_memory_bytes") != NULL);
-    CHECK(strncmp(rig_header(&answer, "content-type"), "text/plain; version=0.0.4", 25) == 0);
-    rig_answer_free(&answer);
+    struct rig_reply reply = rig_get(&rig, "/metrics");
+    CHECK(strstr(reply.body, "perun_http_requests_total{method=\"GET\",route=\"/api/v1/pipelines/{id}\",status=\"404\"} 2\n") != NULL);
+    CHECK(strstr(reply.body, "perun_build_info{version=\"") != NULL);
+    CHECK(strstr(reply.body, "process_resident_memory_bytes") != NULL);
+    CHECK(strncmp(rig_header(&reply, "content-type"), "text/plain; version=0.0.4", 25) == 0);
+    rig_reply_free(&reply);
     rig_close(&rig);
 }

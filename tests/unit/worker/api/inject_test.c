@@ -15,13 +15,13 @@ TEST(injection_returns_the_outputs_of_the_event)
     struct rig rig;
     rig_open(&rig, &(struct rig_options){ .is_managed = true });
     (void)rig_add(&rig, "px", HOT);
-    struct rig_answer answer = rig_post(&rig, EVENTS, "{\"event_type\":\"Reading\",\"fields\":{\"n\":11,\"s\":\"\\u00e9\\\"\"}}");
-    CHECK_INT(answer.status, 200);
-    CHECK_STR(answer.body, "{\"accepted\":true,\"output_events\":[{\"event_type\":\"Reading\",\"fields\":{\"n\":11,\"s\":\"\xC3\xA9\\\"\"}}]}");
-    rig_answer_free(&answer);
-    answer = rig_post(&rig, EVENTS, "{\"event_type\":\"Reading\"}");
-    CHECK_STR(answer.body, "{\"accepted\":true,\"output_events\":[]}");
-    rig_answer_free(&answer);
+    struct rig_reply reply = rig_post(&rig, EVENTS, "{\"event_type\":\"Reading\",\"fields\":{\"n\":11,\"s\":\"\\u00e9\\\"\"}}");
+    CHECK_INT(reply.status, 200);
+    CHECK_STR(reply.body, "{\"accepted\":true,\"output_events\":[{\"event_type\":\"Reading\",\"fields\":{\"n\":11,\"s\":\"\xC3\xA9\\\"\"}}]}");
+    rig_reply_free(&reply);
+    reply = rig_post(&rig, EVENTS, "{\"event_type\":\"Reading\"}");
+    CHECK_STR(reply.body, "{\"accepted\":true,\"output_events\":[]}");
+    rig_reply_free(&reply);
     CHECK_STR(rig_error(rig_post(&rig, EVENTS, "{}")), "400 invalid_request");
     CHECK_STR(rig_error(rig_post(&rig, EVENTS, "{\"event_type\":\"\"}")), "400 invalid_request");
     CHECK_STR(rig_error(rig_post(&rig, EVENTS, "{\"event_type\":\"A\",\"fields\":[]}")), "400 invalid_request");
@@ -34,15 +34,15 @@ TEST(batch_skips_invalid_events_and_returns_flat_outputs)
     struct rig rig;
     rig_open(&rig, &(struct rig_options){ .is_managed = true });
     (void)rig_add(&rig, "px", HOT);
-    struct rig_answer answer = rig_post(&rig, BATCH,
+    struct rig_reply reply = rig_post(&rig, BATCH,
                                         "{\"events\":[{\"event_type\":\"Reading\",\"fields\":{\"n\":1}},{\"event_type\":\"Reading\","
                                         "\"fields\":{\"n\":20}},7,{\"fields\":{}},{\"event_type\":\"Reading\",\"fields\":3}]}");
-    CHECK_INT(answer.status, 200);
-    CHECK_STR(answer.body, "{\"accepted\":2,\"output_events\":[{\"event_type\":\"Reading\",\"n\":20}],\"processing_time_us\":5}");
-    rig_answer_free(&answer);
-    answer = rig_post(&rig, BATCH, "{\"events\":[]}");
-    CHECK_INT(json_u64_or(answer.json, "accepted", 9), 0);
-    rig_answer_free(&answer);
+    CHECK_INT(reply.status, 200);
+    CHECK_STR(reply.body, "{\"accepted\":2,\"output_events\":[{\"event_type\":\"Reading\",\"n\":20}],\"processing_time_us\":5}");
+    rig_reply_free(&reply);
+    reply = rig_post(&rig, BATCH, "{\"events\":[]}");
+    CHECK_INT(json_u64_or(reply.json, "accepted", 9), 0);
+    rig_reply_free(&reply);
     CHECK_STR(rig_error(rig_post(&rig, BATCH, "{}")), "400 invalid_request");
     CHECK_STR(rig_error(rig_post(&rig, BATCH, "{\"events\":{}}")), "400 invalid_request");
     rig_close(&rig);
@@ -58,9 +58,9 @@ TEST(batches_have_a_higher_body_limit_than_single_events)
         text_append_format(&body, "%s{\"event_type\":\"Reading\",\"fields\":{\"n\":1,\"padding\":\"%1000u\"}}", i == 0 ? "" : ",", i);
     text_append_cstr(&body, "]}");
     CHECK(body.length > (1u << 20));
-    struct rig_answer answer = rig_post(&rig, BATCH, text_builder_cstr(&body));
-    CHECK_INT(json_u64_or(answer.json, "accepted", 0), 1100);
-    rig_answer_free(&answer);
+    struct rig_reply reply = rig_post(&rig, BATCH, text_builder_cstr(&body));
+    CHECK_INT(json_u64_or(reply.json, "accepted", 0), 1100);
+    rig_reply_free(&reply);
     CHECK_STR(rig_error(rig_post(&rig, EVENTS, text_builder_cstr(&body))), "413 body_too_large");
     text_builder_free(&body);
     rig_close(&rig);
@@ -73,19 +73,19 @@ TEST(injections_above_the_rate_limit_are_refused)
     (void)rig_add(&rig, "px", HOT);
     uint64_t began_ms = clock_monotonic_ms();
     for (unsigned i = 0; i < 5; i++) {
-        struct rig_answer answer = rig_post(&rig, EVENTS, "{\"event_type\":\"Reading\"}");
-        if (answer.status == 429) {
-            CHECK_INT(json_u64_or(answer.json, "retry_after_seconds", 0), 1);
-            CHECK_STR(rig_header(&answer, "retry-after"), "1");
+        struct rig_reply reply = rig_post(&rig, EVENTS, "{\"event_type\":\"Reading\"}");
+        if (reply.status == 429) {
+            CHECK_INT(json_u64_or(reply.json, "retry_after_seconds", 0), 1);
+            CHECK_STR(rig_header(&reply, "retry-after"), "1");
             refused++;
         }
-        rig_answer_free(&answer);
+        rig_reply_free(&reply);
     }
     /* On a slow machine, the limiter admits one more request for each elapsed second. */
     CHECK(refused + (clock_monotonic_ms() - began_ms) / 1000 >= 2);
-    struct rig_answer answer = rig_get(&rig, "/api/v1/pipelines");
-    CHECK_INT(answer.status, 200); /* The rate limit does not apply to reads. */
-    rig_answer_free(&answer);
+    struct rig_reply reply = rig_get(&rig, "/api/v1/pipelines");
+    CHECK_INT(reply.status, 200); /* The rate limit does not apply to reads. */
+    rig_reply_free(&reply);
     rig_close(&rig);
 }
 
@@ -94,10 +94,10 @@ struct reader {
     struct text_builder text;
     bool has_warning, is_done;
 };
-static void on_piece(void *arg, struct text piece)
+static void on_chunk(void *arg, struct text chunk)
 {
     struct reader *reader = arg;
-    text_append(&reader->text, piece);
+    text_append(&reader->text, chunk);
     reader->has_warning = strstr(text_builder_cstr(&reader->text), "\"n\":12") != NULL;
 }
 static void on_stream_done(void *arg, const struct http_response *response)
@@ -109,10 +109,10 @@ static struct http_client_request *open_log(struct rig *rig, struct reader *read
 {
     char url[128];
     (void)snprintf(url, sizeof url, "http://127.0.0.1:%u/api/v1/pipelines/id-1/logs", http_server_port(rig->server));
-    return http_client_start(rig->loop, &(struct http_call){ .url = url, .timeout_ms = TEST_PATIENCE_MS, .on_piece = on_piece,
+    return http_client_start(rig->loop, &(struct http_call){ .url = url, .timeout_ms = TEST_TIMEOUT_MS, .on_chunk = on_chunk,
                                                              .on_done = on_stream_done, .arg = reader });
 }
-static bool tap_opens(struct rig *rig)
+static bool wait_for_tap(struct rig *rig)
 {
     for (unsigned i = 0; i < 200 && rig->tap.arg == NULL; i++) {
         bool never = false;
@@ -127,15 +127,15 @@ TEST(log_stream_delivers_outputs_warnings_and_a_final_error)
     rig_open(&rig, &(struct rig_options){ .is_managed = true });
     (void)rig_add(&rig, "px", HOT);
     (void)open_log(&rig, &reader);
-    CHECK(tap_opens(&rig));
-    struct rig_answer answer = rig_post(&rig, EVENTS, "{\"event_type\":\"Reading\",\"fields\":{\"n\":11}}");
-    rig_answer_free(&answer);
+    CHECK(wait_for_tap(&rig));
+    struct rig_reply reply = rig_post(&rig, EVENTS, "{\"event_type\":\"Reading\",\"fields\":{\"n\":11}}");
+    rig_reply_free(&reply);
     rig.tap.on_skipped(rig.tap.arg, 12);
-    answer = rig_post(&rig, EVENTS, "{\"event_type\":\"Reading\",\"fields\":{\"n\":12}}");
-    rig_answer_free(&answer);
-    CHECK_INT(net_loop_run_until(rig.loop, &reader.has_warning, TEST_PATIENCE_MS), 0);
+    reply = rig_post(&rig, EVENTS, "{\"event_type\":\"Reading\",\"fields\":{\"n\":12}}");
+    rig_reply_free(&reply);
+    CHECK_INT(net_loop_run_until(rig.loop, &reader.has_warning, TEST_TIMEOUT_MS), 0);
     rig.tap.on_ended(rig.tap.arg, "the pipeline stopped");
-    CHECK_INT(net_loop_run_until(rig.loop, &reader.is_done, TEST_PATIENCE_MS), 0);
+    CHECK_INT(net_loop_run_until(rig.loop, &reader.is_done, TEST_TIMEOUT_MS), 0);
     CHECK_STR(text_builder_cstr(&reader.text),
               "data: {\"event_type\":\"Reading\",\"timestamp\":\"1970-01-01T00:00:01.000Z\",\"data\":{\"n\":11}}\n\n"
               "event: warning\ndata: {\"warning\":\"skipped 12 events\"}\n\n"
@@ -152,9 +152,9 @@ TEST(client_disconnect_closes_the_tap)
     rig_open(&rig, &(struct rig_options){ .is_managed = true });
     (void)rig_add(&rig, "px", HOT);
     struct http_client_request *request = open_log(&rig, &reader);
-    CHECK(tap_opens(&rig));
+    CHECK(wait_for_tap(&rig));
     http_client_cancel(request);
-    CHECK_INT(net_loop_run_until(rig.loop, &rig.is_tap_closed, TEST_PATIENCE_MS), 0);
+    CHECK_INT(net_loop_run_until(rig.loop, &rig.is_tap_closed, TEST_TIMEOUT_MS), 0);
     text_builder_free(&reader.text);
     rig_close(&rig);
 }

@@ -66,7 +66,7 @@ static void on_output(void *self, const struct pipeline_output *output)
                                                                     all.length - output->event_type.length),
                                                .timestamp_ms = output->time_ms };
 }
-static void answer_injection(void *arg)
+static void complete_injection(void *arg)
 {
     struct rig *rig = arg;
     for (size_t i = 0; rig->tap.arg != NULL && i < rig->injected.outputs_count; i++) rig->tap.on_output(rig->tap.arg, &rig->outputs[i]);
@@ -82,32 +82,32 @@ int host_inject(struct host *host, const char *id, const struct host_event *even
     for (size_t i = 0; i < count; i++) {
         struct pipeline_result result;
         pipeline_inject(pipeline->pipeline, events[i].type, bytes_of(events[i].fields.data, events[i].fields.length), 1000, &result);
-        if (result.fate != PIPELINE_REJECTED) rig->injected.accepted++;
+        if (result.outcome != PIPELINE_REJECTED) rig->injected.accepted++;
     }
     pipeline_batch_end(pipeline->pipeline);
     rig->injected_done = done;
     rig->injected_arg = arg;
-    net_loop_defer(rig->loop, answer_injection, rig);
+    net_loop_defer(rig->loop, complete_injection, rig);
     return 0;
 }
-static void answer_checkpoint(void *arg)
+static void complete_checkpoint(void *arg)
 {
     struct rig *rig = arg;
     struct pipeline_checkpoint checkpoint = { rig->checkpoint_result, bytes_buffer_view(&rig->state), 1 };
     rig->checkpoint_done(rig->checkpoint_arg, &checkpoint);
     bytes_buffer_free(&rig->state);
 }
-int host_take_checkpoint(struct host *host, const char *id, const struct bytes *given, pipeline_checkpoint_fn done, void *arg)
+int host_take_checkpoint(struct host *host, const char *id, const struct bytes *to_restore, pipeline_checkpoint_fn done, void *arg)
 {
     struct rig *rig = rig_of(host);
     struct rig_pipeline *pipeline = find(rig, id);
     if (pipeline == NULL) return ERR_NOT_FOUND;
     if (!pipeline->is_running) return ERR_BUSY;
-    rig->checkpoint_result = given == NULL ? 0 : pipeline_replace_state(pipeline->pipeline, *given);
+    rig->checkpoint_result = to_restore == NULL ? 0 : pipeline_replace_state(pipeline->pipeline, *to_restore);
     pipeline_write_state(pipeline->pipeline, &rig->state);
     rig->checkpoint_done = done;
     rig->checkpoint_arg = arg;
-    net_loop_defer(rig->loop, answer_checkpoint, rig);
+    net_loop_defer(rig->loop, complete_checkpoint, rig);
     return 0;
 }
 int host_tap_open(struct host_tap **out, struct host *host, const char *id, const struct host_tap_events *events)
@@ -124,20 +124,20 @@ void host_tap_close(struct host_tap *tap)
     rig->tap.arg = NULL;
     rig->is_tap_closed = true;
 }
-int host_follow(struct host *host, const char *pipeline_id, uint64_t epoch, struct http_request *request)
+int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t epoch, struct http_request *request)
 {
     (void)host, (void)pipeline_id, (void)epoch, (void)request;
     return ERR_BUSY;
 }
-int host_trace_rest(const struct host *host UNUSED, const char *pipeline_id UNUSED, struct host_trace_place after UNUSED, struct json_writer *w UNUSED)
+int host_trace_rest(const struct host *host UNUSED, const char *pipeline_id UNUSED, struct host_trace_cursor after UNUSED, struct json_writer *w UNUSED)
 {
     return ERR_NOT_FOUND;
 }
-int host_trace(struct host *host UNUSED, const char *pipeline_id UNUSED, struct host_trace_place after UNUSED, struct json_writer *w UNUSED)
+int host_trace(struct host *host UNUSED, const char *pipeline_id UNUSED, struct host_trace_cursor after UNUSED, struct json_writer *w UNUSED)
 {
     return ERR_BUSY;
 }
-int host_give_state(struct host *host, const char *id, const struct host_state_request *request, struct host_state_piece *out)
+int host_read_savepoint(struct host *host, const char *id, const struct host_state_request *request, struct host_state_chunk *out)
 {
     (void)host, (void)id, (void)request, (void)out;
     return ERR_NOT_FOUND;
@@ -213,7 +213,7 @@ void rig_close(struct rig *rig)
 {
     worker_api_set_server(rig->api, NULL);
     http_server_close(rig->server, on_server_closed, rig);
-    INVARIANT(net_loop_run_until(rig->loop, &rig->is_server_closed, TEST_PATIENCE_MS) == 0);
+    INVARIANT(net_loop_run_until(rig->loop, &rig->is_server_closed, TEST_TIMEOUT_MS) == 0);
     worker_api_free(rig->api);
     net_loop_stop(rig->loop);
     net_loop_run(rig->loop);
@@ -231,19 +231,19 @@ void rig_close(struct rig *rig)
 /* ---- Client ---- */
 static void on_done(void *arg, const struct http_response *response)
 {
-    struct rig_answer *answer = arg;
+    struct rig_reply *reply = arg;
     struct json_error why;
-    answer->is_done = true;
-    answer->error = response->error;
-    answer->status = response->status;
-    answer->body = mem_strndup(response->body.data == NULL ? "" : response->body.data, response->body.length);
+    reply->is_done = true;
+    reply->error = response->error;
+    reply->status = response->status;
+    reply->body = mem_strndup(response->body.data == NULL ? "" : response->body.data, response->body.length);
     for (size_t i = 0; i < response->headers_count; i++)
-        free(map_put_cstr(&answer->headers, response->headers[i].name, mem_strdup(response->headers[i].value)));
-    if (json_parse(&answer->json, text_of(answer->body), &why) != 0) answer->json = NULL;
+        free(map_put_cstr(&reply->headers, response->headers[i].name, mem_strdup(response->headers[i].value)));
+    if (json_parse(&reply->json, text_of(reply->body), &why) != 0) reply->json = NULL;
 }
-struct rig_answer rig_ask(struct rig *rig, const struct rig_request *request)
+struct rig_reply rig_send(struct rig *rig, const struct rig_request *request)
 {
-    struct rig_answer answer = { 0 };
+    struct rig_reply reply = { 0 };
     struct text_builder url = { 0 };
     struct http_header headers[2];
     size_t count = 0;
@@ -251,43 +251,43 @@ struct rig_answer rig_ask(struct rig *rig, const struct rig_request *request)
     if (request->request_id != NULL) headers[count++] = (struct http_header){ "x-request-id", request->request_id };
     text_append_format(&url, "http://127.0.0.1:%u%s", http_server_port(rig->server), request->path);
     struct http_call call = { .method = request->method, .url = text_builder_cstr(&url), .headers = headers, .headers_count = count,
-                              .timeout_ms = TEST_PATIENCE_MS / 2, .on_done = on_done, .arg = &answer };
+                              .timeout_ms = TEST_TIMEOUT_MS / 2, .on_done = on_done, .arg = &reply };
     if (request->body != NULL) {
         call.content_type = request->content_type == NULL ? "application/json" : request->content_type;
         call.body = text_of(request->body);
     }
     (void)http_client_start(rig->loop, &call);
-    INVARIANT(net_loop_run_until(rig->loop, &answer.is_done, TEST_PATIENCE_MS) == 0);
+    INVARIANT(net_loop_run_until(rig->loop, &reply.is_done, TEST_TIMEOUT_MS) == 0);
     text_builder_free(&url);
-    return answer;
+    return reply;
 }
-struct rig_answer rig_get(struct rig *rig, const char *path)
+struct rig_reply rig_get(struct rig *rig, const char *path)
 {
-    return rig_ask(rig, &(struct rig_request){ .method = HTTP_GET, .path = path });
+    return rig_send(rig, &(struct rig_request){ .method = HTTP_GET, .path = path });
 }
-struct rig_answer rig_post(struct rig *rig, const char *path, const char *body)
+struct rig_reply rig_post(struct rig *rig, const char *path, const char *body)
 {
-    return rig_ask(rig, &(struct rig_request){ .method = HTTP_POST, .path = path, .body = body });
+    return rig_send(rig, &(struct rig_request){ .method = HTTP_POST, .path = path, .body = body });
 }
-const char *rig_header(const struct rig_answer *answer, const char *name)
+const char *rig_header(const struct rig_reply *reply, const char *name)
 {
-    const char *value = map_get_cstr(&answer->headers, name);
+    const char *value = map_get_cstr(&reply->headers, name);
     return value == NULL ? "" : value;
 }
-const char *rig_error(struct rig_answer answer)
+const char *rig_error(struct rig_reply reply)
 {
     static char text[128];
-    const char *id = json_text_or(answer.json, "request_id", "");
-    bool has_shape = json_is(json_get(answer.json, "error"), JSON_TEXT) && strcmp(id, rig_header(&answer, "x-request-id")) == 0;
-    (void)snprintf(text, sizeof text, "%u %s%s", answer.status, json_text_or(answer.json, "code", "-"), has_shape ? "" : " (shape)");
-    rig_answer_free(&answer);
+    const char *id = json_text_or(reply.json, "request_id", "");
+    bool has_shape = json_is(json_get(reply.json, "error"), JSON_STRING) && strcmp(id, rig_header(&reply, "x-request-id")) == 0;
+    (void)snprintf(text, sizeof text, "%u %s%s", reply.status, json_text_or(reply.json, "code", "-"), has_shape ? "" : " (shape)");
+    rig_reply_free(&reply);
     return text;
 }
-void rig_answer_free(struct rig_answer *answer)
+void rig_reply_free(struct rig_reply *reply)
 {
-    MAP_EACH(at, &answer->headers) free(at->value);
-    map_free(&answer->headers);
-    json_free(answer->json);
-    free(answer->body);
-    *answer = (struct rig_answer){ 0 };
+    MAP_EACH(at, &reply->headers) free(at->value);
+    map_free(&reply->headers);
+    json_free(reply->json);
+    free(reply->body);
+    *reply = (struct rig_reply){ 0 };
 }

@@ -52,7 +52,7 @@ void rig_close(struct rig *rig);
 const char *rig_add(struct rig *rig, const char *name, const char *source);
 
 /* An HTTP response. The caller must free it with rig_reply_free(). */
-struct rig_answer {
+struct rig_reply {
     bool is_done;
     int error;
     unsigned status;
@@ -68,11 +68,11 @@ struct rig_request {
     const char *request_id;
     const char *content_type; /* Defaults to application/json. */
 };
-struct rig_answer rig_ask(struct rig *rig, const struct rig_request *request);
-struct rig_answer rig_get(struct rig *rig, const char *path);
-struct rig_answer rig_post(struct rig *rig, const char *path, const char *body);
+struct rig_reply rig_send(struct rig *rig, const struct rig_request *request);
+struct rig_reply rig_get(struct rig *rig, const char *path);
+struct rig_reply rig_post(struct rig *rig, const char *path, const char *body);
 /* Returns the value of a response header, or "" if the header is missing. */
-const char *rig_header(const struct rig_answer *answer, const char *name);
+const char *rig_header(const struct rig_reply *reply, const char *name);
 /* Returns the HTTP status and error code of a response, such as "404 not_found", and frees the response. */
-const char *rig_error(struct rig_answer answer);
-void rig_answer_free(struct rig_answer *answer);
+const char *rig_error(struct rig_reply reply);
+void rig_reply_free(struct rig_reply *reply);

@@ -22,5 +22,5 @@ TEST(an_idle_http_connector_closes)
     CHECK(host_stop(rig.host, "p1", 1, false));
     CHECK(rig_until_state(&rig, RUN_STOPPED));
     rig_close(&rig);
-    broker_end(&server);
+    broker_destroy(&server);
 }

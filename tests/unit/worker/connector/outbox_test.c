@@ -72,7 +72,7 @@ TEST(invalid_topics_and_oversized_payloads_are_rejected)
     outbox_free(&outbox);
 }
 /* Adds a publication that was produced by the input with the packet id `input`. */
-static int add_of(struct outbox *outbox, const char *payload, uint16_t input)
+static int add_for_input(struct outbox *outbox, const char *payload, uint16_t input)
 {
     return outbox_add(outbox, &(struct connection_publication){ TEXT("t"), bytes_of(payload, strlen(payload)), 1, false, 0 }, input, 0);
 }
@@ -88,10 +88,10 @@ static const char *next_payload(struct outbox *outbox)
 TEST(outputs_are_withheld_until_input_redelivery_is_resolved)
 {
     struct outbox outbox = { 0 };
-    CHECK_INT(add_of(&outbox, "of 7", 7), 0);
-    CHECK_INT(add_of(&outbox, "of 7 too", 7), 0);
+    CHECK_INT(add_for_input(&outbox, "of 7", 7), 0);
+    CHECK_INT(add_for_input(&outbox, "of 7 too", 7), 0);
     CHECK_INT(add(&outbox, "t", "injected"), 0);
-    CHECK_INT(add_of(&outbox, "of 8", 8), 0);
+    CHECK_INT(add_for_input(&outbox, "of 8", 8), 0);
     for (int i = 0; i < 3; i++) (void)send_one(&outbox);
     outbox_rewind(&outbox);
     outbox_withhold(&outbox);
@@ -100,11 +100,11 @@ TEST(outputs_are_withheld_until_input_redelivery_is_resolved)
     CHECK_STR(next_payload(&outbox), "");
     CHECK_INT(outbox_drop_withheld(&outbox, 9), 0);
     CHECK_INT(outbox_drop_withheld(&outbox, 7), 2);
-    CHECK_INT(add_of(&outbox, "of 7 again", 7), 0);
+    CHECK_INT(add_for_input(&outbox, "of 7 again", 7), 0);
     outbox_rewind(&outbox); /* The connection is lost again while the output of input 8 is still withheld. */
     outbox_withhold(&outbox);
     CHECK_INT(outbox.withheld, 2);
-    CHECK_INT(outbox_release(&outbox), 2);
+    CHECK_INT(outbox_requeue_withheld(&outbox), 2);
     CHECK_STR(next_payload(&outbox), "injected");
     CHECK_STR(next_payload(&outbox), "of 8");
     CHECK_STR(next_payload(&outbox), "of 7 again");
@@ -114,29 +114,29 @@ TEST(outputs_are_withheld_until_input_redelivery_is_resolved)
     CHECK_INT(outbox.withheld, 0);
     outbox_free(&outbox);
 }
-enum fate { WAITS, SENT, WITHHELD, DONE };
+enum model_state { QUEUED, SENT, WITHHELD, DONE };
 /* The expected state of each publication. */
 struct model {
-    uint8_t fates[5000];
+    uint8_t states[5000];
     uint16_t inputs[5000];
     uint32_t added;
 };
-static void model_lose(struct model *m, bool is_kept)
+static void model_disconnect(struct model *m, bool has_session)
 {
     for (uint32_t i = 0; i < m->added; i++) {
-        if (m->fates[i] == SENT) m->fates[i] = WAITS;
-        if (is_kept && m->fates[i] == WAITS && m->inputs[i] != 0) m->fates[i] = WITHHELD;
+        if (m->states[i] == SENT) m->states[i] = QUEUED;
+        if (has_session && m->states[i] == QUEUED && m->inputs[i] != 0) m->states[i] = WITHHELD;
     }
 }
 /* Moves the withheld publications of `input` to a new state and returns their count. An `input` of 0 selects all
  * inputs. */
-static uint32_t model_settle(struct model *m, uint16_t input, enum fate fate)
+static uint32_t model_settle(struct model *m, uint16_t input, enum model_state model_state)
 {
     uint32_t count = 0;
     for (uint32_t i = 0; i < m->added; i++) {
-        if (m->fates[i] != WITHHELD || (input != 0 && m->inputs[i] != input)) continue;
-        m->fates[i] = (uint8_t)fate;
-        if (fate == WAITS) m->inputs[i] = 0;
+        if (m->states[i] != WITHHELD || (input != 0 && m->inputs[i] != input)) continue;
+        m->states[i] = (uint8_t)model_state;
+        if (model_state == QUEUED) m->inputs[i] = 0;
         count++;
     }
     return count;
@@ -152,47 +152,47 @@ TEST(each_publication_completes_exactly_once_under_random_operations)
     rng_init(&rng, 7);
     memset(&m, 0, sizeof m);
     while (finished < COUNT) {
-        uint64_t dice = rng_below(&rng, 1000);
+        uint64_t choice = rng_below(&rng, 1000);
         struct outbox_item item;
-        if (dice < 400 && m.added < COUNT) {
+        if (choice < 400 && m.added < COUNT) {
             char payload[32];
             (void)snprintf(payload, sizeof payload, "%u", m.added);
             m.inputs[m.added] = (uint16_t)rng_below(&rng, INPUTS);
-            CHECK_INT(add_of(&outbox, payload, m.inputs[m.added]), 0);
-            m.fates[m.added++] = WAITS;
-        } else if (dice < 700 && open < WINDOW && outbox_peek(&outbox, &item)) {
+            CHECK_INT(add_for_input(&outbox, payload, m.inputs[m.added]), 0);
+            m.states[m.added++] = QUEUED;
+        } else if (choice < 700 && open < WINDOW && outbox_peek(&outbox, &item)) {
             char number[32] = { 0 };
             memcpy(number, item.payload.data, item.payload.length);
             positions[open] = item.position;
             CHECK_INT(text_parse_u64(text_of(number), COUNT, &numbers[open]), 0);
-            CHECK_INT(m.fates[numbers[open]], WAITS);
-            m.fates[numbers[open++]] = SENT;
+            CHECK_INT(m.states[numbers[open]], QUEUED);
+            m.states[numbers[open++]] = SENT;
             outbox_sent(&outbox, 0);
-        } else if (dice < 980 && open > 0) {
+        } else if (choice < 980 && open > 0) {
             uint64_t which = rng_below(&rng, open);
             outbox_done(&outbox, positions[which]);
-            CHECK_INT(m.fates[numbers[which]], SENT);
-            m.fates[numbers[which]] = DONE;
+            CHECK_INT(m.states[numbers[which]], SENT);
+            m.states[numbers[which]] = DONE;
             finished++;
             positions[which] = positions[--open];
             numbers[which] = numbers[open];
-        } else if (dice < 985) {
+        } else if (choice < 985) {
             outbox_rewind(&outbox);
             open = 0;
-            bool is_kept = rng_below(&rng, 2) == 0;
-            if (is_kept) outbox_withhold(&outbox);
-            model_lose(&m, is_kept);
-        } else if (dice < 990) {
+            bool has_session = rng_below(&rng, 2) == 0;
+            if (has_session) outbox_withhold(&outbox);
+            model_disconnect(&m, has_session);
+        } else if (choice < 990) {
             uint16_t input = (uint16_t)(1 + rng_below(&rng, INPUTS - 1));
             uint32_t dropped = outbox_drop_withheld(&outbox, input);
             finished += dropped;
             CHECK_INT(dropped, model_settle(&m, input, DONE));
-        } else if (dice < 993 || m.added == COUNT) {
-            CHECK_INT(outbox_release(&outbox), model_settle(&m, 0, WAITS));
+        } else if (choice < 993 || m.added == COUNT) {
+            CHECK_INT(outbox_requeue_withheld(&outbox), model_settle(&m, 0, QUEUED));
         }
         CHECK_INT(outbox.sent, open);
     }
-    for (uint32_t i = 0; i < COUNT; i++) CHECK_INT(m.fates[i], DONE);
+    for (uint32_t i = 0; i < COUNT; i++) CHECK_INT(m.states[i], DONE);
     CHECK(outbox_is_empty(&outbox));
     CHECK_INT(outbox.withheld, 0);
     outbox_free(&outbox);
@@ -214,7 +214,7 @@ TEST(released_qos2_publication_is_resent_only_after_session_loss)
     CHECK(outbox.sent == 1 && outbox.waiting == 2);
     CHECK(outbox_next_id(&outbox, &position, &id) && id == 1 && outbox_next_id(&outbox, &position, &id) && id == 3);
     CHECK(!outbox_next_id(&outbox, &position, &id));
-    outbox_forget_released(&outbox);
+    outbox_requeue_released(&outbox);
     CHECK(outbox.sent == 0 && outbox.waiting == 3);
     for (uint16_t i = 1; i <= 3; i++) {
         CHECK(outbox_peek(&outbox, &item) && item.id == i && item.was_sent == (i < 3));
@@ -225,7 +225,7 @@ TEST(released_qos2_publication_is_resent_only_after_session_loss)
     outbox_free(&outbox);
 }
 
-static void note(void *arg, const struct connection_publication *publication)
+static void append_number(void *arg, const struct connection_publication *publication)
 {
     text_append_format(arg, "%u ", (unsigned)publication->number);
 }
@@ -233,7 +233,7 @@ TEST(publication_numbers_settle_in_order)
 {
     struct outbox outbox = { 0 };
     struct outbox_item items[4];
-    OWNED(text_builder) left = { 0 };
+    OWNED(text_builder) remaining = { 0 };
     static const uint64_t numbers[] = { 5, 0, 6, 9 }; /* 0 means that the publication has no number. */
     for (size_t i = 0; i < 4; i++) {
         CHECK_INT(outbox_add(&outbox, &(struct connection_publication){ TEXT("t"), bytes_of("x", 1), 1, false, numbers[i] }, 0, 0), 0);
@@ -242,8 +242,8 @@ TEST(publication_numbers_settle_in_order)
     }
     outbox_done(&outbox, items[2].position);
     CHECK_INT(outbox.settled_number, 0);
-    outbox_each(&outbox, note, &left);
-    CHECK_STR(text_builder_cstr(&left), "5 0 9 ");
+    outbox_each(&outbox, append_number, &remaining);
+    CHECK_STR(text_builder_cstr(&remaining), "5 0 9 ");
     outbox_done(&outbox, items[0].position);
     CHECK_INT(outbox.settled_number, 5);
     outbox_done(&outbox, items[1].position);

@@ -16,7 +16,7 @@ struct wire {
     uv_loop_t loop;
     struct tcp_link *link;
     int listener, fd;
-    bool is_open, is_over;
+    bool is_open, is_closed;
     size_t bytes, bytes_awaited;
 };
 static void on_open(void *self)
@@ -35,7 +35,7 @@ static void on_end(void *self, const char *reason)
 {
     struct wire *wire = self;
     (void)reason;
-    wire->is_over = true;
+    wire->is_closed = true;
     tcp_link_drop(wire->link);
     wire->link = NULL;
 }
@@ -55,19 +55,19 @@ static void wire_open(struct wire *wire, uint32_t silence_ms)
     INVARIANT(uv_loop_init(&wire->loop) == 0);
     struct tcp_link_target target = { .host = "127.0.0.1", .port = ntohs(address.sin_port), .silence_ms = silence_ms };
     wire->link = tcp_link_open(&wire->loop, &target, &wire_events, wire);
-    INVARIANT(loop_until(&wire->loop, is_open, wire, TEST_PATIENCE_MS));
+    INVARIANT(loop_until(&wire->loop, is_open, wire, TEST_TIMEOUT_MS));
     wire->fd = accept(wire->listener, NULL, NULL);
 }
-static bool has_come(void *arg)
+static bool has_received(void *arg)
 {
     struct wire *wire = arg;
-    return wire->bytes >= wire->bytes_awaited || wire->is_over;
+    return wire->bytes >= wire->bytes_awaited || wire->is_closed;
 }
 /* Runs the loop until a total of `bytes` has been received or the connection closes. Returns false after timeout_ms. */
 static bool wire_until(struct wire *wire, size_t bytes, uint64_t timeout_ms)
 {
     wire->bytes_awaited = bytes;
-    return loop_until(&wire->loop, has_come, wire, timeout_ms);
+    return loop_until(&wire->loop, has_received, wire, timeout_ms);
 }
 static void wire_close(struct wire *wire)
 {
@@ -86,53 +86,53 @@ TEST(reads_wait_until_the_threshold_is_reached_or_lowered)
 {
     struct wire wire;
     wire_open(&wire, 0);
-    tcp_link_gather(wire.link, 1000);
+    tcp_link_set_read_threshold(wire.link, 1000);
     CHECK(wire_send(&wire, 999));
     CHECK(!wire_until(&wire, 1, 100));
-    CHECK(wire_send(&wire, 1) && wire_until(&wire, 1, TEST_PATIENCE_MS));
+    CHECK(wire_send(&wire, 1) && wire_until(&wire, 1, TEST_TIMEOUT_MS));
     CHECK_INT(wire.bytes, 1000);
     CHECK(wire_send(&wire, 1));
     CHECK(!wire_until(&wire, 1001, 100));
-    tcp_link_gather(wire.link, 1);
-    CHECK(wire_until(&wire, 1001, TEST_PATIENCE_MS));
-    CHECK(wire_send(&wire, 1) && wire_until(&wire, 1002, TEST_PATIENCE_MS));
+    tcp_link_set_read_threshold(wire.link, 1);
+    CHECK(wire_until(&wire, 1001, TEST_TIMEOUT_MS));
+    CHECK(wire_send(&wire, 1) && wire_until(&wire, 1002, TEST_TIMEOUT_MS));
     wire_close(&wire);
 }
 TEST(close_is_detected_below_the_read_threshold)
 {
     struct wire wire;
     wire_open(&wire, 0);
-    tcp_link_gather(wire.link, 1000);
+    tcp_link_set_read_threshold(wire.link, 1000);
     CHECK(wire_send(&wire, 10));
     (void)close(wire.fd);
     wire.fd = -1;
-    CHECK(wire_until(&wire, SIZE_MAX, TEST_PATIENCE_MS));
+    CHECK(wire_until(&wire, SIZE_MAX, TEST_TIMEOUT_MS));
     CHECK_INT(wire.bytes, 10);
     wire_close(&wire);
 }
 /* Returns the link's socket by searching this process for the peer of `fd`, or -1 if there is none. */
 static int other_end_of(int fd)
 {
-    struct sockaddr_in wanted, found;
-    socklen_t length = sizeof wanted;
-    INVARIANT(getpeername(fd, (struct sockaddr *)&wanted, &length) == 0);
+    struct sockaddr_in peer_address, found;
+    socklen_t length = sizeof peer_address;
+    INVARIANT(getpeername(fd, (struct sockaddr *)&peer_address, &length) == 0);
     for (int other = 0; other < 1024; other++) {
         length = sizeof found;
         if (getsockname(other, (struct sockaddr *)&found, &length) == 0 && length == sizeof found && found.sin_family == AF_INET
-            && found.sin_port == wanted.sin_port) return other;
+            && found.sin_port == peer_address.sin_port) return other;
     }
     return -1;
 }
-static int puts_acknowledgements_off(int fd)
+static int has_delayed_acks(int fd)
 {
     int is_quick = -1;
     socklen_t length = sizeof is_quick;
     INVARIANT(getsockopt(fd, IPPROTO_TCP, TCP_QUICKACK, &is_quick, &length) == 0);
     return !is_quick;
 }
-static bool acknowledges(void *fd)
+static bool has_quick_acks(void *fd)
 {
-    return !puts_acknowledgements_off(*(int *)fd);
+    return !has_delayed_acks(*(int *)fd);
 }
 TEST(tcp_ack_is_not_delayed_when_nothing_is_sent_back)
 {
@@ -144,9 +144,9 @@ TEST(tcp_ack_is_not_delayed_when_nothing_is_sent_back)
         int no = 0;
         /* Enable delayed ACKs, as the kernel does after a few request-response exchanges. */
         CHECK(setsockopt(fd, IPPROTO_TCP, TCP_QUICKACK, &no, sizeof no) == 0);
-        CHECK(puts_acknowledgements_off(fd));
-        CHECK(wire_send(&wire, 1) && wire_until(&wire, round, TEST_PATIENCE_MS));
-        CHECK(loop_until(&wire.loop, acknowledges, &fd, TEST_PATIENCE_MS));
+        CHECK(has_delayed_acks(fd));
+        CHECK(wire_send(&wire, 1) && wire_until(&wire, round, TEST_TIMEOUT_MS));
+        CHECK(loop_until(&wire.loop, has_quick_acks, &fd, TEST_TIMEOUT_MS));
     }
     wire_close(&wire);
 }
@@ -164,7 +164,7 @@ TEST(live_peer_that_stops_reading_stays_connected)
     out->length = MANY_BYTES;
     tcp_link_flush(wire.link);
     CHECK(!wire_until(&wire, SIZE_MAX, 7 * SILENCE_MS));
-    while (received < MANY_BYTES && !wire.is_over) {
+    while (received < MANY_BYTES && !wire.is_closed) {
         ssize_t got = recv(wire.fd, sink, sizeof sink, MSG_DONTWAIT);
         if (got > 0) received += (size_t)got;
         (void)uv_run(&wire.loop, UV_RUN_NOWAIT);
@@ -176,7 +176,7 @@ TEST(dead_peer_is_detected_on_an_idle_connection)
 {
     struct wire wire;
     wire_open(&wire, SILENCE_MS);
-    socket_deafen(wire.fd, true);
-    CHECK(wire_until(&wire, SIZE_MAX, TEST_PATIENCE_MS));
+    socket_drop_incoming(wire.fd, true);
+    CHECK(wire_until(&wire, SIZE_MAX, TEST_TIMEOUT_MS));
     wire_close(&wire);
 }

@@ -12,10 +12,10 @@
 #include "tests/unit/worker/rig/script_broker.h"
 #include "worker/connector/tcp_silence.h"
 
-#define LOOK_MS 5
+#define POLL_MS 5
 
 struct pair {
-    int here, there;
+    int local, remote;
     struct tcp_silence silence;
     uint64_t written_ms;
 };
@@ -28,47 +28,47 @@ static void pair_open(struct pair *pair)
     struct sockaddr_in address = { .sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK) };
     socklen_t length = sizeof address;
     int listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    *pair = (struct pair){ .here = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0) };
+    *pair = (struct pair){ .local = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0) };
     INVARIANT(bind(listener, (struct sockaddr *)&address, sizeof address) == 0 && listen(listener, 1) == 0);
     INVARIANT(getsockname(listener, (struct sockaddr *)&address, &length) == 0);
-    INVARIANT(connect(pair->here, (struct sockaddr *)&address, sizeof address) == 0);
-    pair->there = accept(listener, NULL, NULL);
+    INVARIANT(connect(pair->local, (struct sockaddr *)&address, sizeof address) == 0);
+    pair->remote = accept(listener, NULL, NULL);
     (void)close(listener);
 }
 static void pair_close(struct pair *pair)
 {
-    (void)close(pair->here);
-    (void)close(pair->there);
+    (void)close(pair->local);
+    (void)close(pair->remote);
 }
-static void look(struct pair *pair)
+static void poll_silence(struct pair *pair)
 {
-    tcp_silence_look(&pair->silence, pair->here, pair->written_ms, now_ms());
+    tcp_silence_check(&pair->silence, pair->local, pair->written_ms, now_ms());
 }
 static void write_some(struct pair *pair)
 {
     pair->written_ms = now_ms();
-    INVARIANT(send(pair->here, "some", 4, MSG_NOSIGNAL) == 4);
+    INVARIANT(send(pair->local, "some", 4, MSG_NOSIGNAL) == 4);
 }
 /* Polls until the connection's in-flight flag has the given value. Returns false on timeout. */
-static bool until_under_way(struct pair *pair, bool is_under_way)
+static bool wait_for_in_flight(struct pair *pair, bool is_in_flight)
 {
-    uint64_t end_ms = now_ms() + TEST_PATIENCE_MS;
-    for (look(pair); pair->silence.is_under_way != is_under_way && now_ms() < end_ms; look(pair)) (void)poll(NULL, 0, LOOK_MS);
-    return pair->silence.is_under_way == is_under_way;
+    uint64_t end_ms = now_ms() + TEST_TIMEOUT_MS;
+    for (poll_silence(pair); pair->silence.is_in_flight != is_in_flight && now_ms() < end_ms; poll_silence(pair)) (void)poll(NULL, 0, POLL_MS);
+    return pair->silence.is_in_flight == is_in_flight;
 }
-static bool until_repeated(struct pair *pair)
+static bool wait_for_retransmit(struct pair *pair)
 {
-    uint64_t end_ms = now_ms() + TEST_PATIENCE_MS;
-    for (look(pair); !pair->silence.was_repeated && now_ms() < end_ms; look(pair)) (void)poll(NULL, 0, LOOK_MS);
-    return pair->silence.was_repeated;
+    uint64_t end_ms = now_ms() + TEST_TIMEOUT_MS;
+    for (poll_silence(pair); !pair->silence.was_retransmitted && now_ms() < end_ms; poll_silence(pair)) (void)poll(NULL, 0, POLL_MS);
+    return pair->silence.was_retransmitted;
 }
 TEST(peer_is_not_silent_if_all_data_is_acknowledged)
 {
     struct pair pair;
     pair_open(&pair);
-    CHECK(until_under_way(&pair, false));
+    CHECK(wait_for_in_flight(&pair, false));
     write_some(&pair);
-    CHECK(until_under_way(&pair, false));
+    CHECK(wait_for_in_flight(&pair, false));
     CHECK_INT(pair.silence.since_ms, 0);
     pair_close(&pair);
 }
@@ -76,15 +76,15 @@ TEST(silence_starts_at_the_first_unacknowledged_write)
 {
     struct pair pair;
     pair_open(&pair);
-    socket_deafen(pair.there, true);
+    socket_drop_incoming(pair.remote, true);
     write_some(&pair);
-    look(&pair);
+    poll_silence(&pair);
     uint64_t since_ms = pair.silence.since_ms;
-    CHECK(pair.silence.is_under_way);
+    CHECK(pair.silence.is_in_flight);
     CHECK(since_ms >= pair.written_ms);
-    CHECK(until_repeated(&pair));
+    CHECK(wait_for_retransmit(&pair));
     write_some(&pair);
-    look(&pair);
+    poll_silence(&pair);
     CHECK_INT(pair.silence.since_ms, since_ms);
     pair_close(&pair);
 }
@@ -92,16 +92,16 @@ TEST(only_an_acknowledgement_ends_the_silence)
 {
     struct pair pair;
     pair_open(&pair);
-    socket_deafen(pair.there, true);
+    socket_drop_incoming(pair.remote, true);
     write_some(&pair);
-    look(&pair);
+    poll_silence(&pair);
     uint64_t since_ms = pair.silence.since_ms;
-    INVARIANT(send(pair.there, "more", 4, MSG_NOSIGNAL) == 4);
-    CHECK(until_repeated(&pair));
+    INVARIANT(send(pair.remote, "more", 4, MSG_NOSIGNAL) == 4);
+    CHECK(wait_for_retransmit(&pair));
     CHECK_INT(pair.silence.since_ms, since_ms);
-    socket_deafen(pair.there, false);
-    CHECK(until_under_way(&pair, false));
-    CHECK(!pair.silence.was_repeated);
+    socket_drop_incoming(pair.remote, false);
+    CHECK(wait_for_in_flight(&pair, false));
+    CHECK(!pair.silence.was_retransmitted);
     pair_close(&pair);
 }
 /* Sends until the peer's receive window is zero. The kernel then queues the remaining data and sends window probes. */
@@ -111,9 +111,9 @@ static void close_window(const struct pair *pair)
     struct tcp_info info = { .tcpi_snd_wnd = 1 };
     socklen_t length = sizeof info;
     while (info.tcpi_snd_wnd > 0) {
-        while (send(pair->here, many, sizeof many, MSG_NOSIGNAL | MSG_DONTWAIT) > 0) {}
-        (void)poll(NULL, 0, LOOK_MS);
-        INVARIANT(getsockopt(pair->here, IPPROTO_TCP, TCP_INFO, &info, &length) == 0);
+        while (send(pair->local, many, sizeof many, MSG_NOSIGNAL | MSG_DONTWAIT) > 0) {}
+        (void)poll(NULL, 0, POLL_MS);
+        INVARIANT(getsockopt(pair->local, IPPROTO_TCP, TCP_INFO, &info, &length) == 0);
     }
 }
 TEST(peer_with_a_zero_window_is_not_silent)
@@ -121,9 +121,9 @@ TEST(peer_with_a_zero_window_is_not_silent)
     struct pair pair;
     pair_open(&pair);
     close_window(&pair);
-    uint64_t end_ms = now_ms() + TEST_PATIENCE_MS;
-    for (look(&pair); pair.silence.since_ms != 0 && now_ms() < end_ms; look(&pair)) (void)poll(NULL, 0, LOOK_MS);
-    CHECK(pair.silence.is_under_way && !pair.silence.was_repeated);
+    uint64_t end_ms = now_ms() + TEST_TIMEOUT_MS;
+    for (poll_silence(&pair); pair.silence.since_ms != 0 && now_ms() < end_ms; poll_silence(&pair)) (void)poll(NULL, 0, POLL_MS);
+    CHECK(pair.silence.is_in_flight && !pair.silence.was_retransmitted);
     CHECK_INT(pair.silence.since_ms, 0);
     pair_close(&pair);
 }
@@ -132,9 +132,9 @@ TEST(peer_with_a_zero_window_is_silent_after_a_failed_probe)
     struct pair pair;
     pair_open(&pair);
     close_window(&pair);
-    socket_deafen(pair.there, true);
+    socket_drop_incoming(pair.remote, true);
     uint64_t gone_ms = now_ms();
-    CHECK(until_repeated(&pair));
+    CHECK(wait_for_retransmit(&pair));
     CHECK(pair.silence.since_ms >= gone_ms);
     pair_close(&pair);
 }

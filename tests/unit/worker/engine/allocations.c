@@ -142,7 +142,7 @@ static void run_rounds(struct pipeline *pipeline, unsigned first, unsigned end, 
 
 /* Checks the allocations of a stateful stream after warm-up. A few are allowed, because the partition tables are
  * resized when windows close. */
-static void check_remembering(const char *stream, unsigned devices, bool has_event_time)
+static void check_stateful(const char *stream, unsigned devices, bool has_event_time)
 {
     struct text_builder source = { 0 };
     struct diag_list why = { 0 };
@@ -183,8 +183,8 @@ TEST(stateful_operators_do_not_allocate_per_event_after_warm_up)
         "A as a .not(A where k == a.k).within(3ms)", "timer(1ms).emit(at: now())",
     };
     for (size_t i = 0; i < ARRAY_COUNT(streams); i++) {
-        check_remembering(streams[i], 10, i % 2 == 0);
-        check_remembering(streams[i], 500, i % 2 == 1);
+        check_stateful(streams[i], 10, i % 2 == 0);
+        check_stateful(streams[i], 500, i % 2 == 1);
     }
 }
 

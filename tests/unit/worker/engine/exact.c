@@ -115,16 +115,16 @@ TEST(typical_sensor_values_fit_the_compact_form)
 
 TEST(failed_addition_leaves_the_sum_unchanged)
 {
-    const double most = 0x1p55 - 4;
+    const double largest = 0x1p55 - 4;
     uint64_t high[EXACT_SUM_LIMBS] = { 0 }, low[EXACT_SUM_LIMBS] = { 0 }, squares[EXACT_SQUARES_LIMBS] = { 0 }, more[EXACT_SQUARES_LIMBS] = { 0 };
-    CHECK(exact_add(EXACT_SUM, high, most) && exact_add(EXACT_SUM, low, -most));
+    CHECK(exact_add(EXACT_SUM, high, largest) && exact_add(EXACT_SUM, low, -largest));
     CHECK(!exact_add(EXACT_SUM, high, 4) && !exact_add_int(EXACT_SUM, high, 4) && !exact_add_square(EXACT_SUM, high, 2));
     CHECK(!exact_add(EXACT_SUM, low, -5) && !exact_add_int(EXACT_SUM, low, -5));
     CHECK(!exact_merge(EXACT_SUM, high, (uint64_t[]){ high[0], high[1] }) && !exact_merge(EXACT_SUM, low, (uint64_t[]){ low[0], low[1] }));
     CHECK(!exact_add(EXACT_SUM, high, -0x1p55) && !exact_add(EXACT_SUM, high, 0x1p-73) && !exact_add(EXACT_SUM, high, -5e-324));
     CHECK(!exact_add(EXACT_SUM, high, 1e300) && !exact_add_int(EXACT_SUM, high, INT64_MIN));
-    CHECK_DOUBLE(exact_round(EXACT_SUM, high), most);
-    CHECK_DOUBLE(exact_round(EXACT_SUM, low), -most);
+    CHECK_DOUBLE(exact_round(EXACT_SUM, high), largest);
+    CHECK_DOUBLE(exact_round(EXACT_SUM, low), -largest);
     CHECK(exact_add_square(EXACT_SQUARES, squares, 0x1p55) && exact_add_square(EXACT_SQUARES, more, 0x1p55));
     CHECK(!exact_add_square(EXACT_SQUARES, squares, 0x1p55) && !exact_add_square(EXACT_SQUARES, squares, 0x1p-73));
     CHECK(!exact_add_square_int(EXACT_SQUARES, squares, INT64_MIN) && !exact_merge(EXACT_SQUARES, squares, more));
@@ -187,9 +187,9 @@ TEST(smallest_division_remainder_breaks_a_tie)
     add(&s, 0x1p-72);
     CHECK(s.form == EXACT_SUM);
     CHECK_DOUBLE(exact_mean(s.form, s.limbs, 3), 0x1p53 + 2);
-    struct natural n = { .count = 4, .place = -3, .at = { 0, 0, 0, 3 * odd } };
+    struct natural n = { .count = 4, .limb_offset = -3, .limbs = { 0, 0, 0, 3 * odd } };
     CHECK_DOUBLE(natural_divide(&n, 3, 1), 0x1p53);
-    n.at[0] = 1;
+    n.limbs[0] = 1;
     CHECK_DOUBLE(natural_divide(&n, 3, 1), 0x1p53 + 2);
     CHECK_DOUBLE(natural_divide(&n, 1, 3), 0x1p53 + 2);
 }
@@ -255,10 +255,10 @@ static double plain_variance(struct plain_sum *sum, const double *numbers, uint3
     for (uint32_t i = 0; i < count; i++) {
         struct plain_sum number = { 0 };
         plain_add(&number, numbers[i]);
-        plain_settle(&number);
+        plain_normalize(&number);
         plain_add_square(&difference, &number, (int)count);
     }
-    plain_settle(sum);
+    plain_normalize(sum);
     plain_add_square(&difference, sum, -1);
     return plain_divide(&difference, (uint64_t)count * (count - 1));
 }
@@ -269,9 +269,9 @@ TEST(random_sums_match_the_reference_in_any_order)
     rng_init(&rng, 73);
     for (int round = 0; round < 500; round++) {
         double numbers[NUMBERS_MAX];
-        uint32_t count = random_numbers(&rng, numbers), cut = (uint32_t)rng_below(&rng, count + 1);
-        struct sum sum = sum_of(numbers + cut, count - cut), squares = squares_of(numbers + cut, count - cut);
-        struct sum first = sum_of(numbers, cut), first_squares = squares_of(numbers, cut);
+        uint32_t count = random_numbers(&rng, numbers), split = (uint32_t)rng_below(&rng, count + 1);
+        struct sum sum = sum_of(numbers + split, count - split), squares = squares_of(numbers + split, count - split);
+        struct sum first = sum_of(numbers, split), first_squares = squares_of(numbers, split);
         merge(&sum, &first);
         merge(&squares, &first_squares);
         struct plain_sum plain = { 0 };

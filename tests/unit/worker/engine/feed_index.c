@@ -8,20 +8,20 @@
 
 #define STREAMS 120u
 
-struct taken {
+struct matches {
     struct text_builder streams; /* Names of the streams that produced an output, in order. */
 };
 
 static void on_output(void *self, const struct pipeline_output *output)
 {
-    struct taken *taken = self;
-    text_append(&taken->streams, output->stream);
-    text_append_char(&taken->streams, ' ');
+    struct matches *matches = self;
+    text_append(&matches->streams, output->stream);
+    text_append_char(&matches->streams, ' ');
 }
 
 /* Creates a pipeline with random conditions. `rng` is passed by value so that the indexed and unindexed pipelines get
  * the same conditions. */
-static struct pipeline *load(struct program **program, struct rng rng, bool is_indexed, struct taken *taken)
+static struct pipeline *load(struct program **program, struct rng rng, bool is_indexed, struct matches *matches)
 {
     static const char *const operators[] = { ">", ">=", "<", "<=", "==", "==", "==", "!=" };
     static const char *const values[] = { "\"a\"", "\"b\"", "9007199254740993", "9007199254740992.0", "null", "true" };
@@ -29,7 +29,7 @@ static struct pipeline *load(struct program **program, struct rng rng, bool is_i
     struct diag_list why = { 0 };
     struct pipeline *pipeline = NULL;
     struct vpl_options options = { .mode = VPL_SIMULATE };
-    struct pipeline_options pipeline_options = { .on_output = on_output, .self = taken };
+    struct pipeline_options pipeline_options = { .on_output = on_output, .self = matches };
     for (unsigned i = 0; i < STREAMS; i++) {
         char value[32];
         const char *operator = operators[rng_below(&rng, ARRAY_COUNT(operators))], *path = rng_below(&rng, 3) == 0 ? "o.w" : "v";
@@ -52,21 +52,21 @@ TEST(feed_index_does_not_change_outputs)
     struct rng rng;
     rng_init(&rng, 7);
     for (unsigned round = 0; round < 20; round++) {
-        struct taken taken[2] = { 0 };
+        struct matches matches[2] = { 0 };
         struct program *programs[2];
-        struct pipeline *pipelines[2] = { load(&programs[0], rng, true, &taken[0]), load(&programs[1], rng, false, &taken[1]) };
+        struct pipeline *pipelines[2] = { load(&programs[0], rng, true, &matches[0]), load(&programs[1], rng, false, &matches[1]) };
         for (unsigned i = 0; i < 60; i++) {
             char event[128];
             struct pipeline_result results[2];
             int length = snprintf(event, sizeof event, "{\"type\":\"E\",\"v\":%s,\"o\":{\"w\":%s}}", values[rng_below(&rng, ARRAY_COUNT(values))],
                                   values[rng_below(&rng, ARRAY_COUNT(values))]);
             for (unsigned p = 0; p < 2; p++) {
-                text_builder_clear(&taken[p].streams);
+                text_builder_clear(&matches[p].streams);
                 pipeline_input(pipelines[p], PIPELINE_INJECTED, TEXT(""), bytes_of(event, (size_t)length), 0, &results[p]);
                 pipeline_batch_end(pipelines[p]);
             }
-            CHECK_STR(text_builder_cstr(&taken[0].streams), text_builder_cstr(&taken[1].streams));
-            CHECK_INT(results[0].fate, results[1].fate);
+            CHECK_STR(text_builder_cstr(&matches[0].streams), text_builder_cstr(&matches[1].streams));
+            CHECK_INT(results[0].outcome, results[1].outcome);
             CHECK_INT(results[0].outputs, results[1].outputs);
         }
         CHECK_INT(pipeline_operators_count(pipelines[0]), STREAMS);
@@ -78,7 +78,7 @@ TEST(feed_index_does_not_change_outputs)
         for (unsigned p = 0; p < 2; p++) {
             pipeline_free(pipelines[p]);
             program_free(programs[p]);
-            text_builder_free(&taken[p].streams);
+            text_builder_free(&matches[p].streams);
         }
         (void)rng_next(&rng);
     }

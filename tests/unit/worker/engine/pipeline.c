@@ -14,7 +14,7 @@ struct rig {
     struct program *program;
     struct pipeline *pipeline;
     struct diag_list why;
-    struct text_builder said;
+    struct text_builder output;
     struct pipeline_result result;
     uint64_t now_ms;
 };
@@ -23,16 +23,16 @@ static void on_output(void *self, const struct pipeline_output *output)
 {
     struct rig *rig = self;
     static const char *const kinds[] = { "publish", "terminal", "line" };
-    text_append_format(&rig->said, "%s %.*s", kinds[output->kind], TEXT_ARGS(output->stream));
+    text_append_format(&rig->output, "%s %.*s", kinds[output->kind], TEXT_ARGS(output->stream));
     if (output->kind == PIPELINE_OUTPUT_PUBLISH)
-        text_append_format(&rig->said, " %u:%.*s q%d%s%s", output->connector, TEXT_ARGS(output->topic), output->qos, output->retain ? " r" : "",
+        text_append_format(&rig->output, " %u:%.*s q%d%s%s", output->connector, TEXT_ARGS(output->topic), output->qos, output->retain ? " r" : "",
                            output->is_original ? " o" : "");
-    text_append_format(&rig->said, " %.*s", (int)output->payload.length, (const char *)output->payload.data);
+    text_append_format(&rig->output, " %.*s", (int)output->payload.length, (const char *)output->payload.data);
     if (output->kind != PIPELINE_OUTPUT_LINE) {
-        text_append_char(&rig->said, ' ');
-        pipeline_output_fields(output, &rig->said);
+        text_append_char(&rig->output, ' ');
+        pipeline_output_fields(output, &rig->output);
     }
-    text_append_char(&rig->said, '\n');
+    text_append_char(&rig->output, '\n');
 }
 
 static bool rig_open(struct rig *rig, const char *source)
@@ -49,18 +49,18 @@ static void rig_close(struct rig *rig)
     pipeline_free(rig->pipeline);
     program_free(rig->program);
     diag_list_free(&rig->why);
-    text_builder_free(&rig->said);
+    text_builder_free(&rig->output);
 }
 
-static const char *give(struct rig *rig, uint32_t connector, const char *topic, const char *payload)
+static const char *send_input(struct rig *rig, uint32_t connector, const char *topic, const char *payload)
 {
-    text_builder_clear(&rig->said);
+    text_builder_clear(&rig->output);
     pipeline_input(rig->pipeline, connector, text_of(topic), bytes_of(payload, strlen(payload)), rig->now_ms, &rig->result);
     pipeline_batch_end(rig->pipeline);
-    return text_builder_cstr(&rig->said);
+    return text_builder_cstr(&rig->output);
 }
 
-static bool is_conserved(const struct rig *rig)
+static bool counters_add_up(const struct rig *rig)
 {
     const struct pipeline_counters *c = pipeline_counters(rig->pipeline);
     uint64_t rejected = 0;
@@ -76,24 +76,24 @@ TEST(each_input_is_counted_under_exactly_one_outcome)
 {
     struct rig rig;
     CHECK(rig_open(&rig, simple));
-    CHECK_STR(give(&rig, 0, "in/a", "{\"v\": 2}"), "publish S 0:out q0 r o {\"v\": 2} {\"v\":2}\n");
-    CHECK(rig.result.fate == PIPELINE_PASSED && rig.result.outputs == 1);
-    CHECK_STR(give(&rig, 0, "in/a", "{\"v\":1}"), "");
-    CHECK_INT(rig.result.fate, PIPELINE_FILTERED);
-    (void)give(&rig, 0, "in/a/b", "{\"v\":2}");
-    CHECK_INT(rig.result.fate, PIPELINE_UNROUTED);
-    (void)give(&rig, 0, "in/a", "{\"event_type\":\"F\",\"v\":2}");
-    CHECK_INT(rig.result.fate, PIPELINE_UNROUTED);
-    (void)give(&rig, 0, "in/a", "");
-    CHECK_INT(rig.result.fate, PIPELINE_REJECTED);
+    CHECK_STR(send_input(&rig, 0, "in/a", "{\"v\": 2}"), "publish S 0:out q0 r o {\"v\": 2} {\"v\":2}\n");
+    CHECK(rig.result.outcome == PIPELINE_PASSED && rig.result.outputs == 1);
+    CHECK_STR(send_input(&rig, 0, "in/a", "{\"v\":1}"), "");
+    CHECK_INT(rig.result.outcome, PIPELINE_FILTERED);
+    (void)send_input(&rig, 0, "in/a/b", "{\"v\":2}");
+    CHECK_INT(rig.result.outcome, PIPELINE_UNROUTED);
+    (void)send_input(&rig, 0, "in/a", "{\"event_type\":\"F\",\"v\":2}");
+    CHECK_INT(rig.result.outcome, PIPELINE_UNROUTED);
+    (void)send_input(&rig, 0, "in/a", "");
+    CHECK_INT(rig.result.outcome, PIPELINE_REJECTED);
     CHECK_STR(rig.result.reason, "malformed_json");
     CHECK_TEXT(rig.result.dead_letter_topic, "dead");
-    (void)give(&rig, 0, "in/a", "[1]");
+    (void)send_input(&rig, 0, "in/a", "[1]");
     CHECK_STR(rig.result.reason, "not_an_object");
-    (void)give(&rig, 0, "in/a", "{\"v\":\"\xff\"}");
+    (void)send_input(&rig, 0, "in/a", "{\"v\":\"\xff\"}");
     CHECK_STR(rig.result.reason, "invalid_utf8");
     const struct pipeline_counters *c = pipeline_counters(rig.pipeline);
-    CHECK(is_conserved(&rig) && c->events_in == 7 && c->events_passed == 1 && c->events_filtered == 1 && c->events_unrouted == 2);
+    CHECK(counters_add_up(&rig) && c->events_in == 7 && c->events_passed == 1 && c->events_filtered == 1 && c->events_unrouted == 2);
     CHECK(c->events_rejected == 3 && c->outputs_published == 1 && c->last_event_ms == 1000);
     rig_close(&rig);
 }
@@ -104,11 +104,11 @@ TEST(input_fails_when_its_only_output_is_dropped)
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
                          "stream S = E.from(Mq, topic: \"in\").to(Mq, topic: \"out/${v}\")\n"
                          "stream T = E.where(w == 1).to(Mq, topic: \"t\")\n"));
-    (void)give(&rig, 0, "in", "{\"v\":[1]}");
-    CHECK_INT(rig.result.fate, PIPELINE_FAILED);
-    (void)give(&rig, 0, "in", "{\"w\":1}");
-    CHECK(rig.result.fate == PIPELINE_PASSED && rig.result.outputs == 1);
-    CHECK(is_conserved(&rig));
+    (void)send_input(&rig, 0, "in", "{\"v\":[1]}");
+    CHECK_INT(rig.result.outcome, PIPELINE_FAILED);
+    (void)send_input(&rig, 0, "in", "{\"w\":1}");
+    CHECK(rig.result.outcome == PIPELINE_PASSED && rig.result.outputs == 1);
+    CHECK(counters_add_up(&rig));
     CHECK_INT(pipeline_counters(rig.pipeline)->outputs_dropped_topic, 2);
     rig_close(&rig);
 }
@@ -121,8 +121,8 @@ TEST(an_output_over_the_payload_limit_is_dropped_and_counted)
     memset(payload, 'x', sizeof payload - 1);
     memcpy(payload, "{\"v\":\"", 6);
     memcpy(payload + sizeof payload - 3, "\"}", 2);
-    (void)give(&rig, 0, "in", payload);
-    CHECK(rig.result.fate == PIPELINE_FAILED && pipeline_counters(rig.pipeline)->outputs_dropped_size == 1 && is_conserved(&rig));
+    (void)send_input(&rig, 0, "in", payload);
+    CHECK(rig.result.outcome == PIPELINE_FAILED && pipeline_counters(rig.pipeline)->outputs_dropped_size == 1 && counters_add_up(&rig));
     rig_close(&rig);
 }
 
@@ -140,16 +140,16 @@ TEST(injected_events_match_every_source_and_are_serialized)
     const char *tail = "{\"x\":1,\"o\":{\"k\":[1.50]},\"type\":\"t\"}";
     struct text_builder expected = { 0 };
     text_append_format(&expected, "publish S 0:s q1 %s %s\nterminal T %s %s\nterminal U %s %s\n", built, tail, built, tail, built, tail);
-    CHECK_STR(text_builder_cstr(&rig.said), text_builder_cstr(&expected));
+    CHECK_STR(text_builder_cstr(&rig.output), text_builder_cstr(&expected));
     CHECK_INT(rig.result.outputs, 3);
-    CHECK_STR(give(&rig, PIPELINE_INJECTED, "ignored", "{\"x\":2}"), "publish S 0:s q1 o {\"x\":2} {\"x\":2}\n");
+    CHECK_STR(send_input(&rig, PIPELINE_INJECTED, "ignored", "{\"x\":2}"), "publish S 0:s q1 o {\"x\":2} {\"x\":2}\n");
     pipeline_inject(rig.pipeline, TEXT("E"), bytes_of(NULL, 0), rig.now_ms, &rig.result);
-    CHECK_INT(rig.result.fate, PIPELINE_PASSED);
+    CHECK_INT(rig.result.outcome, PIPELINE_PASSED);
     pipeline_inject(rig.pipeline, TEXT("Nobody"), bytes_of("{}", 2), rig.now_ms, &rig.result);
-    CHECK_INT(rig.result.fate, PIPELINE_UNROUTED);
+    CHECK_INT(rig.result.outcome, PIPELINE_UNROUTED);
     pipeline_inject(rig.pipeline, TEXT("E"), bytes_of("[]", 2), rig.now_ms, &rig.result);
-    CHECK_INT(rig.result.fate, PIPELINE_REJECTED);
-    CHECK(is_conserved(&rig));
+    CHECK_INT(rig.result.outcome, PIPELINE_REJECTED);
+    CHECK(counters_add_up(&rig));
     text_builder_free(&expected);
     rig_close(&rig);
 }
@@ -219,23 +219,23 @@ TEST(pipeline_clock_is_monotonic)
 {
     struct rig rig;
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream S = E.from(Mq, topic: \"in\").emit(t: now())\n"));
-    (void)give(&rig, 0, "in", "{}");
+    (void)send_input(&rig, 0, "in", "{}");
     rig.now_ms = 500;
-    CHECK_STR(give(&rig, 0, "in", "{}"), "terminal S {\"event_type\":\"S\",\"timestamp\":\"1970-01-01T00:00:01.000Z\",\"t\":\"1970-01-01T00:00:01.000Z\"}"
+    CHECK_STR(send_input(&rig, 0, "in", "{}"), "terminal S {\"event_type\":\"S\",\"timestamp\":\"1970-01-01T00:00:01.000Z\",\"t\":\"1970-01-01T00:00:01.000Z\"}"
                                          " {\"t\":\"1970-01-01T00:00:01.000Z\"}\n");
     rig_close(&rig);
 }
 
-#define LINES_GIVEN (LIMIT_LOG_LINES_PER_S + 7)
+#define LINES_SENT (LIMIT_LOG_LINES_PER_S + 7)
 
 TEST(log_lines_are_limited_per_second)
 {
     struct rig rig;
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream S = E.from(Mq, topic: \"in\").print(n).to(Mq, topic: \"o\")\n"));
-    for (uint32_t i = 0; i < LINES_GIVEN; i++) (void)give(&rig, 0, "in", "{}");
-    CHECK_INT(pipeline_counters(rig.pipeline)->lines_dropped, LINES_GIVEN - LIMIT_LOG_LINES_PER_S);
+    for (uint32_t i = 0; i < LINES_SENT; i++) (void)send_input(&rig, 0, "in", "{}");
+    CHECK_INT(pipeline_counters(rig.pipeline)->lines_dropped, LINES_SENT - LIMIT_LOG_LINES_PER_S);
     rig.now_ms += 1000;
-    CHECK_STR(give(&rig, 0, "in", "{}"), "line S print S: null\npublish S 0:o q1 o {} {}\n");
+    CHECK_STR(send_input(&rig, 0, "in", "{}"), "line S print S: null\npublish S 0:o q1 o {} {}\n");
     rig_close(&rig);
 }
 
@@ -249,7 +249,7 @@ TEST(inspecting_outputs_does_not_affect_results)
     text_append_cstr(&payload, "{\"l\":[0");
     for (int i = 0; i < 100000; i++) text_append_cstr(&payload, ",1");
     text_append_cstr(&payload, "]}");
-    const char *with_taps = give(&rig, 0, "in", text_builder_cstr(&payload));
+    const char *with_taps = send_input(&rig, 0, "in", text_builder_cstr(&payload));
     CHECK(strstr(with_taps, "publish S 0:c q1 {\"event_type\":\"S\",\"timestamp\":\"1970-01-01T00:00:01.000Z\",\"x\":900009000} ") != NULL);
     text_builder_free(&payload);
     rig_close(&rig);
@@ -262,26 +262,26 @@ TEST(source_reports_the_sequence_number_of_each_input)
                          "stream A = X.from(Mq, topic: \"a\", sequence: \"id\").where(v > 1).to(Mq, topic: \"out\")\n"
                          "stream B = X.from(Mq, topic: \"b\").to(Mq, topic: \"out\")\n"
                          "stream C = X.from(Mq, topic: \"c\", share: \"g\").to(Mq, topic: \"out\")\n"));
-    static const struct { const char *topic, *payload; enum pipeline_number numbered; uint64_t number; } cases[] = {
-        { "a", "{\"v\":0,\"id\":7}", PIPELINE_NUMBERED, 7 }, /* A filtered event still reports its number. */
-        { "a", "{\"v\":2,\"id\":9007199254740991}", PIPELINE_NUMBERED, PIPELINE_NUMBER_MAX },
-        { "a", "{\"v\":2,\"id\":9007199254740992}", PIPELINE_NUMBER_MISSING, 0 },
-        { "a", "{\"v\":2,\"id\":-1}", PIPELINE_NUMBER_MISSING, 0 },
-        { "a", "{\"v\":2,\"id\":1.0}", PIPELINE_NUMBER_MISSING, 0 },
-        { "a", "{\"v\":2,\"id\":\"8\"}", PIPELINE_NUMBER_MISSING, 0 },
-        { "a", "{\"v\":2,\"n\":8}", PIPELINE_NUMBER_MISSING, 0 },
-        { "b", "{\"v\":2,\"n\":8}", PIPELINE_NUMBERED, 8 }, /* This source uses the connector's sequence field. */
+    static const struct { const char *topic, *payload; enum pipeline_sequence_status numbered; uint64_t number; } cases[] = {
+        { "a", "{\"v\":0,\"id\":7}", PIPELINE_SEQUENCE_FOUND, 7 }, /* A filtered event still reports its number. */
+        { "a", "{\"v\":2,\"id\":9007199254740991}", PIPELINE_SEQUENCE_FOUND, PIPELINE_SEQUENCE_MAX },
+        { "a", "{\"v\":2,\"id\":9007199254740992}", PIPELINE_SEQUENCE_MISSING, 0 },
+        { "a", "{\"v\":2,\"id\":-1}", PIPELINE_SEQUENCE_MISSING, 0 },
+        { "a", "{\"v\":2,\"id\":1.0}", PIPELINE_SEQUENCE_MISSING, 0 },
+        { "a", "{\"v\":2,\"id\":\"8\"}", PIPELINE_SEQUENCE_MISSING, 0 },
+        { "a", "{\"v\":2,\"n\":8}", PIPELINE_SEQUENCE_MISSING, 0 },
+        { "b", "{\"v\":2,\"n\":8}", PIPELINE_SEQUENCE_FOUND, 8 }, /* This source uses the connector's sequence field. */
         /* Gaps are normal in a shared subscription, so its numbers are not tracked. */
-        { "c", "{\"v\":2,\"n\":8}", PIPELINE_NOT_NUMBERED, 0 },
-        { "a", "{", PIPELINE_NOT_NUMBERED, 0 },
+        { "c", "{\"v\":2,\"n\":8}", PIPELINE_SEQUENCE_UNUSED, 0 },
+        { "a", "{", PIPELINE_SEQUENCE_UNUSED, 0 },
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
-        (void)give(&rig, 0, cases[i].topic, cases[i].payload);
-        CHECK_INT(rig.result.numbered, cases[i].numbered);
-        if (cases[i].numbered == PIPELINE_NUMBERED) CHECK_INT(rig.result.number, cases[i].number);
+        (void)send_input(&rig, 0, cases[i].topic, cases[i].payload);
+        CHECK_INT(rig.result.sequence_status, cases[i].numbered);
+        if (cases[i].numbered == PIPELINE_SEQUENCE_FOUND) CHECK_INT(rig.result.sequence_number, cases[i].number);
     }
-    (void)give(&rig, PIPELINE_INJECTED, "", "{\"type\":\"X\",\"v\":2,\"id\":8}");
-    CHECK_INT(rig.result.numbered, PIPELINE_NOT_NUMBERED);
+    (void)send_input(&rig, PIPELINE_INJECTED, "", "{\"type\":\"X\",\"v\":2,\"id\":8}");
+    CHECK_INT(rig.result.sequence_status, PIPELINE_SEQUENCE_UNUSED);
     rig_close(&rig);
 }
 
@@ -291,21 +291,21 @@ TEST(event_time_watermark_ignores_the_wall_clock)
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
                          "stream S = E.from(Mq, topic: \"in\", time: ts, allowed_lateness: 1s, max_ahead: 1m).emit(ts).to(Mq, topic: \"out\")\n"));
     rig.now_ms = 5000000;
-    CHECK_STR(give(&rig, 0, "in", "{\"ts\":4990000}"), "");
-    CHECK_INT(rig.result.fate, PIPELINE_PASSED); /* The event is buffered until the watermark reaches it. */
-    CHECK_STR(give(&rig, 0, "in", "{\"ts\":5060001}"), "");
+    CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":4990000}"), "");
+    CHECK_INT(rig.result.outcome, PIPELINE_PASSED); /* The event is buffered until the watermark reaches it. */
+    CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":5060001}"), "");
     CHECK_STR(rig.result.reason, "time_ahead");
-    CHECK_STR(give(&rig, 0, "in", "{\"ts\":\"\"}"), "");
+    CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":\"\"}"), "");
     CHECK_STR(rig.result.reason, "no_time");
-    CHECK_STR(give(&rig, 0, "in", "{\"ts\":4988999}"), "");
-    CHECK(rig.result.fate == PIPELINE_FILTERED && rig.result.is_late);
+    CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":4988999}"), "");
+    CHECK(rig.result.outcome == PIPELINE_FILTERED && rig.result.is_late);
     CHECK_INT(pipeline_due_ms(rig.pipeline), INT64_MAX);
     pipeline_advance(rig.pipeline, 9000000);
-    CHECK_STR(text_builder_cstr(&rig.said), "");
-    CHECK_STR(give(&rig, 0, "in", "{\"ts\":5060000}"),
+    CHECK_STR(text_builder_cstr(&rig.output), "");
+    CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":5060000}"),
               "publish S 0:out q1 {\"event_type\":\"S\",\"timestamp\":\"1970-01-01T01:23:10.000Z\",\"ts\":4990000} {\"ts\":4990000}\n");
     const struct pipeline_counters *c = pipeline_counters(rig.pipeline);
-    CHECK(is_conserved(&rig) && c->events_late == 1 && c->events_rejected == 2 && c->last_event_ms == 5000000);
+    CHECK(counters_add_up(&rig) && c->events_late == 1 && c->events_rejected == 2 && c->last_event_ms == 5000000);
     rig_close(&rig);
 }
 
@@ -315,10 +315,10 @@ TEST(timer_starts_with_the_clock_and_runs_in_one_replica)
     CHECK(rig_open(&rig, "stream Beat = timer(10s)"));
     CHECK_INT(pipeline_due_ms(rig.pipeline), 0); /* The pipeline is due immediately so that its clock gets started. */
     pipeline_advance(rig.pipeline, 1000000007000);
-    CHECK_STR(text_builder_cstr(&rig.said), "");
+    CHECK_STR(text_builder_cstr(&rig.output), "");
     CHECK_INT(pipeline_due_ms(rig.pipeline), 1000000010000);
     pipeline_advance(rig.pipeline, 1000000010000);
-    CHECK_STR(text_builder_cstr(&rig.said), "terminal Beat {\"event_type\":\"Beat\",\"timestamp\":\"2001-09-09T01:46:50.000Z\"} {}\n");
+    CHECK_STR(text_builder_cstr(&rig.output), "terminal Beat {\"event_type\":\"Beat\",\"timestamp\":\"2001-09-09T01:46:50.000Z\"} {}\n");
     struct pipeline *second = NULL;
     CHECK_INT(pipeline_create(&second, rig.program, &(struct pipeline_options){ .replica = 1, .replicas = 2 }, &rig.why), 0);
     pipeline_advance(second, 1000000007000);
@@ -331,16 +331,16 @@ TEST(changing_a_timer_reports_a_reset_only_for_downstream_state)
 {
     struct rig old, new;
     struct bytes_buffer state = { 0 };
-    struct text_builder forgotten = { 0 };
+    struct text_builder reset_message = { 0 };
     CHECK(rig_open(&old, "stream A = timer(10s)\nstream B = timer(10s).emit(n: (prev(n) ?? 0) + 1)"));
     CHECK(rig_open(&new, "stream A = timer(20s)\nstream B = timer(20s).emit(n: (prev(n) ?? 0) + 1)"));
     pipeline_advance(old.pipeline, 0);
     pipeline_advance(old.pipeline, 10000);
     pipeline_write_state(old.pipeline, &state);
-    CHECK_INT(pipeline_read_state(new.pipeline, bytes_buffer_view(&state), &forgotten), 0);
-    CHECK_STR(text_builder_cstr(&forgotten), "the update changed B");
+    CHECK_INT(pipeline_read_state(new.pipeline, bytes_buffer_view(&state), &reset_message), 0);
+    CHECK_STR(text_builder_cstr(&reset_message), "the update changed B");
     CHECK_INT(pipeline_due_ms(new.pipeline), 0);
-    text_builder_free(&forgotten);
+    text_builder_free(&reset_message);
     bytes_buffer_free(&state);
     rig_close(&old);
     rig_close(&new);
@@ -357,9 +357,9 @@ static const char *update(struct rig *rig, const char *source)
     INVARIANT(rig_open(rig, source));
     const struct program_subscription *all = pipeline_subscriptions(rig->pipeline, &count);
     for (uint32_t i = 0; i < count; i++) pipeline_set_route(rig->pipeline, i, all[i].connector, all[i].connector);
-    INVARIANT(pipeline_read_state(rig->pipeline, bytes_buffer_view(&state), &rig->said) == 0);
+    INVARIANT(pipeline_read_state(rig->pipeline, bytes_buffer_view(&state), &rig->output) == 0);
     bytes_buffer_free(&state);
-    return text_builder_cstr(&rig->said);
+    return text_builder_cstr(&rig->output);
 }
 #define MQ "connector Mq = mqtt(host: \"h\")\n"
 
@@ -367,9 +367,9 @@ TEST(buffered_events_survive_an_update_that_removes_allowed_lateness)
 {
     struct rig rig;
     CHECK(rig_open(&rig, MQ "stream S = E.from(Mq, topic: \"in\", time: ts, allowed_lateness: 1s).where(v > 1)"));
-    CHECK_STR(give(&rig, 0, "in", "{\"v\":7,\"ts\":500}"), "");
+    CHECK_STR(send_input(&rig, 0, "in", "{\"v\":7,\"ts\":500}"), "");
     CHECK_STR(update(&rig, MQ "stream S = E.from(Mq, topic: \"in\", time: ts).where(v > 1)"), "");
-    CHECK_STR(give(&rig, 0, "in", "{\"ts\":600,\"v\":0}"), "terminal S {\"v\":7,\"ts\":500} {\"v\":7,\"ts\":500}\n");
+    CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":600,\"v\":0}"), "terminal S {\"v\":7,\"ts\":500} {\"v\":7,\"ts\":500}\n");
     rig_close(&rig);
 }
 
@@ -378,7 +378,7 @@ TEST(buffered_events_survive_an_update_that_removes_allowed_lateness)
 
 TEST(buffered_event_keeps_its_connector_across_an_update)
 {
-    static const struct { const char *before, *after, *said; } cases[] = {
+    static const struct { const char *before, *after, *output; } cases[] = {
         { PLANT("B", "in") PLANT("A", "in"), PLANT("B", "in") PLANT("A", "in"), "terminal OfA {\"ts\":5} {\"ts\":5}\n" },
         { PLANT("B", "in") PLANT("A", "in"), PLANT("B", "in") PLANT("A", "#"), "terminal OfA {\"ts\":5} {\"ts\":5}\n" },
         { PLANT("B", "in") PLANT("A", "in"), PLANT("B", "in") PLANT("A", "other"), "" },
@@ -388,11 +388,11 @@ TEST(buffered_event_keeps_its_connector_across_an_update)
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         struct rig rig;
         CHECK(rig_open(&rig, cases[i].before));
-        CHECK_STR(give(&rig, 1, "in", "{\"ts\":5}"), "");
-        CHECK_STR(update(&rig, cases[i].after), *cases[i].said != '\0' ? "" : "the update changed the source of buffered events (1 dropped)");
-        text_builder_clear(&rig.said);
-        pipeline_run_waiting(rig.pipeline);
-        CHECK_STR(text_builder_cstr(&rig.said), cases[i].said);
+        CHECK_STR(send_input(&rig, 1, "in", "{\"ts\":5}"), "");
+        CHECK_STR(update(&rig, cases[i].after), *cases[i].output != '\0' ? "" : "the update changed the source of buffered events (1 dropped)");
+        text_builder_clear(&rig.output);
+        pipeline_drain_reorder_buffer(rig.pipeline);
+        CHECK_STR(text_builder_cstr(&rig.output), cases[i].output);
         rig_close(&rig);
     }
 }
@@ -402,25 +402,25 @@ TEST(clock_resets_if_an_update_resets_all_state)
     struct rig rig;
     CHECK(rig_open(&rig, MQ "stream S = E.from(Mq, topic: \"in\").window(1m)"));
     rig.now_ms = 9000000;
-    CHECK_STR(give(&rig, 0, "in", "{}"), "");
+    CHECK_STR(send_input(&rig, 0, "in", "{}"), "");
     CHECK_STR(update(&rig, MQ "stream S = E.from(Mq, topic: \"in\", time: ts, max_ahead: 400d).window(1m)"), "the update changed S");
-    CHECK_STR(give(&rig, 0, "in", "{\"ts\":5}"), "");
-    CHECK_STR(give(&rig, 0, "in", "{\"ts\":9000000000}"), "terminal S {\"ts\":5} {\"ts\":5}\n");
+    CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":5}"), "");
+    CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":9000000000}"), "terminal S {\"ts\":5} {\"ts\":5}\n");
     CHECK_STR(update(&rig, MQ "stream S = E.from(Mq, topic: \"in\").window(1m)"), "the update changed S");
-    CHECK_STR(give(&rig, 0, "in", "{}"), "");
+    CHECK_STR(send_input(&rig, 0, "in", "{}"), "");
     CHECK_INT(pipeline_due_ms(rig.pipeline), 60000);
     rig_close(&rig);
 }
 
-#define SELDOM MQ "stream A = E.from(Mq, topic: \"in\", time: ts).where(alarm).window(1m)\n"
+#define RARELY_MATCHING_STREAM MQ "stream A = E.from(Mq, topic: \"in\", time: ts).where(alarm).window(1m)\n"
 
 TEST(clock_is_preserved_for_an_unchanged_stream_with_empty_state)
 {
     struct rig rig;
-    CHECK(rig_open(&rig, SELDOM "stream B = E.window(1m)"));
-    CHECK_STR(give(&rig, 0, "in", "{\"ts\":9}"), "");
-    CHECK_STR(update(&rig, SELDOM "stream B = E.window(2m)"), "the update changed B");
-    CHECK_STR(give(&rig, 0, "in", "{\"ts\":8}"), "");
+    CHECK(rig_open(&rig, RARELY_MATCHING_STREAM "stream B = E.window(1m)"));
+    CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":9}"), "");
+    CHECK_STR(update(&rig, RARELY_MATCHING_STREAM "stream B = E.window(2m)"), "the update changed B");
+    CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":8}"), "");
     CHECK(rig.result.is_late);
     rig_close(&rig);
 }
@@ -432,58 +432,58 @@ TEST(the_events_of_a_message_keep_their_topic_while_the_clock_catches_up)
     CHECK(rig_open(&rig, MQ "stream A = E.from(Mq, topic: \"a\", time: ts, allowed_lateness: 1s).where(ts > 0)\n"
                             "stream B = F.from(Mq, topic: \"b\", time: ts).where(ts > 0)"));
     pipeline_free(rig.pipeline);
-    struct pipeline_options options = { .on_output = on_output, .self = &rig, .outputs_at_once = 1 };
+    struct pipeline_options options = { .on_output = on_output, .self = &rig, .outputs_per_advance = 1 };
     CHECK_INT(pipeline_create(&rig.pipeline, rig.program, &options, &rig.why), 0);
-    CHECK_STR(give(&rig, 0, "a", "{\"ts\":1}"), "");
-    CHECK_STR(give(&rig, 0, "a", "{\"ts\":2}"), "");
+    CHECK_STR(send_input(&rig, 0, "a", "{\"ts\":1}"), "");
+    CHECK_STR(send_input(&rig, 0, "a", "{\"ts\":2}"), "");
     pipeline_input(rig.pipeline, 0, TEXT("b"), bytes_of(both, strlen(both)), 5000, &rig.result);
     CHECK(rig.result.has_more && pipeline_is_behind(rig.pipeline));
     pipeline_next(rig.pipeline, &rig.result);
-    pipeline_run_waiting(rig.pipeline);
-    CHECK_STR(text_builder_cstr(&rig.said), "terminal A {\"ts\":1} {\"ts\":1}\nterminal A {\"ts\":2} {\"ts\":2}\n"
+    pipeline_drain_reorder_buffer(rig.pipeline);
+    CHECK_STR(text_builder_cstr(&rig.output), "terminal A {\"ts\":1} {\"ts\":1}\nterminal A {\"ts\":2} {\"ts\":2}\n"
                                             "terminal B {\"ts\":5000} {\"ts\":5000}\nterminal B {\"ts\":5001} {\"ts\":5001}\n");
     rig_close(&rig);
 }
 
 /* Corrupts a snapshot of `program` and checks that the snapshot is rejected. The bytes `replacement` are written
  * `offset` bytes after the start of the first occurrence of `marker`. */
-static void check_refused(const char *program, struct bytes from, size_t behind, struct bytes to)
+static void check_corrupt_snapshot(const char *program, struct bytes marker, size_t offset, struct bytes replacement)
 {
     const char *payload = "{\"event_type\":\"A\",\"k\":\"some text\"}";
     struct rig rig;
     struct bytes_buffer state = { 0 };
-    struct text_builder forgotten = { 0 };
+    struct text_builder reset_message = { 0 };
     CHECK(rig_open(&rig, program));
-    for (int i = 0; i < 2; i++) (void)give(&rig, PIPELINE_INJECTED, "", payload);
+    for (int i = 0; i < 2; i++) (void)send_input(&rig, PIPELINE_INJECTED, "", payload);
     pipeline_write_state(rig.pipeline, &state);
-    uint8_t *at = memmem(state.data, state.length, from.data, from.length);
+    uint8_t *at = memmem(state.data, state.length, marker.data, marker.length);
     CHECK(at != NULL);
     CHECK_INT(pipeline_replace_state(rig.pipeline, bytes_buffer_view(&state)), 0);
-    memcpy(at + behind, to.data, to.length);
+    memcpy(at + offset, replacement.data, replacement.length);
     CHECK_INT(pipeline_replace_state(rig.pipeline, bytes_buffer_view(&state)), ERR_CORRUPT);
     CHECK(pipeline_has_state(rig.pipeline)); /* The pipeline keeps its existing state. */
     pipeline_free(rig.pipeline);
     CHECK_INT(pipeline_create(&rig.pipeline, rig.program, &(struct pipeline_options){ 0 }, &rig.why), 0);
-    CHECK_INT(pipeline_read_state(rig.pipeline, bytes_buffer_view(&state), &forgotten), ERR_CORRUPT);
+    CHECK_INT(pipeline_read_state(rig.pipeline, bytes_buffer_view(&state), &reset_message), ERR_CORRUPT);
     CHECK(!pipeline_has_state(rig.pipeline));
-    text_builder_free(&forgotten);
+    text_builder_free(&reset_message);
     bytes_buffer_free(&state);
     rig_close(&rig);
 }
 TEST(inconsistent_snapshot_is_rejected_entirely)
 {
-    const struct bytes never = bytes_of("\xff\xff\xff\xff\xff\xff\xff\x7f", 8), held = bytes_of("some text", 9);
+    const struct bytes never = bytes_of("\xff\xff\xff\xff\xff\xff\xff\x7f", 8), stored = bytes_of("some text", 9);
     /* Set a deadline on an operator that has no timers. */
-    check_refused("stream T = A.distinct(k)", never, 0, bytes_of("\1\0\0\0\0\0\0\0", 8));
+    check_corrupt_snapshot("stream T = A.distinct(k)", never, 0, bytes_of("\1\0\0\0\0\0\0\0", 8));
     /* Set a deadline so far in the past that the window would fire almost endlessly. */
-    check_refused("stream T = A.window(1ms, keep: 1h).aggregate(n: count())", bytes_of("\xe9\3\0\0\0\0\0\0", 8), 0, bytes_of("\0\0\0\0\0\0\0\x80", 8));
+    check_corrupt_snapshot("stream T = A.window(1ms, keep: 1h).aggregate(n: count())", bytes_of("\xe9\3\0\0\0\0\0\0", 8), 0, bytes_of("\0\0\0\0\0\0\0\x80", 8));
     /* Set an impossibly large count of zero-length rows. */
-    check_refused("stream T = A.window(50).aggregate(n: count())", never, 16, bytes_of("\xff\xff\xff\xff", 4));
+    check_corrupt_snapshot("stream T = A.window(50).aggregate(n: count())", never, 16, bytes_of("\xff\xff\xff\xff", 4));
     /* Set a step index that the sequence does not have. The index follows the run's retained value, its deadline and
      * its next comparison value. */
-    check_refused("stream T = A as a -> B as b .emit(k: a.k)", held, held.length + 16, bytes_of("\x40", 1));
+    check_corrupt_snapshot("stream T = A as a -> B as b .emit(k: a.k)", stored, stored.length + 16, bytes_of("\x40", 1));
     /* Put invalid UTF-8 in a stored string. */
-    check_refused("stream T = A.window(5).aggregate(k: last(k))", held, 0, bytes_of("\xff", 1));
+    check_corrupt_snapshot("stream T = A.window(5).aggregate(k: last(k))", stored, 0, bytes_of("\xff", 1));
 }
 
 TEST(partitioning_change_resets_state_and_reports_it)
@@ -491,7 +491,7 @@ TEST(partitioning_change_resets_state_and_reports_it)
     struct rig rig;
     struct pipeline *two = NULL, *three = NULL;
     struct bytes_buffer state = { 0 };
-    struct text_builder forgotten = { 0 };
+    struct text_builder reset_message = { 0 };
     struct pipeline_result result;
     CHECK(rig_open(&rig, "stream A = E.partition_by(k).window(5)\nstream B = E.partition_by(k).limit(5)"));
     CHECK_INT(pipeline_create(&two, rig.program, &(struct pipeline_options){ .replicas = 2, .partition_key = "k" }, &rig.why), 0);
@@ -499,10 +499,10 @@ TEST(partitioning_change_resets_state_and_reports_it)
     pipeline_inject(two, TEXT("E"), bytes_of("{\"k\":1}", 7), 0, &result);
     pipeline_batch_end(two);
     pipeline_write_state(two, &state);
-    CHECK_INT(pipeline_read_state(three, bytes_buffer_view(&state), &forgotten), 0);
-    CHECK_STR(text_builder_cstr(&forgotten), "the update changed the partitioning of A, B");
+    CHECK_INT(pipeline_read_state(three, bytes_buffer_view(&state), &reset_message), 0);
+    CHECK_STR(text_builder_cstr(&reset_message), "the update changed the partitioning of A, B");
     CHECK(!pipeline_has_state(three));
-    text_builder_free(&forgotten);
+    text_builder_free(&reset_message);
     bytes_buffer_free(&state);
     pipeline_free(two);
     pipeline_free(three);
@@ -532,7 +532,7 @@ TEST(each_source_counts_its_late_events)
                          "stream B = F.from(Mq, topic: \"b\", time: ts)\n"
                          "stream C = E.from(Mq, topic: \"+\", time: ts)\n"));
     static const char *const events[][2] = { { "a", "{\"ts\":100}" }, { "b", "{\"ts\":50}" }, { "a", "{\"ts\":99}" }, { "a", "{}" }, { "a", "{\"ts\":98}" } };
-    for (size_t i = 0; i < ARRAY_COUNT(events); i++) (void)give(&rig, 0, events[i][0], events[i][1]);
+    for (size_t i = 0; i < ARRAY_COUNT(events); i++) (void)send_input(&rig, 0, events[i][0], events[i][1]);
     CHECK_INT(pipeline_operators_count(rig.pipeline), 4);
     (void)pipeline_measure(rig.pipeline);
     struct pipeline_operator a = pipeline_operator(rig.pipeline, 0), b = pipeline_operator(rig.pipeline, 2);
@@ -549,14 +549,14 @@ TEST(each_source_counts_its_late_events)
 }
 
 /* Formats the counters of all operators. For example, "S where 3 1" means three events in and one event out. */
-static const char *passage(struct rig *rig)
+static const char *operator_counts(struct rig *rig)
 {
-    text_builder_clear(&rig->said);
+    text_builder_clear(&rig->output);
     for (uint32_t i = 0; i < pipeline_operators_count(rig->pipeline); i++) {
         struct pipeline_operator o = pipeline_operator(rig->pipeline, i);
-        text_append_format(&rig->said, "%s%.*s %s %u %u", i == 0 ? "" : ", ", TEXT_ARGS(o.stream), o.name, (unsigned)o.events_in, (unsigned)o.events_out);
+        text_append_format(&rig->output, "%s%.*s %s %u %u", i == 0 ? "" : ", ", TEXT_ARGS(o.stream), o.name, (unsigned)o.events_in, (unsigned)o.events_out);
     }
-    return text_builder_cstr(&rig->said);
+    return text_builder_cstr(&rig->output);
 }
 
 TEST(each_operator_counts_events_in_and_out)
@@ -576,12 +576,12 @@ TEST(each_operator_counts_events_in_and_out)
     for (int v = 1; v <= 4; v++) {
         char payload[32];
         (void)snprintf(payload, sizeof payload, "{\"v\":%d}", v);
-        (void)give(&rig, 0, v == 3 ? "in/b" : "in/a", payload);
+        (void)send_input(&rig, 0, v == 3 ? "in/b" : "in/a", payload);
     }
-    (void)give(&rig, 0, "in/a", "{\"event_type\":\"F\",\"v\":9}");
-    CHECK_STR(passage(&rig), numbers);
+    (void)send_input(&rig, 0, "in/a", "{\"event_type\":\"F\",\"v\":9}");
+    CHECK_STR(operator_counts(&rig), numbers);
     pipeline_reset_counters(rig.pipeline);
-    CHECK(strstr(passage(&rig), "A from 0 0, A where 0 0, A where 0 0, B from 0 0") != NULL);
+    CHECK(strstr(operator_counts(&rig), "A from 0 0, A where 0 0, A where 0 0, B from 0 0") != NULL);
     rig_close(&rig);
 }
 
@@ -597,10 +597,10 @@ TEST(all_events_flushed_by_a_window_reach_the_next_stream)
                          "stream Last = Seen.aggregate(n: count()).where(n == 20000)\n"));
     for (unsigned i = 0; i < COUNT; i++) {
         (void)snprintf(payload, sizeof payload, "{\"v\":%u}", i);
-        CHECK_STR(give(&rig, 0, "in", payload), "");
+        CHECK_STR(send_input(&rig, 0, "in", payload), "");
     }
     pipeline_advance(rig.pipeline, 3600000);
-    CHECK_STR(text_builder_cstr(&rig.said), "terminal Last {\"event_type\":\"Last\",\"timestamp\":\"1970-01-01T01:00:00.000Z\",\"n\":20000} {\"n\":20000}\n");
+    CHECK_STR(text_builder_cstr(&rig.output), "terminal Last {\"event_type\":\"Last\",\"timestamp\":\"1970-01-01T01:00:00.000Z\",\"n\":20000} {\"n\":20000}\n");
     CHECK_INT(pipeline_counters(rig.pipeline)->errors_eval, 0);
     rig_close(&rig);
 }
@@ -614,7 +614,7 @@ TEST(window_flush_is_not_limited_by_the_output_budget)
     memcpy(payload, "{\"v\":\"", 6);
     memcpy(payload + EVENT_BYTES - 2, "\"}", 2);
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream S = E.from(Mq, topic: \"in\").window(1h).to(Mq, topic: \"out\")\n"));
-    for (unsigned i = 0; i < COUNT; i++) CHECK_STR(give(&rig, 0, "in", payload), "");
+    for (unsigned i = 0; i < COUNT; i++) CHECK_STR(send_input(&rig, 0, "in", payload), "");
     pipeline_advance(rig.pipeline, 3600000);
     CHECK_INT((int64_t)pipeline_counters(rig.pipeline)->outputs_published, COUNT);
     rig_close(&rig);
@@ -630,10 +630,10 @@ TEST(a_window_has_a_result_for_each_of_many_groups)
                          "stream All = W.aggregate(n: count(), s: sum(s)).where(n == 4000)\n"));
     for (unsigned i = 0; i < COUNT; i++) {
         (void)snprintf(payload, sizeof payload, "{\"k\":%u,\"v\":1}", i * 7 % GROUPS);
-        CHECK_STR(give(&rig, 0, "in", payload), "");
+        CHECK_STR(send_input(&rig, 0, "in", payload), "");
     }
     pipeline_advance(rig.pipeline, 3600000);
-    CHECK(strstr(text_builder_cstr(&rig.said), "{\"n\":4000,\"s\":20000}") != NULL);
+    CHECK(strstr(text_builder_cstr(&rig.output), "{\"n\":4000,\"s\":20000}") != NULL);
     CHECK_INT(pipeline_counters(rig.pipeline)->errors_eval, 0);
     rig_close(&rig);
 }
@@ -667,7 +667,7 @@ TEST(replicas_have_the_same_event_time)
     for (char dev = 'a'; dev <= 'd'; dev++) {
         char result[16];
         (void)snprintf(result, sizeof result, " {\"dev\":\"%c\"}", dev);
-        CHECK_INT(strstr(text_builder_cstr(&rig.said), result) != NULL, dev < 'd');
+        CHECK_INT(strstr(text_builder_cstr(&rig.output), result) != NULL, dev < 'd');
     }
     for (uint32_t i = 0; i < 2; i++) pipeline_free(replicas[i]);
     rig_close(&rig);
@@ -678,14 +678,14 @@ TEST(replicas_have_the_same_event_time)
 TEST(large_clock_jump_is_processed_in_steps)
 {
     static const char *const lateness[] = { "", ", allowed_lateness: 2s" };
-    for (size_t way = 0; way < 2; way++) {
+    for (size_t variant = 0; variant < 2; variant++) {
         struct rig whole, steps;
         char source[512], payload[64];
         (void)snprintf(source, sizeof source, "connector Mq = mqtt(host: \"h\")\nstream In = E.from(Mq, topic: \"in\", time: ts%s)\n"
-                       "stream W = In.partition_by(k).window(1m, sliding: 1s).aggregate(k, n: count())\nstream All = In.emit(k)\n", lateness[way]);
+                       "stream W = In.partition_by(k).window(1m, sliding: 1s).aggregate(k, n: count())\nstream All = In.emit(k)\n", lateness[variant]);
         CHECK(rig_open(&whole, source) && rig_open(&steps, source));
         pipeline_free(steps.pipeline);
-        struct pipeline_options options = { .on_output = on_output, .self = &steps, .outputs_at_once = 7 };
+        struct pipeline_options options = { .on_output = on_output, .self = &steps, .outputs_per_advance = 7 };
         CHECK_INT(pipeline_create(&steps.pipeline, steps.program, &options, &steps.why), 0);
         unsigned stops = 0;
         for (unsigned i = 0; i < 40; i++) {
@@ -694,19 +694,19 @@ TEST(large_clock_jump_is_processed_in_steps)
             for (size_t k = 0; k < 2; k++) pipeline_input(rigs[k]->pipeline, 0, TEXT("in"), bytes_of(payload, strlen(payload)), 1000000, &rigs[k]->result);
             for (; pipeline_is_behind(steps.pipeline) && i % 3 != 0; stops++) {
                 struct bytes_buffer state = { 0 };
-                struct text_builder forgotten = { 0 };
+                struct text_builder reset_message = { 0 };
                 CHECK_INT(pipeline_due_ms(steps.pipeline), 0);
                 pipeline_write_state(steps.pipeline, &state);
                 pipeline_free(steps.pipeline);
                 CHECK_INT(pipeline_create(&steps.pipeline, steps.program, &options, &steps.why), 0);
-                CHECK_INT(pipeline_read_state(steps.pipeline, bytes_buffer_view(&state), &forgotten), 0);
+                CHECK_INT(pipeline_read_state(steps.pipeline, bytes_buffer_view(&state), &reset_message), 0);
                 pipeline_advance(steps.pipeline, 1000000);
                 bytes_buffer_free(&state);
             }
         }
         while (pipeline_is_behind(steps.pipeline)) pipeline_advance(steps.pipeline, 1000000);
         CHECK(stops > 10);
-        CHECK_STR(text_builder_cstr(&steps.said), text_builder_cstr(&whole.said));
+        CHECK_STR(text_builder_cstr(&steps.output), text_builder_cstr(&whole.output));
         rig_close(&whole);
         rig_close(&steps);
     }
@@ -721,10 +721,10 @@ TEST(window_value_limit_does_not_affect_incremental_aggregates)
                          "stream W = E.from(Mq, topic: \"in\").window(1h).aggregate(n: count(), s: sum(v), lo: min(v), f: first(v), m: median(v))\n"));
     for (unsigned i = 0; i < LIMIT_WINDOW_EVENTS_MAX + 10; i++) {
         (void)snprintf(payload, sizeof payload, "{\"v\":%u}", i);
-        CHECK_STR(give(&rig, 0, "in", payload), "");
+        CHECK_STR(send_input(&rig, 0, "in", payload), "");
     }
     pipeline_advance(rig.pipeline, 3600000);
-    CHECK(strstr(text_builder_cstr(&rig.said), "{\"n\":100010,\"s\":5000950045,\"lo\":0,\"f\":0,\"m\":50009.5}") != NULL);
+    CHECK(strstr(text_builder_cstr(&rig.output), "{\"n\":100010,\"s\":5000950045,\"lo\":0,\"f\":0,\"m\":50009.5}") != NULL);
     CHECK_INT((int64_t)pipeline_measure(rig.pipeline), 10);
     CHECK_INT((int64_t)pipeline_operator(rig.pipeline, 1).evicted, 10);
     rig_close(&rig);
@@ -735,10 +735,10 @@ TEST(window_discards_panes_that_it_no_longer_needs)
     struct rig rig;
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
                          "stream W = E.from(Mq, topic: \"in\").window(2, sliding: 10001).aggregate(s: sum(v))\n"));
-    for (unsigned i = 0; i < 10000; i++) CHECK_STR(give(&rig, 0, "in", "{\"v\":1}"), "");
+    for (unsigned i = 0; i < 10000; i++) CHECK_STR(send_input(&rig, 0, "in", "{\"v\":1}"), "");
     (void)pipeline_measure(rig.pipeline);
     CHECK(pipeline_operator(rig.pipeline, 1).bytes < 1000 && pipeline_operator(rig.pipeline, 1).bytes > 0);
-    CHECK(strstr(give(&rig, 0, "in", "{\"v\":1}"), "{\"s\":2}") != NULL);
+    CHECK(strstr(send_input(&rig, 0, "in", "{\"v\":1}"), "{\"s\":2}") != NULL);
     rig_close(&rig);
 }
 
@@ -750,10 +750,10 @@ TEST(top_is_not_affected_by_the_window_value_limit)
                          "stream W = E.from(Mq, topic: \"in\").window(1h).aggregate(t: top(2, v))\n"));
     for (unsigned i = LIMIT_WINDOW_EVENTS_MAX + 10; i > 0; i--) {
         (void)snprintf(payload, sizeof payload, "{\"v\":%u}", i);
-        CHECK_STR(give(&rig, 0, "in", payload), "");
+        CHECK_STR(send_input(&rig, 0, "in", payload), "");
     }
     pipeline_advance(rig.pipeline, 3600000);
-    CHECK(strstr(text_builder_cstr(&rig.said), "{\"t\":[100010,100009]}") != NULL);
+    CHECK(strstr(text_builder_cstr(&rig.output), "{\"t\":[100010,100009]}") != NULL);
     CHECK_INT((int64_t)pipeline_measure(rig.pipeline), 0);
     rig_close(&rig);
 }
@@ -767,11 +767,11 @@ TEST(collect_drops_values_beyond_the_array_limit_and_counts_an_error)
     for (unsigned run = 0; run < 3; run++) {
         for (unsigned i = 0; i < LIMIT_EXPRESSION_ELEMENTS_MAX - 1 + run; i++) {
             (void)snprintf(payload, sizeof payload, "{\"k\":%u,\"v\":%u}", run, i);
-            (void)give(&rig, 0, "in", payload);
+            (void)send_input(&rig, 0, "in", payload);
         }
         CHECK_INT(pipeline_counters(rig.pipeline)->errors_eval, 0);
-        const char *said = give(&rig, 0, "in", "{}");
-        CHECK(strstr(said, run == 0 ? "{\"n\":9999,\"f\":0}" : run == 1 ? "{\"n\":10000,\"f\":0}" : "{\"n\":10000,\"f\":1}") != NULL);
+        const char *output = send_input(&rig, 0, "in", "{}");
+        CHECK(strstr(output, run == 0 ? "{\"n\":9999,\"f\":0}" : run == 1 ? "{\"n\":10000,\"f\":0}" : "{\"n\":10000,\"f\":1}") != NULL);
     }
     CHECK_INT(pipeline_counters(rig.pipeline)->errors_eval, 1);
     rig_close(&rig);
@@ -783,11 +783,11 @@ TEST(key_too_long_for_the_output_counts_as_an_error)
     struct rig rig;
     struct text_builder payload = { 0 };
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream W = E.from(Mq, topic: \"in\").partition_by(k).aggregate(k, n: count())\n"));
-    CHECK(strstr(give(&rig, 0, "in", "{}"), "{\"n\":1}") != NULL);
-    CHECK(strstr(give(&rig, 0, "in", "{\"k\":{\"a\":[1]}}"), "{\"k\":{\"a\":[1]},\"n\":1}") != NULL);
+    CHECK(strstr(send_input(&rig, 0, "in", "{}"), "{\"n\":1}") != NULL);
+    CHECK(strstr(send_input(&rig, 0, "in", "{\"k\":{\"a\":[1]}}"), "{\"k\":{\"a\":[1]},\"n\":1}") != NULL);
     CHECK_INT(pipeline_counters(rig.pipeline)->errors_eval, 0);
     text_append_format(&payload, "{\"k\":[\"%070000d\"]}", 0);
-    CHECK(strstr(give(&rig, 0, "in", text_builder_cstr(&payload)), "{\"n\":1}") != NULL);
+    CHECK(strstr(send_input(&rig, 0, "in", text_builder_cstr(&payload)), "{\"n\":1}") != NULL);
     CHECK_INT(pipeline_counters(rig.pipeline)->errors_eval, 1);
     text_builder_free(&payload);
     rig_close(&rig);
@@ -802,29 +802,29 @@ TEST(oldest_partitions_are_evicted_at_the_limit_and_counted)
                          "stream W = E.from(Mq, topic: \"in\").partition_by(k).window(1s).aggregate(k, n: count()).where(k <= 10 or n != 1)\n"));
     for (unsigned i = 0; i < LIMIT_PARTITIONS_MAX + 10; i++) {
         (void)snprintf(payload, sizeof payload, "{\"k\":%u}", i);
-        (void)give(&rig, 0, "in", payload);
+        (void)send_input(&rig, 0, "in", payload);
     }
-    CHECK(pipeline_wants_prefetch(rig.pipeline));
-    static const char *const coming[] = { "{\"k\":7}", "{\"k\": 1234567890123456789012345}", "{\"x\":1,\"k\":\"press\"}",
+    CHECK(pipeline_should_prefetch(rig.pipeline));
+    static const char *const upcoming[] = { "{\"k\":7}", "{\"k\": 1234567890123456789012345}", "{\"x\":1,\"k\":\"press\"}",
                                           "\"k\":\xff\xff\xff\xff\xff\xff\xff\xff" };
     /* Prefetching must tolerate invalid or truncated payloads and must not change the state. */
-    for (size_t i = 0; i < ARRAY_COUNT(coming); i++) {
-        for (size_t length = strlen(coming[i]); length > 0; length--) {
-            char *cut = memcpy(mem_alloc(length), coming[i], length);
-            pipeline_prefetch(rig.pipeline, bytes_of(cut, length));
-            free(cut);
+    for (size_t i = 0; i < ARRAY_COUNT(upcoming); i++) {
+        for (size_t length = strlen(upcoming[i]); length > 0; length--) {
+            char *truncated = memcpy(mem_alloc(length), upcoming[i], length);
+            pipeline_prefetch(rig.pipeline, bytes_of(truncated, length));
+            free(truncated);
         }
     }
     CHECK_INT((int64_t)pipeline_measure(rig.pipeline), 10);
     CHECK_INT((int64_t)pipeline_operator(rig.pipeline, 1).partitions, LIMIT_PARTITIONS_MAX);
     pipeline_advance(rig.pipeline, 2000);
-    CHECK(strstr(text_builder_cstr(&rig.said), "{\"k\":10,\"n\":1}") != NULL);
+    CHECK(strstr(text_builder_cstr(&rig.output), "{\"k\":10,\"n\":1}") != NULL);
     CHECK_INT(pipeline_counters(rig.pipeline)->outputs_terminal, 1);
     (void)pipeline_measure(rig.pipeline);
     CHECK_INT((int64_t)pipeline_operator(rig.pipeline, 1).events_out, LIMIT_PARTITIONS_MAX);
     CHECK(!pipeline_has_state(rig.pipeline));
     pipeline_prefetch(rig.pipeline, bytes_of(payload, strlen(payload)));
-    CHECK(!pipeline_wants_prefetch(rig.pipeline));
+    CHECK(!pipeline_should_prefetch(rig.pipeline));
     rig_close(&rig);
 }
 
@@ -849,9 +849,9 @@ TEST(results_emitted_together_do_not_share_a_memory_budget)
         CHECK(rig_open(&rig, text));
         for (unsigned k = 0; k < 5000; k++) {
             (void)snprintf(text, sizeof text, "{\"k\":%u,\"n\":1}", k);
-            (void)give(&rig, 0, "in", text);
+            (void)send_input(&rig, 0, "in", text);
         }
-        (void)give(&rig, 0, "in", "{\"k\":0,\"n\":0}");
+        (void)send_input(&rig, 0, "in", "{\"k\":0,\"n\":0}");
         pipeline_advance(rig.pipeline, 2000);
         CHECK_INT(pipeline_counters(rig.pipeline)->errors_eval, 0);
         CHECK_INT(pipeline_counters(rig.pipeline)->outputs_terminal, 5000 + (i == 0));
@@ -864,9 +864,9 @@ TEST(self_referencing_sequence_loop_is_capped_at_the_event_limit)
     struct rig rig;
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream In = E.from(Mq, topic: \"in\")\n"
                          "stream S = all In where v >= a.v as a -> In where v == 0 as b .within(1m).where(len(a) > 1).emit(n: len(a))\n"));
-    for (unsigned i = 0; i < 10000; i++) CHECK_STR(give(&rig, 0, "in", "{\"v\":1}"), "");
+    for (unsigned i = 0; i < 10000; i++) CHECK_STR(send_input(&rig, 0, "in", "{\"v\":1}"), "");
     CHECK_INT((int64_t)pipeline_measure(rig.pipeline), 10000 - LIMIT_MATCH_LOOP_EVENTS_MAX);
-    CHECK(strstr(give(&rig, 0, "in", "{\"v\":0}"), "{\"n\":1000}") != NULL);
+    CHECK(strstr(send_input(&rig, 0, "in", "{\"v\":0}"), "{\"n\":1000}") != NULL);
     CHECK_INT(pipeline_counters(rig.pipeline)->outputs_terminal, 1);
     rig_close(&rig);
 }
@@ -883,7 +883,7 @@ TEST(decoding_loop_events_is_charged_to_the_step_budget)
                        "stream S = In as a -> all In where v + 0 >= %s as b -> In where v == 0 .within(1m).emit(first: b[0].v)\n", reads[k]);
         CHECK(rig_open(&rig, text));
         (void)snprintf(text, sizeof text, "{\"v\":1,\"s\":\"%0900d\"}", 0);
-        for (unsigned i = 0; i < 150; i++) CHECK_STR(give(&rig, 0, "in", text), "");
+        for (unsigned i = 0; i < 150; i++) CHECK_STR(send_input(&rig, 0, "in", text), "");
         CHECK_INT(pipeline_counters(rig.pipeline)->errors_eval > 0, k == 1);
         rig_close(&rig);
     }
@@ -900,11 +900,11 @@ TEST(matches_beyond_the_size_budget_are_dropped_and_counted)
         CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream In = E.from(Mq, topic: \"in\")\n"
                              "stream S = In where v == 1 as a -> all In where v > 0 as b -> In where v == 0 .within(1m).emit(first: b[0].v)\n"));
         (void)snprintf(text, sizeof text, "{\"v\":1,\"s\":\"%01000d\"}", 0);
-        for (unsigned i = 0; i <= runs[k]; i++) CHECK_STR(give(&rig, 0, "in", text), "");
-        (void)give(&rig, 0, "in", "{\"v\":0}");
-        uint64_t left_out = pipeline_measure(rig.pipeline);
-        CHECK_INT(pipeline_counters(rig.pipeline)->outputs_terminal + left_out, runs[k]);
-        CHECK_INT(left_out > 0, k == 1);
+        for (unsigned i = 0; i <= runs[k]; i++) CHECK_STR(send_input(&rig, 0, "in", text), "");
+        (void)send_input(&rig, 0, "in", "{\"v\":0}");
+        uint64_t dropped = pipeline_measure(rig.pipeline);
+        CHECK_INT(pipeline_counters(rig.pipeline)->outputs_terminal + dropped, runs[k]);
+        CHECK_INT(dropped > 0, k == 1);
         rig_close(&rig);
     }
 }

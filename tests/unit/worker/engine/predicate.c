@@ -54,8 +54,8 @@ static const char *const events[] = {
 
 static void on_output(void *self, const struct pipeline_output *output)
 {
-    unsigned *taken = self;
-    *taken |= text_is(output->stream, "Tree") ? 1 : 2;
+    unsigned *matched = self;
+    *matched |= text_is(output->stream, "Tree") ? 1 : 2;
 }
 
 /* Checks that the fast path and the VM agree on each message. Returns the number of messages compared, or 0 if the
@@ -66,17 +66,17 @@ static unsigned compare(const char *condition, const char *const *messages, unsi
     struct diag_list why = { 0 };
     struct program *program = NULL;
     struct pipeline *pipeline = NULL;
-    unsigned taken = 0, judged = 0;
-    struct pipeline_options options = { .on_output = on_output, .self = &taken };
+    unsigned matched = 0, compared = 0;
+    struct pipeline_options options = { .on_output = on_output, .self = &matched };
     struct vpl_options vpl = { .mode = VPL_DEPLOY };
     text_append_format(&source, "let g = 1\nconst l = [1.0, \"b\"]\nstream Tree = E.where(%s).emit()\nstream Code = E.where((%s) == true).emit()\n",
                        condition, condition);
     if (vpl_compile(&program, text_builder_view(&source), &vpl, &why) == 0 && pipeline_create(&pipeline, program, &options, &why) == 0) {
-        for (; judged < count; judged++) {
+        for (; compared < count; compared++) {
             struct pipeline_result result;
-            taken = 0;
-            pipeline_inject(pipeline, TEXT("E"), bytes_of(messages[judged], strlen(messages[judged])), 5, &result);
-            if (taken == 1 || taken == 2) test_fail(__FILE__, __LINE__, "%s: %s matched only in evaluator %u (1 = fast path, 2 = VM)", condition, messages[judged], taken);
+            matched = 0;
+            pipeline_inject(pipeline, TEXT("E"), bytes_of(messages[compared], strlen(messages[compared])), 5, &result);
+            if (matched == 1 || matched == 2) test_fail(__FILE__, __LINE__, "%s: %s matched only in evaluator %u (1 = fast path, 2 = VM)", condition, messages[compared], matched);
             pipeline_batch_end(pipeline);
         }
     }
@@ -84,22 +84,22 @@ static unsigned compare(const char *condition, const char *const *messages, unsi
     program_free(program);
     diag_list_free(&why);
     text_builder_free(&source);
-    return judged;
+    return compared;
 }
 
 TEST(predicate_fast_path_matches_the_vm)
 {
     struct rng rng;
     struct text_builder condition = { 0 };
-    unsigned judged = 0;
+    unsigned compared = 0;
     rng_init(&rng, 7);
     for (int i = 0; i < 600; i++) {
         text_builder_clear(&condition);
         append_condition(&condition, &rng, 3);
-        judged += compare(text_builder_cstr(&condition), events, ARRAY_COUNT(events)) > 0;
+        compared += compare(text_builder_cstr(&condition), events, ARRAY_COUNT(events)) > 0;
     }
     text_builder_free(&condition);
-    CHECK(judged > 300);
+    CHECK(compared > 300);
 }
 
 /* Formats digits / 10^decimals as a decimal number. */

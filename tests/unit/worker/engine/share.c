@@ -8,16 +8,16 @@
 #include "tests/unit/test.h"
 #include "worker/engine/pipeline.h"
 
-#define REPLICAS_MOST 5u
-#define INPUTS_EACH 700u /* Number of inputs between two rescales. */
+#define TEST_REPLICAS_MAX 5u
+#define INPUTS_PER_RESCALE 700u /* Number of inputs between two rescales. */
 #define SOURCE(options) "connector Mq = mqtt(host: \"h\")\nstream In = E.from(Mq, topic: \"in\"" options ")\n"
 
 struct replicas {
     const struct program *program;
-    struct pipeline *items[REPLICAS_MOST];
+    struct pipeline *items[TEST_REPLICAS_MAX];
     uint32_t count;
     uint64_t outputs, sum; /* `sum` adds up the hashes of the outputs, so it does not depend on their order. */
-    struct text_builder forgotten;
+    struct text_builder reset_message;
 };
 
 static void on_output(void *self, const struct pipeline_output *output)
@@ -43,16 +43,16 @@ static void close_all(struct replicas *all)
 }
 
 /* Writes and restores a snapshot, to verify that repartitioned state can be replicated to a standby. */
-static int read_back(struct pipeline *pipeline)
+static int round_trip_state(struct pipeline *pipeline)
 {
     OWNED(bytes_buffer) state = { 0 };
     pipeline_write_state(pipeline, &state);
     return pipeline_replace_state(pipeline, bytes_buffer_view(&state));
 }
 
-static int change(struct replicas *all, uint32_t count)
+static int rescale(struct replicas *all, uint32_t count)
 {
-    struct bytes_buffer states[REPLICAS_MOST] = { 0 };
+    struct bytes_buffer states[TEST_REPLICAS_MAX] = { 0 };
     uint32_t before = all->count;
     int rc = 0;
     for (uint32_t i = 0; i < before; i++) pipeline_write_state(all->items[i], &states[i]);
@@ -60,16 +60,16 @@ static int change(struct replicas *all, uint32_t count)
     open_all(all, count);
     for (uint32_t i = 0; rc == 0 && i < count; i++) {
         for (uint32_t k = 0; rc == 0 && k < before; k++)
-            rc = pipeline_take_share(all->items[i], bytes_buffer_view(&states[k]), (struct pipeline_share){ k, before }, &all->forgotten);
-        pipeline_join_shares(all->items[i]);
-        if (rc == 0) rc = read_back(all->items[i]);
+            rc = pipeline_import_share(all->items[i], bytes_buffer_view(&states[k]), (struct pipeline_share){ k, before }, &all->reset_message);
+        pipeline_finish_import(all->items[i]);
+        if (rc == 0) rc = round_trip_state(all->items[i]);
     }
     for (uint32_t i = 0; i < before; i++) bytes_buffer_free(&states[i]);
     return rc;
 }
 
 /* Sends input number `n` to all replicas. The inputs have keys of every type and out-of-order timestamps. */
-static void give(struct replicas *all, uint32_t n)
+static void send_input(struct replicas *all, uint32_t n)
 {
     static const char *const odd[] = { "null", "true", "7.0", "7", "2.5", "[1]", "{\"a\":\"b\"}", "\"\"" };
     char key[16], payload[128];
@@ -91,7 +91,7 @@ static struct program *compile(const char *source)
     return vpl_compile(&program, text_of(source), &(struct vpl_options){ .mode = VPL_DEPLOY }, &why) == 0 ? program : NULL;
 }
 
-static void check_like_one(const char *source)
+static void check_matches_single_pipeline(const char *source)
 {
     static const uint32_t counts[] = { 5, 3, 1, 4, 2 };
     struct program *program = compile(source);
@@ -99,14 +99,14 @@ static void check_like_one(const char *source)
     struct replicas one = { .program = program }, many = { .program = program };
     open_all(&one, 1);
     open_all(&many, 2);
-    for (uint32_t n = 1; n < (ARRAY_COUNT(counts) + 1) * INPUTS_EACH; n++) {
-        give(&one, n);
-        give(&many, n);
-        if (n % INPUTS_EACH == 0) CHECK_INT(change(&many, counts[n / INPUTS_EACH - 1]), 0);
+    for (uint32_t n = 1; n < (ARRAY_COUNT(counts) + 1) * INPUTS_PER_RESCALE; n++) {
+        send_input(&one, n);
+        send_input(&many, n);
+        if (n % INPUTS_PER_RESCALE == 0) CHECK_INT(rescale(&many, counts[n / INPUTS_PER_RESCALE - 1]), 0);
     }
-    CHECK_STR(text_builder_cstr(&many.forgotten), "");
+    CHECK_STR(text_builder_cstr(&many.reset_message), "");
     CHECK_STR(one.outputs > 0 && many.outputs == one.outputs && many.sum == one.sum ? "" : source, "");
-    text_builder_free(&many.forgotten);
+    text_builder_free(&many.reset_message);
     close_all(&one);
     close_all(&many);
     program_free(program);
@@ -131,7 +131,7 @@ TEST(rescaled_replicas_match_a_single_pipeline)
     for (size_t i = 0; i < 2 * ARRAY_COUNT(streams); i++) {
         OWNED(text_builder) source = { 0 };
         text_append_format(&source, "%s%s", i % 2 == 0 ? SOURCE("") : SOURCE(", time: ts, allowed_lateness: 500ms"), streams[i / 2]);
-        check_like_one(text_builder_cstr(&source));
+        check_matches_single_pipeline(text_builder_cstr(&source));
     }
 }
 
@@ -142,13 +142,13 @@ TEST(merging_replicas_fires_timers_due_between_their_clocks)
     open_all(&one, 1);
     open_all(&two, 2);
     for (uint32_t n = 0; n < 200; n++) {
-        give(&one, n);
-        give(&two, n);
+        send_input(&one, n);
+        send_input(&two, n);
     }
     pipeline_advance(one.items[0], 200000);
     pipeline_advance(two.items[1], 200000);
     CHECK(two.outputs < one.outputs);
-    CHECK_INT(change(&two, 1), 0);
+    CHECK_INT(rescale(&two, 1), 0);
     CHECK(two.outputs == one.outputs && two.sum == one.sum);
     close_all(&one);
     close_all(&two);
@@ -161,11 +161,11 @@ TEST(streams_not_keyed_by_the_partition_key_are_reset_and_reported_once)
                                                  "stream C = In.distinct()");
     struct replicas all = { .program = program };
     open_all(&all, 2);
-    for (uint32_t n = 0; n < 200; n++) give(&all, n);
+    for (uint32_t n = 0; n < 200; n++) send_input(&all, n);
     CHECK(!program_is_keyed_by(program, &program->streams[1], "k") && program_is_keyed_by(program, &program->streams[2], "k"));
-    CHECK_INT(change(&all, 3), 0);
-    CHECK_STR(text_builder_cstr(&all.forgotten), "the update changed the partitioning of A, C");
-    text_builder_free(&all.forgotten);
+    CHECK_INT(rescale(&all, 3), 0);
+    CHECK_STR(text_builder_cstr(&all.reset_message), "the update changed the partitioning of A, C");
+    text_builder_free(&all.reset_message);
     close_all(&all);
     program_free(program);
 }
@@ -177,14 +177,14 @@ TEST(snapshot_from_the_wrong_replica_is_rejected)
     OWNED(bytes_buffer) state = { 0 };
     open_all(&before, 2);
     open_all(&next, 1);
-    for (uint32_t n = 0; n < 60; n++) give(&before, n);
+    for (uint32_t n = 0; n < 60; n++) send_input(&before, n);
     pipeline_write_state(before.items[0], &state);
     struct bytes whole = bytes_buffer_view(&state);
-    CHECK_INT(pipeline_take_share(next.items[0], whole, (struct pipeline_share){ 0, 2 }, &next.forgotten), 0);
-    CHECK_INT(pipeline_take_share(next.items[0], whole, (struct pipeline_share){ 1, 2 }, &next.forgotten), ERR_CONFLICT);
+    CHECK_INT(pipeline_import_share(next.items[0], whole, (struct pipeline_share){ 0, 2 }, &next.reset_message), 0);
+    CHECK_INT(pipeline_import_share(next.items[0], whole, (struct pipeline_share){ 1, 2 }, &next.reset_message), ERR_CONFLICT);
     CHECK(!pipeline_has_state(next.items[0]));
-    CHECK_INT(pipeline_take_share(next.items[0], whole, (struct pipeline_share){ 0, 3 }, &next.forgotten), ERR_CONFLICT);
-    CHECK_INT(pipeline_take_share(next.items[0], bytes_of(whole.data, whole.length - 1), (struct pipeline_share){ 0, 2 }, &next.forgotten), ERR_CORRUPT);
+    CHECK_INT(pipeline_import_share(next.items[0], whole, (struct pipeline_share){ 0, 3 }, &next.reset_message), ERR_CONFLICT);
+    CHECK_INT(pipeline_import_share(next.items[0], bytes_of(whole.data, whole.length - 1), (struct pipeline_share){ 0, 2 }, &next.reset_message), ERR_CORRUPT);
     close_all(&before);
     close_all(&next);
     program_free(program);

@@ -8,13 +8,13 @@
 #include "tests/unit/test.h"
 
 #define KEYS 60u
-#define NOBODY UINT32_MAX
-static struct store_form form = { .head = { .values = 1, .bytes = 8 }, .row = { .values = 1, .bytes = 8 }, .cells_max = 40, .bytes_max = SIZE_MAX };
+#define NO_KEY UINT32_MAX
+static struct store_layout form = { .head = { .values = 1, .bytes = 8 }, .row = { .values = 1, .bytes = 8 }, .cells_max = 40, .bytes_max = SIZE_MAX };
 
 /* Reference model of a store, using arrays indexed by key and linear searches. */
-struct plain {
-    bool is_there[KEYS];
-    uint64_t born[KEYS], used[KEYS], turn;
+struct model {
+    bool exists[KEYS];
+    uint64_t created[KEYS], used[KEYS], tick;
     int64_t due_ms[KEYS], number[KEYS], last_row[KEYS];
     uint32_t rows[KEYS], count;
 };
@@ -24,32 +24,32 @@ static struct key key_at(uint32_t index, char text[32])
     return (struct key){ .data = text, .length = (uint32_t)length };
 }
 /* Returns the key with the earliest deadline at or before now_ms, or NO_KEY. */
-static uint32_t plain_first(const struct plain *plain, int64_t now_ms)
+static uint32_t model_first_due(const struct model *model, int64_t now_ms)
 {
-    uint32_t first = NOBODY;
+    uint32_t first = NO_KEY;
     for (uint32_t i = 0; i < KEYS; i++) {
-        if (!plain->is_there[i] || plain->due_ms[i] > now_ms) continue;
-        bool is_older = first != NOBODY && plain->due_ms[i] == plain->due_ms[first] && plain->born[i] < plain->born[first];
-        if (first == NOBODY || plain->due_ms[i] < plain->due_ms[first] || is_older) first = i;
+        if (!model->exists[i] || model->due_ms[i] > now_ms) continue;
+        bool is_older = first != NO_KEY && model->due_ms[i] == model->due_ms[first] && model->created[i] < model->created[first];
+        if (first == NO_KEY || model->due_ms[i] < model->due_ms[first] || is_older) first = i;
     }
     return first;
 }
-static void plain_make(struct plain *plain, uint32_t index)
+static void model_touch(struct model *model, uint32_t index)
 {
-    uint32_t oldest = NOBODY;
+    uint32_t oldest = NO_KEY;
     for (uint32_t i = 0; i < KEYS; i++)
-        if (plain->is_there[i] && (oldest == NOBODY || plain->used[i] < plain->used[oldest])) oldest = i;
-    if (!plain->is_there[index]) {
-        if (plain->count == form.cells_max) plain->is_there[oldest] = false;
-        else plain->count++;
-        plain->is_there[index] = true;
-        plain->born[index] = plain->turn + 1;
-        plain->due_ms[index] = STORE_NEVER;
-        plain->number[index] = plain->rows[index] = 0;
+        if (model->exists[i] && (oldest == NO_KEY || model->used[i] < model->used[oldest])) oldest = i;
+    if (!model->exists[index]) {
+        if (model->count == form.cells_max) model->exists[oldest] = false;
+        else model->count++;
+        model->exists[index] = true;
+        model->created[index] = model->tick + 1;
+        model->due_ms[index] = STORE_NEVER;
+        model->number[index] = model->rows[index] = 0;
     }
-    plain->used[index] = ++plain->turn;
+    model->used[index] = ++model->tick;
 }
-static struct bytes_buffer written(const struct store *store)
+static struct bytes_buffer snapshot_of(const struct store *store)
 {
     struct bytes_buffer out = { 0 };
     store_write(store, &out);
@@ -57,42 +57,42 @@ static struct bytes_buffer written(const struct store *store)
 }
 /* Replaces the store with a new one restored from its snapshot. Returns false if the new store serializes differently
  * or accounts for a different amount of memory, which would change when eviction starts. */
-static bool go_on_elsewhere(struct store *store, uint64_t seed)
+static bool restore_from_snapshot(struct store *store, uint64_t seed)
 {
-    struct bytes_buffer before = written(store);
+    struct bytes_buffer before = snapshot_of(store);
     struct bytes in = bytes_buffer_view(&before);
-    size_t held_bytes = store->pool.held_bytes;
+    size_t used_bytes = store->pool.logical_bytes;
     store_free(store);
     store_init(store, &form, seed);
     bool is_read = store_read(store, &in) == 0 && in.length == 0;
-    struct bytes_buffer after = written(store);
+    struct bytes_buffer after = snapshot_of(store);
     bool is_same = before.length == after.length && memcmp(before.data, after.data, after.length) == 0;
     bytes_buffer_free(&before);
     bytes_buffer_free(&after);
-    return is_read && is_same && store->pool.held_bytes == held_bytes;
+    return is_read && is_same && store->pool.logical_bytes == used_bytes;
 }
-static bool is_like(struct store *store, const struct plain *plain)
+static bool matches_model(struct store *store, const struct model *model)
 {
     char text[32];
-    uint64_t turn = store->turn;
-    bool is_same = store->count == plain->count;
+    uint64_t tick = store->tick;
+    bool is_same = store->count == model->count;
     for (uint32_t i = 0; i < KEYS; i++) {
         struct cell *cell = store_find(store, key_at(i, text));
-        is_same &= (cell != NULL) == plain->is_there[i];
+        is_same &= (cell != NULL) == model->exists[i];
         if (cell == NULL) continue;
-        cell->used = plain->used[i]; /* Undo the lookup's effect on the LRU order. */
-        is_same &= cell->rows_count == 0 || *(int64_t *)cell_row_bytes(store, cell, cell->rows_count - 1) == plain->last_row[i];
-        is_same &= *(int64_t *)cell_bytes(store, cell) == plain->number[i] && cell->rows_count == plain->rows[i] && cell->due_ms == plain->due_ms[i];
+        cell->access_tick = model->used[i]; /* Undo the lookup's effect on the LRU order. */
+        is_same &= cell->rows_count == 0 || *(int64_t *)cell_row_bytes(store, cell, cell->rows_count - 1) == model->last_row[i];
+        is_same &= *(int64_t *)cell_bytes(store, cell) == model->number[i] && cell->rows_count == model->rows[i] && cell->due_ms == model->due_ms[i];
     }
-    store->turn = turn;
+    store->tick = tick;
     return is_same;
 }
 
-static void compare_with_list(bool is_row_apart)
+static void compare_with_model(bool has_separate_rows)
 {
-    form.is_row_apart = is_row_apart;
+    form.has_split_rows = has_separate_rows;
     struct store store;
-    struct plain plain = { 0 };
+    struct model model = { 0 };
     struct work work = { 0 };
     struct rng rng;
     char text[32];
@@ -102,52 +102,52 @@ static void compare_with_list(bool is_row_apart)
     work_begin(&work);
     for (uint32_t round = 0; round < 30000; round++) {
         uint32_t index = (uint32_t)rng_below(&rng, KEYS);
-        plain_make(&plain, index);
-        struct cell *cell = store_make(&store, key_at(index, text));
-        *(int64_t *)cell_bytes(&store, cell) = plain.number[index] = round;
-        held_set(&store.pool, &cell->head[0], &work, value_string(text_slice(text, rng_below(&rng, 30))));
+        model_touch(&model, index);
+        struct cell *cell = store_get_or_create(&store, key_at(index, text));
+        *(int64_t *)cell_bytes(&store, cell) = model.number[index] = round;
+        retained_set(&store.pool, &cell->head[0], &work, value_string(text_slice(text, rng_below(&rng, 30))));
         /* Update the creation time, as sequence operators do for their next run. */
-        if (rng_below(&rng, 6) == 0) cell->born = plain.born[index] = plain.turn;
-        if (rng_below(&rng, 3) == 0) cell_set_due(&store, cell, plain.due_ms[index] = now_ms + (int64_t)rng_below(&rng, 50));
+        if (rng_below(&rng, 6) == 0) cell->created_tick = model.created[index] = model.tick;
+        if (rng_below(&rng, 3) == 0) cell_set_due(&store, cell, model.due_ms[index] = now_ms + (int64_t)rng_below(&rng, 50));
         if (rng_below(&rng, 2) == 0) {
-            held_copy(&store.pool, cell_push(&store, cell), &cell->head[0]);
-            *(int64_t *)cell_row_bytes(&store, cell, cell->rows_count - 1) = plain.last_row[index] = round;
-            plain.rows[index]++;
-        } else if (plain.rows[index] > 2) {
+            retained_copy(&store.pool, cell_push(&store, cell), &cell->head[0]);
+            *(int64_t *)cell_row_bytes(&store, cell, cell->rows_count - 1) = model.last_row[index] = round;
+            model.rows[index]++;
+        } else if (model.rows[index] > 2) {
             cell_shift(&store, cell, 2);
-            plain.rows[index] -= 2;
+            model.rows[index] -= 2;
         }
         now_ms += rng_below(&rng, 4) == 0;
-        for (uint32_t first; (first = plain_first(&plain, now_ms)) != NOBODY; plain.due_ms[first] = STORE_NEVER) {
-            CHECK_INT(store_due_ms(&store), plain.due_ms[first]);
-            cell = store_take_due(&store, now_ms);
+        for (uint32_t first; (first = model_first_due(&model, now_ms)) != NO_KEY; model.due_ms[first] = STORE_NEVER) {
+            CHECK_INT(store_due_ms(&store), model.due_ms[first]);
+            cell = store_pop_due(&store, now_ms);
             CHECK(cell != NULL && key_equal(cell_key(&store, cell), key_at(first, text)));
             if (rng_below(&rng, 3) > 0) continue;
             store_remove(&store, cell);
-            plain.is_there[first] = false;
-            plain.count--;
+            model.exists[first] = false;
+            model.count--;
         }
-        CHECK(store_take_due(&store, now_ms) == NULL);
-        if (round % 500 == 0) CHECK(is_like(&store, &plain));
-        if (round % 700 == 0) CHECK(go_on_elsewhere(&store, round));
+        CHECK(store_pop_due(&store, now_ms) == NULL);
+        if (round % 500 == 0) CHECK(matches_model(&store, &model));
+        if (round % 700 == 0) CHECK(restore_from_snapshot(&store, round));
     }
     store_free(&store);
     work_free(&work);
 }
-TEST(store_matches_the_model_across_snapshots) { compare_with_list(false); }
-TEST(store_with_separate_row_storage_matches_the_model) { compare_with_list(true); }
+TEST(store_matches_the_model_across_snapshots) { compare_with_model(false); }
+TEST(store_with_separate_row_storage_matches_the_model) { compare_with_model(true); }
 TEST(least_recently_used_cells_are_evicted_at_the_byte_limit)
 {
-    struct store_form small = form;
+    struct store_layout small = form;
     struct store store;
     char text[32];
     small.bytes_max = 2000;
     store_init(&store, &small, 1);
     for (uint32_t i = 0; i < 39; i++) {
-        (void)store_make(&store, key_at(i, text));
+        (void)store_get_or_create(&store, key_at(i, text));
         (void)store_find(&store, key_at(0, text));
-        store_keep_within(&store);
-        CHECK(store.pool.held_bytes <= small.bytes_max);
+        store_enforce_limit(&store);
+        CHECK(store.pool.logical_bytes <= small.bytes_max);
     }
     CHECK(store.evicted > 0 && store.count + store.evicted == 39);
     CHECK(store_find(&store, key_at(0, text)) != NULL && store_find(&store, key_at(1, text)) == NULL && store_find(&store, key_at(38, text)) != NULL);
@@ -158,8 +158,8 @@ TEST(truncated_store_snapshot_is_rejected)
     struct store store;
     char text[32];
     store_init(&store, &form, 1);
-    for (uint32_t i = 0; i < 5; i++) (void)cell_push(&store, store_make(&store, key_at(i, text)));
-    struct bytes_buffer bytes = written(&store);
+    for (uint32_t i = 0; i < 5; i++) (void)cell_push(&store, store_get_or_create(&store, key_at(i, text)));
+    struct bytes_buffer bytes = snapshot_of(&store);
     store_free(&store);
     for (size_t length = 0; length < bytes.length; length++) {
         struct bytes in = bytes_of(bytes.data, length);

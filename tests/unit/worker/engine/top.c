@@ -21,21 +21,21 @@ static struct value random_rank(struct rng *rng)
     default: return value_int((int64_t)rng_below(rng, 10));
     }
 }
-static void move_as_bytes(struct held *held)
+static void round_trip(struct retained *retained)
 {
-    struct bytes_buffer bytes = { 0 }, again = { 0 };
-    held_write(held, &bytes);
+    struct bytes_buffer bytes = { 0 }, rewritten = { 0 };
+    retained_write(retained, &bytes);
     struct bytes in = bytes_buffer_view(&bytes);
-    bool is_read = held_read(&pool, held, &in);
-    held_write(held, &again);
-    CHECK(is_read && in.length == 0 && bytes.length == again.length && memcmp(bytes.data, again.data, bytes.length) == 0);
+    bool is_read = retained_read(&pool, retained, &in);
+    retained_write(retained, &rewritten);
+    CHECK(is_read && in.length == 0 && bytes.length == rewritten.length && memcmp(bytes.data, rewritten.data, bytes.length) == 0);
     bytes_buffer_free(&bytes);
-    bytes_buffer_free(&again);
+    bytes_buffer_free(&rewritten);
 }
-static void forget(struct top *top)
+static void clear_pane(struct top *top)
 {
-    held_clear(&pool, &top->ranks);
-    held_clear(&pool, &top->shown);
+    retained_clear(&pool, &top->ranks);
+    retained_clear(&pool, &top->output);
 }
 
 TEST(merged_top_n_equals_top_n_of_all_events)
@@ -46,24 +46,24 @@ TEST(merged_top_n_equals_top_n_of_all_events)
         struct value ranks[EVENTS_MAX], numbers[EVENTS_MAX];
         struct top panes[EVENTS_MAX + 1] = { 0 }; /* Adjacent panes contain consecutive ranges of events. */
         uint32_t count = 1 + (uint32_t)rng_below(&rng, EVENTS_MAX), n = 1 + (uint32_t)rng_below(&rng, 8), last = 0;
-        bool has_shown = rng_below(&rng, 2) == 0;
+        bool has_result_value = rng_below(&rng, 2) == 0;
         work_begin(&work);
         for (uint32_t i = 0; i < count; i++) {
             ranks[i] = random_rank(&rng);
             numbers[i] = value_int(i);
             if (rng_below(&rng, 3) == 0) last++;
-            top_add(&pool, &panes[last], n, &work, ranks[i], has_shown ? &numbers[i] : NULL);
+            top_add(&pool, &panes[last], n, &work, ranks[i], has_result_value ? &numbers[i] : NULL);
         }
         for (; last > 0; last--) {
             uint32_t at = (uint32_t)rng_below(&rng, last);
             top_merge(&pool, &panes[at], n, &work, &panes[at + 1]);
-            if (rng_below(&rng, 8) == 0) move_as_bytes(&panes[at].ranks);
-            forget(&panes[at + 1]);
+            if (rng_below(&rng, 8) == 0) round_trip(&panes[at].ranks);
+            clear_pane(&panes[at + 1]);
             memmove(&panes[at + 1], &panes[at + 2], (last - at - 1) * sizeof *panes);
         }
-        struct value expected = top_of_values(&work, ranks, has_shown ? numbers : ranks, 1, count, n);
+        struct value expected = top_of_values(&work, ranks, has_result_value ? numbers : ranks, 1, count, n);
         CHECK(value_equal(&work, top_result(&panes[0], &work), expected));
-        forget(&panes[0]);
+        clear_pane(&panes[0]);
         work_batch_end(&work);
     }
     pool_close(&pool);

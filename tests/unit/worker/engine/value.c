@@ -6,7 +6,7 @@
 
 #include "tests/unit/test.h"
 
-static struct work work = { .stream = WORK_NOBODY };
+static struct work work = { .stream = WORK_NO_STREAM };
 
 static struct value read(const char *source)
 {
@@ -44,28 +44,28 @@ static struct value calculate(struct value a, char operator, struct value b)
     }
 }
 
-struct sum {
+struct operation {
     const char *a;
     char operator;
     const char *b;
     const char *expected;
 };
 
-static void check_sums(const struct sum *sums, size_t count)
+static void check_operations(const struct operation *cases, size_t count)
 {
     for (size_t i = 0; i < count; i++) {
         work_begin(&work);
-        const char *got = show(calculate(read(sums[i].a), sums[i].operator, read(sums[i].b)));
-        if (strcmp(got, sums[i].expected) != 0)
-            test_fail(__FILE__, __LINE__, "%s %c %s is %s, expected %s", sums[i].a, sums[i].operator, sums[i].b, got, sums[i].expected);
+        const char *got = show(calculate(read(cases[i].a), cases[i].operator, read(cases[i].b)));
+        if (strcmp(got, cases[i].expected) != 0)
+            test_fail(__FILE__, __LINE__, "%s %c %s is %s, expected %s", cases[i].a, cases[i].operator, cases[i].b, got, cases[i].expected);
     }
     work_free(&work);
-    work = (struct work){ .stream = WORK_NOBODY };
+    work = (struct work){ .stream = WORK_NO_STREAM };
 }
 
 TEST(integer_arithmetic_is_exact_and_overflows_to_float)
 {
-    static const struct sum sums[] = {
+    static const struct operation cases[] = {
         { "1", '+', "2", "3" },
         { "9223372036854775807", '+', "1", "9.223372036854776e18" },
         { "-9223372036854775808", '-', "1", "-9.223372036854776e18" },
@@ -81,23 +81,23 @@ TEST(integer_arithmetic_is_exact_and_overflows_to_float)
         { "2", '^', "1024", "null" }, { "10", '^', "308", "1e308" }, { "10", '^', "309", "null" }, { "9007199254740993", '^', "2", "8.11296384146067e31" },
         { "-9223372036854775808", 'n', "0", "9.223372036854776e18" }, { "5", 'n', "0", "-5" },
     };
-    check_sums(sums, ARRAY_COUNT(sums));
+    check_operations(cases, ARRAY_COUNT(cases));
 }
 
 TEST(float_arithmetic_follows_ieee_and_non_finite_results_are_null)
 {
-    static const struct sum sums[] = {
+    static const struct operation cases[] = {
         { "1", '+', "2.5", "3.5" }, { "0.1", '+', "0.2", "0.30000000000000004" }, { "1.0", '/', "0", "null" }, { "1", '/', "0.0", "null" },
         { "1e308", '*', "10", "null" }, { "7.5", '%', "2", "1.5" }, { "-7.5", '%', "2", "-1.5" }, { "7.5", '%', "0", "null" },
         { "2.0", '^', "3", "8.0" }, { "-1.0", '^', "0.5", "null" }, { "7", '*', "0.0", "0.0" }, { "1.5", 'n', "0", "-1.5" },
         { "1", '/', "4.0", "0.25" },
     };
-    check_sums(sums, ARRAY_COUNT(sums));
+    check_operations(cases, ARRAY_COUNT(cases));
 }
 
 TEST(timestamps_and_durations_support_arithmetic)
 {
-    static const struct sum sums[] = {
+    static const struct operation cases[] = {
         { "ts(1000)", '+', "dur(500)", "\"1970-01-01T00:00:01.500Z\"" }, { "ts(1000)", '-', "dur(500)", "\"1970-01-01T00:00:00.500Z\"" },
         { "ts(1000)", '-', "ts(400)", "dur 600" }, { "dur(1)", '+', "dur(2)", "dur 3" }, { "dur(1)", '-', "dur(2)", "dur -1" },
         { "dur(7)", '*', "3", "dur 21" }, { "dur(7)", '/', "2", "dur 3" }, { "dur(7)", '/', "dur(2)", "3.5" }, { "dur(7)", '/', "0", "null" },
@@ -106,18 +106,18 @@ TEST(timestamps_and_durations_support_arithmetic)
         { "dur(1)", '+', "ts(1)", "null" }, { "3", '*', "dur(7)", "null" }, { "dur(1)", '+', "1", "null" }, { "dur(7)", '*', "1.5", "null" },
         { "dur(7)", '%', "2", "null" }, { "dur(-9223372036854775808)", '/', "-1", "null" },
     };
-    check_sums(sums, ARRAY_COUNT(sums));
+    check_operations(cases, ARRAY_COUNT(cases));
 }
 
 TEST(operators_return_null_for_unsupported_operands)
 {
-    static const struct sum sums[] = {
+    static const struct operation cases[] = {
         { "\"a\"", '+', "\"b\"", "\"ab\"" }, { "\"a\"", '+', "1", "null" }, { "\"a\"", '-', "\"b\"", "null" }, { "null", '+', "1", "null" },
         { "0", '*', "null", "null" }, { "true", '+', "1", "null" }, { "[1]", '+', "[2]", "null" }, { "\"a\"", 'n', "0", "null" },
         { "6", '&', "3", "2" }, { "6", '|', "3", "7" }, { "6", 'x', "3", "5" }, { "0", '~', "0", "-1" }, { "1.0", '&', "1", "null" },
         { "1", '<', "63", "-9223372036854775808" }, { "1", '<', "64", "null" }, { "1", '<', "-1", "null" }, { "-8", '>', "1", "-4" }, { "-1", '>', "63", "-1" },
     };
-    check_sums(sums, ARRAY_COUNT(sums));
+    check_operations(cases, ARRAY_COUNT(cases));
 }
 
 static const char *order_name(const char *a, const char *b)
@@ -142,7 +142,7 @@ TEST(ints_and_floats_are_compared_exactly)
         if (strcmp(order_name(cases[i][0], cases[i][1]), cases[i][2]) != 0)
             test_fail(__FILE__, __LINE__, "%s ? %s is %s", cases[i][0], cases[i][1], order_name(cases[i][0], cases[i][1]));
     work_free(&work);
-    work = (struct work){ .stream = WORK_NOBODY };
+    work = (struct work){ .stream = WORK_NO_STREAM };
 }
 
 TEST(equality_is_deep_and_equal_values_hash_alike)
@@ -160,7 +160,7 @@ TEST(equality_is_deep_and_equal_values_hash_alike)
         if (are_equal != (cases[i][2][0] == '=') || are_equal != hash_alike) test_fail(__FILE__, __LINE__, "%s and %s", cases[i][0], cases[i][1]);
     }
     work_free(&work);
-    work = (struct work){ .stream = WORK_NOBODY };
+    work = (struct work){ .stream = WORK_NO_STREAM };
 }
 
 TEST(raw_json_values_keep_their_notation_except_whitespace)
@@ -180,7 +180,7 @@ TEST(raw_json_values_keep_their_notation_except_whitespace)
     CHECK_TEXT(members[0].key, "a");
     CHECK_STR(show(value_parse(&work, TEXT("[1.50,{\"a\":\"\\u0041\"}]"))), "[1.5,{\"a\":\"A\"}]");
     work_free(&work);
-    work = (struct work){ .stream = WORK_NOBODY };
+    work = (struct work){ .stream = WORK_NO_STREAM };
 }
 
 TEST(expression_values_have_size_and_depth_limits)
@@ -200,7 +200,7 @@ TEST(expression_values_have_size_and_depth_limits)
     CHECK_INT(value_add(&work, text, value_string(TEXT(""))).kind, VALUE_STRING);
     CHECK_INT(value_range(&work, value_int(0), value_int(INT64_MAX), true).kind, VALUE_NULL);
     work_free(&work);
-    work = (struct work){ .stream = WORK_NOBODY };
+    work = (struct work){ .stream = WORK_NO_STREAM };
 }
 
 TEST(exhausted_budget_stays_exhausted_and_is_counted_once)
@@ -208,10 +208,10 @@ TEST(exhausted_budget_stays_exhausted_and_is_counted_once)
     work_begin(&work);
     CHECK(work_charge(&work, LIMIT_EVALUATION_STEPS_MAX - 1));
     CHECK(!work_charge(&work, 1));
-    CHECK(work_is_spent(&work) && work.faults == 1);
+    CHECK(work_is_exhausted(&work) && work.faults == 1);
     CHECK(work_alloc(&work, 10) == NULL && work.faults == 1);
     work_begin(&work);
     CHECK(work_alloc(&work, 10) != NULL);
     work_free(&work);
-    work = (struct work){ .stream = WORK_NOBODY };
+    work = (struct work){ .stream = WORK_NO_STREAM };
 }

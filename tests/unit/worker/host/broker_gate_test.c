@@ -5,133 +5,133 @@
 #include "tests/unit/test.h"
 #include "worker/host/broker_gate.h"
 
-#define TURNS 4
+#define MEMBERS 4
 
-struct visitor {
-    struct gate_turn turn;
-    uint32_t opened, scouted, doublings, doubted;
+struct test_client {
+    struct breaker_member member;
+    uint32_t allowed, probes, doublings, liveness_checks;
 };
-static void on_open(struct gate_turn *turn)
+static void on_allowed(struct breaker_member *member)
 {
-    container_of(turn, struct visitor, turn)->opened++;
+    container_of(member, struct test_client, member)->allowed++;
 }
-static void on_scout(struct gate_turn *turn, uint32_t doublings)
+static void on_probe(struct breaker_member *member, uint32_t doublings)
 {
-    struct visitor *visitor = container_of(turn, struct visitor, turn);
-    visitor->scouted++;
-    visitor->doublings = doublings;
+    struct test_client *test_client = container_of(member, struct test_client, member);
+    test_client->probes++;
+    test_client->doublings = doublings;
 }
-static void on_doubt(struct gate_turn *turn)
+static void on_check_liveness(struct breaker_member *member)
 {
-    container_of(turn, struct visitor, turn)->doubted++;
+    container_of(member, struct test_client, member)->liveness_checks++;
 }
-static void join(struct list *gates, struct visitor visitors[TURNS], const char *address)
+static void join(struct list *breakers, struct test_client clients[MEMBERS], const char *address)
 {
-    for (int i = 0; i < TURNS; i++) {
-        visitors[i] = (struct visitor){ .turn = { .on_open = on_open, .on_scout = on_scout, .on_doubt = on_doubt } };
-        gate_join(gates, &visitors[i].turn, address);
+    for (int i = 0; i < MEMBERS; i++) {
+        clients[i] = (struct test_client){ .member = { .on_allowed = on_allowed, .on_probe = on_probe, .on_check_liveness = on_check_liveness } };
+        breaker_join(breakers, &clients[i].member, address);
     }
 }
-static uint32_t sum(const struct visitor visitors[TURNS], bool is_scouted)
+static uint32_t sum(const struct test_client clients[MEMBERS], bool counts_probes)
 {
     uint32_t total = 0;
-    for (int i = 0; i < TURNS; i++) total += is_scouted ? visitors[i].scouted : visitors[i].opened;
+    for (int i = 0; i < MEMBERS; i++) total += counts_probes ? clients[i].probes : clients[i].allowed;
     return total;
 }
-static void leave(struct visitor visitors[TURNS])
+static void leave(struct test_client clients[MEMBERS])
 {
-    for (int i = 0; i < TURNS; i++) gate_leave(&visitors[i].turn);
+    for (int i = 0; i < MEMBERS; i++) breaker_leave(&clients[i].member);
 }
 
 TEST(one_member_probes_at_a_time_and_a_response_closes_the_breaker)
 {
-    struct list gates;
-    struct visitor v[TURNS];
-    list_init(&gates);
-    join(&gates, v, "b1:1883");
-    for (int i = 0; i < TURNS; i++) CHECK(gate_enter(&v[i].turn)); /* The breaker is closed until an attempt fails. */
-    for (int i = 0; i < TURNS; i++) CHECK(gate_unanswered(&v[i].turn, "no route"));
+    struct list breakers;
+    struct test_client v[MEMBERS];
+    list_init(&breakers);
+    join(&breakers, v, "b1:1883");
+    for (int i = 0; i < MEMBERS; i++) CHECK(breaker_try_enter(&v[i].member)); /* The breaker is closed until an attempt fails. */
+    for (int i = 0; i < MEMBERS; i++) CHECK(breaker_on_unreachable(&v[i].member, "no route"));
     CHECK_INT(sum(v, true), 1);
-    CHECK_STR(gate_reason(&v[2].turn), "no route");
-    CHECK(!gate_enter(&v[3].turn));
+    CHECK_STR(breaker_reason(&v[2].member), "no route");
+    CHECK(!breaker_try_enter(&v[3].member));
     for (uint32_t round = 0; round < 12; round++) {
-        uint32_t first = round % TURNS; /* A failed probe moves to the end of the queue. */
-        CHECK_INT(v[first].scouted, 1 + round / TURNS);
+        uint32_t first = round % MEMBERS; /* A failed probe moves to the end of the queue. */
+        CHECK_INT(v[first].probes, 1 + round / MEMBERS);
         CHECK_INT(v[first].doublings, round);
-        CHECK(gate_enter(&v[first].turn));
-        if (round < 11) CHECK(gate_unanswered(&v[first].turn, "no route"));
+        CHECK(breaker_try_enter(&v[first].member));
+        if (round < 11) CHECK(breaker_on_unreachable(&v[first].member, "no route"));
     }
     CHECK_INT(sum(v, true), 12);
-    gate_answered(&v[3].turn, true);
-    CHECK_INT(sum(v, false), TURNS - 1);
-    for (int i = 0; i < TURNS; i++) CHECK(gate_enter(&v[i].turn));
+    breaker_on_response(&v[3].member, true);
+    CHECK_INT(sum(v, false), MEMBERS - 1);
+    for (int i = 0; i < MEMBERS; i++) CHECK(breaker_try_enter(&v[i].member));
     leave(v);
-    CHECK(list_is_empty(&gates));
+    CHECK(list_is_empty(&breakers));
 }
 TEST(one_failing_connection_does_not_block_the_others)
 {
-    struct list gates;
-    struct visitor v[TURNS];
-    list_init(&gates);
-    join(&gates, v, "b1:1883");
-    gate_answered(&v[0].turn, true);
+    struct list breakers;
+    struct test_client v[MEMBERS];
+    list_init(&breakers);
+    join(&breakers, v, "b1:1883");
+    breaker_on_response(&v[0].member, true);
     /* The breaker stays closed because another member is connected. */
-    CHECK(!gate_unanswered(&v[1].turn, "closed by the broker"));
-    CHECK(gate_enter(&v[2].turn));
-    gate_lost(&v[0].turn);
-    CHECK(gate_unanswered(&v[1].turn, "closed by the broker"));
-    CHECK(!gate_enter(&v[2].turn));
-    CHECK(gate_enter(&v[1].turn) && gate_unanswered(&v[1].turn, "closed by the broker"));
-    CHECK_INT(v[2].scouted, 1); /* The next member in the queue becomes the probe. */
+    CHECK(!breaker_on_unreachable(&v[1].member, "closed by the broker"));
+    CHECK(breaker_try_enter(&v[2].member));
+    breaker_on_disconnect(&v[0].member);
+    CHECK(breaker_on_unreachable(&v[1].member, "closed by the broker"));
+    CHECK(!breaker_try_enter(&v[2].member));
+    CHECK(breaker_try_enter(&v[1].member) && breaker_on_unreachable(&v[1].member, "closed by the broker"));
+    CHECK_INT(v[2].probes, 1); /* The next member in the queue becomes the probe. */
     /* Even a refusal closes the breaker, because it shows that the broker is reachable. */
-    gate_answered(&v[2].turn, false);
-    CHECK_INT(v[1].opened, 1);
+    breaker_on_response(&v[2].member, false);
+    CHECK_INT(v[1].allowed, 1);
     leave(v);
-    CHECK(list_is_empty(&gates));
+    CHECK(list_is_empty(&breakers));
 }
 TEST(probe_that_leaves_is_replaced)
 {
-    struct list gates;
-    struct visitor v[TURNS], other[TURNS];
-    list_init(&gates);
-    join(&gates, v, "b1:1883");
-    join(&gates, other, "b2:1883");
-    for (int i = 0; i < TURNS; i++) CHECK(gate_unanswered(&v[i].turn, "no route"));
-    for (int i = 0; i < TURNS; i++) CHECK(gate_enter(&other[i].turn)); /* Each broker has its own breaker. */
-    for (int i = 0; i < TURNS; i++) {
-        CHECK_INT(v[i].scouted, 1);
-        gate_leave(&v[i].turn);
+    struct list breakers;
+    struct test_client v[MEMBERS], other[MEMBERS];
+    list_init(&breakers);
+    join(&breakers, v, "b1:1883");
+    join(&breakers, other, "b2:1883");
+    for (int i = 0; i < MEMBERS; i++) CHECK(breaker_on_unreachable(&v[i].member, "no route"));
+    for (int i = 0; i < MEMBERS; i++) CHECK(breaker_try_enter(&other[i].member)); /* Each broker has its own breaker. */
+    for (int i = 0; i < MEMBERS; i++) {
+        CHECK_INT(v[i].probes, 1);
+        breaker_leave(&v[i].member);
     }
     leave(other);
-    CHECK(list_is_empty(&gates));
+    CHECK(list_is_empty(&breakers));
 }
 TEST(member_without_an_address_is_never_blocked)
 {
-    struct list gates;
-    struct visitor v[TURNS];
-    list_init(&gates);
-    join(&gates, v, NULL);
-    CHECK(!gate_unanswered(&v[0].turn, "disk full"));
-    gate_answered(&v[0].turn, false);
-    gate_lost(&v[0].turn);
-    CHECK(gate_enter(&v[0].turn));
+    struct list breakers;
+    struct test_client v[MEMBERS];
+    list_init(&breakers);
+    join(&breakers, v, NULL);
+    CHECK(!breaker_on_unreachable(&v[0].member, "disk full"));
+    breaker_on_response(&v[0].member, false);
+    breaker_on_disconnect(&v[0].member);
+    CHECK(breaker_try_enter(&v[0].member));
     leave(v);
-    CHECK(list_is_empty(&gates));
+    CHECK(list_is_empty(&breakers));
 }
 TEST(timeout_triggers_liveness_checks_on_connected_members)
 {
-    struct list gates;
-    struct visitor v[TURNS], other[TURNS];
-    list_init(&gates);
-    join(&gates, v, "b1:1883");
-    join(&gates, other, "b2:1883");
-    for (int i = 0; i < 3; i++) gate_answered(&v[i].turn, true);
-    gate_answered(&other[0].turn, true);
-    gate_lost(&v[0].turn);
-    gate_silent(&v[0].turn);
-    CHECK(v[0].doubted == 0 && v[1].doubted == 1 && v[2].doubted == 1 && v[3].doubted == 0 && other[0].doubted == 0);
+    struct list breakers;
+    struct test_client v[MEMBERS], other[MEMBERS];
+    list_init(&breakers);
+    join(&breakers, v, "b1:1883");
+    join(&breakers, other, "b2:1883");
+    for (int i = 0; i < 3; i++) breaker_on_response(&v[i].member, true);
+    breaker_on_response(&other[0].member, true);
+    breaker_on_disconnect(&v[0].member);
+    breaker_on_timeout(&v[0].member);
+    CHECK(v[0].liveness_checks == 0 && v[1].liveness_checks == 1 && v[2].liveness_checks == 1 && v[3].liveness_checks == 0 && other[0].liveness_checks == 0);
     leave(v);
     leave(other);
-    gate_silent(&v[0].turn);
-    CHECK(list_is_empty(&gates));
+    breaker_on_timeout(&v[0].member);
+    CHECK(list_is_empty(&breakers));
 }

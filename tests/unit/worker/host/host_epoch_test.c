@@ -12,7 +12,7 @@ static unsigned receive_all(struct peer *peer, unsigned expected)
 {
     struct peer_message message;
     unsigned count = 0;
-    while (peer_receive(peer, &message, count < expected ? TEST_PATIENCE_MS : 150)) count++;
+    while (peer_receive(peer, &message, count < expected ? TEST_TIMEOUT_MS : 150)) count++;
     return count;
 }
 static struct rig_start start_of(const struct broker *broker, uint64_t epoch)
@@ -52,7 +52,7 @@ TEST_EACH_CLIENT(higher_epoch_replaces_the_instance_and_lower_epoch_is_stale)
     CHECK_INT(rig_start(&rig, &start), ERR_STALE); /* The stop for this epoch arrived before the start. */
     peer_close(&peer);
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 TEST_EACH_CLIENT(pipeline_reports_an_unreachable_broker_and_recovers)
 {
@@ -79,7 +79,7 @@ TEST_EACH_CLIENT(pipeline_reports_an_unreachable_broker_and_recovers)
     CHECK_INT(rig_metric(&rig, "perun_pipeline_mqtt_reconnects_total{group=\"grp\",pipeline=\"px\",connector=\"mq\"} "), 1);
     peer_close(&peer);
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 
 /* The pipeline must stop even though the connection that would delete its broker session is refused. */
@@ -101,13 +101,13 @@ TEST_EACH_CLIENT(undeploy_completes_while_the_broker_is_down)
         CHECK(rig_until_state(&rig, RUN_STOPPED));
     }
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 
 /* ---- Reconnecting ---- */
-static bool has_asked(struct rig *rig, void *arg)
+static bool has_requested_confirm(struct rig *rig, void *arg)
 {
-    return rig->asked >= *(uint32_t *)arg;
+    return rig->confirm_requests >= *(uint32_t *)arg;
 }
 TEST_EACH_CLIENT(reconnect_waits_for_coordinator_confirmation)
 {
@@ -120,7 +120,7 @@ TEST_EACH_CLIENT(reconnect_waits_for_coordinator_confirmation)
     CHECK_INT(rig_start(&rig, &start), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     broker_stop(&broker);
-    CHECK(rig_until(&rig, has_asked, &one));
+    CHECK(rig_until(&rig, has_requested_confirm, &one));
     broker_restart(&broker);
     rig_run_ms(&rig, 500);
     CHECK_INT(rig.state, RUN_STARTING); /* The broker is up again, but no coordinator has confirmed ownership. */
@@ -130,7 +130,7 @@ TEST_EACH_CLIENT(reconnect_waits_for_coordinator_confirmation)
     host_confirm(rig.host, "p1", 1);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 TEST_EACH_CLIENT(old_owner_does_not_reclaim_the_session)
 {
@@ -146,12 +146,12 @@ TEST_EACH_CLIENT(old_owner_does_not_reclaim_the_session)
     start.epoch = 2;
     CHECK_INT(rig_start(&new, &start), 0);
     CHECK(rig_until_state(&new, RUN_RUNNING));
-    CHECK(rig_until(&old, has_asked, &one));
+    CHECK(rig_until(&old, has_requested_confirm, &one));
     rig_run_ms(&old, 300);
     CHECK(old.state != RUN_RUNNING);
     rig_run_ms(&new, 1);
     CHECK_INT(new.state, RUN_RUNNING);
-    CHECK_INT(new.asked, 0);
+    CHECK_INT(new.confirm_requests, 0);
     /* The old owner must not delete the session, which now belongs to the new owner. */
     CHECK(host_stop(old.host, "p1", 1, true));
     CHECK(rig_until_state(&old, RUN_STOPPED));
@@ -159,9 +159,9 @@ TEST_EACH_CLIENT(old_owner_does_not_reclaim_the_session)
     CHECK_INT(new.state, RUN_RUNNING);
     rig_close(&old);
     rig_close(&new);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
-static bool says_refused(struct rig *rig, void *arg)
+static bool reports_refused(struct rig *rig, void *arg)
 {
     (void)arg;
     return strstr(rig->error, "connection refused") != NULL;
@@ -178,15 +178,15 @@ TEST_EACH_CLIENT(pipeline_reconnects_after_a_broker_outage_without_a_coordinator
     host_set_link(rig.host, HOST_LINK_DOWN);
     for (int i = 0; i < 2; i++) {
         broker_stop(&broker);
-        CHECK(rig_until(&rig, says_refused, NULL));
+        CHECK(rig_until(&rig, reports_refused, NULL));
         broker_restart(&broker);
         CHECK(rig_until_state(&rig, RUN_RUNNING));
     }
-    CHECK_INT(rig.asked, 0);
+    CHECK_INT(rig.confirm_requests, 0);
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
-static bool yields(struct rig *rig, void *arg)
+static bool has_yielded(struct rig *rig, void *arg)
 {
     (void)arg;
     return rig->state != RUN_RUNNING && strstr(rig->error, "another worker may own the pipeline") != NULL;
@@ -197,7 +197,7 @@ static void check_yielding(bool is_late)
 {
     struct broker broker;
     struct rig old, new;
-    uint32_t one = 1, asked;
+    uint32_t one = 1, confirm_requests;
     broker_start(&broker);
     rig_open(&old, HOST_LINK_UP);
     rig_open(&new, HOST_LINK_UP);
@@ -208,23 +208,23 @@ static void check_yielding(bool is_late)
     start.epoch = 2;
     CHECK_INT(rig_start(&new, &start), 0);
     CHECK(rig_until_state(&new, RUN_RUNNING));
-    if (is_late) CHECK(rig_until(&old, has_asked, &one));
+    if (is_late) CHECK(rig_until(&old, has_requested_confirm, &one));
     if (is_late) host_set_link(old.host, HOST_LINK_DOWN);
-    CHECK(rig_until(&old, yields, NULL));
+    CHECK(rig_until(&old, has_yielded, NULL));
     rig_run_ms(&old, 300);
     rig_run_ms(&new, 1);
     CHECK_INT(new.state, RUN_RUNNING);
-    CHECK_INT(new.asked, 0); /* The new owner was never disconnected. */
-    asked = old.asked + 1;
+    CHECK_INT(new.confirm_requests, 0); /* The new owner was never disconnected. */
+    confirm_requests = old.confirm_requests + 1;
     host_set_link(old.host, HOST_LINK_UP);
-    CHECK(rig_until(&old, has_asked, &asked));
+    CHECK(rig_until(&old, has_requested_confirm, &confirm_requests));
     /* The old worker reconnects once a coordinator confirms its ownership, as it would after a takeover by an unrelated
      * client. */
     host_confirm(old.host, "p1", 1);
     CHECK(rig_until_state(&old, RUN_RUNNING));
     rig_close(&old);
     rig_close(&new);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 TEST_EACH_CLIENT(session_is_not_reclaimed_without_a_coordinator)
 {
@@ -236,7 +236,7 @@ TEST_EACH_CLIENT(session_is_not_reclaimed_if_the_coordinator_fails_before_confir
 }
 
 /* ---- Broker sessions ---- */
-static unsigned outputs_of_what_came_while_stopped(bool forget_session, const char *version)
+static unsigned count_backlog_outputs(bool delete_session, const char *version)
 {
     struct broker broker;
     struct rig rig;
@@ -246,27 +246,27 @@ static unsigned outputs_of_what_came_while_stopped(bool forget_session, const ch
     rig_open(&rig, HOST_LINK_STANDALONE);
     struct rig_start start = start_of(&broker, 1);
     start.version = version;
-    bool is_good = rig_start(&rig, &start) == 0 && rig_until_state(&rig, RUN_RUNNING) && host_stop(rig.host, "p1", 1, forget_session)
+    bool is_good = rig_start(&rig, &start) == 0 && rig_until_state(&rig, RUN_RUNNING) && host_stop(rig.host, "p1", 1, delete_session)
                    && rig_until_state(&rig, RUN_STOPPED) && peer_connect(&in, &broker, "t-in") && peer_connect(&out, &broker, "t-out")
                    && peer_subscribe(&out, "out");
     for (unsigned i = 0; is_good && i < 5; i++) is_good = peer_publish(&in, "in", "{}");
     start.epoch = 2;
     is_good = is_good && rig_start(&rig, &start) == 0 && rig_until_state(&rig, RUN_RUNNING);
-    if (is_good) count = receive_all(&out, forget_session ? 0 : 5);
+    if (is_good) count = receive_all(&out, delete_session ? 0 : 5);
     peer_close(&in);
     peer_close(&out);
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
     return is_good ? count : 999;
 }
 TEST_EACH_CLIENT(migration_keeps_the_session_and_undeploy_deletes_it)
 {
-    CHECK_INT(outputs_of_what_came_while_stopped(false, "5"), 5);
-    CHECK_INT(outputs_of_what_came_while_stopped(false, "3.1.1"), 5);
-    CHECK_INT(outputs_of_what_came_while_stopped(true, "5"), 0);
-    CHECK_INT(outputs_of_what_came_while_stopped(true, "3.1.1"), 0);
+    CHECK_INT(count_backlog_outputs(false, "5"), 5);
+    CHECK_INT(count_backlog_outputs(false, "3.1.1"), 5);
+    CHECK_INT(count_backlog_outputs(true, "5"), 0);
+    CHECK_INT(count_backlog_outputs(true, "3.1.1"), 0);
 }
-static bool is_running_anew(struct rig *rig, struct rig_start *start)
+static bool start_next_epoch(struct rig *rig, struct rig_start *start)
 {
     start->epoch++;
     rig->state = RUN_STARTING;
@@ -274,16 +274,16 @@ static bool is_running_anew(struct rig *rig, struct rig_start *start)
 }
 /* Waits until the broker has accepted at least `connections` connections and exactly one of them remains. `log` must be
  * subscribed to the broker's log (log_dest topic). */
-static bool wait_for_last_of(struct peer *log, int connections)
+static bool wait_for_one_client(struct peer *log, int connections)
 {
     struct peer_message message;
-    for (int clients = 0, all = 0; peer_receive(log, &message, TEST_PATIENCE_MS);) {
+    for (int clients = 0, all = 0; peer_receive(log, &message, TEST_TIMEOUT_MS);) {
         const char *text = (const char *)message.payload.data;
         size_t length = message.payload.length;
-        bool has_come = memmem(text, length, "New client connected", 20) != NULL;
-        bool has_left = memmem(text, length, " disconnected", 13) != NULL || memmem(text, length, "closed its connection", 21) != NULL;
-        clients += has_come - has_left;
-        all += has_come;
+        bool is_connect = memmem(text, length, "New client connected", 20) != NULL;
+        bool is_disconnect = memmem(text, length, " disconnected", 13) != NULL || memmem(text, length, "closed its connection", 21) != NULL;
+        clients += is_connect - is_disconnect;
+        all += is_connect;
         if (all >= connections && clients == 1) return true;
     }
     return false;
@@ -301,22 +301,22 @@ TEST_EACH_CLIENT(update_deletes_the_session_of_a_removed_connector)
     struct rig_start one = start_of(&broker, 0), both = one;
     both.sink = &broker;
     both.source = PASS "\nstream Too = Ev.from(sink, topic: \"in\").to(sink, topic: \"out\")";
-    CHECK(is_running_anew(&rig, &both));
+    CHECK(start_next_epoch(&rig, &both));
     one.epoch = both.epoch;
     /* Expect two connections from the first version, one from the second, and one that deletes the session. */
-    CHECK(is_running_anew(&rig, &one) && wait_for_last_of(&log, 4));
+    CHECK(start_next_epoch(&rig, &one) && wait_for_one_client(&log, 4));
     peer_close(&log);
     CHECK(host_stop(rig.host, "p1", one.epoch, false) && rig_until_state(&rig, RUN_STOPPED));
     CHECK(peer_connect(&peer, &broker, "t") && peer_subscribe(&peer, "out") && peer_publish(&peer, "in", "{}"));
     both.epoch = one.epoch;
-    both.former = PASS;
-    CHECK(is_running_anew(&rig, &both));
+    both.previous_source = PASS;
+    CHECK(start_next_epoch(&rig, &both));
     CHECK_INT(receive_all(&peer, 2), 2);
     CHECK(peer_publish(&peer, "in", "{}"));
     CHECK_INT(receive_all(&peer, 2), 2);
     peer_close(&peer);
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 /* Messages queued between two versions must be delivered even if the new version uses another connector first. */
 TEST_EACH_CLIENT(update_that_adds_a_connector_keeps_the_existing_session)
@@ -330,17 +330,17 @@ TEST_EACH_CLIENT(update_that_adds_a_connector_keeps_the_existing_session)
     struct rig_start start = start_of(&broker, 0);
     start.sink = &broker;
     start.source = alone;
-    CHECK(is_running_anew(&rig, &start) && host_stop(rig.host, "p1", start.epoch, false) && rig_until_state(&rig, RUN_STOPPED));
+    CHECK(start_next_epoch(&rig, &start) && host_stop(rig.host, "p1", start.epoch, false) && rig_until_state(&rig, RUN_STOPPED));
     CHECK(peer_connect(&peer, &broker, "t") && peer_subscribe(&peer, "out") && peer_publish(&peer, "in", "{}"));
     start.keepalive = "33"; /* A different keepalive gives mq its own connection. */
-    start.former = alone;
+    start.previous_source = alone;
     start.source = "stream New = Ev.from(mq, topic: \"new\").to(mq, topic: \"out\")\n"
                    "stream Out = Ev.from(sink, topic: \"in\").to(sink, topic: \"out\")";
-    CHECK(is_running_anew(&rig, &start));
+    CHECK(start_next_epoch(&rig, &start));
     CHECK_INT(receive_all(&peer, 1), 1);
     peer_close(&peer);
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 /* Tests for a race. The draining instance removes its subscriptions on the data thread while its successor, which needs
  * that list, is being built. */
@@ -351,13 +351,13 @@ TEST(draining_instance_can_be_replaced)
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_STANDALONE);
     struct rig_start start = start_of(&broker, 0);
-    CHECK(is_running_anew(&rig, &start));
+    CHECK(start_next_epoch(&rig, &start));
     for (unsigned i = 0; i < 20; i++) {
         host_drain(rig.host, "p1", start.epoch);
-        CHECK(is_running_anew(&rig, &start));
+        CHECK(start_next_epoch(&rig, &start));
     }
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 /* The old instance has finished draining, but the host has not processed that report when the next epoch starts. */
 TEST(late_drain_report_does_not_affect_the_successor)
@@ -368,13 +368,13 @@ TEST(late_drain_report_does_not_affect_the_successor)
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_STANDALONE);
     struct rig_start start = start_of(&broker, 0);
-    CHECK(is_running_anew(&rig, &start));
+    CHECK(start_next_epoch(&rig, &start));
     host_drain(rig.host, "p1", start.epoch);
     uv_sleep(1000); /* Let the drain finish without running the loop, so that its report stays queued. */
-    CHECK(is_running_anew(&rig, &start));
+    CHECK(start_next_epoch(&rig, &start));
     CHECK_INT(rig.epoch, start.epoch);
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 /* Stop commands can be duplicated. A premature "stopped" report would let the next owner connect while this instance is
  * still sending acknowledgements. */
@@ -393,7 +393,7 @@ TEST_EACH_CLIENT(repeated_stop_does_not_interrupt_closing)
     CHECK(rig_until_state(&rig, RUN_STOPPED));
     CHECK(!host_stop(rig.host, "p1", 1, false));
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 TEST_EACH_CLIENT(paused_pipeline_is_prepared_but_does_not_connect)
 {
@@ -408,7 +408,7 @@ TEST_EACH_CLIENT(paused_pipeline_is_prepared_but_does_not_connect)
     CHECK_INT(rig_start(&old, &start), 0);
     CHECK(rig_until_state(&old, RUN_RUNNING));
     start.epoch = 2;
-    start.is_held = true;
+    start.is_paused = true;
     CHECK_INT(rig_start(&new, &start), 0);
     CHECK(rig_until_state(&new, RUN_PREPARED));
     CHECK_INT(rig_start(&new, &start), 0); /* Repeating the assignment leaves the pipeline paused. */
@@ -422,11 +422,11 @@ TEST_EACH_CLIENT(paused_pipeline_is_prepared_but_does_not_connect)
     host_confirm(new.host, "p1", 2);
     CHECK(rig_until_state(&new, RUN_RUNNING));
     CHECK(peer_connect(&peer, &broker, "t") && peer_subscribe(&peer, "out") && peer_publish(&peer, "in", "{}"));
-    CHECK(peer_receive(&peer, &message, TEST_PATIENCE_MS));
+    CHECK(peer_receive(&peer, &message, TEST_TIMEOUT_MS));
     peer_close(&peer);
     rig_close(&old);
     rig_close(&new);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 TEST(paused_pipeline_can_be_stopped_resumed_early_or_replaced)
 {
@@ -435,7 +435,7 @@ TEST(paused_pipeline_can_be_stopped_resumed_early_or_replaced)
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_UP);
     struct rig_start start = start_of(&broker, 1);
-    start.is_held = true;
+    start.is_paused = true;
     CHECK_INT(rig_start(&rig, &start), 0);
     host_confirm(rig.host, "p1", 1); /* Resume the pipeline before its instance is built. */
     CHECK(rig_until_state(&rig, RUN_RUNNING));
@@ -448,12 +448,12 @@ TEST(paused_pipeline_can_be_stopped_resumed_early_or_replaced)
     CHECK_INT(rig_start(&rig, &start), 0);
     CHECK(rig_until_state(&rig, RUN_PREPARED));
     start.epoch = 4;
-    start.is_held = false;
+    start.is_paused = false;
     CHECK_INT(rig_start(&rig, &start), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK_INT(rig.epoch, 4);
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 /* A migration must lose no outputs. With the native client, it must also produce no duplicates. Paho cannot flush its
  * acknowledgements before disconnecting, so the broker may redeliver some inputs. */
@@ -484,41 +484,41 @@ TEST_EACH_CLIENT(migration_under_load_loses_no_events)
             start.epoch = 2;
             CHECK_INT(rig_start(&to, &start), 0);
         }
-        if (i % 64 == 0) rig_turn(&to, UV_RUN_NOWAIT);
+        if (i % 64 == 0) rig_run_loop(&to, UV_RUN_NOWAIT);
     }
     CHECK(rig_until_state(&to, RUN_RUNNING));
     unsigned distinct = 0;
-    while (peer_receive(&out, &message, distinct < COUNT ? TEST_PATIENCE_MS : 150)) {
+    while (peer_receive(&out, &message, distinct < COUNT ? TEST_TIMEOUT_MS : 150)) {
         struct text digits = text_slice(message.payload.data + 5, message.payload.length - 6);
         uint64_t n;
         CHECK_INT(text_parse_u64(digits, COUNT - 1, &n), 0);
         distinct += seen[n]++ == 0;
     }
-    unsigned lost = 0, doubled = 0;
+    unsigned lost = 0, duplicates = 0;
     for (unsigned i = 0; i < COUNT; i++) {
         lost += seen[i] == 0;
-        doubled += seen[i] > 1;
+        duplicates += seen[i] > 1;
     }
     CHECK_INT(lost, 0);
-    CHECK(doubled <= (strcmp(rig_client, "paho") == 0 ? PAHO_UNACKNOWLEDGED_MAX : 0));
+    CHECK(duplicates <= (strcmp(rig_client, "paho") == 0 ? PAHO_UNACKNOWLEDGED_MAX : 0));
     peer_close(&in);
     peer_close(&out);
     rig_close(&from);
     rig_close(&to);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 
 /* ---- Updates that add an unreachable broker ---- */
 #define ONE_BROKER "stream Hot = Reading.from(mq, topic: \"in/#\", qos: 1).where(n > 49).to(mq, topic: \"out\")"
 #define TWO_BROKERS "stream Hot = Reading.from(mq, topic: \"in/#\", qos: 1).where(n > 49).to(sink, topic: \"out\")"
 
-static bool passes_on(struct peer *in, struct peer *out, const char *payload)
+static bool is_forwarded(struct peer *in, struct peer *out, const char *payload)
 {
     struct peer_message message = { 0 };
-    bool is_there = peer_publish(in, "in/a", payload);
-    while (is_there && !text_equal(message.payload, text_of(payload))) /* Skip duplicates of earlier outputs. */
-        is_there = peer_receive(out, &message, TEST_PATIENCE_MS);
-    return is_there;
+    bool is_ok = peer_publish(in, "in/a", payload);
+    while (is_ok && !text_equal(message.payload, text_of(payload))) /* Skip duplicates of earlier outputs. */
+        is_ok = peer_receive(out, &message, TEST_TIMEOUT_MS);
+    return is_ok;
 }
 static bool has_reconnected(struct rig *rig, void *arg)
 {
@@ -540,33 +540,33 @@ TEST_EACH_CLIENT(old_version_runs_until_the_new_broker_is_reachable)
     CHECK(peer_connect(&in, &broker, "t-in") && peer_connect(&out, &broker, "t-out") && peer_subscribe(&out, "out"));
     CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 2, .source = TWO_BROKERS, .broker = &broker, .sink = &sink }), 0);
     CHECK(rig_until_state(&rig, RUN_STARTING) && rig.epoch == 2);
-    CHECK(strstr(rig.error, "connection refused") != NULL && rig.is_former_running);
-    CHECK(passes_on(&in, &out, "{\"n\":50}"));
+    CHECK(strstr(rig.error, "connection refused") != NULL && rig.is_previous_running);
+    CHECK(is_forwarded(&in, &out, "{\"n\":50}"));
     broker_stop(&broker); /* The old version must also reconnect after its own broker restarts. */
     broker_restart(&broker);
     peer_close(&in);
     peer_close(&out);
     CHECK(peer_connect(&in, &broker, "t-in") && peer_connect(&out, &broker, "t-out") && peer_subscribe(&out, "out"));
     CHECK(rig_until(&rig, has_reconnected, NULL));
-    CHECK(passes_on(&in, &out, "{\"n\":54}"));
+    CHECK(is_forwarded(&in, &out, "{\"n\":54}"));
     CHECK(rig_inject(&rig, "p1", "Reading", "{\"n\":55}"));
     /* Roll back the update. */
     CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 3, .source = ONE_BROKER, .broker = &broker }), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING) && rig.epoch == 3);
-    CHECK(passes_on(&in, &out, "{\"n\":51}"));
+    CHECK(is_forwarded(&in, &out, "{\"n\":51}"));
     CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 4, .source = TWO_BROKERS, .broker = &broker, .sink = &sink }), 0);
     CHECK(rig_until_state(&rig, RUN_STARTING));
-    CHECK(passes_on(&in, &out, "{\"n\":52}"));
+    CHECK(is_forwarded(&in, &out, "{\"n\":52}"));
     broker_restart(&sink);
-    CHECK(rig_until_state(&rig, RUN_RUNNING) && rig.epoch == 4 && !rig.is_former_running);
+    CHECK(rig_until_state(&rig, RUN_RUNNING) && rig.epoch == 4 && !rig.is_previous_running);
     peer_close(&out);
     CHECK(peer_connect(&out, &sink, "t-out") && peer_subscribe(&out, "out"));
-    CHECK(passes_on(&in, &out, "{\"n\":53}"));
+    CHECK(is_forwarded(&in, &out, "{\"n\":53}"));
     peer_close(&in);
     peer_close(&out);
     rig_close(&rig);
-    broker_end(&broker);
-    broker_end(&sink);
+    broker_destroy(&broker);
+    broker_destroy(&sink);
 }
 TEST_EACH_CLIENT(pending_update_completes_after_both_brokers_restart)
 {
@@ -588,6 +588,6 @@ TEST_EACH_CLIENT(pending_update_completes_after_both_brokers_restart)
     broker_stop(&sink);
     rig_run_ms(&rig, 100);
     rig_close(&rig); /* Close the host while the update is pending or in progress. */
-    broker_end(&broker);
-    broker_end(&sink);
+    broker_destroy(&broker);
+    broker_destroy(&sink);
 }

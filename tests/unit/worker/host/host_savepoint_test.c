@@ -14,9 +14,9 @@ static const char *inject(struct rig *rig, const char *fields)
 {
     return rig_inject(rig, "p1", "Ev", fields) ? text_builder_cstr(&rig->outputs) : "injection failed";
 }
-static int give(struct rig *rig, uint64_t epoch, uint64_t for_epoch, struct host_state_piece *piece)
+static int read_savepoint(struct rig *rig, uint64_t epoch, uint64_t for_epoch, struct host_state_chunk *chunk)
 {
-    return host_give_state(rig->host, "p1", &(struct host_state_request){ .epoch = epoch, .for_epoch = for_epoch }, piece);
+    return host_read_savepoint(rig->host, "p1", &(struct host_state_request){ .epoch = epoch, .for_epoch = for_epoch }, chunk);
 }
 
 TEST(next_epoch_keeps_the_state_unless_the_program_changes)
@@ -40,21 +40,21 @@ TEST(next_epoch_keeps_the_state_unless_the_program_changes)
 TEST(savepoint_is_available_after_stop_and_to_one_successor_only)
 {
     struct rig rig;
-    struct host_state_piece piece;
+    struct host_state_chunk chunk;
     rig_open(&rig, HOST_LINK_STANDALONE);
-    CHECK_INT(give(&rig, 4, 5, &piece), ERR_NOT_FOUND);
+    CHECK_INT(read_savepoint(&rig, 4, 5, &chunk), ERR_NOT_FOUND);
     start(&rig, 4, THREES);
     (void)inject(&rig, "{\"n\":1}");
-    CHECK_INT(give(&rig, 4, 5, &piece), ERR_BUSY); /* The instance is still running. */
+    CHECK_INT(read_savepoint(&rig, 4, 5, &chunk), ERR_BUSY); /* The instance is still running. */
     CHECK(host_stop(rig.host, "p1", 4, false));
-    CHECK_INT(give(&rig, 4, 5, &piece), ERR_BUSY); /* The instance is still closing. */
+    CHECK_INT(read_savepoint(&rig, 4, 5, &chunk), ERR_BUSY); /* The instance is still closing. */
     CHECK(rig_until_state(&rig, RUN_STOPPED));
     /* The savepoint of epoch 4 cannot substitute for the state of epoch 5. */
-    CHECK_INT(give(&rig, 5, 6, &piece), ERR_NOT_FOUND);
-    CHECK_INT(give(&rig, 4, 5, &piece), 0);
-    CHECK(piece.total > 0 && piece.bytes.length == piece.total);
-    CHECK_INT(give(&rig, 4, 5, &piece), 0); /* The same successor may retry, for example after a lost response. */
-    CHECK_INT(give(&rig, 4, 6, &piece), ERR_CONFLICT); /* The state was already transferred to epoch 5. */
+    CHECK_INT(read_savepoint(&rig, 5, 6, &chunk), ERR_NOT_FOUND);
+    CHECK_INT(read_savepoint(&rig, 4, 5, &chunk), 0);
+    CHECK(chunk.total > 0 && chunk.bytes.length == chunk.total);
+    CHECK_INT(read_savepoint(&rig, 4, 5, &chunk), 0); /* The same successor may retry, for example after a lost response. */
+    CHECK_INT(read_savepoint(&rig, 4, 6, &chunk), ERR_CONFLICT); /* The state was already transferred to epoch 5. */
     rig_close(&rig);
 }
 

@@ -23,7 +23,7 @@ static unsigned receive_all(struct peer *peer, unsigned expected)
 {
     struct peer_message message;
     unsigned count = 0;
-    while (peer_receive(peer, &message, count < expected ? TEST_PATIENCE_MS : 100)) count++;
+    while (peer_receive(peer, &message, count < expected ? TEST_TIMEOUT_MS : 100)) count++;
     return count;
 }
 
@@ -55,7 +55,7 @@ TEST_EACH_CLIENT(each_matching_input_produces_one_output)
     peer_close(&in);
     peer_close(&out);
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 TEST_EACH_CLIENT(forwarded_payload_is_unchanged)
 {
@@ -69,12 +69,12 @@ TEST_EACH_CLIENT(forwarded_payload_is_unchanged)
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(peer_connect(&in, &broker, "t-in") && peer_connect(&out, &broker, "t-out") && peer_subscribe(&out, "out"));
     CHECK(peer_publish(&in, "in/b", " { \"n\" : 50 , \"id\":1700000000000000001, \"x\":\"\\u00e9\" } "));
-    CHECK(peer_receive(&out, &message, TEST_PATIENCE_MS));
+    CHECK(peer_receive(&out, &message, TEST_TIMEOUT_MS));
     CHECK_TEXT(message.payload, " { \"n\" : 50 , \"id\":1700000000000000001, \"x\":\"\\u00e9\" } ");
     peer_close(&in);
     peer_close(&out);
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 TEST_EACH_CLIENT(undecodable_inputs_become_dead_letters)
 {
@@ -92,7 +92,7 @@ TEST_EACH_CLIENT(undecodable_inputs_become_dead_letters)
     CHECK(peer_publish(&in, "in/1", "{\"n\":\"\xFF\"}"));
     CHECK(peer_publish(&in, "in/1", ""));
     CHECK(peer_publish(&in, "in/1", "{\"n\":99}"));
-    CHECK(peer_receive(&out, &message, TEST_PATIENCE_MS));
+    CHECK(peer_receive(&out, &message, TEST_TIMEOUT_MS));
     CHECK(text_starts_with(message.payload, "{\"reason\":\"malformed_json\",\"topic\":\"in/1\",\"pipeline\":\"grp/px\",\"worker\":\"w-1\",\"at\":\""));
     CHECK(text_ends_with(message.payload, "\",\"payload\":\"e3g=\",\"truncated\":false}"));
     CHECK_INT(receive_all(&out, 3), 3);
@@ -107,7 +107,7 @@ TEST_EACH_CLIENT(undecodable_inputs_become_dead_letters)
     peer_close(&in);
     peer_close(&out);
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 TEST_EACH_CLIENT(outputs_of_injected_events_reach_the_sink)
 {
@@ -126,7 +126,7 @@ TEST_EACH_CLIENT(outputs_of_injected_events_reach_the_sink)
     CHECK(rig_inject(&rig, "p1", "Reading", "{\"n\":77,\"s\":\"a\"}"));
     CHECK_INT(rig.accepted, 1);
     CHECK_STR(text_builder_cstr(&rig.outputs), "Reading {\"n\":77,\"s\":\"a\"}\n");
-    CHECK(peer_receive(&out, &message, TEST_PATIENCE_MS));
+    CHECK(peer_receive(&out, &message, TEST_TIMEOUT_MS));
     CHECK(rig_inject(&rig, "p1", "Reading", "{\"n\":7}"));
     CHECK_STR(text_builder_cstr(&rig.outputs), "");
     struct host_counts counts = rig_counts(&rig, 2);
@@ -135,7 +135,7 @@ TEST_EACH_CLIENT(outputs_of_injected_events_reach_the_sink)
     CHECK_INT(counts.events_filtered, 1);
     peer_close(&out);
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 
 /* ---- Output taps ---- */
@@ -184,7 +184,7 @@ TEST(tap_receives_outputs_and_ends_with_the_pipeline)
     CHECK(rig_until_state(&rig, RUN_STOPPED));
     CHECK(watcher.is_ended);
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 
 /* ---- Failures ---- */
@@ -204,7 +204,7 @@ TEST_EACH_CLIENT(wrong_password_is_reported_as_a_failure)
 {
     struct broker guarded;
     struct rig rig;
-    broker_start_guarded(&guarded, "u", "right");
+    broker_start_with_password(&guarded, "u", "right");
     for (unsigned i = 0; i < 2; i++) {
         rig_open(&rig, HOST_LINK_STANDALONE);
         struct rig_start start = { .epoch = 1, .source = FILTER, .broker = &guarded, .username = "u", .password = "wrong",
@@ -218,7 +218,7 @@ TEST_EACH_CLIENT(wrong_password_is_reported_as_a_failure)
         CHECK(rig_until_state(&rig, RUN_RUNNING));
         rig_close(&rig);
     }
-    broker_end(&guarded);
+    broker_destroy(&guarded);
 }
 TEST_EACH_CLIENT(refused_subscription_is_reported_as_a_failure)
 {
@@ -233,7 +233,7 @@ TEST_EACH_CLIENT(refused_subscription_is_reported_as_a_failure)
         CHECK(strstr(rig.error, "subscription refused: ") != NULL);
         rig_close(&rig);
     }
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 TEST(missing_secret_is_named_in_the_error)
 {
@@ -245,7 +245,7 @@ TEST(missing_secret_is_named_in_the_error)
     CHECK(rig_until_state(&rig, RUN_FAILED));
     CHECK_STR(rig.error, "connector mq: environment variable PERUN_SECRET_NOT_SET is not set");
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 
 static bool has_lost_its_session(struct rig *rig)
@@ -264,10 +264,10 @@ static void lose_session(struct rig *rig, struct broker *broker)
     broker_stop(broker);
     CHECK(rig_until_state(rig, RUN_STARTING));
     char sessions[128];
-    (void)snprintf(sessions, sizeof sessions, "%s/mosquitto.db", broker->folder);
+    (void)snprintf(sessions, sizeof sessions, "%s/mosquitto.db", broker->directory);
     CHECK_INT(unlink(sessions), 0);
     broker_restart(broker);
-    for (unsigned i = 0; i < TEST_PATIENCE_MS && !has_lost_its_session(rig); i++) (void)poll(NULL, 0, 1);
+    for (unsigned i = 0; i < TEST_TIMEOUT_MS && !has_lost_its_session(rig); i++) (void)poll(NULL, 0, 1);
     CHECK(has_lost_its_session(rig));
     CHECK_INT(rig->sessions_lost, 0);
 }
@@ -279,7 +279,7 @@ TEST_EACH_CLIENT(session_loss_is_included_in_the_stop_report)
     CHECK(host_stop(rig.host, "p1", 1, false) && rig_until_state(&rig, RUN_STOPPED));
     CHECK(rig.epoch == 1 && rig.sessions_lost == 1);
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 TEST_EACH_CLIENT(unreported_session_loss_is_carried_to_the_next_epoch)
 {
@@ -290,5 +290,5 @@ TEST_EACH_CLIENT(unreported_session_loss_is_carried_to_the_next_epoch)
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(rig.epoch == 2 && rig.sessions_lost == 1);
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }

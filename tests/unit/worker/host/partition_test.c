@@ -29,7 +29,7 @@ static void scene_close(struct scene *scene)
     peer_close(&scene->in);
     peer_close(&scene->out);
     rig_close(&scene->rig);
-    broker_end(&scene->broker);
+    broker_destroy(&scene->broker);
 }
 /* Starts replica 0 of `replicas`. `key` is the partition key, or NULL for an unpartitioned pipeline. */
 static void run(struct scene *scene, uint32_t replicas, const char *key)
@@ -60,7 +60,7 @@ static void expect(struct scene *scene, unsigned first, uint32_t replicas)
         struct peer_message message;
         if (partition_of_number(n, replicas) != 0) continue;
         (void)snprintf(payload, sizeof payload, "{\"n\":%u}", n);
-        CHECK(peer_receive(&scene->out, &message, TEST_PATIENCE_MS));
+        CHECK(peer_receive(&scene->out, &message, TEST_TIMEOUT_MS));
         CHECK_TEXT(message.payload, payload);
     }
 }
@@ -114,10 +114,10 @@ TEST(replica_resumes_with_the_old_count_after_a_rescale_barrier_timeout)
     scene_open(&scene, NULL);
     struct rig_start start = { .epoch = ++scene.epoch, .broker = &scene.broker, .replicas = 5, .partition_key = "n",
                                .source = "stream Out = Reading.from(mq, topic: \"in\").partition_by(n).limit(1).to(mq, topic: \"out\")\n",
-                               .cut = { .phase = RUN_CUT_AHEAD, .id = 7, .from = 2, .to = 2, .topic = RUN_CUT_TOPICS "p1/7" } };
+                               .rescale = { .phase = RUN_BARRIER_PENDING, .id = 7, .from = 2, .to = 2, .topic = RUN_BARRIER_TOPICS "p1/7" } };
     CHECK_INT(rig_start(&scene.rig, &start), 0);
     CHECK(rig_until_state(&scene.rig, RUN_RUNNING));
-    CHECK(peer_publish(&scene.in, start.cut.topic, "cut"));
+    CHECK(peer_publish(&scene.in, start.rescale.topic, "cut"));
     send_step(&scene);
     expect_no_more(&scene);
     expect(&scene, 0, 2);

@@ -26,7 +26,7 @@ static void scene_close(struct scene *scene)
     peer_close(&scene->in);
     peer_close(&scene->out);
     rig_close(&scene->rig);
-    broker_end(&scene->broker);
+    broker_destroy(&scene->broker);
 }
 static bool run(struct scene *scene, const char *source)
 {
@@ -40,7 +40,7 @@ static unsigned count(struct scene *scene, const char *topic, unsigned expected)
 {
     struct peer_message message;
     unsigned found = 0;
-    while (peer_receive(&scene->out, &message, found < expected ? TEST_PATIENCE_MS : 150)) found += text_is(message.topic, topic);
+    while (peer_receive(&scene->out, &message, found < expected ? TEST_TIMEOUT_MS : 150)) found += text_is(message.topic, topic);
     return found;
 }
 
@@ -54,7 +54,7 @@ TEST_EACH_CLIENT(renamed_connector_keeps_its_session)
     CHECK_INT(count(&scene, "x", 1), 1);
     scene_close(&scene);
 }
-static void check_crossing(const char *version)
+static void check_overlapping(const char *version)
 {
     struct scene scene;
     scene_open(&scene, version, "+");
@@ -65,7 +65,7 @@ static void check_crossing(const char *version)
     CHECK(peer_publish(&scene.in, "in/a/1", "{\"v\":true}"));
     struct peer_message message;
     unsigned all[128] = { 0 };
-    for (unsigned i = 0; i < 6 && peer_receive(&scene.out, &message, i < 5 ? TEST_PATIENCE_MS : 150); i++) all[message.topic.data[0] & 127]++;
+    for (unsigned i = 0; i < 6 && peer_receive(&scene.out, &message, i < 5 ? TEST_TIMEOUT_MS : 150); i++) all[message.topic.data[0] & 127]++;
     CHECK(all['x'] == 1 && all['y'] == 1 && all['z'] == 1 && all['w'] == 1 && all['v'] == 1);
     scene_close(&scene);
 }
@@ -82,23 +82,23 @@ TEST_EACH_CLIENT(overlapping_filters_deliver_once_to_streams_that_read_by_type)
                             "stream E = Ev.where(v).to(mq, topic: \"e\")\n"
                             "stream D = Da.where(v).to(mq, topic: \"d\")"));
     CHECK(peer_publish(&scene.in, "in/a/1", "{\"v\":true}") && peer_publish(&scene.in, "in/a/1", "{\"event_type\":\"Ev\",\"v\":true}"));
-    for (unsigned i = 0; i < 9 && peer_receive(&scene.out, &message, i < 8 ? TEST_PATIENCE_MS : 150); i++) all[message.topic.data[0] & 127]++;
+    for (unsigned i = 0; i < 9 && peer_receive(&scene.out, &message, i < 8 ? TEST_TIMEOUT_MS : 150); i++) all[message.topic.data[0] & 127]++;
     CHECK(all['x'] == 2 && all['y'] == 2 && all['z'] == 1 && all['e'] == 2 && all['d'] == 1);
     scene_close(&scene);
 }
 TEST_EACH_CLIENT(overlapping_filters_deliver_once_to_each_stream)
 {
-    check_crossing("5");
-    check_crossing("3.1.1");
+    check_overlapping("5");
+    check_overlapping("3.1.1");
 }
 /* Queues five events in two sessions with overlapping filters, then updates the program to `next`. Each stream must
  * receive each event once, including streams that read by event type. */
-static void check_waiting(const char *next, unsigned expected)
+static void check_backlog(const char *next, unsigned expected)
 {
     struct scene scene;
     scene_open(&scene, NULL, "x");
     CHECK(run(&scene, OF_MQ "stream Y = Ev.from(mq, topic: \"in/+/1\").to(mq, topic: \"y\")\n"));
-    scene.start.former = scene.start.source;
+    scene.start.previous_source = scene.start.source;
     CHECK(host_stop(scene.rig.host, "p1", scene.start.epoch, false) && rig_until_state(&scene.rig, RUN_STOPPED));
     for (int i = 0; i < 5; i++) CHECK(peer_publish(&scene.in, "in/a/1", "{\"event_type\":\"Ev\"}"));
     CHECK(run(&scene, next));
@@ -107,9 +107,9 @@ static void check_waiting(const char *next, unsigned expected)
 }
 TEST_EACH_CLIENT(backlog_is_delivered_once_after_an_overlapping_filter_is_removed)
 {
-    check_waiting(OF_MQ, 5);
-    check_waiting(OF_MQ "stream Y = Ev.from(mq, topic: \"in/+/2\").to(mq, topic: \"y\")\n", 5);
-    check_waiting(OF_MQ "stream Y = Ev.from(mq, topic: \"in/+/2\").to(mq, topic: \"y\")\n"
+    check_backlog(OF_MQ, 5);
+    check_backlog(OF_MQ "stream Y = Ev.from(mq, topic: \"in/+/2\").to(mq, topic: \"y\")\n", 5);
+    check_backlog(OF_MQ "stream Y = Ev.from(mq, topic: \"in/+/2\").to(mq, topic: \"y\")\n"
                         "stream E = Ev.where(true).to(mq, topic: \"x\")\n", 10);
 }
 /* Queues five events and a sixth with a later timestamp at the broker of mq, then updates the program from `before` to
@@ -122,14 +122,14 @@ static void check_two_brokers(const char *before, const char *next, unsigned exp
     broker_start(&other);
     scene.start.sink = &other;
     CHECK(run(&scene, before));
-    scene.start.former = before;
+    scene.start.previous_source = before;
     CHECK(host_stop(scene.rig.host, "p1", scene.start.epoch, false) && rig_until_state(&scene.rig, RUN_STOPPED));
     for (int i = 0; i < 5; i++) CHECK(peer_publish(&scene.in, "in/a/1", "{\"event_type\":\"Ev\",\"ts\":1000}"));
     CHECK(peer_publish(&scene.in, "in/a/1", "{\"event_type\":\"Ev\",\"ts\":9000,\"is_last\":true}"));
     CHECK(run(&scene, next));
     CHECK_INT(count(&scene, "x", expected), expected);
     scene_close(&scene);
-    broker_end(&other);
+    broker_destroy(&other);
 }
 #define FROM(name, connector, filter, more) "stream " name " = Ev.from(" connector ", topic: \"" filter "\"" more ").to(mq, topic: \"x\")\n"
 #define OF_BOTH FROM("C", "mq", "c", "") FROM("Y", "sink", "in/a/+", ", qos: 0")
@@ -152,14 +152,14 @@ TEST_EACH_CLIENT(backlog_at_the_previous_broker_address_is_drained)
     CHECK(run(&scene, source) && host_stop(scene.rig.host, "p1", scene.start.epoch, false) && rig_until_state(&scene.rig, RUN_STOPPED));
     CHECK(peer_connect(&in, &first, "t-in") && peer_publish(&in, "in/a/1", "{}"));
     scene.start.broker = &second;
-    scene.start.former = source;
-    scene.start.former_broker = &first;
+    scene.start.previous_source = source;
+    scene.start.previous_broker = &first;
     CHECK(run(&scene, source));
     CHECK_INT(count(&scene, "x", 1), 1);
     peer_close(&in);
     scene_close(&scene);
-    broker_end(&first);
-    broker_end(&second);
+    broker_destroy(&first);
+    broker_destroy(&second);
 }
 #define TIMED ", time: ts, allowed_lateness: 1s"
 #define TIMED_X FROM("X", "mq", "in/a/+", TIMED)
@@ -196,11 +196,11 @@ static void check_updates(const char *version)
             char payload[32];
             (void)snprintf(payload, sizeof payload, "{\"n\":%u}", sent++);
             CHECK(peer_publish(&scene.in, "in/a/1", payload));
-            rig_turn(&scene.rig, UV_RUN_NOWAIT);
+            rig_run_loop(&scene.rig, UV_RUN_NOWAIT);
         }
         CHECK(rig_until_state(&scene.rig, RUN_RUNNING));
     }
-    while (distinct < sent && peer_receive(&scene.out, &message, TEST_PATIENCE_MS)) {
+    while (distinct < sent && peer_receive(&scene.out, &message, TEST_TIMEOUT_MS)) {
         uint64_t n;
         if (!text_is(message.topic, "x")) continue;
         CHECK_INT(text_parse_u64(text_slice(message.payload.data + 5, message.payload.length - 6), sent - 1, &n), 0);

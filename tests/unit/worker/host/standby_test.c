@@ -7,7 +7,7 @@
 #define THREES "stream Threes = Ev.from(mq, topic: \"in\").window(3).aggregate(sum: sum(n)).to(mq, topic: \"out\")"
 #define PROGRAM "stream Twos = Ev.from(mq, topic: \"in\").window(2).aggregate(sum: sum(n)).to(mq, topic: \"out\")"
 
-static struct instance *make(const char *source)
+static struct instance *create_instance(const char *source)
 {
     static const struct named_text params[] = { { "host", "127.0.0.1" } };
     static const struct connector_def mq = { .name = "mq", .type = "mqtt", .params = params, .params_count = 1 };
@@ -28,89 +28,89 @@ static struct input_record settled(uint64_t outputs)
 {
     return (struct input_record){ .kind = INPUT_SETTLED, .number = outputs };
 }
-static void begin(struct instance *follower, const struct instance *running)
+static void send_snapshot(struct instance *standby, const struct instance *primary)
 {
     OWNED(bytes_buffer) record = { 0 };
     OWNED(text_builder) why = { 0 };
-    uint64_t known = 0;
-    instance_start_following(follower);
-    following_begin(running, &record);
+    uint64_t applied = 0;
+    standby_start(standby);
+    instance_write_snapshot(primary, &record);
     for (size_t at = 0; at < record.length; at++) { /* Deliver the snapshot one byte at a time. */
-        CHECK_INT(known, 0);
-        CHECK_INT(instance_follow(follower, bytes_of(record.data + at, 1), &known, &why), 0);
+        CHECK_INT(applied, 0);
+        CHECK_INT(standby_apply(standby, bytes_of(record.data + at, 1), &applied, &why), 0);
     }
-    CHECK_INT(known, 1);
+    CHECK_INT(applied, 1);
 }
-static int tell(struct instance *follower, struct input_record record, uint64_t *known)
+static int replicate(struct instance *standby, struct input_record record, uint64_t *applied)
 {
     OWNED(bytes_buffer) bytes = { 0 };
     OWNED(text_builder) why = { 0 };
     input_record_write(&bytes, &record);
-    int rc = instance_follow(follower, bytes_buffer_view(&bytes), known, &why);
+    int rc = standby_apply(standby, bytes_buffer_view(&bytes), applied, &why);
     INVARIANT((rc == 0) == (why.length == 0));
     return rc;
 }
-static void check_kept(const struct instance *instance, const char *expected)
+static void check_buffered_outputs(const struct instance *instance, const char *expected)
 {
     OWNED(text_builder) found = { 0 };
     struct text connector;
     struct connection_publication publication;
-    for (struct bytes left = following_kept(instance, 0); owed_read(&left, &connector, &publication);)
+    for (struct bytes left = standby_buffered_outputs(instance, 0); pending_output_read(&left, &connector, &publication);)
         text_append_format(&found, "%.*s ", (int)publication.payload.length, (const char *)publication.payload.data);
     CHECK_STR(text_builder_cstr(&found), expected);
 }
 
 TEST(standby_buffers_outputs_until_their_delivery_is_confirmed)
 {
-    struct instance *running = make(PROGRAM), *follower = make(PROGRAM);
-    uint64_t known;
-    begin(follower, running);
-    for (uint16_t i = 1; i <= 7; i++) CHECK_INT(tell(follower, message(i, "{\"n\":1}"), &known), 0);
-    CHECK_INT(known, 8);
-    CHECK_INT(tell(follower, settled(2), &known), 0);
-    CHECK_INT(tell(follower, message(8, "{\"n\":2}"), &known), 0);
-    CHECK(pipeline_has_state(follower->pipeline) == false);
-    check_kept(follower, "{\"event_type\":\"Twos\",\"timestamp\":\"1970-01-01T00:00:01.006Z\",\"sum\":2} "
+    struct instance *primary = create_instance(PROGRAM), *standby = create_instance(PROGRAM);
+    uint64_t applied;
+    send_snapshot(standby, primary);
+    for (uint16_t i = 1; i <= 7; i++) CHECK_INT(replicate(standby, message(i, "{\"n\":1}"), &applied), 0);
+    CHECK_INT(applied, 8);
+    CHECK_INT(replicate(standby, settled(2), &applied), 0);
+    CHECK_INT(replicate(standby, message(8, "{\"n\":2}"), &applied), 0);
+    CHECK(pipeline_has_state(standby->pipeline) == false);
+    check_buffered_outputs(standby, "{\"event_type\":\"Twos\",\"timestamp\":\"1970-01-01T00:00:01.006Z\",\"sum\":2} "
                          "{\"event_type\":\"Twos\",\"timestamp\":\"1970-01-01T00:00:01.008Z\",\"sum\":3} ");
-    instance_free(running);
-    instance_free(follower);
+    instance_free(primary);
+    instance_free(standby);
 }
 
 TEST(new_snapshot_replaces_the_standby_state)
 {
-    struct instance *running = make(PROGRAM), *follower = make(PROGRAM);
-    uint64_t known;
-    begin(follower, running);
-    for (uint16_t i = 1; i <= 3; i++) CHECK_INT(tell(follower, message(i, "{\"n\":1}"), &known), 0);
-    CHECK(pipeline_has_state(follower->pipeline));
-    begin(follower, running);
-    CHECK(!pipeline_has_state(follower->pipeline));
-    check_kept(follower, "");
-    instance_free(running);
-    instance_free(follower);
+    struct instance *primary = create_instance(PROGRAM), *standby = create_instance(PROGRAM);
+    uint64_t applied;
+    send_snapshot(standby, primary);
+    for (uint16_t i = 1; i <= 3; i++) CHECK_INT(replicate(standby, message(i, "{\"n\":1}"), &applied), 0);
+    CHECK(pipeline_has_state(standby->pipeline));
+    send_snapshot(standby, primary);
+    CHECK(!pipeline_has_state(standby->pipeline));
+    check_buffered_outputs(standby, "");
+    instance_free(primary);
+    instance_free(standby);
 }
 
 TEST(standby_rejects_invalid_records_and_foreign_snapshots)
 {
-    struct instance *running = make(PROGRAM), *other = make(THREES);
-    struct instance *follower = make(PROGRAM);
+    struct instance *primary = create_instance(PROGRAM), *other = create_instance(THREES);
+    struct instance *standby = create_instance(PROGRAM);
     struct pipeline_result result;
     OWNED(bytes_buffer) state = { 0 };
     OWNED(text_builder) why = { 0 };
-    uint64_t known;
-    instance_start_following(follower);
+    uint64_t applied;
+    standby_start(standby);
     /* An input record must not precede the snapshot. */
-    CHECK_INT(tell(follower, message(1, "{\"n\":1}"), &known), ERR_PROTOCOL);
+    CHECK_INT(replicate(standby, message(1, "{\"n\":1}"), &applied), ERR_PROTOCOL);
     pipeline_input(other->pipeline, 0, TEXT("in"), bytes_of("{\"n\":1}", 7), 1, &result);
-    following_begin(other, &state);
-    CHECK_INT(instance_follow(follower, bytes_buffer_view(&state), &known, &why), ERR_CONFLICT);
-    begin(follower, running);
-    struct input_record elsewhere = message(1, "{\"n\":1}");
-    elsewhere.lane = 7;
-    CHECK_INT(tell(follower, elsewhere, &known), ERR_PROTOCOL);
-    instance_free(running);
+    instance_write_snapshot(other, &state);
+    CHECK_INT(standby_apply(standby, bytes_buffer_view(&state), &applied, &why), ERR_CONFLICT);
+    send_snapshot(standby, primary);
+    struct input_record unknown_channel = message(1, "{\"n\":1}");
+    unknown_channel.channel = 7;
+    CHECK_INT(replicate(standby, unknown_channel, &applied), ERR_PROTOCOL);
+    instance_free(primary);
     instance_free(other);
-    instance_free(follower);
+    instance_free(standby);
 }
 
 TEST(truncated_and_oversized_records_are_detected)
@@ -126,5 +126,5 @@ TEST(truncated_and_oversized_records_are_detected)
     }
     memset(bytes.data + 8, 0xFF, 8); /* Corrupt the topic and payload lengths. */
     rest = bytes_buffer_view(&bytes);
-    CHECK(input_record_read(&rest, &read) == INPUT_BROKEN);
+    CHECK(input_record_read(&rest, &read) == INPUT_CORRUPT);
 }

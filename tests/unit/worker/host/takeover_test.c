@@ -2,17 +2,17 @@
 #include "tests/unit/test.h"
 #include "worker/host/broker_gate.h"
 
-static const struct takeover_others alone = { 0, 0 }, in_company = { 3, 7 };
+static const struct takeover_others alone = { 0, 0 }, with_others = { 3, 7 };
 
 TEST(takeover_is_detected_if_other_connections_stay_up)
 {
     struct takeover_watch w = { 0 };
-    CHECK(!takeover_on_up(&w, &in_company, 100));
-    CHECK(!takeover_on_closed(&w, &in_company, 50000));
+    CHECK(!takeover_on_up(&w, &with_others, 100));
+    CHECK(!takeover_on_closed(&w, &with_others, 50000));
     CHECK_INT(takeover_pause_ms(&w), 0); /* The cause is still unknown, so the reconnect is not delayed. */
-    CHECK(takeover_on_up(&w, &in_company, 50005));
-    CHECK(takeover_on_closed(&w, &in_company, 50900)); /* A second disconnect is detected as a takeover immediately. */
-    CHECK(!takeover_on_up(&w, &in_company, 52000)); /* This takeover was already reported. */
+    CHECK(takeover_on_up(&w, &with_others, 50005));
+    CHECK(takeover_on_closed(&w, &with_others, 50900)); /* A second disconnect is detected as a takeover immediately. */
+    CHECK(!takeover_on_up(&w, &with_others, 52000)); /* This takeover was already reported. */
 }
 TEST(single_connection_detects_a_takeover_on_the_second_disconnect)
 {

@@ -8,12 +8,12 @@
 #define PASS "stream Pass = Ev.from(mq, topic: \"in\").to(mq, topic: \"out\")"
 #define TAKEOVERS "perun_pipeline_mqtt_session_takeovers_total{group=\"grp\",pipeline=\"px\",connector=\"mq\"}"
 
-static bool says_theft(struct rig *rig, void *arg)
+static bool reports_takeover(struct rig *rig, void *arg)
 {
     (void)arg;
     return strstr(rig->error, "another client uses the client id perun-p1") != NULL;
 }
-static bool is_back(struct rig *rig, void *arg)
+static bool has_recovered(struct rig *rig, void *arg)
 {
     (void)arg;
     return rig->state == RUN_RUNNING && rig->error[0] == '\0';
@@ -28,42 +28,42 @@ static bool is_refused(struct rig *rig, void *arg)
     return strstr(rig->error, "connection refused") != NULL;
 }
 /* Connects with the pipeline's client id. Returns true once the host reports a status change. */
-static bool steal(struct rig *rig, const struct broker *broker, struct peer *thief)
+static bool take_over_session(struct rig *rig, const struct broker *broker, struct peer *intruder)
 {
     uint32_t reports = rig->reports;
-    return peer_connect(thief, broker, "perun-p1") && rig_until(rig, has_reported_since, &reports);
+    return peer_connect(intruder, broker, "perun-p1") && rig_until(rig, has_reported_since, &reports);
 }
 
 TEST(second_takeover_is_reported_and_delays_the_reconnect)
 {
     struct broker broker;
     struct rig rig;
-    struct peer thief, again;
+    struct peer intruder, second_intruder;
     rig_client = "native";
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_STANDALONE);
     CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = PASS, .broker = &broker }), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
-    CHECK(steal(&rig, &broker, &thief));
-    CHECK(!says_theft(&rig, NULL)); /* A single disconnect could also be a broker restart. */
-    CHECK(rig_until(&rig, is_back, NULL));
+    CHECK(take_over_session(&rig, &broker, &intruder));
+    CHECK(!reports_takeover(&rig, NULL)); /* A single disconnect could also be a broker restart. */
+    CHECK(rig_until(&rig, has_recovered, NULL));
     uint64_t before_ms = uv_now(&rig.loop);
-    CHECK(steal(&rig, &broker, &again));
-    CHECK(rig_until(&rig, says_theft, NULL));
+    CHECK(take_over_session(&rig, &broker, &second_intruder));
+    CHECK(rig_until(&rig, reports_takeover, NULL));
     CHECK_INT(rig_metric(&rig, TAKEOVERS), 1);
-    CHECK(rig_until(&rig, is_back, NULL));
+    CHECK(rig_until(&rig, has_recovered, NULL));
     /* The delay is 1 s. Allow for the difference between the clocks of the two event loops. */
     CHECK(uv_now(&rig.loop) - before_ms >= 900);
-    peer_close(&thief);
-    peer_close(&again);
+    peer_close(&intruder);
+    peer_close(&second_intruder);
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 TEST(first_takeover_is_counted_if_another_connection_stays_up)
 {
     struct broker broker;
     struct rig rig;
-    struct peer thief;
+    struct peer intruder;
     rig_client = "native";
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_STANDALONE);
@@ -72,12 +72,12 @@ TEST(first_takeover_is_counted_if_another_connection_stays_up)
     rig.state = RUN_STARTING;
     CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = PASS, .broker = &broker }), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
-    CHECK(steal(&rig, &broker, &thief));
-    CHECK(rig_until(&rig, is_back, NULL));
+    CHECK(take_over_session(&rig, &broker, &intruder));
+    CHECK(rig_until(&rig, has_recovered, NULL));
     CHECK_INT(rig_metric(&rig, TAKEOVERS), 1);
-    peer_close(&thief);
+    peer_close(&intruder);
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 TEST(real_broker_restart_is_not_counted_as_a_takeover)
 {
@@ -92,9 +92,9 @@ TEST(real_broker_restart_is_not_counted_as_a_takeover)
         broker_stop(&broker);
         CHECK(rig_until(&rig, is_refused, NULL)); /* Wait until a reconnect attempt has failed. */
         broker_restart(&broker);
-        CHECK(rig_until(&rig, is_back, NULL));
+        CHECK(rig_until(&rig, has_recovered, NULL));
     }
     CHECK_INT(rig_metric(&rig, TAKEOVERS), 0);
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }

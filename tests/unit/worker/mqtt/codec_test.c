@@ -68,8 +68,8 @@ TEST(publish_round_trips_in_both_versions)
             CHECK_INT(got.payload.length, 5);
             CHECK(memcmp(got.payload.data, "hello", 5) == 0);
             CHECK(got.id == sent.id && got.qos == qos && got.is_duplicate == sent.is_duplicate && got.is_retained);
-            for (size_t cut = 0; cut < body_of(&out).length - 5; cut++)
-                CHECK_INT(mqtt_publish_read(out.data[0], bytes_of(body_of(&out).data, cut), is_v5, &got), ERR_PROTOCOL);
+            for (size_t length = 0; length < body_of(&out).length - 5; length++)
+                CHECK_INT(mqtt_publish_read(out.data[0], bytes_of(body_of(&out).data, length), is_v5, &got), ERR_PROTOCOL);
             bytes_buffer_free(&out);
         }
     }
@@ -112,7 +112,7 @@ TEST(connack_properties_are_parsed_or_skipped)
     CHECK_INT(got.packet_bytes_max, 65536);
     CHECK_INT(got.qos_max, 1);
     CHECK(!got.has_retain);
-    for (size_t cut = 3; cut < sizeof body; cut++) CHECK_INT(mqtt_connack_read(bytes_of(body, cut), true, &got), ERR_PROTOCOL);
+    for (size_t length = 3; length < sizeof body; length++) CHECK_INT(mqtt_connack_read(bytes_of(body, length), true, &got), ERR_PROTOCOL);
     static const uint8_t unknown[] = { 0, 0, 2, 0x7f, 0 }, no_window[] = { 0, 0, 3, 0x21, 0, 0 }, old[] = { 0, 0x01 };
     CHECK_INT(mqtt_connack_read(bytes_of(unknown, sizeof unknown), true, &got), ERR_PROTOCOL);
     CHECK_INT(mqtt_connack_read(bytes_of(no_window, sizeof no_window), true, &got), ERR_PROTOCOL);
@@ -152,10 +152,10 @@ TEST(subscribe_is_encoded_and_suback_is_parsed)
     static const uint8_t with_id[] = { 0x82, 10, 0, 3, 3, 0x0b, 0xc8, 1, 0, 1, 'b', 0x10 };
     CHECK_INT(out.length, sizeof with_id);
     CHECK(memcmp(out.data, with_id, sizeof with_id) == 0);
-    static const uint8_t answer[] = { 0, 3, 0, 1, 0x80 };
-    CHECK_INT(mqtt_suback_read(bytes_of(answer, sizeof answer), true, &got), 0);
+    static const uint8_t suback[] = { 0, 3, 0, 1, 0x80 };
+    CHECK_INT(mqtt_suback_read(bytes_of(suback, sizeof suback), true, &got), 0);
     CHECK(got.id == 3 && got.codes.length == 2 && got.codes.data[1] == 0x80);
-    CHECK_INT(mqtt_suback_read(bytes_of(answer, 3), true, &got), ERR_PROTOCOL);
+    CHECK_INT(mqtt_suback_read(bytes_of(suback, 3), true, &got), ERR_PROTOCOL);
     bytes_buffer_free(&out);
 }
 

@@ -13,7 +13,7 @@
 #include "tests/unit/worker/rig/rig.h"
 
 #define PASS "stream Out = Reading.from(mq, topic: \"in\").to(mq, topic: \"out\")\n"
-#define ELSEWHERE "stream Out = Reading.from(mq, topic: \"in\").to(sink, topic: \"out\")\n"
+#define TO_SINK "stream Out = Reading.from(mq, topic: \"in\").to(sink, topic: \"out\")\n"
 #define COUNT_MAX 4000u
 
 /* A source broker, an optional sink broker, a host, a publisher and a subscriber. */
@@ -26,7 +26,7 @@ struct scene {
 static struct rig_start start_of(const struct scene *scene, uint64_t epoch)
 {
     bool has_sink = scene->sink.pid != 0;
-    return (struct rig_start){ .epoch = epoch, .source = has_sink ? ELSEWHERE : PASS, .broker = &scene->broker,
+    return (struct rig_start){ .epoch = epoch, .source = has_sink ? TO_SINK : PASS, .broker = &scene->broker,
                                .sink = has_sink ? &scene->sink : NULL };
 }
 static void scene_open(struct scene *scene, const char *sink_settings)
@@ -39,11 +39,11 @@ static void scene_open(struct scene *scene, const char *sink_settings)
     CHECK(peer_connect(&scene->in, &scene->broker, "t-in") && peer_connect(&scene->out, last, "t-out"));
     CHECK(peer_subscribe(&scene->out, "out"));
 }
-static bool scene_runs(struct scene *scene, struct rig_start start)
+static bool scene_start(struct scene *scene, struct rig_start start)
 {
     return rig_start(&scene->rig, &start) == 0 && rig_until_state(&scene->rig, RUN_RUNNING);
 }
-static bool scene_stops(struct scene *scene, uint64_t epoch)
+static bool scene_stop(struct scene *scene, uint64_t epoch)
 {
     return host_stop(scene->rig.host, "p1", epoch, false) && rig_until_state(&scene->rig, RUN_STOPPED);
 }
@@ -52,8 +52,8 @@ static void scene_close(struct scene *scene)
     peer_close(&scene->in);
     peer_close(&scene->out);
     if (scene->rig.host != NULL) rig_close(&scene->rig);
-    broker_end(&scene->broker);
-    if (scene->sink.port != 0) broker_end(&scene->sink);
+    broker_destroy(&scene->broker);
+    if (scene->sink.port != 0) broker_destroy(&scene->sink);
 }
 static bool send_numbers(struct scene *scene, unsigned from, unsigned to)
 {
@@ -69,7 +69,7 @@ static bool send_numbers(struct scene *scene, unsigned from, unsigned to)
 static void collect_times(struct scene *scene, unsigned expected, unsigned times)
 {
     struct peer_message message;
-    for (unsigned count = 0; peer_receive(&scene->out, &message, count < expected * times ? TEST_PATIENCE_MS : 200);) {
+    for (unsigned count = 0; peer_receive(&scene->out, &message, count < expected * times ? TEST_TIMEOUT_MS : 200);) {
         uint64_t n;
         CHECK(message.payload.length > 6);
         CHECK_INT(text_parse_u64(text_slice(message.payload.data + 5, message.payload.length - 6), COUNT_MAX - 1, &n), 0);
@@ -86,7 +86,7 @@ static unsigned missing(const struct scene *scene, unsigned count)
     for (unsigned i = 0; i < count; i++) result += scene->seen[i] == 0;
     return result;
 }
-static unsigned repeated(const struct scene *scene)
+static unsigned duplicates(const struct scene *scene)
 {
     unsigned result = 0;
     for (unsigned i = 0; i < COUNT_MAX; i++) result += scene->seen[i] > 1;
@@ -113,29 +113,29 @@ TEST_EACH_CLIENT(payloads_of_any_size_are_processed_or_dead_lettered_and_acknowl
     scene_open(&scene, NULL);
     struct rig_start start = start_of(&scene, 1);
     start.dead_letter_topic = "dead";
-    CHECK(scene_runs(&scene, start));
+    CHECK(scene_start(&scene, start));
     CHECK(peer_connect(&dead, &scene.broker, "t-dead") && peer_subscribe(&dead, "dead"));
     for (size_t i = 0; i < ARRAY_COUNT(sizes); i++) {
         struct bytes payload = sizes[i] < 12 ? bytes_of("", 0) : object_of(sizes[i]);
         CHECK(peer_publish_bytes(&scene.in, "in", payload));
         if (sizes[i] >= 12) free((void *)(uintptr_t)payload.data);
     }
-    CHECK(peer_receive(&scene.out, &message, TEST_PATIENCE_MS));
+    CHECK(peer_receive(&scene.out, &message, TEST_TIMEOUT_MS));
     CHECK_INT(message.payload.length, 12);
-    CHECK(peer_receive(&scene.out, &message, TEST_PATIENCE_MS));
+    CHECK(peer_receive(&scene.out, &message, TEST_TIMEOUT_MS));
     CHECK_INT(message.payload.length, LIMIT_PAYLOAD_BYTES_MAX);
-    CHECK(peer_receive(&dead, &message, TEST_PATIENCE_MS) && text_starts_with(message.payload, "{\"reason\":\"malformed_json\""));
+    CHECK(peer_receive(&dead, &message, TEST_TIMEOUT_MS) && text_starts_with(message.payload, "{\"reason\":\"malformed_json\""));
     for (int i = 0; i < 2; i++) {
-        CHECK(peer_receive(&dead, &message, TEST_PATIENCE_MS) && text_starts_with(message.payload, "{\"reason\":\"too_large\""));
+        CHECK(peer_receive(&dead, &message, TEST_TIMEOUT_MS) && text_starts_with(message.payload, "{\"reason\":\"too_large\""));
         CHECK(message.payload.length < 100000 && text_ends_with(message.payload, "\"truncated\":true}"));
     }
     struct host_counts counts = rig_counts(&scene.rig, 5);
     CHECK_INT(counts.events_dead_lettered, 3);
     CHECK_INT(counts.events_matched, 2);
     CHECK_INT(counts_sum(&counts), counts.events_in);
-    CHECK(scene_stops(&scene, 1));
+    CHECK(scene_stop(&scene, 1));
     start.epoch = 2;
-    CHECK(scene_runs(&scene, start));
+    CHECK(scene_start(&scene, start));
     /* All inputs were acknowledged, so none is redelivered. */
     CHECK(!peer_receive(&scene.out, &message, 200) && !peer_receive(&dead, &message, 50));
     peer_close(&dead);
@@ -149,11 +149,11 @@ TEST_EACH_CLIENT(window_of_one_delivers_every_message_once)
     scene_open(&scene, NULL);
     struct rig_start start = start_of(&scene, 1);
     start.window = start.inflight = "1";
-    CHECK(scene_runs(&scene, start));
+    CHECK(scene_start(&scene, start));
     CHECK(send_numbers(&scene, 0, 1000));
     collect(&scene, 1000);
     CHECK_INT(missing(&scene, 1000), 0);
-    CHECK_INT(repeated(&scene), 0);
+    CHECK_INT(duplicates(&scene), 0);
     scene_close(&scene);
 }
 TEST_EACH_CLIENT(stalled_sink_applies_backpressure_without_loss)
@@ -161,8 +161,8 @@ TEST_EACH_CLIENT(stalled_sink_applies_backpressure_without_loss)
     struct scene scene;
     scene_open(&scene, "");
     struct rig_start start = start_of(&scene, 1);
-    start.answer_ms = "60000"; /* Avoid a response timeout, because reconnecting to the sink would cause duplicates. */
-    CHECK(scene_runs(&scene, start));
+    start.response_timeout_ms = "60000"; /* Avoid a response timeout, because reconnecting to the sink would cause duplicates. */
+    CHECK(scene_start(&scene, start));
     CHECK(send_numbers(&scene, 0, 100));
     broker_freeze(&scene.sink, true);
     CHECK(send_numbers(&scene, 100, 3000));
@@ -170,7 +170,7 @@ TEST_EACH_CLIENT(stalled_sink_applies_backpressure_without_loss)
     broker_freeze(&scene.sink, false);
     collect(&scene, 3000);
     CHECK_INT(missing(&scene, 3000), 0);
-    CHECK_INT(repeated(&scene), 0);
+    CHECK_INT(duplicates(&scene), 0);
     struct host_counts counts = rig_counts(&scene.rig, 3000);
     CHECK_INT(counts.events_out, 3000);
     CHECK_INT(counts_sum(&counts), counts.events_in);
@@ -199,8 +199,8 @@ TEST(source_resumes_when_the_sink_dies_with_a_full_window)
     scene_open(&scene, "");
     struct rig_start start = start_of(&scene, 1);
     start.inflight = "1000";
-    start.answer_ms = "60000";
-    CHECK(scene_runs(&scene, start));
+    start.response_timeout_ms = "60000";
+    CHECK(scene_start(&scene, start));
     broker_freeze(&scene.sink, true);
     CHECK(send_numbers(&scene, 0, 1200));
     /* 256 outputs fill the sink's in-flight window, and one more is queued. */
@@ -221,11 +221,11 @@ TEST(large_inputs_do_not_deadlock_a_full_window)
     scene_open(&scene, NULL);
     struct rig_start start = start_of(&scene, 1);
     start.window = "1";
-    CHECK(scene_runs(&scene, start));
+    CHECK(scene_start(&scene, start));
     struct bytes large = object_of(LIMIT_PAYLOAD_BYTES_MAX), huge = object_of(5u << 20);
     for (int i = 0; i < 30; i++) CHECK(peer_publish_bytes(&scene.in, "in", i % 5 == 4 ? huge : large));
     struct peer_message message;
-    for (int i = 0; i < 24; i++) CHECK(peer_receive(&scene.out, &message, TEST_PATIENCE_MS) && message.payload.length == LIMIT_PAYLOAD_BYTES_MAX);
+    for (int i = 0; i < 24; i++) CHECK(peer_receive(&scene.out, &message, TEST_TIMEOUT_MS) && message.payload.length == LIMIT_PAYLOAD_BYTES_MAX);
     CHECK(!peer_receive(&scene.out, &message, 100));
     struct host_counts counts = rig_counts(&scene.rig, 30);
     CHECK_INT(counts.dead_letters[HOST_TOO_LARGE], 6);
@@ -240,7 +240,7 @@ TEST(input_is_acknowledged_only_after_the_sink_broker_has_its_output)
     struct scene scene;
     rig_client = "native";
     scene_open(&scene, "");
-    CHECK(scene_runs(&scene, start_of(&scene, 1)));
+    CHECK(scene_start(&scene, start_of(&scene, 1)));
     CHECK(send_numbers(&scene, 0, 10));
     collect(&scene, 10);
     peer_close(&scene.out);
@@ -251,10 +251,10 @@ TEST(input_is_acknowledged_only_after_the_sink_broker_has_its_output)
     broker_restart(&scene.sink);
     CHECK(peer_connect(&scene.out, &scene.sink, "t-out") && peer_subscribe(&scene.out, "out"));
     rig_open(&scene.rig, HOST_LINK_STANDALONE);
-    CHECK(scene_runs(&scene, start_of(&scene, 2)));
+    CHECK(scene_start(&scene, start_of(&scene, 2)));
     collect(&scene, 5);
     CHECK_INT(missing(&scene, 15), 0);
-    CHECK_INT(repeated(&scene), 0);
+    CHECK_INT(duplicates(&scene), 0);
     scene_close(&scene);
 }
 static bool has_source(struct rig *rig, void *arg)
@@ -278,10 +278,10 @@ TEST(an_input_is_not_acknowledged_while_its_sink_cannot_be_opened)
     CHECK(rig_start(&scene.rig, &start) == 0 && rig_until_state(&scene.rig, RUN_FAILED) && rig_until(&scene.rig, has_source, NULL));
     CHECK(send_numbers(&scene, 0, 30));
     CHECK_INT(scene.rig.state, RUN_FAILED);
-    CHECK(scene_runs(&scene, start_of(&scene, 2)));
+    CHECK(scene_start(&scene, start_of(&scene, 2)));
     collect(&scene, 30);
     CHECK_INT(missing(&scene, 30), 0);
-    CHECK_INT(repeated(&scene), 0);
+    CHECK_INT(duplicates(&scene), 0);
     scene_close(&scene);
 }
 /* Maximum time that a stop waits for the sink broker. If the test machine stalls for longer, inputs may be
@@ -293,17 +293,17 @@ TEST(migration_waits_for_the_sink_broker_and_causes_no_duplicates)
     unsigned slow_stops = 0;
     rig_client = "native";
     scene_open(&scene, "");
-    CHECK(scene_runs(&scene, start_of(&scene, 1)));
+    CHECK(scene_start(&scene, start_of(&scene, 1)));
     for (unsigned epoch = 1; epoch <= 20; epoch++) {
         CHECK(send_numbers(&scene, (epoch - 1) * 200, epoch * 200));
         uint64_t began_ms = clock_monotonic_ms();
-        CHECK(scene_stops(&scene, epoch));
+        CHECK(scene_stop(&scene, epoch));
         slow_stops += clock_monotonic_ms() - began_ms >= SETTLE_MS;
-        CHECK(scene_runs(&scene, start_of(&scene, epoch + 1)));
+        CHECK(scene_start(&scene, start_of(&scene, epoch + 1)));
     }
     collect(&scene, 4000);
     CHECK_INT(missing(&scene, 4000), 0);
-    if (slow_stops == 0) CHECK_INT(repeated(&scene), 0);
+    if (slow_stops == 0) CHECK_INT(duplicates(&scene), 0);
     scene_close(&scene);
 }
 TEST(close_times_out_if_the_sink_broker_is_stalled)
@@ -311,13 +311,13 @@ TEST(close_times_out_if_the_sink_broker_is_stalled)
     struct scene scene;
     rig_client = "native";
     scene_open(&scene, "");
-    CHECK(scene_runs(&scene, start_of(&scene, 1)));
+    CHECK(scene_start(&scene, start_of(&scene, 1)));
     broker_freeze(&scene.sink, true);
     CHECK(send_numbers(&scene, 0, 10));
     CHECK_INT(rig_counts(&scene.rig, 10).events_out, 10);
-    CHECK(scene_stops(&scene, 1));
+    CHECK(scene_stop(&scene, 1));
     broker_freeze(&scene.sink, false);
-    CHECK(scene_runs(&scene, start_of(&scene, 2)));
+    CHECK(scene_start(&scene, start_of(&scene, 2)));
     collect(&scene, 10);
     CHECK_INT(missing(&scene, 10), 0);
     scene_close(&scene);
@@ -335,15 +335,15 @@ TEST_EACH_CLIENT(session_loss_is_counted_only_if_the_broker_lost_the_session)
     struct scene scene;
     char sessions[96];
     scene_open(&scene, NULL);
-    CHECK(scene_runs(&scene, start_of(&scene, 1)));
-    for (int is_forgotten = 0; is_forgotten <= 1; is_forgotten++) {
+    CHECK(scene_start(&scene, start_of(&scene, 1)));
+    for (int is_session_lost = 0; is_session_lost <= 1; is_session_lost++) {
         broker_stop(&scene.broker);
         CHECK(rig_until(&scene.rig, waits_for_its_broker, NULL));
-        (void)snprintf(sessions, sizeof sessions, "%s/mosquitto.db", scene.broker.folder);
-        if (is_forgotten) CHECK_INT(unlink(sessions), 0);
+        (void)snprintf(sessions, sizeof sessions, "%s/mosquitto.db", scene.broker.directory);
+        if (is_session_lost) CHECK_INT(unlink(sessions), 0);
         broker_restart(&scene.broker);
         CHECK(rig_until_state(&scene.rig, RUN_RUNNING));
-        CHECK_INT(rig_metric(&scene.rig, lost), is_forgotten);
+        CHECK_INT(rig_metric(&scene.rig, lost), is_session_lost);
     }
     scene_close(&scene);
 }
@@ -361,12 +361,12 @@ TEST_EACH_CLIENT(messages_dropped_between_instances_are_counted_as_gaps)
     CHECK(peer_connect(&scene.in, &scene.broker, "t-in") && peer_connect(&scene.out, &scene.broker, "t-out") && peer_subscribe(&scene.out, "out"));
     struct rig_start start = { .epoch = 1, .broker = &scene.broker,
                                .source = "stream Out = Reading.from(mq, topic: \"in\", sequence: \"n\").where(n >= 200).to(mq, topic: \"out\")\n" };
-    CHECK(scene_runs(&scene, start));
-    CHECK(scene_stops(&scene, 1)); /* The first instance received no input, so nothing is redelivered. */
+    CHECK(scene_start(&scene, start));
+    CHECK(scene_stop(&scene, 1)); /* The first instance received no input, so nothing is redelivered. */
     /* The acknowledged publish confirms that the broker has received all 200 messages. */
     CHECK(send_numbers(&scene, 0, 200) && peer_publish(&scene.in, "elsewhere", ""));
     start.epoch = 2;
-    CHECK(scene_runs(&scene, start));
+    CHECK(scene_start(&scene, start));
     char last[32];
     unsigned published = 200;
     do { /* Retry, because the broker may drop new messages until its queue has drained. */
@@ -387,30 +387,30 @@ TEST_EACH_CLIENT(messages_dropped_between_instances_are_counted_as_gaps)
 }
 
 /* ---- Broker limits ---- */
-static bool until_given_up(struct scene *scene, uint64_t count)
+static bool wait_for_discards(struct scene *scene, uint64_t count)
 {
     for (int i = 0; i < 4000 && rig_counts(&scene->rig, 1).errors_publish < count; i++) rig_run_ms(&scene->rig, 5);
     return rig_counts(&scene->rig, 1).errors_publish == count && rig_until_state(&scene->rig, RUN_RUNNING);
 }
 /* Sends two oversized outputs and expects the client to count `detected` of them as publish errors. */
-static void check_too_large(const char *settings, const char *version, uint64_t seen)
+static void check_too_large(const char *settings, const char *version, uint64_t detected)
 {
     struct scene scene;
     struct peer_message message;
     scene_open(&scene, settings);
     struct rig_start start = start_of(&scene, 1);
     start.version = version;
-    CHECK(scene_runs(&scene, start));
+    CHECK(scene_start(&scene, start));
     struct bytes large = object_of(3000), small = object_of(1000);
     CHECK(peer_publish_bytes(&scene.in, "in", large) && peer_publish_bytes(&scene.in, "in", small));
-    CHECK(until_given_up(&scene, seen / 2));
-    CHECK(peer_receive(&scene.out, &message, TEST_PATIENCE_MS));
+    CHECK(wait_for_discards(&scene, detected / 2));
+    CHECK(peer_receive(&scene.out, &message, TEST_TIMEOUT_MS));
     CHECK_INT(message.payload.length, 1000);
     CHECK(peer_publish_bytes(&scene.in, "in", large) && peer_publish_bytes(&scene.in, "in", small));
-    CHECK(until_given_up(&scene, seen));
-    CHECK(peer_receive(&scene.out, &message, TEST_PATIENCE_MS));
+    CHECK(wait_for_discards(&scene, detected));
+    CHECK(peer_receive(&scene.out, &message, TEST_TIMEOUT_MS));
     CHECK(!peer_receive(&scene.out, &message, 100));
-    CHECK_INT(rig_counts(&scene.rig, 4).errors_publish, seen);
+    CHECK_INT(rig_counts(&scene.rig, 4).errors_publish, detected);
     free((void *)(uintptr_t)large.data);
     free((void *)(uintptr_t)small.data);
     scene_close(&scene);
@@ -425,7 +425,7 @@ TEST_EACH_CLIENT(output_above_the_packet_size_limit_is_discarded_and_counted)
 }
 /* Sends an oversized output to the source broker. On each reconnect, the broker redelivers the offending input and all
  * later inputs. */
-static void check_too_large_at_home(const char *sink_qos)
+static void check_too_large_for_source(const char *sink_qos)
 {
     struct scene scene = { 0 };
     struct peer_message message;
@@ -434,17 +434,17 @@ static void check_too_large_at_home(const char *sink_qos)
     rig_open(&scene.rig, HOST_LINK_STANDALONE);
     CHECK(peer_connect(&scene.in, &scene.broker, "t-in") && peer_connect(&scene.out, &scene.broker, "t-out") && peer_subscribe(&scene.out, "out"));
     (void)snprintf(source, sizeof source, "stream Twice = Reading.from(mq, topic: \"in\").emit(a: s, b: s).to(mq, topic: \"out\", qos: %s)\n", sink_qos);
-    struct rig_start start = { .epoch = 1, .source = source, .broker = &scene.broker, .version = "3.1.1" }, beside = start;
-    beside.id = "p2";
-    beside.source = "stream Other = Reading.from(mq, topic: \"other\")";
-    CHECK(rig_start(&scene.rig, &beside) == 0 && rig_until_state(&scene.rig, RUN_RUNNING));
+    struct rig_start start = { .epoch = 1, .source = source, .broker = &scene.broker, .version = "3.1.1" }, other = start;
+    other.id = "p2";
+    other.source = "stream Other = Reading.from(mq, topic: \"other\")";
+    CHECK(rig_start(&scene.rig, &other) == 0 && rig_until_state(&scene.rig, RUN_RUNNING));
     scene.rig.state = RUN_STARTING;
-    CHECK(scene_runs(&scene, start));
+    CHECK(scene_start(&scene, start));
     struct bytes large = object_of(1500);
     CHECK(peer_publish_bytes(&scene.in, "in", large));
     for (int i = 0; i < 30; i++) CHECK(peer_publish(&scene.in, "in", "{\"s\":1}"));
-    CHECK(until_given_up(&scene, 1));
-    for (int i = 0; i < 30; i++) CHECK(peer_receive(&scene.out, &message, TEST_PATIENCE_MS) && message.payload.length < 200);
+    CHECK(wait_for_discards(&scene, 1));
+    for (int i = 0; i < 30; i++) CHECK(peer_receive(&scene.out, &message, TEST_TIMEOUT_MS) && message.payload.length < 200);
     CHECK(!peer_receive(&scene.out, &message, 100));
     CHECK_INT(rig_metric(&scene.rig, "perun_pipeline_mqtt_session_takeovers_total{group=\"grp\",pipeline=\"px\",connector=\"mq\"}"), 0);
     free((void *)(uintptr_t)large.data);
@@ -453,8 +453,8 @@ static void check_too_large_at_home(const char *sink_qos)
 TEST(output_that_causes_disconnects_is_discarded_and_its_input_acknowledged)
 {
     rig_client = "native";
-    check_too_large_at_home("1");
-    check_too_large_at_home("0");
+    check_too_large_for_source("1");
+    check_too_large_for_source("0");
 }
 /* The sink broker supports neither retained messages nor QoS 1. The outputs must still be delivered. */
 TEST_EACH_CLIENT(outputs_are_downgraded_to_the_features_of_the_broker)
@@ -467,8 +467,8 @@ TEST_EACH_CLIENT(outputs_are_downgraded_to_the_features_of_the_broker)
     CHECK(peer_connect(&scene.in, &scene.broker, "t-in") && peer_connect(&scene.out, &scene.sink, "t-out") && peer_subscribe(&scene.out, "out"));
     struct rig_start start = start_of(&scene, 1);
     start.source = "stream Out = Reading.from(mq, topic: \"in\").to(sink, topic: \"out\", retain: true)\n";
-    CHECK(scene_runs(&scene, start));
-    for (int i = 0; i < 3; i++) CHECK(peer_publish(&scene.in, "in", "{\"n\":1}") && peer_receive(&scene.out, &message, TEST_PATIENCE_MS));
+    CHECK(scene_start(&scene, start));
+    for (int i = 0; i < 3; i++) CHECK(peer_publish(&scene.in, "in", "{\"n\":1}") && peer_receive(&scene.out, &message, TEST_TIMEOUT_MS));
     CHECK_INT(rig_counts(&scene.rig, 3).errors_publish, 0);
     scene_close(&scene);
 }
@@ -485,13 +485,13 @@ TEST_EACH_CLIENT(discarding_an_output_does_not_affect_other_streams)
     start.version = "3.1.1";
     start.source = "stream Bad = Reading.from(mq, topic: \"in/bad\").to(mq, topic: \"kept\", retain: true)\n"
                    "stream Good = Reading.from(mq, topic: \"in/good\").to(mq, topic: \"out\")\n";
-    CHECK(scene_runs(&scene, start));
+    CHECK(scene_start(&scene, start));
     struct bytes large = object_of(3000);
     CHECK(peer_publish(&scene.in, "in/bad", "{}") && peer_publish_bytes(&scene.in, "in/good", large) && peer_publish(&scene.in, "in/good", "{}"));
-    CHECK(until_given_up(&scene, 1));
-    CHECK(peer_receive(&scene.out, &message, TEST_PATIENCE_MS) && message.payload.length == 3000);
+    CHECK(wait_for_discards(&scene, 1));
+    CHECK(peer_receive(&scene.out, &message, TEST_TIMEOUT_MS) && message.payload.length == 3000);
     /* A disconnect may duplicate the large output. */
-    while (message.payload.length == 3000) CHECK(peer_receive(&scene.out, &message, TEST_PATIENCE_MS));
+    while (message.payload.length == 3000) CHECK(peer_receive(&scene.out, &message, TEST_TIMEOUT_MS));
     CHECK_INT(message.payload.length, 2);
     struct host_counts counts = rig_counts(&scene.rig, 3);
     CHECK_INT(counts.errors_publish, 1);
@@ -509,7 +509,7 @@ TEST_EACH_CLIENT(refused_output_becomes_a_dead_letter_with_its_cause)
     struct peer_message message;
     char acl[96], settings[128];
     broker_start(&scene.broker);
-    (void)snprintf(acl, sizeof acl, "%s/acl", scene.broker.folder);
+    (void)snprintf(acl, sizeof acl, "%s/acl", scene.broker.directory);
     FILE *file = fopen(acl, "we");
     CHECK(file != NULL && fputs("topic readwrite in\ntopic readwrite dead\n", file) > 0 && fclose(file) == 0);
     (void)snprintf(settings, sizeof settings, "acl_file %s\n", acl);
@@ -519,19 +519,19 @@ TEST_EACH_CLIENT(refused_output_becomes_a_dead_letter_with_its_cause)
     CHECK(peer_connect(&dead, &scene.broker, "t-dead") && peer_subscribe(&dead, "dead"));
     struct rig_start start = start_of(&scene, 1);
     start.dead_letter_topic = "dead";
-    CHECK(scene_runs(&scene, start));
+    CHECK(scene_start(&scene, start));
     CHECK(peer_publish(&scene.in, "in", "{\"n\":1}"));
-    CHECK(peer_receive(&dead, &message, TEST_PATIENCE_MS));
+    CHECK(peer_receive(&dead, &message, TEST_TIMEOUT_MS));
     static const char expected[] =
         "{\"reason\":\"output_refused\",\"cause\":\"not authorized\",\"connector\":\"sink\",\"topic\":\"out\",\"pipeline\":\"grp/px\"";
     CHECK(text_starts_with(message.payload, expected) && memmem(message.payload.data, message.payload.length, "eyJuIjoxfQ==", 12) != NULL);
-    CHECK(until_given_up(&scene, 1));
+    CHECK(wait_for_discards(&scene, 1));
     struct host_counts counts = rig_counts(&scene.rig, 1);
     CHECK(host_outputs(&counts) == 0 && counts.lost == 0);
     peer_close(&dead);
     scene_close(&scene);
 }
-static bool waits(struct rig *rig, void *arg)
+static bool is_starting(struct rig *rig, void *arg)
 {
     (void)arg;
     return rig->state == RUN_STARTING;
@@ -545,11 +545,11 @@ TEST_EACH_CLIENT(repeated_broker_restarts_discard_no_outputs)
     struct rig_start start = start_of(&scene, 1);
     start.version = "3.1.1";
     start.source = "stream Out = Reading.from(mq, topic: \"in\").to(sink, topic: \"all/${n}\", retain: true)\n";
-    CHECK(scene_runs(&scene, start));
+    CHECK(scene_start(&scene, start));
     for (unsigned round = 0; round < 8; round++) {
         CHECK(send_numbers(&scene, round * 100, round * 100 + 100));
         broker_stop(&scene.sink);
-        CHECK(rig_until(&scene.rig, waits, NULL));
+        CHECK(rig_until(&scene.rig, is_starting, NULL));
         broker_restart(&scene.sink);
         CHECK(rig_until_state(&scene.rig, RUN_RUNNING));
     }
@@ -568,11 +568,11 @@ TEST_EACH_CLIENT(retained_message_is_not_redelivered_to_the_next_owner)
     struct rig_start start = start_of(&scene, 1);
     start.source = "stream Keep = Reading.from(mq, topic: \"in\").to(mq, topic: \"kept\", retain: true)\n"
                    "stream Out = Kept.from(mq, topic: \"kept\").to(mq, topic: \"out\")\n";
-    CHECK(scene_runs(&scene, start) && send_numbers(&scene, 0, 1));
+    CHECK(scene_start(&scene, start) && send_numbers(&scene, 0, 1));
     CHECK_INT(rig_counts(&scene.rig, 2).events_out, 2);
-    CHECK(scene_stops(&scene, 1));
+    CHECK(scene_stop(&scene, 1));
     start.epoch = 2;
-    CHECK(scene_runs(&scene, start) && send_numbers(&scene, 1, 2));
+    CHECK(scene_start(&scene, start) && send_numbers(&scene, 1, 2));
     collect(&scene, 2);
     CHECK(scene.seen[0] == 1 && scene.seen[1] == 1);
     scene_close(&scene);
@@ -591,13 +591,13 @@ TEST_EACH_CLIENT(topic_with_a_hundred_levels_is_supported)
     CHECK_INT(rig_start(&rig, &start), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(peer_connect(&peer, &broker, "t") && peer_subscribe(&peer, "out") && peer_publish(&peer, topic, "{\"n\":1}"));
-    CHECK(peer_receive(&peer, &message, TEST_PATIENCE_MS));
+    CHECK(peer_receive(&peer, &message, TEST_TIMEOUT_MS));
     CHECK(text_is(message.payload, "{\"n\":1}"));
     struct host_counts counts = rig_counts(&rig, 1);
     CHECK_INT(counts.events_matched, 1);
     peer_close(&peer);
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 /* With MQTT 5 a broker sends a message once for each subscription that matches. */
 TEST_EACH_CLIENT(nested_filters_deliver_a_message_once)
@@ -606,10 +606,10 @@ TEST_EACH_CLIENT(nested_filters_deliver_a_message_once)
     scene_open(&scene, NULL);
     struct rig_start start = start_of(&scene, 1);
     start.source = PASS "stream All = Reading.from(mq, topic: \"in/#\").where(n < 0)\n";
-    CHECK(scene_runs(&scene, start) && send_numbers(&scene, 0, 50));
+    CHECK(scene_start(&scene, start) && send_numbers(&scene, 0, 50));
     collect(&scene, 50);
     CHECK_INT(missing(&scene, 50), 0);
-    CHECK_INT(repeated(&scene), 0);
+    CHECK_INT(duplicates(&scene), 0);
     scene_close(&scene);
 }
 TEST_EACH_CLIENT(two_connectors_to_one_broker_each_receive_the_message)
@@ -619,7 +619,7 @@ TEST_EACH_CLIENT(two_connectors_to_one_broker_each_receive_the_message)
     struct rig_start start = start_of(&scene, 1);
     start.sink = &scene.broker;
     start.source = PASS "stream Too = Reading.from(sink, topic: \"in\").to(sink, topic: \"out\")\nstream Own = Reading.from(sink, topic: \"own\")\n";
-    CHECK(scene_runs(&scene, start) && send_numbers(&scene, 0, 50));
+    CHECK(scene_start(&scene, start) && send_numbers(&scene, 0, 50));
     collect_times(&scene, 50, 2);
     for (unsigned n = 0; n < 50; n++) CHECK_INT(scene.seen[n], 2);
     scene_close(&scene);

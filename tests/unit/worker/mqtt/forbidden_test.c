@@ -13,13 +13,13 @@
 
 struct kind {
     const char *version, *settings;
-    bool is_elsewhere; /* If true, inputs and outputs use different brokers. */
-    uint32_t letters;
+    bool has_separate_sink; /* If true, inputs and outputs use different brokers. */
+    uint32_t dead_letters;
 };
 struct scene {
     /* `strict` enforces the ACL. `other` provides the inputs if has_separate_sink is set. */
     struct broker strict, other;
-    const struct broker *home; /* The broker that provides the inputs. */
+    const struct broker *input_broker; /* The broker that provides the inputs. */
     struct rig rig;
     struct peer in, out, dead;
     bool seen[GOOD_COUNT];
@@ -28,17 +28,17 @@ struct scene {
 static void scene_open(struct scene *scene, const struct kind *kind)
 {
     char acl[96], settings[192];
-    *scene = (struct scene){ .home = kind->is_elsewhere ? &scene->other : &scene->strict };
+    *scene = (struct scene){ .input_broker = kind->has_separate_sink ? &scene->other : &scene->strict };
     broker_start(&scene->other);
-    (void)snprintf(acl, sizeof acl, "%s/acl", scene->other.folder);
+    (void)snprintf(acl, sizeof acl, "%s/acl", scene->other.directory);
     FILE *file = fopen(acl, "we");
     CHECK(file != NULL && fputs("topic readwrite in/#\ntopic readwrite ok\ntopic readwrite dead\n", file) > 0 && fclose(file) == 0);
     (void)snprintf(settings, sizeof settings, "acl_file %s\n%s", acl, kind->settings);
     broker_start_with(&scene->strict, settings);
     rig_open(&scene->rig, HOST_LINK_STANDALONE);
-    CHECK(peer_connect(&scene->in, scene->home, "t-in"));
+    CHECK(peer_connect(&scene->in, scene->input_broker, "t-in"));
     CHECK(peer_connect(&scene->out, &scene->strict, "t-out") && peer_subscribe(&scene->out, "ok"));
-    CHECK(peer_connect(&scene->dead, scene->home, "t-dead") && peer_subscribe(&scene->dead, "dead"));
+    CHECK(peer_connect(&scene->dead, scene->input_broker, "t-dead") && peer_subscribe(&scene->dead, "dead"));
 }
 static void scene_close(struct scene *scene)
 {
@@ -46,26 +46,26 @@ static void scene_close(struct scene *scene)
     peer_close(&scene->out);
     peer_close(&scene->dead);
     rig_close(&scene->rig);
-    broker_end(&scene->strict);
-    broker_end(&scene->other);
+    broker_destroy(&scene->strict);
+    broker_destroy(&scene->other);
 }
-static bool runs(struct scene *scene, const struct kind *kind, const char *id, const char *source)
+static bool start_pipeline(struct scene *scene, const struct kind *kind, const char *id, const char *source)
 {
-    struct rig_start start = { .id = id, .epoch = 1, .source = source, .broker = scene->home, .sink = kind->is_elsewhere ? &scene->strict : NULL,
+    struct rig_start start = { .id = id, .epoch = 1, .source = source, .broker = scene->input_broker, .sink = kind->has_separate_sink ? &scene->strict : NULL,
                                .version = kind->version, .dead_letter_topic = "dead" };
     scene->rig.state = RUN_STARTING;
     return rig_start(&scene->rig, &start) == 0 && rig_until_state(&scene->rig, RUN_RUNNING);
 }
 /* Starts the pipeline and a second one on the same brokers. The second pipeline stays connected, so a disconnect of the
  * first could be mistaken for a session takeover. */
-static bool both_run(struct scene *scene, const struct kind *kind)
+static bool start_both(struct scene *scene, const struct kind *kind)
 {
-    const char *to = kind->is_elsewhere ? "sink" : "mq";
-    char source[256], beside[128];
+    const char *to = kind->has_separate_sink ? "sink" : "mq";
+    char source[256], other_source[128];
     (void)snprintf(source, sizeof source, "stream Good = Ev.from(mq, topic: \"in/good\").to(%s, topic: \"ok\")\n"
                    "stream Bad = Ev.from(mq, topic: \"in/bad\").to(%s, topic: \"forbidden\")\n", to, to);
-    (void)snprintf(beside, sizeof beside, "stream Beside = Ev.from(mq, topic: \"in/beside\").to(%s, topic: \"ok\")\n", to);
-    return runs(scene, kind, "p2", beside) && runs(scene, kind, "p1", source);
+    (void)snprintf(other_source, sizeof other_source, "stream Beside = Ev.from(mq, topic: \"in/beside\").to(%s, topic: \"ok\")\n", to);
+    return start_pipeline(scene, kind, "p2", other_source) && start_pipeline(scene, kind, "p1", source);
 }
 static void publish_one_bad_and_then_good(struct scene *scene)
 {
@@ -91,29 +91,29 @@ static unsigned count_good(struct scene *scene)
     }
     return count;
 }
-static void check_letters(struct scene *scene, const struct kind *kind)
+static void check_dead_letters(struct scene *scene, const struct kind *kind)
 {
     struct peer_message message;
     const char *cause = strcmp(kind->version, "5") == 0 ? "\"cause\":\"not authorized\"" : "\"cause\":\"the broker disconnects on this output";
-    for (uint32_t i = 0; i < kind->letters; i++) {
-        CHECK(peer_receive(&scene->dead, &message, TEST_PATIENCE_MS));
+    for (uint32_t i = 0; i < kind->dead_letters; i++) {
+        CHECK(peer_receive(&scene->dead, &message, TEST_TIMEOUT_MS));
         CHECK(memmem(message.payload.data, message.payload.length, "\"topic\":\"forbidden\"", 19) != NULL);
         CHECK(memmem(message.payload.data, message.payload.length, cause, strlen(cause)) != NULL);
     }
     CHECK(!peer_receive(&scene->dead, &message, 100));
-    for (int i = 0; i < 4000 && rig_counts(&scene->rig, 1).errors_publish < kind->letters; i++) rig_run_ms(&scene->rig, 5);
-    CHECK_INT(rig_counts(&scene->rig, 1).errors_publish, kind->letters);
+    for (int i = 0; i < 4000 && rig_counts(&scene->rig, 1).errors_publish < kind->dead_letters; i++) rig_run_ms(&scene->rig, 5);
+    CHECK_INT(rig_counts(&scene->rig, 1).errors_publish, kind->dead_letters);
 }
 static void check(const struct kind *kind)
 {
     struct scene scene;
     char takeovers[128];
     scene_open(&scene, kind);
-    CHECK(both_run(&scene, kind));
+    CHECK(start_both(&scene, kind));
     publish_one_bad_and_then_good(&scene);
     CHECK_INT(count_good(&scene), GOOD_COUNT);
-    check_letters(&scene, kind);
-    (void)snprintf(takeovers, sizeof takeovers, TAKEOVERS, kind->is_elsewhere ? "sink" : "mq");
+    check_dead_letters(&scene, kind);
+    (void)snprintf(takeovers, sizeof takeovers, TAKEOVERS, kind->has_separate_sink ? "sink" : "mq");
     CHECK_INT(rig_metric(&scene.rig, takeovers), 0);
     scene_close(&scene);
 }
@@ -126,11 +126,11 @@ TEST_EACH_CLIENT(forbidden_output_is_reported_if_possible_and_blocks_no_others)
 }
 TEST_EACH_CLIENT(disconnect_after_a_refusal_blocks_no_other_outputs)
 {
-    static const char hangs_up[] = "max_queued_messages 0\nmax_inflight_messages 0\n";
+    static const char disconnecting[] = "max_queued_messages 0\nmax_inflight_messages 0\n";
     /* With Paho, the input and the output are both acknowledged before the disconnect, so nothing is resent. */
-    bool comes_again = strcmp(rig_client, "native") == 0;
-    check(&(struct kind){ "5", hangs_up, false, 1 });
-    check(&(struct kind){ "5", hangs_up, true, 1 });
-    check(&(struct kind){ "3.1.1", hangs_up, false, comes_again });
-    check(&(struct kind){ "3.1.1", hangs_up, true, 0 });
+    bool is_redelivered = strcmp(rig_client, "native") == 0;
+    check(&(struct kind){ "5", disconnecting, false, 1 });
+    check(&(struct kind){ "5", disconnecting, true, 1 });
+    check(&(struct kind){ "3.1.1", disconnecting, false, is_redelivered });
+    check(&(struct kind){ "3.1.1", disconnecting, true, 0 });
 }

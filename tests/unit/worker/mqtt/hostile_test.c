@@ -18,11 +18,11 @@ static int start(struct rig *rig, const struct script_broker *script, uint64_t e
     struct broker broker = { .port = script->port };
     return rig_start(rig, &(struct rig_start){ .epoch = epoch, .source = PASS, .broker = &broker });
 }
-static bool has_complained(struct rig *rig, void *arg)
+static bool has_error(struct rig *rig, void *arg)
 {
     return rig->epoch == *(uint64_t *)arg && rig->error[0] != '\0';
 }
-static bool has_visitors(struct rig *rig, void *arg)
+static bool has_three_connections(struct rig *rig, void *arg)
 {
     const struct script_broker *script = arg;
     (void)rig;
@@ -69,7 +69,7 @@ TEST(protocol_violations_are_reported_and_the_pipeline_can_be_stopped)
         uint64_t epoch = i + 1;
         script_broker_set(&script, hostile[i].kind, hostile[i].bytes, false);
         CHECK_INT(start(&rig, &script, epoch), 0);
-        if (!rig_until(&rig, has_complained, &epoch)) test_fail(__FILE__, __LINE__, "script %u: no error was reported", (unsigned)i);
+        if (!rig_until(&rig, has_error, &epoch)) test_fail(__FILE__, __LINE__, "script %u: no error was reported", (unsigned)i);
         CHECK(host_stop(rig.host, "p1", epoch, false));
         CHECK(rig_until_state(&rig, RUN_STOPPED));
     }
@@ -92,7 +92,7 @@ TEST(random_bytes_do_not_crash_the_client)
         if (epoch % 3 != 0) for (int i = 0; i < 3; i++) bytes[rng_below(&rng, sizeof bytes)] = (uint8_t)rng_below(&rng, 256);
         script_broker_set(&script, (enum script_kind)(epoch % 3), bytes_of(bytes, sizeof bytes), true);
         CHECK_INT(start(&rig, &script, epoch), 0);
-        CHECK(rig_until(&rig, has_complained, &epoch));
+        CHECK(rig_until(&rig, has_error, &epoch));
         CHECK(host_stop(rig.host, "p1", epoch, epoch % 2 == 0));
         CHECK(rig_until_state(&rig, RUN_STOPPED));
     }
@@ -108,7 +108,7 @@ TEST(faulty_broker_is_retried_with_backoff_until_it_recovers)
     script_broker_set(&script, SCRIPT_BYTES, (struct bytes)BYTES(0x20, 6, 0, 0, 3, 0x21, 0, 0), false);
     rig_open(&rig, HOST_LINK_STANDALONE);
     CHECK_INT(start(&rig, &script, 1), 0);
-    CHECK(rig_until(&rig, has_visitors, &script));
+    CHECK(rig_until(&rig, has_three_connections, &script));
     CHECK(atomic_load(&script.connections) < 6);
     script_broker_set(&script, SCRIPT_BYTES_AFTER_SUBACK, bytes_of("", 0), false);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
@@ -137,7 +137,7 @@ static bool until_published(struct rig *rig, const struct script_broker *script,
 }
 TEST(output_is_resent_only_if_its_input_is_not_redelivered)
 {
-    for (int comes_again = 0; comes_again <= 1; comes_again++) {
+    for (int is_redelivered = 0; is_redelivered <= 1; is_redelivered++) {
         struct script_broker script;
         struct rig rig;
         rig_client = "native";
@@ -146,8 +146,8 @@ TEST(output_is_resent_only_if_its_input_is_not_redelivered)
         rig_open(&rig, HOST_LINK_STANDALONE);
         CHECK_INT(start(&rig, &script, 1), 0);
         CHECK(until_published(&rig, &script, 1));
-        script_broker_set(&script, SCRIPT_BYTES, bytes_of(resumed, comes_again ? sizeof resumed : RESUMED_CONNACK_BYTES), false);
-        atomic_store(&script.is_hanging_up, true);
+        script_broker_set(&script, SCRIPT_BYTES, bytes_of(resumed, is_redelivered ? sizeof resumed : RESUMED_CONNACK_BYTES), false);
+        atomic_store(&script.should_disconnect, true);
         CHECK(until_published(&rig, &script, 2));
         rig_run_ms(&rig, 200);
         CHECK_INT(atomic_load(&script.publications), 2);
@@ -164,19 +164,19 @@ static bool has_settled(struct rig *rig, void *arg)
 TEST(qos2_is_downgraded_even_if_the_broker_does_not_announce_its_limit)
 {
     static const uint8_t input_311[] = { 0x32, 8, 0, 2, 'i', 'n', 0, 1, '{', '}' };
-    for (int is_said = 0; is_said <= 1; is_said++) {
+    for (int is_announced = 0; is_announced <= 1; is_announced++) {
         struct script_broker script;
         struct rig rig;
         rig_client = "native";
         script_broker_open(&script);
-        script_broker_set(&script, is_said ? SCRIPT_QOS_1 : SCRIPT_QOS_1_UNSAID, bytes_of(input_311, sizeof input_311), false);
+        script_broker_set(&script, is_announced ? SCRIPT_QOS_1 : SCRIPT_QOS_1_UNANNOUNCED, bytes_of(input_311, sizeof input_311), false);
         rig_open(&rig, HOST_LINK_STANDALONE);
         struct broker broker = { .port = script.port };
         const char *source = "stream Out = Reading.from(mq, topic: \"in\", qos: 1).to(mq, topic: \"out\", qos: 2)\n";
         CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = source, .broker = &broker }), 0);
         CHECK(until_published(&rig, &script, 1));
-        for (uint32_t times = 2; is_said && times <= 3; times++) {
-            atomic_store(&script.is_hanging_up, true);
+        for (uint32_t times = 2; is_announced && times <= 3; times++) {
+            atomic_store(&script.should_disconnect, true);
             CHECK(until_published(&rig, &script, times));
         }
         CHECK(rig_until(&rig, has_settled, NULL));
@@ -210,13 +210,13 @@ TEST(unsupported_shared_subscription_is_an_error)
 /* After a reconnect, some brokers send more inputs than the client's Receive Maximum allows. */
 #define FLOOD 200u
 #define ALLOWED 20u
-static bool has_taken(struct rig *rig, void *count)
+static bool has_received(struct rig *rig, void *count)
 {
     return host_totals(rig->host).events_in >= *(const uint64_t *)count;
 }
-static bool until_taken(struct rig *rig, uint64_t count)
+static bool until_received(struct rig *rig, uint64_t count)
 {
-    return rig_until(rig, has_taken, &count) && host_totals(rig->host).events_in == count;
+    return rig_until(rig, has_received, &count) && host_totals(rig->host).events_in == count;
 }
 TEST(inputs_beyond_the_receive_maximum_are_processed_and_counted)
 {
@@ -232,7 +232,7 @@ TEST(inputs_beyond_the_receive_maximum_are_processed_and_counted)
     script_broker_set(&script, SCRIPT_BYTES_AFTER_SUBACK, bytes_of(flood, sizeof flood), false);
     rig_open(&rig, HOST_LINK_STANDALONE);
     CHECK_INT(start(&rig, &script, 1), 0);
-    CHECK(until_taken(&rig, FLOOD));
+    CHECK(until_received(&rig, FLOOD));
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK_INT(atomic_load(&script.connections), 1);
     struct host_counts counts = rig_counts(&rig, FLOOD);
@@ -249,7 +249,7 @@ static bool is_silent(struct rig *rig, void *arg)
     (void)arg;
     return strstr(rig->error, "no response") != NULL;
 }
-static bool runs_as_2(struct rig *rig, void *arg)
+static bool is_epoch_2_running(struct rig *rig, void *arg)
 {
     (void)arg;
     return rig->epoch == 2 && rig->state == RUN_RUNNING;
@@ -263,14 +263,14 @@ TEST(unresponsive_broker_causes_a_timeout_and_a_reconnect)
     script_broker_set(&script, SCRIPT_MUTE, bytes_of("", 0), false);
     rig_open(&rig, HOST_LINK_STANDALONE);
     struct broker broker = { .port = script.port };
-    struct rig_start idle = { .epoch = 1, .source = PASS, .broker = &broker, .answer_ms = "300" };
+    struct rig_start idle = { .epoch = 1, .source = PASS, .broker = &broker, .response_timeout_ms = "300" };
     CHECK_INT(rig_start(&rig, &idle), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(rig_until(&rig, is_silent, NULL)); /* The connection is idle, so a ping times out. */
     CHECK(rig_until_state(&rig, RUN_RUNNING));
-    struct rig_start busy = { .epoch = 2, .source = PASS, .broker = &broker, .answer_ms = "300" };
+    struct rig_start busy = { .epoch = 2, .source = PASS, .broker = &broker, .response_timeout_ms = "300" };
     CHECK_INT(rig_start(&rig, &busy), 0);
-    CHECK(rig_until(&rig, runs_as_2, NULL));
+    CHECK(rig_until(&rig, is_epoch_2_running, NULL));
     rig.error[0] = '\0';
     CHECK(rig_inject(&rig, "p1", "Reading", "{}")); /* This time, the acknowledgement of a publication times out. */
     CHECK(rig_until(&rig, is_silent, NULL));
@@ -296,8 +296,8 @@ TEST(keepalive_pings_continue_with_a_long_response_timeout)
         script_broker_set(&script, kinds[i], bytes_of("", 0), false);
         rig_open(&rig, HOST_LINK_STANDALONE);
         struct broker broker = { .port = script.port };
-        struct rig_start patient = { .epoch = 1, .source = PASS, .broker = &broker, .answer_ms = "60000", .keepalive = "1" };
-        CHECK_INT(rig_start(&rig, &patient), 0);
+        struct rig_start long_timeout = { .epoch = 1, .source = PASS, .broker = &broker, .response_timeout_ms = "60000", .keepalive = "1" };
+        CHECK_INT(rig_start(&rig, &long_timeout), 0);
         CHECK(rig_until(&rig, has_pinged_often, &script));
         CHECK_INT(atomic_load(&script.connections), 1);
         rig_close(&rig);
@@ -309,11 +309,11 @@ static bool has_timed_out(struct rig *rig, void *arg)
     (void)arg;
     return strstr(rig->error, "connection timed out") != NULL;
 }
-static bool is_deaf(struct rig *rig, void *arg)
+static bool is_dropping_packets(struct rig *rig, void *arg)
 {
     struct script_broker *script = arg;
     (void)rig;
-    return !atomic_load(&script->is_going_deaf);
+    return !atomic_load(&script->should_drop_packets);
 }
 TEST(dead_host_is_detected_before_the_response_timeout)
 {
@@ -324,14 +324,14 @@ TEST(dead_host_is_detected_before_the_response_timeout)
     script_broker_set(&script, SCRIPT_MUTE, bytes_of("", 0), false);
     rig_open(&rig, HOST_LINK_STANDALONE);
     struct broker broker = { .port = script.port };
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = PASS, .broker = &broker, .answer_ms = "60000" }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = PASS, .broker = &broker, .response_timeout_ms = "60000" }), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
-    atomic_store(&script.is_going_deaf, true);
-    CHECK(rig_until(&rig, is_deaf, &script));
+    atomic_store(&script.should_drop_packets, true);
+    CHECK(rig_until(&rig, is_dropping_packets, &script));
     CHECK(rig_inject(&rig, "p1", "Reading", "{}"));
     CHECK(rig_until(&rig, has_timed_out, NULL));
     /* Close the old connection, because the scripted broker serves only one at a time. */
-    atomic_store(&script.is_hanging_up, true);
+    atomic_store(&script.should_disconnect, true);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     rig_close(&rig);
     script_broker_close(&script);
@@ -354,17 +354,17 @@ TEST(timeout_on_one_connection_triggers_checks_on_the_others)
     rig_client = "native";
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_STANDALONE);
-    struct rig_start impatient = { .id = "p1", .epoch = 1, .source = PASS, .broker = &broker, .answer_ms = "300", .keepalive = "1" };
+    struct rig_start short_timeout = { .id = "p1", .epoch = 1, .source = PASS, .broker = &broker, .response_timeout_ms = "300", .keepalive = "1" };
     /* On its own, this connection would not send a ping for 30 s. */
-    struct rig_start patient = { .id = "p2", .epoch = 1, .source = PASS, .broker = &broker, .answer_ms = "60000" };
-    CHECK(rig_start(&rig, &impatient) == 0 && rig_start(&rig, &patient) == 0);
+    struct rig_start long_timeout = { .id = "p2", .epoch = 1, .source = PASS, .broker = &broker, .response_timeout_ms = "60000" };
+    CHECK(rig_start(&rig, &short_timeout) == 0 && rig_start(&rig, &long_timeout) == 0);
     CHECK(rig_until(&rig, both_run, NULL));
     broker_freeze(&broker, true);
     CHECK(rig_until(&rig, is_silent_for_p2, NULL));
     broker_freeze(&broker, false);
     CHECK(rig_until(&rig, both_run, NULL));
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 static bool is_refused(struct rig *rig, void *arg)
 {
@@ -388,14 +388,14 @@ TEST(slow_connect_is_reported_before_it_times_out)
     INVARIANT(getsockname(listener, (struct sockaddr *)&address, &length) == 0);
     struct broker broker = { .port = ntohs(address.sin_port) };
     rig_open(&rig, HOST_LINK_STANDALONE);
-    struct rig_start start = { .epoch = 1, .source = PASS, .broker = &broker, .answer_ms = "60000" };
+    struct rig_start start = { .epoch = 1, .source = PASS, .broker = &broker, .response_timeout_ms = "60000" };
     CHECK_INT(rig_start(&rig, &start), 0);
     CHECK(rig_until(&rig, is_slow, NULL));
     CHECK(rig.state == RUN_STARTING && strstr(rig.error, "no response") != NULL);
     rig_close(&rig);
     (void)close(listener);
 }
-static bool runs_or_complains(struct rig *rig, void *arg)
+static bool is_running_or_has_error(struct rig *rig, void *arg)
 {
     (void)arg;
     return rig->error[0] != '\0' || rig->state == RUN_RUNNING;
@@ -409,7 +409,7 @@ TEST(backlog_before_suback_is_not_reported_as_slow)
     script_broker_set(&script, SCRIPT_BACKLOG, (struct bytes)BYTES(0x30, 5, 0, 1, 'a', 0, 'x'), false);
     rig_open(&rig, HOST_LINK_STANDALONE);
     CHECK_INT(start(&rig, &script, 1), 0);
-    CHECK(rig_until(&rig, runs_or_complains, NULL));
+    CHECK(rig_until(&rig, is_running_or_has_error, NULL));
     CHECK_INT(rig.state, RUN_RUNNING);
     CHECK_STR(rig.error, "");
     rig_close(&rig);
@@ -423,7 +423,7 @@ TEST(preflight_succeeds_only_if_the_broker_is_reachable)
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_UP);
     /* Without .broker, the rig uses a closed port. */
-    struct rig_start start = { .epoch = 1, .source = PASS, .is_held = true, .must_reach = true };
+    struct rig_start start = { .epoch = 1, .source = PASS, .is_paused = true, .must_reach = true };
     CHECK_INT(rig_start(&rig, &start), 0);
     CHECK(rig_until(&rig, is_refused, NULL));
     start.epoch = 2;
@@ -433,7 +433,7 @@ TEST(preflight_succeeds_only_if_the_broker_is_reachable)
     host_confirm(rig.host, "p1", 2);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 TEST(preflight_succeeds_when_the_broker_recovers)
 {
@@ -443,17 +443,17 @@ TEST(preflight_succeeds_when_the_broker_recovers)
     broker_start(&broker);
     broker_stop(&broker);
     rig_open(&rig, HOST_LINK_UP);
-    struct rig_start start = { .epoch = 1, .source = PASS, .broker = &broker, .is_held = true, .must_reach = true };
+    struct rig_start start = { .epoch = 1, .source = PASS, .broker = &broker, .is_paused = true, .must_reach = true };
     CHECK_INT(rig_start(&rig, &start), 0);
     CHECK(rig_until(&rig, is_refused, NULL));
     broker_restart(&broker);
     CHECK(rig_until_state(&rig, RUN_PREPARED));
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 TEST_EACH_CLIENT(client_falls_back_to_mqtt_3_1_1)
 {
-    static const enum script_kind kinds[] = { SCRIPT_ONLY_311, SCRIPT_ONLY_311_HANGS_UP };
+    static const enum script_kind kinds[] = { SCRIPT_ONLY_311, SCRIPT_ONLY_311_DISCONNECTS };
     /* Paho falls back only after an explicit refusal. */
     size_t count = strcmp(rig_client, "native") == 0 ? ARRAY_COUNT(kinds) : 1;
     for (size_t i = 0; i < count; i++) {

@@ -22,7 +22,7 @@ TEST(mqtt_options_have_the_documented_defaults)
     CHECK_INT(o.port, 1883);
     CHECK_INT(o.keepalive_s, 60);
     CHECK_INT(o.silence_ms, 1500);
-    CHECK_INT(o.answer_ms, 5000);
+    CHECK_INT(o.response_timeout_ms, 5000);
     CHECK(o.is_v5 && !o.is_clean && !o.is_tls);
     mqtt_options_free(&o);
     CHECK_INT(read_options(&o, OPTIONS("host", "b1", "tls", "true", "version", "3.1.1", "clean", "1"), &why), 0);

@@ -50,10 +50,10 @@ TEST(a_record_larger_than_a_chunk_fits)
     paho_queue_free(&queue); /* Freeing the queue also frees the remaining record. */
 }
 
-#define CROSSING 200000u
+#define RECORD_COUNT 200000u
 static void produce(void *arg)
 {
-    for (uint64_t i = 0; i < CROSSING; i++) push(arg, i, (size_t)(i % 64));
+    for (uint64_t i = 0; i < RECORD_COUNT; i++) push(arg, i, (size_t)(i % 64));
 }
 TEST(queue_works_with_concurrent_producer_and_consumer)
 {
@@ -62,7 +62,7 @@ TEST(queue_works_with_concurrent_producer_and_consumer)
     uint64_t expected = 0, wrong = 0;
     paho_queue_init(&queue);
     CHECK_INT(uv_thread_create(&producer, produce, &queue), 0);
-    while (expected < CROSSING) {
+    while (expected < RECORD_COUNT) {
         struct bytes record;
         uint64_t number;
         if (!paho_queue_peek(&queue, &record)) continue;

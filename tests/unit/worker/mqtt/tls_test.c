@@ -22,7 +22,7 @@ TEST_EACH_CLIENT(tls_with_a_password_delivers_every_message_once)
     broker_start_tls(&broker);
     struct broker plain = broker;
     plain.port = broker.plain_port;
-    (void)snprintf(ca_file, sizeof ca_file, "%s/ca.pem", broker.folder);
+    (void)snprintf(ca_file, sizeof ca_file, "%s/ca.pem", broker.directory);
     rig_open(&rig, HOST_LINK_STANDALONE);
     CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = PASS, .broker = &broker, .ca_file = ca_file, .username = "u",
                                                    .password = "p" }), 0);
@@ -30,14 +30,14 @@ TEST_EACH_CLIENT(tls_with_a_password_delivers_every_message_once)
     CHECK(peer_connect(&in, &plain, "t-in") && peer_connect(&out, &plain, "t-out") && peer_subscribe(&out, "out"));
     for (unsigned i = 0; i < COUNT; i++) CHECK(peer_publish(&in, "in", "{\"n\":1}"));
     unsigned count = 0;
-    while (peer_receive(&out, &message, count < COUNT ? TEST_PATIENCE_MS : 100)) count++;
+    while (peer_receive(&out, &message, count < COUNT ? TEST_TIMEOUT_MS : 100)) count++;
     CHECK_INT(count, COUNT);
     CHECK(host_stop(rig.host, "p1", 1, false));
     CHECK(rig_until_state(&rig, RUN_STOPPED));
     peer_close(&in);
     peer_close(&out);
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 TEST_EACH_CLIENT(untrusted_broker_certificate_is_rejected)
 {
@@ -46,26 +46,26 @@ TEST_EACH_CLIENT(untrusted_broker_certificate_is_rejected)
     char ca_file[96], error[] = "signed by an unknown certificate authority";
     broker_start_tls(&broker);
     broker_start_tls(&other);
-    (void)snprintf(ca_file, sizeof ca_file, "%s/ca.pem", other.folder);
+    (void)snprintf(ca_file, sizeof ca_file, "%s/ca.pem", other.directory);
     rig_open(&rig, HOST_LINK_STANDALONE);
     CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = PASS, .broker = &broker, .ca_file = ca_file }), 0);
     CHECK(rig_until(&rig, has_error, error));
     rig_close(&rig);
-    broker_end(&broker);
-    broker_end(&other);
+    broker_destroy(&broker);
+    broker_destroy(&other);
 }
 TEST_EACH_CLIENT(missing_client_certificate_is_reported_as_the_cause)
 {
     struct broker broker;
     struct rig rig;
     char ca_file[96], error[] = "the peer requires a client certificate";
-    broker_start_tls_asking(&broker);
-    (void)snprintf(ca_file, sizeof ca_file, "%s/ca.pem", broker.folder);
+    broker_start_mtls(&broker);
+    (void)snprintf(ca_file, sizeof ca_file, "%s/ca.pem", broker.directory);
     rig_open(&rig, HOST_LINK_STANDALONE);
     CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = PASS, .broker = &broker, .ca_file = ca_file }), 0);
     CHECK(rig_until(&rig, has_error, error));
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }
 TEST(wrong_password_missing_ca_file_and_plaintext_broker_are_reported)
 {
@@ -76,7 +76,7 @@ TEST(wrong_password_missing_ca_file_and_plaintext_broker_are_reported)
     broker_start_tls(&broker);
     plain = broker;
     plain.port = broker.plain_port;
-    (void)snprintf(ca_file, sizeof ca_file, "%s/ca.pem", broker.folder);
+    (void)snprintf(ca_file, sizeof ca_file, "%s/ca.pem", broker.directory);
     rig_open(&rig, HOST_LINK_STANDALONE);
     CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = PASS, .broker = &broker, .ca_file = ca_file, .username = "u",
                                                    .password = "x" }), 0);
@@ -86,5 +86,5 @@ TEST(wrong_password_missing_ca_file_and_plaintext_broker_are_reported)
     CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 3, .source = PASS, .broker = &plain, .ca_file = ca_file }), 0);
     CHECK(rig_until(&rig, has_error, not_tls));
     rig_close(&rig);
-    broker_end(&broker);
+    broker_destroy(&broker);
 }

@@ -42,18 +42,18 @@ static int connect_to(uint16_t port)
 static void broker_write_config(const struct broker *broker, const char *settings)
 {
     char path[128];
-    (void)snprintf(path, sizeof path, "%s/mosquitto.conf", broker->folder);
+    (void)snprintf(path, sizeof path, "%s/mosquitto.conf", broker->directory);
     FILE *file = fopen(path, "we");
     INVARIANT(file != NULL);
     (void)fprintf(file,
                   "user %s\nlog_dest none\nmax_queued_messages 1000000\nmax_inflight_messages 1000\n"
                   "set_tcp_nodelay true\npersistence true\npersistence_location %s/\nlistener %u 127.0.0.1\n%s",
-                  geteuid() == 0 ? "root" : "mosquitto", broker->folder, broker->port, settings);
+                  geteuid() == 0 ? "root" : "mosquitto", broker->directory, broker->port, settings);
     (void)fclose(file);
 }
-static _Noreturn void broker_give_up(const struct broker *broker, const char *awaited, int status)
+static _Noreturn void broker_abort(const struct broker *broker, const char *awaited, int status)
 {
-    fprintf(stderr, "broker on port %u (process %d): waited up to %u ms %s; ", broker->port, (int)broker->pid, TEST_PATIENCE_MS, awaited);
+    fprintf(stderr, "broker on port %u (process %d): waited up to %u ms %s; ", broker->port, (int)broker->pid, TEST_TIMEOUT_MS, awaited);
     if (status < 0) fprintf(stderr, "the process is still running\n");
     else fprintf(stderr, "the process exited with wait status %d\n", status);
     (void)kill(broker->pid, SIGKILL);
@@ -62,30 +62,30 @@ static _Noreturn void broker_give_up(const struct broker *broker, const char *aw
 /* Returns true if the broker responds to CONNECT, even with a refusal. This proves that Mosquitto is in its main loop.
  * An open port is not enough, because Mosquitto resets its shutdown flag on entering the loop and would miss an earlier
  * SIGTERM. */
-static bool broker_answers(const struct broker *broker)
+static bool broker_is_ready(const struct broker *broker)
 {
     static const uint8_t connect_packet[] = { 0x10, 17, 0, 4, 'M', 'Q', 'T', 'T', 4, 2, 0, 0, 0, 5, 'r', 'e', 'a', 'd', 'y' };
     uint8_t first = 0;
     struct pollfd poller = { .fd = connect_to(broker->plain_port != 0 ? broker->plain_port : broker->port), .events = POLLIN };
     if (poller.fd < 0) return false;
-    bool is_answer = send(poller.fd, connect_packet, sizeof connect_packet, MSG_NOSIGNAL) == sizeof connect_packet &&
-                     poll(&poller, 1, TEST_PATIENCE_MS) == 1 && recv(poller.fd, &first, 1, 0) == 1 && first == 0x20;
+    bool is_connack = send(poller.fd, connect_packet, sizeof connect_packet, MSG_NOSIGNAL) == sizeof connect_packet &&
+                     poll(&poller, 1, TEST_TIMEOUT_MS) == 1 && recv(poller.fd, &first, 1, 0) == 1 && first == 0x20;
     (void)close(poller.fd);
-    return is_answer;
+    return is_connack;
 }
 static void broker_wait(const struct broker *broker)
 {
-    uint64_t until_ms = clock_monotonic_ms() + TEST_PATIENCE_MS;
-    while (!broker_answers(broker)) {
+    uint64_t until_ms = clock_monotonic_ms() + TEST_TIMEOUT_MS;
+    while (!broker_is_ready(broker)) {
         int status = -1;
-        if (waitpid(broker->pid, &status, WNOHANG) != 0 || clock_monotonic_ms() >= until_ms) broker_give_up(broker, "for CONNACK", status);
+        if (waitpid(broker->pid, &status, WNOHANG) != 0 || clock_monotonic_ms() >= until_ms) broker_abort(broker, "for CONNACK", status);
         (void)poll(NULL, 0, 5); /* Poll, because there is no notification when a port starts listening. */
     }
 }
 void broker_restart(struct broker *broker)
 {
     char config[128];
-    (void)snprintf(config, sizeof config, "%s/mosquitto.conf", broker->folder);
+    (void)snprintf(config, sizeof config, "%s/mosquitto.conf", broker->directory);
     broker->pid = fork();
     INVARIANT(broker->pid >= 0);
     if (broker->pid == 0) {
@@ -100,8 +100,8 @@ void broker_restart(struct broker *broker)
 }
 static void broker_init(struct broker *broker)
 {
-    *broker = (struct broker){ .port = test_port(), .folder = "/tmp/perun_broker_XXXXXX" };
-    INVARIANT(mkdtemp(broker->folder) != NULL);
+    *broker = (struct broker){ .port = test_port(), .directory = "/tmp/perun_broker_XXXXXX" };
+    INVARIANT(mkdtemp(broker->directory) != NULL);
 }
 void broker_start_with(struct broker *broker, const char *settings)
 {
@@ -135,15 +135,15 @@ static void make_passwords(const char *path, const char *username, const char *p
 {
     run_tool((const char *const[]){ "mosquitto_passwd", "-b", "-c", path, username, password, NULL });
 }
-static void make_certificates(const char *folder)
+static void make_certificates(const char *directory)
 {
     char ca[96], ca_key[96], key[96], request[96], cert[96], names[96];
-    (void)snprintf(ca, sizeof ca, "%s/ca.pem", folder);
-    (void)snprintf(ca_key, sizeof ca_key, "%s/ca.key", folder);
-    (void)snprintf(key, sizeof key, "%s/broker.key", folder);
-    (void)snprintf(request, sizeof request, "%s/broker.csr", folder);
-    (void)snprintf(cert, sizeof cert, "%s/broker.pem", folder);
-    (void)snprintf(names, sizeof names, "%s/names", folder);
+    (void)snprintf(ca, sizeof ca, "%s/ca.pem", directory);
+    (void)snprintf(ca_key, sizeof ca_key, "%s/ca.key", directory);
+    (void)snprintf(key, sizeof key, "%s/broker.key", directory);
+    (void)snprintf(request, sizeof request, "%s/broker.csr", directory);
+    (void)snprintf(cert, sizeof cert, "%s/broker.pem", directory);
+    (void)snprintf(names, sizeof names, "%s/names", directory);
     FILE *file = fopen(names, "we");
     INVARIANT(file != NULL && fputs("subjectAltName=IP:127.0.0.1\n", file) >= 0 && fclose(file) == 0);
     run_tool((const char *const[]){ "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-keyout",
@@ -153,19 +153,19 @@ static void make_certificates(const char *folder)
     run_tool((const char *const[]){ "openssl", "x509", "-req", "-in", request, "-CA", ca, "-CAkey", ca_key, "-CAcreateserial", "-out", cert,
                                     "-days", "2", "-extfile", names, NULL });
 }
-static void start_tls(struct broker *broker, bool is_asking)
+static void start_tls(struct broker *broker, bool requires_client_cert)
 {
     char path[128], settings[768];
     broker_init(broker);
     broker->plain_port = test_port();
-    make_certificates(broker->folder);
-    (void)snprintf(path, sizeof path, "%s/passwords", broker->folder);
+    make_certificates(broker->directory);
+    (void)snprintf(path, sizeof path, "%s/passwords", broker->directory);
     make_passwords(path, "u", "p");
     (void)snprintf(settings, sizeof settings,
                    "per_listener_settings true\nallow_anonymous false\npassword_file %s\ncertfile %s/broker.pem\nkeyfile %s/broker.key\n"
                    "cafile %s/ca.pem\nrequire_certificate %s\n"
                    "listener %u 127.0.0.1\nallow_anonymous true\n",
-                   path, broker->folder, broker->folder, broker->folder, is_asking ? "true" : "false", broker->plain_port);
+                   path, broker->directory, broker->directory, broker->directory, requires_client_cert ? "true" : "false", broker->plain_port);
     broker_write_config(broker, settings);
     broker_restart(broker);
 }
@@ -173,15 +173,15 @@ void broker_start_tls(struct broker *broker)
 {
     start_tls(broker, false);
 }
-void broker_start_tls_asking(struct broker *broker)
+void broker_start_mtls(struct broker *broker)
 {
     start_tls(broker, true);
 }
-void broker_start_guarded(struct broker *broker, const char *username, const char *password)
+void broker_start_with_password(struct broker *broker, const char *username, const char *password)
 {
     char path[128], settings[256];
     broker_init(broker);
-    (void)snprintf(path, sizeof path, "%s/passwords", broker->folder);
+    (void)snprintf(path, sizeof path, "%s/passwords", broker->directory);
     make_passwords(path, username, password);
     (void)snprintf(settings, sizeof settings, "allow_anonymous false\npassword_file %s\n", path);
     broker_write_config(broker, settings);
@@ -193,7 +193,7 @@ void broker_start_refusing(struct broker *broker)
                                 "\"unsubscribe\":true},\"clients\":[],\"groups\":[],\"roles\":[]}";
     char path[128], settings[320];
     broker_init(broker);
-    (void)snprintf(path, sizeof path, "%s/rules.json", broker->folder);
+    (void)snprintf(path, sizeof path, "%s/rules.json", broker->directory);
     FILE *file = fopen(path, "we");
     INVARIANT(file != NULL && fputs(rules, file) >= 0 && fclose(file) == 0);
     (void)snprintf(settings, sizeof settings,
@@ -207,24 +207,24 @@ void broker_stop(struct broker *broker)
     if (broker->pid == 0) return;
     struct pollfd poller = { .fd = pidfd_open(broker->pid, 0), .events = POLLIN };
     INVARIANT(poller.fd >= 0 && kill(broker->pid, SIGTERM) == 0);
-    if (poll(&poller, 1, TEST_PATIENCE_MS) != 1) broker_give_up(broker, "for it to exit after SIGTERM", -1);
+    if (poll(&poller, 1, TEST_TIMEOUT_MS) != 1) broker_abort(broker, "for it to exit after SIGTERM", -1);
     /* Bypass ThreadSanitizer's close() interceptor to avoid a false race report. ThreadSanitizer sees neither
      * pidfd_open() nor libuv's earlier close of the same descriptor number. */
     (void)syscall(SYS_close, poller.fd);
     (void)waitpid(broker->pid, NULL, 0);
     broker->pid = 0;
 }
-void broker_end(struct broker *broker)
+void broker_destroy(struct broker *broker)
 {
     static const char *const names[] = { "mosquitto.conf", "mosquitto.db", "mosquitto.db.new", "passwords", "rules.json", "ca.pem", "ca.key", "ca.srl",
                                          "broker.key", "broker.csr", "broker.pem", "names" };
     char path[128];
     broker_stop(broker);
     for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
-        (void)snprintf(path, sizeof path, "%s/%s", broker->folder, names[i]);
+        (void)snprintf(path, sizeof path, "%s/%s", broker->directory, names[i]);
         (void)unlink(path);
     }
-    (void)rmdir(broker->folder);
+    (void)rmdir(broker->directory);
 }
 
 /* ---- MQTT 3.1.1 client ---- */
@@ -277,8 +277,8 @@ static bool peer_read_packet(struct peer *peer, uint8_t *first, struct bytes *bo
         uint64_t now_ms = clock_monotonic_ms();
         struct pollfd poller = { .fd = peer->fd, .events = POLLIN };
         if (poll(&poller, 1, until_ms > now_ms ? (int)(until_ms - now_ms) : 0) <= 0) return false;
-        uint8_t *room = bytes_buffer_reserve(&peer->input, 65536);
-        ssize_t got = recv(peer->fd, room, 65536, 0);
+        uint8_t *buffer = bytes_buffer_reserve(&peer->input, 65536);
+        ssize_t got = recv(peer->fd, buffer, 65536, 0);
         if (got <= 0) return false;
         peer->input.length += (size_t)got;
     }
@@ -292,11 +292,11 @@ static bool peer_expect(struct peer *peer, uint8_t type, uint8_t *out, size_t le
     uint8_t first;
     struct bytes body;
     size_t packet_bytes;
-    while (peer_read_packet(peer, &first, &body, &packet_bytes, TEST_PATIENCE_MS)) {
-        bool is_it = (first & 0xF0) == type, is_whole = is_it && body.length >= length;
+    while (peer_read_packet(peer, &first, &body, &packet_bytes, TEST_TIMEOUT_MS)) {
+        bool is_expected = (first & 0xF0) == type, is_whole = is_expected && body.length >= length;
         if (is_whole) memcpy(out, body.data, length);
         bytes_buffer_consume(&peer->input, packet_bytes);
-        if (is_it) return is_whole;
+        if (is_expected) return is_whole;
     }
     return false;
 }

@@ -13,16 +13,16 @@ struct broker {
     uint16_t port;
     uint16_t plain_port; /* Additional port without TLS. Set only for TLS brokers. */
     pid_t pid; /* 0 if the broker is not running. */
-    char folder[64]; /* Temporary directory for the configuration and persistent sessions. */
+    char directory[64]; /* Temporary directory for the configuration and persistent sessions. */
 };
 /* Starts a broker without authentication or ACLs. Sessions survive broker_stop(). */
 void broker_start(struct broker *broker);
-void broker_start_guarded(struct broker *broker, const char *username, const char *password);
+void broker_start_with_password(struct broker *broker, const char *username, const char *password);
 void broker_start_refusing(struct broker *broker); /* Starts a broker that refuses every subscription. */
 /* Starts a broker with TLS on `port` and plain TCP on `plain_port`. The certificate is for 127.0.0.1 and is signed by
  * ca.pem in the broker's directory. TLS clients log in as user "u" with password "p". */
 void broker_start_tls(struct broker *broker);
-void broker_start_tls_asking(struct broker *broker); /* Like broker_start_tls(), but requires a client certificate. */
+void broker_start_mtls(struct broker *broker); /* Like broker_start_tls(), but requires a client certificate. */
 /* Like broker_start(), but appends `settings` to mosquitto.conf. Each line must end with a newline. */
 void broker_start_with(struct broker *broker, const char *settings);
 /* Suspends the broker with SIGSTOP or resumes it with SIGCONT. */
@@ -31,7 +31,7 @@ void broker_freeze(struct broker *broker, bool is_frozen);
 void broker_stop(struct broker *broker);
 /* Restarts a stopped broker with the same port and sessions, and waits until it is ready. */
 void broker_restart(struct broker *broker);
-void broker_end(struct broker *broker); /* Stops the broker and removes its directory. */
+void broker_destroy(struct broker *broker); /* Stops the broker and removes its directory. */
 
 /* ---- Client ---- */
 struct peer {

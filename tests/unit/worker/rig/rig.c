@@ -14,16 +14,16 @@ const char *rig_client = "paho";
 static void on_state(void *self, const struct run_report *report, bool needs_confirm)
 {
     struct rig *rig = self;
-    INVARIANT(rig->is_in_turn); /* The host must never report from inside a host_* call. */
+    INVARIANT(rig->is_loop_running); /* The host must never report from inside a host_* call. */
     rig->reports++;
     rig->state = report->state;
     rig->epoch = report->epoch;
-    rig->is_former_running = report->is_former_running;
+    rig->is_previous_running = report->is_previous_running;
     rig->sessions_lost = report->sessions_lost;
     (void)snprintf(rig->error, sizeof rig->error, "%s", report->error == NULL ? "" : report->error);
     if (report->state_lost != NULL) (void)snprintf(rig->state_lost, sizeof rig->state_lost, "%s", report->state_lost);
     if (!needs_confirm) return;
-    rig->asked++;
+    rig->confirm_requests++;
     if (rig->confirms) host_confirm(rig->host, report->pipeline_id, report->epoch);
 }
 static void rig_open_with(struct rig *rig, enum host_link link, bool is_local)
@@ -42,38 +42,38 @@ void rig_open_local(struct rig *rig)
 {
     rig_open_with(rig, HOST_LINK_STANDALONE, true);
 }
-void rig_turn(struct rig *rig, uv_run_mode mode)
+void rig_run_loop(struct rig *rig, uv_run_mode mode)
 {
-    rig->is_in_turn = true;
+    rig->is_loop_running = true;
     (void)uv_run(&rig->loop, mode);
-    rig->is_in_turn = false;
+    rig->is_loop_running = false;
 }
 struct rig_wait {
     struct rig *rig;
     bool (*is_done)(struct rig *rig, void *arg);
     void *arg;
 };
-static bool is_over(void *arg)
+static bool check_condition(void *arg)
 {
     struct rig_wait *wait = arg;
-    wait->rig->is_in_turn = false;
+    wait->rig->is_loop_running = false;
     bool result = wait->is_done(wait->rig, wait->arg);
-    wait->rig->is_in_turn = true;
+    wait->rig->is_loop_running = true;
     return result;
 }
 static bool rig_until_within(struct rig *rig, bool (*is_done)(struct rig *rig, void *arg), void *arg, uint64_t timeout_ms)
 {
-    bool has_come = loop_until(&rig->loop, is_over, &(struct rig_wait){ rig, is_done, arg }, timeout_ms);
-    rig->is_in_turn = false;
-    return has_come;
+    bool is_in_time = loop_until(&rig->loop, check_condition, &(struct rig_wait){ rig, is_done, arg }, timeout_ms);
+    rig->is_loop_running = false;
+    return is_in_time;
 }
 bool rig_until(struct rig *rig, bool (*is_done)(struct rig *rig, void *arg), void *arg)
 {
-    bool has_come = rig_until_within(rig, is_done, arg, TEST_PATIENCE_MS);
-    if (!has_come)
-        fprintf(stderr, "timed out after %u ms; last report: %s, epoch %" PRIu64 ", error \"%s\"; %u reports, %u confirmation requests\n", TEST_PATIENCE_MS,
-                run_state_name(rig->state), rig->epoch, rig->error, rig->reports, rig->asked);
-    return has_come;
+    bool is_in_time = rig_until_within(rig, is_done, arg, TEST_TIMEOUT_MS);
+    if (!is_in_time)
+        fprintf(stderr, "timed out after %u ms; last report: %s, epoch %" PRIu64 ", error \"%s\"; %u reports, %u confirmation requests\n", TEST_TIMEOUT_MS,
+                run_state_name(rig->state), rig->epoch, rig->error, rig->reports, rig->confirm_requests);
+    return is_in_time;
 }
 static bool is_in_state(struct rig *rig, void *arg)
 {
@@ -106,7 +106,7 @@ void rig_close(struct rig *rig)
 {
     host_close(rig->host, on_closed, rig);
     INVARIANT(rig_until(rig, is_closed, NULL));
-    rig_turn(rig, UV_RUN_DEFAULT);
+    rig_run_loop(rig, UV_RUN_DEFAULT);
     INVARIANT(uv_loop_close(&rig->loop) == 0);
     metrics_free(rig->metrics);
     text_builder_free(&rig->outputs);
@@ -121,7 +121,7 @@ int rig_start(struct rig *rig, const struct rig_start *start)
     if (start->username != NULL) params[count++] = (struct named_text){ "username", start->username };
     if (start->password != NULL) params[count++] = (struct named_text){ "password", start->password };
     if (start->version != NULL) params[count++] = (struct named_text){ "version", start->version };
-    if (start->answer_ms != NULL) params[count++] = (struct named_text){ "answer_ms", start->answer_ms };
+    if (start->response_timeout_ms != NULL) params[count++] = (struct named_text){ "answer_ms", start->response_timeout_ms };
     if (start->keepalive != NULL) params[count++] = (struct named_text){ "keepalive", start->keepalive };
     if (start->window != NULL) params[count++] = (struct named_text){ "window", start->window };
     if (start->inflight != NULL) params[count++] = (struct named_text){ "inflight", start->inflight };
@@ -133,7 +133,7 @@ int rig_start(struct rig *rig, const struct rig_start *start)
     struct named_text sink_params[7] = { { "host", "127.0.0.1" }, { "port", sink_port }, { "client", rig_client } };
     uint32_t sink_count = 3;
     if (start->version != NULL) sink_params[sink_count++] = (struct named_text){ "version", start->version };
-    if (start->answer_ms != NULL) sink_params[sink_count++] = (struct named_text){ "answer_ms", start->answer_ms };
+    if (start->response_timeout_ms != NULL) sink_params[sink_count++] = (struct named_text){ "answer_ms", start->response_timeout_ms };
     if (start->sink_ca_file != NULL) {
         sink_params[sink_count++] = (struct named_text){ "tls", "true" };
         sink_params[sink_count++] = (struct named_text){ "ca_file", start->sink_ca_file };
@@ -141,15 +141,15 @@ int rig_start(struct rig *rig, const struct rig_start *start)
     struct connector_def connectors[] = {
         { .name = "mq", .type = "mqtt", .params = params, .params_count = count },
         { .name = "sink", .type = "mqtt", .params = sink_params, .params_count = sink_count } };
-    char former_port[8];
-    struct named_text former_params[ARRAY_COUNT(params)];
-    struct connector_def former_connectors[] = { connectors[0], connectors[1] };
-    if (start->former_broker != NULL) {
-        (void)snprintf(former_port, sizeof former_port, "%u", start->former_broker->port);
-        former_connectors[0].params = memcpy(former_params, params, sizeof params);
-        former_params[1] = (struct named_text){ "port", former_port };
+    char previous_port[8];
+    struct named_text previous_params[ARRAY_COUNT(params)];
+    struct connector_def previous_connectors[] = { connectors[0], connectors[1] };
+    if (start->previous_broker != NULL) {
+        (void)snprintf(previous_port, sizeof previous_port, "%u", start->previous_broker->port);
+        previous_connectors[0].params = memcpy(previous_params, params, sizeof params);
+        previous_params[1] = (struct named_text){ "port", previous_port };
     }
-    struct run_former former = { .source = start->former, .connectors = former_connectors, .connectors_count = start->sink == NULL ? 1 : 2,
+    struct run_previous previous = { .source = start->previous_source, .connectors = previous_connectors, .connectors_count = start->sink == NULL ? 1 : 2,
                                   .has_run = true };
     struct run_assignment spec = { .pipeline_id = start->id == NULL ? "p1" : start->id,
                               .group = "grp",
@@ -158,14 +158,14 @@ int rig_start(struct rig *rig, const struct rig_start *start)
                               .replica = start->replica,
                               .replicas = start->replicas,
                               .partition_key = start->partition_key,
-                              .cut = start->cut,
-                              .is_held = start->is_held,
-                              .must_reach = start->must_reach,
+                              .barrier = start->rescale,
+                              .is_paused = start->is_paused,
+                              .must_reach_brokers = start->must_reach,
                               .source = start->source,
                               .connectors = connectors,
                               .connectors_count = start->sink == NULL ? 1 : 2,
-                              .former = &former,
-                              .former_count = start->former != NULL,
+                              .previous = &previous,
+                              .previous_count = start->previous_source != NULL,
                               .dead_letter = { start->dead_letter_topic == NULL ? NULL : "mq", start->dead_letter_topic } };
     return host_start(rig->host, &spec);
 }

@@ -20,13 +20,13 @@ struct rig {
     struct host *host; /* NULL after rig_close(). */
     struct metrics *metrics;
     bool is_closed;
-    bool is_in_turn; /* True while the loop runs. The host may send reports only during that time. */
+    bool is_loop_running; /* True while the loop runs. The host may send reports only during that time. */
     bool confirms; /* If true, the rig confirms ownership on request, as a coordinator would. */
     uint32_t reports;
-    uint32_t asked; /* Number of reports with needs_confirm set. */
+    uint32_t confirm_requests; /* Number of reports with needs_confirm set. */
     enum run_state state; /* Run state in the last report. */
     uint64_t epoch;
-    bool is_former_running; /* True if the last report showed that the previous version is still running. */
+    bool is_previous_running; /* True if the last report showed that the previous version is still running. */
     char error[512];
     char state_lost[128]; /* The most recently reported reason for a state loss. */
     uint64_t sessions_lost; /* Number of lost broker sessions in the last report. */
@@ -40,7 +40,7 @@ void rig_open_local(struct rig *rig);
 void rig_close(struct rig *rig);
 /* Runs the loop until is_done() returns true. After TEST_TIMEOUT_MS, prints the last report and returns false. */
 bool rig_until(struct rig *rig, bool (*is_done)(struct rig *rig, void *arg), void *arg);
-void rig_turn(struct rig *rig, uv_run_mode mode);
+void rig_run_loop(struct rig *rig, uv_run_mode mode);
 bool rig_until_state(struct rig *rig, enum run_state state);
 /* Runs the loop for `ms` milliseconds. Use this to check that something does not happen. */
 void rig_run_ms(struct rig *rig, uint64_t ms);
@@ -57,14 +57,14 @@ struct rig_start {
     const char *sink_ca_file; /* If set, `sink` uses TLS. */
     const char *window, *inflight;
     const char *version; /* MQTT protocol version. */
-    const char *answer_ms, *keepalive;
-    bool is_held, must_reach;
+    const char *response_timeout_ms, *keepalive;
+    bool is_paused, must_reach;
     const char *dead_letter_topic; /* Dead letters are published through `mq`. */
     uint32_t replica, replicas;
     const char *partition_key;
-    struct run_cut cut;
-    const char *former; /* Source of the previous version. May be NULL if there is none or if this host ran it. */
-    const struct broker *former_broker; /* Broker of `mq` in the previous version. NULL if unchanged. */
+    struct run_barrier rescale;
+    const char *previous_source; /* Source of the previous version. May be NULL if there is none or if this host ran it. */
+    const struct broker *previous_broker; /* Broker of `mq` in the previous version. NULL if unchanged. */
 };
 int rig_start(struct rig *rig, const struct rig_start *start);
 bool rig_inject(struct rig *rig, const char *id, const char *type, const char *fields);

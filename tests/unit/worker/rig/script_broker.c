@@ -17,135 +17,135 @@
 static const uint8_t connack_5[] = { 0x20, 3, 0, 0, 0 }, connack_311[] = { 0x20, 2, 0, 0 }, connack_resumed[] = { 0x20, 2, 1, 0 };
 static const uint8_t refusal_5[] = { 0x20, 3, 0, 0x84, 0 };
 
-struct visitor {
+struct conn {
     struct script_broker *broker;
     int fd;
     struct bytes_buffer input;
     size_t length; /* Body length of the last packet read. */
     bool is_v5;
 };
-void socket_deafen(int fd, bool is_deaf)
+void socket_drop_incoming(int fd, bool is_dropping)
 {
-    struct sock_filter nothing = BPF_STMT(BPF_RET | BPF_K, 0);
-    struct sock_fprog program = { 1, &nothing };
+    struct sock_filter drop_all = BPF_STMT(BPF_RET | BPF_K, 0);
+    struct sock_fprog program = { 1, &drop_all };
     int none = 0;
-    int rc = is_deaf ? setsockopt(fd, SOL_SOCKET, SO_ATTACH_FILTER, &program, sizeof program)
+    int rc = is_dropping ? setsockopt(fd, SOL_SOCKET, SO_ATTACH_FILTER, &program, sizeof program)
                      : setsockopt(fd, SOL_SOCKET, SO_DETACH_FILTER, &none, sizeof none);
     INVARIANT(rc == 0);
 }
 /* Reads the next packet into `body` and returns its first header byte. Returns -1 if the client disconnects or the
  * connection must be closed. */
-static int visitor_packet(struct visitor *v, uint8_t body[256])
+static int conn_read_packet(struct conn *c, uint8_t body[256])
 {
     for (;;) {
         /* Test packets are short, so the Remaining Length fits in one byte. */
-        size_t length = v->input.length >= 2 ? v->input.data[1] : 0;
-        if (v->input.length >= 2 && v->input.length >= 2 + length) {
-            int first = v->input.data[0];
-            memcpy(body, v->input.data + 2, length);
-            v->length = length;
-            bytes_buffer_consume(&v->input, 2 + length);
+        size_t length = c->input.length >= 2 ? c->input.data[1] : 0;
+        if (c->input.length >= 2 && c->input.length >= 2 + length) {
+            int first = c->input.data[0];
+            memcpy(body, c->input.data + 2, length);
+            c->length = length;
+            bytes_buffer_consume(&c->input, 2 + length);
             return first;
         }
-        struct pollfd poller = { .fd = v->fd, .events = POLLIN };
-        if (atomic_load(&v->broker->is_stopping) || atomic_exchange(&v->broker->is_hanging_up, false)) return -1;
-        if (atomic_load(&v->broker->is_going_deaf)) {
-            socket_deafen(v->fd, true);
-            atomic_store(&v->broker->is_going_deaf, false);
+        struct pollfd poller = { .fd = c->fd, .events = POLLIN };
+        if (atomic_load(&c->broker->is_stopping) || atomic_exchange(&c->broker->should_disconnect, false)) return -1;
+        if (atomic_load(&c->broker->should_drop_packets)) {
+            socket_drop_incoming(c->fd, true);
+            atomic_store(&c->broker->should_drop_packets, false);
         }
         if (poll(&poller, 1, POLL_MS) <= 0) continue;
-        ssize_t got = recv(v->fd, bytes_buffer_reserve(&v->input, 4096), 4096, 0);
+        ssize_t got = recv(c->fd, bytes_buffer_reserve(&c->input, 4096), 4096, 0);
         if (got <= 0) return -1;
-        v->input.length += (size_t)got;
+        c->input.length += (size_t)got;
     }
 }
-static void visitor_send(const struct visitor *v, const uint8_t *data, size_t length)
+static void conn_send(const struct conn *c, const uint8_t *data, size_t length)
 {
-    if (length > 0) (void)!send(v->fd, data, length, MSG_NOSIGNAL);
+    if (length > 0) (void)!send(c->fd, data, length, MSG_NOSIGNAL);
 }
-static bool visitor_has(struct visitor *v, enum script_kind kind)
+static bool script_is(struct conn *c, enum script_kind kind)
 {
-    pthread_mutex_lock(&v->broker->mutex);
-    bool has = v->broker->kind == kind;
-    pthread_mutex_unlock(&v->broker->mutex);
+    pthread_mutex_lock(&c->broker->mutex);
+    bool has = c->broker->kind == kind;
+    pthread_mutex_unlock(&c->broker->mutex);
     return has;
 }
-static bool visitor_has_only_qos_1(struct visitor *v)
+static bool script_is_qos_1(struct conn *c)
 {
-    return visitor_has(v, SCRIPT_QOS_1) || visitor_has(v, SCRIPT_QOS_1_UNSAID);
+    return script_is(c, SCRIPT_QOS_1) || script_is(c, SCRIPT_QOS_1_UNANNOUNCED);
 }
-static void visitor_subscribed_at_qos_1(struct visitor *v, const uint8_t *body)
+static void handle_subscribe_qos_1(struct conn *c, const uint8_t *body)
 {
-    uint8_t suback[16] = { 0x90, 2, body[0], body[1] }, granted = visitor_has(v, SCRIPT_QOS_1) ? 1 : 2;
-    for (size_t at = 2; at + 2 < v->length && suback[1] < 14; at += 3u + body[at + 1]) suback[2 + suback[1]++] = granted;
-    visitor_send(v, suback, 2u + suback[1]);
+    uint8_t suback[16] = { 0x90, 2, body[0], body[1] }, granted = script_is(c, SCRIPT_QOS_1) ? 1 : 2;
+    for (size_t at = 2; at + 2 < c->length && suback[1] < 14; at += 3u + body[at + 1]) suback[2 + suback[1]++] = granted;
+    conn_send(c, suback, 2u + suback[1]);
 }
-static void visitor_published(struct visitor *v, const uint8_t *body)
+static void handle_publish(struct conn *c, const uint8_t *body)
 {
-    atomic_fetch_add(&v->broker->publications, 1);
+    atomic_fetch_add(&c->broker->publications, 1);
     const uint8_t *id = body + 2 + body[1];
-    if (visitor_has_only_qos_1(v)) visitor_send(v, (const uint8_t[]){ 0x40, 2, id[0], id[1] }, 4);
+    if (script_is_qos_1(c)) conn_send(c, (const uint8_t[]){ 0x40, 2, id[0], id[1] }, 4);
 }
-static void visitor_subscribed(const struct visitor *v, const uint8_t *body)
+static void handle_subscribe(const struct conn *c, const uint8_t *body)
 {
     uint8_t suback[] = { 0x90, 4, body[0], body[1], 0, 1 };
-    if (v->is_v5) {
-        visitor_send(v, suback, sizeof suback);
+    if (c->is_v5) {
+        conn_send(c, suback, sizeof suback);
         return;
     }
     suback[1] = 3, suback[4] = 1;
-    visitor_send(v, suback, sizeof suback - 1);
+    conn_send(c, suback, sizeof suback - 1);
 }
 /* Sends the scripted bytes if the current script is `when`. Returns true if the connection must then be closed. */
-static bool visitor_answer(struct visitor *v, enum script_kind when)
+static bool send_script(struct conn *c, enum script_kind when)
 {
-    struct script_broker *broker = v->broker;
+    struct script_broker *broker = c->broker;
     pthread_mutex_lock(&broker->mutex);
-    bool is_now = broker->kind == when, is_over = is_now && broker->is_closing_after;
-    if (is_now) visitor_send(v, broker->bytes, broker->bytes_count);
+    bool is_now = broker->kind == when, should_close = is_now && broker->is_closing_after;
+    if (is_now) conn_send(c, broker->bytes, broker->bytes_count);
     pthread_mutex_unlock(&broker->mutex);
-    return is_over;
+    return should_close;
 }
-static bool visitor_connect(struct visitor *v, const uint8_t *body)
+static bool handle_connect(struct conn *c, const uint8_t *body)
 {
-    v->is_v5 = body[6] == 5;
-    atomic_store(&v->broker->level, body[6]);
-    pthread_mutex_lock(&v->broker->mutex);
-    enum script_kind kind = v->broker->kind;
-    pthread_mutex_unlock(&v->broker->mutex);
-    if (kind == SCRIPT_BYTES) return visitor_answer(v, kind);
-    bool is_refused = v->is_v5 && (kind == SCRIPT_ONLY_311 || kind == SCRIPT_ONLY_311_HANGS_UP || visitor_has_only_qos_1(v));
-    if (is_refused && kind == SCRIPT_ONLY_311) visitor_send(v, refusal_5, sizeof refusal_5);
+    c->is_v5 = body[6] == 5;
+    atomic_store(&c->broker->level, body[6]);
+    pthread_mutex_lock(&c->broker->mutex);
+    enum script_kind kind = c->broker->kind;
+    pthread_mutex_unlock(&c->broker->mutex);
+    if (kind == SCRIPT_BYTES) return send_script(c, kind);
+    bool is_refused = c->is_v5 && (kind == SCRIPT_ONLY_311 || kind == SCRIPT_ONLY_311_DISCONNECTS || script_is_qos_1(c));
+    if (is_refused && kind == SCRIPT_ONLY_311) conn_send(c, refusal_5, sizeof refusal_5);
     if (is_refused) return true;
-    if (v->is_v5) visitor_send(v, connack_5, sizeof connack_5);
-    else if (visitor_has_only_qos_1(v) && v->broker->has_session) visitor_send(v, connack_resumed, sizeof connack_resumed);
-    else visitor_send(v, connack_311, sizeof connack_311);
-    v->broker->has_session = true;
-    return visitor_answer(v, SCRIPT_BYTES_AFTER_CONNACK);
+    if (c->is_v5) conn_send(c, connack_5, sizeof connack_5);
+    else if (script_is_qos_1(c) && c->broker->has_session) conn_send(c, connack_resumed, sizeof connack_resumed);
+    else conn_send(c, connack_311, sizeof connack_311);
+    c->broker->has_session = true;
+    return send_script(c, SCRIPT_BYTES_AFTER_CONNACK);
 }
-static void visitor_send_backlog(struct visitor *v)
+static void send_backlog(struct conn *c)
 {
-    (void)visitor_answer(v, SCRIPT_BACKLOG);
+    (void)send_script(c, SCRIPT_BACKLOG);
     (void)poll(NULL, 0, BACKLOG_PAUSE_MS);
 }
-static void serve(struct visitor *v)
+static void serve(struct conn *c)
 {
     static const uint8_t pong[] = { 0xd0, 0 };
     uint8_t body[256];
-    bool is_over = false;
-    for (int first; !is_over && (first = visitor_packet(v, body)) >= 0;) {
-        if (first == 0x10) is_over = visitor_connect(v, body);
+    bool should_close = false;
+    for (int first; !should_close && (first = conn_read_packet(c, body)) >= 0;) {
+        if (first == 0x10) should_close = handle_connect(c, body);
         if (first == 0x82) {
-            if (visitor_has(v, SCRIPT_BACKLOG)) visitor_send_backlog(v);
-            if (visitor_has_only_qos_1(v)) visitor_subscribed_at_qos_1(v, body);
-            else visitor_subscribed(v, body);
-            is_over = visitor_answer(v, SCRIPT_BYTES_AFTER_SUBACK) || visitor_answer(v, SCRIPT_QOS_1) || visitor_answer(v, SCRIPT_QOS_1_UNSAID);
+            if (script_is(c, SCRIPT_BACKLOG)) send_backlog(c);
+            if (script_is_qos_1(c)) handle_subscribe_qos_1(c, body);
+            else handle_subscribe(c, body);
+            should_close = send_script(c, SCRIPT_BYTES_AFTER_SUBACK) || send_script(c, SCRIPT_QOS_1) || send_script(c, SCRIPT_QOS_1_UNANNOUNCED);
         }
-        if (first == 0xc0 && !visitor_has(v, SCRIPT_MUTE)) visitor_send(v, pong, sizeof pong);
-        if (first == 0xc0) atomic_fetch_add(&v->broker->pings, 1);
-        if (first >> 4 == 3) visitor_published(v, body);
-        if (first >> 4 == 6) atomic_fetch_add(&v->broker->releases, 1);
-        if (first == 0xe0) is_over = true;
+        if (first == 0xc0 && !script_is(c, SCRIPT_MUTE)) conn_send(c, pong, sizeof pong);
+        if (first == 0xc0) atomic_fetch_add(&c->broker->pings, 1);
+        if (first >> 4 == 3) handle_publish(c, body);
+        if (first >> 4 == 6) atomic_fetch_add(&c->broker->releases, 1);
+        if (first == 0xe0) should_close = true;
     }
 }
 static void *run(void *arg)
@@ -154,11 +154,11 @@ static void *run(void *arg)
     while (!atomic_load(&broker->is_stopping)) {
         struct pollfd poller = { .fd = broker->listener, .events = POLLIN };
         if (poll(&poller, 1, POLL_MS) <= 0) continue;
-        struct visitor visitor = { .broker = broker, .fd = accept(broker->listener, NULL, NULL) };
+        struct conn conn = { .broker = broker, .fd = accept(broker->listener, NULL, NULL) };
         atomic_fetch_add(&broker->connections, 1);
-        serve(&visitor);
-        (void)close(visitor.fd);
-        bytes_buffer_free(&visitor.input);
+        serve(&conn);
+        (void)close(conn.fd);
+        bytes_buffer_free(&conn.input);
     }
     return NULL;
 }

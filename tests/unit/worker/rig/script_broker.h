@@ -14,13 +14,13 @@ enum script_kind {
     SCRIPT_BYTES_AFTER_CONNACK,
     SCRIPT_BYTES_AFTER_SUBACK,
     SCRIPT_ONLY_311, /* Refuses MQTT 5 with a CONNACK error and accepts MQTT 3.1.1. */
-    SCRIPT_ONLY_311_HANGS_UP, /* Refuses MQTT 5 by closing the connection and accepts MQTT 3.1.1. */
+    SCRIPT_ONLY_311_DISCONNECTS, /* Refuses MQTT 5 by closing the connection and accepts MQTT 3.1.1. */
     SCRIPT_BACKLOG, /* Sends `bytes`, pauses for over two seconds, then sends SUBACK. */
     SCRIPT_MUTE, /* Responds only to CONNECT and SUBSCRIBE. */
     /* Imitates RabbitMQ. Supports MQTT 3.1.1 with persistent sessions, grants QoS 1 and treats every publication as QoS
      * 1. */
     SCRIPT_QOS_1,
-    SCRIPT_QOS_1_UNSAID, /* Like SCRIPT_QOS_1, but claims to grant QoS 2. */
+    SCRIPT_QOS_1_UNANNOUNCED, /* Like SCRIPT_QOS_1, but claims to grant QoS 2. */
 };
 struct script_broker {
     uint16_t port;
@@ -33,9 +33,9 @@ struct script_broker {
     bool is_closing_after; /* If true, the broker disconnects after sending `bytes`. */
     bool has_session; /* True once a client has connected. Used only by the broker thread. */
     _Atomic bool is_stopping;
-    _Atomic bool is_hanging_up; /* Set this flag to close the current connection. The broker thread clears it. */
+    _Atomic bool should_disconnect; /* Set this flag to close the current connection. The broker thread clears it. */
     /* Set this flag to drop all incoming packets on the current connection. The broker thread clears it when done. */
-    _Atomic bool is_going_deaf;
+    _Atomic bool should_drop_packets;
     _Atomic uint32_t connections;
     _Atomic uint32_t pings;
     /* Number of PUBLISH packets received. Only the SCRIPT_QOS_1 variants acknowledge them. */
@@ -48,4 +48,4 @@ void script_broker_set(struct script_broker *broker, enum script_kind kind, stru
 void script_broker_close(struct script_broker *broker);
 /* Turns a filter on or off that drops the socket's incoming packets before TCP acknowledges them. This simulates a dead
  * host. */
-void socket_deafen(int fd, bool is_deaf);
+void socket_drop_incoming(int fd, bool is_dropping);
