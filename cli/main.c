@@ -3,10 +3,10 @@
 #include <stdio.h>
 #include <unistd.h>
 
-#include "cli/commands.h"
-#include "cli/input.h"
-#include "cli/screen.h"
-#include "cli/yaml.h"
+#include "cli/core/commands.h"
+#include "cli/core/input.h"
+#include "cli/ui/screen.h"
+#include "cli/core/yaml.h"
 #include "common/base/mem.h"
 #include "common/base/nearest.h"
 #include "common/base/version.h"
@@ -24,7 +24,7 @@ struct command_row {
 static const struct command_row rows[] = {
 #define X(row_name, row_alias, function, row_group, row_arguments, row_summary) \
     { .name = row_name, .alias = row_alias, .run = function, .group = row_group, .arguments = row_arguments, .summary = row_summary },
-#include "cli/commands.def"
+#include "cli/core/commands.def"
 #undef X
 };
 

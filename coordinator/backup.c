@@ -8,7 +8,7 @@
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
-#include "common/base/process_copy.h"
+#include "common/base/forked_child.h"
 #include "common/base/rng.h"
 #include "common/base/version.h"
 #include "coordinator/api/api_backup.h"

@@ -2,7 +2,7 @@
 #pragma once
 
 #include "common/base/metrics.h"
-#include "common/base/process_copy.h"
+#include "common/base/forked_child.h"
 #include "coordinator/api/api.h"
 #include "coordinator/control/liveness.h"
 #include "coordinator/node_config.h"

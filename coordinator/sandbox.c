@@ -9,7 +9,7 @@
 
 #include "common/base/file.h"
 #include "common/base/mem.h"
-#include "common/base/process_copy.h"
+#include "common/base/forked_child.h"
 
 struct sandbox {
     const struct backend_job *job;

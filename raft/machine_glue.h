@@ -7,7 +7,7 @@
 
 #include <raft.h>
 
-#include "common/base/process_copy.h"
+#include "common/base/forked_child.h"
 #include "raft/replog.h"
 
 struct machine_glue {

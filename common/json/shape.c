@@ -2,7 +2,7 @@
 #include "common/json/shape.h"
 
 #include "common/base/mem.h"
-#include "common/json/shape_take.h"
+#include "common/json/shape_extract.h"
 
 #define MISS_COST 16 /* Learning a shape costs about as much as reading this many messages. */
 #define PAUSE_MESSAGES 256u /* Number of messages that bypass the cache after its credit runs out. */

@@ -16,7 +16,7 @@
 #include "common/base/limits.h"
 #include "common/json/number.h"
 #include "common/json/shape.h"
-#include "common/json/shape_take.h"
+#include "common/json/shape_extract.h"
 
 /* ---- Pass 1: split the message into segments ---- */
 static inline uint64_t commas_of(struct block b, bool ignore_quotes, uint64_t *is_inside, uint64_t *quoted_commas)

@@ -256,7 +256,7 @@ static const struct {
     const char *word, *here;
 } foreign_names[] = {
 #define X(where, word, here) { where, word, here },
-#include "common/vpl/habits.def"
+#include "common/vpl/foreign_names.def"
 #undef X
 };
 

@@ -7,7 +7,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "common/base/process_copy.h"
+#include "common/base/forked_child.h"
 #include "common/net/loop.h"
 #include "coordinator/control/command.h"
 #include "coordinator/sessions/auth.h"

@@ -1,11 +1,11 @@
 /* Gives each simulated coordinator a disk and a data directory, and checks Raft's safety properties. This file replaces
- * raft/directory.c and common/base/process_copy.c, and intercepts replog_open() with the linker's --wrap option. */
+ * raft/directory.c and common/base/forked_child.c, and intercepts replog_open() with the linker's --wrap option. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "common/base/mem.h"
-#include "common/base/process_copy.h"
+#include "common/base/forked_child.h"
 #include "raft/directory.h"
 #include "raft/transport.h"
 #include "tests/sim/sim_wire.h"

@@ -3,7 +3,7 @@
 
 #include "common/base/mem.h"
 #include "common/json/number.h"
-#include "worker/engine/held.h"
+#include "worker/engine/retained.h"
 
 /* ---- Reading fields ---- */
 static struct value read_number(struct value v)

@@ -2,7 +2,7 @@
  * by `perun simulate`. An explanation copies the text passed to it and is not thread-safe. */
 #pragma once
 
-#include "common/base/fate.h"
+#include "common/base/outcome.h"
 #include "common/json/value.h"
 #include "worker/engine/pipeline.h"
 

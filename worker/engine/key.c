@@ -2,7 +2,7 @@
 #include "worker/engine/key.h"
 
 #include "common/base/limits.h"
-#include "worker/engine/held.h"
+#include "worker/engine/retained.h"
 #include "worker/engine/sort.h"
 
 #define INT_LIMIT 9223372036854775808.0                     /* 2^63 */

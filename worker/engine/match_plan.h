@@ -4,7 +4,7 @@
 #pragma once
 
 #include "worker/engine/event.h"
-#include "worker/engine/held.h"
+#include "worker/engine/retained.h"
 
 /* Maximum number of captures that are read once for all runs. Limited by a 64-bit mask. */
 #define MATCH_SHARED_MAX 64u

@@ -7,7 +7,7 @@
  * consists of retained values followed by raw bytes. The store owns its cells and is not thread-safe. */
 #pragma once
 
-#include "worker/engine/held.h"
+#include "worker/engine/retained.h"
 #include "worker/engine/key.h"
 
 #define STORE_NEVER INT64_MAX

@@ -3,7 +3,7 @@
  * Use these functions only on the pipeline's thread. */
 #pragma once
 
-#include "worker/engine/held.h"
+#include "worker/engine/retained.h"
 
 /* The largest n that is maintained incrementally. For a larger n, the window buffers all values and sorts them for each
  * result. One long list per pane would need far more memory than the values do. */

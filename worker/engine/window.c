@@ -13,7 +13,7 @@
 
 #include "common/base/mem.h"
 #include "worker/engine/aggregate.h"
-#include "worker/engine/held_event.h"
+#include "worker/engine/retained_event.h"
 
 #define GROUP_TAG '\xff' /* First byte of a group's key. No encoded value starts with this byte. */
 #define COMPACT_EXPIRED_MIN 64u

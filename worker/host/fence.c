@@ -4,9 +4,9 @@
 #include <inttypes.h>
 
 #include "common/base/log.h"
-#include "worker/host/follower_link.h"
+#include "worker/host/standby_link.h"
 #include "worker/host/journal.h"
-#include "worker/host/standby.h"
+#include "worker/host/primary.h"
 
 #define MARKS 8u
 #define DISCONNECTS_MAX 2u /* A single disconnect may be a coincidence. */

@@ -8,10 +8,10 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/connector/outbox.h"
-#include "worker/host/follower.h"
-#include "worker/host/follower_link.h"
-#include "worker/host/journal.h"
 #include "worker/host/standby.h"
+#include "worker/host/standby_link.h"
+#include "worker/host/journal.h"
+#include "worker/host/primary.h"
 #include "worker/mqtt/probe.h"
 
 #define CLOSE_TIMEOUT_MS 2000u

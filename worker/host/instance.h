@@ -12,11 +12,11 @@
 #include "worker/connector/data_thread.h"
 #include "worker/engine/pipeline.h"
 #include "worker/engine/gap_watch.h"
-#include "worker/host/broker_gate.h"
-#include "worker/host/cut.h"
+#include "worker/host/circuit_breaker.h"
+#include "worker/host/rescale.h"
 #include "worker/host/fence.h"
 #include "worker/host/host.h"
-#include "worker/host/recent.h"
+#include "worker/host/dedup_window.h"
 
 struct standby_link;
 struct standby_state;

@@ -7,10 +7,10 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/engine/key.h"
-#include "worker/host/follower.h"
+#include "worker/host/standby.h"
 #include "worker/host/journal.h"
 #include "worker/connector/outbox.h"
-#include "worker/host/standby.h"
+#include "worker/host/primary.h"
 #include "worker/host/trace.h"
 
 #define TAPS_WAITING_MAX 1000u

@@ -10,8 +10,8 @@
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
-#include "worker/host/follower.h"
-#include "worker/host/memory_copy.h"
+#include "worker/host/standby.h"
+#include "worker/host/fork_snapshot.h"
 
 #define JOURNAL_MAGIC UINT64_C(0x324c4e4a4e555250)       /* "PRUNJNL2" */
 /* The journal is compacted at this size, provided that it is at least four times as large as its snapshot. */

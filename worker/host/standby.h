@@ -1,42 +1,35 @@
-/* The primary's side of state replication (docs/adr/0013). The primary sends a snapshot to a standby on another worker,
- * followed by every input. Once the standby has caught up, the effects of an input are deferred until the standby
- * acknowledges that input. These effects are outputs, input acknowledgements and responses to injections.
+/* The standby's side of state replication (docs/adr/0013). A standby is an instance without connections whose engine
+ * processes the same records as the primary's. It buffers its outputs until the primary reports their delivery. After a
+ * takeover, it publishes the remaining outputs first. Journal recovery uses the same code.
  *
- * Data thread only. */
+ * The calling thread must have exclusive access to the instance. */
 #pragma once
 
 #include "worker/host/input_log.h"
 #include "worker/host/instance.h"
 
-struct standby_config {
-    struct run_standby standby; /* Copied. Epoch 0 means that there is no standby. */
-    uint32_t silence_ms;
-    bool is_unconfirmed; /* The worker dropped the standby without a coordinator's approval. */
-};
-/* Sets or removes the standby. Repeating the call with the same epoch has no effect. */
-void instance_set_standby(struct instance *instance, const struct standby_config *config);
-void primary_on_fence_clear(struct instance *instance); /* Callback from fence.c. */
-void primary_on_fenced(struct instance *instance);
-/* Stops replication and passes the deferred outputs to channel_on_undelivered. */
-void primary_close(struct instance *instance);
+struct standby_state;
 
-/* ---- Data path. Except for primary_is_deferring, primary_has_unacked and primary_on_connected, these functions
- * require instance->primary. ---- */
-/* Queues a record for the standby. Call before the engine processes the record. */
-void primary_replicate(struct instance *instance, const struct input_record *record);
-void primary_replicate_hash(struct instance *instance); /* Queues the output hash if it changed. Call between inputs. */
-/* Sends the queued records immediately if an output depends on them, and otherwise within a few milliseconds. */
-void primary_flush(struct instance *instance);
-bool primary_is_deferring(const struct instance *instance);
-bool primary_has_unacked(const struct instance *instance); /* True if the standby has not acknowledged all records. */
-bool primary_has_capacity(const struct instance *instance);
-void primary_defer_output(const struct channel *channel, const struct connection_publication *publication);
-void primary_defer_release(const struct channel *channel, uint64_t number);
-void primary_defer_ack(struct channel *channel, uint64_t ack, bool is_duplicate);
-/* Posts `response` to the control loop after the standby has acknowledged the current records. */
-void primary_defer_response(struct instance *instance, struct thread_task *response);
-/* Call whenever a channel connects, even without a standby. The new connection may have taken the session from a
- * standby that already took over. The channel is therefore muted until the standby responds again. */
-void primary_on_connected(struct channel *channel);
-/* Calls `fn` for each deferred output of the channel, oldest first. */
-void primary_each_deferred(const struct channel *channel, void (*fn)(void *arg, const struct connection_publication *publication), void *arg);
+/* Appends the records that initialize a standby or journal: the instance's state and its undelivered outputs. */
+void instance_write_snapshot(const struct instance *instance, struct bytes_buffer *out);
+/* Prepares the instance for the records of a new replication connection or a journal. The first record must be a
+ * snapshot. */
+void standby_start(struct instance *instance);
+/* Marks the instance as a live standby, which writes its own journal and compares its output hash with the
+ * primary's. */
+void standby_enable_journal(struct instance *instance);
+/* Applies a stream of records and buffers an incomplete last record. Sets *applied to the total number of applied
+ * records. On error, *why contains a message. ERR_STALE means that the outputs diverged from the primary's. Must run on
+ * the data thread once the journal is enabled. */
+MUST_CHECK int standby_apply(struct instance *instance, struct bytes bytes, uint64_t *applied, struct text_builder *why);
+bool standby_has_partial_record(const struct instance *instance); /* True if an incomplete record is buffered. */
+/* Returns the reason that the standby's state is unusable for a takeover, or NULL. */
+const char *standby_unusable_reason(const struct instance *instance);
+void standby_buffer_output(const struct channel *channel, const struct connection_publication *publication);
+/* Returns the channel's buffered outputs in the format of pending_output_read. */
+struct bytes standby_buffered_outputs(const struct instance *instance, uint32_t channel);
+/* Returns the replicated value of connection.unreleased_from, or 0 if it is unknown. */
+uint64_t standby_unreleased_from(const struct instance *instance, uint32_t channel);
+/* Completes a takeover by publishing the buffered outputs. The channels must be open. */
+void standby_promote(struct instance *instance);
+void standby_free(struct standby_state *standby, uint32_t channels_count);

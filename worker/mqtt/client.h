@@ -7,9 +7,9 @@
 #include "worker/connector/connector.h"
 #include "worker/connector/outbox.h"
 #include "worker/connector/tcp_link.h"
-#include "worker/mqtt/acceptance.h"
+#include "worker/mqtt/publish_limits.h"
 #include "worker/mqtt/codec.h"
-#include "worker/mqtt/once.h"
+#include "worker/mqtt/qos2.h"
 #include "worker/mqtt/options.h"
 #include "worker/mqtt/pace.h"
 

@@ -8,7 +8,7 @@
 
 #include "common/base/mem.h"
 #include "worker/connector/tcp_link.h"
-#include "worker/mqtt/acceptance.h"
+#include "worker/mqtt/publish_limits.h"
 #include "worker/mqtt/codec.h"
 #include "worker/mqtt/options.h"
 #include "worker/mqtt/paho_link.h"

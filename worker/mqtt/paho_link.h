@@ -8,7 +8,7 @@
 
 #include "worker/connector/connector.h"
 #include "worker/connector/outbox.h"
-#include "worker/mqtt/acceptance.h"
+#include "worker/mqtt/publish_limits.h"
 #include "worker/mqtt/options.h"
 #include "worker/mqtt/paho_queue.h"
 

@@ -1,7 +1,7 @@
 /* Tests how a standby applies replicated records and buffers outputs. The tests in tests/api cover replication between
  * real workers. */
 #include "tests/unit/test.h"
-#include "worker/host/follower.h"
+#include "worker/host/standby.h"
 #include "worker/host/input_log.h"
 
 #define THREES "stream Threes = Ev.from(mq, topic: \"in\").window(3).aggregate(sum: sum(n)).to(mq, topic: \"out\")"

@@ -1,0 +1,109 @@
+/* Synchronous client for the coordinator REST API. It sends one request at a time and tries the next server on failure.
+ * Use it from the main thread only.
+ *
+ * Paths are relative to /api/v1/cluster. Functions that return int return an enum exit_code, and print an error message
+ * when they fail. */
+#pragma once
+
+#include <stdio.h>
+
+#include "cli/core/commands.h"
+#include "common/base/rng.h"
+#include "common/json/value.h"
+#include "common/net/http_client.h"
+
+struct client_options {
+    struct option_list servers;
+    char *api_key;
+    char *tls_ca_cert;
+    char *tls_client_cert;
+    char *tls_client_key;
+    char *output;
+    double timeout;
+    double wait;
+    bool strong;
+};
+
+struct client {
+    const struct client_options *options; /* Borrowed. */
+    struct net_loop *loop;
+    size_t server_index; /* Index of the server that the next request tries first. */
+    struct rng rng;
+    /* Time since which the responding coordinator has had no leader. Empty if the last response was current. */
+    char stale_since[32];
+    uint64_t stale_at_ms; /* Monotonic time of the first stale response, or 0 if the last response was current. */
+    uint64_t wait_until_ms; /* Monotonic deadline of --wait, or 0 if the last write request covered the whole wait. */
+    const char *passphrase; /* Passphrase that encrypts a backup with secrets, or NULL. Borrowed. */
+    FILE *errors; /* Stream for error messages. This is stderr unless a command captures the messages. */
+};
+
+struct client_response {
+    unsigned status; /* HTTP status from the last server that responded. */
+    char *body; /* Owned and NUL-terminated. */
+    size_t length;
+    struct json *json; /* The parsed body, or NULL if the body is not JSON. Owned. */
+};
+
+/* Validates the options and initializes the client. On success, the caller must call client_close(). */
+int client_open(struct client *client, const struct client_options *options);
+/* Closes the client and returns exit_code. If the command succeeded but the last response was stale because there is no
+ * leader, prints a warning and returns EXIT_TIMEOUT instead. */
+int client_close(struct client *client, int exit_code);
+/* Starts an asynchronous request to one server, adding the URL and the common headers to `call`. Pass an empty
+ * idempotency_key to omit that header. */
+struct http_client_request *client_start(struct client *client, size_t server, const char *path, const char *idempotency_key, struct http_call call);
+/* Sends a request to each server in turn until one returns a final response. `body` may be NULL. Returns EXIT_OK for
+ * any HTTP status, and the caller must then free *out. Returns EXIT_NO_COORDINATOR or EXIT_TIMEOUT if no server
+ * responded. */
+int client_call(struct client *client, enum http_method method, const char *path, const char *body, struct client_response *out);
+/* Like client_call(), but also treats a status other than 2xx as an error. On error, *out does not need to be freed. */
+int client_call_checked(struct client *client, enum http_method method, const char *path, const char *body, struct client_response *out);
+/* Maps a response to an exit code without printing anything. Returns EXIT_OK for 2xx, EXIT_TIMEOUT if there was no
+ * leader or the leader failed during the request, and EXIT_FAILED otherwise. */
+int client_exit_code(const struct client_response *response);
+/* Prints an error response with a suggested fix. If `context` is not NULL, it is printed as a prefix to identify the
+ * affected object. */
+void client_print_error(const struct client *client, const struct client_response *response, const char *context);
+/* Prints one element of "diagnostics" with its severity, code, message and hint. The caller prints the source location
+ * first. */
+void client_print_diagnostic(FILE *to, const struct json *diagnostic);
+/* Starts the --wait period and returns the number of seconds that one request may wait on the server. The result is
+ * capped by the coordinator's limit and by --timeout. */
+double client_begin_wait(struct client *client);
+/* Returns true if --wait is too long for a single request and has not expired yet. */
+bool client_may_wait(const struct client *client);
+/* Polls a group until its deployment finishes or --wait expires. On entry, *response is the response to the write
+ * request, or zeroed. Each poll replaces it with the current state of the group. */
+int client_wait_for_group(struct client *client, const char *name, struct client_response *response);
+/* Polls a draining worker until it has no pipelines or --wait expires. Updates *remaining, the number of pipelines
+ * still on the worker. */
+int client_wait_for_worker(struct client *client, const char *name, unsigned *remaining);
+bool client_is_json_output(const struct client *client);
+void client_print_body(const struct client_response *response);
+void client_response_free(struct client_response *response);
+/* Reads every page of a list and calls `visit` for each item. `key` names the array in the response, for example
+ * "workers" for the path "/workers". */
+int client_each(struct client *client, const char *path, const char *key, void (*visit)(void *arg, const struct json *item), void *arg);
+/* Runs the event loop for `ms` milliseconds. */
+void client_pause(struct client *client, uint64_t ms);
+/* Percent-encodes `segment` and appends it to a URL path. */
+void client_append_segment(struct text_builder *path, const char *segment);
+/* Appends "/pipelines/GROUP/PIPELINE" to a URL path. */
+void client_append_pipeline(struct text_builder *path, const char *group, const char *pipeline);
+
+/* Describes a command that calls the coordinator API. */
+struct client_command {
+    const char *name;
+    /* Command-specific flags, or NULL. Their options struct must begin with a struct client_options. */
+    const struct option *rows;
+    size_t rows_count;
+    size_t arguments_count;
+    size_t optional_count; /* Number of trailing arguments that are optional. Omitted ones are passed as NULL. */
+    const char *usage; /* Error message for a wrong number of arguments. */
+    bool is_text_only; /* The command does not support JSON output. */
+    int (*execute)(struct client *client, char *const *arguments);
+};
+/* Parses the flags into *options, which must be zeroed, and calls command->execute with an open client. Frees the
+ * client and the options, and returns the exit code. */
+int client_run(const struct client_command *command, void *options, int argc, char **argv);
+

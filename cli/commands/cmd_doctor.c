@@ -1,0 +1,529 @@
+/* Implements `perun doctor`, which finds problems in the cluster and prints the impact and a fix for each. The possible
+ * findings are listed in findings.def.
+ *
+ * The API requests need only the viewer role. Disk, certificate and clock data comes directly from each node's /metrics
+ * endpoint, which needs no API key. */
+#include <stdlib.h>
+#include <time.h>
+
+#include "cli/client/client.h"
+#include "common/base/clock.h"
+#include "common/base/limits.h"
+#include "common/base/mem.h"
+#include "common/base/url.h"
+
+#define SUBJECTS_SHOWN 5u
+#define CONCURRENT_PROBES_MAX 100u /* Keeps concurrent probes below the limit on open files. */
+#define NODE_TIMEOUT_MS 3000u
+#define CERTIFICATE_DAYS 14 /* Same threshold as the PerunCertificateExpires alert. */
+#define DISK_LOW_BYTES 1e9 /* Same threshold as the PerunDiskFull alert. */
+#define CLOCK_SKEW_MS 1000 /* Tolerated clock skew, after allowing for request latency. */
+
+enum level { CRITICAL, WARNING, INFO, LEVELS };
+static const char *const level_names[LEVELS] = { "critical", "warning", "info" };
+
+enum finding_kind {
+#define X(kind, name, level, alert, problem, impact, fix) FOUND_##kind,
+#include "cli/commands/findings.def"
+#undef X
+};
+static const struct finding_text {
+    const char *name;
+    enum level level;
+    const char *alert, *problem, *impact, *fix;
+} texts[] = {
+#define X(kind, name, level, alert, problem, impact, fix) { #name, level, alert, problem, impact, fix },
+#include "cli/commands/findings.def"
+#undef X
+};
+
+struct finding {
+    const struct finding_text *text;
+    char *cause; /* Detail printed after the problem description, or NULL. Owned. */
+    uint64_t count; /* Total over all subjects, maintained by add_counted_finding(). */
+    struct map subjects; /* Set of the names of the affected objects. */
+};
+
+struct doctor {
+    struct client_options options;
+    bool has_run;
+    struct client *client;
+    struct map findings; /* Maps kind and cause to an owned struct finding. */
+    struct map skipped; /* Set of messages that describe the checks that could not run. */
+    struct node *nodes; /* Coordinators and workers whose metrics are fetched. */
+    size_t nodes_count, nodes_left;
+    bool is_batch_done; /* True once nodes_left reaches 0. */
+    uint64_t members, workers, pipelines;
+    const char *coordinator_url; /* Coordinator URL to use in suggested commands. Borrowed from the options. */
+};
+
+/* Records a finding. Subjects with the same kind and cause are merged into one finding. `cause` is optional, and
+ * `subject` is NULL for a cluster-wide problem. */
+static struct finding *add_finding(struct doctor *d, enum finding_kind kind, const char *subject, const char *cause)
+{
+    OWNED(text_builder) key = { 0 };
+    text_append_format(&key, "%d %s", (int)kind, cause == NULL ? "" : cause);
+    struct finding *finding = map_get(&d->findings, text_builder_view(&key));
+    if (finding == NULL) {
+        finding = mem_zalloc(sizeof *finding);
+        finding->text = &texts[kind];
+        finding->cause = cause == NULL ? NULL : mem_strdup(cause);
+        map_put(&d->findings, text_builder_view(&key), finding);
+    }
+    if (subject != NULL) map_put_cstr(&finding->subjects, subject, finding);
+    return finding;
+}
+
+static void add_counted_finding(struct doctor *d, enum finding_kind kind, const char *subject, uint64_t count, const char *unit)
+{
+    if (count == 0) return;
+    OWNED(text_builder) cause = { 0 };
+    struct finding *finding = add_finding(d, kind, subject, NULL);
+    finding->count += count;
+    text_append_format(&cause, "%llu %s%s%s", (unsigned long long)finding->count, unit, finding->count == 1 ? "" : "s",
+                       finding->subjects.count > 1 ? " in total" : "");
+    mem_replace(&finding->cause, text_builder_cstr(&cause));
+}
+
+/* Sends a GET request. On failure, records a skipped check and returns false. */
+static bool fetch(struct doctor *d, const char *path, struct client_response *out)
+{
+    char *reason = NULL;
+    size_t length = 0;
+    FILE *errors = d->client->errors;
+    d->client->errors = open_memstream(&reason, &length);
+    int exit_code = client_call_checked(d->client, HTTP_GET, path, NULL, out);
+    fclose(d->client->errors);
+    d->client->errors = errors;
+    if (exit_code != EXIT_OK) {
+        OWNED(text_builder) message = { 0 };
+        text_append_format(&message, "%s: %.*s", path + 1, TEXT_ARGS(text_trim(text_slice(reason, length))));
+        map_put_cstr(&d->skipped, text_builder_cstr(&message), d);
+    }
+    free(reason);
+    return exit_code == EXIT_OK;
+}
+
+/* ---- Disk, certificate and clock checks ---- */
+struct node {
+    struct doctor *doctor;
+    char *name; /* Both `name` and `address` are owned. */
+    char *address;
+    bool is_expected_up; /* False if the node was already reported as down. */
+    uint64_t requested_ms;
+    /* Lower and upper bound of the node's clock offset from the local clock. Both are 0 if the offset is unknown. */
+    int64_t clock_low_ms, clock_high_ms;
+};
+
+static void add_node(struct doctor *d, const char *kind, const char *id, const char *address, bool is_expected_up)
+{
+    if (!url_is_address(address)) return;
+    OWNED(text_builder) name = { 0 };
+    text_append_format(&name, "%s %s", kind, id);
+    d->nodes = mem_realloc_array(d->nodes, d->nodes_count + 1, sizeof *d->nodes);
+    d->nodes[d->nodes_count++] = (struct node){ .doctor = d, .name = text_builder_take(&name), .address = mem_strdup(address), .is_expected_up = is_expected_up };
+}
+
+static void check_certificate(struct node *node, double expiry_s)
+{
+    char at[CLOCK_RFC3339_BYTES];
+    int64_t left_ms = (int64_t)(expiry_s * 1000) - (int64_t)clock_wall_ms();
+    clock_format_rfc3339((int64_t)(expiry_s * 1000), at);
+    if (left_ms <= 0) add_finding(node->doctor, FOUND_CERTIFICATE_EXPIRED, node->name, at);
+    else if (left_ms < CERTIFICATE_DAYS * INT64_C(86400000)) add_finding(node->doctor, FOUND_CERTIFICATE_ENDS, node->name, at);
+}
+
+static void check_disk(struct node *node, double free_bytes)
+{
+    char cause[32];
+    snprintf(cause, sizeof cause, "%.0f MiB free", free_bytes / 1048576);
+    if (free_bytes < LIMIT_STORAGE_FREE_BYTES_MIN) add_finding(node->doctor, FOUND_DISK_FULL, node->name, cause);
+    else if (free_bytes < DISK_LOW_BYTES) add_finding(node->doctor, FOUND_DISK_LOW, node->name, cause);
+}
+
+static void check_metric(struct node *node, struct text line)
+{
+    struct text series = line, value = { 0 };
+    double number;
+    for (size_t i = line.length; i > 0 && value.data == NULL; i--)
+        if (line.data[i - 1] == ' ') {
+            series.length = i - 1;
+            value = text_slice(line.data + i, line.length - i);
+        }
+    if (text_parse_f64(value, &number) != 0) return;
+    if (text_starts_with(series, "perun_certificate_expiry_timestamp_seconds")) check_certificate(node, number);
+    else if (text_is(series, "perun_cluster_storage_bytes{kind=\"free\"}")) check_disk(node, number);
+    else if (text_is(series, "perun_cluster_raft_is_damaged") && number > 0) add_finding(node->doctor, FOUND_LOG_DAMAGED, node->name, NULL);
+}
+
+/* Estimates a node's clock offset from its Date header. The header has a resolution of one second and was generated at
+ * some point during the request. */
+static void estimate_clock_offset(struct node *node, const char *date)
+{
+    struct tm parts = { 0 };
+    if (date == NULL || strptime(date, "%a, %d %b %Y %H:%M:%S GMT", &parts) == NULL) return;
+    int64_t at_ms = (int64_t)timegm(&parts) * 1000;
+    node->clock_low_ms = at_ms - (int64_t)clock_wall_ms();
+    node->clock_high_ms = at_ms + 1000 - (int64_t)node->requested_ms;
+}
+
+static void on_node_response(void *arg, const struct http_response *response)
+{
+    struct node *node = arg;
+    struct doctor *d = node->doctor;
+    struct text line, rest = response->body;
+    if (response->error != 0 || response->status != 200) {
+        OWNED(text_builder) message = { 0 };
+        const char *reason = response->error_detail != NULL ? response->error_detail : response->error != 0 ? err_text(response->error) : "unexpected HTTP status";
+        text_append_format(&message, "disk, certificate and clock checks for %s: %s is unreachable from this host (%s)", node->name, node->address, reason);
+        if (node->is_expected_up) map_put_cstr(&d->skipped, text_builder_cstr(&message), d);
+    } else {
+        estimate_clock_offset(node, http_response_header(response, "date"));
+        for (bool more = true; more;) {
+            more = text_cut(rest, '\n', &line, &rest);
+            check_metric(node, line);
+        }
+    }
+    d->is_batch_done = --d->nodes_left == 0;
+}
+
+static void compare_clocks(struct doctor *d)
+{
+    const struct node *behind = NULL, *ahead = NULL;
+    for (const struct node *node = d->nodes; node < d->nodes + d->nodes_count; node++) {
+        if (node->clock_high_ms == 0 && node->clock_low_ms == 0) continue;
+        if (behind == NULL || node->clock_high_ms < behind->clock_high_ms) behind = node;
+        if (ahead == NULL || node->clock_low_ms > ahead->clock_low_ms) ahead = node;
+    }
+    if (behind == NULL || ahead->clock_low_ms - behind->clock_high_ms < CLOCK_SKEW_MS) return;
+    OWNED(text_builder) cause = { 0 };
+    text_append_format(&cause, "%s is %lld s ahead of %s", ahead->name, (long long)(ahead->clock_low_ms - behind->clock_high_ms + 999) / 1000, behind->name);
+    add_finding(d, FOUND_CLOCKS_APART, NULL, text_builder_cstr(&cause));
+}
+
+static void probe_nodes(struct doctor *d)
+{
+    uint64_t timeout_ms = (uint64_t)(d->options.timeout * 1000);
+    if (timeout_ms > NODE_TIMEOUT_MS) timeout_ms = NODE_TIMEOUT_MS;
+    for (size_t at = 0; at < d->nodes_count; at += CONCURRENT_PROBES_MAX) {
+        d->nodes_left = d->nodes_count - at < CONCURRENT_PROBES_MAX ? d->nodes_count - at : CONCURRENT_PROBES_MAX;
+        d->is_batch_done = false;
+        for (struct node *node = d->nodes + at, *end = node + d->nodes_left; node < end; node++) {
+            OWNED(text_builder) url = { 0 };
+            text_append_format(&url, "%s%smetrics", node->address, text_ends_with(text_of(node->address), "/") ? "" : "/");
+            node->requested_ms = clock_wall_ms();
+            http_client_start(d->client->loop, &(struct http_call){ .method = HTTP_GET, .url = text_builder_cstr(&url), .timeout_ms = (uint32_t)timeout_ms,
+                                                                    .on_done = on_node_response, .arg = node });
+        }
+        int rc = net_loop_run_until(d->client->loop, &d->is_batch_done, timeout_ms + 5000);
+        INVARIANT(rc == 0); /* Each request has its own, shorter timeout. */
+    }
+    compare_clocks(d);
+}
+
+/* ---- Coordinator checks ---- */
+static void check_member(struct doctor *d, const struct json *m, const char *version)
+{
+    char id[24], cause[64];
+    const char *status = json_text_or(m, "status", ""), *address = json_text_or(m, "address", "");
+    bool is_unreachable = strcmp(status, "UNREACHABLE") == 0;
+    snprintf(id, sizeof id, "%llu", (unsigned long long)json_u64_or(m, "node_id", 0));
+    if (is_unreachable) add_finding(d, FOUND_COORDINATOR_DOWN, id, address);
+    snprintf(cause, sizeof cause, "%llu entries behind", (unsigned long long)json_u64_or(m, "lag", 0));
+    if (strcmp(status, "CATCHING_UP") == 0 && strcmp(json_text_or(m, "role", ""), "voter") == 0) add_finding(d, FOUND_COORDINATOR_BEHIND, id, cause);
+    if (!is_unreachable && version != NULL && strcmp(json_text_or(m, "version", version), version) != 0) {
+        OWNED(text_builder) name = { 0 };
+        text_append_format(&name, "coordinator %s", id);
+        add_finding(d, FOUND_VERSIONS_DIFFER, text_builder_cstr(&name), json_text_or(m, "version", ""));
+    }
+    add_node(d, "coordinator", id, address, !is_unreachable);
+}
+
+static const char *version_of_leader(const struct json *members)
+{
+    for (const struct json *m = json_first(json_get(members, "members")); m != NULL; m = json_next(m))
+        if (json_bool_or(m, "is_leader", false)) return json_text_or(m, "version", NULL);
+    return NULL;
+}
+
+static void check_members(struct doctor *d, const struct json *members)
+{
+    const char *version = version_of_leader(members);
+    const char *since = d->client->stale_since;
+    uint64_t voters = 0;
+    OWNED(text_builder) cause = { 0 };
+    text_append_format(&cause, "since %s", since);
+    if (!json_is(json_get(members, "leader_id"), JSON_NUMBER)) add_finding(d, FOUND_NO_LEADER, NULL, since[0] == '\0' ? NULL : text_builder_cstr(&cause));
+    for (const struct json *m = json_first(json_get(members, "members")); m != NULL; m = json_next(m)) {
+        check_member(d, m, version);
+        voters += strcmp(json_text_or(m, "role", ""), "voter") == 0;
+        d->members++;
+    }
+    if (voters == 1) add_finding(d, FOUND_ONE_COORDINATOR, NULL, NULL);
+    if (voters == 2) add_finding(d, FOUND_TWO_COORDINATORS, NULL, NULL);
+}
+
+static bool is_loopback(const char *address)
+{
+    struct url url;
+    if (url_parse(&url, address, URL_HTTP, NULL) != 0) return false;
+    return strncmp(url.host, "127.", 4) == 0 || strcmp(url.host, "::1") == 0 || strcmp(url.host, "localhost") == 0;
+}
+
+/* Checks whether an API that is exposed to other hosts accepts a request without an API key. */
+static void check_authentication(struct doctor *d, const struct json *members)
+{
+    const char *address = NULL;
+    for (const struct json *m = json_first(json_get(members, "members")); m != NULL && address == NULL; m = json_next(m))
+        if (!is_loopback(json_text_or(m, "address", ""))) address = json_text_or(m, "address", "");
+    if (address == NULL && is_loopback(d->coordinator_url)) return;
+    OWNED(client_response) response = { 0 };
+    char *key = d->options.api_key;
+    d->options.api_key = NULL;
+    int exit_code = client_call(d->client, HTTP_GET, "/summary", NULL, &response);
+    d->options.api_key = key;
+    if (exit_code == EXIT_OK && response.status == 200) add_finding(d, FOUND_OPEN_API, NULL, address == NULL ? d->coordinator_url : address);
+}
+
+/* ---- Worker checks ---- */
+struct workers {
+    struct doctor *doctor;
+    const char *version; /* The leader's software version, or NULL. */
+    const struct json *losses; /* The worker_lost history events, oldest first. */
+    uint64_t ready, free_capacity; /* Number of ready workers, and how many more pipelines they can run in total. */
+    uint64_t busiest_count, busiest_free_capacity; /* Pipeline count and free capacity of the worker with the most pipelines. */
+    char busiest_id[LIMIT_NAME_BYTES_MAX + 1];
+};
+
+/* Returns the reason in the worker's latest worker_lost event, or `reason` if the history has no such event. */
+static const char *loss_reason(const struct workers *workers, const char *id, const char *reason)
+{
+    for (const struct json *loss = json_first(workers->losses); loss != NULL; loss = json_next(loss))
+        if (strcmp(json_text_or(json_get(loss, "subject"), "id", ""), id) == 0) reason = json_text_or(loss, "why", reason);
+    return reason;
+}
+
+static void check_worker(void *arg, const struct json *w)
+{
+    struct workers *workers = arg;
+    struct doctor *d = workers->doctor;
+    const char *id = json_text_or(w, "id", ""), *status = json_text_or(w, "status", ""), *version = json_text_or(w, "version", "");
+    uint64_t running = json_count(json_get(w, "assigned_pipelines")), capacity = json_u64_or(w, "max_pipelines", 0), free_capacity = capacity > running ? capacity - running : 0;
+    bool is_ready = strcmp(status, "ready") == 0;
+    d->workers++;
+    bool is_lost = strcmp(status, "unhealthy") == 0 || strcmp(status, "dead") == 0;
+    if (is_lost) add_finding(d, FOUND_WORKER_LOST, id, loss_reason(workers, id, json_text_or(w, "status_reason", NULL)));
+    if (strcmp(status, "draining") == 0) add_finding(d, FOUND_WORKER_DRAINING, id, NULL);
+    if (json_bool_or(w, "flapping", false)) add_finding(d, FOUND_WORKER_FLAPPING, id, NULL);
+    if (!is_ready) return;
+    OWNED(text_builder) name = { 0 };
+    text_append_format(&name, "worker %s", id);
+    bool has_version_mismatch = workers->version != NULL && strcmp(version, workers->version) != 0;
+    if (has_version_mismatch) add_finding(d, FOUND_VERSIONS_DIFFER, text_builder_cstr(&name), version);
+    if (strcmp(json_text_or(w, "transport", "ws"), "rest") == 0) add_finding(d, FOUND_WORKER_NO_WEBSOCKET, id, NULL);
+    if (free_capacity == 0) add_counted_finding(d, FOUND_WORKER_FULL, id, capacity, "pipeline");
+    add_node(d, "worker", id, json_text_or(w, "address", ""), true);
+    workers->ready++;
+    workers->free_capacity += free_capacity;
+    if (running < workers->busiest_count) return;
+    workers->busiest_count = running;
+    workers->busiest_free_capacity = free_capacity;
+    snprintf(workers->busiest_id, sizeof workers->busiest_id, "%s", id);
+}
+
+static void check_workers(struct doctor *d, const char *version)
+{
+    OWNED(client_response) losses = { 0 };
+    struct workers workers = { .doctor = d, .version = version };
+    if (fetch(d, "/events?kind=worker_lost&last=1000", &losses)) workers.losses = json_get(losses.json, "events");
+    if (client_each(d->client, "/workers", "workers", check_worker, &workers) != EXIT_OK) {
+        map_put_cstr(&d->skipped, "workers", d);
+        return;
+    }
+    if (workers.ready == 0) add_finding(d, FOUND_NO_WORKER, NULL, NULL);
+    if (workers.ready == 1) add_finding(d, FOUND_ONE_WORKER, NULL, workers.busiest_id);
+    uint64_t failover_capacity = workers.free_capacity - workers.busiest_free_capacity;
+    if (workers.ready > 1 && workers.busiest_count > failover_capacity) add_counted_finding(d, FOUND_NO_ROOM, workers.busiest_id, workers.busiest_count - failover_capacity, "pipeline");
+}
+
+/* ---- Pipeline checks ---- */
+static void check_pipeline(struct doctor *d, const char *group, const struct json *p)
+{
+    OWNED(text_builder) name = { 0 };
+    text_append_format(&name, "%s/%s", group, json_text_or(p, "name", ""));
+    const char *path = text_builder_cstr(&name), *status = json_text_or(p, "status", ""), *error = json_text_or(p, "error", NULL);
+    const struct json *standby = json_get(p, "standby");
+    d->pipelines++;
+    if (strcmp(status, "Running") != 0) {
+        bool has_worker = json_text_or(p, "worker_id", "")[0] != '\0', is_waiting = strcmp(status, "Deploying") == 0;
+        if (strcmp(status, "Quarantined") == 0) add_finding(d, FOUND_PIPELINE_QUARANTINED, path, error);
+        else if (strcmp(status, "Migrating") == 0 || (error == NULL && is_waiting)) add_finding(d, FOUND_PIPELINE_STARTING, path, NULL);
+        else add_finding(d, !has_worker ? FOUND_PIPELINE_UNPLACED : is_waiting ? FOUND_CONNECTOR_DOWN : FOUND_PIPELINE_FAILED, path, error);
+    } else if (json_is(standby, JSON_OBJECT) && !json_bool_or(standby, "in_sync", false)) {
+        bool has_standby = json_text_or(standby, "worker_id", NULL) != NULL;
+        add_finding(d, has_standby ? FOUND_STANDBY_COPYING : FOUND_STANDBY_MISSING, path, json_text_or(standby, "reason", NULL));
+    }
+}
+
+static void check_pipelines(struct doctor *d)
+{
+    OWNED(client_response) response = { 0 };
+    if (!fetch(d, "/topology", &response)) return;
+    for (const struct json *group = json_first(json_get(response.json, "groups")); group != NULL; group = json_next(group))
+        for (const struct json *p = json_first(json_get(group, "pipelines")); p != NULL; p = json_next(p))
+            check_pipeline(d, json_text_or(group, "group_name", ""), p);
+}
+
+static void check_counters(struct doctor *d)
+{
+    OWNED(client_response) response = { 0 };
+    if (!fetch(d, "/metrics", &response)) return;
+    for (const struct json *p = json_first(json_get(response.json, "pipelines")); p != NULL; p = json_next(p)) {
+        OWNED(text_builder) name = { 0 };
+        text_append_format(&name, "%s/%s", json_text_or(p, "group", ""), json_text_or(p, "pipeline_name", ""));
+        const char *path = text_builder_cstr(&name);
+        add_counted_finding(d, FOUND_DEAD_LETTERS, path, json_u64_or(p, "rejected", 0), "input");
+        add_counted_finding(d, FOUND_INPUTS_MISSING, path, json_u64_or(p, "missing", 0), "input");
+        add_counted_finding(d, FOUND_EVENTS_LOST, path, json_u64_or(p, "lost", 0), "event");
+        add_counted_finding(d, FOUND_SESSION_LOST, path, json_u64_or(p, "sessions_lost", 0), "time");
+        for (const struct json *health = json_first(json_get(p, "connector_health")); health != NULL; health = json_next(health)) {
+            const char *unsupported = json_text_or(health, "outputs_lack", NULL);
+            if (unsupported != NULL) add_finding(d, FOUND_OUTPUT_REDUCED, path, unsupported);
+        }
+    }
+}
+
+/* ---- Output ---- */
+/* Appends the suggested fix and expands its placeholder. {} becomes the first subject, or the coordinator URL for a
+ * cluster-wide finding. A pipeline is written as two arguments, GROUP PIPELINE. */
+static void append_fix(struct text_builder *out, const struct doctor *d, const struct finding *finding)
+{
+    size_t position = 0;
+    const struct map_entry *first = map_next(&finding->subjects, &position);
+    const char *fix = finding->text->fix, *at = strchr(fix, '{');
+    struct text group, pipeline;
+    if (at == NULL) {
+        text_append_cstr(out, fix);
+        return;
+    }
+    text_append(out, text_slice(fix, (size_t)(at - fix)));
+    if (first == NULL) text_append_cstr(out, d->coordinator_url);
+    else if (!text_cut(text_of(first->key), '/', &group, &pipeline)) text_append_cstr(out, first->key);
+    else if (at[1] != '}') text_append(out, group);
+    else text_append_format(out, "%.*s %.*s", TEXT_ARGS(group), TEXT_ARGS(pipeline));
+    text_append_cstr(out, strchr(at, '}') + 1);
+}
+
+static void print_finding(const struct doctor *d, const struct finding *finding)
+{
+    const struct finding_text *text = finding->text;
+    OWNED(text_builder) subjects = { 0 }, fix = { 0 };
+    size_t count = 0;
+    MAP_EACH(entry, &finding->subjects) {
+        if (count++ < SUBJECTS_SHOWN) text_append_format(&subjects, "%s%s", count == 1 ? "" : ", ", entry->key);
+    }
+    if (count > SUBJECTS_SHOWN) text_append_format(&subjects, " and %zu more", count - SUBJECTS_SHOWN);
+    append_fix(&fix, d, finding);
+    printf("%-8s  %s%s%s", level_names[text->level], text_builder_cstr(&subjects), count == 0 ? "" : ": ", text->problem);
+    printf(finding->cause == NULL ? "\n" : ": %s\n", finding->cause);
+    printf("  impact  %s\n     fix  %s\n", text->impact, text_builder_cstr(&fix));
+    if (text->alert[0] != '\0') printf("     see  %s in docs/operations/runbooks.md\n", text->alert);
+    putchar('\n');
+}
+
+static void print_findings(const struct doctor *d, const size_t *counts)
+{
+    for (enum level level = CRITICAL; level < LEVELS; level++)
+        MAP_EACH(entry, &d->findings)
+            if (((struct finding *)entry->value)->text->level == level) print_finding(d, entry->value);
+    MAP_EACH(entry, &d->skipped) printf("skipped   %s\n", entry->key);
+    if (d->findings.count == 0) printf("no problems found");
+    else printf("critical %zu, warning %zu, info %zu", counts[CRITICAL], counts[WARNING], counts[INFO]);
+    printf(" (coordinators %llu, workers %llu, pipelines %llu)\n", (unsigned long long)d->members, (unsigned long long)d->workers,
+           (unsigned long long)d->pipelines);
+}
+
+static void put_finding(struct json_writer *w, const struct doctor *d, const struct finding *finding)
+{
+    OWNED(text_builder) fix = { 0 };
+    append_fix(&fix, d, finding);
+    json_begin_object(w);
+    json_field_cstr(w, "kind", finding->text->name);
+    json_field_cstr(w, "level", level_names[finding->text->level]);
+    json_field_cstr(w, "what", finding->text->problem);
+    json_field_cstr(w, "cause", finding->cause);
+    json_field_array(w, "subjects");
+    MAP_EACH(entry, &finding->subjects) json_put_cstr(w, entry->key);
+    json_end_array(w);
+    json_field_cstr(w, "users", finding->text->impact);
+    json_field_text(w, "mend", text_builder_view(&fix));
+    json_field_cstr(w, "alert", finding->text->alert[0] == '\0' ? NULL : finding->text->alert);
+    json_end_object(w);
+}
+
+static void print_json(const struct doctor *d)
+{
+    OWNED(text_builder) out = { 0 };
+    struct json_writer w = json_writer_of(&out);
+    json_begin_object(&w);
+    json_field_array(&w, "findings");
+    for (enum level level = CRITICAL; level < LEVELS; level++)
+        MAP_EACH(entry, &d->findings)
+            if (((struct finding *)entry->value)->text->level == level) put_finding(&w, d, entry->value);
+    json_end_array(&w);
+    json_field_array(&w, "not_seen");
+    MAP_EACH(entry, &d->skipped) json_put_cstr(&w, entry->key);
+    json_end_array(&w);
+    json_end_object(&w);
+    puts(text_builder_cstr(&out));
+}
+
+static void doctor_free(struct doctor *d)
+{
+    MAP_EACH(entry, &d->findings) {
+        struct finding *finding = entry->value;
+        map_free(&finding->subjects);
+        free(finding->cause);
+        free(finding);
+    }
+    for (size_t i = 0; i < d->nodes_count; i++) {
+        free(d->nodes[i].name);
+        free(d->nodes[i].address);
+    }
+    free(d->nodes);
+    map_free(&d->findings);
+    map_free(&d->skipped);
+}
+
+static int execute(struct client *client, char *const *arguments)
+{
+    struct doctor *d = container_of(client->options, struct doctor, options);
+    OWNED(client_response) members = { 0 };
+    size_t counts[LEVELS] = { 0 };
+    (void)arguments;
+    d->client = client;
+    int exit_code = client_call_checked(client, HTTP_GET, "/members", NULL, &members);
+    if (exit_code != EXIT_OK) return exit_code;
+    d->has_run = true;
+    d->coordinator_url = client->options->servers.items[client->server_index];
+    check_members(d, members.json);
+    check_authentication(d, members.json);
+    check_workers(d, version_of_leader(members.json));
+    check_pipelines(d);
+    check_counters(d);
+    probe_nodes(d);
+    MAP_EACH(entry, &d->findings) counts[((struct finding *)entry->value)->text->level]++;
+    if (client_is_json_output(client)) print_json(d);
+    else print_findings(d, counts);
+    doctor_free(d);
+    return counts[CRITICAL] + counts[WARNING] > 0 ? EXIT_FAILED : EXIT_OK;
+}
+
+int cmd_doctor(int argc, char **argv)
+{
+    static const struct client_command command = { .name = "doctor", .usage = "this command takes no arguments", .execute = execute };
+    struct doctor doctor = { 0 };
+    int exit_code = client_run(&command, &doctor, argc, argv);
+    /* Use a distinct exit code if the checks could not run, so that scripts do not mistake this for a result. */
+    return exit_code == EXIT_OK || doctor.has_run ? exit_code : EXIT_USAGE;
+}

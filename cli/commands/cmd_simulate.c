@@ -1,0 +1,642 @@
+/* Implements `perun simulate`, which replays a file of events through a program on a virtual clock. It opens no
+ * connections or sinks. */
+#include <errno.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <unistd.h>
+
+#include "cli/core/commands.h"
+#include "cli/core/input.h"
+#include "cli/local/known_connectors.h"
+#include "cli/local/lines.h"
+#include "cli/local/missing_fields.h"
+#include "cli/local/program_file.h"
+#include "cli/ui/progress.h"
+#include "cli/ui/screen.h"
+#include "cli/commands/simulate.h"
+#include "common/base/clock.h"
+#include "common/base/limits.h"
+#include "common/base/rng.h"
+#include "common/json/number.h"
+#include "common/json/scan.h"
+#include "common/json/value.h"
+#include "common/net/base64.h"
+#include "common/wire/evt.h"
+#include "worker/engine/explanation.h"
+
+
+#define PROGRESS_EVENTS 1024u /* Number of events between progress bar updates. */
+#define BAD_LINES_SHOWN 20u
+
+struct simulate_options {
+#define X(field, names, kind, fallback, help) OPTION_FIELD(field, kind)
+#include "cli/commands/simulate_options.def"
+#undef X
+    struct known_connectors_options known;
+};
+static const struct option option_rows[] = {
+#define X(field, names, kind, fallback, help) OPTION_ROW(struct simulate_options, field, names, kind, fallback, help)
+#include "cli/commands/simulate_options.def"
+#include "cli/local/known_connectors.def"
+#undef X
+};
+
+struct discarded { /* Counts the events that were discarded for one cause (rejected, unrouted or late). */
+    uint64_t count;
+    uint64_t first; /* Position of the first such event in the input. */
+    struct text_builder reason;
+};
+
+struct simulation {
+    const struct simulate_options *options;
+    const char *command; /* Command name to use in error messages. */
+    const struct json *checkpoint; /* State of a deployed pipeline to start from, or NULL. */
+    struct program_file file;
+    struct pipeline_options pipeline;
+    struct lines lines;
+    struct progress progress;
+    int64_t start_ms;
+    uint64_t bad_lines; /* Number of input lines that could not be parsed. */
+    uint64_t now_ms;
+    uint64_t events;
+    uint64_t outputs;
+    struct discarded rejected;
+    struct discarded unrouted;
+    struct discarded late;
+    struct missing_fields missing;
+    struct explanation explanation; /* Explains the outcome of the current event. Used with -v. */
+    int write_errno; /* errno of a failed write to stdout, or 0. */
+    /* Callback argument of the pipeline. The extra indirection lets a takeover redirect the callbacks to another
+     * simulation. */
+    struct simulation **callback_target;
+    struct simulation *standby; /* Second simulation that processes the same inputs silently, or NULL. */
+    bool is_standby;
+    struct bytes_buffer recorded; /* Outputs and outcomes since the primary and the standby were last compared. */
+    bool has_diverged; /* The primary and the standby produced different outputs or state. */
+    bool is_embedded; /* Called by `perun test` or `perun why`, which print no statistics. */
+};
+
+/* ---- Signals: the first signal stops reading input, and the second terminates the process ---- */
+static volatile sig_atomic_t is_interrupted;
+
+static void on_signal(int signal_number)
+{
+    (void)signal_number;
+    is_interrupted = 1;
+}
+
+static void catch_signals(void)
+{
+    struct sigaction action = { .sa_handler = on_signal, .sa_flags = (int)SA_RESETHAND };
+    sigaction(SIGINT, &action, NULL);
+    sigaction(SIGTERM, &action, NULL);
+    signal(SIGPIPE, SIG_IGN); /* Report a closed pipe as a write error. */
+}
+
+/* ---- Outputs ---- */
+static void print_output(const struct simulation *s, struct text topic, struct bytes payload)
+{
+    if (s->options->is_quiet) return;
+    if (s->options->has_topic) {
+        if (topic.length > 0) fwrite_unlocked(topic.data, 1, topic.length, stdout);
+        else putchar_unlocked('-');
+        putchar_unlocked('\t');
+    }
+    fwrite_unlocked(payload.data, 1, payload.length, stdout);
+    putchar_unlocked('\n');
+}
+
+static bool is_compared(const struct simulation *s) { return UNLIKELY(s->standby != NULL || s->is_standby); }
+
+static void record_text(struct simulation *s, struct text text)
+{
+    bytes_buffer_append(&s->recorded, &text.length, sizeof text.length);
+    bytes_buffer_append(&s->recorded, text.data, text.length);
+}
+
+static void record_output(struct simulation *s, const struct pipeline_output *output)
+{
+    int64_t numbers[] = { output->kind, output->level, output->connector, output->time_ms, output->qos, output->retain, output->is_original };
+    bytes_buffer_append(&s->recorded, numbers, sizeof numbers);
+    record_text(s, output->stream);
+    record_text(s, output->topic);
+    record_text(s, output->event_type);
+    record_text(s, text_slice((const char *)output->payload.data, output->payload.length));
+}
+
+static void on_output(void *self, const struct pipeline_output *output)
+{
+    struct simulation *s = *(struct simulation **)self;
+    if (is_compared(s)) record_output(s, output);
+    if (s->is_standby) return;
+    if (output->kind == PIPELINE_OUTPUT_LINE) {
+        fflush(stdout);
+        progress_clear(&s->progress);
+        fwrite(output->payload.data, 1, output->payload.length, stderr);
+        fputc('\n', stderr);
+        return;
+    }
+    s->outputs++;
+    if (s->options->is_verbose) explanation_add_output(&s->explanation, output);
+    print_output(s, output->topic, output->payload);
+}
+
+static void on_reason(void *self, const struct pipeline_reason *reason)
+{
+    struct simulation *s = *(struct simulation **)self;
+    if (!s->is_standby) explanation_add_reason(&s->explanation, reason);
+}
+
+/* ---- Virtual clock and state ---- */
+static void advance(struct simulation *s, int64_t to_ms)
+{
+    if (to_ms <= (int64_t)s->now_ms) return;
+    s->now_ms = (uint64_t)to_ms;
+    pipeline_advance(s->file.pipeline, s->now_ms);
+    explanation_clear(&s->explanation); /* Do not attribute timer outputs to the next event. */
+    pipeline_batch_end(s->file.pipeline);
+}
+
+/* Creates a new pipeline and loads the serialized `state` into it. */
+static void create_from_state(struct simulation *s, const struct bytes_buffer *state)
+{
+    struct text_builder reset_reason = { 0 };
+    OWNED(diag_list) why = { 0 };
+    s->pipeline.self = s->callback_target;
+    int rc = pipeline_create(&s->file.pipeline, s->file.program, &s->pipeline, &why);
+    INVARIANT(rc == 0); /* Creating a pipeline from this program has already succeeded once. */
+    rc = pipeline_read_state(s->file.pipeline, bytes_buffer_view(state), &reset_reason);
+    INVARIANT(rc == 0 && reset_reason.length == 0);
+}
+
+/* Loads the state from a response of the checkpoint API. `name` identifies the checkpoint in error messages. */
+static int load_checkpoint(struct simulation *s, const struct json *checkpoint, const char *name)
+{
+    OWNED(bytes_buffer) state = { 0 };
+    OWNED(text_builder) reset_reason = { 0 };
+    struct text encoded;
+    if (json_as_text(json_get(json_get(checkpoint, "checkpoint"), "state"), &encoded) != 0 || base64_read(encoded, &state) != 0) {
+        fprintf(stderr, "perun %s: %s is not a checkpoint; create one with POST /api/v1/cluster/pipelines/GROUP/PIPELINE/checkpoint\n", s->command, name);
+        return EXIT_FAILED;
+    }
+    if (pipeline_read_state(s->file.pipeline, bytes_buffer_view(&state), &reset_reason) != 0) {
+        fprintf(stderr, "perun %s: %s: %s is corrupt or was written by a different version of perun\n", s->command, name, s->checkpoint == NULL ? "the file" : "the checkpoint");
+        return EXIT_FAILED;
+    }
+    if (reset_reason.length > 0)
+        fprintf(stderr, "perun %s: state was reset because the checkpoint is from a different program: %s\n", s->command, text_builder_cstr(&reset_reason));
+    return EXIT_OK;
+}
+
+static int load_checkpoint_file(struct simulation *s, const char *path)
+{
+    OWNED(text_builder) source = { 0 };
+    struct json *root = NULL;
+    struct json_error why;
+    if (input_read(path, INPUT_BYTES_MAX, &source) != 0) return EXIT_FAILED;
+    if (json_parse(&root, text_builder_view(&source), &why) != 0) root = NULL;
+    int exit_code = load_checkpoint(s, root, path);
+    json_free(root);
+    return exit_code;
+}
+
+/* ---- Standby: a second engine processes the same inputs and must match the primary ---- */
+static void start_standby(struct simulation *s, struct simulation *standby)
+{
+    OWNED(bytes_buffer) state = { 0 };
+    *standby->callback_target = standby;
+    standby->file.program = s->file.program;
+    standby->pipeline = s->pipeline;
+    standby->pipeline.seed++; /* Use a different seed to verify that results do not depend on it. */
+    standby->start_ms = s->start_ms;
+    standby->now_ms = s->now_ms;
+    pipeline_write_state(s->file.pipeline, &state);
+    create_from_state(standby, &state);
+    s->standby = standby;
+}
+
+static void stop_standby(struct simulation *s)
+{
+    if (s->standby == NULL) return;
+    pipeline_free(s->standby->file.pipeline);
+    bytes_buffer_free(&s->standby->recorded);
+    bytes_buffer_free(&s->recorded);
+}
+
+/* Promotes the standby's pipeline after the primary's pipeline was freed, and swaps their callback arguments. The
+ * caller must then create a new pipeline for `standby`. */
+static void take_over(struct simulation *s, struct simulation *standby)
+{
+    struct simulation **callback_target = s->callback_target;
+    s->file.pipeline = standby->file.pipeline;
+    s->callback_target = standby->callback_target;
+    *s->callback_target = s;
+    standby->callback_target = callback_target;
+    *standby->callback_target = standby;
+}
+
+static bool is_same(const struct bytes_buffer *a, const struct bytes_buffer *b)
+{
+    return a->length == b->length && (a->length == 0 || memcmp(a->data, b->data, a->length) == 0);
+}
+
+static void compare_with_standby(struct simulation *s, const char *when)
+{
+    struct simulation *f = s->standby;
+    OWNED(bytes_buffer) primary_state = { 0 }, standby_state = { 0 };
+    pipeline_write_state(s->file.pipeline, &primary_state);
+    pipeline_write_state(f->file.pipeline, &standby_state);
+    bool has_same_outputs = is_same(&s->recorded, &f->recorded);
+    s->has_diverged = !has_same_outputs || !is_same(&primary_state, &standby_state);
+    if (s->has_diverged) {
+        fflush(stdout);
+        progress_clear(&s->progress);
+        fprintf(stderr, "perun simulate: %s event %" PRIu64 ", the standby %s\n", when, s->events,
+                has_same_outputs ? "has different state than the primary" : "produced different outputs than the primary");
+    }
+    s->recorded.length = f->recorded.length = 0;
+}
+
+static void restart(struct simulation *s)
+{
+    OWNED(bytes_buffer) state = { 0 };
+    pipeline_write_state(s->file.pipeline, &state);
+    pipeline_free(s->file.pipeline);
+    if (UNLIKELY(s->standby != NULL)) take_over(s, s->standby);
+    create_from_state(s->standby == NULL ? s : s->standby, &state);
+}
+
+/* Handles the end of the input according to --end. "run-out" advances the clock until no timers remain, and "flush"
+ * emits all pending results immediately. */
+static void end_of_input(struct simulation *s)
+{
+    struct pipeline *pipeline = s->file.pipeline;
+    if (strcmp(s->options->end, "flush") == 0) pipeline_flush(pipeline);
+    while (strcmp(s->options->end, "run-out") == 0 && !is_interrupted && pipeline_fire_next_timer(pipeline)) pipeline_batch_end(pipeline);
+    fflush(stdout);
+    if (s->standby == NULL) return;
+    end_of_input(s->standby);
+    compare_with_standby(s, "at the end of the input, after");
+}
+
+static struct scan_value lookup_path(struct text object, const char *path)
+{
+    struct text rest = text_of(path), name;
+    struct scan_value at = { .kind = SCAN_OBJECT, .text = object };
+    bool has_more = true;
+    while (has_more && at.kind == SCAN_OBJECT) {
+        has_more = text_cut(rest, '.', &name, &rest);
+        at = scan_member(at.text, name);
+    }
+    return has_more ? (struct scan_value){ .kind = SCAN_MISSING } : at;
+}
+
+static void advance_by_field(struct simulation *s, struct text json)
+{
+    struct scan_value object, field;
+    int64_t ms;
+    if (scan_document(json, &object) != SCAN_OK || object.kind != SCAN_OBJECT) return;
+    field = lookup_path(object.text, s->options->time);
+    if (field.kind == SCAN_MISSING && (object = scan_member(object.text, TEXT("data"))).kind == SCAN_OBJECT)
+        field = lookup_path(object.text, s->options->time);
+    if (field.kind == SCAN_STRING && clock_parse_time(field.text, 0, &ms) == 0) advance(s, ms);
+    if (field.kind != SCAN_NUMBER) return;
+    struct number number = number_parse(field.text);
+    if (number.kind == NUMBER_INT && number.i <= CLOCK_MS_MAX) advance(s, number.i);
+    else if (number.kind == NUMBER_FLOAT && number.f > 0 && number.f <= (double)CLOCK_MS_MAX) advance(s, (int64_t)number.f);
+}
+
+/* ---- Inputs ---- */
+static void count_discarded(const struct simulation *s, struct discarded *discarded, const struct pipeline_result *result)
+{
+    if (s->is_standby || discarded->count++ > 0) return;
+    discarded->first = s->events;
+    if (result->is_late) text_append_cstr(&discarded->reason, "the clock had already passed the event's timestamp");
+    else explanation_append_cause(result, &discarded->reason);
+    screen_sanitize(&discarded->reason);
+}
+
+static void finish_input(struct simulation *s, const struct pipeline_result *result)
+{
+    if (UNLIKELY(result->is_late)) count_discarded(s, &s->late, result);
+    if (is_compared(s)) bytes_buffer_append(&s->recorded, &result->outcome, sizeof result->outcome);
+    if (UNLIKELY(result->outcome == PIPELINE_REJECTED)) {
+        count_discarded(s, &s->rejected, result);
+        /* Dead letters have the same size limit as other outputs. */
+        if (result->dead_letter_topic.length > 0 && result->rejected.length <= LIMIT_PAYLOAD_BYTES_MAX) {
+            s->outputs++;
+            print_output(s, result->dead_letter_topic, result->rejected);
+        }
+    }
+    if (UNLIKELY(result->outcome == PIPELINE_UNROUTED)) count_discarded(s, &s->unrouted, result);
+    if (s->options->is_verbose) {
+        fflush(stdout); /* Print the event's outputs before its outcome. */
+        progress_clear(&s->progress);
+        OWNED(text_builder) line = { 0 };
+        explanation_append_line(&s->explanation, result, &line);
+        explanation_clear(&s->explanation);
+        screen_sanitize(&line);
+        fprintf(stderr, "event %" PRIu64 ": %s\n", s->events, text_builder_cstr(&line));
+    }
+    pipeline_batch_end(s->file.pipeline);
+}
+
+/* Processes every event in a message, which may contain more than one. */
+static void finish_inputs(struct simulation *s, struct pipeline_result *result)
+{
+    finish_input(s, result);
+    while (result->has_more) {
+        pipeline_next(s->file.pipeline, result);
+        finish_input(s, result);
+    }
+}
+
+static void input_on_topic(struct simulation *s, struct text topic, struct text payload)
+{
+    struct pipeline_result result = { .outcome = PIPELINE_UNROUTED, .reason = EXPLANATION_NO_SOURCE };
+    bool is_routed = false;
+    for (uint32_t c = 0; c < s->file.program->connectors_count; c++) {
+        if (!pipeline_is_subscribed(s->file.pipeline, c, topic)) continue;
+        is_routed = true;
+        pipeline_input(s->file.pipeline, c, topic, bytes_of(payload.data, payload.length), s->now_ms, &result);
+        finish_inputs(s, &result);
+    }
+    if (!is_routed) finish_input(s, &result);
+}
+
+/* Returns the MQTT payload for an event. The `Type { ... }` syntax is converted to a JSON object with an event_type
+ * field. */
+static struct text event_payload(struct arena *arena, const struct evt_event *event)
+{
+    if (event->type.length == 0) return event->fields;
+    OWNED(text_builder) json = { 0 };
+    text_append_format(&json, "{\"event_type\":\"%.*s\"", TEXT_ARGS(event->type));
+    if (text_trim(text_slice(event->fields.data + 1, event->fields.length - 2)).length > 0) text_append_char(&json, ',');
+    text_append(&json, text_slice(event->fields.data + 1, event->fields.length - 1));
+    return arena_text(arena, text_builder_view(&json));
+}
+
+static void run_event(struct simulation *s, struct arena *arena, const struct evt_event *event)
+{
+    struct pipeline_result result;
+    struct bytes fields = bytes_of(event->fields.data, event->fields.length);
+    s->events++;
+    if (UNLIKELY(event->has_time)) advance(s, s->start_ms + (int64_t)event->time_ms);
+    if (UNLIKELY(s->options->time != NULL)) advance_by_field(s, event->fields);
+    if (event->topic.length > 0) {
+        input_on_topic(s, event->topic, event_payload(arena, event));
+        return;
+    }
+    if (event->type.length > 0) pipeline_inject(s->file.pipeline, event->type, fields, s->now_ms, &result);
+    else pipeline_input(s->file.pipeline, PIPELINE_INJECTED, text_slice(NULL, 0), fields, s->now_ms, &result);
+    finish_inputs(s, &result);
+}
+
+static void run_line(struct simulation *s, struct arena *arena, const struct evt_event *event)
+{
+    run_event(s, arena, event);
+    if (UNLIKELY(s->standby != NULL)) {
+        run_event(s->standby, arena, event);
+        compare_with_standby(s, "at");
+    }
+    if (UNLIKELY(s->options->restart_every > 0 && s->events % s->options->restart_every == 0)) restart(s);
+}
+
+/* Removes the first line from *ahead and passes it to the pipeline for prefetching. */
+static void prefetch_line(struct simulation *s, struct text *ahead)
+{
+    struct text line;
+    (void)text_cut(*ahead, '\n', &line, ahead);
+    if (line.length > 0) pipeline_prefetch(s->file.pipeline, bytes_of(line.data, line.length));
+}
+
+/* Processes one block of input lines. Stops early on a signal or if the standby diverges. */
+static void run_block(struct simulation *s, struct evt_reader *reader, struct arena *arena)
+{
+    struct evt_event event;
+    struct evt_error why;
+    struct text ahead = pipeline_should_prefetch(s->file.pipeline) ? reader->rest : text_slice(NULL, 0);
+    int rc;
+    for (unsigned i = 0; i < PIPELINE_PREFETCH_DISTANCE; i++) prefetch_line(s, &ahead);
+    while (!is_interrupted && !s->has_diverged && (rc = evt_next(reader, arena, &event, &why)) != ERR_NOT_FOUND) {
+        if (ahead.length > 0) prefetch_line(s, &ahead);
+        if (LIKELY(rc == 0)) {
+            run_line(s, arena, &event);
+        } else {
+            progress_clear(&s->progress);
+            if (s->bad_lines++ < BAD_LINES_SHOWN) fprintf(stderr, "perun %s: %s:%u: %s\n", s->command, s->options->events, why.line, why.message);
+        }
+        arena_reset(arena);
+        if (s->events % PROGRESS_EVENTS == 0)
+            progress_update(&s->progress, "events", s->events, s->lines.bytes_read - reader->rest.length, s->lines.bytes_total);
+    }
+}
+
+static int run_events(struct simulation *s)
+{
+    struct evt_reader reader = { .allows_malformed = true };
+    OWNED(arena) arena = { 0 };
+    int rc = 0;
+    while (!s->has_diverged && (rc = lines_next(&s->lines, &reader.rest)) == 0 && !ferror(stdout)) {
+        missing_fields_scan(&s->missing, reader.rest);
+        run_block(s, &reader, &arena);
+        /* The input is a pipe or terminal, so flush before a read that may block. */
+        if (s->lines.bytes_total == 0) fflush(stdout);
+        /* errno is still that of the failed write, because successful calls have not changed it. */
+        if (ferror(stdout)) s->write_errno = errno;
+    }
+    progress_clear(&s->progress);
+    if (s->bad_lines > BAD_LINES_SHOWN)
+        fprintf(stderr, "perun %s: %s: %" PRIu64 " more lines are not valid events\n", s->command, s->options->events, s->bad_lines - BAD_LINES_SHOWN);
+    return rc == ERR_IO || s->bad_lines > 0 ? EXIT_FAILED : EXIT_OK;
+}
+
+/* ---- Discarded events ---- */
+/* Summarizes discarded events, so that missing outputs are explained even without -v. */
+static void print_discarded(const struct simulation *s, const char *outcome, const struct discarded *discarded)
+{
+    if (s->options->is_verbose || discarded->count == 0) return;
+    fprintf(stderr, "%s: %" PRIu64 ", first at event %" PRIu64 ": %.*s (use -v to list all)\n", outcome, discarded->count, discarded->first,
+            TEXT_ARGS(text_builder_view(&discarded->reason)));
+}
+
+/* ---- Runtime limits, reported under the same names as in the worker's log ---- */
+#define LIMIT_PREFIX "the program reached limits: "
+
+static void print_limit(const char *name, uint64_t count, const char *meaning)
+{
+    if (count > 0) fprintf(stderr, LIMIT_PREFIX "%s=%" PRIu64 " (%s)\n", name, count, meaning);
+}
+
+static void print_evaluations(const struct simulation *s)
+{
+    static const char *const meaning = "too many steps, iterations, calls or values, so the result was null or omitted";
+    const struct pipeline *pipeline = s->file.pipeline;
+    /* Errors outside any stream, for example in the `time:` expression of a source. */
+    uint64_t outside_streams = pipeline_counters(pipeline)->errors_eval;
+    for (uint32_t i = 0; i < pipeline_streams_count(pipeline); i++) {
+        uint64_t count = pipeline_stream_errors(pipeline, i);
+        outside_streams -= count;
+        if (count > 0) fprintf(stderr, LIMIT_PREFIX "stream=%.*s evaluations=%" PRIu64 " (%s)\n", TEXT_ARGS(s->file.program->streams[i].name), count, meaning);
+    }
+    print_limit("evaluations", outside_streams, meaning);
+}
+
+static void print_evictions(struct pipeline *pipeline)
+{
+    if (pipeline_measure(pipeline) == 0) return;
+    for (uint32_t i = 0; i < pipeline_operators_count(pipeline); i++) {
+        struct pipeline_operator operator = pipeline_operator(pipeline, i);
+        if (operator.evicted == 0) continue;
+        fprintf(stderr, LIMIT_PREFIX "stream=%.*s operator=\"%u %s\" forgotten=%" PRIu64 " (entries were evicted at the operator's state limit, so results may be wrong)\n",
+                TEXT_ARGS(operator.stream), operator.position, operator.name, operator.evicted);
+    }
+}
+
+static void print_limits(const struct simulation *s)
+{
+    const struct pipeline_counters *c = pipeline_counters(s->file.pipeline);
+    print_evaluations(s);
+    print_evictions(s->file.pipeline);
+    print_limit("outputs_without_topic", c->outputs_dropped_topic, "dropped because the topic was invalid or contained a null or nested value");
+    print_limit("outputs_too_large", c->outputs_dropped_size, "dropped");
+    print_limit("events_early", c->events_early, "the event-time buffer was full, so the oldest events were processed early");
+}
+
+/* ---- Summary and command entry point ---- */
+static void print_mismatches(const struct simulation *s)
+{
+    struct pipeline_mismatch found;
+    /* After a restart, the current pipeline has seen only part of the input. */
+    if (s->options->restart_every > 0) return;
+    while (pipeline_next_mismatch(s->file.pipeline, &found)) {
+        OWNED(text_builder) line = { 0 };
+        text_append_format(&line, "`%.*s` accepted no message: it expects the type `%.*s` and received `%.*s` (",
+                           TEXT_ARGS(found.stream), TEXT_ARGS(found.expected), TEXT_ARGS(found.received));
+        program_append_type_fix(&line, found.stream, found.received);
+        screen_sanitize(&line);
+        fprintf(stderr, "%s)\n", text_builder_cstr(&line));
+    }
+}
+
+static void print_summary(const struct simulation *s, uint64_t start_ns)
+{
+    double seconds = (double)(clock_monotonic_ns() - start_ns) / 1e9;
+    double rate = seconds > 0 ? (double)s->events / seconds : 0;
+    print_discarded(s, "rejected", &s->rejected);
+    print_discarded(s, "not taken", &s->unrouted);
+    print_discarded(s, "late", &s->late);
+    print_mismatches(s);
+    print_limits(s);
+    if (s->events > 0) missing_fields_print(&s->missing);
+    if (s->checkpoint != NULL && s->events + s->bad_lines == 0) fprintf(stderr, "perun why: %s contains no events\n", s->options->events);
+    if (s->is_embedded) return;
+    /* Keep stdout valid NDJSON, unless --quiet suppresses the outputs. */
+    FILE *out = s->options->is_quiet ? stdout : stderr;
+    fprintf(out, "Events processed: %" PRIu64 "\nOutput events emitted: %" PRIu64 "\nEvent rate: %.0f events/s\n", s->events, s->outputs, rate);
+    fflush(stdout);
+    fprintf(stderr, "simulate: events=%" PRIu64 " outputs=%" PRIu64 " rejected=%" PRIu64 " late=%" PRIu64 " seconds=%.3f rate=%.0f\n", s->events,
+            s->outputs, s->rejected.count, s->late.count, seconds, rate);
+}
+
+/* Flushes stdout and returns exit_code. Returns EXIT_FAILED instead if a write failed, the run was interrupted or the
+ * standby diverged. */
+static int finish(struct simulation *s, int exit_code)
+{
+    if (fflush(stdout) != 0 && s->write_errno == 0) s->write_errno = errno;
+    bool is_written = s->write_errno == 0 && !ferror(stdout);
+    if (!is_written) fprintf(stderr, "perun %s: cannot write the outputs: %s\n", s->command, strerror(s->write_errno));
+    if (is_interrupted) fprintf(stderr, "perun %s: interrupted before the end of %s\n", s->command, s->options->events);
+    return is_written && !is_interrupted && !s->has_diverged ? exit_code : EXIT_FAILED;
+}
+
+static int run_program(struct simulation *s)
+{
+    static char buffer[1u << 16];
+    /* The buffer is static because stdout uses it until the process exits. */
+    (void)setvbuf(stdout, buffer, _IOFBF, sizeof buffer);
+    program_file_print(&s->file);
+    if (s->file.pipeline == NULL) return EXIT_FAILED;
+    if (s->options->state != NULL && load_checkpoint_file(s, s->options->state) != EXIT_OK) return EXIT_FAILED;
+    if (s->checkpoint != NULL && load_checkpoint(s, s->checkpoint, s->options->program) != EXIT_OK) return EXIT_FAILED;
+    if (lines_open(&s->lines, s->options->events, &is_interrupted) != 0) return EXIT_FAILED;
+    if (s->options->is_verbose && !s->is_embedded) fprintf(stderr, "program: %u streams\n", pipeline_streams_count(s->file.pipeline));
+    uint64_t start_ns = clock_monotonic_ns();
+    progress_begin(&s->progress, s->options->is_quiet || !isatty(STDOUT_FILENO));
+    /* Start the timers at the --start time. */
+    if (s->options->time == NULL) pipeline_advance(s->file.pipeline, s->now_ms);
+    struct simulate_options silent = { .is_quiet = true, .time = s->options->time, .end = s->options->end };
+    struct simulation standby = { .options = &silent, .callback_target = &(struct simulation *){ NULL }, .is_standby = true };
+    if (s->options->has_follower) start_standby(s, &standby);
+    missing_fields_open(&s->missing, s->file.program);
+    int exit_code = run_events(s);
+    if (!s->has_diverged) end_of_input(s);
+    stop_standby(s);
+    exit_code = finish(s, exit_code);
+    print_summary(s, start_ns);
+    missing_fields_close(&s->missing);
+    explanation_free(&s->explanation);
+    text_builder_free(&s->rejected.reason);
+    text_builder_free(&s->unrouted.reason);
+    text_builder_free(&s->late.reason);
+    return exit_code;
+}
+
+static int simulate(const struct simulate_options *options, const struct simulate_context *context)
+{
+    bool is_deployed = context != NULL && context->source != NULL;
+    struct simulation s = { .options = options, .command = is_deployed ? "why" : "simulate", .checkpoint = is_deployed ? context->checkpoint : NULL,
+                            .callback_target = &(struct simulation *){ &s }, .is_embedded = context != NULL };
+    s.pipeline = (struct pipeline_options){ .on_output = on_output, .self = s.callback_target, .log_lines_per_s_max = UINT32_MAX, .is_replay = true,
+                                            .seed = rng_seed_from_system() };
+    if (clock_parse_time(text_of(options->start), 0, &s.start_ms) != 0 || s.start_ms < 0)
+        return command_usage("simulate", "--start must be a time in 1970 or later, such as 2026-03-01T10:00:00Z");
+    s.now_ms = (uint64_t)s.start_ms;
+    if (options->has_reasons) s.pipeline.on_reason = on_reason;
+    if (context != NULL) {
+        s.pipeline.replica = context->replica;
+        s.pipeline.replicas = context->replicas;
+        s.pipeline.partition_key = context->partition_key;
+        s.pipeline.is_inject_broadcast = true;
+    }
+    OWNED(known_connectors) known = { 0 };
+    struct vpl_options vpl = context == NULL ? (struct vpl_options){ 0 } : context->vpl;
+    vpl.mode = VPL_SIMULATE;
+    vpl.has_clauses = options->has_reasons;
+    int exit_code = context == NULL ? known_connectors_load(&known, &options->known, &vpl) : EXIT_OK;
+    if (is_deployed) program_file_compile(&s.file, options->program, text_of(context->source), &vpl, &s.pipeline);
+    else if (exit_code == EXIT_OK && !program_file_load(&s.file, options->program, &vpl, &s.pipeline)) exit_code = EXIT_FAILED;
+    if (exit_code != EXIT_OK) return exit_code;
+    catch_signals();
+    exit_code = run_program(&s);
+    lines_close(&s.lines);
+    program_file_free(&s.file);
+    return exit_code;
+}
+
+static bool is_valid_end_mode(const char *end)
+{
+    return strcmp(end, "run-out") == 0 || strcmp(end, "flush") == 0 || strcmp(end, "drop") == 0;
+}
+
+int simulate_with(int argc, char **argv, const struct simulate_context *context)
+{
+    struct simulate_options options = { 0 };
+    OWNED(option_rest) rest = { 0 };
+    int exit_code = EXIT_OK;
+    if (!command_options("simulate", option_rows, ARRAY_COUNT(option_rows), &options, argc, argv, &rest, &exit_code)) return exit_code;
+    options.is_verbose |= options.has_reasons;
+    if (options.program == NULL || options.events == NULL) exit_code = command_usage("simulate", "--program and --events are required");
+    else if (strcmp(options.program, "-") == 0 && strcmp(options.events, "-") == 0)
+        exit_code = command_usage("simulate", "--program and --events cannot both be standard input");
+    else if (rest.positional_count > 0) exit_code = command_usage("simulate", "unexpected argument %s", rest.positional[0]);
+    else if (!is_valid_end_mode(options.end)) exit_code = command_usage("simulate", "--end must be run-out, flush or drop");
+    else exit_code = simulate(&options, context);
+    options_free(option_rows, ARRAY_COUNT(option_rows), &options);
+    return exit_code;
+}
+
+int cmd_simulate(int argc, char **argv)
+{
+    return simulate_with(argc, argv, NULL);
+}

@@ -1,0 +1,93 @@
+/* Implements `perun history`, which lists the versions of a group, and `perun rollback`, which restores an earlier
+ * version. */
+#include "cli/client/client.h"
+#include "cli/ui/table.h"
+
+struct rollback_options {
+    struct client_options client;
+    uint64_t version;
+};
+static const struct option option_rows[] = {
+    OPTION_ROW(struct rollback_options, version, "to", U64, "0", "version to roll back to; 0 selects the previous version")
+};
+
+static int get_versions(struct client *client, const char *group, struct client_response *response)
+{
+    OWNED(text_builder) path = { 0 };
+    text_append_cstr(&path, "/pipeline-groups/");
+    client_append_segment(&path, group);
+    text_append_cstr(&path, "/history");
+    return client_call_checked(client, HTTP_GET, text_builder_cstr(&path), NULL, response);
+}
+
+static int history(struct client *client, char *const *arguments)
+{
+    OWNED(client_response) response = { 0 };
+    OWNED(table) table = { 0 };
+    int exit_code = get_versions(client, arguments[0], &response);
+    if (exit_code != EXIT_OK) return exit_code;
+    if (client_is_json_output(client)) {
+        client_print_body(&response);
+        return EXIT_OK;
+    }
+    table_open(&table, "VERSION|ACTION|STATE|ACTOR|TIME");
+    for (const struct json *v = json_first(json_get(response.json, "versions")); v != NULL; v = json_next(v)) {
+        table_cell(&table, "%llu", (unsigned long long)json_u64_or(v, "version", 0));
+        table_cell(&table, "%s", json_text_or(v, "action", ""));
+        table_cell(&table, "%s", json_text_or(v, "state", ""));
+        table_cell(&table, "%s", json_text_or(v, "actor", ""));
+        table_cell(&table, "%s", json_text_or(v, "at", ""));
+    }
+    table_print(&table, stdout);
+    return EXIT_OK;
+}
+
+/* Returns the newest earlier version that was not rolled back, or 0 if there is none. */
+static uint64_t previous_version(const struct json *history)
+{
+    uint64_t current = json_u64_or(history, "current", 0), previous = 0;
+    for (const struct json *v = json_first(json_get(history, "versions")); v != NULL; v = json_next(v)) {
+        uint64_t version = json_u64_or(v, "version", 0);
+        bool has_run = strcmp(json_text_or(v, "state", ""), "rolled_back") != 0;
+        if (has_run && version < current && version > previous) previous = version;
+    }
+    return previous;
+}
+
+static int rollback(struct client *client, char *const *arguments)
+{
+    uint64_t version = container_of(client->options, struct rollback_options, client)->version;
+    OWNED(client_response) versions = { 0 }, response = { 0 };
+    OWNED(text_builder) path = { 0 }, body = { 0 };
+    int exit_code = version > 0 ? EXIT_OK : get_versions(client, arguments[0], &versions);
+    if (exit_code != EXIT_OK) return exit_code;
+    if (version == 0 && (version = previous_version(versions.json)) == 0) {
+        fprintf(stderr, "perun rollback: group %s has no previous version\n", arguments[0]);
+        return EXIT_FAILED;
+    }
+    text_append_cstr(&path, "/pipeline-groups/");
+    client_append_segment(&path, arguments[0]);
+    text_append_format(&path, "/rollback?wait=%g", client_begin_wait(client));
+    text_append_format(&body, "{\"version\":%llu}", (unsigned long long)version);
+    exit_code = client_call_checked(client, HTTP_POST, text_builder_cstr(&path), text_builder_cstr(&body), &response);
+    if (exit_code == EXIT_OK) exit_code = client_wait_for_group(client, arguments[0], &response);
+    if (exit_code != EXIT_OK) return exit_code;
+    const char *status = json_text_or(response.json, "status", "");
+    if (client_is_json_output(client)) client_print_body(&response);
+    else printf("group %s: restored version %llu as version %llu, %s\n", arguments[0], (unsigned long long)version,
+                (unsigned long long)json_u64_or(response.json, "version", 0), status);
+    return client->options->wait == 0 || strcmp(status, "running") == 0 ? EXIT_OK : strcmp(status, "deploying") == 0 ? EXIT_TIMEOUT : EXIT_FAILED;
+}
+
+int cmd_history(int argc, char **argv)
+{
+    static const struct client_command command = { .name = "history", .arguments_count = 1, .usage = "expected a group name", .execute = history };
+    return client_run(&command, &(struct client_options){ 0 }, argc, argv);
+}
+
+int cmd_rollback(int argc, char **argv)
+{
+    static const struct client_command command = { .name = "rollback", .rows = option_rows, .rows_count = ARRAY_COUNT(option_rows), .arguments_count = 1,
+                                                   .usage = "expected a group name", .execute = rollback };
+    return client_run(&command, &(struct rollback_options){ 0 }, argc, argv);
+}

@@ -1,0 +1,123 @@
+/* Implements `perun why`, which fetches the program and current state of a deployed pipeline and simulates events
+ * against them locally. Nothing is published, and the deployed pipeline is not affected. */
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "cli/client/client.h"
+#include "cli/core/input.h"
+#include "cli/local/known_connectors.h"
+#include "cli/commands/simulate.h"
+#include "cli/client/spec_file.h"
+#include "common/base/clock.h"
+
+/* Sends a request to the pipeline's API path followed by `suffix`. */
+static int pipeline_request(struct client *client, char *const *arguments, enum http_method method, const char *suffix, struct client_response *out)
+{
+    OWNED(text_builder) path = { 0 };
+    client_append_pipeline(&path, arguments[0], arguments[1]);
+    text_append_cstr(&path, suffix);
+    return client_call_checked(client, method, text_builder_cstr(&path), method == HTTP_POST ? "{}" : NULL, out);
+}
+
+/* Fetches the program version that the pipeline is running, which may differ from the group's latest version. `context`
+ * borrows strings from *version. */
+static int fetch_program(struct client *client, char *const *arguments, struct client_response *version, struct simulate_context *context)
+{
+    OWNED(client_response) placement = { 0 };
+    OWNED(text_builder) history = { 0 };
+    int exit_code = pipeline_request(client, arguments, HTTP_GET, "", &placement);
+    if (exit_code != EXIT_OK) return exit_code;
+    text_append_cstr(&history, "/pipeline-groups/");
+    client_append_segment(&history, arguments[0]);
+    text_append_format(&history, "/history?version=%llu", (unsigned long long)json_u64_or(placement.json, "version", 0));
+    exit_code = client_call_checked(client, HTTP_GET, text_builder_cstr(&history), NULL, version);
+    if (exit_code != EXIT_OK) return exit_code;
+    struct text name, replica;
+    uint64_t number = 0;
+    /* The name "px#1" means replica 1 of the pipeline px. */
+    if (text_cut(text_of(arguments[1]), '#', &name, &replica)) (void)!text_parse_u64(replica, UINT32_MAX, &number);
+    const struct json *pipeline = spec_find_pipeline(json_get(version->json, "spec"), name);
+    context->replica = (uint32_t)number;
+    context->replicas = (uint32_t)json_u64_or(pipeline, "replicas", 1);
+    context->partition_key = json_text_or(pipeline, "partition_key", NULL);
+    context->source = json_text_or(pipeline, "source", NULL);
+    if (context->source != NULL) return EXIT_OK;
+    fprintf(stderr, "perun why: cannot read the program of %s/%s\n", arguments[0], arguments[1]);
+    return EXIT_FAILED;
+}
+
+static int simulate_instance(struct client *client, char *const *arguments)
+{
+    char now[CLOCK_RFC3339_BYTES];
+    OWNED(text_builder) name = { 0 };
+    OWNED(client_response) checkpoint = { 0 }, version = { 0 };
+    struct simulate_context context = { 0 };
+    OWNED(known_connectors) known = { 0 };
+    int exit_code = pipeline_request(client, arguments, HTTP_POST, "/checkpoint", &checkpoint);
+    if (exit_code == EXIT_OK) exit_code = fetch_program(client, arguments, &version, &context);
+    if (exit_code == EXIT_OK) exit_code = known_connectors_fetch(&known, client);
+    if (exit_code != EXIT_OK) return exit_code;
+    clock_format_rfc3339((int64_t)clock_wall_ms(), now);
+    text_append_format(&name, "%s/%s", arguments[0], arguments[1]);
+    char *simulate[] = { "--why", "--topic", "--end", "drop", "--start", now, "--program", name.data, "--events", arguments[2] };
+    context.checkpoint = checkpoint.json;
+    context.vpl = (struct vpl_options){ .connectors = known.items, .connectors_count = known.count, .has_all_connectors = true, .was_accepted = true };
+    return simulate_with(ARRAY_COUNT(simulate), simulate, &context);
+}
+
+/* ---- Pipelines with replicas: each replica is simulated separately ---- */
+/* Counts the replicas of the pipeline. The count is 0 if the pipeline is not replicated or does not exist. HTTP errors
+ * are ignored here, because the later request for the pipeline reports them. */
+static int count_replicas(struct client *client, char *const *arguments, uint32_t *out)
+{
+    OWNED(text_builder) path = { 0 };
+    OWNED(client_response) group = { 0 };
+    text_append_cstr(&path, "/pipeline-groups/");
+    client_append_segment(&path, arguments[0]);
+    int exit_code = client_call(client, HTTP_GET, text_builder_cstr(&path), NULL, &group);
+    for (const struct json *p = json_first(json_get(group.json, "placements")); p != NULL; p = json_next(p)) {
+        struct text name, replica;
+        *out += text_cut(text_of(json_text_or(p, "pipeline_name", "")), '#', &name, &replica) && text_is(name, arguments[1]);
+    }
+    return exit_code;
+}
+
+/* Copies a non-seekable input to a temporary file and makes that file stdin, so that it can be reread for each
+ * replica. */
+static bool spool_to_stdin(const char *path)
+{
+    OWNED(text_builder) events = { 0 };
+    if (input_read(path, INPUT_BYTES_MAX, &events) != 0) return false;
+    FILE *copy = tmpfile();
+    bool ok = copy != NULL && fwrite(text_builder_cstr(&events), 1, events.length, copy) == events.length && fflush(copy) == 0 &&
+                   dup2(fileno(copy), STDIN_FILENO) >= 0;
+    if (!ok) perror("perun why: cannot create a temporary file for the events");
+    if (copy != NULL) fclose(copy);
+    return ok;
+}
+
+static int execute(struct client *client, char *const *arguments)
+{
+    struct stat status;
+    uint32_t replicas = 0;
+    int exit_code = count_replicas(client, arguments, &replicas);
+    if (exit_code != EXIT_OK) return exit_code;
+    if (replicas == 0) return simulate_instance(client, arguments);
+    bool is_file = strcmp(arguments[2], "-") != 0 && stat(arguments[2], &status) == 0 && S_ISREG(status.st_mode);
+    if (!is_file && !spool_to_stdin(arguments[2])) return EXIT_FAILED;
+    for (uint32_t i = 0; i < replicas && exit_code == EXIT_OK; i++) {
+        OWNED(text_builder) name = { 0 };
+        text_append_format(&name, "%s#%u", arguments[1], i);
+        fprintf(stderr, "%s/%s:\n", arguments[0], text_builder_cstr(&name));
+        if (!is_file) (void)lseek(STDIN_FILENO, 0, SEEK_SET);
+        exit_code = simulate_instance(client, (char *[]){ arguments[0], name.data, is_file ? arguments[2] : "-" });
+    }
+    return exit_code;
+}
+
+int cmd_why(int argc, char **argv)
+{
+    static const struct client_command command = { .name = "why", .arguments_count = 3, .execute = execute, .is_text_only = true,
+                                                   .usage = "expected a group name, a pipeline name and an events file (- for standard input)" };
+    return client_run(&command, &(struct client_options){ 0 }, argc, argv);
+}

@@ -1,0 +1,127 @@
+/* Converts YAML to JSON with libyaml. */
+#include "cli/core/yaml.h"
+
+#include <yaml.h>
+
+#include "common/base/limits.h"
+#include "common/json/scan.h"
+
+struct converter {
+    yaml_parser_t parser;
+    struct text_builder json;
+    struct json_writer w;
+    struct json_error *why;
+    uint32_t depth;
+};
+
+static bool fail(struct converter *r, yaml_mark_t at, const char *message)
+{
+    *r->why = (struct json_error){ .line = (uint32_t)at.line + 1, .column = (uint32_t)at.column + 1, .message = message };
+    return false;
+}
+
+static bool next_event(struct converter *r, yaml_event_t *event)
+{
+    if (yaml_parser_parse(&r->parser, event) != 0) return true;
+    return fail(r, r->parser.problem_mark, r->parser.problem == NULL ? "invalid YAML" : r->parser.problem);
+}
+
+static struct text text_of_scalar(const yaml_event_t *event)
+{
+    return text_slice((const char *)event->data.scalar.value, event->data.scalar.length);
+}
+
+static void put_scalar(struct converter *r, const yaml_event_t *event)
+{
+    struct text text = text_of_scalar(event);
+    bool is_plain = event->data.scalar.style == YAML_PLAIN_SCALAR_STYLE;
+    struct scan_value number;
+    if (!is_plain) json_put_text(&r->w, text);
+    else if (text.length == 0 || text_is(text, "null") || text_is(text, "~")) json_put_null(&r->w);
+    else if (text_is(text, "true") || text_is(text, "false")) json_put_bool(&r->w, text_is(text, "true"));
+    else if (scan_document(text, &number) == SCAN_OK && number.kind == SCAN_NUMBER) json_put_raw(&r->w, text);
+    else json_put_text(&r->w, text);
+}
+
+static bool put_value(struct converter *r, yaml_event_t *event);
+
+/* Converts the elements of a sequence or the key-value pairs of a mapping, up to the closing event `end`. */
+static bool put_elements(struct converter *r, yaml_event_type_t end)
+{
+    for (;;) {
+        yaml_event_t event;
+        if (!next_event(r, &event)) return false;
+        bool is_end = event.type == end, is_key = end == YAML_MAPPING_END_EVENT && !is_end, ok = true;
+        if (is_key) {
+            ok = event.type == YAML_SCALAR_EVENT || fail(r, event.start_mark, "a key must be a string");
+            if (ok) json_put_key(&r->w, (const char *)event.data.scalar.value);
+            yaml_event_delete(&event);
+            if (!ok || !next_event(r, &event)) return false;
+        }
+        if (!is_end) ok = put_value(r, &event);
+        yaml_event_delete(&event);
+        if (is_end || !ok) return ok;
+    }
+}
+
+static bool put_value(struct converter *r, yaml_event_t *event)
+{
+    bool ok = true;
+    if (r->depth == LIMIT_JSON_DEPTH_MAX) return fail(r, event->start_mark, "the document is nested too deeply");
+    r->depth++;
+    if (event->type == YAML_SCALAR_EVENT) {
+        put_scalar(r, event);
+    } else if (event->type == YAML_SEQUENCE_START_EVENT) {
+        json_begin_array(&r->w);
+        ok = put_elements(r, YAML_SEQUENCE_END_EVENT);
+        json_end_array(&r->w);
+    } else if (event->type == YAML_MAPPING_START_EVENT) {
+        json_begin_object(&r->w);
+        ok = put_elements(r, YAML_MAPPING_END_EVENT);
+        json_end_object(&r->w);
+    } else {
+        ok = fail(r, event->start_mark, "anchors and aliases (& and *) are not supported; repeat the value instead");
+    }
+    r->depth--;
+    return ok;
+}
+
+static int visit_json(struct text json, int (*visit)(void *arg, const struct json *document), void *arg, struct json_error *why)
+{
+    struct json *document = NULL;
+    int rc = json_parse(&document, json, why);
+    if (rc == 0 && !json_is(document, JSON_NULL)) rc = visit(arg, document);
+    json_free(document);
+    return rc;
+}
+
+static int visit_yaml(struct text source, int (*visit)(void *arg, const struct json *document), void *arg, struct json_error *why)
+{
+    struct converter r = { .why = why };
+    int rc = yaml_parser_initialize(&r.parser) != 0 ? 0 : ERR_IO;
+    yaml_parser_set_input_string(&r.parser, (const unsigned char *)source.data, source.length);
+    for (bool is_done = false; rc == 0 && !is_done;) {
+        yaml_event_t event;
+        if (!next_event(&r, &event)) {
+            rc = ERR_INVALID;
+            break;
+        }
+        bool is_value = event.type == YAML_SCALAR_EVENT || event.type == YAML_SEQUENCE_START_EVENT || event.type == YAML_MAPPING_START_EVENT ||
+                        event.type == YAML_ALIAS_EVENT;
+        is_done = event.type == YAML_STREAM_END_EVENT;
+        text_builder_clear(&r.json);
+        r.w = json_writer_of(&r.json);
+        if (is_value) rc = put_value(&r, &event) ? visit_json(text_builder_view(&r.json), visit, arg, why) : ERR_INVALID;
+        yaml_event_delete(&event);
+    }
+    text_builder_free(&r.json);
+    yaml_parser_delete(&r.parser);
+    return rc;
+}
+
+int documents_each(struct text source, int (*visit)(void *arg, const struct json *document), void *arg, struct json_error *why)
+{
+    struct text text = text_trim(source);
+    bool is_json = text.length == 0 || *text.data == '{' || *text.data == '[';
+    return is_json ? visit_json(source, visit, arg, why) : visit_yaml(source, visit, arg, why);
+}

@@ -1,0 +1,66 @@
+/* Searches the raw input for the field names that a program reads. */
+#include "cli/local/missing_fields.h"
+
+#include <ctype.h>
+#include <stdio.h>
+
+#include "common/base/mem.h"
+
+static void mark_seen(struct missing_fields *fields, uint32_t field)
+{
+    fields->unseen_count -= !fields->is_seen[field];
+    fields->is_seen[field] = true;
+}
+static void mark_name_seen(struct missing_fields *fields, struct text name)
+{
+    for (uint32_t i = 0; i < fields->program->fields_count; i++)
+        if (text_equal(fields->program->fields[i], name)) mark_seen(fields, i);
+}
+
+/* Marks the names that an operator defines as seen, because input events do not need to contain them. */
+static void mark_defined_names(struct missing_fields *fields, const struct program_operator *op)
+{
+    for (uint32_t i = 0; i < op->items_count; i++) mark_name_seen(fields, op->items[i].name);
+    for (uint32_t i = 0; op->match != NULL && i < op->match->steps_count; i++) mark_name_seen(fields, op->match->steps[i].name);
+    for (uint32_t i = 0; op->join != NULL && i < op->join->sides_count; i++) mark_name_seen(fields, op->join->sides[i].name);
+}
+void missing_fields_open(struct missing_fields *fields, const struct program *program)
+{
+    *fields = (struct missing_fields){ .program = program, .unseen_count = program->fields_count };
+    fields->is_seen = mem_zalloc_array(program->fields_count + 1, sizeof *fields->is_seen);
+    static const char *const builtin[] = { "event_type", "type", "timestamp", "value", "_partition", PROGRAM_LENGTH_MEMBER };
+    for (size_t i = 0; i < ARRAY_COUNT(builtin); i++) mark_name_seen(fields, text_of(builtin[i]));
+    for (uint32_t i = 0; i < program->emits_count; i++) mark_defined_names(fields, &program->emits[i]);
+    for (uint32_t i = 0; i < program->streams_count; i++)
+        for (uint32_t k = 0; k < program->streams[i].operators_count; k++) mark_defined_names(fields, &program->streams[i].operators[k]);
+}
+static bool is_part_of_word(char c) { return isalnum((unsigned char)c) || c == '_'; }
+/* Searches for a whole word. Field names may be unquoted, as in `Reading { temperature: 50 }`. */
+static bool has_word(struct text in, struct text word)
+{
+    const char *at, *end = in.data + in.length;
+    while ((at = memmem(in.data, (size_t)(end - in.data), word.data, word.length)) != NULL) {
+        const char *after = at + word.length;
+        bool is_whole = (at == in.data || !is_part_of_word(at[-1])) && (after == end || !is_part_of_word(*after));
+        if (is_whole) return true;
+        in.data = after;
+    }
+    return false;
+}
+void missing_fields_scan(struct missing_fields *fields, struct text events)
+{
+    for (uint32_t i = 0; fields->unseen_count > 0 && i < fields->program->fields_count; i++)
+        if (!fields->is_seen[i] && has_word(events, fields->program->fields[i])) mark_seen(fields, i);
+}
+void missing_fields_print(const struct missing_fields *fields)
+{
+    if (fields->unseen_count == 0) return;
+    fprintf(stderr, "no event contains");
+    for (uint32_t i = 0, shown = 0; i < fields->program->fields_count; i++)
+        if (!fields->is_seen[i]) fprintf(stderr, "%s `%.*s`", shown++ == 0 ? "" : ",", TEXT_ARGS(fields->program->fields[i]));
+    fprintf(stderr, "; check the field names for typos\n");
+}
+void missing_fields_close(struct missing_fields *fields)
+{
+    free(fields->is_seen);
+}

@@ -1,0 +1,54 @@
+"""D-M02: Kill the primary and the standby at the same time.
+
+The state must be reset exactly once and the loss must be reported. Later results must come from complete windows."""
+from tests.drills.stateful_rig import TOTALS, WINDOW, StatefulRig
+from tests.drills.rig import HANG_S, INFLIGHT
+from tests.harness.process import wait_until
+
+ABOUT = {"id": "D-M02", "title": "Primary and standby crash together", "n": 50, "quick": 1, "relaxed_timeouts": True, "local_only": "needs direct access to the primary and standby processes"}
+
+
+def result_of(first, total):
+    """Return the expected (last, sum, total) of the window that starts at `first`."""
+    return first + WINDOW - 1, sum(range(first, first + WINDOW)), total
+
+
+def inject_fault(load):
+    victims, lost = load.pair(), len(load.cluster.events_of("state_lost"))
+    # Freeze both workers first, or the standby could take over and replicate its state between the two kills.
+    for victim in victims:
+        victim.process.freeze()
+    for victim in victims:
+        victim.process.child.kill()
+    for victim in victims:
+        load.drill.confirm_fault("SIGKILL", victim.process.wait() == -9)
+    wait_until(lambda: len(load.cluster.events_of("state_lost")) > lost, HANG_S, "the state_lost event")
+    load.pause()
+    for victim in victims:
+        victim.start()
+    load.wait_in_sync()
+
+
+def run(drill):
+    with StatefulRig(drill, {"totals": TOTALS}, workers=3, relaxed_timeouts=drill.is_quick) as load:
+        for _ in drill.repeat():
+            load.pause()
+            load.wait_in_sync()
+            inject_fault(load)
+        lost = load.cluster.events_of("state_lost")
+        load.finish()
+        received = load.totals()
+    begins = wrong = missing = again = next_first = total = 0
+    for first, last, numbers, so_far in received:
+        is_first = so_far == numbers
+        total = numbers if is_first else total + numbers
+        begins += is_first
+        missing += max(0, first - next_first)
+        again += max(0, next_first - first)
+        wrong += (first != next_first and not is_first) or (last, numbers, so_far) != result_of(first, total)
+        next_first = last + 1
+    drill.gate("missing or extra state_lost events", abs(len(lost) - drill.n), 0, "", is_exact=True, n=drill.n)
+    drill.gate("wrong results", wrong, 0, "", is_exact=True, n=len(received))
+    drill.gate("missing or extra resets of the total", abs(begins - 1 - drill.n), 0, "", is_exact=True, n=drill.n)
+    drill.gate("inputs missing from the results", missing, drill.n * (WINDOW - 1), "", is_exact=True, n=load.source.sent)
+    drill.gate("inputs counted twice after a lost ack", again, drill.n * INFLIGHT, "", is_exact=True, n=load.source.sent)

@@ -1,0 +1,260 @@
+/* Tests exactly-once delivery under sequential faults, with real coordinators and workers (see system.h). */
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "tests/sim/cluster.h"
+#include "tests/sim/sim_wire.h"
+#include "tests/sim/system.h"
+#include "tests/unit/test.h"
+#include "worker/mqtt/qos2.h"
+
+#define FAULTS 8
+#define PROGRAM "connector mq = mqtt(host: \\\"" SYSTEM_BROKER "\\\", port: 1883)\\n"                                                       \
+                "stream Out = Input.from(mq, topic: \\\"in\\\").emit(n, at: to_int(event_time()))"                                          \
+                ".emit(n, at, total: (prev(total) ?? 0) + n, times: (prev(times) ?? 0) + at).to(mq, topic: \\\"out\\\", qos: 2)\\n"
+#define UNREACHABLE_OUTPUT "connector away = mqtt(host: \\\"" SYSTEM_BROKER "\\\", port: 1)\\nstream Never = Out.where(n < 0).to(away, topic: \\\"never\\\")\\n"
+
+static const struct instance *pipeline_of(const struct cluster *cluster)
+{
+    const struct group *group = control_group(cluster_state(cluster), "g");
+    return group == NULL ? NULL : group->instances.items[0];
+}
+static struct system_broker *broker_of(const struct cluster *cluster)
+{
+    return sim_model(cluster->sim, SYSTEM_BROKER);
+}
+static bool is_replicated(void *arg)
+{
+    const struct cluster *cluster = arg;
+    const struct instance *instance = sim_leader(cluster->sim) == 0 || !sim_is_caught_up(cluster->sim) ? NULL : pipeline_of(cluster);
+    if (instance == NULL || instance->status != INSTANCE_RUNNING || !instance->standby.is_in_sync) return false;
+    MAP_EACH(entry, &cluster_state(cluster)->workers)
+        if (!worker_is_ready(entry->value)) return false;
+    return true;
+}
+static bool has_caught_up(void *arg)
+{
+    struct system_counts counts = system_broker_counts(broker_of(arg));
+    return counts.inputs - counts.results < 30;
+}
+/* Waits until the cluster passes three consecutive health checks, so that delayed effects of the last fault are over.
+ * Returns false on timeout. */
+static bool wait_until_settled(struct cluster *cluster)
+{
+    for (uint32_t healthy_checks = 0; healthy_checks < 3; sim_run_ms(cluster->sim, 100)) {
+        healthy_checks = is_replicated(cluster) && has_caught_up(cluster) ? healthy_checks + 1 : 0;
+        if (!sim_run_until(cluster->sim, is_replicated, cluster, 90000) || !sim_run_until(cluster->sim, has_caught_up, cluster, 90000)) return false;
+    }
+    return is_replicated(cluster) || wait_until_settled(cluster);
+}
+
+static void update(struct cluster *cluster, const char *extra_source)
+{
+    char source[1024];
+    (void)snprintf(source, sizeof source, "%s%s# %" PRIu64 "\\n", PROGRAM, extra_source, sim_now_ms(cluster->sim));
+    INVARIANT(cluster_put(cluster, "g", 1, source));
+}
+static void migrate(struct cluster *cluster, const char *to)
+{
+    void *leader = sim_app(cluster->sim, sim_leader(cluster->sim));
+    struct plan_input in = cluster_node_plan_input(leader);
+    enum placement_obstacle obstacle;
+    struct command *command;
+    if (plan_migrate(&in, pipeline_of(cluster), control_worker(in.control, to), &obstacle, &command) == 0) (void)!cluster_node_propose(leader, command);
+}
+static void partition_from_coordinators(struct cluster *cluster, const char *worker)
+{
+    for (char name[] = "c1"; name[1] <= '3'; name[1]++) sim_partition(cluster->sim, worker, name);
+}
+/* Kills `victim` while an update waits for an unreachable broker, and then supersedes the update with a working
+ * version. */
+static void kill_while_an_update_waits(struct cluster *cluster, const char *victim)
+{
+    update(cluster, UNREACHABLE_OUTPUT);
+    sim_run_ms(cluster->sim, rng_below(sim_rng(cluster->sim), 2) == 0 ? rng_below(sim_rng(cluster->sim), 20) : 1500);
+    sim_kill(cluster->sim, victim);
+    sim_run_ms(cluster->sim, 1000);
+    update(cluster, "");
+}
+static void lose_broker_and_stop(struct cluster *cluster, const char *primary)
+{
+    system_broker_disconnect(broker_of(cluster));
+    sim_run_ms(cluster->sim, rng_below(sim_rng(cluster->sim), 150));
+    sim_hang(cluster->sim, primary);
+}
+/* Delays a reconnection that a coordinator has approved, so that it reaches the broker after the standby has taken
+ * over. */
+static void connect_too_late(struct cluster *cluster, const char *primary)
+{
+    struct sim *sim = cluster->sim;
+    sim_partition_one_way(sim, primary, SYSTEM_BROKER);
+    sim_run_ms(sim, 20);
+    system_broker_disconnect(broker_of(cluster));
+    sim_run_ms(sim, 150);
+    partition_from_coordinators(cluster, primary);
+    sim_run_ms(sim, 400 + rng_below(sim_rng(sim), 1000));
+    sim_heal_all(sim);
+    partition_from_coordinators(cluster, primary);
+}
+/* Kills all coordinators and then the standby. The primary must continue if the broker supports fences, and wait
+ * otherwise. */
+static void lose_coordinators_and_standby(struct cluster *cluster, const char *standby)
+{
+    for (char name[] = "c1"; name[1] <= '3'; name[1]++) sim_kill(cluster->sim, name);
+    sim_run_ms(cluster->sim, rng_below(sim_rng(cluster->sim), 1500));
+    sim_kill(cluster->sim, standby);
+    sim_run_ms(cluster->sim, 100);
+    uint64_t before = system_broker_counts(broker_of(cluster)).results;
+    sim_run_ms(cluster->sim, 200);
+    bool has_progress = system_broker_counts(broker_of(cluster)).results > before;
+    if (has_progress != system_broker_keeps_marks(broker_of(cluster)))
+        sim_violation(cluster->sim, has_progress ? "the primary continued without a fence" : "the primary is waiting although the broker supports fences");
+}
+/* Makes the primary fence its standby while it cannot reach the coordinators. The coordinators promote the standby at
+ * about the same time or later. */
+static void fence_while_partitioned(struct cluster *cluster, const char *primary, const char *standby)
+{
+    partition_from_coordinators(cluster, primary);
+    sim_run_ms(cluster->sim, rng_below(sim_rng(cluster->sim), 350));
+    sim_reset(cluster->sim, primary, standby);
+    sim_run_ms(cluster->sim, rng_below(sim_rng(cluster->sim), 2500));
+    sim_heal_all(cluster->sim);
+}
+static void fault(struct cluster *cluster)
+{
+    struct sim *sim = cluster->sim;
+    const struct instance *instance = pipeline_of(cluster);
+    char primary[4], standby[4], third[] = "w1", coordinator[] = { 'c', (char)('1' + rng_below(sim_rng(sim), 3)), '\0' };
+    (void)snprintf(primary, sizeof primary, "%s", instance->current.worker->id);
+    (void)snprintf(standby, sizeof standby, "%s", instance->standby.worker->id);
+    while (strcmp(third, primary) == 0 || strcmp(third, standby) == 0) third[1]++;
+    const char *victim = rng_below(sim_rng(sim), 3) == 0 ? standby : primary;
+    unsigned choice = (unsigned)rng_below(sim_rng(sim), 20);
+    system_broker_drop_responses(broker_of(cluster), rng_below(sim_rng(sim), 4) == 0 ? 2 : 0);
+    sim_trace(sim, "test", "fault %u, victim %s, primary %s, standby %s", choice, victim, primary, standby);
+    switch (choice) {
+    case 0: case 1: sim_kill(sim, victim); return;
+    case 2: case 3: sim_hang(sim, victim); return;
+    case 4: sim_isolate(sim, victim); return;
+    case 5: sim_partition(sim, primary, standby); return;
+    case 6: sim_partition(sim, primary, SYSTEM_BROKER); return;
+    case 7: partition_from_coordinators(cluster, victim); return;
+    case 8: system_broker_disconnect(broker_of(cluster)); return;
+    case 9: sim_kill(sim, coordinator); sim_kill(sim, victim); return;
+    case 10: migrate(cluster, victim == standby ? third : standby); return;
+    case 11: migrate(cluster, victim == standby ? third : standby); sim_run_ms(sim, rng_below(sim_rng(sim), 40)); sim_kill(sim, primary); return;
+    case 12: update(cluster, ""); return;
+    case 13: kill_while_an_update_waits(cluster, victim); return;
+    case 14: lose_broker_and_stop(cluster, primary); return;
+    case 15: connect_too_late(cluster, primary); return;
+    case 16: lose_coordinators_and_standby(cluster, standby); return;
+    case 17: sim_reset(sim, primary, standby); return;
+    case 18: case 19: fence_while_partitioned(cluster, primary, standby); return;
+    }
+    UNREACHABLE();
+}
+
+static bool is_done(void *arg)
+{
+    struct system_counts counts = system_broker_counts(broker_of(arg));
+    return counts.results == counts.inputs && counts.acknowledged == counts.inputs;
+}
+/* Injects a series of faults. Returns false if the cluster did not recover, did not process all inputs, or lost
+ * state. */
+static bool run_faults(struct cluster *cluster)
+{
+    for (uint32_t i = 0; i < FAULTS; i++) {
+        if (!wait_until_settled(cluster)) return false;
+        fault(cluster);
+        sim_run_ms(cluster->sim, rng_below(sim_rng(cluster->sim), rng_below(sim_rng(cluster->sim), 3) == 0 ? 4000 : 400));
+        cluster_repair(cluster);
+    }
+    system_broker_set_load(broker_of(cluster), false);
+    return wait_until_settled(cluster) && sim_run_until(cluster->sim, is_done, cluster, 90000) && pipeline_of(cluster)->states_lost == 0;
+}
+
+/* Set SIM_SEED=324 SIM_SEEDS=1 to repeat one seed, or SIM_SEEDS=10000 for a longer search. With even seeds, the broker
+ * reuses packet ids as early as possible. Every fourth seed uses one of the broker modes that do not support fences. */
+TEST(results_are_correct_and_delivered_exactly_once_under_faults)
+{
+    uint64_t first = test_setting("SIM_SEED", 1), count = test_setting("SIM_SEEDS", TEST_MANY(30, 6));
+    struct system_counts sum = { 0 };
+    for (uint64_t seed = first; seed < first + count; seed++) {
+        struct cluster_options options = { .coordinators = 3, .workers = SYSTEM_WORKERS + 1, .seed = seed, .model = &system_model };
+        struct cluster *cluster = cluster_new(&options);
+        if (seed % 2 == 0) system_broker_reuse_ids(broker_of(cluster));
+        if (seed % 4 == 3) system_broker_set_marks(broker_of(cluster), (enum system_marks)(1 + seed / 4 % (SYSTEM_MARKS - 1)));
+        INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
+        sim_run_ms(cluster->sim, 2000);
+        update(cluster, "");
+        if (!run_faults(cluster)) test_fail(__FILE__, __LINE__, "%.*s\nseed %u: the pipeline stalled or lost state", TEXT_ARGS(sim_trace_text(cluster->sim)), (unsigned)seed);
+        struct system_counts counts = system_broker_counts(broker_of(cluster));
+        sum.results += counts.results;
+        sum.inputs_repeated += counts.inputs_repeated;
+        sum.results_repeated += counts.results_repeated;
+        sum.fences += counts.fences;
+        sum.stale += counts.stale;
+        cluster_free(cluster);
+    }
+    printf("%" PRIu64 " faults, %" PRIu64 " results; %" PRIu64 " inputs and %" PRIu64 " results were sent again\n", count * FAULTS, sum.results,
+           sum.inputs_repeated, sum.results_repeated);
+    printf("%" PRIu64 " fences, %" PRIu64 " stale standbys\n", sum.fences, sum.stale);
+    CHECK(count == 1 || (sum.inputs_repeated > 0 && sum.results_repeated > 0));
+    CHECK(count < 30 || sum.stale > 0); /* About one seed in three produces a stale standby. */
+}
+
+static uint64_t releases_after_crash(struct cluster *cluster)
+{
+    uint64_t before = system_broker_counts(broker_of(cluster)).unmatched_releases;
+    char primary[4];
+    (void)snprintf(primary, sizeof primary, "%s", pipeline_of(cluster)->current.worker->id);
+    sim_kill(cluster->sim, primary);
+    sim_run_ms(cluster->sim, 1000);
+    cluster_repair(cluster);
+    INVARIANT(wait_until_settled(cluster));
+    return system_broker_counts(broker_of(cluster)).unmatched_releases - before;
+}
+/* Releasing every possible packet id would send the broker 64,000 packets when a worker with 1,000 pipelines fails. */
+TEST(standby_releases_only_packet_ids_that_may_be_pending)
+{
+    struct cluster *cluster = cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = SYSTEM_WORKERS + 1, .seed = 1, .model = &system_model });
+    INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
+    sim_run_ms(cluster->sim, 2000);
+    update(cluster, "");
+    CHECK(wait_until_settled(cluster));
+    system_broker_set_load(broker_of(cluster), false);
+    CHECK(sim_run_until(cluster->sim, is_done, cluster, 90000) && wait_until_settled(cluster));
+    system_broker_add_input(broker_of(cluster));
+    CHECK(sim_run_until(cluster->sim, is_done, cluster, 90000) && wait_until_settled(cluster));
+    /* The last result is released again, because the primary replicated nothing after it. */
+    CHECK_INT(releases_after_crash(cluster), 1);
+    /* The new standby is notified of completed releases even without a new result. */
+    CHECK_INT(releases_after_crash(cluster), 0);
+    /* After a reconnect, the broker may have restored an older session, so any packet id may be pending. */
+    system_broker_disconnect(broker_of(cluster));
+    sim_run_ms(cluster->sim, 1000);
+    CHECK(wait_until_settled(cluster));
+    CHECK_INT(releases_after_crash(cluster), 2 * QOS2_SLOTS);
+    system_broker_add_input(broker_of(cluster));
+    CHECK(sim_run_until(cluster->sim, is_done, cluster, 90000));
+    cluster_free(cluster);
+}
+
+/* A one-way partition blocks the primary's last PUBREL packets, while the broker's responses to later results still
+ * arrive. */
+TEST(standby_repeats_unacknowledged_releases)
+{
+    struct cluster *cluster = cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = SYSTEM_WORKERS + 1, .seed = 1, .model = &system_model });
+    INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
+    sim_run_ms(cluster->sim, 2000);
+    update(cluster, "");
+    CHECK(wait_until_settled(cluster));
+    for (uint32_t i = 0; i < TEST_MANY(40, 10); i++) {
+        sim_partition_one_way(cluster->sim, pipeline_of(cluster)->current.worker->id, SYSTEM_BROKER);
+        sim_run_ms(cluster->sim, 20);
+        (void)releases_after_crash(cluster);
+    }
+    system_broker_set_load(broker_of(cluster), false);
+    CHECK(sim_run_until(cluster->sim, is_done, cluster, 90000));
+    cluster_free(cluster);
+}

@@ -1,0 +1,181 @@
+/* Converts events to retained values and back. */
+#include "worker/engine/retained_event.h"
+
+/* ---- Storing events ---- */
+static bool is_within(struct text part, struct text whole)
+{
+    return part.data >= whole.data && part.data + part.length <= whole.data + whole.length;
+}
+/* Returns the value for RETAINED_EVENT_SOURCE. An original event is normally parsed again from its payload. With
+ * format: "value", the generated JSON text has to be stored as well. */
+static struct value source_of(const struct event *event)
+{
+    if (event->kind == EVENT_BUILT) return value_bool(event->has_parts);
+    if (event->kind == EVENT_INJECTED || event->scan.is_envelope) return value_null();
+    return is_within(event->scan.body, event->payload) ? value_bool(true) : value_string(event->scan.body);
+}
+static struct value text_of_event(struct work *work, const struct event *event)
+{
+    uint32_t count;
+    if (event->kind == EVENT_ORIGINAL) return value_string(event->payload);
+    if (event->kind == EVENT_INJECTED) return value_of_scan(work, &(struct scan_value){ .kind = SCAN_OBJECT, .text = event->scan.body });
+    const struct value_member *fields = event_fields(work, event, &count);
+    return value_map(fields, count);
+}
+static uint64_t id_of(const struct pipeline *p, const struct program_lookup *lookup)
+{
+    const struct lookup_entry *entry = p->lookups;
+    while (entry->lookup != lookup) entry++;
+    return entry->id;
+}
+static struct value value_of_row(struct work *work, const struct event_lookup_result *found)
+{
+    const struct program_lookup *lookup = found->lookup;
+    struct value *values = found->row == NULL ? NULL : work_alloc_uncharged(work, (lookup->columns_count + 1) * sizeof *values);
+    for (uint32_t i = 0; values != NULL && i < lookup->columns_count; i++) values[i] = found->row[lookup->column_indexes[i]];
+    return values == NULL ? value_null() : value_array(values, lookup->columns_count);
+}
+/* Encodes the lookup results as an array of alternating lookup ids and rows, newest first. The row is null if the
+ * lookup found no match. */
+static struct value encode_lookups(struct pipeline *p, const struct event *event)
+{
+    struct work *work = &p->vm.work;
+    uint32_t count = 0;
+    for (const struct event_lookup_result *found = event->lookups; found != NULL; found = found->previous) count += 2;
+    struct value *items = count == 0 ? NULL : work_alloc_uncharged(work, count * sizeof *items), *next = items;
+    if (items == NULL) return value_null();
+    for (const struct event_lookup_result *found = event->lookups; found != NULL; found = found->previous) {
+        *next++ = value_int((int64_t)id_of(p, found->lookup));
+        *next++ = value_of_row(work, found);
+    }
+    return value_array(items, count);
+}
+void retained_event_set(struct pipeline *p, struct stage *stage, struct retained *values, const struct event *event)
+{
+    struct pool *pool = &stage->store.pool;
+    struct work *work = &p->vm.work;
+    p->is_buffered = true;
+    /* Storing an event is free, so that it cannot affect the program's results. */
+    uint64_t steps_left = work_suspend(work);
+    retained_set(pool, &values[RETAINED_EVENT_TEXT], work, text_of_event(work, event));
+    retained_set(pool, &values[RETAINED_EVENT_TYPE], work, value_string(event->type));
+    retained_set(pool, &values[RETAINED_EVENT_TIME], work, value_int(event->time_ms));
+    retained_set(pool, &values[RETAINED_EVENT_TOPIC], work, value_string(text_builder_view(p->vm.topic)));
+    retained_set(pool, &values[RETAINED_EVENT_SOURCE], work, source_of(event));
+    retained_set(pool, &values[RETAINED_EVENT_LOOKUPS], work, encode_lookups(p, event));
+    work_resume(work, steps_left);
+}
+
+/* ---- Restoring events ---- */
+static bool read_original(struct pipeline *p, const struct retained *values, struct event *event, struct scan_value *found)
+{
+    const struct retained *retained = &values[RETAINED_EVENT_SOURCE];
+    struct text source = event->payload;
+    if (retained->kind == VALUE_STRING) source = value_text(retained_get(retained, &p->vm.work));
+    if (text_starts_with(source, "\xef\xbb\xbf")) source = text_slice(source.data + 3, source.length - 3);
+    enum scan_status status = scan_event(p->keys, source, &event->scan, found);
+    if (status == SCAN_OK && event->scan.is_envelope && retained->kind != VALUE_NULL) {
+        event->scan.is_envelope = false;
+        event->scan.timestamp.kind = SCAN_MISSING;
+        status = scan_fields(p->keys, source, &event->scan.body, found);
+    }
+    return status == SCAN_OK;
+}
+static bool read_scanned(struct pipeline *p, const struct retained *values, struct event *event)
+{
+    struct work *work = &p->vm.work;
+    struct scan_value *found = work_alloc_uncharged(work, (scan_keys_count(p->keys) + 1) * sizeof *found);
+    struct value *cache = work_alloc_uncharged(work, stream_cache_bytes(p->program));
+    struct value text = retained_get(&values[RETAINED_EVENT_TEXT], work);
+    if (found == NULL || cache == NULL) return false;
+    for (uint32_t i = 0; i < p->program->paths_count; i++) cache[i].kind = VALUE_UNSET;
+    event->values = found;
+    event->nested = p->nested;
+    event->cache = cache;
+    if (text.kind == VALUE_STRING) {
+        event->kind = EVENT_ORIGINAL;
+        event->payload = value_text(text);
+        return read_original(p, values, event, found);
+    }
+    event->kind = EVENT_INJECTED;
+    event->scan.timestamp.kind = SCAN_MISSING;
+    return scan_fields(p->keys, text.source->text, &event->scan.body, found) == SCAN_OK;
+}
+static const struct program_lookup *lookup_of(const struct pipeline *p, uint64_t id)
+{
+    const struct lookup_entry *entry = p->lookups;
+    while (entry < p->lookups + p->lookups_count && entry->id != id) entry++;
+    return entry < p->lookups + p->lookups_count ? entry->lookup : NULL;
+}
+static bool decode_lookups(struct pipeline *p, const struct retained *retained, struct event *event)
+{
+    struct work *work = &p->vm.work;
+    uint32_t count = 0, values_count;
+    if (retained->kind == VALUE_NULL) return true;
+    const struct value *items = value_items(work, retained_get(retained, work), &count);
+    struct event_lookup_result *found = work_alloc_uncharged(work, (count / 2 + 1) * sizeof *found);
+    if (items == NULL || found == NULL) return false;
+    for (uint32_t i = 0; i < count / 2; i++) {
+        const struct program_lookup *lookup = lookup_of(p, (uint64_t)items[2 * i].integer);
+        if (lookup == NULL) return false;
+        struct value *row = items[2 * i + 1].kind == VALUE_NULL ? NULL : lookup_row(work, lookup);
+        const struct value *values = row == NULL ? NULL : value_items(work, items[2 * i + 1], &values_count);
+        if (values != NULL && values_count != lookup->columns_count) return false;
+        for (uint32_t k = 0; values != NULL && k < lookup->columns_count; k++) row[lookup->column_indexes[k]] = values[k];
+        found[i] = (struct event_lookup_result){ .lookup = lookup, .row = row, .previous = 2 * i + 2 < count ? &found[i + 1] : NULL };
+    }
+    event->lookups = found;
+    return true;
+}
+static bool read_event(struct pipeline *p, const struct retained *values, struct event *event)
+{
+    struct work *work = &p->vm.work;
+    const struct retained *text = &values[RETAINED_EVENT_TEXT];
+    *event = (struct event){ .kind = EVENT_BUILT, .type = value_text(retained_get(&values[RETAINED_EVENT_TYPE], work)), .time_ms = values[RETAINED_EVENT_TIME].integer };
+    if (!decode_lookups(p, &values[RETAINED_EVENT_LOOKUPS], event)) return false;
+    if (text->kind == VALUE_STRING || text->is_source) return read_scanned(p, values, event);
+    event->fields = value_members(work, retained_get(text, work), &event->fields_count);
+    event->has_parts = values[RETAINED_EVENT_SOURCE].boolean;
+    return true;
+}
+bool retained_event_get(struct pipeline *p, const struct retained *values, struct event *event)
+{
+    uint64_t steps_left = work_suspend(&p->vm.work);
+    bool is_read = read_event(p, values, event);
+    work_resume(&p->vm.work, steps_left);
+    return is_read;
+}
+static bool is_container(const struct retained *retained, uint8_t kind) { return retained->kind == kind && !retained->is_source && retained_is_value(retained); }
+/* Checks the types of the stored values. The payload of an original event may be arbitrary bytes if the event was
+ * parsed from separate JSON text. */
+static bool has_valid_types(const struct retained *values)
+{
+    const struct retained *text = &values[RETAINED_EVENT_TEXT], *source = &values[RETAINED_EVENT_SOURCE], *found = &values[RETAINED_EVENT_LOOKUPS];
+    bool is_original = text->kind == VALUE_STRING, is_built = is_container(text, VALUE_MAP);
+    if (values[RETAINED_EVENT_TYPE].kind != VALUE_STRING || values[RETAINED_EVENT_TOPIC].kind != VALUE_STRING) return false;
+    if (!retained_are_values(&values[RETAINED_EVENT_TYPE], RETAINED_EVENT_VALUES - RETAINED_EVENT_TYPE)) return false;
+    if (values[RETAINED_EVENT_TIME].kind != VALUE_INT || value_timestamp(values[RETAINED_EVENT_TIME].integer).kind == VALUE_NULL) return false;
+    if (found->kind != VALUE_NULL && !is_container(found, VALUE_ARRAY)) return false;
+    if (is_built) return source->kind == VALUE_BOOL;
+    return is_original || (text->kind == VALUE_MAP && retained_is_value(text));
+}
+bool retained_event_is_valid(struct pipeline *p, const struct retained *values)
+{
+    struct event event;
+    return values[RETAINED_EVENT_TYPE].kind == VALUE_NULL || (has_valid_types(values) && retained_event_get(p, values, &event));
+}
+void retained_event_emit(struct pipeline *p, struct stage *stage, struct key key, const struct retained *values)
+{
+    struct event event;
+    /* The memory budget is exhausted. The allocator has already counted the fault. */
+    if (!retained_event_get(p, values, &event)) return;
+    struct text topic = value_text(retained_get(&values[RETAINED_EVENT_TOPIC], &p->vm.work));
+    struct text_builder event_topic = { .data = (char *)(uintptr_t)topic.data, .length = topic.length };
+    const struct text_builder *topic_before = p->vm.topic;
+    struct value *cache_before = p->cache;
+    p->vm.topic = &event_topic;
+    if (event.kind != EVENT_BUILT) p->cache = event.cache;
+    stage_emit(p, stage, key, &event);
+    p->cache = cache_before;
+    p->vm.topic = topic_before;
+}
