@@ -275,7 +275,7 @@ static void describe(const struct header *header, const struct control *control,
 {
     struct json_writer w = json_writer_of(out);
     json_begin_object(&w);
-    json_field_time(&w, "made_at", header->made_at_ms);
+    json_field_time(&w, "created_at", header->made_at_ms);
     json_field_cstr(&w, "version", header->version);
     json_field_u64(&w, "format", header->format);
     json_field_cstr(&w, "cluster_id", header->cluster_id);

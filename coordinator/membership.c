@@ -87,7 +87,7 @@ static int join_with_retries(struct net_loop *loop, struct node_config *config, 
         struct join_response join_response = { 0 };
         request_join(loop, config, members->items[i], &join_response);
         int rc = handle_join_response(config, members->items[i], &join_response, why);
-        if (rc == ERR_BUSY && attempts % 20 == 0) log_event(EVENT_JOIN_WAITS, "url=%s status=%u", log_quote(members->items[i]), join_response.status);
+        if (rc == ERR_BUSY && attempts % 20 == 0) log_event(EVENT_JOIN_WAITING, "url=%s status=%u", log_quote(members->items[i]), join_response.status);
         text_builder_free(&join_response.body);
         if (rc != ERR_BUSY) return rc;
         bool never_done = false;

@@ -124,7 +124,7 @@ static void on_pod_gone(void *self, const char *host)
         const struct worker *worker = entry->value;
         struct url url;
         if (worker->session == 0 || worker->address == NULL || url_parse(&url, worker->address, URL_HTTP, NULL) != 0 || strcmp(url.host, host) != 0) continue;
-        log_event(EVENT_POD_GONE, "worker=%s host=%s", worker->id, log_quote(host));
+        log_event(EVENT_POD_TERMINATED, "worker=%s host=%s", worker->id, log_quote(host));
         liveness_process_gone(&node->liveness, worker->session, clock_monotonic_ms());
     }
     node_wake(node);
@@ -170,7 +170,7 @@ static void log_missing_leader(struct node *node)
     uint64_t since_ms = node->backend.leaderless_since_ms;
     if (node->has_logged_missing_leader || since_ms == 0 || clock_wall_ms() < since_ms + LIMIT_LEADER_WAIT_MS) return;
     node->has_logged_missing_leader = true;
-    log_event(EVENT_LEADER_MISSING, "remedy=%s", log_quote("start enough coordinators to form a majority"));
+    log_event(EVENT_LEADER_MISSING, "fix=%s", log_quote("start enough coordinators to form a majority"));
 }
 
 static void on_tick(void *arg)
@@ -388,7 +388,7 @@ static void log_join_command(const struct node *node)
     OWNED(text_builder) command = { 0 };
     text_append_format(&command, "perun coordinator --join %s --cluster-secret-file %s --data-dir DIR", node->backend.own_url,
                        node->config.options->cluster_secret_file);
-    log_event(EVENT_SECRET_MADE, "command=%s", log_quote(text_builder_cstr(&command)));
+    log_event(EVENT_SECRET_GENERATED, "command=%s", log_quote(text_builder_cstr(&command)));
 }
 
 static void start_serving(struct node *node)

@@ -86,7 +86,7 @@ static void run_program(const struct trial *trial, struct text source, struct js
     json_field_array(w, "results");
     for (uint32_t i = 0; is_valid && i < trial->request->messages_count; i++) run_message(&run, program, &trial->request->messages[i], i, trial->now_ms);
     json_end_array(w);
-    json_field_u64(w, "left_out", run.omitted);
+    json_field_u64(w, "omitted", run.omitted);
     json_end_object(w);
 }
 

@@ -65,8 +65,8 @@ parameters:
   dry_run:
     schema: boolean
     description: Report the changes without applying them.
-  fate:
-    schema: {pattern: "^(out|no|skip|held|rejected|failed)(,(out|no|skip|held|rejected|failed))*$"}
+  outcome:
+    schema: {pattern: "^(out|filtered|skip|buffered|rejected|failed)(,(out|filtered|skip|buffered|rejected|failed))*$"}
     description: Show only inputs with one of these comma-separated outcomes.
   file:
     schema: string
@@ -449,7 +449,7 @@ worker:
   worker_api_pipeline_state:
     summary: Download the state of a stopped pipeline (used between workers)
     responses: {200: application/octet-stream}
-    errors: [invalid_api_key, pipeline_not_found, state_given, not_ready]
+    errors: [invalid_api_key, pipeline_not_found, state_transferred, not_ready]
   worker_api_pipeline_standby:
     summary: Open a replication connection to a standby (used between workers)
     responses: {101: null}
@@ -707,7 +707,7 @@ schemas:
       worker_id: string
       eligible: boolean
       score: [number, "null"]
-      unreached: {items: {properties: {connector: string, since: Time, error: string}}}
+      unreachable_connectors: {items: {properties: {connector: string, since: Time, error: string}}}
       reason: string
   Topology:
     properties:
@@ -856,8 +856,8 @@ schemas:
       last_error: [string, "null"]
       messages_received: integer
       seconds_since_last_message: integer
-      outputs_lack: string
-    optional: [outputs_lack]
+      unsupported_feature: string
+    optional: [unsupported_feature]
   ScalingPolicy:
     properties: &scaling_policy
       min_workers: integer
@@ -912,15 +912,15 @@ schemas:
       events_filtered: integer
       events_rejected: integer
       events_failed: integer
-      fates: {additionalProperties: Count}
+      outcomes: {additionalProperties: Count}
       inputs: {items: TracedInput}
   Message: {properties: {topic: string, payload: string}, additionalProperties: true}
   Trial:
-    properties: {valid: boolean, diagnostics: {items: Diagnostic}, results: {items: TrialResult}, left_out: Count}
+    properties: {valid: boolean, diagnostics: {items: Diagnostic}, results: {items: TrialResult}, omitted: Count}
   TrialResult:
     properties:
       message: Count
-      fate: {enum: [out, "no", skip, held, rejected, failed]}
+      outcome: {enum: [out, filtered, skip, buffered, rejected, failed]}
       operator: [integer, "null"]
       text: string
       reasons:
@@ -928,7 +928,7 @@ schemas:
           properties:
             stream: string
             line: integer
-            fate: string
+            outcome: string
             text: string
             rule: string
             field: string
@@ -942,7 +942,7 @@ schemas:
       topic: string
       payload: string
       truncated: boolean
-      fate: [{enum: [out, "no", skip, held, rejected, failed]}, "null"]
+      outcome: [{enum: [out, filtered, skip, buffered, rejected, failed]}, "null"]
       operator: [integer, "null"]
       rule: string
       text: string
@@ -951,7 +951,7 @@ schemas:
           properties:
             stream: string
             line: integer
-            fate: string
+            outcome: string
             text: string
             rule: string
             field: string

@@ -293,14 +293,14 @@ static void on_transport_message(void *self, struct raft_message *message)
 static void on_refused(void *self, raft_id peer, const char *why)
 {
     (void)self;
-    log_event(EVENT_PEER_REFUSES, "peer=%u cause=%s", transport_number(peer), log_quote(why));
+    log_event(EVENT_PEER_REJECTED, "peer=%u cause=%s", transport_number(peer), log_quote(why));
 }
 
 /* Transfers leadership when the disk is full or failing, while the active segment still has space. */
 static void on_disk_pressure(void *self, const char *why)
 {
     struct replog *log = self;
-    if (why == NULL) log_event(EVENT_LOG_FILE_MADE, "directory=%s", log_quote(log->directory.log_path));
+    if (why == NULL) log_event(EVENT_LOG_FILE_RECOVERED, "directory=%s", log_quote(log->directory.log_path));
     else log_event(EVENT_LOG_FILE_FAILED, "cause=%s", log_quote(why));
     if (why != NULL && replog_is_leader(log) && log->raft.configuration.n > 1) replog_transfer(log, 0, log->election_ms, NULL, NULL);
 }

@@ -111,7 +111,7 @@ enum replog_startup_action replog_members_startup_action(struct replog *log, uin
     if (missing == 0) return now_ms - log->all_blank_ms < REPLOG_BOOTSTRAP_DELAY_MS ? REPLOG_WAIT : REPLOG_BOOTSTRAP;
     if (now_ms - log->waiting_since_ms < REPLOG_WAITING_MS) return REPLOG_WAIT;
     log->waiting_since_ms = now_ms;
-    log_event(EVENT_GROUP_WAITS, "peer=%u address=%s", missing, log_quote(log->wanted[missing].address));
+    log_event(EVENT_BOOTSTRAP_WAITING, "peer=%u address=%s", missing, log_quote(log->wanted[missing].address));
     return REPLOG_WAIT;
 }
 
@@ -168,7 +168,7 @@ static void log_change(enum member_step step, uint32_t number)
     static const char *const step_names[] = {
         [MEMBER_STEP_REMOVE] = "removed", [MEMBER_STEP_ADD] = "added", [MEMBER_STEP_REPLICATE] = "copying", [MEMBER_STEP_PROMOTE] = "voter",
     };
-    log_event(EVENT_MEMBER_CHANGES, "peer=%u to=%s", number, step_names[step]);
+    log_event(EVENT_MEMBERSHIP_CHANGING, "peer=%u to=%s", number, step_names[step]);
 }
 
 /* Connects to all members of the current configuration. Disconnects from nodes that are neither members nor due to

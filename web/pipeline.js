@@ -20,7 +20,7 @@ function describeForPipeline(activity, path) {
 }
 
 function cause(p) {
-  const others = activities(state.events).find(s => s.kind === 'unreached' && s.path === p.path);
+  const others = activities(state.events).find(s => s.kind === 'unreachable' && s.path === p.path);
   const [connector] = [...state.health || []].find(([, health]) => health.waiting.includes(p.path)) || [];
   const next = p.state === 'wait'
     ? `${p.worker_id || 'The cluster'} keeps retrying, and the pipeline starts automatically once the problem is fixed. Messages in its broker session stay queued.`

@@ -3,17 +3,17 @@ import { html, icon, render, count, clock, plural, $ } from './dom.js';
 import { stream } from './api.js';
 
 const IDLE_TIMEOUT_MS = 10000, RETRY_MS = 1000, BUFFERED_MAX = 400, SHOWN_MAX = 60, RULES_MAX = 100;
-export const ICONS = { out: 'out', no: 'no', skip: 'skip', held: 'held', rejected: 'fail', failed: 'fail' };
+export const ICONS = { out: 'out', filtered: 'no', skip: 'skip', buffered: 'held', rejected: 'fail', failed: 'fail' };
 
 // Outcome labels, matching the output of `perun trace`.
-const outcomeLabel = outcome => (outcome === 'skip' ? 'not taken' : outcome || 'unknown');
-export const describeOutcome = t => `${outcomeLabel(t.fate)}${t.text ? `: ${t.text}` : ''}`;
+const outcomeLabel = outcome => (outcome === 'skip' ? 'unmatched' : outcome || 'unknown');
+export const describeOutcome = t => `${outcomeLabel(t.outcome)}${t.text ? `: ${t.text}` : ''}`;
 const moved = m => (m.why === 'restarted' ? `Restarted on ${m.worker_id}, version ${m.version}`
   : `${m.why === 'lost' ? `${m.from} was lost` : `Moved from ${m.from}`}. Resumed on ${m.worker_id}${m.after_ms === null ? '' : ` after ${m.after_ms} ms`}`);
 
 // Renders one trace entry. The payload is absent for users with the viewer role.
 const row = t => t.note ? html`<li data-key="${t.serial}"><time>${clock(t.at)}</time>${icon(t.icon)}<b>${t.note}</b></li>`
-  : html`<li data-key="${t.serial}" class="fate-${t.fate}"><time>${clock(t.at)}</time>${icon(ICONS[t.fate] || 'skip')}<b>${describeOutcome(t)}</b>
+  : html`<li data-key="${t.serial}" class="outcome-${t.outcome}"><time>${clock(t.at)}</time>${icon(ICONS[t.outcome] || 'skip')}<b>${describeOutcome(t)}</b>
   <code title="${t.payload}">${t.topic}  ${t.payload}${t.truncated ? '…' : ''}</code></li>`;
 
 // Merges identical filter reasons into one entry. The entry tracks the range of the first field's values, which shows
@@ -33,7 +33,7 @@ const reason = r => html`<li data-key="${r.key}"><b>${count(r.n)}</b><span>${r.t
 export function mount(root, [group, name], onReasons) {
   const path = `/pipelines/${encodeURIComponent(group)}/${encodeURIComponent(name)}/trace`, list = [], rules = new Map(), outcomes = {};
   let serial = 0, drawn = [], all = 0, outcomeFilter = '', lineFilter = 0, isPaused = false, problem = 'Connecting to the worker …', controller = null, frameId = 0;
-  render(root, html`<header><h2>Live inputs</h2><span class="end" id="holding"></span></header><div class="chips" id="fates"></div>
+  render(root, html`<header><h2>Live inputs</h2><span class="end" id="holding"></span></header><div class="chips" id="outcomes"></div>
     <ul class="reasons" id="reasons"></ul><ol class="trace" id="trace" tabindex="0" aria-label="Live inputs, newest first"></ol>`);
   const rows = $('#trace', root);
 
@@ -44,13 +44,13 @@ export function mount(root, [group, name], onReasons) {
     if (!isPaused && !isHovered) drawn = [...list];
     const missed = serial - (drawn[0]?.serial || 0);
     render($('#holding', root), html`${missed ? `${missed} new` : ''}<button type="button" class="chip" id="hold" aria-pressed="${isPaused}">${isPaused ? 'Resume' : 'Pause'}</button>`);
-    render($('#fates', root), html`${[['', all], ...seen].map(([outcome, n]) => html`<button type="button" class="chip" data-fate="${outcome}" aria-pressed="${outcome === outcomeFilter}">
+    render($('#outcomes', root), html`${[['', all], ...seen].map(([outcome, n]) => html`<button type="button" class="chip" data-outcome="${outcome}" aria-pressed="${outcome === outcomeFilter}">
       ${outcome ? icon(ICONS[outcome]) : ''}${outcome ? outcomeLabel(outcome) : 'all'} <b>${count(n)}</b></button>`)}${lineFilter
       ? html`<button type="button" class="chip" id="line" aria-pressed="true" title="Clear the line filter">line ${lineFilter}</button>` : ''}`);
     render($('#reasons', root), html`${sortedRules.slice(0, isHovered ? $('#reasons', root).childElementCount : 3).map(reason)}`);
     onReasons(sortedRules);
     const isAt = t => t.operator === lineFilter || t.reasons?.some(r => r.line === lineFilter);
-    const shown = drawn.filter(t => (!outcomeFilter || t.fate === outcomeFilter) && (!lineFilter || isAt(t))).slice(0, SHOWN_MAX);
+    const shown = drawn.filter(t => (!outcomeFilter || t.outcome === outcomeFilter) && (!lineFilter || isAt(t))).slice(0, SHOWN_MAX);
     const empty = problem || (shown.length ? '' : drawn.length ? 'No recent inputs match the filter.' : 'Waiting for the first input …');
     render(rows, html`${empty ? html`<li data-key="none"><span class="empty">${empty}</span></li>` : ''}${shown.map(row)}`);
   };
@@ -61,7 +61,7 @@ export function mount(root, [group, name], onReasons) {
     input: put,
     reasons: sum => {
       all += sum.inputs;
-      for (const [outcome, n] of Object.entries(sum.fates)) outcomes[outcome] = (outcomes[outcome] || 0) + n;
+      for (const [outcome, n] of Object.entries(sum.outcomes)) outcomes[outcome] = (outcomes[outcome] || 0) + n;
       for (const r of sum.reasons) add(rules, r);
     },
     moved: m => { problem = ''; put({ icon: 'move', note: moved(m) }); },
@@ -85,7 +85,7 @@ export function mount(root, [group, name], onReasons) {
     if (!button) return;
     if (button.id === 'hold') isPaused = !isPaused;
     else if (button.id === 'line') lineFilter = 0;
-    else outcomeFilter = button.dataset.fate;
+    else outcomeFilter = button.dataset.outcome;
     update();
   };
   rows.onpointerleave = scheduleUpdate;

@@ -33,7 +33,7 @@ export const captureInputs = async (source, against) => (await run(source, again
 // Describes one result. An output payload is shown only if it differs from the input.
 const describeResult = (r, payload) => `${describeOutcome(r)}${r.payloads.filter(p => p !== payload).map(p => ` ${p}`)}`;
 const describeResults = (list, payload) => list.map(r => describeResult(r, payload)).join('; ');
-const resultKey = list => JSON.stringify(list.map(r => [r.fate, r.outputs, r.payloads]));
+const resultKey = list => JSON.stringify(list.map(r => [r.outcome, r.outputs, r.payloads]));
 const isDifferent = t => t.before !== undefined && resultKey(t.before) !== resultKey(t.now);
 
 export function summarize(list) {
@@ -43,5 +43,5 @@ export function summarize(list) {
 }
 
 export const rows = list => html`<ol class="trace tried" tabindex="0" aria-label="Test results">${list.toSorted((a, b) => isDifferent(b) - isDifferent(a)).map(t => html`
-  <li class="${isDifferent(t) ? 'other' : ''} fate-${t.now[0]?.fate}">${icon(ICONS[t.now[0]?.fate] || 'skip')}<b>${describeResults(t.now, t.payload)}</b>
+  <li class="${isDifferent(t) ? 'other' : ''} outcome-${t.now[0]?.outcome}">${icon(ICONS[t.now[0]?.outcome] || 'skip')}<b>${describeResults(t.now, t.payload)}</b>
   ${isDifferent(t) ? html`<em>Deployed version: ${describeResults(t.before, t.payload)}</em>` : ''}<code title="${t.payload}">${t.topic}  ${t.payload}</code></li>`)}</ol>`;

@@ -80,7 +80,7 @@ static struct wire_connector_health health_of(const struct heartbeat_builder *f,
         .connector_type = copy(f->arena, connection->connector_type),
         .is_connected = connection->is_connected,
         .last_error = copy(f->arena, connection->last_error),
-        .outputs_lack = connection->unsupported_feature,
+        .unsupported_feature = connection->unsupported_feature,
         .messages_received = connection->messages_received,
         .seconds_since_last_message = f->now_wall_ms > last_ms ? (f->now_wall_ms - last_ms) / 1000 : 0,
     };

@@ -26,7 +26,7 @@ static char *path_of(const struct node *node, const char *name)
 
 static void replace(const char *path, struct text content)
 {
-    if (file_replace(path, content) != 0) log_event(EVENT_STATE_NOT_SAVED, "file=%s cause=%s", log_quote(path), log_quote(strerror(errno)));
+    if (file_replace(path, content) != 0) log_event(EVENT_PIPELINE_LIST_NOT_SAVED, "file=%s cause=%s", log_quote(path), log_quote(strerror(errno)));
 }
 
 /* ---- saving the pipeline list ---- */

@@ -73,7 +73,7 @@ static void print_names(const struct json *summary, const char *key, const char 
 static void print_summary(const struct json *summary)
 {
     const struct json *policy = json_get(summary, "scaling_policy");
-    printf("created at %s by perun %s from log index %" PRIu64 " of cluster %s\n", json_text_or(summary, "made_at", ""), json_text_or(summary, "version", ""),
+    printf("created at %s by perun %s from log index %" PRIu64 " of cluster %s\n", json_text_or(summary, "created_at", ""), json_text_or(summary, "version", ""),
            json_u64_or(summary, "index", 0), json_text_or(summary, "cluster_id", "-"));
     if (policy == NULL) {
         printf("the backup is intact and encrypted; use --passphrase-file to list its contents\n");

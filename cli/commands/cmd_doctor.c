@@ -130,7 +130,7 @@ static void check_certificate(struct node *node, double expiry_s)
     int64_t left_ms = (int64_t)(expiry_s * 1000) - (int64_t)clock_wall_ms();
     clock_format_rfc3339((int64_t)(expiry_s * 1000), at);
     if (left_ms <= 0) add_finding(node->doctor, FOUND_CERTIFICATE_EXPIRED, node->name, at);
-    else if (left_ms < CERTIFICATE_DAYS * INT64_C(86400000)) add_finding(node->doctor, FOUND_CERTIFICATE_ENDS, node->name, at);
+    else if (left_ms < CERTIFICATE_DAYS * INT64_C(86400000)) add_finding(node->doctor, FOUND_CERTIFICATE_EXPIRING, node->name, at);
 }
 
 static void check_disk(struct node *node, double free_bytes)
@@ -198,7 +198,7 @@ static void compare_clocks(struct doctor *d)
     if (behind == NULL || ahead->clock_low_ms - behind->clock_high_ms < CLOCK_SKEW_MS) return;
     OWNED(text_builder) cause = { 0 };
     text_append_format(&cause, "%s is %lld s ahead of %s", ahead->name, (long long)(ahead->clock_low_ms - behind->clock_high_ms + 999) / 1000, behind->name);
-    add_finding(d, FOUND_CLOCKS_APART, NULL, text_builder_cstr(&cause));
+    add_finding(d, FOUND_CLOCK_SKEW, NULL, text_builder_cstr(&cause));
 }
 
 static void probe_nodes(struct doctor *d)
@@ -343,7 +343,7 @@ static void check_workers(struct doctor *d, const char *version)
     if (workers.ready == 0) add_finding(d, FOUND_NO_WORKER, NULL, NULL);
     if (workers.ready == 1) add_finding(d, FOUND_ONE_WORKER, NULL, workers.busiest_id);
     uint64_t failover_capacity = workers.free_capacity - workers.busiest_free_capacity;
-    if (workers.ready > 1 && workers.busiest_count > failover_capacity) add_counted_finding(d, FOUND_NO_ROOM, workers.busiest_id, workers.busiest_count - failover_capacity, "pipeline");
+    if (workers.ready > 1 && workers.busiest_count > failover_capacity) add_counted_finding(d, FOUND_NO_FAILOVER_CAPACITY, workers.busiest_id, workers.busiest_count - failover_capacity, "pipeline");
 }
 
 /* ---- Pipeline checks ---- */
@@ -387,8 +387,8 @@ static void check_counters(struct doctor *d)
         add_counted_finding(d, FOUND_EVENTS_LOST, path, json_u64_or(p, "lost", 0), "event");
         add_counted_finding(d, FOUND_SESSION_LOST, path, json_u64_or(p, "sessions_lost", 0), "time");
         for (const struct json *health = json_first(json_get(p, "connector_health")); health != NULL; health = json_next(health)) {
-            const char *unsupported = json_text_or(health, "outputs_lack", NULL);
-            if (unsupported != NULL) add_finding(d, FOUND_OUTPUT_REDUCED, path, unsupported);
+            const char *unsupported = json_text_or(health, "unsupported_feature", NULL);
+            if (unsupported != NULL) add_finding(d, FOUND_OUTPUT_DOWNGRADED, path, unsupported);
         }
     }
 }
@@ -450,13 +450,13 @@ static void put_finding(struct json_writer *w, const struct doctor *d, const str
     json_begin_object(w);
     json_field_cstr(w, "kind", finding->text->name);
     json_field_cstr(w, "level", level_names[finding->text->level]);
-    json_field_cstr(w, "what", finding->text->problem);
+    json_field_cstr(w, "problem", finding->text->problem);
     json_field_cstr(w, "cause", finding->cause);
     json_field_array(w, "subjects");
     MAP_EACH(entry, &finding->subjects) json_put_cstr(w, entry->key);
     json_end_array(w);
-    json_field_cstr(w, "users", finding->text->impact);
-    json_field_text(w, "mend", text_builder_view(&fix));
+    json_field_cstr(w, "impact", finding->text->impact);
+    json_field_text(w, "fix", text_builder_view(&fix));
     json_field_cstr(w, "alert", finding->text->alert[0] == '\0' ? NULL : finding->text->alert);
     json_end_object(w);
 }
@@ -471,7 +471,7 @@ static void print_json(const struct doctor *d)
         MAP_EACH(entry, &d->findings)
             if (((struct finding *)entry->value)->text->level == level) put_finding(&w, d, entry->value);
     json_end_array(&w);
-    json_field_array(&w, "not_seen");
+    json_field_array(&w, "skipped");
     MAP_EACH(entry, &d->skipped) json_put_cstr(&w, entry->key);
     json_end_array(&w);
     json_end_object(&w);

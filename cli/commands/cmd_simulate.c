@@ -488,7 +488,7 @@ static void print_evictions(struct pipeline *pipeline)
     for (uint32_t i = 0; i < pipeline_operators_count(pipeline); i++) {
         struct pipeline_operator operator = pipeline_operator(pipeline, i);
         if (operator.evicted == 0) continue;
-        fprintf(stderr, LIMIT_PREFIX "stream=%.*s operator=\"%u %s\" forgotten=%" PRIu64 " (entries were evicted at the operator's state limit, so results may be wrong)\n",
+        fprintf(stderr, LIMIT_PREFIX "stream=%.*s operator=\"%u %s\" evicted=%" PRIu64 " (entries were evicted at the operator's state limit, so results may be wrong)\n",
                 TEXT_ARGS(operator.stream), operator.position, operator.name, operator.evicted);
     }
 }
@@ -524,7 +524,7 @@ static void print_summary(const struct simulation *s, uint64_t start_ns)
     double seconds = (double)(clock_monotonic_ns() - start_ns) / 1e9;
     double rate = seconds > 0 ? (double)s->events / seconds : 0;
     print_discarded(s, "rejected", &s->rejected);
-    print_discarded(s, "not taken", &s->unrouted);
+    print_discarded(s, "unmatched", &s->unrouted);
     print_discarded(s, "late", &s->late);
     print_mismatches(s);
     print_limits(s);
@@ -567,7 +567,7 @@ static int run_program(struct simulation *s)
     if (s->options->time == NULL) pipeline_advance(s->file.pipeline, s->now_ms);
     struct simulate_options silent = { .is_quiet = true, .time = s->options->time, .end = s->options->end };
     struct simulation standby = { .options = &silent, .callback_target = &(struct simulation *){ NULL }, .is_standby = true };
-    if (s->options->has_follower) start_standby(s, &standby);
+    if (s->options->has_standby) start_standby(s, &standby);
     missing_fields_open(&s->missing, s->file.program);
     int exit_code = run_events(s);
     if (!s->has_diverged) end_of_input(s);

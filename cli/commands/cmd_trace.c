@@ -32,7 +32,7 @@ struct trace_options {
     uint64_t once, line, offset;
 };
 static const struct option option_rows[] = {
-    OPTION_ROW(struct trace_options, outcome, "fate", TEXT, NULL, "show only these outcomes (comma-separated): out, no, skip (not taken), held, rejected, failed")
+    OPTION_ROW(struct trace_options, outcome, "outcome", TEXT, NULL, "show only these outcomes (comma-separated): out, filtered, skip (unmatched), buffered, rejected, failed")
     OPTION_ROW(struct trace_options, line, "operator", U64, "0", "show only inputs that stop or are buffered at the operator on this line of the program")
     OPTION_ROW(struct trace_options, seconds, "for", F64, "0", "exit after this many seconds; 0 runs until interrupted")
     OPTION_ROW(struct trace_options, once, "once", U64, "0", "exit after showing this many inputs")
@@ -175,7 +175,7 @@ static void add_input(const struct traced *traced, const struct json *input)
                                                            [OUTCOME_REJECTED] = SCREEN_RED, [OUTCOME_FAILED] = SCREEN_RED };
     OWNED(text_builder) message = { 0 }, rest = { 0 };
     struct text_builder *out = &traced->trace->lines;
-    enum outcome outcome = outcome_find(text_of(json_text_or(input, "fate", "")));
+    enum outcome outcome = outcome_find(text_of(json_text_or(input, "outcome", "")));
     const char *text = json_text_or(input, "text", ""), *payload = json_text_or(input, "payload", NULL);
     size_t rows, columns = SIZE_MAX, before = begin_line(traced, json_text_or(input, "at", "")), topic_at = before + OUTCOME_COLUMNS + 2;
     if (isatty(STDOUT_FILENO)) screen_size(&rows, &columns);
@@ -324,7 +324,7 @@ static void open_stream(struct traced *traced)
     OWNED(text_builder) path = { 0 };
     const struct trace *trace = traced->trace;
     client_append_pipeline(&path, trace->group, traced->name);
-    text_append_format(&path, "/trace?operator=%" PRIu64 "%s", trace->options->line, trace->options->outcome == NULL ? "" : "&fate=");
+    text_append_format(&path, "/trace?operator=%" PRIu64 "%s", trace->options->line, trace->options->outcome == NULL ? "" : "&outcome=");
     if (trace->options->outcome != NULL) client_append_segment(&path, trace->options->outcome);
     traced->failures++; /* Reset when the first event arrives. */
     traced->stream = (struct event_stream){ .on_event = on_event, .on_end = on_end, .arg = traced, .received = traced->stream.received };
@@ -368,7 +368,7 @@ static int execute(struct client *client, char *const *arguments)
     const struct trace_options *options = container_of(client->options, struct trace_options, client);
     uint32_t outcomes;
     bool is_running = false;
-    if (options->outcome != NULL && !outcome_parse_list(text_of(options->outcome), &outcomes)) return command_usage("trace", "invalid --fate; valid values are " OUTCOME_LIST);
+    if (options->outcome != NULL && !outcome_parse_list(text_of(options->outcome), &outcomes)) return command_usage("trace", "invalid --outcome; valid values are " OUTCOME_LIST);
     if (options->seconds < 0) return command_usage("trace", "--for must not be negative");
     static struct trace trace; /* Static, because the signal callback can run until the event loop is closed. */
     trace = (struct trace){ .client = client, .options = options, .group = arguments[0], .start_ms = clock_monotonic_ms() };

@@ -193,7 +193,7 @@ static const char *find_top_filter(const struct json *operators)
         top_count = in - out;
     }
     const char *name = json_text_or(top, "operator", "from");
-    return json_text_or(top, "condition", strcmp(name, "from") == 0 ? "not taken" : name);
+    return json_text_or(top, "condition", strcmp(name, "from") == 0 ? "unmatched" : name);
 }
 
 static void fetch_top_filter(struct view_pipeline *pipeline, struct client *client)

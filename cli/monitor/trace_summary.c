@@ -10,7 +10,7 @@
 static void add_reason(struct trace_summary *summary, const struct json *reason, const char *pipeline)
 {
     OWNED(text_builder) label = { 0 };
-    enum outcome outcome = outcome_find(text_of(json_text_or(reason, "fate", "")));
+    enum outcome outcome = outcome_find(text_of(json_text_or(reason, "outcome", "")));
     const char *text = json_text_or(reason, "text", "");
     uint64_t line = json_u64_or(reason, "operator", 0);
     if (outcome == OUTCOME_BUFFERED) return; /* An operator buffered the input, so it was not filtered out. */
@@ -26,7 +26,7 @@ void trace_summary_add(struct trace_summary *summary, const struct json *event, 
 {
     summary->inputs += json_u64_or(event, "inputs", 0);
     summary->explained += json_u64_or(event, "explained", 0);
-    for (size_t i = 0; i < OUTCOME_COUNT; i++) summary->outcomes[i] += json_u64_or(json_get(event, "fates"), outcome_names[i], 0);
+    for (size_t i = 0; i < OUTCOME_COUNT; i++) summary->outcomes[i] += json_u64_or(json_get(event, "outcomes"), outcome_names[i], 0);
     for (const struct json *reason = json_first(json_get(event, "reasons")); reason != NULL; reason = json_next(reason)) add_reason(summary, reason, pipeline);
 }
 

@@ -5,8 +5,8 @@
 
 #include "common/base/mem.h"
 
-const char *const outcome_names[OUTCOME_COUNT] = { "out", "no", "skip", "held", "rejected", "failed" };
-const char *const outcome_labels[OUTCOME_COUNT + 1] = { "out", "no", "not taken", "held", "rejected", "failed", "unknown" };
+const char *const outcome_names[OUTCOME_COUNT] = { "out", "filtered", "skip", "buffered", "rejected", "failed" };
+const char *const outcome_labels[OUTCOME_COUNT + 1] = { "out", "filtered", "unmatched", "buffered", "rejected", "failed", "unknown" };
 
 enum outcome outcome_find(struct text name)
 {

@@ -10,11 +10,11 @@ enum outcome { OUTCOME_EMITTED, OUTCOME_FILTERED, OUTCOME_SKIPPED, OUTCOME_BUFFE
 extern const char *const outcome_names[OUTCOME_COUNT]; /* Names used in the API. */
 extern const char *const outcome_labels[OUTCOME_COUNT + 1]; /* Display labels. The extra entry at OUTCOME_COUNT means "unknown". */
 
-#define OUTCOME_LIST "out, no, skip, held, rejected and failed (comma-separated)"
+#define OUTCOME_LIST "out, filtered, skip, buffered, rejected and failed (comma-separated)"
 
 /* Looks up an outcome by API name or display label. Returns OUTCOME_COUNT if none matches. */
 enum outcome outcome_find(struct text name);
-/* Parses a list such as "no,skip" into a bit mask. Returns false if a name is unknown. */
+/* Parses a list such as "filtered,skip" into a bit mask. Returns false if a name is unknown. */
 bool outcome_parse_list(struct text list, uint32_t *out);
 
 struct outcome_reason { /* Aggregates the inputs that were stopped for the same reason. */

@@ -11,7 +11,7 @@ struct wire_connector_health {
     const char *last_error; /* May be NULL. */
     /* Describes the features that outputs were published without because the broker does not support them. May be
      * NULL. */
-    const char *outputs_lack;
+    const char *unsupported_feature;
     uint64_t messages_received;
     uint64_t seconds_since_last_message;
 };

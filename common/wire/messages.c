@@ -16,10 +16,10 @@ static const struct wire_field report_rows[] = {
     { .key = "connector", WIRE_STRING, AT(run_report, connector), .max = LIMIT_CONNECTOR_NAME_BYTES_MAX },
     { .key = "seq", WIRE_U64, AT(run_report, seq) },
     { .key = "sessions_lost", WIRE_U64, AT(run_report, sessions_lost) },
-    { .key = "can_remember", WIRE_BOOL, AT(run_report, is_stateful) },
+    { .key = "is_stateful", WIRE_BOOL, AT(run_report, is_stateful) },
     { .key = "has_state", WIRE_BOOL, AT(run_report, has_state) },
     { .key = "state_lost", WIRE_TRUNCATED, AT(run_report, state_lost) },
-    { .key = "former_runs", WIRE_BOOL, AT(run_report, is_previous_running) },
+    { .key = "previous_running", WIRE_BOOL, AT(run_report, is_previous_running) },
     { .key = "standby", WIRE_U64, AT(run_report, standby) },
     { .key = "standby_lost", WIRE_U64, AT(run_report, standby_lost) },
 };
@@ -103,8 +103,8 @@ static const struct wire_field assignment_rows[] = {
     { .key = "has_run", WIRE_BOOL, AT(run_assignment, has_run) },
     { .key = "origin", WIRE_OBJECT, AT(run_assignment, origin), .inner = &origin_fields },
     { .key = "standby", WIRE_OBJECT, AT(run_assignment, standby), .inner = &standby_fields },
-    { .key = "cut", WIRE_OBJECT, AT(run_assignment, barrier), .inner = &barrier_fields },
-    { .key = "former", WIRE_LIST, ENTRIES(run_assignment, previous), .max = LIMIT_PREVIOUS_PROGRAMS_MAX, .inner = &previous_fields },
+    { .key = "rescale_barrier", WIRE_OBJECT, AT(run_assignment, barrier), .inner = &barrier_fields },
+    { .key = "previous", WIRE_LIST, ENTRIES(run_assignment, previous), .max = LIMIT_PREVIOUS_PROGRAMS_MAX, .inner = &previous_fields },
 };
 const struct wire_fields wire_assignment_fields = WIRE_FIELDS(run_assignment, assignment_rows);
 
@@ -190,7 +190,7 @@ static const struct wire_field health_rows[] = {
     { .key = "connector_type", WIRE_STRING, AT(wire_connector_health, connector_type), WIRE_REQUIRED },
     { .key = "connected", WIRE_BOOL, AT(wire_connector_health, is_connected), WIRE_REQUIRED },
     { .key = "last_error", WIRE_TRUNCATED, AT(wire_connector_health, last_error) },
-    { .key = "outputs_lack", WIRE_TRUNCATED, AT(wire_connector_health, outputs_lack) },
+    { .key = "unsupported_feature", WIRE_TRUNCATED, AT(wire_connector_health, unsupported_feature) },
     { .key = "messages_received", WIRE_U64, AT(wire_connector_health, messages_received), WIRE_REQUIRED },
     { .key = "seconds_since_last_message", WIRE_U64, AT(wire_connector_health, seconds_since_last_message), WIRE_REQUIRED },
 };

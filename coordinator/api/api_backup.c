@@ -121,7 +121,7 @@ static void on_backup_done(void *arg, struct bytes file)
         return;
     }
     bool has_secrets = http_request_header(req->received, "x-perun-passphrase", &passphrase);
-    log_event(EVENT_BACKUP_MADE, "actor=%s secrets=%s bytes=%zu", log_quote(req->actor), has_secrets ? "true" : "false", file.length);
+    log_event(EVENT_BACKUP_CREATED, "actor=%s secrets=%s bytes=%zu", log_quote(req->actor), has_secrets ? "true" : "false", file.length);
     request_respond_as(req, 200, "application/octet-stream", text_slice((const char *)file.data, file.length));
 }
 

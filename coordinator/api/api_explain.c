@@ -7,12 +7,12 @@
 #include "common/vpl/secrets.h"
 #include "coordinator/api/api_common.h"
 
-/* Writes the "unreached" field, which lists the connectors that the candidate worker cannot reach. Also appends them to
+/* Writes the "unreachable_connectors" field, which lists the connectors that the candidate worker cannot reach. Also appends them to
  * `reason`. */
 static void put_unreachable(struct json_writer *w, const struct placement_candidate *candidate, const struct plan_use *use, struct text_builder *reason)
 {
     char since[CLOCK_RFC3339_BYTES];
-    json_field_array(w, "unreached");
+    json_field_array(w, "unreachable_connectors");
     for (uint32_t i = 0; i < candidate->waits.count; i++) {
         const struct waiting *waiting = candidate->waits.items[i];
         if (!plan_use_has(use, waiting->connector)) continue;

@@ -217,8 +217,8 @@ static bool read_query(struct request *req, struct trace_filter *out, uint64_t *
     *out = (struct trace_filter){ .outcomes = UINT32_MAX, .rate = UINT32_MAX, .has_payloads = req->role >= API_ROLE_OPERATOR };
     if (!api_query_u64(req, "operator", UINT32_MAX, &out->line) || !api_query_u64(req, "rate", UINT32_MAX, &out->rate)) return false;
     if (!api_query_u64(req, "for", SECONDS_MAX, seconds)) return false;
-    if (http_request_query(req->received, "fate", &outcomes) && !outcome_parse_list(outcomes, &out->outcomes)) {
-        request_fail(req, 400, "invalid_parameter", "fate accepts " OUTCOME_LIST);
+    if (http_request_query(req->received, "outcome", &outcomes) && !outcome_parse_list(outcomes, &out->outcomes)) {
+        request_fail(req, 400, "invalid_parameter", "outcome accepts " OUTCOME_LIST);
         return false;
     }
     if (!http_request_query(req->received, "payload", &payload)) return true;

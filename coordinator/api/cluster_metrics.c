@@ -157,7 +157,7 @@ static void collect_reports(struct api *api)
     for (size_t i = 0; i < ARRAY_COUNT(rows); i++)
         metric_set(metrics_counter(api->metrics, NAME("reports_total"), "Worker reports that were stale, early or duplicated", rows[i].labels),
                    (double)rows[i].value);
-    gauge(api, NAME("reports_held"), "Worker reports that are not yet reflected in the replicated state", counts.pending);
+    gauge(api, NAME("reports_pending"), "Worker reports that are not yet reflected in the replicated state", counts.pending);
 }
 
 static void collect_members(struct api *api, const struct replog_status *status)

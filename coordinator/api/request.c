@@ -760,9 +760,9 @@ void request_claim(const struct request *req, struct command *command, const cha
 /* ---- Storing or confirming a deferred response ---- */
 static struct command *idempotency_command(struct request *req)
 {
-    struct command *command = request_command(req, COMMAND_REQUEST_KEPT);
-    command->request_kept.key = command_text(command, text_of(req->key.text));
-    command->request_kept.hash = req->key.hash;
+    struct command *command = request_command(req, COMMAND_REQUEST_RECORDED);
+    command->request_recorded.key = command_text(command, text_of(req->key.text));
+    command->request_recorded.hash = req->key.hash;
     return command;
 }
 
@@ -773,7 +773,7 @@ void request_begin(struct request *req, const char *subject, request_applied_fn 
         return;
     }
     struct command *command = idempotency_command(req);
-    command->request_kept.subject = command_text(command, text_of(subject));
+    command->request_recorded.subject = command_text(command, text_of(subject));
     request_propose(req, command, begin);
 }
 
@@ -787,7 +787,7 @@ static void on_stored(struct request *req, uint64_t index, int result)
 static void store_deferred(struct request *req)
 {
     struct command *command = idempotency_command(req);
-    struct command_request_kept *record = &command->request_kept;
+    struct command_request_recorded *record = &command->request_recorded;
     const struct request_response *deferred = &req->deferred;
     req->key.is_response_stored = true;
     record->status = deferred->status;

@@ -18,12 +18,12 @@ void trace_view_end(struct json_writer *w)
 /* Returns the object's outcome, or `OUTCOME_COUNT` if it is missing or unknown. */
 static enum outcome outcome_of(const struct json *object)
 {
-    return outcome_find(text_of(json_text_or(object, "fate", "")));
+    return outcome_find(text_of(json_text_or(object, "outcome", "")));
 }
 
 static void put_outcome(struct json_writer *w, enum outcome outcome, uint64_t line)
 {
-    json_field_cstr(w, "fate", outcome == OUTCOME_COUNT ? NULL : outcome_names[outcome]);
+    json_field_cstr(w, "outcome", outcome == OUTCOME_COUNT ? NULL : outcome_names[outcome]);
     if (line == 0) json_field_null(w, "operator");
     else json_field_u64(w, "operator", line);
 }
@@ -129,7 +129,7 @@ void trace_view_summarize(struct trace_view *view, uint64_t now_ms)
     json_field_u64(&w, "inputs", count_inputs(view));
     json_field_u64(&w, "explained", view->explained);
     json_field_u64(&w, "shown", view->shown);
-    json_field_object(&w, "fates");
+    json_field_object(&w, "outcomes");
     for (size_t i = 0; i < OUTCOME_COUNT; i++) json_field_u64(&w, outcome_names[i], view->outcomes[i]);
     json_end_object(&w);
     json_field_array(&w, "reasons");
@@ -145,7 +145,7 @@ void trace_view_summarize(struct trace_view *view, uint64_t now_ms)
 /* ---- Worker responses ---- */
 static void read_counts(const struct json *response, uint64_t out[OUTCOME_COUNT])
 {
-    const struct json *outcomes = json_get(response, "fates");
+    const struct json *outcomes = json_get(response, "outcomes");
     for (size_t i = 0; i < OUTCOME_COUNT; i++) out[i] = json_u64_or(outcomes, outcome_names[i], 0);
 }
 

@@ -94,7 +94,7 @@ const char *view_reason(const struct instance *instance)
     bool is_unplaced = instance->status == INSTANCE_DEPLOYING && instance->current.worker == NULL && instance->target.worker == NULL;
     if (error != NULL || !is_unplaced) return error;
     if (instance->roll == ROLL_WAITING) return "waiting for its turn in the rolling update";
-    if (instance->deaths >= QUARANTINE_OOM_COUNT) return "workers ran out of memory while running this pipeline, so it is waiting for a worker with no other suspect pipeline";
+    if (instance->oom_count >= QUARANTINE_OOM_COUNT) return "workers ran out of memory while running this pipeline, so it is waiting for a worker with no other suspect pipeline";
     return "no ready worker has free capacity and the required labels";
 }
 

@@ -20,7 +20,7 @@ static bool is_unnecessary(const struct instance *instance, const struct worker 
  * not replace it. */
 static bool is_switching_to_standby(const struct instance *instance)
 {
-    return instance->target_follows && !worker_is_lost(instance->target.worker);
+    return instance->target_was_standby && !worker_is_lost(instance->target.worker);
 }
 
 /* True if the standby took over after this move was planned. Any new epoch, even on the same worker, would start
@@ -46,7 +46,7 @@ static bool move_apply(struct change *change, struct instance *instance, const s
     if (move->reason == MOVE_FAILOVER && standby_take_over(change, instance, move->migration_id)) return true;
     if (standby_switch(change, instance, target, move->reason, move->migration_id)) return true;
     if (!target_fits(instance, target) || is_unnecessary(instance, target)) return false;
-    if (move->with_former) rollout_postpone(change, instance);
+    if (move->with_previous) rollout_postpone(change, instance);
     instance_assign(change, instance, target, move->reason, move->migration_id);
     return true;
 }
@@ -105,7 +105,7 @@ static void mark_running(struct change *change, struct instance *instance)
 {
     instance->failures = 0;
     instance->retry_at_ms = 0;
-    mem_replace(&instance->told, NULL);
+    mem_replace(&instance->logged_error, NULL);
     instance->current.is_running = true;
     instance_set_status(change, instance, INSTANCE_RUNNING, NULL);
     mark_subscribed(change, instance);
@@ -168,10 +168,10 @@ static void target_reported(struct change *change, struct instance *instance, co
 
 static void handle_current_waiting(struct change *change, struct instance *instance, const struct command_report *report)
 {
-    bool has_ended = instance->current.is_running && !report->is_former_running;
+    bool has_ended = instance->current.is_running && !report->is_previous_running;
     /* The previous program has stopped, so the outage starts now. */
     if (has_ended) waiting_end(&instance->current.waiting);
-    instance->current.is_running = report->is_former_running;
+    instance->current.is_running = report->is_previous_running;
     waiting_begin(change, instance, &instance->current.waiting, report);
 }
 
@@ -254,7 +254,7 @@ static void state_reported(struct change *change, struct instance *instance, con
     if ((!report->has_state && report->state != RUN_RUNNING) || report->epoch < instance->ran_epoch) return;
     bool is_new_epoch = report->epoch > instance->ran_epoch;
     instance->has_state = report->has_state || (instance->has_state && !is_new_epoch);
-    instance->can_remember = report->can_remember;
+    instance->is_stateful = report->is_stateful;
     standby_update_wanted(change->c, instance);
     instance->ran_epoch = report->epoch;
     instance_prune_later_owners(instance, report->epoch);
@@ -273,7 +273,7 @@ static void report_apply(struct change *change, const struct command_report *rep
     standby_primary_reported(change, instance, worker, report);
     session_reported(change, instance, report);
     state_reported(change, instance, worker, report);
-    struct report_view view = { .epoch = report->epoch, .state = report->state, .error = report->error, .is_former_running = report->is_former_running };
+    struct report_view view = { .epoch = report->epoch, .state = report->state, .error = report->error, .is_previous_running = report->is_previous_running };
     if (!instance_report_changes_state(instance, worker, view)) return;
     if (report->state == RUN_DRAINED && draining_ended(change, instance)) return;
     if (report->state == RUN_STALE && report->error != NULL) instance_return_to_state_holder(change, instance);

@@ -76,8 +76,8 @@ static void end_uptime(struct change *change, struct worker *worker)
 {
     uint64_t at_ms = change->cmd->at_ms;
     bool is_short = worker->joined_at_ms != 0 && at_ms >= worker->joined_at_ms && at_ms - worker->joined_at_ms < WORKER_STABLE_MS;
-    worker->short_lives = is_short ? worker->short_lives + 1 : 0;
-    if (worker->short_lives == WORKER_FLAPS) add_event(change, HISTORY_WORKER_FLAPPING, worker, "the worker was lost repeatedly and gets no new pipelines until it is stable");
+    worker->flap_count = is_short ? worker->flap_count + 1 : 0;
+    if (worker->flap_count == WORKER_FLAPS) add_event(change, HISTORY_WORKER_FLAPPING, worker, "the worker was lost repeatedly and gets no new pipelines until it is stable");
 }
 
 int apply_worker_stable(struct change *change, const struct command_worker_stable *cmd)
@@ -85,7 +85,7 @@ int apply_worker_stable(struct change *change, const struct command_worker_stabl
     struct worker *worker = control_worker(change->c, cmd->id);
     if (worker == NULL) return ERR_NOT_FOUND;
     if (worker_is_lost(worker) || !worker_is_flapping(worker) || worker->joined_at_ms != cmd->joined_at_ms) return ERR_STALE;
-    worker->short_lives = 0;
+    worker->flap_count = 0;
     add_event(change, HISTORY_WORKER_STABLE, worker, "the connection is stable again");
     return 0;
 }
@@ -157,13 +157,13 @@ static const char *wait_reason(const struct change *change, const struct instanc
 /* True if the instance is moving but only `worker` has its state. The target would start with empty state. */
 static bool move_would_lose_state(const struct change *change, const struct instance *instance, const struct worker *worker)
 {
-    return instance->target.worker != NULL && !instance->target_follows && !instance_is_source_gone(instance) && instance_state_holder(change->c, instance) == worker;
+    return instance->target.worker != NULL && !instance->target_was_standby && !instance_is_source_gone(instance) && instance_state_holder(change->c, instance) == worker;
 }
 
 /* True if the instance can restart in place. Otherwise the planner chooses a worker. */
 static bool may_restart_on(const struct worker *worker, const struct instance *instance, const struct worker *holder)
 {
-    return worker_is_ready(worker) && (worker == holder || !worker_is_flapping(worker)) && instance->deaths < QUARANTINE_OOM_COUNT;
+    return worker_is_ready(worker) && (worker == holder || !worker_is_flapping(worker)) && instance->oom_count < QUARANTINE_OOM_COUNT;
 }
 
 /* Handles a restarted worker, which has no running instances. Each instance either gets a new epoch on this worker or

@@ -30,7 +30,7 @@ void draining_begin(struct change *change, struct instance *instance)
 {
     standby_end(change, instance, NULL, false);
     instance->roll = ROLL_DRAINING;
-    instance->has_left = true;
+    instance->is_unsubscribed = true;
     instance->pipeline = UINT32_MAX;
     if (instance->current.worker != NULL) instance->current.worker->desired_index = change->index;
     if (instance->target.worker != NULL) instance->target.worker->desired_index = change->index;
@@ -39,7 +39,7 @@ void draining_begin(struct change *change, struct instance *instance)
 bool draining_ended(struct change *change, struct instance *instance)
 {
     /* The report that would have completed this rollout step was missed. */
-    if (instance->has_left && instance->roll == ROLL_STARTED) rollout_running(change, instance);
+    if (instance->is_unsubscribed && instance->roll == ROLL_STARTED) rollout_running(change, instance);
     if (instance->roll != ROLL_DRAINING) return false;
     retire(change, instance, "no longer part of its group");
     return true;

@@ -12,9 +12,9 @@
 
 /* The newest supported format. Increment it for any change that a released version would apply differently, and enable
  * that change only when control.format has reached the new value. */
-#define CONTROL_FORMAT 7u
+#define CONTROL_FORMAT 8u
 /* The oldest supported format. */
-#define CONTROL_FORMAT_MIN 7u
+#define CONTROL_FORMAT_MIN 8u
 
 static inline bool control_format_is_obsolete(uint32_t negotiated)
 {

@@ -82,9 +82,9 @@ void history_add_instance(struct change *change, enum history_kind kind, const s
 
 void history_add_error(struct change *change, enum history_kind kind, struct instance *instance, const char *why)
 {
-    if (instance->told != NULL && strcmp(instance->told, why) == 0) return;
+    if (instance->logged_error != NULL && strcmp(instance->logged_error, why) == 0) return;
     history_add_instance(change, kind, instance, why);
-    mem_replace(&instance->told, why);
+    mem_replace(&instance->logged_error, why);
 }
 
 /* ---- failover statistics (sorted, because map order can differ between coordinators) ---- */
@@ -139,10 +139,10 @@ void history_put_failover(struct json_writer *w, const struct control *c, const 
     json_field_u64(w, "moved", moved);
     if (moved > 0) {
         json_field_u64(w, "first_ms", after_ms[0]);
-        json_field_u64(w, "half_ms", after_ms[(moved - 1) / 2]);
+        json_field_u64(w, "median_ms", after_ms[(moved - 1) / 2]);
         json_field_u64(w, "last_ms", after_ms[moved - 1]);
     }
-    put_waiting(w, waiting, waiting_count, c->retention.waiting_named);
+    put_waiting(w, waiting, waiting_count, c->retention.waiting_listed);
     free((void *)waiting);
     free(after_ms);
     map_free(&moves);

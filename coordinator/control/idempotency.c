@@ -138,14 +138,14 @@ void idempotency_claim(struct change *change)
 }
 
 /* Status 0 only marks the request as started. It is used for requests whose effect is not a replicated command. */
-int apply_request_kept(struct change *change, const struct command_request_kept *cmd)
+int apply_request_recorded(struct change *change, const struct command_request_recorded *cmd)
 {
     if (cmd->key == NULL) return ERR_INVALID;
     struct idempotency_record *request = find_unexpired(change, cmd->key);
     if (request != NULL && (request->hash != cmd->hash || request->status != 0 || cmd->status == 0)) return ERR_REPEATED;
     if (request == NULL) request = add_record(change, cmd->key, cmd->hash, cmd->subject);
     request->status = cmd->status;
-    request->answered_index = change->index;
+    request->response_index = change->index;
     mem_replace(&request->etag, cmd->etag);
     mem_replace(&request->location, cmd->location);
     mem_replace(&request->body, cmd->body);
@@ -168,7 +168,7 @@ const struct fields *request_fields(void)
         { "body", FIELD_TEXT, offsetof(self, body), NULL, NULL },
         { "etag", FIELD_TEXT, offsetof(self, etag), NULL, NULL },
         { "location", FIELD_TEXT, offsetof(self, location), NULL, NULL },
-        { "answered_index", FIELD_U64, offsetof(self, answered_index), NULL, NULL },
+        { "response_index", FIELD_U64, offsetof(self, response_index), NULL, NULL },
     };
     static const struct fields table = { list, ARRAY_COUNT(list), sizeof(self) };
     return &table;
@@ -179,7 +179,7 @@ const struct fields *request_fields(void)
 static void restore_body(struct control *c, struct idempotency_record *request)
 {
     struct list *after = c->requests_with_body.previous;
-    while (after != &c->requests_with_body && container_of(after, struct idempotency_record, with_body)->answered_index > request->answered_index)
+    while (after != &c->requests_with_body && container_of(after, struct idempotency_record, with_body)->response_index > request->response_index)
         after = after->previous;
     list_insert_before(after->next, &request->with_body);
     c->requests_bytes += strlen(request->body);

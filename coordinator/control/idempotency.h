@@ -22,7 +22,7 @@ struct idempotency_record {
     char *body; /* NULL if the body is not stored yet, was too large or was evicted. */
     char *etag; /* `etag` and `location` are optional response headers. */
     char *location;
-    uint64_t answered_index; /* Raft index at which the response was stored. */
+    uint64_t response_index; /* Raft index at which the response was stored. */
     struct list by_age; /* Node in control.requests_by_age, oldest first. */
     struct list with_body; /* Node in control.requests_with_body, oldest response first. */
 };

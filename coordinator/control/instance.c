@@ -118,7 +118,7 @@ void instance_place(struct change *change, struct instance *instance, struct wor
 void instance_set_target(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch)
 {
     struct worker *old = instance->target.worker;
-    instance->target_follows = false;
+    instance->target_was_standby = false;
     instance->target.epoch = epoch;
     instance->target.seq = 0;
     waiting_end(&instance->target.waiting);
@@ -196,16 +196,16 @@ static void start_move(struct change *change, struct instance *instance, struct 
 void instance_prune_later_owners(struct instance *instance, uint64_t until_epoch)
 {
     uint32_t removed = 0;
-    while (removed < instance->heirs.count && instance->heirs.items[removed].epoch <= until_epoch) free(instance->heirs.items[removed++].worker);
-    instance->heirs.count -= removed;
-    if (removed > 0) memmove(instance->heirs.items, instance->heirs.items + removed, instance->heirs.count * sizeof *instance->heirs.items);
+    while (removed < instance->later_owners.count && instance->later_owners.items[removed].epoch <= until_epoch) free(instance->later_owners.items[removed++].worker);
+    instance->later_owners.count -= removed;
+    if (removed > 0) memmove(instance->later_owners.items, instance->later_owners.items + removed, instance->later_owners.count * sizeof *instance->later_owners.items);
 }
 static void add_later_owner(const struct control *c, struct instance *instance, const struct worker *worker, uint64_t epoch)
 {
     if (instance->ran_epoch == 0) return;
-    while (instance->heirs.count >= c->retention.heirs) instance_prune_later_owners(instance, instance->heirs.items[0].epoch);
-    instance->heirs.items = mem_realloc_array(instance->heirs.items, instance->heirs.count + 1, sizeof *instance->heirs.items);
-    instance->heirs.items[instance->heirs.count++] = (struct later_owner){ .worker = mem_strdup(worker->id), .epoch = epoch };
+    while (instance->later_owners.count >= c->retention.later_owners) instance_prune_later_owners(instance, instance->later_owners.items[0].epoch);
+    instance->later_owners.items = mem_realloc_array(instance->later_owners.items, instance->later_owners.count + 1, sizeof *instance->later_owners.items);
+    instance->later_owners.items[instance->later_owners.count++] = (struct later_owner){ .worker = mem_strdup(worker->id), .epoch = epoch };
 }
 
 /* Allocates a new epoch. This drops any standby, whose epoch would no longer be the highest. */
@@ -238,7 +238,7 @@ void instance_switch(struct change *change, struct instance *instance, struct wo
 {
     instance->assigned_at_ms = change->cmd->at_ms;
     start_move(change, instance, target, epoch, reason, migration_id);
-    instance->target_follows = true;
+    instance->target_was_standby = true;
     handover_step(change, instance, HANDOVER_IS_PREPARED);
 }
 
@@ -417,7 +417,7 @@ static bool has_affinity_for(const struct instance *instance, const struct worke
 void instance_reassign(struct change *change, struct instance *instance, struct worker *preferred)
 {
     quarantine_reset(change, instance);
-    mem_replace(&instance->told, NULL);
+    mem_replace(&instance->logged_error, NULL);
     instance->failures = 0;
     instance->retry_at_ms = 0;
     const struct label_list *selector = &instance_spec(instance)->worker_selector;

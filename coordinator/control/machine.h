@@ -226,6 +226,6 @@ int apply_group_put(struct change *change, const struct command_group_put *cmd);
 int apply_group_deleted(struct change *change, const struct command_group_deleted *cmd);
 int apply_assigned(struct change *change, const struct command_assigned *cmd);
 int apply_reported(struct change *change, const struct command_reported *cmd);
-int apply_request_kept(struct change *change, const struct command_request_kept *cmd);
+int apply_request_recorded(struct change *change, const struct command_request_recorded *cmd);
 int apply_rollout_failed(struct change *change, const struct command_rollout_failed *cmd);
 int apply_migration_finished(struct change *change, const struct command_migration_finished *cmd);

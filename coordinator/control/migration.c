@@ -94,11 +94,11 @@ void migration_end(struct change *change, struct instance *instance, const char 
     instance->migration = NULL;
     change->c->migrations_open--;
     if (migration_is_probe(migration) && error != NULL) {
-        if (migration->status != MIGRATION_SWITCHING || instance->current.waiting.is_trial_told) {
+        if (migration->status != MIGRATION_SWITCHING || instance->current.waiting.is_probe_logged) {
             remove_migration(change->c, migration);
             return;
         }
-        instance->current.waiting.is_trial_told = true;
+        instance->current.waiting.is_probe_logged = true;
     }
     if (migration_is_probe(migration)) add_event(change, HISTORY_MIGRATION_STARTED, migration, move_reason_name(migration->reason));
     migration->status = error == NULL ? MIGRATION_COMPLETED : MIGRATION_FAILED;

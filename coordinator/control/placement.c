@@ -134,8 +134,8 @@ const char *placement_unreachable_connector(struct placement *p, const struct pl
     const struct worker *worker = candidate->worker;
     for (uint32_t i = 0; i < candidate->waits.count; i++)
         if (is_relevant(p, request, candidate->waits.items[i]->connector)) return candidate->waits.items[i]->connector;
-    for (uint32_t i = 0; i < worker->unreached.count; i++) {
-        const struct unreachable_connector *record = &worker->unreached.items[i];
+    for (uint32_t i = 0; i < worker->unreachable_connectors.count; i++) {
+        const struct unreachable_connector *record = &worker->unreachable_connectors.items[i];
         bool is_recent = record->declared_by == NULL && placement_is_recent(p, record->at_ms, p->unreachable_ms);
         if (is_recent && is_relevant(p, request, record->connector)) return record->connector;
     }

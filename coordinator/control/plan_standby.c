@@ -19,7 +19,7 @@ static void place_standby(struct planner *p, const struct instance *instance)
 {
     struct placement_candidate *source = placement_find(&p->placement, instance->current.worker);
     bool is_busy = source->syncs_from >= PLACEMENT_SYNCS_MAX || source->is_excluded || source->worker->drain != WORKER_REASON_NONE;
-    if (is_busy || instance->has_left || !planner_is_past(p, instance->standby.retry_at_ms, 2 * PLANNER_RETRY_MS_MAX)) return;
+    if (is_busy || instance->is_unsubscribed || !planner_is_past(p, instance->standby.retry_at_ms, 2 * PLANNER_RETRY_MS_MAX)) return;
     if (planner_standby(p, instance)) source->syncs_from++;
     /* If no worker is available even without a selector, skip the source's other instances too. */
     else if (instance_spec(instance)->worker_selector.count == 0) source->syncs_from = PLACEMENT_SYNCS_MAX;

@@ -96,7 +96,7 @@ void planner_move_to(struct planner *p, struct command *cmd, const struct instan
         .worker_id = command_text(cmd, text_of(target->id)),
         .reason = reason,
         .migration_id = command_text(cmd, text_of(id)),
-        .with_former = previous_program_for_move(instance, reason) != NULL,
+        .with_previous = previous_program_for_move(instance, reason) != NULL,
     };
 }
 

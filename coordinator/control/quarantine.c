@@ -16,19 +16,19 @@
 bool instance_is_suspect(const struct instance *instance, uint64_t now_ms)
 {
     bool has_run = instance->status == INSTANCE_RUNNING && now_ms >= instance->since_ms && now_ms - instance->since_ms >= QUARANTINE_CLEAR_MS;
-    return instance->deaths > 0 && !has_run;
+    return instance->oom_count > 0 && !has_run;
 }
 
 bool instance_is_prime_suspect(const struct instance *instance, uint32_t pending_ooms, uint64_t now_ms)
 {
-    return instance_is_suspect(instance, now_ms) && instance->deaths + pending_ooms >= QUARANTINE_OOM_COUNT;
+    return instance_is_suspect(instance, now_ms) && instance->oom_count + pending_ooms >= QUARANTINE_OOM_COUNT;
 }
 
 static void set_oom_count(struct change *change, struct instance *instance, uint32_t count)
 {
     change->c->suspects += count > 0;
-    change->c->suspects -= instance->deaths > 0;
-    instance->deaths = count;
+    change->c->suspects -= instance->oom_count > 0;
+    instance->oom_count = count;
 }
 
 void quarantine_reset(struct change *change, struct instance *instance)
@@ -46,8 +46,8 @@ struct verdict {
 static void count_oom(struct change *change, struct instance *instance, struct verdict *verdict)
 {
     bool was_prime_suspect = instance_is_prime_suspect(instance, 0, change->cmd->at_ms);
-    set_oom_count(change, instance, instance_is_suspect(instance, change->cmd->at_ms) ? instance->deaths + 1 : 1);
-    if (instance->deaths < QUARANTINE_OOM_COUNT) return;
+    set_oom_count(change, instance, instance_is_suspect(instance, change->cmd->at_ms) ? instance->oom_count + 1 : 1);
+    if (instance->oom_count < QUARANTINE_OOM_COUNT) return;
     verdict->only = instance;
     verdict->count++;
     if (!was_prime_suspect) return;
@@ -95,7 +95,7 @@ int apply_placement_released(struct change *change, const struct command_placeme
     if (instance == NULL) return ERR_NOT_FOUND;
     if (instance->status != INSTANCE_QUARANTINED) return ERR_STALE;
     quarantine_reset(change, instance);
-    mem_replace(&instance->told, NULL);
+    mem_replace(&instance->logged_error, NULL);
     instance->failures = 0;
     instance->retry_at_ms = 0;
     instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);

@@ -42,7 +42,7 @@ static struct instance *subscriber(const struct instance *first, uint32_t replic
 bool rescale_is_pending(const struct instance *instance)
 {
     const struct instance *first = instance_sibling(instance, 0);
-    return first != NULL && (first->cut.phase == RUN_BARRIER_PENDING || first->cut.phase == RUN_BARRIER_REACHED);
+    return first != NULL && (first->rescale.phase == RUN_BARRIER_PENDING || first->rescale.phase == RUN_BARRIER_REACHED);
 }
 
 bool rescale_preserves_state(const struct instance *first, const struct spec_pipeline *next)
@@ -50,12 +50,12 @@ bool rescale_preserves_state(const struct instance *first, const struct spec_pip
     const struct spec_pipeline *now = instance_spec(first);
     if (now->partition_key == NULL || next->partition_key == NULL) return false;
     if (strcmp(now->partition_key, next->partition_key) != 0) return false;
-    if (first->cut.phase == RUN_BARRIER_PENDING) return true;
+    if (first->rescale.phase == RUN_BARRIER_PENDING) return true;
     for (uint32_t i = 0; i < now->replicas; i++) {
         const struct instance *instance = subscriber(first, i);
         if (instance == NULL || instance->status != INSTANCE_RUNNING || instance_spec(instance)->replicas != now->replicas) return false;
     }
-    return first->cut.phase != RUN_BARRIER_REACHED && instance_is_stateful(first);
+    return first->rescale.phase != RUN_BARRIER_REACHED && instance_is_stateful(first);
 }
 
 static void renew_from(struct change *change, const struct instance *first, uint32_t replica)
@@ -78,12 +78,12 @@ void rescale_plan(struct change *change, struct group *group)
         if (!is_first(group, first)) continue;
         const struct spec_pipeline *next = &group->spec->pipelines.items[first->pipeline];
         uint32_t now = instance_spec(first)->replicas;
-        if (first->cut.phase != RUN_BARRIER_PENDING && now != next->replicas) {
+        if (first->rescale.phase != RUN_BARRIER_PENDING && now != next->replicas) {
             bool keeps_state = rescale_preserves_state(first, next);
-            first->cut = keeps_state ? (struct rescale_record){ .phase = RUN_BARRIER_PENDING, .id = change->index, .from = now, .to = now } : (struct rescale_record){ 0 };
+            first->rescale = keeps_state ? (struct rescale_record){ .phase = RUN_BARRIER_PENDING, .id = change->index, .from = now, .to = now } : (struct rescale_record){ 0 };
         }
         /* The rollout skips replicas that are being removed, so reassign them here. */
-        if (first->cut.phase == RUN_BARRIER_PENDING) renew_from(change, first, next->replicas);
+        if (first->rescale.phase == RUN_BARRIER_PENDING) renew_from(change, first, next->replicas);
     }
 }
 
@@ -103,16 +103,16 @@ void rescale_advance(struct change *change, const struct group *group)
 {
     for (uint32_t i = 0; i < group->instances.count; i++) {
         struct instance *first = group->instances.items[i];
-        if (!is_first(group, first) || first->cut.phase == RUN_BARRIER_NONE || first->cut.phase == RUN_BARRIER_PASSED) continue;
+        if (!is_first(group, first) || first->rescale.phase == RUN_BARRIER_NONE || first->rescale.phase == RUN_BARRIER_PASSED) continue;
         const struct spec_pipeline *pipeline = &group->spec->pipelines.items[first->pipeline];
         if (!are_all_running(first, pipeline->replicas)) continue;
-        if (first->cut.phase == RUN_BARRIER_REACHED) {
-            first->cut.phase = RUN_BARRIER_PASSED;
-        } else if (pipeline->partition_key == NULL || pipeline->replicas == first->cut.from) {
-            first->cut = (struct rescale_record){ 0 };
+        if (first->rescale.phase == RUN_BARRIER_REACHED) {
+            first->rescale.phase = RUN_BARRIER_PASSED;
+        } else if (pipeline->partition_key == NULL || pipeline->replicas == first->rescale.from) {
+            first->rescale = (struct rescale_record){ 0 };
         } else {
-            first->cut.phase = RUN_BARRIER_REACHED;
-            first->cut.to = pipeline->replicas;
+            first->rescale.phase = RUN_BARRIER_REACHED;
+            first->rescale.to = pipeline->replicas;
             renew_from(change, first, 0);
         }
     }

@@ -163,13 +163,13 @@ static int link_instance(struct control *c, struct instance *instance, const str
     uint64_t at = json_u64_or(line, "at", UINT64_MAX);
     if (group == NULL || at >= group->instances.count || group->instances.items[at] != NULL) return ERR_CORRUPT;
     bool is_in_spec = instance->pipeline < group->spec->pipelines.count;
-    bool is_being_removed = instance->roll == ROLL_LEAVING || instance->roll == ROLL_DRAINING || instance->has_left;
+    bool is_being_removed = instance->roll == ROLL_LEAVING || instance->roll == ROLL_DRAINING || instance->is_unsubscribed;
     if (!is_in_spec && (!is_being_removed || instance->program == NULL)) return ERR_CORRUPT;
     int rc = put_new(&c->instances, instance->pipeline_id, instance);
     if (rc != 0) return rc;
     group->instances.items[at] = instance;
     group->status_counts[instance->status]++;
-    c->suspects += instance->deaths > 0;
+    c->suspects += instance->oom_count > 0;
     instance->group = group;
     instance_rename(instance);
     instance->current.worker = control_worker(c, json_text_or(line, "worker", NULL));
@@ -203,7 +203,7 @@ static int read_instance(struct control *c, const struct json *line)
     list_init(&instance->attention);
     int rc = fields_read(line, instance_fields(), instance, NULL);
     for (uint32_t i = 0; rc == 0 && i < instance->previous.count; i++) rc = check_program(&instance->previous.items[i]);
-    if (rc == 0) rc = read_program(&instance->program, json_get(line, "kept"));
+    if (rc == 0) rc = read_program(&instance->program, json_get(line, "program"));
     if (rc == 0) rc = read_program(&instance->current.program, json_get(line, "source_program"));
     if (rc == 0) rc = link_instance(c, instance, line);
     if (rc != 0) instance_delete(instance);

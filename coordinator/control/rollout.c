@@ -77,7 +77,7 @@ static void pin_program(struct instance *instance)
  * subscribes. */
 static void add_previous(const struct control *c, struct instance *instance)
 {
-    if (instance->last_epoch > 0) program_list_add(&instance->previous, program_copy_of(instance_program(instance)), c->retention.former_programs);
+    if (instance->last_epoch > 0) program_list_add(&instance->previous, program_copy_of(instance_program(instance)), c->retention.previous_programs);
 }
 
 /* Saves the current assignment's program before the desired program changes. An assignment must not change within its
@@ -153,7 +153,7 @@ static void update(struct change *change, struct instance *instance)
     }
     pin_current_program(change, instance);
     unpin_program(instance);
-    instance->has_left = false;
+    instance->is_unsubscribed = false;
     instance_rename(instance);
     struct worker *preferred = control_worker(change->c, instance->preferred_worker);
     mem_replace(&instance->preferred_worker, NULL);
@@ -167,7 +167,7 @@ static bool is_restarting(const struct instance *instance)
     const struct assignment *next = instance_next(instance);
     bool is_starting = next->worker != NULL && next->waiting.error == NULL && instance->status != INSTANCE_FAILED;
     bool is_idle = handover_is_stop_requested(instance) || (instance->has_run && !instance_is_running(instance));
-    return instance->program != NULL && !instance->has_left && is_starting && is_idle;
+    return instance->program != NULL && !instance->is_unsubscribed && is_starting && is_idle;
 }
 
 static void start(struct change *change, struct instance *instance)
@@ -180,7 +180,7 @@ static void start(struct change *change, struct instance *instance)
 /* True if the instance's rollout step has started but is waiting for the previous program to run. */
 static bool is_postponed(const struct instance *instance)
 {
-    return instance->roll == ROLL_STARTED && instance->program != NULL && !instance->has_left;
+    return instance->roll == ROLL_STARTED && instance->program != NULL && !instance->is_unsubscribed;
 }
 
 void rollout_postpone(struct change *change, struct instance *instance)
@@ -281,7 +281,7 @@ static struct instance *must_leave_before(const struct group *group, const struc
 static void start_leaving(struct change *change, struct instance *instance)
 {
     pin_current_program(change, instance);
-    instance->has_left = true;
+    instance->is_unsubscribed = true;
     instance->roll = ROLL_STARTED;
     instance->rolled_at_ms = change->cmd->at_ms;
     instance_reassign(change, instance, NULL);
@@ -320,8 +320,8 @@ void rollout_running(struct change *change, struct instance *instance)
     struct group *group = instance->group;
     if (is_postponed(instance)) return; /* rollout_resume starts the postponed update. */
     if (instance->roll == ROLL_STARTED) {
-        instance->roll = instance->has_left ? ROLL_DRAINING : ROLL_NONE;
-        group->rollout.done += !instance->has_left;
+        instance->roll = instance->is_unsubscribed ? ROLL_DRAINING : ROLL_NONE;
+        group->rollout.done += !instance->is_unsubscribed;
         step(change, group);
     } else if (group->rollout.state != ROLLOUT_ROLLING) {
         drain_removed_replicas(change, group);
@@ -343,7 +343,7 @@ static void connector_changes(struct change *change, struct instance *instance, 
     if (is_unstarted(instance) || !program_view_uses(instance_program(instance), old->name)) return;
     pin_program(instance);
     connector_list_add(&instance->program->contents, old);
-    if (instance->roll == ROLL_STARTED && !instance->has_left) {
+    if (instance->roll == ROLL_STARTED && !instance->is_unsubscribed) {
         add_previous(change->c, instance);
         start(change, instance);
         return;
@@ -511,7 +511,7 @@ static void revert_instances(struct rollback *rollback)
         bool is_reverted = instance->roll == ROLL_WAITING;
         if (instance->pipeline == NOT_IN_SPEC) continue;
         instance->roll = ROLL_NONE;
-        instance->has_left = false;
+        instance->is_unsubscribed = false;
         if (is_reverted) restore_program(rollback, instance);
         else if (instance->program != NULL && instance->program->contents.count == 0) unpin_program(instance);
         instance_rename(instance);

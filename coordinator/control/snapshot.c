@@ -96,7 +96,7 @@ static void write_instance(struct writer *writer, const struct instance *instanc
 {
     begin(writer, "instance");
     fields_write(&writer->w, instance_fields(), instance);
-    write_program(writer, "kept", instance->program);
+    write_program(writer, "program", instance->program);
     write_program(writer, "source_program", instance->current.program);
     json_field_cstr(&writer->w, "group", instance->group->id);
     json_field_u64(&writer->w, "at", index_in_group(instance));

@@ -105,8 +105,8 @@ const struct fields *worker_fields(void)
         U64_FIELD(lost_at_ms),
         ENUM_FIELD(worker_reason, lost_cause),
         U64_FIELD(joined_at_ms),
-        U32_FIELD(short_lives),
-        LIST_FIELD(unreachable_fields, unreached),
+        U32_FIELD(flap_count),
+        LIST_FIELD(unreachable_fields, unreachable_connectors),
         ENUM_FIELD(worker_reason, drain),
         U64_FIELD(drain_deadline_ms),
         BOOL_FIELD(is_drained),
@@ -200,7 +200,7 @@ static const struct fields *later_owner_fields(void)
     return &table;
 }
 
-#define CUT_FIELD(name, kind) { "cut_" #name, kind, offsetof(self, cut.name), NULL, NULL }
+#define RESCALE_FIELD(name, kind) { "rescale_" #name, kind, offsetof(self, rescale.name), NULL, NULL }
 
 const struct fields *instance_fields(void)
 {
@@ -216,7 +216,7 @@ const struct fields *instance_fields(void)
         { "waiting_error", FIELD_TEXT, offsetof(self, current.waiting.error), NULL, NULL },
         { "waiting_connector", FIELD_TEXT, offsetof(self, current.waiting.connector), NULL, NULL },
         { "waiting_since_ms", FIELD_U64, offsetof(self, current.waiting.since_ms), NULL, NULL },
-        { "waiting_is_trial_told", FIELD_BOOL, offsetof(self, current.waiting.is_trial_told), NULL, NULL },
+        { "waiting_is_probe_logged", FIELD_BOOL, offsetof(self, current.waiting.is_probe_logged), NULL, NULL },
         { "target_waiting_error", FIELD_TEXT, offsetof(self, target.waiting.error), NULL, NULL },
         { "target_waiting_connector", FIELD_TEXT, offsetof(self, target.waiting.connector), NULL, NULL },
         { "target_waiting_since_ms", FIELD_U64, offsetof(self, target.waiting.since_ms), NULL, NULL },
@@ -228,10 +228,10 @@ const struct fields *instance_fields(void)
         U64_FIELD(ran_epoch),
         TEXT_FIELD(ran_before_on),
         U64_FIELD(ran_before_epoch), U64_FIELD(declined_epoch),
-        CUT_FIELD(phase, FIELD_U32), CUT_FIELD(from, FIELD_U32), CUT_FIELD(to, FIELD_U32), CUT_FIELD(id, FIELD_U64),
-        LIST_FIELD(later_owner_fields, heirs),
-        BOOL_FIELD(can_remember),
-        BOOL_FIELD(target_follows),
+        RESCALE_FIELD(phase, FIELD_U32), RESCALE_FIELD(from, FIELD_U32), RESCALE_FIELD(to, FIELD_U32), RESCALE_FIELD(id, FIELD_U64),
+        LIST_FIELD(later_owner_fields, later_owners),
+        BOOL_FIELD(is_stateful),
+        BOOL_FIELD(target_was_standby),
         BOOL_FIELD(has_state),
         U64_FIELD(states_lost),
         U64_FIELD(state_lost_epoch),
@@ -242,16 +242,16 @@ const struct fields *instance_fields(void)
         U64_FIELD(since_ms),
         U64_FIELD(assigned_at_ms),
         TEXT_FIELD(error),
-        TEXT_FIELD(told),
+        TEXT_FIELD(logged_error),
         U32_FIELD(failures),
         U64_FIELD(retry_at_ms),
-        U32_FIELD(deaths),
+        U32_FIELD(oom_count),
         ENUM_FIELD(roll, roll),
-        BOOL_FIELD(has_left),
+        BOOL_FIELD(is_unsubscribed),
         BOOL_FIELD(was_down),
         U64_FIELD(rolled_at_ms),
         TEXT_FIELD(preferred_worker),
-        { "former", FIELD_LIST, offsetof(self, previous), NULL, program_copy_fields },
+        { "previous", FIELD_LIST, offsetof(self, previous), NULL, program_copy_fields },
         BOOL_FIELD(has_run),
         { "standby_epoch", FIELD_U64, offsetof(self, standby.epoch), NULL, NULL },
         { "standby_seq", FIELD_U64, offsetof(self, standby.seq), NULL, NULL },

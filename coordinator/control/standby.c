@@ -17,7 +17,7 @@
 
 bool instance_is_stateful(const struct instance *instance)
 {
-    return instance->can_remember || instance->has_state;
+    return instance->is_stateful || instance->has_state;
 }
 
 void standby_update_wanted(struct control *c, struct instance *instance)
@@ -38,7 +38,7 @@ static void notify_workers(const struct change *change, const struct instance *i
 /* True if the instance needs a standby and is not being moved, updated or removed. */
 static bool may_get_standby(const struct instance *instance)
 {
-    bool is_settled = instance->target.worker == NULL && !instance->has_left && instance->current.program == NULL;
+    bool is_settled = instance->target.worker == NULL && !instance->is_unsubscribed && instance->current.program == NULL;
     return is_settled && instance->standby.worker == NULL && !list_is_empty(&instance->standby.wanted);
 }
 
@@ -163,7 +163,7 @@ bool standby_take_over(struct change *change, struct instance *instance, const c
 static bool is_in_place(const struct instance *instance)
 {
     bool is_probing = migration_is_probe(instance->migration) && instance->handover == HANDOVER_PREPARING;
-    bool is_stable = (instance->target.worker == NULL || is_probing) && instance->roll == ROLL_NONE && !instance->has_left;
+    bool is_stable = (instance->target.worker == NULL || is_probing) && instance->roll == ROLL_NONE && !instance->is_unsubscribed;
     return is_stable && instance->current.program == NULL && !worker_is_lost(instance->current.worker);
 }
 

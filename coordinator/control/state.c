@@ -136,7 +136,7 @@ bool worker_is_lost(const struct worker *worker)
 
 bool worker_is_flapping(const struct worker *worker)
 {
-    return worker->short_lives >= WORKER_FLAPS;
+    return worker->flap_count >= WORKER_FLAPS;
 }
 
 bool worker_is_ready(const struct worker *worker)
@@ -174,7 +174,7 @@ struct program_view instance_program(const struct instance *instance)
     struct program_view program = instance->program != NULL ? program_view_of(instance->program)
                                                          : program_view_in(instance->group->spec, instance->group->connectors, instance->pipeline);
     program.version = instance->version;
-    program.is_draining = instance->has_left;
+    program.is_draining = instance->is_unsubscribed;
     return program;
 }
 
@@ -193,7 +193,7 @@ struct program_view instance_program_at(const struct instance *instance, uint64_
 const struct program_copy *instance_previous_program(const struct instance *instance)
 {
     bool is_rolling = instance->roll == ROLL_STARTED || instance->roll == ROLL_WAITING || instance->roll == ROLL_LEAVING;
-    if (!is_rolling || instance->has_left || !instance->current.is_running || !instance->has_run || instance->previous.count == 0) return NULL;
+    if (!is_rolling || instance->is_unsubscribed || !instance->current.is_running || !instance->has_run || instance->previous.count == 0) return NULL;
     const struct program_copy *previous = &instance->previous.items[0]; /* The last program that ran. */
     return previous->is_draining || program_views_same(program_view_of(previous), instance_program(instance)) ? NULL : previous;
 }
@@ -266,7 +266,7 @@ uint32_t program_connectors(const struct control *c, struct program_view program
 
 bool instance_is_draining(const struct instance *instance)
 {
-    return instance->has_left;
+    return instance->is_unsubscribed;
 }
 
 uint64_t instance_desired_epoch(const struct instance *instance, const struct worker *worker)
@@ -330,7 +330,7 @@ static bool source_report_changes_state(const struct instance *instance, struct 
     enum instance_status status = is_source ? instance_source_status(instance) : instance->status;
     if (report.state == RUN_RUNNING) return status == INSTANCE_DEPLOYING || status == INSTANCE_FAILED;
     bool has_changed = is_new_error(&instance->current.waiting, report.error) ||
-                   (report.error != NULL && report.is_former_running != instance->current.is_running);
+                   (report.error != NULL && report.is_previous_running != instance->current.is_running);
     if (report.state == RUN_STARTING) return status != INSTANCE_FAILED && has_changed;
     return is_source || status != INSTANCE_FAILED;
 }

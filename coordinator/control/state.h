@@ -81,8 +81,8 @@ struct worker {
     uint64_t lost_at_ms; /* Time of the last loss, or 0. */
     enum worker_reason lost_cause;
     uint64_t joined_at_ms; /* Time of the last registration, recovery or restart. 0 if unknown. */
-    uint32_t short_lives; /* Consecutive losses or restarts within WORKER_STABLE_MS of joining. */
-    struct { struct unreachable_connector *items; uint32_t count; } unreached;     /* oldest first */
+    uint32_t flap_count; /* Consecutive losses or restarts within WORKER_STABLE_MS of joining. */
+    struct { struct unreachable_connector *items; uint32_t count; } unreachable_connectors;     /* oldest first */
     enum worker_reason drain; /* The requested drain: WORKER_REASON_NONE, _DRAIN or _DELETE. */
     uint64_t drain_deadline_ms; /* 0 if there is no deadline. */
     bool is_drained; /* The drain has completed and is recorded in the history. */
@@ -123,7 +123,7 @@ struct waiting {
     char *error; /* NULL if the instance is not waiting. */
     char *connector; /* The failing connector, or NULL if not reported. */
     uint64_t since_ms;
-    bool is_trial_told; /* A failed probe has already been recorded for this outage. */
+    bool is_probe_logged; /* A failed probe has already been recorded for this outage. */
 };
 
 /* The assignment of an instance to a worker. A change of program, connector settings or worker requires a new
@@ -174,7 +174,7 @@ struct instance {
     struct assignment current; /* The active assignment. It has no worker if the instance is unplaced. */
     /* Destination of the move in progress, if it has a worker. Always uses the desired program. */
     struct assignment target;
-    bool target_follows; /* The target was the standby, so it already has the state. */
+    bool target_was_standby; /* The target was the standby, so it already has the state. */
     struct standby standby;
     uint64_t last_epoch; /* Highest epoch assigned so far. */
     uint64_t sessions_lost; /* Last reported number of lost broker sessions. */
@@ -185,10 +185,10 @@ struct instance {
     /* Value of ran_epoch before the last standby takeover. The two are equal if that standby was stale. */
     uint64_t ran_before_epoch;
     uint64_t declined_epoch; /* Value of ran_epoch when a worker last declined to start without the state. */
-    struct { struct later_owner *items; uint32_t count; } heirs; /* Assignments after ran_epoch, oldest first. */
+    struct { struct later_owner *items; uint32_t count; } later_owners; /* Assignments after ran_epoch, oldest first. */
     /* The pipeline has stateful operators. This is reported up front because no coordinator may be reachable when the
      * first input arrives. */
-    bool can_remember;
+    bool is_stateful;
     bool has_state; /* The operators hold state. */
     uint64_t states_lost; /* Number of state resets. */
     uint64_t state_lost_epoch; /* Epoch of the last state reset. */
@@ -199,13 +199,13 @@ struct instance {
     uint64_t since_ms; /* Time of the last status change. */
     uint64_t assigned_at_ms; /* Time of the latest assignment. */
     char *error; /* Why the instance failed or was quarantined, or NULL. */
-    char *told; /* Last error added to the history since the instance last ran, or NULL. */
+    char *logged_error; /* Last error added to the history since the instance last ran, or NULL. */
     uint32_t failures; /* Number of consecutive failures. */
     uint64_t retry_at_ms; /* Earliest time for the next attempt, or 0. */
-    uint32_t deaths; /* Consecutive out-of-memory crashes of workers that ran this instance. */
-    struct rescale_record cut; /* Used only in replica 0. */
+    uint32_t oom_count; /* Consecutive out-of-memory crashes of workers that ran this instance. */
+    struct rescale_record rescale; /* Used only in replica 0. */
     enum roll roll;
-    bool has_left; /* The replica was asked to unsubscribe and has not been reactivated. */
+    bool is_unsubscribed; /* The replica was asked to unsubscribe and has not been reactivated. */
     bool was_down; /* The instance was already failing before its last update and has not run since. */
     uint64_t rolled_at_ms; /* Start of the instance's rollout step. */
     char *preferred_worker; /* The worker planned for a pending update, or NULL. */
@@ -444,7 +444,7 @@ struct report_view {
     enum run_state state;
     const char *error; /* May be NULL. */
     uint64_t seq; /* 0 if not reported. */
-    bool is_former_running;
+    bool is_previous_running;
 };
 /* True if applying the report would change the state. Senders repeat a report until this returns false. */
 bool instance_report_changes_state(const struct instance *instance, const struct worker *worker, struct report_view report);

@@ -14,7 +14,7 @@ void waiting_begin(struct change *change, struct instance *instance, struct wait
     if (waiting->error == NULL) waiting->since_ms = change->cmd->at_ms;
     mem_replace(&waiting->error, report->error);
     mem_replace(&waiting->connector, report->connector);
-    if (instance->told != NULL || instance->handover == HANDOVER_PREPARING) return;
+    if (instance->logged_error != NULL || instance->handover == HANDOVER_PREPARING) return;
     history_add_error(change, HISTORY_PLACEMENT_WAITING, instance, report->error);
 }
 
@@ -40,8 +40,8 @@ static bool applies_to(const struct unreachable_connector *record, const struct 
 
 static struct unreachable_connector *find(const struct worker *worker, const struct instance *instance, const char *connector)
 {
-    for (uint32_t i = 0; i < worker->unreached.count; i++)
-        if (applies_to(&worker->unreached.items[i], instance, connector)) return &worker->unreached.items[i];
+    for (uint32_t i = 0; i < worker->unreachable_connectors.count; i++)
+        if (applies_to(&worker->unreachable_connectors.items[i], instance, connector)) return &worker->unreachable_connectors.items[i];
     return NULL;
 }
 
@@ -55,9 +55,9 @@ static void remove_record(struct worker *worker, struct unreachable_connector *r
 {
     free(record->connector);
     free(record->declared_by);
-    size_t following = (size_t)(worker->unreached.items + worker->unreached.count - record - 1);
+    size_t following = (size_t)(worker->unreachable_connectors.items + worker->unreachable_connectors.count - record - 1);
     memmove(record, record + 1, following * sizeof *record);
-    worker->unreached.count--;
+    worker->unreachable_connectors.count--;
 }
 
 void waiting_record_unreachable(struct change *change, const struct instance *instance, struct worker *worker, const struct waiting *waiting)
@@ -65,11 +65,11 @@ void waiting_record_unreachable(struct change *change, const struct instance *in
     if (waiting->connector == NULL) return;
     struct unreachable_connector *known = find(worker, instance, waiting->connector);
     if (known != NULL) remove_record(worker, known);
-    while (worker->unreached.count >= change->c->retention.unreached) remove_record(worker, worker->unreached.items);
+    while (worker->unreachable_connectors.count >= change->c->retention.unreachable_connectors) remove_record(worker, worker->unreachable_connectors.items);
     struct text_builder declared_by = { 0 };
     if (!instance_uses(instance, waiting->connector)) text_append_format(&declared_by, "%s/%s", instance->group->name, instance_spec(instance)->name);
-    worker->unreached.items = mem_realloc_array(worker->unreached.items, worker->unreached.count + 1, sizeof *worker->unreached.items);
-    worker->unreached.items[worker->unreached.count++] = (struct unreachable_connector){
+    worker->unreachable_connectors.items = mem_realloc_array(worker->unreachable_connectors.items, worker->unreachable_connectors.count + 1, sizeof *worker->unreachable_connectors.items);
+    worker->unreachable_connectors.items[worker->unreachable_connectors.count++] = (struct unreachable_connector){
         .connector = mem_strdup(waiting->connector),
         .declared_by = declared_by.length == 0 ? NULL : text_builder_take(&declared_by),
         .at_ms = change->cmd->at_ms,

@@ -66,14 +66,14 @@ static void log_failure(uint32_t node_id, const char *address, const struct http
         cause = "no server is listening at this URL";
         fix = "correct the peer's --advertise-address or its URL in --raft-peers";
     }
-    log_event(EVENT_PEER_HTTP_FAILED, "peer=%u url=%s cause=%s remedy=%s", node_id, log_quote(address), log_quote(cause), log_quote(fix));
+    log_event(EVENT_PEER_HTTP_FAILED, "peer=%u url=%s cause=%s fix=%s", node_id, log_quote(address), log_quote(cause), log_quote(fix));
 }
 
 void peer_http_record_result(struct peer_http *health, const struct backend *backend, uint32_t node_id, const char *address, const struct http_response *response)
 {
     uint64_t now = clock_monotonic_ms();
     bool is_success = response->error == 0 && response->status == 200;
-    if (is_success && health->is_logged) log_event(EVENT_PEER_HTTP_WORKS, "peer=%u url=%s", node_id, log_quote(address));
+    if (is_success && health->is_logged) log_event(EVENT_PEER_HTTP_RECOVERED, "peer=%u url=%s", node_id, log_quote(address));
     if (is_success) *health = (struct peer_http){ 0 };
     else if (!has_raft_connection(backend, node_id)) health->failing_since_ms = 0;
     else if (health->failing_since_ms == 0) health->failing_since_ms = now;

@@ -66,7 +66,7 @@ static void handle_event(struct pod_watch *watch, struct text line)
     const char *type = json_text_or(event, "type", "");
     bool is_deleted = strcmp(type, "DELETED") == 0;
     if (is_deleted || strcmp(type, "ADDED") == 0 || strcmp(type, "MODIFIED") == 0) {
-        if (watch->is_failing) log_event(EVENT_POD_WATCH_WORKS, "%s", "");
+        if (watch->is_failing) log_event(EVENT_POD_WATCH_RECOVERED, "%s", "");
         watch->is_failing = false;
         handle_pod(watch, is_deleted, json_get(event, "object"));
     }
@@ -92,7 +92,7 @@ static void log_failure(struct pod_watch *watch, unsigned status, const char *ca
     if (watch->is_failing) return;
     watch->is_failing = true;
     bool is_refused = status == 401 || status == 403;
-    log_event(EVENT_POD_WATCH_FAILED, "url=%s status=%u cause=%s remedy=%s", log_quote(watch->url), status, log_quote(is_refused ? "refused" : cause),
+    log_event(EVENT_POD_WATCH_FAILED, "url=%s status=%u cause=%s fix=%s", log_quote(watch->url), status, log_quote(is_refused ? "refused" : cause),
               log_quote(is_refused ? "grant the service account a Role that allows it to watch pods" : "allow this pod to reach the Kubernetes API server"));
 }
 

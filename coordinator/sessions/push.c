@@ -92,9 +92,9 @@ static void append_url(const struct instance *instance, const struct worker *wor
 }
 static bool is_duplicate_source(const struct instance *instance, uint32_t i)
 {
-    for (uint32_t k = i + 1; k < instance->heirs.count; k++)
-        if (strcmp(instance->heirs.items[k].worker, instance->heirs.items[i].worker) == 0) return true;
-    return strcmp(instance->heirs.items[i].worker, instance->ran_on) == 0;
+    for (uint32_t k = i + 1; k < instance->later_owners.count; k++)
+        if (strcmp(instance->later_owners.items[k].worker, instance->later_owners.items[i].worker) == 0) return true;
+    return strcmp(instance->later_owners.items[i].worker, instance->ran_on) == 0;
 }
 /* Returns the space-separated URLs from which the pipeline's state may be fetched, or NULL. The candidates are the
  * worker that last ran the pipeline, and later assignees that may have fetched the state but never started. Lost
@@ -102,9 +102,9 @@ static bool is_duplicate_source(const struct instance *instance, uint32_t i)
 static const char *state_urls(const struct control *control, const struct instance *instance, const struct worker *worker, uint64_t epoch, struct arena *arena)
 {
     OWNED(text_builder) urls = { 0 };
-    for (uint32_t i = instance->heirs.count + 1; i > 0; i--) {
+    for (uint32_t i = instance->later_owners.count + 1; i > 0; i--) {
         bool is_heir = i > 1;
-        const struct later_owner *heir = is_heir ? &instance->heirs.items[i - 2] : NULL;
+        const struct later_owner *heir = is_heir ? &instance->later_owners.items[i - 2] : NULL;
         if (is_heir && (heir->epoch >= epoch || is_duplicate_source(instance, i - 2))) continue;
         const struct worker *previous = control_worker(control, is_heir ? heir->worker : instance->ran_on);
         bool can_fetch = previous != NULL && previous != worker && !worker_is_lost(previous) && previous->address != NULL;
@@ -142,7 +142,7 @@ static const char *barrier_state_urls(const struct instance *first, uint32_t cou
     for (uint32_t i = 0; i < count; i++) {
         const struct instance *instance = instance_sibling(first, i);
         const struct worker *worker = instance == NULL ? NULL : instance->current.worker;
-        if (worker != NULL && !worker_is_lost(worker) && worker->address != NULL) append_url(instance, worker, "state", first->cut.id, 0, &urls);
+        if (worker != NULL && !worker_is_lost(worker) && worker->address != NULL) append_url(instance, worker, "state", first->rescale.id, 0, &urls);
         else text_append_cstr(&urls, i == 0 ? "-" : " -");
     }
     return arena_text(arena, text_builder_view(&urls)).data;
@@ -151,10 +151,10 @@ static const char *barrier_state_urls(const struct instance *first, uint32_t cou
 static struct run_barrier barrier_of(const struct instance *instance, const struct spec_pipeline *pipeline, struct arena *arena)
 {
     const struct instance *first = pipeline->partition_key == NULL ? NULL : instance_sibling(instance, 0);
-    if (first == NULL || first->cut.phase == RUN_BARRIER_NONE) return (struct run_barrier){ 0 };
+    if (first == NULL || first->rescale.phase == RUN_BARRIER_NONE) return (struct run_barrier){ 0 };
     OWNED(text_builder) topic = { 0 };
-    text_append_format(&topic, RUN_BARRIER_TOPICS "%s/%" PRIu64, first->pipeline_id, first->cut.id);
-    struct run_barrier barrier = { .phase = first->cut.phase, .id = first->cut.id, .from = first->cut.from, .to = first->cut.to,
+    text_append_format(&topic, RUN_BARRIER_TOPICS "%s/%" PRIu64, first->pipeline_id, first->rescale.id);
+    struct run_barrier barrier = { .phase = first->rescale.phase, .id = first->rescale.id, .from = first->rescale.from, .to = first->rescale.to,
                            .topic = arena_text(arena, text_builder_view(&topic)).data };
     uint32_t members = barrier.from > barrier.to ? barrier.from : barrier.to;
     /* This replica belongs to a superseded update and never owned a partition. */

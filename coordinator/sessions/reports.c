@@ -163,7 +163,7 @@ void reports_discard_worker(struct reports *reports, const char *worker_id)
 static struct report_view view_of(const struct pending *pending)
 {
     return (struct report_view){ .epoch = pending->epoch, .state = pending->state, .error = pending->error, .seq = pending->seq,
-                                 .is_former_running = pending->is_previous_running };
+                                 .is_previous_running = pending->is_previous_running };
 }
 
 /* Returns true if the report must still be committed. This includes a report that only raises the sequence number.
@@ -250,9 +250,9 @@ static void fill(struct command *command, struct command_report *item, const str
     item->connector = command_text(command, text_of(pending->connector));
     item->seq = pending->seq;
     item->sessions_lost = pending->sessions_lost;
-    item->can_remember = pending->is_stateful;
+    item->is_stateful = pending->is_stateful;
     item->has_state = pending->has_state;
-    item->is_former_running = pending->is_previous_running;
+    item->is_previous_running = pending->is_previous_running;
     item->standby = pending->standby;
     item->standby_lost = pending->standby_lost;
     item->state_lost = command_text(command, text_of(pending->state_lost));

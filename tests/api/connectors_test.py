@@ -31,7 +31,7 @@ def test_create_get_repeat_conflict_delete(api):
     ({"params": {"host": "h", "x": "y" * 4097}}, "connector_validation"),
     *(({"params": {"host": "h", key: value}}, "connector_validation") for key, value in (
         ("client", "mosquitto"), ("websocket", "mqtt"), ("inflight", "0"), ("inflight", "many"), ("window", "1001"), ("session_expiry", "0"), ("silence_ms", "-1"),
-        ("answer_ms", "99"), ("keepalive", "0"), ("client_id", "file:plant-password"), ("topic", "env:PERUN_SECRET_X"))),
+        ("response_timeout_ms", "99"), ("keepalive", "0"), ("client_id", "file:plant-password"), ("topic", "env:PERUN_SECRET_X"))),
 ])
 def test_invalid_connector_is_not_stored(api, change, code):
     body = dict(MQTT, name=unique("c").replace("-", "_"))

@@ -169,7 +169,7 @@ def test_primary_continues_without_standby_when_no_coordinator_is_reachable(rig)
     one.process.wait_line("agent_unreachable")
     two.process.kill()
     traffic.publish()
-    one.process.wait_line("standby_missed")
+    one.process.wait_line("standby_abandoned")
     traffic.check()
 
 
@@ -181,7 +181,7 @@ def test_standby_loss_is_reported_when_the_coordinators_return(rig):
     one.process.wait_line("agent_unreachable")
     two.process.freeze()
     traffic.publish()
-    one.process.wait_line("standby_missed")
+    one.process.wait_line("standby_abandoned")
     two.process.thaw()
     one.coordinator.listen_again()
     one.coordinator.wait_sessions(2)
@@ -487,7 +487,7 @@ def test_truncated_record_is_discarded(rig, tampered):
     link.to_target = half
     traffic.publish(1)
     one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
-    assert "no action is needed" in two.process.wait_line(" standby_cut ")
+    assert "no action is needed" in two.process.wait_line(" standby_record_truncated ")
     assert max(traffic.seen("out")) == BATCH
     one.process.kill()
     two.run(pipeline, 2, broker)
@@ -521,7 +521,7 @@ def test_missing_state_directory_is_logged(rig):
     pipeline = str(uuid.uuid4())
     one.assign(pipeline, 1, broker, state_disk="sync")
     one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, state="running")
-    assert "start it with --state-dir" in one.process.wait_line(" state_no_disk ")
+    assert "start it with --state-dir" in one.process.wait_line(" state_dir_missing ")
 
 
 def test_full_disk_is_logged_and_does_not_stop_the_pipeline(rig, tmp_path):

@@ -151,8 +151,8 @@ def test_explain_is_a_dry_run(pair):
     placement = response["placements"][0]
     assert (placement["pipeline_name"], placement["worker_id"], placement["reason"]) == ("px", "w-2", "least loaded of 2 eligible")
     assert placement["candidates"] == [
-        {"worker_id": "w-1", "eligible": True, "score": 0.5, "unreached": [], "reason": "0.50 pipelines per core"},
-        {"worker_id": "w-2", "eligible": True, "score": 0, "unreached": [], "reason": "0.00 pipelines per core"}]
+        {"worker_id": "w-1", "eligible": True, "score": 0.5, "unreachable_connectors": [], "reason": "0.50 pipelines per core"},
+        {"worker_id": "w-2", "eligible": True, "score": 0, "unreachable_connectors": [], "reason": "0.00 pipelines per core"}]
     lost = api.post("explain", spec("dry", worker_selector={"zone": "z"})).json
     assert lost["feasible"] is False and lost["placements"][0]["worker_id"] == ""
     assert not any(c["eligible"] or c["score"] is not None for c in lost["placements"][0]["candidates"])

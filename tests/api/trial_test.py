@@ -32,12 +32,12 @@ def test_trial_compares_outcomes_of_the_new_and_the_deployed_program(api):
     response = api.post("trial", {"source": PROGRAM.format(limit=60), "against": "tried/hot", "events": events})
     assert response.status == 200, response
     after, before = response.json["after"], response.json["before"]
-    assert [r["fate"] for r in after["results"]] == ["no", "no", "out", "skip", "rejected"]
-    assert [r["fate"] for r in before["results"]] == ["no", "out", "out", "skip", "rejected"]
+    assert [r["outcome"] for r in after["results"]] == ["filtered", "filtered", "out", "skip", "rejected"]
+    assert [r["outcome"] for r in before["results"]] == ["filtered", "out", "out", "skip", "rejected"]
     assert (after["results"][1]["text"], after["results"][1]["operator"]) == ("t > 60 is false (t = 55)", 1)
     assert (after["results"][2]["outputs"], json.loads(after["results"][2]["payloads"][0])["t"]) == (["out"], 70)
     assert after["results"][3]["text"] == "no source subscribes to this topic"
-    assert [r["message"] for r in after["results"]] == [0, 1, 2, 3, 4] and after["left_out"] == 0
+    assert [r["message"] for r in after["results"]] == [0, 1, 2, 3, 4] and after["omitted"] == 0
     assert api.get("pipeline-groups").json["total"] == 1
 
 
@@ -72,10 +72,10 @@ def test_results_are_bounded_in_number_and_size(api):
     for count in 999, 1000, 1001:
         batch = {"topic": "in/1", "payload": json.dumps([{"event_type": "Reading", "t": 1}] * count)}
         tried = after(PROGRAM.format(limit=5), [batch])
-        assert (len(tried["results"]), tried["left_out"]) == (min(count, 1000), max(count - 1000, 0))
+        assert (len(tried["results"]), tried["omitted"]) == (min(count, 1000), max(count - 1000, 0))
     wordy = PROGRAM.format(limit=0).replace("t: t", 't: "' + "x" * 1900 + '"')
     tried = after(wordy, [batch])
-    assert len(tried["results"]) + tried["left_out"] == 1001 and 512 << 10 < len(json.dumps(tried, separators=(",", ":"))) < 520 << 10
+    assert len(tried["results"]) + tried["omitted"] == 1001 and 512 << 10 < len(json.dumps(tried, separators=(",", ":"))) < 520 << 10
     assert len(after(PROGRAM.format(limit=5), [event(1)] * 200)["results"]) == 200
 
 
@@ -130,4 +130,4 @@ def test_live_events_are_the_next_inputs():
             publisher.join()
         numbers = [json.loads(e["payload"])["n"] for e in response["live"]["events"]]
         assert numbers == sorted(set(numbers))
-        assert [[r["fate"] for r in response[side]["results"]] for side in ("after", "before")] == [["no"] * 50, ["out"] * 50]
+        assert [[r["outcome"] for r in response[side]["results"]] for side in ("after", "before")] == [["filtered"] * 50, ["out"] * 50]

@@ -310,7 +310,7 @@ def test_eviction_at_a_state_limit_is_logged(worker, worker_api):
     pipeline_id = create(worker_api, "stream Pair = A as a -> B as b .within(1h).emit(n: a.n)\n")
     events = [{"event_type": "A", "fields": {"n": n}} for n in range(10001)]  # Each event starts a partial match.
     assert worker_api.post(f"{pipeline_id}/events-batch", {"events": events}).json["accepted"] == 10001
-    assert "forgotten=1" in worker.process.wait_line("the program exceeded a runtime limit", TIMEOUT_S_MIN)
+    assert "evicted=1" in worker.process.wait_line("the program exceeded a runtime limit", TIMEOUT_S_MIN)
 
 
 def test_max_pipelines_is_enforced(tmp_path):

@@ -191,7 +191,7 @@ def run(perun, program, events, end, extra_flags=()):
 
 def differs(perun, program, events, end):
     expected_output = expected(program, events, end)
-    for extra_flags in ((), ("--follower", "--restart-every", "1")):
+    for extra_flags in ((), ("--standby", "--restart-every", "1")):
         actual_output = run(perun, program, events, end, extra_flags)
         if actual_output != expected_output:
             return expected_output, actual_output, extra_flags

@@ -22,7 +22,7 @@ import tempfile
 DIRECTORY = pathlib.Path(__file__).resolve().parent
 ROOT = DIRECTORY.parents[1]
 REFERENCE = ROOT / "docs/reference/vpl"
-DIRECTIVE = re.compile(r"^\s*# (input|expect|line|fate|fails|warns|more|for|make|pad): ?(.*)$")
+DIRECTIVE = re.compile(r"^\s*# (input|expect|line|outcome|fails|warns|more|for|make|pad): ?(.*)$")
 RULES = re.compile(r"^# (?:.* )?rules: ([a-z -]+)$")
 TIMEOUT_S = 600  # Timeout per program. It only guards against hangs, so it allows for a busy machine.
 BATCHES = 4  # Number of batches of golden programs that run in parallel.
@@ -50,7 +50,7 @@ def decode_escapes(text):
 
 # Each test runs in all of these modes and must produce identical output. The extra modes restart the pipeline from a
 # snapshot after every event, or let a standby take over periodically.
-MODES = {"": [], " restarted after each event": ["--restart-every", "1"], " with a standby": ["--follower", "--restart-every", "2", "--why"]}
+MODES = {"": [], " restarted after each event": ["--restart-every", "1"], " with a standby": ["--standby", "--restart-every", "2", "--why"]}
 # Sanitizer runs skip the restart mode, because the standby mode exercises the same code.
 if os.environ.get("PERUN_WITH_SANITIZERS"):
     del MODES[" restarted after each event"]
@@ -96,7 +96,7 @@ class Script:
         elif kind in ("fails", "warns"):
             code, position, expected_text = (rest + "  ").split(" ", 2)
             (self.fails if kind == "fails" else self.warns).append((code + " " + position, expected_text.strip()))
-        elif kind == "fate":
+        elif kind == "outcome":
             self.cases[-1].outcome = rest
         elif kind == "line":
             self.cases[-1].expected.append(repeat(rest))

@@ -66,7 +66,7 @@ def test_restored_cluster_resumes_broker_sessions_while_old_workers_still_run():
         follower = next(c for c in old.coordinators if c is not old.wait_leader())
         output = perun("backup", "save", path, "--server", follower.url, "--with-secrets", "--passphrase-file", phrase)
         assert re.fullmatch(rf"{path}: log index \d+, groups: 1, connectors: 1, with secrets, encrypted, {path.stat().st_size} bytes\n", output), output
-        assert "actor=anonymous secrets=true" in old.wait_leader().process.wait_line("backup_made")
+        assert "actor=anonymous secrets=true" in old.wait_leader().process.wait_line("backup_created")
         assert path.stat().st_mode & 0o777 == 0o600 and SECRET.encode() not in path.read_bytes()
         before, old_epochs = configuration(old.api()), epochs(old.api())
         for coordinator in old.coordinators:

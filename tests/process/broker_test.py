@@ -199,7 +199,7 @@ def test_probe_that_fails_after_the_tcp_connect_does_not_move_the_pipeline():
         assert len([e for e in events if e["kind"] == "placement_waiting"]) == 3, events
         assert [e["kind"] for e in events if e["kind"].startswith("migration")] == [], events
         explained = cluster.api().post("explain", {"name": "x", "pipelines": [pipelines[0]]}).json["placements"][0]["candidates"]
-        first, second = ({u["connector"]: u["error"] for u in c["unreached"]} for c in explained)
+        first, second = ({u["connector"]: u["error"] for u in c["unreachable_connectors"]} for c in explained)
         assert first == {"mq": f"broker 127.0.0.1:{bridge.port}: connection refused"} and set(second) <= {"mq"}, explained
         assert "connector mq unreachable from this worker since 20" in explained[0]["reason"] and first["mq"] in explained[0]["reason"]
         bridge.open()
@@ -261,7 +261,7 @@ def test_output_rejected_by_the_broker_is_logged_and_counted(tmp_path):
             assert cluster.api().post("pipeline-groups", spec).json["status"] == "running"
             assert_all_delivered(cluster)
             worker = cluster.workers[0]
-            worker.process.wait_line("output refused pipeline=g/p connector=mq topic=kept/out reason=\"not authorized\" not_shown=")
+            worker.process.wait_line("output refused pipeline=g/p connector=mq topic=kept/out reason=\"not authorized\" suppressed=")
             wait_until(lambda: 'perun_pipeline_errors_total{group="g",pipeline="p",reason="publish"} 100\n' in worker.api.get("/metrics").body.decode(), 5, "all publish errors to be counted")
             # The message is rate-limited to one per second.
             assert len([line for line in worker.process.lines if "output refused" in line]) < 50
@@ -275,7 +275,7 @@ def test_input_overflow_does_not_block_output_acks(qos):
     count, payload = 500, json.dumps({"x": "x" * 100_000})
     ping_flags = ["--ping-misses", "600"]  # The worker must not time out while it is frozen during publishing.
     with Cluster(coordinators=1, workers=1, coordinator_flags=["--heartbeat-timeout", "600", *ping_flags], worker_flags=ping_flags, relaxed_timeouts=False) as cluster:
-        cluster.add_mqtt_connector(inflight="1000", window="2", answer_ms="60000")
+        cluster.add_mqtt_connector(inflight="1000", window="2", response_timeout_ms="60000")
         source = f'stream S = E.from(mq, topic: "in", qos: {qos}).emit(n: 1).to(mq, topic: "out", qos: 1)'
         assert cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": source}]}).json["status"] == "running"
         worker, arrived, device = cluster.workers[0], [], new_client("device")

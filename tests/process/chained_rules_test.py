@@ -46,7 +46,7 @@ def test_a_worker_logs_a_source_that_accepts_nothing_once(single):
         wait_until(lambda: sum("print All" in line for line in worker.lines) == count, 60, "the message to arrive")
     source.close()
     line, = [line for line in worker.lines if "type_mismatch" in line]
-    assert f'stream=Hot topic=metric expected=Reading received=Metric remedy="{FIX}"' in line
+    assert f'stream=Hot topic=metric expected=Reading received=Metric fix="{FIX}"' in line
 
 
 @pytest.mark.parametrize("program, events, count", [

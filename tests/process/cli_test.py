@@ -107,13 +107,13 @@ def test_why_uses_the_state_of_a_running_pipeline_without_changing_it(single):
     for _ in range(2):
         result = perun(single, "why", "why", "p", "-", stdin=event_lines)
         assert result.returncode == 0 and [line for line in result.stderr.splitlines() if line.startswith("event ")] == [
-            "event 1: no: seq > 2 is false (seq = 1)", "event 2: no: sum > 30 is false (sum = 25)"], result
+            "event 1: filtered: seq > 2 is false (seq = 1)", "event 2: filtered: sum > 30 is false (sum = 25)"], result
     result = perun(single, "why", "why", "p", "-", stdin=event_lines.replace('"seq":7', '"seq":17'))
     assert json.loads(result.stdout.strip().split("\t")[-1])["sum"] == 35 and inputs_processed() == 7, result
     pretty = json.dumps({"event_type": "SensorReading", "seq": 1}, indent=2)  # Pretty-printed JSON is also accepted.
     for end in ("", "\n"):
         result = perun(single, "why", "why", "p", "-", stdin=pretty + end)
-        assert (result.returncode, result.stdout, result.stderr) == (0, "", "event 1: no: seq > 2 is false (seq = 1)\n"), result
+        assert (result.returncode, result.stdout, result.stderr) == (0, "", "event 1: filtered: seq > 2 is false (seq = 1)\n"), result
     assert perun(single, "why", "why", "p", "-", "-o", "json", stdin=pretty).returncode == 2
     assert perun(single, "why", "why", "nobody", "-", stdin="").returncode == 1
     assert perun(single, "delete", "group", "why").returncode == 0
@@ -126,7 +126,7 @@ def test_why_reports_the_outcome_for_each_replica(single, tmp_path):
     assert perun(single, "apply", "-f", "-", stdin=json.dumps(group)).returncode == 0
     event_lines = '>in {"id":3,"v":1}\n{"id":3,"v":1}\nR { id: 3, v: 1 }\n'
     (tmp_path / "asked").write_text(event_lines)
-    other, own = ([f"event {n}: {outcome}" for n in (1, 2, 3)] for outcome in ("not taken: handled by another replica", "no: v > 2 is false (v = 1)"))
+    other, own = ([f"event {n}: {outcome}" for n in (1, 2, 3)] for outcome in ("unmatched: handled by another replica", "filtered: v > 2 is false (v = 1)"))
     for events in "-", "/dev/stdin", str(tmp_path / "asked"):
         result = perun(single, "why", "g", "p", events, stdin=event_lines)
         assert (result.returncode, result.stderr.splitlines()) == (0, ["g/p#0:", *other, "g/p#1:", *own]), result

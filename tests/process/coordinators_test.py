@@ -29,7 +29,7 @@ def test_mismatched_secrets_are_logged_and_a_shared_secret_file_fixes_them(tmp_p
             coordinator.start(wait=False)
         for coordinator in cluster.coordinators:
             for peer in {1, 2, 3} - {coordinator.id}:
-                line = coordinator.process.wait_line(f" peer_refuses another coordinator rejected the connection peer={peer}", 30)
+                line = coordinator.process.wait_line(f" peer_rejected another coordinator rejected the connection peer={peer}", 30)
                 assert "--cluster-secret-file" in line
         for coordinator in cluster.coordinators:
             coordinator.kill()
@@ -97,7 +97,7 @@ def test_unreachable_advertise_address_is_logged_by_the_peers():
         misconfigured.start()
         for coordinator in others:
             line = coordinator.process.wait_line(f"{PEER_HTTP_FAILED} peer={misconfigured.id}", 30)
-            assert 'cause="no server is listening at this URL"' in line and "remedy=" in line
+            assert 'cause="no server is listening at this URL"' in line and "fix=" in line
         assert misconfigured.api.get("connectors").status == 200
         assert [len(peer_http_errors(c)) for c in others] == [1, 1] and peer_http_errors(misconfigured) == []
         assert [c.raft()["term"] for c in others] == [term] * 2

@@ -236,7 +236,7 @@ def test_live_events_can_be_tested_before_deploying_a_change(deployed, page):
         return "a different outcome" in page.text("#test")
     wait_until(publish_and_capture, 60, "live inputs to be tested")
     source.close()
-    page.wait_text("no: temperature > 60.0 is false (temperature = 55.5)", "#test")
+    page.wait_text("filtered: temperature > 60.0 is false (temperature = 55.5)", "#test")
     page.wait_text("Deployed version: out: out/1", "#test")
     assert page.run("document.querySelectorAll('main script').length") == 0
     change_source(page, "60.0", "51.0")
@@ -257,7 +257,7 @@ def test_captured_inputs_are_tested_unchanged(single, page):
         page.run("document.querySelector('#events').value || document.querySelector('#take').click()")
         source.client.publish("hall 2/oven 1", '{\n "t": 7\n}\n', qos=1).wait_for_publish(10)
         return page.text(".tried")
-    assert "no: t > 50 is false (t = 7)" in wait_until(publish_and_capture, 60, "live inputs to be tested")
+    assert "filtered: t > 50 is false (t = 7)" in wait_until(publish_and_capture, 60, "live inputs to be tested")
     source.close()
 
 
@@ -269,7 +269,7 @@ def test_trace_shows_inputs_and_the_condition_that_filtered_them(single, page):
     for payload in ['{"event_type":"SensorReading","temperature":20.5,"note":"<img src=x onerror=alert(1)>"}', '{"event_type":"SensorReading","temperature":75.5}', "no JSON"]:
         source.client.publish("in/0", payload, qos=1).wait_for_publish(10)
     source.close()
-    page.wait_text("no: temperature > 50.0 is false (temperature = 20.5)", "#trace")
+    page.wait_text("filtered: temperature > 50.0 is false (temperature = 20.5)", "#trace")
     page.wait_text("rejected: invalid JSON", "#trace")
     page.wait_text("out: out/0", "#trace")
     page.wait_text("temperature was 20.5", "#reasons")
@@ -279,7 +279,7 @@ def test_trace_shows_inputs_and_the_condition_that_filtered_them(single, page):
     page.wait_text(".where(temperature > 50.0)", "#program .code > :nth-child(2)")
     assert "1 stopped here" in page.text("#program .code > :nth-child(2)") and "2 in, 1 out" in page.text("#program .code > :nth-child(2)")
     assert page.run("document.querySelectorAll('#trace img').length") == 0 and page.run("document.querySelectorAll('#trace li').length") == 3
-    for clicked, shown in (("[data-line]", 1), ("#line", 3), ("[data-fate=no]", 1)):
+    for clicked, shown in (("[data-line]", 1), ("#line", 3), ("[data-outcome=filtered]", 1)):
         assert page.run(f"document.querySelector('{clicked}').click(); document.querySelectorAll('#trace li').length") == shown, clicked
     assert page.problems == []
 
@@ -324,11 +324,11 @@ def test_trace_follows_a_failover_and_pauses_on_hover(page):
         source.client.publish("in/0", '{"event_type":"Heartbeat"}', qos=1).wait_for_publish(10)
         source.close()
         page.wait_text("1 new", "#holding")
-        page.wait_text("not taken", "#fates")
+        page.wait_text("unmatched", "#outcomes")
         assert page.run("document.querySelector('#trace').getBoundingClientRect().y") == box["y"]
         assert "Heartbeat" not in page.text("#trace")
         page("Input.dispatchMouseEvent", type="mouseMoved", x=1, y=1)
-        page.wait_text("not taken: no stream reads event type Heartbeat", "#trace")
+        page.wait_text("unmatched: no stream reads event type Heartbeat", "#trace")
 
 
 def test_group_screen_shows_versions_and_previews_a_rollback(deployed, page):
@@ -554,7 +554,7 @@ def test_viewer_sees_outcomes_without_payloads_and_a_revoked_key_is_reported(pag
         page.wait_text("Live events contain payloads and require an operator key", "#test")
         page.run("""(e => { e.value = 'in/0 {"event_type":"SensorReading","temperature":1}'; e.dispatchEvent(new Event('input', {bubbles: true})); })
             (document.querySelector('#events'))""")
-        page.wait_text("no: temperature > 50.0 is false (temperature = 1)", "#test")
+        page.wait_text("filtered: temperature > 50.0 is false (temperature = 1)", "#test")
         path.write_text(json.dumps({"keys": keys[:1]}))
         guarded.coordinators[0].process.signal(signal.SIGHUP)
         page.wait_text("Your API key was rejected", "#notice")

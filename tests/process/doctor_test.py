@@ -23,7 +23,7 @@ def findings(urls, *flags, **more):
     """Returns the exit code, the last finding of each kind, and the skipped checks."""
     result = doctor(urls, "-o", "json", *flags, **more)
     report = json.loads(result.stdout)
-    return result.returncode, {f["kind"]: f for f in report["findings"]}, report["not_seen"]
+    return result.returncode, {f["kind"]: f for f in report["findings"]}, report["skipped"]
 
 
 def wait_for(urls, *kinds, flags=(), **more):
@@ -51,7 +51,7 @@ def test_healthy_cluster_has_no_findings_and_each_node_failure_adds_one():
         wait_until(lambda: cluster.worker_states()["w2"] == "unhealthy", 30, "w2 to be marked unhealthy")
         code, found, _ = wait_for(cluster.peer_urls, "worker_lost", "one_worker")
         assert (code, found["worker_lost"]["subjects"], found["worker_lost"]["alert"]) == (1, ["w2"], "PerunWorkerUnhealthy")
-        assert found["worker_lost"]["mend"].endswith("perun delete worker w2") and found["worker_lost"]["cause"] == "connection closed by peer"
+        assert found["worker_lost"]["fix"].endswith("perun delete worker w2") and found["worker_lost"]["cause"] == "connection closed by peer"
         cluster.coordinators[1].kill()
         cluster.wait_leader()
         _, found, _ = wait_for(cluster.peer_urls, "coordinator_down")
@@ -81,16 +81,16 @@ def test_pipeline_problems_are_reported_with_a_fix():
         events = Source(cluster.broker.port, ["in/0"]).publish(3)
         events.client.publish("in/0", b"no json", qos=1).wait_for_publish(30)
         events.close()
-        code, found, not_seen = wait_for(url, "connector_down", "pipeline_unplaced", "standby_missing", "dead_letters", "worker_full", "pipeline_failed")
-        assert (code, not_seen) == (1, [])
+        code, found, skipped = wait_for(url, "connector_down", "pipeline_unplaced", "standby_missing", "dead_letters", "worker_full", "pipeline_failed")
+        assert (code, skipped) == (1, [])
         assert found["connector_down"]["subjects"] == ["g/waits"] and "connection refused" in found["connector_down"]["cause"]
         assert found["pipeline_failed"]["subjects"] == ["g/fails"] and "PERUN_SECRET_NOT_SET" in found["pipeline_failed"]["cause"]
         assert found["pipeline_unplaced"]["subjects"] == ["h/p"] and "no ready worker has free capacity and the required labels" in found["pipeline_unplaced"]["cause"]
         assert found["standby_missing"]["subjects"] == ["g/avg"] and found["standby_missing"]["cause"] == "only one worker"
-        assert re.search("perun trace g (hot|avg) --fate rejected", found["dead_letters"]["mend"])
+        assert re.search("perun trace g (hot|avg) --outcome rejected", found["dead_letters"]["fix"])
         assert found["worker_full"]["cause"] == "4 pipelines"
         wait_until(lambda: findings(url)[1]["dead_letters"]["cause"] == "2 inputs in total", 30, "one finding that covers both pipelines")
-        assert found["pipeline_failed"]["mend"].endswith("perun rollback g")
+        assert found["pipeline_failed"]["fix"].endswith("perun rollback g")
         report = doctor(url).stdout
         assert re.search(r"^critical  h/p: pipeline is not assigned to a worker: no ready worker .*\n  impact  .*\n     fix  .*\n     see  PerunPipelineNotRunning in ", report, re.M), report
         assert report.index("critical") < report.index("warning") and report.splitlines()[-1].endswith(" (coordinators 1, workers 1, pipelines 5)")
@@ -107,7 +107,7 @@ def test_broker_without_qos_2_is_reported():
         events = Source(cluster.broker.port, ["in/0"]).publish(1)
         events.wait_acked()
         events.close()
-        found = wait_for(cluster.peer_urls, "output_reduced")[1]["output_reduced"]
+        found = wait_for(cluster.peer_urls, "output_downgraded")[1]["output_downgraded"]
         assert (found["subjects"], found["cause"]) == (["g/p"], "QoS 2")
 
 
@@ -116,17 +116,17 @@ def test_two_coordinators_and_an_older_rest_worker_are_reported():
         old_worker = {"worker_id": "former", "address": f"http://127.0.0.1:{free_port()}", "api_key": "", "version": "0.0.1",
                   "capacity": {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 9}}
         assert cluster.api().post("workers/register", old_worker).status == 201
-        code, found, not_seen = wait_for(cluster.peer_urls, "two_coordinators", "versions_differ", "worker_no_websocket")
+        code, found, skipped = wait_for(cluster.peer_urls, "two_coordinators", "versions_differ", "worker_no_websocket")
         assert code == 1 and found["versions_differ"]["subjects"] == ["worker former"] and found["versions_differ"]["cause"] == "0.0.1"
-        assert len(not_seen) == 1 and "worker former" in not_seen[0] and "is unreachable from this host" in not_seen[0]
+        assert len(skipped) == 1 and "worker former" in skipped[0] and "is unreachable from this host" in skipped[0]
 
 
 def test_doctor_requires_at_least_a_viewer_key(tmp_path):
     keys = tmp_path / "keys.json"
     keys.write_text(json.dumps({"keys": [{"key": "boss", "role": "admin"}, {"key": "wall", "role": "viewer"}, {"key": "press", "role": "worker", "workers": "*"}]}))
     with Cluster(coordinators=1, workers=1, key="boss", coordinator_flags=["--api-keys", str(keys)]) as cluster:
-        code, found, not_seen = findings(cluster.peer_urls, key="wall")
-        assert (code, set(found), not_seen) == (1, {"one_coordinator", "one_worker"}, [])
+        code, found, skipped = findings(cluster.peer_urls, key="wall")
+        assert (code, set(found), skipped) == (1, {"one_coordinator", "one_worker"}, [])
         for key, output in (("guess", "set the key with --api-key or PERUN_API_KEY"), (None, "set the key with --api-key or PERUN_API_KEY"), ("press", "a higher role")):
             result = doctor(cluster.peer_urls, key=key)
             assert (result.returncode, result.stdout) == (2, "") and output in result.stderr, result
@@ -134,9 +134,9 @@ def test_doctor_requires_at_least_a_viewer_key(tmp_path):
 
 def test_open_api_and_skipped_checks_are_reported():
     with Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=["--advertise-address", "http://coordinator.invalid:9100"]) as cluster:
-        code, found, not_seen = wait_for(cluster.peer_urls, "open_api", "no_worker")
+        code, found, skipped = wait_for(cluster.peer_urls, "open_api", "no_worker")
         assert code == 1 and found["open_api"]["cause"] == "http://coordinator.invalid:9100"
-        assert len(not_seen) == 1 and not_seen[0].startswith("disk, certificate and clock checks for coordinator 1: http://coordinator.invalid:9100 is unreachable from this host")
+        assert len(skipped) == 1 and skipped[0].startswith("disk, certificate and clock checks for coordinator 1: http://coordinator.invalid:9100 is unreachable from this host")
 
 
 def test_expiring_certificate_is_reported(folder):              # noqa: F811
@@ -146,8 +146,8 @@ def test_expiring_certificate_is_reported(folder):              # noqa: F811
     process.wait_line("leader_changed")
     url = [f"https://127.0.0.1:{port}"]
     # Poll, because the coordinator becomes the leader before it appears in the member list.
-    found = wait_for(url, "certificate_ends", flags=["--tls-ca-cert", str(folder / "ca.crt")])[1]
-    assert found["certificate_ends"]["subjects"] == ["coordinator 1"] and found["certificate_ends"]["alert"] == "PerunCertificateExpires"
+    found = wait_for(url, "certificate_expiring", flags=["--tls-ca-cert", str(folder / "ca.crt")])[1]
+    assert found["certificate_expiring"]["subjects"] == ["coordinator 1"] and found["certificate_expiring"]["alert"] == "PerunCertificateExpires"
     process.stop()
 
 
@@ -171,10 +171,10 @@ def test_clock_skew_is_reported(tmp_path):
         cluster.coordinators[0].kill()
         cluster.coordinators[0].start()
         cluster.wait_leader()
-        assert "clocks_apart" not in findings(cluster.peer_urls)[1]
+        assert "clock_skew" not in findings(cluster.peer_urls)[1]
         trigger.touch()
-        _, found, _ = wait_for(cluster.peer_urls, "clocks_apart")
-        ahead = re.fullmatch(r"coordinator [23] is (\d+) s ahead of coordinator 1", found["clocks_apart"]["cause"])
+        _, found, _ = wait_for(cluster.peer_urls, "clock_skew")
+        ahead = re.fullmatch(r"coordinator [23] is (\d+) s ahead of coordinator 1", found["clock_skew"]["cause"])
         # Doctor reports a lower bound, because it subtracts the response times.
         assert ahead and 7200 - TIMEOUT_S_MIN < int(ahead[1]) <= 7200, found
 

@@ -12,7 +12,7 @@ from tests.process.members_test import connector_names, write
 
 HEADER_BYTES = 56  # Header size of log files and snapshot files.
 RECORD_BYTES = 32  # Size of struct record in raft/log_files.c.
-OLD, NEW = 6, 9
+OLD, NEW = 7, 9
 
 
 def crc32c(data, crc=0):

@@ -241,8 +241,8 @@ def test_topics_and_outcomes_are_shown_on_request(tmp_path):
     assert result.returncode == 0, result
     assert result.stdout == b"out\t" + event(1) + b"out\t" + event(2) + b"dead\toops\n"
     quiet = simulate(tmp_path, b">in " + event(1) + b">no " + event(3) + b">in oops\n>no {}\n", program=program)
-    assert quiet.stderr.startswith(b"rejected: 1, first at event 3: invalid JSON at byte 1; sent to dead (use -v to list all)\nnot taken: 2, first at event 2: no source subscribes to this topic (use -v to list all)\n"), quiet
-    assert b"program: 1 streams\nevent 1: out: out\nevent 2: out: out\nevent 3: not taken: no source subscribes to this topic\nevent 4: rejected: invalid JSON at byte 1; sent to dead\n" in result.stderr
+    assert quiet.stderr.startswith(b"rejected: 1, first at event 3: invalid JSON at byte 1; sent to dead (use -v to list all)\nunmatched: 2, first at event 2: no source subscribes to this topic (use -v to list all)\n"), quiet
+    assert b"program: 1 streams\nevent 1: out: out\nevent 2: out: out\nevent 3: unmatched: no source subscribes to this topic\nevent 4: rejected: invalid JSON at byte 1; sent to dead\n" in result.stderr
 
 
 def test_eviction_is_identical_after_restoring_a_snapshot(tmp_path):
@@ -252,7 +252,7 @@ def test_eviction_is_identical_after_restoring_a_snapshot(tmp_path):
     lengths = [(0, 2000, 900), (0, 2000, 900), (0, 2000, 300), (0, 2000, 300), (2000, 5000, 900), (0, 4000, 100)]
     events = b"".join(b'{"event_type":"E","k":%d,"t":"%s"}\n' % (k, b"a" * length) for first, end, length in lengths for k in range(first, end))
     uninterrupted, restored = simulate(tmp_path, events, program=program), simulate(tmp_path, events, "--restart-every", "8000", program=program)
-    assert b"forgotten=" in uninterrupted.stderr and b"forgotten=" in restored.stderr, uninterrupted.stderr
+    assert b"evicted=" in uninterrupted.stderr and b"evicted=" in restored.stderr, uninterrupted.stderr
     assert uninterrupted.stdout == restored.stdout
 
 
@@ -271,7 +271,7 @@ stream Loop = E.where(ts == 7).emit(never: forever(ts)).to(Mq, topic: "loop/${ne
         assert result.stderr.decode().split("\nEvents processed: ")[0].split("\nsimulate: ")[0].split("\n") == [
             "late: 1, first at event 100006: the clock had already passed the event's timestamp (use -v to list all)",
             "the program reached limits: stream=Loop evaluations=1 (too many steps, iterations, calls or values, so the result was null or omitted)",
-            'the program reached limits: stream=C operator="1 window" forgotten=5 (entries were evicted at the operator\'s state limit, so results may be wrong)',
+            'the program reached limits: stream=C operator="1 window" evicted=5 (entries were evicted at the operator\'s state limit, so results may be wrong)',
             "the program reached limits: outputs_without_topic=1 (dropped because the topic was invalid or contained a null or nested value)"], flags
     assert b"reached limits" not in simulate(tmp_path, event(2)).stderr
 
@@ -716,7 +716,7 @@ def test_run_logs_a_downgraded_subscription_qos(tmp_path, client):
     broker = Broker(tmp_path, extra="max_qos 0").start()
     text = f'connector Mq = mqtt(host: "127.0.0.1", port: {broker.port}, client: "{client}")\nstream S = E.from(Mq, topic: "in").where(value > 0)\n'
     running = Process("run", [binary(), "run", "-c", text], tmp_path).start()
-    assert "connector=Mq" in running.wait_line("input_reduced", 20)
+    assert "connector=Mq" in running.wait_line("input_downgraded", 20)
     running.signal(signal.SIGINT)
     assert running.wait(20) == 0
     broker.stop()
@@ -728,11 +728,11 @@ def test_run_falls_back_from_qos_2_to_qos_1(tmp_path, version):
     text = (f'connector Mq = mqtt(host: "127.0.0.1", port: {broker.port}, qos: 2, version: "{version}")\n'
             'stream S = E.from(Mq, topic: "in").where(value > 0).to(Mq, topic: "out")\n')
     running = Process("run", [binary(), "run", "-c", text], tmp_path).start()
-    assert "connector=Mq asked=2 granted=1" in running.wait_line("input_reduced", 20)
+    assert "connector=Mq requested=2 granted=1" in running.wait_line("input_downgraded", 20)
     running.wait_line("state=running", 20)
     listener = Listener(broker, ["out"])
     listener.client.publish("in", b'{"value":1}', qos=1).wait_for_publish(10)
-    assert 'topic=out lack="QoS 2" remedy="enable the feature at the broker' in running.wait_line("output_reduced", 20)
+    assert 'topic=out unsupported="QoS 2" fix="enable the feature at the broker' in running.wait_line("output_downgraded", 20)
     wait_until(lambda: [topic for topic, *_ in listener.got] == ["out"], 20, "the output")
     running.signal(signal.SIGINT)
     assert running.wait(20) == 0
@@ -784,10 +784,10 @@ stream Once = Oven.limit(1)
     result = simulate(tmp_path, events, "--why", program=program)
     assert [line for line in result.stderr.decode().splitlines() if line.startswith("event ")] == [
         "event 1: out: Once; Hot: celsius > 80 is false (celsius = 72); Mean: window is waiting for more events",
-        'event 2: no: Hot: (state != "off" or id == 3) is false (state = "off", id = 4); Mean: c > 90 is false (c = 78.5); '
+        'event 2: filtered: Hot: (state != "off" or id == 3) is false (state = "off", id = 4); Mean: c > 90 is false (c = 78.5); '
         "Once: dropped by `limit`",
-        'event 3: held: Hot: hall.nr is null is false (hall.nr = "' + "x" * 59 + "...); Mean: window is waiting for more events; Once: dropped by `limit`",
-        "event 4: not taken: no stream reads event type Other"]
+        'event 3: buffered: Hot: hall.nr is null is false (hall.nr = "' + "x" * 59 + "...); Mean: window is waiting for more events; Once: dropped by `limit`",
+        "event 4: unmatched: no stream reads event type Other"]
     assert result.stdout == simulate(tmp_path, events, program=program).stdout
 
 
@@ -801,7 +801,7 @@ stream Once = Oven.limit(1)
 ], ids=["merge", "prev", "no-prev", "lookup", "row"])
 def test_explanation_shows_all_values_of_the_condition(tmp_path, program, events, reasons):
     result = simulate(tmp_path, events.encode() + b"\n", "--why", program=f"stream S = {program}\n")
-    assert [line for line in result.stderr.decode().splitlines() if line.startswith("event ")][-1].split(": ", 1)[1] == f"no: {reasons}", result
+    assert [line for line in result.stderr.decode().splitlines() if line.startswith("event ")][-1].split(": ", 1)[1] == f"filtered: {reasons}", result
 
 
 # perun test

@@ -49,7 +49,7 @@ def test_cluster_grows_and_shrinks_during_writes():
         assert result.returncode == 0 and "removed" in result.stdout, result
         rest = cluster.coordinators[1:]
         wait_until(lambda: all(voters(c) == {2, 3} for c in rest), 30, "two voters")
-        first.process.wait_line("peer_refuses another coordinator rejected the connection", 30)
+        first.process.wait_line("peer_rejected another coordinator rejected the connection", 30)
         first.kill()
         write(cluster, "after")
         lines = cluster.workers[0].process.lines
@@ -166,11 +166,11 @@ def test_mismatch_between_raft_peers_and_members_is_logged():
 def test_coordinator_that_generates_the_secret_logs_a_working_join_command(tmp_path):
     with Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=["--cluster-secret-file", tmp_path / "secret"]) as cluster:
         first = cluster.coordinators[0]
-        command = first.process.wait_line("secret_made", 30).split('"')[1].split()
+        command = first.process.wait_line("secret_generated", 30).split('"')[1].split()
         assert command[:2] == ["perun", "coordinator"] and command[-2:] == ["--data-dir", "DIR"]
         second = add_coordinator(cluster, 2, *command[2:-2]).start()
         wait_until(lambda: voters(first) == {1, 2}, 30, "two voters")
-        assert not any("secret_made" in line for line in second.process.lines)
+        assert not any("secret_generated" in line for line in second.process.lines)
 
 
 def test_recover_turns_a_survivor_into_a_single_node_cluster():

@@ -63,7 +63,7 @@ def test_every_event_counts_once_across_worker_crashes(broker):
         if broker == "rabbitmq":
             fives = deduplicated(results.results)["out/fives"]
             assert (len(fives), sum(five["sum"] for five in fives)) == (source.sent // 5, sum(range(source.sent)))
-            assert any('lack="QoS 2"' in line for worker in cluster.workers for line in worker.process.lines)
+            assert any('unsupported="QoS 2"' in line for worker in cluster.workers for line in worker.process.lines)
         else:
             assert filtered["doubled"] == [] and results.results == wanted
         results.close()

@@ -82,7 +82,7 @@ def test_rest_worker_is_lost_when_its_pod_terminates(kubernetes, tmp_path):
         # This event must be ignored, because the worker's WebSocket is still open.
         kubernetes.send_event("DELETED", "connected", "Running", "127.0.0.1")
         kubernetes.send_event("ADDED", "dead", "Running", "10.0.0.1")
-        log.wait_line(" pod_watch_works ")
+        log.wait_line(" pod_watch_recovered ")
         kubernetes.events.put(None)  # End the watch. The next watch starts by listing the existing pods.
         kubernetes.send_event("ADDED", "dead", "Running", "10.0.0.1")
         kubernetes.send_event("MODIFIED", "dead", "Failed", "10.0.0.1")

@@ -98,7 +98,7 @@ def test_replaced_connectors_keep_separate_backlogs_and_an_abandoned_session_is_
     assert (sink.distinct("A"), sink.distinct("B")) == (30, 70)
     deploy(A="a")
     deploy(A="b")
-    worker.process.wait_line("session_left")
+    worker.process.wait_line("session_abandoned")
     for client in (sink, *sources):
         client.close()
     second.stop()

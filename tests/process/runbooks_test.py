@@ -54,7 +54,7 @@ def roll_back_update(cluster, operator):
 
 def trace_invalid_message(cluster, operator):
     source = Source(cluster.broker.port, [])
-    with operator.start("perun trace GROUP PIPELINE --fate rejected", GROUP="g", PIPELINE="hot") as tracing:
+    with operator.start("perun trace GROUP PIPELINE --outcome rejected", GROUP="g", PIPELINE="hot") as tracing:
         try:
             assert "g/hot is running on" in tracing.stdout.readline()
             for payload in '{"event_type":"SensorReading","temperature":20}', "nonsense":

@@ -94,7 +94,7 @@ def finish(source, sink):
 def scales_with_a_backlog(before, after, rate=0, events=900, delay_s=0.02, **source_params):
     with Cluster(coordinators=1, workers=3) as cluster, SlowLink(cluster.broker.port, delay_s) as slow:
         cluster.add_mqtt_connector(**source_params)
-        cluster.add_mqtt_connector("slow", port=slow.port, window=1, answer_ms=60000)
+        cluster.add_mqtt_connector("slow", port=slow.port, window=1, response_timeout_ms=60000)
         program = filter_program("in/0", "out/0").replace(".to(mq", ".to(slow")
         deploy(cluster, program, **before)
         sink = Sink(cluster.broker.port, ["out/0"])
@@ -119,7 +119,7 @@ def test_removed_replica_drains_its_backlog():
 
 
 def test_draining_replica_tolerates_slow_output_acks():
-    scales_with_a_backlog({"replicas": 2}, {"replicas": 1}, events=90, delay_s=0.2, answer_ms="1000")
+    scales_with_a_backlog({"replicas": 2}, {"replicas": 1}, events=90, delay_s=0.2, response_timeout_ms="1000")
 
 
 def test_removed_partitioned_replica_drains_its_own_backlog():
@@ -172,7 +172,7 @@ def test_rescaling_partitioned_replicas_under_load_loses_nothing():
 def test_backlog_of_a_slow_sink_survives_an_update():
     with Cluster(coordinators=1, workers=1) as cluster, SlowLink(cluster.broker.port, 0.02) as slow:
         cluster.add_mqtt_connector()
-        cluster.add_mqtt_connector("slow", port=slow.port, window=1, answer_ms=60000)
+        cluster.add_mqtt_connector("slow", port=slow.port, window=1, response_timeout_ms=60000)
         program = filter_program("in/0", "out/0").replace(".to(mq", ".to(slow")
         deploy(cluster, program)
         sink = Sink(cluster.broker.port, ["out/0"])

@@ -106,7 +106,7 @@ def test_loss_of_inputs_acknowledged_by_paho_is_logged():
         worker = cluster.workers[0]
         wait_until(lambda: 'perun_pipeline_events_in_total{group="g",pipeline="p"} 5\n' in worker.api.get("/metrics").body.decode(), 10, "all inputs")
         assert cluster.api().delete("pipeline-groups/g").status == 200
-        assert "pipeline=g/p inputs=0 outputs=5" in worker.process.wait_line("left_undone")
+        assert "pipeline=g/p inputs=0 outputs=5" in worker.process.wait_line("inflight_lost")
         source.close()
         sink_broker.stop()
 

@@ -58,7 +58,7 @@ def test_standby_takes_over_when_the_backlog_exceeds_the_input_queue():
     """The broker redelivers 45 MB before it responds to the fence check. No input may be processed before that
     response."""
     with Cluster(coordinators=1, workers=2) as cluster:
-        cluster.add_mqtt_connector(inflight="1000", answer_ms="60000")
+        cluster.add_mqtt_connector(inflight="1000", response_timeout_ms="60000")
         program = 'stream S = E.from(mq, topic: "in").window(1).aggregate(seq: max(seq)).to(mq, topic: "out")'
         assert cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": program}]}).json["status"] == "running"
         sink, device = Sink(cluster.broker.port, ["out"]), new_client("device")

@@ -115,7 +115,7 @@ def test_primary_and_standby_evict_the_same_entries_at_the_state_limit():
         for dev in range(60):
             publish(dev, dev)
         logged = primary.process.wait_line(" pipeline_error ")
-        assert "forgotten=0" not in logged and "more replicas" in logged
+        assert "evicted=0" not in logged and "more replicas" in logged
         publish(59, 100)
         assert results.wait_distinct(2)
         primary.kill()

@@ -105,8 +105,8 @@ def test_trace_matches_simulate(tmp_path, program):
             trace.end()
         source.close()
         assert [(s["pipeline"], s["topic"], s["payload"]) for s in output] == [("p", "in/1", i) for i in INPUTS]
-        extra_reasons = [[f"{r['stream']}: {r['text']}" for r in s["reasons"] if s["fate"] == "out"] for s in output]
-        assert ["; ".join([f"{s['fate'].replace('skip', 'not taken')}: {s['text']}", *more]) for s, more in zip(output, extra_reasons)] == simulated(tmp_path, program, INPUTS)
+        extra_reasons = [[f"{r['stream']}: {r['text']}" for r in s["reasons"] if s["outcome"] == "out"] for s in output]
+        assert ["; ".join([f"{s['outcome'].replace('skip', 'unmatched')}: {s['text']}", *more]) for s, more in zip(output, extra_reasons)] == simulated(tmp_path, program, INPUTS)
         assert output[0]["outputs"] == (["out/hot"] if program == FILTER else ["out/hot", "out/jumps"])
         assert "celsius > 80 is false (celsius = 72)" in output[1]["reasons"][0]["text"]
         assert [(s["reasons"][0].get("field"), s["reasons"][0].get("value")) for s in (output[1], output[4], output[7])] == [
@@ -124,7 +124,7 @@ def test_trace_follows_a_failover_and_prints_a_summary():
             publish(source, ['{"celsius":70}', '{"celsius":99,"ok":true,"note":"\u009b31m"}', '{"celsius": x'])
             first, second, third, third_payload = trace.lines(4)
             assert re.fullmatch(r"\d\d:\d\d:\d\d\.\d{3}", first[:12])
-            assert first[12:] == '  no: celsius > 80 is false (celsius = 70)        in/1  {"celsius":70}'
+            assert first[12:] == '  filtered: celsius > 80 is false (celsius = 70)  in/1  {"celsius":70}'
             assert re.match(r"\S+  out: out/hot +in/1  ", second) and "\u009b" not in second
             assert third[12:] == "  rejected: invalid JSON at byte 13; sent to dead/in"
             assert third_payload[14:] == " " * 48 + 'in/1  {"celsius": x'
@@ -133,12 +133,12 @@ def test_trace_follows_a_failover_and_prints_a_summary():
             # Skip any earlier line that reports the pipeline as waiting.
             assert re.fullmatch(rf"\S+  -- {owner.id} was lost; running on w\d after \d+ ms --\n", trace.line_with("running on"))
             publish(source, ['{"celsius":60}', '{"event_type":"Heartbeat"}', '{}'])
-            output = [line[14:] for line in trace.lines(4)]
+            output = [line[14:] for line in trace.lines(5)]
             assert "celsius = 60" in output[0] and "celsius missing" in output[3]
-            assert output[1:3] == ["not taken: no stream reads event type Heartbeat", " " * 48 + 'in/1  {"event_type":"Heartbeat"}']
+            assert output[1:3] == ["unmatched: no stream reads event type Heartbeat", " " * 48 + 'in/1  {"event_type":"Heartbeat"}']
             summary = trace.end()
         source.close()
-        assert re.fullmatch(r"6 inputs in \d+ s, 6 shown: 1 out, 3 no, 1 not taken, 1 rejected", summary[0])
+        assert re.fullmatch(r"6 inputs in \d+ s, 6 shown: 1 out, 3 filtered, 1 unmatched, 1 rejected", summary[0])
         assert summary[1:] == ["    3  line 2  celsius > 80 is false; celsius was 60 to 70, or not a number",
                              "    1          no stream reads event type Heartbeat",
                              "    1          invalid JSON at byte 13; sent to dead/in",
@@ -150,13 +150,13 @@ def test_trace_switches_to_another_coordinator():
         deploy(cluster, FILTER)
         source = Source(cluster.broker.port, [])
         wait_until(lambda: cluster.coordinators[0].api.get("pipelines/g/p").status == 200, 30, "the first coordinator to list the pipeline")
-        with Tracing(cluster, "g", "--fate", "no", "--once", "1") as trace:
+        with Tracing(cluster, "g", "--outcome", "filtered", "--once", "1") as trace:
             trace.line_with("Ctrl-C")
             cluster.coordinators[0].kill()
             trace.line_with("-- the coordinator is not responding; trying another coordinator --")
             trace.line_with("-- running on w1 --")
             publish(source, ['{"celsius":99,"ok":true}', '{"celsius":70}'])
-            assert "  no: celsius > 80 " in trace.lines(1)[0] and " 1 shown: " in trace.lines(1)[0] and trace.child.wait(30) == 0
+            assert "  filtered: celsius > 80 " in trace.lines(1)[0] and " 1 shown: " in trace.lines(1)[0] and trace.child.wait(30) == 0
         source.close()
 
 
@@ -173,7 +173,7 @@ def test_trace_uses_color_and_truncates_columns_on_a_terminal(single, columns, c
         read_until(master, b"for a summary")
         publish(source, ['{"celsius":99,"ok":true}', '{"celsius":70}'])
         seen = read_until(master, b"2 shown")
-    assert expected in seen and b"  no: celsius > 80 is false (celsius = 70)" in seen, seen
+    assert expected in seen and b"  filtered: celsius > 80 is false (celsius = 70)" in seen, seen
     os.close(master)
     source.close()
 
@@ -181,15 +181,15 @@ def test_trace_uses_color_and_truncates_columns_on_a_terminal(single, columns, c
 def test_without_payloads_no_value_is_shown(single):
     deploy(single, FILTER)
     source = Source(single.broker.port, [])
-    with urllib.request.urlopen(f"{single.peer_urls[0]}/api/v1/cluster/pipelines/g/p/trace?payload=0&fate=no,skip&operator=2", timeout=60) as stream:
+    with urllib.request.urlopen(f"{single.peer_urls[0]}/api/v1/cluster/pipelines/g/p/trace?payload=0&outcome=filtered,skip&operator=2", timeout=60) as stream:
         def event(kind):
             next(line for line in stream if line == f"event: {kind}\n".encode())
             return json.loads(stream.readline()[len("data:"):])
         assert stream.headers["content-type"] == "text/event-stream" and event("running")["worker_id"] == "w1"
         publish(source, ['{"celsius":99,"ok":true}', '{"celsius":71.3}'])
-        assert {**event("input"), "at": ""} == {"at": "", "topic": "in/1", "payload": None, "truncated": False, "fate": "no", "operator": 2,
+        assert {**event("input"), "at": ""} == {"at": "", "topic": "in/1", "payload": None, "truncated": False, "outcome": "filtered", "operator": 2,
                                                 "text": "celsius > 80 is false", "outputs": [], "reasons": []}
-        assert event("reasons")["reasons"] == [{"fate": "no", "operator": 2, "text": "celsius > 80 is false", "count": 1}]
+        assert event("reasons")["reasons"] == [{"outcome": "filtered", "operator": 2, "text": "celsius > 80 is false", "count": 1}]
     source.close()
 
 
@@ -202,13 +202,13 @@ def test_without_payloads_event_types_and_output_topics_are_hidden(single):
         output = b""
         while output.count(b"no stream reads") < 2:  # The reason appears once for the input and once in the summary.
             output += next(stream)
-    assert b'"fate":"out"' in output and b"out/hot" not in output and b"Secret" not in output, output
+    assert b'"outcome":"out"' in output and b"out/hot" not in output and b"Secret" not in output, output
     source.close()
 
 
 def test_explanation_shows_when_a_window_closes(tmp_path):
     program = 'stream W = Reading.from(mq, topic: "in/+").window(1m).aggregate(n: count()).to(mq, topic: "out")\n'
-    assert simulated(tmp_path, program, ["{}"]) == ["held: window until 00:01:00"]
+    assert simulated(tmp_path, program, ["{}"]) == ["buffered: window until 00:01:00"]
 
 
 def test_inputs_around_a_migration_or_an_update_are_traced():
@@ -252,13 +252,13 @@ def test_input_counts_once_across_replicas_and_having_reports_it_as_filtered():
         with Tracing(cluster, "g", "--operator", "3") as trace:
             trace.lines(3)
             publish(source, ['{"dev":1}', '{"dev":1}'])
-            assert "  no: n > 5 is false (n = 2) " in trace.lines(1)[0]
+            assert "  filtered: n > 5 is false (n = 2) " in trace.lines(1)[0]
             wait_processed(cluster.workers[0], 3 * 2)  # Each replica receives both inputs.
 
             def outcomes():
                 ids = [cluster.api().get(f"pipelines/g/p%23{n}").json["pipeline_id"] for n in range(3)]
-                return [{outcome: n for outcome, n in cluster.workers[0].api.get(f"{each}/trace").json["fates"].items() if n} for each in ids]
-            assert sorted(outcomes(), key=len) == [{}, {}, {"no": 1, "held": 1}]
+                return [{outcome: n for outcome, n in cluster.workers[0].api.get(f"{each}/trace").json["outcomes"].items() if n} for each in ids]
+            assert sorted(outcomes(), key=len) == [{}, {}, {"filtered": 1, "buffered": 1}]
         source.close()
 
 
@@ -307,10 +307,10 @@ def test_large_state_is_not_copied_for_tracing():
 def test_trace_reports_invalid_arguments_and_idle_pipelines(single):
     deploy(single, FILTER)
     for argv, code, output in [(["nothing"], 1, "'nothing'"), (["g", "q"], 1, "pipeline 'q' not found in group 'g'; available pipelines: p"), ([], 2, "expected a group name"),
-                             (["g", "p", "--fate", "no,gone"], 2, "invalid --fate; valid values are out, no, skip"), (["g", "p", "x"], 2, "expected a group name")]:
+                             (["g", "p", "--outcome", "filtered,gone"], 2, "invalid --outcome; valid values are out, filtered, skip"), (["g", "p", "x"], 2, "expected a group name")]:
         result = perun(single, "trace", *argv)
         assert result.returncode == code and output in result.stderr, result
-    for path, status, code in [("p/trace?fate=passed", 400, "invalid_parameter"), ("p/trace?for=x", 400, "invalid_parameter"), ("q/trace", 404, "pipeline_not_found")]:
+    for path, status, code in [("p/trace?outcome=passed", 400, "invalid_parameter"), ("p/trace?for=x", 400, "invalid_parameter"), ("q/trace", 404, "pipeline_not_found")]:
         response = single.api().get(f"pipelines/g/{path}")
         assert (response.status, response.json["code"]) == (status, code)
     started = time.monotonic()
@@ -335,11 +335,11 @@ def test_trace_follows_a_rescale_and_exits_when_the_group_is_deleted(tmp_path):
             assert sorted(line.split()[0] for line in trace.lines(2)) == ["g/p#0", "g/p#1"]
             publish(source, [json.dumps({"dev": n}) for n in range(6)])
             output = trace.lines(6)  # Each input appears once, from the replica that owns its key.
-            assert sorted(re.search(r'"dev": (\d)', line)[1] for line in output) == list("012345") and all("  held: window is waiting for more events " in line for line in output)
+            assert sorted(re.search(r'"dev": (\d)', line)[1] for line in output) == list("012345") and all("  buffered: window is waiting for more events " in line for line in output)
             event = tmp_path / "event.evt"
             event.write_text('>in/1 {"dev":1}\n')
             whys = sorted(perun(cluster, "why", "g", f"p#{replica}", str(event), "--api-key", "secret").stderr for replica in (0, 1))
-            assert whys == ["event 1: not taken: handled by another replica\n", "event 1: out: out/a\n"], whys
+            assert whys == ["event 1: unmatched: handled by another replica\n", "event 1: out: out/a\n"], whys
             response = cluster.api().put("pipeline-groups/g?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": program}]})
             assert response.json["status"] == "running"
             trace.line_with("g/p is running on")
@@ -361,8 +361,8 @@ def test_inputs_in_a_sequence_or_join_are_shown_as_buffered():
             trace.lines(1)
             publish(source, ['{"k":"a","x":1}', '{"k":"b"}', '{"k":"c"}'])
             first, _, second, third, _ = trace.lines(5)
-            assert "held: T: sequence is waiting for more events; J: join is waiting for more events" in first and "out: out/t" in second
-            assert "held: T: the event does not start or advance the sequence; J: join is waiting for more events" in third
+            assert "buffered: T: sequence is waiting for more events; J: join is waiting for more events" in first and "out: out/t" in second
+            assert "buffered: T: the event does not start or advance the sequence; J: join is waiting for more events" in third
         source.close()
 
 
@@ -401,7 +401,7 @@ def test_traces_on_one_thread_share_a_cpu_budget():
             traces()  # Poll every trace once, so that each one accounts for the others in its budget.
             started, used = time.monotonic(), cpu_seconds()
             publish(source, ['{"n":300}'] * inputs)
-            wait_until(lambda: all(each["fates"]["no"] == inputs and each["count"] > 0 for each in traces()), 60,
+            wait_until(lambda: all(each["outcomes"]["filtered"] == inputs and each["count"] > 0 for each in traces()), 60,
                        "all inputs to be processed and explained")
             passed, used, explained = time.monotonic() - started, cpu_seconds() - used, [each["count"] for each in traces()]
         source.close()

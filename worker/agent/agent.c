@@ -37,7 +37,7 @@ static void on_message(void *self, struct websocket *websocket UNUSED, struct te
     struct session_event event = { .kind = SESSION_FRAME, .link = socket->link, .frame = &frame };
     arena_reset(&agent->in);
     if (ws_frame_read(&frame, &agent->in, message, &why) != 0) {
-        log_event(EVENT_AGENT_UNREADABLE, "cause=%s", log_quote(text_builder_cstr(&why)));
+        log_event(EVENT_AGENT_INVALID_MESSAGE, "cause=%s", log_quote(text_builder_cstr(&why)));
         event = (struct session_event){ .kind = SESSION_NOISE, .link = socket->link };
     }
     agent_step(agent, event);

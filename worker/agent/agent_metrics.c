@@ -38,8 +38,8 @@ void agent_collect_metrics(struct agent *agent)
     set_gauge(agent, "perun_worker_connected", "1 if the worker is connected to a coordinator over this transport", "transport=\"rest\"",
               view.transport == SESSION_TRANSPORT_REST);
     set_counter(agent, "perun_worker_coordinator_switches_total", "Number of times the worker switched to another coordinator", view.switches);
-    set_counter(agent, "perun_worker_stale_orders_total", "Coordinator commands ignored because a newer command had already arrived", view.stale_commands);
-    set_counter(agent, "perun_worker_early_orders_total", "Coordinator commands ignored because their connection was not acknowledged yet", view.early_commands);
+    set_counter(agent, "perun_worker_stale_commands_total", "Coordinator commands ignored because a newer command had already arrived", view.stale_commands);
+    set_counter(agent, "perun_worker_early_commands_total", "Coordinator commands ignored because their connection was not acknowledged yet", view.early_commands);
     set_counter(agent, "perun_worker_fenced_total", "Pipeline instances whose broker session was taken over by another client", view.fenced);
     set_gauge(agent, "perun_worker_desired_index", "Raft index of the latest assignments that this worker applied", "", (double)view.desired_index);
     for (unsigned state = 0; state < RUN_STATES_COUNT; state++) {

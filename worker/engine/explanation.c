@@ -30,7 +30,7 @@ void explanation_add_reason(struct explanation *explanation, const struct pipeli
     json_begin_object(&w);
     json_field_text(&w, "stream", reason->stream);
     json_field_u64(&w, "line", reason->line);
-    json_field_cstr(&w, "fate", outcome_names[reason->is_buffered ? OUTCOME_BUFFERED : OUTCOME_FILTERED]);
+    json_field_cstr(&w, "outcome", outcome_names[reason->is_buffered ? OUTCOME_BUFFERED : OUTCOME_FILTERED]);
     json_field_text(&w, "text", reason->text);
     json_field_text(&w, "rule", reason->rule);
     if (reason->field.length > 0) {
@@ -120,7 +120,7 @@ void explanation_write(struct explanation *explanation, const struct pipeline_re
     OWNED(text_builder) text = { 0 };
     enum outcome outcome = explanation_outcome(explanation, result);
     append_text(explanation, result, &text);
-    json_field_cstr(w, "fate", outcome_names[outcome]);
+    json_field_cstr(w, "outcome", outcome_names[outcome]);
     if (outcome == OUTCOME_EMITTED || explanation->stops_count == 0) json_field_null(w, "operator");
     else json_field_u64(w, "operator", explanation->line);
     json_field_text(w, "text", text_builder_view(&text));

@@ -64,7 +64,7 @@ static void dead_letter_sample(struct instance *instance, const char *reason, st
     copy_topic(shown_topic, topic);
     text_builder_clear(&instance->scratch);
     dead_letter_append_sample(&instance->scratch, payload, SAMPLE_BYTES_MAX);
-    log_event(EVENT_DEAD_LETTER, "pipeline=%s reason=%s topic=%s bytes=%zu not_shown=%" PRIu64 " payload=%s", log_quote(instance->label),
+    log_event(EVENT_DEAD_LETTER, "pipeline=%s reason=%s topic=%s bytes=%zu suppressed=%" PRIu64 " payload=%s", log_quote(instance->label),
               reason, log_quote(shown_topic), payload.length, instance->samples_skipped, text_builder_cstr(&instance->scratch));
     instance->last_sample_ms = now_ms;
     instance->samples_skipped = 0;
@@ -97,7 +97,7 @@ void channel_log_refused(const struct channel *channel, struct text topic, const
     }
     char shown_topic[SHOWN_TOPIC_BYTES];
     copy_topic(shown_topic, topic);
-    log_event(EVENT_OUTPUT_REFUSED, "pipeline=%s connector=%s topic=%s reason=%s not_shown=%" PRIu64, log_quote(instance->label), channel->name,
+    log_event(EVENT_OUTPUT_REFUSED, "pipeline=%s connector=%s topic=%s reason=%s suppressed=%" PRIu64, log_quote(instance->label), channel->name,
               log_quote(shown_topic), log_quote(reason), instance->refusals_skipped);
     instance->last_refusal_ms = now_ms;
     instance->refusals_skipped = 0;
@@ -157,6 +157,6 @@ void channel_on_downgraded(void *self, struct text topic, const char *feature)
     char shown_topic[SHOWN_TOPIC_BYTES];
     copy_topic(shown_topic, topic);
     atomic_store_explicit(&channel->unsupported_feature, feature, memory_order_relaxed);
-    log_event(EVENT_OUTPUT_REDUCED, "pipeline=%s connector=%s topic=%s lack=%s remedy=%s", log_quote(channel->instance->label), channel->name,
+    log_event(EVENT_OUTPUT_DOWNGRADED, "pipeline=%s connector=%s topic=%s unsupported=%s fix=%s", log_quote(channel->instance->label), channel->name,
               log_quote(shown_topic), log_quote(feature), log_quote("enable the feature at the broker, or lower qos or disable retain in .to"));
 }

@@ -52,7 +52,7 @@ static void disable_fencing(struct instance *instance, const char *cause, const 
 {
     instance->fence.is_refused = true;
     instance->fence.is_clear = false;
-    log_event(EVENT_FENCE_REFUSED, "pipeline=%s cause=%s remedy=%s", log_quote(instance->label), log_quote(cause), log_quote(fix));
+    log_event(EVENT_FENCE_REFUSED, "pipeline=%s cause=%s fix=%s", log_quote(instance->label), log_quote(cause), log_quote(fix));
 }
 void fence_clear(struct instance *instance)
 {

@@ -169,7 +169,7 @@ static void slot_list_stopped(struct pipeline_slot *slot)
  * would become stale. */
 static void slot_check_journal(const struct pipeline_slot *slot, const struct instance *instance)
 {
-    if (instance->is_state_dir_missing) log_event(EVENT_STATE_NO_DISK, "pipeline=%s", log_quote(instance->label));
+    if (instance->is_state_dir_missing) log_event(EVENT_STATE_DIR_MISSING, "pipeline=%s", log_quote(instance->label));
     if (instance->state_dir == NULL && slot->host->state_dir != NULL) journal_remove(slot->host->state_dir, slot->pipeline_id);
 }
 static void slot_open_next(struct pipeline_slot *slot)

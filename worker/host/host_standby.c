@@ -84,7 +84,7 @@ void slot_on_standby(struct pipeline_slot *slot, const struct instance_report *r
     if (slot->instance != report->instance || slot->assigned_standby != report->number) return;
     if (report->kind == REPORT_STANDBY_STILL_LOST) {
         if (slot->host->link == HOST_LINK_UP) return;
-        log_event(EVENT_STANDBY_MISSED, "pipeline=%s standby_epoch=%" PRIu64, log_quote(report->instance->label), report->number);
+        log_event(EVENT_STANDBY_ABANDONED, "pipeline=%s standby_epoch=%" PRIu64, log_quote(report->instance->label), report->number);
         slot->assigned_standby = 0;
         slot_configure_replication(slot);
         return;

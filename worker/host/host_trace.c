@@ -86,7 +86,7 @@ static void put_outcomes(const struct trace *trace, struct json_writer *w)
     uint64_t outcomes[OUTCOME_COUNT] = { [OUTCOME_EMITTED] = c->events_matched - c->events_buffered, [OUTCOME_SKIPPED] = c->events_unrouted, [OUTCOME_BUFFERED] = c->events_buffered - stopped,
                               [OUTCOME_FILTERED] = c->events_filtered - c->events_of_others - c->events_unrouted + stopped,
                               [OUTCOME_REJECTED] = c->events_dead_lettered, [OUTCOME_FAILED] = c->events_failed };
-    json_field_object(w, "fates");
+    json_field_object(w, "outcomes");
     for (size_t i = 0; i < OUTCOME_COUNT; i++) json_field_u64(w, outcome_names[i], outcomes[i]);
     json_end_object(w);
 }

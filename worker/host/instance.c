@@ -86,7 +86,7 @@ static void channel_check_slow(struct channel *channel, uint64_t now_ms)
 {
     if (channel->slow_at_ms == 0 || channel->slow_at_ms > now_ms) return;
     /* A session's backlog can arrive before the SUBACK. One message proves that the broker is reachable, so a later
-     * pause must not make the coordinator move the pipeline. The connector's answer_ms still limits the wait. */
+     * pause must not make the coordinator move the pipeline. The connector's response_timeout_ms still limits the wait. */
     uint64_t attempt_started_ms = channel->slow_at_ms - SLOW_MS;
     channel->slow_at_ms = 0;
     if (channel->phase == CHANNEL_SUBSCRIBING && channel->received_ns / 1000000u >= attempt_started_ms) return;
@@ -201,7 +201,7 @@ static struct takeover_others channel_others(const struct channel *channel)
 static void channel_log_takeover(struct channel *channel)
 {
     uint64_t times = atomic_fetch_add_explicit(&channel->takeovers, 1, memory_order_relaxed) + 1;
-    log_event(EVENT_SESSION_STOLEN, "pipeline=%s connector=%s client_id=%s times=%" PRIu64, log_quote(channel->instance->label), channel->name,
+    log_event(EVENT_SESSION_TAKEN_OVER, "pipeline=%s connector=%s client_id=%s times=%" PRIu64, log_quote(channel->instance->label), channel->name,
               log_quote(channel->client_id), times);
 }
 
@@ -249,13 +249,13 @@ static void channel_subscribe(struct channel *channel)
 static void channel_check_session(struct channel *channel, bool has_session)
 {
     if (channel->may_abandon_session && !has_session)
-        log_event(EVENT_SESSION_LEFT, "pipeline=%s connector=%s client_id=%s remedy=%s", log_quote(channel->instance->label), channel->name,
+        log_event(EVENT_SESSION_ABANDONED, "pipeline=%s connector=%s client_id=%s fix=%s", log_quote(channel->instance->label), channel->name,
                   log_quote(channel->client_id), log_quote("to avoid losing messages, read from both brokers for a while before removing the old one"));
     channel->may_abandon_session = false;
     if (has_session || !channel->has_session) return;
     channel->has_session = false;
     uint64_t times = atomic_fetch_add_explicit(&channel->sessions_lost, 1, memory_order_relaxed) + 1;
-    log_event(EVENT_SESSION_LOST, "pipeline=%s connector=%s client_id=%s times=%" PRIu64 " remedy=%s", log_quote(channel->instance->label), channel->name,
+    log_event(EVENT_SESSION_LOST, "pipeline=%s connector=%s client_id=%s times=%" PRIu64 " fix=%s", log_quote(channel->instance->label), channel->name,
               log_quote(channel->client_id), times, log_quote("enable session persistence at the broker, and set a session expiry longer than any outage"));
 }
 static void channel_check_qos(struct channel *channel)
@@ -265,7 +265,7 @@ static void channel_check_qos(struct channel *channel)
         if (channel->filters[i].qos > requested) requested = channel->filters[i].qos;
     if (requested <= granted || channel->has_logged_qos) return;
     channel->has_logged_qos = true;
-    log_event(EVENT_INPUT_REDUCED, "pipeline=%s connector=%s asked=%u granted=%u", log_quote(channel->instance->label), channel->name, requested, granted);
+    log_event(EVENT_INPUT_DOWNGRADED, "pipeline=%s connector=%s requested=%u granted=%u", log_quote(channel->instance->label), channel->name, requested, granted);
 }
 void channel_unmute(const struct channel *channel)
 {
@@ -547,7 +547,7 @@ static void instance_log_undelivered(const struct instance *instance)
 {
     uint64_t dropped = instance_inputs_dropped(instance);
     if (dropped + instance->outputs_undelivered > 0)
-        log_event(EVENT_LEFT_UNDONE, "pipeline=%s inputs=%" PRIu64 " outputs=%" PRIu64, log_quote(instance->label), dropped, instance->outputs_undelivered);
+        log_event(EVENT_INFLIGHT_LOST, "pipeline=%s inputs=%" PRIu64 " outputs=%" PRIu64, log_quote(instance->label), dropped, instance->outputs_undelivered);
 }
 /* True if a close has nothing left to wait for. The standby must acknowledge the final delivery records, or it would
  * publish those outputs again. */

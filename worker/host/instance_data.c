@@ -207,7 +207,7 @@ static void log_gap(struct instance *instance, struct text topic, uint64_t numbe
     instance->last_gap_line_ms = now_ms;
     text_builder_clear(&instance->scratch);
     text_append(&instance->scratch, topic);
-    log_event(EVENT_INPUT_GAP, "pipeline=%s topic=%s missing=%" PRIu64 " before=%" PRIu64 " remedy=%s", log_quote(instance->label),
+    log_event(EVENT_INPUT_GAP, "pipeline=%s topic=%s missing=%" PRIu64 " before=%" PRIu64 " fix=%s", log_quote(instance->label),
               log_quote(text_builder_cstr(&instance->scratch)), missing, number,
               log_quote("check the device, and the broker's queue limit and message expiry"));
 }
@@ -360,22 +360,22 @@ static void log_limits(struct instance *instance)
     uint64_t reached = c->errors_eval + c->outputs_dropped_topic + c->outputs_dropped_size + instance->evicted + c->events_early;
     if (!should_log(instance, &instance->limits_log, reached)) return;
     const char *fix = instance->evicted > 0 ? "use shorter windows, fewer fields, or more replicas with a partition_key" : "run perun trace to inspect the inputs";
-    log_event(EVENT_PIPELINE_ERROR, "pipeline=%s evaluations=%" PRIu64 " outputs_without_topic=%" PRIu64 " outputs_too_large=%" PRIu64 " forgotten=%" PRIu64
-              " events_early=%" PRIu64 " remedy=%s", log_quote(instance->label), c->errors_eval, c->outputs_dropped_topic, c->outputs_dropped_size,
+    log_event(EVENT_PIPELINE_ERROR, "pipeline=%s evaluations=%" PRIu64 " outputs_without_topic=%" PRIu64 " outputs_too_large=%" PRIu64 " evicted=%" PRIu64
+              " events_early=%" PRIu64 " fix=%s", log_quote(instance->label), c->errors_eval, c->outputs_dropped_topic, c->outputs_dropped_size,
               instance->evicted, c->events_early, log_quote(fix));
 }
 static void log_dropped(struct instance *instance)
 {
     uint64_t dropped = instance_inputs_dropped(instance);
     if (!should_log(instance, &instance->dropped_log, dropped)) return;
-    log_event(EVENT_INPUTS_DROPPED, "pipeline=%s inputs=%" PRIu64 " remedy=%s", log_quote(instance->label), dropped,
+    log_event(EVENT_INPUTS_DROPPED, "pipeline=%s inputs=%" PRIu64 " fix=%s", log_quote(instance->label), dropped,
               log_quote("publish and subscribe with QoS 1 and use the native client, so that the broker queues the inputs"));
 }
 static void log_late(struct instance *instance)
 {
     const struct pipeline_counters *c = pipeline_counters(instance->pipeline);
     if (!should_log(instance, &instance->late_log, c->events_late)) return;
-    log_event(EVENT_EVENTS_LATE, "pipeline=%s events=%" PRIu64 " last_late_by_ms=%" PRIu64 " remedy=%s", log_quote(instance->label), c->events_late,
+    log_event(EVENT_EVENTS_LATE, "pipeline=%s events=%" PRIu64 " last_late_by_ms=%" PRIu64 " fix=%s", log_quote(instance->label), c->events_late,
               c->last_late_by_ms, log_quote("increase allowed_lateness, or decrease max_ahead if device clocks run fast"));
 }
 static void log_mismatches(struct instance *instance)
@@ -386,7 +386,7 @@ static void log_mismatches(struct instance *instance)
         text_append(&filter, found.filter);
         text_append(&received, found.received);
         program_append_type_fix(&fix, found.stream, found.received);
-        log_event(EVENT_TYPE_MISMATCH, "pipeline=%s stream=%.*s topic=%s expected=%.*s received=%s remedy=%s",
+        log_event(EVENT_TYPE_MISMATCH, "pipeline=%s stream=%.*s topic=%s expected=%.*s received=%s fix=%s",
                   log_quote(instance->label), TEXT_ARGS(found.stream), log_quote(text_builder_cstr(&filter)),
                   TEXT_ARGS(found.expected), log_quote(text_builder_cstr(&received)),
                   log_quote(text_builder_cstr(&fix)));

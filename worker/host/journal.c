@@ -117,7 +117,7 @@ static void drop_snapshot(struct journal *j)
 static void on_write_error(struct journal *j)
 {
     drop_snapshot(j);
-    log_event(EVENT_JOURNAL_FAILED, "pipeline=%s folder=%s cause=%s remedy=%s", log_quote(j->instance->label), log_quote(j->instance->state_dir),
+    log_event(EVENT_JOURNAL_FAILED, "pipeline=%s directory=%s cause=%s fix=%s", log_quote(j->instance->label), log_quote(j->instance->state_dir),
               log_quote(strerror(errno)), log_quote("free disk space or repair the disk; the write is retried every minute"));
     journal_remove(j->instance->state_dir, j->instance->pipeline_id);
     if (j->fd >= 0) (void)close(j->fd);

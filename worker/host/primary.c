@@ -328,7 +328,7 @@ static void log_standby_event(const struct primary *p, enum event event, const c
 static void fail_link(struct primary *p, const char *why)
 {
     bool was_in_sync = p->phase == REPLICATION_IN_SYNC;
-    if (p->phase >= REPLICATION_COPYING || p->failures == 8) log_standby_event(p, was_in_sync ? EVENT_STANDBY_LOST : EVENT_STANDBY_WAITS, why);
+    if (p->phase >= REPLICATION_COPYING || p->failures == 8) log_standby_event(p, was_in_sync ? EVENT_STANDBY_LOST : EVENT_STANDBY_WAITING, why);
     drop_link(p);
     if (was_in_sync) {
         p->phase = REPLICATION_LOST;

@@ -123,7 +123,7 @@ static void on_end(void *self, const char *reason UNUSED)
     struct standby_link *link = self;
     bool has_partial_record = !link->is_reading && !link->is_lingering && (link->snapshot.length > 0 || standby_has_partial_record(link->instance));
     if (has_partial_record)
-        log_event(EVENT_STANDBY_CUT, "pipeline=%s standby_epoch=%" PRIu64 " records=%" PRIu64, log_quote(link->instance->label), link->instance->epoch,
+        log_event(EVENT_STANDBY_RECORD_TRUNCATED, "pipeline=%s standby_epoch=%" PRIu64 " records=%" PRIu64, log_quote(link->instance->label), link->instance->epoch,
                   link->applied);
     drop(link);
 }

@@ -105,7 +105,7 @@ static void put_payload(struct json_writer *w, struct text payload)
 static void put_unknown(struct json_writer *w)
 {
     const char *why = "the pipeline's state is too large for live tracing; use `perun why` instead";
-    json_field_null(w, "fate");
+    json_field_null(w, "outcome");
     json_field_null(w, "operator");
     json_field_cstr(w, "text", why);
     json_field_cstr(w, "rule", why);

@@ -76,7 +76,7 @@ static int read_version(struct mqtt_options *o, const struct connector_params *p
 static int read_timeouts(struct mqtt_options *o, const struct connector_params *params, struct text_builder *why)
 {
     int rc = connector_param_u32(params, "silence_ms", 1500, 0, TIMEOUT_MS_MAX, &o->silence_ms, why);
-    if (rc == 0) rc = connector_param_u32(params, "answer_ms", 5000, 100, TIMEOUT_MS_MAX, &o->response_timeout_ms, why);
+    if (rc == 0) rc = connector_param_u32(params, "response_timeout_ms", 5000, 100, TIMEOUT_MS_MAX, &o->response_timeout_ms, why);
     return rc;
 }
 int mqtt_options_read(struct mqtt_options *out, const struct connector_params *params, struct text_builder *why)

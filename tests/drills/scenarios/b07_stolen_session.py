@@ -31,7 +31,7 @@ def run(drill):
         takeovers = [line for line in broker.lines[since:] if client_id in line and "already connected" in line]
         drill.confirm_fault("session takeover", len(takeovers) > 0)
         connects = [line for line in broker.lines[since:] if f"as {client_id} " in line and "p5" in line]
-        log_line = rig.wait_log("session_stolen", stolen)
+        log_line = rig.wait_log("session_taken_over", stolen)
         drill.sample("incident_ms", (log_line.ns - stolen) / 1e6)
         shown = [e for e in rig.cluster.api().get("events?kind=placement_waiting&limit=1000").json["events"] if f"another client uses the client id {client_id}" in e["why"]]
         moment = time.monotonic_ns()

@@ -106,7 +106,7 @@ def lose_coordinators(load):
     log_lines = wait_until(lambda: [line for line in primary.process.lines[since:] if re.search(" standby_(fenced|missed) .*state/totals", line)], HANG_S,
                       "the primary to log that it runs without a standby")
     if load.cluster.broker.has_fence:
-        load.drill.check_never("primaries that continued without fencing", " standby_missed " in log_lines[-1])
+        load.drill.check_never("primaries that continued without fencing", " standby_abandoned " in log_lines[-1])
     for coordinator in load.cluster.coordinators:
         coordinator.start(wait=False)
     load.cluster.wait_leader(HANG_S)
@@ -171,7 +171,7 @@ def gate_exactly_once(load):
     if load.cluster.broker.has_qos_2:
         load.drill.gate("duplicate results at QoS 2", load.results.duplicate_count(PATTERN_TOPICS), 0, "", is_exact=True, n=load.results.count)
         return
-    is_logged = any('lack="QoS 2"' in line for worker in load.cluster.workers for line in worker.process.lines)
+    is_logged = any('unsupported="QoS 2"' in line for worker in load.cluster.workers for line in worker.process.lines)
     load.drill.check_never("missing QoS 2 support not logged", not is_logged)
 
 

@@ -79,14 +79,14 @@ def run(drill):
             for step in range(3):
                 change_cluster(drill, rig, step)
                 rig.load.run_for(0.3)
-                pending += coordinator_metric(rig, "perun_cluster_reports_held")
+                pending += coordinator_metric(rig, "perun_cluster_reports_pending")
             moment = time.monotonic_ns()
             wait_until(lambda: not rig.cluster.api().get("migrations?active=true").json["migrations"] and rig.all_running(), HANG_S, "migrations to finish")
             drill.sample("settled_ms", (time.monotonic_ns() - moment) / 1e6)
             rig.load.wait_after(range(rig.load.topics), time.monotonic_ns())
         moves = rig.cluster.api().get("migrations?limit=1000").json["migrations"]
         counts = {k: sum(p.counts[k] for p in proxies) for k in proxies[0].counts}
-        stale = sum(coordinator_metric(rig, "perun_cluster_reports_total")) + workers_metric(rig, "perun_worker_stale_orders_total")
+        stale = sum(coordinator_metric(rig, "perun_cluster_reports_total")) + workers_metric(rig, "perun_worker_stale_commands_total")
         for proxy in proxies:
             proxy.is_on = False
         for what in ("delayed", "duplicated", "reordered"):

@@ -36,7 +36,7 @@ CRASHES_MAX = 3
 ROOT_V2 = pathlib.Path("/sys/fs/cgroup")
 ROOT_V1 = ROOT_V2 / "memory"
 # A long connector timeout ensures that the pipeline runs out of memory first, even on a slow machine.
-LONG_TIMEOUT = {"answer_ms": "600000"}
+LONG_TIMEOUT = {"response_timeout_ms": "600000"}
 # A worker under memory pressure may stall. It must not time out before the kernel kills it.
 FLAGS = ["--ping-misses", "100"]
 # Suppress periodic heartbeats, so that only high memory use triggers a heartbeat.

@@ -66,7 +66,7 @@ TEST(assignments_round_trip)
     CHECK_ROUND_TRIP("{\"type\":\"Assign\",\"index\":815,\"assignment\":{\"pipeline_id\":\"9d02\",\"group\":\"grp\",\"name\":\"py#1\",\"replica\":1,"
                "\"epoch\":2,\"source\":\"s\",\"connectors\":[],\"version\":3,\"replicas\":2,\"partition_key\":\"id\","
                "\"dead_letter\":{\"connector\":\"mq\",\"topic\":\"dl\"},\"has_run\":true,"
-               "\"former\":[{\"source\":\"t\",\"connectors\":[],\"replicas\":2,\"partition_key\":\"id\",\"has_run\":true}]}}");
+               "\"previous\":[{\"source\":\"t\",\"connectors\":[],\"replicas\":2,\"partition_key\":\"id\",\"has_run\":true}]}}");
 }
 
 TEST(unknown_types_and_fields_are_ignored_and_null_is_missing)

@@ -307,7 +307,7 @@ static const struct rescale_record *start_stateful(struct world *w, const char *
 {
     start(w, spec);
     (void)world_report_primary(w, "p#0", 0, 0);
-    return &world_instance(w, "p#0")->cut;
+    return &world_instance(w, "p#0")->rescale;
 }
 
 static void report_running(struct world *w, const char *name)

@@ -53,7 +53,7 @@ TEST(loss_counts_as_a_flap_only_below_the_stability_threshold)
         for (uint32_t k = 0; k + 1 < WORKER_FLAPS; k++) restart_after(&w, "w1", 300);
         restart_after(&w, "w1", cases[i].uptime_ms);
         CHECK_INT(worker_is_flapping(worker(&w, "w1")), cases[i].is_short);
-        CHECK_INT(worker(&w, "w1")->short_lives, cases[i].is_short ? WORKER_FLAPS : 0);
+        CHECK_INT(worker(&w, "w1")->flap_count, cases[i].is_short ? WORKER_FLAPS : 0);
         world_free(&w);
     }
 }
@@ -70,7 +70,7 @@ TEST(coordinator_failure_does_not_count_as_a_flap)
         CHECK_INT(world_apply(&w, cmd), 0);
         CHECK_INT(world_join(&w, "w1", 1), 0);
     }
-    CHECK_INT(worker(&w, "w1")->short_lives, 0);
+    CHECK_INT(worker(&w, "w1")->flap_count, 0);
     world_free(&w);
 }
 

@@ -20,9 +20,9 @@ static struct command *connector_of(struct world *w, const char *actor, const ch
 
 static int store_response(struct world *w, const char *key, uint64_t hash, uint32_t status, struct text body)
 {
-    struct command *cmd = world_command(w, COMMAND_REQUEST_KEPT);
+    struct command *cmd = world_command(w, COMMAND_REQUEST_RECORDED);
     cmd->actor = command_text(cmd, TEXT("ci"));
-    cmd->request_kept = (struct command_request_kept){ .key = command_text(cmd, text_of(key)), .hash = hash, .status = status,
+    cmd->request_recorded = (struct command_request_recorded){ .key = command_text(cmd, text_of(key)), .hash = hash, .status = status,
                                                        .body = command_text(cmd, body), .etag = command_text(cmd, TEXT("\"1\"")) };
     return world_apply(w, cmd);
 }
@@ -135,10 +135,10 @@ TEST(old_response_bodies_are_evicted_but_their_keys_remain)
     CHECK(find_record(&w, "ci", "k1")->body == NULL && find_record(&w, "ci", "k1")->status == 200);
     CHECK(find_record(&w, "ci", "k2")->body != NULL);
     CHECK(survives_a_snapshot(&w));
-    struct command *cmd = world_command(&w, COMMAND_REQUEST_KEPT);
-    cmd->request_kept.key = command_text(cmd, TEXT("big"));
-    cmd->request_kept.body = command_items(cmd, LIMIT_IDEMPOTENCY_BODY_BYTES_MAX + 2, 1);
-    memset(cmd->request_kept.body, 'y', LIMIT_IDEMPOTENCY_BODY_BYTES_MAX + 1);
+    struct command *cmd = world_command(&w, COMMAND_REQUEST_RECORDED);
+    cmd->request_recorded.key = command_text(cmd, TEXT("big"));
+    cmd->request_recorded.body = command_items(cmd, LIMIT_IDEMPOTENCY_BODY_BYTES_MAX + 2, 1);
+    memset(cmd->request_recorded.body, 'y', LIMIT_IDEMPOTENCY_BODY_BYTES_MAX + 1);
     /* An oversized body is accepted because the proposer may have a higher limit. */
     CHECK_INT(world_apply(&w, cmd), 0);
     CHECK(w.control->requests_bytes <= LIMIT_IDEMPOTENCY_BYTES_MAX);

@@ -202,7 +202,7 @@ TEST(updating_the_program_releases_a_pipeline_from_quarantine)
         world_settle(&w);
     }
     CHECK_STR(instance_status_name(world_instance(&w, "p0")->status), "Running");
-    CHECK_INT(w.control->suspects > 0, world_instance(&w, "p1")->deaths > 0);
+    CHECK_INT(w.control->suspects > 0, world_instance(&w, "p1")->oom_count > 0);
     world_free(&w);
 }
 

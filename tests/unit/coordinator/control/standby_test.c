@@ -357,7 +357,7 @@ TEST(planned_move_to_the_standby_is_a_switchover)
     CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
     CHECK_STR(world_plan(&w), "ASSIGNED p0@3>w2 drain\n");
     CHECK_INT(world_run(&w), 1);
-    CHECK(instance->target_follows && instance_is_target_paused(instance));
+    CHECK(instance->target_was_standby && instance_is_target_paused(instance));
     /* The source's assignment is revoked immediately. */
     CHECK_INT(instance_desired_epoch(instance, control_worker(w.control, "w1")), 0);
     CHECK_STR(instance->ran_on, "w1");

@@ -384,7 +384,7 @@ TEST(outage_of_one_broker_does_not_unbalance_placement)
 {
     struct world w;
     setup_broker_down(&w);
-    for (uint32_t i = 1; i < ARRAY_COUNT(four_workers); i++) CHECK_INT(control_worker(w.control, four_workers[i])->unreached.count, 1);
+    for (uint32_t i = 1; i < ARRAY_COUNT(four_workers); i++) CHECK_INT(control_worker(w.control, four_workers[i])->unreachable_connectors.count, 1);
     CHECK_INT(world_put(&w, "{'name':'h','pipelines':[{'name':'p','source':'s','replicas':7}]}", "plant"), 0);
     /* No worker can reach mq, so placement prefers none of them. */
     CHECK_INT(world_put(&w, "{'name':'i','pipelines':[{'name':'p','source':'s','replicas':4}]}", "mq"), 0);

@@ -508,6 +508,6 @@ TEST(loss_events_include_failover_times_and_waiting_pipelines)
     settled->worker_settled = (struct command_worker_settled){ .id = command_text(settled, TEXT("w1")), .lost_at_ms = worker(&w, "w1")->lost_at_ms };
     CHECK_INT(world_apply(&w, settled), 0);
     CHECK_STR(detail_of(&w, HISTORY_WORKER_UNHEALTHY, "\"moved"),
-              "\"moved\":3,\"first_ms\":5,\"half_ms\":10,\"last_ms\":15,\"waiting_count\":2,\"waiting\":[\"g/p3\",\"g/p4\"]}");
+              "\"moved\":3,\"first_ms\":5,\"median_ms\":10,\"last_ms\":15,\"waiting_count\":2,\"waiting\":[\"g/p3\",\"g/p4\"]}");
     world_free(&w);
 }

@@ -218,7 +218,7 @@ int world_report(struct world *w, const char *worker, const char *group, const c
 }
 
 static int report_waiting(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch, const char *error, uint64_t seq,
-                 bool is_former_running)
+                 bool is_previous_running)
 {
     struct command *cmd = world_command(w, COMMAND_REPORTED);
     const char *pipeline_id = group_instance(control_group(w->control, group), instance)->pipeline_id;
@@ -226,7 +226,7 @@ static int report_waiting(struct world *w, const char *worker, const char *group
     report->error = command_text(cmd, text_of(error));
     report->connector = command_text(cmd, TEXT("mq"));
     report->seq = seq;
-    report->is_former_running = is_former_running;
+    report->is_previous_running = is_previous_running;
     return world_apply(w, cmd);
 }
 

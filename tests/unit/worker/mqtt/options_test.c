@@ -79,7 +79,7 @@ TEST(mqtt_option_errors_name_the_parameter)
         { "version", "6", "parameter version must be 5 or 3.1.1" },
         { "tls", "maybe", "parameter tls must be true or false" },
         { "silence_ms", "600001", "parameter silence_ms must be a number from 0 to 600000" },
-        { "answer_ms", "99", "parameter answer_ms must be a number from 100 to 600000" },
+        { "response_timeout_ms", "99", "parameter response_timeout_ms must be a number from 100 to 600000" },
         { "websocket", "mqtt", "parameter websocket must be a path such as /mqtt" },
         { "keepalive", "70000", "parameter keepalive must be a number from 1 to 65535" },
     };

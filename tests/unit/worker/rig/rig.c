@@ -121,7 +121,7 @@ int rig_start(struct rig *rig, const struct rig_start *start)
     if (start->username != NULL) params[count++] = (struct named_text){ "username", start->username };
     if (start->password != NULL) params[count++] = (struct named_text){ "password", start->password };
     if (start->version != NULL) params[count++] = (struct named_text){ "version", start->version };
-    if (start->response_timeout_ms != NULL) params[count++] = (struct named_text){ "answer_ms", start->response_timeout_ms };
+    if (start->response_timeout_ms != NULL) params[count++] = (struct named_text){ "response_timeout_ms", start->response_timeout_ms };
     if (start->keepalive != NULL) params[count++] = (struct named_text){ "keepalive", start->keepalive };
     if (start->window != NULL) params[count++] = (struct named_text){ "window", start->window };
     if (start->inflight != NULL) params[count++] = (struct named_text){ "inflight", start->inflight };
@@ -133,7 +133,7 @@ int rig_start(struct rig *rig, const struct rig_start *start)
     struct named_text sink_params[7] = { { "host", "127.0.0.1" }, { "port", sink_port }, { "client", rig_client } };
     uint32_t sink_count = 3;
     if (start->version != NULL) sink_params[sink_count++] = (struct named_text){ "version", start->version };
-    if (start->response_timeout_ms != NULL) sink_params[sink_count++] = (struct named_text){ "answer_ms", start->response_timeout_ms };
+    if (start->response_timeout_ms != NULL) sink_params[sink_count++] = (struct named_text){ "response_timeout_ms", start->response_timeout_ms };
     if (start->sink_ca_file != NULL) {
         sink_params[sink_count++] = (struct named_text){ "tls", "true" };
         sink_params[sink_count++] = (struct named_text){ "ca_file", start->sink_ca_file };
