@@ -7,7 +7,8 @@ sets:
   rest     all without core
 
 suites (BUILD:SUITE selects a build, as in asan:unit):
-  tidy     style and layering rules
+  lint     formatters and linters
+  tidy     layering and other project rules
   unit     C unit tests; with tsan, only those of multithreaded code
   fuzz     a short run of each fuzz target
   lang     VPL programs and their expected outputs
@@ -42,9 +43,9 @@ CPU_COUNT = len(os.sched_getaffinity(0))
 # Each test has its own timeout. This one catches a command that hangs outside its tests.
 COMMAND_TIMEOUT_S = 1200
 
-BUILDS = ["release", "debug", "asan", "tsan"]
+BUILDS = ["release", "debug", "asan", "tsan", "coverage"]
 # Jobs start in this order, so that the longest ones do not delay the end of their stage.
-SUITES = ["e2e", "drills", "process", "api", "hostile", "sim", "unit", "lang", "tidy", "models", "fuzz", "demo"]
+SUITES = ["e2e", "drills", "process", "api", "hostile", "sim", "unit", "lang", "lint", "tidy", "models", "fuzz", "demo"]
 ALL_SUITES = [*(suite for suite in SUITES if suite not in ("fuzz", "hostile")),
               "asan:hostile", "asan:unit", "asan:fuzz", "asan:sim", "asan:lang", "tsan:unit"]
 CORE_SUITES = ["tidy", "unit", "lang", "demo"]
@@ -104,7 +105,7 @@ def pytest_jobs(suite, build, paths):
 
 def cmake_names(function):
     """Returns the first argument of each call of a function in CMakeLists.txt."""
-    return re.findall(rf"^ *{function}\(([\w/]+)", (ROOT / "CMakeLists.txt").read_text(), re.MULTILINE)
+    return re.findall(rf"^ *{function}\(([\w/]+)", (TESTS / "CMakeLists.txt").read_text(), re.MULTILINE)
 
 
 def container_commands():
@@ -130,6 +131,8 @@ def suite_jobs(suite, build):
         return [Job(suite, build, {name: [folder / name]}, [name], name not in NETWORK_UNITS) for name in names]
 
     match suite:
+        case "lint":
+            return [cpu_job(suite, [TESTS / "lint"])]
         case "tidy" | "models":
             return [cpu_job(suite, [PYTHON, TESTS / suite / "run.py"])]
         case "unit" if build == "tsan":

@@ -29,7 +29,7 @@ def check_dockerfile(root, find):
             if not (root / source).exists():
                 find(DOCKERFILE, number, f"{source} does not exist")
     needed = {name.split("/")[0] for name in tracked(root) if "/" in name and name.endswith((".c", ".h", ".def"))}
-    named = set(re.findall(r"\$\{CMAKE_SOURCE_DIR\}/(\w+)/", (root / "CMakeLists.txt").read_text()))
+    named = set(re.findall(r"add_subdirectory\((\w+)\)", (root / "CMakeLists.txt").read_text()))
     for folder in sorted((needed | named) - {"tests"} - {line[1:] for line in ignore if line.startswith("!")}):
         find(".dockerignore", 1, f"the folder {folder} has sources but is excluded from the build context")
 

@@ -13,7 +13,6 @@ import deployment
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 FUNCTION_LINES_MAX = 60
 FILE_LINES_MAX = 1000
-LINE_LENGTH_MAX = 160
 PAGE_COLUMNS_MAX = 120
 
 # The folders that each folder may include, in addition to itself.
@@ -188,8 +187,6 @@ def check_text(path, text, lines):
     if len(lines) > FILE_LINES_MAX:
         find(path, FILE_LINES_MAX, f"{len(lines)} lines, at most {FILE_LINES_MAX}: split it by topic")
     for number, line in enumerate(lines, 1):
-        if len(line) > LINE_LENGTH_MAX:
-            find(path, number, f"{len(line)} columns, at most {LINE_LENGTH_MAX}")
         if re.search(r"\b(TODO|FIXME|XXX)\b", line):
             find(path, number, "unfinished work: finish it or file an issue")
         if re.match(r"\s*//\s*\w.*;\s*$", line):

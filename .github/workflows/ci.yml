@@ -1,0 +1,25 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    container:
+      image: debian:12
+      # The tests create network namespaces and start their own Docker engine.
+      options: --privileged --init
+      volumes: [/var/lib/docker]
+    steps:
+      - name: Install the prerequisites
+        run: apt-get update && apt-get install -y git ca-certificates python3 docker.io docker-compose
+      - uses: actions/checkout@v4
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/run

@@ -1,0 +1,11 @@
+# Benchmarks are built on demand. The load generator is always built, because the tests use it.
+add_executable(bench_raft EXCLUDE_FROM_ALL raft.c)
+target_link_libraries(bench_raft PRIVATE raft_log)
+add_executable(bench_engine EXCLUDE_FROM_ALL engine_bench.c)
+target_link_libraries(bench_engine PRIVATE worker_engine)
+add_executable(bench_load load.c)
+target_link_libraries(bench_load PRIVATE worker_mqtt)
+add_executable(bench_relay EXCLUDE_FROM_ALL relay.c)
+target_link_libraries(bench_relay PRIVATE worker_mqtt)
+add_executable(bench_relay_paho EXCLUDE_FROM_ALL relay_paho.c)
+target_link_libraries(bench_relay_paho PRIVATE ${PAHO_LIBRARY})

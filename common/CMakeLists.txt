@@ -1,0 +1,27 @@
+perun_library(common_base base LTO m)
+perun_library(common_json json HOT common_base PkgConfig::CJSON)
+perun_library(common_vpl vpl common_base)
+perun_library(common_wire wire common_json)
+perun_library(common_net net common_json PkgConfig::LWS PkgConfig::UV PkgConfig::SSL PkgConfig::CRYPTO)
+
+if(CMAKE_SYSTEM_PROCESSOR STREQUAL x86_64)
+  # This file is called only after a run-time CPU check. With this tuning, gcc emits no extra instruction before tzcnt.
+  set_source_files_properties(json/shape_walk_avx2.c PROPERTIES
+    COMPILE_OPTIONS "-mavx2;-mbmi;-mbmi2;-mtune=znver2;-falign-loops=1")
+endif()
+
+execute_process(COMMAND git rev-parse --short HEAD WORKING_DIRECTORY ${CMAKE_SOURCE_DIR}
+                OUTPUT_VARIABLE commit OUTPUT_STRIP_TRAILING_WHITESPACE ERROR_QUIET)
+# An image build has no Git repository and passes the commit in the environment.
+if(NOT commit)
+  set(commit $ENV{PERUN_COMMIT})
+endif()
+if(NOT commit)
+  set(commit unknown)
+endif()
+# Reconfigure after each commit, so that the binary reports the current one.
+if(EXISTS ${CMAKE_SOURCE_DIR}/.git/logs/HEAD)
+  set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${CMAKE_SOURCE_DIR}/.git/logs/HEAD)
+endif()
+set_source_files_properties(base/version.c PROPERTIES
+  COMPILE_DEFINITIONS "PERUN_VERSION=\"${PROJECT_VERSION}\";PERUN_COMMIT=\"${commit}\"")

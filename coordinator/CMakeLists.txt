@@ -1,0 +1,9 @@
+perun_library(coordinator_control control common_json)
+perun_library(coordinator_sessions sessions coordinator_control common_wire common_net)
+perun_library(coordinator_api api coordinator_sessions common_vpl PkgConfig::ZLIB)
+perun_library(coordinator_root . coordinator_api raft_log worker_engine)
+perun_embed_openapi()
+
+add_dependencies(coordinator_api web_assets)
+set_source_files_properties(api/api_dashboard.c PROPERTIES OBJECT_DEPENDS "${PERUN_WEB_ASSETS}" COMPILE_DEFINITIONS
+  "PERUN_WEB_SOURCE_DIR=\"${CMAKE_SOURCE_DIR}/web\";PERUN_WEB_PACKED_DIR=\"${CMAKE_BINARY_DIR}/web\"")

@@ -1,0 +1,8 @@
+perun_library(worker_engine engine HOT common_vpl common_json)
+perun_library(worker_connector connector HOT LTO common_net common_json Threads::Threads)
+perun_library(worker_mqtt mqtt HOT LTO worker_connector ${PAHO_LIBRARY})
+perun_library(worker_host host HOT LTO worker_engine worker_mqtt common_json)
+perun_library(worker_agent agent common_wire common_net)
+perun_library(worker_api api worker_host worker_engine common_net common_json)
+perun_library(worker_root . worker_api worker_host worker_agent)
+perun_embed_openapi()
