@@ -6,7 +6,8 @@ strict: true
 use_directory_urls: false
 
 theme:
-  name: readthedocs
+  name: mkdocs  # Debian 12's readthedocs theme refers to scripts that the package does not contain.
+  nav_style: dark
   highlightjs: false  # The theme would load highlight.js from a CDN, and the site must work offline.
 
 plugins:

@@ -65,8 +65,8 @@ def main():
     sink.wait_distinct(sum(len(source.expected(t)) for t in pairs))
     result = compare(source, sink, pairs)
     print(f"published {result['published']}  expected {result['expected']}  received {result['received']}  "
-          f"lost {len(result['lost'])}  duplicated {len(result['doubled'])}", flush=True)
-    return 1 if result["lost"] or result["foreign"] else 0
+          f"lost {len(result['lost'])}  duplicated {len(result['duplicates'])}", flush=True)
+    return 1 if result["lost"] or result["unexpected"] else 0
 
 
 if __name__ == "__main__":

@@ -39,15 +39,15 @@ ENUMS = read_enums()
 LIMITS = read_limits()
 WIRE_TABLES = read_wire_tables()
 WIRE_TYPES = {
-    "WIRE_TEXT": "string",
+    "WIRE_STRING": "string",
     "WIRE_NAME": "string",
-    "WIRE_CUT": "string",
+    "WIRE_TRUNCATED": "string",
     "WIRE_U64": "integer",
     "WIRE_U32": "integer",
     "WIRE_SECONDS": "integer",
     "WIRE_BOOL": "boolean",
     "WIRE_STATE": {"enum": "run_state"},
-    "WIRE_TEXTS": {"items": "string"},
+    "WIRE_STRINGS": {"items": "string"},
     "WIRE_LABELS": {"additionalProperties": "string"},
     "WIRE_PARAMS": {"additionalProperties": ["string", "number", "boolean"]},
 }
@@ -74,7 +74,7 @@ def wire_properties(name):
     for key, kind, rest in WIRE_TABLES[name]:
         inner = re.search(r"&(?:wire_)?(\w+)_fields", rest)
         properties[key] = WIRE_TYPES.get(kind) or ({"items": {"wire": inner[1]}} if kind == "WIRE_LIST" else {"wire": inner[1]})
-    return properties, [key for key, _, rest in WIRE_TABLES[name] if "WIRE_NEEDED" in rest]
+    return properties, [key for key, _, rest in WIRE_TABLES[name] if "WIRE_REQUIRED" in rest]
 
 
 def schema(shorthand):

@@ -88,7 +88,7 @@ void cluster_metrics_open(struct api *api)
 }
 
 /* ---- Metrics computed at each scrape ---- */
-#define TROUBLES_MAX 1000u /* Limit on perun_cluster_trouble series. The aggregate gauges still count every object. */
+#define TROUBLES_MAX 1000u /* Limit on perun_cluster_problem series. The aggregate gauges still count every object. */
 
 /* Exports a series that lets an alert name the affected worker or pipeline. A label that does not apply is empty, which
  * Prometheus treats as absent. */

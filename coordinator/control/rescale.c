@@ -1,4 +1,4 @@
-/* Changes the replica count of a partitioned stateful pipeline without losing state (docs/adr/0014).
+/* Changes the replica count of a partitioned stateful pipeline without losing state (docs/internals/adr/0014).
  *
  * During the rollout, all old and new replicas still partition events by the old count and watch for the rescale
  * barrier, so a rollback loses nothing. Once all of them are running, they get new epochs together. Each replica stops

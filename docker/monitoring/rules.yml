@@ -60,34 +60,34 @@ groups:
   - name: perun-workers
     rules:
       - alert: PerunWorkerUnhealthy
-        expr: max by (worker) (perun_cluster_trouble{kind="worker_unhealthy"}) > 0
+        expr: max by (worker) (perun_cluster_problem{kind="worker_unhealthy"}) > 0
         for: 10s
         labels: { severity: warning }
         annotations:
           summary: "Worker {{ $labels.worker }} is unhealthy. Check that its pipelines have failed over."
           runbook: docs/operations/runbooks.md#perunworkerunhealthy
       - alert: PerunWorkerFlapping
-        expr: max by (worker) (perun_cluster_trouble{kind="worker_flapping"}) > 0
+        expr: max by (worker) (perun_cluster_problem{kind="worker_flapping"}) > 0
         for: 30s
         labels: { severity: warning }
         annotations:
           summary: "Worker {{ $labels.worker }} keeps disconnecting and receives no new pipelines."
           runbook: docs/operations/runbooks.md#perunworkerflapping
       - alert: PerunStandbyMissing
-        expr: max by (group, pipeline) (perun_cluster_trouble{kind="standby_missing"}) > 0
+        expr: max by (group, pipeline) (perun_cluster_problem{kind="standby_missing"}) > 0
         for: 60s
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }} has no standby to protect its state. Run `perun get pipelines` for the reason."
           runbook: docs/operations/runbooks.md#perunstandbymissing
       - alert: PerunPipelineQuarantined
-        expr: max by (group, pipeline) (perun_cluster_trouble{kind="quarantined"}) > 0
+        expr: max by (group, pipeline) (perun_cluster_problem{kind="quarantined"}) > 0
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }} is quarantined because its workers ran out of memory."
           runbook: docs/operations/runbooks.md#perunpipelinequarantined
       - alert: PerunPipelineNotRunning
-        expr: max by (group, pipeline) (perun_cluster_trouble{kind="not_running"}) > 0
+        expr: max by (group, pipeline) (perun_cluster_problem{kind="not_running"}) > 0
         for: 10s
         labels: { severity: critical }
         annotations:

@@ -18,8 +18,8 @@ perun_cluster_deploy_duration_seconds{result}B perun_cluster_raft_role perun_clu
 perun_cluster_raft_applied_index perun_cluster_raft_last_log_index perun_cluster_raft_snapshot_index perun_cluster_raft_is_damaged perun_cluster_raft_has_leader
 perun_cluster_raft_leader_changes_total perun_cluster_raft_peer_lag_entries{peer} perun_cluster_raft_fsync_duration_seconds{}A
 perun_cluster_raft_commit_duration_seconds{}A perun_cluster_raft_apply_duration_seconds{}A perun_cluster_proposals_total{result}
-perun_cluster_forwarded_requests_total{result} perun_cluster_workers_flapping perun_cluster_standbys_missing perun_cluster_sessions_held perun_cluster_reports_total{outcome} perun_cluster_reports_pending
-perun_cluster_storage_bytes{kind} perun_cluster_trouble{kind,worker,group,pipeline}"""
+perun_cluster_forwarded_requests_total{result} perun_cluster_workers_flapping perun_cluster_standbys_missing perun_cluster_worker_sessions perun_cluster_reports_total{outcome} perun_cluster_reports_pending
+perun_cluster_storage_bytes{kind} perun_cluster_problem{kind,worker,group,pipeline}"""
 WORKER = BOTH + """ perun_worker_connected{transport} perun_worker_coordinator_switches_total perun_worker_desired_index perun_worker_assignments{state}
 perun_worker_fenced_total perun_worker_stale_commands_total perun_worker_early_commands_total perun_worker_reports_total{state} perun_worker_heartbeats_total{transport,result} perun_pipeline_up{group,pipeline}
 perun_pipeline_epoch{group,pipeline} perun_pipeline_events_in_total{group,pipeline} perun_pipeline_events_out_total{group,pipeline}
@@ -39,7 +39,7 @@ VALUES = {
     ("perun_cluster_proposals_total", "result"): {"applied", "refused", "unknown"},
     ("perun_cluster_forwarded_requests_total", "result"): {"ok", "no_leader", "unreachable", "timeout"},
     ("perun_cluster_storage_bytes", "kind"): {"log", "snapshot", "free"},
-    ("perun_cluster_trouble", "kind"): {"worker_unhealthy", "worker_flapping", "not_running", "quarantined", "standby_missing"},
+    ("perun_cluster_problem", "kind"): {"worker_unhealthy", "worker_flapping", "not_running", "quarantined", "standby_missing"},
     ("perun_worker_connected", "transport"): {"ws", "rest"},
     ("perun_pipeline_errors_total", "reason"): {"eval", "publish", "state"},
 }

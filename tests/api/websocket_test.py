@@ -162,7 +162,7 @@ def test_new_session_supersedes_the_old_session(fresh_cluster, add_worker):
     assert first.wait("Bye")["code"] == 4001
     first.wait_closed()
     assert coordinator.api.get("workers/w-1").json["status"] == "ready"
-    assert "perun_cluster_sessions_held 1\n" in coordinator.api.get("/metrics").body.decode()
+    assert "perun_cluster_worker_sessions 1\n" in coordinator.api.get("/metrics").body.decode()
     assert "worker_lost" not in [e["kind"] for e in coordinator.api.get("events").json["events"]]
     assert coordinator.api.get("pipeline-groups/grp").json["placements"][0]["epoch"] == 1
 

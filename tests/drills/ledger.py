@@ -160,7 +160,7 @@ class Load(Process):
             lost += [(topic, seq, self.sent_times[seq]) for seq in sorted(wanted - seen)]
         unexpected += [(-1, seq, ns) for ns, seq in self.strays]
         return {"published": len(self.sent_times), "expected": expected, "received": received, "lost": lost,
-                "doubled": duplicates, "foreign": unexpected, "disordered": disordered, "sent_again": len(self.sent_again),
+                "duplicates": duplicates, "unexpected": unexpected, "disordered": disordered, "sent_again": len(self.sent_again),
                 "repeated_to_sink": self.repeated_to_sink}
 
     def largest_gap_ms(self, topic, begin_ns, end_ns):

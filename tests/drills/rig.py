@@ -315,18 +315,18 @@ class Rig:
         drill.figure("expected", result["expected"], "events")
         drill.figure("received", result["received"], "events")
         drill.gate("lost", len(result["lost"]), lost_max, "events", is_exact=True, n=result["expected"])
-        drill.gate("unexpected outputs", len(result["foreign"]), 0, "events", is_exact=True, n=result["expected"])
+        drill.gate("unexpected outputs", len(result["unexpected"]), 0, "events", is_exact=True, n=result["expected"])
         if is_ordered:
             drill.gate("out of order", len(result["disordered"]), 0, "events", is_exact=True, n=result["expected"])
         if result["sent_again"] or result["repeated_to_sink"]:
             drill.figure("duplicates caused by load generator reconnects", result["sent_again"] + result["repeated_to_sink"], "events")
         hit = sum(max(1, len(topics)) for _, _, topics in self.faults)  # Count each fault once per affected pipeline.
-        mean = len(result["doubled"]) / max(1, hit)
+        mean = len(result["duplicates"]) / max(1, hit)
         drill.gate("duplicates per pipeline and fault, max", worst, duplicates_max, "events", is_exact=True, n=max(1, len(self.faults)))
         # The number of events in flight at a fault is random. Quick runs therefore enforce the mean only if there are
         # enough samples or no duplicates are allowed.
         drill.gate("duplicates per pipeline and fault, mean", mean, duplicates_mean_max, "events", is_exact=duplicates_mean_max == 0 or hit >= MEAN_N_MIN, n=max(1, hit))
-        drill.figure("duplicates", len(result["doubled"]), "events")
+        drill.figure("duplicates", len(result["duplicates"]), "events")
         if result["lost"]:
             drill.note(f"lost (topic, seq, sent ns): {result['lost'][:20]}; faults near: {self._faults_near(result['lost'][0][2])}")
         if result["disordered"]:
@@ -349,7 +349,7 @@ class Rig:
     def duplicates_per_fault(self, result):
         """Return (number of the preceding fault, topic) -> duplicate count."""
         per_fault = {}
-        for topic, _, ns in result["doubled"]:
+        for topic, _, ns in result["duplicates"]:
             number = sum(1 for fault in self.faults if fault[0] <= ns)
             per_fault[number, topic] = per_fault.get((number, topic), 0) + 1
         return per_fault

@@ -375,7 +375,7 @@ def build(run):
                 cluster.wait_status(victim, "unhealthy")
             worker_ms.append(traffic.gap_ms(topics, moment))
             assert traffic.result["lost"] == [], f"kill {n + 1}: lost {traffic.result['lost'][:10]}"
-            duplicates += len(traffic.result["doubled"])
+            duplicates += len(traffic.result["duplicates"])
             victim.start()
             cluster.wait_ready()
         note.figure(f"worker failover p50 of {len(worker_ms)}", percentile(worker_ms, 0.5))

@@ -107,7 +107,7 @@ int main(int argc, char **argv)
     (void)signal(SIGABRT, on_abort);
     if (__sanitizer_set_death_callback != NULL) __sanitizer_set_death_callback(save_crash_input);
     for (int i = 1; i < argc; i++) INVARIANT(glob(argv[i], i > 1 ? GLOB_APPEND : 0, NULL, &files) == 0);
-    if (argc == 1) INVARIANT(glob(FUZZ_INPUTS, GLOB_BRACE, NULL, &found) == 0);
+    if (argc == 1) INVARIANT(glob(FUZZ_INPUTS, GLOB_BRACE, NULL, &files) == 0);
     struct input *inputs = mem_zalloc_array(files.gl_pathc + 1, sizeof *inputs), *mutated = &inputs[files.gl_pathc];
     for (size_t i = 0; i < files.gl_pathc; i++) {
         read_input(&inputs[i], files.gl_pathv[i]);

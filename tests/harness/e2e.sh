@@ -16,7 +16,7 @@ suite=$1 && shift
 root=$(cd "$(dirname "$0")/../.." && pwd)
 results=$root/results/$suite${TOPOLOGY:+-$TOPOLOGY}
 compose_file=$root/tests/$suite/docker-compose.yml
-driver=(tests/$suite/driver.py --results /results)
+driver=("tests/$suite/driver.py" --results /results)
 if [ "$suite" = drills ]; then  # The drill runner starts and stops the containers itself.
     compose_file=$root/tests/e2e-raft/docker-compose.yml
     driver=(tests/drills/run --runner compose)
@@ -47,6 +47,7 @@ find_engine
 compose() { COMPOSE_PROJECT_NAME=$project $compose -f "$compose_file" "$@"; }
 
 take_down() {
+    # shellcheck disable=SC2046
     docker rm -f "$project-driver" $(docker ps -aq --filter "label=perun.helper-of=$project") >/dev/null 2>&1 || true
     compose down -v --remove-orphans -t 1 >>"$results/compose.log" 2>&1 || true
 }

@@ -1,3 +1,4 @@
+# shellcheck shell=bash disable=SC2034,SC2154
 # Shell functions that find Docker and Compose and clean up after a container suite. Source this file.
 # The caller must set `root`, `suite` (the suite name) and `results` (the output directory). This file sets `project`.
 # find_engine sets `compose` to the Compose command, or skips the suite if Docker is not available.

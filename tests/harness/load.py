@@ -225,7 +225,7 @@ def compare(source, sink, pairs):
         lost += sorted(wanted - set(arrived))
         unexpected += sorted(set(arrived) - wanted)
         duplicates += sorted(seq for seq, times in arrived.items() for _ in times[1:])
-    return {"published": source.sent, "expected": expected, "received": received, "lost": lost, "doubled": duplicates, "foreign": unexpected}
+    return {"published": source.sent, "expected": expected, "received": received, "lost": lost, "duplicates": duplicates, "unexpected": unexpected}
 
 
 __all__ = ["Sink", "Source", "compare", "wait_until"]

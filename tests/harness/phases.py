@@ -43,10 +43,10 @@ class PhaseLog:
         """Asserts that exactly the expected outputs arrived. A limited number of duplicates can be allowed, because QoS
         1 redelivers the in-flight messages of a killed worker."""
         received = result["expected"] - len(result["lost"])
-        line = f"{what}: {received}/{result['expected']} of {result['published']} published, duplicates {len(result['doubled'])}"
+        line = f"{what}: {received}/{result['expected']} of {result['published']} published, duplicates {len(result['duplicates'])}"
         assert received == result["expected"], f"{line}; lost {result['lost'][:10]}"
-        assert result["foreign"] == [], f"{line}; unexpected {result['foreign'][:10]}"
-        assert len(result["doubled"]) <= duplicates_max, f"{line}; at most {duplicates_max} allowed"
+        assert result["unexpected"] == [], f"{line}; unexpected {result['unexpected'][:10]}"
+        assert len(result["duplicates"]) <= duplicates_max, f"{line}; at most {duplicates_max} allowed"
         self.log(line)
 
 

@@ -36,7 +36,7 @@ def assert_all_delivered(cluster, count=200):
     result = compare(source, sink, {"in/0": "out/0"})
     source.close()
     sink.close()
-    assert (result["lost"], result["doubled"], result["received"]) == ([], [], count // 2)
+    assert (result["lost"], result["duplicates"], result["received"]) == ([], [], count // 2)
 
 
 def test_pipeline_reports_a_broker_outage_and_recovers():
@@ -155,9 +155,9 @@ def test_pipelines_migrate_away_from_a_worker_that_cannot_reach_the_broker():
         sink.wait_distinct(400)
         sink.wait_quiet()
         result = compare(source, sink, {f"in/{n}": f"out/{n}" for n in range(4)})
-        assert (result["lost"], result["foreign"], result["expected"]) == ([], [], 400)
+        assert (result["lost"], result["unexpected"], result["expected"]) == ([], [], 400)
         # Inputs that were unacknowledged at the disconnect are redelivered.
-        assert len(result["doubled"]) <= 2 * INFLIGHT, result
+        assert len(result["duplicates"]) <= 2 * INFLIGHT, result
         source.close()
         sink.close()
         records = cluster.api().get("migrations").json["migrations"]

@@ -31,7 +31,7 @@ def drive(cluster, pairs, events, during=None, rate=1000):
 
 
 def assert_exact(result):
-    assert result["lost"] == [] and result["doubled"] == [] and result["foreign"] == [], {k: v if isinstance(v, int) else v[:20] for k, v in result.items()}
+    assert result["lost"] == [] and result["duplicates"] == [] and result["unexpected"] == [], {k: v if isinstance(v, int) else v[:20] for k, v in result.items()}
     assert result["received"] == result["expected"]
 
 
@@ -58,8 +58,8 @@ def test_worker_failover_loses_nothing_and_duplicates_only_inflight_inputs(clust
         wait_until(lambda: cluster.worker_states()[victim.id] == "unhealthy", 10, "the worker to be unhealthy")
         assert all(where != victim.id and status == "Running" for where, status in cluster.placements().values())
     result = drive(cluster, pairs, 2000, kill)
-    assert result["foreign"] == [] and result["lost"] == [], result
-    assert len(result["doubled"]) <= INFLIGHT
+    assert result["unexpected"] == [] and result["lost"] == [], result
+    assert len(result["duplicates"]) <= INFLIGHT
     survivors = [p for n, p in enumerate(pairs) if cluster.placements()[f"filters/p{n}"][0] != victim.id]
     assert len(survivors) == len(pairs)
     victim.start()

@@ -110,7 +110,7 @@ def test_worker_crash_at_any_byte_loses_and_duplicates_nothing(tmp_path, version
     source.close()
     for topic in outputs:
         result = compare(source, sink, {"in": topic})
-        assert result["received"] == result["expected"] == DEATHS * ROUND // 2 and result["lost"] + result["doubled"] == [], (topic, result)
+        assert result["received"] == result["expected"] == DEATHS * ROUND // 2 and result["lost"] + result["duplicates"] == [], (topic, result)
     worker.kill()
     sink.close()
     broker.stop()

@@ -64,9 +64,9 @@ def move_under_load(cluster, move):
     sink.close()
     result = compare(source, sink, pairs)
     gaps = sorted(gap_after(sink, "out/0", *moment) for moment in moments)
-    print(f"\n{move.__name__}: {MOVES} moves, {result['published']} events, lost {len(result['lost'])}, duplicates {len(result['doubled'])}, "
+    print(f"\n{move.__name__}: {MOVES} moves, {result['published']} events, lost {len(result['lost'])}, duplicates {len(result['duplicates'])}, "
           f"gap p50 {gaps[len(gaps) // 2] * 1000:.0f} ms, p99 {gaps[min(len(gaps) - 1, len(gaps) * 99 // 100)] * 1000:.0f} ms")
-    assert result["lost"] == [] and result["doubled"] == [] and result["foreign"] == [], result
+    assert result["lost"] == [] and result["duplicates"] == [] and result["unexpected"] == [], result
 
 
 def test_drain_loses_and_duplicates_nothing(cluster):
@@ -95,6 +95,6 @@ def test_pipelines_are_rebalanced_to_a_recovered_worker():
         sink.wait_quiet()
         sink.close()
         result = compare(source, sink, pairs)
-        assert result["lost"] == [] and result["doubled"] == [] and result["foreign"] == [], result
+        assert result["lost"] == [] and result["duplicates"] == [] and result["unexpected"] == [], result
         moves = [m["reason"] for m in cluster.api().get("migrations").json["migrations"]]
         assert moves.count("rebalance") == 2, moves

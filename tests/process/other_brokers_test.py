@@ -57,7 +57,7 @@ def test_every_event_counts_once_across_worker_crashes(broker):
         results.wait_quiet()
         hot.wait_quiet()
         filtered = compare(source, hot, {"in/0": "out/hot"})
-        assert filtered["lost"] + filtered["foreign"] == [] and cluster.events_of("state_lost") == []
+        assert filtered["lost"] + filtered["unexpected"] == [] and cluster.events_of("state_lost") == []
         assert any(" fence_refused " in line for worker in cluster.workers for line in worker.process.lines)
         # With RabbitMQ, results may be duplicated, and redelivered inputs may arrive after newer ones.
         if broker == "rabbitmq":
@@ -65,6 +65,6 @@ def test_every_event_counts_once_across_worker_crashes(broker):
             assert (len(fives), sum(five["sum"] for five in fives)) == (source.sent // 5, sum(range(source.sent)))
             assert any('unsupported="QoS 2"' in line for worker in cluster.workers for line in worker.process.lines)
         else:
-            assert filtered["doubled"] == [] and results.results == wanted
+            assert filtered["duplicates"] == [] and results.results == wanted
         results.close()
         hot.close()

@@ -30,7 +30,7 @@ def test_paho_uses_qos_2_and_loses_nothing(version, inputs):
         assert sink.wait_distinct(ROUND // 2)
         sink.wait_quiet()
         result = compare(source, sink, {"in/0": "out/0"})
-        assert result["received"] == result["expected"] == ROUND // 2 and not result["lost"] + result["doubled"], result
+        assert result["received"] == result["expected"] == ROUND // 2 and not result["lost"] + result["duplicates"], result
         sink.wait_acknowledged()
         wait_until(lambda: lines_from_perun(cluster.broker, "Received SUBSCRIBE from test-sink") == 3, 20, "the broker log to catch up")
         assert lines_from_perun(cluster.broker, rf"Sending PUBLISH to US \(d0, q{inputs}, ") == ROUND

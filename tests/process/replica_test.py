@@ -40,7 +40,7 @@ def assert_all_delivered(cluster, count):
     result = compare(source, sink, {"in/0": "out/0"})
     source.close()
     sink.close()
-    assert (result["lost"], result["doubled"], result["received"]) == ([], [], count // 2)
+    assert (result["lost"], result["duplicates"], result["received"]) == ([], [], count // 2)
 
 
 def test_events_are_distributed_round_robin_without_a_partition_key():
@@ -106,7 +106,7 @@ def check_failover(**settings):
         result = compare(source, sink, {"in/0": "out/0"})
         source.close()
         sink.close()
-        assert (result["lost"], result["foreign"]) == ([], []) and len(result["doubled"]) <= WINDOW * len(placed)
+        assert (result["lost"], result["unexpected"]) == ([], []) and len(result["duplicates"]) <= WINDOW * len(placed)
 
 
 def test_round_robin_replica_fails_over_without_loss():

@@ -36,8 +36,8 @@ def test_update_under_load_loses_nothing_and_restarts_only_changed_pipelines(clu
         assert response.status == 200 and response.json["status"] == "running", response
         assert response.json["rollout"] == {"version": 2, "state": "done", "done": 2, "total": 2, "failed_pipeline": None, "error": None}
     result = drive(cluster, pairs, 2000, update)
-    assert result["lost"] == [] and result["foreign"] == [], result
-    assert len(result["doubled"]) <= 2 * INFLIGHT
+    assert result["lost"] == [] and result["unexpected"] == [], result
+    assert len(result["duplicates"]) <= 2 * INFLIGHT
     shown = placements(api)
     assert {name: p["epoch"] for name, p in shown.items()} == {"p0": 2, "p1": 1, "p2": 2, "p3": 1}
     assert (shown["p0"]["version"], shown["p1"]["version"]) == (2, 1)
@@ -54,7 +54,7 @@ def test_updates_that_rename_the_connector_lose_nothing(cluster):
             response = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=equivalent_program(pairs, 0, ["again", "mq"][n % 2])))
             assert response.status == 200 and response.json["status"] == "running", response
     result = drive(cluster, pairs, 2000, update, rate=1500)
-    assert result["lost"] == [] and result["foreign"] == [], result
+    assert result["lost"] == [] and result["unexpected"] == [], result
     assert placements(api)["p0"]["version"] == 101
 
 
@@ -72,7 +72,7 @@ def test_updates_that_replace_the_connector_lose_nothing(cluster):
             response = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=source))
             assert response.status == 200 and response.json["status"] == "running", response
     result = drive(cluster, pairs, 2000, update, rate=1500)
-    assert result["lost"] == [] and result["foreign"] == [], result
+    assert result["lost"] == [] and result["unexpected"] == [], result
 
 
 def test_replaced_connectors_keep_separate_backlogs_and_an_abandoned_session_is_logged(cluster):
@@ -116,7 +116,7 @@ def test_failed_update_rolls_back_to_the_last_good_version(cluster):
         assert rollout["state"] == "rolled_back" and rollout["failed_pipeline"] == "p1" and rollout["version"] == 2 and rollout["error"]
         wait_until(lambda: api.get("pipeline-groups/filters").json["status"] == "running", 10, "the old version to run")
     result = drive(cluster, pairs, 2000, update)
-    assert result["lost"] == [] and result["foreign"] == [], result
+    assert result["lost"] == [] and result["unexpected"] == [], result
     group = api.get("pipeline-groups/filters").json
     assert group["version"] == 1 and group["sources"]["p0"] == filter_program(*list(pairs.items())[0])
     assert placements(api)["p3"]["epoch"] == 1  # The rollout stopped before it reached p3.
@@ -142,7 +142,7 @@ def test_invalid_connector_update_is_rolled_back(cluster):
     assert update.json["rollout"]["state"] == "rolled_back" and {p["version"] for p in update.json["placements"]} == {1}, update
     wait_until(lambda: api.get("pipeline-groups/filters").json["status"] == "running", 10, "the group to run after the second rollback")
     result = drive(cluster, pairs, 2000)
-    assert result["lost"] == [] and result["doubled"] == []
+    assert result["lost"] == [] and result["duplicates"] == []
 
 
 def test_superseded_update_returns_409_to_the_waiting_client(cluster):

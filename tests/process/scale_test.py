@@ -108,9 +108,9 @@ def scales_with_a_backlog(before, after, rate=0, events=900, delay_s=0.02, **sou
         deploy(cluster, program, **after)
         wait_instances(cluster, ["p"] if after["replicas"] == 1 else [f"p#{n}" for n in range(after["replicas"])])
         result = finish(source, sink)
-        print(f"\n{before} -> {after}: {result['expected']} expected, {len(result['lost'])} lost, {len(result['doubled'])} duplicates")
-        assert (result["lost"], result["foreign"]) == ([], []), result
-        from_backlog = [seq for seq in result["doubled"] if seq < events]
+        print(f"\n{before} -> {after}: {result['expected']} expected, {len(result['lost'])} lost, {len(result['duplicates'])} duplicates")
+        assert (result["lost"], result["unexpected"]) == ([], []), result
+        from_backlog = [seq for seq in result["duplicates"] if seq < events]
         assert len(from_backlog) <= REPLICA_WINDOW, result
 
 
@@ -151,9 +151,9 @@ def scales_under_load(counts, rate=1000, **settings):
             wait_instances(cluster, ["p"] if count == 1 else [f"p#{n}" for n in range(count)])
         assert sink.wait_distinct(sink.distinct() + 200)
         result = finish(source, sink)
-        print(f"\nreplicas {counts}: {result['expected']} expected, {len(result['doubled'])} duplicates")
-        assert (result["lost"], result["foreign"]) == ([], []), result["lost"][:20]
-        return len(result["doubled"])
+        print(f"\nreplicas {counts}: {result['expected']} expected, {len(result['duplicates'])} duplicates")
+        assert (result["lost"], result["unexpected"]) == ([], []), result["lost"][:20]
+        return len(result["duplicates"])
 
 
 def test_rescaling_under_load_loses_nothing():
@@ -181,4 +181,4 @@ def test_backlog_of_a_slow_sink_survives_an_update():
         # The new version produces outputs before the slow sink has reconnected.
         deploy(cluster, program.replace("> 50.0", "> 49.0"))
         result = finish(source, sink)
-        assert (result["lost"], result["foreign"]) == ([], []), result
+        assert (result["lost"], result["unexpected"]) == ([], []), result

@@ -80,7 +80,7 @@ class PendingUpdate:
         self.sink.wait_quiet()
         self.sink.close()
         result = compare(self.source, self.sink, self.pairs)
-        assert result["lost"] == [] and result["foreign"] == [], result
+        assert result["lost"] == [] and result["unexpected"] == [], result
         print(f"\nlongest output gap: {self.longest_gap() * 1000:.0f} ms")
         assert self.longest_gap() < GAP_S_MAX
 

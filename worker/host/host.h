@@ -116,7 +116,7 @@ struct host_state_chunk { /* Valid until the next call into the host. */
  * - ERR_INVALID: the offset is out of range. */
 MUST_CHECK int host_read_savepoint(struct host *host, const char *pipeline_id, const struct host_state_request *request, struct host_state_chunk *out);
 
-/* ---- Standbys (docs/adr/0013) ---- */
+/* ---- Standbys (docs/internals/adr/0013) ---- */
 /* Sets or removes the standby of a pipeline that runs here at this epoch. */
 void host_set_standby(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_standby *standby);
 /* The HTTP Upgrade token. Increment the number when the record format changes. */

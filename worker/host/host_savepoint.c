@@ -1,5 +1,5 @@
 /* Savepoints transfer a pipeline's state and undelivered outputs to its next instance, on this worker or another
- * (docs/adr/0011).
+ * (docs/internals/adr/0011).
  *
  * The state of a closed instance reflects exactly the inputs that were acknowledged to the broker. It is serialized and
  * stored until the next instance consumes it or it expires. The next instance connects only after it has loaded the

@@ -1,4 +1,4 @@
-/* The control loop's part of replication (docs/adr/0013). For a primary, it passes the assigned standby to the data
+/* The control loop's part of replication (docs/internals/adr/0013). For a primary, it passes the assigned standby to the data
  * thread and reports the replication status. For a standby, it accepts the replication tunnel. A standby's engine is
  * already on its data thread, so a takeover only has to open the instance. */
 #include <inttypes.h>

@@ -1,5 +1,5 @@
 /* Derives a pipeline's run state from the reports of its channels, and decides when a channel may reconnect
- * (docs/adr/0005).
+ * (docs/internals/adr/0005).
  *
  * After a connection ends, the pipeline waits until a coordinator confirms its epoch. If no coordinator with a Raft
  * leader is available, the pipeline reconnects only if a broker outage explains the disconnect. If the broker stayed

@@ -1,5 +1,5 @@
 /* The rescale barrier is the point in the input at which all replicas of a pipeline switch to a new replica count
- * (docs/adr/0014). Each replica receives the same messages in its own broker session, so a marker message has the same
+ * (docs/internals/adr/0014). Each replica receives the same messages in its own broker session, so a marker message has the same
  * position in all sessions. Each replica stops at the marker. Its successor then collects its partitions from the
  * states of all replicas. */
 #pragma once

@@ -1,4 +1,4 @@
-/* The standby's side of state replication (docs/adr/0013). A standby is an instance without connections whose engine
+/* The standby's side of state replication (docs/internals/adr/0013). A standby is an instance without connections whose engine
  * processes the same records as the primary's. It buffers its outputs until the primary reports their delivery. After a
  * takeover, it publishes the remaining outputs first. Journal recovery uses the same code.
  *

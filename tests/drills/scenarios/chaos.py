@@ -54,6 +54,6 @@ def run(drill):
                 break
         result = rig.settle(duplicates_mean_max=INFLIGHT)
         rig.check_invariants()
-        drill.log(f"expected {result['expected']}, received {result['received']}, lost {len(result['lost'])}, duplicates {len(result['doubled'])}")
+        drill.log(f"expected {result['expected']}, received {result['received']}, lost {len(result['lost'])}, duplicates {len(result['duplicates'])}")
     for name, values in drill.samples.items():
         drill.figure(f"{name}, worst of {len(values)}", max(values), "")
