@@ -21,8 +21,16 @@ def quantile(values, q):
 
 def stats(name, values, unit, gates=None):
     gates = gates or {}
-    return [{"name": f"{name}.{label}", "value": quantile(values, q), "unit": unit, "n": len(values), "gate": gates.get(label)}
-            for label, q in (("p50", 0.5), ("p99", 0.99), ("max", 1.0))]
+    return [
+        {
+            "name": f"{name}.{label}",
+            "value": quantile(values, q),
+            "unit": unit,
+            "n": len(values),
+            "gate": gates.get(label),
+        }
+        for label, q in (("p50", 0.5), ("p99", 0.99), ("max", 1.0))
+    ]
 
 
 def program(topic_in, topic_out):
@@ -51,12 +59,21 @@ def worker_failover(cluster, repetitions):
         rss.append(victim.process.rss_bytes() / 2**20)
         killed_at = time.monotonic()
         victim.kill()
-        wait_until(lambda: all(sink.first_sent_after(o, source, killed_at) for o in victim_outputs), 15, "output from the new workers", every=0.005)
-        values.append(max(sink.first_sent_after(o, source, killed_at) for o in victim_outputs) * 1000 - killed_at * 1000)
+        wait_until(
+            lambda: all(sink.first_sent_after(o, source, killed_at) for o in victim_outputs),
+            15,
+            "output from the new workers",
+            every=0.005,
+        )
+        values.append(
+            max(sink.first_sent_after(o, source, killed_at) for o in victim_outputs) * 1000 - killed_at * 1000
+        )
         sink.arrivals.clear()
         victim.start()
         cluster.wait_workers_ready()
-        wait_until(lambda: all(status == "Running" for _, status in cluster.placements().values()), 15, "all pipelines to run")
+        wait_until(
+            lambda: all(status == "Running" for _, status in cluster.placements().values()), 15, "all pipelines to run"
+        )
         if n % 10 == 9:
             print(f"  worker kill {n + 1}/{repetitions}: p50 {quantile(values, 0.5):.1f} ms so far", flush=True)
     source.stop()
@@ -74,10 +91,17 @@ def leader_failover(cluster, repetitions):
         killed_at = time.monotonic()
         leader.kill()
         body = {"name": f"probe_{n}", "connector_type": "console", "params": {}}
-        wait_until(lambda: any(c.api.post("connectors", body).status in (200, 201) for c in survivors), 15, "a write to succeed", every=0.001)
+        wait_until(
+            lambda: any(c.api.post("connectors", body).status in (200, 201) for c in survivors),
+            15,
+            "a write to succeed",
+            every=0.001,
+        )
         values.append((time.monotonic() - killed_at) * 1000)
         leader.start()
-        wait_until(lambda: all(c.raft()["leader_id"] for c in cluster.coordinators), 15, "all coordinators to have a leader")
+        wait_until(
+            lambda: all(c.raft()["leader_id"] for c in cluster.coordinators), 15, "all coordinators to have a leader"
+        )
         cluster.wait_workers_ready()
         if n % 10 == 9:
             print(f"  leader kill {n + 1}/{repetitions}: p50 {quantile(values, 0.5):.1f} ms so far", flush=True)
@@ -102,7 +126,11 @@ def cli_latency(cluster, repetitions):
     values = []
     for _ in range(repetitions):
         started = time.monotonic()
-        subprocess.run([binary(), "get", "pipelines", "--server", cluster.coordinators[0].url], check=True, stdout=subprocess.DEVNULL)
+        subprocess.run(
+            [binary(), "get", "pipelines", "--server", cluster.coordinators[0].url],
+            check=True,
+            stdout=subprocess.DEVNULL,
+        )
         values.append((time.monotonic() - started) * 1000)
     return stats("perun_get_ms", values, "ms", {"p50": 50})
 
@@ -126,7 +154,9 @@ class HealthProbe:
 
     def __init__(self, coordinator):
         self.stop_event, self.results = multiprocessing.Event(), multiprocessing.Queue()
-        self.prober = multiprocessing.Process(target=probe_health, args=(coordinator.url, self.stop_event, self.results), daemon=True)
+        self.prober = multiprocessing.Process(
+            target=probe_health, args=(coordinator.url, self.stop_event, self.results), daemon=True
+        )
         self.values = []
 
     def __enter__(self):
@@ -147,7 +177,9 @@ def deploy_groups(cluster, count, source_of):
         response = cluster.api().post("pipeline-groups?wait=0", {"name": f"k{g}", "pipelines": pipelines})
         assert response.status == 201, response
     # Poll the small summary response. Polling all placements would keep a core busy.
-    wait_until(lambda: cluster.api().get("summary").json["active_pipeline_groups"] == 10, 60, "all groups to run", every=0.02)
+    wait_until(
+        lambda: cluster.api().get("summary").json["active_pipeline_groups"] == 10, 60, "all groups to run", every=0.02
+    )
     return time.monotonic() - started
 
 
@@ -158,7 +190,11 @@ def assert_all_run(cluster, count):
 def delete_groups(cluster):
     for g in range(10):
         assert cluster.api().delete(f"pipeline-groups/k{g}").status == 200
-    wait_until(lambda: all(w.api.get("/metrics").body.count(b"perun_pipeline_up{") == 0 for w in cluster.workers), 30, "all pipelines to stop")
+    wait_until(
+        lambda: all(w.api.get("/metrics").body.count(b"perun_pipeline_up{") == 0 for w in cluster.workers),
+        30,
+        "all pipelines to stop",
+    )
 
 
 def deploy_many(cluster, idle, count, repetitions):
@@ -175,9 +211,17 @@ def deploy_many(cluster, idle, count, repetitions):
         (control if is_control else health).extend(probe.values)
         delete_groups(cluster)
         print(f"  deploy {n + 1}: {seconds[-1]:.3f} s, {len(health)} /health responses so far", flush=True)
-    return [{"name": f"deploy_{count}_s", "value": max(seconds), "unit": "s", "n": len(seconds), "gate": 10 if count == 1000 else None},
-            *stats("health_while_deploying_ms", health, "ms", {"p99": 5}),
-            *stats("health_of_an_uninvolved_process_ms", control, "ms")]
+    return [
+        {
+            "name": f"deploy_{count}_s",
+            "value": max(seconds),
+            "unit": "s",
+            "n": len(seconds),
+            "gate": 10 if count == 1000 else None,
+        },
+        *stats("health_while_deploying_ms", health, "ms", {"p99": 5}),
+        *stats("health_of_an_uninvolved_process_ms", control, "ms"),
+    ]
 
 
 def growth_kib(cluster, count, source_of):
@@ -195,23 +239,41 @@ def memory_of_pipelines(count):
         connected = growth_kib(cluster, count, lambda g, p: program(f"k/{g}/{p}", f"ko/{g}/{p}"))
     with Cluster(coordinators=1, workers=4, worker_flags=["--max-pipelines", "1000"], broker=False) as cluster:
         standalone = growth_kib(cluster, count, lambda g, p: "stream Hot = SensorReading.where(temperature > 50.0)\n")
-    return [{"name": "rss_per_pipeline_kib", "value": standalone, "unit": "KiB", "n": count, "gate": 16},
-            {"name": "rss_per_mqtt_connection_kib", "value": connected - standalone, "unit": "KiB", "n": count, "gate": None},
-            {"name": "rss_per_pipeline_with_connection_kib", "value": connected, "unit": "KiB", "n": count, "gate": None}]
+    return [
+        {"name": "rss_per_pipeline_kib", "value": standalone, "unit": "KiB", "n": count, "gate": 16},
+        {
+            "name": "rss_per_mqtt_connection_kib",
+            "value": connected - standalone,
+            "unit": "KiB",
+            "n": count,
+            "gate": None,
+        },
+        {"name": "rss_per_pipeline_with_connection_kib", "value": connected, "unit": "KiB", "n": count, "gate": None},
+    ]
 
 
 def memory(cluster):
     """Measures the resident memory of idle coordinators and workers."""
     coordinators = [c.process.rss_bytes() / 2**20 for c in cluster.coordinators]
     workers = [w.process.rss_bytes() / 2**20 for w in cluster.workers]
-    return [{"name": "idle_coordinator_rss_mib", "value": max(coordinators), "unit": "MiB", "n": len(coordinators), "gate": 32},
-            {"name": "idle_worker_rss_mib", "value": max(workers), "unit": "MiB", "n": len(workers), "gate": 16}]
+    return [
+        {
+            "name": "idle_coordinator_rss_mib",
+            "value": max(coordinators),
+            "unit": "MiB",
+            "n": len(coordinators),
+            "gate": 32,
+        },
+        {"name": "idle_worker_rss_mib", "value": max(workers), "unit": "MiB", "n": len(workers), "gate": 16},
+    ]
 
 
 def run(quick):
     rows = []
     count, repetitions = (200, 2) if quick else (1000, 20)
-    with Cluster(coordinators=3, workers=4, relaxed_timeouts=quick, worker_flags=["--max-pipelines", "1000"]) as cluster:
+    with Cluster(
+        coordinators=3, workers=4, relaxed_timeouts=quick, worker_flags=["--max-pipelines", "1000"]
+    ) as cluster:
         rows += memory(cluster)
         cluster.add_mqtt_connector()
         print("deploying one pipeline at a time", flush=True)
@@ -219,8 +281,9 @@ def run(quick):
         rows += cli_latency(cluster, 20 if quick else 200)
     print(f"deploying {count} pipelines", flush=True)
     rows += memory_of_pipelines(count)
-    with Cluster(coordinators=3, workers=4, relaxed_timeouts=quick, worker_flags=["--max-pipelines", "1000"]) as cluster, \
-         Cluster(coordinators=1, workers=0, relaxed_timeouts=quick, broker=False) as standalone:
+    with Cluster(
+        coordinators=3, workers=4, relaxed_timeouts=quick, worker_flags=["--max-pipelines", "1000"]
+    ) as cluster, Cluster(coordinators=1, workers=0, relaxed_timeouts=quick, broker=False) as standalone:
         cluster.add_mqtt_connector()
         rows += deploy_many(cluster, standalone.coordinators[0], count, repetitions)
     with Cluster(coordinators=3, workers=4, relaxed_timeouts=quick) as cluster:

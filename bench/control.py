@@ -43,16 +43,29 @@ end
 
 class Perun:
     name = "perun"
-    write = ("PUT", f"/api/v1/cluster/connectors/{NAME}?wait=0", f'{{"name":"{NAME}","connector_type":"console","params":{{}},"description":"', '"}')
+    write = (
+        "PUT",
+        f"/api/v1/cluster/connectors/{NAME}?wait=0",
+        f'{{"name":"{NAME}","connector_type":"console","params":{{}},"description":"',
+        '"}',
+    )
 
     def __init__(self):
         # Suppress the log line for each write, because reading it would use CPU time. etcd does not log writes either.
-        self.cluster = Cluster(coordinators=3, workers=0, broker=False, relaxed_timeouts=False, coordinator_flags=["--log-level", "warn"])
+        self.cluster = Cluster(
+            coordinators=3, workers=0, broker=False, relaxed_timeouts=False, coordinator_flags=["--log-level", "warn"]
+        )
         self.members, self.folder = self.cluster.coordinators, self.cluster.folder
 
     def start(self):
         self.cluster.start()
-        wait_until(lambda: self.members[0].api.post("connectors", {"name": NAME, "connector_type": "console", "params": {}}).require_success(), 30, "the connector to be created")
+        wait_until(
+            lambda: self.members[0]
+            .api.post("connectors", {"name": NAME, "connector_type": "console", "params": {}})
+            .require_success(),
+            30,
+            "the connector to be created",
+        )
 
     def leader(self):
         return self.cluster.wait_leader()
@@ -80,8 +93,23 @@ class EtcdMember:
     def start(self, group=None):
         if group:
             self.group = ",".join(f"{m.name}={m.peer_url}" for m in group)
-        argv = ["etcd", "--name", self.name, "--data-dir", self.data, "--listen-client-urls", self.url, "--advertise-client-urls", self.url,
-                "--listen-peer-urls", self.peer_url, "--initial-advertise-peer-urls", self.peer_url, "--initial-cluster", self.group]
+        argv = [
+            "etcd",
+            "--name",
+            self.name,
+            "--data-dir",
+            self.data,
+            "--listen-client-urls",
+            self.url,
+            "--advertise-client-urls",
+            self.url,
+            "--listen-peer-urls",
+            self.peer_url,
+            "--initial-advertise-peer-urls",
+            self.peer_url,
+            "--initial-cluster",
+            self.group,
+        ]
         self.process = Process(self.name, argv, self.data.parent).start()
 
     def status(self):
@@ -104,10 +132,12 @@ class Etcd:
 
     def leader(self):
         """Waits until all members agree on a leader and returns that leader."""
+
         def agreed_leader():
             statuses = {s["header"]["member_id"]: (m, s.get("leader")) for m in self.members for s in [m.status()]}
             leaders = {leader for _, leader in statuses.values()}
             return len(leaders) == 1 and statuses.get(leaders.pop())
+
         return wait_until(agreed_leader, 30, "etcd to elect a leader")[0]
 
     def term(self):
@@ -145,7 +175,9 @@ def concurrent_sync_us(directory):
 def cpu_seconds(group):
     ticks = 0
     for member in group.members:
-        ticks += sum(map(int, pathlib.Path(f"/proc/{member.process.pid}/stat").read_text().rsplit(")", 1)[1].split()[11:13]))
+        ticks += sum(
+            map(int, pathlib.Path(f"/proc/{member.process.pid}/stat").read_text().rsplit(")", 1)[1].split()[11:13])
+        )
     return ticks / os.sysconf("SC_CLK_TCK")
 
 
@@ -156,30 +188,50 @@ def write_for(group, connections, seconds):
     script.write_text(WRK)
     before = cpu_seconds(group)
     argv = ["wrk", "-t1", f"-c{connections}", f"-d{seconds}s", "-s", script, group.leader().url, "--", *group.write]
-    results = json.loads(subprocess.run(argv, capture_output=True, text=True, check=True).stdout.strip().split("\n")[-1])
+    results = json.loads(
+        subprocess.run(argv, capture_output=True, text=True, check=True).stdout.strip().split("\n")[-1]
+    )
     assert results["failed"] == 0, f"{group.name}: {results}"
     return {**results, "processor_us": (cpu_seconds(group) - before) * 1e6 / results["n"]}
 
 
 def commands(directory, seconds):
     """Measures the Raft log without the HTTP API, using 256-byte commands with 1,024 in flight and then with one."""
-    subprocess.run(["cmake", "--build", "build/release", "--target", "bench_raft"], cwd=ROOT, check=True, stdout=subprocess.DEVNULL)
+    subprocess.run(
+        ["cmake", "--build", "build/release", "--target", "bench_raft"], cwd=ROOT, check=True, stdout=subprocess.DEVNULL
+    )
     results = pathlib.Path(directory) / "commands.json"
 
     def per_second(in_flight):
-        subprocess.run([ROOT / "build/release/bench_raft", "--pipelined", str(in_flight), "--rounds", str(seconds), "--json", results], check=True)
+        subprocess.run(
+            [
+                ROOT / "build/release/bench_raft",
+                "--pipelined",
+                str(in_flight),
+                "--rounds",
+                str(seconds),
+                "--json",
+                results,
+            ],
+            check=True,
+        )
         return json.loads(results.read_text())
+
     many, one = per_second(1024), per_second(1)
-    return [{"name": "log_commands_s.p50", "value": many["p50"], "unit": "1/s", "n": many["n"], "gate_minimum": 20000},
-            {"name": "log_commit_us.mean", "value": 1e6 / one["p50"], "unit": "us", "n": one["n"]}]
+    return [
+        {"name": "log_commands_s.p50", "value": many["p50"], "unit": "1/s", "n": many["n"], "gate_minimum": 20000},
+        {"name": "log_commit_us.mean", "value": 1e6 / one["p50"], "unit": "us", "n": one["n"]},
+    ]
 
 
 def comparison_rows(name, ours, theirs, unit, gate=None, **extra):
     """Returns result rows with the medians for perun and etcd, and the median of the per-round ratios."""
     ratio = quantile([a / b for a, b in zip(ours, theirs)], 0.5)
-    return [{"name": name, "value": quantile(ours, 0.5), "unit": unit, "n": len(ours), "gate": gate, **extra},
-            {"name": f"{name}.etcd", "value": quantile(theirs, 0.5), "unit": unit, "n": len(theirs)},
-            {"name": f"{name}.ratio", "value": ratio, "unit": "", "n": len(ours)}]
+    return [
+        {"name": name, "value": quantile(ours, 0.5), "unit": unit, "n": len(ours), "gate": gate, **extra},
+        {"name": f"{name}.etcd", "value": quantile(theirs, 0.5), "unit": unit, "n": len(theirs)},
+        {"name": f"{name}.ratio", "value": ratio, "unit": "", "n": len(ours)},
+    ]
 
 
 def commits(clusters, rounds):
@@ -189,17 +241,33 @@ def commits(clusters, rounds):
         for cluster in clusters:
             sequential[cluster].append(write_for(cluster, 1, SLICE_S))
             parallel[cluster].append(write_for(cluster, CONNECTIONS, SLICE_S))
-        print(f"  round {number + 1}: fdatasync {quantile(syncs[-1], 0.5):.0f} us, commit " + ", ".join(f"{g.name} {sequential[g][-1]['p50']}" for g in clusters)
-              + " us; concurrent " + ", ".join(f"{g.name} {parallel[g][-1]['n'] / parallel[g][-1]['us'] * 1e6:.0f}" for g in clusters) + "/s", flush=True)
+        print(
+            f"  round {number + 1}: fdatasync {quantile(syncs[-1], 0.5):.0f} us, commit "
+            + ", ".join(f"{g.name} {sequential[g][-1]['p50']}" for g in clusters)
+            + " us; concurrent "
+            + ", ".join(f"{g.name} {parallel[g][-1]['n'] / parallel[g][-1]['us'] * 1e6:.0f}" for g in clusters)
+            + "/s",
+            flush=True,
+        )
     perun, etcd = clusters
     sync = quantile([quantile(v, 0.5) for v in syncs], 0.5)
-    rows = [{"name": f"fdatasync_us.{label}", "value": quantile([us for v in syncs for us in v], q), "unit": "us", "n": sum(map(len, syncs))}
-            for label, q in (("p50", 0.5), ("p99", 0.99))]
+    rows = [
+        {
+            "name": f"fdatasync_us.{label}",
+            "value": quantile([us for v in syncs for us in v], q),
+            "unit": "us",
+            "n": sum(map(len, syncs)),
+        }
+        for label, q in (("p50", 0.5), ("p99", 0.99))
+    ]
     shared = concurrent_sync_us(perun.folder)
-    rows.append({"name": "fdatasync_of_three_at_once_us.p50", "value": quantile(shared, 0.5), "unit": "us", "n": len(shared)})
+    rows.append(
+        {"name": "fdatasync_of_three_at_once_us.p50", "value": quantile(shared, 0.5), "unit": "us", "n": len(shared)}
+    )
 
     def column(found, key):
         return [[r[key] for r in found[g]] for g in clusters]
+
     rows += comparison_rows("commit_us.p50", *column(sequential, "p50"), "us", gate=2 * sync + 500)
     rows += comparison_rows("commit_us.p99", *column(sequential, "p99"), "us")
     rates = [[r["n"] / r["us"] * 1e6 for r in parallel[g]] for g in clusters]
@@ -226,8 +294,10 @@ class WriteLoad:
             return
         try:
             body = f"{self.before}{self.started_count:08d}{self.after}"
-            writer.write(f"{self.method} {self.path} HTTP/1.1\r\nhost: x\r\ncontent-type: application/json\r\n"
-                         f"content-length: {len(body)}\r\n\r\n{body}".encode())
+            writer.write(
+                f"{self.method} {self.path} HTTP/1.1\r\nhost: x\r\ncontent-type: application/json\r\n"
+                f"content-length: {len(body)}\r\n\r\n{body}".encode()
+            )
             head = (await reader.readuntil(b"\r\n\r\n")).lower()
             if not head.startswith(b"http/1.1 200"):
                 writer.close()
@@ -275,6 +345,7 @@ def gap_ms(group, signal_number):
             if not leader.process.is_alive():
                 times["end"] = now
         return "end" in times and writes.acknowledged[-1][0] > times["end"]
+
     writes.run(is_done)
     ends = [times["signal"], *(end for _, end in writes.acknowledged if end > times["signal"])]
     leader.start()
@@ -284,7 +355,10 @@ def gap_ms(group, signal_number):
 
 def leader_failover(clusters, repetitions):
     rows = []
-    for signal_number, name, gates in ((signal.SIGKILL, "leader_killed_ms", {"p50": 30, "p99": 150}), (signal.SIGTERM, "leader_stopped_ms", {"p99": 50})):
+    for signal_number, name, gates in (
+        (signal.SIGKILL, "leader_killed_ms", {"p50": 30, "p99": 150}),
+        (signal.SIGTERM, "leader_stopped_ms", {"p99": 50}),
+    ):
         results = {g: [] for g in clusters}
         for number in range(repetitions):
             for cluster in clusters if number % ETCD_EVERY == 0 else clusters[:1]:
@@ -316,16 +390,36 @@ def restarts(clusters, repetitions):
 
 def steady(group, minutes):
     """Sends 500 writes per second while all CPUs are busy. The load must not trigger a leader election."""
-    cpu_hogs = [Process(f"busy{n}", ["sh", "-c", "while :; do :; done"], group.folder).start() for n in range(os.cpu_count())]
+    cpu_hogs = [
+        Process(f"busy{n}", ["sh", "-c", "while :; do :; done"], group.folder).start() for n in range(os.cpu_count())
+    ]
     before, until = group.term(), time.monotonic() + minutes * 60
     writes = WriteLoad([m.url for m in group.members], group.write)
     writes.run(lambda: time.monotonic() > until)
     for hog in cpu_hogs:
         hog.stop()
     latencies_ms = [(end - begin) * 1000 for begin, end in writes.acknowledged]
-    return [{"name": f"steady_{minutes:g}_min.{group.name}.leader_changes", "value": group.term() - before, "unit": "", "n": 1, "gate": 0 if group.name == "perun" else None},
-            {"name": f"steady_{minutes:g}_min.{group.name}.writes_s", "value": len(latencies_ms) / minutes / 60, "unit": "1/s", "n": len(latencies_ms)},
-            {"name": f"steady_{minutes:g}_min.{group.name}.commit_ms.p99", "value": quantile(latencies_ms, 0.99), "unit": "ms", "n": len(latencies_ms)}]
+    return [
+        {
+            "name": f"steady_{minutes:g}_min.{group.name}.leader_changes",
+            "value": group.term() - before,
+            "unit": "",
+            "n": 1,
+            "gate": 0 if group.name == "perun" else None,
+        },
+        {
+            "name": f"steady_{minutes:g}_min.{group.name}.writes_s",
+            "value": len(latencies_ms) / minutes / 60,
+            "unit": "1/s",
+            "n": len(latencies_ms),
+        },
+        {
+            "name": f"steady_{minutes:g}_min.{group.name}.commit_ms.p99",
+            "value": quantile(latencies_ms, 0.99),
+            "unit": "ms",
+            "n": len(latencies_ms),
+        },
+    ]
 
 
 def memory(count=10_000, workers=100):
@@ -333,22 +427,33 @@ def memory(count=10_000, workers=100):
     with Cluster(coordinators=1, workers=workers, broker=False) as cluster:
         deploy_groups(cluster, count, lambda g, p: "stream Hot = SensorReading.where(temperature > 50.0)\n")
         assert_all_run(cluster, count)
-        return [{"name": "coordinator_rss_mib", "value": cluster.coordinators[0].process.rss_bytes() / 2**20, "unit": "MiB", "n": count, "gate": 128}]
+        return [
+            {
+                "name": "coordinator_rss_mib",
+                "value": cluster.coordinators[0].process.rss_bytes() / 2**20,
+                "unit": "MiB",
+                "n": count,
+                "gate": 128,
+            }
+        ]
 
 
 def run(quick, minutes=None, only=None):
     clusters, counts = (Perun(), Etcd()), QUICK if quick else COUNTS
-    parts = {"log": lambda: commands(clusters[0].folder, counts["commands_s"]),
-             "commits": lambda: commits(clusters, counts["rounds"]),
-             "failover": lambda: leader_failover(clusters, counts["kills"]),
-             "restart": lambda: restarts(clusters, counts["restarts"]),
-             "steady": lambda: [row for cluster in clusters for row in steady(cluster, minutes or counts["minutes"])],
-             "memory": memory}
+    parts = {
+        "log": lambda: commands(clusters[0].folder, counts["commands_s"]),
+        "commits": lambda: commits(clusters, counts["rounds"]),
+        "failover": lambda: leader_failover(clusters, counts["kills"]),
+        "restart": lambda: restarts(clusters, counts["restarts"]),
+        "steady": lambda: [row for cluster in clusters for row in steady(cluster, minutes or counts["minutes"])],
+        "memory": memory,
+    }
     if unknown := set(only or ()) - set(parts):
         raise SystemExit(f"control: unknown part {', '.join(sorted(unknown))}; choose from {', '.join(parts)}")
 
     def measure(*names):
         return [row for name in names if not only or name in only for row in parts[name]()]
+
     with contextlib.ExitStack() as stack:
         for cluster in clusters:
             stack.callback(cluster.stop)

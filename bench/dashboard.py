@@ -19,6 +19,7 @@ LOSS_SHOWN = """new Promise(done => new MutationObserver(() => document.querySel
 
 class ProfiledPage(Page):
     """A browser page that collects profiler events."""
+
     events, is_complete = [], False
 
     def _record_event(self, message):
@@ -35,7 +36,10 @@ class ProfiledPage(Page):
         self("Tracing.end")
         wait_until(lambda: self.run("1") and self.is_complete, 120, "the profile")
         threads = {(e["pid"], e["tid"]) for e in self.events if e["name"] == "FireAnimationFrame"}
-        return max(e.get("tdur", 0) for e in self.events if e["name"] == "RunTask" and (e["pid"], e["tid"]) in threads) / 1000
+        return (
+            max(e.get("tdur", 0) for e in self.events if e["name"] == "RunTask" and (e["pid"], e["tid"]) in threads)
+            / 1000
+        )
 
 
 def deploy(cluster, count):
@@ -46,12 +50,19 @@ def deploy(cluster, count):
 
 
 def wait_running(cluster):
-    wait_until(lambda: all(placement[1] == "Running" for placement in cluster.placements().values()), 120, "all pipelines to run", every=0.5)
+    wait_until(
+        lambda: all(placement[1] == "Running" for placement in cluster.placements().values()),
+        120,
+        "all pipelines to run",
+        every=0.5,
+    )
 
 
 def wait_for_updates(page, frames=3):
     """Waits until the page has been updated `frames` times."""
-    page.run(f"import('./store.js').then(store => new Promise(done => {{ let n = {frames}; const stop = store.watch(() => --n || done(stop())); }}))")
+    page.run(
+        f"import('./store.js').then(store => new Promise(done => {{ let n = {frames}; const stop = store.watch(() => --n || done(stop())); }}))"
+    )
 
 
 def kill_worker(page, cluster, worker, shown_ms):
@@ -73,8 +84,12 @@ def visit_screens(page):
 def run(quick):
     pipelines, loads, kills = QUICK if quick else (1000, 8, 2)
     timeout_flags = ["--ping-misses", "100"]
-    with Cluster(coordinators=1, workers=4, worker_flags=["--max-pipelines", "1000", *timeout_flags], coordinator_flags=timeout_flags) as cluster, \
-            tempfile.TemporaryDirectory() as directory, ProfiledPage(directory) as page:
+    with Cluster(
+        coordinators=1,
+        workers=4,
+        worker_flags=["--max-pipelines", "1000", *timeout_flags],
+        coordinator_flags=timeout_flags,
+    ) as cluster, tempfile.TemporaryDirectory() as directory, ProfiledPage(directory) as page:
         deploy(cluster, pipelines)
         source = Source(cluster.broker.port, [f"in/{n}" for n in range(pipelines)])
         source.start(200)
@@ -82,12 +97,24 @@ def run(quick):
         painted, shown_ms = [], []
         for n in range(loads):
             page.open(f"{cluster.coordinators[0].url}/ui/?{n}")
-            painted.append(wait_until(lambda n=n: page.run(f"location.search === '?{n}' && {PAINTED}"), 120, "the first paint", every=0.2))
+            painted.append(
+                wait_until(
+                    lambda n=n: page.run(f"location.search === '?{n}' && {PAINTED}"), 120, "the first paint", every=0.2
+                )
+            )
         steady = page.longest_task_ms(lambda: wait_for_updates(page, 8))
-        losses = [page.longest_task_ms(lambda worker=worker: kill_worker(page, cluster, worker, shown_ms)) for worker in cluster.workers[:kills]]
+        losses = [
+            page.longest_task_ms(lambda worker=worker: kill_worker(page, cluster, worker, shown_ms))
+            for worker in cluster.workers[:kills]
+        ]
         screens = page.longest_task_ms(lambda: visit_screens(page))
         size = page.file_bytes()
         source.close()
-    return [row("first_paint_ms.p50", statistics.median(painted), "ms", loads, 1000), row("all_screens_unpacked_kib", size / 1024, "KiB", 1, 300),
-            row("loss_shown_ms.max", max(shown_ms), "ms", kills, 1000), row("longest_task_ms.steady", steady, "ms", pipelines, 50),
-            row("longest_task_ms.loss", max(losses), "ms", pipelines, 50), row("longest_task_ms.other_screens", screens, "ms", pipelines, 50)]
+    return [
+        row("first_paint_ms.p50", statistics.median(painted), "ms", loads, 1000),
+        row("all_screens_unpacked_kib", size / 1024, "KiB", 1, 300),
+        row("loss_shown_ms.max", max(shown_ms), "ms", kills, 1000),
+        row("longest_task_ms.steady", steady, "ms", pipelines, 50),
+        row("longest_task_ms.loss", max(losses), "ms", pipelines, 50),
+        row("longest_task_ms.other_screens", screens, "ms", pipelines, 50),
+    ]

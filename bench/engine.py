@@ -17,41 +17,83 @@ HEAD = 'connector Mq = mqtt(host: "localhost")\n'
 
 
 def flat_event(rng, n):
-    return ('{"event_type":"SensorReading","sensor_id":"sensor-%04d","temperature":%.2f,"humidity":%.1f,"pressure":%.2f,"battery":%d,"active":%s,'
-            '"timestamp":%d}' % (rng.randrange(10000), rng.uniform(0, 100), rng.uniform(20, 90), rng.uniform(950, 1050), rng.randrange(101),
-                                 rng.choice(("true", "false")), 1767225600000 + n))
+    return (
+        '{"event_type":"SensorReading","sensor_id":"sensor-%04d","temperature":%.2f,"humidity":%.1f,"pressure":%.2f,"battery":%d,"active":%s,'
+        '"timestamp":%d}'
+        % (
+            rng.randrange(10000),
+            rng.uniform(0, 100),
+            rng.uniform(20, 90),
+            rng.uniform(950, 1050),
+            rng.randrange(101),
+            rng.choice(("true", "false")),
+            1767225600000 + n,
+        )
+    )
 
 
 def large_event(rng, n):
     fields = ",".join('"channel_%02d":%.2f' % (i, rng.uniform(0, 1000)) for i in range(36))
     note = "".join(rng.choice("abcdefghij klmnop") for _ in range(180))
-    return ('{"event_type":"SensorReading","sensor_id":"sensor-%04d","note":"%s",%s,"temperature":%.2f,"timestamp":%d}'
-            % (rng.randrange(10000), note, fields, rng.uniform(0, 100), 1767225600000 + n))
+    return (
+        '{"event_type":"SensorReading","sensor_id":"sensor-%04d","note":"%s",%s,"temperature":%.2f,"timestamp":%d}'
+        % (rng.randrange(10000), note, fields, rng.uniform(0, 100), 1767225600000 + n)
+    )
 
 
 def nested_event(rng, n):
-    return ('{"event_type":"SensorReading","device":{"id":"sensor-%04d","site":"hall-%d"},"reading":{"temperature":%.2f,"humidity":%.1f},"timestamp":%d}'
-            % (rng.randrange(10000), rng.randrange(10), rng.uniform(0, 100), rng.uniform(20, 90), 1767225600000 + n))
+    return (
+        '{"event_type":"SensorReading","device":{"id":"sensor-%04d","site":"hall-%d"},"reading":{"temperature":%.2f,"humidity":%.1f},"timestamp":%d}'
+        % (rng.randrange(10000), rng.randrange(10), rng.uniform(0, 100), rng.uniform(20, 90), 1767225600000 + n)
+    )
 
 
 def string_event(rng, n):
-    return ('{"event_type":"SensorReading","sensor_id":"value-%05d","temperature":%.2f,"status":"%s","pressure":%.2f,"battery":%d,"active":true,'
-            '"timestamp":%d}' % (rng.randrange(10), rng.uniform(0, 100), rng.choice(("active", "failed")), rng.uniform(950, 1050), rng.randrange(101),
-                                 1767225600000 + n))
+    return (
+        '{"event_type":"SensorReading","sensor_id":"value-%05d","temperature":%.2f,"status":"%s","pressure":%.2f,"battery":%d,"active":true,'
+        '"timestamp":%d}'
+        % (
+            rng.randrange(10),
+            rng.uniform(0, 100),
+            rng.choice(("active", "failed")),
+            rng.uniform(950, 1050),
+            rng.randrange(101),
+            1767225600000 + n,
+        )
+    )
 
 
 def source(condition, build=""):
     return HEAD + f'stream Hot = SensorReading.from(Mq, topic: "in/#").where({condition}){build}.to(Mq, topic: "hot")\n'
 
 
-TEN_STREAMS = HEAD + "".join(f'stream S{i} = SensorReading.from(Mq, topic: "in/#").where({c}).to(Mq, topic: "hot/{i}")\n' for i, c in enumerate((
-    "temperature > 50.0", "temperature > 95.0", "humidity < 25.0", "pressure > 1040.0", "battery < 10", "temperature < 5.0 and active", "humidity > 88.0",
-    "pressure < 955.0", "battery == 50", "temperature > 90.0 and humidity > 80.0")))
+TEN_STREAMS = HEAD + "".join(
+    f'stream S{i} = SensorReading.from(Mq, topic: "in/#").where({c}).to(Mq, topic: "hot/{i}")\n'
+    for i, c in enumerate(
+        (
+            "temperature > 50.0",
+            "temperature > 95.0",
+            "humidity < 25.0",
+            "pressure > 1040.0",
+            "battery < 10",
+            "temperature < 5.0 and active",
+            "humidity > 88.0",
+            "pressure < 955.0",
+            "battery == 50",
+            "temperature > 90.0 and humidity > 80.0",
+        )
+    )
+)
 
 # Maps each name to (event generator, program, limit in ns, equivalent filter for cJSON and simdjson).
 WORKLOADS = {
     "F": (flat_event, source("temperature > 50.0"), 100, ("temperature", "above", "50")),
-    "F-emit": (flat_event, source("temperature > 50.0", ".emit(sensor: sensor_id, temperature: temperature, pressure: pressure)"), 250, None),
+    "F-emit": (
+        flat_event,
+        source("temperature > 50.0", ".emit(sensor: sensor_id, temperature: temperature, pressure: pressure)"),
+        250,
+        None,
+    ),
     "F-10": (flat_event, TEN_STREAMS, None, None),
     "F-1K": (large_event, source("temperature > 50.0"), 250, ("temperature", "above", "50")),
     "F-nested": (nested_event, source("reading.temperature > 50.0"), None, ("reading.temperature", "above", "50")),
@@ -65,8 +107,27 @@ def row(name, value, unit, n, gate=None):
 
 def build():
     OUT.mkdir(parents=True, exist_ok=True)
-    subprocess.run(["cmake", "--build", "build/release", "--target", "bench_engine"], cwd=ROOT, check=True, stdout=subprocess.DEVNULL)
-    subprocess.run(["g++", "-std=c++17", "-O3", "-shared", "-fPIC", str(ROOT / "bench/engine_peers.cpp"), "-o", str(PEERS), "-lsimdjson", "-lcjson"], check=True)
+    subprocess.run(
+        ["cmake", "--build", "build/release", "--target", "bench_engine"],
+        cwd=ROOT,
+        check=True,
+        stdout=subprocess.DEVNULL,
+    )
+    subprocess.run(
+        [
+            "g++",
+            "-std=c++17",
+            "-O3",
+            "-shared",
+            "-fPIC",
+            str(ROOT / "bench/engine_peers.cpp"),
+            "-o",
+            str(PEERS),
+            "-lsimdjson",
+            "-lcjson",
+        ],
+        check=True,
+    )
 
 
 def write(name, count):
@@ -83,8 +144,19 @@ def write(name, count):
 
 def measure(program, events, count, rounds, *extra_args):
     """Runs bench_engine and returns its results. The `peers` argument adds results for simdjson and cJSON."""
-    result = subprocess.run([str(ROOT / "build/release/bench_engine"), str(program), str(events), str(count), str(rounds), *map(str, extra_args)],
-                          capture_output=True, text=True, check=True)
+    result = subprocess.run(
+        [
+            str(ROOT / "build/release/bench_engine"),
+            str(program),
+            str(events),
+            str(count),
+            str(rounds),
+            *map(str, extra_args),
+        ],
+        capture_output=True,
+        text=True,
+        check=True,
+    )
     ours, *peers = map(json.loads, result.stdout.splitlines())
     return {**ours, **{peer["name"]: peer for peer in peers}}
 
@@ -93,8 +165,21 @@ def instructions(program, events):
     """Returns the instruction count per event. Subtracting a shorter run cancels out the startup cost."""
     totals = []
     for count in (2000, 6000):
-        result = subprocess.run(["valgrind", "--tool=callgrind", "--callgrind-out-file=/dev/null", str(ROOT / "build/release/bench_engine"), str(program),
-                               str(events), str(count), "1"], capture_output=True, text=True, check=True)
+        result = subprocess.run(
+            [
+                "valgrind",
+                "--tool=callgrind",
+                "--callgrind-out-file=/dev/null",
+                str(ROOT / "build/release/bench_engine"),
+                str(program),
+                str(events),
+                str(count),
+                "1",
+            ],
+            capture_output=True,
+            text=True,
+            check=True,
+        )
         totals.append(int(re.search(r"Collected : (\d+)", result.stderr).group(1)))
     return (totals[1] - totals[0]) / 4000
 
@@ -103,17 +188,29 @@ def workload(name, count, rounds):
     events, program = write(name, count)
     _, _, gate, peer_filter = WORKLOADS[name]
     ours = measure(program, events, count, rounds, *(("peers", PEERS, *peer_filter) if peer_filter is not None else ()))
-    rows = [row(f"{name}.ns_per_event", ours["best"], "ns", rounds, gate), row(f"{name}.ns_per_event_p50", ours["p50"], "ns", rounds),
-            row(f"{name}.events_per_s", 1e9 / ours["best"], "1/s", rounds), row(f"{name}.peak_memory_kib", ours["peak_kib"], "KiB", 1),
-            row(f"{name}.instructions_per_event", instructions(program, events), "", 4000)]
+    rows = [
+        row(f"{name}.ns_per_event", ours["best"], "ns", rounds, gate),
+        row(f"{name}.ns_per_event_p50", ours["p50"], "ns", rounds),
+        row(f"{name}.events_per_s", 1e9 / ours["best"], "1/s", rounds),
+        row(f"{name}.peak_memory_kib", ours["peak_kib"], "KiB", 1),
+        row(f"{name}.instructions_per_event", instructions(program, events), "", 4000),
+    ]
     if peer_filter is None:
         return rows
     assert ours["simdjson"]["outputs"] == ours["cjson"]["outputs"] == ours["outputs"], (name, ours)
     for peer, ratio_max in (("simdjson", 1.5), ("cjson", 0.2)):
         peer_result = ours[peer]
-        rows += [row(f"{name}.{peer}_ns_per_event", peer_result["best"], "ns", peer_result["slices"]),
-                 row(f"{name}.ratio_{peer}", peer_result["ratio"], "x", peer_result["slices"], ratio_max if name == "F" else None),
-                 row(f"{name}.ratio_{peer}_p90", peer_result["ratio_p90"], "x", peer_result["slices"])]
+        rows += [
+            row(f"{name}.{peer}_ns_per_event", peer_result["best"], "ns", peer_result["slices"]),
+            row(
+                f"{name}.ratio_{peer}",
+                peer_result["ratio"],
+                "x",
+                peer_result["slices"],
+                ratio_max if name == "F" else None,
+            ),
+            row(f"{name}.ratio_{peer}_p90", peer_result["ratio_p90"], "x", peer_result["slices"]),
+        ]
     return rows
 
 
@@ -124,13 +221,20 @@ def simulate(count, repetitions):
     for _ in range(repetitions):
         started, used = time.monotonic(), resource.getrusage(resource.RUSAGE_CHILDREN)
         with open(OUT / "simulate.out", "wb") as out:
-            subprocess.run([str(PERUN), "simulate", "-p", str(OUT / "F.vpl"), "-e", str(OUT / "F.ndjson")], stdout=out,
-                           stderr=subprocess.DEVNULL, check=True)
+            subprocess.run(
+                [str(PERUN), "simulate", "-p", str(OUT / "F.vpl"), "-e", str(OUT / "F.ndjson")],
+                stdout=out,
+                stderr=subprocess.DEVNULL,
+                check=True,
+            )
         rates.append(count / (time.monotonic() - started) / 1e6)
         now = resource.getrusage(resource.RUSAGE_CHILDREN)
         costs.append((now.ru_utime - used.ru_utime + now.ru_stime - used.ru_stime) / count * 1e9)
-    return [row("simulate.million_events_per_s_whole_process", max(rates), "M/s", repetitions), row("simulate.ns_per_event", 1000 / max(rates), "ns", repetitions),
-            row("simulate.cpu_ns_per_event", min(costs), "ns", repetitions, 334)]
+    return [
+        row("simulate.million_events_per_s_whole_process", max(rates), "M/s", repetitions),
+        row("simulate.ns_per_event", 1000 / max(rates), "ns", repetitions),
+        row("simulate.cpu_ns_per_event", min(costs), "ns", repetitions, 334),
+    ]
 
 
 def predicates(rounds):
@@ -142,8 +246,11 @@ def predicates(rounds):
         few = measure(program, OUT / f"{events}.ndjson", 20000, rounds, 100, kind)
         many = measure(program, OUT / f"{events}.ndjson", 20000, rounds, 10000, kind)
         assert few["outputs"] == many["outputs"], (few, many)
-        rows += [row(f"predicates_{kind}.100_ns_per_event", few["best"], "ns", rounds), row(f"predicates_{kind}.10000_ns_per_event", many["best"], "ns", rounds),
-                 row(f"predicates_{kind}.ratio", many["best"] / few["best"], "x", rounds, 3)]
+        rows += [
+            row(f"predicates_{kind}.100_ns_per_event", few["best"], "ns", rounds),
+            row(f"predicates_{kind}.10000_ns_per_event", many["best"], "ns", rounds),
+            row(f"predicates_{kind}.ratio", many["best"] / few["best"], "x", rounds, 3),
+        ]
     return rows
 
 

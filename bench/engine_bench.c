@@ -69,19 +69,21 @@ static void clone_stream(struct program *program, uint32_t count, bool is_string
     struct predicate *predicates = mem_zalloc_array(count, sizeof *predicates);
     struct constant *constants = mem_zalloc_array(count, sizeof *constants);
     struct program_feed *feeds = mem_zalloc_array(count, sizeof *feeds);
-    INVARIANT(program->streams_count == 1 && program->predicates_count == 1 && program->streams[0].operators_count <= 2);
+    INVARIANT(program->streams_count == 1 && program->predicates_count == 1 &&
+              program->streams[0].operators_count <= 2);
     for (uint32_t i = 0; i < count; i++) {
         char *name = mem_alloc(32);
         int length = snprintf(name, 32, "value-%05u", i);
-        constants[i] = is_string ? (struct constant){ .kind = CONSTANT_STRING, .string = text_slice(name, (size_t)length) }
-                               : (struct constant){ .kind = CONSTANT_FLOAT, .number = i < 10 ? 99.0 + i / 100.0 : 200.0 + i };
+        constants[i] = is_string
+                           ? (struct constant){.kind = CONSTANT_STRING, .string = text_slice(name, (size_t)length)}
+                           : (struct constant){.kind = CONSTANT_FLOAT, .number = i < 10 ? 99.0 + i / 100.0 : 200.0 + i};
         predicates[i] = program->predicates[0];
         predicates[i].constant = i;
         streams[i] = program->streams[0];
         memcpy(&operators[2 * i], streams[i].operators, streams[i].operators_count * sizeof *operators);
         operators[2 * i].predicate = i;
         streams[i].operators = &operators[2 * i];
-        feeds[i] = (struct program_feed){ .stream = i };
+        feeds[i] = (struct program_feed){.stream = i};
     }
     struct program_type *type = (struct program_type *)(uintptr_t)&program->types[0];
     type->feeds = feeds;
@@ -96,9 +98,9 @@ static void clone_stream(struct program *program, uint32_t count, bool is_string
 
 static void load(struct bench *b, const char *path, uint32_t predicates, const char *kind)
 {
-    struct diag_list why = { 0 };
-    struct vpl_options options = { .mode = VPL_SIMULATE };
-    struct pipeline_options pipeline = { .on_output = on_output, .self = b };
+    struct diag_list why = {0};
+    struct vpl_options options = {.mode = VPL_SIMULATE};
+    struct pipeline_options pipeline = {.on_output = on_output, .self = b};
     if (vpl_compile(&b->program, read_all(path), &options, &why) != 0) {
         fprintf(stderr, "%s:%u: %s\n", path, why.items[0].line, why.items[0].message);
         exit(1);
@@ -166,7 +168,8 @@ static struct peers open_peers(char **args)
     return peers;
 }
 
-static double run_peer(const struct bench *b, const struct peers *peers, int is_cjson, uint32_t first, uint64_t *matches)
+static double run_peer(const struct bench *b, const struct peers *peers, int is_cjson, uint32_t first,
+                       uint64_t *matches)
 {
     uint64_t start_ns = clock_monotonic_ns();
     *matches += peers->run(peers->self, is_cjson, &b->lines[first], SLICE_EVENTS);
@@ -192,7 +195,8 @@ static unsigned warm_cache(const struct bench *b, uint32_t first)
 static void compare_with_peer(struct bench *b, const struct peers *peers, const char *name, int is_cjson)
 {
     uint32_t slices = b->lines_count / SLICE_EVENTS;
-    double *ns = mem_zalloc_array(slices + 1, sizeof *ns), *ratios = mem_zalloc_array(slices + 1, sizeof *ratios), engine_ns = 0;
+    double *ns = mem_zalloc_array(slices + 1, sizeof *ns), *ratios = mem_zalloc_array(slices + 1, sizeof *ratios),
+           engine_ns = 0;
     uint64_t matches = 0;
     unsigned sum = 0;
     b->outputs = 0;
@@ -206,8 +210,10 @@ static void compare_with_peer(struct bench *b, const struct peers *peers, const 
     INVARIANT(matches == b->outputs && sum != 0);
     qsort(ns, slices, sizeof *ns, compare_doubles);
     qsort(ratios, slices, sizeof *ratios, compare_doubles);
-    printf("{\"name\":\"%s\",\"best\":%.3f,\"p50\":%.3f,\"ratio\":%.4f,\"ratio_p10\":%.4f,\"ratio_p90\":%.4f,\"slices\":%u,\"outputs\":%" PRIu64 "}\n",
-           name, ns[0], ns[slices / 2], ratios[slices / 2], ratios[slices / 10], ratios[slices * 9 / 10], slices, matches);
+    printf("{\"name\":\"%s\",\"best\":%.3f,\"p50\":%.3f,\"ratio\":%.4f,\"ratio_p10\":%.4f,\"ratio_p90\":%.4f,"
+           "\"slices\":%u,\"outputs\":%" PRIu64 "}\n",
+           name, ns[0], ns[slices / 2], ratios[slices / 2], ratios[slices / 10], ratios[slices * 9 / 10], slices,
+           matches);
 }
 
 /* Returns the peak resident memory in KiB. getrusage(2) is unsuitable because its peak includes the memory used before
@@ -229,10 +235,11 @@ static double peak_kib(void)
 int main(int argc, char **argv)
 {
     if (argc < 5) {
-        fprintf(stderr, "usage: engine_bench PROGRAM EVENTS COUNT ROUNDS [STREAMS number|text | peers LIBRARY PATH above|equal OPERAND]\n");
+        fprintf(stderr, "usage: engine_bench PROGRAM EVENTS COUNT ROUNDS [STREAMS number|text | peers LIBRARY PATH "
+                        "above|equal OPERAND]\n");
         return 2;
     }
-    struct bench b = { 0 };
+    struct bench b = {0};
     uint32_t rounds = (uint32_t)strtoul(argv[4], NULL, 10);
     double *ns = mem_zalloc_array(rounds + 1, sizeof *ns), *bests;
     read_lines(&b, read_all(argv[2]), (uint32_t)strtoul(argv[3], NULL, 10));
@@ -243,8 +250,8 @@ int main(int argc, char **argv)
     load(&b, argv[1], has_streams ? (uint32_t)strtoul(argv[5], NULL, 10) : 0, has_streams ? argv[6] : "number");
     for (uint32_t i = 0; i < rounds; i++) ns[i] = run_round(&b, bests);
     qsort(ns, rounds, sizeof *ns, compare_doubles);
-    printf("{\"best\":%.3f,\"p50\":%.3f,\"events\":%u,\"outputs\":%" PRIu64 ",\"peak_kib\":%.0f}\n", best_ns_per_event(&b, bests), ns[rounds / 2], b.lines_count,
-           b.outputs / rounds, peak_kib() - input_kib);
+    printf("{\"best\":%.3f,\"p50\":%.3f,\"events\":%u,\"outputs\":%" PRIu64 ",\"peak_kib\":%.0f}\n",
+           best_ns_per_event(&b, bests), ns[rounds / 2], b.lines_count, b.outputs / rounds, peak_kib() - input_kib);
     if (has_peers) {
         struct peers peers = open_peers(argv + 6);
         compare_with_peer(&b, &peers, "simdjson", 0);

@@ -11,7 +11,8 @@
 #include <cjson/cJSON.h>
 #include <simdjson.h>
 
-namespace {
+namespace
+{
 struct Line { // Must have the same layout as struct text.
     const char *data;
     size_t length;
@@ -19,8 +20,14 @@ struct Line { // Must have the same layout as struct text.
 struct Lines {
     const Line *first;
     size_t count;
-    const Line *begin() const { return first; }
-    const Line *end() const { return first + count; }
+    const Line *begin() const
+    {
+        return first;
+    }
+    const Line *end() const
+    {
+        return first + count;
+    }
 };
 struct Totals {
     size_t matches = 0, bytes = 0;
@@ -38,7 +45,8 @@ Totals run_cjson(const Lines &lines, const Filter &filter)
         cJSON *tree = cJSON_ParseWithLength(line.data, line.length);
         const cJSON *at = tree;
         for (const std::string &name : filter.path) at = cJSON_GetObjectItemCaseSensitive(at, name.c_str());
-        bool is_match = filter.equal.empty() ? cJSON_IsNumber(at) && at->valuedouble > filter.above : cJSON_IsString(at) && filter.equal == at->valuestring;
+        bool is_match = filter.equal.empty() ? cJSON_IsNumber(at) && at->valuedouble > filter.above
+                                             : cJSON_IsString(at) && filter.equal == at->valuestring;
         if (is_match) totals.matches++, totals.bytes += line.length;
         cJSON_Delete(tree);
     }
@@ -66,7 +74,8 @@ Totals run_simdjson(simdjson::ondemand::parser &parser, const Lines &lines, cons
         if (parser.iterate(view).get(document) != simdjson::SUCCESS) continue;
         if (document.find_field_unordered(filter.path[0]).get(value) != simdjson::SUCCESS) continue;
         bool is_found = true;
-        for (size_t i = 1; i < filter.path.size() && is_found; i++) is_found = value.find_field_unordered(filter.path[i]).get(value) == simdjson::SUCCESS;
+        for (size_t i = 1; i < filter.path.size() && is_found; i++)
+            is_found = value.find_field_unordered(filter.path[i]).get(value) == simdjson::SUCCESS;
         if (is_found && matches(value, filter)) totals.matches++, totals.bytes += line.length;
     }
     return totals;
@@ -76,7 +85,7 @@ struct Peers {
     Filter filter;
     simdjson::ondemand::parser parser;
 };
-}
+} // namespace
 
 // Entry points for engine_bench.c. The last line must be followed by SIMDJSON_PADDING readable bytes.
 extern "C" {
@@ -84,16 +93,19 @@ void *peers_open(const char *path, const char *comparison, const char *operand)
 {
     auto *peers = new Peers;
     std::string names(path);
-    for (char *name = std::strtok(names.data(), "."); name != nullptr; name = std::strtok(nullptr, ".")) peers->filter.path.push_back(name);
-    if (std::strcmp(comparison, "equal") == 0) peers->filter.equal = operand;
-    else peers->filter.above = std::atof(operand);
+    for (char *name = std::strtok(names.data(), "."); name != nullptr; name = std::strtok(nullptr, "."))
+        peers->filter.path.push_back(name);
+    if (std::strcmp(comparison, "equal") == 0)
+        peers->filter.equal = operand;
+    else
+        peers->filter.above = std::atof(operand);
     return peers;
 }
 
 size_t peers_run(void *peers, int is_cjson, const Line *lines, size_t count)
 {
     auto *p = static_cast<Peers *>(peers);
-    Lines all{ lines, count };
+    Lines all{lines, count};
     return is_cjson ? run_cjson(all, p->filter).matches : run_simdjson(p->parser, all, p->filter).matches;
 }
 }

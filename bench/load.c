@@ -80,13 +80,15 @@ static void print_status(const char *line)
 }
 static void append_record(struct load *l, enum record_kind kind, uint32_t seq, uint32_t topic, uint8_t flags)
 {
-    struct record record = { .ns = clock_monotonic_ns(), .seq = seq, .topic = (uint16_t)topic, .kind = (uint8_t)kind, .flags = flags };
+    struct record record = {
+        .ns = clock_monotonic_ns(), .seq = seq, .topic = (uint16_t)topic, .kind = (uint8_t)kind, .flags = flags};
     bytes_buffer_append(&l->records, &record, sizeof record);
 }
 static void write_records(struct load *l)
 {
     if (l->records.length == 0) return;
-    if (write(l->ledger, l->records.data, l->records.length) != (ssize_t)l->records.length) die("cannot write the ledger");
+    if (write(l->ledger, l->records.data, l->records.length) != (ssize_t)l->records.length)
+        die("cannot write the ledger");
     l->records.length = 0;
 }
 
@@ -102,7 +104,7 @@ static void link_drop(struct link *link)
 }
 static void link_connect(struct load *l, struct link *link)
 {
-    struct sockaddr_in address = { .sin_family = AF_INET, .sin_port = htons((uint16_t)l->port) };
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_port = htons((uint16_t)l->port)};
     if (clock_monotonic_ns() < link->retry_ns) return;
     if (inet_pton(AF_INET, l->host, &address.sin_addr) != 1) die("--host must be a numeric IPv4 address");
     link->fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
@@ -116,7 +118,7 @@ static void link_connect(struct load *l, struct link *link)
     (void)fcntl(link->fd, F_SETFL, O_NONBLOCK);
     char id[64];
     (void)snprintf(id, sizeof id, "drill-%s", link->name);
-    mqtt_connect_write(&link->out, &(struct mqtt_connect){ .client_id = id, .keepalive_s = 60 });
+    mqtt_connect_write(&link->out, &(struct mqtt_connect){.client_id = id, .keepalive_s = 60});
 }
 /* Sends buffered data. A send error does not close the connection, because packets from a killed broker may still be
  * waiting to be read. */
@@ -146,11 +148,16 @@ static void publish_seq(struct load *l, uint32_t seq, uint16_t id, bool is_dupli
     char topic[128], payload[PAYLOAD_BYTES_MAX];
     uint32_t number = seq % l->topics;
     int topic_bytes = snprintf(topic, sizeof topic, "%s%u", l->in, number);
-    int payload_bytes = snprintf(payload, sizeof payload, "{\"event_type\":\"SensorReading\",\"seq\":%u,\"n\":%u,\"sensor\":\"s%u\",\"temperature\":%s}", seq,
-                                 seq / l->topics, seq % 97, is_hot(l, seq) ? "75.5" : "20.5");
+    int payload_bytes =
+        snprintf(payload, sizeof payload,
+                 "{\"event_type\":\"SensorReading\",\"seq\":%u,\"n\":%u,\"sensor\":\"s%u\",\"temperature\":%s}", seq,
+                 seq / l->topics, seq % 97, is_hot(l, seq) ? "75.5" : "20.5");
     payload_bytes = pad(payload, payload_bytes, (int)l->payload_bytes);
-    struct mqtt_publish publish = { .topic = { .data = topic, .length = (size_t)topic_bytes }, .payload = bytes_of(payload, (size_t)payload_bytes),
-                                    .id = id, .qos = id == 0 ? 0 : 1, .is_duplicate = is_duplicate };
+    struct mqtt_publish publish = {.topic = {.data = topic, .length = (size_t)topic_bytes},
+                                   .payload = bytes_of(payload, (size_t)payload_bytes),
+                                   .id = id,
+                                   .qos = id == 0 ? 0 : 1,
+                                   .is_duplicate = is_duplicate};
     mqtt_publish_write(&l->source.out, &publish, false);
     append_record(l, is_duplicate ? RECORD_RESENT : RECORD_SENT, seq, number, 0);
 }
@@ -184,12 +191,14 @@ static void publish_due(struct load *l)
 static struct timespec wait_time(const struct load *l)
 {
     uint64_t wait_ns = 1000000;
-    if (l->is_stopping) wait_ns = 20000000;
+    if (l->is_stopping)
+        wait_ns = 20000000;
     else if (l->rate > 0) {
-        uint64_t due_ns = l->start_ns + (uint64_t)(l->seq + 1 - l->due_base) * 1000000000u / l->rate + 1, now_ns = clock_monotonic_ns();
+        uint64_t due_ns = l->start_ns + (uint64_t)(l->seq + 1 - l->due_base) * 1000000000u / l->rate + 1,
+                 now_ns = clock_monotonic_ns();
         if (due_ns > now_ns && due_ns - now_ns < wait_ns) wait_ns = due_ns - now_ns;
     }
-    return (struct timespec){ .tv_nsec = (long)wait_ns };
+    return (struct timespec){.tv_nsec = (long)wait_ns};
 }
 static int compare_seq(const void *a, const void *b)
 {
@@ -199,7 +208,7 @@ static int compare_seq(const void *a, const void *b)
 /* Resends all unacknowledged events in their original order, with the DUP flag set. */
 static void resend_unacked(struct load *l)
 {
-    uint32_t (*waiting)[2] = mem_zalloc_array(l->window + 1, sizeof *waiting), count = 0;
+    uint32_t(*waiting)[2] = mem_zalloc_array(l->window + 1, sizeof *waiting), count = 0;
     for (uint32_t id = 1; id <= l->window; id++) {
         if (l->unacked[id] == 0) continue;
         waiting[count][0] = l->unacked[id] - 1;
@@ -231,7 +240,10 @@ static void on_connack(struct load *l, struct link *link)
     }
     char filter[128];
     (void)snprintf(filter, sizeof filter, "%s+", l->out);
-    mqtt_subscribe_write(&link->out, &(struct mqtt_subscribe){ .id = 65535, .filters = &(struct mqtt_filter){ filter, (uint8_t)l->qos }, .count = 1 }, false);
+    mqtt_subscribe_write(
+        &link->out,
+        &(struct mqtt_subscribe){.id = 65535, .filters = &(struct mqtt_filter){filter, (uint8_t)l->qos}, .count = 1},
+        false);
 }
 static uint32_t parse_number_after(struct bytes payload, const char *key)
 {
@@ -245,7 +257,9 @@ static uint32_t parse_number_after(struct bytes payload, const char *key)
 static void on_publish(struct load *l, const struct mqtt_publish *publish)
 {
     size_t prefix = strlen(l->out);
-    uint32_t topic = publish->topic.length > prefix ? parse_number_after(bytes_of(publish->topic.data, publish->topic.length), l->out) : UINT16_MAX;
+    uint32_t topic = publish->topic.length > prefix
+                         ? parse_number_after(bytes_of(publish->topic.data, publish->topic.length), l->out)
+                         : UINT16_MAX;
     append_record(l, RECORD_RECEIVED, parse_number_after(publish->payload, "\"seq\":"), topic, publish->is_duplicate);
     l->received++;
     if (publish->qos > 0) mqtt_ack_write(&l->sink.out, MQTT_PUBACK, publish->id);
@@ -336,9 +350,9 @@ static void report_stopped(struct load *l)
 /* ---- Main loop ---- */
 static void run(struct load *l)
 {
-    struct link *links[] = { &l->source, &l->sink };
+    struct link *links[] = {&l->source, &l->sink};
     while (!l->should_exit) {
-        struct pollfd polled[3] = { { .fd = STDIN_FILENO, .events = POLLIN } };
+        struct pollfd polled[3] = {{.fd = STDIN_FILENO, .events = POLLIN}};
         publish_due(l);
         for (size_t i = 0; i < 2; i++) {
             if (links[i]->fd < 0) link_connect(l, links[i]);
@@ -367,26 +381,46 @@ static void read_options(struct load *l, int argc, char **argv)
 {
     for (int i = 1; i + 1 < argc; i += 2) {
         const char *name = argv[i], *value = argv[i + 1];
-        if (strcmp(name, "--port") == 0) l->port = parse_number(value);
-        else if (strcmp(name, "--host") == 0) l->host = value;
-        else if (strcmp(name, "--ledger") == 0) l->ledger_path = value;
-        else if (strcmp(name, "--topics") == 0) l->topics = parse_number(value);
-        else if (strcmp(name, "--rate") == 0) l->rate = parse_number(value);
-        else if (strcmp(name, "--in") == 0) l->in = value;
-        else if (strcmp(name, "--out") == 0) l->out = value;
-        else if (strcmp(name, "--window") == 0) l->window = parse_number(value);
-        else if (strcmp(name, "--qos") == 0) l->qos = parse_number(value);
-        else if (strcmp(name, "--ahead") == 0) l->ahead = parse_number(value);
-        else if (strcmp(name, "--payload") == 0) l->payload_bytes = parse_number(value);
-        else die(name);
+        if (strcmp(name, "--port") == 0)
+            l->port = parse_number(value);
+        else if (strcmp(name, "--host") == 0)
+            l->host = value;
+        else if (strcmp(name, "--ledger") == 0)
+            l->ledger_path = value;
+        else if (strcmp(name, "--topics") == 0)
+            l->topics = parse_number(value);
+        else if (strcmp(name, "--rate") == 0)
+            l->rate = parse_number(value);
+        else if (strcmp(name, "--in") == 0)
+            l->in = value;
+        else if (strcmp(name, "--out") == 0)
+            l->out = value;
+        else if (strcmp(name, "--window") == 0)
+            l->window = parse_number(value);
+        else if (strcmp(name, "--qos") == 0)
+            l->qos = parse_number(value);
+        else if (strcmp(name, "--ahead") == 0)
+            l->ahead = parse_number(value);
+        else if (strcmp(name, "--payload") == 0)
+            l->payload_bytes = parse_number(value);
+        else
+            die(name);
     }
-    if (l->port == 0 || l->ledger_path == NULL || l->topics == 0 || l->window == 0 || l->window > WINDOW_MAX || l->qos > 1 ||
-        l->payload_bytes > PAYLOAD_BYTES_MAX) die("missing or invalid option (see the usage in bench/load.c)");
+    if (l->port == 0 || l->ledger_path == NULL || l->topics == 0 || l->window == 0 || l->window > WINDOW_MAX ||
+        l->qos > 1 || l->payload_bytes > PAYLOAD_BYTES_MAX)
+        die("missing or invalid option (see the usage in bench/load.c)");
 }
 int main(int argc, char **argv)
 {
-    struct load l = { .host = "127.0.0.1", .in = "in/", .out = "out/", .topics = 4, .rate = 0, .window = 1000, .qos = 1,
-                      .source = { .name = "source", .fd = -1 }, .sink = { .name = "sink", .fd = -1 } };
+    struct load l = {.host = "127.0.0.1",
+                     .in = "in/",
+                     .out = "out/",
+                     .topics = 4,
+                     .rate = 0,
+                     .window = 1000,
+                     .qos = 1,
+                     .source = {.name = "source", .fd = -1},
+                     .sink = {.name = "sink", .fd = -1}};
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
     (void)prctl(PR_SET_TIMERSLACK, 20000UL);
     read_options(&l, argc, argv);

@@ -98,8 +98,12 @@ static void on_change(void *arg)
     (void)arg;
     struct replog_status status;
     replog_status(self.log, &status);
-    struct report report = { .id = status.id, .leader_id = status.leader_id, .role = status.role, .term = status.term,
-                             .at_ns = clock_monotonic_ns(), .applied = self.applied };
+    struct report report = {.id = status.id,
+                            .leader_id = status.leader_id,
+                            .role = status.role,
+                            .term = status.term,
+                            .at_ns = clock_monotonic_ns(),
+                            .applied = self.applied};
     if (write(self.fd, &report, sizeof report) != sizeof report) _exit(3);
 }
 
@@ -118,7 +122,7 @@ static void on_done(void *arg, int status, uint64_t index, int result)
 
 static void propose(unsigned count)
 {
-    static const uint8_t command[256] = { 1 };
+    static const uint8_t command[256] = {1};
     for (unsigned i = 0; i < count; i++) {
         if (replog_propose(self.log, bytes_of(command, sizeof command), 5000, on_done, NULL) != 0) return;
         self.in_flight++;
@@ -143,17 +147,26 @@ static void node_run(const struct bench *bench, uint32_t id)
     const struct settings *s = &bench->settings;
     char addresses[NODES][32], directory[96];
     struct replog_peer peers[NODES];
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     for (uint32_t i = 0; i < NODES; i++) {
         (void)snprintf(addresses[i], sizeof addresses[i], "127.0.0.1:%u", s->port + i);
-        peers[i] = (struct replog_peer){ .id = i + 1, .address = addresses[i] };
+        peers[i] = (struct replog_peer){.id = i + 1, .address = addresses[i]};
     }
     (void)snprintf(directory, sizeof directory, "%s/n%u", bench->root, id);
     struct replog_options options = {
-        .id = id, .peers = peers, .peers_count = NODES, .bind = addresses[id - 1], .keys = &(struct replog_key){ .name = "bench" },
-        .keys_count = 1, .directory = directory,
-        .heartbeat_ms = s->heartbeat_ms, .election_ms = s->election_ms, .seed = rng_seed_from_system(),
-        .machine = { .apply = apply, .snapshot = snapshot, .restore = restore }, .on_change = on_change, .on_fatal = on_fatal,
+        .id = id,
+        .peers = peers,
+        .peers_count = NODES,
+        .bind = addresses[id - 1],
+        .keys = &(struct replog_key){.name = "bench"},
+        .keys_count = 1,
+        .directory = directory,
+        .heartbeat_ms = s->heartbeat_ms,
+        .election_ms = s->election_ms,
+        .seed = rng_seed_from_system(),
+        .machine = {.apply = apply, .snapshot = snapshot, .restore = restore},
+        .on_change = on_change,
+        .on_fatal = on_fatal,
     };
     self.fd = bench->pipe[1];
     self.settings = s;
@@ -175,7 +188,7 @@ static void node_run(const struct bench *bench, uint32_t id)
 static void node_start(struct bench *bench, uint32_t id)
 {
     struct node *node = &bench->nodes[id - 1];
-    node->last = (struct report){ 0 };
+    node->last = (struct report){0};
     node->is_up = true;
     node->pid = fork();
     if (node->pid == 0) {
@@ -186,7 +199,7 @@ static void node_start(struct bench *bench, uint32_t id)
 
 static bool read_report(struct bench *bench, int timeout_ms, struct report *out)
 {
-    struct pollfd fd = { .fd = bench->pipe[0], .events = POLLIN };
+    struct pollfd fd = {.fd = bench->pipe[0], .events = POLLIN};
     if (poll(&fd, 1, timeout_ms) <= 0 || read(bench->pipe[0], out, sizeof *out) != sizeof *out) return false;
     bench->nodes[out->id - 1].last = *out;
     return true;
@@ -249,7 +262,7 @@ static double measure_failover(struct bench *bench)
     uint32_t leader = pause_randomly(bench);
     struct node *node = &bench->nodes[leader - 1];
     node->is_up = false;
-    node->last = (struct report){ 0 };
+    node->last = (struct report){0};
     uint64_t at_ns = clock_monotonic_ns();
     kill(node->pid, bench->settings.is_hang ? SIGSTOP : SIGKILL);
     double ms = wait_new_leader(bench, at_ns);
@@ -286,10 +299,13 @@ static void print_results(struct bench *bench)
     qsort(bench->values, n, sizeof bench->values[0], compare);
     double p50 = bench->values[n / 2], p99 = bench->values[(n * 99 + 99) / 100 - 1], max = bench->values[n - 1];
     const char *name = s->pipelined > 0 ? "commands_s" : "leader_failover_ms";
-    const char *title = s->is_hang ? "leader SIGSTOP -> new leader announced, ms" : "leader SIGKILL -> new leader announced, ms";
+    const char *title =
+        s->is_hang ? "leader SIGSTOP -> new leader announced, ms" : "leader SIGKILL -> new leader announced, ms";
     if (s->pipelined > 0) title = "commands applied per second";
-    printf("%s; 3 processes, heartbeat %u ms, election %u ms, %u writes/s, %u in flight\n", title, s->heartbeat_ms, s->election_ms, s->rate, s->pipelined);
-    printf("  n %u   min %.1f   p50 %.1f   p99 %.1f   max %.1f   spurious leader changes %u\n", n, bench->values[0], p50, p99, max, bench->spurious_changes);
+    printf("%s; 3 processes, heartbeat %u ms, election %u ms, %u writes/s, %u in flight\n", title, s->heartbeat_ms,
+           s->election_ms, s->rate, s->pipelined);
+    printf("  n %u   min %.1f   p50 %.1f   p99 %.1f   max %.1f   spurious leader changes %u\n", n, bench->values[0],
+           p50, p99, max, bench->spurious_changes);
     FILE *json = s->json == NULL ? NULL : fopen(s->json, "w");
     if (json == NULL) return;
     fprintf(json, "{\"name\":\"%s\",\"n\":%u,\"p50\":%.2f,\"p99\":%.2f,\"max\":%.2f}\n", name, n, p50, p99, max);
@@ -307,10 +323,11 @@ static unsigned parse_number(const char *text, unsigned max)
 static void parse(struct settings *s, int argc, char **argv)
 {
     static const struct option options[] = {
-        { "rounds", 1, NULL, 'n' }, { "heartbeat", 1, NULL, 'b' }, { "election", 1, NULL, 'e' }, { "port", 1, NULL, 'p' },
-        { "rate", 1, NULL, 'r' },   { "hang", 0, NULL, 'h' },      { "json", 1, NULL, 'j' },     { "pipelined", 1, NULL, 'c' }, { NULL, 0, NULL, 0 },
+        {"rounds", 1, NULL, 'n'}, {"heartbeat", 1, NULL, 'b'}, {"election", 1, NULL, 'e'},
+        {"port", 1, NULL, 'p'},   {"rate", 1, NULL, 'r'},      {"hang", 0, NULL, 'h'},
+        {"json", 1, NULL, 'j'},   {"pipelined", 1, NULL, 'c'}, {NULL, 0, NULL, 0},
     };
-    *s = (struct settings){ .rounds = 60, .heartbeat_ms = 30, .election_ms = 300, .port = 21900 };
+    *s = (struct settings){.rounds = 60, .heartbeat_ms = 30, .election_ms = 300, .port = 21900};
     for (int at; (at = getopt_long(argc, argv, "", options, NULL)) != -1;) {
         switch (at) {
         case 'n': s->rounds = parse_number(optarg, ROUNDS_MAX); break;
@@ -337,12 +354,13 @@ int main(int argc, char **argv)
 {
     static struct bench bench;
     parse(&bench.settings, argc, argv);
-    log_configure(&(struct log_options){ .level = LOG_ERROR, .node = "bench", .fd = 2 });
+    log_configure(&(struct log_options){.level = LOG_ERROR, .node = "bench", .fd = 2});
     rng_init(&bench.rng, 7);
     (void)snprintf(bench.root, sizeof bench.root, "/tmp/perun-raft-XXXXXX");
     if (mkdtemp(bench.root) == NULL || pipe(bench.pipe) != 0) return 1;
     for (uint32_t id = 1; id <= NODES; id++) node_start(&bench, id);
-    for (unsigned i = 0; i < bench.settings.rounds; i++) bench.values[i] = bench.settings.pipelined > 0 ? measure_throughput(&bench) : measure_failover(&bench);
+    for (unsigned i = 0; i < bench.settings.rounds; i++)
+        bench.values[i] = bench.settings.pipelined > 0 ? measure_throughput(&bench) : measure_failover(&bench);
     for (uint32_t id = 1; id <= NODES; id++) {
         kill(bench.nodes[id - 1].pid, SIGKILL);
         waitpid(bench.nodes[id - 1].pid, NULL, 0);

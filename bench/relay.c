@@ -91,7 +91,7 @@ static bool peer_read(struct peer *p, packet_fn on_packet)
 /* ---- Relay ---- */
 static void relay_on_publish(struct peer *p, const struct mqtt_publish *publish)
 {
-    struct mqtt_publish out = { .topic = text_of(p->topic_out), .payload = publish->payload, .qos = publish->qos };
+    struct mqtt_publish out = {.topic = text_of(p->topic_out), .payload = publish->payload, .qos = publish->qos};
     if (publish->qos > 0) {
         out.id = p->next_id = (uint16_t)(p->next_id % 65000u + 1);
     }
@@ -103,7 +103,10 @@ static void relay_on_packet(struct peer *p, const struct mqtt_frame *frame, stru
     struct mqtt_publish publish;
     switch ((int)mqtt_frame_type(frame)) {
     case MQTT_CONNACK:
-        mqtt_subscribe_write(&p->out, &(struct mqtt_subscribe){ .id = 65535, .filters = &(struct mqtt_filter){ p->topic_in, p->qos }, .count = 1 }, false);
+        mqtt_subscribe_write(
+            &p->out,
+            &(struct mqtt_subscribe){.id = 65535, .filters = &(struct mqtt_filter){p->topic_in, p->qos}, .count = 1},
+            false);
         return;
     case MQTT_SUBACK: (void)printf("ready\n"), (void)fflush(stdout); return;
     case MQTT_PUBLISH:
@@ -114,15 +117,20 @@ static void relay_on_packet(struct peer *p, const struct mqtt_frame *frame, stru
 }
 static int relay(char **argv)
 {
-    struct peer p = { .fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0), .qos = (uint8_t)parse_number(argv[1]), .topic_in = argv[2], .topic_out = argv[3] };
-    struct sockaddr_in address = { .sin_family = AF_INET, .sin_port = htons((uint16_t)parse_number(argv[0])), .sin_addr.s_addr = htonl(INADDR_LOOPBACK) };
+    struct peer p = {.fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0),
+                     .qos = (uint8_t)parse_number(argv[1]),
+                     .topic_in = argv[2],
+                     .topic_out = argv[3]};
+    struct sockaddr_in address = {.sin_family = AF_INET,
+                                  .sin_port = htons((uint16_t)parse_number(argv[0])),
+                                  .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     int one = 1;
     if (p.fd < 0 || connect(p.fd, (struct sockaddr *)&address, sizeof address) != 0) die("connect");
     (void)setsockopt(p.fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
-    mqtt_connect_write(&p.out, &(struct mqtt_connect){ .client_id = "bench-relay", .keepalive_s = 60, .is_clean = true });
+    mqtt_connect_write(&p.out, &(struct mqtt_connect){.client_id = "bench-relay", .keepalive_s = 60, .is_clean = true});
     do {
         peer_flush(&p);
-        struct pollfd polled = { .fd = p.fd, .events = (short)(POLLIN | (p.out.length > 0 ? POLLOUT : 0)) };
+        struct pollfd polled = {.fd = p.fd, .events = (short)(POLLIN | (p.out.length > 0 ? POLLOUT : 0))};
         if (poll(&polled, 1, -1) < 0 && errno != EINTR) die("poll");
     } while (peer_read(&p, relay_on_packet));
     return 0;
@@ -134,10 +142,12 @@ static void stub_send(struct peer *p)
     static char payload[PAYLOAD_BYTES];
     for (uint32_t i = 0; i < BATCH && p->sent < p->count && p->out.length < READ_BYTES; i++) {
         if (p->qos > 0 && p->sent - p->acked >= p->window) return;
-        int bytes = snprintf(payload, sizeof payload, "{\"event_type\":\"SensorReading\",\"seq\":%llu,\"temperature\":%s}", (unsigned long long)p->sent,
-                             p->sent % 2 == 0 ? "75.5" : "20.5");
+        int bytes =
+            snprintf(payload, sizeof payload, "{\"event_type\":\"SensorReading\",\"seq\":%llu,\"temperature\":%s}",
+                     (unsigned long long)p->sent, p->sent % 2 == 0 ? "75.5" : "20.5");
         memset(payload + bytes, ' ', sizeof payload - (size_t)bytes);
-        struct mqtt_publish publish = { .topic = TEXT("in/0"), .payload = bytes_of(payload, sizeof payload), .qos = p->qos };
+        struct mqtt_publish publish = {
+            .topic = TEXT("in/0"), .payload = bytes_of(payload, sizeof payload), .qos = p->qos};
         if (p->qos > 0) publish.id = (uint16_t)(p->sent % 65000u + 1);
         mqtt_publish_write(&p->out, &publish, p->is_v5);
         p->sent++;
@@ -154,7 +164,7 @@ static uint32_t stub_window(struct bytes body)
 }
 static void stub_on_connect(struct peer *p, struct bytes body)
 {
-    static const uint8_t connack_v3[] = { 0x20, 2, 0, 0 }, connack_v5[] = { 0x20, 3, 0, 0, 0 };
+    static const uint8_t connack_v3[] = {0x20, 2, 0, 0}, connack_v5[] = {0x20, 3, 0, 0, 0};
     p->is_v5 = body.length > 6 && body.data[6] == 5;
     p->window = p->is_v5 ? stub_window(body) : STUB_WINDOW;
     bytes_buffer_append(&p->out, p->is_v5 ? connack_v5 : connack_v3, p->is_v5 ? sizeof connack_v5 : sizeof connack_v3);
@@ -162,7 +172,7 @@ static void stub_on_connect(struct peer *p, struct bytes body)
 static void stub_on_subscribe(struct peer *p, struct bytes body)
 {
     uint8_t granted = body.data[body.length - 1] & 3u;
-    uint8_t suback[] = { 0x90, p->is_v5 ? 4 : 3, body.data[0], body.data[1], p->is_v5 ? 0 : granted, granted };
+    uint8_t suback[] = {0x90, p->is_v5 ? 4 : 3, body.data[0], body.data[1], p->is_v5 ? 0 : granted, granted};
     bytes_buffer_append(&p->out, suback, p->is_v5 ? 6u : 5u);
     p->start_ns = clock_monotonic_ns();
 }
@@ -183,7 +193,8 @@ static void stub_on_packet(struct peer *p, const struct mqtt_frame *frame, struc
     switch ((int)mqtt_frame_type(frame)) {
     case MQTT_CONNECT: stub_on_connect(p, body); return;
     case MQTT_SUBSCRIBE: stub_on_subscribe(p, body); return;
-    case MQTT_PUBACK: case MQTT_PUBCOMP: stub_on_acked(p); return;
+    case MQTT_PUBACK:
+    case MQTT_PUBCOMP: stub_on_acked(p); return;
     case MQTT_PUBREC: stub_respond(p, MQTT_PUBREL, body); return;
     case MQTT_PUBREL: stub_respond(p, MQTT_PUBCOMP, body); return;
     case MQTT_PUBLISH:
@@ -205,20 +216,23 @@ static void stub_serve(struct peer *p)
         if (p->start_ns != 0) stub_send(p);
         peer_flush(p);
         bool has_more = p->start_ns != 0 && p->qos == 0 && p->sent < p->count;
-        struct pollfd polled = { .fd = p->fd, .events = (short)(POLLIN | (p->out.length > 0 || has_more ? POLLOUT : 0)) };
+        struct pollfd polled = {.fd = p->fd, .events = (short)(POLLIN | (p->out.length > 0 || has_more ? POLLOUT : 0))};
         if (poll(&polled, 1, 10000) <= 0) die("timed out waiting for the client");
-        if ((polled.revents & (POLLIN | POLLHUP | POLLERR)) != 0 && !peer_read(p, stub_on_packet)) die("the client disconnected");
+        if ((polled.revents & (POLLIN | POLLHUP | POLLERR)) != 0 && !peer_read(p, stub_on_packet))
+            die("the client disconnected");
     }
     (void)printf("in=%llu out=%llu seconds=%.6f\n", (unsigned long long)p->sent, (unsigned long long)p->received,
                  (double)(clock_monotonic_ns() - p->start_ns) / 1e9);
 }
 static int stub(char **argv)
 {
-    struct peer p = { .qos = (uint8_t)parse_number(argv[0]), .count = parse_number(argv[1]), .is_unbatched = argv[2] != NULL };
-    struct sockaddr_in address = { .sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK) };
+    struct peer p = {
+        .qos = (uint8_t)parse_number(argv[0]), .count = parse_number(argv[1]), .is_unbatched = argv[2] != NULL};
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t length = sizeof address;
     int one = 1, listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    if (listener < 0 || bind(listener, (struct sockaddr *)&address, length) != 0 || listen(listener, 8) != 0) die("listen");
+    if (listener < 0 || bind(listener, (struct sockaddr *)&address, length) != 0 || listen(listener, 8) != 0)
+        die("listen");
     if (getsockname(listener, (struct sockaddr *)&address, &length) != 0) die("getsockname");
     (void)printf("port=%u\n", ntohs(address.sin_port));
     (void)fflush(stdout);
@@ -232,7 +246,8 @@ int main(int argc, char **argv)
 {
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
     if (argc == 6 && strcmp(argv[1], "relay") == 0) return relay(argv + 2);
-    if ((argc == 4 || (argc == 5 && strcmp(argv[4], "each") == 0)) && strcmp(argv[1], "stub") == 0) return stub(argv + 2);
+    if ((argc == 4 || (argc == 5 && strcmp(argv[4], "each") == 0)) && strcmp(argv[1], "stub") == 0)
+        return stub(argv + 2);
     (void)fprintf(stderr, "usage: bench_relay relay PORT QOS IN OUT | stub QOS COUNT [each]\n");
     return 2;
 }

@@ -41,8 +41,10 @@ def cpu_seconds(process):
 
 def program(port, qos, client=None):
     extra = f', client: "{client}"' if client else ""
-    return (f'connector mq = mqtt(host: "127.0.0.1", port: {port}, qos: {qos}{extra})\n'
-            f'stream Out = SensorReading.from(mq, topic: "in/0").where(temperature > 0.0).to(mq, topic: "out/0")\n')
+    return (
+        f'connector mq = mqtt(host: "127.0.0.1", port: {port}, qos: {qos}{extra})\n'
+        f'stream Out = SensorReading.from(mq, topic: "in/0").where(temperature > 0.0).to(mq, topic: "out/0")\n'
+    )
 
 
 class Perun(Process):
@@ -65,10 +67,12 @@ class Relay(Process):
 def relays(directory):
     """Returns a factory for each relay, by name. A factory takes a port and a QoS and returns a process."""
     paho, raw = build_tool("bench_relay_paho"), build_tool("bench_relay")
-    return {"raw_relay": lambda port, qos: Relay("raw", [raw, "relay", port, qos, "in/0", "out/0"], directory),
-            "perun": lambda port, qos: Perun(directory, "perun", program(port, qos)),
-            "perun_paho": lambda port, qos: Perun(directory, "perun_paho", program(port, qos, "paho")),
-            "paho_loop": lambda port, qos: Relay("paho", [paho, port, qos, "in/0", "out/0"], directory)}
+    return {
+        "raw_relay": lambda port, qos: Relay("raw", [raw, "relay", port, qos, "in/0", "out/0"], directory),
+        "perun": lambda port, qos: Perun(directory, "perun", program(port, qos)),
+        "perun_paho": lambda port, qos: Perun(directory, "perun_paho", program(port, qos, "paho")),
+        "paho_loop": lambda port, qos: Relay("paho", [paho, port, qos, "in/0", "out/0"], directory),
+    }
 
 
 def received(load):
@@ -82,10 +86,21 @@ def throughput(directory, name, make, qos, seconds):
     broker = Broker(directory, name=f"broker-{name}-{qos}").start()
     relay = make(broker.port, qos).start()
     relay.wait_ready()
-    load = Load(directory, broker.port, topics=1, name=f"load-{name}-{qos}", options=["--qos", qos, "--ahead", AHEAD[qos], "--payload", PAYLOAD_BYTES]).start()
+    load = Load(
+        directory,
+        broker.port,
+        topics=1,
+        name=f"load-{name}-{qos}",
+        options=["--qos", qos, "--ahead", AHEAD[qos], "--payload", PAYLOAD_BYTES],
+    ).start()
     load.rate(10_000_000)
     clock.wait(1.0)
-    count, started, relay_cpu, broker_cpu = received(load), time.monotonic(), cpu_seconds(relay), cpu_seconds(broker.process)
+    count, started, relay_cpu, broker_cpu = (
+        received(load),
+        time.monotonic(),
+        cpu_seconds(relay),
+        cpu_seconds(broker.process),
+    )
     clock.wait(seconds)
     relay_cpu, broker_cpu = cpu_seconds(relay) - relay_cpu, cpu_seconds(broker.process) - broker_cpu
     elapsed = time.monotonic() - started
@@ -95,11 +110,18 @@ def throughput(directory, name, make, qos, seconds):
     broker.stop()
     assert count > 0, f"{name}: no messages were relayed; last output: {relay.lines[-3:]}"
     prefix = f"qos{qos}.{name}"
-    return [{"name": f"{prefix}.messages_s", "value": count / elapsed, "unit": "1/s", "n": count},
-            {"name": f"{prefix}.relay_cpu_us", "value": relay_cpu / count * 1e6, "unit": "us", "n": count},
-            {"name": f"{prefix}.broker_cpu_us", "value": broker_cpu / count * 1e6, "unit": "us", "n": count},
-            {"name": f"{prefix}.relay_share_of_broker_cpu", "value": relay_cpu / max(broker_cpu, 1e-9), "unit": "", "n": count,
-             "gate": 0.5 if name == "perun" else None}]
+    return [
+        {"name": f"{prefix}.messages_s", "value": count / elapsed, "unit": "1/s", "n": count},
+        {"name": f"{prefix}.relay_cpu_us", "value": relay_cpu / count * 1e6, "unit": "us", "n": count},
+        {"name": f"{prefix}.broker_cpu_us", "value": broker_cpu / count * 1e6, "unit": "us", "n": count},
+        {
+            "name": f"{prefix}.relay_share_of_broker_cpu",
+            "value": relay_cpu / max(broker_cpu, 1e-9),
+            "unit": "",
+            "n": count,
+            "gate": 0.5 if name == "perun" else None,
+        },
+    ]
 
 
 def latencies(load, include):
@@ -116,12 +138,21 @@ def stock_broker(directory, name):
     return broker
 
 
-def latency(directory, seconds, rate=LATENCY_RATE, prefix="latency", make_broker=lambda directory, name: Broker(directory, name=name), gates=(150, 2000)):
+def latency(
+    directory,
+    seconds,
+    rate=LATENCY_RATE,
+    prefix="latency",
+    make_broker=lambda directory, name: Broker(directory, name=name),
+    gates=(150, 2000),
+):
     """Measures the latency that perun adds, compared with a direct subscription on a separate broker."""
     rows, samples = [], {}
     for name, into, out in (("direct", "in/", "in/"), ("through_perun", "in/", "out/")):
         broker = make_broker(directory, f"broker-{prefix}-{name}").start()
-        processes = [] if name == "direct" else [Perun(directory, f"perun-{prefix}-{name}", program(broker.port, 1)).start()]
+        processes = (
+            [] if name == "direct" else [Perun(directory, f"perun-{prefix}-{name}", program(broker.port, 1)).start()]
+        )
         for perun in processes:
             perun.wait_ready()
         load = Load(directory, broker.port, topics=1, into=into, out=out, name=f"load-{prefix}-{name}").start()
@@ -130,20 +161,36 @@ def latency(directory, seconds, rate=LATENCY_RATE, prefix="latency", make_broker
         samples[name] = latencies(load, lambda seq, load=load: seq >= rate * seconds / 4 and load.is_hot(seq))
         for process in (load, *processes, broker):
             process.stop()
-        rows += [{"name": f"{prefix}.{name}_us.{label}", "value": quantile(samples[name], q), "unit": "us", "n": len(samples[name])}
-                 for label, q in (("p50", 0.5), ("p99", 0.99))]
+        rows += [
+            {
+                "name": f"{prefix}.{name}_us.{label}",
+                "value": quantile(samples[name], q),
+                "unit": "us",
+                "n": len(samples[name]),
+            }
+            for label, q in (("p50", 0.5), ("p99", 0.99))
+        ]
     for label, q, gate in (("p50", 0.5, gates[0]), ("p99", 0.99, gates[1])):
-        rows.append({"name": f"{prefix}.added_us.{label}", "value": quantile(samples["through_perun"], q) - quantile(samples["direct"], q), "unit": "us",
-                     "n": len(samples["through_perun"]), "gate": gate})
+        rows.append(
+            {
+                "name": f"{prefix}.added_us.{label}",
+                "value": quantile(samples["through_perun"], q) - quantile(samples["direct"], q),
+                "unit": "us",
+                "n": len(samples["through_perun"]),
+                "gate": gate,
+            }
+        )
     return rows
 
 
 def stub_program(ports, qos, inflight):
     """Returns a program with one connector and one stream per broker."""
     extra = f", inflight: {inflight}" if inflight else ""
-    return "".join(f'connector mq{i} = mqtt(host: "127.0.0.1", port: {port}, qos: {qos}{extra})\n'
-                   f'stream Out{i} = SensorReading.from(mq{i}, topic: "in/0").where(temperature > 50.0).to(mq{i}, topic: "out/0")\n'
-                   for i, port in enumerate(ports))
+    return "".join(
+        f'connector mq{i} = mqtt(host: "127.0.0.1", port: {port}, qos: {qos}{extra})\n'
+        f'stream Out{i} = SensorReading.from(mq{i}, topic: "in/0").where(temperature > 50.0).to(mq{i}, topic: "out/0")\n'
+        for i, port in enumerate(ports)
+    )
 
 
 def against_stub(directory, qos, count, name="", inflight=None, brokers=1, style=(), inputs=None):
@@ -153,24 +200,43 @@ def against_stub(directory, qos, count, name="", inflight=None, brokers=1, style
     idle during that wait, so the result includes the wakeup cost. Several brokers keep the core busy. `inputs` sets the
     QoS of the inputs if it differs from the program's QoS."""
     prefix = f"stub.qos{qos}{name}"
-    stubs = [Process(f"{prefix}-{i}", [build_tool("bench_relay"), "stub", qos if inputs is None else inputs, count // brokers, *style], directory).start() for i in range(brokers)]
+    stubs = [
+        Process(
+            f"{prefix}-{i}",
+            [build_tool("bench_relay"), "stub", qos if inputs is None else inputs, count // brokers, *style],
+            directory,
+        ).start()
+        for i in range(brokers)
+    ]
     ports = [int(stub.wait_line("port=", 5).split("=")[1]) for stub in stubs]
     perun = Perun(directory, f"perun-{prefix}", stub_program(ports, qos, inflight)).start()
     lines = [stub.wait_line("seconds=", 120) for stub in stubs]
     cpu = cpu_seconds(perun)
     for process in (perun, *stubs):
         process.stop()
-    seconds, out = max(float(line.rsplit("=", 1)[1]) for line in lines), sum(int(line.split("out=")[1].split()[0]) for line in lines)
+    seconds, out = max(float(line.rsplit("=", 1)[1]) for line in lines), sum(
+        int(line.split("out=")[1].split()[0]) for line in lines
+    )
     assert out >= count // 2, lines
-    return [{"name": f"{prefix}.messages_in_s", "value": count / seconds, "unit": "1/s", "n": count},
-            {"name": f"{prefix}.perun_cpu_us_per_message", "value": cpu / count * 1e6, "unit": "us", "n": count},
-            {"name": f"{prefix}.messages_in_s_per_core", "value": count / cpu, "unit": "1/s", "n": count,
-             "gate_minimum": None if style else GATES_PER_CORE[qos]}]
+    return [
+        {"name": f"{prefix}.messages_in_s", "value": count / seconds, "unit": "1/s", "n": count},
+        {"name": f"{prefix}.perun_cpu_us_per_message", "value": cpu / count * 1e6, "unit": "us", "n": count},
+        {
+            "name": f"{prefix}.messages_in_s_per_core",
+            "value": count / cpu,
+            "unit": "1/s",
+            "n": count,
+            "gate_minimum": None if style else GATES_PER_CORE[qos],
+        },
+    ]
 
 
 def exactly_once(rows, count):
     cpu = {row["name"].removesuffix(".perun_cpu_us_per_message"): row["value"] for row in rows}
-    return [{"name": f"{name}.cpu_to_qos1", "value": cpu[name] / cpu["stub.qos1"], "unit": "", "n": count, "gate": 1.6} for name in ("stub.qos2", "stub.qos2_inputs_1")]
+    return [
+        {"name": f"{name}.cpu_to_qos1", "value": cpu[name] / cpu["stub.qos1"], "unit": "", "n": count, "gate": 1.6}
+        for name in ("stub.qos2", "stub.qos2_inputs_1")
+    ]
 
 
 # Extra operators for the trace benchmarks. Tracing a stateful pipeline copies state for each sampled input.
@@ -182,12 +248,23 @@ def instructions(name, count, is_traced):
     with Cluster(coordinators=1, workers=1, broker=False) as cluster:
         worker = cluster.workers[0]
         worker.process.stop()
-        worker.prefix = ["valgrind", "-q", "--tool=callgrind", "--separate-threads=yes", f"--callgrind-out-file={cluster.folder}/counted"]
+        worker.prefix = [
+            "valgrind",
+            "-q",
+            "--tool=callgrind",
+            "--separate-threads=yes",
+            f"--callgrind-out-file={cluster.folder}/counted",
+        ]
         worker.start()
         cluster.wait_workers_ready()
         stub = Process("stub", [build_tool("bench_relay"), "stub", 1, count], cluster.folder).start()
-        source = stub_program([int(stub.wait_line("port=", 5).split("=")[1])], 1, 100).replace(".to(", TRACED[name] + ".to(")
-        assert cluster.api().put("pipeline-groups/g?wait=0", {"pipelines": [{"name": "p", "source": source}]}).status == 201
+        source = stub_program([int(stub.wait_line("port=", 5).split("=")[1])], 1, 100).replace(
+            ".to(", TRACED[name] + ".to("
+        )
+        assert (
+            cluster.api().put("pipeline-groups/g?wait=0", {"pipelines": [{"name": "p", "source": source}]}).status
+            == 201
+        )
         trace = Process("trace", [binary(), "trace", "g", "--server", cluster.peer_urls[0]], cluster.folder)
         if is_traced:
             trace.start().wait_line("in/0", 60)
@@ -205,8 +282,16 @@ def tracing(name, count):
     The result is an upper bound. Valgrind lowers the input rate, but the number of traced inputs per second is
     unchanged."""
     plain, traced = (instructions(name, count, is_traced) for is_traced in (False, True))
-    return [{"name": f"trace.{name}.instructions_per_message", "value": plain / count, "unit": "1", "n": count},
-            {"name": f"trace.{name}.more_while_traced", "value": (traced / plain - 1) * 100, "unit": "%", "n": count, "gate": 3}]
+    return [
+        {"name": f"trace.{name}.instructions_per_message", "value": plain / count, "unit": "1", "n": count},
+        {
+            "name": f"trace.{name}.more_while_traced",
+            "value": (traced / plain - 1) * 100,
+            "unit": "%",
+            "n": count,
+            "gate": 3,
+        },
+    ]
 
 
 def run(quick):
@@ -221,10 +306,16 @@ def run(quick):
         rows += latency(directory, seconds, STOCK_RATE, "latency_stock", stock_broker, (1000, 10000))
         count = 200_000 if quick else 2_000_000
         print("  stub brokers", flush=True)
-        rows += against_stub(directory, 0, count) + against_stub(directory, 1, count) + against_stub(directory, 1, count, "_brokers_4", brokers=4)
+        rows += (
+            against_stub(directory, 0, count)
+            + against_stub(directory, 1, count)
+            + against_stub(directory, 1, count, "_brokers_4", brokers=4)
+        )
         rows += against_stub(directory, 2, count) + against_stub(directory, 2, count, "_inputs_1", inputs=1)
         rows += exactly_once(rows, count)
-        rows += against_stub(directory, 1, count, "_inflight_100", inflight=100) + against_stub(directory, 1, count // 4, "_each", style=["each"])
+        rows += against_stub(directory, 1, count, "_inflight_100", inflight=100) + against_stub(
+            directory, 1, count // 4, "_each", style=["each"]
+        )
     print("  trace overhead", flush=True)
     for name in TRACED:
         rows += tracing(name, 200_000 if quick else 1_000_000)

@@ -44,7 +44,7 @@ int main(int argc, char **argv)
     char url[64];
     if (argc != 5) return 2;
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
-    struct loop loop = { .qos = (int)strtol(argv[2], NULL, 10), .in = argv[3], .out = argv[4] };
+    struct loop loop = {.qos = (int)strtol(argv[2], NULL, 10), .in = argv[3], .out = argv[4]};
     (void)snprintf(url, sizeof url, "tcp://127.0.0.1:%s", argv[1]);
     MQTTAsync_createOptions create = MQTTAsync_createOptions_initializer;
     create.maxBufferedMessages = 1000000;
@@ -52,7 +52,9 @@ int main(int argc, char **argv)
     options.maxInflight = 1000;
     options.onSuccess = on_connected;
     options.context = &loop;
-    if (MQTTAsync_createWithOptions(&loop.client, url, "bench-paho", MQTTCLIENT_PERSISTENCE_NONE, NULL, &create) != MQTTASYNC_SUCCESS) return 1;
+    if (MQTTAsync_createWithOptions(&loop.client, url, "bench-paho", MQTTCLIENT_PERSISTENCE_NONE, NULL, &create) !=
+        MQTTASYNC_SUCCESS)
+        return 1;
     (void)MQTTAsync_setCallbacks(loop.client, &loop, NULL, on_message, NULL);
     if (MQTTAsync_connect(loop.client, &options) != MQTTASYNC_SUCCESS) return 1;
     for (;;) (void)pause();

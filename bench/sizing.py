@@ -8,8 +8,10 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.process import wait_until
 
-WINDOW = ('stream Means = SensorReading.from(mq, topic: "in").partition_by(sensor).window(1h).aggregate(mean: avg(temperature), n: count())'
-          '.to(mq, topic: "out")\n')
+WINDOW = (
+    'stream Means = SensorReading.from(mq, topic: "in").partition_by(sensor).window(1h).aggregate(mean: avg(temperature), n: count())'
+    '.to(mq, topic: "out")\n'
+)
 QUICK = 1000, 20000, 20000, 200  # Numbers of pipelines, events, devices and deployments.
 
 
@@ -19,11 +21,17 @@ def row(name, value, unit, n, gate=None):
 
 def metric(node, prefix):
     """Returns the sum of the node's metrics whose names start with `prefix`."""
-    return sum(float(line.rsplit(" ", 1)[1]) for line in node.api.get("/metrics").body.decode().splitlines() if line.startswith(prefix))
+    return sum(
+        float(line.rsplit(" ", 1)[1])
+        for line in node.api.get("/metrics").body.decode().splitlines()
+        if line.startswith(prefix)
+    )
 
 
 def deploy(cluster, source):
-    response = cluster.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": source}]})
+    response = cluster.api().post(
+        "pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": source}]}
+    )
     assert response.json["status"] == "running", response
 
 
@@ -47,18 +55,37 @@ def cost_of_events(source, count, make_payload, worker_flags=()):
             before = metric(worker, "perun_pipeline_events_in_total")
             for n in numbers:
                 events.client.publish("in", make_payload(n), qos=1)
-            wait_until(lambda: metric(worker, "perun_pipeline_events_in_total") == before + len(numbers), 300, "all events to be handled", every=0.05)
+            wait_until(
+                lambda: metric(worker, "perun_pipeline_events_in_total") == before + len(numbers),
+                300,
+                "all events to be handled",
+                every=0.05,
+            )
+
         send(range(100))  # Warm up to exclude one-time costs.
         cpu, rss, disk = metric(worker, "process_cpu_seconds_total"), worker.process.rss_bytes(), written_bytes(worker)
         send(range(100, 100 + count))
-        costs = metric(worker, "process_cpu_seconds_total") - cpu, worker.process.rss_bytes() - rss, written_bytes(worker) - disk
+        costs = (
+            metric(worker, "process_cpu_seconds_total") - cpu,
+            worker.process.rss_bytes() - rss,
+            written_bytes(worker) - disk,
+        )
         events.client.disconnect()
         events.client.loop_stop()
         return costs
 
 
 def reading(n, sensors):
-    return json.dumps({"event_type": "SensorReading", "seq": n, "sensor": f"s{n % sensors}", "temperature": 20.5 + n % 60, "site": "plant-7", "unit": "C"})
+    return json.dumps(
+        {
+            "event_type": "SensorReading",
+            "seq": n,
+            "sensor": f"s{n % sensors}",
+            "temperature": 20.5 + n % 60,
+            "site": "plant-7",
+            "unit": "C",
+        }
+    )
 
 
 def disk_of_changes(count):
@@ -69,14 +96,24 @@ def disk_of_changes(count):
         coordinator = cluster.coordinators[0]
         before = written_bytes(coordinator)
         for n in range(count):
-            response = cluster.api().post("pipeline-groups?wait=9", {"name": f"d{n}", "pipelines": [{"name": "p", "source": program(f"in/{n}", f"out/{n}")}]})
+            response = cluster.api().post(
+                "pipeline-groups?wait=9",
+                {"name": f"d{n}", "pipelines": [{"name": "p", "source": program(f"in/{n}", f"out/{n}")}]},
+            )
             assert response.json["status"] == "running", response
         deployed, index = written_bytes(coordinator) - before, coordinator.raft()["commit_index"]
         events = Source(cluster.broker.port, ["in/0"]).publish(10000)
         events.close()
-        wait_until(lambda: metric(cluster.workers[0], "perun_pipeline_events_in_total") == 10000, 300, "all events to be handled", every=0.05)
-        return [row("disk_kib_per_deployment", deployed / count / 1024, "KiB", count),
-                row("log_entries_for_events", coordinator.raft()["commit_index"] - index, "", 10000, gate=0)]
+        wait_until(
+            lambda: metric(cluster.workers[0], "perun_pipeline_events_in_total") == 10000,
+            300,
+            "all events to be handled",
+            every=0.05,
+        )
+        return [
+            row("disk_kib_per_deployment", deployed / count / 1024, "KiB", count),
+            row("log_entries_for_events", coordinator.raft()["commit_index"] - index, "", 10000, gate=0),
+        ]
 
 
 def run(quick):

@@ -14,15 +14,40 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.process import wait_until
 
-FULL = {"kills": 300, "freezes": 100, "seconds": 4.0, "rounds": 5, "snapshots": 10, "state_mb": 100, "pipelines": 1000, "mass_failover_rounds": 5}
-QUICK = {"kills": 30, "freezes": 10, "seconds": 1.5, "rounds": 3, "snapshots": 3, "state_mb": 100, "pipelines": 1000, "mass_failover_rounds": 2}
+FULL = {
+    "kills": 300,
+    "freezes": 100,
+    "seconds": 4.0,
+    "rounds": 5,
+    "snapshots": 10,
+    "state_mb": 100,
+    "pipelines": 1000,
+    "mass_failover_rounds": 5,
+}
+QUICK = {
+    "kills": 30,
+    "freezes": 10,
+    "seconds": 1.5,
+    "rounds": 3,
+    "snapshots": 3,
+    "state_mb": 100,
+    "pipelines": 1000,
+    "mass_failover_rounds": 2,
+}
 RATE, LATENCY_RATE, CPU_RATE = 2000, 5000, 10000
 PAD_BYTES = 100000
 TIMEOUT_S = 120
 RELAXED_TIMEOUTS = False  # Use the default failure detection timeouts where they affect the measurement.
-FAULTS = [("kill_primary", 0, "kills"), ("kill_standby", 1, "kills"), ("freeze_primary", 0, "freezes"), ("freeze_standby", 1, "freezes")]
-TOTAL = ('stream Out = SensorReading.from(mq, topic: "in/0").emit(seq, temperature, total: (prev(total) ?? 0) + seq)'
-         '.where(temperature > 50.0).to(mq, topic: "out/{number}")\n')
+FAULTS = [
+    ("kill_primary", 0, "kills"),
+    ("kill_standby", 1, "kills"),
+    ("freeze_primary", 0, "freezes"),
+    ("freeze_standby", 1, "freezes"),
+]
+TOTAL = (
+    'stream Out = SensorReading.from(mq, topic: "in/0").emit(seq, temperature, total: (prev(total) ?? 0) + seq)'
+    '.where(temperature > 50.0).to(mq, topic: "out/{number}")\n'
+)
 LARGE_WINDOW = 'stream Held = Big.from(mq, topic: "big").window(100000).select(size: len(pad)).to(mq, topic: "never")\n'
 
 
@@ -31,13 +56,19 @@ def row(name, value, unit, n, gate=None):
 
 
 def quantiles(name, values, unit, **gates):
-    return [row(f"{name}.{label}", quantile(values, q), unit, len(values), gates.get(label)) for label, q in (("p50", 0.5), ("p99", 0.99))]
+    return [
+        row(f"{name}.{label}", quantile(values, q), unit, len(values), gates.get(label))
+        for label, q in (("p50", 0.5), ("p99", 0.99))
+    ]
 
 
 def cpu_seconds(worker):
     """Returns the CPU time of all threads of the worker, with nanosecond resolution."""
     tasks = f"/proc/{worker.process.pid}/task"
-    return sum(int(open(f"{tasks}/{task}/schedstat", encoding="ascii").read().split()[0]) for task in os.listdir(tasks)) / 1e9
+    return (
+        sum(int(open(f"{tasks}/{task}/schedstat", encoding="ascii").read().split()[0]) for task in os.listdir(tasks))
+        / 1e9
+    )
 
 
 class Bench:
@@ -58,17 +89,24 @@ class Bench:
     def wait_in_sync(self):
         """Waits until all pipelines are running and returns their placements. If several workers are alive, each
         pipeline must also have a standby in sync."""
-        live_workers = {worker.id for worker in self.cluster.workers if worker.process.is_alive() and not worker.process.is_frozen}
+        live_workers = {
+            worker.id for worker in self.cluster.workers if worker.process.is_alive() and not worker.process.is_frozen
+        }
         needs_standby = len(live_workers) > 1
 
         def is_ready(placement):
             standby = placement["standby"] or {}
             has_standby = standby.get("in_sync") and standby["worker_id"] in live_workers
-            return placement["status"].lower() == "running" and placement["worker_id"] in live_workers and (has_standby or not needs_standby)
+            return (
+                placement["status"].lower() == "running"
+                and placement["worker_id"] in live_workers
+                and (has_standby or not needs_standby)
+            )
 
         def all_ready():
             placements = self.placements()
             return all(map(is_ready, placements)) and placements
+
         self.cluster.wait_workers_ready(TIMEOUT_S)
         return wait_until(all_ready, TIMEOUT_S, "all pipelines to run with their standbys in sync", every=0.05)
 
@@ -84,12 +122,17 @@ class Bench:
     def counts(self, name):
         result = self.load.finish()
         lost = sum(placement["states_lost"] for placement in self.placements())
-        return [row(f"{name}.results_lost", len(result["lost"]), "events", result["expected"], 0), row(f"{name}.states_lost", lost, "", 1, 0)]
+        return [
+            row(f"{name}.results_lost", len(result["lost"]), "events", result["expected"], 0),
+            row(f"{name}.states_lost", lost, "", 1, 0),
+        ]
 
 
 @contextlib.contextmanager
 def running(sources, workers, relaxed_timeouts=True, worker_flags=(), **fields):
-    with Cluster(coordinators=3, workers=workers, relaxed_timeouts=relaxed_timeouts, worker_flags=worker_flags) as cluster:
+    with Cluster(
+        coordinators=3, workers=workers, relaxed_timeouts=relaxed_timeouts, worker_flags=worker_flags
+    ) as cluster:
         bench = Bench(cluster, sources, **fields)
         try:
             yield bench
@@ -116,8 +159,17 @@ def faults(sizes):
                 victim.id = f"{name}-{len(samples[name])}"
                 victim.start()
         counts = bench.counts("faults")
-    gates = {"kill_primary": {"p50": 5, "p99": 25}, "kill_standby": {"p99": 10}, "freeze_primary": {"p99": 300}, "freeze_standby": {"p99": 300}}
-    return [result for name, values in samples.items() for result in quantiles(f"{name}.results_after_ms", values, "ms", **gates[name])] + counts
+    gates = {
+        "kill_primary": {"p50": 5, "p99": 25},
+        "kill_standby": {"p99": 10},
+        "freeze_primary": {"p99": 300},
+        "freeze_standby": {"p99": 300},
+    }
+    return [
+        result
+        for name, values in samples.items()
+        for result in quantiles(f"{name}.results_after_ms", values, "ms", **gates[name])
+    ] + counts
 
 
 def steady(bench, rate, seconds):
@@ -128,7 +180,11 @@ def steady(bench, rate, seconds):
     first, cpu = len(load.read().sent_times), sum(map(cpu_seconds, workers))
     time.sleep(seconds)  # Do not poll the ledger, which would take CPU time from the workers.
     cpu = sum(map(cpu_seconds, workers)) - cpu
-    last = wait_until(lambda: len(load.read().sent_times) > first + 1 and len(load.sent_times), TIMEOUT_S, "the load generator to send events")
+    last = wait_until(
+        lambda: len(load.read().sent_times) > first + 1 and len(load.sent_times),
+        TIMEOUT_S,
+        "the load generator to send events",
+    )
     load.wait_after([0], time.monotonic_ns())
     load.rate(0)
     return latencies(load, lambda seq: first <= seq < last), cpu / (last - first) * 1e6
@@ -145,14 +201,34 @@ def costs(sizes):
                 latency[name] += steady(bench, LATENCY_RATE, sizes["seconds"])[0]
                 cpu[name].append(steady(bench, CPU_RATE, sizes["seconds"])[1])
                 standby.process.stop()
-                wait_until(lambda: bench.placements()[0]["standby"]["worker_id"] is None, TIMEOUT_S, "the standby to be removed")
+                wait_until(
+                    lambda: bench.placements()[0]["standby"]["worker_id"] is None,
+                    TIMEOUT_S,
+                    "the standby to be removed",
+                )
             standby.start()
         rows = bench.counts("costs")
     rows += [result for name, values in latency.items() for result in quantiles(f"latency.{name}_us", values, "us")]
     for label, q, gate in (("p50", 0.5, 50), ("p99", 0.99, 500)):
-        rows.append(row(f"latency.added_us.{label}", quantile(latency["with_standby"], q) - quantile(latency["alone"], q), "us", len(latency["with_standby"]), gate))
+        rows.append(
+            row(
+                f"latency.added_us.{label}",
+                quantile(latency["with_standby"], q) - quantile(latency["alone"], q),
+                "us",
+                len(latency["with_standby"]),
+                gate,
+            )
+        )
     rows += [row(f"cpu.{name}_us_per_event", quantile(values, 0.5), "us", len(values)) for name, values in cpu.items()]
-    return rows + [row("cpu.both_to_alone", quantile([a / b for a, b in zip(cpu["with_standby"], cpu["alone"])], 0.5), "", sizes["rounds"], 2)]
+    return rows + [
+        row(
+            "cpu.both_to_alone",
+            quantile([a / b for a, b in zip(cpu["with_standby"], cpu["alone"])], 0.5),
+            "",
+            sizes["rounds"],
+            2,
+        )
+    ]
 
 
 def snapshots(sizes):
@@ -161,10 +237,18 @@ def snapshots(sizes):
     with running([TOTAL.format(number=0) + LARGE_WINDOW], 2, relaxed_timeouts=RELAXED_TIMEOUTS) as bench:
         source = Source(bench.cluster.broker.port, [])
         for _ in range(count):
-            source.client.publish("big", json.dumps({"event_type": "Big", "pad": "x" * PAD_BYTES}), qos=1).wait_for_publish(TIMEOUT_S)
+            source.client.publish(
+                "big", json.dumps({"event_type": "Big", "pad": "x" * PAD_BYTES}), qos=1
+            ).wait_for_publish(TIMEOUT_S)
         source.close()
-        wait_until(lambda: any(o["stream"] == "Held" and o["state_bytes"] >= count * PAD_BYTES for o in bench.cluster.api().get("pipelines/g/p0").json["operators"] or []),
-                   TIMEOUT_S, "the window to buffer all events")
+        wait_until(
+            lambda: any(
+                o["stream"] == "Held" and o["state_bytes"] >= count * PAD_BYTES
+                for o in bench.cluster.api().get("pipelines/g/p0").json["operators"] or []
+            ),
+            TIMEOUT_S,
+            "the window to buffer all events",
+        )
         bench.load.rate(RATE)
         for _ in range(sizes["snapshots"]):
             standby = bench.pair()[1]
@@ -180,7 +264,11 @@ def snapshots(sizes):
             sync_times.append((end - begin) / 1e6)
         counts = bench.counts("snapshot")
     name = f"snapshot_{sizes['state_mb']}_mb"
-    return quantiles(f"{name}.pause_ms", pauses, "ms", p50=5) + quantiles(f"{name}.in_sync_after_ms", sync_times, "ms") + counts
+    return (
+        quantiles(f"{name}.pause_ms", pauses, "ms", p50=5)
+        + quantiles(f"{name}.in_sync_after_ms", sync_times, "ms")
+        + counts
+    )
 
 
 def mass_failover(sizes, qos=1):
@@ -191,12 +279,19 @@ def mass_failover(sizes, qos=1):
         source = Source(bench.cluster.broker.port, [])
 
         def results(seq):
-            source.client.publish("in/0", json.dumps({"event_type": "SensorReading", "seq": seq, "temperature": 75.5}), qos=1)
+            source.client.publish(
+                "in/0", json.dumps({"event_type": "SensorReading", "seq": seq, "temperature": 75.5}), qos=1
+            )
 
             def arrival_times():
-                firsts = [next((ns for ns, arrival_seq in arrivals if arrival_seq == seq), None) for arrivals in bench.load.read().arrivals]
+                firsts = [
+                    next((ns for ns, arrival_seq in arrivals if arrival_seq == seq), None)
+                    for arrivals in bench.load.read().arrivals
+                ]
                 return None not in firsts and firsts
+
             return wait_until(arrival_times, TIMEOUT_S, "a result from each pipeline", every=0.25)
+
         for number in range(sizes["mass_failover_rounds"]):
             results(2 * number)
             victim, start_time = bench.pair()[0], time.monotonic_ns()
@@ -208,7 +303,11 @@ def mass_failover(sizes, qos=1):
             in_sync.append((time.monotonic() - start_time) * 1000)
         source.close()
     name = f"mass_failover_{count}" + ("" if qos == 1 else f"_qos_{qos}")
-    return quantiles(f"{name}.results_after_ms", samples, "ms", p99=100) + quantiles(f"{name}.in_sync_after_ms", in_sync, "ms") + [row(f"{name}.states_lost", lost, "", count, 0)]
+    return (
+        quantiles(f"{name}.results_after_ms", samples, "ms", p99=100)
+        + quantiles(f"{name}.in_sync_after_ms", in_sync, "ms")
+        + [row(f"{name}.states_lost", lost, "", count, 0)]
+    )
 
 
 def mass_failover_qos_2(sizes):

@@ -32,13 +32,21 @@ WORKLOADS = {
     "tumbling": (f"stream S = {SOURCE}.partition_by(device).window(10s){AGGREGATE}", 200),
     "sliding": (f"stream S = {SOURCE}.partition_by(device).window(60s, sliding: 1s){AGGREGATE}", 400),
     "sliding_600s": (f"stream S = {SOURCE}.partition_by(device).window(600s, sliding: 1s){AGGREGATE}", 400),
-    "rising": (f"stream R = {SOURCE}\nstream S = R as a where temperature > 50.0 -> R as b where temperature > a.temperature -> "
-               "R as c where temperature > b.temperature .within(30s).partition_by(device).emit(a: a.id, b: b.id, c: c.id)", 300),
-    "join": (f"stream R = {SOURCE}\nstream W = R.where(state == \"warn\")\nstream F = R.where(state == \"fail\")\n"
-             "stream S = join(W, F).on(W.device == F.device).window(10s).emit(d: W.device, a: W.id, b: F.id)", 300),
+    "rising": (
+        f"stream R = {SOURCE}\nstream S = R as a where temperature > 50.0 -> R as b where temperature > a.temperature -> "
+        "R as c where temperature > b.temperature .within(30s).partition_by(device).emit(a: a.id, b: b.id, c: c.id)",
+        300,
+    ),
+    "join": (
+        f'stream R = {SOURCE}\nstream W = R.where(state == "warn")\nstream F = R.where(state == "fail")\n'
+        "stream S = join(W, F).on(W.device == F.device).window(10s).emit(d: W.device, a: W.id, b: F.id)",
+        300,
+    ),
 }
-FLINK_WINDOW = ("SELECT device, window_end, AVG(temperature) AS a, MAX(temperature) AS m, COUNT(*) AS n FROM TABLE(%s) "
-                "GROUP BY device, window_start, window_end")
+FLINK_WINDOW = (
+    "SELECT device, window_end, AVG(temperature) AS a, MAX(temperature) AS m, COUNT(*) AS n FROM TABLE(%s) "
+    "GROUP BY device, window_start, window_end"
+)
 # Equivalent Flink SQL queries. The Flink join emits every pair within 10 s, whereas perun joins the latest event of
 # each side.
 FLINK = {
@@ -46,10 +54,10 @@ FLINK = {
     "tumbling": FLINK_WINDOW % "TUMBLE(TABLE events, DESCRIPTOR(t), INTERVAL '10' SECOND)",
     "sliding": FLINK_WINDOW % "HOP(TABLE events, DESCRIPTOR(t), INTERVAL '1' SECOND, INTERVAL '60' SECOND)",
     "rising": "SELECT * FROM events MATCH_RECOGNIZE (PARTITION BY device ORDER BY t MEASURES A.id AS a, B.id AS b, C.id AS c ONE ROW PER MATCH "
-              "AFTER MATCH SKIP PAST LAST ROW PATTERN (A B C) WITHIN INTERVAL '30' SECOND DEFINE A AS A.temperature > 50.0, "
-              "B AS B.temperature > A.temperature, C AS C.temperature > B.temperature)",
+    "AFTER MATCH SKIP PAST LAST ROW PATTERN (A B C) WITHIN INTERVAL '30' SECOND DEFINE A AS A.temperature > 50.0, "
+    "B AS B.temperature > A.temperature, C AS C.temperature > B.temperature)",
     "join": "SELECT w.device, w.id AS a, f.id AS b FROM events w JOIN events f ON w.device = f.device AND w.state = 'warn' AND f.state = 'fail' "
-            "AND f.t BETWEEN w.t - INTERVAL '10' SECOND AND w.t + INTERVAL '10' SECOND",
+    "AND f.t BETWEEN w.t - INTERVAL '10' SECOND AND w.t + INTERVAL '10' SECOND",
 }
 
 
@@ -64,8 +72,17 @@ def write_events(count, devices=DEVICES):
     with open(path, "w", encoding="utf-8") as file:
         for i in range(count):
             now += rng.randint(0, 2) if devices <= 1000 else i % (devices // 1000) == 0
-            file.write('{"event_type":"Reading","device":%d,"id":%d,"temperature":%.2f,"state":"%s","ts":%d,"site":"plant-7","unit":"C","seq":%d}\n'
-                       % (i if i < devices else rng.randrange(devices), i, rng.uniform(0, 100), rng.choice(("ok", "warn", "fail")), now, i))
+            file.write(
+                '{"event_type":"Reading","device":%d,"id":%d,"temperature":%.2f,"state":"%s","ts":%d,"site":"plant-7","unit":"C","seq":%d}\n'
+                % (
+                    i if i < devices else rng.randrange(devices),
+                    i,
+                    rng.uniform(0, 100),
+                    rng.choice(("ok", "warn", "fail")),
+                    now,
+                    i,
+                )
+            )
     return path
 
 
@@ -100,6 +117,7 @@ def time_slices(program, events, first, count, simulate=SIMULATE):
         offset = size * event / count
         i = min(bisect.bisect(offsets, offset), len(offsets) - 1)
         return times[i - 1] + (times[i] - times[i - 1]) * (offset - offsets[i - 1]) / (offsets[i] - offsets[i - 1])
+
     boundaries = [time_at(event) for event in range(first, count, SLICE)]
     return [end - begin for begin, end in zip(boundaries, boundaries[1:])], memory
 
@@ -114,17 +132,32 @@ def measure(jobs, first, count, rounds):
         for name, (program, events, *simulate) in jobs.items():
             runs[name].append(time_slices(program, events, first, count, *simulate))
     events = count - first - SLICE
-    return {name: {"best": sum(map(min, zip(*(ns for ns, _ in results)))) / events, "p50": sorted(sum(ns) for ns, _ in results)[rounds // 2] / events,
-                   "bytes": max(memory for _, memory in results), "n": events} for name, results in runs.items()}
+    return {
+        name: {
+            "best": sum(map(min, zip(*(ns for ns, _ in results)))) / events,
+            "p50": sorted(sum(ns) for ns, _ in results)[rounds // 2] / events,
+            "bytes": max(memory for _, memory in results),
+            "n": events,
+        }
+        for name, results in runs.items()
+    }
 
 
 def partitions(rounds):
     """Measures the time per event and the memory per device when a million devices have an open window."""
     program = f"stream S = {SOURCE}.partition_by(device).window(1h){AGGREGATE}"
-    few, many = measure({devices: (program, write_events(3_000_000, devices)) for devices in (1000, 1_000_000)}, 1_100_000, 3_000_000, rounds).values()
-    return [row("partitions_1000.ns_per_event", few["best"], "ns", few["n"]), row("partitions_1000000.ns_per_event", many["best"], "ns", many["n"]),
-            row("partitions_1000000.ratio", many["best"] / few["best"], "x", many["n"], 2),
-            row("partitions_1000000.bytes_per_partition", (many["bytes"] - few["bytes"]) / 999_000, "B", 999_000, 200)]
+    few, many = measure(
+        {devices: (program, write_events(3_000_000, devices)) for devices in (1000, 1_000_000)},
+        1_100_000,
+        3_000_000,
+        rounds,
+    ).values()
+    return [
+        row("partitions_1000.ns_per_event", few["best"], "ns", few["n"]),
+        row("partitions_1000000.ns_per_event", many["best"], "ns", many["n"]),
+        row("partitions_1000000.ratio", many["best"] / few["best"], "x", many["n"], 2),
+        row("partitions_1000000.bytes_per_partition", (many["bytes"] - few["bytes"]) / 999_000, "B", 999_000, 200),
+    ]
 
 
 def flink(name, short, long, events):
@@ -145,8 +178,10 @@ def build_baseline():
     source.mkdir(exist_ok=True)
     subprocess.run(["tar", "-x", "-C", source], input=archive.stdout, check=True)
     env = {**os.environ, "GIT_DIR": os.devnull, "PERUN_COMMIT": STATELESS_COMMIT[:7]}
-    for arguments in (["-B", "build", "-G", "Ninja", "-DPERUN_TESTS=OFF", "-DCMAKE_BUILD_TYPE=Release"],
-                      ["--build", "build", "--target", "perun"]):
+    for arguments in (
+        ["-B", "build", "-G", "Ninja", "-DPERUN_TESTS=OFF", "-DCMAKE_BUILD_TYPE=Release"],
+        ["--build", "build", "--target", "perun"],
+    ):
         subprocess.run(["cmake", *arguments], cwd=source, env=env, stdout=sys.stderr, check=True)
     return source / "build/perun"
 
@@ -158,14 +193,22 @@ def run(quick):
     short, long = write_events(few), write_events(many)
     stateless = build_baseline()
     workloads = {"filter": (FILTER, FILTER_NS), **WORKLOADS}
-    jobs = {"stateless": (FILTER, long, (stateless, "simulate")), **{name: (program, long) for name, (program, _) in workloads.items()}}
+    jobs = {
+        "stateless": (FILTER, long, (stateless, "simulate")),
+        **{name: (program, long) for name, (program, _) in workloads.items()},
+    }
     ours = measure(jobs, few, many, 3 if quick else 15)
     slowdown = max(1, ours["stateless"]["best"] / FILTER_NS)
     rows = [row("filter.stateless_perun_ns_per_event", ours["stateless"]["best"], "ns", ours["stateless"]["n"])]
     for name, (_, gate) in workloads.items():
-        rows += [row(f"{name}.ns_per_event", ours[name]["best"], "ns", ours[name]["n"], gate and round(gate * slowdown)),
-                 row(f"{name}.ns_per_event_p50", ours[name]["p50"], "ns", ours[name]["n"])]
+        rows += [
+            row(f"{name}.ns_per_event", ours[name]["best"], "ns", ours[name]["n"], gate and round(gate * slowdown)),
+            row(f"{name}.ns_per_event_p50", ours[name]["p50"], "ns", ours[name]["n"]),
+        ]
         flink_ns = flink(name, short, long, many - few)
         if flink_ns is not None:
-            rows += [row(f"{name}.flink_ns_per_event", flink_ns, "ns", many - few), row(f"{name}.ratio_flink", flink_ns / ours[name]["p50"], "x", many - few)]
+            rows += [
+                row(f"{name}.flink_ns_per_event", flink_ns, "ns", many - few),
+                row(f"{name}.ratio_flink", flink_ns / ours[name]["p50"], "x", many - few),
+            ]
     return rows if quick else rows + partitions(7)

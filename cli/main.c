@@ -23,7 +23,12 @@ struct command_row {
 
 static const struct command_row rows[] = {
 #define X(row_name, row_alias, function, row_group, row_arguments, row_summary) \
-    { .name = row_name, .alias = row_alias, .run = function, .group = row_group, .arguments = row_arguments, .summary = row_summary },
+    {.name = row_name, \
+     .alias = row_alias, \
+     .run = function, \
+     .group = row_group, \
+     .arguments = row_arguments, \
+     .summary = row_summary},
 #include "cli/core/commands.def"
 #undef X
 };
@@ -40,29 +45,36 @@ void command_flush(void)
 {
     errno = 0;
     if (fflush(stdout) == 0 && !ferror(stdout)) return;
-    if (errno != EPIPE) fprintf(stderr, "perun: cannot write the output%s%s\n", errno == 0 ? "" : ": ", errno == 0 ? "" : strerror(errno));
+    if (errno != EPIPE)
+        fprintf(stderr, "perun: cannot write the output%s%s\n", errno == 0 ? "" : ": ",
+                errno == 0 ? "" : strerror(errno));
     _exit(EXIT_FAILED);
 }
 
 static const struct command_row *find_row(const char *name)
 {
     for (size_t i = 0; i < ARRAY_COUNT(rows); i++)
-        if (strcmp(rows[i].name, name) == 0 || (rows[i].alias[0] != '\0' && strcmp(rows[i].alias, name) == 0)) return &rows[i];
+        if (strcmp(rows[i].name, name) == 0 || (rows[i].alias[0] != '\0' && strcmp(rows[i].alias, name) == 0))
+            return &rows[i];
     return NULL;
 }
 
 static void print_help(FILE *out)
 {
     const char *group = "";
-    OWNED(text_builder) text = { 0 };
-    text_append_format(&text, "perun %s: fault-tolerant complex event processing for MQTT\n\nusage: perun [-c|--config FILE] <command> [flags]\n", version_text());
+    OWNED(text_builder) text = {0};
+    text_append_format(&text,
+                       "perun %s: fault-tolerant complex event processing for MQTT\n\nusage: perun [-c|--config FILE] "
+                       "<command> [flags]\n",
+                       version_text());
     for (size_t i = 0; i < ARRAY_COUNT(rows); i++) {
         if (strcmp(group, rows[i].group) != 0) text_append_format(&text, "\n%s commands:\n", rows[i].group);
         group = rows[i].group;
         text_append_format(&text, "  %-12s %-30s  %s\n", rows[i].name, rows[i].arguments, rows[i].summary);
     }
     text_append_cstr(&text, "\nRun 'perun <command> --help' to list the flags of a command.\n"
-                            "exit codes: 0 success, 1 rejected or failed, 2 usage error, 3 no coordinator reachable, 4 timed out, 5 superseded,\n"
+                            "exit codes: 0 success, 1 rejected or failed, 2 usage error, 3 no coordinator reachable, 4 "
+                            "timed out, 5 superseded,\n"
                             "6 differences found (diff)\n");
     screen_print(text_builder_view(&text), out);
 }
@@ -82,7 +94,8 @@ bool command_subcommand_help(const char *command, int argc, char **argv)
     const struct command_row *row = find_row(command);
     if (argc == 0 || !is_help(argv[0])) return false;
     printf("usage: perun %s %s\n%s\n", command, row->arguments, row->summary);
-    if (strcmp(command, "completion") != 0) printf("\nRun 'perun %s SUBCOMMAND --help' to list the flags of a subcommand.\n", command);
+    if (strcmp(command, "completion") != 0)
+        printf("\nRun 'perun %s SUBCOMMAND --help' to list the flags of a subcommand.\n", command);
     return true;
 }
 
@@ -105,18 +118,19 @@ static const char *get_env(const char *name)
 static void warn_misspelled_env(const char *command, const struct option *table, size_t count)
 {
     for (char **at = environ; *at != NULL; at++) {
-        OWNED(text_builder) why = { 0 };
+        OWNED(text_builder) why = {0};
         struct text name, value;
         if (strncmp(*at, "PERUN_", 6) != 0 || !text_cut(text_of(*at), '=', &name, &value)) continue;
-        if (options_is_misspelt(table, count, name, &why)) fprintf(stderr, "perun %s: %s\n", command, text_builder_cstr(&why));
+        if (options_is_misspelt(table, count, name, &why))
+            fprintf(stderr, "perun %s: %s\n", command, text_builder_cstr(&why));
     }
 }
 
 bool command_options(const char *command, const struct option *table, size_t count, void *target, int argc, char **argv,
                      struct option_rest *rest, int *exit_code)
 {
-    OWNED(text_builder) text = { 0 };
-    struct option_sources sources = { .argc = argc, .argv = argv, .variable = get_env, .config = command_config() };
+    OWNED(text_builder) text = {0};
+    struct option_sources sources = {.argc = argc, .argv = argv, .variable = get_env, .config = command_config()};
     int rc = options_parse(table, count, target, &sources, rest, &text);
     bool should_run = rc == 0 && !rest->is_help;
     if (should_run) warn_misspelled_env(command, table, count);
@@ -124,7 +138,8 @@ bool command_options(const char *command, const struct option *table, size_t cou
         *exit_code = command_usage(command, "%s", text_builder_cstr(&text));
     } else if (rest->is_help) {
         const struct command_row *row = find_row(command); /* NULL for a subcommand such as `members add`. */
-        text_append_format(&text, "usage: perun %s %s\n%s\n\n", command, row == NULL ? "[flags]" : row->arguments, row == NULL ? "" : row->summary);
+        text_append_format(&text, "usage: perun %s %s\n%s\n\n", command, row == NULL ? "[flags]" : row->arguments,
+                           row == NULL ? "" : row->summary);
         options_help(table, count, &text);
         screen_print(text_builder_view(&text), stdout);
         options_free(table, count, target);
@@ -137,7 +152,7 @@ bool command_options(const char *command, const struct option *table, size_t cou
 /* Converts a config file value to the equivalent flag value. The caller frees the result. */
 static char *config_value(const struct json *value)
 {
-    struct text_builder out = { 0 };
+    struct text_builder out = {0};
     if (json_is(value, JSON_ARRAY)) {
         for (const struct json *item = json_first(value); item != NULL; item = json_next(item)) {
             char *part = config_value(item);
@@ -147,8 +162,10 @@ static char *config_value(const struct json *value)
     } else {
         struct text string;
         struct json_writer w = json_writer_of(&out);
-        if (json_as_text(value, &string) == 0) text_append(&out, string);
-        else json_put_value(&w, value);
+        if (json_as_text(value, &string) == 0)
+            text_append(&out, string);
+        else
+            json_put_value(&w, value);
     }
     return text_builder_take(&out);
 }
@@ -165,20 +182,22 @@ static int add_config(void *arg UNUSED, const struct json *document)
 
 static int read_config(const char *path)
 {
-    OWNED(text_builder) source = { 0 };
-    struct json_error why = { .line = 1, .column = 1 };
+    OWNED(text_builder) source = {0};
+    struct json_error why = {.line = 1, .column = 1};
     if (input_read(path, INPUT_BYTES_MAX, &source) != 0) return EXIT_USAGE;
     int rc = documents_each(text_builder_view(&source), add_config, NULL, &why);
     if (rc != 0)
         fprintf(stderr, "perun: config file %s:%u:%u: %s\n", path, why.line, why.column,
-                why.message == NULL ? "expected a JSON object or YAML mapping whose keys are flag names without the leading dashes" : why.message);
+                why.message == NULL
+                    ? "expected a JSON object or YAML mapping whose keys are flag names without the leading dashes"
+                    : why.message);
     has_config = rc == 0;
     return rc == 0 ? EXIT_OK : EXIT_USAGE;
 }
 
 static void free_config(void)
 {
-    MAP_EACH(entry, &config) free(entry->value);
+    MAP_EACH (entry, &config) free(entry->value);
     map_free(&config);
 }
 
@@ -190,9 +209,12 @@ static int parse_global(int argc, char **argv, int *exit_code)
     for (int i = 1; i < argc; i++) {
         struct text argument = text_of(argv[i]), name, value;
         bool has_value = text_cut(argument, '=', &name, &value);
-        if (text_is(argument, "--version") || text_is(argument, "-V") || text_is(argument, "--help") || text_is(argument, "-h")) {
-            if (text_ends_with(argument, "ersion") || text_is(argument, "-V")) print_version();
-            else print_help(stdout);
+        if (text_is(argument, "--version") || text_is(argument, "-V") || text_is(argument, "--help") ||
+            text_is(argument, "-h")) {
+            if (text_ends_with(argument, "ersion") || text_is(argument, "-V"))
+                print_version();
+            else
+                print_help(stdout);
             *exit_code = EXIT_OK;
             return -1;
         }
@@ -213,10 +235,11 @@ static int parse_global(int argc, char **argv, int *exit_code)
 static void print_unknown_command(const char *word)
 {
     struct nearest nearest = nearest_start(text_of(word));
-    OWNED(text_builder) hint = { 0 };
+    OWNED(text_builder) hint = {0};
     for (size_t i = 0; i < ARRAY_COUNT(rows); i++) nearest_offer(&nearest, text_of(rows[i].name));
     nearest_append(&nearest, "", &hint);
-    fprintf(stderr, "perun: unknown command '%s'%s; run 'perun --help' to list the commands\n", word, text_builder_cstr(&hint));
+    fprintf(stderr, "perun: unknown command '%s'%s; run 'perun --help' to list the commands\n", word,
+            text_builder_cstr(&hint));
 }
 
 static int run_command(int argc, char **argv)
@@ -229,9 +252,12 @@ static int run_command(int argc, char **argv)
     }
     const struct command_row *row = find_row(argv[0]);
     bool is_version = strcmp(argv[0], "version") == 0 || (row != NULL && argc > 1 && strcmp(argv[1], "--version") == 0);
-    if (strcmp(argv[0], "help") == 0) print_help(stdout);
-    else if (is_version) print_version();
-    else if (row != NULL) return row->run(argc - 1, argv + 1);
+    if (strcmp(argv[0], "help") == 0)
+        print_help(stdout);
+    else if (is_version)
+        print_version();
+    else if (row != NULL)
+        return row->run(argc - 1, argv + 1);
     else {
         print_unknown_command(argv[0]);
         return EXIT_USAGE;

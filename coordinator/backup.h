@@ -14,4 +14,5 @@
  *
  * `done` runs once on the event loop and borrows `file`, which is empty if the child failed or the state is too large.
  * Returns ERR_FULL if the fork fails, in which case `done` is not called. */
-MUST_CHECK int backup_create(uv_loop_t *loop, struct control *control, const char *passphrase, void (*done)(void *arg, struct bytes file), void *arg);
+MUST_CHECK int backup_create(uv_loop_t *loop, struct control *control, const char *passphrase,
+                             void (*done)(void *arg, struct bytes file), void *arg);

@@ -24,7 +24,8 @@ _Static_assert(REPLOG_KEYS_MAX == SEAL_KEYS_MAX, "each secret yields one Raft ke
 static void derive(struct text secret, const char *purpose, uint8_t out[HASH_BYTES])
 {
     unsigned length = HASH_BYTES;
-    INVARIANT(HMAC(EVP_sha256(), secret.data, (int)secret.length, (const uint8_t *)purpose, strlen(purpose), out, &length) != NULL);
+    INVARIANT(HMAC(EVP_sha256(), secret.data, (int)secret.length, (const uint8_t *)purpose, strlen(purpose), out,
+                   &length) != NULL);
 }
 
 static void add_secret(struct cluster_secret *out, struct text secret)
@@ -69,7 +70,7 @@ static void from_api_keys(struct cluster_secret *out, const struct auth_keys *ke
 static int make_file(const char *path, struct text_builder *why)
 {
     char text[2 * HASH_BYTES + 2];
-    struct text_builder temp_path = { 0 };
+    struct text_builder temp_path = {0};
     make_secret(text);
     text[2 * HASH_BYTES] = '\n';
     text_append_format(&temp_path, "%s.%ld", path, (long)getpid());
@@ -92,8 +93,10 @@ static int parse(struct cluster_secret *out, struct text content, const char *pa
         line = text_trim(line);
         if (line.length == 0) continue;
         if (line.length < CLUSTER_SECRET_BYTES_MIN || out->count == 2) {
-            text_append_format(why, "%s must contain one secret of at least %u characters, or two such secrets on separate lines during a rotation", path,
-                               CLUSTER_SECRET_BYTES_MIN);
+            text_append_format(why,
+                               "%s must contain one secret of at least %u characters, or two such secrets on separate "
+                               "lines during a rotation",
+                               path, CLUSTER_SECRET_BYTES_MIN);
             return ERR_INVALID;
         }
         add_secret(out, line);
@@ -105,20 +108,25 @@ static int parse(struct cluster_secret *out, struct text content, const char *pa
 
 static int read_file(struct cluster_secret *out, const char *path, struct text_builder *why)
 {
-    OWNED(text_builder) content = { 0 }, cause = { 0 };
+    OWNED(text_builder) content = {0}, cause = {0};
     int rc = file_read(open(path, O_RDONLY | O_CLOEXEC), FILE_BYTES_MAX, &content, &cause);
-    if (rc != 0) text_append_format(why, "cannot read the cluster secret from %s: %s", path, text_builder_cstr(&cause));
-    else rc = parse(out, text_builder_view(&content), path, why);
+    if (rc != 0)
+        text_append_format(why, "cannot read the cluster secret from %s: %s", path, text_builder_cstr(&cause));
+    else
+        rc = parse(out, text_builder_view(&content), path, why);
     if (content.data != NULL) explicit_bzero(content.data, content.length);
     return rc;
 }
 
-int cluster_secret_read(struct cluster_secret *out, const char *path, const struct auth_keys *keys, struct text_builder *why)
+int cluster_secret_read(struct cluster_secret *out, const char *path, const struct auth_keys *keys,
+                        struct text_builder *why)
 {
-    struct cluster_secret secret = { .is_new = path != NULL && access(path, F_OK) != 0 };
+    struct cluster_secret secret = {.is_new = path != NULL && access(path, F_OK) != 0};
     int rc = 0;
-    if (path == NULL) from_api_keys(&secret, keys);
-    else if (secret.is_new) rc = make_file(path, why);
+    if (path == NULL)
+        from_api_keys(&secret, keys);
+    else if (secret.is_new)
+        rc = make_file(path, why);
     if (rc == 0 && path != NULL) rc = read_file(&secret, path, why);
     if (rc == 0) *out = secret;
     cluster_secret_wipe(&secret);

@@ -26,5 +26,6 @@ struct cluster_secret { /* Owns no heap memory. Erase it with cluster_secret_wip
 
 /* Loads the secret from `path`, or derives it from the admin keys if `path` is NULL. May block on file I/O. On
  * ERR_INVALID or ERR_IO, appends a message to `why` that contains no secret. */
-MUST_CHECK int cluster_secret_read(struct cluster_secret *out, const char *path, const struct auth_keys *keys, struct text_builder *why);
+MUST_CHECK int cluster_secret_read(struct cluster_secret *out, const char *path, const struct auth_keys *keys,
+                                   struct text_builder *why);
 void cluster_secret_wipe(struct cluster_secret *secret);

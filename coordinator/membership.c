@@ -31,9 +31,10 @@ static void on_response(void *arg, const struct http_response *response)
     join_response->is_done = true;
 }
 
-static void request_join(struct net_loop *loop, const struct node_config *config, const char *member, struct join_response *out)
+static void request_join(struct net_loop *loop, const struct node_config *config, const char *member,
+                         struct join_response *out)
 {
-    struct text_builder url = { 0 }, body = { 0 };
+    struct text_builder url = {0}, body = {0};
     struct json_writer w = json_writer_of(&body);
     json_begin_object(&w);
     if (config->options->raft_node_id != 0) json_field_u64(&w, "node_id", config->options->raft_node_id);
@@ -41,8 +42,14 @@ static void request_join(struct net_loop *loop, const struct node_config *config
     json_field_cstr(&w, "raft_address", config->raft_address);
     json_end_object(&w);
     text_append_format(&url, "%s/internal/v1/members", member);
-    struct http_call call = { .method = HTTP_POST, .url = text_builder_cstr(&url), .seal_keys = &config->secret.http,
-                              .content_type = API_JSON, .body = text_builder_view(&body), .timeout_ms = JOIN_TIMEOUT_MS, .on_done = on_response, .arg = out };
+    struct http_call call = {.method = HTTP_POST,
+                             .url = text_builder_cstr(&url),
+                             .seal_keys = &config->secret.http,
+                             .content_type = API_JSON,
+                             .body = text_builder_view(&body),
+                             .timeout_ms = JOIN_TIMEOUT_MS,
+                             .on_done = on_response,
+                             .arg = out};
     (void)http_client_start(loop, &call);
     while (!out->is_done) (void)!net_loop_run_until(loop, &out->is_done, 2 * JOIN_TIMEOUT_MS);
     text_builder_free(&url);
@@ -52,25 +59,33 @@ static void request_join(struct net_loop *loop, const struct node_config *config
 static void read_members(struct node_config *config, const struct json *join_response)
 {
     config->id = (uint32_t)json_u64_or(join_response, "node_id", 0);
-    for (const struct json *m = json_first(json_get(join_response, "members")); m != NULL && config->peers_count < LIMIT_RAFT_NODES_MAX; m = json_next(m)) {
+    for (const struct json *m = json_first(json_get(join_response, "members"));
+         m != NULL && config->peers_count < LIMIT_RAFT_NODES_MAX; m = json_next(m)) {
         struct node_peer *peer = &config->peers[config->peers_count++];
-        *peer = (struct node_peer){ .id = (uint32_t)json_u64_or(m, "node_id", 0), .url = mem_strdup(json_text_or(m, "address", "")),
-                                    .raft_address = mem_strdup(json_text_or(m, "raft_address", "")) };
+        *peer = (struct node_peer){.id = (uint32_t)json_u64_or(m, "node_id", 0),
+                                   .url = mem_strdup(json_text_or(m, "address", "")),
+                                   .raft_address = mem_strdup(json_text_or(m, "raft_address", ""))};
     }
 }
 
 /* Returns 0 if this node was accepted, ERR_REFUSED if it was rejected, and ERR_BUSY if the request should be
  * retried. */
-static int handle_join_response(struct node_config *config, const char *member, const struct join_response *join_response, struct text_builder *why)
+static int handle_join_response(struct node_config *config, const char *member,
+                                const struct join_response *join_response, struct text_builder *why)
 {
     struct json *body = NULL;
     int rc = json_parse(&body, text_builder_view(&join_response->body), NULL) != 0 ? ERR_BUSY : 0;
-    bool is_refused = join_response->status >= 400 && join_response->status < 500 && join_response->status != 421 && join_response->status != 429;
+    bool is_refused = join_response->status >= 400 && join_response->status < 500 && join_response->status != 421 &&
+                      join_response->status != 429;
     if (join_response->status == 401 || join_response->status == 403) {
-        text_append_format(why, "%s uses a different cluster secret. Give this coordinator the same --cluster-secret-file or the same admin key", member);
+        text_append_format(why,
+                           "%s uses a different cluster secret. Give this coordinator the same --cluster-secret-file "
+                           "or the same admin key",
+                           member);
         rc = ERR_REFUSED;
     } else if (is_refused) {
-        text_append_format(why, "%s rejected the join request: %s", member, json_text_or(body, "error", "no reason given"));
+        text_append_format(why, "%s rejected the join request: %s", member,
+                           json_text_or(body, "error", "no reason given"));
         rc = ERR_REFUSED;
     } else if (join_response->status != 202) {
         rc = ERR_BUSY;
@@ -84,10 +99,11 @@ static int join_with_retries(struct net_loop *loop, struct node_config *config, 
 {
     const struct option_list *members = &config->options->join;
     for (size_t i = 0, attempts = 0;; i = (i + 1) % members->count, attempts++) {
-        struct join_response join_response = { 0 };
+        struct join_response join_response = {0};
         request_join(loop, config, members->items[i], &join_response);
         int rc = handle_join_response(config, members->items[i], &join_response, why);
-        if (rc == ERR_BUSY && attempts % 20 == 0) log_event(EVENT_JOIN_WAITING, "url=%s status=%u", log_quote(members->items[i]), join_response.status);
+        if (rc == ERR_BUSY && attempts % 20 == 0)
+            log_event(EVENT_JOIN_WAITING, "url=%s status=%u", log_quote(members->items[i]), join_response.status);
         text_builder_free(&join_response.body);
         if (rc != ERR_BUSY) return rc;
         bool never_done = false;
@@ -101,14 +117,17 @@ int join_cluster(struct node_config *config, struct text_builder *why)
     struct net_loop *loop;
     if (!o->ephemeral && replog_stored_id(o->data_dir) != 0) return 0;
     if (config->raft_address[0] == '\0' || config->raft_bind == NULL) {
-        text_append_cstr(why, "other coordinators must be able to reach this coordinator. Set --advertise-address and a nonzero --port");
+        text_append_cstr(
+            why,
+            "other coordinators must be able to reach this coordinator. Set --advertise-address and a nonzero --port");
         return ERR_INVALID;
     }
     if (config->own_url == NULL) config->own_url = node_config_url(o, (unsigned)o->port);
     bool has_client_cert = o->tls_client_cert != NULL;
-    int rc = net_loop_open(&loop, &(struct net_loop_options){ .tls_ca_file = o->tls_ca_cert,
-                                                              .tls_cert_file = has_client_cert ? o->tls_client_cert : o->tls_cert,
-                                                              .tls_key_file = has_client_cert ? o->tls_client_key : o->tls_key });
+    int rc = net_loop_open(
+        &loop, &(struct net_loop_options){.tls_ca_file = o->tls_ca_cert,
+                                          .tls_cert_file = has_client_cert ? o->tls_client_cert : o->tls_cert,
+                                          .tls_key_file = has_client_cert ? o->tls_client_key : o->tls_key});
     if (rc != 0) return rc;
     rc = join_with_retries(loop, config, why);
     net_loop_stop(loop);
@@ -119,7 +138,7 @@ int join_cluster(struct node_config *config, struct text_builder *why)
 
 int coordinator_recover(const char *data_dir, const char *raft_address, bool is_loss_accepted)
 {
-    OWNED(text_builder) damage = { 0 }, why = { 0 };
+    OWNED(text_builder) damage = {0}, why = {0};
     uint64_t index = 0, term = 0;
     if (check_stored_format(data_dir, &why) != 0 ||
         replog_recover(data_dir, is_loss_accepted ? raft_address : NULL, &index, &term, &damage, &why) != 0) {
@@ -127,12 +146,15 @@ int coordinator_recover(const char *data_dir, const char *raft_address, bool is_
         return 1;
     }
     uint32_t id = replog_stored_id(data_dir);
-    printf("The log of coordinator %u in %s ends at entry %" PRIu64 " of term %" PRIu64 ".\n", id, data_dir, index, term);
-    if (damage.length > 0) printf("The log is damaged: %s. Entries after the damage are not included.\n", text_builder_cstr(&damage));
+    printf("The log of coordinator %u in %s ends at entry %" PRIu64 " of term %" PRIu64 ".\n", id, data_dir, index,
+           term);
+    if (damage.length > 0)
+        printf("The log is damaged: %s. Entries after the damage are not included.\n", text_builder_cstr(&damage));
     if (is_loss_accepted) {
         printf("This coordinator now forms a single-node cluster with all entries up to that point.\n"
                "Start it as before. The other coordinators join when they start with an empty data directory.\n"
-               "The previous data is saved in %s/raft.old-*.\n", data_dir);
+               "The previous data is saved in %s/raft.old-*.\n",
+               data_dir);
         return 0;
     }
     printf("\nUse recovery only if a majority of the coordinators and their disks are permanently lost.\n"
@@ -148,13 +170,15 @@ int coordinator_recover(const char *data_dir, const char *raft_address, bool is_
 
 static void on_stored(void *scan, bool is_snapshot, struct bytes data)
 {
-    if (is_snapshot) format_scan_snapshot(scan, data);
-    else format_scan_command(scan, data);
+    if (is_snapshot)
+        format_scan_snapshot(scan, data);
+    else
+        format_scan_command(scan, data);
 }
 
 int check_stored_format(const char *data_dir, struct text_builder *why)
 {
-    struct format_scan scan = { 0 };
+    struct format_scan scan = {0};
     replog_inspect(data_dir, on_stored, &scan);
     if (!scan.is_obsolete) return 0;
     text_append_format(why, "data directory %s was written by an older perun (format %u, oldest supported: %u). %s",

@@ -120,10 +120,12 @@ static void on_peer_gone(void *self, uint32_t id)
 static void on_pod_gone(void *self, const char *host)
 {
     struct node *node = self;
-    MAP_EACH(entry, &node->control->workers) {
+    MAP_EACH (entry, &node->control->workers) {
         const struct worker *worker = entry->value;
         struct url url;
-        if (worker->session == 0 || worker->address == NULL || url_parse(&url, worker->address, URL_HTTP, NULL) != 0 || strcmp(url.host, host) != 0) continue;
+        if (worker->session == 0 || worker->address == NULL || url_parse(&url, worker->address, URL_HTTP, NULL) != 0 ||
+            strcmp(url.host, host) != 0)
+            continue;
         log_event(EVENT_POD_TERMINATED, "worker=%s host=%s", worker->id, log_quote(host));
         liveness_process_gone(&node->liveness, worker->session, clock_monotonic_ms());
     }
@@ -260,14 +262,16 @@ static void stop(struct node *node)
     pod_watch_stop(node->pod_watch);
     api_events_stream_stop(node->api);
     ws_hub_stop(node->hub);
-    if (can_transfer_leadership(node)) replog_transfer(node->log, 0, HANDOVER_MS, begin_drain, node);
-    else begin_drain(node, 0, 0, 0);
+    if (can_transfer_leadership(node))
+        replog_transfer(node->log, 0, HANDOVER_MS, begin_drain, node);
+    else
+        begin_drain(node, 0, 0, 0);
 }
 
 static void reload_keys(struct node *node)
 {
-    struct auth_keys keys = { 0 };
-    OWNED(text_builder) why = { 0 };
+    struct auth_keys keys = {0};
+    OWNED(text_builder) why = {0};
     if (node_config_keys(node->config.options, &keys, &node->config.secret, &why) == 0) {
         auth_keys_free(&node->backend.keys);
         node->backend.keys = keys;
@@ -283,9 +287,12 @@ static void reload_keys(struct node *node)
 static void on_signal(void *arg, int signal_number)
 {
     struct node *node = arg;
-    if (signal_number == SIGHUP) reload_keys(node);
-    else if (node->is_stopping) _exit(1);
-    else stop(node);
+    if (signal_number == SIGHUP)
+        reload_keys(node);
+    else if (node->is_stopping)
+        _exit(1);
+    else
+        stop(node);
 }
 
 /* ---- Startup ---- */
@@ -306,27 +313,45 @@ static uint32_t suspicion_ms(const struct coordinator_options *o)
 static void open_liveness(struct node *node)
 {
     const struct coordinator_options *o = node->config.options;
-    liveness_init(&node->liveness, &(struct liveness_options){
-        .self = node->config.id, .silence_ms = (uint32_t)(o->ping_interval_ms * o->ping_misses), .suspicion_ms = suspicion_ms(o),
-        .heartbeat_timeout_ms = (uint32_t)seconds_ms(o->heartbeat_timeout), .grace_ms = (uint32_t)seconds_ms(o->reconnect_grace),
-        .node_silence_ms = 3 * GOSSIP_INTERVAL_MS });
+    liveness_init(&node->liveness,
+                  &(struct liveness_options){.self = node->config.id,
+                                             .silence_ms = (uint32_t)(o->ping_interval_ms * o->ping_misses),
+                                             .suspicion_ms = suspicion_ms(o),
+                                             .heartbeat_timeout_ms = (uint32_t)seconds_ms(o->heartbeat_timeout),
+                                             .grace_ms = (uint32_t)seconds_ms(o->reconnect_grace),
+                                             .node_silence_ms = 3 * GOSSIP_INTERVAL_MS});
 }
 
 static int open_log(struct node *node, struct text_builder *why)
 {
     const struct coordinator_options *o = node->config.options;
-    struct replog_peer peers[LIMIT_RAFT_NODES_MAX] = { { .id = node->config.id, .address = node->config.raft_address } };
+    struct replog_peer peers[LIMIT_RAFT_NODES_MAX] = {{.id = node->config.id, .address = node->config.raft_address}};
     for (uint32_t i = 0; i < node->config.peers_count; i++)
-        peers[i] = (struct replog_peer){ .id = node->config.peers[i].id, .address = node->config.peers[i].raft_address };
-    return replog_open(&node->log, net_loop_uv(node->loop), &(struct replog_options){
-        .id = node->config.id, .peers = peers, .peers_count = node->config.peers_count == 0 ? 1 : node->config.peers_count,
-        .is_joining = node->config.is_joining,
-        .bind = node->config.raft_bind, .keys = node->config.secret.raft,
-        .keys_count = node->config.secret.count, .directory = o->ephemeral ? NULL : o->data_dir, .heartbeat_ms = (uint32_t)o->raft_heartbeat_ms,
-        .election_ms = (uint32_t)o->raft_election_ms, .snapshot_threshold = (uint32_t)o->raft_snapshot_entries, .seed = rng_next(&node->rng),
-        .machine = { .self = node, .apply = on_apply, .snapshot = on_snapshot, .restore = on_restore },
-        .observer = { .self = node, .on_fsync = on_fsync_seen, .on_commit = on_commit_seen, .on_apply = on_apply_seen },
-        .on_change = on_log_change, .on_applied = on_log_change, .on_peer_gone = on_peer_gone, .on_fatal = on_fatal }, why);
+        peers[i] = (struct replog_peer){.id = node->config.peers[i].id, .address = node->config.peers[i].raft_address};
+    return replog_open(&node->log, net_loop_uv(node->loop),
+                       &(struct replog_options){
+                           .id = node->config.id,
+                           .peers = peers,
+                           .peers_count = node->config.peers_count == 0 ? 1 : node->config.peers_count,
+                           .is_joining = node->config.is_joining,
+                           .bind = node->config.raft_bind,
+                           .keys = node->config.secret.raft,
+                           .keys_count = node->config.secret.count,
+                           .directory = o->ephemeral ? NULL : o->data_dir,
+                           .heartbeat_ms = (uint32_t)o->raft_heartbeat_ms,
+                           .election_ms = (uint32_t)o->raft_election_ms,
+                           .snapshot_threshold = (uint32_t)o->raft_snapshot_entries,
+                           .seed = rng_next(&node->rng),
+                           .machine = {.self = node, .apply = on_apply, .snapshot = on_snapshot, .restore = on_restore},
+                           .observer = {.self = node,
+                                        .on_fsync = on_fsync_seen,
+                                        .on_commit = on_commit_seen,
+                                        .on_apply = on_apply_seen},
+                           .on_change = on_log_change,
+                           .on_applied = on_log_change,
+                           .on_peer_gone = on_peer_gone,
+                           .on_fatal = on_fatal},
+                       why);
 }
 
 static void make_own_url(struct node *node)
@@ -345,27 +370,42 @@ static void open_sessions(struct node *node)
     policy.balance_after_ms = seconds_ms(node->config.options->rebalance_after);
     node->leader_rpc = leader_rpc_new(&node->backend);
     node->reports = reports_new(node->leader_rpc, &node->backend);
-    node->planner = plan_loop_new(&(struct plan_loop_options){ .backend = &node->backend, .policy = policy, .seed = rng_next(&node->rng),
-                                                               .self = node, .on_reconciled = on_reconciled });
+    node->planner = plan_loop_new(&(struct plan_loop_options){.backend = &node->backend,
+                                                              .policy = policy,
+                                                              .seed = rng_next(&node->rng),
+                                                              .self = node,
+                                                              .on_reconciled = on_reconciled});
 }
 
 static int open_api(struct node *node, struct text_builder *why)
 {
     const struct coordinator_options *o = node->config.options;
-    node->api = api_new(&(struct api_options){
-        .backend = &node->backend, .metrics = node->metrics, .data_dir = o->ephemeral ? NULL : o->data_dir, .rate_limit = o->rate_limit,
-        .sites = { .hosts = o->allow_host, .origins = o->allow_origin },
-        .seed = rng_next(&node->rng) });
+    node->api = api_new(&(struct api_options){.backend = &node->backend,
+                                              .metrics = node->metrics,
+                                              .data_dir = o->ephemeral ? NULL : o->data_dir,
+                                              .rate_limit = o->rate_limit,
+                                              .sites = {.hosts = o->allow_host, .origins = o->allow_origin},
+                                              .seed = rng_next(&node->rng)});
     open_sessions(node);
-    node->hub = ws_hub_new(&(struct ws_hub_options){
-        .backend = &node->backend, .leader_rpc = node->leader_rpc, .reports = node->reports, .ping_interval_ms = o->ping_interval_ms,
-        .heartbeat_interval_ms = seconds_ms(o->heartbeat_interval), .election_ms = o->raft_election_ms, .seed = rng_next(&node->rng),
-        .self = node, .on_change = on_sessions });
+    node->hub = ws_hub_new(&(struct ws_hub_options){.backend = &node->backend,
+                                                    .leader_rpc = node->leader_rpc,
+                                                    .reports = node->reports,
+                                                    .ping_interval_ms = o->ping_interval_ms,
+                                                    .heartbeat_interval_ms = seconds_ms(o->heartbeat_interval),
+                                                    .election_ms = o->raft_election_ms,
+                                                    .seed = rng_next(&node->rng),
+                                                    .self = node,
+                                                    .on_change = on_sessions});
     node->api->hub = node->hub;
     node->gossip = gossip_new(&node->backend);
     cluster_metrics_open(node->api);
-    int rc = api_listen(node->api, &(struct http_server_options){ .bind = o->bind, .port = (uint16_t)o->port, .tls_cert_file = o->tls_cert,
-                                                                    .tls_key_file = o->tls_key, .tls_client_ca_file = o->tls_ca_cert }, why);
+    int rc = api_listen(node->api,
+                        &(struct http_server_options){.bind = o->bind,
+                                                      .port = (uint16_t)o->port,
+                                                      .tls_cert_file = o->tls_cert,
+                                                      .tls_key_file = o->tls_key,
+                                                      .tls_client_ca_file = o->tls_ca_cert},
+                        why);
     if (rc == 0) make_own_url(node);
     return rc;
 }
@@ -375,19 +415,23 @@ static void warn_about_config(const struct node *node)
     const struct coordinator_options *o = node->config.options;
     bool is_loopback = strncmp(o->bind, "127.", 4) == 0 || strcmp(o->bind, "::1") == 0;
     if (node->backend.keys.count == 0 && !is_loopback)
-        log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote("no API key is set, so anyone who can reach the port has admin access"));
+        log_event(EVENT_CONFIG_WARNING, "cause=%s",
+                  log_quote("no API key is set, so anyone who can reach the port has admin access"));
     if (auth_has_role(&node->backend.keys, API_ROLE_OPERATOR) && !auth_has_role(&node->backend.keys, API_ROLE_WORKER))
-        log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote("no API key has the worker role, so operator keys can register workers and receive connector passwords"));
+        log_event(EVENT_CONFIG_WARNING, "cause=%s",
+                  log_quote("no API key has the worker role, so operator keys can register workers and receive "
+                            "connector passwords"));
     if ((node->config.peers_count > 1 || node->config.is_joining) && node->config.secret.is_public && !is_loopback)
-        log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote("no cluster secret is set, so anyone who can reach the Raft port can act as a member. "
-                                                              "Set --cluster-secret-file or an API key"));
+        log_event(EVENT_CONFIG_WARNING, "cause=%s",
+                  log_quote("no cluster secret is set, so anyone who can reach the Raft port can act as a member. "
+                            "Set --cluster-secret-file or an API key"));
 }
 
 static void log_join_command(const struct node *node)
 {
-    OWNED(text_builder) command = { 0 };
-    text_append_format(&command, "perun coordinator --join %s --cluster-secret-file %s --data-dir DIR", node->backend.own_url,
-                       node->config.options->cluster_secret_file);
+    OWNED(text_builder) command = {0};
+    text_append_format(&command, "perun coordinator --join %s --cluster-secret-file %s --data-dir DIR",
+                       node->backend.own_url, node->config.options->cluster_secret_file);
     log_event(EVENT_SECRET_GENERATED, "command=%s", log_quote(text_builder_cstr(&command)));
 }
 
@@ -413,9 +457,10 @@ int node_open(struct node *node, uint64_t seed, struct text_builder *why)
     node->control = control_new();
     node->metrics = metrics_new();
     open_liveness(node);
-    int rc = net_loop_open(&node->loop, &(struct net_loop_options){ .tls_ca_file = o->tls_ca_cert,
-                                                                    .tls_cert_file = has_client_cert ? o->tls_client_cert : o->tls_cert,
-                                                                    .tls_key_file = has_client_cert ? o->tls_client_key : o->tls_key });
+    int rc = net_loop_open(
+        &node->loop, &(struct net_loop_options){.tls_ca_file = o->tls_ca_cert,
+                                                .tls_cert_file = has_client_cert ? o->tls_client_cert : o->tls_cert,
+                                                .tls_key_file = has_client_cert ? o->tls_client_key : o->tls_key});
     if (rc != 0) {
         text_append_format(why, "the event loop cannot be opened: %s", err_text(rc));
         return rc;
@@ -424,7 +469,8 @@ int node_open(struct node *node, uint64_t seed, struct text_builder *why)
     node->must_check_peer_list = o->raft_peers.count > 0 && !o->ephemeral && replog_stored_id(o->data_dir) != 0;
     rc = open_log(node, why);
     if (rc == 0) rc = open_api(node, why);
-    if (rc == 0 && o->kubernetes_account != NULL) rc = pod_watch_open(&node->pod_watch, node->loop, o->kubernetes_account, on_pod_gone, node, why);
+    if (rc == 0 && o->kubernetes_account != NULL)
+        rc = pod_watch_open(&node->pod_watch, node->loop, o->kubernetes_account, on_pod_gone, node, why);
     if (rc == 0) start_serving(node);
     return rc;
 }
@@ -473,11 +519,12 @@ static int fail_start(struct text_builder *why, int exit_code)
 
 static void configure_log(const struct node_config *config)
 {
-    struct log_options log = { .fd = 1 };
+    struct log_options log = {.fd = 1};
     char name[16];
     (void)snprintf(name, sizeof name, "c%u", config->id);
     log.node = name;
-    INVARIANT(log_level_parse(config->options->log_level, &log.level) && log_format_parse(config->options->log_format, &log.format));
+    INVARIANT(log_level_parse(config->options->log_level, &log.level) &&
+              log_format_parse(config->options->log_format, &log.format));
     log_configure(&log);
 }
 
@@ -490,8 +537,8 @@ static void raise_priority(void)
 
 int coordinator_main(const struct coordinator_options *options)
 {
-    struct node node = { 0 };
-    struct text_builder why = { 0 };
+    struct node node = {0};
+    struct text_builder why = {0};
     int exit_code = 0;
     if (node_config_read(&node.config, options, &why) != 0) return fail_start(&why, EXIT_USAGE_CODE);
     configure_log(&node.config);

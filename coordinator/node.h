@@ -22,4 +22,5 @@ int coordinator_recover(const char *data_dir, const char *raft_address, bool is_
 /* Implements `perun backup inspect` and `perun backup restore`. Verifies the backup and appends a JSON summary to
  * *about. If `data_dir` is not NULL, also restores the backup there for the first coordinator of a new cluster. That
  * directory must be empty or missing. `passphrase` may be NULL. On error, appends the reason to `why`. */
-MUST_CHECK int coordinator_backup(struct text file, const char *passphrase, const char *data_dir, struct text_builder *about, struct text_builder *why);
+MUST_CHECK int coordinator_backup(struct text file, const char *passphrase, const char *data_dir,
+                                  struct text_builder *about, struct text_builder *why);

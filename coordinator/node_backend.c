@@ -12,7 +12,7 @@
 static int propose(void *self, const struct command *command, uint32_t timeout_ms, replog_done_fn done, void *arg)
 {
     struct node *node = self;
-    OWNED(bytes_buffer) encoded = { 0 };
+    OWNED(bytes_buffer) encoded = {0};
     if (node->log == NULL) return ERR_CLOSED;
     command_encode(command, &encoded);
     return replog_propose(node->log, bytes_buffer_view(&encoded), timeout_ms, done, arg);
@@ -28,8 +28,10 @@ static int barrier(void *self, uint32_t timeout_ms, replog_done_fn done, void *a
 static void status(void *self, struct replog_status *out)
 {
     const struct node *node = self;
-    if (node->log == NULL) *out = (struct replog_status){ .id = node->config.id };
-    else replog_status(node->log, out);
+    if (node->log == NULL)
+        *out = (struct replog_status){.id = node->config.id};
+    else
+        replog_status(node->log, out);
 }
 
 static size_t peers(void *self, struct replog_peer_status *out, size_t out_max)
@@ -61,8 +63,10 @@ static struct liveness *liveness(void *self)
 static void transfer(void *self, uint32_t to_id, uint32_t timeout_ms, replog_done_fn done, void *arg)
 {
     struct node *node = self;
-    if (node->log != NULL) replog_transfer(node->log, to_id, timeout_ms, done, arg);
-    else if (done != NULL) done(arg, ERR_CLOSED, 0, 0);
+    if (node->log != NULL)
+        replog_transfer(node->log, to_id, timeout_ms, done, arg);
+    else if (done != NULL)
+        done(arg, ERR_CLOSED, 0, 0);
 }
 
 static int open_raft_port(void *self, struct text_builder *why)
@@ -95,11 +99,26 @@ static void wake(void *self)
 
 void node_backend_fill(struct node *node)
 {
-    node->backend = (struct backend){
-        .self = node, .loop = node->loop, .telemetry = &node->telemetry, .node_id = node->config.id, .started_ms = clock_monotonic_ms(),
-        .own_url = mem_strdup(node->config.own_url == NULL ? "" : node->config.own_url), .keys = node->config.keys,
-        .peer_keys = node->config.secret.http, .wake = wake, .propose = propose,
-        .barrier = barrier, .status = status, .peers = peers, .address = address, .control = control, .liveness = liveness,
-        .open_raft_port = open_raft_port, .backup = backup, .sandbox = sandbox, .trial = trial, .transfer = transfer };
-    node->config.keys = (struct auth_keys){ 0 };
+    node->backend = (struct backend){.self = node,
+                                     .loop = node->loop,
+                                     .telemetry = &node->telemetry,
+                                     .node_id = node->config.id,
+                                     .started_ms = clock_monotonic_ms(),
+                                     .own_url = mem_strdup(node->config.own_url == NULL ? "" : node->config.own_url),
+                                     .keys = node->config.keys,
+                                     .peer_keys = node->config.secret.http,
+                                     .wake = wake,
+                                     .propose = propose,
+                                     .barrier = barrier,
+                                     .status = status,
+                                     .peers = peers,
+                                     .address = address,
+                                     .control = control,
+                                     .liveness = liveness,
+                                     .open_raft_port = open_raft_port,
+                                     .backup = backup,
+                                     .sandbox = sandbox,
+                                     .trial = trial,
+                                     .transfer = transfer};
+    node->config.keys = (struct auth_keys){0};
 }

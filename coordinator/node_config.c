@@ -31,7 +31,8 @@ static int read_peers(struct node_config *config, struct text_builder *why)
     for (size_t i = 0; i < list->count; i++) {
         struct node_peer *peer = &config->peers[config->peers_count];
         if (peer_url_parse(list->items[i], &peer->url, &peer->raft_address, &problem) != 0) {
-            text_append_format(why, "--raft-peers: '%s' %s. Use http://host:port or http://host:port#raft-port", list->items[i], problem);
+            text_append_format(why, "--raft-peers: '%s' %s. Use http://host:port or http://host:port#raft-port",
+                               list->items[i], problem);
             return ERR_INVALID;
         }
         peer->id = (uint32_t)i + 1;
@@ -54,7 +55,8 @@ static int read_own_id(struct node_config *config, struct text_builder *why)
     uint64_t id = o->raft_node_id;
     uint32_t stored = o->ephemeral ? 0 : replog_stored_id(o->data_dir);
     if (config->peers_count > 0 && (id == 0 || id > config->peers_count)) {
-        text_append_format(why, "--raft-node-id must be this node's position in --raft-peers, from 1 to %u", config->peers_count);
+        text_append_format(why, "--raft-node-id must be this node's position in --raft-peers, from 1 to %u",
+                           config->peers_count);
         return ERR_INVALID;
     }
     if (id > LIMIT_RAFT_NODES_MAX) {
@@ -77,41 +79,51 @@ static void make_raft_address(struct node_config *config)
     const struct coordinator_options *o = config->options;
     const struct node_peer *peer = own_peer(config);
     struct url url;
-    struct text_builder bind = { 0 }, address = { 0 };
+    struct text_builder bind = {0}, address = {0};
     char host[URL_HOST_BYTES];
     uint16_t port = o->port == 0 || o->port >= UINT16_MAX ? 0 : (uint16_t)(o->port + 1);
     if (peer != NULL) INVARIANT(url_split_address(peer->raft_address, host, &port) == 0);
-    if (o->raft_bind != NULL && url_split_address(o->raft_bind, host, &port) == 0) config->raft_bind = mem_strdup(o->raft_bind);
-    else if (port != 0) url_append_address(&bind, o->bind, port);
+    if (o->raft_bind != NULL && url_split_address(o->raft_bind, host, &port) == 0)
+        config->raft_bind = mem_strdup(o->raft_bind);
+    else if (port != 0)
+        url_append_address(&bind, o->bind, port);
     if (bind.length > 0) config->raft_bind = text_builder_take(&bind);
     bool is_wildcard = strcmp(o->bind, "0.0.0.0") == 0 || strcmp(o->bind, "::") == 0;
-    if (peer != NULL) text_append_cstr(&address, peer->raft_address);
-    else if (o->advertise_address != NULL && url_parse(&url, o->advertise_address, URL_HTTP, NULL) == 0) url_append_address(&address, url.host, port);
-    else if (!is_wildcard) url_append_address(&address, o->bind, port);
+    if (peer != NULL)
+        text_append_cstr(&address, peer->raft_address);
+    else if (o->advertise_address != NULL && url_parse(&url, o->advertise_address, URL_HTTP, NULL) == 0)
+        url_append_address(&address, url.host, port);
+    else if (!is_wildcard)
+        url_append_address(&address, o->bind, port);
     config->raft_address = text_builder_take(&address);
 }
 
 /* ---- API keys ---- */
 static int read_api_keys(const struct coordinator_options *options, struct auth_keys *out, struct text_builder *why)
 {
-    OWNED(text_builder) file = { 0 }, cause = { 0 };
+    OWNED(text_builder) file = {0}, cause = {0};
     if (options->api_keys == NULL) {
         auth_keys_single(out, text_of(options->api_key));
         return 0;
     }
     int rc = file_read(open(options->api_keys, O_RDONLY | O_CLOEXEC), KEY_FILE_BYTES_MAX, &file, &cause);
-    if (rc != 0) text_append_format(why, "the key file '%s' cannot be read: %s", options->api_keys, text_builder_cstr(&cause));
-    else rc = auth_keys_parse(out, text_builder_view(&file), why);
+    if (rc != 0)
+        text_append_format(why, "the key file '%s' cannot be read: %s", options->api_keys, text_builder_cstr(&cause));
+    else
+        rc = auth_keys_parse(out, text_builder_view(&file), why);
     if (file.data != NULL) explicit_bzero(file.data, file.length);
     return rc;
 }
 
-int node_config_keys(const struct coordinator_options *options, struct auth_keys *keys, struct cluster_secret *secret, struct text_builder *why)
+int node_config_keys(const struct coordinator_options *options, struct auth_keys *keys, struct cluster_secret *secret,
+                     struct text_builder *why)
 {
     int rc = read_api_keys(options, keys, why);
     if (rc == 0) rc = cluster_secret_read(secret, options->cluster_secret_file, keys, why);
-    if (rc == 0 && secret->is_random && (options->raft_peers.count > 1 || options->raft_join || options->join.count > 0)) {
-        text_append_cstr(why, "the key file has no admin key to derive the cluster secret from. Set --cluster-secret-file");
+    if (rc == 0 && secret->is_random &&
+        (options->raft_peers.count > 1 || options->raft_join || options->join.count > 0)) {
+        text_append_cstr(why,
+                         "the key file has no admin key to derive the cluster secret from. Set --cluster-secret-file");
         rc = ERR_INVALID;
     }
     if (rc != 0) auth_keys_free(keys);
@@ -121,16 +133,22 @@ int node_config_keys(const struct coordinator_options *options, struct auth_keys
 /* ---- Option validation ---- */
 static const char *times_problem(const struct coordinator_options *o)
 {
-    if (o->heartbeat_interval < 0.001 || o->heartbeat_timeout <= o->heartbeat_interval || o->heartbeat_timeout > LIMIT_OPTION_SECONDS_MAX)
+    if (o->heartbeat_interval < 0.001 || o->heartbeat_timeout <= o->heartbeat_interval ||
+        o->heartbeat_timeout > LIMIT_OPTION_SECONDS_MAX)
         return "--heartbeat-timeout must be greater than --heartbeat-interval, and both must be from 0.001 to 2592000";
-    if (o->reconnect_grace < 0 || o->reconnect_grace > LIMIT_OPTION_SECONDS_MAX) return "--reconnect-grace must be from 0 to 2592000";
-    if (o->worker_forget_after < 0 || o->worker_forget_after > LIMIT_OPTION_SECONDS_MAX) return "--worker-forget-after must be from 0 to 2592000";
-    if (o->worker_remove_after < 0 || o->worker_remove_after > LIMIT_OPTION_SECONDS_MAX) return "--worker-remove-after must be from 0 to 2592000";
+    if (o->reconnect_grace < 0 || o->reconnect_grace > LIMIT_OPTION_SECONDS_MAX)
+        return "--reconnect-grace must be from 0 to 2592000";
+    if (o->worker_forget_after < 0 || o->worker_forget_after > LIMIT_OPTION_SECONDS_MAX)
+        return "--worker-forget-after must be from 0 to 2592000";
+    if (o->worker_remove_after < 0 || o->worker_remove_after > LIMIT_OPTION_SECONDS_MAX)
+        return "--worker-remove-after must be from 0 to 2592000";
     if (o->state_wait < 0 || o->state_wait > LIMIT_OPTION_SECONDS_MAX) return "--state-wait must be from 0 to 2592000";
-    if (o->rebalance_after < 0 || o->rebalance_after > LIMIT_OPTION_SECONDS_MAX) return "--rebalance-after must be from 0 to 2592000";
+    if (o->rebalance_after < 0 || o->rebalance_after > LIMIT_OPTION_SECONDS_MAX)
+        return "--rebalance-after must be from 0 to 2592000";
     if (o->ping_interval_ms < 10 || o->ping_interval_ms > 60000) return "--ping-interval-ms must be from 10 to 60000";
     if (o->ping_misses == 0 || o->ping_misses > 1000) return "--ping-misses must be from 1 to 1000";
-    if (o->raft_snapshot_entries == 0 || o->raft_snapshot_entries > 1000000) return "--raft-snapshot-entries must be from 1 to 1000000";
+    if (o->raft_snapshot_entries == 0 || o->raft_snapshot_entries > 1000000)
+        return "--raft-snapshot-entries must be from 1 to 1000000";
     if (o->raft_heartbeat_ms == 0 || o->raft_heartbeat_ms > 10000) return "--raft-heartbeat-ms must be from 1 to 10000";
     if (o->raft_election_ms < 5 * o->raft_heartbeat_ms || o->raft_election_ms > 60000)
         return "--raft-election-ms must be at least 5 times --raft-heartbeat-ms, and at most 60000";
@@ -145,15 +163,19 @@ static const char *options_problem(const struct coordinator_options *o)
     if (o->port > UINT16_MAX) return "--port must be from 0 to 65535";
     if (o->rate_limit > LIMIT_RATE_LIMIT_MAX) return "--rate-limit must be at most 1000000";
     if ((o->tls_cert == NULL) != (o->tls_key == NULL)) return "--tls-cert and --tls-key must be used together";
-    if ((o->tls_client_cert == NULL) != (o->tls_client_key == NULL)) return "--tls-client-cert and --tls-client-key must be used together";
+    if ((o->tls_client_cert == NULL) != (o->tls_client_key == NULL))
+        return "--tls-client-cert and --tls-client-key must be used together";
     if (o->scaling_min_workers > o->scaling_max_workers || o->scaling_max_workers > LIMIT_WORKERS_MAX)
         return "--scaling-max-workers must be at least --scaling-min-workers and at most 1000";
     if (o->scaling_down_threshold < 0 || o->scaling_up_threshold <= o->scaling_down_threshold)
         return "--scaling-up-threshold must be greater than --scaling-down-threshold, and neither may be negative";
-    if (o->join.count > 0 && (o->raft_join || o->raft_peers.count > 0)) return "--join, --raft-join and --raft-peers are mutually exclusive";
+    if (o->join.count > 0 && (o->raft_join || o->raft_peers.count > 0))
+        return "--join, --raft-join and --raft-peers are mutually exclusive";
     char host[URL_HOST_BYTES];
     uint16_t port;
-    return o->raft_bind != NULL && url_split_address(o->raft_bind, host, &port) != 0 ? "--raft-bind must be an address and a port" : NULL;
+    return o->raft_bind != NULL && url_split_address(o->raft_bind, host, &port) != 0
+               ? "--raft-bind must be an address and a port"
+               : NULL;
 }
 
 static int check_options(const struct coordinator_options *o, struct text_builder *why)
@@ -176,7 +198,7 @@ static int check_log(const struct coordinator_options *o, struct text_builder *w
 
 char *node_config_url(const struct coordinator_options *options, unsigned port)
 {
-    struct text_builder url = { 0 };
+    struct text_builder url = {0};
     text_append_cstr(&url, options->tls_cert == NULL ? "http://" : "https://");
     url_append_address(&url, options->bind, port);
     return text_builder_take(&url);
@@ -184,7 +206,7 @@ char *node_config_url(const struct coordinator_options *options, unsigned port)
 
 int node_config_read(struct node_config *out, const struct coordinator_options *options, struct text_builder *why)
 {
-    struct node_config config = { .options = options };
+    struct node_config config = {.options = options};
     int rc = check_options(options, why);
     if (rc == 0) rc = check_log(options, why);
     if (rc == 0) rc = site_policy_validate(options->allow_host, options->allow_origin, why);
@@ -196,8 +218,10 @@ int node_config_read(struct node_config *out, const struct coordinator_options *
         return rc;
     }
     make_raft_address(&config);
-    if (options->advertise_address != NULL) config.own_url = mem_strdup(options->advertise_address);
-    else if (config.peers_count > 0) config.own_url = mem_strdup(own_peer(&config)->url);
+    if (options->advertise_address != NULL)
+        config.own_url = mem_strdup(options->advertise_address);
+    else if (config.peers_count > 0)
+        config.own_url = mem_strdup(own_peer(&config)->url);
     *out = config;
     return 0;
 }
@@ -213,5 +237,5 @@ void node_config_free(struct node_config *config)
     free(config->raft_address);
     auth_keys_free(&config->keys);
     cluster_secret_wipe(&config->secret);
-    *config = (struct node_config){ 0 };
+    *config = (struct node_config){0};
 }

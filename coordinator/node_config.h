@@ -33,10 +33,11 @@ struct node_config { /* Free with node_config_free. */
 };
 
 /* Builds the configuration. On failure, returns an error code and appends the reason to `why`. */
-MUST_CHECK int node_config_read(struct node_config *out, const struct coordinator_options *options, struct text_builder *why);
-/* Loads the API keys and the cluster secret. On failure, returns an error code and appends the reason to `why`. */
-MUST_CHECK int node_config_keys(const struct coordinator_options *options, struct auth_keys *keys, struct cluster_secret *secret,
+MUST_CHECK int node_config_read(struct node_config *out, const struct coordinator_options *options,
                                 struct text_builder *why);
+/* Loads the API keys and the cluster secret. On failure, returns an error code and appends the reason to `why`. */
+MUST_CHECK int node_config_keys(const struct coordinator_options *options, struct auth_keys *keys,
+                                struct cluster_secret *secret, struct text_builder *why);
 /* Returns the default advertised URL, built from --bind and `port`. The caller frees the string. */
 char *node_config_url(const struct coordinator_options *options, unsigned port);
 void node_config_free(struct node_config *config);

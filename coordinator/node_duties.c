@@ -25,8 +25,9 @@ static void put_own_member(struct node *node)
 {
     const struct member *known = control_member(node->control, node->config.id);
     const char *raft_address = node->config.raft_address;
-    bool is_known = known != NULL && is_same(known->address, node->backend.own_url) && is_same(known->version, version_text()) &&
-                    is_same(known->raft_address, raft_address) && known->format == CONTROL_FORMAT;
+    bool is_known = known != NULL && is_same(known->address, node->backend.own_url) &&
+                    is_same(known->version, version_text()) && is_same(known->raft_address, raft_address) &&
+                    known->format == CONTROL_FORMAT;
     if (is_known || node->is_member_put_in_flight || node->control->cluster_id == NULL) return;
     struct command *command = command_new(COMMAND_MEMBER_PUT, clock_wall_ms(), node->config.id);
     command->member_put.node_id = node->config.id;
@@ -115,15 +116,18 @@ static void set_desired_members(struct node *node)
     struct replog_member wanted[3 * LIMIT_RAFT_NODES_MAX];
     size_t count = 0;
     for (uint32_t i = 0; i < node->config.peers_count; i++)
-        wanted[count++] = (struct replog_member){ .id = node->config.peers[i].id, .address = node->config.peers[i].raft_address };
+        wanted[count++] =
+            (struct replog_member){.id = node->config.peers[i].id, .address = node->config.peers[i].raft_address};
     for (uint32_t i = 0; i < control->members_count; i++)
-        wanted[count++] = (struct replog_member){ .id = control->members[i].node_id, .address = control->members[i].raft_address,
-                                                  .is_spare = control->members[i].is_spare };
+        wanted[count++] = (struct replog_member){.id = control->members[i].node_id,
+                                                 .address = control->members[i].raft_address,
+                                                 .is_spare = control->members[i].is_spare};
     for (uint32_t id = 1; id <= LIMIT_RAFT_NODES_MAX; id++)
-        if ((control->members_removed >> id & 1) != 0) wanted[count++] = (struct replog_member){ .id = id, .is_removed = true };
+        if ((control->members_removed >> id & 1) != 0)
+            wanted[count++] = (struct replog_member){.id = id, .is_removed = true};
     if (node->log == NULL) return;
     replog_set_desired_members(node->log, wanted, count);
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) why = {0};
     if (control->members_count > 1 && replog_listen(node->log, &why) != 0 && !node->has_logged_port_error) {
         node->has_logged_port_error = true;
         log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote(text_builder_cstr(&why)));
@@ -135,16 +139,25 @@ static void set_desired_members(struct node *node)
 static void warn_about_peer_list(const struct node *node)
 {
     for (uint32_t id = 1; id <= LIMIT_RAFT_NODES_MAX; id++) {
-        OWNED(text_builder) cause = { 0 };
+        OWNED(text_builder) cause = {0};
         bool is_listed = id <= node->config.peers_count, is_member = control_member(node->control, id) != NULL;
         if (is_listed == is_member) continue;
         if (is_member)
-            text_append_format(&cause, "coordinator %u is a member but is not in --raft-peers. To remove it, run 'perun members remove %u'", id, id);
+            text_append_format(
+                &cause,
+                "coordinator %u is a member but is not in --raft-peers. To remove it, run 'perun members remove %u'",
+                id, id);
         else if ((node->control->members_removed >> id & 1) != 0)
-            text_append_format(&cause, "coordinator %u is in --raft-peers but was removed from the cluster. To add it again, run 'perun members add'", id);
+            text_append_format(&cause,
+                               "coordinator %u is in --raft-peers but was removed from the cluster. To add it again, "
+                               "run 'perun members add'",
+                               id);
         else
-            text_append_format(&cause, "coordinator %u is in --raft-peers but is not a member yet. It joins once it is running and "
-                                       "the leader's --raft-peers also lists it, or when you run 'perun members add'", id);
+            text_append_format(
+                &cause,
+                "coordinator %u is in --raft-peers but is not a member yet. It joins once it is running and "
+                "the leader's --raft-peers also lists it, or when you run 'perun members add'",
+                id);
         log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote(text_builder_cstr(&cause)));
     }
 }
@@ -162,7 +175,8 @@ void node_duties(struct node *node)
     if (status.role == REPLOG_LEADER && node->duties_in_flight == 0) {
         propose_duty(node, cluster_created(node));
         propose_duty(node, leader_changed(node, &status));
-        for (uint32_t i = 0; i < node->config.peers_count; i++) propose_duty(node, founder_put(node, &status, &node->config.peers[i]));
+        for (uint32_t i = 0; i < node->config.peers_count; i++)
+            propose_duty(node, founder_put(node, &status, &node->config.peers[i]));
         propose_duty(node, scaling_seeded(node));
         propose_duty(node, plan_format(node->control, clock_wall_ms(), node->config.id));
         propose_duty(node, plan_retention(node->control, clock_wall_ms(), node->config.id));

@@ -41,7 +41,7 @@ static int write_hash(void *control, struct bytes_buffer *out)
 static void read_hash(uv_work_t *work)
 {
     struct node_hash *own = container_of(work, struct node_hash, work);
-    if (forked_child_finish(&own->copy, &own->written) != 0) own->written = (struct bytes_buffer){ 0 };
+    if (forked_child_finish(&own->copy, &own->written) != 0) own->written = (struct bytes_buffer){0};
 }
 
 /* If the forked child failed, this node skips the check for the current marker. */
@@ -64,8 +64,10 @@ static void begin_hash(struct node *node, uint64_t index)
     own->index = index;
     own->is_in_progress = forked_child_start(&own->copy, write_hash, node->control) == 0;
     own->is_ready = !own->is_in_progress;
-    if (own->is_in_progress) INVARIANT(uv_queue_work(net_loop_uv(node->loop), &own->work, read_hash, on_hash_read) == 0);
-    else own->value = hash_before_mark(node->control);
+    if (own->is_in_progress)
+        INVARIANT(uv_queue_work(net_loop_uv(node->loop), &own->work, read_hash, on_hash_read) == 0);
+    else
+        own->value = hash_before_mark(node->control);
 }
 
 void node_state_check_applied(struct node *node, uint64_t index)
@@ -79,9 +81,11 @@ struct command *node_state_check_next(const struct node *node)
     const struct control *control = node->control;
     const struct node_hash *own = &node->hash;
     bool must_publish_hash = own->is_ready && own->index == control->check.index;
-    bool is_due = !own->is_in_progress && control->applied_index >= control->check.index + CHECK_ENTRIES + CHECK_ENTRIES_EACH * control->instances.count;
+    bool is_due = !own->is_in_progress && control->applied_index >= control->check.index + CHECK_ENTRIES +
+                                                                        CHECK_ENTRIES_EACH * control->instances.count;
     if (control->members_count < 2 || (!must_publish_hash && !is_due)) return NULL;
     struct command *command = command_new(COMMAND_STATE_CHECKED, clock_wall_ms(), node->config.id);
-    if (must_publish_hash) command->state_checked = (struct command_state_checked){ .index = own->index, .hash = own->value };
+    if (must_publish_hash)
+        command->state_checked = (struct command_state_checked){.index = own->index, .hash = own->value};
     return command;
 }

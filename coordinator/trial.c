@@ -28,14 +28,19 @@ static void on_output(void *self, const struct pipeline_output *output)
     explanation_add_output(&run->explanation, output);
     if (output->kind == PIPELINE_OUTPUT_LINE || run->payloads.length > PAYLOAD_BYTES_SHOWN) return;
     if (run->payloads.length > 0) text_append_char(&run->payloads, ',');
-    json_append_text(&run->payloads, text_prefix(text_slice((const char *)output->payload.data, output->payload.length), PAYLOAD_BYTES_SHOWN));
+    json_append_text(&run->payloads, text_prefix(text_slice((const char *)output->payload.data, output->payload.length),
+                                                 PAYLOAD_BYTES_SHOWN));
 }
 
-static void on_reason(void *self, const struct pipeline_reason *reason) { explanation_add_reason(&((struct run *)self)->explanation, reason); }
+static void on_reason(void *self, const struct pipeline_reason *reason)
+{
+    explanation_add_reason(&((struct run *)self)->explanation, reason);
+}
 
 static void put_result(struct run *run, uint32_t message, const struct pipeline_result *result)
 {
-    if (run->results++ >= LIMIT_TRIAL_RESULTS_MAX || run->w->out->length - run->start_bytes > LIMIT_TRIAL_RESULTS_BYTES) {
+    if (run->results++ >= LIMIT_TRIAL_RESULTS_MAX ||
+        run->w->out->length - run->start_bytes > LIMIT_TRIAL_RESULTS_BYTES) {
         run->omitted++;
     } else {
         json_begin_object(run->w);
@@ -51,14 +56,16 @@ static void put_result(struct run *run, uint32_t message, const struct pipeline_
 }
 
 /* Delivers the message once for each subscribed connector, as a broker would. */
-static void run_message(struct run *run, const struct program *program, const struct backend_message *message, uint32_t number, uint64_t now_ms)
+static void run_message(struct run *run, const struct program *program, const struct backend_message *message,
+                        uint32_t number, uint64_t now_ms)
 {
-    struct pipeline_result result = { .outcome = PIPELINE_UNROUTED, .reason = EXPLANATION_NO_SOURCE };
+    struct pipeline_result result = {.outcome = PIPELINE_UNROUTED, .reason = EXPLANATION_NO_SOURCE};
     bool is_delivered = false;
     for (uint32_t c = 0; c < program->connectors_count; c++) {
         if (!pipeline_is_subscribed(run->pipeline, c, message->topic)) continue;
         is_delivered = true;
-        pipeline_input(run->pipeline, c, message->topic, bytes_of(message->payload.data, message->payload.length), now_ms, &result);
+        pipeline_input(run->pipeline, c, message->topic, bytes_of(message->payload.data, message->payload.length),
+                       now_ms, &result);
         put_result(run, number, &result);
         while (result.has_more) {
             pipeline_next(run->pipeline, &result);
@@ -70,21 +77,23 @@ static void run_message(struct run *run, const struct program *program, const st
 
 static void run_program(const struct trial *trial, struct text source, struct json_writer *w)
 {
-    OWNED(diag_list) why = { 0 };
-    OWNED(arena) arena = { 0 };
-    struct run run = { .w = w, .start_bytes = w->out->length };
+    OWNED(diag_list) why = {0};
+    OWNED(arena) arena = {0};
+    struct run run = {.w = w, .start_bytes = w->out->length};
     struct vpl_options vpl = compile_options(trial->control, &arena);
-    struct pipeline_options options = { .on_output = on_output, .on_reason = on_reason, .self = &run, .is_replay = true };
+    struct pipeline_options options = {.on_output = on_output, .on_reason = on_reason, .self = &run, .is_replay = true};
     struct program *program = NULL;
     vpl.has_clauses = vpl.has_masks = true;
-    bool is_valid = vpl_compile(&program, source, &vpl, &why) == 0 && pipeline_create(&run.pipeline, program, &options, &why) == 0;
+    bool is_valid =
+        vpl_compile(&program, source, &vpl, &why) == 0 && pipeline_create(&run.pipeline, program, &options, &why) == 0;
     json_begin_object(w);
     json_field_bool(w, "valid", is_valid);
     json_field_array(w, "diagnostics");
     for (uint32_t i = 0; i < why.count; i++) json_put_diag(w, &why.items[i], "pipeline", NULL);
     json_end_array(w);
     json_field_array(w, "results");
-    for (uint32_t i = 0; is_valid && i < trial->request->messages_count; i++) run_message(&run, program, &trial->request->messages[i], i, trial->now_ms);
+    for (uint32_t i = 0; is_valid && i < trial->request->messages_count; i++)
+        run_message(&run, program, &trial->request->messages[i], i, trial->now_ms);
     json_end_array(w);
     json_field_u64(w, "omitted", run.omitted);
     json_end_object(w);
@@ -92,13 +101,15 @@ static void run_program(const struct trial *trial, struct text source, struct js
 
 void trial_run(const struct control *control, const struct backend_trial *request, struct text_builder *out)
 {
-    struct trial trial = { .control = control, .request = request, .now_ms = clock_wall_ms() };
+    struct trial trial = {.control = control, .request = request, .now_ms = clock_wall_ms()};
     struct json_writer w = json_writer_of(out);
     json_begin_object(&w);
     json_put_key(&w, "after");
     run_program(&trial, request->source, &w);
     json_put_key(&w, "before");
-    if (request->previous.length > 0) run_program(&trial, request->previous, &w);
-    else json_put_null(&w);
+    if (request->previous.length > 0)
+        run_program(&trial, request->previous, &w);
+    else
+        json_put_null(&w);
     json_end_object(&w);
 }

@@ -13,8 +13,8 @@ import threading
 import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
-from tests.harness.http import Api                                     # noqa: E402
-from tests.harness.load import Sink, Source, compare                   # noqa: E402
+from tests.harness.http import Api  # noqa: E402
+from tests.harness.load import Sink, Source, compare  # noqa: E402
 
 
 def request_any(apis, method, path, body):
@@ -36,7 +36,10 @@ def deploy(apis, broker, port, count):
         raise SystemExit(f"cannot create the connector: {response}")
     pairs = {f"load/{n}/in": f"load/{n}/hot" for n in range(count)}
     source = 'stream Hot = SensorReading.from(load, topic: "{}").where(temperature > 50.0).to(load, topic: "{}")\n'
-    spec = {"name": "load", "pipelines": [{"name": f"p{n}", "source": source.format(i, o)} for n, (i, o) in enumerate(pairs.items())]}
+    spec = {
+        "name": "load",
+        "pipelines": [{"name": f"p{n}", "source": source.format(i, o)} for n, (i, o) in enumerate(pairs.items())],
+    }
     response = request_any(apis, "PUT", "pipeline-groups/load", spec)
     if response.status not in (200, 201) or response.json["status"] != "running":
         raise SystemExit(f"group is not running: {response}")
@@ -55,7 +58,9 @@ def main():
     stop = threading.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda *_: stop.set())
-    pairs = deploy([Api(url) for url in options.coordinators.split(",")], options.broker, options.broker_port, options.pipelines)
+    pairs = deploy(
+        [Api(url) for url in options.coordinators.split(",")], options.broker, options.broker_port, options.pipelines
+    )
     sink = Sink(options.broker_port, list(pairs.values()), client_id="load-sink", host=options.broker)
     source = Source(options.broker_port, list(pairs), client_id="load-source", host=options.broker).start(options.rate)
     deadline = time.monotonic() + options.seconds if options.seconds else float("inf")
@@ -64,8 +69,11 @@ def main():
     source.close()
     sink.wait_distinct(sum(len(source.expected(t)) for t in pairs))
     result = compare(source, sink, pairs)
-    print(f"published {result['published']}  expected {result['expected']}  received {result['received']}  "
-          f"lost {len(result['lost'])}  duplicated {len(result['duplicates'])}", flush=True)
+    print(
+        f"published {result['published']}  expected {result['expected']}  received {result['received']}  "
+        f"lost {len(result['lost'])}  duplicated {len(result['duplicates'])}",
+        flush=True,
+    )
     return 1 if result["lost"] or result["unexpected"] else 0
 
 

@@ -73,7 +73,9 @@ def wire_properties(name):
     properties = {}
     for key, kind, rest in WIRE_TABLES[name]:
         inner = re.search(r"&(?:wire_)?(\w+)_fields", rest)
-        properties[key] = WIRE_TYPES.get(kind) or ({"items": {"wire": inner[1]}} if kind == "WIRE_LIST" else {"wire": inner[1]})
+        properties[key] = WIRE_TYPES.get(kind) or (
+            {"items": {"wire": inner[1]}} if kind == "WIRE_LIST" else {"wire": inner[1]}
+        )
     return properties, [key for key, _, rest in WIRE_TABLES[name] if "WIRE_REQUIRED" in rest]
 
 
@@ -81,29 +83,48 @@ def schema(shorthand):
     """Expands the shorthand notation of openapi.yaml into JSON Schema."""
     if isinstance(shorthand, list):
         is_plain = all(isinstance(item, str) and item[0].islower() for item in shorthand)
-        return {**schema(shorthand[0]), "type": shorthand} if is_plain else {"anyOf": [schema(item) for item in shorthand]}
+        return (
+            {**schema(shorthand[0]), "type": shorthand} if is_plain else {"anyOf": [schema(item) for item in shorthand]}
+        )
     if isinstance(shorthand, str):
         named = {"$ref": f"#/components/schemas/{shorthand}"} if shorthand[0].isupper() else {"type": shorthand}
         return {**named, "format": "int64"} if shorthand == "integer" else named
     if "page" in shorthand:
-        return schema({"properties": {shorthand["page"]: {"items": shorthand["of"]}, "total": "integer", "pagination": "Page"}})
-    expanded = {key: LIMITS[value] if str(value).startswith("LIMIT_") else value for key, value in shorthand.items() if key not in ("optional", "wire")}
+        return schema(
+            {"properties": {shorthand["page"]: {"items": shorthand["of"]}, "total": "integer", "pagination": "Page"}}
+        )
+    expanded = {
+        key: LIMITS[value] if str(value).startswith("LIMIT_") else value
+        for key, value in shorthand.items()
+        if key not in ("optional", "wire")
+    }
     if isinstance(shorthand.get("enum"), str):
         values = [value or None for value in ENUMS[shorthand["enum"]]]
         return {"type": ["string", "null"] if None in values else "string", "enum": values}
     if "wire" in shorthand:  # The control protocol ignores unknown fields.
         properties, required = wire_properties(shorthand["wire"])
-        expanded = {"properties": {**shorthand.get("properties", {}), **properties}, "additionalProperties": True,
-                 "required": [*shorthand.get("properties", {}), *required, *shorthand.get("required", [])]}
+        expanded = {
+            "properties": {**shorthand.get("properties", {}), **properties},
+            "additionalProperties": True,
+            "required": [*shorthand.get("properties", {}), *required, *shorthand.get("required", [])],
+        }
     if "properties" in expanded:
         expanded["properties"] = {key: schema(value) for key, value in expanded["properties"].items()}
-        expanded.setdefault("required", [key for key in expanded["properties"] if key not in shorthand.get("optional", [])])
+        expanded.setdefault(
+            "required", [key for key in expanded["properties"] if key not in shorthand.get("optional", [])]
+        )
         expanded.setdefault("additionalProperties", False)
     if "items" in expanded:
         expanded["items"] = schema(expanded["items"])
     if not isinstance(expanded.get("additionalProperties", True), bool):
         expanded["additionalProperties"] = schema(expanded["additionalProperties"])
-    kinds = {"properties": "object", "additionalProperties": "object", "items": "array", "pattern": "string", "enum": "string"}
+    kinds = {
+        "properties": "object",
+        "additionalProperties": "object",
+        "items": "array",
+        "pattern": "string",
+        "enum": "string",
+    }
     return {**{"type": kind for key, kind in kinds.items() if key in expanded}, **expanded}
 
 
@@ -117,33 +138,58 @@ def request_schema(expanded):
         return {**expanded, "items": request_schema(expanded["items"])}
     if "properties" not in expanded:
         return expanded
-    return {**expanded, "properties": {key: request_schema(item) if key in expanded["required"] else nullable(request_schema(item)) for key, item in expanded["properties"].items()}}
+    return {
+        **expanded,
+        "properties": {
+            key: request_schema(item) if key in expanded["required"] else nullable(request_schema(item))
+            for key, item in expanded["properties"].items()
+        },
+    }
 
 
 def parameters(location, names, shared):
     for name in names:
         definition = DEFINITIONS["parameters"][name]
-        shared[name] = {"name": name, "in": location, "required": location == "path", "schema": schema(definition["schema"]), "description": definition["description"]}
+        shared[name] = {
+            "name": name,
+            "in": location,
+            "required": location == "path",
+            "schema": schema(definition["schema"]),
+            "description": definition["description"],
+        }
     return [{"$ref": f"#/components/parameters/{name}"} for name in names]
 
 
 def traits(route, is_coordinator):
     """Returns the traits of a route, which select its error codes from the `errors` section of openapi.yaml."""
     found = {"any", *re.findall(r"ROUTE_\w+", route["flags"])}
-    is_rate_limited = route["method"] != "GET" and "ROUTE_UNLIMITED" not in found if is_coordinator else "ROUTE_LIMITED" in found
-    derived = {"key": route["role"] != "NONE", "write": is_rate_limited, "state": is_coordinator and "ROUTE_LOCAL" not in found}
+    is_rate_limited = (
+        route["method"] != "GET" and "ROUTE_UNLIMITED" not in found if is_coordinator else "ROUTE_LIMITED" in found
+    )
+    derived = {
+        "key": route["role"] != "NONE",
+        "write": is_rate_limited,
+        "state": is_coordinator and "ROUTE_LOCAL" not in found,
+    }
     return found | {trait for trait, applies in derived.items() if applies}
 
 
 def content(kind):
     is_media_type = isinstance(kind, str) and "/" in kind
-    return {} if kind is None else {"content": {kind: {}} if is_media_type else {"application/json": {"schema": schema(kind)}}}
+    return (
+        {}
+        if kind is None
+        else {"content": {kind: {}} if is_media_type else {"application/json": {"schema": schema(kind)}}}
+    )
 
 
 def error_response(codes, name, shared):
     """Registers a shared response for a set of error codes and returns a reference to it."""
     narrowed = {"$ref": "#/components/schemas/Error", "properties": {"code": {"enum": sorted(codes)}}}
-    shared[name] = {"description": "; ".join(f"`{code}`: {ERRORS[code][1]}" for code in sorted(codes)), "content": {"application/json": {"schema": narrowed}}}
+    shared[name] = {
+        "description": "; ".join(f"`{code}`: {ERRORS[code][1]}" for code in sorted(codes)),
+        "content": {"application/json": {"schema": narrowed}},
+    }
     return {"$ref": f"#/components/responses/{name}"}
 
 
@@ -151,7 +197,9 @@ def error_responses(codes, responses, shared):
     """Returns the error responses by HTTP status. Errors common to all routes form the default response."""
     common = DEFINITIONS["errors"]["any"]
     found = {}
-    for status in sorted({ERRORS[code][0] for code in codes.difference(common)} | {status for status in responses if status >= "400"}):
+    for status in sorted(
+        {ERRORS[code][0] for code in codes.difference(common)} | {status for status in responses if status >= "400"}
+    ):
         status_codes = sorted(code for code in codes if ERRORS[code][0] == status)
         found[status] = error_response(status_codes, ".".join([status, *status_codes]), shared)
     return {**found, "default": error_response(common, "default", shared)}
@@ -163,15 +211,33 @@ def operation(route, definition, is_coordinator, shared):
     headers = definition.get("headers", []) + ["idempotency-key"] * ("ROUTE_IDEMPOTENT" in found)
     if "state" in found and route["method"] == "GET":
         query.append("consistency")
-    result = {"operationId": route["handler"].replace("worker_api_", ""), "summary": definition["summary"],
-            "security": [] if route["role"] == "NONE" else [{"key": [route["role"].lower()]}],
-            "parameters": [item for location, names in [("path", re.findall(r"\{(\w+)\}", route["path"])), ("query", query), ("header", headers)]
-                           for item in parameters(location, names, shared["parameters"])]}
+    result = {
+        "operationId": route["handler"].replace("worker_api_", ""),
+        "summary": definition["summary"],
+        "security": [] if route["role"] == "NONE" else [{"key": [route["role"].lower()]}],
+        "parameters": [
+            item
+            for location, names in [
+                ("path", re.findall(r"\{(\w+)\}", route["path"])),
+                ("query", query),
+                ("header", headers),
+            ]
+            for item in parameters(location, names, shared["parameters"])
+        ],
+    }
     if "request" in definition:
         body, is_required = request_schema(schema(definition["request"])), "ROUTE_BODY" in found
-        result["requestBody"] = {"required": is_required, "content": {"application/json": {"schema": body if is_required else nullable(body)}}}
-    codes = {code for trait in found for code in DEFINITIONS["errors"].get(trait, [])} | set(definition.get("errors", []))
-    result["responses"] = {str(status): {"description": HTTPStatus(status).phrase, **content(kind)} for status, kind in definition["responses"].items()}
+        result["requestBody"] = {
+            "required": is_required,
+            "content": {"application/json": {"schema": body if is_required else nullable(body)}},
+        }
+    codes = {code for trait in found for code in DEFINITIONS["errors"].get(trait, [])} | set(
+        definition.get("errors", [])
+    )
+    result["responses"] = {
+        str(status): {"description": HTTPStatus(status).phrase, **content(kind)}
+        for status, kind in definition["responses"].items()
+    }
     for status, error in error_responses(codes, result["responses"], shared["responses"]).items():
         response = result["responses"].setdefault(status, error)
         if response is not error:  # Health probes have their own body format for status 503.
@@ -188,7 +254,10 @@ def add_stale_since(response, schemas):
     elif "$ref" in response:
         add_stale_since(schemas[response["$ref"].rsplit("/", 1)[1]], schemas)
     else:
-        response["properties"]["stale_since"] = {**schema("Time"), "description": "Time when contact with the leader was lost. If present, the response may be stale."}
+        response["properties"]["stale_since"] = {
+            **schema("Time"),
+            "description": "Time when contact with the leader was lost. If present, the response may be stale.",
+        }
 
 
 def referenced_schemas(value, schemas, found):
@@ -211,16 +280,27 @@ def document(daemon):
         if response and route["method"] == "GET" and "state" in traits(route, is_coordinator):
             add_stale_since(response, schemas)
     needed = referenced_schemas([paths, shared], schemas, set())
-    return {"openapi": "3.1.0", "info": {**DEFINITIONS["info"], "title": f"perun {daemon}", "version": VERSION}, "paths": paths,
-            "components": {"securitySchemes": {"key": {"type": "apiKey", "in": "header", "name": "x-api-key"}},
-                           **shared, "schemas": {name: schemas[name] for name in schemas if name in needed}}}
+    return {
+        "openapi": "3.1.0",
+        "info": {**DEFINITIONS["info"], "title": f"perun {daemon}", "version": VERSION},
+        "paths": paths,
+        "components": {
+            "securitySchemes": {"key": {"type": "apiKey", "in": "header", "name": "x-api-key"}},
+            **shared,
+            "schemas": {name: schemas[name] for name in schemas if name in needed},
+        },
+    }
 
 
 def format_json(value, levels):
     """Formats JSON with one line per operation and schema, to keep diffs readable."""
     if levels == 0 or not isinstance(value, dict):
         return json.dumps(value, separators=(",", ":"))
-    return "{\n" + ",\n".join(f"{json.dumps(key)}:{format_json(inner, levels - 1)}" for key, inner in value.items()) + "\n}"
+    return (
+        "{\n"
+        + ",\n".join(f"{json.dumps(key)}:{format_json(inner, levels - 1)}" for key, inner in value.items())
+        + "\n}"
+    )
 
 
 def documents():

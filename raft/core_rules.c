@@ -12,7 +12,8 @@ raft_term core_rules_term_of(const struct raft *raft, raft_index index)
     const struct raft_log *entries = &raft->log;
     if (index == 0) return 0;
     if (index == entries->snapshot.last_index) return entries->snapshot.last_term;
-    size_t count = entries->back >= entries->front ? entries->back - entries->front : entries->size - entries->front + entries->back;
+    size_t count = entries->back >= entries->front ? entries->back - entries->front
+                                                   : entries->size - entries->front + entries->back;
     if (index <= entries->offset || index > entries->offset + count) return 0;
     return entries->entries[(entries->front + (size_t)(index - entries->offset) - 1) % entries->size].term;
 }
@@ -71,10 +72,13 @@ bool core_rules_filter_response(struct core_rules *rules, struct raft_message *m
     struct raft_append_entries_result *result = &message->append_entries_result;
     if (message->type != RAFT_IO_APPEND_ENTRIES_RESULT || result->rejected != 0) return true;
     accept_offer(rules);
-    if (result->term != rules->matched_term) result->last_log_index = 0;
-    else if (result->last_log_index > rules->matched_index) result->last_log_index = rules->matched_index;
-    bool is_redundant = rules->is_commit_only && rules->confirmed.term == result->term && rules->confirmed.index == result->last_log_index;
-    rules->confirmed = (struct log_position){ .term = result->term, .index = result->last_log_index };
+    if (result->term != rules->matched_term)
+        result->last_log_index = 0;
+    else if (result->last_log_index > rules->matched_index)
+        result->last_log_index = rules->matched_index;
+    bool is_redundant = rules->is_commit_only && rules->confirmed.term == result->term &&
+                        rules->confirmed.index == result->last_log_index;
+    rules->confirmed = (struct log_position){.term = result->term, .index = result->last_log_index};
     return !is_redundant;
 }
 
@@ -119,8 +123,8 @@ static void trim_entries(struct core_rules *rules, struct raft_message *message)
 static bool is_second_vote(const struct raft *raft, const struct raft_message *message)
 {
     const struct raft_request_vote *request = &message->request_vote;
-    return message->type == RAFT_IO_REQUEST_VOTE && !request->pre_vote && request->term == raft->current_term && raft->voted_for != 0 &&
-           raft->voted_for != request->candidate_id;
+    return message->type == RAFT_IO_REQUEST_VOTE && !request->pre_vote && request->term == raft->current_term &&
+           raft->voted_for != 0 && raft->voted_for != request->candidate_id;
 }
 
 static void override_role(struct core_rules *rules, const struct raft_message *message)
@@ -136,8 +140,8 @@ static bool has_lost_entries(struct core_rules *rules)
 {
     if (rules->acknowledged.index == 0) return false;
     raft_index stored = rules->raft->last_stored;
-    struct log_position last = { .term = core_rules_term_of(rules->raft, stored), .index = stored };
-    if (!log_position_is_before(last, rules->acknowledged)) rules->acknowledged = (struct log_position){ 0 };
+    struct log_position last = {.term = core_rules_term_of(rules->raft, stored), .index = stored};
+    if (!log_position_is_before(last, rules->acknowledged)) rules->acknowledged = (struct log_position){0};
     return rules->acknowledged.index != 0;
 }
 
@@ -155,14 +159,16 @@ bool core_rules_may_elect(struct core_rules *rules)
 
 static raft_index match_of(const struct raft *raft, unsigned i, const struct raft_message *response)
 {
-    raft_index match = raft->leader_state.progress[i].match_index, confirmed = response->append_entries_result.last_log_index;
+    raft_index match = raft->leader_state.progress[i].match_index,
+               confirmed = response->append_entries_result.last_log_index;
     return raft->configuration.servers[i].id == response->server_id && confirmed > match ? confirmed : match;
 }
 
 static bool has_majority(const struct raft *raft, raft_index index, const struct raft_message *response)
 {
     unsigned have = 0;
-    for (unsigned i = 0; i < raft->configuration.n; i++) have += raft->configuration.servers[i].role == RAFT_VOTER && match_of(raft, i, response) >= index;
+    for (unsigned i = 0; i < raft->configuration.n; i++)
+        have += raft->configuration.servers[i].role == RAFT_VOTER && match_of(raft, i, response) >= index;
     return have > core_rules_voters(raft) / 2;
 }
 
@@ -189,8 +195,10 @@ static void override_last_stored(struct core_rules *rules, const struct raft_mes
     bool has_own = rules->own_term == raft->current_term && common >= rules->own_index;
     rules->saved_last_stored = raft->last_stored;
     rules->is_last_stored_overridden = true;
-    if (!has_own || common < raft->commit_index) raft->last_stored = raft->commit_index;
-    else if (common < raft->last_stored) raft->last_stored = common;
+    if (!has_own || common < raft->commit_index)
+        raft->last_stored = raft->commit_index;
+    else if (common < raft->last_stored)
+        raft->last_stored = common;
 }
 
 /* ---- message hooks ---- */
@@ -202,7 +210,7 @@ bool core_rules_begin(struct core_rules *rules, struct raft_message *message)
     if (is_election_message(message) && has_lost_entries(rules)) return false;
     trim_entries(rules, message);
     rules->is_commit_only = message->type == RAFT_IO_APPEND_ENTRIES && message->append_entries.n_entries == 0 &&
-                     message->append_entries.leader_commit > rules->raft->commit_index;
+                            message->append_entries.leader_commit > rules->raft->commit_index;
     offer(rules, message);
     override_last_stored(rules, message);
     override_role(rules, message);
@@ -271,14 +279,14 @@ void core_members_free(struct core_members *members)
 {
     truncate_history(members, 0);
     free(members->items);
-    *members = (struct core_members){ 0 };
+    *members = (struct core_members){0};
 }
 
 static void add(struct core_members *members, raft_index index, struct bytes configuration)
 {
     members->items = mem_realloc_array(members->items, members->count + 1, sizeof *members->items);
     struct core_membership *last = &members->items[members->count++];
-    *last = (struct core_membership){ .index = index };
+    *last = (struct core_membership){.index = index};
     bytes_buffer_append(&last->configuration, configuration.data, configuration.length);
 }
 
@@ -290,7 +298,8 @@ static void add_entry(struct core_members *members, raft_index index, const stru
 static void prune_history(struct core_members *members, raft_index commit_index)
 {
     size_t old = 0;
-    while (old + 1 < members->count && members->items[old + 1].index <= commit_index) bytes_buffer_free(&members->items[old++].configuration);
+    while (old + 1 < members->count && members->items[old + 1].index <= commit_index)
+        bytes_buffer_free(&members->items[old++].configuration);
     if (old == 0) return;
     members->count -= old;
     memmove(members->items, members->items + old, members->count * sizeof *members->items);
@@ -298,7 +307,7 @@ static void prune_history(struct core_members *members, raft_index commit_index)
 
 static void reset_from_snapshot(struct core_members *members, const struct raft_snapshot *snapshot)
 {
-    struct bytes_buffer encoded = { 0 };
+    struct bytes_buffer encoded = {0};
     configuration_encode(&encoded, &snapshot->configuration);
     truncate_history(members, 0);
     add(members, snapshot->configuration_index, bytes_buffer_view(&encoded));
@@ -311,12 +320,13 @@ void core_members_replace(struct core_members *members, struct raft *raft, const
     raft->configuration_uncommitted_index = 0;
 }
 
-void core_members_load(struct core_members *members, const struct raft_snapshot *snapshot, raft_index start_index, const struct raft_entry *entries,
-                       size_t count)
+void core_members_load(struct core_members *members, const struct raft_snapshot *snapshot, raft_index start_index,
+                       const struct raft_entry *entries, size_t count)
 {
     if (snapshot != NULL) reset_from_snapshot(members, snapshot);
     for (size_t i = 0; i < count; i++)
-        if (members->count == 0 || start_index + i > members->items[members->count - 1].index) add_entry(members, start_index + i, &entries[i]);
+        if (members->count == 0 || start_index + i > members->items[members->count - 1].index)
+            add_entry(members, start_index + i, &entries[i]);
 }
 
 void core_members_start(const struct core_members *members, struct raft *raft)
@@ -326,7 +336,8 @@ void core_members_start(const struct core_members *members, struct raft *raft)
     raft->configuration_index = members->items[members->count - 2].index;
 }
 
-void core_members_append(struct core_members *members, const struct raft *raft, raft_index index, const struct raft_entry *entries, unsigned count)
+void core_members_append(struct core_members *members, const struct raft *raft, raft_index index,
+                         const struct raft_entry *entries, unsigned count)
 {
     prune_history(members, raft->commit_index);
     for (unsigned i = 0; i < count; i++) add_entry(members, index + i, &entries[i]);
@@ -353,6 +364,7 @@ void core_members_receive(struct core_members *members, struct raft *raft, const
     while (kept > 1 && members->items[kept - 1].index >= conflict_index) kept--;
     truncate_history(members, kept);
     raft_configuration_close(&raft->configuration);
-    INVARIANT(configuration_decode(&raft->configuration, bytes_buffer_view(&members->items[kept - 1].configuration)) == 0);
+    INVARIANT(configuration_decode(&raft->configuration, bytes_buffer_view(&members->items[kept - 1].configuration)) ==
+              0);
     raft->configuration_uncommitted_index = 0;
 }

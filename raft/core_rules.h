@@ -25,7 +25,7 @@
 #include "raft/vote_file.h"
 
 struct core_rules {
-    struct raft *raft;                   /* borrowed */
+    struct raft *raft; /* borrowed */
     raft_term matched_term; /* The local log matches that of this term's leader up to matched_index. */
     raft_index matched_index;
     raft_index offered_index; /* New matched_index if libraft accepts the current message, or 0. */
@@ -85,13 +85,14 @@ struct core_members { /* A zeroed struct is empty. */
 
 void core_members_free(struct core_members *members);
 /* Builds the history from the snapshot and entries loaded from disk. */
-void core_members_load(struct core_members *members, const struct raft_snapshot *snapshot, raft_index start_index, const struct raft_entry *entries,
-                       size_t count);
+void core_members_load(struct core_members *members, const struct raft_snapshot *snapshot, raft_index start_index,
+                       const struct raft_entry *entries, size_t count);
 /* Marks the latest configuration as uncommitted if necessary. Call after libraft has loaded the log and before it
  * starts. */
 void core_members_start(const struct core_members *members, struct raft *raft);
 /* Records any configuration changes in `entries`, which start at `index`. */
-void core_members_append(struct core_members *members, const struct raft *raft, raft_index index, const struct raft_entry *entries, unsigned count);
+void core_members_append(struct core_members *members, const struct raft *raft, raft_index index,
+                         const struct raft_entry *entries, unsigned count);
 /* Resets the history when a snapshot from the leader replaces the log. Also clears any pending membership change.
  * libraft would otherwise wait for it forever and, as leader, reject further changes. */
 void core_members_replace(struct core_members *members, struct raft *raft, const struct raft_snapshot *snapshot);

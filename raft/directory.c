@@ -29,12 +29,14 @@
 /* Writes the entries that follow the snapshot. Followers that need earlier entries receive the snapshot instead. */
 static int write_entries(struct log_store *store, const struct log_loaded *old, struct text_builder *why)
 {
-    struct log_position before = { 0 };
-    if (old->snapshot != NULL) before = (struct log_position){ .term = old->snapshot->term, .index = old->snapshot->index };
+    struct log_position before = {0};
+    if (old->snapshot != NULL)
+        before = (struct log_position){.term = old->snapshot->term, .index = old->snapshot->index};
     size_t known = before.index + 1 > old->start_index ? before.index + 1 - old->start_index : 0;
     struct log_position last = before;
     if (known < old->entries_count) {
-        last = (struct log_position){ .term = old->entries[old->entries_count - 1].term, .index = old->start_index + old->entries_count - 1 };
+        last = (struct log_position){.term = old->entries[old->entries_count - 1].term,
+                                     .index = old->start_index + old->entries_count - 1};
         log_files_add(&store->log, before, old->entries + known, (unsigned)(old->entries_count - known));
     }
     int rc = log_files_flush(&store->log, why);
@@ -58,7 +60,8 @@ static int write_new_log(const char *to, uint64_t node, const struct log_loaded 
 
 /* ---- recovery from quorum loss ---- */
 
-static int load_read_only(const char *from, struct log_loaded *out, struct log_position *last, struct text_builder *damage, struct text_builder *why)
+static int load_read_only(const char *from, struct log_loaded *out, struct log_position *last,
+                          struct text_builder *damage, struct text_builder *why)
 {
     struct disk disk;
     struct log_store store;
@@ -78,19 +81,20 @@ static int load_read_only(const char *from, struct log_loaded *out, struct log_p
 static void append_sole_member(struct log_loaded *old, uint64_t node, const char *address)
 {
     struct raft_configuration alone = configuration_of_one(node, address);
-    struct bytes_buffer encoded = { 0 };
+    struct bytes_buffer encoded = {0};
     configuration_encode(&encoded, &alone);
     raft_configuration_close(&alone);
     old->entries = mem_realloc_array(old->entries, old->entries_count + 1, sizeof *old->entries);
-    old->entries[old->entries_count++] = (struct raft_entry){ .term = old->term, .type = RAFT_CHANGE, .buf = { .base = encoded.data, .len = encoded.length } };
+    old->entries[old->entries_count++] = (struct raft_entry){
+        .term = old->term, .type = RAFT_CHANGE, .buf = {.base = encoded.data, .len = encoded.length}};
 }
 
 /* Copies the log in `from` to a new single-member log for `node` in `to`. If `to` is NULL, only reads the log. Sets
  * *last to the last entry and describes any lost acknowledged entries in *damage. Returns 0, ERR_CORRUPT or ERR_IO. */
-static int recover_log(const char *from, const char *to, uint64_t node, const char *address, struct log_position *last, struct text_builder *damage,
-                struct text_builder *why)
+static int recover_log(const char *from, const char *to, uint64_t node, const char *address, struct log_position *last,
+                       struct text_builder *damage, struct text_builder *why)
 {
-    struct log_loaded old = { 0 };
+    struct log_loaded old = {0};
     int rc = load_read_only(from, &old, last, damage, why);
     if (rc != 0 || to == NULL) return rc;
     append_sole_member(&old, node, address);
@@ -102,10 +106,14 @@ static int recover_log(const char *from, const char *to, uint64_t node, const ch
  * 0 or ERR_IO. */
 static int create_log(const char *to, uint64_t node, struct bytes state, uint64_t index, struct text_builder *why)
 {
-    struct raft_buffer data = { .base = (void *)(uintptr_t)state.data, .len = state.length };
-    struct raft_snapshot snapshot = { .index = index, .term = 1, .configuration = configuration_of_one(node, ""), .configuration_index = index,
-                                      .bufs = &data, .n_bufs = 1 };
-    int rc = write_new_log(to, node, &(struct log_loaded){ .term = 1, .snapshot = &snapshot }, why);
+    struct raft_buffer data = {.base = (void *)(uintptr_t)state.data, .len = state.length};
+    struct raft_snapshot snapshot = {.index = index,
+                                     .term = 1,
+                                     .configuration = configuration_of_one(node, ""),
+                                     .configuration_index = index,
+                                     .bufs = &data,
+                                     .n_bufs = 1};
+    int rc = write_new_log(to, node, &(struct log_loaded){.term = 1, .snapshot = &snapshot}, why);
     raft_configuration_close(&snapshot.configuration);
     return rc;
 }
@@ -118,7 +126,7 @@ static int create_log(const char *to, uint64_t node, struct bytes state, uint64_
 
 static char *path_join(const char *directory, const char *name)
 {
-    struct text_builder path = { 0 };
+    struct text_builder path = {0};
     text_append_format(&path, "%s/%s", directory, name);
     return text_builder_take(&path);
 }
@@ -137,7 +145,8 @@ static unsigned count_entries(const char *path, bool remove_files)
     if (dir == NULL) return 0;
     for (struct dirent *entry; (entry = readdir(dir)) != NULL;) {
         struct text name = text_of(entry->d_name);
-        if (text_is(name, ".") || text_is(name, "..") || (remove_files && unlinkat(dirfd(dir), entry->d_name, 0) == 0)) continue;
+        if (text_is(name, ".") || text_is(name, "..") || (remove_files && unlinkat(dirfd(dir), entry->d_name, 0) == 0))
+            continue;
         count += !text_is(name, "lock") && !text_is(name, "node.new");
     }
     closedir(dir);
@@ -183,13 +192,15 @@ static int parse_marker(struct text line, uint64_t *id, bool *is_new)
 /* Returns ERR_NOT_FOUND if the marker file does not exist. */
 static int read_marker(struct directory *d, struct text_builder *why)
 {
-    OWNED(text_builder) line = { 0 }, cause = { 0 };
+    OWNED(text_builder) line = {0}, cause = {0};
     char *path = path_join(d->path, "node");
     int rc = file_read(open(path, O_RDONLY | O_CLOEXEC), MARKER_BYTES_MAX, &line, &cause);
     if (rc == ERR_TOO_BIG) rc = ERR_CORRUPT;
     if (rc == 0) rc = parse_marker(text_builder_view(&line), &d->node, &d->is_new);
-    if (rc == ERR_CORRUPT) text_append_format(why, "the node marker %s is damaged", path);
-    else if (rc != 0 && rc != ERR_NOT_FOUND) text_append_format(why, "cannot read %s: %s", path, text_builder_cstr(&cause));
+    if (rc == ERR_CORRUPT)
+        text_append_format(why, "the node marker %s is damaged", path);
+    else if (rc != 0 && rc != ERR_NOT_FOUND)
+        text_append_format(why, "cannot read %s: %s", path, text_builder_cstr(&cause));
     free(path);
     return rc;
 }
@@ -205,9 +216,9 @@ static uint64_t new_raft_id(uint32_t id)
  * unreadable. That error is reported when the log is opened. */
 static uint64_t owner_of_log(const struct directory *d)
 {
-    OWNED(text_builder) ignored = { 0 };
-    struct disk disk = { 0 };
-    struct vote_file votes = { 0 };
+    OWNED(text_builder) ignored = {0};
+    struct disk disk = {0};
+    struct vote_file votes = {0};
     int rc = disk_open(&disk, d->log_path, &ignored);
     if (rc == 0) rc = vote_file_open(&votes, &disk, 0, true, &ignored);
     uint64_t owner = rc == 0 ? votes.vote.node : 0;
@@ -222,7 +233,8 @@ static int claim(struct directory *d, uint32_t id, struct text_builder *why)
     uint64_t owner = rc == 0 && !d->is_new ? owner_of_log(d) : 0;
     if (transport_number(owner) == transport_number(d->node) && owner != 0) d->node = owner;
     if (rc == 0 && transport_number(d->node) != id) {
-        text_append_format(why, "the data directory %s belongs to node %u, but this is node %u", d->path, transport_number(d->node), id);
+        text_append_format(why, "the data directory %s belongs to node %u, but this is node %u", d->path,
+                           transport_number(d->node), id);
         return ERR_CONFLICT;
     }
     if (rc != ERR_NOT_FOUND) return rc;
@@ -278,7 +290,7 @@ static int check_layout(const struct directory *d, struct text_builder *why)
 
 static int make_ephemeral(struct directory *d, struct text_builder *why)
 {
-    static const char *const roots[] = { "/dev/shm", "/tmp" };
+    static const char *const roots[] = {"/dev/shm", "/tmp"};
     for (size_t i = 0; i < ARRAY_COUNT(roots); i++) {
         char *path = path_join(roots[i], "perun-raft-XXXXXX");
         if (mkdtemp(path) != NULL) {
@@ -293,7 +305,7 @@ static int make_ephemeral(struct directory *d, struct text_builder *why)
 
 int directory_open(struct directory *d, const char *path, uint32_t id, struct text_builder *why)
 {
-    *d = (struct directory){ .lock_fd = -1, .is_open = true };
+    *d = (struct directory){.lock_fd = -1, .is_open = true};
     mem_replace(&d->path, path);
     int rc = path == NULL ? make_ephemeral(d, why) : make_directory(path, why);
     if (rc == 0) d->log_path = path_join(d->path, "raft");
@@ -309,7 +321,7 @@ int directory_open(struct directory *d, const char *path, uint32_t id, struct te
 /* Renames a log directory to raft.old-TIMESTAMP. It is never deleted because it may be the only copy. */
 static int archive_log(struct directory *d, const char *log_path, struct text_builder *why)
 {
-    OWNED(text_builder) old = { 0 };
+    OWNED(text_builder) old = {0};
     if (access(log_path, F_OK) != 0) return 0;
     text_append_format(&old, "%s/raft.old-%" PRIu64, d->path, clock_wall_ms());
     return rename(log_path, text_builder_cstr(&old)) == 0 ? 0 : disk_error(why, "rename", log_path, -errno);
@@ -318,22 +330,28 @@ static int archive_log(struct directory *d, const char *log_path, struct text_bu
 /* Swaps the old and new logs atomically, so that a crash always leaves a log that can be started or recovered again. */
 static int exchange(struct directory *d, const char *staging_path, struct text_builder *why)
 {
-    int rc = renameat2(AT_FDCWD, staging_path, AT_FDCWD, d->log_path, RENAME_EXCHANGE) == 0 ? 0 : disk_error(why, "replace", d->log_path, -errno);
+    int rc = renameat2(AT_FDCWD, staging_path, AT_FDCWD, d->log_path, RENAME_EXCHANGE) == 0
+                 ? 0
+                 : disk_error(why, "replace", d->log_path, -errno);
     if (rc == 0 && !file_sync_parent_directory(d->log_path)) rc = disk_error(why, "sync", d->path, -errno);
     return rc == 0 ? archive_log(d, staging_path, why) : rc;
 }
 
-int replog_recover(const char *path, const char *address, uint64_t *index, uint64_t *term, struct text_builder *damage, struct text_builder *why)
+int replog_recover(const char *path, const char *address, uint64_t *index, uint64_t *term, struct text_builder *damage,
+                   struct text_builder *why)
 {
-    struct directory d = { .lock_fd = -1, .is_open = true, .path = mem_strdup(path), .log_path = path_join(path, "raft") };
-    struct log_position last = { 0 };
+    struct directory d = {
+        .lock_fd = -1, .is_open = true, .path = mem_strdup(path), .log_path = path_join(path, "raft")};
+    struct log_position last = {0};
     char *staging_path = path_join(path, "raft.new");
     int rc = read_marker(&d, why);
     if (rc == ERR_NOT_FOUND) text_append_format(why, "%s is not the data directory of a coordinator", path);
     if (rc == 0) rc = check_layout(&d, why);
     if (rc == 0) rc = lock(&d, why);
     if (rc == 0 && address != NULL) rc = archive_log(&d, staging_path, why);
-    if (rc == 0) rc = recover_log(d.log_path, address == NULL ? NULL : staging_path, new_raft_id(transport_number(d.node)), address, &last, damage, why);
+    if (rc == 0)
+        rc = recover_log(d.log_path, address == NULL ? NULL : staging_path, new_raft_id(transport_number(d.node)),
+                         address, &last, damage, why);
     if (rc == 0 && address != NULL) rc = exchange(&d, staging_path, why);
     *index = last.index;
     *term = last.term;
@@ -344,10 +362,11 @@ int replog_recover(const char *path, const char *address, uint64_t *index, uint6
 
 int replog_create(const char *path, uint32_t id, struct bytes state, uint64_t index, struct text_builder *why)
 {
-    struct directory d = { 0 };
+    struct directory d = {0};
     uint32_t owner = replog_stored_id(path);
     if (owner != 0) {
-        text_append_format(why, "%s already contains the log of coordinator %u; specify a new or empty directory", path, owner);
+        text_append_format(why, "%s already contains the log of coordinator %u; specify a new or empty directory", path,
+                           owner);
         return ERR_CONFLICT;
     }
     int rc = directory_open(&d, path, id, why);
@@ -374,8 +393,8 @@ static void visit_and_free(struct log_loaded *log, replog_visit_fn visit, void *
 
 void replog_inspect(const char *path, replog_visit_fn visit, void *arg)
 {
-    OWNED(text_builder) ignored = { 0 };
-    struct log_loaded log = { 0 };
+    OWNED(text_builder) ignored = {0};
+    struct log_loaded log = {0};
     struct log_position last;
     char *log_path = path_join(path, "raft");
     if (load_read_only(log_path, &log, &last, &ignored, &ignored) == 0) visit_and_free(&log, visit, arg);
@@ -384,8 +403,8 @@ void replog_inspect(const char *path, replog_visit_fn visit, void *arg)
 
 uint32_t replog_stored_id(const char *path)
 {
-    struct directory d = { .path = (char *)(uintptr_t)path };
-    OWNED(text_builder) ignored = { 0 };
+    struct directory d = {.path = (char *)(uintptr_t)path};
+    OWNED(text_builder) ignored = {0};
     return read_marker(&d, &ignored) == 0 && !d.is_new ? transport_number(d.node) : 0;
 }
 
@@ -409,5 +428,5 @@ void directory_close(struct directory *d)
     if (d->lock_fd >= 0) close(d->lock_fd);
     free(d->path);
     free(d->log_path);
-    *d = (struct directory){ 0 };
+    *d = (struct directory){0};
 }

@@ -13,12 +13,12 @@
 #include "raft/vote_file.h"
 
 struct directory { /* A zeroed struct is closed. */
-    char *path;                          /* owned */
-    char *log_path;                      /* owned; path + "/raft" */
+    char *path; /* owned */
+    char *log_path; /* owned; path + "/raft" */
     uint64_t node; /* Full Raft id (see transport_number). */
     int lock_fd;
     bool is_open;
-    bool is_ephemeral;                   /* removed on close */
+    bool is_ephemeral; /* removed on close */
     bool is_new; /* The log is unused. Bootstrap it if needed, then call directory_mark_used. */
 };
 

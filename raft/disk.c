@@ -114,8 +114,18 @@ int disk_open(struct disk *out, const char *directory, struct text_builder *why)
     int dir_fd = open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (dir_fd < 0) return disk_error(why, "open", directory, -errno);
     *out = (struct disk){
-        .self = (void *)(intptr_t)dir_fd, .open = posix_open, .close = posix_close, .size = posix_size, .read = posix_read, .write = posix_write,
-        .truncate = posix_truncate, .sync = posix_sync, .rename = posix_rename, .remove = posix_remove, .sync_directory = posix_sync_directory, .list = posix_list,
+        .self = (void *)(intptr_t)dir_fd,
+        .open = posix_open,
+        .close = posix_close,
+        .size = posix_size,
+        .read = posix_read,
+        .write = posix_write,
+        .truncate = posix_truncate,
+        .sync = posix_sync,
+        .rename = posix_rename,
+        .remove = posix_remove,
+        .sync_directory = posix_sync_directory,
+        .list = posix_list,
         .identify = posix_identify,
     };
     return 0;
@@ -174,7 +184,7 @@ int disk_open_read_only(struct disk *out, const char *directory, struct text_bui
 void disk_close(struct disk *disk)
 {
     if (disk->read == posix_read) (void)close(directory_fd(disk->self));
-    *disk = (struct disk){ 0 };
+    *disk = (struct disk){0};
 }
 
 int disk_error(struct text_builder *why, const char *action, const char *name, int error)
@@ -207,7 +217,9 @@ static void on_name(void *arg, const char *name)
     const struct search *search = arg;
     struct disk_numbers *found = search->found;
     uint64_t number;
-    if (!text_starts_with(text_of(name), search->prefix) || text_parse_u64(text_of(name + strlen(search->prefix)), UINT64_MAX / 2, &number) != 0) return;
+    if (!text_starts_with(text_of(name), search->prefix) ||
+        text_parse_u64(text_of(name + strlen(search->prefix)), UINT64_MAX / 2, &number) != 0)
+        return;
     found->items = mem_realloc_array(found->items, found->count + 1, sizeof *found->items);
     size_t at = found->count++;
     for (; at > 0 && found->items[at - 1] > number; at--) found->items[at] = found->items[at - 1];
@@ -216,7 +228,7 @@ static void on_name(void *arg, const char *name)
 
 int disk_numbers_find(const struct disk *disk, const char *prefix, struct disk_numbers *out, struct text_builder *why)
 {
-    int rc = disk->list(disk->self, on_name, &(struct search){ prefix, out });
+    int rc = disk->list(disk->self, on_name, &(struct search){prefix, out});
     return rc == 0 ? 0 : disk_error(why, "list", "the log directory", rc);
 }
 
@@ -230,7 +242,8 @@ int disk_read_file(const struct disk *disk, const char *name, struct bytes_buffe
     int file = disk->open(disk->self, name, false);
     if (file < 0) return file;
     int64_t size = disk->size(disk->self, file);
-    int rc = size < 0 ? (int)size : disk->read(disk->self, file, bytes_buffer_reserve(out, (size_t)size), (size_t)size, 0);
+    int rc =
+        size < 0 ? (int)size : disk->read(disk->self, file, bytes_buffer_reserve(out, (size_t)size), (size_t)size, 0);
     if (rc == 0) out->length += (size_t)size;
     disk->close(disk->self, file);
     return rc;

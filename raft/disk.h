@@ -42,15 +42,17 @@ int disk_error(struct text_builder *why, const char *action, const char *name, i
 /* Appends "NAME PROBLEM" to a semicolon-separated list of problems. */
 void disk_append_problem(struct text_builder *problems, const char *name, const char *problem);
 /* Renames an unusable file to bad-NAME and adds it to *problems. Returns 0 or ERR_IO. */
-MUST_CHECK int disk_quarantine(const struct disk *disk, const char *name, const char *problem, struct text_builder *problems);
+MUST_CHECK int disk_quarantine(const struct disk *disk, const char *name, const char *problem,
+                               struct text_builder *problems);
 
 struct disk_numbers {
-    uint64_t *items;                     /* ascending */
+    uint64_t *items; /* ascending */
     size_t count;
 };
 /* Collects the numbers of all files named `prefix` followed by a number. Returns 0, or ERR_IO with a message in
  * *why. */
-MUST_CHECK int disk_numbers_find(const struct disk *disk, const char *prefix, struct disk_numbers *out, struct text_builder *why);
+MUST_CHECK int disk_numbers_find(const struct disk *disk, const char *prefix, struct disk_numbers *out,
+                                 struct text_builder *why);
 void disk_numbers_free(struct disk_numbers *numbers);
 
 struct bytes_buffer;

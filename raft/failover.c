@@ -6,7 +6,8 @@
 
 #define GRACE_MS 4u /* Time for all nodes at one site to detect the leader's exit. */
 #define RANK_DELAY_MS_MIN 8u /* A vote takes two synced writes on each of two disks. */
-#define ATTEMPTS_BEFORE_BACKOFF 4u /* After this many attempts the delay doubles each time, to allow for slow disks and CPUs. */
+#define ATTEMPTS_BEFORE_BACKOFF \
+    4u /* After this many attempts the delay doubles each time, to allow for slow disks and CPUs. */
 #define ATTEMPTS_MAX 10u
 
 static uint64_t loop_ms(const struct failover *f)
@@ -103,6 +104,6 @@ void failover_on_message(struct failover *f, const struct raft_message *message)
 
 void failover_init(struct failover *f, uv_loop_t *loop, struct raft *raft, struct log_io *io)
 {
-    *f = (struct failover){ .raft = raft, .io = io };
+    *f = (struct failover){.raft = raft, .io = io};
     (void)uv_timer_init(loop, &f->timer);
 }

@@ -22,8 +22,8 @@ struct log_io;
 
 struct failover {
     uv_timer_t timer; /* Closed by the owner of this struct. */
-    struct raft *raft;                   /* borrowed */
-    struct log_io *io;                   /* borrowed */
+    struct raft *raft; /* borrowed */
+    struct log_io *io; /* borrowed */
     raft_id gone_id; /* The leader whose process exited, or 0. */
     uint64_t gone_ms; /* Loop time at which the exit was detected. */
     unsigned attempts;

@@ -44,7 +44,8 @@ static size_t padded(size_t length)
 
 void log_files_init(struct log_files *f, const struct disk *disk, uint64_t node, uint64_t seed)
 {
-    *f = (struct log_files){ .disk = disk, .node = node, .file = -1, .spare = -1, .batch = 1, .sequence = 1, .size = LOG_FILE_BYTES };
+    *f = (struct log_files){
+        .disk = disk, .node = node, .file = -1, .spare = -1, .batch = 1, .sequence = 1, .size = LOG_FILE_BYTES};
     f->next_number = 1;
     rng_init(&f->rng, seed);
 }
@@ -56,7 +57,7 @@ void log_files_free(struct log_files *f)
     if (f->spare >= 0) f->disk->close(f->disk->self, f->spare);
     free(f->segments);
     bytes_buffer_free(&f->out);
-    *f = (struct log_files){ 0 };
+    *f = (struct log_files){0};
 }
 
 /* ---- writing ---- */
@@ -104,9 +105,14 @@ static int start_segment(struct log_files *f, struct log_position before, size_t
     f->file = file;
     f->file_bytes = bytes;
     f->seed = (uint32_t)rng_next(&f->rng);
-    add_segment(f, (struct log_segment){ .number = number, .before = before });
-    struct header header = { .magic = MAGIC, .node = f->node, .sequence = f->sequence++, .before = before, .seed = f->seed, .batch = f->batch,
-                             .is_reset = f->is_reset_due };
+    add_segment(f, (struct log_segment){.number = number, .before = before});
+    struct header header = {.magic = MAGIC,
+                            .node = f->node,
+                            .sequence = f->sequence++,
+                            .before = before,
+                            .seed = f->seed,
+                            .batch = f->batch,
+                            .is_reset = f->is_reset_due};
     header.checksum = bytes_crc32c(0, &header, sizeof header - sizeof header.checksum);
     f->offset = sizeof header;
     f->is_reset_due = false;
@@ -123,8 +129,11 @@ void log_files_add(struct log_files *f, struct log_position before, const struct
     if (f->out.length == 0) f->out_before = before;
     for (unsigned i = 0; i < count; i++) {
         const struct raft_entry *entry = &entries[i];
-        struct record record = { .length = (uint32_t)entry->buf.len, .index = before.index + 1 + i, .term = entry->term, .batch = f->batch,
-                                 .type = entry->type };
+        struct record record = {.length = (uint32_t)entry->buf.len,
+                                .index = before.index + 1 + i,
+                                .term = entry->term,
+                                .batch = f->batch,
+                                .type = entry->type};
         size_t total = sizeof record + padded(entry->buf.len);
         uint8_t *at = bytes_buffer_reserve(&f->out, total);
         memset(at + total - 8, 0, 8);
@@ -140,7 +149,8 @@ static void seal_records(struct log_files *f)
     for (size_t at = 0; at < f->out.length;) {
         uint32_t length;
         memcpy(&length, f->out.data + at + offsetof(struct record, length), sizeof length);
-        uint32_t sum = bytes_crc32c(f->seed, f->out.data + at + sizeof sum, sizeof(struct record) - sizeof sum + length);
+        uint32_t sum =
+            bytes_crc32c(f->seed, f->out.data + at + sizeof sum, sizeof(struct record) - sizeof sum + length);
         memcpy(f->out.data + at, &sum, sizeof sum);
         at += sizeof(struct record) + padded(length);
     }
@@ -150,7 +160,8 @@ static void seal_records(struct log_files *f)
  * position, so that older segments can be removed once a snapshot covers them. */
 static bool fits(const struct log_files *f)
 {
-    return f->file >= 0 && f->offset + f->out.length <= f->file_bytes && f->out_before.index >= f->segments[f->segments_count - 1].before.index;
+    return f->file >= 0 && f->offset + f->out.length <= f->file_bytes &&
+           f->out_before.index >= f->segments[f->segments_count - 1].before.index;
 }
 
 int log_files_flush(struct log_files *f, struct text_builder *why)
@@ -210,7 +221,7 @@ struct log_position log_content_at(const struct log_content *c, uint64_t index)
 {
     if (index == c->before.index) return c->before;
     bool is_in = index > c->before.index && index <= c->before.index + c->count;
-    return (struct log_position){ .term = is_in ? c->entries[index - c->before.index - 1].term : 0, .index = index };
+    return (struct log_position){.term = is_in ? c->entries[index - c->before.index - 1].term : 0, .index = index};
 }
 
 static void push(struct log_content *c, const struct record *record, const uint8_t *payload)
@@ -222,22 +233,26 @@ static void push(struct log_content *c, const struct record *record, const uint8
     void *copy = raft_malloc(record->length + 1u);
     INVARIANT(c->entries != NULL && copy != NULL);
     if (record->length > 0) memcpy(copy, payload, record->length);
-    c->entries[c->count++] = (struct raft_entry){ .term = record->term, .type = (unsigned short)record->type, .buf = { .base = copy, .len = record->length } };
+    c->entries[c->count++] = (struct raft_entry){
+        .term = record->term, .type = (unsigned short)record->type, .buf = {.base = copy, .len = record->length}};
 }
 
 static bool record_at(struct bytes file, size_t at, uint32_t seed, struct record *out)
 {
     if (file.length - at < sizeof *out) return false;
     memcpy(out, file.data + at, sizeof *out);
-    if (out->type < RAFT_COMMAND || out->type > RAFT_CHANGE || out->length > file.length - at - sizeof *out) return false;
-    return bytes_crc32c(seed, file.data + at + sizeof out->checksum, sizeof *out - sizeof out->checksum + out->length) == out->checksum;
+    if (out->type < RAFT_COMMAND || out->type > RAFT_CHANGE || out->length > file.length - at - sizeof *out)
+        return false;
+    return bytes_crc32c(seed, file.data + at + sizeof out->checksum,
+                        sizeof *out - sizeof out->checksum + out->length) == out->checksum;
 }
 
 /* Prepares `c` for the records of a segment. Returns false if the segment does not continue the log. A gap is allowed
  * if the snapshot covers it. */
 static bool attach_segment(struct log_content *c, const struct header *header, uint64_t snapshot_index, bool is_first)
 {
-    bool follows = !is_first && !header->is_reset && log_content_at(c, header->before.index).term == header->before.term;
+    bool follows =
+        !is_first && !header->is_reset && log_content_at(c, header->before.index).term == header->before.term;
     if (!follows && !is_first && !header->is_reset && header->before.index > snapshot_index) return false;
     if (follows) return true; /* Do not truncate yet. The segment's first record may never have been written. */
     log_content_truncate(c, 0);
@@ -246,8 +261,8 @@ static bool attach_segment(struct log_content *c, const struct header *header, u
 }
 
 /* Reads a segment's records into *out. Returns the number of bytes of the file to keep. */
-static size_t read_records(struct bytes file, const char *name, const struct header *header, struct log_content *out, struct log_position *known_written,
-                           struct text_builder *problems)
+static size_t read_records(struct bytes file, const char *name, const struct header *header, struct log_content *out,
+                           struct log_position *known_written, struct text_builder *problems)
 {
     struct record record;
     uint32_t batch = header->batch - 1;
@@ -261,7 +276,7 @@ static size_t read_records(struct bytes file, const char *name, const struct hea
     bool is_damaged = false;
     for (size_t later = at; later + sizeof record <= file.length; later += 8) {
         if (!record_at(file, later, header->seed, &record) || record.batch < batch + 2) continue;
-        struct log_position position = { .term = record.term, .index = record.index };
+        struct log_position position = {.term = record.term, .index = record.index};
         if (log_position_is_before(*known_written, position)) *known_written = position;
         is_damaged = true;
     }
@@ -282,7 +297,8 @@ static int by_sequence(const void *a, const void *b)
 
 static bool is_valid(const struct header *header, uint64_t node)
 {
-    return header->magic == MAGIC && header->node == node && header->checksum == bytes_crc32c(0, header, sizeof *header - sizeof header->checksum);
+    return header->magic == MAGIC && header->node == node &&
+           header->checksum == bytes_crc32c(0, header, sizeof *header - sizeof header->checksum);
 }
 
 static int read_header(const struct log_files *f, struct found *found, const char *name, bool *is_unused)
@@ -300,10 +316,11 @@ static int read_header(const struct log_files *f, struct found *found, const cha
 
 /* Removes segments that were never written and stores the rest in `list`, in log order. `list` must have capacity for
  * all of `numbers`. */
-static int sort_files(struct log_files *f, const struct disk_numbers *numbers, struct found *list, size_t *count, struct text_builder *why)
+static int sort_files(struct log_files *f, const struct disk_numbers *numbers, struct found *list, size_t *count,
+                      struct text_builder *why)
 {
     for (size_t i = 0; i < numbers->count; i++) {
-        struct found found = { .number = numbers->items[i] };
+        struct found found = {.number = numbers->items[i]};
         char name[NAME_BYTES];
         bool is_unused = false;
         name_of(name, found.number);
@@ -322,38 +339,43 @@ static int sort_files(struct log_files *f, const struct disk_numbers *numbers, s
  * preallocated space. */
 static int trim_segment(const struct log_files *f, const char *name, size_t used, struct text_builder *why)
 {
-    int file = f->disk->open(f->disk->self, name, false), rc = file < 0 ? file : f->disk->truncate(f->disk->self, file, used);
+    int file = f->disk->open(f->disk->self, name, false),
+        rc = file < 0 ? file : f->disk->truncate(f->disk->self, file, used);
     if (file >= 0) f->disk->close(f->disk->self, file);
     return rc == 0 ? 0 : disk_error(why, "truncate", name, rc);
 }
 
-static int read_file(struct log_files *f, const struct found *found, uint64_t snapshot_index, struct log_content *out, struct log_position *known_written,
-                     struct text_builder *problems)
+static int read_file(struct log_files *f, const struct found *found, uint64_t snapshot_index, struct log_content *out,
+                     struct log_position *known_written, struct text_builder *problems)
 {
-    OWNED(bytes_buffer) content = { 0 };
+    OWNED(bytes_buffer) content = {0};
     char name[NAME_BYTES];
     name_of(name, found->number);
     int rc = disk_read_file(f->disk, name, &content);
     if (rc != 0) {
         rc = disk_error(problems, "read", name, rc);
     } else if (!found->is_valid || !attach_segment(out, &found->header, snapshot_index, f->segments_count == 0)) {
-        rc = disk_quarantine(f->disk, name, found->is_valid ? "does not continue the preceding log file" : "has a damaged header", problems);
+        rc = disk_quarantine(f->disk, name,
+                             found->is_valid ? "does not continue the preceding log file" : "has a damaged header",
+                             problems);
     } else {
         size_t used = read_records(bytes_buffer_view(&content), name, &found->header, out, known_written, problems);
         if (used < content.length) rc = trim_segment(f, name, used, problems);
-        add_segment(f, (struct log_segment){ .number = found->number, .before = found->header.before });
+        add_segment(f, (struct log_segment){.number = found->number, .before = found->header.before});
     }
     return rc;
 }
 
-int log_files_read(struct log_files *f, uint64_t snapshot_index, struct log_content *out, struct log_position *known_written, struct text_builder *problems)
+int log_files_read(struct log_files *f, uint64_t snapshot_index, struct log_content *out,
+                   struct log_position *known_written, struct text_builder *problems)
 {
-    OWNED(disk_numbers) numbers = { 0 };
+    OWNED(disk_numbers) numbers = {0};
     size_t count = 0;
     int rc = disk_numbers_find(f->disk, PREFIX, &numbers, problems);
     struct found *list = mem_zalloc_array(numbers.count + 1, sizeof *list);
     if (rc == 0) rc = sort_files(f, &numbers, list, &count, problems);
-    for (size_t i = 0; rc == 0 && i < count; i++) rc = read_file(f, &list[i], snapshot_index, out, known_written, problems);
+    for (size_t i = 0; rc == 0 && i < count; i++)
+        rc = read_file(f, &list[i], snapshot_index, out, known_written, problems);
     free(list);
     return rc;
 }
@@ -377,7 +399,7 @@ uint64_t log_files_next_closed(const struct log_files *f, uint64_t number)
 
 void log_files_check(const struct disk *disk, uint64_t node, uint64_t number, struct text_builder *damage)
 {
-    OWNED(bytes_buffer) content = { 0 };
+    OWNED(bytes_buffer) content = {0};
     struct header header;
     struct record record;
     char name[NAME_BYTES], problem[48];
@@ -386,7 +408,8 @@ void log_files_check(const struct disk *disk, uint64_t node, uint64_t number, st
     struct bytes file = bytes_buffer_view(&content), head = file;
     size_t at = 0;
     if (rc == 0 && bytes_take(&head, &header, sizeof header) && is_valid(&header, node)) {
-        for (at = sizeof header; record_at(file, at, header.seed, &record);) at += sizeof record + padded(record.length);
+        for (at = sizeof header; record_at(file, at, header.seed, &record);)
+            at += sizeof record + padded(record.length);
         while (at < file.length && file.data[at] == 0) at++; /* Skip unused preallocated space. */
     }
     (void)snprintf(problem, sizeof problem, "is damaged at byte %zu", at);

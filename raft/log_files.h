@@ -29,7 +29,7 @@ struct log_segment {
 };
 
 struct log_files { /* Initialize with log_files_init. */
-    const struct disk *disk;             /* borrowed */
+    const struct disk *disk; /* borrowed */
     uint64_t node;
     uint64_t size; /* Size of a preallocated segment in bytes. LOG_FILE_BYTES except in tests. */
     struct log_segment *segments; /* Oldest first. The last segment is the active one if `file` is open. */
@@ -62,8 +62,8 @@ void log_files_free(struct log_files *files);
  * Damage is not an error. In that case *out ends before the damage, *problems describes the affected files, and
  * *known_written is raised to the last position known to have been written. Returns 0, or ERR_IO with a message in
  * *problems. */
-MUST_CHECK int log_files_read(struct log_files *files, uint64_t snapshot_index, struct log_content *out, struct log_position *known_written,
-                              struct text_builder *problems);
+MUST_CHECK int log_files_read(struct log_files *files, uint64_t snapshot_index, struct log_content *out,
+                              struct log_position *known_written, struct text_builder *problems);
 /* Reports that entries are missing before the first segment (`is_at_start`) or after the last one. Use this when there
  * is no visible damage because a file was truncated, zeroed or deleted. */
 void log_files_report_missing(const struct log_files *files, bool is_at_start, struct text_builder *problems);
@@ -72,7 +72,8 @@ struct log_position log_content_at(const struct log_content *content, uint64_t i
 void log_content_truncate(struct log_content *content, uint64_t from_index);
 
 /* Adds entries to the batch that the next flush writes. `before` is the position that precedes them. */
-void log_files_add(struct log_files *files, struct log_position before, const struct raft_entry *entries, unsigned count);
+void log_files_add(struct log_files *files, struct log_position before, const struct raft_entry *entries,
+                   unsigned count);
 /* Writes and syncs the pending batch. Returns 0 or ERR_IO. */
 MUST_CHECK int log_files_flush(struct log_files *files, struct text_builder *why);
 /* Starts an empty log after a snapshot that ends at `at`. Returns 0 or ERR_IO. */

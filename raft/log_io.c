@@ -101,7 +101,7 @@ struct log_io {
     unsigned election_ms; /* Configured election timeout. */
     uint64_t term_write_ns; /* Duration of the last write of the term. */
     struct unsent *unsent; /* Failed sends. Their callbacks run on the next tick. */
-    struct job *failed_appends;          /* newest first */
+    struct job *failed_appends; /* newest first */
     bool is_muted, is_late, has_failed;
     char reason[RAFT_ERRMSG_BUF_SIZE + 128];
     raft_io_tick_cb tick;
@@ -192,7 +192,8 @@ static void on_work_done(uv_work_t *req, int status)
     close_if_idle(log);
 }
 
-static void begin_work(struct log_io *log, struct work *work, void (*run)(struct work *work), void (*done)(struct work *work))
+static void begin_work(struct log_io *log, struct work *work, void (*run)(struct work *work),
+                       void (*done)(struct work *work))
 {
     work->log = log;
     work->run = run;
@@ -218,12 +219,15 @@ static void on_spare_made(struct work *work)
     log->has_disk_pressure = has_disk_pressure;
     log->spare_retry_ms = uv_now(log->options.loop) + (has_disk_pressure ? PREALLOCATE_RETRY_MS : 0);
     if (has_changed && !log->is_closing && log->options.on_disk_pressure != NULL)
-        log->options.on_disk_pressure(log->options.self, has_disk_pressure ? text_builder_cstr(&log->spare_error) : NULL);
+        log->options.on_disk_pressure(log->options.self,
+                                      has_disk_pressure ? text_builder_cstr(&log->spare_error) : NULL);
 }
 
 static void maybe_make_spare(struct log_io *log)
 {
-    if (!log->is_spare_wanted || log->is_making_spare || log->spare >= 0 || log->is_closing || uv_now(log->options.loop) < log->spare_retry_ms) return;
+    if (!log->is_spare_wanted || log->is_making_spare || log->spare >= 0 || log->is_closing ||
+        uv_now(log->options.loop) < log->spare_retry_ms)
+        return;
     log->is_making_spare = true;
     log->spare_number = log->store.log.next_number++;
     begin_work(log, &log->spare_work, make_spare, on_spare_made);
@@ -246,15 +250,18 @@ static int do_job(struct log_io *log, struct job *job, struct text_builder *why)
 static void write_batch(struct work *work)
 {
     struct log_io *log = work->log;
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     struct job *unwritten = log->batch;
     for (struct job *job = unwritten; job != NULL && log->failure[0] == '\0'; job = job->next) {
         if (job->kind == JOB_APPEND) log_files_add(&log->store.log, job->before, job->entries, job->count);
         if (job->kind == JOB_APPEND && job->next != NULL) continue;
-        if (do_job(log, job, &why) != 0) (void)snprintf(log->failure, sizeof log->failure, "%s", text_builder_cstr(&why));
-        else unwritten = job->next;
+        if (do_job(log, job, &why) != 0)
+            (void)snprintf(log->failure, sizeof log->failure, "%s", text_builder_cstr(&why));
+        else
+            unwritten = job->next;
     }
-    for (struct job *job = log->failure[0] == '\0' ? NULL : unwritten; job != NULL; job = job->next) job->status = RAFT_IOERR;
+    for (struct job *job = log->failure[0] == '\0' ? NULL : unwritten; job != NULL; job = job->next)
+        job->status = RAFT_IOERR;
     text_builder_free(&why);
 }
 
@@ -286,8 +293,10 @@ static void enqueue(struct log_io *log, const struct job *job)
 static void scrub_next(struct work *work)
 {
     struct log_io *log = work->log;
-    if (log->checked_segment == 0) snapshot_files_check(&log->disk, &log->damage);
-    else log_files_check(&log->disk, log->store.log.node, log->checked_segment, &log->damage);
+    if (log->checked_segment == 0)
+        snapshot_files_check(&log->disk, &log->damage);
+    else
+        log_files_check(&log->disk, log->store.log.node, log->checked_segment, &log->damage);
 }
 
 /* Forces a snapshot that makes the damaged file unnecessary. No data is lost because the state is still in memory. */
@@ -326,7 +335,7 @@ static void maybe_check(struct log_io *log)
 {
     if (log->is_checking || log->files == FILES_DAMAGED || uv_now(log->options.loop) < log->check_due_ms) return;
     log->is_checking = true;
-    enqueue(log, &(struct job){ .kind = JOB_CHECK, .index = log->checked_segment });
+    enqueue(log, &(struct job){.kind = JOB_CHECK, .index = log->checked_segment});
 }
 
 /* When an append fails, libraft truncates its log at that entry. It crashes if an earlier failure has already removed
@@ -341,7 +350,8 @@ static void on_appended(struct log_io *log, const struct job *job)
         log->failed_appends = failed;
     } else {
         log->store.last = job->last;
-        if (log->options.on_written != NULL) log->options.on_written(log->options.self, (double)(clock_monotonic_ns() - job->started_ns) / 1e9);
+        if (log->options.on_written != NULL)
+            log->options.on_written(log->options.self, (double)(clock_monotonic_ns() - job->started_ns) / 1e9);
         core_rules_appended(&log->rules, job->last.term, req->cb, req);
     }
     log_io_step(log);
@@ -354,16 +364,20 @@ static void plan_next_snapshot(struct log_io *log, bool is_written)
     struct raft *raft = log->io.data;
     unsigned since = (unsigned)(raft_last_applied(raft) - raft->log.snapshot.last_index);
     raft_set_snapshot_threshold(raft, log->snapshot_threshold + (is_written ? 0 : since));
-    if (!is_written && log->options.on_disk_pressure != NULL) log->options.on_disk_pressure(log->options.self, log->io.errmsg);
+    if (!is_written && log->options.on_disk_pressure != NULL)
+        log->options.on_disk_pressure(log->options.self, log->io.errmsg);
 }
 
 static void end_put(struct put *put)
 {
     struct log_io *log = put->work.log;
     struct raft_io_snapshot_put *req = put->req;
-    uint64_t index = put->snapshot->index, kept = put->is_repair ? index : index > put->trailing ? index - put->trailing : 0;
+    uint64_t index = put->snapshot->index, kept = put->is_repair          ? index
+                                                  : index > put->trailing ? index - put->trailing
+                                                                          : 0;
     int status = put->status;
-    if (status == 0 && !log->is_closing) enqueue(log, &(struct job){ .kind = JOB_DROP, .index = put->oldest < kept ? put->oldest : kept });
+    if (status == 0 && !log->is_closing)
+        enqueue(log, &(struct job){.kind = JOB_DROP, .index = put->oldest < kept ? put->oldest : kept});
     if (status == 0 && put->is_repair) end_repair(log);
     if (put->trailing > 0 && !log->is_closing) plan_next_snapshot(log, status == 0);
     core_rules_stored(&log->rules);
@@ -386,8 +400,8 @@ static void on_replaced(struct log_io *log, const struct job *job)
 /* Records the batch's last position in the vote file. This must happen before any of its entries is acknowledged. */
 static int raise_mark(struct log_io *log, const struct job *jobs)
 {
-    struct text_builder why = { 0 };
-    struct log_position highest = { 0 };
+    struct text_builder why = {0};
+    struct log_position highest = {0};
     for (const struct job *job = jobs; job != NULL; job = job->next)
         if (job->status == 0 && (job->kind == JOB_APPEND || job->kind == JOB_REPLACE)) highest = job->last;
     return highest.index == 0 || vote_file_raise_mark(&log->store.vote, highest, &why) == 0 ? 0 : fail(log, &why);
@@ -405,8 +419,10 @@ static void on_batch_written(struct work *work)
         struct job job = *jobs;
         free(jobs);
         jobs = job.next;
-        if (job.status != 0) (void)snprintf(log->io.errmsg, sizeof log->io.errmsg, "%s", log->failure);
-        else job.status = marked;
+        if (job.status != 0)
+            (void)snprintf(log->io.errmsg, sizeof log->io.errmsg, "%s", log->failure);
+        else
+            job.status = marked;
         if (job.kind == JOB_APPEND) on_appended(log, &job);
         if (job.kind == JOB_REPLACE) on_replaced(log, &job);
         if (job.kind == JOB_CHECK && job.status == 0 && !log->is_closing) {
@@ -449,7 +465,9 @@ static void write_snapshot(struct work *work)
 {
     struct put *put = container_of(work, struct put, work);
     int rc = snapshot_files_write(&work->log->disk, put->snapshot, &put->why);
-    if (rc == 0) rc = snapshot_files_prune(&work->log->disk, put->trailing == 0 || put->is_repair ? 1 : SNAPSHOTS_KEPT, &put->oldest, &put->why);
+    if (rc == 0)
+        rc = snapshot_files_prune(&work->log->disk, put->trailing == 0 || put->is_repair ? 1 : SNAPSHOTS_KEPT,
+                                  &put->oldest, &put->why);
     put->status = rc;
 }
 
@@ -459,12 +477,14 @@ static void on_snapshot_written(struct work *work)
     struct log_io *log = work->log;
     if (put->status != 0) put->status = fail(log, &put->why);
     if (put->trailing == 0 && put->status == 0)
-        enqueue(log, &(struct job){ .kind = JOB_REPLACE, .last = { put->snapshot->term, put->snapshot->index }, .req = put });
-    else end_put(put);
+        enqueue(log,
+                &(struct job){.kind = JOB_REPLACE, .last = {put->snapshot->term, put->snapshot->index}, .req = put});
+    else
+        end_put(put);
 }
 
-static int put_snapshot(struct raft_io *io, unsigned trailing, struct raft_io_snapshot_put *req, const struct raft_snapshot *snapshot,
-                               raft_io_snapshot_put_cb cb)
+static int put_snapshot(struct raft_io *io, unsigned trailing, struct raft_io_snapshot_put *req,
+                        const struct raft_snapshot *snapshot, raft_io_snapshot_put_cb cb)
 {
     struct log_io *log = log_of(io);
     if (log->is_closing) return RAFT_CANCELED; /* A background snapshot may finish after raft_close. */
@@ -473,9 +493,10 @@ static int put_snapshot(struct raft_io *io, unsigned trailing, struct raft_io_sn
     core_rules_store(&log->rules, trailing == 0);
     if (trailing == 0) core_members_replace(&log->members, log->rules.raft, snapshot);
     struct put *put = mem_zalloc(sizeof *put);
-    *put = (struct put){ .req = req, .snapshot = snapshot, .trailing = trailing, .is_repair = log->files == FILES_DAMAGED };
+    *put =
+        (struct put){.req = req, .snapshot = snapshot, .trailing = trailing, .is_repair = log->files == FILES_DAMAGED};
     req->cb = cb;
-    if (trailing == 0) log_store_replace(&log->store, (struct log_position){ snapshot->term, snapshot->index });
+    if (trailing == 0) log_store_replace(&log->store, (struct log_position){snapshot->term, snapshot->index});
     begin_work(log, &put->work, write_snapshot, on_snapshot_written);
     return 0;
 }
@@ -550,19 +571,22 @@ static void count_bytes(struct log_io *log, const struct raft_entry entries[], u
     for (unsigned i = 0; i < count; i++) log->entries_bytes += entries[i].buf.len;
     if (log->entries_bytes <= ENTRIES_BYTES_MAX) return;
     raft_set_snapshot_threshold(log->io.data, 1);
-    if (log->snapshot_trailing > LARGE_ENTRIES_TRAILING) raft_set_snapshot_trailing(log->io.data, LARGE_ENTRIES_TRAILING);
+    if (log->snapshot_trailing > LARGE_ENTRIES_TRAILING)
+        raft_set_snapshot_trailing(log->io.data, LARGE_ENTRIES_TRAILING);
 }
 
-static int append(struct raft_io *io, struct raft_io_append *req, const struct raft_entry entries[], unsigned count, raft_io_append_cb cb)
+static int append(struct raft_io *io, struct raft_io_append *req, const struct raft_entry entries[], unsigned count,
+                  raft_io_append_cb cb)
 {
     struct log_io *log = log_of(io);
     if (log->has_failed) return RAFT_IOERR;
     count_bytes(log, entries, count);
     core_rules_append(&log->rules, count);
     core_members_append(&log->members, log->rules.raft, raft_last_index(log->rules.raft) - count + 1, entries, count);
-    struct job job = { .kind = JOB_APPEND, .entries = entries, .count = count, .req = req, .started_ns = clock_monotonic_ns() };
+    struct job job = {
+        .kind = JOB_APPEND, .entries = entries, .count = count, .req = req, .started_ns = clock_monotonic_ns()};
     job.before = log_store_track(&log->store, entries, count);
-    job.last = (struct log_position){ .term = entries[count - 1].term, .index = job.before.index + count };
+    job.last = (struct log_position){.term = entries[count - 1].term, .index = job.before.index + count};
     req->cb = cb;
     enqueue(log, &job);
     return 0;
@@ -588,7 +612,7 @@ static void fit_election_timeout(struct log_io *log, uint64_t vote_ns)
 static int set_term(struct raft_io *io, raft_term term)
 {
     struct log_io *log = log_of(io);
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     uint64_t started_ns = clock_monotonic_ns();
     int rc = vote_file_set(&log->store.vote, term, 0, &why) == 0 ? 0 : fail(log, &why);
     log->term_write_ns = clock_monotonic_ns() - started_ns;
@@ -598,7 +622,7 @@ static int set_term(struct raft_io *io, raft_term term)
 static int set_vote(struct raft_io *io, raft_id id)
 {
     struct log_io *log = log_of(io);
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     uint64_t started_ns = clock_monotonic_ns();
     int rc = vote_file_set(&log->store.vote, log->store.vote.vote.term, id, &why) == 0 ? 0 : fail(log, &why);
     fit_election_timeout(log, clock_monotonic_ns() - started_ns);
@@ -607,18 +631,18 @@ static int set_vote(struct raft_io *io, raft_id id)
 
 static int bootstrap(struct raft_io *io, const struct raft_configuration *initial_members)
 {
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     int rc = log_store_bootstrap(&log_of(io)->store, initial_members, &why);
     if (rc == 0) return 0;
     (void)fail(log_of(io), &why);
     return rc == ERR_EXISTS ? RAFT_CANTBOOTSTRAP : RAFT_IOERR;
 }
 
-static int load(struct raft_io *io, raft_term *term, raft_id *voted_for, struct raft_snapshot **snapshot, raft_index *start_index,
-                       struct raft_entry *entries[], size_t *count)
+static int load(struct raft_io *io, raft_term *term, raft_id *voted_for, struct raft_snapshot **snapshot,
+                raft_index *start_index, struct raft_entry *entries[], size_t *count)
 {
     struct log_io *log = log_of(io);
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     struct log_loaded loaded;
     if (log_store_load(&log->store, &loaded, &why) != 0) return fail(log, &why);
     *term = loaded.term;
@@ -652,14 +676,17 @@ void log_io_send(struct log_io *log, struct raft_io_send *req, const struct raft
     req->cb = cb;
     /* The address is NULL if libraft dropped its leader while the entries being acknowledged were written. */
     bool is_silent = log->is_muted || log->has_failed || message->server_address == NULL;
-    if (!is_silent && core_rules_filter_response(&log->rules, &copy) && log->options.send(log->options.self, req, &copy)) return;
+    if (!is_silent && core_rules_filter_response(&log->rules, &copy) &&
+        log->options.send(log->options.self, req, &copy))
+        return;
     if (cb == NULL) return; /* Do not queue a request without a callback. It may be freed before the next tick. */
     struct unsent *unsent = mem_alloc(sizeof *unsent);
-    *unsent = (struct unsent){ .req = req, .next = log->unsent };
+    *unsent = (struct unsent){.req = req, .next = log->unsent};
     log->unsent = unsent;
 }
 
-static int send_message(struct raft_io *io, struct raft_io_send *req, const struct raft_message *message, raft_io_send_cb cb)
+static int send_message(struct raft_io *io, struct raft_io_send *req, const struct raft_message *message,
+                        raft_io_send_cb cb)
 {
     log_io_send(log_of(io), req, message, cb);
     return 0;
@@ -673,7 +700,8 @@ void log_io_receive(struct log_io *log, struct raft_message *message)
         message_free_payload(message);
         return;
     }
-    if (message->type == RAFT_IO_APPEND_ENTRIES) core_members_receive(&log->members, log->rules.raft, &message->append_entries);
+    if (message->type == RAFT_IO_APPEND_ENTRIES)
+        core_members_receive(&log->members, log->rules.raft, &message->append_entries);
     log->recv(&log->io, message);
     core_rules_end(&log->rules);
     log_io_step(log);
@@ -724,7 +752,7 @@ static int start(struct raft_io *io, unsigned msecs, raft_io_tick_cb tick, raft_
         struct raft_configuration *members = &((struct raft *)io->data)->configuration;
         for (unsigned i = 0; i < members->n; i++) members->servers[i].role = RAFT_STANDBY;
     } else if (is_sole) {
-        struct text_builder why = { 0 };
+        struct text_builder why = {0};
         log_store_explain(&log->store, &why);
         (void)fail(log, &why);
         return RAFT_CORRUPT;
@@ -751,9 +779,10 @@ static int init(struct raft_io *io, raft_id id, const char *address)
 {
     struct log_io *log = log_of(io);
     log->rules.raft = io->data;
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     (void)address;
-    int rc = log_store_open(&log->store, &log->disk, id, log->options.seed, log->options.is_new ? LOG_STORE_NEW : LOG_STORE_USED, &why);
+    int rc = log_store_open(&log->store, &log->disk, id, log->options.seed,
+                            log->options.is_new ? LOG_STORE_NEW : LOG_STORE_USED, &why);
     if (rc != 0) {
         (void)fail(log, &why);
         return rc == ERR_IO ? RAFT_IOERR : RAFT_CORRUPT;
@@ -815,9 +844,22 @@ int log_io_open(struct log_io **out, const struct log_io_options *options, struc
         return rc;
     }
     log->io = (struct raft_io){
-        .version = 2, .init = init, .close = close_io, .load = load, .start = start, .bootstrap = bootstrap, .set_term = set_term, .set_vote = set_vote,
-        .send = send_message, .append = append, .truncate = truncate_log, .snapshot_put = put_snapshot, .snapshot_get = get_snapshot, .time = time_of,
-        .random = random_between, .async_work = start_async_work,
+        .version = 2,
+        .init = init,
+        .close = close_io,
+        .load = load,
+        .start = start,
+        .bootstrap = bootstrap,
+        .set_term = set_term,
+        .set_vote = set_vote,
+        .send = send_message,
+        .append = append,
+        .truncate = truncate_log,
+        .snapshot_put = put_snapshot,
+        .snapshot_get = get_snapshot,
+        .time = time_of,
+        .random = random_between,
+        .async_work = start_async_work,
     };
     *out = log;
     return 0;
@@ -851,8 +893,10 @@ bool log_io_is_damaged(const struct log_io *log)
 bool log_io_explain(const struct log_io *log, struct text_builder *out)
 {
     bool has_lost_entries = log_store_has_lost_entries(&log->store);
-    if (has_lost_entries) log_store_explain(&log->store, out);
-    else text_append(out, text_builder_view(&log->store.problems));
+    if (has_lost_entries)
+        log_store_explain(&log->store, out);
+    else
+        text_append(out, text_builder_view(&log->store.problems));
     return !has_lost_entries;
 }
 

@@ -25,8 +25,8 @@
 struct log_io;
 
 struct log_io_options { /* All callbacks except `send` and `on_damage` may be NULL. */
-    uv_loop_t *loop;                     /* borrowed */
-    const char *directory;               /* borrowed for the call */
+    uv_loop_t *loop; /* borrowed */
+    const char *directory; /* borrowed for the call */
     bool is_new; /* An empty directory is expected and does not indicate data loss. */
     bool has_others; /* Other members are configured, even if a damaged log lists only this node. */
     uint64_t file_bytes; /* Segment size, or 0 for LOG_FILE_BYTES. */

@@ -20,13 +20,15 @@ int log_store_open(struct log_store *s, const struct disk *disk, uint64_t node, 
                    struct text_builder *why)
 {
     bool has_files = false;
-    *s = (struct log_store){ .disk = disk, .next_index = 1 };
+    *s = (struct log_store){.disk = disk, .next_index = 1};
     int rc = vote_file_open(&s->vote, disk, node, mode == LOG_STORE_READ_ONLY, why);
     if (rc == ERR_NOT_FOUND) {
         int listed = disk->list(disk->self, on_any_name, &has_files);
         if (listed != 0) return disk_error(why, "list", "the log", listed);
-        if (has_files) text_append_cstr(why, "the file vote is missing, so this node's earlier votes are unknown");
-        else if (mode != LOG_STORE_NEW) text_append_cstr(why, "the log is missing or incomplete, although this node has already used it");
+        if (has_files)
+            text_append_cstr(why, "the file vote is missing, so this node's earlier votes are unknown");
+        else if (mode != LOG_STORE_NEW)
+            text_append_cstr(why, "the log is missing or incomplete, although this node has already used it");
         rc = has_files || mode != LOG_STORE_NEW ? ERR_CORRUPT : vote_file_create(&s->vote, disk, node, why);
     }
     if (rc == 0) log_files_init(&s->log, disk, s->vote.vote.node, seed);
@@ -40,7 +42,7 @@ void log_store_close(struct log_store *s)
     log_files_free(&s->log);
     free(s->runs);
     text_builder_free(&s->problems);
-    *s = (struct log_store){ 0 };
+    *s = (struct log_store){0};
 }
 
 /* ---- position tracking ---- */
@@ -56,13 +58,14 @@ static struct log_position position_of(const struct log_store *s, uint64_t index
 {
     size_t i = s->runs_count;
     while (i > 0 && s->runs[i - 1].index > index) i--;
-    return (struct log_position){ .term = i == 0 ? 0 : s->runs[i - 1].term, .index = index };
+    return (struct log_position){.term = i == 0 ? 0 : s->runs[i - 1].term, .index = index};
 }
 
 struct log_position log_store_track(struct log_store *s, const struct raft_entry *entries, unsigned count)
 {
     struct log_position before = position_of(s, s->next_index - 1);
-    for (unsigned i = 0; i < count; i++) add_run(s, (struct log_position){ .term = entries[i].term, .index = s->next_index + i });
+    for (unsigned i = 0; i < count; i++)
+        add_run(s, (struct log_position){.term = entries[i].term, .index = s->next_index + i});
     s->next_index += count;
     return before;
 }
@@ -86,7 +89,8 @@ void log_store_replace(struct log_store *s, struct log_position snapshot)
  * snapshot. */
 static void align(struct log_store *s, struct log_content *content, struct log_position snapshot)
 {
-    bool matches_snapshot = snapshot.index >= content->before.index && log_content_at(content, snapshot.index).term == snapshot.term;
+    bool matches_snapshot =
+        snapshot.index >= content->before.index && log_content_at(content, snapshot.index).term == snapshot.term;
     if (matches_snapshot) return;
     log_content_truncate(content, 0);
     content->before = snapshot;
@@ -95,12 +99,13 @@ static void align(struct log_store *s, struct log_content *content, struct log_p
 
 int log_store_load(struct log_store *s, struct log_loaded *out, struct text_builder *why)
 {
-    struct log_content content = { 0 };
-    struct log_position snapshot = { 0 };
-    *out = (struct log_loaded){ 0 };
+    struct log_content content = {0};
+    struct log_position snapshot = {0};
+    *out = (struct log_loaded){0};
     s->acknowledged = s->vote.mark.at;
     int rc = snapshot_files_read(s->disk, &out->snapshot, &s->problems);
-    if (out->snapshot != NULL) snapshot = (struct log_position){ .term = out->snapshot->term, .index = out->snapshot->index };
+    if (out->snapshot != NULL)
+        snapshot = (struct log_position){.term = out->snapshot->term, .index = out->snapshot->index};
     if (rc == 0) rc = log_files_read(&s->log, snapshot.index, &content, &s->acknowledged, &s->problems);
     if (rc != 0) {
         text_append(why, text_builder_view(&s->problems));
@@ -116,7 +121,8 @@ int log_store_load(struct log_store *s, struct log_loaded *out, struct text_buil
         if (s->last.index > 0) add_run(s, s->last);
     }
     s->next_index = s->last.index + 1;
-    if (log_store_has_lost_entries(s) && s->problems.length == 0) log_files_report_missing(&s->log, has_gap, &s->problems);
+    if (log_store_has_lost_entries(s) && s->problems.length == 0)
+        log_files_report_missing(&s->log, has_gap, &s->problems);
     if (s->last.term > s->vote.vote.term) { /* Assume that this node has already voted in the log's last term. */
         disk_append_problem(&s->problems, "vote", "is older than the log");
         rc = vote_file_set(&s->vote, s->last.term, s->vote.vote.node, why);
@@ -135,23 +141,24 @@ int log_store_load(struct log_store *s, struct log_loaded *out, struct text_buil
 
 void log_store_explain(const struct log_store *s, struct text_builder *out)
 {
-    text_append_format(out, "the log ends at %" PRIu64 ".%" PRIu64 ", but %" PRIu64 ".%" PRIu64 " was acknowledged (%s)", s->last.term, s->last.index,
-                       s->acknowledged.term, s->acknowledged.index, text_builder_cstr(&s->problems));
+    text_append_format(
+        out, "the log ends at %" PRIu64 ".%" PRIu64 ", but %" PRIu64 ".%" PRIu64 " was acknowledged (%s)", s->last.term,
+        s->last.index, s->acknowledged.term, s->acknowledged.index, text_builder_cstr(&s->problems));
 }
 
 /* The term is written last. After a crash before that point, the store counts as unused and is bootstrapped again. */
 int log_store_bootstrap(struct log_store *s, const struct raft_configuration *initial_members, struct text_builder *why)
 {
-    struct bytes_buffer encoded = { 0 };
+    struct bytes_buffer encoded = {0};
     if (s->vote.vote.term != 0) {
         text_append_cstr(why, "the log is already initialized");
         return ERR_EXISTS;
     }
     configuration_encode(&encoded, initial_members);
-    struct raft_entry first = { .term = 1, .type = RAFT_CHANGE, .buf = { .base = encoded.data, .len = encoded.length } };
-    log_files_add(&s->log, (struct log_position){ 0 }, &first, 1);
+    struct raft_entry first = {.term = 1, .type = RAFT_CHANGE, .buf = {.base = encoded.data, .len = encoded.length}};
+    log_files_add(&s->log, (struct log_position){0}, &first, 1);
     int rc = log_files_flush(&s->log, why);
-    if (rc == 0) rc = vote_file_raise_mark(&s->vote, (struct log_position){ .term = 1, .index = 1 }, why);
+    if (rc == 0) rc = vote_file_raise_mark(&s->vote, (struct log_position){.term = 1, .index = 1}, why);
     if (rc == 0) rc = vote_file_set(&s->vote, 1, 0, why);
     bytes_buffer_free(&encoded);
     /* Reset the in-memory segment list. log_store_load reads the new segment from disk. */

@@ -12,7 +12,7 @@
 #include "raft/vote_file.h"
 
 struct log_store { /* A zeroed struct is closed. */
-    const struct disk *disk;             /* borrowed */
+    const struct disk *disk; /* borrowed */
     struct vote_file vote;
     struct log_files log;
     /* First position of each term in the log. runs[0] may be the position that precedes the log. */
@@ -24,10 +24,14 @@ struct log_store { /* A zeroed struct is closed. */
     struct text_builder problems; /* Damage found while loading. */
 };
 
-enum log_store_mode { LOG_STORE_USED, LOG_STORE_NEW /* the directory may be empty */, LOG_STORE_READ_ONLY /* read the store of any node */ };
+enum log_store_mode {
+    LOG_STORE_USED,
+    LOG_STORE_NEW /* the directory may be empty */,
+    LOG_STORE_READ_ONLY /* read the store of any node */
+};
 /* Opens or creates the vote file. Returns 0, ERR_CORRUPT, ERR_CONFLICT or ERR_IO. */
-MUST_CHECK int log_store_open(struct log_store *store, const struct disk *disk, uint64_t node, uint64_t seed, enum log_store_mode mode,
-                              struct text_builder *why);
+MUST_CHECK int log_store_open(struct log_store *store, const struct disk *disk, uint64_t node, uint64_t seed,
+                              enum log_store_mode mode, struct text_builder *why);
 void log_store_close(struct log_store *store);
 
 struct log_loaded { /* Result of log_store_load. Ownership of the memory passes to libraft. */
@@ -52,7 +56,8 @@ void log_store_explain(const struct log_store *store, struct text_builder *out);
 
 /* Durably writes the initial configuration as entry 1 of term 1. Returns 0, ERR_IO, or ERR_EXISTS if the store was
  * already used. */
-MUST_CHECK int log_store_bootstrap(struct log_store *store, const struct raft_configuration *initial_members, struct text_builder *why);
+MUST_CHECK int log_store_bootstrap(struct log_store *store, const struct raft_configuration *initial_members,
+                                   struct text_builder *why);
 
 /* Assigns log positions to `entries` without writing them. Returns the position that precedes them. */
 struct log_position log_store_track(struct log_store *store, const struct raft_entry *entries, unsigned count);

@@ -16,7 +16,7 @@ void machine_glue_encode(struct bytes command, struct raft_buffer *out)
     for (unsigned i = 0; i < PREFIX_BYTES; i++) entry[i] = (uint8_t)((uint64_t)command.length >> (8 * i));
     if (command.length > 0) memcpy(entry + PREFIX_BYTES, command.data, command.length);
     memset(entry + PREFIX_BYTES + command.length, 0, length - PREFIX_BYTES - command.length);
-    *out = (struct raft_buffer){ .base = entry, .len = length };
+    *out = (struct raft_buffer){.base = entry, .len = length};
 }
 
 int machine_glue_decode(const struct raft_buffer *entry, struct bytes *command)
@@ -41,7 +41,8 @@ static int glue_apply(struct raft_fsm *fsm, const struct raft_buffer *buffer, vo
     uint64_t started_ns = clock_monotonic_ns();
     glue->applied_index = glue->raft->last_applied + 1;
     *result = (void *)(intptr_t)glue->machine.apply(glue->machine.self, glue->applied_index, command);
-    if (glue->observer->on_apply != NULL) glue->observer->on_apply(glue->observer->self, (double)(clock_monotonic_ns() - started_ns) / 1e9);
+    if (glue->observer->on_apply != NULL)
+        glue->observer->on_apply(glue->observer->self, (double)(clock_monotonic_ns() - started_ns) / 1e9);
     return 0;
 }
 
@@ -51,7 +52,7 @@ static void move_to_raft_buffer(struct bytes_buffer *content, struct raft_buffer
     if (content->data == NULL) (void)bytes_buffer_reserve(content, 1);
     struct raft_buffer *one = raft_malloc(sizeof *one);
     INVARIANT(one != NULL);
-    *one = (struct raft_buffer){ .base = content->data, .len = content->length };
+    *one = (struct raft_buffer){.base = content->data, .len = content->length};
     *buffers = one;
     *n = 1;
 }
@@ -59,7 +60,7 @@ static void move_to_raft_buffer(struct bytes_buffer *content, struct raft_buffer
 static int glue_snapshot(struct raft_fsm *fsm, struct raft_buffer *buffers[], unsigned *n)
 {
     struct machine_glue *glue = container_of(fsm, struct machine_glue, fsm);
-    struct bytes_buffer content = { 0 };
+    struct bytes_buffer content = {0};
     int rc = glue->machine.snapshot(glue->machine.self, &content);
     if (rc != 0) {
         bytes_buffer_free(&content);
@@ -74,7 +75,8 @@ static int glue_snapshot(struct raft_fsm *fsm, struct raft_buffer *buffers[], un
 static int glue_snapshot_begin(struct raft_fsm *fsm, struct raft_buffer *buffers[], unsigned *n)
 {
     struct machine_glue *glue = container_of(fsm, struct machine_glue, fsm);
-    if (!glue->has_child_died && forked_child_start(&glue->child, glue->machine.snapshot, glue->machine.self) == 0) return 0;
+    if (!glue->has_child_died && forked_child_start(&glue->child, glue->machine.snapshot, glue->machine.self) == 0)
+        return 0;
     glue->has_child_died = false;
     return glue_snapshot(fsm, buffers, n);
 }
@@ -104,10 +106,15 @@ static int glue_restore(struct raft_fsm *fsm, struct raft_buffer *buffer)
     return 0;
 }
 
-void machine_glue_init(struct machine_glue *glue, const struct raft *raft, const struct replog_machine *machine, const struct replog_observer *observer)
+void machine_glue_init(struct machine_glue *glue, const struct raft *raft, const struct replog_machine *machine,
+                       const struct replog_observer *observer)
 {
     *glue = (struct machine_glue){
-        .fsm = { .version = 3, .apply = glue_apply, .snapshot = glue_snapshot_begin, .snapshot_async = glue_snapshot_finish, .restore = glue_restore },
+        .fsm = {.version = 3,
+                .apply = glue_apply,
+                .snapshot = glue_snapshot_begin,
+                .snapshot_async = glue_snapshot_finish,
+                .restore = glue_restore},
         .raft = raft,
         .machine = *machine,
         .observer = observer,

@@ -18,10 +18,11 @@ struct machine_glue {
     struct forked_child child;
     bool has_child_died;
     int failure; /* 0, or the error from decoding an entry or from taking or restoring a snapshot. */
-    const struct replog_observer *observer;                    /* borrowed */
+    const struct replog_observer *observer; /* borrowed */
 };
 
-void machine_glue_init(struct machine_glue *glue, const struct raft *raft, const struct replog_machine *machine, const struct replog_observer *observer);
+void machine_glue_init(struct machine_glue *glue, const struct raft *raft, const struct replog_machine *machine,
+                       const struct replog_observer *observer);
 /* Encodes a command for raft_apply. out->base is allocated with raft_malloc. */
 void machine_glue_encode(struct bytes command, struct raft_buffer *out);
 /* Extracts the command, which points into the entry. Returns 0 or ERR_CORRUPT. */

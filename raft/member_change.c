@@ -5,8 +5,10 @@ static enum member_step step_of(const struct member_view *view, bool is_self)
     bool is_member = view->id != 0, is_connected = view->connected_id != 0;
     if (is_member && view->is_removed) return is_self ? MEMBER_STEP_TRANSFER : MEMBER_STEP_REMOVE;
     if (is_self) return MEMBER_STEP_NONE;
-    if (is_member && is_connected && view->connected_id != view->id) return view->is_blank ? MEMBER_STEP_REMOVE : MEMBER_STEP_NONE;
-    if (is_member && is_connected && view->role == RAFT_STANDBY && view->is_caught_up && !view->is_spare) return MEMBER_STEP_PROMOTE;
+    if (is_member && is_connected && view->connected_id != view->id)
+        return view->is_blank ? MEMBER_STEP_REMOVE : MEMBER_STEP_NONE;
+    if (is_member && is_connected && view->role == RAFT_STANDBY && view->is_caught_up && !view->is_spare)
+        return MEMBER_STEP_PROMOTE;
     if (is_member && is_connected && view->role == RAFT_SPARE) return MEMBER_STEP_REPLICATE;
     if (!is_member && is_connected && view->is_wanted && !view->is_removed && view->is_blank) return MEMBER_STEP_ADD;
     return MEMBER_STEP_NONE;

@@ -25,7 +25,9 @@ static void check_bootstrap_complete(struct replog *log)
 {
     unsigned voters = core_rules_voters(&log->raft);
     bool is_late = uv_now(log->loop) - log->waiting_since_ms > log->election_ms;
-    if (log->raft.configuration_uncommitted_index == 0 && (voters >= log->bootstrap_size || (is_late && 2 * voters > log->bootstrap_size))) log->bootstrap_size = 0;
+    if (log->raft.configuration_uncommitted_index == 0 &&
+        (voters >= log->bootstrap_size || (is_late && 2 * voters > log->bootstrap_size)))
+        log->bootstrap_size = 0;
 }
 
 static bool is_announced(const struct replog *log)
@@ -40,8 +42,7 @@ bool replog_is_leader(const struct replog *log)
 
 static enum replog_role current_role(const struct replog *log)
 {
-    if (log->raft.state == RAFT_LEADER)
-        return is_announced(log) ? REPLOG_LEADER : REPLOG_CANDIDATE;
+    if (log->raft.state == RAFT_LEADER) return is_announced(log) ? REPLOG_LEADER : REPLOG_CANDIDATE;
     if (log->raft.state == RAFT_CANDIDATE) return REPLOG_CANDIDATE;
     const struct raft_server *own = core_rules_server(&log->raft, log->raft.id);
     return own != NULL && own->role == RAFT_VOTER ? REPLOG_FOLLOWER : REPLOG_SPARE;
@@ -103,8 +104,8 @@ static bool has_caught_up(const struct replog *log)
 {
     uint64_t applied = log->raft.last_applied;
     if (log->raft.state == RAFT_LEADER) return is_announced(log);
-    return core_rules_leader(&log->raft) != 0 && log->heard_term == log->raft.current_term && applied >= log->heard_commit &&
-           core_rules_term_of(&log->raft, applied) == log->raft.current_term;
+    return core_rules_leader(&log->raft) != 0 && log->heard_term == log->raft.current_term &&
+           applied >= log->heard_commit && core_rules_term_of(&log->raft, applied) == log->raft.current_term;
 }
 
 /* ---- processing after each call into libraft ---- */
@@ -131,7 +132,7 @@ static void report_fatal(struct replog *log)
 {
     if (log->is_fatal_reported) return;
     log->is_fatal_reported = true;
-    OWNED(text_builder) reason = { 0 };
+    OWNED(text_builder) reason = {0};
     text_append_format(&reason, "the log in %s has failed: %s", log->directory.path, log_io_failure(log->io));
     if (log->on_fatal == NULL) panic_at(__FILE__, __LINE__, text_builder_cstr(&reason));
     log->on_fatal(log->self, text_builder_cstr(&reason));
@@ -178,8 +179,10 @@ static void on_timer(uv_timer_t *timer)
         return;
     }
     replog_requests_expire(log, now_ms);
-    if (log->is_waiting) maybe_bootstrap(log, now_ms);
-    else replog_step(log);
+    if (log->is_waiting)
+        maybe_bootstrap(log, now_ms);
+    else
+        replog_step(log);
 }
 
 void replog_arm(struct replog *log, uint64_t due_ms)
@@ -227,12 +230,18 @@ static int check_options(const struct replog_options *o, struct text_builder *wh
         }
     }
     const char *problem = NULL;
-    if (o->id == 0 || !has_self) problem = "this node's id is not among the Raft peers";
-    else if (o->peers_count > LIMIT_RAFT_NODES_MAX) problem = "too many Raft peers";
-    else if (o->peers_count > 1 && o->bind == NULL) problem = "a Raft cluster with several nodes needs an address to listen on";
-    else if (o->keys_count == 0 || o->keys_count > REPLOG_KEYS_MAX) problem = "a Raft cluster needs a key";
-    else if (o->heartbeat_ms == 0 || o->election_ms < 3 * o->heartbeat_ms) problem = "the election timeout must be at least three heartbeats";
-    else if (o->election_ms > 3600u * 1000u) problem = "the election timeout is over an hour";
+    if (o->id == 0 || !has_self)
+        problem = "this node's id is not among the Raft peers";
+    else if (o->peers_count > LIMIT_RAFT_NODES_MAX)
+        problem = "too many Raft peers";
+    else if (o->peers_count > 1 && o->bind == NULL)
+        problem = "a Raft cluster with several nodes needs an address to listen on";
+    else if (o->keys_count == 0 || o->keys_count > REPLOG_KEYS_MAX)
+        problem = "a Raft cluster needs a key";
+    else if (o->heartbeat_ms == 0 || o->election_ms < 3 * o->heartbeat_ms)
+        problem = "the election timeout must be at least three heartbeats";
+    else if (o->election_ms > 3600u * 1000u)
+        problem = "the election timeout is over an hour";
     if (problem == NULL) return 0;
     text_append_cstr(why, problem);
     return ERR_INVALID;
@@ -275,7 +284,9 @@ static bool on_send(void *self, struct raft_io_send *req, const struct raft_mess
 static void keep_sending_snapshot(struct replog *log, struct raft_message *message)
 {
     struct raft *raft = &log->raft;
-    if (raft->state != RAFT_LEADER || log->transport == NULL || !transport_is_sending_snapshot(log->transport, message->server_id)) return;
+    if (raft->state != RAFT_LEADER || log->transport == NULL ||
+        !transport_is_sending_snapshot(log->transport, message->server_id))
+        return;
     const struct raft_server *server = core_rules_server(raft, message->server_id);
     if (server == NULL) return;
     struct raft_progress *progress = &raft->leader_state.progress[server - raft->configuration.servers];
@@ -286,7 +297,8 @@ static void keep_sending_snapshot(struct replog *log, struct raft_message *messa
 static void on_transport_message(void *self, struct raft_message *message)
 {
     struct replog *log = self;
-    if (message->type == RAFT_IO_APPEND_ENTRIES_RESULT && message->append_entries_result.rejected != 0) keep_sending_snapshot(log, message);
+    if (message->type == RAFT_IO_APPEND_ENTRIES_RESULT && message->append_entries_result.rejected != 0)
+        keep_sending_snapshot(log, message);
     log_io_receive(log->io, message);
 }
 
@@ -300,17 +312,23 @@ static void on_refused(void *self, raft_id peer, const char *why)
 static void on_disk_pressure(void *self, const char *why)
 {
     struct replog *log = self;
-    if (why == NULL) log_event(EVENT_LOG_FILE_RECOVERED, "directory=%s", log_quote(log->directory.log_path));
-    else log_event(EVENT_LOG_FILE_FAILED, "cause=%s", log_quote(why));
-    if (why != NULL && replog_is_leader(log) && log->raft.configuration.n > 1) replog_transfer(log, 0, log->election_ms, NULL, NULL);
+    if (why == NULL)
+        log_event(EVENT_LOG_FILE_RECOVERED, "directory=%s", log_quote(log->directory.log_path));
+    else
+        log_event(EVENT_LOG_FILE_FAILED, "cause=%s", log_quote(why));
+    if (why != NULL && replog_is_leader(log) && log->raft.configuration.n > 1)
+        replog_transfer(log, 0, log->election_ms, NULL, NULL);
 }
 
 /* Logs damage found at run time, and its repair. No data is lost (see log_io.h). */
 static void on_damage(void *self, const char *reason)
 {
     struct replog *log = self;
-    if (reason == NULL) log_event(EVENT_LOG_REPAIRED, "directory=%s", log_quote(log->directory.log_path));
-    else log_event(EVENT_LOG_DAMAGED, "directory=%s damage=%s votes=true", log_quote(log->directory.log_path), log_quote(reason));
+    if (reason == NULL)
+        log_event(EVENT_LOG_REPAIRED, "directory=%s", log_quote(log->directory.log_path));
+    else
+        log_event(EVENT_LOG_DAMAGED, "directory=%s damage=%s votes=true", log_quote(log->directory.log_path),
+                  log_quote(reason));
     /* Append an entry to trigger the snapshot that repairs the damage. */
     if (reason != NULL && replog_is_leader(log)) (void)!replog_barrier(log, log->election_ms, NULL, NULL);
 }
@@ -318,10 +336,20 @@ static void on_damage(void *self, const char *reason)
 static void open_transport(struct replog *log, const struct replog_options *o)
 {
     struct transport_options options = {
-        .loop = log->loop, .bind = o->bind, .address = own_address(o), .id = log->directory.node, .keys_count = o->keys_count,
+        .loop = log->loop,
+        .bind = o->bind,
+        .address = own_address(o),
+        .id = log->directory.node,
+        .keys_count = o->keys_count,
         .idle_timeout_ms = o->election_ms * 2 > REPLOG_SILENCE_MS_MIN ? o->election_ms * 2 : REPLOG_SILENCE_MS_MIN,
-        .self = log, .greet = replog_members_greet, .on_greeting = replog_members_on_greeting, .on_response = replog_members_on_response,
-        .on_message = on_transport_message, .on_link = replog_peers_on_link, .on_gone = replog_peers_on_gone, .on_refused = on_refused,
+        .self = log,
+        .greet = replog_members_greet,
+        .on_greeting = replog_members_on_greeting,
+        .on_response = replog_members_on_response,
+        .on_message = on_transport_message,
+        .on_link = replog_peers_on_link,
+        .on_gone = replog_peers_on_gone,
+        .on_refused = on_refused,
     };
     memcpy(options.keys, o->keys, o->keys_count * sizeof *o->keys);
     log->transport = transport_open(&options);
@@ -343,10 +371,21 @@ int replog_listen(struct replog *log, struct text_builder *why)
 static int open_core(struct replog *log, const struct replog_options *o, struct text_builder *why)
 {
     struct log_io_options io = {
-        .loop = log->loop, .directory = log->directory.log_path, .is_new = log->directory.is_new, .has_others = o->peers_count > 1 || o->is_joining,
-        .file_bytes = o->log_file_bytes, .check_ms = o->check_ms == 0 ? CHECK_MS : o->check_ms,
-        .seed = o->seed, .self = log, .send = on_send, .on_message = replog_peers_on_message, .on_step = replog_step, .on_fail = on_io_failed,
-        .on_written = on_written, .on_disk_pressure = on_disk_pressure, .on_damage = on_damage,
+        .loop = log->loop,
+        .directory = log->directory.log_path,
+        .is_new = log->directory.is_new,
+        .has_others = o->peers_count > 1 || o->is_joining,
+        .file_bytes = o->log_file_bytes,
+        .check_ms = o->check_ms == 0 ? CHECK_MS : o->check_ms,
+        .seed = o->seed,
+        .self = log,
+        .send = on_send,
+        .on_message = replog_peers_on_message,
+        .on_step = replog_step,
+        .on_fail = on_io_failed,
+        .on_written = on_written,
+        .on_disk_pressure = on_disk_pressure,
+        .on_damage = on_damage,
     };
     int rc = log_io_open(&log->io, &io, why);
     if (rc != 0) return rc;
@@ -354,7 +393,9 @@ static int open_core(struct replog *log, const struct replog_options *o, struct 
     rc = raft_init(&log->raft, log_io_raft_io(log->io), &log->glue.fsm, log->directory.node, own_address(o));
     if (rc != 0) {
         text_append_format(why, "the log in %s cannot be opened: %s", log->directory.path, log->raft.io->errmsg);
-        if (rc == RAFT_CORRUPT && io.has_others) text_append_cstr(why, "; empty the directory so that this coordinator can copy the log from the other members");
+        if (rc == RAFT_CORRUPT && io.has_others)
+            text_append_cstr(why,
+                             "; empty the directory so that this coordinator can copy the log from the other members");
         return rc == RAFT_CORRUPT || rc == RAFT_MALFORMED ? ERR_CORRUPT : ERR_IO;
     }
     raft_set_election_timeout(&log->raft, o->election_ms);
@@ -373,8 +414,10 @@ static int bootstrap_cluster(struct replog *log, struct text_builder *why)
     struct raft_configuration configuration = configuration_of_one(log->directory.node, log->raft.address);
     int rc = raft_bootstrap(&log->raft, &configuration);
     raft_configuration_close(&configuration);
-    if (rc != 0) text_append_format(why, "the log in %s cannot be initialized: %s", log->directory.path, log->raft.io->errmsg);
-    for (uint32_t number = 1; number <= LIMIT_RAFT_NODES_MAX; number++) log->bootstrap_size += log->wanted[number].is_wanted;
+    if (rc != 0)
+        text_append_format(why, "the log in %s cannot be initialized: %s", log->directory.path, log->raft.io->errmsg);
+    for (uint32_t number = 1; number <= LIMIT_RAFT_NODES_MAX; number++)
+        log->bootstrap_size += log->wanted[number].is_wanted;
     return rc == 0 ? 0 : ERR_IO;
 }
 
@@ -393,10 +436,11 @@ static int start(struct replog *log, struct text_builder *why)
 /* Logs any damage found at startup, and whether the node may vote before it has caught up. */
 static void log_startup_damage(struct replog *log)
 {
-    OWNED(text_builder) reason = { 0 };
+    OWNED(text_builder) reason = {0};
     bool votes = log_io_explain(log->io, &reason);
-    if (reason.length > 0) log_event(EVENT_LOG_DAMAGED, "directory=%s damage=%s votes=%s", log_quote(log->directory.log_path),
-                                   log_quote(text_builder_cstr(&reason)), votes ? "true" : "false");
+    if (reason.length > 0)
+        log_event(EVENT_LOG_DAMAGED, "directory=%s damage=%s votes=%s", log_quote(log->directory.log_path),
+                  log_quote(text_builder_cstr(&reason)), votes ? "true" : "false");
 }
 
 static void start_timers(struct replog *log)
@@ -433,7 +477,7 @@ static bool is_first(const struct replog *log)
 
 static void maybe_bootstrap(struct replog *log, uint64_t now_ms)
 {
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) why = {0};
     enum replog_startup_action action = replog_members_startup_action(log, now_ms);
     if (action == REPLOG_WAIT) return;
     if (start_core(log, action == REPLOG_BOOTSTRAP, &why) != 0) replog_fail(log, text_builder_cstr(&why));
@@ -457,17 +501,36 @@ static void replog_free(struct replog *log)
 
 /* Allocator that zeroes memory for libraft. libraft leaves barriers and configuration padding uninitialized, which
  * would leak heap contents to disk and to peers. */
-static void *heap_malloc(void *data, size_t size) { return (void)data, calloc(1, size); }
-static void heap_free(void *data, void *memory) { (void)data, free(memory); }
-static void *heap_calloc(void *data, size_t count, size_t size) { return (void)data, calloc(count, size); }
-static void *heap_realloc(void *data, void *memory, size_t size) { return (void)data, realloc(memory, size); }
-static void *heap_aligned(void *data, size_t alignment, size_t size) { return (void)data, aligned_alloc(alignment, size); }
-static void heap_aligned_free(void *data, size_t alignment, void *memory) { (void)data, (void)alignment, free(memory); }
+static void *heap_malloc(void *data, size_t size)
+{
+    return (void)data, calloc(1, size);
+}
+static void heap_free(void *data, void *memory)
+{
+    (void)data, free(memory);
+}
+static void *heap_calloc(void *data, size_t count, size_t size)
+{
+    return (void)data, calloc(count, size);
+}
+static void *heap_realloc(void *data, void *memory, size_t size)
+{
+    return (void)data, realloc(memory, size);
+}
+static void *heap_aligned(void *data, size_t alignment, size_t size)
+{
+    return (void)data, aligned_alloc(alignment, size);
+}
+static void heap_aligned_free(void *data, size_t alignment, void *memory)
+{
+    (void)data, (void)alignment, free(memory);
+}
 
 /* Installs the allocator before main, because recovery and restore write a log without calling replog_open. */
 __attribute__((constructor)) static void install_zeroing_allocator(void)
 {
-    static struct raft_heap heap = { NULL, heap_malloc, heap_free, heap_calloc, heap_realloc, heap_aligned, heap_aligned_free };
+    static struct raft_heap heap = {NULL,         heap_malloc,  heap_free,        heap_calloc,
+                                    heap_realloc, heap_aligned, heap_aligned_free};
     raft_heap_set(&heap);
 }
 
@@ -516,7 +579,7 @@ static void on_timer_closed(uv_handle_t *handle)
 static void on_core_closed(struct raft *raft)
 {
     struct replog *log = container_of(raft, struct replog, raft);
-    uv_timer_t *timers[] = { &log->timer, &log->ping_timer, &log->failover.timer };
+    uv_timer_t *timers[] = {&log->timer, &log->ping_timer, &log->failover.timer};
     log->open_timers = ARRAY_COUNT(timers);
     for (size_t i = 0; i < ARRAY_COUNT(timers); i++) {
         timers[i]->data = log;
@@ -541,8 +604,10 @@ static void close_now(struct replog *log)
     (void)uv_timer_stop(&log->failover.timer);
     struct transport *transport = log->transport;
     log->transport = NULL;
-    if (transport == NULL) on_transport_closed(log);
-    else transport_close(transport, on_transport_closed, log);
+    if (transport == NULL)
+        on_transport_closed(log);
+    else
+        transport_close(transport, on_transport_closed, log);
 }
 
 void replog_close(struct replog *log, void (*on_closed)(void *arg), void *arg)
@@ -584,7 +649,8 @@ void replog_status(const struct replog *log, struct replog_status *out)
         .is_damaged = log_io_is_damaged(log->io),
     };
     out->applied_term = core_rules_term_of(&log->raft, out->applied_index);
-    if (core_rules_leader(&log->raft) != 0) out->leader_silent_ms = raft->io->time(raft->io) - raft->election_timer_start;
+    if (core_rules_leader(&log->raft) != 0)
+        out->leader_silent_ms = raft->io->time(raft->io) - raft->election_timer_start;
     for (unsigned i = 0; i < raft->configuration.n && out->voters_count < LIMIT_RAFT_NODES_MAX; i++) {
         if (raft->configuration.servers[i].role != RAFT_VOTER) continue;
         out->voters[out->voters_count++] = transport_number(raft->configuration.servers[i].id);

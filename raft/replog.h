@@ -90,11 +90,13 @@ struct replog_options {
 /* Opens the log. The caller owns *out. Fails if, for example, the directory is damaged or belongs to another node, or
  * the port is in use. After a failure, keep running the loop so that its handles can close, or exit. Sets SIGPIPE to
  * ignored for the whole process. */
-MUST_CHECK int replog_open(struct replog **out, uv_loop_t *loop, const struct replog_options *options, struct text_builder *why);
+MUST_CHECK int replog_open(struct replog **out, uv_loop_t *loop, const struct replog_options *options,
+                           struct text_builder *why);
 
 /* Proposes a copy of `command`. If this returns 0, `done` runs exactly once, after the call has returned. Otherwise
  * `done` never runs. Errors include ERR_NOT_LEADER, ERR_CLOSED, and ERR_TOO_BIG above LIMIT_COMMAND_BYTES_MAX. */
-MUST_CHECK int replog_propose(struct replog *log, struct bytes command, uint32_t timeout_ms, replog_done_fn done, void *arg);
+MUST_CHECK int replog_propose(struct replog *log, struct bytes command, uint32_t timeout_ms, replog_done_fn done,
+                              void *arg);
 /* Confirms leadership and waits until all previously committed entries are applied locally. A read is linearizable once
  * `done` reports status 0. `done` may be NULL. Returns 0, ERR_NOT_LEADER, ERR_CLOSED or ERR_IO. */
 MUST_CHECK int replog_barrier(struct replog *log, uint32_t timeout_ms, replog_done_fn done, void *arg);
@@ -127,12 +129,13 @@ void replog_transfer(struct replog *log, uint32_t to_id, uint32_t timeout_ms, re
  *
  * `address` is the node's Raft address, or NULL for a dry run. Sets *index and *term to the last entry and describes
  * any lost acknowledged entries in *damage. Returns 0, ERR_BUSY, ERR_NOT_FOUND, ERR_OBSOLETE, ERR_CORRUPT or ERR_IO. */
-MUST_CHECK int replog_recover(const char *directory, const char *address, uint64_t *index, uint64_t *term, struct text_builder *damage,
-                              struct text_builder *why);
+MUST_CHECK int replog_recover(const char *directory, const char *address, uint64_t *index, uint64_t *term,
+                              struct text_builder *damage, struct text_builder *why);
 /* Initializes an empty or missing directory as a single-node cluster for node `id`. `state` is the output of
  * machine.snapshot and becomes the snapshot at `index`. Returns 0, ERR_BUSY, ERR_IO, or ERR_CONFLICT if the directory
  * is not empty. */
-MUST_CHECK int replog_create(const char *directory, uint32_t id, struct bytes state, uint64_t index, struct text_builder *why);
+MUST_CHECK int replog_create(const char *directory, uint32_t id, struct bytes state, uint64_t index,
+                             struct text_builder *why);
 /* Visits the newest snapshot in `directory`, then each command after it, without modifying or locking the directory.
  * `data` is borrowed for the call. If the log is missing or unreadable, nothing is visited; replog_open reports why. */
 typedef void (*replog_visit_fn)(void *arg, bool is_snapshot, struct bytes data);

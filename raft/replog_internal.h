@@ -48,7 +48,7 @@ struct replog_transfer {
 };
 
 struct replog_wanted {
-    char *address;                       /* owned */
+    char *address; /* owned */
     bool is_wanted, is_removed, is_spare;
 };
 
@@ -68,7 +68,8 @@ struct replog {
     bool is_waiting; /* Waiting for the other initial members. libraft has not been started. */
     uint64_t waiting_since_ms;
     uint64_t all_blank_ms; /* Time at which all initial members had reported having no cluster, or 0. */
-    uint32_t bootstrap_size; /* Target size of the cluster being bootstrapped. Reset to 0 once enough members are voters. */
+    uint32_t
+        bootstrap_size; /* Target size of the cluster being bootstrapped. Reset to 0 once enough members are voters. */
     uv_timer_t timer; /* Handles deadlines and work deferred to the next loop iteration. */
     uv_timer_t ping_timer;
     unsigned open_timers;
@@ -132,7 +133,8 @@ enum replog_startup_action { REPLOG_WAIT, REPLOG_BOOTSTRAP, REPLOG_JOIN };
 enum replog_startup_action replog_members_startup_action(struct replog *log, uint64_t now_ms);
 void replog_members_step(struct replog *log);
 void replog_members_greet(void *log, struct bytes_buffer *greeting);
-bool replog_members_on_greeting(void *log, raft_id peer, const char *address, struct bytes greeting, struct bytes_buffer *response);
+bool replog_members_on_greeting(void *log, raft_id peer, const char *address, struct bytes greeting,
+                                struct bytes_buffer *response);
 void replog_members_on_response(void *log, raft_id peer, struct bytes response);
 /* Returns the Raft id for a node number, or 0 if the node is not a member. */
 raft_id replog_member_id(const struct replog *log, uint32_t number);

@@ -21,7 +21,8 @@ static bool is_blank(const struct replog *log)
 static const struct raft_server *server_of(const struct replog *log, uint32_t number)
 {
     for (unsigned i = 0; i < log->raft.configuration.n; i++)
-        if (transport_number(log->raft.configuration.servers[i].id) == number) return &log->raft.configuration.servers[i];
+        if (transport_number(log->raft.configuration.servers[i].id) == number)
+            return &log->raft.configuration.servers[i];
     return NULL;
 }
 
@@ -35,7 +36,7 @@ raft_id replog_member_id(const struct replog *log, uint32_t number)
 
 void replog_members_greet(void *self, struct bytes_buffer *greeting)
 {
-    struct greeting own = { .is_blank = is_blank(self) };
+    struct greeting own = {.is_blank = is_blank(self)};
     bytes_buffer_append(greeting, &own, sizeof own);
 }
 
@@ -54,10 +55,11 @@ static bool is_known(const struct replog *log, uint32_t number)
     return is_blank(log) || log->wanted[number].is_wanted || server_of(log, number) != NULL;
 }
 
-bool replog_members_on_greeting(void *self, raft_id peer, const char *address, struct bytes greeting, struct bytes_buffer *response)
+bool replog_members_on_greeting(void *self, raft_id peer, const char *address, struct bytes greeting,
+                                struct bytes_buffer *response)
 {
     struct replog *log = self;
-    struct greeting theirs = { 0 };
+    struct greeting theirs = {0};
     uint32_t number = transport_number(peer);
     char why[120] = "";
     if (number == 0 || number > LIMIT_RAFT_NODES_MAX || !bytes_take(&greeting, &theirs, sizeof theirs))
@@ -65,9 +67,12 @@ bool replog_members_on_greeting(void *self, raft_id peer, const char *address, s
     else if (log->wanted[number].is_removed)
         (void)snprintf(why, sizeof why, "coordinator %u was removed from the cluster; stop it", number);
     else if (!is_known(log, number))
-        (void)snprintf(why, sizeof why, "coordinator %u is not a member; add it with 'perun members add', or start it with --join", number);
+        (void)snprintf(why, sizeof why,
+                       "coordinator %u is not a member; add it with 'perun members add', or start it with --join",
+                       number);
     else if (!theirs.is_blank && log->raft.state == RAFT_LEADER && core_rules_server(&log->raft, peer) == NULL)
-        (void)snprintf(why, sizeof why, "coordinator %u belongs to another cluster; empty its data directory to join this one", number);
+        (void)snprintf(why, sizeof why,
+                       "coordinator %u belongs to another cluster; empty its data directory to join this one", number);
     if (why[0] != '\0') {
         bytes_buffer_append(response, why, strlen(why));
         return false;
@@ -95,7 +100,8 @@ static uint32_t find_missing_member(const struct replog *log, bool *cluster_exis
     for (uint32_t number = 1; number <= LIMIT_RAFT_NODES_MAX; number++) {
         const struct replog_contact *contact = &log->contacts[number];
         if (contact->has_greeted && !contact->is_blank) *cluster_exists = true;
-        if (log->wanted[number].is_wanted && number != log->id && !contact->has_greeted && missing == 0) missing = number;
+        if (log->wanted[number].is_wanted && number != log->id && !contact->has_greeted && missing == 0)
+            missing = number;
     }
     return missing;
 }
@@ -105,8 +111,10 @@ enum replog_startup_action replog_members_startup_action(struct replog *log, uin
     bool cluster_exists;
     uint32_t missing = find_missing_member(log, &cluster_exists);
     if (cluster_exists) return REPLOG_JOIN;
-    if (missing != 0) log->all_blank_ms = 0;
-    else if (log->all_blank_ms == 0) log->all_blank_ms = now_ms;
+    if (missing != 0)
+        log->all_blank_ms = 0;
+    else if (log->all_blank_ms == 0)
+        log->all_blank_ms = now_ms;
     if (missing == 0) replog_arm(log, log->all_blank_ms + REPLOG_BOOTSTRAP_DELAY_MS);
     if (missing == 0) return now_ms - log->all_blank_ms < REPLOG_BOOTSTRAP_DELAY_MS ? REPLOG_WAIT : REPLOG_BOOTSTRAP;
     if (now_ms - log->waiting_since_ms < REPLOG_WAITING_MS) return REPLOG_WAIT;
@@ -129,8 +137,11 @@ static struct member_view view_of(const struct replog *log, uint32_t number)
     const struct replog_contact *contact = &log->contacts[number];
     const struct replog_wanted *wanted = &log->wanted[number];
     const struct raft_server *server = server_of(log, number);
-    struct member_view view = { .connected_id = contact->is_up ? contact->connected_id : 0, .is_blank = contact->is_blank, .is_wanted = wanted->is_wanted,
-                                .is_removed = wanted->is_removed, .is_spare = wanted->is_spare };
+    struct member_view view = {.connected_id = contact->is_up ? contact->connected_id : 0,
+                               .is_blank = contact->is_blank,
+                               .is_wanted = wanted->is_wanted,
+                               .is_removed = wanted->is_removed,
+                               .is_spare = wanted->is_spare};
     if (server == NULL) return view;
     const struct raft_progress *progress = &log->raft.leader_state.progress[server - log->raft.configuration.servers];
     view.id = server->id;
@@ -156,7 +167,9 @@ static int begin_change(struct replog *log, enum member_step step, uint32_t numb
     case MEMBER_STEP_NONE: return RAFT_INVALID;
     case MEMBER_STEP_TRANSFER: return RAFT_INVALID;
     case MEMBER_STEP_REMOVE: return raft_remove(&log->raft, &log->change, id, on_changed);
-    case MEMBER_STEP_ADD: return raft_add(&log->raft, &log->change, log->contacts[number].connected_id, address_of(log, number, buffer), on_changed);
+    case MEMBER_STEP_ADD:
+        return raft_add(&log->raft, &log->change, log->contacts[number].connected_id, address_of(log, number, buffer),
+                        on_changed);
     case MEMBER_STEP_REPLICATE: return raft_assign(&log->raft, &log->change, id, RAFT_STANDBY, on_changed);
     case MEMBER_STEP_PROMOTE: return raft_assign(&log->raft, &log->change, id, RAFT_VOTER, on_changed);
     }
@@ -166,7 +179,10 @@ static int begin_change(struct replog *log, enum member_step step, uint32_t numb
 static void log_change(enum member_step step, uint32_t number)
 {
     static const char *const step_names[] = {
-        [MEMBER_STEP_REMOVE] = "removed", [MEMBER_STEP_ADD] = "added", [MEMBER_STEP_REPLICATE] = "copying", [MEMBER_STEP_PROMOTE] = "voter",
+        [MEMBER_STEP_REMOVE] = "removed",
+        [MEMBER_STEP_ADD] = "added",
+        [MEMBER_STEP_REPLICATE] = "copying",
+        [MEMBER_STEP_PROMOTE] = "voter",
     };
     log_event(EVENT_MEMBERSHIP_CHANGING, "peer=%u to=%s", number, step_names[step]);
 }
@@ -175,22 +191,28 @@ static void log_change(enum member_step step, uint32_t number)
  * join. */
 static void follow_configuration(struct replog *log)
 {
-    if (log->transport == NULL || log->dialled_index == log->raft.configuration_index + log->raft.configuration_uncommitted_index) return;
+    if (log->transport == NULL ||
+        log->dialled_index == log->raft.configuration_index + log->raft.configuration_uncommitted_index)
+        return;
     log->dialled_index = log->raft.configuration_index + log->raft.configuration_uncommitted_index;
     for (unsigned i = 0; i < log->raft.configuration.n; i++) {
         const struct raft_server *server = &log->raft.configuration.servers[i];
-        if (server->id != log->raft.id && !transport_has_peer(log->transport, server->id)) transport_add_peer(log->transport, server->id, server->address);
+        if (server->id != log->raft.id && !transport_has_peer(log->transport, server->id))
+            transport_add_peer(log->transport, server->id, server->address);
     }
     for (uint32_t number = 1; number <= LIMIT_RAFT_NODES_MAX; number++)
-        if (number != log->id && !is_blank(log) && !is_known(log, number)) transport_remove_peer(log->transport, number);
+        if (number != log->id && !is_blank(log) && !is_known(log, number))
+            transport_remove_peer(log->transport, number);
 }
 
 void replog_members_step(struct replog *log)
 {
-    struct member_view views[LIMIT_RAFT_NODES_MAX + 1] = { 0 };
+    struct member_view views[LIMIT_RAFT_NODES_MAX + 1] = {0};
     uint32_t number;
     follow_configuration(log);
-    if (log->is_closing || log->raft.state != RAFT_LEADER || log->is_changing || log->raft.transfer != NULL || log->transport == NULL) return;
+    if (log->is_closing || log->raft.state != RAFT_LEADER || log->is_changing || log->raft.transfer != NULL ||
+        log->transport == NULL)
+        return;
     /* A change made before the barrier commits could be rolled back. */
     if (log->announced_term != log->raft.current_term) return;
     for (uint32_t n = 1; n <= LIMIT_RAFT_NODES_MAX; n++) views[n] = view_of(log, n);
@@ -201,22 +223,26 @@ void replog_members_step(struct replog *log)
     if (step == MEMBER_STEP_NONE || step == MEMBER_STEP_TRANSFER) return;
     log->is_changing = true;
     int rc = begin_change(log, step, number);
-    if (rc == 0) log_change(step, number);
-    else log->is_changing = false; /* Retried on the next step. */
+    if (rc == 0)
+        log_change(step, number);
+    else
+        log->is_changing = false; /* Retried on the next step. */
 }
 
 static void set_desired_member(struct replog *log, uint32_t number, const struct replog_member *member)
 {
     struct replog_wanted *wanted = &log->wanted[number];
     bool is_wanted = member != NULL && !member->is_removed, is_removed = member != NULL && member->is_removed;
-    bool has_moved = member != NULL && member->address != NULL && (wanted->address == NULL || strcmp(wanted->address, member->address) != 0);
+    bool has_moved = member != NULL && member->address != NULL &&
+                     (wanted->address == NULL || strcmp(wanted->address, member->address) != 0);
     wanted->is_spare = member != NULL && member->is_spare; /* Read on every step, so no wakeup is needed. */
     if (!has_moved && wanted->is_wanted == is_wanted && wanted->is_removed == is_removed) return;
     wanted->is_wanted = is_wanted;
     wanted->is_removed = is_removed;
     if (has_moved) mem_replace(&wanted->address, member->address);
     if (is_wanted && number != log->id) transport_add_peer(log->transport, number, wanted->address);
-    if (!is_wanted && number != log->id && server_of(log, number) == NULL) transport_remove_peer(log->transport, number);
+    if (!is_wanted && number != log->id && server_of(log, number) == NULL)
+        transport_remove_peer(log->transport, number);
     replog_arm(log, uv_now(log->loop));
 }
 

@@ -33,8 +33,9 @@ void replog_peers_ping(struct replog *log)
 {
     for (unsigned i = 0; i < log->raft.configuration.n; i++) {
         const struct raft_server *server = &log->raft.configuration.servers[i];
-        struct raft_message ping = { .type = RAFT_IO_REQUEST_VOTE_RESULT, .server_id = server->id, .server_address = server->address };
-        if (server->id != log->raft.id) log_io_send(log->io, &(struct raft_io_send){ 0 }, &ping, NULL);
+        struct raft_message ping = {
+            .type = RAFT_IO_REQUEST_VOTE_RESULT, .server_id = server->id, .server_address = server->address};
+        if (server->id != log->raft.id) log_io_send(log->io, &(struct raft_io_send){0}, &ping, NULL);
     }
 }
 
@@ -52,9 +53,12 @@ static void notify_commit(struct replog *log, const struct raft_server *server)
     struct replog_contact *contact = replog_contact(log, server->id);
     raft_index index = log->raft.commit_index;
     if (contact == NULL || contact->is_notifying || contact->notified_index >= index || !contact->is_up) return;
-    struct raft_message message = { .type = RAFT_IO_APPEND_ENTRIES, .server_id = server->id, .server_address = server->address };
-    message.append_entries = (struct raft_append_entries){ .term = log->raft.current_term, .prev_log_index = index,
-                                                           .prev_log_term = core_rules_term_of(&log->raft, index), .leader_commit = index };
+    struct raft_message message = {
+        .type = RAFT_IO_APPEND_ENTRIES, .server_id = server->id, .server_address = server->address};
+    message.append_entries = (struct raft_append_entries){.term = log->raft.current_term,
+                                                          .prev_log_index = index,
+                                                          .prev_log_term = core_rules_term_of(&log->raft, index),
+                                                          .leader_commit = index};
     contact->log = log;
     contact->notified_index = index;
     contact->is_notifying = true;
@@ -86,7 +90,8 @@ void replog_peers_on_link(void *self, raft_id peer, bool is_up)
     } else if (has_changed) {
         contact->last_message_ms = 0;
     }
-    if (has_changed) log_event(EVENT_PEER_CHANGED, "peer=%u reachable=%s", transport_number(peer), is_up ? "true" : "false");
+    if (has_changed)
+        log_event(EVENT_PEER_CHANGED, "peer=%u reachable=%s", transport_number(peer), is_up ? "true" : "false");
 }
 
 void replog_peers_on_gone(void *self, raft_id peer)

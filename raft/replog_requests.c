@@ -140,7 +140,7 @@ void replog_requests_deliver(struct replog *log)
 
 void replog_requests_expire(struct replog *log, uint64_t now_ms)
 {
-    LIST_EACH(node, &log->requests) {
+    LIST_EACH (node, &log->requests) {
         struct request *request = container_of(node, struct request, node);
         if (request->deadline_ms > now_ms) {
             replog_arm(log, request->deadline_ms);

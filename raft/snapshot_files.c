@@ -34,8 +34,8 @@ static uint32_t header_checksum(const struct header *header)
 
 /* ---- writing ---- */
 
-static int write_pieces(const struct disk *disk, int file, const struct header *header, const struct bytes_buffer *configuration,
-                        const struct raft_snapshot *snapshot)
+static int write_pieces(const struct disk *disk, int file, const struct header *header,
+                        const struct bytes_buffer *configuration, const struct raft_snapshot *snapshot)
 {
     uint64_t at = sizeof *header;
     int rc = disk->write(disk->self, file, header, sizeof *header, 0);
@@ -48,12 +48,15 @@ static int write_pieces(const struct disk *disk, int file, const struct header *
 
 int snapshot_files_write(const struct disk *disk, const struct raft_snapshot *snapshot, struct text_builder *why)
 {
-    OWNED(bytes_buffer) configuration = { 0 };
+    OWNED(bytes_buffer) configuration = {0};
     char name[NAME_BYTES];
     name_of(name, snapshot->index);
     configuration_encode(&configuration, &snapshot->configuration);
-    struct header header = { .magic = MAGIC, .index = snapshot->index, .term = snapshot->term, .configuration_index = snapshot->configuration_index,
-                             .configuration_length = configuration.length };
+    struct header header = {.magic = MAGIC,
+                            .index = snapshot->index,
+                            .term = snapshot->term,
+                            .configuration_index = snapshot->configuration_index,
+                            .configuration_length = configuration.length};
     header.content_checksum = bytes_crc32c(0, configuration.data, configuration.length);
     for (unsigned i = 0; i < snapshot->n_bufs; i++) {
         header.data_length += snapshot->bufs[i].len;
@@ -89,23 +92,31 @@ static struct raft_snapshot *decode(struct bytes in)
     struct header header;
     struct bytes configuration;
     struct raft_configuration members;
-    if (!bytes_take(&in, &header, sizeof header) || header.magic != MAGIC || header.checksum != header_checksum(&header)) return NULL;
-    if (bytes_crc32c(0, in.data, in.length) != header.content_checksum || !bytes_cut(&in, header.configuration_length, &configuration)) return NULL;
+    if (!bytes_take(&in, &header, sizeof header) || header.magic != MAGIC ||
+        header.checksum != header_checksum(&header))
+        return NULL;
+    if (bytes_crc32c(0, in.data, in.length) != header.content_checksum ||
+        !bytes_cut(&in, header.configuration_length, &configuration))
+        return NULL;
     if (in.length != header.data_length || configuration_decode(&members, configuration) != 0) return NULL;
     struct raft_snapshot *snapshot = raft_malloc(sizeof *snapshot);
     struct raft_buffer *data = raft_malloc(sizeof *data);
     void *copy = raft_malloc(in.length + 1);
     INVARIANT(snapshot != NULL && data != NULL && copy != NULL);
     if (in.length > 0) memcpy(copy, in.data, in.length);
-    *data = (struct raft_buffer){ .base = copy, .len = in.length };
-    *snapshot = (struct raft_snapshot){ .index = header.index, .term = header.term, .configuration = members,
-                                        .configuration_index = header.configuration_index, .bufs = data, .n_bufs = 1 };
+    *data = (struct raft_buffer){.base = copy, .len = in.length};
+    *snapshot = (struct raft_snapshot){.index = header.index,
+                                       .term = header.term,
+                                       .configuration = members,
+                                       .configuration_index = header.configuration_index,
+                                       .bufs = data,
+                                       .n_bufs = 1};
     return snapshot;
 }
 
 static int read_one(const struct disk *disk, uint64_t index, struct raft_snapshot **out, struct text_builder *problems)
 {
-    OWNED(bytes_buffer) content = { 0 };
+    OWNED(bytes_buffer) content = {0};
     char name[NAME_BYTES];
     name_of(name, index);
     int rc = disk_read_file(disk, name, &content);
@@ -117,16 +128,17 @@ static int read_one(const struct disk *disk, uint64_t index, struct raft_snapsho
 
 int snapshot_files_read(const struct disk *disk, struct raft_snapshot **out, struct text_builder *problems)
 {
-    OWNED(disk_numbers) all = { 0 };
+    OWNED(disk_numbers) all = {0};
     *out = NULL;
     int rc = disk_numbers_find(disk, PREFIX, &all, problems);
-    for (size_t i = all.count; rc == 0 && *out == NULL && i > 0; i--) rc = read_one(disk, all.items[i - 1], out, problems);
+    for (size_t i = all.count; rc == 0 && *out == NULL && i > 0; i--)
+        rc = read_one(disk, all.items[i - 1], out, problems);
     return rc;
 }
 
 void snapshot_files_check(const struct disk *disk, struct text_builder *damage)
 {
-    OWNED(disk_numbers) all = { 0 };
+    OWNED(disk_numbers) all = {0};
     int rc = disk_numbers_find(disk, PREFIX, &all, damage);
     for (size_t i = 0; rc == 0 && i < all.count; i++) {
         struct raft_snapshot *snapshot = NULL;
@@ -137,7 +149,7 @@ void snapshot_files_check(const struct disk *disk, struct text_builder *damage)
 
 int snapshot_files_prune(const struct disk *disk, unsigned keep_count, uint64_t *oldest, struct text_builder *why)
 {
-    OWNED(disk_numbers) all = { 0 };
+    OWNED(disk_numbers) all = {0};
     int rc = disk_numbers_find(disk, PREFIX, &all, why);
     size_t remove_count = all.count > keep_count ? all.count - keep_count : 0;
     *oldest = remove_count < all.count ? all.items[remove_count] : 0;

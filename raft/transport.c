@@ -90,7 +90,7 @@ struct connection {
 struct peer {
     struct peer *next;
     raft_id id; /* Most recently authenticated Raft id. */
-    char *address;                       /* owned */
+    char *address; /* owned */
     char *advertised_address; /* Owned. The peer's advertised address if it differs from `address`, otherwise NULL. */
     unsigned attempts;
     struct connection *out, *in;
@@ -171,7 +171,8 @@ static struct peer *peer_of(struct transport *t, raft_id id)
 
 /* ---- the pre-shared key ---- */
 
-static int on_use_key(SSL *tls, const EVP_MD *digest, const unsigned char **id, size_t *id_length, SSL_SESSION **session)
+static int on_use_key(SSL *tls, const EVP_MD *digest, const unsigned char **id, size_t *id_length,
+                      SSL_SESSION **session)
 {
     struct connection *c = SSL_get_app_data(tls);
     const struct transport_options *o = &c->transport->options;
@@ -216,8 +217,10 @@ static void begin_tls(struct connection *c)
     INVARIANT(c->tls != NULL);
     SSL_set_app_data(c->tls, c);
     SSL_set_bio(c->tls, new_bio(), new_bio());
-    if (c->is_inbound) SSL_set_accept_state(c->tls);
-    else SSL_set_connect_state(c->tls);
+    if (c->is_inbound)
+        SSL_set_accept_state(c->tls);
+    else
+        SSL_set_connect_state(c->tls);
     c->stage = STAGE_HANDSHAKE;
     c->since_ms = now_of(c->transport);
 }
@@ -289,7 +292,9 @@ static void plan_next_dial(struct peer *peer, struct transport *t, bool was_open
     }
     peer->retry_at_ms = now_of(t) + peer->pause_ms;
     wake_within(t, peer->pause_ms);
-    peer->pause_ms = peer->pause_ms == 0 ? RETRY_MIN_MS : peer->pause_ms * 2 > RETRY_MAX_MS ? RETRY_MAX_MS : peer->pause_ms * 2;
+    peer->pause_ms = peer->pause_ms == 0                 ? RETRY_MIN_MS
+                     : peer->pause_ms * 2 > RETRY_MAX_MS ? RETRY_MAX_MS
+                                                         : peer->pause_ms * 2;
 }
 
 static void drop(struct connection *c)
@@ -321,7 +326,7 @@ static void pump_snapshot(struct connection *c);
 static void complete_sends(struct bytes_buffer *pending_sends, int status)
 {
     struct bytes_buffer all = *pending_sends; /* Detach the list first because a callback may send another message. */
-    *pending_sends = (struct bytes_buffer){ 0 };
+    *pending_sends = (struct bytes_buffer){0};
     for (size_t at = 0; at < all.length; at += sizeof(struct raft_io_send *)) {
         struct raft_io_send *req;
         memcpy(&req, all.data + at, sizeof req);
@@ -348,7 +353,7 @@ static void write_rest(struct connection *c, BIO *data, uv_buf_t rest)
 {
     struct write *write = mem_zalloc(sizeof *write);
     INVARIANT(BIO_up_ref(data) == 1);
-    *write = (struct write){ .connection = c, .data = data };
+    *write = (struct write){.connection = c, .data = data};
     move(&write->pending_sends, &c->pending_sends);
     c->transport->writes++;
     if (uv_write(&write->req, (uv_stream_t *)&c->tcp, &rest, 1, on_written) == 0) return;
@@ -365,7 +370,8 @@ static void flush(struct connection *c)
 {
     size_t written;
     if (c->is_closing || c->is_broken || c->tls == NULL) return;
-    if (c->out.length > 0 && ++c->flushes % WRITES_PER_KEY == 0) (void)SSL_key_update(c->tls, SSL_KEY_UPDATE_NOT_REQUESTED);
+    if (c->out.length > 0 && ++c->flushes % WRITES_PER_KEY == 0)
+        (void)SSL_key_update(c->tls, SSL_KEY_UPDATE_NOT_REQUESTED);
     if (c->out.length > 0 && SSL_write_ex(c->tls, c->out.data, c->out.length, &written) != 1) {
         ERR_clear_error();
         c->is_broken = true;
@@ -382,8 +388,10 @@ static void flush(struct connection *c)
     uv_buf_t all = uv_buf_init(data, (unsigned)length);
     int taken = c->snapshots == NULL ? uv_try_write((uv_stream_t *)&c->tcp, &all, 1) : 0;
     if (taken < 0) taken = 0; /* uv_write reports the error, if any. */
-    if (taken == length) move(&c->transport->sent, &c->pending_sends);
-    else write_rest(c, encrypted, uv_buf_init(data + taken, (unsigned)(length - taken)));
+    if (taken == length)
+        move(&c->transport->sent, &c->pending_sends);
+    else
+        write_rest(c, encrypted, uv_buf_init(data + taken, (unsigned)(length - taken)));
     SSL_set0_wbio(c->tls, new_bio());
 }
 
@@ -410,7 +418,7 @@ static size_t begin_frame(struct connection *c)
 
 static void end_frame(struct connection *c, size_t at, enum frame_kind kind, struct raft_io_send *req)
 {
-    struct frame frame = { .length = (uint32_t)(c->out.length - at - sizeof frame), .kind = kind };
+    struct frame frame = {.length = (uint32_t)(c->out.length - at - sizeof frame), .kind = kind};
     memcpy(c->out.data + at, &frame, sizeof frame);
     if (req != NULL) bytes_buffer_append(&c->pending_sends, &req, sizeof req);
     if (c->out.length > SPLIT_BYTES) flush(c);
@@ -427,8 +435,10 @@ static void write_frame(struct connection *c, enum frame_kind kind, struct bytes
 static void pump_snapshot(struct connection *c)
 {
     struct snapshot_sending *sending = c->snapshots;
-    if (sending == NULL || c->out.length > CHUNK_BYTES || uv_stream_get_write_queue_size((uv_stream_t *)&c->tcp) > 0) return;
-    size_t at = begin_frame(c), left = sending->data.length - sending->sent, length = left < CHUNK_BYTES ? left : CHUNK_BYTES;
+    if (sending == NULL || c->out.length > CHUNK_BYTES || uv_stream_get_write_queue_size((uv_stream_t *)&c->tcp) > 0)
+        return;
+    size_t at = begin_frame(c), left = sending->data.length - sending->sent,
+           length = left < CHUNK_BYTES ? left : CHUNK_BYTES;
     if (sending->sent == 0) bytes_buffer_append(&c->out, sending->head.data, sending->head.length);
     if (length > 0) bytes_buffer_append(&c->out, sending->data.data + sending->sent, length);
     sending->sent += length;
@@ -459,7 +469,8 @@ static void send_message(struct connection *c, struct raft_io_send *req, const s
     unsigned count = message->type == RAFT_IO_APPEND_ENTRIES ? message->append_entries.n_entries : 0, from = 0;
     do {
         unsigned to = from;
-        for (size_t bytes = 0; to < count && bytes < SPLIT_BYTES; to++) bytes += message->append_entries.entries[to].buf.len + 16;
+        for (size_t bytes = 0; to < count && bytes < SPLIT_BYTES; to++)
+            bytes += message->append_entries.entries[to].buf.len + 16;
         size_t at = begin_frame(c);
         message_encode(&c->out, message, from, to);
         end_frame(c, at, FRAME_MESSAGE, to == count ? req : NULL);
@@ -471,8 +482,9 @@ void transport_send(struct transport *t, struct raft_io_send *req, const struct 
 {
     struct peer *peer = peer_of(t, message->server_id);
     if (req->cb == NULL) req = NULL; /* A request without a callback may be freed before the write completes. */
-    bool is_writable = peer != NULL && peer->out != NULL && peer->out->stage == STAGE_OPEN && peer->out->id == message->server_id &&
-                    uv_stream_get_write_queue_size((uv_stream_t *)&peer->out->tcp) < QUEUE_BYTES_MAX;
+    bool is_writable = peer != NULL && peer->out != NULL && peer->out->stage == STAGE_OPEN &&
+                       peer->out->id == message->server_id &&
+                       uv_stream_get_write_queue_size((uv_stream_t *)&peer->out->tcp) < QUEUE_BYTES_MAX;
     if (t->is_closing || !is_writable) {
         if (req != NULL) bytes_buffer_append(&t->unsent, &req, sizeof req);
     } else if (message->type == RAFT_IO_INSTALL_SNAPSHOT) {
@@ -501,15 +513,20 @@ static void report_refusal(struct transport *t, struct peer *peer, const char *w
 
 /* Decides whether to accept an incoming connection. Appends the owner's response or the reason for rejection to
  * `response`. */
-static bool accepts(struct connection *c, const struct identity *identity, struct text address, struct bytes greeting, struct bytes_buffer *response)
+static bool accepts(struct connection *c, const struct identity *identity, struct text address, struct bytes greeting,
+                    struct bytes_buffer *response)
 {
     const struct transport_options *o = &c->transport->options;
     struct peer *peer = peer_of(c->transport, identity->from);
-    struct text_builder why = { 0 };
-    bool is_duplicate = peer != NULL && peer->out != NULL && peer->out->stage == STAGE_OPEN && peer->out->id != identity->from;
-    if (identity->to != transport_number(o->id)) text_append_format(&why, "this is coordinator %u, not %" PRIu64, transport_number(o->id), identity->to);
+    struct text_builder why = {0};
+    bool is_duplicate =
+        peer != NULL && peer->out != NULL && peer->out->stage == STAGE_OPEN && peer->out->id != identity->from;
+    if (identity->to != transport_number(o->id))
+        text_append_format(&why, "this is coordinator %u, not %" PRIu64, transport_number(o->id), identity->to);
     else if (transport_number(identity->from) == transport_number(o->id) || is_duplicate)
-        text_append_format(&why, "another process is already coordinator %u; start this one with a unique --raft-node-id", transport_number(identity->from));
+        text_append_format(&why,
+                           "another process is already coordinator %u; start this one with a unique --raft-node-id",
+                           transport_number(identity->from));
     bytes_buffer_append(response, why.data, why.length);
     bool is_good = why.length == 0;
     text_builder_free(&why);
@@ -533,21 +550,24 @@ static void attach_inbound(struct connection *c, raft_id from, struct text addre
     peer->retry_at_ms = 0;
     wake_within(t, 0);
     mem_free_at(&peer->advertised_address);
-    if (address.length > 0 && !text_is(address, peer->address)) peer->advertised_address = mem_strndup(address.data, address.length);
+    if (address.length > 0 && !text_is(address, peer->address))
+        peer->advertised_address = mem_strndup(address.data, address.length);
 }
 
 /* Accepts or rejects the greeting of an authenticated client. */
 static void respond_to_greeting(struct connection *c)
 {
     struct transport *t = c->transport;
-    struct bytes left = bytes_buffer_view(&c->identity), address = { 0 }, greeting = { 0 };
-    struct bytes_buffer response = { 0 };
+    struct bytes left = bytes_buffer_view(&c->identity), address = {0}, greeting = {0};
+    struct bytes_buffer response = {0};
     struct identity identity;
-    bool is_readable = bytes_take(&left, &identity, sizeof identity) && bytes_cut(&left, identity.address_length, &address) &&
+    bool is_readable = bytes_take(&left, &identity, sizeof identity) &&
+                       bytes_cut(&left, identity.address_length, &address) &&
                        bytes_cut(&left, identity.greeting_length, &greeting) && left.length == 0;
     struct text peer_address = text_slice((const char *)address.data, address.length);
     bytes_buffer_append(&response, &t->options.id, sizeof t->options.id);
-    bool is_accepted = is_readable && accepts(c, &identity, peer_address, greeting, &response) && peer_of(t, identity.from) != NULL;
+    bool is_accepted =
+        is_readable && accepts(c, &identity, peer_address, greeting, &response) && peer_of(t, identity.from) != NULL;
     if (!is_accepted) bytes_buffer_consume(&response, sizeof t->options.id);
     write_frame(c, is_accepted ? FRAME_RESPONSE : FRAME_REFUSAL, bytes_buffer_view(&response));
     bytes_buffer_free(&response);
@@ -560,7 +580,8 @@ static int on_greeting_response(struct connection *c, struct bytes response)
 {
     struct transport *t = c->transport;
     struct peer *peer = c->peer;
-    if (!bytes_take(&response, &c->id, sizeof c->id) || transport_number(c->id) != transport_number(peer->id)) return ERR_PROTOCOL;
+    if (!bytes_take(&response, &c->id, sizeof c->id) || transport_number(c->id) != transport_number(peer->id))
+        return ERR_PROTOCOL;
     c->stage = STAGE_OPEN;
     peer->id = c->id;
     peer->pause_ms = RETRY_MIN_MS;
@@ -574,7 +595,7 @@ static int on_greeting_response(struct connection *c, struct bytes response)
 
 static void on_refusal(struct connection *c, struct bytes response)
 {
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     text_append(&why, text_slice((const char *)response.data, response.length));
     report_refusal(c->transport, c->peer, text_builder_cstr(&why));
     text_builder_free(&why);
@@ -583,7 +604,7 @@ static void on_refusal(struct connection *c, struct bytes response)
 
 static int on_frame_message(struct connection *c, struct bytes body)
 {
-    struct raft_message message = { .server_id = c->id, .server_address = c->peer->address };
+    struct raft_message message = {.server_id = c->id, .server_address = c->peer->address};
     int rc = message_decode(&message, body);
     if (rc == 0) c->transport->options.on_message(c->transport->options.self, &message);
     return rc;
@@ -595,7 +616,7 @@ static int on_chunk(struct connection *c, struct bytes body, bool is_last)
     bytes_buffer_append(&c->chunks, body.data, body.length);
     if (!is_last) return 0;
     struct bytes_buffer whole = c->chunks;
-    c->chunks = (struct bytes_buffer){ 0 };
+    c->chunks = (struct bytes_buffer){0};
     int rc = on_frame_message(c, bytes_buffer_view(&whole));
     bytes_buffer_free(&whole);
     return rc;
@@ -604,11 +625,16 @@ static int on_chunk(struct connection *c, struct bytes body, bool is_last)
 static int on_frame(struct connection *c, uint32_t kind, struct bytes body)
 {
     if (!c->is_inbound && c->stage == STAGE_RESPONSE && kind == FRAME_RESPONSE) return on_greeting_response(c, body);
-    if (!c->is_inbound && c->stage == STAGE_RESPONSE && kind == FRAME_REFUSAL) on_refusal(c, body);
-    else if (!c->is_inbound || c->stage != STAGE_OPEN) return ERR_PROTOCOL;
-    else if (kind == FRAME_MESSAGE) return on_frame_message(c, body);
-    else if (kind == FRAME_CHUNK || kind == FRAME_LAST_CHUNK) return on_chunk(c, body, kind == FRAME_LAST_CHUNK);
-    else if (kind != FRAME_PING) return ERR_PROTOCOL;
+    if (!c->is_inbound && c->stage == STAGE_RESPONSE && kind == FRAME_REFUSAL)
+        on_refusal(c, body);
+    else if (!c->is_inbound || c->stage != STAGE_OPEN)
+        return ERR_PROTOCOL;
+    else if (kind == FRAME_MESSAGE)
+        return on_frame_message(c, body);
+    else if (kind == FRAME_CHUNK || kind == FRAME_LAST_CHUNK)
+        return on_chunk(c, body, kind == FRAME_LAST_CHUNK);
+    else if (kind != FRAME_PING)
+        return ERR_PROTOCOL;
     return 0;
 }
 
@@ -628,8 +654,10 @@ static void process_frames(struct connection *c)
         rc = on_frame(c, frame.kind, body);
         if (rc != 0 || c->is_closing) break;
     }
-    if (rc != 0) drop(c);
-    else if (left.length < c->in.length) bytes_buffer_consume(&c->in, c->in.length - left.length);
+    if (rc != 0)
+        drop(c);
+    else if (left.length < c->in.length)
+        bytes_buffer_consume(&c->in, c->in.length - left.length);
 }
 
 /* Sends the TLS alert and closes the connection. If a peer has rejected all keys, reports a secret mismatch. */
@@ -639,7 +667,8 @@ static void on_handshake_failed(struct connection *c)
     ERR_clear_error();
     flush(c);
     if (!c->is_inbound && ++c->peer->key_index % t->options.keys_count == 0)
-        report_refusal(t, c->peer, "the peer has a different cluster secret; give all coordinators the same --cluster-secret-file");
+        report_refusal(t, c->peer,
+                       "the peer has a different cluster secret; give all coordinators the same --cluster-secret-file");
     drop(c);
 }
 
@@ -664,7 +693,8 @@ static void read_decrypted(struct connection *c)
     size_t got;
     int rc;
     ERR_clear_error();
-    while ((rc = SSL_read_ex(c->tls, bytes_buffer_reserve(&c->in, READ_BYTES), READ_BYTES, &got)) == 1) c->in.length += got;
+    while ((rc = SSL_read_ex(c->tls, bytes_buffer_reserve(&c->in, READ_BYTES), READ_BYTES, &got)) == 1)
+        c->in.length += got;
     bool is_intact = SSL_get_error(c->tls, rc) == SSL_ERROR_WANT_READ;
     if (c->in.length > 0) process_frames(c);
     if (!is_intact) drop(c); /* TLS reported an error, for example because data was modified in transit. */
@@ -683,7 +713,8 @@ static void on_end(struct connection *c)
 {
     struct transport *t = c->transport;
     if (!c->is_inbound && c->stage == STAGE_HANDSHAKE)
-        report_refusal(t, c->peer, "the peer is not a coordinator of a compatible version; upgrade it, or correct --raft-peers");
+        report_refusal(t, c->peer,
+                       "the peer is not a coordinator of a compatible version; upgrade it, or correct --raft-peers");
     drop(c);
 }
 
@@ -707,12 +738,14 @@ static void build_identity(struct connection *c)
 {
     const struct transport_options *o = &c->transport->options;
     const struct replog_key *key = &o->keys[c->peer->key_index % o->keys_count];
-    struct bytes_buffer greeting = { 0 };
+    struct bytes_buffer greeting = {0};
     if (o->greet != NULL) o->greet(o->self, &greeting);
     INVARIANT(greeting.length <= TRANSPORT_GREETING_BYTES_MAX);
-    struct identity identity = { .protocol = PROTOCOL, .from = o->id, .to = transport_number(c->peer->id),
-                            .address_length = (uint32_t)strlen(c->transport->address),
-                            .greeting_length = (uint32_t)greeting.length };
+    struct identity identity = {.protocol = PROTOCOL,
+                                .from = o->id,
+                                .to = transport_number(c->peer->id),
+                                .address_length = (uint32_t)strlen(c->transport->address),
+                                .greeting_length = (uint32_t)greeting.length};
     memcpy(identity.key_name, key->name, sizeof identity.key_name);
     memcpy(c->key_name, key->name, sizeof c->key_name);
     bytes_buffer_append(&c->identity, &identity, sizeof identity);
@@ -735,8 +768,10 @@ static void on_connected(uv_connect_t *connect, int status)
     (void)uv_tcp_nodelay(&c->tcp, 1);
     begin_tls(c);
     build_identity(c);
-    if (uv_read_start((uv_stream_t *)&c->tcp, on_alloc, on_read) == 0) continue_handshake(c);
-    else drop(c);
+    if (uv_read_start((uv_stream_t *)&c->tcp, on_alloc, on_read) == 0)
+        continue_handshake(c);
+    else
+        drop(c);
 }
 
 /* Connects with TCP_USER_TIMEOUT set. Without it, TCP's exponential backoff would delay recovery by about as long as
@@ -756,18 +791,21 @@ static void on_resolved(uv_getaddrinfo_t *lookup, int status, struct addrinfo *f
 {
     struct connection *c = lookup->data;
     c->is_looking_up = c->transport->is_looking_up = false;
-    if (c->tcp.data == NULL) free_connection(c); /* The connection may have been closed during the lookup. */
-    else if (!c->is_closing && (status != 0 || connect_to(c, found->ai_addr) != 0)) drop(c);
+    if (c->tcp.data == NULL)
+        free_connection(c); /* The connection may have been closed during the lookup. */
+    else if (!c->is_closing && (status != 0 || connect_to(c, found->ai_addr) != 0))
+        drop(c);
     uv_freeaddrinfo(found);
 }
 
 static int resolve_host(struct connection *c, const char *host, uint16_t port)
 {
     struct transport *t = c->transport;
-    struct addrinfo hints = { .ai_family = t->family == AF_INET6 ? AF_UNSPEC : AF_INET, .ai_socktype = SOCK_STREAM };
+    struct addrinfo hints = {.ai_family = t->family == AF_INET6 ? AF_UNSPEC : AF_INET, .ai_socktype = SOCK_STREAM};
     char service[8];
     (void)snprintf(service, sizeof service, "%u", port);
-    if (t->is_looking_up || uv_getaddrinfo(t->options.loop, &c->lookup, on_resolved, host, service, &hints) != 0) return ERR_BUSY;
+    if (t->is_looking_up || uv_getaddrinfo(t->options.loop, &c->lookup, on_resolved, host, service, &hints) != 0)
+        return ERR_BUSY;
     c->is_looking_up = t->is_looking_up = true;
     return 0;
 }
@@ -775,7 +813,8 @@ static int resolve_host(struct connection *c, const char *host, uint16_t port)
 /* Returns false if `host` is not a numeric IP address. */
 static bool parse_numeric(const char *host, uint16_t port, struct sockaddr_storage *out)
 {
-    return uv_ip4_addr(host, port, (struct sockaddr_in *)out) == 0 || uv_ip6_addr(host, port, (struct sockaddr_in6 *)out) == 0;
+    return uv_ip4_addr(host, port, (struct sockaddr_in *)out) == 0 ||
+           uv_ip6_addr(host, port, (struct sockaddr_in6 *)out) == 0;
 }
 
 /* Connects to a peer, alternating between its configured and advertised addresses if they differ. */
@@ -811,8 +850,11 @@ static void on_accept(uv_stream_t *listener, int status)
     }
     if (unauthenticated > UNAUTHENTICATED_MAX) drop(oldest);
     begin_tls(c);
-    if (uv_accept(listener, (uv_stream_t *)&c->tcp) != 0 || uv_read_start((uv_stream_t *)&c->tcp, on_alloc, on_read) != 0) drop(c);
-    else (void)uv_tcp_nodelay(&c->tcp, 1);
+    if (uv_accept(listener, (uv_stream_t *)&c->tcp) != 0 ||
+        uv_read_start((uv_stream_t *)&c->tcp, on_alloc, on_read) != 0)
+        drop(c);
+    else
+        (void)uv_tcp_nodelay(&c->tcp, 1);
 }
 
 /* ---- timeouts ---- */
@@ -824,8 +866,10 @@ static void check(struct transport *t, struct connection *c, uint64_t now)
         return;
     }
     if (c->stage == STAGE_OPEN) {
-        if (c->is_inbound && now - c->received_ms > t->options.idle_timeout_ms) drop(c);
-        else if (!c->is_inbound && now - c->sent_ms >= PING_MS) write_frame(c, FRAME_PING, (struct bytes){ 0 });
+        if (c->is_inbound && now - c->received_ms > t->options.idle_timeout_ms)
+            drop(c);
+        else if (!c->is_inbound && now - c->sent_ms >= PING_MS)
+            write_frame(c, FRAME_PING, (struct bytes){0});
         return;
     }
     if (now - c->since_ms > (c->stage == STAGE_CONNECTING ? CONNECT_MS : HANDSHAKE_MS)) {
@@ -849,8 +893,10 @@ static void on_timer(uv_timer_t *timer)
     }
     unsigned pause_ms = CHECK_MS;
     for (struct peer *peer = t->peers; peer != NULL; peer = peer->next) {
-        if (peer->out == NULL && now >= peer->retry_at_ms) dial(t, peer);
-        else if (peer->out == NULL && peer->retry_at_ms - now < pause_ms) pause_ms = (unsigned)(peer->retry_at_ms - now);
+        if (peer->out == NULL && now >= peer->retry_at_ms)
+            dial(t, peer);
+        else if (peer->out == NULL && peer->retry_at_ms - now < pause_ms)
+            pause_ms = (unsigned)(peer->retry_at_ms - now);
         if (peer->out != NULL && peer->is_suspect && pause_ms > SUSPECT_MS / 2) pause_ms = SUSPECT_MS / 2;
     }
     wake_within(t, pause_ms);
@@ -871,7 +917,7 @@ void transport_add_peer(struct transport *t, raft_id id, const char *address)
     struct peer *peer = peer_of(t, id);
     if (peer == NULL) {
         peer = mem_zalloc(sizeof *peer);
-        *peer = (struct peer){ .next = t->peers, .id = id, .pause_ms = RETRY_MIN_MS };
+        *peer = (struct peer){.next = t->peers, .id = id, .pause_ms = RETRY_MIN_MS};
         t->peers = peer;
     }
     if (peer->in == NULL && peer->out == NULL && id != transport_number(id)) peer->id = id;
@@ -910,7 +956,8 @@ void transport_set_keys(struct transport *t, const struct replog_key *keys, unsi
     for (struct connection *c = t->connections, *next; c != NULL; c = next) {
         next = c->next;
         bool is_known = false;
-        for (unsigned i = 0; i < count; i++) is_known = is_known || memcmp(c->key_name, keys[i].name, sizeof c->key_name) == 0;
+        for (unsigned i = 0; i < count; i++)
+            is_known = is_known || memcmp(c->key_name, keys[i].name, sizeof c->key_name) == 0;
         if (!is_known) drop(c);
     }
 }

@@ -46,7 +46,8 @@ struct transport_options {
      * encrypted. on_greeting handles a peer's greeting and may add the peer. To reject the peer, it writes the reason
      * to `response` and returns false. on_response receives the peer's response before on_link is called. */
     void (*greet)(void *self, struct bytes_buffer *greeting);
-    bool (*on_greeting)(void *self, raft_id peer, const char *address, struct bytes greeting, struct bytes_buffer *response);
+    bool (*on_greeting)(void *self, raft_id peer, const char *address, struct bytes greeting,
+                        struct bytes_buffer *response);
     void (*on_response)(void *self, raft_id peer, struct bytes response);
     /* Receives a message and takes ownership of its payload. server_id is the sender's full, authenticated Raft id.
      * server_address is borrowed. */

@@ -99,23 +99,24 @@ int vote_file_sync_mark(const struct vote_file *f)
 
 int vote_file_create(struct vote_file *f, const struct disk *disk, uint64_t node, struct text_builder *why)
 {
-    *f = (struct vote_file){ .disk = disk, .vote = { .magic = VOTE_MAGIC, .node = node }, .mark = { .magic = MARK_MAGIC } };
+    *f = (struct vote_file){.disk = disk, .vote = {.magic = VOTE_MAGIC, .node = node}, .mark = {.magic = MARK_MAGIC}};
     f->file = disk->open(disk->self, NAME, true);
     if (f->file < 0) return disk_error(why, "create", NAME, f->file);
     f->is_open = true;
     int rc = disk->identify(disk->self, f->file, f->vote.file);
-    rc = rc == 0 ? write_mark(f, (struct log_position){ 0 }, why) : disk_error(why, "stat", NAME, rc);
-    if (rc == 0) rc = write_mark(f, (struct log_position){ 0 }, why);
+    rc = rc == 0 ? write_mark(f, (struct log_position){0}, why) : disk_error(why, "stat", NAME, rc);
+    if (rc == 0) rc = write_mark(f, (struct log_position){0}, why);
     if (rc == 0) rc = vote_file_set(f, 0, 0, why);
-    if (rc == 0 && (rc = disk->sync_directory(disk->self)) != 0) rc = disk_error(why, "sync the directory of", NAME, rc);
+    if (rc == 0 && (rc = disk->sync_directory(disk->self)) != 0)
+        rc = disk_error(why, "sync the directory of", NAME, rc);
     if (rc != 0) vote_file_close(f);
     return rc;
 }
 
 static int check_owner(struct vote_file *f, uint64_t node, struct text_builder *why)
 {
-    OWNED(disk_numbers) stamps = { 0 };
-    uint64_t here[2] = { 0 };
+    OWNED(disk_numbers) stamps = {0};
+    uint64_t here[2] = {0};
     int rc = f->disk->identify(f->disk->self, f->file, here);
     if (rc != 0) return disk_error(why, "stat", NAME, rc);
     if (f->vote.node != node) {
@@ -125,23 +126,28 @@ static int check_owner(struct vote_file *f, uint64_t node, struct text_builder *
     rc = disk_numbers_find(f->disk, STAMP, &stamps, why);
     if (rc != 0) return rc;
     if (memcmp(here, f->vote.file, sizeof here) != 0 || stamps.count > 1) {
-        text_append_cstr(why, "the file " NAME " is a copy and may lack recent votes (a data directory can only be moved within one file system). "
-                                               "Empty the directory to rejoin the cluster, or run 'perun coordinator recover' if the other members are lost");
+        text_append_cstr(
+            why, "the file " NAME
+                 " is a copy and may lack recent votes (a data directory can only be moved within one file system). "
+                 "Empty the directory to rejoin the cluster, or run 'perun coordinator recover' if the other members "
+                 "are lost");
         return ERR_CONFLICT;
     }
     f->stamp = stamps.count == 0 ? 0 : stamps.items[0];
     return renew_stamp(f, why);
 }
 
-int vote_file_open(struct vote_file *f, const struct disk *disk, uint64_t node, bool is_read_only, struct text_builder *why)
+int vote_file_open(struct vote_file *f, const struct disk *disk, uint64_t node, bool is_read_only,
+                   struct text_builder *why)
 {
-    *f = (struct vote_file){ .disk = disk };
+    *f = (struct vote_file){.disk = disk};
     f->file = disk->open(disk->self, NAME, false);
     if (f->file == -ENOENT) return ERR_NOT_FOUND;
     if (f->file < 0) return disk_error(why, "open", NAME, f->file);
     f->is_open = true;
     int rc = ERR_CORRUPT;
-    if (read_pages(f, VOTE_PAGE, VOTE_MAGIC, &f->vote, sizeof f->vote) && read_pages(f, MARK_PAGE, MARK_MAGIC, &f->mark, sizeof f->mark))
+    if (read_pages(f, VOTE_PAGE, VOTE_MAGIC, &f->vote, sizeof f->vote) &&
+        read_pages(f, MARK_PAGE, MARK_MAGIC, &f->mark, sizeof f->mark))
         rc = is_read_only ? 0 : check_owner(f, node, why);
     else
         text_append_cstr(why, "the file " NAME " is damaged, so this node's earlier votes are unknown");
@@ -152,5 +158,5 @@ int vote_file_open(struct vote_file *f, const struct disk *disk, uint64_t node, 
 void vote_file_close(struct vote_file *f)
 {
     if (f->is_open) f->disk->close(f->disk->self, f->file);
-    *f = (struct vote_file){ 0 };
+    *f = (struct vote_file){0};
 }

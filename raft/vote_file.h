@@ -48,7 +48,7 @@ struct mark_record {
 };
 
 struct vote_file { /* A zeroed struct is closed. */
-    const struct disk *disk;             /* borrowed */
+    const struct disk *disk; /* borrowed */
     int file;
     bool is_open;
     bool is_mark_synced;
@@ -62,9 +62,11 @@ struct vote_file { /* A zeroed struct is closed. */
  * - ERR_NOT_FOUND: the file does not exist. *why is unchanged.
  * - ERR_CORRUPT: both pages of a record are damaged.
  * - ERR_CONFLICT: the file belongs to another node or is a copy. */
-MUST_CHECK int vote_file_open(struct vote_file *file, const struct disk *disk, uint64_t node, bool is_read_only, struct text_builder *why);
+MUST_CHECK int vote_file_open(struct vote_file *file, const struct disk *disk, uint64_t node, bool is_read_only,
+                              struct text_builder *why);
 /* Creates a vote file with term 0 and no vote. Returns 0 or ERR_IO. */
-MUST_CHECK int vote_file_create(struct vote_file *file, const struct disk *disk, uint64_t node, struct text_builder *why);
+MUST_CHECK int vote_file_create(struct vote_file *file, const struct disk *disk, uint64_t node,
+                                struct text_builder *why);
 void vote_file_close(struct vote_file *file);
 /* Stores the term and vote durably. Returns 0 or ERR_IO. */
 MUST_CHECK int vote_file_set(struct vote_file *file, uint64_t term, uint64_t vote, struct text_builder *why);

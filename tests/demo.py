@@ -17,9 +17,9 @@ import threading
 import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
-from tests.harness.cluster import Cluster, binary                      # noqa: E402
-from tests.harness.load import Sink, Source                            # noqa: E402
-from tests.harness.process import WaitTimeout, wait_until              # noqa: E402
+from tests.harness.cluster import Cluster, binary  # noqa: E402
+from tests.harness.load import Sink, Source  # noqa: E402
+from tests.harness.process import WaitTimeout, wait_until  # noqa: E402
 
 PROGRAM = """\
 stream Readings = Reading.from(mq, topic: "plant/readings", time: ts)
@@ -36,7 +36,7 @@ stream Alarms = Readings where temp > 90 as hot
 INPUT_TOPIC, STATS_TOPIC, ALARMS_TOPIC = "plant/readings", "plant/stats", "plant/alarms"
 WINDOW_MS, SEQUENCE_MS, THRESHOLD = 1000, 2000, 90
 MACHINE_COUNT = 50
-STEP_S = 1.5                             # duration of the traffic between two faults
+STEP_S = 1.5  # duration of the traffic between two faults
 TIMEOUT_S = 60
 EXAMPLES_MAX = 3
 ERROR_KINDS = ["missing", "duplicated", "wrong", "out of order"]
@@ -48,6 +48,7 @@ RESULT_TYPES = {STATS_TOPIC: Stats, ALARMS_TOPIC: Alarm}
 
 
 # ---- The oracle ----
+
 
 def by_machine(records):
     groups = collections.defaultdict(list)
@@ -61,8 +62,11 @@ def expected_stats(readings):
     windows = collections.defaultdict(list)
     for reading in readings:
         windows[reading.ts // WINDOW_MS, reading.machine].append(reading)
-    return [Stats(machine, len(window), sum(r.energy for r in window), max(r.temp for r in window))
-            for (second, machine), window in windows.items() if second < readings[-1].ts // WINDOW_MS]
+    return [
+        Stats(machine, len(window), sum(r.energy for r in window), max(r.temp for r in window))
+        for (second, machine), window in windows.items()
+        if second < readings[-1].ts // WINDOW_MS
+    ]
 
 
 def expected_alarms(readings):
@@ -71,7 +75,7 @@ def expected_alarms(readings):
     for machine, history in by_machine(readings).items():
         for index, hot in enumerate(history):
             if hot.temp > THRESHOLD:
-                shaking = next((r for r in history[index + 1:] if r.vibration > THRESHOLD), None)
+                shaking = next((r for r in history[index + 1 :] if r.vibration > THRESHOLD), None)
                 if shaking and shaking.ts - hot.ts <= SEQUENCE_MS:
                     alarms.append(Alarm(machine, hot.id, shaking.id))
     return alarms
@@ -84,7 +88,8 @@ def compare(expected, received):
     # Check the order of the correct results only, so that one missing result is reported once.
     wanted_order, actual_order = (
         sorted((r for r in results if wanted[r] == actual[r]), key=lambda result: result.machine)
-        for results in (expected, received))
+        for results in (expected, received)
+    )
     return {
         "expected": expected,
         "received": received,
@@ -96,6 +101,7 @@ def compare(expected, received):
 
 
 # ---- MQTT clients ----
+
 
 class Publisher(Source):
     """Publishes pseudo-random readings and records them for the oracle."""
@@ -109,9 +115,14 @@ class Publisher(Source):
 
     def publish_one(self, offset_ms=0):
         draw = self._random.randint
-        reading = Reading(id=self.sent, ts=self._start_ms + self.sent * 1000 // self.rate + offset_ms,
-                          machine=f"m{draw(1, MACHINE_COUNT)}", energy=draw(1, 1000), temp=draw(20, 100),
-                          vibration=draw(0, 100))
+        reading = Reading(
+            id=self.sent,
+            ts=self._start_ms + self.sent * 1000 // self.rate + offset_ms,
+            machine=f"m{draw(1, MACHINE_COUNT)}",
+            energy=draw(1, 1000),
+            temp=draw(20, 100),
+            vibration=draw(0, 100),
+        )
         self.readings.append(reading)
         self.sent += 1
         self.client.publish(INPUT_TOPIC, json.dumps(reading._asdict()), qos=1)
@@ -141,12 +152,13 @@ class Subscriber(Sink):
             while (count := self.count) < expected_count:
                 wait_until(lambda: self.count > count)
         except WaitTimeout:
-            pass                         # The report lists the missing results.
+            pass  # The report lists the missing results.
         self.wait_quiet(1.0)
         self.close()
 
 
 # ---- The scenario ----
+
 
 def placement(cluster):
     return cluster.api().get("pipeline-groups/plant?consistency=strong").json["placements"][0]
@@ -154,11 +166,13 @@ def placement(cluster):
 
 def wait_replicated(cluster):
     """Waits until the pipeline runs and its standby is in sync. Returns the ids of the primary and the standby."""
+
     def workers():
         current = placement(cluster)
         standby = current["standby"] or {}
         is_ready = current["status"] == "Running" and standby.get("in_sync")
         return is_ready and (current["worker_id"], standby["worker_id"])
+
     return wait_until(workers, TIMEOUT_S, "the pipeline to run with a standby")
 
 
@@ -238,19 +252,26 @@ class Demo:
         self.publisher.finish()
         stats, alarms = expected_stats(self.publisher.readings), expected_alarms(self.publisher.readings)
         self.subscriber.finish(len(stats) + len(alarms))
-        return {"keyed window": compare(stats, self.subscriber.results[STATS_TOPIC]),
-                "sequence": compare(alarms, self.subscriber.results[ALARMS_TOPIC])}
+        return {
+            "keyed window": compare(stats, self.subscriber.results[STATS_TOPIC]),
+            "sequence": compare(alarms, self.subscriber.results[ALARMS_TOPIC]),
+        }
 
 
 # ---- Command line ----
+
 
 def print_report(comparisons, reading_count):
     """Returns True if the results are exact."""
     print("\n" + " " * 14 + "".join(f"{rule:>14}" for rule in comparisons))
     for row in ["expected", "received", *ERROR_KINDS]:
         print(f"  {row:<12}" + "".join(f"{len(comparison[row]):>14}" for comparison in comparisons.values()))
-    errors = [f"FAILED: {rule}: {kind}: {result}" for rule, comparison in comparisons.items()
-              for kind in ERROR_KINDS for result in comparison[kind][:EXAMPLES_MAX]]
+    errors = [
+        f"FAILED: {rule}: {kind}: {result}"
+        for rule, comparison in comparisons.items()
+        for kind in ERROR_KINDS
+        for result in comparison[kind][:EXAMPLES_MAX]
+    ]
     print("\n" + ("\n".join(errors) or f"OK: all results of {reading_count} readings are correct and arrived once"))
     return not errors
 
@@ -262,7 +283,8 @@ def stay(cluster, rate):
         signal.signal(number, lambda *_: interrupted.set())
     primary = cluster.worker(wait_replicated(cluster)[0])
     publisher = Publisher(cluster.broker.port, rate).start(rate)
-    print(f"""
+    print(
+        f"""
 The cluster runs until you press Ctrl-C. Try these commands in another terminal:
   export PERUN_SERVER={",".join(cluster.peer_urls)}
   mosquitto_sub -p {cluster.broker.port} -t {ALARMS_TOPIC}
@@ -271,7 +293,9 @@ The cluster runs until you press Ctrl-C. Try these commands in another terminal:
   {binary()} events --follow
   kill -9 {primary.process.pid}    # worker {primary.id}
 Dashboard: {cluster.peer_urls[0]}/ui
-Logs and data: {cluster.folder}""", flush=True)
+Logs and data: {cluster.folder}""",
+        flush=True,
+    )
     interrupted.wait()
     publisher.close()
 
@@ -284,8 +308,11 @@ def main():
     options = parser.parse_args()
     if options.rate < MACHINE_COUNT:
         parser.error(f"--rate must be at least {MACHINE_COUNT}, one reading per machine and second")
-    print(f"Starting mosquitto, 3 coordinators and 3 workers. {MACHINE_COUNT} machines publish a total of "
-          f"{options.rate} readings/s to these rules:\n\n{textwrap.indent(PROGRAM, '  ')}", flush=True)
+    print(
+        f"Starting mosquitto, 3 coordinators and 3 workers. {MACHINE_COUNT} machines publish a total of "
+        f"{options.rate} readings/s to these rules:\n\n{textwrap.indent(PROGRAM, '  ')}",
+        flush=True,
+    )
     cluster = Cluster(coordinators=3, workers=3)
     for worker in cluster.workers:
         worker.flags += ["--state-dir", cluster.folder / f"{worker.id}-state"]

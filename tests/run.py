@@ -46,8 +46,15 @@ COMMAND_TIMEOUT_S = 1200
 BUILDS = ["release", "debug", "asan", "tsan", "coverage"]
 # Jobs start in this order, so that the longest ones do not delay the end of their stage.
 SUITES = ["e2e", "drills", "process", "api", "hostile", "sim", "unit", "lang", "lint", "tidy", "models", "fuzz", "demo"]
-ALL_SUITES = [*(suite for suite in SUITES if suite not in ("fuzz", "hostile")),
-              "asan:hostile", "asan:unit", "asan:fuzz", "asan:sim", "asan:lang", "tsan:unit"]
+ALL_SUITES = [
+    *(suite for suite in SUITES if suite not in ("fuzz", "hostile")),
+    "asan:hostile",
+    "asan:unit",
+    "asan:fuzz",
+    "asan:sim",
+    "asan:lang",
+    "tsan:unit",
+]
 CORE_SUITES = ["tidy", "unit", "lang", "demo"]
 CORE_FILES = {
     "api": ["auth", "connectors", "forwarding", "groups", "openapi", "roles", "workers"],
@@ -70,8 +77,10 @@ TEST_ENVIRONMENT = {
 
 PROGRESS_LINE = re.compile(r"(PASS|FAIL|SKIP|ERROR) +(phase|e2e|D-)|built |making ")
 SKIP_LINE = re.compile(r"^SKIP(?:PED)? +(.+)", re.MULTILINE)
-FAILURE_LINE = re.compile(r"(FAIL|FAILED|ERROR|SUMMARY)\b|[\w./-]+\.(c|h|py|def|md|txt|vpl)(:\d+)?: |"
-                          r".*(broken invariant|runtime error:|(ERROR|WARNING): \w+Sanitizer)")
+FAILURE_LINE = re.compile(
+    r"(FAIL|FAILED|ERROR|SUMMARY)\b|[\w./-]+\.(c|h|py|def|md|txt|vpl)(:\d+)?: |"
+    r".*(broken invariant|runtime error:|(ERROR|WARNING): \w+Sanitizer)"
+)
 FAILURE_LINES_MAX = 20
 FAILURE_LINE_LENGTH_MAX = 500
 FALLBACK_LINES = 8
@@ -80,27 +89,47 @@ OUTPUT_LINES_MAX = 120
 
 # ---- Selecting jobs ----
 
+
 @dataclasses.dataclass
 class Job:
     """The unit of scheduling: commands that run one after another."""
+
     suite: str = dataclasses.field(compare=False)
     build: str
-    commands: dict                       # title -> argv
-    targets: list                        # CMake targets that the commands require
+    commands: dict  # title -> argv
+    targets: list  # CMake targets that the commands require
     is_cpu_bound: bool = False
 
 
 def pytest_command(path):
     fail_fast = ["-x"] if os.environ.get("PERUN_FAIL_FAST") else []
-    return [PYTHON, "-m", "pytest", "-q", "-rfEs", "--tb=short", "-p", "no:cacheprovider", "--durations=5",
-            "--durations-min=5", *fail_fast, path]
+    return [
+        PYTHON,
+        "-m",
+        "pytest",
+        "-q",
+        "-rfEs",
+        "--tb=short",
+        "-p",
+        "no:cacheprovider",
+        "--durations=5",
+        "--durations-min=5",
+        *fail_fast,
+        path,
+    ]
 
 
 def pytest_jobs(suite, build, paths):
     """Returns one job per file. The largest file comes first, because it usually takes longest."""
-    return [Job(suite, build, {f"{path.parent.name} {path.stem.removesuffix('_test')}": pytest_command(path)},
-                ["perun", "net_echo_server", "bench_load"])
-            for path in sorted(paths, key=lambda path: (-path.stat().st_size, path))]
+    return [
+        Job(
+            suite,
+            build,
+            {f"{path.parent.name} {path.stem.removesuffix('_test')}": pytest_command(path)},
+            ["perun", "net_echo_server", "bench_load"],
+        )
+        for path in sorted(paths, key=lambda path: (-path.stat().st_size, path))
+    ]
 
 
 def cmake_names(function):
@@ -114,8 +143,13 @@ def container_commands():
         "e2e-raft": [TESTS / "e2e-raft/run.sh", "--short", "--no-build"],
         "e2e-scaling": [TESTS / "e2e-scaling/run.sh", "--short", "--no-build"],
         "e2e-compose": [TESTS / "e2e-compose/run.sh", "--no-build"],
-        "e2e-compose, other Compose version": ["env", "PERUN_COMPOSE=other", TESTS / "e2e-compose/run.sh", "--short",
-                                               "--no-build"],
+        "e2e-compose, other Compose version": [
+            "env",
+            "PERUN_COMPOSE=other",
+            TESTS / "e2e-compose/run.sh",
+            "--short",
+            "--no-build",
+        ],
         "Debian package": pytest_command(TESTS / "package"),
         "chaos on containers": [TESTS / "drills/run", "--runner", "compose", "--no-build", "chaos", "--duration", "20"],
     }
@@ -144,8 +178,10 @@ def suite_jobs(suite, build):
         case "sim":
             return executable_jobs(["sim"])
         case "lang":
-            return [cpu_job(title, [PYTHON, TESTS / "lang" / script, folder / "perun"], "perun")
-                    for title, script in (("lang", "run.py"), ("random programs", "random_programs.py"))]
+            return [
+                cpu_job(title, [PYTHON, TESTS / "lang" / script, folder / "perun"], "perun")
+                for title, script in (("lang", "run.py"), ("random programs", "random_programs.py"))
+            ]
         case "api":
             return pytest_jobs(suite, build, TESTS.glob("api/*_test.py"))
         case "hostile":
@@ -157,8 +193,10 @@ def suite_jobs(suite, build):
         case "demo":
             return [Job(suite, build, {suite: [PYTHON, TESTS / "demo.py"]}, ["perun"])]
         case "e2e":
-            return [cpu_job("container images", [TESTS / "harness/images.sh"], "perun", "bench_load"),
-                    Job(suite, build, container_commands(), ["perun", "bench_load"])]
+            return [
+                cpu_job("container images", [TESTS / "harness/images.sh"], "perun", "bench_load"),
+                Job(suite, build, container_commands(), ["perun", "bench_load"]),
+            ]
     raise SystemExit(f'unknown suite "{suite}": use one of core, all, rest, {", ".join(SUITES)}')
 
 
@@ -191,6 +229,7 @@ def select_jobs(arguments, default_build):
 
 # ---- Running jobs ----
 
+
 def execute(title, argv, environment):
     """Runs a command and prints its progress lines. Returns its output, its exit status and its formatted times."""
     lines, start = [], time.monotonic()
@@ -199,8 +238,16 @@ def execute(title, argv, environment):
         lines.append(f"ERROR: timed out after {COMMAND_TIMEOUT_S} s\n")
         os.kill(child.pid, signal.SIGTERM)
 
-    with subprocess.Popen(argv, cwd=ROOT, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
-                          stderr=subprocess.STDOUT, text=True, errors="replace") as child:
+    with subprocess.Popen(
+        argv,
+        cwd=ROOT,
+        env=environment,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        errors="replace",
+    ) as child:
         timer = threading.Timer(COMMAND_TIMEOUT_S, on_timeout)
         timer.daemon = True
         timer.start()
@@ -248,8 +295,8 @@ class Runner:
 
     def __init__(self):
         self.passed = self.failed = self.skipped = 0
-        self.failures = []               # (title, reason)
-        self.skips = []                  # (title, reason)
+        self.failures = []  # (title, reason)
+        self.skips = []  # (title, reason)
         self._lock = threading.Lock()
 
     def build(self, build, targets):
@@ -315,6 +362,7 @@ class Runner:
 
 # ---- Command line ----
 
+
 def omitted_suites(jobs, build):
     """Returns the names of the suites in `all` that the jobs do not cover completely."""
     names = []
@@ -334,8 +382,13 @@ def install_packages(jobs):
 def parse_options():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--build", default="release", choices=BUILDS, help="the default build (%(default)s)")
-    parser.add_argument("--jobs", type=int, default=CPU_COUNT + 1, metavar="N",
-                        help="number of cluster tests that run in parallel (number of CPUs + 1)")
+    parser.add_argument(
+        "--jobs",
+        type=int,
+        default=CPU_COUNT + 1,
+        metavar="N",
+        help="number of cluster tests that run in parallel (number of CPUs + 1)",
+    )
     parser.add_argument("--install", action="store_true", help="install missing Debian packages, as ./test.sh does")
     parser.add_argument("names", nargs="*", default=["core"], metavar="SET|SUITE")
     options = parser.parse_args()
@@ -353,12 +406,15 @@ def main():
     runner = Runner()
     runner.run_stages(jobs, options.jobs)
     if "core" in options.names:
-        runner.skips += [(name, "not in the core set; run ./test.sh all")
-                         for name in omitted_suites(jobs, options.build)]
+        runner.skips += [
+            (name, "not in the core set; run ./test.sh all") for name in omitted_suites(jobs, options.build)
+        ]
     used = os.times()
     cpu_s = used.user + used.system + used.children_user + used.children_system
-    print(f"total: {(time.monotonic() - start) / 60:.1f} min, CPU {cpu_s / 60:.1f} min "
-          "(including builds, excluding containers and browsers)")
+    print(
+        f"total: {(time.monotonic() - start) / 60:.1f} min, CPU {cpu_s / 60:.1f} min "
+        "(including builds, excluding containers and browsers)"
+    )
     runner.print_reasons()
     print(f"{runner.passed} passed, {runner.failed} failed" + (f", {runner.skipped} skipped" if runner.skipped else ""))
     return 1 if runner.failed or not runner.passed else 0

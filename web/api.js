@@ -3,24 +3,43 @@
 const PREFIX = '/api/v1/cluster';
 const baseUrls = [location.origin];
 export const currentCoordinator = () => baseUrls[0];
-export const addCoordinators = urls => { for (const u of urls) if (!baseUrls.includes(u)) baseUrls.push(u); };
+export const addCoordinators = urls => {
+  for (const u of urls) if (!baseUrls.includes(u)) baseUrls.push(u);
+};
 export const nextCoordinator = () => baseUrls.push(baseUrls.shift());
 // The API key is stored in sessionStorage instead of a cookie, so other pages cannot use it. Header values are byte
 // strings, so the key is encoded as UTF-8 to match the CLI.
 const apiKey = () => String.fromCharCode(...new TextEncoder().encode(sessionStorage.getItem('perun key') || ''));
 
-export class ApiError extends Error { constructor(status, body) { super(body.error || `HTTP ${status}`); this.status = status; this.body = body; } }
+export class ApiError extends Error {
+  constructor(status, body) {
+    super(body.error || `HTTP ${status}`);
+    this.status = status;
+    this.body = body;
+  }
+}
 
 async function request(path, options = {}) {
   let lastError;
   // Try at least twice, because a single coordinator may just have restarted.
   for (let i = 0, n = Math.max(baseUrls.length, 2); i < n; i++) {
     try {
-      const headers = { ...(options.body && { 'content-type': 'application/json' }), ...(apiKey() && { 'x-api-key': apiKey() }), ...options.headers };
-      const response = await fetch(baseUrls[0] + path, { ...options, headers, signal: options.signal || AbortSignal.timeout(options.wait || 2500) });
+      const headers = {
+        ...(options.body && { 'content-type': 'application/json' }),
+        ...(apiKey() && { 'x-api-key': apiKey() }),
+        ...options.headers,
+      };
+      const response = await fetch(baseUrls[0] + path, {
+        ...options,
+        headers,
+        signal: options.signal || AbortSignal.timeout(options.wait || 2500),
+      });
       if (response.status !== 421 && response.status !== 503) return response;
       lastError = new ApiError(response.status, await response.json());
-    } catch (e) { if (options.signal?.aborted) throw e; lastError = new Error('No response from the coordinators'); }
+    } catch (e) {
+      if (options.signal?.aborted) throw e;
+      lastError = new Error('No response from the coordinators');
+    }
     nextCoordinator();
   }
   throw lastError;
@@ -36,7 +55,12 @@ export async function get(path) {
 // Sends a request with an idempotency key, so it takes effect only once even if it is retried on another coordinator.
 export async function send(method, path, body, headers) {
   const idempotency = { 'idempotency-key': `ui-${Date.now()}-${Math.random().toString(36).slice(2)}` };
-  const response = await request(PREFIX + path, { method, body: body && JSON.stringify(body), headers: { ...idempotency, ...headers }, wait: 12000 });
+  const response = await request(PREFIX + path, {
+    method,
+    body: body && JSON.stringify(body),
+    headers: { ...idempotency, ...headers },
+    wait: 12000,
+  });
   const result = await response.json();
   if (!response.ok) throw new ApiError(response.status, result);
   return result;
@@ -45,27 +69,40 @@ export async function send(method, path, body, headers) {
 // Reads server-sent events and yields [name, data, hasId]. It uses fetch because EventSource cannot send the x-api-key
 // header. After `silenceMs` without data, the stream is aborted and later requests go to the next coordinator.
 export async function* stream(path, signal, idleTimeoutMs) {
-  const controller = new AbortController(), end = () => controller.abort();
+  const controller = new AbortController(),
+    end = () => controller.abort();
   let timer = 0;
-  const resetIdleTimer = () => { clearTimeout(timer); if (idleTimeoutMs) timer = setTimeout(() => { nextCoordinator(); end(); }, idleTimeoutMs); };
+  const resetIdleTimer = () => {
+    clearTimeout(timer);
+    if (idleTimeoutMs)
+      timer = setTimeout(() => {
+        nextCoordinator();
+        end();
+      }, idleTimeoutMs);
+  };
   signal.addEventListener('abort', end);
   try {
     resetIdleTimer();
     const response = await request(PREFIX + path, { signal: controller.signal });
     if (!response.ok) throw new ApiError(response.status, await response.json());
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-    for (let rest = ''; ;) {
+    for (let rest = ''; ; ) {
       const { done, value } = await reader.read();
       if (done) return;
       resetIdleTimer();
       const parts = (rest + value).split('\n\n');
       rest = parts.pop();
       for (const part of parts) {
-        const lines = part.split('\n'), field = name => lines.find(line => line.startsWith(`${name}: `))?.slice(name.length + 2);
+        const lines = part.split('\n'),
+          field = name => lines.find(line => line.startsWith(`${name}: `))?.slice(name.length + 2);
         if (field('data')) yield [field('event'), JSON.parse(field('data')), Boolean(field('id'))];
       }
     }
-  } finally { clearTimeout(timer); signal.removeEventListener('abort', end); end(); }
+  } finally {
+    clearTimeout(timer);
+    signal.removeEventListener('abort', end);
+    end();
+  }
 }
 
 const IDLE_TIMEOUT_MS = 4000; // A healthy stream delivers counters every second.
@@ -83,18 +120,31 @@ export async function followEvents(cursor, path, on, signal) {
   while (!signal.aborted) {
     let duplicatesToSkip = cursor.received;
     try {
-      for await (const [name, data, hasId] of stream(`/events/stream?${query}&since=${cursor.since}`, signal, IDLE_TIMEOUT_MS)) {
+      for await (const [name, data, hasId] of stream(
+        `/events/stream?${query}&since=${cursor.since}`,
+        signal,
+        IDLE_TIMEOUT_MS,
+      )) {
         if (signal.aborted) return;
         if (!data.index) {
           on[name]?.(data);
           // This coordinator has no leader, so try another.
-          if (data.stale_since && baseUrls.length > 1) { nextCoordinator(); break; }
+          if (data.stale_since && baseUrls.length > 1) {
+            nextCoordinator();
+            break;
+          }
           continue;
         }
-        if (duplicatesToSkip > 0) duplicatesToSkip--; else { on.event(data); cursor.received++; }
+        if (duplicatesToSkip > 0) duplicatesToSkip--;
+        else {
+          on.event(data);
+          cursor.received++;
+        }
         if (hasId) Object.assign(cursor, { since: data.index, received: 0 });
       }
-    } catch (e) { if (e instanceof ApiError) nextCoordinator(); }
+    } catch (e) {
+      if (e instanceof ApiError) nextCoordinator();
+    }
     if (signal.aborted) return;
     await on.disconnected();
     await new Promise(r => setTimeout(r, 500));

@@ -6,36 +6,57 @@ import { faultTolerance, memberStatus, versions } from './overview.js';
 const REJOIN_HINT = 'This node rejoins automatically when its process is running again.';
 
 function summary(s) {
-  const leader = s.members.find(m => m.is_leader), voters = s.members.filter(m => m.role === 'voter').length;
+  const leader = s.members.find(m => m.is_leader),
+    voters = s.members.filter(m => m.role === 'voter').length;
   return html`<section class="verdict ${leader ? '' : 'warn'}"><h1>${icon(leader ? 'run' : 'wait')}${leader ? `Coordinator ${leader.node_id} is the leader. ${faultTolerance(s)}` : 'The cluster has no leader'}</h1>
     <p>Configuration changes require ${s.quorum} of ${plural(voters, 'coordinator')}. Running pipelines do not depend on the coordinators. ${versions(s) || `All nodes run version ${s.members[0]?.version}.`}</p></section>`;
 }
 
 function coordinator(m) {
-  const [mark, label, lag] = memberStatus(m, state.term), isUnreachable = m.status === 'UNREACHABLE';
+  const [mark, label, lag] = memberStatus(m, state.term),
+    isUnreachable = m.status === 'UNREACHABLE';
   const hint = html`${REJOIN_HINT} To remove it permanently, run <code>perun members remove ${m.node_id}</code>`;
   return html`<tr class="row" data-key="m${m.node_id}"><td>${icon(mark)}</td><td><b>${m.node_id}</b> <small>${m.address}</small></td>
     <td>${label}${m.role === 'spare' ? ' (spare)' : ''}</td><td>${lag}</td><td>${m.version || 'unknown'}</td><td class="why">${isUnreachable ? hint : ''}</td></tr>`;
 }
 
-const WORKER = { ready: ['run', 'ready'], unhealthy: ['fail', 'lost'], dead: ['fail', 'dead'], draining: ['drain', 'draining'], registering: ['wait', 'joining'] };
+const WORKER = {
+  ready: ['run', 'ready'],
+  unhealthy: ['fail', 'lost'],
+  dead: ['fail', 'dead'],
+  draining: ['drain', 'draining'],
+  registering: ['wait', 'joining'],
+};
 
 function worker(w) {
-  const [mark, label] = WORKER[w.status] || ['wait', w.status], isDown = /unhealthy|dead/.test(w.status);
+  const [mark, label] = WORKER[w.status] || ['wait', w.status],
+    isDown = /unhealthy|dead/.test(w.status);
   return html`<tr class="row" data-key="w${w.id}"><td>${icon(mark)}</td><td><a href="#/pipelines/${encodeURIComponent(`worker:${w.id}`)}"><b>${w.id}</b></a>
     <small>${w.address}</small></td><td>${label}${isDown ? ` (${ago(w.status_since)})` : ''}</td><td>${count(w.pipelines_running)} of ${count(w.max_pipelines)} pipelines</td>
-    <td>${w.version || 'unknown'}</td><td class="why">${isDown ? REJOIN_HINT : w.flapping ? 'This worker keeps disconnecting and receives no new pipelines until it is stable.'
-      : w.coordinator ? `Connected to coordinator ${w.coordinator}` : ''}</td></tr>`;
+    <td>${w.version || 'unknown'}</td><td class="why">${
+      isDown
+        ? REJOIN_HINT
+        : w.flapping
+          ? 'This worker keeps disconnecting and receives no new pipelines until it is stable.'
+          : w.coordinator
+            ? `Connected to coordinator ${w.coordinator}`
+            : ''
+    }</td></tr>`;
 }
 
 const WORKERS_MAX = 200; // Maximum number of workers listed. Workers that are not ready come first.
-const order = (a, b) => (a.status === 'ready') - (b.status === 'ready') || a.id.localeCompare(b.id, 'en', { numeric: true });
+const order = (a, b) =>
+  (a.status === 'ready') - (b.status === 'ready') || a.id.localeCompare(b.id, 'en', { numeric: true });
 
 export function mount(root) {
-  const update = () => render(root, html`${summary(state)}
+  const update = () =>
+    render(
+      root,
+      html`${summary(state)}
     <h2>Coordinators</h2>${table('parts', ['ID', 'Status', 'Raft log', 'Version', ''], state.members.map(coordinator))}
     ${state.workers.length ? html`<h2>Workers</h2>${table('parts', ['Name', 'Status', 'Load', 'Version', ''], state.workers.toSorted(order).slice(0, WORKERS_MAX).map(worker))}` : ''}
-    ${state.workers.length > WORKERS_MAX ? html`<p class="why">${count(state.workers.length - WORKERS_MAX)} more workers are not shown. Press <kbd>/</kbd> to search for a worker.</p>` : ''}`);
+    ${state.workers.length > WORKERS_MAX ? html`<p class="why">${count(state.workers.length - WORKERS_MAX)} more workers are not shown. Press <kbd>/</kbd> to search for a worker.</p>` : ''}`,
+    );
   update();
   return watch(update);
 }

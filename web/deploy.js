@@ -13,8 +13,13 @@ stream Hot = SensorReading.from(${broker}, topic: "sensors/+/reading")
     .where(temperature > 50.0)
     .to(${broker}, topic: "alerts/hot")
 `;
-const broker = () => get('/connectors?limit=1000').then(a => a.connectors.find(c => c.connector_type === 'mqtt')?.name || 'plant', () => 'plant');
-const CHECK_AFTER_MS = 180, RETRY_MS = 1000;
+const broker = () =>
+  get('/connectors?limit=1000').then(
+    a => a.connectors.find(c => c.connector_type === 'mqtt')?.name || 'plant',
+    () => 'plant',
+  );
+const CHECK_AFTER_MS = 180,
+  RETRY_MS = 1000;
 // In groups with more pipelines than this, the dry run covers only the edited pipeline. Otherwise every edit would
 // recompile the whole group.
 const PLANNED_MAX = 50;
@@ -22,64 +27,127 @@ const PLANNED_MAX = 50;
 export const title = ([group, name]) => (group ? `Edit ${group}/${name}` : 'Deploy');
 
 // ---- Panels next to the editor ----
-const step = (mark, name, end, rest) => html`<section id="${name.toLowerCase()}"><h2>${icon(mark)}${name}<span class="end">${end}</span></h2>${rest}</section>`;
+const step = (mark, name, end, rest) =>
+  html`<section id="${name.toLowerCase()}"><h2>${icon(mark)}${name}<span class="end">${end}</span></h2>${rest}</section>`;
 const stripBackticks = text => text.replaceAll('`', '');
 
 function problem(d) {
-  const fix = d.fix?.text, hint = d.hint ? html`. <em>${fix ? `Use ${fix}` : stripBackticks(d.hint)}</em>` : '';
+  const fix = d.fix?.text,
+    hint = d.hint ? html`. <em>${fix ? `Use ${fix}` : stripBackticks(d.hint)}</em>` : '';
   return html`<button type="button" data-line="${d.line}" data-column="${d.column}" data-end="${d.end_column || d.column}" data-fix="${fix || ''}">
     ${icon(d.severity === 'error' ? 'fail' : 'wait')}<span>Line ${d.line}: ${stripBackticks(d.message)}${hint}</span></button>`;
 }
 
 function checkStep(checked) {
-  const all = checked?.diagnostics || [], errors = all.filter(d => d.severity === 'error');
-  const end = !checked ? 'checking' : !checked.valid ? plural(errors.length, 'error') : all.length ? plural(all.length, 'warning') : 'no problems';
-  return step(!checked ? 'skip' : checked.valid ? 'run' : 'fail', 'Check', end, html`<div class="problems">${all.map(problem)}</div>`);
+  const all = checked?.diagnostics || [],
+    errors = all.filter(d => d.severity === 'error');
+  const end = !checked
+    ? 'checking'
+    : !checked.valid
+      ? plural(errors.length, 'error')
+      : all.length
+        ? plural(all.length, 'warning')
+        : 'no problems';
+  return step(
+    !checked ? 'skip' : checked.valid ? 'run' : 'fail',
+    'Check',
+    end,
+    html`<div class="problems">${all.map(problem)}</div>`,
+  );
 }
 
 // `warnings` are diagnostics that depend on the deployed version, such as a window whose state will be reset.
 function changeStep(plan, edited, currentWorkers, warnings) {
   const planned = plan?.pipelines.find(c => c.name === edited?.name);
-  const lines = sign => edited.lines.filter(l => l[0] === sign).length, isNew = edited?.what === 'added';
-  const end = !edited ? 'no changes' : isNew ? 'new pipeline' : `${plural(lines('+'), 'line')} added, ${lines('-')} removed`;
-  return step(edited ? 'run' : 'skip', 'Change', end, edited ? html`<p class="why">${planned ? html`${describeEffect(planned, plan, currentWorkers)}. ${describeUnaffected(plan)}` : describeChange(edited)}</p>${isNew ? '' : details(edited)}
-    <div class="problems">${warnings.map(problem)}</div>` : '');
+  const lines = sign => edited.lines.filter(l => l[0] === sign).length,
+    isNew = edited?.what === 'added';
+  const end = !edited
+    ? 'no changes'
+    : isNew
+      ? 'new pipeline'
+      : `${plural(lines('+'), 'line')} added, ${lines('-')} removed`;
+  return step(
+    edited ? 'run' : 'skip',
+    'Change',
+    end,
+    edited
+      ? html`<p class="why">${planned ? html`${describeEffect(planned, plan, currentWorkers)}. ${describeUnaffected(plan)}` : describeChange(edited)}</p>${isNew ? '' : details(edited)}
+    <div class="problems">${warnings.map(problem)}</div>`
+      : '',
+  );
 }
 
 function testStep({ list, problem: why, isCapturing }, isRunning) {
-  return step(list.length ? 'run' : 'skip', 'Test', why ? '' : summarize(list), html`<textarea id="events" rows="3" spellcheck="false" aria-label="Test events, one per line: topic, space, payload"
+  return step(
+    list.length ? 'run' : 'skip',
+    'Test',
+    why ? '' : summarize(list),
+    html`<textarea id="events" rows="3" spellcheck="false" aria-label="Test events, one per line: topic, space, payload"
       placeholder="${'sensors/7/reading {"event_type":"SensorReading","temperature":71.5}'}"></textarea>
     ${isRunning ? html`<button type="button" class="chip" id="take" ${isCapturing ? html`disabled` : ''}>${isCapturing ? 'Waiting for inputs …' : 'Capture live inputs'}</button>` : ''}
-    ${why ? html`<p class="bad" role="alert">${icon('fail')} ${why}</p>` : ''}${list.length ? rows(list) : ''}`);
+    ${why ? html`<p class="bad" role="alert">${icon('fail')} ${why}</p>` : ''}${list.length ? rows(list) : ''}`,
+  );
 }
 
 function placementStep(plan, isValid, isNew, currentWorkers, chosen) {
-  const end = !plan ? isValid ? '' : 'requires a valid program' : !chosen?.worker_id ? 'no eligible worker' : isNew || !currentWorkers.split(', ').includes(chosen.worker_id) ? `will run on ${chosen.worker_id}` : `stays on ${currentWorkers}`;
+  const end = !plan
+    ? isValid
+      ? ''
+      : 'requires a valid program'
+    : !chosen?.worker_id
+      ? 'no eligible worker'
+      : isNew || !currentWorkers.split(', ').includes(chosen.worker_id)
+        ? `will run on ${chosen.worker_id}`
+        : `stays on ${currentWorkers}`;
   const candidate = c => html`<li class="${c.worker_id === chosen.worker_id ? 'chosen' : ''}">
     ${icon(c.worker_id === chosen.worker_id ? 'out' : c.eligible ? 'skip' : 'no')}<span>${c.worker_id}</span><span class="why">${c.reason}</span></li>`;
-  return step(plan ? chosen?.worker_id ? 'run' : 'fail' : 'skip', 'Placement', end, chosen && isNew ? html`<ul class="candidates">${chosen.candidates.map(candidate)}</ul>` : '');
+  return step(
+    plan ? (chosen?.worker_id ? 'run' : 'fail') : 'skip',
+    'Placement',
+    end,
+    chosen && isNew ? html`<ul class="candidates">${chosen.candidates.map(candidate)}</ul>` : '',
+  );
 }
 
 export function mount(root, [group = '', name = '']) {
-  let running = null, spec = null, version = 0, loadError = '', checked = null, plan = null, result = null, busy = false, checks = 0, loads = 0, timer = 0;
+  let running = null,
+    spec = null,
+    version = 0,
+    loadError = '',
+    checked = null,
+    plan = null,
+    result = null,
+    busy = false,
+    checks = 0,
+    loads = 0,
+    timer = 0;
   const trial = { list: [], problem: '', isCapturing: false };
   const draft = `draft ${group}/${name}`;
-  const names = group ? html`<h2>Program</h2><input id="group" type="hidden" value="${group}"><input id="name" type="hidden" value="${name}">`
+  const names = group
+    ? html`<h2>Program</h2><input id="group" type="hidden" value="${group}"><input id="name" type="hidden" value="${name}">`
     : html`<div class="fields"><label>Group<input id="group" value="alerts"></label><label>Pipeline<input id="name" value="hot"></label></div>`;
-  render(root, html`<p class="crumb"><a href="#/pipelines">Pipelines</a> / ${group ? html`<a href="#/g/${encodeURIComponent(group)}">${group}</a>` : 'new'}</p>
+  render(
+    root,
+    html`<p class="crumb"><a href="#/pipelines">Pipelines</a> / ${group ? html`<a href="#/g/${encodeURIComponent(group)}">${group}</a>` : 'new'}</p>
     <div class="titled"><h1>${group ? `Edit ${name}` : 'New pipeline'}</h1><span class="end" id="go"></span></div>
     <div class="two"><section class="panel"><header>${names}</header>
       <div class="editor"><pre aria-hidden="true" id="paint"></pre>
         <textarea id="source" spellcheck="false" autocomplete="off" autocapitalize="off" aria-label="Program" aria-describedby="check"></textarea></div>
       <div class="chips offers" id="offers" role="group" aria-label="Completions. Press Tab to accept the first one."></div></section>
-      <div class="steps" id="steps"></div></div>`);
-  const source = $('#source'), value = id => $(id).value.trim(), path = () => `/pipeline-groups/${encodeURIComponent(value('#group'))}`;
+      <div class="steps" id="steps"></div></div>`,
+  );
+  const source = $('#source'),
+    value = id => $(id).value.trim(),
+    path = () => `/pipeline-groups/${encodeURIComponent(value('#group'))}`;
   const isMounted = () => root.contains(source); // A response may arrive after the user has left this screen.
 
   // ---- Rendering ----
   const line = (text, i, d) => {
     if (!d) return html`<span class="ln" data-n="${i + 1}">${highlight(text)}</span>`;
-    const chars = [...text], at = d.column - 1, end = (d.end_column || d.column + 1) - 1, word = chars.slice(at, end).join('');
+    const chars = [...text],
+      at = d.column - 1,
+      end = (d.end_column || d.column + 1) - 1,
+      word = chars.slice(at, end).join('');
     return html`<span class="ln ${d.severity}" data-n="${i + 1}">${highlight(chars.slice(0, at).join(''))}<span class="at">${word}</span>${highlight(chars.slice(end).join(''))}<span class="lens">${stripBackticks(d.message)}</span></span>`;
   };
   const paint = () => {
@@ -90,25 +158,44 @@ export function mount(root, [group = '', name = '']) {
   };
   const statusMessage = isSame => {
     if (loadError) return html`<span class="bad">${icon('fail')} Could not load the group: ${loadError}</span>`;
-    if (result) return html`<span class="${result.bad ? 'bad' : 'why'}">${icon(result.bad ? 'fail' : 'run')} ${result.text}</span>`;
+    if (result)
+      return html`<span class="${result.bad ? 'bad' : 'why'}">${icon(result.bad ? 'fail' : 'run')} ${result.text}</span>`;
     if (!checked?.valid || isSame) return '';
-    if (running !== null) return html`<span class="why">The new version subscribes before the old version stops.</span>`;
+    if (running !== null)
+      return html`<span class="why">The new version subscribes before the old version stops.</span>`;
     return spec ? '' : html`<span class="why">This creates a new group.</span>`;
   };
   const steps = () => {
     if (!isMounted()) return;
-    const isNew = running === null, edited = changes(spec, desiredSpec()).find(c => c.name === value('#name')), isSame = !edited, currentWorkers = workersInGroup(value('#group'));
+    const isNew = running === null,
+      edited = changes(spec, desiredSpec()).find(c => c.name === value('#name')),
+      isSame = !edited,
+      currentWorkers = workersInGroup(value('#group'));
     const chosen = plan && placementsOf(plan, value('#name'))[0];
-    const warnings = (plan?.diagnostics || []).filter(d => d.pipeline === value('#name') && !checked.diagnostics.some(c => c.message === d.message));
-    render($('#steps'), loadError ? html`` : html`${checkStep(checked)}${changeStep(plan, edited, currentWorkers, warnings)}${testStep(trial, !isNew && currentWorkers(value('#name')))}${placementStep(plan, checked?.valid, isNew, currentWorkers(value('#name')), chosen)}`);
-    render($('#go'), html`${statusMessage(isSame)}<button type="button" class="button main" id="deploy" ${checked?.valid && !isSame && !busy && !loadError ? '' : html`disabled`}>
-      ${busy ? 'Deploying …' : isNew ? 'Deploy' : 'Deploy changes'}</button>`);
+    const warnings = (plan?.diagnostics || []).filter(
+      d => d.pipeline === value('#name') && !checked.diagnostics.some(c => c.message === d.message),
+    );
+    render(
+      $('#steps'),
+      loadError
+        ? html``
+        : html`${checkStep(checked)}${changeStep(plan, edited, currentWorkers, warnings)}${testStep(trial, !isNew && currentWorkers(value('#name')))}${placementStep(plan, checked?.valid, isNew, currentWorkers(value('#name')), chosen)}`,
+    );
+    render(
+      $('#go'),
+      html`${statusMessage(isSame)}<button type="button" class="button main" id="deploy" ${checked?.valid && !isSame && !busy && !loadError ? '' : html`disabled`}>
+      ${busy ? 'Deploying …' : isNew ? 'Deploy' : 'Deploy changes'}</button>`,
+    );
   };
 
   // ---- API requests ----
-  const edited = () => ({ ...(spec?.pipelines.find(p => p.name === value('#name')) || { name: value('#name') }), source: source.value });
+  const edited = () => ({
+    ...(spec?.pipelines.find(p => p.name === value('#name')) || { name: value('#name') }),
+    source: source.value,
+  });
   const desiredSpec = () => {
-    const list = spec?.pipelines || [], at = list.findIndex(p => p.name === value('#name'));
+    const list = spec?.pipelines || [],
+      at = list.findIndex(p => p.name === value('#name'));
     return { ...spec, name: value('#group'), pipelines: at < 0 ? [...list, edited()] : list.with(at, edited()) };
   };
   const against = () => (running === null ? undefined : `${value('#group')}/${value('#name')}`);
@@ -117,19 +204,25 @@ export function mount(root, [group = '', name = '']) {
     try {
       const list = checked?.valid ? await testEvents(source.value, against(), $('#events').value) : trial.list;
       if (requestId === checks) Object.assign(trial, { list, problem: '' });
-    } catch (e) { trial.problem = e.message; }
+    } catch (e) {
+      trial.problem = e.message;
+    }
     steps();
   };
   const capture = async () => {
-    trial.isCapturing = true; steps();
+    trial.isCapturing = true;
+    steps();
     try {
       const lines = await captureInputs(source.value, against());
       if (!isMounted()) return;
       trial.problem = '';
       $('#events').value = lines;
-    } catch (e) { trial.problem = e.message; }
+    } catch (e) {
+      trial.problem = e.message;
+    }
     trial.isCapturing = false;
-    if (trial.problem) steps(); else runTest();
+    if (trial.problem) steps();
+    else runTest();
   };
   const check = async () => {
     if (!isMounted()) return;
@@ -137,82 +230,145 @@ export function mount(root, [group = '', name = '']) {
     try {
       const response = await send('POST', '/validate', { source: source.value, against: against() });
       if (requestId !== checks || !isMounted()) return;
-      checked = response; plan = null;
-      paint(); steps();
+      checked = response;
+      plan = null;
+      paint();
+      steps();
       if (!response.valid) return;
-      const dryRun = await send('POST', '/explain', spec?.pipelines.length > PLANNED_MAX ? { ...desiredSpec(), routes: [], pipelines: [edited()] } : desiredSpec());
+      const dryRun = await send(
+        'POST',
+        '/explain',
+        spec?.pipelines.length > PLANNED_MAX ? { ...desiredSpec(), routes: [], pipelines: [edited()] } : desiredSpec(),
+      );
       if (requestId !== checks || !isMounted()) return;
-      plan = dryRun; steps(); runTest();
-    } catch (e) { result = { bad: true, text: e.message }; steps(); }
+      plan = dryRun;
+      steps();
+      runTest();
+    } catch (e) {
+      result = { bad: true, text: e.message };
+      steps();
+    }
   };
   // Loads the current group. A deployment replaces the whole group, so deploying is disabled if loading fails.
   const load = async () => {
     if (!isMounted()) return;
     const requestId = ++loads;
-    spec = running = plan = null; version = 0; loadError = '';
+    spec = running = plan = null;
+    version = 0;
+    loadError = '';
     try {
-      const { current } = await get(`${path()}/history`), stored = await get(`${path()}/history?version=${current}`);
+      const { current } = await get(`${path()}/history`),
+        stored = await get(`${path()}/history?version=${current}`);
       if (requestId !== loads || !isMounted()) return;
-      spec = stored.spec; version = current;
+      spec = stored.spec;
+      version = current;
       running = spec.pipelines.find(p => p.name === value('#name'))?.source ?? null;
     } catch (e) {
       if (requestId !== loads || !isMounted()) return;
       if (e.status !== 404) {
         loadError = e.message;
-        setTimeout(() => { if (requestId === loads) load(); }, RETRY_MS);
+        setTimeout(() => {
+          if (requestId === loads) load();
+        }, RETRY_MS);
       }
     }
     if (!source.value && !loadError) source.value = sessionStorage[draft] || running || exampleProgram(await broker());
     paint();
-    if (source.value) check(); else steps();
+    if (source.value) check();
+    else steps();
   };
   const deploy = async () => {
     const since = performance.now();
-    busy = true; steps();
+    busy = true;
+    steps();
     try {
-      const g = spec ? await send('PUT', path(), desiredSpec(), { 'if-match': `"${version}"` }) : await send('POST', '/pipeline-groups', desiredSpec());
-      result = g.status === 'running' ? { text: `Deployed in ${Math.round(performance.now() - since)} ms` }
-        : { text: `${g.status.replace('_', ' ')}: ${g.placements.find(p => p.error)?.error || ''}`, bad: g.status === 'failed' };
+      const g = spec
+        ? await send('PUT', path(), desiredSpec(), { 'if-match': `"${version}"` })
+        : await send('POST', '/pipeline-groups', desiredSpec());
+      result =
+        g.status === 'running'
+          ? { text: `Deployed in ${Math.round(performance.now() - since)} ms` }
+          : {
+              text: `${g.status.replace('_', ' ')}: ${g.placements.find(p => p.error)?.error || ''}`,
+              bad: g.status === 'failed',
+            };
       sessionStorage.removeItem(draft);
       busy = false;
       await load();
-    } catch (e) { result = { bad: true, text: e.status === 412 ? 'This group was changed by someone else. Reload the page and try again.' : e.message }; }
-    busy = false; steps();
+    } catch (e) {
+      result = {
+        bad: true,
+        text: e.status === 412 ? 'This group was changed by someone else. Reload the page and try again.' : e.message,
+      };
+    }
+    busy = false;
+    steps();
   };
 
   // ---- Editor actions ----
   const applyFix = ({ line: row, column, end, fix }) => {
     // Diagnostic columns count Unicode code points.
-    const lines = source.value.split('\n'), before = [...lines[row - 1] || ''].slice(0, column - 1).join('');
+    const lines = source.value.split('\n'),
+      before = [...(lines[row - 1] || '')].slice(0, column - 1).join('');
     const at = lines.slice(0, row - 1).reduce((n, l) => n + l.length + 1, 0) + before.length;
     source.focus();
     source.setSelectionRange(at, at + (end - column));
     if (fix) insert(fix); // Unlike assigning to `value`, inserting keeps the undo history.
   };
-  const suggestions = () => (source.selectionStart === source.selectionEnd ? completions(source.value, source.selectionStart, state.connectors) : []);
-  const renderSuggestions = () => render($('#offers'), html`${suggestions().map(([word, rest]) => html`<button type="button" class="chip" data-rest="${rest}">${word}</button>`)}`);
-  const insert = text => { source.focus(); document.execCommand('insertText', false, text); };
-  const debounce = (work, ms) => { clearTimeout(timer); timer = setTimeout(work, ms); };
+  const suggestions = () =>
+    source.selectionStart === source.selectionEnd
+      ? completions(source.value, source.selectionStart, state.connectors)
+      : [];
+  const renderSuggestions = () =>
+    render(
+      $('#offers'),
+      html`${suggestions().map(([word, rest]) => html`<button type="button" class="chip" data-rest="${rest}">${word}</button>`)}`,
+    );
+  const insert = text => {
+    source.focus();
+    document.execCommand('insertText', false, text);
+  };
+  const debounce = (work, ms) => {
+    clearTimeout(timer);
+    timer = setTimeout(work, ms);
+  };
   source.oninput = () => {
     if (checked) checked = { ...checked, diagnostics: [] };
     result = null;
     sessionStorage[draft] = source.value;
-    paint(); renderSuggestions(); debounce(check, CHECK_AFTER_MS);
+    paint();
+    renderSuggestions();
+    debounce(check, CHECK_AFTER_MS);
   };
   source.onkeyup = source.onclick = renderSuggestions;
-  source.onkeydown = e => { // Tab completes or indents. After Escape, Tab moves the focus as usual.
+  source.onkeydown = e => {
+    // Tab completes or indents. After Escape, Tab moves the focus as usual.
     if (e.key === 'Escape') source.free = true;
     else if (e.key !== 'Tab') source.free = false;
-    else if (!source.free && !e.shiftKey) { e.preventDefault(); insert(suggestions()[0]?.[1] ?? '    '); }
+    else if (!source.free && !e.shiftKey) {
+      e.preventDefault();
+      insert(suggestions()[0]?.[1] ?? '    ');
+    }
   };
   root.oninput = e => {
-    if (e.target.id === 'name' || e.target.id === 'group') { result = null; debounce(load, 300); } else if (e.target.id === 'events') debounce(runTest, 300);
+    if (e.target.id === 'name' || e.target.id === 'group') {
+      result = null;
+      debounce(load, 300);
+    } else if (e.target.id === 'events') debounce(runTest, 300);
   };
   root.onclick = e => {
     const mark = e.target.closest('[data-line]');
-    if (mark) applyFix(mark.dataset); else if (e.target.dataset.rest) insert(e.target.dataset.rest);
-    else if (e.target.id === 'deploy') deploy(); else if (e.target.id === 'take') capture();
+    if (mark) applyFix(mark.dataset);
+    else if (e.target.dataset.rest) insert(e.target.dataset.rest);
+    else if (e.target.id === 'deploy') deploy();
+    else if (e.target.id === 'take') capture();
   };
-  load(); steps();
-  return () => { clearTimeout(timer); checks++; loads++; root.onclick = root.oninput = null; };
+  load();
+  steps();
+  return () => {
+    clearTimeout(timer);
+    checks++;
+    loads++;
+    root.onclick = root.oninput = null;
+  };
 }

@@ -4,47 +4,98 @@ import { workersInGroup, state, watch, STATE_LABELS } from './store.js';
 import { get, send } from './api.js';
 import { changes, details, describeEffect, isAffected, describeUnaffected, describeChange } from './changes.js';
 
-const RETRY_MS = 1000, INITIAL_ITEMS = 30; // Lists show INITIAL_ITEMS pipelines until the user expands them.
+const RETRY_MS = 1000,
+  INITIAL_ITEMS = 30; // Lists show INITIAL_ITEMS pipelines until the user expands them.
 const MARK = { active: 'run', rolled_back: 'fail' };
 
 export const title = ([group]) => group;
 
 export function mount(root, [group]) {
-  const path = `/pipeline-groups/${encodeURIComponent(group)}`, specs = new Map();
-  let history = null, from = 0, to = 0, problem = '', outcome = null, busy = false, retryTimer = 0, isUnmounted = false, limit = INITIAL_ITEMS;
-  render(root, html`<p class="crumb"><a href="#/pipelines">Pipelines</a></p><div id="head"></div>
+  const path = `/pipeline-groups/${encodeURIComponent(group)}`,
+    specs = new Map();
+  let history = null,
+    from = 0,
+    to = 0,
+    problem = '',
+    outcome = null,
+    busy = false,
+    retryTimer = 0,
+    isUnmounted = false,
+    limit = INITIAL_ITEMS;
+  render(
+    root,
+    html`<p class="crumb"><a href="#/pipelines">Pipelines</a></p><div id="head"></div>
     <div class="two versions"><section class="panel" id="versions"></section><section class="panel" id="difference"></section></div>
-    <dialog id="confirm" class="ask" aria-labelledby="question"></dialog>`);
-  const dialog = $('#confirm'), names = () => history?.versions.map(v => v.version) || [];
+    <dialog id="confirm" class="ask" aria-labelledby="question"></dialog>`,
+  );
+  const dialog = $('#confirm'),
+    names = () => history?.versions.map(v => v.version) || [];
 
   // ---- Rendering ----
-  const version = v => html`<li data-key="${v.version}"><button type="button" data-version="${v.version}" aria-pressed="${v.version === to}">
+  const version =
+    v => html`<li data-key="${v.version}"><button type="button" data-version="${v.version}" aria-pressed="${v.version === to}">
     ${icon(MARK[v.state] || 'skip', v.state.replace('_', ' '))}<b>${v.version}</b><span>${v.action} by ${v.actor}</span>
     <small>${v.version === history.current ? 'current' : v.state === 'rolled_back' ? 'rolled back' : ''}</small><time title="${v.at}">${ago(v.at)} ago</time></button></li>`;
-  const choice = (id, label, list) => html`<select id="${id}" aria-label="${label}">${list.map(n => html`<option value="${n}">${n ? `version ${n}` : 'empty group'}</option>`)}</select>`;
-  const truncatedList = (list, renderItem) => html`${list.slice(0, limit).map(renderItem)}${list.length > limit
-    ? html`<button type="button" class="chip" data-all>and ${list.length - limit} more</button>` : ''}`;
+  const choice = (id, label, list) =>
+    html`<select id="${id}" aria-label="${label}">${list.map(n => html`<option value="${n}">${n ? `version ${n}` : 'empty group'}</option>`)}</select>`;
+  const truncatedList = (list, renderItem) =>
+    html`${list.slice(0, limit).map(renderItem)}${
+      list.length > limit
+        ? html`<button type="button" class="chip" data-all>and ${list.length - limit} more</button>`
+        : ''
+    }`;
   const difference = () => {
-    const a = from ? specs.get(from) : null, b = specs.get(to);
+    const a = from ? specs.get(from) : null,
+      b = specs.get(to);
     if (!b || (from && !a)) return html`<p class="empty pad">${problem || 'Loading …'}</p>`;
     const list = changes(a, b);
-    return list.length ? truncatedList(list, c => html`<section class="pad"><h3>${describeChange(c)}</h3>${details(c)}</section>`) : html`<p class="empty pad">No differences.</p>`;
+    return list.length
+      ? truncatedList(list, c => html`<section class="pad"><h3>${describeChange(c)}</h3>${details(c)}</section>`)
+      : html`<p class="empty pad">No differences.</p>`;
   };
-  const updateHead = () => { // Called on every store update, about once per second.
-    const pipelines = state.pipelines.filter(p => p.group === group), notRunning = pipelines.filter(p => p.state !== 'run').length;
-    render($('#head'), html`<div class="titled"><h1>${group}</h1><span class="state">${history ? html`${icon(notRunning ? 'wait' : 'run')}
-      version ${history.current}, ${pipelines.length - notRunning} of ${pipelines.length} running` : ''}</span></div>
-      <p class="facts">${truncatedList(pipelines.sort((a, b) => (a.state === 'run') - (b.state === 'run')), p => html`<a href="#/p/${encodeURIComponent(group)}/${encodeURIComponent(p.name)}">${icon(p.state, STATE_LABELS[p.state])} ${p.name}</a>`)}</p>
-      ${outcome ? html`<p class="${outcome.bad ? 'reason' : 'why'}" role="status">${icon(outcome.bad ? 'fail' : 'run')} ${outcome.text}</p>` : ''}`);
-    render($('#versions'), html`<header><h2>Versions</h2></header>${history ? html`<ol class="picks">${history.versions.map(version)}</ol>`
-      : html`<p class="empty pad">${problem || 'Loading …'}</p>`}`);
+  const updateHead = () => {
+    // Called on every store update, about once per second.
+    const pipelines = state.pipelines.filter(p => p.group === group),
+      notRunning = pipelines.filter(p => p.state !== 'run').length;
+    render(
+      $('#head'),
+      html`<div class="titled"><h1>${group}</h1><span class="state">${
+        history
+          ? html`${icon(notRunning ? 'wait' : 'run')}
+      version ${history.current}, ${pipelines.length - notRunning} of ${pipelines.length} running`
+          : ''
+      }</span></div>
+      <p class="facts">${truncatedList(
+        pipelines.sort((a, b) => (a.state === 'run') - (b.state === 'run')),
+        p =>
+          html`<a href="#/p/${encodeURIComponent(group)}/${encodeURIComponent(p.name)}">${icon(p.state, STATE_LABELS[p.state])} ${p.name}</a>`,
+      )}</p>
+      ${outcome ? html`<p class="${outcome.bad ? 'reason' : 'why'}" role="status">${icon(outcome.bad ? 'fail' : 'run')} ${outcome.text}</p>` : ''}`,
+    );
+    render(
+      $('#versions'),
+      html`<header><h2>Versions</h2></header>${
+        history
+          ? html`<ol class="picks">${history.versions.map(version)}</ol>`
+          : html`<p class="empty pad">${problem || 'Loading …'}</p>`
+      }`,
+    );
   };
   const update = () => {
     updateHead();
-    render($('#difference'), !to ? html`` : html`<header><h2>Changes</h2>${choice('from', 'From', [...names(), 0])} to ${choice('to', 'To', names())}
-      <span class="end">${to === history.current ? '' : html`<button type="button" class="button" id="back">Roll back to version ${to} …</button>`}</span></header>${difference()}`);
+    render(
+      $('#difference'),
+      !to
+        ? html``
+        : html`<header><h2>Changes</h2>${choice('from', 'From', [...names(), 0])} to ${choice('to', 'To', names())}
+      <span class="end">${to === history.current ? '' : html`<button type="button" class="button" id="back">Roll back to version ${to} …</button>`}</span></header>${difference()}`,
+    );
     // Set the values directly, because a user's selection overrides the markup.
-    for (const [id, n] of [['#from', from], ['#to', to]]) if ($(id)) $(id).value = n;
+    for (const [id, n] of [
+      ['#from', from],
+      ['#to', to],
+    ])
+      if ($(id)) $(id).value = n;
   };
 
   // ---- API requests ----
@@ -53,7 +104,12 @@ export function mount(root, [group]) {
   };
   const show = async (a, b) => {
     [from, to] = [a, b];
-    try { await Promise.all([...new Set([a, b, history.current])].map(read)); problem = ''; } catch (e) { problem = e.message; }
+    try {
+      await Promise.all([...new Set([a, b, history.current])].map(read));
+      problem = '';
+    } catch (e) {
+      problem = e.message;
+    }
     if (!isUnmounted) update();
   };
   const before = number => names().find(n => n < number) || 0;
@@ -63,7 +119,10 @@ export function mount(root, [group]) {
       const current = history?.current;
       history = await get(`${path}/history`);
       if (isUnmounted) return;
-      if (current !== history.current || !to) { await show(before(history.current), history.current); return; }
+      if (current !== history.current || !to) {
+        await show(before(history.current), history.current);
+        return;
+      }
       problem = '';
     } catch (e) {
       problem = e.message;
@@ -75,33 +134,65 @@ export function mount(root, [group]) {
   // ---- Rollback ----
   const confirmRollback = async () => {
     const target = to;
-    let plan = null, why = '';
-    try { plan = await send('POST', '/explain', specs.get(to)); } catch (e) { why = e.message; }
+    let plan = null,
+      why = '';
+    try {
+      plan = await send('POST', '/explain', specs.get(to));
+    } catch (e) {
+      why = e.message;
+    }
     if (isUnmounted || target !== to || dialog.open) return;
     const groupChanges = changes(specs.get(history.current), specs.get(to)).filter(c => !c.name || !plan);
-    const list = [...(plan?.pipelines || []).filter(isAffected).map(c => describeEffect(c, plan, workersInGroup(group))), ...groupChanges.map(describeChange)];
-    render(dialog, html`<h2 id="question">Roll back to version ${to} of ${group}?</h2>
+    const list = [
+      ...(plan?.pipelines || []).filter(isAffected).map(c => describeEffect(c, plan, workersInGroup(group))),
+      ...groupChanges.map(describeChange),
+    ];
+    render(
+      dialog,
+      html`<h2 id="question">Roll back to version ${to} of ${group}?</h2>
       <ul>${list.map(text => html`<li>${text}</li>`)}${list.length ? '' : html`<li>No pipelines will change.</li>`}</ul>
       <p class="why">${plan ? describeUnaffected(plan) : `Could not determine which pipelines will restart: ${why}.`} The rollback creates a new version, so you can undo it.
         If a pipeline fails to start, the rollback is reverted automatically.</p>
-      <p class="fields"><button type="button" class="button main" id="sure">Roll back to version ${to}</button><button type="button" class="button" id="stay">Cancel</button></p>`);
+      <p class="fields"><button type="button" class="button main" id="sure">Roll back to version ${to}</button><button type="button" class="button" id="stay">Cancel</button></p>`,
+    );
     dialog.showModal();
   };
   const rollBack = async () => {
     const target = to;
     dialog.close();
-    busy = true; outcome = { text: `Rolling back to version ${target} …` }; update();
+    busy = true;
+    outcome = { text: `Rolling back to version ${target} …` };
+    update();
     try {
-      const g = await send('POST', `${path}/rollback?wait=9`, { version: target }, { 'if-match': `"${history.current}"` });
-      const isBad = g.rollout?.state === 'rolled_back' || g.status === 'failed', why = g.rollout?.error || g.placements.find(p => p.error)?.error;
-      outcome = { text: `Version ${target} restored as version ${g.version}, ${g.status.replace('_', ' ')}${why ? `: ${why}` : ''}`, bad: isBad };
-      if (g.rollout?.state === 'rolled_back') outcome.text = `Version ${target} failed to start: ${why}. The rollback was reverted.`;
-    } catch (e) { outcome = { bad: true, text: e.status === 412 ? 'Rollback canceled because someone else changed this group.' : e.message }; }
+      const g = await send(
+        'POST',
+        `${path}/rollback?wait=9`,
+        { version: target },
+        { 'if-match': `"${history.current}"` },
+      );
+      const isBad = g.rollout?.state === 'rolled_back' || g.status === 'failed',
+        why = g.rollout?.error || g.placements.find(p => p.error)?.error;
+      outcome = {
+        text: `Version ${target} restored as version ${g.version}, ${g.status.replace('_', ' ')}${why ? `: ${why}` : ''}`,
+        bad: isBad,
+      };
+      if (g.rollout?.state === 'rolled_back')
+        outcome.text = `Version ${target} failed to start: ${why}. The rollback was reverted.`;
+    } catch (e) {
+      outcome = {
+        bad: true,
+        text: e.status === 412 ? 'Rollback canceled because someone else changed this group.' : e.message,
+      };
+    }
     busy = false;
     await load();
   };
   root.onclick = e => {
-    if ('all' in e.target.dataset) { limit = Infinity; update(); return; }
+    if ('all' in e.target.dataset) {
+      limit = Infinity;
+      update();
+      return;
+    }
     const button = e.target.closest('button');
     if (button?.dataset.version) show(before(Number(button.dataset.version)), Number(button.dataset.version));
     else if (button?.id === 'back' && !busy) confirmRollback();
@@ -113,8 +204,14 @@ export function mount(root, [group]) {
   const stop = watch(() => {
     const hasChanged = state.events.slice(seen).some(e => /^group_/.test(e.kind));
     seen = state.events.length;
-    if (hasChanged) load(); else updateHead();
+    if (hasChanged) load();
+    else updateHead();
   });
   load();
-  return () => { isUnmounted = true; stop(); clearTimeout(retryTimer); root.onclick = root.onchange = null; };
+  return () => {
+    isUnmounted = true;
+    stop();
+    clearTimeout(retryTimer);
+    root.onclick = root.onchange = null;
+  };
 }

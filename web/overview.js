@@ -10,41 +10,95 @@ const TILES_AT_ONCE = 400; // Above this number of pipelines, text and tiles are
 const isDown = p => p.state !== 'run' && p.state !== 'move';
 
 // ---- Health summary: [tone, headline, explanation] ----
-export const faultTolerance = s => s.tolerated ? `The cluster can tolerate ${plural(s.tolerated, 'coordinator failure')}.` : 'The cluster cannot tolerate a coordinator failure.';
-const nodeSummary = (s, unreachable) => `${plural(s.workers.filter(w => w.status === 'ready').length, 'worker')} and ${plural(s.members.length - unreachable, 'coordinator')} are up. ${faultTolerance(s)}`;
+export const faultTolerance = s =>
+  s.tolerated
+    ? `The cluster can tolerate ${plural(s.tolerated, 'coordinator failure')}.`
+    : 'The cluster cannot tolerate a coordinator failure.';
+const nodeSummary = (s, unreachable) =>
+  `${plural(s.workers.filter(w => w.status === 'ready').length, 'worker')} and ${plural(s.members.length - unreachable, 'coordinator')} are up. ${faultTolerance(s)}`;
 
 // Returns a reminder of an unfinished upgrade, or "" if all nodes run the same version.
 export function versions(s) {
   const nodesByVersion = new Map();
-  for (const [name, version] of [...s.members.map(m => [`coordinator ${m.node_id}`, m.version]), ...s.workers.map(w => [w.id, w.version])]) {
+  for (const [name, version] of [
+    ...s.members.map(m => [`coordinator ${m.node_id}`, m.version]),
+    ...s.workers.map(w => [w.id, w.version]),
+  ]) {
     if (version) nodesByVersion.set(version, [...(nodesByVersion.get(version) || []), name]);
   }
-  const format = ([version, names]) => `${version} on ${names.slice(0, 4).join(', ')}${names.length > 4 ? ` and ${names.length - 4} more` : ''}`;
-  return nodesByVersion.size > 1 ? `${nodesByVersion.size} versions are running: ${[...nodesByVersion].map(format).join('; ')}. New features become available once all nodes are upgraded.` : '';
+  const format = ([version, names]) =>
+    `${version} on ${names.slice(0, 4).join(', ')}${names.length > 4 ? ` and ${names.length - 4} more` : ''}`;
+  return nodesByVersion.size > 1
+    ? `${nodesByVersion.size} versions are running: ${[...nodesByVersion].map(format).join('; ')}. New features become available once all nodes are upgraded.`
+    : '';
 }
 
 // Returns [headline, explanation] for each type of data loss that occurred, with confirmed losses first.
 function dataLosses(s) {
   // Ignore state resets caused by a program update, because the user expects them.
   const recent = s.losses.filter(e => Date.now() - new Date(e.at) < LOSS_MS && !/^the update /.test(e.why));
-  const of = kind => new Set(recent.filter(e => e.kind === kind).map(e => e.subject.id)).size, sessionsLost = of('session_lost'), stateResets = of('state_lost');
-  return [s.lost && [`${plural(s.lost, 'input')} lost`, 'A source has gaps in its sequence numbers, or inputs have no recorded outcome.'],
-    s.undelivered && [`${plural(s.undelivered, 'event')} lost`, 'Events were dropped or could not be delivered, and were not saved as dead letters.'],
-    sessionsLost && ['Inputs may be lost', `The broker lost the sessions of ${plural(sessionsLost, 'pipeline')}. Messages published before they resubscribed were not received.`],
-    stateResets && [`State reset in ${plural(stateResets, 'pipeline')}`, 'Operator state, such as windows, counts and sequences, was lost.']].filter(Boolean);
+  const of = kind => new Set(recent.filter(e => e.kind === kind).map(e => e.subject.id)).size,
+    sessionsLost = of('session_lost'),
+    stateResets = of('state_lost');
+  return [
+    s.lost && [
+      `${plural(s.lost, 'input')} lost`,
+      'A source has gaps in its sequence numbers, or inputs have no recorded outcome.',
+    ],
+    s.undelivered && [
+      `${plural(s.undelivered, 'event')} lost`,
+      'Events were dropped or could not be delivered, and were not saved as dead letters.',
+    ],
+    sessionsLost && [
+      'Inputs may be lost',
+      `The broker lost the sessions of ${plural(sessionsLost, 'pipeline')}. Messages published before they resubscribed were not received.`,
+    ],
+    stateResets && [
+      `State reset in ${plural(stateResets, 'pipeline')}`,
+      'Operator state, such as windows, counts and sequences, was lost.',
+    ],
+  ].filter(Boolean);
 }
 
 function healthSummary(s) {
-  const notRunning = s.pipelines.filter(isDown).length, unreachable = s.members.filter(m => m.status === 'UNREACHABLE').length, all = plural(s.pipelines.length, 'pipeline');
-  if (s.staleSince) return ['warn', `No leader for ${ago(s.staleSince)}: pipeline status is unknown`,
-    `Last known status: ${count(s.pipelines.length - notRunning)} of ${all} running. Pipelines cannot fail over until a leader is elected.`];
-  if (!s.workers.length) return ['plain', 'No workers yet', 'Pipelines run on workers. Start a worker with the command below, and it will appear here.'];
-  if (!s.pipelines.length) return ['plain', 'Ready for the first pipeline', `${plural(s.workers.length, 'worker')} and ${plural(s.members.length, 'coordinator')} are up.`];
-  const loss = activities(s.events).find(x => x.kind === 'loss' && x.moves.length && Date.now() - new Date(x.at) < RECENT_FAILOVER_MS);
-  const failoverNote = loss ? `${loss.worker} was lost ${ago(loss.at)} ago. ${describeFailover(loss)}. ` : '', rest = nodeSummary(s, unreachable);
-  const losses = dataLosses(s), last = s.losses.map(e => e.at).sort().at(-1);
+  const notRunning = s.pipelines.filter(isDown).length,
+    unreachable = s.members.filter(m => m.status === 'UNREACHABLE').length,
+    all = plural(s.pipelines.length, 'pipeline');
+  if (s.staleSince)
+    return [
+      'warn',
+      `No leader for ${ago(s.staleSince)}: pipeline status is unknown`,
+      `Last known status: ${count(s.pipelines.length - notRunning)} of ${all} running. Pipelines cannot fail over until a leader is elected.`,
+    ];
+  if (!s.workers.length)
+    return [
+      'plain',
+      'No workers yet',
+      'Pipelines run on workers. Start a worker with the command below, and it will appear here.',
+    ];
+  if (!s.pipelines.length)
+    return [
+      'plain',
+      'Ready for the first pipeline',
+      `${plural(s.workers.length, 'worker')} and ${plural(s.members.length, 'coordinator')} are up.`,
+    ];
+  const loss = activities(s.events).find(
+    x => x.kind === 'loss' && x.moves.length && Date.now() - new Date(x.at) < RECENT_FAILOVER_MS,
+  );
+  const failoverNote = loss ? `${loss.worker} was lost ${ago(loss.at)} ago. ${describeFailover(loss)}. ` : '',
+    rest = nodeSummary(s, unreachable);
+  const losses = dataLosses(s),
+    last = s.losses
+      .map(e => e.at)
+      .sort()
+      .at(-1);
   const explanation = losses.map(([head, why], i) => (i ? `${head}: ${why}` : why)).join(' ');
-  if (losses.length) return ['bad', losses[0][0], `${explanation} ${notRunning ? `${count(s.pipelines.length - notRunning)} of ${all} running. ` : ''}${failoverNote}${rest}`];
+  if (losses.length)
+    return [
+      'bad',
+      losses[0][0],
+      `${explanation} ${notRunning ? `${count(s.pipelines.length - notRunning)} of ${all} running. ` : ''}${failoverNote}${rest}`,
+    ];
   if (notRunning === s.pipelines.length) return ['warn', 'No pipelines running', failoverNote + rest];
   if (notRunning) return ['warn', `${count(s.pipelines.length - notRunning)} of ${all} running`, failoverNote + rest];
   const run = s.pipelines.length === 1 ? '1 pipeline running' : `All ${all} running`;
@@ -54,8 +108,11 @@ function healthSummary(s) {
 
 // ---- Problem list, with one row per cause ----
 function pipelineProblem([cause, list]) {
-  const [first] = list, isOne = list.length === 1;
-  const href = isOne ? `#/p/${encodeURIComponent(first.group)}/${encodeURIComponent(first.name)}` : `#/pipelines/${encodeURIComponent(cause)}`;
+  const [first] = list,
+    isOne = list.length === 1;
+  const href = isOne
+    ? `#/p/${encodeURIComponent(first.group)}/${encodeURIComponent(first.name)}`
+    : `#/pipelines/${encodeURIComponent(cause)}`;
   return html`<li data-key="${cause}"><a href="${href}">${icon(first.state)}<b>${isOne ? first.path : plural(list.length, 'pipeline')}</b>
     <span>${STATE_LABELS[first.state]}: ${cause}</span><em>${isOne ? 'Details' : 'Show all'}</em></a></li>`;
 }
@@ -70,16 +127,21 @@ function problemList(s) {
   const causes = new Map();
   for (const p of s.pipelines.filter(isDown)) {
     const cause = p.error || 'no reason reported yet';
-    if (causes.has(cause)) causes.get(cause).push(p); else causes.set(cause, [p]);
+    if (causes.has(cause)) causes.get(cause).push(p);
+    else causes.set(cause, [p]);
   }
-  const rows = [...[...causes].map(pipelineProblem), ...s.members.filter(m => m.status !== 'HEALTHY').map(m => coordinatorProblem(m, s.tolerated))];
+  const rows = [
+    ...[...causes].map(pipelineProblem),
+    ...s.members.filter(m => m.status !== 'HEALTHY').map(m => coordinatorProblem(m, s.tolerated)),
+  ];
   return rows.length ? html`<ul class="attention" aria-label="Needs attention">${rows.slice(0, 5)}</ul>` : '';
 }
 
 // ---- Throughput and loss counters ----
 function spark(values, i) {
-  const top = Math.max(1, ...values.map(v => v[0])), width = Math.max(20, values.length - 1);
-  const at = (v, n) => `${width - values.length + n + 1},${(23 - 21 * v[i] / top).toFixed(1)}`;
+  const top = Math.max(1, ...values.map(v => v[0])),
+    width = Math.max(20, values.length - 1);
+  const at = (v, n) => `${width - values.length + n + 1},${(23 - (21 * v[i]) / top).toFixed(1)}`;
   return html`<svg class="spark" viewBox="0 0 ${width} 24" preserveAspectRatio="none" aria-hidden="true">
     <path d="M${values.map(at).join('L') || '0,23'}" vector-effect="non-scaling-stroke"/></svg>`;
 }
@@ -94,31 +156,71 @@ const figures = s => html`<dl class="figures">
 
 // ---- Failover timeline, with at most four phases for any number of pipelines ----
 function phases(n, chosen, done) {
-  const half = done[done.length >> 1], last = done.at(-1), list = [['Workers assigned', 0, chosen], [n === 1 ? 'Pipeline resumed' : 'First resumed', chosen, done[0]]];
+  const half = done[done.length >> 1],
+    last = done.at(-1),
+    list = [
+      ['Workers assigned', 0, chosen],
+      [n === 1 ? 'Pipeline resumed' : 'First resumed', chosen, done[0]],
+    ];
   if (n > 3) list.push(['Half resumed', done[0], half]);
-  if (n > 1) list.push([done.length === n ? `All ${count(n)} resumed` : `${count(done.length)} of ${count(n)} resumed`, n > 3 ? half : done[0], last]);
+  if (n > 1)
+    list.push([
+      done.length === n ? `All ${count(n)} resumed` : `${count(done.length)} of ${count(n)} resumed`,
+      n > 3 ? half : done[0],
+      last,
+    ]);
   return list.filter(phase => phase[2] !== undefined);
 }
 
 function failover(activity) {
-  const n = activity.moves.length, done = activity.moves.filter(m => m.end).map(m => m.after).sort((a, b) => a - b), pending = activity.moves.filter(m => !m.end);
-  const chosen = new Date(activity.moves[0].start) - new Date(activity.at), span = Math.max(1, done.at(-1) || 0);
-  const subject = n === 1 ? activity.moves[0].path : done.length === n ? `all ${count(n)} pipelines` : `${count(done.length)} of ${count(n)} pipelines`;
+  const n = activity.moves.length,
+    done = activity.moves
+      .filter(m => m.end)
+      .map(m => m.after)
+      .sort((a, b) => a - b),
+    pending = activity.moves.filter(m => !m.end);
+  const chosen = new Date(activity.moves[0].start) - new Date(activity.at),
+    span = Math.max(1, done.at(-1) || 0);
+  const subject =
+    n === 1
+      ? activity.moves[0].path
+      : done.length === n
+        ? `all ${count(n)} pipelines`
+        : `${count(done.length)} of ${count(n)} pipelines`;
   const bar = ([label, from, to]) => html`<li data-key="${label}"><span>${label}</span>
-    <i css="--a:${Math.min(98, 100 * from / span)}%;--b:${Math.max(1.5, 100 * (to - from) / span)}%"></i><b>${to}<small> ms</small></b></li>`;
+    <i css="--a:${Math.min(98, (100 * from) / span)}%;--b:${Math.max(1.5, (100 * (to - from)) / span)}%"></i><b>${to}<small> ms</small></b></li>`;
   return html`<div class="loss" data-key="${activity.key}">
     <div class="big">${done.length ? html`<b>${done.at(-1)}</b> ms <span>until ${subject} resumed</span>` : html`<b>${count(n)}</b> <span>${n === 1 ? 'pipeline is' : 'pipelines are'} failing over</span>`}</div>
     <p><b>${activity.worker}</b> was lost at ${clock(activity.at, true)}: ${activity.why}${activity.silent === undefined ? '' : ` (detected ${count(activity.silent)} ms after its last message)`}</p>
     <ol class="phases">${phases(n, chosen, done).map(bar)}</ol>
-    ${pending.length && done.length ? html`<p>${icon('wait')} ${pending.slice(0, 2).map(m => m.path).join(', ')}${pending.length > 2 ? ` and ${pending.length - 2} more` : ''} ${pending.length === 1 ? 'is' : 'are'} still waiting</p>` : ''}</div>`;
+    ${
+      pending.length && done.length
+        ? html`<p>${icon('wait')} ${pending
+            .slice(0, 2)
+            .map(m => m.path)
+            .join(
+              ', ',
+            )}${pending.length > 2 ? ` and ${pending.length - 2} more` : ''} ${pending.length === 1 ? 'is' : 'are'} still waiting</p>`
+        : ''
+    }</div>`;
 }
 
 // ---- Sidebar: coordinators and the last failover ----
 // Returns [icon, status label, replication lag] for a coordinator.
 export function memberStatus(m, term) {
-  const isHealthy = m.status === 'HEALTHY', isUnreachable = m.status === 'UNREACHABLE';
-  return [isHealthy ? m.is_leader ? 'star' : 'run' : 'fail', m.is_leader ? 'leader' : isHealthy ? 'follower' : isUnreachable ? 'unreachable' : 'catching up',
-    m.lag === null || isUnreachable ? '' : m.lag ? `${count(m.lag)} entries behind` : m.is_leader ? `term ${term}` : 'no lag'];
+  const isHealthy = m.status === 'HEALTHY',
+    isUnreachable = m.status === 'UNREACHABLE';
+  return [
+    isHealthy ? (m.is_leader ? 'star' : 'run') : 'fail',
+    m.is_leader ? 'leader' : isHealthy ? 'follower' : isUnreachable ? 'unreachable' : 'catching up',
+    m.lag === null || isUnreachable
+      ? ''
+      : m.lag
+        ? `${count(m.lag)} entries behind`
+        : m.is_leader
+          ? `term ${term}`
+          : 'no lag',
+  ];
 }
 
 function member(m, term) {
@@ -130,10 +232,16 @@ function member(m, term) {
 function sidebar(s, list) {
   const losses = list.filter(x => x.kind === 'loss' && x.moves.length);
   const slowest = loss => `${loss.worker} ${Math.max(0, ...loss.moves.filter(m => m.end).map(m => m.after))} ms`;
-  const before = losses.length > 1 ? html`<p class="before">Earlier failovers: ${losses.slice(1, 4).map(slowest).join(', ')}</p>` : '';
+  const before =
+    losses.length > 1
+      ? html`<p class="before">Earlier failovers: ${losses.slice(1, 4).map(slowest).join(', ')}</p>`
+      : '';
   return html`<section><h2>Coordinators</h2><ul class="members">${s.members.map(m => member(m, s.term))}</ul>${versions(s) ? html`<p class="before">${versions(s)}</p>` : ''}</section>
-    <section><h2>Last failover</h2>${losses.length ? html`${failover(losses[0])}${before}`
-      : html`<p class="empty">No failovers yet. When a worker fails, this panel shows how long its pipelines were interrupted.</p>`}</section>`;
+    <section><h2>Last failover</h2>${
+      losses.length
+        ? html`${failover(losses[0])}${before}`
+        : html`<p class="empty">No failovers yet. When a worker fails, this panel shows how long its pipelines were interrupted.</p>`
+    }</section>`;
 }
 
 function activityRow(activity) {
@@ -142,7 +250,8 @@ function activityRow(activity) {
 }
 
 function top(s) {
-  const [tone, head, sub] = healthSummary(s), first = s.members[0]?.address || location.origin;
+  const [tone, head, sub] = healthSummary(s),
+    first = s.members[0]?.address || location.origin;
   return html`<section class="verdict ${tone}"><h1>${icon({ ok: 'run', warn: 'wait', bad: 'fail', plain: 'skip' }[tone])}${head}</h1><p>${sub}</p></section>
     ${problemList(s)}
     ${s.workers.length ? '' : html`<pre class="hint">perun worker --worker-id w1 --coordinator ${first}</pre>`}
@@ -151,37 +260,64 @@ function top(s) {
 }
 
 export function mount(root) {
-  render(root, html`<div id="top"></div><div class="cols">
+  render(
+    root,
+    html`<div id="top"></div><div class="cols">
     <div><section id="workers" aria-labelledby="hw"><h2 id="hw">Workers <span class="legend" id="legend"></span></h2><div id="board" data-own></div></section>
-      <section id="now"></section></div><aside id="side"></aside></div>`);
+      <section id="now"></section></div><aside id="side"></aside></div>`,
+  );
   const drawBoard = board($('#board'));
   const write = () => {
     const list = activities(state.events);
     render($('#top'), top(state));
     $('#workers').hidden = !state.workers.length;
     render($('#side'), sidebar(state, list));
-    render($('#now'), html`<h2>Recent activity <a href="#/events">All events</a></h2><ol class="brief">${list.slice(0, 6).map(activityRow)}</ol>`);
+    render(
+      $('#now'),
+      html`<h2>Recent activity <a href="#/events">All events</a></h2><ol class="brief">${list.slice(0, 6).map(activityRow)}</ol>`,
+    );
   };
-  let frameId = 0, mustWrite = false, mustDraw = false, hasWritten = false;
+  let frameId = 0,
+    mustWrite = false,
+    mustDraw = false,
+    hasWritten = false;
   const draw = () => {
     mustDraw = drawBoard(state);
     const { classList } = $('#board');
-    $('#legend').textContent = classList.contains('many') ? 'Running pipelines are hidden.' : classList.contains('dense') ? 'Each square is a pipeline. A stronger color means a higher input rate.' : '';
+    $('#legend').textContent = classList.contains('many')
+      ? 'Running pipelines are hidden.'
+      : classList.contains('dense')
+        ? 'Each square is a pipeline. A stronger color means a higher input rate.'
+        : '';
   };
-  const next = () => { if (mustWrite || mustDraw) frameId ||= requestAnimationFrame(frame); };
-  const frame = () => { // Alternate between text and tiles to keep each frame short.
+  const next = () => {
+    if (mustWrite || mustDraw) frameId ||= requestAnimationFrame(frame);
+  };
+  const frame = () => {
+    // Alternate between text and tiles to keep each frame short.
     frameId = 0;
     hasWritten = mustWrite && !(hasWritten && mustDraw);
-    if (hasWritten) { write(); [mustWrite, mustDraw] = [false, true]; } else draw();
+    if (hasWritten) {
+      write();
+      [mustWrite, mustDraw] = [false, true];
+    } else draw();
     next();
   };
   const update = () => {
-    if (state.pipelines.length > TILES_AT_ONCE) mustWrite = true; else { write(); draw(); }
+    if (state.pipelines.length > TILES_AT_ONCE) mustWrite = true;
+    else {
+      write();
+      draw();
+    }
     next();
   };
   write();
-  if (state.pipelines.length > TILES_AT_ONCE) mustDraw = true; else draw();
+  if (state.pipelines.length > TILES_AT_ONCE) mustDraw = true;
+  else draw();
   next();
   const stop = watch(update);
-  return () => { stop(); cancelAnimationFrame(frameId); };
+  return () => {
+    stop();
+    cancelAnimationFrame(frameId);
+  };
 }

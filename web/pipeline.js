@@ -14,27 +14,35 @@ export const title = ([group, name]) => `${group}/${name}`;
 function describeForPipeline(activity, path) {
   const move = activity.moves?.find(m => m.path === path);
   if (!move) return describeActivity(activity);
-  if (!move.end) return [`Waiting to start on ${move.to}`, activity.worker ? `since ${activity.worker} was lost` : move.reason];
-  const why = activity.worker ? `${move.after} ms after ${activity.worker} was lost: ${activity.why}` : `${move.reason === 'manual' ? 'manual migration' : move.reason}, ${move.after} ms`;
+  if (!move.end)
+    return [`Waiting to start on ${move.to}`, activity.worker ? `since ${activity.worker} was lost` : move.reason];
+  const why = activity.worker
+    ? `${move.after} ms after ${activity.worker} was lost: ${activity.why}`
+    : `${move.reason === 'manual' ? 'manual migration' : move.reason}, ${move.after} ms`;
   return [`Moved to ${move.to}`, why];
 }
 
 function cause(p) {
   const others = activities(state.events).find(s => s.kind === 'unreachable' && s.path === p.path);
-  const [connector] = [...state.health || []].find(([, health]) => health.waiting.includes(p.path)) || [];
-  const next = p.state === 'wait'
-    ? `${p.worker_id || 'The cluster'} keeps retrying, and the pipeline starts automatically once the problem is fixed. Messages in its broker session stay queued.`
-    : 'The pipeline is retried with exponential backoff, from 1 s up to 30 s.';
-  return html`<div class="reason"><b>Why this pipeline is not running</b><ul><li>${p.error || 'The pipeline was just assigned to a worker.'}${connector
-    ? html`. <a href="#/connectors/${encodeURIComponent(connector)}">Connector ${connector}</a>` : ''}</li>
+  const [connector] = [...(state.health || [])].find(([, health]) => health.waiting.includes(p.path)) || [];
+  const next =
+    p.state === 'wait'
+      ? `${p.worker_id || 'The cluster'} keeps retrying, and the pipeline starts automatically once the problem is fixed. Messages in its broker session stay queued.`
+      : 'The pipeline is retried with exponential backoff, from 1 s up to 30 s.';
+  return html`<div class="reason"><b>Why this pipeline is not running</b><ul><li>${p.error || 'The pipeline was just assigned to a worker.'}${
+    connector ? html`. <a href="#/connectors/${encodeURIComponent(connector)}">Connector ${connector}</a>` : ''
+  }</li>
     ${others ? html`<li>Other workers cannot reach the connector either (${describeActivity(others)[1]}).</li>` : ''}<li>${next}</li></ul></div>`;
 }
 
 function siblings(p) {
   const all = replicas(p.group, p.base);
-  const link = r => html`<a href="#/p/${encodeURIComponent(r.group)}/${encodeURIComponent(r.name)}" ${r === p ? html`aria-current="page"` : ''}>
+  const link =
+    r => html`<a href="#/p/${encodeURIComponent(r.group)}/${encodeURIComponent(r.name)}" ${r === p ? html`aria-current="page"` : ''}>
     ${icon(r.state, STATE_LABELS[r.state])} ${r.name} on ${r.worker_id || 'no worker'}, ${rate(r.inRate)}/s</a>`;
-  return all.length < 2 ? '' : html`<p class="facts" id="replicas"><span>All <b>${all.length}</b> replicas: <b>${count(total(all, 'in'))}</b> in (counted once per receiving replica),
+  return all.length < 2
+    ? ''
+    : html`<p class="facts" id="replicas"><span>All <b>${all.length}</b> replicas: <b>${count(total(all, 'in'))}</b> in (counted once per receiving replica),
     <b>${count(total(all, 'out'))}</b> out</span>${all.map(link)}</p>`;
 }
 
@@ -47,8 +55,12 @@ function head(p, { base, version, refused }) {
         <a class="button" href="#/deploy/${encodeURIComponent(p.group)}/${encodeURIComponent(base)}">Edit</a></span></div>
     <p class="facts"><span><b>${rate(p.inRate)}</b>/s in</span><span><b>${rate(p.outRate)}</b>/s out</span>
       <span><b>${count(p.in || 0)}</b> in, <b>${count(p.out || 0)}</b> out since starting on this worker</span>
-      ${p.filtered >= 0 ? html`<span><b>${count(p.filtered)}</b> without output</span><span class="${p.errors ? 'bad' : ''}"><b>${count(p.errors)}</b> errors</span>
-        <span><b>${count(p.rejected)}</b> rejected</span><span><b>${count(p.duplicates)}</b> possible duplicates</span>` : ''}<span><a href="#/g/${encodeURIComponent(p.group)}">version ${version}</a>, epoch ${p.epoch}</span></p>
+      ${
+        p.filtered >= 0
+          ? html`<span><b>${count(p.filtered)}</b> without output</span><span class="${p.errors ? 'bad' : ''}"><b>${count(p.errors)}</b> errors</span>
+        <span><b>${count(p.rejected)}</b> rejected</span><span><b>${count(p.duplicates)}</b> possible duplicates</span>`
+          : ''
+      }<span><a href="#/g/${encodeURIComponent(p.group)}">version ${version}</a>, epoch ${p.epoch}</span></p>
     ${siblings(p)}${refused ? html`<p class="reason" role="alert">${icon('fail')} Could not move the pipeline: ${refused}</p>` : ''}
     ${p.state === 'run' || p.state === 'move' ? '' : cause(p)}`;
 }
@@ -57,58 +69,115 @@ function head(p, { base, version, refused }) {
 // operators gets one row per operator.
 function layout({ source, operators }) {
   const byLine = Map.groupBy(operators, o => o.line);
-  return source.replace(/\n$/, '').split('\n').flatMap((text, i) => {
-    // Operator columns count Unicode code points.
-    const chars = [...text], parts = [...Map.groupBy(byLine.get(i + 1) || [], o => o.column)].sort((a, b) => a[0] - b[0]);
-    return (parts.length ? parts : [[1, []]]).map(([column, rowOperators], n) => ({ line: i + 1, isFirst: !n, operators: rowOperators,
-      text: (n ? '    ' : '') + chars.slice(n ? column - 1 : 0, parts[n + 1] && parts[n + 1][0] - 1).join('') }));
-  });
+  return source
+    .replace(/\n$/, '')
+    .split('\n')
+    .flatMap((text, i) => {
+      // Operator columns count Unicode code points.
+      const chars = [...text],
+        parts = [...Map.groupBy(byLine.get(i + 1) || [], o => o.column)].sort((a, b) => a[0] - b[0]);
+      return (parts.length ? parts : [[1, []]]).map(([column, rowOperators], n) => ({
+        line: i + 1,
+        isFirst: !n,
+        operators: rowOperators,
+        text: (n ? '    ' : '') + chars.slice(n ? column - 1 : 0, parts[n + 1] && parts[n + 1][0] - 1).join(''),
+      }));
+    });
 }
 
 // Counts the events that entered and left a row's operators. A row in a declaration loop sums over all generated
 // streams.
 function flow(row, flowing) {
-  const counted = row.operators.map(o => flowing.get(`${o.stream} ${o.position}`)).filter(Boolean), streams = [...Map.groupBy(counted, c => c.stream).values()];
-  return counted.length ? { in: total(streams.map(s => s[0]), 'events_in'), out: total(streams.map(s => s.at(-1)), 'events_out'),
-    steps: counted.map(c => `${c.stream}, ${c.operator}: ${count(c.events_in)} in, ${count(c.events_out)} out`) } : null;
+  const counted = row.operators.map(o => flowing.get(`${o.stream} ${o.position}`)).filter(Boolean),
+    streams = [...Map.groupBy(counted, c => c.stream).values()];
+  return counted.length
+    ? {
+        in: total(
+          streams.map(s => s[0]),
+          'events_in',
+        ),
+        out: total(
+          streams.map(s => s.at(-1)),
+          'events_out',
+        ),
+        steps: counted.map(c => `${c.stream}, ${c.operator}: ${count(c.events_in)} in, ${count(c.events_out)} out`),
+      }
+    : null;
 }
-const flowLabel = f => f ? html`<span class="count" title="${f.steps.slice(0, 20).join('\n')}">${count(f.in)} in, ${count(f.out)} out</span>` : '';
+const flowLabel = f =>
+  f
+    ? html`<span class="count" title="${f.steps.slice(0, 20).join('\n')}">${count(f.in)} in, ${count(f.out)} out</span>`
+    : '';
 
 // Renders the program with its counters. `ended` maps a line number to the number of traced inputs that stopped there.
 // That number appears next to the line's first operator that emits fewer events than it receives.
 function code(rows, { ended, flowing }) {
-  const flows = rows.map(row => flow(row, flowing)), filterRows = new Map();
-  rows.forEach((row, i) => { if (!filterRows.has(row.line) && flows[i]?.in > flows[i]?.out && row.operators[0].name !== 'from') filterRows.set(row.line, i); });
-  const isEnd = (row, i) => ended.has(row.line) && (filterRows.has(row.line) ? filterRows.get(row.line) === i : row.isFirst);
-  return html`<div class="code">${rows.map((row, i) => html`<div><span>${row.isFirst ? row.line : ''}</span><code>${highlight(row.text)}</code><span class="counts">${
-    isEnd(row, i) ? stoppedButton(ended.get(row.line), row.line) : ''}${flowLabel(flows[i])}</span></div>`)}</div>`;
+  const flows = rows.map(row => flow(row, flowing)),
+    filterRows = new Map();
+  rows.forEach((row, i) => {
+    if (!filterRows.has(row.line) && flows[i]?.in > flows[i]?.out && row.operators[0].name !== 'from')
+      filterRows.set(row.line, i);
+  });
+  const isEnd = (row, i) =>
+    ended.has(row.line) && (filterRows.has(row.line) ? filterRows.get(row.line) === i : row.isFirst);
+  return html`<div class="code">${rows.map(
+    (row, i) =>
+      html`<div><span>${row.isFirst ? row.line : ''}</span><code>${highlight(row.text)}</code><span class="counts">${
+        isEnd(row, i) ? stoppedButton(ended.get(row.line), row.line) : ''
+      }${flowLabel(flows[i])}</span></div>`,
+  )}</div>`;
 }
-const program = (rows, counts, problem) => html`<header><h2>Program</h2></header>${rows ? code(rows, counts) : html`<p class="empty pad">${problem || 'Loading …'}</p>`}`;
+const program = (rows, counts, problem) =>
+  html`<header><h2>Program</h2></header>${rows ? code(rows, counts) : html`<p class="empty pad">${problem || 'Loading …'}</p>`}`;
 
 export function mount(root, [group, name]) {
-  const path = `${group}/${name}`, shown = { base: baseOf(name), version: 0, refused: '' };
-  let rows = null, isDeleted = false, problem = '', retryTimer = 0, isUnmounted = false, loads = 0, loaded = null;
+  const path = `${group}/${name}`,
+    shown = { base: baseOf(name), version: 0, refused: '' };
+  let rows = null,
+    isDeleted = false,
+    problem = '',
+    retryTimer = 0,
+    isUnmounted = false,
+    loads = 0,
+    loaded = null;
   const counts = { ended: new Map(), flowing: new Map() };
-  render(root, html`<div id="head"></div><div class="two"><section class="panel" id="program"></section>
-    <section class="panel" id="live"></section><section><h2>History</h2><ol class="brief" id="past"></ol></section></div>`);
+  render(
+    root,
+    html`<div id="head"></div><div class="two"><section class="panel" id="program"></section>
+    <section class="panel" id="live"></section><section><h2>History</h2><ol class="brief" id="past"></ol></section></div>`,
+  );
 
   // Finds this group's event in an activity, which may cover several groups.
-  const groupEvent = activity => activity.raw.find(e => /^group_/.test(e.kind) && (e.detail?.name || e.subject.id) === group);
-  const isRelevant = s => s.path === path || s.moves?.some(m => m.path === path)
-    || s.raw.some(e => e.detail?.group === group && e.detail?.pipeline === name)
-    || groupEvent(s);
+  const groupEvent = activity =>
+    activity.raw.find(e => /^group_/.test(e.kind) && (e.detail?.name || e.subject.id) === group);
+  const isRelevant = s =>
+    s.path === path ||
+    s.moves?.some(m => m.path === path) ||
+    s.raw.some(e => e.detail?.group === group && e.detail?.pipeline === name) ||
+    groupEvent(s);
   const historyRow = activity => {
-    const [a, b] = describeForPipeline(groupEvent(activity) ? { ...activity, text: describeEvent(groupEvent(activity)), more: 0 } : activity, path);
+    const [a, b] = describeForPipeline(
+      groupEvent(activity) ? { ...activity, text: describeEvent(groupEvent(activity)), more: 0 } : activity,
+      path,
+    );
     return html`<li data-key="${activity.key}"><time>${clock(activity.at)}</time><span><b>${a}</b> ${b}</span></li>`;
   };
   const update = () => {
     if (isUnmounted) return; // Ignore responses that arrive after the user has left this screen.
-    const p = state.byId.get(path), recent = activities(state.events).filter(isRelevant).slice(0, 8);
-    render($('#head'), !isDeleted && p ? head(p, shown)
-      : html`<p class="crumb"><a href="#/pipelines">Pipelines</a></p><h1>${path}</h1><p class="empty">${problem || 'Loading …'}</p>`);
+    const p = state.byId.get(path),
+      recent = activities(state.events).filter(isRelevant).slice(0, 8);
+    render(
+      $('#head'),
+      !isDeleted && p
+        ? head(p, shown)
+        : html`<p class="crumb"><a href="#/pipelines">Pipelines</a></p><h1>${path}</h1><p class="empty">${problem || 'Loading …'}</p>`,
+    );
     $('.two', root).hidden = isDeleted;
     render($('#program'), program(rows, counts, problem));
-    render($('#past'), recent.length ? html`${recent.map(historyRow)}` : html`<li><span class="empty">No events.</span></li>`);
+    render(
+      $('#past'),
+      recent.length ? html`${recent.map(historyRow)}` : html`<li><span class="empty">No events.</span></li>`,
+    );
   };
   const load = async () => {
     const requestId = ++loads;
@@ -127,7 +196,8 @@ export function mount(root, [group, name]) {
   };
   // Reload the program when the epoch or status changes, because a new version may now be running.
   const reloadIfChanged = () => {
-    const p = state.byId.get(path), now = `${p?.pipeline_id} ${p?.epoch} ${p?.status}`;
+    const p = state.byId.get(path),
+      now = `${p?.pipeline_id} ${p?.epoch} ${p?.status}`;
     if (now !== loaded) load();
     loaded = now;
     update();
@@ -135,9 +205,13 @@ export function mount(root, [group, name]) {
   root.onchange = async e => {
     if (e.target.id !== 'target' || !e.target.value) return;
     try {
-      await send('POST', `/pipelines/${encodeURIComponent(group)}/${encodeURIComponent(name)}/migrate`, { target_worker_id: e.target.value });
+      await send('POST', `/pipelines/${encodeURIComponent(group)}/${encodeURIComponent(name)}/migrate`, {
+        target_worker_id: e.target.value,
+      });
       shown.refused = '';
-    } catch (error) { shown.refused = error.message; }
+    } catch (error) {
+      shown.refused = error.message;
+    }
     e.target.value = '';
     update();
   };
@@ -146,12 +220,21 @@ export function mount(root, [group, name]) {
     for (const { line, n } of rules) counts.ended.set(line, (counts.ended.get(line) || 0) + n);
     render($('#program'), program(rows, counts, problem));
   });
-  $('#program').onclick = e => { if (e.target.dataset.line) showLine(Number(e.target.dataset.line)); };
+  $('#program').onclick = e => {
+    if (e.target.dataset.line) showLine(Number(e.target.dataset.line));
+  };
   const stopCounters = watchOperators(path, operators => {
     counts.flowing = new Map(operators.map(o => [`${o.stream} ${o.position}`, o]));
     render($('#program'), program(rows, counts, problem));
   });
   reloadIfChanged();
   const stop = watch(reloadIfChanged);
-  return () => { isUnmounted = true; stop(); stopTrace(); stopCounters(); clearTimeout(retryTimer); root.onchange = null; };
+  return () => {
+    isUnmounted = true;
+    stop();
+    stopTrace();
+    stopCounters();
+    clearTimeout(retryTimer);
+    root.onchange = null;
+  };
 }

@@ -3,15 +3,40 @@
 import { get, followEvents, addCoordinators } from './api.js';
 
 export const state = {
-  ready: false, downSince: 0, staleSince: '', workers: [], members: [], term: 0, quorum: 0, tolerated: 0,
-  pipelines: [], byId: new Map(), connectors: [], events: [], losses: [], lost: null, undelivered: 0, rejected: 0, duplicates: 0,
-  in: null, out: null, history: [],
+  ready: false,
+  downSince: 0,
+  staleSince: '',
+  workers: [],
+  members: [],
+  term: 0,
+  quorum: 0,
+  tolerated: 0,
+  pipelines: [],
+  byId: new Map(),
+  connectors: [],
+  events: [],
+  losses: [],
+  lost: null,
+  undelivered: 0,
+  rejected: 0,
+  duplicates: 0,
+  in: null,
+  out: null,
+  history: [],
 };
 const order = new Intl.Collator('en', { numeric: true });
 const listeners = new Set();
-export const watch = f => { listeners.add(f); return () => listeners.delete(f); };
+export const watch = f => {
+  listeners.add(f);
+  return () => listeners.delete(f);
+};
 let frame = 0;
-const changed = () => { frame ||= requestAnimationFrame(() => { frame = 0; for (const f of listeners) f(state); }); };
+const changed = () => {
+  frame ||= requestAnimationFrame(() => {
+    frame = 0;
+    for (const f of listeners) f(state);
+  });
+};
 
 const counters = new Map(); // Maps "group/pipeline" to its latest counters and rates.
 
@@ -29,40 +54,65 @@ async function guarded(work) {
 // Stores the coordinators' reachability and lag. These are not in the Raft log, so they change without a cluster event.
 function setMembers(members) {
   addCoordinators(members.members.map(m => m.address));
-  Object.assign(state, { members: members.members, term: members.term, quorum: members.quorum, tolerated: members.failures_tolerated, staleSince: members.stale_since || '' });
+  Object.assign(state, {
+    members: members.members,
+    term: members.term,
+    quorum: members.quorum,
+    tolerated: members.failures_tolerated,
+    staleSince: members.stale_since || '',
+  });
 }
 const loadMembers = async () => setMembers(await get('/members'));
 
 // Wraps a request so that out-of-order responses are ignored. Otherwise an old list could replace a newer one and
 // remain until the next change.
 function latestOnly(request, apply) {
-  let lastSent = 0, lastApplied = 0;
+  let lastSent = 0,
+    lastApplied = 0;
   return async () => {
-    const sequence = ++lastSent, response = await request();
+    const sequence = ++lastSent,
+      response = await request();
     if (sequence < lastApplied) return;
     lastApplied = sequence;
     apply(response);
   };
 }
-const loadConnectors = latestOnly(() => get('/connectors?limit=1000'), response => { state.connectors = response.connectors; });
+const loadConnectors = latestOnly(
+  () => get('/connectors?limit=1000'),
+  response => {
+    state.connectors = response.connectors;
+  },
+);
 
 // Loads pipelines, workers and coordinators. The first call also loads the connectors, which are later reloaded on
 // connector events.
-const loadLists = latestOnly(() => Promise.all([get('/topology'), get('/workers?limit=1000'), loadMembers(), state.ready || loadConnectors()]), ([topology, workers]) => {
-  state.workers = workers.workers;
-  state.pipelines = topology.groups.flatMap(g => g.pipelines.map(p => {
-    const path = `${g.group_name}/${p.name}`;
-    return { ...p, group: g.group_name, path, base: baseOf(p.name), ...counters.get(path), state: displayState(p) };
-  }));
-  state.pipelines.sort((a, b) => order.compare(a.path, b.path));
-  state.byId = new Map(state.pipelines.map(p => [p.path, p]));
-});
+const loadLists = latestOnly(
+  () => Promise.all([get('/topology'), get('/workers?limit=1000'), loadMembers(), state.ready || loadConnectors()]),
+  ([topology, workers]) => {
+    state.workers = workers.workers;
+    state.pipelines = topology.groups.flatMap(g =>
+      g.pipelines.map(p => {
+        const path = `${g.group_name}/${p.name}`;
+        return { ...p, group: g.group_name, path, base: baseOf(p.name), ...counters.get(path), state: displayState(p) };
+      }),
+    );
+    state.pipelines.sort((a, b) => order.compare(a.path, b.path));
+    state.byId = new Map(state.pipelines.map(p => [p.path, p]));
+  },
+);
 export const refresh = () => guarded(loadLists);
 
 // Maps API statuses to display states. A migration blocked by an error, such as an unreachable connector, is shown as
 // waiting.
-const STATES = { Running: 'run', Migrating: 'move', Deploying: 'wait', Failed: 'fail', Quarantined: 'stop', Stopped: 'no' };
-const displayState = p => p.status === 'Migrating' && p.error ? 'wait' : STATES[p.status] || 'wait';
+const STATES = {
+  Running: 'run',
+  Migrating: 'move',
+  Deploying: 'wait',
+  Failed: 'fail',
+  Quarantined: 'stop',
+  Stopped: 'no',
+};
+const displayState = p => (p.status === 'Migrating' && p.error ? 'wait' : STATES[p.status] || 'wait');
 export const baseOf = name => name.replace(/#\d+$/, ''); // Strips the replica suffix, so "px#1" becomes "px".
 export const replicas = (group, base) => state.pipelines.filter(p => p.group === group && p.base === base);
 export const total = (list, key) => list.reduce((sum, p) => sum + (p[key] || 0), 0);
@@ -71,39 +121,78 @@ export const workersInGroup = group => name => {
   const ids = replicas(group, name).map(p => p.worker_id || 'no worker');
   return [...new Set(ids)].join(', ');
 };
-export const STATE_LABELS = { run: 'running', move: 'migrating', wait: 'waiting', fail: 'failed', stop: 'quarantined', no: 'stopped' };
+export const STATE_LABELS = {
+  run: 'running',
+  move: 'migrating',
+  wait: 'waiting',
+  fail: 'failed',
+  stop: 'quarantined',
+  no: 'stopped',
+};
 
 const rows = new Map(); // Maps "group/pipeline" to the latest metrics reported by its worker.
 
 // Merges the changed counters, which arrive every second, and recomputes rates, totals and connector health.
 function updateCounters({ pipelines }) {
-  const now = performance.now(), sum = { in: 0, out: 0, lost: 0, undelivered: 0, rejected: 0, duplicates: 0 }, health = new Map();
+  const now = performance.now(),
+    sum = { in: 0, out: 0, lost: 0, undelivered: 0, rejected: 0, duplicates: 0 },
+    health = new Map();
   for (const m of pipelines) rows.set(`${m.group}/${m.pipeline_name}`, { ...m, at: now });
   for (const p of state.pipelines) {
-    const m = rows.get(p.path), old = counters.get(p.path);
+    const m = rows.get(p.path),
+      old = counters.get(p.path);
     if (!m) continue;
     // Rates are averaged over the last 5 s. A new instance counts from 0, so the earlier samples are discarded.
-    const isSame = old && m.events_in >= old.in && m.worker_id === old.worker, seen = isSame ? old.seen : [];
+    const isSame = old && m.events_in >= old.in && m.worker_id === old.worker,
+      seen = isSame ? old.seen : [];
     seen.push([now, m.events_in, m.events_out]);
     if (seen.length > 6) seen.shift();
-    const span = (now - seen[0][0]) / 1000, per = (i, before) => (span ? Math.max(0, seen.at(-1)[i] - seen[0][i]) / span : before);
+    const span = (now - seen[0][0]) / 1000,
+      per = (i, before) => (span ? Math.max(0, seen.at(-1)[i] - seen[0][i]) / span : before);
     // Carry over the loss and duplicate counts of earlier instances.
-    const past = isSame ? old.past : old ? [old.past[0] + old.lost, old.past[1] + old.undelivered, old.past[2] + old.duplicates] : [0, 0, 0];
-    const c = { in: m.events_in, out: m.events_out, inRate: per(1, old?.inRate), outRate: per(2, old?.outRate), worker: m.worker_id, seen,
-      filtered: m.events_filtered, errors: m.errors, rejected: m.rejected, past, lost: m.missing + m.unaccounted, undelivered: m.lost, duplicates: m.repeated || 0 };
+    const past = isSame
+      ? old.past
+      : old
+        ? [old.past[0] + old.lost, old.past[1] + old.undelivered, old.past[2] + old.duplicates]
+        : [0, 0, 0];
+    const c = {
+      in: m.events_in,
+      out: m.events_out,
+      inRate: per(1, old?.inRate),
+      outRate: per(2, old?.outRate),
+      worker: m.worker_id,
+      seen,
+      filtered: m.events_filtered,
+      errors: m.errors,
+      rejected: m.rejected,
+      past,
+      lost: m.missing + m.unaccounted,
+      undelivered: m.lost,
+      duplicates: m.repeated || 0,
+    };
     counters.set(p.path, c);
     Object.assign(p, c);
-    sum.in += c.inRate || 0; sum.out += c.outRate || 0; sum.lost += past[0] + c.lost; sum.undelivered += past[1] + c.undelivered; sum.rejected += m.rejected;
+    sum.in += c.inRate || 0;
+    sum.out += c.outRate || 0;
+    sum.lost += past[0] + c.lost;
+    sum.undelivered += past[1] + c.undelivered;
+    sum.rejected += m.rejected;
     sum.duplicates += past[2] + c.duplicates;
     for (const h of m.connector_health) {
       const all = health.get(h.connector_name) || { up: 0, of: 0, last: Infinity, waiting: [] };
       all.of++;
-      if (h.connected) { all.up++; all.last = Math.min(all.last, Math.round(h.seconds_since_last_message + (now - m.at) / 1000)); }
-      else { all.error = h.last_error; all.waiting.push(p.path); }
+      if (h.connected) {
+        all.up++;
+        all.last = Math.min(all.last, Math.round(h.seconds_since_last_message + (now - m.at) / 1000));
+      } else {
+        all.error = h.last_error;
+        all.waiting.push(p.path);
+      }
       health.set(h.connector_name, all);
     }
   }
-  if (!state.health) sum.in = sum.out = null; // A rate needs two samples.
+  if (!state.health)
+    sum.in = sum.out = null; // A rate needs two samples.
   else state.history.push([sum.in, sum.out]);
   Object.assign(state, { ...sum, health });
   if (state.history.length > 90) state.history.shift();
@@ -114,7 +203,15 @@ function updateCounters({ pipelines }) {
 const LOSSES = ['session_lost', 'state_lost'];
 
 // Wraps `work` so that all calls within 30 ms result in a single run.
-const coalesce = work => { let timer = 0; return () => { timer ||= setTimeout(() => { timer = 0; work(); }, 30); }; };
+const coalesce = work => {
+  let timer = 0;
+  return () => {
+    timer ||= setTimeout(() => {
+      timer = 0;
+      work();
+    }, 30);
+  };
+};
 const scheduleRefresh = coalesce(refresh);
 
 const scheduleConnectorReload = coalesce(() => guarded(loadConnectors));
@@ -122,11 +219,17 @@ const scheduleConnectorReload = coalesce(() => guarded(loadConnectors));
 // Loads the recent events, going back at least to the last worker loss so that its failover is shown in full. Returns
 // [events, index of the last event].
 async function loadHistory() {
-  const [newest, { events: [loss] }] = await Promise.all([get('/events?last=600'), get('/events?last=1&kind=worker_lost')]);
+  const [
+    newest,
+    {
+      events: [loss],
+    },
+  ] = await Promise.all([get('/events?last=600'), get('/events?last=1&kind=worker_lost')]);
   const first = newest.events.findIndex(e => e.kind === 'worker_lost');
-  if (!loss || first >= 0) return [newest.events.filter((e, i) => i >= first || e.detail?.reason !== 'failover'), newest.last_index];
+  if (!loss || first >= 0)
+    return [newest.events.filter((e, i) => i >= first || e.detail?.reason !== 'failover'), newest.last_index];
   const events = [];
-  for (let since = loss.index - 1; ;) {
+  for (let since = loss.index - 1; ; ) {
     const page = await get(`/events?limit=1000&since=${since}`);
     events.push(...page.events);
     since = page.next_since;
@@ -137,18 +240,27 @@ async function loadHistory() {
 // Loads deployment events that are older than the `known` events. This is needed because the placement events of one
 // large group can fill the whole recent history.
 async function loadDeployments(known) {
-  const responses = await Promise.all(['group_created', 'group_updated'].map(kind => get(`/events?last=50&kind=${kind}`)));
+  const responses = await Promise.all(
+    ['group_created', 'group_updated'].map(kind => get(`/events?last=50&kind=${kind}`)),
+  );
   const seen = new Set(known.filter(e => /^group_/.test(e.kind)).map(e => e.index));
-  return responses.flatMap(response => response.events).filter(e => e.index <= known[0]?.index && !seen.has(e.index)).sort((a, b) => a.index - b.index);
+  return responses
+    .flatMap(response => response.events)
+    .filter(e => e.index <= known[0]?.index && !seen.has(e.index))
+    .sort((a, b) => a.index - b.index);
 }
 
-let focus = null, reopen = () => {};
+let focus = null,
+  reopen = () => {};
 
 // Subscribes to the operator counters of the pipeline `path`. Returns a function that unsubscribes.
 export function watchOperators(path, show) {
   focus = { path, show };
   reopen();
-  return () => { focus = null; reopen(); };
+  return () => {
+    focus = null;
+    reopen();
+  };
 }
 
 export async function start() {
@@ -156,8 +268,10 @@ export async function start() {
   let applied = 0;
   await guarded(async () => {
     [state.events, cursor.since] = await loadHistory();
-    state.events.unshift(...await loadDeployments(state.events));
-    state.losses = (await Promise.all(LOSSES.map(kind => get(`/events?last=100&kind=${kind}`)))).flatMap(response => response.events);
+    state.events.unshift(...(await loadDeployments(state.events)));
+    state.losses = (await Promise.all(LOSSES.map(kind => get(`/events?last=100&kind=${kind}`)))).flatMap(
+      response => response.events,
+    );
     // Reload the connectors, because the stream will not report changes made before the history was fetched.
     await loadConnectors();
   });
@@ -177,16 +291,37 @@ export async function start() {
     applied = update.applied_index;
     updateCounters(update);
   };
-  const on = { event: onEvent, counters: onCounters, members: update => guarded(() => setMembers(update)), operators: update => focus?.show(update.operators || []),
-    disconnected: () => guarded(loadMembers) }; // Send a normal request to find out why the stream ended.
-  const open = () => { stream = new AbortController(); followEvents(cursor, focus?.path, on, stream.signal); };
-  reopen = () => { if (stream) { stream.abort(); open(); } };
+  const on = {
+    event: onEvent,
+    counters: onCounters,
+    members: update => guarded(() => setMembers(update)),
+    operators: update => focus?.show(update.operators || []),
+    disconnected: () => guarded(loadMembers),
+  }; // Send a normal request to find out why the stream ended.
+  const open = () => {
+    stream = new AbortController();
+    followEvents(cursor, focus?.path, on, stream.signal);
+  };
+  reopen = () => {
+    if (stream) {
+      stream.abort();
+      open();
+    }
+  };
   const listen = () => {
-    if (document.hidden) { stream?.abort(); stream = null; }
-    else if (!stream) { open(); refresh(); }
+    if (document.hidden) {
+      stream?.abort();
+      stream = null;
+    } else if (!stream) {
+      open();
+      refresh();
+    }
   };
   document.addEventListener('visibilitychange', listen);
-  addEventListener('pagehide', () => { stream?.abort(); stream = null; });
+  addEventListener('pagehide', () => {
+    stream?.abort();
+    stream = null;
+  });
   addEventListener('pageshow', listen);
   listen();
 }

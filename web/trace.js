@@ -2,80 +2,157 @@
 import { html, icon, render, count, clock, plural, $ } from './dom.js';
 import { stream } from './api.js';
 
-const IDLE_TIMEOUT_MS = 10000, RETRY_MS = 1000, BUFFERED_MAX = 400, SHOWN_MAX = 60, RULES_MAX = 100;
+const IDLE_TIMEOUT_MS = 10000,
+  RETRY_MS = 1000,
+  BUFFERED_MAX = 400,
+  SHOWN_MAX = 60,
+  RULES_MAX = 100;
 export const ICONS = { out: 'out', filtered: 'no', skip: 'skip', buffered: 'held', rejected: 'fail', failed: 'fail' };
 
 // Outcome labels, matching the output of `perun trace`.
 const outcomeLabel = outcome => (outcome === 'skip' ? 'unmatched' : outcome || 'unknown');
 export const describeOutcome = t => `${outcomeLabel(t.outcome)}${t.text ? `: ${t.text}` : ''}`;
-const moved = m => (m.why === 'restarted' ? `Restarted on ${m.worker_id}, version ${m.version}`
-  : `${m.why === 'lost' ? `${m.from} was lost` : `Moved from ${m.from}`}. Resumed on ${m.worker_id}${m.after_ms === null ? '' : ` after ${m.after_ms} ms`}`);
+const moved = m =>
+  m.why === 'restarted'
+    ? `Restarted on ${m.worker_id}, version ${m.version}`
+    : `${m.why === 'lost' ? `${m.from} was lost` : `Moved from ${m.from}`}. Resumed on ${m.worker_id}${m.after_ms === null ? '' : ` after ${m.after_ms} ms`}`;
 
 // Renders one trace entry. The payload is absent for users with the viewer role.
-const row = t => t.note ? html`<li data-key="${t.serial}"><time>${clock(t.at)}</time>${icon(t.icon)}<b>${t.note}</b></li>`
-  : html`<li data-key="${t.serial}" class="outcome-${t.outcome}"><time>${clock(t.at)}</time>${icon(ICONS[t.outcome] || 'skip')}<b>${describeOutcome(t)}</b>
+const row = t =>
+  t.note
+    ? html`<li data-key="${t.serial}"><time>${clock(t.at)}</time>${icon(t.icon)}<b>${t.note}</b></li>`
+    : html`<li data-key="${t.serial}" class="outcome-${t.outcome}"><time>${clock(t.at)}</time>${icon(ICONS[t.outcome] || 'skip')}<b>${describeOutcome(t)}</b>
   <code title="${t.payload}">${t.topic}  ${t.payload}${t.truncated ? '…' : ''}</code></li>`;
 
 // Merges identical filter reasons into one entry. The entry tracks the range of the first field's values, which shows
 // how close the inputs came to matching.
 function add(rules, { operator, text, count: n, field, low, high }) {
-  const key = `${operator} ${text}`, known = rules.get(key) || { key, text, n: 0, line: operator, low: Infinity, high: -Infinity };
+  const key = `${operator} ${text}`,
+    known = rules.get(key) || { key, text, n: 0, line: operator, low: Infinity, high: -Infinity };
   known.n += n;
-  if (typeof low === 'number') Object.assign(known, { field, low: Math.min(known.low, low), high: Math.max(known.high, high) });
+  if (typeof low === 'number')
+    Object.assign(known, { field, low: Math.min(known.low, low), high: Math.max(known.high, high) });
   if (rules.size < RULES_MAX) rules.set(key, known);
 }
 
-const reason = r => html`<li data-key="${r.key}"><b>${count(r.n)}</b><span>${r.text}${r.field
-  ? html`<small>; ${r.field} was ${r.low === r.high ? r.low : `${r.low} to ${r.high}`}</small>` : ''}</span></li>`;
+const reason = r =>
+  html`<li data-key="${r.key}"><b>${count(r.n)}</b><span>${r.text}${
+    r.field ? html`<small>; ${r.field} was ${r.low === r.high ? r.low : `${r.low} to ${r.high}`}</small>` : ''
+  }</span></li>`;
 
 // Mounts the panel. `onReasons` receives the number of inputs stopped by each condition, with its program line. Returns
 // [a function that stops the trace, a function that toggles filtering by line].
 export function mount(root, [group, name], onReasons) {
-  const path = `/pipelines/${encodeURIComponent(group)}/${encodeURIComponent(name)}/trace`, list = [], rules = new Map(), outcomes = {};
-  let serial = 0, drawn = [], all = 0, outcomeFilter = '', lineFilter = 0, isPaused = false, problem = 'Connecting to the worker …', controller = null, frameId = 0;
-  render(root, html`<header><h2>Live inputs</h2><span class="end" id="holding"></span></header><div class="chips" id="outcomes"></div>
-    <ul class="reasons" id="reasons"></ul><ol class="trace" id="trace" tabindex="0" aria-label="Live inputs, newest first"></ol>`);
+  const path = `/pipelines/${encodeURIComponent(group)}/${encodeURIComponent(name)}/trace`,
+    list = [],
+    rules = new Map(),
+    outcomes = {};
+  let serial = 0,
+    drawn = [],
+    all = 0,
+    outcomeFilter = '',
+    lineFilter = 0,
+    isPaused = false,
+    problem = 'Connecting to the worker …',
+    controller = null,
+    frameId = 0;
+  render(
+    root,
+    html`<header><h2>Live inputs</h2><span class="end" id="holding"></span></header><div class="chips" id="outcomes"></div>
+    <ul class="reasons" id="reasons"></ul><ol class="trace" id="trace" tabindex="0" aria-label="Live inputs, newest first"></ol>`,
+  );
   const rows = $('#trace', root);
 
   const update = () => {
-    const seen = Object.keys(ICONS).filter(outcome => outcomes[outcome]).map(outcome => [outcome, outcomes[outcome]]), sortedRules = [...rules.values()].sort((a, b) => b.n - a.n);
+    const seen = Object.keys(ICONS)
+        .filter(outcome => outcomes[outcome])
+        .map(outcome => [outcome, outcomes[outcome]]),
+      sortedRules = [...rules.values()].sort((a, b) => b.n - a.n);
     // Freeze the list and its position while the pointer is over it.
     const isHovered = drawn.length && rows.matches(':hover');
     if (!isPaused && !isHovered) drawn = [...list];
     const missed = serial - (drawn[0]?.serial || 0);
-    render($('#holding', root), html`${missed ? `${missed} new` : ''}<button type="button" class="chip" id="hold" aria-pressed="${isPaused}">${isPaused ? 'Resume' : 'Pause'}</button>`);
-    render($('#outcomes', root), html`${[['', all], ...seen].map(([outcome, n]) => html`<button type="button" class="chip" data-outcome="${outcome}" aria-pressed="${outcome === outcomeFilter}">
-      ${outcome ? icon(ICONS[outcome]) : ''}${outcome ? outcomeLabel(outcome) : 'all'} <b>${count(n)}</b></button>`)}${lineFilter
-      ? html`<button type="button" class="chip" id="line" aria-pressed="true" title="Clear the line filter">line ${lineFilter}</button>` : ''}`);
-    render($('#reasons', root), html`${sortedRules.slice(0, isHovered ? $('#reasons', root).childElementCount : 3).map(reason)}`);
+    render(
+      $('#holding', root),
+      html`${missed ? `${missed} new` : ''}<button type="button" class="chip" id="hold" aria-pressed="${isPaused}">${isPaused ? 'Resume' : 'Pause'}</button>`,
+    );
+    render(
+      $('#outcomes', root),
+      html`${[['', all], ...seen].map(
+        ([
+          outcome,
+          n,
+        ]) => html`<button type="button" class="chip" data-outcome="${outcome}" aria-pressed="${outcome === outcomeFilter}">
+      ${outcome ? icon(ICONS[outcome]) : ''}${outcome ? outcomeLabel(outcome) : 'all'} <b>${count(n)}</b></button>`,
+      )}${
+        lineFilter
+          ? html`<button type="button" class="chip" id="line" aria-pressed="true" title="Clear the line filter">line ${lineFilter}</button>`
+          : ''
+      }`,
+    );
+    render(
+      $('#reasons', root),
+      html`${sortedRules.slice(0, isHovered ? $('#reasons', root).childElementCount : 3).map(reason)}`,
+    );
     onReasons(sortedRules);
     const isAt = t => t.operator === lineFilter || t.reasons?.some(r => r.line === lineFilter);
-    const shown = drawn.filter(t => (!outcomeFilter || t.outcome === outcomeFilter) && (!lineFilter || isAt(t))).slice(0, SHOWN_MAX);
-    const empty = problem || (shown.length ? '' : drawn.length ? 'No recent inputs match the filter.' : 'Waiting for the first input …');
-    render(rows, html`${empty ? html`<li data-key="none"><span class="empty">${empty}</span></li>` : ''}${shown.map(row)}`);
+    const shown = drawn
+      .filter(t => (!outcomeFilter || t.outcome === outcomeFilter) && (!lineFilter || isAt(t)))
+      .slice(0, SHOWN_MAX);
+    const empty =
+      problem ||
+      (shown.length ? '' : drawn.length ? 'No recent inputs match the filter.' : 'Waiting for the first input …');
+    render(
+      rows,
+      html`${empty ? html`<li data-key="none"><span class="empty">${empty}</span></li>` : ''}${shown.map(row)}`,
+    );
   };
-  const scheduleUpdate = () => { frameId ||= requestAnimationFrame(() => { frameId = 0; update(); }); };
-  const put = t => { list.unshift({ at: Date.now(), ...t, serial: ++serial }); list.length = Math.min(list.length, BUFFERED_MAX); };
+  const scheduleUpdate = () => {
+    frameId ||= requestAnimationFrame(() => {
+      frameId = 0;
+      update();
+    });
+  };
+  const put = t => {
+    list.unshift({ at: Date.now(), ...t, serial: ++serial });
+    list.length = Math.min(list.length, BUFFERED_MAX);
+  };
   const on = {
-    running: () => { problem = ''; },
+    running: () => {
+      problem = '';
+    },
     input: put,
     reasons: sum => {
       all += sum.inputs;
       for (const [outcome, n] of Object.entries(sum.outcomes)) outcomes[outcome] = (outcomes[outcome] || 0) + n;
       for (const r of sum.reasons) add(rules, r);
     },
-    moved: m => { problem = ''; put({ icon: 'move', note: moved(m) }); },
-    waiting: ({ text }) => { problem = `${group}/${name}: ${text}`; },
+    moved: m => {
+      problem = '';
+      put({ icon: 'move', note: moved(m) });
+    },
+    waiting: ({ text }) => {
+      problem = `${group}/${name}: ${text}`;
+    },
   };
   const readTrace = async signal => {
     while (!signal.aborted) {
       try {
-        for await (const [kind, data] of stream(path, signal, IDLE_TIMEOUT_MS)) { on[kind]?.(data); scheduleUpdate(); }
-      } catch (e) { if (!signal.aborted) { problem = e.status ? e.message : 'No response from the coordinator'; scheduleUpdate(); } }
+        for await (const [kind, data] of stream(path, signal, IDLE_TIMEOUT_MS)) {
+          on[kind]?.(data);
+          scheduleUpdate();
+        }
+      } catch (e) {
+        if (!signal.aborted) {
+          problem = e.status ? e.message : 'No response from the coordinator';
+          scheduleUpdate();
+        }
+      }
       await new Promise(done => setTimeout(done, RETRY_MS));
     }
   };
-  const listen = () => { // Trace only while the page is visible, to save server work and a browser connection.
+  const listen = () => {
+    // Trace only while the page is visible, to save server work and a browser connection.
     controller?.abort();
     controller = document.hidden ? null : new AbortController();
     if (controller) readTrace(controller.signal);
@@ -92,8 +169,18 @@ export function mount(root, [group, name], onReasons) {
   document.addEventListener('visibilitychange', listen);
   listen();
   scheduleUpdate();
-  const stop = () => { document.removeEventListener('visibilitychange', listen); controller?.abort(); cancelAnimationFrame(frameId); };
-  return [stop, line => { lineFilter = line === lineFilter ? 0 : line; update(); }];
+  const stop = () => {
+    document.removeEventListener('visibilitychange', listen);
+    controller?.abort();
+    cancelAnimationFrame(frameId);
+  };
+  return [
+    stop,
+    line => {
+      lineFilter = line === lineFilter ? 0 : line;
+      update();
+    },
+  ];
 }
 
 export const stoppedButton = (n, line) => html`<button type="button" class="count" data-line="${line}"

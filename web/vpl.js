@@ -1,28 +1,53 @@
 // Syntax highlighting and completion for VPL programs.
 import { html, raw } from './dom.js';
-const TOKEN = /(#[^\n]*|\/\*[\s\S]*?\*\/)|("(?:[^"\\]|\\[\s\S])*"?)|(\d+(?:\.\d+)?(?:ns|us|ms|[smhd])?\b)|([A-Za-z_]\w*)|(\s+)|([\s\S])/g;
-const KEYWORD = /^(stream|event|connector|type|let|const|var|fn|pattern|import|and|or|not|in|is|if|then|else|true|false|null|return|for|while|emit|extends)$/;
+const TOKEN =
+  /(#[^\n]*|\/\*[\s\S]*?\*\/)|("(?:[^"\\]|\\[\s\S])*"?)|(\d+(?:\.\d+)?(?:ns|us|ms|[smhd])?\b)|([A-Za-z_]\w*)|(\s+)|([\s\S])/g;
+const KEYWORD =
+  /^(stream|event|connector|type|let|const|var|fn|pattern|import|and|or|not|in|is|if|then|else|true|false|null|return|for|while|emit|extends)$/;
 
 export function highlight(text) {
-  let out = '', before = '';
+  let out = '',
+    before = '';
   for (const [token, comment, string, number, word] of text.matchAll(TOKEN)) {
-    const kind = comment ? 'c' : string ? 's' : number ? 'n' : !word ? '' : before === '.' ? 'o' : KEYWORD.test(word) ? 'k' : /^[A-Z]/.test(word) ? 't' : '';
+    const kind = comment
+      ? 'c'
+      : string
+        ? 's'
+        : number
+          ? 'n'
+          : !word
+            ? ''
+            : before === '.'
+              ? 'o'
+              : KEYWORD.test(word)
+                ? 'k'
+                : /^[A-Z]/.test(word)
+                  ? 't'
+                  : '';
     out += kind ? html`<b class="${kind}">${token}</b>`.text : html`${token}`.text;
     if (token.trim()) before = token;
   }
   return raw(out);
 }
 
-export const OPERATORS = `from where to emit select window aggregate partition_by having distinct changed debounce throttle limit first lookup on within not filter
+export const OPERATORS =
+  `from where to emit select window aggregate partition_by having distinct changed debounce throttle limit first lookup on within not filter
   print log process allowed_lateness watermark context`.split(/\s+/);
 
 // Returns completions as [word, text to insert]. It suggests operators after a dot, and connectors after ".from(" or
 // ".to(". There are no suggestions in strings, in comments or in the middle of a word.
 export function completions(text, at, connectors) {
-  const line = text.slice(text.lastIndexOf('\n', at - 1) + 1, at), [, comment, string] = [...line.matchAll(TOKEN)].at(-1) || [];
+  const line = text.slice(text.lastIndexOf('\n', at - 1) + 1, at),
+    [, comment, string] = [...line.matchAll(TOKEN)].at(-1) || [];
   if (comment || string || /\w/.test(text[at] || '')) return [];
-  const operator = line.match(/(?:^\s*|\)|\b[A-Z]\w*)\.(\w*)$/), connector = line.match(/\.(?:from|to)\(\s*(\w*)$/), prefix = (operator || connector)?.[1];
+  const operator = line.match(/(?:^\s*|\)|\b[A-Z]\w*)\.(\w*)$/),
+    connector = line.match(/\.(?:from|to)\(\s*(\w*)$/),
+    prefix = (operator || connector)?.[1];
   const names = () => [...[...text.matchAll(/^connector\s+(\w+)/gm)].map(m => m[1]), ...connectors.map(c => c.name)];
-  const words = operator ? OPERATORS : connector ? [...new Set(names())] : [], end = operator && text[at] !== '(' ? '(' : '';
-  return words.filter(word => word.startsWith(prefix) && word + end !== prefix).slice(0, 8).map(word => [word, word.slice(prefix.length) + end]);
+  const words = operator ? OPERATORS : connector ? [...new Set(names())] : [],
+    end = operator && text[at] !== '(' ? '(' : '';
+  return words
+    .filter(word => word.startsWith(prefix) && word + end !== prefix)
+    .slice(0, 8)
+    .map(word => [word, word.slice(prefix.length) + end]);
 }

@@ -36,32 +36,37 @@ static int usage(const char *problem, const char *value)
 static int check_tls_pairs(const struct worker_options *o)
 {
     if (is_set(o->tls_cert) != is_set(o->tls_key)) return usage("--tls-cert and --tls-key must be used together", NULL);
-    if (is_set(o->tls_client_cert) != is_set(o->tls_client_key)) return usage("--tls-client-cert and --tls-client-key must be used together", NULL);
+    if (is_set(o->tls_client_cert) != is_set(o->tls_client_key))
+        return usage("--tls-client-cert and --tls-client-key must be used together", NULL);
     return 0;
 }
 
 static int check_coordinators(const struct worker_options *o)
 {
-    OWNED(text_builder) ignored = { 0 };
+    OWNED(text_builder) ignored = {0};
     int rc = 0;
     for (size_t i = 0; i < o->coordinator.count && rc == 0; i++)
-        if (!ws_url_of(o->coordinator.items[i], &ignored)) rc = usage("--coordinator must be a URL such as http://c1:9100", o->coordinator.items[i]);
+        if (!ws_url_of(o->coordinator.items[i], &ignored))
+            rc = usage("--coordinator must be a URL such as http://c1:9100", o->coordinator.items[i]);
     return rc;
 }
 
 static int check_options(const struct worker_options *o)
 {
-    if (o->port > UINT16_MAX || o->metrics_port > UINT16_MAX) return usage("--port and --metrics-port must be at most 65535", NULL);
-    if (o->ping_interval_ms == 0 || o->ping_interval_ms > 60000) return usage("--ping-interval-ms must be from 1 to 60000", NULL);
+    if (o->port > UINT16_MAX || o->metrics_port > UINT16_MAX)
+        return usage("--port and --metrics-port must be at most 65535", NULL);
+    if (o->ping_interval_ms == 0 || o->ping_interval_ms > 60000)
+        return usage("--ping-interval-ms must be from 1 to 60000", NULL);
     if (o->ping_misses == 0 || o->ping_misses > 1000) return usage("--ping-misses must be from 1 to 1000", NULL);
-    if (o->max_pipelines == 0 || o->max_pipelines > UINT32_MAX) return usage("--max-pipelines must be from 1 to 4294967295", NULL);
+    if (o->max_pipelines == 0 || o->max_pipelines > UINT32_MAX)
+        return usage("--max-pipelines must be from 1 to 4294967295", NULL);
     if (o->rate_limit > LIMIT_RATE_LIMIT_MAX) return usage("--rate-limit must be at most 1000000", NULL);
     if (o->threads == 0 || o->threads > 256) return usage("--threads must be from 1 to 256", NULL);
     if (is_set(o->worker_id) && !text_is_name(text_of(o->worker_id), LIMIT_NAME_BYTES_MAX))
         return usage("--worker-id may contain only letters, digits, '_', '.' and '-'", o->worker_id);
     if (is_set(o->advertise_address) && !url_is_address(o->advertise_address))
         return usage("--advertise-address must be a URL such as http://w1:9000, without a path", o->advertise_address);
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) why = {0};
     if (site_policy_validate(o->allow_host, o->allow_origin, &why) != 0) return usage(text_builder_cstr(&why), NULL);
     int rc = check_tls_pairs(o);
     return rc != 0 ? rc : check_coordinators(o);
@@ -78,17 +83,19 @@ static int read_labels(struct node *node)
         bool has_value = text_cut(text_of(list->items[i]), '=', &name, &value);
         if (!has_value || name.length == 0 || name.length > LIMIT_NAME_BYTES_MAX || value.length > LIMIT_NAME_BYTES_MAX)
             return usage("--label must be key=value", list->items[i]);
-        node->labels[node->labels_count++] = (struct named_text){ .name = mem_strndup(name.data, name.length),
-                                                                 .value = mem_strndup(value.data, value.length) };
+        node->labels[node->labels_count++] = (struct named_text){.name = mem_strndup(name.data, name.length),
+                                                                 .value = mem_strndup(value.data, value.length)};
     }
     return 0;
 }
 
 static int configure_log(const struct node *node)
 {
-    struct log_options log = { .node = node->worker_id, .fd = STDOUT_FILENO };
-    if (!log_format_parse(node->options->log_format, &log.format)) return usage("--log-format must be text or json", node->options->log_format);
-    if (!log_level_parse(node->options->log_level, &log.level)) return usage("--log-level must be error, warn, info or debug", node->options->log_level);
+    struct log_options log = {.node = node->worker_id, .fd = STDOUT_FILENO};
+    if (!log_format_parse(node->options->log_format, &log.format))
+        return usage("--log-format must be text or json", node->options->log_format);
+    if (!log_level_parse(node->options->log_level, &log.level))
+        return usage("--log-level must be error, warn, info or debug", node->options->log_level);
     log_configure(&log);
     return 0;
 }
@@ -100,7 +107,8 @@ static int read_options(struct node *node)
     if (rc != 0) return rc;
     char uuid[RNG_UUID_BYTES];
     rng_uuid(&node->rng, uuid);
-    snprintf(node->worker_id, sizeof node->worker_id, "%s", is_set(node->options->worker_id) ? node->options->worker_id : uuid);
+    snprintf(node->worker_id, sizeof node->worker_id, "%s",
+             is_set(node->options->worker_id) ? node->options->worker_id : uuid);
     node->is_standalone = node->options->coordinator.count == 0;
     return configure_log(node);
 }
@@ -120,8 +128,10 @@ static void close_server(void *arg)
     struct node *node = arg;
     struct http_server *server = node->server;
     node->server = NULL;
-    if (server == NULL) stop_loop(node);
-    else http_server_close(server, stop_loop, node);
+    if (server == NULL)
+        stop_loop(node);
+    else
+        http_server_close(server, stop_loop, node);
 }
 
 static void close_metrics_server(void *arg)
@@ -129,8 +139,10 @@ static void close_metrics_server(void *arg)
     struct node *node = arg;
     struct http_server *server = node->metrics_server;
     node->metrics_server = NULL;
-    if (server == NULL) close_server(node);
-    else http_server_close(server, close_server, node);
+    if (server == NULL)
+        close_server(node);
+    else
+        http_server_close(server, close_server, node);
 }
 
 static void on_host_closed(void *arg)
@@ -156,8 +168,10 @@ void node_close(struct node *node, int exit_code)
     node_cancel_fetches(node);
     struct agent *agent = node->agent;
     node->agent = NULL;
-    if (agent == NULL) on_agent_closed(node);
-    else agent_close(agent, on_agent_closed, node);
+    if (agent == NULL)
+        on_agent_closed(node);
+    else
+        agent_close(agent, on_agent_closed, node);
 }
 
 static void on_signal(void *arg, int signal_number)
@@ -168,8 +182,10 @@ static void on_signal(void *arg, int signal_number)
     node->is_stopping = true;
     log_event(EVENT_STOPPING, "signal=%d", signal_number);
     worker_api_on_stopping(node->api);
-    if (node->agent != NULL) agent_stop(node->agent);
-    else node_close(node, 0);
+    if (node->agent != NULL)
+        agent_stop(node->agent);
+    else
+        node_close(node, 0);
 }
 
 /* ---- startup ---- */
@@ -181,21 +197,24 @@ static int cannot_start(const char *component, const char *why)
 
 static void open_metrics(struct node *node)
 {
-    OWNED(text_builder) labels = { 0 };
+    OWNED(text_builder) labels = {0};
     node->metrics = metrics_new();
     metric_labels(&labels, "version", version_text());
     metric_labels(&labels, "commit", version_commit());
     metric_labels(&labels, "role", "worker");
-    metric_set(metrics_gauge(node->metrics, "perun_build_info", "Version, commit and role of this process, as labels", text_builder_cstr(&labels)), 1);
+    metric_set(metrics_gauge(node->metrics, "perun_build_info", "Version, commit and role of this process, as labels",
+                             text_builder_cstr(&labels)),
+               1);
 }
 
 static int open_loop(struct node *node)
 {
     const struct worker_options *o = node->options;
-    node->peers = (struct tls_files){ .ca = is_set(o->tls_ca_cert) ? o->tls_ca_cert : NULL,
-                                      .cert = is_set(o->tls_client_cert) ? o->tls_client_cert : NULL,
-                                      .key = is_set(o->tls_client_key) ? o->tls_client_key : NULL };
-    struct net_loop_options options = { .tls_ca_file = node->peers.ca, .tls_cert_file = node->peers.cert, .tls_key_file = node->peers.key };
+    node->peers = (struct tls_files){.ca = is_set(o->tls_ca_cert) ? o->tls_ca_cert : NULL,
+                                     .cert = is_set(o->tls_client_cert) ? o->tls_client_cert : NULL,
+                                     .key = is_set(o->tls_client_key) ? o->tls_client_key : NULL};
+    struct net_loop_options options = {
+        .tls_ca_file = node->peers.ca, .tls_cert_file = node->peers.cert, .tls_key_file = node->peers.key};
     int rc = net_loop_open(&node->loop, &options);
     return rc == 0 ? 0 : cannot_start("loop", err_text(rc));
 }
@@ -209,16 +228,18 @@ static int lock_state_dir(struct node *node)
     if (mkdir(path, 0700) != 0 && errno != EEXIST) return cannot_start(path, strerror(errno));
     node->state_dir_fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (node->state_dir_fd < 0) return cannot_start(path, strerror(errno));
-    return flock(node->state_dir_fd, LOCK_EX | LOCK_NB) == 0 ? 0 : cannot_start(path, "the directory is in use by another worker; give each worker its own --state-dir");
+    return flock(node->state_dir_fd, LOCK_EX | LOCK_NB) == 0
+               ? 0
+               : cannot_start(path, "the directory is in use by another worker; give each worker its own --state-dir");
 }
 
 /* Coordinators find state by worker id, so a generated id is stored with the state and reused after a restart. */
 static int persist_worker_id(struct node *node)
 {
     if (node->state_dir_fd < 0 || node->is_standalone || is_set(node->options->worker_id)) return 0;
-    OWNED(text_builder) path = { 0 };
-    OWNED(text_builder) stored = { 0 };
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) path = {0};
+    OWNED(text_builder) stored = {0};
+    OWNED(text_builder) why = {0};
     text_append_format(&path, "%s/worker-id", node->options->state_dir);
     const char *file = text_builder_cstr(&path);
     int rc = file_read(open(file, O_RDONLY | O_CLOEXEC), sizeof node->worker_id, &stored, &why);
@@ -233,18 +254,19 @@ static int persist_worker_id(struct node *node)
 
 static int open_host(struct node *node)
 {
-    struct host_options options = { .threads = (uint32_t)node->options->threads,
-                                    .worker_id = node->worker_id,
-                                    .workdir = node->options->workdir,
-                                    .secrets_dir = node->options->secrets_dir,
-                                    .state_dir = is_set(node->options->state_dir) ? node->options->state_dir : NULL,
-                                    .is_state_synced = node->options->state_sync,
-                                    .link = node->is_standalone ? HOST_LINK_STANDALONE : HOST_LINK_DOWN,
-                                    .silence_ms = (uint32_t)(node->options->ping_interval_ms * node->options->ping_misses),
-                                    .peers = &node->peers,
-                                    .metrics = node->metrics,
-                                    .events = { .self = node, .on_state = node_on_state,
-                                                .fetch_state = node->is_standalone ? NULL : node_fetch_state } };
+    struct host_options options = {
+        .threads = (uint32_t)node->options->threads,
+        .worker_id = node->worker_id,
+        .workdir = node->options->workdir,
+        .secrets_dir = node->options->secrets_dir,
+        .state_dir = is_set(node->options->state_dir) ? node->options->state_dir : NULL,
+        .is_state_synced = node->options->state_sync,
+        .link = node->is_standalone ? HOST_LINK_STANDALONE : HOST_LINK_DOWN,
+        .silence_ms = (uint32_t)(node->options->ping_interval_ms * node->options->ping_misses),
+        .peers = &node->peers,
+        .metrics = node->metrics,
+        .events = {
+            .self = node, .on_state = node_on_state, .fetch_state = node->is_standalone ? NULL : node_fetch_state}};
     int rc = host_open(&node->host, net_loop_uv(node->loop), &options);
     if (rc != 0) return cannot_start("pipelines", err_text(rc));
     if (!node->is_standalone) host_warm_up(node->host);
@@ -254,15 +276,15 @@ static int open_host(struct node *node)
 static int open_api(struct node *node)
 {
     node->backend = node_backend(node);
-    struct worker_api_options options = { .worker_id = node->worker_id,
-                                          .api_key = node->options->api_key,
-                                          .sites = { .hosts = node->options->allow_host,
-                                                     .origins = node->options->allow_origin,
-                                                     .advertised = { node->options->advertise_address } },
-                                          .is_standalone = node->is_standalone,
-                                          .rate_limit = node->options->rate_limit,
-                                          .metrics = node->metrics,
-                                          .backend = &node->backend };
+    struct worker_api_options options = {.worker_id = node->worker_id,
+                                         .api_key = node->options->api_key,
+                                         .sites = {.hosts = node->options->allow_host,
+                                                   .origins = node->options->allow_origin,
+                                                   .advertised = {node->options->advertise_address}},
+                                         .is_standalone = node->is_standalone,
+                                         .rate_limit = node->options->rate_limit,
+                                         .metrics = node->metrics,
+                                         .backend = &node->backend};
     int rc = worker_api_open(&node->api, node->loop, &options);
     return rc == 0 ? 0 : cannot_start("api", err_text(rc));
 }
@@ -270,11 +292,11 @@ static int open_api(struct node *node)
 static int open_server(struct node *node, struct http_server **out, uint16_t port)
 {
     const struct worker_options *o = node->options;
-    struct http_server_options options = { .bind = o->bind,
-                                           .port = port,
-                                           .tls_cert_file = is_set(o->tls_cert) ? o->tls_cert : NULL,
-                                           .tls_key_file = is_set(o->tls_key) ? o->tls_key : NULL };
-    OWNED(text_builder) why = { 0 };
+    struct http_server_options options = {.bind = o->bind,
+                                          .port = port,
+                                          .tls_cert_file = is_set(o->tls_cert) ? o->tls_cert : NULL,
+                                          .tls_key_file = is_set(o->tls_key) ? o->tls_key : NULL};
+    OWNED(text_builder) why = {0};
     int rc = http_server_open(out, node->loop, &options, worker_api_handler(node->api), &why);
     if (rc != 0) rc = cannot_start("listener", why.length > 0 ? text_builder_cstr(&why) : err_text(rc));
     if (rc != 0) return rc;
@@ -289,13 +311,13 @@ static void open_agent(struct node *node)
     long cores = sysconf(_SC_NPROCESSORS_ONLN);
     struct agent_options options = {
         .loop = node->loop,
-        .session = { .worker_id = node->worker_id,
-                     .incarnation = clock_wall_ms(),
-                     .urls = (const char *const *)o->coordinator.items,
-                     .urls_count = (uint32_t)o->coordinator.count,
-                     .ping_interval_ms = (uint32_t)o->ping_interval_ms,
-                     .ping_misses = (uint32_t)o->ping_misses,
-                     .seed = rng_next(&node->rng) },
+        .session = {.worker_id = node->worker_id,
+                    .incarnation = clock_wall_ms(),
+                    .urls = (const char *const *)o->coordinator.items,
+                    .urls_count = (uint32_t)o->coordinator.count,
+                    .ping_interval_ms = (uint32_t)o->ping_interval_ms,
+                    .ping_misses = (uint32_t)o->ping_misses,
+                    .seed = rng_next(&node->rng)},
         .api_key = o->api_key,
         .advertise_address = o->advertise_address,
         .bind = o->bind,
@@ -319,7 +341,7 @@ static int start_agent_or_standalone(struct node *node)
         open_agent(node);
         return 0;
     }
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) why = {0};
     int rc = standalone_restore(node, &why);
     if (rc != 0) rc = cannot_start("state", text_builder_cstr(&why));
     return rc;
@@ -327,15 +349,19 @@ static int start_agent_or_standalone(struct node *node)
 
 static void warn_if_unauthenticated(const struct node *node)
 {
-    bool is_loopback = text_starts_with(text_of(node->options->bind), "127.") || strcmp(node->options->bind, "::1") == 0;
-    if (!is_set(node->options->api_key) && !is_loopback) log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote("--api-key is not set, so every client has admin access"));
+    bool is_loopback =
+        text_starts_with(text_of(node->options->bind), "127.") || strcmp(node->options->bind, "::1") == 0;
+    if (!is_set(node->options->api_key) && !is_loopback)
+        log_event(EVENT_CONFIG_WARNING, "cause=%s",
+                  log_quote("--api-key is not set, so every client has admin access"));
 }
 
 static int open_components(struct node *node)
 {
     int rc = open_api(node);
     if (rc == 0) rc = open_server(node, &node->server, (uint16_t)node->options->port);
-    if (rc == 0 && node->options->metrics) rc = open_server(node, &node->metrics_server, (uint16_t)node->options->metrics_port);
+    if (rc == 0 && node->options->metrics)
+        rc = open_server(node, &node->metrics_server, (uint16_t)node->options->metrics_port);
     if (rc != 0) return rc;
     worker_api_set_server(node->api, node->server);
     net_loop_on_signal(node->loop, on_signal, node);

@@ -9,7 +9,9 @@
 /* Minimum size of every chunk but the last. Prevents a peer from prolonging the transfer with tiny chunks. */
 #define CHUNK_BYTES_MIN (64u << 10)
 #define RETRY_DELAY_MS 10u /* Delay between attempts while the previous worker is stopping the pipeline. */
-#define BUSY_TIMEOUT_MS 10000u /* Stopping a pipeline takes up to 6 s, and serializing a large state adds more time. */
+#define BUSY_TIMEOUT_MS \
+    10000u /* Stopping a pipeline takes up to 6 s, and serializing a large state adds more time. \
+            */
 #define UNREACHABLE_TIMEOUT_MS 1000u /* This timeout is short because an unreachable worker has usually exited. */
 
 struct fetch {
@@ -56,7 +58,8 @@ static void try_next_url(struct fetch *fetch, uint64_t retry_timeout_ms, const c
     if (fetch->remaining_urls.length > 0) {
         (void)text_cut(fetch->remaining_urls, ' ', &fetch->url, &fetch->remaining_urls);
         request_chunk(fetch);
-    } else if (fetch->owner->is_closing || net_loop_now_ms(fetch->owner->loop) - fetch->started_ms >= fetch->retry_timeout_ms) {
+    } else if (fetch->owner->is_closing ||
+               net_loop_now_ms(fetch->owner->loop) - fetch->started_ms >= fetch->retry_timeout_ms) {
         fetch_end(fetch, fetch->error);
     } else {
         fetch->timer = net_timer_start(fetch->owner->loop, RETRY_DELAY_MS, 0, try_first_url, fetch);
@@ -68,11 +71,15 @@ static void receive_chunk(struct fetch *fetch, const struct http_response *respo
     struct text total = text_of(http_response_header(response, "x-perun-state-bytes"));
     uint64_t bytes = 0;
     bytes_buffer_append(&fetch->state, response->body.data, response->body.length);
-    bool is_total_valid = text_parse_u64(total, LIMIT_STATE_SERIALIZED_BYTES_MAX, &bytes) == 0 && fetch->state.length <= bytes;
+    bool is_total_valid =
+        text_parse_u64(total, LIMIT_STATE_SERIALIZED_BYTES_MAX, &bytes) == 0 && fetch->state.length <= bytes;
     bool is_chunk_valid = response->body.length >= CHUNK_BYTES_MIN || fetch->state.length == bytes;
-    if (!is_total_valid || !is_chunk_valid) fetch_end(fetch, "the previous worker sent an invalid response");
-    else if (fetch->state.length == bytes) fetch_end(fetch, NULL);
-    else request_chunk(fetch);
+    if (!is_total_valid || !is_chunk_valid)
+        fetch_end(fetch, "the previous worker sent an invalid response");
+    else if (fetch->state.length == bytes)
+        fetch_end(fetch, NULL);
+    else
+        request_chunk(fetch);
 }
 
 static void on_done(void *arg, const struct http_response *response)
@@ -80,40 +87,56 @@ static void on_done(void *arg, const struct http_response *response)
     struct fetch *fetch = arg;
     fetch->request = NULL;
     bool has_others = strchr(fetch->urls, ' ') != NULL;
-    if (response->error == ERR_TIMEOUT) try_next_url(fetch, 0, "the previous worker did not respond in time");
-    else if (response->error != 0) try_next_url(fetch, fetch->unreachable_timeout_ms, "the previous worker could not be reached");
-    else if (response->status == 503) try_next_url(fetch, BUSY_TIMEOUT_MS, "the previous worker did not release the state in time");
-    else if (response->status == 409) try_next_url(fetch, has_others ? UNREACHABLE_TIMEOUT_MS : 0, "the previous worker transferred the state to another worker");
-    else if (response->status == 200) receive_chunk(fetch, response);
-    else if (response->status == 413) fetch_end(fetch, "the state was too large to transfer");
-    else try_next_url(fetch, 0, "the previous worker no longer has the state");
+    if (response->error == ERR_TIMEOUT)
+        try_next_url(fetch, 0, "the previous worker did not respond in time");
+    else if (response->error != 0)
+        try_next_url(fetch, fetch->unreachable_timeout_ms, "the previous worker could not be reached");
+    else if (response->status == 503)
+        try_next_url(fetch, BUSY_TIMEOUT_MS, "the previous worker did not release the state in time");
+    else if (response->status == 409)
+        try_next_url(fetch, has_others ? UNREACHABLE_TIMEOUT_MS : 0,
+                     "the previous worker transferred the state to another worker");
+    else if (response->status == 200)
+        receive_chunk(fetch, response);
+    else if (response->status == 413)
+        fetch_end(fetch, "the state was too large to transfer");
+    else
+        try_next_url(fetch, 0, "the previous worker no longer has the state");
 }
 
 static void request_chunk(void *arg)
 {
     struct fetch *fetch = arg;
-    OWNED(text_builder) url = { 0 };
+    OWNED(text_builder) url = {0};
     net_timer_stop(&fetch->timer);
     text_append_format(&url, "%.*s&from=%zu", TEXT_ARGS(fetch->url), fetch->state.length);
-    fetch->request = http_client_start(fetch->owner->loop, &(struct http_call){ .method = HTTP_GET, .url = text_builder_cstr(&url),
-                                                                                .timeout_ms = CHUNK_TIMEOUT_MS, .on_done = on_done, .arg = fetch });
+    fetch->request = http_client_start(fetch->owner->loop, &(struct http_call){.method = HTTP_GET,
+                                                                               .url = text_builder_cstr(&url),
+                                                                               .timeout_ms = CHUNK_TIMEOUT_MS,
+                                                                               .on_done = on_done,
+                                                                               .arg = fetch});
 }
 
 void node_fetch_state(void *self, const char *pipeline_id, const struct run_origin *from)
 {
     struct node *node = self;
     struct fetch *fetch = mem_zalloc(sizeof *fetch);
-    *fetch = (struct fetch){ .owner = node, .pipeline_id = mem_strdup(pipeline_id), .urls = mem_strdup(from->urls), .started_ms = net_loop_now_ms(node->loop),
-                              .unreachable_timeout_ms = from->has_synced_standby ? 0 : UNREACHABLE_TIMEOUT_MS };
+    *fetch = (struct fetch){.owner = node,
+                            .pipeline_id = mem_strdup(pipeline_id),
+                            .urls = mem_strdup(from->urls),
+                            .started_ms = net_loop_now_ms(node->loop),
+                            .unreachable_timeout_ms = from->has_synced_standby ? 0 : UNREACHABLE_TIMEOUT_MS};
     list_append(&node->fetches, &fetch->node);
     try_first_url(fetch);
 }
 
 void node_cancel_fetches(struct node *node)
 {
-    LIST_EACH(at, &node->fetches) {
+    LIST_EACH (at, &node->fetches) {
         struct fetch *fetch = container_of(at, struct fetch, node);
-        if (fetch->request != NULL) http_client_cancel(fetch->request);
-        else fetch_end(fetch, "the worker is shutting down");
+        if (fetch->request != NULL)
+            http_client_cancel(fetch->request);
+        else
+            fetch_end(fetch, "the worker is shutting down");
     }
 }

@@ -72,7 +72,8 @@ static const char *copy(struct arena *arena, const char *source)
     return source == NULL ? NULL : arena_strndup(arena, source, strlen(source));
 }
 
-static struct wire_connector_health health_of(const struct heartbeat_builder *f, const struct host_connection_view *connection, uint64_t started_wall_ms)
+static struct wire_connector_health health_of(const struct heartbeat_builder *f,
+                                              const struct host_connection_view *connection, uint64_t started_wall_ms)
 {
     uint64_t last_ms = connection->last_message_wall_ms > 0 ? connection->last_message_wall_ms : started_wall_ms;
     return (struct wire_connector_health){
@@ -91,7 +92,8 @@ static void add_pipeline_metrics(void *arg, const struct host_view *view)
     struct heartbeat_builder *f = arg;
     if (view->state == RUN_STOPPED || f->count == f->capacity) return;
     struct wire_connector_health *health = arena_zalloc(f->arena, (view->connections_count + 1) * sizeof *health);
-    for (size_t i = 0; i < view->connections_count; i++) health[i] = health_of(f, &view->connections[i], view->started_wall_ms);
+    for (size_t i = 0; i < view->connections_count; i++)
+        health[i] = health_of(f, &view->connections[i], view->started_wall_ms);
     f->pipelines[f->count++] = (struct wire_pipeline_metrics){
         .pipeline_name = copy(f->arena, view->name),
         .group = view->group == NULL || *view->group == '\0' ? NULL : copy(f->arena, view->group),
@@ -113,7 +115,7 @@ static void add_pipeline_metrics(void *arg, const struct host_view *view)
 static void on_fill_heartbeat(void *self, struct arena *arena, struct wire_heartbeat *heartbeat)
 {
     struct node *node = self;
-    struct heartbeat_builder f = { .arena = arena, .now_wall_ms = clock_wall_ms() };
+    struct heartbeat_builder f = {.arena = arena, .now_wall_ms = clock_wall_ms()};
     host_each(node->host, count_pipeline, &f.capacity);
     f.pipelines = arena_zalloc(arena, (f.capacity + 1) * sizeof *f.pipelines);
     host_each(node->host, add_pipeline_metrics, &f);
@@ -125,9 +127,16 @@ static void on_fill_heartbeat(void *self, struct arena *arena, struct wire_heart
 
 struct agent_work node_work(struct node *node)
 {
-    return (struct agent_work){ .self = node, .run = on_run, .confirm = on_confirm, .drain = on_drain, .stop = on_stop, .set_link = on_link,
-                                .reset_epochs = on_reset_epochs, .fill_heartbeat = on_fill_heartbeat, .pending_state_bytes = on_pending_state_bytes,
-                                .on_exit = on_session_end };
+    return (struct agent_work){.self = node,
+                               .run = on_run,
+                               .confirm = on_confirm,
+                               .drain = on_drain,
+                               .stop = on_stop,
+                               .set_link = on_link,
+                               .reset_epochs = on_reset_epochs,
+                               .fill_heartbeat = on_fill_heartbeat,
+                               .pending_state_bytes = on_pending_state_bytes,
+                               .on_exit = on_session_end};
 }
 
 /* ---- API backend ---- */
@@ -139,17 +148,18 @@ static void add_streams(void *arg, const struct host_view *view)
 
 static void on_status(void *self, struct worker_status *out)
 {
-    static const char *const transports[] = { [SESSION_TRANSPORT_NONE] = "none", [SESSION_TRANSPORT_WS] = "ws", [SESSION_TRANSPORT_REST] = "rest" };
+    static const char *const transports[] = {
+        [SESSION_TRANSPORT_NONE] = "none", [SESSION_TRANSPORT_WS] = "ws", [SESSION_TRANSPORT_REST] = "rest"};
     struct node *node = self;
     struct host_counts counts = host_totals(node->host);
-    struct session_view session = { .has_desired = true };
+    struct session_view session = {.has_desired = true};
     if (node->agent != NULL) session = agent_get_view(node->agent);
-    *out = (struct worker_status){ .coordinator = session.coordinator,
-                                   .transport = transports[session.transport],
-                                   .is_identified = node->is_standalone || session.transport != SESSION_TRANSPORT_NONE,
-                                   .has_desired = session.has_desired,
-                                   .events_processed = counts.events_in,
-                                   .outputs_emitted = host_outputs(&counts) };
+    *out = (struct worker_status){.coordinator = session.coordinator,
+                                  .transport = transports[session.transport],
+                                  .is_identified = node->is_standalone || session.transport != SESSION_TRANSPORT_NONE,
+                                  .has_desired = session.has_desired,
+                                  .events_processed = counts.events_in,
+                                  .outputs_emitted = host_outputs(&counts)};
     host_each(node->host, add_streams, &out->streams_count);
 }
 
@@ -163,8 +173,12 @@ static void on_collect_metrics(void *self)
 
 struct worker_backend node_backend(struct node *node)
 {
-    return (struct worker_backend){ .self = node, .host = node->host, .status = on_status, .collect_metrics = on_collect_metrics,
-                                    .start = standalone_start, .stop = standalone_stop };
+    return (struct worker_backend){.self = node,
+                                   .host = node->host,
+                                   .status = on_status,
+                                   .collect_metrics = on_collect_metrics,
+                                   .start = standalone_start,
+                                   .stop = standalone_stop};
 }
 
 /* ---- pipeline status changes ---- */

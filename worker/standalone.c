@@ -19,14 +19,15 @@ static bool has_state_dir(const struct node *node)
 
 static char *path_of(const struct node *node, const char *name)
 {
-    struct text_builder path = { 0 };
+    struct text_builder path = {0};
     text_append_format(&path, "%s/%s", node->options->state_dir, name);
     return text_builder_take(&path);
 }
 
 static void replace(const char *path, struct text content)
 {
-    if (file_replace(path, content) != 0) log_event(EVENT_PIPELINE_LIST_NOT_SAVED, "file=%s cause=%s", log_quote(path), log_quote(strerror(errno)));
+    if (file_replace(path, content) != 0)
+        log_event(EVENT_PIPELINE_LIST_NOT_SAVED, "file=%s cause=%s", log_quote(path), log_quote(strerror(errno)));
 }
 
 /* ---- saving the pipeline list ---- */
@@ -35,7 +36,7 @@ static void write_document(const struct node *node, struct text_builder *out)
     struct json_writer w = json_writer_of(out);
     json_begin_object(&w);
     json_field_array(&w, "pipelines");
-    MAP_EACH(entry, &node->standalone) {
+    MAP_EACH (entry, &node->standalone) {
         const struct standalone_pipeline *pipeline = entry->value;
         json_begin_object(&w);
         json_field_cstr(&w, "id", pipeline->id);
@@ -51,7 +52,7 @@ static void write_document(const struct node *node, struct text_builder *out)
 static void save(const struct node *node)
 {
     if (!has_state_dir(node)) return;
-    OWNED(text_builder) content = { 0 };
+    OWNED(text_builder) content = {0};
     char *path = path_of(node, STATE_FILE);
     write_document(node, &content);
     replace(path, text_builder_view(&content));
@@ -61,20 +62,28 @@ static void save(const struct node *node)
 /* ---- starting and stopping ---- */
 static int start_from(struct node *node, const struct standalone_pipeline *pipeline, const struct run_origin *origin)
 {
-    return host_start(node->host, &(struct run_assignment){ .pipeline_id = pipeline->id, .group = "", .name = pipeline->name, .replicas = 1,
-                                                       .epoch = pipeline->epoch, .source = pipeline->source, .origin = *origin });
+    return host_start(node->host, &(struct run_assignment){.pipeline_id = pipeline->id,
+                                                           .group = "",
+                                                           .name = pipeline->name,
+                                                           .replicas = 1,
+                                                           .epoch = pipeline->epoch,
+                                                           .source = pipeline->source,
+                                                           .origin = *origin});
 }
 
 static int start(struct node *node, const struct standalone_pipeline *pipeline)
 {
-    return start_from(node, pipeline, &(struct run_origin){ 0 });
+    return start_from(node, pipeline, &(struct run_origin){0});
 }
 
-static struct standalone_pipeline *add(struct node *node, const char *id, const char *name, struct text source, uint64_t epoch)
+static struct standalone_pipeline *add(struct node *node, const char *id, const char *name, struct text source,
+                                       uint64_t epoch)
 {
     struct standalone_pipeline *pipeline = mem_zalloc(sizeof *pipeline);
-    *pipeline = (struct standalone_pipeline){ .id = mem_strdup(id), .name = mem_strdup(name),
-                                              .source = mem_strndup(source.data, source.length), .epoch = epoch };
+    *pipeline = (struct standalone_pipeline){.id = mem_strdup(id),
+                                             .name = mem_strdup(name),
+                                             .source = mem_strndup(source.data, source.length),
+                                             .epoch = epoch};
     map_put_cstr(&node->standalone, id, pipeline);
     return pipeline;
 }
@@ -94,8 +103,10 @@ static int start_new(struct node *node, const char *name, struct text source, ch
     if (node->standalone.count >= node->options->max_pipelines) return ERR_FULL;
     rng_uuid(&node->rng, id);
     int rc = start(node, add(node, id, name, source, 1));
-    if (rc != 0) drop(map_remove_cstr(&node->standalone, id));
-    else memcpy(id_out, id, sizeof id);
+    if (rc != 0)
+        drop(map_remove_cstr(&node->standalone, id));
+    else
+        memcpy(id_out, id, sizeof id);
     return rc;
 }
 
@@ -131,17 +142,19 @@ bool standalone_stop(void *self, const char *id)
 
 void standalone_free(struct node *node)
 {
-    MAP_EACH(entry, &node->standalone) drop(entry->value);
+    MAP_EACH (entry, &node->standalone) drop(entry->value);
     map_free(&node->standalone);
 }
 
 /* ---- restoring ---- */
 static int restore_one(struct node *node, const struct json *object)
 {
-    const char *id = json_text_or(object, "id", ""), *name = json_text_or(object, "name", ""), *source = json_text_or(object, "source", "");
-    if (!text_is_name(text_of(id), RNG_UUID_BYTES - 1) || *name == '\0' || map_get_cstr(&node->standalone, id) != NULL) return ERR_CORRUPT;
+    const char *id = json_text_or(object, "id", ""), *name = json_text_or(object, "name", ""),
+               *source = json_text_or(object, "source", "");
+    if (!text_is_name(text_of(id), RNG_UUID_BYTES - 1) || *name == '\0' || map_get_cstr(&node->standalone, id) != NULL)
+        return ERR_CORRUPT;
     const struct standalone_pipeline *pipeline = add(node, id, name, text_of(source), json_u64_or(object, "epoch", 1));
-    return start_from(node, pipeline, &(struct run_origin){ .epoch = pipeline->epoch, .has_state = true });
+    return start_from(node, pipeline, &(struct run_origin){.epoch = pipeline->epoch, .has_state = true});
 }
 
 static int restore(struct node *node, struct text content)
@@ -149,7 +162,8 @@ static int restore(struct node *node, struct text content)
     struct json *root;
     if (json_parse_bounded(&root, content, LIMIT_JSON_NODES_BATCH_MAX, NULL) != 0) return ERR_CORRUPT;
     int rc = 0;
-    for (const struct json *at = json_first(json_get(root, "pipelines")); at != NULL && rc == 0; at = json_next(at)) rc = restore_one(node, at);
+    for (const struct json *at = json_first(json_get(root, "pipelines")); at != NULL && rc == 0; at = json_next(at))
+        rc = restore_one(node, at);
     json_free(root);
     return rc;
 }
@@ -157,7 +171,7 @@ static int restore(struct node *node, struct text content)
 int standalone_restore(struct node *node, struct text_builder *why)
 {
     if (!has_state_dir(node)) return 0;
-    OWNED(text_builder) content = { 0 }, cause = { 0 };
+    OWNED(text_builder) content = {0}, cause = {0};
     char *path = path_of(node, STATE_FILE);
     int rc = file_read(open(path, O_RDONLY | O_CLOEXEC), STATE_FILE_BYTES_MAX, &content, &cause);
     if (rc == 0) rc = restore(node, text_builder_view(&content));

@@ -26,13 +26,17 @@ struct pending { /* State of a request in flight. */
 static const char *validate_options(const struct client_options *options)
 {
     struct url url;
-    if (strcmp(options->output, "table") != 0 && strcmp(options->output, "json") != 0) return "--output must be table or json";
-    if (!(options->timeout > 0 && options->timeout <= SECONDS_MAX)) return "--timeout must be greater than 0 and at most 86400";
+    if (strcmp(options->output, "table") != 0 && strcmp(options->output, "json") != 0)
+        return "--output must be table or json";
+    if (!(options->timeout > 0 && options->timeout <= SECONDS_MAX))
+        return "--timeout must be greater than 0 and at most 86400";
     if (!(options->wait >= 0 && options->wait <= SECONDS_MAX)) return "--wait must be from 0 to 86400";
-    if (options->tls_client_key != NULL && options->tls_client_cert == NULL) return "--tls-client-key requires --tls-client-cert";
+    if (options->tls_client_key != NULL && options->tls_client_cert == NULL)
+        return "--tls-client-key requires --tls-client-cert";
     if (options->servers.count == 0) return "--server requires at least one coordinator URL";
     for (size_t i = 0; i < options->servers.count; i++)
-        if (url_parse(&url, options->servers.items[i], URL_HTTP, NULL) != 0) return "--server must be a list of URLs, such as http://c1:9100";
+        if (url_parse(&url, options->servers.items[i], URL_HTTP, NULL) != 0)
+            return "--server must be a list of URLs, such as http://c1:9100";
     return NULL;
 }
 
@@ -43,14 +47,18 @@ int client_open(struct client *client, const struct client_options *options)
         fprintf(stderr, "perun: %s\n", problem);
         return EXIT_USAGE;
     }
-    *client = (struct client){ .options = options, .errors = stderr };
+    *client = (struct client){.options = options, .errors = stderr};
     rng_init(&client->rng, rng_seed_from_system());
-    int rc = net_loop_open(&client->loop, &(struct net_loop_options){
-        .tls_ca_file = options->tls_ca_cert, .tls_cert_file = options->tls_client_cert, .tls_key_file = options->tls_client_key });
-    if (rc == ERR_INVALID) fprintf(stderr, "perun: cannot load the TLS files; check --tls-ca-cert, --tls-client-cert and --tls-client-key\n");
-    else if (rc != 0) fprintf(stderr, "perun: cannot open the event loop: %s\n", err_text(rc));
+    int rc = net_loop_open(&client->loop, &(struct net_loop_options){.tls_ca_file = options->tls_ca_cert,
+                                                                     .tls_cert_file = options->tls_client_cert,
+                                                                     .tls_key_file = options->tls_client_key});
+    if (rc == ERR_INVALID)
+        fprintf(stderr,
+                "perun: cannot load the TLS files; check --tls-ca-cert, --tls-client-cert and --tls-client-key\n");
+    else if (rc != 0)
+        fprintf(stderr, "perun: cannot open the event loop: %s\n", err_text(rc));
     /* Suppress log warnings, because commands print their own error messages. */
-    log_configure(&(struct log_options){ .level = LOG_ERROR, .node = "-", .fd = STDERR_FILENO });
+    log_configure(&(struct log_options){.level = LOG_ERROR, .node = "-", .fd = STDERR_FILENO});
     return rc == 0 ? EXIT_OK : EXIT_FAILED;
 }
 
@@ -58,8 +66,10 @@ int client_close(struct client *client, int exit_code)
 {
     bool is_stale = exit_code == EXIT_OK && client->stale_since[0] != '\0';
     if (is_stale)
-        fprintf(client->errors, "perun: no leader since %s, so this data may be out of date. "
-                                "A majority of the coordinators must be running; check with 'perun get members'\n", client->stale_since);
+        fprintf(client->errors,
+                "perun: no leader since %s, so this data may be out of date. "
+                "A majority of the coordinators must be running; check with 'perun get members'\n",
+                client->stale_since);
     net_loop_stop(client->loop);
     net_loop_run(client->loop);
     net_loop_close(client->loop);
@@ -77,9 +87,10 @@ static void on_done(void *arg, const struct http_response *response)
     pending->is_done = true;
 }
 
-struct http_client_request *client_start(struct client *client, size_t server, const char *path, const char *idempotency_key, struct http_call call)
+struct http_client_request *client_start(struct client *client, size_t server, const char *path,
+                                         const char *idempotency_key, struct http_call call)
 {
-    OWNED(text_builder) url = { 0 };
+    OWNED(text_builder) url = {0};
     struct http_header headers[HEADERS_MAX];
     struct text base = text_of(client->options->servers.items[server]);
     while (text_ends_with(base, "/")) base.length--;
@@ -89,20 +100,28 @@ struct http_client_request *client_start(struct client *client, size_t server, c
         text_append_format(&url, "%cconsistency=strong", strchr(path, '?') == NULL ? '?' : '&');
     call.url = text_builder_cstr(&url);
     call.headers = headers;
-    if (client->options->api_key != NULL) headers[call.headers_count++] = (struct http_header){ "x-api-key", client->options->api_key };
-    if (idempotency_key[0] != '\0') headers[call.headers_count++] = (struct http_header){ "idempotency-key", idempotency_key };
-    if (client->passphrase != NULL) headers[call.headers_count++] = (struct http_header){ "x-perun-passphrase", client->passphrase };
+    if (client->options->api_key != NULL)
+        headers[call.headers_count++] = (struct http_header){"x-api-key", client->options->api_key};
+    if (idempotency_key[0] != '\0')
+        headers[call.headers_count++] = (struct http_header){"idempotency-key", idempotency_key};
+    if (client->passphrase != NULL)
+        headers[call.headers_count++] = (struct http_header){"x-perun-passphrase", client->passphrase};
     return http_client_start(client->loop, &call);
 }
 
 /* Sends one request to one server. Returns 0 if the server responded. */
-static int call_server(struct client *client, size_t server, enum http_method method, const char *path, const char *body, const char *key,
-                       struct client_response *out)
+static int call_server(struct client *client, size_t server, enum http_method method, const char *path,
+                       const char *body, const char *key, struct client_response *out)
 {
-    struct pending pending = { 0 };
+    struct pending pending = {0};
     uint32_t timeout_ms = (uint32_t)(client->options->timeout * 1000);
-    struct http_call call = { .method = method, .content_type = body == NULL ? NULL : "application/json", .body = text_of(body),
-                              .timeout_ms = timeout_ms, .response_bytes_max = LIMIT_BACKUP_BYTES_MAX, .on_done = on_done, .arg = &pending };
+    struct http_call call = {.method = method,
+                             .content_type = body == NULL ? NULL : "application/json",
+                             .body = text_of(body),
+                             .timeout_ms = timeout_ms,
+                             .response_bytes_max = LIMIT_BACKUP_BYTES_MAX,
+                             .on_done = on_done,
+                             .arg = &pending};
     client_start(client, server, path, key, call);
     int rc = net_loop_run_until(client->loop, &pending.is_done, timeout_ms + 5000ull);
     INVARIANT(rc == 0); /* The request has its own, shorter timeout. */
@@ -131,19 +150,25 @@ static bool should_try_next_server(const struct client_response *response)
 static void print_no_response(const struct client *client, enum http_method method, int error)
 {
     bool is_plain = false;
-    if (error == ERR_TIMEOUT) fprintf(client->errors, "perun: no response within %g s: tried", client->options->timeout);
-    else fprintf(client->errors, "perun: no coordinator reachable (%s): tried", err_text(error));
+    if (error == ERR_TIMEOUT)
+        fprintf(client->errors, "perun: no response within %g s: tried", client->options->timeout);
+    else
+        fprintf(client->errors, "perun: no coordinator reachable (%s): tried", err_text(error));
     for (size_t i = 0; i < client->options->servers.count; i++) {
         fprintf(client->errors, " %s", client->options->servers.items[i]);
         is_plain |= strncmp(client->options->servers.items[i], "http:", 5) == 0;
     }
-    if (error == ERR_TIMEOUT && method != HTTP_GET) fprintf(client->errors, "; the request may still take effect");
-    else if (error == ERR_CLOSED && is_plain) fprintf(client->errors, "; if the coordinator uses TLS, use an https:// URL");
-    else fprintf(client->errors, "; set the coordinator URLs with --server or PERUN_SERVER");
+    if (error == ERR_TIMEOUT && method != HTTP_GET)
+        fprintf(client->errors, "; the request may still take effect");
+    else if (error == ERR_CLOSED && is_plain)
+        fprintf(client->errors, "; if the coordinator uses TLS, use an https:// URL");
+    else
+        fprintf(client->errors, "; set the coordinator URLs with --server or PERUN_SERVER");
     fputc('\n', client->errors);
 }
 
-static int try_servers(struct client *client, enum http_method method, const char *path, const char *body, struct client_response *out)
+static int try_servers(struct client *client, enum http_method method, const char *path, const char *body,
+                       struct client_response *out)
 {
     char key[RNG_UUID_BYTES] = "";
     if (method == HTTP_POST) rng_uuid(&client->rng, key);
@@ -160,7 +185,8 @@ static int try_servers(struct client *client, enum http_method method, const cha
         }
         struct json_error why;
         response.json = NULL;
-        if (json_parse_bounded(&response.json, text_of(response.body), LIMIT_JSON_NODES_BATCH_MAX, &why) != 0) response.json = NULL;
+        if (json_parse_bounded(&response.json, text_of(response.body), LIMIT_JSON_NODES_BATCH_MAX, &why) != 0)
+            response.json = NULL;
         /* Prefer a stale response to an error. */
         if (has_response && stale_since(out) != NULL && response.status >= 400) {
             client_response_free(&response);
@@ -184,12 +210,15 @@ static bool should_wait_for_leader(struct client *client, const struct client_re
     const char *since = stale_since(response);
     uint64_t now_ms = clock_monotonic_ms();
     snprintf(client->stale_since, sizeof client->stale_since, "%s", since == NULL ? "" : since);
-    if (since == NULL) client->stale_at_ms = 0;
-    else if (client->stale_at_ms == 0) client->stale_at_ms = now_ms;
+    if (since == NULL)
+        client->stale_at_ms = 0;
+    else if (client->stale_at_ms == 0)
+        client->stale_at_ms = now_ms;
     return since != NULL && now_ms < client->stale_at_ms + ELECTION_MS;
 }
 
-int client_call(struct client *client, enum http_method method, const char *path, const char *body, struct client_response *out)
+int client_call(struct client *client, enum http_method method, const char *path, const char *body,
+                struct client_response *out)
 {
     int exit_code = try_servers(client, method, path, body, out);
     while (exit_code == EXIT_OK && should_wait_for_leader(client, out)) {
@@ -204,26 +233,27 @@ int client_call(struct client *client, enum http_method method, const char *path
 static const char *hint_for_error(const char *code)
 {
     static const char *const hints[][2] = {
-        { "invalid_api_key", "set the key with --api-key or PERUN_API_KEY" },
-        { "forbidden", "use a key with a higher role" },
-        { "not_leader", "nothing was changed; run 'perun get members' to check that a majority of the coordinators is up" },
-        { "outcome_unknown", "check whether the change was applied, or run the command again, which is safe" },
-        { "no_workers_available", "run 'perun get workers' to check worker status and capacity" },
-        { "group_exists", "use 'perun apply' to update it" },
-        { "connector_exists", "use 'perun apply' to update it" },
-        { "group_not_found", "list the groups with 'perun get groups'" },
-        { "pipeline_not_found", "list the pipelines with 'perun get pipelines' (replicas are named like NAME#0)" },
-        { "connector_not_found", "list the connectors with 'perun get connectors'" },
-        { "worker_not_found", "list the workers with 'perun get workers'" },
-        { "migration_not_found", "list the migrations with 'perun get migrations'" },
-        { "member_not_found", "list the coordinators with 'perun get members'" },
-        { "routing_failed", "check the pipeline status with 'perun get pipelines'" },
-        { "version_not_found", "list the versions with 'perun history GROUP'" },
-        { "worker_full", "choose another worker, or raise --max-pipelines on this worker" },
-        { "worker_draining", "choose another worker, or run 'perun drain WORKER --undo'" },
-        { "worker_not_ready", "find a ready worker with 'perun get workers'" },
-        { "move_in_progress", "check its progress with 'perun get migrations'" },
-        { "connector_in_use", "change or delete these groups first" },
+        {"invalid_api_key", "set the key with --api-key or PERUN_API_KEY"},
+        {"forbidden", "use a key with a higher role"},
+        {"not_leader",
+         "nothing was changed; run 'perun get members' to check that a majority of the coordinators is up"},
+        {"outcome_unknown", "check whether the change was applied, or run the command again, which is safe"},
+        {"no_workers_available", "run 'perun get workers' to check worker status and capacity"},
+        {"group_exists", "use 'perun apply' to update it"},
+        {"connector_exists", "use 'perun apply' to update it"},
+        {"group_not_found", "list the groups with 'perun get groups'"},
+        {"pipeline_not_found", "list the pipelines with 'perun get pipelines' (replicas are named like NAME#0)"},
+        {"connector_not_found", "list the connectors with 'perun get connectors'"},
+        {"worker_not_found", "list the workers with 'perun get workers'"},
+        {"migration_not_found", "list the migrations with 'perun get migrations'"},
+        {"member_not_found", "list the coordinators with 'perun get members'"},
+        {"routing_failed", "check the pipeline status with 'perun get pipelines'"},
+        {"version_not_found", "list the versions with 'perun history GROUP'"},
+        {"worker_full", "choose another worker, or raise --max-pipelines on this worker"},
+        {"worker_draining", "choose another worker, or run 'perun drain WORKER --undo'"},
+        {"worker_not_ready", "find a ready worker with 'perun get workers'"},
+        {"move_in_progress", "check its progress with 'perun get migrations'"},
+        {"connector_in_use", "change or delete these groups first"},
     };
     for (size_t i = 0; i < ARRAY_COUNT(hints); i++)
         if (strcmp(hints[i][0], code) == 0) return hints[i][1];
@@ -234,26 +264,32 @@ static void print_used_by(const struct client *client, const struct json *groups
 {
     struct text name;
     for (const struct json *group = json_first(groups); group != NULL; group = json_next(group))
-        if (json_as_text(group, &name) == 0) fprintf(client->errors, "%s %.*s", group == json_first(groups) ? " by" : ",", TEXT_ARGS(name));
+        if (json_as_text(group, &name) == 0)
+            fprintf(client->errors, "%s %.*s", group == json_first(groups) ? " by" : ",", TEXT_ARGS(name));
 }
 
 void client_print_error(const struct client *client, const struct client_response *response, const char *context)
 {
-    const char *text = json_text_or(response->json, "error", NULL), *code = json_text_or(response->json, "code", "?"), *hint = hint_for_error(code);
+    const char *text = json_text_or(response->json, "error", NULL), *code = json_text_or(response->json, "code", "?"),
+               *hint = hint_for_error(code);
     fprintf(client->errors, "perun: %s%s", context == NULL ? "" : context, context == NULL ? "" : ": ");
     if (text == NULL) {
-        fprintf(client->errors, "the server returned HTTP %u and does not appear to be a coordinator; check --server or PERUN_SERVER\n", response->status);
+        fprintf(client->errors,
+                "the server returned HTTP %u and does not appear to be a coordinator; check --server or PERUN_SERVER\n",
+                response->status);
         return;
     }
     fprintf(client->errors, "%s", text);
     print_used_by(client, json_get(response->json, "used_by"));
-    fprintf(client->errors, " (%u %s)%s%s\n", response->status, code, hint == NULL ? "" : "; ", hint == NULL ? "" : hint);
+    fprintf(client->errors, " (%u %s)%s%s\n", response->status, code, hint == NULL ? "" : "; ",
+            hint == NULL ? "" : hint);
 }
 
 void client_print_diagnostic(FILE *to, const struct json *diagnostic)
 {
     const char *code = json_text_or(diagnostic, "code", ""), *hint = json_text_or(diagnostic, "hint", "");
-    fprintf(to, "%s%s%s: %s", json_text_or(diagnostic, "severity", "error"), *code == '\0' ? "" : " ", code, json_text_or(diagnostic, "message", ""));
+    fprintf(to, "%s%s%s: %s", json_text_or(diagnostic, "severity", "error"), *code == '\0' ? "" : " ", code,
+            json_text_or(diagnostic, "message", ""));
     if (*hint != '\0') fprintf(to, " (%s)", hint);
     fputc('\n', to);
 }
@@ -261,11 +297,13 @@ void client_print_diagnostic(FILE *to, const struct json *diagnostic)
 int client_exit_code(const struct client_response *response)
 {
     if (response->status >= 200 && response->status < 300) return EXIT_OK;
-    bool is_timeout = response->status == 421 || strcmp(json_text_or(response->json, "code", ""), "outcome_unknown") == 0;
+    bool is_timeout =
+        response->status == 421 || strcmp(json_text_or(response->json, "code", ""), "outcome_unknown") == 0;
     return is_timeout ? EXIT_TIMEOUT : EXIT_FAILED;
 }
 
-int client_call_checked(struct client *client, enum http_method method, const char *path, const char *body, struct client_response *out)
+int client_call_checked(struct client *client, enum http_method method, const char *path, const char *body,
+                        struct client_response *out)
 {
     int exit_code = client_call(client, method, path, body, out);
     if (exit_code != EXIT_OK) return exit_code;
@@ -291,9 +329,10 @@ bool client_may_wait(const struct client *client)
 
 /* Polls the object `name` in `collection` until is_in_progress returns false or --wait expires. Stores the last result
  * in *response. */
-static int wait_for(struct client *client, const char *collection, const char *name, bool (*is_in_progress)(const struct json *), struct client_response *response)
+static int wait_for(struct client *client, const char *collection, const char *name,
+                    bool (*is_in_progress)(const struct json *), struct client_response *response)
 {
-    OWNED(text_builder) path = { 0 };
+    OWNED(text_builder) path = {0};
     text_append_cstr(&path, collection);
     client_append_segment(&path, name);
     int exit_code;
@@ -301,13 +340,15 @@ static int wait_for(struct client *client, const char *collection, const char *n
         client_response_free(response);
         client_pause(client, POLL_MS);
         exit_code = client_call(client, HTTP_GET, text_builder_cstr(&path), NULL, response);
-    } while (exit_code == EXIT_OK && client_may_wait(client) && (response->status == 503 || is_in_progress(response->json)));
+    } while (exit_code == EXIT_OK && client_may_wait(client) &&
+             (response->status == 503 || is_in_progress(response->json)));
     return exit_code;
 }
 
 static bool is_deploying(const struct json *group)
 {
-    return strcmp(json_text_or(group, "status", ""), "deploying") == 0 || strcmp(json_text_or(json_get(group, "rollout"), "state", ""), "rolling") == 0;
+    return strcmp(json_text_or(group, "status", ""), "deploying") == 0 ||
+           strcmp(json_text_or(json_get(group, "rollout"), "state", ""), "rolling") == 0;
 }
 
 int client_wait_for_group(struct client *client, const char *name, struct client_response *response)
@@ -321,17 +362,19 @@ int client_wait_for_group(struct client *client, const char *name, struct client
 
 static bool is_draining(const struct json *worker)
 {
-    return strcmp(json_text_or(worker, "status", ""), "draining") == 0 && json_first(json_get(worker, "assigned_pipelines")) != NULL;
+    return strcmp(json_text_or(worker, "status", ""), "draining") == 0 &&
+           json_first(json_get(worker, "assigned_pipelines")) != NULL;
 }
 
 int client_wait_for_worker(struct client *client, const char *name, unsigned *remaining)
 {
-    OWNED(client_response) worker = { 0 };
+    OWNED(client_response) worker = {0};
     if (*remaining == 0 || !client_may_wait(client)) return EXIT_OK;
     int exit_code = wait_for(client, "/workers/", name, is_draining, &worker);
     if (worker.status != 200 && worker.status != 404) return exit_code;
     *remaining = 0;
-    for (const struct json *p = json_first(json_get(worker.json, "assigned_pipelines")); p != NULL; p = json_next(p)) ++*remaining;
+    for (const struct json *p = json_first(json_get(worker.json, "assigned_pipelines")); p != NULL; p = json_next(p))
+        ++*remaining;
     return EXIT_OK;
 }
 
@@ -349,15 +392,17 @@ void client_response_free(struct client_response *response)
 {
     free(response->body);
     json_free(response->json);
-    *response = (struct client_response){ 0 };
+    *response = (struct client_response){0};
 }
 
-int client_each(struct client *client, const char *path, const char *key, void (*visit)(void *arg, const struct json *item), void *arg)
+int client_each(struct client *client, const char *path, const char *key,
+                void (*visit)(void *arg, const struct json *item), void *arg)
 {
     for (uint64_t offset = 0;;) {
-        OWNED(text_builder) page = { 0 };
-        OWNED(client_response) response = { 0 };
-        text_append_format(&page, "%s%climit=1000&offset=%llu", path, strchr(path, '?') == NULL ? '?' : '&', (unsigned long long)offset);
+        OWNED(text_builder) page = {0};
+        OWNED(client_response) response = {0};
+        text_append_format(&page, "%s%climit=1000&offset=%llu", path, strchr(path, '?') == NULL ? '?' : '&',
+                           (unsigned long long)offset);
         int exit_code = client_call_checked(client, HTTP_GET, text_builder_cstr(&page), NULL, &response);
         if (exit_code != EXIT_OK) return exit_code;
         const struct json *items = json_get(response.json, key);
@@ -385,9 +430,12 @@ void client_pause(struct client *client, uint64_t ms)
 void client_append_segment(struct text_builder *path, const char *segment)
 {
     for (const unsigned char *c = (const unsigned char *)segment; *c != '\0'; c++) {
-        bool is_plain = (*c >= 'a' && *c <= 'z') || (*c >= 'A' && *c <= 'Z') || (*c >= '0' && *c <= '9') || strchr("-._~", *c) != NULL;
-        if (is_plain) text_append_char(path, (char)*c);
-        else text_append_format(path, "%%%02X", *c);
+        bool is_plain = (*c >= 'a' && *c <= 'z') || (*c >= 'A' && *c <= 'Z') || (*c >= '0' && *c <= '9') ||
+                        strchr("-._~", *c) != NULL;
+        if (is_plain)
+            text_append_char(path, (char)*c);
+        else
+            text_append_format(path, "%%%02X", *c);
     }
 }
 
@@ -408,15 +456,18 @@ static const struct option common_rows[] = {
 
 int client_run(const struct client_command *command, void *options, int argc, char **argv)
 {
-    OWNED(option_rest) rest = { 0 };
+    OWNED(option_rest) rest = {0};
     struct client client;
     size_t count = command->rows_count + ARRAY_COUNT(common_rows);
     struct option *rows = mem_zalloc_array(count, sizeof *rows);
     int exit_code = EXIT_OK;
-    for (size_t i = 0; i < count; i++) rows[i] = i < command->rows_count ? command->rows[i] : common_rows[i - command->rows_count];
+    for (size_t i = 0; i < count; i++)
+        rows[i] = i < command->rows_count ? command->rows[i] : common_rows[i - command->rows_count];
     if (command_options(command->name, rows, count, options, argc, argv, &rest, &exit_code)) {
         char **arguments = mem_zalloc_array(rest.positional_count + command->arguments_count + 1, sizeof *arguments);
-        char *slash = rest.positional_count > 0 && rest.positional_count < command->arguments_count ? strchr(rest.positional[0], '/') : NULL;
+        char *slash = rest.positional_count > 0 && rest.positional_count < command->arguments_count
+                          ? strchr(rest.positional[0], '/')
+                          : NULL;
         size_t given = 0;
         for (size_t i = 0; i < rest.positional_count; i++) {
             arguments[given++] = rest.positional[i];
@@ -424,8 +475,10 @@ int client_run(const struct client_command *command, void *options, int argc, ch
             *slash = '\0'; /* Accept "GROUP/PIPELINE", the form used in output, in place of two arguments. */
             arguments[given++] = slash + 1;
         }
-        bool is_complete = given <= command->arguments_count && given + command->optional_count >= command->arguments_count;
-        if (!is_complete) exit_code = command_usage(command->name, "%s", command->usage);
+        bool is_complete =
+            given <= command->arguments_count && given + command->optional_count >= command->arguments_count;
+        if (!is_complete)
+            exit_code = command_usage(command->name, "%s", command->usage);
         else if (command->is_text_only && strcmp(((struct client_options *)options)->output, "json") == 0)
             exit_code = command_usage(command->name, "this command does not support -o json");
         else if ((exit_code = client_open(&client, options)) == EXIT_OK)

@@ -51,13 +51,16 @@ int client_open(struct client *client, const struct client_options *options);
 int client_close(struct client *client, int exit_code);
 /* Starts an asynchronous request to one server, adding the URL and the common headers to `call`. Pass an empty
  * idempotency_key to omit that header. */
-struct http_client_request *client_start(struct client *client, size_t server, const char *path, const char *idempotency_key, struct http_call call);
+struct http_client_request *client_start(struct client *client, size_t server, const char *path,
+                                         const char *idempotency_key, struct http_call call);
 /* Sends a request to each server in turn until one returns a final response. `body` may be NULL. Returns EXIT_OK for
  * any HTTP status, and the caller must then free *out. Returns EXIT_NO_COORDINATOR or EXIT_TIMEOUT if no server
  * responded. */
-int client_call(struct client *client, enum http_method method, const char *path, const char *body, struct client_response *out);
+int client_call(struct client *client, enum http_method method, const char *path, const char *body,
+                struct client_response *out);
 /* Like client_call(), but also treats a status other than 2xx as an error. On error, *out does not need to be freed. */
-int client_call_checked(struct client *client, enum http_method method, const char *path, const char *body, struct client_response *out);
+int client_call_checked(struct client *client, enum http_method method, const char *path, const char *body,
+                        struct client_response *out);
 /* Maps a response to an exit code without printing anything. Returns EXIT_OK for 2xx, EXIT_TIMEOUT if there was no
  * leader or the leader failed during the request, and EXIT_FAILED otherwise. */
 int client_exit_code(const struct client_response *response);
@@ -83,7 +86,8 @@ void client_print_body(const struct client_response *response);
 void client_response_free(struct client_response *response);
 /* Reads every page of a list and calls `visit` for each item. `key` names the array in the response, for example
  * "workers" for the path "/workers". */
-int client_each(struct client *client, const char *path, const char *key, void (*visit)(void *arg, const struct json *item), void *arg);
+int client_each(struct client *client, const char *path, const char *key,
+                void (*visit)(void *arg, const struct json *item), void *arg);
 /* Runs the event loop for `ms` milliseconds. */
 void client_pause(struct client *client, uint64_t ms);
 /* Percent-encodes `segment` and appends it to a URL path. */
@@ -106,4 +110,3 @@ struct client_command {
 /* Parses the flags into *options, which must be zeroed, and calls command->execute with an open client. Frees the
  * client and the options, and returns the exit code. */
 int client_run(const struct client_command *command, void *options, int argc, char **argv);
-

@@ -10,8 +10,10 @@
 static void append_json(struct text_builder *out, const struct json *value)
 {
     struct json_writer w = json_writer_of(out);
-    if (value == NULL) text_append_cstr(out, "none");
-    else json_put_value(&w, value);
+    if (value == NULL)
+        text_append_cstr(out, "none");
+    else
+        json_put_value(&w, value);
 }
 
 /* Returns true if a value is equivalent to omitting the field. This covers null, empty values and a replica count of 0
@@ -27,7 +29,8 @@ static bool is_default(const struct json *value)
 }
 
 /* Appends a line such as "replicas: 1 -> 3". Returns false and appends nothing if the values are equivalent. */
-static bool diff_value(const struct json *before, const struct json *after, const char *name, const char *indent, struct text_builder *out)
+static bool diff_value(const struct json *before, const struct json *after, const char *name, const char *indent,
+                       struct text_builder *out)
 {
     if (json_equal(before, after) || (is_default(before) && is_default(after))) return false;
     text_append_format(out, "%s%s: ", indent, name);
@@ -39,9 +42,10 @@ static bool diff_value(const struct json *before, const struct json *after, cons
 }
 
 /* ---- Connectors ---- */
-static int fetch_object(struct client *client, const char *collection, const char *name, const char *suffix, struct client_response *response)
+static int fetch_object(struct client *client, const char *collection, const char *name, const char *suffix,
+                        struct client_response *response)
 {
-    OWNED(text_builder) path = { 0 };
+    OWNED(text_builder) path = {0};
     text_append_cstr(&path, collection);
     client_append_segment(&path, name);
     text_append_cstr(&path, suffix);
@@ -55,7 +59,7 @@ static int fetch_object(struct client *client, const char *collection, const cha
 /* Appends a parameter in the form that the API returns, as a string with passwords masked as "***". */
 static void append_masked(struct text_builder *out, const char *type, const struct json *param)
 {
-    OWNED(text_builder) json = { 0 };
+    OWNED(text_builder) json = {0};
     struct text text;
     append_json(&json, param);
     if (json_as_text(param, &text) != 0) text = text_builder_view(&json);
@@ -66,13 +70,15 @@ static void diff_params(const struct json *before, const struct json *after, con
 {
     for (const struct json *desired = json_first(after); desired != NULL; desired = json_next(desired)) {
         const char *old = json_text_or(before, json_key(desired), NULL);
-        OWNED(text_builder) masked = { 0 };
+        OWNED(text_builder) masked = {0};
         append_masked(&masked, type, desired);
         if (old == NULL || !text_is(text_builder_view(&masked), old))
-            text_append_format(out, "  %s: %s -> %s\n", json_key(desired), old == NULL ? "none" : old, text_builder_cstr(&masked));
+            text_append_format(out, "  %s: %s -> %s\n", json_key(desired), old == NULL ? "none" : old,
+                               text_builder_cstr(&masked));
     }
     for (const struct json *old = json_first(before); old != NULL; old = json_next(old))
-        if (json_get(after, json_key(old)) == NULL) text_append_format(out, "  %s: %s -> none\n", json_key(old), json_text_or(before, json_key(old), ""));
+        if (json_get(after, json_key(old)) == NULL)
+            text_append_format(out, "  %s: %s -> none\n", json_key(old), json_text_or(before, json_key(old), ""));
 }
 
 static bool has_masked_secrets(const struct client_response *response)
@@ -81,9 +87,10 @@ static bool has_masked_secrets(const struct client_response *response)
 }
 
 /* Requests a dry run of the connector change. Leaves *plan empty if the API key has only the viewer role. */
-static int dry_run_connector(struct client *client, const struct spec_item *item, bool is_new, struct client_response *plan)
+static int dry_run_connector(struct client *client, const struct spec_item *item, bool is_new,
+                             struct client_response *plan)
 {
-    OWNED(text_builder) path = { 0 };
+    OWNED(text_builder) path = {0};
     text_append_cstr(&path, is_new ? "/connectors" : "/connectors/");
     if (!is_new) client_append_segment(&path, item->name);
     text_append_cstr(&path, "?dry_run=true");
@@ -99,7 +106,10 @@ static int dry_run_connector(struct client *client, const struct spec_item *item
     return EXIT_OK;
 }
 
-static int compare_names(const void *a, const void *b) { return strcmp(*(const char *const *)a, *(const char *const *)b); }
+static int compare_names(const void *a, const void *b)
+{
+    return strcmp(*(const char *const *)a, *(const char *const *)b);
+}
 
 static void append_affected_pipelines(struct text_builder *out, const struct json *rolled)
 {
@@ -109,38 +119,48 @@ static void append_affected_pipelines(struct text_builder *out, const struct jso
     for (const struct json *item = json_first(rolled); item != NULL; item = json_next(item))
         if (json_as_text(item, &name) == 0) names[count++] = name.data;
     qsort((void *)names, count, sizeof *names, compare_names);
-    for (size_t i = 0; i < count; i++) text_append_format(out, "  pipeline %s: will restart with the new settings and keep its state\n", names[i]);
+    for (size_t i = 0; i < count; i++)
+        text_append_format(out, "  pipeline %s: will restart with the new settings and keep its state\n", names[i]);
     free((void *)names);
 }
 
-static int diff_connector(struct client *client, const struct spec_item *item, const struct json *wanted, struct diff_summary *summary)
+static int diff_connector(struct client *client, const struct spec_item *item, const struct json *wanted,
+                          struct diff_summary *summary)
 {
-    OWNED(client_response) current = { 0 }, plan = { 0 };
-    OWNED(text_builder) out = { 0 };
+    OWNED(client_response) current = {0}, plan = {0};
+    OWNED(text_builder) out = {0};
     int exit_code = fetch_object(client, "/connectors/", item->name, "", &current);
     bool is_new = current.status == 404;
     if (exit_code == EXIT_OK) exit_code = dry_run_connector(client, item, is_new, &plan);
     if (exit_code != EXIT_OK) return exit_code;
     if (!is_new) {
-        (void)diff_value(json_get(current.json, "connector_type"), json_get(wanted, "connector_type"), "connector_type", "  ", &out);
-        (void)diff_value(json_get(current.json, "description"), json_get(wanted, "description"), "description", "  ", &out);
-        diff_params(json_get(current.json, "params"), json_get(wanted, "params"), json_text_or(wanted, "connector_type", ""), &out);
+        (void)diff_value(json_get(current.json, "connector_type"), json_get(wanted, "connector_type"), "connector_type",
+                         "  ", &out);
+        (void)diff_value(json_get(current.json, "description"), json_get(wanted, "description"), "description", "  ",
+                         &out);
+        diff_params(json_get(current.json, "params"), json_get(wanted, "params"),
+                    json_text_or(wanted, "connector_type", ""), &out);
     }
     const struct json *rolled = json_get(plan.json, "rolled_pipelines");
-    if (out.length == 0 && json_count(rolled) > 0) text_append_cstr(&out, "  a password changed, or a change that was rolled back will be retried\n");
+    if (out.length == 0 && json_count(rolled) > 0)
+        text_append_cstr(&out, "  a password changed, or a change that was rolled back will be retried\n");
     append_affected_pipelines(&out, rolled);
     summary->changes += is_new || out.length > 0;
     summary->new_connectors += is_new;
     summary->changed_connectors += out.length > 0;
-    printf("connector %s: %s%s\n%s", item->name, is_new ? "new" : out.length > 0 ? "changed" : "up to date",
-           has_masked_secrets(&current) && json_count(rolled) == 0 ? " (passwords are not compared)" : "", text_builder_cstr(&out));
+    printf("connector %s: %s%s\n%s", item->name,
+           is_new           ? "new"
+           : out.length > 0 ? "changed"
+                            : "up to date",
+           has_masked_secrets(&current) && json_count(rolled) == 0 ? " (passwords are not compared)" : "",
+           text_builder_cstr(&out));
     spec_item_warn_of_loss(item, wanted);
     return EXIT_OK;
 }
 
 /* ---- Groups ---- */
 /* The pipeline settings that are compared. */
-static const char *const settings[] = { "worker_affinity", "worker_selector", "replicas", "partition_key", "state" };
+static const char *const settings[] = {"worker_affinity", "worker_selector", "replicas", "partition_key", "state"};
 
 #define NO_WORKER "no worker"
 
@@ -156,7 +176,8 @@ static void append_workers(struct text_builder *out, const struct json *placemen
 {
     for (const struct json *p = json_first(placements); p != NULL; p = json_next(p)) {
         const char *worker = json_text_or(p, "worker_id", "");
-        if (is_placement_of(p, pipeline)) text_append_format(out, "%s%s", out->length == 0 ? "" : ", ", *worker == '\0' ? NO_WORKER : worker);
+        if (is_placement_of(p, pipeline))
+            text_append_format(out, "%s%s", out->length == 0 ? "" : ", ", *worker == '\0' ? NO_WORKER : worker);
     }
 }
 
@@ -171,14 +192,18 @@ struct group_diff {
 
 static void append_effect(struct group_diff *diff, const char *pipeline, const struct json *effect, bool is_rescaled)
 {
-    OWNED(text_builder) from = { 0 }, to = { 0 };
+    OWNED(text_builder) from = {0}, to = {0};
     append_workers(&from, diff->running, pipeline);
     append_workers(&to, diff->planned != NULL ? diff->planned : diff->running, pipeline);
     const char *before = text_builder_cstr(&from), *after = text_builder_cstr(&to);
-    if (strcmp(after, NO_WORKER) == 0) text_append_cstr(&diff->out, "will wait for an eligible worker");
-    else if (!json_bool_or(effect, "moves", false)) text_append_format(&diff->out, "will restart on %s", after);
-    else text_append_format(&diff->out, "will migrate from %s to %s", before, after);
-    const char *state_effect = json_bool_or(effect, "keeps_state", false) ? "its state will be kept" : "some of its state will be reset";
+    if (strcmp(after, NO_WORKER) == 0)
+        text_append_cstr(&diff->out, "will wait for an eligible worker");
+    else if (!json_bool_or(effect, "moves", false))
+        text_append_format(&diff->out, "will restart on %s", after);
+    else
+        text_append_format(&diff->out, "will migrate from %s to %s", before, after);
+    const char *state_effect =
+        json_bool_or(effect, "keeps_state", false) ? "its state will be kept" : "some of its state will be reset";
     if (is_rescaled && diff->do_connectors_change && json_bool_or(effect, "keeps_state", false))
         state_effect = "its state may be reset (apply the connectors first, then run diff again)";
     if (json_bool_or(effect, "has_state", false)) text_append_format(&diff->out, "; %s", state_effect);
@@ -187,7 +212,9 @@ static void append_effect(struct group_diff *diff, const char *pipeline, const s
 /* Describes a change that is not visible in the diff of the program or its settings. */
 static const char *describe_hidden_change(const char *change)
 {
-    static const char *const descriptions[][2] = { { "program", "a password changed" }, { "settings", "the group's dead_letter changed" }, { "connector", "a connector changed" } };
+    static const char *const descriptions[][2] = {{"program", "a password changed"},
+                                                  {"settings", "the group's dead_letter changed"},
+                                                  {"connector", "a connector changed"}};
     for (size_t i = 0; i < ARRAY_COUNT(descriptions); i++)
         if (strcmp(change, descriptions[i][0]) == 0) return descriptions[i][1];
     return "an earlier update has not finished";
@@ -202,25 +229,30 @@ static void diff_pipeline(struct group_diff *diff, const struct json *desired)
 {
     const char *name = json_text_or(desired, "name", "");
     const struct json *old = spec_find_pipeline(diff->before, text_of(name));
-    OWNED(text_builder) workers = { 0 }, changes = { 0 }, masked = { 0 };
+    OWNED(text_builder) workers = {0}, changes = {0}, masked = {0};
     if (old == NULL) {
         append_workers(&workers, diff->planned, name);
-        text_append_format(&diff->out, "  pipeline %s: new%s%s\n", name, workers.length == 0 ? "" : ", on ", text_builder_cstr(&workers));
+        text_append_format(&diff->out, "  pipeline %s: new%s%s\n", name, workers.length == 0 ? "" : ", on ",
+                           text_builder_cstr(&workers));
         diff->has_changes = true;
         return;
     }
     struct text before = text_of(json_text_or(old, "source", ""));
     vpl_append_masked(&masked, text_of(json_text_or(desired, "source", "")));
     bool is_same = text_equal(before, text_builder_view(&masked));
-    if (!is_same && !line_diff(before, text_builder_view(&masked), "    ", &changes)) text_append_cstr(&changes, "    the final newline changed\n");
-    for (size_t i = 0; i < ARRAY_COUNT(settings); i++) (void)diff_value(json_get(old, settings[i]), json_get(desired, settings[i]), settings[i], "    ", &changes);
+    if (!is_same && !line_diff(before, text_builder_view(&masked), "    ", &changes))
+        text_append_cstr(&changes, "    the final newline changed\n");
+    for (size_t i = 0; i < ARRAY_COUNT(settings); i++)
+        (void)diff_value(json_get(old, settings[i]), json_get(desired, settings[i]), settings[i], "    ", &changes);
     const struct json *effect = spec_find_pipeline(diff->plan, text_of(name));
     const char *change = json_text_or(effect, "change", "");
     if (effect == NULL ? changes.length == 0 : *change == '\0' && !json_bool_or(effect, "restarts", false)) return;
     if (changes.length == 0) text_append_format(&changes, "    %s\n", describe_hidden_change(change));
     text_append_format(&diff->out, "  pipeline %s: changed, ", name);
-    if (json_bool_or(effect, "restarts", true)) append_effect(diff, name, effect, replicas_of(old) != replicas_of(desired));
-    else text_append_cstr(&diff->out, "will keep running");
+    if (json_bool_or(effect, "restarts", true))
+        append_effect(diff, name, effect, replicas_of(old) != replicas_of(desired));
+    else
+        text_append_cstr(&diff->out, "will keep running");
     text_append_format(&diff->out, "\n%s", text_builder_cstr(&changes));
     diff->has_changes = true;
 }
@@ -235,7 +267,9 @@ static bool has_same_order(const struct json *before, const struct json *after)
 
 static void diff_specs(struct group_diff *diff)
 {
-    for (const struct json *desired = json_first(json_get(diff->after, "pipelines")); desired != NULL; desired = json_next(desired)) diff_pipeline(diff, desired);
+    for (const struct json *desired = json_first(json_get(diff->after, "pipelines")); desired != NULL;
+         desired = json_next(desired))
+        diff_pipeline(diff, desired);
     for (const struct json *old = json_first(json_get(diff->before, "pipelines")); old != NULL; old = json_next(old)) {
         if (spec_find_pipeline(diff->after, text_of(json_text_or(old, "name", ""))) != NULL) continue;
         text_append_format(&diff->out, "  pipeline %s: removed\n", json_text_or(old, "name", ""));
@@ -246,17 +280,21 @@ static void diff_specs(struct group_diff *diff)
         text_append_cstr(&diff->out, "  the order of the pipelines changed\n");
         diff->has_changes = true;
     }
-    diff->has_changes |= diff_value(json_get(diff->before, "routes"), json_get(diff->after, "routes"), "routes", "  ", &diff->out);
-    diff->has_changes |= diff_value(json_get(diff->before, "dead_letter"), json_get(diff->after, "dead_letter"), "dead_letter", "  ", &diff->out);
+    diff->has_changes |=
+        diff_value(json_get(diff->before, "routes"), json_get(diff->after, "routes"), "routes", "  ", &diff->out);
+    diff->has_changes |= diff_value(json_get(diff->before, "dead_letter"), json_get(diff->after, "dead_letter"),
+                                    "dead_letter", "  ", &diff->out);
 }
 
 /* Fetches the full spec of the group's current version from its history. The group resource itself has the programs but
  * not their settings. */
-static int get_version(struct client *client, const char *name, const struct client_response *group, struct client_response *version)
+static int get_version(struct client *client, const char *name, const struct client_response *group,
+                       struct client_response *version)
 {
     char suffix[64];
     if (group->status == 404) return EXIT_OK;
-    (void)snprintf(suffix, sizeof suffix, "/history?version=%llu", (unsigned long long)json_u64_or(group->json, "version", 0));
+    (void)snprintf(suffix, sizeof suffix, "/history?version=%llu",
+                   (unsigned long long)json_u64_or(group->json, "version", 0));
     return fetch_object(client, "/pipeline-groups/", name, suffix, version);
 }
 
@@ -271,12 +309,13 @@ bool diff_only_connectors_missing(const struct json *diagnostics)
     return has_missing;
 }
 
-static int diff_group(struct client *client, const struct spec_item *item, const struct json *wanted, struct diff_summary *summary)
+static int diff_group(struct client *client, const struct spec_item *item, const struct json *wanted,
+                      struct diff_summary *summary)
 {
-    OWNED(client_response) group = { 0 }, version = { 0 }, plan = { 0 };
+    OWNED(client_response) group = {0}, version = {0}, plan = {0};
     int exit_code = client_call(client, HTTP_POST, "/explain", item->body, &plan);
     bool needs_new_connectors = exit_code == EXIT_OK && summary->new_connectors > 0 && plan.status == 422 &&
-                    diff_only_connectors_missing(json_get(plan.json, "diagnostics"));
+                                diff_only_connectors_missing(json_get(plan.json, "diagnostics"));
     if (needs_new_connectors) {
         fprintf(stderr, "perun: group %s cannot be checked until the new connectors exist\n", item->name);
         client_response_free(&plan);
@@ -287,13 +326,23 @@ static int diff_group(struct client *client, const struct spec_item *item, const
     if (exit_code == EXIT_OK) exit_code = fetch_object(client, "/pipeline-groups/", item->name, "", &group);
     if (exit_code == EXIT_OK) exit_code = get_version(client, item->name, &group, &version);
     if (exit_code != EXIT_OK) return exit_code;
-    struct group_diff diff = { .before = json_get(version.json, "spec"), .after = wanted, .running = json_get(group.json, "placements"),
-                               .planned = json_get(plan.json, "placements"), .plan = plan.json, .do_connectors_change = summary->changed_connectors > 0 };
+    struct group_diff diff = {.before = json_get(version.json, "spec"),
+                              .after = wanted,
+                              .running = json_get(group.json, "placements"),
+                              .planned = json_get(plan.json, "placements"),
+                              .plan = plan.json,
+                              .do_connectors_change = summary->changed_connectors > 0};
     diff_specs(&diff);
     diff.has_changes = json_bool_or(plan.json, "changes", diff.has_changes);
     summary->changes += diff.has_changes;
-    printf("group %s: %s%s\n%s", item->name, diff.before == NULL ? "new" : diff.has_changes ? "changed" : "up to date",
-           has_masked_secrets(&version) && !json_bool_or(plan.json, "compares_passwords", false) ? " (passwords are not compared)" : "", text_builder_cstr(&diff.out));
+    printf("group %s: %s%s\n%s", item->name,
+           diff.before == NULL ? "new"
+           : diff.has_changes  ? "changed"
+                               : "up to date",
+           has_masked_secrets(&version) && !json_bool_or(plan.json, "compares_passwords", false)
+               ? " (passwords are not compared)"
+               : "",
+           text_builder_cstr(&diff.out));
     text_builder_free(&diff.out);
     fflush(stdout);
     spec_item_print_diagnostics(item, json_get(plan.json, "diagnostics"), NULL);
@@ -306,7 +355,8 @@ int diff_item(struct client *client, const struct spec_item *item, struct diff_s
     struct json_error why;
     /* Not expected to fail, because spec_file.c generated this JSON. */
     if (json_parse(&wanted, text_of(item->body), &why) != 0) return EXIT_FAILED;
-    int exit_code = item->is_connector ? diff_connector(client, item, wanted, summary) : diff_group(client, item, wanted, summary);
+    int exit_code =
+        item->is_connector ? diff_connector(client, item, wanted, summary) : diff_group(client, item, wanted, summary);
     json_free(wanted);
     return exit_code;
 }

@@ -7,7 +7,7 @@
 /* Parses and dispatches one message, such as "id: 7\nevent: NAME\ndata: JSON". Comments only count as activity. */
 static void dispatch_message(struct event_stream *stream, struct text block)
 {
-    struct stream_event event = { .name = TEXT("") };
+    struct stream_event event = {.name = TEXT("")};
     struct json_error why;
     while (block.length > 0) {
         struct text line, field, value;
@@ -15,7 +15,9 @@ static void dispatch_message(struct event_stream *stream, struct text block)
         (void)text_cut(line, ':', &field, &value);
         event.has_id |= text_is(field, "id");
         if (text_is(field, "event")) event.name = text_trim(value);
-        if (text_is(field, "data") && event.data == NULL && json_parse_bounded(&event.data, value, LIMIT_JSON_NODES_BATCH_MAX, &why) != 0) event.data = NULL;
+        if (text_is(field, "data") && event.data == NULL &&
+            json_parse_bounded(&event.data, value, LIMIT_JSON_NODES_BATCH_MAX, &why) != 0)
+            event.data = NULL;
     }
     stream->last_activity_ms = clock_monotonic_ms();
     if (event.data == NULL) return;
@@ -31,11 +33,13 @@ static void on_chunk(void *arg, struct text chunk)
     size_t consumed = 0, from = received->length == 0 ? 0 : received->length - 1;
     if (chunk.length == 0) return;
     text_append(received, chunk);
-    for (const char *end; (end = memmem(received->data + from, received->length - from, "\n\n", 2)) != NULL; from = consumed) {
+    for (const char *end; (end = memmem(received->data + from, received->length - from, "\n\n", 2)) != NULL;
+         from = consumed) {
         dispatch_message(stream, text_slice(received->data + consumed, (size_t)(end - received->data) - consumed));
         consumed = (size_t)(end - received->data) + 2;
     }
-    memmove(received->data, received->data + consumed, received->length - consumed + 1); /* Include the terminating NUL. */
+    memmove(received->data, received->data + consumed,
+            received->length - consumed + 1); /* Include the terminating NUL. */
     received->length -= consumed;
 }
 
@@ -55,13 +59,17 @@ void event_stream_open(struct event_stream *stream, struct client *client, size_
     stream->last_activity_ms = clock_monotonic_ms();
     stream->has_events = false;
     stream->status = 0;
-    stream->call = client_start(client, server, path, "", (struct http_call){ .method = HTTP_GET, .timeout_ms = (uint32_t)(client->options->timeout * 1000),
-                                                                              .on_chunk = on_chunk, .on_done = on_done, .arg = stream });
+    stream->call = client_start(client, server, path, "",
+                                (struct http_call){.method = HTTP_GET,
+                                                   .timeout_ms = (uint32_t)(client->options->timeout * 1000),
+                                                   .on_chunk = on_chunk,
+                                                   .on_done = on_done,
+                                                   .arg = stream});
 }
 
 void event_stream_print_error(const struct event_stream *stream, const struct client *client)
 {
-    OWNED(client_response) response = { .status = stream->status };
+    OWNED(client_response) response = {.status = stream->status};
     struct json_error why;
     if (json_parse(&response.json, text_builder_view(&stream->received), &why) != 0) response.json = NULL;
     client_print_error(client, &response, NULL);

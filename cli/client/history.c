@@ -8,23 +8,26 @@
 static void append_query(struct text_builder *path, uint64_t since, uint64_t last, const char *subject)
 {
     text_append_format(path, "/events?since=%" PRIu64, since);
-    if (last > 0) text_append_format(path, "&last=%" PRIu64, last);
-    else text_append_format(path, "&limit=%u", LIMIT_PAGE_MAX);
+    if (last > 0)
+        text_append_format(path, "&last=%" PRIu64, last);
+    else
+        text_append_format(path, "&limit=%u", LIMIT_PAGE_MAX);
     if (subject == NULL) return;
     text_append_cstr(path, "&subject=");
     client_append_segment(path, subject);
 }
 
-int history_each(struct client *client, uint64_t *since, uint64_t last, const char *subject, void (*visit)(void *arg, const struct json *event),
-                 void *arg)
+int history_each(struct client *client, uint64_t *since, uint64_t last, const char *subject,
+                 void (*visit)(void *arg, const struct json *event), void *arg)
 {
     for (bool has_more = true; has_more;) {
-        OWNED(text_builder) path = { 0 };
-        OWNED(client_response) response = { 0 };
+        OWNED(text_builder) path = {0};
+        OWNED(client_response) response = {0};
         append_query(&path, *since, last, subject);
         int exit_code = client_call_checked(client, HTTP_GET, text_builder_cstr(&path), NULL, &response);
         if (exit_code != EXIT_OK) return exit_code;
-        for (const struct json *e = json_first(json_get(response.json, "events")); e != NULL; e = json_next(e)) visit(arg, e);
+        for (const struct json *e = json_first(json_get(response.json, "events")); e != NULL; e = json_next(e))
+            visit(arg, e);
         uint64_t next = json_u64_or(response.json, "next_since", *since);
         has_more = next > *since && next < json_u64_or(response.json, "last_index", 0);
         *since = next;
@@ -35,14 +38,18 @@ int history_each(struct client *client, uint64_t *since, uint64_t last, const ch
 static bool is_migration(const struct json *event)
 {
     const struct json *detail = json_get(event, "detail");
-    return strcmp(json_text_or(json_get(event, "subject"), "type", ""), "migration") == 0 && json_get(detail, "pipeline") != NULL;
+    return strcmp(json_text_or(json_get(event, "subject"), "type", ""), "migration") == 0 &&
+           json_get(detail, "pipeline") != NULL;
 }
 
 void history_append_subject(struct text_builder *out, const struct json *event)
 {
     const struct json *subject = json_get(event, "subject"), *detail = json_get(event, "detail");
-    if (is_migration(event)) text_append_format(out, "pipeline %s/%s", json_text_or(detail, "group", ""), json_text_or(detail, "pipeline", ""));
-    else text_append_format(out, "%s %s", json_text_or(subject, "type", ""), json_text_or(subject, "id", ""));
+    if (is_migration(event))
+        text_append_format(out, "pipeline %s/%s", json_text_or(detail, "group", ""),
+                           json_text_or(detail, "pipeline", ""));
+    else
+        text_append_format(out, "%s %s", json_text_or(subject, "type", ""), json_text_or(subject, "id", ""));
 }
 
 void history_append_reason(struct text_builder *out, const struct json *event)
@@ -51,8 +58,8 @@ void history_append_reason(struct text_builder *out, const struct json *event)
     const char *reason = json_text_or(event, "why", ""), *source = json_text_or(detail, "source_worker", "");
     if (is_migration(event)) {
         bool has_ended = json_get(detail, "elapsed_ms") != NULL;
-        text_append_format(out, "%s%s%s, %s", source, source[0] == '\0' ? "to " : " -> ", json_text_or(detail, "target_worker", ""),
-                           json_text_or(detail, "reason", ""));
+        text_append_format(out, "%s%s%s, %s", source, source[0] == '\0' ? "to " : " -> ",
+                           json_text_or(detail, "target_worker", ""), json_text_or(detail, "reason", ""));
         if (has_ended) text_append_format(out, ", %" PRIu64 " ms", json_u64_or(detail, "elapsed_ms", 0));
         if (strcmp(reason, json_text_or(detail, "reason", "")) == 0) return;
     }

@@ -10,8 +10,8 @@
  * migration failed. */
 static int poll_migration(struct client *client, const char *id, bool *is_finished)
 {
-    OWNED(text_builder) path = { 0 };
-    OWNED(client_response) response = { 0 };
+    OWNED(text_builder) path = {0};
+    OWNED(client_response) response = {0};
     text_append_format(&path, "/migrations/%s", id);
     int exit_code = client_call_checked(client, HTTP_GET, text_builder_cstr(&path), NULL, &response);
     if (exit_code != EXIT_OK) return exit_code;
@@ -19,9 +19,10 @@ static int poll_migration(struct client *client, const char *id, bool *is_finish
     bool has_failed = strncmp(status, "failed", 6) == 0;
     *is_finished = has_failed || strcmp(status, "completed") == 0;
     if (*is_finished)
-        fprintf(client_is_json_output(client) ? stderr : stdout, "%s/%s: %s -> %s %s in %llu ms\n", json_text_or(response.json, "group_name", ""),
-                json_text_or(response.json, "pipeline_name", ""), json_text_or(response.json, "source_worker", ""),
-                json_text_or(response.json, "target_worker", ""), status, (unsigned long long)json_u64_or(response.json, "elapsed_ms", 0));
+        fprintf(client_is_json_output(client) ? stderr : stdout, "%s/%s: %s -> %s %s in %llu ms\n",
+                json_text_or(response.json, "group_name", ""), json_text_or(response.json, "pipeline_name", ""),
+                json_text_or(response.json, "source_worker", ""), json_text_or(response.json, "target_worker", ""),
+                status, (unsigned long long)json_u64_or(response.json, "elapsed_ms", 0));
     return has_failed ? EXIT_FAILED : EXIT_OK;
 }
 
@@ -36,7 +37,8 @@ int migrations_wait(struct client *client, const char *const *ids, size_t count)
             if (exit_code != EXIT_OK && !is_finished) return exit_code;
             if (exit_code != EXIT_OK) result = exit_code;
             if (!is_finished && clock_monotonic_ms() > deadline_ms) {
-                fprintf(stderr, "perun: migration %s is still in progress; check it with 'perun get migrations'\n", ids[i]);
+                fprintf(stderr, "perun: migration %s is still in progress; check it with 'perun get migrations'\n",
+                        ids[i]);
                 return EXIT_TIMEOUT;
             }
             if (!is_finished) client_pause(client, POLL_MS);

@@ -10,7 +10,8 @@
 #include "cli/core/yaml.h"
 #include "common/base/mem.h"
 
-static struct spec_item *add_item(struct spec_items *items, bool is_connector, const struct json *object, char *body, const char *path)
+static struct spec_item *add_item(struct spec_items *items, bool is_connector, const struct json *object, char *body,
+                                  const char *path)
 {
     items->items = mem_realloc_array(items->items, items->count + 1, sizeof *items->items);
     size_t at = items->count++;
@@ -20,8 +21,10 @@ static struct spec_item *add_item(struct spec_items *items, bool is_connector, c
             at--;
         }
     }
-    items->items[at] = (struct spec_item){
-        .is_connector = is_connector, .name = mem_strdup(json_text_or(object, "name", "")), .body = body, .path = mem_strdup(path) };
+    items->items[at] = (struct spec_item){.is_connector = is_connector,
+                                          .name = mem_strdup(json_text_or(object, "name", "")),
+                                          .body = body,
+                                          .path = mem_strdup(path)};
     return &items->items[at];
 }
 
@@ -31,8 +34,8 @@ static void add_sources(struct spec_item *item, const struct json *pipelines)
     for (const struct json *p = json_first(pipelines); p != NULL; p = json_next(p)) {
         const char *file = json_text_or(p, "source_file", NULL);
         if (file == NULL) continue;
-        item->sources.items[item->sources.count++] =
-            (struct spec_source){ .pipeline = mem_strdup(json_text_or(p, "name", "")), .path = input_resolve_path(item->path, file) };
+        item->sources.items[item->sources.count++] = (struct spec_source){
+            .pipeline = mem_strdup(json_text_or(p, "name", "")), .path = input_resolve_path(item->path, file)};
     }
 }
 
@@ -47,9 +50,11 @@ static int put_pipeline(struct json_writer *w, const struct json *pipeline, cons
     int rc = 0;
     if (file != NULL) {
         char *resolved = input_resolve_path(path, file);
-        OWNED(text_builder) source = { 0 };
+        OWNED(text_builder) source = {0};
         rc = input_read(resolved, INPUT_BYTES_MAX, &source);
-        if (rc != 0) fprintf(stderr, "perun: %s: cannot read the source_file of pipeline %s\n", path, json_text_or(pipeline, "name", "?"));
+        if (rc != 0)
+            fprintf(stderr, "perun: %s: cannot read the source_file of pipeline %s\n", path,
+                    json_text_or(pipeline, "name", "?"));
         if (rc == 0) json_field_text(w, "source", text_builder_view(&source));
         free(resolved);
     }
@@ -59,7 +64,7 @@ static int put_pipeline(struct json_writer *w, const struct json *pipeline, cons
 
 static int add_group(struct spec_items *items, const struct json *group, const char *path)
 {
-    OWNED(text_builder) body = { 0 };
+    OWNED(text_builder) body = {0};
     struct json_writer w = json_writer_of(&body);
     int rc = 0;
     json_begin_object(&w);
@@ -70,25 +75,30 @@ static int add_group(struct spec_items *items, const struct json *group, const c
         }
         json_field_array(&w, "pipelines");
         for (const struct json *p = json_first(field); p != NULL && rc == 0; p = json_next(p)) {
-            if (json_is(p, JSON_OBJECT)) rc = put_pipeline(&w, p, path);
-            else json_put_value(&w, p);
+            if (json_is(p, JSON_OBJECT))
+                rc = put_pipeline(&w, p, path);
+            else
+                json_put_value(&w, p);
         }
         json_end_array(&w);
     }
     json_end_object(&w);
-    if (rc == 0) add_sources(add_item(items, false, group, text_builder_take(&body), path), json_get(group, "pipelines"));
+    if (rc == 0)
+        add_sources(add_item(items, false, group, text_builder_take(&body), path), json_get(group, "pipelines"));
     return rc;
 }
 
 static void add_connector(struct spec_items *items, const struct json *connector, const char *path)
 {
-    struct text_builder body = { 0 };
+    struct text_builder body = {0};
     struct json_writer w = json_writer_of(&body);
     json_put_value(&w, connector);
     (void)add_item(items, true, connector, text_builder_take(&body), path);
 }
 
-#define EXPECTED_FORMAT "expected a group, {\"name\":\"g\",\"pipelines\":[]}, or lists of connectors and groups, {\"connectors\":[],\"groups\":[]}"
+#define EXPECTED_FORMAT \
+    "expected a group, {\"name\":\"g\",\"pipelines\":[]}, or lists of connectors and groups, " \
+    "{\"connectors\":[],\"groups\":[]}"
 
 static bool is_list(const struct json *value)
 {
@@ -106,7 +116,8 @@ static int add_root(struct spec_items *items, const struct json *root, const cha
     }
     for (const struct json *c = json_first(connectors); c != NULL; c = json_next(c)) add_connector(items, c, path);
     int rc = 0;
-    for (const struct json *g = json_first(groups); g != NULL && rc == 0; g = json_next(g)) rc = add_group(items, g, path);
+    for (const struct json *g = json_first(groups); g != NULL && rc == 0; g = json_next(g))
+        rc = add_group(items, g, path);
     return rc;
 }
 
@@ -125,9 +136,9 @@ static int add_document(void *arg, const struct json *root)
 
 static int read_file(struct spec_items *items, const char *path)
 {
-    OWNED(text_builder) source = { 0 };
-    struct json_error why = { 0 };
-    struct file file = { items, path };
+    OWNED(text_builder) source = {0};
+    struct json_error why = {0};
+    struct file file = {items, path};
     int rc = input_read(path, INPUT_BYTES_MAX, &source);
     if (rc != 0) return rc;
     rc = documents_each(text_builder_view(&source), add_document, &file, &why);
@@ -153,14 +164,16 @@ static int read_directory(struct spec_items *items, const char *path, size_t *fi
     int count = scandir(path, &names, is_visible, alphasort), rc = 0;
     if (count < 0) fprintf(stderr, "perun: %s: %s\n", path, strerror(errno));
     for (int i = 0; i < count; i++) {
-        OWNED(text_builder) full_path = { 0 };
+        OWNED(text_builder) full_path = {0};
         struct stat info;
         text_append_format(&full_path, "%s/%s", path, names[i]->d_name);
         const char *entry = text_builder_cstr(&full_path);
         /* Do not follow symbolic links, which could form a cycle. */
         bool is_directory = lstat(entry, &info) == 0 && S_ISDIR(info.st_mode);
-        if (rc == 0 && is_directory) rc = read_directory(items, entry, files);
-        else if (rc == 0 && is_spec(entry) && ++*files > 0) rc = read_file(items, entry);
+        if (rc == 0 && is_directory)
+            rc = read_directory(items, entry, files);
+        else if (rc == 0 && is_spec(entry) && ++*files > 0)
+            rc = read_file(items, entry);
         free(names[i]);
     }
     if (count >= 0) free(names);
@@ -172,26 +185,30 @@ int spec_file_read(struct spec_items *items, const char *path)
     struct stat info;
     size_t files = 0;
     if (text_ends_with(text_of(path), ".vpl")) {
-        fprintf(stderr, "perun: %s is a program, but -f expects a group spec, such as {\"name\":\"g\",\"pipelines\":[{\"name\":\"p\",\"source_file\":\"%s\"}]}\n",
+        fprintf(stderr,
+                "perun: %s is a program, but -f expects a group spec, such as "
+                "{\"name\":\"g\",\"pipelines\":[{\"name\":\"p\",\"source_file\":\"%s\"}]}\n",
                 path, path);
         return ERR_TYPE;
     }
     if (stat(path, &info) != 0 || !S_ISDIR(info.st_mode)) return read_file(items, path);
     int rc = read_directory(items, path, &files);
-    if (rc == 0 && files == 0) fprintf(stderr, "perun: %s: the directory contains no .json, .yaml or .yml files\n", path);
+    if (rc == 0 && files == 0)
+        fprintf(stderr, "perun: %s: the directory contains no .json, .yaml or .yml files\n", path);
     return rc == 0 && files == 0 ? ERR_NOT_FOUND : rc;
 }
 
 bool spec_items_are_unique(const struct spec_items *items)
 {
-    struct map by_name[2] = { 0 }; /* Items by name. Index 0 holds groups, and index 1 holds connectors. */
+    struct map by_name[2] = {0}; /* Items by name. Index 0 holds groups, and index 1 holds connectors. */
     bool is_unique = true;
     for (size_t i = 0; i < items->count; i++) {
         struct spec_item *item = &items->items[i];
         const struct spec_item *other = map_put_cstr(&by_name[item->is_connector], item->name, item);
         if (other == NULL || item->name[0] == '\0') continue;
-        fprintf(stderr, "perun: %s: %s %s is already defined in %s; rename one of them\n", item->path, item->is_connector ? "connector" : "group",
-                item->name, strcmp(other->path, item->path) == 0 ? "this file" : other->path);
+        fprintf(stderr, "perun: %s: %s %s is already defined in %s; rename one of them\n", item->path,
+                item->is_connector ? "connector" : "group", item->name,
+                strcmp(other->path, item->path) == 0 ? "this file" : other->path);
         is_unique = false;
     }
     map_free(&by_name[0]);
@@ -208,7 +225,8 @@ static const char *source_path(const struct spec_item *item, const char *pipelin
 
 const struct json *spec_find_pipeline(const struct json *spec, struct text name)
 {
-    for (const struct json *pipeline = json_first(json_get(spec, "pipelines")); pipeline != NULL; pipeline = json_next(pipeline))
+    for (const struct json *pipeline = json_first(json_get(spec, "pipelines")); pipeline != NULL;
+         pipeline = json_next(pipeline))
         if (text_is(name, json_text_or(pipeline, "name", ""))) return pipeline;
     return NULL;
 }
@@ -218,10 +236,13 @@ void spec_item_print_diagnostics(const struct spec_item *item, const struct json
     for (const struct json *d = json_first(diagnostics); d != NULL; d = json_next(d)) {
         const char *pipeline_name = json_text_or(d, "pipeline", pipeline), *path = source_path(item, pipeline_name);
         unsigned line = (unsigned)json_u64_or(d, "line", 0), column = (unsigned)json_u64_or(d, "column", 0);
-        if (path != NULL) fprintf(stderr, "%s:%u:%u: ", path, line, column);
-        else if (pipeline_name != NULL) fprintf(stderr, "%s: group %s, source of %s:%u:%u: ", item->path, item->name, pipeline_name, line, column);
+        if (path != NULL)
+            fprintf(stderr, "%s:%u:%u: ", path, line, column);
+        else if (pipeline_name != NULL)
+            fprintf(stderr, "%s: group %s, source of %s:%u:%u: ", item->path, item->name, pipeline_name, line, column);
         /* Omit the position, because it refers to the request body and not to the file. */
-        else fprintf(stderr, "%s: group %s: ", item->path, item->name);
+        else
+            fprintf(stderr, "%s: group %s: ", item->path, item->name);
         client_print_diagnostic(stderr, d);
     }
 }
@@ -230,17 +251,21 @@ void spec_item_warn_of_loss(const struct spec_item *item, const struct json *con
 {
     if (strcmp(json_text_or(json_get(connector, "params"), "client", ""), "paho") != 0) return;
     fflush(stdout);
-    fprintf(stderr, "%s: connector %s: warning W036: with `client: \"paho\"`, pipelines that read from this connector "
+    fprintf(stderr,
+            "%s: connector %s: warning W036: with `client: \"paho\"`, pipelines that read from this connector "
             "can lose events when a worker fails (use `client: \"native\"` with an mqtt:// or mqtts:// listener)\n",
             item->path, item->name);
 }
 
-void spec_item_print_error(const struct client *client, const struct spec_item *item, const struct client_response *response)
+void spec_item_print_error(const struct client *client, const struct spec_item *item,
+                           const struct client_response *response)
 {
-    OWNED(text_builder) context = { 0 };
-    text_append_format(&context, "%s: %s %s", item->path, item->is_connector ? "connector" : "group", item->name[0] == '\0' ? "without a name" : item->name);
+    OWNED(text_builder) context = {0};
+    text_append_format(&context, "%s: %s %s", item->path, item->is_connector ? "connector" : "group",
+                       item->name[0] == '\0' ? "without a name" : item->name);
     client_print_error(client, response, text_builder_cstr(&context));
-    spec_item_print_diagnostics(item, json_get(response->json, "diagnostics"), json_text_or(response->json, "pipeline", NULL));
+    spec_item_print_diagnostics(item, json_get(response->json, "diagnostics"),
+                                json_text_or(response->json, "pipeline", NULL));
 }
 
 void spec_items_free(struct spec_items *items)
@@ -256,5 +281,5 @@ void spec_items_free(struct spec_items *items)
         free(items->items[i].sources.items);
     }
     free(items->items);
-    *items = (struct spec_items){ 0 };
+    *items = (struct spec_items){0};
 }

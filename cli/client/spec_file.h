@@ -14,7 +14,10 @@ struct spec_item {
     char *name; /* Owned. Empty if the spec has no name. */
     char *body; /* JSON request body. Owned. */
     char *path; /* The spec file that defines the item. Owned. */
-    struct { struct spec_source *items; size_t count; } sources;
+    struct {
+        struct spec_source *items;
+        size_t count;
+    } sources;
 };
 
 struct spec_items { /* Ordered so that connectors come before groups. */
@@ -38,4 +41,5 @@ const struct json *spec_find_pipeline(const struct json *spec, struct text name)
  * `pipeline` is the default for diagnostics that do not name a pipeline, and may be NULL. */
 void spec_item_print_diagnostics(const struct spec_item *item, const struct json *diagnostics, const char *pipeline);
 /* Prints the error and the diagnostics of a response that rejected the item. */
-void spec_item_print_error(const struct client *client, const struct spec_item *item, const struct client_response *response);
+void spec_item_print_error(const struct client *client, const struct spec_item *item,
+                           const struct client_response *response);

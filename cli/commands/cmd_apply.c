@@ -11,7 +11,8 @@
 #define NO_REASON "no reason reported yet; check 'perun get pipelines'"
 
 #define NO_FILES "specify the spec files with -f FILE"
-#define FILES_HELP "JSON or YAML file of groups and connectors, a directory of such files, or - for standard input (repeatable)"
+#define FILES_HELP \
+    "JSON or YAML file of groups and connectors, a directory of such files, or - for standard input (repeatable)"
 
 enum action { ACTION_APPLY, ACTION_DEPLOY, ACTION_EXPLAIN, ACTION_DRY_RUN, ACTION_DIFF };
 
@@ -22,19 +23,20 @@ struct apply_options {
     const char *command;
     enum action action;
 };
-static const struct option rows[] = {
-    OPTION_ROW(struct apply_options, files, "file|f", LIST, NULL, FILES_HELP)
-    OPTION_ROW(struct apply_options, is_dry_run, "dry-run", BOOL, "false", "show the changes without applying them")
-};
+static const struct option rows[] = {OPTION_ROW(struct apply_options, files, "file|f", LIST, NULL, FILES_HELP)
+                                         OPTION_ROW(struct apply_options, is_dry_run, "dry-run", BOOL, "false",
+                                                    "show the changes without applying them")};
 
-static void report(const struct client *client, const char *kind, const char *name, const char *change, const struct client_response *response)
+static void report(const struct client *client, const char *kind, const char *name, const char *change,
+                   const struct client_response *response)
 {
     if (client_is_json_output(client)) {
         client_print_body(response);
         return;
     }
     const char *status = json_text_or(response->json, "status", NULL);
-    printf("%s %s: %s%s%s\n", kind, name, response->status == 201 ? "created" : change, status == NULL ? "" : ", ", status == NULL ? "" : status);
+    printf("%s %s: %s%s%s\n", kind, name, response->status == 201 ? "created" : change, status == NULL ? "" : ", ",
+           status == NULL ? "" : status);
     fflush(stdout); /* Print this line before the related messages on stderr. */
 }
 
@@ -46,9 +48,10 @@ static int report_rejection(const struct client *client, const struct spec_item 
     return exit_code;
 }
 
-static int send_item(struct client *client, enum http_method method, const char *collection, const struct spec_item *item, struct client_response *response)
+static int send_item(struct client *client, enum http_method method, const char *collection,
+                     const struct spec_item *item, struct client_response *response)
 {
-    OWNED(text_builder) path = { 0 };
+    OWNED(text_builder) path = {0};
     text_append_cstr(&path, collection);
     if (method != HTTP_POST) client_append_segment(&path, item->name);
     if (method != HTTP_GET) text_append_format(&path, "?wait=%g", client_begin_wait(client));
@@ -62,15 +65,16 @@ static int group_exit_code(const char *name, const struct client_response *respo
     const char *status = json_text_or(response->json, "status", "");
     const struct json *rollout = json_get(response->json, "rollout");
     if (is_rolled_back) {
-        fprintf(stderr, "perun: group %s, pipeline %s: %s; rolled back to the previous version\n", name, json_text_or(rollout, "failed_pipeline", "?"),
-                json_text_or(rollout, "error", "?"));
+        fprintf(stderr, "perun: group %s, pipeline %s: %s; rolled back to the previous version\n", name,
+                json_text_or(rollout, "failed_pipeline", "?"), json_text_or(rollout, "error", "?"));
         return EXIT_FAILED;
     }
     if (strcmp(status, "running") == 0) return EXIT_OK;
     for (const struct json *p = json_first(json_get(response->json, "placements")); p != NULL; p = json_next(p)) {
         const char *state = json_text_or(p, "status", ""), *error = json_text_or(p, "error", NO_REASON);
         if (strcmp(state, "Running") != 0)
-            fprintf(stderr, "perun: group %s, pipeline %s: %s: %s\n", name, json_text_or(p, "pipeline_name", "?"), state, error);
+            fprintf(stderr, "perun: group %s, pipeline %s: %s: %s\n", name, json_text_or(p, "pipeline_name", "?"),
+                    state, error);
     }
     return strcmp(status, "deploying") == 0 ? EXIT_TIMEOUT : EXIT_FAILED;
 }
@@ -83,24 +87,30 @@ static bool has_rolled_back(const struct client_response *group)
 /* Waits for the group that contains `pipeline` ("GROUP/PIPELINE") to finish deploying, and returns its exit code. */
 static int wait_for_dependent_group(struct client *client, const char *pipeline)
 {
-    OWNED(text_builder) name = { 0 };
-    OWNED(client_response) group = { 0 };
+    OWNED(text_builder) name = {0};
+    OWNED(client_response) group = {0};
     text_append(&name, text_slice(pipeline, strcspn(pipeline, "/")));
     int exit_code = client_wait_for_group(client, text_builder_cstr(&name), &group);
-    return exit_code != EXIT_OK ? exit_code : group_exit_code(text_builder_cstr(&name), &group, has_rolled_back(&group));
+    return exit_code != EXIT_OK ? exit_code
+                                : group_exit_code(text_builder_cstr(&name), &group, has_rolled_back(&group));
 }
 
 /* Reports the pipelines that are not running after a change to their connector, and returns the exit code. */
-static int connector_exit_code(struct client *client, const struct spec_item *item, const struct client_response *response)
+static int connector_exit_code(struct client *client, const struct spec_item *item,
+                               const struct client_response *response)
 {
     int exit_code = EXIT_OK;
     for (const struct json *p = json_first(json_get(response->json, "not_running")); p != NULL; p = json_next(p)) {
         const char *status = json_text_or(p, "status", "?");
-        bool is_rolled_back = strcmp(status, "rolled_back") == 0, has_failed = is_rolled_back || strcmp(status, "Failed") == 0;
+        bool is_rolled_back = strcmp(status, "rolled_back") == 0,
+             has_failed = is_rolled_back || strcmp(status, "Failed") == 0;
         int outcome = has_failed ? EXIT_FAILED : EXIT_TIMEOUT;
-        if (!has_failed && client_may_wait(client)) outcome = wait_for_dependent_group(client, json_text_or(p, "pipeline", "?"));
-        else fprintf(stderr, "perun: connector %s, pipeline %s: %s: %s%s\n", item->name, json_text_or(p, "pipeline", "?"), status,
-                     json_text_or(p, "error", NO_REASON), is_rolled_back ? "; the group was rolled back to the previous connector settings" : "");
+        if (!has_failed && client_may_wait(client))
+            outcome = wait_for_dependent_group(client, json_text_or(p, "pipeline", "?"));
+        else
+            fprintf(stderr, "perun: connector %s, pipeline %s: %s: %s%s\n", item->name,
+                    json_text_or(p, "pipeline", "?"), status, json_text_or(p, "error", NO_REASON),
+                    is_rolled_back ? "; the group was rolled back to the previous connector settings" : "");
         if (exit_code != EXIT_FAILED && outcome != EXIT_OK) exit_code = outcome;
     }
     return exit_code;
@@ -108,7 +118,7 @@ static int connector_exit_code(struct client *client, const struct spec_item *it
 
 static int apply_connector(struct client *client, const struct spec_item *item, bool may_update)
 {
-    OWNED(client_response) response = { 0 };
+    OWNED(client_response) response = {0};
     int exit_code = send_item(client, HTTP_POST, "/connectors", item, &response);
     if (exit_code != EXIT_OK) return exit_code;
     bool is_same = response.status == 200, is_update = response.status == 409;
@@ -133,7 +143,8 @@ static uint64_t rollout_version(const struct client_response *group)
 static uint64_t states_lost(const struct json *group)
 {
     uint64_t summary = 0;
-    for (const struct json *p = json_first(json_get(group, "placements")); p != NULL; p = json_next(p)) summary += json_u64_or(p, "states_lost", 0);
+    for (const struct json *p = json_first(json_get(group, "placements")); p != NULL; p = json_next(p))
+        summary += json_u64_or(p, "states_lost", 0);
     return summary;
 }
 
@@ -143,11 +154,12 @@ struct before { /* Values of an existing group before it is updated. */
 };
 
 /* Creates or updates a group with PUT, after recording its current values in *before. */
-static int put_group(struct client *client, const struct spec_item *item, struct client_response *response, struct before *before)
+static int put_group(struct client *client, const struct spec_item *item, struct client_response *response,
+                     struct before *before)
 {
     int exit_code = send_item(client, HTTP_GET, "/pipeline-groups/", item, response);
     if (exit_code != EXIT_OK) return exit_code;
-    *before = (struct before){ .update = rollout_version(response), .states_lost = states_lost(response->json) };
+    *before = (struct before){.update = rollout_version(response), .states_lost = states_lost(response->json)};
     client_response_free(response);
     return send_item(client, HTTP_PUT, "/pipeline-groups/", item, response);
 }
@@ -155,27 +167,35 @@ static int put_group(struct client *client, const struct spec_item *item, struct
 /* A group stores the warnings of its last update. Its connectors may have changed since, so check it again. */
 static void print_current_warnings(struct client *client, const struct spec_item *item, const struct json *group)
 {
-    OWNED(client_response) plan = { 0 };
+    OWNED(client_response) plan = {0};
     bool is_checked = client_call(client, HTTP_POST, "/explain", item->body, &plan) == EXIT_OK && plan.status == 200;
     spec_item_print_diagnostics(item, json_get(is_checked ? plan.json : group, "diagnostics"), NULL);
 }
 
 static int apply_group(struct client *client, const struct spec_item *item, bool may_update)
 {
-    OWNED(client_response) response = { 0 };
-    struct before before = { .update = UINT64_MAX };
+    OWNED(client_response) response = {0};
+    struct before before = {.update = UINT64_MAX};
     bool is_put = may_update && item->name[0] != '\0';
-    int exit_code = is_put ? put_group(client, item, &response, &before) : send_item(client, HTTP_POST, "/pipeline-groups", item, &response);
+    int exit_code = is_put ? put_group(client, item, &response, &before)
+                           : send_item(client, HTTP_POST, "/pipeline-groups", item, &response);
     if (exit_code == EXIT_OK) exit_code = client_wait_for_group(client, item->name, &response);
     if (exit_code != EXIT_OK) return exit_code;
     if (client_exit_code(&response) != EXIT_OK) return report_rejection(client, item, &response);
     bool is_updated = rollout_version(&response) > before.update;
     bool is_rolled_back = is_updated && has_rolled_back(&response);
-    report(client, "group", item->name, is_rolled_back ? "rolled back" : is_updated ? "updated" : "up to date", &response);
-    if (response.status == 200 && !is_updated) print_current_warnings(client, item, response.json);
-    else spec_item_print_diagnostics(item, json_get(response.json, "diagnostics"), NULL);
+    report(client, "group", item->name,
+           is_rolled_back ? "rolled back"
+           : is_updated   ? "updated"
+                          : "up to date",
+           &response);
+    if (response.status == 200 && !is_updated)
+        print_current_warnings(client, item, response.json);
+    else
+        spec_item_print_diagnostics(item, json_get(response.json, "diagnostics"), NULL);
     if (is_updated && states_lost(response.json) > before.states_lost)
-        fprintf(stderr, "perun: group %s: the update reset some operator state; run 'perun events' for details\n", item->name);
+        fprintf(stderr, "perun: group %s: the update reset some operator state; run 'perun events' for details\n",
+                item->name);
     return client->options->wait > 0 ? group_exit_code(item->name, &response, is_rolled_back) : EXIT_OK;
 }
 
@@ -183,9 +203,9 @@ static void print_placement(const struct spec_item *item, const struct json *pla
 {
     const char *worker = json_text_or(placement, "worker_id", "");
     bool is_placed = worker[0] != '\0';
-    struct table table = { 0 };
-    printf("%s/%s: %s%s: %s\n", item->name, json_text_or(placement, "pipeline_name", "?"), is_placed ? "on " : "cannot be placed", worker,
-           json_text_or(placement, "reason", "?"));
+    struct table table = {0};
+    printf("%s/%s: %s%s: %s\n", item->name, json_text_or(placement, "pipeline_name", "?"),
+           is_placed ? "on " : "cannot be placed", worker, json_text_or(placement, "reason", "?"));
     table_open(&table, "  WORKER|ELIGIBLE|REASON");
     for (const struct json *c = json_first(json_get(placement, "candidates")); c != NULL; c = json_next(c)) {
         table_cell(&table, "  %s", json_text_or(c, "worker_id", "?"));
@@ -198,16 +218,20 @@ static void print_placement(const struct spec_item *item, const struct json *pla
 
 static int explain_group(struct client *client, const struct spec_item *item, bool has_connectors)
 {
-    OWNED(client_response) response = { 0 };
+    OWNED(client_response) response = {0};
     int exit_code = item->is_connector ? EXIT_OK : client_call(client, HTTP_POST, "/explain", item->body, &response);
     if (exit_code != EXIT_OK || item->is_connector) return exit_code;
     if (has_connectors && diff_only_connectors_missing(json_get(response.json, "diagnostics")))
-        fprintf(stderr, "perun: group %s: explain uses only connectors that exist in the cluster; apply the new connectors first\n", item->name);
+        fprintf(
+            stderr,
+            "perun: group %s: explain uses only connectors that exist in the cluster; apply the new connectors first\n",
+            item->name);
     if (client_exit_code(&response) != EXIT_OK) return report_rejection(client, item, &response);
     if (client_is_json_output(client)) {
         client_print_body(&response);
     } else {
-        for (const struct json *p = json_first(json_get(response.json, "placements")); p != NULL; p = json_next(p)) print_placement(item, p);
+        for (const struct json *p = json_first(json_get(response.json, "placements")); p != NULL; p = json_next(p))
+            print_placement(item, p);
         fflush(stdout);
         spec_item_print_diagnostics(item, json_get(response.json, "diagnostics"), NULL);
     }
@@ -219,12 +243,13 @@ static int explain_group(struct client *client, const struct spec_item *item, bo
 static int apply_items(struct client *client, const struct spec_items *items, enum action action)
 {
     int result = EXIT_OK;
-    struct diff_summary summary = { 0 };
+    struct diff_summary summary = {0};
     for (size_t i = 0; i < items->count; i++) {
         const struct spec_item *item = &items->items[i];
-        int exit_code = action >= ACTION_DRY_RUN ? diff_item(client, item, &summary) :
-                        action == ACTION_EXPLAIN ? explain_group(client, item, items->items[0].is_connector) :
-                        item->is_connector ? apply_connector(client, item, action == ACTION_APPLY) : apply_group(client, item, action == ACTION_APPLY);
+        int exit_code = action >= ACTION_DRY_RUN   ? diff_item(client, item, &summary)
+                        : action == ACTION_EXPLAIN ? explain_group(client, item, items->items[0].is_connector)
+                        : item->is_connector       ? apply_connector(client, item, action == ACTION_APPLY)
+                                                   : apply_group(client, item, action == ACTION_APPLY);
         if (exit_code == EXIT_NO_COORDINATOR) return exit_code;
         if (result == EXIT_OK) result = exit_code;
     }
@@ -235,11 +260,12 @@ static int execute(struct client *client, char *const *arguments)
 {
     const struct apply_options *options = container_of(client->options, struct apply_options, client);
     enum action action = options->is_dry_run ? ACTION_DRY_RUN : options->action;
-    struct spec_items items = { 0 };
+    struct spec_items items = {0};
     bool is_json_diff = action >= ACTION_DRY_RUN && client_is_json_output(client);
     (void)arguments;
-    int exit_code = options->files.count == 0 ? command_usage(options->command, NO_FILES) :
-                    is_json_diff ? command_usage(options->command, "-o json is not supported when showing a diff") : EXIT_OK;
+    int exit_code = options->files.count == 0 ? command_usage(options->command, NO_FILES)
+                    : is_json_diff ? command_usage(options->command, "-o json is not supported when showing a diff")
+                                   : EXIT_OK;
     for (size_t i = 0; i < options->files.count && exit_code == EXIT_OK; i++)
         if (spec_file_read(&items, options->files.items[i]) != 0) exit_code = EXIT_FAILED;
     if (exit_code == EXIT_OK && !spec_items_are_unique(&items)) exit_code = EXIT_FAILED;
@@ -251,12 +277,27 @@ static int execute(struct client *client, char *const *arguments)
 /* Runs apply, deploy, explain or diff. Only apply accepts --dry-run, which must be the last entry in `rows`. */
 static int run(const char *name, enum action action, int argc, char **argv)
 {
-    const struct client_command command = { .name = name, .rows = rows, .rows_count = ARRAY_COUNT(rows) - (action != ACTION_APPLY), .usage = NO_FILES,
-                                            .execute = execute };
-    return client_run(&command, &(struct apply_options){ .command = name, .action = action }, argc, argv);
+    const struct client_command command = {.name = name,
+                                           .rows = rows,
+                                           .rows_count = ARRAY_COUNT(rows) - (action != ACTION_APPLY),
+                                           .usage = NO_FILES,
+                                           .execute = execute};
+    return client_run(&command, &(struct apply_options){.command = name, .action = action}, argc, argv);
 }
 
-int cmd_apply(int argc, char **argv) { return run("apply", ACTION_APPLY, argc, argv); }
-int cmd_deploy(int argc, char **argv) { return run("deploy", ACTION_DEPLOY, argc, argv); }
-int cmd_explain(int argc, char **argv) { return run("explain", ACTION_EXPLAIN, argc, argv); }
-int cmd_diff(int argc, char **argv) { return run("diff", ACTION_DIFF, argc, argv); }
+int cmd_apply(int argc, char **argv)
+{
+    return run("apply", ACTION_APPLY, argc, argv);
+}
+int cmd_deploy(int argc, char **argv)
+{
+    return run("deploy", ACTION_DEPLOY, argc, argv);
+}
+int cmd_explain(int argc, char **argv)
+{
+    return run("explain", ACTION_EXPLAIN, argc, argv);
+}
+int cmd_diff(int argc, char **argv)
+{
+    return run("diff", ACTION_DIFF, argc, argv);
+}

@@ -13,7 +13,8 @@ static const char *const names[] = {
 };
 
 static const char functions[] =
-    "_perun_names() { perun get \"$1\" 2>/dev/null | awk -v of=\"$2\" 'NR > 1 && (of == \"\" || $1 == of) { print $(of == \"\" ? 1 : 2) }'; }\n"
+    "_perun_names() { perun get \"$1\" 2>/dev/null | awk -v of=\"$2\" 'NR > 1 && (of == \"\" || $1 == of) { print $(of "
+    "== \"\" ? 1 : 2) }'; }\n"
     "_perun() {\n"
     "    local word=${COMP_WORDS[COMP_CWORD]} command=${COMP_WORDS[1]} second=${COMP_WORDS[2]} choices=\n"
     "    case $COMP_CWORD:$command in\n"
@@ -30,11 +31,13 @@ static const char functions[] =
     "    2:drain) choices=$(_perun_names workers) ;;\n"
     "    3:trace | 3:why | 3:migrate | 3:release) choices=$(_perun_names pipelines \"$second\") ;;\n"
     "    3:describe | 3:delete) choices=$(_perun_names \"$second\")\n"
-    "        [ \"$second\" != pipeline ] || choices=$(perun get pipelines 2>/dev/null | awk 'NR > 1 { print $1 \"/\" $2 }') ;;\n"
+    "        [ \"$second\" != pipeline ] || choices=$(perun get pipelines 2>/dev/null | awk 'NR > 1 { print $1 \"/\" "
+    "$2 }') ;;\n"
     "    esac\n"
     "    case $COMP_CWORD:$command in 2:*) second= ;; *:members | *:leader | *:backup) ;; *) second= ;; esac\n"
     "    [[ $word != -* ]] || choices=$(perun \"$command\" $second --help 2>/dev/null | grep -oE -- '--[a-z-]+')\n"
-    "    if [ -n \"$choices\" ]; then COMPREPLY=($(compgen -W \"$choices\" -- \"$word\")); else COMPREPLY=($(compgen -f -- \"$word\")); fi\n"
+    "    if [ -n \"$choices\" ]; then COMPREPLY=($(compgen -W \"$choices\" -- \"$word\")); else COMPREPLY=($(compgen "
+    "-f -- \"$word\")); fi\n"
     "}\n"
     "complete -o filenames -F _perun perun\n";
 
@@ -42,7 +45,8 @@ int cmd_completion(int argc, char **argv)
 {
     bool is_zsh = argc == 1 && strcmp(argv[0], "zsh") == 0;
     if (command_subcommand_help("completion", argc, argv)) return EXIT_OK;
-    if (argc != 1 || (!is_zsh && strcmp(argv[0], "bash") != 0)) return command_usage("completion", "expected a shell name: bash or zsh");
+    if (argc != 1 || (!is_zsh && strcmp(argv[0], "bash") != 0))
+        return command_usage("completion", "expected a shell name: bash or zsh");
     if (is_zsh) printf("autoload -Uz compinit bashcompinit && compinit && bashcompinit\n");
     printf("_perun_commands=\"help version");
     for (size_t i = 0; i < ARRAY_COUNT(names); i++) printf(" %s", names[i]);

@@ -7,36 +7,46 @@ struct delete_options {
     bool force;
 };
 static const struct option option_rows[] = {
-    OPTION_ROW(struct delete_options, force, "force", BOOL, "false", "delete a worker without draining it; its pipelines are reassigned afterwards")
-};
+    OPTION_ROW(struct delete_options, force, "force", BOOL, "false",
+               "delete a worker without draining it; its pipelines are reassigned afterwards")};
 
 static int delete_object(struct client *client, char *const *arguments)
 {
     const struct delete_options *options = container_of(client->options, struct delete_options, client);
-    static const char *const paths[][2] = { { "group", "/pipeline-groups/" }, { "connector", "/connectors/" }, { "worker", "/workers/" } };
+    static const char *const paths[][2] = {
+        {"group", "/pipeline-groups/"}, {"connector", "/connectors/"}, {"worker", "/workers/"}};
     const char *kind = arguments[0], *name = arguments[1], *prefix = NULL;
     for (size_t i = 0; i < ARRAY_COUNT(paths); i++)
         if (strcmp(paths[i][0], kind) == 0) prefix = paths[i][1];
     if (prefix == NULL) return command_usage("delete", "unknown kind '%s'; expected group, connector or worker", kind);
-    OWNED(text_builder) path = { 0 };
-    OWNED(client_response) response = { 0 };
+    OWNED(text_builder) path = {0};
+    OWNED(client_response) response = {0};
     text_append_cstr(&path, prefix);
     client_append_segment(&path, name);
-    if (strcmp(kind, "worker") == 0) text_append_format(&path, "?wait=%g%s", client_begin_wait(client), options->force ? "&force=true" : "");
+    if (strcmp(kind, "worker") == 0)
+        text_append_format(&path, "?wait=%g%s", client_begin_wait(client), options->force ? "&force=true" : "");
     int exit_code = client_call_checked(client, HTTP_DELETE, text_builder_cstr(&path), NULL, &response);
     unsigned remaining = (unsigned)json_u64_or(response.json, "pipelines_left", 0);
     bool is_pending = response.status == 202 && !client_may_wait(client);
     if (exit_code == EXIT_OK) exit_code = client_wait_for_worker(client, name, &remaining);
     if (exit_code != EXIT_OK) return exit_code;
-    if (client_is_json_output(client)) client_print_body(&response);
-    else if (is_pending || remaining > 0) printf("%s %s: draining, %u pipelines left\n", kind, name, remaining);
-    else printf("%s %s: deleted\n", kind, name);
+    if (client_is_json_output(client))
+        client_print_body(&response);
+    else if (is_pending || remaining > 0)
+        printf("%s %s: draining, %u pipelines left\n", kind, name, remaining);
+    else
+        printf("%s %s: deleted\n", kind, name);
     return is_pending || remaining > 0 ? EXIT_TIMEOUT : EXIT_OK;
 }
 
 int cmd_delete(int argc, char **argv)
 {
-    static const struct client_command command = { .name = "delete", .rows = option_rows, .rows_count = ARRAY_COUNT(option_rows), .arguments_count = 2,
-                                                   .usage = "expected a kind and a name, for example: perun delete group g1", .execute = delete_object };
-    return client_run(&command, &(struct delete_options){ 0 }, argc, argv);
+    static const struct client_command command = {.name = "delete",
+                                                  .rows = option_rows,
+                                                  .rows_count = ARRAY_COUNT(option_rows),
+                                                  .arguments_count = 2,
+                                                  .usage =
+                                                      "expected a kind and a name, for example: perun delete group g1",
+                                                  .execute = delete_object};
+    return client_run(&command, &(struct delete_options){0}, argc, argv);
 }

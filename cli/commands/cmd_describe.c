@@ -11,21 +11,26 @@ static const struct kind_path {
     const char *name;
     const char *path;
 } kind_paths[] = {
-    { "worker", "/workers/" }, { "group", "/pipeline-groups/" }, { "connector", "/connectors/" }, { "migration", "/migrations/" }, { "member", "/members/" },
-    { "pipeline", "/pipelines/" },
+    {"worker", "/workers/"},       {"group", "/pipeline-groups/"}, {"connector", "/connectors/"},
+    {"migration", "/migrations/"}, {"member", "/members/"},        {"pipeline", "/pipelines/"},
 };
 
 /* Returns true for the fields that print_operators() shows in a separate table. */
-static bool is_operator_field(const char *name) { return strcmp(name, "operators") == 0 || strcmp(name, "operators_total") == 0; }
+static bool is_operator_field(const char *name)
+{
+    return strcmp(name, "operators") == 0 || strcmp(name, "operators_total") == 0;
+}
 
 static void print_value(const struct json *value, int indent)
 {
     if (!json_is(value, JSON_OBJECT) && !json_is(value, JSON_ARRAY)) {
-        struct text_builder text = { 0 };
+        struct text_builder text = {0};
         struct json_writer w = json_writer_of(&text);
         struct text string;
-        if (json_as_text(value, &string) == 0) text_append(&text, string);
-        else json_put_value(&w, value);
+        if (json_as_text(value, &string) == 0)
+            text_append(&text, string);
+        else
+            json_put_value(&w, value);
         printf(" %s\n", text_builder_cstr(&text));
         text_builder_free(&text);
         return;
@@ -42,12 +47,13 @@ static void print_value(const struct json *value, int indent)
 
 static void print_operators(const struct json *pipeline)
 {
-    static const char *const numbers[] = { "events_in", "events_out", "partitions", "state_bytes", "evicted", "late" };
+    static const char *const numbers[] = {"events_in", "events_out", "partitions", "state_bytes", "evicted", "late"};
     const struct json *operators = json_get(pipeline, "operators");
-    OWNED(table) table = { 0 };
+    OWNED(table) table = {0};
     bool is_running = strcmp(json_text_or(pipeline, "status", ""), "Running") == 0;
     if (json_is(operators, JSON_NULL) && json_text_or(pipeline, "worker_id", "")[0] != '\0')
-        printf("\noperator statistics are unavailable because %s\n", is_running ? "the worker is not responding" : "the pipeline is not running");
+        printf("\noperator statistics are unavailable because %s\n",
+               is_running ? "the worker is not responding" : "the pipeline is not running");
     if (json_count(operators) == 0) return;
     table_open(&table, "STREAM|OPERATOR|IN|OUT|PARTITIONS|STATE_BYTES|EVICTED|LATE");
     table.hidden = ~0u << 4; /* Hide the columns after OUT unless an operator has a nonzero value in them. */
@@ -69,7 +75,7 @@ static void print_operators(const struct json *pipeline)
 static void add_event(void *arg, const struct json *e)
 {
     struct table *table = arg;
-    OWNED(text_builder) reason = { 0 };
+    OWNED(text_builder) reason = {0};
     history_append_reason(&reason, e);
     table_cell(table, "%llu", (unsigned long long)json_u64_or(e, "index", 0));
     table_cell(table, "%s", json_text_or(e, "at", ""));
@@ -80,7 +86,7 @@ static void add_event(void *arg, const struct json *e)
 
 static int print_events(struct client *client, const char *subject)
 {
-    OWNED(table) table = { 0 };
+    OWNED(table) table = {0};
     uint64_t since = 0;
     table_open(&table, "INDEX|TIME|KIND|REASON|ACTOR");
     int exit_code = history_each(client, &since, EVENTS_SHOWN, subject, add_event, &table);
@@ -93,7 +99,7 @@ static int print_events(struct client *client, const char *subject)
 
 static void append_group(struct text_builder *path, struct text group)
 {
-    OWNED(text_builder) name = { 0 };
+    OWNED(text_builder) name = {0};
     text_append(&name, group);
     client_append_segment(path, text_builder_cstr(&name));
     text_append_char(path, '/');
@@ -104,12 +110,15 @@ static int describe(struct client *client, char *const *arguments)
     const char *kind = arguments[0], *name = arguments[1], *prefix = NULL;
     for (size_t i = 0; i < ARRAY_COUNT(kind_paths); i++)
         if (strcmp(kind_paths[i].name, kind) == 0) prefix = kind_paths[i].path;
-    if (prefix == NULL) return command_usage("describe", "unknown kind '%s'; expected worker, group, pipeline, connector, migration or member", kind);
-    OWNED(text_builder) path = { 0 };
-    OWNED(client_response) response = { 0 };
+    if (prefix == NULL)
+        return command_usage(
+            "describe", "unknown kind '%s'; expected worker, group, pipeline, connector, migration or member", kind);
+    OWNED(text_builder) path = {0};
+    OWNED(client_response) response = {0};
     struct text group, pipeline;
     bool is_pipeline = strcmp(kind, "pipeline") == 0;
-    if (is_pipeline && !text_cut(text_of(name), '/', &group, &pipeline)) return command_usage("describe", "the pipeline name must include its group: GROUP/%s", name);
+    if (is_pipeline && !text_cut(text_of(name), '/', &group, &pipeline))
+        return command_usage("describe", "the pipeline name must include its group: GROUP/%s", name);
     text_append_cstr(&path, prefix);
     if (is_pipeline) append_group(&path, group);
     client_append_segment(&path, is_pipeline ? pipeline.data : name);
@@ -128,7 +137,10 @@ static int describe(struct client *client, char *const *arguments)
 
 int cmd_describe(int argc, char **argv)
 {
-    static const struct client_command command = { .name = "describe", .arguments_count = 2,
-                                                   .usage = "expected a kind and a name, for example: perun describe worker w1", .execute = describe };
-    return client_run(&command, &(struct client_options){ 0 }, argc, argv);
+    static const struct client_command command = {
+        .name = "describe",
+        .arguments_count = 2,
+        .usage = "expected a kind and a name, for example: perun describe worker w1",
+        .execute = describe};
+    return client_run(&command, &(struct client_options){0}, argc, argv);
 }

@@ -20,7 +20,7 @@
 #define CLOCK_SKEW_MS 1000 /* Tolerated clock skew, after allowing for request latency. */
 
 enum level { CRITICAL, WARNING, INFO, LEVELS };
-static const char *const level_names[LEVELS] = { "critical", "warning", "info" };
+static const char *const level_names[LEVELS] = {"critical", "warning", "info"};
 
 enum finding_kind {
 #define X(kind, name, level, alert, problem, impact, fix) FOUND_##kind,
@@ -32,7 +32,7 @@ static const struct finding_text {
     enum level level;
     const char *alert, *problem, *impact, *fix;
 } texts[] = {
-#define X(kind, name, level, alert, problem, impact, fix) { #name, level, alert, problem, impact, fix },
+#define X(kind, name, level, alert, problem, impact, fix) {#name, level, alert, problem, impact, fix},
 #include "cli/commands/findings.def"
 #undef X
 };
@@ -61,7 +61,7 @@ struct doctor {
  * `subject` is NULL for a cluster-wide problem. */
 static struct finding *add_finding(struct doctor *d, enum finding_kind kind, const char *subject, const char *cause)
 {
-    OWNED(text_builder) key = { 0 };
+    OWNED(text_builder) key = {0};
     text_append_format(&key, "%d %s", (int)kind, cause == NULL ? "" : cause);
     struct finding *finding = map_get(&d->findings, text_builder_view(&key));
     if (finding == NULL) {
@@ -74,10 +74,11 @@ static struct finding *add_finding(struct doctor *d, enum finding_kind kind, con
     return finding;
 }
 
-static void add_counted_finding(struct doctor *d, enum finding_kind kind, const char *subject, uint64_t count, const char *unit)
+static void add_counted_finding(struct doctor *d, enum finding_kind kind, const char *subject, uint64_t count,
+                                const char *unit)
 {
     if (count == 0) return;
-    OWNED(text_builder) cause = { 0 };
+    OWNED(text_builder) cause = {0};
     struct finding *finding = add_finding(d, kind, subject, NULL);
     finding->count += count;
     text_append_format(&cause, "%llu %s%s%s", (unsigned long long)finding->count, unit, finding->count == 1 ? "" : "s",
@@ -96,7 +97,7 @@ static bool fetch(struct doctor *d, const char *path, struct client_response *ou
     fclose(d->client->errors);
     d->client->errors = errors;
     if (exit_code != EXIT_OK) {
-        OWNED(text_builder) message = { 0 };
+        OWNED(text_builder) message = {0};
         text_append_format(&message, "%s: %.*s", path + 1, TEXT_ARGS(text_trim(text_slice(reason, length))));
         map_put_cstr(&d->skipped, text_builder_cstr(&message), d);
     }
@@ -118,10 +119,13 @@ struct node {
 static void add_node(struct doctor *d, const char *kind, const char *id, const char *address, bool is_expected_up)
 {
     if (!url_is_address(address)) return;
-    OWNED(text_builder) name = { 0 };
+    OWNED(text_builder) name = {0};
     text_append_format(&name, "%s %s", kind, id);
     d->nodes = mem_realloc_array(d->nodes, d->nodes_count + 1, sizeof *d->nodes);
-    d->nodes[d->nodes_count++] = (struct node){ .doctor = d, .name = text_builder_take(&name), .address = mem_strdup(address), .is_expected_up = is_expected_up };
+    d->nodes[d->nodes_count++] = (struct node){.doctor = d,
+                                               .name = text_builder_take(&name),
+                                               .address = mem_strdup(address),
+                                               .is_expected_up = is_expected_up};
 }
 
 static void check_certificate(struct node *node, double expiry_s)
@@ -129,21 +133,25 @@ static void check_certificate(struct node *node, double expiry_s)
     char at[CLOCK_RFC3339_BYTES];
     int64_t left_ms = (int64_t)(expiry_s * 1000) - (int64_t)clock_wall_ms();
     clock_format_rfc3339((int64_t)(expiry_s * 1000), at);
-    if (left_ms <= 0) add_finding(node->doctor, FOUND_CERTIFICATE_EXPIRED, node->name, at);
-    else if (left_ms < CERTIFICATE_DAYS * INT64_C(86400000)) add_finding(node->doctor, FOUND_CERTIFICATE_EXPIRING, node->name, at);
+    if (left_ms <= 0)
+        add_finding(node->doctor, FOUND_CERTIFICATE_EXPIRED, node->name, at);
+    else if (left_ms < CERTIFICATE_DAYS * INT64_C(86400000))
+        add_finding(node->doctor, FOUND_CERTIFICATE_EXPIRING, node->name, at);
 }
 
 static void check_disk(struct node *node, double free_bytes)
 {
     char cause[32];
     snprintf(cause, sizeof cause, "%.0f MiB free", free_bytes / 1048576);
-    if (free_bytes < LIMIT_STORAGE_FREE_BYTES_MIN) add_finding(node->doctor, FOUND_DISK_FULL, node->name, cause);
-    else if (free_bytes < DISK_LOW_BYTES) add_finding(node->doctor, FOUND_DISK_LOW, node->name, cause);
+    if (free_bytes < LIMIT_STORAGE_FREE_BYTES_MIN)
+        add_finding(node->doctor, FOUND_DISK_FULL, node->name, cause);
+    else if (free_bytes < DISK_LOW_BYTES)
+        add_finding(node->doctor, FOUND_DISK_LOW, node->name, cause);
 }
 
 static void check_metric(struct node *node, struct text line)
 {
-    struct text series = line, value = { 0 };
+    struct text series = line, value = {0};
     double number;
     for (size_t i = line.length; i > 0 && value.data == NULL; i--)
         if (line.data[i - 1] == ' ') {
@@ -151,16 +159,19 @@ static void check_metric(struct node *node, struct text line)
             value = text_slice(line.data + i, line.length - i);
         }
     if (text_parse_f64(value, &number) != 0) return;
-    if (text_starts_with(series, "perun_certificate_expiry_timestamp_seconds")) check_certificate(node, number);
-    else if (text_is(series, "perun_cluster_storage_bytes{kind=\"free\"}")) check_disk(node, number);
-    else if (text_is(series, "perun_cluster_raft_is_damaged") && number > 0) add_finding(node->doctor, FOUND_LOG_DAMAGED, node->name, NULL);
+    if (text_starts_with(series, "perun_certificate_expiry_timestamp_seconds"))
+        check_certificate(node, number);
+    else if (text_is(series, "perun_cluster_storage_bytes{kind=\"free\"}"))
+        check_disk(node, number);
+    else if (text_is(series, "perun_cluster_raft_is_damaged") && number > 0)
+        add_finding(node->doctor, FOUND_LOG_DAMAGED, node->name, NULL);
 }
 
 /* Estimates a node's clock offset from its Date header. The header has a resolution of one second and was generated at
  * some point during the request. */
 static void estimate_clock_offset(struct node *node, const char *date)
 {
-    struct tm parts = { 0 };
+    struct tm parts = {0};
     if (date == NULL || strptime(date, "%a, %d %b %Y %H:%M:%S GMT", &parts) == NULL) return;
     int64_t at_ms = (int64_t)timegm(&parts) * 1000;
     node->clock_low_ms = at_ms - (int64_t)clock_wall_ms();
@@ -173,9 +184,12 @@ static void on_node_response(void *arg, const struct http_response *response)
     struct doctor *d = node->doctor;
     struct text line, rest = response->body;
     if (response->error != 0 || response->status != 200) {
-        OWNED(text_builder) message = { 0 };
-        const char *reason = response->error_detail != NULL ? response->error_detail : response->error != 0 ? err_text(response->error) : "unexpected HTTP status";
-        text_append_format(&message, "disk, certificate and clock checks for %s: %s is unreachable from this host (%s)", node->name, node->address, reason);
+        OWNED(text_builder) message = {0};
+        const char *reason = response->error_detail != NULL ? response->error_detail
+                             : response->error != 0         ? err_text(response->error)
+                                                            : "unexpected HTTP status";
+        text_append_format(&message, "disk, certificate and clock checks for %s: %s is unreachable from this host (%s)",
+                           node->name, node->address, reason);
         if (node->is_expected_up) map_put_cstr(&d->skipped, text_builder_cstr(&message), d);
     } else {
         estimate_clock_offset(node, http_response_header(response, "date"));
@@ -196,8 +210,9 @@ static void compare_clocks(struct doctor *d)
         if (ahead == NULL || node->clock_low_ms > ahead->clock_low_ms) ahead = node;
     }
     if (behind == NULL || ahead->clock_low_ms - behind->clock_high_ms < CLOCK_SKEW_MS) return;
-    OWNED(text_builder) cause = { 0 };
-    text_append_format(&cause, "%s is %lld s ahead of %s", ahead->name, (long long)(ahead->clock_low_ms - behind->clock_high_ms + 999) / 1000, behind->name);
+    OWNED(text_builder) cause = {0};
+    text_append_format(&cause, "%s is %lld s ahead of %s", ahead->name,
+                       (long long)(ahead->clock_low_ms - behind->clock_high_ms + 999) / 1000, behind->name);
     add_finding(d, FOUND_CLOCK_SKEW, NULL, text_builder_cstr(&cause));
 }
 
@@ -209,11 +224,15 @@ static void probe_nodes(struct doctor *d)
         d->nodes_left = d->nodes_count - at < CONCURRENT_PROBES_MAX ? d->nodes_count - at : CONCURRENT_PROBES_MAX;
         d->is_batch_done = false;
         for (struct node *node = d->nodes + at, *end = node + d->nodes_left; node < end; node++) {
-            OWNED(text_builder) url = { 0 };
-            text_append_format(&url, "%s%smetrics", node->address, text_ends_with(text_of(node->address), "/") ? "" : "/");
+            OWNED(text_builder) url = {0};
+            text_append_format(&url, "%s%smetrics", node->address,
+                               text_ends_with(text_of(node->address), "/") ? "" : "/");
             node->requested_ms = clock_wall_ms();
-            http_client_start(d->client->loop, &(struct http_call){ .method = HTTP_GET, .url = text_builder_cstr(&url), .timeout_ms = (uint32_t)timeout_ms,
-                                                                    .on_done = on_node_response, .arg = node });
+            http_client_start(d->client->loop, &(struct http_call){.method = HTTP_GET,
+                                                                   .url = text_builder_cstr(&url),
+                                                                   .timeout_ms = (uint32_t)timeout_ms,
+                                                                   .on_done = on_node_response,
+                                                                   .arg = node});
         }
         int rc = net_loop_run_until(d->client->loop, &d->is_batch_done, timeout_ms + 5000);
         INVARIANT(rc == 0); /* Each request has its own, shorter timeout. */
@@ -230,9 +249,10 @@ static void check_member(struct doctor *d, const struct json *m, const char *ver
     snprintf(id, sizeof id, "%llu", (unsigned long long)json_u64_or(m, "node_id", 0));
     if (is_unreachable) add_finding(d, FOUND_COORDINATOR_DOWN, id, address);
     snprintf(cause, sizeof cause, "%llu entries behind", (unsigned long long)json_u64_or(m, "lag", 0));
-    if (strcmp(status, "CATCHING_UP") == 0 && strcmp(json_text_or(m, "role", ""), "voter") == 0) add_finding(d, FOUND_COORDINATOR_BEHIND, id, cause);
+    if (strcmp(status, "CATCHING_UP") == 0 && strcmp(json_text_or(m, "role", ""), "voter") == 0)
+        add_finding(d, FOUND_COORDINATOR_BEHIND, id, cause);
     if (!is_unreachable && version != NULL && strcmp(json_text_or(m, "version", version), version) != 0) {
-        OWNED(text_builder) name = { 0 };
+        OWNED(text_builder) name = {0};
         text_append_format(&name, "coordinator %s", id);
         add_finding(d, FOUND_VERSIONS_DIFFER, text_builder_cstr(&name), json_text_or(m, "version", ""));
     }
@@ -251,9 +271,10 @@ static void check_members(struct doctor *d, const struct json *members)
     const char *version = version_of_leader(members);
     const char *since = d->client->stale_since;
     uint64_t voters = 0;
-    OWNED(text_builder) cause = { 0 };
+    OWNED(text_builder) cause = {0};
     text_append_format(&cause, "since %s", since);
-    if (!json_is(json_get(members, "leader_id"), JSON_NUMBER)) add_finding(d, FOUND_NO_LEADER, NULL, since[0] == '\0' ? NULL : text_builder_cstr(&cause));
+    if (!json_is(json_get(members, "leader_id"), JSON_NUMBER))
+        add_finding(d, FOUND_NO_LEADER, NULL, since[0] == '\0' ? NULL : text_builder_cstr(&cause));
     for (const struct json *m = json_first(json_get(members, "members")); m != NULL; m = json_next(m)) {
         check_member(d, m, version);
         voters += strcmp(json_text_or(m, "role", ""), "voter") == 0;
@@ -274,15 +295,17 @@ static bool is_loopback(const char *address)
 static void check_authentication(struct doctor *d, const struct json *members)
 {
     const char *address = NULL;
-    for (const struct json *m = json_first(json_get(members, "members")); m != NULL && address == NULL; m = json_next(m))
+    for (const struct json *m = json_first(json_get(members, "members")); m != NULL && address == NULL;
+         m = json_next(m))
         if (!is_loopback(json_text_or(m, "address", ""))) address = json_text_or(m, "address", "");
     if (address == NULL && is_loopback(d->coordinator_url)) return;
-    OWNED(client_response) response = { 0 };
+    OWNED(client_response) response = {0};
     char *key = d->options.api_key;
     d->options.api_key = NULL;
     int exit_code = client_call(d->client, HTTP_GET, "/summary", NULL, &response);
     d->options.api_key = key;
-    if (exit_code == EXIT_OK && response.status == 200) add_finding(d, FOUND_OPEN_API, NULL, address == NULL ? d->coordinator_url : address);
+    if (exit_code == EXIT_OK && response.status == 200)
+        add_finding(d, FOUND_OPEN_API, NULL, address == NULL ? d->coordinator_url : address);
 }
 
 /* ---- Worker checks ---- */
@@ -291,7 +314,8 @@ struct workers {
     const char *version; /* The leader's software version, or NULL. */
     const struct json *losses; /* The worker_lost history events, oldest first. */
     uint64_t ready, free_capacity; /* Number of ready workers, and how many more pipelines they can run in total. */
-    uint64_t busiest_count, busiest_free_capacity; /* Pipeline count and free capacity of the worker with the most pipelines. */
+    uint64_t busiest_count,
+        busiest_free_capacity; /* Pipeline count and free capacity of the worker with the most pipelines. */
     char busiest_id[LIMIT_NAME_BYTES_MAX + 1];
 };
 
@@ -299,7 +323,8 @@ struct workers {
 static const char *loss_reason(const struct workers *workers, const char *id, const char *reason)
 {
     for (const struct json *loss = json_first(workers->losses); loss != NULL; loss = json_next(loss))
-        if (strcmp(json_text_or(json_get(loss, "subject"), "id", ""), id) == 0) reason = json_text_or(loss, "why", reason);
+        if (strcmp(json_text_or(json_get(loss, "subject"), "id", ""), id) == 0)
+            reason = json_text_or(loss, "why", reason);
     return reason;
 }
 
@@ -307,16 +332,19 @@ static void check_worker(void *arg, const struct json *w)
 {
     struct workers *workers = arg;
     struct doctor *d = workers->doctor;
-    const char *id = json_text_or(w, "id", ""), *status = json_text_or(w, "status", ""), *version = json_text_or(w, "version", "");
-    uint64_t running = json_count(json_get(w, "assigned_pipelines")), capacity = json_u64_or(w, "max_pipelines", 0), free_capacity = capacity > running ? capacity - running : 0;
+    const char *id = json_text_or(w, "id", ""), *status = json_text_or(w, "status", ""),
+               *version = json_text_or(w, "version", "");
+    uint64_t running = json_count(json_get(w, "assigned_pipelines")), capacity = json_u64_or(w, "max_pipelines", 0),
+             free_capacity = capacity > running ? capacity - running : 0;
     bool is_ready = strcmp(status, "ready") == 0;
     d->workers++;
     bool is_lost = strcmp(status, "unhealthy") == 0 || strcmp(status, "dead") == 0;
-    if (is_lost) add_finding(d, FOUND_WORKER_LOST, id, loss_reason(workers, id, json_text_or(w, "status_reason", NULL)));
+    if (is_lost)
+        add_finding(d, FOUND_WORKER_LOST, id, loss_reason(workers, id, json_text_or(w, "status_reason", NULL)));
     if (strcmp(status, "draining") == 0) add_finding(d, FOUND_WORKER_DRAINING, id, NULL);
     if (json_bool_or(w, "flapping", false)) add_finding(d, FOUND_WORKER_FLAPPING, id, NULL);
     if (!is_ready) return;
-    OWNED(text_builder) name = { 0 };
+    OWNED(text_builder) name = {0};
     text_append_format(&name, "worker %s", id);
     bool has_version_mismatch = workers->version != NULL && strcmp(version, workers->version) != 0;
     if (has_version_mismatch) add_finding(d, FOUND_VERSIONS_DIFFER, text_builder_cstr(&name), version);
@@ -333,8 +361,8 @@ static void check_worker(void *arg, const struct json *w)
 
 static void check_workers(struct doctor *d, const char *version)
 {
-    OWNED(client_response) losses = { 0 };
-    struct workers workers = { .doctor = d, .version = version };
+    OWNED(client_response) losses = {0};
+    struct workers workers = {.doctor = d, .version = version};
     if (fetch(d, "/events?kind=worker_lost&last=1000", &losses)) workers.losses = json_get(losses.json, "events");
     if (client_each(d->client, "/workers", "workers", check_worker, &workers) != EXIT_OK) {
         map_put_cstr(&d->skipped, "workers", d);
@@ -343,50 +371,63 @@ static void check_workers(struct doctor *d, const char *version)
     if (workers.ready == 0) add_finding(d, FOUND_NO_WORKER, NULL, NULL);
     if (workers.ready == 1) add_finding(d, FOUND_ONE_WORKER, NULL, workers.busiest_id);
     uint64_t failover_capacity = workers.free_capacity - workers.busiest_free_capacity;
-    if (workers.ready > 1 && workers.busiest_count > failover_capacity) add_counted_finding(d, FOUND_NO_FAILOVER_CAPACITY, workers.busiest_id, workers.busiest_count - failover_capacity, "pipeline");
+    if (workers.ready > 1 && workers.busiest_count > failover_capacity)
+        add_counted_finding(d, FOUND_NO_FAILOVER_CAPACITY, workers.busiest_id,
+                            workers.busiest_count - failover_capacity, "pipeline");
 }
 
 /* ---- Pipeline checks ---- */
 static void check_pipeline(struct doctor *d, const char *group, const struct json *p)
 {
-    OWNED(text_builder) name = { 0 };
+    OWNED(text_builder) name = {0};
     text_append_format(&name, "%s/%s", group, json_text_or(p, "name", ""));
-    const char *path = text_builder_cstr(&name), *status = json_text_or(p, "status", ""), *error = json_text_or(p, "error", NULL);
+    const char *path = text_builder_cstr(&name), *status = json_text_or(p, "status", ""),
+               *error = json_text_or(p, "error", NULL);
     const struct json *standby = json_get(p, "standby");
     d->pipelines++;
     if (strcmp(status, "Running") != 0) {
         bool has_worker = json_text_or(p, "worker_id", "")[0] != '\0', is_waiting = strcmp(status, "Deploying") == 0;
-        if (strcmp(status, "Quarantined") == 0) add_finding(d, FOUND_PIPELINE_QUARANTINED, path, error);
-        else if (strcmp(status, "Migrating") == 0 || (error == NULL && is_waiting)) add_finding(d, FOUND_PIPELINE_STARTING, path, NULL);
-        else add_finding(d, !has_worker ? FOUND_PIPELINE_UNPLACED : is_waiting ? FOUND_CONNECTOR_DOWN : FOUND_PIPELINE_FAILED, path, error);
+        if (strcmp(status, "Quarantined") == 0)
+            add_finding(d, FOUND_PIPELINE_QUARANTINED, path, error);
+        else if (strcmp(status, "Migrating") == 0 || (error == NULL && is_waiting))
+            add_finding(d, FOUND_PIPELINE_STARTING, path, NULL);
+        else
+            add_finding(d,
+                        !has_worker  ? FOUND_PIPELINE_UNPLACED
+                        : is_waiting ? FOUND_CONNECTOR_DOWN
+                                     : FOUND_PIPELINE_FAILED,
+                        path, error);
     } else if (json_is(standby, JSON_OBJECT) && !json_bool_or(standby, "in_sync", false)) {
         bool has_standby = json_text_or(standby, "worker_id", NULL) != NULL;
-        add_finding(d, has_standby ? FOUND_STANDBY_COPYING : FOUND_STANDBY_MISSING, path, json_text_or(standby, "reason", NULL));
+        add_finding(d, has_standby ? FOUND_STANDBY_COPYING : FOUND_STANDBY_MISSING, path,
+                    json_text_or(standby, "reason", NULL));
     }
 }
 
 static void check_pipelines(struct doctor *d)
 {
-    OWNED(client_response) response = { 0 };
+    OWNED(client_response) response = {0};
     if (!fetch(d, "/topology", &response)) return;
-    for (const struct json *group = json_first(json_get(response.json, "groups")); group != NULL; group = json_next(group))
+    for (const struct json *group = json_first(json_get(response.json, "groups")); group != NULL;
+         group = json_next(group))
         for (const struct json *p = json_first(json_get(group, "pipelines")); p != NULL; p = json_next(p))
             check_pipeline(d, json_text_or(group, "group_name", ""), p);
 }
 
 static void check_counters(struct doctor *d)
 {
-    OWNED(client_response) response = { 0 };
+    OWNED(client_response) response = {0};
     if (!fetch(d, "/metrics", &response)) return;
     for (const struct json *p = json_first(json_get(response.json, "pipelines")); p != NULL; p = json_next(p)) {
-        OWNED(text_builder) name = { 0 };
+        OWNED(text_builder) name = {0};
         text_append_format(&name, "%s/%s", json_text_or(p, "group", ""), json_text_or(p, "pipeline_name", ""));
         const char *path = text_builder_cstr(&name);
         add_counted_finding(d, FOUND_DEAD_LETTERS, path, json_u64_or(p, "rejected", 0), "input");
         add_counted_finding(d, FOUND_INPUTS_MISSING, path, json_u64_or(p, "missing", 0), "input");
         add_counted_finding(d, FOUND_EVENTS_LOST, path, json_u64_or(p, "lost", 0), "event");
         add_counted_finding(d, FOUND_SESSION_LOST, path, json_u64_or(p, "sessions_lost", 0), "time");
-        for (const struct json *health = json_first(json_get(p, "connector_health")); health != NULL; health = json_next(health)) {
+        for (const struct json *health = json_first(json_get(p, "connector_health")); health != NULL;
+             health = json_next(health)) {
             const char *unsupported = json_text_or(health, "unsupported_feature", NULL);
             if (unsupported != NULL) add_finding(d, FOUND_OUTPUT_DOWNGRADED, path, unsupported);
         }
@@ -407,24 +448,29 @@ static void append_fix(struct text_builder *out, const struct doctor *d, const s
         return;
     }
     text_append(out, text_slice(fix, (size_t)(at - fix)));
-    if (first == NULL) text_append_cstr(out, d->coordinator_url);
-    else if (!text_cut(text_of(first->key), '/', &group, &pipeline)) text_append_cstr(out, first->key);
-    else if (at[1] != '}') text_append(out, group);
-    else text_append_format(out, "%.*s %.*s", TEXT_ARGS(group), TEXT_ARGS(pipeline));
+    if (first == NULL)
+        text_append_cstr(out, d->coordinator_url);
+    else if (!text_cut(text_of(first->key), '/', &group, &pipeline))
+        text_append_cstr(out, first->key);
+    else if (at[1] != '}')
+        text_append(out, group);
+    else
+        text_append_format(out, "%.*s %.*s", TEXT_ARGS(group), TEXT_ARGS(pipeline));
     text_append_cstr(out, strchr(at, '}') + 1);
 }
 
 static void print_finding(const struct doctor *d, const struct finding *finding)
 {
     const struct finding_text *text = finding->text;
-    OWNED(text_builder) subjects = { 0 }, fix = { 0 };
+    OWNED(text_builder) subjects = {0}, fix = {0};
     size_t count = 0;
-    MAP_EACH(entry, &finding->subjects) {
+    MAP_EACH (entry, &finding->subjects) {
         if (count++ < SUBJECTS_SHOWN) text_append_format(&subjects, "%s%s", count == 1 ? "" : ", ", entry->key);
     }
     if (count > SUBJECTS_SHOWN) text_append_format(&subjects, " and %zu more", count - SUBJECTS_SHOWN);
     append_fix(&fix, d, finding);
-    printf("%-8s  %s%s%s", level_names[text->level], text_builder_cstr(&subjects), count == 0 ? "" : ": ", text->problem);
+    printf("%-8s  %s%s%s", level_names[text->level], text_builder_cstr(&subjects), count == 0 ? "" : ": ",
+           text->problem);
     printf(finding->cause == NULL ? "\n" : ": %s\n", finding->cause);
     printf("  impact  %s\n     fix  %s\n", text->impact, text_builder_cstr(&fix));
     if (text->alert[0] != '\0') printf("     see  %s in docs/operations/runbooks.md\n", text->alert);
@@ -434,18 +480,20 @@ static void print_finding(const struct doctor *d, const struct finding *finding)
 static void print_findings(const struct doctor *d, const size_t *counts)
 {
     for (enum level level = CRITICAL; level < LEVELS; level++)
-        MAP_EACH(entry, &d->findings)
+        MAP_EACH (entry, &d->findings)
             if (((struct finding *)entry->value)->text->level == level) print_finding(d, entry->value);
-    MAP_EACH(entry, &d->skipped) printf("skipped   %s\n", entry->key);
-    if (d->findings.count == 0) printf("no problems found");
-    else printf("critical %zu, warning %zu, info %zu", counts[CRITICAL], counts[WARNING], counts[INFO]);
-    printf(" (coordinators %llu, workers %llu, pipelines %llu)\n", (unsigned long long)d->members, (unsigned long long)d->workers,
-           (unsigned long long)d->pipelines);
+    MAP_EACH (entry, &d->skipped) printf("skipped   %s\n", entry->key);
+    if (d->findings.count == 0)
+        printf("no problems found");
+    else
+        printf("critical %zu, warning %zu, info %zu", counts[CRITICAL], counts[WARNING], counts[INFO]);
+    printf(" (coordinators %llu, workers %llu, pipelines %llu)\n", (unsigned long long)d->members,
+           (unsigned long long)d->workers, (unsigned long long)d->pipelines);
 }
 
 static void put_finding(struct json_writer *w, const struct doctor *d, const struct finding *finding)
 {
-    OWNED(text_builder) fix = { 0 };
+    OWNED(text_builder) fix = {0};
     append_fix(&fix, d, finding);
     json_begin_object(w);
     json_field_cstr(w, "kind", finding->text->name);
@@ -453,7 +501,7 @@ static void put_finding(struct json_writer *w, const struct doctor *d, const str
     json_field_cstr(w, "problem", finding->text->problem);
     json_field_cstr(w, "cause", finding->cause);
     json_field_array(w, "subjects");
-    MAP_EACH(entry, &finding->subjects) json_put_cstr(w, entry->key);
+    MAP_EACH (entry, &finding->subjects) json_put_cstr(w, entry->key);
     json_end_array(w);
     json_field_cstr(w, "impact", finding->text->impact);
     json_field_text(w, "fix", text_builder_view(&fix));
@@ -463,16 +511,16 @@ static void put_finding(struct json_writer *w, const struct doctor *d, const str
 
 static void print_json(const struct doctor *d)
 {
-    OWNED(text_builder) out = { 0 };
+    OWNED(text_builder) out = {0};
     struct json_writer w = json_writer_of(&out);
     json_begin_object(&w);
     json_field_array(&w, "findings");
     for (enum level level = CRITICAL; level < LEVELS; level++)
-        MAP_EACH(entry, &d->findings)
+        MAP_EACH (entry, &d->findings)
             if (((struct finding *)entry->value)->text->level == level) put_finding(&w, d, entry->value);
     json_end_array(&w);
     json_field_array(&w, "skipped");
-    MAP_EACH(entry, &d->skipped) json_put_cstr(&w, entry->key);
+    MAP_EACH (entry, &d->skipped) json_put_cstr(&w, entry->key);
     json_end_array(&w);
     json_end_object(&w);
     puts(text_builder_cstr(&out));
@@ -480,7 +528,7 @@ static void print_json(const struct doctor *d)
 
 static void doctor_free(struct doctor *d)
 {
-    MAP_EACH(entry, &d->findings) {
+    MAP_EACH (entry, &d->findings) {
         struct finding *finding = entry->value;
         map_free(&finding->subjects);
         free(finding->cause);
@@ -498,8 +546,8 @@ static void doctor_free(struct doctor *d)
 static int execute(struct client *client, char *const *arguments)
 {
     struct doctor *d = container_of(client->options, struct doctor, options);
-    OWNED(client_response) members = { 0 };
-    size_t counts[LEVELS] = { 0 };
+    OWNED(client_response) members = {0};
+    size_t counts[LEVELS] = {0};
     (void)arguments;
     d->client = client;
     int exit_code = client_call_checked(client, HTTP_GET, "/members", NULL, &members);
@@ -512,17 +560,20 @@ static int execute(struct client *client, char *const *arguments)
     check_pipelines(d);
     check_counters(d);
     probe_nodes(d);
-    MAP_EACH(entry, &d->findings) counts[((struct finding *)entry->value)->text->level]++;
-    if (client_is_json_output(client)) print_json(d);
-    else print_findings(d, counts);
+    MAP_EACH (entry, &d->findings) counts[((struct finding *)entry->value)->text->level]++;
+    if (client_is_json_output(client))
+        print_json(d);
+    else
+        print_findings(d, counts);
     doctor_free(d);
     return counts[CRITICAL] + counts[WARNING] > 0 ? EXIT_FAILED : EXIT_OK;
 }
 
 int cmd_doctor(int argc, char **argv)
 {
-    static const struct client_command command = { .name = "doctor", .usage = "this command takes no arguments", .execute = execute };
-    struct doctor doctor = { 0 };
+    static const struct client_command command = {
+        .name = "doctor", .usage = "this command takes no arguments", .execute = execute};
+    struct doctor doctor = {0};
     int exit_code = client_run(&command, &doctor, argc, argv);
     /* Use a distinct exit code if the checks could not run, so that scripts do not mistake this for a result. */
     return exit_code == EXIT_OK || doctor.has_run ? exit_code : EXIT_USAGE;

@@ -13,9 +13,10 @@ struct events_options {
 };
 static const struct option option_rows[] = {
     OPTION_ROW(struct events_options, since, "since", U64, "0", "show only events after this index")
-    OPTION_ROW(struct events_options, last, "last", U64, "10000", "show only the N most recent events (the history holds up to 10000)")
-    OPTION_ROW(struct events_options, follow, "follow", BOOL, "false", "keep printing new events until interrupted")
-};
+        OPTION_ROW(struct events_options, last, "last", U64, "10000",
+                   "show only the N most recent events (the history holds up to 10000)")
+            OPTION_ROW(struct events_options, follow, "follow", BOOL, "false",
+                       "keep printing new events until interrupted")};
 
 struct printer {
     const struct client *client;
@@ -42,12 +43,12 @@ static void output_line(struct printer *printer, char *line)
 static void print_event(void *arg, const struct json *e)
 {
     struct printer *printer = arg;
-    struct text_builder line = { 0 };
+    struct text_builder line = {0};
     if (client_is_json_output(printer->client)) {
         struct json_writer w = json_writer_of(&line);
         json_put_value(&w, e);
     } else {
-        OWNED(text_builder) reason = { 0 };
+        OWNED(text_builder) reason = {0};
         text_append_format(&line, "%s  %-22s ", json_text_or(e, "at", ""), json_text_or(e, "kind", ""));
         history_append_subject(&line, e);
         history_append_reason(&reason, e);
@@ -65,7 +66,7 @@ static void skip_event(void *arg, const struct json *e)
 /* Prints the newest `last` events after index *since, and advances *since to the newest index. */
 static int print_history(struct client *client, uint64_t *since, uint64_t last)
 {
-    struct printer printer = { .client = client };
+    struct printer printer = {.client = client};
     if (last == 0) return history_each(client, since, 1, NULL, skip_event, NULL);
     if (last >= LIMIT_HISTORY_EVENTS_MAX) last = 0; /* The limit covers the whole history, so read everything. */
     if (last > LIMIT_PAGE_MAX) {
@@ -94,8 +95,10 @@ struct subscription {
 static void on_event(void *arg, struct stream_event *event)
 {
     struct subscription *subscription = arg;
-    if (subscription->duplicates > 0) subscription->duplicates--;
-    else print_event(&subscription->printer, event->data);
+    if (subscription->duplicates > 0)
+        subscription->duplicates--;
+    else
+        print_event(&subscription->printer, event->data);
     subscription->printed = event->has_id ? 0 : subscription->printed + 1;
     if (event->has_id) subscription->since = json_u64_or(event->data, "index", subscription->since);
 }
@@ -108,9 +111,10 @@ static void on_end(void *arg)
 /* Streams events until interrupted. If the stream breaks, resumes on the next server after the last event received. */
 static int follow(struct client *client, uint64_t since)
 {
-    struct subscription subscription = { .printer = { .client = client }, .since = since };
-    struct event_stream stream = { .on_event = on_event, .on_end = on_end, .arg = &subscription };
-    for (size_t failures = 0; failures < client->options->servers.count; failures = stream.status == 200 ? 0 : failures + 1) {
+    struct subscription subscription = {.printer = {.client = client}, .since = since};
+    struct event_stream stream = {.on_event = on_event, .on_end = on_end, .arg = &subscription};
+    for (size_t failures = 0; failures < client->options->servers.count;
+         failures = stream.status == 200 ? 0 : failures + 1) {
         char path[64];
         snprintf(path, sizeof path, "/events/stream?since=%llu", (unsigned long long)subscription.since);
         subscription.has_ended = false;
@@ -121,8 +125,10 @@ static int follow(struct client *client, uint64_t since)
         }
         client->server_index = (client->server_index + 1) % client->options->servers.count;
     }
-    if (stream.status != 0) event_stream_print_error(&stream, client);
-    else fprintf(stderr, "perun: the event stream ended and no coordinator is reachable\n");
+    if (stream.status != 0)
+        event_stream_print_error(&stream, client);
+    else
+        fprintf(stderr, "perun: the event stream ended and no coordinator is reachable\n");
     int exit_code = stream.status != 0 ? EXIT_FAILED : EXIT_NO_COORDINATOR;
     event_stream_close(&stream, client);
     return exit_code;
@@ -139,7 +145,10 @@ static int execute(struct client *client, char *const *arguments)
 
 int cmd_events(int argc, char **argv)
 {
-    static const struct client_command command = { .name = "events", .rows = option_rows, .rows_count = ARRAY_COUNT(option_rows),
-                                                   .usage = "this command takes no arguments", .execute = execute };
-    return client_run(&command, &(struct events_options){ 0 }, argc, argv);
+    static const struct client_command command = {.name = "events",
+                                                  .rows = option_rows,
+                                                  .rows_count = ARRAY_COUNT(option_rows),
+                                                  .usage = "this command takes no arguments",
+                                                  .execute = execute};
+    return client_run(&command, &(struct events_options){0}, argc, argv);
 }

@@ -14,15 +14,19 @@ struct kind {
 };
 
 static const struct kind kinds[] = {
-    { "workers", "/workers", "workers", "WORKER|STATUS|REASON|PIPELINES|MAX|COORDINATOR|TRANSPORT|EVENTS|ADDRESS",
-      "id|status|status_reason|pipelines_running|max_pipelines|coordinator|transport|events_processed|address", PAGED },
-    { "groups", "/pipeline-groups", "pipeline_groups", "GROUP|STATUS|VERSION|PIPELINES|UPDATED", "name|status|version|pipeline_count|updated_at", PAGED },
-    { "connectors", "/connectors", "connectors", "CONNECTOR|TYPE|DESCRIPTION", "name|connector_type|description", PAGED },
-    { "migrations", "/migrations", "migrations", "GROUP|PIPELINE|FROM|TO|STATUS|REASON|MS|STARTED|ID",
-      "group_name|pipeline_name|source_worker|target_worker|status|reason|elapsed_ms|created_at|id", PAGED },
-    { "members", "/members", "members", "NODE|ROLE|LEADER|STATUS|LAG|ADDRESS", "node_id|role|is_leader|status|lag|address", UNPAGED },
-    { "events", "/events", "events", "INDEX|TIME|KIND|SUBJECT|REASON|ACTOR|NODE", "index|at|kind|subject|why|actor|node", HISTORY },
-    { "scaling", "/scaling", NULL, "ACTION|CURRENT|TARGET|REASON", "action|current_workers|target_workers|reason", UNPAGED },
+    {"workers", "/workers", "workers", "WORKER|STATUS|REASON|PIPELINES|MAX|COORDINATOR|TRANSPORT|EVENTS|ADDRESS",
+     "id|status|status_reason|pipelines_running|max_pipelines|coordinator|transport|events_processed|address", PAGED},
+    {"groups", "/pipeline-groups", "pipeline_groups", "GROUP|STATUS|VERSION|PIPELINES|UPDATED",
+     "name|status|version|pipeline_count|updated_at", PAGED},
+    {"connectors", "/connectors", "connectors", "CONNECTOR|TYPE|DESCRIPTION", "name|connector_type|description", PAGED},
+    {"migrations", "/migrations", "migrations", "GROUP|PIPELINE|FROM|TO|STATUS|REASON|MS|STARTED|ID",
+     "group_name|pipeline_name|source_worker|target_worker|status|reason|elapsed_ms|created_at|id", PAGED},
+    {"members", "/members", "members", "NODE|ROLE|LEADER|STATUS|LAG|ADDRESS",
+     "node_id|role|is_leader|status|lag|address", UNPAGED},
+    {"events", "/events", "events", "INDEX|TIME|KIND|SUBJECT|REASON|ACTOR|NODE", "index|at|kind|subject|why|actor|node",
+     HISTORY},
+    {"scaling", "/scaling", NULL, "ACTION|CURRENT|TARGET|REASON", "action|current_workers|target_workers|reason",
+     UNPAGED},
 };
 
 /* Formats one field of `item` and adds it as a table cell. */
@@ -34,11 +38,16 @@ static void add_cell(struct table *table, const struct json *item, struct text f
     struct text text;
     double number;
     bool flag;
-    if (json_as_text(value, &text) == 0) table_cell(table, "%.*s", TEXT_ARGS(text));
-    else if (json_as_f64(value, &number) == 0) table_cell(table, "%.15g", number);
-    else if (json_as_bool(value, &flag) == 0) table_cell(table, "%s", flag ? "true" : "false");
-    else if (json_is(value, JSON_OBJECT)) table_cell(table, "%s", json_text_or(value, "id", "-"));
-    else table_cell(table, "-");
+    if (json_as_text(value, &text) == 0)
+        table_cell(table, "%.*s", TEXT_ARGS(text));
+    else if (json_as_f64(value, &number) == 0)
+        table_cell(table, "%.15g", number);
+    else if (json_as_bool(value, &flag) == 0)
+        table_cell(table, "%s", flag ? "true" : "false");
+    else if (json_is(value, JSON_OBJECT))
+        table_cell(table, "%s", json_text_or(value, "id", "-"));
+    else
+        table_cell(table, "-");
 }
 
 struct printer {
@@ -51,7 +60,7 @@ struct printer {
 
 static void add_event(struct table *table, const struct json *event)
 {
-    OWNED(text_builder) subject = { 0 }, reason = { 0 };
+    OWNED(text_builder) subject = {0}, reason = {0};
     history_append_subject(&subject, event);
     history_append_reason(&reason, event);
     add_cell(table, event, TEXT("index"));
@@ -84,16 +93,18 @@ static void add_json(void *arg, const struct json *item)
     printer->count++;
 }
 
-static int for_each_item(struct client *client, const struct kind *kind, void (*visit)(void *arg, const struct json *item), void *arg)
+static int for_each_item(struct client *client, const struct kind *kind,
+                         void (*visit)(void *arg, const struct json *item), void *arg)
 {
     uint64_t since = 0;
-    return kind->paging == HISTORY ? history_each(client, &since, 0, NULL, visit, arg) : client_each(client, kind->path, kind->key, visit, arg);
+    return kind->paging == HISTORY ? history_each(client, &since, 0, NULL, visit, arg)
+                                   : client_each(client, kind->path, kind->key, visit, arg);
 }
 
 /* Merges all pages of a list and prints them as one JSON object. */
 static int print_json_list(struct client *client, const struct kind *kind)
 {
-    struct printer printer = { .kind = kind };
+    struct printer printer = {.kind = kind};
     struct json_writer *w = &printer.writer;
     *w = json_writer_of(&printer.json);
     json_begin_object(w);
@@ -110,10 +121,11 @@ static int print_json_list(struct client *client, const struct kind *kind)
 
 static int print_table(struct client *client, const struct kind *kind)
 {
-    struct printer printer = { .kind = kind };
-    OWNED(client_response) response = { 0 };
+    struct printer printer = {.kind = kind};
+    OWNED(client_response) response = {0};
     table_open(&printer.table, kind->header);
-    int exit_code = kind->paging == UNPAGED ? client_call_checked(client, HTTP_GET, kind->path, NULL, &response) : for_each_item(client, kind, add_row, &printer);
+    int exit_code = kind->paging == UNPAGED ? client_call_checked(client, HTTP_GET, kind->path, NULL, &response)
+                                            : for_each_item(client, kind, add_row, &printer);
     if (exit_code == EXIT_OK && kind->paging == UNPAGED) {
         const struct json *items = kind->key == NULL ? NULL : json_get(response.json, kind->key);
         if (kind->key == NULL) add_row(&printer, response.json);
@@ -126,7 +138,7 @@ static int print_table(struct client *client, const struct kind *kind)
 
 static int print_response(struct client *client, const char *path)
 {
-    OWNED(client_response) response = { 0 };
+    OWNED(client_response) response = {0};
     int exit_code = client_call_checked(client, HTTP_GET, path, NULL, &response);
     if (exit_code != EXIT_OK) return exit_code;
     client_print_body(&response);
@@ -142,21 +154,25 @@ static int get_list(struct client *client, const struct kind *kind)
 static void add_standby(struct table *table, const struct json *standby)
 {
     const char *worker = json_text_or(standby, "worker_id", NULL);
-    if (!json_is(standby, JSON_OBJECT)) table_cell(table, "-");
-    else if (worker == NULL) table_cell(table, "none: %s", json_text_or(standby, "reason", "not assigned yet"));
-    else table_cell(table, "%s %s", worker, json_bool_or(standby, "in_sync", false) ? "in sync" : "copying");
+    if (!json_is(standby, JSON_OBJECT))
+        table_cell(table, "-");
+    else if (worker == NULL)
+        table_cell(table, "none: %s", json_text_or(standby, "reason", "not assigned yet"));
+    else
+        table_cell(table, "%s %s", worker, json_bool_or(standby, "in_sync", false) ? "in sync" : "copying");
 }
 
 /* Lists the pipeline instances of all groups, using the /topology endpoint. */
 static int get_pipelines(struct client *client)
 {
-    OWNED(client_response) response = { 0 };
-    OWNED(table) table = { 0 };
+    OWNED(client_response) response = {0};
+    OWNED(table) table = {0};
     if (client_is_json_output(client)) return print_response(client, "/topology");
     int exit_code = client_call_checked(client, HTTP_GET, "/topology", NULL, &response);
     if (exit_code != EXIT_OK) return exit_code;
     table_open(&table, "GROUP|PIPELINE|WORKER|STATUS|EPOCH|STANDBY|REASON");
-    for (const struct json *group = json_first(json_get(response.json, "groups")); group != NULL; group = json_next(group)) {
+    for (const struct json *group = json_first(json_get(response.json, "groups")); group != NULL;
+         group = json_next(group)) {
         for (const struct json *p = json_first(json_get(group, "pipelines")); p != NULL; p = json_next(p)) {
             const char *worker = json_text_or(p, "worker_id", "");
             table_cell(&table, "%s", json_text_or(group, "group_name", ""));
@@ -176,7 +192,8 @@ static int get_pipelines(struct client *client)
 static bool is_kind(const char *kind, const char *name)
 {
     size_t length = strlen(name);
-    return strcmp(kind, name) == 0 || (length + 1 == strlen(kind) && strncmp(kind, name, length) == 0 && kind[length] == 's');
+    return strcmp(kind, name) == 0 ||
+           (length + 1 == strlen(kind) && strncmp(kind, name, length) == 0 && kind[length] == 's');
 }
 
 static int get_kind(struct client *client, char *const *arguments)
@@ -185,13 +202,18 @@ static int get_kind(struct client *client, char *const *arguments)
     if (is_kind("pipelines", name)) return get_pipelines(client);
     for (size_t i = 0; i < ARRAY_COUNT(kinds); i++)
         if (is_kind(kinds[i].name, name)) return get_list(client, &kinds[i]);
-    return command_usage("get", "unknown kind '%s'; expected workers, groups, pipelines, connectors, migrations, members, events or scaling", name);
+    return command_usage(
+        "get",
+        "unknown kind '%s'; expected workers, groups, pipelines, connectors, migrations, members, events or scaling",
+        name);
 }
 
 int cmd_get(int argc, char **argv)
 {
-    static const struct client_command command = { .name = "get", .arguments_count = 1,
-                                                   .usage = "expected one of: workers, groups, pipelines, connectors, migrations, members, events or scaling",
-                                                   .execute = get_kind };
-    return client_run(&command, &(struct client_options){ 0 }, argc, argv);
+    static const struct client_command command = {
+        .name = "get",
+        .arguments_count = 1,
+        .usage = "expected one of: workers, groups, pipelines, connectors, migrations, members, events or scaling",
+        .execute = get_kind};
+    return client_run(&command, &(struct client_options){0}, argc, argv);
 }

@@ -66,31 +66,39 @@ static void on_signal(void *arg, int signal_number)
 /* ---- Startup ---- */
 static int run_start(struct run *run, const struct run_options *flags, const struct program_file *file)
 {
-    struct host_options options = { .worker_id = "run", .workdir = flags->workdir, .secrets_dir = flags->secrets_dir, .link = HOST_LINK_STANDALONE,
-                                    .files = &file->imports, .is_local = true, .events = { .self = run, .on_state = on_state } };
-    struct run_assignment spec = { .pipeline_id = run->pipeline_id, .group = "", .name = "run", .epoch = 1, .source = file->files[0].source.data };
+    struct host_options options = {.worker_id = "run",
+                                   .workdir = flags->workdir,
+                                   .secrets_dir = flags->secrets_dir,
+                                   .link = HOST_LINK_STANDALONE,
+                                   .files = &file->imports,
+                                   .is_local = true,
+                                   .events = {.self = run, .on_state = on_state}};
+    struct run_assignment spec = {
+        .pipeline_id = run->pipeline_id, .group = "", .name = "run", .epoch = 1, .source = file->files[0].source.data};
     int rc = host_open(&run->host, net_loop_uv(run->loop), &options);
     if (rc == 0) rc = host_start(run->host, &spec);
     return rc;
 }
 static int configure_log(const struct run_options *options)
 {
-    struct log_options log = { .node = "run", .fd = STDERR_FILENO };
-    if (!log_format_parse(options->log_format, &log.format)) return command_usage("run", "--log-format must be text or json");
-    if (!log_level_parse(options->log_level, &log.level)) return command_usage("run", "--log-level must be error, warn, info or debug");
+    struct log_options log = {.node = "run", .fd = STDERR_FILENO};
+    if (!log_format_parse(options->log_format, &log.format))
+        return command_usage("run", "--log-format must be text or json");
+    if (!log_level_parse(options->log_level, &log.level))
+        return command_usage("run", "--log-level must be error, warn, info or debug");
     log_configure(&log);
     return EXIT_OK;
 }
 static int run_program(const struct program_file *file, const struct run_options *options)
 {
-    struct run run = { 0 };
+    struct run run = {0};
     struct rng rng;
     rng_init(&rng, rng_seed_from_system());
     rng_uuid(&rng, run.pipeline_id);
     for (uint32_t i = 0; i < file->program->connectors_count; i++)
         for (uint32_t k = 0; k < file->program->connectors[i].params_count; k++)
             run.keeps_session |= text_is(file->program->connectors[i].params[k].name, "client_id");
-    if (net_loop_open(&run.loop, &(struct net_loop_options){ 0 }) != 0 || run_start(&run, options, file) != 0) {
+    if (net_loop_open(&run.loop, &(struct net_loop_options){0}) != 0 || run_start(&run, options, file) != 0) {
         fprintf(stderr, "perun run: cannot start the pipeline\n");
         return EXIT_FAILED;
     }
@@ -109,15 +117,18 @@ static bool has_source(const struct program *program)
 }
 static int run(const struct run_options *options)
 {
-    OWNED(program_file) file = { 0 };
-    struct pipeline_options pipeline = { 0 };
-    struct vpl_options vpl = { .mode = VPL_RUN };
+    OWNED(program_file) file = {0};
+    struct pipeline_options pipeline = {0};
+    struct vpl_options vpl = {.mode = VPL_RUN};
     int exit_code = EXIT_FAILED;
-    if (options->text != NULL) program_file_compile(&file, "-c", text_of(options->text), &vpl, &pipeline);
-    else if (!program_file_load(&file, options->file, &vpl, &pipeline)) return EXIT_FAILED;
+    if (options->text != NULL)
+        program_file_compile(&file, "-c", text_of(options->text), &vpl, &pipeline);
+    else if (!program_file_load(&file, options->file, &vpl, &pipeline))
+        return EXIT_FAILED;
     program_file_print(&file);
     if (file.pipeline != NULL && !has_source(file.program)) {
-        puts("No stream has a source, so the program would receive no events. Add .from(connector, topic: \"...\"), or test the program with"
+        puts("No stream has a source, so the program would receive no events. Add .from(connector, topic: \"...\"), or "
+             "test the program with"
              " perun simulate.");
         exit_code = EXIT_OK;
     } else if (file.pipeline != NULL) {
@@ -127,13 +138,17 @@ static int run(const struct run_options *options)
 }
 int cmd_run(int argc, char **argv)
 {
-    struct run_options options = { 0 };
-    OWNED(option_rest) rest = { 0 };
+    struct run_options options = {0};
+    OWNED(option_rest) rest = {0};
     int exit_code = EXIT_OK;
-    if (!command_options("run", option_rows, ARRAY_COUNT(option_rows), &options, argc, argv, &rest, &exit_code)) return exit_code;
-    if (rest.positional_count > 0) exit_code = command_usage("run", "unexpected argument '%s'", rest.positional[0]);
-    else if ((options.file == NULL) == (options.text == NULL)) exit_code = command_usage("run", "specify exactly one of --file and --text");
-    else if ((exit_code = configure_log(&options)) == EXIT_OK) exit_code = run(&options);
+    if (!command_options("run", option_rows, ARRAY_COUNT(option_rows), &options, argc, argv, &rest, &exit_code))
+        return exit_code;
+    if (rest.positional_count > 0)
+        exit_code = command_usage("run", "unexpected argument '%s'", rest.positional[0]);
+    else if ((options.file == NULL) == (options.text == NULL))
+        exit_code = command_usage("run", "specify exactly one of --file and --text");
+    else if ((exit_code = configure_log(&options)) == EXIT_OK)
+        exit_code = run(&options);
     options_free(option_rows, ARRAY_COUNT(option_rows), &options);
     return exit_code;
 }

@@ -24,7 +24,6 @@
 #include "common/wire/evt.h"
 #include "worker/engine/explanation.h"
 
-
 #define PROGRESS_EVENTS 1024u /* Number of events between progress bar updates. */
 #define BAD_LINES_SHOWN 20u
 
@@ -87,7 +86,7 @@ static void on_signal(int signal_number)
 
 static void catch_signals(void)
 {
-    struct sigaction action = { .sa_handler = on_signal, .sa_flags = (int)SA_RESETHAND };
+    struct sigaction action = {.sa_handler = on_signal, .sa_flags = (int)SA_RESETHAND};
     sigaction(SIGINT, &action, NULL);
     sigaction(SIGTERM, &action, NULL);
     signal(SIGPIPE, SIG_IGN); /* Report a closed pipe as a write error. */
@@ -98,15 +97,20 @@ static void print_output(const struct simulation *s, struct text topic, struct b
 {
     if (s->options->is_quiet) return;
     if (s->options->has_topic) {
-        if (topic.length > 0) fwrite_unlocked(topic.data, 1, topic.length, stdout);
-        else putchar_unlocked('-');
+        if (topic.length > 0)
+            fwrite_unlocked(topic.data, 1, topic.length, stdout);
+        else
+            putchar_unlocked('-');
         putchar_unlocked('\t');
     }
     fwrite_unlocked(payload.data, 1, payload.length, stdout);
     putchar_unlocked('\n');
 }
 
-static bool is_compared(const struct simulation *s) { return UNLIKELY(s->standby != NULL || s->is_standby); }
+static bool is_compared(const struct simulation *s)
+{
+    return UNLIKELY(s->standby != NULL || s->is_standby);
+}
 
 static void record_text(struct simulation *s, struct text text)
 {
@@ -116,7 +120,8 @@ static void record_text(struct simulation *s, struct text text)
 
 static void record_output(struct simulation *s, const struct pipeline_output *output)
 {
-    int64_t numbers[] = { output->kind, output->level, output->connector, output->time_ms, output->qos, output->retain, output->is_original };
+    int64_t numbers[] = {output->kind, output->level,  output->connector,  output->time_ms,
+                         output->qos,  output->retain, output->is_original};
     bytes_buffer_append(&s->recorded, numbers, sizeof numbers);
     record_text(s, output->stream);
     record_text(s, output->topic);
@@ -160,8 +165,8 @@ static void advance(struct simulation *s, int64_t to_ms)
 /* Creates a new pipeline and loads the serialized `state` into it. */
 static void create_from_state(struct simulation *s, const struct bytes_buffer *state)
 {
-    struct text_builder reset_reason = { 0 };
-    OWNED(diag_list) why = { 0 };
+    struct text_builder reset_reason = {0};
+    OWNED(diag_list) why = {0};
     s->pipeline.self = s->callback_target;
     int rc = pipeline_create(&s->file.pipeline, s->file.program, &s->pipeline, &why);
     INVARIANT(rc == 0); /* Creating a pipeline from this program has already succeeded once. */
@@ -172,25 +177,31 @@ static void create_from_state(struct simulation *s, const struct bytes_buffer *s
 /* Loads the state from a response of the checkpoint API. `name` identifies the checkpoint in error messages. */
 static int load_checkpoint(struct simulation *s, const struct json *checkpoint, const char *name)
 {
-    OWNED(bytes_buffer) state = { 0 };
-    OWNED(text_builder) reset_reason = { 0 };
+    OWNED(bytes_buffer) state = {0};
+    OWNED(text_builder) reset_reason = {0};
     struct text encoded;
-    if (json_as_text(json_get(json_get(checkpoint, "checkpoint"), "state"), &encoded) != 0 || base64_read(encoded, &state) != 0) {
-        fprintf(stderr, "perun %s: %s is not a checkpoint; create one with POST /api/v1/cluster/pipelines/GROUP/PIPELINE/checkpoint\n", s->command, name);
+    if (json_as_text(json_get(json_get(checkpoint, "checkpoint"), "state"), &encoded) != 0 ||
+        base64_read(encoded, &state) != 0) {
+        fprintf(stderr,
+                "perun %s: %s is not a checkpoint; create one with POST "
+                "/api/v1/cluster/pipelines/GROUP/PIPELINE/checkpoint\n",
+                s->command, name);
         return EXIT_FAILED;
     }
     if (pipeline_read_state(s->file.pipeline, bytes_buffer_view(&state), &reset_reason) != 0) {
-        fprintf(stderr, "perun %s: %s: %s is corrupt or was written by a different version of perun\n", s->command, name, s->checkpoint == NULL ? "the file" : "the checkpoint");
+        fprintf(stderr, "perun %s: %s: %s is corrupt or was written by a different version of perun\n", s->command,
+                name, s->checkpoint == NULL ? "the file" : "the checkpoint");
         return EXIT_FAILED;
     }
     if (reset_reason.length > 0)
-        fprintf(stderr, "perun %s: state was reset because the checkpoint is from a different program: %s\n", s->command, text_builder_cstr(&reset_reason));
+        fprintf(stderr, "perun %s: state was reset because the checkpoint is from a different program: %s\n",
+                s->command, text_builder_cstr(&reset_reason));
     return EXIT_OK;
 }
 
 static int load_checkpoint_file(struct simulation *s, const char *path)
 {
-    OWNED(text_builder) source = { 0 };
+    OWNED(text_builder) source = {0};
     struct json *root = NULL;
     struct json_error why;
     if (input_read(path, INPUT_BYTES_MAX, &source) != 0) return EXIT_FAILED;
@@ -203,7 +214,7 @@ static int load_checkpoint_file(struct simulation *s, const char *path)
 /* ---- Standby: a second engine processes the same inputs and must match the primary ---- */
 static void start_standby(struct simulation *s, struct simulation *standby)
 {
-    OWNED(bytes_buffer) state = { 0 };
+    OWNED(bytes_buffer) state = {0};
     *standby->callback_target = standby;
     standby->file.program = s->file.program;
     standby->pipeline = s->pipeline;
@@ -243,7 +254,7 @@ static bool is_same(const struct bytes_buffer *a, const struct bytes_buffer *b)
 static void compare_with_standby(struct simulation *s, const char *when)
 {
     struct simulation *f = s->standby;
-    OWNED(bytes_buffer) primary_state = { 0 }, standby_state = { 0 };
+    OWNED(bytes_buffer) primary_state = {0}, standby_state = {0};
     pipeline_write_state(s->file.pipeline, &primary_state);
     pipeline_write_state(f->file.pipeline, &standby_state);
     bool has_same_outputs = is_same(&s->recorded, &f->recorded);
@@ -252,14 +263,15 @@ static void compare_with_standby(struct simulation *s, const char *when)
         fflush(stdout);
         progress_clear(&s->progress);
         fprintf(stderr, "perun simulate: %s event %" PRIu64 ", the standby %s\n", when, s->events,
-                has_same_outputs ? "has different state than the primary" : "produced different outputs than the primary");
+                has_same_outputs ? "has different state than the primary"
+                                 : "produced different outputs than the primary");
     }
     s->recorded.length = f->recorded.length = 0;
 }
 
 static void restart(struct simulation *s)
 {
-    OWNED(bytes_buffer) state = { 0 };
+    OWNED(bytes_buffer) state = {0};
     pipeline_write_state(s->file.pipeline, &state);
     pipeline_free(s->file.pipeline);
     if (UNLIKELY(s->standby != NULL)) take_over(s, s->standby);
@@ -272,7 +284,8 @@ static void end_of_input(struct simulation *s)
 {
     struct pipeline *pipeline = s->file.pipeline;
     if (strcmp(s->options->end, "flush") == 0) pipeline_flush(pipeline);
-    while (strcmp(s->options->end, "run-out") == 0 && !is_interrupted && pipeline_fire_next_timer(pipeline)) pipeline_batch_end(pipeline);
+    while (strcmp(s->options->end, "run-out") == 0 && !is_interrupted && pipeline_fire_next_timer(pipeline))
+        pipeline_batch_end(pipeline);
     fflush(stdout);
     if (s->standby == NULL) return;
     end_of_input(s->standby);
@@ -282,13 +295,13 @@ static void end_of_input(struct simulation *s)
 static struct scan_value lookup_path(struct text object, const char *path)
 {
     struct text rest = text_of(path), name;
-    struct scan_value at = { .kind = SCAN_OBJECT, .text = object };
+    struct scan_value at = {.kind = SCAN_OBJECT, .text = object};
     bool has_more = true;
     while (has_more && at.kind == SCAN_OBJECT) {
         has_more = text_cut(rest, '.', &name, &rest);
         at = scan_member(at.text, name);
     }
-    return has_more ? (struct scan_value){ .kind = SCAN_MISSING } : at;
+    return has_more ? (struct scan_value){.kind = SCAN_MISSING} : at;
 }
 
 static void advance_by_field(struct simulation *s, struct text json)
@@ -302,17 +315,22 @@ static void advance_by_field(struct simulation *s, struct text json)
     if (field.kind == SCAN_STRING && clock_parse_time(field.text, 0, &ms) == 0) advance(s, ms);
     if (field.kind != SCAN_NUMBER) return;
     struct number number = number_parse(field.text);
-    if (number.kind == NUMBER_INT && number.i <= CLOCK_MS_MAX) advance(s, number.i);
-    else if (number.kind == NUMBER_FLOAT && number.f > 0 && number.f <= (double)CLOCK_MS_MAX) advance(s, (int64_t)number.f);
+    if (number.kind == NUMBER_INT && number.i <= CLOCK_MS_MAX)
+        advance(s, number.i);
+    else if (number.kind == NUMBER_FLOAT && number.f > 0 && number.f <= (double)CLOCK_MS_MAX)
+        advance(s, (int64_t)number.f);
 }
 
 /* ---- Inputs ---- */
-static void count_discarded(const struct simulation *s, struct discarded *discarded, const struct pipeline_result *result)
+static void count_discarded(const struct simulation *s, struct discarded *discarded,
+                            const struct pipeline_result *result)
 {
     if (s->is_standby || discarded->count++ > 0) return;
     discarded->first = s->events;
-    if (result->is_late) text_append_cstr(&discarded->reason, "the clock had already passed the event's timestamp");
-    else explanation_append_cause(result, &discarded->reason);
+    if (result->is_late)
+        text_append_cstr(&discarded->reason, "the clock had already passed the event's timestamp");
+    else
+        explanation_append_cause(result, &discarded->reason);
     screen_sanitize(&discarded->reason);
 }
 
@@ -332,7 +350,7 @@ static void finish_input(struct simulation *s, const struct pipeline_result *res
     if (s->options->is_verbose) {
         fflush(stdout); /* Print the event's outputs before its outcome. */
         progress_clear(&s->progress);
-        OWNED(text_builder) line = { 0 };
+        OWNED(text_builder) line = {0};
         explanation_append_line(&s->explanation, result, &line);
         explanation_clear(&s->explanation);
         screen_sanitize(&line);
@@ -353,7 +371,7 @@ static void finish_inputs(struct simulation *s, struct pipeline_result *result)
 
 static void input_on_topic(struct simulation *s, struct text topic, struct text payload)
 {
-    struct pipeline_result result = { .outcome = PIPELINE_UNROUTED, .reason = EXPLANATION_NO_SOURCE };
+    struct pipeline_result result = {.outcome = PIPELINE_UNROUTED, .reason = EXPLANATION_NO_SOURCE};
     bool is_routed = false;
     for (uint32_t c = 0; c < s->file.program->connectors_count; c++) {
         if (!pipeline_is_subscribed(s->file.pipeline, c, topic)) continue;
@@ -369,9 +387,10 @@ static void input_on_topic(struct simulation *s, struct text topic, struct text 
 static struct text event_payload(struct arena *arena, const struct evt_event *event)
 {
     if (event->type.length == 0) return event->fields;
-    OWNED(text_builder) json = { 0 };
+    OWNED(text_builder) json = {0};
     text_append_format(&json, "{\"event_type\":\"%.*s\"", TEXT_ARGS(event->type));
-    if (text_trim(text_slice(event->fields.data + 1, event->fields.length - 2)).length > 0) text_append_char(&json, ',');
+    if (text_trim(text_slice(event->fields.data + 1, event->fields.length - 2)).length > 0)
+        text_append_char(&json, ',');
     text_append(&json, text_slice(event->fields.data + 1, event->fields.length - 1));
     return arena_text(arena, text_builder_view(&json));
 }
@@ -387,8 +406,10 @@ static void run_event(struct simulation *s, struct arena *arena, const struct ev
         input_on_topic(s, event->topic, event_payload(arena, event));
         return;
     }
-    if (event->type.length > 0) pipeline_inject(s->file.pipeline, event->type, fields, s->now_ms, &result);
-    else pipeline_input(s->file.pipeline, PIPELINE_INJECTED, text_slice(NULL, 0), fields, s->now_ms, &result);
+    if (event->type.length > 0)
+        pipeline_inject(s->file.pipeline, event->type, fields, s->now_ms, &result);
+    else
+        pipeline_input(s->file.pipeline, PIPELINE_INJECTED, text_slice(NULL, 0), fields, s->now_ms, &result);
     finish_inputs(s, &result);
 }
 
@@ -424,18 +445,20 @@ static void run_block(struct simulation *s, struct evt_reader *reader, struct ar
             run_line(s, arena, &event);
         } else {
             progress_clear(&s->progress);
-            if (s->bad_lines++ < BAD_LINES_SHOWN) fprintf(stderr, "perun %s: %s:%u: %s\n", s->command, s->options->events, why.line, why.message);
+            if (s->bad_lines++ < BAD_LINES_SHOWN)
+                fprintf(stderr, "perun %s: %s:%u: %s\n", s->command, s->options->events, why.line, why.message);
         }
         arena_reset(arena);
         if (s->events % PROGRESS_EVENTS == 0)
-            progress_update(&s->progress, "events", s->events, s->lines.bytes_read - reader->rest.length, s->lines.bytes_total);
+            progress_update(&s->progress, "events", s->events, s->lines.bytes_read - reader->rest.length,
+                            s->lines.bytes_total);
     }
 }
 
 static int run_events(struct simulation *s)
 {
-    struct evt_reader reader = { .allows_malformed = true };
-    OWNED(arena) arena = { 0 };
+    struct evt_reader reader = {.allows_malformed = true};
+    OWNED(arena) arena = {0};
     int rc = 0;
     while (!s->has_diverged && (rc = lines_next(&s->lines, &reader.rest)) == 0 && !ferror(stdout)) {
         missing_fields_scan(&s->missing, reader.rest);
@@ -447,7 +470,8 @@ static int run_events(struct simulation *s)
     }
     progress_clear(&s->progress);
     if (s->bad_lines > BAD_LINES_SHOWN)
-        fprintf(stderr, "perun %s: %s: %" PRIu64 " more lines are not valid events\n", s->command, s->options->events, s->bad_lines - BAD_LINES_SHOWN);
+        fprintf(stderr, "perun %s: %s: %" PRIu64 " more lines are not valid events\n", s->command, s->options->events,
+                s->bad_lines - BAD_LINES_SHOWN);
     return rc == ERR_IO || s->bad_lines > 0 ? EXIT_FAILED : EXIT_OK;
 }
 
@@ -456,8 +480,8 @@ static int run_events(struct simulation *s)
 static void print_discarded(const struct simulation *s, const char *outcome, const struct discarded *discarded)
 {
     if (s->options->is_verbose || discarded->count == 0) return;
-    fprintf(stderr, "%s: %" PRIu64 ", first at event %" PRIu64 ": %.*s (use -v to list all)\n", outcome, discarded->count, discarded->first,
-            TEXT_ARGS(text_builder_view(&discarded->reason)));
+    fprintf(stderr, "%s: %" PRIu64 ", first at event %" PRIu64 ": %.*s (use -v to list all)\n", outcome,
+            discarded->count, discarded->first, TEXT_ARGS(text_builder_view(&discarded->reason)));
 }
 
 /* ---- Runtime limits, reported under the same names as in the worker's log ---- */
@@ -477,7 +501,9 @@ static void print_evaluations(const struct simulation *s)
     for (uint32_t i = 0; i < pipeline_streams_count(pipeline); i++) {
         uint64_t count = pipeline_stream_errors(pipeline, i);
         outside_streams -= count;
-        if (count > 0) fprintf(stderr, LIMIT_PREFIX "stream=%.*s evaluations=%" PRIu64 " (%s)\n", TEXT_ARGS(s->file.program->streams[i].name), count, meaning);
+        if (count > 0)
+            fprintf(stderr, LIMIT_PREFIX "stream=%.*s evaluations=%" PRIu64 " (%s)\n",
+                    TEXT_ARGS(s->file.program->streams[i].name), count, meaning);
     }
     print_limit("evaluations", outside_streams, meaning);
 }
@@ -486,9 +512,11 @@ static void print_evictions(struct pipeline *pipeline)
 {
     if (pipeline_measure(pipeline) == 0) return;
     for (uint32_t i = 0; i < pipeline_operators_count(pipeline); i++) {
-        struct pipeline_operator operator = pipeline_operator(pipeline, i);
+        struct pipeline_operator operator= pipeline_operator(pipeline, i);
         if (operator.evicted == 0) continue;
-        fprintf(stderr, LIMIT_PREFIX "stream=%.*s operator=\"%u %s\" evicted=%" PRIu64 " (entries were evicted at the operator's state limit, so results may be wrong)\n",
+        fprintf(stderr,
+                LIMIT_PREFIX "stream=%.*s operator=\"%u %s\" evicted=%" PRIu64
+                             " (entries were evicted at the operator's state limit, so results may be wrong)\n",
                 TEXT_ARGS(operator.stream), operator.position, operator.name, operator.evicted);
     }
 }
@@ -498,9 +526,11 @@ static void print_limits(const struct simulation *s)
     const struct pipeline_counters *c = pipeline_counters(s->file.pipeline);
     print_evaluations(s);
     print_evictions(s->file.pipeline);
-    print_limit("outputs_without_topic", c->outputs_dropped_topic, "dropped because the topic was invalid or contained a null or nested value");
+    print_limit("outputs_without_topic", c->outputs_dropped_topic,
+                "dropped because the topic was invalid or contained a null or nested value");
     print_limit("outputs_too_large", c->outputs_dropped_size, "dropped");
-    print_limit("events_early", c->events_early, "the event-time buffer was full, so the oldest events were processed early");
+    print_limit("events_early", c->events_early,
+                "the event-time buffer was full, so the oldest events were processed early");
 }
 
 /* ---- Summary and command entry point ---- */
@@ -510,7 +540,7 @@ static void print_mismatches(const struct simulation *s)
     /* After a restart, the current pipeline has seen only part of the input. */
     if (s->options->restart_every > 0) return;
     while (pipeline_next_mismatch(s->file.pipeline, &found)) {
-        OWNED(text_builder) line = { 0 };
+        OWNED(text_builder) line = {0};
         text_append_format(&line, "`%.*s` accepted no message: it expects the type `%.*s` and received `%.*s` (",
                            TEXT_ARGS(found.stream), TEXT_ARGS(found.expected), TEXT_ARGS(found.received));
         program_append_type_fix(&line, found.stream, found.received);
@@ -529,14 +559,18 @@ static void print_summary(const struct simulation *s, uint64_t start_ns)
     print_mismatches(s);
     print_limits(s);
     if (s->events > 0) missing_fields_print(&s->missing);
-    if (s->checkpoint != NULL && s->events + s->bad_lines == 0) fprintf(stderr, "perun why: %s contains no events\n", s->options->events);
+    if (s->checkpoint != NULL && s->events + s->bad_lines == 0)
+        fprintf(stderr, "perun why: %s contains no events\n", s->options->events);
     if (s->is_embedded) return;
     /* Keep stdout valid NDJSON, unless --quiet suppresses the outputs. */
     FILE *out = s->options->is_quiet ? stdout : stderr;
-    fprintf(out, "Events processed: %" PRIu64 "\nOutput events emitted: %" PRIu64 "\nEvent rate: %.0f events/s\n", s->events, s->outputs, rate);
+    fprintf(out, "Events processed: %" PRIu64 "\nOutput events emitted: %" PRIu64 "\nEvent rate: %.0f events/s\n",
+            s->events, s->outputs, rate);
     fflush(stdout);
-    fprintf(stderr, "simulate: events=%" PRIu64 " outputs=%" PRIu64 " rejected=%" PRIu64 " late=%" PRIu64 " seconds=%.3f rate=%.0f\n", s->events,
-            s->outputs, s->rejected.count, s->late.count, seconds, rate);
+    fprintf(stderr,
+            "simulate: events=%" PRIu64 " outputs=%" PRIu64 " rejected=%" PRIu64 " late=%" PRIu64
+            " seconds=%.3f rate=%.0f\n",
+            s->events, s->outputs, s->rejected.count, s->late.count, seconds, rate);
 }
 
 /* Flushes stdout and returns exit_code. Returns EXIT_FAILED instead if a write failed, the run was interrupted or the
@@ -560,13 +594,15 @@ static int run_program(struct simulation *s)
     if (s->options->state != NULL && load_checkpoint_file(s, s->options->state) != EXIT_OK) return EXIT_FAILED;
     if (s->checkpoint != NULL && load_checkpoint(s, s->checkpoint, s->options->program) != EXIT_OK) return EXIT_FAILED;
     if (lines_open(&s->lines, s->options->events, &is_interrupted) != 0) return EXIT_FAILED;
-    if (s->options->is_verbose && !s->is_embedded) fprintf(stderr, "program: %u streams\n", pipeline_streams_count(s->file.pipeline));
+    if (s->options->is_verbose && !s->is_embedded)
+        fprintf(stderr, "program: %u streams\n", pipeline_streams_count(s->file.pipeline));
     uint64_t start_ns = clock_monotonic_ns();
     progress_begin(&s->progress, s->options->is_quiet || !isatty(STDOUT_FILENO));
     /* Start the timers at the --start time. */
     if (s->options->time == NULL) pipeline_advance(s->file.pipeline, s->now_ms);
-    struct simulate_options silent = { .is_quiet = true, .time = s->options->time, .end = s->options->end };
-    struct simulation standby = { .options = &silent, .callback_target = &(struct simulation *){ NULL }, .is_standby = true };
+    struct simulate_options silent = {.is_quiet = true, .time = s->options->time, .end = s->options->end};
+    struct simulation standby = {
+        .options = &silent, .callback_target = &(struct simulation *){NULL}, .is_standby = true};
     if (s->options->has_standby) start_standby(s, &standby);
     missing_fields_open(&s->missing, s->file.program);
     int exit_code = run_events(s);
@@ -585,10 +621,16 @@ static int run_program(struct simulation *s)
 static int simulate(const struct simulate_options *options, const struct simulate_context *context)
 {
     bool is_deployed = context != NULL && context->source != NULL;
-    struct simulation s = { .options = options, .command = is_deployed ? "why" : "simulate", .checkpoint = is_deployed ? context->checkpoint : NULL,
-                            .callback_target = &(struct simulation *){ &s }, .is_embedded = context != NULL };
-    s.pipeline = (struct pipeline_options){ .on_output = on_output, .self = s.callback_target, .log_lines_per_s_max = UINT32_MAX, .is_replay = true,
-                                            .seed = rng_seed_from_system() };
+    struct simulation s = {.options = options,
+                           .command = is_deployed ? "why" : "simulate",
+                           .checkpoint = is_deployed ? context->checkpoint : NULL,
+                           .callback_target = &(struct simulation *){&s},
+                           .is_embedded = context != NULL};
+    s.pipeline = (struct pipeline_options){.on_output = on_output,
+                                           .self = s.callback_target,
+                                           .log_lines_per_s_max = UINT32_MAX,
+                                           .is_replay = true,
+                                           .seed = rng_seed_from_system()};
     if (clock_parse_time(text_of(options->start), 0, &s.start_ms) != 0 || s.start_ms < 0)
         return command_usage("simulate", "--start must be a time in 1970 or later, such as 2026-03-01T10:00:00Z");
     s.now_ms = (uint64_t)s.start_ms;
@@ -599,13 +641,15 @@ static int simulate(const struct simulate_options *options, const struct simulat
         s.pipeline.partition_key = context->partition_key;
         s.pipeline.is_inject_broadcast = true;
     }
-    OWNED(known_connectors) known = { 0 };
-    struct vpl_options vpl = context == NULL ? (struct vpl_options){ 0 } : context->vpl;
+    OWNED(known_connectors) known = {0};
+    struct vpl_options vpl = context == NULL ? (struct vpl_options){0} : context->vpl;
     vpl.mode = VPL_SIMULATE;
     vpl.has_clauses = options->has_reasons;
     int exit_code = context == NULL ? known_connectors_load(&known, &options->known, &vpl) : EXIT_OK;
-    if (is_deployed) program_file_compile(&s.file, options->program, text_of(context->source), &vpl, &s.pipeline);
-    else if (exit_code == EXIT_OK && !program_file_load(&s.file, options->program, &vpl, &s.pipeline)) exit_code = EXIT_FAILED;
+    if (is_deployed)
+        program_file_compile(&s.file, options->program, text_of(context->source), &vpl, &s.pipeline);
+    else if (exit_code == EXIT_OK && !program_file_load(&s.file, options->program, &vpl, &s.pipeline))
+        exit_code = EXIT_FAILED;
     if (exit_code != EXIT_OK) return exit_code;
     catch_signals();
     exit_code = run_program(&s);
@@ -621,17 +665,22 @@ static bool is_valid_end_mode(const char *end)
 
 int simulate_with(int argc, char **argv, const struct simulate_context *context)
 {
-    struct simulate_options options = { 0 };
-    OWNED(option_rest) rest = { 0 };
+    struct simulate_options options = {0};
+    OWNED(option_rest) rest = {0};
     int exit_code = EXIT_OK;
-    if (!command_options("simulate", option_rows, ARRAY_COUNT(option_rows), &options, argc, argv, &rest, &exit_code)) return exit_code;
+    if (!command_options("simulate", option_rows, ARRAY_COUNT(option_rows), &options, argc, argv, &rest, &exit_code))
+        return exit_code;
     options.is_verbose |= options.has_reasons;
-    if (options.program == NULL || options.events == NULL) exit_code = command_usage("simulate", "--program and --events are required");
+    if (options.program == NULL || options.events == NULL)
+        exit_code = command_usage("simulate", "--program and --events are required");
     else if (strcmp(options.program, "-") == 0 && strcmp(options.events, "-") == 0)
         exit_code = command_usage("simulate", "--program and --events cannot both be standard input");
-    else if (rest.positional_count > 0) exit_code = command_usage("simulate", "unexpected argument %s", rest.positional[0]);
-    else if (!is_valid_end_mode(options.end)) exit_code = command_usage("simulate", "--end must be run-out, flush or drop");
-    else exit_code = simulate(&options, context);
+    else if (rest.positional_count > 0)
+        exit_code = command_usage("simulate", "unexpected argument %s", rest.positional[0]);
+    else if (!is_valid_end_mode(options.end))
+        exit_code = command_usage("simulate", "--end must be run-out, flush or drop");
+    else
+        exit_code = simulate(&options, context);
     options_free(option_rows, ARRAY_COUNT(option_rows), &options);
     return exit_code;
 }

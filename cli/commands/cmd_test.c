@@ -33,9 +33,11 @@ struct test_options {
     struct known_connectors_options known;
 };
 static const struct option option_rows[] = {
-    OPTION_ROW(struct test_options, is_update, "update|u", BOOL, "false", "overwrite the .out files with the actual output")
-    OPTION_ROW(struct test_options, junit, "junit", TEXT, NULL, "also write the results to this file as JUnit XML")
-    OPTION_ROW(struct test_options, flags, "simulate", TEXT, NULL, "extra simulate flags for all tests, such as \"--restart-every 1\"")
+    OPTION_ROW(struct test_options, is_update, "update|u", BOOL, "false",
+               "overwrite the .out files with the actual output")
+        OPTION_ROW(struct test_options, junit, "junit", TEXT, NULL, "also write the results to this file as JUnit XML")
+            OPTION_ROW(struct test_options, flags, "simulate", TEXT, NULL,
+                       "extra simulate flags for all tests, such as \"--restart-every 1\"")
 #define X(field, names, kind, fallback, help) OPTION_ROW(struct test_options, field, names, kind, fallback, help)
 #include "cli/local/known_connectors.def"
 #undef X
@@ -62,7 +64,7 @@ static bool exists(const char *path)
 }
 static char *with_suffix(struct text stem, const char *suffix)
 {
-    struct text_builder path = { 0 };
+    struct text_builder path = {0};
     text_append(&path, stem);
     text_append_cstr(&path, suffix);
     return text_builder_take(&path);
@@ -74,8 +76,10 @@ static struct text without_extension(const char *path)
 static void add_test(struct tests *tests, char *program, const char *events)
 {
     tests->items = mem_realloc_array(tests->items, tests->count + 1, sizeof *tests->items);
-    tests->items[tests->count++] = (struct test){ .program = program, .events = events == NULL ? NULL : mem_strdup(events),
-                                                  .expected = events == NULL ? NULL : with_suffix(without_extension(events), ".out") };
+    tests->items[tests->count++] =
+        (struct test){.program = program,
+                      .events = events == NULL ? NULL : mem_strdup(events),
+                      .expected = events == NULL ? NULL : with_suffix(without_extension(events), ".out")};
 }
 /* Returns the path of the program for an events file, or NULL if there is none. For hot.night.evt, tries hot.night.vpl
  * and then hot.vpl. The caller frees the result. */
@@ -111,11 +115,15 @@ static void free_names(struct dirent **names, int count)
 static bool add_program_tests(struct tests *tests, const char *program, struct dirent **names, int count)
 {
     const char *slash = strrchr(program, '/');
-    struct text stem = without_extension(program), directory = text_slice(program, slash == NULL ? 0 : (size_t)(slash + 1 - program));
+    struct text stem = without_extension(program),
+                directory = text_slice(program, slash == NULL ? 0 : (size_t)(slash + 1 - program));
     size_t before = tests->count;
     for (int i = 0; i < count; i++) {
-        struct text name = text_of(names[i]->d_name), base_name = text_slice(stem.data + directory.length, stem.length - directory.length);
-        bool is_candidate = name.length > base_name.length && text_equal(text_slice(name.data, base_name.length), base_name) && text_ends_with(name, ".evt");
+        struct text name = text_of(names[i]->d_name),
+                    base_name = text_slice(stem.data + directory.length, stem.length - directory.length);
+        bool is_candidate = name.length > base_name.length &&
+                            text_equal(text_slice(name.data, base_name.length), base_name) &&
+                            text_ends_with(name, ".evt");
         if (!is_candidate) continue;
         char *events = with_suffix(directory, names[i]->d_name), *owner = find_program(events);
         if (owner != NULL && strcmp(owner, program) == 0) add_test(tests, mem_strdup(program), events);
@@ -132,15 +140,17 @@ static void find_in_directory(struct tests *tests, const char *directory)
     struct dirent **names = list_directory(directory, &count);
     tests->is_incomplete |= count < 0;
     for (int i = 0; i < count; i++) {
-        struct text_builder path = { 0 };
+        struct text_builder path = {0};
         struct stat info;
-        text_append_format(&path, "%s%s%s", strcmp(directory, ".") == 0 ? "" : directory, strcmp(directory, ".") == 0 || text_ends_with(text_of(directory), "/") ? "" : "/",
+        text_append_format(&path, "%s%s%s", strcmp(directory, ".") == 0 ? "" : directory,
+                           strcmp(directory, ".") == 0 || text_ends_with(text_of(directory), "/") ? "" : "/",
                            names[i]->d_name);
         const char *at = text_builder_cstr(&path);
         bool is_program = text_ends_with(text_of(at), ".vpl");
         if (is_program && !add_program_tests(tests, at, names, count)) add_test(tests, mem_strdup(at), NULL);
         /* Do not follow symbolic links, which could form a cycle. */
-        else if (!is_program && lstat(at, &info) == 0 && S_ISDIR(info.st_mode)) find_in_directory(tests, at);
+        else if (!is_program && lstat(at, &info) == 0 && S_ISDIR(info.st_mode))
+            find_in_directory(tests, at);
         text_builder_free(&path);
     }
     free_names(names, count);
@@ -169,7 +179,8 @@ static void find_tests(struct tests *tests, const char *path)
     } else if (text_ends_with(text_of(path), ".evt") && (program = find_program(path)) != NULL) {
         add_test(tests, program, path);
     } else {
-        fprintf(stderr, "perun test: %s: expected a .vpl file, an .evt file next to its program, or a directory\n", path);
+        fprintf(stderr, "perun test: %s: expected a .vpl file, an .evt file next to its program, or a directory\n",
+                path);
         tests->is_incomplete = true;
     }
 }
@@ -185,12 +196,13 @@ static void add_arguments(struct arguments *to, struct text words)
     /* Leave space for the arguments that the test runner appends. */
     while (words.length > 0 && to->count < (int)ARGUMENTS_MAX - 8) {
         (void)text_cut(words, ' ', &word, &words);
-        if (text_trim(word).length > 0) to->items[to->count++] = mem_strndup(text_trim(word).data, text_trim(word).length);
+        if (text_trim(word).length > 0)
+            to->items[to->count++] = mem_strndup(text_trim(word).data, text_trim(word).length);
     }
 }
 static void add_flags_from_events(struct arguments *to, const char *path)
 {
-    OWNED(text_builder) events = { 0 };
+    OWNED(text_builder) events = {0};
     if (input_read(path, INPUT_BYTES_MAX, &events) != 0) return;
     struct text line, rest = text_builder_view(&events);
     if (text_starts_with(rest, "\xef\xbb\xbf")) rest = text_slice(rest.data + 3, rest.length - 3);
@@ -198,7 +210,8 @@ static void add_flags_from_events(struct arguments *to, const char *path)
         (void)text_cut(rest, '\n', &line, &rest);
         bool is_comment = text_trim(line).length == 0 || text_starts_with(line, "#") || text_starts_with(line, "//");
         if (!is_comment) return;
-        if (text_starts_with(line, FLAGS_PREFIX)) add_arguments(to, text_slice(line.data + sizeof FLAGS_PREFIX - 1, line.length - (sizeof FLAGS_PREFIX - 1)));
+        if (text_starts_with(line, FLAGS_PREFIX))
+            add_arguments(to, text_slice(line.data + sizeof FLAGS_PREFIX - 1, line.length - (sizeof FLAGS_PREFIX - 1)));
     }
 }
 static int open_memfd(void)
@@ -209,12 +222,13 @@ static int open_memfd(void)
 }
 static void read_memfd(int fd, struct text_builder *out)
 {
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) why = {0};
     (void)lseek(fd, 0, SEEK_SET);
     int rc = file_read(fd, SIZE_MAX / 2, out, &why);
     INVARIANT(rc == 0);
 }
-static int simulate_in_child(struct arguments *arguments, const struct simulate_context *context, struct text_builder *out, struct text_builder *messages)
+static int simulate_in_child(struct arguments *arguments, const struct simulate_context *context,
+                             struct text_builder *out, struct text_builder *messages)
 {
     int stdout_fd = open_memfd(), stderr_fd = open_memfd(), status = 0;
     (void)fflush(NULL);
@@ -228,8 +242,10 @@ static int simulate_in_child(struct arguments *arguments, const struct simulate_
     while (child > 0 && waitpid(child, &status, 0) < 0 && errno == EINTR) continue;
     read_memfd(stdout_fd, out);
     read_memfd(stderr_fd, messages);
-    if (child < 0) text_append_format(messages, "cannot start a process: %s\n", strerror(errno));
-    else if (WIFSIGNALED(status)) text_append_format(messages, "terminated by signal %d\n", WTERMSIG(status));
+    if (child < 0)
+        text_append_format(messages, "cannot start a process: %s\n", strerror(errno));
+    else if (WIFSIGNALED(status))
+        text_append_format(messages, "terminated by signal %d\n", WTERMSIG(status));
     return child > 0 && WIFEXITED(status) ? WEXITSTATUS(status) : EXIT_FAILED;
 }
 
@@ -245,7 +261,8 @@ static void add_messages(struct text_builder *failure, struct text messages)
 }
 static void add_lines(struct text_builder *failure, const char *marker, const struct text *lines, size_t count)
 {
-    for (size_t i = 0; i < count && i < LINES_SHOWN; i++) text_append_format(failure, "  %s %.*s\n", marker, TEXT_ARGS(lines[i]));
+    for (size_t i = 0; i < count && i < LINES_SHOWN; i++)
+        text_append_format(failure, "  %s %.*s\n", marker, TEXT_ARGS(lines[i]));
     if (count > LINES_SHOWN) text_append_format(failure, "  %s %zu more\n", marker, count - LINES_SHOWN);
 }
 /* Appends the differing lines to the failure report, omitting the common prefix and suffix. */
@@ -264,21 +281,26 @@ static void write_expected(struct test *test, struct text actual)
     FILE *file = fopen(test->expected, "we");
     bool is_written = file != NULL && fwrite(actual.data, 1, actual.length, file) == actual.length;
     if (file != NULL) is_written &= fclose(file) == 0;
-    if (is_written) printf("wrote %s\n", test->expected);
-    else text_append_format(&test->failure, "  %s: %s\n", test->expected, strerror(errno));
+    if (is_written)
+        printf("wrote %s\n", test->expected);
+    else
+        text_append_format(&test->failure, "  %s: %s\n", test->expected, strerror(errno));
 }
 /* Reruns the test with --why and appends the reasons for the first few events that were filtered out, for example "t >
  * 80 is false (t = 72)". */
-static void add_reasons(struct text_builder *failure, struct arguments *arguments, const struct simulate_context *context)
+static void add_reasons(struct text_builder *failure, struct arguments *arguments,
+                        const struct simulate_context *context)
 {
-    OWNED(text_builder) out = { 0 }, messages = { 0 };
+    OWNED(text_builder) out = {0}, messages = {0};
     struct text line, outcome, reason, rest;
     arguments->items[arguments->count++] = mem_strdup("--why");
     (void)simulate_in_child(arguments, context, &out, &messages);
     rest = text_builder_view(&messages);
     for (uint32_t shown = 0; rest.length > 0 && shown < LINES_SHOWN;) {
         (void)text_cut(rest, '\n', &line, &rest);
-        if (!text_starts_with(line, "event ") || !text_cut(line, ':', &outcome, &reason) || !text_cut(reason, ':', &outcome, &reason)) continue;
+        if (!text_starts_with(line, "event ") || !text_cut(line, ':', &outcome, &reason) ||
+            !text_cut(reason, ':', &outcome, &reason))
+            continue;
         /* Skip events that produced output and were not filtered out by any stream. */
         if (text_is(outcome, " out") && memchr(reason.data, ';', reason.length) == NULL) continue;
         text_append_format(failure, "  %.*s\n", TEXT_ARGS(line));
@@ -290,7 +312,8 @@ static void normalize_line_endings(struct text_builder *text)
 {
     size_t to = 0;
     for (size_t i = 0; i < text->length; i++)
-        if (text->data[i] != '\r' || i + 1 == text->length || text->data[i + 1] != '\n') text->data[to++] = text->data[i];
+        if (text->data[i] != '\r' || i + 1 == text->length || text->data[i + 1] != '\n')
+            text->data[to++] = text->data[i];
     text->length = to;
     if (to > 0 && text->data[to - 1] != '\n') text_append_char(text, '\n');
 }
@@ -298,7 +321,7 @@ static void normalize_line_endings(struct text_builder *text)
  * differ. */
 static bool compare_output(struct test *test, struct text actual, struct text messages, bool is_update)
 {
-    OWNED(text_builder) expected = { 0 };
+    OWNED(text_builder) expected = {0};
     bool has_expected = test->events != NULL && exists(test->expected);
     if (test->events == NULL) return false;
     if (has_expected && !is_update && input_read(test->expected, INPUT_BYTES_MAX, &expected) != 0) {
@@ -310,7 +333,8 @@ static bool compare_output(struct test *test, struct text actual, struct text me
     if (is_update) {
         write_expected(test, actual);
     } else if (!has_expected) {
-        text_append_format(&test->failure, "  %s is missing; use --update to create it from the actual output\n", test->expected);
+        text_append_format(&test->failure, "  %s is missing; use --update to create it from the actual output\n",
+                           test->expected);
     } else {
         add_difference(&test->failure, test->expected, text_builder_view(&expected), actual);
         add_messages(&test->failure, messages);
@@ -320,8 +344,8 @@ static bool compare_output(struct test *test, struct text actual, struct text me
 }
 static void run(struct test *test, const struct test_options *options, const struct simulate_context *context)
 {
-    OWNED(text_builder) out = { 0 }, messages = { 0 };
-    struct arguments arguments = { 0 };
+    OWNED(text_builder) out = {0}, messages = {0};
+    struct arguments arguments = {0};
     add_arguments(&arguments, TEXT("--topic"));
     if (test->events != NULL) add_flags_from_events(&arguments, test->events);
     add_arguments(&arguments, text_of(options->flags));
@@ -333,8 +357,10 @@ static void run(struct test *test, const struct test_options *options, const str
     int exit_code = simulate_in_child(&arguments, context, &out, &messages);
     test->seconds = (double)(clock_monotonic_ns() - start_ns) / 1e9;
     if (!options->is_update) normalize_line_endings(&out); /* A raw payload may contain CRLF. */
-    if (exit_code != EXIT_OK) add_messages(&test->failure, text_builder_view(&messages));
-    else if (compare_output(test, text_builder_view(&out), text_builder_view(&messages), options->is_update)) add_reasons(&test->failure, &arguments, context);
+    if (exit_code != EXIT_OK)
+        add_messages(&test->failure, text_builder_view(&messages));
+    else if (compare_output(test, text_builder_view(&out), text_builder_view(&messages), options->is_update))
+        add_reasons(&test->failure, &arguments, context);
     for (int i = 0; i < arguments.count; i++) free(arguments.items[i]);
 }
 
@@ -348,19 +374,28 @@ static void put_escaped(FILE *file, struct text text)
     bool is_utf8 = text_is_utf8(text);
     for (size_t i = 0; i < text.length; i++) {
         unsigned char c = (unsigned char)text.data[i];
-        if (c == '<') fputs("&lt;", file);
-        else if (c == '>') fputs("&gt;", file);
-        else if (c == '&') fputs("&amp;", file);
-        else if (c == '"') fputs("&quot;", file);
-        else if (c < 0x80 ? c >= ' ' || c == '\n' || c == '\t' : is_utf8) fputc(c, file);
-        else fputs("?", file); /* This byte is not allowed in XML. */
+        if (c == '<')
+            fputs("&lt;", file);
+        else if (c == '>')
+            fputs("&gt;", file);
+        else if (c == '&')
+            fputs("&amp;", file);
+        else if (c == '"')
+            fputs("&quot;", file);
+        else if (c < 0x80 ? c >= ' ' || c == '\n' || c == '\t' : is_utf8)
+            fputc(c, file);
+        else
+            fputs("?", file); /* This byte is not allowed in XML. */
     }
 }
 static int write_junit(const char *path, const struct tests *tests, size_t failed)
 {
     FILE *file = fopen(path, "we");
     if (file != NULL) {
-        fprintf(file, "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuite name=\"perun\" tests=\"%zu\" failures=\"%zu\">\n", tests->count, failed);
+        fprintf(
+            file,
+            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuite name=\"perun\" tests=\"%zu\" failures=\"%zu\">\n",
+            tests->count, failed);
         for (size_t i = 0; i < tests->count; i++) {
             const struct test *test = &tests->items[i];
             fprintf(file, "<testcase time=\"%.3f\" classname=\"", test->seconds);
@@ -386,8 +421,10 @@ static int run_all(struct tests *tests, const struct test_options *options, cons
         struct test *test = &tests->items[i];
         run(test, options, context);
         failed += test->failure.length > 0;
-        if (test->failure.length > 0) printf("FAIL %s\n%s", test_name(test), text_builder_cstr(&test->failure));
-        else printf("ok   %s%s\n", test_name(test), test->events == NULL ? " (compiled only, no events file)" : "");
+        if (test->failure.length > 0)
+            printf("FAIL %s\n%s", test_name(test), text_builder_cstr(&test->failure));
+        else
+            printf("ok   %s%s\n", test_name(test), test->events == NULL ? " (compiled only, no events file)" : "");
     }
     printf("%zu passed, %zu failed\n", tests->count - failed, failed);
     if (options->junit != NULL && write_junit(options->junit, tests, failed) != EXIT_OK) exit_code = EXIT_FAILED;
@@ -397,9 +434,9 @@ static int run_all(struct tests *tests, const struct test_options *options, cons
 /* ---- Command entry point ---- */
 static int test_files(const struct test_options *options, const struct option_rest *rest)
 {
-    OWNED(known_connectors) known = { 0 };
-    struct simulate_context context = { 0 };
-    struct tests tests = { 0 };
+    OWNED(known_connectors) known = {0};
+    struct simulate_context context = {0};
+    struct tests tests = {0};
     int exit_code = known_connectors_load(&known, &options->known, &context.vpl);
     if (exit_code != EXIT_OK) return exit_code;
     for (size_t i = 0; i < rest->positional_count; i++) find_tests(&tests, rest->positional[i]);
@@ -417,10 +454,11 @@ static int test_files(const struct test_options *options, const struct option_re
 }
 int cmd_test(int argc, char **argv)
 {
-    struct test_options options = { 0 };
-    OWNED(option_rest) rest = { 0 };
+    struct test_options options = {0};
+    OWNED(option_rest) rest = {0};
     int exit_code = EXIT_OK;
-    if (!command_options("test", option_rows, ARRAY_COUNT(option_rows), &options, argc, argv, &rest, &exit_code)) return exit_code;
+    if (!command_options("test", option_rows, ARRAY_COUNT(option_rows), &options, argc, argv, &rest, &exit_code))
+        return exit_code;
     exit_code = test_files(&options, &rest);
     options_free(option_rows, ARRAY_COUNT(option_rows), &options);
     return exit_code;

@@ -16,13 +16,14 @@ struct top_options {
     bool once;
 };
 static const struct option option_rows[] = {
-    OPTION_ROW(struct top_options, interval, "interval", F64, "1", "seconds between refreshes; with --once, the period over which rates are measured")
-    OPTION_ROW(struct top_options, once, "once", BOOL, "false", "print the overview once and exit (default if the output is not a terminal)")
-};
+    OPTION_ROW(struct top_options, interval, "interval", F64, "1",
+               "seconds between refreshes; with --once, the period over which rates are measured")
+        OPTION_ROW(struct top_options, once, "once", BOOL, "false",
+                   "print the overview once and exit (default if the output is not a terminal)")};
 
 static int read_counters(struct rates *rates, struct client *client)
 {
-    OWNED(client_response) response = { 0 };
+    OWNED(client_response) response = {0};
     int exit_code = client_call_checked(client, HTTP_GET, "/metrics", NULL, &response);
     if (exit_code == EXIT_OK) rates_add_sample(rates, response.json, clock_monotonic_ms());
     return exit_code;
@@ -31,10 +32,10 @@ static int read_counters(struct rates *rates, struct client *client)
 /* Prints the view once. Reads the counters twice in order to compute rates. */
 static int print_once(struct client *client, const struct top_options *options)
 {
-    OWNED(rates) rates = { 0 };
-    OWNED(cluster_view) cluster = { 0 };
-    OWNED(text_builder) out = { 0 };
-    struct view_window window = { .columns = SIZE_MAX, .filter = "", .selected = "" };
+    OWNED(rates) rates = {0};
+    OWNED(cluster_view) cluster = {0};
+    OWNED(text_builder) out = {0};
+    struct view_window window = {.columns = SIZE_MAX, .filter = "", .selected = ""};
     if (isatty(STDOUT_FILENO)) screen_size(&window.rows, &window.columns);
     window.rows = SIZE_MAX;
     int exit_code = read_counters(&rates, client);
@@ -67,9 +68,12 @@ static void edit_prompt(struct ui *ui, int key)
     char *text = ui->is_moving ? ui->target : ui->filter;
     size_t length = strlen(text);
     bool is_end = key == '\n' || key == '\r';
-    if (key == KEY_ESCAPE) text[0] = '\0';
-    else if ((key == KEY_DELETE || key == '\b') && length > 0) text[length - 1] = '\0';
-    else if (key > ' ' && key < KEY_DELETE && length + 1 < sizeof ui->filter) text[length] = (char)key;
+    if (key == KEY_ESCAPE)
+        text[0] = '\0';
+    else if ((key == KEY_DELETE || key == '\b') && length > 0)
+        text[length - 1] = '\0';
+    else if (key > ' ' && key < KEY_DELETE && length + 1 < sizeof ui->filter)
+        text[length] = (char)key;
     if (!is_end && key != KEY_ESCAPE) return;
     ui->is_typing = false;
     ui->is_moving = ui->should_exit = ui->is_moving && text[0] != '\0';
@@ -82,8 +86,10 @@ static void move_selection(struct ui *ui, const struct cluster_view *cluster, bo
     for (size_t i = 0; i < cluster->pipelines_count; i++) {
         const char *path = cluster->pipelines[i].path;
         if (!view_pipeline_matches(&cluster->pipelines[i], ui->filter)) continue;
-        if (strcmp(path, ui->selected) == 0) next = is_down || previous == NULL ? path : previous;
-        else if (is_down && previous != NULL && strcmp(previous, ui->selected) == 0) next = path;
+        if (strcmp(path, ui->selected) == 0)
+            next = is_down || previous == NULL ? path : previous;
+        else if (is_down && previous != NULL && strcmp(previous, ui->selected) == 0)
+            next = path;
         if (first == NULL) first = path;
         previous = path;
     }
@@ -94,40 +100,61 @@ static void handle_key(struct ui *ui, const struct cluster_view *cluster, int ke
 {
     bool is_enter = key == '\n' || key == '\r', had_help = ui->shows_help;
     ui->shows_help = false;
-    if (!ui->is_typing && !had_help && (is_enter || key == 'm') && ui->selected[0] == '\0') move_selection(ui, cluster, true);
-    if (ui->is_typing) edit_prompt(ui, key);
-    else if (key == 'q') ui->should_exit = true;
+    if (!ui->is_typing && !had_help && (is_enter || key == 'm') && ui->selected[0] == '\0')
+        move_selection(ui, cluster, true);
+    if (ui->is_typing)
+        edit_prompt(ui, key);
+    else if (key == 'q')
+        ui->should_exit = true;
     /* Escape sequence of an arrow key. */
-    else if (key == KEY_ESCAPE && screen_key() == '[') move_selection(ui, cluster, screen_key() == 'B');
-    else if (had_help) return;
-    else if (is_enter && ui->selected[0] != '\0') ui->should_exit = ui->is_tracing = true;
-    else if (key == 'm' && ui->selected[0] != '\0') ui->is_typing = ui->is_moving = true;
-    else if (key == 'p') ui->is_paused = !ui->is_paused;
-    else if (key == '?') ui->shows_help = true;
-    else if (key == '/') *ui = (struct ui){ .is_typing = true, .is_paused = ui->is_paused };
+    else if (key == KEY_ESCAPE && screen_key() == '[')
+        move_selection(ui, cluster, screen_key() == 'B');
+    else if (had_help)
+        return;
+    else if (is_enter && ui->selected[0] != '\0')
+        ui->should_exit = ui->is_tracing = true;
+    else if (key == 'm' && ui->selected[0] != '\0')
+        ui->is_typing = ui->is_moving = true;
+    else if (key == 'p')
+        ui->is_paused = !ui->is_paused;
+    else if (key == '?')
+        ui->shows_help = true;
+    else if (key == '/')
+        *ui = (struct ui){.is_typing = true, .is_paused = ui->is_paused};
 }
 
-static const char *arrows(void) { return screen_has_unicode() ? "↑↓" : "^v"; }
+static const char *arrows(void)
+{
+    return screen_has_unicode() ? "↑↓" : "^v";
+}
 
 static void append_key_hints(const struct ui *ui, size_t columns, struct text_builder *out)
 {
-    if (ui->is_moving) text_append_format(out, "move to worker: %s_   (Enter: move, Esc: cancel)", ui->target);
-    else if (ui->is_typing) text_append_format(out, "find: %s_   (Enter: done, Esc: clear)", ui->filter);
+    if (ui->is_moving)
+        text_append_format(out, "move to worker: %s_   (Enter: move, Esc: cancel)", ui->target);
+    else if (ui->is_typing)
+        text_append_format(out, "find: %s_   (Enter: done, Esc: clear)", ui->filter);
     if (ui->is_typing) return;
     if (ui->filter[0] != '\0') text_append_format(out, "filter: %s  ", ui->filter);
-    if (columns < VIEW_NARROW_COLUMNS) text_append_format(out, "%s  / find  q quit", ui->is_paused ? "p resume" : "Enter trace");
-    else text_append_format(out, "%s select  Enter trace  m move  / find  p %s  ? help  q quit", arrows(), ui->is_paused ? "resume" : "pause");
+    if (columns < VIEW_NARROW_COLUMNS)
+        text_append_format(out, "%s  / find  q quit", ui->is_paused ? "p resume" : "Enter trace");
+    else
+        text_append_format(out, "%s select  Enter trace  m move  / find  p %s  ? help  q quit", arrows(),
+                           ui->is_paused ? "resume" : "pause");
 }
 
 static void append_help(struct text_builder *out)
 {
-    text_append_format(out, "%s     select a pipeline\n"
-                            "Enter  trace the selected pipeline\n"
-                            "m      move it to another worker\n"
-                            "/      filter by name or worker\n"
-                            "p      pause or resume\n"
-                            "q      quit\n\n%s\n\npress any key to return\n", arrows(),
-                       screen_has_unicode() ? "● running  → migrating\n◷ waiting  ✕ failed or lost" : "* running  > migrating\n~ waiting  x failed or lost");
+    text_append_format(out,
+                       "%s     select a pipeline\n"
+                       "Enter  trace the selected pipeline\n"
+                       "m      move it to another worker\n"
+                       "/      filter by name or worker\n"
+                       "p      pause or resume\n"
+                       "q      quit\n\n%s\n\npress any key to return\n",
+                       arrows(),
+                       screen_has_unicode() ? "● running  → migrating\n◷ waiting  ✕ failed or lost"
+                                            : "* running  > migrating\n~ waiting  x failed or lost");
 }
 
 /* Waits for the next refresh. Returns early if a key is pressed. */
@@ -188,13 +215,15 @@ static bool sync_cluster_view(struct live *live, struct client *client)
     }
     if (is_refused) event_stream_print_error(stream, client);
     if (is_idle || stream->server != client->server_index) event_stream_close(stream, client);
-    if (stream->call == NULL) event_stream_open(stream, client, client->server_index, "/events/stream?counters=true&members=true");
+    if (stream->call == NULL)
+        event_stream_open(stream, client, client->server_index, "/events/stream?counters=true&members=true");
     return true;
 }
 
 /* Refreshes the cluster view and appends the first error message, if any, to *reason. Keeps the previous view if no
  * coordinator responds. */
-static void refresh(struct live *live, struct client *client, const struct view_window *window, struct text_builder *reason)
+static void refresh(struct live *live, struct client *client, const struct view_window *window,
+                    struct text_builder *reason)
 {
     char *messages = NULL;
     size_t length = 0;
@@ -205,7 +234,8 @@ static void refresh(struct live *live, struct client *client, const struct view_
         cluster_view_fetch_top_filters(&live->cluster, client, window);
     }
     fclose(client->errors);
-    if (text_cut(text_slice(messages, length), '\n', &first, &others)) screen_append_wrapped(reason, first, window->columns);
+    if (text_cut(text_slice(messages, length), '\n', &first, &others))
+        screen_append_wrapped(reason, first, window->columns);
     free(messages);
 }
 
@@ -216,15 +246,20 @@ static int run_selected_action(const struct client_options *options, struct ui *
     struct text group, pipeline;
     (void)text_cut(text_of(path), '/', &group, &pipeline);
     path[group.length] = '\0';
-    struct { const char *flag; char *value; } const flags[] = { { "--api-key", options->api_key }, { "--tls-ca-cert", options->tls_ca_cert },
-        { "--tls-client-cert", options->tls_client_cert }, { "--tls-client-key", options->tls_client_key },
-        { "--to", ui->is_moving ? ui->target : NULL } };
+    struct {
+        const char *flag;
+        char *value;
+    } const flags[] = {{"--api-key", options->api_key},
+                       {"--tls-ca-cert", options->tls_ca_cert},
+                       {"--tls-client-cert", options->tls_client_cert},
+                       {"--tls-client-key", options->tls_client_key},
+                       {"--to", ui->is_moving ? ui->target : NULL}};
     char **arguments = mem_zalloc_array(2 + 2 * (options->servers.count + ARRAY_COUNT(flags)), sizeof *arguments);
     int count = 0;
     arguments[count++] = path;
     arguments[count++] = path + group.length + 1;
     for (size_t i = 0; i < options->servers.count; i++) {
-        arguments[count++] = (char *)(uintptr_t)"--server";
+        arguments[count++] = (char *)(uintptr_t) "--server";
         arguments[count++] = options->servers.items[i];
     }
     for (size_t i = 0; i < ARRAY_COUNT(flags); i++) {
@@ -241,19 +276,21 @@ static int run_selected_action(const struct client_options *options, struct ui *
  * known view. */
 static int run_interactive(struct client *client, const struct top_options *options)
 {
-    struct live live = { .stream = { .on_event = on_event, .arg = &live } };
-    struct ui ui = { 0 };
+    struct live live = {.stream = {.on_event = on_event, .arg = &live}};
+    struct ui ui = {0};
     screen_open();
     while (!ui.should_exit) {
-        OWNED(text_builder) out = { 0 }, keys = { 0 };
-        struct view_window window = { .filter = ui.filter, .selected = ui.selected };
+        OWNED(text_builder) out = {0}, keys = {0};
+        struct view_window window = {.filter = ui.filter, .selected = ui.selected};
         screen_size(&window.rows, &window.columns);
         append_key_hints(&ui, window.columns, &keys);
         window.key_hints = text_builder_cstr(&keys);
         if (!ui.is_paused && !ui.shows_help) refresh(&live, client, &window, &out);
         for (size_t i = 0; i < out.length && window.rows > 0; i++) window.rows -= out.data[i] == '\n';
-        if (ui.shows_help) append_help(&out);
-        else cluster_view_render(&live.cluster, &window, &out);
+        if (ui.shows_help)
+            append_help(&out);
+        else
+            cluster_view_render(&live.cluster, &window, &out);
         screen_draw(text_builder_view(&out));
         wait_for_refresh(client, &ui, &live.cluster, (uint64_t)(options->interval * 1000));
     }
@@ -279,7 +316,11 @@ static int execute(struct client *client, char *const *arguments)
 
 int cmd_top(int argc, char **argv)
 {
-    static const struct client_command command = { .name = "top", .rows = option_rows, .rows_count = ARRAY_COUNT(option_rows),
-                                                   .usage = "this command takes no arguments", .execute = execute, .is_text_only = true };
-    return client_run(&command, &(struct top_options){ 0 }, argc, argv);
+    static const struct client_command command = {.name = "top",
+                                                  .rows = option_rows,
+                                                  .rows_count = ARRAY_COUNT(option_rows),
+                                                  .usage = "this command takes no arguments",
+                                                  .execute = execute,
+                                                  .is_text_only = true};
+    return client_run(&command, &(struct top_options){0}, argc, argv);
 }

@@ -32,12 +32,16 @@ struct trace_options {
     uint64_t once, line, offset;
 };
 static const struct option option_rows[] = {
-    OPTION_ROW(struct trace_options, outcome, "outcome", TEXT, NULL, "show only these outcomes (comma-separated): out, filtered, skip (unmatched), buffered, rejected, failed")
-    OPTION_ROW(struct trace_options, line, "operator", U64, "0", "show only inputs that stop or are buffered at the operator on this line of the program")
-    OPTION_ROW(struct trace_options, seconds, "for", F64, "0", "exit after this many seconds; 0 runs until interrupted")
-    OPTION_ROW(struct trace_options, once, "once", U64, "0", "exit after showing this many inputs")
-    OPTION_ROW(struct trace_options, offset, "offset", U64, "0", "skip the first N pipelines of the group (at most 48 are traced at once)")
-};
+    OPTION_ROW(
+        struct trace_options, outcome, "outcome", TEXT, NULL,
+        "show only these outcomes (comma-separated): out, filtered, skip (unmatched), buffered, rejected, failed")
+        OPTION_ROW(struct trace_options, line, "operator", U64, "0",
+                   "show only inputs that stop or are buffered at the operator on this line of the program")
+            OPTION_ROW(struct trace_options, seconds, "for", F64, "0",
+                       "exit after this many seconds; 0 runs until interrupted")
+                OPTION_ROW(struct trace_options, once, "once", U64, "0", "exit after showing this many inputs")
+                    OPTION_ROW(struct trace_options, offset, "offset", U64, "0",
+                               "skip the first N pipelines of the group (at most 48 are traced at once)")};
 
 struct traced {
     struct trace *trace;
@@ -82,8 +86,8 @@ static bool name_matches(const char *name, const char *wanted)
 
 static int find_pipelines(struct trace *trace, const char *wanted)
 {
-    OWNED(text_builder) path = { 0 };
-    OWNED(client_response) group = { 0 };
+    OWNED(text_builder) path = {0};
+    OWNED(client_response) group = {0};
     text_append_cstr(&path, "/pipeline-groups/");
     client_append_segment(&path, trace->group);
     int exit_code = client_call_checked(trace->client, HTTP_GET, text_builder_cstr(&path), NULL, &group);
@@ -96,14 +100,19 @@ static int find_pipelines(struct trace *trace, const char *wanted)
     for (const struct json *placement = json_first(placements); placement != NULL; placement = json_next(placement)) {
         const char *name = json_text_or(placement, "pipeline_name", "");
         if (count++ < NAMES_SHOWN) text_append_format(&path, "%s%s", path.length == 0 ? "" : ", ", name);
-        if (name_matches(name, wanted) && trace->matching_count++ >= trace->options->offset && trace->pipelines_count < LIMIT_TRACE_PIPELINES_MAX)
-            trace->pipelines[trace->pipelines_count++] = (struct traced){ .trace = trace, .name = mem_strdup(name), .server = trace->client->server_index };
+        if (name_matches(name, wanted) && trace->matching_count++ >= trace->options->offset &&
+            trace->pipelines_count < LIMIT_TRACE_PIPELINES_MAX)
+            trace->pipelines[trace->pipelines_count++] =
+                (struct traced){.trace = trace, .name = mem_strdup(name), .server = trace->client->server_index};
     }
     if (trace->pipelines_count > 0) return EXIT_OK;
-    if (count > NAMES_SHOWN) text_append_format(&path, " and %zu more (see 'perun get pipelines')", count - NAMES_SHOWN);
-    if (trace->matching_count > 0) fprintf(stderr, "perun trace: --offset skips all pipelines; it must be less than %zu\n", trace->matching_count);
-    else fprintf(stderr, "perun trace: pipeline '%s' not found in group '%s'; available pipelines: %s\n", wanted == NULL ? "" : wanted, trace->group,
-                 path.length == 0 ? "none" : path.data);
+    if (count > NAMES_SHOWN)
+        text_append_format(&path, " and %zu more (see 'perun get pipelines')", count - NAMES_SHOWN);
+    if (trace->matching_count > 0)
+        fprintf(stderr, "perun trace: --offset skips all pipelines; it must be less than %zu\n", trace->matching_count);
+    else
+        fprintf(stderr, "perun trace: pipeline '%s' not found in group '%s'; available pipelines: %s\n",
+                wanted == NULL ? "" : wanted, trace->group, path.length == 0 ? "none" : path.data);
     return EXIT_FAILED;
 }
 
@@ -112,9 +121,12 @@ static void print_range_notice(const struct trace *trace, FILE *out)
 {
     uint64_t first = trace->options->offset, end = first + LIMIT_TRACE_PIPELINES_MAX;
     if (trace->matching_count <= first || (first == 0 && trace->matching_count <= end)) return;
-    fprintf(out, "only pipelines %" PRIu64 " to %" PRIu64 " of %zu are traced", first + 1, end < trace->matching_count ? end : trace->matching_count,
-            trace->matching_count);
-    if (end < trace->matching_count) fprintf(out, "; use `--offset %" PRIu64 "` for the next pipelines, or `perun trace %s PIPELINE` for a specific one", end, trace->group);
+    fprintf(out, "only pipelines %" PRIu64 " to %" PRIu64 " of %zu are traced", first + 1,
+            end < trace->matching_count ? end : trace->matching_count, trace->matching_count);
+    if (end < trace->matching_count)
+        fprintf(out,
+                "; use `--offset %" PRIu64 "` for the next pipelines, or `perun trace %s PIPELINE` for a specific one",
+                end, trace->group);
     fputc('\n', out);
 }
 
@@ -127,11 +139,11 @@ static void print_sanitized(struct text_builder *line)
 
 static void print_header(struct traced *traced)
 {
-    OWNED(text_builder) line = { 0 };
+    OWNED(text_builder) line = {0};
     uint64_t elapsed_ms = clock_monotonic_ms() - traced->start_ms;
     double rate = (double)traced->inputs * 1000 / (double)(elapsed_ms < MEASURE_MS ? MEASURE_MS : elapsed_ms);
-    text_append_format(&line, "%s/%s is running on %s, version %" PRIu64 ", %.*f inputs/s. Press Ctrl-C for a summary.", traced->trace->group, traced->name,
-                       traced->worker, traced->version, rates_decimals(rate), rate);
+    text_append_format(&line, "%s/%s is running on %s, version %" PRIu64 ", %.*f inputs/s. Press Ctrl-C for a summary.",
+                       traced->trace->group, traced->name, traced->worker, traced->version, rates_decimals(rate), rate);
     print_sanitized(&line);
     traced->has_header = true;
 }
@@ -142,11 +154,15 @@ static void print_lines(struct trace *trace, bool is_last)
     for (size_t i = 0; i < trace->pipelines_count && !client_is_json_output(trace->client); i++) {
         struct traced *traced = &trace->pipelines[i];
         if (traced->worker == NULL || traced->has_header || trace->exit_code != EXIT_OK) continue;
-        if (is_last || clock_monotonic_ms() > traced->start_ms + MEASURE_MS + 2 * POLL_MS) print_header(traced);
-        else must_wait = true;
+        if (is_last || clock_monotonic_ms() > traced->start_ms + MEASURE_MS + 2 * POLL_MS)
+            print_header(traced);
+        else
+            must_wait = true;
     }
-    if (!must_wait && client_is_json_output(trace->client)) fputs(text_builder_cstr(&trace->lines), stdout);
-    else if (!must_wait) screen_write_raw(text_builder_cstr(&trace->lines), stdout);
+    if (!must_wait && client_is_json_output(trace->client))
+        fputs(text_builder_cstr(&trace->lines), stdout);
+    else if (!must_wait)
+        screen_write_raw(text_builder_cstr(&trace->lines), stdout);
     if (!must_wait) text_builder_clear(&trace->lines);
     command_flush();
 }
@@ -156,12 +172,14 @@ static void print_lines(struct trace *trace, bool is_last)
 static size_t begin_line(const struct traced *traced, const char *at)
 {
     struct trace *trace = traced->trace;
-    OWNED(text_builder) begin = { 0 };
+    OWNED(text_builder) begin = {0};
     text_append_format(&begin, "%.12s  ", strlen(at) > 11 ? at + 11 : at);
     size_t widest = 0;
     for (size_t i = 0; i < trace->pipelines_count; i++)
-        if (screen_width(text_of(trace->pipelines[i].name)) > widest) widest = screen_width(text_of(trace->pipelines[i].name));
-    if (trace->pipelines_count > 1) text_append_format(&begin, "%s%*s  ", traced->name, (int)(widest - screen_width(text_of(traced->name))), "");
+        if (screen_width(text_of(trace->pipelines[i].name)) > widest)
+            widest = screen_width(text_of(trace->pipelines[i].name));
+    if (trace->pipelines_count > 1)
+        text_append_format(&begin, "%s%*s  ", traced->name, (int)(widest - screen_width(text_of(traced->name))), "");
     screen_sanitize(&begin);
     text_append(&trace->lines, text_builder_view(&begin));
     return screen_width(text_builder_view(&begin));
@@ -171,23 +189,28 @@ static size_t begin_line(const struct traced *traced, const char *at)
  * reason, and are truncated to the terminal width. */
 static void add_input(const struct traced *traced, const struct json *input)
 {
-    static const enum screen_colour colours[OUTCOME_COUNT + 1] = { [OUTCOME_EMITTED] = SCREEN_GREEN, [OUTCOME_SKIPPED] = SCREEN_YELLOW, [OUTCOME_BUFFERED] = SCREEN_BLUE,
-                                                           [OUTCOME_REJECTED] = SCREEN_RED, [OUTCOME_FAILED] = SCREEN_RED };
-    OWNED(text_builder) message = { 0 }, rest = { 0 };
+    static const enum screen_colour colours[OUTCOME_COUNT + 1] = {[OUTCOME_EMITTED] = SCREEN_GREEN,
+                                                                  [OUTCOME_SKIPPED] = SCREEN_YELLOW,
+                                                                  [OUTCOME_BUFFERED] = SCREEN_BLUE,
+                                                                  [OUTCOME_REJECTED] = SCREEN_RED,
+                                                                  [OUTCOME_FAILED] = SCREEN_RED};
+    OWNED(text_builder) message = {0}, rest = {0};
     struct text_builder *out = &traced->trace->lines;
     enum outcome outcome = outcome_find(text_of(json_text_or(input, "outcome", "")));
     const char *text = json_text_or(input, "text", ""), *payload = json_text_or(input, "payload", NULL);
-    size_t rows, columns = SIZE_MAX, before = begin_line(traced, json_text_or(input, "at", "")), topic_at = before + OUTCOME_COLUMNS + 2;
+    size_t rows, columns = SIZE_MAX, before = begin_line(traced, json_text_or(input, "at", "")),
+                 topic_at = before + OUTCOME_COLUMNS + 2;
     if (isatty(STDOUT_FILENO)) screen_size(&rows, &columns);
     text_append_format(&message, "%s%s%s", outcome_labels[outcome], *text == '\0' ? "" : ": ", text);
-    text_append_format(&rest, "%s%s%s%s", json_text_or(input, "topic", ""), payload == NULL ? "" : "  ", payload == NULL ? "" : payload,
-                       json_bool_or(input, "truncated", false) ? "..." : "");
+    text_append_format(&rest, "%s%s%s%s", json_text_or(input, "topic", ""), payload == NULL ? "" : "  ",
+                       payload == NULL ? "" : payload, json_bool_or(input, "truncated", false) ? "..." : "");
     screen_sanitize(&message);
     screen_sanitize(&rest);
     screen_append_coloured(out, colours[outcome], text_builder_view(&message));
     size_t used = screen_width(text_builder_view(&message));
     if (topic_at + TOPIC_COLUMNS <= columns) {
-        text_append_format(out, "%s%*s", used > OUTCOME_COLUMNS ? "\n" : "", (int)(used > OUTCOME_COLUMNS ? topic_at : topic_at - before - used), "");
+        text_append_format(out, "%s%*s", used > OUTCOME_COLUMNS ? "\n" : "",
+                           (int)(used > OUTCOME_COLUMNS ? topic_at : topic_at - before - used), "");
         screen_append_truncated(out, text_builder_view(&rest), columns - topic_at);
     }
     text_append_char(out, '\n');
@@ -196,7 +219,7 @@ static void add_input(const struct traced *traced, const struct json *input)
 /* Adds a status notice to the trace, or prints it to stderr in JSON mode. If `at` is NULL, uses the current time. */
 PRINTF_LIKE(3, 4) static void add_notice(const struct traced *traced, const char *at, const char *format, ...)
 {
-    OWNED(text_builder) message = { 0 };
+    OWNED(text_builder) message = {0};
     char now[CLOCK_RFC3339_BYTES];
     va_list args;
     va_start(args, format);
@@ -216,11 +239,16 @@ static void add_migration_notice(const struct traced *traced, const struct json 
 {
     char after[48] = "";
     const char *at = json_text_or(move, "at", NULL);
-    const char *reason = json_text_or(move, "why", ""), *from = json_text_or(move, "from", ""), *to = json_text_or(move, "worker_id", "");
-    if (json_is(json_get(move, "after_ms"), JSON_NUMBER)) (void)snprintf(after, sizeof after, " after %" PRIu64 " ms", json_u64_or(move, "after_ms", 0));
-    if (strcmp(reason, "lost") == 0) add_notice(traced, at, "%s was lost; running on %s%s", from, to, after);
-    else if (strcmp(reason, "moved") == 0) add_notice(traced, at, "moved from %s; running on %s%s", from, to, after);
-    else add_notice(traced, at, "restarted on %s, version %" PRIu64, to, json_u64_or(move, "version", 0));
+    const char *reason = json_text_or(move, "why", ""), *from = json_text_or(move, "from", ""),
+               *to = json_text_or(move, "worker_id", "");
+    if (json_is(json_get(move, "after_ms"), JSON_NUMBER))
+        (void)snprintf(after, sizeof after, " after %" PRIu64 " ms", json_u64_or(move, "after_ms", 0));
+    if (strcmp(reason, "lost") == 0)
+        add_notice(traced, at, "%s was lost; running on %s%s", from, to, after);
+    else if (strcmp(reason, "moved") == 0)
+        add_notice(traced, at, "moved from %s; running on %s%s", from, to, after);
+    else
+        add_notice(traced, at, "restarted on %s, version %" PRIu64, to, json_u64_or(move, "version", 0));
 }
 
 static void add_json(const struct traced *traced, struct text event, const struct json *data)
@@ -230,35 +258,45 @@ static void add_json(const struct traced *traced, struct text event, const struc
     json_field_text(&w, "event", event);
     json_field_cstr(&w, "group", traced->trace->group);
     json_field_cstr(&w, "pipeline", traced->name);
-    for (const struct json *field = json_first(data); field != NULL; field = json_next(field)) json_field_value(&w, json_key(field), field);
+    for (const struct json *field = json_first(data); field != NULL; field = json_next(field))
+        json_field_value(&w, json_key(field), field);
     json_end_object(&w);
     text_append_char(w.out, '\n');
 }
 
 static void print_summary(const struct trace *trace, bool is_running)
 {
-    OWNED(text_builder) outcomes = { 0 };
+    OWNED(text_builder) outcomes = {0};
     const struct trace_summary *summary = &trace->summary;
     trace_summary_append_outcomes(summary, &outcomes);
-    printf("%" PRIu64 " inputs in %" PRIu64 " s, %" PRIu64 " shown%s\n", summary->inputs, (clock_monotonic_ms() - trace->start_ms + 500) / 1000, trace->shown,
-           text_builder_cstr(&outcomes));
-    if (summary->inputs == 0 && is_running) puts("no inputs were received; check that messages are published to the topics in `.from`");
+    printf("%" PRIu64 " inputs in %" PRIu64 " s, %" PRIu64 " shown%s\n", summary->inputs,
+           (clock_monotonic_ms() - trace->start_ms + 500) / 1000, trace->shown, text_builder_cstr(&outcomes));
+    if (summary->inputs == 0 && is_running)
+        puts("no inputs were received; check that messages are published to the topics in `.from`");
     if (trace->shown == 0 && trace->options->line > 0)
-        printf("no sampled input stopped or was buffered at line %" PRIu64 "; check that an operator starts on that line\n", trace->options->line);
+        printf("no sampled input stopped or was buffered at line %" PRIu64
+               "; check that an operator starts on that line\n",
+               trace->options->line);
     trace_summary_each_reason(summary, print_sanitized);
-    if (summary->explained < summary->inputs && summary->reasons.count > 0) printf("the reasons are based on a sample of %" PRIu64 " inputs\n", summary->explained);
+    if (summary->explained < summary->inputs && summary->reasons.count > 0)
+        printf("the reasons are based on a sample of %" PRIu64 " inputs\n", summary->explained);
     print_range_notice(trace, stdout);
-    if (trace->has_gap) puts("a worker or coordinator stopped responding, so some inputs may be missing from this trace");
+    if (trace->has_gap)
+        puts("a worker or coordinator stopped responding, so some inputs may be missing from this trace");
 }
 
 /* ---- Event streams ---- */
-static bool is_limit_reached(const struct trace *trace) { return trace->options->once > 0 && trace->shown >= trace->options->once; }
+static bool is_limit_reached(const struct trace *trace)
+{
+    return trace->options->once > 0 && trace->shown >= trace->options->once;
+}
 
 static void update_placement(struct traced *traced, const struct json *placement)
 {
     if (traced->worker == NULL) traced->start_ms = clock_monotonic_ms();
     if (!traced->has_header) traced->version = json_u64_or(placement, "version", 0);
-    if (traced->worker == NULL || traced->has_header) mem_replace(&traced->worker, json_text_or(placement, "worker_id", ""));
+    if (traced->worker == NULL || traced->has_header)
+        mem_replace(&traced->worker, json_text_or(placement, "worker_id", ""));
     traced->trace->has_gap |= json_bool_or(placement, "has_gap", false);
     traced->is_running = true;
     traced->is_interrupted = false;
@@ -272,11 +310,16 @@ static void on_event(void *arg, struct stream_event *received)
     const struct json *data = received->data;
     traced->failures = 0;
     if (trace->is_done || (text_is(event, "input") && is_limit_reached(trace))) return;
-    if (client_is_json_output(trace->client)) add_json(traced, event, data);
-    else if (text_is(event, "input")) add_input(traced, data);
-    else if (text_is(event, "moved")) add_migration_notice(traced, data);
-    else if (text_is(event, "waiting")) add_notice(traced, NULL, "%s", json_text_or(data, "text", ""));
-    else if (text_is(event, "running") && traced->worker != NULL) add_notice(traced, NULL, "running on %s", json_text_or(data, "worker_id", ""));
+    if (client_is_json_output(trace->client))
+        add_json(traced, event, data);
+    else if (text_is(event, "input"))
+        add_input(traced, data);
+    else if (text_is(event, "moved"))
+        add_migration_notice(traced, data);
+    else if (text_is(event, "waiting"))
+        add_notice(traced, NULL, "%s", json_text_or(data, "text", ""));
+    else if (text_is(event, "running") && traced->worker != NULL)
+        add_notice(traced, NULL, "running on %s", json_text_or(data, "worker_id", ""));
     if (text_is(event, "running") || text_is(event, "moved")) update_placement(traced, data);
     trace->shown += text_is(event, "input");
     trace->needs_reload |= text_is(event, "end"); /* The group was deleted, or its pipelines or replicas changed. */
@@ -292,9 +335,12 @@ static void fail(struct traced *traced)
 {
     struct trace *trace = traced->trace;
     unsigned status = traced->stream.status;
-    if (status == 200) fputs("perun trace: the response is not an event stream; check --server\n", stderr);
-    else event_stream_print_error(&traced->stream, trace->client);
-    if (status == 503 && trace->pipelines_count > 1) fputs("perun trace: each traced pipeline uses one event stream; try tracing a single pipeline\n", stderr);
+    if (status == 200)
+        fputs("perun trace: the response is not an event stream; check --server\n", stderr);
+    else
+        event_stream_print_error(&traced->stream, trace->client);
+    if (status == 503 && trace->pipelines_count > 1)
+        fputs("perun trace: each traced pipeline uses one event stream; try tracing a single pipeline\n", stderr);
     trace->exit_code = EXIT_FAILED;
     trace->is_done = true;
 }
@@ -314,20 +360,23 @@ static void on_end(void *arg)
     } else if (is_refused && (status == 200 ? traced->stream.received.length > 0 : status != 503 || is_last)) {
         fail(traced);
     } else if (!is_refused && !traced->is_interrupted) {
-        add_notice(traced, NULL, "the coordinator is not responding; trying %s", servers > 1 ? "another coordinator" : "again");
+        add_notice(traced, NULL, "the coordinator is not responding; trying %s",
+                   servers > 1 ? "another coordinator" : "again");
         trace->has_gap = traced->is_interrupted = true;
     }
 }
 
 static void open_stream(struct traced *traced)
 {
-    OWNED(text_builder) path = { 0 };
+    OWNED(text_builder) path = {0};
     const struct trace *trace = traced->trace;
     client_append_pipeline(&path, trace->group, traced->name);
-    text_append_format(&path, "/trace?operator=%" PRIu64 "%s", trace->options->line, trace->options->outcome == NULL ? "" : "&outcome=");
+    text_append_format(&path, "/trace?operator=%" PRIu64 "%s", trace->options->line,
+                       trace->options->outcome == NULL ? "" : "&outcome=");
     if (trace->options->outcome != NULL) client_append_segment(&path, trace->options->outcome);
     traced->failures++; /* Reset when the first event arrives. */
-    traced->stream = (struct event_stream){ .on_event = on_event, .on_end = on_end, .arg = traced, .received = traced->stream.received };
+    traced->stream = (struct event_stream){
+        .on_event = on_event, .on_end = on_end, .arg = traced, .received = traced->stream.received};
     event_stream_open(&traced->stream, trace->client, traced->server, text_builder_cstr(&path));
 }
 
@@ -354,12 +403,16 @@ static void follow(struct trace *trace)
     while (!trace->is_done && !trace->needs_reload) {
         uint64_t now_ms = clock_monotonic_ms();
         for (struct traced *traced = trace->pipelines; traced < trace->pipelines + trace->pipelines_count; traced++)
-            if (traced->stream.call == NULL && now_ms >= traced->stream.last_activity_ms + RECONNECT_MS) open_stream(traced);
+            if (traced->stream.call == NULL && now_ms >= traced->stream.last_activity_ms + RECONNECT_MS)
+                open_stream(traced);
         client_pause(trace->client, POLL_MS);
         for (struct traced *traced = trace->pipelines; traced < trace->pipelines + trace->pipelines_count; traced++)
-            if (traced->stream.call != NULL && traced->failures == 0 && now_ms > traced->stream.last_activity_ms + STREAM_IDLE_MS) http_client_cancel(traced->stream.call);
+            if (traced->stream.call != NULL && traced->failures == 0 &&
+                now_ms > traced->stream.last_activity_ms + STREAM_IDLE_MS)
+                http_client_cancel(traced->stream.call);
         print_lines(trace, false);
-        trace->is_done |= trace->options->seconds > 0 && (double)(clock_monotonic_ms() - trace->start_ms) >= trace->options->seconds * 1000;
+        trace->is_done |= trace->options->seconds > 0 &&
+                          (double)(clock_monotonic_ms() - trace->start_ms) >= trace->options->seconds * 1000;
     }
 }
 
@@ -368,10 +421,12 @@ static int execute(struct client *client, char *const *arguments)
     const struct trace_options *options = container_of(client->options, struct trace_options, client);
     uint32_t outcomes;
     bool is_running = false;
-    if (options->outcome != NULL && !outcome_parse_list(text_of(options->outcome), &outcomes)) return command_usage("trace", "invalid --outcome; valid values are " OUTCOME_LIST);
+    if (options->outcome != NULL && !outcome_parse_list(text_of(options->outcome), &outcomes))
+        return command_usage("trace", "invalid --outcome; valid values are " OUTCOME_LIST);
     if (options->seconds < 0) return command_usage("trace", "--for must not be negative");
     static struct trace trace; /* Static, because the signal callback can run until the event loop is closed. */
-    trace = (struct trace){ .client = client, .options = options, .group = arguments[0], .start_ms = clock_monotonic_ms() };
+    trace =
+        (struct trace){.client = client, .options = options, .group = arguments[0], .start_ms = clock_monotonic_ms()};
     net_loop_on_signal(client->loop, on_signal, &trace);
     while (trace.exit_code == EXIT_OK && !trace.is_done) {
         trace.needs_reload = false;
@@ -380,7 +435,8 @@ static int execute(struct client *client, char *const *arguments)
         if (trace.exit_code == EXIT_OK) follow(&trace);
         is_running = close_streams(&trace);
     }
-    if ((trace.exit_code == EXIT_OK || trace.shown > 0) && !client_is_json_output(client)) print_summary(&trace, is_running);
+    if ((trace.exit_code == EXIT_OK || trace.shown > 0) && !client_is_json_output(client))
+        print_summary(&trace, is_running);
     trace_summary_free(&trace.summary);
     text_builder_free(&trace.lines);
     return trace.exit_code;
@@ -388,7 +444,13 @@ static int execute(struct client *client, char *const *arguments)
 
 int cmd_trace(int argc, char **argv)
 {
-    static const struct client_command command = { .name = "trace", .rows = option_rows, .rows_count = ARRAY_COUNT(option_rows), .arguments_count = 2,
-                                                   .optional_count = 1, .usage = "expected a group name, optionally followed by a pipeline name", .execute = execute };
-    return client_run(&command, &(struct trace_options){ 0 }, argc, argv);
+    static const struct client_command command = {.name = "trace",
+                                                  .rows = option_rows,
+                                                  .rows_count = ARRAY_COUNT(option_rows),
+                                                  .arguments_count = 2,
+                                                  .optional_count = 1,
+                                                  .usage =
+                                                      "expected a group name, optionally followed by a pipeline name",
+                                                  .execute = execute};
+    return client_run(&command, &(struct trace_options){0}, argc, argv);
 }

@@ -7,13 +7,12 @@ struct rollback_options {
     struct client_options client;
     uint64_t version;
 };
-static const struct option option_rows[] = {
-    OPTION_ROW(struct rollback_options, version, "to", U64, "0", "version to roll back to; 0 selects the previous version")
-};
+static const struct option option_rows[] = {OPTION_ROW(struct rollback_options, version, "to", U64, "0",
+                                                       "version to roll back to; 0 selects the previous version")};
 
 static int get_versions(struct client *client, const char *group, struct client_response *response)
 {
-    OWNED(text_builder) path = { 0 };
+    OWNED(text_builder) path = {0};
     text_append_cstr(&path, "/pipeline-groups/");
     client_append_segment(&path, group);
     text_append_cstr(&path, "/history");
@@ -22,8 +21,8 @@ static int get_versions(struct client *client, const char *group, struct client_
 
 static int history(struct client *client, char *const *arguments)
 {
-    OWNED(client_response) response = { 0 };
-    OWNED(table) table = { 0 };
+    OWNED(client_response) response = {0};
+    OWNED(table) table = {0};
     int exit_code = get_versions(client, arguments[0], &response);
     if (exit_code != EXIT_OK) return exit_code;
     if (client_is_json_output(client)) {
@@ -57,8 +56,8 @@ static uint64_t previous_version(const struct json *history)
 static int rollback(struct client *client, char *const *arguments)
 {
     uint64_t version = container_of(client->options, struct rollback_options, client)->version;
-    OWNED(client_response) versions = { 0 }, response = { 0 };
-    OWNED(text_builder) path = { 0 }, body = { 0 };
+    OWNED(client_response) versions = {0}, response = {0};
+    OWNED(text_builder) path = {0}, body = {0};
     int exit_code = version > 0 ? EXIT_OK : get_versions(client, arguments[0], &versions);
     if (exit_code != EXIT_OK) return exit_code;
     if (version == 0 && (version = previous_version(versions.json)) == 0) {
@@ -73,21 +72,30 @@ static int rollback(struct client *client, char *const *arguments)
     if (exit_code == EXIT_OK) exit_code = client_wait_for_group(client, arguments[0], &response);
     if (exit_code != EXIT_OK) return exit_code;
     const char *status = json_text_or(response.json, "status", "");
-    if (client_is_json_output(client)) client_print_body(&response);
-    else printf("group %s: restored version %llu as version %llu, %s\n", arguments[0], (unsigned long long)version,
-                (unsigned long long)json_u64_or(response.json, "version", 0), status);
-    return client->options->wait == 0 || strcmp(status, "running") == 0 ? EXIT_OK : strcmp(status, "deploying") == 0 ? EXIT_TIMEOUT : EXIT_FAILED;
+    if (client_is_json_output(client))
+        client_print_body(&response);
+    else
+        printf("group %s: restored version %llu as version %llu, %s\n", arguments[0], (unsigned long long)version,
+               (unsigned long long)json_u64_or(response.json, "version", 0), status);
+    return client->options->wait == 0 || strcmp(status, "running") == 0 ? EXIT_OK
+           : strcmp(status, "deploying") == 0                           ? EXIT_TIMEOUT
+                                                                        : EXIT_FAILED;
 }
 
 int cmd_history(int argc, char **argv)
 {
-    static const struct client_command command = { .name = "history", .arguments_count = 1, .usage = "expected a group name", .execute = history };
-    return client_run(&command, &(struct client_options){ 0 }, argc, argv);
+    static const struct client_command command = {
+        .name = "history", .arguments_count = 1, .usage = "expected a group name", .execute = history};
+    return client_run(&command, &(struct client_options){0}, argc, argv);
 }
 
 int cmd_rollback(int argc, char **argv)
 {
-    static const struct client_command command = { .name = "rollback", .rows = option_rows, .rows_count = ARRAY_COUNT(option_rows), .arguments_count = 1,
-                                                   .usage = "expected a group name", .execute = rollback };
-    return client_run(&command, &(struct rollback_options){ 0 }, argc, argv);
+    static const struct client_command command = {.name = "rollback",
+                                                  .rows = option_rows,
+                                                  .rows_count = ARRAY_COUNT(option_rows),
+                                                  .arguments_count = 1,
+                                                  .usage = "expected a group name",
+                                                  .execute = rollback};
+    return client_run(&command, &(struct rollback_options){0}, argc, argv);
 }

@@ -11,9 +11,10 @@
 #include "common/base/clock.h"
 
 /* Sends a request to the pipeline's API path followed by `suffix`. */
-static int pipeline_request(struct client *client, char *const *arguments, enum http_method method, const char *suffix, struct client_response *out)
+static int pipeline_request(struct client *client, char *const *arguments, enum http_method method, const char *suffix,
+                            struct client_response *out)
 {
-    OWNED(text_builder) path = { 0 };
+    OWNED(text_builder) path = {0};
     client_append_pipeline(&path, arguments[0], arguments[1]);
     text_append_cstr(&path, suffix);
     return client_call_checked(client, method, text_builder_cstr(&path), method == HTTP_POST ? "{}" : NULL, out);
@@ -21,15 +22,17 @@ static int pipeline_request(struct client *client, char *const *arguments, enum 
 
 /* Fetches the program version that the pipeline is running, which may differ from the group's latest version. `context`
  * borrows strings from *version. */
-static int fetch_program(struct client *client, char *const *arguments, struct client_response *version, struct simulate_context *context)
+static int fetch_program(struct client *client, char *const *arguments, struct client_response *version,
+                         struct simulate_context *context)
 {
-    OWNED(client_response) placement = { 0 };
-    OWNED(text_builder) history = { 0 };
+    OWNED(client_response) placement = {0};
+    OWNED(text_builder) history = {0};
     int exit_code = pipeline_request(client, arguments, HTTP_GET, "", &placement);
     if (exit_code != EXIT_OK) return exit_code;
     text_append_cstr(&history, "/pipeline-groups/");
     client_append_segment(&history, arguments[0]);
-    text_append_format(&history, "/history?version=%llu", (unsigned long long)json_u64_or(placement.json, "version", 0));
+    text_append_format(&history, "/history?version=%llu",
+                       (unsigned long long)json_u64_or(placement.json, "version", 0));
     exit_code = client_call_checked(client, HTTP_GET, text_builder_cstr(&history), NULL, version);
     if (exit_code != EXIT_OK) return exit_code;
     struct text name, replica;
@@ -49,19 +52,21 @@ static int fetch_program(struct client *client, char *const *arguments, struct c
 static int simulate_instance(struct client *client, char *const *arguments)
 {
     char now[CLOCK_RFC3339_BYTES];
-    OWNED(text_builder) name = { 0 };
-    OWNED(client_response) checkpoint = { 0 }, version = { 0 };
-    struct simulate_context context = { 0 };
-    OWNED(known_connectors) known = { 0 };
+    OWNED(text_builder) name = {0};
+    OWNED(client_response) checkpoint = {0}, version = {0};
+    struct simulate_context context = {0};
+    OWNED(known_connectors) known = {0};
     int exit_code = pipeline_request(client, arguments, HTTP_POST, "/checkpoint", &checkpoint);
     if (exit_code == EXIT_OK) exit_code = fetch_program(client, arguments, &version, &context);
     if (exit_code == EXIT_OK) exit_code = known_connectors_fetch(&known, client);
     if (exit_code != EXIT_OK) return exit_code;
     clock_format_rfc3339((int64_t)clock_wall_ms(), now);
     text_append_format(&name, "%s/%s", arguments[0], arguments[1]);
-    char *simulate[] = { "--why", "--topic", "--end", "drop", "--start", now, "--program", name.data, "--events", arguments[2] };
+    char *simulate[] = {"--why", "--topic",   "--end",   "drop",     "--start",
+                        now,     "--program", name.data, "--events", arguments[2]};
     context.checkpoint = checkpoint.json;
-    context.vpl = (struct vpl_options){ .connectors = known.items, .connectors_count = known.count, .has_all_connectors = true, .was_accepted = true };
+    context.vpl = (struct vpl_options){
+        .connectors = known.items, .connectors_count = known.count, .has_all_connectors = true, .was_accepted = true};
     return simulate_with(ARRAY_COUNT(simulate), simulate, &context);
 }
 
@@ -70,14 +75,15 @@ static int simulate_instance(struct client *client, char *const *arguments)
  * are ignored here, because the later request for the pipeline reports them. */
 static int count_replicas(struct client *client, char *const *arguments, uint32_t *out)
 {
-    OWNED(text_builder) path = { 0 };
-    OWNED(client_response) group = { 0 };
+    OWNED(text_builder) path = {0};
+    OWNED(client_response) group = {0};
     text_append_cstr(&path, "/pipeline-groups/");
     client_append_segment(&path, arguments[0]);
     int exit_code = client_call(client, HTTP_GET, text_builder_cstr(&path), NULL, &group);
     for (const struct json *p = json_first(json_get(group.json, "placements")); p != NULL; p = json_next(p)) {
         struct text name, replica;
-        *out += text_cut(text_of(json_text_or(p, "pipeline_name", "")), '#', &name, &replica) && text_is(name, arguments[1]);
+        *out += text_cut(text_of(json_text_or(p, "pipeline_name", "")), '#', &name, &replica) &&
+                text_is(name, arguments[1]);
     }
     return exit_code;
 }
@@ -86,11 +92,11 @@ static int count_replicas(struct client *client, char *const *arguments, uint32_
  * replica. */
 static bool spool_to_stdin(const char *path)
 {
-    OWNED(text_builder) events = { 0 };
+    OWNED(text_builder) events = {0};
     if (input_read(path, INPUT_BYTES_MAX, &events) != 0) return false;
     FILE *copy = tmpfile();
-    bool ok = copy != NULL && fwrite(text_builder_cstr(&events), 1, events.length, copy) == events.length && fflush(copy) == 0 &&
-                   dup2(fileno(copy), STDIN_FILENO) >= 0;
+    bool ok = copy != NULL && fwrite(text_builder_cstr(&events), 1, events.length, copy) == events.length &&
+              fflush(copy) == 0 && dup2(fileno(copy), STDIN_FILENO) >= 0;
     if (!ok) perror("perun why: cannot create a temporary file for the events");
     if (copy != NULL) fclose(copy);
     return ok;
@@ -106,18 +112,22 @@ static int execute(struct client *client, char *const *arguments)
     bool is_file = strcmp(arguments[2], "-") != 0 && stat(arguments[2], &status) == 0 && S_ISREG(status.st_mode);
     if (!is_file && !spool_to_stdin(arguments[2])) return EXIT_FAILED;
     for (uint32_t i = 0; i < replicas && exit_code == EXIT_OK; i++) {
-        OWNED(text_builder) name = { 0 };
+        OWNED(text_builder) name = {0};
         text_append_format(&name, "%s#%u", arguments[1], i);
         fprintf(stderr, "%s/%s:\n", arguments[0], text_builder_cstr(&name));
         if (!is_file) (void)lseek(STDIN_FILENO, 0, SEEK_SET);
-        exit_code = simulate_instance(client, (char *[]){ arguments[0], name.data, is_file ? arguments[2] : "-" });
+        exit_code = simulate_instance(client, (char *[]){arguments[0], name.data, is_file ? arguments[2] : "-"});
     }
     return exit_code;
 }
 
 int cmd_why(int argc, char **argv)
 {
-    static const struct client_command command = { .name = "why", .arguments_count = 3, .execute = execute, .is_text_only = true,
-                                                   .usage = "expected a group name, a pipeline name and an events file (- for standard input)" };
-    return client_run(&command, &(struct client_options){ 0 }, argc, argv);
+    static const struct client_command command = {
+        .name = "why",
+        .arguments_count = 3,
+        .execute = execute,
+        .is_text_only = true,
+        .usage = "expected a group name, a pipeline name and an events file (- for standard input)"};
+    return client_run(&command, &(struct client_options){0}, argc, argv);
 }

@@ -10,12 +10,15 @@ static const struct option option_rows[] = {
 
 int cmd_worker(int argc, char **argv)
 {
-    struct worker_options options = { 0 };
-    OWNED(option_rest) rest = { 0 };
+    struct worker_options options = {0};
+    OWNED(option_rest) rest = {0};
     int exit_code = EXIT_OK;
-    if (!command_options("worker", option_rows, ARRAY_COUNT(option_rows), &options, argc, argv, &rest, &exit_code)) return exit_code;
-    if (rest.positional_count > 0) exit_code = command_usage("worker", "unexpected argument '%s'", rest.positional[0]);
-    else exit_code = worker_main(&options);
+    if (!command_options("worker", option_rows, ARRAY_COUNT(option_rows), &options, argc, argv, &rest, &exit_code))
+        return exit_code;
+    if (rest.positional_count > 0)
+        exit_code = command_usage("worker", "unexpected argument '%s'", rest.positional[0]);
+    else
+        exit_code = worker_main(&options);
     options_free(option_rows, ARRAY_COUNT(option_rows), &options);
     return exit_code;
 }

@@ -7,8 +7,9 @@
 
 int input_read(const char *path, size_t bytes_max, struct text_builder *out)
 {
-    OWNED(text_builder) why = { 0 };
-    int rc = file_read(strcmp(path, "-") == 0 ? dup(STDIN_FILENO) : open(path, O_RDONLY | O_CLOEXEC), bytes_max, out, &why);
+    OWNED(text_builder) why = {0};
+    int rc =
+        file_read(strcmp(path, "-") == 0 ? dup(STDIN_FILENO) : open(path, O_RDONLY | O_CLOEXEC), bytes_max, out, &why);
     if (rc != 0) fprintf(stderr, "perun: cannot read %s: %s\n", path, text_builder_cstr(&why));
     return rc;
 }
@@ -16,7 +17,7 @@ int input_read(const char *path, size_t bytes_max, struct text_builder *out)
 char *input_resolve_path(const char *sibling, const char *name)
 {
     const char *slash = strrchr(sibling, '/');
-    struct text_builder path = { 0 };
+    struct text_builder path = {0};
     if (name[0] != '/' && slash != NULL) text_append(&path, text_slice(sibling, (size_t)(slash - sibling) + 1));
     text_append_cstr(&path, name);
     return text_builder_take(&path);

@@ -16,7 +16,7 @@ struct converter {
 
 static bool fail(struct converter *r, yaml_mark_t at, const char *message)
 {
-    *r->why = (struct json_error){ .line = (uint32_t)at.line + 1, .column = (uint32_t)at.column + 1, .message = message };
+    *r->why = (struct json_error){.line = (uint32_t)at.line + 1, .column = (uint32_t)at.column + 1, .message = message};
     return false;
 }
 
@@ -36,11 +36,16 @@ static void put_scalar(struct converter *r, const yaml_event_t *event)
     struct text text = text_of_scalar(event);
     bool is_plain = event->data.scalar.style == YAML_PLAIN_SCALAR_STYLE;
     struct scan_value number;
-    if (!is_plain) json_put_text(&r->w, text);
-    else if (text.length == 0 || text_is(text, "null") || text_is(text, "~")) json_put_null(&r->w);
-    else if (text_is(text, "true") || text_is(text, "false")) json_put_bool(&r->w, text_is(text, "true"));
-    else if (scan_document(text, &number) == SCAN_OK && number.kind == SCAN_NUMBER) json_put_raw(&r->w, text);
-    else json_put_text(&r->w, text);
+    if (!is_plain)
+        json_put_text(&r->w, text);
+    else if (text.length == 0 || text_is(text, "null") || text_is(text, "~"))
+        json_put_null(&r->w);
+    else if (text_is(text, "true") || text_is(text, "false"))
+        json_put_bool(&r->w, text_is(text, "true"));
+    else if (scan_document(text, &number) == SCAN_OK && number.kind == SCAN_NUMBER)
+        json_put_raw(&r->w, text);
+    else
+        json_put_text(&r->w, text);
 }
 
 static bool put_value(struct converter *r, yaml_event_t *event);
@@ -86,7 +91,8 @@ static bool put_value(struct converter *r, yaml_event_t *event)
     return ok;
 }
 
-static int visit_json(struct text json, int (*visit)(void *arg, const struct json *document), void *arg, struct json_error *why)
+static int visit_json(struct text json, int (*visit)(void *arg, const struct json *document), void *arg,
+                      struct json_error *why)
 {
     struct json *document = NULL;
     int rc = json_parse(&document, json, why);
@@ -95,9 +101,10 @@ static int visit_json(struct text json, int (*visit)(void *arg, const struct jso
     return rc;
 }
 
-static int visit_yaml(struct text source, int (*visit)(void *arg, const struct json *document), void *arg, struct json_error *why)
+static int visit_yaml(struct text source, int (*visit)(void *arg, const struct json *document), void *arg,
+                      struct json_error *why)
 {
-    struct converter r = { .why = why };
+    struct converter r = {.why = why};
     int rc = yaml_parser_initialize(&r.parser) != 0 ? 0 : ERR_IO;
     yaml_parser_set_input_string(&r.parser, (const unsigned char *)source.data, source.length);
     for (bool is_done = false; rc == 0 && !is_done;) {
@@ -106,12 +113,13 @@ static int visit_yaml(struct text source, int (*visit)(void *arg, const struct j
             rc = ERR_INVALID;
             break;
         }
-        bool is_value = event.type == YAML_SCALAR_EVENT || event.type == YAML_SEQUENCE_START_EVENT || event.type == YAML_MAPPING_START_EVENT ||
-                        event.type == YAML_ALIAS_EVENT;
+        bool is_value = event.type == YAML_SCALAR_EVENT || event.type == YAML_SEQUENCE_START_EVENT ||
+                        event.type == YAML_MAPPING_START_EVENT || event.type == YAML_ALIAS_EVENT;
         is_done = event.type == YAML_STREAM_END_EVENT;
         text_builder_clear(&r.json);
         r.w = json_writer_of(&r.json);
-        if (is_value) rc = put_value(&r, &event) ? visit_json(text_builder_view(&r.json), visit, arg, why) : ERR_INVALID;
+        if (is_value)
+            rc = put_value(&r, &event) ? visit_json(text_builder_view(&r.json), visit, arg, why) : ERR_INVALID;
         yaml_event_delete(&event);
     }
     text_builder_free(&r.json);
@@ -119,7 +127,8 @@ static int visit_yaml(struct text source, int (*visit)(void *arg, const struct j
     return rc;
 }
 
-int documents_each(struct text source, int (*visit)(void *arg, const struct json *document), void *arg, struct json_error *why)
+int documents_each(struct text source, int (*visit)(void *arg, const struct json *document), void *arg,
+                   struct json_error *why)
 {
     struct text text = text_trim(source);
     bool is_json = text.length == 0 || *text.data == '{' || *text.data == '[';

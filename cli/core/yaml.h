@@ -7,4 +7,5 @@
 /* Calls `visit` for each non-empty document in `source`. The document is valid only during the call. Input that starts
  * with { or [ is parsed as JSON, and other input as YAML. Stops at the first error from `visit` and returns it. On a
  * syntax error, returns ERR_INVALID and sets the location and message in *why. */
-MUST_CHECK int documents_each(struct text source, int (*visit)(void *arg, const struct json *document), void *arg, struct json_error *why);
+MUST_CHECK int documents_each(struct text source, int (*visit)(void *arg, const struct json *document), void *arg,
+                              struct json_error *why);

@@ -8,11 +8,13 @@
 
 static struct text text_of_value(struct arena *arena, const struct json *value)
 {
-    OWNED(text_builder) out = { 0 };
+    OWNED(text_builder) out = {0};
     struct json_writer w = json_writer_of(&out);
     struct text plain;
-    if (json_as_text(value, &plain) == 0) text_append(&out, plain);
-    else json_put_value(&w, value);
+    if (json_as_text(value, &plain) == 0)
+        text_append(&out, plain);
+    else
+        json_put_value(&w, value);
     return arena_text(arena, text_builder_view(&out));
 }
 
@@ -21,11 +23,13 @@ static void add_connector(void *arg, const struct json *item)
     struct known_connectors *known = arg;
     const struct json *params = json_get(item, "params");
     struct program_param *copies = arena_alloc(&known->arena, (json_count(params) + 1) * sizeof *copies);
-    struct vpl_connector connector = { .name = arena_text(&known->arena, text_of(json_text_or(item, "name", ""))),
-                                       .kind = arena_text(&known->arena, text_of(json_text_or(item, "connector_type", ""))), .params = copies };
+    struct vpl_connector connector = {.name = arena_text(&known->arena, text_of(json_text_or(item, "name", ""))),
+                                      .kind =
+                                          arena_text(&known->arena, text_of(json_text_or(item, "connector_type", ""))),
+                                      .params = copies};
     for (const struct json *param = json_first(params); param != NULL; param = json_next(param))
-        copies[connector.params_count++] = (struct program_param){ .name = arena_text(&known->arena, text_of(json_key(param))),
-                                                                 .value = text_of_value(&known->arena, param) };
+        copies[connector.params_count++] = (struct program_param){
+            .name = arena_text(&known->arena, text_of(json_key(param))), .value = text_of_value(&known->arena, param)};
     known->items = mem_realloc_array(known->items, known->count + 1, sizeof *known->items);
     known->items[known->count++] = connector;
 }
@@ -36,18 +40,23 @@ static int add_document(void *arg, const struct json *root)
     struct known_connectors *known = arg;
     const struct json *connectors = json_get(root, "connectors");
     known->has_list |= json_is(connectors, JSON_ARRAY);
-    for (const struct json *item = json_is(connectors, JSON_ARRAY) ? json_first(connectors) : NULL; item != NULL; item = json_next(item)) add_connector(known, item);
+    for (const struct json *item = json_is(connectors, JSON_ARRAY) ? json_first(connectors) : NULL; item != NULL;
+         item = json_next(item))
+        add_connector(known, item);
     return 0;
 }
 
 static int load_from_file(struct known_connectors *known, const char *path)
 {
-    OWNED(text_builder) source = { 0 };
-    struct json_error why = { 0 };
+    OWNED(text_builder) source = {0};
+    struct json_error why = {0};
     if (input_read(path, INPUT_BYTES_MAX, &source) != 0) return EXIT_FAILED;
     int rc = documents_each(text_builder_view(&source), add_document, known, &why);
-    if (rc != 0) fprintf(stderr, "perun: %s:%u:%u: %s\n", path, why.line, why.column, why.message);
-    else if (!known->has_list) fprintf(stderr, "perun: %s: expected {\"connectors\":[...]}, as written by `perun get connectors -o json`\n", path);
+    if (rc != 0)
+        fprintf(stderr, "perun: %s:%u:%u: %s\n", path, why.line, why.column, why.message);
+    else if (!known->has_list)
+        fprintf(stderr, "perun: %s: expected {\"connectors\":[...]}, as written by `perun get connectors -o json`\n",
+                path);
     return rc == 0 && known->has_list ? EXIT_OK : EXIT_FAILED;
 }
 
@@ -58,8 +67,13 @@ int known_connectors_fetch(struct known_connectors *out, struct client *client)
 
 static int load_from_cluster(struct known_connectors *known, const struct known_connectors_options *options)
 {
-    struct client_options connection = { .servers = options->servers, .api_key = options->api_key, .tls_ca_cert = options->tls_ca_cert,
-                                    .tls_client_cert = options->tls_client_cert, .tls_client_key = options->tls_client_key, .output = "table", .timeout = 10 };
+    struct client_options connection = {.servers = options->servers,
+                                        .api_key = options->api_key,
+                                        .tls_ca_cert = options->tls_ca_cert,
+                                        .tls_client_cert = options->tls_client_cert,
+                                        .tls_client_key = options->tls_client_key,
+                                        .output = "table",
+                                        .timeout = 10};
     struct client client;
     int exit_code = client_open(&client, &connection);
     if (exit_code != EXIT_OK) return exit_code;
@@ -69,10 +83,11 @@ static int load_from_cluster(struct known_connectors *known, const struct known_
     return exit_code;
 }
 
-int known_connectors_load(struct known_connectors *out, const struct known_connectors_options *options, struct vpl_options *vpl)
+int known_connectors_load(struct known_connectors *out, const struct known_connectors_options *options,
+                          struct vpl_options *vpl)
 {
     int exit_code = EXIT_OK;
-    *out = (struct known_connectors){ 0 };
+    *out = (struct known_connectors){0};
     if (options->file != NULL) exit_code = load_from_file(out, options->file);
     if (exit_code == EXIT_OK && options->servers.count > 0) exit_code = load_from_cluster(out, options);
     vpl->connectors = out->items;

@@ -23,7 +23,8 @@ struct known_connectors {
 
 /* Loads connectors from the file and the coordinators given in `options`, if any. `vpl` borrows the result. Returns
  * EXIT_OK, or prints an error and returns another exit code. The caller frees *out in either case. */
-int known_connectors_load(struct known_connectors *out, const struct known_connectors_options *options, struct vpl_options *vpl);
+int known_connectors_load(struct known_connectors *out, const struct known_connectors_options *options,
+                          struct vpl_options *vpl);
 struct client;
 /* Fetches the cluster's connectors and appends them to *out. Returns an exit code. */
 int known_connectors_fetch(struct known_connectors *out, struct client *client);

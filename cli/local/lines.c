@@ -19,7 +19,7 @@ static int fail(const struct lines *lines)
 int lines_open(struct lines *out, const char *path, const volatile sig_atomic_t *is_interrupted)
 {
     struct stat status;
-    *out = (struct lines){ .path = path, .is_interrupted = is_interrupted, .fd = STDIN_FILENO };
+    *out = (struct lines){.path = path, .is_interrupted = is_interrupted, .fd = STDIN_FILENO};
     if (strcmp(path, "-") != 0) out->fd = open(path, O_RDONLY | O_CLOEXEC);
     if (out->fd < 0) return fail(out);
     if (fstat(out->fd, &status) == 0 && S_ISREG(status.st_mode)) out->bytes_total = (uint64_t)status.st_size;
@@ -74,7 +74,8 @@ static bool starts_multiline_json(const struct lines *lines)
     if (lines->bytes_read != lines->buffer.length || lines->buffer.length > LIMIT_PAYLOAD_BYTES_MAX) return false;
     (void)text_cut(text_builder_view(&lines->buffer), '\n', &line, &rest);
     line = text_trim(line);
-    return line.length > 0 && (line.data[0] == '{' || line.data[0] == '[') && strchr("}];", line.data[line.length - 1]) == NULL;
+    return line.length > 0 && (line.data[0] == '{' || line.data[0] == '[') &&
+           strchr("}];", line.data[line.length - 1]) == NULL;
 }
 
 /* Joins a valid multi-line JSON value into one line. This is safe because JSON strings cannot contain raw newlines. */
@@ -95,7 +96,8 @@ static size_t complete_lines_length(struct lines *lines, size_t searched)
     if (is_multiline && lines->is_at_end) join_multiline_json(buffer);
     if (lines->is_at_end) return buffer->length;
     if (is_multiline) return 0;
-    const char *last = buffer->length == searched ? NULL : memrchr(buffer->data + searched, '\n', buffer->length - searched);
+    const char *last =
+        buffer->length == searched ? NULL : memrchr(buffer->data + searched, '\n', buffer->length - searched);
     if (last != NULL) return (size_t)(last + 1 - buffer->data);
     if (buffer->length < LINES_LINE_BYTES_MAX) return 0;
     lines->is_in_long_line = true;

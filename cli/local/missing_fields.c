@@ -21,20 +21,27 @@ static void mark_name_seen(struct missing_fields *fields, struct text name)
 static void mark_defined_names(struct missing_fields *fields, const struct program_operator *op)
 {
     for (uint32_t i = 0; i < op->items_count; i++) mark_name_seen(fields, op->items[i].name);
-    for (uint32_t i = 0; op->match != NULL && i < op->match->steps_count; i++) mark_name_seen(fields, op->match->steps[i].name);
-    for (uint32_t i = 0; op->join != NULL && i < op->join->sides_count; i++) mark_name_seen(fields, op->join->sides[i].name);
+    for (uint32_t i = 0; op->match != NULL && i < op->match->steps_count; i++)
+        mark_name_seen(fields, op->match->steps[i].name);
+    for (uint32_t i = 0; op->join != NULL && i < op->join->sides_count; i++)
+        mark_name_seen(fields, op->join->sides[i].name);
 }
 void missing_fields_open(struct missing_fields *fields, const struct program *program)
 {
-    *fields = (struct missing_fields){ .program = program, .unseen_count = program->fields_count };
+    *fields = (struct missing_fields){.program = program, .unseen_count = program->fields_count};
     fields->is_seen = mem_zalloc_array(program->fields_count + 1, sizeof *fields->is_seen);
-    static const char *const builtin[] = { "event_type", "type", "timestamp", "value", "_partition", PROGRAM_LENGTH_MEMBER };
+    static const char *const builtin[] = {"event_type", "type",       "timestamp",
+                                          "value",      "_partition", PROGRAM_LENGTH_MEMBER};
     for (size_t i = 0; i < ARRAY_COUNT(builtin); i++) mark_name_seen(fields, text_of(builtin[i]));
     for (uint32_t i = 0; i < program->emits_count; i++) mark_defined_names(fields, &program->emits[i]);
     for (uint32_t i = 0; i < program->streams_count; i++)
-        for (uint32_t k = 0; k < program->streams[i].operators_count; k++) mark_defined_names(fields, &program->streams[i].operators[k]);
+        for (uint32_t k = 0; k < program->streams[i].operators_count; k++)
+            mark_defined_names(fields, &program->streams[i].operators[k]);
 }
-static bool is_part_of_word(char c) { return isalnum((unsigned char)c) || c == '_'; }
+static bool is_part_of_word(char c)
+{
+    return isalnum((unsigned char)c) || c == '_';
+}
 /* Searches for a whole word. Field names may be unquoted, as in `Reading { temperature: 50 }`. */
 static bool has_word(struct text in, struct text word)
 {
@@ -57,7 +64,8 @@ void missing_fields_print(const struct missing_fields *fields)
     if (fields->unseen_count == 0) return;
     fprintf(stderr, "no event contains");
     for (uint32_t i = 0, shown = 0; i < fields->program->fields_count; i++)
-        if (!fields->is_seen[i]) fprintf(stderr, "%s `%.*s`", shown++ == 0 ? "" : ",", TEXT_ARGS(fields->program->fields[i]));
+        if (!fields->is_seen[i])
+            fprintf(stderr, "%s `%.*s`", shown++ == 0 ? "" : ",", TEXT_ARGS(fields->program->fields[i]));
     fprintf(stderr, "; check the field names for typos\n");
 }
 void missing_fields_close(struct missing_fields *fields)

@@ -14,26 +14,32 @@ static void add_file(struct program_file *file, const char *name, struct text_bu
 {
     size_t length = source->length;
     file->files = mem_realloc_array(file->files, file->files_count + 1, sizeof *file->files);
-    file->files[file->files_count++] = (struct vpl_file){ .name = mem_strdup(name), .source = text_slice(text_builder_take(source), length) };
+    file->files[file->files_count++] =
+        (struct vpl_file){.name = mem_strdup(name), .source = text_slice(text_builder_take(source), length)};
 }
 
 /* Also compares device and inode, because different paths can refer to the same file. */
 static bool is_same_file(const char *a, const char *b)
 {
     struct stat first, second;
-    return strcmp(a, b) == 0 || (stat(a, &first) == 0 && stat(b, &second) == 0 && first.st_dev == second.st_dev && first.st_ino == second.st_ino);
+    return strcmp(a, b) == 0 || (stat(a, &first) == 0 && stat(b, &second) == 0 && first.st_dev == second.st_dev &&
+                                 first.st_ino == second.st_ino);
 }
 
-static const struct vpl_file *open_import(void *self, uint32_t from, struct text path, uint32_t *number, const char **why)
+static const struct vpl_file *open_import(void *self, uint32_t from, struct text path, uint32_t *number,
+                                          const char **why)
 {
     struct program_file *file = self;
-    OWNED(text_builder) source = { 0 };
+    OWNED(text_builder) source = {0};
     char *name = mem_strndup(path.data, path.length), *resolved = input_resolve_path(file->files[from].name, name);
     for (*number = 0; *number < file->files_count && !is_same_file(file->files[*number].name, resolved);) ++*number;
     text_builder_clear(&file->import_error);
     *why = "standard input cannot be imported";
     bool is_loaded = *number < file->files_count, is_stdin = strcmp(resolved, "-") == 0;
-    int rc = is_loaded ? 0 : is_stdin ? ERR_UNSUPPORTED : file_read(open(resolved, O_RDONLY | O_CLOEXEC), INPUT_BYTES_MAX, &source, &file->import_error);
+    int rc = is_loaded ? 0
+             : is_stdin
+                 ? ERR_UNSUPPORTED
+                 : file_read(open(resolved, O_RDONLY | O_CLOEXEC), INPUT_BYTES_MAX, &source, &file->import_error);
     if (file->import_error.length > 0) *why = text_builder_cstr(&file->import_error);
     if (rc == 0 && !is_loaded) add_file(file, resolved, &source);
     free(name);
@@ -44,7 +50,7 @@ static const struct vpl_file *open_import(void *self, uint32_t from, struct text
 static void compile(struct program_file *out, const struct vpl_options *vpl, const struct pipeline_options *options)
 {
     struct vpl_options with_files = *vpl;
-    out->imports = (struct vpl_files){ .self = out, .open = open_import };
+    out->imports = (struct vpl_files){.self = out, .open = open_import};
     with_files.files = &out->imports;
     if (vpl_compile(&out->program, out->files[0].source, &with_files, &out->diagnostics) != 0) return;
     if (pipeline_create(&out->pipeline, out->program, options, &out->diagnostics) != 0)
@@ -55,17 +61,18 @@ static void compile(struct program_file *out, const struct vpl_options *vpl, con
 void program_file_compile(struct program_file *out, const char *name, struct text source, const struct vpl_options *vpl,
                           const struct pipeline_options *options)
 {
-    struct text_builder copy = { 0 };
+    struct text_builder copy = {0};
     text_append(&copy, source);
-    *out = (struct program_file){ 0 };
+    *out = (struct program_file){0};
     add_file(out, name, &copy);
     compile(out, vpl, options);
 }
 
-bool program_file_load(struct program_file *out, const char *path, const struct vpl_options *vpl, const struct pipeline_options *options)
+bool program_file_load(struct program_file *out, const char *path, const struct vpl_options *vpl,
+                       const struct pipeline_options *options)
 {
-    OWNED(text_builder) source = { 0 };
-    *out = (struct program_file){ 0 };
+    OWNED(text_builder) source = {0};
+    *out = (struct program_file){0};
     if (input_read(path, INPUT_BYTES_MAX, &source) != 0) return false;
     add_file(out, path, &source);
     compile(out, vpl, options);
@@ -83,12 +90,12 @@ void program_file_free(struct program_file *file)
         free((void *)(uintptr_t)file->files[i].source.data);
     }
     free(file->files);
-    *file = (struct program_file){ 0 };
+    *file = (struct program_file){0};
 }
 
 void program_file_print(const struct program_file *file)
 {
-    OWNED(text_builder) text = { 0 };
+    OWNED(text_builder) text = {0};
     vpl_diag_text(&text, file->files, &file->diagnostics);
     fputs(text_builder_cstr(&text), stderr);
 }

@@ -20,43 +20,69 @@ int64_t activity_age_ms(const char *at)
 void activity_append_age(struct text_builder *out, const char *at)
 {
     int64_t elapsed_s = activity_age_ms(at) / 1000;
-    if (elapsed_s < 100) text_append_format(out, "%" PRId64 " s", elapsed_s < 0 ? 0 : elapsed_s);
-    else if (elapsed_s < 6000) text_append_format(out, "%" PRId64 " m", elapsed_s / 60);
-    else text_append_format(out, "%" PRId64 " h", elapsed_s / 3600);
+    if (elapsed_s < 100)
+        text_append_format(out, "%" PRId64 " s", elapsed_s < 0 ? 0 : elapsed_s);
+    else if (elapsed_s < 6000)
+        text_append_format(out, "%" PRId64 " m", elapsed_s / 60);
+    else
+        text_append_format(out, "%" PRId64 " h", elapsed_s / 3600);
 }
 
-static bool is_kind(const struct json *event, const char *kind) { return strcmp(json_text_or(event, "kind", ""), kind) == 0; }
-static const char *detail(const struct json *event, const char *key) { return json_text_or(json_get(event, "detail"), key, ""); }
-static const char *subject(const struct json *event) { return json_text_or(json_get(event, "subject"), "id", ""); }
-static bool is_failover(const struct json *event) { return is_kind(event, "migration_completed") && strcmp(detail(event, "reason"), "failover") == 0; }
+static bool is_kind(const struct json *event, const char *kind)
+{
+    return strcmp(json_text_or(event, "kind", ""), kind) == 0;
+}
+static const char *detail(const struct json *event, const char *key)
+{
+    return json_text_or(json_get(event, "detail"), key, "");
+}
+static const char *subject(const struct json *event)
+{
+    return json_text_or(json_get(event, "subject"), "id", "");
+}
+static bool is_failover(const struct json *event)
+{
+    return is_kind(event, "migration_completed") && strcmp(detail(event, "reason"), "failover") == 0;
+}
 
 bool activity_is_notable(const struct json *event)
 {
-    static const char *const steps[] = { "placement_assigned", "placement_running", "migration_started", "standby_in_sync", "worker_unhealthy" };
+    static const char *const steps[] = {"placement_assigned", "placement_running", "migration_started",
+                                        "standby_in_sync", "worker_unhealthy"};
     for (size_t i = 0; i < ARRAY_COUNT(steps); i++)
         if (is_kind(event, steps[i])) return false;
     return !is_failover(event);
 }
 
 /* ---- Lost workers ---- */
-static uint64_t pipeline_count(const struct worker_loss *loss) { return json_u64_or(json_get(loss->event, "detail"), "pipelines", 0); }
+static uint64_t pipeline_count(const struct worker_loss *loss)
+{
+    return json_u64_or(json_get(loss->event, "detail"), "pipelines", 0);
+}
 
 void activity_count_failover(void *arg, const struct json *event)
 {
     struct worker_loss *loss = arg;
-    if (!is_failover(event) || strcmp(detail(event, "source_worker"), subject(loss->event)) != 0 || loss->moved == pipeline_count(loss)) return;
+    if (!is_failover(event) || strcmp(detail(event, "source_worker"), subject(loss->event)) != 0 ||
+        loss->moved == pipeline_count(loss))
+        return;
     loss->moved++;
-    loss->failover_ms = parse_time_ms(json_text_or(event, "at", "")) - parse_time_ms(json_text_or(loss->event, "at", ""));
+    loss->failover_ms =
+        parse_time_ms(json_text_or(event, "at", "")) - parse_time_ms(json_text_or(loss->event, "at", ""));
 }
 
 void activity_append_loss(struct text_builder *out, const struct worker_loss *loss)
 {
     uint64_t total = pipeline_count(loss);
     text_append_format(out, ": %s; ", json_text_or(loss->event, "why", ""));
-    if (total == 0) text_append_cstr(out, "it had no pipelines");
-    else if (loss->moved < total) text_append_format(out, "%" PRIu64 " of %" PRIu64 " pipelines failed over", loss->moved, total);
-    else if (total == 1) text_append_cstr(out, "1 pipeline failed over");
-    else text_append_format(out, "%" PRIu64 " pipelines failed over", total);
+    if (total == 0)
+        text_append_cstr(out, "it had no pipelines");
+    else if (loss->moved < total)
+        text_append_format(out, "%" PRIu64 " of %" PRIu64 " pipelines failed over", loss->moved, total);
+    else if (total == 1)
+        text_append_cstr(out, "1 pipeline failed over");
+    else
+        text_append_format(out, "%" PRIu64 " pipelines failed over", total);
     if (loss->moved > 0) text_append_format(out, " in %" PRId64 " ms", loss->failover_ms);
 }
 
@@ -64,38 +90,58 @@ void activity_append_loss(struct text_builder *out, const struct worker_loss *lo
 static const struct sentence {
     const char *kind, *prefix, *suffix; /* The prefix and suffix surround the name of the event's subject. */
 } sentences[] = {
-    { "worker_registered", "", "joined" }, { "worker_recovered", "", "recovered" }, { "worker_removed", "", "was removed" },
-    { "worker_dead", "", "was marked dead after being unreachable for too long" }, { "worker_draining", "", "is draining" }, { "worker_drained", "", "was drained" },
-    { "worker_undrained", "", "accepts pipelines again" }, { "worker_flapping", "", "keeps disconnecting" }, { "worker_stable", "", "is stable again" },
-    { "group_created", "Group ", "was created" }, { "group_updated", "Group ", "was changed" }, { "group_deleted", "Group ", "was deleted" },
-    { "group_rolled_back", "Group ", "was rolled back to its last good version" }, { "connector_created", "Connector ", "was added" },
-    { "connector_updated", "Connector ", "was changed" }, { "connector_deleted", "Connector ", "was deleted" },
-    { "leader_changed", "Coordinator ", "became the leader" }, { "member_added", "Coordinator ", "joined the cluster" },
-    { "member_promoted", "Coordinator ", "became a voter" }, { "member_removed", "Coordinator ", "was removed" }, { "placement_waiting", "", "is waiting" },
-    { "placement_failed", "", "failed" }, { "placement_quarantined", "", "was quarantined" }, { "placement_released", "", "was released from quarantine" },
-    { "session_lost", "", "may have lost inputs" }, { "state_lost", "", "lost its state" }, { "standby_failed", "", "is running without a standby" },
+    {"worker_registered", "", "joined"},
+    {"worker_recovered", "", "recovered"},
+    {"worker_removed", "", "was removed"},
+    {"worker_dead", "", "was marked dead after being unreachable for too long"},
+    {"worker_draining", "", "is draining"},
+    {"worker_drained", "", "was drained"},
+    {"worker_undrained", "", "accepts pipelines again"},
+    {"worker_flapping", "", "keeps disconnecting"},
+    {"worker_stable", "", "is stable again"},
+    {"group_created", "Group ", "was created"},
+    {"group_updated", "Group ", "was changed"},
+    {"group_deleted", "Group ", "was deleted"},
+    {"group_rolled_back", "Group ", "was rolled back to its last good version"},
+    {"connector_created", "Connector ", "was added"},
+    {"connector_updated", "Connector ", "was changed"},
+    {"connector_deleted", "Connector ", "was deleted"},
+    {"leader_changed", "Coordinator ", "became the leader"},
+    {"member_added", "Coordinator ", "joined the cluster"},
+    {"member_promoted", "Coordinator ", "became a voter"},
+    {"member_removed", "Coordinator ", "was removed"},
+    {"placement_waiting", "", "is waiting"},
+    {"placement_failed", "", "failed"},
+    {"placement_quarantined", "", "was quarantined"},
+    {"placement_released", "", "was released from quarantine"},
+    {"session_lost", "", "may have lost inputs"},
+    {"state_lost", "", "lost its state"},
+    {"standby_failed", "", "is running without a standby"},
 };
 
 static void append_migration(struct text_builder *out, const struct json *event)
 {
     const char *from = detail(event, "source_worker"), *reason = detail(event, "reason");
-    text_append_format(out, "%s/%s moved%s%s to %s: %s, %" PRIu64 " ms", detail(event, "group"), detail(event, "pipeline"), *from == '\0' ? "" : " from ", from,
-                       detail(event, "target_worker"), strcmp(reason, "manual") == 0 ? "manual request" : reason,
+    text_append_format(out, "%s/%s moved%s%s to %s: %s, %" PRIu64 " ms", detail(event, "group"),
+                       detail(event, "pipeline"), *from == '\0' ? "" : " from ", from, detail(event, "target_worker"),
+                       strcmp(reason, "manual") == 0 ? "manual request" : reason,
                        json_u64_or(json_get(event, "detail"), "elapsed_ms", 0));
 }
 
 static void append_other(struct text_builder *out, const struct json *event)
 {
-    OWNED(text_builder) reason = { 0 };
+    OWNED(text_builder) reason = {0};
     const struct sentence *sentence = sentences, *end = sentences + ARRAY_COUNT(sentences);
     const char *actor = json_text_or(event, "actor", "system");
     while (sentence < end && !is_kind(event, sentence->kind)) sentence++;
     if (sentence < end) {
-        text_append_format(out, "%s%s %s", sentence->prefix, *detail(event, "name") == '\0' ? subject(event) : detail(event, "name"), sentence->suffix);
+        text_append_format(out, "%s%s %s", sentence->prefix,
+                           *detail(event, "name") == '\0' ? subject(event) : detail(event, "name"), sentence->suffix);
     } else {
         history_append_subject(out, event);
         text_append_cstr(out, ", ");
-        for (const char *at = json_text_or(event, "kind", ""); *at != '\0'; at++) text_append_char(out, *at == '_' ? ' ' : *at);
+        for (const char *at = json_text_or(event, "kind", ""); *at != '\0'; at++)
+            text_append_char(out, *at == '_' ? ' ' : *at);
     }
     if (strcmp(actor, "system") != 0 && strcmp(actor, "anonymous") != 0 && !text_starts_with(text_of(actor), "worker:"))
         text_append_format(out, " by %s", actor);
@@ -106,8 +152,9 @@ static void append_other(struct text_builder *out, const struct json *event)
 void activity_append(struct text_builder *out, const struct json *event)
 {
     if (is_kind(event, "worker_lost")) {
-        struct worker_loss loss = { .event = event };
-        for (const struct json *later = json_next(event); later != NULL; later = json_next(later)) activity_count_failover(&loss, later);
+        struct worker_loss loss = {.event = event};
+        for (const struct json *later = json_next(event); later != NULL; later = json_next(later))
+            activity_count_failover(&loss, later);
         text_append_format(out, "%s was lost", subject(event));
         activity_append_loss(out, &loss);
     } else if (is_kind(event, "migration_completed")) {

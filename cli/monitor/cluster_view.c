@@ -16,11 +16,14 @@ static void add_worker(void *arg, const struct json *w)
     struct cluster_view *view = arg;
     const char *id = json_text_or(w, "id", ""), *status = json_text_or(w, "status", "");
     view->workers = mem_realloc_array(view->workers, view->workers_count + 1, sizeof *view->workers);
-    view->workers[view->workers_count++] = (struct view_worker){
-        .id = mem_strdup(id), .status = mem_strdup(status), .since = mem_strdup(json_text_or(w, "status_since", "")),
-        .is_lost = strcmp(status, "unhealthy") == 0 || strcmp(status, "dead") == 0,
-        .pipelines = json_u64_or(w, "pipelines_running", 0), .pipelines_max = json_u64_or(w, "max_pipelines", 0),
-        .memory_bytes = json_u64_or(w, "memory_used_bytes", 0) };
+    view->workers[view->workers_count++] =
+        (struct view_worker){.id = mem_strdup(id),
+                             .status = mem_strdup(status),
+                             .since = mem_strdup(json_text_or(w, "status_since", "")),
+                             .is_lost = strcmp(status, "unhealthy") == 0 || strcmp(status, "dead") == 0,
+                             .pipelines = json_u64_or(w, "pipelines_running", 0),
+                             .pipelines_max = json_u64_or(w, "max_pipelines", 0),
+                             .memory_bytes = json_u64_or(w, "memory_used_bytes", 0)};
 }
 
 static int compare_workers(const void *a, const void *b)
@@ -30,7 +33,10 @@ static int compare_workers(const void *a, const void *b)
     return left->in != right->in ? (left->in < right->in ? 1 : -1) : strcmp(left->id, right->id);
 }
 
-static bool is_recent_loss(const struct json *event) { return event != NULL && activity_age_ms(json_text_or(event, "at", "")) <= LOSS_SHOWN_MS; }
+static bool is_recent_loss(const struct json *event)
+{
+    return event != NULL && activity_age_ms(json_text_or(event, "at", "")) <= LOSS_SHOWN_MS;
+}
 
 static int add_loss(struct cluster_view *view, struct client *client)
 {
@@ -45,11 +51,14 @@ static int add_loss(struct cluster_view *view, struct client *client)
 /* ---- Pipelines ---- */
 static void find_moved(const struct cluster_view *view, struct map *paths)
 {
-    OWNED(text_builder) path = { 0 };
+    OWNED(text_builder) path = {0};
     for (const struct json *e = json_first(json_get(view->events.json, "events")); e != NULL; e = json_next(e)) {
-        if (strcmp(json_text_or(e, "kind", ""), "migration_completed") != 0 || activity_age_ms(json_text_or(e, "at", "")) > MIGRATION_SHOWN_MS) continue;
+        if (strcmp(json_text_or(e, "kind", ""), "migration_completed") != 0 ||
+            activity_age_ms(json_text_or(e, "at", "")) > MIGRATION_SHOWN_MS)
+            continue;
         text_builder_clear(&path);
-        text_append_format(&path, "%s/%s", json_text_or(json_get(e, "detail"), "group", ""), json_text_or(json_get(e, "detail"), "pipeline", ""));
+        text_append_format(&path, "%s/%s", json_text_or(json_get(e, "detail"), "group", ""),
+                           json_text_or(json_get(e, "detail"), "pipeline", ""));
         (void)map_put_cstr(paths, text_builder_cstr(&path), paths);
     }
 }
@@ -59,26 +68,31 @@ static enum view_state state_of(const struct json *pipeline, bool has_moved)
     const char *status = json_text_or(pipeline, "status", "");
     if (strcmp(status, "Running") == 0) return has_moved ? VIEW_MIGRATING : VIEW_RUNNING;
     if (strcmp(status, "Failed") == 0 || strcmp(status, "Quarantined") == 0) return VIEW_FAILED;
-    return strcmp(status, "Migrating") == 0 && json_text_or(pipeline, "error", NULL) == NULL ? VIEW_MIGRATING : VIEW_WAITING;
+    return strcmp(status, "Migrating") == 0 && json_text_or(pipeline, "error", NULL) == NULL ? VIEW_MIGRATING
+                                                                                             : VIEW_WAITING;
 }
 
 static int compare_pipelines(const void *a, const void *b)
 {
     const struct view_pipeline *left = a, *right = b;
     if (left->state != right->state) return left->state < right->state ? -1 : 1;
-    return left->rate.in != right->rate.in ? (left->rate.in < right->rate.in ? 1 : -1) : strcmp(left->path, right->path);
+    return left->rate.in != right->rate.in ? (left->rate.in < right->rate.in ? 1 : -1)
+                                           : strcmp(left->path, right->path);
 }
 
 static void add_pipelines(struct cluster_view *view)
 {
-    for (const struct json *group = json_first(json_get(view->topology.json, "groups")); group != NULL; group = json_next(group)) {
+    for (const struct json *group = json_first(json_get(view->topology.json, "groups")); group != NULL;
+         group = json_next(group)) {
         const struct json *pipelines = json_get(group, "pipelines");
-        view->pipelines = mem_realloc_array(view->pipelines, view->pipelines_count + json_count(pipelines) + 1, sizeof *view->pipelines);
+        view->pipelines = mem_realloc_array(view->pipelines, view->pipelines_count + json_count(pipelines) + 1,
+                                            sizeof *view->pipelines);
         for (const struct json *p = json_first(pipelines); p != NULL; p = json_next(p)) {
-            struct text_builder name = { 0 };
+            struct text_builder name = {0};
             text_append_format(&name, "%s/%s", json_text_or(group, "group_name", ""), json_text_or(p, "name", ""));
             view->running += strcmp(json_text_or(p, "status", ""), "Running") == 0;
-            view->pipelines[view->pipelines_count++] = (struct view_pipeline){ .path = text_builder_take(&name), .json = p };
+            view->pipelines[view->pipelines_count++] =
+                (struct view_pipeline){.path = text_builder_take(&name), .json = p};
         }
     }
 }
@@ -86,9 +100,10 @@ static void add_pipelines(struct cluster_view *view)
 /* Copies the cached top_filter from the previous view for each pipeline whose topology entry is unchanged. */
 static void copy_top_filters(struct cluster_view *view, const struct cluster_view *previous)
 {
-    struct map known = { 0 };
+    struct map known = {0};
     for (size_t i = 0; i < previous->pipelines_count; i++)
-        if (previous->pipelines[i].top_filter != NULL) (void)map_put_cstr(&known, previous->pipelines[i].path, &previous->pipelines[i]);
+        if (previous->pipelines[i].top_filter != NULL)
+            (void)map_put_cstr(&known, previous->pipelines[i].path, &previous->pipelines[i]);
     for (size_t i = 0; i < view->pipelines_count; i++) {
         struct view_pipeline *pipeline = &view->pipelines[i];
         const struct view_pipeline *cached = map_get_cstr(&known, pipeline->path);
@@ -107,10 +122,11 @@ bool view_pipeline_matches(const struct view_pipeline *pipeline, const char *fil
 /* ---- Loading and updating the view ---- */
 int cluster_view_load(struct cluster_view *view, struct client *client)
 {
-    struct cluster_view next = { 0 };
+    struct cluster_view next = {0};
     int exit_code = client_call_checked(client, HTTP_GET, "/members", NULL, &next.members);
     if (exit_code == EXIT_OK) exit_code = client_call_checked(client, HTTP_GET, "/topology", NULL, &next.topology);
-    if (exit_code == EXIT_OK) exit_code = client_call_checked(client, HTTP_GET, "/events?last=" EVENTS_FETCHED, NULL, &next.events);
+    if (exit_code == EXIT_OK)
+        exit_code = client_call_checked(client, HTTP_GET, "/events?last=" EVENTS_FETCHED, NULL, &next.events);
     if (exit_code == EXIT_OK) exit_code = client_each(client, "/workers", "workers", add_worker, &next);
     if (exit_code == EXIT_OK) exit_code = add_loss(&next, client);
     if (exit_code != EXIT_OK) {
@@ -128,7 +144,7 @@ int cluster_view_load(struct cluster_view *view, struct client *client)
 void cluster_view_set_members(struct cluster_view *view, struct json *members)
 {
     client_response_free(&view->members);
-    view->members = (struct client_response){ .json = members };
+    view->members = (struct client_response){.json = members};
 }
 
 static void index_workers(const struct cluster_view *view, struct map *by_id)
@@ -138,7 +154,7 @@ static void index_workers(const struct cluster_view *view, struct map *by_id)
 
 void cluster_view_set_memory(struct cluster_view *view, const struct json *workers)
 {
-    OWNED(map) by_id = { 0 };
+    OWNED(map) by_id = {0};
     index_workers(view, &by_id);
     for (const struct json *w = json_first(workers); w != NULL; w = json_next(w)) {
         struct view_worker *worker = map_get_cstr(&by_id, json_text_or(w, "id", ""));
@@ -157,12 +173,13 @@ static void add_rate(struct rate *to, struct rate rate)
 
 void cluster_view_update(struct cluster_view *view, const struct rates *rates)
 {
-    OWNED(map) moved = { 0 }, workers = { 0 };
+    OWNED(map) moved = {0}, workers = {0};
     find_moved(view, &moved);
     index_workers(view, &workers);
-    view->total = (struct rate){ 0 };
+    view->total = (struct rate){0};
     for (size_t i = 0; i < view->workers_count; i++) view->workers[i].in = 0;
-    for (struct view_pipeline *pipeline = view->pipelines; pipeline != NULL && pipeline < view->pipelines + view->pipelines_count; pipeline++) {
+    for (struct view_pipeline *pipeline = view->pipelines;
+         pipeline != NULL && pipeline < view->pipelines + view->pipelines_count; pipeline++) {
         const char *id = json_text_or(pipeline->json, "worker_id", "");
         struct view_worker *worker = map_get_cstr(&workers, id);
         pipeline->state = state_of(pipeline->json, map_get_cstr(&moved, pipeline->path) != NULL);
@@ -170,7 +187,8 @@ void cluster_view_update(struct cluster_view *view, const struct rates *rates)
         add_rate(&view->total, pipeline->rate);
         if (worker != NULL) worker->in += pipeline->rate.in;
     }
-    if (view->pipelines_count > 0) qsort(view->pipelines, view->pipelines_count, sizeof *view->pipelines, compare_pipelines);
+    if (view->pipelines_count > 0)
+        qsort(view->pipelines, view->pipelines_count, sizeof *view->pipelines, compare_pipelines);
     if (view->workers_count > 0) qsort(view->workers, view->workers_count, sizeof *view->workers, compare_workers);
     if (!is_recent_loss(view->loss.event)) view->loss.event = NULL;
     view->has_rates = rates_are_known(rates);
@@ -198,12 +216,14 @@ static const char *find_top_filter(const struct json *operators)
 
 static void fetch_top_filter(struct view_pipeline *pipeline, struct client *client)
 {
-    OWNED(text_builder) path = { 0 };
-    OWNED(client_response) response = { 0 };
+    OWNED(text_builder) path = {0};
+    OWNED(client_response) response = {0};
     char *group = mem_strndup(pipeline->path, strcspn(pipeline->path, "/"));
     client_append_pipeline(&path, group, json_text_or(pipeline->json, "name", ""));
     free(group);
-    if (client_call(client, HTTP_GET, text_builder_cstr(&path), NULL, &response) != EXIT_OK || !json_is(json_get(response.json, "operators"), JSON_ARRAY)) return;
+    if (client_call(client, HTTP_GET, text_builder_cstr(&path), NULL, &response) != EXIT_OK ||
+        !json_is(json_get(response.json, "operators"), JSON_ARRAY))
+        return;
     mem_replace(&pipeline->top_filter, find_top_filter(json_get(response.json, "operators")));
     pipeline->filtered_at_fetch = pipeline->rate.filtered_count;
 }
@@ -214,8 +234,10 @@ void cluster_view_fetch_top_filters(struct cluster_view *view, struct client *cl
     for (size_t i = 0, row = 0; i < view->pipelines_count && window->columns >= VIEW_NARROW_COLUMNS; i++) {
         struct view_pipeline *pipeline = &view->pipelines[i];
         bool is_visible = view_pipeline_matches(pipeline, window->filter) && row++ < window->rows;
-        bool is_cached = pipeline->rate.filtered_count >= pipeline->filtered_at_fetch && pipeline->rate.filtered_count < 2 * pipeline->filtered_at_fetch;
-        if (is_visible && !is_cached && pipeline->rate.filtered > 0 && clock_monotonic_ms() < until_ms) fetch_top_filter(pipeline, client);
+        bool is_cached = pipeline->rate.filtered_count >= pipeline->filtered_at_fetch &&
+                         pipeline->rate.filtered_count < 2 * pipeline->filtered_at_fetch;
+        if (is_visible && !is_cached && pipeline->rate.filtered > 0 && clock_monotonic_ms() < until_ms)
+            fetch_top_filter(pipeline, client);
     }
 }
 

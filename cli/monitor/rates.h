@@ -26,5 +26,8 @@ void rates_add_sample(struct rates *rates, const struct json *sample, uint64_t n
 bool rates_are_known(const struct rates *rates); /* True once there are at least two samples. */
 /* Returns the rates of a pipeline, or zeros if it has no samples from `worker`. */
 struct rate rates_get(const struct rates *rates, const char *path, const char *worker);
-static inline int rates_decimals(double rate) { return rate > 0 && rate < 9.95; }
+static inline int rates_decimals(double rate)
+{
+    return rate > 0 && rate < 9.95;
+}
 void rates_free(struct rates *rates);

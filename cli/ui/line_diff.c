@@ -11,7 +11,7 @@
 
 struct line_list line_list_split(struct text text)
 {
-    struct line_list lines = { 0 };
+    struct line_list lines = {0};
     struct text rest = text, line;
     size_t max_lines = 1;
     for (size_t i = 0; i < text.length; i++) max_lines += text.data[i] == '\n';
@@ -27,8 +27,10 @@ struct common_ends line_list_common_ends(struct line_list a, struct line_list b)
 {
     size_t head = 0, tail = 0;
     while (head < a.count && head < b.count && text_equal(a.items[head], b.items[head])) head++;
-    while (tail < a.count - head && tail < b.count - head && text_equal(a.items[a.count - 1 - tail], b.items[b.count - 1 - tail])) tail++;
-    return (struct common_ends){ head, tail };
+    while (tail < a.count - head && tail < b.count - head &&
+           text_equal(a.items[a.count - 1 - tail], b.items[b.count - 1 - tail]))
+        tail++;
+    return (struct common_ends){head, tail};
 }
 
 struct marked { /* A line of the diff, marked ' ', '-' or '+'. */
@@ -46,14 +48,20 @@ static size_t mark_changes(struct line_list a, struct line_list b, struct marked
     for (size_t i = is_large ? 0 : a.count; i-- > 0;)
         for (size_t j = b.count; j-- > 0;) {
             uint32_t down = common[(i + 1) * width + j], right = common[i * width + j + 1];
-            common[i * width + j] = text_equal(a.items[i], b.items[j]) ? common[(i + 1) * width + j + 1] + 1 : down > right ? down : right;
+            common[i * width + j] = text_equal(a.items[i], b.items[j]) ? common[(i + 1) * width + j + 1] + 1
+                                    : down > right                     ? down
+                                                                       : right;
         }
     for (size_t i = 0, j = 0; i < a.count || j < b.count;) {
         bool is_common = !is_large && i < a.count && j < b.count && text_equal(a.items[i], b.items[j]);
-        bool is_removed = i < a.count && (j == b.count || is_large || common[(i + 1) * width + j] >= common[i * width + j + 1]);
-        if (is_common) out[count++] = (struct marked){ ' ', a.items[i++] }, j++;
-        else if (is_removed) out[count++] = (struct marked){ '-', a.items[i++] };
-        else out[count++] = (struct marked){ '+', b.items[j++] };
+        bool is_removed =
+            i < a.count && (j == b.count || is_large || common[(i + 1) * width + j] >= common[i * width + j + 1]);
+        if (is_common)
+            out[count++] = (struct marked){' ', a.items[i++]}, j++;
+        else if (is_removed)
+            out[count++] = (struct marked){'-', a.items[i++]};
+        else
+            out[count++] = (struct marked){'+', b.items[j++]};
     }
     free(common);
     return count;
@@ -70,14 +78,16 @@ bool line_diff(struct text before, struct text after, const char *indent, struct
     struct common_ends same = line_list_common_ends(a, b);
     /* Keep one line of context on each side. */
     size_t first = same.head > 0 ? same.head - 1 : 0, rest = same.tail > 0 ? same.tail - 1 : 0;
-    struct line_list from = { a.items + first, a.count - first - rest }, to = { b.items + first, b.count - first - rest };
+    struct line_list from = {a.items + first, a.count - first - rest}, to = {b.items + first, b.count - first - rest};
     struct marked *marked = mem_zalloc_array(from.count + to.count + 1, sizeof *marked);
     size_t count = mark_changes(from, to, marked);
     bool has_changes = same.head + same.tail < a.count || same.head + same.tail < b.count, was_shown = true;
     for (size_t i = 0; has_changes && i < count; i++) {
         bool is_shown = is_near_change(marked, count, i);
-        if (is_shown) text_append_format(out, "%s%c %.*s\n", indent, marked[i].mark, TEXT_ARGS(marked[i].line));
-        else if (was_shown) text_append_format(out, "%s  ...\n", indent);
+        if (is_shown)
+            text_append_format(out, "%s%c %.*s\n", indent, marked[i].mark, TEXT_ARGS(marked[i].line));
+        else if (was_shown)
+            text_append_format(out, "%s  ...\n", indent);
         was_shown = is_shown;
     }
     free(marked);

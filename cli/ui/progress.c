@@ -15,7 +15,7 @@
 
 void progress_begin(struct progress *progress, bool is_enabled)
 {
-    *progress = (struct progress){ .is_enabled = is_enabled && isatty(STDERR_FILENO), .start_ns = clock_monotonic_ns() };
+    *progress = (struct progress){.is_enabled = is_enabled && isatty(STDERR_FILENO), .start_ns = clock_monotonic_ns()};
     progress->drawn_ns = progress->start_ns + INITIAL_DELAY_NS - REDRAW_INTERVAL_NS;
 }
 

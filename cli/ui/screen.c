@@ -16,11 +16,11 @@
 #define ENTER_FULL_SCREEN "\x1b[?1049h\x1b[?25l" /* Switches to the alternate screen and hides the cursor. */
 #define LEAVE_FULL_SCREEN "\x1b[?25h\x1b[?1049l"
 
-static const int exit_signals[] = { SIGINT, SIGTERM, SIGHUP, SIGQUIT };
+static const int exit_signals[] = {SIGINT, SIGTERM, SIGHUP, SIGQUIT};
 
 void screen_size(size_t *rows, size_t *columns)
 {
-    struct winsize size = { 0 };
+    struct winsize size = {0};
     bool is_known = ioctl(STDOUT_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_row > 0 && size.ws_col > 0;
     *rows = is_known ? size.ws_row : 24;
     *columns = is_known ? size.ws_col : 80;
@@ -28,7 +28,7 @@ void screen_size(size_t *rows, size_t *columns)
 
 bool screen_has_unicode(void)
 {
-    static const char *const names[] = { "LC_ALL", "LC_CTYPE", "LANG" };
+    static const char *const names[] = {"LC_ALL", "LC_CTYPE", "LANG"};
     for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
         const char *locale = getenv(names[i]);
         if (locale != NULL && locale[0] != '\0') return strcasestr(locale, "utf") != NULL;
@@ -44,7 +44,9 @@ size_t screen_fit(struct text text, size_t columns, size_t *used)
     size_t at = 0;
     for (*used = 0; at < text.length;) {
         wchar_t character = 0;
-        size_t bytes = (unsigned char)text.data[at] < 0x80 ? 1 : mbrtowc(&character, text.data + at, text.length - at, &(mbstate_t){ 0 });
+        size_t bytes = (unsigned char)text.data[at] < 0x80
+                           ? 1
+                           : mbrtowc(&character, text.data + at, text.length - at, &(mbstate_t){0});
         int width = character == 0 ? 1 : wcwidth(character);
         if (bytes > text.length - at) bytes = 1; /* Invalid UTF-8. */
         if (*used + (size_t)(width < 0 ? 1 : width) > columns) break;
@@ -64,16 +66,19 @@ static void append_sanitized(struct text_builder *out, struct text text, bool ke
         unsigned char first = (unsigned char)rest.data[0];
         bool is_kept = keep_whitespace && (first == '\n' || first == '\t' || text_starts_with(rest, "\r\n"));
         bytes = utf8_length(rest.data, rest.data + rest.length);
-        if (text_escape_control(rest, escaped) > 0) text_append_cstr(out, escaped);
-        else if (bytes == 0 || first == 0x7f || (first < ' ' && !is_kept)) text_append_char(out, '?');
-        else text_append(out, text_slice(rest.data, bytes));
+        if (text_escape_control(rest, escaped) > 0)
+            text_append_cstr(out, escaped);
+        else if (bytes == 0 || first == 0x7f || (first < ' ' && !is_kept))
+            text_append_char(out, '?');
+        else
+            text_append(out, text_slice(rest.data, bytes));
     }
 }
 
 void screen_sanitize(struct text_builder *line)
 {
     OWNED(text_builder) original = *line;
-    *line = (struct text_builder){ 0 };
+    *line = (struct text_builder){0};
     append_sanitized(line, text_builder_view(&original), false);
 }
 
@@ -83,7 +88,7 @@ struct sanitizer {
     FILE *file; /* The wrapper stream, or NULL if `fd` is not a terminal. */
     struct text_builder pending; /* The first bytes of a character that the next write will complete. */
 };
-static struct sanitizer sanitizers[] = { { .fd = STDOUT_FILENO }, { .fd = STDERR_FILENO } };
+static struct sanitizer sanitizers[] = {{.fd = STDOUT_FILENO}, {.fd = STDERR_FILENO}};
 
 /* Returns the number of trailing bytes that form an incomplete UTF-8 character or CRLF pair. */
 static size_t unfinished_bytes(struct text text)
@@ -101,10 +106,10 @@ static ssize_t write_sanitized(void *arg, const char *data, size_t length)
     struct sanitizer *sanitizer = arg;
     /* `perun test` redirects the descriptor after the wrapper is installed. */
     if (!isatty(sanitizer->fd)) return file_write(sanitizer->fd, data, length) ? (ssize_t)length : 0;
-    OWNED(text_builder) all = sanitizer->pending, shown = { 0 };
+    OWNED(text_builder) all = sanitizer->pending, shown = {0};
     text_append(&all, text_slice(data, length));
     size_t whole = all.length - unfinished_bytes(text_builder_view(&all));
-    sanitizer->pending = (struct text_builder){ 0 };
+    sanitizer->pending = (struct text_builder){0};
     if (whole < all.length) text_append(&sanitizer->pending, text_slice(all.data + whole, all.length - whole));
     append_sanitized(&shown, text_slice(all.data, whole), true);
     return file_write(sanitizer->fd, shown.data, shown.length) ? (ssize_t)length : 0;
@@ -113,7 +118,7 @@ static ssize_t write_sanitized(void *arg, const char *data, size_t length)
 static void wrap_stream(struct sanitizer *sanitizer, FILE **file, int buffering)
 {
     if (!isatty(sanitizer->fd)) return;
-    *file = sanitizer->file = fopencookie(sanitizer, "w", (cookie_io_functions_t){ .write = write_sanitized });
+    *file = sanitizer->file = fopencookie(sanitizer, "w", (cookie_io_functions_t){.write = write_sanitized});
     INVARIANT(*file != NULL);
     (void)setvbuf(*file, NULL, buffering, 0);
 }
@@ -131,8 +136,10 @@ bool screen_is_terminal(FILE *out)
 
 void screen_write_raw(const char *text, FILE *out)
 {
-    if (!screen_is_terminal(out)) fputs(text, out);
-    else if (fflush(out) == 0) (void)!file_write(sanitizers[out == sanitizers[1].file].fd, text, strlen(text));
+    if (!screen_is_terminal(out))
+        fputs(text, out);
+    else if (fflush(out) == 0)
+        (void)!file_write(sanitizers[out == sanitizers[1].file].fd, text, strlen(text));
 }
 
 size_t screen_width(struct text text)
@@ -154,8 +161,10 @@ void screen_append_coloured(struct text_builder *out, enum screen_colour colour,
 {
     const char *no_color = getenv("NO_COLOR"), *terminal = getenv("TERM");
     bool is_enabled = (no_color == NULL || no_color[0] == '\0') && (terminal == NULL || strcmp(terminal, "dumb") != 0);
-    if (colour != SCREEN_PLAIN && is_enabled && isatty(STDOUT_FILENO)) text_append_format(out, "\x1b[%dm%.*s\x1b[0m", (int)colour, TEXT_ARGS(text));
-    else text_append(out, text);
+    if (colour != SCREEN_PLAIN && is_enabled && isatty(STDOUT_FILENO))
+        text_append_format(out, "\x1b[%dm%.*s\x1b[0m", (int)colour, TEXT_ARGS(text));
+    else
+        text_append(out, text);
 }
 
 /* Returns the offset of the last cell in a table row. Cells are separated by at least two spaces. */
@@ -186,7 +195,7 @@ void screen_print(struct text text, FILE *out)
 {
     size_t rows, columns = SIZE_MAX;
     struct text line;
-    OWNED(text_builder) lines = { 0 };
+    OWNED(text_builder) lines = {0};
     if (screen_is_terminal(out)) screen_size(&rows, &columns);
     while (text.length > 0) {
         (void)text_cut(text, '\n', &line, &text);
@@ -215,7 +224,7 @@ static void on_exit_signal(int signal_number)
 
 void screen_open(void)
 {
-    struct sigaction action = { .sa_handler = on_exit_signal, .sa_flags = (int)SA_RESETHAND };
+    struct sigaction action = {.sa_handler = on_exit_signal, .sa_flags = (int)SA_RESETHAND};
     for (size_t i = 0; i < ARRAY_COUNT(exit_signals); i++) (void)sigaction(exit_signals[i], &action, NULL);
     has_saved_termios = tcgetattr(STDIN_FILENO, &saved_termios) == 0;
     if (has_saved_termios) {
@@ -240,7 +249,10 @@ int screen_key(void)
     return has_saved_termios && read(STDIN_FILENO, &key, 1) == 1 ? key : 0;
 }
 
-static bool is_continuation_byte(struct text line, size_t at) { return at < line.length && ((unsigned char)line.data[at] & 0xc0) == 0x80; }
+static bool is_continuation_byte(struct text line, size_t at)
+{
+    return at < line.length && ((unsigned char)line.data[at] & 0xc0) == 0x80;
+}
 
 /* Appends the output that redraws the changed part of a row. A row that becomes shorter is erased before writing.
  * Erasing afterwards could delete the last character, because the cursor stays on it when a row fills the width. */
@@ -248,12 +260,14 @@ static void append_change(struct text_builder *out, size_t row, struct text old,
 {
     size_t same = 0, same_end = 0;
     if (text_equal(old, new)) return;
-    while (same < old.length && same < new.length && old.data[same] == new.data[same]) same++;
+    while (same < old.length && same < new.length &&old.data[same] == new.data[same]) same++;
     while (same > 0 && is_continuation_byte(new, same)) same--;
-    while (screen_width(old) == screen_width(new) && same + same_end < old.length && same + same_end < new.length &&
-           old.data[old.length - 1 - same_end] == new.data[new.length - 1 - same_end]) same_end++;
+    while (screen_width(old) == screen_width(new) && same + same_end < old.length &&
+           same + same_end < new.length &&old.data[old.length - 1 - same_end] == new.data[new.length - 1 - same_end])
+        same_end++;
     while (is_continuation_byte(new, new.length - same_end)) same_end--;
-    text_append_format(out, "\x1b[%zu;%zuH%s", row + 1, screen_width(text_slice(new.data, same)) + 1, screen_width(new) < screen_width(old) ? "\x1b[K" : "");
+    text_append_format(out, "\x1b[%zu;%zuH%s", row + 1, screen_width(text_slice(new.data, same)) + 1,
+                       screen_width(new) < screen_width(old) ? "\x1b[K" : "");
     text_append(out, text_slice(new.data + same, new.length - same_end - same));
 }
 
@@ -261,8 +275,8 @@ void screen_draw(struct text frame)
 {
     size_t rows, columns, used;
     struct text line, old;
-    struct text_builder next = { 0 };
-    OWNED(text_builder) out = { 0 }, new = { 0 };
+    struct text_builder next = {0};
+    OWNED(text_builder) out = {0}, new = {0};
     screen_size(&rows, &columns);
     if (rows != drawn_rows || columns != drawn_columns) {
         text_append_cstr(&out, "\x1b[2J");

@@ -16,7 +16,7 @@ static void add_cell(struct table *table, char *cell)
 void table_open(struct table *table, const char *header)
 {
     struct text rest = text_of(header), name;
-    *table = (struct table){ 0 };
+    *table = (struct table){0};
     for (bool more = true; more; table->columns++) {
         more = text_cut(rest, '|', &name, &rest);
         add_cell(table, mem_strndup(name.data, name.length));
@@ -25,7 +25,7 @@ void table_open(struct table *table, const char *header)
 
 void table_cell(struct table *table, const char *format, ...)
 {
-    struct text_builder cell = { 0 };
+    struct text_builder cell = {0};
     va_list args;
     va_start(args, format);
     text_append_format_list(&cell, format, args);
@@ -91,17 +91,19 @@ static void append_as_lines(const struct table *table, struct text_builder *out)
         size_t column = i % table->columns;
         if (column == 0 && i > table->columns) text_append_char(out, '\n');
         struct text name = text_trim(text_of(table->cells[column])), cell = text_trim(text_of(table->cells[i]));
-        if ((table->hidden >> column & 1) == 0) text_append_format(out, "%-*.*s  %.*s\n", (int)widest, TEXT_ARGS(name), TEXT_ARGS(cell));
+        if ((table->hidden >> column & 1) == 0)
+            text_append_format(out, "%-*.*s  %.*s\n", (int)widest, TEXT_ARGS(name), TEXT_ARGS(cell));
     }
 }
 
 void table_print(const struct table *table, FILE *out)
 {
     size_t rows, columns;
-    OWNED(text_builder) text = { 0 };
+    OWNED(text_builder) text = {0};
     table_append(table, &text);
     screen_size(&rows, &columns);
-    if (screen_is_terminal(out) && columns < NARROW_COLUMNS && table_rows(table) > 0 && !fits(text_builder_view(&text), columns)) {
+    if (screen_is_terminal(out) && columns < NARROW_COLUMNS && table_rows(table) > 0 &&
+        !fits(text_builder_view(&text), columns)) {
         text_builder_clear(&text);
         append_as_lines(table, &text);
     }
@@ -112,5 +114,5 @@ void table_free(struct table *table)
 {
     for (size_t i = 0; i < table->count; i++) free(table->cells[i]);
     free(table->cells);
-    *table = (struct table){ 0 };
+    *table = (struct table){0};
 }

@@ -24,7 +24,7 @@ static struct arena_block *add_block(struct arena *arena, size_t size_bytes)
     capacity = arena_aligned(capacity < size_bytes ? size_bytes : capacity);
     free_blocks(*unused);
     struct arena_block *block = mem_alloc(sizeof *block + capacity);
-    *block = (struct arena_block){ .capacity = capacity };
+    *block = (struct arena_block){.capacity = capacity};
     arena->current = *unused = block;
     return block;
 }
@@ -34,8 +34,10 @@ void *arena_alloc_slow(struct arena *arena, size_t size_bytes)
     INVARIANT(size_bytes <= SIZE_MAX / 2);
     size_t size = arena_aligned(size_bytes);
     struct arena_block *block = arena->current == NULL ? NULL : arena->current->next;
-    if (block != NULL && block->capacity >= size) arena->current = block;
-    else block = add_block(arena, size);
+    if (block != NULL && block->capacity >= size)
+        arena->current = block;
+    else
+        block = add_block(arena, size);
     block->used = size;
     return block->data;
 }
@@ -83,5 +85,5 @@ void arena_rewind(struct arena *arena, struct arena_mark mark)
 void arena_free(struct arena *arena)
 {
     free_blocks(arena->first);
-    *arena = (struct arena){ 0 };
+    *arena = (struct arena){0};
 }

@@ -20,7 +20,10 @@ struct arena { /* A zeroed struct is an empty arena. */
     size_t block_bytes; /* Size of new blocks. 0 selects 8 KiB. */
 };
 
-static inline size_t arena_aligned(size_t size_bytes) { return (size_bytes + ARENA_ALIGNMENT - 1) & ~(size_t)(ARENA_ALIGNMENT - 1); }
+static inline size_t arena_aligned(size_t size_bytes)
+{
+    return (size_bytes + ARENA_ALIGNMENT - 1) & ~(size_t)(ARENA_ALIGNMENT - 1);
+}
 /* Slow path of arena_alloc, used when the current block has too little space. */
 __attribute__((returns_nonnull)) void *arena_alloc_slow(struct arena *arena, size_t size_bytes);
 /* Returns uninitialized, 16-byte aligned memory that is valid until arena_reset or arena_free. */
@@ -47,7 +50,7 @@ struct arena_mark {
 };
 static inline struct arena_mark arena_mark(const struct arena *arena)
 {
-    return (struct arena_mark){ .block = arena->current, .used = arena->current == NULL ? 0 : arena->current->used };
+    return (struct arena_mark){.block = arena->current, .used = arena->current == NULL ? 0 : arena->current->used};
 }
 /* Invalidates all allocations made since `mark` and frees the blocks that follow it. */
 void arena_rewind(struct arena *arena, struct arena_mark mark);

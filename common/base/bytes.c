@@ -37,7 +37,7 @@ void bytes_buffer_consume(struct bytes_buffer *buffer, size_t length)
 void bytes_buffer_free(struct bytes_buffer *buffer)
 {
     free(buffer->data);
-    *buffer = (struct bytes_buffer){ 0 };
+    *buffer = (struct bytes_buffer){0};
 }
 
 uint64_t bytes_hash(uint64_t seed, const void *data, size_t length)

@@ -20,7 +20,7 @@ struct bytes_buffer { /* Owns its data. A zeroed struct is an empty buffer. */
 
 static inline struct bytes bytes_of(const void *data, size_t length)
 {
-    return (struct bytes){ .data = data, .length = length };
+    return (struct bytes){.data = data, .length = length};
 }
 /* Consumes `length` bytes from the start of *in and points *out at them. Returns false if *in is too short. */
 static inline bool bytes_cut(struct bytes *in, size_t length, struct bytes *out)
@@ -40,7 +40,7 @@ static inline bool bytes_take(struct bytes *in, void *out, size_t length)
 }
 static inline struct bytes bytes_buffer_view(const struct bytes_buffer *buffer)
 {
-    return (struct bytes){ .data = buffer->data, .length = buffer->length };
+    return (struct bytes){.data = buffer->data, .length = buffer->length};
 }
 
 void bytes_buffer_append(struct bytes_buffer *buffer, const void *data, size_t length);

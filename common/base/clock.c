@@ -45,7 +45,9 @@ uint64_t clock_event_ms(void)
     static _Atomic int64_t max_offset_ms = INT64_MIN;
     int64_t known = atomic_load_explicit(&max_offset_ms, memory_order_relaxed), ahead = known;
     uint64_t now_ms = clock_compute_event_ms(&ahead, clock_wall_ms(), clock_monotonic_ms());
-    while (ahead > known && !atomic_compare_exchange_weak_explicit(&max_offset_ms, &known, ahead, memory_order_relaxed, memory_order_relaxed)) {}
+    while (ahead > known && !atomic_compare_exchange_weak_explicit(&max_offset_ms, &known, ahead, memory_order_relaxed,
+                                                                   memory_order_relaxed)) {
+    }
     return now_ms;
 }
 
@@ -115,10 +117,10 @@ static int read_char(struct text *source, const char *allowed, char *out)
 static int read_date(struct text *source, int64_t *days)
 {
     unsigned year, month, day;
-    if (read_digits(source, 4, &year) != 0 || read_char(source, "-", NULL) != 0 || read_digits(source, 2, &month) != 0 ||
-        read_char(source, "-", NULL) != 0 || read_digits(source, 2, &day) != 0)
+    if (read_digits(source, 4, &year) != 0 || read_char(source, "-", NULL) != 0 ||
+        read_digits(source, 2, &month) != 0 || read_char(source, "-", NULL) != 0 || read_digits(source, 2, &day) != 0)
         return ERR_PARSE;
-    static const unsigned char month_days[] = { 31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31 };
+    static const unsigned char month_days[] = {31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31};
     bool is_leap = (year % 4 == 0 && year % 100 != 0) || year % 400 == 0;
     if (year < 1 || month < 1 || month > 12 || day < 1) return ERR_PARSE;
     if (day > month_days[month - 1] + (unsigned)(month == 2 && is_leap)) return ERR_PARSE;
@@ -129,13 +131,15 @@ static int read_date(struct text *source, int64_t *days)
 static int read_time(struct text *source, int64_t *ms)
 {
     unsigned hour, minute, second, fraction_ms = 0;
-    if (read_digits(source, 2, &hour) != 0 || read_char(source, ":", NULL) != 0 || read_digits(source, 2, &minute) != 0 ||
-        read_char(source, ":", NULL) != 0 || read_digits(source, 2, &second) != 0)
+    if (read_digits(source, 2, &hour) != 0 || read_char(source, ":", NULL) != 0 ||
+        read_digits(source, 2, &minute) != 0 || read_char(source, ":", NULL) != 0 ||
+        read_digits(source, 2, &second) != 0)
         return ERR_PARSE;
     if (hour > 23 || minute > 59 || second > 60) return ERR_PARSE;
     struct text fraction = *source;
     unsigned scale = 100, digit;
-    for (bool has_fraction = read_char(&fraction, ".", NULL) == 0; has_fraction && read_digits(&fraction, 1, &digit) == 0; scale /= 10) {
+    for (bool has_fraction = read_char(&fraction, ".", NULL) == 0;
+         has_fraction && read_digits(&fraction, 1, &digit) == 0; scale /= 10) {
         fraction_ms += digit * scale;
         *source = fraction;
     }
@@ -178,7 +182,8 @@ int clock_consume_time_literal(struct text *source, int64_t *ms)
     if (read_date(source, &days) != 0) return ERR_PARSE;
     if (read_char(source, "T", NULL) == 0) {
         if (read_time(source, &time_ms) != 0) return ERR_PARSE;
-        bool has_offset = source->length >= 6 && (source->data[0] == '+' || source->data[0] == '-') && source->data[3] == ':';
+        bool has_offset =
+            source->length >= 6 && (source->data[0] == '+' || source->data[0] == '-') && source->data[3] == ':';
         size_t zone_length = has_offset ? 6 : text_starts_with(*source, "Z");
         if (zone_length > 0 && clock_parse_zone(text_slice(source->data, zone_length), &zone_ms) != 0) return ERR_PARSE;
         *source = text_slice(source->data + zone_length, source->length - zone_length);

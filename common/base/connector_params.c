@@ -5,7 +5,7 @@
 #include "common/base/url.h"
 
 static const struct connector_rule rules[] = {
-#define X(type, name, value, min, max, expected) { type, name, CONNECTOR_##value, min, max, expected },
+#define X(type, name, value, min, max, expected) {type, name, CONNECTOR_##value, min, max, expected},
 #include "common/base/connector_params.def"
 #undef X
 };
@@ -77,7 +77,8 @@ static bool is_host(struct text value)
     const char *colon = value.length == 0 ? NULL : memchr(value.data, ':', value.length);
     size_t suffix_length = colon == NULL ? 0 : value.length - (size_t)(colon + 1 - value.data);
     bool has_port = colon != NULL && (suffix_length == 0 || memchr(colon + 1, ':', suffix_length) == NULL);
-    return value.length > 0 && value.length < URL_HOST_BYTES && !has_port && memchr(value.data, '/', value.length) == NULL;
+    return value.length > 0 && value.length < URL_HOST_BYTES && !has_port &&
+           memchr(value.data, '/', value.length) == NULL;
 }
 
 enum url_use { USE_SERVER, USE_BROKER };
@@ -88,14 +89,16 @@ struct url_info {
 
 static struct url_info inspect_url(struct text value, enum url_use use)
 {
-    OWNED(text_builder) source = { 0 };
-    struct url url = { .target = "" };
+    OWNED(text_builder) source = {0};
+    struct url url = {.target = ""};
     text_append(&source, value);
     const char *text = text_builder_cstr(&source);
-    bool is_valid = (use == USE_SERVER ? url_parse(&url, text, URL_HTTP, NULL) : url_parse_with_user(&url, text, URL_MQTT | URL_WEBSOCKET, NULL)) == 0;
+    bool is_valid = (use == USE_SERVER ? url_parse(&url, text, URL_HTTP, NULL)
+                                       : url_parse_with_user(&url, text, URL_MQTT | URL_WEBSOCKET, NULL)) == 0;
     bool has_path = url.target[0] != '\0' && strcmp(url.target, "/") != 0;
-    struct url_info info = { .is_valid = is_valid && !(url.kind == URL_MQTT && has_path), .is_tls = url.is_tls,
-                               .is_websocket = url.kind == URL_WEBSOCKET };
+    struct url_info info = {.is_valid = is_valid && !(url.kind == URL_MQTT && has_path),
+                            .is_tls = url.is_tls,
+                            .is_websocket = url.kind == URL_WEBSOCKET};
     return info;
 }
 
@@ -107,14 +110,15 @@ static bool is_reference(struct text value)
 
 static bool allows_reference(const struct connector_rule *rule)
 {
-    return rule->value == CONNECTOR_SECRET || rule->value == CONNECTOR_USER || rule->value == CONNECTOR_FILE || rule->value == CONNECTOR_URL
-           || rule->value == CONNECTOR_BROKER;
+    return rule->value == CONNECTOR_SECRET || rule->value == CONNECTOR_USER || rule->value == CONNECTOR_FILE ||
+           rule->value == CONNECTOR_URL || rule->value == CONNECTOR_BROKER;
 }
 
 const char *connector_reference_problem(const struct connector_rule *rule, struct text value)
 {
     bool has_wrong_prefix = text_starts_with(value, "env:") && !text_starts_with(value, "env:" CONNECTOR_VARIABLE);
-    if (is_reference(value) && !allows_reference(rule)) return "a literal value (env: and file: are allowed only for secrets, user names, URLs and certificate files)";
+    if (is_reference(value) && !allows_reference(rule))
+        return "a literal value (env: and file: are allowed only for secrets, user names, URLs and certificate files)";
     return has_wrong_prefix ? "env:" CONNECTOR_VARIABLE "<NAME> (workers read only variables with this prefix)" : NULL;
 }
 
@@ -122,7 +126,10 @@ bool connector_rule_allows(const struct connector_rule *rule, struct text value)
 {
     if (is_reference(value)) return true;
     switch (rule->value) {
-    case CONNECTOR_TEXT: case CONNECTOR_SECRET: case CONNECTOR_USER: case CONNECTOR_FILE: return true;
+    case CONNECTOR_TEXT:
+    case CONNECTOR_SECRET:
+    case CONNECTOR_USER:
+    case CONNECTOR_FILE: return true;
     case CONNECTOR_NUMBER: return is_number(value, rule->min, rule->max);
     case CONNECTOR_CHOICE: return is_choice(value, text_of(rule->expected));
     case CONNECTOR_PATH: return text_starts_with(value, "/");
@@ -145,26 +152,31 @@ static bool has(const struct connector_param_source *params, const char *name)
 
 const char *connector_rules_missing(struct text type, const struct connector_param_source *params)
 {
-    static const struct { const char *type, *name, *alternative; } needed[] = { { "mqtt", "host", "url" }, { "http", "url", "url" }, { "file", "path", "path" } };
+    static const struct {
+        const char *type, *name, *alternative;
+    } needed[] = {{"mqtt", "host", "url"}, {"http", "url", "url"}, {"file", "path", "path"}};
     for (size_t i = 0; i < ARRAY_COUNT(needed); i++)
-        if (text_is(type, needed[i].type) && !has(params, needed[i].name) && !has(params, needed[i].alternative)) return needed[i].name;
+        if (text_is(type, needed[i].type) && !has(params, needed[i].name) && !has(params, needed[i].alternative))
+            return needed[i].name;
     return NULL;
 }
 
 static bool set_conflict(struct connector_conflict *out, const char *name, const char *expected)
 {
-    *out = (struct connector_conflict){ name, expected };
+    *out = (struct connector_conflict){name, expected};
     return true;
 }
 
 /* Rejects tls=false together with parameters that imply TLS. Otherwise a password could be sent unencrypted by
  * mistake. */
-static bool has_tls_conflict(const struct connector_param_source *params, bool has_tls_url, struct connector_conflict *out)
+static bool has_tls_conflict(const struct connector_param_source *params, bool has_tls_url,
+                             struct connector_conflict *out)
 {
-    static const char *const files[] = { "ca_file", "ca", "cert_file", "key_file" };
+    static const char *const files[] = {"ca_file", "ca", "cert_file", "key_file"};
     struct text tls;
-    bool is_off = params->get(params->self, "tls", &tls)
-                  && (text_equal_ignore_case(tls, TEXT("false")) || text_equal_ignore_case(tls, TEXT("no")) || text_is(tls, "0"));
+    bool is_off =
+        params->get(params->self, "tls", &tls) &&
+        (text_equal_ignore_case(tls, TEXT("false")) || text_equal_ignore_case(tls, TEXT("no")) || text_is(tls, "0"));
     if (is_off && has_tls_url) return set_conflict(out, "tls", "true or omitted when the URL uses TLS");
     for (size_t i = 0; is_off && i < ARRAY_COUNT(files); i++)
         if (has(params, files[i])) return set_conflict(out, "tls", "true or omitted when a certificate file is set");
@@ -175,19 +187,24 @@ static bool has_broker_conflict(const struct connector_param_source *params, str
 {
     struct text url, client;
     bool has_url = params->get(params->self, "url", &url);
-    struct url_info info = has_url ? inspect_url(url, USE_BROKER) : (struct url_info){ 0 };
+    struct url_info info = has_url ? inspect_url(url, USE_BROKER) : (struct url_info){0};
     if (has_url && has(params, "host")) return set_conflict(out, "host", "omitted when url is set");
-    if (has_url && has(params, "port")) return set_conflict(out, "port", "specified in the URL, as in mqtt://host:port");
+    if (has_url && has(params, "port"))
+        return set_conflict(out, "port", "specified in the URL, as in mqtt://host:port");
     bool is_paho = params->get(params->self, "client", &client) && (text_is(client, "paho") || is_reference(client));
-    if ((info.is_websocket || has(params, "websocket")) && !is_paho) return set_conflict(out, "client", "paho when connecting to the broker over WebSocket");
+    if ((info.is_websocket || has(params, "websocket")) && !is_paho)
+        return set_conflict(out, "client", "paho when connecting to the broker over WebSocket");
     return has_tls_conflict(params, info.is_tls, out);
 }
 
-bool connector_rules_conflict(struct text type, const struct connector_param_source *params, struct connector_conflict *out)
+bool connector_rules_conflict(struct text type, const struct connector_param_source *params,
+                              struct connector_conflict *out)
 {
     struct text url;
     if (text_is(type, "mqtt")) return has_broker_conflict(params, out);
-    if (!text_is(type, "http") || !has(params, "ca_file") || !params->get(params->self, "url", &url) || is_reference(url)) return false;
+    if (!text_is(type, "http") || !has(params, "ca_file") || !params->get(params->self, "url", &url) ||
+        is_reference(url))
+        return false;
     return !inspect_url(url, USE_SERVER).is_tls && set_conflict(out, "url", "an https URL when ca_file is set");
 }
 
@@ -196,16 +213,21 @@ bool connector_rules_conflict(struct text type, const struct connector_param_sou
 void connector_param_append_masked(struct text_builder *out, struct text type, struct text name, struct text value)
 {
     const struct connector_rule *rule = connector_rule_find(type, name);
-    if (is_reference(value)) text_append(out, value);
-    else if (rule == NULL || rule->value == CONNECTOR_SECRET) text_append_cstr(out, CONNECTOR_MASK);
+    if (is_reference(value))
+        text_append(out, value);
+    else if (rule == NULL || rule->value == CONNECTOR_SECRET)
+        text_append_cstr(out, CONNECTOR_MASK);
     /* A topic or file name, which needs no masking. */
-    else if (text_starts_with(value, "/") && rule->value != CONNECTOR_PATH) text_append(out, value);
-    else url_append_masked(out, value);
+    else if (text_starts_with(value, "/") && rule->value != CONNECTOR_PATH)
+        text_append(out, value);
+    else
+        url_append_masked(out, value);
 }
 
 bool connector_param_is_masked(struct text value)
 {
     struct text secret = url_secret(value, 0);
-    while (secret.length > 0 && !text_is(secret, CONNECTOR_MASK)) secret = url_secret(value, (size_t)(secret.data - value.data) + secret.length);
+    while (secret.length > 0 && !text_is(secret, CONNECTOR_MASK))
+        secret = url_secret(value, (size_t)(secret.data - value.data) + secret.length);
     return secret.length > 0 || text_is(value, CONNECTOR_MASK);
 }

@@ -20,8 +20,20 @@ struct connector_def {
 
 #define CONNECTOR_VARIABLE "PERUN_SECRET_" /* Parameters may reference only environment variables with this prefix. */
 
-enum connector_value { CONNECTOR_TEXT, CONNECTOR_SECRET, CONNECTOR_USER, CONNECTOR_FILE, CONNECTOR_NUMBER, CONNECTOR_CHOICE, CONNECTOR_PATH, CONNECTOR_RELATIVE,
-                       CONNECTOR_HOST, CONNECTOR_TOPIC, CONNECTOR_URL, CONNECTOR_BROKER };
+enum connector_value {
+    CONNECTOR_TEXT,
+    CONNECTOR_SECRET,
+    CONNECTOR_USER,
+    CONNECTOR_FILE,
+    CONNECTOR_NUMBER,
+    CONNECTOR_CHOICE,
+    CONNECTOR_PATH,
+    CONNECTOR_RELATIVE,
+    CONNECTOR_HOST,
+    CONNECTOR_TOPIC,
+    CONNECTOR_URL,
+    CONNECTOR_BROKER
+};
 
 struct connector_rule {
     const char *type, *name;
@@ -57,7 +69,8 @@ const char *connector_rules_missing(struct text type, const struct connector_par
 struct connector_conflict {
     const char *name, *expected;
 };
-bool connector_rules_conflict(struct text type, const struct connector_param_source *params, struct connector_conflict *out);
+bool connector_rules_conflict(struct text type, const struct connector_param_source *params,
+                              struct connector_conflict *out);
 
 /* Appends a value for display. Secrets, unknown parameters and credentials in URLs are replaced with "***". References
  * are not secret and are shown unchanged. */

@@ -6,21 +6,24 @@
 #include "common/base/mem.h"
 #include "common/base/text.h"
 
-struct diag *diag_add(struct diag_list *list, enum diag_severity severity, const char *code, uint32_t line, uint32_t column,
-                      const char *hint, const char *format, ...)
+struct diag *diag_add(struct diag_list *list, enum diag_severity severity, const char *code, uint32_t line,
+                      uint32_t column, const char *hint, const char *format, ...)
 {
     if (list->count == list->capacity) {
         list->capacity = list->capacity == 0 ? 8 : list->capacity * 2;
         list->items = mem_realloc_array(list->items, list->capacity, sizeof *list->items);
     }
-    struct text_builder message = { 0 };
+    struct text_builder message = {0};
     va_list args;
     va_start(args, format);
     text_append_format_list(&message, format, args);
     va_end(args);
     struct diag *item = &list->items[list->count++];
-    *item = (struct diag){ .severity = severity, .line = line, .column = column, .message = text_builder_take(&message),
-                           .hint = mem_strdup(hint == NULL ? "" : hint) };
+    *item = (struct diag){.severity = severity,
+                          .line = line,
+                          .column = column,
+                          .message = text_builder_take(&message),
+                          .hint = mem_strdup(hint == NULL ? "" : hint)};
     snprintf(item->code, sizeof item->code, "%s", code);
     list->errors += severity == DIAG_ERROR;
     return item;
@@ -65,5 +68,5 @@ void diag_list_free(struct diag_list *list)
         free(list->items[i].hint);
     }
     free(list->items);
-    *list = (struct diag_list){ 0 };
+    *list = (struct diag_list){0};
 }

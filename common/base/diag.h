@@ -31,8 +31,8 @@ struct diag_list { /* Owns its items. A zeroed struct is an empty list. */
 };
 
 /* Appends a diagnostic. `hint` is copied and may be NULL. The returned pointer is valid until the next diag_add. */
-struct diag *diag_add(struct diag_list *list, enum diag_severity severity, const char *code, uint32_t line, uint32_t column,
-                      const char *hint, const char *format, ...) PRINTF_LIKE(7, 8);
+struct diag *diag_add(struct diag_list *list, enum diag_severity severity, const char *code, uint32_t line,
+                      uint32_t column, const char *hint, const char *format, ...) PRINTF_LIKE(7, 8);
 /* Sorts the diagnostics by position with a stable sort, and keeps the first `count_max`. */
 void diag_list_finish(struct diag_list *list, uint32_t count_max);
 const char *diag_severity_name(enum diag_severity severity); /* Returns "error", "warning" or "info". */

@@ -15,8 +15,10 @@ int file_read(int fd, size_t bytes_max, struct text_builder *out, struct text_bu
     while (got >= 0 && out->length - begin <= bytes_max) {
         char *at = text_builder_reserve(out, CHUNK_BYTES);
         got = read(fd, at, CHUNK_BYTES);
-        if (got < 0 && errno == EINTR) got = 0;
-        else if (got <= 0) break;
+        if (got < 0 && errno == EINTR)
+            got = 0;
+        else if (got <= 0)
+            break;
         at[got] = '\0';
         out->length += (size_t)got;
     }
@@ -25,7 +27,10 @@ int file_read(int fd, size_t bytes_max, struct text_builder *out, struct text_bu
     if (fd >= 0) (void)close(fd);
     if (rc != 0 || out->length - begin <= bytes_max) return rc;
     unsigned shift = bytes_max >> 30 > 0 ? 30 : bytes_max >> 20 > 0 ? 20 : 10;
-    text_append_format(why, "larger than %zu %s", bytes_max >> shift, shift == 30 ? "GiB" : shift == 20 ? "MiB" : "KiB");
+    text_append_format(why, "larger than %zu %s", bytes_max >> shift,
+                       shift == 30   ? "GiB"
+                       : shift == 20 ? "MiB"
+                                     : "KiB");
     return ERR_TOO_BIG;
 }
 
@@ -45,7 +50,7 @@ bool file_write(int fd, const void *data, size_t length)
 bool file_sync_parent_directory(const char *path)
 {
     const char *slash = strrchr(path, '/');
-    OWNED(text_builder) directory = { 0 };
+    OWNED(text_builder) directory = {0};
     text_append(&directory, slash == NULL ? TEXT(".") : text_slice(path, (size_t)(slash - path) + 1));
     int fd = open(text_builder_cstr(&directory), O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     bool is_synced = fd >= 0 && fsync(fd) == 0;
@@ -55,10 +60,11 @@ bool file_sync_parent_directory(const char *path)
 
 int file_replace(const char *path, struct text content)
 {
-    OWNED(text_builder) temp_path = { 0 };
+    OWNED(text_builder) temp_path = {0};
     text_append_format(&temp_path, "%s.new", path);
     int fd = open(text_builder_cstr(&temp_path), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
-    bool is_replaced = fd >= 0 && file_write(fd, content.data, content.length) && fsync(fd) == 0 && rename(text_builder_cstr(&temp_path), path) == 0;
+    bool is_replaced = fd >= 0 && file_write(fd, content.data, content.length) && fsync(fd) == 0 &&
+                       rename(text_builder_cstr(&temp_path), path) == 0;
     int error = errno;
     if (fd >= 0) (void)close(fd);
     if (fd >= 0 && !is_replaced) (void)unlink(text_builder_cstr(&temp_path));

@@ -39,7 +39,7 @@ static void isolate_child(int out, pid_t parent)
 /* Writes the length and then the content. Uses _exit to skip the parent's exit handlers. */
 static _Noreturn void write_state(forked_child_fn write, void *self, int out)
 {
-    struct bytes_buffer content = { 0 };
+    struct bytes_buffer content = {0};
     bool is_ok = write(self, &content) == 0;
     uint64_t length = content.length;
     is_ok = is_ok && file_write(out, &length, sizeof length) && file_write(out, content.data, content.length);
@@ -73,21 +73,24 @@ int forked_child_start_with(struct forked_child *child, enum forked_child_priori
         (void)close(ends[0]);
         return ERR_FULL;
     }
-    *child = (struct forked_child){ .process = process, .pipe = ends[0] };
+    *child = (struct forked_child){.process = process, .pipe = ends[0]};
     return 0;
 }
 
 int forked_child_finish(struct forked_child *child, struct bytes_buffer *out)
 {
-    struct bytes_buffer content = { 0 };
+    struct bytes_buffer content = {0};
     uint64_t length = 0;
-    bool is_ok = read_all(child->pipe, &length, sizeof length) && read_all(child->pipe, bytes_buffer_reserve(&content, length), length);
+    bool is_ok = read_all(child->pipe, &length, sizeof length) &&
+                 read_all(child->pipe, bytes_buffer_reserve(&content, length), length);
     (void)close(child->pipe);
     /* waitpid fails with ECHILD if SIGCHLD is ignored, which is harmless. */
     while (waitpid(child->process, NULL, 0) < 0 && errno == EINTR) continue;
-    *child = (struct forked_child){ 0 };
+    *child = (struct forked_child){0};
     content.length = length;
-    if (is_ok) *out = content;
-    else bytes_buffer_free(&content);
+    if (is_ok)
+        *out = content;
+    else
+        bytes_buffer_free(&content);
     return is_ok ? 0 : ERR_CLOSED;
 }

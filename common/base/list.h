@@ -38,4 +38,5 @@ static inline void list_remove(struct list *node) /* Also safe for an initialize
 }
 /* Iterates over a list. The loop body may remove `node`. */
 #define LIST_EACH(node, head) \
-    for (struct list *node = (head)->next, *node##_next = node->next; node != (head); node = node##_next, node##_next = node->next)
+    for (struct list *node = (head)->next, *node##_next = node->next; node != (head); \
+         node = node##_next, node##_next = node->next)

@@ -18,18 +18,18 @@ struct event_info {
 
 static const struct event_info events[EVENT_COUNT] = {
 #define X(id, event_name, event_level, event_sentence) \
-    [id] = { .name = event_name, .level = event_level, .sentence = event_sentence },
+    [id] = {.name = event_name, .level = event_level, .sentence = event_sentence},
 #include "common/base/events.def"
 #undef X
 };
-static const char *const level_names[] = { "error", "warn", "info", "debug" };
+static const char *const level_names[] = {"error", "warn", "info", "debug"};
 
 static struct log_settings {
     enum log_format format;
     enum log_level level;
     char node[160];
     int fd;
-} settings = { .format = LOG_TEXT, .level = LOG_INFO, .node = "-", .fd = 2 };
+} settings = {.format = LOG_TEXT, .level = LOG_INFO, .node = "-", .fd = 2};
 
 void log_configure(const struct log_options *options)
 {
@@ -50,9 +50,12 @@ static size_t escape_json(char *out, size_t at, size_t size, const char *source,
     for (size_t i = 0; i < length && at + TEXT_ESCAPED_BYTES < size;) {
         unsigned char c = (unsigned char)source[i];
         size_t control_bytes = text_escape_control(text_slice(source + i, length - i), out + at);
-        if (control_bytes > 0) at += strlen(out + at);
-        else if (c == '"' || c == '\\' || c < 0x20) at += text_escape_json(out + at, c).length;
-        else out[at++] = (char)c;
+        if (control_bytes > 0)
+            at += strlen(out + at);
+        else if (c == '"' || c == '\\' || c < 0x20)
+            at += text_escape_json(out + at, c).length;
+        else
+            out[at++] = (char)c;
         i += control_bytes > 0 ? control_bytes : 1;
     }
     return at;
@@ -104,12 +107,14 @@ static void write_line(enum log_level level, enum event event, const char *all)
     clock_format_rfc3339((int64_t)clock_wall_ms(), time);
     size_t length;
     if (settings.format == LOG_TEXT) {
-        length = (size_t)snprintf(line, sizeof line, "%s %s %s %s %s%s%.*s%s%s", time, level_names[level], settings.node,
-                                  events[event].name, events[event].sentence, blank, (int)suffix_length, all, fields[0] == '\0' ? "" : " ", fields);
+        length = (size_t)snprintf(line, sizeof line, "%s %s %s %s %s%s%.*s%s%s", time, level_names[level],
+                                  settings.node, events[event].name, events[event].sentence, blank, (int)suffix_length,
+                                  all, fields[0] == '\0' ? "" : " ", fields);
         if (length > sizeof line - 2) length = sizeof line - 2;
     } else {
-        length = (size_t)snprintf(line, sizeof line, "{\"ts\":\"%s\",\"level\":\"%s\",\"node\":\"%s\",\"event\":\"%s\",\"msg\":\"%s%s", time,
-                                  level_names[level], settings.node, events[event].name, events[event].sentence, blank);
+        length = (size_t)snprintf(
+            line, sizeof line, "{\"ts\":\"%s\",\"level\":\"%s\",\"node\":\"%s\",\"event\":\"%s\",\"msg\":\"%s%s", time,
+            level_names[level], settings.node, events[event].name, events[event].sentence, blank);
         length = escape_json(line, length, sizeof line - 4, all, suffix_length);
         line[length++] = '"';
         length = fields_to_json(line, length, sizeof line - 4, fields);
@@ -181,7 +186,7 @@ bool log_level_parse(const char *name, enum log_level *out)
 
 bool log_format_parse(const char *name, enum log_format *out)
 {
-    static const char *const names[] = { "text", "json" };
+    static const char *const names[] = {"text", "json"};
     unsigned found = 0;
     if (!name_parse(name, names, ARRAY_COUNT(names), &found)) return false;
     *out = (enum log_format)found;

@@ -20,7 +20,7 @@
 #define ARRAY_COUNT(a) (sizeof(a) / sizeof((a)[0]))
 
 /* Returns the enclosing struct, given a pointer to its field `member`. */
-#define container_of(pointer, type, member) ((type *)(void *)((char *)(pointer) - offsetof(type, member)))
+#define container_of(pointer, type, member) ((type *)(void *)((char *)(pointer)-offsetof(type, member)))
 
 /* An assertion that is also active in release builds, because Raft tolerates a crashed node but not a node with corrupt
  * state. */

@@ -15,7 +15,8 @@ static size_t find_slot(const struct map *map, struct text key, uint64_t hash)
     size_t slot = slot_of(map, hash);
     while (map->slots[slot] != 0) {
         const struct map_entry *entry = &map->entries[map->slots[slot] - 1];
-        if (entry->key != NULL && entry->hash == hash && text_equal(text_slice(entry->key, entry->key_length), key)) return slot;
+        if (entry->key != NULL && entry->hash == hash && text_equal(text_slice(entry->key, entry->key_length), key))
+            return slot;
         slot = (slot + 1) & (map->slots_count - 1);
     }
     return slot;
@@ -65,7 +66,7 @@ void *map_put(struct map *map, struct text key, void *value)
         return old;
     }
     map->entries[map->used++] = (struct map_entry){
-        .key = mem_strndup(key.data, key.length), .key_length = key.length, .hash = hash, .value = value };
+        .key = mem_strndup(key.data, key.length), .key_length = key.length, .hash = hash, .value = value};
     map->slots[slot] = (uint32_t)map->used;
     map->count++;
     return NULL;
@@ -109,5 +110,5 @@ void map_free(struct map *map)
     for (size_t i = 0; i < map->used; i++) free(map->entries[i].key);
     free(map->entries);
     free(map->slots);
-    *map = (struct map){ 0 };
+    *map = (struct map){0};
 }

@@ -37,5 +37,5 @@ void *map_remove_cstr(struct map *map, const char *key);
 struct map_entry *map_next(const struct map *map, size_t *position);
 #define MAP_EACH(entry, map) \
     for (size_t entry##_at = 0, entry##_once = 1; entry##_once; entry##_once = 0) \
-        for (struct map_entry *entry; (entry = map_next((map), &entry##_at)) != NULL;)
+        for (struct map_entry * entry; (entry = map_next((map), &entry##_at)) != NULL;)
 void map_free(struct map *map);

@@ -31,7 +31,8 @@ void *mem_zalloc(size_t size_bytes)
  * tables. */
 static void use_huge_pages(uintptr_t memory, size_t size_bytes)
 {
-    uintptr_t first = (memory + MEM_HUGE_PAGE_BYTES - 1) / MEM_HUGE_PAGE_BYTES, end = (memory + size_bytes) / MEM_HUGE_PAGE_BYTES;
+    uintptr_t first = (memory + MEM_HUGE_PAGE_BYTES - 1) / MEM_HUGE_PAGE_BYTES,
+              end = (memory + size_bytes) / MEM_HUGE_PAGE_BYTES;
     (void)madvise((void *)(first * MEM_HUGE_PAGE_BYTES), (end - first) * MEM_HUGE_PAGE_BYTES, MADV_HUGEPAGE);
 }
 
@@ -84,12 +85,14 @@ static bool are_huge_pages_enabled(void)
 {
     char setting[64];
     FILE *file = fopen("/sys/kernel/mm/transparent_hugepage/enabled", "re");
-    bool are_enabled = file != NULL && fgets(setting, sizeof setting, file) != NULL && strstr(setting, "[never]") == NULL;
+    bool are_enabled =
+        file != NULL && fgets(setting, sizeof setting, file) != NULL && strstr(setting, "[never]") == NULL;
     if (file != NULL) (void)fclose(file);
     return are_enabled;
 }
 
 void mem_make_huge_page(uintptr_t number)
 {
-    if (are_huge_pages_enabled()) (void)madvise((void *)(number * MEM_HUGE_PAGE_BYTES), MEM_HUGE_PAGE_BYTES, MADV_COLLAPSE);
+    if (are_huge_pages_enabled())
+        (void)madvise((void *)(number * MEM_HUGE_PAGE_BYTES), MEM_HUGE_PAGE_BYTES, MADV_COLLAPSE);
 }

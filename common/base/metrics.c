@@ -15,16 +15,16 @@
 #define BUCKETS_MAX 10
 
 static const double bucket_bounds[2][BUCKETS_MAX] = {
-    [METRIC_BUCKETS_SHORT] = { 0.0001, 0.0005, 0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0 },
-    [METRIC_BUCKETS_LONG] = { 0.05, 0.1, 0.25, 0.5, 1, 2, 5, 10, 30, 60 },
+    [METRIC_BUCKETS_SHORT] = {0.0001, 0.0005, 0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0},
+    [METRIC_BUCKETS_LONG] = {0.05, 0.1, 0.25, 0.5, 1, 2, 5, 10, 30, 60},
 };
-static const unsigned bucket_counts[2] = { [METRIC_BUCKETS_SHORT] = 9, [METRIC_BUCKETS_LONG] = 10 };
+static const unsigned bucket_counts[2] = {[METRIC_BUCKETS_SHORT] = 9, [METRIC_BUCKETS_LONG] = 10};
 
 struct family;
 
 struct metric { /* Keep this struct small, because a worker has about 24 series per pipeline. */
-    uint8_t kind;                           /* enum metric_kind */
-    uint8_t buckets;                        /* enum metric_buckets */
+    uint8_t kind; /* enum metric_kind */
+    uint8_t buckets; /* enum metric_buckets */
     uint32_t references;
     const char *labels; /* Points to this series' key in family->series. */
     struct family *family;
@@ -51,14 +51,14 @@ struct metrics *metrics_new(void)
 
 static void family_clear(struct family *family)
 {
-    MAP_EACH(entry, &family->series) free(entry->value);
+    MAP_EACH (entry, &family->series) free(entry->value);
     map_free(&family->series);
 }
 
 void metrics_free(struct metrics *metrics)
 {
     if (metrics == NULL) return;
-    MAP_EACH(entry, &metrics->families) {
+    MAP_EACH (entry, &metrics->families) {
         struct family *family = entry->value;
         family_clear(family);
         free(family->help);
@@ -68,7 +68,8 @@ void metrics_free(struct metrics *metrics)
     free(metrics);
 }
 
-static struct metric *series_get(struct metrics *metrics, const char *name, const char *help, const char *labels, enum metric_kind kind)
+static struct metric *series_get(struct metrics *metrics, const char *name, const char *help, const char *labels,
+                                 enum metric_kind kind)
 {
     struct family *family = map_get_cstr(&metrics->families, name);
     if (family == NULL) {
@@ -80,7 +81,8 @@ static struct metric *series_get(struct metrics *metrics, const char *name, cons
     INVARIANT(family->kind == kind);
     struct metric *metric = map_get_cstr(&family->series, labels);
     if (metric == NULL) {
-        metric = mem_zalloc(sizeof *metric + (kind == METRIC_HISTOGRAM ? BUCKETS_MAX * sizeof metric->histogram[0] : 0));
+        metric =
+            mem_zalloc(sizeof *metric + (kind == METRIC_HISTOGRAM ? BUCKETS_MAX * sizeof metric->histogram[0] : 0));
         metric->kind = (uint8_t)kind;
         metric->family = family;
         map_put_cstr(&family->series, labels, metric);
@@ -99,7 +101,8 @@ struct metric *metrics_gauge(struct metrics *metrics, const char *name, const ch
     return series_get(metrics, name, help, labels, METRIC_GAUGE);
 }
 
-struct metric *metrics_histogram(struct metrics *metrics, const char *name, const char *help, const char *labels, enum metric_buckets buckets)
+struct metric *metrics_histogram(struct metrics *metrics, const char *name, const char *help, const char *labels,
+                                 enum metric_buckets buckets)
 {
     struct metric *metric = series_get(metrics, name, help, labels, METRIC_HISTOGRAM);
     metric->buckets = (uint8_t)buckets;
@@ -130,8 +133,10 @@ void metric_labels(struct text_builder *out, const char *key, const char *value)
     text_append_format(out, "%s=\"", key);
     for (; *value != '\0'; value++) {
         if (*value == '\\' || *value == '"') text_append_char(out, '\\');
-        if (*value == '\n') text_append_cstr(out, "\\n");
-        else text_append_char(out, *value);
+        if (*value == '\n')
+            text_append_cstr(out, "\\n");
+        else
+            text_append_char(out, *value);
     }
     text_append_char(out, '"');
 }
@@ -176,13 +181,17 @@ void metric_observe(struct metric *metric, double seconds)
 double metric_value(const struct metric *metric)
 {
     double count = (double)atomic_load_explicit(&metric->count, memory_order_relaxed);
-    return metric->kind == METRIC_HISTOGRAM ? count : count + bits_to_double(atomic_load_explicit(&metric->bits, memory_order_relaxed));
+    return metric->kind == METRIC_HISTOGRAM
+               ? count
+               : count + bits_to_double(atomic_load_explicit(&metric->bits, memory_order_relaxed));
 }
 
 static void render_number(struct text_builder *out, double value)
 {
-    if (value == floor(value) && fabs(value) < 1e15) text_append_format(out, "%.0f\n", value);
-    else text_append_format(out, "%.17g\n", value);
+    if (value == floor(value) && fabs(value) < 1e15)
+        text_append_format(out, "%.0f\n", value);
+    else
+        text_append_format(out, "%.17g\n", value);
 }
 
 static void render_name(struct text_builder *out, const char *name, const char *suffix, const char *labels)
@@ -199,10 +208,11 @@ static void render_histogram(struct text_builder *out, const char *name, const s
     const char *comma = metric->labels[0] == '\0' ? "" : ",";
     for (unsigned i = 0; i < bucket_counts[metric->buckets]; i++) {
         below += atomic_load_explicit(&metric->histogram[i], memory_order_relaxed);
-        text_append_format(out, "%s_bucket{%s%sle=\"%g\"} %llu\n", name, metric->labels, comma, bucket_bounds[metric->buckets][i],
-                           (unsigned long long)below);
+        text_append_format(out, "%s_bucket{%s%sle=\"%g\"} %llu\n", name, metric->labels, comma,
+                           bucket_bounds[metric->buckets][i], (unsigned long long)below);
     }
-    text_append_format(out, "%s_bucket{%s%sle=\"+Inf\"} %llu\n", name, metric->labels, comma, (unsigned long long)total);
+    text_append_format(out, "%s_bucket{%s%sle=\"+Inf\"} %llu\n", name, metric->labels, comma,
+                       (unsigned long long)total);
     render_name(out, name, "_sum", metric->labels);
     text_append_format(out, "%.17g\n", bits_to_double(atomic_load_explicit(&metric->bits, memory_order_relaxed)));
     render_name(out, name, "_count", metric->labels);
@@ -211,12 +221,13 @@ static void render_histogram(struct text_builder *out, const char *name, const s
 
 void metrics_render(const struct metrics *metrics, struct text_builder *out)
 {
-    static const char *const kind_names[] = { "counter", "gauge", "histogram" };
-    MAP_EACH(entry, &metrics->families) {
+    static const char *const kind_names[] = {"counter", "gauge", "histogram"};
+    MAP_EACH (entry, &metrics->families) {
         const struct family *family = entry->value;
         if (family->series.count == 0) continue;
-        text_append_format(out, "# HELP %s %s\n# TYPE %s %s\n", entry->key, family->help, entry->key, kind_names[family->kind]);
-        MAP_EACH(series, &family->series) {
+        text_append_format(out, "# HELP %s %s\n# TYPE %s %s\n", entry->key, family->help, entry->key,
+                           kind_names[family->kind]);
+        MAP_EACH (series, &family->series) {
             const struct metric *metric = series->value;
             if (metric->kind == METRIC_HISTOGRAM) {
                 render_histogram(out, entry->key, metric);
@@ -256,7 +267,8 @@ static double process_start_seconds(void)
     unsigned long long ticks = 0;
     FILE *file = fopen("/proc/self/stat", "re");
     if (file == NULL) return 0;
-    int read = fscanf(file, "%*d %*[^)]) %*c %*d %*d %*d %*d %*d %*u %*u %*u %*u %*u %*u %*u %*d %*d %*d %*d %*d %*d %llu", &ticks);
+    int read = fscanf(
+        file, "%*d %*[^)]) %*c %*d %*d %*d %*d %*d %*u %*u %*u %*u %*u %*u %*u %*d %*d %*d %*d %*d %*d %llu", &ticks);
     fclose(file);
     if (read != 1 || clock_gettime(CLOCK_BOOTTIME, &boot) != 0 || clock_gettime(CLOCK_REALTIME, &wall) != 0) return 0;
     return (double)(wall.tv_sec - boot.tv_sec) + (double)ticks / (double)sysconf(_SC_CLK_TCK);
@@ -264,14 +276,18 @@ static double process_start_seconds(void)
 
 void metrics_collect_process(struct metrics *metrics)
 {
-    struct rlimit limit = { 0 };
-    struct rusage usage = { 0 };
+    struct rlimit limit = {0};
+    struct rusage usage = {0};
     getrlimit(RLIMIT_NOFILE, &limit);
     getrusage(RUSAGE_SELF, &usage);
-    double cpu_s = (double)(usage.ru_utime.tv_sec + usage.ru_stime.tv_sec) + (double)(usage.ru_utime.tv_usec + usage.ru_stime.tv_usec) / 1e6;
+    double cpu_s = (double)(usage.ru_utime.tv_sec + usage.ru_stime.tv_sec) +
+                   (double)(usage.ru_utime.tv_usec + usage.ru_stime.tv_usec) / 1e6;
     metric_set(metrics_gauge(metrics, "process_resident_memory_bytes", "Resident memory.", ""), resident_bytes());
     metric_set(metrics_counter(metrics, "process_cpu_seconds_total", "CPU time used.", ""), cpu_s);
     metric_set(metrics_gauge(metrics, "process_open_fds", "Open file descriptors.", ""), open_fds());
-    metric_set(metrics_gauge(metrics, "process_max_fds", "Maximum number of open file descriptors.", ""), (double)limit.rlim_cur);
-    metric_set(metrics_gauge(metrics, "process_start_time_seconds", "Start time of the process in seconds since the Unix epoch.", ""), process_start_seconds());
+    metric_set(metrics_gauge(metrics, "process_max_fds", "Maximum number of open file descriptors.", ""),
+               (double)limit.rlim_cur);
+    metric_set(metrics_gauge(metrics, "process_start_time_seconds",
+                             "Start time of the process in seconds since the Unix epoch.", ""),
+               process_start_seconds());
 }

@@ -8,7 +8,7 @@
 
 struct nearest nearest_start(struct text wanted)
 {
-    return (struct nearest){ .wanted = wanted, .distance = wanted.length < 5 ? 2 : FAR };
+    return (struct nearest){.wanted = wanted, .distance = wanted.length < 5 ? 2 : FAR};
 }
 
 static uint32_t min_of(uint32_t a, uint32_t b)
@@ -49,12 +49,14 @@ void nearest_offer(struct nearest *nearest, struct text candidate)
     if (wanted.length > LIMIT_VPL_IDENTIFIER_BYTES_MAX || candidate.length > LIMIT_VPL_IDENTIFIER_BYTES_MAX) return;
     uint32_t distance = distance_of(wanted, candidate, &nearest->work);
     if (distance == 0 || distance > nearest->distance) return;
-    if (distance == nearest->distance && (nearest->best.data == NULL || text_compare(candidate, nearest->best) >= 0)) return;
+    if (distance == nearest->distance && (nearest->best.data == NULL || text_compare(candidate, nearest->best) >= 0))
+        return;
     nearest->distance = distance;
     nearest->best = candidate;
 }
 
 void nearest_append(const struct nearest *nearest, const char *prefix, struct text_builder *out)
 {
-    if (nearest->best.length > 0) text_append_format(out, " (did you mean `%s%.*s`?)", prefix, TEXT_ARGS(nearest->best));
+    if (nearest->best.length > 0)
+        text_append_format(out, " (did you mean `%s%.*s`?)", prefix, TEXT_ARGS(nearest->best));
 }

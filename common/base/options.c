@@ -31,7 +31,8 @@ static const struct option *find(const struct option *table, size_t count, struc
     return NULL;
 }
 
-static void append_nearest_flag(const struct option *table, size_t count, struct text wanted, const char *dashes, struct text_builder *out)
+static void append_nearest_flag(const struct option *table, size_t count, struct text wanted, const char *dashes,
+                                struct text_builder *out)
 {
     struct nearest nearest = nearest_start(wanted);
     for (size_t i = 0; i < count; i++) nearest_offer(&nearest, names_part(&table[i], 0));
@@ -65,7 +66,8 @@ static int bool_parse(struct text value, bool *out)
 }
 
 /* `origin` names the source of the value in error messages, for example "--port" or "'port' in the config file". */
-static int set_value(const struct option *option, void *target, struct text value, const char *origin, struct text_builder *why)
+static int set_value(const struct option *option, void *target, struct text value, const char *origin,
+                     struct text_builder *why)
 {
     void *field = field_of(option, target);
     switch (option->kind) {
@@ -73,9 +75,7 @@ static int set_value(const struct option *option, void *target, struct text valu
         free(*(char **)field);
         *(char **)field = mem_strndup(value.data, value.length);
         return 0;
-    case OPTION_LIST:
-        list_add(field, value);
-        return 0;
+    case OPTION_LIST: list_add(field, value); return 0;
     case OPTION_U64:
         if (text_parse_u64(value, UINT64_MAX, field) == 0) return 0;
         text_append_format(why, "%s takes a whole number, not '%.*s'", origin, TEXT_ARGS(value));
@@ -105,13 +105,14 @@ static bool variable_name(const struct option *option, struct text_builder *out)
     struct text flag = names_part(option, 0);
     if (text_is(flag, "port") || text_is(flag, "bind")) return false;
     text_append_cstr(out, "PERUN_");
-    for (size_t i = 0; i < flag.length; i++) text_append_char(out, flag.data[i] == '-' ? '_' : (char)toupper((unsigned char)flag.data[i]));
+    for (size_t i = 0; i < flag.length; i++)
+        text_append_char(out, flag.data[i] == '-' ? '_' : (char)toupper((unsigned char)flag.data[i]));
     return true;
 }
 
 bool options_is_misspelt(const struct option *table, size_t count, struct text variable, struct text_builder *out)
 {
-    OWNED(text_builder) names = { 0 };
+    OWNED(text_builder) names = {0};
     struct nearest nearest = nearest_start(variable);
     struct text name;
     for (size_t i = 0; i < count; i++)
@@ -133,10 +134,10 @@ static bool is_injected(const char *name, const char *value)
     return text_ends_with(text_of(name), "_PORT") && strstr(value, "://") != NULL;
 }
 
-static int set_from_environment(const struct option *option, void *target, const struct option_sources *sources, bool *is_set,
-                                struct text_builder *why)
+static int set_from_environment(const struct option *option, void *target, const struct option_sources *sources,
+                                bool *is_set, struct text_builder *why)
 {
-    OWNED(text_builder) name = { 0 };
+    OWNED(text_builder) name = {0};
     int rc = 0;
     if (sources->variable != NULL && variable_name(option, &name)) {
         const char *value = sources->variable(text_builder_cstr(&name));
@@ -148,15 +149,15 @@ static int set_from_environment(const struct option *option, void *target, const
     return rc;
 }
 
-static int set_from_config(const struct option *option, void *target, const struct option_sources *sources, bool *is_set,
-                           struct text_builder *why)
+static int set_from_config(const struct option *option, void *target, const struct option_sources *sources,
+                           bool *is_set, struct text_builder *why)
 {
     if (sources->config == NULL) return 0;
     for (unsigned i = 0; i < 4; i++) {
         struct text part = names_part(option, i);
         const char *value = part.length == 0 ? NULL : map_get(sources->config, part);
         if (value == NULL) continue;
-        OWNED(text_builder) origin = { 0 };
+        OWNED(text_builder) origin = {0};
         text_append_format(&origin, "'%.*s' in the config file", TEXT_ARGS(part));
         *is_set = true;
         return set_value(option, target, text_of(value), text_builder_cstr(&origin), why);
@@ -164,14 +165,15 @@ static int set_from_config(const struct option *option, void *target, const stru
     return 0;
 }
 
-static int fill_unset_options(const struct option *table, size_t count, void *target, const struct option_sources *sources, const bool *seen,
-                     struct text_builder *why)
+static int fill_unset_options(const struct option *table, size_t count, void *target,
+                              const struct option_sources *sources, const bool *seen, struct text_builder *why)
 {
     for (size_t i = 0; i < count; i++) {
         bool is_set = seen[i];
         int rc = is_set ? 0 : set_from_environment(&table[i], target, sources, &is_set, why);
         if (rc == 0 && !is_set) rc = set_from_config(&table[i], target, sources, &is_set, why);
-        if (rc == 0 && !is_set && table[i].fallback != NULL) rc = set_value(&table[i], target, text_of(table[i].fallback), "default", why);
+        if (rc == 0 && !is_set && table[i].fallback != NULL)
+            rc = set_value(&table[i], target, text_of(table[i].fallback), "default", why);
         if (rc != 0) return rc;
     }
     return 0;
@@ -184,13 +186,15 @@ static void add_positional(struct option_rest *rest, char *argument)
 }
 
 /* Parses the flag at argv[*at]. Advances *at if the value is a separate argument. */
-static int parse_flag(const struct option *table, size_t count, void *target, const struct option_sources *sources, int *at, bool *seen,
-                      struct text_builder *why)
+static int parse_flag(const struct option *table, size_t count, void *target, const struct option_sources *sources,
+                      int *at, bool *seen, struct text_builder *why)
 {
     struct text argument = text_of(sources->argv[*at]), name, value;
     bool is_long = text_starts_with(argument, "--");
-    bool has_value = text_cut(text_slice(argument.data + (is_long ? 2 : 1), argument.length - (is_long ? 2 : 1)), '=', &name, &value);
-    const struct option *option = (is_long && name.length > 1) || (!is_long && name.length == 1) ? find(table, count, name) : NULL;
+    bool has_value = text_cut(text_slice(argument.data + (is_long ? 2 : 1), argument.length - (is_long ? 2 : 1)), '=',
+                              &name, &value);
+    const struct option *option =
+        (is_long && name.length > 1) || (!is_long && name.length == 1) ? find(table, count, name) : NULL;
     if (option == NULL) {
         text_append_format(why, "unknown flag '%.*s'", TEXT_ARGS(argument));
         append_nearest_flag(table, count, name, "--", why);
@@ -206,7 +210,7 @@ static int parse_flag(const struct option *table, size_t count, void *target, co
         }
         value = text_of(sources->argv[++*at]);
     }
-    OWNED(text_builder) origin = { 0 };
+    OWNED(text_builder) origin = {0};
     text_append_format(&origin, "%s%.*s", is_long ? "--" : "-", TEXT_ARGS(name));
     int rc = set_value(option, target, value, text_builder_cstr(&origin), why);
     seen[option - table] = true;
@@ -237,7 +241,7 @@ static int parse_arguments(const struct option *table, size_t count, void *targe
 static int check_config(const struct option *table, size_t count, const struct map *config, struct text_builder *why)
 {
     if (config == NULL) return 0;
-    MAP_EACH(entry, config) {
+    MAP_EACH (entry, config) {
         if (find(table, count, text_slice(entry->key, entry->key_length)) != NULL) continue;
         text_append_format(why, "unknown key '%s' in the config file", entry->key);
         append_nearest_flag(table, count, text_slice(entry->key, entry->key_length), "", why);
@@ -247,11 +251,11 @@ static int check_config(const struct option *table, size_t count, const struct m
     return 0;
 }
 
-int options_parse(const struct option *table, size_t count, void *target, const struct option_sources *sources, struct option_rest *rest,
-                  struct text_builder *why)
+int options_parse(const struct option *table, size_t count, void *target, const struct option_sources *sources,
+                  struct option_rest *rest, struct text_builder *why)
 {
     bool *seen = mem_zalloc_array(count, sizeof *seen);
-    *rest = (struct option_rest){ 0 };
+    *rest = (struct option_rest){0};
     int rc = parse_arguments(table, count, target, sources, rest, seen, why);
     if (rc == 0 && !rest->is_help) rc = check_config(table, count, sources->config, why);
     if (rc == 0 && !rest->is_help) rc = fill_unset_options(table, count, target, sources, seen, why);
@@ -265,9 +269,9 @@ int options_parse(const struct option *table, size_t count, void *target, const 
 
 void options_help(const struct option *table, size_t count, struct text_builder *out)
 {
-    static const char *const placeholders[] = { " TEXT", " N", " NUMBER", "", " A,B" };
+    static const char *const placeholders[] = {" TEXT", " N", " NUMBER", "", " A,B"};
     for (size_t i = 0; i < count; i++) {
-        OWNED(text_builder) left = { 0 }, variable = { 0 };
+        OWNED(text_builder) left = {0}, variable = {0};
         for (unsigned n = 0; n < 4; n++) {
             struct text part = names_part(&table[i], n);
             if (part.length == 0 || part.data[0] == '$') continue;
@@ -275,7 +279,8 @@ void options_help(const struct option *table, size_t count, struct text_builder 
         }
         text_append_cstr(&left, placeholders[table[i].kind]);
         text_append_format(out, "  %-34s  %s", text_builder_cstr(&left), table[i].help);
-        if (table[i].fallback != NULL && table[i].fallback[0] != '\0') text_append_format(out, " [%s]", table[i].fallback);
+        if (table[i].fallback != NULL && table[i].fallback[0] != '\0')
+            text_append_format(out, " [%s]", table[i].fallback);
         if (variable_name(&table[i], &variable)) text_append_format(out, " (%s)", text_builder_cstr(&variable));
         text_append_char(out, '\n');
     }
@@ -291,7 +296,7 @@ void options_free(const struct option *table, size_t count, void *target)
             struct option_list *list = field;
             for (size_t n = 0; n < list->count; n++) free(list->items[n]);
             free(list->items);
-            *list = (struct option_list){ 0 };
+            *list = (struct option_list){0};
         }
     }
 }
@@ -299,5 +304,5 @@ void options_free(const struct option *table, size_t count, void *target)
 void option_rest_free(struct option_rest *rest)
 {
     free(rest->positional);
-    *rest = (struct option_rest){ 0 };
+    *rest = (struct option_rest){0};
 }

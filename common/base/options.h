@@ -28,7 +28,11 @@ struct option {
 /* These macros expand options.def rows of the form X(field, "names", KIND, "default", "help"). Define X with OPTION_ROW
  * to build the option table, and with OPTION_FIELD to declare the fields of the target struct. */
 #define OPTION_ROW(type, field, names_text, kind_name, fallback_text, help_text) \
-    { .names = (names_text), .kind = OPTION_##kind_name, .offset = offsetof(type, field), .fallback = (fallback_text), .help = (help_text) },
+    {.names = (names_text), \
+     .kind = OPTION_##kind_name, \
+     .offset = offsetof(type, field), \
+     .fallback = (fallback_text), \
+     .help = (help_text)},
 #define OPTION_TYPE_TEXT char *
 #define OPTION_TYPE_U64 uint64_t
 #define OPTION_TYPE_F64 double
@@ -51,8 +55,8 @@ struct option_rest {
 
 /* Fills *target, which the caller must zero first. On ERR_INVALID, *why describes the offending flag, variable or key,
  * and the content of *target is already freed. */
-MUST_CHECK int options_parse(const struct option *table, size_t count, void *target, const struct option_sources *sources,
-                             struct option_rest *rest, struct text_builder *why);
+MUST_CHECK int options_parse(const struct option *table, size_t count, void *target,
+                             const struct option_sources *sources, struct option_rest *rest, struct text_builder *why);
 /* Returns true, with a warning in *out, if `variable` is not an option's environment variable but closely resembles
  * one. Other unknown variables may belong to other programs and are ignored. */
 bool options_is_misspelt(const struct option *table, size_t count, struct text variable, struct text_builder *out);

@@ -5,13 +5,15 @@
 
 #include "common/base/mem.h"
 
-const char *const outcome_names[OUTCOME_COUNT] = { "out", "filtered", "skip", "buffered", "rejected", "failed" };
-const char *const outcome_labels[OUTCOME_COUNT + 1] = { "out", "filtered", "unmatched", "buffered", "rejected", "failed", "unknown" };
+const char *const outcome_names[OUTCOME_COUNT] = {"out", "filtered", "skip", "buffered", "rejected", "failed"};
+const char *const outcome_labels[OUTCOME_COUNT + 1] = {"out",      "filtered", "unmatched", "buffered",
+                                                       "rejected", "failed",   "unknown"};
 
 enum outcome outcome_find(struct text name)
 {
     enum outcome outcome = OUTCOME_EMITTED;
-    while (outcome < OUTCOME_COUNT && !text_is(name, outcome_names[outcome]) && !text_is(name, outcome_labels[outcome])) outcome++;
+    while (outcome < OUTCOME_COUNT && !text_is(name, outcome_names[outcome]) && !text_is(name, outcome_labels[outcome]))
+        outcome++;
     return outcome;
 }
 
@@ -28,12 +30,12 @@ bool outcome_parse_list(struct text list, uint32_t *out)
 
 void outcome_reasons_add(struct map *reasons, const struct outcome_reason *more)
 {
-    OWNED(text_builder) key = { 0 };
+    OWNED(text_builder) key = {0};
     text_append_format(&key, "%d %" PRIu64 " %s", (int)more->outcome, more->line, more->text);
     struct outcome_reason *sum = map_get(reasons, text_builder_view(&key));
     if (sum == NULL) {
         sum = mem_zalloc(sizeof *sum);
-        *sum = (struct outcome_reason){ .outcome = more->outcome, .line = more->line, .text = mem_strdup(more->text) };
+        *sum = (struct outcome_reason){.outcome = more->outcome, .line = more->line, .text = mem_strdup(more->text)};
         (void)map_put(reasons, text_builder_view(&key), sum);
     }
     sum->count += more->count;
@@ -46,12 +48,12 @@ void outcome_reasons_add(struct map *reasons, const struct outcome_reason *more)
 
 void outcome_reasons_free(struct map *reasons)
 {
-    MAP_EACH(entry, reasons) {
+    MAP_EACH (entry, reasons) {
         struct outcome_reason *reason = entry->value;
         free((char *)(uintptr_t)reason->text);
         free((char *)(uintptr_t)reason->field);
         free(reason);
     }
     map_free(reasons);
-    *reasons = (struct map){ 0 };
+    *reasons = (struct map){0};
 }

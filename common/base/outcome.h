@@ -6,9 +6,18 @@
 #include "common/base/map.h"
 #include "common/base/text.h"
 
-enum outcome { OUTCOME_EMITTED, OUTCOME_FILTERED, OUTCOME_SKIPPED, OUTCOME_BUFFERED, OUTCOME_REJECTED, OUTCOME_FAILED, OUTCOME_COUNT };
+enum outcome {
+    OUTCOME_EMITTED,
+    OUTCOME_FILTERED,
+    OUTCOME_SKIPPED,
+    OUTCOME_BUFFERED,
+    OUTCOME_REJECTED,
+    OUTCOME_FAILED,
+    OUTCOME_COUNT
+};
 extern const char *const outcome_names[OUTCOME_COUNT]; /* Names used in the API. */
-extern const char *const outcome_labels[OUTCOME_COUNT + 1]; /* Display labels. The extra entry at OUTCOME_COUNT means "unknown". */
+extern const char
+    *const outcome_labels[OUTCOME_COUNT + 1]; /* Display labels. The extra entry at OUTCOME_COUNT means "unknown". */
 
 #define OUTCOME_LIST "out, filtered, skip, buffered, rejected and failed (comma-separated)"
 

@@ -52,8 +52,9 @@ void rng_uuid(struct rng *rng, char out[RNG_UUID_BYTES])
 {
     uint64_t high = (rng_next(rng) & UINT64_C(0xffffffffffff0fff)) | UINT64_C(0x4000);
     uint64_t low = (rng_next(rng) & UINT64_C(0x3fffffffffffffff)) | UINT64_C(0x8000000000000000);
-    snprintf(out, RNG_UUID_BYTES, "%08x-%04x-%04x-%04x-%012llx", (unsigned)(high >> 32), (unsigned)(high >> 16) & 0xffffu,
-             (unsigned)high & 0xffffu, (unsigned)(low >> 48), (unsigned long long)(low & UINT64_C(0xffffffffffff)));
+    snprintf(out, RNG_UUID_BYTES, "%08x-%04x-%04x-%04x-%012llx", (unsigned)(high >> 32),
+             (unsigned)(high >> 16) & 0xffffu, (unsigned)high & 0xffffu, (unsigned)(low >> 48),
+             (unsigned long long)(low & UINT64_C(0xffffffffffff)));
 }
 
 uint64_t rng_seed_from_system(void)

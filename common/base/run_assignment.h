@@ -36,7 +36,7 @@ struct run_origin { /* Describes where to get the operator state that the assign
 struct run_standby {
     uint64_t epoch; /* The epoch that the standby would use after a takeover. 0 if there is no standby. */
     const char *url; /* The standby's replication endpoint, including the ticket. */
-    bool may_fence;                      /* the primary may fence this standby at the broker */
+    bool may_fence; /* the primary may fence this standby at the broker */
 };
 
 #define RUN_BARRIER_TOPICS "$perun/cut/"
@@ -58,7 +58,10 @@ struct run_barrier {
      * whose worker is gone. */
     const char *urls;
 };
-static inline uint32_t run_barrier_replicas(const struct run_barrier *barrier) { return barrier->phase == RUN_BARRIER_PENDING ? barrier->from : barrier->to; }
+static inline uint32_t run_barrier_replicas(const struct run_barrier *barrier)
+{
+    return barrier->phase == RUN_BARRIER_PENDING ? barrier->from : barrier->to;
+}
 
 struct run_assignment {
     const char *pipeline_id; /* UUID of the instance. */

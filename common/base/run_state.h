@@ -7,13 +7,13 @@
 /* X(NAME, "word"). Do not reorder the entries, because stored data depends on their order. */
 #define RUN_STATES(X) \
     X(STARTING, "starting") /* Includes waiting for a broker or a confirmation, reported with an error. */ \
-    X(RUNNING, "running")   /* The broker has acknowledged every source subscription. */ \
+    X(RUNNING, "running") /* The broker has acknowledged every source subscription. */ \
     X(FAILED, "failed") \
     X(STOPPED, "stopped") \
-    X(FENCED, "fenced")     /* Another client took over the broker session. */ \
+    X(FENCED, "fenced") /* Another client took over the broker session. */ \
     X(PREPARED, "prepared") /* A paused assignment is ready to connect. */ \
-    X(DRAINED, "drained")   /* Stopped permanently after emptying and deleting its broker sessions. */ \
-    X(STALE, "stale")       /* Never published. It is a fenced standby or, with an error, its state is elsewhere. */
+    X(DRAINED, "drained") /* Stopped permanently after emptying and deleting its broker sessions. */ \
+    X(STALE, "stale") /* Never published. It is a fenced standby or, with an error, its state is elsewhere. */
 
 enum run_state {
 #define X(name, word) RUN_##name,

@@ -141,7 +141,8 @@ bool text_is_utf8_without_nul(struct text source)
     size_t left = source.length;
     for (uint64_t word; left >= sizeof word; left -= sizeof word, at += sizeof word) {
         memcpy(&word, at, sizeof word);
-        if (((word | (word - UINT64_C(0x0101010101010101))) & UINT64_C(0x8080808080808080)) != 0) return validate_utf8_slow(source);
+        if (((word | (word - UINT64_C(0x0101010101010101))) & UINT64_C(0x8080808080808080)) != 0)
+            return validate_utf8_slow(source);
     }
     while (left > 0)
         if ((signed char)at[--left] <= 0) return validate_utf8_slow(source);
@@ -206,7 +207,8 @@ void text_append_format_list(struct text_builder *builder, const char *format, v
     int length = vsnprintf(at, FORMATTED_BYTES_EXPECTED + 1, format, args_copy);
     va_end(args_copy);
     INVARIANT(length >= 0);
-    if (length > FORMATTED_BYTES_EXPECTED) vsnprintf(text_builder_reserve(builder, (size_t)length), (size_t)length + 1, format, args);
+    if (length > FORMATTED_BYTES_EXPECTED)
+        vsnprintf(text_builder_reserve(builder, (size_t)length), (size_t)length + 1, format, args);
     builder->length += (size_t)length;
 }
 
@@ -235,19 +237,20 @@ const char *text_builder_cstr(const struct text_builder *builder)
 char *text_builder_take(struct text_builder *builder)
 {
     char *taken = builder->data == NULL ? mem_strdup("") : builder->data;
-    *builder = (struct text_builder){ 0 };
+    *builder = (struct text_builder){0};
     return taken;
 }
 
 void text_builder_free(struct text_builder *builder)
 {
     free(builder->data);
-    *builder = (struct text_builder){ 0 };
+    *builder = (struct text_builder){0};
 }
 
 struct text text_escape_json(char buffer[8], unsigned char byte)
 {
-    static const char letters[128] = { ['"'] = '"', ['\\'] = '\\', ['\b'] = 'b', ['\f'] = 'f', ['\n'] = 'n', ['\r'] = 'r', ['\t'] = 't' };
+    static const char letters[128] = {
+        ['"'] = '"', ['\\'] = '\\', ['\b'] = 'b', ['\f'] = 'f', ['\n'] = 'n', ['\r'] = 'r', ['\t'] = 't'};
     buffer[0] = '\\';
     buffer[1] = letters[byte];
     return text_slice(buffer, letters[byte] != 0 ? 2 : (size_t)snprintf(buffer, 8, "\\u%04x", byte));
@@ -255,14 +258,18 @@ struct text text_escape_json(char buffer[8], unsigned char byte)
 
 size_t text_escape_control(struct text source, char escaped[TEXT_ESCAPED_BYTES])
 {
-    static const uint32_t controls[][2] = { { 0x80, 0x9f }, { 0x61c, 0x61c }, { 0x200b, 0x200b }, { 0x200e, 0x200f }, { 0x2028, 0x202e },
-                                            { 0x2060, 0x206f }, { 0xfeff, 0xfeff }, { 0xfff9, 0xfffb }, { 0xe0000, 0xe007f } };
+    static const uint32_t controls[][2] = {{0x80, 0x9f},     {0x61c, 0x61c},   {0x200b, 0x200b},
+                                           {0x200e, 0x200f}, {0x2028, 0x202e}, {0x2060, 0x206f},
+                                           {0xfeff, 0xfeff}, {0xfff9, 0xfffb}, {0xe0000, 0xe007f}};
     uint32_t point;
     if (source.length == 0 || utf8_length(source.data, source.data + source.length) < 2) return 0;
     size_t bytes = utf8_decode(source.data, &point), i = 0;
     while (i < ARRAY_COUNT(controls) && point > controls[i][1]) i++;
     if (i == ARRAY_COUNT(controls) || point < controls[i][0]) return 0;
-    if (point <= 0xffff) (void)snprintf(escaped, TEXT_ESCAPED_BYTES, "\\u%04x", point);
-    else (void)snprintf(escaped, TEXT_ESCAPED_BYTES, "\\u%04x\\u%04x", (uint16_t)(0xd7c0 + (point >> 10)), 0xdc00 + (point & 0x3ff));
+    if (point <= 0xffff)
+        (void)snprintf(escaped, TEXT_ESCAPED_BYTES, "\\u%04x", point);
+    else
+        (void)snprintf(escaped, TEXT_ESCAPED_BYTES, "\\u%04x\\u%04x", (uint16_t)(0xd7c0 + (point >> 10)),
+                       0xdc00 + (point & 0x3ff));
     return bytes;
 }

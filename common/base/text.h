@@ -14,17 +14,17 @@ struct text { /* A borrowed slice that need not be NUL-terminated. `data` may be
     size_t length; /* In bytes. */
 };
 
-#define TEXT(literal) ((struct text){ .data = "" literal, .length = sizeof(literal) - 1 })
+#define TEXT(literal) ((struct text){.data = "" literal, .length = sizeof(literal) - 1})
 /* Usage: printf("%.*s", TEXT_ARGS(t)) */
 #define TEXT_ARGS(t) (int)(t).length, (t).data == NULL ? "" : (t).data
 
 static inline struct text text_of(const char *string) /* NULL yields an empty slice. */
 {
-    return (struct text){ .data = string, .length = string == NULL ? 0 : strlen(string) };
+    return (struct text){.data = string, .length = string == NULL ? 0 : strlen(string)};
 }
 static inline struct text text_slice(const char *data, size_t length)
 {
-    return (struct text){ .data = data, .length = length };
+    return (struct text){.data = data, .length = length};
 }
 static inline bool text_equal(struct text a, struct text b)
 {
@@ -39,7 +39,8 @@ static inline bool text_equal_short(struct text a, struct text b)
     if (a.length != b.length) return false;
     if (a.length > 16) return memcmp(a.data, b.data, a.length) == 0;
     if (a.length < 4)
-        return a.length == 0 || (a.data[0] == b.data[0] && a.data[a.length / 2] == b.data[a.length / 2] && a.data[a.length - 1] == b.data[a.length - 1]);
+        return a.length == 0 || (a.data[0] == b.data[0] && a.data[a.length / 2] == b.data[a.length / 2] &&
+                                 a.data[a.length - 1] == b.data[a.length - 1]);
     if (a.length < 8) {
         memcpy(&u, a.data, 4);
         memcpy(&v, b.data, 4);
@@ -108,7 +109,7 @@ void text_append_format(struct text_builder *builder, const char *format, ...) P
 void text_append_format_list(struct text_builder *builder, const char *format, va_list args) PRINTF_LIKE(2, 0);
 static inline struct text text_builder_view(const struct text_builder *builder)
 {
-    return (struct text){ .data = builder->data, .length = builder->length };
+    return (struct text){.data = builder->data, .length = builder->length};
 }
 /* Reserves `more_bytes` plus a terminator at the end of the builder and returns the write position. The caller must
  * write the terminator and update `length`. */

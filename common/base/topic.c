@@ -40,14 +40,18 @@ static size_t levels_count(struct text filter)
  * earlier level. */
 bool topic_filter_covers(struct text filter, struct text other)
 {
-    bool ends_in_hash = filter.length > 0 && filter.data[filter.length - 1] == '#', other_ends_in_hash = other.length > 0 && other.data[other.length - 1] == '#';
-    return topic_matches(filter, other) && (!other_ends_in_hash || (ends_in_hash && levels_count(filter) <= levels_count(other)));
+    bool ends_in_hash = filter.length > 0 && filter.data[filter.length - 1] == '#',
+         other_ends_in_hash = other.length > 0 && other.data[other.length - 1] == '#';
+    return topic_matches(filter, other) &&
+           (!other_ends_in_hash || (ends_in_hash && levels_count(filter) <= levels_count(other)));
 }
 
 bool topic_filters_overlap(struct text a, struct text b)
 {
     bool a_has_more = true, b_has_more = true;
-    for (size_t i = 0; i < a.length && i < b.length && a.data[i] != '+' && a.data[i] != '#' && b.data[i] != '+' && b.data[i] != '#'; i++)
+    for (size_t i = 0;
+         i < a.length && i < b.length && a.data[i] != '+' && a.data[i] != '#' && b.data[i] != '+' && b.data[i] != '#';
+         i++)
         if (a.data[i] != b.data[i]) return false; /* Fast path, because most pairs differ in their literal prefix. */
     if (text_starts_with(a, "$") != text_starts_with(b, "$")) return false;
     while (a_has_more && b_has_more) {
@@ -70,7 +74,8 @@ bool topic_is_valid(struct text topic)
 
 bool topic_is_filter(struct text filter)
 {
-    if (filter.length == 0 || filter.length > TOPIC_BYTES_MAX || memchr(filter.data, '\0', filter.length) != NULL) return false;
+    if (filter.length == 0 || filter.length > TOPIC_BYTES_MAX || memchr(filter.data, '\0', filter.length) != NULL)
+        return false;
     for (size_t i = 0; i < filter.length; i++) {
         bool is_start = i == 0 || filter.data[i - 1] == '/', is_last = i + 1 == filter.length;
         if (filter.data[i] == '#' && (!is_start || !is_last)) return false;

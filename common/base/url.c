@@ -9,9 +9,10 @@ static const struct {
     enum url_kind kind;
     bool is_tls;
     uint16_t port;
-} schemes[] = { { "http://", URL_HTTP, false, 80 },      { "https://", URL_HTTP, true, 443 }, { "ws://", URL_WEBSOCKET, false, 80 },
-                { "wss://", URL_WEBSOCKET, true, 443 },  { "mqtt://", URL_MQTT, false, 1883 }, { "mqtts://", URL_MQTT, true, 8883 },
-                { "tcp://", URL_MQTT, false, 1883 },     { "ssl://", URL_MQTT, true, 8883 } };
+} schemes[] = {{"http://", URL_HTTP, false, 80},    {"https://", URL_HTTP, true, 443},
+               {"ws://", URL_WEBSOCKET, false, 80}, {"wss://", URL_WEBSOCKET, true, 443},
+               {"mqtt://", URL_MQTT, false, 1883},  {"mqtts://", URL_MQTT, true, 8883},
+               {"tcp://", URL_MQTT, false, 1883},   {"ssl://", URL_MQTT, true, 8883}};
 
 static int refuse(const char **why, const char *message)
 {
@@ -23,8 +24,9 @@ static int refuse_scheme(const char **why, unsigned kinds)
     static const struct {
         unsigned kinds;
         const char *message;
-    } texts[] = { { URL_HTTP, "must begin with http:// or https://" }, { URL_WEBSOCKET, "must begin with ws:// or wss://" },
-                  { URL_MQTT | URL_WEBSOCKET, "must begin with mqtt://, mqtts://, ws:// or wss://" } };
+    } texts[] = {{URL_HTTP, "must begin with http:// or https://"},
+                 {URL_WEBSOCKET, "must begin with ws:// or wss://"},
+                 {URL_MQTT | URL_WEBSOCKET, "must begin with mqtt://, mqtts://, ws:// or wss://"}};
     for (size_t i = 0; i < ARRAY_COUNT(texts); i++)
         if (texts[i].kinds == kinds) return refuse(why, texts[i].message);
     return refuse(why, "has an unsupported scheme");
@@ -34,7 +36,8 @@ static bool read_scheme(struct url *url, struct text *rest, unsigned kinds)
 {
     for (size_t i = 0; i < ARRAY_COUNT(schemes); i++) {
         size_t length = strlen(schemes[i].prefix);
-        bool is_match = rest->length >= length && text_equal_ignore_case(text_slice(rest->data, length), text_of(schemes[i].prefix));
+        bool is_match = rest->length >= length &&
+                        text_equal_ignore_case(text_slice(rest->data, length), text_of(schemes[i].prefix));
         if (!is_match || (schemes[i].kind & kinds) == 0) continue;
         *rest = text_slice(rest->data + length, rest->length - length);
         url->is_tls = schemes[i].is_tls;
@@ -96,9 +99,12 @@ static int read_authority(struct url *url, struct text authority, const char **w
 {
     struct text host = authority, port;
     uint64_t number = url->port;
-    if (!split_authority(authority, &host, &port)) return refuse(why, "must enclose an IPv6 address in brackets, as in [::1]");
-    if (port.length > 0 && memchr(port.data, ':', port.length) != NULL) return refuse(why, "must enclose an IPv6 address in brackets, as in [::1]");
-    if (host.length == 0 || authority.length >= URL_HOST_BYTES) return refuse(why, "must name a host of at most 255 bytes");
+    if (!split_authority(authority, &host, &port))
+        return refuse(why, "must enclose an IPv6 address in brackets, as in [::1]");
+    if (port.length > 0 && memchr(port.data, ':', port.length) != NULL)
+        return refuse(why, "must enclose an IPv6 address in brackets, as in [::1]");
+    if (host.length == 0 || authority.length >= URL_HOST_BYTES)
+        return refuse(why, "must name a host of at most 255 bytes");
     if (port.length > 0 && (text_parse_u64(port, UINT16_MAX, &number) != 0 || number == 0))
         return refuse(why, "must have a port from 1 to 65535");
     memcpy(url->host, host.data, host.length);
@@ -110,11 +116,12 @@ static int read_authority(struct url *url, struct text authority, const char **w
 
 int url_parse_with_user(struct url *out, const char *source, unsigned kinds, const char **why)
 {
-    struct url url = { .target = "" };
+    struct url url = {.target = ""};
     struct text rest = text_of(source);
     if (!read_scheme(&url, &rest, kinds)) return refuse_scheme(why, kinds);
     for (size_t i = 0; i < rest.length; i++)
-        if (rest.data[i] <= 0x20 || rest.data[i] >= 0x7f || rest.data[i] == '#') return refuse(why, "must not contain spaces, # or non-ASCII characters");
+        if (rest.data[i] <= 0x20 || rest.data[i] >= 0x7f || rest.data[i] == '#')
+            return refuse(why, "must not contain spaces, # or non-ASCII characters");
     size_t end = 0;
     while (end < rest.length && rest.data[end] != '/' && rest.data[end] != '?') end++;
     struct text authority = text_slice(rest.data, end);
@@ -177,7 +184,7 @@ struct text url_secret(struct text source, size_t from)
     struct text password = password_of(authority);
     if (from == 0 && password.length > 0) return password;
     bool is_path_next = has_path && path.length > 0 && path.data >= source.data + from;
-    if (is_path_next && read_scheme(&(struct url){ 0 }, &source, URL_HTTP)) return path;
+    if (is_path_next && read_scheme(&(struct url){0}, &source, URL_HTTP)) return path;
     return has_query ? first_query_value(query) : TEXT("");
 }
 void url_append_masked(struct text_builder *out, struct text source)
@@ -200,7 +207,7 @@ void url_append_address(struct text_builder *out, const char *host, unsigned por
 
 int url_split_address(const char *address, char host[URL_HOST_BYTES], uint16_t *port)
 {
-    struct url url = { 0 };
+    struct url url = {0};
     if (read_authority(&url, text_of(address), NULL) != 0 || !url.has_port) return ERR_INVALID;
     memcpy(host, url.host, URL_HOST_BYTES);
     *port = url.port;

@@ -12,9 +12,9 @@
 #define URL_USER_BYTES 512
 
 enum url_kind { /* Bit flags for scheme families. Each includes the TLS variant. */
-    URL_HTTP = 1,                        /* http, https */
-    URL_WEBSOCKET = 2,                   /* ws, wss */
-    URL_MQTT = 4,                        /* mqtt or tcp, mqtts or ssl */
+                URL_HTTP = 1, /* http, https */
+                URL_WEBSOCKET = 2, /* ws, wss */
+                URL_MQTT = 4, /* mqtt or tcp, mqtts or ssl */
 };
 
 struct url {

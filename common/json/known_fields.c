@@ -10,7 +10,7 @@ int known_fields_check(const struct json *object, const char *known, const char 
     if (!json_is(object, JSON_OBJECT)) return 0; /* The caller reports a wrong type. */
     for (const struct json *member = json_first(object); member != NULL; member = json_next(member)) {
         struct nearest nearest = nearest_start(text_of(json_key(member)));
-        struct text rest = text_of(known), name = { 0 };
+        struct text rest = text_of(known), name = {0};
         while (rest.length > 0 && !text_equal(name, nearest.wanted)) (void)text_cut(rest, ' ', &name, &rest);
         if (text_equal(name, nearest.wanted)) continue;
         for (rest = text_of(known); rest.length > 0;) {

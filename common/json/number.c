@@ -9,9 +9,12 @@
 #include <stdlib.h>
 
 #define DIGITS_MAX 800 /* 767 digits determine any double. Further digits only break rounding ties. */
-#define FRACTION_MAX 16 /* Maximum decimal places on the fast path. Powers of ten up to 10^22 are exact in a double. */
+#define FRACTION_MAX \
+    16 /* Maximum decimal places on the fast path. Powers of ten up to 10^22 are exact in a double. \
+        */
 
-const double number_powers_of_ten[FRACTION_MAX + 1] = { 1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16 };
+const double number_powers_of_ten[FRACTION_MAX + 1] = {1e0, 1e1,  1e2,  1e3,  1e4,  1e5,  1e6,  1e7, 1e8,
+                                                       1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16};
 
 static bool is_digit(char c)
 {
@@ -115,12 +118,12 @@ static double decimal_by_strtod(struct decimal *d)
 
 static inline struct number int_of(bool is_negative, uint64_t mantissa)
 {
-    return (struct number){ .kind = NUMBER_INT, .i = (int64_t)(is_negative ? 0 - mantissa : mantissa) };
+    return (struct number){.kind = NUMBER_INT, .i = (int64_t)(is_negative ? 0 - mantissa : mantissa)};
 }
 
 static inline struct number float_of(bool is_negative, double value)
 {
-    return (struct number){ .kind = NUMBER_FLOAT, .f = is_negative ? -value : value };
+    return (struct number){.kind = NUMBER_FLOAT, .f = is_negative ? -value : value};
 }
 
 /* ---- Numbers of up to 19 digits ---- */
@@ -147,7 +150,8 @@ static double scale_exactly(uint64_t mantissa, int exponent)
     int shift = __builtin_clzll(mantissa);
     mantissa <<= shift;
     if (exponent >= 0) return round_wide((uint128)mantissa * number_powers_of_five[exponent], exponent - shift);
-    uint128 numerator = (uint128)mantissa << 64, divisor = number_powers_of_five[-exponent], quotient = numerator / divisor;
+    uint128 numerator = (uint128)mantissa << 64, divisor = number_powers_of_five[-exponent],
+            quotient = numerator / divisor;
     return round_wide(quotient | (quotient * divisor != numerator), exponent - shift - 64);
 }
 
@@ -159,10 +163,13 @@ __attribute__((noinline)) static struct number parse_long(struct text source)
     if (decimal_is_int(&d)) return int_of(d.is_negative, d.mantissa);
     double value;
     bool has_small_exponent = d.exponent >= -NUMBER_POWER_OF_FIVE_MAX && d.exponent <= NUMBER_POWER_OF_FIVE_MAX;
-    if (d.digits == 0) value = 0;
-    else if (d.digits <= 19 && has_small_exponent) value = scale_exactly(d.mantissa, (int)d.exponent);
-    else value = decimal_by_strtod(&d);
-    if (!isfinite(value)) return (struct number){ .kind = NUMBER_OVERFLOW };
+    if (d.digits == 0)
+        value = 0;
+    else if (d.digits <= 19 && has_small_exponent)
+        value = scale_exactly(d.mantissa, (int)d.exponent);
+    else
+        value = decimal_by_strtod(&d);
+    if (!isfinite(value)) return (struct number){.kind = NUMBER_OVERFLOW};
     return float_of(d.is_negative, value);
 }
 

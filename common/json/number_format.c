@@ -13,11 +13,34 @@
 #include <stdlib.h>
 
 const uint64_t number_powers_of_five[NUMBER_POWER_OF_FIVE_MAX + 1] = {
-    UINT64_C(1), UINT64_C(5), UINT64_C(25), UINT64_C(125), UINT64_C(625), UINT64_C(3125), UINT64_C(15625), UINT64_C(78125), UINT64_C(390625),
-    UINT64_C(1953125), UINT64_C(9765625), UINT64_C(48828125), UINT64_C(244140625), UINT64_C(1220703125), UINT64_C(6103515625), UINT64_C(30517578125),
-    UINT64_C(152587890625), UINT64_C(762939453125), UINT64_C(3814697265625), UINT64_C(19073486328125), UINT64_C(95367431640625),
-    UINT64_C(476837158203125), UINT64_C(2384185791015625), UINT64_C(11920928955078125), UINT64_C(59604644775390625), UINT64_C(298023223876953125),
-    UINT64_C(1490116119384765625), UINT64_C(7450580596923828125),
+    UINT64_C(1),
+    UINT64_C(5),
+    UINT64_C(25),
+    UINT64_C(125),
+    UINT64_C(625),
+    UINT64_C(3125),
+    UINT64_C(15625),
+    UINT64_C(78125),
+    UINT64_C(390625),
+    UINT64_C(1953125),
+    UINT64_C(9765625),
+    UINT64_C(48828125),
+    UINT64_C(244140625),
+    UINT64_C(1220703125),
+    UINT64_C(6103515625),
+    UINT64_C(30517578125),
+    UINT64_C(152587890625),
+    UINT64_C(762939453125),
+    UINT64_C(3814697265625),
+    UINT64_C(19073486328125),
+    UINT64_C(95367431640625),
+    UINT64_C(476837158203125),
+    UINT64_C(2384185791015625),
+    UINT64_C(11920928955078125),
+    UINT64_C(59604644775390625),
+    UINT64_C(298023223876953125),
+    UINT64_C(1490116119384765625),
+    UINT64_C(7450580596923828125),
 };
 
 /* ---- Integer formatting ---- */
@@ -56,7 +79,8 @@ __attribute__((noinline)) static size_t write_many_digits(char *out, uint64_t va
 /* Writes `value` in decimal and returns the number of digits. May overwrite up to seven bytes after the digits. */
 static inline size_t write_digits(char *out, uint64_t value)
 {
-    return value < EIGHT_DIGITS ? write_first_digits(out, split_digits((uint32_t)value), 1) : write_many_digits(out, value);
+    return value < EIGHT_DIGITS ? write_first_digits(out, split_digits((uint32_t)value), 1)
+                                : write_many_digits(out, value);
 }
 
 size_t number_format_i64(int64_t value, char out[NUMBER_TEXT_BYTES])
@@ -108,14 +132,14 @@ static bool shortest_by_schubfach(struct decimal *d, double value)
     uint64_t shorter = sp10 + 10 * (uint64_t)is_tp10_in, neighbour = t - (is_s_in == is_t_in ? is_s_nearer : is_s_in);
     /* Select with a bit mask, because a branch would be mispredicted half of the time. */
     uint64_t is_shorter = 0 - (uint64_t)(is_sp10_in != is_tp10_in);
-    *d = (struct decimal){ (shorter & is_shorter) | (neighbour & ~is_shorter), k };
+    *d = (struct decimal){(shorter & is_shorter) | (neighbour & ~is_shorter), k};
     return true;
 }
 
 /* ---- Shortest decimal (fallback search) ---- */
 static struct decimal decimal_of(const char *source) /* Parses printf output of the form "d.ddde+xx". */
 {
-    struct decimal d = { 0 };
+    struct decimal d = {0};
     const char *at = source, *point = strchr(source, '.');
     for (; *at != 'e'; at++)
         if (*at != '.') d.digits = d.digits * 10 + (uint64_t)(*at - '0');
@@ -194,7 +218,8 @@ static inline size_t write_long(char *out, struct decimal d)
     uint32_t top = (uint32_t)(upper / EIGHT_DIGITS), lower = (uint32_t)(digits - upper * EIGHT_DIGITS);
     unsigned point = (unsigned)(17 - has_16 + d.exponent);
     if (point - 1 >= 8 || lower == 0) return 0;
-    uint64_t last = split_digits(lower), middle = split_digits((uint32_t)(upper - top * EIGHT_DIGITS)) | NUMBER_EVERY_BYTE * '0';
+    uint64_t last = split_digits(lower),
+             middle = split_digits((uint32_t)(upper - top * EIGHT_DIGITS)) | NUMBER_EVERY_BYTE * '0';
     uint64_t fraction = middle >> 8 * (point - 1), end = last | NUMBER_EVERY_BYTE * '0';
     out[0] = (char)('0' + top);
     memcpy(out + 1, &middle, sizeof middle);
@@ -223,11 +248,12 @@ static size_t write_short(char *out, double value)
 
 __attribute__((noinline)) static size_t write_any(char *out, double magnitude)
 {
-    struct decimal d = { 0 };
+    struct decimal d = {0};
     bool is_found = shortest_by_schubfach(&d, magnitude);
     size_t length = is_found ? write_long(out, d) : 0;
     if (length > 0) return length;
-    return write_decimal(out, is_found || magnitude == 0 ? d : shortest_by_search(magnitude), magnitude == 0 || (magnitude >= 1e-5 && magnitude < 1e16));
+    return write_decimal(out, is_found || magnitude == 0 ? d : shortest_by_search(magnitude),
+                         magnitude == 0 || (magnitude >= 1e-5 && magnitude < 1e16));
 }
 
 size_t number_format_f64(double value, char out[NUMBER_TEXT_BYTES])
@@ -252,7 +278,8 @@ bool number_is_shortest(struct text source)
     if (end - at > 16) return false; /* Allow at most 15 digits and a decimal point. */
     const char *first = at;
     size_t length = (size_t)(end - at);
-    if (length <= NUMBER_SHORT_DIGITS && number_non_digits(number_load_digits(at, length)) == 0) return !(is_negative && *first == '0');
+    if (length <= NUMBER_SHORT_DIGITS && number_non_digits(number_load_digits(at, length)) == 0)
+        return !(is_negative && *first == '0');
     while (at < end && (unsigned)*at - '0' < 10) at++;
     if (at == end) return end - first <= 15 && !(is_negative && *first == '0');
     if (*at != '.') return false;

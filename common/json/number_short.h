@@ -26,7 +26,9 @@ static inline uint64_t number_load_word(const char *at, size_t length)
         return (uint64_t)high << 32 | (uint64_t)low << unused;
     }
     size_t middle = length / 2, last = length - 1;
-    return ((uint64_t)(unsigned char)at[0] | (uint64_t)(unsigned char)at[middle] << 8 * middle | (uint64_t)(unsigned char)at[last] << 8 * last) << unused;
+    return ((uint64_t)(unsigned char)at[0] | (uint64_t)(unsigned char)at[middle] << 8 * middle |
+            (uint64_t)(unsigned char)at[last] << 8 * last)
+           << unused;
 }
 
 /* Like number_load_word, but converts the characters '0' to '9' to the values 0 to 9. */
@@ -48,7 +50,9 @@ static inline uint32_t number_join_digits(uint64_t digits)
 {
     const uint64_t pairs = UINT64_C(0x000000ff000000ff);
     digits = digits * 10 + (digits >> 8);
-    return (uint32_t)(((digits & pairs) * (100 + (UINT64_C(1000000) << 32)) + (digits >> 16 & pairs) * (1 + (UINT64_C(10000) << 32))) >> 32);
+    return (uint32_t)(((digits & pairs) * (100 + (UINT64_C(1000000) << 32)) +
+                       (digits >> 16 & pairs) * (1 + (UINT64_C(10000) << 32))) >>
+                      32);
 }
 
 /* Parses `source`, which must be a valid JSON number. Returns false if it has an exponent or more than eight characters
@@ -65,7 +69,8 @@ static inline bool number_read_short(struct text source, struct number_short *ou
     if (non_digits != 0) {
         unsigned top = (unsigned)__builtin_ctzll(non_digits); /* Index of the top bit of the first non-digit byte. */
         uint64_t point = (uint64_t)('.' ^ '0') << (top - 7), before = digits & ((UINT64_C(1) << (top - 7)) - 1);
-        if (UNLIKELY((non_digits & (non_digits - 1)) != 0 || (digits & UINT64_C(0xff) << (top - 7)) != point)) return false;
+        if (UNLIKELY((non_digits & (non_digits - 1)) != 0 || (digits & UINT64_C(0xff) << (top - 7)) != point))
+            return false;
         /* Remove the decimal point by shifting the integer digits over it. */
         digits = digits - point - before + (before << 8);
         out->decimals = (63 - top) / 8;
@@ -94,7 +99,8 @@ extern const double number_powers_of_ten[];
 /* Converts *n to the value that number_parse returns for the same input. */
 static inline struct number number_of_short(const struct number_short *n)
 {
-    if (n->decimals == 0) return (struct number){ .kind = NUMBER_INT, .i = n->is_negative ? -(int64_t)n->digits : (int64_t)n->digits };
+    if (n->decimals == 0)
+        return (struct number){.kind = NUMBER_INT, .i = n->is_negative ? -(int64_t)n->digits : (int64_t)n->digits};
     double value = (int32_t)n->digits / number_powers_of_ten[n->decimals];
-    return (struct number){ .kind = NUMBER_FLOAT, .f = n->is_negative ? -value : value };
+    return (struct number){.kind = NUMBER_FLOAT, .f = n->is_negative ? -value : value};
 }

@@ -27,7 +27,8 @@ struct scan_keys {
 
 static uint32_t name_hash(const char *name, size_t length)
 {
-    uint32_t first = (unsigned char)name[0], middle = (unsigned char)name[length / 2], last = (unsigned char)name[length - 1];
+    uint32_t first = (unsigned char)name[0], middle = (unsigned char)name[length / 2],
+             last = (unsigned char)name[length - 1];
     return (uint32_t)length * 0x9e3779b1u ^ first * 0x85ebca6bu ^ middle * 0xc2b2ae35u ^ last * 0x27d4eb2fu;
 }
 
@@ -39,7 +40,7 @@ static uint32_t name_slot(uint32_t hash)
 static void set_shapes(struct scan_keys *keys, uint32_t values_count)
 {
     struct shapes *shapes = shapes_create(values_count, NULL);
-    keys->reader = (struct scan_reader){ .find = shapes->vectors->find, .shapes = shapes };
+    keys->reader = (struct scan_reader){.find = shapes->vectors->find, .shapes = shapes};
 }
 
 struct scan_keys *scan_keys_create(const struct text *names, uint32_t count)
@@ -99,7 +100,9 @@ static uint32_t find_among_few(const struct scan_keys *keys, const struct text *
 {
     for (uint32_t i = 0; i < keys->count; i++) {
         const struct text *name = &keys->names[i];
-        if (name->length == key->length && name->data[0] == key->data[0] && memcmp(name->data, key->data, name->length) == 0) return i;
+        if (name->length == key->length && name->data[0] == key->data[0] &&
+            memcmp(name->data, key->data, name->length) == 0)
+            return i;
     }
     return UINT32_MAX;
 }
@@ -167,8 +170,10 @@ static const char *skip_plain(const char *at, const char *end)
 #ifdef __SSE2__
     const __m128i quotes = _mm_set1_epi8('"'), escapes = _mm_set1_epi8('\\'), controls = _mm_set1_epi8(0x1f);
     for (; end - at >= 16; at += 16) {
-        __m128i v = _mm_loadu_si128((const __m128i *)(const void *)at), control = _mm_cmpeq_epi8(_mm_min_epu8(v, controls), v);
-        unsigned stops = (unsigned)_mm_movemask_epi8(_mm_or_si128(control, _mm_or_si128(_mm_cmpeq_epi8(v, quotes), _mm_cmpeq_epi8(v, escapes))));
+        __m128i v = _mm_loadu_si128((const __m128i *)(const void *)at),
+                control = _mm_cmpeq_epi8(_mm_min_epu8(v, controls), v);
+        unsigned stops = (unsigned)_mm_movemask_epi8(
+            _mm_or_si128(control, _mm_or_si128(_mm_cmpeq_epi8(v, quotes), _mm_cmpeq_epi8(v, escapes))));
         if (stops != 0) return at + __builtin_ctz(stops);
     }
 #endif
@@ -186,7 +191,14 @@ static const char *skip_escape(const char *at, const char *end)
 {
     if (end - at < 2) return NULL;
     switch (at[1]) {
-    case '"': case '\\': case '/': case 'b': case 'f': case 'n': case 'r': case 't': return at + 2;
+    case '"':
+    case '\\':
+    case '/':
+    case 'b':
+    case 'f':
+    case 'n':
+    case 'r':
+    case 't': return at + 2;
     case 'u':
         if (end - at < 6) return NULL;
         for (int i = 2; i < 6; i++)
@@ -244,7 +256,7 @@ static bool fail(struct parser *s, enum scan_status status)
 static bool read_literal(struct parser *s, const char *word, size_t length, enum scan_kind kind, struct scan_value *out)
 {
     if ((size_t)(s->end - s->at) < length || memcmp(s->at, word, length) != 0) return fail(s, SCAN_MALFORMED);
-    *out = (struct scan_value){ .text = text_slice(s->at, length), .kind = kind };
+    *out = (struct scan_value){.text = text_slice(s->at, length), .kind = kind};
     s->at += length;
     return true;
 }
@@ -266,7 +278,7 @@ static bool read_scalar(struct parser *s, struct scan_value *out)
     }
     size_t length = number_length(s->at, s->end);
     if (length == 0) return fail(s, SCAN_MALFORMED);
-    *out = (struct scan_value){ .text = text_slice(s->at, length), .kind = SCAN_NUMBER };
+    *out = (struct scan_value){.text = text_slice(s->at, length), .kind = SCAN_NUMBER};
     s->at += length;
     return true;
 }
@@ -337,7 +349,8 @@ static bool read_container(struct parser *s, uint32_t depth_max, struct scan_val
         }
     } while (close_containers(s, &objects, &depth));
     if (s->status != SCAN_OK) return false;
-    *out = (struct scan_value){ .text = text_slice(start, (size_t)(s->at - start)), .kind = *start == '{' ? SCAN_OBJECT : SCAN_ARRAY };
+    *out = (struct scan_value){.text = text_slice(start, (size_t)(s->at - start)),
+                               .kind = *start == '{' ? SCAN_OBJECT : SCAN_ARRAY};
     return true;
 }
 
@@ -370,7 +383,7 @@ static enum scan_status check_bytes(struct text source)
 
 enum scan_status scan_document(struct text source, struct scan_value *out)
 {
-    struct parser s = { .at = source.data, .end = source.data + source.length, .status = check_bytes(source) };
+    struct parser s = {.at = source.data, .end = source.data + source.length, .status = check_bytes(source)};
     if (s.status != SCAN_OK) return s.status;
     s.at = skip_whitespace(s.at, s.end);
     struct scan_value value;
@@ -397,19 +410,30 @@ static void top_level_record(struct top_level *top, const struct scan_value *key
         const char *name = key->text.data;
         switch (key->text.length) {
         case 4:
-            if (memcmp(name, "type", 4) == 0) slot = &top->type;
-            else if (memcmp(name, "data", 4) == 0) slot = &top->data;
+            if (memcmp(name, "type", 4) == 0)
+                slot = &top->type;
+            else if (memcmp(name, "data", 4) == 0)
+                slot = &top->data;
             break;
-        case 9: if (memcmp(name, "timestamp", 9) == 0) slot = &top->timestamp; break;
-        case 10: if (memcmp(name, "event_type", 10) == 0) slot = &top->event_type; break;
+        case 9:
+            if (memcmp(name, "timestamp", 9) == 0) slot = &top->timestamp;
+            break;
+        case 10:
+            if (memcmp(name, "event_type", 10) == 0) slot = &top->event_type;
+            break;
         default: break;
         }
     } else {
-        slot = scan_text_equal(key, TEXT("event_type")) ? &top->event_type : scan_text_equal(key, TEXT("type")) ? &top->type
-              : scan_text_equal(key, TEXT("data")) ? &top->data : scan_text_equal(key, TEXT("timestamp")) ? &top->timestamp : NULL;
+        slot = scan_text_equal(key, TEXT("event_type"))  ? &top->event_type
+               : scan_text_equal(key, TEXT("type"))      ? &top->type
+               : scan_text_equal(key, TEXT("data"))      ? &top->data
+               : scan_text_equal(key, TEXT("timestamp")) ? &top->timestamp
+                                                         : NULL;
     }
-    if (slot == NULL) top->has_others = true;
-    else *slot = *value;
+    if (slot == NULL)
+        top->has_others = true;
+    else
+        *slot = *value;
 }
 
 static bool is_name(const struct scan_value *value)
@@ -418,7 +442,8 @@ static bool is_name(const struct scan_value *value)
 }
 
 /* Reads the fields of the outermost object, starting after its opening brace. */
-static bool read_members(struct parser *s, const struct scan_keys *keys, struct top_level *top, struct scan_value *values)
+static bool read_members(struct parser *s, const struct scan_keys *keys, struct top_level *top,
+                         struct scan_value *values)
 {
     s->at = skip_whitespace(s->at, s->end);
     if (s->at < s->end && *s->at == '}') return true;
@@ -442,8 +467,8 @@ static void clear_values(const struct scan_keys *keys, struct scan_value *values
     for (uint32_t i = 0; i < keys->paths_count; i++) values[keys->count + i].kind = SCAN_UNREAD;
 }
 
-static enum scan_status read_envelope(const struct scan_keys *keys, const struct top_level *top, struct scan_event *event,
-                                      struct scan_value *values)
+static enum scan_status read_envelope(const struct scan_keys *keys, const struct top_level *top,
+                                      struct scan_event *event, struct scan_value *values)
 {
     clear_values(keys, values);
     event->is_envelope = true;
@@ -458,7 +483,7 @@ static enum scan_status read_envelope(const struct scan_keys *keys, const struct
         if (index != UINT32_MAX) values[index] = value;
     }
     if (event->timestamp.kind == SCAN_MISSING) return SCAN_OK;
-    struct scan_value name = { .kind = SCAN_STRING, .text = TEXT("timestamp") };
+    struct scan_value name = {.kind = SCAN_STRING, .text = TEXT("timestamp")};
     uint32_t index = find_key(keys, &name);
     if (index != UINT32_MAX) values[index] = event->timestamp;
     return SCAN_OK;
@@ -473,10 +498,10 @@ static enum scan_status classify_non_object(struct text payload)
     return status == SCAN_OK ? SCAN_NOT_OBJECT : status;
 }
 
-static enum scan_status read_object(const struct scan_keys *keys, struct text source, struct top_level *top, struct text *body,
-                                    struct scan_value *values)
+static enum scan_status read_object(const struct scan_keys *keys, struct text source, struct top_level *top,
+                                    struct text *body, struct scan_value *values)
 {
-    struct parser s = { .at = source.data, .end = source.data + source.length, .status = check_bytes(source) };
+    struct parser s = {.at = source.data, .end = source.data + source.length, .status = check_bytes(source)};
     if (s.status != SCAN_OK) return s.status;
     s.at = skip_whitespace(s.at, s.end);
     if (s.at == s.end || *s.at != '{') return classify_non_object(source);
@@ -497,8 +522,8 @@ static bool is_empty_string(const struct scan_value *value)
     return (value->kind == SCAN_STRING || value->kind == SCAN_ESCAPED) && value->text.length == 0;
 }
 
-static enum scan_status read_event(const struct scan_keys *keys, struct text payload, struct top_level *names, struct scan_event *event,
-                                   struct scan_value *values)
+static enum scan_status read_event(const struct scan_keys *keys, struct text payload, struct top_level *names,
+                                   struct scan_event *event, struct scan_value *values)
 {
     enum scan_status status = read_object(keys, payload, names, &event->body, values);
     if (status != SCAN_OK) return status;
@@ -510,26 +535,32 @@ static enum scan_status read_event(const struct scan_keys *keys, struct text pay
     return read_envelope(keys, names, event, values);
 }
 
-enum scan_status scan_event_strictly(const struct scan_keys *keys, struct text payload, struct scan_event *event, struct scan_value *values)
+enum scan_status scan_event_strictly(const struct scan_keys *keys, struct text payload, struct scan_event *event,
+                                     struct scan_value *values)
 {
     struct top_level names;
     return read_event(keys, payload, &names, event, values);
 }
 
-enum scan_status scan_event_slow(struct scan_keys *keys, struct text payload, struct scan_event *event, struct scan_value *values)
+enum scan_status scan_event_slow(struct scan_keys *keys, struct text payload, struct scan_event *event,
+                                 struct scan_value *values)
 {
     struct top_level names;
     enum scan_status status = read_event(keys, payload, &names, event, values);
     /* Do not cache the shape if a type field is an empty string. A later message with the same shape could have a
      * non-empty string there, which would change its event type. */
-    if (status != SCAN_OK || is_empty_string(&names.event_type) || is_empty_string(&names.type) || !shapes_may_learn(keys->reader.shapes)) return status;
+    if (status != SCAN_OK || is_empty_string(&names.event_type) || is_empty_string(&names.type) ||
+        !shapes_may_learn(keys->reader.shapes))
+        return status;
     for (uint32_t i = 0; i < keys->paths_count; i++)
-        values[keys->count + i] = scan_path(&values[keys->paths[i].field], keys->paths[i].segments, keys->paths[i].segments_count);
+        values[keys->count + i] =
+            scan_path(&values[keys->paths[i].field], keys->paths[i].segments, keys->paths[i].segments_count);
     shapes_learn(keys->reader.shapes, payload, event, values);
     return status;
 }
 
-enum scan_status scan_fields(const struct scan_keys *keys, struct text source, struct text *body, struct scan_value *values)
+enum scan_status scan_fields(const struct scan_keys *keys, struct text source, struct text *body,
+                             struct scan_value *values)
 {
     struct top_level top;
     return read_object(keys, source, &top, body, values);

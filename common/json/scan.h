@@ -27,12 +27,12 @@ struct scan_value {
 };
 
 enum scan_status { /* Reasons for rejecting a message. Their names are in pipeline_reject_reasons. */
-    SCAN_OK,
-    SCAN_MALFORMED,
-    SCAN_NOT_OBJECT,
-    SCAN_NOT_UTF8,
-    SCAN_TOO_DEEP, /* Exceeds LIMIT_PAYLOAD_DEPTH_MAX. */
-    SCAN_TOO_LARGE, /* Exceeds LIMIT_PAYLOAD_BYTES_MAX or LIMIT_PAYLOAD_FIELDS_MAX. */
+                   SCAN_OK,
+                   SCAN_MALFORMED,
+                   SCAN_NOT_OBJECT,
+                   SCAN_NOT_UTF8,
+                   SCAN_TOO_DEEP, /* Exceeds LIMIT_PAYLOAD_DEPTH_MAX. */
+                   SCAN_TOO_LARGE, /* Exceeds LIMIT_PAYLOAD_BYTES_MAX or LIMIT_PAYLOAD_FIELDS_MAX. */
 };
 
 /* ---- Fields to extract ---- */
@@ -72,21 +72,24 @@ struct scan_reader {
     struct shapes *shapes;
 };
 /* Slow path of scan_event. Parses the message in full and may cache its layout. */
-MUST_CHECK enum scan_status scan_event_slow(struct scan_keys *keys, struct text payload, struct scan_event *event, struct scan_value *values);
+MUST_CHECK enum scan_status scan_event_slow(struct scan_keys *keys, struct text payload, struct scan_event *event,
+                                            struct scan_value *values);
 /* Validates `payload` and stores scan_keys_count() field values in `values`. Absent fields are SCAN_MISSING. If a field
  * occurs twice, the last value wins. On failure, *event and `values` are undefined. All slices point into `payload`. */
-MUST_CHECK static inline enum scan_status scan_event(struct scan_keys *keys, struct text payload, struct scan_event *event,
-                                                     struct scan_value *values)
+MUST_CHECK static inline enum scan_status scan_event(struct scan_keys *keys, struct text payload,
+                                                     struct scan_event *event, struct scan_value *values)
 {
     const struct scan_reader *reader = (const struct scan_reader *)keys;
-    return reader->find(reader->shapes, payload, event, values) ? SCAN_OK : scan_event_slow(keys, payload, event, values);
+    return reader->find(reader->shapes, payload, event, values) ? SCAN_OK
+                                                                : scan_event_slow(keys, payload, event, values);
 }
 /* Reference implementation of scan_event. It always uses the strict parser and caches nothing, so it is slower. */
-MUST_CHECK enum scan_status scan_event_strictly(const struct scan_keys *keys, struct text payload, struct scan_event *event,
-                                                struct scan_value *values);
+MUST_CHECK enum scan_status scan_event_strictly(const struct scan_keys *keys, struct text payload,
+                                                struct scan_event *event, struct scan_value *values);
 
 /* Like scan_event_strictly, but does not look for an event type or an envelope. Sets *body to the whole object. */
-MUST_CHECK enum scan_status scan_fields(const struct scan_keys *keys, struct text source, struct text *body, struct scan_value *values);
+MUST_CHECK enum scan_status scan_fields(const struct scan_keys *keys, struct text source, struct text *body,
+                                        struct scan_value *values);
 
 /* ---- Arbitrary JSON ---- */
 /* Validates a single JSON value, optionally surrounded by whitespace, and stores it in *out. */

@@ -29,9 +29,12 @@ static const char *container_end(const char *at, const char *end)
     uint32_t depth = 0;
     bool has_escapes;
     for (; at < end; at++) {
-        if (*at == '"') at = string_end(at + 1, end, &has_escapes);
-        else if (*at == '{' || *at == '[') depth++;
-        else if ((*at == '}' || *at == ']') && --depth == 0) return at + 1;
+        if (*at == '"')
+            at = string_end(at + 1, end, &has_escapes);
+        else if (*at == '{' || *at == '[')
+            depth++;
+        else if ((*at == '}' || *at == ']') && --depth == 0)
+            return at + 1;
     }
     return end;
 }
@@ -60,9 +63,9 @@ static const char *read_value(const char *at, const char *end, struct scan_value
 
 struct scan_cursor scan_cursor_of(struct text container)
 {
-    if (container.length < 2) return (struct scan_cursor){ .at = container.data, .end = container.data };
+    if (container.length < 2) return (struct scan_cursor){.at = container.data, .end = container.data};
     /* Exclude the brackets. */
-    return (struct scan_cursor){ .at = container.data + 1, .end = container.data + container.length - 1 };
+    return (struct scan_cursor){.at = container.data + 1, .end = container.data + container.length - 1};
 }
 
 static const char *cursor_start(const struct scan_cursor *cursor)
@@ -93,7 +96,7 @@ bool scan_next_member(struct scan_cursor *cursor, struct scan_value *key, struct
 
 struct scan_value scan_member(struct text object, struct text name)
 {
-    struct scan_value found = { .kind = SCAN_MISSING }, key, value;
+    struct scan_value found = {.kind = SCAN_MISSING}, key, value;
     struct scan_cursor cursor = scan_cursor_of(object);
     while (scan_next_member(&cursor, &key, &value))
         if (scan_text_equal(&key, name)) found = value;
@@ -104,7 +107,7 @@ struct scan_value scan_path(const struct scan_value *from, const struct text *se
 {
     struct scan_value at = *from;
     for (uint32_t i = 1; i < segments_count; i++) {
-        if (at.kind != SCAN_OBJECT) return (struct scan_value){ .kind = SCAN_MISSING };
+        if (at.kind != SCAN_OBJECT) return (struct scan_value){.kind = SCAN_MISSING};
         at = scan_member(at.text, segments[i]);
     }
     return at;
@@ -137,8 +140,8 @@ static size_t decode_escape(const char **at, const char *end, char *out)
     }
     uint32_t point = read_hex4(*at + 2);
     *at += 6;
-    if (is_between(point, 0xd800, 0xdbff) && end - *at >= 6 && (*at)[0] == '\\' && (*at)[1] == 'u'
-        && is_between(read_hex4(*at + 2), 0xdc00, 0xdfff)) {
+    if (is_between(point, 0xd800, 0xdbff) && end - *at >= 6 && (*at)[0] == '\\' && (*at)[1] == 'u' &&
+        is_between(read_hex4(*at + 2), 0xdc00, 0xdfff)) {
         point = 0x10000 + ((point - 0xd800) << 10) + (read_hex4(*at + 2) - 0xdc00);
         *at += 6;
     }
@@ -150,8 +153,10 @@ size_t scan_unescape(struct text escaped, char *out)
     const char *at = escaped.data, *end = escaped.data + escaped.length;
     size_t length = 0;
     while (at < end) {
-        if (*at == '\\') length += decode_escape(&at, end, out + length);
-        else out[length++] = *at++;
+        if (*at == '\\')
+            length += decode_escape(&at, end, out + length);
+        else
+            out[length++] = *at++;
     }
     return length;
 }
@@ -162,10 +167,12 @@ bool scan_text_equal(const struct scan_value *string, struct text other)
     const char *at = string->text.data, *end = at + string->text.length;
     size_t done = 0;
     while (at < end) {
-        char piece[4] = { *at };
+        char piece[4] = {*at};
         size_t length = 1;
-        if (*at == '\\') length = decode_escape(&at, end, piece);
-        else at++;
+        if (*at == '\\')
+            length = decode_escape(&at, end, piece);
+        else
+            at++;
         if (other.length - done < length || memcmp(other.data + done, piece, length) != 0) return false;
         done += length;
     }

@@ -11,7 +11,8 @@ uint32_t shape_vectors_supported(const struct shape_vectors *out[SHAPE_VECTORS])
 {
     uint32_t count = 0;
 #ifdef __x86_64__
-    if (__builtin_cpu_supports("avx2") && __builtin_cpu_supports("bmi") && __builtin_cpu_supports("bmi2")) out[count++] = &shape_vectors_avx2;
+    if (__builtin_cpu_supports("avx2") && __builtin_cpu_supports("bmi") && __builtin_cpu_supports("bmi2"))
+        out[count++] = &shape_vectors_avx2;
 #endif
     out[count++] = &shape_vectors_portable;
     return count;
@@ -30,7 +31,8 @@ struct shapes *shapes_create(uint32_t values_count, const struct shape_vectors *
 
 void shapes_alloc_boundaries(struct shapes *shapes)
 {
-    shapes->walk.boundaries = mem_zalloc_array(SHAPE_BOUNDARIES_MAX + SHAPE_BOUNDARIES_SLACK, sizeof *shapes->walk.boundaries);
+    shapes->walk.boundaries =
+        mem_zalloc_array(SHAPE_BOUNDARIES_MAX + SHAPE_BOUNDARIES_SLACK, sizeof *shapes->walk.boundaries);
 }
 
 void shapes_free(struct shapes *shapes)
@@ -47,7 +49,8 @@ void shapes_free(struct shapes *shapes)
 /* ---- Cache lookup ---- */
 static void flag_escapes(struct scan_value *value)
 {
-    if (value->kind == SCAN_STRING && memchr(value->text.data, '\\', value->text.length) != NULL) value->kind = SCAN_ESCAPED;
+    if (value->kind == SCAN_STRING && memchr(value->text.data, '\\', value->text.length) != NULL)
+        value->kind = SCAN_ESCAPED;
 }
 
 void shape_flag_escapes(const struct shape *shape, struct scan_event *event, struct scan_value *values)
@@ -57,10 +60,12 @@ void shape_flag_escapes(const struct shape *shape, struct scan_event *event, str
     for (uint32_t i = 0; i < shape->values_count; i++) flag_escapes(&values[shape->values[i].value]);
 }
 
-static bool try_shape(struct shapes *shapes, const struct shape *shape, struct scan_event *event, struct scan_value *values)
+static bool try_shape(struct shapes *shapes, const struct shape *shape, struct scan_event *event,
+                      struct scan_value *values)
 {
     shapes->walk.has_escapes = false;
-    if (shape->segments_count + 1 != shapes->boundaries_count || !shapes->vectors->walk(&shapes->walk, shape->segments)) return false;
+    if (shape->segments_count + 1 != shapes->boundaries_count || !shapes->vectors->walk(&shapes->walk, shape->segments))
+        return false;
     return shape_extract(shape, &shapes->walk, shapes->values_count, event, values);
 }
 
@@ -95,12 +100,17 @@ bool shapes_may_learn(struct shapes *shapes)
     return false;
 }
 
-void shapes_learn(struct shapes *shapes, struct text source, const struct scan_event *event, const struct scan_value *values)
+void shapes_learn(struct shapes *shapes, struct text source, const struct scan_event *event,
+                  const struct scan_value *values)
 {
     uint32_t index = shapes->count < SHAPES_MAX ? shapes->count : shapes->oldest % SHAPES_MAX;
     if (shapes->shapes[index] == NULL) shapes->shapes[index] = mem_zalloc(sizeof *shapes->shapes[index]);
-    if (!shape_learn(shapes->shapes[index], source, shapes->walk.boundaries, shapes->boundaries_count, event, values, shapes->values_count)) return;
+    if (!shape_learn(shapes->shapes[index], source, shapes->walk.boundaries, shapes->boundaries_count, event, values,
+                     shapes->values_count))
+        return;
     shapes->hot = shapes->shapes[index];
-    if (index == shapes->count) shapes->count++;
-    else shapes->oldest++;
+    if (index == shapes->count)
+        shapes->count++;
+    else
+        shapes->oldest++;
 }

@@ -116,8 +116,8 @@ struct shape {
 
 /* Builds *shape from a message and the strict parser's results for it (*event and `values`). Returns false and leaves
  * *shape unchanged if the boundaries are wrong, which escaped quotes can cause. */
-bool shape_learn(struct shape *shape, struct text source, const uint32_t *boundaries, uint32_t boundaries_count, const struct scan_event *event,
-                 const struct scan_value *values, uint32_t values_count);
+bool shape_learn(struct shape *shape, struct text source, const uint32_t *boundaries, uint32_t boundaries_count,
+                 const struct scan_event *event, const struct scan_value *values, uint32_t values_count);
 void shape_free(struct shape *shape);
 
 /* ---- Implementations for each instruction set ---- */
@@ -160,7 +160,8 @@ struct shapes *shapes_create(uint32_t values_count, const struct shape_vectors *
 void shapes_free(struct shapes *shapes);
 /* Returns true if the message matches a cached shape. *event and `values` then hold the same results as the strict
  * parser would produce. */
-static inline bool shapes_read(struct shapes *shapes, struct text source, struct scan_event *event, struct scan_value *values)
+static inline bool shapes_read(struct shapes *shapes, struct text source, struct scan_event *event,
+                               struct scan_value *values)
 {
     return shapes->vectors->find(shapes, source, event, values);
 }
@@ -171,4 +172,5 @@ bool shapes_read_others(struct shapes *shapes, struct scan_event *event, struct 
 /* Records a cache miss and returns true if the message's shape should be learned. Call it at most once per miss. */
 bool shapes_may_learn(struct shapes *shapes);
 /* Adds the shape of a message that missed the cache. *event and `values` are the strict parser's results. */
-void shapes_learn(struct shapes *shapes, struct text source, const struct scan_event *event, const struct scan_value *values);
+void shapes_learn(struct shapes *shapes, struct text source, const struct scan_event *event,
+                  const struct scan_value *values);

@@ -27,7 +27,7 @@ struct block { /* Bit masks of the quotes and commas in 64 bytes of input. */
 
 static inline struct block half_block(const char *at) /* Computes the masks for 32 bytes. */
 {
-    struct block b = { 0 };
+    struct block b = {0};
     for (uint32_t i = 0; i < 32; i += LANES) {
         lanes_vector v = lanes_load(at + i);
         b.quotes |= lanes_quotes(v) << i;
@@ -39,7 +39,7 @@ static inline struct block half_block(const char *at) /* Computes the masks for 
 static inline struct block whole_block(const char *at)
 {
     struct block low = half_block(at), high = half_block(at + 32);
-    return (struct block){ .quotes = low.quotes | high.quotes << 32, .commas = low.commas | high.commas << 32 };
+    return (struct block){.quotes = low.quotes | high.quotes << 32, .commas = low.commas | high.commas << 32};
 }
 
 /* Computes the masks for the last `left` bytes of a message (fewer than 64), using overlapping loads to stay within
@@ -49,10 +49,11 @@ static inline struct block last_block(struct text source, uint32_t left)
     const char *end = source.data + source.length;
     if (source.length >= 64) {
         struct block b = whole_block(end - 64);
-        return (struct block){ .quotes = b.quotes >> (64 - left), .commas = b.commas >> (64 - left) };
+        return (struct block){.quotes = b.quotes >> (64 - left), .commas = b.commas >> (64 - left)};
     }
     struct block low = half_block(source.data), high = half_block(end - 32);
-    return (struct block){ .quotes = low.quotes | high.quotes << (left - 32), .commas = low.commas | high.commas << (left - 32) };
+    return (struct block){.quotes = low.quotes | high.quotes << (left - 32),
+                          .commas = low.commas | high.commas << (left - 32)};
 }
 
 /* Appends `at` plus the index of each set bit to `out` and returns the new end. Writes four entries at a time, even

@@ -44,7 +44,7 @@ struct token {
 static void read_token(const char *at, const char *end, struct token *out) /* The input must be valid JSON. */
 {
     char c = *at;
-    *out = (struct token){ .scalar = SHAPE_NO_SCALAR, .from = at, .after = at + 1 };
+    *out = (struct token){.scalar = SHAPE_NO_SCALAR, .from = at, .after = at + 1};
     if (c == '"') {
         out->to = closing_quote(at + 1);
         out->after = out->to + 1;
@@ -69,7 +69,7 @@ static bool learn_part(struct learner *l, uint32_t index)
 {
     const char *begin = l->sample.data + l->boundaries[index], *end = l->sample.data + l->boundaries[index + 1];
     struct part *part = &l->parts[index];
-    *part = (struct part){ .scalar = SHAPE_NO_SCALAR, .prefix_length = (uint32_t)(end - begin) };
+    *part = (struct part){.scalar = SHAPE_NO_SCALAR, .prefix_length = (uint32_t)(end - begin)};
     for (const char *at = begin; at < end;) {
         struct token token;
         read_token(at, l->sample.data + l->sample.length, &token);
@@ -77,7 +77,9 @@ static bool learn_part(struct learner *l, uint32_t index)
         at = token.after;
         if (token.scalar == SHAPE_NO_SCALAR) continue;
         if (part->scalar != SHAPE_NO_SCALAR) return false;
-        *part = (struct part){ .scalar = token.scalar, .prefix_length = (uint32_t)(token.from - begin), .suffix_length = (uint32_t)(end - token.to) };
+        *part = (struct part){.scalar = token.scalar,
+                              .prefix_length = (uint32_t)(token.from - begin),
+                              .suffix_length = (uint32_t)(end - token.to)};
     }
     return true;
 }
@@ -90,22 +92,26 @@ static struct shape_position start_position(const struct learner *l, const char 
     uint32_t position = (uint32_t)(at - l->sample.data), boundary = 0;
     while (l->boundaries[boundary + 1] <= position) boundary++;
     if (position > l->boundaries[boundary] + l->parts[boundary].prefix_length) boundary++;
-    return (struct shape_position){ .boundary = boundary, .offset = position - l->boundaries[boundary] };
+    return (struct shape_position){.boundary = boundary, .offset = position - l->boundaries[boundary]};
 }
 
 static struct shape_position end_position(const struct learner *l, const char *at)
 {
     uint32_t position = (uint32_t)(at - l->sample.data), boundary = 0;
     while (l->boundaries[boundary] < position) boundary++;
-    return (struct shape_position){ .boundary = boundary, .offset = position - l->boundaries[boundary] };
+    return (struct shape_position){.boundary = boundary, .offset = position - l->boundaries[boundary]};
 }
 
 static struct shape_capture capture_of(const struct learner *l, uint32_t value, const struct scan_value *found)
 {
-    if (found->kind == SCAN_MISSING) return (struct shape_capture){ .kind = SCAN_MISSING };
-    enum scan_kind kind = found->kind == SCAN_NULL || found->kind == SCAN_FALSE ? SCAN_TRUE : found->kind == SCAN_ESCAPED ? SCAN_STRING : found->kind;
-    return (struct shape_capture){ .value = value, .kind = (uint8_t)kind,
-                                   .from = start_position(l, found->text.data), .to = end_position(l, found->text.data + found->text.length) };
+    if (found->kind == SCAN_MISSING) return (struct shape_capture){.kind = SCAN_MISSING};
+    enum scan_kind kind = found->kind == SCAN_NULL || found->kind == SCAN_FALSE ? SCAN_TRUE
+                          : found->kind == SCAN_ESCAPED                         ? SCAN_STRING
+                                                                                : found->kind;
+    return (struct shape_capture){.value = value,
+                                  .kind = (uint8_t)kind,
+                                  .from = start_position(l, found->text.data),
+                                  .to = end_position(l, found->text.data + found->text.length)};
 }
 
 /* ---- Building the shape ---- */
@@ -119,7 +125,8 @@ static void reserve_buffers(struct shape *shape, size_t fixed_length, uint32_t s
     if (shape->segments_capacity >= segments_count) return;
     shape->segments_capacity = segments_count;
     shape->memory = mem_realloc_array(shape->memory, segments_count + 1, sizeof *shape->segments);
-    shape->segments = (struct shape_segment *)(((uintptr_t)shape->memory + CACHE_LINE_BYTES) / CACHE_LINE_BYTES * CACHE_LINE_BYTES);
+    shape->segments =
+        (struct shape_segment *)(((uintptr_t)shape->memory + CACHE_LINE_BYTES) / CACHE_LINE_BYTES * CACHE_LINE_BYTES);
 }
 
 static const char *put(char **at, const char *bytes, size_t length)
@@ -148,10 +155,10 @@ static void store_segments(const struct learner *l, struct shape *shape)
     }
 }
 
-static void store_captures(const struct learner *l, struct shape *shape, const struct scan_event *event, const struct scan_value *values,
-                          uint32_t values_count)
+static void store_captures(const struct learner *l, struct shape *shape, const struct scan_event *event,
+                           const struct scan_value *values, uint32_t values_count)
 {
-    struct scan_value body = { .kind = SCAN_OBJECT, .text = event->body };
+    struct scan_value body = {.kind = SCAN_OBJECT, .text = event->body};
     shape->is_envelope = event->is_envelope;
     shape->body = capture_of(l, 0, &body);
     shape->is_whole = event->body.length == l->sample.length;
@@ -169,8 +176,8 @@ void shape_free(struct shape *shape)
     free(shape->values);
 }
 
-bool shape_learn(struct shape *shape, struct text source, const uint32_t *boundaries, uint32_t boundaries_count, const struct scan_event *event,
-                 const struct scan_value *values, uint32_t values_count)
+bool shape_learn(struct shape *shape, struct text source, const uint32_t *boundaries, uint32_t boundaries_count,
+                 const struct scan_event *event, const struct scan_value *values, uint32_t values_count)
 {
     struct learner l;
     size_t fixed_length = 0;

@@ -9,7 +9,7 @@
 #define RARE_MISS_MESSAGES 8u
 #define RETRY_MESSAGES 4096u /* Interval, in messages, at which suspended pattern caching is retried. */
 
-const uint64_t shape_skip_mask[2 * SHAPE_SPAN / 8] = { 0, 0, 0, 0, UINT64_MAX, UINT64_MAX, UINT64_MAX, UINT64_MAX };
+const uint64_t shape_skip_mask[2 * SHAPE_SPAN / 8] = {0, 0, 0, 0, UINT64_MAX, UINT64_MAX, UINT64_MAX, UINT64_MAX};
 
 void shape_patterns_clear(struct shape_segment *segment)
 {
@@ -33,9 +33,12 @@ static bool expect_string(struct shape_pattern *pattern, size_t at, const char *
     for (size_t i = 0; i < length; i++) {
         unsigned char c = (unsigned char)string[i];
         if (c < ' ' || c == '"' || c == '\\' || c > 0x7f) return false;
-        if (c < '"') expect(pattern, at + i, ' ', '!');
-        else if (c < '\\') expect(pattern, at + i, '#', '[');
-        else expect(pattern, at + i, ']', 0x7f);
+        if (c < '"')
+            expect(pattern, at + i, ' ', '!');
+        else if (c < '\\')
+            expect(pattern, at + i, '#', '[');
+        else
+            expect(pattern, at + i, ']', 0x7f);
     }
     return true;
 }
@@ -63,7 +66,8 @@ static bool expect_bytes(struct shape_pattern *pattern, size_t at, const char *b
     return true;
 }
 
-static bool expect_scalar(struct shape_pattern *pattern, const struct shape_segment *segment, const char *scalar, size_t length)
+static bool expect_scalar(struct shape_pattern *pattern, const struct shape_segment *segment, const char *scalar,
+                          size_t length)
 {
     size_t at = segment->prefix_length;
     switch ((enum shape_scalar)segment->scalar) {

@@ -33,14 +33,18 @@ static inline uint64_t commas_of(struct block b, bool ignore_quotes, uint64_t *i
 static inline uint32_t find_boundaries(struct shape_walk *w, bool ignore_quotes)
 {
     struct text source = w->source;
-    uint64_t is_inside = 0, quoted_commas = 0; /* `is_inside` is all ones if the previous block ended inside a string. */
+    uint64_t is_inside = 0,
+             quoted_commas = 0; /* `is_inside` is all ones if the previous block ended inside a string. */
     uint32_t *next = w->boundaries, *last = next + SHAPE_BOUNDARIES_MAX - 1, at = 0, length = (uint32_t)source.length;
     *next++ = 0;
     for (; at < length - length % 64; at += 64) {
-        next = put_boundaries(next, at, commas_of(whole_block(source.data + at), ignore_quotes, &is_inside, &quoted_commas));
+        next = put_boundaries(next, at,
+                              commas_of(whole_block(source.data + at), ignore_quotes, &is_inside, &quoted_commas));
         if (UNLIKELY(next > last)) return 0;
     }
-    if (at < length) next = put_boundaries(next, at, commas_of(last_block(source, length - at), ignore_quotes, &is_inside, &quoted_commas));
+    if (at < length)
+        next = put_boundaries(next, at,
+                              commas_of(last_block(source, length - at), ignore_quotes, &is_inside, &quoted_commas));
     if (UNLIKELY(next > last)) return 0;
     *next = length;
     if (!ignore_quotes) w->has_commas = quoted_commas != 0;
@@ -59,7 +63,8 @@ static inline bool is_number(const struct shape_walk *w, const char *at, const c
     uint64_t non_digits = non_digit_mask(w, at, length);
     if (non_digits == 0) return *at != '0' || length == 1;
     uint32_t point = bits_first(non_digits);
-    bool is_decimal = at[point] == '.' && (non_digits & (non_digits - 1)) == 0 && point > 0 && point + 1 < length && (*at != '0' || point == 1);
+    bool is_decimal = at[point] == '.' && (non_digits & (non_digits - 1)) == 0 && point > 0 && point + 1 < length &&
+                      (*at != '0' || point == 1);
     return is_decimal || number_length(at, end) == length;
 }
 
@@ -71,16 +76,22 @@ static inline bool is_literal(const char *at, size_t length)
 
 /* Slow path for a segment that matches no cached pattern. Checks the prefix, suffix and scalar separately, then learns
  * a new pattern. */
-__attribute__((noinline)) static bool segment_matches_slow(struct shape_walk *w, struct shape_segment *segment, const char *at, const char *end)
+__attribute__((noinline)) static bool segment_matches_slow(struct shape_walk *w, struct shape_segment *segment,
+                                                           const char *at, const char *end)
 {
     size_t length = (size_t)(end - at);
-    if (length < segment->prefix_length + segment->suffix_length || !text_equal_short(text_slice(at, segment->prefix_length), text_slice(segment->prefix, segment->prefix_length)))
+    if (length < segment->prefix_length + segment->suffix_length ||
+        !text_equal_short(text_slice(at, segment->prefix_length), text_slice(segment->prefix, segment->prefix_length)))
         return false;
     const char *scalar = at + segment->prefix_length, *suffix = end - segment->suffix_length;
-    if (!text_equal_short(text_slice(suffix, segment->suffix_length), text_slice(segment->suffix, segment->suffix_length))) return false;
+    if (!text_equal_short(text_slice(suffix, segment->suffix_length),
+                          text_slice(segment->suffix, segment->suffix_length)))
+        return false;
     bool is_ok = false;
     switch ((enum shape_scalar)segment->scalar) {
-    case SHAPE_STRING: is_ok = is_plain_string(w, scalar, suffix) || scan_is_string(scalar, suffix, &w->has_escapes); break;
+    case SHAPE_STRING:
+        is_ok = is_plain_string(w, scalar, suffix) || scan_is_string(scalar, suffix, &w->has_escapes);
+        break;
     case SHAPE_NUMBER: is_ok = is_number(w, scalar, suffix); break;
     case SHAPE_LITERAL: is_ok = is_literal(scalar, (size_t)(suffix - scalar)); break;
     case SHAPE_NO_SCALAR: is_ok = scalar == suffix; break;
@@ -97,13 +108,14 @@ static inline bool span_matches_bounded(const char *at, const char *last, const 
 }
 
 /* Checks a segment of any length and at any position, trying its cached pattern first. */
-__attribute__((noinline)) static bool segment_matches(struct shape_walk *w, struct shape_segment *segment, const uint32_t *boundaries)
+__attribute__((noinline)) static bool segment_matches(struct shape_walk *w, struct shape_segment *segment,
+                                                      const uint32_t *boundaries)
 {
     const char *at = w->source.data + boundaries[0], *last = w->source.data + w->source.length - SHAPE_SPAN;
     size_t length = boundaries[1] - boundaries[0];
     const struct shape_span *span = segment->patterns[length % SHAPE_PATTERNS].spans;
-    bool is_known = segment->lengths[length % SHAPE_PATTERNS] == length && span_matches_bounded(at, last, span)
-                 && (length <= SHAPE_SPAN || span_matches_bounded(at + SHAPE_SPAN, last, span + 1));
+    bool is_known = segment->lengths[length % SHAPE_PATTERNS] == length && span_matches_bounded(at, last, span) &&
+                    (length <= SHAPE_SPAN || span_matches_bounded(at + SHAPE_SPAN, last, span + 1));
     return is_known || segment_matches_slow(w, segment, at, at + length);
 }
 
@@ -116,12 +128,16 @@ __attribute__((always_inline)) static inline bool walk(struct shape_walk *w, str
         size_t at = boundary[0], end = w->source.length, last = end - SHAPE_SPAN;
         for (; at <= last; at = *++boundary, segment++) {
             size_t length = boundary[1] - at, slot = length % SHAPE_PATTERNS;
-            if (UNLIKELY(segment->lengths[slot] != length || length > SHAPE_SPAN || !span_matches(source + at, segment->patterns[slot].spans))) break;
+            if (UNLIKELY(segment->lengths[slot] != length || length > SHAPE_SPAN ||
+                         !span_matches(source + at, segment->patterns[slot].spans)))
+                break;
         }
         /* Handle the segments that start less than one span before the end of the message. */
         for (; at > last && at < end; at = *++boundary, segment++) {
             size_t length = boundary[1] - at, slot = length % SHAPE_PATTERNS;
-            if (UNLIKELY(segment->lengths[slot] != length || !span_matches_tail(source + last, segment->patterns[slot].spans, at - last))) break;
+            if (UNLIKELY(segment->lengths[slot] != length ||
+                         !span_matches_tail(source + last, segment->patterns[slot].spans, at - last)))
+                break;
         }
         if (LIKELY(at == end)) return true;
         if (!segment_matches(w, segment, boundary)) return false;
@@ -129,7 +145,8 @@ __attribute__((always_inline)) static inline bool walk(struct shape_walk *w, str
 }
 
 /* Slow path for a message that does not match the most recent shape or that has commas inside strings. */
-__attribute__((noinline)) static bool find_slow(struct shapes *shapes, struct scan_event *event, struct scan_value *values)
+__attribute__((noinline)) static bool find_slow(struct shapes *shapes, struct scan_event *event,
+                                                struct scan_value *values)
 {
     struct shape_walk *w = &shapes->walk;
     bool should_try = !w->has_commas;
@@ -145,7 +162,8 @@ static bool find(struct shapes *shapes, struct text source, struct scan_event *e
 {
     struct shape_walk *w = &shapes->walk;
     const struct shape *hot = shapes->hot;
-    bool should_try = shapes->pause == 0 && source.length >= SHAPE_BYTES_MIN && source.length <= LIMIT_PAYLOAD_BYTES_MAX;
+    bool should_try =
+        shapes->pause == 0 && source.length >= SHAPE_BYTES_MIN && source.length <= LIMIT_PAYLOAD_BYTES_MAX;
     if (UNLIKELY(!should_try)) {
         shapes->pause -= shapes->pause > 0;
         shapes->boundaries_count = 0;
@@ -157,10 +175,11 @@ static bool find(struct shapes *shapes, struct text source, struct scan_event *e
     w->number++;
     if (UNLIKELY(w->has_commas || hot == NULL)) return find_slow(shapes, event, values);
     shapes->boundaries_count = find_boundaries(w, true);
-    if (hot->segments_count + 1 != shapes->boundaries_count || !walk(w, hot->segments) || !shape_extract(hot, w, shapes->values_count, event, values))
+    if (hot->segments_count + 1 != shapes->boundaries_count || !walk(w, hot->segments) ||
+        !shape_extract(hot, w, shapes->values_count, event, values))
         return find_slow(shapes, event, values);
     shapes->credit += shapes->credit < SHAPES_CREDIT_MAX;
     return true;
 }
 
-const struct shape_vectors VECTORS = { .find = find, .walk = walk };
+const struct shape_vectors VECTORS = {.find = find, .walk = walk};

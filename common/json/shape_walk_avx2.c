@@ -61,7 +61,8 @@ static inline bool span_matches(const char *at, const struct shape_span *span)
 
 static inline bool span_matches_tail(const char *at, const struct shape_span *span, size_t skipped)
 {
-    return _mm256_testz_si256(mismatches(at, (const char *)span - skipped), lanes_load((const char *)shape_skip_mask + SHAPE_SPAN - skipped)) != 0;
+    return _mm256_testz_si256(mismatches(at, (const char *)span - skipped),
+                              lanes_load((const char *)shape_skip_mask + SHAPE_SPAN - skipped)) != 0;
 }
 
 static inline uint32_t bits_first(uint64_t bits)

@@ -40,7 +40,8 @@ static inline uint64_t tops_where_below(uint64_t word, uint64_t limit)
 
 static inline uint64_t lanes_stops(uint64_t v)
 {
-    return gather(tops_where_zero(v ^ EVERY_BYTE * '"') | tops_where_zero(v ^ EVERY_BYTE * '\\') | tops_where_below(v, 0x20));
+    return gather(tops_where_zero(v ^ EVERY_BYTE * '"') | tops_where_zero(v ^ EVERY_BYTE * '\\') |
+                  tops_where_below(v, 0x20));
 }
 
 static inline uint64_t lanes_high(uint64_t v)
@@ -67,14 +68,16 @@ static inline uint64_t lanes_commas(uint64_t v)
 static inline bool span_matches(const char *at, const struct shape_span *span)
 {
     unsigned char mismatches = 0;
-    for (uint32_t i = 0; i < SHAPE_SPAN; i++) mismatches |= (unsigned char)((unsigned char)(at[i] - span->low[i]) > span->range[i]);
+    for (uint32_t i = 0; i < SHAPE_SPAN; i++)
+        mismatches |= (unsigned char)((unsigned char)(at[i] - span->low[i]) > span->range[i]);
     return mismatches == 0;
 }
 
 static inline bool span_matches_tail(const char *at, const struct shape_span *span, size_t skipped)
 {
     unsigned char mismatches = 0;
-    for (size_t i = skipped; i < SHAPE_SPAN; i++) mismatches |= (unsigned char)((unsigned char)(at[i] - span->low[i - skipped]) > span->range[i - skipped]);
+    for (size_t i = skipped; i < SHAPE_SPAN; i++)
+        mismatches |= (unsigned char)((unsigned char)(at[i] - span->low[i - skipped]) > span->range[i - skipped]);
     return mismatches == 0;
 }
 

@@ -156,7 +156,7 @@ static int read_key(struct validator *v)
     int rc = read_string(v, &has_escapes);
     if (rc != 0) return rc;
     struct text content = text_slice(quote + 1, (size_t)(v->at - quote) - 2);
-    keys_push(v, (struct key){ .decoded = has_escapes ? decode(v, content) : content, .at = quote });
+    keys_push(v, (struct key){.decoded = has_escapes ? decode(v, content) : content, .at = quote});
     skip_whitespace(v);
     if (peek(v) != ':') return fail(v, "expected ':'");
     v->at++;
@@ -177,7 +177,8 @@ static bool is_small_and_distinct(const struct key *keys, size_t count)
     if (count > KEYS_PAIRWISE_MAX) return false;
     for (size_t i = 1; i < count; i++)
         for (size_t k = 0; k < i; k++)
-            if (keys[i].decoded.length == keys[k].decoded.length && text_equal(keys[i].decoded, keys[k].decoded)) return false;
+            if (keys[i].decoded.length == keys[k].decoded.length && text_equal(keys[i].decoded, keys[k].decoded))
+                return false;
     return true;
 }
 
@@ -213,7 +214,8 @@ static int read_number(struct validator *v)
     if (*v->at == '-') v->at++;
     const char *first = v->at;
     int rc = read_digits(v);
-    if (rc == 0 && *first == '0' && v->at - first > 1) rc = fail_at(v, first, ERR_PARSE, "a number must not start with 0");
+    if (rc == 0 && *first == '0' && v->at - first > 1)
+        rc = fail_at(v, first, ERR_PARSE, "a number must not start with 0");
     if (rc == 0 && peek(v) == '.') {
         v->at++;
         rc = read_digits(v);
@@ -223,7 +225,8 @@ static int read_number(struct validator *v)
         if (peek(v) == '+' || peek(v) == '-') v->at++;
         rc = read_digits(v);
     }
-    if (rc == 0 && (size_t)(v->at - begin) > JSON_NUMBER_BYTES_MAX) rc = fail_at(v, begin, ERR_PARSE, "number is longer than 63 characters");
+    if (rc == 0 && (size_t)(v->at - begin) > JSON_NUMBER_BYTES_MAX)
+        rc = fail_at(v, begin, ERR_PARSE, "number is longer than 63 characters");
     if (rc != 0) return rc;
     struct number number = number_parse(text_slice(begin, (size_t)(v->at - begin)));
     return number.kind == NUMBER_OVERFLOW ? fail_at(v, begin, ERR_PARSE, "number out of range") : 0;
@@ -239,7 +242,7 @@ static int read_literal(struct validator *v, const char *word)
 static int open_container(struct validator *v, char closer)
 {
     if (v->depth == LIMIT_JSON_DEPTH_MAX) return fail_at(v, v->at, ERR_TOO_DEEP, "nested too deeply");
-    v->stack[v->depth++] = (struct container){ .closer = closer, .keys_before = v->keys_count };
+    v->stack[v->depth++] = (struct container){.closer = closer, .keys_before = v->keys_count};
     v->at++;
     return 0;
 }
@@ -267,8 +270,17 @@ static int read_value(struct validator *v)
     case 't': return read_literal(v, "true");
     case 'f': return read_literal(v, "false");
     case 'n': return read_literal(v, "null");
-    case '-': case '0': case '1': case '2': case '3': case '4': case '5': case '6': case '7': case '8': case '9':
-        return read_number(v);
+    case '-':
+    case '0':
+    case '1':
+    case '2':
+    case '3':
+    case '4':
+    case '5':
+    case '6':
+    case '7':
+    case '8':
+    case '9': return read_number(v);
     default: return fail(v, "expected a value");
     }
 }
@@ -323,7 +335,7 @@ static int read_document(struct validator *v)
 static void locate(const struct validator *v, struct json_error *why)
 {
     const char *line_start = v->start;
-    *why = (struct json_error){ .line = 1, .message = v->message };
+    *why = (struct json_error){.line = 1, .message = v->message};
     for (const char *at = v->start; at < v->failed_at; at++) {
         if (*at != '\n') continue;
         why->line++;
@@ -335,7 +347,7 @@ static void locate(const struct validator *v, struct json_error *why)
 int json_validate(struct text source, uint32_t nodes_max, struct json_error *why)
 {
     const char *start = source.data == NULL ? "" : source.data;
-    struct validator v = { .start = start, .at = start, .end = start + source.length, .nodes_max = nodes_max };
+    struct validator v = {.start = start, .at = start, .end = start + source.length, .nodes_max = nodes_max};
     int rc = read_document(&v);
     if (rc != 0 && why != NULL) locate(&v, why);
     free(v.keys);

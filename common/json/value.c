@@ -10,7 +10,7 @@
 #include "common/json/number.h"
 #include "common/json/validate.h"
 
-#define EXACT_MAX 9007199254740991.0       /* 2^53-1 */
+#define EXACT_MAX 9007199254740991.0 /* 2^53-1 */
 
 static const cJSON *node_of(const struct json *value)
 {
@@ -45,7 +45,8 @@ static void preserve_number_text(cJSON *node, struct text *rest)
             continue;
         }
         struct text number = next_number(rest);
-        if (!number_is_shortest(number) || text_ends_with(number, ".0")) node->valuestring = mem_strndup(number.data, number.length);
+        if (!number_is_shortest(number) || text_ends_with(number, ".0"))
+            node->valuestring = mem_strndup(number.data, number.length);
     }
 }
 
@@ -234,7 +235,8 @@ static const struct json **sorted_members(const struct json *object, uint32_t co
 {
     const struct json **members = mem_zalloc_array(count, sizeof *members);
     uint32_t at = 0;
-    for (const struct json *member = json_first(object); member != NULL; member = json_next(member)) members[at++] = member;
+    for (const struct json *member = json_first(object); member != NULL; member = json_next(member))
+        members[at++] = member;
     qsort(members, count, sizeof *members, compare_members);
     return members;
 }
@@ -268,7 +270,9 @@ bool json_equal(const struct json *a, const struct json *b)
     switch (json_kind(a)) {
     case JSON_NULL: return true;
     case JSON_BOOL: return cJSON_IsTrue(node_of(a)) == cJSON_IsTrue(node_of(b));
-    case JSON_NUMBER: return !(node_of(a)->valuedouble < node_of(b)->valuedouble) && !(node_of(a)->valuedouble > node_of(b)->valuedouble);
+    case JSON_NUMBER:
+        return !(node_of(a)->valuedouble < node_of(b)->valuedouble) &&
+               !(node_of(a)->valuedouble > node_of(b)->valuedouble);
     case JSON_STRING: return strcmp(node_of(a)->valuestring, node_of(b)->valuestring) == 0;
     case JSON_ARRAY: return arrays_equal(a, b);
     case JSON_OBJECT: return objects_equal(a, b);

@@ -70,7 +70,7 @@ struct json_writer {
 
 static inline struct json_writer json_writer_of(struct text_builder *out)
 {
-    return (struct json_writer){ .out = out };
+    return (struct json_writer){.out = out};
 }
 void json_begin_object(struct json_writer *w);
 void json_end_object(struct json_writer *w);

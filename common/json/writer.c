@@ -9,7 +9,6 @@
 #include "common/json/validate.h"
 #include "common/json/value.h"
 
-
 static void before_value(struct json_writer *w)
 {
     if (w->needs_comma) text_append_char(w->out, ',');
@@ -104,9 +103,12 @@ void json_put_f64(struct json_writer *w, double value)
     }
     /* Integers use "%.0f", because "%g" would write 100 as 1e+02. For fractions of at least 1e-4, number_format_f64
      * gives the same result as the "%g" search and is faster. */
-    if (is_integer && fabs(value) <= (double)JSON_INTEGER_MAX) snprintf(digits, sizeof digits, "%.0f", value);
-    else if (!is_integer && fabs(value) >= 1e-4) number_format_f64(value, digits);
-    else format_by_search(value, digits);
+    if (is_integer && fabs(value) <= (double)JSON_INTEGER_MAX)
+        snprintf(digits, sizeof digits, "%.0f", value);
+    else if (!is_integer && fabs(value) >= 1e-4)
+        number_format_f64(value, digits);
+    else
+        format_by_search(value, digits);
     json_put_raw(w, text_of(digits));
 }
 
@@ -138,7 +140,7 @@ static size_t plain_bytes(const char *at, const char *end_at)
 static bool is_all_plain(struct text value)
 {
     if (value.length < 8) {
-        char padded[8] = { ' ', ' ', ' ', ' ', ' ', ' ', ' ', ' ' };
+        char padded[8] = {' ', ' ', ' ', ' ', ' ', ' ', ' ', ' '};
         for (size_t i = 0; i < value.length; i++) padded[i] = value.data[i];
         return json_are_plain(padded);
     }
@@ -168,8 +170,10 @@ void json_append_text(struct text_builder *out, struct text value)
         text_append(out, text_slice(at, plain));
         at += plain;
         if (at == end_at) break;
-        if ((unsigned char)*at < 0x80) append_escaped(out, (unsigned char)*at);
-        else text_append(out, TEXT("\xef\xbf\xbd"));
+        if ((unsigned char)*at < 0x80)
+            append_escaped(out, (unsigned char)*at);
+        else
+            text_append(out, TEXT("\xef\xbf\xbd"));
         at++;
     }
     text_append_char(out, '"');
@@ -183,8 +187,10 @@ void json_put_text(struct json_writer *w, struct text value)
 
 void json_put_cstr(struct json_writer *w, const char *value)
 {
-    if (value == NULL) json_put_null(w);
-    else json_put_text(w, text_of(value));
+    if (value == NULL)
+        json_put_null(w);
+    else
+        json_put_text(w, text_of(value));
 }
 
 void json_put_time(struct json_writer *w, uint64_t wall_ms)
@@ -206,7 +212,8 @@ static void put_members(struct json_writer *w, const struct json *object)
 static void put_elements(struct json_writer *w, const struct json *array)
 {
     json_begin_array(w);
-    for (const struct json *element = json_first(array); element != NULL; element = json_next(element)) json_put_value(w, element);
+    for (const struct json *element = json_first(array); element != NULL; element = json_next(element))
+        json_put_value(w, element);
     json_end_array(w);
 }
 
@@ -215,18 +222,26 @@ static void put_scalar(struct json_writer *w, const struct json *value)
     struct text string;
     double number;
     bool is_true;
-    if (json_as_text(value, &string) == 0) json_put_text(w, string);
-    else if (json_as_bool(value, &is_true) == 0) json_put_bool(w, is_true);
-    else if (json_as_number_text(value, &string) == 0) json_put_raw(w, string);
-    else if (json_as_f64(value, &number) == 0) json_put_f64(w, number);
-    else json_put_null(w);
+    if (json_as_text(value, &string) == 0)
+        json_put_text(w, string);
+    else if (json_as_bool(value, &is_true) == 0)
+        json_put_bool(w, is_true);
+    else if (json_as_number_text(value, &string) == 0)
+        json_put_raw(w, string);
+    else if (json_as_f64(value, &number) == 0)
+        json_put_f64(w, number);
+    else
+        json_put_null(w);
 }
 
 void json_put_value(struct json_writer *w, const struct json *value)
 {
-    if (json_is(value, JSON_OBJECT)) put_members(w, value);
-    else if (json_is(value, JSON_ARRAY)) put_elements(w, value);
-    else put_scalar(w, value);
+    if (json_is(value, JSON_OBJECT))
+        put_members(w, value);
+    else if (json_is(value, JSON_ARRAY))
+        put_elements(w, value);
+    else
+        put_scalar(w, value);
 }
 
 /* ---- Object fields ---- */
@@ -267,14 +282,17 @@ void json_field_array(struct json_writer *w, const char *key)
  * would interpret them. */
 void json_field_message(struct json_writer *w, const char *key, const char *value)
 {
-    OWNED(text_builder) sanitized = { 0 };
+    OWNED(text_builder) sanitized = {0};
     char escaped[TEXT_ESCAPED_BYTES];
-    for (size_t at = 0, length = strlen(value), control_bytes; at < length; at += control_bytes > 0 ? control_bytes : 1) {
+    for (size_t at = 0, length = strlen(value), control_bytes; at<length; at += control_bytes> 0 ? control_bytes : 1) {
         unsigned char byte = (unsigned char)value[at];
         control_bytes = text_escape_control(text_slice(value + at, length - at), escaped);
-        if (control_bytes > 0) text_append_cstr(&sanitized, escaped);
-        else if (byte < 0x20 || byte == 0x7f) text_append_format(&sanitized, "\\u%04x", byte);
-        else text_append_char(&sanitized, (char)byte);
+        if (control_bytes > 0)
+            text_append_cstr(&sanitized, escaped);
+        else if (byte < 0x20 || byte == 0x7f)
+            text_append_format(&sanitized, "\\u%04x", byte);
+        else
+            text_append_char(&sanitized, (char)byte);
     }
     json_field_cstr(w, key, text_builder_cstr(&sanitized));
 }

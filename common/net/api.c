@@ -58,13 +58,13 @@ static enum api_found find_allowed(const struct api_route *routes, size_t routes
     allow_add(allow, "OPTIONS");
     return API_FOUND_PATH_ONLY;
 }
-enum api_found api_route_find(const struct api_route *routes, size_t routes_count, enum http_method method, struct text path,
-                              struct api_match *out)
+enum api_found api_route_find(const struct api_route *routes, size_t routes_count, enum http_method method,
+                              struct text path, struct api_match *out)
 {
     enum http_method wanted = method == HTTP_HEAD ? HTTP_GET : method;
-    *out = (struct api_match){ 0 };
+    *out = (struct api_match){0};
     for (size_t i = 0; i < routes_count; i++) {
-        struct api_match current = { .route = &routes[i] };
+        struct api_match current = {.route = &routes[i]};
         if (routes[i].method != wanted || !pattern_matches(routes[i].pattern, path, &current)) continue;
         if (out->route == NULL || current.params_count < out->params_count) *out = current;
     }
@@ -90,14 +90,17 @@ static bool is_repeated(const struct http_request *request, struct text name, st
     return false;
 }
 
-int api_query_check(const struct http_request *request, const struct api_route *route, const char *extra_names, struct text_builder *why)
+int api_query_check(const struct http_request *request, const struct api_route *route, const char *extra_names,
+                    struct text_builder *why)
 {
     struct text rest = http_request_query_text(request), name;
     while (route->query != NULL && http_request_query_next(request, &rest, &name)) {
         struct nearest nearest = nearest_start(name);
         bool is_known = match_or_suggest(&nearest, route->query) || match_or_suggest(&nearest, extra_names);
         if (is_known && !is_repeated(request, name, rest)) continue;
-        text_append_format(why, "%.*s %s", TEXT_ARGS(text_prefix(name, 64)), is_known ? "is repeated in the query; specify it only once" : "is not a query parameter of this route");
+        text_append_format(why, "%.*s %s", TEXT_ARGS(text_prefix(name, 64)),
+                           is_known ? "is repeated in the query; specify it only once"
+                                    : "is not a query parameter of this route");
         if (!is_known) nearest_append(&nearest, "", why);
         return ERR_INVALID;
     }
@@ -125,9 +128,10 @@ bool api_role_parse(const char *name, enum api_role *out)
         const char *name;
         enum api_role role;
     } names[] = {
-        { "worker", API_ROLE_WORKER }, { "viewer", API_ROLE_VIEWER }, { "read", API_ROLE_VIEWER }, { "readonly", API_ROLE_VIEWER },
-        { "operator", API_ROLE_OPERATOR }, { "write", API_ROLE_OPERATOR }, { "deploy", API_ROLE_OPERATOR },
-        { "admin", API_ROLE_ADMIN }, { "root", API_ROLE_ADMIN }, { "superadmin", API_ROLE_ADMIN },
+        {"worker", API_ROLE_WORKER},    {"viewer", API_ROLE_VIEWER},     {"read", API_ROLE_VIEWER},
+        {"readonly", API_ROLE_VIEWER},  {"operator", API_ROLE_OPERATOR}, {"write", API_ROLE_OPERATOR},
+        {"deploy", API_ROLE_OPERATOR},  {"admin", API_ROLE_ADMIN},       {"root", API_ROLE_ADMIN},
+        {"superadmin", API_ROLE_ADMIN},
     };
     for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
         if (!text_is(text_of(name), names[i].name)) continue;
@@ -140,7 +144,8 @@ bool api_role_parse(const char *name, enum api_role *out)
 /* ---- request ids ---- */
 static bool is_id_char(char c)
 {
-    return (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || c == '.' || c == '_' || c == '-';
+    return (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || c == '.' || c == '_' ||
+           c == '-';
 }
 bool api_is_request_id(struct text id)
 {
@@ -165,13 +170,15 @@ void api_request_id(const struct http_request *request, struct rng *rng, char ou
 /* ---- pagination ---- */
 int api_page_parse(const struct http_request *request, struct api_page *out, const char **why)
 {
-    struct api_page page = { .limit = LIMIT_PAGE_DEFAULT };
+    struct api_page page = {.limit = LIMIT_PAGE_DEFAULT};
     struct text value;
-    if (http_request_query(request, "limit", &value) && (text_parse_u64(value, LIMIT_PAGE_MAX, &page.limit) != 0 || page.limit == 0)) {
+    if (http_request_query(request, "limit", &value) &&
+        (text_parse_u64(value, LIMIT_PAGE_MAX, &page.limit) != 0 || page.limit == 0)) {
         *why = "limit must be a number from 1 to 1000";
         return ERR_INVALID;
     }
-    if (http_request_query(request, "offset", &value) && text_parse_u64(value, (UINT64_C(1) << 53) - 1, &page.offset) != 0) {
+    if (http_request_query(request, "offset", &value) &&
+        text_parse_u64(value, (UINT64_C(1) << 53) - 1, &page.offset) != 0) {
         *why = "offset must be a non-negative integer";
         return ERR_INVALID;
     }
@@ -200,7 +207,7 @@ void api_page_write(struct json_writer *w, struct api_page page, uint64_t total)
 void api_headers_add(struct api_headers *headers, const char *name, const char *value)
 {
     INVARIANT(headers->count < API_HEADERS_MAX);
-    headers->items[headers->count++] = (struct http_header){ .name = name, .value = value };
+    headers->items[headers->count++] = (struct http_header){.name = name, .value = value};
 }
 void api_headers_add_cors(struct api_headers *headers, const char *origin)
 {
@@ -208,16 +215,18 @@ void api_headers_add_cors(struct api_headers *headers, const char *origin)
     api_headers_add(headers, "access-control-allow-origin", origin);
     api_headers_add(headers, "vary", "origin");
     api_headers_add(headers, "access-control-expose-headers",
-                    "x-request-id, x-perun-node, x-perun-leader, x-perun-index, etag, idempotency-replayed, location, allow, retry-after");
+                    "x-request-id, x-perun-node, x-perun-leader, x-perun-index, etag, idempotency-replayed, location, "
+                    "allow, retry-after");
 }
 void api_append_cors(struct text_builder *lines, const char *origin)
 {
-    struct api_headers headers = { 0 };
+    struct api_headers headers = {0};
     api_headers_add_cors(&headers, origin);
     for (size_t i = 0; i < headers.count; i++)
         text_append_format(lines, "%s: %s\r\n", headers.items[i].name, headers.items[i].value);
 }
-void api_append_error(struct text_builder *out, const char *message, const char *code, const char *request_id, const char *extra)
+void api_append_error(struct text_builder *out, const char *message, const char *code, const char *request_id,
+                      const char *extra)
 {
     struct json_writer w = json_writer_of(out);
     json_begin_object(&w);
@@ -233,7 +242,7 @@ static bool is_known_error(unsigned status, const char *code)
         unsigned status;
         const char *code;
     } errors[] = {
-#define X(error_status, error_code, when) { error_status, error_code },
+#define X(error_status, error_code, when) {error_status, error_code},
 #include "common/net/api_errors.def"
 #undef X
     };
@@ -241,10 +250,10 @@ static bool is_known_error(unsigned status, const char *code)
         if (errors[i].status == status && strcmp(errors[i].code, code) == 0) return true;
     return false;
 }
-void api_respond_error(struct http_request *request, const struct api_headers *headers, unsigned status, const char *message,
-                       const char *code, const char *request_id, const char *extra)
+void api_respond_error(struct http_request *request, const struct api_headers *headers, unsigned status,
+                       const char *message, const char *code, const char *request_id, const char *extra)
 {
-    OWNED(text_builder) body = { 0 };
+    OWNED(text_builder) body = {0};
     /* An error code that is missing from api_errors.def is undocumented, which is a bug. */
     if (!is_known_error(status, code))
         log_event(EVENT_INTERNAL_ERROR, "status=%u code=%s request_id=%s", status, code, log_quote(request_id));
@@ -268,7 +277,8 @@ bool api_is_json_content(const struct http_request *request)
     (void)text_cut(value, ';', &type, &parameters);
     return text_equal_ignore_case(text_trim(type), TEXT("application/json"));
 }
-bool api_append_checks(struct text_builder *out, const char *role, const char *good, const char *bad, const struct api_check *checks, size_t count)
+bool api_append_checks(struct text_builder *out, const char *role, const char *good, const char *bad,
+                       const struct api_check *checks, size_t count)
 {
     struct json_writer w = json_writer_of(out);
     bool is_ok = true;
@@ -288,15 +298,20 @@ bool api_append_checks(struct text_builder *out, const char *role, const char *g
     json_end_object(&w);
     return is_ok;
 }
-void api_count_response(struct metrics *metrics, enum http_method method, const char *route, unsigned status, uint64_t started_us)
+void api_count_response(struct metrics *metrics, enum http_method method, const char *route, unsigned status,
+                        uint64_t started_us)
 {
-    OWNED(text_builder) labels = { 0 };
+    OWNED(text_builder) labels = {0};
     char number[12];
     (void)snprintf(number, sizeof number, "%u", status);
     metric_labels(&labels, "method", http_method_name(method));
     metric_labels(&labels, "route", route);
-    metric_observe(metrics_histogram(metrics, "perun_http_request_duration_seconds", "Time from receiving the last byte of a request to sending the response",
-                                     text_builder_cstr(&labels), METRIC_BUCKETS_SHORT), (double)(clock_monotonic_ns() / 1000 - started_us) / 1e6);
+    metric_observe(metrics_histogram(metrics, "perun_http_request_duration_seconds",
+                                     "Time from receiving the last byte of a request to sending the response",
+                                     text_builder_cstr(&labels), METRIC_BUCKETS_SHORT),
+                   (double)(clock_monotonic_ns() / 1000 - started_us) / 1e6);
     metric_labels(&labels, "status", number);
-    metric_add(metrics_counter(metrics, "perun_http_requests_total", "Number of HTTP requests handled", text_builder_cstr(&labels)), 1);
+    metric_add(metrics_counter(metrics, "perun_http_requests_total", "Number of HTTP requests handled",
+                               text_builder_cstr(&labels)),
+               1);
 }

@@ -38,13 +38,14 @@ struct api_match {
 };
 /* Finds the route for a request. HEAD matches GET routes. If several patterns match, the pattern with the fewest
  * placeholders wins. */
-enum api_found api_route_find(const struct api_route *routes, size_t routes_count, enum http_method method, struct text path,
-                              struct api_match *out);
+enum api_found api_route_find(const struct api_route *routes, size_t routes_count, enum http_method method,
+                              struct text path, struct api_match *out);
 
 /* Rejects unknown and duplicate query parameters, which would otherwise be silently ignored. `extra_names` lists
  * additional accepted names, separated by spaces. Returns ERR_INVALID with a message and a spelling suggestion in
  * *why. */
-MUST_CHECK int api_query_check(const struct http_request *request, const struct api_route *route, const char *extra_names, struct text_builder *why);
+MUST_CHECK int api_query_check(const struct http_request *request, const struct api_route *route,
+                               const char *extra_names, struct text_builder *why);
 
 /* ---- keys ---- */
 struct api_key {
@@ -100,11 +101,12 @@ void api_append_cors(struct text_builder *lines, const char *origin);
 #define API_JSON "application/json"
 /* Appends {"error":"…","code":"…","request_id":"…"<extra>}. `extra` is empty or holds additional JSON fields, each
  * preceded by a comma. */
-void api_append_error(struct text_builder *out, const char *message, const char *code, const char *request_id, const char *extra);
+void api_append_error(struct text_builder *out, const char *message, const char *code, const char *request_id,
+                      const char *extra);
 /* Sends an error response in the format of api_append_error. For statuses 405, 421, 429 and 503, the caller must supply
  * the Allow or Retry-After header. */
-void api_respond_error(struct http_request *request, const struct api_headers *headers, unsigned status, const char *message,
-                       const char *code, const char *request_id, const char *extra);
+void api_respond_error(struct http_request *request, const struct api_headers *headers, unsigned status,
+                       const char *message, const char *code, const char *request_id, const char *extra);
 /* Responds to a CORS preflight (OPTIONS) request with status 204. */
 void api_respond_preflight(struct http_request *request, struct api_headers *headers, const char *cors_origin);
 /* The result of one liveness or readiness check. */
@@ -115,8 +117,10 @@ struct api_check {
 };
 /* Appends the body of a /livez or /readyz response. Its "status" field is `good` if all checks pass and `bad`
  * otherwise. Returns true if all checks pass. */
-bool api_append_checks(struct text_builder *out, const char *role, const char *good, const char *bad, const struct api_check *checks, size_t count);
+bool api_append_checks(struct text_builder *out, const char *role, const char *good, const char *bad,
+                       const struct api_check *checks, size_t count);
 /* Records a response in the request counter and the request duration histogram. */
-void api_count_response(struct metrics *metrics, enum http_method method, const char *route, unsigned status, uint64_t started_us);
+void api_count_response(struct metrics *metrics, enum http_method method, const char *route, unsigned status,
+                        uint64_t started_us);
 /* True if Content-Type is missing or is application/json, with or without parameters. */
 bool api_is_json_content(const struct http_request *request);

@@ -25,7 +25,9 @@ int base64_read(struct text source, struct bytes_buffer *out)
     for (size_t i = 0; i < source.length - padding; i++)
         if (source.data[i] == '\0' || strchr(alphabet, source.data[i]) == NULL) return ERR_PARSE;
     uint8_t *decoded = bytes_buffer_reserve(out, length);
-    if (source.length > 0 && EVP_DecodeBlock(decoded, (const unsigned char *)source.data, (int)source.length) != (int)length) return ERR_PARSE;
+    if (source.length > 0 &&
+        EVP_DecodeBlock(decoded, (const unsigned char *)source.data, (int)source.length) != (int)length)
+        return ERR_PARSE;
     out->length += length - padding;
     return 0;
 }

@@ -67,8 +67,10 @@ void connection_release_ip(struct connection *c)
     if (!c->counts_for_ip) return;
     c->counts_for_ip = false;
     uintptr_t count = (uintptr_t)map_get_cstr(&c->loop->accepted_by_ip, c->peer);
-    if (count > 1) map_put_cstr(&c->loop->accepted_by_ip, c->peer, (void *)(count - 1));
-    else map_remove_cstr(&c->loop->accepted_by_ip, c->peer);
+    if (count > 1)
+        map_put_cstr(&c->loop->accepted_by_ip, c->peer, (void *)(count - 1));
+    else
+        map_remove_cstr(&c->loop->accepted_by_ip, c->peer);
 }
 
 /* ---- deadlines ---- */
@@ -78,9 +80,10 @@ static void on_deadline_timer(uv_timer_t *timer)
     uint64_t now_ms = uv_now(&loop->uv);
     bool is_needed = false;
     /* Callbacks cannot remove list entries here, because closing is deferred to a task. */
-    LIST_EACH(node, &loop->connections) {
+    LIST_EACH (node, &loop->connections) {
         struct connection *c = container_of(node, struct connection, node);
-        if (c->finish_by_ms != 0 && c->finish_by_ms <= now_ms) connection_abort(c);
+        if (c->finish_by_ms != 0 && c->finish_by_ms <= now_ms)
+            connection_abort(c);
         else if (c->deadline_ms != 0 && c->deadline_ms <= now_ms && !c->is_closing) {
             c->deadline_ms = 0;
             if (c->events->on_deadline != NULL) c->events->on_deadline(c->self);
@@ -92,7 +95,8 @@ static void on_deadline_timer(uv_timer_t *timer)
 
 static void watch_deadlines(struct net_loop *loop)
 {
-    if (!uv_is_active((uv_handle_t *)&loop->deadline_timer)) uv_timer_start(&loop->deadline_timer, on_deadline_timer, DEADLINE_CHECK_MS, DEADLINE_CHECK_MS);
+    if (!uv_is_active((uv_handle_t *)&loop->deadline_timer))
+        uv_timer_start(&loop->deadline_timer, on_deadline_timer, DEADLINE_CHECK_MS, DEADLINE_CHECK_MS);
 }
 
 void connection_set_deadline(struct connection *c, uint64_t after_ms)
@@ -134,7 +138,7 @@ static void ignore_closed(void *self)
 
 void connection_detach(struct connection *c)
 {
-    static const struct connection_events no_events = { .on_data = ignore_data, .on_closed = ignore_closed };
+    static const struct connection_events no_events = {.on_data = ignore_data, .on_closed = ignore_closed};
     c->events = &no_events;
     c->self = NULL;
 }
@@ -164,7 +168,7 @@ static void shorten_close_timeout(struct connection *c, uint64_t within_ms)
 
 void connections_shorten_close_timeouts(struct net_loop *loop)
 {
-    LIST_EACH(node, &loop->connections) {
+    LIST_EACH (node, &loop->connections) {
         struct connection *c = container_of(node, struct connection, node);
         if (c->is_finishing) shorten_close_timeout(c, c->is_lingering ? STOP_LINGER_MS : STOP_FLUSH_MS);
     }
@@ -235,8 +239,10 @@ static void flush(struct connection *c)
 static void queue(struct connection *c, const void *data, size_t length)
 {
     if (c->is_closing || c->is_finishing) return;
-    if (c->tls == NULL) bytes_buffer_append(&c->out, data, length);
-    else if (tls_write(c->tls, bytes_of(data, length), &c->out) != 0) connection_abort(c);
+    if (c->tls == NULL)
+        bytes_buffer_append(&c->out, data, length);
+    else if (tls_write(c->tls, bytes_of(data, length), &c->out) != 0)
+        connection_abort(c);
 }
 
 void connection_write(struct connection *c, const void *data, size_t length)
@@ -253,8 +259,10 @@ static void flush_now(void *arg)
 void connection_write_soon(struct connection *c, const void *data, size_t length)
 {
     queue(c, data, length);
-    if (c->out.length - c->out_at >= CONNECTION_WRITE_BYTES_MAX) flush(c);
-    else loop_task_post(c->loop, &c->flush_task);
+    if (c->out.length - c->out_at >= CONNECTION_WRITE_BYTES_MAX)
+        flush(c);
+    else
+        loop_task_post(c->loop, &c->flush_task);
 }
 
 void connection_write_text(struct connection *c, struct text data)
@@ -310,8 +318,10 @@ static void on_library_data(struct connection *c, const void *data, size_t lengt
     if (c->is_closing || c->is_finishing) return;
     bool is_ok = true;
     c->is_in_data = true;
-    if (c->tls != NULL) is_ok = receive_tls(c, bytes_of(data, length));
-    else c->events->on_data(c->self, bytes_of(data, length));
+    if (c->tls != NULL)
+        is_ok = receive_tls(c, bytes_of(data, length));
+    else
+        c->events->on_data(c->self, bytes_of(data, length));
     c->is_in_data = false;
     bool has_batched_output = c->out.length > 0;
     flush(c);
@@ -342,12 +352,16 @@ static void on_library_writeable(struct connection *c)
 int connection_library_callback(struct lws *wsi, enum lws_callback_reasons reason, void *user, void *in, size_t length)
 {
     (void)user;
-    if (reason != LWS_CALLBACK_RAW_RX && reason != LWS_CALLBACK_RAW_WRITEABLE && reason != LWS_CALLBACK_RAW_CLOSE) return 0;
+    if (reason != LWS_CALLBACK_RAW_RX && reason != LWS_CALLBACK_RAW_WRITEABLE && reason != LWS_CALLBACK_RAW_CLOSE)
+        return 0;
     struct connection *c = lws_get_opaque_user_data(wsi);
     if (c == NULL || c->wsi != wsi) return 0; /* Ignore a socket that the library failed to adopt. */
-    if (reason == LWS_CALLBACK_RAW_RX) on_library_data(c, in, length);
-    else if (reason == LWS_CALLBACK_RAW_WRITEABLE) on_library_writeable(c);
-    else on_library_closed(c);
+    if (reason == LWS_CALLBACK_RAW_RX)
+        on_library_data(c, in, length);
+    else if (reason == LWS_CALLBACK_RAW_WRITEABLE)
+        on_library_writeable(c);
+    else
+        on_library_closed(c);
     return 0;
 }
 
@@ -367,8 +381,10 @@ void connection_set_socket_options(int fd)
 static void address_text(const struct sockaddr_storage *address, char out[CONNECTION_ADDRESS_BYTES])
 {
     out[0] = '\0';
-    if (address->ss_family == AF_INET) uv_ip4_name((const struct sockaddr_in *)address, out, CONNECTION_ADDRESS_BYTES);
-    else if (address->ss_family == AF_INET6) uv_ip6_name((const struct sockaddr_in6 *)address, out, CONNECTION_ADDRESS_BYTES);
+    if (address->ss_family == AF_INET)
+        uv_ip4_name((const struct sockaddr_in *)address, out, CONNECTION_ADDRESS_BYTES);
+    else if (address->ss_family == AF_INET6)
+        uv_ip6_name((const struct sockaddr_in6 *)address, out, CONNECTION_ADDRESS_BYTES);
 }
 
 static void read_addresses(struct connection *c, int fd)
@@ -387,7 +403,7 @@ int connection_adopt(struct connection *c, int fd)
     lws_adopt_desc_t description = {
         .vh = c->loop->vhost,
         .type = LWS_ADOPT_SOCKET,
-        .fd = { .sockfd = fd },
+        .fd = {.sockfd = fd},
         .vh_prot_name = NET_PROTOCOL_NAME,
         .opaque = c,
     };

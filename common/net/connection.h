@@ -9,7 +9,7 @@
 #include "common/net/internal.h"
 
 #define CONNECTION_WRITE_BYTES_MAX 65536u /* Maximum size of one send() call. */
-#define CONNECTION_ADDRESS_BYTES 46              /* INET6_ADDRSTRLEN */
+#define CONNECTION_ADDRESS_BYTES 46 /* INET6_ADDRSTRLEN */
 
 /* Callbacks of a connection. The struct is borrowed until on_closed. Only on_data and on_closed are required. */
 struct connection_events {

@@ -47,8 +47,10 @@ void dial_abort(struct dial *dial)
 {
     dial->connection->dial = NULL;
     dial->connection = NULL;
-    if (dial->is_looking_up) uv_cancel((uv_req_t *)&dial->lookup); /* on_resolved frees the dial. */
-    else free_dial(dial);
+    if (dial->is_looking_up)
+        uv_cancel((uv_req_t *)&dial->lookup); /* on_resolved frees the dial. */
+    else
+        free_dial(dial);
 }
 
 static void finish(struct dial *dial, int fd)
@@ -118,8 +120,10 @@ static void on_resolved(uv_getaddrinfo_t *lookup, int status, struct addrinfo *a
     dial->is_looking_up = false;
     dial->addresses = addresses;
     dial->next = status == 0 ? addresses : NULL;
-    if (dial->connection == NULL) free_dial(dial);
-    else try_next(dial);
+    if (dial->connection == NULL)
+        free_dial(dial);
+    else
+        try_next(dial);
 }
 
 static void start_numeric(void *arg)
@@ -131,7 +135,8 @@ static void start_numeric(void *arg)
  * with uv_freeaddrinfo. */
 static struct addrinfo *numeric_address(const char *host, const char *port)
 {
-    struct addrinfo hints = { .ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICHOST | AI_NUMERICSERV };
+    struct addrinfo hints = {
+        .ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICHOST | AI_NUMERICSERV};
     struct addrinfo *addresses = NULL;
     return getaddrinfo(host, port, &hints, &addresses) == 0 ? addresses : NULL;
 }
@@ -140,7 +145,7 @@ static struct addrinfo *numeric_address(const char *host, const char *port)
  * it. */
 static struct tls *new_tls(struct net_loop *loop, const char *host)
 {
-    static const struct tls_files none = { 0 };
+    static const struct tls_files none = {0};
     if (loop->tls_clients == NULL) INVARIANT(tls_context_open(&loop->tls_clients, TLS_CLIENT, &none) == 0);
     return tls_connect(loop->tls_clients, host);
 }
@@ -161,7 +166,7 @@ void connection_dial(struct connection *connection, const char *host, uint16_t p
     char port_text[8];
     snprintf(port_text, sizeof port_text, "%u", port);
     dial->addresses = dial->next = numeric_address(host, port_text);
-    struct addrinfo hints = { .ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM };
+    struct addrinfo hints = {.ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM};
     if (dial->addresses != NULL) {
         loop_task_post(dial->loop, &dial->task);
     } else if (uv_getaddrinfo(&dial->loop->uv, &dial->lookup, on_resolved, host, port_text, &hints) == 0) {

@@ -14,7 +14,14 @@
 #define CHUNK_LINE_BYTES_MAX 1024u
 
 enum client_state {
-    CLIENT_HEAD, CLIENT_LENGTH, CLIENT_TO_END, CLIENT_CHUNK_SIZE, CLIENT_CHUNK_DATA, CLIENT_CHUNK_END, CLIENT_TRAILER, CLIENT_DONE,
+    CLIENT_HEAD,
+    CLIENT_LENGTH,
+    CLIENT_TO_END,
+    CLIENT_CHUNK_SIZE,
+    CLIENT_CHUNK_DATA,
+    CLIENT_CHUNK_END,
+    CLIENT_TRAILER,
+    CLIENT_DONE,
 };
 
 /* The response that a call waits for. A sealed call passes through all three stages in order. */
@@ -153,7 +160,8 @@ static bool parse_chunk_size(struct text line, uint64_t *out)
 /* Parses one line of chunked encoding. Returns false if the line is incomplete or the call has ended. */
 static bool read_chunk_line(struct http_client_request *r)
 {
-    const char *data = (const char *)r->in.data, *line_feed = r->in.length == 0 ? NULL : memchr(data, '\n', r->in.length);
+    const char *data = (const char *)r->in.data,
+               *line_feed = r->in.length == 0 ? NULL : memchr(data, '\n', r->in.length);
     if (line_feed == NULL || line_feed == data || line_feed[-1] != '\r') {
         if (line_feed != NULL || r->in.length > CHUNK_LINE_BYTES_MAX) complete_call(r, ERR_PROTOCOL);
         return false;
@@ -166,8 +174,10 @@ static bool read_chunk_line(struct http_client_request *r)
         }
         r->state = r->left == 0 ? CLIENT_TRAILER : CLIENT_CHUNK_DATA;
     } else if (r->state == CLIENT_CHUNK_END) {
-        if (line.length > 0) complete_call(r, ERR_PROTOCOL);
-        else r->state = CLIENT_CHUNK_SIZE;
+        if (line.length > 0)
+            complete_call(r, ERR_PROTOCOL);
+        else
+            r->state = CLIENT_CHUNK_SIZE;
     }
     bytes_buffer_consume(&r->in, (size_t)(line_feed - data) + 1);
     if (r->state == CLIENT_TRAILER && line.length == 0) finish_response(r);
@@ -181,9 +191,12 @@ static void choose_framing(struct http_client_request *r)
     bool is_head = r->call.method == HTTP_HEAD && r->stage == STAGE_PLAIN;
     bool is_bodiless = is_head || head->status == 204 || head->status == 304;
     if (r->call.on_chunk != NULL) connection_set_deadline(r->connection, 0);
-    if (is_bodiless) r->state = CLIENT_LENGTH;
-    else if (head->is_chunked) r->state = CLIENT_CHUNK_SIZE;
-    else r->state = head->has_length ? CLIENT_LENGTH : CLIENT_TO_END;
+    if (is_bodiless)
+        r->state = CLIENT_LENGTH;
+    else if (head->is_chunked)
+        r->state = CLIENT_CHUNK_SIZE;
+    else
+        r->state = head->has_length ? CLIENT_LENGTH : CLIENT_TO_END;
     r->left = is_bodiless ? 0 : r->state == CLIENT_TO_END ? UINT64_MAX : head->length;
 }
 
@@ -206,8 +219,10 @@ static bool read_head(struct http_client_request *r)
         complete_call(r, ERR_PROTOCOL);
         return false;
     }
-    if (r->head.status < 200) mem_free_at(&r->head_copy); /* Skip an interim (1xx) response. */
-    else choose_framing(r);
+    if (r->head.status < 200)
+        mem_free_at(&r->head_copy); /* Skip an interim (1xx) response. */
+    else
+        choose_framing(r);
     return true;
 }
 
@@ -216,9 +231,7 @@ static void process(struct http_client_request *r)
     bool can_continue = true;
     while (can_continue && r->state != CLIENT_DONE) {
         switch (r->state) {
-        case CLIENT_HEAD:
-            can_continue = read_head(r);
-            break;
+        case CLIENT_HEAD: can_continue = read_head(r); break;
         case CLIENT_LENGTH:
         case CLIENT_TO_END:
             can_continue = move_body(r) && r->left == 0;
@@ -230,11 +243,8 @@ static void process(struct http_client_request *r)
             break;
         case CLIENT_CHUNK_SIZE:
         case CLIENT_CHUNK_END:
-        case CLIENT_TRAILER:
-            can_continue = read_chunk_line(r);
-            break;
-        case CLIENT_DONE:
-            break;
+        case CLIENT_TRAILER: can_continue = read_chunk_line(r); break;
+        case CLIENT_DONE: break;
         }
     }
 }
@@ -268,12 +278,17 @@ static void on_closed(void *self)
      * in that case, so it counts as not sent. */
     bool was_open = r->connection->was_open && r->error_detail == NULL, is_complete = r->state == CLIENT_TO_END;
     r->connection = NULL;
-    if (is_complete) finish_response(r);
-    else complete_call(r, was_open ? ERR_CLOSED : ERR_UNREACHABLE);
+    if (is_complete)
+        finish_response(r);
+    else
+        complete_call(r, was_open ? ERR_CLOSED : ERR_UNREACHABLE);
 }
 
 static const struct connection_events client_events = {
-    .on_open = on_open, .on_data = on_data, .on_deadline = on_deadline, .on_closed = on_closed,
+    .on_open = on_open,
+    .on_data = on_data,
+    .on_deadline = on_deadline,
+    .on_closed = on_closed,
 };
 
 static void on_loop_stop(struct loop_member *member)
@@ -285,11 +300,12 @@ static void on_loop_stop(struct loop_member *member)
 static void append_request(struct bytes_buffer *out, const struct http_call *call, const struct url *url)
 {
     OWNED(text_builder) head = {0};
-    text_append_format(&head, "%s %s%s HTTP/1.1\r\nhost: %s\r\n", http_method_name(call->method), url->target[0] == '/' ? "" : "/", url->target,
-                       url->authority);
+    text_append_format(&head, "%s %s%s HTTP/1.1\r\nhost: %s\r\n", http_method_name(call->method),
+                       url->target[0] == '/' ? "" : "/", url->target, url->authority);
     if (!call->is_persistent) text_append_cstr(&head, "connection: close\r\n");
     if (call->content_type != NULL) text_append_format(&head, "content-type: %s\r\n", call->content_type);
-    bool has_body = call->body.length > 0 || call->method == HTTP_POST || call->method == HTTP_PUT || call->method == HTTP_PATCH;
+    bool has_body =
+        call->body.length > 0 || call->method == HTTP_POST || call->method == HTTP_PUT || call->method == HTTP_PATCH;
     if (has_body) text_append_format(&head, "content-length: %zu\r\n", call->body.length);
     for (size_t i = 0; i < call->headers_count; i++)
         text_append_format(&head, "%s: %s\r\n", call->headers[i].name, call->headers[i].value);
@@ -310,7 +326,7 @@ static void connect_to(struct http_client_request *r, const struct url *url)
 {
     if (r->call.is_persistent) {
         INVARIANT(r->call.tls == NULL);
-        struct text_builder origin = { 0 };
+        struct text_builder origin = {0};
         text_append_format(&origin, "%s://%s", url->is_tls ? "https" : "http", url->authority);
         free(r->origin);
         r->origin = text_builder_take(&origin);
@@ -320,16 +336,19 @@ static void connect_to(struct http_client_request *r, const struct url *url)
     if (!is_open) r->connection = connection_new(r->loop, &client_events, r);
     connection_set_deadline(r->connection, r->call.timeout_ms);
     if (url->is_tls && r->call.tls != NULL) r->connection->tls = tls_connect(r->call.tls, url->host);
-    if (is_open) on_open(r);
-    else connection_dial(r->connection, url->host, url->port, url->is_tls);
+    if (is_open)
+        on_open(r);
+    else
+        connection_dial(r->connection, url->host, url->port, url->is_tls);
 }
 
 /* ---- sealed calls ---- */
 static void append_seal_step(struct http_client_request *r, const char *path, const struct bytes_buffer *body)
 {
-    struct http_call post = { .method = HTTP_POST, .content_type = SEAL_CONTENT_TYPE,
-                              .body = text_slice((const char *)body->data, body->length),
-                              .is_persistent = r->stage == STAGE_GRANT || r->call.is_persistent };
+    struct http_call post = {.method = HTTP_POST,
+                             .content_type = SEAL_CONTENT_TYPE,
+                             .body = text_slice((const char *)body->data, body->length),
+                             .is_persistent = r->stage == STAGE_GRANT || r->call.is_persistent};
     r->sealed->url.target = path;
     append_request(&r->out, &post, &r->sealed->url);
 }
@@ -337,13 +356,13 @@ static void append_seal_step(struct http_client_request *r, const char *path, co
 /* Sets the serialized request aside and queues the hello in its place. */
 static void begin_sealed_call(struct http_client_request *r, const struct url *url)
 {
-    OWNED(bytes_buffer) hello = { 0 };
+    OWNED(bytes_buffer) hello = {0};
     INVARIANT(r->call.on_chunk == NULL && r->call.timeout_ms > 0);
     r->sealed = mem_zalloc(sizeof *r->sealed);
     r->sealed->url = *url;
     r->sealed->request = r->out;
     r->sealed->deadline_ms = net_loop_now_ms(r->loop) + r->call.timeout_ms;
-    r->out = (struct bytes_buffer){ 0 };
+    r->out = (struct bytes_buffer){0};
     r->stage = STAGE_GRANT;
     seal_hello(&r->sealed->client, r->call.seal_keys, &hello);
     append_seal_step(r, SEAL_HELLO_PATH, &hello);
@@ -362,7 +381,8 @@ static void send_sealed_request(struct http_client_request *r)
 {
     struct sealed_call *sealed = r->sealed;
     if (!seal_request(&sealed->client, bytes_buffer_view(&r->body), &sealed->request)) {
-        r->error_detail = r->head.status >= 500 ? "the server is unavailable" : "the server does not hold the shared key";
+        r->error_detail =
+            r->head.status >= 500 ? "the server is unavailable" : "the server does not hold the shared key";
         complete_call(r, ERR_UNREACHABLE);
         return;
     }
@@ -373,8 +393,10 @@ static void send_sealed_request(struct http_client_request *r)
     bytes_buffer_free(&sealed->request);
     uint64_t now_ms = net_loop_now_ms(r->loop);
     r->call.timeout_ms = sealed->deadline_ms > now_ms ? (uint32_t)(sealed->deadline_ms - now_ms) : 1;
-    if (r->connection != NULL) on_open(r);
-    else connect_to(r, &sealed->url);
+    if (r->connection != NULL)
+        on_open(r);
+    else
+        connect_to(r, &sealed->url);
 }
 
 /* An unauthenticated refusal leaves the outcome unknown. Retrying on it would let a relay duplicate a write. */
@@ -384,7 +406,7 @@ static void open_sealed_response(struct http_client_request *r)
         release_connection(r, true);
         expect_response(r, STAGE_PLAIN);
         r->in = r->body;
-        r->body = (struct bytes_buffer){ 0 };
+        r->body = (struct bytes_buffer){0};
         process(r);
     } else {
         r->error_detail = "the response is not authenticated";

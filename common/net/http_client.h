@@ -29,7 +29,7 @@ typedef void (*http_chunk_fn)(void *arg, struct text chunk);
 
 struct http_call { /* http_client_start copies this struct and its strings. */
     enum http_method method;
-    const char *url;                     /* http://host:port/path?query */
+    const char *url; /* http://host:port/path?query */
     const struct http_header *headers;
     size_t headers_count;
     const char *content_type; /* NULL if the request has no body. */

@@ -9,8 +9,8 @@ static const struct {
     const char *name;
     enum http_method method;
 } methods[] = {
-    { "GET", HTTP_GET }, { "HEAD", HTTP_HEAD }, { "POST", HTTP_POST }, { "PUT", HTTP_PUT },
-    { "DELETE", HTTP_DELETE }, { "OPTIONS", HTTP_OPTIONS }, { "PATCH", HTTP_PATCH },
+    {"GET", HTTP_GET},       {"HEAD", HTTP_HEAD},       {"POST", HTTP_POST},   {"PUT", HTTP_PUT},
+    {"DELETE", HTTP_DELETE}, {"OPTIONS", HTTP_OPTIONS}, {"PATCH", HTTP_PATCH},
 };
 
 const char *http_method_name(enum http_method method)
@@ -22,7 +22,7 @@ const char *http_method_name(enum http_method method)
 
 static bool refuse(struct http_problem *why, unsigned status, const char *code, const char *text)
 {
-    *why = (struct http_problem){ .status = status, .code = code, .text = text };
+    *why = (struct http_problem){.status = status, .code = code, .text = text};
     return false;
 }
 
@@ -70,7 +70,8 @@ bool http_head_is_over_limit(struct text bytes, struct http_problem *why)
 {
     const char *line_end = bytes.length == 0 ? NULL : memchr(bytes.data, '\n', bytes.length);
     size_t line_length = line_end == NULL ? bytes.length : (size_t)(line_end - bytes.data) + 1;
-    if (line_length > LIMIT_URL_BYTES_MAX + 64) return !refuse(why, 414, "url_too_long", "the request target exceeds 4096 bytes");
+    if (line_length > LIMIT_URL_BYTES_MAX + 64)
+        return !refuse(why, 414, "url_too_long", "the request target exceeds 4096 bytes");
     if (bytes.length - line_length > LIMIT_HEADERS_BYTES_MAX)
         return !refuse(why, 431, "headers_too_large", "the headers exceed 16384 bytes");
     return false;
@@ -101,8 +102,10 @@ static bool read_length(struct http_head *head, struct text value, struct http_p
     if (head->has_length) return malformed(why, "the request has more than one Content-Length header");
     int rc = text_parse_u64(value, UINT64_MAX / 2, &head->length);
     /* Clamp on overflow, so that the client gets 413 rather than 400. */
-    if (rc == ERR_TOO_BIG) head->length = UINT64_MAX / 2;
-    else if (rc != 0) return malformed(why, "Content-Length is not a number");
+    if (rc == ERR_TOO_BIG)
+        head->length = UINT64_MAX / 2;
+    else if (rc != 0)
+        return malformed(why, "Content-Length is not a number");
     head->has_length = true;
     return true;
 }
@@ -110,7 +113,8 @@ static bool read_length(struct http_head *head, struct text value, struct http_p
 static bool read_header(struct http_head *head, char *line, size_t length, struct http_problem *why)
 {
     if (length > LIMIT_HEADER_BYTES_MAX) return refuse(why, 431, "headers_too_large", "a header exceeds 8192 bytes");
-    if (head->headers_count == LIMIT_HEADERS_COUNT_MAX) return refuse(why, 431, "headers_too_large", "the request has more than 64 headers");
+    if (head->headers_count == LIMIT_HEADERS_COUNT_MAX)
+        return refuse(why, 431, "headers_too_large", "the request has more than 64 headers");
     char *colon = memchr(line, ':', length);
     if (colon == NULL) return malformed(why, "a header line has no colon");
     size_t name_length = (size_t)(colon - line);
@@ -121,7 +125,7 @@ static bool read_header(struct http_head *head, char *line, size_t length, struc
     if (!is_value(value)) return malformed(why, "a header value contains control characters");
     size_t value_at = value.length == 0 ? name_length + 1 : (size_t)(value.data - line);
     line[value_at + value.length] = '\0'; /* Overwrites trailing whitespace or the CR of this line. */
-    head->headers[head->headers_count++] = (struct http_header){ .name = line, .value = line + value_at };
+    head->headers[head->headers_count++] = (struct http_header){.name = line, .value = line + value_at};
     if (strcmp(line, "content-length") == 0) return read_length(head, value, why);
     return true;
 }
@@ -129,7 +133,8 @@ static bool read_header(struct http_head *head, char *line, size_t length, struc
 static bool read_headers(struct http_head *head, struct text rest, struct http_problem *why)
 {
     struct text line;
-    if (rest.length > LIMIT_HEADERS_BYTES_MAX + 2) return refuse(why, 431, "headers_too_large", "the headers exceed 16384 bytes");
+    if (rest.length > LIMIT_HEADERS_BYTES_MAX + 2)
+        return refuse(why, 431, "headers_too_large", "the headers exceed 16384 bytes");
     while (next_line(&rest, &line) && line.length > 0)
         if (!read_header(head, (char *)(uintptr_t)line.data, line.length, why)) return false;
     head->has_transfer_coding = http_head_value(head, "transfer-encoding") != NULL;
@@ -142,7 +147,8 @@ static bool read_headers(struct http_head *head, struct text rest, struct http_p
 /* ---- requests ---- */
 static bool read_version(struct http_head *head, struct text version, struct http_problem *why)
 {
-    if (!text_is(version, "HTTP/1.1") && !text_is(version, "HTTP/1.0")) return malformed(why, "the version is not HTTP/1.1 or HTTP/1.0");
+    if (!text_is(version, "HTTP/1.1") && !text_is(version, "HTTP/1.0"))
+        return malformed(why, "the version is not HTTP/1.1 or HTTP/1.0");
     head->is_http_1_0 = text_is(version, "HTTP/1.0");
     return true;
 }
@@ -160,7 +166,8 @@ static bool read_method(struct http_head *head, struct text name, struct http_pr
  * form are discarded. */
 static bool read_target(struct http_head *head, struct text target, struct http_problem *why)
 {
-    if (target.length > LIMIT_URL_BYTES_MAX) return refuse(why, 414, "url_too_long", "the request target exceeds 4096 bytes");
+    if (target.length > LIMIT_URL_BYTES_MAX)
+        return refuse(why, 414, "url_too_long", "the request target exceeds 4096 bytes");
     for (size_t i = 0; i < target.length; i++)
         if (target.data[i] <= 0x20 || target.data[i] >= 0x7f || target.data[i] == '#')
             return malformed(why, "the request target contains characters that must be percent-encoded");
@@ -184,13 +191,15 @@ static size_t count_headers(const struct http_head *head, const char *name)
 
 bool http_head_read_request(char *data, size_t length, struct http_head *out, struct http_problem *why)
 {
-    *out = (struct http_head){ .method = HTTP_OTHER };
+    *out = (struct http_head){.method = HTTP_OTHER};
     struct text rest = text_slice(data, length), line, method, target, version;
     if (!next_line(&rest, &line) || !text_cut(line, ' ', &method, &line) || !text_cut(line, ' ', &target, &version))
         return malformed(why, "the request line is not `method target version`");
-    if (!read_method(out, method, why) || !read_target(out, target, why) || !read_version(out, version, why)) return false;
+    if (!read_method(out, method, why) || !read_target(out, target, why) || !read_version(out, version, why))
+        return false;
     if (!read_headers(out, rest, why)) return false;
-    if (out->has_transfer_coding) return refuse(why, 411, "length_required", "Transfer-Encoding is not supported, send Content-Length");
+    if (out->has_transfer_coding)
+        return refuse(why, 411, "length_required", "Transfer-Encoding is not supported, send Content-Length");
     size_t hosts = count_headers(out, "host");
     if (hosts > 1 || (hosts == 0 && !out->is_http_1_0)) return malformed(why, "exactly one Host header is required");
     return true;
@@ -198,12 +207,13 @@ bool http_head_read_request(char *data, size_t length, struct http_head *out, st
 
 bool http_head_read_response(char *data, size_t length, struct http_head *out, struct http_problem *why)
 {
-    *out = (struct http_head){ .method = HTTP_OTHER };
+    *out = (struct http_head){.method = HTTP_OTHER};
     struct text rest = text_slice(data, length), line, version, status, reason;
     if (!next_line(&rest, &line) || !text_cut(line, ' ', &version, &line)) return malformed(why, "no status line");
     text_cut(line, ' ', &status, &reason);
     uint64_t number = 0;
-    if (!read_version(out, version, why) || status.length != 3 || text_parse_u64(status, 999, &number) != 0 || number < 100)
+    if (!read_version(out, version, why) || status.length != 3 || text_parse_u64(status, 999, &number) != 0 ||
+        number < 100)
         return malformed(why, "no status line");
     out->status = (unsigned)number;
     return read_headers(out, rest, why);
@@ -215,7 +225,8 @@ bool http_head_try_read_response(struct bytes_buffer *in, size_t *scanned, struc
     struct text bytes = text_slice((const char *)in->data, in->length);
     *length = http_head_end(bytes, scanned);
     if (*length == 0 && !http_head_is_over_limit(bytes, &why)) return false;
-    bool is_parsed = *length != 0 && *length != HTTP_HEAD_MALFORMED && http_head_read_response((char *)in->data, *length, out, &why);
+    bool is_parsed =
+        *length != 0 && *length != HTTP_HEAD_MALFORMED && http_head_read_response((char *)in->data, *length, out, &why);
     if (!is_parsed) out->status = 0;
     return true;
 }
@@ -269,13 +280,34 @@ const char *http_reason(unsigned status)
         unsigned status;
         const char *reason;
     } reasons[] = {
-        { 101, "Switching Protocols" }, { 200, "OK" }, { 201, "Created" }, { 202, "Accepted" }, { 204, "No Content" },
-        { 304, "Not Modified" }, { 308, "Permanent Redirect" }, { 400, "Bad Request" }, { 401, "Unauthorized" }, { 403, "Forbidden" }, { 404, "Not Found" },
-        { 405, "Method Not Allowed" }, { 408, "Request Timeout" }, { 409, "Conflict" }, { 410, "Gone" }, { 411, "Length Required" },
-        { 412, "Precondition Failed" }, { 413, "Content Too Large" }, { 414, "URI Too Long" }, { 415, "Unsupported Media Type" },
-        { 421, "Misdirected Request" }, { 422, "Unprocessable Content" }, { 426, "Upgrade Required" }, { 429, "Too Many Requests" },
-        { 431, "Request Header Fields Too Large" }, { 500, "Internal Server Error" }, { 502, "Bad Gateway" },
-        { 503, "Service Unavailable" },
+        {101, "Switching Protocols"},
+        {200, "OK"},
+        {201, "Created"},
+        {202, "Accepted"},
+        {204, "No Content"},
+        {304, "Not Modified"},
+        {308, "Permanent Redirect"},
+        {400, "Bad Request"},
+        {401, "Unauthorized"},
+        {403, "Forbidden"},
+        {404, "Not Found"},
+        {405, "Method Not Allowed"},
+        {408, "Request Timeout"},
+        {409, "Conflict"},
+        {410, "Gone"},
+        {411, "Length Required"},
+        {412, "Precondition Failed"},
+        {413, "Content Too Large"},
+        {414, "URI Too Long"},
+        {415, "Unsupported Media Type"},
+        {421, "Misdirected Request"},
+        {422, "Unprocessable Content"},
+        {426, "Upgrade Required"},
+        {429, "Too Many Requests"},
+        {431, "Request Header Fields Too Large"},
+        {500, "Internal Server Error"},
+        {502, "Bad Gateway"},
+        {503, "Service Unavailable"},
     };
     for (size_t i = 0; i < ARRAY_COUNT(reasons); i++)
         if (reasons[i].status == status) return reasons[i].reason;

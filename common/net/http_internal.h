@@ -78,7 +78,8 @@ void http_connection_next(struct http_connection *hc, bool keep_alive);
 void http_connection_update(struct http_connection *hc);
 /* Transfers an upgraded connection to a new owner and clears its deadline. *leftover receives any bytes that followed
  * the handshake, and the caller must free it. */
-struct connection *http_connection_release(struct http_connection *hc, const struct connection_events *events, void *self, struct bytes_buffer *leftover);
+struct connection *http_connection_release(struct http_connection *hc, const struct connection_events *events,
+                                           void *self, struct bytes_buffer *leftover);
 void http_server_socket_added(struct http_server *server, struct list *node);
 void http_server_socket_removed(struct http_server *server, struct list *node);
 /* Sends an error response without calling on_request, and closes the connection. */
@@ -86,6 +87,7 @@ void http_refuse(struct http_connection *hc, const struct http_problem *problem,
 /* Splits the target into path and query. Returns false with a 400 error in *why if the path is invalid. */
 bool http_request_split_target(struct http_request *request, struct http_problem *why);
 /* Implemented in websocket.c. */
-struct websocket *websocket_accept(struct http_server *server, struct http_connection *hc, const struct websocket_handler *handler);
+struct websocket *websocket_accept(struct http_server *server, struct http_connection *hc,
+                                   const struct websocket_handler *handler);
 bool websocket_is_handshake(const struct http_request *request);
 void websocket_close_by_server(struct list *server_node);

@@ -22,8 +22,8 @@ struct http_request *http_request_take(struct http_request *request)
     struct http_request *taken = mem_zalloc(sizeof *taken);
     *taken = *request;
     taken->connection = NULL;
-    request->arena = (struct arena){ 0 };
-    request->body = (struct bytes_buffer){ 0 };
+    request->arena = (struct arena){0};
+    request->body = (struct bytes_buffer){0};
     return taken;
 }
 
@@ -36,7 +36,7 @@ bool http_request_split_target(struct http_request *request, struct http_problem
         return true;
     request->path = TEXT("");
     static const char text[] = "the path has an invalid percent escape or is not UTF-8";
-    *why = (struct http_problem){ .status = 400, .code = "invalid_request", .text = text };
+    *why = (struct http_problem){.status = 400, .code = "invalid_request", .text = text};
     return false;
 }
 
@@ -142,8 +142,8 @@ static void append_header(struct text_builder *out, const char *name, const char
     text_append_cstr(out, "\r\n");
 }
 
-static void append_head(struct text_builder *out, struct http_connection *hc, unsigned status, const struct http_header *headers,
-                        size_t headers_count, const char *content_type)
+static void append_head(struct text_builder *out, struct http_connection *hc, unsigned status,
+                        const struct http_header *headers, size_t headers_count, const char *content_type)
 {
     text_append_format(out, "HTTP/1.1 %u %s\r\n", status, http_reason(status));
     if (content_type != NULL) append_header(out, "content-type", content_type);
@@ -164,7 +164,7 @@ static bool has_no_body(unsigned status)
 /* Writes a complete response. The response to a sealed request becomes the encrypted body of a 200 response. */
 static void write_response(const struct http_request *request, struct text_builder *response, bool keep_alive)
 {
-    struct bytes_buffer sealed = { 0 };
+    struct bytes_buffer sealed = {0};
     struct http_connection *hc = request->connection;
     if (request->is_sealed) {
         bytes_buffer_append(&sealed, response->data, response->length);
@@ -179,8 +179,8 @@ static void write_response(const struct http_request *request, struct text_build
     connection_write_text(hc->connection, text_builder_view(response));
 }
 
-void http_respond(struct http_request *request, unsigned status, const struct http_header *headers, size_t headers_count,
-                  const char *content_type, struct text body)
+void http_respond(struct http_request *request, unsigned status, const struct http_header *headers,
+                  size_t headers_count, const char *content_type, struct text body)
 {
     struct http_connection *hc = request->connection;
     INVARIANT(hc->state == HTTP_RESPONDING && hc->request == request);
@@ -205,8 +205,7 @@ static struct text find_request_id(struct text headers)
     size_t length = 0;
     while (at + length < headers.data + headers.length && at[length] != '\r') length++;
     struct text id = text_slice(at, length);
-    for (size_t i = 0; i < length; i++)
-        /* The id is inserted into JSON without escaping. */
+    for (size_t i = 0; i < length; i++) /* The id is inserted into JSON without escaping. */
         if (!isalnum((unsigned char)id.data[i]) && strchr("._-", id.data[i]) == NULL) return TEXT("-");
     return id;
 }
@@ -214,7 +213,7 @@ static struct text find_request_id(struct text headers)
 void http_refuse(struct http_connection *hc, const struct http_problem *problem, uint64_t limit_bytes)
 {
     const struct http_handler *handler = hc->server->handler;
-    struct http_request empty = { .connection = hc, .head = { .method = HTTP_OTHER }, .received_ns = clock_monotonic_ns() };
+    struct http_request empty = {.connection = hc, .head = {.method = HTTP_OTHER}, .received_ns = clock_monotonic_ns()};
     struct http_request *request = hc->request == NULL ? &empty : hc->request;
     OWNED(text_builder) extra = {0}, body = {0}, out = {0};
     if (handler->on_refuse != NULL) handler->on_refuse(handler->self, request, &extra);
@@ -237,7 +236,8 @@ void http_refuse(struct http_connection *hc, const struct http_problem *problem,
 }
 
 /* ---- streams ---- */
-void http_stream_begin(struct http_request *request, const struct http_header *headers, size_t headers_count, const char *content_type)
+void http_stream_begin(struct http_request *request, const struct http_header *headers, size_t headers_count,
+                       const char *content_type)
 {
     struct http_connection *hc = request->connection;
     INVARIANT(hc->state == HTTP_RESPONDING && hc->request == request);

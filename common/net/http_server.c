@@ -28,13 +28,14 @@ void http_connection_update(struct http_connection *hc)
     struct connection *c = hc->connection;
     if (c == NULL || hc->state == HTTP_CLOSING) return;
     connection_set_input(c, hc->state < HTTP_RESPONDING ? connection_unsent_bytes(c) < HTTP_OUTPUT_BYTES_MAX
-                                                       : hc->in.length < HTTP_INPUT_BYTES_MAX);
+                                                        : hc->in.length < HTTP_INPUT_BYTES_MAX);
     if (c->is_blocked) {
         hc->stall_mark = c->sent_bytes;
         connection_set_deadline(c, HTTP_STALL_MS);
     } else if (hc->state == HTTP_READING_HEAD) {
         bool has_begun = hc->head_since_ms != 0;
-        connection_set_deadline(c, has_begun ? remaining_ms(hc, hc->head_since_ms, LIMIT_HEADERS_TIMEOUT_MS) : LIMIT_KEEPALIVE_TIMEOUT_MS);
+        connection_set_deadline(c, has_begun ? remaining_ms(hc, hc->head_since_ms, LIMIT_HEADERS_TIMEOUT_MS)
+                                             : LIMIT_KEEPALIVE_TIMEOUT_MS);
     } else if (hc->state == HTTP_READING_BODY) {
         uint64_t bonus_ms = hc->request->body.length / BODY_BYTES_PER_MS_MIN;
         connection_set_deadline(c, remaining_ms(hc, hc->body_since_ms, LIMIT_BODY_TIMEOUT_MS + bonus_ms));
@@ -46,10 +47,13 @@ void http_connection_update(struct http_connection *hc)
 static void on_deadline(void *self)
 {
     struct http_connection *hc = self;
-    static const struct http_problem timeout = { .status = 408, .code = "request_timeout", .text = "the request took too long to arrive" };
+    static const struct http_problem timeout = {
+        .status = 408, .code = "request_timeout", .text = "the request took too long to arrive"};
     if (hc->connection->is_blocked) {
-        if (hc->connection->sent_bytes == hc->stall_mark) connection_abort(hc->connection);
-        else http_connection_update(hc);
+        if (hc->connection->sent_bytes == hc->stall_mark)
+            connection_abort(hc->connection);
+        else
+            http_connection_update(hc);
     } else if (hc->state == HTTP_READING_BODY || (hc->state == HTTP_READING_HEAD && hc->in.length > 0)) {
         http_refuse(hc, &timeout, 0);
     } else if (hc->state == HTTP_READING_HEAD) {
@@ -61,7 +65,7 @@ static void on_deadline(void *self)
 /* ---- reading ---- */
 static bool refuse(struct http_connection *hc, unsigned status, const char *code, const char *text)
 {
-    http_refuse(hc, &(struct http_problem){ .status = status, .code = code, .text = text }, 0);
+    http_refuse(hc, &(struct http_problem){.status = status, .code = code, .text = text}, 0);
     return false;
 }
 
@@ -77,7 +81,8 @@ static size_t body_limit(struct http_connection *hc)
 {
     const struct http_handler *handler = hc->server->handler;
     if (is_seal_step(hc, SEAL_CALL_PATH)) return LIMIT_BODY_BATCH_BYTES_MAX + SEAL_OVERHEAD_BYTES_MAX;
-    if (hc->request->head.length <= LIMIT_BODY_BYTES_MAX || handler->body_bytes_max == NULL) return LIMIT_BODY_BYTES_MAX;
+    if (hc->request->head.length <= LIMIT_BODY_BYTES_MAX || handler->body_bytes_max == NULL)
+        return LIMIT_BODY_BYTES_MAX;
     return handler->body_bytes_max(handler->self, hc->request->head.method, hc->request->path);
 }
 
@@ -95,7 +100,8 @@ static bool check_head(struct http_connection *hc)
         return refuse(hc, 503, "overloaded", "too many connections");
     uint64_t limit = body_limit(hc);
     if (request->head.length <= limit) return true;
-    struct http_problem too_large = { .status = 413, .code = "body_too_large", .text = "the request body exceeds the size limit" };
+    struct http_problem too_large = {
+        .status = 413, .code = "body_too_large", .text = "the request body exceeds the size limit"};
     http_refuse(hc, &too_large, limit);
     return false;
 }
@@ -151,7 +157,7 @@ static bool read_head(struct http_connection *hc)
 
 static bool respond_to_hello(struct http_connection *hc)
 {
-    OWNED(bytes_buffer) grant = { 0 };
+    OWNED(bytes_buffer) grant = {0};
     struct bytes hello = bytes_buffer_view(&hc->request->body);
     if (!seal_grant(&hc->server->seal, hc->server->handler->seal_keys, hello, clock_monotonic_ms(), &grant))
         return refuse(hc, 401, "invalid_api_key", "the caller and this process have no secret in common");
@@ -169,7 +175,7 @@ static bool unseal(struct http_connection *hc)
     if (!request->is_sealed) return refuse(hc, 401, "invalid_api_key", "the call is forged, expired or replayed");
     size_t scanned = 0, length = http_head_end(http_request_body(request), &scanned);
     if (length == 0 || length == HTTP_HEAD_MALFORMED) return refuse(hc, 400, "invalid_request", "the call is not HTTP");
-    request->head = (struct http_head){ 0 };
+    request->head = (struct http_head){0};
     if (!parse_head(hc, &request->body, length)) return false;
     request->head.keep_alive = keep_alive;
     return request->head.length == request->body.length || refuse(hc, 400, "invalid_request", "wrong content-length");
@@ -210,13 +216,18 @@ static void process(struct http_connection *hc)
     hc->is_processing = true;
     bool can_continue = true;
     while (can_continue && hc->connection != NULL && connection_unsent_bytes(hc->connection) < HTTP_OUTPUT_BYTES_MAX) {
-        if (hc->state == HTTP_READING_HEAD && hc->in.length > 0) can_continue = read_head(hc);
-        else if (hc->state == HTTP_READING_BODY) can_continue = read_body(hc);
-        else can_continue = false;
+        if (hc->state == HTTP_READING_HEAD && hc->in.length > 0)
+            can_continue = read_head(hc);
+        else if (hc->state == HTTP_READING_BODY)
+            can_continue = read_body(hc);
+        else
+            can_continue = false;
     }
     hc->is_processing = false;
-    if (hc->connection == NULL) free_connection(hc);
-    else http_connection_update(hc);
+    if (hc->connection == NULL)
+        free_connection(hc);
+    else
+        http_connection_update(hc);
 }
 
 static void process_later(void *arg)
@@ -239,7 +250,8 @@ void http_connection_next(struct http_connection *hc, bool keep_alive)
     if (hc->in.length > 0) loop_task_post(hc->server->loop, &hc->process_task);
 }
 
-struct connection *http_connection_release(struct http_connection *hc, const struct connection_events *events, void *self, struct bytes_buffer *leftover)
+struct connection *http_connection_release(struct http_connection *hc, const struct connection_events *events,
+                                           void *self, struct bytes_buffer *leftover)
 {
     struct connection *c = hc->connection;
     *leftover = hc->in;
@@ -282,7 +294,10 @@ static void on_closed(void *self)
 }
 
 static const struct connection_events connection_events = {
-    .on_data = on_data, .on_drained = on_drained, .on_deadline = on_deadline, .on_closed = on_closed,
+    .on_data = on_data,
+    .on_drained = on_drained,
+    .on_deadline = on_deadline,
+    .on_closed = on_closed,
 };
 
 static void on_accept(void *self, int fd, const char *peer, bool is_reserve)
@@ -331,9 +346,11 @@ int http_server_open(struct http_server **out, struct net_loop *loop, const stru
 {
     if (loop->is_stopping) return ERR_CLOSED;
     struct tls_context *tls = NULL;
-    struct tls_files files = { .ca = options->tls_client_ca_file, .cert = options->tls_cert_file, .key = options->tls_key_file };
+    struct tls_files files = {
+        .ca = options->tls_client_ca_file, .cert = options->tls_cert_file, .key = options->tls_key_file};
     if (files.cert != NULL && tls_context_open(&tls, TLS_SERVER, &files) != 0) {
-        if (why_text != NULL) text_append_format(why_text, "cannot use certificate %s or its key", options->tls_cert_file);
+        if (why_text != NULL)
+            text_append_format(why_text, "cannot use certificate %s or its key", options->tls_cert_file);
         return ERR_IO;
     }
     struct http_server *server = mem_zalloc(sizeof *server);
@@ -343,7 +360,8 @@ int http_server_open(struct http_server **out, struct net_loop *loop, const stru
     list_init(&server->connections);
     list_init(&server->sockets);
     loop_task_init(&server->done_task, finish_close, server);
-    int rc = listener_open(&server->listener, loop, options->bind, options->port, tls == NULL, on_accept, server, why_text);
+    int rc =
+        listener_open(&server->listener, loop, options->bind, options->port, tls == NULL, on_accept, server, why_text);
     if (rc != 0) {
         tls_context_close(tls);
         free(server);
@@ -369,12 +387,16 @@ static void set_expiry_gauge(struct metrics *metrics, struct tls_context *contex
 {
     uint64_t expires_ms = tls_context_expires_ms(context);
     if (expires_ms == 0) return;
-    metric_set(metrics_gauge(metrics, "perun_certificate_expiry_timestamp_seconds", "Unix time at which the certificate in use expires", labels), (double)expires_ms / 1000);
+    metric_set(metrics_gauge(metrics, "perun_certificate_expiry_timestamp_seconds",
+                             "Unix time at which the certificate in use expires", labels),
+               (double)expires_ms / 1000);
 }
 
 void http_server_update_metrics(const struct http_server *server, struct metrics *metrics)
 {
-    metric_set(metrics_gauge(metrics, "perun_http_connections", "Number of open HTTP and WebSocket connections to this process", ""), server->count);
+    metric_set(metrics_gauge(metrics, "perun_http_connections",
+                             "Number of open HTTP and WebSocket connections to this process", ""),
+               server->count);
     set_expiry_gauge(metrics, server->tls, "use=\"server\"");
     set_expiry_gauge(metrics, server->loop->tls_clients, "use=\"client\"");
 }
@@ -396,13 +418,15 @@ void http_server_close(struct http_server *server, void (*done)(void *arg), void
     server->is_closing = true;
     http_server_drain(server);
     loop_member_remove(&server->member);
-    LIST_EACH(node, &server->connections) {
+    LIST_EACH (node, &server->connections) {
         struct http_connection *hc = container_of(node, struct http_connection, node);
         bool has_unsent = connection_unsent_bytes(hc->connection) > 0;
-        if (hc->state != HTTP_CLOSING && !has_unsent) connection_abort(hc->connection);
-        else connection_finish(hc->connection, CLOSE_FLUSH_MS);
+        if (hc->state != HTTP_CLOSING && !has_unsent)
+            connection_abort(hc->connection);
+        else
+            connection_finish(hc->connection, CLOSE_FLUSH_MS);
     }
-    LIST_EACH(socket_node, &server->sockets) websocket_close_by_server(socket_node);
+    LIST_EACH (socket_node, &server->sockets) websocket_close_by_server(socket_node);
     if (server->count == 0) loop_task_post(server->loop, &server->done_task);
 }
 

@@ -59,8 +59,9 @@ struct http_server_options {
 /* Starts a server. The handler is borrowed until the loop is closed. Returns ERR_IO if the address cannot be bound or
  * the certificate cannot be loaded, with a message in why_text unless that is NULL. Returns ERR_CLOSED if the loop is
  * stopping. net_loop_stop closes the server, which must not be used afterwards. */
-MUST_CHECK int http_server_open(struct http_server **out, struct net_loop *loop, const struct http_server_options *options,
-                                const struct http_handler *handler, struct text_builder *why_text);
+MUST_CHECK int http_server_open(struct http_server **out, struct net_loop *loop,
+                                const struct http_server_options *options, const struct http_handler *handler,
+                                struct text_builder *why_text);
 uint16_t http_server_port(const struct http_server *server);
 uint32_t http_server_connections(const struct http_server *server);
 /* Updates the gauges for open connections and for server and client certificate expiry. Call this for each scrape. */
@@ -107,10 +108,11 @@ void http_request_free(struct http_request *taken); /* Frees the result of http_
 /* ---- responses ---- */
 /* Sends a response and frees the request. Adds the Content-Length, Date and Connection headers. `headers` may be NULL.
  * `body` is copied, and is omitted for HEAD requests. */
-void http_respond(struct http_request *request, unsigned status, const struct http_header *headers, size_t headers_count,
-                  const char *content_type, struct text body);
+void http_respond(struct http_request *request, unsigned status, const struct http_header *headers,
+                  size_t headers_count, const char *content_type, struct text body);
 /* Starts a streamed response, such as server-sent events. The stream lasts until http_stream_close or on_gone. */
-void http_stream_begin(struct http_request *request, const struct http_header *headers, size_t headers_count, const char *content_type);
+void http_stream_begin(struct http_request *request, const struct http_header *headers, size_t headers_count,
+                       const char *content_type);
 void http_stream_send(struct http_request *request, struct text chunk); /* The data is copied. */
 size_t http_stream_unsent_bytes(const struct http_request *request);
 /* Ends the stream and frees the request. Queued data is still sent. */

@@ -13,7 +13,9 @@ struct opening {
     void *self;
 };
 
-static void on_data(void *self UNUSED, struct bytes data UNUSED) {}
+static void on_data(void *self UNUSED, struct bytes data UNUSED)
+{
+}
 
 /* Hand over the tunnel only after libwebsockets has closed its descriptor. Otherwise the library could consume the
  * client's first bytes. */
@@ -23,23 +25,24 @@ static void on_closed(void *self)
     opening->done(opening->self, opening->tunnel);
     free(opening);
 }
-static const struct connection_events opening_events = { .on_data = on_data, .on_closed = on_closed };
+static const struct connection_events opening_events = {.on_data = on_data, .on_closed = on_closed};
 
 bool http_tunnel_is_requested(const struct http_request *request, const char *protocol)
 {
-    return http_head_has_token(&request->head, "upgrade", protocol) && http_head_has_token(&request->head, "connection", "upgrade");
+    return http_head_has_token(&request->head, "upgrade", protocol) &&
+           http_head_has_token(&request->head, "connection", "upgrade");
 }
 /* libwebsockets closes raw sockets without shutdown(2), so a duplicated descriptor keeps the connection open. */
 void http_tunnel_open(struct http_request *request, void (*done)(void *self, struct http_tunnel tunnel), void *self)
 {
     struct http_connection *hc = request->connection;
     struct opening *opening = mem_zalloc(sizeof *opening);
-    OWNED(bytes_buffer) early = { 0 };
+    OWNED(bytes_buffer) early = {0};
     INVARIANT(hc->state == HTTP_RESPONDING && hc->request == request);
     /* `early` stays empty, because the client waits for the response before sending. */
     struct connection *c = http_connection_release(hc, &opening_events, opening, &early);
     int fd = c->wsi == NULL ? -1 : fcntl(lws_get_socket_fd(c->wsi), F_DUPFD_CLOEXEC, 0);
-    *opening = (struct opening){ .tunnel = { .fd = fd, .tls = c->tls }, .done = done, .self = self };
+    *opening = (struct opening){.tunnel = {.fd = fd, .tls = c->tls}, .done = done, .self = self};
     c->tls = NULL;
     connection_abort(c);
 }

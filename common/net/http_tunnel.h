@@ -6,7 +6,8 @@
 #include "common/net/http_server.h"
 #include "common/net/tls.h"
 
-#define HTTP_TUNNEL_RESPONSE(protocol) "HTTP/1.1 101 Switching Protocols\r\nupgrade: " protocol "\r\nconnection: Upgrade\r\n\r\n"
+#define HTTP_TUNNEL_RESPONSE(protocol) \
+    "HTTP/1.1 101 Switching Protocols\r\nupgrade: " protocol "\r\nconnection: Upgrade\r\n\r\n"
 
 struct http_tunnel { /* Owns the descriptor and the TLS session. */
     int fd; /* -1 if the descriptor could not be duplicated. */

@@ -53,7 +53,8 @@ static void on_loop_stop(struct loop_member *member)
 
 void idle_connection_put(struct connection *connection, const char *origin)
 {
-    static const struct connection_events events = { .on_data = on_data, .on_deadline = on_deadline, .on_closed = on_closed };
+    static const struct connection_events events = {
+        .on_data = on_data, .on_deadline = on_deadline, .on_closed = on_closed};
     struct net_loop *loop = connection->loop;
     if (loop->is_stopping || map_get_cstr(&loop->idle_by_origin, origin) != NULL) {
         drop(connection);
@@ -69,7 +70,8 @@ void idle_connection_put(struct connection *connection, const char *origin)
     connection_set_deadline(connection, IDLE_MS);
 }
 
-struct connection *idle_connection_take(struct net_loop *loop, const char *origin, const struct connection_events *events, void *self)
+struct connection *idle_connection_take(struct net_loop *loop, const char *origin,
+                                        const struct connection_events *events, void *self)
 {
     struct idle *idle = map_get_cstr(&loop->idle_by_origin, origin);
     if (idle == NULL || idle->connection->is_closing) return NULL;

@@ -9,4 +9,5 @@
 void idle_connection_put(struct connection *connection, const char *origin);
 /* Removes the connection to `origin` from the pool, installs the callbacks and clears its deadline. Returns NULL if the
  * pool has no such connection. */
-struct connection *idle_connection_take(struct net_loop *loop, const char *origin, const struct connection_events *events, void *self);
+struct connection *idle_connection_take(struct net_loop *loop, const char *origin,
+                                        const struct connection_events *events, void *self);

@@ -15,8 +15,8 @@
 #define DESCRIPTORS_TABLE_MAX 65536u /* libwebsockets allocates and zeroes arrays of this length. */
 
 static const struct lws_protocols protocols[] = {
-    { .name = NET_PROTOCOL_NAME, .callback = connection_library_callback, .tx_packet_size = CONNECTION_WRITE_BYTES_MAX },
-    { .name = NULL },
+    {.name = NET_PROTOCOL_NAME, .callback = connection_library_callback, .tx_packet_size = CONNECTION_WRITE_BYTES_MAX},
+    {.name = NULL},
 };
 
 static void on_library_log(int level, const char *line)
@@ -61,7 +61,7 @@ static struct lws_context *context_create(struct lws_context_creation_info *info
     struct rlimit limit;
     bool is_lowered = getrlimit(RLIMIT_NOFILE, &limit) == 0 && limit.rlim_cur > DESCRIPTORS_TABLE_MAX;
     if (is_lowered) {
-        struct rlimit lower = { .rlim_cur = DESCRIPTORS_TABLE_MAX, .rlim_max = limit.rlim_max };
+        struct rlimit lower = {.rlim_cur = DESCRIPTORS_TABLE_MAX, .rlim_max = limit.rlim_max};
         (void)setrlimit(RLIMIT_NOFILE, &lower);
     }
     struct lws_context *context = lws_create_context(info);
@@ -72,9 +72,10 @@ static struct lws_context *context_create(struct lws_context_creation_info *info
 int library_open(struct net_loop *loop)
 {
     lws_set_log_level(LLL_ERR | LLL_WARN, on_library_log);
-    void *loops[1] = { &loop->uv };
+    void *loops[1] = {&loop->uv};
     struct lws_context_creation_info info = {
-        .options = LWS_SERVER_OPTION_LIBUV | LWS_SERVER_OPTION_EXPLICIT_VHOSTS | LWS_SERVER_OPTION_SKIP_SERVER_CANONICAL_NAME,
+        .options =
+            LWS_SERVER_OPTION_LIBUV | LWS_SERVER_OPTION_EXPLICIT_VHOSTS | LWS_SERVER_OPTION_SKIP_SERVER_CANONICAL_NAME,
         .foreign_loops = loops,
         .pcontext = &loop->lws,
         .pt_serv_buf_size = READ_BUFFER_BYTES,
@@ -83,7 +84,8 @@ int library_open(struct net_loop *loop)
     if (loop->lws == NULL) return ERR_IO;
     /* The library's handles must not keep an otherwise idle loop alive. */
     uv_walk(&loop->uv, unref_handle, NULL);
-    struct lws_context_creation_info vhost_info = { .port = CONTEXT_PORT_NO_LISTEN, .vhost_name = NET_PROTOCOL_NAME, .protocols = protocols };
+    struct lws_context_creation_info vhost_info = {
+        .port = CONTEXT_PORT_NO_LISTEN, .vhost_name = NET_PROTOCOL_NAME, .protocols = protocols};
     loop->vhost = lws_create_vhost(loop->lws, &vhost_info);
     return loop->vhost == NULL ? ERR_IO : 0;
 }

@@ -32,8 +32,10 @@ static void refuse(struct listener *l, int fd, const char *peer, const char *tex
 {
     char response[384], body[160];
     int length = snprintf(body, sizeof body, "{\"error\":\"%s\",\"code\":\"overloaded\",\"request_id\":\"-\"}", text);
-    length = snprintf(response, sizeof response, "HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\n"
-                      "content-length: %d\r\nretry-after: 1\r\nconnection: close\r\n\r\n%s", length, body);
+    length = snprintf(response, sizeof response,
+                      "HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\n"
+                      "content-length: %d\r\nretry-after: 1\r\nconnection: close\r\n\r\n%s",
+                      length, body);
     if (l->is_plain) (void)!send(fd, response, (size_t)length, MSG_NOSIGNAL | MSG_DONTWAIT);
     shutdown(fd, SHUT_WR);
     close(fd);
@@ -43,8 +45,10 @@ static void refuse(struct listener *l, int fd, const char *peer, const char *tex
 static void accept_one(struct listener *l, int fd, const struct sockaddr_storage *address)
 {
     char peer[CONNECTION_ADDRESS_BYTES] = "";
-    if (address->ss_family == AF_INET6) uv_ip6_name((const struct sockaddr_in6 *)address, peer, sizeof peer);
-    else uv_ip4_name((const struct sockaddr_in *)address, peer, sizeof peer);
+    if (address->ss_family == AF_INET6)
+        uv_ip6_name((const struct sockaddr_in6 *)address, peer, sizeof peer);
+    else
+        uv_ip4_name((const struct sockaddr_in *)address, peer, sizeof peer);
     struct net_loop *loop = l->loop;
     if (loop->accepted_count >= loop->accepted_max) {
         refuse(l, fd, peer, "too many connections");
@@ -54,7 +58,8 @@ static void accept_one(struct listener *l, int fd, const struct sockaddr_storage
         refuse(l, fd, peer, "too many connections from this address");
         return;
     }
-    uint32_t reserved = loop->accepted_max >= 4 * LIMIT_CONNECTIONS_RESERVED ? LIMIT_CONNECTIONS_RESERVED : loop->accepted_max / 4;
+    uint32_t reserved =
+        loop->accepted_max >= 4 * LIMIT_CONNECTIONS_RESERVED ? LIMIT_CONNECTIONS_RESERVED : loop->accepted_max / 4;
     l->on_accept(l->self, fd, peer, loop->accepted_count >= loop->accepted_max - reserved);
 }
 
@@ -95,7 +100,8 @@ static int fail(int fd, const char *address, uint16_t port, const char *operatio
 {
     int error = errno;
     if (fd >= 0) close(fd);
-    if (why != NULL) text_append_format(why, "cannot listen on %s:%u: %s: %s", address, port, operation, strerror(error));
+    if (why != NULL)
+        text_append_format(why, "cannot listen on %s:%u: %s: %s", address, port, operation, strerror(error));
     return ERR_IO;
 }
 
@@ -129,7 +135,7 @@ int listener_open(struct listener **out, struct net_loop *loop, const char *addr
     int rc = open_socket(address, port, why, &fd);
     if (rc != 0) return rc;
     struct listener *l = mem_zalloc(sizeof *l);
-    *l = (struct listener){ .loop = loop, .fd = fd, .is_plain = is_plain, .on_accept = on_accept, .self = self };
+    *l = (struct listener){.loop = loop, .fd = fd, .is_plain = is_plain, .on_accept = on_accept, .self = self};
     INVARIANT(uv_poll_init(&loop->uv, &l->poll, fd) == 0);
     uv_poll_start(&l->poll, UV_READABLE, on_readable);
     *out = l;
@@ -141,7 +147,8 @@ uint16_t listener_port(const struct listener *l)
     struct sockaddr_storage name = {0};
     socklen_t length = sizeof name;
     if (getsockname(l->fd, (struct sockaddr *)&name, &length) != 0) return 0;
-    return ntohs(name.ss_family == AF_INET6 ? ((struct sockaddr_in6 *)&name)->sin6_port : ((struct sockaddr_in *)&name)->sin_port);
+    return ntohs(name.ss_family == AF_INET6 ? ((struct sockaddr_in6 *)&name)->sin6_port
+                                            : ((struct sockaddr_in *)&name)->sin_port);
 }
 
 static void free_listener(uv_handle_t *handle)

@@ -119,7 +119,7 @@ void net_loop_stop(struct net_loop *loop)
     if (loop->is_stopping) return;
     loop->is_stopping = true;
     for (int i = 0; loop->has_signals && i < NET_SIGNALS_COUNT; i++) uv_signal_stop(&loop->signals[i]);
-    LIST_EACH(node, &loop->timers) uv_unref((uv_handle_t *)&container_of(node, struct net_timer, node)->uv);
+    LIST_EACH (node, &loop->timers) uv_unref((uv_handle_t *)&container_of(node, struct net_timer, node)->uv);
     struct list stopping; /* Use a separate list, because on_stop may remove any member, including its own. */
     list_init(&stopping);
     while (!list_is_empty(&loop->members)) {
@@ -142,7 +142,7 @@ int net_loop_open(struct net_loop **out, const struct net_loop_options *options)
     static const struct net_loop_options defaults = {0};
     if (options == NULL) options = &defaults;
     struct tls_context *tls_clients = NULL;
-    struct tls_files files = { .ca = options->tls_ca_file, .cert = options->tls_cert_file, .key = options->tls_key_file };
+    struct tls_files files = {.ca = options->tls_ca_file, .cert = options->tls_cert_file, .key = options->tls_key_file};
     int rc = files.ca == NULL && files.cert == NULL ? 0 : tls_context_open(&tls_clients, TLS_CLIENT, &files);
     if (rc != 0) return rc;
     struct net_loop *loop = mem_zalloc(sizeof *loop);
@@ -153,7 +153,8 @@ int net_loop_open(struct net_loop **out, const struct net_loop_options *options)
     loop_task_init(&loop->teardown_task, teardown, loop);
     rng_init(&loop->rng, rng_seed_from_system());
     loop->tls_clients = tls_clients;
-    loop->accepted_max = library_descriptors_reserve(options->connections_max == 0 ? LIMIT_CONNECTIONS_MAX : options->connections_max);
+    loop->accepted_max =
+        library_descriptors_reserve(options->connections_max == 0 ? LIMIT_CONNECTIONS_MAX : options->connections_max);
     signal(SIGPIPE, SIG_IGN);
     INVARIANT(uv_loop_init(&loop->uv) == 0);
     rc = library_open(loop);
@@ -208,7 +209,7 @@ static void close_own_handles(struct net_loop *loop)
     uv_close((uv_handle_t *)&loop->before_wait, NULL);
     uv_close((uv_handle_t *)&loop->deadline_timer, NULL);
     for (int i = 0; loop->has_signals && i < NET_SIGNALS_COUNT; i++) uv_close((uv_handle_t *)&loop->signals[i], NULL);
-    LIST_EACH(node, &loop->timers) {
+    LIST_EACH (node, &loop->timers) {
         struct net_timer *timer = container_of(node, struct net_timer, node);
         net_timer_stop(&timer);
     }
@@ -240,7 +241,8 @@ static void on_net_timer(uv_timer_t *uv)
     timer->fn(timer->arg); /* The callback may free the timer. */
 }
 
-struct net_timer *net_timer_start(struct net_loop *loop, uint64_t after_ms, uint64_t repeat_ms, net_timer_fn fn, void *arg)
+struct net_timer *net_timer_start(struct net_loop *loop, uint64_t after_ms, uint64_t repeat_ms, net_timer_fn fn,
+                                  void *arg)
 {
     struct net_timer *timer = mem_zalloc(sizeof *timer);
     timer->fn = fn;
@@ -275,7 +277,7 @@ static void on_signal(uv_signal_t *handle, int number)
 
 void net_loop_on_signal(struct net_loop *loop, void (*fn)(void *arg, int signal_number), void *arg)
 {
-    static const int numbers[NET_SIGNALS_COUNT] = { SIGTERM, SIGINT, SIGHUP };
+    static const int numbers[NET_SIGNALS_COUNT] = {SIGTERM, SIGINT, SIGHUP};
     loop->on_signal = fn;
     loop->on_signal_arg = arg;
     if (loop->has_signals) return;

@@ -36,7 +36,8 @@ void net_loop_close(struct net_loop *loop);
  * callback. */
 struct net_timer;
 typedef void (*net_timer_fn)(void *arg);
-struct net_timer *net_timer_start(struct net_loop *loop, uint64_t after_ms, uint64_t repeat_ms, net_timer_fn fn, void *arg);
+struct net_timer *net_timer_start(struct net_loop *loop, uint64_t after_ms, uint64_t repeat_ms, net_timer_fn fn,
+                                  void *arg);
 void net_timer_stop(struct net_timer **timer); /* Frees *timer, if any, and sets it to NULL. */
 /* Calls `fn` once, in the next loop iteration. */
 void net_loop_defer(struct net_loop *loop, net_timer_fn fn, void *arg);

@@ -36,7 +36,8 @@ static void on_wake(uv_async_t *async)
     deliver(container_of(async, struct mailbox, async));
 }
 
-int mailbox_open(struct mailbox **out, uv_loop_t *loop, void (*on_item)(void *self, struct mailbox_item *item), void *self)
+int mailbox_open(struct mailbox **out, uv_loop_t *loop, void (*on_item)(void *self, struct mailbox_item *item),
+                 void *self)
 {
     struct mailbox *mailbox = mem_zalloc(sizeof *mailbox);
     mailbox->last = &mailbox->first;

@@ -13,7 +13,8 @@ struct mailbox_item { /* Embed this as the first field of the posted struct. */
 
 /* Creates a mailbox, or returns ERR_IO. on_item runs on the loop's thread and takes ownership of each item. It also
  * receives the items that are still queued at close. */
-MUST_CHECK int mailbox_open(struct mailbox **out, uv_loop_t *loop, void (*on_item)(void *self, struct mailbox_item *item), void *self);
+MUST_CHECK int mailbox_open(struct mailbox **out, uv_loop_t *loop,
+                            void (*on_item)(void *self, struct mailbox_item *item), void *self);
 void mailbox_post(struct mailbox *mailbox, struct mailbox_item *item); /* Takes ownership of `item`. Thread-safe. */
 /* Closes and frees the mailbox. No thread may post afterwards. `done`, if not NULL, runs on the loop once the mailbox
  * is closed. */

@@ -13,7 +13,7 @@ struct bucket {
 
 void rate_limit_init(struct rate_limit *limit, uint64_t per_second)
 {
-    *limit = (struct rate_limit){ .per_second = per_second };
+    *limit = (struct rate_limit){.per_second = per_second};
     list_init(&limit->by_age);
 }
 

@@ -22,7 +22,7 @@ _Static_assert(sizeof(struct grant) == 80, "a grant is sent as it is stored, so 
 /* ---- keys ---- */
 static void derive(struct bytes key, const char *label, struct bytes context, uint8_t out[SEAL_KEY_BYTES])
 {
-    OWNED(bytes_buffer) input = { 0 };
+    OWNED(bytes_buffer) input = {0};
     bytes_buffer_append(&input, label, strlen(label) + 1);
     bytes_buffer_append(&input, context.data, context.length);
     INVARIANT(HMAC(EVP_sha256(), key.data, (int)key.length, input.data, input.length, out, NULL) != NULL);
@@ -65,7 +65,7 @@ static bool derive_message_keys(const struct seal_keys *keys, const struct grant
 /* The caller finalizes and frees the result. A constant IV is safe because each key encrypts one message. */
 static EVP_CIPHER_CTX *run_cipher(const uint8_t *key, struct bytes_buffer *message, bool is_encrypting)
 {
-    static const uint8_t iv[12] = { 0 };
+    static const uint8_t iv[12] = {0};
     EVP_CIPHER_CTX *cipher = EVP_CIPHER_CTX_new();
     int length;
     INVARIANT(cipher != NULL && message->length <= INT_MAX);
@@ -153,7 +153,7 @@ static const uint8_t *find_hello_key(const struct seal_keys *keys, const uint8_t
 bool seal_grant(struct seal_server *server, const struct seal_keys *keys, struct bytes hello, uint64_t now_ms,
                 struct bytes_buffer *reply)
 {
-    struct grant grant = { .serial = server->grants_count, .expires_ms = now_ms + SEAL_GRANT_LIFETIME_MS };
+    struct grant grant = {.serial = server->grants_count, .expires_ms = now_ms + SEAL_GRANT_LIFETIME_MS};
     if (!bytes_take(&hello, grant.nonce, sizeof grant.nonce)) return false;
     const uint8_t *key = find_hello_key(keys, grant.nonce, hello);
     if (key == NULL) return false;

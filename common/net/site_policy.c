@@ -51,7 +51,7 @@ static bool is_same_name(struct text a, const char *b)
 /* True for IP addresses and single-label names, which an attacker cannot register in public DNS. */
 static bool is_local_name(struct text name)
 {
-    char copy[INET_ADDRSTRLEN] = { 0 };
+    char copy[INET_ADDRSTRLEN] = {0};
     struct in_addr address;
     if (name.length == 0 || memchr(name.data, '.', name.length) == NULL) return true;
     if (name.length >= sizeof copy) return false;

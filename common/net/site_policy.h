@@ -11,8 +11,8 @@
 
 /* All strings are borrowed. */
 struct site_policy {
-    struct option_list hosts;            /* --allow-host */
-    struct option_list origins;          /* --allow-origin */
+    struct option_list hosts; /* --allow-host */
+    struct option_list origins; /* --allow-origin */
     /* Advertised URLs of this process and its Raft peers, trusted as Host and Origin. Unused entries are NULL. */
     const char *advertised[LIMIT_RAFT_NODES_MAX + 1];
     bool has_keys;

@@ -10,14 +10,16 @@
 
 #include "common/base/bytes.h"
 
-void ticket_for_state(char out[TICKET_BYTES], const char *key, const char *pipeline_id, uint64_t epoch, uint64_t for_epoch)
+void ticket_for_state(char out[TICKET_BYTES], const char *key, const char *pipeline_id, uint64_t epoch,
+                      uint64_t for_epoch)
 {
-    OWNED(text_builder) subject = { 0 };
+    OWNED(text_builder) subject = {0};
     unsigned char digest[32];
     unsigned length = sizeof digest;
     struct text secret = text_of(key == NULL ? "" : key);
     text_append_format(&subject, "state %s %" PRIu64 " %" PRIu64, pipeline_id, epoch, for_epoch);
-    INVARIANT(HMAC(EVP_sha256(), secret.data, (int)secret.length, (const unsigned char *)subject.data, subject.length, digest, &length) != NULL);
+    INVARIANT(HMAC(EVP_sha256(), secret.data, (int)secret.length, (const unsigned char *)subject.data, subject.length,
+                   digest, &length) != NULL);
     bytes_hex(out, digest, sizeof digest);
 }
 

@@ -11,5 +11,6 @@
 
 /* Creates the ticket to fetch the state of `pipeline_id` at `epoch` and resume from it at `for_epoch`. A NULL key is
  * treated as "". */
-void ticket_for_state(char out[TICKET_BYTES], const char *key, const char *pipeline_id, uint64_t epoch, uint64_t for_epoch);
+void ticket_for_state(char out[TICKET_BYTES], const char *key, const char *pipeline_id, uint64_t epoch,
+                      uint64_t for_epoch);
 bool ticket_matches(const char *ticket, struct text presented); /* Compares in constant time. */

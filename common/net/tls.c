@@ -75,14 +75,10 @@ static const char *describe_peer_alert(void)
     case SSL_R_SSLV3_ALERT_BAD_CERTIFICATE:
     case SSL_R_SSLV3_ALERT_UNSUPPORTED_CERTIFICATE:
     case SSL_R_SSLV3_ALERT_CERTIFICATE_UNKNOWN:
-    case SSL_R_TLSV1_ALERT_UNKNOWN_CA:
-        return "the peer does not accept our certificate";
-    case SSL_R_SSLV3_ALERT_CERTIFICATE_EXPIRED:
-        return "the peer reports that our certificate has expired";
-    case SSL_R_SSLV3_ALERT_CERTIFICATE_REVOKED:
-        return "the peer reports that our certificate is revoked";
-    default:
-        return NULL;
+    case SSL_R_TLSV1_ALERT_UNKNOWN_CA: return "the peer does not accept our certificate";
+    case SSL_R_SSLV3_ALERT_CERTIFICATE_EXPIRED: return "the peer reports that our certificate has expired";
+    case SSL_R_SSLV3_ALERT_CERTIFICATE_REVOKED: return "the peer reports that our certificate is revoked";
+    default: return NULL;
     }
 }
 
@@ -93,8 +89,7 @@ static const char *describe_verify_error(long code)
     case X509_V_ERR_CERT_HAS_EXPIRED: return "the peer's certificate has expired";
     case X509_V_ERR_CERT_NOT_YET_VALID: return "the peer's certificate is not valid yet according to this host's clock";
     case X509_V_ERR_HOSTNAME_MISMATCH:
-    case X509_V_ERR_IP_ADDRESS_MISMATCH:
-        return "the peer's certificate is for another host";
+    case X509_V_ERR_IP_ADDRESS_MISMATCH: return "the peer's certificate is for another host";
     case X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT:
     case X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY:
     case X509_V_ERR_UNABLE_TO_VERIFY_LEAF_SIGNATURE:
@@ -129,8 +124,10 @@ static int classify(struct tls *tls, int result)
     tls->auth_error = verified != X509_V_OK ? describe_verify_error(verified) : describe_peer_alert();
     const char *message = tls->auth_error == NULL ? "TLS" : tls->auth_error;
     /* Logged at debug level, because any client can trigger this error. */
-    if (SSL_is_server(tls->ssl)) log_event(EVENT_HTTP_REFUSED, "text=%s", log_quote(message));
-    else if (should_log(message)) tls_log_error(message);
+    if (SSL_is_server(tls->ssl))
+        log_event(EVENT_HTTP_REFUSED, "text=%s", log_quote(message));
+    else if (should_log(message))
+        tls_log_error(message);
     return tls->auth_error == NULL ? ERR_PROTOCOL : ERR_AUTH;
 }
 

@@ -31,15 +31,17 @@ void tls_log_error(const char *action)
     char text[256];
     unsigned long error = ERR_get_error();
     ERR_error_string_n(error, text, sizeof text);
-    log_event(EVENT_LIBRARY_MESSAGE, "library=openssl action=%s text=%s", log_quote(action), log_quote(error == 0 ? "-" : text));
+    log_event(EVENT_LIBRARY_MESSAGE, "library=openssl action=%s text=%s", log_quote(action),
+              log_quote(error == 0 ? "-" : text));
     ERR_clear_error();
 }
 
 static struct file_stamp stamp_of(const char *path)
 {
     struct stat file;
-    if (path == NULL || stat(path, &file) != 0) return (struct file_stamp){ 0 };
-    return (struct file_stamp){ .device = file.st_dev, .inode = file.st_ino, .bytes = file.st_size, .changed = file.st_mtim };
+    if (path == NULL || stat(path, &file) != 0) return (struct file_stamp){0};
+    return (struct file_stamp){
+        .device = file.st_dev, .inode = file.st_ino, .bytes = file.st_size, .changed = file.st_mtim};
 }
 
 static bool is_same_file(struct file_stamp a, struct file_stamp b)
@@ -53,7 +55,7 @@ static struct {
     pthread_mutex_t mutex;
     X509_STORE *store;
     struct file_stamp stamp; /* Metadata of the CA file when it was loaded. */
-} system_cas = { .mutex = PTHREAD_MUTEX_INITIALIZER };
+} system_cas = {.mutex = PTHREAD_MUTEX_INITIALIZER};
 
 static const char *system_cas_path(void)
 {
@@ -93,14 +95,16 @@ static int refuse_password(char *buffer, int size, int is_writing, void *arg)
     return 0; /* By default, OpenSSL would block on a passphrase prompt. */
 }
 
-static int choose_http(SSL *ssl, const unsigned char **out, unsigned char *out_length, const unsigned char *offered, unsigned int offered_length,
-                       void *arg)
+static int choose_http(SSL *ssl, const unsigned char **out, unsigned char *out_length, const unsigned char *offered,
+                       unsigned int offered_length, void *arg)
 {
     static const unsigned char supported[] = "\x08http/1.1";
     unsigned char *chosen;
     (void)ssl;
     (void)arg;
-    if (SSL_select_next_proto(&chosen, out_length, supported, sizeof supported - 1, offered, offered_length) != OPENSSL_NPN_NEGOTIATED) return SSL_TLSEXT_ERR_NOACK;
+    if (SSL_select_next_proto(&chosen, out_length, supported, sizeof supported - 1, offered, offered_length) !=
+        OPENSSL_NPN_NEGOTIATED)
+        return SSL_TLSEXT_ERR_NOACK;
     *out = chosen;
     return SSL_TLSEXT_ERR_OK;
 }
@@ -129,7 +133,8 @@ static bool prepare_client(SSL_CTX *ssl, const char *ca)
 static bool use_certificate(SSL_CTX *ssl, const char *cert, const char *key)
 {
     return cert == NULL || (SSL_CTX_use_certificate_chain_file(ssl, cert) == 1 &&
-                            SSL_CTX_use_PrivateKey_file(ssl, key == NULL ? cert : key, SSL_FILETYPE_PEM) == 1 && SSL_CTX_check_private_key(ssl) == 1);
+                            SSL_CTX_use_PrivateKey_file(ssl, key == NULL ? cert : key, SSL_FILETYPE_PEM) == 1 &&
+                            SSL_CTX_check_private_key(ssl) == 1);
 }
 
 /* Returns the expiry of the local certificate in Unix milliseconds, or 0 if there is none. */
@@ -156,7 +161,8 @@ static SSL_CTX *read_files(struct tls_context *context, const char **why)
         struct stat file;
         context->stamps[i] = stamp_of(context->paths[i]);
         if (context->paths[i] == NULL || stat(context->paths[i], &file) != 0 || S_ISREG(file.st_mode)) continue;
-        *why = "a path refers to a pipe, device or directory instead of a regular file"; /* Reading a special file could block forever. */
+        *why = "a path refers to a pipe, device or directory instead of a regular file"; /* Reading a special file could
+                                                                                            block forever. */
         SSL_CTX_free(ssl);
         return NULL;
     }
@@ -164,7 +170,8 @@ static SSL_CTX *read_files(struct tls_context *context, const char **why)
     SSL_CTX_set_options(ssl, SSL_OP_NO_RENEGOTIATION);
     SSL_CTX_set_mode(ssl, SSL_MODE_RELEASE_BUFFERS);
     SSL_CTX_set_default_passwd_cb(ssl, refuse_password);
-    bool is_ok = context->role == TLS_SERVER ? prepare_server(ssl, context->paths[0]) : prepare_client(ssl, context->paths[0]);
+    bool is_ok =
+        context->role == TLS_SERVER ? prepare_server(ssl, context->paths[0]) : prepare_client(ssl, context->paths[0]);
     if (is_ok && use_certificate(ssl, context->paths[1], context->paths[2])) return ssl;
     unsigned long error = ERR_peek_error();
     *why = ERR_GET_REASON(error) == ERR_R_UNSUPPORTED ? "a file is not in PEM format" : ERR_reason_error_string(error);
@@ -191,13 +198,14 @@ static const char *path_for_log(const struct tls_context *context)
 int tls_context_open(struct tls_context **out, enum tls_role role, const struct tls_files *files)
 {
     struct tls_context *context = mem_zalloc(sizeof *context);
-    const char *paths[] = { files->ca, files->cert, files->key };
+    const char *paths[] = {files->ca, files->cert, files->key};
     context->role = role;
     for (size_t i = 0; i < ARRAY_COUNT(paths); i++) context->paths[i] = paths[i] == NULL ? NULL : mem_strdup(paths[i]);
     const char *why;
     SSL_CTX *ssl = read_files(context, &why);
     if (ssl == NULL) {
-        log_event(EVENT_LIBRARY_MESSAGE, "library=openssl file=%s text=%s", log_quote(path_for_log(context)), log_quote(why));
+        log_event(EVENT_LIBRARY_MESSAGE, "library=openssl file=%s text=%s", log_quote(path_for_log(context)),
+                  log_quote(why));
         tls_context_close(context);
         return ERR_INVALID;
     }

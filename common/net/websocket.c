@@ -130,19 +130,14 @@ static void process_input(struct websocket *ws, struct bytes data)
     while (data.length > 0 && ws->state != WS_CLOSED) {
         switch (websocket_decode(&ws->decoder, &data)) {
         case WEBSOCKET_FOUND_NOTHING:
-        case WEBSOCKET_FOUND_PONG:
-            break;
+        case WEBSOCKET_FOUND_PONG: break;
         case WEBSOCKET_FOUND_MESSAGE:
             if (ws->state == WS_OPEN)
                 ws->handler->on_message(ws->handler->self, ws,
                                         text_slice((const char *)ws->decoder.message.data, ws->decoder.message.length));
             break;
-        case WEBSOCKET_FOUND_PING:
-            on_ping(ws);
-            break;
-        case WEBSOCKET_FOUND_CLOSE:
-            on_peer_close(ws);
-            break;
+        case WEBSOCKET_FOUND_PING: on_ping(ws); break;
+        case WEBSOCKET_FOUND_CLOSE: on_peer_close(ws); break;
         case WEBSOCKET_FOUND_ERROR:
             if (ws->state == WS_OPEN) send_close(ws, ws->decoder.close_code, ws->decoder.error);
             flush_and_close(ws, ws->decoder.close_code, ws->decoder.error);
@@ -164,16 +159,18 @@ static void make_accept(const char *key, char out[ACCEPT_BYTES])
 /* A valid Sec-WebSocket-Key is 16 bytes encoded in base64. */
 static bool is_key(const char *key)
 {
-    OWNED(bytes_buffer) bytes = { 0 };
+    OWNED(bytes_buffer) bytes = {0};
     return key != NULL && strlen(key) == KEY_BYTES - 1 && base64_read(text_of(key), &bytes) == 0 && bytes.length == 16;
 }
 
 bool websocket_is_handshake(const struct http_request *request)
 {
     const struct http_head *head = &request->head;
-    const char *path = request->connection->server->handler->websocket_path, *version = http_head_value(head, "sec-websocket-version");
-    return path != NULL && text_is(request->path, path) && head->method == HTTP_GET && !head->is_http_1_0 && head->length == 0 &&
-           http_tunnel_is_requested(request, "websocket") && version != NULL && strcmp(version, "13") == 0 && is_key(http_head_value(head, "sec-websocket-key"));
+    const char *path = request->connection->server->handler->websocket_path,
+               *version = http_head_value(head, "sec-websocket-version");
+    return path != NULL && text_is(request->path, path) && head->method == HTTP_GET && !head->is_http_1_0 &&
+           head->length == 0 && http_tunnel_is_requested(request, "websocket") && version != NULL &&
+           strcmp(version, "13") == 0 && is_key(http_head_value(head, "sec-websocket-key"));
 }
 
 static void fail_handshake(struct websocket *ws, unsigned status, const char *reason)
@@ -190,8 +187,10 @@ static void on_handshake_data(struct websocket *ws)
     if (!http_head_try_read_response(&ws->early, &ws->scanned, &head, &length)) return;
     const char *accept = head.status == 101 ? http_head_value(&head, "sec-websocket-accept") : NULL;
     if (head.status != 101) {
-        fail_handshake(ws, head.status, head.status == 0 ? "the handshake response is not valid HTTP" : "handshake refused");
-    } else if (accept == NULL || strcmp(accept, ws->accept) != 0 || !http_head_has_token(&head, "upgrade", "websocket")) {
+        fail_handshake(ws, head.status,
+                       head.status == 0 ? "the handshake response is not valid HTTP" : "handshake refused");
+    } else if (accept == NULL || strcmp(accept, ws->accept) != 0 ||
+               !http_head_has_token(&head, "upgrade", "websocket")) {
         fail_handshake(ws, head.status, "the peer does not support WebSocket");
     } else {
         ws->state = WS_OPEN;
@@ -254,7 +253,10 @@ static void on_closed(void *self)
 }
 
 static const struct connection_events socket_events = {
-    .on_open = on_connected, .on_data = on_data, .on_deadline = on_deadline, .on_closed = on_closed,
+    .on_open = on_connected,
+    .on_data = on_data,
+    .on_deadline = on_deadline,
+    .on_closed = on_closed,
 };
 
 static void on_loop_stop(struct loop_member *member)
@@ -285,7 +287,8 @@ static void start(void *arg)
     if (early.length > 0) process_input(ws, bytes_buffer_view(&early));
 }
 
-struct websocket *websocket_accept(struct http_server *server, struct http_connection *hc, const struct websocket_handler *handler)
+struct websocket *websocket_accept(struct http_server *server, struct http_connection *hc,
+                                   const struct websocket_handler *handler)
 {
     struct websocket *ws = new_socket(server->loop, handler, false);
     ws->state = WS_OPEN;
@@ -298,8 +301,10 @@ struct websocket *websocket_accept(struct http_server *server, struct http_conne
     snprintf(ws->peer, sizeof ws->peer, "%s", ws->connection->peer);
     snprintf(ws->local, sizeof ws->local, "%s", ws->connection->local);
     char response[192];
-    int length = snprintf(response, sizeof response, "HTTP/1.1 101 Switching Protocols\r\nupgrade: websocket\r\nconnection: Upgrade\r\n"
-                          "sec-websocket-accept: %s\r\n\r\n", ws->accept);
+    int length = snprintf(response, sizeof response,
+                          "HTTP/1.1 101 Switching Protocols\r\nupgrade: websocket\r\nconnection: Upgrade\r\n"
+                          "sec-websocket-accept: %s\r\n\r\n",
+                          ws->accept);
     connection_write(ws->connection, response, (size_t)length);
     loop_task_init(&ws->task, start, ws);
     loop_task_post(ws->loop, &ws->task);
@@ -312,22 +317,28 @@ void websocket_close_by_server(struct list *server_node)
 }
 
 /* ---- client side ---- */
-static void append_request(struct websocket *ws, const struct url *url, const struct http_header *headers, size_t headers_count)
+static void append_request(struct websocket *ws, const struct url *url, const struct http_header *headers,
+                           size_t headers_count)
 {
-    uint64_t random[2] = { rng_next(&ws->loop->rng), rng_next(&ws->loop->rng) };
+    uint64_t random[2] = {rng_next(&ws->loop->rng), rng_next(&ws->loop->rng)};
     char key[KEY_BYTES];
     EVP_EncodeBlock((unsigned char *)key, (const unsigned char *)random, sizeof random);
     make_accept(key, ws->accept);
     OWNED(text_builder) out = {0};
-    text_append_format(&out, "GET %s%s HTTP/1.1\r\nhost: %s\r\nupgrade: websocket\r\nconnection: Upgrade\r\nsec-websocket-version: 13\r\n"
-                       "sec-websocket-key: %s\r\n", url->target[0] == '/' ? "" : "/", url->target, url->authority, key);
-    for (size_t i = 0; i < headers_count; i++) text_append_format(&out, "%s: %s\r\n", headers[i].name, headers[i].value);
+    text_append_format(
+        &out,
+        "GET %s%s HTTP/1.1\r\nhost: %s\r\nupgrade: websocket\r\nconnection: Upgrade\r\nsec-websocket-version: 13\r\n"
+        "sec-websocket-key: %s\r\n",
+        url->target[0] == '/' ? "" : "/", url->target, url->authority, key);
+    for (size_t i = 0; i < headers_count; i++)
+        text_append_format(&out, "%s: %s\r\n", headers[i].name, headers[i].value);
     text_append_cstr(&out, "\r\n");
     bytes_buffer_append(&ws->request, out.data, out.length);
 }
 
-int websocket_connect(struct websocket **out, struct net_loop *loop, const char *url_text, const struct http_header *headers,
-                      size_t headers_count, uint32_t timeout_ms, const struct websocket_handler *handler)
+int websocket_connect(struct websocket **out, struct net_loop *loop, const char *url_text,
+                      const struct http_header *headers, size_t headers_count, uint32_t timeout_ms,
+                      const struct websocket_handler *handler)
 {
     struct url url;
     int rc = url_parse(&url, url_text, URL_WEBSOCKET, NULL);
@@ -366,7 +377,8 @@ int websocket_send(struct websocket *ws, struct text message)
 {
     if (ws->state != WS_OPEN) return ERR_CLOSED;
     if (message.length > LIMIT_WS_MESSAGE_BYTES_MAX) return ERR_TOO_BIG;
-    if (connection_unsent_bytes(ws->connection) + message.length > LIMIT_WS_QUEUE_BYTES_MAX || is_stalled(ws)) return ERR_FULL;
+    if (connection_unsent_bytes(ws->connection) + message.length > LIMIT_WS_QUEUE_BYTES_MAX || is_stalled(ws))
+        return ERR_FULL;
     send_frame(ws, WEBSOCKET_TEXT, message);
     return 0;
 }

@@ -24,8 +24,9 @@ struct websocket_handler { /* Borrowed until on_close has run. */
 
 /* Connects asynchronously to a ws:// or wss:// URL. Returns ERR_INVALID for a bad URL, or ERR_CLOSED if the loop is
  * stopping. After a successful return, on_close is always called eventually. */
-MUST_CHECK int websocket_connect(struct websocket **out, struct net_loop *loop, const char *url, const struct http_header *headers,
-                                 size_t headers_count, uint32_t timeout_ms, const struct websocket_handler *handler);
+MUST_CHECK int websocket_connect(struct websocket **out, struct net_loop *loop, const char *url,
+                                 const struct http_header *headers, size_t headers_count, uint32_t timeout_ms,
+                                 const struct websocket_handler *handler);
 /* Queues a copy of the message. Errors:
  * - ERR_FULL: the queue would exceed LIMIT_WS_QUEUE_BYTES_MAX, or the stall timeout has expired. The caller should
  *   close the socket.

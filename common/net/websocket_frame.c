@@ -29,15 +29,20 @@ static bool check_first_bytes(struct websocket_decoder *d)
     unsigned opcode = d->header[0] & 0x0f;
     bool is_final = (d->header[0] & 0x80) != 0, is_masked = (d->header[1] & 0x80) != 0;
     if ((d->header[0] & 0x70) != 0) return protocol_error(d, 1002, "reserved bits are set");
-    if ((opcode > WEBSOCKET_BINARY && opcode < WEBSOCKET_CLOSE) || opcode > WEBSOCKET_PONG) return protocol_error(d, 1002, "unknown opcode");
-    if (is_masked != d->expects_mask) return protocol_error(d, 1002, d->expects_mask ? "frame without mask" : "frame with mask");
+    if ((opcode > WEBSOCKET_BINARY && opcode < WEBSOCKET_CLOSE) || opcode > WEBSOCKET_PONG)
+        return protocol_error(d, 1002, "unknown opcode");
+    if (is_masked != d->expects_mask)
+        return protocol_error(d, 1002, d->expects_mask ? "frame without mask" : "frame with mask");
     if (opcode >= WEBSOCKET_CLOSE) {
         if (!is_final) return protocol_error(d, 1002, "fragmented control frame");
-        if ((d->header[1] & 0x7f) > WEBSOCKET_CONTROL_BYTES_MAX) return protocol_error(d, 1002, "control frame over 125 bytes");
+        if ((d->header[1] & 0x7f) > WEBSOCKET_CONTROL_BYTES_MAX)
+            return protocol_error(d, 1002, "control frame over 125 bytes");
         return true;
     }
-    if (opcode == WEBSOCKET_CONTINUATION && !d->is_fragmented) return protocol_error(d, 1002, "unexpected continuation frame");
-    if (opcode != WEBSOCKET_CONTINUATION && d->is_fragmented) return protocol_error(d, 1002, "expected a continuation frame");
+    if (opcode == WEBSOCKET_CONTINUATION && !d->is_fragmented)
+        return protocol_error(d, 1002, "unexpected continuation frame");
+    if (opcode != WEBSOCKET_CONTINUATION && d->is_fragmented)
+        return protocol_error(d, 1002, "expected a continuation frame");
     if (opcode == WEBSOCKET_BINARY) return protocol_error(d, 1003, "only text messages are supported");
     return true;
 }
@@ -56,7 +61,8 @@ static bool read_header(struct websocket_decoder *d)
     d->mask_at = 0;
     d->has_header = true;
     d->control_length = is_control(d->opcode) ? 0 : d->control_length;
-    if (!is_control(d->opcode) && length > d->message_bytes_max - d->message.length) return protocol_error(d, 1009, "message is too big");
+    if (!is_control(d->opcode) && length > d->message_bytes_max - d->message.length)
+        return protocol_error(d, 1009, "message is too big");
     return true;
 }
 
@@ -64,20 +70,24 @@ static void consume_payload(struct websocket_decoder *d, struct bytes *data)
 {
     size_t length = data->length < d->payload_left ? data->length : (size_t)d->payload_left;
     if (length == 0) return;
-    uint8_t *target = is_control(d->opcode) ? d->control + d->control_length : bytes_buffer_reserve(&d->message, length);
+    uint8_t *target =
+        is_control(d->opcode) ? d->control + d->control_length : bytes_buffer_reserve(&d->message, length);
     memcpy(target, data->data, length);
     if (d->expects_mask)
         for (size_t i = 0; i < length; i++) target[i] ^= d->mask[(d->mask_at + i) & 3];
     d->mask_at += length;
-    if (is_control(d->opcode)) d->control_length += length;
-    else d->message.length += length;
+    if (is_control(d->opcode))
+        d->control_length += length;
+    else
+        d->message.length += length;
     d->payload_left -= length;
     *data = bytes_of(data->data + length, data->length - length);
 }
 
 static bool is_close_code(unsigned code)
 {
-    return (code >= 1000 && code <= 1014 && code != 1004 && code != 1005 && code != 1006) || (code >= 3000 && code <= 4999);
+    return (code >= 1000 && code <= 1014 && code != 1004 && code != 1005 && code != 1006) ||
+           (code >= 3000 && code <= 4999);
 }
 
 static enum websocket_found finish_close(struct websocket_decoder *d)
@@ -155,7 +165,8 @@ void websocket_decoder_free(struct websocket_decoder *d)
     bytes_buffer_free(&d->message);
 }
 
-void websocket_encode(struct bytes_buffer *out, enum websocket_opcode opcode, struct text payload, const uint8_t mask[4])
+void websocket_encode(struct bytes_buffer *out, enum websocket_opcode opcode, struct text payload,
+                      const uint8_t mask[4])
 {
     uint8_t *at = bytes_buffer_reserve(out, payload.length + 14), *start = at;
     uint8_t mask_bit = mask == NULL ? 0 : 0x80;

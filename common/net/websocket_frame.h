@@ -54,6 +54,7 @@ struct websocket_decoder { /* Initialize the first two fields and zero the rest.
 enum websocket_found websocket_decode(struct websocket_decoder *decoder, struct bytes *data);
 void websocket_decoder_free(struct websocket_decoder *decoder);
 /* Appends one unfragmented frame. Servers pass a NULL mask. */
-void websocket_encode(struct bytes_buffer *out, enum websocket_opcode opcode, struct text payload, const uint8_t mask[4]);
+void websocket_encode(struct bytes_buffer *out, enum websocket_opcode opcode, struct text payload,
+                      const uint8_t mask[4]);
 /* Builds the payload of a Close frame and returns its length. The reason is truncated to fit. */
 size_t websocket_encode_close(char out[WEBSOCKET_CONTROL_BYTES_MAX], unsigned code, const char *reason);

@@ -1,10 +1,10 @@
 /* The operator table, and comparison and traversal of expressions. */
 #include "common/vpl/ast.h"
 
-
-/* ---- operators ------------------------------------------------------------------------------------------------------ */
+/* ---- operators ------------------------------------------------------------------------------------------------------
+ */
 static const struct operator_info operators[] = {
-#define X(id, name, args, is_supported, hint) { id, name, args, is_supported, (is_supported) ? "usage: " hint : hint },
+#define X(id, name, args, is_supported, hint) {id, name, args, is_supported, (is_supported) ? "usage: " hint : hint},
 #include "common/vpl/operator_names.def"
 #undef X
 };
@@ -34,7 +34,8 @@ static bool are_suffixes_equal(const struct expr *a, const struct expr *b)
     bool is_equal = a->suffixes.count == b->suffixes.count;
     for (uint32_t i = 0; is_equal && i < a->suffixes.count; i++) {
         const struct suffix *x = &a->suffixes.items[i], *y = &b->suffixes.items[i];
-        is_equal = x->kind == y->kind && text_equal(x->name.text, y->name.text) && expr_equal(x->from, y->from) && expr_equal(x->to, y->to);
+        is_equal = x->kind == y->kind && text_equal(x->name.text, y->name.text) && expr_equal(x->from, y->from) &&
+                   expr_equal(x->to, y->to);
     }
     return is_equal;
 }
@@ -49,7 +50,9 @@ static bool is_literal_equal(const struct constant *a, const struct constant *b)
 bool expr_equal(const struct expr *a, const struct expr *b)
 {
     if (a == NULL || b == NULL) return a == b;
-    if (a->kind != b->kind || a->opcode != b->opcode || a->is_inclusive != b->is_inclusive || !are_equal(&a->operands, &b->operands)) return false;
+    if (a->kind != b->kind || a->opcode != b->opcode || a->is_inclusive != b->is_inclusive ||
+        !are_equal(&a->operands, &b->operands))
+        return false;
     switch (a->kind) {
     case EXPR_LITERAL: return is_literal_equal(&a->literal, &b->literal);
     case EXPR_NAME:
@@ -70,7 +73,8 @@ void expr_visit(struct expr *expr, bool (*visit)(void *self, struct expr *expr),
 {
     if (expr == NULL || !visit(self, expr)) return;
     for (uint32_t i = 0; i < expr->operands.count; i++) expr_visit(expr->operands.items[i], visit, self);
-    for (uint32_t i = 0; expr->kind == EXPR_MAP && i < expr->entries.count; i++) expr_visit(expr->entries.items[i].value, visit, self);
+    for (uint32_t i = 0; expr->kind == EXPR_MAP && i < expr->entries.count; i++)
+        expr_visit(expr->entries.items[i].value, visit, self);
     for (uint32_t i = 0; expr->kind == EXPR_ACCESS && i < expr->suffixes.count; i++) {
         expr_visit(expr->suffixes.items[i].from, visit, self);
         expr_visit(expr->suffixes.items[i].to, visit, self);

@@ -10,11 +10,11 @@
 /* ---- Stream operators ---- */
 
 enum op_args { /* How the parser reads the argument list of an operator. */
-    OP_ARGS_EXPRS, /* Positional or named expressions: [NAME ":"] expr, ... */
-    OP_ARGS_ITEMS, /* Field definitions: NAME [":" expr], ... */
-    OP_ARGS_STEP, /* A sequence step: X where condition */
-    OP_ARGS_TABLE, /* A table and its keys: X, NAME [":" expr], ... */
-    OP_ARGS_SKIP /* The arguments are skipped. Only the brackets must balance. */
+               OP_ARGS_EXPRS, /* Positional or named expressions: [NAME ":"] expr, ... */
+               OP_ARGS_ITEMS, /* Field definitions: NAME [":" expr], ... */
+               OP_ARGS_STEP, /* A sequence step: X where condition */
+               OP_ARGS_TABLE, /* A table and its keys: X, NAME [":" expr], ... */
+               OP_ARGS_SKIP /* The arguments are skipped. Only the brackets must balance. */
 };
 
 enum op_id {
@@ -35,7 +35,8 @@ struct operator_info {
 const struct operator_info *operator_info_find(struct text name); /* Returns NULL for an unknown operator. */
 const struct operator_info *operator_info_at(unsigned index); /* Returns NULL if `index` is out of range. */
 
-/* ---- expressions ---------------------------------------------------------------------------------------------------- */
+/* ---- expressions ----------------------------------------------------------------------------------------------------
+ */
 
 enum expr_kind {
     EXPR_ERROR, /* An invalid expression whose error was already reported. */
@@ -53,16 +54,16 @@ enum expr_kind {
 };
 
 enum resolved { /* The result of resolving an unqualified name. */
-    RESOLVED_FIELD,
-    RESOLVED_LOCAL,
-    RESOLVED_GLOBAL,
-    RESOLVED_EVENT_TYPE,
-    RESOLVED_TIMESTAMP,
-    RESOLVED_ITEM, /* The argument of prev(name) refers to item `index` of the same select or emit list. */
-    RESOLVED_PART, /* An event matched by an earlier sequence step. See also expr.is_field. */
-    RESOLVED_LOOKED_UP, /* The table row found by .lookup. */
-    /* The `X` in `X.field`, where X is the source, an alias or the root type of the current event. */
-    RESOLVED_QUALIFIER
+                RESOLVED_FIELD,
+                RESOLVED_LOCAL,
+                RESOLVED_GLOBAL,
+                RESOLVED_EVENT_TYPE,
+                RESOLVED_TIMESTAMP,
+                RESOLVED_ITEM, /* The argument of prev(name) refers to item `index` of the same select or emit list. */
+                RESOLVED_PART, /* An event matched by an earlier sequence step. See also expr.is_field. */
+                RESOLVED_LOOKED_UP, /* The table row found by .lookup. */
+                /* The `X` in `X.field`, where X is the source, an alias or the root type of the current event. */
+                RESOLVED_QUALIFIER
 };
 
 struct expr_list {
@@ -128,7 +129,8 @@ bool expr_equal(const struct expr *a, const struct expr *b);
  * `expr` may be NULL. */
 void expr_visit(struct expr *expr, bool (*visit)(void *self, struct expr *expr), void *self);
 
-/* ---- types ---------------------------------------------------------------------------------------------------------- */
+/* ---- types ----------------------------------------------------------------------------------------------------------
+ */
 
 enum type_expr_kind { TYPE_EXPR_NAME, TYPE_EXPR_ARRAY, TYPE_EXPR_MAP, TYPE_EXPR_TUPLE, TYPE_EXPR_STREAM };
 
@@ -137,7 +139,8 @@ struct type_expr {
     struct name name;
 };
 
-/* ---- statements ----------------------------------------------------------------------------------------------------- */
+/* ---- statements -----------------------------------------------------------------------------------------------------
+ */
 
 enum stmt_kind {
     STMT_LET, /* A `let`, `const` or `var` declaration. */
@@ -189,7 +192,8 @@ struct stmt {
     uint32_t loop_slot; /* First of the three local slots that hold the state of a loop. */
 };
 
-/* ---- declarations --------------------------------------------------------------------------------------------------- */
+/* ---- declarations ---------------------------------------------------------------------------------------------------
+ */
 
 struct connector_decl {
     struct name name;
@@ -309,7 +313,7 @@ struct topic_piece { /* A segment of a topic template. `literal` is used if `exp
 };
 
 struct sink { /* The checked arguments of .to. */
-    uint32_t connector;       /* index into ast.uses */
+    uint32_t connector; /* index into ast.uses */
     LIST_OF(struct topic_piece) pieces;
     struct expr *payload; /* NULL if the whole event is published. */
     uint8_t qos;
@@ -342,7 +346,7 @@ struct op {
 
 struct join_key { /* A field of one join side that must equal fields of the other sides. */
     uint32_t number; /* Fields with the same number must be equal. */
-    uint32_t side;            /* index into branches */
+    uint32_t side; /* index into branches */
     const struct expr *field;
 };
 
@@ -355,7 +359,7 @@ struct stream_decl {
     struct arg_list args;
     LIST_OF(struct step) branches; /* The arguments of merge(), join() or sequence(). */
     LIST_OF(struct op) ops;
-    uint64_t fingerprint;     /* see fingerprint.h */
+    uint64_t fingerprint; /* see fingerprint.h */
     bool has_syntax_error;
     /* The checker sets the remaining fields. */
     struct match_list matches; /* Empty unless the stream is a sequence. */
@@ -387,7 +391,7 @@ struct connector_use { /* A connector that is used by a .from or .to. */
     struct text kind;
     LIST_OF(struct program_param) params;
     bool is_external;
-    bool has_loss_warning;    /* W036 is reported once per connector. */
+    bool has_loss_warning; /* W036 is reported once per connector. */
 };
 
 struct named_arg { /* A named argument in a function call. See check_named_arguments(). */

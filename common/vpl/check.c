@@ -7,7 +7,8 @@
 
 const char *kind_name(enum vpl_kind kind)
 {
-    static const char *const names[] = { "unknown", "null", "bool", "number", "string", "timestamp", "duration", "array", "map" };
+    static const char *const names[] = {"unknown",   "null",     "bool",  "number", "string",
+                                        "timestamp", "duration", "array", "map"};
     return names[kind];
 }
 
@@ -43,15 +44,15 @@ static const struct {
     enum vpl_kind right;
     enum vpl_kind result;
 } mixed[] = {
-    { OP_ADD, KIND_STRING, KIND_STRING, KIND_STRING },
-    { OP_ADD, KIND_TIMESTAMP, KIND_DURATION, KIND_TIMESTAMP },
-    { OP_ADD, KIND_DURATION, KIND_DURATION, KIND_DURATION },
-    { OP_SUBTRACT, KIND_TIMESTAMP, KIND_DURATION, KIND_TIMESTAMP },
-    { OP_SUBTRACT, KIND_TIMESTAMP, KIND_TIMESTAMP, KIND_DURATION },
-    { OP_SUBTRACT, KIND_DURATION, KIND_DURATION, KIND_DURATION },
-    { OP_MULTIPLY, KIND_DURATION, KIND_NUMBER, KIND_DURATION },
-    { OP_DIVIDE, KIND_DURATION, KIND_NUMBER, KIND_DURATION },
-    { OP_DIVIDE, KIND_DURATION, KIND_DURATION, KIND_NUMBER },
+    {OP_ADD, KIND_STRING, KIND_STRING, KIND_STRING},
+    {OP_ADD, KIND_TIMESTAMP, KIND_DURATION, KIND_TIMESTAMP},
+    {OP_ADD, KIND_DURATION, KIND_DURATION, KIND_DURATION},
+    {OP_SUBTRACT, KIND_TIMESTAMP, KIND_DURATION, KIND_TIMESTAMP},
+    {OP_SUBTRACT, KIND_TIMESTAMP, KIND_TIMESTAMP, KIND_DURATION},
+    {OP_SUBTRACT, KIND_DURATION, KIND_DURATION, KIND_DURATION},
+    {OP_MULTIPLY, KIND_DURATION, KIND_NUMBER, KIND_DURATION},
+    {OP_DIVIDE, KIND_DURATION, KIND_NUMBER, KIND_DURATION},
+    {OP_DIVIDE, KIND_DURATION, KIND_DURATION, KIND_NUMBER},
 };
 
 enum vpl_kind kind_of_arithmetic(enum opcode opcode, enum vpl_kind a, enum vpl_kind b, bool *is_possible)
@@ -96,19 +97,22 @@ bool check_is_qualifier(const struct checker *c, const struct scope *scope, stru
 
 void check_unique_name(struct checker *c, struct map *seen, struct name *name)
 {
-    if (map_put(seen, name->text, name) != NULL) report(c->front, E009, name->at, NULL, "`%.*s` appears twice in this list", TEXT_ARGS(name->text));
+    if (map_put(seen, name->text, name) != NULL)
+        report(c->front, E009, name->at, NULL, "`%.*s` appears twice in this list", TEXT_ARGS(name->text));
 }
 
 void check_suggest_keys(struct suggest *suggest, const struct map *map)
 {
     if (suggest->is_over_budget) return;
-    MAP_EACH(entry, map) suggest_offer(suggest, text_slice(entry->key, entry->key_length));
+    MAP_EACH (entry, map) suggest_offer(suggest, text_slice(entry->key, entry->key_length));
 }
 
-static void check_declaration_limit(struct checker *c, struct name name, const char *what, uint32_t count, uint32_t count_max)
+static void check_declaration_limit(struct checker *c, struct name name, const char *what, uint32_t count,
+                                    uint32_t count_max)
 {
     if (count != count_max) return;
-    report(c->front, E094, name.at, front_format(c->front, "the limit is %u", count_max), "too many %s in this program", what);
+    report(c->front, E094, name.at, front_format(c->front, "the limit is %u", count_max), "too many %s in this program",
+           what);
 }
 
 /* Adds a declaration to a symbol table, or reports a duplicate and keeps the first one. `name` is the first field of
@@ -120,7 +124,8 @@ static bool declare(struct checker *c, struct map *map, struct name *name, enum 
         map_put(map, name->text, name);
         return true;
     }
-    report(c->front, code, name->at, NULL, "%s `%.*s` is already declared on %s", what, TEXT_ARGS(name->text), front_line(c->front, first->at, name->at));
+    report(c->front, code, name->at, NULL, "%s `%.*s` is already declared on %s", what, TEXT_ARGS(name->text),
+           front_line(c->front, first->at, name->at));
     return false;
 }
 
@@ -131,8 +136,8 @@ static void declare_streams(struct checker *c)
         check_declaration_limit(c, stream->name, "streams", i, LIMIT_VPL_STREAMS_MAX);
         struct name *pattern = map_get(&c->patterns, stream->name.text);
         if (pattern != NULL)
-            report(c->front, E002, stream->name.at, NULL, "stream `%.*s` has the same name as the pattern on %s", TEXT_ARGS(stream->name.text),
-                   front_line(c->front, pattern->at, stream->name.at));
+            report(c->front, E002, stream->name.at, NULL, "stream `%.*s` has the same name as the pattern on %s",
+                   TEXT_ARGS(stream->name.text), front_line(c->front, pattern->at, stream->name.at));
         else if (declare(c, &c->streams, &stream->name, E002, "stream"))
             map_put(&c->stream_indexes, stream->name.text, (void *)(uintptr_t)(i + 1));
     }
@@ -148,12 +153,12 @@ static void declare_globals(struct checker *c)
             continue;
         }
         if (info != NULL) {
-            report(c->front, E008, global->name.at, NULL, "global `%.*s` is already declared on %s", TEXT_ARGS(global->name.text),
-                   front_line(c->front, info->decl->name.at, global->name.at));
+            report(c->front, E008, global->name.at, NULL, "global `%.*s` is already declared on %s",
+                   TEXT_ARGS(global->name.text), front_line(c->front, info->decl->name.at, global->name.at));
             continue;
         }
         info = arena_zalloc(&c->front->arena, sizeof *info);
-        *info = (struct global_info){ .decl = global, .index = c->ast->globals_count++ };
+        *info = (struct global_info){.decl = global, .index = c->ast->globals_count++};
         map_put(&c->globals, global->name.text, info);
     }
 }
@@ -178,7 +183,8 @@ static void check_declare(struct checker *c)
         check_declaration_limit(c, ast->functions.items[i]->name, "functions", i, LIMIT_VPL_FUNCTIONS_MAX);
         declare(c, &c->functions, &ast->functions.items[i]->name, E003, "function");
     }
-    for (uint32_t i = 0; i < ast->patterns.count; i++) declare(c, &c->patterns, &ast->patterns.items[i]->name, E006, "pattern");
+    for (uint32_t i = 0; i < ast->patterns.count; i++)
+        declare(c, &c->patterns, &ast->patterns.items[i]->name, E006, "pattern");
     declare_streams(c);
     declare_globals(c);
 }
@@ -266,15 +272,16 @@ static void check_parent(struct checker *c, const struct event_decl *event)
     struct suggest suggest = suggest_start(c->front, event->parent.text);
     check_suggest_keys(&suggest, &c->events);
     if (suggest.nearest.best.length == 0) return;
-    report(c->front, W030, event->parent.at, suggest_hint(c->front, &suggest, NULL), "event type `%.*s` is not declared, but the similar name `%.*s` is",
-           TEXT_ARGS(event->parent.text), TEXT_ARGS(suggest.nearest.best));
+    report(c->front, W030, event->parent.at, suggest_hint(c->front, &suggest, NULL),
+           "event type `%.*s` is not declared, but the similar name `%.*s` is", TEXT_ARGS(event->parent.text),
+           TEXT_ARGS(suggest.nearest.best));
 }
 
 static void check_events(struct checker *c)
 {
     for (uint32_t i = 0; i < c->ast->events.count; i++) {
         struct event_decl *event = c->ast->events.items[i];
-        OWNED(map) seen = { 0 };
+        OWNED(map) seen = {0};
         for (uint32_t j = 0; j < event->fields.count; j++) check_unique_name(c, &seen, &event->fields.items[j].name);
         check_parent(c, event);
     }
@@ -283,15 +290,16 @@ static void check_events(struct checker *c)
 /* ---- Entry point ---- */
 static void free_maps(struct checker *c)
 {
-    struct map *maps[] = { &c->connectors, &c->events, &c->types, &c->functions, &c->globals, &c->streams, &c->patterns,
-                           &c->stream_indexes, &c->event_shapes, &c->type_ids, &c->types_with_source, &c->reported_types };
+    struct map *maps[] = {&c->connectors,        &c->events,        &c->types,          &c->functions,    &c->globals,
+                          &c->streams,           &c->patterns,      &c->stream_indexes, &c->event_shapes, &c->type_ids,
+                          &c->types_with_source, &c->reported_types};
     for (uint32_t i = 0; i < ARRAY_COUNT(maps); i++) map_free(maps[i]);
     for (struct shape *shape = c->shapes; shape != NULL; shape = shape->next) map_free(&shape->fields);
 }
 
 void check_run(struct front *front, struct ast *ast)
 {
-    struct checker c = { .front = front, .ast = ast };
+    struct checker c = {.front = front, .ast = ast};
     c.infos = arena_zalloc(&front->arena, (ast->streams.count + 1) * sizeof *c.infos);
     check_declare(&c);
     check_events(&c);

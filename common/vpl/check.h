@@ -117,15 +117,15 @@ struct checker {
     struct front *front;
     uint32_t prev_calls; /* Number of prev() calls seen so far. */
     struct ast *ast;
-    struct map connectors;    /* name -> connector_decl */
-    struct map events;        /* name -> event_decl */
-    struct map types;         /* name -> type_decl */
-    struct map functions;     /* name -> fn_decl */
-    struct map globals;       /* name -> global_info */
-    struct map streams;       /* name -> stream_decl */
-    struct map patterns;      /* name -> pattern_decl */
-    struct map stream_indexes;                /* name -> index + 1 */
-    struct map event_shapes;  /* name -> shape */
+    struct map connectors; /* name -> connector_decl */
+    struct map events; /* name -> event_decl */
+    struct map types; /* name -> type_decl */
+    struct map functions; /* name -> fn_decl */
+    struct map globals; /* name -> global_info */
+    struct map streams; /* name -> stream_decl */
+    struct map patterns; /* name -> pattern_decl */
+    struct map stream_indexes; /* name -> index + 1 */
+    struct map event_shapes; /* name -> shape */
     struct map type_ids; /* Maps each event type used as a source to its id + 1. */
     struct map types_with_source; /* The set of event types that have a .from. */
     struct map reported_types; /* The event types already checked for W030 and W031. */
@@ -259,4 +259,3 @@ const struct part *check_resolve_part(const struct checker *c, const struct scop
 void check_add_part(struct checker *c, struct scope *scope, const struct part *part);
 void check_join(struct checker *c, struct stream_state *state);
 void check_lookup(struct checker *c, struct stream_state *state, struct op *op);
-

@@ -15,7 +15,8 @@ static bool check_use_param(const struct checker *c, uint32_t use, const char *p
     return false;
 }
 
-/* ==== parameters and connectors ===================================================================================== */
+/* ==== parameters and connectors =====================================================================================
+ */
 
 /* ---- Constant parameters ---- */
 
@@ -37,7 +38,8 @@ void check_unknown_param(struct checker *c, struct text of, struct name name, co
 static bool read_text(struct checker *c, const struct arg *arg, const char *hint, struct text *out)
 {
     struct constant value;
-    if (!check_constant(c, arg->value, &value) || value.kind != CONSTANT_STRING) return report_invalid_value(c, arg, hint);
+    if (!check_constant(c, arg->value, &value) || value.kind != CONSTANT_STRING)
+        return report_invalid_value(c, arg, hint);
     *out = value.string;
     return true;
 }
@@ -56,7 +58,8 @@ static bool check_param_template(struct checker *c, const struct arg *arg, struc
 static bool check_param_bool(struct checker *c, const struct arg *arg, bool *out)
 {
     struct constant value;
-    if (!check_constant(c, arg->value, &value) || value.kind != CONSTANT_BOOL) return report_invalid_value(c, arg, "expected `true` or `false`");
+    if (!check_constant(c, arg->value, &value) || value.kind != CONSTANT_BOOL)
+        return report_invalid_value(c, arg, "expected `true` or `false`");
     *out = value.boolean;
     return true;
 }
@@ -77,13 +80,15 @@ static uint8_t check_default_qos(const struct checker *c, uint32_t use)
     return text_is(qos, "2") ? 2 : !text_is(qos, "0");
 }
 
-/* ---- templates ------------------------------------------------------------------------------------------------------ */
+/* ---- templates ------------------------------------------------------------------------------------------------------
+ */
 
 static size_t name_length(struct text text)
 {
     size_t length = 0;
-    while (length < text.length && (text.data[length] == '_' || (text.data[length] >= '0' && text.data[length] <= '9' && length > 0)
-                                    || ((text.data[length] | 0x20) >= 'a' && (text.data[length] | 0x20) <= 'z')))
+    while (length < text.length &&
+           (text.data[length] == '_' || (text.data[length] >= '0' && text.data[length] <= '9' && length > 0) ||
+            ((text.data[length] | 0x20) >= 'a' && (text.data[length] | 0x20) <= 'z')))
         length++;
     return length;
 }
@@ -101,24 +106,26 @@ bool check_has_placeholder(struct text text, const char *opening)
 
 static bool report_invalid_template(struct checker *c, struct position at)
 {
-    report(c->front, E033, at, "write a placeholder like `${field}` or `${topic(1)}`, or `$$` for a literal `$`", "empty or unclosed placeholder in topic");
+    report(c->front, E033, at, "write a placeholder like `${field}` or `${topic(1)}`, or `$$` for a literal `$`",
+           "empty or unclosed placeholder in topic");
     return false;
 }
 
 static void push_literal(struct checker *c, struct sink *sink, const struct text_builder *literal)
 {
     if (literal->length == 0) return;
-    struct topic_piece piece = { .literal = arena_text(&c->front->arena, text_builder_view(literal)) };
+    struct topic_piece piece = {.literal = arena_text(&c->front->arena, text_builder_view(literal))};
     PUSH(c->front, &sink->pieces, piece);
 }
 
 /* Adds the placeholder whose expression starts at `rest`. Sets *length to the bytes consumed, including the "}". */
-static bool push_placeholder(struct checker *c, struct scope *scope, struct text rest, struct position at, struct sink *sink, size_t *length)
+static bool push_placeholder(struct checker *c, struct scope *scope, struct text rest, struct position at,
+                             struct sink *sink, size_t *length)
 {
     struct tokens tokens;
     *length = lexer_run_placeholder(c->front, rest, at, &tokens);
     if (*length == 0 || tokens.items[0].kind == TOKEN_BRACE_CLOSE) return report_invalid_template(c, at);
-    struct topic_piece piece = { .expr = parser_run_placeholder(c->front, c->ast, tokens) };
+    struct topic_piece piece = {.expr = parser_run_placeholder(c->front, c->ast, tokens)};
     if (piece.expr == NULL) return false;
     if (piece.expr->kind == EXPR_ARRAY || piece.expr->kind == EXPR_RANGE || piece.expr->kind == EXPR_MAP)
         report(c->front, E033, at, "insert a string, number or bool", "cannot insert an array or a map into a topic");
@@ -129,19 +136,22 @@ static bool push_placeholder(struct checker *c, struct scope *scope, struct text
 
 /* Splits a topic template into literals and `${expression}` placeholders, and checks the expressions in `scope`.
  * Reports E033 if the template is malformed. */
-static bool check_template(struct checker *c, struct scope *scope, struct text text, struct position at, struct sink *sink)
+static bool check_template(struct checker *c, struct scope *scope, struct text text, struct position at,
+                           struct sink *sink)
 {
-    OWNED(text_builder) literal = { 0 };
+    OWNED(text_builder) literal = {0};
     bool is_valid = true;
     if (check_has_placeholder(text, "{") && !check_has_placeholder(text, "${"))
-        report(c->front, W019, at, "write `${x}` to insert the field `x`", "`{...}` in a topic is treated as literal text");
+        report(c->front, W019, at, "write `${x}` to insert the field `x`",
+               "`{...}` in a topic is treated as literal text");
     for (size_t i = 0; i < text.length && is_valid;) {
         bool has_next = i + 1 < text.length;
         if (text.data[i] == '$' && has_next && text.data[i + 1] == '{') {
             size_t length = 0;
             push_literal(c, sink, &literal);
             text_builder_clear(&literal);
-            is_valid = push_placeholder(c, scope, text_slice(text.data + i + 2, text.length - i - 2), at, sink, &length);
+            is_valid =
+                push_placeholder(c, scope, text_slice(text.data + i + 2, text.length - i - 2), at, sink, &length);
             i += 2 + length;
         } else {
             text_append_char(&literal, text.data[i]);
@@ -152,15 +162,18 @@ static bool check_template(struct checker *c, struct scope *scope, struct text t
     return is_valid;
 }
 
-/* ---- connectors ----------------------------------------------------------------------------------------------------- */
+/* ---- connectors -----------------------------------------------------------------------------------------------------
+ */
 static void append_json_text(struct text_builder *out, struct text text)
 {
     text_append_char(out, '"');
     for (size_t i = 0; i < text.length; i++) {
         unsigned char b = (unsigned char)text.data[i];
         char buffer[8];
-        if (b == '"' || b == '\\' || b < ' ') text_append(out, text_escape_json(buffer, b));
-        else text_append_char(out, (char)b);
+        if (b == '"' || b == '\\' || b < ' ')
+            text_append(out, text_escape_json(buffer, b));
+        else
+            text_append_char(out, (char)b);
     }
     text_append_char(out, '"');
 }
@@ -186,8 +199,10 @@ static void append_value(struct text_builder *out, const struct expr *expr, bool
     case CONSTANT_BOOL: text_append_cstr(out, value->boolean ? "true" : "false"); return;
     case CONSTANT_FLOAT: text_append_format(out, "%.17g", value->number); return;
     case CONSTANT_STRING:
-        if (is_nested) append_json_text(out, value->string);
-        else text_append(out, value->string);
+        if (is_nested)
+            append_json_text(out, value->string);
+        else
+            text_append(out, value->string);
         return;
     case CONSTANT_INT:
     case CONSTANT_TIMESTAMP:
@@ -199,10 +214,11 @@ static void append_value(struct text_builder *out, const struct expr *expr, bool
 /* Returns a parameter value as a string. The name of a constant global is replaced by its value. */
 static struct text value_text(struct checker *c, const struct expr *expr)
 {
-    OWNED(text_builder) out = { 0 };
+    OWNED(text_builder) out = {0};
     struct expr value = *expr;
     if (check_constant(c, expr, &value.literal)) value.kind = EXPR_LITERAL;
-    if (value.kind == EXPR_LITERAL || value.kind == EXPR_ARRAY || value.kind == EXPR_NAME) append_value(&out, &value, false);
+    if (value.kind == EXPR_LITERAL || value.kind == EXPR_ARRAY || value.kind == EXPR_NAME)
+        append_value(&out, &value, false);
     struct text text = arena_text(&c->front->arena, text_builder_view(&out));
     return text;
 }
@@ -224,10 +240,11 @@ static void check_param(struct checker *c, const struct connector_decl *connecto
     bool should_validate = rule != NULL && !c->front->options->was_accepted;
     const char *problem = should_validate ? connector_reference_problem(rule, value_text(c, arg->value)) : NULL;
     if (rule == NULL) {
-        struct suggest suggest = { .front = c->front, .nearest = connector_rule_nearest(kind, name) };
+        struct suggest suggest = {.front = c->front, .nearest = connector_rule_nearest(kind, name)};
         check_unknown_param(c, kind, arg->name, &suggest);
     } else if (connector_param_is_masked(value_text(c, arg->value)) && connects) {
-        report(c->front, E034, arg->value->at, "enter the secret again; \"***\" keeps the stored secret only if the connector declaration is unchanged",
+        report(c->front, E034, arg->value->at,
+               "enter the secret again; \"***\" keeps the stored secret only if the connector declaration is unchanged",
                "invalid value for parameter `%.*s`", TEXT_ARGS(name));
     } else if (problem != NULL || !satisfies_rule(c, arg, rule)) {
         const char *hint = front_format(c->front, "must be %s", problem != NULL ? problem : rule->expected);
@@ -256,23 +273,25 @@ static bool get_param(const void *self, const char *name, struct text *value)
 static void check_param_combination(struct checker *c, const struct connector_decl *connector)
 {
     struct text kind = connector->kind.text;
-    struct declared declared = { c, connector };
-    struct connector_param_source given = { &declared, get_param };
+    struct declared declared = {c, connector};
+    struct connector_param_source given = {&declared, get_param};
     struct connector_conflict clash;
     const char *missing = connector_rules_missing(kind, &given);
     if (missing != NULL) {
         const char *hint = front_format(c->front, "write `%.*s(%s: \"...\")`", TEXT_ARGS(kind), missing);
-        report(c->front, E022, connector->kind.at, hint, "`%.*s` connector is missing the required parameter `%s`", TEXT_ARGS(kind), missing);
+        report(c->front, E022, connector->kind.at, hint, "`%.*s` connector is missing the required parameter `%s`",
+               TEXT_ARGS(kind), missing);
     } else if (connector_rules_conflict(kind, &given, &clash)) {
         const struct arg *arg = find_param(connector, clash.name);
-        report(c->front, E034, arg == NULL ? connector->kind.at : arg->value->at, front_format(c->front, "must be %s", clash.expected), "invalid value for parameter `%s`", clash.name);
+        report(c->front, E034, arg == NULL ? connector->kind.at : arg->value->at,
+               front_format(c->front, "must be %s", clash.expected), "invalid value for parameter `%s`", clash.name);
     }
 }
 
 static void check_connector(struct checker *c, const struct connector_decl *connector)
 {
     bool has_rules = connector_has_rules(connector->kind.text);
-    OWNED(map) seen = { 0 };
+    OWNED(map) seen = {0};
     for (uint32_t i = 0; i < connector->params.count; i++) {
         check_unique_name(c, &seen, &connector->params.items[i].name);
         if (has_rules) check_param(c, connector, &connector->params.items[i]);
@@ -297,10 +316,10 @@ static uint32_t find_use(const struct checker *c, struct text name)
 
 static uint32_t add_declared(struct checker *c, const struct connector_decl *connector)
 {
-    struct connector_use use = { .name = connector->name.text, .kind = connector->kind.text };
+    struct connector_use use = {.name = connector->name.text, .kind = connector->kind.text};
     for (uint32_t i = 0; i < connector->params.count; i++) {
         const struct arg *arg = &connector->params.items[i];
-        struct program_param param = { .name = arg->name.text, .value = value_text(c, arg->value) };
+        struct program_param param = {.name = arg->name.text, .value = value_text(c, arg->value)};
         PUSH(c->front, &use.params, param);
     }
     PUSH(c->front, &c->ast->uses, use);
@@ -313,7 +332,7 @@ static uint32_t add_external(struct checker *c, struct text name)
     for (uint32_t i = 0; i < options->connectors_count; i++) {
         const struct vpl_connector *external = &options->connectors[i];
         if (!text_equal(external->name, name)) continue;
-        struct connector_use use = { .name = external->name, .kind = external->kind, .is_external = true };
+        struct connector_use use = {.name = external->name, .kind = external->kind, .is_external = true};
         for (uint32_t j = 0; j < external->params_count; j++) PUSH(c->front, &use.params, external->params[j]);
         PUSH(c->front, &c->ast->uses, use);
         return c->ast->uses.count - 1;
@@ -326,22 +345,30 @@ static uint32_t add_external(struct checker *c, struct text name)
 /* Registers an undeclared connector that may exist in the cluster. Its type and default topic are unknown. */
 static uint32_t add_unknown(struct checker *c, const struct expr *name, struct suggest *suggest)
 {
-    struct name unknown = { .text = name->name, .at = name->at };
-    if (suggest->nearest.best.length == 0) PUSH(c->front, &c->unknown_connectors, unknown);
-    else report(c->front, W033, name->at, suggest_hint(c->front, suggest, NULL), UNDECLARED_CONNECTOR_FORMAT, TEXT_ARGS(name->name));
-    struct connector_use use = { .name = name->name, .is_external = true };
+    struct name unknown = {.text = name->name, .at = name->at};
+    if (suggest->nearest.best.length == 0)
+        PUSH(c->front, &c->unknown_connectors, unknown);
+    else
+        report(c->front, W033, name->at, suggest_hint(c->front, suggest, NULL), UNDECLARED_CONNECTOR_FORMAT,
+               TEXT_ARGS(name->name));
+    struct connector_use use = {.name = name->name, .is_external = true};
     PUSH(c->front, &c->ast->uses, use);
     return c->ast->uses.count - 1;
 }
 
 void check_unknown_connectors(struct checker *c)
 {
-    OWNED(text_builder) names = { 0 };
+    OWNED(text_builder) names = {0};
     if (c->unknown_connectors.count == 0) return;
     const struct name *first = &c->unknown_connectors.items[0];
-    for (uint32_t i = 0; i < c->unknown_connectors.count; i++) text_append_format(&names, "%s`%.*s`", i == 0 ? "" : ", ", TEXT_ARGS(c->unknown_connectors.items[i].text));
-    if (c->unknown_connectors.count == 1) report(c->front, W033, first->at, NULL, UNDECLARED_CONNECTOR_FORMAT, TEXT_ARGS(first->text));
-    else report(c->front, W033, first->at, NULL, "connectors %s are not declared in this program, so the cluster must provide them", text_builder_cstr(&names));
+    for (uint32_t i = 0; i < c->unknown_connectors.count; i++)
+        text_append_format(&names, "%s`%.*s`", i == 0 ? "" : ", ", TEXT_ARGS(c->unknown_connectors.items[i].text));
+    if (c->unknown_connectors.count == 1)
+        report(c->front, W033, first->at, NULL, UNDECLARED_CONNECTOR_FORMAT, TEXT_ARGS(first->text));
+    else
+        report(c->front, W033, first->at, NULL,
+               "connectors %s are not declared in this program, so the cluster must provide them",
+               text_builder_cstr(&names));
 }
 
 static uint32_t unknown_connector(struct checker *c, const struct expr *name)
@@ -352,8 +379,10 @@ static uint32_t unknown_connector(struct checker *c, const struct expr *name)
     for (uint32_t i = 0; i < options->connectors_count; i++) suggest_offer(&suggest, options->connectors[i].name);
     bool may_exist = !options->has_all_connectors && (options->mode == VPL_CHECK || options->mode == VPL_SIMULATE);
     if (may_exist) return add_unknown(c, name, &suggest);
-    const char *declare = front_format(c->front, "declare it: `connector %.*s = mqtt(host: \"...\")`", TEXT_ARGS(name->name));
-    report(c->front, E030, name->at, suggest_hint(c->front, &suggest, declare), "no connector named \"%.*s\"", TEXT_ARGS(name->name));
+    const char *declare =
+        front_format(c->front, "declare it: `connector %.*s = mqtt(host: \"...\")`", TEXT_ARGS(name->name));
+    report(c->front, E030, name->at, suggest_hint(c->front, &suggest, declare), "no connector named \"%.*s\"",
+           TEXT_ARGS(name->name));
     return PROGRAM_NONE;
 }
 
@@ -369,9 +398,12 @@ static uint32_t check_kind(struct checker *c, const struct expr *name, uint32_t 
     else if (*has_topics || (is_running && is_sink && !is_source))
         return use;
     else if (is_running)
-        report(c->front, E032, name->at, NULL, "connector type `%.*s` is not supported%s", TEXT_ARGS(kind), is_sink ? " as a source" : "");
+        report(c->front, E032, name->at, NULL, "connector type `%.*s` is not supported%s", TEXT_ARGS(kind),
+               is_sink ? " as a source" : "");
     else
-        report(c->front, W032, name->at, NULL, "connector type `%.*s` is accepted here, but may not be supported when the program runs", TEXT_ARGS(kind));
+        report(c->front, W032, name->at, NULL,
+               "connector type `%.*s` is accepted here, but may not be supported when the program runs",
+               TEXT_ARGS(kind));
     return use;
 }
 
@@ -388,26 +420,30 @@ static uint32_t check_connector_use(struct checker *c, const struct expr *name, 
     return c->ast->uses.items[use].kind.length == 0 ? use : check_kind(c, name, use, is_source, has_topics);
 }
 
-/* ==== .from, .to and .log =========================================================================================== */
+/* ==== .from, .to and .log ===========================================================================================
+ */
 
 static bool is_repeated(const struct arg_list *args, uint32_t at)
 {
     for (uint32_t i = 0; i < at; i++)
-        if (args->items[at].name.text.length > 0 && text_equal(args->items[i].name.text, args->items[at].name.text)) return true;
+        if (args->items[at].name.text.length > 0 && text_equal(args->items[i].name.text, args->items[at].name.text))
+            return true;
     return false;
 }
 
-static void unknown_param(struct checker *c, const char *of, struct name name, const char *const *known, uint32_t known_count)
+static void unknown_param(struct checker *c, const char *of, struct name name, const char *const *known,
+                          uint32_t known_count)
 {
     struct suggest suggest = suggest_start(c->front, name.text);
     for (uint32_t i = 0; i < known_count; i++) suggest_offer(&suggest, text_of(known[i]));
     check_unknown_param(c, text_of(of), name, &suggest);
 }
 
-/* ---- .from ---------------------------------------------------------------------------------------------------------- */
+/* ---- .from ----------------------------------------------------------------------------------------------------------
+ */
 
-static const char *const from_params[] = { "topic", "qos", "share", "dead_letter", "sequence", "time", "allowed_lateness", "max_ahead", "type",
-                                          "format" };
+static const char *const from_params[] = {
+    "topic", "qos", "share", "dead_letter", "sequence", "time", "allowed_lateness", "max_ahead", "type", "format"};
 
 static void report_topic_error(struct checker *c, struct position at, const char *what, const char *hint)
 {
@@ -417,8 +453,12 @@ static void report_topic_error(struct checker *c, struct position at, const char
 /* Rejects a `$share/group/t` filter. Its messages would arrive with the topic `t`, which the filter does not match. */
 static void check_filter(struct checker *c, struct text filter, struct position at)
 {
-    if (text_starts_with(filter, "$share/")) report(c->front, E033, at, "for a shared subscription, write `topic: \"t\", share: \"group\"`", "topic filter must not start with `$share/`");
-    else if (!topic_is_filter(filter)) report_topic_error(c, at, "invalid topic filter", "a filter must not be empty, each wildcard must be a whole level, and `#` must come last");
+    if (text_starts_with(filter, "$share/"))
+        report(c->front, E033, at, "for a shared subscription, write `topic: \"t\", share: \"group\"`",
+               "topic filter must not start with `$share/`");
+    else if (!topic_is_filter(filter))
+        report_topic_error(c, at, "invalid topic filter",
+                           "a filter must not be empty, each wildcard must be a whole level, and `#` must come last");
 }
 
 static bool check_plain_topic(struct checker *c, const struct arg *arg, struct text *out)
@@ -434,14 +474,16 @@ static void check_share(struct checker *c, const struct arg *arg, struct text *o
     if (!check_param_text(c, arg, out)) return;
     bool is_valid = topic_is_valid(*out) && memchr(out->data, '/', out->length) == NULL;
     if (!is_valid)
-        report(c->front, E034, arg->value->at, "expected a group name without `/`, `+` or `#`", "invalid value for parameter `share`");
+        report(c->front, E034, arg->value->at, "expected a group name without `/`, `+` or `#`",
+               "invalid value for parameter `share`");
 }
 
 static void check_sequence(struct checker *c, const struct arg *arg, struct text *out)
 {
-    struct text field = { 0 };
+    struct text field = {0};
     if (check_param_text(c, arg, &field) && field.length == 0)
-        report(c->front, E034, arg->value->at, "expected a field name, such as \"seq\"", "invalid value for parameter `sequence`");
+        report(c->front, E034, arg->value->at, "expected a field name, such as \"seq\"",
+               "invalid value for parameter `sequence`");
     *out = field;
 }
 
@@ -455,7 +497,10 @@ static void check_type_param(struct checker *c, const struct arg *arg, struct pr
         from->typing = PROGRAM_TYPING_BY_FIELD;
         from->type_field = value.string;
     } else {
-        report(c->front, E034, arg->value->at, "expected the name of the field that holds the event type, such as \"kind\", or null to accept every type", "invalid value for parameter `type`");
+        report(
+            c->front, E034, arg->value->at,
+            "expected the name of the field that holds the event type, such as \"kind\", or null to accept every type",
+            "invalid value for parameter `type`");
     }
 }
 
@@ -465,7 +510,8 @@ static void check_format(struct checker *c, const struct arg *arg, struct progra
     if (!check_param_text(c, arg, &format)) return;
     from->is_value = text_is(format, "value");
     if (!from->is_value && !text_is(format, "json"))
-        report(c->front, E034, arg->value->at, "expected \"json\", or \"value\" for plain payloads such as 23.5 and ON", "invalid value for parameter `format`");
+        report(c->front, E034, arg->value->at, "expected \"json\", or \"value\" for plain payloads such as 23.5 and ON",
+               "invalid value for parameter `format`");
 }
 
 /* Unlike other durations, the allowed lateness may be 0, which is its default. */
@@ -473,8 +519,10 @@ static void check_allowed_lateness(struct checker *c, const struct expr *expr, s
 {
     struct constant value;
     bool is_zero = check_constant(c, expr, &value) && value.kind == CONSTANT_DURATION && value.integer == 0;
-    if (is_zero) from->lateness_ms = 0;
-    else check_duration(c, expr, &from->lateness_ms);
+    if (is_zero)
+        from->lateness_ms = 0;
+    else
+        check_duration(c, expr, &from->lateness_ms);
 }
 
 static void check_from_param(struct checker *c, struct stream_decl *stream, const struct arg *arg)
@@ -520,7 +568,8 @@ static void warn_ignored_without_time(struct checker *c, const char *name, struc
 static void warn_if_time_param_set(struct checker *c, const struct stream_decl *stream, const char *name)
 {
     for (uint32_t i = 0; i < stream->args.count; i++)
-        if (text_is(stream->args.items[i].name.text, name)) warn_ignored_without_time(c, name, stream->args.items[i].name.at);
+        if (text_is(stream->args.items[i].name.text, name))
+            warn_ignored_without_time(c, name, stream->args.items[i].name.at);
 }
 
 void check_time(struct checker *c, struct stream_state *state)
@@ -537,10 +586,14 @@ void check_time(struct checker *c, struct stream_state *state)
 void check_lateness(struct checker *c, struct stream_state *state, struct op *op)
 {
     if (state->stream->source != SOURCE_FROM || op != &state->stream->ops.items[0])
-        report(c->front, E023, op->name.at, "move it directly after `.from(...)`", "`%s` cannot be used here", op->info->name);
-    else if (op->args.count != 1) check_bad_args(c, op, op->name.at);
-    else if (state->stream->time == NULL) warn_ignored_without_time(c, op->info->name, op->name.at);
-    else check_allowed_lateness(c, op->args.items[0].value, &state->stream->from);
+        report(c->front, E023, op->name.at, "move it directly after `.from(...)`", "`%s` cannot be used here",
+               op->info->name);
+    else if (op->args.count != 1)
+        check_bad_args(c, op, op->name.at);
+    else if (state->stream->time == NULL)
+        warn_ignored_without_time(c, op->info->name, op->name.at);
+    else
+        check_allowed_lateness(c, op->args.items[0].value, &state->stream->from);
 }
 
 /* The paho library acknowledges inputs before they are processed, so QoS 1 and 2 do not protect them from a crash. */
@@ -567,17 +620,19 @@ void check_from(struct checker *c, struct stream_decl *stream)
     for (uint32_t i = 1; i < stream->args.count; i++) {
         const struct arg *arg = &stream->args.items[i];
         if (is_repeated(&stream->args, i))
-            report(c->front, E022, arg->name.at, "usage: .from(Connector, topic: \"...\", qos: 1)", "parameter `%.*s` is given more than once in `from`",
-                   TEXT_ARGS(arg->name.text));
+            report(c->front, E022, arg->name.at, "usage: .from(Connector, topic: \"...\", qos: 1)",
+                   "parameter `%.*s` is given more than once in `from`", TEXT_ARGS(arg->name.text));
         else
             check_from_param(c, stream, arg);
     }
     if (!is_found) return;
     check_source_client(c, &stream->from, connector->at);
-    if (!has_arg(&stream->args, "sequence")) (void)check_use_param(c, stream->from.connector, "sequence", &stream->from.sequence);
+    if (!has_arg(&stream->args, "sequence"))
+        (void)check_use_param(c, stream->from.connector, "sequence", &stream->from.sequence);
     if (has_arg(&stream->args, "sequence") && stream->from.share.length > 0)
         report(c->front, E022, stream->source_at, "remove `share` or `sequence`",
-               "`sequence` cannot be combined with `share`, because each subscriber receives only some of the sequence numbers");
+               "`sequence` cannot be combined with `share`, because each subscriber receives only some of the sequence "
+               "numbers");
     if (has_arg(&stream->args, "topic")) return;
     if (!check_use_param(c, stream->from.connector, "topic", &stream->from.topic)) {
         if (has_topics) report_topic_error(c, stream->source_at, "missing topic", NULL);
@@ -586,9 +641,10 @@ void check_from(struct checker *c, struct stream_decl *stream)
     }
 }
 
-/* ---- .to ------------------------------------------------------------------------------------------------------------ */
+/* ---- .to ------------------------------------------------------------------------------------------------------------
+ */
 
-static const char *const to_params[] = { "topic", "qos", "retain", "payload" };
+static const char *const to_params[] = {"topic", "qos", "retain", "payload"};
 
 static bool is_valid_topic(const struct sink *sink)
 {
@@ -597,9 +653,11 @@ static bool is_valid_topic(const struct sink *sink)
     return sink->pieces.count > 0;
 }
 
-static void check_to_topic(struct checker *c, struct stream_state *state, struct op *op, struct text topic, struct position at)
+static void check_to_topic(struct checker *c, struct stream_state *state, struct op *op, struct text topic,
+                           struct position at)
 {
-    if (check_template(c, &state->scope, topic, at, &op->sink) && !is_valid_topic(&op->sink)) report_topic_error(c, at, "invalid topic", "a topic must not be empty or contain `+`, `#` or NUL");
+    if (check_template(c, &state->scope, topic, at, &op->sink) && !is_valid_topic(&op->sink))
+        report_topic_error(c, at, "invalid topic", "a topic must not be empty or contain `+`, `#` or NUL");
 }
 
 static void check_to_param(struct checker *c, struct stream_state *state, struct op *op, const struct arg *arg)
@@ -621,8 +679,8 @@ static void check_to_param(struct checker *c, struct stream_state *state, struct
 
 void check_to(struct checker *c, struct stream_state *state, struct op *op)
 {
-    bool has_topics, has_connector = op->args.count > 0 && op->args.items[0].name.text.length == 0
-        && op->args.items[0].value->kind == EXPR_NAME;
+    bool has_topics, has_connector = op->args.count > 0 && op->args.items[0].name.text.length == 0 &&
+                                     op->args.items[0].value->kind == EXPR_NAME;
     if (!has_connector) {
         check_bad_args(c, op, op->name.at);
         return;
@@ -643,15 +701,18 @@ void check_to(struct checker *c, struct stream_state *state, struct op *op)
     /* An unnamed argument, as in `.to(Mq, "a")`, was probably meant as the topic. Do not also report a missing
      * topic. */
     if (!is_found || has_unnamed || has_arg(&op->args, "topic")) return;
-    if (check_use_param(c, op->sink.connector, "topic", &topic)) check_to_topic(c, state, op, topic, op->name.at);
-    else if (has_topics) report_topic_error(c, op->name.at, "missing topic", NULL);
+    if (check_use_param(c, op->sink.connector, "topic", &topic))
+        check_to_topic(c, state, op, topic, op->name.at);
+    else if (has_topics)
+        report_topic_error(c, op->name.at, "missing topic", NULL);
 }
 
-/* ---- .log ----------------------------------------------------------------------------------------------------------- */
+/* ---- .log -----------------------------------------------------------------------------------------------------------
+ */
 
 static void check_level(struct checker *c, struct op *op, const struct arg *arg)
 {
-    static const char *const levels[] = { "debug", "info", "warn", "error" };
+    static const char *const levels[] = {"debug", "info", "warn", "error"};
     struct constant value;
     if (check_constant(c, arg->value, &value) && value.kind == CONSTANT_STRING) {
         struct text level = text_is(value.string, "trace") ? TEXT("debug") : value.string;

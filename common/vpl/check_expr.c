@@ -12,7 +12,10 @@ static bool is_call(const struct expr *expr, const char *name)
 {
     return expr != NULL && expr->kind == EXPR_CALL && text_is(expr->name, name);
 }
-static bool is_op(const struct op *op, enum op_id id) { return op->info != NULL && op->info->id == id; }
+static bool is_op(const struct op *op, enum op_id id)
+{
+    return op->info != NULL && op->info->id == id;
+}
 static bool is_condition(const struct expr *expr)
 {
     if (expr->kind == EXPR_IS_NULL || (expr->kind == EXPR_UNARY && expr->opcode == OP_NOT)) return true;
@@ -21,30 +24,36 @@ static bool is_condition(const struct expr *expr)
     return opcode == OP_AND || opcode == OP_OR || (opcode >= OP_EQUAL && opcode <= OP_NOT_IN);
 }
 
-/* ---- keys ----------------------------------------------------------------------------------------------------------- */
+/* ---- keys -----------------------------------------------------------------------------------------------------------
+ */
 static void check_key(struct checker *c, const struct expr *key)
 {
     if (key == NULL || key->kind != EXPR_LITERAL || key->literal.kind != CONSTANT_STRING) return;
     struct text text = key->literal.string;
-    report(c->front, W035, key->at, front_format(c->front, "remove the quotes to use the field `%.*s`", TEXT_ARGS(text)),
+    report(c->front, W035, key->at,
+           front_format(c->front, "remove the quotes to use the field `%.*s`", TEXT_ARGS(text)),
            "this key is a string literal, so it is the same for every event");
 }
 static void check_keys(struct checker *c, const struct op *op)
 {
-    bool has_keys = is_op(op, OP_ID_PARTITION_BY) || is_op(op, OP_ID_DISTINCT) || is_op(op, OP_ID_CHANGED) || is_op(op, OP_ID_LOOKUP);
+    bool has_keys = is_op(op, OP_ID_PARTITION_BY) || is_op(op, OP_ID_DISTINCT) || is_op(op, OP_ID_CHANGED) ||
+                    is_op(op, OP_ID_LOOKUP);
     for (uint32_t i = 0; i < op->args.count; i++) {
         const struct arg *arg = &op->args.items[i];
         if (has_keys || (is_op(op, OP_ID_WINDOW) && text_is(arg->name.text, "while"))) check_key(c, arg->value);
     }
 }
 
-/* ---- aggregates ------------------------------------------------------------------------------------------------------ */
+/* ---- aggregates
+ * ------------------------------------------------------------------------------------------------------ */
 static bool check_aggregated_condition(void *self, struct expr *expr)
 {
     struct checker *c = self;
-    bool is_summed = (is_call(expr, "count") || is_call(expr, "sum") || is_call(expr, "avg")) && expr->operands.count == 1;
+    bool is_summed =
+        (is_call(expr, "count") || is_call(expr, "sum") || is_call(expr, "avg")) && expr->operands.count == 1;
     if (is_summed && is_condition(expr->operands.items[0]))
-        report(c->front, W035, expr->at, "to count them, write `sum(if v > 5 then 1 else 0)`", "`%.*s` applied to a condition does not count the events that satisfy it", TEXT_ARGS(expr->name));
+        report(c->front, W035, expr->at, "to count them, write `sum(if v > 5 then 1 else 0)`",
+               "`%.*s` applied to a condition does not count the events that satisfy it", TEXT_ARGS(expr->name));
     return true;
 }
 /* Warns about an array function that was probably meant as an aggregate. A window without .aggregate releases its
@@ -54,8 +63,10 @@ static bool check_function_of_array(void *self, struct expr *expr)
     struct checker *c = self;
     bool is_aggregate = is_call(expr, "sum") || is_call(expr, "avg") || is_call(expr, "first") || is_call(expr, "last");
     if (is_aggregate && expr->operands.count == 1 && expr->operands.items[0]->kind == EXPR_NAME)
-        report(c->front, W035, expr->at, front_format(c->front, "write `.window(...).aggregate(x: %.*s(...))`", TEXT_ARGS(expr->name)),
-               "outside `.aggregate`, `%.*s` operates on an array in a single event, not on the window", TEXT_ARGS(expr->name));
+        report(c->front, W035, expr->at,
+               front_format(c->front, "write `.window(...).aggregate(x: %.*s(...))`", TEXT_ARGS(expr->name)),
+               "outside `.aggregate`, `%.*s` operates on an array in a single event, not on the window",
+               TEXT_ARGS(expr->name));
     return true;
 }
 static bool follows_unaggregated_window(const struct stream_state *state, const struct op *op)
@@ -72,8 +83,10 @@ static void check_aggregate_of_join(struct checker *c, const struct stream_state
     for (uint32_t i = 0; i < state->stream->ops.count; i++) {
         if (!is_op(&state->stream->ops.items[i], OP_ID_WINDOW)) continue;
         struct text name = state->stream->name.text;
-        report(c->front, W035, op->name.at, front_format(c->front, "aggregate in a second stream: `%.*s.window(5m).aggregate(...)`", TEXT_ARGS(name)),
-               "this aggregate is never reset, because `.window` applies only to the join");
+        report(
+            c->front, W035, op->name.at,
+            front_format(c->front, "aggregate in a second stream: `%.*s.window(5m).aggregate(...)`", TEXT_ARGS(name)),
+            "this aggregate is never reset, because `.window` applies only to the join");
         return;
     }
 }
@@ -86,11 +99,16 @@ static void check_last_known(struct checker *c, const struct arg *item)
     const struct expr *value = item->value;
     bool is_coalesced = value != NULL && value->kind == EXPR_CHAIN && value->links.items[0].opcode == OP_COALESCE;
     for (uint32_t i = 1; is_coalesced && i < value->operands.count; i++) {
-        const struct expr *prev = value->operands.items[i], *of = is_call(prev, "prev") && prev->operands.count > 0 ? prev->operands.items[0] : NULL;
-        bool is_field = of != NULL && of->kind == EXPR_NAME && of->resolved != RESOLVED_ITEM && text_equal(of->name, item->name.text);
+        const struct expr *prev = value->operands.items[i],
+                          *of = is_call(prev, "prev") && prev->operands.count > 0 ? prev->operands.items[0] : NULL;
+        bool is_field = of != NULL && of->kind == EXPR_NAME && of->resolved != RESOLVED_ITEM &&
+                        text_equal(of->name, item->name.text);
         if (is_field)
-            report(c->front, W035, prev->at, front_format(c->front, "to keep the last known value, write `last: %.*s ?? prev(last)`", TEXT_ARGS(of->name)),
-                   "`prev(%.*s)` reads the field of the previous input event, which may also be null", TEXT_ARGS(of->name));
+            report(c->front, W035, prev->at,
+                   front_format(c->front, "to keep the last known value, write `last: %.*s ?? prev(last)`",
+                                TEXT_ARGS(of->name)),
+                   "`prev(%.*s)` reads the field of the previous input event, which may also be null",
+                   TEXT_ARGS(of->name));
     }
 }
 
@@ -101,13 +119,17 @@ void check_pitfalls(struct checker *c, struct stream_state *state, const struct 
     if (is_op(op, OP_ID_AGGREGATE)) check_aggregate_of_join(c, state, op);
     for (uint32_t i = 0; i < op->args.count; i++) {
         if (is_op(op, OP_ID_AGGREGATE)) expr_visit(op->args.items[i].value, check_aggregated_condition, c);
-        if (is_built && follows_unaggregated_window(state, op)) expr_visit(op->args.items[i].value, check_function_of_array, c);
+        if (is_built && follows_unaggregated_window(state, op))
+            expr_visit(op->args.items[i].value, check_function_of_array, c);
         if (is_built) check_last_known(c, &op->args.items[i]);
     }
     if (is_op(op, OP_ID_DEBOUNCE) && c->has_event_time)
-        report(c->front, W035, op->name.at, "remove `time:` from the sources to detect inactivity", "`debounce` cannot fire while no events arrive, because with `time:` only events advance the clock");
+        report(c->front, W035, op->name.at, "remove `time:` from the sources to detect inactivity",
+               "`debounce` cannot fire while no events arrive, because with `time:` only events advance the clock");
     if (is_built && has_prev && state->has_prev_filter)
-        report(c->front, W035, op->name.at, "compute the value before filtering: `.select(*, up: v - prev(v)).where(up > 5)`", "`prev` here refers to the previous event that passed `.where`, not to the previous input");
+        report(c->front, W035, op->name.at,
+               "compute the value before filtering: `.select(*, up: v - prev(v)).where(up > 5)`",
+               "`prev` here refers to the previous event that passed `.where`, not to the previous input");
     if (is_op(op, OP_ID_WHERE) || is_op(op, OP_ID_FILTER)) state->has_prev_filter |= has_prev;
 }
 
@@ -122,7 +144,9 @@ static bool warn_if_lookup_unavailable(struct checker *c, const struct part_list
 {
     for (uint32_t i = 0; found != NULL && i < found->count; i++) {
         if (!text_equal(found->items[i].name, name.text)) continue;
-        report(c->front, W035, name.at, front_format(c->front, "copy the field in the upstream stream: `.emit(*, x: %.*s.x)`", TEXT_ARGS(name.text)),
+        report(c->front, W035, name.at,
+               front_format(c->front, "copy the field in the upstream stream: `.emit(*, x: %.*s.x)`",
+                            TEXT_ARGS(name.text)),
                "the `.lookup` result `%.*s` is not available in sequences and joins", TEXT_ARGS(name.text));
         return true;
     }
@@ -133,7 +157,8 @@ static bool is_table(const struct checker *c, struct text name)
     for (uint32_t i = 0; i < c->ast->streams.count; i++) {
         const struct stream_decl *stream = c->ast->streams.items[i];
         for (uint32_t k = 0; k < stream->ops.count; k++)
-            if (is_op(&stream->ops.items[k], OP_ID_LOOKUP) && text_equal(stream->ops.items[k].step.source.text, name)) return true;
+            if (is_op(&stream->ops.items[k], OP_ID_LOOKUP) && text_equal(stream->ops.items[k].step.source.text, name))
+                return true;
     }
     return false;
 }
@@ -148,16 +173,22 @@ static bool is_original(const struct checker *c, const struct scope *scope)
 static void check_other_stream(struct checker *c, const struct scope *scope, const struct expr *first)
 {
     enum vpl_kind kind;
-    bool is_stream = first->kind == EXPR_NAME && (check_stream_index(c, first->name) != PROGRAM_NONE || map_get(&c->types_with_source, first->name) != NULL);
-    if (!is_stream || map_get(&c->globals, first->name) != NULL || check_resolve_part(c, scope, first->name) != NULL) return;
+    bool is_stream = first->kind == EXPR_NAME && (check_stream_index(c, first->name) != PROGRAM_NONE ||
+                                                  map_get(&c->types_with_source, first->name) != NULL);
+    if (!is_stream || map_get(&c->globals, first->name) != NULL || check_resolve_part(c, scope, first->name) != NULL)
+        return;
     if (scope->kind == SCOPE_FUNCTION && is_table(c, first->name))
-        report(c->front, W035, first->at, front_format(c->front, "pass the value as an argument: `f(%.*s.x)`", TEXT_ARGS(first->name)),
+        report(c->front, W035, first->at,
+               front_format(c->front, "pass the value as an argument: `f(%.*s.x)`", TEXT_ARGS(first->name)),
                "the `.lookup` result `%.*s` is not available inside functions", TEXT_ARGS(first->name));
     if (scope->kind != SCOPE_STREAM || (scope->shape != NULL && shape_get(scope->shape, first->name, &kind))) return;
     for (uint32_t i = 0; i < scope->parts.count; i++)
-        if (warn_if_lookup_unavailable(c, scope->parts.items[i].lookup_rows, (struct name){ .text = first->name, .at = first->at })) return;
+        if (warn_if_lookup_unavailable(c, scope->parts.items[i].lookup_rows,
+                                       (struct name){.text = first->name, .at = first->at}))
+            return;
     if (check_text_in(&scope->qualifiers, first->name) || !is_original(c, scope)) return;
-    report(c->front, W035, first->at, front_format(c->front, "use `.lookup(%.*s, id: id)` or a join to read its fields", TEXT_ARGS(first->name)),
+    report(c->front, W035, first->at,
+           front_format(c->front, "use `.lookup(%.*s, id: id)` or a join to read its fields", TEXT_ARGS(first->name)),
            "`%.*s` is a different stream and is not available in this event", TEXT_ARGS(first->name));
 }
 /* True if `name` is the alias, source or root type of a merge branch. */
@@ -170,15 +201,18 @@ static bool branch_has_name(struct checker *c, const struct step *branch, struct
     return id > 0 && (roots[(id - 1) / 64] >> ((id - 1) % 64) & 1) != 0;
 }
 /* After `merge(A, B)`, both `A.x` and `B.x` read field x of every event. Warns about such a qualifier. */
-static void check_merged_name(struct checker *c, const struct stream_decl *merge, const struct expr *first, struct name field)
+static void check_merged_name(struct checker *c, const struct stream_decl *merge, const struct expr *first,
+                              struct name field)
 {
     for (uint32_t i = 0; i < merge->branches.count; i++) {
         const struct step *branch = &merge->branches.items[i];
         if (branch_has_name(c, branch, first->name)) continue;
         struct text other = branch->alias.text.length > 0 ? branch->alias.text : branch->source.text;
-        report(c->front, W035, first->at, front_format(c->front, "give the fields different names before the merge: `.emit(a: %.*s)`", TEXT_ARGS(field.text)),
-               "`%.*s.%.*s` reads `%.*s` from every merged event, including those from `%.*s`", TEXT_ARGS(first->name), TEXT_ARGS(field.text), TEXT_ARGS(field.text),
-               TEXT_ARGS(other));
+        report(c->front, W035, first->at,
+               front_format(c->front, "give the fields different names before the merge: `.emit(a: %.*s)`",
+                            TEXT_ARGS(field.text)),
+               "`%.*s.%.*s` reads `%.*s` from every merged event, including those from `%.*s`", TEXT_ARGS(first->name),
+               TEXT_ARGS(field.text), TEXT_ARGS(field.text), TEXT_ARGS(other));
         return;
     }
 }
@@ -188,12 +222,16 @@ void check_named_arguments(struct checker *c)
     for (uint32_t i = 0; i < c->ast->named_args.count; i++) {
         const struct named_arg *arg = &c->ast->named_args.items[i];
         const struct fn_decl *function = map_get(&c->functions, arg->call->name);
-        bool matches_param = function != NULL && arg->index < function->params.count && text_equal(function->params.items[arg->index].name.text, arg->name.text);
-        if (!matches_param) report(c->front, W020, arg->name.at, "function arguments are matched by position", "argument name `%.*s` is ignored", TEXT_ARGS(arg->name.text));
+        bool matches_param = function != NULL && arg->index < function->params.count &&
+                             text_equal(function->params.items[arg->index].name.text, arg->name.text);
+        if (!matches_param)
+            report(c->front, W020, arg->name.at, "function arguments are matched by position",
+                   "argument name `%.*s` is ignored", TEXT_ARGS(arg->name.text));
     }
 }
 
-/* ---- sequences -------------------------------------------------------------------------------------------------------- */
+/* ---- sequences
+ * -------------------------------------------------------------------------------------------------------- */
 struct loop_names {
     const struct scope *scope;
     struct text own;
@@ -216,15 +254,18 @@ void check_loop_condition(struct checker *c, const struct scope *scope, const st
     bool is_and = condition->kind == EXPR_CHAIN && condition->links.items[0].opcode == OP_AND;
     for (uint32_t i = 0; i < (is_and ? condition->operands.count : 1); i++) {
         struct expr *part = is_and ? condition->operands.items[i] : condition;
-        struct loop_names names = { .scope = scope, .own = step->alias.text };
+        struct loop_names names = {.scope = scope, .own = step->alias.text};
         expr_visit(part, visit_name, &names);
         if (names.has_own && !names.has_other)
             report(c->front, W035, part->at, "use an unqualified name to read the incoming event: `id == a.id`",
-                   "this condition does not test the incoming event, because `%.*s` is the previous event matched by this step", TEXT_ARGS(step->alias.text));
+                   "this condition does not test the incoming event, because `%.*s` is the previous event matched by "
+                   "this step",
+                   TEXT_ARGS(step->alias.text));
     }
 }
 
-/* ==== expressions =================================================================================================== */
+/* ==== expressions ===================================================================================================
+ */
 
 /* ---- Function calls ---- */
 struct builtin_info {
@@ -233,10 +274,10 @@ struct builtin_info {
 };
 
 static const struct builtin_info names[] = {
-#define X(name, text, args_min, args_max, kind, signature) { text, name },
+#define X(name, text, args_min, args_max, kind, signature) {text, name},
 #include "common/vpl/builtins.def"
 #undef X
-#define X(name, text) { text, name },
+#define X(name, text) {text, name},
 #include "common/vpl/builtin_aliases.def"
 #undef X
 };
@@ -246,7 +287,8 @@ static const struct {
     uint32_t args_max;
     const char *signature;
 } signatures[BUILTIN_COUNT] = {
-#define X(name, text, args_min, args_max, kind, signature) { args_min, args_max == 255 ? UINT32_MAX : args_max, signature },
+#define X(name, text, args_min, args_max, kind, signature) \
+    {args_min, args_max == 255 ? UINT32_MAX : args_max, signature},
 #include "common/vpl/builtins.def"
 #undef X
 };
@@ -260,7 +302,7 @@ static const struct builtin_info *find_builtin(struct text name)
 
 static const char *signature_of(struct checker *c, const struct fn_decl *function)
 {
-    OWNED(text_builder) out = { 0 };
+    OWNED(text_builder) out = {0};
     text_append(&out, function->name.text);
     text_append_char(&out, '(');
     for (uint32_t i = 0; i < function->params.count; i++) {
@@ -271,34 +313,39 @@ static const char *signature_of(struct checker *c, const struct fn_decl *functio
     return front_format(c->front, "%s", text_builder_cstr(&out));
 }
 
-static void report_argument_count(struct checker *c, const struct expr *call, uint32_t min, uint32_t max, const char *signature)
+static void report_argument_count(struct checker *c, const struct expr *call, uint32_t min, uint32_t max,
+                                  const char *signature)
 {
-    const char *takes = min == max ? front_format(c->front, "%u", min)
-        : max == UINT32_MAX ? front_format(c->front, "at least %u", min) : front_format(c->front, "%u to %u", min, max);
-    report(c->front, E051, call->at, front_format(c->front, "usage: %s", signature), "`%.*s` takes %s argument%s, but the call has %u", TEXT_ARGS(call->name), takes,
+    const char *takes = min == max          ? front_format(c->front, "%u", min)
+                        : max == UINT32_MAX ? front_format(c->front, "at least %u", min)
+                                            : front_format(c->front, "%u to %u", min, max);
+    report(c->front, E051, call->at, front_format(c->front, "usage: %s", signature),
+           "`%.*s` takes %s argument%s, but the call has %u", TEXT_ARGS(call->name), takes,
            min == 1 && max == 1 ? "" : "s", call->operands.count);
 }
 
 /* Reports a call to an event-emitting function outside .process. */
 static void report_emit_outside_process(struct checker *c, const struct fn_decl *function, struct position at)
 {
-    report(c->front, E052, at, front_format(c->front, "write `.process(%s)`", signature_of(c, function)), "`%.*s` emits events, so it must be called through `.process`",
-           TEXT_ARGS(function->name.text));
+    report(c->front, E052, at, front_format(c->front, "write `.process(%s)`", signature_of(c, function)),
+           "`%.*s` emits events, so it must be called through `.process`", TEXT_ARGS(function->name.text));
 }
 
-static enum vpl_kind check_function_call(struct checker *c, struct scope *scope, struct expr *call, struct fn_decl *function)
+static enum vpl_kind check_function_call(struct checker *c, struct scope *scope, struct expr *call,
+                                         struct fn_decl *function)
 {
     call->index = function->index;
     call->builtin = BUILTIN_COUNT;
     if (call->operands.count != function->params.count && !function->has_syntax_error)
         report_argument_count(c, call, function->params.count, function->params.count, signature_of(c, function));
-    if (scope->kind == SCOPE_STREAM && function->has_emit && scope->process != call) report_emit_outside_process(c, function, call->at);
+    if (scope->kind == SCOPE_STREAM && function->has_emit && scope->process != call)
+        report_emit_outside_process(c, function, call->at);
     if (scope->function != NULL && function->last_caller != scope->function) {
         PUSH(c->front, &scope->function->calls, function);
         function->last_caller = scope->function;
     }
     if (scope->kind == SCOPE_GLOBAL) {
-        struct global_call made = { .function = function, .at = call->at };
+        struct global_call made = {.function = function, .at = call->at};
         PUSH(c->front, &c->global_calls, made);
     }
     return function->result == NULL ? KIND_UNKNOWN : check_kind_of_type(c, function->result);
@@ -309,8 +356,10 @@ static void unknown_function(struct checker *c, const struct expr *call)
     struct suggest suggest = suggest_start(c->front, call->name);
     for (uint32_t i = 0; i < ARRAY_COUNT(names); i++) suggest_offer(&suggest, text_of(names[i].name));
     check_suggest_keys(&suggest, &c->functions);
-    const char *equivalent = suggest_equivalent(FOREIGN_FUNCTION, call->name), *hint = equivalent != NULL ? equivalent : check_aggregate_hint(c, call->name);
-    report(c->front, E050, call->at, hint != NULL ? hint : suggest_hint(c->front, &suggest, NULL), "unknown function `%.*s`", TEXT_ARGS(call->name));
+    const char *equivalent = suggest_equivalent(FOREIGN_FUNCTION, call->name),
+               *hint = equivalent != NULL ? equivalent : check_aggregate_hint(c, call->name);
+    report(c->front, E050, call->at, hint != NULL ? hint : suggest_hint(c->front, &suggest, NULL),
+           "unknown function `%.*s`", TEXT_ARGS(call->name));
 }
 
 /* Rejects a constant time zone that is not a UTC offset, because the call would always return null. */
@@ -318,10 +367,12 @@ static void check_zone(struct checker *c, const struct expr *call)
 {
     struct constant zone;
     int64_t zone_ms;
-    bool has_zone = call->builtin == BUILTIN_TIMESTAMP || call->builtin == BUILTIN_HOUR || call->builtin == BUILTIN_WEEKDAY || call->builtin == BUILTIN_DATE;
+    bool has_zone = call->builtin == BUILTIN_TIMESTAMP || call->builtin == BUILTIN_HOUR ||
+                    call->builtin == BUILTIN_WEEKDAY || call->builtin == BUILTIN_DATE;
     if (!has_zone || call->operands.count != 2 || !check_constant(c, call->operands.items[1], &zone)) return;
     if (zone.kind == CONSTANT_STRING && clock_parse_zone(zone.string, &zone_ms) == 0) return;
-    report(c->front, E034, call->operands.items[1]->at, "expected a UTC offset, such as \"+02:00\"", "invalid time zone for `%.*s`", TEXT_ARGS(call->name));
+    report(c->front, E034, call->operands.items[1]->at, "expected a UTC offset, such as \"+02:00\"",
+           "invalid time zone for `%.*s`", TEXT_ARGS(call->name));
 }
 
 static void check_reading_input(struct checker *c, struct scope *scope, const struct expr *call)
@@ -351,20 +402,24 @@ static enum vpl_kind check_call(struct checker *c, struct scope *scope, struct e
         return KIND_UNKNOWN;
     }
     call->builtin = builtin->builtin;
-    if (call->operands.count < signatures[call->builtin].args_min || call->operands.count > signatures[call->builtin].args_max)
-        report_argument_count(c, call, signatures[call->builtin].args_min, signatures[call->builtin].args_max, signatures[call->builtin].signature);
+    if (call->operands.count < signatures[call->builtin].args_min ||
+        call->operands.count > signatures[call->builtin].args_max)
+        report_argument_count(c, call, signatures[call->builtin].args_min, signatures[call->builtin].args_max,
+                              signatures[call->builtin].signature);
     check_zone(c, call);
     check_reading_input(c, scope, call);
     if (call->builtin == BUILTIN_PREV) check_prev(c, scope, call);
     return kind_of_builtin(call->builtin);
 }
 
-/* ---- expressions ---------------------------------------------------------------------------------------------------- */
+/* ---- expressions ----------------------------------------------------------------------------------------------------
+ */
 static const struct local *find_local(const struct scope *scope, struct text name)
 {
     for (uint32_t i = scope->locals.count; i > 0; i--) {
         struct text local = scope->locals.items[i - 1].name.text;
-        if (local.length == name.length && local.data[0] == name.data[0] && text_equal(local, name)) return &scope->locals.items[i - 1];
+        if (local.length == name.length && local.data[0] == name.data[0] && text_equal(local, name))
+            return &scope->locals.items[i - 1];
     }
     return NULL;
 }
@@ -376,14 +431,18 @@ static const char *qualified_hint(struct checker *c, const struct scope *scope, 
         const struct part *part = &scope->parts.items[i];
         enum vpl_kind kind;
         if (part->is_looked_up && part->shape != NULL && shape_get(part->shape, name, &kind))
-            return front_format(c->front, "write `%.*s.%.*s` to read it from the lookup table", TEXT_ARGS(part->name), TEXT_ARGS(name));
+            return front_format(c->front, "write `%.*s.%.*s` to read it from the lookup table", TEXT_ARGS(part->name),
+                                TEXT_ARGS(name));
     }
     for (uint32_t i = 0; i < scope->qualifiers.count; i++) {
         struct text q = scope->qualifiers.items[i];
-        if (name.length <= q.length + 1 || name.data[q.length] != '_' || !text_equal(text_slice(name.data, q.length), q)) continue;
+        if (name.length <= q.length + 1 || name.data[q.length] != '_' ||
+            !text_equal(text_slice(name.data, q.length), q))
+            continue;
         struct text rest = text_slice(name.data + q.length + 1, name.length - q.length - 1);
         enum vpl_kind kind;
-        if (shape_get(scope->shape, rest, &kind)) return front_format(c->front, SUGGESTION_PREFIX "%.*s.%.*s`?", TEXT_ARGS(q), TEXT_ARGS(rest));
+        if (shape_get(scope->shape, rest, &kind))
+            return front_format(c->front, SUGGESTION_PREFIX "%.*s.%.*s`?", TEXT_ARGS(q), TEXT_ARGS(rest));
     }
     return NULL;
 }
@@ -398,7 +457,8 @@ enum vpl_kind check_field(struct checker *c, const struct scope *scope, struct n
         check_suggest_keys(&suggest, &scope->shape->fields);
         hint = suggest_hint(c->front, &suggest, NULL);
     }
-    report(c->front, W013, name.at, hint, "event `%.*s` has no field `%.*s`", TEXT_ARGS(scope->shape->event), TEXT_ARGS(name.text));
+    report(c->front, W013, name.at, hint, "event `%.*s` has no field `%.*s`", TEXT_ARGS(scope->shape->event),
+           TEXT_ARGS(name.text));
     return KIND_UNKNOWN;
 }
 
@@ -420,7 +480,7 @@ static enum vpl_kind check_event_name(struct checker *c, struct scope *scope, st
         report_field_in_global(c, expr->at, expr->name);
         return KIND_UNKNOWN;
     }
-    if (check_aggregate_field(c, scope, (struct name){ .text = expr->name, .at = expr->at })) return KIND_UNKNOWN;
+    if (check_aggregate_field(c, scope, (struct name){.text = expr->name, .at = expr->at})) return KIND_UNKNOWN;
     if (scope->function != NULL && scope->function->reads == NULL)
         scope->function->reads = front_format(c->front, "%.*s", TEXT_ARGS(expr->name));
     if (text_is(expr->name, "event_type")) {
@@ -437,7 +497,7 @@ static enum vpl_kind check_event_name(struct checker *c, struct scope *scope, st
         return KIND_UNKNOWN;
     }
     expr->resolved = RESOLVED_FIELD;
-    return check_field(c, scope, (struct name){ .text = expr->name, .at = expr->at });
+    return check_field(c, scope, (struct name){.text = expr->name, .at = expr->at});
 }
 
 static bool is_global_visible(const struct scope *scope, const struct global_info *global)
@@ -460,12 +520,15 @@ static enum vpl_kind check_name(struct checker *c, struct scope *scope, struct e
     expr->index = global->index;
     enum vpl_kind kind;
     if (scope->shape != NULL && shape_get(scope->shape, expr->name, &kind))
-        report(c->front, W012, expr->at, front_format(c->front, "write `%.*s.%.*s` to read the field", TEXT_ARGS(scope->shape->event), TEXT_ARGS(expr->name)),
+        report(c->front, W012, expr->at,
+               front_format(c->front, "write `%.*s.%.*s` to read the field", TEXT_ARGS(scope->shape->event),
+                            TEXT_ARGS(expr->name)),
                "global `%.*s` shadows a field with the same name", TEXT_ARGS(expr->name));
     return global->kind;
 }
 
-/* ---- operators ------------------------------------------------------------------------------------------------------ */
+/* ---- operators ------------------------------------------------------------------------------------------------------
+ */
 
 static const char *symbol_of(enum opcode opcode)
 {
@@ -501,8 +564,8 @@ static enum vpl_kind check_arithmetic(struct checker *c, struct chain_link link,
     bool is_possible;
     enum vpl_kind kind = kind_of_arithmetic(link.opcode, a, b, &is_possible);
     if (!is_possible)
-        report(c->front, E061, link.at, conversion_hint(a, b), "invalid operand types: `%s %s %s`", kind_name(a), symbol_of(link.opcode),
-               kind_name(b));
+        report(c->front, E061, link.at, conversion_hint(a, b), "invalid operand types: `%s %s %s`", kind_name(a),
+               symbol_of(link.opcode), kind_name(b));
     return kind;
 }
 
@@ -512,8 +575,8 @@ static void check_comparison(struct checker *c, struct chain_link link, enum vpl
     if (link.opcode == OP_IN || link.opcode == OP_NOT_IN) return;
     if (!is_equality) {
         if (!kind_can_order(a, b))
-            report(c->front, E061, link.at, conversion_hint(a, b), "invalid operand types: `%s %s %s`", kind_name(a), symbol_of(link.opcode),
-                   kind_name(b));
+            report(c->front, E061, link.at, conversion_hint(a, b), "invalid operand types: `%s %s %s`", kind_name(a),
+                   symbol_of(link.opcode), kind_name(b));
         return;
     }
     bool is_known = a != KIND_UNKNOWN && b != KIND_UNKNOWN && a != KIND_NULL && b != KIND_NULL;
@@ -529,7 +592,8 @@ static void check_timestamp_operands(struct checker *c, const struct expr *chain
     enum opcode opcode = chain->links.items[0].opcode;
     for (uint32_t i = 0; i < chain->operands.count && (opcode == OP_ADD || opcode == OP_SUBTRACT); i++)
         if (chain->operands.items[i]->kind == EXPR_NAME && chain->operands.items[i]->resolved == RESOLVED_TIMESTAMP)
-            report(c->front, W034, chain->operands.items[i]->at, NULL, "`timestamp` reads the payload field of that name if there is one, and it may be a string");
+            report(c->front, W034, chain->operands.items[i]->at, NULL,
+                   "`timestamp` reads the payload field of that name if there is one, and it may be a string");
 }
 
 static enum vpl_kind check_chain(struct checker *c, struct scope *scope, struct expr *expr)
@@ -541,7 +605,8 @@ static enum vpl_kind check_chain(struct checker *c, struct scope *scope, struct 
     enum opcode opcode = expr->links.items[0].opcode;
     for (uint32_t i = 0; i < count && (opcode == OP_AND || opcode == OP_OR); i++)
         if (kinds[i] != KIND_UNKNOWN && kinds[i] != KIND_BOOL)
-            report(c->front, W035, expr->operands.items[i]->at, "to test for one of several values, write `x in [1, 2]`", "operand of type %s is never true",
+            report(c->front, W035, expr->operands.items[i]->at,
+                   "to test for one of several values, write `x in [1, 2]`", "operand of type %s is never true",
                    kind_name(kinds[i]));
     if (opcode == OP_AND || opcode == OP_OR) return KIND_BOOL;
     if (opcode >= OP_EQUAL && opcode <= OP_NOT_IN) {
@@ -550,9 +615,11 @@ static enum vpl_kind check_chain(struct checker *c, struct scope *scope, struct 
     }
     enum vpl_kind kind = opcode == OP_POWER || opcode == OP_COALESCE ? kinds[count - 1] : kinds[0];
     if (opcode == OP_COALESCE) {
-        for (uint32_t i = count - 1; i > 0; i--) kind = kinds[i - 1] == KIND_NULL ? kind : kind_join(kinds[i - 1], kind);
+        for (uint32_t i = count - 1; i > 0; i--)
+            kind = kinds[i - 1] == KIND_NULL ? kind : kind_join(kinds[i - 1], kind);
     } else if (opcode == OP_POWER) {
-        for (uint32_t i = count - 1; i > 0; i--) kind = check_arithmetic(c, expr->links.items[i - 1], kinds[i - 1], kind);
+        for (uint32_t i = count - 1; i > 0; i--)
+            kind = check_arithmetic(c, expr->links.items[i - 1], kinds[i - 1], kind);
     } else {
         for (uint32_t i = 1; i < count; i++) kind = check_arithmetic(c, expr->links.items[i - 1], kind, kinds[i]);
     }
@@ -565,18 +632,22 @@ static enum vpl_kind check_unary(struct checker *c, struct scope *scope, struct 
     if (expr->opcode == OP_NOT) return KIND_BOOL;
     bool is_minus = expr->opcode == OP_NEGATE;
     if (kind == KIND_UNKNOWN || kind == KIND_NUMBER || (is_minus && kind == KIND_DURATION)) return kind;
-    report(c->front, E061, expr->at, conversion_hint(kind, KIND_NUMBER), "invalid operand type: `%s %s`", is_minus ? "-" : "~",
-           kind_name(kind));
+    report(c->front, E061, expr->at, conversion_hint(kind, KIND_NUMBER), "invalid operand type: `%s %s`",
+           is_minus ? "-" : "~", kind_name(kind));
     return KIND_UNKNOWN;
 }
 
-/* ---- access --------------------------------------------------------------------------------------------------------- */
+/* ---- access ---------------------------------------------------------------------------------------------------------
+ */
 
 /* Converts a string index on an event name, such as `R["switch:0"]`, to a field access like `R.f`. */
 static bool read_quoted_member(struct suffix *first)
 {
-    if (first->kind != SUFFIX_INDEX || first->from->kind != EXPR_LITERAL || first->from->literal.kind != CONSTANT_STRING) return false;
-    *first = (struct suffix){ .kind = SUFFIX_MEMBER, .name = { .text = first->from->literal.string, .at = first->from->at } };
+    if (first->kind != SUFFIX_INDEX || first->from->kind != EXPR_LITERAL ||
+        first->from->literal.kind != CONSTANT_STRING)
+        return false;
+    *first =
+        (struct suffix){.kind = SUFFIX_MEMBER, .name = {.text = first->from->literal.string, .at = first->from->at}};
     return true;
 }
 
@@ -589,13 +660,15 @@ static bool is_qualifier(struct checker *c, const struct scope *scope, const str
     return member->kind == SUFFIX_MEMBER || read_quoted_member(member);
 }
 
-static enum vpl_kind kind_after_suffix(struct checker *c, struct scope *scope, const struct suffix *suffix, enum vpl_kind kind)
+static enum vpl_kind kind_after_suffix(struct checker *c, struct scope *scope, const struct suffix *suffix,
+                                       enum vpl_kind kind)
 {
     if (suffix->from != NULL) check_expr(c, scope, suffix->from);
     if (suffix->to != NULL) check_expr(c, scope, suffix->to);
     if (suffix->kind == SUFFIX_MEMBER && kind != KIND_UNKNOWN && kind != KIND_MAP && kind != KIND_NULL)
-        report(c->front, W035, suffix->name.at, kind == KIND_TIMESTAMP ? "use `hour(t)`, `weekday(t)` or `date(t)`" : NULL, "a value of type %s has no field `%.*s`",
-               kind_name(kind), TEXT_ARGS(suffix->name.text));
+        report(c->front, W035, suffix->name.at,
+               kind == KIND_TIMESTAMP ? "use `hour(t)`, `weekday(t)` or `date(t)`" : NULL,
+               "a value of type %s has no field `%.*s`", kind_name(kind), TEXT_ARGS(suffix->name.text));
     if (suffix->kind == SUFFIX_SLICE) return kind == KIND_STRING || kind == KIND_ARRAY ? kind : KIND_UNKNOWN;
     return suffix->kind == SUFFIX_INDEX && kind == KIND_STRING ? KIND_STRING : KIND_UNKNOWN;
 }
@@ -607,7 +680,8 @@ static const struct part *part_of(struct checker *c, const struct scope *scope, 
     return check_resolve_part(c, scope, first->name);
 }
 
-static enum vpl_kind check_part(struct checker *c, struct scope *scope, struct expr *expr, const struct part *part, uint32_t *at)
+static enum vpl_kind check_part(struct checker *c, struct scope *scope, struct expr *expr, const struct part *part,
+                                uint32_t *at)
 {
     struct expr *first = expr->operands.items[0];
     struct suffix *member = &expr->suffixes.items[0];
@@ -616,7 +690,7 @@ static enum vpl_kind check_part(struct checker *c, struct scope *scope, struct e
     *at = 1;
     if (check_aggregate_field(c, scope, member->name)) return KIND_UNKNOWN;
     if (warn_if_lookup_unavailable(c, part->lookup_rows, member->name)) return KIND_UNKNOWN;
-    struct scope inner = { .kind = SCOPE_STREAM, .shape = part->shape };
+    struct scope inner = {.kind = SCOPE_STREAM, .shape = part->shape};
     return text_is(member->name.text, "timestamp") ? KIND_UNKNOWN : check_field(c, &inner, member->name);
 }
 
@@ -632,9 +706,12 @@ static enum vpl_kind check_access(struct checker *c, struct scope *scope, struct
         struct name field = expr->suffixes.items[at++].name;
         first->resolved = RESOLVED_QUALIFIER;
         if (scope->merged != NULL) check_merged_name(c, scope->merged, first, field);
-        if (check_aggregate_field(c, scope, field)) kind = KIND_UNKNOWN;
-        else if (text_is(field.text, "event_type")) kind = KIND_STRING;
-        else kind = text_is(field.text, "timestamp") ? KIND_UNKNOWN : check_field(c, scope, field);
+        if (check_aggregate_field(c, scope, field))
+            kind = KIND_UNKNOWN;
+        else if (text_is(field.text, "event_type"))
+            kind = KIND_STRING;
+        else
+            kind = text_is(field.text, "timestamp") ? KIND_UNKNOWN : check_field(c, scope, field);
     } else {
         check_other_stream(c, scope, first);
         kind = check_expr(c, scope, first);
@@ -652,7 +729,8 @@ static enum vpl_kind check_operand(struct checker *c, struct scope *scope, struc
     enum vpl_kind kind;
     const struct part *part = part_of(c, scope, expr);
     expr->is_loop = !scope->is_step && part != NULL && part->is_loop;
-    if (!scope->is_step || part == NULL || (scope->shape != NULL && shape_get(scope->shape, expr->name, &kind))) return check_expr(c, scope, expr);
+    if (!scope->is_step || part == NULL || (scope->shape != NULL && shape_get(scope->shape, expr->name, &kind)))
+        return check_expr(c, scope, expr);
     expr->resolved = RESOLVED_PART;
     expr->is_field = scope->shape == NULL;
     return KIND_UNKNOWN;
@@ -667,8 +745,10 @@ static void check_operands(struct checker *c, struct scope *scope, struct expr *
  * topics. */
 static enum vpl_kind check_literal(struct checker *c, const struct scope *scope, const struct expr *expr)
 {
-    if (expr->literal.kind == CONSTANT_STRING && scope->kind != SCOPE_GLOBAL && check_has_placeholder(expr->literal.string, "${"))
-        report(c->front, W019, expr->at, "use `format(\"{} is hot\", x)` to build a string", "`${...}` is only expanded in topics and is treated as literal text here");
+    if (expr->literal.kind == CONSTANT_STRING && scope->kind != SCOPE_GLOBAL &&
+        check_has_placeholder(expr->literal.string, "${"))
+        report(c->front, W019, expr->at, "use `format(\"{} is hot\", x)` to build a string",
+               "`${...}` is only expanded in topics and is treated as literal text here");
     return kind_of_constant(expr->literal.kind);
 }
 
@@ -726,26 +806,28 @@ bool check_constant(const struct checker *c, const struct expr *expr, struct con
 bool check_fold(const struct checker *c, struct expr *expr, struct constant *out)
 {
     if (!check_constant(c, expr, out)) return false;
-    *expr = (struct expr){ .kind = EXPR_LITERAL, .at = expr->at, .literal = *out };
+    *expr = (struct expr){.kind = EXPR_LITERAL, .at = expr->at, .literal = *out};
     return true;
 }
 
-/* ==== globals and functions ========================================================================================= */
+/* ==== globals and functions =========================================================================================
+ */
 /* Globals are checked in source order, before functions. These checks also allocate local slots and validate
  * assignments. */
 
-/* ---- globals -------------------------------------------------------------------------------------------------------- */
+/* ---- globals --------------------------------------------------------------------------------------------------------
+ */
 
 static void check_assignment(struct checker *c, const struct global_decl *global, const struct global_info *info)
 {
     if (info == NULL) {
         struct suggest suggest = suggest_start(c->front, global->name.text);
         check_suggest_keys(&suggest, &c->globals);
-        report(c->front, E040, global->name.at, suggest_hint(c->front, &suggest, "declare it with `var`"), "`%.*s` is not declared",
-               TEXT_ARGS(global->name.text));
+        report(c->front, E040, global->name.at, suggest_hint(c->front, &suggest, "declare it with `var`"),
+               "`%.*s` is not declared", TEXT_ARGS(global->name.text));
     } else if (!info->decl->is_var || !info->is_initialized) {
-        report(c->front, E040, global->name.at, info->decl->is_var ? "move the assignment after the declaration" : NULL, "cannot assign to `%.*s`",
-               TEXT_ARGS(global->name.text));
+        report(c->front, E040, global->name.at, info->decl->is_var ? "move the assignment after the declaration" : NULL,
+               "cannot assign to `%.*s`", TEXT_ARGS(global->name.text));
     }
 }
 
@@ -754,7 +836,7 @@ void check_globals(struct checker *c)
     for (uint32_t i = 0; i < c->ast->globals.count; i++) {
         struct global_decl *global = c->ast->globals.items[i];
         struct global_info *info = map_get(&c->globals, global->name.text);
-        struct scope scope = { .kind = SCOPE_GLOBAL };
+        struct scope scope = {.kind = SCOPE_GLOBAL};
         if (global->is_assignment) check_assignment(c, global, info);
         enum vpl_kind kind = global->value == NULL ? KIND_UNKNOWN : check_expr(c, &scope, global->value);
         if (info == NULL) continue;
@@ -769,7 +851,8 @@ void check_globals(struct checker *c)
 /* Copies the effects of the called functions to `function`. Returns true if anything changed. */
 static bool inherit_callee_effects(struct fn_decl *function)
 {
-    bool has_read = function->reads != NULL, had_emit = function->has_emit, had_override = function->key_override != NULL;
+    bool has_read = function->reads != NULL, had_emit = function->has_emit,
+         had_override = function->key_override != NULL;
     for (uint32_t i = 0; i < function->calls.count; i++) {
         const struct fn_decl *called = function->calls.items[i];
         if (function->reads == NULL) function->reads = called->reads;
@@ -778,7 +861,8 @@ static bool inherit_callee_effects(struct fn_decl *function)
         function->key_override = called->key_override;
         function->key_override_param = PROGRAM_NONE; /* Arguments are not tracked through nested calls. */
     }
-    return has_read != (function->reads != NULL) || had_emit != function->has_emit || had_override != (function->key_override != NULL);
+    return has_read != (function->reads != NULL) || had_emit != function->has_emit ||
+           had_override != (function->key_override != NULL);
 }
 
 /* Propagates event reads and emits from callees to their callers until a fixed point is reached. */
@@ -787,7 +871,8 @@ static void propagate_effects(struct checker *c)
     bool has_changed = true;
     while (has_changed) {
         has_changed = false;
-        for (uint32_t i = 0; i < c->ast->functions.count; i++) has_changed |= inherit_callee_effects(c->ast->functions.items[i]);
+        for (uint32_t i = 0; i < c->ast->functions.count; i++)
+            has_changed |= inherit_callee_effects(c->ast->functions.items[i]);
     }
 }
 
@@ -797,12 +882,14 @@ static void check_global_calls(struct checker *c)
         struct global_call call = c->global_calls.items[i];
         if (call.function->has_emit) report_emit_outside_process(c, call.function, call.at);
         if (call.function->reads != NULL)
-            report(c->front, E041, call.at, NULL, "a global cannot read `%s` from an event, but the function `%.*s` does", call.function->reads,
+            report(c->front, E041, call.at, NULL,
+                   "a global cannot read `%s` from an event, but the function `%.*s` does", call.function->reads,
                    TEXT_ARGS(call.function->name.text));
     }
 }
 
-/* ---- functions ------------------------------------------------------------------------------------------------------ */
+/* ---- functions ------------------------------------------------------------------------------------------------------
+ */
 
 static uint32_t allocate_slots(struct scope *scope, uint32_t count)
 {
@@ -811,9 +898,10 @@ static uint32_t allocate_slots(struct scope *scope, uint32_t count)
     return first;
 }
 
-static uint32_t add_local(struct checker *c, struct scope *scope, struct name name, enum vpl_kind kind, bool is_assignable)
+static uint32_t add_local(struct checker *c, struct scope *scope, struct name name, enum vpl_kind kind,
+                          bool is_assignable)
 {
-    struct local local = { .name = name, .slot = allocate_slots(scope, 1), .kind = kind, .is_assignable = is_assignable };
+    struct local local = {.name = name, .slot = allocate_slots(scope, 1), .kind = kind, .is_assignable = is_assignable};
     PUSH(c->front, &scope->locals, local);
     return local.slot;
 }
@@ -827,12 +915,13 @@ static void check_local_assignment(struct checker *c, struct scope *scope, struc
         const struct local *local = &scope->locals.items[i - 1];
         if (!text_equal(local->name.text, stmt->name.text)) continue;
         stmt->slot = local->slot;
-        if (!local->is_assignable) report(c->front, E040, stmt->at, NULL, "cannot assign to constant `%.*s`", TEXT_ARGS(stmt->name.text));
+        if (!local->is_assignable)
+            report(c->front, E040, stmt->at, NULL, "cannot assign to constant `%.*s`", TEXT_ARGS(stmt->name.text));
         return;
     }
     if (map_get(&c->globals, stmt->name.text) != NULL)
-        report(c->front, E040, stmt->at, "only a `var` inside this function can be assigned", "cannot assign to global `%.*s` inside a function",
-               TEXT_ARGS(stmt->name.text));
+        report(c->front, E040, stmt->at, "only a `var` inside this function can be assigned",
+               "cannot assign to global `%.*s` inside a function", TEXT_ARGS(stmt->name.text));
     else
         report(c->front, E040, stmt->at, NULL, "`%.*s` is not declared", TEXT_ARGS(stmt->name.text));
 }
@@ -894,12 +983,13 @@ static void check_block(struct checker *c, struct scope *scope, struct block *bl
 
 static void check_function(struct checker *c, struct fn_decl *function)
 {
-    struct scope scope = { .kind = SCOPE_FUNCTION, .function = function };
-    OWNED(map) seen = { 0 };
+    struct scope scope = {.kind = SCOPE_FUNCTION, .function = function};
+    OWNED(map) seen = {0};
     for (uint32_t i = 0; i < function->params.count; i++) {
         struct field_decl *param = &function->params.items[i];
         check_unique_name(c, &seen, &param->name);
-        add_local(c, &scope, param->name, param->type == NULL ? KIND_UNKNOWN : check_kind_of_type(c, param->type), true);
+        add_local(c, &scope, param->name, param->type == NULL ? KIND_UNKNOWN : check_kind_of_type(c, param->type),
+                  true);
     }
     check_block(c, &scope, &function->block);
     function->locals_count = scope.slots_count;

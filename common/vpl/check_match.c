@@ -5,9 +5,11 @@
 #include "common/base/mem.h"
 #include "common/vpl/check.h"
 
-/* ==== sequences ===================================================================================================== */
+/* ==== sequences =====================================================================================================
+ */
 
-/* ---- conditions ------------------------------------------------------------------------------------------------------ */
+/* ---- conditions
+ * ------------------------------------------------------------------------------------------------------ */
 
 struct part *check_find_part(const struct scope *scope, struct text name)
 {
@@ -18,8 +20,10 @@ struct part *check_find_part(const struct scope *scope, struct text name)
 
 static void add_part(struct checker *c, struct scope *scope, const struct step *step)
 {
-    struct part part = { .name = step->alias.text, .shape = check_shape_of_step(c, step), .is_loop = program_loop_repeats(step->loop),
-                         .lookup_rows = check_lookup_rows(c, step) };
+    struct part part = {.name = step->alias.text,
+                        .shape = check_shape_of_step(c, step),
+                        .is_loop = program_loop_repeats(step->loop),
+                        .lookup_rows = check_lookup_rows(c, step)};
     if (part.name.length > 0) PUSH(c->front, &scope->parts, part);
 }
 
@@ -37,20 +41,23 @@ static void check_step_condition(struct checker *c, struct scope *scope, const s
 
 static void check_conditions(struct checker *c, struct match *match)
 {
-    struct scope scope = { .kind = SCOPE_STREAM, .is_step = true };
+    struct scope scope = {.kind = SCOPE_STREAM, .is_step = true};
     for (uint32_t i = 0; i < match->steps.count; i++) {
         const struct step *step = &match->steps.items[i].step;
         if (step->alias.text.length > 0 && check_find_part(&scope, step->alias.text) != NULL)
-            report(c->front, E009, step->alias.at, NULL, "`%.*s` appears twice in this list", TEXT_ARGS(step->alias.text));
+            report(c->front, E009, step->alias.at, NULL, "`%.*s` appears twice in this list",
+                   TEXT_ARGS(step->alias.text));
         /* A repeated step can use its own alias to read the last event that it matched. */
         if (program_loop_repeats(step->loop)) add_part(c, &scope, step);
         check_step_condition(c, &scope, step);
         if (!program_loop_repeats(step->loop)) add_part(c, &scope, step);
         for (uint32_t j = 0; j < match->negations.count; j++)
-            if (match->negations.items[j].active == UINT32_C(1) << i) check_step_condition(c, &scope, &match->negations.items[j].step);
+            if (match->negations.items[j].active == UINT32_C(1) << i)
+                check_step_condition(c, &scope, &match->negations.items[j].step);
     }
     for (uint32_t j = 0; j < match->negations.count; j++)
-        if (match->negations.items[j].active == UINT32_MAX) check_step_condition(c, &scope, &match->negations.items[j].step);
+        if (match->negations.items[j].active == UINT32_MAX)
+            check_step_condition(c, &scope, &match->negations.items[j].step);
 }
 
 /* Warns if an unconditional negation has the same source as the following step. Negations are tested first, so that
@@ -61,8 +68,11 @@ static void check_negations(struct checker *c, const struct match *match)
         const struct match_negation *negation = &match->negations.items[i];
         for (uint32_t j = 0; negation->step.where == NULL && j + 1 < match->steps.count; j++) {
             bool precedes_step = negation->active == UINT32_C(1) << j || negation->active == UINT32_MAX;
-            if (!precedes_step || !text_equal(negation->step.source.text, match->steps.items[j + 1].step.source.text)) continue;
-            report(c->front, W027, negation->step.source.at, NULL, "this sequence can never match, because every `%.*s` triggers the negation before the next step can match it",
+            if (!precedes_step || !text_equal(negation->step.source.text, match->steps.items[j + 1].step.source.text))
+                continue;
+            report(c->front, W027, negation->step.source.at, NULL,
+                   "this sequence can never match, because every `%.*s` triggers the negation before the next step can "
+                   "match it",
                    TEXT_ARGS(negation->step.source.text));
         }
     }
@@ -73,20 +83,24 @@ static void check_negations(struct checker *c, const struct match *match)
 static void check_limits(struct checker *c, const struct match *match, struct position at)
 {
     bool has_limit = false;
-    for (uint32_t i = 0; i < match->steps.count; i++) has_limit |= match->steps.items[i].within > 0 || match->steps.items[i].since_previous > 0;
+    for (uint32_t i = 0; i < match->steps.count; i++)
+        has_limit |= match->steps.items[i].within > 0 || match->steps.items[i].since_previous > 0;
     if (match->absence != NULL && match->steps.items[match->steps.count - 1].within == 0)
         report(c->front, E024, match->absence->at, NULL, "a sequence that ends with a negation requires a time limit");
-    else if (!has_limit && match->steps.count > 1) report(c->front, W016, at, NULL, "sequence has no time limit, so partial matches accumulate until the state limit is reached");
+    else if (!has_limit && match->steps.count > 1)
+        report(c->front, W016, at, NULL,
+               "sequence has no time limit, so partial matches accumulate until the state limit is reached");
 }
 
 /* ---- Normalizing sequences ---- */
 
 static void add_step(struct checker *c, struct match *match, const struct step *step)
 {
-    struct match_step next = { .step = *step };
+    struct match_step next = {.step = *step};
     next.step.stream = check_stream_index(c, step->source.text);
     if (match->steps.count == LIMIT_VPL_STEPS_MAX) {
-        report(c->front, E094, step->source.at, front_format(c->front, "the limit is %u", LIMIT_VPL_STEPS_MAX), "too many steps in this sequence");
+        report(c->front, E094, step->source.at, front_format(c->front, "the limit is %u", LIMIT_VPL_STEPS_MAX),
+               "too many steps in this sequence");
         return;
     }
     if (step->within != NULL) check_duration(c, step->within, &next.since_previous);
@@ -96,7 +110,7 @@ static void add_step(struct checker *c, struct match *match, const struct step *
 /* Adds a negation that applies while the preceding step is the last one matched. */
 static void add_negation(struct checker *c, struct match *match, const struct step *step)
 {
-    struct match_negation negation = { .step = *step, .active = UINT32_C(1) << (match->steps.count - 1) };
+    struct match_negation negation = {.step = *step, .active = UINT32_C(1) << (match->steps.count - 1)};
     negation.step.stream = check_stream_index(c, step->source.text);
     PUSH(c->front, &match->negations, negation);
 }
@@ -109,7 +123,8 @@ static void name_steps(struct match *match)
         bool is_taken = step->alias.text.length > 0;
         for (uint32_t j = 0; j < match->steps.count && !is_taken; j++) {
             const struct step *other = &match->steps.items[j].step;
-            is_taken = j != i && text_equal(other->alias.text.length > 0 ? other->alias.text : other->source.text, step->source.text);
+            is_taken = j != i && text_equal(other->alias.text.length > 0 ? other->alias.text : other->source.text,
+                                            step->source.text);
         }
         if (!is_taken) step->alias = step->source;
     }
@@ -121,7 +136,8 @@ static void finish_first(struct checker *c, struct match *match)
 {
     struct step *first = &match->steps.items[0].step;
     if (program_loop_is_optional(first->loop)) {
-        report(c->front, W025, first->source.at, NULL, "the first step of a sequence cannot be optional and is treated as required");
+        report(c->front, W025, first->source.at, NULL,
+               "the first step of a sequence cannot be optional and is treated as required");
         first->loop = first->loop == PROGRAM_LOOP_ANY ? PROGRAM_LOOP_MANY : PROGRAM_LOOP_NONE;
     }
     if (match->steps.count == 1 && match->absence == NULL) first->loop = PROGRAM_LOOP_NONE;
@@ -131,7 +147,8 @@ static void finish_first(struct checker *c, struct match *match)
 static void finish_absence(struct match *match)
 {
     uint32_t last = match->steps.count - 1, complete = UINT32_C(1) << last;
-    for (uint32_t i = last; i > 0 && program_loop_is_optional(match->steps.items[i].step.loop); i--) complete |= UINT32_C(1) << (i - 1);
+    for (uint32_t i = last; i > 0 && program_loop_is_optional(match->steps.items[i].step.loop); i--)
+        complete |= UINT32_C(1) << (i - 1);
     for (uint32_t i = 0; i < match->negations.count; i++)
         if (match->negations.items[i].active == UINT32_C(1) << last) match->negations.items[i].active = complete;
 }
@@ -149,7 +166,8 @@ static struct match *new_match(struct checker *c)
     return arena_zalloc(&c->front->arena, sizeof(struct match));
 }
 
-/* ---- chains --------------------------------------------------------------------------------------------------------- */
+/* ---- chains ---------------------------------------------------------------------------------------------------------
+ */
 
 static bool is_call(const struct op *op, enum op_id id)
 {
@@ -174,19 +192,24 @@ static void add_chain_negation(struct checker *c, struct match *match, const str
     const struct op *op = &stream->ops.items[index];
     add_negation(c, match, &op->step);
     if (has_steps_after(stream, index)) return;
-    if (op->kind == OP_KIND_ARROW || match->steps.count == 1) match->absence = &op->name;
-    else match->negations.items[match->negations.count - 1].active = UINT32_MAX;
+    if (op->kind == OP_KIND_ARROW || match->steps.count == 1)
+        match->absence = &op->name;
+    else
+        match->negations.items[match->negations.count - 1].active = UINT32_MAX;
 }
 
 static void add_within(struct checker *c, const struct op *op, int64_t *within)
 {
-    if (op->args.count != 1 || op->args.items[0].name.text.length > 0) check_bad_args(c, op, op->name.at);
-    else check_duration(c, op->args.items[0].value, within);
+    if (op->args.count != 1 || op->args.items[0].name.text.length > 0)
+        check_bad_args(c, op, op->name.at);
+    else
+        check_duration(c, op->args.items[0].value, within);
 }
 
 static bool is_rebuilding(const struct op *op)
 {
-    return is_call(op, OP_ID_SELECT) || is_call(op, OP_ID_EMIT) || is_call(op, OP_ID_AGGREGATE) || is_call(op, OP_ID_PROCESS);
+    return is_call(op, OP_ID_SELECT) || is_call(op, OP_ID_EMIT) || is_call(op, OP_ID_AGGREGATE) ||
+           is_call(op, OP_ID_PROCESS);
 }
 
 /* Uses the first .partition_by as the key of the whole sequence, unless it follows an operator that builds new
@@ -197,8 +220,10 @@ static void find_key(struct checker *c, struct stream_decl *stream)
         struct op *op = &stream->ops.items[i];
         if (!is_call(op, OP_ID_PARTITION_BY) || stream->match_key != NULL) continue;
         op->configures_source = true;
-        if (op->args.count != 1 || op->args.items[0].name.text.length > 0) check_bad_args(c, op, op->name.at);
-        else stream->match_key = op->args.items[0].value;
+        if (op->args.count != 1 || op->args.items[0].name.text.length > 0)
+            check_bad_args(c, op, op->name.at);
+        else
+            stream->match_key = op->args.items[0].value;
     }
 }
 
@@ -211,19 +236,25 @@ static void build_chain(struct checker *c, struct stream_decl *stream)
     if (match->steps.count == 0) return; /* The parser already reported a syntax error in sequence(...). */
     for (uint32_t i = 0; i < stream->ops.count; i++) {
         struct op *op = &stream->ops.items[i];
-        bool is_not = is_call(op, OP_ID_NOT) || (op->kind == OP_KIND_ARROW && op->step.is_negated), is_within = is_call(op, OP_ID_WITHIN);
+        bool is_not = is_call(op, OP_ID_NOT) || (op->kind == OP_KIND_ARROW && op->step.is_negated),
+             is_within = is_call(op, OP_ID_WITHIN);
         if (is_step(op) && i > 0 && !op[-1].configures_source && !is_call(&op[-1], OP_ID_PARTITION_BY))
-            report(c->front, W011, op[-1].name.at, NULL, "an operator between sequence steps applies to the completed match, not to the preceding step");
-        if (is_step(op)) add_step(c, match, &op->step);
-        else if (is_not) add_chain_negation(c, match, stream, i);
-        else if (is_within) add_within(c, op, &match->steps.items[match->steps.count - 1].within);
+            report(c->front, W011, op[-1].name.at, NULL,
+                   "an operator between sequence steps applies to the completed match, not to the preceding step");
+        if (is_step(op))
+            add_step(c, match, &op->step);
+        else if (is_not)
+            add_chain_negation(c, match, stream, i);
+        else if (is_within)
+            add_within(c, op, &match->steps.items[match->steps.count - 1].within);
         op->configures_source |= is_step(op) || is_not || is_within;
     }
     finish_match(c, match);
     PUSH(c->front, &stream->matches, match);
 }
 
-/* ---- named patterns ------------------------------------------------------------------------------------------------- */
+/* ---- named patterns -------------------------------------------------------------------------------------------------
+ */
 
 static struct match *seq_of(struct checker *c, const struct pattern *pattern)
 {
@@ -265,29 +296,35 @@ static struct match *combine_and(struct checker *c, const struct match *a, const
 static bool can_combine(struct checker *c, const struct pattern *pattern, const struct match *a, const struct match *b)
 {
     const struct name *absence = a->absence != NULL ? a->absence : b->absence;
-    if (absence != NULL) report(c->front, E025, absence->at, "move that sequence to a separate pattern", "a sequence that ends with `NOT` cannot be an operand of `AND`");
+    if (absence != NULL)
+        report(c->front, E025, absence->at, "move that sequence to a separate pattern",
+               "a sequence that ends with `NOT` cannot be an operand of `AND`");
     else if (a->steps.count + b->steps.count > LIMIT_VPL_STEPS_MAX)
-        report(c->front, E094, pattern->at, front_format(c->front, "the limit is %u", LIMIT_VPL_STEPS_MAX), "too many steps in this sequence");
+        report(c->front, E094, pattern->at, front_format(c->front, "the limit is %u", LIMIT_VPL_STEPS_MAX),
+               "too many steps in this sequence");
     else if (a->groups.count + b->groups.count > PROGRAM_GROUPS_MAX)
-        report(c->front, E094, pattern->at, front_format(c->front, "the limit is %u", PROGRAM_GROUPS_MAX), "too many operands of `AND`");
-    else return true;
+        report(c->front, E094, pattern->at, front_format(c->front, "the limit is %u", PROGRAM_GROUPS_MAX),
+               "too many operands of `AND`");
+    else
+        return true;
     return false;
 }
 
 static struct match_list alternatives_of(struct checker *c, const struct pattern *pattern)
 {
-    struct match_list all = { 0 };
+    struct match_list all = {0};
     if (pattern->kind == PATTERN_SEQ) {
         struct match *match = seq_of(c, pattern);
         if (match != NULL) PUSH(c->front, &all, match);
     }
     for (uint32_t i = 0; i < pattern->operands.count; i++) {
-        struct match_list more = alternatives_of(c, pattern->operands.items[i]), joined = { 0 };
+        struct match_list more = alternatives_of(c, pattern->operands.items[i]), joined = {0};
         bool is_and = pattern->kind == PATTERN_AND && i > 0;
         for (uint32_t j = 0; j < more.count; j++) {
             if (!is_and) PUSH(c->front, &all, more.items[j]);
             for (uint32_t k = 0; is_and && k < all.count && joined.count <= PROGRAM_ALTERNATIVES_MAX; k++)
-                if (can_combine(c, pattern, all.items[k], more.items[j])) PUSH(c->front, &joined, combine_and(c, all.items[k], more.items[j]));
+                if (can_combine(c, pattern, all.items[k], more.items[j]))
+                    PUSH(c->front, &joined, combine_and(c, all.items[k], more.items[j]));
         }
         if (is_and) all = joined;
     }
@@ -311,19 +348,24 @@ static void use_pattern(struct checker *c, struct stream_decl *stream, const str
         struct op *op = &stream->ops.items[i];
         bool is_within = is_call(op, OP_ID_WITHIN), is_misplaced = is_call(op, OP_ID_NOT) || op->kind == OP_KIND_ARROW;
         op->configures_source |= is_within || is_misplaced;
-        if (is_within) add_within(c, op, &within);
+        if (is_within)
+            add_within(c, op, &within);
         else if (is_misplaced)
-            report(c->front, E023, op->name.at, "move it into the pattern, or apply it in a second stream that reads from this one", "`%s` cannot be applied to a named pattern",
-                   op->kind == OP_KIND_ARROW ? "->" : op->info->name);
+            report(c->front, E023, op->name.at,
+                   "move it into the pattern, or apply it in a second stream that reads from this one",
+                   "`%s` cannot be applied to a named pattern", op->kind == OP_KIND_ARROW ? "->" : op->info->name);
     }
     for (uint32_t i = 0; i < pattern->matches.count; i++) {
         struct match *match = new_match(c);
         *match = *pattern->matches.items[i];
         match->steps.items = arena_alloc(&c->front->arena, match->steps.count * sizeof *match->steps.items);
-        memcpy(match->steps.items, pattern->matches.items[i]->steps.items, match->steps.count * sizeof *match->steps.items);
-        match->negations.items = arena_alloc(&c->front->arena, (match->negations.count + 1) * sizeof *match->negations.items);
+        memcpy(match->steps.items, pattern->matches.items[i]->steps.items,
+               match->steps.count * sizeof *match->steps.items);
+        match->negations.items =
+            arena_alloc(&c->front->arena, (match->negations.count + 1) * sizeof *match->negations.items);
         if (match->negations.count > 0)
-            memcpy(match->negations.items, pattern->matches.items[i]->negations.items, match->negations.count * sizeof *match->negations.items);
+            memcpy(match->negations.items, pattern->matches.items[i]->negations.items,
+                   match->negations.count * sizeof *match->negations.items);
         limit_steps(match, within);
         PUSH(c->front, &stream->matches, match);
     }
@@ -342,11 +384,14 @@ static bool is_chain(const struct stream_decl *stream)
 
 void check_find_matches(struct checker *c, struct stream_decl *stream)
 {
-    const struct pattern_decl *pattern = stream->source == SOURCE_STEP ? map_get(&c->patterns, stream->step.source.text) : NULL;
+    const struct pattern_decl *pattern =
+        stream->source == SOURCE_STEP ? map_get(&c->patterns, stream->step.source.text) : NULL;
     if (pattern == NULL && !is_chain(stream)) return;
     find_key(c, stream);
-    if (pattern != NULL) use_pattern(c, stream, pattern);
-    else build_chain(c, stream);
+    if (pattern != NULL)
+        use_pattern(c, stream, pattern);
+    else
+        build_chain(c, stream);
 }
 
 void check_collect_steps(struct checker *c, struct stream_decl *stream)
@@ -356,7 +401,8 @@ void check_collect_steps(struct checker *c, struct stream_decl *stream)
     for (uint32_t i = 0; i < stream->matches.count; i++) {
         struct match *match = stream->matches.items[i];
         for (uint32_t j = 0; j < match->steps.count; j++) PUSH(c->front, &stream->steps, &match->steps.items[j].step);
-        for (uint32_t j = 0; j < match->negations.count; j++) PUSH(c->front, &stream->steps, &match->negations.items[j].step);
+        for (uint32_t j = 0; j < match->negations.count; j++)
+            PUSH(c->front, &stream->steps, &match->negations.items[j].step);
     }
     if (stream->matches.count > 0) return;
     if (stream->step.source.text.length > 0) PUSH(c->front, &stream->steps, &stream->step);
@@ -372,7 +418,8 @@ void check_patterns(struct checker *c)
         if (pattern->within != NULL) check_duration(c, pattern->within, &within);
         pattern->matches = alternatives_of(c, pattern->root);
         if (pattern->matches.count > PROGRAM_ALTERNATIVES_MAX) {
-            report(c->front, E094, pattern->name.at, front_format(c->front, "the limit is %u", PROGRAM_ALTERNATIVES_MAX),
+            report(c->front, E094, pattern->name.at,
+                   front_format(c->front, "the limit is %u", PROGRAM_ALTERNATIVES_MAX),
                    "too many alternatives in this pattern");
             pattern->matches.count = 0;
         }
@@ -398,9 +445,10 @@ static bool visit_part(void *self, struct expr *expr)
  * it. */
 void check_match_where(struct checker *c, const struct scope *scope, struct expr *condition)
 {
-    struct seen_parts seen = { .scope = scope };
+    struct seen_parts seen = {.scope = scope};
     expr_visit(condition, visit_part, &seen);
-    if (seen.has_two) report(c->front, W015, condition->at, NULL, "`.where` after a sequence only filters completed matches");
+    if (seen.has_two)
+        report(c->front, W015, condition->at, NULL, "`.where` after a sequence only filters completed matches");
 }
 
 /* ---- Sequences as stream sources ---- */
@@ -408,7 +456,7 @@ void check_match_where(struct checker *c, const struct scope *scope, struct expr
 static void check_key(struct checker *c, const struct stream_decl *stream)
 {
     /* The key is evaluated on every event, so `a.id` means the field `id` of each one. */
-    struct scope scope = { .kind = SCOPE_STREAM };
+    struct scope scope = {.kind = SCOPE_STREAM};
     for (uint32_t i = 0; i < stream->steps.count; i++) check_add_step(c, &scope, stream->steps.items[i]);
     if (stream->match_key != NULL) check_expr(c, &scope, stream->match_key);
 }
@@ -418,8 +466,10 @@ static void add_visible(struct checker *c, struct scope *scope, const struct mat
     for (uint32_t i = 0; i < match->steps.count; i++) {
         const struct step *step = &match->steps.items[i].step;
         struct part *known = check_find_part(scope, step->alias.text);
-        if (known == NULL) add_part(c, scope, step);
-        else known->shape = NULL; /* The fields depend on which alternative matches. */
+        if (known == NULL)
+            add_part(c, scope, step);
+        else
+            known->shape = NULL; /* The fields depend on which alternative matches. */
     }
 }
 
@@ -444,12 +494,14 @@ void check_begin_match(struct checker *c, struct stream_state *state)
     if (stream->step.where != NULL) check_condition(c, &state->scope, stream->step.where);
 }
 
-/* ==== joins and lookups ============================================================================================= */
+/* ==== joins and lookups =============================================================================================
+ */
 /* The default join window. */
 
 #define JOIN_WINDOW_DEFAULT_MS 60000
 
-/* ---- parts ---------------------------------------------------------------------------------------------------------- */
+/* ---- parts ----------------------------------------------------------------------------------------------------------
+ */
 
 static const struct part *find_by_root(const struct checker *c, const struct scope *scope, struct text type)
 {
@@ -476,16 +528,21 @@ const struct part *check_resolve_part(const struct checker *c, const struct scop
 void check_add_part(struct checker *c, struct scope *scope, const struct part *part)
 {
     struct part *known = check_find_part(scope, part->name);
-    if (known == NULL) PUSH(c->front, &scope->parts, *part);
-    else *known = *part;
+    if (known == NULL)
+        PUSH(c->front, &scope->parts, *part);
+    else
+        *known = *part;
 }
 
-/* ---- keys of a join ------------------------------------------------------------------------------------------------- */
+/* ---- keys of a join -------------------------------------------------------------------------------------------------
+ */
 
 /* Returns the index of the join side if `expr` is a plain field of that side, otherwise PROGRAM_NONE. */
 static uint32_t side_of(const struct scope *scope, const struct expr *expr)
 {
-    if (expr->kind != EXPR_ACCESS || expr->operands.items[0]->kind != EXPR_NAME || expr->operands.items[0]->resolved != RESOLVED_FIELD) return PROGRAM_NONE;
+    if (expr->kind != EXPR_ACCESS || expr->operands.items[0]->kind != EXPR_NAME ||
+        expr->operands.items[0]->resolved != RESOLVED_FIELD)
+        return PROGRAM_NONE;
     for (uint32_t i = 0; i < expr->suffixes.count; i++)
         if (expr->suffixes.items[i].kind != SUFFIX_MEMBER) return PROGRAM_NONE;
     for (uint32_t i = 0; i < scope->parts.count; i++)
@@ -497,8 +554,9 @@ static uint32_t side_of(const struct scope *scope, const struct expr *expr)
 static uint32_t key_of(struct checker *c, struct stream_decl *stream, uint32_t side, const struct expr *field)
 {
     for (uint32_t i = 0; i < stream->join.keys.count; i++)
-        if (stream->join.keys.items[i].side == side && expr_equal(stream->join.keys.items[i].field, field)) return stream->join.keys.items[i].number;
-    struct join_key key = { .number = stream->join.keys.count, .side = side, .field = field };
+        if (stream->join.keys.items[i].side == side && expr_equal(stream->join.keys.items[i].field, field))
+            return stream->join.keys.items[i].number;
+    struct join_key key = {.number = stream->join.keys.count, .side = side, .field = field};
     PUSH(c->front, &stream->join.keys, key);
     return key.number;
 }
@@ -511,22 +569,25 @@ static void merge_keys(const struct stream_decl *stream, uint32_t a, uint32_t b)
 }
 
 /* Records `expr` as a join key if it is an equality between fields of two different sides. */
-static bool add_equality(struct checker *c, const struct scope *scope, struct stream_decl *stream, const struct expr *expr)
+static bool add_equality(struct checker *c, const struct scope *scope, struct stream_decl *stream,
+                         const struct expr *expr)
 {
     if (expr->kind != EXPR_CHAIN || expr->links.items[0].opcode != OP_EQUAL) return false;
     uint32_t left = side_of(scope, expr->operands.items[0]), right = side_of(scope, expr->operands.items[1]);
     if (left == right || left == PROGRAM_NONE || right == PROGRAM_NONE) return false;
-    uint32_t a = key_of(c, stream, left, expr->operands.items[0]), b = key_of(c, stream, right, expr->operands.items[1]);
+    uint32_t a = key_of(c, stream, left, expr->operands.items[0]),
+             b = key_of(c, stream, right, expr->operands.items[1]);
     merge_keys(stream, a, b);
     return true;
 }
 
 static struct expr *field_of_side(struct checker *c, const struct part *part, const struct expr *name)
 {
-    struct expr *side = arena_zalloc(&c->front->arena, sizeof *side), *field = arena_zalloc(&c->front->arena, sizeof *field);
-    struct suffix member = { .kind = SUFFIX_MEMBER, .name = { .text = name->name, .at = name->at } };
-    *side = (struct expr){ .kind = EXPR_NAME, .at = name->at, .name = part->name, .resolved = RESOLVED_FIELD };
-    *field = (struct expr){ .kind = EXPR_ACCESS, .at = name->at };
+    struct expr *side = arena_zalloc(&c->front->arena, sizeof *side),
+                *field = arena_zalloc(&c->front->arena, sizeof *field);
+    struct suffix member = {.kind = SUFFIX_MEMBER, .name = {.text = name->name, .at = name->at}};
+    *side = (struct expr){.kind = EXPR_NAME, .at = name->at, .name = part->name, .resolved = RESOLVED_FIELD};
+    *field = (struct expr){.kind = EXPR_ACCESS, .at = name->at};
     PUSH(c->front, &field->operands, side);
     PUSH(c->front, &field->suffixes, member);
     return field;
@@ -534,26 +595,33 @@ static struct expr *field_of_side(struct checker *c, const struct part *part, co
 
 /* Handles the shorthand `.on(k)`, which requires field k to be equal on all sides. Returns false if a side is known to
  * lack the field. */
-static bool add_common_field(struct checker *c, const struct scope *scope, struct stream_decl *stream, const struct expr *expr)
+static bool add_common_field(struct checker *c, const struct scope *scope, struct stream_decl *stream,
+                             const struct expr *expr)
 {
     enum vpl_kind kind;
-    if (expr->kind != EXPR_NAME || expr->resolved != RESOLVED_FIELD || check_find_part(scope, expr->name) != NULL) return false;
+    if (expr->kind != EXPR_NAME || expr->resolved != RESOLVED_FIELD || check_find_part(scope, expr->name) != NULL)
+        return false;
     for (uint32_t i = 0; i < scope->parts.count; i++)
-        if (scope->parts.items[i].shape != NULL && !shape_get(scope->parts.items[i].shape, expr->name, &kind)) return false;
+        if (scope->parts.items[i].shape != NULL && !shape_get(scope->parts.items[i].shape, expr->name, &kind))
+            return false;
     uint32_t first = key_of(c, stream, 0, field_of_side(c, &scope->parts.items[0], expr));
-    for (uint32_t i = 1; i < scope->parts.count; i++) merge_keys(stream, first, key_of(c, stream, i, field_of_side(c, &scope->parts.items[i], expr)));
+    for (uint32_t i = 1; i < scope->parts.count; i++)
+        merge_keys(stream, first, key_of(c, stream, i, field_of_side(c, &scope->parts.items[i], expr)));
     return true;
 }
 
-static void split_join_condition(struct checker *c, const struct scope *scope, struct stream_decl *stream, struct expr *expr)
+static void split_join_condition(struct checker *c, const struct scope *scope, struct stream_decl *stream,
+                                 struct expr *expr)
 {
     if (expr->kind == EXPR_CHAIN && expr->links.items[0].opcode == OP_AND) {
-        for (uint32_t i = 0; i < expr->operands.count; i++) split_join_condition(c, scope, stream, expr->operands.items[i]);
+        for (uint32_t i = 0; i < expr->operands.count; i++)
+            split_join_condition(c, scope, stream, expr->operands.items[i]);
     } else if (!add_equality(c, scope, stream, expr) && !add_common_field(c, scope, stream, expr)) {
         PUSH(c->front, &stream->join.rest, expr);
     }
     if (stream->join.keys.count <= LIMIT_VPL_ITEMS_MAX) return;
-    report(c->front, E094, expr->at, front_format(c->front, "the limit is %u", LIMIT_VPL_ITEMS_MAX), "too many keys in this join");
+    report(c->front, E094, expr->at, front_format(c->front, "the limit is %u", LIMIT_VPL_ITEMS_MAX),
+           "too many keys in this join");
     stream->join.keys.count = 0;
 }
 
@@ -565,7 +633,8 @@ static int compare_keys(const void *a, const void *b)
 }
 
 /* Requires the key to have a field from every side, because the hash join computes the full key from each event. */
-static void check_sides(struct checker *c, const struct stream_decl *stream, const struct join_key *first, uint32_t count)
+static void check_sides(struct checker *c, const struct stream_decl *stream, const struct join_key *first,
+                        uint32_t count)
 {
     for (uint32_t side = 0, at = 0; side < stream->branches.count; side++) {
         if (at < count && first[at].side == side) {
@@ -573,7 +642,8 @@ static void check_sides(struct checker *c, const struct stream_decl *stream, con
             continue;
         }
         const struct name *source = &stream->branches.items[side].source;
-        report(c->front, E020, first->field->at, "add an equality for that source, or join the other sources first and then join the result with it",
+        report(c->front, E020, first->field->at,
+               "add an equality for that source, or join the other sources first and then join the result with it",
                "this join key does not include a field of `%.*s`", TEXT_ARGS(source->text));
         return;
     }
@@ -583,17 +653,20 @@ static void number_keys(struct checker *c, struct stream_decl *stream)
 {
     struct join_key *keys = stream->join.keys.items;
     uint32_t count = stream->join.keys.count, end;
-    if (count == 0) report(c->front, W026, stream->source_at, NULL, "join has no equality condition between its sources");
+    if (count == 0)
+        report(c->front, W026, stream->source_at, NULL, "join has no equality condition between its sources");
     if (count > 0) qsort(keys, count, sizeof *keys, compare_keys);
     for (uint32_t first = 0; first < count; first = end) {
-        for (end = first + 1; end < count && keys[end].number == keys[first].number; end++) {}
+        for (end = first + 1; end < count && keys[end].number == keys[first].number; end++) {
+        }
         check_sides(c, stream, &keys[first], end - first);
         for (uint32_t i = first; i < end; i++) keys[i].number = stream->join.keys_count;
         stream->join.keys_count++;
     }
 }
 
-/* ---- joins ---------------------------------------------------------------------------------------------------------- */
+/* ---- joins ----------------------------------------------------------------------------------------------------------
+ */
 
 static void add_sides(struct checker *c, struct stream_state *state)
 {
@@ -602,8 +675,11 @@ static void add_sides(struct checker *c, struct stream_state *state)
         const struct step *step = &stream->branches.items[i];
         uint64_t *roots = NULL;
         check_add_roots(c, &roots, step);
-        struct part part = { .name = step->alias.text.length > 0 ? step->alias.text : step->source.text, .source = step->source.text, .roots = roots,
-                             .shape = check_shape_of_step(c, step), .lookup_rows = check_lookup_rows(c, step) };
+        struct part part = {.name = step->alias.text.length > 0 ? step->alias.text : step->source.text,
+                            .source = step->source.text,
+                            .roots = roots,
+                            .shape = check_shape_of_step(c, step),
+                            .lookup_rows = check_lookup_rows(c, step)};
         for (uint32_t j = 0; j < i; j++) {
             bool is_same = text_equal(stream->branches.items[j].source.text, part.source);
             if (!is_same && !text_equal(state->scope.parts.items[j].name, part.name)) continue;
@@ -621,10 +697,16 @@ static void check_join_window(struct checker *c, struct stream_decl *stream, con
     int64_t length;
     if (stream->join.length_ms > 0) report(c->front, E012, op->name.at, NULL, "a stream can have only one `window`");
     if (op->args.count != 1 || op->args.items[0].name.text.length > 0) {
-        report(c->front, E022, op->name.at, "a join window is the maximum age of the joined events, such as `.window(1m)`", "invalid arguments for `window`");
+        report(c->front, E022, op->name.at,
+               "a join window is the maximum age of the joined events, such as `.window(1m)`",
+               "invalid arguments for `window`");
     } else if (check_positive(c, op->args.items[0].value, "duration", &length, &is_duration)) {
-        if (is_duration) stream->join.length_ms = length;
-        else report(c->front, W020, op->args.items[0].value->at, "a join window is the maximum age of the joined events, such as `.window(1m)`", "a count window is ignored on a join");
+        if (is_duration)
+            stream->join.length_ms = length;
+        else
+            report(c->front, W020, op->args.items[0].value->at,
+                   "a join window is the maximum age of the joined events, such as `.window(1m)`",
+                   "a count window is ignored on a join");
     }
 }
 
@@ -645,7 +727,7 @@ static const struct shape *joined_shape(struct checker *c, struct stream_decl *s
     const struct shape *fields = stream->branches.count == 1 ? NULL : check_branches_shape(c, stream);
     if (fields == NULL) return NULL;
     struct shape *shape = shape_new(c, stream->name.text);
-    MAP_EACH(entry, &fields->fields) shape_put(shape, text_slice(entry->key, entry->key_length), KIND_UNKNOWN);
+    MAP_EACH (entry, &fields->fields) shape_put(shape, text_slice(entry->key, entry->key_length), KIND_UNKNOWN);
     for (uint32_t i = 0; i < parts->count; i++) shape_put(shape, parts->items[i].name, KIND_UNKNOWN);
     return shape;
 }
@@ -667,19 +749,25 @@ void check_join(struct checker *c, struct stream_state *state)
         struct op *op = &stream->ops.items[i];
         bool is_on = op->info != NULL && op->info->id == OP_ID_ON;
         op->configures_source = is_on || (op->info != NULL && op->info->id == OP_ID_WINDOW);
-        if (is_on) check_on(c, state, op);
-        else if (op->configures_source) check_join_window(c, stream, op);
+        if (is_on)
+            check_on(c, state, op);
+        else if (op->configures_source)
+            check_join_window(c, stream, op);
     }
     if (stream->join.length_ms == 0) stream->join.length_ms = JOIN_WINDOW_DEFAULT_MS;
     number_keys(c, stream);
     check_partitioning_join(c, stream);
 }
 
-/* ---- lookup --------------------------------------------------------------------------------------------------------- */
+/* ---- lookup ---------------------------------------------------------------------------------------------------------
+ */
 
 void check_lookup(struct checker *c, struct stream_state *state, struct op *op)
 {
-    struct part part = { .name = op->step.source.text, .source = op->step.source.text, .shape = check_shape_of_step(c, &op->step), .is_looked_up = true };
+    struct part part = {.name = op->step.source.text,
+                        .source = op->step.source.text,
+                        .shape = check_shape_of_step(c, &op->step),
+                        .is_looked_up = true};
     if (op->args.count == 0) check_bad_args(c, op, op->name.at);
     for (uint32_t i = 0; i < op->args.count; i++) {
         const struct arg *arg = &op->args.items[i];
@@ -688,7 +776,7 @@ void check_lookup(struct checker *c, struct stream_state *state, struct op *op)
             continue;
         }
         check_expr(c, &state->scope, arg->value);
-        check_field(c, &(struct scope){ .kind = SCOPE_STREAM, .shape = part.shape }, arg->name);
+        check_field(c, &(struct scope){.kind = SCOPE_STREAM, .shape = part.shape}, arg->name);
     }
     check_add_part(c, &state->scope, &part);
 }

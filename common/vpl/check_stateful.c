@@ -5,10 +5,17 @@
  * would compute a wrong result from partial input. */
 #include "common/vpl/check.h"
 
-/* ==== replicas ====================================================================================================== */
+/* ==== replicas ======================================================================================================
+ */
 
-static bool is_local(const struct expr *expr) { return expr->kind == EXPR_NAME && expr->resolved == RESOLVED_LOCAL; }
-static bool is_variable(const struct expr *expr) { return is_local(expr) || (expr->kind == EXPR_NAME && expr->resolved == RESOLVED_GLOBAL); }
+static bool is_local(const struct expr *expr)
+{
+    return expr->kind == EXPR_NAME && expr->resolved == RESOLVED_LOCAL;
+}
+static bool is_variable(const struct expr *expr)
+{
+    return is_local(expr) || (expr->kind == EXPR_NAME && expr->resolved == RESOLVED_GLOBAL);
+}
 
 static bool is_field(const struct expr *expr, const char *field)
 {
@@ -16,7 +23,8 @@ static bool is_field(const struct expr *expr, const char *field)
     if (expr->kind != EXPR_ACCESS || expr->suffixes.count != 1) return false;
     const struct expr *event = expr->operands.items[0];
     const struct suffix *suffix = &expr->suffixes.items[0];
-    return event->kind == EXPR_NAME && !is_variable(event) && suffix->kind == SUFFIX_MEMBER && text_is(suffix->name.text, field);
+    return event->kind == EXPR_NAME && !is_variable(event) && suffix->kind == SUFFIX_MEMBER &&
+           text_is(suffix->name.text, field);
 }
 
 /* True if `key` includes `field`. `_partition` also counts, because it is an upstream key that was already checked. */
@@ -32,10 +40,13 @@ static void report_partition_mismatch(struct checker *c, struct position at, con
 {
     const struct vpl_options *options = c->front->options;
     if (options->partition_key == NULL)
-        report(c->front, E101, at, "set `partition_key` on the pipeline and use the same field in `.partition_by`", "`%s` is stateful, but events are distributed round-robin across %u replicas", what,
-               options->replicas);
+        report(c->front, E101, at, "set `partition_key` on the pipeline and use the same field in `.partition_by`",
+               "`%s` is stateful, but events are distributed round-robin across %u replicas", what, options->replicas);
     else
-        report(c->front, E101, at, strchr(options->partition_key, '.') == NULL ? hint : "`partition_key` must be a top-level field, not a nested one",
+        report(c->front, E101, at,
+               strchr(options->partition_key, '.') == NULL
+                   ? hint
+                   : "`partition_key` must be a top-level field, not a nested one",
                "`%s` is stateful, but is not keyed by the pipeline's partition key `%s`", what, options->partition_key);
 }
 
@@ -79,15 +90,16 @@ void check_partitioning_process(struct checker *c, const struct fn_decl *functio
 {
     uint32_t param = function->key_override_param;
     if (function->key_override == NULL || c->key_override != NULL) return;
-    bool is_given = param < call->operands.count && is_part_of_key(call->operands.items[param], c->front->options->partition_key);
+    bool is_given =
+        param < call->operands.count && is_part_of_key(call->operands.items[param], c->front->options->partition_key);
     if (!is_given) c->key_override = function->key_override;
 }
 
 void check_partitioning_end(const struct checker *c)
 {
     if (!c->is_stateful || c->key_override == NULL) return;
-    report(c->front, E101, c->key_override->at, "give the field a different name", "this field redefines the pipeline's partition key `%s`",
-           c->front->options->partition_key);
+    report(c->front, E101, c->key_override->at, "give the field a different name",
+           "this field redefines the pipeline's partition key `%s`", c->front->options->partition_key);
 }
 
 void check_partitioning(struct checker *c, const struct expr *key, struct position at, const char *what)
@@ -95,7 +107,8 @@ void check_partitioning(struct checker *c, const struct expr *key, struct positi
     const char *field = c->front->options->partition_key;
     c->is_stateful = true;
     if (c->front->options->replicas <= 1 || (field != NULL && is_part_of_key(key, field))) return;
-    report_partition_mismatch(c, at, what, field == NULL ? NULL : front_format(c->front, "add `.partition_by(%s)`", field));
+    report_partition_mismatch(c, at, what,
+                              field == NULL ? NULL : front_format(c->front, "add `.partition_by(%s)`", field));
 }
 
 /* Events can only be joined on the same replica, so the partition key must be a join key on all sides. */
@@ -128,7 +141,8 @@ void check_partitioning_op(struct checker *c, const struct stream_state *state, 
 {
     const char *field = c->front->options->partition_key;
     if (op->info == NULL || op->configures_source) return;
-    if (op->info->id == OP_ID_SELECT || op->info->id == OP_ID_EMIT || op->info->id == OP_ID_AGGREGATE) check_key_overrides(c, &op->args);
+    if (op->info->id == OP_ID_SELECT || op->info->id == OP_ID_EMIT || op->info->id == OP_ID_AGGREGATE)
+        check_key_overrides(c, &op->args);
     switch (op->info->id) {
     case OP_ID_DISTINCT: /* The value that .distinct compares is part of its state key. */
         if (field != NULL && (op->args.count == 0 || is_part_of_key(op->args.items[0].value, field))) return;
@@ -150,9 +164,11 @@ void check_partitioning_op(struct checker *c, const struct stream_state *state, 
     check_partitioning(c, state->key, op->name.at, op->info->name);
 }
 
-/* ==== prev, changed, debounce and throttle ========================================================================== */
+/* ==== prev, changed, debounce and throttle ==========================================================================
+ */
 
-/* ---- prev ------------------------------------------------------------------------------------------------------------ */
+/* ---- prev
+ * ------------------------------------------------------------------------------------------------------------ */
 
 bool check_allows_prev(const struct op *op)
 {
@@ -180,12 +196,13 @@ void check_prev(struct checker *c, const struct scope *scope, struct expr *call)
     if (!check_fold(c, count, &back) || back.kind != CONSTANT_INT || back.integer <= 0)
         report(c->front, E062, count->at, "for example, `prev(x, 2)`", "expected a positive constant count");
     else if (back.integer > LIMIT_PREV_EVENTS_MAX)
-        report(c->front, E094, count->at, front_format(c->front, "the limit is %u", LIMIT_PREV_EVENTS_MAX), "`prev` looks back too many events");
+        report(c->front, E094, count->at, front_format(c->front, "the limit is %u", LIMIT_PREV_EVENTS_MAX),
+               "`prev` looks back too many events");
 }
 
 struct item_names {
     const struct checker *c;
-    struct map items;         /* name -> index + 1 */
+    struct map items; /* name -> index + 1 */
     struct map fields; /* The names that the list reads outside prev(). */
 };
 
@@ -217,7 +234,9 @@ static bool resolve_item(void *self, struct expr *expr)
  * null. */
 static bool is_prev_of_own_name(const struct item_names *names, const struct arg *item)
 {
-    const struct expr *of = item->value != NULL && is_prev(names, item->value) && item->value->operands.count > 0 ? item->value->operands.items[0] : NULL;
+    const struct expr *of = item->value != NULL && is_prev(names, item->value) && item->value->operands.count > 0
+                                ? item->value->operands.items[0]
+                                : NULL;
     return of != NULL && of->kind == EXPR_NAME && text_equal(of->name, item->name.text);
 }
 
@@ -225,7 +244,7 @@ static bool is_prev_of_own_name(const struct item_names *names, const struct arg
  * input field, because the list also reads `v` outside prev(). */
 void check_prev_items(struct checker *c, const struct op *op)
 {
-    struct item_names names = { .c = c };
+    struct item_names names = {.c = c};
     for (uint32_t i = 0; i < op->args.count; i++) {
         struct arg *item = &op->args.items[i];
         map_put(&names.items, item->name.text, (void *)(uintptr_t)(i + 1));
@@ -237,15 +256,19 @@ void check_prev_items(struct checker *c, const struct op *op)
     map_free(&names.fields);
 }
 
-/* ---- changed, debounce, throttle --------------------------------------------------------------------------------------- */
+/* ---- changed, debounce, throttle
+ * --------------------------------------------------------------------------------------- */
 
 static void check_deadband(struct checker *c, struct op *op, struct expr *by)
 {
     struct constant value;
     bool is_known = check_fold(c, by, &value);
-    bool is_valid = is_known && ((value.kind == CONSTANT_INT && value.integer > 0) || (value.kind == CONSTANT_FLOAT && value.number > 0));
-    if (is_valid) op->by = by;
-    else report(c->front, E062, by->at, "for example, `by: 0.5`", "expected a positive constant number");
+    bool is_valid = is_known && ((value.kind == CONSTANT_INT && value.integer > 0) ||
+                                 (value.kind == CONSTANT_FLOAT && value.number > 0));
+    if (is_valid)
+        op->by = by;
+    else
+        report(c->front, E062, by->at, "for example, `by: 0.5`", "expected a positive constant number");
 }
 
 void check_changed(struct checker *c, struct stream_state *state, struct op *op)
@@ -271,6 +294,8 @@ void check_changed(struct checker *c, struct stream_state *state, struct op *op)
 
 void check_interval(struct checker *c, struct op *op)
 {
-    if (op->args.count != 1 || op->args.items[0].name.text.length > 0) check_bad_args(c, op, op->name.at);
-    else check_duration(c, op->args.items[0].value, &op->number);
+    if (op->args.count != 1 || op->args.items[0].name.text.length > 0)
+        check_bad_args(c, op, op->name.at);
+    else
+        check_duration(c, op->args.items[0].value, &op->number);
 }

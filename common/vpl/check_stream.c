@@ -7,7 +7,8 @@ static void reset_scope_for_new_event(struct stream_state *state, struct shape *
 static struct shape *check_items(struct checker *c, struct stream_state *state, struct op *op);
 static void check_where(struct checker *c, struct stream_state *state, struct op *op);
 
-/* ==== sources ======================================================================================================= */
+/* ==== sources =======================================================================================================
+ */
 /* Limits the total number of fields copied into merged shapes, to bound the compile time. */
 
 #define MERGE_WORK_MAX 100000u
@@ -38,7 +39,9 @@ static void check_times(struct checker *c)
     for (uint32_t i = 0; timed > 0 && timed < sources && i < c->ast->streams.count; i++) {
         const struct stream_decl *stream = c->ast->streams.items[i];
         if (stream->source == SOURCE_FROM && !has_time(stream))
-            report(c->front, E036, stream->source_at, NULL, "stream `%.*s` has no `time:` parameter, but other sources use event time", TEXT_ARGS(stream->name.text));
+            report(c->front, E036, stream->source_at, NULL,
+                   "stream `%.*s` has no `time:` parameter, but other sources use event time",
+                   TEXT_ARGS(stream->name.text));
     }
 }
 
@@ -95,7 +98,7 @@ const struct shape *check_branches_shape(struct checker *c, struct stream_decl *
         const struct shape *shape = check_shape_of_step(c, &stream->branches.items[i]);
         if (shape == NULL || c->merge_work > MERGE_WORK_MAX) return NULL;
         c->merge_work += (uint32_t)shape->fields.count;
-        MAP_EACH(entry, &shape->fields) {
+        MAP_EACH (entry, &shape->fields) {
             struct text field = text_slice(entry->key, entry->key_length);
             enum vpl_kind kind = (enum vpl_kind)((uintptr_t)entry->value - 1), other = kind;
             if (shape_get(merged, field, &other)) kind = kind_join(kind, other);
@@ -107,7 +110,7 @@ const struct shape *check_branches_shape(struct checker *c, struct stream_decl *
 
 static void check_branch(struct checker *c, struct step *step)
 {
-    struct scope scope = { .kind = SCOPE_STREAM, .shape = check_shape_of_step(c, step) };
+    struct scope scope = {.kind = SCOPE_STREAM, .shape = check_shape_of_step(c, step)};
     check_add_step(c, &scope, step);
     if (step->where != NULL) check_condition(c, &scope, step->where);
 }
@@ -137,8 +140,10 @@ static void begin_timer(struct checker *c, struct stream_state *state)
     struct stream_decl *stream = state->stream;
     state->is_built = true;
     state->scope.shape = shape_new(c, stream->name.text);
-    if (stream->args.count == 1 && stream->args.items[0].name.text.length == 0) check_duration(c, stream->args.items[0].value, &stream->timer_ms);
-    else report(c->front, E022, stream->source_at, "usage: timer(10s)", "invalid arguments for `timer`");
+    if (stream->args.count == 1 && stream->args.items[0].name.text.length == 0)
+        check_duration(c, stream->args.items[0].value, &stream->timer_ms);
+    else
+        report(c->front, E022, stream->source_at, "usage: timer(10s)", "invalid arguments for `timer`");
 }
 
 static void check_source(struct checker *c, struct stream_state *state)
@@ -157,20 +162,21 @@ static void check_source(struct checker *c, struct stream_state *state)
     case SOURCE_MERGE: begin_merge(c, state); return;
     case SOURCE_JOIN: check_join(c, state); return;
     case SOURCE_SEQUENCE: return; /* Only reached after a syntax error. */
-    case SOURCE_TIMER:
-        begin_timer(c, state);
-        return;
+    case SOURCE_TIMER: begin_timer(c, state); return;
     }
     UNREACHABLE();
 }
 
 /* ==== Windows, aggregates and partition keys ==== */
 
-/* ---- constants ------------------------------------------------------------------------------------------------------ */
+/* ---- constants ------------------------------------------------------------------------------------------------------
+ */
 
 static void report_expected_positive(struct checker *c, struct position at, const char *what)
 {
-    const char *hint = strcmp(what, "duration") == 0 ? "for example, `10s`" : strcmp(what, "count") == 0 ? "for example, `100`" : NULL;
+    const char *hint = strcmp(what, "duration") == 0 ? "for example, `10s`"
+                       : strcmp(what, "count") == 0  ? "for example, `100`"
+                                                     : NULL;
     report(c->front, E062, at, hint, "expected a positive constant %s", what);
 }
 
@@ -183,7 +189,8 @@ static void limit_duration(struct checker *c, struct position at, int64_t ms)
 bool check_positive(struct checker *c, const struct expr *expr, const char *what, int64_t *out, bool *is_duration)
 {
     struct constant value;
-    bool is_valid = check_constant(c, expr, &value) && (value.kind == CONSTANT_INT || value.kind == CONSTANT_DURATION) && value.integer > 0;
+    bool is_valid = check_constant(c, expr, &value) &&
+                    (value.kind == CONSTANT_INT || value.kind == CONSTANT_DURATION) && value.integer > 0;
     if (is_valid) {
         *out = value.integer;
         *is_duration = value.kind == CONSTANT_DURATION;
@@ -199,11 +206,14 @@ void check_duration(struct checker *c, const struct expr *expr, int64_t *out)
     bool is_duration;
     int64_t number;
     if (!check_positive(c, expr, "duration", &number, &is_duration)) return;
-    if (is_duration) *out = number;
-    else report_expected_positive(c, expr->at, "duration");
+    if (is_duration)
+        *out = number;
+    else
+        report_expected_positive(c, expr->at, "duration");
 }
 
-/* ---- windows -------------------------------------------------------------------------------------------------------- */
+/* ---- windows --------------------------------------------------------------------------------------------------------
+ */
 
 static void read_align(struct checker *c, const struct expr *expr, struct program_window *window)
 {
@@ -214,7 +224,8 @@ static void read_align(struct checker *c, const struct expr *expr, struct progra
         limit_duration(c, expr->at, value.integer);
         window->offset = value.integer;
     } else if (!window->is_from_first) {
-        report(c->front, E062, expr->at, "for example, `align: 6h` or `align: \"first\"`", "`align` must be a constant duration or \"first\"");
+        report(c->front, E062, expr->at, "for example, `align: 6h` or `align: \"first\"`",
+               "`align` must be a constant duration or \"first\"");
     }
 }
 
@@ -228,18 +239,23 @@ static bool classify_window_args(struct checker *c, const struct op *op, struct 
     for (uint32_t i = 0; i < op->args.count; i++) {
         const struct arg *arg = &op->args.items[i];
         const struct expr **place = NULL;
-        if (arg->name.text.length == 0) place = &out->size;
-        else if (text_is(arg->name.text, "sliding")) place = &out->sliding;
-        else if (text_is(arg->name.text, "session")) place = &out->session;
-        else if (text_is(arg->name.text, "keep")) place = &out->keep;
-        else if (text_is(arg->name.text, "align")) place = &out->align;
+        if (arg->name.text.length == 0)
+            place = &out->size;
+        else if (text_is(arg->name.text, "sliding"))
+            place = &out->sliding;
+        else if (text_is(arg->name.text, "session"))
+            place = &out->session;
+        else if (text_is(arg->name.text, "keep"))
+            place = &out->keep;
+        else if (text_is(arg->name.text, "align"))
+            place = &out->align;
         if (text_is(arg->name.text, "while") && out->value == NULL) {
             out->value = arg->value;
         } else if (place != NULL && *place == NULL) {
             *place = arg->value;
         } else if (place == NULL && !text_is(arg->name.text, "while")) {
             struct suggest suggest = suggest_start(c->front, arg->name.text);
-            static const char *const names[] = { "sliding", "session", "while", "align", "keep" };
+            static const char *const names[] = {"sliding", "session", "while", "align", "keep"};
             for (uint32_t j = 0; j < ARRAY_COUNT(names); j++) suggest_offer(&suggest, text_of(names[j]));
             check_unknown_param(c, TEXT("window"), arg->name, &suggest);
             return false;
@@ -248,7 +264,8 @@ static bool classify_window_args(struct checker *c, const struct op *op, struct 
             return false;
         }
     }
-    bool is_valid = (out->size != NULL) + (out->session != NULL) + (out->value != NULL) == 1 && (out->sliding == NULL || out->size != NULL);
+    bool is_valid = (out->size != NULL) + (out->session != NULL) + (out->value != NULL) == 1 &&
+                    (out->sliding == NULL || out->size != NULL);
     if (!is_valid) check_bad_args(c, op, op->name.at);
     return is_valid;
 }
@@ -266,10 +283,13 @@ static void read_sliding(struct checker *c, const struct expr *expr, bool is_tim
     int64_t slide;
     bool is_duration;
     if (!check_positive(c, expr, is_time ? "duration" : "count", &slide, &is_duration)) return;
-    if (is_duration != is_time) report_expected_positive(c, expr->at, is_time ? "duration" : "count");
+    if (is_duration != is_time)
+        report_expected_positive(c, expr->at, is_time ? "duration" : "count");
     else if (is_time && window->length % slide != 0)
-        report(c->front, E062, expr->at, "for example, `.window(1m, sliding: 10s)`", "window length must be a multiple of the `sliding` interval");
-    else window->slide = slide;
+        report(c->front, E062, expr->at, "for example, `.window(1m, sliding: 10s)`",
+               "window length must be a multiple of the `sliding` interval");
+    else
+        window->slide = slide;
     if (window->slide > 0 && is_time) limit_results(c, expr->at, window->length, slide, "a longer `sliding` interval");
 }
 
@@ -280,7 +300,7 @@ static void warn_ignored_param(struct checker *c, const struct expr *expr, const
 
 static void check_window(struct checker *c, struct stream_state *state, struct op *op)
 {
-    struct window_args args = { 0 };
+    struct window_args args = {0};
     struct program_window *window = &op->window;
     bool is_time = false;
     if (state->window != NULL) report(c->front, E012, op->name.at, NULL, "a stream can have only one `window`");
@@ -296,7 +316,8 @@ static void check_window(struct checker *c, struct stream_state *state, struct o
         window->kind = is_time ? PROGRAM_WINDOW_TIME : PROGRAM_WINDOW_COUNT;
         if (args.sliding != NULL) read_sliding(c, args.sliding, is_time, window);
         if (!is_time && window->length > LIMIT_WINDOW_EVENTS_MAX)
-            report(c->front, E094, args.size->at, front_format(c->front, "the limit is %u", LIMIT_WINDOW_EVENTS_MAX), "too many events in this window");
+            report(c->front, E094, args.size->at, front_format(c->front, "the limit is %u", LIMIT_WINDOW_EVENTS_MAX),
+                   "too many events in this window");
     }
     if (!is_time) {
         warn_ignored_param(c, args.align, "align", "it only applies to tumbling and sliding time windows");
@@ -309,11 +330,14 @@ static void check_window(struct checker *c, struct stream_state *state, struct o
         warn_ignored_param(c, args.keep, "keep", "`keep` must be at least as long as the window");
         window->keep = 0;
     }
-    if (window->keep > 0) limit_results(c, args.keep->at, window->keep, window->slide > 0 ? window->slide : window->length, "a shorter `keep` duration");
+    if (window->keep > 0)
+        limit_results(c, args.keep->at, window->keep, window->slide > 0 ? window->slide : window->length,
+                      "a shorter `keep` duration");
     state->keep = args.keep;
 }
 
-/* ---- aggregates ----------------------------------------------------------------------------------------------------- */
+/* ---- aggregates -----------------------------------------------------------------------------------------------------
+ */
 
 static const struct {
     const char *name;
@@ -322,7 +346,8 @@ static const struct {
     bool keeps_values;
     const char *signature;
 } aggregates[] = {
-#define X(name, text, args_min, args_max, keeps_values, signature) { text, args_min, args_max, keeps_values, "usage: " signature },
+#define X(name, text, args_min, args_max, keeps_values, signature) \
+    {text, args_min, args_max, keeps_values, "usage: " signature},
 #include "common/vpl/aggregates.def"
 #undef X
 };
@@ -333,8 +358,11 @@ static void check_constant_arg(struct checker *c, struct expr *arg, uint32_t ind
     struct constant value;
     bool is_percentile = index == AGGREGATE_PERCENTILE, is_valid = false;
     if (check_fold(c, arg, &value)) {
-        double number = value.kind == CONSTANT_INT ? (double)value.integer : value.kind == CONSTANT_FLOAT ? value.number : -1;
-        is_valid = is_percentile ? number >= 0 && number <= 100 : value.kind == CONSTANT_INT && number >= 1 && number <= LIMIT_EXPRESSION_ELEMENTS_MAX;
+        double number = value.kind == CONSTANT_INT     ? (double)value.integer
+                        : value.kind == CONSTANT_FLOAT ? value.number
+                                                       : -1;
+        is_valid = is_percentile ? number >= 0 && number <= 100
+                                 : value.kind == CONSTANT_INT && number >= 1 && number <= LIMIT_EXPRESSION_ELEMENTS_MAX;
     }
     if (is_valid) return;
     const char *range = is_percentile ? "0 to 100" : front_format(c->front, "1 to %u", LIMIT_EXPRESSION_ELEMENTS_MAX);
@@ -345,16 +373,18 @@ static void check_arguments(struct checker *c, struct scope *scope, struct expr 
 {
     uint32_t count = call->operands.count, constant = index == AGGREGATE_TOP ? 0 : 1;
     if (count < aggregates[index].args_min) {
-        report(c->front, E071, call->at, aggregates[index].signature, "missing argument for `%.*s`", TEXT_ARGS(call->name));
+        report(c->front, E071, call->at, aggregates[index].signature, "missing argument for `%.*s`",
+               TEXT_ARGS(call->name));
         return;
     }
     if (count > aggregates[index].args_max) {
-        report(c->front, E051, call->at, aggregates[index].signature, "`%.*s` takes %u argument%s, but the call has %u", TEXT_ARGS(call->name),
-               aggregates[index].args_max, aggregates[index].args_max == 1 ? "" : "s", count);
+        report(c->front, E051, call->at, aggregates[index].signature, "`%.*s` takes %u argument%s, but the call has %u",
+               TEXT_ARGS(call->name), aggregates[index].args_max, aggregates[index].args_max == 1 ? "" : "s", count);
         return;
     }
     if (aggregates[index].keeps_values && !scope->has_window)
-        report(c->front, E071, call->at, "add `.window(...)` before `.aggregate`", "`%.*s` requires a window because it stores its input values", TEXT_ARGS(call->name));
+        report(c->front, E071, call->at, "add `.window(...)` before `.aggregate`",
+               "`%.*s` requires a window because it stores its input values", TEXT_ARGS(call->name));
     scope->is_aggregate = false;
     for (uint32_t i = 0; i < count; i++)
         if (aggregates[index].args_min < 2 || i != constant) check_expr(c, scope, call->operands.items[i]);
@@ -366,7 +396,9 @@ static void check_arguments(struct checker *c, struct scope *scope, struct expr 
 static void read_distinct(struct expr *call)
 {
     const struct expr *arg = call->operands.count == 1 ? call->operands.items[0] : NULL;
-    if (!text_is(call->name, "count") || arg == NULL || arg->kind != EXPR_CALL || !text_is(arg->name, "distinct") || arg->operands.count != 1) return;
+    if (!text_is(call->name, "count") || arg == NULL || arg->kind != EXPR_CALL || !text_is(arg->name, "distinct") ||
+        arg->operands.count != 1)
+        return;
     call->name = TEXT("count_distinct");
     call->operands = arg->operands;
 }
@@ -387,7 +419,8 @@ bool check_aggregate_call(struct checker *c, struct scope *scope, struct expr *c
     struct suggest suggest = suggest_start(c->front, call->name);
     for (uint32_t i = 0; i < ARRAY_COUNT(aggregates); i++) suggest_offer(&suggest, text_of(aggregates[i].name));
     const char *equivalent = suggest_equivalent(FOREIGN_AGGREGATE, call->name);
-    report(c->front, E070, call->at, equivalent != NULL ? equivalent : suggest_hint(c->front, &suggest, NULL), "unknown aggregate function `%.*s`", TEXT_ARGS(call->name));
+    report(c->front, E070, call->at, equivalent != NULL ? equivalent : suggest_hint(c->front, &suggest, NULL),
+           "unknown aggregate function `%.*s`", TEXT_ARGS(call->name));
     return true;
 }
 
@@ -395,15 +428,16 @@ const char *check_aggregate_hint(struct checker *c, struct text name)
 {
     for (uint32_t i = 0; i < ARRAY_COUNT(aggregates); i++)
         if (text_is(name, aggregates[i].name))
-            return front_format(c->front, "write `.window(1m).aggregate(y: %s(...))`, then use the field `y`", aggregates[i].name);
+            return front_format(c->front, "write `.window(1m).aggregate(y: %s(...))`, then use the field `y`",
+                                aggregates[i].name);
     return NULL;
 }
 
 bool check_aggregate_field(struct checker *c, const struct scope *scope, struct name field)
 {
     if (!scope->is_aggregate) return false;
-    report(c->front, E073, field.at, front_format(c->front, "for example, `last(%.*s)`", TEXT_ARGS(field.text)), "field `%.*s` must be used inside an aggregate function",
-           TEXT_ARGS(field.text));
+    report(c->front, E073, field.at, front_format(c->front, "for example, `last(%.*s)`", TEXT_ARGS(field.text)),
+           "field `%.*s` must be used inside an aggregate function", TEXT_ARGS(field.text));
     return true;
 }
 
@@ -414,7 +448,8 @@ static void check_ops_before_aggregate(struct checker *c, const struct stream_st
     if (state->window == NULL) return;
     for (const struct op *op = state->window + 1; op < aggregate; op++)
         if (op->info != NULL && op->info->id != OP_ID_PARTITION_BY)
-            report(c->front, E023, op->name.at, "move it before `.window`", "`%.*s` cannot be used between `.window` and `.aggregate`", TEXT_ARGS(op->name.text));
+            report(c->front, E023, op->name.at, "move it before `.window`",
+                   "`%.*s` cannot be used between `.window` and `.aggregate`", TEXT_ARGS(op->name.text));
 }
 
 static void check_aggregate(struct checker *c, struct stream_state *state, struct op *op)
@@ -422,7 +457,8 @@ static void check_aggregate(struct checker *c, struct stream_state *state, struc
     if (state->aggregates++ > 0) report(c->front, E011, op->name.at, NULL, "a stream can have only one `aggregate`");
     if (op->args.count == 0) check_bad_args(c, op, op->name.at);
     if (state->aggregates == 1) check_ops_before_aggregate(c, state, op);
-    for (uint32_t i = 0; i < op->args.count && state->key != NULL; i++) op->args.items[i].is_key = expr_equal(op->args.items[i].value, state->key);
+    for (uint32_t i = 0; i < op->args.count && state->key != NULL; i++)
+        op->args.items[i].is_key = expr_equal(op->args.items[i].value, state->key);
     state->scope.is_aggregate = true;
     state->scope.has_window = state->window != NULL;
     struct shape *shape = check_items(c, state, op);
@@ -434,7 +470,8 @@ static void check_aggregate(struct checker *c, struct stream_state *state, struc
     reset_scope_for_new_event(state, shape);
 }
 
-/* ---- keys ----------------------------------------------------------------------------------------------------------- */
+/* ---- keys -----------------------------------------------------------------------------------------------------------
+ */
 
 static void check_partition_by(struct checker *c, struct stream_state *state, struct op *op)
 {
@@ -445,7 +482,8 @@ static void check_partition_by(struct checker *c, struct stream_state *state, st
     state->key = op->args.items[0].value;
     check_expr(c, &state->scope, state->key);
     if (state->window == NULL || state->aggregates > 0) return;
-    report(c->front, W002, op->name.at, NULL, "`partition_by` after `.window` only groups the events within each window");
+    report(c->front, W002, op->name.at, NULL,
+           "`partition_by` after `.window` only groups the events within each window");
     state->group = state->key;
 }
 
@@ -454,32 +492,40 @@ static void check_limit(struct checker *c, struct stream_state *state, struct op
     bool is_first = op->info->id == OP_ID_FIRST, is_duration = false;
     (void)state;
     op->number = 1;
-    if (op->args.count != !is_first || (!is_first && op->args.items[0].name.text.length > 0)) check_bad_args(c, op, op->name.at);
+    if (op->args.count != !is_first || (!is_first && op->args.items[0].name.text.length > 0))
+        check_bad_args(c, op, op->name.at);
     else if (!is_first && check_positive(c, op->args.items[0].value, "count", &op->number, &is_duration) && is_duration)
         report_expected_positive(c, op->args.items[0].value->at, "count");
 }
 
 static void check_distinct(struct checker *c, struct stream_state *state, struct op *op)
 {
-    if (op->args.count > 1 || (op->args.count == 1 && op->args.items[0].name.text.length > 0)) check_bad_args(c, op, op->name.at);
-    else if (op->args.count == 1) check_expr(c, &state->scope, op->args.items[0].value);
+    if (op->args.count > 1 || (op->args.count == 1 && op->args.items[0].name.text.length > 0))
+        check_bad_args(c, op, op->name.at);
+    else if (op->args.count == 1)
+        check_expr(c, &state->scope, op->args.items[0].value);
 }
 
 static void check_having(struct checker *c, struct stream_state *state, struct op *op)
 {
-    if (state->aggregates == 0) report(c->front, W010, op->name.at, "use `.where`", "`having` without a preceding `aggregate` is the same as `where`");
+    if (state->aggregates == 0)
+        report(c->front, W010, op->name.at, "use `.where`",
+               "`having` without a preceding `aggregate` is the same as `where`");
     check_where(c, state, op);
 }
 
 /* `keep` produces results for empty windows, so it has no effect without .aggregate. */
 static void check_window_end(struct checker *c, struct stream_state *state)
 {
-    if (state->window != NULL && state->aggregates == 0) warn_ignored_param(c, state->keep, "keep", "add `.aggregate(...)`");
+    if (state->window != NULL && state->aggregates == 0)
+        warn_ignored_param(c, state->keep, "keep", "add `.aggregate(...)`");
 }
 
-/* ==== operators and streams ========================================================================================= */
+/* ==== operators and streams =========================================================================================
+ */
 
-/* ---- operators ------------------------------------------------------------------------------------------------------ */
+/* ---- operators ------------------------------------------------------------------------------------------------------
+ */
 void check_bad_args(struct checker *c, const struct op *op, struct position at)
 {
     report(c->front, E022, at, op->info->signature, "invalid arguments for `%.*s`", TEXT_ARGS(op->name.text));
@@ -501,11 +547,11 @@ static bool is_envelope_field(struct text name)
     return text_is(name, "event_type") || text_is(name, "timestamp");
 }
 
-static struct shape *shape_of_items(struct checker *c, struct scope *scope, const struct arg_list *items, struct text event, const char *of,
-                                    const char *signature)
+static struct shape *shape_of_items(struct checker *c, struct scope *scope, const struct arg_list *items,
+                                    struct text event, const char *of, const char *signature)
 {
     struct shape *shape = shape_new(c, event);
-    OWNED(map) seen = { 0 };
+    OWNED(map) seen = {0};
     for (uint32_t i = 0; i < items->count; i++) {
         struct arg *item = &items->items[i];
         enum vpl_kind kind = item->is_key ? KIND_UNKNOWN : check_expr(c, scope, item->value);
@@ -514,7 +560,8 @@ static struct shape *shape_of_items(struct checker *c, struct scope *scope, cons
             continue;
         }
         check_unique_name(c, &seen, &item->name);
-        if (!is_envelope_field(item->name.text)) shape_put(shape, item->name.text, kind == KIND_NULL ? KIND_UNKNOWN : kind);
+        if (!is_envelope_field(item->name.text))
+            shape_put(shape, item->name.text, kind == KIND_NULL ? KIND_UNKNOWN : kind);
     }
     return shape;
 }
@@ -555,7 +602,7 @@ static void check_built(struct checker *c, struct stream_state *state, struct op
     struct shape *shape = check_items(c, state, op);
     reset_scope_for_new_event(state, op->copies_all_fields && before == NULL ? NULL : shape);
     if (!op->copies_all_fields || before == NULL) return;
-    MAP_EACH(entry, &before->fields) {
+    MAP_EACH (entry, &before->fields) {
         enum vpl_kind kind;
         struct text field = text_slice(entry->key, entry->key_length);
         if (!shape_get(shape, field, &kind)) shape_put(shape, field, (enum vpl_kind)((uintptr_t)entry->value - 1));
@@ -588,10 +635,11 @@ static void check_process(struct checker *c, struct stream_state *state, const s
         check_expr(c, &state->scope, arg->value);
         state->scope.process = NULL;
         if (function != NULL) check_partitioning_process(c, function, arg->value);
-        bool emits_nothing = function == NULL ? check_is_function(c, arg->value->name) : !function->has_emit && !function->has_syntax_error;
+        bool emits_nothing = function == NULL ? check_is_function(c, arg->value->name)
+                                              : !function->has_emit && !function->has_syntax_error;
         if (emits_nothing)
-            report(c->front, E022, arg->value->at, "call a function that contains `emit T(name: expression, ...)`", "`%.*s` does not emit events, so it cannot be used in `.process`",
-                   TEXT_ARGS(arg->value->name));
+            report(c->front, E022, arg->value->at, "call a function that contains `emit T(name: expression, ...)`",
+                   "`%.*s` does not emit events, so it cannot be used in `.process`", TEXT_ARGS(arg->value->name));
     }
     reset_scope_for_new_event(state, NULL);
 }
@@ -599,16 +647,20 @@ static void check_process(struct checker *c, struct stream_state *state, const s
 /* Reports an unknown operator. `from` is not in the operator table, but is offered as a suggestion too. */
 static void unknown_operator(struct checker *c, const struct op *op)
 {
-    const char *equivalent = suggest_equivalent(FOREIGN_OPERATOR, op->name.text), *hint = equivalent != NULL ? equivalent : check_aggregate_hint(c, op->name.text);
+    const char *equivalent = suggest_equivalent(FOREIGN_OPERATOR, op->name.text),
+               *hint = equivalent != NULL ? equivalent : check_aggregate_hint(c, op->name.text);
     struct suggest suggest = suggest_start(c->front, op->name.text);
     if (text_is(op->name.text, "from")) {
-        report(c->front, E023, op->name.at, "`.from` must directly follow an event type: `T.from(Connector, topic: \"...\")`", "`from` cannot be used here");
+        report(c->front, E023, op->name.at,
+               "`.from` must directly follow an event type: `T.from(Connector, topic: \"...\")`",
+               "`from` cannot be used here");
         return;
     }
     suggest_offer(&suggest, TEXT("from"));
     for (uint32_t i = 0; operator_info_at(i) != NULL; i++)
         if (operator_info_at(i)->is_supported) suggest_offer(&suggest, text_of(operator_info_at(i)->name));
-    report(c->front, E021, op->name.at, hint != NULL ? hint : suggest_hint(c->front, &suggest, NULL), "unknown operator `%.*s`", TEXT_ARGS(op->name.text));
+    report(c->front, E021, op->name.at, hint != NULL ? hint : suggest_hint(c->front, &suggest, NULL),
+           "unknown operator `%.*s`", TEXT_ARGS(op->name.text));
 }
 
 /* Reports an operator that is recognized but not implemented, and suggests the closest alternative. */
@@ -619,7 +671,9 @@ static void not_supported(struct checker *c, const struct op *op)
 
 static void report_missing_sequence(struct checker *c, const struct stream_decl *stream, const struct op *op)
 {
-    const char *hint = stream->source == SOURCE_JOIN && op->info->id == OP_ID_WITHIN ? "use `.window(5m)` to set the time limit of a join" : NULL;
+    const char *hint = stream->source == SOURCE_JOIN && op->info->id == OP_ID_WITHIN
+                           ? "use `.window(5m)` to set the time limit of a join"
+                           : NULL;
     report(c->front, E020, op->name.at, hint, "`.%s` can only be used with a sequence", op->info->name);
 }
 
@@ -627,7 +681,8 @@ static void check_op(struct checker *c, struct stream_state *state, struct op *o
 {
     if (op->configures_source) return;
     if (op->kind == OP_KIND_ARROW) {
-        report(c->front, E023, op->name.at, "a sequence must start with an event type or a stream name: `A -> B`", "`->` cannot be used here");
+        report(c->front, E023, op->name.at, "a sequence must start with an event type or a stream name: `A -> B`",
+               "`->` cannot be used here");
         return;
     }
     if (op->info == NULL) {
@@ -664,7 +719,9 @@ static void check_op(struct checker *c, struct stream_state *state, struct op *o
     case OP_ID_WITHIN:
     case OP_ID_NOT: report_missing_sequence(c, state->stream, op); return;
     case OP_ID_LOOKUP: check_lookup(c, state, op); return;
-    case OP_ID_ON: report(c->front, E023, op->name.at, "`.on` is only allowed after `join(...)`", "`on` cannot be used here"); return;
+    case OP_ID_ON:
+        report(c->front, E023, op->name.at, "`.on` is only allowed after `join(...)`", "`on` cannot be used here");
+        return;
     case OP_ID_CONTEXT: report(c->front, W023, op->name.at, "remove the operator", "`.context` has no effect"); return;
     default: UNREACHABLE();
     }
@@ -681,12 +738,14 @@ static void check_ops(struct checker *c, struct stream_state *state)
     }
 }
 
-/* ---- streams -------------------------------------------------------------------------------------------------------- */
+/* ---- streams --------------------------------------------------------------------------------------------------------
+ */
 #define VISIT_NEW 0u
 #define VISIT_OPEN 1u
 #define VISIT_DONE 2u
 
-/* ---- names ---------------------------------------------------------------------------------------------------------- */
+/* ---- names ----------------------------------------------------------------------------------------------------------
+ */
 
 /* Resolves the source of a step. Inside a stream, the stream's own name refers to the event type of that name. */
 static void resolve_source(struct checker *c, struct stream_decl *stream, struct step *step)
@@ -712,7 +771,8 @@ static const char *source_hint(struct checker *c, const struct stream_decl *stre
     bool may_be_stream = type.length > 1 && map_get(&c->events, type) == NULL;
     for (uint32_t i = 0; may_be_stream && i < c->ast->streams.count; i++)
         if (c->ast->streams.items[i] != stream) suggest_offer(&suggest, c->ast->streams.items[i]->name.text);
-    return suggest_hint(c->front, &suggest, front_format(c->front, "add a stream with `%.*s.from(...)`", TEXT_ARGS(type)));
+    return suggest_hint(c->front, &suggest,
+                        front_format(c->front, "add a stream with `%.*s.from(...)`", TEXT_ARGS(type)));
 }
 
 /* Warns once per event type if its name looks misspelled (W030) or it has no source (W031). */
@@ -722,18 +782,21 @@ static void check_type_use(struct checker *c, const struct stream_decl *stream, 
     if (step->stream != PROGRAM_NONE) return;
     const struct pattern_decl *pattern = map_get(&c->patterns, type);
     if (pattern != NULL && pattern->matches.count > 0) /* A pattern without alternatives already has an error. */
-        report(c->front, E023, step->source.at, "declare a stream that reads the pattern, and use that stream here", "pattern `%.*s` cannot be used here", TEXT_ARGS(type));
+        report(c->front, E023, step->source.at, "declare a stream that reads the pattern, and use that stream here",
+               "pattern `%.*s` cannot be used here", TEXT_ARGS(type));
     if (pattern != NULL) return;
     if (map_put(&c->reported_types, type, c) != NULL) return;
     if (map_get(&c->events, type) == NULL) {
         struct suggest suggest = suggest_start(c->front, type);
         check_suggest_keys(&suggest, &c->events);
         if (suggest.nearest.best.length > 0)
-            report(c->front, W030, step->source.at, suggest_hint(c->front, &suggest, NULL), "event type `%.*s` is not declared, but the similar name `%.*s` is",
-                   TEXT_ARGS(type), TEXT_ARGS(suggest.nearest.best));
+            report(c->front, W030, step->source.at, suggest_hint(c->front, &suggest, NULL),
+                   "event type `%.*s` is not declared, but the similar name `%.*s` is", TEXT_ARGS(type),
+                   TEXT_ARGS(suggest.nearest.best));
     }
     if ((stream->source != SOURCE_FROM || step != &stream->step) && map_get(&c->types_with_source, type) == NULL)
-        report(c->front, W031, step->source.at, source_hint(c, stream, type), "event type `%.*s` has no source", TEXT_ARGS(type));
+        report(c->front, W031, step->source.at, source_hint(c, stream, type), "event type `%.*s` has no source",
+               TEXT_ARGS(type));
 }
 
 static void check_type_uses(struct checker *c, struct stream_decl *stream)
@@ -741,7 +804,8 @@ static void check_type_uses(struct checker *c, struct stream_decl *stream)
     for (uint32_t i = 0; i < stream->steps.count; i++) check_type_use(c, stream, stream->steps.items[i]);
 }
 
-/* ---- one stream ----------------------------------------------------------------------------------------------------- */
+/* ---- one stream -----------------------------------------------------------------------------------------------------
+ */
 
 /* The engine passes events downstream by recursion, so the length of a chain of streams determines its stack use. */
 static void check_chain_length(struct checker *c, const struct stream_decl *stream, struct stream_info *info)
@@ -754,7 +818,8 @@ static void check_chain_length(struct checker *c, const struct stream_decl *stre
     }
     info->chain_operators = upstream + stream->ops.count;
     if (upstream <= LIMIT_VPL_CHAIN_OPERATORS_MAX && info->chain_operators > LIMIT_VPL_CHAIN_OPERATORS_MAX)
-        report(c->front, E094, stream->name.at, front_format(c->front, "the limit is %u", LIMIT_VPL_CHAIN_OPERATORS_MAX),
+        report(c->front, E094, stream->name.at,
+               front_format(c->front, "the limit is %u", LIMIT_VPL_CHAIN_OPERATORS_MAX),
                "too many operators in this chain of streams");
 }
 
@@ -762,12 +827,13 @@ static void check_stream(struct checker *c, uint32_t index)
 {
     struct stream_decl *stream = c->ast->streams.items[index];
     if (stream->has_syntax_error) return;
-    struct stream_state state = { .stream = stream, .index = index, .scope = { .kind = SCOPE_STREAM } };
+    struct stream_state state = {.stream = stream, .index = index, .scope = {.kind = SCOPE_STREAM}};
     check_type_uses(c, stream);
     check_source(c, &state);
     check_ops(c, &state);
     check_window_end(c, &state);
-    c->infos[index] = (struct stream_info){ .shape = state.scope.shape, .roots = state.is_built ? NULL : state.scope.roots };
+    c->infos[index] =
+        (struct stream_info){.shape = state.scope.shape, .roots = state.is_built ? NULL : state.scope.roots};
     check_chain_length(c, stream, &c->infos[index]);
     for (uint32_t i = 0; i < state.scope.parts.count; i++)
         if (state.scope.parts.items[i].is_looked_up) PUSH(c->front, &c->infos[index].parts, state.scope.parts.items[i]);
@@ -793,7 +859,7 @@ struct walk {
 
 static void report_cycle(struct checker *c, const struct walk *walk, uint32_t repeated)
 {
-    OWNED(text_builder) names = { 0 };
+    OWNED(text_builder) names = {0};
     uint32_t first = walk->depth;
     while (first > 0 && walk->path[first - 1] != repeated) first--;
     uint32_t at = walk->path[first - 1];
@@ -802,7 +868,8 @@ static void report_cycle(struct checker *c, const struct walk *walk, uint32_t re
         text_append_cstr(&names, ", ");
     }
     text_append(&names, c->ast->streams.items[repeated]->name.text);
-    report(c->front, E026, c->ast->streams.items[at]->name.at, NULL, "streams form a cycle: %s", text_builder_cstr(&names));
+    report(c->front, E026, c->ast->streams.items[at]->name.at, NULL, "streams form a cycle: %s",
+           text_builder_cstr(&names));
 }
 
 /* Checks `start` after all streams that it depends on, using an iterative depth-first search. */
@@ -815,7 +882,8 @@ static void walk_from(struct checker *c, struct walk *walk, uint32_t start)
     while (walk->depth > 0) {
         uint32_t index = walk->path[walk->depth - 1];
         struct stream_decl *stream = c->ast->streams.items[index];
-        uint32_t source = stream->has_syntax_error ? PROGRAM_NONE : next_source(stream, &walk->positions[walk->depth - 1]);
+        uint32_t source =
+            stream->has_syntax_error ? PROGRAM_NONE : next_source(stream, &walk->positions[walk->depth - 1]);
         if (source == PROGRAM_NONE) {
             check_stream(c, index);
             stream->visit = VISIT_DONE;
@@ -836,8 +904,8 @@ void check_streams(struct checker *c)
     if (count > LIMIT_VPL_STREAMS_MAX) return; /* E094 was already reported, so skip the expensive checks. */
     for (uint32_t i = 0; i < count; i++) resolve_sources(c, c->ast->streams.items[i]);
     check_source_types(c);
-    struct walk walk = { .path = arena_alloc(&c->front->arena, (count + 1) * sizeof(uint32_t)),
-                         .positions = arena_alloc(&c->front->arena, (count + 1) * sizeof(uint32_t)) };
+    struct walk walk = {.path = arena_alloc(&c->front->arena, (count + 1) * sizeof(uint32_t)),
+                        .positions = arena_alloc(&c->front->arena, (count + 1) * sizeof(uint32_t))};
     for (uint32_t i = 0; i < count; i++)
         if (c->ast->streams.items[i]->visit == VISIT_NEW) walk_from(c, &walk, i);
 }

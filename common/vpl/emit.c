@@ -2,7 +2,8 @@
 
 #include "common/vpl/emit.h"
 
-/* ---- instructions, constants and paths ------------------------------------------------------------------------------ */
+/* ---- instructions, constants and paths ------------------------------------------------------------------------------
+ */
 uint32_t emit_here(const struct emitter *e)
 {
     return e->instructions.count;
@@ -11,7 +12,7 @@ uint32_t emit_here(const struct emitter *e)
 uint32_t emit_op(struct emitter *e, enum opcode opcode, uint32_t a, uint32_t b, int32_t depth_change)
 {
     INVARIANT(b <= UINT16_MAX && (depth_change >= 0 || e->depth >= (uint32_t)-depth_change));
-    struct instruction instruction = { .opcode = (uint16_t)opcode, .b = (uint16_t)b, .a = a };
+    struct instruction instruction = {.opcode = (uint16_t)opcode, .b = (uint16_t)b, .a = a};
     PUSH(e->front, &e->instructions, instruction);
     e->depth += (uint32_t)depth_change;
     if (e->depth > e->depth_max) e->depth_max = e->depth;
@@ -34,7 +35,8 @@ void emit_begin(struct emitter *e)
 struct program_code emit_end(struct emitter *e)
 {
     if (e->depth > 0) emit_op(e, OP_RETURN, 0, 0, -1);
-    return (struct program_code){ .start = e->code_start, .count = emit_here(e) - e->code_start, .stack_max = e->depth_max };
+    return (struct program_code){
+        .start = e->code_start, .count = emit_here(e) - e->code_start, .stack_max = e->depth_max};
 }
 
 void *emit_copy(struct emitter *e, const void *items, uint32_t count, size_t size_bytes)
@@ -49,7 +51,8 @@ struct text emit_text(struct emitter *e, struct text text)
     return arena_text(&e->program->arena, text);
 }
 
-/* ---- constants ------------------------------------------------------------------------------------------------------ */
+/* ---- constants ------------------------------------------------------------------------------------------------------
+ */
 
 static void constant_key(struct text_builder *key, const struct constant *constant)
 {
@@ -61,7 +64,9 @@ static void constant_key(struct text_builder *key, const struct constant *consta
     case CONSTANT_FLOAT:
     case CONSTANT_INT:
     case CONSTANT_TIMESTAMP:
-    case CONSTANT_DURATION: text_append(key, text_slice((const char *)&constant->integer, sizeof constant->integer)); return;
+    case CONSTANT_DURATION:
+        text_append(key, text_slice((const char *)&constant->integer, sizeof constant->integer));
+        return;
     case CONSTANT_ARRAY:
         text_append(key, text_slice((const char *)constant->array.items, constant->array.count * sizeof(uint32_t)));
         return;
@@ -70,7 +75,7 @@ static void constant_key(struct text_builder *key, const struct constant *consta
 
 uint32_t emit_constant(struct emitter *e, struct constant constant)
 {
-    OWNED(text_builder) key = { 0 };
+    OWNED(text_builder) key = {0};
     constant_key(&key, &constant);
     uintptr_t found = (uintptr_t)map_get(&e->constant_ids, text_builder_view(&key));
     if (found == 0) {
@@ -84,7 +89,8 @@ uint32_t emit_constant(struct emitter *e, struct constant constant)
     return (uint32_t)found - 1;
 }
 
-/* ---- paths ---------------------------------------------------------------------------------------------------------- */
+/* ---- paths ----------------------------------------------------------------------------------------------------------
+ */
 
 static uint32_t field_of(struct emitter *e, struct text name)
 {
@@ -104,14 +110,14 @@ static uint32_t add_path(struct emitter *e, const struct text *segments, uint32_
     uint32_t field = field_of(e, segments[0]);
     copy[0] = e->fields.items[field];
     for (uint32_t i = 1; i < count; i++) copy[i] = emit_text(e, segments[i]);
-    struct program_path path = { .field = field, .segments = copy, .segments_count = count };
+    struct program_path path = {.field = field, .segments = copy, .segments_count = count};
     PUSH(e->front, &e->paths, path);
     return e->paths.count;
 }
 
 uint32_t emit_path(struct emitter *e, const struct text *segments, uint32_t count)
 {
-    OWNED(text_builder) key = { 0 };
+    OWNED(text_builder) key = {0};
     for (uint32_t i = 0; i < count; i++) {
         /* Use a length prefix, because a segment may contain dots, as in R["a.b"]. */
         text_append_format(&key, "%zu.", segments[i].length);
@@ -167,7 +173,8 @@ bool path_set_add(struct emitter *e, struct path_set *set, const struct path_set
  * afterwards. */
 void emit_read_function(struct emitter *e, uint32_t function)
 {
-    if (e->reads != NULL && e->reads != &e->function_reads[function]) path_set_add(e, e->reads, &e->function_reads[function]);
+    if (e->reads != NULL && e->reads != &e->function_reads[function])
+        path_set_add(e, e->reads, &e->function_reads[function]);
 }
 
 struct program_reads emit_reads(struct emitter *e, const struct path_set *set)
@@ -175,10 +182,11 @@ struct program_reads emit_reads(struct emitter *e, const struct path_set *set)
     uint32_t paths[READS_LISTED_MAX], count = 0;
     for (uint32_t i = 0; i < set->words_count * 64; i++) {
         if ((set->words[i / 64] >> (i % 64) & 1) == 0) continue;
-        if (count == READS_LISTED_MAX) return (struct program_reads){ .is_all = true };
+        if (count == READS_LISTED_MAX) return (struct program_reads){.is_all = true};
         paths[count++] = i;
     }
-    return (struct program_reads){ .paths = emit_copy(e, paths, count, sizeof *paths), .paths_count = count, .is_all = set->is_all };
+    return (struct program_reads){
+        .paths = emit_copy(e, paths, count, sizeof *paths), .paths_count = count, .is_all = set->is_all};
 }
 
 /* ---- Assembling the program ---- */
@@ -192,17 +200,21 @@ static void copy_connectors(struct emitter *e)
         const struct connector_use *use = &e->ast->uses.items[i];
         struct program_param *params = arena_zalloc(&e->program->arena, (use->params.count + 1) * sizeof *params);
         for (uint32_t j = 0; j < use->params.count; j++)
-            params[j] = (struct program_param){ .name = emit_text(e, use->params.items[j].name),
-                                                .value = emit_text(e, use->params.items[j].value) };
-        connectors[i] = (struct program_connector){ .name = emit_text(e, use->name), .kind = emit_text(e, use->kind), .params = params,
-                                                    .params_count = use->params.count, .is_external = use->is_external };
+            params[j] = (struct program_param){.name = emit_text(e, use->params.items[j].name),
+                                               .value = emit_text(e, use->params.items[j].value)};
+        connectors[i] = (struct program_connector){.name = emit_text(e, use->name),
+                                                   .kind = emit_text(e, use->kind),
+                                                   .params = params,
+                                                   .params_count = use->params.count,
+                                                   .is_external = use->is_external};
     }
     e->program->connectors = connectors;
     e->program->connectors_count = count;
 }
 
 #define COPY_LIST(e, list) \
-    ((e)->program->list##_count = (e)->list.count, emit_copy((e), (e)->list.items, (e)->list.count, sizeof *(e)->list.items))
+    ((e)->program->list##_count = (e)->list.count, \
+     emit_copy((e), (e)->list.items, (e)->list.count, sizeof *(e)->list.items))
 
 static void copy_lists(struct emitter *e)
 {
@@ -218,11 +230,11 @@ static void copy_lists(struct emitter *e)
 
 struct program *emit_run(struct front *front, const struct ast *ast)
 {
-    struct arena arena = { .block_bytes = PROGRAM_BLOCK_BYTES };
+    struct arena arena = {.block_bytes = PROGRAM_BLOCK_BYTES};
     struct program *program = arena_zalloc(&arena, sizeof *program);
     program->arena = arena;
     program->statements_count = ast->statements_count;
-    struct emitter e = { .front = front, .ast = ast, .program = program };
+    struct emitter e = {.front = front, .ast = ast, .program = program};
     emit_functions(&e);
     emit_global_initializers(&e);
     emit_streams(&e);

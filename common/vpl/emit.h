@@ -24,7 +24,7 @@ struct capture_set { /* The values that a join or sequence stores from its input
     LIST_OF(struct program_capture) captures;
     LIST_OF(struct program_part_read) reads;
 };
-struct matching {             /* the sequence that is being emitted */
+struct matching { /* the sequence that is being emitted */
     const struct match *match;
     uint32_t group, steps_from, steps_to; /* The current AND group and its step range, in which names are resolved. */
     struct capture_set capture_set;
@@ -53,7 +53,7 @@ struct emitter {
     LIST_OF(struct program_type) types;
     LIST_OF(struct loop) loops;
     LIST_OF(struct program_clause) clauses; /* Clauses of the condition being emitted. */
-    struct map constant_ids;  /* bytes of the constant -> index + 1 */
+    struct map constant_ids; /* bytes of the constant -> index + 1 */
     struct map field_ids;
     struct map path_ids; /* Maps the length-prefixed segments of a path to its index + 1. */
     struct map type_ids;
@@ -87,14 +87,20 @@ uint32_t emit_path(struct emitter *e, const struct text *segments, uint32_t coun
 void *emit_copy(struct emitter *e, const void *items, uint32_t count, size_t size_bytes);
 struct text emit_text(struct emitter *e, struct text text);
 void path_set_put(struct emitter *e, struct path_set *set, uint32_t at);
-static inline bool path_set_has(const struct path_set *set, uint32_t at) { return at / 64 < set->words_count && (set->words[at / 64] >> (at % 64) & 1) != 0; }
+static inline bool path_set_has(const struct path_set *set, uint32_t at)
+{
+    return at / 64 < set->words_count && (set->words[at / 64] >> (at % 64) & 1) != 0;
+}
 void emit_read_path(struct emitter *e, uint32_t path);
 void emit_read_function(struct emitter *e, uint32_t function);
 /* Adds the paths of `more` to `set`. Returns true if `set` changed. */
 bool path_set_add(struct emitter *e, struct path_set *set, const struct path_set *more);
 struct program_reads emit_reads(struct emitter *e, const struct path_set *set);
 
-static inline bool is_looked_up(const struct expr *name) { return name->kind == EXPR_NAME && name->resolved == RESOLVED_LOOKED_UP; }
+static inline bool is_looked_up(const struct expr *name)
+{
+    return name->kind == EXPR_NAME && name->resolved == RESOLVED_LOOKED_UP;
+}
 
 /* ---- Expressions and functions (emit_expr.c) ---- */
 /* Compiles an expression. Returns an empty code range if `expr` is NULL. */
@@ -125,7 +131,8 @@ void emit_tables(struct emitter *e, const struct path_set *found);
  * the code only tests whether a row was found. */
 void emit_looked_up(struct emitter *e, const struct text *segments, uint32_t count, bool is_existence_test);
 /* Emits one alternative of a sequence. `reads` holds the paths that downstream operators read from a match. */
-struct program_operator emit_match(struct emitter *e, const struct stream_decl *decl, const struct program_stream *stream, const struct match *match,
+struct program_operator emit_match(struct emitter *e, const struct stream_decl *decl,
+                                   const struct program_stream *stream, const struct match *match,
                                    const struct path_set *reads);
 /* Returns the capture index for a field of step `name`, or for its whole event if `member` is NULL. */
 uint32_t emit_captured(struct emitter *e, struct text name, const struct text *member);

@@ -4,15 +4,19 @@
 static void emit_expr(struct emitter *e, const struct expr *expr);
 static bool emit_array_constant(struct emitter *e, const struct expr *expr, uint32_t *out);
 
-/* ==== expressions =================================================================================================== */
+/* ==== expressions ===================================================================================================
+ */
 
 #define PATH_SEGMENTS_MAX 16u /* Fields nested more deeply are read with one OP_MEMBER per extra level. */
 
 static void emit_literal(struct emitter *e, const struct constant *literal)
 {
-    if (literal->kind == CONSTANT_NULL) emit_op(e, OP_NULL, 0, 0, 1);
-    else if (literal->kind == CONSTANT_BOOL) emit_op(e, literal->boolean ? OP_TRUE : OP_FALSE, 0, 0, 1);
-    else emit_op(e, OP_CONSTANT, emit_constant(e, *literal), 0, 1);
+    if (literal->kind == CONSTANT_NULL)
+        emit_op(e, OP_NULL, 0, 0, 1);
+    else if (literal->kind == CONSTANT_BOOL)
+        emit_op(e, literal->boolean ? OP_TRUE : OP_FALSE, 0, 0, 1);
+    else
+        emit_op(e, OP_CONSTANT, emit_constant(e, *literal), 0, 1);
 }
 
 static bool literal_constant(struct emitter *e, const struct expr *expr, uint32_t *out)
@@ -30,7 +34,7 @@ static bool emit_array_constant(struct emitter *e, const struct expr *expr, uint
     uint32_t *items = arena_alloc(&e->front->arena, (count + 1) * sizeof *items);
     for (uint32_t i = 0; i < count; i++)
         if (!literal_constant(e, expr->operands.items[i], &items[i])) return false;
-    *out = emit_constant(e, (struct constant){ .kind = CONSTANT_ARRAY, .array = { .items = items, .count = count } });
+    *out = emit_constant(e, (struct constant){.kind = CONSTANT_ARRAY, .array = {.items = items, .count = count}});
     return true;
 }
 
@@ -58,22 +62,25 @@ static void emit_array(struct emitter *e, const struct expr *expr)
 static void emit_map(struct emitter *e, const struct expr *expr)
 {
     uint32_t count = expr->entries.count;
-    OWNED(map) seen = { 0 };
+    OWNED(map) seen = {0};
     bool has_repeats = false;
     for (uint32_t i = 0; i < count; i++) {
         has_repeats |= map_put(&seen, expr->entries.items[i].key.text, e) != NULL;
-        emit_literal(e, &(struct constant){ .kind = CONSTANT_STRING, .string = expr->entries.items[i].key.text });
+        emit_literal(e, &(struct constant){.kind = CONSTANT_STRING, .string = expr->entries.items[i].key.text});
         emit_expr(e, expr->entries.items[i].value);
     }
     emit_op(e, OP_MAP, count, has_repeats, 1 - 2 * (int32_t)count);
 }
 
-/* ---- names and access ----------------------------------------------------------------------------------------------- */
+/* ---- names and access -----------------------------------------------------------------------------------------------
+ */
 
 static void emit_event_name(struct emitter *e, struct text name)
 {
-    if (text_is(name, "event_type")) emit_op(e, OP_EVENT_TYPE, 0, 0, 1);
-    else emit_op(e, text_is(name, "timestamp") ? OP_TIMESTAMP : OP_FIELD, emit_path(e, &name, 1), 0, 1);
+    if (text_is(name, "event_type"))
+        emit_op(e, OP_EVENT_TYPE, 0, 0, 1);
+    else
+        emit_op(e, text_is(name, "timestamp") ? OP_TIMESTAMP : OP_FIELD, emit_path(e, &name, 1), 0, 1);
 }
 
 /* In a step condition, pushes the event matched by an earlier step. A field of the current event with the same name
@@ -112,12 +119,15 @@ static uint32_t path_segments(const struct expr *access, struct text *segments, 
     const struct expr *first = access->operands.items[0];
     uint32_t count = 0, at = 0;
     bool is_own_event = first->resolved == RESOLVED_QUALIFIER;
-    if (first->kind != EXPR_NAME || (!is_own_event && first->resolved != RESOLVED_FIELD && first->resolved != RESOLVED_LOOKED_UP)) return 0;
+    if (first->kind != EXPR_NAME ||
+        (!is_own_event && first->resolved != RESOLVED_FIELD && first->resolved != RESOLVED_LOOKED_UP))
+        return 0;
     if (!is_own_event) segments[count++] = first->name;
     for (; at < access->suffixes.count && count < PATH_SEGMENTS_MAX; at++) {
         if (access->suffixes.items[at].kind != SUFFIX_MEMBER) break;
         segments[count++] = access->suffixes.items[at].name.text;
-        if (is_own_event && count == 1 && (text_is(segments[0], "event_type") || text_is(segments[0], "timestamp"))) return 0;
+        if (is_own_event && count == 1 && (text_is(segments[0], "event_type") || text_is(segments[0], "timestamp")))
+            return 0;
     }
     *used = at;
     return count;
@@ -137,14 +147,16 @@ static void emit_suffix(struct emitter *e, const struct suffix *suffix)
 {
     uint32_t has_from = suffix->from != NULL, has_to = suffix->to != NULL;
     if (suffix->kind == SUFFIX_MEMBER) {
-        struct constant key = { .kind = CONSTANT_STRING, .string = suffix->name.text };
+        struct constant key = {.kind = CONSTANT_STRING, .string = suffix->name.text};
         emit_op(e, OP_MEMBER, emit_constant(e, key), 0, 0);
         return;
     }
     if (has_from) emit_expr(e, suffix->from);
     if (has_to) emit_expr(e, suffix->to);
-    if (suffix->kind == SUFFIX_INDEX) emit_op(e, OP_INDEX, 0, 0, -1);
-    else emit_op(e, OP_SLICE, has_from | has_to << 1, 0, -(int32_t)(has_from + has_to));
+    if (suffix->kind == SUFFIX_INDEX)
+        emit_op(e, OP_INDEX, 0, 0, -1);
+    else
+        emit_op(e, OP_SLICE, has_from | has_to << 1, 0, -(int32_t)(has_from + has_to));
 }
 
 static void emit_access(struct emitter *e, const struct expr *expr)
@@ -153,12 +165,15 @@ static void emit_access(struct emitter *e, const struct expr *expr)
     uint32_t at = 0, count = path_segments(expr, segments, &at);
     const struct expr *first = expr->operands.items[0];
     if (count > 0) {
-        if (is_looked_up(first)) emit_looked_up(e, segments, count, false);
-        else emit_op(e, OP_FIELD, emit_path(e, segments, count), 0, 1);
+        if (is_looked_up(first))
+            emit_looked_up(e, segments, count, false);
+        else
+            emit_op(e, OP_FIELD, emit_path(e, segments, count), 0, 1);
     } else if (first->kind == EXPR_NAME && first->resolved == RESOLVED_QUALIFIER) {
         emit_event_name(e, expr->suffixes.items[0].name.text);
         at = 1;
-    } else if (first->kind == EXPR_NAME && first->resolved == RESOLVED_PART && expr->suffixes.items[0].kind == SUFFIX_MEMBER) {
+    } else if (first->kind == EXPR_NAME && first->resolved == RESOLVED_PART &&
+               expr->suffixes.items[0].kind == SUFFIX_MEMBER) {
         emit_op(e, OP_GIVEN, emit_captured(e, first->name, &expr->suffixes.items[0].name.text), 0, 1);
         at = 1;
     } else {
@@ -168,7 +183,8 @@ static void emit_access(struct emitter *e, const struct expr *expr)
     for (; at < expr->suffixes.count; at++) emit_suffix(e, &expr->suffixes.items[at]);
 }
 
-/* ---- operators ------------------------------------------------------------------------------------------------------ */
+/* ---- operators ------------------------------------------------------------------------------------------------------
+ */
 
 /* Emits `and`, `or` or `??`. Each operand except the last can short-circuit to the end of the chain. */
 static void emit_short_circuit(struct emitter *e, const struct expr *expr, enum opcode opcode)
@@ -220,7 +236,7 @@ static bool emit_length(struct emitter *e, const struct expr *call)
     const struct expr *of = call->builtin == BUILTIN_LEN && call->operands.count == 1 ? call->operands.items[0] : NULL;
     if (of == NULL || of->kind != EXPR_NAME) return false;
     if (of->resolved == RESOLVED_FIELD && of->is_loop) { /* The current event is a completed match. */
-        struct text path[] = { of->name, TEXT(PROGRAM_LENGTH_MEMBER) };
+        struct text path[] = {of->name, TEXT(PROGRAM_LENGTH_MEMBER)};
         emit_op(e, OP_FIELD, emit_path(e, path, 2), 0, 1);
         return true;
     }
@@ -269,8 +285,10 @@ static void emit_expr_of_kind(struct emitter *e, const struct expr *expr)
     case EXPR_CHAIN: emit_chain(e, expr); return;
     case EXPR_UNARY:
     case EXPR_IS_NULL:
-        if (expr->kind == EXPR_IS_NULL && is_looked_up(expr->operands.items[0])) emit_looked_up(e, &expr->operands.items[0]->name, 1, true);
-        else emit_expr(e, expr->operands.items[0]);
+        if (expr->kind == EXPR_IS_NULL && is_looked_up(expr->operands.items[0]))
+            emit_looked_up(e, &expr->operands.items[0]->name, 1, true);
+        else
+            emit_expr(e, expr->operands.items[0]);
         emit_op(e, expr->opcode, 0, 0, 0);
         return;
     case EXPR_ACCESS: emit_access(e, expr); return;
@@ -288,7 +306,7 @@ static void emit_expr_of_kind(struct emitter *e, const struct expr *expr)
 
 static void emit_expr(struct emitter *e, const struct expr *expr)
 {
-    struct program_subexpr part = { .start = emit_here(e), .line = expr->at.line, .column = expr->at.column };
+    struct program_subexpr part = {.start = emit_here(e), .line = expr->at.line, .column = expr->at.column};
     emit_expr_of_kind(e, expr);
     part.count = emit_here(e) - part.start;
     if (e->reads == NULL && expr->kind != EXPR_LITERAL) PUSH(e->front, &e->subexprs, part);
@@ -296,7 +314,7 @@ static void emit_expr(struct emitter *e, const struct expr *expr)
 
 struct program_code emit_expr_code(struct emitter *e, const struct expr *expr)
 {
-    if (expr == NULL) return (struct program_code){ 0 };
+    if (expr == NULL) return (struct program_code){0};
     emit_begin(e);
     emit_expr(e, expr);
     return emit_end(e);
@@ -304,7 +322,7 @@ struct program_code emit_expr_code(struct emitter *e, const struct expr *expr)
 
 struct program_argument emit_argument(struct emitter *e, const struct expr *expr)
 {
-    return (struct program_argument){ .path = emit_path_of(e, expr), .code = emit_expr_code(e, expr) };
+    return (struct program_argument){.path = emit_path_of(e, expr), .code = emit_expr_code(e, expr)};
 }
 
 static bool collect_given(void *self, struct expr *expr)
@@ -325,12 +343,9 @@ static const struct {
     enum predicate_kind kind;
     enum predicate_kind mirrored; /* The equivalent comparison with the operands swapped. */
 } comparisons[] = {
-    { OP_EQUAL, PREDICATE_EQUAL, PREDICATE_EQUAL },
-    { OP_NOT_EQUAL, PREDICATE_NOT_EQUAL, PREDICATE_NOT_EQUAL },
-    { OP_LESS, PREDICATE_LESS, PREDICATE_GREATER },
-    { OP_LESS_EQUAL, PREDICATE_LESS_EQUAL, PREDICATE_GREATER_EQUAL },
-    { OP_GREATER, PREDICATE_GREATER, PREDICATE_LESS },
-    { OP_GREATER_EQUAL, PREDICATE_GREATER_EQUAL, PREDICATE_LESS_EQUAL },
+    {OP_EQUAL, PREDICATE_EQUAL, PREDICATE_EQUAL},    {OP_NOT_EQUAL, PREDICATE_NOT_EQUAL, PREDICATE_NOT_EQUAL},
+    {OP_LESS, PREDICATE_LESS, PREDICATE_GREATER},    {OP_LESS_EQUAL, PREDICATE_LESS_EQUAL, PREDICATE_GREATER_EQUAL},
+    {OP_GREATER, PREDICATE_GREATER, PREDICATE_LESS}, {OP_GREATER_EQUAL, PREDICATE_GREATER_EQUAL, PREDICATE_LESS_EQUAL},
 };
 
 static uint32_t push(struct emitter *e, struct predicate predicate)
@@ -341,8 +356,12 @@ static uint32_t push(struct emitter *e, struct predicate predicate)
 
 static struct predicate node(enum predicate_kind kind)
 {
-    return (struct predicate){ .kind = kind, .path = PROGRAM_NONE, .constant = PROGRAM_NONE, .global = PROGRAM_NONE,
-                               .child = PROGRAM_NONE, .next = PROGRAM_NONE };
+    return (struct predicate){.kind = kind,
+                              .path = PROGRAM_NONE,
+                              .constant = PROGRAM_NONE,
+                              .global = PROGRAM_NONE,
+                              .child = PROGRAM_NONE,
+                              .next = PROGRAM_NONE};
 }
 
 /* Sets the value to compare with. Returns false unless `value` is a constant or a global. */
@@ -359,7 +378,8 @@ static bool set_value(struct emitter *e, struct predicate *leaf, const struct ex
     return value->kind == EXPR_ARRAY && emit_array_constant(e, value, &leaf->constant);
 }
 
-static uint32_t build_leaf(struct emitter *e, enum predicate_kind kind, const struct expr *path, const struct expr *value)
+static uint32_t build_leaf(struct emitter *e, enum predicate_kind kind, const struct expr *path,
+                           const struct expr *value)
 {
     struct predicate leaf = node(kind);
     if (value != NULL && !set_value(e, &leaf, value)) return PROGRAM_NONE;
@@ -381,9 +401,11 @@ static uint32_t comparison(struct emitter *e, const struct expr *expr)
 {
     enum opcode opcode = expr->links.items[0].opcode;
     const struct expr *left = expr->operands.items[0], *right = expr->operands.items[1];
-    if (opcode == OP_IN || opcode == OP_NOT_IN) return build_leaf(e, opcode == OP_IN ? PREDICATE_IN : PREDICATE_NOT_IN, left, right);
+    if (opcode == OP_IN || opcode == OP_NOT_IN)
+        return build_leaf(e, opcode == OP_IN ? PREDICATE_IN : PREDICATE_NOT_IN, left, right);
     enum predicate_kind kind, mirrored;
-    if (!emit_comparison_kind(opcode, false, &kind) || !emit_comparison_kind(opcode, true, &mirrored)) return PROGRAM_NONE;
+    if (!emit_comparison_kind(opcode, false, &kind) || !emit_comparison_kind(opcode, true, &mirrored))
+        return PROGRAM_NONE;
     uint32_t leaf = build_leaf(e, kind, left, right);
     return leaf != PROGRAM_NONE ? leaf : build_leaf(e, mirrored, right, left);
 }
@@ -398,8 +420,10 @@ static uint32_t build_logical_predicate(struct emitter *e, const struct expr *ex
     for (uint32_t i = 0; i < expr->operands.count; i++) {
         uint32_t child = build_predicate(e, expr->operands.items[i]);
         if (child == PROGRAM_NONE) return PROGRAM_NONE;
-        if (last == PROGRAM_NONE) parent.child = child;
-        else e->predicates.items[last].next = child;
+        if (last == PROGRAM_NONE)
+            parent.child = child;
+        else
+            e->predicates.items[last].next = child;
         last = child;
     }
     return push(e, parent);
@@ -411,11 +435,13 @@ static uint32_t build_predicate(struct emitter *e, const struct expr *expr)
     case EXPR_NAME:
     case EXPR_ACCESS: return build_leaf(e, PREDICATE_TRUE, expr, NULL);
     case EXPR_IS_NULL:
-        return build_leaf(e, expr->opcode == OP_IS_NULL ? PREDICATE_IS_NULL : PREDICATE_IS_NOT_NULL, expr->operands.items[0], NULL);
+        return build_leaf(e, expr->opcode == OP_IS_NULL ? PREDICATE_IS_NULL : PREDICATE_IS_NOT_NULL,
+                          expr->operands.items[0], NULL);
     case EXPR_UNARY: return expr->opcode == OP_NOT ? build_logical_predicate(e, expr, PREDICATE_NOT) : PROGRAM_NONE;
     case EXPR_CHAIN:
         if (expr->links.items[0].opcode == OP_AND) return build_logical_predicate(e, expr, PREDICATE_AND);
-        return expr->links.items[0].opcode == OP_OR ? build_logical_predicate(e, expr, PREDICATE_OR) : comparison(e, expr);
+        return expr->links.items[0].opcode == OP_OR ? build_logical_predicate(e, expr, PREDICATE_OR)
+                                                    : comparison(e, expr);
     default: return PROGRAM_NONE;
     }
 }
@@ -428,15 +454,18 @@ uint32_t emit_predicate(struct emitter *e, const struct expr *expr)
     return root;
 }
 
-/* ==== functions and globals ========================================================================================= */
+/* ==== functions and globals =========================================================================================
+ */
 /* If `is_tail` is set, the block ends the function, which returns the value of the block's last statement. */
 
 static void emit_block(struct emitter *e, const struct block *block, bool is_tail);
 
 static void emit_return(struct emitter *e, const struct expr *expr)
 {
-    if (expr != NULL) emit_expr(e, expr);
-    else emit_op(e, OP_NULL, 0, 0, 1);
+    if (expr != NULL)
+        emit_expr(e, expr);
+    else
+        emit_op(e, OP_NULL, 0, 0, 1);
     emit_op(e, OP_RETURN, 0, 0, -1);
 }
 
@@ -486,7 +515,7 @@ static void emit_for(struct emitter *e, const struct stmt *stmt)
         emit_expr(e, stmt->expr);
         emit_op(e, OP_FOR, 0, stmt->loop_slot, -1);
     }
-    struct loop loop = { .next = emit_here(e) };
+    struct loop loop = {.next = emit_here(e)};
     PUSH(e->front, &e->loops, loop);
     emit_op(e, OP_FOR_NEXT, 0, stmt->loop_slot, 1);
     emit_op(e, OP_SET_LOCAL, stmt->slot, 0, -1);
@@ -498,7 +527,7 @@ static void emit_for(struct emitter *e, const struct stmt *stmt)
 static void emit_while(struct emitter *e, const struct stmt *stmt)
 {
     emit_op(e, OP_WHILE, 0, stmt->loop_slot, 0);
-    struct loop loop = { .next = emit_here(e) };
+    struct loop loop = {.next = emit_here(e)};
     PUSH(e->front, &e->loops, loop);
     emit_expr(e, stmt->expr);
     uint32_t exit = emit_op(e, OP_JUMP_UNLESS_TRUE, 0, 0, -1);
@@ -514,10 +543,13 @@ static void emit_emit(struct emitter *e, const struct stmt *stmt)
     struct program_item *items = arena_zalloc(&e->program->arena, (count + 1) * sizeof *items);
     for (uint32_t i = 0; i < count; i++) {
         emit_expr(e, stmt->items.items[i].value);
-        items[i] = (struct program_item){ .name = emit_text(e, stmt->items.items[i].name.text), .path = PROGRAM_NONE };
+        items[i] = (struct program_item){.name = emit_text(e, stmt->items.items[i].name.text), .path = PROGRAM_NONE};
     }
-    struct program_operator emit = { .kind = OPERATOR_EMIT, .predicate = PROGRAM_NONE, .items = items, .items_count = count,
-                                     .type = emit_text(e, stmt->name.text) };
+    struct program_operator emit = {.kind = OPERATOR_EMIT,
+                                    .predicate = PROGRAM_NONE,
+                                    .items = items,
+                                    .items_count = count,
+                                    .type = emit_text(e, stmt->name.text)};
     PUSH(e->front, &e->emits, emit);
     emit_op(e, OP_EMIT, e->emits.count - 1, 0, -(int32_t)count);
 }
@@ -564,12 +596,15 @@ static void emit_tail(struct emitter *e, const struct stmt *stmt)
 static void emit_block(struct emitter *e, const struct block *block, bool is_tail)
 {
     for (uint32_t i = 0; i < block->count; i++) {
-        if (is_tail && i + 1 == block->count) emit_tail(e, block->items[i]);
-        else emit_stmt(e, block->items[i]);
+        if (is_tail && i + 1 == block->count)
+            emit_tail(e, block->items[i]);
+        else
+            emit_stmt(e, block->items[i]);
     }
 }
 
-/* ---- functions and globals ------------------------------------------------------------------------------------------ */
+/* ---- functions and globals ------------------------------------------------------------------------------------------
+ */
 
 /* Adds the paths read by each function to its callers until a fixed point is reached. */
 static void propagate_reads(struct emitter *e)
@@ -579,7 +614,8 @@ static void propagate_reads(struct emitter *e)
         for (uint32_t i = 0; i < e->ast->functions.count; i++) {
             const struct fn_decl *function = e->ast->functions.items[i];
             for (uint32_t j = 0; j < function->calls.count; j++)
-                has_grown |= path_set_add(e, &e->function_reads[i], &e->function_reads[function->calls.items[j]->index]);
+                has_grown |=
+                    path_set_add(e, &e->function_reads[i], &e->function_reads[function->calls.items[j]->index]);
         }
     }
 }
@@ -594,8 +630,10 @@ void emit_functions(struct emitter *e)
         e->reads = &e->function_reads[i];
         emit_begin(e);
         emit_block(e, &function->block, true);
-        functions[i] = (struct program_function){ .name = emit_text(e, function->name.text), .params_count = function->params.count,
-                                                  .locals_count = function->locals_count, .code = emit_end(e) };
+        functions[i] = (struct program_function){.name = emit_text(e, function->name.text),
+                                                 .params_count = function->params.count,
+                                                 .locals_count = function->locals_count,
+                                                 .code = emit_end(e)};
     }
     propagate_reads(e);
     for (uint32_t i = 0; i < count; i++) functions[i].reads = emit_reads(e, &e->function_reads[i]);

@@ -7,14 +7,16 @@
 
 #include "common/vpl/emit.h"
 
-/* ==== joins and lookups ============================================================================================= */
+/* ==== joins and lookups =============================================================================================
+ */
 
-/* ---- keys ------------------------------------------------------------------------------------------------------------ */
+/* ---- keys
+ * ------------------------------------------------------------------------------------------------------------ */
 
 /* Compiles the join key `A.k` as the field `k`, for evaluation on an event of side A. */
 static struct program_argument own_field(struct emitter *e, const struct expr *field)
 {
-    struct expr name = *field->operands.items[0], own = *field, *names[] = { &name };
+    struct expr name = *field->operands.items[0], own = *field, *names[] = {&name};
     name.resolved = RESOLVED_QUALIFIER;
     own.operands.items = names;
     return emit_argument(e, &own);
@@ -28,7 +30,7 @@ static struct program_key key_of(struct emitter *e, const struct stream_decl *st
         const struct join_key *key = &stream->join.keys.items[i];
         if (key->number == number && key->side == side) fields[count++] = own_field(e, key->field);
     }
-    return (struct program_key){ .fields = emit_copy(e, fields, count, sizeof fields[0]), .fields_count = count };
+    return (struct program_key){.fields = emit_copy(e, fields, count, sizeof fields[0]), .fields_count = count};
 }
 
 static const struct program_side *emit_sides(struct emitter *e, const struct stream_decl *stream)
@@ -38,16 +40,19 @@ static const struct program_side *emit_sides(struct emitter *e, const struct str
         const struct step *step = &stream->branches.items[i];
         struct program_key *keys = arena_zalloc(&e->program->arena, (stream->join.keys_count + 1) * sizeof *keys);
         for (uint32_t k = 0; k < stream->join.keys_count; k++) keys[k] = key_of(e, stream, i, k);
-        sides[i] = (struct program_side){ .name = emit_text(e, step->alias.text.length > 0 ? step->alias.text : step->source.text), .keys = keys };
+        sides[i] = (struct program_side){
+            .name = emit_text(e, step->alias.text.length > 0 ? step->alias.text : step->source.text), .keys = keys};
     }
     return sides;
 }
 
 /* ---- Captured values ---- */
 
-static void capture_field(struct emitter *e, struct capture_set *captured, uint32_t part, const struct text *segments, uint32_t count, bool is_of_part)
+static void capture_field(struct emitter *e, struct capture_set *captured, uint32_t part, const struct text *segments,
+                          uint32_t count, bool is_of_part)
 {
-    struct program_capture capture = { .kind = PROGRAM_CAPTURE_ITEM, .step = part, .path = emit_path(e, segments, count) };
+    struct program_capture capture = {
+        .kind = PROGRAM_CAPTURE_ITEM, .step = part, .path = emit_path(e, segments, count)};
     if (is_of_part && count == 1 && text_is(segments[0], "timestamp")) capture.kind = PROGRAM_CAPTURE_TIME;
     if (is_of_part && count == 1 && text_is(segments[0], PROGRAM_LENGTH_MEMBER)) capture.kind = PROGRAM_CAPTURE_COUNT;
     PUSH(e->front, &captured->captures, capture);
@@ -55,10 +60,11 @@ static void capture_field(struct emitter *e, struct capture_set *captured, uint3
 
 /* Adds the captures needed to read the path `A.x`, `A` or `x`. An unqualified `x` refers to the first part that has
  * that field. */
-static void capture_path(struct emitter *e, struct capture_set *captured, const struct text *names, uint32_t count, uint32_t index)
+static void capture_path(struct emitter *e, struct capture_set *captured, const struct text *names, uint32_t count,
+                         uint32_t index)
 {
     struct program_path path = e->paths.items[index]; /* Copy the path, because the list may be reallocated. */
-    struct program_part_read read = { .path = index, .capture = captured->captures.count, .captures_count = 1 };
+    struct program_part_read read = {.path = index, .capture = captured->captures.count, .captures_count = 1};
     uint32_t part = 0;
     while (part < count && !text_equal(names[part], path.segments[0])) part++;
     if (part == count) {
@@ -67,7 +73,8 @@ static void capture_path(struct emitter *e, struct capture_set *captured, const 
     } else if (path.segments_count > 1) {
         capture_field(e, captured, part, path.segments + 1, path.segments_count - 1, true);
     } else {
-        PUSH(e->front, &captured->captures, ((struct program_capture){ .kind = PROGRAM_CAPTURE_EVENT, .step = part, .path = PROGRAM_NONE }));
+        PUSH(e->front, &captured->captures,
+             ((struct program_capture){.kind = PROGRAM_CAPTURE_EVENT, .step = part, .path = PROGRAM_NONE}));
     }
     PUSH(e->front, &captured->reads, read);
 }
@@ -85,10 +92,12 @@ static int compare_paths(const void *a, const void *b, void *self)
     return (int)x->segments_count - (int)y->segments_count;
 }
 /* Appends the captures that `reads` requires from the parts in `names`. */
-static void emit_captures(struct emitter *e, const struct path_set *reads, const struct text *names, uint32_t count, struct capture_set *captured)
+static void emit_captures(struct emitter *e, const struct path_set *reads, const struct text *names, uint32_t count,
+                          struct capture_set *captured)
 {
     for (uint32_t i = 0; i < count && reads->is_all; i++)
-        PUSH(e->front, &captured->captures, ((struct program_capture){ .kind = PROGRAM_CAPTURE_EVENT, .step = i, .path = PROGRAM_NONE }));
+        PUSH(e->front, &captured->captures,
+             ((struct program_capture){.kind = PROGRAM_CAPTURE_EVENT, .step = i, .path = PROGRAM_NONE}));
     if (reads->is_all) return;
     uint32_t paths_count = 0, *paths = arena_alloc(&e->front->arena, (reads->words_count * 64 + 1) * sizeof *paths);
     for (uint32_t i = 0; i < reads->words_count * 64; i++)
@@ -99,7 +108,7 @@ static void emit_captures(struct emitter *e, const struct path_set *reads, const
 
 static void find_captures(struct emitter *e, const struct path_set *reads, struct program_join *join)
 {
-    struct capture_set captured = { 0 };
+    struct capture_set captured = {0};
     struct text *names = arena_alloc(&e->front->arena, join->sides_count * sizeof *names);
     for (uint32_t i = 0; i < join->sides_count; i++) names[i] = join->sides[i].name;
     emit_captures(e, reads, names, join->sides_count, &captured);
@@ -113,28 +122,36 @@ static void find_captures(struct emitter *e, const struct path_set *reads, struc
 struct program_operator emit_join(struct emitter *e, const struct stream_decl *stream, const struct path_set *reads)
 {
     struct program_join *join = arena_zalloc(&e->program->arena, sizeof *join);
-    *join = (struct program_join){ .length_ms = stream->join.length_ms, .sides = emit_sides(e, stream), .sides_count = stream->branches.count,
-                                   .keys_count = stream->join.keys_count };
+    *join = (struct program_join){.length_ms = stream->join.length_ms,
+                                  .sides = emit_sides(e, stream),
+                                  .sides_count = stream->branches.count,
+                                  .keys_count = stream->join.keys_count};
     find_captures(e, reads, join);
-    return (struct program_operator){ .kind = OPERATOR_JOIN, .display_name = "join", .path = PROGRAM_NONE, .predicate = PROGRAM_NONE,
-                                      .type = emit_text(e, stream->name.text), .join = join };
+    return (struct program_operator){.kind = OPERATOR_JOIN,
+                                     .display_name = "join",
+                                     .path = PROGRAM_NONE,
+                                     .predicate = PROGRAM_NONE,
+                                     .type = emit_text(e, stream->name.text),
+                                     .join = join};
 }
 
-/* ---- lookups -------------------------------------------------------------------------------------------------------- */
+/* ---- lookups --------------------------------------------------------------------------------------------------------
+ */
 
 static uint32_t table_of(struct emitter *e, struct text name)
 {
     for (uint32_t i = 0; i < e->tables.count; i++)
         if (text_equal(e->tables.items[i].out->name, name)) return i;
-    struct table table = { .out = arena_zalloc(&e->program->arena, sizeof *table.out) };
-    *table.out = (struct program_table){ .name = emit_text(e, name), .number = e->tables.count };
+    struct table table = {.out = arena_zalloc(&e->program->arena, sizeof *table.out)};
+    *table.out = (struct program_table){.name = emit_text(e, name), .number = e->tables.count};
     PUSH(e->front, &e->tables, table);
     return e->tables.count - 1;
 }
 
 static uint32_t column_of(struct emitter *e, struct table *table, const struct text *segments, uint32_t count)
 {
-    struct program_capture column = { .kind = count == 0 ? PROGRAM_CAPTURE_EVENT : PROGRAM_CAPTURE_FIELD, .path = PROGRAM_NONE };
+    struct program_capture column = {.kind = count == 0 ? PROGRAM_CAPTURE_EVENT : PROGRAM_CAPTURE_FIELD,
+                                     .path = PROGRAM_NONE};
     if (count > 0) column.path = emit_path(e, segments, count);
     if (count > 0 && text_is(segments[0], "timestamp")) column.kind = PROGRAM_CAPTURE_TIME;
     for (uint32_t i = 0; i < table->columns.count; i++)
@@ -151,7 +168,8 @@ void emit_looked_up(struct emitter *e, const struct text *segments, uint32_t cou
     uint32_t table = table_of(e, segments[0]), column = PROGRAM_ROW_EXISTS;
     e->reads = e->own_reads; /* The path is read from the table row, not from the current event. */
     if (!is_existence_test) column = column_of(e, &e->tables.items[table], segments + 1, count - 1);
-    if (!is_existence_test && e->column_reads != NULL) path_set_put(e, e->column_reads, e->tables.items[table].ids.items[column]);
+    if (!is_existence_test && e->column_reads != NULL)
+        path_set_put(e, e->column_reads, e->tables.items[table].ids.items[column]);
     e->reads = reads;
     emit_op(e, OP_LOOKED_UP, table, column, 1);
 }
@@ -163,17 +181,24 @@ struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint
     struct program_argument *values = arena_zalloc(&e->program->arena, op->args.count * sizeof *values);
     struct path_set *reads = e->reads;
     for (uint32_t i = 0; i < op->args.count; i++) {
-        struct expr field = { .kind = EXPR_NAME, .at = op->args.items[i].name.at, .name = op->args.items[i].name.text, .resolved = RESOLVED_FIELD };
+        struct expr field = {.kind = EXPR_NAME,
+                             .at = op->args.items[i].name.at,
+                             .name = op->args.items[i].name.text,
+                             .resolved = RESOLVED_FIELD};
         e->reads = e->own_reads;
         fields[i] = emit_argument(e, &field);
         e->reads = reads;
         values[i] = emit_argument(e, op->args.items[i].value);
     }
     uint32_t table = table_of(e, op->step.source.text);
-    *lookup = (struct program_lookup){ .table = e->tables.items[table].out, .input = input, .fields = fields, .values = values,
-                                       .fields_count = op->args.count };
-    PUSH(e->front, &e->lookups, ((struct lookup){ .out = lookup, .stream = e->stream }));
-    return (struct program_operator){ .kind = OPERATOR_LOOKUP, .path = PROGRAM_NONE, .predicate = PROGRAM_NONE, .lookup = lookup };
+    *lookup = (struct program_lookup){.table = e->tables.items[table].out,
+                                      .input = input,
+                                      .fields = fields,
+                                      .values = values,
+                                      .fields_count = op->args.count};
+    PUSH(e->front, &e->lookups, ((struct lookup){.out = lookup, .stream = e->stream}));
+    return (struct program_operator){
+        .kind = OPERATOR_LOOKUP, .path = PROGRAM_NONE, .predicate = PROGRAM_NONE, .lookup = lookup};
 }
 
 struct by_name {
@@ -183,18 +208,20 @@ struct by_name {
 static int compare_columns(const void *a, const void *b, void *self)
 {
     const struct by_name *by = self;
-    const struct program_capture *x = &by->table->columns.items[*(const uint32_t *)a], *y = &by->table->columns.items[*(const uint32_t *)b];
+    const struct program_capture *x = &by->table->columns.items[*(const uint32_t *)a],
+                                 *y = &by->table->columns.items[*(const uint32_t *)b];
     if (x->kind != y->kind || x->path == PROGRAM_NONE) return (int)x->kind - (int)y->kind;
     return compare_paths(&x->path, &y->path, (void *)(uintptr_t)by->e);
 }
 /* Selects the columns that a lookup stores, which are those read downstream of it. */
-static void emit_columns(struct emitter *e, const struct table *table, const struct path_set *found, struct program_lookup *lookup)
+static void emit_columns(struct emitter *e, const struct table *table, const struct path_set *found,
+                         struct program_lookup *lookup)
 {
     uint32_t count = 0, *indexes = arena_alloc(&e->program->arena, (table->columns.count + 1) * sizeof *indexes);
     struct program_capture *columns = arena_alloc(&e->program->arena, (table->columns.count + 1) * sizeof *columns);
     for (uint32_t i = 0; i < table->columns.count; i++)
         if (path_set_has(found, table->ids.items[i])) indexes[count++] = i;
-    qsort_r(indexes, count, sizeof *indexes, compare_columns, &(struct by_name){ e, table });
+    qsort_r(indexes, count, sizeof *indexes, compare_columns, &(struct by_name){e, table});
     for (uint32_t i = 0; i < count; i++) columns[i] = table->columns.items[indexes[i]];
     lookup->columns = columns;
     lookup->column_indexes = indexes;
@@ -218,9 +245,11 @@ void emit_tables(struct emitter *e, const struct path_set *found)
     e->program->tables_count = e->tables.count;
 }
 
-/* ==== sequences ===================================================================================================== */
+/* ==== sequences =====================================================================================================
+ */
 
-/* ---- captures -------------------------------------------------------------------------------------------------------- */
+/* ---- captures
+ * -------------------------------------------------------------------------------------------------------- */
 
 static uint32_t add_capture(struct emitter *e, struct matching *matching, struct program_capture capture)
 {
@@ -234,7 +263,7 @@ static uint32_t add_capture(struct emitter *e, struct matching *matching, struct
 
 static uint32_t capture_member(struct emitter *e, struct matching *matching, uint32_t step, struct text member)
 {
-    struct program_capture capture = { .kind = PROGRAM_CAPTURE_FIELD, .step = step, .path = emit_path(e, &member, 1) };
+    struct program_capture capture = {.kind = PROGRAM_CAPTURE_FIELD, .step = step, .path = emit_path(e, &member, 1)};
     if (text_is(member, "timestamp")) capture.kind = PROGRAM_CAPTURE_TIME;
     return add_capture(e, matching, capture);
 }
@@ -252,14 +281,17 @@ uint32_t emit_captured(struct emitter *e, struct text name, const struct text *m
     uint32_t step = step_named(e->matching, name);
     INVARIANT(step != PROGRAM_NONE); /* The checker has resolved the name. */
     if (member != NULL) return capture_member(e, e->matching, step, *member);
-    return add_capture(e, e->matching, (struct program_capture){ .kind = PROGRAM_CAPTURE_EVENT, .step = step, .path = PROGRAM_NONE });
+    return add_capture(e, e->matching,
+                       (struct program_capture){.kind = PROGRAM_CAPTURE_EVENT, .step = step, .path = PROGRAM_NONE});
 }
 
 uint32_t emit_captured_count(struct emitter *e, struct text name)
 {
     uint32_t step = step_named(e->matching, name);
-    if (step == PROGRAM_NONE || !program_loop_repeats(e->matching->match->steps.items[step].step.loop)) return PROGRAM_NONE;
-    return add_capture(e, e->matching, (struct program_capture){ .kind = PROGRAM_CAPTURE_COUNT, .step = step, .path = PROGRAM_NONE });
+    if (step == PROGRAM_NONE || !program_loop_repeats(e->matching->match->steps.items[step].step.loop))
+        return PROGRAM_NONE;
+    return add_capture(e, e->matching,
+                       (struct program_capture){.kind = PROGRAM_CAPTURE_COUNT, .step = step, .path = PROGRAM_NONE});
 }
 
 /* Captures the event count of every repeated step to enforce its limit. A repeated first step also captures event
@@ -267,7 +299,7 @@ uint32_t emit_captured_count(struct emitter *e, struct text name)
 static void capture_loops(struct emitter *e, struct matching *matching)
 {
     for (uint32_t i = 0; i < matching->match->steps.count; i++) {
-        struct program_capture capture = { .kind = PROGRAM_CAPTURE_COUNT, .step = i, .path = PROGRAM_NONE };
+        struct program_capture capture = {.kind = PROGRAM_CAPTURE_COUNT, .step = i, .path = PROGRAM_NONE};
         if (!program_loop_repeats(matching->match->steps.items[i].step.loop)) continue;
         (void)add_capture(e, matching, capture);
         capture.kind = PROGRAM_CAPTURE_TIMES;
@@ -275,7 +307,8 @@ static void capture_loops(struct emitter *e, struct matching *matching)
     }
 }
 
-/* ---- conditions ------------------------------------------------------------------------------------------------------ */
+/* ---- conditions
+ * ------------------------------------------------------------------------------------------------------ */
 
 struct part_search {
     struct text name;
@@ -292,7 +325,7 @@ static bool find_part(void *self, struct expr *expr)
 /* True if `expr` reads the captured event `name`, or any captured event if `name` is empty. */
 static bool has_part(struct expr *expr, struct text name)
 {
-    struct part_search search = { .name = name };
+    struct part_search search = {.name = name};
     expr_visit(expr, find_part, &search);
     return search.is_found;
 }
@@ -307,8 +340,11 @@ static void split_conjuncts(struct emitter *e, struct expr *expr, struct expr_li
 /* Returns the field name if `expr` has the form `a.x` for a captured event `a`, otherwise NULL. */
 static const struct text *captured_member(const struct expr *expr)
 {
-    bool is_part = expr->kind == EXPR_ACCESS && expr->operands.items[0]->kind == EXPR_NAME && expr->operands.items[0]->resolved == RESOLVED_PART;
-    return is_part && expr->suffixes.count == 1 && expr->suffixes.items[0].kind == SUFFIX_MEMBER ? &expr->suffixes.items[0].name.text : NULL;
+    bool is_part = expr->kind == EXPR_ACCESS && expr->operands.items[0]->kind == EXPR_NAME &&
+                   expr->operands.items[0]->resolved == RESOLVED_PART;
+    return is_part && expr->suffixes.count == 1 && expr->suffixes.items[0].kind == SUFFIX_MEMBER
+               ? &expr->suffixes.items[0].name.text
+               : NULL;
 }
 
 static bool as_comparison(struct emitter *e, const struct expr *expr, struct program_comparison *out)
@@ -327,14 +363,18 @@ static bool as_comparison(struct emitter *e, const struct expr *expr, struct pro
 
 static struct program_condition condition_of(struct emitter *e, const struct expr_list *conjuncts)
 {
-    struct program_condition out = { .predicate = PROGRAM_NONE };
-    struct program_comparison *comparisons = arena_zalloc(&e->program->arena, (conjuncts->count + 1) * sizeof *comparisons);
-    struct expr_list own = { 0 }, rest = { 0 };
+    struct program_condition out = {.predicate = PROGRAM_NONE};
+    struct program_comparison *comparisons =
+        arena_zalloc(&e->program->arena, (conjuncts->count + 1) * sizeof *comparisons);
+    struct expr_list own = {0}, rest = {0};
     for (uint32_t i = 0; i < conjuncts->count; i++) {
         struct expr *conjunct = conjuncts->items[i];
-        if (!has_part(conjunct, TEXT(""))) PUSH(e->front, &own, conjunct);
-        else if (as_comparison(e, conjunct, &comparisons[out.comparisons_count])) out.comparisons_count++;
-        else PUSH(e->front, &rest, conjunct);
+        if (!has_part(conjunct, TEXT("")))
+            PUSH(e->front, &own, conjunct);
+        else if (as_comparison(e, conjunct, &comparisons[out.comparisons_count]))
+            out.comparisons_count++;
+        else
+            PUSH(e->front, &rest, conjunct);
     }
     out.comparisons = comparisons;
     if (own.count > 0) out.code = emit_condition(e, emit_logical_chain(e, OP_AND, &own), &out.predicate);
@@ -342,29 +382,36 @@ static struct program_condition condition_of(struct emitter *e, const struct exp
     return out;
 }
 
-static void emit_conditions(struct emitter *e, const struct step *step, struct program_condition *condition, struct program_condition *repeat_condition)
+static void emit_conditions(struct emitter *e, const struct step *step, struct program_condition *condition,
+                            struct program_condition *repeat_condition)
 {
-    struct expr_list all = { 0 }, first = { 0 }, later = { 0 };
+    struct expr_list all = {0}, first = {0}, later = {0};
     if (step->where != NULL) split_conjuncts(e, step->where, &all);
     for (uint32_t i = 0; i < all.count; i++) {
-        bool reads_own_step = repeat_condition != NULL && step->alias.text.length > 0 && has_part(all.items[i], step->alias.text);
-        if (reads_own_step) PUSH(e->front, &later, all.items[i]);
-        else PUSH(e->front, &first, all.items[i]);
+        bool reads_own_step =
+            repeat_condition != NULL && step->alias.text.length > 0 && has_part(all.items[i], step->alias.text);
+        if (reads_own_step)
+            PUSH(e->front, &later, all.items[i]);
+        else
+            PUSH(e->front, &first, all.items[i]);
     }
     *condition = condition_of(e, &first);
     if (repeat_condition != NULL) *repeat_condition = condition_of(e, &later);
 }
 
-/* ---- steps ----------------------------------------------------------------------------------------------------------- */
+/* ---- steps
+ * ----------------------------------------------------------------------------------------------------------- */
 
 /* Restricts name resolution to the AND group that contains `step`. */
 static void enter_group(struct matching *matching, uint32_t step)
 {
     const struct match *match = matching->match;
     matching->group = 0;
-    while (matching->group + 1 < match->groups.count && match->groups.items[matching->group + 1] <= step) matching->group++;
+    while (matching->group + 1 < match->groups.count && match->groups.items[matching->group + 1] <= step)
+        matching->group++;
     matching->steps_from = match->groups.items[matching->group];
-    matching->steps_to = matching->group + 1 < match->groups.count ? match->groups.items[matching->group + 1] : match->steps.count;
+    matching->steps_to =
+        matching->group + 1 < match->groups.count ? match->groups.items[matching->group + 1] : match->steps.count;
 }
 
 /* Returns the name of a step in the match. If steps of different AND groups share a name, only the first keeps it. */
@@ -376,15 +423,20 @@ static struct text part_name(struct emitter *e, const struct match *match, uint3
     return emit_text(e, name);
 }
 
-static struct program_step *emit_steps(struct emitter *e, struct matching *matching, const struct program_stream *stream, struct program_match *out)
+static struct program_step *emit_steps(struct emitter *e, struct matching *matching,
+                                       const struct program_stream *stream, struct program_match *out)
 {
     const struct match *match = matching->match;
     struct program_step *steps = arena_zalloc(&e->program->arena, match->steps.count * sizeof *steps);
     for (uint32_t i = 0; i < match->steps.count; i++) {
         const struct match_step *from = &match->steps.items[i];
         enter_group(matching, i);
-        steps[i] = (struct program_step){ .name = part_name(e, match, i), .input = emit_input_of(e, stream, &from->step), .loop = from->step.loop,
-                                          .within_ms = from->within, .since_previous_ms = from->since_previous, .group = matching->group };
+        steps[i] = (struct program_step){.name = part_name(e, match, i),
+                                         .input = emit_input_of(e, stream, &from->step),
+                                         .loop = from->step.loop,
+                                         .within_ms = from->within,
+                                         .since_previous_ms = from->since_previous,
+                                         .group = matching->group};
         emit_conditions(e, &from->step, &steps[i].condition, &steps[i].repeat_condition);
     }
     out->steps = steps;
@@ -399,14 +451,17 @@ static uint32_t first_bit(uint32_t bits)
     return at;
 }
 
-static struct program_negation *emit_negations(struct emitter *e, struct matching *matching, const struct program_stream *stream, struct program_match *out)
+static struct program_negation *emit_negations(struct emitter *e, struct matching *matching,
+                                               const struct program_stream *stream, struct program_match *out)
 {
     const struct match *match = matching->match;
-    struct program_negation *negations = arena_zalloc(&e->program->arena, (match->negations.count + 1) * sizeof *negations);
+    struct program_negation *negations =
+        arena_zalloc(&e->program->arena, (match->negations.count + 1) * sizeof *negations);
     for (uint32_t i = 0; i < match->negations.count; i++) {
         const struct match_negation *from = &match->negations.items[i];
         enter_group(matching, first_bit(from->active));
-        negations[i] = (struct program_negation){ .input = emit_input_of(e, stream, &from->step), .active = from->active };
+        negations[i] =
+            (struct program_negation){.input = emit_input_of(e, stream, &from->step), .active = from->active};
         emit_conditions(e, &from->step, &negations[i].condition, NULL);
     }
     out->negations = negations;
@@ -443,17 +498,19 @@ static void remove_equality(struct program_condition *condition, uint32_t captur
 static bool can_link(const struct program_match *match, uint32_t capture, uint32_t *links)
 {
     bool is_linkable = match->captures[capture].kind == PROGRAM_CAPTURE_FIELD && match->captures[capture].step == 0;
-    for (uint32_t i = 1; i < match->steps_count && is_linkable; i++) is_linkable = link_input(&match->steps[i].condition, capture, &links[match->steps[i].input]);
+    for (uint32_t i = 1; i < match->steps_count && is_linkable; i++)
+        is_linkable = link_input(&match->steps[i].condition, capture, &links[match->steps[i].input]);
     for (uint32_t i = 0; i < match->negations_count && is_linkable; i++)
         is_linkable = link_input(&match->negations[i].condition, capture, &links[match->negations[i].input]);
     return is_linkable;
 }
 
-static void find_link(struct emitter *e, const struct program_stream *stream, struct program_step *steps, struct program_negation *negations,
-                      struct program_match *match)
+static void find_link(struct emitter *e, const struct program_stream *stream, struct program_step *steps,
+                      struct program_negation *negations, struct program_match *match)
 {
     uint32_t *links = arena_alloc(&e->program->arena, stream->inputs_count * sizeof *links);
-    bool is_eligible = match->groups_count == 1 && !program_loop_repeats(steps[0].loop) && match->steps_count + match->negations_count > 1;
+    bool is_eligible = match->groups_count == 1 && !program_loop_repeats(steps[0].loop) &&
+                       match->steps_count + match->negations_count > 1;
     for (uint32_t i = 0; i < match->captures_count && is_eligible; i++) {
         for (uint32_t j = 0; j < stream->inputs_count; j++) links[j] = PROGRAM_NONE;
         if (!can_link(match, i, links)) continue;
@@ -465,12 +522,17 @@ static void find_link(struct emitter *e, const struct program_stream *stream, st
     }
 }
 
-struct program_operator emit_match(struct emitter *e, const struct stream_decl *decl, const struct program_stream *stream, const struct match *match,
+struct program_operator emit_match(struct emitter *e, const struct stream_decl *decl,
+                                   const struct program_stream *stream, const struct match *match,
                                    const struct path_set *reads)
 {
-    struct program_operator out = { .kind = OPERATOR_MATCH, .display_name = "sequence", .predicate = PROGRAM_NONE, .path = PROGRAM_NONE, .type = stream->name };
+    struct program_operator out = {.kind = OPERATOR_MATCH,
+                                   .display_name = "sequence",
+                                   .predicate = PROGRAM_NONE,
+                                   .path = PROGRAM_NONE,
+                                   .type = stream->name};
     struct program_match *compiled = arena_zalloc(&e->program->arena, sizeof *compiled);
-    struct matching matching = { .match = match };
+    struct matching matching = {.match = match};
     e->matching = &matching;
     capture_loops(e, &matching);
     struct program_step *steps = emit_steps(e, &matching, stream, compiled);
@@ -479,9 +541,11 @@ struct program_operator emit_match(struct emitter *e, const struct stream_decl *
     for (uint32_t i = 0; i < compiled->steps_count; i++) names[i] = steps[i].name;
     emit_captures(e, reads, names, compiled->steps_count, &matching.capture_set);
     e->matching = NULL;
-    compiled->captures = emit_copy(e, matching.capture_set.captures.items, matching.capture_set.captures.count, sizeof *compiled->captures);
+    compiled->captures = emit_copy(e, matching.capture_set.captures.items, matching.capture_set.captures.count,
+                                   sizeof *compiled->captures);
     compiled->captures_count = matching.capture_set.captures.count;
-    compiled->reads = emit_copy(e, matching.capture_set.reads.items, matching.capture_set.reads.count, sizeof *compiled->reads);
+    compiled->reads =
+        emit_copy(e, matching.capture_set.reads.items, matching.capture_set.reads.count, sizeof *compiled->reads);
     compiled->reads_count = matching.capture_set.reads.count;
     compiled->is_whole = reads->is_all;
     compiled->inputs_count = stream->inputs_count;

@@ -2,11 +2,13 @@
 #include "common/base/bytes.h"
 #include "common/vpl/emit.h"
 
-/* ==== windows ======================================================================================================= */
+/* ==== windows =======================================================================================================
+ */
 /* The arguments of an aggregate are evaluated when an event enters the window. The output fields are evaluated when the
  * window produces a result. They use OP_GIVEN to read the partition key (index 0) and aggregate i (index i + 1). */
 
-static uint32_t add_argument(struct emitter *e, struct program_window *window, struct program_argument *arguments, const struct expr *expr)
+static uint32_t add_argument(struct emitter *e, struct program_window *window, struct program_argument *arguments,
+                             const struct expr *expr)
 {
     struct program_argument argument = emit_argument(e, expr);
     for (uint32_t i = 0; i < window->arguments_count && argument.path != PROGRAM_NONE; i++)
@@ -15,9 +17,11 @@ static uint32_t add_argument(struct emitter *e, struct program_window *window, s
     return window->arguments_count++;
 }
 
-static struct program_aggregate aggregate_of(struct emitter *e, struct program_window *window, struct program_argument *arguments, const struct expr *call)
+static struct program_aggregate aggregate_of(struct emitter *e, struct program_window *window,
+                                             struct program_argument *arguments, const struct expr *call)
 {
-    struct program_aggregate aggregate = { .kind = (enum aggregate)call->index, .argument = PROGRAM_NONE, .result_argument = PROGRAM_NONE };
+    struct program_aggregate aggregate = {
+        .kind = (enum aggregate)call->index, .argument = PROGRAM_NONE, .result_argument = PROGRAM_NONE};
     struct expr *const *args = call->operands.items;
     bool is_top = aggregate.kind == AGGREGATE_TOP;
     if (call->operands.count > is_top) aggregate.argument = add_argument(e, window, arguments, args[is_top]);
@@ -31,7 +35,7 @@ static struct program_aggregate aggregate_of(struct emitter *e, struct program_w
 
 static void emit_aggregates(struct emitter *e, const struct op *op, struct program_window *window)
 {
-    struct given_calls calls = { .e = e };
+    struct given_calls calls = {.e = e};
     for (uint32_t i = 0; i < op->args.count; i++)
         if (!op->args.items[i].is_key) emit_find_given(&calls, op->args.items[i].value);
     struct program_argument *arguments = arena_zalloc(&e->program->arena, (2 * calls.count + 1) * sizeof *arguments);
@@ -56,11 +60,12 @@ static struct program_code key_code(struct emitter *e)
 static void emit_results(struct emitter *e, const struct op *op, struct program_operator *out)
 {
     struct program_item *items = arena_zalloc(&e->program->arena, (op->args.count + 1) * sizeof *items), *next = items;
-    if (op->has_partition) *next++ = (struct program_item){ .name = TEXT("_partition"), .path = PROGRAM_NONE, .code = key_code(e) };
+    if (op->has_partition)
+        *next++ = (struct program_item){.name = TEXT("_partition"), .path = PROGRAM_NONE, .code = key_code(e)};
     for (uint32_t i = 0; i < op->args.count; i++) {
         const struct arg *arg = &op->args.items[i];
         struct program_code code = arg->is_key ? key_code(e) : emit_expr_code(e, arg->value);
-        *next++ = (struct program_item){ .name = emit_text(e, arg->name.text), .path = PROGRAM_NONE, .code = code };
+        *next++ = (struct program_item){.name = emit_text(e, arg->name.text), .path = PROGRAM_NONE, .code = code};
     }
     out->items = items;
     out->items_count = (uint32_t)(next - items);
@@ -68,13 +73,18 @@ static void emit_results(struct emitter *e, const struct op *op, struct program_
 
 /* Emits a window operator. `op` is a .window, or an .aggregate without a window. `aggregate` is the associated
  * .aggregate, or NULL. */
-static struct program_operator emit_window(struct emitter *e, const struct stream_decl *stream, const struct op *op, const struct op *aggregate)
+static struct program_operator emit_window(struct emitter *e, const struct stream_decl *stream, const struct op *op,
+                                           const struct op *aggregate)
 {
-    struct program_operator out = { .kind = OPERATOR_WINDOW, .predicate = PROGRAM_NONE, .path = PROGRAM_NONE, .type = emit_text(e, stream->name.text) };
+    struct program_operator out = {.kind = OPERATOR_WINDOW,
+                                   .predicate = PROGRAM_NONE,
+                                   .path = PROGRAM_NONE,
+                                   .type = emit_text(e, stream->name.text)};
     struct program_window *window = arena_zalloc(&e->program->arena, sizeof *window);
     *window = op->window; /* For an .aggregate without a window, this is zeroed, which means PROGRAM_WINDOW_ALL. */
     window->has_aggregate = aggregate != NULL;
-    for (uint32_t i = 0; window->kind == PROGRAM_WINDOW_WHILE && i < op->args.count; i++) window->value = emit_argument(e, op->args.items[i].value);
+    for (uint32_t i = 0; window->kind == PROGRAM_WINDOW_WHILE && i < op->args.count; i++)
+        window->value = emit_argument(e, op->args.items[i].value);
     if (aggregate != NULL) {
         emit_aggregates(e, aggregate, window);
         if (aggregate->group != NULL) window->group = emit_argument(e, aggregate->group);
@@ -86,7 +96,8 @@ static struct program_operator emit_window(struct emitter *e, const struct strea
     return out;
 }
 
-/* ==== prev() and changed ============================================================================================ */
+/* ==== prev() and changed ============================================================================================
+ */
 /* prev() is implemented by an extra operator, inserted before the operator that calls it. The extra operator evaluates
  * each prev() argument once per event and stores its history. It also evaluates any list item that prev() refers to,
  * and the calling operator reuses that result. */
@@ -104,7 +115,7 @@ static uint32_t find_value(struct emitter *e, struct prev_values *prev_values, s
     for (uint32_t i = 0; i < prev_values->values.count && i < DEDUP_SEARCH_MAX; i++)
         if (expr_equal(prev_values->values.items[i], value)) return i;
     PUSH(e->front, &prev_values->values, value);
-    PUSH(e->front, &prev_values->histories, (struct program_prev_value){ 0 });
+    PUSH(e->front, &prev_values->histories, (struct program_prev_value){0});
     return prev_values->values.count - 1;
 }
 
@@ -115,15 +126,15 @@ static void read_given(struct emitter *e, const struct op *op, const struct expr
     struct arg *item = &op->args.items[name->index];
     if (emit_path_of(e, item->value) != PROGRAM_NONE) return;
     struct expr *read = arena_zalloc(&e->front->arena, sizeof *read);
-    *read = (struct expr){ .kind = EXPR_CALL, .at = item->value->at, .is_given = true, .index = given };
+    *read = (struct expr){.kind = EXPR_CALL, .at = item->value->at, .is_given = true, .index = given};
     item->value = read;
 }
 
 /* Emits the prev operator for `op`. Returns false if `op` does not call prev(). */
 static bool emit_prev(struct emitter *e, const struct op *op, struct program_operator *out)
 {
-    struct given_calls calls = { .e = e };
-    struct prev_values prev_values = { 0 };
+    struct given_calls calls = {.e = e};
+    struct prev_values prev_values = {0};
     for (uint32_t i = 0; i < op->args.count; i++) emit_find_given(&calls, op->args.items[i].value);
     if (calls.count == 0) return false;
     struct program_prev_ref *refs = arena_zalloc(&e->program->arena, calls.count * sizeof *refs);
@@ -131,20 +142,26 @@ static bool emit_prev(struct emitter *e, const struct op *op, struct program_ope
         struct expr *of = calls.items[i]->operands.items[0];
         bool is_item = of->kind == EXPR_NAME && of->resolved == RESOLVED_ITEM;
         uint32_t value = find_value(e, &prev_values, is_item ? op->args.items[of->index].value : of);
-        uint32_t back = calls.items[i]->operands.count == 1 ? 1 : (uint32_t)calls.items[i]->operands.items[1]->literal.integer;
-        refs[i] = (struct program_prev_ref){ .value = value, .back = back };
+        uint32_t back =
+            calls.items[i]->operands.count == 1 ? 1 : (uint32_t)calls.items[i]->operands.items[1]->literal.integer;
+        refs[i] = (struct program_prev_ref){.value = value, .back = back};
         if (prev_values.histories.items[value].events < back) prev_values.histories.items[value].events = back;
         calls.items[i]->index = i;
     }
-    for (uint32_t i = 0; i < prev_values.values.count; i++) prev_values.histories.items[i].value = emit_argument(e, prev_values.values.items[i]);
+    for (uint32_t i = 0; i < prev_values.values.count; i++)
+        prev_values.histories.items[i].value = emit_argument(e, prev_values.values.items[i]);
     for (uint32_t i = 0; i < calls.count; i++) {
         const struct expr *of = calls.items[i]->operands.items[0];
         if (of->kind == EXPR_NAME && of->resolved == RESOLVED_ITEM) read_given(e, op, of, calls.count + refs[i].value);
     }
     struct program_prev *prev = arena_zalloc(&e->program->arena, sizeof *prev);
-    *prev = (struct program_prev){ .refs = refs, .refs_count = calls.count, .values_count = prev_values.values.count,
-                                       .values = emit_copy(e, prev_values.histories.items, prev_values.histories.count, sizeof *prev_values.histories.items) };
-    *out = (struct program_operator){ .kind = OPERATOR_PREV, .display_name = "prev", .predicate = PROGRAM_NONE, .path = PROGRAM_NONE, .prev = prev };
+    *prev = (struct program_prev){.refs = refs,
+                                  .refs_count = calls.count,
+                                  .values_count = prev_values.values.count,
+                                  .values = emit_copy(e, prev_values.histories.items, prev_values.histories.count,
+                                                      sizeof *prev_values.histories.items)};
+    *out = (struct program_operator){
+        .kind = OPERATOR_PREV, .display_name = "prev", .predicate = PROGRAM_NONE, .path = PROGRAM_NONE, .prev = prev};
     return true;
 }
 
@@ -153,17 +170,21 @@ static struct program_operator emit_changed(struct emitter *e, const struct op *
     struct program_changed *changed = arena_zalloc(&e->program->arena, sizeof *changed);
     struct program_argument *values = arena_zalloc(&e->program->arena, (op->args.count + 1) * sizeof *values);
     for (uint32_t i = 0; i < op->args.count; i++)
-        if (op->args.items[i].name.text.length == 0) values[changed->values_count++] = emit_argument(e, op->args.items[i].value);
+        if (op->args.items[i].name.text.length == 0)
+            values[changed->values_count++] = emit_argument(e, op->args.items[i].value);
     if (changed->values_count == 0) e->reads->is_all = true;
     changed->values = values;
     changed->by = op->by == NULL ? PROGRAM_NONE : emit_constant(e, op->by->literal);
     changed->every_ms = op->number;
-    return (struct program_operator){ .kind = OPERATOR_CHANGED, .predicate = PROGRAM_NONE, .path = PROGRAM_NONE, .changed = changed };
+    return (struct program_operator){
+        .kind = OPERATOR_CHANGED, .predicate = PROGRAM_NONE, .path = PROGRAM_NONE, .changed = changed};
 }
 
-/* ==== operators and streams ========================================================================================= */
+/* ==== operators and streams =========================================================================================
+ */
 
-/* ---- operators ------------------------------------------------------------------------------------------------------ */
+/* ---- operators ------------------------------------------------------------------------------------------------------
+ */
 
 struct program_code emit_condition(struct emitter *e, const struct expr *condition, uint32_t *predicate)
 {
@@ -173,7 +194,7 @@ struct program_code emit_condition(struct emitter *e, const struct expr *conditi
 
 static struct text clause_text(struct emitter *e, const struct expr *clause)
 {
-    OWNED(text_builder) line = { 0 };
+    OWNED(text_builder) line = {0};
     bool is_indent = false;
     for (uint32_t i = clause->from; i < clause->to; i++) {
         char c = e->front->source.data[i];
@@ -203,7 +224,7 @@ static bool collect_term(void *self, struct expr *expr)
     struct text text = clause_text(terms->e, expr);
     for (uint32_t i = 0; i < terms->count; i++)
         if (text_equal(terms->items[i].text, text)) return false;
-    terms->items[terms->count++] = (struct program_term){ .text = text, .code = emit_expr_code(terms->e, expr) };
+    terms->items[terms->count++] = (struct program_term){.text = text, .code = emit_expr_code(terms->e, expr)};
     return false;
 }
 
@@ -212,10 +233,11 @@ static void emit_clauses(struct emitter *e, struct expr *expr, uint32_t branch)
     bool is_and = expr->kind == EXPR_CHAIN && expr->links.items[0].opcode == OP_AND;
     for (uint32_t i = 0; is_and && i < expr->operands.count; i++) emit_clauses(e, expr->operands.items[i], branch);
     if (is_and) return;
-    struct path_set reads = { 0 }, *outer = e->reads;
+    struct path_set reads = {0}, *outer = e->reads;
     e->reads = &reads;
-    struct program_clause clause = { .text = clause_text(e, expr), .code = emit_expr_code(e, expr), .line = expr->at.line, .branch = branch };
-    struct terms terms = { .e = e };
+    struct program_clause clause = {
+        .text = clause_text(e, expr), .code = emit_expr_code(e, expr), .line = expr->at.line, .branch = branch};
+    struct terms terms = {.e = e};
     expr_visit(expr, collect_term, &terms);
     clause.terms = emit_copy(e, terms.items, terms.count, sizeof *terms.items);
     clause.terms_count = terms.count;
@@ -225,7 +247,8 @@ static void emit_clauses(struct emitter *e, struct expr *expr, uint32_t branch)
 }
 
 /* Emits the clauses of one or more alternative conditions. Returns NULL unless vpl_options.has_clauses is set. */
-static const struct program_clause *emit_condition_clauses(struct emitter *e, const struct expr_list *conditions, uint32_t *count)
+static const struct program_clause *emit_condition_clauses(struct emitter *e, const struct expr_list *conditions,
+                                                           uint32_t *count)
 {
     if (!e->front->options->has_clauses) return NULL;
     e->clauses.count = 0;
@@ -236,9 +259,9 @@ static const struct program_clause *emit_condition_clauses(struct emitter *e, co
 
 static struct program_operator emit_where(struct emitter *e, struct expr *condition)
 {
-    struct program_operator op = { .kind = OPERATOR_WHERE, .display_name = "where", .path = PROGRAM_NONE };
+    struct program_operator op = {.kind = OPERATOR_WHERE, .display_name = "where", .path = PROGRAM_NONE};
     op.code = emit_condition(e, condition, &op.predicate);
-    op.clauses = emit_condition_clauses(e, &(struct expr_list){ .items = &condition, .count = 1 }, &op.clauses_count);
+    op.clauses = emit_condition_clauses(e, &(struct expr_list){.items = &condition, .count = 1}, &op.clauses_count);
     return op;
 }
 
@@ -266,8 +289,11 @@ static void emit_sink(struct emitter *e, const struct sink *sink, struct program
         pieces[i].code = emit_expr_code(e, piece->expr);
         pieces[i].path = piece->expr == NULL ? PROGRAM_NONE : emit_path_of(e, piece->expr);
     }
-    *out = (struct program_sink){ .connector = sink->connector, .pieces = pieces, .pieces_count = sink->pieces.count, .qos = sink->qos,
-                                  .is_retained = sink->is_retained };
+    *out = (struct program_sink){.connector = sink->connector,
+                                 .pieces = pieces,
+                                 .pieces_count = sink->pieces.count,
+                                 .qos = sink->qos,
+                                 .is_retained = sink->is_retained};
     if (sink->payload != NULL) out->payload = emit_argument(e, sink->payload);
 }
 
@@ -279,12 +305,13 @@ static void emit_value(struct emitter *e, const struct expr *value, struct progr
 
 static struct program_operator emit_counted(enum operator_kind kind, const struct op *op)
 {
-    return (struct program_operator){ .kind = kind, .predicate = PROGRAM_NONE, .path = PROGRAM_NONE, .number = op->number };
+    return (struct program_operator){
+        .kind = kind, .predicate = PROGRAM_NONE, .path = PROGRAM_NONE, .number = op->number};
 }
 
 static struct program_operator emit_operator(struct emitter *e, const struct stream_decl *stream, const struct op *op)
 {
-    struct program_operator out = { .predicate = PROGRAM_NONE, .path = PROGRAM_NONE };
+    struct program_operator out = {.predicate = PROGRAM_NONE, .path = PROGRAM_NONE};
     switch (op->info->id) {
     case OP_ID_HAVING:
     case OP_ID_WHERE:
@@ -322,8 +349,10 @@ static struct program_operator emit_operator(struct emitter *e, const struct str
     case OP_ID_DISTINCT:
         out.kind = op->info->id == OP_ID_DISTINCT ? OPERATOR_DISTINCT : OPERATOR_PARTITION_BY;
         out.is_all = op->args.count == 0;
-        if (out.is_all) e->reads->is_all = true;
-        else emit_value(e, op->args.items[0].value, &out);
+        if (out.is_all)
+            e->reads->is_all = true;
+        else
+            emit_value(e, op->args.items[0].value, &out);
         return out;
     case OP_ID_CHANGED: return emit_changed(e, op);
     case OP_ID_DEBOUNCE: return emit_counted(OPERATOR_DEBOUNCE, op);
@@ -335,7 +364,8 @@ static struct program_operator emit_operator(struct emitter *e, const struct str
 }
 
 /* Emits a .window together with its .aggregate, or either one alone. Returns the last AST operator consumed. */
-static const struct op *emit_windowed(struct emitter *e, const struct stream_decl *stream, const struct op *op, struct program_operator *out)
+static const struct op *emit_windowed(struct emitter *e, const struct stream_decl *stream, const struct op *op,
+                                      struct program_operator *out)
 {
     const struct op *last = op, *end = stream->ops.items + stream->ops.count;
     while (last < end && last->info->id != OP_ID_AGGREGATE) last++;
@@ -343,13 +373,14 @@ static const struct op *emit_windowed(struct emitter *e, const struct stream_dec
     return last < end ? last : op;
 }
 
-/* ---- inputs --------------------------------------------------------------------------------------------------------- */
+/* ---- inputs ---------------------------------------------------------------------------------------------------------
+ */
 
 static uint32_t type_of(struct emitter *e, struct text name)
 {
     uintptr_t found = (uintptr_t)map_get(&e->type_ids, name);
     if (found > 0) return (uint32_t)found - 1;
-    struct program_type type = { .name = emit_text(e, name) };
+    struct program_type type = {.name = emit_text(e, name)};
     PUSH(e->front, &e->types, type);
     map_put(&e->type_ids, name, (void *)(uintptr_t)e->types.count);
     return e->types.count - 1;
@@ -357,7 +388,8 @@ static uint32_t type_of(struct emitter *e, struct text name)
 
 static struct program_input input_of(struct emitter *e, const struct step *step)
 {
-    struct program_input input = { .kind = PROGRAM_INPUT_STREAM, .type = PROGRAM_NONE, .stream = step->stream, .predicate = PROGRAM_NONE };
+    struct program_input input = {
+        .kind = PROGRAM_INPUT_STREAM, .type = PROGRAM_NONE, .stream = step->stream, .predicate = PROGRAM_NONE};
     input.from.connector = PROGRAM_NONE;
     if (step->stream != PROGRAM_NONE) return input;
     input.kind = PROGRAM_INPUT_TYPE;
@@ -398,9 +430,9 @@ struct expr *emit_logical_chain(struct emitter *e, enum opcode opcode, const str
 {
     if (operands->count == 1) return operands->items[0];
     struct expr *chain = arena_zalloc(&e->front->arena, sizeof *chain);
-    *chain = (struct expr){ .kind = EXPR_CHAIN, .at = operands->items[0]->at, .operands = *operands };
+    *chain = (struct expr){.kind = EXPR_CHAIN, .at = operands->items[0]->at, .operands = *operands};
     for (uint32_t i = 1; i < operands->count; i++) {
-        struct chain_link link = { .opcode = opcode, .at = operands->items[i]->at };
+        struct chain_link link = {.opcode = opcode, .at = operands->items[i]->at};
         PUSH(e->front, &chain->links, link);
     }
     return chain;
@@ -408,9 +440,10 @@ struct expr *emit_logical_chain(struct emitter *e, enum opcode opcode, const str
 
 /* Combines the conditions of all merge branches with the same source. An event is delivered once even if several
  * branches accept it. */
-static void emit_branches(struct emitter *e, const struct stream_decl *stream, uint32_t first, struct program_input *input)
+static void emit_branches(struct emitter *e, const struct stream_decl *stream, uint32_t first,
+                          struct program_input *input)
 {
-    struct expr_list conditions = { 0 };
+    struct expr_list conditions = {0};
     for (uint32_t i = first; i < stream->branches.count; i++) {
         const struct step *branch = &stream->branches.items[i];
         if (!is_same_source(&stream->branches.items[first], branch)) continue;
@@ -426,7 +459,8 @@ static uint32_t emit_merge(struct emitter *e, const struct stream_decl *stream, 
     uint32_t count = 0;
     for (uint32_t i = 0; i < stream->branches.count; i++) {
         bool is_first = true;
-        for (uint32_t j = 0; j < i && is_first; j++) is_first = !is_same_source(&stream->branches.items[j], &stream->branches.items[i]);
+        for (uint32_t j = 0; j < i && is_first; j++)
+            is_first = !is_same_source(&stream->branches.items[j], &stream->branches.items[i]);
         if (!is_first) continue;
         inputs[count] = input_of(e, &stream->branches.items[i]);
         emit_branches(e, stream, i, &inputs[count++]);
@@ -436,7 +470,8 @@ static uint32_t emit_merge(struct emitter *e, const struct stream_decl *stream, 
 
 static bool is_input_of(const struct emitter *e, const struct program_input *input, const struct step *step)
 {
-    return input->stream == step->stream && (step->stream != PROGRAM_NONE || text_equal(e->types.items[input->type].name, step->source.text));
+    return input->stream == step->stream &&
+           (step->stream != PROGRAM_NONE || text_equal(e->types.items[input->type].name, step->source.text));
 }
 
 uint32_t emit_input_of(struct emitter *e, const struct program_stream *stream, const struct step *step)
@@ -458,7 +493,8 @@ static uint32_t emit_steps_inputs(struct emitter *e, const struct stream_decl *s
     return count;
 }
 
-static struct program_operator emit_table(struct emitter *e, const struct op *op, struct program_stream *out, struct program_input *inputs)
+static struct program_operator emit_table(struct emitter *e, const struct op *op, struct program_stream *out,
+                                          struct program_input *inputs)
 {
     uint32_t input = out->inputs_count++;
     inputs[input] = input_of(e, &op->step);
@@ -467,7 +503,8 @@ static struct program_operator emit_table(struct emitter *e, const struct op *op
     return emit_lookup(e, op, input);
 }
 
-/* ---- one stream ----------------------------------------------------------------------------------------------------- */
+/* ---- one stream -----------------------------------------------------------------------------------------------------
+ */
 
 static bool has_sink(const struct program_stream *stream)
 {
@@ -489,15 +526,18 @@ static bool needs_whole_event(const struct program_operator *op)
     return op->kind == OPERATOR_TO || op->kind == OPERATOR_DEBOUNCE || op->kind == OPERATOR_THROTTLE;
 }
 
-static bool configures_from(const struct op *op) { return op->info->id == OP_ID_ALLOWED_LATENESS || op->info->id == OP_ID_WATERMARK; }
+static bool configures_from(const struct op *op)
+{
+    return op->info->id == OP_ID_ALLOWED_LATENESS || op->info->id == OP_ID_WATERMARK;
+}
 
 static struct program_span span_over(struct program_span first, struct program_span last)
 {
-    return (struct program_span){ first.line, first.column, last.end_line, last.end_column };
+    return (struct program_span){first.line, first.column, last.end_line, last.end_column};
 }
 
-static void emit_chain(struct emitter *e, const struct stream_decl *decl, struct program_stream *out, struct program_input *inputs,
-                       struct program_operator *operators)
+static void emit_chain(struct emitter *e, const struct stream_decl *decl, struct program_stream *out,
+                       struct program_input *inputs, struct program_operator *operators)
 {
     if (decl->step.where != NULL) operators[out->operators_count++] = emit_where(e, decl->step.where);
     if (decl->ops.count == 0) return; /* `items` is NULL for an empty list, and NULL + 0 is undefined in C. */
@@ -505,57 +545,81 @@ static void emit_chain(struct emitter *e, const struct stream_decl *decl, struct
         if (op->configures_source || op->info->id == OP_ID_CONTEXT || configures_from(op)) continue;
         struct program_operator *first = &operators[out->operators_count++], *next = first;
         const struct op *named = op;
-        if (op->info->id == OP_ID_WINDOW || op->info->id == OP_ID_AGGREGATE) op = emit_windowed(e, decl, op, next);
-        else if (op->info->id == OP_ID_LOOKUP) *next = emit_table(e, op, out, inputs);
-        else if (emit_prev(e, op, next)) *(next = &operators[out->operators_count++]) = emit_operator(e, decl, op);
-        else *next = emit_operator(e, decl, op);
+        if (op->info->id == OP_ID_WINDOW || op->info->id == OP_ID_AGGREGATE)
+            op = emit_windowed(e, decl, op, next);
+        else if (op->info->id == OP_ID_LOOKUP)
+            *next = emit_table(e, op, out, inputs);
+        else if (emit_prev(e, op, next))
+            *(next = &operators[out->operators_count++]) = emit_operator(e, decl, op);
+        else
+            *next = emit_operator(e, decl, op);
         next->display_name = named->info->name;
         next->line = named->name.at.line;
         first->span = next->span = span_over(named->span, op->span);
-        if (is_rebuilding(next)) e->reads = e->own_reads;
-        else if (needs_whole_event(next) && e->reads != e->own_reads) e->reads->is_all = true;
+        if (is_rebuilding(next))
+            e->reads = e->own_reads;
+        else if (needs_whole_event(next) && e->reads != e->own_reads)
+            e->reads->is_all = true;
     }
 }
 
 /* Emits a sequence or join stream. The downstream operators are emitted first, because the fields that they read
  * determine what must be captured. */
-static void emit_with_parts(struct emitter *e, const struct stream_decl *decl, struct program_stream *out, struct program_input *inputs,
-                            struct program_operator *operators)
+static void emit_with_parts(struct emitter *e, const struct stream_decl *decl, struct program_stream *out,
+                            struct program_input *inputs, struct program_operator *operators)
 {
-    struct path_set match_reads = { 0 };
+    struct path_set match_reads = {0};
     bool is_join = decl->source == SOURCE_JOIN;
     out->operators_count = decl->matches.count + is_join;
     e->reads = &match_reads;
-    if (is_join && decl->join.rest.count > 0) operators[out->operators_count++] = emit_where(e, emit_logical_chain(e, OP_AND, &decl->join.rest));
+    if (is_join && decl->join.rest.count > 0)
+        operators[out->operators_count++] = emit_where(e, emit_logical_chain(e, OP_AND, &decl->join.rest));
     emit_chain(e, decl, out, inputs, operators);
     if (e->reads == &match_reads) match_reads.is_all = true;
     e->reads = e->own_reads;
     if (is_join) operators[0] = emit_join(e, decl, &match_reads);
-    for (uint32_t i = 0; i < decl->matches.count; i++) operators[i] = emit_match(e, decl, out, decl->matches.items[i], &match_reads);
+    for (uint32_t i = 0; i < decl->matches.count; i++)
+        operators[i] = emit_match(e, decl, out, decl->matches.items[i], &match_reads);
 }
 
-static struct program_operator emit_timer(struct emitter *e, const struct stream_decl *decl, struct program_input *input)
+static struct program_operator emit_timer(struct emitter *e, const struct stream_decl *decl,
+                                          struct program_input *input)
 {
-    *input = (struct program_input){ .kind = PROGRAM_INPUT_TIMER, .type = PROGRAM_NONE, .stream = PROGRAM_NONE, .predicate = PROGRAM_NONE };
-    return (struct program_operator){ .kind = OPERATOR_TIMER, .display_name = "timer", .path = PROGRAM_NONE, .predicate = PROGRAM_NONE,
-                                      .type = emit_text(e, decl->name.text), .number = decl->timer_ms };
+    *input = (struct program_input){
+        .kind = PROGRAM_INPUT_TIMER, .type = PROGRAM_NONE, .stream = PROGRAM_NONE, .predicate = PROGRAM_NONE};
+    return (struct program_operator){.kind = OPERATOR_TIMER,
+                                     .display_name = "timer",
+                                     .path = PROGRAM_NONE,
+                                     .predicate = PROGRAM_NONE,
+                                     .type = emit_text(e, decl->name.text),
+                                     .number = decl->timer_ms};
 }
 
 static void emit_stream(struct emitter *e, const struct stream_decl *decl, struct program_stream *out)
 {
     bool has_parts = decl->matches.count > 0 || decl->source == SOURCE_JOIN;
     struct program_input *inputs = arena_zalloc(&e->program->arena, (decl->steps.count + 1) * sizeof *inputs);
-    struct program_operator *operators = arena_zalloc(&e->program->arena, (2 * decl->ops.count + decl->matches.count + 2) * sizeof *operators);
-    *out = (struct program_stream){ .name = emit_text(e, decl->name.text), .inputs = inputs, .inputs_count = 1, .operators = operators };
-    if (decl->source == SOURCE_FROM) inputs[0] = emit_from(e, decl);
-    else if (has_parts) out->inputs_count = emit_steps_inputs(e, decl, inputs);
-    else if (decl->source == SOURCE_MERGE) out->inputs_count = emit_merge(e, decl, inputs);
-    else if (decl->source == SOURCE_TIMER) operators[out->operators_count++] = emit_timer(e, decl, &inputs[0]);
-    else inputs[0] = input_of(e, &decl->step);
-    if (has_parts) emit_with_parts(e, decl, out, inputs, operators);
-    else emit_chain(e, decl, out, inputs, operators);
+    struct program_operator *operators =
+        arena_zalloc(&e->program->arena, (2 * decl->ops.count + decl->matches.count + 2) * sizeof *operators);
+    *out = (struct program_stream){
+        .name = emit_text(e, decl->name.text), .inputs = inputs, .inputs_count = 1, .operators = operators};
+    if (decl->source == SOURCE_FROM)
+        inputs[0] = emit_from(e, decl);
+    else if (has_parts)
+        out->inputs_count = emit_steps_inputs(e, decl, inputs);
+    else if (decl->source == SOURCE_MERGE)
+        out->inputs_count = emit_merge(e, decl, inputs);
+    else if (decl->source == SOURCE_TIMER)
+        operators[out->operators_count++] = emit_timer(e, decl, &inputs[0]);
+    else
+        inputs[0] = input_of(e, &decl->step);
+    if (has_parts)
+        emit_with_parts(e, decl, out, inputs, operators);
+    else
+        emit_chain(e, decl, out, inputs, operators);
     out->head = decl->source_span;
-    for (uint32_t i = 0; i < decl->ops.count && decl->ops.items[i].configures_source; i++) out->head = span_over(out->head, decl->ops.items[i].span);
+    for (uint32_t i = 0; i < decl->ops.count && decl->ops.items[i].configures_source; i++)
+        out->head = span_over(out->head, decl->ops.items[i].span);
     for (uint32_t i = 0; i < out->operators_count; i++)
         if (operators[i].span.line == 0) operators[i].span = out->head;
 }
@@ -564,7 +628,8 @@ static void emit_stream(struct emitter *e, const struct stream_decl *decl, struc
  * `T.from(...)`. */
 static bool is_terminal(const struct stream_decl *decl, const struct program_stream *stream)
 {
-    bool is_bare = stream->operators_count == 0 && decl->source != SOURCE_MERGE && stream->inputs[0].kind != PROGRAM_INPUT_STREAM;
+    bool is_bare =
+        stream->operators_count == 0 && decl->source != SOURCE_MERGE && stream->inputs[0].kind != PROGRAM_INPUT_STREAM;
     return stream->consumers_count == 0 && !has_sink(stream) && !is_bare;
 }
 
@@ -581,10 +646,11 @@ static void link_feeds(struct emitter *e, struct program_stream *streams, uint32
     struct feed_list *stream_feeds = arena_zalloc(&e->front->arena, (count + 1) * sizeof *stream_feeds);
     for (uint32_t i = 0; i < count; i++) {
         for (uint32_t j = 0; j < streams[i].inputs_count; j++) {
-            struct program_feed feed = { .stream = i, .input = program_input_at(&streams[i], j) };
+            struct program_feed feed = {.stream = i, .input = program_input_at(&streams[i], j)};
             const struct program_input *input = &streams[i].inputs[feed.input];
             if (input->kind == PROGRAM_INPUT_TIMER) continue;
-            struct feed_list *list = input->kind == PROGRAM_INPUT_STREAM ? &stream_feeds[input->stream] : &type_feeds[input->type];
+            struct feed_list *list =
+                input->kind == PROGRAM_INPUT_STREAM ? &stream_feeds[input->stream] : &type_feeds[input->type];
             PUSH(e->front, list, feed);
         }
     }
@@ -599,7 +665,8 @@ static void link_feeds(struct emitter *e, struct program_stream *streams, uint32
 }
 
 /* Adds the reads of all downstream streams to each stream's set. The stream graph has no cycles. */
-static void propagate_upstream(struct emitter *e, const struct program_stream *streams, uint32_t count, struct path_set *sets)
+static void propagate_upstream(struct emitter *e, const struct program_stream *streams, uint32_t count,
+                               struct path_set *sets)
 {
     for (bool has_grown = true; has_grown;) {
         has_grown = false;
@@ -612,7 +679,7 @@ static void type_reads(struct emitter *e, const struct path_set *sets)
 {
     for (uint32_t i = 0; i < e->types.count; i++) {
         struct program_type *type = &e->types.items[i];
-        struct path_set set = { 0 };
+        struct path_set set = {0};
         for (uint32_t j = 0; j < type->feeds_count; j++) path_set_add(e, &set, &sets[type->feeds[j].stream]);
         type->reads = emit_reads(e, &set);
     }

@@ -53,22 +53,27 @@ static bool begins_line(const struct token *token)
 static bool read_loop(const struct tokens *tokens, uint32_t at, struct loop *loop)
 {
     const struct token *t = &tokens->items[at];
-    if (tokens->count - at < 8 || !begins_line(t) || t[0].kind != TOKEN_NAME || !text_is(t[0].text, "for")) return false;
+    if (tokens->count - at < 8 || !begins_line(t) || t[0].kind != TOKEN_NAME || !text_is(t[0].text, "for"))
+        return false;
     bool is_range = t[4].kind == TOKEN_RANGE || t[4].kind == TOKEN_RANGE_INCLUSIVE;
-    if (t[1].kind != TOKEN_NAME || t[2].kind != TOKEN_NAME || !text_is(t[2].text, "in") || t[3].kind != TOKEN_INT || !is_range
-        || t[5].kind != TOKEN_INT || t[6].kind != TOKEN_COLON || !t[7].starts_line || t[7].indent == 0)
+    if (t[1].kind != TOKEN_NAME || t[2].kind != TOKEN_NAME || !text_is(t[2].text, "in") || t[3].kind != TOKEN_INT ||
+        !is_range || t[5].kind != TOKEN_INT || t[6].kind != TOKEN_COLON || !t[7].starts_line || t[7].indent == 0)
         return false;
     uint64_t end = t[5].integer + (t[4].kind == TOKEN_RANGE_INCLUSIVE);
-    *loop = (struct loop){ .header = t, .first = &t[7], .last = &t[7], .name = t[1].text, .from = t[3].integer,
-                           .count = end > t[3].integer ? end - t[3].integer : 0 };
+    *loop = (struct loop){.header = t,
+                          .first = &t[7],
+                          .last = &t[7],
+                          .name = t[1].text,
+                          .from = t[3].integer,
+                          .count = end > t[3].integer ? end - t[3].integer : 0};
     while (!begins_line(loop->last + 1)) loop->last++;
     return true;
 }
 
 static bool is_placeholder(const struct lexer *lexer, struct text name)
 {
-    return (size_t)(lexer->end - lexer->at) >= name.length + 2 && lexer->at[0] == '{' && lexer->at[name.length + 1] == '}'
-        && memcmp(lexer->at + 1, name.data, name.length) == 0;
+    return (size_t)(lexer->end - lexer->at) >= name.length + 2 && lexer->at[0] == '{' &&
+           lexer->at[name.length + 1] == '}' && memcmp(lexer->at + 1, name.data, name.length) == 0;
 }
 
 /* Splits the loop body at placeholders, line ends and source map entries, and removes its indentation. */
@@ -77,17 +82,21 @@ static void read_pieces(struct front *front, struct loop *loop)
     struct lexer lexer = lexer_at(front, loop->first->from, loop->first->at);
     const char *end = front->source.data + loop->last->to;
     while (lexer.at < end) {
-        struct piece piece = { .text = text_slice(lexer.at, 0), .at = lexer.position, .is_placeholder = is_placeholder(&lexer, loop->name) };
+        struct piece piece = {.text = text_slice(lexer.at, 0),
+                              .at = lexer.position,
+                              .is_placeholder = is_placeholder(&lexer, loop->name)};
         uint32_t mapping = lexer.next_mapping;
         bool is_line = false;
         if (piece.is_placeholder) lexer_skip(&lexer, loop->name.length + 2);
-        while (!piece.is_placeholder && !is_line && lexer.at < end && lexer.next_mapping == mapping && !is_placeholder(&lexer, loop->name)) {
+        while (!piece.is_placeholder && !is_line && lexer.at < end && lexer.next_mapping == mapping &&
+               !is_placeholder(&lexer, loop->name)) {
             is_line = *lexer.at == '\n';
             lexer_advance(&lexer);
         }
         piece.text.length = (size_t)(lexer.at - piece.text.data);
         PUSH(front, &loop->pieces, piece);
-        for (uint32_t i = 0; is_line && i < loop->first->indent && lexer.at < end && (*lexer.at == ' ' || *lexer.at == '\t'); i++)
+        for (uint32_t i = 0;
+             is_line && i < loop->first->indent && lexer.at < end && (*lexer.at == ' ' || *lexer.at == '\t'); i++)
             lexer_advance(&lexer);
     }
 }
@@ -101,12 +110,12 @@ static struct position end_of(struct front *front, const struct token *token)
 
 static struct origin origin_of(const struct front *front, struct position at)
 {
-    return at.origin == 0 ? (struct origin){ 0 } : front->origins.items[at.origin - 1];
+    return at.origin == 0 ? (struct origin){0} : front->origins.items[at.origin - 1];
 }
 
 static void add_mapping(struct expansion *x, struct position at)
 {
-    struct source_mapping mapping = { .from = (uint32_t)x->out.length, .at = at };
+    struct source_mapping mapping = {.from = (uint32_t)x->out.length, .at = at};
     PUSH(x->front, &x->source_map, mapping);
 }
 
@@ -116,7 +125,8 @@ static void copy_between(struct expansion *x, uint32_t from, uint32_t to, struct
     const struct lexer lexer = lexer_at(x->front, from, at);
     uint32_t start = (uint32_t)x->out.length;
     add_mapping(x, lexer.position);
-    for (uint32_t i = lexer.next_mapping; i < x->front->source_map.count && x->front->source_map.items[i].from < to; i++) {
+    for (uint32_t i = lexer.next_mapping; i < x->front->source_map.count && x->front->source_map.items[i].from < to;
+         i++) {
         struct source_mapping mapping = x->front->source_map.items[i];
         mapping.from += start - from;
         PUSH(x->front, &x->source_map, mapping);
@@ -128,18 +138,21 @@ static bool check_size(struct expansion *x, const struct token *latest)
 {
     if (x->out.length <= LIMIT_VPL_EXPANDED_BYTES_MAX) return true;
     bool is_loop = text_is(latest->text, "for");
-    report(x->front, is_loop ? E092 : E093, latest->at, NULL, "expanded %s make the program larger than the limit of %u KiB", is_loop ? "loops" : "imports",
+    report(x->front, is_loop ? E092 : E093, latest->at, NULL,
+           "expanded %s make the program larger than the limit of %u KiB", is_loop ? "loops" : "imports",
            LIMIT_VPL_EXPANDED_BYTES_MAX >> 10);
     return false;
 }
 
-/* ---- loops ---------------------------------------------------------------------------------------------------------- */
+/* ---- loops ----------------------------------------------------------------------------------------------------------
+ */
 
 static bool expand_loop(struct expansion *x, struct loop *loop)
 {
     struct origin copy = origin_of(x->front, loop->header->at);
     if (copy.loops == LIMIT_VPL_LOOPS_NESTED_MAX) {
-        report(x->front, E092, loop->header->at, NULL, "declaration loops are nested more than %u levels deep", LIMIT_VPL_LOOPS_NESTED_MAX);
+        report(x->front, E092, loop->header->at, NULL, "declaration loops are nested more than %u levels deep",
+               LIMIT_VPL_LOOPS_NESTED_MAX);
         return false;
     }
     if (loop->count > LIMIT_VPL_LOOP_VALUES_MAX) {
@@ -147,7 +160,11 @@ static bool expand_loop(struct expansion *x, struct loop *loop)
                "declaration loop has too many iterations: %" PRIu64, loop->count);
         return false;
     }
-    copy = (struct origin){ .outer = loop->header->at.origin, .file = copy.file, .loops = copy.loops + 1, .imports = copy.imports, .name = loop->name };
+    copy = (struct origin){.outer = loop->header->at.origin,
+                           .file = copy.file,
+                           .loops = copy.loops + 1,
+                           .imports = copy.imports,
+                           .name = loop->name};
     for (uint64_t value = loop->from; value - loop->from < loop->count; value++) {
         copy.value = value;
         PUSH(x->front, &x->front->origins, copy);
@@ -155,8 +172,10 @@ static bool expand_loop(struct expansion *x, struct loop *loop)
             struct piece piece = loop->pieces.items[i];
             piece.at.origin = x->front->origins.count;
             add_mapping(x, piece.at);
-            if (piece.is_placeholder) text_append_format(&x->out, "%" PRIu64, value);
-            else text_append(&x->out, piece.text);
+            if (piece.is_placeholder)
+                text_append_format(&x->out, "%" PRIu64, value);
+            else
+                text_append(&x->out, piece.text);
         }
         text_append_char(&x->out, '\n');
         if (!check_size(x, loop->header)) return false;
@@ -164,14 +183,17 @@ static bool expand_loop(struct expansion *x, struct loop *loop)
     return true;
 }
 
-/* ---- imports -------------------------------------------------------------------------------------------------------- */
+/* ---- imports --------------------------------------------------------------------------------------------------------
+ */
 
 /* Recognizes `import "path" [as NAME]` at the start of a line. Returns the index of its last token, or 0 if there is no
  * import. */
 static uint32_t read_import(const struct tokens *tokens, uint32_t at)
 {
     const struct token *t = &tokens->items[at];
-    if (tokens->count - at < 3 || !t->starts_line || t->kind != TOKEN_NAME || !text_is(t->text, "import") || t[1].kind != TOKEN_STRING) return 0;
+    if (tokens->count - at < 3 || !t->starts_line || t->kind != TOKEN_NAME || !text_is(t->text, "import") ||
+        t[1].kind != TOKEN_STRING)
+        return 0;
     bool has_alias = t[2].kind == TOKEN_NAME && text_is(t[2].text, "as") && t[3].kind == TOKEN_NAME;
     return at + (has_alias ? 3 : 1);
 }
@@ -196,17 +218,24 @@ static bool expand_import(struct expansion *x, const struct token *import)
     const char *why = NULL;
     uint32_t number = 0;
     if (origin.imports == LIMIT_VPL_IMPORTS_NESTED_MAX)
-        return report_import_error(x, import, front_format(x->front, "imports are nested more than %u levels deep", LIMIT_VPL_IMPORTS_NESTED_MAX));
+        return report_import_error(
+            x, import,
+            front_format(x->front, "imports are nested more than %u levels deep", LIMIT_VPL_IMPORTS_NESTED_MAX));
     const struct vpl_file *file = files->open(files->self, origin.file, import[1].text, &number, &why);
     if (file == NULL) return report_import_error(x, import, why);
     if (is_imported(x->front, number)) return true;
     if (file->source.length > LIMIT_VPL_SOURCE_BYTES_MAX)
-        return report_import_error(x, import, front_format(x->front, "the file is larger than %u KiB", LIMIT_VPL_SOURCE_BYTES_MAX >> 10));
+        return report_import_error(
+            x, import, front_format(x->front, "the file is larger than %u KiB", LIMIT_VPL_SOURCE_BYTES_MAX >> 10));
     PUSH(x->front, &x->front->imported, number);
-    origin = (struct origin){ .outer = import->at.origin, .file = number, .loops = origin.loops, .imports = origin.imports + 1,
-                              .name = text_of(front_format(x->front, "%s", file->name)), .is_file = true };
+    origin = (struct origin){.outer = import->at.origin,
+                             .file = number,
+                             .loops = origin.loops,
+                             .imports = origin.imports + 1,
+                             .name = text_of(front_format(x->front, "%s", file->name)),
+                             .is_file = true};
     PUSH(x->front, &x->front->origins, origin);
-    add_mapping(x, (struct position){ .line = 1, .column = 1, .origin = x->front->origins.count });
+    add_mapping(x, (struct position){.line = 1, .column = 1, .origin = x->front->origins.count});
     text_append(&x->out, file->source);
     text_append_char(&x->out, '\n');
     return check_size(x, import);
@@ -219,7 +248,7 @@ static bool expand_once(struct expansion *x, const struct tokens *tokens, bool *
 {
     bool has_files = x->front->options->files != NULL && x->front->options->mode != VPL_DEPLOY, ok = true;
     uint32_t done = 0;
-    struct position at = { .line = 1, .column = 1 };
+    struct position at = {.line = 1, .column = 1};
     const struct token *latest = NULL;
     for (uint32_t i = 0; i < tokens->count; i++) {
         const struct token *first = &tokens->items[i];
@@ -249,9 +278,9 @@ bool expand_source(struct front *front)
     bool has_expanded = true, ok = true;
     while (ok && has_expanded && may_need_expansion(front->source)) {
         struct front quiet = *front;
-        quiet.arena = (struct arena){ .block_bytes = front->arena.block_bytes };
+        quiet.arena = (struct arena){.block_bytes = front->arena.block_bytes};
         struct tokens tokens = lexer_run(&quiet);
-        struct expansion x = { .front = front };
+        struct expansion x = {.front = front};
         ok = expand_once(&x, &tokens, &has_expanded);
         if (ok && has_expanded) {
             front->source = arena_text(&front->arena, text_builder_view(&x.out));

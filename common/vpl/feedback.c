@@ -7,9 +7,9 @@
 #include "common/base/url.h"
 
 struct node { /* A stream, with edges to the streams that receive its output directly or through a broker. */
-    uint32_t program;         /* index into programs */
+    uint32_t program; /* index into programs */
     const struct program_stream *stream;
-    uint32_t *receivers;         /* indexes of nodes */
+    uint32_t *receivers; /* indexes of nodes */
     uint32_t receivers_count;
     uint32_t seen; /* 1 + the goal node of the last search that visited this node. */
     uint32_t listed; /* 1 + the last node that listed this node as a receiver. Prevents duplicate edges. */
@@ -104,8 +104,8 @@ static void add_types_before(struct type_walk *walk, const struct program_stream
             add_processed(program, op, &walk->types);
             return;
         }
-        bool is_new = op->kind == OPERATOR_EMIT || op->kind == OPERATOR_MATCH || op->kind == OPERATOR_JOIN
-            || op->kind == OPERATOR_TIMER || (op->kind == OPERATOR_WINDOW && op->window->has_aggregate);
+        bool is_new = op->kind == OPERATOR_EMIT || op->kind == OPERATOR_MATCH || op->kind == OPERATOR_JOIN ||
+                      op->kind == OPERATOR_TIMER || (op->kind == OPERATOR_WINDOW && op->window->has_aggregate);
         if (is_new || (op->kind == OPERATOR_SELECT && type_item(op) != NULL)) {
             add_type(&walk->types, built_type(program, op));
             return;
@@ -128,9 +128,11 @@ static void add_types_before(struct type_walk *walk, const struct program_stream
 /* The types that the `.to` at index `at` publishes. The caller frees the items. */
 static struct types types_of_sink(struct graph *graph, const struct node *node, uint32_t at)
 {
-    struct type_walk walk = { .graph = graph, .program = graph->programs[node->program] };
-    if (node->stream->operators[at].sink.payload.code.count > 0) add_type(&walk.types, TEXT(""));
-    else add_types_before(&walk, node->stream, at, false);
+    struct type_walk walk = {.graph = graph, .program = graph->programs[node->program]};
+    if (node->stream->operators[at].sink.payload.code.count > 0)
+        add_type(&walk.types, TEXT(""));
+    else
+        add_types_before(&walk, node->stream, at, false);
     return walk.types;
 }
 
@@ -171,7 +173,8 @@ static bool is_same_url(struct text a, struct text b)
 {
     for (size_t in_a = 0, in_b = 0;;) {
         struct text of_a = url_secret(a, in_a), of_b = url_secret(b, in_b);
-        size_t a_end = of_a.length == 0 ? a.length : (size_t)(of_a.data - a.data), b_end = of_b.length == 0 ? b.length : (size_t)(of_b.data - b.data);
+        size_t a_end = of_a.length == 0 ? a.length : (size_t)(of_a.data - a.data),
+               b_end = of_b.length == 0 ? b.length : (size_t)(of_b.data - b.data);
         if (!text_equal(text_slice(a.data + in_a, a_end - in_a), text_slice(b.data + in_b, b_end - in_b))) return false;
         if (of_a.length == 0 || of_b.length == 0) return of_a.length == of_b.length;
         in_a = a_end + of_a.length;
@@ -186,8 +189,9 @@ static bool is_same_broker(const struct program_connector *a, const struct progr
     if (a == b || (a->is_external && b->is_external && text_equal(a->name, b->name))) return true;
     struct text url = param_of(a, "url", TEXT("")), host = param_of(a, "host", TEXT(""));
     if (url.length == 0 && host.length == 0) return false;
-    return text_equal(a->kind, b->kind) && is_same_url(url, param_of(b, "url", TEXT(""))) && text_equal(host, param_of(b, "host", TEXT("")))
-        && text_equal(param_of(a, "port", TEXT("1883")), param_of(b, "port", TEXT("1883")));
+    return text_equal(a->kind, b->kind) && is_same_url(url, param_of(b, "url", TEXT(""))) &&
+           text_equal(host, param_of(b, "host", TEXT(""))) &&
+           text_equal(param_of(a, "port", TEXT("1883")), param_of(b, "port", TEXT("1883")));
 }
 
 static void add_receiver(struct receivers *receivers, uint32_t node)
@@ -196,12 +200,14 @@ static void add_receiver(struct receivers *receivers, uint32_t node)
     receivers->items[receivers->count++] = node;
 }
 
-static void add_feeds(struct graph *graph, uint32_t program, const struct program_type *type, struct receivers *receivers)
+static void add_feeds(struct graph *graph, uint32_t program, const struct program_type *type,
+                      struct receivers *receivers)
 {
     graph->steps += type->feeds_count;
     for (uint32_t i = 0; i < type->feeds_count; i++) {
         const struct program_stream *stream = &graph->programs[program]->streams[type->feeds[i].stream];
-        bool is_accepted = stream->inputs[type->feeds[i].input].kind == PROGRAM_INPUT_TYPE && !program_is_table_input(stream, type->feeds[i].input);
+        bool is_accepted = stream->inputs[type->feeds[i].input].kind == PROGRAM_INPUT_TYPE &&
+                           !program_is_table_input(stream, type->feeds[i].input);
         if (is_accepted) add_receiver(receivers, graph->first[program] + type->feeds[i].stream);
     }
 }
@@ -215,8 +221,8 @@ struct publication {
 /* True if the broker can deliver the publication to `input`, whatever its type. */
 static bool receives(const struct program *program, const struct program_input *input, const struct publication *sent)
 {
-    return input->kind == PROGRAM_INPUT_FROM && topic_filters_overlap(input->from.topic, sent->filter)
-        && is_same_broker(&program->connectors[input->from.connector], sent->connector);
+    return input->kind == PROGRAM_INPUT_FROM && topic_filters_overlap(input->from.topic, sent->filter) &&
+           is_same_broker(&program->connectors[input->from.connector], sent->connector);
 }
 
 static bool has_default_typing(const struct program_from *from)
@@ -226,8 +232,8 @@ static bool has_default_typing(const struct program_from *from)
 
 /* Adds the sources of `type` that accept the publication, and returns true if there are any. Sets *is_delivered if a
  * subscription matches, regardless of the type. */
-static bool add_sources(struct graph *graph, uint32_t program, const struct program_type *type, const struct publication *sent,
-                        struct receivers *receivers, bool *is_delivered)
+static bool add_sources(struct graph *graph, uint32_t program, const struct program_type *type,
+                        const struct publication *sent, struct receivers *receivers, bool *is_delivered)
 {
     const struct program *p = graph->programs[program];
     bool is_accepted = false, is_type = sent->type.length == 0 || text_equal(sent->type, type->name);
@@ -249,7 +255,8 @@ static void add_receivers(struct graph *graph, const struct publication *sent, s
         const struct program *p = graph->programs[i];
         bool is_delivered = false;
         for (uint32_t t = 0; t < p->types_count; t++)
-            if (add_sources(graph, i, &p->types[t], sent, receivers, &is_delivered) && sent->type.length == 0) add_feeds(graph, i, &p->types[t], receivers);
+            if (add_sources(graph, i, &p->types[t], sent, receivers, &is_delivered) && sent->type.length == 0)
+                add_feeds(graph, i, &p->types[t], receivers);
         for (uint32_t t = 0; is_delivered && sent->type.length > 0 && t < p->types_count; t++)
             if (text_equal(p->types[t].name, sent->type)) add_feeds(graph, i, &p->types[t], receivers);
     }
@@ -258,14 +265,15 @@ static void add_receivers(struct graph *graph, const struct publication *sent, s
 static struct receivers receivers_of_sink(struct graph *graph, const struct node *node, uint32_t at)
 {
     const struct program_sink *sink = &node->stream->operators[at].sink;
-    struct receivers receivers = { 0 };
-    OWNED(text_builder) filter = { 0 };
+    struct receivers receivers = {0};
+    OWNED(text_builder) filter = {0};
     const struct program *program = graph->programs[node->program];
     append_filter(&filter, sink);
     struct types types = types_of_sink(graph, node, at);
     for (uint32_t i = 0; sink->pieces_count > 0 && i < types.count; i++) {
-        struct publication sent = { .connector = &program->connectors[sink->connector], .filter = text_builder_view(&filter),
-                                    .type = types.items[i] };
+        struct publication sent = {.connector = &program->connectors[sink->connector],
+                                   .filter = text_builder_view(&filter),
+                                   .type = types.items[i]};
         add_receivers(graph, &sent, &receivers);
     }
     free(types.items);
@@ -282,7 +290,7 @@ static void add_unique_receiver(struct graph *graph, uint32_t receiver, uint32_t
 static void find_receivers(struct graph *graph, uint32_t at)
 {
     struct node *node = &graph->nodes[at];
-    struct receivers all = { 0 };
+    struct receivers all = {0};
     for (uint32_t i = 0; i < node->stream->consumers_count; i++) {
         const struct program_feed *feed = &node->stream->consumers[i];
         bool brings_rows = program_is_table_input(&graph->programs[node->program]->streams[feed->stream], feed->input);
@@ -332,8 +340,11 @@ static bool find_cycle(struct graph *graph, uint32_t at, uint32_t *open, struct 
         struct receivers receivers = receivers_of_sink(graph, node, i);
         for (uint32_t k = 0; k < receivers.count && !is_found; k++) {
             is_found = leads_to(graph, receivers.items[k], at, open);
-            *out = (struct feedback){ .program = node->program, .stream = node->stream, .sink = &node->stream->operators[i].sink,
-                                      .receiver = graph->nodes[receivers.items[k]].stream, .receiver_program = graph->nodes[receivers.items[k]].program };
+            *out = (struct feedback){.program = node->program,
+                                     .stream = node->stream,
+                                     .sink = &node->stream->operators[i].sink,
+                                     .receiver = graph->nodes[receivers.items[k]].stream,
+                                     .receiver_program = graph->nodes[receivers.items[k]].program};
         }
         free(receivers.items);
     }
@@ -342,7 +353,8 @@ static bool find_cycle(struct graph *graph, uint32_t at, uint32_t *open, struct 
 
 static struct graph graph_of(const struct program *const *programs, uint32_t count)
 {
-    struct graph graph = { .programs = programs, .programs_count = count, .first = mem_zalloc_array(count, sizeof *graph.first) };
+    struct graph graph = {
+        .programs = programs, .programs_count = count, .first = mem_zalloc_array(count, sizeof *graph.first)};
     for (uint32_t i = 0; i < count; i++) {
         graph.first[i] = graph.nodes_count;
         graph.nodes_count += programs[i]->streams_count;
@@ -350,7 +362,7 @@ static struct graph graph_of(const struct program *const *programs, uint32_t cou
     graph.nodes = mem_zalloc_array(graph.nodes_count + 1, sizeof *graph.nodes);
     for (uint32_t i = 0, at = 0; i < count; i++)
         for (uint32_t k = 0; k < programs[i]->streams_count; k++)
-            graph.nodes[at++] = (struct node){ .program = i, .stream = &programs[i]->streams[k] };
+            graph.nodes[at++] = (struct node){.program = i, .stream = &programs[i]->streams[k]};
     return graph;
 }
 
@@ -361,12 +373,14 @@ static void graph_free(struct graph *graph)
     free(graph->first);
 }
 
-uint32_t feedback_find(const struct program *const *programs, uint32_t own_count, uint32_t programs_count, struct feedback *out, uint32_t max)
+uint32_t feedback_find(const struct program *const *programs, uint32_t own_count, uint32_t programs_count,
+                       struct feedback *out, uint32_t max)
 {
     struct graph graph = graph_of(programs, programs_count);
     uint32_t *open = mem_zalloc_array(graph.nodes_count + 1, sizeof *open), found = 0;
     uint32_t end = own_count < programs_count ? graph.first[own_count] : graph.nodes_count;
-    for (uint32_t i = 0; i < end && found < max && !is_over_budget(&graph); i++) found += find_cycle(&graph, i, open, &out[found]);
+    for (uint32_t i = 0; i < end && found < max && !is_over_budget(&graph); i++)
+        found += find_cycle(&graph, i, open, &out[found]);
     graph_free(&graph);
     free(open);
     return found;
@@ -387,7 +401,7 @@ struct mismatch_search {
     struct arena arena;
     /* In node order, so the outputs of the first `own_count` programs come first. */
     struct output *outputs, **outputs_end;
-    uint32_t *open;           /* work list for leads_to */
+    uint32_t *open; /* work list for leads_to */
 };
 
 /* An output counts as this many steps, so that the step limit also bounds memory. */
@@ -397,16 +411,16 @@ static void add_outputs(struct mismatch_search *search, uint32_t index, uint32_t
 {
     const struct node *node = &search->graph.nodes[index];
     const struct program_sink *sink = &node->stream->operators[at].sink;
-    struct publication sent = { .connector = &search->graph.programs[node->program]->connectors[sink->connector] };
+    struct publication sent = {.connector = &search->graph.programs[node->program]->connectors[sink->connector]};
     struct types types = types_of_sink(&search->graph, node, at);
-    OWNED(text_builder) filter = { 0 };
+    OWNED(text_builder) filter = {0};
     append_filter(&filter, sink);
     sent.filter = arena_text(&search->arena, text_builder_view(&filter));
     for (uint32_t i = 0; i < types.count && !is_over_budget(&search->graph); i++) {
         sent.type = types.items[i];
         if (sent.type.length == 0) continue;
         struct output *output = arena_alloc(&search->arena, sizeof *output);
-        *output = (struct output){ .node = index, .sink = sink, .sent = sent };
+        *output = (struct output){.node = index, .sink = sink, .sent = sent};
         *search->outputs_end = output;
         search->outputs_end = &output->next;
         search->graph.steps += STEPS_PER_OUTPUT;
@@ -466,8 +480,11 @@ static bool find_mismatch(struct mismatch_search *search, uint32_t index, struct
     if (ignored == NULL || depends_on_type_routing(search, index)) return false;
     const struct node *producer = &search->graph.nodes[ignored->node];
     *out = (struct feedback_mismatch){
-        .link = { .program = producer->program, .stream = producer->stream, .sink = ignored->sink,
-                  .receiver = reader->stream, .receiver_program = reader->program },
+        .link = {.program = producer->program,
+                 .stream = producer->stream,
+                 .sink = ignored->sink,
+                 .receiver = reader->stream,
+                 .receiver_program = reader->program},
         .published = ignored->sent.type,
         .expected = search->graph.programs[reader->program]->types[input->type].name,
     };
@@ -477,7 +494,7 @@ static bool find_mismatch(struct mismatch_search *search, uint32_t index, struct
 uint32_t feedback_find_mismatches(const struct program *const *programs, uint32_t own_count, uint32_t programs_count,
                                   struct feedback_mismatch *out, uint32_t max)
 {
-    struct mismatch_search search = { .graph = graph_of(programs, programs_count), .own_count = own_count };
+    struct mismatch_search search = {.graph = graph_of(programs, programs_count), .own_count = own_count};
     struct graph *graph = &search.graph;
     uint32_t found = 0;
     search.outputs_end = &search.outputs;

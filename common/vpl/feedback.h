@@ -20,11 +20,12 @@ struct feedback {
 /* Finds streams of the first `own_count` programs that can receive their own output. Writes at most `max` results to
  * `out` and returns their number. `where` conditions are ignored. The search stops after LIMIT_FEEDBACK_STEPS_MAX
  * steps, so the results may be incomplete. */
-uint32_t feedback_find(const struct program *const *programs, uint32_t own_count, uint32_t programs_count, struct feedback *out, uint32_t max);
+uint32_t feedback_find(const struct program *const *programs, uint32_t own_count, uint32_t programs_count,
+                       struct feedback *out, uint32_t max);
 
 struct feedback_mismatch {
     struct feedback link; /* `receiver` subscribes to the topic of `sink`, but expects another type. */
-    struct text published, expected;          /* event types, borrowed from the programs */
+    struct text published, expected; /* event types, borrowed from the programs */
 };
 
 /* Finds at most `max` sources that ignore a known output (W042) and returns their number. The source or the sink is in

@@ -24,7 +24,8 @@ struct walk {
 
 static uint64_t hash_token(uint64_t hash, const struct token *token, bool with_layout)
 {
-    uint32_t head[] = { (uint32_t)token->kind, (uint32_t)token->text.length, with_layout && token->starts_line, with_layout ? token->indent : 0 };
+    uint32_t head[] = {(uint32_t)token->kind, (uint32_t)token->text.length, with_layout && token->starts_line,
+                       with_layout ? token->indent : 0};
     return bytes_hash(bytes_hash(hash, head, sizeof head), token->text.data, token->text.length);
 }
 static uint64_t hash_declaration(const struct statement *statement)
@@ -37,7 +38,8 @@ static uint64_t hash_declaration(const struct statement *statement)
 /* ---- streams ---- */
 static bool is_output_operator(const struct token *token)
 {
-    return token->kind == TOKEN_NAME && (text_is(token->text, "to") || text_is(token->text, "print") || text_is(token->text, "log"));
+    return token->kind == TOKEN_NAME &&
+           (text_is(token->text, "to") || text_is(token->text, "print") || text_is(token->text, "log"));
 }
 /* Returns the index of the token after the argument list that starts at `at`. */
 static uint32_t skip_arguments(const struct statement *statement, uint32_t at)
@@ -55,7 +57,8 @@ static uint64_t hash_stream(const struct statement *statement)
     uint64_t hash = BYTES_HASH_SEED;
     for (uint32_t i = 0; i < statement->count;) {
         const struct token *token = &statement->tokens[i];
-        bool is_skipped = i > 0 && i + 1 < statement->count && is_output_operator(token) && token[-1].kind == TOKEN_DOT && token[1].kind == TOKEN_PAREN_OPEN;
+        bool is_skipped = i > 0 && i + 1 < statement->count && is_output_operator(token) &&
+                          token[-1].kind == TOKEN_DOT && token[1].kind == TOKEN_PAREN_OPEN;
         hash = hash_token(hash, token, false);
         i = is_skipped ? skip_arguments(statement, i + 1) : i + 1;
     }
@@ -65,7 +68,7 @@ static uint64_t hash_stream(const struct statement *statement)
 /* ---- Dependencies ---- */
 static bool is_declaring(const struct token *token)
 {
-    static const char *const words[] = { "let", "const", "var", "fn", "event", "type", "pattern" };
+    static const char *const words[] = {"let", "const", "var", "fn", "event", "type", "pattern"};
     for (size_t i = 0; i < ARRAY_COUNT(words); i++)
         if (text_is(token->text, words[i])) return true;
     return false;
@@ -74,15 +77,18 @@ static void add_declaration(struct walk *walk, const struct statement *statement
 {
     struct text name = statement->tokens[statement->count > 1 && is_declaring(&statement->tokens[0]) ? 1 : 0].text;
     struct declared *declared = arena_alloc(&walk->front->arena, sizeof *declared);
-    *declared = (struct declared){ .statement = statement, .hash = hash_declaration(statement), .other = map_get(&walk->names, name),
-                                   .seen_for = PROGRAM_NONE };
+    *declared = (struct declared){.statement = statement,
+                                  .hash = hash_declaration(statement),
+                                  .other = map_get(&walk->names, name),
+                                  .seen_for = PROGRAM_NONE};
     map_put(&walk->names, name, declared);
 }
 static void find_used(struct walk *walk, const struct statement *statement)
 {
     for (uint32_t i = 0; i < statement->count && walk->work_left > 0; i++, walk->work_left--) {
         if (statement->tokens[i].kind != TOKEN_NAME) continue;
-        for (struct declared *used = map_get(&walk->names, statement->tokens[i].text); used != NULL && used->seen_for != walk->stream; used = used->other) {
+        for (struct declared *used = map_get(&walk->names, statement->tokens[i].text);
+             used != NULL && used->seen_for != walk->stream; used = used->other) {
             used->seen_for = walk->stream;
             PUSH(walk->front, &walk->found, used);
         }
@@ -102,7 +108,7 @@ static uint64_t hash_used(struct walk *walk, const struct statement *statement)
 
 void fingerprint_streams(struct front *front, const struct statement_list *statements)
 {
-    struct walk walk = { .front = front };
+    struct walk walk = {.front = front};
     uint64_t all = 0;
     for (uint32_t i = 0; i < statements->count; i++) {
         walk.work_left += (uint64_t)statements->items[i].count * WORK_PER_TOKEN;
@@ -114,7 +120,8 @@ void fingerprint_streams(struct front *front, const struct statement_list *state
         struct stream_decl *stream = statements->items[i].stream;
         if (stream == NULL) continue;
         walk.stream = i;
-        uint64_t used = hash_used(&walk, &statements->items[i]), hashes[] = { hash_stream(&statements->items[i]), walk.work_left > 0 ? used : all };
+        uint64_t used = hash_used(&walk, &statements->items[i]),
+                 hashes[] = {hash_stream(&statements->items[i]), walk.work_left > 0 ? used : all};
         stream->fingerprint = bytes_hash(BYTES_HASH_SEED, hashes, sizeof hashes);
     }
     map_free(&walk.names);

@@ -11,7 +11,7 @@ static const struct {
     const char *text;
     enum token_kind kind;
 } punctuation[] = {
-#define X(name, text) { text, name },
+#define X(name, text) {text, name},
 #include "common/vpl/tokens.def"
 #undef X
 };
@@ -26,7 +26,9 @@ const char *token_kind_text(enum token_kind kind)
     case TOKEN_DURATION: return "a duration";
     case TOKEN_TIMESTAMP: return "a timestamp";
     case TOKEN_STRING: return "a string";
-#define X(name, text) case name: return "`" text "`";
+#define X(name, text) \
+    case name: \
+        return "`" text "`";
 #include "common/vpl/tokens.def"
 #undef X
     case TOKEN_COUNT: break;
@@ -45,7 +47,8 @@ static void apply_source_map(struct lexer *lexer)
 {
     const struct front *front = lexer->front;
     uint32_t at = (uint32_t)(lexer->at - front->source.data);
-    for (; lexer->next_mapping < front->source_map.count && front->source_map.items[lexer->next_mapping].from <= at; lexer->next_mapping++) {
+    for (; lexer->next_mapping < front->source_map.count && front->source_map.items[lexer->next_mapping].from <= at;
+         lexer->next_mapping++) {
         lexer->position = front->source_map.items[lexer->next_mapping].at;
         lexer->position.column += at - front->source_map.items[lexer->next_mapping].from;
     }
@@ -53,10 +56,14 @@ static void apply_source_map(struct lexer *lexer)
 
 struct lexer lexer_at(struct front *front, uint32_t from, struct position position)
 {
-    struct lexer lexer = { .front = front, .at = front->source.data + from, .end = front->source.data + front->source.length,
-                           .position = position, .is_line_start = true };
+    struct lexer lexer = {.front = front,
+                          .at = front->source.data + from,
+                          .end = front->source.data + front->source.length,
+                          .position = position,
+                          .is_line_start = true};
     lexer.line = lexer.at;
-    while (lexer.next_mapping < front->source_map.count && front->source_map.items[lexer.next_mapping].from < from) lexer.next_mapping++;
+    while (lexer.next_mapping < front->source_map.count && front->source_map.items[lexer.next_mapping].from < from)
+        lexer.next_mapping++;
     apply_source_map(&lexer);
     return lexer;
 }
@@ -89,12 +96,13 @@ void lexer_advance(struct lexer *lexer)
 static void check_utf8(struct front *front)
 {
     if (text_is_utf8(front->source)) return;
-    struct lexer lexer = lexer_at(front, 0, (struct position){ .line = 1, .column = 1 });
+    struct lexer lexer = lexer_at(front, 0, (struct position){.line = 1, .column = 1});
     bool was_broken = false;
     while (lexer.at < lexer.end) {
         bool is_broken = utf8_length(lexer.at, lexer.end) == 0;
         if (is_broken && !was_broken)
-            report(front, E014, lexer.position, "save the file as UTF-8", "invalid UTF-8 byte 0x%02x", (unsigned char)*lexer.at);
+            report(front, E014, lexer.position, "save the file as UTF-8", "invalid UTF-8 byte 0x%02x",
+                   (unsigned char)*lexer.at);
         was_broken = is_broken;
         lexer_advance(&lexer);
     }
@@ -149,8 +157,8 @@ static const struct {
     const char *name;
     int64_t ns; /* Set only for units shorter than 1 ms. */
     int64_t ms;
-} units[] = { { "ns", 1, 0 },        { "us", 1000, 0 },     { "ms", 0, 1 },         { "s", 0, 1000 },
-              { "m", 0, 60 * 1000 }, { "h", 0, 3600000 },   { "d", 0, 86400000 } };
+} units[] = {{"ns", 1, 0},        {"us", 1000, 0},   {"ms", 0, 1},      {"s", 0, 1000},
+             {"m", 0, 60 * 1000}, {"h", 0, 3600000}, {"d", 0, 86400000}};
 
 static bool is_digit(char c)
 {
@@ -213,7 +221,8 @@ static bool set_duration(struct lexer *lexer, struct token *token, struct text d
         uint64_t per_ms = units[i].ns > 0 ? (uint64_t)(1000000 / units[i].ns) : 1;
         bool is_whole = count % per_ms == 0;
         token->ms = units[i].ms > 0 ? (int64_t)count * units[i].ms : (int64_t)(count / per_ms) + !is_whole;
-        if (!is_whole) report(lexer->front, W018, token->at, NULL, "duration is rounded up to %lld ms", (long long)token->ms);
+        if (!is_whole)
+            report(lexer->front, W018, token->at, NULL, "duration is rounded up to %lld ms", (long long)token->ms);
         return true;
     }
     return false;
@@ -241,14 +250,22 @@ static void lex_number(struct lexer *lexer, struct token *token)
     token->text = text_slice(start, (size_t)(at - start));
     lexer_skip(lexer, token->text.length);
     struct text unit = text_slice(number_end, (size_t)(at - number_end));
-    if (!is_float && unit.length > 0 && set_duration(lexer, token, text_slice(start, (size_t)(digits_end - start)), unit)) return;
+    if (!is_float && unit.length > 0 &&
+        set_duration(lexer, token, text_slice(start, (size_t)(digits_end - start)), unit))
+        return;
     token->kind = is_float ? TOKEN_FLOAT : TOKEN_INT;
-    if (unit.length > 0) report_invalid_literal(lexer, token, "number", "add a space or an operator after the number, or write a duration as an integer with the unit ns, us, ms, s, m, h or d");
-    else if (is_float) set_float(lexer, token);
-    else set_int(lexer, token);
+    if (unit.length > 0)
+        report_invalid_literal(lexer, token, "number",
+                               "add a space or an operator after the number, or write a duration as an integer with "
+                               "the unit ns, us, ms, s, m, h or d");
+    else if (is_float)
+        set_float(lexer, token);
+    else
+        set_int(lexer, token);
 }
 
-/* ---- timestamps ---------------------------------------------------------------------------------------------------- */
+/* ---- timestamps ----------------------------------------------------------------------------------------------------
+ */
 
 static void lex_timestamp(struct lexer *lexer, struct token *token)
 {
@@ -259,7 +276,9 @@ static void lex_timestamp(struct lexer *lexer, struct token *token)
     while (at < lexer->end && (is_name_char(*at) || (is_bad && (*at == ':' || *at == '-')))) at++;
     token->text = text_slice(lexer->at, (size_t)(at - lexer->at));
     lexer_skip(lexer, token->text.length);
-    if (is_bad || at != rest.data) report_invalid_literal(lexer, token, "timestamp", "write a timestamp like `@2026-03-01T10:00:00Z`, with a year from 1 to 9999");
+    if (is_bad || at != rest.data)
+        report_invalid_literal(lexer, token, "timestamp",
+                               "write a timestamp like `@2026-03-01T10:00:00Z`, with a year from 1 to 9999");
 }
 
 /* ---- String literals ---- */
@@ -293,7 +312,8 @@ static bool accept_char(struct lexer *lexer, char c)
 static bool read_unicode(struct lexer *lexer, uint32_t *value)
 {
     if (accept_char(lexer, '{'))
-        return read_hex(lexer, 6, value) > 0 && accept_char(lexer, '}') && *value <= 0x10ffff && (*value < 0xd800 || *value > 0xdfff);
+        return read_hex(lexer, 6, value) > 0 && accept_char(lexer, '}') && *value <= 0x10ffff &&
+               (*value < 0xd800 || *value > 0xdfff);
     if (read_hex(lexer, 4, value) != 4 || (*value >= 0xdc00 && *value <= 0xdfff)) return false;
     if (*value < 0xd800 || *value > 0xdbff) return true;
     uint32_t low = 0;
@@ -316,13 +336,16 @@ static void read_escape(struct lexer *lexer, struct decoder *out)
     if (c == 'u') {
         lexer_advance(lexer);
         uint32_t value = 0;
-        if (read_unicode(lexer, &value)) out->length += utf8_encode(value, out->data + out->length);
-        else report(lexer->front, E017, at, NULL, "invalid `\\u` escape sequence");
+        if (read_unicode(lexer, &value))
+            out->length += utf8_encode(value, out->data + out->length);
+        else
+            report(lexer->front, E017, at, NULL, "invalid `\\u` escape sequence");
     } else if (known != NULL) {
         out->data[out->length++] = meanings[known - escapes];
         lexer_advance(lexer);
     } else {
-        report(lexer->front, W019, at, "write `\\\\` for a backslash", "unknown escape sequence is treated as literal text");
+        report(lexer->front, W019, at, "write `\\\\` for a backslash",
+               "unknown escape sequence is treated as literal text");
         out->data[out->length++] = '\\';
     }
 }
@@ -331,7 +354,7 @@ static void lex_string(struct lexer *lexer, struct token *token)
 {
     const char *close = lexer->at + 1;
     while (close < lexer->end && *close != '"') close += *close == '\\' && close + 1 < lexer->end ? 2 : 1;
-    struct decoder out = { .data = arena_alloc(&lexer->front->arena, (size_t)(close - lexer->at) + 4) };
+    struct decoder out = {.data = arena_alloc(&lexer->front->arena, (size_t)(close - lexer->at) + 4)};
     bool was_line_start = lexer->is_line_start;
     uint32_t indent = lexer->indent;
     lexer_advance(lexer);
@@ -345,14 +368,17 @@ static void lex_string(struct lexer *lexer, struct token *token)
         memcpy(out.data + out.length, start, (size_t)(lexer->at - start));
         out.length += (size_t)(lexer->at - start);
     }
-    if (lexer->at == lexer->end) report(lexer->front, E015, token->at, "close it with `\"`", "unterminated string");
-    else lexer_advance(lexer);
+    if (lexer->at == lexer->end)
+        report(lexer->front, E015, token->at, "close it with `\"`", "unterminated string");
+    else
+        lexer_advance(lexer);
     lexer->is_line_start = was_line_start; /* Line breaks inside a string do not affect the layout. */
     lexer->indent = indent;
     token->kind = TOKEN_STRING;
     token->text = text_slice(out.data, out.length);
     if (out.length > LIMIT_VPL_STRING_BYTES_MAX)
-        report(lexer->front, E094, token->at, front_format(lexer->front, "the limit is %u bytes", LIMIT_VPL_STRING_BYTES_MAX),
+        report(lexer->front, E094, token->at,
+               front_format(lexer->front, "the limit is %u bytes", LIMIT_VPL_STRING_BYTES_MAX),
                "string literal is too long");
 }
 
@@ -366,7 +392,8 @@ static void lex_name(struct lexer *lexer, struct token *token)
     token->text = text_slice(lexer->at, (size_t)(end - lexer->at));
     lexer_skip(lexer, token->text.length);
     if (token->text.length > LIMIT_VPL_IDENTIFIER_BYTES_MAX)
-        report(lexer->front, E094, token->at, front_format(lexer->front, "the limit is %u characters", LIMIT_VPL_IDENTIFIER_BYTES_MAX),
+        report(lexer->front, E094, token->at,
+               front_format(lexer->front, "the limit is %u characters", LIMIT_VPL_IDENTIFIER_BYTES_MAX),
                "identifier is too long");
 }
 
@@ -385,10 +412,19 @@ static bool lex_punctuation(struct lexer *lexer, struct token *token)
 /* Returns a hint for a character that is common in other languages or in text pasted from a word processor, or NULL. */
 static const char *invalid_char_hint(const struct lexer *lexer)
 {
-    static const struct { const char *sign, *hint; } hints[] = {
-        { "!", "write `not x`" }, { ";", "statements do not end with a semicolon" }, { "≥", "write `>=`" }, { "≤", "write `<=`" }, { "≠", "write `!=`" },
-        { "'", "enclose strings in straight double quotes: `\"...\"`" }, { "“", "enclose strings in straight double quotes: `\"...\"`" }, { "”", "enclose strings in straight double quotes: `\"...\"`" },
-        { "„", "enclose strings in straight double quotes: `\"...\"`" }, { "’", "enclose strings in straight double quotes: `\"...\"`" },
+    static const struct {
+        const char *sign, *hint;
+    } hints[] = {
+        {"!", "write `not x`"},
+        {";", "statements do not end with a semicolon"},
+        {"≥", "write `>=`"},
+        {"≤", "write `<=`"},
+        {"≠", "write `!=`"},
+        {"'", "enclose strings in straight double quotes: `\"...\"`"},
+        {"“", "enclose strings in straight double quotes: `\"...\"`"},
+        {"”", "enclose strings in straight double quotes: `\"...\"`"},
+        {"„", "enclose strings in straight double quotes: `\"...\"`"},
+        {"’", "enclose strings in straight double quotes: `\"...\"`"},
     };
     for (size_t i = 0; i < ARRAY_COUNT(hints); i++)
         if (is_at(lexer, hints[i].sign)) return hints[i].hint;
@@ -423,8 +459,10 @@ static bool skip_non_ascii_word(struct lexer *lexer)
     const char *begin = lexer->at;
     if (!is_non_ascii_letter(lexer)) return false;
     while (lexer->at < lexer->end && (is_name_char(*lexer->at) || is_non_ascii_letter(lexer))) lexer_advance(lexer);
-    report(lexer->front, E014, at, "names may contain only ASCII letters, digits and `_`; use `Type[\"...\"]` to read a field with any other name", "`%.*s` is not allowed in a name",
-           (int)(lexer->at - begin), begin);
+    report(
+        lexer->front, E014, at,
+        "names may contain only ASCII letters, digits and `_`; use `Type[\"...\"]` to read a field with any other name",
+        "`%.*s` is not allowed in a name", (int)(lexer->at - begin), begin);
     return true;
 }
 
@@ -436,7 +474,8 @@ static void skip_invalid_chars(struct lexer *lexer)
     uint32_t length = utf8_length(lexer->at, lexer->end);
     char first = *lexer->at;
     if (length > 0 && (unsigned char)first >= ' ' && first != 0x7f)
-        report(lexer->front, E014, at, invalid_char_hint(lexer), "character `%.*s` is not allowed", (int)length, lexer->at);
+        report(lexer->front, E014, at, invalid_char_hint(lexer), "character `%.*s` is not allowed", (int)length,
+               lexer->at);
     else if (length > 0)
         report(lexer->front, E014, at, NULL, "byte 0x%02x is not allowed", (unsigned char)first);
     do lexer_advance(lexer);
@@ -470,25 +509,31 @@ static void push(struct lexer *lexer, struct token token)
 struct tokens lexer_run(struct front *front)
 {
     check_utf8(front);
-    struct lexer lexer = lexer_at(front, 0, (struct position){ .line = 1, .column = 1 });
+    struct lexer lexer = lexer_at(front, 0, (struct position){.line = 1, .column = 1});
     for (skip_whitespace(&lexer); lexer.at < lexer.end; skip_whitespace(&lexer)) {
-        struct token token = { .starts_line = lexer.is_line_start, .indent = lexer.indent, .at = lexer.position,
-                               .from = (uint32_t)(lexer.at - front->source.data) };
+        struct token token = {.starts_line = lexer.is_line_start,
+                              .indent = lexer.indent,
+                              .at = lexer.position,
+                              .from = (uint32_t)(lexer.at - front->source.data)};
         bool is_token = lex_token(&lexer, &token);
         token.to = (uint32_t)(lexer.at - front->source.data);
         if (is_token) push(&lexer, token);
     }
-    push(&lexer, (struct token){ .kind = TOKEN_END, .starts_line = true, .at = lexer.position });
+    push(&lexer, (struct token){.kind = TOKEN_END, .starts_line = true, .at = lexer.position});
     return lexer.out;
 }
 
 size_t lexer_run_placeholder(struct front *front, struct text text, struct position at, struct tokens *out)
 {
     /* The text is not part of front->source, so the source map does not apply. */
-    struct lexer lexer = { .front = front, .at = text.data, .end = text.data + text.length, .line = text.data,
-                           .position = at, .next_mapping = front->source_map.count };
+    struct lexer lexer = {.front = front,
+                          .at = text.data,
+                          .end = text.data + text.length,
+                          .line = text.data,
+                          .position = at,
+                          .next_mapping = front->source_map.count};
     for (uint32_t depth = 1; depth > 0;) {
-        struct token token = { .at = at };
+        struct token token = {.at = at};
         skip_whitespace(&lexer);
         if (lexer.at == lexer.end) return 0;
         lexer.position = at;
@@ -497,7 +542,7 @@ size_t lexer_run_placeholder(struct front *front, struct text text, struct posit
         depth -= token.kind == TOKEN_BRACE_CLOSE;
         push(&lexer, token);
     }
-    push(&lexer, (struct token){ .kind = TOKEN_END, .at = at });
+    push(&lexer, (struct token){.kind = TOKEN_END, .at = at});
     *out = lexer.out;
     return (size_t)(lexer.at - text.data);
 }

@@ -3,7 +3,8 @@
 
 static struct stmt *parse_stmt(struct parser *p);
 
-/* ==== statements and blocks ========================================================================================= */
+/* ==== statements and blocks =========================================================================================
+ */
 
 struct layout { /* Parser state that is saved on entry to a block and restored on exit. */
     uint32_t indent_min;
@@ -13,7 +14,7 @@ struct layout { /* Parser state that is saved on entry to a block and restored o
 
 static struct layout layout_save(const struct parser *p)
 {
-    return (struct layout){ p->indent_min, p->statement, p->statement_indent };
+    return (struct layout){p->indent_min, p->statement, p->statement_indent};
 }
 
 static void layout_restore(struct parser *p, struct layout saved)
@@ -54,7 +55,8 @@ static bool parse_block(struct parser *p, struct block *out, const struct token 
     const struct token *first = parser_peek_at(p, 0);
     bool is_inside = first->indent > header->indent && first->indent >= p->indent_min;
     if (first->kind == TOKEN_END || (first->starts_line && !is_inside)) {
-        report(p->front, E015, header->at, "add at least one statement after `:`", "`%.*s` block is empty", TEXT_ARGS(header->text));
+        report(p->front, E015, header->at, "add at least one statement after `:`", "`%.*s` block is empty",
+               TEXT_ARGS(header->text));
         return false;
     }
     if (!parser_enter(p)) return false;
@@ -91,7 +93,7 @@ static bool parse_assign(struct parser *p, struct stmt *stmt)
 
 static bool parse_branch(struct parser *p, struct stmt *stmt, struct expr *condition, const struct token *header)
 {
-    struct branch branch = { .condition = condition };
+    struct branch branch = {.condition = condition};
     if (!parser_expect(p, TOKEN_COLON, NULL) || !parse_block(p, &branch.block, header)) return false;
     PUSH(p->front, &stmt->branches, branch);
     return true;
@@ -123,7 +125,8 @@ static bool parse_if_stmt(struct parser *p, struct stmt *stmt, const struct toke
     for (const struct token *token; (token = parser_peek_at(p, scan))->kind != TOKEN_END; scan++) {
         open += parser_opens(token->kind);
         open -= parser_closes(token->kind) && open > 0;
-        if (open == 0 && (token->kind == TOKEN_COLON || (token->kind == TOKEN_NAME && text_is(token->text, "then")))) break;
+        if (open == 0 && (token->kind == TOKEN_COLON || (token->kind == TOKEN_NAME && text_is(token->text, "then"))))
+            break;
     }
     if (parser_peek_at(p, scan)->kind == TOKEN_NAME) {
         stmt->kind = STMT_EXPR;
@@ -160,7 +163,8 @@ static bool parse_return(struct parser *p, struct stmt *stmt)
 
 static bool parse_jump(struct parser *p)
 {
-    if (p->function == NULL) return parser_fail(p, "a declaration", "`break` and `continue` are only allowed in a loop inside a function");
+    if (p->function == NULL)
+        return parser_fail(p, "a declaration", "`break` and `continue` are only allowed in a loop inside a function");
     if (p->loops == 0) return parser_fail(p, "a statement", "`break` and `continue` are only allowed inside a loop");
     parser_consume(p);
     return true;
@@ -196,7 +200,8 @@ static bool has_name(const struct parser *p, enum token_kind follower, const cha
 {
     const struct token *next = parser_peek_at(p, 1), *third = parser_peek_at(p, 2);
     if (next->kind != TOKEN_NAME) return false;
-    return !next->starts_line || third->kind == follower || (word != NULL && third->kind == TOKEN_NAME && text_is(third->text, word));
+    return !next->starts_line || third->kind == follower ||
+           (word != NULL && third->kind == TOKEN_NAME && text_is(third->text, word));
 }
 
 /* Classifies the next statement. Keywords are contextual, because words such as `emit` and `while` can also be field
@@ -226,7 +231,8 @@ static struct stmt *parse_stmt(struct parser *p)
     return parse_keyword(p, stmt, first) ? stmt : NULL;
 }
 
-/* ==== declarations ================================================================================================== */
+/* ==== declarations ==================================================================================================
+ */
 
 /* Type annotations. Only the checker uses them, so element types are parsed but not stored. */
 
@@ -247,8 +253,8 @@ static bool parse_stream_type(struct parser *p)
     return parse_type_expr(p) != NULL && close_angle(p);
 }
 
-static bool parse_bracketed(struct parser *p, enum token_kind open, enum token_kind close, enum token_kind separator, uint32_t min,
-                            uint32_t max)
+static bool parse_bracketed(struct parser *p, enum token_kind open, enum token_kind close, enum token_kind separator,
+                            uint32_t min, uint32_t max)
 {
     struct bracket bracket;
     if (!parser_open(p, open, &bracket)) return false;
@@ -292,7 +298,8 @@ struct type_expr *parse_type_expr(struct parser *p)
     return type;
 }
 
-/* ---- connectors, events, types, globals -------------------------------------------------------------------------------- */
+/* ---- connectors, events, types, globals
+ * -------------------------------------------------------------------------------- */
 
 static bool parse_connector(struct parser *p)
 {
@@ -302,9 +309,9 @@ static bool parse_connector(struct parser *p)
     parser_consume(p);
     if (!parser_expect_name(p, &connector->name, "a connector name")) return false;
     PUSH(p->front, &p->ast->connectors, connector);
-    if (!parser_expect(p, TOKEN_IS, "write `connector Name = mqtt(host: \"...\")`") || !parser_expect_name(p, &connector->kind, "a connector type")
-        || !parser_open(p, TOKEN_PAREN_OPEN, &bracket) || !parse_params(p, &connector->params, TOKEN_PAREN_CLOSE)
-        || !parser_close(p, TOKEN_PAREN_CLOSE, &bracket))
+    if (!parser_expect(p, TOKEN_IS, "write `connector Name = mqtt(host: \"...\")`") ||
+        !parser_expect_name(p, &connector->kind, "a connector type") || !parser_open(p, TOKEN_PAREN_OPEN, &bracket) ||
+        !parse_params(p, &connector->params, TOKEN_PAREN_CLOSE) || !parser_close(p, TOKEN_PAREN_CLOSE, &bracket))
         return false;
     connector->has_syntax_error = false;
     return true;
@@ -312,8 +319,9 @@ static bool parse_connector(struct parser *p)
 
 static bool parse_field(struct parser *p, struct event_decl *event)
 {
-    struct field_decl field = { 0 };
-    if (!parser_expect_name(p, &field.name, "a field name") || !parser_expect(p, TOKEN_COLON, "write `name: type`")) return false;
+    struct field_decl field = {0};
+    if (!parser_expect_name(p, &field.name, "a field name") || !parser_expect(p, TOKEN_COLON, "write `name: type`"))
+        return false;
     field.type = parse_type_expr(p);
     if (field.type == NULL) return false;
     PUSH(p->front, &event->fields, field);
@@ -329,7 +337,8 @@ static bool parse_fields(struct parser *p, struct event_decl *event, const struc
     uint32_t indent_min = p->indent_min;
     if (first->starts_line && first->indent > header->indent) p->indent_min = header->indent + 1;
     bool is_parsed = true;
-    while (is_parsed && parser_is(p, TOKEN_NAME) && parser_peek_at(p, 1)->kind == TOKEN_COLON) is_parsed = parse_field(p, event);
+    while (is_parsed && parser_is(p, TOKEN_NAME) && parser_peek_at(p, 1)->kind == TOKEN_COLON)
+        is_parsed = parse_field(p, event);
     p->indent_min = indent_min;
     return is_parsed;
 }
@@ -342,7 +351,8 @@ static bool parse_event(struct parser *p)
     if (!parser_expect_name(p, &event->name, "an event type name")) return false;
     PUSH(p->front, &p->ast->events, event);
     if (parser_accept_word(p, "extends") && !parser_expect_name(p, &event->parent, "an event type")) return false;
-    if (!parser_expect(p, TOKEN_COLON, "write `event Name: field: type`") || !parse_fields(p, event, header)) return false;
+    if (!parser_expect(p, TOKEN_COLON, "write `event Name: field: type`") || !parse_fields(p, event, header))
+        return false;
     event->has_syntax_error = false;
     return true;
 }
@@ -368,11 +378,12 @@ static bool parse_global(struct parser *p, bool is_assignment)
     return parser_expect(p, is_assignment ? TOKEN_ASSIGN : TOKEN_IS, NULL) && (global->value = parse_expr(p)) != NULL;
 }
 
-/* ---- functions ------------------------------------------------------------------------------------------------------ */
+/* ---- functions ------------------------------------------------------------------------------------------------------
+ */
 
 static bool parse_fn_param(struct parser *p, struct fn_decl *function)
 {
-    struct field_decl param = { 0 };
+    struct field_decl param = {0};
     struct position at = parser_peek(p)->at;
     if (!parser_expect_name(p, &param.name, "a parameter name")) return false;
     if (parser_accept(p, TOKEN_COLON) && (param.type = parse_type_expr(p)) == NULL) return false;
@@ -419,15 +430,19 @@ static bool parse_import(struct parser *p)
     const struct token *first = parser_consume(p);
     if (!parser_is(p, TOKEN_STRING)) return parser_fail(p, "a string", "write `import \"other.vpl\"`");
     struct text path = parser_consume(p)->text;
-    if (p->front->options->mode == VPL_DEPLOY) report(p->front, E035, first->at, NULL, "`import` is not available in a deployed pipeline");
-    else report(p->front, E093, first->at, "`import` must be at the start of a line", "cannot import `%.*s`", TEXT_ARGS(path));
+    if (p->front->options->mode == VPL_DEPLOY)
+        report(p->front, E035, first->at, NULL, "`import` is not available in a deployed pipeline");
+    else
+        report(p->front, E093, first->at, "`import` must be at the start of a line", "cannot import `%.*s`",
+               TEXT_ARGS(path));
     return !parser_accept_word(p, "as") || parser_expect_name(p, &alias, "a name");
 }
 
 static bool parse_context(struct parser *p)
 {
     struct name name;
-    report(p->front, W023, parser_consume(p)->at, "streams do not need a context, so remove the declaration", "`context` has no effect");
+    report(p->front, W023, parser_consume(p)->at, "streams do not need a context, so remove the declaration",
+           "`context` has no effect");
     return parser_expect_name(p, &name, "a name") && (!parser_is(p, TOKEN_PAREN_OPEN) || parser_skip_balanced(p));
 }
 
@@ -452,44 +467,52 @@ static bool parse_config_lines(struct parser *p, const struct token *header)
 static bool parse_config(struct parser *p)
 {
     struct name kind;
-    struct arg_list params = { 0 };
+    struct arg_list params = {0};
     struct bracket bracket;
     const struct token *header = parser_consume(p);
     report(p->front, W023, header->at, NULL, "`config` has no effect");
     if (parser_accept(p, TOKEN_COLON)) return parse_config_lines(p, header);
-    return parser_expect_name(p, &kind, "a name or `:`") && parser_open(p, TOKEN_BRACE_OPEN, &bracket)
-        && parse_params(p, &params, TOKEN_BRACE_CLOSE) && parser_close(p, TOKEN_BRACE_CLOSE, &bracket);
+    return parser_expect_name(p, &kind, "a name or `:`") && parser_open(p, TOKEN_BRACE_OPEN, &bracket) &&
+           parse_params(p, &params, TOKEN_BRACE_CLOSE) && parser_close(p, TOKEN_BRACE_CLOSE, &bracket);
 }
 
-/* ---- declaration loops ---------------------------------------------------------------------------------------------- */
+/* ---- declaration loops ----------------------------------------------------------------------------------------------
+ */
 
 /* Detects a malformed declaration loop. The preprocessor has expanded the valid ones, so any remaining `for` over a
  * range in column 1 is an error. */
 static bool is_bad_loop(const struct parser *p)
 {
-    if (!parser_is_word(p, "for") || parser_peek(p)->indent > 0 || parser_peek_at(p, 1)->kind != TOKEN_NAME) return false;
+    if (!parser_is_word(p, "for") || parser_peek(p)->indent > 0 || parser_peek_at(p, 1)->kind != TOKEN_NAME)
+        return false;
     uint32_t i = 2;
     for (; !parser_peek_at(p, i)->starts_line && parser_peek_at(p, i)->kind != TOKEN_COLON; i++)
-        if (parser_peek_at(p, i)->kind == TOKEN_RANGE || parser_peek_at(p, i)->kind == TOKEN_RANGE_INCLUSIVE) return true;
+        if (parser_peek_at(p, i)->kind == TOKEN_RANGE || parser_peek_at(p, i)->kind == TOKEN_RANGE_INCLUSIVE)
+            return true;
     return false;
 }
 
 static bool skip_bad_loop(struct parser *p)
 {
-    report(p->front, E092, parser_consume(p)->at, "use integer bounds, as in `for i in 0..3:`, and indent the declarations on the following lines", "invalid declaration loop");
-    while (parser_peek_at(p, 0)->kind != TOKEN_END && !(parser_peek_at(p, 0)->starts_line && parser_peek_at(p, 0)->indent == 0)) parser_consume(p);
+    report(p->front, E092, parser_consume(p)->at,
+           "use integer bounds, as in `for i in 0..3:`, and indent the declarations on the following lines",
+           "invalid declaration loop");
+    while (parser_peek_at(p, 0)->kind != TOKEN_END &&
+           !(parser_peek_at(p, 0)->starts_line && parser_peek_at(p, 0)->indent == 0))
+        parser_consume(p);
     return true;
 }
 
-/* ---- the top level -------------------------------------------------------------------------------------------------- */
+/* ---- the top level --------------------------------------------------------------------------------------------------
+ */
 
 static const struct {
     const char *word;
     bool (*parse)(struct parser *p);
 } declarations[] = {
-    { "connector", parse_connector }, { "event", parse_event },   { "type", parse_type },     { "fn", parse_fn },
-    { "stream", parse_stream },       { "pattern", parse_pattern }, { "import", parse_import }, { "context", parse_context },
-    { "config", parse_config },
+    {"connector", parse_connector}, {"event", parse_event},     {"type", parse_type},     {"fn", parse_fn},
+    {"stream", parse_stream},       {"pattern", parse_pattern}, {"import", parse_import}, {"context", parse_context},
+    {"config", parse_config},
 };
 
 static bool is_global_word(struct text word)
@@ -502,9 +525,12 @@ static bool reject_missing_stream_keyword(struct parser *p)
 {
     const struct token *first = parser_peek(p), *next = parser_peek_at(p, 1);
     if (first->kind != TOKEN_NAME || next->starts_line) return false;
-    bool is_chain = next->kind == TOKEN_DOT && parser_peek_at(p, 2)->kind == TOKEN_NAME && parser_peek_at(p, 3)->kind == TOKEN_PAREN_OPEN;
+    bool is_chain = next->kind == TOKEN_DOT && parser_peek_at(p, 2)->kind == TOKEN_NAME &&
+                    parser_peek_at(p, 3)->kind == TOKEN_PAREN_OPEN;
     if (next->kind != TOKEN_IS && !is_chain) return false;
-    const char *named = front_format(p->front, "write `stream %.*s = ...` to declare a stream, or use `let` to declare a value", TEXT_ARGS(first->text));
+    const char *named =
+        front_format(p->front, "write `stream %.*s = ...` to declare a stream, or use `let` to declare a value",
+                     TEXT_ARGS(first->text));
     parser_fail(p, "a declaration", is_chain ? "write `stream X = ...`" : named);
     return true;
 }
@@ -529,10 +555,13 @@ static bool parse_top_stmt(struct parser *p)
     /* Reject tokens left over from the previous declaration, such as `for 5m` in `E where x > 80 for 5m`. Programs that
      * a coordinator already accepted are exempt, so that they keep running. */
     if (!first->starts_line && !p->front->options->was_accepted)
-        return parser_fail(p, "an operator or the end of the line", first->kind == TOKEN_IS ? "use `==` to compare values" : NULL);
+        return parser_fail(p, "an operator or the end of the line",
+                           first->kind == TOKEN_IS ? "use `==` to compare values" : NULL);
     if (reject_misspelled_keyword(p) || reject_missing_stream_keyword(p)) return false;
-    bool is_comment = first->kind == TOKEN_MINUS && parser_peek_at(p, 1)->kind == TOKEN_MINUS && !p->front->options->was_accepted;
-    if (is_comment || (first->kind != TOKEN_END && !parser_begins_operand(first->kind))) return parser_fail(p, "a declaration", NULL);
+    bool is_comment =
+        first->kind == TOKEN_MINUS && parser_peek_at(p, 1)->kind == TOKEN_MINUS && !p->front->options->was_accepted;
+    if (is_comment || (first->kind != TOKEN_END && !parser_begins_operand(first->kind)))
+        return parser_fail(p, "a declaration", NULL);
     if (parse_stmt(p) == NULL) return false;
     report(p->front, W022, first->at, NULL, "top-level statement has no effect");
     return true;

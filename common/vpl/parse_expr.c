@@ -2,7 +2,8 @@
  * chain, so a long expression does not produce a deep tree. */
 #include "common/vpl/parser.h"
 
-/* ---- argument lists of operators, sources and connectors ------------------------------------------------------------ */
+/* ---- argument lists of operators, sources and connectors ------------------------------------------------------------
+ */
 static bool push_arg(struct parser *p, struct arg_list *out, struct arg arg, struct position at)
 {
     if (!parser_check_limit(p, at, out->count, LIMIT_VPL_ITEMS_MAX, "items in this list")) return false;
@@ -12,15 +13,15 @@ static bool push_arg(struct parser *p, struct arg_list *out, struct arg arg, str
 
 static bool parse_arg(struct parser *p, struct arg_list *out, bool is_items)
 {
-    struct arg arg = { 0 };
+    struct arg arg = {0};
     const struct token *first = parser_peek(p), *next = parser_peek_at(p, 1);
     bool is_word = first->kind == TOKEN_NAME;
     if (is_word && next->kind == TOKEN_COLON) {
-        arg.name = (struct name){ .text = first->text, .at = first->at };
+        arg.name = (struct name){.text = first->text, .at = first->at};
         parser_consume(p);
         parser_consume(p);
     } else if (is_items && is_word && (next->kind == TOKEN_COMMA || next->kind == TOKEN_PAREN_CLOSE)) {
-        arg.name = (struct name){ .text = first->text, .at = first->at };
+        arg.name = (struct name){.text = first->text, .at = first->at};
     }
     arg.value = parse_expr(p);
     return arg.value != NULL && push_arg(p, out, arg, first->at);
@@ -38,8 +39,8 @@ bool parse_more_args(struct parser *p, struct arg_list *out, bool is_items)
 bool parse_args(struct parser *p, struct arg_list *out, bool is_items)
 {
     struct bracket bracket;
-    return parser_open(p, TOKEN_PAREN_OPEN, &bracket) && parse_more_args(p, out, is_items)
-        && parser_close(p, TOKEN_PAREN_CLOSE, &bracket);
+    return parser_open(p, TOKEN_PAREN_OPEN, &bracket) && parse_more_args(p, out, is_items) &&
+           parser_close(p, TOKEN_PAREN_CLOSE, &bracket);
 }
 
 /* ---- Arrays and constant parameters ---- */
@@ -67,7 +68,8 @@ struct expr *parse_constant(struct parser *p)
         if (next->kind == TOKEN_INT || next->kind == TOKEN_FLOAT) return parse_unary(p);
         break;
     case TOKEN_NAME:
-        if (next->kind != TOKEN_PAREN_OPEN && !text_is(first->text, "if") && !text_is(first->text, "not")) return parse_primary(p);
+        if (next->kind != TOKEN_PAREN_OPEN && !text_is(first->text, "if") && !text_is(first->text, "not"))
+            return parse_primary(p);
         break;
     case TOKEN_INT:
     case TOKEN_FLOAT:
@@ -82,10 +84,12 @@ struct expr *parse_constant(struct parser *p)
 bool parse_params(struct parser *p, struct arg_list *out, enum token_kind close)
 {
     while (!parser_is(p, close)) {
-        struct arg arg = { 0 };
+        struct arg arg = {0};
         const struct token *first = parser_peek(p);
         if (!parser_is(p, TOKEN_NAME)) return parser_fail(p, "a parameter name", "write `name: value`");
-        if (!parser_expect_name(p, &arg.name, "a parameter name") || !parser_expect(p, TOKEN_COLON, "write `name: value`")) return false;
+        if (!parser_expect_name(p, &arg.name, "a parameter name") ||
+            !parser_expect(p, TOKEN_COLON, "write `name: value`"))
+            return false;
         /* The `time:` parameter of .from is evaluated for each event, so it can be any expression. */
         arg.value = text_is(arg.name.text, "time") ? parse_expr(p) : parse_constant(p);
         if (arg.value == NULL || !push_arg(p, out, arg, first->at)) return false;
@@ -98,7 +102,7 @@ bool parse_params(struct parser *p, struct arg_list *out, enum token_kind close)
 /* ---- Primary and unary expressions ---- */
 static bool is_reserved(struct text word)
 {
-    static const char *const words[] = { "and", "or", "not", "in", "is", "if", "true", "false", "null" };
+    static const char *const words[] = {"and", "or", "not", "in", "is", "if", "true", "false", "null"};
     for (uint32_t i = 0; i < ARRAY_COUNT(words); i++)
         if (text_is(word, words[i])) return true;
     return false;
@@ -118,13 +122,14 @@ static struct expr *parse_literal(struct parser *p)
     switch (token->kind) {
     case TOKEN_INT:
         if (token->integer > INT64_MAX && (p->minus != p->at || p->at == 0))
-            report(p->front, E016, token->at, "the largest integer is 9223372036854775807", "invalid number `%.*s`", TEXT_ARGS(token->text));
-        value = (struct constant){ .kind = CONSTANT_INT, .integer = (int64_t)token->integer };
+            report(p->front, E016, token->at, "the largest integer is 9223372036854775807", "invalid number `%.*s`",
+                   TEXT_ARGS(token->text));
+        value = (struct constant){.kind = CONSTANT_INT, .integer = (int64_t)token->integer};
         break;
-    case TOKEN_FLOAT: value = (struct constant){ .kind = CONSTANT_FLOAT, .number = token->number }; break;
-    case TOKEN_DURATION: value = (struct constant){ .kind = CONSTANT_DURATION, .integer = token->ms }; break;
-    case TOKEN_TIMESTAMP: value = (struct constant){ .kind = CONSTANT_TIMESTAMP, .integer = token->ms }; break;
-    case TOKEN_STRING: value = (struct constant){ .kind = CONSTANT_STRING, .string = token->text }; break;
+    case TOKEN_FLOAT: value = (struct constant){.kind = CONSTANT_FLOAT, .number = token->number}; break;
+    case TOKEN_DURATION: value = (struct constant){.kind = CONSTANT_DURATION, .integer = token->ms}; break;
+    case TOKEN_TIMESTAMP: value = (struct constant){.kind = CONSTANT_TIMESTAMP, .integer = token->ms}; break;
+    case TOKEN_STRING: value = (struct constant){.kind = CONSTANT_STRING, .string = token->text}; break;
     default: return NULL;
     }
     return literal(p, parser_consume(p), value);
@@ -136,7 +141,8 @@ static bool parse_call_args(struct parser *p, struct expr *call, const struct br
     while (!parser_is(p, TOKEN_PAREN_CLOSE)) {
         if (parser_is(p, TOKEN_NAME) && parser_peek_at(p, 1)->kind == TOKEN_COLON) {
             const struct token *name = parser_consume(p);
-            struct named_arg arg = { .call = call, .index = call->operands.count, .name = { .text = name->text, .at = name->at } };
+            struct named_arg arg = {
+                .call = call, .index = call->operands.count, .name = {.text = name->text, .at = name->at}};
             PUSH(p->front, &p->ast->named_args, arg);
             parser_consume(p);
         }
@@ -153,7 +159,7 @@ static struct expr *parse_if(struct parser *p)
 {
     if (!parser_enter(p)) return NULL;
     struct expr *expr = parse_new_expr(p, EXPR_IF, parser_consume(p)->at);
-    static const char *const words[] = { "then", "else" };
+    static const char *const words[] = {"then", "else"};
     for (uint32_t i = 0; i < 3; i++) {
         struct expr *part = parse_expr(p);
         if (part == NULL) return NULL;
@@ -179,8 +185,8 @@ static struct expr *parse_word(struct parser *p)
     if (text_is(token->text, "if")) return parse_if(p);
     bool is_true = text_is(token->text, "true");
     if (is_true || text_is(token->text, "false"))
-        return literal(p, parser_consume(p), (struct constant){ .kind = CONSTANT_BOOL, .boolean = is_true });
-    if (text_is(token->text, "null")) return literal(p, parser_consume(p), (struct constant){ .kind = CONSTANT_NULL });
+        return literal(p, parser_consume(p), (struct constant){.kind = CONSTANT_BOOL, .boolean = is_true});
+    if (text_is(token->text, "null")) return literal(p, parser_consume(p), (struct constant){.kind = CONSTANT_NULL});
     if (is_reserved(token->text)) {
         parser_fail(p, "an expression", NULL);
         return NULL;
@@ -206,10 +212,11 @@ static struct expr *parse_paren(struct parser *p)
 /* Parses a map entry. A bare name is short for `name: name`, as in `emit`. */
 static bool parse_entry(struct parser *p, struct expr *map)
 {
-    if (!parser_is(p, TOKEN_NAME) && !parser_is(p, TOKEN_STRING)) return parser_fail(p, "a key", "write `{name: value}`");
+    if (!parser_is(p, TOKEN_NAME) && !parser_is(p, TOKEN_STRING))
+        return parser_fail(p, "a key", "write `{name: value}`");
     const struct token *key = parser_peek(p), *next = parser_peek_at(p, 1);
     bool is_shorthand = key->kind == TOKEN_NAME && (next->kind == TOKEN_COMMA || next->kind == TOKEN_BRACE_CLOSE);
-    struct map_entry_expr entry = { .key = { .text = key->text, .at = key->at } };
+    struct map_entry_expr entry = {.key = {.text = key->text, .at = key->at}};
     if (!is_shorthand) parser_consume(p);
     if (!is_shorthand && !parser_expect(p, TOKEN_COLON, "write `{name: value}`")) return false;
     entry.value = is_shorthand ? parse_word(p) : parse_expr(p);
@@ -263,7 +270,8 @@ static bool parse_index(struct parser *p, struct suffix *suffix)
 static bool parse_method(struct parser *p, struct expr *base)
 {
     const struct token *name = parser_peek_at(p, 1);
-    const char *hint = front_format(p->front, "write `%.*s(x)`, not `x.%.*s()`", TEXT_ARGS(name->text), TEXT_ARGS(name->text));
+    const char *hint =
+        front_format(p->front, "write `%.*s(x)`, not `x.%.*s()`", TEXT_ARGS(name->text), TEXT_ARGS(name->text));
     report(p->front, E050, name->at, hint, "cannot call `.%.*s` as a method", TEXT_ARGS(name->text));
     parser_consume(p);
     parser_consume(p);
@@ -273,7 +281,7 @@ static bool parse_method(struct parser *p, struct expr *base)
 
 static bool parse_suffix(struct parser *p, struct suffix *suffix)
 {
-    *suffix = (struct suffix){ .kind = SUFFIX_MEMBER };
+    *suffix = (struct suffix){.kind = SUFFIX_MEMBER};
     if (parser_is(p, TOKEN_BRACKET_OPEN)) return parse_index(p, suffix);
     parser_consume(p);
     return parser_expect_name(p, &suffix->name, "a field name");
@@ -281,8 +289,8 @@ static bool parse_suffix(struct parser *p, struct suffix *suffix)
 
 static bool is_method(const struct parser *p)
 {
-    return !parser_is(p, TOKEN_BRACKET_OPEN) && parser_peek_at(p, 1)->kind == TOKEN_NAME && parser_peek_at(p, 2)->kind == TOKEN_PAREN_OPEN
-        && !(parser_peek_at(p, 2)->starts_line && p->brackets == 0);
+    return !parser_is(p, TOKEN_BRACKET_OPEN) && parser_peek_at(p, 1)->kind == TOKEN_NAME &&
+           parser_peek_at(p, 2)->kind == TOKEN_PAREN_OPEN && !(parser_peek_at(p, 2)->starts_line && p->brackets == 0);
 }
 
 static struct expr *with_source_range(const struct parser *p, struct expr *expr, uint32_t first)
@@ -297,7 +305,8 @@ struct expr *parse_primary(struct parser *p)
 {
     uint32_t first = p->at;
     struct expr *expr = with_source_range(p, parse_atom(p), first), *access = NULL;
-    while (expr != NULL && (parser_is(p, TOKEN_DOT) || parser_is(p, TOKEN_SAFE_DOT) || parser_is(p, TOKEN_BRACKET_OPEN))) {
+    while (expr != NULL &&
+           (parser_is(p, TOKEN_DOT) || parser_is(p, TOKEN_SAFE_DOT) || parser_is(p, TOKEN_BRACKET_OPEN))) {
         if (is_method(p)) {
             if (p->is_step) break;
             if (!parse_method(p, access == NULL ? expr : access)) return NULL;
@@ -319,8 +328,10 @@ struct expr *parse_primary(struct parser *p)
 static struct expr *fold_minus(struct expr *number, struct position at)
 {
     struct constant *value = &number->literal;
-    if (value->kind == CONSTANT_FLOAT) value->number = -value->number;
-    else if (value->integer != INT64_MIN) value->integer = -value->integer;
+    if (value->kind == CONSTANT_FLOAT)
+        value->number = -value->number;
+    else if (value->integer != INT64_MIN)
+        value->integer = -value->integer;
     number->at = at;
     return number;
 }
@@ -365,24 +376,24 @@ static const struct {
     enum level level;
     enum opcode opcode;
 } binary[] = {
-    { TOKEN_EQUAL, LEVEL_COMPARE, OP_EQUAL },
-    { TOKEN_NOT_EQUAL, LEVEL_COMPARE, OP_NOT_EQUAL },
-    { TOKEN_LESS, LEVEL_COMPARE, OP_LESS },
-    { TOKEN_LESS_EQUAL, LEVEL_COMPARE, OP_LESS_EQUAL },
-    { TOKEN_GREATER, LEVEL_COMPARE, OP_GREATER },
-    { TOKEN_GREATER_EQUAL, LEVEL_COMPARE, OP_GREATER_EQUAL },
-    { TOKEN_COALESCE, LEVEL_COALESCE, OP_COALESCE },
-    { TOKEN_PIPE, LEVEL_BIT_OR, OP_BIT_OR },
-    { TOKEN_CARET, LEVEL_BIT_XOR, OP_BIT_XOR },
-    { TOKEN_AND, LEVEL_BIT_AND, OP_BIT_AND },
-    { TOKEN_SHIFT_LEFT, LEVEL_SHIFT, OP_SHIFT_LEFT },
-    { TOKEN_SHIFT_RIGHT, LEVEL_SHIFT, OP_SHIFT_RIGHT },
-    { TOKEN_PLUS, LEVEL_ADD, OP_ADD },
-    { TOKEN_MINUS, LEVEL_ADD, OP_SUBTRACT },
-    { TOKEN_STAR, LEVEL_MULTIPLY, OP_MULTIPLY },
-    { TOKEN_SLASH, LEVEL_MULTIPLY, OP_DIVIDE },
-    { TOKEN_PERCENT, LEVEL_MULTIPLY, OP_REMAINDER },
-    { TOKEN_POWER, LEVEL_POWER, OP_POWER },
+    {TOKEN_EQUAL, LEVEL_COMPARE, OP_EQUAL},
+    {TOKEN_NOT_EQUAL, LEVEL_COMPARE, OP_NOT_EQUAL},
+    {TOKEN_LESS, LEVEL_COMPARE, OP_LESS},
+    {TOKEN_LESS_EQUAL, LEVEL_COMPARE, OP_LESS_EQUAL},
+    {TOKEN_GREATER, LEVEL_COMPARE, OP_GREATER},
+    {TOKEN_GREATER_EQUAL, LEVEL_COMPARE, OP_GREATER_EQUAL},
+    {TOKEN_COALESCE, LEVEL_COALESCE, OP_COALESCE},
+    {TOKEN_PIPE, LEVEL_BIT_OR, OP_BIT_OR},
+    {TOKEN_CARET, LEVEL_BIT_XOR, OP_BIT_XOR},
+    {TOKEN_AND, LEVEL_BIT_AND, OP_BIT_AND},
+    {TOKEN_SHIFT_LEFT, LEVEL_SHIFT, OP_SHIFT_LEFT},
+    {TOKEN_SHIFT_RIGHT, LEVEL_SHIFT, OP_SHIFT_RIGHT},
+    {TOKEN_PLUS, LEVEL_ADD, OP_ADD},
+    {TOKEN_MINUS, LEVEL_ADD, OP_SUBTRACT},
+    {TOKEN_STAR, LEVEL_MULTIPLY, OP_MULTIPLY},
+    {TOKEN_SLASH, LEVEL_MULTIPLY, OP_DIVIDE},
+    {TOKEN_PERCENT, LEVEL_MULTIPLY, OP_REMAINDER},
+    {TOKEN_POWER, LEVEL_POWER, OP_POWER},
 };
 
 struct expr *parse_new_expr(struct parser *p, enum expr_kind kind, struct position at)
@@ -420,10 +431,10 @@ static struct expr *parse_level(struct parser *p, enum level level);
 
 /* Parses an operator and its right operand, and appends them to `chain`. If `chain` is NULL, starts a new chain with
  * `first`. */
-static struct expr *extend_chain(struct parser *p, struct expr *chain, struct expr *first, enum level level, enum opcode opcode,
-                                 uint32_t tokens)
+static struct expr *extend_chain(struct parser *p, struct expr *chain, struct expr *first, enum level level,
+                                 enum opcode opcode, uint32_t tokens)
 {
-    struct chain_link link = { .opcode = opcode, .at = parser_peek(p)->at };
+    struct chain_link link = {.opcode = opcode, .at = parser_peek(p)->at};
     for (uint32_t i = 0; i < tokens; i++) parser_consume(p);
     struct expr *right = parse_level(p, level + 1);
     if (right == NULL) return NULL;
@@ -468,8 +479,10 @@ static struct expr *parse_compare(struct parser *p)
     if (left == NULL) return NULL;
     enum opcode opcode = OP_NULL;
     uint32_t tokens = peek_operator(p, LEVEL_COMPARE, &opcode);
-    if (tokens > 0) left = extend_chain(p, NULL, left, LEVEL_COMPARE, opcode, tokens);
-    else if (parser_is_word(p, "is")) left = parse_is(p, left);
+    if (tokens > 0)
+        left = extend_chain(p, NULL, left, LEVEL_COMPARE, opcode, tokens);
+    else if (parser_is_word(p, "is"))
+        left = parse_is(p, left);
     if (left == NULL) return NULL;
     if (peek_operator(p, LEVEL_COMPARE, &opcode) == 0 && !parser_is_word(p, "is")) return left;
     parser_fail(p, "the end of the comparison", "comparisons cannot be chained, so write `a < b and b < c`");

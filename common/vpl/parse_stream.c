@@ -43,13 +43,17 @@ static bool parse_step(struct parser *p, struct step *step)
         step->loop = PROGRAM_LOOP_MANY;
     }
     if (!parser_expect_name(p, &step->source, "a stream or an event type")) return false;
-    if (parser_accept(p, TOKEN_PLUS)) step->loop = PROGRAM_LOOP_MANY;
-    else if (parser_accept(p, TOKEN_STAR)) step->loop = PROGRAM_LOOP_ANY;
-    else if (parser_accept(p, TOKEN_QUESTION)) step->loop = PROGRAM_LOOP_MAYBE;
+    if (parser_accept(p, TOKEN_PLUS))
+        step->loop = PROGRAM_LOOP_MANY;
+    else if (parser_accept(p, TOKEN_STAR))
+        step->loop = PROGRAM_LOOP_ANY;
+    else if (parser_accept(p, TOKEN_QUESTION))
+        step->loop = PROGRAM_LOOP_MAYBE;
     return parse_step_tail(p, step);
 }
 
-/* ---- merge, join, sequence ------------------------------------------------------------------------------------------ */
+/* ---- merge, join, sequence ------------------------------------------------------------------------------------------
+ */
 
 /* Parses an optional `.word(expr)` suffix. */
 static bool parse_branch_condition(struct parser *p, struct expr **out, const char *word)
@@ -69,15 +73,15 @@ static bool parse_branch_source(struct parser *p, struct step *step, enum source
         parser_consume(p);
         if (!parser_expect_name(p, &step->alias, "a name") || !parser_expect(p, TOKEN_IS, NULL)) return false;
     }
-    return parser_expect_name(p, &step->source, "a stream or an event type")
-        && parse_branch_condition(p, &step->where, kind == SOURCE_MERGE ? "where" : "on");
+    return parser_expect_name(p, &step->source, "a stream or an event type") &&
+           parse_branch_condition(p, &step->where, kind == SOURCE_MERGE ? "where" : "on");
 }
 
 /* Parses an argument of sequence(): ID ":" step [ "." "within" "(" expr ")" ] */
 static bool parse_sequence_item(struct parser *p, struct step *step)
 {
-    return parser_expect_name(p, &step->alias, "a name") && parser_expect(p, TOKEN_COLON, "write `name: Type`") && parse_step(p, step)
-        && parse_branch_condition(p, &step->within, "within");
+    return parser_expect_name(p, &step->alias, "a name") && parser_expect(p, TOKEN_COLON, "write `name: Type`") &&
+           parse_step(p, step) && parse_branch_condition(p, &step->within, "within");
 }
 
 static bool parse_branches(struct parser *p, struct stream_decl *stream)
@@ -86,32 +90,37 @@ static bool parse_branches(struct parser *p, struct stream_decl *stream)
     parser_consume(p);
     if (!parser_open(p, TOKEN_PAREN_OPEN, &bracket)) return false;
     for (;;) {
-        struct step step = { 0 };
+        struct step step = {0};
         struct position at = parser_peek(p)->at;
-        bool is_parsed = stream->source == SOURCE_SEQUENCE ? parse_sequence_item(p, &step) : parse_branch_source(p, &step, stream->source);
+        bool is_parsed = stream->source == SOURCE_SEQUENCE ? parse_sequence_item(p, &step)
+                                                           : parse_branch_source(p, &step, stream->source);
         if (!is_parsed) return false;
         uint32_t limit = stream->source == SOURCE_SEQUENCE ? LIMIT_VPL_STEPS_MAX : LIMIT_VPL_ITEMS_MAX;
-        if (!parser_check_limit(p, at, stream->branches.count, limit, stream->source == SOURCE_SEQUENCE ? "steps in this sequence" : "items in this list")) return false;
+        if (!parser_check_limit(p, at, stream->branches.count, limit,
+                                stream->source == SOURCE_SEQUENCE ? "steps in this sequence" : "items in this list"))
+            return false;
         PUSH(p->front, &stream->branches, step);
         if (!parser_accept(p, TOKEN_COMMA)) return parser_close(p, TOKEN_PAREN_CLOSE, &bracket);
     }
 }
 
-/* ---- sources -------------------------------------------------------------------------------------------------------- */
+/* ---- sources --------------------------------------------------------------------------------------------------------
+ */
 
 #define FROM_SIGNATURE "write `Event.from(connector, topic: \"...\")`"
 
 static bool parse_from(struct parser *p, struct stream_decl *stream)
 {
     struct bracket bracket;
-    struct arg connector = { 0 };
+    struct arg connector = {0};
     stream->source = SOURCE_FROM;
     if (!parser_expect_name(p, &stream->step.source, "an event type")) return false;
     parser_consume(p);
     stream->source_at = parser_consume(p)->at;
     struct name name;
     if (!parser_open(p, TOKEN_PAREN_OPEN, &bracket)) return false;
-    if (!parser_is(p, TOKEN_NAME) || parser_peek_at(p, 1)->kind == TOKEN_COLON) return parser_fail(p, "a connector", FROM_SIGNATURE);
+    if (!parser_is(p, TOKEN_NAME) || parser_peek_at(p, 1)->kind == TOKEN_COLON)
+        return parser_fail(p, "a connector", FROM_SIGNATURE);
     (void)parser_expect_name(p, &name, "a connector");
     connector.value = parse_new_expr(p, EXPR_NAME, name.at);
     connector.value->name = name.text;
@@ -123,8 +132,8 @@ static bool parse_from(struct parser *p, struct stream_decl *stream)
 static bool is_from(const struct parser *p)
 {
     const struct token *from = parser_peek_at(p, 2);
-    return parser_is(p, TOKEN_NAME) && parser_peek_at(p, 1)->kind == TOKEN_DOT && from->kind == TOKEN_NAME && text_is(from->text, "from")
-        && parser_peek_at(p, 3)->kind == TOKEN_PAREN_OPEN;
+    return parser_is(p, TOKEN_NAME) && parser_peek_at(p, 1)->kind == TOKEN_DOT && from->kind == TOKEN_NAME &&
+           text_is(from->text, "from") && parser_peek_at(p, 3)->kind == TOKEN_PAREN_OPEN;
 }
 
 static bool parse_source(struct parser *p, struct stream_decl *stream)
@@ -132,10 +141,12 @@ static bool parse_source(struct parser *p, struct stream_decl *stream)
     static const struct {
         const char *word;
         enum source_kind kind;
-    } words[] = { { "merge", SOURCE_MERGE }, { "join", SOURCE_JOIN }, { "sequence", SOURCE_SEQUENCE }, { "timer", SOURCE_TIMER } };
+    } words[] = {
+        {"merge", SOURCE_MERGE}, {"join", SOURCE_JOIN}, {"sequence", SOURCE_SEQUENCE}, {"timer", SOURCE_TIMER}};
     stream->source_at = parser_peek(p)->at;
     if (is_from(p)) return parse_from(p, stream);
-    if (parser_is_word(p, "from") && parser_peek_at(p, 1)->kind == TOKEN_PAREN_OPEN) return parser_fail(p, "an event type", FROM_SIGNATURE);
+    if (parser_is_word(p, "from") && parser_peek_at(p, 1)->kind == TOKEN_PAREN_OPEN)
+        return parser_fail(p, "an event type", FROM_SIGNATURE);
     for (uint32_t i = 0; i < ARRAY_COUNT(words); i++) {
         if (!parser_is_word(p, words[i].word) || parser_peek_at(p, 1)->kind != TOKEN_PAREN_OPEN) continue;
         stream->source = words[i].kind;
@@ -146,14 +157,17 @@ static bool parse_source(struct parser *p, struct stream_decl *stream)
     return parse_step(p, &stream->step);
 }
 
-/* ---- operators ------------------------------------------------------------------------------------------------------ */
+/* ---- operators ------------------------------------------------------------------------------------------------------
+ */
 
 /* Parses the arguments of .lookup: "(" ID { "," NAME [ ":" expr ] } ")" */
 static bool parse_table(struct parser *p, struct op *op)
 {
     struct bracket bracket;
     op->step.is_table = true;
-    if (!parser_open(p, TOKEN_PAREN_OPEN, &bracket) || !parser_expect_name(p, &op->step.source, "a stream or an event type")) return false;
+    if (!parser_open(p, TOKEN_PAREN_OPEN, &bracket) ||
+        !parser_expect_name(p, &op->step.source, "a stream or an event type"))
+        return false;
     if (parser_accept(p, TOKEN_COMMA) && !parse_more_args(p, &op->args, true)) return false;
     return parser_close(p, TOKEN_PAREN_CLOSE, &bracket);
 }
@@ -179,7 +193,8 @@ static bool parse_op_args(struct parser *p, struct op *op)
     case OP_ARGS_TABLE: return parse_table(p, op);
     case OP_ARGS_SKIP: return parser_skip_balanced(p);
     case OP_ARGS_STEP:
-        return parser_open(p, TOKEN_PAREN_OPEN, &bracket) && parse_step(p, &op->step) && parser_close(p, TOKEN_PAREN_CLOSE, &bracket);
+        return parser_open(p, TOKEN_PAREN_OPEN, &bracket) && parse_step(p, &op->step) &&
+               parser_close(p, TOKEN_PAREN_CLOSE, &bracket);
     }
     UNREACHABLE();
 }
@@ -208,7 +223,7 @@ static bool parse_arrow_op(struct parser *p, struct op *op)
 static struct program_span span_from(const struct parser *p, struct position at)
 {
     const struct token *last = &p->tokens.items[p->at - 1];
-    struct program_span span = { at.line, at.column, last->at.line, last->at.column };
+    struct program_span span = {at.line, at.column, last->at.line, last->at.column};
     for (const char *c = p->front->source.data + last->from; c < p->front->source.data + last->to; c++) {
         span.end_line += *c == '\n';
         span.end_column = *c == '\n' ? 1 : span.end_column + ((*c & 0xc0) != 0x80);
@@ -219,7 +234,7 @@ static struct program_span span_from(const struct parser *p, struct position at)
 static bool parse_ops(struct parser *p, struct stream_decl *stream)
 {
     for (;;) {
-        struct op op = { 0 };
+        struct op op = {0};
         struct position at = parser_peek(p)->at;
         if (parser_is(p, TOKEN_ARROW)) {
             if (!parse_arrow_op(p, &op)) return false;
@@ -228,7 +243,8 @@ static bool parse_ops(struct parser *p, struct stream_decl *stream)
         } else {
             return true;
         }
-        if (!parser_check_limit(p, at, stream->ops.count, LIMIT_VPL_OPERATORS_MAX, "operators in this stream")) return false;
+        if (!parser_check_limit(p, at, stream->ops.count, LIMIT_VPL_OPERATORS_MAX, "operators in this stream"))
+            return false;
         op.span = span_from(p, at);
         PUSH(p->front, &stream->ops, op);
     }
@@ -269,11 +285,12 @@ static bool parse_seq(struct parser *p, struct pattern *seq)
     parser_consume(p);
     if (!parser_open(p, TOKEN_PAREN_OPEN, &bracket)) return false;
     for (;;) {
-        struct step step = { 0 };
+        struct step step = {0};
         struct position at = parser_peek(p)->at;
         step.is_negated = parser_is_word(p, "NOT") && parser_peek_at(p, 1)->kind == TOKEN_NAME;
         if (step.is_negated) parser_consume(p);
-        if (step.is_negated && seq->steps.count == 0) report(p->front, E025, at, "add a step before it", "a sequence cannot start with `NOT`");
+        if (step.is_negated && seq->steps.count == 0)
+            report(p->front, E025, at, "add a step before it", "a sequence cannot start with `NOT`");
         if (!parse_step(p, &step)) return false;
         if (!parser_check_limit(p, at, seq->steps.count, LIMIT_VPL_STEPS_MAX, "steps in this sequence")) return false;
         PUSH(p->front, &seq->steps, step);
@@ -286,20 +303,22 @@ static struct pattern *parse_pattern_operand(struct parser *p)
     struct pattern *seq = new_pattern(p, PATTERN_SEQ);
     if (parser_is_word(p, "NOT") && parser_peek_at(p, 1)->kind != TOKEN_COMMA && parser_accept_word(p, "NOT"))
         report(p->front, E025, seq->at, NULL, "`NOT` is not allowed outside a sequence");
-    if (parser_is_word(p, "SEQ") && parser_peek_at(p, 1)->kind == TOKEN_PAREN_OPEN) return parse_seq(p, seq) ? seq : NULL;
+    if (parser_is_word(p, "SEQ") && parser_peek_at(p, 1)->kind == TOKEN_PAREN_OPEN)
+        return parse_seq(p, seq) ? seq : NULL;
     if (parser_is(p, TOKEN_PAREN_OPEN)) {
         struct bracket bracket;
         struct pattern *inner = parser_open(p, TOKEN_PAREN_OPEN, &bracket) ? parse_pattern_or(p) : NULL;
         return inner != NULL && parser_close(p, TOKEN_PAREN_CLOSE, &bracket) ? inner : NULL;
     }
-    struct step step = { 0 };
+    struct step step = {0};
     if (!parse_step(p, &step)) return NULL;
     PUSH(p->front, &seq->steps, step);
     return seq;
 }
 
 /* Parses operands separated by `word` (AND or OR). A single operand is returned without a parent node. */
-static struct pattern *parse_pattern_operands(struct parser *p, enum pattern_kind kind, const char *word, struct pattern *(*parse)(struct parser *p))
+static struct pattern *parse_pattern_operands(struct parser *p, enum pattern_kind kind, const char *word,
+                                              struct pattern *(*parse)(struct parser *p))
 {
     struct pattern *joined = new_pattern(p, kind);
     do {

@@ -3,7 +3,7 @@
 
 #include "common/vpl/fingerprint.h"
 
-static const struct token end_of_statement = { .kind = TOKEN_END };
+static const struct token end_of_statement = {.kind = TOKEN_END};
 
 static bool layout_ends(const struct parser *p, const struct token *token)
 {
@@ -61,8 +61,8 @@ bool parser_accept_word(struct parser *p, const char *word)
  * expression, so the test also works inside brackets. */
 bool parser_begins_declaration(const struct parser *p)
 {
-    static const char *const words[] = { "connector", "event", "type", "let", "const", "var", "fn", "stream", "pattern", "context",
-                                         "config", "for" };
+    static const char *const words[] = {"connector", "event",  "type",    "let",     "const",  "var",
+                                        "fn",        "stream", "pattern", "context", "config", "for"};
     const struct token *token = &p->tokens.items[p->at], *next = parser_peek_at(p, 1);
     if (token->kind != TOKEN_NAME || !token->starts_line || token->indent > 0) return false;
     if (next->kind == TOKEN_ASSIGN || (next->kind == TOKEN_STRING && text_is(token->text, "import"))) return true;
@@ -75,7 +75,8 @@ bool parser_begins_declaration(const struct parser *p)
 /* Recognizes a time unit written as a separate word, as in `5 m` or `2 hours`. */
 static bool is_unit(struct text word)
 {
-    static const char *const units[] = { "ms", "s", "sec", "second", "seconds", "m", "min", "minute", "minutes", "h", "hour", "hours", "d", "day", "days" };
+    static const char *const units[] = {"ms",      "s", "sec",  "second", "seconds", "m",   "min", "minute",
+                                        "minutes", "h", "hour", "hours",  "d",       "day", "days"};
     for (uint32_t i = 0; i < ARRAY_COUNT(units); i++)
         if (text_is(word, units[i])) return true;
     return false;
@@ -92,7 +93,8 @@ static bool ends_inside_placeholder(const struct token *token)
 /* Returns a hint if the unexpected token looks like the syntax of another language, or NULL. */
 static const char *default_syntax_hint(const struct parser *p, const struct token *token)
 {
-    bool is_twice = p->at > 0 && token[-1].kind == token->kind, is_in_list = p->bracket != NULL && p->bracket->kind == TOKEN_PAREN_OPEN;
+    bool is_twice = p->at > 0 && token[-1].kind == token->kind,
+         is_in_list = p->bracket != NULL && p->bracket->kind == TOKEN_PAREN_OPEN;
     if (p->at > 0 && ends_inside_placeholder(&token[-1])) return "inside `${...}`, write a quote as `\\\"`";
     switch (token->kind) {
     case TOKEN_IS: return p->bracket == NULL ? NULL : "use `==` to compare values, or `name: value` to name one";
@@ -103,10 +105,13 @@ static const char *default_syntax_hint(const struct parser *p, const struct toke
     case TOKEN_SLASH:
     case TOKEN_MINUS: return parser_peek_at(p, 1)->kind == token->kind ? "comments start with `#`" : NULL;
     case TOKEN_QUESTION: return "write `if a then b else c`";
-    case TOKEN_STAR: return is_in_list ? "use `.emit(*, x: 1)` to copy all fields, or `count()` to count all events" : NULL;
+    case TOKEN_STAR:
+        return is_in_list ? "use `.emit(*, x: 1)` to copy all fields, or `count()` to count all events" : NULL;
     case TOKEN_NAME:
-        if (p->at > 0 && token[-1].kind == TOKEN_INT && is_unit(token->text)) return "write a duration without a space, as in `5m`, using the unit ms, s, m, h or d";
-        return is_in_list && text_is(token->text, "as") ? "write `name: value`" : suggest_equivalent(FOREIGN_WORD, token->text);
+        if (p->at > 0 && token[-1].kind == TOKEN_INT && is_unit(token->text))
+            return "write a duration without a space, as in `5m`, using the unit ms, s, m, h or d";
+        return is_in_list && text_is(token->text, "as") ? "write `name: value`"
+                                                        : suggest_equivalent(FOREIGN_WORD, token->text);
     default: return NULL;
     }
 }
@@ -143,14 +148,15 @@ bool parser_expect_name(struct parser *p, struct name *out, const char *what)
 {
     if (!parser_is(p, TOKEN_NAME)) return parser_fail(p, what, NULL);
     const struct token *token = parser_consume(p);
-    *out = (struct name){ .text = token->text, .at = token->at };
+    *out = (struct name){.text = token->text, .at = token->at};
     return true;
 }
 
 bool parser_enter(struct parser *p)
 {
     if (++p->depth <= LIMIT_VPL_NESTING_MAX) return true;
-    report(p->front, E018, p->tokens.items[p->at].at, NULL, "code is nested more than %u levels deep", LIMIT_VPL_NESTING_MAX);
+    report(p->front, E018, p->tokens.items[p->at].at, NULL, "code is nested more than %u levels deep",
+           LIMIT_VPL_NESTING_MAX);
     return false;
 }
 
@@ -161,7 +167,7 @@ void parser_leave(struct parser *p)
 
 bool parser_open(struct parser *p, enum token_kind kind, struct bracket *bracket)
 {
-    *bracket = (struct bracket){ .at = parser_peek(p)->at, .kind = kind, .was_step = p->is_step, .outer = p->bracket };
+    *bracket = (struct bracket){.at = parser_peek(p)->at, .kind = kind, .was_step = p->is_step, .outer = p->bracket};
     if (!parser_is(p, kind)) return parser_fail(p, token_kind_text(kind), NULL);
     if (!parser_enter(p)) return false;
     parser_consume(p);
@@ -194,25 +200,28 @@ bool parser_closes(enum token_kind kind)
 
 bool parser_begins_operand(enum token_kind kind)
 {
-    return (kind != TOKEN_END && kind <= TOKEN_STRING) || parser_opens(kind) || kind == TOKEN_MINUS || kind == TOKEN_TILDE;
+    return (kind != TOKEN_END && kind <= TOKEN_STRING) || parser_opens(kind) || kind == TOKEN_MINUS ||
+           kind == TOKEN_TILDE;
 }
 
 /* This function does not recurse, so the nesting limit does not apply. The brackets must still match. */
 bool parser_skip_balanced(struct parser *p)
 {
     const struct token *opened = parser_consume(p);
-    LIST_OF(enum token_kind) stack = { 0 };
+    LIST_OF(enum token_kind) stack = {0};
     PUSH(p->front, &stack, opened->kind);
     while (stack.count > 0) {
         enum token_kind kind = parser_peek_at(p, 0)->kind;
         if (kind == TOKEN_END || parser_begins_declaration(p)) {
-            report(p->front, E015, opened->at, "add the matching closing bracket", "unclosed %s", token_kind_text(opened->kind));
+            report(p->front, E015, opened->at, "add the matching closing bracket", "unclosed %s",
+                   token_kind_text(opened->kind));
             return false;
         }
         if (parser_opens(kind)) {
             PUSH(p->front, &stack, kind);
         } else if (parser_closes(kind)) {
-            if (stack.items[stack.count - 1] + 1 != kind) return parser_fail(p, token_kind_text(stack.items[stack.count - 1] + 1), NULL);
+            if (stack.items[stack.count - 1] + 1 != kind)
+                return parser_fail(p, token_kind_text(stack.items[stack.count - 1] + 1), NULL);
             stack.count--;
         }
         parser_consume(p);
@@ -245,15 +254,15 @@ static void recover(struct parser *p)
 static void record_statement(const struct parser *p, uint32_t streams, uint32_t connectors, struct statement_list *out)
 {
     const struct ast *ast = p->ast;
-    struct statement statement = { .tokens = &p->tokens.items[p->statement], .count = p->at - p->statement };
+    struct statement statement = {.tokens = &p->tokens.items[p->statement], .count = p->at - p->statement};
     if (ast->streams.count > streams) statement.stream = ast->streams.items[streams];
     if (ast->connectors.count == connectors) PUSH(p->front, out, statement);
 }
 
 struct ast *parser_run(struct front *front, struct tokens tokens)
 {
-    struct parser p = { .front = front, .tokens = tokens, .ast = arena_zalloc(&front->arena, sizeof *p.ast) };
-    struct statement_list statements = { 0 };
+    struct parser p = {.front = front, .tokens = tokens, .ast = arena_zalloc(&front->arena, sizeof *p.ast)};
+    struct statement_list statements = {0};
     while (p.tokens.items[p.at].kind != TOKEN_END) {
         p.statement = p.at;
         p.ast->statements_count++;
@@ -263,7 +272,7 @@ struct ast *parser_run(struct front *front, struct tokens tokens)
             continue;
         }
         recover(&p);
-        p = (struct parser){ .front = front, .ast = p.ast, .tokens = tokens, .at = p.at };
+        p = (struct parser){.front = front, .ast = p.ast, .tokens = tokens, .at = p.at};
     }
     fingerprint_streams(front, &statements);
     return p.ast;
@@ -271,7 +280,8 @@ struct ast *parser_run(struct front *front, struct tokens tokens)
 
 struct expr *parser_run_placeholder(struct front *front, struct ast *ast, struct tokens tokens)
 {
-    struct parser p = { .front = front, .ast = ast, .tokens = tokens, .brackets = 1 };
+    struct parser p = {.front = front, .ast = ast, .tokens = tokens, .brackets = 1};
     struct expr *expr = parse_expr(&p);
-    return expr != NULL && parser_expect(&p, TOKEN_BRACE_CLOSE, "`${...}` must contain exactly one expression") ? expr : NULL;
+    return expr != NULL && parser_expect(&p, TOKEN_BRACE_CLOSE, "`${...}` must contain exactly one expression") ? expr
+                                                                                                                : NULL;
 }

@@ -23,13 +23,13 @@ struct parser {
     struct front *front;
     struct ast *ast;
     struct tokens tokens;
-    uint32_t at;              /* index of the current token */
+    uint32_t at; /* index of the current token */
     uint32_t depth; /* Current nesting depth, limited by LIMIT_VPL_NESTING_MAX. */
     /* State for the indentation and line break rules. */
     uint32_t brackets; /* Number of open brackets. Line breaks inside brackets count as spaces. */
     const struct bracket *bracket; /* The innermost open bracket, or NULL. */
     uint32_t indent_min; /* A line with less indentation ends the current block. */
-    uint32_t statement;       /* index of the statement's first token */
+    uint32_t statement; /* index of the statement's first token */
     uint32_t statement_indent; /* Indentation of the current statement. */
     bool is_line_bound; /* True while parsing a `return` value, which ends at the line break. */
     uint32_t minus; /* Index of the token after the last unary minus. That token may be 2^63. */

@@ -29,8 +29,11 @@ static void warn_of_feedback(struct front *front, const struct ast *ast, const s
     for (uint32_t i = 0; i < count; i++) {
         struct position at = sink_position(ast->streams.items[found[i].stream - program->streams], found[i].sink);
         struct text name = found[i].stream->name, receiver = found[i].receiver->name;
-        if (found[i].receiver == found[i].stream) report(front, W040, at, NULL, "feedback loop: `%.*s` receives its own output", TEXT_ARGS(name));
-        else report(front, W040, at, NULL, "feedback loop: `%.*s` receives its own output through `%.*s`", TEXT_ARGS(name), TEXT_ARGS(receiver));
+        if (found[i].receiver == found[i].stream)
+            report(front, W040, at, NULL, "feedback loop: `%.*s` receives its own output", TEXT_ARGS(name));
+        else
+            report(front, W040, at, NULL, "feedback loop: `%.*s` receives its own output through `%.*s`",
+                   TEXT_ARGS(name), TEXT_ARGS(receiver));
     }
 }
 
@@ -39,7 +42,7 @@ static void warn_of_mismatches(struct front *front, const struct ast *ast, const
     struct feedback_mismatch found[LIMIT_VPL_DIAGNOSTICS_MAX];
     uint32_t count = feedback_find_mismatches(&program, 1, 1, found, ARRAY_COUNT(found));
     for (uint32_t i = 0; i < count; i++) {
-        OWNED(text_builder) message = { 0 }, hint = { 0 };
+        OWNED(text_builder) message = {0}, hint = {0};
         struct position at = ast->streams.items[found[i].link.receiver - program->streams]->step.source.at;
         feedback_describe_mismatch(&found[i], "", "", &message, &hint);
         report(front, W042, at, front_format(front, "%s", text_builder_cstr(&hint)), "%s", text_builder_cstr(&message));
@@ -49,7 +52,8 @@ static void warn_of_mismatches(struct front *front, const struct ast *ast, const
 static struct program *compile(struct front *front)
 {
     if (front->source.length > LIMIT_VPL_SOURCE_BYTES_MAX) {
-        report(front, E019, (struct position){ .line = 1, .column = 1 }, NULL, "program is larger than the limit of %u KiB", LIMIT_VPL_SOURCE_BYTES_MAX >> 10);
+        report(front, E019, (struct position){.line = 1, .column = 1}, NULL,
+               "program is larger than the limit of %u KiB", LIMIT_VPL_SOURCE_BYTES_MAX >> 10);
         return NULL;
     }
     if (!expand_source(front)) return NULL;
@@ -65,9 +69,10 @@ static struct program *compile(struct front *front)
 
 int vpl_compile(struct program **out, struct text source, const struct vpl_options *options, struct diag_list *why)
 {
-    static const struct vpl_options defaults = { .mode = VPL_CHECK };
-    struct front front = { .arena = { .block_bytes = FRONT_BLOCK_BYTES }, .source = source.data == NULL ? TEXT("") : source,
-                           .options = options == NULL ? &defaults : options };
+    static const struct vpl_options defaults = {.mode = VPL_CHECK};
+    struct front front = {.arena = {.block_bytes = FRONT_BLOCK_BYTES},
+                          .source = source.data == NULL ? TEXT("") : source,
+                          .options = options == NULL ? &defaults : options};
     struct program *program = compile(&front);
     report_finish(&front, source, why);
     arena_free(&front.arena);
@@ -87,7 +92,13 @@ bool program_stream_is_stateful(const struct program_stream *stream)
 {
     for (uint32_t i = 0; i < stream->operators_count; i++) {
         switch (stream->operators[i].kind) {
-        case OPERATOR_WHERE: case OPERATOR_SELECT: case OPERATOR_EMIT: case OPERATOR_PROCESS: case OPERATOR_TO: case OPERATOR_PRINT: case OPERATOR_LOG:
+        case OPERATOR_WHERE:
+        case OPERATOR_SELECT:
+        case OPERATOR_EMIT:
+        case OPERATOR_PROCESS:
+        case OPERATOR_TO:
+        case OPERATOR_PRINT:
+        case OPERATOR_LOG:
         case OPERATOR_PARTITION_BY: break;
         default: return true;
         }
@@ -134,7 +145,8 @@ const struct program_stream *program_stream_find(const struct program *program, 
 /* ---- subscriptions ---- */
 static struct program_subscription subscription_of(const struct program_from *from)
 {
-    return (struct program_subscription){ .connector = from->connector, .filter = from->topic, .share = from->share, .qos = from->qos };
+    return (struct program_subscription){
+        .connector = from->connector, .filter = from->topic, .share = from->share, .qos = from->qos};
 }
 
 /* True if `wide` makes `narrow` redundant. Shared subscriptions need identical filters, because the broker distributes
@@ -142,7 +154,8 @@ static struct program_subscription subscription_of(const struct program_from *fr
 static bool covers(const struct program_subscription *wide, const struct program_subscription *narrow)
 {
     if (wide->connector != narrow->connector || !text_equal(wide->share, narrow->share)) return false;
-    return text_equal(wide->filter, narrow->filter) || (wide->share.length == 0 && topic_filter_covers(wide->filter, narrow->filter));
+    return text_equal(wide->filter, narrow->filter) ||
+           (wide->share.length == 0 && topic_filter_covers(wide->filter, narrow->filter));
 }
 
 bool program_subscription_covers(const struct program_subscription *subscription, const struct program_from *from)
@@ -182,8 +195,10 @@ struct program_subscription *program_subscriptions(const struct program *program
             if (input->kind == PROGRAM_INPUT_FROM) found = add_subscription(all, found, subscription_of(&input->from));
         }
     for (uint32_t i = 0; i < found;)
-        if (remove_if_covered(all, found, i)) found--;
-        else i++;
+        if (remove_if_covered(all, found, i))
+            found--;
+        else
+            i++;
     *count = found;
     return all;
 }

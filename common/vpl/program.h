@@ -25,19 +25,19 @@ enum opcode {
 };
 
 enum operand_kind { /* The meaning of an instruction's operands `a` and `b`. Unused operands are 0. */
-    OPERAND_NONE,
-    OPERAND_CONSTANT,         /* a: index into constants */
-    OPERAND_PATH,             /* a: index into paths */
-    OPERAND_SLOT,             /* a: local slot */
-    OPERAND_GLOBAL,           /* a: index into globals */
-    OPERAND_COUNT, /* a: a number whose meaning depends on the opcode */
-    OPERAND_FLAG,             /* a: 0 or 1 */
-    OPERAND_JUMP,             /* a: absolute index into instructions */
-    OPERAND_FUNCTION,         /* a: index into functions */
-    OPERAND_BUILTIN,          /* a: enum builtin, b: number of arguments */
-    OPERAND_EMIT,             /* a: index into emits */
-    OPERAND_LOOP,             /* a: flag, b: first of 3 local slots */
-    OPERAND_LOOP_JUMP         /* a: absolute index into instructions, b: first of 3 local slots */
+                    OPERAND_NONE,
+                    OPERAND_CONSTANT, /* a: index into constants */
+                    OPERAND_PATH, /* a: index into paths */
+                    OPERAND_SLOT, /* a: local slot */
+                    OPERAND_GLOBAL, /* a: index into globals */
+                    OPERAND_COUNT, /* a: a number whose meaning depends on the opcode */
+                    OPERAND_FLAG, /* a: 0 or 1 */
+                    OPERAND_JUMP, /* a: absolute index into instructions */
+                    OPERAND_FUNCTION, /* a: index into functions */
+                    OPERAND_BUILTIN, /* a: enum builtin, b: number of arguments */
+                    OPERAND_EMIT, /* a: index into emits */
+                    OPERAND_LOOP, /* a: flag, b: first of 3 local slots */
+                    OPERAND_LOOP_JUMP /* a: absolute index into instructions, b: first of 3 local slots */
 };
 
 enum builtin {
@@ -48,7 +48,7 @@ enum builtin {
 };
 
 struct instruction {
-    uint16_t opcode;          /* enum opcode */
+    uint16_t opcode; /* enum opcode */
     uint16_t b;
     uint32_t a;
 };
@@ -60,7 +60,8 @@ struct program_code {
     uint32_t stack_max; /* Maximum operand stack depth, excluding called functions. */
 };
 
-/* ---- constants ------------------------------------------------------------------------------------------------------ */
+/* ---- constants ------------------------------------------------------------------------------------------------------
+ */
 
 enum constant_kind {
     CONSTANT_NULL,
@@ -135,7 +136,8 @@ struct predicate {
     uint32_t next; /* Index of the next sibling, or PROGRAM_NONE. */
 };
 
-/* ---- declarations --------------------------------------------------------------------------------------------------- */
+/* ---- declarations ---------------------------------------------------------------------------------------------------
+ */
 
 struct program_param {
     struct text name;
@@ -199,13 +201,13 @@ struct program_item { /* One item in the argument list of .select, .emit, .aggre
 
 /* A segment of a topic template: a literal or a `${expression}`. A plain topic is a single literal. */
 struct program_piece {
-    struct text literal;      /* used if code.count is 0 */
+    struct text literal; /* used if code.count is 0 */
     struct program_code code;
     uint32_t path; /* The path index if `code` only reads a field, otherwise PROGRAM_NONE. */
 };
 
 struct program_sink { /* The settings of a .to, with the connector's defaults applied. */
-    uint32_t connector;       /* index into connectors */
+    uint32_t connector; /* index into connectors */
     const struct program_piece *pieces;
     uint32_t pieces_count; /* 0 if the connector type has no topics. */
     struct program_argument payload; /* If the code is empty, the whole event is published. */
@@ -290,13 +292,19 @@ struct program_changed { /* Passes an event if its values differ from those of t
 
 /* Sequences. A run is a partial match in progress. */
 enum program_loop { /* The quantifier of a sequence step. */
-    PROGRAM_LOOP_NONE, /* Exactly one event. */
-    PROGRAM_LOOP_MAYBE, /* At most one event (`B?`). */
-    PROGRAM_LOOP_MANY, /* One or more events (`B+` or `all B`). */
-    PROGRAM_LOOP_ANY, /* Any number of events (`B*`). */
+                    PROGRAM_LOOP_NONE, /* Exactly one event. */
+                    PROGRAM_LOOP_MAYBE, /* At most one event (`B?`). */
+                    PROGRAM_LOOP_MANY, /* One or more events (`B+` or `all B`). */
+                    PROGRAM_LOOP_ANY, /* Any number of events (`B*`). */
 };
-static inline bool program_loop_is_optional(enum program_loop loop) { return loop == PROGRAM_LOOP_MAYBE || loop == PROGRAM_LOOP_ANY; }
-static inline bool program_loop_repeats(enum program_loop loop) { return loop >= PROGRAM_LOOP_MANY; }
+static inline bool program_loop_is_optional(enum program_loop loop)
+{
+    return loop == PROGRAM_LOOP_MAYBE || loop == PROGRAM_LOOP_ANY;
+}
+static inline bool program_loop_repeats(enum program_loop loop)
+{
+    return loop >= PROGRAM_LOOP_MANY;
+}
 enum program_capture_kind {
     PROGRAM_CAPTURE_FIELD, /* The value at `path`. For a repeated step, it comes from the last event. */
     /* Like PROGRAM_CAPTURE_FIELD, but for output. A value that can be copied verbatim is not parsed. */
@@ -336,10 +344,11 @@ struct program_condition {
 };
 struct program_step {
     struct text name; /* The name of the step's event in the match. Empty if unnamed. */
-    uint32_t input;           /* index into the stream's inputs */
+    uint32_t input; /* index into the stream's inputs */
     enum program_loop loop;
     struct program_condition condition;
-    struct program_condition repeat_condition; /* An additional condition for the second and later events of a repeated step. */
+    struct program_condition
+        repeat_condition; /* An additional condition for the second and later events of a repeated step. */
     int64_t within_ms; /* Time limit since the first event of the run, or 0 for no limit. */
     int64_t since_previous_ms; /* Time limit since the previous step, or 0 for no limit. */
     uint32_t group;
@@ -397,7 +406,7 @@ struct program_join {
 };
 struct program_table { /* A stream or event type that is used as a .lookup table. */
     struct text name;
-    uint32_t number;          /* index into program.tables */
+    uint32_t number; /* index into program.tables */
     const struct program_capture *columns; /* The values that expressions read from the rows. */
     uint32_t columns_count;
 };
@@ -477,13 +486,14 @@ enum program_input_kind {
 };
 
 enum program_typing { /* How a source determines the event type of a message. */
-    PROGRAM_TYPING_DEFAULT, /* Use the `event_type` field, or the `type` field if the program mentions that type. */
-    PROGRAM_TYPING_BY_FIELD, /* Use the field at type_path. */
-    PROGRAM_TYPING_NONE,
+                      PROGRAM_TYPING_DEFAULT, /* Use the `event_type` field, or the `type` field if the program mentions
+                                                 that type. */
+                      PROGRAM_TYPING_BY_FIELD, /* Use the field at type_path. */
+                      PROGRAM_TYPING_NONE,
 };
 
 struct program_from { /* The settings of a .from, with the connector's defaults applied. */
-    uint32_t connector;       /* index into connectors */
+    uint32_t connector; /* index into connectors */
     struct text topic; /* The topic filter. Empty if the connector type has no topics. */
     uint8_t qos;
     struct text share; /* The shared subscription group, or empty. */
@@ -502,7 +512,8 @@ struct program_from { /* The settings of a .from, with the connector's defaults 
 
 /* One input of a stream. A merge has one input per distinct source, even if several branches use it. */
 struct program_input {
-    uint32_t entry_operator; /* Index of the operator that receives the events. It is 0 except for the rows of a .lookup. */
+    uint32_t
+        entry_operator; /* Index of the operator that receives the events. It is 0 except for the rows of a .lookup. */
     enum program_input_kind kind;
     uint32_t type; /* Index into program.types, or PROGRAM_NONE for stream and timer inputs. */
     uint32_t stream; /* Index into program.streams for a stream input, otherwise PROGRAM_NONE. */
@@ -525,7 +536,7 @@ struct program_stream {
     uint32_t tables_count; /* Number of inputs that deliver .lookup rows. They come last in `inputs`. */
     const struct program_operator *operators;
     uint32_t operators_count;
-    const struct program_feed *consumers;     /* in declaration order */
+    const struct program_feed *consumers; /* in declaration order */
     uint32_t consumers_count;
     /* The paths read by this stream and the functions it calls, excluding downstream streams. */
     struct program_reads reads;
@@ -587,14 +598,15 @@ struct program {
     uint32_t types_count;
     const struct program_table *const *tables;
     uint32_t tables_count;
-    const struct program_stream *streams;     /* in declaration order */
+    const struct program_stream *streams; /* in declaration order */
     uint32_t streams_count;
     uint32_t statements_count; /* Number of top-level statements, reported by `perun check`. */
     struct arena arena; /* Owns all of the program's memory, including this struct. */
-    size_t expanded_bytes;    /* length of the source after expanding loops and imports */
+    size_t expanded_bytes; /* length of the source after expanding loops and imports */
 };
 
-/* ---- compiling ------------------------------------------------------------------------------------------------------ */
+/* ---- compiling ------------------------------------------------------------------------------------------------------
+ */
 
 enum vpl_mode { VPL_CHECK, VPL_SIMULATE, VPL_RUN, VPL_DEPLOY };
 
@@ -642,7 +654,8 @@ struct vpl_options {
 /* Compiles `source`. On success, returns 0 and sets *out, which the caller frees with program_free(). Returns
  * ERR_INVALID if the source has errors. In both cases, adds up to LIMIT_VPL_DIAGNOSTICS_MAX diagnostics in position
  * order to `why`, which must be empty. `options` may be NULL. */
-MUST_CHECK int vpl_compile(struct program **out, struct text source, const struct vpl_options *options, struct diag_list *why);
+MUST_CHECK int vpl_compile(struct program **out, struct text source, const struct vpl_options *options,
+                           struct diag_list *why);
 void program_free(struct program *program); /* `program` may be NULL. */
 /* Returns NULL if there is no such stream. */
 const struct program_stream *program_stream_find(const struct program *program, struct text name);

@@ -10,6 +10,7 @@ struct program_key_position { /* The position of the partition key field within 
 };
 /* Locates `field` in the state key of the stateful operator at index `at`. Returns false if the key is computed or the
  * position of the field is unknown. */
-bool program_key_position(const struct program *program, const struct program_stream *stream, uint32_t at, const char *field, struct program_key_position *out);
+bool program_key_position(const struct program *program, const struct program_stream *stream, uint32_t at,
+                          const char *field, struct program_key_position *out);
 /* True if `field` can be located in the state key of every stateful operator of the stream. */
 bool program_is_keyed_by(const struct program *program, const struct program_stream *stream, const char *field);

@@ -11,7 +11,7 @@ static const struct {
     enum diag_severity severity;
     const char *hint;
 } codes[CODE_COUNT] = {
-#define X(code, severity, hint) { #code, DIAG_##severity, hint },
+#define X(code, severity, hint) {#code, DIAG_##severity, hint},
 #include "common/vpl/diagnostics.def"
 #undef X
 };
@@ -85,18 +85,23 @@ void report(struct front *front, enum code code, struct position at, const char 
         front->dropped++;
         if (dropped_index == front->findings_count) return;
         front->findings_count--;
-        memmove(&front->findings[dropped_index], &front->findings[dropped_index + 1], (front->findings_count - dropped_index) * sizeof front->findings[0]);
+        memmove(&front->findings[dropped_index], &front->findings[dropped_index + 1],
+                (front->findings_count - dropped_index) * sizeof front->findings[0]);
         place -= dropped_index < place;
     }
-    OWNED(text_builder) message = { 0 };
+    OWNED(text_builder) message = {0};
     va_list args;
     va_start(args, format);
     text_append_format_list(&message, format, args);
     va_end(args);
     if (append_loop_values(front, at.origin, &message)) text_append_char(&message, ')');
-    memmove(&front->findings[place + 1], &front->findings[place], (front->findings_count - place) * sizeof front->findings[0]);
-    front->findings[place] = (struct finding){ .code = code, .at = at, .hint = hint == NULL ? codes[code].hint : hint,
-                                               .message = arena_strndup(&front->arena, text_builder_cstr(&message), message.length) };
+    memmove(&front->findings[place + 1], &front->findings[place],
+            (front->findings_count - place) * sizeof front->findings[0]);
+    front->findings[place] =
+        (struct finding){.code = code,
+                         .at = at,
+                         .hint = hint == NULL ? codes[code].hint : hint,
+                         .message = arena_strndup(&front->arena, text_builder_cstr(&message), message.length)};
     front->findings_count++;
 }
 
@@ -104,7 +109,7 @@ static struct text line_of(struct text source, uint32_t line)
 {
     for (uint32_t i = 1; i < line; i++) {
         const char *end = source.length == 0 ? NULL : memchr(source.data, '\n', source.length);
-        if (end == NULL) return (struct text){ 0 };
+        if (end == NULL) return (struct text){0};
         source = text_slice(end + 1, source.length - (size_t)(end + 1 - source.data));
     }
     const char *end = source.length == 0 ? NULL : memchr(source.data, '\n', source.length);
@@ -123,7 +128,8 @@ static void mark_word(struct diag *diag, struct text source)
     for (end = at; end < line.length && (isalnum((uint8_t)line.data[end]) || line.data[end] == '_');) end++;
     if (end == at) return;
     diag->end_column = diag->column + (uint32_t)(end - at);
-    if (strncmp(hint.data, before.data, before.length) == 0) diag->fix = text_slice(hint.data + before.length, strcspn(hint.data + before.length, "`"));
+    if (strncmp(hint.data, before.data, before.length) == 0)
+        diag->fix = text_slice(hint.data + before.length, strcspn(hint.data + before.length, "`"));
 }
 
 void report_finish(struct front *front, struct text written, struct diag_list *why)
@@ -131,8 +137,8 @@ void report_finish(struct front *front, struct text written, struct diag_list *w
     uint32_t errors = why->errors + front->errors;
     for (uint32_t i = 0; i < front->findings_count; i++) {
         const struct finding *found = &front->findings[i];
-        struct diag *diag = diag_add(why, codes[found->code].severity, codes[found->code].name, found->at.line, found->at.column, found->hint, "%s",
-                                     found->message);
+        struct diag *diag = diag_add(why, codes[found->code].severity, codes[found->code].name, found->at.line,
+                                     found->at.column, found->hint, "%s", found->message);
         diag->file = front_file(front, found->at);
         if (found->at.origin == 0) mark_word(diag, written);
     }
@@ -150,7 +156,7 @@ void *front_grow(struct front *front, void *items, uint32_t count, size_t size_b
 
 const char *front_format(struct front *front, const char *format, ...)
 {
-    OWNED(text_builder) built = { 0 };
+    OWNED(text_builder) built = {0};
     va_list args;
     va_start(args, format);
     text_append_format_list(&built, format, args);
@@ -168,13 +174,13 @@ static const struct {
     uint32_t first, last;
     uint8_t width;
 } widths[] = {
-    { 0x300, 0x36f, 0 },     { 0x1100, 0x115f, 2 },   { 0x1ab0, 0x1aff, 0 },   { 0x200b, 0x200f, 0 },   { 0x20d0, 0x20ff, 0 },
-    { 0x231a, 0x231b, 2 },   { 0x23e9, 0x23ec, 2 },   { 0x2614, 0x2615, 2 },   { 0x2648, 0x2653, 2 },   { 0x26a1, 0x26a1, 2 },
-    { 0x26bd, 0x26be, 2 },   { 0x26c4, 0x26c5, 2 },   { 0x26d4, 0x26d4, 2 },   { 0x2705, 0x2705, 2 },   { 0x270a, 0x270b, 2 },
-    { 0x2728, 0x2728, 2 },   { 0x274c, 0x274e, 2 },   { 0x2753, 0x2757, 2 },   { 0x2b50, 0x2b55, 2 },   { 0x2e80, 0x303e, 2 },
-    { 0x3041, 0x33ff, 2 },   { 0x3400, 0x4dbf, 2 },   { 0x4e00, 0xa4cf, 2 },   { 0xac00, 0xd7a3, 2 },   { 0xf900, 0xfaff, 2 },
-    { 0xfe00, 0xfe0f, 0 },   { 0xfe20, 0xfe2f, 0 },   { 0xfe30, 0xfe6f, 2 },   { 0xff00, 0xff60, 2 },   { 0xffe0, 0xffe6, 2 },
-    { 0x1f300, 0x1f64f, 2 }, { 0x1f680, 0x1f6ff, 2 }, { 0x1f900, 0x1f9ff, 2 }, { 0x20000, 0x3fffd, 2 }, { 0xe0100, 0xe01ef, 0 },
+    {0x300, 0x36f, 0},     {0x1100, 0x115f, 2},   {0x1ab0, 0x1aff, 0},   {0x200b, 0x200f, 0},   {0x20d0, 0x20ff, 0},
+    {0x231a, 0x231b, 2},   {0x23e9, 0x23ec, 2},   {0x2614, 0x2615, 2},   {0x2648, 0x2653, 2},   {0x26a1, 0x26a1, 2},
+    {0x26bd, 0x26be, 2},   {0x26c4, 0x26c5, 2},   {0x26d4, 0x26d4, 2},   {0x2705, 0x2705, 2},   {0x270a, 0x270b, 2},
+    {0x2728, 0x2728, 2},   {0x274c, 0x274e, 2},   {0x2753, 0x2757, 2},   {0x2b50, 0x2b55, 2},   {0x2e80, 0x303e, 2},
+    {0x3041, 0x33ff, 2},   {0x3400, 0x4dbf, 2},   {0x4e00, 0xa4cf, 2},   {0xac00, 0xd7a3, 2},   {0xf900, 0xfaff, 2},
+    {0xfe00, 0xfe0f, 0},   {0xfe20, 0xfe2f, 0},   {0xfe30, 0xfe6f, 2},   {0xff00, 0xff60, 2},   {0xffe0, 0xffe6, 2},
+    {0x1f300, 0x1f64f, 2}, {0x1f680, 0x1f6ff, 2}, {0x1f900, 0x1f9ff, 2}, {0x20000, 0x3fffd, 2}, {0xe0100, 0xe01ef, 0},
 };
 
 static uint32_t width_of(uint32_t c)
@@ -196,12 +202,13 @@ static struct glyph glyph_at(struct text line, size_t at)
     uint32_t length = utf8_length(line.data + at, line.data + line.length);
     unsigned char first = (unsigned char)line.data[at];
     char escaped[TEXT_ESCAPED_BYTES];
-    bool is_control = length == 0 || first == 0x7f || (first < ' ' && first != '\t') || text_escape_control(text_slice(line.data + at, length), escaped) > 0;
+    bool is_control = length == 0 || first == 0x7f || (first < ' ' && first != '\t') ||
+                      text_escape_control(text_slice(line.data + at, length), escaped) > 0;
     /* Print U+FFFD instead, so that the source cannot send control sequences to the terminal. */
-    if (is_control) return (struct glyph){ TEXT("\xef\xbf\xbd"), 1, length == 0 ? 1 : length };
+    if (is_control) return (struct glyph){TEXT("\xef\xbf\xbd"), 1, length == 0 ? 1 : length};
     uint32_t point;
     (void)utf8_decode(line.data + at, &point);
-    return (struct glyph){ text_slice(line.data + at, length), width_of(point), length };
+    return (struct glyph){text_slice(line.data + at, length), width_of(point), length};
 }
 
 /* Returns the first column to display, at most EXCERPT_BEFORE_MAX columns before the caret. Returns 1 if the whole line
@@ -218,7 +225,7 @@ static uint32_t first_shown(struct text line, uint32_t column)
 static void append_excerpt(struct text_builder *out, struct text line, uint32_t column)
 {
     static const char ellipsis[] = "\xe2\x80\xa6";
-    OWNED(text_builder) padding = { 0 };
+    OWNED(text_builder) padding = {0};
     uint32_t first = first_shown(line, column), at = 1;
     size_t i = 0;
     if (line.length == 0) return;
@@ -239,7 +246,8 @@ void vpl_diag_text(struct text_builder *out, const struct vpl_file *files, const
 {
     for (uint32_t i = 0; i < list->count; i++) {
         const struct diag *d = &list->items[i];
-        text_append_format(out, "%s:%u:%u: %s %s: %s", files[d->file].name, d->line, d->column, diag_severity_name(d->severity), d->code, d->message);
+        text_append_format(out, "%s:%u:%u: %s %s: %s", files[d->file].name, d->line, d->column,
+                           diag_severity_name(d->severity), d->code, d->message);
         if (d->hint[0] != '\0') text_append_format(out, " (%s)", d->hint);
         text_append_char(out, '\n');
         append_excerpt(out, line_of(files[d->file].source, d->line), d->column);
@@ -255,7 +263,7 @@ static const struct {
     enum foreign_name_context where;
     const char *word, *here;
 } foreign_names[] = {
-#define X(where, word, here) { where, word, here },
+#define X(where, word, here) {where, word, here},
 #include "common/vpl/foreign_names.def"
 #undef X
 };
@@ -269,7 +277,8 @@ const char *suggest_equivalent(enum foreign_name_context where, struct text word
 
 struct suggest suggest_start(struct front *front, struct text wanted)
 {
-    return (struct suggest){ .front = front, .nearest = nearest_start(wanted), .is_over_budget = front->suggest_work > WORK_MAX };
+    return (struct suggest){
+        .front = front, .nearest = nearest_start(wanted), .is_over_budget = front->suggest_work > WORK_MAX};
 }
 
 void suggest_offer(struct suggest *suggest, struct text candidate)

@@ -69,7 +69,8 @@ struct front {
 /* Reports a diagnostic. A NULL `hint` selects the default from diagnostics.def. The hint must stay valid until
  * report_finish(). A diagnostic that recurs in several iterations of a declaration loop is reported once. The total
  * time is linear in the number of calls. */
-void report(struct front *front, enum code code, struct position at, const char *hint, const char *format, ...) PRINTF_LIKE(5, 6);
+void report(struct front *front, enum code code, struct position at, const char *hint, const char *format, ...)
+    PRINTF_LIKE(5, 6);
 
 uint32_t front_file(const struct front *front, struct position at);
 /* Describes `at` for a diagnostic located at `from`. Returns "line 3", or "line 3 of lib.vpl" if the files differ. */
@@ -79,7 +80,8 @@ const char *front_line(struct front *front, struct position at, struct position 
 void report_finish(struct front *front, struct text written, struct diag_list *why);
 
 #define PUSH(front, list, value) \
-    ((list)->items = front_grow((front), (list)->items, (list)->count, sizeof *(list)->items), (list)->items[(list)->count++] = (value))
+    ((list)->items = front_grow((front), (list)->items, (list)->count, sizeof *(list)->items), \
+     (list)->items[(list)->count++] = (value))
 void *front_grow(struct front *front, void *items, uint32_t count, size_t size_bytes);
 /* Returns a formatted, NUL-terminated string allocated in front->arena. */
 const char *front_format(struct front *front, const char *format, ...) PRINTF_LIKE(2, 3);

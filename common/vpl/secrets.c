@@ -6,11 +6,11 @@
 #include "common/vpl/lexer.h"
 
 #define GLOBALS_DEPTH_MAX 8u /* Must match the depth to which check_constant() follows globals. */
-#define NESTED_CONNECTORS_MAX 2u         /* Limits commented-out connectors inside a declaration, to keep the scan linear. */
+#define NESTED_CONNECTORS_MAX 2u /* Limits commented-out connectors inside a declaration, to keep the scan linear. */
 
 struct param { /* A connector parameter. */
     struct text type, name;
-    bool is_secret;           /* the whole value is masked */
+    bool is_secret; /* the whole value is masked */
 };
 
 struct declaration { /* The byte range of a connector declaration. */
@@ -26,7 +26,7 @@ struct scan {
     /* Maps each global used as a parameter value to its struct param. Secret parameters take priority. */
     struct map named;
     LIST_OF(struct declaration) declarations;
-    bool has_new_names;       /* `named` changed since the last pass over the globals began */
+    bool has_new_names; /* `named` changed since the last pass over the globals began */
     bool has_masked_secrets;
 };
 
@@ -40,8 +40,8 @@ static bool is_kind(const struct scan *scan, uint32_t at, enum token_kind kind)
 static struct text name_at(const struct scan *scan, uint32_t at, uint32_t *end)
 {
     const struct token *first = &scan->tokens.items[at], *next = first + 1;
-    while (next->from == next[-1].to && (next->kind == TOKEN_BRACE_OPEN || next->kind == TOKEN_BRACE_CLOSE || next->kind == TOKEN_NAME
-                                         || next->kind == TOKEN_INT))
+    while (next->from == next[-1].to && (next->kind == TOKEN_BRACE_OPEN || next->kind == TOKEN_BRACE_CLOSE ||
+                                         next->kind == TOKEN_NAME || next->kind == TOKEN_INT))
         next++;
     *end = at + (uint32_t)(next - first);
     return text_slice(scan->source.data + first->from, next[-1].to - first->from);
@@ -51,7 +51,7 @@ static struct text name_at(const struct scan *scan, uint32_t at, uint32_t *end)
 
 static struct text masked_value(struct scan *scan, const struct param *param, struct text value)
 {
-    OWNED(text_builder) masked = { 0 };
+    OWNED(text_builder) masked = {0};
     connector_param_append_masked(&masked, param->type, param->name, value);
     return arena_text(&scan->front.arena, text_builder_view(&masked));
 }
@@ -124,7 +124,7 @@ static void mask_connector(struct scan *scan, uint32_t at)
     const struct token *tokens = scan->tokens.items;
     uint32_t kind_at = connector_kind_at(scan, at);
     if (kind_at == 0) return;
-    struct declaration declaration = { .from = tokens[at].from, .is_literal = begins_declaration(scan, at) };
+    struct declaration declaration = {.from = tokens[at].from, .is_literal = begins_declaration(scan, at)};
     struct param *param = NULL;
     uint32_t depth = 1, nested = 0, name_end = 0;
     struct text type = tokens[kind_at].text;
@@ -134,19 +134,21 @@ static void mask_connector(struct scan *scan, uint32_t at)
         depth -= is_close(tokens[at].kind);
         if (depth == 1 && is_kind(scan, at, TOKEN_NAME) && is_kind(scan, at + 1, TOKEN_COLON)) {
             param = arena_alloc(&scan->front.arena, sizeof *param);
-            *param = (struct param){ .type = type, .name = tokens[at++].text };
+            *param = (struct param){.type = type, .name = tokens[at++].text};
             param->is_secret = text_is(masked_value(scan, param, TEXT("x")), CONNECTOR_MASK);
         } else if (param != NULL && at >= name_end) {
             if (is_kind(scan, at, TOKEN_NAME)) (void)name_at(scan, at, &name_end);
             mask_token(scan, at, param);
-            declaration.is_literal &= tokens[at].kind != TOKEN_NAME || text_is(tokens[at].text, "true") || text_is(tokens[at].text, "false");
+            declaration.is_literal &=
+                tokens[at].kind != TOKEN_NAME || text_is(tokens[at].text, "true") || text_is(tokens[at].text, "false");
         }
         declaration.to = tokens[at].to;
     }
     if (depth == 0) PUSH(&scan->front, &scan->declarations, declaration);
 }
 
-/* ---- reading -------------------------------------------------------------------------------------------------------- */
+/* ---- reading --------------------------------------------------------------------------------------------------------
+ */
 
 /* Turns a comment into code by replacing its markers with spaces. Unmatched quotes are also replaced, so that they do
  * not affect the strings after the comment. */
@@ -209,8 +211,8 @@ static bool contains(struct text source, const char *part)
 /* Finds the secrets in `source`. A program without connectors is not tokenized. */
 static void scan_read(struct scan *scan, struct text source, bool with_comments)
 {
-    static const struct vpl_options options = { .mode = VPL_CHECK };
-    *scan = (struct scan){ .front = { .source = source, .options = &options }, .source = source };
+    static const struct vpl_options options = {.mode = VPL_CHECK};
+    *scan = (struct scan){.front = {.source = source, .options = &options}, .source = source};
     if (!contains(source, "connector")) return;
     scan->tokens = lexer_run(&scan->front);
     if (with_comments) read_comments(scan);
@@ -222,7 +224,8 @@ static void scan_read(struct scan *scan, struct text source, bool with_comments)
     }
 }
 
-/* ---- writing -------------------------------------------------------------------------------------------------------- */
+/* ---- writing --------------------------------------------------------------------------------------------------------
+ */
 
 static void append_string(struct text_builder *out, struct text value)
 {
@@ -244,7 +247,8 @@ static void append_masked(struct text_builder *out, struct text source, bool wit
         text_append(out, text_slice(source.data + copied, scan.tokens.items[i].from - copied));
         size_t begin = out->length;
         append_string(out, scan.masked[i]);
-        for (char *mask; use_dummies && (mask = memmem(out->data + begin, out->length - begin, CONNECTOR_MASK, strlen(CONNECTOR_MASK))) != NULL;)
+        for (char *mask; use_dummies && (mask = memmem(out->data + begin, out->length - begin, CONNECTOR_MASK,
+                                                       strlen(CONNECTOR_MASK))) != NULL;)
             memset(mask, 'x', strlen(CONNECTOR_MASK));
         copied = scan.tokens.items[i].to;
     }
@@ -254,7 +258,7 @@ static void append_masked(struct text_builder *out, struct text source, bool wit
 /* The first pass ignores comments, so that no comment can prevent an active secret from being masked. */
 void vpl_append_masked(struct text_builder *out, struct text source)
 {
-    OWNED(text_builder) program = { 0 };
+    OWNED(text_builder) program = {0};
     bool may_have_comments = contains(source, "#") || contains(source, "/*");
     append_masked(may_have_comments ? &program : out, source, false, false);
     if (may_have_comments) append_masked(out, text_builder_view(&program), true, false);
@@ -268,7 +272,7 @@ static struct text declaration_text(const struct scan *scan, uint32_t at)
 
 void vpl_append_restored(struct text_builder *out, struct text source, struct text stored)
 {
-    OWNED(text_builder) masked = { 0 };
+    OWNED(text_builder) masked = {0};
     OWNED(scan) scan, before, before_masked;
     size_t copied = 0;
     vpl_append_masked(&masked, stored);
@@ -293,7 +297,7 @@ void vpl_append_restored(struct text_builder *out, struct text source, struct te
 
 void vpl_append_dummy_secrets(struct text_builder *out, struct text source, struct text stored)
 {
-    OWNED(text_builder) dummies = { 0 };
+    OWNED(text_builder) dummies = {0};
     append_masked(&dummies, stored, false, true);
     vpl_append_restored(out, source, text_builder_view(&dummies));
 }

@@ -9,7 +9,7 @@
 
 static int fail(const struct evt_reader *reader, struct evt_error *why, const char *message)
 {
-    if (why != NULL) *why = (struct evt_error){ .line = reader->line, .message = message };
+    if (why != NULL) *why = (struct evt_error){.line = reader->line, .message = message};
     return ERR_PARSE;
 }
 
@@ -50,8 +50,10 @@ static struct text consume_token(struct text *source)
 /* Parses a duration such as "100ms", "5s", "1.5m", "2h" or "1d". The default unit is milliseconds. */
 static int parse_duration(struct text source, uint64_t *out_ms)
 {
-    static const struct { const char *unit; double ms; } units[] = { { "ms", 1 }, { "s", 1e3 }, { "m", 6e4 }, { "h", 3.6e6 }, { "d", 8.64e7 },
-                                                                     { "", 1 } };
+    static const struct {
+        const char *unit;
+        double ms;
+    } units[] = {{"ms", 1}, {"s", 1e3}, {"m", 6e4}, {"h", 3.6e6}, {"d", 8.64e7}, {"", 1}};
     double value;
     for (size_t i = 0; i < ARRAY_COUNT(units); i++) {
         if (!text_ends_with(source, units[i].unit)) continue;
@@ -120,19 +122,23 @@ static void quote_names(struct converter *q)
     if (text_trim(q->rest).length > 0) begin_positional(q);
     while (q->rest.length > 0) {
         char c = q->rest.data[0];
-        if (c == '"') copy_string(q);
-        else if (is_word_start(c)) copy_word(q);
-        else if (isdigit((unsigned char)c)) text_append(q->out, consume_word(&q->rest));
-        else copy_punctuation(q);
+        if (c == '"')
+            copy_string(q);
+        else if (is_word_start(c))
+            copy_word(q);
+        else if (isdigit((unsigned char)c))
+            text_append(q->out, consume_word(&q->rest));
+        else
+            copy_punctuation(q);
     }
 }
 
-static int read_fields(const struct evt_reader *reader, struct arena *arena, struct text inside, bool is_positional, struct text *out,
-                       struct evt_error *why)
+static int read_fields(const struct evt_reader *reader, struct arena *arena, struct text inside, bool is_positional,
+                       struct text *out, struct evt_error *why)
 {
-    OWNED(text_builder) json = { 0 };
-    struct converter q = { .rest = inside, .out = &json, .is_positional = is_positional };
-    struct json_error error = { .message = "" };
+    OWNED(text_builder) json = {0};
+    struct converter q = {.rest = inside, .out = &json, .is_positional = is_positional};
+    struct json_error error = {.message = ""};
     text_append_char(&json, '{');
     quote_names(&q);
     text_append_char(&json, '}');
@@ -141,18 +147,21 @@ static int read_fields(const struct evt_reader *reader, struct arena *arena, str
     return rc == 0 ? 0 : fail(reader, why, error.message);
 }
 
-static int read_payload(const struct evt_reader *reader, struct arena *arena, struct text line, struct evt_event *out, struct evt_error *why)
+static int read_payload(const struct evt_reader *reader, struct arena *arena, struct text line, struct evt_event *out,
+                        struct evt_error *why)
 {
     if (text_ends_with(line, ";")) line = text_trim(text_slice(line.data, line.length - 1));
     if (text_starts_with(line, "{")) {
         out->fields = line;
         return text_ends_with(line, "}") ? 0 : fail(reader, why, "expected '}' at the end");
     }
-    if (line.length == 0 || !is_word_start(line.data[0])) return fail(reader, why, "expected an event: Type { name: value }");
+    if (line.length == 0 || !is_word_start(line.data[0]))
+        return fail(reader, why, "expected an event: Type { name: value }");
     out->type = consume_word(&line);
     line = text_trim(line);
     bool is_positional = text_starts_with(line, "(");
-    if (!is_positional && !text_starts_with(line, "{")) return fail(reader, why, "expected '{' or '(' after the event type");
+    if (!is_positional && !text_starts_with(line, "{"))
+        return fail(reader, why, "expected '{' or '(' after the event type");
     if (line.length < 2 || !text_ends_with(line, is_positional ? ")" : "}"))
         return fail(reader, why, is_positional ? "expected ')' at the end" : "expected '}' at the end");
     return read_fields(reader, arena, text_slice(line.data + 1, line.length - 2), is_positional, &out->fields, why);
@@ -162,17 +171,20 @@ static int read_payload(const struct evt_reader *reader, struct arena *arena, st
 static int read_batch(struct evt_reader *reader, struct text line, struct evt_error *why)
 {
     struct text duration = text_trim(skip(line, strlen("BATCH")));
-    if (parse_duration(duration, &reader->batch_ms) != 0) return fail(reader, why, "expected a time in milliseconds after BATCH");
+    if (parse_duration(duration, &reader->batch_ms) != 0)
+        return fail(reader, why, "expected a time in milliseconds after BATCH");
     reader->has_batch = true;
     return 0;
 }
 
-static int read_event(struct evt_reader *reader, struct arena *arena, struct text line, struct evt_event *out, struct evt_error *why)
+static int read_event(struct evt_reader *reader, struct arena *arena, struct text line, struct evt_event *out,
+                      struct evt_error *why)
 {
-    struct evt_event event = { .line = reader->line, .has_time = reader->has_batch, .time_ms = reader->batch_ms };
+    struct evt_event event = {.line = reader->line, .has_time = reader->has_batch, .time_ms = reader->batch_ms};
     if (text_starts_with(line, "@")) {
         struct text token = consume_token(&line);
-        if (parse_duration(skip(token, 1), &event.time_ms) != 0) return fail(reader, why, "expected a duration such as @5s");
+        if (parse_duration(skip(token, 1), &event.time_ms) != 0)
+            return fail(reader, why, "expected a duration such as @5s");
         event.has_time = true;
     }
     if (text_starts_with(line, ">")) {
@@ -209,12 +221,14 @@ int evt_next(struct evt_reader *reader, struct arena *arena, struct evt_event *o
 {
     while (reader->rest.length > 0) {
         const char *end = memchr(reader->rest.data, '\n', reader->rest.length);
-        struct text line = text_slice(reader->rest.data, end == NULL ? reader->rest.length : (size_t)(end - reader->rest.data));
+        struct text line =
+            text_slice(reader->rest.data, end == NULL ? reader->rest.length : (size_t)(end - reader->rest.data));
         reader->rest = end == NULL ? text_slice(NULL, 0) : text_slice(end + 1, reader->rest.length - line.length - 1);
         reader->line++;
         if (!is_object(line)) line = text_trim(line);
         if (is_object(line)) { /* Fast path: most lines are plain JSON objects. */
-            *out = (struct evt_event){ .line = reader->line, .has_time = reader->has_batch, .time_ms = reader->batch_ms, .fields = line };
+            *out = (struct evt_event){
+                .line = reader->line, .has_time = reader->has_batch, .time_ms = reader->batch_ms, .fields = line};
             return 0;
         }
         if (is_comment(line)) continue;

@@ -39,7 +39,7 @@ struct evt_reader {
 
 static inline struct evt_reader evt_reader_of(struct text source)
 {
-    return (struct evt_reader){ .rest = source };
+    return (struct evt_reader){.rest = source};
 }
 /* Reads the next event. Returns 0, or ERR_NOT_FOUND at the end of the input. For an invalid line, returns ERR_PARSE and
  * fills *why. The caller may then continue with the next line. */

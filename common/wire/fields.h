@@ -10,20 +10,20 @@
 #define WIRE_ERROR_BYTES_MAX 4096u
 
 enum wire_kind { /* The C type and JSON encoding of a struct member. */
-    WIRE_STRING, /* A const char * string. */
-    WIRE_NAME, /* A string that must satisfy text_is_name. */
-    WIRE_TRUNCATED, /* A string that is truncated to WIRE_ERROR_BYTES_MAX when read. */
-    WIRE_U64,
-    WIRE_U32,
-    WIRE_BOOL,
-    WIRE_STATE, /* An enum run_state, encoded by name. */
-    /* A uint64_t in milliseconds, encoded as seconds for peers that do not read the millisecond field. */
-    WIRE_SECONDS,
-    WIRE_LABELS, /* An array of struct named_text with a count, encoded as an object. */
-    WIRE_PARAMS, /* Like WIRE_LABELS, but numbers and booleans are accepted and converted to strings. */
-    WIRE_STRINGS, /* An array of strings with a count. */
-    WIRE_LIST, /* An array of structs with a count. */
-    WIRE_OBJECT, /* A nested struct. It counts as present if the first field in its table is set. */
+                 WIRE_STRING, /* A const char * string. */
+                 WIRE_NAME, /* A string that must satisfy text_is_name. */
+                 WIRE_TRUNCATED, /* A string that is truncated to WIRE_ERROR_BYTES_MAX when read. */
+                 WIRE_U64,
+                 WIRE_U32,
+                 WIRE_BOOL,
+                 WIRE_STATE, /* An enum run_state, encoded by name. */
+                 /* A uint64_t in milliseconds, encoded as seconds for peers that do not read the millisecond field. */
+                 WIRE_SECONDS,
+                 WIRE_LABELS, /* An array of struct named_text with a count, encoded as an object. */
+                 WIRE_PARAMS, /* Like WIRE_LABELS, but numbers and booleans are accepted and converted to strings. */
+                 WIRE_STRINGS, /* An array of strings with a count. */
+                 WIRE_LIST, /* An array of structs with a count. */
+                 WIRE_OBJECT, /* A nested struct. It counts as present if the first field in its table is set. */
 };
 enum wire_presence {
     WIRE_OPTIONAL, /* Omitted when it has the default value. A missing field is read as the default. */
@@ -61,13 +61,17 @@ struct wire_fields {
     uint32_t count;
     size_t size_bytes; /* Size of the described struct. */
 };
-#define WIRE_FIELDS(type, rows) { (rows), ARRAY_COUNT(rows), sizeof(struct type) }
+#define WIRE_FIELDS(type, rows) \
+    { \
+        (rows), ARRAY_COUNT(rows), sizeof(struct type) \
+    }
 
 /* Decodes one JSON object into *out, which is modified only on success. */
-MUST_CHECK int wire_read(void *out, const struct wire_fields *fields, struct arena *arena, const struct json *object, struct text_builder *why);
+MUST_CHECK int wire_read(void *out, const struct wire_fields *fields, struct arena *arena, const struct json *object,
+                         struct text_builder *why);
 /* Writes the struct's fields into a JSON object that the caller has already opened. */
 void wire_write(struct json_writer *w, const struct wire_fields *fields, const void *from);
 void wire_write_object(struct json_writer *w, const struct wire_fields *fields, const void *from);
 
-extern const struct wire_fields wire_identity_fields, wire_welcome_fields, wire_heartbeat_fields, wire_report_fields, wire_assignment_fields,
-    wire_desired_fields;
+extern const struct wire_fields wire_identity_fields, wire_welcome_fields, wire_heartbeat_fields, wire_report_fields,
+    wire_assignment_fields, wire_desired_fields;

@@ -69,8 +69,9 @@ struct wire_heartbeat_response { /* Response to a REST heartbeat. */
     struct wire_desired desired;
 };
 
-MUST_CHECK int wire_heartbeat_read(struct wire_heartbeat *out, struct arena *arena, const struct json *object, struct text_builder *why);
-MUST_CHECK int wire_heartbeat_response_read(struct wire_heartbeat_response *out, struct arena *arena, const struct json *object,
-                                          struct text_builder *why);
+MUST_CHECK int wire_heartbeat_read(struct wire_heartbeat *out, struct arena *arena, const struct json *object,
+                                   struct text_builder *why);
+MUST_CHECK int wire_heartbeat_response_read(struct wire_heartbeat_response *out, struct arena *arena,
+                                            const struct json *object, struct text_builder *why);
 void wire_heartbeat_write(struct json_writer *w, const struct wire_heartbeat *heartbeat);
 void wire_heartbeat_response_write(struct json_writer *w, const struct wire_heartbeat_response *response);

@@ -9,68 +9,82 @@
 
 /* ---- Instance status reports ---- */
 static const struct wire_field report_rows[] = {
-    { .key = "pipeline_id", WIRE_NAME, AT(run_report, pipeline_id), WIRE_REQUIRED },
-    { .key = "epoch", WIRE_U64, AT(run_report, epoch), WIRE_REQUIRED, .min = 1 },
-    { .key = "state", WIRE_STATE, AT(run_report, state), WIRE_REQUIRED },
-    { .key = "error", WIRE_TRUNCATED, AT(run_report, error) },
-    { .key = "connector", WIRE_STRING, AT(run_report, connector), .max = LIMIT_CONNECTOR_NAME_BYTES_MAX },
-    { .key = "seq", WIRE_U64, AT(run_report, seq) },
-    { .key = "sessions_lost", WIRE_U64, AT(run_report, sessions_lost) },
-    { .key = "is_stateful", WIRE_BOOL, AT(run_report, is_stateful) },
-    { .key = "has_state", WIRE_BOOL, AT(run_report, has_state) },
-    { .key = "state_lost", WIRE_TRUNCATED, AT(run_report, state_lost) },
-    { .key = "previous_running", WIRE_BOOL, AT(run_report, is_previous_running) },
-    { .key = "standby", WIRE_U64, AT(run_report, standby) },
-    { .key = "standby_lost", WIRE_U64, AT(run_report, standby_lost) },
+    {.key = "pipeline_id", WIRE_NAME, AT(run_report, pipeline_id), WIRE_REQUIRED},
+    {.key = "epoch", WIRE_U64, AT(run_report, epoch), WIRE_REQUIRED, .min = 1},
+    {.key = "state", WIRE_STATE, AT(run_report, state), WIRE_REQUIRED},
+    {.key = "error", WIRE_TRUNCATED, AT(run_report, error)},
+    {.key = "connector", WIRE_STRING, AT(run_report, connector), .max = LIMIT_CONNECTOR_NAME_BYTES_MAX},
+    {.key = "seq", WIRE_U64, AT(run_report, seq)},
+    {.key = "sessions_lost", WIRE_U64, AT(run_report, sessions_lost)},
+    {.key = "is_stateful", WIRE_BOOL, AT(run_report, is_stateful)},
+    {.key = "has_state", WIRE_BOOL, AT(run_report, has_state)},
+    {.key = "state_lost", WIRE_TRUNCATED, AT(run_report, state_lost)},
+    {.key = "previous_running", WIRE_BOOL, AT(run_report, is_previous_running)},
+    {.key = "standby", WIRE_U64, AT(run_report, standby)},
+    {.key = "standby_lost", WIRE_U64, AT(run_report, standby_lost)},
 };
 const struct wire_fields wire_report_fields = WIRE_FIELDS(run_report, report_rows);
 
 /* ---- Assignments ---- */
 static const struct wire_field connector_rows[] = {
-    { .key = "name", WIRE_STRING, AT(connector_def, name), WIRE_REQUIRED, .max = LIMIT_CONNECTOR_NAME_BYTES_MAX },
-    { .key = "connector_type", WIRE_STRING, AT(connector_def, type), WIRE_REQUIRED },
-    { .key = "params", WIRE_PARAMS, ENTRIES(connector_def, params), WIRE_ALWAYS_WRITTEN },
+    {.key = "name", WIRE_STRING, AT(connector_def, name), WIRE_REQUIRED, .max = LIMIT_CONNECTOR_NAME_BYTES_MAX},
+    {.key = "connector_type", WIRE_STRING, AT(connector_def, type), WIRE_REQUIRED},
+    {.key = "params", WIRE_PARAMS, ENTRIES(connector_def, params), WIRE_ALWAYS_WRITTEN},
 };
 static const struct wire_fields connector_fields = WIRE_FIELDS(connector_def, connector_rows);
 
 static const struct wire_field previous_rows[] = {
-    { .key = "source", WIRE_STRING, AT(run_previous, source), WIRE_REQUIRED, .max = LIMIT_VPL_SOURCE_BYTES_MAX },
-    { .key = "connectors", WIRE_LIST, ENTRIES(run_previous, connectors), WIRE_REQUIRED, .max = LIMIT_CONNECTORS_MAX, .inner = &connector_fields },
-    { .key = "replicas", WIRE_U32, AT(run_previous, replicas), .min = 1, .max = LIMIT_REPLICAS_MAX, .fallback = 1 },
-    { .key = "partition_key", WIRE_STRING, AT(run_previous, partition_key), .max = LIMIT_CONNECTOR_PARAM_BYTES_MAX },
-    { .key = "has_run", WIRE_BOOL, AT(run_previous, has_run) },
+    {.key = "source", WIRE_STRING, AT(run_previous, source), WIRE_REQUIRED, .max = LIMIT_VPL_SOURCE_BYTES_MAX},
+    {.key = "connectors",
+     WIRE_LIST,
+     ENTRIES(run_previous, connectors),
+     WIRE_REQUIRED,
+     .max = LIMIT_CONNECTORS_MAX,
+     .inner = &connector_fields},
+    {.key = "replicas", WIRE_U32, AT(run_previous, replicas), .min = 1, .max = LIMIT_REPLICAS_MAX, .fallback = 1},
+    {.key = "partition_key", WIRE_STRING, AT(run_previous, partition_key), .max = LIMIT_CONNECTOR_PARAM_BYTES_MAX},
+    {.key = "has_run", WIRE_BOOL, AT(run_previous, has_run)},
 };
 static const struct wire_fields previous_fields = WIRE_FIELDS(run_previous, previous_rows);
 
 static const struct wire_field origin_rows[] = {
-    { .key = "epoch", WIRE_U64, AT(run_origin, epoch), WIRE_REQUIRED, .min = 1 },
-    { .key = "url", WIRE_STRING, AT(run_origin, urls), .max = (LIMIT_STATE_RECIPIENTS_MAX + 1) * LIMIT_URL_BYTES_MAX },
-    { .key = "has_state", WIRE_BOOL, AT(run_origin, has_state) },
-    { .key = "followed", WIRE_BOOL, AT(run_origin, has_synced_standby) },
-    { .key = "on_other_disk", WIRE_BOOL, AT(run_origin, is_on_other_disk) },
+    {.key = "epoch", WIRE_U64, AT(run_origin, epoch), WIRE_REQUIRED, .min = 1},
+    {.key = "url", WIRE_STRING, AT(run_origin, urls), .max = (LIMIT_STATE_RECIPIENTS_MAX + 1) * LIMIT_URL_BYTES_MAX},
+    {.key = "has_state", WIRE_BOOL, AT(run_origin, has_state)},
+    {.key = "followed", WIRE_BOOL, AT(run_origin, has_synced_standby)},
+    {.key = "on_other_disk", WIRE_BOOL, AT(run_origin, is_on_other_disk)},
 };
 static const struct wire_fields origin_fields = WIRE_FIELDS(run_origin, origin_rows);
 
 static const struct wire_field standby_rows[] = {
-    { .key = "epoch", WIRE_U64, AT(run_standby, epoch), WIRE_REQUIRED, .min = 1 },
-    { .key = "url", WIRE_STRING, AT(run_standby, url), WIRE_REQUIRED, .max = LIMIT_URL_BYTES_MAX },
-    { .key = "fence", WIRE_BOOL, AT(run_standby, may_fence) },
+    {.key = "epoch", WIRE_U64, AT(run_standby, epoch), WIRE_REQUIRED, .min = 1},
+    {.key = "url", WIRE_STRING, AT(run_standby, url), WIRE_REQUIRED, .max = LIMIT_URL_BYTES_MAX},
+    {.key = "fence", WIRE_BOOL, AT(run_standby, may_fence)},
 };
 static const struct wire_fields standby_fields = WIRE_FIELDS(run_standby, standby_rows);
 
 static const struct wire_field barrier_rows[] = {
-    { .key = "phase", WIRE_U32, AT(run_barrier, phase), WIRE_REQUIRED, .min = RUN_BARRIER_PENDING, .max = RUN_BARRIER_PASSED },
-    { .key = "id", WIRE_U64, AT(run_barrier, id), WIRE_REQUIRED, .min = 1 },
-    { .key = "from", WIRE_U32, AT(run_barrier, from), WIRE_REQUIRED, .min = 1, .max = LIMIT_REPLICAS_MAX },
-    { .key = "to", WIRE_U32, AT(run_barrier, to), WIRE_REQUIRED, .min = 1, .max = LIMIT_REPLICAS_MAX },
-    { .key = "topic", WIRE_STRING, AT(run_barrier, topic), WIRE_REQUIRED, .min = 1, .max = UINT16_MAX },
-    { .key = "url", WIRE_STRING, AT(run_barrier, urls), .max = LIMIT_REPLICAS_MAX * LIMIT_URL_BYTES_MAX },
+    {.key = "phase",
+     WIRE_U32,
+     AT(run_barrier, phase),
+     WIRE_REQUIRED,
+     .min = RUN_BARRIER_PENDING,
+     .max = RUN_BARRIER_PASSED},
+    {.key = "id", WIRE_U64, AT(run_barrier, id), WIRE_REQUIRED, .min = 1},
+    {.key = "from", WIRE_U32, AT(run_barrier, from), WIRE_REQUIRED, .min = 1, .max = LIMIT_REPLICAS_MAX},
+    {.key = "to", WIRE_U32, AT(run_barrier, to), WIRE_REQUIRED, .min = 1, .max = LIMIT_REPLICAS_MAX},
+    {.key = "topic", WIRE_STRING, AT(run_barrier, topic), WIRE_REQUIRED, .min = 1, .max = UINT16_MAX},
+    {.key = "url", WIRE_STRING, AT(run_barrier, urls), .max = LIMIT_REPLICAS_MAX * LIMIT_URL_BYTES_MAX},
 };
 static const struct wire_fields barrier_fields = WIRE_FIELDS(run_barrier, barrier_rows);
 
 static const struct wire_field dead_letter_rows[] = {
-    { .key = "connector", WIRE_STRING, AT(run_dead_letter, connector), WIRE_REQUIRED, .max = LIMIT_CONNECTOR_NAME_BYTES_MAX },
-    { .key = "topic", WIRE_STRING, AT(run_dead_letter, topic), WIRE_REQUIRED, .max = UINT16_MAX },
+    {.key = "connector",
+     WIRE_STRING,
+     AT(run_dead_letter, connector),
+     WIRE_REQUIRED,
+     .max = LIMIT_CONNECTOR_NAME_BYTES_MAX},
+    {.key = "topic", WIRE_STRING, AT(run_dead_letter, topic), WIRE_REQUIRED, .max = UINT16_MAX},
 };
 static const struct wire_fields dead_letter_fields = WIRE_FIELDS(run_dead_letter, dead_letter_rows);
 
@@ -80,83 +94,129 @@ static void check_replica(const struct wire_reader *r, void *object)
     struct run_assignment *assignment = object;
     uint64_t replicas = 0;
     bool has_replicas = json_as_u64(json_get(r->object, "replicas"), &replicas) == 0 && replicas > 0;
-    if (has_replicas && assignment->replica >= replicas) wire_fail(r, ERR_TOO_BIG, "replica", "must be an integer from 0 to %u", (unsigned)replicas - 1);
+    if (has_replicas && assignment->replica >= replicas)
+        wire_fail(r, ERR_TOO_BIG, "replica", "must be an integer from 0 to %u", (unsigned)replicas - 1);
     assignment->replicas = assignment->replica + 1;
 }
 static const struct wire_field assignment_rows[] = {
-    { .key = "pipeline_id", WIRE_NAME, AT(run_assignment, pipeline_id), WIRE_REQUIRED },
-    { .key = "group", WIRE_NAME, AT(run_assignment, group), WIRE_REQUIRED },
-    { .key = "name", WIRE_STRING, AT(run_assignment, name), WIRE_REQUIRED, .min = 1, .max = INSTANCE_NAME_BYTES_MAX },
-    { .key = "replica", WIRE_U32, AT(run_assignment, replica), WIRE_REQUIRED, .max = LIMIT_REPLICAS_MAX - 1, .check = check_replica },
-    { .key = "epoch", WIRE_U64, AT(run_assignment, epoch), WIRE_REQUIRED, .min = 1 },
-    { .key = "source", WIRE_STRING, AT(run_assignment, source), WIRE_REQUIRED, .max = LIMIT_VPL_SOURCE_BYTES_MAX },
-    { .key = "connectors", WIRE_LIST, ENTRIES(run_assignment, connectors), WIRE_REQUIRED, .max = LIMIT_CONNECTORS_MAX, .inner = &connector_fields },
-    { .key = "version", WIRE_U64, AT(run_assignment, version) },
-    { .key = "replicas", WIRE_U32, AT(run_assignment, replicas), .min = 1, .max = LIMIT_REPLICAS_MAX, .fallback = 1 },
-    { .key = "partition_key", WIRE_STRING, AT(run_assignment, partition_key), .max = LIMIT_CONNECTOR_PARAM_BYTES_MAX },
-    { .key = "dead_letter", WIRE_OBJECT, AT(run_assignment, dead_letter), .inner = &dead_letter_fields },
-    { .key = "state_disk", WIRE_STRING, AT(run_assignment, state_disk), .max = LIMIT_NAME_BYTES_MAX },
-    { .key = "hold", WIRE_BOOL, AT(run_assignment, is_paused) },
-    { .key = "follow", WIRE_BOOL, AT(run_assignment, is_standby) },
-    { .key = "must_reach", WIRE_BOOL, AT(run_assignment, must_reach_brokers) },
-    { .key = "drain", WIRE_BOOL, AT(run_assignment, is_draining) },
-    { .key = "has_run", WIRE_BOOL, AT(run_assignment, has_run) },
-    { .key = "origin", WIRE_OBJECT, AT(run_assignment, origin), .inner = &origin_fields },
-    { .key = "standby", WIRE_OBJECT, AT(run_assignment, standby), .inner = &standby_fields },
-    { .key = "rescale_barrier", WIRE_OBJECT, AT(run_assignment, barrier), .inner = &barrier_fields },
-    { .key = "previous", WIRE_LIST, ENTRIES(run_assignment, previous), .max = LIMIT_PREVIOUS_PROGRAMS_MAX, .inner = &previous_fields },
+    {.key = "pipeline_id", WIRE_NAME, AT(run_assignment, pipeline_id), WIRE_REQUIRED},
+    {.key = "group", WIRE_NAME, AT(run_assignment, group), WIRE_REQUIRED},
+    {.key = "name", WIRE_STRING, AT(run_assignment, name), WIRE_REQUIRED, .min = 1, .max = INSTANCE_NAME_BYTES_MAX},
+    {.key = "replica",
+     WIRE_U32,
+     AT(run_assignment, replica),
+     WIRE_REQUIRED,
+     .max = LIMIT_REPLICAS_MAX - 1,
+     .check = check_replica},
+    {.key = "epoch", WIRE_U64, AT(run_assignment, epoch), WIRE_REQUIRED, .min = 1},
+    {.key = "source", WIRE_STRING, AT(run_assignment, source), WIRE_REQUIRED, .max = LIMIT_VPL_SOURCE_BYTES_MAX},
+    {.key = "connectors",
+     WIRE_LIST,
+     ENTRIES(run_assignment, connectors),
+     WIRE_REQUIRED,
+     .max = LIMIT_CONNECTORS_MAX,
+     .inner = &connector_fields},
+    {.key = "version", WIRE_U64, AT(run_assignment, version)},
+    {.key = "replicas", WIRE_U32, AT(run_assignment, replicas), .min = 1, .max = LIMIT_REPLICAS_MAX, .fallback = 1},
+    {.key = "partition_key", WIRE_STRING, AT(run_assignment, partition_key), .max = LIMIT_CONNECTOR_PARAM_BYTES_MAX},
+    {.key = "dead_letter", WIRE_OBJECT, AT(run_assignment, dead_letter), .inner = &dead_letter_fields},
+    {.key = "state_disk", WIRE_STRING, AT(run_assignment, state_disk), .max = LIMIT_NAME_BYTES_MAX},
+    {.key = "hold", WIRE_BOOL, AT(run_assignment, is_paused)},
+    {.key = "follow", WIRE_BOOL, AT(run_assignment, is_standby)},
+    {.key = "must_reach", WIRE_BOOL, AT(run_assignment, must_reach_brokers)},
+    {.key = "drain", WIRE_BOOL, AT(run_assignment, is_draining)},
+    {.key = "has_run", WIRE_BOOL, AT(run_assignment, has_run)},
+    {.key = "origin", WIRE_OBJECT, AT(run_assignment, origin), .inner = &origin_fields},
+    {.key = "standby", WIRE_OBJECT, AT(run_assignment, standby), .inner = &standby_fields},
+    {.key = "rescale_barrier", WIRE_OBJECT, AT(run_assignment, barrier), .inner = &barrier_fields},
+    {.key = "previous",
+     WIRE_LIST,
+     ENTRIES(run_assignment, previous),
+     .max = LIMIT_PREVIOUS_PROGRAMS_MAX,
+     .inner = &previous_fields},
 };
 const struct wire_fields wire_assignment_fields = WIRE_FIELDS(run_assignment, assignment_rows);
 
 static const struct wire_field desired_rows[] = {
-    { .key = "index", WIRE_U64, AT(wire_desired, index), WIRE_REQUIRED },
-    { .key = "assignments", WIRE_LIST, ENTRIES(wire_desired, assignments), WIRE_REQUIRED, .max = LIMIT_JSON_NODES_MAX, .inner = &wire_assignment_fields },
-    { .key = "undeployed", WIRE_STRINGS, ENTRIES(wire_desired, undeployed), .max = WIRE_UNDEPLOYED_MAX },
-    { .key = "more", WIRE_BOOL, AT(wire_desired, has_more) },
+    {.key = "index", WIRE_U64, AT(wire_desired, index), WIRE_REQUIRED},
+    {.key = "assignments",
+     WIRE_LIST,
+     ENTRIES(wire_desired, assignments),
+     WIRE_REQUIRED,
+     .max = LIMIT_JSON_NODES_MAX,
+     .inner = &wire_assignment_fields},
+    {.key = "undeployed", WIRE_STRINGS, ENTRIES(wire_desired, undeployed), .max = WIRE_UNDEPLOYED_MAX},
+    {.key = "more", WIRE_BOOL, AT(wire_desired, has_more)},
 };
 const struct wire_fields wire_desired_fields = WIRE_FIELDS(wire_desired, desired_rows);
 
 /* ---- Worker registration ---- */
 static const struct wire_field capacity_rows[] = {
-    { .key = "cpu_cores", WIRE_U32, AT(wire_capacity, cpu_cores), WIRE_REQUIRED },
-    { .key = "pipelines_running", WIRE_U32, AT(wire_capacity, pipelines_running), WIRE_REQUIRED },
-    { .key = "max_pipelines", WIRE_U32, AT(wire_capacity, max_pipelines), WIRE_REQUIRED },
+    {.key = "cpu_cores", WIRE_U32, AT(wire_capacity, cpu_cores), WIRE_REQUIRED},
+    {.key = "pipelines_running", WIRE_U32, AT(wire_capacity, pipelines_running), WIRE_REQUIRED},
+    {.key = "max_pipelines", WIRE_U32, AT(wire_capacity, max_pipelines), WIRE_REQUIRED},
 };
 static const struct wire_fields capacity_fields = WIRE_FIELDS(wire_capacity, capacity_rows);
 
 static void check_address(const struct wire_reader *r, void *object)
 {
     struct wire_identity *identity = object;
-    if (identity->address == NULL || identity->address[0] == '\0') identity->address = NULL;
-    else if (!url_is_address(identity->address)) wire_fail(r, ERR_INVALID, "address", "must be a URL such as http://10.0.0.7:9000, without a path");
+    if (identity->address == NULL || identity->address[0] == '\0')
+        identity->address = NULL;
+    else if (!url_is_address(identity->address))
+        wire_fail(r, ERR_INVALID, "address", "must be a URL such as http://10.0.0.7:9000, without a path");
 }
 static const struct wire_field identity_rows[] = {
-    { .key = "worker_id", WIRE_NAME, AT(wire_identity, worker_id), WIRE_REQUIRED },
-    { .key = "api_key", WIRE_STRING, AT(wire_identity, api_key), WIRE_REQUIRED, .max = LIMIT_HEADER_BYTES_MAX },
-    { .key = "incarnation", WIRE_U64, AT(wire_identity, incarnation) },
-    { .key = "address", WIRE_STRING, AT(wire_identity, address), .max = LIMIT_URL_BYTES_MAX, .check = check_address },
-    { .key = "labels", WIRE_LABELS, ENTRIES(wire_identity, labels), .present_offset = AT(wire_identity, has_labels) },
-    { .key = "version", WIRE_STRING, AT(wire_identity, version) },
-    { .key = "capacity", WIRE_OBJECT, AT(wire_identity, capacity), .present_offset = AT(wire_identity, has_capacity), .inner = &capacity_fields },
-    { .key = "running", WIRE_LIST, ENTRIES(wire_identity, running), .max = LIMIT_JSON_NODES_MAX, .inner = &wire_report_fields },
-    { .key = "keeps_state", WIRE_BOOL, AT(wire_identity, keeps_state) },
+    {.key = "worker_id", WIRE_NAME, AT(wire_identity, worker_id), WIRE_REQUIRED},
+    {.key = "api_key", WIRE_STRING, AT(wire_identity, api_key), WIRE_REQUIRED, .max = LIMIT_HEADER_BYTES_MAX},
+    {.key = "incarnation", WIRE_U64, AT(wire_identity, incarnation)},
+    {.key = "address", WIRE_STRING, AT(wire_identity, address), .max = LIMIT_URL_BYTES_MAX, .check = check_address},
+    {.key = "labels", WIRE_LABELS, ENTRIES(wire_identity, labels), .present_offset = AT(wire_identity, has_labels)},
+    {.key = "version", WIRE_STRING, AT(wire_identity, version)},
+    {.key = "capacity",
+     WIRE_OBJECT,
+     AT(wire_identity, capacity),
+     .present_offset = AT(wire_identity, has_capacity),
+     .inner = &capacity_fields},
+    {.key = "running",
+     WIRE_LIST,
+     ENTRIES(wire_identity, running),
+     .max = LIMIT_JSON_NODES_MAX,
+     .inner = &wire_report_fields},
+    {.key = "keeps_state", WIRE_BOOL, AT(wire_identity, keeps_state)},
 };
 const struct wire_fields wire_identity_fields = WIRE_FIELDS(wire_identity, identity_rows);
 
 static void check_interval(const struct wire_reader *r, void *object)
 {
-    if (((const struct wire_welcome *)object)->heartbeat_interval_ms == 0) wire_fail(r, ERR_NOT_FOUND, "heartbeat_interval_secs", "is missing");
+    if (((const struct wire_welcome *)object)->heartbeat_interval_ms == 0)
+        wire_fail(r, ERR_NOT_FOUND, "heartbeat_interval_secs", "is missing");
 }
 static const struct wire_field welcome_rows[] = {
-    { .key = "heartbeat_interval_secs", WIRE_SECONDS, AT(wire_welcome, heartbeat_interval_ms), WIRE_ALWAYS_WRITTEN, .min = 1 },
-    { .key = "heartbeat_interval_ms", WIRE_U64, AT(wire_welcome, heartbeat_interval_ms), WIRE_ALWAYS_WRITTEN, .min = 1, .max = UINT32_MAX, .check = check_interval },
-    { .key = "coordinators", WIRE_STRINGS, ENTRIES(wire_welcome, coordinators), WIRE_REQUIRED, .max = LIMIT_RAFT_NODES_MAX * 2 },
-    { .key = "desired_index", WIRE_U64, AT(wire_welcome, desired_index), WIRE_REQUIRED },
-    { .key = "cluster_id", WIRE_STRING, AT(wire_welcome, cluster_id), WIRE_REQUIRED },
+    {.key = "heartbeat_interval_secs",
+     WIRE_SECONDS,
+     AT(wire_welcome, heartbeat_interval_ms),
+     WIRE_ALWAYS_WRITTEN,
+     .min = 1},
+    {.key = "heartbeat_interval_ms",
+     WIRE_U64,
+     AT(wire_welcome, heartbeat_interval_ms),
+     WIRE_ALWAYS_WRITTEN,
+     .min = 1,
+     .max = UINT32_MAX,
+     .check = check_interval},
+    {.key = "coordinators",
+     WIRE_STRINGS,
+     ENTRIES(wire_welcome, coordinators),
+     WIRE_REQUIRED,
+     .max = LIMIT_RAFT_NODES_MAX * 2},
+    {.key = "desired_index", WIRE_U64, AT(wire_welcome, desired_index), WIRE_REQUIRED},
+    {.key = "cluster_id", WIRE_STRING, AT(wire_welcome, cluster_id), WIRE_REQUIRED},
 };
 const struct wire_fields wire_welcome_fields = WIRE_FIELDS(wire_welcome, welcome_rows);
 
-int wire_register_read(struct wire_identity *out, struct arena *arena, const struct json *object, struct text_builder *why)
+int wire_register_read(struct wire_identity *out, struct arena *arena, const struct json *object,
+                       struct text_builder *why)
 {
     struct wire_identity read;
     int rc = wire_read(&read, &wire_identity_fields, arena, object, why);
@@ -171,7 +231,8 @@ void wire_register_write(struct json_writer *w, const struct wire_identity *iden
 {
     wire_write_object(w, &wire_identity_fields, identity);
 }
-int wire_welcome_read(struct wire_welcome *out, struct arena *arena, const struct json *object, struct text_builder *why)
+int wire_welcome_read(struct wire_welcome *out, struct arena *arena, const struct json *object,
+                      struct text_builder *why)
 {
     return wire_read(out, &wire_welcome_fields, arena, object, why);
 }
@@ -186,47 +247,76 @@ void wire_registered_write(struct json_writer *w, const char *worker_id, const s
 
 /* ---- Heartbeats ---- */
 static const struct wire_field health_rows[] = {
-    { .key = "connector_name", WIRE_STRING, AT(wire_connector_health, connector_name), WIRE_REQUIRED, .max = LIMIT_CONNECTOR_NAME_BYTES_MAX },
-    { .key = "connector_type", WIRE_STRING, AT(wire_connector_health, connector_type), WIRE_REQUIRED },
-    { .key = "connected", WIRE_BOOL, AT(wire_connector_health, is_connected), WIRE_REQUIRED },
-    { .key = "last_error", WIRE_TRUNCATED, AT(wire_connector_health, last_error) },
-    { .key = "unsupported_feature", WIRE_TRUNCATED, AT(wire_connector_health, unsupported_feature) },
-    { .key = "messages_received", WIRE_U64, AT(wire_connector_health, messages_received), WIRE_REQUIRED },
-    { .key = "seconds_since_last_message", WIRE_U64, AT(wire_connector_health, seconds_since_last_message), WIRE_REQUIRED },
+    {.key = "connector_name",
+     WIRE_STRING,
+     AT(wire_connector_health, connector_name),
+     WIRE_REQUIRED,
+     .max = LIMIT_CONNECTOR_NAME_BYTES_MAX},
+    {.key = "connector_type", WIRE_STRING, AT(wire_connector_health, connector_type), WIRE_REQUIRED},
+    {.key = "connected", WIRE_BOOL, AT(wire_connector_health, is_connected), WIRE_REQUIRED},
+    {.key = "last_error", WIRE_TRUNCATED, AT(wire_connector_health, last_error)},
+    {.key = "unsupported_feature", WIRE_TRUNCATED, AT(wire_connector_health, unsupported_feature)},
+    {.key = "messages_received", WIRE_U64, AT(wire_connector_health, messages_received), WIRE_REQUIRED},
+    {.key = "seconds_since_last_message",
+     WIRE_U64,
+     AT(wire_connector_health, seconds_since_last_message),
+     WIRE_REQUIRED},
 };
 static const struct wire_fields health_fields = WIRE_FIELDS(wire_connector_health, health_rows);
 
 static const struct wire_field pipeline_rows[] = {
-    { .key = "pipeline_name", WIRE_STRING, AT(wire_pipeline_metrics, pipeline_name), WIRE_REQUIRED, .max = INSTANCE_NAME_BYTES_MAX },
-    { .key = "group", WIRE_STRING, AT(wire_pipeline_metrics, group) },
-    { .key = "events_in", WIRE_U64, AT(wire_pipeline_metrics, events_in), WIRE_REQUIRED },
-    { .key = "events_out", WIRE_U64, AT(wire_pipeline_metrics, events_out), WIRE_REQUIRED },
-    { .key = "events_filtered", WIRE_U64, AT(wire_pipeline_metrics, events_filtered) },
-    { .key = "errors", WIRE_U64, AT(wire_pipeline_metrics, errors) },
-    { .key = "rejected", WIRE_U64, AT(wire_pipeline_metrics, rejected) },
-    { .key = "missing", WIRE_U64, AT(wire_pipeline_metrics, missing) },
-    { .key = "unaccounted", WIRE_U64, AT(wire_pipeline_metrics, unaccounted) },
-    { .key = "repeated", WIRE_U64, AT(wire_pipeline_metrics, repeated) },
-    { .key = "lost", WIRE_U64, AT(wire_pipeline_metrics, lost) },
-    { .key = "sessions_lost", WIRE_U64, AT(wire_pipeline_metrics, sessions_lost) },
-    { .key = "connector_health", WIRE_LIST, ENTRIES(wire_pipeline_metrics, health), WIRE_ALWAYS_WRITTEN, .max = LIMIT_CONNECTORS_MAX, .inner = &health_fields },
+    {.key = "pipeline_name",
+     WIRE_STRING,
+     AT(wire_pipeline_metrics, pipeline_name),
+     WIRE_REQUIRED,
+     .max = INSTANCE_NAME_BYTES_MAX},
+    {.key = "group", WIRE_STRING, AT(wire_pipeline_metrics, group)},
+    {.key = "events_in", WIRE_U64, AT(wire_pipeline_metrics, events_in), WIRE_REQUIRED},
+    {.key = "events_out", WIRE_U64, AT(wire_pipeline_metrics, events_out), WIRE_REQUIRED},
+    {.key = "events_filtered", WIRE_U64, AT(wire_pipeline_metrics, events_filtered)},
+    {.key = "errors", WIRE_U64, AT(wire_pipeline_metrics, errors)},
+    {.key = "rejected", WIRE_U64, AT(wire_pipeline_metrics, rejected)},
+    {.key = "missing", WIRE_U64, AT(wire_pipeline_metrics, missing)},
+    {.key = "unaccounted", WIRE_U64, AT(wire_pipeline_metrics, unaccounted)},
+    {.key = "repeated", WIRE_U64, AT(wire_pipeline_metrics, repeated)},
+    {.key = "lost", WIRE_U64, AT(wire_pipeline_metrics, lost)},
+    {.key = "sessions_lost", WIRE_U64, AT(wire_pipeline_metrics, sessions_lost)},
+    {.key = "connector_health",
+     WIRE_LIST,
+     ENTRIES(wire_pipeline_metrics, health),
+     WIRE_ALWAYS_WRITTEN,
+     .max = LIMIT_CONNECTORS_MAX,
+     .inner = &health_fields},
 };
 static const struct wire_fields pipeline_fields = WIRE_FIELDS(wire_pipeline_metrics, pipeline_rows);
 
 static const struct wire_field heartbeat_rows[] = {
-    { .key = "events_processed", WIRE_U64, AT(wire_heartbeat, events_processed), WIRE_REQUIRED },
-    { .key = "pipelines_running", WIRE_U32, AT(wire_heartbeat, pipelines_running), WIRE_REQUIRED },
-    { .key = "pipeline_metrics", WIRE_LIST, ENTRIES(wire_heartbeat, pipelines), WIRE_ALWAYS_WRITTEN, .max = LIMIT_JSON_NODES_MAX, .inner = &pipeline_fields },
-    { .key = "desired_index", WIRE_U64, AT(wire_heartbeat, desired_index), .present_offset = AT(wire_heartbeat, has_desired_index) },
-    { .key = "memory_used_bytes", WIRE_U64, AT(wire_heartbeat, memory_used_bytes) },
-    { .key = "memory_limit_bytes", WIRE_U64, AT(wire_heartbeat, memory_limit_bytes) },
-    { .key = "incarnation", WIRE_U64, AT(wire_heartbeat, incarnation) },
-    { .key = "running", WIRE_LIST, ENTRIES(wire_heartbeat, running), .present_offset = AT(wire_heartbeat, has_running), .max = LIMIT_JSON_NODES_MAX,
-      .inner = &wire_report_fields },
+    {.key = "events_processed", WIRE_U64, AT(wire_heartbeat, events_processed), WIRE_REQUIRED},
+    {.key = "pipelines_running", WIRE_U32, AT(wire_heartbeat, pipelines_running), WIRE_REQUIRED},
+    {.key = "pipeline_metrics",
+     WIRE_LIST,
+     ENTRIES(wire_heartbeat, pipelines),
+     WIRE_ALWAYS_WRITTEN,
+     .max = LIMIT_JSON_NODES_MAX,
+     .inner = &pipeline_fields},
+    {.key = "desired_index",
+     WIRE_U64,
+     AT(wire_heartbeat, desired_index),
+     .present_offset = AT(wire_heartbeat, has_desired_index)},
+    {.key = "memory_used_bytes", WIRE_U64, AT(wire_heartbeat, memory_used_bytes)},
+    {.key = "memory_limit_bytes", WIRE_U64, AT(wire_heartbeat, memory_limit_bytes)},
+    {.key = "incarnation", WIRE_U64, AT(wire_heartbeat, incarnation)},
+    {.key = "running",
+     WIRE_LIST,
+     ENTRIES(wire_heartbeat, running),
+     .present_offset = AT(wire_heartbeat, has_running),
+     .max = LIMIT_JSON_NODES_MAX,
+     .inner = &wire_report_fields},
 };
 const struct wire_fields wire_heartbeat_fields = WIRE_FIELDS(wire_heartbeat, heartbeat_rows);
 
-int wire_heartbeat_read(struct wire_heartbeat *out, struct arena *arena, const struct json *object, struct text_builder *why)
+int wire_heartbeat_read(struct wire_heartbeat *out, struct arena *arena, const struct json *object,
+                        struct text_builder *why)
 {
     return wire_read(out, &wire_heartbeat_fields, arena, object, why);
 }
@@ -236,11 +326,12 @@ void wire_heartbeat_write(struct json_writer *w, const struct wire_heartbeat *he
 }
 uint32_t wire_heartbeat_part(const struct wire_heartbeat *whole, uint32_t from, struct wire_heartbeat *part)
 {
-    OWNED(text_builder) measured = { 0 };
+    OWNED(text_builder) measured = {0};
     struct json_writer w = json_writer_of(&measured);
     uint32_t at = from;
     json_begin_array(&w);
-    while (at < whole->pipelines_count && measured.length < LIMIT_TELEMETRY_BYTES) wire_write_object(&w, &pipeline_fields, &whole->pipelines[at++]);
+    while (at < whole->pipelines_count && measured.length < LIMIT_TELEMETRY_BYTES)
+        wire_write_object(&w, &pipeline_fields, &whole->pipelines[at++]);
     *part = *whole;
     part->pipelines = whole->pipelines + from;
     part->pipelines_count = at - from;
@@ -249,12 +340,17 @@ uint32_t wire_heartbeat_part(const struct wire_heartbeat *whole, uint32_t from, 
 }
 
 static const struct wire_field response_rows[] = {
-    { .key = "desired_index", WIRE_U64, AT(wire_heartbeat_response, desired_index), WIRE_REQUIRED },
-    { .key = "desired", WIRE_OBJECT, AT(wire_heartbeat_response, desired), .present_offset = AT(wire_heartbeat_response, has_desired), .inner = &wire_desired_fields },
+    {.key = "desired_index", WIRE_U64, AT(wire_heartbeat_response, desired_index), WIRE_REQUIRED},
+    {.key = "desired",
+     WIRE_OBJECT,
+     AT(wire_heartbeat_response, desired),
+     .present_offset = AT(wire_heartbeat_response, has_desired),
+     .inner = &wire_desired_fields},
 };
 static const struct wire_fields response_fields = WIRE_FIELDS(wire_heartbeat_response, response_rows);
 
-int wire_heartbeat_response_read(struct wire_heartbeat_response *out, struct arena *arena, const struct json *object, struct text_builder *why)
+int wire_heartbeat_response_read(struct wire_heartbeat_response *out, struct arena *arena, const struct json *object,
+                                 struct text_builder *why)
 {
     return wire_read(out, &response_fields, arena, object, why);
 }

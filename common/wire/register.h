@@ -35,10 +35,12 @@ struct wire_welcome {
 };
 
 /* Decodes a REST registration request. worker_id, address, api_key and capacity are required. */
-MUST_CHECK int wire_register_read(struct wire_identity *out, struct arena *arena, const struct json *object, struct text_builder *why);
+MUST_CHECK int wire_register_read(struct wire_identity *out, struct arena *arena, const struct json *object,
+                                  struct text_builder *why);
 /* Decodes an IdentifyAck message or a REST registration response. heartbeat_interval_ms is optional if
  * heartbeat_interval_secs is present. */
-MUST_CHECK int wire_welcome_read(struct wire_welcome *out, struct arena *arena, const struct json *object, struct text_builder *why);
+MUST_CHECK int wire_welcome_read(struct wire_welcome *out, struct arena *arena, const struct json *object,
+                                 struct text_builder *why);
 /* Writes the body of a REST registration request. */
 void wire_register_write(struct json_writer *w, const struct wire_identity *identity);
 /* Writes a REST registration response, such as {"worker_id":"w-7","status":"registered",...}. */

@@ -8,7 +8,7 @@ static const char *const kind_names[] = {
 #define X(name, word) word,
     WS_FRAMES(X)
 #undef X
-    "unknown",
+        "unknown",
 };
 
 const char *ws_frame_kind_name(enum ws_frame_kind kind)
@@ -25,26 +25,32 @@ static enum ws_frame_kind kind_of(struct text word)
 
 /* ---- Message bodies ---- */
 static const struct wire_field bye_rows[] = {
-    { .key = "code", WIRE_U32, offsetof(struct ws_bye, code), WIRE_REQUIRED, .min = 1000, .max = 4999 },
-    { .key = "message", WIRE_TRUNCATED, offsetof(struct ws_bye, message), WIRE_ALWAYS_WRITTEN },
+    {.key = "code", WIRE_U32, offsetof(struct ws_bye, code), WIRE_REQUIRED, .min = 1000, .max = 4999},
+    {.key = "message", WIRE_TRUNCATED, offsetof(struct ws_bye, message), WIRE_ALWAYS_WRITTEN},
 };
 static const struct wire_field error_rows[] = {
-    { .key = "message", WIRE_TRUNCATED, offsetof(struct ws_error, message), WIRE_ALWAYS_WRITTEN },
-    { .key = "code", WIRE_STRING, offsetof(struct ws_error, code), WIRE_REQUIRED },
-    { .key = "incarnation", WIRE_U64, offsetof(struct ws_error, incarnation) },
+    {.key = "message", WIRE_TRUNCATED, offsetof(struct ws_error, message), WIRE_ALWAYS_WRITTEN},
+    {.key = "code", WIRE_STRING, offsetof(struct ws_error, code), WIRE_REQUIRED},
+    {.key = "incarnation", WIRE_U64, offsetof(struct ws_error, incarnation)},
 };
 static const struct wire_field assign_rows[] = {
-    { .key = "index", WIRE_U64, offsetof(struct ws_assign, index), WIRE_REQUIRED },
-    { .key = "assignment", WIRE_OBJECT, offsetof(struct ws_assign, assignment), WIRE_REQUIRED, .inner = &wire_assignment_fields },
+    {.key = "index", WIRE_U64, offsetof(struct ws_assign, index), WIRE_REQUIRED},
+    {.key = "assignment",
+     WIRE_OBJECT,
+     offsetof(struct ws_assign, assignment),
+     WIRE_REQUIRED,
+     .inner = &wire_assignment_fields},
 };
 static const struct wire_field revoke_rows[] = {
-    { .key = "index", WIRE_U64, offsetof(struct ws_revoke, index), WIRE_REQUIRED },
-    { .key = "pipeline_id", WIRE_NAME, offsetof(struct ws_revoke, pipeline_id), WIRE_REQUIRED },
-    { .key = "epoch", WIRE_U64, offsetof(struct ws_revoke, epoch), WIRE_REQUIRED, .min = 1 },
-    { .key = "undeployed", WIRE_BOOL, offsetof(struct ws_revoke, is_undeployed) },
+    {.key = "index", WIRE_U64, offsetof(struct ws_revoke, index), WIRE_REQUIRED},
+    {.key = "pipeline_id", WIRE_NAME, offsetof(struct ws_revoke, pipeline_id), WIRE_REQUIRED},
+    {.key = "epoch", WIRE_U64, offsetof(struct ws_revoke, epoch), WIRE_REQUIRED, .min = 1},
+    {.key = "undeployed", WIRE_BOOL, offsetof(struct ws_revoke, is_undeployed)},
 };
-static const struct wire_fields bye_fields = WIRE_FIELDS(ws_bye, bye_rows), error_fields = WIRE_FIELDS(ws_error, error_rows),
-    assign_fields = WIRE_FIELDS(ws_assign, assign_rows), revoke_fields = WIRE_FIELDS(ws_revoke, revoke_rows), no_fields = { 0 };
+static const struct wire_fields bye_fields = WIRE_FIELDS(ws_bye, bye_rows),
+                                error_fields = WIRE_FIELDS(ws_error, error_rows),
+                                assign_fields = WIRE_FIELDS(ws_assign, assign_rows),
+                                revoke_fields = WIRE_FIELDS(ws_revoke, revoke_rows), no_fields = {0};
 
 /* Returns the field table for a message type. All members of the union in struct ws_frame share one address, so callers
  * can use any member as the base. */
@@ -69,8 +75,8 @@ static const struct wire_fields *fields_of(enum ws_frame_kind kind)
     UNREACHABLE();
 }
 
-static const struct wire_field type_row = { .key = "type", WIRE_STRING, 0, WIRE_REQUIRED };
-static const struct wire_fields type_fields = { &type_row, 1, sizeof(char *) };
+static const struct wire_field type_row = {.key = "type", WIRE_STRING, 0, WIRE_REQUIRED};
+static const struct wire_fields type_fields = {&type_row, 1, sizeof(char *)};
 
 int ws_frame_read(struct ws_frame *out, struct arena *arena, struct text message, struct text_builder *why)
 {
@@ -82,7 +88,7 @@ int ws_frame_read(struct ws_frame *out, struct arena *arena, struct text message
         return rc;
     }
     const char *type = "";
-    struct ws_frame frame = { 0 };
+    struct ws_frame frame = {0};
     rc = wire_read(&type, &type_fields, arena, root, why);
     frame.kind = kind_of(text_of(type));
     if (rc == 0) rc = wire_read(&frame.identify, fields_of(frame.kind), arena, root, why);
@@ -107,17 +113,18 @@ void ws_frame_write(struct text_builder *out, const struct ws_frame *frame)
 
 static size_t assignment_bytes(const struct run_assignment *assignment)
 {
-    OWNED(text_builder) measured = { 0 };
+    OWNED(text_builder) measured = {0};
     struct json_writer w = json_writer_of(&measured);
     wire_write_object(&w, &wire_assignment_fields, assignment);
     return measured.length + sizeof ",";
 }
 
 /* Sends the assignments in [first, end). Only the last part includes the list of undeployed pipelines. */
-static void send_part(const struct wire_desired *desired, const struct ws_desired_sink *sink, uint32_t first, uint32_t end, bool is_last)
+static void send_part(const struct wire_desired *desired, const struct ws_desired_sink *sink, uint32_t first,
+                      uint32_t end, bool is_last)
 {
-    OWNED(text_builder) message = { 0 };
-    struct ws_frame part = { .kind = WS_FRAME_DESIRED, .desired = *desired };
+    OWNED(text_builder) message = {0};
+    struct ws_frame part = {.kind = WS_FRAME_DESIRED, .desired = *desired};
     part.desired.assignments += first;
     part.desired.assignments_count = end - first;
     part.desired.has_more = !is_last;

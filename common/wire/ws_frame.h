@@ -40,7 +40,7 @@ enum ws_frame_kind {
 #define X(name, word) WS_FRAME_##name,
     WS_FRAMES(X)
 #undef X
-    WS_FRAME_UNKNOWN /* A message type from a newer version. Receivers ignore it. */
+        WS_FRAME_UNKNOWN /* A message type from a newer version. Receivers ignore it. */
 };
 
 struct ws_bye {

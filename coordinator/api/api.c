@@ -17,13 +17,13 @@ enum route_id {
 };
 
 static const struct api_route api_routes[] = {
-#define X(method, pattern, role, flags, name, query) { HTTP_##method, pattern, API_ROLE_##role, ROUTE_ID_##name, query },
+#define X(method, pattern, role, flags, name, query) {HTTP_##method, pattern, API_ROLE_##role, ROUTE_ID_##name, query},
 #include "coordinator/api/routes.def"
 #undef X
 };
 
 static const struct route route_handlers[] = {
-#define X(method, pattern, role, flags, name, query) { flags, api_##name },
+#define X(method, pattern, role, flags, name, query) {flags, api_##name},
 #include "coordinator/api/routes.def"
 #undef X
 };
@@ -42,7 +42,7 @@ static struct site_policy current_sites(const struct api *api)
 
 static bool is_site_ok(struct request *req)
 {
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) why = {0};
     struct site_policy sites = current_sites(req->api);
     req->cors_origin = site_policy_cors_origin(&sites, req->received);
     if (site_policy_admits(&sites, req->received, &why)) return true;
@@ -65,22 +65,26 @@ static bool find_route(struct request *req)
         return false;
     }
     request_header(req, "allow", match.allow);
-    request_fail(req, 405, "method_not_allowed", "Method %s is not allowed for this path", http_method_name(req->method));
+    request_fail(req, 405, "method_not_allowed", "Method %s is not allowed for this path",
+                 http_method_name(req->method));
     return false;
 }
 
 static bool is_rate_ok(struct request *req)
 {
-    if (req->method == HTTP_GET || req->method == HTTP_HEAD || req->is_forwarded || (req->handler->flags & ROUTE_UNLIMITED) != 0) return true;
+    if (req->method == HTTP_GET || req->method == HTTP_HEAD || req->is_forwarded ||
+        (req->handler->flags & ROUTE_UNLIMITED) != 0)
+        return true;
     if (rate_limit_admit(&req->api->rate_limit, http_request_peer(req->http), clock_monotonic_ms())) return true;
     request_header(req, "retry-after", RATE_LIMIT_RETRY_S);
-    request_fail_extra(req, 429, "rate_limited", ",\"retry_after_seconds\":" RATE_LIMIT_RETRY_S, "Too many writes from this address");
+    request_fail_extra(req, 429, "rate_limited", ",\"retry_after_seconds\":" RATE_LIMIT_RETRY_S,
+                       "Too many writes from this address");
     return false;
 }
 
 static bool is_key_ok(struct request *req)
 {
-    struct text key = { 0 };
+    struct text key = {0};
     const char *actor = "anonymous";
     (void)http_request_header(req->received, "x-api-key", &key);
     /* The cluster secret opens peer routes only. A forwarded request is authorized by its client's key. */
@@ -98,9 +102,12 @@ static bool is_key_ok(struct request *req)
         return false;
     }
     if (req->role < req->route->role) {
-        static const char *const role_names[] = { [API_ROLE_WORKER] = "a worker", [API_ROLE_VIEWER] = "a viewer", [API_ROLE_OPERATOR] = "an operator",
-                                              [API_ROLE_ADMIN] = "an admin" };
-        request_fail(req, 403, "forbidden", "This request requires %s key, but %s key was given", role_names[req->route->role], role_names[req->role]);
+        static const char *const role_names[] = {[API_ROLE_WORKER] = "a worker",
+                                                 [API_ROLE_VIEWER] = "a viewer",
+                                                 [API_ROLE_OPERATOR] = "an operator",
+                                                 [API_ROLE_ADMIN] = "an admin"};
+        request_fail(req, 403, "forbidden", "This request requires %s key, but %s key was given",
+                     role_names[req->route->role], role_names[req->role]);
         return false;
     }
     return true;
@@ -111,14 +118,16 @@ static void fail_malformed(struct request *req, int rc, const struct json_error 
     if (rc == ERR_TOO_DEEP || rc == ERR_TOO_BIG)
         request_fail(req, 400, "malformed_json", "The request body exceeds a limit: %s", why->message);
     else
-        request_fail(req, 400, "malformed_json", "The request body is not valid JSON: %s at line %u, column %u", why->message, why->line, why->column);
+        request_fail(req, 400, "malformed_json", "The request body is not valid JSON: %s at line %u, column %u",
+                     why->message, why->line, why->column);
 }
 
 static bool is_query_ok(struct request *req)
 {
     bool is_read = req->method == HTTP_GET || req->method == HTTP_HEAD;
-    OWNED(text_builder) why = { 0 };
-    int rc = api_query_check(req->received, req->route, is_read && (req->handler->flags & ROUTE_LOCAL) == 0 ? "consistency" : "", &why);
+    OWNED(text_builder) why = {0};
+    int rc = api_query_check(req->received, req->route,
+                             is_read && (req->handler->flags & ROUTE_LOCAL) == 0 ? "consistency" : "", &why);
     if (rc != 0) request_fail(req, 400, "invalid_parameter", "%s", text_builder_cstr(&why));
     return rc == 0;
 }
@@ -128,7 +137,7 @@ bool api_read_body(struct request *req)
     unsigned flags = req->handler->flags;
     if ((flags & (ROUTE_BODY | ROUTE_BODY_OPTIONAL)) == 0) return true;
     struct text body = http_request_body(req->received);
-    struct json_error why = { 0 };
+    struct json_error why = {0};
     if (!api_is_json_content(req->received)) {
         request_fail(req, 415, "unsupported_media_type", "The body must be application/json");
         return false;
@@ -173,7 +182,8 @@ static size_t body_bytes_max(void *self, enum http_method method, struct text pa
 {
     struct api_match match;
     (void)self;
-    if (api_route_find(api_routes, ARRAY_COUNT(api_routes), method, path, &match) != API_FOUND) return LIMIT_BODY_BYTES_MAX;
+    if (api_route_find(api_routes, ARRAY_COUNT(api_routes), method, path, &match) != API_FOUND)
+        return LIMIT_BODY_BYTES_MAX;
     unsigned flags = route_handlers[match.route->id].flags;
     return (flags & (ROUTE_BATCH | ROUTE_PEER)) != 0 ? LIMIT_BODY_BATCH_BYTES_MAX : LIMIT_BODY_BYTES_MAX;
 }
@@ -185,8 +195,9 @@ static void on_refuse(void *self, struct http_request *http, struct text_builder
     char request_id[API_REQUEST_ID_BYTES];
     struct replog_status status = backend_status(api->backend);
     api_request_id(http, &api->rng, request_id);
-    text_append_format(extra_headers, "x-request-id: %s\r\nx-perun-node: %u\r\nx-perun-leader: %u\r\nx-perun-index: %llu\r\n", request_id,
-                       status.id, status.leader_id, (unsigned long long)status.applied_index);
+    text_append_format(extra_headers,
+                       "x-request-id: %s\r\nx-perun-node: %u\r\nx-perun-leader: %u\r\nx-perun-index: %llu\r\n",
+                       request_id, status.id, status.leader_id, (unsigned long long)status.applied_index);
     struct site_policy sites = current_sites(api);
     api_append_cors(extra_headers, site_policy_cors_origin(&sites, http));
 }
@@ -204,9 +215,13 @@ struct api *api_new(const struct api_options *options)
     list_init(&api->requests);
     list_init(&api->waiting);
     list_init(&api->streams);
-    api->http_handler = (struct http_handler){ .self = api, .on_request = on_request, .on_gone = on_gone, .body_bytes_max = body_bytes_max,
-                                                .websocket_path = WS_PATH, .on_refuse = on_refuse,
-                                                .seal_keys = &api->backend->peer_keys };
+    api->http_handler = (struct http_handler){.self = api,
+                                              .on_request = on_request,
+                                              .on_gone = on_gone,
+                                              .body_bytes_max = body_bytes_max,
+                                              .websocket_path = WS_PATH,
+                                              .on_refuse = on_refuse,
+                                              .seal_keys = &api->backend->peer_keys};
     return api;
 }
 
@@ -218,7 +233,7 @@ int api_listen(struct api *api, const struct http_server_options *options, struc
 void api_free(struct api *api)
 {
     if (api == NULL) return;
-    LIST_EACH(node, &api->requests) request_free(container_of(node, struct request, node));
+    LIST_EACH (node, &api->requests) request_free(container_of(node, struct request, node));
     rate_limit_free(&api->rate_limit);
     free(api);
 }

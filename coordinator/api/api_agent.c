@@ -17,7 +17,7 @@ static void fail_leaderless(struct request *req)
 
 void api_ws(struct request *req)
 {
-    struct text key = { 0 }, origin;
+    struct text key = {0}, origin;
     bool has_key = http_request_header(req->received, "x-api-key", &key) && key.length > 0;
     bool is_open = req->backend->keys.count == 0;
     if (!http_request_is_upgrade(req->received)) {
@@ -43,7 +43,10 @@ void api_ws(struct request *req)
 /* Responds with the HTTP status that corresponds to the error code. */
 static void fail_worker(struct request *req, const char *code, const struct text_builder *why)
 {
-    unsigned status = strcmp(code, "invalid_request") == 0 ? 400 : strcmp(code, "invalid_api_key") == 0 ? 401 : strcmp(code, "forbidden") == 0 ? 403 : 409;
+    unsigned status = strcmp(code, "invalid_request") == 0   ? 400
+                      : strcmp(code, "invalid_api_key") == 0 ? 401
+                      : strcmp(code, "forbidden") == 0       ? 403
+                                                             : 409;
     request_fail(req, status, code, "%s", text_builder_cstr(why));
 }
 
@@ -63,7 +66,7 @@ struct registration {
 
 static void respond_registered(struct request *req, const struct worker *worker)
 {
-    OWNED(arena) arena = { 0 };
+    OWNED(arena) arena = {0};
     struct wire_welcome welcome;
     struct json_writer *w = request_json(req);
     ws_hub_welcome(req->api->hub, worker, &arena, &welcome);
@@ -79,8 +82,11 @@ static bool poll_registered(struct request *req, bool is_late)
     const struct worker *worker = control_worker(backend_control(req->backend), registration->identity.worker_id);
     bool is_applied = worker != NULL && worker->session == registration->session;
     if (!is_applied && !is_late) return false;
-    if (worker != NULL) respond_registered(req, worker);
-    else request_fail(req, 503, "outcome_unknown", "The worker was registered, but this node did not apply the registration in time");
+    if (worker != NULL)
+        respond_registered(req, worker);
+    else
+        request_fail(req, 503, "outcome_unknown",
+                     "The worker was registered, but this node did not apply the registration in time");
     return true;
 }
 
@@ -105,8 +111,13 @@ static void on_joined(void *arg, int status, int result)
     }
     switch (result) {
     case 0: request_wait(req, req->deadline_ms, poll_registered); return;
-    case ERR_STALE: request_fail(req, 409, "stale_incarnation", "A newer process is already registered as worker '%s'", registration->identity.worker_id); return;
-    case ERR_REFUSED: request_fail(req, 410, "worker_deleted", "Worker '%s' was deleted", registration->identity.worker_id); return;
+    case ERR_STALE:
+        request_fail(req, 409, "stale_incarnation", "A newer process is already registered as worker '%s'",
+                     registration->identity.worker_id);
+        return;
+    case ERR_REFUSED:
+        request_fail(req, 410, "worker_deleted", "Worker '%s' was deleted", registration->identity.worker_id);
+        return;
     default: request_fail_refused(req, result);
     }
 }
@@ -123,7 +134,7 @@ void api_worker_register(struct request *req)
 {
     struct registration *registration = request_state(req, sizeof *registration);
     struct wire_identity *identity = &registration->identity;
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) why = {0};
     if (wire_register_read(identity, &req->arena, req->body, &why) != 0) {
         fail_worker(req, "invalid_request", &why);
         return;
@@ -151,18 +162,20 @@ static void adopt_worker(struct request *req, const struct worker *worker)
     struct ws_hub *hub = req->api->hub;
     uint64_t local_session = ws_hub_rest_session(hub, worker->id);
     if (local_session != 0 && local_session != worker->session) return; /* A join is already in progress. */
-    struct wire_identity identity = { .worker_id = worker->id, .api_key = "", .incarnation = worker->incarnation };
+    struct wire_identity identity = {.worker_id = worker->id, .api_key = "", .incarnation = worker->incarnation};
     ws_hub_rest_join(hub, &identity, ws_hub_new_session_id(hub), ignore_joined, NULL);
 }
 
 static void respond_heartbeat(struct request *req, const struct worker *worker, const struct wire_heartbeat *heartbeat)
 {
-    OWNED(arena) arena = { 0 };
+    OWNED(arena) arena = {0};
     struct json_writer *w = request_json(req);
-    struct wire_heartbeat_response response = { .desired_index = worker->desired_index };
+    struct wire_heartbeat_response response = {.desired_index = worker->desired_index};
     bool is_behind = !heartbeat->has_desired_index || heartbeat->desired_index < worker->desired_index;
     response.has_desired = is_behind && ws_hub_can_confirm(req->api->hub);
-    if (response.has_desired) push_desired(backend_control(req->backend), worker, heartbeat->running, heartbeat->running_count, &arena, &response.desired);
+    if (response.has_desired)
+        push_desired(backend_control(req->backend), worker, heartbeat->running, heartbeat->running_count, &arena,
+                     &response.desired);
     wire_heartbeat_response_write(w, &response);
     request_respond_json(req, 200);
 }
@@ -184,11 +197,12 @@ static const struct worker *worker_of_heartbeat(struct request *req, const struc
 
 void api_worker_heartbeat(struct request *req)
 {
-    OWNED(arena) arena = { 0 };
-    OWNED(text_builder) why = { 0 };
+    OWNED(arena) arena = {0};
+    OWNED(text_builder) why = {0};
     struct wire_heartbeat heartbeat;
     const struct worker *known = control_worker(backend_control(req->backend), req->args[0]);
-    const char *code = auth_worker_refusal(&req->backend->keys, key_of(req), req->args[0], known == NULL ? NULL : known->api_key, &why);
+    const char *code = auth_worker_refusal(&req->backend->keys, key_of(req), req->args[0],
+                                           known == NULL ? NULL : known->api_key, &why);
     if (code == NULL && wire_heartbeat_read(&heartbeat, &arena, req->body, &why) != 0) code = "invalid_request";
     if (code != NULL) {
         fail_worker(req, code, &why);
@@ -198,8 +212,10 @@ void api_worker_heartbeat(struct request *req)
         const struct worker *worker = worker_of_heartbeat(req, &heartbeat);
         if (worker != NULL) {
             bool is_rest = worker->transport == TRANSPORT_REST, is_local = worker->coordinator == req->backend->node_id;
-            if (is_rest && is_local && !worker_is_lost(worker)) ws_hub_rest_heartbeat(req->api->hub, worker->id, worker->session, &heartbeat);
-            else if (is_rest || worker_is_lost(worker)) adopt_worker(req, worker);
+            if (is_rest && is_local && !worker_is_lost(worker))
+                ws_hub_rest_heartbeat(req->api->hub, worker->id, worker->session, &heartbeat);
+            else if (is_rest || worker_is_lost(worker))
+                adopt_worker(req, worker);
             respond_heartbeat(req, worker, &heartbeat);
         }
     }

@@ -13,7 +13,7 @@
 /* ---- Masking secrets ---- */
 static void hide_source(char **source)
 {
-    OWNED(text_builder) masked = { 0 };
+    OWNED(text_builder) masked = {0};
     vpl_append_masked(&masked, text_of(*source));
     mem_replace(source, text_builder_cstr(&masked));
 }
@@ -22,7 +22,7 @@ static void hide_params(struct connector_spec *connector)
 {
     for (uint32_t i = 0; i < connector->params.count; i++) {
         struct label *param = &connector->params.items[i];
-        OWNED(text_builder) masked = { 0 };
+        OWNED(text_builder) masked = {0};
         connector_param_append_masked(&masked, text_of(connector->type), text_of(param->key), text_of(param->value));
         mem_replace(&param->value, text_builder_cstr(&masked));
     }
@@ -48,7 +48,7 @@ static void hide_spec(struct spec *spec)
 static void hide_version(struct group_version *version)
 {
     struct spec *spec = spec_of_normal_form(text_of(version->spec));
-    OWNED(text_builder) normal = { 0 };
+    OWNED(text_builder) normal = {0};
     hide_spec(spec);
     spec_write(&normal, spec);
     spec_free(spec);
@@ -57,7 +57,7 @@ static void hide_version(struct group_version *version)
 
 static void hide_url(char **url)
 {
-    OWNED(text_builder) masked = { 0 };
+    OWNED(text_builder) masked = {0};
     if (*url == NULL) return;
     url_append_masked(&masked, text_of(*url));
     mem_replace(url, text_builder_cstr(&masked));
@@ -66,16 +66,16 @@ static void hide_url(char **url)
 void backup_hide_secrets(struct control *c)
 {
     hide_url(&c->scaling.webhook_url);
-    MAP_EACH(entry, &c->workers) mem_free_at(&((struct worker *)entry->value)->api_key);
-    MAP_EACH(entry, &c->connectors) hide_params(&((struct connector *)entry->value)->spec);
-    MAP_EACH(entry, &c->groups) {
+    MAP_EACH (entry, &c->workers) mem_free_at(&((struct worker *)entry->value)->api_key);
+    MAP_EACH (entry, &c->connectors) hide_params(&((struct connector *)entry->value)->spec);
+    MAP_EACH (entry, &c->groups) {
         struct group *group = entry->value;
         hide_spec(group->spec);
         for (uint32_t i = 0; i < group->versions.count; i++) hide_version(&group->versions.items[i]);
         if (group->base != NULL) hide_spec(group->base->spec);
         if (group->base != NULL) hide_contents(&group->base->contents);
     }
-    MAP_EACH(entry, &c->instances) {
+    MAP_EACH (entry, &c->instances) {
         struct instance *instance = entry->value;
         hide_program(instance->program);
         hide_program(instance->current.program);
@@ -86,7 +86,7 @@ void backup_hide_secrets(struct control *c)
 /* ---- Listing masked secrets ---- */
 static void put_if_missing(struct json_writer *w, const struct connector_spec *connector)
 {
-    OWNED(text_builder) line = { 0 };
+    OWNED(text_builder) line = {0};
     for (uint32_t i = 0; i < connector->params.count; i++) {
         const struct label *param = &connector->params.items[i];
         if (!connector_param_is_masked(text_of(param->value))) continue;
@@ -99,12 +99,12 @@ static void put_if_missing(struct json_writer *w, const struct connector_spec *c
 void backup_put_missing(struct json_writer *w, const struct control *c)
 {
     if (connector_param_is_masked(text_of(c->scaling.webhook_url))) json_put_cstr(w, "scaling policy: webhook_url");
-    MAP_EACH(entry, &c->connectors) put_if_missing(w, &((const struct connector *)entry->value)->spec);
-    MAP_EACH(entry, &c->groups) {
+    MAP_EACH (entry, &c->connectors) put_if_missing(w, &((const struct connector *)entry->value)->spec);
+    MAP_EACH (entry, &c->groups) {
         const struct group *group = entry->value;
         for (uint32_t i = 0; i < group->spec->pipelines.count; i++) {
             const struct spec_pipeline *pipeline = &group->spec->pipelines.items[i];
-            OWNED(text_builder) line = { 0 };
+            OWNED(text_builder) line = {0};
             text_append_format(&line, "program %s/%s", group->name, pipeline->name);
             if (vpl_has_masked_secrets(text_of(pipeline->source))) json_put_text(w, text_builder_view(&line));
         }
@@ -117,11 +117,15 @@ static void on_backup_done(void *arg, struct bytes file)
     struct request *req = arg;
     struct text passphrase;
     if (file.length == 0) {
-        request_fail(req, 503, "overloaded", "Cannot create the backup: the state exceeds 1 GiB, or the leader (node %u) lacks the resources to copy it", req->backend->node_id);
+        request_fail(
+            req, 503, "overloaded",
+            "Cannot create the backup: the state exceeds 1 GiB, or the leader (node %u) lacks the resources to copy it",
+            req->backend->node_id);
         return;
     }
     bool has_secrets = http_request_header(req->received, "x-perun-passphrase", &passphrase);
-    log_event(EVENT_BACKUP_CREATED, "actor=%s secrets=%s bytes=%zu", log_quote(req->actor), has_secrets ? "true" : "false", file.length);
+    log_event(EVENT_BACKUP_CREATED, "actor=%s secrets=%s bytes=%zu", log_quote(req->actor),
+              has_secrets ? "true" : "false", file.length);
     request_respond_as(req, 200, "application/octet-stream", text_slice((const char *)file.data, file.length));
 }
 
@@ -131,7 +135,9 @@ void api_backup(struct request *req)
     struct text passphrase;
     bool has_passphrase = http_request_header(req->received, "x-perun-passphrase", &passphrase);
     if (has_passphrase && passphrase.length < PASSPHRASE_BYTES_MIN)
-        request_fail(req, 400, "invalid_parameter", "The passphrase must have at least %u characters", PASSPHRASE_BYTES_MIN);
-    else if (backend->backup(backend->self, has_passphrase ? arena_text(&req->arena, passphrase).data : NULL, on_backup_done, req) != 0)
-        on_backup_done(req, (struct bytes){ 0 });
+        request_fail(req, 400, "invalid_parameter", "The passphrase must have at least %u characters",
+                     PASSPHRASE_BYTES_MIN);
+    else if (backend->backup(backend->self, has_passphrase ? arena_text(&req->arena, passphrase).data : NULL,
+                             on_backup_done, req) != 0)
+        on_backup_done(req, (struct bytes){0});
 }

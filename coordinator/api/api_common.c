@@ -12,9 +12,13 @@
 struct plan_input api_plan_input(const struct request *req, const struct plan_policy *policy)
 {
     const struct backend *backend = req->backend;
-    return (struct plan_input){ .control = backend_control(req->backend), .liveness = backend->liveness(backend->self), .policy = policy,
-                                .now_ms = clock_monotonic_ms(), .wall_ms = clock_wall_ms(), .node = req->backend->node_id,
-                                .ids = &req->api->rng };
+    return (struct plan_input){.control = backend_control(req->backend),
+                               .liveness = backend->liveness(backend->self),
+                               .policy = policy,
+                               .now_ms = clock_monotonic_ms(),
+                               .wall_ms = clock_wall_ms(),
+                               .node = req->backend->node_id,
+                               .ids = &req->api->rng};
 }
 
 /* ---- Query parameters ---- */
@@ -40,11 +44,13 @@ bool api_query_wait(struct request *req, uint64_t *out_ms)
 {
     struct text value;
     double seconds = 5;
-    if (http_request_query(req->received, "wait", &value) && (text_parse_f64(value, &seconds) != 0 || seconds < 0 || seconds > LIMIT_WAIT_S_MAX)) {
+    if (http_request_query(req->received, "wait", &value) &&
+        (text_parse_f64(value, &seconds) != 0 || seconds < 0 || seconds > LIMIT_WAIT_S_MAX)) {
         request_fail(req, 400, "invalid_parameter", "wait must be a number of seconds from 0 to 9");
         return false;
     }
-    uint64_t wait_ms = (uint64_t)(seconds * 1000), left_ms = request_left_ms(req), max_ms = left_ms > RESPONSE_RESERVE_MS ? left_ms - RESPONSE_RESERVE_MS : 0;
+    uint64_t wait_ms = (uint64_t)(seconds * 1000), left_ms = request_left_ms(req),
+             max_ms = left_ms > RESPONSE_RESERVE_MS ? left_ms - RESPONSE_RESERVE_MS : 0;
     *out_ms = wait_ms < max_ms ? wait_ms : max_ms;
     return true;
 }
@@ -58,7 +64,8 @@ bool api_query_page(struct request *req, struct api_page *out)
 }
 
 /* ---- Paginated lists ---- */
-void api_respond_page(struct request *req, const char *key, void *const *items, size_t count, struct api_page page, api_put_fn put)
+void api_respond_page(struct request *req, const char *key, void *const *items, size_t count, struct api_page page,
+                      api_put_fn put)
 {
     struct json_writer *w = request_json(req);
     json_begin_object(w);
@@ -83,7 +90,8 @@ const struct instance *api_instance(struct request *req)
     const struct group *group = api_group(req);
     if (group == NULL) return NULL;
     const struct instance *instance = group_instance(group, req->args[1]);
-    if (instance == NULL) request_fail(req, 404, "pipeline_not_found", "There is no pipeline '%s' in '%s'", req->args[1], group->name);
+    if (instance == NULL)
+        request_fail(req, 404, "pipeline_not_found", "There is no pipeline '%s' in '%s'", req->args[1], group->name);
     return instance;
 }
 
@@ -122,13 +130,14 @@ bool api_check_if_match(struct request *req, const struct group *group)
         return false;
     }
     (void)snprintf(extra, sizeof extra, ",\"current_version\":%u", group->version);
-    request_fail_extra(req, 412, "version_mismatch", extra, "The group is at version %u, not %" PRIu64, group->version, version);
+    request_fail_extra(req, 412, "version_mismatch", extra, "The group is at version %u, not %" PRIu64, group->version,
+                       version);
     return false;
 }
 
 bool api_body_fields(struct request *req, const char *known)
 {
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) why = {0};
     int rc = known_fields_check(req->body, known, "", &why);
     if (rc != 0) request_fail(req, 400, "invalid_request", "%s", text_builder_cstr(&why));
     return rc == 0;

@@ -20,7 +20,8 @@ bool api_query_page(struct request *req, struct api_page *out);
 /* Writes one item of a list as JSON. */
 typedef void (*api_put_fn)(struct json_writer *w, const void *item, const struct request *req);
 /* Responds with one page of `items` in the form {"<key>":[...],"total":..,"pagination":{..}}. */
-void api_respond_page(struct request *req, const char *key, void *const *items, size_t count, struct api_page page, api_put_fn put);
+void api_respond_page(struct request *req, const char *key, void *const *items, size_t count, struct api_page page,
+                      api_put_fn put);
 
 /* Writes the "pipelines" field with the counters of each pipeline that changed after telemetry revision `since`. */
 void api_put_metrics(struct json_writer *w, const struct backend *backend, uint64_t since);

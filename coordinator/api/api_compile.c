@@ -13,7 +13,7 @@ void api_fail_compile(struct request *req, struct compile_failure *why)
     if (why->is_spec) {
         request_fail(req, 422, "invalid_spec", "%s", text_builder_cstr(&why->message));
     } else {
-        OWNED(text_builder) extra = { 0 };
+        OWNED(text_builder) extra = {0};
         struct json_writer w = json_writer_of(&extra);
         text_append_format(&extra, ",\"diagnostics\":%s,\"pipeline\":", text_builder_cstr(&why->diagnostics));
         json_put_cstr(&w, why->pipeline);
@@ -60,8 +60,8 @@ static const char *take_string(const char **at)
 
 static void respond_compiled(struct request *req, const struct compiled *compiled, uint64_t inputs_hash)
 {
-    struct result_header header = { inputs_hash, compiled->pipelines_count };
-    OWNED(text_builder) out = { 0 };
+    struct result_header header = {inputs_hash, compiled->pipelines_count};
+    OWNED(text_builder) out = {0};
     text_append(&out, text_slice((const char *)&header, sizeof header));
     put_string(&out, compiled->diagnostics);
     for (uint32_t i = 0; i < header.pipelines_count; i++) {
@@ -73,12 +73,14 @@ static void respond_compiled(struct request *req, const struct compiled *compile
 
 static void compile_in_sandbox(struct request *req)
 {
-    OWNED(compiled) compiled = { 0 };
+    OWNED(compiled) compiled = {0};
     struct compile_failure why;
     const struct control *control = backend_control(req->backend);
     struct spec *spec = spec_of_normal_form(req->compilation->spec);
-    if (compile_group(&compiled, control, spec, &why) != 0) api_fail_compile(req, &why);
-    else respond_compiled(req, &compiled, hash_inputs(control, spec, compiled.uses));
+    if (compile_group(&compiled, control, spec, &why) != 0)
+        api_fail_compile(req, &why);
+    else
+        respond_compiled(req, &compiled, hash_inputs(control, spec, compiled.uses));
     spec_free(spec);
 }
 
@@ -88,7 +90,7 @@ static struct plan_use take_use(struct arena *arena, const char **at)
     for (const char *ahead = *at; *take_string(&ahead) != '\0';) count++;
     const char **names = arena_alloc(arena, (count + 1) * sizeof *names);
     for (uint32_t i = 0; i <= count; i++) names[i] = take_string(at);
-    return (struct plan_use){ names, count };
+    return (struct plan_use){names, count};
 }
 
 static void on_compiled(struct request *req, struct text body)
@@ -100,7 +102,7 @@ static void on_compiled(struct request *req, struct text body)
     memcpy(&header, copy, sizeof header);
     struct plan_use *uses = arena_zalloc(&req->arena, (header.pipelines_count + 1) * sizeof *uses);
     compilation->inputs_hash = header.inputs_hash;
-    compilation->result = (struct api_compiled){ .uses = uses, .diagnostics = take_string(&at) };
+    compilation->result = (struct api_compiled){.uses = uses, .diagnostics = take_string(&at)};
     for (uint32_t i = 0; i < header.pipelines_count; i++) uses[i] = take_use(&req->arena, &at);
     request_to_leader(req);
 }
@@ -113,7 +115,7 @@ static bool is_current(const struct compilation *compilation, const struct contr
 
 const struct api_compiled *api_compile(struct request *req, const struct spec *spec)
 {
-    OWNED(text_builder) normal = { 0 };
+    OWNED(text_builder) normal = {0};
     spec_write(&normal, spec);
     if (req->compilation == NULL || !text_equal(req->compilation->spec, text_builder_view(&normal))) {
         req->compilation = arena_zalloc(&req->arena, sizeof *req->compilation);

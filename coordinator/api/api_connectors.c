@@ -52,10 +52,13 @@ void api_connector_get(struct request *req)
 /* Parses the body as a connector. On error, responds with 400 and returns false. */
 static bool read_connector(struct request *req, const struct connector *stored, struct connector_spec *out)
 {
-    OWNED(text_builder) why = { 0 };
-    int rc = connector_spec_parse(out, req->body, stored == NULL ? NULL : stored->spec.name, stored == NULL ? NULL : &stored->spec, &why);
-    if (rc == ERR_TYPE) request_fail(req, 400, "invalid_request", "%s", text_builder_cstr(&why));
-    else if (rc != 0) request_fail(req, 400, "connector_validation", "%s", text_builder_cstr(&why));
+    OWNED(text_builder) why = {0};
+    int rc = connector_spec_parse(out, req->body, stored == NULL ? NULL : stored->spec.name,
+                                  stored == NULL ? NULL : &stored->spec, &why);
+    if (rc == ERR_TYPE)
+        request_fail(req, 400, "invalid_request", "%s", text_builder_cstr(&why));
+    else if (rc != 0)
+        request_fail(req, 400, "connector_validation", "%s", text_builder_cstr(&why));
     return rc == 0;
 }
 
@@ -94,17 +97,21 @@ static void on_created(struct request *req, uint64_t index, int result)
     const char *name = req->state;
     (void)index;
     const struct connector *connector = control_connector(backend_control(req->backend), name);
-    if (result == 0 && connector != NULL) respond_connector(req, 201, &connector->spec);
-    else if (result == ERR_EXISTS) fail_exists(req, name);
-    else if (result == 0) fail_deleted(req, name);
-    else request_fail_refused(req, result);
+    if (result == 0 && connector != NULL)
+        respond_connector(req, 201, &connector->spec);
+    else if (result == ERR_EXISTS)
+        fail_exists(req, name);
+    else if (result == 0)
+        fail_deleted(req, name);
+    else
+        request_fail_refused(req, result);
 }
 
 void api_connector_create(struct request *req)
 {
     uint64_t wait_ms; /* Validated but unused, because no pipeline uses a new connector yet. */
     if (!api_query_wait(req, &wait_ms)) return;
-    OWNED(connector_spec) spec = { 0 };
+    OWNED(connector_spec) spec = {0};
     if (req->key.subject != NULL) {
         req->state = request_copy(req, req->key.subject);
         on_created(req, 0, 0);
@@ -143,10 +150,11 @@ static void find_affected_pipelines(struct request *req, bool is_stored, struct 
     const struct control *control = backend_control(req->backend);
     roll->names = arena_alloc(&req->arena, (control->instances.count + 1) * sizeof *roll->names);
     roll->ids = arena_alloc(&req->arena, (control->instances.count + 1) * sizeof *roll->ids);
-    MAP_EACH(entry, &control->instances) {
+    MAP_EACH (entry, &control->instances) {
         const struct instance *instance = entry->value;
-        if (!(is_stored ? instance_has_old_connector(instance, roll->name) : instance_uses(instance, roll->name))) continue;
-        OWNED(text_builder) name = { 0 };
+        if (!(is_stored ? instance_has_old_connector(instance, roll->name) : instance_uses(instance, roll->name)))
+            continue;
+        OWNED(text_builder) name = {0};
         text_append_format(&name, "%s/%s", instance->group->name, instance->name);
         roll->names[roll->count] = request_copy(req, text_builder_cstr(&name));
         roll->ids[roll->count++] = request_copy(req, instance->pipeline_id);
@@ -159,11 +167,13 @@ static void put_if_not_running(struct json_writer *w, const char *name, const st
 {
     if (instance == NULL) return;
     const struct rollout *rollout = &instance->group->rollout;
-    bool is_rolled_back = rollout->state == ROLLOUT_ROLLED_BACK && strcmp(rollout->failed_pipeline, instance->name) == 0;
+    bool is_rolled_back =
+        rollout->state == ROLLOUT_ROLLED_BACK && strcmp(rollout->failed_pipeline, instance->name) == 0;
     if (!is_rolled_back && instance->status == INSTANCE_RUNNING) return;
     json_begin_object(w);
     json_field_cstr(w, "pipeline", name);
-    json_field_cstr(w, "status", is_rolled_back ? rollout_state_name(rollout->state) : instance_status_name(instance->status));
+    json_field_cstr(w, "status",
+                    is_rolled_back ? rollout_state_name(rollout->state) : instance_status_name(instance->status));
     json_field_cstr(w, "error", is_rolled_back ? rollout->error : view_reason(instance));
     json_end_object(w);
 }
@@ -196,13 +206,17 @@ static bool poll_updated(struct request *req, bool is_late)
         return true;
     }
     if (connector->changed_index > roll->index) {
-        request_fail(req, 409, "superseded", "Another update of connector '%s' superseded this one before it reached all pipelines", roll->name);
+        request_fail(req, 409, "superseded",
+                     "Another update of connector '%s' superseded this one before it reached all pipelines",
+                     roll->name);
         return true;
     }
     for (uint32_t i = 0; !is_late && i < roll->count; i++) {
         const struct instance *instance = control_instance(control, roll->ids[i]);
         if (instance == NULL) continue;
-        if (instance->roll != ROLL_NONE || instance->status == INSTANCE_DEPLOYING || instance->status == INSTANCE_MIGRATING) return false;
+        if (instance->roll != ROLL_NONE || instance->status == INSTANCE_DEPLOYING ||
+            instance->status == INSTANCE_MIGRATING)
+            return false;
     }
     respond_updated(req, roll, &connector->spec);
     return true;
@@ -212,14 +226,17 @@ static void on_replaced(struct request *req, uint64_t index, int result)
 {
     struct connector_update *roll = req->state;
     roll->index = index;
-    if (result == 0) request_wait(req, clock_monotonic_ms() + roll->wait_ms, poll_updated);
-    else if (result == ERR_NOT_FOUND) fail_missing(req);
-    else request_fail_refused(req, result);
+    if (result == 0)
+        request_wait(req, clock_monotonic_ms() + roll->wait_ms, poll_updated);
+    else if (result == ERR_NOT_FOUND)
+        fail_missing(req);
+    else
+        request_fail_refused(req, result);
 }
 
 void api_connector_put(struct request *req)
 {
-    OWNED(connector_spec) spec = { 0 };
+    OWNED(connector_spec) spec = {0};
     uint64_t wait_ms;
     if (!api_query_wait(req, &wait_ms)) return;
     const struct connector *stored = connector_of_path(req);
@@ -229,8 +246,10 @@ void api_connector_put(struct request *req)
     roll->wait_ms = wait_ms;
     bool is_stored = connector_spec_equal(&stored->spec, &spec);
     find_affected_pipelines(req, is_stored, roll);
-    if (req->is_dry_run || (is_stored && roll->count == 0)) respond_updated(req, roll, &spec);
-    else request_propose(req, put_command(req, &spec, true), on_replaced);
+    if (req->is_dry_run || (is_stored && roll->count == 0))
+        respond_updated(req, roll, &spec);
+    else
+        request_propose(req, put_command(req, &spec, true), on_replaced);
 }
 
 /* ---- Deleting a connector ---- */
@@ -238,7 +257,7 @@ static void fail_in_use(struct request *req, const char *name)
 {
     const struct group **users = NULL;
     uint32_t count = control_connector_users(backend_control(req->backend), name, &users);
-    OWNED(text_builder) extra = { 0 };
+    OWNED(text_builder) extra = {0};
     text_append_cstr(&extra, ",\"used_by\":");
     struct json_writer w = json_writer_of(&extra);
     json_begin_array(&w);

@@ -6,8 +6,8 @@
 #include "common/base/embed.h"
 #include "coordinator/api/api_common.h"
 
-#define X(symbol, name, type)                            \
-    EMBED(symbol, PERUN_WEB_SOURCE_DIR "/" name);        \
+#define X(symbol, name, type) \
+    EMBED(symbol, PERUN_WEB_SOURCE_DIR "/" name); \
     EMBED(symbol##_gz, PERUN_WEB_PACKED_DIR "/" name ".gz");
 #include "coordinator/api/dashboard.def"
 #undef X
@@ -18,7 +18,7 @@ static const struct file {
     const char *gzip, *gzip_end;
 } files[] = {
 #define X(symbol, name, type) \
-    { name, type, embedded_##symbol, embedded_##symbol##_end, embedded_##symbol##_gz, embedded_##symbol##_gz_end },
+    {name, type, embedded_##symbol, embedded_##symbol##_end, embedded_##symbol##_gz, embedded_##symbol##_gz_end},
 #include "coordinator/api/dashboard.def"
 #undef X
 };
@@ -34,17 +34,19 @@ static const struct file *file_named(const char *name)
  * coordinator that served it fails. All other hosts are blocked. */
 static void add_policy(struct request *req)
 {
-    OWNED(text_builder) policy = { 0 };
+    OWNED(text_builder) policy = {0};
     const struct control *control = backend_control(req->backend);
-    text_append_cstr(&policy, "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'");
-    for (uint32_t i = 0; i < control->members_count; i++) text_append_format(&policy, " %s", control->members[i].address);
+    text_append_cstr(&policy,
+                     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'");
+    for (uint32_t i = 0; i < control->members_count; i++)
+        text_append_format(&policy, " %s", control->members[i].address);
     text_append_cstr(&policy, "; base-uri 'none'; form-action 'none'; frame-ancestors 'none'");
     request_header(req, "content-security-policy", text_builder_cstr(&policy));
 }
 
 static void respond_file(struct request *req, const struct file *file)
 {
-    struct text plain = text_slice(file->plain, (size_t)(file->plain_end - file->plain)), client_etag = { 0 };
+    struct text plain = text_slice(file->plain, (size_t)(file->plain_end - file->plain)), client_etag = {0};
     char etag[24];
     (void)snprintf(etag, sizeof etag, "\"%016" PRIx64 "\"", bytes_hash(BYTES_HASH_SEED, plain.data, plain.length));
     request_header(req, "etag", etag);
@@ -54,7 +56,7 @@ static void respond_file(struct request *req, const struct file *file)
     request_header(req, "referrer-policy", "no-referrer");
     add_policy(req);
     if (http_request_header(req->received, "if-none-match", &client_etag) && text_is(client_etag, etag)) {
-        request_respond_as(req, 304, file->content_type, (struct text){ 0 });
+        request_respond_as(req, 304, file->content_type, (struct text){0});
         return;
     }
     if (request_accepts_gzip(req)) {
@@ -67,8 +69,10 @@ static void respond_file(struct request *req, const struct file *file)
 void api_dashboard_file(struct request *req)
 {
     const struct file *file = file_named(req->args[0]);
-    if (file != NULL) respond_file(req, file);
-    else request_fail(req, 404, "not_found", "The dashboard has no file '%s'", req->args[0]);
+    if (file != NULL)
+        respond_file(req, file);
+    else
+        request_fail(req, 404, "not_found", "The dashboard has no file '%s'", req->args[0]);
 }
 
 void api_dashboard(struct request *req)
@@ -80,5 +84,5 @@ void api_dashboard(struct request *req)
 void api_dashboard_moved(struct request *req)
 {
     request_header(req, "location", "ui/");
-    request_respond_as(req, 308, "text/plain", (struct text){ 0 });
+    request_respond_as(req, 308, "text/plain", (struct text){0});
 }

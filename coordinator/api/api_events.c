@@ -26,8 +26,10 @@ static uint32_t position_after(const struct control *control, uint64_t since)
     uint32_t low = 0, high = control->history_count;
     while (low < high) {
         uint32_t middle = low + (high - low) / 2;
-        if (control_history(control, middle)->index > since) high = middle;
-        else low = middle + 1;
+        if (control_history(control, middle)->index > since)
+            high = middle;
+        else
+            low = middle + 1;
     }
     return low;
 }
@@ -58,15 +60,19 @@ static bool matches_selection(const struct selection *selection, const struct hi
 static bool read_selection(struct request *req, struct selection *out)
 {
     int kind = 0;
-    *out = (struct selection){ .limit = LIMIT_EVENTS_PAGE_DEFAULT };
-    if (!api_query_u64(req, "since", JSON_INTEGER_MAX, &out->since) || !api_query_u64(req, "limit", LIMIT_PAGE_MAX, &out->limit)) return false;
+    *out = (struct selection){.limit = LIMIT_EVENTS_PAGE_DEFAULT};
+    if (!api_query_u64(req, "since", JSON_INTEGER_MAX, &out->since) ||
+        !api_query_u64(req, "limit", LIMIT_PAGE_MAX, &out->limit))
+        return false;
     struct text last;
     bool has_last = http_request_query(req->received, "last", &last);
     if (!api_query_u64(req, "last", LIMIT_PAGE_MAX, &out->last)) return false;
     (void)http_request_query(req->received, "subject", &out->subject);
-    bool has_kind = http_request_query(req->received, "kind", &out->kind), is_empty = out->limit == 0 || (has_last && out->last == 0);
+    bool has_kind = http_request_query(req->received, "kind", &out->kind),
+         is_empty = out->limit == 0 || (has_last && out->last == 0);
     if (!is_empty && (!has_kind || names_find(&history_kind_names, out->kind, &kind))) return true;
-    request_fail(req, 400, "invalid_parameter", "%s", is_empty ? "limit and last must be numbers from 1 to 1000" : "kind is not a known event kind");
+    request_fail(req, 400, "invalid_parameter", "%s",
+                 is_empty ? "limit and last must be numbers from 1 to 1000" : "kind is not a known event kind");
     return false;
 }
 
@@ -75,7 +81,8 @@ static uint32_t first_selected(const struct control *control, const struct selec
 {
     uint32_t first = position_after(control, selection->since), at = control->history_count;
     if (selection->last == 0) return first;
-    for (uint64_t left = selection->last; at > first && left > 0; at--) left -= matches_selection(selection, control_history(control, at - 1));
+    for (uint64_t left = selection->last; at > first && left > 0; at--)
+        left -= matches_selection(selection, control_history(control, at - 1));
     return at;
 }
 
@@ -103,7 +110,8 @@ void api_events_list(struct request *req)
     json_field_u64(w, "next_since", next);
     json_field_u64(w, "first_index", first_index(control));
     json_field_u64(w, "last_index", last_index(control));
-    json_field_bool(w, "truncated", control->history_count >= control->retention.events && selection.since < first_index(control));
+    json_field_bool(w, "truncated",
+                    control->history_count >= control->retention.events && selection.since < first_index(control));
     json_end_object(w);
     request_respond_json(req, 200);
 }
@@ -145,7 +153,7 @@ static void stream_free(void *state)
 static bool reserve_stream_slot(struct request *req)
 {
     uint32_t own_count = 0, all = 0;
-    LIST_EACH(node, &req->api->requests) {
+    LIST_EACH (node, &req->api->requests) {
         const struct request *other = container_of(node, struct request, node);
         /* A trace lingers briefly after its client disconnects. */
         if (!other->is_stream || other->http == NULL) continue;
@@ -153,8 +161,10 @@ static bool reserve_stream_slot(struct request *req)
         own_count += strcmp(other->actor, req->actor) == 0;
     }
     if (all + own_count >= 2 * LIMIT_STREAMS_MAX) {
-        request_fail(req, 503, "overloaded", "Too many open streams on this coordinator (%u with key '%s', %u with other keys). "
-                                             "Close a trace or a dashboard, or use another coordinator", own_count, req->actor, all - own_count);
+        request_fail(req, 503, "overloaded",
+                     "Too many open streams on this coordinator (%u with key '%s', %u with other keys). "
+                     "Close a trace or a dashboard, or use another coordinator",
+                     own_count, req->actor, all - own_count);
         return false;
     }
     req->api->streams_count++;
@@ -200,7 +210,7 @@ static void stream_put(struct stream *stream, struct text chunk)
 
 static void stream_send(struct stream *stream, const struct control *control)
 {
-    OWNED(text_builder) chunk = { 0 };
+    OWNED(text_builder) chunk = {0};
     for (uint32_t i = position_after(control, stream->sent_index); i < control->history_count; i++) {
         const struct history_event *event = control_history(control, i);
         struct json_writer w = json_writer_of(&chunk);
@@ -218,7 +228,7 @@ static void stream_send(struct stream *stream, const struct control *control)
 void api_events_stream_wake(struct api *api)
 {
     const struct control *control = backend_control(api->backend);
-    LIST_EACH(node, &api->streams) {
+    LIST_EACH (node, &api->streams) {
         struct stream *stream = container_of(node, struct stream, node);
         if (last_index(control) > stream->sent_index) stream_send(stream, control);
     }
@@ -227,7 +237,7 @@ void api_events_stream_wake(struct api *api)
 void api_events_stream_stop(struct api *api)
 {
     api->streams_generation++;
-    LIST_EACH(node, &api->streams) api_stream_end(container_of(node, struct stream, node)->req);
+    LIST_EACH (node, &api->streams) api_stream_end(container_of(node, struct stream, node)->req);
 }
 
 static void on_comment(void *arg)
@@ -239,7 +249,7 @@ static void on_comment(void *arg)
 static void put_memory(struct json_writer *w, const struct backend *backend, uint64_t since)
 {
     json_field_array(w, "workers");
-    MAP_EACH(entry, &backend_control(backend)->workers) {
+    MAP_EACH (entry, &backend_control(backend)->workers) {
         const struct worker *worker = entry->value;
         const struct telemetry_worker *reported = telemetry_worker(backend->telemetry, worker->id);
         if (reported == NULL || reported->memory_revision <= since) continue;
@@ -256,7 +266,7 @@ static void on_counters(void *arg)
 {
     struct stream *stream = arg;
     const struct backend *backend = stream->req->backend;
-    OWNED(text_builder) chunk = { 0 };
+    OWNED(text_builder) chunk = {0};
     struct json_writer w = json_writer_of(&chunk);
     text_append_cstr(&chunk, "event: counters\ndata: ");
     json_begin_object(&w);
@@ -278,9 +288,9 @@ static void on_members(void *arg)
 
 void api_events_stream_members(struct api *api, struct text members)
 {
-    OWNED(text_builder) chunk = { 0 };
+    OWNED(text_builder) chunk = {0};
     text_append_format(&chunk, "event: members\ndata: %.*s\n\n", (int)members.length, members.data);
-    LIST_EACH(node, &api->streams) {
+    LIST_EACH (node, &api->streams) {
         struct stream *stream = container_of(node, struct stream, node);
         if (!stream->awaits_members) continue;
         stream->awaits_members = false;
@@ -291,7 +301,7 @@ void api_events_stream_members(struct api *api, struct text members)
 /* Sends an "operators" event. May free the stream. */
 static void send_operators(struct stream *stream, const struct http_response *response)
 {
-    OWNED(text_builder) chunk = { 0 };
+    OWNED(text_builder) chunk = {0};
     struct json_writer w = json_writer_of(&chunk);
     text_append_cstr(&chunk, "event: operators\ndata: ");
     json_begin_object(&w);
@@ -326,7 +336,8 @@ static void on_operators(void *arg)
     stream->req->deadline_ms = clock_monotonic_ms() + STREAM_WORKER_TIMEOUT_MS;
     stream->worker_query = mem_zalloc(sizeof *stream->worker_query);
     stream->worker_query->stream = stream;
-    stream->worker_query->call = inject_call(stream->req, worker, instance->pipeline_id, "metrics", TEXT(""), on_operators_response, stream->worker_query);
+    stream->worker_query->call = inject_call(stream->req, worker, instance->pipeline_id, "metrics", TEXT(""),
+                                             on_operators_response, stream->worker_query);
 }
 
 /* Parses ?operators=GROUP/PIPELINE, and leaves the outputs unchanged if it is absent. On error, responds with 400 and
@@ -352,21 +363,25 @@ void api_events_stream(struct request *req)
     const char *group = NULL, *pipeline = NULL;
     bool has_counters, has_members;
     uint64_t since = last_index(backend_control(req->backend));
-    if (!api_query_u64(req, "since", JSON_INTEGER_MAX, &since) || !api_query_bool(req, "counters", &has_counters)) return;
+    if (!api_query_u64(req, "since", JSON_INTEGER_MAX, &since) || !api_query_bool(req, "counters", &has_counters))
+        return;
     if (!api_query_bool(req, "members", &has_members) || !read_pipeline(req, &group, &pipeline)) return;
-    if (http_request_header(req->received, "last-event-id", &resume) && text_parse_u64(resume, JSON_INTEGER_MAX, &since) != 0) {
+    if (http_request_header(req->received, "last-event-id", &resume) &&
+        text_parse_u64(resume, JSON_INTEGER_MAX, &since) != 0) {
         request_fail(req, 400, "invalid_parameter", "last-event-id must be an index");
         return;
     }
     if (!api_stream_begin(req)) return;
     struct stream *stream = request_state(req, sizeof *stream);
-    *stream = (struct stream){ .req = req, .sent_index = since, .group = group, .pipeline = pipeline };
+    *stream = (struct stream){.req = req, .sent_index = since, .group = group, .pipeline = pipeline};
     list_append(&req->api->streams, &stream->node);
     req->free_state = stream_free;
     req->on_gone = on_stream_gone;
     stream->comment = net_timer_start(req->backend->loop, STREAM_COMMENT_MS, STREAM_COMMENT_MS, on_comment, stream);
-    if (has_counters) stream->counters = net_timer_start(req->backend->loop, 1, STREAM_COUNTERS_MS, on_counters, stream);
+    if (has_counters)
+        stream->counters = net_timer_start(req->backend->loop, 1, STREAM_COUNTERS_MS, on_counters, stream);
     if (has_members) stream->members = net_timer_start(req->backend->loop, 1, STREAM_COUNTERS_MS, on_members, stream);
-    if (group != NULL) stream->operators = net_timer_start(req->backend->loop, 1, STREAM_COUNTERS_MS, on_operators, stream);
+    if (group != NULL)
+        stream->operators = net_timer_start(req->backend->loop, 1, STREAM_COUNTERS_MS, on_operators, stream);
     stream_send(stream, backend_control(req->backend));
 }

@@ -7,9 +7,10 @@
 #include "common/vpl/secrets.h"
 #include "coordinator/api/api_common.h"
 
-/* Writes the "unreachable_connectors" field, which lists the connectors that the candidate worker cannot reach. Also appends them to
- * `reason`. */
-static void put_unreachable(struct json_writer *w, const struct placement_candidate *candidate, const struct plan_use *use, struct text_builder *reason)
+/* Writes the "unreachable_connectors" field, which lists the connectors that the candidate worker cannot reach. Also
+ * appends them to `reason`. */
+static void put_unreachable(struct json_writer *w, const struct placement_candidate *candidate,
+                            const struct plan_use *use, struct text_builder *reason)
 {
     char since[CLOCK_RFC3339_BYTES];
     json_field_array(w, "unreachable_connectors");
@@ -22,7 +23,8 @@ static void put_unreachable(struct json_writer *w, const struct placement_candid
         json_field_cstr(w, "error", waiting->error);
         json_end_object(w);
         clock_format_rfc3339((int64_t)waiting->since_ms, since);
-        text_append_format(reason, "; connector %s unreachable from this worker since %s: %s", waiting->connector, since, waiting->error);
+        text_append_format(reason, "; connector %s unreachable from this worker since %s: %s", waiting->connector,
+                           since, waiting->error);
     }
     json_end_array(w);
 }
@@ -38,21 +40,26 @@ struct explain_context {
     size_t candidates_bytes; /* Size of the candidate lists written so far. */
 };
 
-static void put_candidate(struct json_writer *w, const struct explain_context *e, const struct placement_candidate *candidate)
+static void put_candidate(struct json_writer *w, const struct explain_context *e,
+                          const struct placement_candidate *candidate)
 {
     enum placement_obstacle obstacle = placement_obstacle(candidate, e->pipeline);
     bool is_eligible = obstacle == PLACEMENT_FREE;
     double score = placement_score(candidate);
-    OWNED(text_builder) reason = { 0 };
-    if (is_eligible) text_append_format(&reason, "%.2f pipelines per core", score);
-    else text_append_cstr(&reason, placement_obstacle_text(obstacle));
+    OWNED(text_builder) reason = {0};
+    if (is_eligible)
+        text_append_format(&reason, "%.2f pipelines per core", score);
+    else
+        text_append_cstr(&reason, placement_obstacle_text(obstacle));
     if (is_eligible && candidate->is_unsteady) text_append_cstr(&reason, "; recently reconnected");
     json_begin_object(w);
     json_field_cstr(w, "worker_id", candidate->worker->id);
     json_field_bool(w, "eligible", is_eligible);
     json_put_key(w, "score");
-    if (is_eligible) json_put_f64(w, score);
-    else json_put_null(w);
+    if (is_eligible)
+        json_put_f64(w, score);
+    else
+        json_put_null(w);
     put_unreachable(w, candidate, e->use, &reason);
     json_field_text(w, "reason", text_builder_view(&reason));
     json_end_object(w);
@@ -63,11 +70,12 @@ static void put_candidate(struct json_writer *w, const struct explain_context *e
 
 /* Places one replica and writes the result, with the candidates as they were before the placement. Returns false if no
  * worker is eligible. */
-static bool put_instance(struct json_writer *w, struct explain_context *e, uint32_t replica, uint32_t *placed, uint32_t *placed_count)
+static bool put_instance(struct json_writer *w, struct explain_context *e, uint32_t replica, uint32_t *placed,
+                         uint32_t *placed_count)
 {
     struct placement *p = e->placement;
     const struct spec_pipeline *pipeline = e->pipeline;
-    OWNED(text_builder) candidates = { 0 }, name = { 0 }, reason = { 0 };
+    OWNED(text_builder) candidates = {0}, name = {0}, reason = {0};
     struct json_writer inner = json_writer_of(&candidates);
     json_begin_array(&inner);
     for (uint32_t i = 0; i < p->count; i++)
@@ -75,9 +83,14 @@ static bool put_instance(struct json_writer *w, struct explain_context *e, uint3
     json_end_array(&inner);
     e->candidates_bytes += candidates.length;
     const struct instance *existing = plan_find_existing(&e->existing, pipeline, replica);
-    const struct worker *stay = placement_stay(p, pipeline, existing), *current_worker = existing == NULL ? NULL : existing->current.worker;
-    int chosen = placement_choose(p, &(struct placement_request){ .pipeline = pipeline, .use = *e->use, .stay = stay, .placed = placed,
-                                                                  .placed_count = *placed_count, .reason = &reason });
+    const struct worker *stay = placement_stay(p, pipeline, existing),
+                        *current_worker = existing == NULL ? NULL : existing->current.worker;
+    int chosen = placement_choose(p, &(struct placement_request){.pipeline = pipeline,
+                                                                 .use = *e->use,
+                                                                 .stay = stay,
+                                                                 .placed = placed,
+                                                                 .placed_count = *placed_count,
+                                                                 .reason = &reason});
     if (chosen >= 0) placed[(*placed_count)++] = (uint32_t)chosen;
     e->moves |= current_worker != NULL && (chosen < 0 || p->candidates[chosen].worker != current_worker);
     if (replica == 0) e->first_worker = chosen < 0 ? NULL : p->candidates[chosen].worker->id;
@@ -105,10 +118,12 @@ struct effect { /* The effect of an update on the replicas of one pipeline. */
 
 /* Predicts the effect with instance_must_update, which the rollout also uses. The stored connector list can be reused
  * here, because unchanged source code uses the same connectors. */
-static struct effect effect_of(const struct update *u, const struct map *existing, uint32_t at, const struct spec_pipeline *before)
+static struct effect effect_of(const struct update *u, const struct map *existing, uint32_t at,
+                               const struct spec_pipeline *before)
 {
-    struct effect effect = { 0 };
-    struct program_view next = program_view_in(u->group->spec, u->group->connectors, (uint32_t)(before - u->group->spec->pipelines.items));
+    struct effect effect = {0};
+    struct program_view next =
+        program_view_in(u->group->spec, u->group->connectors, (uint32_t)(before - u->group->spec->pipelines.items));
     next.pipeline = &u->spec->pipelines.items[at];
     next.dead_letter_connector = u->spec->dead_letter_connector;
     next.dead_letter_topic = u->spec->dead_letter_topic;
@@ -123,21 +138,24 @@ static struct effect effect_of(const struct update *u, const struct map *existin
 }
 
 /* Returns the value of the "change" field, or NULL if the pipeline is unchanged. */
-static const char *change_of(const struct update *u, uint32_t at, const struct spec_pipeline *before, struct effect effect)
+static const char *change_of(const struct update *u, uint32_t at, const struct spec_pipeline *before,
+                             struct effect effect)
 {
     static const struct text_list none;
     if (before == NULL) return "new";
     const struct spec *old = u->group->spec, *new = u->spec;
     if (strcmp(before->source, new->pipelines.items[at].source) != 0) return "program";
-    struct program_view a = { before, &none, old->dead_letter_connector, old->dead_letter_topic, NULL, 0, false };
-    struct program_view b = { &new->pipelines.items[at], &none, new->dead_letter_connector, new->dead_letter_topic, NULL, 0, false };
+    struct program_view a = {before, &none, old->dead_letter_connector, old->dead_letter_topic, NULL, 0, false};
+    struct program_view b = {
+        &new->pipelines.items[at], &none, new->dead_letter_connector, new->dead_letter_topic, NULL, 0, false};
     return !program_views_equal(a, b) ? "settings" : effect.has_old_connector ? "connector" : NULL;
 }
 
 static void put_change(struct json_writer *w, const struct update *u, const struct explain_context *e, uint32_t at)
 {
-    const struct spec_pipeline *before = u->group == NULL ? NULL : spec_pipeline_find(u->group->spec, text_of(e->pipeline->name));
-    struct effect effect = before == NULL || u->is_same ? (struct effect){ 0 } : effect_of(u, &e->existing, at, before);
+    const struct spec_pipeline *before =
+        u->group == NULL ? NULL : spec_pipeline_find(u->group->spec, text_of(e->pipeline->name));
+    struct effect effect = before == NULL || u->is_same ? (struct effect){0} : effect_of(u, &e->existing, at, before);
     const char *change = change_of(u, at, before, effect);
     json_begin_object(w);
     json_field_cstr(w, "name", e->pipeline->name);
@@ -168,10 +186,10 @@ static void put_removed(struct json_writer *w, const struct update *u)
 /* Writes the fields "pipelines", "feasible" and "placements". */
 static void put_plan(struct json_writer *outer, const struct control *control, const struct update *u)
 {
-    OWNED(placement) placement = { 0 };
-    OWNED(text_builder) list = { 0 };
+    OWNED(placement) placement = {0};
+    OWNED(text_builder) list = {0};
     struct json_writer w = json_writer_of(&list);
-    struct explain_context explain_context = { .placement = &placement };
+    struct explain_context explain_context = {.placement = &placement};
     bool is_feasible = true;
     placement_init(&placement, control, clock_wall_ms());
     plan_collect_existing(&explain_context.existing, u->group);
@@ -182,7 +200,8 @@ static void put_plan(struct json_writer *outer, const struct control *control, c
         explain_context.pipeline = &u->spec->pipelines.items[i];
         explain_context.use = &u->compiled->uses[i];
         explain_context.moves = false;
-        for (uint32_t r = 0; r < explain_context.pipeline->replicas; r++) is_feasible = put_instance(&w, &explain_context, r, placed, &placed_count) && is_feasible;
+        for (uint32_t r = 0; r < explain_context.pipeline->replicas; r++)
+            is_feasible = put_instance(&w, &explain_context, r, placed, &placed_count) && is_feasible;
         put_change(outer, u, &explain_context, i);
     }
     put_removed(outer, u);
@@ -195,13 +214,14 @@ static void put_plan(struct json_writer *outer, const struct control *control, c
 
 void api_respond_dry_run(struct request *req, struct spec *spec, const struct group *group)
 {
-    OWNED(compiled) compiled = { 0 };
+    OWNED(compiled) compiled = {0};
     struct compile_failure why;
     if (compile_group(&compiled, backend_control(req->backend), spec, &why) != 0) {
         api_fail_compile(req, &why);
         return;
     }
-    struct update update = { .group = group, .spec = spec, .compiled = &compiled, .is_same = group != NULL && spec_equal(group->spec, spec) };
+    struct update update = {
+        .group = group, .spec = spec, .compiled = &compiled, .is_same = group != NULL && spec_equal(group->spec, spec)};
     struct json_writer *w = request_json(req);
     json_begin_object(w);
     json_field_u64(w, "version", group == NULL ? 1 : update.is_same ? group->version : group->last_version + 1);
@@ -220,12 +240,14 @@ static void neutralize_secrets(struct spec *spec, const struct group *group)
     for (uint32_t i = 0; group != NULL && i < spec->pipelines.count; i++) {
         struct spec_pipeline *pipeline = &spec->pipelines.items[i];
         const struct spec_pipeline *stored = spec_pipeline_find(group->spec, text_of(pipeline->name));
-        OWNED(text_builder) sent = { 0 }, masked = { 0 }, with_placeholders = { 0 };
+        OWNED(text_builder) sent = {0}, masked = {0}, with_placeholders = {0};
         if (stored == NULL) continue;
         vpl_append_masked(&sent, text_of(pipeline->source));
         vpl_append_masked(&masked, text_of(stored->source));
         vpl_append_dummy_secrets(&with_placeholders, text_of(pipeline->source), text_of(stored->source));
-        mem_replace(&pipeline->source, text_equal(text_builder_view(&sent), text_builder_view(&masked)) ? stored->source : text_builder_cstr(&with_placeholders));
+        mem_replace(&pipeline->source, text_equal(text_builder_view(&sent), text_builder_view(&masked))
+                                           ? stored->source
+                                           : text_builder_cstr(&with_placeholders));
     }
 }
 
@@ -234,8 +256,10 @@ void api_explain(struct request *req)
     struct spec *spec = api_read_spec(req, NULL);
     if (spec == NULL) return;
     const struct group *group = control_group(backend_control(req->backend), spec->name);
-    if (req->role < API_ROLE_OPERATOR) neutralize_secrets(spec, group);
-    else api_restore_secrets(spec, group);
+    if (req->role < API_ROLE_OPERATOR)
+        neutralize_secrets(spec, group);
+    else
+        api_restore_secrets(spec, group);
     api_respond_dry_run(req, spec, group);
     spec_free(spec);
 }

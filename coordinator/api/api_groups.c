@@ -55,8 +55,10 @@ void api_group_history(struct request *req)
         return;
     }
     struct json_writer *w = request_json(req);
-    if (selected != NULL) view_version(w, selected, true);
-    else view_history(w, group);
+    if (selected != NULL)
+        view_version(w, selected, true);
+    else
+        view_history(w, group);
     request_respond_json(req, 200);
 }
 
@@ -72,7 +74,8 @@ struct deploy {
 static bool is_settled(const struct group *group)
 {
     bool is_rolling = group->rollout.state == ROLLOUT_ROLLING;
-    return !is_rolling && group->status_counts[INSTANCE_DEPLOYING] == 0 && group->status_counts[INSTANCE_MIGRATING] == 0;
+    return !is_rolling && group->status_counts[INSTANCE_DEPLOYING] == 0 &&
+           group->status_counts[INSTANCE_MIGRATING] == 0;
 }
 
 static bool is_superseded(const struct deploy *deploy, const struct group *group)
@@ -90,13 +93,14 @@ static bool poll_deployed(struct request *req, bool is_late)
         return true;
     }
     if (is_superseded(deploy, group)) {
-        request_fail(req, 409, "superseded", "Version %u of '%s' was superseded by version %u before it was rolled out", deploy->version, group->name,
-                     group->last_version);
+        request_fail(req, 409, "superseded", "Version %u of '%s' was superseded by version %u before it was rolled out",
+                     deploy->version, group->name, group->last_version);
         return true;
     }
     if (!is_late && !is_settled(group)) return false;
     if (is_settled(group))
-        cluster_metrics_deployed(req->api, (double)(clock_monotonic_ms() - deploy->committed_ms) / 1000, group_status(group) == GROUP_RUNNING);
+        cluster_metrics_deployed(req->api, (double)(clock_monotonic_ms() - deploy->committed_ms) / 1000,
+                                 group_status(group) == GROUP_RUNNING);
     api_respond_group(req, deploy->status, group);
     return true;
 }
@@ -125,8 +129,10 @@ static bool resume_deploy(struct request *req, unsigned status)
 
 static void start_over(struct request *req)
 {
-    if (++req->attempts < ATTEMPTS_MAX) request_execute(req);
-    else request_fail(req, 503, "overloaded", "Other requests keep changing the group. Try again");
+    if (++req->attempts < ATTEMPTS_MAX)
+        request_execute(req);
+    else
+        request_fail(req, 503, "overloaded", "Other requests keep changing the group. Try again");
 }
 
 static void on_put(struct request *req, uint64_t index, int result)
@@ -151,11 +157,13 @@ static void on_put(struct request *req, uint64_t index, int result)
 struct spec *api_read_spec(struct request *req, const char *path_name)
 {
     struct spec *spec = NULL;
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) why = {0};
     int rc = spec_check_fields(req->body, &why);
     if (rc == 0) rc = spec_parse(&spec, req->body, path_name, &why);
-    if (rc == ERR_TYPE) request_fail(req, 400, "invalid_request", "%s", text_builder_cstr(&why));
-    else if (rc != 0) request_fail(req, 422, "invalid_spec", "%s", text_builder_cstr(&why));
+    if (rc == ERR_TYPE)
+        request_fail(req, 400, "invalid_request", "%s", text_builder_cstr(&why));
+    else if (rc != 0)
+        request_fail(req, 422, "invalid_spec", "%s", text_builder_cstr(&why));
     return rc == 0 ? spec : NULL;
 }
 
@@ -164,7 +172,7 @@ void api_restore_secrets(struct spec *spec, const struct group *group)
     for (uint32_t i = 0; group != NULL && i < spec->pipelines.count; i++) {
         struct spec_pipeline *pipeline = &spec->pipelines.items[i];
         const struct spec_pipeline *stored = spec_pipeline_find(group->spec, text_of(pipeline->name));
-        struct text_builder source = { 0 };
+        struct text_builder source = {0};
         if (stored == NULL || strstr(pipeline->source, CONNECTOR_MASK) == NULL) continue;
         vpl_append_restored(&source, text_of(pipeline->source), text_of(stored->source));
         free(pipeline->source);
@@ -193,7 +201,8 @@ static void propose_put(struct request *req, const struct put *put)
         plan_group_put(&input, put->spec, compiled->uses, compiled->diagnostics, put->group, put->action, &unplaced);
     if (put->needs_worker && unplaced == spec_instances(put->spec)) {
         command_free(command);
-        request_fail(req, 503, "no_workers_available", "No ready worker has capacity for the pipelines of '%s'", put->spec->name);
+        request_fail(req, 503, "no_workers_available", "No ready worker has capacity for the pipelines of '%s'",
+                     put->spec->name);
         return;
     }
     request_claim(req, command, command->group_put.id);
@@ -209,11 +218,13 @@ void api_group_create(struct request *req)
         const struct group *group = control_group(backend_control(req->backend), spec->name);
         api_restore_secrets(spec, group);
         if (group == NULL)
-            propose_put(req, &(struct put){ .spec = spec, .action = VERSION_CREATE, .status = 201, .needs_worker = true });
+            propose_put(req,
+                        &(struct put){.spec = spec, .action = VERSION_CREATE, .status = 201, .needs_worker = true});
         else if (spec_equal(group->spec, spec))
             api_respond_group(req, 200, group);
         else
-            request_fail(req, 409, "group_exists", "Pipeline group '%s' already exists with a different spec", spec->name);
+            request_fail(req, 409, "group_exists", "Pipeline group '%s' already exists with a different spec",
+                         spec->name);
     }
     spec_free(spec);
 }
@@ -223,20 +234,27 @@ static void create_or_update(struct request *req)
     const struct group *group = control_group(backend_control(req->backend), req->args[0]);
     struct spec *spec = api_read_spec(req, group == NULL ? req->args[0] : group->name);
     if (spec != NULL && api_check_if_match(req, group)) {
-        struct put put = { .spec = spec, .group = group, .action = group == NULL ? VERSION_CREATE : VERSION_UPDATE,
-                           .status = group == NULL ? 201 : 200 };
+        struct put put = {.spec = spec,
+                          .group = group,
+                          .action = group == NULL ? VERSION_CREATE : VERSION_UPDATE,
+                          .status = group == NULL ? 201 : 200};
         api_restore_secrets(spec, group);
-        if (req->is_dry_run) api_respond_dry_run(req, spec, group);
-        else if (group != NULL && spec_equal(group->spec, spec)) api_respond_group(req, 200, group);
-        else propose_put(req, &put);
+        if (req->is_dry_run)
+            api_respond_dry_run(req, spec, group);
+        else if (group != NULL && spec_equal(group->spec, spec))
+            api_respond_group(req, 200, group);
+        else
+            propose_put(req, &put);
     }
     spec_free(spec);
 }
 
 void api_group_put(struct request *req)
 {
-    if (req->is_dry_run) job_start(req, JOB_COMPILE, create_or_update, NULL);
-    else create_or_update(req);
+    if (req->is_dry_run)
+        job_start(req, JOB_COMPILE, create_or_update, NULL);
+    else
+        create_or_update(req);
 }
 
 /* ---- Rolling back a group ---- */
@@ -259,7 +277,7 @@ void api_group_rollback(struct request *req)
     if (spec_equal(group->spec, spec))
         api_respond_group(req, 200, group);
     else
-        propose_put(req, &(struct put){ .spec = spec, .group = group, .action = VERSION_ROLLBACK, .status = 200 });
+        propose_put(req, &(struct put){.spec = spec, .group = group, .action = VERSION_ROLLBACK, .status = 200});
     spec_free(spec);
 }
 
@@ -270,7 +288,9 @@ static void on_deleted(struct request *req, uint64_t index, int result)
     switch (result) {
     case 0: request_respond(req, 200, TEXT("{\"torn_down\":true}")); return;
     case ERR_STALE: start_over(req); return;
-    case ERR_NOT_FOUND: request_fail(req, 404, "group_not_found", "There is no pipeline group '%s'", req->args[0]); return;
+    case ERR_NOT_FOUND:
+        request_fail(req, 404, "group_not_found", "There is no pipeline group '%s'", req->args[0]);
+        return;
     default: request_fail_refused(req, result);
     }
 }

@@ -48,8 +48,10 @@ static void put_reconciliation(struct json_writer *w, const struct api *api)
 static void put_leader(struct json_writer *w, const char *key, uint32_t leader_id)
 {
     json_put_key(w, key);
-    if (leader_id == 0) json_put_null(w);
-    else json_put_u64(w, leader_id);
+    if (leader_id == 0)
+        json_put_null(w);
+    else
+        json_put_u64(w, leader_id);
 }
 
 void api_health(struct request *req)
@@ -80,12 +82,17 @@ void api_health(struct request *req)
 void api_ready(struct request *req)
 {
     struct replog_status status = backend_status(req->backend);
-    if (status.is_caught_up) request_respond(req, 200, TEXT("{\"status\":\"ready\",\"role\":\"coordinator\"}"));
-    else request_respond(req, 503, TEXT("{\"status\":\"not_ready\",\"role\":\"coordinator\",\"reason\":\"Still catching up after startup\"}"));
+    if (status.is_caught_up)
+        request_respond(req, 200, TEXT("{\"status\":\"ready\",\"role\":\"coordinator\"}"));
+    else
+        request_respond(
+            req, 503,
+            TEXT("{\"status\":\"not_ready\",\"role\":\"coordinator\",\"reason\":\"Still catching up after startup\"}"));
 }
 
 /* ---- /livez and /readyz ---- */
-static void respond_checks(struct request *req, const char *ok_status, const char *failed_status, const struct api_check *checks, size_t count)
+static void respond_checks(struct request *req, const char *ok_status, const char *failed_status,
+                           const struct api_check *checks, size_t count)
 {
     bool is_ok = api_append_checks(request_json(req)->out, "coordinator", ok_status, failed_status, checks, count);
     request_respond_json(req, is_ok ? 200 : 503);
@@ -97,7 +104,7 @@ void api_livez(struct request *req)
     if (now > req->api->tick_due_ms + lag_ms) lag_ms = now - req->api->tick_due_ms; /* The next tick is overdue. */
     char lag[24];
     (void)snprintf(lag, sizeof lag, "%llu ms", (unsigned long long)lag_ms);
-    respond_checks(req, "ok", "failed", &(struct api_check){ "event_loop", lag_ms < LOOP_LAG_MS_MAX, lag }, 1);
+    respond_checks(req, "ok", "failed", &(struct api_check){"event_loop", lag_ms < LOOP_LAG_MS_MAX, lag}, 1);
 }
 
 void api_readyz(struct request *req)
@@ -108,10 +115,13 @@ void api_readyz(struct request *req)
     (void)snprintf(leader, sizeof leader, status.leader_id == 0 ? "none known" : "node %u", status.leader_id);
     (void)snprintf(applied, sizeof applied, "index %llu", (unsigned long long)status.applied_index);
     const struct api_check checks[] = {
-        { "storage", !api->is_storage_full, api->is_storage_full ? "nearly full" : status.is_damaged ? "damaged, awaiting the next snapshot" : "ok" },
-        { "leader", status.leader_id != 0, leader },
-        { "applied", status.is_caught_up, applied },
-        { "stopping", !api->is_stopping, api->is_stopping ? "stopping" : "no" },
+        {"storage", !api->is_storage_full,
+         api->is_storage_full ? "nearly full"
+         : status.is_damaged  ? "damaged, awaiting the next snapshot"
+                              : "ok"},
+        {"leader", status.leader_id != 0, leader},
+        {"applied", status.is_caught_up, applied},
+        {"stopping", !api->is_stopping, api->is_stopping ? "stopping" : "no"},
     };
     respond_checks(req, "ready", "not_ready", checks, ARRAY_COUNT(checks));
 }
@@ -147,11 +157,12 @@ static void put_applied(struct json_writer *w, const struct replog_status *statu
 
 void api_raft_metrics(struct request *req)
 {
-    OWNED(text_builder) voters = { 0 };
+    OWNED(text_builder) voters = {0};
     struct json_writer *w = request_json(req);
     struct replog_status status = backend_status(req->backend);
     text_append_cstr(&voters, "voters ");
-    for (uint32_t i = 0; i < status.voters_count; i++) text_append_format(&voters, "%s%u", i == 0 ? "" : ",", status.voters[i]);
+    for (uint32_t i = 0; i < status.voters_count; i++)
+        text_append_format(&voters, "%s%u", i == 0 ? "" : ",", status.voters[i]);
     json_begin_object(w);
     json_field_u64(w, "id", req->backend->node_id);
     json_field_cstr(w, "state", raft_state_name(req, &status));
@@ -159,8 +170,10 @@ void api_raft_metrics(struct request *req)
     put_leader(w, "current_leader", status.leader_id);
     put_applied(w, &status);
     json_put_key(w, "last_log_index");
-    if (status.last_log_index == 0) json_put_null(w);
-    else json_put_u64(w, status.last_log_index);
+    if (status.last_log_index == 0)
+        json_put_null(w);
+    else
+        json_put_u64(w, status.last_log_index);
     json_field_text(w, "membership", text_builder_view(&voters));
     json_field_u64(w, "commit_index", status.commit_index);
     json_field_u64(w, "snapshot_index", status.snapshot_index);
@@ -171,7 +184,7 @@ void api_raft_metrics(struct request *req)
 /* ---- Prometheus ---- */
 void api_metrics_text(struct request *req)
 {
-    OWNED(text_builder) body = { 0 };
+    OWNED(text_builder) body = {0};
     cluster_metrics_collect(req->api);
     metrics_collect_process(req->api->metrics);
     metrics_render(req->api->metrics, &body);

@@ -50,13 +50,15 @@ static void on_response(void *arg, const struct http_response *response)
     struct request *req = arg;
     const struct injection *injection = req->state;
     /* After these errors the event was not processed, so a retry is safe. The pipeline may be starting or migrating. */
-    bool is_retryable = response->error == ERR_UNREACHABLE || (response->error == 0 && (response->status == 404 || response->status == 503));
+    bool is_retryable = response->error == ERR_UNREACHABLE ||
+                        (response->error == 0 && (response->status == 404 || response->status == 503));
     if (is_retryable && clock_monotonic_ms() + 50 < injection->until_ms) {
         request_retry(req, 20, injection->until_ms, poll_runner);
     } else if (response->error != 0) {
         fail_routing(req, inject_error(response));
     } else if (response->status != 200 || !is_json(response->body)) {
-        request_fail(req, 502, "routing_failed", "Worker '%s' refused the event with status %u", injection->worker_id, response->status);
+        request_fail(req, 502, "routing_failed", "Worker '%s' refused the event with status %u", injection->worker_id,
+                     response->status);
     } else {
         respond_injected(req, response->body);
     }
@@ -65,7 +67,8 @@ static void on_response(void *arg, const struct http_response *response)
 static bool poll_runner(struct request *req, bool is_late)
 {
     struct injection *injection = req->state;
-    const struct worker *worker = inject_runner(control_instance(backend_control(req->backend), injection->pipeline_id));
+    const struct worker *worker =
+        inject_runner(control_instance(backend_control(req->backend), injection->pipeline_id));
     if (worker == NULL && !is_late) return false;
     if (worker == NULL) {
         fail_routing(req, "no running instance");
@@ -111,13 +114,15 @@ void api_group_inject(struct request *req)
     injection->pipeline_id = request_copy(req, instance->pipeline_id);
     injection->name = request_copy(req, instance->name);
     injection->until_ms = clock_monotonic_ms() + RUNNER_WAIT_MS;
-    OWNED(text_builder) body = { 0 };
+    OWNED(text_builder) body = {0};
     struct json_writer w = json_writer_of(&body);
     json_begin_object(&w);
     json_field_text(&w, "event_type", type);
     json_put_key(&w, "fields");
-    if (fields == NULL) json_put_raw(&w, TEXT("{}"));
-    else json_put_value(&w, fields);
+    if (fields == NULL)
+        json_put_raw(&w, TEXT("{}"));
+    else
+        json_put_value(&w, fields);
     json_end_object(&w);
     injection->body = arena_text(&req->arena, text_builder_view(&body));
     request_wait(req, injection->until_ms, poll_runner);

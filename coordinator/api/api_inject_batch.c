@@ -50,7 +50,8 @@ static void respond_batch(struct request *req, const struct batch *batch)
     json_begin_object(w);
     json_field_u64(w, "events_sent", batch->sent);
     json_field_u64(w, "events_failed", batch->failed);
-    text_append_format(w->out, ",\"output_events\":[%s],\"errors\":[%s]", text_builder_cstr(&batch->outputs), text_builder_cstr(&batch->errors));
+    text_append_format(w->out, ",\"output_events\":[%s],\"errors\":[%s]", text_builder_cstr(&batch->outputs),
+                       text_builder_cstr(&batch->errors));
     json_field_u64(w, "processing_time_us", (clock_monotonic_ns() - batch->started_ns) / 1000);
     json_end_object(w);
     request_respond_json(req, 200);
@@ -59,7 +60,7 @@ static void respond_batch(struct request *req, const struct batch *batch)
 /* Records that `count` events of this part were not accepted. */
 static void part_fail(struct batch *batch, const struct part *part, uint64_t count, const char *why)
 {
-    OWNED(text_builder) text = { 0 };
+    OWNED(text_builder) text = {0};
     struct json_writer w = json_writer_of(&batch->errors);
     batch->failed += count;
     text_append_format(&text, "%s: %s", part->name, why);
@@ -80,7 +81,8 @@ static void collect_response(struct batch *batch, const struct part *part, struc
     if (accepted > part->count) accepted = part->count;
     batch->has_response = true;
     batch->sent += accepted;
-    if (accepted < part->count) part_fail(batch, part, part->count - accepted, "some events failed, or no stream consumes their event type");
+    if (accepted < part->count)
+        part_fail(batch, part, part->count - accepted, "some events failed, or no stream consumes their event type");
     for (const struct json *item = json_first(json_get(root, "output_events")); item != NULL; item = json_next(item)) {
         struct json_writer w = json_writer_of(&batch->outputs);
         if (batch->outputs.length > 0) text_append_char(&batch->outputs, ',');
@@ -102,9 +104,12 @@ static void on_response(void *arg, const struct http_response *response)
     struct part *part = arg;
     struct request *req = part->req;
     struct batch *batch = req->state;
-    if (response->error != 0) part_fail(batch, part, part->count, inject_error(response));
-    else if (response->status != 200) collect_error(batch, part, response->body);
-    else collect_response(batch, part, response->body);
+    if (response->error != 0)
+        part_fail(batch, part, part->count, inject_error(response));
+    else if (response->status != 200)
+        collect_error(batch, part, response->body);
+    else
+        collect_response(batch, part, response->body);
     if (--batch->pending == 0) respond_batch(req, batch);
 }
 
@@ -115,7 +120,8 @@ static bool poll_runners(struct request *req, bool is_late)
     struct batch *batch = req->state;
     const struct control *control = backend_control(req->backend);
     for (uint32_t i = 0; !is_late && i < batch->count; i++)
-        if (batch->parts[i].count > 0 && inject_runner(control_instance(control, batch->parts[i].pipeline_id)) == NULL) return false;
+        if (batch->parts[i].count > 0 && inject_runner(control_instance(control, batch->parts[i].pipeline_id)) == NULL)
+            return false;
     batch->pending = 1; /* An extra count that prevents a response before the loop ends. */
     for (uint32_t i = 0; i < batch->count; i++) {
         struct part *part = &batch->parts[i];
@@ -127,14 +133,16 @@ static bool poll_runners(struct request *req, bool is_late)
         }
         text_append_cstr(&part->events, "]}");
         batch->pending++;
-        inject_call(req, worker, part->pipeline_id, "events-batch", text_builder_view(&part->events), on_response, part);
+        inject_call(req, worker, part->pipeline_id, "events-batch", text_builder_view(&part->events), on_response,
+                    part);
     }
     if (--batch->pending == 0) respond_batch(req, batch);
     return true;
 }
 
 /* ---- Parsing the request ---- */
-static void add_event(struct request *req, const struct group *group, struct text type, const struct json *fields, struct text fields_text)
+static void add_event(struct request *req, const struct group *group, struct text type, const struct json *fields,
+                      struct text fields_text)
 {
     struct batch *batch = req->state;
     uint32_t pipeline = inject_pipeline(group, type);
@@ -145,9 +153,12 @@ static void add_event(struct request *req, const struct group *group, struct tex
     json_begin_object(&w);
     json_field_text(&w, "event_type", type);
     json_put_key(&w, "fields");
-    if (fields_text.length > 0) json_put_raw(&w, fields_text);
-    else if (fields != NULL) json_put_value(&w, fields);
-    else json_put_raw(&w, TEXT("{}"));
+    if (fields_text.length > 0)
+        json_put_raw(&w, fields_text);
+    else if (fields != NULL)
+        json_put_value(&w, fields);
+    else
+        json_put_raw(&w, TEXT("{}"));
     json_end_object(&w);
     part->count++;
 }
@@ -163,7 +174,7 @@ static bool add_list(struct request *req, const struct group *group, const struc
     for (const struct json *item = json_first(list); item != NULL; item = json_next(item)) {
         struct text type;
         const struct json *fields = json_get(item, "fields");
-        OWNED(text_builder) why = { 0 };
+        OWNED(text_builder) why = {0};
         position++;
         bool is_known = known_fields_check(item, "event_type fields", "", &why) == 0;
         if (!is_known) fail_event(req, position, text_builder_cstr(&why));
@@ -186,20 +197,24 @@ static bool add_list(struct request *req, const struct group *group, const struc
 static bool add_line(struct request *req, const struct group *group, const struct evt_event *event)
 {
     struct json *fields = NULL;
-    struct json_error why = { 0 };
+    struct json_error why = {0};
     struct text type = event->type;
-    OWNED(text_builder) rest = { 0 };
+    OWNED(text_builder) rest = {0};
     bool is_valid = json_parse(&fields, event->fields, &why) == 0 && json_is(fields, JSON_OBJECT);
     if (is_valid && type.length == 0) {
-        is_valid = json_as_text(json_get(fields, "event_type"), &type) == 0 || json_as_text(json_get(fields, "type"), &type) == 0;
+        is_valid = json_as_text(json_get(fields, "event_type"), &type) == 0 ||
+                   json_as_text(json_get(fields, "type"), &type) == 0;
         struct json_writer w = json_writer_of(&rest);
         json_begin_object(&w);
         for (const struct json *field = json_first(fields); field != NULL; field = json_next(field))
             if (strcmp(json_key(field), "event_type") != 0) json_field_value(&w, json_key(field), field);
         json_end_object(&w);
     }
-    if (is_valid) add_event(req, group, type, fields, rest.length > 0 ? text_builder_view(&rest) : event->fields);
-    else request_fail(req, 422, "invalid_events", "Line %u: %s", event->line, why.message == NULL ? "the event has no type" : why.message);
+    if (is_valid)
+        add_event(req, group, type, fields, rest.length > 0 ? text_builder_view(&rest) : event->fields);
+    else
+        request_fail(req, 422, "invalid_events", "Line %u: %s", event->line,
+                     why.message == NULL ? "the event has no type" : why.message);
     json_free(fields);
     return is_valid;
 }
@@ -208,9 +223,9 @@ static bool add_lines(struct request *req, const struct group *group, struct tex
 {
     struct evt_reader reader = evt_reader_of(source);
     struct evt_event event;
-    struct evt_error why = { 0 };
+    struct evt_error why = {0};
     for (;;) {
-        OWNED(arena) arena = { 0 };
+        OWNED(arena) arena = {0};
         int rc = evt_next(&reader, &arena, &event, &why);
         bool is_valid = rc == 0 && add_line(req, group, &event);
         if (rc == ERR_NOT_FOUND) return true;
@@ -230,16 +245,20 @@ static void begin_batch(struct request *req, const struct group *group)
     for (uint32_t i = 0; i < group->spec->pipelines.count; i++) {
         batch->first_parts[i] = batch->count;
         for (uint32_t replica = 0; replica < pipelines[i].replicas; replica++) {
-            OWNED(text_builder) name = { 0 };
+            OWNED(text_builder) name = {0};
             spec_instance_name(&name, &pipelines[i], replica);
-            batch->parts[batch->count++] = (struct part){ .req = req, .name = request_copy(req, text_builder_cstr(&name)) };
+            batch->parts[batch->count++] =
+                (struct part){.req = req, .name = request_copy(req, text_builder_cstr(&name))};
         }
     }
     for (uint32_t i = 0; i < group->instances.count; i++) {
         const struct instance *instance = group->instances.items[i];
         /* Skip instances that are being removed. */
-        if (instance->pipeline >= group->spec->pipelines.count || instance->replica >= pipelines[instance->pipeline].replicas) continue;
-        batch->parts[batch->first_parts[instance->pipeline] + instance->replica].pipeline_id = request_copy(req, instance->pipeline_id);
+        if (instance->pipeline >= group->spec->pipelines.count ||
+            instance->replica >= pipelines[instance->pipeline].replicas)
+            continue;
+        batch->parts[batch->first_parts[instance->pipeline] + instance->replica].pipeline_id =
+            request_copy(req, instance->pipeline_id);
     }
 }
 
@@ -251,12 +270,13 @@ static const struct json *optional_field(const struct request *req, const char *
 
 void api_group_inject_batch(struct request *req)
 {
-    struct text source = { 0 };
+    struct text source = {0};
     const struct json *events = optional_field(req, "events"), *lines = optional_field(req, "events_text");
     bool has_events = json_is(events, JSON_ARRAY), has_text = json_as_text(lines, &source) == 0;
     if (!api_body_fields(req, "events events_text")) return;
     if ((events == NULL) == (lines == NULL) || has_events == has_text) {
-        request_fail(req, 400, "invalid_request", "Exactly one of events (an array) and events_text (a string) is required");
+        request_fail(req, 400, "invalid_request",
+                     "Exactly one of events (an array) and events_text (a string) is required");
         return;
     }
     const struct group *group = api_group(req);

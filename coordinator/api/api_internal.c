@@ -56,7 +56,8 @@ static void record_closed_sessions(struct request *req, uint32_t node)
         int cause = WORKER_REASON_CLOSED;
         (void)names_find(&worker_reason_names, text_of(json_text_or(item, "cause", "closed")), &cause);
         struct liveness *seen = backend->liveness(backend->self);
-        uint64_t session = json_u64_or(item, "session", 0), silent_ms = json_u64_or(item, "silent_ms", UINT64_MAX), now = clock_monotonic_ms();
+        uint64_t session = json_u64_or(item, "session", 0), silent_ms = json_u64_or(item, "silent_ms", UINT64_MAX),
+                 now = clock_monotonic_ms();
         liveness_closed(seen, json_text_or(item, "worker_id", ""), session, node, (enum worker_reason)cause, now);
         if (silent_ms <= now) liveness_heard(seen, session, now - silent_ms);
     }
@@ -65,20 +66,22 @@ static void record_closed_sessions(struct request *req, uint32_t node)
 
 static bool is_allowed(enum command_kind kind)
 {
-    bool is_session_command = kind == COMMAND_WORKER_JOINED || kind == COMMAND_WORKER_SILENT || kind == COMMAND_WORKER_DRAINING;
+    bool is_session_command =
+        kind == COMMAND_WORKER_JOINED || kind == COMMAND_WORKER_SILENT || kind == COMMAND_WORKER_DRAINING;
     return is_session_command || kind == COMMAND_REPORTED || kind == COMMAND_MEMBER_PUT;
 }
 
 static int propose_fact(struct request *req, const struct json *item, struct fact_result *result)
 {
-    OWNED(text_builder) text = { 0 };
+    OWNED(text_builder) text = {0};
     struct json_writer w = json_writer_of(&text);
     struct command *command = NULL;
     json_put_value(&w, item);
     int rc = command_decode(&command, bytes_of(text.data, text.length));
     if (rc != 0) return rc;
     const struct backend *backend = req->backend;
-    rc = is_allowed(command->kind) ? backend->propose(backend->self, command, FACTS_TIMEOUT_MS, on_fact, result) : ERR_FORBIDDEN;
+    rc = is_allowed(command->kind) ? backend->propose(backend->self, command, FACTS_TIMEOUT_MS, on_fact, result)
+                                   : ERR_FORBIDDEN;
     command_free(command);
     return rc;
 }
@@ -87,7 +90,8 @@ void api_internal_facts(struct request *req)
 {
     const struct json *list = json_get(req->body, "commands");
     if (!backend_is_leader(req->backend)) {
-        request_fail(req, 421, "not_leader", "Not the leader coordinator: node %u is not the leader", req->backend->node_id);
+        request_fail(req, 421, "not_leader", "Not the leader coordinator: node %u is not the leader",
+                     req->backend->node_id);
         return;
     }
     record_closed_sessions(req, (uint32_t)json_u64_or(req->body, "node", 0));
@@ -115,8 +119,10 @@ static void record_claims(struct request *req, uint32_t node, uint64_t now)
         int transport = TRANSPORT_WS;
         (void)names_find(&worker_transport_names, text_of(json_text_or(item, "transport", "ws")), &transport);
         claims[count++] = (struct liveness_claim){
-            .worker_id = json_text_or(item, "worker_id", ""), .session = json_u64_or(item, "session", 0),
-            .transport = (enum worker_transport)transport, .heartbeat_age_ms = json_u64_or(item, "heartbeat_age_ms", 0),
+            .worker_id = json_text_or(item, "worker_id", ""),
+            .session = json_u64_or(item, "session", 0),
+            .transport = (enum worker_transport)transport,
+            .heartbeat_age_ms = json_u64_or(item, "heartbeat_age_ms", 0),
             .events_processed = json_u64_or(item, "events_processed", 0),
             .pipelines_running = (uint32_t)json_u64_or(item, "pipelines_running", 0),
         };
@@ -124,7 +130,8 @@ static void record_claims(struct request *req, uint32_t node, uint64_t now)
                          json_u64_or(item, "memory_limit_bytes", 0));
     }
     for (uint32_t i = 0; i < count; i++)
-        telemetry_set_totals(req->backend->telemetry, claims[i].worker_id, node, claims[i].events_processed, claims[i].pipelines_running, now);
+        telemetry_set_totals(req->backend->telemetry, claims[i].worker_id, node, claims[i].events_processed,
+                             claims[i].pipelines_running, now);
     liveness_node_heard(backend->liveness(backend->self), node, claims, count, now);
     free(claims);
 }
@@ -137,10 +144,12 @@ static void check_sender(struct request *req, uint32_t node)
     bool is_known = control_member(control, node) != NULL || (control->members_removed >> node & 1) != 0;
     if (control->members_count != 1 || is_known || req->api->has_logged_unknown_peer) return;
     req->api->has_logged_unknown_peer = true;
-    OWNED(text_builder) cause = { 0 };
+    OWNED(text_builder) cause = {0};
     const char *url = json_text_or(req->body, "url", "URL");
-    text_append_format(&cause, "this coordinator forms its own cluster, but %s lists it as a member of another cluster. "
-                               "If it lost its disk, stop it, empty its data directory and start it with --join %s", url, url);
+    text_append_format(&cause,
+                       "this coordinator forms its own cluster, but %s lists it as a member of another cluster. "
+                       "If it lost its disk, stop it, empty its data directory and start it with --join %s",
+                       url, url);
     log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote(text_builder_cstr(&cause)));
 }
 

@@ -13,10 +13,12 @@ struct listing {
     uint32_t count;
 };
 
-static void put_operator(struct listing *list, const struct program_stream *stream, const char *name, uint32_t position, struct program_span span)
+static void put_operator(struct listing *list, const struct program_stream *stream, const char *name, uint32_t position,
+                         struct program_span span)
 {
     struct json_writer *w = list->w;
-    bool is_counted = text_is(stream->name, json_text_or(list->counted, "stream", "")) && json_u64_or(list->counted, "position", 0) == position;
+    bool is_counted = text_is(stream->name, json_text_or(list->counted, "stream", "")) &&
+                      json_u64_or(list->counted, "position", 0) == position;
     const struct json *counted = is_counted ? list->counted : NULL;
     if (is_counted) list->counted = json_next(counted);
     if (list->count++ >= LIMIT_OPERATORS_SHOWN_MAX) return;
@@ -51,7 +53,8 @@ static void put_operators(struct listing *list, const struct program *program)
     for (uint32_t s = 0; s < program->streams_count; s++) {
         const struct program_stream *stream = &program->streams[s];
         if (head_of(stream) != NULL) put_operator(list, stream, head_of(stream), 0, stream->head);
-        for (uint32_t i = 0; i < stream->operators_count; i++) put_operator(list, stream, stream->operators[i].display_name, i + 1, stream->operators[i].span);
+        for (uint32_t i = 0; i < stream->operators_count; i++)
+            put_operator(list, stream, stream->operators[i].display_name, i + 1, stream->operators[i].span);
     }
     json_end_array(list->w);
     json_field_u64(list->w, "operators_total", list->count);
@@ -65,7 +68,7 @@ struct counts {
 static void put_program(struct listing *list, struct text source, const struct vpl_options *options)
 {
     static const struct program unknown;
-    OWNED(diag_list) why = { 0 };
+    OWNED(diag_list) why = {0};
     struct program *program = NULL;
     bool is_valid = vpl_compile(&program, source, options, &why) == 0;
     json_field_text(list->w, "source", source);
@@ -78,7 +81,7 @@ static void put_program(struct listing *list, struct text source, const struct v
 
 static void respond_in_sandbox(struct request *req)
 {
-    OWNED(text_builder) source = { 0 };
+    OWNED(text_builder) source = {0};
     const struct counts *counts = req->state;
     const struct instance *instance = api_instance(req);
     struct json *parsed = NULL;
@@ -89,7 +92,7 @@ static void respond_in_sandbox(struct request *req)
     struct vpl_options options = compile_options(backend_control(req->backend), &req->arena);
     options.has_masks = options.was_accepted = true;
     vpl_append_masked(&source, text_of(deployed.pipeline->source));
-    struct listing list = { .w = request_json(req), .counted = json_first(json_get(parsed, "operators")) };
+    struct listing list = {.w = request_json(req), .counted = json_first(json_get(parsed, "operators"))};
     json_begin_object(list.w);
     /* The version is 0 if the pipeline was never assigned. */
     json_field_u64(list.w, "version", deployed.version == 0 ? instance->group->version : deployed.version);
@@ -113,6 +116,8 @@ void api_pipeline_operators(struct request *req)
     if (instance == NULL) return;
     struct counts *counts = request_state(req, sizeof *counts);
     counts->version = instance_running_version(instance);
-    if (inject_runner(instance) == NULL) job_start(req, JOB_COMPILE, respond_in_sandbox, NULL);
-    else (void)inject_get(req, instance, "metrics", COUNTS_TIMEOUT_MS, on_counts);
+    if (inject_runner(instance) == NULL)
+        job_start(req, JOB_COMPILE, respond_in_sandbox, NULL);
+    else
+        (void)inject_get(req, instance, "metrics", COUNTS_TIMEOUT_MS, on_counts);
 }

@@ -66,12 +66,14 @@ void api_scaling_policy_get(struct request *req)
 static void on_policy_set(struct request *req, uint64_t index, int result)
 {
     (void)index;
-    if (result == 0) api_scaling_policy_get(req);
-    else request_fail_refused(req, result);
+    if (result == 0)
+        api_scaling_policy_get(req);
+    else
+        request_fail_refused(req, result);
 }
 
-static const char *policy_problem(const struct command_scaling_policy_set *policy, uint64_t min_workers, uint64_t max_workers, uint64_t cooldown_s,
-                                  struct text url)
+static const char *policy_problem(const struct command_scaling_policy_set *policy, uint64_t min_workers,
+                                  uint64_t max_workers, uint64_t cooldown_s, struct text url)
 {
     struct url parsed;
     char *plain = mem_strndup(url.data == NULL ? "" : url.data, url.length);
@@ -79,9 +81,11 @@ static const char *policy_problem(const struct command_scaling_policy_set *polic
     free(plain);
     if (min_workers > max_workers) return "min_workers must not exceed max_workers";
     if (max_workers > LIMIT_WORKERS_MAX) return "max_workers must not exceed 1000";
-    if (policy->down_threshold < 0 || policy->up_threshold <= policy->down_threshold) return "up_threshold must be greater than down_threshold, and neither may be negative";
+    if (policy->down_threshold < 0 || policy->up_threshold <= policy->down_threshold)
+        return "up_threshold must be greater than down_threshold, and neither may be negative";
     if (cooldown_s > UINT32_MAX) return "cooldown_secs is too large";
-    if (connector_param_is_masked(url)) return "webhook_url contains the mask \"***\" but differs from the stored URL. Enter the secret again";
+    if (connector_param_is_masked(url))
+        return "webhook_url contains the mask \"***\" but differs from the stored URL. Enter the secret again";
     return is_url ? NULL : "webhook_url must be an http or https URL";
 }
 
@@ -89,7 +93,7 @@ static const char *policy_problem(const struct command_scaling_policy_set *polic
 static struct text stored_url(const struct request *req, struct text url)
 {
     const char *stored = backend_control(req->backend)->scaling.webhook_url;
-    OWNED(text_builder) masked = { 0 };
+    OWNED(text_builder) masked = {0};
     url_append_masked(&masked, text_of(stored));
     return text_equal(text_builder_view(&masked), url) ? text_of(stored) : url;
 }
@@ -99,14 +103,16 @@ static bool read_policy(struct request *req, struct command_scaling_policy_set *
 {
     uint64_t min_workers, max_workers, cooldown;
     const struct json *webhook = json_get(req->body, "webhook_url");
-    bool has_valid_types = api_is_u64(json_get(req->body, "min_workers"), &min_workers) && api_is_u64(json_get(req->body, "max_workers"), &max_workers) &&
-                    json_as_f64(json_get(req->body, "up_threshold"), &out->up_threshold) == 0 &&
-                    json_as_f64(json_get(req->body, "down_threshold"), &out->down_threshold) == 0 &&
-                    api_is_u64(json_get(req->body, "cooldown_secs"), &cooldown) &&
-                    (webhook == NULL || json_is(webhook, JSON_NULL) || json_as_text(webhook, url) == 0);
+    bool has_valid_types = api_is_u64(json_get(req->body, "min_workers"), &min_workers) &&
+                           api_is_u64(json_get(req->body, "max_workers"), &max_workers) &&
+                           json_as_f64(json_get(req->body, "up_threshold"), &out->up_threshold) == 0 &&
+                           json_as_f64(json_get(req->body, "down_threshold"), &out->down_threshold) == 0 &&
+                           api_is_u64(json_get(req->body, "cooldown_secs"), &cooldown) &&
+                           (webhook == NULL || json_is(webhook, JSON_NULL) || json_as_text(webhook, url) == 0);
     if (!has_valid_types) {
         request_fail(req, 400, "invalid_request",
-                      "min_workers, max_workers, up_threshold, down_threshold and cooldown_secs must be numbers, and webhook_url must be a string or null");
+                     "min_workers, max_workers, up_threshold, down_threshold and cooldown_secs must be numbers, and "
+                     "webhook_url must be a string or null");
         return false;
     }
     *url = stored_url(req, *url);
@@ -123,8 +129,8 @@ static bool read_policy(struct request *req, struct command_scaling_policy_set *
 
 void api_scaling_policy_put(struct request *req)
 {
-    struct command_scaling_policy_set policy = { 0 };
-    struct text url = { 0 };
+    struct command_scaling_policy_set policy = {0};
+    struct text url = {0};
     if (!read_policy(req, &policy, &url)) return;
     struct command *command = request_command(req, COMMAND_SCALING_POLICY_SET);
     command->scaling_policy_set = policy;
@@ -172,10 +178,15 @@ void api_scaling_tick(struct api *api, uint64_t now_ms)
     if (api->webhook_posted_ms != 0 && now_ms - api->webhook_posted_ms < (uint64_t)policy->cooldown_s * 1000) return;
     scaling_advise(control, &advice);
     if (advice.action == SCALING_STABLE) return;
-    OWNED(text_builder) body = { 0 };
+    OWNED(text_builder) body = {0};
     write_advice(&body, control);
-    struct http_call call = { .method = HTTP_POST, .url = policy->webhook_url, .content_type = API_JSON, .body = text_builder_view(&body),
-                              .timeout_ms = WEBHOOK_TIMEOUT_MS, .on_done = on_posted, .arg = api };
+    struct http_call call = {.method = HTTP_POST,
+                             .url = policy->webhook_url,
+                             .content_type = API_JSON,
+                             .body = text_builder_view(&body),
+                             .timeout_ms = WEBHOOK_TIMEOUT_MS,
+                             .on_done = on_posted,
+                             .arg = api};
     api->webhook_posted_ms = now_ms;
     api->webhook_call = http_client_start(api->backend->loop, &call);
 }

@@ -16,8 +16,10 @@ void api_put_operators(struct json_writer *w, const struct http_response *respon
 {
     struct json *metrics = NULL;
     struct json_error why;
-    if (response != NULL && response->error == 0 && response->status == 200 && json_parse(&metrics, response->body, &why) != 0) metrics = NULL;
-    static const char *const fields[] = { "events_late", "operators_total", "operators" };
+    if (response != NULL && response->error == 0 && response->status == 200 &&
+        json_parse(&metrics, response->body, &why) != 0)
+        metrics = NULL;
+    static const char *const fields[] = {"events_late", "operators_total", "operators"};
     for (size_t i = 0; i < ARRAY_COUNT(fields); i++) {
         json_put_key(w, fields[i]);
         json_put_value(w, json_get(metrics, fields[i]));
@@ -45,18 +47,27 @@ void api_pipeline_get(struct request *req)
     const struct instance *instance = api_instance(req);
     if (instance == NULL) return;
     const struct worker *worker = inject_runner(instance);
-    if (worker == NULL) respond_pipeline(req, NULL);
-    else inject_call(req, worker, instance->pipeline_id, "metrics", TEXT(""), respond_pipeline, req);
+    if (worker == NULL)
+        respond_pipeline(req, NULL);
+    else
+        inject_call(req, worker, instance->pipeline_id, "metrics", TEXT(""), respond_pipeline, req);
 }
 
 /* Relays the worker's response to the client. */
 static void on_worker_response(void *arg, const struct http_response *response)
 {
     struct request *req = arg;
-    if (response->error != 0) request_fail(req, 502, "routing_failed", "Cannot reach the worker of pipeline '%s': %s", req->args[1], inject_error(response));
-    else if (response->status == 413) request_fail(req, 413, "body_too_large", "The state of pipeline '%s' is too large for a checkpoint", req->args[1]);
-    else if (response->status != 200) request_fail(req, 502, "routing_failed", "The worker of pipeline '%s' responded with status %u", req->args[1], response->status);
-    else request_respond(req, 200, response->body);
+    if (response->error != 0)
+        request_fail(req, 502, "routing_failed", "Cannot reach the worker of pipeline '%s': %s", req->args[1],
+                     inject_error(response));
+    else if (response->status == 413)
+        request_fail(req, 413, "body_too_large", "The state of pipeline '%s' is too large for a checkpoint",
+                     req->args[1]);
+    else if (response->status != 200)
+        request_fail(req, 502, "routing_failed", "The worker of pipeline '%s' responded with status %u", req->args[1],
+                     response->status);
+    else
+        request_respond(req, 200, response->body);
 }
 
 static void forward_to_worker(struct request *req, const char *verb, struct text body)
@@ -64,8 +75,10 @@ static void forward_to_worker(struct request *req, const char *verb, struct text
     const struct instance *instance = api_instance(req);
     if (instance == NULL) return;
     const struct worker *worker = inject_runner(instance);
-    if (worker == NULL) request_fail(req, 502, "routing_failed", "Pipeline '%s' is not running", req->args[1]);
-    else inject_call(req, worker, instance->pipeline_id, verb, body, on_worker_response, req);
+    if (worker == NULL)
+        request_fail(req, 502, "routing_failed", "Pipeline '%s' is not running", req->args[1]);
+    else
+        inject_call(req, worker, instance->pipeline_id, verb, body, on_worker_response, req);
 }
 
 void api_pipeline_checkpoint(struct request *req)
@@ -88,7 +101,7 @@ void api_migrations_list(struct request *req)
     const struct map *all = &backend_control(req->backend)->migrations;
     void **newest_first = mem_zalloc_array(all->count + 1, sizeof *newest_first);
     size_t count = 0;
-    MAP_EACH(entry, all) {
+    MAP_EACH (entry, all) {
         const struct migration *migration = entry->value;
         if (!is_active || migration->finished_at_ms == 0) newest_first[count++] = entry->value;
     }
@@ -120,7 +133,8 @@ struct manual_move {
     const char *group_id;
 };
 
-static void respond_migrate(struct request *req, unsigned status, const struct manual_move *manual_move, const char *status_name)
+static void respond_migrate(struct request *req, unsigned status, const struct manual_move *manual_move,
+                            const char *status_name)
 {
     struct json_writer *w = request_json(req);
     json_begin_object(w);
@@ -135,11 +149,12 @@ static void respond_migrate(struct request *req, unsigned status, const struct m
 
 static void fail_moving(struct request *req, const struct instance *instance)
 {
-    OWNED(text_builder) extra = { 0 };
+    OWNED(text_builder) extra = {0};
     struct json_writer w = json_writer_of(&extra);
     text_append_cstr(&extra, ",\"migration_id\":");
     json_put_cstr(&w, instance->migration == NULL ? NULL : instance->migration->id);
-    request_fail_extra(req, 409, "move_in_progress", text_builder_cstr(&extra), "Pipeline '%s' is already migrating", instance->name);
+    request_fail_extra(req, 409, "move_in_progress", text_builder_cstr(&extra), "Pipeline '%s' is already migrating",
+                       instance->name);
 }
 
 static void fail_target(struct request *req, const struct worker *target, enum placement_obstacle obstacle)
@@ -147,7 +162,9 @@ static void fail_target(struct request *req, const struct worker *target, enum p
     switch (obstacle) {
     case PLACEMENT_FULL: request_fail(req, 409, "worker_full", "Worker '%s' is at capacity", target->id); return;
     case PLACEMENT_DRAINING: request_fail(req, 409, "worker_draining", "Worker '%s' is draining", target->id); return;
-    default: request_fail(req, 409, "worker_not_ready", "Worker '%s' cannot run the pipeline: %s", target->id, placement_obstacle_text(obstacle));
+    default:
+        request_fail(req, 409, "worker_not_ready", "Worker '%s' cannot run the pipeline: %s", target->id,
+                     placement_obstacle_text(obstacle));
     }
 }
 
@@ -169,7 +186,7 @@ static void resume_migrate(struct request *req, const char *migration_id)
     const struct migration *migration = control_migration(backend_control(req->backend), migration_id);
     const struct group *group = control_group(backend_control(req->backend), req->args[0]);
     const char *group_id = migration != NULL ? migration->group_id : group != NULL ? group->id : NULL;
-    respond_migrate(req, 202, &(struct manual_move){ migration_id, req->args[1], group_id }, "started");
+    respond_migrate(req, 202, &(struct manual_move){migration_id, req->args[1], group_id}, "started");
 }
 
 static void respond_released(struct request *req, const struct instance *instance)
@@ -233,8 +250,10 @@ void api_migrate(struct request *req)
         return;
     }
     if (rc != 0 && rc != ERR_EXISTS) {
-        if (rc == ERR_NOT_FOUND) request_fail(req, 409, "worker_not_ready", "Pipeline '%s' is not assigned to a worker yet", instance->name);
-        else fail_target(req, target, obstacle);
+        if (rc == ERR_NOT_FOUND)
+            request_fail(req, 409, "worker_not_ready", "Pipeline '%s' is not assigned to a worker yet", instance->name);
+        else
+            fail_target(req, target, obstacle);
         return;
     }
     struct manual_move *manual_move = request_state(req, sizeof *manual_move);
@@ -269,8 +288,10 @@ static void respond_rebalanced(struct request *req, const struct text_list *ids)
 static void on_rebalanced(struct request *req, uint64_t index, int result)
 {
     (void)index;
-    if (result == 0 || result == ERR_STALE) respond_rebalanced(req, req->state);
-    else request_fail_refused(req, result);
+    if (result == 0 || result == ERR_STALE)
+        respond_rebalanced(req, req->state);
+    else
+        request_fail_refused(req, result);
 }
 
 /* Rebuilds the response for a retried request. One command created all of its migrations, so they are found by
@@ -278,10 +299,11 @@ static void on_rebalanced(struct request *req, uint64_t index, int result)
 static void resume_rebalance(struct request *req)
 {
     const struct map *all = &backend_control(req->backend)->migrations;
-    struct text_list ids = { .items = mem_zalloc_array(all->count + 1, sizeof *ids.items) };
-    MAP_EACH(entry, all) {
+    struct text_list ids = {.items = mem_zalloc_array(all->count + 1, sizeof *ids.items)};
+    MAP_EACH (entry, all) {
         const struct migration *migration = entry->value;
-        if (migration->reason == MOVE_REBALANCE && migration->created_at_ms == req->key.claimed_at_ms) ids.items[ids.count++] = migration->id;
+        if (migration->reason == MOVE_REBALANCE && migration->created_at_ms == req->key.claimed_at_ms)
+            ids.items[ids.count++] = migration->id;
     }
     respond_rebalanced(req, &ids);
     free((void *)ids.items);

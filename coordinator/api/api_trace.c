@@ -44,7 +44,8 @@ static void trace_free(void *state)
 
 static void flush(struct trace *trace)
 {
-    if (trace->view.out.length > 0 && trace->req->http != NULL) http_stream_send(trace->req->http, text_builder_view(&trace->view.out));
+    if (trace->view.out.length > 0 && trace->req->http != NULL)
+        http_stream_send(trace->req->http, text_builder_view(&trace->view.out));
     text_builder_clear(&trace->view.out);
 }
 
@@ -68,7 +69,7 @@ static const struct instance *instance_of(const struct trace *trace)
 static void emit_waiting(struct trace *trace, const char *what, const char *why)
 {
     if (trace->is_waiting || (trace->worker != NULL && clock_monotonic_ms() < trace->responded_ms + QUIET_MS)) return;
-    OWNED(text_builder) text = { 0 };
+    OWNED(text_builder) text = {0};
     text_append_format(&text, "%s%s%s", what, why == NULL ? "" : ": ", why == NULL ? "" : why);
     struct json_writer w = trace_view_begin(&trace->view, "waiting");
     json_field_text(&w, "text", text_builder_view(&text));
@@ -76,16 +77,18 @@ static void emit_waiting(struct trace *trace, const char *what, const char *why)
     trace->is_waiting = true;
 }
 
-static const struct migration *find_migration(const struct control *control, const struct instance *instance, uint64_t epoch)
+static const struct migration *find_migration(const struct control *control, const struct instance *instance,
+                                              uint64_t epoch)
 {
-    MAP_EACH(entry, &control->migrations) {
+    MAP_EACH (entry, &control->migrations) {
         const struct migration *migration = entry->value;
         if (migration->epoch == epoch && strcmp(migration->pipeline_id, instance->pipeline_id) == 0) return migration;
     }
     return NULL;
 }
 
-static void put_move(const struct trace *trace, const struct instance *instance, const char *worker, uint64_t epoch, struct json_writer *w)
+static void put_move(const struct trace *trace, const struct instance *instance, const char *worker, uint64_t epoch,
+                     struct json_writer *w)
 {
     const struct control *control = backend_control(trace->req->backend);
     const struct migration *move = find_migration(control, instance, epoch);
@@ -94,8 +97,10 @@ static void put_move(const struct trace *trace, const struct instance *instance,
     json_field_time(w, "at", move == NULL ? instance->since_ms : move->created_at_ms);
     json_field_cstr(w, "from", trace->worker);
     json_field_cstr(w, "why", is_lost ? "lost" : strcmp(worker, trace->worker) == 0 ? "restarted" : "moved");
-    if (move == NULL || move->finished_at_ms < move->created_at_ms) json_field_null(w, "after_ms");
-    else json_field_u64(w, "after_ms", move->finished_at_ms - move->created_at_ms);
+    if (move == NULL || move->finished_at_ms < move->created_at_ms)
+        json_field_null(w, "after_ms");
+    else
+        json_field_u64(w, "after_ms", move->finished_at_ms - move->created_at_ms);
     json_field_bool(w, "has_gap", trace->has_gap);
 }
 
@@ -111,12 +116,14 @@ static void emit_placement(struct trace *trace, const struct instance *instance,
 }
 
 /* ---- Polling the worker ---- */
-static void poll_worker(struct trace *trace, const struct instance *instance, const struct worker *worker, const char *extra_query, http_done_fn done)
+static void poll_worker(struct trace *trace, const struct instance *instance, const struct worker *worker,
+                        const char *extra_query, http_done_fn done)
 {
-    OWNED(text_builder) verb = { 0 };
+    OWNED(text_builder) verb = {0};
     text_append_format(&verb, "trace?epoch=%" PRIu64 "&after=%" PRIu64 "%s", trace->epoch, trace->count, extra_query);
     trace->req->deadline_ms = clock_monotonic_ms() + WORKER_TIMEOUT_MS;
-    trace->call = inject_call(trace->req, worker, instance->pipeline_id, text_builder_cstr(&verb), TEXT(""), done, trace);
+    trace->call =
+        inject_call(trace->req, worker, instance->pipeline_id, text_builder_cstr(&verb), TEXT(""), done, trace);
 }
 
 /* Returns the parsed response, which the caller owns, or NULL if the call failed. */
@@ -125,7 +132,8 @@ static struct json *parse_response(struct trace *trace, const struct http_respon
     struct json *body = NULL;
     struct json_error why;
     trace->call = NULL;
-    return response->error == 0 && response->status == 200 && json_parse(&body, response->body, &why) == 0 ? body : NULL;
+    return response->error == 0 && response->status == 200 && json_parse(&body, response->body, &why) == 0 ? body
+                                                                                                           : NULL;
 }
 
 /* Receives the inputs that the previous worker traced between the last poll and the migration. */
@@ -145,7 +153,8 @@ static void poll_previous_worker(struct trace *trace, const struct instance *ins
     const struct worker *previous = control_worker(backend_control(trace->req->backend), trace->worker);
     trace->has_polled_previous = trace->has_gap = true;
     trace->polled_ms = 0;
-    if (previous != NULL && previous->address != NULL && !worker_is_lost(previous)) poll_worker(trace, instance, previous, "&ended=true", on_previous_response);
+    if (previous != NULL && previous->address != NULL && !worker_is_lost(previous))
+        poll_worker(trace, instance, previous, "&ended=true", on_previous_response);
 }
 
 static void process_response(struct trace *trace, const struct instance *instance, const struct json *body)
@@ -173,9 +182,12 @@ static void on_response(void *arg, const struct http_response *response)
     struct trace *trace = arg;
     struct json *body = parse_response(trace, response);
     const struct instance *instance = instance_of(trace);
-    if (body != NULL && instance != NULL) process_response(trace, instance, body);
-    else if (response->error != 0) emit_waiting(trace, "cannot reach the pipeline's worker", inject_error(response));
-    else emit_waiting(trace, "not running", instance == NULL ? NULL : view_reason(instance));
+    if (body != NULL && instance != NULL)
+        process_response(trace, instance, body);
+    else if (response->error != 0)
+        emit_waiting(trace, "cannot reach the pipeline's worker", inject_error(response));
+    else
+        emit_waiting(trace, "not running", instance == NULL ? NULL : view_reason(instance));
     json_free(body);
     flush(trace);
 }
@@ -185,7 +197,8 @@ static void poll_if_due(struct trace *trace, const struct instance *instance, ui
     const struct worker *worker = inject_runner(instance);
     if (worker == NULL) {
         emit_waiting(trace, "not running", view_reason(instance));
-    } else if (trace->call == NULL && (now_ms >= trace->polled_ms + POLL_INTERVAL_MS || instance->current.epoch != trace->polled_epoch)) {
+    } else if (trace->call == NULL &&
+               (now_ms >= trace->polled_ms + POLL_INTERVAL_MS || instance->current.epoch != trace->polled_epoch)) {
         trace->polled_ms = now_ms;
         trace->polled_epoch = instance->current.epoch;
         poll_worker(trace, instance, worker, "", on_response);
@@ -202,20 +215,26 @@ static void on_timer(void *arg)
     struct request *req = trace->req;
     const struct instance *instance = instance_of(trace);
     uint64_t now_ms = clock_monotonic_ms();
-    bool is_aborted = req->http == NULL || req->api->is_stopping || req->api->streams_generation != trace->streams_generation ||
-                   http_stream_unsent_bytes(req->http) > API_STREAM_UNSENT_BYTES_MAX;
+    bool is_aborted = req->http == NULL || req->api->is_stopping ||
+                      req->api->streams_generation != trace->streams_generation ||
+                      http_stream_unsent_bytes(req->http) > API_STREAM_UNSENT_BYTES_MAX;
     bool is_late = trace->until_ms != 0 && now_ms >= trace->until_ms;
-    if (!is_aborted && !is_late && instance != NULL) poll_if_due(trace, instance, now_ms);
-    else if (trace->call != NULL) http_client_cancel(trace->call);
-    else end_trace(trace, is_aborted ? NULL : is_late ? "time" : "gone");
+    if (!is_aborted && !is_late && instance != NULL)
+        poll_if_due(trace, instance, now_ms);
+    else if (trace->call != NULL)
+        http_client_cancel(trace->call);
+    else
+        end_trace(trace, is_aborted ? NULL : is_late ? "time" : "gone");
 }
 
 /* Parses the query parameters. On error, responds and returns false. */
 static bool read_query(struct request *req, struct trace_filter *out, uint64_t *seconds)
 {
     struct text outcomes, payload;
-    *out = (struct trace_filter){ .outcomes = UINT32_MAX, .rate = UINT32_MAX, .has_payloads = req->role >= API_ROLE_OPERATOR };
-    if (!api_query_u64(req, "operator", UINT32_MAX, &out->line) || !api_query_u64(req, "rate", UINT32_MAX, &out->rate)) return false;
+    *out = (struct trace_filter){
+        .outcomes = UINT32_MAX, .rate = UINT32_MAX, .has_payloads = req->role >= API_ROLE_OPERATOR};
+    if (!api_query_u64(req, "operator", UINT32_MAX, &out->line) || !api_query_u64(req, "rate", UINT32_MAX, &out->rate))
+        return false;
     if (!api_query_u64(req, "for", SECONDS_MAX, seconds)) return false;
     if (http_request_query(req->received, "outcome", &outcomes) && !outcome_parse_list(outcomes, &out->outcomes)) {
         request_fail(req, 400, "invalid_parameter", "outcome accepts " OUTCOME_LIST);
@@ -235,8 +254,10 @@ void api_pipeline_trace(struct request *req)
     uint64_t seconds = 0, now_ms = clock_monotonic_ms();
     if (!read_query(req, &filter, &seconds) || api_instance(req) == NULL || !api_stream_begin(req)) return;
     struct trace *trace = request_state(req, sizeof *trace);
-    *trace = (struct trace){ .req = req, .view = { .filter = filter, .summarized_ms = now_ms }, .until_ms = seconds == 0 ? 0 : now_ms + seconds * 1000,
-                             .streams_generation = req->api->streams_generation };
+    *trace = (struct trace){.req = req,
+                            .view = {.filter = filter, .summarized_ms = now_ms},
+                            .until_ms = seconds == 0 ? 0 : now_ms + seconds * 1000,
+                            .streams_generation = req->api->streams_generation};
     req->free_state = trace_free;
     trace->timer = net_timer_start(req->backend->loop, 1, CHECK_INTERVAL_MS, on_timer, trace);
 }

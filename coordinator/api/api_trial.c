@@ -22,24 +22,26 @@ static bool read_against(struct request *req, struct against *out)
 {
     struct text path, name, pipeline;
     const struct json *against = json_get(req->body, "against");
-    *out = (struct against){ 0 };
+    *out = (struct against){0};
     if (against == NULL || json_is(against, JSON_NULL)) return true;
     if (!api_body_text(req, "against", &path)) return false;
     (void)text_cut(path, '/', &name, &pipeline);
     out->group = control_group(backend_control(req->backend), arena_text(&req->arena, name).data);
     out->pipeline = out->group == NULL ? NULL : spec_pipeline_find(out->group->spec, pipeline);
-    if (out->pipeline == NULL) request_fail(req, 404, "pipeline_not_found", "There is no pipeline '%.*s'", TEXT_ARGS(path));
+    if (out->pipeline == NULL)
+        request_fail(req, 404, "pipeline_not_found", "There is no pipeline '%.*s'", TEXT_ARGS(path));
     return out->pipeline != NULL;
 }
 
 void api_validate(struct request *req)
 {
-    OWNED(text_builder) restored = { 0 };
+    OWNED(text_builder) restored = {0};
     struct against against;
     struct text source;
     if (!api_body_text(req, "source", &source) || !read_against(req, &against)) return;
     if (against.pipeline != NULL) vpl_append_dummy_secrets(&restored, source, text_of(against.pipeline->source));
-    compile_validate(request_json(req)->out, backend_control(req->backend), against.pipeline != NULL ? text_builder_view(&restored) : source);
+    compile_validate(request_json(req)->out, backend_control(req->backend),
+                     against.pipeline != NULL ? text_builder_view(&restored) : source);
     request_respond_json(req, 200);
 }
 
@@ -99,11 +101,14 @@ static void add_live_input(struct request *req, const struct json *input)
     struct trial_state *t = req->state;
     struct backend_message message;
     const char *at = json_text_or(input, "at", "");
-    if (json_as_text(json_get(input, "topic"), &message.topic) != 0 || json_as_text(json_get(input, "payload"), &message.payload) != 0) return;
+    if (json_as_text(json_get(input, "topic"), &message.topic) != 0 ||
+        json_as_text(json_get(input, "payload"), &message.payload) != 0)
+        return;
     if (json_bool_or(input, "truncated", false)) {
         t->too_long++;
     } else if (!is_duplicate(t, at, message)) {
-        t->messages[t->trial.messages_count++] = (struct backend_message){ arena_text(&req->arena, message.topic), arena_text(&req->arena, message.payload) };
+        t->messages[t->trial.messages_count++] =
+            (struct backend_message){arena_text(&req->arena, message.topic), arena_text(&req->arena, message.payload)};
         t->last_at = request_copy(req, at);
     }
 }
@@ -122,7 +127,8 @@ static void on_inputs(void *arg, const struct http_response *response)
         t->count = json_u64_or(body, "count", 0);
         t->problem = NULL;
     } else if (t->problem != NULL) {
-        t->problem = response->error != 0 ? request_copy(req, inject_error(response)) : "the worker is not tracing the pipeline";
+        t->problem =
+            response->error != 0 ? request_copy(req, inject_error(response)) : "the worker is not tracing the pipeline";
     }
     json_free(body);
     request_retry(req, POLL_INTERVAL_MS, t->until_ms, poll_live);
@@ -132,9 +138,10 @@ static bool poll_live(struct request *req, bool is_late)
 {
     const struct trial_state *t = req->state;
     const struct instance *instance = control_instance(backend_control(req->backend), t->pipeline_id);
-    OWNED(text_builder) verb = { 0 };
+    OWNED(text_builder) verb = {0};
     if (is_late && t->problem != NULL) {
-        request_fail(req, 502, "routing_failed", "Cannot sample live inputs: %s. Try again, or provide sample events", t->problem);
+        request_fail(req, 502, "routing_failed", "Cannot sample live inputs: %s. Try again, or provide sample events",
+                     t->problem);
         return true;
     }
     if (is_late || t->trial.messages_count == LIMIT_TRIAL_LIVE_EVENTS_MAX) {
@@ -144,7 +151,8 @@ static bool poll_live(struct request *req, bool is_late)
     if (inject_runner(instance) == NULL) return false;
     uint64_t now_ms = clock_monotonic_ms();
     text_append_format(&verb, "trace?epoch=%" PRIu64 "&after=%" PRIu64, t->epoch, t->count);
-    (void)inject_get(req, instance, text_builder_cstr(&verb), (uint32_t)(t->until_ms > now_ms ? t->until_ms - now_ms : 0) + LAST_RESPONSE_GRACE_MS, on_inputs);
+    (void)inject_get(req, instance, text_builder_cstr(&verb),
+                     (uint32_t)(t->until_ms > now_ms ? t->until_ms - now_ms : 0) + LAST_RESPONSE_GRACE_MS, on_inputs);
     return true;
 }
 
@@ -156,14 +164,18 @@ static const struct instance *live_instance(struct request *req, struct against 
         return NULL;
     }
     if (against.pipeline == NULL) {
-        request_fail(req, 400, "invalid_request", "Live events are sampled from a running pipeline. Set against to \"GROUP/PIPELINE\"");
+        request_fail(req, 400, "invalid_request",
+                     "Live events are sampled from a running pipeline. Set against to \"GROUP/PIPELINE\"");
         return NULL;
     }
     for (uint32_t replica = 0; replica < against.pipeline->replicas; replica++) {
-        const struct instance *instance = inject_instance(against.group, (uint32_t)(against.pipeline - against.group->spec->pipelines.items), replica);
+        const struct instance *instance = inject_instance(
+            against.group, (uint32_t)(against.pipeline - against.group->spec->pipelines.items), replica);
         if (inject_runner(instance) != NULL) return instance;
     }
-    request_fail(req, 502, "routing_failed", "Pipeline '%s' is not running, so it has no live inputs. Provide sample events", against.pipeline->name);
+    request_fail(req, 502, "routing_failed",
+                 "Pipeline '%s' is not running, so it has no live inputs. Provide sample events",
+                 against.pipeline->name);
     return NULL;
 }
 
@@ -184,23 +196,32 @@ static void start_sampling(struct request *req, struct against against)
 static bool read_messages(struct request *req, const struct json *events)
 {
     struct trial_state *t = req->state;
-    bool is_valid = json_is(events, JSON_ARRAY) && json_count(events) > 0 && json_count(events) <= LIMIT_TRIAL_EVENTS_MAX;
+    bool is_valid =
+        json_is(events, JSON_ARRAY) && json_count(events) > 0 && json_count(events) <= LIMIT_TRIAL_EVENTS_MAX;
     for (const struct json *e = is_valid ? json_first(events) : NULL; e != NULL && is_valid; e = json_next(e)) {
         struct backend_message *message = &t->messages[t->trial.messages_count++];
-        is_valid = json_as_text(json_get(e, "topic"), &message->topic) == 0 && json_as_text(json_get(e, "payload"), &message->payload) == 0;
-        if (is_valid) *message = (struct backend_message){ arena_text(&req->arena, message->topic), arena_text(&req->arena, message->payload) };
+        is_valid = json_as_text(json_get(e, "topic"), &message->topic) == 0 &&
+                   json_as_text(json_get(e, "payload"), &message->payload) == 0;
+        if (is_valid)
+            *message = (struct backend_message){arena_text(&req->arena, message->topic),
+                                                arena_text(&req->arena, message->payload)};
     }
     if (!is_valid)
-        request_fail(req, 400, "invalid_request", "events must be \"live\" or an array of 1 to %u objects like {\"topic\":\"..\",\"payload\":\"..\"}", LIMIT_TRIAL_EVENTS_MAX);
+        request_fail(
+            req, 400, "invalid_request",
+            "events must be \"live\" or an array of 1 to %u objects like {\"topic\":\"..\",\"payload\":\"..\"}",
+            LIMIT_TRIAL_EVENTS_MAX);
     return is_valid;
 }
 
 void api_trial(struct request *req)
 {
-    OWNED(text_builder) masked = { 0 };
+    OWNED(text_builder) masked = {0};
     struct against against;
     struct trial_state *t = request_state(req, sizeof *t);
-    if (!api_body_fields(req, "source against events") || !api_body_text(req, "source", &t->trial.source) || !read_against(req, &against)) return;
+    if (!api_body_fields(req, "source against events") || !api_body_text(req, "source", &t->trial.source) ||
+        !read_against(req, &against))
+        return;
     if (against.pipeline != NULL) {
         /* Mask secrets, because a stream could emit a global variable that holds a password. */
         vpl_append_masked(&masked, text_of(against.pipeline->source));
@@ -212,6 +233,8 @@ void api_trial(struct request *req)
     if (!is_live && !read_messages(req, json_get(req->body, "events"))) return;
     json_free(req->body); /* Free the parsed body before waiting. It can be ten times the size of the JSON text. */
     req->body = NULL;
-    if (is_live) start_sampling(req, against);
-    else job_start(req, JOB_TRIAL, run_in_sandbox, NULL);
+    if (is_live)
+        start_sampling(req, against);
+    else
+        job_start(req, JOB_TRIAL, run_in_sandbox, NULL);
 }

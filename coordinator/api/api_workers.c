@@ -32,7 +32,8 @@ void api_workers_list(struct request *req)
     size_t count, matched = 0;
     void **workers = view_sorted(&backend_control(req->backend)->workers, &count);
     for (size_t i = 0; i < count; i++)
-        if (status < 0 || ((const struct worker *)workers[i])->status == (enum worker_status)status) workers[matched++] = workers[i];
+        if (status < 0 || ((const struct worker *)workers[i])->status == (enum worker_status)status)
+            workers[matched++] = workers[i];
     api_respond_page(req, "workers", workers, matched, page, put_worker);
     free((void *)workers);
 }
@@ -96,12 +97,16 @@ static void on_draining(struct request *req, uint64_t index, int result)
 {
     const struct drain *drain = req->state;
     (void)index;
-    if (result == 0 || result == ERR_EXISTS) request_wait(req, clock_monotonic_ms() + drain->wait_ms, poll_drained);
-    else if (result == ERR_NOT_FOUND) request_fail(req, 404, "worker_not_found", "There is no worker '%s'", drain->id);
-    else request_fail_refused(req, result);
+    if (result == 0 || result == ERR_EXISTS)
+        request_wait(req, clock_monotonic_ms() + drain->wait_ms, poll_drained);
+    else if (result == ERR_NOT_FOUND)
+        request_fail(req, 404, "worker_not_found", "There is no worker '%s'", drain->id);
+    else
+        request_fail_refused(req, result);
 }
 
-static void propose_drain(struct request *req, const struct worker *worker, enum worker_reason reason, uint64_t timeout_ms)
+static void propose_drain(struct request *req, const struct worker *worker, enum worker_reason reason,
+                          uint64_t timeout_ms)
 {
     struct command *command = request_command(req, COMMAND_WORKER_DRAINING);
     command->worker_draining.id = command_text(command, text_of(worker->id));
@@ -121,7 +126,8 @@ void api_worker_drain(struct request *req)
     uint64_t wait_ms;
     const struct json *timeout = json_get(req->body, "timeout_secs");
     if (!api_body_fields(req, "timeout_secs")) return;
-    if (timeout != NULL && !json_is(timeout, JSON_NULL) && (json_as_f64(timeout, &timeout_s) != 0 || timeout_s <= 0 || timeout_s > 1e6)) {
+    if (timeout != NULL && !json_is(timeout, JSON_NULL) &&
+        (json_as_f64(timeout, &timeout_s) != 0 || timeout_s <= 0 || timeout_s > 1e6)) {
         request_fail(req, 400, "invalid_request", "timeout_secs must be a number above 0");
         return;
     }
@@ -137,16 +143,21 @@ void api_worker_drain(struct request *req)
         request_wait(req, clock_monotonic_ms() + wait_ms, poll_drained);
         return;
     }
-    if (worker->drain == WORKER_REASON_DRAIN && worker_pipelines(worker) == 0) respond_drained(req, drain, worker);
-    else propose_drain(req, worker, WORKER_REASON_DRAIN, (uint64_t)(timeout_s * 1000));
+    if (worker->drain == WORKER_REASON_DRAIN && worker_pipelines(worker) == 0)
+        respond_drained(req, drain, worker);
+    else
+        propose_drain(req, worker, WORKER_REASON_DRAIN, (uint64_t)(timeout_s * 1000));
 }
 
 static void on_removed(struct request *req, uint64_t index, int result)
 {
     (void)index;
-    if (result == 0) request_respond(req, 200, TEXT("{\"deleted\":true}"));
-    else if (result == ERR_NOT_FOUND) request_fail(req, 404, "worker_not_found", "The worker no longer exists");
-    else request_fail_refused(req, result);
+    if (result == 0)
+        request_respond(req, 200, TEXT("{\"deleted\":true}"));
+    else if (result == ERR_NOT_FOUND)
+        request_fail(req, 404, "worker_not_found", "The worker no longer exists");
+    else
+        request_fail_refused(req, result);
 }
 
 void api_worker_delete(struct request *req)

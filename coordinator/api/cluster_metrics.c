@@ -11,7 +11,8 @@
 
 #define NAME(suffix) "perun_cluster_" suffix
 
-static const char *const lost_causes[] = { "closed", "pong_timeout", "heartbeat_timeout", "coordinator_gone", "out_of_memory" };
+static const char *const lost_causes[] = {"closed", "pong_timeout", "heartbeat_timeout", "coordinator_gone",
+                                          "out_of_memory"};
 
 /* ---- Helpers and registration ---- */
 static void gauge(struct api *api, const char *name, const char *help, double value)
@@ -19,29 +20,33 @@ static void gauge(struct api *api, const char *name, const char *help, double va
     metric_set(metrics_gauge(api->metrics, name, help, ""), value);
 }
 
-static void labelled_gauge(struct api *api, const char *name, const char *help, const char *key, const char *label, double value)
+static void labelled_gauge(struct api *api, const char *name, const char *help, const char *key, const char *label,
+                           double value)
 {
-    OWNED(text_builder) labels = { 0 };
+    OWNED(text_builder) labels = {0};
     metric_labels(&labels, key, label);
     metric_set(metrics_gauge(api->metrics, name, help, text_builder_cstr(&labels)), value);
 }
 
 static struct metric *lost_counter(struct api *api, const char *cause)
 {
-    OWNED(text_builder) labels = { 0 };
+    OWNED(text_builder) labels = {0};
     metric_labels(&labels, "cause", cause);
-    struct metric *metric = metrics_counter(api->metrics, NAME("workers_lost_total"), "Workers lost, by cause", text_builder_cstr(&labels));
+    struct metric *metric =
+        metrics_counter(api->metrics, NAME("workers_lost_total"), "Workers lost, by cause", text_builder_cstr(&labels));
     return metric;
 }
 
 static struct metric *sessions_counter(struct api *api)
 {
-    return metrics_counter(api->metrics, NAME("sessions_lost_total"), "Broker sessions that were lost together with their queued events", "");
+    return metrics_counter(api->metrics, NAME("sessions_lost_total"),
+                           "Broker sessions that were lost together with their queued events", "");
 }
 
 static struct metric *states_counter(struct api *api)
 {
-    return metrics_counter(api->metrics, NAME("states_lost_total"), "Times a pipeline started without its previous state", "");
+    return metrics_counter(api->metrics, NAME("states_lost_total"),
+                           "Times a pipeline started without its previous state", "");
 }
 
 static struct metric *histogram(struct api *api, const char *name, const char *help, enum metric_buckets buckets)
@@ -51,7 +56,8 @@ static struct metric *histogram(struct api *api, const char *name, const char *h
 
 static struct metric *failover_histogram(struct api *api)
 {
-    return histogram(api, NAME("failover_duration_seconds"), "Time from the loss of a worker until its failover is complete", METRIC_BUCKETS_LONG);
+    return histogram(api, NAME("failover_duration_seconds"),
+                     "Time from the loss of a worker until its failover is complete", METRIC_BUCKETS_LONG);
 }
 
 static struct metric *reconcile_histogram(struct api *api)
@@ -66,11 +72,13 @@ static struct metric *log_histogram(struct api *api, const char *name, const cha
 
 void cluster_metrics_open(struct api *api)
 {
-    OWNED(text_builder) labels = { 0 };
+    OWNED(text_builder) labels = {0};
     metric_labels(&labels, "version", version_text());
     metric_labels(&labels, "commit", version_commit());
     metric_labels(&labels, "role", "coordinator");
-    metric_set(metrics_gauge(api->metrics, "perun_build_info", "Version, commit and role of this process", text_builder_cstr(&labels)), 1);
+    metric_set(metrics_gauge(api->metrics, "perun_build_info", "Version, commit and role of this process",
+                             text_builder_cstr(&labels)),
+               1);
     for (size_t i = 0; i < ARRAY_COUNT(lost_causes); i++) (void)lost_counter(api, lost_causes[i]);
     (void)sessions_counter(api);
     (void)states_counter(api);
@@ -79,12 +87,15 @@ void cluster_metrics_open(struct api *api)
     cluster_metrics_fsync(api, -1);
     cluster_metrics_commit(api, -1);
     cluster_metrics_apply(api, -1);
-    static const char *const proposal_results[] = { "result=\"applied\"", "result=\"refused\"", "result=\"unknown\"" };
+    static const char *const proposal_results[] = {"result=\"applied\"", "result=\"refused\"", "result=\"unknown\""};
     for (size_t i = 0; i < ARRAY_COUNT(proposal_results); i++)
-        (void)metrics_counter(api->metrics, NAME("proposals_total"), "Commands proposed by this node", proposal_results[i]);
-    static const char *const forward_results[] = { "result=\"ok\"", "result=\"no_leader\"", "result=\"unreachable\"", "result=\"timeout\"" };
+        (void)metrics_counter(api->metrics, NAME("proposals_total"), "Commands proposed by this node",
+                              proposal_results[i]);
+    static const char *const forward_results[] = {"result=\"ok\"", "result=\"no_leader\"", "result=\"unreachable\"",
+                                                  "result=\"timeout\""};
     for (size_t i = 0; i < ARRAY_COUNT(forward_results); i++)
-        (void)metrics_counter(api->metrics, NAME("forwarded_requests_total"), "Requests forwarded to the leader", forward_results[i]);
+        (void)metrics_counter(api->metrics, NAME("forwarded_requests_total"), "Requests forwarded to the leader",
+                              forward_results[i]);
 }
 
 /* ---- Metrics computed at each scrape ---- */
@@ -92,15 +103,18 @@ void cluster_metrics_open(struct api *api)
 
 /* Exports a series that lets an alert name the affected worker or pipeline. A label that does not apply is empty, which
  * Prometheus treats as absent. */
-static void export_trouble(struct api *api, uint32_t *series_count, const char *kind, const struct worker *worker, const struct instance *instance)
+static void export_trouble(struct api *api, uint32_t *series_count, const char *kind, const struct worker *worker,
+                           const struct instance *instance)
 {
-    OWNED(text_builder) labels = { 0 };
+    OWNED(text_builder) labels = {0};
     if ((*series_count)++ >= TROUBLES_MAX) return;
     metric_labels(&labels, "kind", kind);
     metric_labels(&labels, "worker", worker == NULL ? "" : worker->id);
     metric_labels(&labels, "group", instance == NULL ? "" : instance->group->name);
     metric_labels(&labels, "pipeline", instance == NULL ? "" : instance->name);
-    metric_set(metrics_gauge(api->metrics, NAME("trouble"), "1 for each worker or pipeline that currently has a problem", text_builder_cstr(&labels)), 1);
+    metric_set(metrics_gauge(api->metrics, NAME("trouble"),
+                             "1 for each worker or pipeline that currently has a problem", text_builder_cstr(&labels)),
+               1);
 }
 
 static void collect_troubles(struct api *api)
@@ -108,21 +122,22 @@ static void collect_troubles(struct api *api)
     const struct control *control = backend_control(api->backend);
     uint32_t series_count = 0;
     metrics_remove_named(api->metrics, NAME("trouble"));
-    MAP_EACH(entry, &control->workers) {
+    MAP_EACH (entry, &control->workers) {
         const struct worker *worker = entry->value;
         if (worker->status == WORKER_UNHEALTHY) export_trouble(api, &series_count, "worker_unhealthy", worker, NULL);
         if (worker_is_flapping(worker)) export_trouble(api, &series_count, "worker_flapping", worker, NULL);
     }
-    MAP_EACH(entry, &control->groups) {
+    MAP_EACH (entry, &control->groups) {
         const struct group *group = entry->value;
         if (group->status_counts[INSTANCE_RUNNING] == group->instances.count) continue;
         for (uint32_t i = 0; i < group->instances.count; i++) {
             const struct instance *instance = group->instances.items[i];
             if (instance->status == INSTANCE_RUNNING) continue;
-            export_trouble(api, &series_count, instance->status == INSTANCE_QUARANTINED ? "quarantined" : "not_running", instance->current.worker, instance);
+            export_trouble(api, &series_count, instance->status == INSTANCE_QUARANTINED ? "quarantined" : "not_running",
+                           instance->current.worker, instance);
         }
     }
-    LIST_EACH(node, &control->standbys_wanted) {
+    LIST_EACH (node, &control->standbys_wanted) {
         const struct instance *instance = container_of(node, struct instance, standby.wanted);
         export_trouble(api, &series_count, "standby_missing", instance->current.worker, instance);
     }
@@ -133,16 +148,22 @@ static void collect_objects(struct api *api)
     struct control_counts counts;
     control_count(backend_control(api->backend), &counts);
     for (int i = 0; i < 5; i++) {
-        labelled_gauge(api, NAME("workers"), "Workers, by status", "status", worker_status_name((enum worker_status)i), counts.workers[i]);
+        labelled_gauge(api, NAME("workers"), "Workers, by status", "status", worker_status_name((enum worker_status)i),
+                       counts.workers[i]);
         if (i != GROUP_TORN_DOWN)
-            labelled_gauge(api, NAME("pipeline_groups"), "Pipeline groups, by status", "status", group_status_name((enum group_status)i), counts.groups[i]);
+            labelled_gauge(api, NAME("pipeline_groups"), "Pipeline groups, by status", "status",
+                           group_status_name((enum group_status)i), counts.groups[i]);
     }
     for (int i = 0; i <= INSTANCE_QUARANTINED; i++)
-        labelled_gauge(api, NAME("placements"), "Instances, by status", "status", instance_status_name((enum instance_status)i), counts.placements[i]);
-    gauge(api, NAME("workers_flapping"), "Workers that get no new pipelines until they are stable", counts.workers_flapping);
-    gauge(api, NAME("standbys_missing"), "Running stateful pipelines without an in-sync standby", counts.standbys_wanted);
+        labelled_gauge(api, NAME("placements"), "Instances, by status", "status",
+                       instance_status_name((enum instance_status)i), counts.placements[i]);
+    gauge(api, NAME("workers_flapping"), "Workers that get no new pipelines until they are stable",
+          counts.workers_flapping);
+    gauge(api, NAME("standbys_missing"), "Running stateful pipelines without an in-sync standby",
+          counts.standbys_wanted);
     gauge(api, NAME("connectors"), "Connectors", counts.connectors);
-    gauge(api, NAME("ws_connections"), "Identified worker WebSocket connections on this coordinator", ws_hub_connections(api->hub));
+    gauge(api, NAME("ws_connections"), "Identified worker WebSocket connections on this coordinator",
+          ws_hub_connections(api->hub));
     gauge(api, NAME("sessions_held"), "WebSocket and REST worker sessions on this coordinator",
           liveness_held(api->backend->liveness(api->backend->self)));
     http_server_update_metrics(api->server, api->metrics);
@@ -152,12 +173,18 @@ static void collect_reports(struct api *api)
 {
     struct reports_counts counts;
     ws_hub_count_reports(api->hub, &counts);
-    struct { const char *labels; uint64_t value; } rows[] = { { "outcome=\"stale\"", counts.stale }, { "outcome=\"early\"", counts.early },
-                                                              { "outcome=\"repeated\"", counts.repeated } };
+    struct {
+        const char *labels;
+        uint64_t value;
+    } rows[] = {{"outcome=\"stale\"", counts.stale},
+                {"outcome=\"early\"", counts.early},
+                {"outcome=\"repeated\"", counts.repeated}};
     for (size_t i = 0; i < ARRAY_COUNT(rows); i++)
-        metric_set(metrics_counter(api->metrics, NAME("reports_total"), "Worker reports that were stale, early or duplicated", rows[i].labels),
+        metric_set(metrics_counter(api->metrics, NAME("reports_total"),
+                                   "Worker reports that were stale, early or duplicated", rows[i].labels),
                    (double)rows[i].value);
-    gauge(api, NAME("reports_pending"), "Worker reports that are not yet reflected in the replicated state", counts.pending);
+    gauge(api, NAME("reports_pending"), "Worker reports that are not yet reflected in the replicated state",
+          counts.pending);
 }
 
 static void collect_members(struct api *api, const struct replog_status *status)
@@ -167,14 +194,19 @@ static void collect_members(struct api *api, const struct replog_status *status)
     double healthy = 1, behind = 0, unreachable = 0;
     metrics_remove_named(api->metrics, NAME("raft_peer_lag_entries"));
     for (size_t i = 0; i < count; i++) {
-        uint64_t lag = status->last_log_index > peers[i].match_index ? status->last_log_index - peers[i].match_index : 0;
+        uint64_t lag =
+            status->last_log_index > peers[i].match_index ? status->last_log_index - peers[i].match_index : 0;
         char id[12];
         (void)snprintf(id, sizeof id, "%u", peers[i].id);
-        if (!peers[i].is_reachable) unreachable++;
-        else if (!peers[i].is_voter || (status->role == REPLOG_LEADER && lag > 1000)) behind++;
-        else healthy++;
+        if (!peers[i].is_reachable)
+            unreachable++;
+        else if (!peers[i].is_voter || (status->role == REPLOG_LEADER && lag > 1000))
+            behind++;
+        else
+            healthy++;
         if (status->role == REPLOG_LEADER)
-            labelled_gauge(api, NAME("raft_peer_lag_entries"), "Log entries not yet replicated to the member", "peer", id, (double)lag);
+            labelled_gauge(api, NAME("raft_peer_lag_entries"), "Log entries not yet replicated to the member", "peer",
+                           id, (double)lag);
     }
     labelled_gauge(api, NAME("members"), "Members, by status", "status", "HEALTHY", healthy);
     labelled_gauge(api, NAME("members"), "Members, by status", "status", "CATCHING_UP", behind);
@@ -200,16 +232,19 @@ static void collect_raft(struct api *api, const struct replog_status *status)
     gauge(api, NAME("raft_applied_index"), "Index of the last applied log entry", (double)status->applied_index);
     gauge(api, NAME("raft_last_log_index"), "Index of the last log entry", (double)status->last_log_index);
     gauge(api, NAME("raft_snapshot_index"), "Index of the newest snapshot", (double)status->snapshot_index);
-    gauge(api, NAME("raft_is_damaged"), "1 if a Raft log file is damaged. The next snapshot replaces the file", status->is_damaged);
+    gauge(api, NAME("raft_is_damaged"), "1 if a Raft log file is damaged. The next snapshot replaces the file",
+          status->is_damaged);
     gauge(api, NAME("raft_has_leader"), "1 if this node has a known leader", status->leader_id != 0);
-    metric_set(metrics_counter(api->metrics, NAME("raft_leader_changes_total"), "Leader changes observed by this node", ""), (double)status->leader_changes);
+    metric_set(
+        metrics_counter(api->metrics, NAME("raft_leader_changes_total"), "Leader changes observed by this node", ""),
+        (double)status->leader_changes);
 }
 
 static void collect_storage(struct api *api)
 {
     double log_bytes = 0, snapshot_bytes = 0;
     /* The cast is safe because fts_open does not modify the path. */
-    char *directories[] = { (char *)(uintptr_t)api->data_dir, NULL };
+    char *directories[] = {(char *)(uintptr_t)api->data_dir, NULL};
     FTS *tree = api->data_dir == NULL ? NULL : fts_open(directories, FTS_PHYSICAL | FTS_NOCHDIR, NULL);
     if (tree == NULL) return;
     for (FTSENT *entry = fts_read(tree); entry != NULL; entry = fts_read(tree)) {
@@ -218,9 +253,12 @@ static void collect_storage(struct api *api)
         *(is_snapshot ? &snapshot_bytes : &log_bytes) += (double)entry->fts_statp->st_size;
     }
     (void)fts_close(tree);
-    labelled_gauge(api, NAME("storage_bytes"), "Disk space used by the Raft log and snapshots, and free disk space", "kind", "log", log_bytes);
-    labelled_gauge(api, NAME("storage_bytes"), "Disk space used by the Raft log and snapshots, and free disk space", "kind", "snapshot", snapshot_bytes);
-    labelled_gauge(api, NAME("storage_bytes"), "Disk space used by the Raft log and snapshots, and free disk space", "kind", "free", (double)api_storage_free_bytes(api));
+    labelled_gauge(api, NAME("storage_bytes"), "Disk space used by the Raft log and snapshots, and free disk space",
+                   "kind", "log", log_bytes);
+    labelled_gauge(api, NAME("storage_bytes"), "Disk space used by the Raft log and snapshots, and free disk space",
+                   "kind", "snapshot", snapshot_bytes);
+    labelled_gauge(api, NAME("storage_bytes"), "Disk space used by the Raft log and snapshots, and free disk space",
+                   "kind", "free", (double)api_storage_free_bytes(api));
 }
 
 void cluster_metrics_collect(struct api *api)
@@ -242,37 +280,45 @@ void cluster_metrics_reconciled(struct api *api, double seconds)
 
 void cluster_metrics_fsync(struct api *api, double seconds)
 {
-    struct metric *metric = log_histogram(api, NAME("raft_fsync_duration_seconds"), "Time to write and sync log entries to disk");
+    struct metric *metric =
+        log_histogram(api, NAME("raft_fsync_duration_seconds"), "Time to write and sync log entries to disk");
     if (seconds >= 0) metric_observe(metric, seconds);
 }
 
 void cluster_metrics_commit(struct api *api, double seconds)
 {
-    struct metric *metric = log_histogram(api, NAME("raft_commit_duration_seconds"), "Time from proposing a command to applying it on the leader");
+    struct metric *metric = log_histogram(api, NAME("raft_commit_duration_seconds"),
+                                          "Time from proposing a command to applying it on the leader");
     if (seconds >= 0) metric_observe(metric, seconds);
 }
 
 void cluster_metrics_apply(struct api *api, double seconds)
 {
-    struct metric *metric = log_histogram(api, NAME("raft_apply_duration_seconds"), "Time to apply one command to the replicated state");
+    struct metric *metric =
+        log_histogram(api, NAME("raft_apply_duration_seconds"), "Time to apply one command to the replicated state");
     if (seconds >= 0) metric_observe(metric, seconds);
 }
 
 void cluster_metrics_deployed(struct api *api, double seconds, bool is_running)
 {
-    metric_observe(metrics_histogram(api->metrics, NAME("deploy_duration_seconds"), "Time from committing a pipeline group until its deployment completes",
-                                     is_running ? "result=\"success\"" : "result=\"failure\"", METRIC_BUCKETS_LONG), seconds);
+    metric_observe(metrics_histogram(api->metrics, NAME("deploy_duration_seconds"),
+                                     "Time from committing a pipeline group until its deployment completes",
+                                     is_running ? "result=\"success\"" : "result=\"failure\"", METRIC_BUCKETS_LONG),
+                   seconds);
 }
 
 static void count_migration(struct api *api, const struct history_event *event, bool is_success)
 {
     const struct migration *migration = control_migration(backend_control(api->backend), event->subject_id);
-    OWNED(text_builder) labels = { 0 };
+    OWNED(text_builder) labels = {0};
     if (migration == NULL) return;
     metric_labels(&labels, "reason", move_reason_name(migration->reason));
     metric_labels(&labels, "result", is_success ? "success" : "failure");
-    metric_add(metrics_counter(api->metrics, NAME("migrations_total"), "Finished migrations, by reason and result", text_builder_cstr(&labels)), 1);
-    metric_observe(metrics_histogram(api->metrics, NAME("migration_duration_seconds"), "Time from the start of a migration until it completes or fails",
+    metric_add(metrics_counter(api->metrics, NAME("migrations_total"), "Finished migrations, by reason and result",
+                               text_builder_cstr(&labels)),
+               1);
+    metric_observe(metrics_histogram(api->metrics, NAME("migration_duration_seconds"),
+                                     "Time from the start of a migration until it completes or fails",
                                      text_builder_cstr(&labels), METRIC_BUCKETS_LONG),
                    (double)(event->at_ms - migration->created_at_ms) / 1000);
 }
@@ -283,8 +329,8 @@ static void count_lost(struct api *api, const struct history_event *event)
     const char *cause = worker == NULL ? "closed" : worker_reason_name(worker->lost_cause);
     bool has_pipelines = event->detail == NULL || strstr(event->detail, "\"pipelines\":0") == NULL;
     metric_add(lost_counter(api, cause), 1);
-    log_event(has_pipelines ? EVENT_WORKER_LOST : EVENT_WORKER_LOST_IDLE, "worker=%s cause=%s index=%llu", log_quote(event->subject_id), cause,
-              (unsigned long long)event->index);
+    log_event(has_pipelines ? EVENT_WORKER_LOST : EVENT_WORKER_LOST_IDLE, "worker=%s cause=%s index=%llu",
+              log_quote(event->subject_id), cause, (unsigned long long)event->index);
 }
 
 static void count_settled(struct api *api, const struct history_event *event)
@@ -302,7 +348,8 @@ static enum event log_event_of(enum subject_type subject, enum history_kind kind
         if (kind == HISTORY_WORKER_FLAPPING) return EVENT_WORKER_FLAPPING;
         return kind == HISTORY_WORKER_UNHEALTHY ? EVENT_WORKER_UNHEALTHY : EVENT_WORKER_STATUS;
     case SUBJECT_GROUP: return EVENT_GROUP_CHANGED;
-    case SUBJECT_PIPELINE: return kind == HISTORY_PLACEMENT_QUARANTINED ? EVENT_PIPELINE_QUARANTINED : EVENT_PLACEMENT_CHANGED;
+    case SUBJECT_PIPELINE:
+        return kind == HISTORY_PLACEMENT_QUARANTINED ? EVENT_PIPELINE_QUARANTINED : EVENT_PLACEMENT_CHANGED;
     case SUBJECT_MIGRATION: return EVENT_MIGRATION_FINISHED;
     case SUBJECT_CONNECTOR: return EVENT_CONNECTOR_CHANGED;
     default: return EVENT_LEADER_CHANGED;
@@ -320,11 +367,15 @@ static void process_event(struct api *api, const struct history_event *event)
     case HISTORY_STATE_LOST: metric_add(states_counter(api), 1); break;
     default: break;
     }
-    if (event->subject_type == SUBJECT_CLUSTER || event->subject_type == SUBJECT_MEMBER || event->subject_type == SUBJECT_SCALING) return;
+    if (event->subject_type == SUBJECT_CLUSTER || event->subject_type == SUBJECT_MEMBER ||
+        event->subject_type == SUBJECT_SCALING)
+        return;
     /* Per-pipeline events are logged at debug level. Otherwise they would bury the important lines after a failover. */
-    bool is_per_pipeline = (event->subject_type == SUBJECT_PIPELINE && event->kind != HISTORY_PLACEMENT_QUARANTINED) || event->subject_type == SUBJECT_MIGRATION;
-    log_event_at(is_per_pipeline ? LOG_DEBUG : LOG_INFO, log_event_of(event->subject_type, event->kind), "kind=%s id=%s why=%s index=%llu",
-                 history_kind_name(event->kind), log_quote(event->subject_id), log_quote(event->why), (unsigned long long)event->index);
+    bool is_per_pipeline = (event->subject_type == SUBJECT_PIPELINE && event->kind != HISTORY_PLACEMENT_QUARANTINED) ||
+                           event->subject_type == SUBJECT_MIGRATION;
+    log_event_at(is_per_pipeline ? LOG_DEBUG : LOG_INFO, log_event_of(event->subject_type, event->kind),
+                 "kind=%s id=%s why=%s index=%llu", history_kind_name(event->kind), log_quote(event->subject_id),
+                 log_quote(event->why), (unsigned long long)event->index);
 }
 
 /* Logs one line for all pipelines that started waiting since history position `at`, because a broker outage affects
@@ -339,8 +390,8 @@ static void log_waiting(const struct control *control, uint32_t at)
         if (count++ == 0) first = event;
     }
     if (first == NULL) return;
-    log_event(EVENT_PLACEMENTS_WAITING, "count=%u first=%s why=%s index=%llu", count, log_quote(first->subject_id), log_quote(first->why),
-              (unsigned long long)first->index);
+    log_event(EVENT_PLACEMENTS_WAITING, "count=%u first=%s why=%s index=%llu", count, log_quote(first->subject_id),
+              log_quote(first->why), (unsigned long long)first->index);
 }
 
 void cluster_metrics_process_history(struct api *api)

@@ -12,7 +12,10 @@
 /* The programs to analyze. The group's own programs come first, followed by those of other groups. */
 struct program_set {
     const struct program **programs;
-    struct other_program { const char *group, *pipeline; struct program *program; } *others;
+    struct other_program {
+        const char *group, *pipeline;
+        struct program *program;
+    } * others;
     uint32_t count, own_count;
     size_t others_bytes; /* Total size of the expanded source compiled for other groups. */
 };
@@ -33,12 +36,12 @@ static void add_group(struct program_set *set, const struct group *group, const 
         if (set->others_bytes >= LIMIT_FEEDBACK_SOURCE_BYTES_MAX) return;
         if (!uses_one_of(set, &group->connectors[i])) continue;
         const struct spec_pipeline *pipeline = &group->spec->pipelines.items[i];
-        OWNED(diag_list) ignored = { 0 };
+        OWNED(diag_list) ignored = {0};
         struct program *program = NULL;
         int rc = vpl_compile(&program, text_of(pipeline->source), options, &ignored);
         set->others_bytes += rc == 0 ? program->expanded_bytes : LIMIT_VPL_SOURCE_BYTES_MAX;
         if (rc != 0) continue;
-        set->others[set->count - set->own_count] = (struct other_program){ group->name, pipeline->name, program };
+        set->others[set->count - set->own_count] = (struct other_program){group->name, pipeline->name, program};
         set->programs[set->count++] = program;
     }
 }
@@ -46,19 +49,28 @@ static void add_group(struct program_set *set, const struct group *group, const 
 static void append_pipeline(struct text_builder *out, const struct spec *spec, const struct program_set *set,
                             uint32_t program)
 {
-    const struct other_program *other_program = program < set->own_count ? NULL : &set->others[program - set->own_count];
-    if (other_program == NULL) text_append_format(out, "pipeline %s", spec->pipelines.items[program].name);
-    else text_append_format(out, "pipeline %s/%s", other_program->group, other_program->pipeline);
+    const struct other_program *other_program =
+        program < set->own_count ? NULL : &set->others[program - set->own_count];
+    if (other_program == NULL)
+        text_append_format(out, "pipeline %s", spec->pipelines.items[program].name);
+    else
+        text_append_format(out, "pipeline %s/%s", other_program->group, other_program->pipeline);
 }
 
-static void put_loop_warning(struct json_writer *w, const struct spec *spec, const struct program_set *set, const struct feedback *found)
+static void put_loop_warning(struct json_writer *w, const struct spec *spec, const struct program_set *set,
+                             const struct feedback *found)
 {
-    OWNED(text_builder) message = { 0 };
-    text_append_format(&message, "feedback loop: the output of `%.*s` returns to its input through ", TEXT_ARGS(found->stream->name));
+    OWNED(text_builder) message = {0};
+    text_append_format(&message, "feedback loop: the output of `%.*s` returns to its input through ",
+                       TEXT_ARGS(found->stream->name));
     append_pipeline(&message, spec, set, found->receiver_program);
     /* Use the same code as the compiler does for a loop within one program. */
-    struct diag warning = { .severity = DIAG_WARNING, .code = "W040", .line = found->sink->line, .column = found->sink->column,
-                            .message = message.data, .hint = (char[]){ "publish to a topic that none of these pipelines subscribes to" } };
+    struct diag warning = {.severity = DIAG_WARNING,
+                           .code = "W040",
+                           .line = found->sink->line,
+                           .column = found->sink->column,
+                           .message = message.data,
+                           .hint = (char[]){"publish to a topic that none of these pipelines subscribes to"}};
     json_put_diag(w, &warning, "pipeline", spec->pipelines.items[found->program].name);
 }
 
@@ -66,16 +78,19 @@ static void put_loop_warning(struct json_writer *w, const struct spec *spec, con
 static void put_mismatch(struct json_writer *w, const struct spec *spec, const struct program_set *set,
                          const struct feedback_mismatch *found)
 {
-    OWNED(text_builder) place = { 0 }, message = { 0 }, hint = { 0 };
+    OWNED(text_builder) place = {0}, message = {0}, hint = {0};
     const struct feedback *link = &found->link;
     bool is_reader = link->receiver_program < set->own_count;
     uint32_t own = is_reader ? link->receiver_program : link->program;
     text_append_cstr(&place, " in ");
     append_pipeline(&place, spec, set, is_reader ? link->program : link->receiver_program);
     feedback_describe_mismatch(found, is_reader ? "" : place.data, is_reader ? place.data : "", &message, &hint);
-    struct diag warning = { .severity = DIAG_WARNING, .code = "W042", .message = message.data, .hint = hint.data,
-                            .line = is_reader ? link->receiver->head.line : link->sink->line,
-                            .column = is_reader ? link->receiver->head.column : link->sink->column };
+    struct diag warning = {.severity = DIAG_WARNING,
+                           .code = "W042",
+                           .message = message.data,
+                           .hint = hint.data,
+                           .line = is_reader ? link->receiver->head.line : link->sink->line,
+                           .column = is_reader ? link->receiver->head.column : link->sink->column};
     json_put_diag(w, &warning, "pipeline", spec->pipelines.items[own].name);
 }
 
@@ -104,15 +119,16 @@ static void put_feedback(struct json_writer *w, const struct control *control, c
 {
     struct feedback found[LIMIT_VPL_DIAGNOSTICS_MAX];
     struct other_program others[LIMIT_FEEDBACK_PROGRAMS_MAX];
-    struct program_set set = { .others = others, .own_count = spec->pipelines.count, .count = spec->pipelines.count };
+    struct program_set set = {.others = others, .own_count = spec->pipelines.count, .count = spec->pipelines.count};
     set.programs = mem_zalloc_array(set.count + LIMIT_FEEDBACK_PROGRAMS_MAX, sizeof *set.programs);
     for (uint32_t i = 0; i < set.own_count; i++) set.programs[i] = programs[i];
-    MAP_EACH(entry, &control->groups) {
+    MAP_EACH (entry, &control->groups) {
         const struct group *group = entry->value;
         if (strcmp(group->name, spec->name) != 0) add_group(&set, group, options);
     }
     if (set.count > 1) put_mismatches(w, spec, &set);
-    uint32_t count = set.count == 1 ? 0 : feedback_find(set.programs, set.own_count, set.count, found, ARRAY_COUNT(found));
+    uint32_t count =
+        set.count == 1 ? 0 : feedback_find(set.programs, set.own_count, set.count, found, ARRAY_COUNT(found));
     for (uint32_t i = 0; i < count; i++)
         if (!is_already_reported(set.programs[found[i].program], &found[i])) put_loop_warning(w, spec, &set, &found[i]);
     for (uint32_t i = 0; i < set.count - set.own_count; i++) program_free(others[i].program);
@@ -156,10 +172,11 @@ static struct text param_of(const struct program_connector *connector, struct te
 /* Returns true if `a` has the same type as `b` and all of b's connection parameters. */
 static bool includes_connection(const struct program_connector *a, const struct program_connector *b)
 {
-    static const char *const topic_params[] = { PROGRAM_TOPIC_PARAMS };
+    static const char *const topic_params[] = {PROGRAM_TOPIC_PARAMS};
     for (uint32_t i = 0; i < b->params_count; i++) {
         bool is_topic_param = false;
-        for (size_t k = 0; k < ARRAY_COUNT(topic_params); k++) is_topic_param |= text_is(b->params[i].name, topic_params[k]);
+        for (size_t k = 0; k < ARRAY_COUNT(topic_params); k++)
+            is_topic_param |= text_is(b->params[i].name, topic_params[k]);
         if (!is_topic_param && !text_equal(param_of(a, b->params[i].name), b->params[i].value)) return false;
     }
     return text_equal(a->kind, b->kind);
@@ -170,7 +187,8 @@ static bool includes_connection(const struct program_connector *a, const struct 
 static bool is_one_connection(const struct program *program, const struct program_subscription *all, uint32_t count)
 {
     for (uint32_t i = 0; i < count; i++) {
-        const struct program_connector *own = &program->connectors[all[i].connector], *first = &program->connectors[all[0].connector];
+        const struct program_connector *own = &program->connectors[all[i].connector],
+                                       *first = &program->connectors[all[0].connector];
         if (!includes_connection(own, first) || !includes_connection(first, own)) return false;
         for (uint32_t k = 0; k < i; k++)
             if (topic_filters_overlap(all[k].filter, all[i].filter)) return false;
@@ -187,7 +205,7 @@ static struct session session_of(const struct program *program)
 {
     uint32_t count;
     struct program_subscription *all = program_subscriptions(program, &count);
-    struct session session = { 0 };
+    struct session session = {0};
     if (is_one_connection(program, all, count)) {
         session.connector = &program->connectors[all[0].connector];
         session.is_ordered = has_persistent_session(session.connector);
@@ -208,7 +226,8 @@ static bool can_stop_at_barrier(const struct program *old, const struct program 
 }
 
 /* Returns true if state that is keyed by the partition key can be redistributed over the new number of replicas. */
-static bool can_repartition(const struct group *group, const struct spec_pipeline *before, const struct spec_pipeline *next)
+static bool can_repartition(const struct group *group, const struct spec_pipeline *before,
+                            const struct spec_pipeline *next)
 {
     const struct instance *first = inject_instance(group, (uint32_t)(before - group->spec->pipelines.items), 0);
     return first != NULL && rescale_preserves_state(first, next);
@@ -216,27 +235,35 @@ static bool can_repartition(const struct group *group, const struct spec_pipelin
 
 static void put_reset_warning(struct json_writer *w, const struct program_stream *stream, const char *pipeline)
 {
-    OWNED(text_builder) message = { 0 };
+    OWNED(text_builder) message = {0};
     text_append_format(&message, "the state of `%.*s` is reset by this update", TEXT_ARGS(stream->name));
-    json_put_diag(w, &(struct diag){ .severity = DIAG_WARNING, .line = stream->line, .column = stream->column, .message = message.data }, "pipeline", pipeline);
+    json_put_diag(
+        w,
+        &(struct diag){
+            .severity = DIAG_WARNING, .line = stream->line, .column = stream->column, .message = message.data},
+        "pipeline", pipeline);
 }
 
 /* Writes a warning for each stream whose state the update resets. `program` is the new program of pipeline `at` in
  * `spec`. Returns true if any state is lost, including the state of removed streams. */
-static bool put_state_losses(struct json_writer *w, const struct control *control, const struct spec *spec, uint32_t at, const struct program *program,
-                          const struct vpl_options *options)
+static bool put_state_losses(struct json_writer *w, const struct control *control, const struct spec *spec, uint32_t at,
+                             const struct program *program, const struct vpl_options *options)
 {
     const struct spec_pipeline *pipeline = &spec->pipelines.items[at];
     const struct group *group = control_group(control, spec->name);
-    const struct spec_pipeline *before = group == NULL ? NULL : spec_pipeline_find(group->spec, text_of(pipeline->name));
-    OWNED(diag_list) ignored = { 0 };
+    const struct spec_pipeline *before =
+        group == NULL ? NULL : spec_pipeline_find(group->spec, text_of(pipeline->name));
+    OWNED(diag_list) ignored = {0};
     struct program *old = NULL;
     if (before == NULL || !has_state(group, (uint32_t)(before - group->spec->pipelines.items))) return false;
     if (vpl_compile(&old, text_of(before->source), options, &ignored) != 0) return true;
-    bool loses_state = false, uses_barrier = can_repartition(group, before, pipeline) && can_stop_at_barrier(old, program);
+    bool loses_state = false,
+         uses_barrier = can_repartition(group, before, pipeline) && can_stop_at_barrier(old, program);
     for (uint32_t i = 0; i < old->streams_count; i++) {
-        const struct program_stream *previous = &old->streams[i], *stream = program_stream_find(program, previous->name);
-        bool keeps_partitions = has_same_partitioning(before, pipeline) || (uses_barrier && program_is_keyed_by(old, previous, pipeline->partition_key));
+        const struct program_stream *previous = &old->streams[i],
+                                    *stream = program_stream_find(program, previous->name);
+        bool keeps_partitions = has_same_partitioning(before, pipeline) ||
+                                (uses_barrier && program_is_keyed_by(old, previous, pipeline->partition_key));
         bool is_same = stream != NULL && previous->fingerprint == stream->fingerprint && keeps_partitions;
         if (is_same || !program_stream_is_stateful(previous)) continue;
         if (stream != NULL) put_reset_warning(w, stream, pipeline->name);
@@ -246,21 +273,23 @@ static bool put_state_losses(struct json_writer *w, const struct control *contro
     return loses_state;
 }
 
-
 /* ---- Compiler options ---- */
 struct vpl_options compile_options(const struct control *control, struct arena *arena)
 {
     struct vpl_connector *connectors = arena_alloc(arena, (control->connectors.count + 1) * sizeof *connectors);
     uint32_t count = 0;
-    MAP_EACH(entry, &control->connectors) {
+    MAP_EACH (entry, &control->connectors) {
         const struct connector_spec *spec = &((const struct connector *)entry->value)->spec;
         struct program_param *params = arena_alloc(arena, (spec->params.count + 1) * sizeof *params);
         for (uint32_t i = 0; i < spec->params.count; i++)
-            params[i] = (struct program_param){ .name = text_of(spec->params.items[i].key), .value = text_of(spec->params.items[i].value) };
-        connectors[count++] = (struct vpl_connector){ .name = text_of(spec->name), .kind = text_of(spec->type), .params = params,
-                                                      .params_count = spec->params.count };
+            params[i] = (struct program_param){.name = text_of(spec->params.items[i].key),
+                                               .value = text_of(spec->params.items[i].value)};
+        connectors[count++] = (struct vpl_connector){.name = text_of(spec->name),
+                                                     .kind = text_of(spec->type),
+                                                     .params = params,
+                                                     .params_count = spec->params.count};
     }
-    return (struct vpl_options){ .mode = VPL_DEPLOY, .connectors = connectors, .connectors_count = count };
+    return (struct vpl_options){.mode = VPL_DEPLOY, .connectors = connectors, .connectors_count = count};
 }
 
 /* ---- Diagnostics ---- */
@@ -287,12 +316,14 @@ static bool consumes_dead_letters(const struct program *program, const struct sp
 
 /* ---- Compiling a group ---- */
 /* Like vpl_compile, but rejects a program without streams. Such a program would run without doing anything. */
-static int compile_program(struct program **out, struct text source, const struct vpl_options *options, struct diag_list *list)
+static int compile_program(struct program **out, struct text source, const struct vpl_options *options,
+                           struct diag_list *list)
 {
     struct program *program = NULL;
     int rc = vpl_compile(&program, source, options, list);
     if (rc == 0 && program->streams_count == 0) {
-        diag_add(list, DIAG_ERROR, "E100", 1, 1, "add a stream, such as `stream A = B.from(mq, topic: \"t\")`", "%s", "the program has no stream");
+        diag_add(list, DIAG_ERROR, "E100", 1, 1, "add a stream, such as `stream A = B.from(mq, topic: \"t\")`", "%s",
+                 "the program has no stream");
         program_free(program);
         rc = ERR_INVALID;
     }
@@ -305,7 +336,8 @@ static void collect_connectors(struct compiled *out, struct plan_use *use, const
     const char **names = arena_alloc(&out->arena, (program->connectors_count + 1) * sizeof *names);
     for (uint32_t i = 0; i < program->connectors_count; i++) {
         const struct program_connector *connector = &program->connectors[i];
-        if (connector->is_external) names[use->count++] = arena_strndup(&out->arena, connector->name.data, connector->name.length);
+        if (connector->is_external)
+            names[use->count++] = arena_strndup(&out->arena, connector->name.data, connector->name.length);
     }
     use->connectors = names;
 }
@@ -324,12 +356,13 @@ static const char *first_error(const struct diag_list *list)
     return "the program is too long";
 }
 
-static int compile_pipeline(struct compiled *out, const struct control *control, uint32_t at, const struct spec *spec, const struct vpl_options *options,
-                            struct json_writer *warnings, struct compile_failure *why, struct program **out_program)
+static int compile_pipeline(struct compiled *out, const struct control *control, uint32_t at, const struct spec *spec,
+                            const struct vpl_options *options, struct json_writer *warnings,
+                            struct compile_failure *why, struct program **out_program)
 {
     const struct spec_pipeline *pipeline = &spec->pipelines.items[at];
     struct program *program = NULL;
-    OWNED(diag_list) list = { 0 };
+    OWNED(diag_list) list = {0};
     struct vpl_options own = *options;
     own.replicas = pipeline->replicas;
     own.partition_key = pipeline->partition_key;
@@ -361,11 +394,12 @@ static int check_dead_letter(const struct control *control, const struct spec *s
     return fail_spec(why, "The dead letter connector '%s' does not exist", spec->dead_letter_connector);
 }
 
-int compile_group(struct compiled *out, const struct control *control, const struct spec *spec, struct compile_failure *why)
+int compile_group(struct compiled *out, const struct control *control, const struct spec *spec,
+                  struct compile_failure *why)
 {
-    *out = (struct compiled){ .pipelines_count = spec->pipelines.count };
-    *why = (struct compile_failure){ 0 };
-    OWNED(text_builder) diagnostics = { 0 };
+    *out = (struct compiled){.pipelines_count = spec->pipelines.count};
+    *why = (struct compile_failure){0};
+    OWNED(text_builder) diagnostics = {0};
     struct json_writer w = json_writer_of(&diagnostics);
     struct vpl_options options = compile_options(control, &out->arena);
     out->uses = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->uses);
@@ -373,7 +407,8 @@ int compile_group(struct compiled *out, const struct control *control, const str
     struct program **programs = mem_zalloc_array(spec->pipelines.count + 1, sizeof *programs);
     int rc = check_dead_letter(control, spec, why);
     json_begin_array(&w);
-    for (uint32_t i = 0; rc == 0 && i < spec->pipelines.count; i++) rc = compile_pipeline(out, control, i, spec, &options, &w, why, &programs[i]);
+    for (uint32_t i = 0; rc == 0 && i < spec->pipelines.count; i++)
+        rc = compile_pipeline(out, control, i, spec, &options, &w, why, &programs[i]);
     if (rc == 0) put_feedback(&w, control, spec, (const struct program *const *)programs, &options);
     for (uint32_t i = 0; i < spec->pipelines.count; i++) program_free(programs[i]);
     free(programs);
@@ -387,7 +422,7 @@ void compiled_free(struct compiled *compiled)
 {
     arena_free(&compiled->arena);
     free(compiled->diagnostics);
-    *compiled = (struct compiled){ 0 };
+    *compiled = (struct compiled){0};
 }
 
 void compile_failure_free(struct compile_failure *why)
@@ -399,8 +434,8 @@ void compile_failure_free(struct compile_failure *why)
 
 void compile_validate(struct text_builder *out, const struct control *control, struct text source)
 {
-    OWNED(arena) arena = { 0 };
-    OWNED(diag_list) list = { 0 };
+    OWNED(arena) arena = {0};
+    OWNED(diag_list) list = {0};
     struct program *program = NULL;
     struct vpl_options options = compile_options(control, &arena);
     int rc = compile_program(&program, source, &options, &list);

@@ -35,6 +35,9 @@ void api_check_storage(struct api *api)
     if (is_full) transfer_leadership(api);
     if (is_full == api->is_storage_full) return;
     api->is_storage_full = is_full;
-    if (is_full) log_event(EVENT_STORAGE_FULL, "free_bytes=%" PRIu64 " needed_bytes=%u", free_bytes, LIMIT_STORAGE_FREE_BYTES_MIN);
-    else log_event(EVENT_STORAGE_FREE, "free_bytes=%" PRIu64, free_bytes);
+    if (is_full)
+        log_event(EVENT_STORAGE_FULL, "free_bytes=%" PRIu64 " needed_bytes=%u", free_bytes,
+                  LIMIT_STORAGE_FREE_BYTES_MIN);
+    else
+        log_event(EVENT_STORAGE_FREE, "free_bytes=%" PRIu64, free_bytes);
 }

@@ -59,7 +59,8 @@ struct call_context {
  * so without this check a coordinator could be used to read from other servers (SSRF). */
 static void on_response(void *arg, const struct http_response *response)
 {
-    static const struct http_response wrong_server = { .error = ERR_PROTOCOL, .error_detail = "a different server responded at the worker's address" };
+    static const struct http_response wrong_server = {
+        .error = ERR_PROTOCOL, .error_detail = "a different server responded at the worker's address"};
     struct call_context *call_context = arg;
     const char *node = http_response_header(response, "x-perun-node");
     bool is_worker = node != NULL && strcmp(node, call_context->worker_id) == 0;
@@ -73,35 +74,43 @@ const char *inject_error(const struct http_response *response)
     return response->error_detail != NULL ? response->error_detail : err_text(response->error);
 }
 
-static struct http_client_request *call_worker(struct request *req, const struct worker *worker, const char *pipeline_id, const char *verb,
-                                               struct text body, uint32_t timeout_ms, http_done_fn done, void *arg)
+static struct http_client_request *call_worker(struct request *req, const struct worker *worker,
+                                               const char *pipeline_id, const char *verb, struct text body,
+                                               uint32_t timeout_ms, http_done_fn done, void *arg)
 {
-    OWNED(text_builder) url = { 0 };
+    OWNED(text_builder) url = {0};
     struct text address = text_of(worker->address);
     while (address.length > 0 && address.data[address.length - 1] == '/') address.length--;
     text_append_format(&url, "%.*s/api/v1/pipelines/%s/%s", TEXT_ARGS(address), pipeline_id, verb);
     /* Not allocated in the request's arena, because a trace can keep polling for hours. */
     struct call_context *call_context = mem_zalloc(sizeof *call_context);
-    *call_context = (struct call_context){ .worker_id = mem_strdup(worker->id), .done = done, .arg = arg };
-    struct seal_keys keys = { 0 };
+    *call_context = (struct call_context){.worker_id = mem_strdup(worker->id), .done = done, .arg = arg};
+    struct seal_keys keys = {0};
     if (text_of(worker->api_key).length > 0) seal_keys_add(&keys, text_of(worker->api_key), worker->id);
-    struct http_header headers[] = { { "x-request-id", req->request_id }, { "x-api-key", worker->api_key } };
-    struct http_call call = { .method = body.length == 0 ? HTTP_GET : HTTP_POST, .url = text_builder_cstr(&url), .headers = headers,
-                              .headers_count = worker->api_key == NULL ? 1 : 2, .content_type = body.length == 0 ? NULL : API_JSON, .body = body,
-                              .seal_keys = keys.count > 0 ? &keys : NULL,
-                              .timeout_ms = timeout_ms, .on_done = on_response, .arg = call_context };
+    struct http_header headers[] = {{"x-request-id", req->request_id}, {"x-api-key", worker->api_key}};
+    struct http_call call = {.method = body.length == 0 ? HTTP_GET : HTTP_POST,
+                             .url = text_builder_cstr(&url),
+                             .headers = headers,
+                             .headers_count = worker->api_key == NULL ? 1 : 2,
+                             .content_type = body.length == 0 ? NULL : API_JSON,
+                             .body = body,
+                             .seal_keys = keys.count > 0 ? &keys : NULL,
+                             .timeout_ms = timeout_ms,
+                             .on_done = on_response,
+                             .arg = call_context};
     return http_client_start(req->backend->loop, &call);
 }
 
-struct http_client_request *inject_call(struct request *req, const struct worker *worker, const char *pipeline_id, const char *verb, struct text body,
-                                        http_done_fn done, void *arg)
+struct http_client_request *inject_call(struct request *req, const struct worker *worker, const char *pipeline_id,
+                                        const char *verb, struct text body, http_done_fn done, void *arg)
 {
     uint64_t left_ms = request_left_ms(req) + 1;
     if (body.length == 0 && left_ms > GET_TIMEOUT_MS_MAX) left_ms = GET_TIMEOUT_MS_MAX;
     return call_worker(req, worker, pipeline_id, verb, body, (uint32_t)left_ms, done, arg);
 }
 
-struct http_client_request *inject_get(struct request *req, const struct instance *instance, const char *verb, uint32_t timeout_ms, http_done_fn done)
+struct http_client_request *inject_get(struct request *req, const struct instance *instance, const char *verb,
+                                       uint32_t timeout_ms, http_done_fn done)
 {
     return call_worker(req, inject_runner(instance), instance->pipeline_id, verb, TEXT(""), timeout_ms, done, req);
 }

@@ -20,7 +20,8 @@ const struct worker *inject_runner(const struct instance *instance);
 const char *inject_error(const struct http_response *response);
 /* Calls {address}/api/v1/pipelines/{pipeline_id}/{verb} with the worker's API key. The method is POST, or GET if the
  * body is empty. If a server other than that worker responds, `done` receives ERR_PROTOCOL. */
-struct http_client_request *inject_call(struct request *req, const struct worker *worker, const char *pipeline_id, const char *verb, struct text body,
-                                        http_done_fn done, void *arg);
+struct http_client_request *inject_call(struct request *req, const struct worker *worker, const char *pipeline_id,
+                                        const char *verb, struct text body, http_done_fn done, void *arg);
 /* Sends a GET to the worker of a running instance. `done` receives req as its argument. */
-struct http_client_request *inject_get(struct request *req, const struct instance *instance, const char *verb, uint32_t timeout_ms, http_done_fn done);
+struct http_client_request *inject_get(struct request *req, const struct instance *instance, const char *verb,
+                                       uint32_t timeout_ms, http_done_fn done);

@@ -33,7 +33,8 @@ static void run_in_sandbox(void *arg, struct bytes_buffer *result)
 
 static void fail_late(struct request *req)
 {
-    request_fail(req, 503, "overloaded", "The coordinator could not compile the programs before the request deadline. "
+    request_fail(req, 503, "overloaded",
+                 "The coordinator could not compile the programs before the request deadline. "
                  "Nothing was changed. Try again, or send fewer pipelines");
 }
 
@@ -47,9 +48,11 @@ static void fail_stopped(struct request *req)
     else if (!job->is_viewer && clock_monotonic_ms() >= job->started_ms + job->sandbox.timeout_ms)
         fail_late(req);
     else
-        request_fail(req, 422, "invalid_spec", "Compiling was stopped: the programs need more than %u s or %zu MiB of "
-                     "memory. Split the group or shorten its declaration loops%s", job->sandbox.cpu_s,
-                     job->sandbox.memory_bytes >> 20, job->is_viewer ? ". Operator keys have higher limits" : "");
+        request_fail(req, 422, "invalid_spec",
+                     "Compiling was stopped: the programs need more than %u s or %zu MiB of "
+                     "memory. Split the group or shorten its declaration loops%s",
+                     job->sandbox.cpu_s, job->sandbox.memory_bytes >> 20,
+                     job->is_viewer ? ". Operator keys have higher limits" : "");
 }
 
 static void release_slot(struct api *api, const struct job *job)
@@ -76,8 +79,10 @@ static void on_done(void *arg, struct bytes result)
         return;
     }
     struct text body = text_slice((const char *)result.data, result.length);
-    if (status == 200 && req->job->done != NULL) req->job->done(req, body);
-    else request_respond_as(req, status, API_JSON, body);
+    if (status == 200 && req->job->done != NULL)
+        req->job->done(req, body);
+    else
+        request_respond_as(req, status, API_JSON, body);
 }
 
 static void launch(struct request *req, uint32_t timeout_ms)
@@ -86,21 +91,27 @@ static void launch(struct request *req, uint32_t timeout_ms)
     job->sandbox.timeout_ms = timeout_ms;
     job->started_ms = clock_monotonic_ms();
     if (req->backend->sandbox(req->backend->self, &job->sandbox) != 0) {
-        request_fail(req, 503, "overloaded", "The coordinator cannot start a process to compile the programs. "
+        request_fail(req, 503, "overloaded",
+                     "The coordinator cannot start a process to compile the programs. "
                      "Check its limits on memory, processes and open files");
         return;
     }
     job->forked_ms = clock_monotonic_ms();
-    if (uses_shared_slot(job)) req->api->jobs.shared = job;
-    else req->api->jobs.is_compiling = true;
+    if (uses_shared_slot(job))
+        req->api->jobs.shared = job;
+    else
+        req->api->jobs.is_compiling = true;
 }
 
 static bool poll_compile_slot(struct request *req, bool is_late)
 {
     uint64_t left_ms = request_left_ms(req);
-    if (is_late || left_ms <= COMMIT_RESERVE_MS) fail_late(req);
-    else if (req->api->jobs.is_compiling) return false;
-    else launch(req, (uint32_t)left_ms - COMMIT_RESERVE_MS);
+    if (is_late || left_ms <= COMMIT_RESERVE_MS)
+        fail_late(req);
+    else if (req->api->jobs.is_compiling)
+        return false;
+    else
+        launch(req, (uint32_t)left_ms - COMMIT_RESERVE_MS);
     return true;
 }
 
@@ -131,12 +142,17 @@ static uint32_t cpu_limit_s(const struct job *job)
 void job_start(struct request *req, enum job_kind kind, job_run_fn run, job_done_fn done)
 {
     struct job *job = req->job = arena_alloc(&req->arena, sizeof *job);
-    *job = (struct job){ .kind = kind, .run = run, .done = done, .is_viewer = req->role < API_ROLE_OPERATOR };
+    *job = (struct job){.kind = kind, .run = run, .done = done, .is_viewer = req->role < API_ROLE_OPERATOR};
     bool is_shared = uses_shared_slot(job);
-    job->sandbox = (struct backend_job){
-        .run = run_in_sandbox, .done = on_done, .arg = req, .cpu_s = cpu_limit_s(job),
-        .memory_bytes = is_shared ? LIMIT_TRIAL_MEMORY_BYTES : LIMIT_COMPILE_MEMORY_BYTES,
-        .priority = is_shared ? FORKED_CHILD_BACKGROUND : FORKED_CHILD_NORMAL };
-    if (is_shared) (void)poll_shared_slot(req, false);
-    else request_wait(req, req->deadline_ms - COMMIT_RESERVE_MS, poll_compile_slot);
+    job->sandbox =
+        (struct backend_job){.run = run_in_sandbox,
+                             .done = on_done,
+                             .arg = req,
+                             .cpu_s = cpu_limit_s(job),
+                             .memory_bytes = is_shared ? LIMIT_TRIAL_MEMORY_BYTES : LIMIT_COMPILE_MEMORY_BYTES,
+                             .priority = is_shared ? FORKED_CHILD_BACKGROUND : FORKED_CHILD_NORMAL};
+    if (is_shared)
+        (void)poll_shared_slot(req, false);
+    else
+        request_wait(req, req->deadline_ms - COMMIT_RESERVE_MS, poll_compile_slot);
 }

@@ -30,7 +30,7 @@
 
 static void count_result(const struct request *req, const char *metric, const char *help, const char *result)
 {
-    OWNED(text_builder) labels = { 0 };
+    OWNED(text_builder) labels = {0};
     metric_labels(&labels, "result", result);
     metric_add(metrics_counter(req->api->metrics, metric, help, text_builder_cstr(&labels)), 1);
 }
@@ -50,7 +50,9 @@ static void read_peer_headers(struct request *req)
     if (!http_request_header(req->received, "x-perun-forwarded", &value)) return;
     if (!http_request_is_sealed(req->received)) return;
     req->is_forwarded = true;
-    if (!http_request_header(req->received, "x-perun-deadline-ms", &value) || text_parse_u64(value, LIMIT_REQUEST_DEADLINE_MS, &left_ms) != 0) return;
+    if (!http_request_header(req->received, "x-perun-deadline-ms", &value) ||
+        text_parse_u64(value, LIMIT_REQUEST_DEADLINE_MS, &left_ms) != 0)
+        return;
     if (left_ms < FORWARDED_DEADLINE_MS_MIN) left_ms = FORWARDED_DEADLINE_MS_MIN;
     req->deadline_ms = req->started_us / 1000 + left_ms;
 }
@@ -78,9 +80,11 @@ struct request *request_new(struct api *api, struct http_request *http)
 bool request_read_idempotency_key(struct request *req)
 {
     struct text key, body = http_request_body(req->received);
-    if ((req->handler->flags & ROUTE_IDEMPOTENT) == 0 || !http_request_header(req->received, "idempotency-key", &key)) return true;
+    if ((req->handler->flags & ROUTE_IDEMPOTENT) == 0 || !http_request_header(req->received, "idempotency-key", &key))
+        return true;
     if (!api_is_request_id(key)) {
-        request_fail(req, 400, "invalid_parameter", "idempotency-key must be 1 to 128 letters, digits, dots, underscores or dashes");
+        request_fail(req, 400, "invalid_parameter",
+                     "idempotency-key must be 1 to 128 letters, digits, dots, underscores or dashes");
         return false;
     }
     memcpy(req->key.text, key.data, key.length);
@@ -136,7 +140,7 @@ void request_header(struct request *req, const char *name, const char *value)
 
 void request_location(struct request *req, const char *collection, const char *id)
 {
-    OWNED(text_builder) location = { 0 };
+    OWNED(text_builder) location = {0};
     text_append_format(&location, "/api/v1/cluster/%s/%s", collection, id);
     request_header(req, "location", text_builder_cstr(&location));
 }
@@ -165,7 +169,7 @@ void request_add_common_headers(struct request *req)
  * is also valid. */
 bool request_accepts_gzip(const struct request *req)
 {
-    struct text list = { 0 }, coding;
+    struct text list = {0}, coding;
     (void)http_request_header(req->received, "accept-encoding", &list);
     while (list.length > 0) {
         (void)text_cut(list, ',', &coding, &list);
@@ -178,7 +182,7 @@ bool request_accepts_gzip(const struct request *req)
  * event loop. */
 static bool gzip_compress(struct text body, struct bytes_buffer *out)
 {
-    z_stream stream = { .next_in = (Bytef *)(uintptr_t)body.data, .avail_in = (uInt)body.length };
+    z_stream stream = {.next_in = (Bytef *)(uintptr_t)body.data, .avail_in = (uInt)body.length};
     if (deflateInit2(&stream, Z_BEST_SPEED, Z_DEFLATED, GZIP_WINDOW, 8, Z_DEFAULT_STRATEGY) != Z_OK) return false;
     uLong capacity = deflateBound(&stream, stream.avail_in);
     stream.next_out = bytes_buffer_reserve(out, capacity);
@@ -191,17 +195,20 @@ static bool gzip_compress(struct text body, struct bytes_buffer *out)
 
 static void log_request(const struct request *req, unsigned status)
 {
-    bool is_quiet = is_read(req) || req->method == HTTP_OPTIONS || req->handler == NULL || (req->handler->flags & ROUTE_UNLIMITED) != 0;
-    log_event(is_quiet ? EVENT_HTTP_READ : EVENT_HTTP_WRITE, "method=%s path=%s status=%u ms=%" PRIu64 " actor=%s request_id=%s",
-              http_method_name(req->method), log_quote(req->path), status, (clock_monotonic_ns() / 1000 - req->started_us) / 1000,
+    bool is_quiet = is_read(req) || req->method == HTTP_OPTIONS || req->handler == NULL ||
+                    (req->handler->flags & ROUTE_UNLIMITED) != 0;
+    log_event(is_quiet ? EVENT_HTTP_READ : EVENT_HTTP_WRITE,
+              "method=%s path=%s status=%u ms=%" PRIu64 " actor=%s request_id=%s", http_method_name(req->method),
+              log_quote(req->path), status, (clock_monotonic_ns() / 1000 - req->started_us) / 1000,
               log_quote(req->actor), req->request_id);
 }
 
 static void send_response(struct request *req, unsigned status, const char *content_type, struct text body)
 {
-    OWNED(bytes_buffer) compressed = { 0 };
+    OWNED(bytes_buffer) compressed = {0};
     request_add_common_headers(req);
-    if (body.length >= GZIP_BYTES_MIN && !has_header(req, "content-encoding") && request_accepts_gzip(req) && gzip_compress(body, &compressed)) {
+    if (body.length >= GZIP_BYTES_MIN && !has_header(req, "content-encoding") && request_accepts_gzip(req) &&
+        gzip_compress(body, &compressed)) {
         request_header(req, "content-encoding", "gzip");
         body = text_slice((const char *)compressed.data, compressed.length);
     }
@@ -209,15 +216,18 @@ static void send_response(struct request *req, unsigned status, const char *cont
         http_request_set_user(req->http, NULL);
         http_respond(req->http, status, req->headers.items, req->headers.count, content_type, body);
     }
-    api_count_response(req->api->metrics, req->method, req->route == NULL ? "other" : req->route->pattern, status, req->started_us);
+    api_count_response(req->api->metrics, req->method, req->route == NULL ? "other" : req->route->pattern, status,
+                       req->started_us);
     log_request(req, status);
     request_free(req);
 }
 
 static void defer_response(struct request *req, unsigned status, const char *content_type, struct text body)
 {
-    req->deferred = (struct request_response){ .status = status, .content_type = request_copy(req, content_type),
-                                         .body = arena_text(&req->arena, body), .headers = req->headers };
+    req->deferred = (struct request_response){.status = status,
+                                              .content_type = request_copy(req, content_type),
+                                              .body = arena_text(&req->arena, body),
+                                              .headers = req->headers};
     req->headers.count = 0; /* An error response may still replace the deferred response. */
 }
 
@@ -245,8 +255,10 @@ void request_respond_as(struct request *req, unsigned status, const char *conten
         return;
     }
     defer_response(req, status, content_type, body);
-    if (must_store) store_deferred(req);
-    else confirm_deferred(req);
+    if (must_store)
+        store_deferred(req);
+    else
+        confirm_deferred(req);
 }
 
 /* Returns the time for the "stale_since" field, or 0 to omit it. Without a leader the replicated state is not updated,
@@ -260,7 +272,7 @@ static uint64_t stale_since_ms(const struct request *req, unsigned status)
 void request_respond(struct request *req, unsigned status, struct text json)
 {
     uint64_t since_ms = stale_since_ms(req, status);
-    OWNED(text_builder) marked = { 0 };
+    OWNED(text_builder) marked = {0};
     if (since_ms != 0) {
         struct json_writer w = json_writer_of(&marked);
         json_begin_object(&w);
@@ -284,14 +296,16 @@ void request_respond_json(struct request *req, unsigned status)
     request_respond(req, status, text_builder_view(&req->response));
 }
 
-static void fail_list(struct request *req, unsigned status, const char *code, const char *extra, const char *format, va_list args)
-    PRINTF_LIKE(5, 0);
-static void fail_list(struct request *req, unsigned status, const char *code, const char *extra, const char *format, va_list args)
+static void fail_list(struct request *req, unsigned status, const char *code, const char *extra, const char *format,
+                      va_list args) PRINTF_LIKE(5, 0);
+static void fail_list(struct request *req, unsigned status, const char *code, const char *extra, const char *format,
+                      va_list args)
 {
-    OWNED(text_builder) message = { 0 };
+    OWNED(text_builder) message = {0};
     text_append_format_list(&message, format, args);
     api_append_error(request_json(req)->out, text_builder_cstr(&message), code, req->request_id, extra);
-    if ((status == 421 || status == 429 || status == 503) && !has_header(req, "retry-after")) request_header(req, "retry-after", "1");
+    if ((status == 421 || status == 429 || status == 503) && !has_header(req, "retry-after"))
+        request_header(req, "retry-after", "1");
     request_respond_json(req, status);
 }
 
@@ -303,7 +317,8 @@ void request_fail(struct request *req, unsigned status, const char *code, const 
     va_end(args);
 }
 
-void request_fail_extra(struct request *req, unsigned status, const char *code, const char *extra, const char *format, ...)
+void request_fail_extra(struct request *req, unsigned status, const char *code, const char *extra, const char *format,
+                        ...)
 {
     va_list args;
     va_start(args, format);
@@ -317,7 +332,8 @@ void request_fail_refused(struct request *req, int result)
         request_fail(req, 503, "overloaded", "The cluster has reached its limit for objects of this type");
         return;
     }
-    log_event(EVENT_INTERNAL_ERROR, "path=%s refused=%s request_id=%s", log_quote(req->path), err_name(result), req->request_id);
+    log_event(EVENT_INTERNAL_ERROR, "path=%s refused=%s request_id=%s", log_quote(req->path), err_name(result),
+              req->request_id);
     request_fail(req, 500, "internal", "Internal error; the request id is %s", req->request_id);
 }
 
@@ -425,15 +441,21 @@ static bool poll_leader(struct request *req, bool is_late)
         return true;
     }
     const struct backend *backend = req->backend;
-    const char *address = status.leader_id == 0 || status.leader_id == status.id ? NULL : backend->address(backend->self, status.leader_id);
+    const char *address = status.leader_id == 0 || status.leader_id == status.id
+                              ? NULL
+                              : backend->address(backend->self, status.leader_id);
     if (address != NULL && !is_late) {
         forward_request(req, &status, address);
         return true;
     }
     if (!is_late) return false;
     count_forward(req, "no_leader");
-    if (address == NULL) request_fail(req, 421, "not_leader", "Not the leader coordinator: no leader elected yet");
-    else request_fail(req, 421, "not_leader", "Not the leader coordinator: the leader is node %u, but it does not respond at %s", status.leader_id, address);
+    if (address == NULL)
+        request_fail(req, 421, "not_leader", "Not the leader coordinator: no leader elected yet");
+    else
+        request_fail(req, 421, "not_leader",
+                     "Not the leader coordinator: the leader is node %u, but it does not respond at %s",
+                     status.leader_id, address);
     return true;
 }
 
@@ -451,14 +473,17 @@ static bool prepare_retry(struct request *req)
 {
     reset_attempt(req);
     if (!req->is_forwarded) return true;
-    request_fail(req, 421, "not_leader", "Not the leader coordinator: node %u is not the leader", req->backend->node_id);
+    request_fail(req, 421, "not_leader", "Not the leader coordinator: node %u is not the leader",
+                 req->backend->node_id);
     return false;
 }
 
 void request_to_leader(struct request *req)
 {
-    if (backend_is_leader(req->backend)) request_execute(req);
-    else if (prepare_retry(req)) request_wait(req, leader_deadline_ms(req), poll_leader);
+    if (backend_is_leader(req->backend))
+        request_execute(req);
+    else if (prepare_retry(req))
+        request_wait(req, leader_deadline_ms(req), poll_leader);
 }
 
 /* Retries a request that had no effect because this node has lost or is transferring leadership. The retry is delayed,
@@ -466,8 +491,10 @@ void request_to_leader(struct request *req)
 static void on_refused(struct request *req)
 {
     if (!prepare_retry(req)) return;
-    if (clock_monotonic_ms() < leader_deadline_ms(req)) request_retry(req, REFUSED_RETRY_MS, leader_deadline_ms(req), poll_leader);
-    else request_fail(req, 421, "not_leader", "Not the leader coordinator: leadership is changing");
+    if (clock_monotonic_ms() < leader_deadline_ms(req))
+        request_retry(req, REFUSED_RETRY_MS, leader_deadline_ms(req), poll_leader);
+    else
+        request_fail(req, 421, "not_leader", "Not the leader coordinator: leadership is changing");
 }
 
 /* ---- Forwarding to the leader ---- */
@@ -476,16 +503,21 @@ static bool poll_applied_locally(struct request *req, bool is_late)
     struct replog_status status = backend_status(req->backend);
     bool is_applied = status.applied_index >= req->relayed_index;
     if (!is_applied && !is_late) return false;
-    if (is_applied || req->deferred.status >= 300) send_deferred(req);
-    else request_fail(req, 503, "outcome_unknown", "The leader completed the request, but node %u did not apply the change in time", req->backend->node_id);
+    if (is_applied || req->deferred.status >= 300)
+        send_deferred(req);
+    else
+        request_fail(req, 503, "outcome_unknown",
+                     "The leader completed the request, but node %u did not apply the change in time",
+                     req->backend->node_id);
     return true;
 }
 
 static void relay(struct request *req, const struct http_response *response)
 {
-    static const char *const names[] = { "x-request-id", "x-perun-node", "x-perun-leader", "x-perun-index", "etag", "location", "retry-after", "allow",
-                                         "idempotency-replayed" };
-    const char *index = http_response_header(response, "x-perun-index"), *type = http_response_header(response, "content-type");
+    static const char *const names[] = {"x-request-id", "x-perun-node", "x-perun-leader", "x-perun-index",       "etag",
+                                        "location",     "retry-after",  "allow",          "idempotency-replayed"};
+    const char *index = http_response_header(response, "x-perun-index"),
+               *type = http_response_header(response, "content-type");
     for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
         const char *value = http_response_header(response, names[i]);
         if (value != NULL) request_header(req, names[i], value);
@@ -520,12 +552,15 @@ static void on_leader_response(void *arg, const struct http_response *response)
     struct request *req = arg;
     bool is_refused = response->error == 0 && response->status == 421;
     req->call = NULL;
-    if (!is_refused) count_forward(req, response->error == 0 ? "ok" : response->error == ERR_TIMEOUT ? "timeout" : "unreachable");
+    if (!is_refused)
+        count_forward(req, response->error == 0 ? "ok" : response->error == ERR_TIMEOUT ? "timeout" : "unreachable");
     if (is_refused || response->error == ERR_UNREACHABLE) { /* The request was not executed, so a retry is safe. */
         request_retry(req, REFUSED_RETRY_MS, leader_deadline_ms(req), poll_leader);
     } else if (response->error != 0) {
-        request_fail(req, 503, "outcome_unknown", "Lost contact with the leader (node %u). The request may or may not have been applied. "
-                                                  "Retry it with the same idempotency-key", req->forwarded_to);
+        request_fail(req, 503, "outcome_unknown",
+                     "Lost contact with the leader (node %u). The request may or may not have been applied. "
+                     "Retry it with the same idempotency-key",
+                     req->forwarded_to);
     } else {
         relay(req, response);
     }
@@ -533,23 +568,33 @@ static void on_leader_response(void *arg, const struct http_response *response)
 
 static void forward_request(struct request *req, const struct replog_status *status, const char *address)
 {
-    static const char *const names[] = { "x-api-key", "authorization", "traceparent", "if-match", "idempotency-key", "x-perun-passphrase" };
-    OWNED(text_builder) url = { 0 };
+    static const char *const names[] = {"x-api-key", "authorization",   "traceparent",
+                                        "if-match",  "idempotency-key", "x-perun-passphrase"};
+    OWNED(text_builder) url = {0};
     char node[12], left[24];
     struct text target = http_request_target(req->received), body = http_request_body(req->received), value;
-    uint64_t left_ms = request_left_ms(req), budget_ms = left_ms > 2 * RELAY_RESERVE_MS ? left_ms - RELAY_RESERVE_MS : RELAY_RESERVE_MS;
+    uint64_t left_ms = request_left_ms(req),
+             budget_ms = left_ms > 2 * RELAY_RESERVE_MS ? left_ms - RELAY_RESERVE_MS : RELAY_RESERVE_MS;
     (void)snprintf(node, sizeof node, "%u", req->backend->node_id);
     (void)snprintf(left, sizeof left, "%" PRIu64, budget_ms);
-    struct http_header headers[3 + ARRAY_COUNT(names)] = { { "x-request-id", req->request_id }, { "x-perun-forwarded", node },
-                                                           { "x-perun-deadline-ms", left } };
+    struct http_header headers[3 + ARRAY_COUNT(names)] = {
+        {"x-request-id", req->request_id}, {"x-perun-forwarded", node}, {"x-perun-deadline-ms", left}};
     size_t count = 3;
     for (size_t i = 0; i < ARRAY_COUNT(names); i++)
-        if (http_request_header(req->received, names[i], &value)) headers[count++] = (struct http_header){ names[i], value.data };
+        if (http_request_header(req->received, names[i], &value))
+            headers[count++] = (struct http_header){names[i], value.data};
     text_append_format(&url, "%s%.*s", address, TEXT_ARGS(target));
-    struct http_call call = { .method = req->method, .url = text_builder_cstr(&url), .headers = headers, .headers_count = count,
-                              .content_type = body.length > 0 ? API_JSON : NULL, .timeout_ms = (uint32_t)budget_ms + 100, .body = body,
-                              .seal_keys = &req->backend->peer_keys,
-                              .response_bytes_max = LIMIT_BACKUP_BYTES_MAX, .on_done = on_leader_response, .arg = req };
+    struct http_call call = {.method = req->method,
+                             .url = text_builder_cstr(&url),
+                             .headers = headers,
+                             .headers_count = count,
+                             .content_type = body.length > 0 ? API_JSON : NULL,
+                             .timeout_ms = (uint32_t)budget_ms + 100,
+                             .body = body,
+                             .seal_keys = &req->backend->peer_keys,
+                             .response_bytes_max = LIMIT_BACKUP_BYTES_MAX,
+                             .on_done = on_leader_response,
+                             .arg = req};
     req->forwarded_to = status->leader_id;
     req->call = http_client_start(req->backend->loop, &call);
     request_wait(req, clock_monotonic_ms() + budget_ms + CALL_GRACE_MS, poll_call);
@@ -558,9 +603,11 @@ static void forward_request(struct request *req, const struct replog_status *sta
 /* ---- Idempotency keys ---- */
 static const struct request *find_running(const struct request *req)
 {
-    LIST_EACH(node, &req->api->requests) {
+    LIST_EACH (node, &req->api->requests) {
         const struct request *other = container_of(node, struct request, node);
-        if (other != req && other->key.is_executing && strcmp(req->key.text, other->key.text) == 0 && strcmp(req->actor, other->actor) == 0) return other;
+        if (other != req && other->key.is_executing && strcmp(req->key.text, other->key.text) == 0 &&
+            strcmp(req->actor, other->actor) == 0)
+            return other;
     }
     return NULL;
 }
@@ -582,10 +629,14 @@ static void replay(struct request *req, const struct idempotency_record *record)
 static bool poll_original_request(struct request *req, bool is_late)
 {
     const struct idempotency_record *record = find_record(req);
-    bool is_done = (record != NULL && record->status != 0) || find_running(req) == NULL, is_leader = backend_is_leader(req->backend);
+    bool is_done = (record != NULL && record->status != 0) || find_running(req) == NULL,
+         is_leader = backend_is_leader(req->backend);
     if (is_leader && !is_done && !is_late) return false;
-    if (!is_leader || is_done) request_to_leader(req);
-    else request_fail(req, 503, "outcome_unknown", "An earlier request with this idempotency-key is still running. Try again");
+    if (!is_leader || is_done)
+        request_to_leader(req);
+    else
+        request_fail(req, 503, "outcome_unknown",
+                     "An earlier request with this idempotency-key is still running. Try again");
     return true;
 }
 
@@ -606,7 +657,8 @@ static bool check_idempotency_key(struct request *req)
         request_wait(req, req->deadline_ms - DUPLICATE_RESERVE_MS, poll_original_request);
     } else {
         key->is_executing = true;
-        key->is_response_stored = is_response_stored; /* If set, the response was too large to store, and the handler rebuilds it. */
+        key->is_response_stored =
+            is_response_stored; /* If set, the response was too large to store, and the handler rebuilds it. */
         if (is_response_stored) request_header(req, "idempotency-replayed", "true");
         if (record != NULL) key->subject = request_copy(req, record->subject);
         if (record != NULL) key->claimed_at_ms = record->at_ms;
@@ -623,8 +675,10 @@ static void read_body_and_handle(struct request *req)
 
 static void dispatch_read(struct request *req)
 {
-    if ((req->handler->flags & ROUTE_COMPILES) != 0) job_start(req, JOB_COMPILE, read_body_and_handle, NULL);
-    else read_body_and_handle(req);
+    if ((req->handler->flags & ROUTE_COMPILES) != 0)
+        job_start(req, JOB_COMPILE, read_body_and_handle, NULL);
+    else
+        read_body_and_handle(req);
 }
 
 /* Throttles clients without write permission to a share of the event loop's time. One loop iteration handles all
@@ -632,16 +686,20 @@ static void dispatch_read(struct request *req)
  * Viewers and clients without a key have separate shares. */
 static bool poll_throttle(struct request *req, bool is_late)
 {
-    uint64_t *debt_until_us = &req->api->readers_debt_until_us[req->role == API_ROLE_VIEWER], started_us = clock_monotonic_ns() / 1000;
-    uint64_t debt_ms = *debt_until_us > started_us ? (*debt_until_us - started_us) / 1000 : 0, allowed_ms = (READERS_SHARE - 1) * LIMIT_READERS_BURST_MS;
+    uint64_t *debt_until_us = &req->api->readers_debt_until_us[req->role == API_ROLE_VIEWER],
+             started_us = clock_monotonic_ns() / 1000;
+    uint64_t debt_ms = *debt_until_us > started_us ? (*debt_until_us - started_us) / 1000 : 0,
+             allowed_ms = (READERS_SHARE - 1) * LIMIT_READERS_BURST_MS;
     if (req->http == NULL || (is_late && debt_ms > allowed_ms)) {
-        request_fail(req, 503, "overloaded", "This coordinator is overloaded with read requests. Try again, or use another coordinator");
+        request_fail(req, 503, "overloaded",
+                     "This coordinator is overloaded with read requests. Try again, or use another coordinator");
     } else if (debt_ms > allowed_ms) {
         request_retry(req, debt_ms - allowed_ms, req->started_us / 1000 + LIMIT_READERS_WAIT_MS, poll_throttle);
     } else {
         dispatch_read(req);
         uint64_t elapsed_us = clock_monotonic_ns() / 1000 - started_us;
-        *debt_until_us = (*debt_until_us > started_us ? *debt_until_us : started_us) + READERS_SHARE * (elapsed_us < READ_COUNTED_US_MAX ? elapsed_us : READ_COUNTED_US_MAX);
+        *debt_until_us = (*debt_until_us > started_us ? *debt_until_us : started_us) +
+                         READERS_SHARE * (elapsed_us < READ_COUNTED_US_MAX ? elapsed_us : READ_COUNTED_US_MAX);
     }
     return true;
 }
@@ -653,8 +711,10 @@ bool request_is_throttled(const struct request *req)
 
 static void handle_read(struct request *req)
 {
-    if (request_is_throttled(req)) (void)poll_throttle(req, false);
-    else dispatch_read(req);
+    if (request_is_throttled(req))
+        (void)poll_throttle(req, false);
+    else
+        dispatch_read(req);
 }
 
 /* Runs a strongly consistent read once the Raft barrier has confirmed that the leader's state is current. */
@@ -662,8 +722,10 @@ static void on_barrier(void *arg, int status, uint64_t index, int result)
 {
     struct request *req = arg;
     (void)index, (void)result;
-    if (status == 0) handle_read(req);
-    else request_fail(req, 421, "not_leader", "Not the leader coordinator: the read could not be confirmed");
+    if (status == 0)
+        handle_read(req);
+    else
+        request_fail(req, 421, "not_leader", "Not the leader coordinator: the read could not be confirmed");
 }
 
 void request_execute(struct request *req)
@@ -686,9 +748,12 @@ static bool poll_caught_up(struct request *req, bool is_late)
     if (status.is_caught_up)
         handle_read(req);
     else if (status.leader_id == 0)
-        request_fail(req, 503, "not_ready", "Node %u has not found a leader since it started. A majority of the coordinators must be running", status.id);
+        request_fail(req, 503, "not_ready",
+                     "Node %u has not found a leader since it started. A majority of the coordinators must be running",
+                     status.id);
     else
-        request_fail(req, 503, "not_ready", "Node %u is still catching up with node %u after startup", status.id, status.leader_id);
+        request_fail(req, 503, "not_ready", "Node %u is still catching up with node %u after startup", status.id,
+                     status.leader_id);
     return true;
 }
 
@@ -696,26 +761,39 @@ void request_start(struct request *req)
 {
     struct text consistency;
     unsigned flags = req->handler->flags;
-    bool has_level = is_read(req) && (flags & ROUTE_LOCAL) == 0 && http_request_query(req->received, "consistency", &consistency);
+    bool has_level =
+        is_read(req) && (flags & ROUTE_LOCAL) == 0 && http_request_query(req->received, "consistency", &consistency);
     if ((flags & ROUTE_WRITE) != 0 && !api_query_bool(req, "dry_run", &req->is_dry_run)) return;
-    if (req->is_dry_run) flags &= ~(unsigned)ROUTE_WRITE;          /* A dry run does not need the leader. */
-    if (has_level && !text_is(consistency, "strong")) request_fail(req, 400, "invalid_parameter", "consistency can only be \"strong\"");
-    else if (has_level || (flags & (ROUTE_WRITE | ROUTE_STRONG)) != 0) request_to_leader(req);
-    else if ((flags & ROUTE_LOCAL) != 0) handle_read(req);
-    else request_wait(req, leader_deadline_ms(req), poll_caught_up);
+    if (req->is_dry_run) flags &= ~(unsigned)ROUTE_WRITE; /* A dry run does not need the leader. */
+    if (has_level && !text_is(consistency, "strong"))
+        request_fail(req, 400, "invalid_parameter", "consistency can only be \"strong\"");
+    else if (has_level || (flags & (ROUTE_WRITE | ROUTE_STRONG)) != 0)
+        request_to_leader(req);
+    else if ((flags & ROUTE_LOCAL) != 0)
+        handle_read(req);
+    else
+        request_wait(req, leader_deadline_ms(req), poll_caught_up);
 }
 
 /* ---- Proposing commands ---- */
 static void on_proposed(void *arg, int status, uint64_t index, int result)
 {
     struct request *req = arg;
-    count_result(req, "perun_cluster_proposals_total", "Commands proposed by this node", status != 0 ? "unknown" : result == 0 ? "applied" : "refused");
+    count_result(req, "perun_cluster_proposals_total", "Commands proposed by this node",
+                 status != 0   ? "unknown"
+                 : result == 0 ? "applied"
+                               : "refused");
     if (status == 0) req->is_unconfirmed = false;
     /* Another request committed the same idempotency key first. Start over to return that request's response. */
-    if (status == 0 && result == ERR_REPEATED) request_to_leader(req);
-    else if (status == 0) req->on_applied(req, index, result);
-    else if (status == ERR_NOT_LEADER) on_refused(req);
-    else request_fail(req, 503, "outcome_unknown", "The request may or may not have been applied. Retry it with the same idempotency-key");
+    if (status == 0 && result == ERR_REPEATED)
+        request_to_leader(req);
+    else if (status == 0)
+        req->on_applied(req, index, result);
+    else if (status == ERR_NOT_LEADER)
+        on_refused(req);
+    else
+        request_fail(req, 503, "outcome_unknown",
+                     "The request may or may not have been applied. Retry it with the same idempotency-key");
 }
 
 static uint32_t commit_ms(const struct request *req)
@@ -735,14 +813,17 @@ void request_propose(struct request *req, struct command *command, request_appli
     req->on_applied = on_applied;
     command->actor = command_text(command, text_of(req->actor));
     command->request_id = command_text(command, text_of(req->request_id));
-    int rc = req->api->is_storage_full ? ERR_STORAGE_FULL : backend->propose(backend->self, command, commit_ms(req), on_proposed, req);
+    int rc = req->api->is_storage_full ? ERR_STORAGE_FULL
+                                       : backend->propose(backend->self, command, commit_ms(req), on_proposed, req);
     command_free(command);
     switch (rc) {
     case 0: return;
     case ERR_NOT_LEADER: on_refused(req); return;
     case ERR_TOO_BIG: request_fail(req, 422, "invalid_spec", "The change is too large for one Raft log entry"); return;
     case ERR_STORAGE_FULL:
-        request_fail(req, 503, "storage_full", "The disk of the leader (node %u) is nearly full. Free up space on the disk of its data directory", req->backend->node_id);
+        request_fail(req, 503, "storage_full",
+                     "The disk of the leader (node %u) is nearly full. Free up space on the disk of its data directory",
+                     req->backend->node_id);
         return;
     case ERR_CLOSED: request_fail(req, 503, "shutting_down", "The coordinator is stopping"); return;
     default: request_fail(req, 503, "overloaded", "The coordinator cannot accept the change now: %s", err_text(rc));
@@ -780,8 +861,10 @@ void request_begin(struct request *req, const char *subject, request_applied_fn 
 static void on_stored(struct request *req, uint64_t index, int result)
 {
     (void)index;
-    if (result == 0) send_deferred(req);
-    else request_fail_refused(req, result);
+    if (result == 0)
+        send_deferred(req);
+    else
+        request_fail_refused(req, result);
 }
 
 static void store_deferred(struct request *req)
@@ -803,8 +886,10 @@ static void store_deferred(struct request *req)
 static void on_confirmed(void *arg, int status, uint64_t index, int result)
 {
     (void)index, (void)result;
-    if (status == 0) send_deferred(arg);
-    else on_refused(arg); /* The request changed nothing, so the current leader can evaluate it again. */
+    if (status == 0)
+        send_deferred(arg);
+    else
+        on_refused(arg); /* The request changed nothing, so the current leader can evaluate it again. */
 }
 
 static void confirm_deferred(struct request *req)

@@ -141,7 +141,8 @@ struct json_writer *request_json(struct request *req);
 void request_respond_json(struct request *req, unsigned status);
 void request_fail(struct request *req, unsigned status, const char *code, const char *format, ...) PRINTF_LIKE(4, 5);
 /* Like request_fail, with more JSON fields in the error object. `extra` is empty or has the form `,"key":value`. */
-void request_fail_extra(struct request *req, unsigned status, const char *code, const char *extra, const char *format, ...) PRINTF_LIKE(5, 6);
+void request_fail_extra(struct request *req, unsigned status, const char *code, const char *extra, const char *format,
+                        ...) PRINTF_LIKE(5, 6);
 /* Responds to a control_apply error that the handler does not handle. ERR_FULL becomes 503, and any other error becomes
  * 500. */
 void request_fail_refused(struct request *req, int result);

@@ -24,8 +24,10 @@ static enum outcome outcome_of(const struct json *object)
 static void put_outcome(struct json_writer *w, enum outcome outcome, uint64_t line)
 {
     json_field_cstr(w, "outcome", outcome == OUTCOME_COUNT ? NULL : outcome_names[outcome]);
-    if (line == 0) json_field_null(w, "operator");
-    else json_field_u64(w, "operator", line);
+    if (line == 0)
+        json_field_null(w, "operator");
+    else
+        json_field_u64(w, "operator", line);
 }
 
 /* ---- Input events ---- */
@@ -39,7 +41,8 @@ static const char *cause_of(const struct trace_view *view, const struct json *in
 /* Appends the explanation of an input. If payloads are hidden, it lists only the rules, which contain no values. */
 static void append_text(const struct trace_view *view, const struct json *input, struct text_builder *out)
 {
-    if (outcome_of(input) == OUTCOME_EMITTED && !view->filter.has_payloads) return;       /* Output topics may contain payload values. */
+    if (outcome_of(input) == OUTCOME_EMITTED && !view->filter.has_payloads)
+        return; /* Output topics may contain payload values. */
     text_append_cstr(out, cause_of(view, input));
     if (view->filter.has_payloads) return;
     for (const struct json *part = json_first(json_get(input, "reasons")); part != NULL; part = json_next(part)) {
@@ -50,7 +53,7 @@ static void append_text(const struct trace_view *view, const struct json *input,
 
 static void put_input(struct trace_view *view, const struct json *input)
 {
-    OWNED(text_builder) text = { 0 };
+    OWNED(text_builder) text = {0};
     const struct json *reasons = json_get(input, "reasons");
     enum outcome outcome = outcome_of(input);
     struct json_writer w = trace_view_begin(view, "input");
@@ -77,14 +80,19 @@ static bool is_shown(const struct trace_view *view, const struct json *input)
     enum outcome outcome = outcome_of(input);
     for (const struct json *reason = json_first(json_get(input, "reasons")); reason != NULL; reason = json_next(reason))
         matches_line |= json_u64_or(reason, "line", 0) == view->filter.line;
-    return view->shown_in_second < view->filter.rate && (outcome == OUTCOME_COUNT || (matches_line && (view->filter.outcomes >> outcome & 1) != 0));
+    return view->shown_in_second < view->filter.rate &&
+           (outcome == OUTCOME_COUNT || (matches_line && (view->filter.outcomes >> outcome & 1) != 0));
 }
 
 /* ---- Summary events ---- */
 /* Counts one occurrence of a reason. `reason` is NULL if only its text is available. */
 static void count_rule(struct trace_view *view, enum outcome outcome, const char *text, const struct json *reason)
 {
-    struct outcome_reason occurrence = { .outcome = outcome, .line = json_u64_or(reason, "line", 0), .text = text, .field = json_text_or(reason, "field", ""), .count = 1 };
+    struct outcome_reason occurrence = {.outcome = outcome,
+                                        .line = json_u64_or(reason, "line", 0),
+                                        .text = text,
+                                        .field = json_text_or(reason, "field", ""),
+                                        .count = 1};
     occurrence.numbers = view->filter.has_payloads && json_as_f64(json_get(reason, "value"), &occurrence.low) == 0;
     occurrence.high = occurrence.low;
     outcome_reasons_add(&view->rules, &occurrence);
@@ -94,8 +102,10 @@ static void count_reasons(struct trace_view *view, const struct json *input)
 {
     const struct json *reasons = json_get(input, "reasons");
     enum outcome outcome = outcome_of(input);
-    if (json_count(reasons) == 0 && outcome != OUTCOME_EMITTED) count_rule(view, outcome, cause_of(view, input), NULL);
-    else if (outcome == OUTCOME_FAILED) count_rule(view, outcome, json_text_or(input, "rule", ""), NULL);
+    if (json_count(reasons) == 0 && outcome != OUTCOME_EMITTED)
+        count_rule(view, outcome, cause_of(view, input), NULL);
+    else if (outcome == OUTCOME_FAILED)
+        count_rule(view, outcome, json_text_or(input, "rule", ""), NULL);
     for (const struct json *reason = json_first(reasons); reason != NULL; reason = json_next(reason))
         count_rule(view, outcome_of(reason), json_text_or(reason, "rule", ""), reason);
 }
@@ -133,7 +143,7 @@ void trace_view_summarize(struct trace_view *view, uint64_t now_ms)
     for (size_t i = 0; i < OUTCOME_COUNT; i++) json_field_u64(&w, outcome_names[i], view->outcomes[i]);
     json_end_object(&w);
     json_field_array(&w, "reasons");
-    MAP_EACH(entry, &view->rules) put_rule(&w, entry->value);
+    MAP_EACH (entry, &view->rules) put_rule(&w, entry->value);
     json_end_array(&w);
     trace_view_end(&w);
     outcome_reasons_free(&view->rules);

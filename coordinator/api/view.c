@@ -17,7 +17,7 @@ void **view_sorted(const struct map *map, size_t *count)
     const struct map_entry **entries = mem_zalloc_array(map->count + 1, sizeof *entries);
     void **values = mem_zalloc_array(map->count + 1, sizeof *values);
     size_t n = 0;
-    MAP_EACH(entry, map) entries[n++] = entry;
+    MAP_EACH (entry, map) entries[n++] = entry;
     qsort((void *)entries, n, sizeof *entries, compare_entries);
     for (size_t i = 0; i < n; i++) values[i] = entries[i]->value;
     free((void *)entries);
@@ -29,7 +29,7 @@ void **view_sorted(const struct map *map, size_t *count)
 static uint32_t count_running(const struct worker *worker)
 {
     uint32_t count = 0;
-    LIST_EACH(node, &worker->assigned) {
+    LIST_EACH (node, &worker->assigned) {
         const struct instance *instance = container_of(node, struct instance, current.node);
         if (instance_is_running(instance)) count++;
     }
@@ -59,7 +59,7 @@ void view_worker(struct json_writer *w, const struct worker *worker, const struc
     json_field_u64(w, "max_pipelines", worker->max_pipelines);
     json_field_u64(w, "cpu_cores", worker->cpu_cores);
     json_field_array(w, "assigned_pipelines");
-    LIST_EACH(node, &worker->assigned) json_put_cstr(w, container_of(node, struct instance, current.node)->name);
+    LIST_EACH (node, &worker->assigned) json_put_cstr(w, container_of(node, struct instance, current.node)->name);
     json_end_array(w);
     json_field_u64(w, "events_processed", counts == NULL ? 0 : counts->events_processed);
     telemetry_put_memory(w, telemetry, worker->id);
@@ -68,8 +68,10 @@ void view_worker(struct json_writer *w, const struct worker *worker, const struc
     json_field_bool(w, "flapping", worker_is_flapping(worker));
     json_field_u64(w, "incarnation", worker->incarnation);
     json_put_key(w, "coordinator");
-    if (worker->coordinator == 0) json_put_null(w);
-    else json_put_u64(w, worker->coordinator);
+    if (worker->coordinator == 0)
+        json_put_null(w);
+    else
+        json_put_u64(w, worker->coordinator);
     json_field_cstr(w, "transport", worker_transport_name(worker->transport));
     put_labels(w, &worker->labels);
     json_field_cstr(w, "version", worker->version);
@@ -85,16 +87,21 @@ static const char *worker_id_of(const struct instance *instance)
 
 static const char *worker_address_of(const struct instance *instance)
 {
-    return instance->current.worker == NULL || instance->current.worker->address == NULL ? "" : instance->current.worker->address;
+    return instance->current.worker == NULL || instance->current.worker->address == NULL
+               ? ""
+               : instance->current.worker->address;
 }
 
 const char *view_reason(const struct instance *instance)
 {
     const char *error = instance_error(instance);
-    bool is_unplaced = instance->status == INSTANCE_DEPLOYING && instance->current.worker == NULL && instance->target.worker == NULL;
+    bool is_unplaced =
+        instance->status == INSTANCE_DEPLOYING && instance->current.worker == NULL && instance->target.worker == NULL;
     if (error != NULL || !is_unplaced) return error;
     if (instance->roll == ROLL_WAITING) return "waiting for its turn in the rolling update";
-    if (instance->oom_count >= QUARANTINE_OOM_COUNT) return "workers ran out of memory while running this pipeline, so it is waiting for a worker with no other suspect pipeline";
+    if (instance->oom_count >= QUARANTINE_OOM_COUNT)
+        return "workers ran out of memory while running this pipeline, so it is waiting for a worker with no other "
+               "suspect pipeline";
     return "no ready worker has free capacity and the required labels";
 }
 
@@ -168,7 +175,7 @@ void view_group(struct json_writer *w, const struct control *control, const stru
     json_end_array(w);
     json_field_object(w, "sources");
     for (uint32_t i = 0; i < group->spec->pipelines.count; i++) {
-        OWNED(text_builder) masked = { 0 };
+        OWNED(text_builder) masked = {0};
         vpl_append_masked(&masked, text_of(group->spec->pipelines.items[i].source));
         json_field_cstr(w, group->spec->pipelines.items[i].name, text_builder_cstr(&masked));
     }
@@ -184,7 +191,7 @@ void view_group(struct json_writer *w, const struct control *control, const stru
 static void put_spec(struct json_writer *w, const char *stored)
 {
     struct spec *spec = spec_of_normal_form(text_of(stored));
-    OWNED(text_builder) masked = { 0 };
+    OWNED(text_builder) masked = {0};
     for (uint32_t i = 0; i < spec->pipelines.count; i++) {
         vpl_append_masked(&masked, text_of(spec->pipelines.items[i].source));
         mem_replace(&spec->pipelines.items[i].source, text_builder_cstr(&masked));
@@ -234,7 +241,7 @@ static void put_topology_worker(struct json_writer *w, const struct worker *work
     json_field_cstr(w, "address", worker->address);
     json_field_cstr(w, "status", worker_status_name(worker->status));
     json_field_array(w, "pipeline_groups");
-    LIST_EACH(node, &worker->assigned) {
+    LIST_EACH (node, &worker->assigned) {
         const struct group *group = container_of(node, struct instance, current.node)->group;
         if (!is_group_named_before(worker, node, group)) json_put_cstr(w, group->name);
     }
@@ -249,7 +256,8 @@ static const struct instance *placed_instance(const struct group *group, const c
     const struct spec_pipeline *found = spec_pipeline_find(group->spec, text_of(pipeline));
     for (uint32_t i = 0; found != NULL && i < group->instances.count; i++) {
         const struct instance *instance = group->instances.items[i];
-        if (instance->current.worker != NULL && instance->pipeline == (uint32_t)(found - group->spec->pipelines.items)) return instance;
+        if (instance->current.worker != NULL && instance->pipeline == (uint32_t)(found - group->spec->pipelines.items))
+            return instance;
     }
     return NULL;
 }
@@ -257,7 +265,8 @@ static const struct instance *placed_instance(const struct group *group, const c
 /* Writes one entry per route. Listing every pair of replicas could produce thousands of entries. */
 static void put_route(struct json_writer *w, const struct group *group, const struct spec_route *route)
 {
-    const struct instance *from = placed_instance(group, route->from_pipeline), *to = placed_instance(group, route->to_pipeline);
+    const struct instance *from = placed_instance(group, route->from_pipeline),
+                          *to = placed_instance(group, route->to_pipeline);
     if (from == NULL || to == NULL) return;
     json_begin_object(w);
     json_field_cstr(w, "source_worker", from->current.worker->id);
@@ -302,7 +311,8 @@ static void put_topology_group(struct json_writer *w, const struct control *cont
 void view_topology(struct json_writer *w, const struct control *control)
 {
     size_t workers_count, groups_count;
-    void **workers = view_sorted(&control->workers, &workers_count), **groups = view_sorted(&control->groups_by_name, &groups_count);
+    void **workers = view_sorted(&control->workers, &workers_count),
+         **groups = view_sorted(&control->groups_by_name, &groups_count);
     json_begin_object(w);
     json_field_array(w, "workers");
     for (size_t i = 0; i < workers_count; i++) put_topology_worker(w, workers[i]);
@@ -322,9 +332,10 @@ void view_topology(struct json_writer *w, const struct control *control)
 void view_migration(struct json_writer *w, const struct migration *migration, uint64_t wall_ms)
 {
     uint64_t end_ms = migration->finished_at_ms != 0 ? migration->finished_at_ms : wall_ms;
-    OWNED(text_builder) status = { 0 };
+    OWNED(text_builder) status = {0};
     text_append_cstr(&status, migration_status_name(migration->status));
-    if (migration->status == MIGRATION_FAILED) text_append_format(&status, ": %s", migration->error == NULL ? "unknown" : migration->error);
+    if (migration->status == MIGRATION_FAILED)
+        text_append_format(&status, ": %s", migration->error == NULL ? "unknown" : migration->error);
     json_begin_object(w);
     json_field_cstr(w, "id", migration->id);
     json_field_cstr(w, "pipeline_name", migration->pipeline_name);
@@ -338,8 +349,10 @@ void view_migration(struct json_writer *w, const struct migration *migration, ui
     json_field_u64(w, "epoch", migration->epoch);
     json_field_time(w, "created_at", migration->created_at_ms);
     json_put_key(w, "finished_at");
-    if (migration->finished_at_ms == 0) json_put_null(w);
-    else json_put_time(w, migration->finished_at_ms);
+    if (migration->finished_at_ms == 0)
+        json_put_null(w);
+    else
+        json_put_time(w, migration->finished_at_ms);
     json_end_object(w);
 }
 
@@ -363,7 +376,8 @@ void view_event(struct json_writer *w, const struct history_event *event)
 
 void view_scaling_policy(struct json_writer *w, const struct scaling_policy *policy)
 {
-    static const struct scaling_policy defaults = { .max_workers = 100, .up_threshold = 5.0, .down_threshold = 1.0, .cooldown_s = 60 };
+    static const struct scaling_policy defaults = {
+        .max_workers = 100, .up_threshold = 5.0, .down_threshold = 1.0, .cooldown_s = 60};
     if (policy->max_workers == 0) policy = &defaults;
     json_begin_object(w);
     json_field_u64(w, "min_workers", policy->min_workers);
@@ -371,7 +385,7 @@ void view_scaling_policy(struct json_writer *w, const struct scaling_policy *pol
     json_field_f64(w, "up_threshold", policy->up_threshold);
     json_field_f64(w, "down_threshold", policy->down_threshold);
     json_field_u64(w, "cooldown_secs", policy->cooldown_s);
-    OWNED(text_builder) url = { 0 };
+    OWNED(text_builder) url = {0};
     url_append_masked(&url, text_of(policy->webhook_url));
     field_or_null(w, "webhook_url", text_builder_cstr(&url));
     json_end_object(w);

@@ -7,7 +7,8 @@
 #include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot_fields.h"
 
-_Static_assert(LIMIT_RAFT_NODES_MAX == 16, "the range of member ids is part of the format; changing it requires a new CONTROL_FORMAT");
+_Static_assert(LIMIT_RAFT_NODES_MAX == 16,
+               "the range of member ids is part of the format; changing it requires a new CONTROL_FORMAT");
 
 bool is_at_limit(size_t count, uint32_t count_max)
 {
@@ -22,7 +23,8 @@ static int apply_cluster_created(struct change *change, const struct command_clu
     return 0;
 }
 
-static void add_node_event(struct change *change, enum history_kind kind, enum subject_type type, uint32_t node_id, const char *why)
+static void add_node_event(struct change *change, enum history_kind kind, enum subject_type type, uint32_t node_id,
+                           const char *why)
 {
     char id[16];
     snprintf(id, sizeof id, "%u", node_id);
@@ -44,7 +46,7 @@ static struct member *member_insert(struct control *c, uint32_t node_id)
 {
     uint32_t at = c->members_count++;
     for (; at > 0 && c->members[at - 1].node_id > node_id; at--) c->members[at] = c->members[at - 1];
-    c->members[at] = (struct member){ .node_id = node_id };
+    c->members[at] = (struct member){.node_id = node_id};
     return &c->members[at];
 }
 
@@ -63,7 +65,8 @@ static uint32_t free_node_id(const struct control *c)
 static int apply_member_put(struct change *change, const struct command_member_put *cmd)
 {
     struct control *c = change->c;
-    if (cmd->address == NULL || cmd->node_id > LIMIT_RAFT_NODES_MAX || (cmd->node_id == 0 && !cmd->is_added)) return ERR_INVALID;
+    if (cmd->address == NULL || cmd->node_id > LIMIT_RAFT_NODES_MAX || (cmd->node_id == 0 && !cmd->is_added))
+        return ERR_INVALID;
     const struct member *existing = control_member_at(c, cmd->address);
     uint32_t id = cmd->node_id != 0 ? cmd->node_id : existing != NULL ? existing->node_id : free_node_id(c);
     if (id == 0) return ERR_FULL;
@@ -103,7 +106,8 @@ static int apply_state_checked(struct change *change, const struct command_state
 {
     struct state_check *check = &change->c->check;
     if (cmd->index == 0) {
-        *check = (struct state_check){ .index = change->index, .index_before = change->c->applied_index, .at_ms_before = change->c->applied_at_ms };
+        *check = (struct state_check){
+            .index = change->index, .index_before = change->c->applied_index, .at_ms_before = change->c->applied_at_ms};
         return 0;
     }
     /* A newer check has begun, or this node restarted after the check began. */
@@ -163,8 +167,8 @@ static int dispatch(struct change *change)
 {
     const struct command *cmd = change->cmd;
     switch (cmd->kind) { /* There is no default case, so the compiler reports unhandled commands. */
-#define COMMAND(KIND, name) case COMMAND_##KIND: return apply_##name(change, &cmd->name);
-#include "coordinator/control/command.def"
+#define COMMAND(KIND, name) \
+    case COMMAND_##KIND: return apply_##name(change, &cmd->name); #include "coordinator/control/command.def"
     case COMMAND_KIND_COUNT: break;
     }
     UNREACHABLE();
@@ -173,7 +177,7 @@ static int dispatch(struct change *change)
 int control_apply(struct control *c, uint64_t index, const struct command *cmd)
 {
     INVARIANT(index > c->applied_index);
-    struct change change = { .c = c, .index = index, .cmd = cmd };
+    struct change change = {.c = c, .index = index, .cmd = cmd};
     int rc = idempotency_check(&change);
     if (rc == 0) rc = dispatch(&change);
     if (rc == 0) idempotency_claim(&change);

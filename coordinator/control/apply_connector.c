@@ -12,7 +12,7 @@ void connector_free(struct connector *connector)
 
 static void add_event(struct change *change, enum history_kind kind, const struct connector_spec *spec)
 {
-    struct text_builder detail = { 0 };
+    struct text_builder detail = {0};
     struct json_writer w = json_writer_of(&detail);
     json_begin_object(&w);
     json_field_cstr(&w, "connector_type", spec->type);
@@ -31,7 +31,7 @@ static bool is_well_formed(const struct command_connector_put *cmd)
 
 static void copy_spec(struct connector_spec *out, const struct command_connector_put *cmd)
 {
-    *out = (struct connector_spec){ .name = mem_strdup(cmd->name), .type = mem_strdup(cmd->connector_type) };
+    *out = (struct connector_spec){.name = mem_strdup(cmd->name), .type = mem_strdup(cmd->connector_type)};
     mem_replace(&out->description, cmd->description);
     out->params.items = mem_zalloc_array(cmd->params.count, sizeof *out->params.items);
     for (uint32_t i = 0; i < cmd->params.count; i++)
@@ -58,21 +58,22 @@ static void create(struct change *change, struct connector_spec spec)
 /* Updates a connector. Changing only the description does not restart any pipeline. */
 static void update(struct change *change, struct connector *connector, struct connector_spec spec)
 {
-    bool is_same_content = strcmp(connector->spec.type, spec.type) == 0 && labels_equal(&connector->spec.params, &spec.params);
+    bool is_same_content =
+        strcmp(connector->spec.type, spec.type) == 0 && labels_equal(&connector->spec.params, &spec.params);
     struct connector_spec old = connector->spec;
     connector->spec = spec;
     connector->updated_at_ms = change->cmd->at_ms;
     add_event(change, HISTORY_CONNECTOR_UPDATED, &connector->spec);
     if (!is_same_content) {
         connector->changed_index = change->index;
-        MAP_EACH(entry, &change->c->groups) rollout_connector(change, entry->value, &old);
+        MAP_EACH (entry, &change->c->groups) rollout_connector(change, entry->value, &old);
     }
     connector_spec_free(&old);
 }
 
 static void retry(struct change *change, const char *name)
 {
-    MAP_EACH(entry, &change->c->groups) rollout_retry_connector(change, entry->value, name);
+    MAP_EACH (entry, &change->c->groups) rollout_retry_connector(change, entry->value, name);
 }
 
 int apply_connector_put(struct change *change, const struct command_connector_put *cmd)

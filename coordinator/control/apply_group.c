@@ -33,7 +33,7 @@ void group_free(struct group *group)
 
 static void add_event(struct change *change, enum history_kind kind, const struct group *group)
 {
-    struct text_builder detail = { 0 };
+    struct text_builder detail = {0};
     struct json_writer w = json_writer_of(&detail);
     json_begin_object(&w);
     json_field_cstr(&w, "group_id", group->id);
@@ -112,7 +112,7 @@ static void instance_key(struct text_builder *key, const char *pipeline, uint32_
 
 static void collect_existing(struct put *put)
 {
-    struct text_builder key = { 0 };
+    struct text_builder key = {0};
     for (uint32_t i = 0; put->group != NULL && i < put->group->instances.count; i++) {
         struct instance *instance = put->group->instances.items[i];
         instance_key(&key, instance_spec(instance)->name, instance->replica);
@@ -121,21 +121,23 @@ static void collect_existing(struct put *put)
     text_builder_free(&key);
 }
 
-static int check_placement(const struct put *put, const struct command_placement *placement, const char *pipeline, uint32_t replica,
-                           struct map *ids, struct text_builder *key)
+static int check_placement(const struct put *put, const struct command_placement *placement, const char *pipeline,
+                           uint32_t replica, struct map *ids, struct text_builder *key)
 {
-    if (placement->pipeline == NULL || strcmp(placement->pipeline, pipeline) != 0 || placement->replica != replica) return ERR_INVALID;
+    if (placement->pipeline == NULL || strcmp(placement->pipeline, pipeline) != 0 || placement->replica != replica)
+        return ERR_INVALID;
     instance_key(key, pipeline, replica);
     if (map_get(&put->existing, text_builder_view(key)) != NULL) return 0;
-    if (placement->pipeline_id == NULL || control_instance(put->change->c, placement->pipeline_id) != NULL) return ERR_INVALID;
+    if (placement->pipeline_id == NULL || control_instance(put->change->c, placement->pipeline_id) != NULL)
+        return ERR_INVALID;
     return map_put_cstr(ids, placement->pipeline_id, ids) == NULL ? 0 : ERR_INVALID;
 }
 
 /* Checks that there is one placement per instance, in spec order, and that new instance ids are unique. */
 static int check_placements(const struct put *put)
 {
-    struct map ids = { 0 };
-    struct text_builder key = { 0 };
+    struct map ids = {0};
+    struct text_builder key = {0};
     uint32_t at = 0;
     int rc = put->cmd->placements.count == spec_instances(put->spec) ? 0 : ERR_INVALID;
     for (uint32_t i = 0; rc == 0 && i < put->spec->pipelines.count; i++) {
@@ -189,9 +191,10 @@ static void add_version(struct put *put)
     for (uint32_t i = 0; i < group->versions.count; i++)
         if (group->versions.items[i].state == VERSION_ACTIVE) group->versions.items[i].state = VERSION_SUPERSEDED;
     while (group->versions.count >= put->change->c->retention.versions) evict_version(group);
-    group->versions.items = mem_realloc_array(group->versions.items, group->versions.count + 1, sizeof *group->versions.items);
+    group->versions.items =
+        mem_realloc_array(group->versions.items, group->versions.count + 1, sizeof *group->versions.items);
     struct group_version *version = &group->versions.items[group->versions.count++];
-    *version = (struct group_version){ .version = put->cmd->version, .action = put->cmd->action, .at_ms = cmd->at_ms };
+    *version = (struct group_version){.version = put->cmd->version, .action = put->cmd->action, .at_ms = cmd->at_ms};
     version->actor = mem_strdup(cmd->actor == NULL ? "system" : cmd->actor);
     mem_replace(&version->request_id, cmd->request_id);
     version->spec = mem_strdup(put->cmd->spec); /* Already in normal form. */
@@ -215,7 +218,7 @@ static void take_spec(struct put *put)
 static void add_leaving(struct put *put)
 {
     struct group *group = put->group;
-    MAP_EACH(entry, &put->existing) {
+    MAP_EACH (entry, &put->existing) {
         struct instance *instance = entry->value;
         if (instance->program == NULL) { /* The instance was never started, so remove it now. */
             instance_remove(put->change, instance, "no longer part of its group");
@@ -226,11 +229,13 @@ static void add_leaving(struct put *put)
     }
 }
 
-static struct instance *make_instance(struct put *put, uint32_t pipeline, uint32_t replica, const struct command_placement *placement)
+static struct instance *make_instance(struct put *put, uint32_t pipeline, uint32_t replica,
+                                      const struct command_placement *placement)
 {
     struct instance *instance = instance_new(put->change, put->group, pipeline, replica, placement->pipeline_id);
     struct worker *worker = control_worker(put->change->c, placement->worker_id);
-    if (put->cmd->version > 1) instance->roll = ROLL_WAITING;
+    if (put->cmd->version > 1)
+        instance->roll = ROLL_WAITING;
     else if (worker != NULL && worker_is_ready(worker) && worker_has_capacity(worker))
         instance_assign(put->change, instance, worker, MOVE_DEPLOY, NULL);
     return instance;
@@ -240,10 +245,11 @@ static struct instance *make_instance(struct put *put, uint32_t pipeline, uint32
 static void match_instances(struct put *put)
 {
     struct group *group = put->group;
-    struct text_builder key = { 0 };
+    struct text_builder key = {0};
     uint32_t at = 0;
     free(group->instances.items);
-    group->instances.items = mem_zalloc_array(put->cmd->placements.count + put->existing.count, sizeof *group->instances.items);
+    group->instances.items =
+        mem_zalloc_array(put->cmd->placements.count + put->existing.count, sizeof *group->instances.items);
     for (uint32_t i = 0; i < group->spec->pipelines.count; i++) {
         for (uint32_t replica = 0; replica < group->spec->pipelines.items[i].replicas; replica++, at++) {
             instance_key(&key, group->spec->pipelines.items[i].name, replica);
@@ -251,7 +257,8 @@ static void match_instances(struct put *put)
             if (instance == NULL) instance = make_instance(put, i, replica, &put->cmd->placements.items[at]);
             instance->pipeline = i;
             instance_rename(instance);
-            mem_replace(&instance->preferred_worker, instance->roll == ROLL_WAITING ? put->cmd->placements.items[at].worker_id : NULL);
+            mem_replace(&instance->preferred_worker,
+                        instance->roll == ROLL_WAITING ? put->cmd->placements.items[at].worker_id : NULL);
             group->instances.items[at] = instance;
             group->instances.count = at + 1;
         }
@@ -269,8 +276,10 @@ static enum history_kind kind_of(const struct put *put, bool is_update)
 static void execute(struct put *put)
 {
     bool is_update = put->group != NULL;
-    if (is_update) rollout_pin_changed(put->group, put->spec, put->connectors);
-    else create_group(put);
+    if (is_update)
+        rollout_pin_changed(put->group, put->spec, put->connectors);
+    else
+        create_group(put);
     add_version(put);
     take_spec(put);
     put->group->instances.count = put->cmd->placements.count;
@@ -281,7 +290,7 @@ static void execute(struct put *put)
 
 int apply_group_put(struct change *change, const struct command_group_put *cmd)
 {
-    struct put put = { .change = change, .cmd = cmd };
+    struct put put = {.change = change, .cmd = cmd};
     int rc = check(&put);
     if (rc == 0) execute(&put);
     if (put.spec != NULL) uses_free(put.connectors, put.spec->pipelines.count);
@@ -297,7 +306,8 @@ int apply_group_deleted(struct change *change, const struct command_group_delete
     if (group == NULL) return ERR_NOT_FOUND;
     if (cmd->version != 0 && cmd->version != group->version) return ERR_STALE;
     add_event(change, HISTORY_GROUP_DELETED, group);
-    for (uint32_t i = 0; i < group->instances.count; i++) instance_remove(change, group->instances.items[i], "its group was deleted");
+    for (uint32_t i = 0; i < group->instances.count; i++)
+        instance_remove(change, group->instances.items[i], "its group was deleted");
     map_remove_cstr(&c->groups_by_name, group->name);
     map_remove_cstr(&c->groups, group->id);
     group_free(group);

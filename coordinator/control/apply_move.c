@@ -13,7 +13,8 @@ static bool target_fits(const struct instance *instance, const struct worker *ta
 /* True if a move should be skipped because the instance is quarantined or is already running on the target. */
 static bool is_unnecessary(const struct instance *instance, const struct worker *target)
 {
-    return instance->status == INSTANCE_QUARANTINED || (target == instance->current.worker && instance->status == INSTANCE_RUNNING);
+    return instance->status == INSTANCE_QUARANTINED ||
+           (target == instance->current.worker && instance->status == INSTANCE_RUNNING);
 }
 
 /* True if a planned move to the standby is in progress. The standby has the full state, so an older failover plan must
@@ -27,11 +28,13 @@ static bool is_switching_to_standby(const struct instance *instance)
  * without the standby's state. */
 static bool has_been_taken_over(const struct instance *instance, enum move_reason reason)
 {
-    bool predates_takeover = reason == MOVE_MANUAL || reason == MOVE_DRAIN || reason == MOVE_REBALANCE || reason == MOVE_FAILOVER;
+    bool predates_takeover =
+        reason == MOVE_MANUAL || reason == MOVE_DRAIN || reason == MOVE_REBALANCE || reason == MOVE_FAILOVER;
     /* If the target has reported no error, the connector failure occurred on the lost worker. */
     bool has_not_tried = instance->target.waiting.error == NULL;
     predates_takeover |= reason == MOVE_CONNECTOR_FAILURE && has_not_tried;
-    bool is_arriving = instance->target.worker != NULL && instance_is_source_gone(instance) && instance->ran_epoch == instance->target.epoch;
+    bool is_arriving = instance->target.worker != NULL && instance_is_source_gone(instance) &&
+                       instance->ran_epoch == instance->target.epoch;
     return predates_takeover && is_arriving && !worker_is_lost(instance->target.worker);
 }
 
@@ -56,7 +59,8 @@ uint32_t moves_apply(struct change *change, const struct command_move *moves, ui
     uint32_t applied = 0;
     for (uint32_t i = 0; i < count; i++) {
         struct instance *instance = control_instance(change->c, moves[i].pipeline_id);
-        if (instance != NULL && instance->last_epoch == moves[i].after_epoch) applied += move_apply(change, instance, &moves[i]);
+        if (instance != NULL && instance->last_epoch == moves[i].after_epoch)
+            applied += move_apply(change, instance, &moves[i]);
     }
     return applied;
 }
@@ -116,7 +120,8 @@ static void switch_over(struct change *change, struct instance *instance)
 {
     struct worker *target = instance->target.worker;
     bool is_probe_success = migration_is_probe(instance->migration) && instance->current.worker != NULL;
-    if (is_probe_success) waiting_record_unreachable(change, instance, instance->current.worker, &instance->current.waiting);
+    if (is_probe_success)
+        waiting_record_unreachable(change, instance, instance->current.worker, &instance->current.waiting);
     bool has_record = instance->migration != NULL;
     instance_take_over(change, instance, NULL);
     mark_running(change, instance);
@@ -154,19 +159,26 @@ static bool should_stay_on_target(const struct instance *instance)
 static void handle_target_waiting(struct change *change, struct instance *instance, const struct command_report *report)
 {
     waiting_begin(change, instance, &instance->target.waiting, report);
-    if (instance->current.worker == NULL || should_stay_on_target(instance)) instance_settle_on_target(change, instance);
+    if (instance->current.worker == NULL || should_stay_on_target(instance))
+        instance_settle_on_target(change, instance);
 }
 
 static void target_reported(struct change *change, struct instance *instance, const struct command_report *report)
 {
-    if (report->state == RUN_RUNNING) switch_over(change, instance);
-    else if (instance_target_lacks_state(instance, report->state, report->error)) standby_force_takeover(change, instance, NULL);
-    else if (report->state == RUN_PREPARED) handover_step(change, instance, HANDOVER_IS_PREPARED);
-    else if (report->state == RUN_STARTING) handle_target_waiting(change, instance, report);
-    else handle_failure(change, instance, report);
+    if (report->state == RUN_RUNNING)
+        switch_over(change, instance);
+    else if (instance_target_lacks_state(instance, report->state, report->error))
+        standby_force_takeover(change, instance, NULL);
+    else if (report->state == RUN_PREPARED)
+        handover_step(change, instance, HANDOVER_IS_PREPARED);
+    else if (report->state == RUN_STARTING)
+        handle_target_waiting(change, instance, report);
+    else
+        handle_failure(change, instance, report);
 }
 
-static void handle_current_waiting(struct change *change, struct instance *instance, const struct command_report *report)
+static void handle_current_waiting(struct change *change, struct instance *instance,
+                                   const struct command_report *report)
 {
     bool has_ended = instance->current.is_running && !report->is_previous_running;
     /* The previous program has stopped, so the outage starts now. */
@@ -206,13 +218,15 @@ static void source_reported(struct change *change, struct instance *instance, co
     }
     if (report->state == RUN_RUNNING && is_probe) {
         instance_abort(change, instance, "the connector is reachable again from the current worker", false);
-        if (instance->current.epoch == report->epoch && instance->current.program == NULL) owner_reported(change, instance, report);
+        if (instance->current.epoch == report->epoch && instance->current.program == NULL)
+            owner_reported(change, instance, report);
     } else if (report->state == RUN_RUNNING) {
         waiting_end(&instance->current.waiting);
         if (instance->current.program == NULL) mark_subscribed(change, instance);
     } else if (report->state == RUN_STARTING) {
         handle_current_waiting(change, instance, report);
-    } else if (report->state == RUN_STOPPED && handover_is_stop_requested(instance) && instance_has_usable_target(instance)) {
+    } else if (report->state == RUN_STOPPED && handover_is_stop_requested(instance) &&
+               instance_has_usable_target(instance)) {
         handover_step(change, instance, HANDOVER_SOURCE_GONE);
     } else if (instance->target.worker != NULL) {
         instance_lose_source(change, instance, report_text(report));
@@ -238,11 +252,13 @@ static void session_reported(struct change *change, struct instance *instance, c
     if (!instance_session_loss_is_new(instance, report->epoch, report->sessions_lost)) return;
     instance->sessions_lost = report->sessions_lost;
     instance->sessions_lost_epoch = report->epoch;
-    history_add_instance(change, HISTORY_SESSION_LOST, instance, "the broker lost the pipeline's session and the messages published while it was disconnected");
+    history_add_instance(change, HISTORY_SESSION_LOST, instance,
+                         "the broker lost the pipeline's session and the messages published while it was disconnected");
 }
 
 /* Records state resets and which worker has the latest state, so that the next owner can fetch it. */
-static void state_reported(struct change *change, struct instance *instance, const struct worker *worker, const struct command_report *report)
+static void state_reported(struct change *change, struct instance *instance, const struct worker *worker,
+                           const struct command_report *report)
 {
     if (instance_seq(instance, worker, report->epoch) == NULL) return;
     if (report->state_lost != NULL && report->epoch > instance->state_lost_epoch) {
@@ -273,14 +289,22 @@ static void report_apply(struct change *change, const struct command_report *rep
     standby_primary_reported(change, instance, worker, report);
     session_reported(change, instance, report);
     state_reported(change, instance, worker, report);
-    struct report_view view = { .epoch = report->epoch, .state = report->state, .error = report->error, .is_previous_running = report->is_previous_running };
+    struct report_view view = {.epoch = report->epoch,
+                               .state = report->state,
+                               .error = report->error,
+                               .is_previous_running = report->is_previous_running};
     if (!instance_report_changes_state(instance, worker, view)) return;
     if (report->state == RUN_DRAINED && draining_ended(change, instance)) return;
-    if (report->state == RUN_STALE && report->error != NULL) instance_return_to_state_holder(change, instance);
-    else if (report->state == RUN_STALE && instance->ran_before_on != NULL) standby_revert_takeover(change, instance);
-    else if (instance->target.worker == worker && report->epoch == instance->target.epoch) target_reported(change, instance, report);
-    else if (instance->target.worker != NULL || instance_awaits_target(instance)) source_reported(change, instance, report);
-    else owner_reported(change, instance, report);
+    if (report->state == RUN_STALE && report->error != NULL)
+        instance_return_to_state_holder(change, instance);
+    else if (report->state == RUN_STALE && instance->ran_before_on != NULL)
+        standby_revert_takeover(change, instance);
+    else if (instance->target.worker == worker && report->epoch == instance->target.epoch)
+        target_reported(change, instance, report);
+    else if (instance->target.worker != NULL || instance_awaits_target(instance))
+        source_reported(change, instance, report);
+    else
+        owner_reported(change, instance, report);
 }
 
 int apply_reported(struct change *change, const struct command_reported *cmd)

@@ -20,7 +20,8 @@ void removed_worker_free(struct removed_worker *removed)
     free(removed);
 }
 
-void worker_set_status(struct change *change, struct worker *worker, enum worker_status status, enum worker_reason reason)
+void worker_set_status(struct change *change, struct worker *worker, enum worker_status status,
+                       enum worker_reason reason)
 {
     if (worker->status == status && worker->reason == reason) return;
     worker->status = status;
@@ -30,7 +31,7 @@ void worker_set_status(struct change *change, struct worker *worker, enum worker
 
 static void add_event(struct change *change, enum history_kind kind, const struct worker *worker, const char *why)
 {
-    struct text_builder detail = { 0 };
+    struct text_builder detail = {0};
     struct json_writer w = json_writer_of(&detail);
     json_begin_object(&w);
     json_field_u64(&w, "pipelines", worker->assigned_count);
@@ -60,9 +61,12 @@ void worker_check_empty(struct change *change, struct worker *worker)
 /* Sets the status of a connected worker. */
 static void set_connected_status(struct change *change, struct worker *worker)
 {
-    if (worker->address == NULL) worker_set_status(change, worker, WORKER_REGISTERING, WORKER_REASON_NONE);
-    else if (worker->drain != WORKER_REASON_NONE) worker_set_status(change, worker, WORKER_DRAINING, worker->drain);
-    else worker_set_status(change, worker, WORKER_READY, WORKER_REASON_NONE);
+    if (worker->address == NULL)
+        worker_set_status(change, worker, WORKER_REGISTERING, WORKER_REASON_NONE);
+    else if (worker->drain != WORKER_REASON_NONE)
+        worker_set_status(change, worker, WORKER_DRAINING, worker->drain);
+    else
+        worker_set_status(change, worker, WORKER_READY, WORKER_REASON_NONE);
 }
 
 /* ---- flap detection ---- */
@@ -75,16 +79,20 @@ static void begin_uptime(struct change *change, struct worker *worker)
 static void end_uptime(struct change *change, struct worker *worker)
 {
     uint64_t at_ms = change->cmd->at_ms;
-    bool is_short = worker->joined_at_ms != 0 && at_ms >= worker->joined_at_ms && at_ms - worker->joined_at_ms < WORKER_STABLE_MS;
+    bool is_short =
+        worker->joined_at_ms != 0 && at_ms >= worker->joined_at_ms && at_ms - worker->joined_at_ms < WORKER_STABLE_MS;
     worker->flap_count = is_short ? worker->flap_count + 1 : 0;
-    if (worker->flap_count == WORKER_FLAPS) add_event(change, HISTORY_WORKER_FLAPPING, worker, "the worker was lost repeatedly and gets no new pipelines until it is stable");
+    if (worker->flap_count == WORKER_FLAPS)
+        add_event(change, HISTORY_WORKER_FLAPPING, worker,
+                  "the worker was lost repeatedly and gets no new pipelines until it is stable");
 }
 
 int apply_worker_stable(struct change *change, const struct command_worker_stable *cmd)
 {
     struct worker *worker = control_worker(change->c, cmd->id);
     if (worker == NULL) return ERR_NOT_FOUND;
-    if (worker_is_lost(worker) || !worker_is_flapping(worker) || worker->joined_at_ms != cmd->joined_at_ms) return ERR_STALE;
+    if (worker_is_lost(worker) || !worker_is_flapping(worker) || worker->joined_at_ms != cmd->joined_at_ms)
+        return ERR_STALE;
     worker->flap_count = 0;
     add_event(change, HISTORY_WORKER_STABLE, worker, "the connection is stable again");
     return 0;
@@ -151,36 +159,43 @@ static int check_join(const struct change *change, const struct worker *worker, 
 static const char *wait_reason(const struct change *change, const struct instance *instance, const char *otherwise)
 {
     const struct worker *holder = instance_state_holder(change->c, instance);
-    return holder == NULL || !worker_is_lost(holder) ? otherwise : "waiting for the lost worker that has the pipeline's state on disk";
+    return holder == NULL || !worker_is_lost(holder)
+               ? otherwise
+               : "waiting for the lost worker that has the pipeline's state on disk";
 }
 
 /* True if the instance is moving but only `worker` has its state. The target would start with empty state. */
-static bool move_would_lose_state(const struct change *change, const struct instance *instance, const struct worker *worker)
+static bool move_would_lose_state(const struct change *change, const struct instance *instance,
+                                  const struct worker *worker)
 {
-    return instance->target.worker != NULL && !instance->target_was_standby && !instance_is_source_gone(instance) && instance_state_holder(change->c, instance) == worker;
+    return instance->target.worker != NULL && !instance->target_was_standby && !instance_is_source_gone(instance) &&
+           instance_state_holder(change->c, instance) == worker;
 }
 
 /* True if the instance can restart in place. Otherwise the planner chooses a worker. */
 static bool may_restart_on(const struct worker *worker, const struct instance *instance, const struct worker *holder)
 {
-    return worker_is_ready(worker) && (worker == holder || !worker_is_flapping(worker)) && instance->oom_count < QUARANTINE_OOM_COUNT;
+    return worker_is_ready(worker) && (worker == holder || !worker_is_flapping(worker)) &&
+           instance->oom_count < QUARANTINE_OOM_COUNT;
 }
 
 /* Handles a restarted worker, which has no running instances. Each instance either gets a new epoch on this worker or
  * is placed elsewhere. */
 static void restart_instances(struct change *change, struct worker *worker)
 {
-    LIST_EACH(node, &worker->assigned) {
+    LIST_EACH (node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
         const struct label_list *selector = &instance_spec_for_move(instance)->worker_selector;
         const struct worker *holder = instance_state_holder(change->c, instance);
         /* Prefer the worker's own disk to the standby. The worker may have continued without the standby while no
          * coordinator was reachable. */
-        bool has_usable_target = instance_has_usable_target(instance) && !move_would_lose_state(change, instance, worker);
+        bool has_usable_target =
+            instance_has_usable_target(instance) && !move_would_lose_state(change, instance, worker);
         bool has_next = (instance->standby.is_in_sync && holder != worker) || has_usable_target;
         /* Another worker ran the instance more recently and has newer state. */
         bool awaits_another = !has_next && holder != NULL && holder != worker && worker_is_lost(holder);
-        if (!has_next && !awaits_another && may_restart_on(worker, instance, holder) && labels_match(&worker->labels, selector)) {
+        if (!has_next && !awaits_another && may_restart_on(worker, instance, holder) &&
+            labels_match(&worker->labels, selector)) {
             rollout_postpone(change, instance);
             instance->current.is_running = false;
             instance_assign(change, instance, worker, MOVE_RETRY, NULL);
@@ -189,10 +204,12 @@ static void restart_instances(struct change *change, struct worker *worker)
         instance_lose_source(change, instance, wait_reason(change, instance, "its worker was restarted"));
         if (awaits_another) instance_place(change, instance, NULL);
     }
-    LIST_EACH(node, &worker->incoming) {
+    LIST_EACH (node, &worker->incoming) {
         struct instance *instance = container_of(node, struct instance, target.node);
-        if (worker_is_ready(worker)) instance_assign(change, instance, worker, MOVE_DEPLOY, NULL);
-        else instance_abort(change, instance, "the target was restarted", false);
+        if (worker_is_ready(worker))
+            instance_assign(change, instance, worker, MOVE_DEPLOY, NULL);
+        else
+            instance_abort(change, instance, "the target was restarted", false);
     }
 }
 
@@ -200,9 +217,10 @@ static void restart_instances(struct change *change, struct worker *worker)
  * status. */
 static void resume_instances(struct change *change, struct worker *worker)
 {
-    LIST_EACH(node, &worker->assigned) {
+    LIST_EACH (node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
-        if (instance->status != INSTANCE_FAILED || instance->retry_at_ms != 0 || instance_is_source_gone(instance)) continue;
+        if (instance->status != INSTANCE_FAILED || instance->retry_at_ms != 0 || instance_is_source_gone(instance))
+            continue;
         instance->assigned_at_ms = change->cmd->at_ms;
         if (instance->current.seq > 0) instance->current.seq--; /* Accept a repeat of the worker's last report. */
         instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);
@@ -215,7 +233,8 @@ static void delete_tombstone(struct control *c, const char *id)
     if (removed != NULL) removed_worker_free(removed);
 }
 
-static void rejoin(struct change *change, struct worker *worker, const struct command_worker_joined *cmd, uint64_t incarnation)
+static void rejoin(struct change *change, struct worker *worker, const struct command_worker_joined *cmd,
+                   uint64_t incarnation)
 {
     bool was_lost = worker_is_lost(worker), is_new_process = incarnation > worker->incarnation;
     if (is_new_process && !was_lost) end_uptime(change, worker);
@@ -232,11 +251,16 @@ static void rejoin(struct change *change, struct worker *worker, const struct co
     if (was_lost) worker->reason = WORKER_REASON_NONE; /* Force set_connected_status to detect a change. */
     set_connected_status(change, worker);
     if (was_lost) worker->status_since_ms = change->cmd->at_ms;
-    if (was_lost) add_event(change, HISTORY_WORKER_RECOVERED, worker, is_new_process ? "the worker restarted" : "the same process reconnected");
-    else if (is_new_process) add_event(change, HISTORY_WORKER_REGISTERED, worker, "the worker restarted");
+    if (was_lost)
+        add_event(change, HISTORY_WORKER_RECOVERED, worker,
+                  is_new_process ? "the worker restarted" : "the same process reconnected");
+    else if (is_new_process)
+        add_event(change, HISTORY_WORKER_REGISTERED, worker, "the worker restarted");
     if (is_new_process) standby_end_all(change, worker, "its worker was restarted", 0);
-    if (is_new_process) restart_instances(change, worker);
-    else if (was_lost) resume_instances(change, worker);
+    if (is_new_process)
+        restart_instances(change, worker);
+    else if (was_lost)
+        resume_instances(change, worker);
     worker_check_empty(change, worker);
 }
 
@@ -267,7 +291,7 @@ int apply_worker_joined(struct change *change, const struct command_worker_joine
  * this log entry can still retarget them. */
 static void drop_incoming(struct change *change, struct worker *worker, bool with_gone_sources)
 {
-    LIST_EACH(node, &worker->incoming) {
+    LIST_EACH (node, &worker->incoming) {
         struct instance *instance = container_of(node, struct instance, target.node);
         if (!with_gone_sources && (instance_is_source_gone(instance) || instance->current.worker == NULL)) continue;
         instance_abort(change, instance, wait_reason(change, instance, "the target worker was lost"), false);
@@ -279,17 +303,19 @@ static void drop_incoming(struct change *change, struct worker *worker, bool wit
 
 static void release_moving(struct change *change, struct worker *worker)
 {
-    LIST_EACH(node, &worker->assigned) {
+    LIST_EACH (node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
         if (instance->target.worker != NULL && standby_take_over(change, instance, NULL)) continue;
-        if (move_would_lose_state(change, instance, worker)) instance_abort(change, instance, wait_reason(change, instance, "its worker was lost"), false);
-        else if (instance->target.worker != NULL) handover_step(change, instance, HANDOVER_SOURCE_GONE);
+        if (move_would_lose_state(change, instance, worker))
+            instance_abort(change, instance, wait_reason(change, instance, "its worker was lost"), false);
+        else if (instance->target.worker != NULL)
+            handover_step(change, instance, HANDOVER_SOURCE_GONE);
     }
 }
 
 static void fail_waiting(struct change *change, struct worker *worker)
 {
-    LIST_EACH(node, &worker->assigned) {
+    LIST_EACH (node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
         if (instance->target.worker != NULL) continue;
         const char *why = wait_reason(change, instance, "its worker was lost and no other worker is available");
@@ -318,7 +344,8 @@ int apply_worker_lost(struct change *change, const struct command_worker_lost *c
 {
     struct worker *worker = control_worker(change->c, cmd->id);
     if (worker == NULL) return ERR_NOT_FOUND;
-    if (worker_is_lost(worker) || worker->session != cmd->session || worker->incarnation != cmd->incarnation) return ERR_STALE;
+    if (worker_is_lost(worker) || worker->session != cmd->session || worker->incarnation != cmd->incarnation)
+        return ERR_STALE;
     worker_set_status(change, worker, WORKER_DRAINING, WORKER_REASON_LOST);
     worker->lost_at_ms = change->cmd->at_ms;
     worker->lost_cause = cmd->cause;
@@ -329,8 +356,10 @@ int apply_worker_lost(struct change *change, const struct command_worker_lost *c
     add_event(change, HISTORY_WORKER_LOST, worker, loss_message(cmd->cause));
     if (cmd->cause != WORKER_REASON_COORDINATOR_GONE) end_uptime(change, worker);
     if (cmd->cause == WORKER_REASON_OUT_OF_MEMORY) quarantine_record_oom(change, worker);
-    if (cmd->cause == WORKER_REASON_OUT_OF_MEMORY) standby_end_all(change, worker, "its worker ran out of memory", STANDBY_PAUSE_MS);
-    else standby_end_all(change, worker, "its worker was lost", 0);
+    if (cmd->cause == WORKER_REASON_OUT_OF_MEMORY)
+        standby_end_all(change, worker, "its worker ran out of memory", STANDBY_PAUSE_MS);
+    else
+        standby_end_all(change, worker, "its worker was lost", 0);
     drop_incoming(change, worker, false);
     release_moving(change, worker);
     moves_apply(change, cmd->moves.items, cmd->moves.count);
@@ -344,7 +373,8 @@ int apply_worker_silent(struct change *change, const struct command_worker_silen
 {
     struct worker *worker = control_worker(change->c, cmd->id);
     if (worker == NULL) return ERR_NOT_FOUND;
-    if (worker_is_lost(worker) || worker->session != cmd->session || !worker_is_in_standby_pair(worker)) return ERR_STALE;
+    if (worker_is_lost(worker) || worker->session != cmd->session || !worker_is_in_standby_pair(worker))
+        return ERR_STALE;
     add_event(change, HISTORY_WORKER_SILENT, worker, "pipelines with a standby continue without this worker");
     standby_exclude_worker(change, worker, cmd->seed);
     return 0;
@@ -355,10 +385,12 @@ int apply_worker_settled(struct change *change, const struct command_worker_sett
     struct worker *worker = control_worker(change->c, cmd->id);
     if (worker == NULL) return ERR_NOT_FOUND;
     if (worker->reason != WORKER_REASON_LOST || worker->lost_at_ms != cmd->lost_at_ms) return ERR_STALE;
-    LIST_EACH(node, &worker->assigned) {
+    LIST_EACH (node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
-        if (instance->target.waiting.error != NULL) instance_settle_on_target(change, instance);
-        else instance_place(change, instance, NULL);
+        if (instance->target.waiting.error != NULL)
+            instance_settle_on_target(change, instance);
+        else
+            instance_place(change, instance, NULL);
     }
     return 0; /* Removing the last instance marked the worker as unhealthy. */
 }
@@ -406,20 +438,21 @@ int apply_worker_undrained(struct change *change, const struct command_worker_un
 static void add_tombstone(struct control *c, const struct worker *worker)
 {
     size_t position = 0;
-    while (c->removed_workers.count >= c->retention.removed_workers) delete_tombstone(c, map_next(&c->removed_workers, &position)->key);
+    while (c->removed_workers.count >= c->retention.removed_workers)
+        delete_tombstone(c, map_next(&c->removed_workers, &position)->key);
     struct removed_worker *removed = mem_zalloc(sizeof *removed);
-    *removed = (struct removed_worker){ .id = mem_strdup(worker->id), .incarnation = worker->incarnation };
+    *removed = (struct removed_worker){.id = mem_strdup(worker->id), .incarnation = worker->incarnation};
     map_put_cstr(&c->removed_workers, worker->id, removed);
 }
 
 static void evict(struct change *change, struct worker *worker)
 {
     standby_end_all(change, worker, "its worker was removed", 0);
-    LIST_EACH(node, &worker->incoming) {
+    LIST_EACH (node, &worker->incoming) {
         struct instance *instance = container_of(node, struct instance, target.node);
         instance_abort(change, instance, "the target worker was removed", false);
     }
-    LIST_EACH(node, &worker->assigned) {
+    LIST_EACH (node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
         instance_lose_source(change, instance, "its worker was removed");
         instance_place(change, instance, NULL);

@@ -13,11 +13,12 @@
         typedef struct command_##name self; \
         static const struct field list[] = {
 #define TABLE_END \
-        }; \
-        static const struct fields table = { list, ARRAY_COUNT(list), sizeof(self) }; \
-        return &table; \
+    } \
+    ; \
+    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)}; \
+    return &table; \
     }
-#define PLAIN(kind, field) { #field, kind, offsetof(self, field), NULL, NULL },
+#define PLAIN(kind, field) {#field, kind, offsetof(self, field), NULL, NULL},
 
 #define ITEM(name) TABLE_BEGIN(name)
 #define ITEM_END(name) TABLE_END
@@ -30,8 +31,8 @@
 #define U32(field) PLAIN(FIELD_U32, field)
 #define F64(field) PLAIN(FIELD_F64, field)
 #define BOOL(field) PLAIN(FIELD_BOOL, field)
-#define ENUM(type, field) { #field, FIELD_ENUM, offsetof(self, field), &type##_names, NULL },
-#define LIST(item, field) { #field, FIELD_LIST, offsetof(self, field), NULL, fields_##item },
+#define ENUM(type, field) {#field, FIELD_ENUM, offsetof(self, field), &type##_names, NULL},
+#define LIST(item, field) {#field, FIELD_LIST, offsetof(self, field), NULL, fields_##item},
 #include "coordinator/control/command.def"
 
 static const struct {
@@ -39,7 +40,7 @@ static const struct {
     const struct fields *(*fields)(void);
     size_t offset;
 } kinds[] = {
-#define COMMAND(KIND, name) [COMMAND_##KIND] = { #KIND, fields_##name, offsetof(struct command, name) },
+#define COMMAND(KIND, name) [COMMAND_##KIND] = {#KIND, fields_##name, offsetof(struct command, name)},
 #include "coordinator/control/command.def"
 };
 
@@ -84,7 +85,7 @@ void command_free(struct command *cmd)
 
 void command_encode(const struct command *cmd, struct bytes_buffer *out)
 {
-    struct text_builder text = { 0 };
+    struct text_builder text = {0};
     struct json_writer w = json_writer_of(&text);
     json_begin_object(&w);
     json_field_cstr(&w, "kind", kinds[cmd->kind].name);
@@ -130,8 +131,10 @@ static int decode_tree(struct command **out, const struct json *root)
     const struct json *claim = json_get(root, "claim");
     rc = claim == NULL ? 0 : fields_read(claim, fields_claim(), &cmd->claim, &cmd->memory);
     if (rc == 0) rc = fields_read(json_get(root, "data"), kinds[kind].fields(), data_of(cmd), &cmd->memory);
-    if (rc != 0) command_free(cmd);
-    else *out = cmd;
+    if (rc != 0)
+        command_free(cmd);
+    else
+        *out = cmd;
     return rc;
 }
 
@@ -141,8 +144,10 @@ int command_decode(struct command **out, struct bytes encoded)
     int rc = json_parse_trusted(&root, text_slice((const char *)encoded.data, encoded.length));
     if (rc != 0) return rc;
     rc = decode_tree(out, root);
-    if (rc == 0) (*out)->tree = root;
-    else json_free(root);
+    if (rc == 0)
+        (*out)->tree = root;
+    else
+        json_free(root);
     return rc;
 }
 
@@ -161,5 +166,5 @@ void command_list_free(struct command_list *list)
 {
     for (uint32_t i = 0; i < list->count; i++) command_free(list->items[i]);
     free(list->items);
-    *list = (struct command_list){ 0 };
+    *list = (struct command_list){0};
 }

@@ -21,16 +21,20 @@ enum command_kind {
 };
 
 enum state_disk { /* Whether a joining worker stores pipeline state on disk. */
-    STATE_DISK_UNSPECIFIED, /* Keep the previous setting. */
-    STATE_DISK_NONE,
-    STATE_DISK_PERSISTENT
+                  STATE_DISK_UNSPECIFIED, /* Keep the previous setting. */
+                  STATE_DISK_NONE,
+                  STATE_DISK_PERSISTENT
 };
 
 /* Generates a struct for each list item (such as command_move) and each command (such as command_worker_lost). */
 #define ITEM(name) struct command_##name {
-#define ITEM_END(name) };
+#define ITEM_END(name) \
+    } \
+    ;
 #define COMMAND(KIND, name) struct command_##name {
-#define COMMAND_END(name) };
+#define COMMAND_END(name) \
+    } \
+    ;
 #define STR(field) char *field; /* NULL if absent. */
 #define JSON(field) char *field; /* Serialized JSON value, or NULL if absent. */
 #define STRS(field) struct text_list field;
@@ -39,7 +43,11 @@ enum state_disk { /* Whether a joining worker stores pipeline state on disk. */
 #define F64(field) double field;
 #define BOOL(field) bool field;
 #define ENUM(type, field) enum type field;
-#define LIST(item, field) struct { struct command_##item *items; uint32_t count; } field;
+#define LIST(item, field) \
+    struct { \
+        struct command_##item *items; \
+        uint32_t count; \
+    } field;
 #include "coordinator/control/command.def"
 
 struct json;

@@ -9,7 +9,7 @@
 #include "common/base/mem.h"
 #include "common/json/known_fields.h"
 
-static const char *const types[] = { "mqtt", "http", "file", "console" };
+static const char *const types[] = {"mqtt", "http", "file", "console"};
 
 static bool is_known_type(const char *name)
 {
@@ -46,12 +46,16 @@ static int read_text(const struct json *body, const char *key, bool is_required,
     return 0;
 }
 
-static int read_name(struct connector_spec *out, const struct json *body, const char *path_name, struct text_builder *why)
+static int read_name(struct connector_spec *out, const struct json *body, const char *path_name,
+                     struct text_builder *why)
 {
     int rc = 0;
-    if (path_name != NULL) out->name = mem_strdup(path_name);
-    else rc = read_text(body, "name", true, why, &out->name);
-    if (rc == 0 && !is_connector_name(out->name)) rc = refuse(why, ERR_INVALID, "name", "must match [A-Za-z_][A-Za-z0-9_]{0,63}");
+    if (path_name != NULL)
+        out->name = mem_strdup(path_name);
+    else
+        rc = read_text(body, "name", true, why, &out->name);
+    if (rc == 0 && !is_connector_name(out->name))
+        rc = refuse(why, ERR_INVALID, "name", "must match [A-Za-z_][A-Za-z0-9_]{0,63}");
     return rc;
 }
 
@@ -68,14 +72,18 @@ static int read_type(struct connector_spec *out, const struct json *body, struct
 /* Converts a string, number or boolean to a string. */
 static int value_as_text(const struct json *value, char **out)
 {
-    struct text_builder text = { 0 };
+    struct text_builder text = {0};
     struct json_writer w = json_writer_of(&text);
     struct text plain;
     double number;
-    if (json_as_text(value, &plain) == 0) text_append(&text, plain);
-    else if (json_as_f64(value, &number) == 0) json_put_f64(&w, number); /* Writes 1883.0 as "1883". */
-    else if (json_is(value, JSON_BOOL)) json_put_value(&w, value);
-    else return ERR_TYPE;
+    if (json_as_text(value, &plain) == 0)
+        text_append(&text, plain);
+    else if (json_as_f64(value, &number) == 0)
+        json_put_f64(&w, number); /* Writes 1883.0 as "1883". */
+    else if (json_is(value, JSON_BOOL))
+        json_put_value(&w, value);
+    else
+        return ERR_TYPE;
     *out = text_builder_take(&text);
     if (*out == NULL) *out = mem_strdup("");
     return 0;
@@ -86,8 +94,10 @@ static int read_param(const struct json *item, struct label *out, struct text_bu
     out->key = mem_strdup(json_key(item));
     if (out->key[0] == '\0' || strlen(out->key) > LIMIT_CONNECTOR_NAME_BYTES_MAX)
         return refuse(why, ERR_INVALID, "params", "has a name that is empty or over 64 bytes");
-    if (value_as_text(item, &out->value) != 0) return refuse(why, ERR_TYPE, out->key, "must be a string, a number or a boolean");
-    if (strlen(out->value) > LIMIT_CONNECTOR_PARAM_BYTES_MAX) return refuse(why, ERR_TOO_BIG, out->key, "exceeds 4 KiB");
+    if (value_as_text(item, &out->value) != 0)
+        return refuse(why, ERR_TYPE, out->key, "must be a string, a number or a boolean");
+    if (strlen(out->value) > LIMIT_CONNECTOR_PARAM_BYTES_MAX)
+        return refuse(why, ERR_TOO_BIG, out->key, "exceeds 4 KiB");
     return 0;
 }
 
@@ -112,17 +122,22 @@ static int read_params(struct connector_spec *out, const struct json *body, stru
  * NULL. */
 static const char *find_destination_change(const struct connector_spec *spec, const struct connector_spec *stored)
 {
-    static const char *const names[] = { "host", "port", "url", "tls", "ca", "ca_file", "cert_file", "key_file", "client", "websocket" };
+    static const char *const names[] = {"host",    "port",      "url",      "tls",    "ca",
+                                        "ca_file", "cert_file", "key_file", "client", "websocket"};
     if (strcmp(spec->type, stored->type) != 0) return "connector_type";
     for (size_t i = 0; i < ARRAY_COUNT(names); i++)
-        if (!text_equal(text_of(label_get(&spec->params, names[i])), text_of(label_get(&stored->params, names[i])))) return names[i];
+        if (!text_equal(text_of(label_get(&spec->params, names[i])), text_of(label_get(&stored->params, names[i]))))
+            return names[i];
     return NULL;
 }
 
 static int refuse_destination_change(struct text_builder *why, const char *secret, const char *changed_param)
 {
     text_builder_clear(why);
-    text_append_format(why, "%s is \"***\", but %s has changed; enter the secret again, because stored secrets are not sent to a new destination", secret, changed_param);
+    text_append_format(why,
+                       "%s is \"***\", but %s has changed; enter the secret again, because stored secrets are not sent "
+                       "to a new destination",
+                       secret, changed_param);
     return ERR_INVALID;
 }
 
@@ -136,10 +151,12 @@ static int unmask(struct connector_spec *spec, const struct connector_spec *stor
         if (!connector_param_is_masked(text_of(param->value))) continue;
         const char *value = stored == NULL ? NULL : label_get(&stored->params, param->key);
         if (value == NULL || connector_param_is_masked(text_of(value)))
-            return refuse(why, ERR_INVALID, param->key, "is \"***\", but there is no stored value to keep; enter the actual value");
-        OWNED(text_builder) masked = { 0 };
+            return refuse(why, ERR_INVALID, param->key,
+                          "is \"***\", but there is no stored value to keep; enter the actual value");
+        OWNED(text_builder) masked = {0};
         connector_param_append_masked(&masked, text_of(stored->type), text_of(param->key), text_of(value));
-        if (!text_is(text_builder_view(&masked), param->value)) return refuse_destination_change(why, param->key, param->key);
+        if (!text_is(text_builder_view(&masked), param->value))
+            return refuse_destination_change(why, param->key, param->key);
         mem_replace(&param->value, value);
         secret = param->key;
     }
@@ -172,20 +189,23 @@ static bool get_param(const void *params, const char *name, struct text *value)
 
 static int check_params(const struct connector_spec *spec, struct text_builder *why)
 {
-    struct connector_param_source given = { &spec->params, get_param };
+    struct connector_param_source given = {&spec->params, get_param};
     struct connector_conflict clash;
     const char *missing = connector_rules_missing(text_of(spec->type), &given);
     int rc = 0;
-    for (uint32_t i = 0; missing == NULL && i < spec->params.count && rc == 0; i++) rc = check_param(spec->type, &spec->params.items[i], why);
+    for (uint32_t i = 0; missing == NULL && i < spec->params.count && rc == 0; i++)
+        rc = check_param(spec->type, &spec->params.items[i], why);
     if (rc != 0 || (missing == NULL && !connector_rules_conflict(text_of(spec->type), &given, &clash))) return rc;
     text_builder_clear(why);
-    if (missing != NULL) text_append_format(why, "a connector of type %s needs params.%s", spec->type, missing);
-    else text_append_format(why, "params.%s must be %s", clash.name, clash.expected);
+    if (missing != NULL)
+        text_append_format(why, "a connector of type %s needs params.%s", spec->type, missing);
+    else
+        text_append_format(why, "params.%s must be %s", clash.name, clash.expected);
     return ERR_INVALID;
 }
 
-static int read_body(struct connector_spec *out, const struct json *body, const char *path_name, const struct connector_spec *stored,
-                     struct text_builder *why)
+static int read_body(struct connector_spec *out, const struct json *body, const char *path_name,
+                     const struct connector_spec *stored, struct text_builder *why)
 {
     if (!json_is(body, JSON_OBJECT)) return refuse(why, ERR_TYPE, "the connector", "must be an object");
     int rc = known_fields_check(body, "name connector_type params description", "", why);
@@ -200,13 +220,15 @@ static int read_body(struct connector_spec *out, const struct json *body, const 
     return rc;
 }
 
-int connector_spec_parse(struct connector_spec *out, const struct json *body, const char *path_name, const struct connector_spec *stored,
-                         struct text_builder *why)
+int connector_spec_parse(struct connector_spec *out, const struct json *body, const char *path_name,
+                         const struct connector_spec *stored, struct text_builder *why)
 {
-    struct connector_spec spec = { 0 };
+    struct connector_spec spec = {0};
     int rc = read_body(&spec, body, path_name, stored, why);
-    if (rc != 0) connector_spec_free(&spec);
-    else *out = spec;
+    if (rc != 0)
+        connector_spec_free(&spec);
+    else
+        *out = spec;
     return rc;
 }
 
@@ -215,12 +237,12 @@ int connector_spec_parse(struct connector_spec *out, const struct json *body, co
 const struct fields *connector_spec_fields(void)
 {
     static const struct field list[] = {
-        { "name", FIELD_TEXT, offsetof(struct connector_spec, name), NULL, NULL },
-        { "connector_type", FIELD_TEXT, offsetof(struct connector_spec, type), NULL, NULL },
-        { "params", FIELD_LIST, offsetof(struct connector_spec, params), NULL, label_fields },
-        { "description", FIELD_TEXT, offsetof(struct connector_spec, description), NULL, NULL },
+        {"name", FIELD_TEXT, offsetof(struct connector_spec, name), NULL, NULL},
+        {"connector_type", FIELD_TEXT, offsetof(struct connector_spec, type), NULL, NULL},
+        {"params", FIELD_LIST, offsetof(struct connector_spec, params), NULL, label_fields},
+        {"description", FIELD_TEXT, offsetof(struct connector_spec, description), NULL, NULL},
     };
-    static const struct fields table = { list, ARRAY_COUNT(list), sizeof(struct connector_spec) };
+    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(struct connector_spec)};
     return &table;
 }
 
@@ -231,12 +253,14 @@ void connector_spec_write(struct json_writer *w, const struct connector_spec *sp
     json_field_cstr(w, "connector_type", spec->type);
     json_put_key(w, "params");
     json_begin_object(w);
-    struct text_builder masked = { 0 };
+    struct text_builder masked = {0};
     for (uint32_t i = 0; i < spec->params.count; i++) {
         const struct label *param = &spec->params.items[i];
         text_builder_clear(&masked);
-        if (with_secrets) text_append_cstr(&masked, param->value);
-        else connector_param_append_masked(&masked, text_of(spec->type), text_of(param->key), text_of(param->value));
+        if (with_secrets)
+            text_append_cstr(&masked, param->value);
+        else
+            connector_param_append_masked(&masked, text_of(spec->type), text_of(param->key), text_of(param->value));
         json_field_cstr(w, param->key, text_builder_cstr(&masked));
     }
     text_builder_free(&masked);

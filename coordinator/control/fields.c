@@ -62,8 +62,10 @@ static void write_list(struct json_writer *w, const struct field *field, const s
 static void write_text(struct json_writer *w, const struct field *field, const char *text)
 {
     if (text == NULL) return;
-    if (field->kind == FIELD_JSON) json_field_raw(w, field->name, text_of(text));
-    else json_field_cstr(w, field->name, text);
+    if (field->kind == FIELD_JSON)
+        json_field_raw(w, field->name, text_of(text));
+    else
+        json_field_cstr(w, field->name, text);
 }
 
 static void write_field(struct json_writer *w, const struct field *field, const void *value)
@@ -71,11 +73,21 @@ static void write_field(struct json_writer *w, const struct field *field, const 
     switch (field->kind) {
     case FIELD_TEXT:
     case FIELD_JSON: write_text(w, field, *(char *const *)value); return;
-    case FIELD_U64: if (*(const uint64_t *)value != 0) json_field_u64(w, field->name, *(const uint64_t *)value); return;
-    case FIELD_U32: if (*(const uint32_t *)value != 0) json_field_u64(w, field->name, *(const uint32_t *)value); return;
-    case FIELD_F64: if (*(const double *)value != 0) json_field_f64(w, field->name, *(const double *)value); return;
-    case FIELD_BOOL: if (*(const bool *)value) json_field_bool(w, field->name, true); return;
-    case FIELD_ENUM: if (*(const int *)value != 0) json_field_cstr(w, field->name, names_text(field->names, *(const int *)value)); return;
+    case FIELD_U64:
+        if (*(const uint64_t *)value != 0) json_field_u64(w, field->name, *(const uint64_t *)value);
+        return;
+    case FIELD_U32:
+        if (*(const uint32_t *)value != 0) json_field_u64(w, field->name, *(const uint32_t *)value);
+        return;
+    case FIELD_F64:
+        if (*(const double *)value != 0) json_field_f64(w, field->name, *(const double *)value);
+        return;
+    case FIELD_BOOL:
+        if (*(const bool *)value) json_field_bool(w, field->name, true);
+        return;
+    case FIELD_ENUM:
+        if (*(const int *)value != 0) json_field_cstr(w, field->name, names_text(field->names, *(const int *)value));
+        return;
     case FIELD_LIST: write_list(w, field, value); return;
     case FIELD_TEXTS: write_text_list(w, field->name, value); return;
     }
@@ -110,11 +122,13 @@ static int read_text(const struct json *value, char **out, struct arena *arena)
 
 static int read_json(const struct json *value, char **out, struct arena *arena)
 {
-    struct text_builder builder = { 0 };
+    struct text_builder builder = {0};
     struct json_writer w = json_writer_of(&builder);
     json_put_value(&w, value);
-    if (arena == NULL) *out = text_builder_take(&builder);
-    else *out = new_text(arena, text_builder_view(&builder));
+    if (arena == NULL)
+        *out = text_builder_take(&builder);
+    else
+        *out = new_text(arena, text_builder_view(&builder));
     text_builder_free(&builder);
     return 0;
 }
@@ -215,37 +229,41 @@ void text_list_free(struct text_list *list)
 {
     for (uint32_t i = 0; i < list->count; i++) free(list->items[i]);
     free(list->items);
-    *list = (struct text_list){ 0 };
+    *list = (struct text_list){0};
 }
 
 static void free_list(const struct fields *fields, struct item_list *list)
 {
     for (uint32_t i = 0; i < list->count; i++) fields_free(fields, (char *)list->items + i * fields->size_bytes);
     free(list->items);
-    *list = (struct item_list){ 0 };
+    *list = (struct item_list){0};
 }
 
 void fields_free(const struct fields *fields, void *base)
 {
     for (uint32_t i = 0; i < fields->count; i++) {
         const struct field *field = &fields->list[i];
-        if (field->kind == FIELD_TEXT || field->kind == FIELD_JSON) mem_free_at(at(base, field));
-        else if (field->kind == FIELD_LIST) free_list(field->items(), at(base, field));
-        else if (field->kind == FIELD_TEXTS) text_list_free(at(base, field));
+        if (field->kind == FIELD_TEXT || field->kind == FIELD_JSON)
+            mem_free_at(at(base, field));
+        else if (field->kind == FIELD_LIST)
+            free_list(field->items(), at(base, field));
+        else if (field->kind == FIELD_TEXTS)
+            text_list_free(at(base, field));
     }
 }
 
 static void copy_text_list(struct text_list *to, const struct text_list *from)
 {
-    *to = (struct text_list){ .items = mem_zalloc_array(from->count, sizeof *to->items), .count = from->count };
+    *to = (struct text_list){.items = mem_zalloc_array(from->count, sizeof *to->items), .count = from->count};
     for (uint32_t i = 0; i < from->count; i++) to->items[i] = mem_strdup(from->items[i]);
 }
 
 static void copy_list(const struct fields *fields, struct item_list *to, const struct item_list *from)
 {
-    *to = (struct item_list){ .items = mem_zalloc_array(from->count, fields->size_bytes), .count = from->count };
+    *to = (struct item_list){.items = mem_zalloc_array(from->count, fields->size_bytes), .count = from->count};
     for (uint32_t i = 0; i < from->count; i++)
-        fields_copy(fields, (char *)to->items + i * fields->size_bytes, (const char *)from->items + i * fields->size_bytes);
+        fields_copy(fields, (char *)to->items + i * fields->size_bytes,
+                    (const char *)from->items + i * fields->size_bytes);
 }
 
 static void copy_field(const struct field *field, void *to, const void *from)
@@ -266,5 +284,6 @@ static void copy_field(const struct field *field, void *to, const void *from)
 
 void fields_copy(const struct fields *fields, void *to, const void *from)
 {
-    for (uint32_t i = 0; i < fields->count; i++) copy_field(&fields->list[i], at(to, &fields->list[i]), at_const(from, &fields->list[i]));
+    for (uint32_t i = 0; i < fields->count; i++)
+        copy_field(&fields->list[i], at(to, &fields->list[i]), at_const(from, &fields->list[i]));
 }

@@ -14,11 +14,11 @@ enum field_kind {
     FIELD_TEXT, /* char *, may be NULL */
     FIELD_U64,
     FIELD_U32,
-    FIELD_F64,                /* double */
+    FIELD_F64, /* double */
     FIELD_BOOL,
     FIELD_ENUM, /* An enum from state.def, written by name. */
     FIELD_JSON, /* char * that holds serialized JSON, embedded without quoting. */
-    FIELD_LIST,               /* struct { T *items; uint32_t count; }, a JSON array of objects */
+    FIELD_LIST, /* struct { T *items; uint32_t count; }, a JSON array of objects */
     FIELD_TEXTS, /* struct text_list, a JSON array of strings */
 };
 

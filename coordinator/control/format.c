@@ -8,14 +8,14 @@
 static void note_negotiated(struct format_scan *scan, uint32_t format)
 {
     if (format == 0) return;
-    *scan = (struct format_scan){ .is_obsolete = format < CONTROL_FORMAT_MIN, .format = format, .is_final = true };
+    *scan = (struct format_scan){.is_obsolete = format < CONTROL_FORMAT_MIN, .format = format, .is_final = true};
 }
 
 /* A member without a version was added by another coordinator and has not announced its format yet. */
 static void note_member(struct format_scan *scan, const char *version, uint32_t format)
 {
     if (text_of(version).length == 0 || format >= CONTROL_FORMAT_MIN) return;
-    *scan = (struct format_scan){ .is_obsolete = true, .format = format };
+    *scan = (struct format_scan){.is_obsolete = true, .format = format};
 }
 
 void format_scan_snapshot(struct format_scan *scan, struct bytes snapshot)

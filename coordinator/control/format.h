@@ -25,8 +25,8 @@ static inline bool control_format_is_obsolete(uint32_t negotiated)
  * if any, and then the commands that follow it. Unreadable input is ignored, because restore and apply report it. */
 struct format_scan {
     bool is_obsolete;
-    uint32_t format;                     /* valid if is_obsolete */
-    bool is_final;                       /* a negotiated format was found, so further input is ignored */
+    uint32_t format; /* valid if is_obsolete */
+    bool is_final; /* a negotiated format was found, so further input is ignored */
 };
 void format_scan_snapshot(struct format_scan *scan, struct bytes snapshot);
 void format_scan_command(struct format_scan *scan, struct bytes command);

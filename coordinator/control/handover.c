@@ -8,11 +8,11 @@
 
 static const enum handover next_phases[][HANDOVER_EVENTS] = {
     /* Rows are phases. Columns are the events BEGINS, IS_PREPARED, SOURCE_GONE, ABORTED and OVER. */
-    [HANDOVER_NONE]      = { HANDOVER_PREPARING,    HANDOVER_NONE,       HANDOVER_GONE,       HANDOVER_NONE,        HANDOVER_NONE },
-    [HANDOVER_PREPARING] = { HANDOVER_PREPARING,    HANDOVER_STOPPING,   HANDOVER_GONE,       HANDOVER_NONE,        HANDOVER_NONE },
-    [HANDOVER_STOPPING]  = { HANDOVER_STOPPING,     HANDOVER_STOPPING,   HANDOVER_RELEASED,   HANDOVER_NONE,        HANDOVER_NONE },
-    [HANDOVER_RELEASED]  = { HANDOVER_RELEASED,     HANDOVER_RELEASED,   HANDOVER_GONE,       HANDOVER_GONE,        HANDOVER_NONE },
-    [HANDOVER_GONE]      = { HANDOVER_GONE,         HANDOVER_GONE,       HANDOVER_GONE,       HANDOVER_GONE,        HANDOVER_NONE },
+    [HANDOVER_NONE] = {HANDOVER_PREPARING, HANDOVER_NONE, HANDOVER_GONE, HANDOVER_NONE, HANDOVER_NONE},
+    [HANDOVER_PREPARING] = {HANDOVER_PREPARING, HANDOVER_STOPPING, HANDOVER_GONE, HANDOVER_NONE, HANDOVER_NONE},
+    [HANDOVER_STOPPING] = {HANDOVER_STOPPING, HANDOVER_STOPPING, HANDOVER_RELEASED, HANDOVER_NONE, HANDOVER_NONE},
+    [HANDOVER_RELEASED] = {HANDOVER_RELEASED, HANDOVER_RELEASED, HANDOVER_GONE, HANDOVER_GONE, HANDOVER_NONE},
+    [HANDOVER_GONE] = {HANDOVER_GONE, HANDOVER_GONE, HANDOVER_GONE, HANDOVER_GONE, HANDOVER_NONE},
 };
 
 void handover_step(struct change *change, struct instance *instance, enum handover_event event)
@@ -41,5 +41,6 @@ bool handover_is_stop_requested(const struct instance *instance)
 
 bool handover_can_reverse(const struct instance *instance)
 {
-    return handover_is_stop_requested(instance) && instance->current.worker != NULL && !worker_is_lost(instance->current.worker);
+    return handover_is_stop_requested(instance) && instance->current.worker != NULL &&
+           !worker_is_lost(instance->current.worker);
 }

@@ -34,8 +34,8 @@ static char *copy_or_null(const char *text)
     return text == NULL ? NULL : mem_strdup(text);
 }
 
-void history_add(struct change *change, enum history_kind kind, enum subject_type type, const char *subject_id, const char *why,
-                 const char *detail)
+void history_add(struct change *change, enum history_kind kind, enum subject_type type, const char *subject_id,
+                 const char *why, const char *detail)
 {
     const struct command *cmd = change->cmd;
     *next_slot(change->c) = (struct history_event){
@@ -70,9 +70,10 @@ static void write_detail(struct text_builder *out, const struct instance *instan
     json_end_object(&w);
 }
 
-void history_add_instance(struct change *change, enum history_kind kind, const struct instance *instance, const char *why)
+void history_add_instance(struct change *change, enum history_kind kind, const struct instance *instance,
+                          const char *why)
 {
-    struct text_builder subject = { 0 }, detail = { 0 };
+    struct text_builder subject = {0}, detail = {0};
     text_append_format(&subject, "%s/%s", instance->group->name, instance->name);
     write_detail(&detail, instance);
     history_add(change, kind, SUBJECT_PIPELINE, text_builder_cstr(&subject), why, text_builder_cstr(&detail));
@@ -103,7 +104,7 @@ static int compare_instances(const void *a, const void *b)
 
 static void put_waiting(struct json_writer *w, const struct instance **waiting, size_t count, uint32_t listed_max)
 {
-    OWNED(text_builder) path = { 0 };
+    OWNED(text_builder) path = {0};
     qsort((void *)waiting, count, sizeof(struct instance *), compare_instances);
     json_field_u64(w, "waiting_count", count);
     json_field_array(w, "waiting");
@@ -118,22 +119,25 @@ static void put_waiting(struct json_writer *w, const struct instance **waiting, 
 void history_put_failover(struct json_writer *w, const struct control *c, const struct worker *lost)
 {
     /* Maps each pipeline id to a finished migration off the lost worker, preferring a successful one. */
-    struct map moves = { 0 };
-    MAP_EACH(entry, &c->migrations) {
+    struct map moves = {0};
+    MAP_EACH (entry, &c->migrations) {
         struct migration *move = entry->value;
         if (move->finished_at_ms < lost->lost_at_ms || !text_is(text_of(move->source_worker), lost->id)) continue;
         const struct migration *other = map_get_cstr(&moves, move->pipeline_id);
-        bool is_better = other == NULL || (move->error == NULL && (other->error != NULL || move->finished_at_ms > other->finished_at_ms));
+        bool is_better = other == NULL || (move->error == NULL &&
+                                           (other->error != NULL || move->finished_at_ms > other->finished_at_ms));
         if (is_better) (void)map_put_cstr(&moves, move->pipeline_id, move);
     }
     uint64_t *after_ms = mem_zalloc_array(moves.count + 1, sizeof *after_ms);
     const struct instance **waiting = mem_zalloc_array(c->instances.count + 1, sizeof(struct instance *));
     size_t moved = 0, waiting_count = 0;
-    MAP_EACH(entry, &c->instances) {
+    MAP_EACH (entry, &c->instances) {
         const struct instance *instance = entry->value;
         const struct migration *move = map_get_cstr(&moves, instance->pipeline_id);
-        if (move != NULL && move->error == NULL && instance->current.waiting.error == NULL) after_ms[moved++] = move->finished_at_ms - lost->lost_at_ms;
-        else if (move != NULL || (instance->current.worker == NULL && text_is(text_of(instance->ran_on), lost->id))) waiting[waiting_count++] = instance;
+        if (move != NULL && move->error == NULL && instance->current.waiting.error == NULL)
+            after_ms[moved++] = move->finished_at_ms - lost->lost_at_ms;
+        else if (move != NULL || (instance->current.worker == NULL && text_is(text_of(instance->ran_on), lost->id)))
+            waiting[waiting_count++] = instance;
     }
     qsort(after_ms, moved, sizeof *after_ms, compare_ms);
     json_field_u64(w, "moved", moved);

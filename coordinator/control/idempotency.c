@@ -15,7 +15,7 @@ static void append_id(struct text_builder *out, const char *actor, const char *k
 
 static struct idempotency_record *find(const struct control *c, const char *actor, const char *key)
 {
-    struct text_builder id = { 0 };
+    struct text_builder id = {0};
     append_id(&id, actor, key);
     struct idempotency_record *request = map_get(&c->requests, text_builder_view(&id));
     text_builder_free(&id);
@@ -28,7 +28,8 @@ static bool is_expired(const struct control *c, const struct idempotency_record 
     return now_ms > request->at_ms && now_ms - request->at_ms >= c->retention.requests_ms;
 }
 
-const struct idempotency_record *control_request(const struct control *c, const char *actor, const char *key, uint64_t now_ms)
+const struct idempotency_record *control_request(const struct control *c, const char *actor, const char *key,
+                                                 uint64_t now_ms)
 {
     const struct idempotency_record *request = find(c, actor, key);
     return request == NULL || is_expired(c, request, now_ms) ? NULL : request;
@@ -62,7 +63,7 @@ static void free_request(struct idempotency_record *request)
 
 static void evict(struct control *c, struct idempotency_record *request)
 {
-    struct text_builder id = { 0 };
+    struct text_builder id = {0};
     append_id(&id, request->actor, request->key);
     drop_body(c, request);
     list_remove(&request->by_age);
@@ -82,7 +83,7 @@ static void evict_old(struct control *c, uint64_t now_ms)
 
 static void insert(struct control *c, struct idempotency_record *request)
 {
-    struct text_builder id = { 0 };
+    struct text_builder id = {0};
     append_id(&id, request->actor, request->key);
     map_put(&c->requests, text_builder_view(&id), request);
     text_builder_free(&id);
@@ -142,7 +143,8 @@ int apply_request_recorded(struct change *change, const struct command_request_r
 {
     if (cmd->key == NULL) return ERR_INVALID;
     struct idempotency_record *request = find_unexpired(change, cmd->key);
-    if (request != NULL && (request->hash != cmd->hash || request->status != 0 || cmd->status == 0)) return ERR_REPEATED;
+    if (request != NULL && (request->hash != cmd->hash || request->status != 0 || cmd->status == 0))
+        return ERR_REPEATED;
     if (request == NULL) request = add_record(change, cmd->key, cmd->hash, cmd->subject);
     request->status = cmd->status;
     request->response_index = change->index;
@@ -159,18 +161,18 @@ const struct fields *request_fields(void)
 {
     typedef struct idempotency_record self;
     static const struct field list[] = {
-        { "actor", FIELD_TEXT, offsetof(self, actor), NULL, NULL },
-        { "key", FIELD_TEXT, offsetof(self, key), NULL, NULL },
-        { "hash", FIELD_U64, offsetof(self, hash), NULL, NULL },
-        { "at_ms", FIELD_U64, offsetof(self, at_ms), NULL, NULL },
-        { "subject", FIELD_TEXT, offsetof(self, subject), NULL, NULL },
-        { "status", FIELD_U32, offsetof(self, status), NULL, NULL },
-        { "body", FIELD_TEXT, offsetof(self, body), NULL, NULL },
-        { "etag", FIELD_TEXT, offsetof(self, etag), NULL, NULL },
-        { "location", FIELD_TEXT, offsetof(self, location), NULL, NULL },
-        { "response_index", FIELD_U64, offsetof(self, response_index), NULL, NULL },
+        {"actor", FIELD_TEXT, offsetof(self, actor), NULL, NULL},
+        {"key", FIELD_TEXT, offsetof(self, key), NULL, NULL},
+        {"hash", FIELD_U64, offsetof(self, hash), NULL, NULL},
+        {"at_ms", FIELD_U64, offsetof(self, at_ms), NULL, NULL},
+        {"subject", FIELD_TEXT, offsetof(self, subject), NULL, NULL},
+        {"status", FIELD_U32, offsetof(self, status), NULL, NULL},
+        {"body", FIELD_TEXT, offsetof(self, body), NULL, NULL},
+        {"etag", FIELD_TEXT, offsetof(self, etag), NULL, NULL},
+        {"location", FIELD_TEXT, offsetof(self, location), NULL, NULL},
+        {"response_index", FIELD_U64, offsetof(self, response_index), NULL, NULL},
     };
-    static const struct fields table = { list, ARRAY_COUNT(list), sizeof(self) };
+    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;
 }
 
@@ -179,7 +181,8 @@ const struct fields *request_fields(void)
 static void restore_body(struct control *c, struct idempotency_record *request)
 {
     struct list *after = c->requests_with_body.previous;
-    while (after != &c->requests_with_body && container_of(after, struct idempotency_record, with_body)->response_index > request->response_index)
+    while (after != &c->requests_with_body &&
+           container_of(after, struct idempotency_record, with_body)->response_index > request->response_index)
         after = after->previous;
     list_insert_before(after->next, &request->with_body);
     c->requests_bytes += strlen(request->body);
@@ -189,7 +192,8 @@ int idempotency_restore(struct control *c, const struct json *line)
 {
     struct idempotency_record *request = request_new();
     int rc = fields_read(line, request_fields(), request, NULL);
-    bool is_good = rc == 0 && request->actor != NULL && request->key != NULL && find(c, request->actor, request->key) == NULL;
+    bool is_good =
+        rc == 0 && request->actor != NULL && request->key != NULL && find(c, request->actor, request->key) == NULL;
     if (!is_good) {
         free_request(request);
         return rc != 0 ? rc : ERR_CORRUPT;
@@ -201,6 +205,6 @@ int idempotency_restore(struct control *c, const struct json *line)
 
 void idempotency_free(struct control *c)
 {
-    MAP_EACH(entry, &c->requests) free_request(entry->value);
+    MAP_EACH (entry, &c->requests) free_request(entry->value);
     map_free(&c->requests);
 }

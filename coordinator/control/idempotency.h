@@ -28,5 +28,6 @@ struct idempotency_record {
 };
 
 /* Returns the record for a key, or NULL if it is unknown or expired. The pointer is valid until the next apply. */
-const struct idempotency_record *control_request(const struct control *c, const char *actor, const char *key, uint64_t now_ms);
+const struct idempotency_record *control_request(const struct control *c, const char *actor, const char *key,
+                                                 uint64_t now_ms);
 const struct fields *request_fields(void);

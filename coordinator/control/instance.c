@@ -9,7 +9,8 @@
 #define BACKOFF_MS_MIN 1000u
 #define BACKOFF_MS_MAX 30000u
 
-struct instance *instance_new(struct change *change, struct group *group, uint32_t pipeline, uint32_t replica, const char *pipeline_id)
+struct instance *instance_new(struct change *change, struct group *group, uint32_t pipeline, uint32_t replica,
+                              const char *pipeline_id)
 {
     struct instance *instance = mem_zalloc(sizeof *instance);
     *instance = (struct instance){
@@ -36,7 +37,7 @@ struct instance *instance_new(struct change *change, struct group *group, uint32
 
 void instance_rename(struct instance *instance)
 {
-    struct text_builder name = { 0 };
+    struct text_builder name = {0};
     spec_instance_name(&name, instance_spec(instance), instance->replica);
     free(instance->name);
     instance->name = text_builder_take(&name);
@@ -69,10 +70,12 @@ bool status_needs_attention(enum instance_status status)
     return status != INSTANCE_RUNNING && status != INSTANCE_STOPPED && status != INSTANCE_QUARANTINED;
 }
 
-void instance_set_status(struct change *change, struct instance *instance, enum instance_status status, const char *error)
+void instance_set_status(struct change *change, struct instance *instance, enum instance_status status,
+                         const char *error)
 {
     mem_replace(&instance->error, error);
-    if (status == INSTANCE_RUNNING || status == INSTANCE_FAILED || status == INSTANCE_QUARANTINED) waiting_end(&instance->current.waiting);
+    if (status == INSTANCE_RUNNING || status == INSTANCE_FAILED || status == INSTANCE_QUARANTINED)
+        waiting_end(&instance->current.waiting);
     if (instance->status != status) instance->since_ms = change->cmd->at_ms;
     instance->group->status_counts[instance->status]--;
     instance->group->status_counts[status]++;
@@ -160,7 +163,8 @@ void instance_end_move(struct change *change, struct instance *instance, const c
 
 static void assign_directly(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch)
 {
-    bool keeps_running = instance->current.is_running && instance->current.worker == target && !instance_is_source_gone(instance);
+    bool keeps_running =
+        instance->current.is_running && instance->current.worker == target && !instance_is_source_gone(instance);
     /* In place, the previous program keeps running until the worker replaces it. */
     instance->current.is_running = keeps_running;
     instance_end_move(change, instance, "replaced by a new assignment");
@@ -174,10 +178,11 @@ static void assign_directly(struct change *change, struct instance *instance, st
     if (instance->failures == 0) history_add_instance(change, HISTORY_PLACEMENT_ASSIGNED, instance, "");
 }
 
-static void start_move(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch, enum move_reason reason,
-                       const char *migration_id)
+static void start_move(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch,
+                       enum move_reason reason, const char *migration_id)
 {
-    if (instance->current.worker == NULL || worker_is_lost(instance->current.worker) || instance->status == INSTANCE_FAILED)
+    if (instance->current.worker == NULL || worker_is_lost(instance->current.worker) ||
+        instance->status == INSTANCE_FAILED)
         handover_step(change, instance, HANDOVER_SOURCE_GONE);
     if (reason == MOVE_CONNECTOR_FAILURE && instance->target.worker != NULL)
         waiting_record_unreachable(change, instance, instance->target.worker, &instance->target.waiting);
@@ -187,25 +192,35 @@ static void start_move(struct change *change, struct instance *instance, struct 
     /* A probe is not shown as migrating, because the instance moves only if the target can connect. */
     bool is_probe = reason == MOVE_CONNECTOR_FAILURE && !instance_is_source_gone(instance);
     instance_set_status(change, instance, is_probe ? INSTANCE_DEPLOYING : INSTANCE_MIGRATING, NULL);
-    if (instance->migration != NULL) migration_retarget(change, instance);
-    else if (makes_record(reason)) migration_open(change, instance, migration_id, reason);
-    else if (instance->failures == 0) history_add_instance(change, HISTORY_PLACEMENT_ASSIGNED, instance, move_reason_name(reason));
+    if (instance->migration != NULL)
+        migration_retarget(change, instance);
+    else if (makes_record(reason))
+        migration_open(change, instance, migration_id, reason);
+    else if (instance->failures == 0)
+        history_add_instance(change, HISTORY_PLACEMENT_ASSIGNED, instance, move_reason_name(reason));
 }
 
 /* ---- later owners that may have fetched the state ---- */
 void instance_prune_later_owners(struct instance *instance, uint64_t until_epoch)
 {
     uint32_t removed = 0;
-    while (removed < instance->later_owners.count && instance->later_owners.items[removed].epoch <= until_epoch) free(instance->later_owners.items[removed++].worker);
+    while (removed < instance->later_owners.count && instance->later_owners.items[removed].epoch <= until_epoch)
+        free(instance->later_owners.items[removed++].worker);
     instance->later_owners.count -= removed;
-    if (removed > 0) memmove(instance->later_owners.items, instance->later_owners.items + removed, instance->later_owners.count * sizeof *instance->later_owners.items);
+    if (removed > 0)
+        memmove(instance->later_owners.items, instance->later_owners.items + removed,
+                instance->later_owners.count * sizeof *instance->later_owners.items);
 }
-static void add_later_owner(const struct control *c, struct instance *instance, const struct worker *worker, uint64_t epoch)
+static void add_later_owner(const struct control *c, struct instance *instance, const struct worker *worker,
+                            uint64_t epoch)
 {
     if (instance->ran_epoch == 0) return;
-    while (instance->later_owners.count >= c->retention.later_owners) instance_prune_later_owners(instance, instance->later_owners.items[0].epoch);
-    instance->later_owners.items = mem_realloc_array(instance->later_owners.items, instance->later_owners.count + 1, sizeof *instance->later_owners.items);
-    instance->later_owners.items[instance->later_owners.count++] = (struct later_owner){ .worker = mem_strdup(worker->id), .epoch = epoch };
+    while (instance->later_owners.count >= c->retention.later_owners)
+        instance_prune_later_owners(instance, instance->later_owners.items[0].epoch);
+    instance->later_owners.items = mem_realloc_array(instance->later_owners.items, instance->later_owners.count + 1,
+                                                     sizeof *instance->later_owners.items);
+    instance->later_owners.items[instance->later_owners.count++] =
+        (struct later_owner){.worker = mem_strdup(worker->id), .epoch = epoch};
 }
 
 /* Allocates a new epoch. This drops any standby, whose epoch would no longer be the highest. */
@@ -222,19 +237,23 @@ void instance_assign(struct change *change, struct instance *instance, struct wo
     add_later_owner(change->c, instance, target, epoch);
     instance->assigned_at_ms = change->cmd->at_ms;
     if (instance->program == NULL) instance->version = instance->group->version;
-    if (is_direct(instance, target, reason)) assign_directly(change, instance, target, epoch);
-    else start_move(change, instance, target, epoch, reason, migration_id);
+    if (is_direct(instance, target, reason))
+        assign_directly(change, instance, target, epoch);
+    else
+        start_move(change, instance, target, epoch, reason, migration_id);
     standby_evict_excess(change, target);
 }
 
-void instance_fail_over(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch, const char *migration_id)
+void instance_fail_over(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch,
+                        const char *migration_id)
 {
     instance->assigned_at_ms = change->cmd->at_ms;
     handover_step(change, instance, HANDOVER_SOURCE_GONE);
     start_move(change, instance, target, epoch, MOVE_FAILOVER, migration_id);
 }
 
-void instance_switch(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch, enum move_reason reason, const char *migration_id)
+void instance_switch(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch,
+                     enum move_reason reason, const char *migration_id)
 {
     instance->assigned_at_ms = change->cmd->at_ms;
     start_move(change, instance, target, epoch, reason, migration_id);
@@ -296,7 +315,7 @@ void instance_abort(struct change *change, struct instance *instance, const char
     if (can_reverse) {
         /* Preserve the wait record, so that other instances waiting for this connector do not repeat the probe. */
         struct waiting waiting = instance->current.waiting;
-        instance->current.waiting = (struct waiting){ 0 };
+        instance->current.waiting = (struct waiting){0};
         instance_assign(change, instance, instance->current.worker, MOVE_RETRY, NULL);
         instance->current.waiting = waiting;
         return;
@@ -339,7 +358,7 @@ void instance_settle_on_target(struct change *change, struct instance *instance)
 {
     struct worker *target = instance->target.worker;
     struct waiting waiting = instance->target.waiting;
-    instance->target.waiting = (struct waiting){ 0 };
+    instance->target.waiting = (struct waiting){0};
     instance_take_over(change, instance, instance->current.is_running ? waiting.error : NULL);
     waiting_end(&instance->current.waiting);
     instance->current.waiting = waiting;
@@ -371,7 +390,8 @@ static bool has_desired_program(const struct instance *instance)
 static bool can_keep_assignment(const struct instance *instance)
 {
     bool is_active = instance->current.is_running || instance->current.waiting.error != NULL;
-    return is_active && instance->roll == ROLL_NONE && !instance_is_source_gone(instance) && !handover_is_stop_requested(instance) && has_desired_program(instance);
+    return is_active && instance->roll == ROLL_NONE && !instance_is_source_gone(instance) &&
+           !handover_is_stop_requested(instance) && has_desired_program(instance);
 }
 static void keep_assignment(struct change *change, struct instance *instance)
 {
@@ -386,14 +406,17 @@ static void keep_assignment(struct change *change, struct instance *instance)
 
 void instance_drop_update(struct change *change, struct instance *instance)
 {
-    bool is_at_worker = instance->current.worker != NULL && !worker_is_lost(instance->current.worker) && !instance_is_source_gone(instance);
+    bool is_at_worker = instance->current.worker != NULL && !worker_is_lost(instance->current.worker) &&
+                        !instance_is_source_gone(instance);
     waiting_end(&instance->current.waiting);
     if (has_desired_program(instance)) clear_source_program(instance);
     if (handover_is_stop_requested(instance)) return;
     handover_step(change, instance, HANDOVER_ABORTED);
     instance_end_move(change, instance, "the update is waiting for a connector; the previous version keeps running");
     if (!is_at_worker) return;
-    instance_set_status(change, instance, instance->current.program == NULL ? instance_source_status(instance) : INSTANCE_DEPLOYING, NULL);
+    instance_set_status(change, instance,
+                        instance->current.program == NULL ? instance_source_status(instance) : INSTANCE_DEPLOYING,
+                        NULL);
 }
 
 /* Handles an update for which no worker is available. A live worker keeps running the previous program. A lost worker
@@ -401,10 +424,14 @@ void instance_drop_update(struct change *change, struct instance *instance)
 static void await_target(struct change *change, struct instance *instance)
 {
     static const char why[] = "the new version cannot run on the selected worker";
-    if (instance->current.worker != NULL && worker_is_lost(instance->current.worker)) handover_step(change, instance, HANDOVER_SOURCE_GONE);
-    if (instance->target.worker != NULL) instance_abort(change, instance, why, false);
-    else if (instance_awaits_target(instance)) instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);
-    else if (instance->current.worker == NULL || !worker_is_lost(instance->current.worker)) instance_unplace(change, instance, INSTANCE_DEPLOYING, why);
+    if (instance->current.worker != NULL && worker_is_lost(instance->current.worker))
+        handover_step(change, instance, HANDOVER_SOURCE_GONE);
+    if (instance->target.worker != NULL)
+        instance_abort(change, instance, why, false);
+    else if (instance_awaits_target(instance))
+        instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);
+    else if (instance->current.worker == NULL || !worker_is_lost(instance->current.worker))
+        instance_unplace(change, instance, INSTANCE_DEPLOYING, why);
 }
 
 /* True if the pipeline's worker_affinity names `preferred`. */
@@ -422,13 +449,16 @@ void instance_reassign(struct change *change, struct instance *instance, struct 
     instance->retry_at_ms = 0;
     const struct label_list *selector = &instance_spec(instance)->worker_selector;
     struct worker *worker = instance->current.worker;
-    bool may_stay = worker != NULL && !worker_is_lost(worker) && !instance_is_source_gone(instance) && fits_its_worker(instance);
-    bool may_move = preferred != NULL && worker_is_ready(preferred) && (preferred == worker || worker_has_capacity(preferred));
+    bool may_stay =
+        worker != NULL && !worker_is_lost(worker) && !instance_is_source_gone(instance) && fits_its_worker(instance);
+    bool may_move =
+        preferred != NULL && worker_is_ready(preferred) && (preferred == worker || worker_has_capacity(preferred));
     if (can_keep_assignment(instance)) {
         keep_assignment(change, instance);
         return;
     }
-    if (instance->target.worker != NULL && worker_is_ready(instance->target.worker) && labels_match(&instance->target.worker->labels, selector))
+    if (instance->target.worker != NULL && worker_is_ready(instance->target.worker) &&
+        labels_match(&instance->target.worker->labels, selector))
         instance_assign(change, instance, instance->target.worker, MOVE_DEPLOY, NULL);
     else if (may_stay && !(may_move && has_affinity_for(instance, preferred)))
         instance_assign(change, instance, worker, MOVE_DEPLOY, NULL);

@@ -32,7 +32,7 @@ uint64_t liveness_silent_ms(const struct liveness *l, uint64_t session, uint64_t
 
 void liveness_init(struct liveness *l, const struct liveness_options *options)
 {
-    *l = (struct liveness){ .options = *options };
+    *l = (struct liveness){.options = *options};
 }
 
 static void session_free(struct liveness_session *s)
@@ -43,11 +43,12 @@ static void session_free(struct liveness_session *s)
 
 void liveness_free(struct liveness *l)
 {
-    MAP_EACH(entry, &l->sessions) session_free(entry->value);
+    MAP_EACH (entry, &l->sessions) session_free(entry->value);
     map_free(&l->sessions);
 }
 
-static struct liveness_session *find_or_add(struct liveness *l, const char *worker_id, uint64_t session, uint32_t node, uint64_t now_ms)
+static struct liveness_session *find_or_add(struct liveness *l, const char *worker_id, uint64_t session, uint32_t node,
+                                            uint64_t now_ms)
 {
     struct liveness_session *s = find(l, session);
     if (s != NULL) return s;
@@ -70,8 +71,8 @@ static void set_holding(struct liveness_session *s, enum liveness_holding holdin
 
 /* ---- session events ---- */
 
-void liveness_opened(struct liveness *l, const char *worker_id, uint64_t session, uint32_t node, enum worker_transport transport,
-                     uint64_t now_ms)
+void liveness_opened(struct liveness *l, const char *worker_id, uint64_t session, uint32_t node,
+                     enum worker_transport transport, uint64_t now_ms)
 {
     struct liveness_session *s = find_or_add(l, worker_id, session, node, now_ms);
     /* Session numbers are never reused, so this event arrived out of order. */
@@ -89,7 +90,8 @@ void liveness_heard(struct liveness *l, uint64_t session, uint64_t now_ms)
     if (s != NULL) s->heard_ms = now_ms;
 }
 
-void liveness_heartbeat(struct liveness *l, uint64_t session, uint64_t events_processed, uint32_t pipelines_running, uint64_t now_ms)
+void liveness_heartbeat(struct liveness *l, uint64_t session, uint64_t events_processed, uint32_t pipelines_running,
+                        uint64_t now_ms)
 {
     struct liveness_session *s = find(l, session);
     if (s == NULL) return;
@@ -111,7 +113,8 @@ enum worker_reason liveness_close_cause(const struct liveness *l, uint64_t sessi
     return s != NULL && s->is_short_of_memory ? WORKER_REASON_OUT_OF_MEMORY : WORKER_REASON_CLOSED;
 }
 
-void liveness_closed(struct liveness *l, const char *worker_id, uint64_t session, uint32_t node, enum worker_reason cause, uint64_t now_ms)
+void liveness_closed(struct liveness *l, const char *worker_id, uint64_t session, uint32_t node,
+                     enum worker_reason cause, uint64_t now_ms)
 {
     struct liveness_session *s = find_or_add(l, worker_id, session, node, now_ms);
     if (s->holding == LIVENESS_CLOSED) return;
@@ -134,7 +137,7 @@ void liveness_released(struct liveness *l, uint64_t session, uint64_t now_ms)
 uint32_t liveness_held(const struct liveness *l)
 {
     uint32_t count = 0;
-    MAP_EACH(entry, &l->sessions) {
+    MAP_EACH (entry, &l->sessions) {
         const struct liveness_session *s = entry->value;
         count += s->holding == LIVENESS_HELD && s->node == l->options.self;
     }
@@ -160,20 +163,24 @@ static uint64_t read_until_ms(const struct liveness *l, uint64_t now_ms)
 bool liveness_own_is_suspect(const struct liveness *l, uint64_t session, uint64_t now_ms)
 {
     const struct liveness_session *s = find(l, session);
-    return s != NULL && l->options.suspicion_ms != 0 && has_elapsed(read_until_ms(l, now_ms), s->heard_ms, l->options.suspicion_ms);
+    return s != NULL && l->options.suspicion_ms != 0 &&
+           has_elapsed(read_until_ms(l, now_ms), s->heard_ms, l->options.suspicion_ms);
 }
 
 static enum worker_reason overdue(const struct liveness *l, const struct liveness_session *s, uint64_t now_ms)
 {
     now_ms = read_until_ms(l, now_ms);
-    if (s->transport == TRANSPORT_WS && has_elapsed(now_ms, s->heard_ms, l->options.silence_ms)) return WORKER_REASON_PONG_TIMEOUT;
-    return has_elapsed(now_ms, s->heartbeat_ms, l->options.heartbeat_timeout_ms) ? WORKER_REASON_HEARTBEAT_TIMEOUT : WORKER_REASON_NONE;
+    if (s->transport == TRANSPORT_WS && has_elapsed(now_ms, s->heard_ms, l->options.silence_ms))
+        return WORKER_REASON_PONG_TIMEOUT;
+    return has_elapsed(now_ms, s->heartbeat_ms, l->options.heartbeat_timeout_ms) ? WORKER_REASON_HEARTBEAT_TIMEOUT
+                                                                                 : WORKER_REASON_NONE;
 }
 
 enum worker_reason liveness_own_overdue(const struct liveness *l, uint64_t session, uint64_t now_ms)
 {
     const struct liveness_session *s = find(l, session);
-    return s == NULL || s->holding != LIVENESS_HELD || s->node != l->options.self ? WORKER_REASON_NONE : overdue(l, s, now_ms);
+    return s == NULL || s->holding != LIVENESS_HELD || s->node != l->options.self ? WORKER_REASON_NONE
+                                                                                  : overdue(l, s, now_ms);
 }
 
 /* ---- coordinator events ---- */
@@ -193,16 +200,17 @@ static void take_claim(struct liveness *l, uint32_t node, const struct liveness_
     s->pipelines_running = claim->pipelines_running;
 }
 
-void liveness_node_heard(struct liveness *l, uint32_t node, const struct liveness_claim *claims, uint32_t claims_count, uint64_t now_ms)
+void liveness_node_heard(struct liveness *l, uint32_t node, const struct liveness_claim *claims, uint32_t claims_count,
+                         uint64_t now_ms)
 {
     if (!is_other_node(l, node)) return;
-    l->nodes[node] = (struct liveness_node){ .heard_ms = now_ms };
-    struct map claimed = { 0 };
+    l->nodes[node] = (struct liveness_node){.heard_ms = now_ms};
+    struct map claimed = {0};
     for (uint32_t i = 0; i < claims_count; i++) {
         take_claim(l, node, &claims[i], now_ms);
         map_put(&claimed, key_of(&claims[i].session), l);
     }
-    MAP_EACH(entry, &l->sessions) {
+    MAP_EACH (entry, &l->sessions) {
         struct liveness_session *s = entry->value;
         if (s->node == node && s->holding == LIVENESS_HELD && map_get(&claimed, key_of(&s->session)) == NULL)
             set_holding(s, LIVENESS_UNCLAIMED, now_ms);
@@ -219,7 +227,8 @@ void liveness_tick(struct liveness *l, uint64_t now_ms)
 {
     for (uint32_t node = 1; node <= LIMIT_RAFT_NODES_MAX; node++) {
         struct liveness_node *n = &l->nodes[node];
-        if (n->heard_ms != 0 && has_elapsed(now_ms, n->heard_ms, l->options.node_silence_ms)) liveness_node_gone(l, node, now_ms);
+        if (n->heard_ms != 0 && has_elapsed(now_ms, n->heard_ms, l->options.node_silence_ms))
+            liveness_node_gone(l, node, now_ms);
     }
 }
 
@@ -233,7 +242,7 @@ bool liveness_node_is_gone(const struct liveness *l, uint32_t node)
 void liveness_reset(struct liveness *l, uint64_t now_ms)
 {
     l->leader_since_ms = now_ms;
-    MAP_EACH(entry, &l->sessions) {
+    MAP_EACH (entry, &l->sessions) {
         struct liveness_session *s = entry->value;
         if (s->node == l->options.self || s->holding == LIVENESS_CLOSED) continue;
         s->heartbeat_ms = now_ms;
@@ -249,12 +258,12 @@ static bool is_referenced(const struct control *c, const struct liveness_session
 
 void liveness_sync(struct liveness *l, const struct control *c, uint64_t now_ms)
 {
-    MAP_EACH(entry, &c->workers) {
+    MAP_EACH (entry, &c->workers) {
         const struct worker *worker = entry->value;
         if (worker->session == 0 || find(l, worker->session) != NULL) continue;
         find_or_add(l, worker->id, worker->session, worker->coordinator, now_ms)->transport = worker->transport;
     }
-    MAP_EACH(entry, &l->sessions) {
+    MAP_EACH (entry, &l->sessions) {
         struct liveness_session *s = entry->value;
         bool is_held = s->holding == LIVENESS_HELD && !liveness_node_is_gone(l, s->node);
         if (is_held || !has_elapsed(now_ms, s->since_ms, SESSION_RETENTION_MS) || is_referenced(c, s)) continue;
@@ -278,17 +287,20 @@ enum worker_reason liveness_loss_cause(const struct liveness *l, const struct wo
     const struct liveness_session *s = worker->session == 0 ? NULL : find(l, worker->session);
     if (s == NULL) return WORKER_REASON_NONE;
     if (s->holding == LIVENESS_CLOSED) return s->closed_cause;
-    bool is_connected = s->transport == TRANSPORT_WS && s->holding == LIVENESS_HELD && !liveness_node_is_gone(l, s->node);
+    bool is_connected =
+        s->transport == TRANSPORT_WS && s->holding == LIVENESS_HELD && !liveness_node_is_gone(l, s->node);
     if (s->process_gone_ms > s->heartbeat_ms && !is_connected) return WORKER_REASON_CLOSED;
     if (s->node == l->options.self && s->holding == LIVENESS_HELD) return overdue(l, s, now_ms);
     uint64_t since_ms = later(l->leader_since_ms, s->since_ms);
     /* Use the later time, because the coordinator may have returned and just opened this session. */
-    if (liveness_node_is_gone(l, s->node)) since_ms = later(since_ms, l->nodes[s->node].gone_ms);
+    if (liveness_node_is_gone(l, s->node))
+        since_ms = later(since_ms, l->nodes[s->node].gone_ms);
     else if (s->holding == LIVENESS_HELD) {
         /* The coordinator that holds the session normally reports the timeout. This fallback adds a margin for gossip
          * delay. */
         uint64_t limit_ms = (uint64_t)l->options.heartbeat_timeout_ms + l->options.node_silence_ms;
         return has_elapsed(now_ms, s->heartbeat_ms, limit_ms) ? WORKER_REASON_HEARTBEAT_TIMEOUT : WORKER_REASON_NONE;
     }
-    return has_elapsed(now_ms, since_ms, grace_ms(l, s->transport)) ? WORKER_REASON_COORDINATOR_GONE : WORKER_REASON_NONE;
+    return has_elapsed(now_ms, since_ms, grace_ms(l, s->transport)) ? WORKER_REASON_COORDINATOR_GONE
+                                                                    : WORKER_REASON_NONE;
 }

@@ -14,7 +14,7 @@ struct liveness_options {
     /* Shorter timeout after which pipelines with a standby continue without the worker. 0 disables it. */
     uint32_t suspicion_ms;
     uint32_t heartbeat_timeout_ms; /* Maximum time between heartbeats. Also the grace period for REST workers. */
-    uint32_t grace_ms;                 /* --reconnect-grace */
+    uint32_t grace_ms; /* --reconnect-grace */
     uint32_t node_silence_ms; /* A coordinator is considered down after this long without gossip (3 intervals). */
 };
 
@@ -58,15 +58,17 @@ void liveness_init(struct liveness *l, const struct liveness_options *options);
 void liveness_free(struct liveness *l);
 
 /* ---- session events ---- */
-void liveness_opened(struct liveness *l, const char *worker_id, uint64_t session, uint32_t node, enum worker_transport transport,
-                     uint64_t now_ms);
+void liveness_opened(struct liveness *l, const char *worker_id, uint64_t session, uint32_t node,
+                     enum worker_transport transport, uint64_t now_ms);
 void liveness_heard(struct liveness *l, uint64_t session, uint64_t now_ms); /* Call for every message received. */
-void liveness_heartbeat(struct liveness *l, uint64_t session, uint64_t events_processed, uint32_t pipelines_running, uint64_t now_ms);
+void liveness_heartbeat(struct liveness *l, uint64_t session, uint64_t events_processed, uint32_t pipelines_running,
+                        uint64_t now_ms);
 void liveness_memory(struct liveness *l, uint64_t session, bool is_short);
 /* Returns the cause to record when a local session's connection closes unexpectedly. */
 enum worker_reason liveness_close_cause(const struct liveness *l, uint64_t session);
 /* Marks a session as closed, adding it if it is unknown. Only the first cause is recorded. */
-void liveness_closed(struct liveness *l, const char *worker_id, uint64_t session, uint32_t node, enum worker_reason cause, uint64_t now_ms);
+void liveness_closed(struct liveness *l, const char *worker_id, uint64_t session, uint32_t node,
+                     enum worker_reason cause, uint64_t now_ms);
 /* Records an external report that the worker's process has exited. An open WebSocket or a later heartbeat overrides the
  * report. */
 void liveness_process_gone(struct liveness *l, uint64_t session, uint64_t now_ms);
@@ -91,7 +93,8 @@ struct liveness_claim { /* One session in a gossip message. */
     uint32_t pipelines_running;
 };
 /* Handles gossip that lists all sessions held by `node`. Sessions that it no longer lists become unclaimed. */
-void liveness_node_heard(struct liveness *l, uint32_t node, const struct liveness_claim *claims, uint32_t claims_count, uint64_t now_ms);
+void liveness_node_heard(struct liveness *l, uint32_t node, const struct liveness_claim *claims, uint32_t claims_count,
+                         uint64_t now_ms);
 /* Marks a coordinator as down without waiting for the timeout, because its process has exited. */
 void liveness_node_gone(struct liveness *l, uint32_t node, uint64_t now_ms);
 /* Marks coordinators as down if their gossip has timed out. Call on each tick. */
@@ -109,4 +112,4 @@ enum worker_reason liveness_loss_cause(const struct liveness *l, const struct wo
 /* Returns the time since the session's last message, or 0 if unknown. For an open remote session, this is the time
  * since gossip last listed it. */
 uint64_t liveness_silent_ms(const struct liveness *l, uint64_t session, uint64_t now_ms);
-const struct liveness_session *liveness_session(const struct liveness *l, uint64_t session);   /* NULL if unknown */
+const struct liveness_session *liveness_session(const struct liveness *l, uint64_t session); /* NULL if unknown */

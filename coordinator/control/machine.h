@@ -18,9 +18,10 @@ bool is_at_limit(size_t count, uint32_t count_max);
 /* Appends a slot for the caller to fill. The slot owns no memory. */
 struct history_event *history_append(struct control *c);
 /* Adds a history event and copies all strings. `detail` is a serialized JSON object, or NULL for {}. */
-void history_add(struct change *change, enum history_kind kind, enum subject_type type, const char *subject_id, const char *why,
-                 const char *detail);
-void history_add_instance(struct change *change, enum history_kind kind, const struct instance *instance, const char *why);
+void history_add(struct change *change, enum history_kind kind, enum subject_type type, const char *subject_id,
+                 const char *why, const char *detail);
+void history_add_instance(struct change *change, enum history_kind kind, const struct instance *instance,
+                          const char *why);
 /* Adds an event that explains why an instance is not running. Repeats of the same error are suppressed until the
  * instance runs again. */
 void history_add_error(struct change *change, enum history_kind kind, struct instance *instance, const char *why);
@@ -36,14 +37,16 @@ void migration_prune(struct control *c, uint64_t finished_before_ms);
 void migration_free(struct migration *migration);
 
 /* ---- instance.c ---- */
-struct instance *instance_new(struct change *change, struct group *group, uint32_t pipeline, uint32_t replica, const char *pipeline_id);
+struct instance *instance_new(struct change *change, struct group *group, uint32_t pipeline, uint32_t replica,
+                              const char *pipeline_id);
 /* Unlinks and frees an instance. The caller must remove it from group->instances. */
 void instance_remove(struct change *change, struct instance *instance, const char *why);
 void instance_delete(struct instance *instance);
 void instance_rename(struct instance *instance); /* Recomputes the name after a spec change. */
 /* True if the planner must check instances with this status. */
 bool status_needs_attention(enum instance_status status);
-void instance_set_status(struct change *change, struct instance *instance, enum instance_status status, const char *error);
+void instance_set_status(struct change *change, struct instance *instance, enum instance_status status,
+                         const char *error);
 /* Sets the current worker. NULL unassigns the instance. */
 void instance_place(struct change *change, struct instance *instance, struct worker *worker);
 /* Sets the target of a move. Pass NULL and 0 to clear it. */
@@ -78,10 +81,11 @@ uint32_t moves_apply(struct change *change, const struct command_move *moves, ui
 
 uint64_t instance_backoff_ms(uint32_t failures); /* Returns the retry delay after consecutive failures. */
 /* Starts a failover to `target` at `epoch`. The target connects immediately. */
-void instance_fail_over(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch, const char *migration_id);
+void instance_fail_over(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch,
+                        const char *migration_id);
 /* Starts a planned move to the former standby `target`. The current worker stops gracefully first. */
-void instance_switch(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch, enum move_reason reason,
-                     const char *migration_id);
+void instance_switch(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch,
+                     enum move_reason reason, const char *migration_id);
 
 /* ---- standby.c ---- */
 /* Makes `worker` the standby. Returns false if the instance needs none or the worker is not eligible. */
@@ -108,7 +112,8 @@ void standby_record_takeover(struct instance *instance, const struct worker *wor
 bool standby_take_over(struct change *change, struct instance *instance, const char *migration_id);
 /* Starts a planned move if `target` is the in-sync standby, and returns false otherwise. No state transfer is needed,
  * so the move survives a crash of the source. */
-bool standby_switch(struct change *change, struct instance *instance, struct worker *target, enum move_reason reason, const char *migration_id);
+bool standby_switch(struct change *change, struct instance *instance, struct worker *target, enum move_reason reason,
+                    const char *migration_id);
 /* True if the instance keeps its standby during a planned move to `target`. */
 bool standby_stays(const struct instance *instance, const struct worker *target, enum move_reason reason);
 /* Promotes the in-sync standby unconditionally. Use standby_take_over unless it is certain that no move target is
@@ -118,22 +123,26 @@ void standby_force_takeover(struct change *change, struct instance *instance, co
  * same log entry if the previous program keeps running. The saved struct has no worker if there is nothing to
  * restore. */
 struct standby standby_before_update(const struct instance *instance);
-void standby_after_update(struct change *change, struct instance *instance, const struct standby *before, const struct worker *source);
+void standby_after_update(struct change *change, struct instance *instance, const struct standby *before,
+                          const struct worker *source);
 /* Fails over the primaries on an unresponsive worker and drops the standbys that it hosts. */
 void standby_exclude_worker(struct change *change, struct worker *worker, uint64_t seed);
 /* Handles a report from the standby's worker. */
 void standby_reported(struct change *change, struct instance *instance, const struct command_report *report);
 /* Handles the standby status in a report from the primary. */
-void standby_primary_reported(struct change *change, struct instance *instance, const struct worker *worker, const struct command_report *report);
+void standby_primary_reported(struct change *change, struct instance *instance, const struct worker *worker,
+                              const struct command_report *report);
 /* Updates the instance's membership in control.standbys_wanted. Call after a change to its status, statefulness or
  * standby. */
 void standby_update_wanted(struct control *c, struct instance *instance);
 
 /* ---- waiting.c ---- */
-void waiting_begin(struct change *change, struct instance *instance, struct waiting *waiting, const struct command_report *report);
+void waiting_begin(struct change *change, struct instance *instance, struct waiting *waiting,
+                   const struct command_report *report);
 void waiting_end(struct waiting *waiting);
 /* Records that `worker` could not reach the connector named in `waiting`. */
-void waiting_record_unreachable(struct change *change, const struct instance *instance, struct worker *worker, const struct waiting *waiting);
+void waiting_record_unreachable(struct change *change, const struct instance *instance, struct worker *worker,
+                                const struct waiting *waiting);
 
 /* ---- handover.c ---- */
 enum handover_event {
@@ -150,7 +159,8 @@ void handover_step(struct change *change, struct instance *instance, enum handov
 /* Marks an empty worker as unhealthy if it was lost, or as drained if it was draining. Call whenever an instance leaves
  * a worker. */
 void worker_check_empty(struct change *change, struct worker *worker);
-void worker_set_status(struct change *change, struct worker *worker, enum worker_status status, enum worker_reason reason);
+void worker_set_status(struct change *change, struct worker *worker, enum worker_status status,
+                       enum worker_reason reason);
 void worker_free(struct worker *worker);
 void removed_worker_free(struct removed_worker *removed);
 

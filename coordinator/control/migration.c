@@ -12,7 +12,7 @@
 
 static void add_event(struct change *change, enum history_kind kind, const struct migration *migration, const char *why)
 {
-    struct text_builder detail = { 0 };
+    struct text_builder detail = {0};
     struct json_writer w = json_writer_of(&detail);
     json_begin_object(&w);
     json_field_cstr(&w, "group", migration->group_name);
@@ -22,7 +22,8 @@ static void add_event(struct change *change, enum history_kind kind, const struc
     json_field_cstr(&w, "target_worker", migration->target_worker);
     json_field_u64(&w, "epoch", migration->epoch);
     json_field_cstr(&w, "reason", move_reason_name(migration->reason));
-    if (migration->finished_at_ms != 0) json_field_u64(&w, "elapsed_ms", migration->finished_at_ms - migration->created_at_ms);
+    if (migration->finished_at_ms != 0)
+        json_field_u64(&w, "elapsed_ms", migration->finished_at_ms - migration->created_at_ms);
     json_end_object(&w);
     history_add(change, kind, SUBJECT_MIGRATION, migration->id, why, text_builder_cstr(&detail));
     text_builder_free(&detail);
@@ -70,11 +71,13 @@ void migration_open(struct change *change, struct instance *instance, const char
         .epoch = instance->target.epoch,
         .created_at_ms = change->cmd->at_ms,
     };
-    if (c->migrations.count >= (uint64_t)c->retention.migrations + PRUNE_BATCH) evict_oldest(c, c->retention.migrations);
+    if (c->migrations.count >= (uint64_t)c->retention.migrations + PRUNE_BATCH)
+        evict_oldest(c, c->retention.migrations);
     map_put_cstr(&c->migrations, id, migration);
     c->migrations_open++;
     instance->migration = migration;
-    if (!migration_is_probe(migration)) add_event(change, HISTORY_MIGRATION_STARTED, migration, move_reason_name(reason));
+    if (!migration_is_probe(migration))
+        add_event(change, HISTORY_MIGRATION_STARTED, migration, move_reason_name(reason));
 }
 
 void migration_retarget(struct change *change, struct instance *instance)
@@ -83,7 +86,8 @@ void migration_retarget(struct change *change, struct instance *instance)
     if (migration == NULL) return;
     mem_replace(&migration->target_worker, instance->target.worker->id);
     migration->epoch = instance->target.epoch;
-    if (!migration_is_probe(migration)) add_event(change, HISTORY_MIGRATION_STARTED, migration, "the target worker changed");
+    if (!migration_is_probe(migration))
+        add_event(change, HISTORY_MIGRATION_STARTED, migration, "the target worker changed");
 }
 
 void migration_end(struct change *change, struct instance *instance, const char *error)
@@ -100,18 +104,21 @@ void migration_end(struct change *change, struct instance *instance, const char 
         }
         instance->current.waiting.is_probe_logged = true;
     }
-    if (migration_is_probe(migration)) add_event(change, HISTORY_MIGRATION_STARTED, migration, move_reason_name(migration->reason));
+    if (migration_is_probe(migration))
+        add_event(change, HISTORY_MIGRATION_STARTED, migration, move_reason_name(migration->reason));
     migration->status = error == NULL ? MIGRATION_COMPLETED : MIGRATION_FAILED;
     migration->finished_at_ms = now_ms > migration->created_at_ms ? now_ms : migration->created_at_ms;
-    if (migration->finished_at_ms == 0) migration->finished_at_ms = 1;        /* 0 means open */
+    if (migration->finished_at_ms == 0) migration->finished_at_ms = 1; /* 0 means open */
     mem_replace(&migration->error, error);
-    add_event(change, error == NULL ? HISTORY_MIGRATION_COMPLETED : HISTORY_MIGRATION_FAILED, migration, error == NULL ? "" : error);
+    add_event(change, error == NULL ? HISTORY_MIGRATION_COMPLETED : HISTORY_MIGRATION_FAILED, migration,
+              error == NULL ? "" : error);
 }
 
 void migration_prune(struct control *c, uint64_t finished_before_ms)
 {
-    MAP_EACH(entry, &c->migrations) {
+    MAP_EACH (entry, &c->migrations) {
         struct migration *migration = entry->value;
-        if (migration->finished_at_ms != 0 && migration->finished_at_ms < finished_before_ms) remove_migration(c, migration);
+        if (migration->finished_at_ms != 0 && migration->finished_at_ms < finished_before_ms)
+            remove_migration(c, migration);
     }
 }

@@ -4,7 +4,9 @@
 #include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot_fields.h"
 
-#define EPOCHS_SKIPPED 1000000u /* More epochs than the old cluster can have used for one pipeline since the backup. */
+#define EPOCHS_SKIPPED \
+    1000000u /* More epochs than the old cluster can have used for one pipeline since the backup. \
+              */
 
 static void clear_members(struct control *c)
 {
@@ -16,8 +18,8 @@ static void clear_members(struct control *c)
 
 static void clear_workers(struct control *c)
 {
-    MAP_EACH(entry, &c->workers) worker_free(entry->value);
-    MAP_EACH(entry, &c->removed_workers) removed_worker_free(entry->value);
+    MAP_EACH (entry, &c->workers) worker_free(entry->value);
+    MAP_EACH (entry, &c->removed_workers) removed_worker_free(entry->value);
     map_free(&c->workers);
     map_free(&c->removed_workers);
 }
@@ -27,7 +29,8 @@ static void unplace(struct change *change, struct instance *instance)
 {
     bool stays = instance->status == INSTANCE_STOPPED || instance->status == INSTANCE_QUARANTINED;
     rollout_postpone(change, instance);
-    instance_unplace(change, instance, stays ? instance->status : INSTANCE_DEPLOYING, "the cluster was restored from a backup");
+    instance_unplace(change, instance, stays ? instance->status : INSTANCE_DEPLOYING,
+                     "the cluster was restored from a backup");
     instance->last_epoch += EPOCHS_SKIPPED;
     instance->failures = 0;
     instance->retry_at_ms = 0;
@@ -36,9 +39,9 @@ static void unplace(struct change *change, struct instance *instance)
 
 void control_move_to_new_cluster(struct control *c, const char *cluster_id, uint64_t now_ms)
 {
-    const struct command now = { .at_ms = now_ms };
-    struct change change = { .c = c, .index = c->applied_index + 1, .cmd = &now };
-    MAP_EACH(entry, &c->instances) unplace(&change, entry->value);
+    const struct command now = {.at_ms = now_ms};
+    struct change change = {.c = c, .index = c->applied_index + 1, .cmd = &now};
+    MAP_EACH (entry, &c->instances) unplace(&change, entry->value);
     clear_workers(c);
     clear_members(c);
     mem_replace(&c->cluster_id, cluster_id);

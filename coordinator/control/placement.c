@@ -23,7 +23,8 @@ const char *placement_obstacle_text(enum placement_obstacle obstacle)
 
 static int compare_candidates(const void *a, const void *b)
 {
-    return strcmp(((const struct placement_candidate *)a)->worker->id, ((const struct placement_candidate *)b)->worker->id);
+    return strcmp(((const struct placement_candidate *)a)->worker->id,
+                  ((const struct placement_candidate *)b)->worker->id);
 }
 
 static void hold_back_flapping(struct placement *p)
@@ -31,9 +32,11 @@ static void hold_back_flapping(struct placement *p)
     bool has_stable = false;
     for (uint32_t i = 0; i < p->count; i++) {
         const struct placement_candidate *candidate = &p->candidates[i];
-        has_stable |= worker_is_ready(candidate->worker) && !candidate->is_excluded && !worker_is_flapping(candidate->worker);
+        has_stable |=
+            worker_is_ready(candidate->worker) && !candidate->is_excluded && !worker_is_flapping(candidate->worker);
     }
-    for (uint32_t i = 0; i < p->count; i++) p->candidates[i].is_held_back = has_stable && worker_is_flapping(p->candidates[i].worker);
+    for (uint32_t i = 0; i < p->count; i++)
+        p->candidates[i].is_held_back = has_stable && worker_is_flapping(p->candidates[i].worker);
 }
 
 bool placement_is_recent(const struct placement *p, uint64_t at_ms, uint64_t span_ms)
@@ -41,7 +44,8 @@ bool placement_is_recent(const struct placement *p, uint64_t at_ms, uint64_t spa
     return at_ms != 0 && p->wall_ms >= at_ms && p->wall_ms - at_ms < span_ms;
 }
 
-static void add_wait(struct placement *p, const struct instance *instance, const struct worker *worker, const struct waiting *waiting)
+static void add_wait(struct placement *p, const struct instance *instance, const struct worker *worker,
+                     const struct waiting *waiting)
 {
     struct placement_candidate *candidate = waiting->connector == NULL ? NULL : placement_find(p, worker);
     if (candidate == NULL || !instance_uses(instance, waiting->connector)) return;
@@ -50,28 +54,35 @@ static void add_wait(struct placement *p, const struct instance *instance, const
         if (waiting->since_ms < candidate->waits.items[i]->since_ms) candidate->waits.items[i] = waiting;
         return;
     }
-    candidate->waits.items = mem_realloc_array(candidate->waits.items, candidate->waits.count + 1, sizeof(struct waiting *));
+    candidate->waits.items =
+        mem_realloc_array(candidate->waits.items, candidate->waits.count + 1, sizeof(struct waiting *));
     candidate->waits.items[candidate->waits.count++] = waiting;
 }
 
 static void find_waits(struct placement *p, const struct control *c)
 {
-    LIST_EACH(node, &c->attention) {
+    LIST_EACH (node, &c->attention) {
         const struct instance *instance = container_of(node, struct instance, attention);
-        if (!instance_is_source_gone(instance)) add_wait(p, instance, instance->current.worker, &instance->current.waiting);
+        if (!instance_is_source_gone(instance))
+            add_wait(p, instance, instance->current.worker, &instance->current.waiting);
         add_wait(p, instance, instance->target.worker, &instance->target.waiting);
     }
 }
 
 void placement_init(struct placement *p, const struct control *c, uint64_t wall_ms)
 {
-    *p = (struct placement){ .candidates = mem_zalloc_array(c->workers.count, sizeof *p->candidates), .control = c, .wall_ms = wall_ms,
-                              .unreachable_ms = PLACEMENT_UNREACHABLE_MS };
-    MAP_EACH(entry, &c->workers) {
+    *p = (struct placement){.candidates = mem_zalloc_array(c->workers.count, sizeof *p->candidates),
+                            .control = c,
+                            .wall_ms = wall_ms,
+                            .unreachable_ms = PLACEMENT_UNREACHABLE_MS};
+    MAP_EACH (entry, &c->workers) {
         const struct worker *worker = entry->value;
-        bool has_just_recovered = worker->lost_at_ms != 0 && placement_is_recent(p, worker->status_since_ms, PLACEMENT_STEADY_MS);
-        p->candidates[p->count++] = (struct placement_candidate){
-            .worker = worker, .load = worker_load(worker), .standbys = worker->standbys_count, .is_unsteady = has_just_recovered };
+        bool has_just_recovered =
+            worker->lost_at_ms != 0 && placement_is_recent(p, worker->status_since_ms, PLACEMENT_STEADY_MS);
+        p->candidates[p->count++] = (struct placement_candidate){.worker = worker,
+                                                                 .load = worker_load(worker),
+                                                                 .standbys = worker->standbys_count,
+                                                                 .is_unsteady = has_just_recovered};
     }
     if (p->count > 1) qsort(p->candidates, p->count, sizeof *p->candidates, compare_candidates);
     hold_back_flapping(p);
@@ -83,13 +94,14 @@ void placement_free(struct placement *p)
     for (uint32_t i = 0; i < p->count; i++) free((void *)p->candidates[i].waits.items);
     free(p->candidates);
     map_free(&p->reached);
-    *p = (struct placement){ 0 };
+    *p = (struct placement){0};
 }
 
 struct placement_candidate *placement_find(const struct placement *p, const struct worker *worker)
 {
-    struct placement_candidate key = { .worker = worker };
-    return p->count == 0 || worker == NULL ? NULL : bsearch(&key, p->candidates, p->count, sizeof key, compare_candidates);
+    struct placement_candidate key = {.worker = worker};
+    return p->count == 0 || worker == NULL ? NULL
+                                           : bsearch(&key, p->candidates, p->count, sizeof key, compare_candidates);
 }
 
 void placement_exclude(struct placement *p, const struct worker *worker)
@@ -115,7 +127,7 @@ static bool runs_somewhere(struct placement *p, const char *connector)
     const char *known = map_get_cstr(&p->reached, connector);
     if (known != NULL) return known == &yes;
     bool is_reached = false;
-    MAP_EACH(entry, &p->control->instances) {
+    MAP_EACH (entry, &p->control->instances) {
         const struct instance *instance = entry->value;
         is_reached |= instance->status == INSTANCE_RUNNING && instance_uses(instance, connector);
     }
@@ -125,11 +137,13 @@ static bool runs_somewhere(struct placement *p, const char *connector)
 
 static bool is_relevant(struct placement *p, const struct placement_request *request, const char *connector)
 {
-    bool uses = request->instance != NULL ? instance_uses(request->instance, connector) : plan_use_has(&request->use, connector);
+    bool uses = request->instance != NULL ? instance_uses(request->instance, connector)
+                                          : plan_use_has(&request->use, connector);
     return uses && runs_somewhere(p, connector);
 }
 
-const char *placement_unreachable_connector(struct placement *p, const struct placement_candidate *candidate, const struct placement_request *request)
+const char *placement_unreachable_connector(struct placement *p, const struct placement_candidate *candidate,
+                                            const struct placement_request *request)
 {
     const struct worker *worker = candidate->worker;
     for (uint32_t i = 0; i < candidate->waits.count; i++)
@@ -155,12 +169,13 @@ static void mark_suspect(struct placement *p, const struct worker *worker, bool 
 void placement_mark_suspects(struct placement *p, const struct control *c, uint64_t wall_ms)
 {
     if (c->suspects == 0) return;
-    MAP_EACH(entry, &c->instances) {
+    MAP_EACH (entry, &c->instances) {
         const struct instance *instance = entry->value;
         if (!instance_is_suspect(instance, wall_ms)) continue;
         bool is_prime_suspect = instance_is_prime_suspect(instance, 0, wall_ms);
         if (instance->target.worker != NULL) mark_suspect(p, instance->target.worker, is_prime_suspect);
-        if (instance->current.worker != NULL && !instance_is_source_gone(instance)) mark_suspect(p, instance->current.worker, is_prime_suspect);
+        if (instance->current.worker != NULL && !instance_is_source_gone(instance))
+            mark_suspect(p, instance->current.worker, is_prime_suspect);
     }
 }
 
@@ -170,7 +185,8 @@ bool placement_is_excluded(const struct placement *p, const struct worker *worke
     return candidate != NULL && candidate->is_excluded;
 }
 
-enum placement_obstacle placement_obstacle(const struct placement_candidate *candidate, const struct spec_pipeline *pipeline)
+enum placement_obstacle placement_obstacle(const struct placement_candidate *candidate,
+                                           const struct spec_pipeline *pipeline)
 {
     const struct worker *worker = candidate->worker;
     switch (worker->status) {
@@ -197,7 +213,8 @@ static void count_siblings(struct placement *p, const struct placement_request *
 {
     for (uint32_t i = 0; i < request->siblings_count; i++) {
         const struct instance *sibling = request->siblings[i];
-        struct placement_candidate *candidate = placement_find(p, sibling->target.worker != NULL ? sibling->target.worker : sibling->current.worker);
+        struct placement_candidate *candidate =
+            placement_find(p, sibling->target.worker != NULL ? sibling->target.worker : sibling->current.worker);
         if (candidate != NULL) candidate->siblings++;
     }
     for (uint32_t i = 0; i < request->placed_count; i++) p->candidates[request->placed[i]].siblings++;
@@ -216,7 +233,8 @@ enum rule { RULE_AVOID, RULE_SUSPECTS, RULE_STEADY, RULE_REACHES, RULE_ZONE, RUL
 /* Workers with the same `zone` label may fail together. */
 static bool shares_zone(const struct worker *worker, const struct worker *other)
 {
-    const char *zone = other == NULL ? NULL : label_get(&other->labels, "zone"), *own = label_get(&worker->labels, "zone");
+    const char *zone = other == NULL ? NULL : label_get(&other->labels, "zone"),
+               *own = label_get(&worker->labels, "zone");
     return zone != NULL && own != NULL && strcmp(zone, own) == 0;
 }
 
@@ -236,7 +254,8 @@ static bool is_better(struct placement *p, const struct placement_candidate *a, 
         uint64_t tried_b = worker_unreachable_at_ms(b->worker, request->instance, request->failed_connector);
         if (tried_a != tried_b) return tried_a < tried_b;
     }
-    bool is_unreachable_a = placement_unreachable_connector(p, a, request) != NULL, is_unreachable_b = placement_unreachable_connector(p, b, request) != NULL;
+    bool is_unreachable_a = placement_unreachable_connector(p, a, request) != NULL,
+         is_unreachable_b = placement_unreachable_connector(p, b, request) != NULL;
     if (is_unreachable_a != is_unreachable_b) return is_unreachable_b;
     bool is_near_a = shares_zone(a->worker, request->primary), is_near_b = shares_zone(b->worker, request->primary);
     *rule = RULE_ZONE;
@@ -249,7 +268,8 @@ static bool is_better(struct placement *p, const struct placement_candidate *a, 
 
 static bool can_host_standby(const struct placement_candidate *candidate, const struct worker *source)
 {
-    return candidate->worker != source && candidate->load < candidate->worker->max_pipelines && candidate->syncs_to < PLACEMENT_SYNCS_MAX;
+    return candidate->worker != source && candidate->load < candidate->worker->max_pipelines &&
+           candidate->syncs_to < PLACEMENT_SYNCS_MAX;
 }
 
 static struct placement_candidate *choose(struct placement *p, const struct placement_request *request)
@@ -259,10 +279,13 @@ static struct placement_candidate *choose(struct placement *p, const struct plac
     const char *affinity = request->pipeline->worker_affinity;
     for (uint32_t i = 0; i < p->count; i++) {
         struct placement_candidate *candidate = &p->candidates[i];
-        if (placement_obstacle(candidate, request->pipeline) != PLACEMENT_FREE || (request->is_prime_suspect && candidate->prime_suspects > 0)) continue;
+        if (placement_obstacle(candidate, request->pipeline) != PLACEMENT_FREE ||
+            (request->is_prime_suspect && candidate->prime_suspects > 0))
+            continue;
         if (request->allowed != NULL && !request->allowed[i]) continue;
         if (request->primary != NULL && !can_host_standby(candidate, request->primary)) continue;
-        if (affinity != NULL && candidate->worker != request->avoid && strcmp(affinity, candidate->worker->id) == 0) return candidate;
+        if (affinity != NULL && candidate->worker != request->avoid && strcmp(affinity, candidate->worker->id) == 0)
+            return candidate;
         if (best == NULL || is_better(p, candidate, best, request, &rule)) best = candidate;
     }
     return best;
@@ -270,7 +293,8 @@ static struct placement_candidate *choose(struct placement *p, const struct plac
 
 /* Writes the reason for choosing `chosen`. If it is not the least loaded worker, explains why that worker was passed
  * over. */
-static void explain_choice(struct placement *p, const struct placement_request *request, const struct placement_candidate *chosen)
+static void explain_choice(struct placement *p, const struct placement_request *request,
+                           const struct placement_candidate *chosen)
 {
     enum rule rule = RULE_LOAD;
     uint32_t eligible = 0;
@@ -282,12 +306,18 @@ static void explain_choice(struct placement *p, const struct placement_request *
         if (idlest != NULL && placement_score(&p->candidates[i]) < placement_score(idlest)) idlest = &p->candidates[i];
     }
     if (idlest != chosen) (void)is_better(p, chosen, idlest, request, &rule);
-    if (chosen == NULL) text_append_cstr(request->reason, "no worker is eligible");
-    else if (affinity != NULL && strcmp(chosen->worker->id, affinity) == 0) text_append_cstr(request->reason, "worker_affinity");
-    else if (rule == RULE_LOAD) text_append_format(request->reason, "least loaded of %u eligible", eligible);
-    else text_append_format(request->reason, "%s is less loaded, but ", idlest->worker->id);
+    if (chosen == NULL)
+        text_append_cstr(request->reason, "no worker is eligible");
+    else if (affinity != NULL && strcmp(chosen->worker->id, affinity) == 0)
+        text_append_cstr(request->reason, "worker_affinity");
+    else if (rule == RULE_LOAD)
+        text_append_format(request->reason, "least loaded of %u eligible", eligible);
+    else
+        text_append_format(request->reason, "%s is less loaded, but ", idlest->worker->id);
     if (rule == RULE_STEADY) text_append_cstr(request->reason, "has only just reconnected");
-    if (rule == RULE_REACHES) text_append_format(request->reason, "recently failed to reach connector %s", placement_unreachable_connector(p, idlest, request));
+    if (rule == RULE_REACHES)
+        text_append_format(request->reason, "recently failed to reach connector %s",
+                           placement_unreachable_connector(p, idlest, request));
     if (rule == RULE_SIBLINGS) text_append_cstr(request->reason, "already runs a replica of this pipeline");
 }
 
@@ -301,14 +331,16 @@ static void reserve(struct placement_candidate *candidate, const struct placemen
 }
 
 /* Only a changed affinity causes a move. An instance that was migrated off its affinity worker stays where it is. */
-const struct worker *placement_stay(const struct placement *p, const struct spec_pipeline *pipeline, const struct instance *existing)
+const struct worker *placement_stay(const struct placement *p, const struct spec_pipeline *pipeline,
+                                    const struct instance *existing)
 {
     if (existing == NULL) return NULL;
     const struct control *c = p->control;
     const char *before = instance_spec(existing)->worker_affinity, *now = pipeline->worker_affinity;
     bool is_new = now != NULL && (before == NULL || strcmp(before, now) != 0);
     const struct placement_candidate *named = is_new ? placement_find(p, control_worker(c, now)) : NULL;
-    bool should_move = named != NULL && named->worker != existing->current.worker && placement_obstacle(named, pipeline) == PLACEMENT_FREE;
+    bool should_move = named != NULL && named->worker != existing->current.worker &&
+                       placement_obstacle(named, pipeline) == PLACEMENT_FREE;
     return should_move ? NULL : existing->current.worker;
 }
 
@@ -324,8 +356,10 @@ int placement_choose(struct placement *p, const struct placement_request *reques
     if (is_replicated) count_siblings(p, request);
     chosen = choose(p, request);
     if (request->reason != NULL) explain_choice(p, request, chosen);
-    if (chosen != NULL) reserve(chosen, request);
-    else if (request->pipeline->worker_selector.count == 0 && request->allowed == NULL && request->primary == NULL && !request->is_prime_suspect)
+    if (chosen != NULL)
+        reserve(chosen, request);
+    else if (request->pipeline->worker_selector.count == 0 && request->allowed == NULL && request->primary == NULL &&
+             !request->is_prime_suspect)
         p->is_exhausted = true; /* Skip the scan for the remaining instances in this plan. */
     for (uint32_t i = 0; is_replicated && i < p->count; i++) p->candidates[i].siblings = 0;
     return chosen == NULL ? -1 : (int)(chosen - p->candidates);

@@ -13,8 +13,16 @@
 
 #include "coordinator/control/state.h"
 
-enum placement_obstacle { PLACEMENT_FREE, PLACEMENT_REGISTERING, PLACEMENT_DRAINING, PLACEMENT_UNHEALTHY, PLACEMENT_DEAD, PLACEMENT_LABELS,
-                          PLACEMENT_FULL, PLACEMENT_FLAPPING };
+enum placement_obstacle {
+    PLACEMENT_FREE,
+    PLACEMENT_REGISTERING,
+    PLACEMENT_DRAINING,
+    PLACEMENT_UNHEALTHY,
+    PLACEMENT_DEAD,
+    PLACEMENT_LABELS,
+    PLACEMENT_FULL,
+    PLACEMENT_FLAPPING
+};
 /* Returns a static description such as "draining" or "full". */
 const char *placement_obstacle_text(enum placement_obstacle obstacle);
 
@@ -37,7 +45,10 @@ struct placement_candidate {
     uint32_t prime_suspects; /* Suspects that will be quarantined after one more out-of-memory crash. */
     bool is_unsteady; /* The worker recently recovered from a loss, so others are preferred. */
     /* The oldest wait on this worker for each cluster connector. */
-    struct { const struct waiting **items; uint32_t count; } waits;
+    struct {
+        const struct waiting **items;
+        uint32_t count;
+    } waits;
 };
 
 struct placement {
@@ -87,7 +98,8 @@ void placement_exclude(struct placement *p, const struct worker *worker);
 #define PLACEMENT_SYNCS_MAX 16u
 bool placement_is_recent(const struct placement *p, uint64_t at_ms, uint64_t span_ms);
 /* Returns a connector of the pipeline that other workers can reach but the candidate cannot, or NULL. */
-const char *placement_unreachable_connector(struct placement *p, const struct placement_candidate *candidate, const struct placement_request *request);
+const char *placement_unreachable_connector(struct placement *p, const struct placement_candidate *candidate,
+                                            const struct placement_request *request);
 bool plan_use_has(const struct plan_use *use, const char *connector);
 /* Counts the out-of-memory suspects on each worker, so that they can be kept apart. */
 void placement_mark_suspects(struct placement *p, const struct control *c, uint64_t wall_ms);
@@ -96,10 +108,12 @@ bool placement_is_excluded(const struct placement *p, const struct worker *worke
 struct placement_candidate *placement_find(const struct placement *p, const struct worker *worker);
 /* Returns the value of placement_request.stay for an update, which is normally the current worker. Returns NULL if
  * `existing` is NULL or a changed worker_affinity names another eligible worker. */
-const struct worker *placement_stay(const struct placement *p, const struct spec_pipeline *pipeline, const struct instance *existing);
+const struct worker *placement_stay(const struct placement *p, const struct spec_pipeline *pipeline,
+                                    const struct instance *existing);
 /* Returns the index of the chosen candidate, or -1 if none is eligible. Increments its load unless the instance is
  * already there. */
 int placement_choose(struct placement *p, const struct placement_request *request);
-enum placement_obstacle placement_obstacle(const struct placement_candidate *candidate, const struct spec_pipeline *pipeline);
+enum placement_obstacle placement_obstacle(const struct placement_candidate *candidate,
+                                           const struct spec_pipeline *pipeline);
 double placement_score(const struct placement_candidate *candidate); /* Returns pipelines per core. Lower is better. */
 void placement_free(struct placement *p);

@@ -27,7 +27,8 @@ static bool moves_with_target(const struct planner *p, const struct instance *in
 
 static bool lost_its_source(const struct planner *p, const struct instance *instance)
 {
-    return instance_is_source_gone(instance) || instance->current.worker == NULL || placement_is_excluded(&p->placement, instance->current.worker);
+    return instance_is_source_gone(instance) || instance->current.worker == NULL ||
+           placement_is_excluded(&p->placement, instance->current.worker);
 }
 
 static bool is_loss_planned(const struct planner *p, const struct worker *worker)
@@ -41,7 +42,7 @@ static bool is_starting_up(const struct planner *p)
 {
     uint64_t wait_ms = p->in->policy->state_wait_ms;
     if (p->in->now_ms < p->in->liveness->leader_since_ms + wait_ms) return true;
-    MAP_EACH(entry, &p->in->control->workers) {
+    MAP_EACH (entry, &p->in->control->workers) {
         const struct worker *worker = entry->value;
         if (worker_is_ready(worker) && is_due(p, worker->joined_at_ms, wait_ms)) return false;
     }
@@ -75,25 +76,28 @@ static bool awaits_state_holder(const struct planner *p, const struct instance *
 static void add_failover(struct planner *p, struct command *cmd, const struct instance *instance)
 {
     const struct standby *standby = &instance->standby;
-    if (standby->is_in_sync && !is_loss_planned(p, standby->worker)) planner_move_to(p, cmd, instance, standby->worker, MOVE_FAILOVER);
-    else if (!awaits_state_holder(p, instance)) planner_move(p, cmd, instance, instance->target.worker, NULL, MOVE_FAILOVER);
+    if (standby->is_in_sync && !is_loss_planned(p, standby->worker))
+        planner_move_to(p, cmd, instance, standby->worker, MOVE_FAILOVER);
+    else if (!awaits_state_holder(p, instance))
+        planner_move(p, cmd, instance, instance->target.worker, NULL, MOVE_FAILOVER);
 }
 
 static void add_failover_moves(struct planner *p, struct command *cmd, const struct worker *worker)
 {
-    LIST_EACH(node, &worker->assigned) {
+    LIST_EACH (node, &worker->assigned) {
         const struct instance *instance = container_of(node, struct instance, current.node);
         if (instance->target.worker == NULL || instance_is_update_preparing(instance)) add_failover(p, cmd, instance);
     }
-    LIST_EACH(node, &worker->standbys) {
+    LIST_EACH (node, &worker->standbys) {
         const struct instance *instance = container_of(node, struct instance, standby.node);
         bool was_next = instance->standby.is_in_sync && is_loss_planned(p, instance->current.worker);
         bool will_be_awaited = instance_is_on_disk_of(instance, worker) && is_awaited(p, worker);
         if (was_next && !will_be_awaited) planner_move(p, cmd, instance, NULL, NULL, MOVE_FAILOVER);
     }
-    LIST_EACH(node, &worker->incoming) {
+    LIST_EACH (node, &worker->incoming) {
         const struct instance *instance = container_of(node, struct instance, target.node);
-        if (moves_with_target(p, instance) || !lost_its_source(p, instance) || awaits_state_holder(p, instance)) continue;
+        if (moves_with_target(p, instance) || !lost_its_source(p, instance) || awaits_state_holder(p, instance))
+            continue;
         planner_move(p, cmd, instance, NULL, NULL, MOVE_FAILOVER);
     }
 }
@@ -123,13 +127,13 @@ static enum worker_reason loss_of(const struct planner *p, const struct worker *
 static void plan_losses(struct planner *p)
 {
     uint32_t lost = 0;
-    MAP_EACH(entry, &p->in->control->workers) {
+    MAP_EACH (entry, &p->in->control->workers) {
         if (loss_of(p, entry->value) == WORKER_REASON_NONE) continue;
         placement_exclude(planner_placement(p), entry->value);
         lost++;
     }
     if (lost == 0) return;
-    MAP_EACH(entry, &p->in->control->workers) {
+    MAP_EACH (entry, &p->in->control->workers) {
         enum worker_reason cause = loss_of(p, entry->value);
         if (cause != WORKER_REASON_NONE) add_loss(p, entry->value, cause);
     }
@@ -160,7 +164,8 @@ static void abort_migration(struct planner *p, const struct instance *instance, 
 static void plan_return(struct planner *p, const struct instance *instance, enum move_reason reason)
 {
     if (awaits_state_holder(p, instance)) return;
-    const struct worker *holder = instance_is_prime_suspect(instance, 0, p->in->wall_ms) ? NULL : instance_state_holder(p->in->control, instance);
+    const struct worker *holder =
+        instance_is_prime_suspect(instance, 0, p->in->wall_ms) ? NULL : instance_state_holder(p->in->control, instance);
     planner_placement(p);
     planner_move(p, planner_moves(p), instance, holder, NULL, reason);
 }
@@ -217,7 +222,8 @@ static void plan_waiting(struct planner *p, const struct instance *instance)
 {
     if (instance_awaits_target(instance)) {
         planner_placement(p);
-        if (may_retry(p, instance)) planner_move(p, planner_moves(p), instance, instance->current.worker, NULL, MOVE_DEPLOY);
+        if (may_retry(p, instance))
+            planner_move(p, planner_moves(p), instance, instance->current.worker, NULL, MOVE_DEPLOY);
         return;
     }
     bool is_unplaced = instance->current.worker == NULL && instance->target.worker == NULL;
@@ -240,7 +246,8 @@ static void plan_waiting(struct planner *p, const struct instance *instance)
     }
     planner_placement(p);
     const struct worker *silent = instance->target.worker != NULL ? instance->target.worker : instance->current.worker;
-    planner_move(p, planner_moves(p), instance, NULL, silent, instance->migration != NULL ? instance->migration->reason : MOVE_RETRY);
+    planner_move(p, planner_moves(p), instance, NULL, silent,
+                 instance->migration != NULL ? instance->migration->reason : MOVE_RETRY);
 }
 
 /* True if an update has caused an outage that a rollback would fix. The previous program has stopped, the new one
@@ -249,8 +256,11 @@ static bool is_outage(const struct planner *p, const struct instance *instance)
 {
     const struct waiting *waiting = &instance_next(instance)->waiting;
     const struct program_copy *previous = instance->previous.count == 0 ? NULL : &instance->previous.items[0];
-    if (previous == NULL || !instance->has_run || instance->was_down || waiting->error == NULL || instance_is_running(instance)) return false;
-    bool is_same_connector = waiting->connector != NULL && program_view_uses(program_view_of(previous), waiting->connector) &&
+    if (previous == NULL || !instance->has_run || instance->was_down || waiting->error == NULL ||
+        instance_is_running(instance))
+        return false;
+    bool is_same_connector = waiting->connector != NULL &&
+                             program_view_uses(program_view_of(previous), waiting->connector) &&
                              connector_list_find(&previous->contents, waiting->connector) == NULL;
     return !is_same_connector && is_due(p, waiting->since_ms, p->in->policy->outage_ms);
 }
@@ -264,23 +274,29 @@ static bool plan_rollout(struct planner *p, const struct instance *instance)
     const char *error = instance_error(instance);
     /* The instance was already down before the update, so the rollout need not wait for it. */
     bool is_still_down = instance->was_down && instance->current.waiting.error != NULL;
-    if (!is_still_down && !is_outage(p, instance) && !is_due(p, instance->rolled_at_ms, p->in->policy->stuck_ms)) return false;
+    if (!is_still_down && !is_outage(p, instance) && !is_due(p, instance->rolled_at_ms, p->in->policy->stuck_ms))
+        return false;
     struct command *cmd = planner_command(p, COMMAND_ROLLOUT_FAILED);
     cmd->rollout_failed.pipeline_id = command_text(cmd, text_of(instance->pipeline_id));
     cmd->rollout_failed.rolled_at_ms = instance->rolled_at_ms;
-    cmd->rollout_failed.error = command_text(cmd, text_of(error != NULL ? error : "the pipeline did not start in time"));
+    cmd->rollout_failed.error =
+        command_text(cmd, text_of(error != NULL ? error : "the pipeline did not start in time"));
     return true;
 }
 
 static void plan_attention(struct planner *p)
 {
-    LIST_EACH(node, &p->in->control->attention) {
+    LIST_EACH (node, &p->in->control->attention) {
         const struct instance *instance = container_of(node, struct instance, attention);
         const struct worker *worker = instance->current.worker, *target = instance->target.worker;
-        if (p->has_placement && (placement_is_excluded(&p->placement, worker) || placement_is_excluded(&p->placement, target))) continue;
+        if (p->has_placement &&
+            (placement_is_excluded(&p->placement, worker) || placement_is_excluded(&p->placement, target)))
+            continue;
         if (plan_rollout(p, instance)) continue;
-        if (instance->status == INSTANCE_FAILED) plan_failed(p, instance);
-        else plan_waiting(p, instance);
+        if (instance->status == INSTANCE_FAILED)
+            plan_failed(p, instance);
+        else
+            plan_waiting(p, instance);
     }
 }
 
@@ -288,7 +304,7 @@ static void plan_attention(struct planner *p)
 
 static void plan_drain_moves(struct planner *p, const struct worker *worker)
 {
-    LIST_EACH(node, &worker->assigned) {
+    LIST_EACH (node, &worker->assigned) {
         const struct instance *instance = container_of(node, struct instance, current.node);
         /* Backoff from attempts made before the drain, such as failed probes, must not delay the drain. */
         bool is_first_move = instance->assigned_at_ms < worker->status_since_ms;
@@ -296,8 +312,10 @@ static void plan_drain_moves(struct planner *p, const struct worker *worker)
         if (is_moving || instance->status == INSTANCE_FAILED || (!is_first_move && !may_retry(p, instance))) continue;
         planner_placement(p);
         const struct worker *next = instance->standby.is_in_sync ? instance->standby.worker : NULL;
-        if (next != NULL && worker_is_ready(next) && planner_can_add_move(p, planner_moves(p))) planner_move_to(p, planner_moves(p), instance, next, MOVE_DRAIN);
-        else planner_move(p, planner_moves(p), instance, NULL, NULL, MOVE_DRAIN);
+        if (next != NULL && worker_is_ready(next) && planner_can_add_move(p, planner_moves(p)))
+            planner_move_to(p, planner_moves(p), instance, next, MOVE_DRAIN);
+        else
+            planner_move(p, planner_moves(p), instance, NULL, NULL, MOVE_DRAIN);
     }
 }
 
@@ -306,12 +324,18 @@ static void add_worker_command(struct planner *p, enum command_kind kind, const 
     struct command *cmd = planner_command(p, kind);
     char *id = command_text(cmd, text_of(worker->id));
     switch ((int)kind) {
-    case COMMAND_WORKER_SETTLED: cmd->worker_settled = (struct command_worker_settled){.id = id, .lost_at_ms = worker->lost_at_ms}; return;
-    case COMMAND_WORKER_STABLE:
-        cmd->worker_stable = (struct command_worker_stable){ .id = id, .joined_at_ms = worker->joined_at_ms };
+    case COMMAND_WORKER_SETTLED:
+        cmd->worker_settled = (struct command_worker_settled){.id = id, .lost_at_ms = worker->lost_at_ms};
         return;
-    case COMMAND_WORKER_DEAD: cmd->worker_dead = (struct command_worker_dead){ .id = id, .lost_at_ms = worker->lost_at_ms }; return;
-    case COMMAND_WORKER_REMOVED: cmd->worker_removed = (struct command_worker_removed){ .id = id, .must_be_empty = true }; return;
+    case COMMAND_WORKER_STABLE:
+        cmd->worker_stable = (struct command_worker_stable){.id = id, .joined_at_ms = worker->joined_at_ms};
+        return;
+    case COMMAND_WORKER_DEAD:
+        cmd->worker_dead = (struct command_worker_dead){.id = id, .lost_at_ms = worker->lost_at_ms};
+        return;
+    case COMMAND_WORKER_REMOVED:
+        cmd->worker_removed = (struct command_worker_removed){.id = id, .must_be_empty = true};
+        return;
     case COMMAND_WORKER_UNDRAINED:
         cmd->worker_undrained =
             (struct command_worker_undrained){.id = id, .why = command_text(cmd, TEXT("the drain timed out"))};
@@ -325,8 +349,10 @@ static void plan_lost_worker(struct planner *p, const struct worker *worker)
     const struct plan_policy *policy = p->in->policy;
     if (worker->status == WORKER_DRAINING && is_due(p, worker->lost_at_ms, policy->settle_ms))
         add_worker_command(p, COMMAND_WORKER_SETTLED, worker);
-    bool is_removable = policy->remove_after_ms != 0 && worker->status != WORKER_DRAINING && worker_pipelines(worker) == 0;
-    if (is_removable && is_due(p, worker->lost_at_ms, policy->remove_after_ms)) add_worker_command(p, COMMAND_WORKER_REMOVED, worker);
+    bool is_removable =
+        policy->remove_after_ms != 0 && worker->status != WORKER_DRAINING && worker_pipelines(worker) == 0;
+    if (is_removable && is_due(p, worker->lost_at_ms, policy->remove_after_ms))
+        add_worker_command(p, COMMAND_WORKER_REMOVED, worker);
     else if (worker->status == WORKER_UNHEALTHY && is_due(p, worker->lost_at_ms, policy->forget_after_ms))
         add_worker_command(p, COMMAND_WORKER_DEAD, worker);
 }
@@ -334,11 +360,14 @@ static void plan_lost_worker(struct planner *p, const struct worker *worker)
 static void plan_worker(struct planner *p, const struct worker *worker)
 {
     bool is_excluded = p->has_placement && placement_is_excluded(&p->placement, worker);
-    if (worker_is_flapping(worker) && !worker_is_lost(worker) && !is_excluded && is_due(p, worker->joined_at_ms, WORKER_STABLE_MS))
+    if (worker_is_flapping(worker) && !worker_is_lost(worker) && !is_excluded &&
+        is_due(p, worker->joined_at_ms, WORKER_STABLE_MS))
         add_worker_command(p, COMMAND_WORKER_STABLE, worker);
     bool is_empty = worker_pipelines(worker) == 0;
-    if (worker->drain == WORKER_REASON_DELETE && is_empty) add_worker_command(p, COMMAND_WORKER_REMOVED, worker);
-    else if (worker_is_lost(worker)) plan_lost_worker(p, worker);
+    if (worker->drain == WORKER_REASON_DELETE && is_empty)
+        add_worker_command(p, COMMAND_WORKER_REMOVED, worker);
+    else if (worker_is_lost(worker))
+        plan_lost_worker(p, worker);
     else if (worker->drain != WORKER_REASON_NONE && worker->drain_deadline_ms != 0 && !worker->is_drained &&
              p->in->wall_ms >= worker->drain_deadline_ms)
         add_worker_command(p, COMMAND_WORKER_UNDRAINED, worker);
@@ -359,11 +388,11 @@ static void plan_prune(struct planner *p)
 
 void control_plan(const struct plan_input *in, struct command_list *out)
 {
-    struct planner p = { .in = in, .out = out };
+    struct planner p = {.in = in, .out = out};
     p.is_starting_up = is_starting_up(&p);
     plan_losses(&p);
     plan_attention(&p);
-    MAP_EACH(entry, &in->control->workers) plan_worker(&p, entry->value);
+    MAP_EACH (entry, &in->control->workers) plan_worker(&p, entry->value);
     plan_standbys(&p);
     plan_balance(&p);
     plan_prune(&p);

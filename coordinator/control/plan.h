@@ -26,9 +26,16 @@ struct plan_policy {
     uint64_t balance_after_ms; /* Rebalance automatically after this long without changes. 0 disables it. */
     uint32_t moves_max; /* Maximum moves per command. */
 };
-#define PLAN_POLICY_DEFAULT ((struct plan_policy){ .settle_ms = 5000, .forget_after_ms = 3600000, .stuck_ms = 30000, .outage_ms = 5000, \
-                                                   .handover_ms = 3500, .waiting_ms = 300, .state_wait_ms = 5000, .balance_after_ms = 300000, \
-                                                   .moves_max = 2000 })
+#define PLAN_POLICY_DEFAULT \
+    ((struct plan_policy){.settle_ms = 5000, \
+                          .forget_after_ms = 3600000, \
+                          .stuck_ms = 30000, \
+                          .outage_ms = 5000, \
+                          .handover_ms = 3500, \
+                          .waiting_ms = 300, \
+                          .state_wait_ms = 5000, \
+                          .balance_after_ms = 300000, \
+                          .moves_max = 2000})
 
 struct plan_input { /* All pointers are borrowed. */
     const struct control *control;
@@ -47,12 +54,14 @@ void control_plan(const struct plan_input *in, struct command_list *out);
 /* Builds a GROUP_PUT for the next version of `group`, or for a new group if it is NULL. `uses` has one element per
  * pipeline. `diagnostics` is a serialized JSON array, or NULL. Sets *unplaced to the number of instances without an
  * eligible worker. */
-struct command *plan_group_put(const struct plan_input *in, const struct spec *spec, const struct plan_use *uses, const char *diagnostics,
-                               const struct group *group, enum version_action action, uint32_t *unplaced);
+struct command *plan_group_put(const struct plan_input *in, const struct spec *spec, const struct plan_use *uses,
+                               const char *diagnostics, const struct group *group, enum version_action action,
+                               uint32_t *unplaced);
 /* Indexes the instances of `group`, which may be NULL, by pipeline name and replica number. */
 void plan_collect_existing(struct map *existing, const struct group *group);
 /* Looks up a replica in the map built by plan_collect_existing. Returns NULL for a new replica. */
-const struct instance *plan_find_existing(const struct map *existing, const struct spec_pipeline *pipeline, uint32_t replica);
+const struct instance *plan_find_existing(const struct map *existing, const struct spec_pipeline *pipeline,
+                                          uint32_t replica);
 /* Builds an ASSIGNED command for a manual migration. The migration id is moves.items[0].migration_id. Errors:
  * - ERR_EXISTS: the instance is already on the target.
  * - ERR_BUSY: another move is in progress.

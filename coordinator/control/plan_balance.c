@@ -54,7 +54,8 @@ static bool is_movable(const struct balance *b, const struct instance *instance)
 {
     const char *affinity = instance_spec(instance)->worker_affinity;
     bool is_pinned = affinity != NULL && strcmp(affinity, instance->current.worker->id) == 0;
-    bool is_stable = instance->status == INSTANCE_RUNNING && instance->target.worker == NULL && instance->roll == ROLL_NONE;
+    bool is_stable =
+        instance->status == INSTANCE_RUNNING && instance->target.worker == NULL && instance->roll == ROLL_NONE;
     return is_stable && !is_pinned && is_steady(b, instance->since_ms);
 }
 
@@ -75,13 +76,16 @@ static bool has_replica(const struct worker *worker, const struct instance *inst
     const struct group *group = instance->group;
     for (uint32_t i = 0; instance_spec(instance)->replicas > 1 && i < group->instances.count; i++) {
         const struct instance *other = group->instances.items[i];
-        if (other->pipeline == instance->pipeline && other != instance && (other->current.worker == worker || other->target.worker == worker)) return true;
+        if (other->pipeline == instance->pipeline && other != instance &&
+            (other->current.worker == worker || other->target.worker == worker))
+            return true;
     }
     return false;
 }
 
 /* Returns the best target for the instance, or NULL if a move would not improve the balance enough. */
-static struct placement_candidate *find_target(const struct balance *b, const struct placement_candidate *from, const struct instance *instance)
+static struct placement_candidate *find_target(const struct balance *b, const struct placement_candidate *from,
+                                               const struct instance *instance)
 {
     struct placement_candidate *best = NULL;
     for (uint32_t i = 0; i < b->p->placement.count; i++) {
@@ -89,7 +93,9 @@ static struct placement_candidate *find_target(const struct balance *b, const st
         if (candidate == from || placement_obstacle(candidate, instance_spec(instance)) != PLACEMENT_FREE) continue;
         if (best != NULL && placement_score(candidate) >= placement_score(best)) continue;
         if (!is_eligible_target(b, candidate->worker) || has_replica(candidate->worker, instance)) continue;
-        if (placement_unreachable_connector(&b->p->placement, candidate, &(struct placement_request){ .instance = instance }) == NULL) best = candidate;
+        if (placement_unreachable_connector(&b->p->placement, candidate,
+                                            &(struct placement_request){.instance = instance}) == NULL)
+            best = candidate;
     }
     if (best == NULL) return NULL;
     struct placement_candidate after = *best;
@@ -110,7 +116,8 @@ static void add_balancing_moves(struct balance *b)
             /* If an instance without placement constraints has no better target, skip the rest of this worker's
              * instances. */
             const struct spec_pipeline *pipeline = instance_spec(instance);
-            if (pipeline->worker_selector.count == 0 && pipeline->replicas <= 1) b->cursors[from - b->p->placement.candidates] = NULL;
+            if (pipeline->worker_selector.count == 0 && pipeline->replicas <= 1)
+                b->cursors[from - b->p->placement.candidates] = NULL;
             continue;
         }
         planner_move_to(b->p, cmd, instance, to->worker, MOVE_REBALANCE);
@@ -125,17 +132,18 @@ static void balance(struct balance *b)
     const struct placement *placement = &b->p->placement;
     b->cursors = mem_zalloc_array(placement->count, sizeof(struct list *));
     for (uint32_t i = 0; i < placement->count; i++)
-        if (worker_is_ready(placement->candidates[i].worker)) b->cursors[i] = placement->candidates[i].worker->assigned.next;
+        if (worker_is_ready(placement->candidates[i].worker))
+            b->cursors[i] = placement->candidates[i].worker->assigned.next;
     add_balancing_moves(b);
     free(b->cursors);
 }
 
 struct command *plan_rebalance(const struct plan_input *in)
 {
-    struct command_list list = { 0 };
-    struct planner p = { .in = in, .out = &list };
+    struct command_list list = {0};
+    struct planner p = {.in = in, .out = &list};
     placement_init(&p.placement, in->control, in->wall_ms);
-    balance(&(struct balance){ .p = &p, .min_load_ratio = 1, .moves_max = in->policy->moves_max });
+    balance(&(struct balance){.p = &p, .min_load_ratio = 1, .moves_max = in->policy->moves_max});
     planner_finish(&p);
     struct command *cmd = list.count == 0 ? NULL : list.items[0];
     free(list.items);
@@ -146,12 +154,13 @@ struct command *plan_rebalance(const struct plan_input *in)
 static bool is_uneven(const struct balance *b)
 {
     double most = 0, least = -1;
-    MAP_EACH(entry, &b->p->in->control->workers) {
+    MAP_EACH (entry, &b->p->in->control->workers) {
         const struct worker *worker = entry->value;
         double cores = worker->cpu_cores == 0 ? 1 : worker->cpu_cores;
         if (!worker_is_ready(worker)) continue;
         if (worker_load(worker) / cores > most) most = worker_load(worker) / cores;
-        if (is_eligible_target(b, worker) && (least < 0 || (worker_load(worker) + 1) / cores < least)) least = (worker_load(worker) + 1) / cores;
+        if (is_eligible_target(b, worker) && (least < 0 || (worker_load(worker) + 1) / cores < least))
+            least = (worker_load(worker) + 1) / cores;
     }
     return least >= 0 && most > b->min_load_ratio * least;
 }
@@ -159,7 +168,10 @@ static bool is_uneven(const struct balance *b)
 void plan_balance(struct planner *p)
 {
     const struct plan_input *in = p->in;
-    struct balance b = { .p = p, .min_load_ratio = MIN_LOAD_RATIO, .steady_ms = in->policy->balance_after_ms, .moves_max = MOVES_AT_A_TIME };
+    struct balance b = {.p = p,
+                        .min_load_ratio = MIN_LOAD_RATIO,
+                        .steady_ms = in->policy->balance_after_ms,
+                        .moves_max = MOVES_AT_A_TIME};
     /* Check only periodically, to limit the cost of an imbalance that cannot be fixed. */
     bool is_time = b.steady_ms != 0 && in->wall_ms % CHECK_INTERVAL_MS < CHECK_WINDOW_MS;
     if (is_time && p->out->count == 0 && p->moves == NULL && in->control->migrations_open == 0 && is_uneven(&b)) {

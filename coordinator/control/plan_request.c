@@ -8,7 +8,7 @@
 
 static char *normal_form(struct command *cmd, const struct spec *spec)
 {
-    struct text_builder text = { 0 };
+    struct text_builder text = {0};
     spec_write(&text, spec);
     char *copy = command_text(cmd, text_builder_view(&text));
     text_builder_free(&text);
@@ -25,13 +25,14 @@ static void add_uses(struct command *cmd, const struct spec *spec, const struct 
         use->pipeline = command_text(cmd, text_of(spec->pipelines.items[i].name));
         use->connectors.items = command_items(cmd, uses[i].count, sizeof(char *));
         use->connectors.count = uses[i].count;
-        for (uint32_t k = 0; k < uses[i].count; k++) use->connectors.items[k] = command_text(cmd, text_of(uses[i].connectors[k]));
+        for (uint32_t k = 0; k < uses[i].count; k++)
+            use->connectors.items[k] = command_text(cmd, text_of(uses[i].connectors[k]));
     }
 }
 
 void plan_collect_existing(struct map *existing, const struct group *group)
 {
-    struct text_builder key = { 0 };
+    struct text_builder key = {0};
     for (uint32_t i = 0; group != NULL && i < group->instances.count; i++) {
         struct instance *instance = group->instances.items[i];
         text_builder_clear(&key);
@@ -41,23 +42,27 @@ void plan_collect_existing(struct map *existing, const struct group *group)
     text_builder_free(&key);
 }
 
-const struct instance *plan_find_existing(const struct map *existing, const struct spec_pipeline *pipeline, uint32_t replica)
+const struct instance *plan_find_existing(const struct map *existing, const struct spec_pipeline *pipeline,
+                                          uint32_t replica)
 {
-    struct text_builder key = { 0 };
+    struct text_builder key = {0};
     text_append_format(&key, "%s#%u", pipeline->name, replica);
     const struct instance *instance = map_get(existing, text_builder_view(&key));
     text_builder_free(&key);
     return instance;
 }
 
-static bool place(struct planner *p, struct command *cmd, const struct spec_pipeline *pipeline, struct plan_use use, uint32_t replica,
-                  const struct instance *existing, uint32_t *placed, uint32_t *placed_count)
+static bool place(struct planner *p, struct command *cmd, const struct spec_pipeline *pipeline, struct plan_use use,
+                  uint32_t replica, const struct instance *existing, uint32_t *placed, uint32_t *placed_count)
 {
     struct command_placement *out = &cmd->group_put.placements.items[cmd->group_put.placements.count++];
     char id[RNG_UUID_BYTES];
     if (existing == NULL) rng_uuid(p->in->ids, id);
-    struct placement_request request = {
-        .pipeline = pipeline, .use = use, .stay = placement_stay(&p->placement, pipeline, existing), .placed = placed, .placed_count = *placed_count };
+    struct placement_request request = {.pipeline = pipeline,
+                                        .use = use,
+                                        .stay = placement_stay(&p->placement, pipeline, existing),
+                                        .placed = placed,
+                                        .placed_count = *placed_count};
     int at = placement_choose(&p->placement, &request);
     *out = (struct command_placement){
         .pipeline = command_text(cmd, text_of(pipeline->name)),
@@ -70,29 +75,32 @@ static bool place(struct planner *p, struct command *cmd, const struct spec_pipe
     return true;
 }
 
-static uint32_t add_placements(struct planner *p, struct command *cmd, const struct spec *spec, const struct plan_use *uses, const struct group *group)
+static uint32_t add_placements(struct planner *p, struct command *cmd, const struct spec *spec,
+                               const struct plan_use *uses, const struct group *group)
 {
     /* Sized dynamically because a stored spec may exceed the current limits. */
     uint32_t unplaced = 0, *placed = mem_zalloc_array(spec_instances(spec), sizeof *placed);
-    struct map existing = { 0 };
+    struct map existing = {0};
     plan_collect_existing(&existing, group);
     cmd->group_put.placements.items = command_items(cmd, spec_instances(spec), sizeof *cmd->group_put.placements.items);
     for (uint32_t i = 0; i < spec->pipelines.count; i++) {
         const struct spec_pipeline *pipeline = &spec->pipelines.items[i];
-        struct plan_use use = uses == NULL ? (struct plan_use){ 0 } : uses[i];
+        struct plan_use use = uses == NULL ? (struct plan_use){0} : uses[i];
         uint32_t placed_count = 0;
         for (uint32_t replica = 0; replica < pipeline->replicas; replica++)
-            unplaced += !place(p, cmd, pipeline, use, replica, plan_find_existing(&existing, pipeline, replica), placed, &placed_count);
+            unplaced += !place(p, cmd, pipeline, use, replica, plan_find_existing(&existing, pipeline, replica), placed,
+                               &placed_count);
     }
     map_free(&existing);
     free(placed);
     return unplaced;
 }
 
-struct command *plan_group_put(const struct plan_input *in, const struct spec *spec, const struct plan_use *uses, const char *diagnostics,
-                               const struct group *group, enum version_action action, uint32_t *unplaced)
+struct command *plan_group_put(const struct plan_input *in, const struct spec *spec, const struct plan_use *uses,
+                               const char *diagnostics, const struct group *group, enum version_action action,
+                               uint32_t *unplaced)
 {
-    struct planner p = { .in = in };
+    struct planner p = {.in = in};
     struct command *cmd = command_new(COMMAND_GROUP_PUT, in->wall_ms, in->node);
     char id[RNG_UUID_BYTES];
     if (group == NULL) rng_uuid(in->ids, id);
@@ -143,12 +151,14 @@ int plan_migrate(const struct plan_input *in, const struct instance *instance, c
     if (instance->target.worker != NULL && !instance_is_update_preparing(instance)) return ERR_BUSY;
     if (instance->current.worker == NULL) return ERR_NOT_FOUND;
     if (instance->current.worker == target) return ERR_EXISTS;
-    struct placement_candidate candidate = { .worker = target, .load = worker_load(target), .standbys = target->standbys_count,
-                                             .is_held_back = worker_is_flapping(target) };
+    struct placement_candidate candidate = {.worker = target,
+                                            .load = worker_load(target),
+                                            .standbys = target->standbys_count,
+                                            .is_held_back = worker_is_flapping(target)};
     *obstacle = placement_obstacle(&candidate, instance_spec_for_move(instance));
     if (*obstacle != PLACEMENT_FREE) return ERR_REFUSED;
-    struct command_list list = { 0 };
-    struct planner p = { .in = in, .out = &list };
+    struct command_list list = {0};
+    struct planner p = {.in = in, .out = &list};
     planner_move_to(&p, planner_moves(&p), instance, target, MOVE_MANUAL);
     planner_finish(&p);
     *out = list.items[0];

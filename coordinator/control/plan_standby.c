@@ -12,23 +12,28 @@ static void check_sync(struct planner *p, const struct instance *instance)
     placement_find(&p->placement, standby->worker)->syncs_to++;
     placement_find(&p->placement, instance->current.worker)->syncs_from++;
     if (planner_is_past(p, standby->since_ms + SYNC_MS_MAX, 2 * SYNC_MS_MAX))
-        planner_report(p, instance, standby->worker, standby->epoch, RUN_FAILED, "the standby did not synchronize in time");
+        planner_report(p, instance, standby->worker, standby->epoch, RUN_FAILED,
+                       "the standby did not synchronize in time");
 }
 
 static void place_standby(struct planner *p, const struct instance *instance)
 {
     struct placement_candidate *source = placement_find(&p->placement, instance->current.worker);
-    bool is_busy = source->syncs_from >= PLACEMENT_SYNCS_MAX || source->is_excluded || source->worker->drain != WORKER_REASON_NONE;
-    if (is_busy || instance->is_unsubscribed || !planner_is_past(p, instance->standby.retry_at_ms, 2 * PLANNER_RETRY_MS_MAX)) return;
+    bool is_busy =
+        source->syncs_from >= PLACEMENT_SYNCS_MAX || source->is_excluded || source->worker->drain != WORKER_REASON_NONE;
+    if (is_busy || instance->is_unsubscribed ||
+        !planner_is_past(p, instance->standby.retry_at_ms, 2 * PLANNER_RETRY_MS_MAX))
+        return;
     if (planner_standby(p, instance)) source->syncs_from++;
     /* If no worker is available even without a selector, skip the source's other instances too. */
-    else if (instance_spec(instance)->worker_selector.count == 0) source->syncs_from = PLACEMENT_SYNCS_MAX;
+    else if (instance_spec(instance)->worker_selector.count == 0)
+        source->syncs_from = PLACEMENT_SYNCS_MAX;
 }
 
 static bool has_two_workers(const struct control *c)
 {
     uint32_t count = 0;
-    MAP_EACH(entry, &c->workers) count += worker_is_ready(entry->value);
+    MAP_EACH (entry, &c->workers) count += worker_is_ready(entry->value);
     return count > 1;
 }
 
@@ -37,9 +42,11 @@ void plan_standbys(struct planner *p)
     const struct control *c = p->in->control;
     if (list_is_empty(&c->standbys_wanted) || !has_two_workers(c)) return;
     planner_placement(p);
-    LIST_EACH(node, &c->standbys_wanted) {
+    LIST_EACH (node, &c->standbys_wanted) {
         const struct instance *instance = container_of(node, struct instance, standby.wanted);
-        if (instance->standby.worker != NULL) check_sync(p, instance);
-        else place_standby(p, instance);
+        if (instance->standby.worker != NULL)
+            check_sync(p, instance);
+        else
+            place_standby(p, instance);
     }
 }

@@ -10,7 +10,9 @@
 #include "common/base/mem.h"
 #include "coordinator/control/planner.h"
 
-#define PROMPT_MS 1000u /* An instance that started within this time of its assignment did not wait for a connector. */
+#define PROMPT_MS \
+    1000u /* An instance that started within this time of its assignment did not wait for a connector. \
+           */
 #define RECOVERY_MS 2000u /* Pause after a connector recovers. Twice the workers' maximum reconnect delay. */
 
 struct reach { /* Reachability of a connector from one worker. */
@@ -34,7 +36,8 @@ static struct reach *reach_of(const struct planner *p, struct planner_reach *rea
     return candidate == NULL ? NULL : &reach->by_candidate[candidate - p->placement.candidates];
 }
 
-static void add_observation(const struct planner *p, struct planner_reach *reach, const struct instance *other, const char *connector)
+static void add_observation(const struct planner *p, struct planner_reach *reach, const struct instance *other,
+                            const char *connector)
 {
     struct reach *here = reach_of(p, reach, other->current.worker), *there = reach_of(p, reach, other->target.worker);
     if (there != NULL) there->is_unreachable |= waits_for(&other->target.waiting, connector);
@@ -49,7 +52,8 @@ static void add_observation(const struct planner *p, struct planner_reach *reach
 
 /* Computes the reachability of a connector. The result for a cluster connector is cached for the plan. For a connector
  * declared in the program, only that pipeline's replicas are considered, and the caller must free *own. */
-static struct planner_reach *get_reachability(struct planner *p, const struct instance *instance, const char *connector, struct planner_reach **own)
+static struct planner_reach *get_reachability(struct planner *p, const struct instance *instance, const char *connector,
+                                              struct planner_reach **own)
 {
     bool is_shared = instance_uses(instance, connector);
     struct planner_reach *reach = is_shared ? map_get_cstr(&p->reachability, connector) : NULL;
@@ -58,19 +62,20 @@ static struct planner_reach *get_reachability(struct planner *p, const struct in
     reach = mem_zalloc(sizeof *reach + p->placement.count * sizeof reach->by_candidate[0]);
     if (is_shared) {
         (void)map_put_cstr(&p->reachability, connector, reach);
-        MAP_EACH(entry, &p->in->control->instances)
+        MAP_EACH (entry, &p->in->control->instances)
             if (instance_uses(entry->value, connector)) add_observation(p, reach, entry->value, connector);
     } else {
         const struct group *group = instance->group;
         *own = reach;
         for (uint32_t i = 0; i < group->instances.count; i++)
-            if (group->instances.items[i]->pipeline == instance->pipeline) add_observation(p, reach, group->instances.items[i], connector);
+            if (group->instances.items[i]->pipeline == instance->pipeline)
+                add_observation(p, reach, group->instances.items[i], connector);
     }
     return reach;
 }
 
-static void update_longest(const struct instance **longest, uint64_t *since_ms, const struct instance *instance, const struct waiting *waiting,
-                        const char *connector)
+static void update_longest(const struct instance **longest, uint64_t *since_ms, const struct instance *instance,
+                           const struct waiting *waiting, const char *connector)
 {
     if (!waits_for(waiting, connector) || (*longest != NULL && waiting->since_ms >= *since_ms)) return;
     *longest = instance;
@@ -81,12 +86,12 @@ static const struct instance *longest_waiting(const struct worker *here, const c
 {
     const struct instance *longest = NULL;
     uint64_t since_ms = 0;
-    LIST_EACH(node, &here->assigned) {
+    LIST_EACH (node, &here->assigned) {
         const struct instance *other = container_of(node, struct instance, current.node);
         update_longest(&longest, &since_ms, other, &other->current.waiting, connector);
     }
     if (longest != NULL) return longest;
-    LIST_EACH(node, &here->incoming) {
+    LIST_EACH (node, &here->incoming) {
         const struct instance *other = container_of(node, struct instance, target.node);
         update_longest(&longest, &since_ms, other, &other->target.waiting, connector);
     }
@@ -95,7 +100,8 @@ static const struct instance *longest_waiting(const struct worker *here, const c
 
 /* True if the instance has waited longest for the connector on this worker. Only that instance probes, so its backoff
  * applies to all. The result is cached for the plan. */
-static bool is_probe_instance(struct planner *p, const struct instance *instance, const struct worker *here, const char *connector)
+static bool is_probe_instance(struct planner *p, const struct instance *instance, const struct worker *here,
+                              const char *connector)
 {
     const struct instance **first = map_get_cstr(&p->longest_waiting, connector);
     if (first == NULL) {
@@ -136,7 +142,8 @@ static bool is_probe_candidate(const struct search *s, uint32_t candidate)
 {
     const struct placement *placement = &s->planner->placement;
     const struct placement_candidate *there = &placement->candidates[candidate];
-    bool is_known_unreachable = s->reach->by_candidate[candidate].is_unreachable && !s->reach->by_candidate[candidate].is_reachable;
+    bool is_known_unreachable =
+        s->reach->by_candidate[candidate].is_unreachable && !s->reach->by_candidate[candidate].is_reachable;
     bool can_probe = s->instance->current.worker == s->here;
     uint64_t tried_at_ms = worker_unreachable_at_ms(there->worker, s->instance, s->waiting->connector);
     bool is_doubtful = there->is_unsteady || placement_is_recent(placement, tried_at_ms, PLACEMENT_UNREACHABLE_MS);
@@ -144,7 +151,8 @@ static bool is_probe_candidate(const struct search *s, uint32_t candidate)
 }
 
 /* Marks the candidates, other than the waiting worker, that satisfy `predicate`. Returns true if there are any. */
-static bool mark_candidates(const struct search *s, bool *allowed, bool (*predicate)(const struct search *s, uint32_t candidate))
+static bool mark_candidates(const struct search *s, bool *allowed,
+                            bool (*predicate)(const struct search *s, uint32_t candidate))
 {
     bool is_any = false;
     for (uint32_t i = 0; i < s->planner->placement.count; i++) {
@@ -158,8 +166,11 @@ static bool mark_candidates(const struct search *s, bool *allowed, bool (*predic
  * recovered. */
 static bool is_unrelated_to_worker(const struct search *s)
 {
-    bool has_recovered = s->reach->recovered_at_ms != 0 && s->planner->in->wall_ms < s->reach->recovered_at_ms + RECOVERY_MS;
-    return has_recovered || s->reach->by_candidate[placement_find(&s->planner->placement, s->here) - s->planner->placement.candidates].is_reachable;
+    bool has_recovered =
+        s->reach->recovered_at_ms != 0 && s->planner->in->wall_ms < s->reach->recovered_at_ms + RECOVERY_MS;
+    return has_recovered ||
+           s->reach->by_candidate[placement_find(&s->planner->placement, s->here) - s->planner->placement.candidates]
+               .is_reachable;
 }
 
 /* True if another pipeline already left this worker because of the same connector. The initial delay is then
@@ -174,7 +185,8 @@ static bool has_earlier_move(const struct search *s)
 static bool may_probe(const struct search *s)
 {
     uint64_t stuck_ms = s->planner->in->policy->stuck_ms;
-    return !instance_standby_has_previous(s->instance) || planner_is_past(s->planner, s->instance->rolled_at_ms + stuck_ms * 2 / 3, 2 * stuck_ms);
+    return !instance_standby_has_previous(s->instance) ||
+           planner_is_past(s->planner, s->instance->rolled_at_ms + stuck_ms * 2 / 3, 2 * stuck_ms);
 }
 
 static void move(const struct search *s, bool is_due)
@@ -199,7 +211,11 @@ void plan_unreachable(struct planner *p, const struct instance *instance, bool i
     const char *connector = assignment->waiting.connector;
     struct planner_reach *own;
     if (connector == NULL) return;
-    move(&(struct search){ .planner = p, .instance = instance, .waiting = &assignment->waiting, .here = assignment->worker,
-                           .reach = get_reachability(p, instance, connector, &own) }, is_due);
+    move(&(struct search){.planner = p,
+                          .instance = instance,
+                          .waiting = &assignment->waiting,
+                          .here = assignment->worker,
+                          .reach = get_reachability(p, instance, connector, &own)},
+         is_due);
     free(own);
 }

@@ -25,12 +25,16 @@ bool planner_is_past(const struct planner *p, uint64_t deadline_ms, uint64_t hor
     return wall_ms >= deadline_ms || deadline_ms - wall_ms > horizon_ms;
 }
 
-void planner_report(struct planner *p, const struct instance *instance, const struct worker *worker, uint64_t epoch, enum run_state state, const char *error)
+void planner_report(struct planner *p, const struct instance *instance, const struct worker *worker, uint64_t epoch,
+                    enum run_state state, const char *error)
 {
     struct command *cmd = planner_command(p, COMMAND_REPORTED);
     struct command_report *report = command_items(cmd, 1, sizeof *report);
-    *report = (struct command_report){ .worker_id = command_text(cmd, text_of(worker->id)), .pipeline_id = command_text(cmd, text_of(instance->pipeline_id)),
-                                       .epoch = epoch, .state = state, .error = command_text(cmd, text_of(error)) };
+    *report = (struct command_report){.worker_id = command_text(cmd, text_of(worker->id)),
+                                      .pipeline_id = command_text(cmd, text_of(instance->pipeline_id)),
+                                      .epoch = epoch,
+                                      .state = state,
+                                      .error = command_text(cmd, text_of(error))};
     cmd->reported.reports.items = report;
     cmd->reported.reports.count = 1;
 }
@@ -43,11 +47,13 @@ struct command *planner_moves(struct planner *p)
 
 void planner_finish(struct planner *p)
 {
-    if (p->moves != NULL && p->moves->assigned.moves.count > 0) command_list_add(p->out, p->moves);
-    else command_free(p->moves);
+    if (p->moves != NULL && p->moves->assigned.moves.count > 0)
+        command_list_add(p->out, p->moves);
+    else
+        command_free(p->moves);
     p->moves = NULL;
-    MAP_EACH(entry, &p->reachability) free(entry->value);
-    MAP_EACH(entry, &p->longest_waiting) free(entry->value);
+    MAP_EACH (entry, &p->reachability) free(entry->value);
+    MAP_EACH (entry, &p->longest_waiting) free(entry->value);
     map_free(&p->reachability);
     map_free(&p->longest_waiting);
     placement_free(&p->placement);
@@ -85,8 +91,8 @@ static const struct program_copy *previous_program_for_move(const struct instanc
     return is_part_of_update ? NULL : instance_previous_program(instance);
 }
 
-void planner_move_to(struct planner *p, struct command *cmd, const struct instance *instance, const struct worker *target,
-                     enum move_reason reason)
+void planner_move_to(struct planner *p, struct command *cmd, const struct instance *instance,
+                     const struct worker *target, enum move_reason reason)
 {
     char id[RNG_UUID_BYTES] = "";
     if (reason != MOVE_RETRY && reason != MOVE_DEPLOY && reason != MOVE_STANDBY) rng_uuid(p->in->ids, id);
@@ -108,43 +114,53 @@ static void find_siblings(struct placement_request *request, const struct instan
     /* Each earlier pipeline has at least one instance, so the search can start at the pipeline's index. */
     uint32_t at = is_leaving ? 0 : instance->pipeline, count = 0;
     while (group->instances.items[at]->pipeline != instance->pipeline) at++;
-    while (at + count < group->instances.count && group->instances.items[at + count]->pipeline == instance->pipeline) count++;
+    while (at + count < group->instances.count && group->instances.items[at + count]->pipeline == instance->pipeline)
+        count++;
     request->siblings = (const struct instance *const *)(const void *)&group->instances.items[at];
     request->siblings_count = count;
 }
 
 /* Chooses a worker and adds the move. If no worker can run the previous program in a failover or retry, falls back to
  * the new program. */
-static bool place_and_move(struct planner *p, struct command *cmd, const struct instance *instance, struct placement_request request,
-                    enum move_reason reason)
+static bool place_and_move(struct planner *p, struct command *cmd, const struct instance *instance,
+                           struct placement_request request, enum move_reason reason)
 {
     if (!planner_can_add_move(p, cmd)) return false; /* The next plan handles the remaining moves. */
     const struct program_copy *previous = previous_program_for_move(instance, reason);
     request.pipeline = previous == NULL ? instance_spec(instance) : &previous->pipeline;
-    if (previous == NULL) request.instance = instance;
-    else request.use = (struct plan_use){ (const char *const *)previous->connectors.items, previous->connectors.count };
+    if (previous == NULL)
+        request.instance = instance;
+    else
+        request.use = (struct plan_use){(const char *const *)previous->connectors.items, previous->connectors.count};
     request.is_suspect = p->pending_ooms > 0 || instance_is_suspect(instance, p->in->wall_ms);
     request.is_prime_suspect = instance_is_prime_suspect(instance, p->pending_ooms, p->in->wall_ms);
     if (request.pipeline->replicas > 1) find_siblings(&request, instance);
     int at = placement_choose(&p->placement, &request);
-    if (at >= 0) planner_move_to(p, cmd, instance, p->placement.candidates[at].worker, reason);
-    else if (previous != NULL && (reason == MOVE_FAILOVER || reason == MOVE_RETRY)) return place_and_move(p, cmd, instance, request, MOVE_DEPLOY);
+    if (at >= 0)
+        planner_move_to(p, cmd, instance, p->placement.candidates[at].worker, reason);
+    else if (previous != NULL && (reason == MOVE_FAILOVER || reason == MOVE_RETRY))
+        return place_and_move(p, cmd, instance, request, MOVE_DEPLOY);
     return at >= 0;
 }
 
 void planner_move(struct planner *p, struct command *cmd, const struct instance *instance, const struct worker *stay,
                   const struct worker *avoid, enum move_reason reason)
 {
-    (void)place_and_move(p, cmd, instance, (struct placement_request){ .stay = stay, .avoid = avoid }, reason);
+    (void)place_and_move(p, cmd, instance, (struct placement_request){.stay = stay, .avoid = avoid}, reason);
 }
 
 bool planner_standby(struct planner *p, const struct instance *instance)
 {
     const struct worker *failed = control_worker(p->in->control, instance->standby.failed_worker);
-    return place_and_move(p, planner_moves(p), instance, (struct placement_request){ .avoid = failed, .primary = instance->current.worker }, MOVE_STANDBY);
+    return place_and_move(p, planner_moves(p), instance,
+                          (struct placement_request){.avoid = failed, .primary = instance->current.worker},
+                          MOVE_STANDBY);
 }
 
-void planner_move_among(struct planner *p, struct command *cmd, const struct instance *instance, const bool *allowed, const char *connector)
+void planner_move_among(struct planner *p, struct command *cmd, const struct instance *instance, const bool *allowed,
+                        const char *connector)
 {
-    (void)place_and_move(p, cmd, instance, (struct placement_request){ .allowed = allowed, .failed_connector = connector }, MOVE_CONNECTOR_FAILURE);
+    (void)place_and_move(p, cmd, instance,
+                         (struct placement_request){.allowed = allowed, .failed_connector = connector},
+                         MOVE_CONNECTOR_FAILURE);
 }

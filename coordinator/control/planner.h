@@ -29,13 +29,16 @@ struct command *planner_moves(struct planner *p);
 void planner_move(struct planner *p, struct command *cmd, const struct instance *instance, const struct worker *stay,
                   const struct worker *avoid, enum move_reason reason);
 /* Adds a move to the best eligible candidate in `allowed`, for an instance that cannot reach `connector`. */
-void planner_move_among(struct planner *p, struct command *cmd, const struct instance *instance, const bool *allowed, const char *connector);
-bool planner_can_add_move(const struct planner *p, const struct command *cmd); /* True if another move fits into `cmd`. */
+void planner_move_among(struct planner *p, struct command *cmd, const struct instance *instance, const bool *allowed,
+                        const char *connector);
+bool planner_can_add_move(const struct planner *p,
+                          const struct command *cmd); /* True if another move fits into `cmd`. */
 /* Adds a move to `target` without checking capacity. The move uses the previous program if it interrupts an update. */
-void planner_move_to(struct planner *p, struct command *cmd, const struct instance *instance, const struct worker *target,
-                     enum move_reason reason);
+void planner_move_to(struct planner *p, struct command *cmd, const struct instance *instance,
+                     const struct worker *target, enum move_reason reason);
 /* Adds a status report on behalf of a worker that did not report in time. `error` may be NULL. */
-void planner_report(struct planner *p, const struct instance *instance, const struct worker *worker, uint64_t epoch, enum run_state state, const char *error);
+void planner_report(struct planner *p, const struct instance *instance, const struct worker *worker, uint64_t epoch,
+                    enum run_state state, const char *error);
 /* Assigns a standby to the instance. Returns false if no worker is eligible or the command is full. */
 bool planner_standby(struct planner *p, const struct instance *instance);
 void planner_finish(struct planner *p);

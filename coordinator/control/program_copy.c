@@ -9,15 +9,21 @@
 
 struct program_view program_view_of(const struct program_copy *program)
 {
-    return (struct program_view){ .pipeline = &program->pipeline, .connectors = &program->connectors,
-                                  .dead_letter_connector = program->dead_letter_connector, .dead_letter_topic = program->dead_letter_topic,
-                                  .contents = &program->contents, .version = program->version, .is_draining = program->is_draining };
+    return (struct program_view){.pipeline = &program->pipeline,
+                                 .connectors = &program->connectors,
+                                 .dead_letter_connector = program->dead_letter_connector,
+                                 .dead_letter_topic = program->dead_letter_topic,
+                                 .contents = &program->contents,
+                                 .version = program->version,
+                                 .is_draining = program->is_draining};
 }
 
 struct program_view program_view_in(const struct spec *spec, const struct text_list *connectors, uint32_t at)
 {
-    return (struct program_view){ .pipeline = &spec->pipelines.items[at], .connectors = &connectors[at],
-                                  .dead_letter_connector = spec->dead_letter_connector, .dead_letter_topic = spec->dead_letter_topic };
+    return (struct program_view){.pipeline = &spec->pipelines.items[at],
+                                 .connectors = &connectors[at],
+                                 .dead_letter_connector = spec->dead_letter_connector,
+                                 .dead_letter_topic = spec->dead_letter_topic};
 }
 
 /* ---- comparing ---- */
@@ -37,7 +43,8 @@ static bool lists_equal(const struct text_list *a, const struct text_list *b)
 
 static bool pipelines_equal(const struct spec_pipeline *a, const struct spec_pipeline *b)
 {
-    return strcmp(a->source, b->source) == 0 && a->replicas == b->replicas && optional_equal(a->worker_affinity, b->worker_affinity) &&
+    return strcmp(a->source, b->source) == 0 && a->replicas == b->replicas &&
+           optional_equal(a->worker_affinity, b->worker_affinity) &&
            optional_equal(a->partition_key, b->partition_key) && optional_equal(a->state_disk, b->state_disk) &&
            labels_equal(&a->worker_selector, &b->worker_selector);
 }
@@ -45,7 +52,8 @@ static bool pipelines_equal(const struct spec_pipeline *a, const struct spec_pip
 bool program_views_equal(struct program_view a, struct program_view b)
 {
     return pipelines_equal(a.pipeline, b.pipeline) && lists_equal(a.connectors, b.connectors) &&
-           optional_equal(a.dead_letter_connector, b.dead_letter_connector) && optional_equal(a.dead_letter_topic, b.dead_letter_topic);
+           optional_equal(a.dead_letter_connector, b.dead_letter_connector) &&
+           optional_equal(a.dead_letter_topic, b.dead_letter_topic);
 }
 
 bool program_view_uses(struct program_view view, const char *connector)
@@ -79,31 +87,33 @@ const struct fields *program_copy_fields(void)
 {
     typedef struct program_copy self;
     static const struct field list[] = {
-        { "name", FIELD_TEXT, offsetof(self, pipeline.name), NULL, NULL },
-        { "source", FIELD_TEXT, offsetof(self, pipeline.source), NULL, NULL },
-        { "worker_affinity", FIELD_TEXT, offsetof(self, pipeline.worker_affinity), NULL, NULL },
-        { "worker_selector", FIELD_LIST, offsetof(self, pipeline.worker_selector), NULL, label_fields },
-        { "replicas", FIELD_U32, offsetof(self, pipeline.replicas), NULL, NULL },
-        { "partition_key", FIELD_TEXT, offsetof(self, pipeline.partition_key), NULL, NULL },
-        { "state_disk", FIELD_TEXT, offsetof(self, pipeline.state_disk), NULL, NULL },
-        { "connectors", FIELD_TEXTS, offsetof(self, connectors), NULL, NULL },
-        { "dead_letter_connector", FIELD_TEXT, offsetof(self, dead_letter_connector), NULL, NULL },
-        { "dead_letter_topic", FIELD_TEXT, offsetof(self, dead_letter_topic), NULL, NULL },
-        { "contents", FIELD_LIST, offsetof(self, contents), NULL, connector_spec_fields },
-        { "version", FIELD_U32, offsetof(self, version), NULL, NULL },
-        { "is_draining", FIELD_BOOL, offsetof(self, is_draining), NULL, NULL },
+        {"name", FIELD_TEXT, offsetof(self, pipeline.name), NULL, NULL},
+        {"source", FIELD_TEXT, offsetof(self, pipeline.source), NULL, NULL},
+        {"worker_affinity", FIELD_TEXT, offsetof(self, pipeline.worker_affinity), NULL, NULL},
+        {"worker_selector", FIELD_LIST, offsetof(self, pipeline.worker_selector), NULL, label_fields},
+        {"replicas", FIELD_U32, offsetof(self, pipeline.replicas), NULL, NULL},
+        {"partition_key", FIELD_TEXT, offsetof(self, pipeline.partition_key), NULL, NULL},
+        {"state_disk", FIELD_TEXT, offsetof(self, pipeline.state_disk), NULL, NULL},
+        {"connectors", FIELD_TEXTS, offsetof(self, connectors), NULL, NULL},
+        {"dead_letter_connector", FIELD_TEXT, offsetof(self, dead_letter_connector), NULL, NULL},
+        {"dead_letter_topic", FIELD_TEXT, offsetof(self, dead_letter_topic), NULL, NULL},
+        {"contents", FIELD_LIST, offsetof(self, contents), NULL, connector_spec_fields},
+        {"version", FIELD_U32, offsetof(self, version), NULL, NULL},
+        {"is_draining", FIELD_BOOL, offsetof(self, is_draining), NULL, NULL},
     };
-    static const struct fields table = { list, ARRAY_COUNT(list), sizeof(self) };
+    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;
 }
 
 /* Builds a shallow copy and then deep-copies it. Casting away const is safe because the shallow copy is only read. */
 struct program_copy *program_copy_of(struct program_view view)
 {
-    struct program_copy shallow = { .pipeline = *view.pipeline, .connectors = *view.connectors,
-                             .dead_letter_connector = (char *)(uintptr_t)view.dead_letter_connector,
-                             .dead_letter_topic = (char *)(uintptr_t)view.dead_letter_topic,
-                             .version = view.version, .is_draining = view.is_draining };
+    struct program_copy shallow = {.pipeline = *view.pipeline,
+                                   .connectors = *view.connectors,
+                                   .dead_letter_connector = (char *)(uintptr_t)view.dead_letter_connector,
+                                   .dead_letter_topic = (char *)(uintptr_t)view.dead_letter_topic,
+                                   .version = view.version,
+                                   .is_draining = view.is_draining};
     if (view.contents != NULL) shallow.contents = *view.contents;
     struct program_copy *copy = mem_zalloc(sizeof *copy);
     fields_copy(program_copy_fields(), copy, &shallow);
@@ -113,7 +123,8 @@ struct program_copy *program_copy_of(struct program_view view)
 bool program_views_same(struct program_view a, struct program_view b)
 {
     static const struct connector_list as_stored;
-    const struct connector_list *left = a.contents == NULL ? &as_stored : a.contents, *right = b.contents == NULL ? &as_stored : b.contents;
+    const struct connector_list *left = a.contents == NULL ? &as_stored : a.contents,
+                                *right = b.contents == NULL ? &as_stored : b.contents;
     if (!program_views_equal(a, b) || a.is_draining != b.is_draining || left->count != right->count) return false;
     for (uint32_t i = 0; i < left->count; i++)
         if (!connector_spec_equal(&left->items[i], &right->items[i])) return false;
@@ -125,7 +136,8 @@ bool program_views_same(struct program_view a, struct program_view b)
 void program_list_add(struct program_list *list, struct program_copy *program, uint32_t count_max)
 {
     bool is_known = false;
-    for (uint32_t i = 0; i < list->count && !is_known; i++) is_known = program_views_same(program_view_of(&list->items[i]), program_view_of(program));
+    for (uint32_t i = 0; i < list->count && !is_known; i++)
+        is_known = program_views_same(program_view_of(&list->items[i]), program_view_of(program));
     if (is_known) {
         program_copy_free(program);
         return;
@@ -144,7 +156,7 @@ void program_list_free(struct program_list *list)
 {
     for (uint32_t i = 0; i < list->count; i++) fields_free(program_copy_fields(), &list->items[i]);
     free(list->items);
-    *list = (struct program_list){ 0 };
+    *list = (struct program_list){0};
 }
 
 void program_copy_free(struct program_copy *program)

@@ -15,7 +15,8 @@
 
 bool instance_is_suspect(const struct instance *instance, uint64_t now_ms)
 {
-    bool has_run = instance->status == INSTANCE_RUNNING && now_ms >= instance->since_ms && now_ms - instance->since_ms >= QUARANTINE_CLEAR_MS;
+    bool has_run = instance->status == INSTANCE_RUNNING && now_ms >= instance->since_ms &&
+                   now_ms - instance->since_ms >= QUARANTINE_CLEAR_MS;
     return instance->oom_count > 0 && !has_run;
 }
 
@@ -57,12 +58,14 @@ static void count_oom(struct change *change, struct instance *instance, struct v
 
 static bool ran_here(const struct instance *instance)
 {
-    return instance->status != INSTANCE_FAILED && instance->status != INSTANCE_STOPPED && !instance_is_source_gone(instance);
+    return instance->status != INSTANCE_FAILED && instance->status != INSTANCE_STOPPED &&
+           !instance_is_source_gone(instance);
 }
 
 static void isolate(struct change *change, struct instance *instance)
 {
-    static const char why[] = "workers repeatedly ran out of memory while running this pipeline; update it, or release it from quarantine";
+    static const char why[] =
+        "workers repeatedly ran out of memory while running this pipeline; update it, or release it from quarantine";
     if (rollout_failed(change, instance, why)) return;
     handover_step(change, instance, HANDOVER_ABORTED);
     instance_end_move(change, instance, why);
@@ -74,18 +77,20 @@ static void isolate(struct change *change, struct instance *instance)
 
 void quarantine_record_oom(struct change *change, struct worker *worker)
 {
-    struct verdict verdict = { 0 };
-    LIST_EACH(node, &worker->assigned) {
+    struct verdict verdict = {0};
+    LIST_EACH (node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
         if (ran_here(instance)) count_oom(change, instance, &verdict);
     }
-    LIST_EACH(node, &worker->incoming) {
+    LIST_EACH (node, &worker->incoming) {
         struct instance *instance = container_of(node, struct instance, target.node);
         if (!instance_is_target_paused(instance)) count_oom(change, instance, &verdict);
     }
-    struct instance *culprit = verdict.count == 1 ? verdict.only : verdict.prime_suspect_count == 1 ? verdict.prime_suspect : NULL;
+    struct instance *culprit = verdict.count == 1                 ? verdict.only
+                               : verdict.prime_suspect_count == 1 ? verdict.prime_suspect
+                                                                  : NULL;
     if (culprit == NULL) return;
-    MAP_EACH(entry, &change->c->instances) set_oom_count(change, entry->value, 0);
+    MAP_EACH (entry, &change->c->instances) set_oom_count(change, entry->value, 0);
     isolate(change, culprit);
 }
 

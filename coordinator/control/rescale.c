@@ -9,7 +9,10 @@
 
 #include "coordinator/control/machine.h"
 
-static bool are_siblings(const struct instance *a, const struct instance *b) { return strcmp(instance_spec(a)->name, instance_spec(b)->name) == 0; }
+static bool are_siblings(const struct instance *a, const struct instance *b)
+{
+    return strcmp(instance_spec(a)->name, instance_spec(b)->name) == 0;
+}
 
 struct instance *instance_sibling(const struct instance *instance, uint32_t replica)
 {
@@ -42,7 +45,8 @@ static struct instance *subscriber(const struct instance *first, uint32_t replic
 bool rescale_is_pending(const struct instance *instance)
 {
     const struct instance *first = instance_sibling(instance, 0);
-    return first != NULL && (first->rescale.phase == RUN_BARRIER_PENDING || first->rescale.phase == RUN_BARRIER_REACHED);
+    return first != NULL &&
+           (first->rescale.phase == RUN_BARRIER_PENDING || first->rescale.phase == RUN_BARRIER_REACHED);
 }
 
 bool rescale_preserves_state(const struct instance *first, const struct spec_pipeline *next)
@@ -53,7 +57,9 @@ bool rescale_preserves_state(const struct instance *first, const struct spec_pip
     if (first->rescale.phase == RUN_BARRIER_PENDING) return true;
     for (uint32_t i = 0; i < now->replicas; i++) {
         const struct instance *instance = subscriber(first, i);
-        if (instance == NULL || instance->status != INSTANCE_RUNNING || instance_spec(instance)->replicas != now->replicas) return false;
+        if (instance == NULL || instance->status != INSTANCE_RUNNING ||
+            instance_spec(instance)->replicas != now->replicas)
+            return false;
     }
     return first->rescale.phase != RUN_BARRIER_REACHED && instance_is_stateful(first);
 }
@@ -80,7 +86,10 @@ void rescale_plan(struct change *change, struct group *group)
         uint32_t now = instance_spec(first)->replicas;
         if (first->rescale.phase != RUN_BARRIER_PENDING && now != next->replicas) {
             bool keeps_state = rescale_preserves_state(first, next);
-            first->rescale = keeps_state ? (struct rescale_record){ .phase = RUN_BARRIER_PENDING, .id = change->index, .from = now, .to = now } : (struct rescale_record){ 0 };
+            first->rescale =
+                keeps_state
+                    ? (struct rescale_record){.phase = RUN_BARRIER_PENDING, .id = change->index, .from = now, .to = now}
+                    : (struct rescale_record){0};
         }
         /* The rollout skips replicas that are being removed, so reassign them here. */
         if (first->rescale.phase == RUN_BARRIER_PENDING) renew_from(change, first, next->replicas);
@@ -103,13 +112,15 @@ void rescale_advance(struct change *change, const struct group *group)
 {
     for (uint32_t i = 0; i < group->instances.count; i++) {
         struct instance *first = group->instances.items[i];
-        if (!is_first(group, first) || first->rescale.phase == RUN_BARRIER_NONE || first->rescale.phase == RUN_BARRIER_PASSED) continue;
+        if (!is_first(group, first) || first->rescale.phase == RUN_BARRIER_NONE ||
+            first->rescale.phase == RUN_BARRIER_PASSED)
+            continue;
         const struct spec_pipeline *pipeline = &group->spec->pipelines.items[first->pipeline];
         if (!are_all_running(first, pipeline->replicas)) continue;
         if (first->rescale.phase == RUN_BARRIER_REACHED) {
             first->rescale.phase = RUN_BARRIER_PASSED;
         } else if (pipeline->partition_key == NULL || pipeline->replicas == first->rescale.from) {
-            first->rescale = (struct rescale_record){ 0 };
+            first->rescale = (struct rescale_record){0};
         } else {
             first->rescale.phase = RUN_BARRIER_REACHED;
             first->rescale.to = pipeline->replicas;

@@ -34,7 +34,7 @@ static int read_scaling(struct control *c, const struct json *line)
 
 static int read_retention(struct control *c, const struct json *line)
 {
-    c->retention = (struct retention){ 0 };
+    c->retention = (struct retention){0};
     int rc = fields_read(line, retention_fields(), &c->retention, NULL);
     return rc == 0 && retention_is_valid(&c->retention) ? 0 : ERR_CORRUPT;
 }
@@ -81,8 +81,10 @@ static int read_migration(struct control *c, const struct json *line)
     struct migration *migration = mem_zalloc(sizeof *migration);
     int rc = fields_read(line, migration_fields(), migration, NULL);
     if (rc == 0) rc = put_new(&c->migrations, migration->id, migration);
-    if (rc != 0) migration_free(migration);
-    else c->migrations_open += migration->finished_at_ms == 0;
+    if (rc != 0)
+        migration_free(migration);
+    else
+        c->migrations_open += migration->finished_at_ms == 0;
     return rc;
 }
 
@@ -163,7 +165,8 @@ static int link_instance(struct control *c, struct instance *instance, const str
     uint64_t at = json_u64_or(line, "at", UINT64_MAX);
     if (group == NULL || at >= group->instances.count || group->instances.items[at] != NULL) return ERR_CORRUPT;
     bool is_in_spec = instance->pipeline < group->spec->pipelines.count;
-    bool is_being_removed = instance->roll == ROLL_LEAVING || instance->roll == ROLL_DRAINING || instance->is_unsubscribed;
+    bool is_being_removed =
+        instance->roll == ROLL_LEAVING || instance->roll == ROLL_DRAINING || instance->is_unsubscribed;
     if (!is_in_spec && (!is_being_removed || instance->program == NULL)) return ERR_CORRUPT;
     int rc = put_new(&c->instances, instance->pipeline_id, instance);
     if (rc != 0) return rc;
@@ -225,7 +228,8 @@ static struct list *standby_node(struct instance *instance, const struct worker 
     return instance->standby.worker == worker ? &instance->standby.node : NULL;
 }
 
-static int read_list(const struct control *c, const struct worker *worker, const struct json *ids, node_fn node_of, struct list *list, uint32_t *count)
+static int read_list(const struct control *c, const struct worker *worker, const struct json *ids, node_fn node_of,
+                     struct list *list, uint32_t *count)
 {
     struct text id;
     for (const struct json *item = json_first(ids); item != NULL; item = json_next(item)) {
@@ -242,9 +246,13 @@ static int read_lists(struct control *c, const struct json *line)
 {
     struct worker *worker = control_worker(c, json_text_or(line, "worker", NULL));
     if (worker == NULL) return ERR_CORRUPT;
-    int rc = read_list(c, worker, json_get(line, "assigned"), assigned_node, &worker->assigned, &worker->assigned_count);
-    if (rc == 0) rc = read_list(c, worker, json_get(line, "incoming"), incoming_node, &worker->incoming, &worker->incoming_count);
-    if (rc == 0) rc = read_list(c, worker, json_get(line, "standbys"), standby_node, &worker->standbys, &worker->standbys_count);
+    int rc =
+        read_list(c, worker, json_get(line, "assigned"), assigned_node, &worker->assigned, &worker->assigned_count);
+    if (rc == 0)
+        rc =
+            read_list(c, worker, json_get(line, "incoming"), incoming_node, &worker->incoming, &worker->incoming_count);
+    if (rc == 0)
+        rc = read_list(c, worker, json_get(line, "standbys"), standby_node, &worker->standbys, &worker->standbys_count);
     return rc;
 }
 
@@ -265,10 +273,11 @@ static const struct {
     const char *type;
     int (*read)(struct control *c, const struct json *line);
 } readers[] = {
-    { "control", read_control },     { "scaling", read_scaling },   { "member", read_member },       { "worker", read_worker },
-    { "removed", read_removed },     { "connector", read_connector }, { "migration", read_migration },
-    { "instance", read_instance },   { "lists", read_lists },       { "event", read_event },
-    { "attention", read_attention }, { "request", idempotency_restore }, { "retention", read_retention },
+    {"control", read_control},     {"scaling", read_scaling},     {"member", read_member},
+    {"worker", read_worker},       {"removed", read_removed},     {"connector", read_connector},
+    {"migration", read_migration}, {"instance", read_instance},   {"lists", read_lists},
+    {"event", read_event},         {"attention", read_attention}, {"request", idempotency_restore},
+    {"retention", read_retention},
 };
 
 static int read_line(struct control *c, struct text source, uint32_t *lines_left)
@@ -287,12 +296,12 @@ static int read_line(struct control *c, struct text source, uint32_t *lines_left
 /* Checks that no instance is missing and that list memberships match the instances' fields. */
 static int check_references(const struct control *c)
 {
-    MAP_EACH(entry, &c->groups) {
+    MAP_EACH (entry, &c->groups) {
         const struct group *group = entry->value;
         for (uint32_t i = 0; i < group->instances.count; i++)
             if (group->instances.items[i] == NULL) return ERR_CORRUPT;
     }
-    MAP_EACH(entry, &c->instances) {
+    MAP_EACH (entry, &c->instances) {
         const struct instance *instance = entry->value;
         if ((instance->current.worker != NULL) == list_is_empty(&instance->current.node)) return ERR_CORRUPT;
         if ((instance->target.worker != NULL) == list_is_empty(&instance->target.node)) return ERR_CORRUPT;
@@ -375,7 +384,9 @@ int control_restore(struct control *c, struct bytes snapshot)
     if (rc != 0) return rc;
     struct control *fresh = control_new();
     rc = read_body(fresh, body);
-    if (rc == 0) replace(c, fresh);
-    else control_free(fresh);
+    if (rc == 0)
+        replace(c, fresh);
+    else
+        control_free(fresh);
     return rc;
 }

@@ -35,7 +35,8 @@ static struct rollout_base *base_of(struct group *group)
     group->base->version = group->version;
     for (uint32_t i = 0; i < group->instances.count; i++) {
         const struct program_copy *program = group->instances.items[i]->program;
-        for (uint32_t k = 0; program != NULL && k < program->contents.count; k++) connector_list_add(&group->base->contents, &program->contents.items[k]);
+        for (uint32_t k = 0; program != NULL && k < program->contents.count; k++)
+            connector_list_add(&group->base->contents, &program->contents.items[k]);
     }
     return group->base;
 }
@@ -59,12 +60,14 @@ void rollout_take_base(struct group *group)
 static uint32_t find_pipeline_index(const struct spec *spec, const struct map *at, const struct instance *instance)
 {
     const struct spec_pipeline *pipeline = map_get_cstr(at, instance_spec(instance)->name);
-    return pipeline != NULL && instance->replica < pipeline->replicas ? (uint32_t)(pipeline - spec->pipelines.items) : NOT_IN_SPEC;
+    return pipeline != NULL && instance->replica < pipeline->replicas ? (uint32_t)(pipeline - spec->pipelines.items)
+                                                                      : NOT_IN_SPEC;
 }
 
 static void index_pipelines(struct map *at, const struct spec *spec)
 {
-    for (uint32_t i = 0; i < spec->pipelines.count; i++) map_put_cstr(at, spec->pipelines.items[i].name, &spec->pipelines.items[i]);
+    for (uint32_t i = 0; i < spec->pipelines.count; i++)
+        map_put_cstr(at, spec->pipelines.items[i].name, &spec->pipelines.items[i]);
 }
 
 /* Copies the instance's program so that changes to the group's spec do not affect it. */
@@ -77,7 +80,9 @@ static void pin_program(struct instance *instance)
  * subscribes. */
 static void add_previous(const struct control *c, struct instance *instance)
 {
-    if (instance->last_epoch > 0) program_list_add(&instance->previous, program_copy_of(instance_program(instance)), c->retention.previous_programs);
+    if (instance->last_epoch > 0)
+        program_list_add(&instance->previous, program_copy_of(instance_program(instance)),
+                         c->retention.previous_programs);
 }
 
 /* Saves the current assignment's program before the desired program changes. An assignment must not change within its
@@ -105,17 +110,20 @@ bool instance_must_update(const struct instance *instance, struct program_view n
     bool has_old_contents = instance->program != NULL && instance->program->contents.count > 0;
     /* The subscriptions of an instance that is not running are unknown. */
     bool is_starting = instance->program != NULL && instance->status != INSTANCE_RUNNING;
-    return instance_is_draining(instance) || has_old_contents || is_starting || !program_views_equal(instance_program(instance), next);
+    return instance_is_draining(instance) || has_old_contents || is_starting ||
+           !program_views_equal(instance_program(instance), next);
 }
 
-static void pin_if_changed(struct instance *instance, const struct spec *spec, const struct text_list *connectors, uint32_t pipeline_index)
+static void pin_if_changed(struct instance *instance, const struct spec *spec, const struct text_list *connectors,
+                           uint32_t pipeline_index)
 {
     if (is_unstarted(instance)) return;
     if (instance_is_draining(instance) && pipeline_index == NOT_IN_SPEC) {
         instance->roll = ROLL_DRAINING;
         return;
     }
-    if (pipeline_index == NOT_IN_SPEC || instance_must_update(instance, program_view_in(spec, connectors, pipeline_index))) {
+    if (pipeline_index == NOT_IN_SPEC ||
+        instance_must_update(instance, program_view_in(spec, connectors, pipeline_index))) {
         pin_program(instance);
         instance->roll = pipeline_index == NOT_IN_SPEC ? ROLL_LEAVING : ROLL_WAITING;
         return;
@@ -126,7 +134,7 @@ static void pin_if_changed(struct instance *instance, const struct spec *spec, c
 
 void rollout_pin_changed(struct group *group, const struct spec *spec, const struct text_list *connectors)
 {
-    struct map at = { 0 };
+    struct map at = {0};
     index_pipelines(&at, spec);
     for (uint32_t i = 0; i < group->instances.count; i++) {
         struct instance *instance = group->instances.items[i];
@@ -220,7 +228,9 @@ static void drain_removed_replicas(struct change *change, const struct group *gr
     rescale_advance(change, group);
     for (uint32_t i = group->instances.count; i > 0 && group->instances.items[i - 1]->pipeline == NOT_IN_SPEC; i--) {
         struct instance *instance = group->instances.items[i - 1];
-        if (instance->roll == ROLL_LEAVING && is_complete(group, instance_spec(instance)->name) && !rescale_is_pending(instance)) draining_begin(change, instance);
+        if (instance->roll == ROLL_LEAVING && is_complete(group, instance_spec(instance)->name) &&
+            !rescale_is_pending(instance))
+            draining_begin(change, instance);
     }
 }
 
@@ -228,12 +238,13 @@ static void drain_removed_replicas(struct change *change, const struct group *gr
  * their broker sessions first. */
 static void remove_leaving(struct change *change, struct group *group)
 {
-    struct map at = { 0 };
+    struct map at = {0};
     uint32_t kept = 0;
     index_pipelines(&at, group->spec);
     for (uint32_t i = 0; i < group->instances.count; i++) {
         struct instance *instance = group->instances.items[i];
-        bool is_leaving = instance->roll == ROLL_LEAVING, is_replica = map_get_cstr(&at, instance_spec(instance)->name) != NULL;
+        bool is_leaving = instance->roll == ROLL_LEAVING,
+             is_replica = map_get_cstr(&at, instance_spec(instance)->name) != NULL;
         if ((is_leaving && !is_replica) || instance->status == INSTANCE_STOPPED) {
             instance_remove(change, instance, "no longer part of its group");
             continue;
@@ -269,8 +280,10 @@ static bool uses_shared_subscription(const struct spec_pipeline *pipeline)
  * to a plain subscription, any replica left in the shared subscription would process duplicates. */
 static struct instance *must_leave_before(const struct group *group, const struct instance *next)
 {
-    bool ends_share = next->status == INSTANCE_RUNNING && uses_shared_subscription(instance_spec(next)) && !uses_shared_subscription(&group->spec->pipelines.items[next->pipeline]);
-    for (uint32_t i = group->instances.count; ends_share && i > 0 && group->instances.items[i - 1]->pipeline == NOT_IN_SPEC; i--) {
+    bool ends_share = next->status == INSTANCE_RUNNING && uses_shared_subscription(instance_spec(next)) &&
+                      !uses_shared_subscription(&group->spec->pipelines.items[next->pipeline]);
+    for (uint32_t i = group->instances.count;
+         ends_share && i > 0 && group->instances.items[i - 1]->pipeline == NOT_IN_SPEC; i--) {
         struct instance *instance = group->instances.items[i - 1];
         if (instance->roll != ROLL_LEAVING || instance->status != INSTANCE_RUNNING) continue;
         if (strcmp(instance_spec(instance)->name, instance_spec(next)->name) == 0) return instance;
@@ -296,16 +309,19 @@ static void step(struct change *change, struct group *group)
         if (instance->roll == ROLL_WAITING && (next == NULL || must_update_before(instance, next))) next = instance;
     }
     struct instance *leaving = next == NULL ? NULL : must_leave_before(group, next);
-    if (leaving != NULL) start_leaving(change, leaving);
-    else if (next != NULL) start(change, next);
-    else finish(change, group);
+    if (leaving != NULL)
+        start_leaving(change, leaving);
+    else if (next != NULL)
+        start(change, next);
+    else
+        finish(change, group);
 }
 
 void rollout_begin(struct change *change, struct group *group)
 {
     free(group->rollout.failed_pipeline);
     free(group->rollout.error);
-    group->rollout = (struct rollout){ .version = group->version, .state = ROLLOUT_ROLLING };
+    group->rollout = (struct rollout){.version = group->version, .state = ROLLOUT_ROLLING};
     for (uint32_t i = 0; i < group->instances.count; i++) {
         enum roll roll = group->instances.items[i]->roll;
         group->rollout.total += roll == ROLL_WAITING || roll == ROLL_STARTED;
@@ -333,7 +349,8 @@ void rollout_running(struct change *change, struct instance *instance)
 /* Pins the old settings of a connector in `program` if the program uses it. */
 static void pin_connector(struct program_copy *program, const struct connector_spec *old)
 {
-    if (program != NULL && program_view_uses(program_view_of(program), old->name)) connector_list_add(&program->contents, old);
+    if (program != NULL && program_view_uses(program_view_of(program), old->name))
+        connector_list_add(&program->contents, old);
 }
 
 static void connector_changes(struct change *change, struct instance *instance, const struct connector_spec *old)
@@ -357,7 +374,8 @@ static const struct connector_spec *content_in_use(const struct group *group, co
 {
     for (uint32_t i = 0; i < group->instances.count; i++) {
         const struct program_copy *pinned = group->instances.items[i]->program;
-        const struct connector_spec *content = pinned == NULL ? NULL : connector_list_find(&pinned->contents, old->name);
+        const struct connector_spec *content =
+            pinned == NULL ? NULL : connector_list_find(&pinned->contents, old->name);
         if (content != NULL) return content;
     }
     return old;
@@ -468,7 +486,9 @@ static void classify_instances(struct rollback *rollback)
             group->instances.items[count++] = instance;
             continue;
         }
-        instance->roll = instance_is_draining(instance) || must_revert(rollback, instance, pipeline_index) ? ROLL_WAITING : ROLL_NONE;
+        instance->roll = instance_is_draining(instance) || must_revert(rollback, instance, pipeline_index)
+                             ? ROLL_WAITING
+                             : ROLL_NONE;
         if (instance->roll == ROLL_WAITING) {
             add_previous(rollback->change->c, instance);
             pin_current_program(rollback->change, instance);
@@ -498,8 +518,10 @@ static void restore_spec(struct rollback *rollback)
     rollback->base->spec = NULL;
     for (uint32_t i = 0; i < group->versions.count; i++) {
         struct group_version *version = &group->versions.items[i];
-        if (version->version == group->version) version->state = VERSION_ACTIVE;
-        else if (version->version == group->rollout.version) version->state = VERSION_ROLLED_BACK;
+        if (version->version == group->version)
+            version->state = VERSION_ACTIVE;
+        else if (version->version == group->rollout.version)
+            version->state = VERSION_ROLLED_BACK;
     }
 }
 
@@ -512,8 +534,10 @@ static void revert_instances(struct rollback *rollback)
         if (instance->pipeline == NOT_IN_SPEC) continue;
         instance->roll = ROLL_NONE;
         instance->is_unsubscribed = false;
-        if (is_reverted) restore_program(rollback, instance);
-        else if (instance->program != NULL && instance->program->contents.count == 0) unpin_program(instance);
+        if (is_reverted)
+            restore_program(rollback, instance);
+        else if (instance->program != NULL && instance->program->contents.count == 0)
+            unpin_program(instance);
         instance_rename(instance);
         if (is_reverted) instance_reassign(rollback->change, instance, NULL);
     }
@@ -522,7 +546,7 @@ static void revert_instances(struct rollback *rollback)
 static void add_rollback_event(const struct rollback *rollback)
 {
     const struct rollout *rollout = &rollback->group->rollout;
-    struct text_builder detail = { 0 };
+    struct text_builder detail = {0};
     struct json_writer w = json_writer_of(&detail);
     json_begin_object(&w);
     json_field_cstr(&w, "group_id", rollback->group->id);
@@ -530,7 +554,8 @@ static void add_rollback_event(const struct rollback *rollback)
     json_field_u64(&w, "failed_version", rollout->version);
     json_field_cstr(&w, "failed_pipeline", rollout->failed_pipeline);
     json_end_object(&w);
-    history_add(rollback->change, HISTORY_GROUP_ROLLED_BACK, SUBJECT_GROUP, rollback->group->name, rollout->error, text_builder_cstr(&detail));
+    history_add(rollback->change, HISTORY_GROUP_ROLLED_BACK, SUBJECT_GROUP, rollback->group->name, rollout->error,
+                text_builder_cstr(&detail));
     text_builder_free(&detail);
 }
 
@@ -544,7 +569,7 @@ bool rollout_failed(struct change *change, struct instance *instance, const char
         rollout_running(change, instance);
         return false;
     }
-    struct rollback rollback = { .change = change, .group = group, .base = base_of(group), .failed = instance };
+    struct rollback rollback = {.change = change, .group = group, .base = base_of(group), .failed = instance};
     bool has_spec = rollback.base->spec != NULL;
     rollback.spec = has_spec ? rollback.base->spec : group->spec;
     rollback.connectors = has_spec ? rollback.base->connectors : group->connectors;

@@ -28,18 +28,22 @@ void scaling_advise(const struct control *c, struct scaling_advice *out)
     struct control_counts counts;
     control_count(c, &counts);
     uint32_t ready = counts.workers[WORKER_READY], pipelines = (uint32_t)c->instances.count;
-    *out = (struct scaling_advice){
-        .current_workers = ready, .pipelines = pipelines, .pipelines_per_worker = ready == 0 ? 0 : (double)pipelines / ready};
+    *out = (struct scaling_advice){.current_workers = ready,
+                                   .pipelines = pipelines,
+                                   .pipelines_per_worker = ready == 0 ? 0 : (double)pipelines / ready};
     if (policy->min_workers == 0) {
         advise(out, SCALING_STABLE, ready, "No scaling policy configured");
         return;
     }
     uint32_t wanted = clamp(workers_for(pipelines, policy->up_threshold), policy->min_workers, policy->max_workers);
-    if (ready < policy->min_workers) advise(out, SCALING_UP, wanted, "fewer workers than the minimum");
-    else if (ready > policy->max_workers) advise(out, SCALING_DOWN, policy->max_workers, "more workers than the maximum");
+    if (ready < policy->min_workers)
+        advise(out, SCALING_UP, wanted, "fewer workers than the minimum");
+    else if (ready > policy->max_workers)
+        advise(out, SCALING_DOWN, policy->max_workers, "more workers than the maximum");
     else if (out->pipelines_per_worker > policy->up_threshold && wanted > ready)
         advise(out, SCALING_UP, wanted, "more pipelines per worker than the threshold");
     else if (out->pipelines_per_worker < policy->down_threshold && ready > policy->min_workers)
         advise(out, SCALING_DOWN, ready - 1, "fewer pipelines per worker than the threshold");
-    else advise(out, SCALING_STABLE, ready, "within the thresholds");
+    else
+        advise(out, SCALING_STABLE, ready, "within the thresholds");
 }

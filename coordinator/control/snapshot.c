@@ -8,7 +8,6 @@
 #include "coordinator/control/idempotency.h"
 #include "coordinator/control/snapshot_fields.h"
 
-
 struct writer {
     struct bytes_buffer *out;
     struct text_builder line;
@@ -44,7 +43,7 @@ static void write_plain(struct writer *writer, const char *type, const struct fi
 /* Writes the "spec" and "connectors" fields. */
 static void write_spec(struct json_writer *w, const struct spec *spec, const struct text_list *connectors)
 {
-    struct text_builder text = { 0 };
+    struct text_builder text = {0};
     spec_write(&text, spec);
     json_field_raw(w, "spec", text_builder_view(&text));
     text_builder_free(&text);
@@ -111,7 +110,9 @@ static void write_instance(struct writer *writer, const struct instance *instanc
 static void write_ids(struct writer *writer, const char *key, const struct list *instances, size_t node_offset)
 {
     json_field_array(&writer->w, key);
-    LIST_EACH(node, instances) json_put_cstr(&writer->w, ((const struct instance *)(const void *)((const char *)node - node_offset))->pipeline_id);
+    LIST_EACH (node, instances)
+        json_put_cstr(&writer->w,
+                      ((const struct instance *)(const void *)((const char *)node - node_offset))->pipeline_id);
     json_end_array(&writer->w);
 }
 
@@ -123,7 +124,8 @@ static void write_lists(struct writer *writer, const struct worker *worker)
     json_field_cstr(&writer->w, "worker", worker->id);
     write_ids(writer, "assigned", &worker->assigned, offsetof(struct instance, current.node));
     write_ids(writer, "incoming", &worker->incoming, offsetof(struct instance, target.node));
-    if (worker->standbys_count > 0) write_ids(writer, "standbys", &worker->standbys, offsetof(struct instance, standby.node));
+    if (worker->standbys_count > 0)
+        write_ids(writer, "standbys", &worker->standbys, offsetof(struct instance, standby.node));
     end(writer);
 }
 
@@ -137,7 +139,7 @@ static void write_attention(struct writer *writer, const struct control *c)
 
 static void write_map(struct writer *writer, const char *type, const struct fields *fields, const struct map *map)
 {
-    MAP_EACH(entry, map) write_plain(writer, type, fields, entry->value);
+    MAP_EACH (entry, map) write_plain(writer, type, fields, entry->value);
 }
 
 static void write_all(struct writer *writer, const struct control *c)
@@ -146,34 +148,37 @@ static void write_all(struct writer *writer, const struct control *c)
     fields_write(&writer->w, control_fields(), c);
     end(writer);
     write_plain(writer, "scaling", scaling_policy_fields(), &c->scaling);
-    if (memcmp(&c->retention, &retention_initial, sizeof c->retention) != 0) write_plain(writer, "retention", retention_fields(), &c->retention);
+    if (memcmp(&c->retention, &retention_initial, sizeof c->retention) != 0)
+        write_plain(writer, "retention", retention_fields(), &c->retention);
     for (uint32_t i = 0; i < c->members_count; i++) write_plain(writer, "member", member_fields(), &c->members[i]);
     write_map(writer, "worker", worker_fields(), &c->workers);
     write_map(writer, "removed", removed_worker_fields(), &c->removed_workers);
     write_map(writer, "connector", connector_fields(), &c->connectors);
     write_map(writer, "migration", migration_fields(), &c->migrations);
-    MAP_EACH(entry, &c->groups) write_group(writer, entry->value);
-    MAP_EACH(entry, &c->instances) write_instance(writer, entry->value);
-    MAP_EACH(entry, &c->workers) write_lists(writer, entry->value);
+    MAP_EACH (entry, &c->groups) write_group(writer, entry->value);
+    MAP_EACH (entry, &c->instances) write_instance(writer, entry->value);
+    MAP_EACH (entry, &c->workers) write_lists(writer, entry->value);
     write_attention(writer, c);
-    LIST_EACH(node, &c->requests_by_age) write_plain(writer, "request", request_fields(), container_of(node, struct idempotency_record, by_age));
-    for (uint32_t i = 0; i < c->history_count; i++) write_plain(writer, "event", history_event_fields(), control_history(c, i));
+    LIST_EACH (node, &c->requests_by_age)
+        write_plain(writer, "request", request_fields(), container_of(node, struct idempotency_record, by_age));
+    for (uint32_t i = 0; i < c->history_count; i++)
+        write_plain(writer, "event", history_event_fields(), control_history(c, i));
 }
 
 void control_snapshot(const struct control *c, struct bytes_buffer *out)
 {
-    struct writer writer = { .out = out, .hash = BYTES_HASH_SEED };
+    struct writer writer = {.out = out, .hash = BYTES_HASH_SEED};
     write_all(&writer, c);
     char last[96];
-    int length =
-        snprintf(last, sizeof last, "{\"t\":\"end\",\"lines\":%" PRIu64 ",\"hash\":\"%016" PRIx64 "\"}\n", writer.lines, writer.hash);
+    int length = snprintf(last, sizeof last, "{\"t\":\"end\",\"lines\":%" PRIu64 ",\"hash\":\"%016" PRIx64 "\"}\n",
+                          writer.lines, writer.hash);
     bytes_buffer_append(out, last, (size_t)length);
     text_builder_free(&writer.line);
 }
 
 uint64_t control_hash(const struct control *c)
 {
-    struct writer writer = { .hash = BYTES_HASH_SEED };
+    struct writer writer = {.hash = BYTES_HASH_SEED};
     write_all(&writer, c);
     text_builder_free(&writer.line);
     return writer.hash;

@@ -2,28 +2,47 @@
  * restore. */
 #include "coordinator/control/snapshot_fields.h"
 
-#define TEXT_FIELD(member) { #member, FIELD_TEXT, offsetof(self, member), NULL, NULL }
-#define JSON_FIELD(member) { #member, FIELD_JSON, offsetof(self, member), NULL, NULL }
-#define U64_FIELD(member) { #member, FIELD_U64, offsetof(self, member), NULL, NULL }
-#define U32_FIELD(member) { #member, FIELD_U32, offsetof(self, member), NULL, NULL }
-#define F64_FIELD(member) { #member, FIELD_F64, offsetof(self, member), NULL, NULL }
-#define BOOL_FIELD(member) { #member, FIELD_BOOL, offsetof(self, member), NULL, NULL }
-#define ENUM_FIELD(type, member) { #member, FIELD_ENUM, offsetof(self, member), &type##_names, NULL }
-#define LIST_FIELD(fields, member) { #member, FIELD_LIST, offsetof(self, member), NULL, fields }
+#define TEXT_FIELD(member) \
+    { \
+#member, FIELD_TEXT, offsetof(self, member), NULL, NULL \
+    }
+#define JSON_FIELD(member) \
+    { \
+#member, FIELD_JSON, offsetof(self, member), NULL, NULL \
+    }
+#define U64_FIELD(member) \
+    { \
+#member, FIELD_U64, offsetof(self, member), NULL, NULL \
+    }
+#define U32_FIELD(member) \
+    { \
+#member, FIELD_U32, offsetof(self, member), NULL, NULL \
+    }
+#define F64_FIELD(member) \
+    { \
+#member, FIELD_F64, offsetof(self, member), NULL, NULL \
+    }
+#define BOOL_FIELD(member) \
+    { \
+#member, FIELD_BOOL, offsetof(self, member), NULL, NULL \
+    }
+#define ENUM_FIELD(type, member) \
+    { \
+#member, FIELD_ENUM, offsetof(self, member), &type##_names, NULL \
+    }
+#define LIST_FIELD(fields, member) \
+    { \
+#member, FIELD_LIST, offsetof(self, member), NULL, fields \
+    }
 
 const struct fields *control_fields(void)
 {
     typedef struct control self;
     static const struct field list[] = {
-        U32_FIELD(format),
-        TEXT_FIELD(cluster_id),
-        U64_FIELD(applied_index),
-        U64_FIELD(applied_at_ms),
-        U32_FIELD(leader_node),
-        U64_FIELD(leader_term),
-        U32_FIELD(members_removed),
+        U32_FIELD(format),      TEXT_FIELD(cluster_id), U64_FIELD(applied_index),   U64_FIELD(applied_at_ms),
+        U32_FIELD(leader_node), U64_FIELD(leader_term), U32_FIELD(members_removed),
     };
-    static const struct fields table = { list, ARRAY_COUNT(list), sizeof(self) };
+    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;
 }
 
@@ -34,7 +53,7 @@ const struct fields *retention_fields(void)
 #define RETENTION(name, limit, initial, minimum) U32_FIELD(name),
 #include "coordinator/control/retention.def"
     };
-    static const struct fields table = { list, ARRAY_COUNT(list), sizeof(self) };
+    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;
 }
 
@@ -42,14 +61,10 @@ const struct fields *scaling_policy_fields(void)
 {
     typedef struct scaling_policy self;
     static const struct field list[] = {
-        U32_FIELD(min_workers),
-        U32_FIELD(max_workers),
-        F64_FIELD(up_threshold),
-        F64_FIELD(down_threshold),
-        U32_FIELD(cooldown_s),
-        TEXT_FIELD(webhook_url),
+        U32_FIELD(min_workers),    U32_FIELD(max_workers), F64_FIELD(up_threshold),
+        F64_FIELD(down_threshold), U32_FIELD(cooldown_s),  TEXT_FIELD(webhook_url),
     };
-    static const struct fields table = { list, ARRAY_COUNT(list), sizeof(self) };
+    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;
 }
 
@@ -57,14 +72,10 @@ const struct fields *member_fields(void)
 {
     typedef struct member self;
     static const struct field list[] = {
-        U32_FIELD(node_id),
-        U32_FIELD(format),
-        TEXT_FIELD(address),
-        TEXT_FIELD(raft_address),
-        TEXT_FIELD(version),
-        BOOL_FIELD(is_spare),
+        U32_FIELD(node_id),       U32_FIELD(format),   TEXT_FIELD(address),
+        TEXT_FIELD(raft_address), TEXT_FIELD(version), BOOL_FIELD(is_spare),
     };
-    static const struct fields table = { list, ARRAY_COUNT(list), sizeof(self) };
+    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;
 }
 
@@ -76,7 +87,7 @@ static const struct fields *unreachable_fields(void)
         TEXT_FIELD(declared_by),
         U64_FIELD(at_ms),
     };
-    static const struct fields table = { list, ARRAY_COUNT(list), sizeof(self) };
+    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;
 }
 
@@ -111,7 +122,7 @@ const struct fields *worker_fields(void)
         U64_FIELD(drain_deadline_ms),
         BOOL_FIELD(is_drained),
     };
-    static const struct fields table = { list, ARRAY_COUNT(list), sizeof(self) };
+    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;
 }
 
@@ -122,7 +133,7 @@ const struct fields *removed_worker_fields(void)
         TEXT_FIELD(id),
         U64_FIELD(incarnation),
     };
-    static const struct fields table = { list, ARRAY_COUNT(list), sizeof(self) };
+    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;
 }
 
@@ -130,15 +141,15 @@ const struct fields *connector_fields(void)
 {
     typedef struct connector self;
     static const struct field list[] = {
-        { "name", FIELD_TEXT, offsetof(self, spec.name), NULL, NULL },
-        { "connector_type", FIELD_TEXT, offsetof(self, spec.type), NULL, NULL },
-        { "params", FIELD_LIST, offsetof(self, spec.params), NULL, label_fields },
-        { "description", FIELD_TEXT, offsetof(self, spec.description), NULL, NULL },
+        {"name", FIELD_TEXT, offsetof(self, spec.name), NULL, NULL},
+        {"connector_type", FIELD_TEXT, offsetof(self, spec.type), NULL, NULL},
+        {"params", FIELD_LIST, offsetof(self, spec.params), NULL, label_fields},
+        {"description", FIELD_TEXT, offsetof(self, spec.description), NULL, NULL},
         U64_FIELD(created_at_ms),
         U64_FIELD(updated_at_ms),
         U64_FIELD(changed_index),
     };
-    static const struct fields table = { list, ARRAY_COUNT(list), sizeof(self) };
+    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;
 }
 
@@ -154,7 +165,7 @@ const struct fields *group_version_fields(void)
         U64_FIELD(at_ms),
         JSON_FIELD(spec),
     };
-    static const struct fields table = { list, ARRAY_COUNT(list), sizeof(self) };
+    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;
 }
 
@@ -167,17 +178,17 @@ const struct fields *group_fields(void)
         U32_FIELD(version),
         U32_FIELD(last_version),
         LIST_FIELD(group_version_fields, versions),
-        { "rollout_version", FIELD_U32, offsetof(self, rollout.version), NULL, NULL },
-        { "rollout_state", FIELD_ENUM, offsetof(self, rollout.state), &rollout_state_names, NULL },
-        { "rollout_done", FIELD_U32, offsetof(self, rollout.done), NULL, NULL },
-        { "rollout_total", FIELD_U32, offsetof(self, rollout.total), NULL, NULL },
-        { "rollout_failed_pipeline", FIELD_TEXT, offsetof(self, rollout.failed_pipeline), NULL, NULL },
-        { "rollout_error", FIELD_TEXT, offsetof(self, rollout.error), NULL, NULL },
+        {"rollout_version", FIELD_U32, offsetof(self, rollout.version), NULL, NULL},
+        {"rollout_state", FIELD_ENUM, offsetof(self, rollout.state), &rollout_state_names, NULL},
+        {"rollout_done", FIELD_U32, offsetof(self, rollout.done), NULL, NULL},
+        {"rollout_total", FIELD_U32, offsetof(self, rollout.total), NULL, NULL},
+        {"rollout_failed_pipeline", FIELD_TEXT, offsetof(self, rollout.failed_pipeline), NULL, NULL},
+        {"rollout_error", FIELD_TEXT, offsetof(self, rollout.error), NULL, NULL},
         JSON_FIELD(diagnostics),
         U64_FIELD(created_at_ms),
         U64_FIELD(updated_at_ms),
     };
-    static const struct fields table = { list, ARRAY_COUNT(list), sizeof(self) };
+    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;
 }
 
@@ -188,19 +199,22 @@ const struct fields *rollout_base_fields(void)
         U32_FIELD(version),
         LIST_FIELD(connector_spec_fields, contents),
     };
-    static const struct fields table = { list, ARRAY_COUNT(list), sizeof(self) };
+    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;
 }
 
 static const struct fields *later_owner_fields(void)
 {
     typedef struct later_owner self;
-    static const struct field list[] = { TEXT_FIELD(worker), U64_FIELD(epoch) };
-    static const struct fields table = { list, ARRAY_COUNT(list), sizeof(self) };
+    static const struct field list[] = {TEXT_FIELD(worker), U64_FIELD(epoch)};
+    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;
 }
 
-#define RESCALE_FIELD(name, kind) { "rescale_" #name, kind, offsetof(self, rescale.name), NULL, NULL }
+#define RESCALE_FIELD(name, kind) \
+    { \
+        "rescale_" #name, kind, offsetof(self, rescale.name), NULL, NULL \
+    }
 
 const struct fields *instance_fields(void)
 {
@@ -210,25 +224,29 @@ const struct fields *instance_fields(void)
         U32_FIELD(pipeline),
         U32_FIELD(replica),
         ENUM_FIELD(instance_status, status),
-        { "epoch", FIELD_U64, offsetof(self, current.epoch), NULL, NULL },
+        {"epoch", FIELD_U64, offsetof(self, current.epoch), NULL, NULL},
         U64_FIELD(last_epoch),
-        { "target_epoch", FIELD_U64, offsetof(self, target.epoch), NULL, NULL },
-        { "waiting_error", FIELD_TEXT, offsetof(self, current.waiting.error), NULL, NULL },
-        { "waiting_connector", FIELD_TEXT, offsetof(self, current.waiting.connector), NULL, NULL },
-        { "waiting_since_ms", FIELD_U64, offsetof(self, current.waiting.since_ms), NULL, NULL },
-        { "waiting_is_probe_logged", FIELD_BOOL, offsetof(self, current.waiting.is_probe_logged), NULL, NULL },
-        { "target_waiting_error", FIELD_TEXT, offsetof(self, target.waiting.error), NULL, NULL },
-        { "target_waiting_connector", FIELD_TEXT, offsetof(self, target.waiting.connector), NULL, NULL },
-        { "target_waiting_since_ms", FIELD_U64, offsetof(self, target.waiting.since_ms), NULL, NULL },
-        { "seq", FIELD_U64, offsetof(self, current.seq), NULL, NULL },
-        { "target_seq", FIELD_U64, offsetof(self, target.seq), NULL, NULL },
+        {"target_epoch", FIELD_U64, offsetof(self, target.epoch), NULL, NULL},
+        {"waiting_error", FIELD_TEXT, offsetof(self, current.waiting.error), NULL, NULL},
+        {"waiting_connector", FIELD_TEXT, offsetof(self, current.waiting.connector), NULL, NULL},
+        {"waiting_since_ms", FIELD_U64, offsetof(self, current.waiting.since_ms), NULL, NULL},
+        {"waiting_is_probe_logged", FIELD_BOOL, offsetof(self, current.waiting.is_probe_logged), NULL, NULL},
+        {"target_waiting_error", FIELD_TEXT, offsetof(self, target.waiting.error), NULL, NULL},
+        {"target_waiting_connector", FIELD_TEXT, offsetof(self, target.waiting.connector), NULL, NULL},
+        {"target_waiting_since_ms", FIELD_U64, offsetof(self, target.waiting.since_ms), NULL, NULL},
+        {"seq", FIELD_U64, offsetof(self, current.seq), NULL, NULL},
+        {"target_seq", FIELD_U64, offsetof(self, target.seq), NULL, NULL},
         U64_FIELD(sessions_lost),
         U64_FIELD(sessions_lost_epoch),
         TEXT_FIELD(ran_on),
         U64_FIELD(ran_epoch),
         TEXT_FIELD(ran_before_on),
-        U64_FIELD(ran_before_epoch), U64_FIELD(declined_epoch),
-        RESCALE_FIELD(phase, FIELD_U32), RESCALE_FIELD(from, FIELD_U32), RESCALE_FIELD(to, FIELD_U32), RESCALE_FIELD(id, FIELD_U64),
+        U64_FIELD(ran_before_epoch),
+        U64_FIELD(declined_epoch),
+        RESCALE_FIELD(phase, FIELD_U32),
+        RESCALE_FIELD(from, FIELD_U32),
+        RESCALE_FIELD(to, FIELD_U32),
+        RESCALE_FIELD(id, FIELD_U64),
         LIST_FIELD(later_owner_fields, later_owners),
         BOOL_FIELD(is_stateful),
         BOOL_FIELD(target_was_standby),
@@ -237,7 +255,7 @@ const struct fields *instance_fields(void)
         U64_FIELD(state_lost_epoch),
         ENUM_FIELD(handover, handover),
         U64_FIELD(handover_at_ms),
-        { "is_running", FIELD_BOOL, offsetof(self, current.is_running), NULL, NULL },
+        {"is_running", FIELD_BOOL, offsetof(self, current.is_running), NULL, NULL},
         U32_FIELD(version),
         U64_FIELD(since_ms),
         U64_FIELD(assigned_at_ms),
@@ -251,18 +269,18 @@ const struct fields *instance_fields(void)
         BOOL_FIELD(was_down),
         U64_FIELD(rolled_at_ms),
         TEXT_FIELD(preferred_worker),
-        { "previous", FIELD_LIST, offsetof(self, previous), NULL, program_copy_fields },
+        {"previous", FIELD_LIST, offsetof(self, previous), NULL, program_copy_fields},
         BOOL_FIELD(has_run),
-        { "standby_epoch", FIELD_U64, offsetof(self, standby.epoch), NULL, NULL },
-        { "standby_seq", FIELD_U64, offsetof(self, standby.seq), NULL, NULL },
-        { "standby_in_sync", FIELD_BOOL, offsetof(self, standby.is_in_sync), NULL, NULL },
-        { "standby_since_ms", FIELD_U64, offsetof(self, standby.since_ms), NULL, NULL },
-        { "standby_error", FIELD_TEXT, offsetof(self, standby.error), NULL, NULL },
-        { "standby_failed_worker", FIELD_TEXT, offsetof(self, standby.failed_worker), NULL, NULL },
-        { "standby_failures", FIELD_U32, offsetof(self, standby.failures), NULL, NULL },
-        { "standby_retry_at_ms", FIELD_U64, offsetof(self, standby.retry_at_ms), NULL, NULL },
+        {"standby_epoch", FIELD_U64, offsetof(self, standby.epoch), NULL, NULL},
+        {"standby_seq", FIELD_U64, offsetof(self, standby.seq), NULL, NULL},
+        {"standby_in_sync", FIELD_BOOL, offsetof(self, standby.is_in_sync), NULL, NULL},
+        {"standby_since_ms", FIELD_U64, offsetof(self, standby.since_ms), NULL, NULL},
+        {"standby_error", FIELD_TEXT, offsetof(self, standby.error), NULL, NULL},
+        {"standby_failed_worker", FIELD_TEXT, offsetof(self, standby.failed_worker), NULL, NULL},
+        {"standby_failures", FIELD_U32, offsetof(self, standby.failures), NULL, NULL},
+        {"standby_retry_at_ms", FIELD_U64, offsetof(self, standby.retry_at_ms), NULL, NULL},
     };
-    static const struct fields table = { list, ARRAY_COUNT(list), sizeof(self) };
+    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;
 }
 
@@ -284,7 +302,7 @@ const struct fields *migration_fields(void)
         U64_FIELD(created_at_ms),
         U64_FIELD(finished_at_ms),
     };
-    static const struct fields table = { list, ARRAY_COUNT(list), sizeof(self) };
+    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;
 }
 
@@ -303,6 +321,6 @@ const struct fields *history_event_fields(void)
         U32_FIELD(node),
         TEXT_FIELD(request_id),
     };
-    static const struct fields table = { list, ARRAY_COUNT(list), sizeof(self) };
+    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;
 }

@@ -23,8 +23,10 @@ static int reject(struct reader *r, int rc, const char *key, const char *problem
     size_t length = strlen(r->where);
     if (key[0] != '\0') text_append_format(r->why, "%s%s %s", r->where, key, problem);
     /* The prefix is printed without its trailing dot. */
-    else if (length > 0) text_append_format(r->why, "%.*s %s", (int)length - 1, r->where, problem);
-    else text_append_cstr(r->why, problem);
+    else if (length > 0)
+        text_append_format(r->why, "%.*s %s", (int)length - 1, r->where, problem);
+    else
+        text_append_cstr(r->why, problem);
     return rc;
 }
 
@@ -62,7 +64,8 @@ static int read_text(struct reader *r, const struct json *object, const char *ke
     return 0;
 }
 
-static int read_list(struct reader *r, const struct json *object, const char *key, bool is_required, const struct json **out)
+static int read_list(struct reader *r, const struct json *object, const char *key, bool is_required,
+                     const struct json **out)
 {
     const struct json *value = field_of(object, key);
     if (value == NULL && is_required) return reject(r, ERR_TYPE, key, "is missing");
@@ -79,7 +82,8 @@ static int read_replicas(struct reader *r, const struct json *object, uint32_t *
     uint64_t count;
     if (!json_is(value, JSON_NUMBER) || json_as_u64(value, &count) != 0)
         return reject(r, ERR_TYPE, "replicas", "must be a non-negative integer");
-    if (count > UINT32_MAX || breaks_rule(r, count > LIMIT_REPLICAS_MAX)) return reject(r, ERR_TOO_BIG, "replicas", "must be at most 64");
+    if (count > UINT32_MAX || breaks_rule(r, count > LIMIT_REPLICAS_MAX))
+        return reject(r, ERR_TOO_BIG, "replicas", "must be at most 64");
     *out = count == 0 ? 1 : (uint32_t)count;
     return 0;
 }
@@ -95,7 +99,8 @@ static int read_labels(struct reader *r, const struct json *object, const char *
     for (const struct json *item = json_first(value); item != NULL; item = json_next(item)) {
         struct text text;
         if (json_as_text(item, &text) != 0) return reject(r, ERR_TYPE, key, "must be an object with string values");
-        out->items[out->count++] = (struct label){ .key = mem_strdup(json_key(item)), .value = mem_strndup(text.data, text.length) };
+        out->items[out->count++] =
+            (struct label){.key = mem_strdup(json_key(item)), .value = mem_strndup(text.data, text.length)};
     }
     labels_sort(out);
     return 0;
@@ -107,7 +112,8 @@ static int check_pipeline_name(struct reader *r, const struct spec_pipeline *pip
 {
     if (breaks_rule(r, !text_is_name(text_of(pipeline->name), LIMIT_NAME_BYTES_MAX)))
         return reject(r, ERR_INVALID, "name", "must match [A-Za-z0-9][A-Za-z0-9_.-]{0,127}");
-    if (map_put_cstr(names, pipeline->name, pipeline->name) != NULL) return reject(r, ERR_INVALID, "name", "is used twice in this group");
+    if (map_put_cstr(names, pipeline->name, pipeline->name) != NULL)
+        return reject(r, ERR_INVALID, "name", "is used twice in this group");
     return 0;
 }
 
@@ -130,7 +136,8 @@ static int read_pipeline(struct reader *r, const struct json *item, struct spec_
     int rc = read_text(r, item, "name", true, &out->name);
     if (rc == 0) rc = check_pipeline_name(r, out, names);
     if (rc == 0) rc = read_text(r, item, "source", true, &out->source);
-    if (rc == 0 && breaks_rule(r, strlen(out->source) > LIMIT_VPL_SOURCE_BYTES_MAX)) rc = reject(r, ERR_TOO_BIG, "source", "exceeds 64 KiB");
+    if (rc == 0 && breaks_rule(r, strlen(out->source) > LIMIT_VPL_SOURCE_BYTES_MAX))
+        rc = reject(r, ERR_TOO_BIG, "source", "exceeds 64 KiB");
     if (rc == 0) rc = read_text(r, item, "worker_affinity", false, &out->worker_affinity);
     if (rc == 0) rc = read_labels(r, item, "worker_selector", &out->worker_selector);
     if (rc == 0) rc = read_replicas(r, item, &out->replicas);
@@ -147,7 +154,8 @@ static int read_pipelines(struct reader *r, const struct json *body, struct spec
     uint32_t count = json_count(list);
     uint64_t instances = 0;
     if (count == 0) return reject(r, ERR_INVALID, "pipelines", "needs at least one entry");
-    if (breaks_rule(r, count > LIMIT_PIPELINES_PER_GROUP_MAX)) return reject(r, ERR_TOO_BIG, "pipelines", "has more than 1000 entries");
+    if (breaks_rule(r, count > LIMIT_PIPELINES_PER_GROUP_MAX))
+        return reject(r, ERR_TOO_BIG, "pipelines", "has more than 1000 entries");
     spec->pipelines.items = mem_zalloc_array(count, sizeof *spec->pipelines.items);
     for (const struct json *item = json_first(list); item != NULL; item = json_next(item)) {
         enter(r, "pipelines", spec->pipelines.count);
@@ -180,7 +188,8 @@ static int read_event_types(struct reader *r, const struct json *item, struct te
     for (const struct json *type = json_first(list); type != NULL; type = json_next(type)) {
         struct text text;
         if (json_as_text(type, &text) != 0) return reject(r, ERR_TYPE, "event_types", "must be a list of strings");
-        if (breaks_rule(r, !is_event_type_pattern(text))) return reject(r, ERR_INVALID, "event_types", "must contain patterns of the form Name, Prefix* or *");
+        if (breaks_rule(r, !is_event_type_pattern(text)))
+            return reject(r, ERR_INVALID, "event_types", "must contain patterns of the form Name, Prefix* or *");
         out->items[out->count++] = mem_strndup(text.data, text.length);
     }
     return 0;
@@ -195,7 +204,8 @@ static int read_route(struct reader *r, const struct json *item, struct spec_rou
     if (rc != 0) return rc;
     if (breaks_rule(r, strcmp(out->from_pipeline, "_external") != 0 && map_get_cstr(names, out->from_pipeline) == NULL))
         return reject(r, ERR_INVALID, "from_pipeline", "is not a pipeline in this group");
-    if (breaks_rule(r, map_get_cstr(names, out->to_pipeline) == NULL)) return reject(r, ERR_INVALID, "to_pipeline", "is not a pipeline in this group");
+    if (breaks_rule(r, map_get_cstr(names, out->to_pipeline) == NULL))
+        return reject(r, ERR_INVALID, "to_pipeline", "is not a pipeline in this group");
     return 0;
 }
 
@@ -205,7 +215,8 @@ static int read_routes(struct reader *r, const struct json *body, struct spec *s
     int rc = read_list(r, body, "routes", false, &list);
     if (rc != 0) return rc;
     uint32_t count = json_count(list);
-    if (breaks_rule(r, count > LIMIT_ROUTES_PER_GROUP_MAX)) return reject(r, ERR_TOO_BIG, "routes", "has more than 1000 entries");
+    if (breaks_rule(r, count > LIMIT_ROUTES_PER_GROUP_MAX))
+        return reject(r, ERR_TOO_BIG, "routes", "has more than 1000 entries");
     spec->routes.items = mem_zalloc_array(count, sizeof *spec->routes.items);
     for (const struct json *item = json_first(list); item != NULL; item = json_next(item)) {
         enter(r, "routes", spec->routes.count);
@@ -253,11 +264,13 @@ static int read_name(struct reader *r, const struct json *body, const char *path
         return reject(r, ERR_INVALID, "name", "differs from the name in the path");
     if (breaks_rule(r, !text_is_name(text_of(spec->name), LIMIT_NAME_BYTES_MAX)))
         return reject(r, ERR_INVALID, "name", "must match [A-Za-z0-9][A-Za-z0-9_.-]{0,127}");
-    if (breaks_rule(r, is_uuid_form(spec->name))) return reject(r, ERR_INVALID, "name", "must not have the form of a UUID");
+    if (breaks_rule(r, is_uuid_form(spec->name)))
+        return reject(r, ERR_INVALID, "name", "must not have the form of a UUID");
     return 0;
 }
 
-static int read_body(struct reader *r, const struct json *body, const char *path_name, struct spec *spec, struct map *names)
+static int read_body(struct reader *r, const struct json *body, const char *path_name, struct spec *spec,
+                     struct map *names)
 {
     if (!json_is(body, JSON_OBJECT)) return reject(r, ERR_TYPE, "", "the specification must be an object");
     int rc = read_name(r, body, path_name, spec);
@@ -270,23 +283,25 @@ static int read_body(struct reader *r, const struct json *body, const char *path
 static int read_spec(struct reader *r, struct spec **out, const struct json *body, const char *path_name)
 {
     struct spec *spec = mem_zalloc(sizeof *spec);
-    struct map names = { 0 };
+    struct map names = {0};
     int rc = read_body(r, body, path_name, spec, &names);
     map_free(&names);
-    if (rc != 0) spec_free(spec);
-    else *out = spec;
+    if (rc != 0)
+        spec_free(spec);
+    else
+        *out = spec;
     return rc;
 }
 
 int spec_parse(struct spec **out, const struct json *body, const char *path_name, struct text_builder *why)
 {
-    return read_spec(&(struct reader){ .why = why }, out, body, path_name);
+    return read_spec(&(struct reader){.why = why}, out, body, path_name);
 }
 
 int spec_read_stored(struct spec **out, const struct json *body)
 {
-    OWNED(text_builder) why = { 0 };
-    return read_spec(&(struct reader){ .why = &why, .is_stored = true }, out, body, NULL);
+    OWNED(text_builder) why = {0};
+    return read_spec(&(struct reader){.why = &why, .is_stored = true}, out, body, NULL);
 }
 
 static int check_state_fields(const struct json *pipelines, struct text_builder *why)
@@ -305,9 +320,12 @@ int spec_check_fields(const struct json *body, struct text_builder *why)
 {
     int rc = known_fields_check(body, "name pipelines routes dead_letter", "", why);
     if (rc == 0)
-        rc = known_fields_check_list(json_get(body, "pipelines"), "name source worker_affinity worker_selector replicas partition_key state", "pipelines", why);
+        rc = known_fields_check_list(json_get(body, "pipelines"),
+                                     "name source worker_affinity worker_selector replicas partition_key state",
+                                     "pipelines", why);
     if (rc == 0) rc = check_state_fields(json_get(body, "pipelines"), why);
-    if (rc == 0) rc = known_fields_check_list(json_get(body, "routes"), "from_pipeline to_pipeline event_types", "routes", why);
+    if (rc == 0)
+        rc = known_fields_check_list(json_get(body, "routes"), "from_pipeline to_pipeline event_types", "routes", why);
     if (rc == 0) rc = known_fields_check(json_get(body, "dead_letter"), "connector topic", "dead_letter.", why);
     return rc;
 }
@@ -348,7 +366,8 @@ bool spec_event_type_matches(const char *pattern, struct text event_type)
 {
     size_t length = strlen(pattern);
     if (length == 0 || pattern[length - 1] != '*') return text_is(event_type, pattern);
-    return event_type.length >= length - 1 && memcmp(event_type.data == NULL ? "" : event_type.data, pattern, length - 1) == 0;
+    return event_type.length >= length - 1 &&
+           memcmp(event_type.data == NULL ? "" : event_type.data, pattern, length - 1) == 0;
 }
 
 static void free_pipeline(struct spec_pipeline *pipeline)

@@ -36,8 +36,14 @@ struct spec_route {
 
 struct spec { /* Owns all of its fields. Free it with spec_free. */
     char *name;
-    struct { struct spec_pipeline *items; uint32_t count; } pipelines;
-    struct { struct spec_route *items; uint32_t count; } routes;
+    struct {
+        struct spec_pipeline *items;
+        uint32_t count;
+    } pipelines;
+    struct {
+        struct spec_route *items;
+        uint32_t count;
+    } routes;
     char *dead_letter_connector; /* NULL if no dead letter topic is configured. */
     char *dead_letter_topic;
 };
@@ -62,7 +68,7 @@ void spec_write_route(struct json_writer *w, const struct spec_route *route);
 bool spec_equal(const struct spec *a, const struct spec *b);
 /* Returns the total number of replicas of all pipelines. */
 uint32_t spec_instances(const struct spec *spec);
-const struct spec_pipeline *spec_pipeline_find(const struct spec *spec, struct text name);    /* NULL if missing */
+const struct spec_pipeline *spec_pipeline_find(const struct spec *spec, struct text name); /* NULL if missing */
 /* Appends the instance name, which is NAME, or NAME#REPLICA if the pipeline has several replicas. */
 void spec_instance_name(struct text_builder *out, const struct spec_pipeline *pipeline, uint32_t replica);
 /* Matches an event type exactly, or by prefix if the pattern ends with "*". */
@@ -70,7 +76,7 @@ bool spec_event_type_matches(const char *pattern, struct text event_type);
 void spec_free(struct spec *spec); /* Accepts NULL. */
 
 /* ---- labels and connector parameters ---- */
-const char *label_get(const struct label_list *labels, const char *key);      /* NULL if missing */
+const char *label_get(const struct label_list *labels, const char *key); /* NULL if missing */
 /* True if `labels` contains every pair in `selector`. */
 bool labels_match(const struct label_list *labels, const struct label_list *selector);
 void labels_sort(struct label_list *labels);

@@ -76,7 +76,7 @@ void spec_write(struct text_builder *out, const struct spec *spec)
 
 bool spec_equal(const struct spec *a, const struct spec *b)
 {
-    struct text_builder left = { 0 }, right = { 0 };
+    struct text_builder left = {0}, right = {0};
     spec_write(&left, a);
     spec_write(&right, b);
     bool is_equal = text_equal(text_builder_view(&left), text_builder_view(&right));
@@ -90,10 +90,10 @@ bool spec_equal(const struct spec *a, const struct spec *b)
 const struct fields *label_fields(void)
 {
     static const struct field list[] = {
-        { "key", FIELD_TEXT, offsetof(struct label, key), NULL, NULL },
-        { "value", FIELD_TEXT, offsetof(struct label, value), NULL, NULL },
+        {"key", FIELD_TEXT, offsetof(struct label, key), NULL, NULL},
+        {"value", FIELD_TEXT, offsetof(struct label, value), NULL, NULL},
     };
-    static const struct fields table = { list, ARRAY_COUNT(list), sizeof(struct label) };
+    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(struct label)};
     return &table;
 }
 
@@ -132,5 +132,5 @@ void labels_free(struct label_list *labels)
 {
     for (uint32_t i = 0; i < labels->count; i++) fields_free(label_fields(), &labels->items[i]);
     free(labels->items);
-    *labels = (struct label_list){ 0 };
+    *labels = (struct label_list){0};
 }

@@ -38,7 +38,8 @@ static void notify_workers(const struct change *change, const struct instance *i
 /* True if the instance needs a standby and is not being moved, updated or removed. */
 static bool may_get_standby(const struct instance *instance)
 {
-    bool is_settled = instance->target.worker == NULL && !instance->is_unsubscribed && instance->current.program == NULL;
+    bool is_settled =
+        instance->target.worker == NULL && !instance->is_unsubscribed && instance->current.program == NULL;
     return is_settled && instance->standby.worker == NULL && !list_is_empty(&instance->standby.wanted);
 }
 
@@ -81,7 +82,8 @@ static void count_failure(struct change *change, struct standby *standby)
     bool was_steady = standby->is_in_sync && change->cmd->at_ms >= standby->since_ms + STEADY_MS;
     if (was_steady) standby->failures = 1;
     /* Cap the backoff if the standby had reached sync, because another sync is likely to succeed. */
-    else if (!standby->is_in_sync || standby->failures < 2) standby->failures++;
+    else if (!standby->is_in_sync || standby->failures < 2)
+        standby->failures++;
     /* The first retry is immediate and prefers another worker. */
     standby->retry_at_ms = change->cmd->at_ms + instance_backoff_ms(standby->failures - 1);
     mem_replace(&standby->failed_worker, standby->worker->id);
@@ -100,7 +102,7 @@ void standby_end(struct change *change, struct instance *instance, const char *w
 
 void standby_end_all(struct change *change, struct worker *worker, const char *why, uint64_t pause_ms)
 {
-    LIST_EACH(node, &worker->standbys) {
+    LIST_EACH (node, &worker->standbys) {
         struct instance *instance = container_of(node, struct instance, standby.node);
         standby_end(change, instance, why, false);
         instance->standby.retry_at_ms = change->cmd->at_ms + pause_ms;
@@ -110,7 +112,8 @@ void standby_end_all(struct change *change, struct worker *worker, const char *w
 void standby_evict_excess(struct change *change, struct worker *worker)
 {
     while (worker_load(worker) > worker->max_pipelines && !list_is_empty(&worker->standbys))
-        standby_end(change, container_of(worker->standbys.previous, struct instance, standby.node), "the standby was evicted because its worker is full", false);
+        standby_end(change, container_of(worker->standbys.previous, struct instance, standby.node),
+                    "the standby was evicted because its worker is full", false);
 }
 
 void standby_record_takeover(struct instance *instance, const struct worker *worker, uint64_t epoch)
@@ -163,7 +166,8 @@ bool standby_take_over(struct change *change, struct instance *instance, const c
 static bool is_in_place(const struct instance *instance)
 {
     bool is_probing = migration_is_probe(instance->migration) && instance->handover == HANDOVER_PREPARING;
-    bool is_stable = (instance->target.worker == NULL || is_probing) && instance->roll == ROLL_NONE && !instance->is_unsubscribed;
+    bool is_stable =
+        (instance->target.worker == NULL || is_probing) && instance->roll == ROLL_NONE && !instance->is_unsubscribed;
     return is_stable && instance->current.program == NULL && !worker_is_lost(instance->current.worker);
 }
 
@@ -187,10 +191,13 @@ bool standby_stays(const struct instance *instance, const struct worker *target,
     return is_planned && has_other_standby && runs_undisturbed(instance);
 }
 
-bool standby_switch(struct change *change, struct instance *instance, struct worker *target, enum move_reason reason, const char *migration_id)
+bool standby_switch(struct change *change, struct instance *instance, struct worker *target, enum move_reason reason,
+                    const char *migration_id)
 {
     uint64_t epoch = instance->standby.epoch;
-    if (target == NULL || instance->standby.worker != target || !instance->standby.is_in_sync || !worker_is_ready(target)) return false;
+    if (target == NULL || instance->standby.worker != target || !instance->standby.is_in_sync ||
+        !worker_is_ready(target))
+        return false;
     if (!may_switch(instance, reason)) return false;
     release(change, instance);
     instance_switch(change, instance, target, epoch, reason, migration_id);
@@ -201,7 +208,8 @@ bool standby_switch(struct change *change, struct instance *instance, struct wor
 
 bool instance_standby_has_previous(const struct instance *instance)
 {
-    return instance->standby.worker != NULL && instance->standby.epoch < instance->current.epoch && instance->previous.count > 0;
+    return instance->standby.worker != NULL && instance->standby.epoch < instance->current.epoch &&
+           instance->previous.count > 0;
 }
 
 struct standby standby_before_update(const struct instance *instance)
@@ -209,14 +217,17 @@ struct standby standby_before_update(const struct instance *instance)
     const struct standby *standby = &instance->standby;
     bool is_settled = instance->target.worker == NULL && instance->current.program == NULL;
     bool has_running_program = instance_standby_has_previous(instance) || instance->status == INSTANCE_RUNNING;
-    if (!standby->is_in_sync || !is_settled || !has_running_program) return (struct standby){ 0 };
-    return (struct standby){ .worker = standby->worker, .epoch = standby->epoch, .seq = standby->seq, .since_ms = standby->since_ms };
+    if (!standby->is_in_sync || !is_settled || !has_running_program) return (struct standby){0};
+    return (struct standby){
+        .worker = standby->worker, .epoch = standby->epoch, .seq = standby->seq, .since_ms = standby->since_ms};
 }
 
-void standby_after_update(struct change *change, struct instance *instance, const struct standby *before, const struct worker *source)
+void standby_after_update(struct change *change, struct instance *instance, const struct standby *before,
+                          const struct worker *source)
 {
     struct standby *standby = &instance->standby;
-    bool is_settled = instance->current.worker == source && instance->target.worker == NULL && instance->current.program == NULL;
+    bool is_settled =
+        instance->current.worker == source && instance->target.worker == NULL && instance->current.program == NULL;
     if (before->worker == NULL || !is_settled || instance_previous_program(instance) == NULL) return;
     INVARIANT(standby->worker == NULL && before->epoch < instance->current.epoch);
     standby->epoch = before->epoch;
@@ -235,9 +246,9 @@ static bool can_fail_over(const struct instance *instance)
 
 bool worker_is_in_standby_pair(const struct worker *worker)
 {
-    LIST_EACH(node, &worker->assigned)
+    LIST_EACH (node, &worker->assigned)
         if (can_fail_over(container_of(node, struct instance, current.node))) return true;
-    LIST_EACH(node, &worker->standbys)
+    LIST_EACH (node, &worker->standbys)
         if (runs_undisturbed(container_of(node, struct instance, standby.node))) return true;
     return false;
 }
@@ -247,11 +258,11 @@ void standby_exclude_worker(struct change *change, struct worker *worker, uint64
 {
     struct rng ids;
     rng_init(&ids, seed);
-    LIST_EACH(node, &worker->standbys) {
+    LIST_EACH (node, &worker->standbys) {
         struct instance *instance = container_of(node, struct instance, standby.node);
         if (runs_undisturbed(instance)) standby_end(change, instance, "the standby's worker stopped responding", true);
     }
-    LIST_EACH(node, &worker->assigned) {
+    LIST_EACH (node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
         char migration_id[RNG_UUID_BYTES];
         if (!can_fail_over(instance)) continue;
@@ -265,24 +276,31 @@ void standby_exclude_worker(struct change *change, struct worker *worker, uint64
 
 void standby_reported(struct change *change, struct instance *instance, const struct command_report *report)
 {
-    if (standby_has_ended(report->state)) standby_end(change, instance, report->error != NULL ? report->error : "stopped by its worker", true);
+    if (standby_has_ended(report->state))
+        standby_end(change, instance, report->error != NULL ? report->error : "stopped by its worker", true);
 }
 
-bool instance_standby_report_is_new(const struct instance *instance, const struct worker *worker, uint64_t epoch, uint64_t standby, uint64_t standby_lost)
+bool instance_standby_report_is_new(const struct instance *instance, const struct worker *worker, uint64_t epoch,
+                                    uint64_t standby, uint64_t standby_lost)
 {
-    bool is_from_primary = instance->standby.worker != NULL && instance->current.worker == worker && instance->current.epoch == epoch;
-    return is_from_primary && (standby_lost == instance->standby.epoch || (standby == instance->standby.epoch && !instance->standby.is_in_sync));
+    bool is_from_primary =
+        instance->standby.worker != NULL && instance->current.worker == worker && instance->current.epoch == epoch;
+    return is_from_primary && (standby_lost == instance->standby.epoch ||
+                               (standby == instance->standby.epoch && !instance->standby.is_in_sync));
 }
 
-void standby_primary_reported(struct change *change, struct instance *instance, const struct worker *worker, const struct command_report *report)
+void standby_primary_reported(struct change *change, struct instance *instance, const struct worker *worker,
+                              const struct command_report *report)
 {
     struct standby *standby = &instance->standby;
     if (!instance_standby_report_is_new(instance, worker, report->epoch, report->standby, report->standby_lost)) return;
     if (report->standby_lost == standby->epoch) {
         /* During an update, a report without an error means that the worker is ready to replace the previous
          * program. */
-        if (instance_standby_has_previous(instance) && report->error == NULL) standby_end(change, instance, NULL, false);
-        else standby_end(change, instance, "the standby did not respond to the primary", true);
+        if (instance_standby_has_previous(instance) && report->error == NULL)
+            standby_end(change, instance, NULL, false);
+        else
+            standby_end(change, instance, "the standby did not respond to the primary", true);
         return;
     }
     standby->is_in_sync = true;
@@ -327,7 +345,7 @@ void instance_return_to_state_holder(struct change *change, struct instance *ins
 
 static bool has_another_worker(const struct control *c, const struct worker *excluded)
 {
-    MAP_EACH(entry, &c->workers)
+    MAP_EACH (entry, &c->workers)
         if (entry->value != excluded && worker_is_ready(entry->value)) return true;
     return false;
 }
@@ -335,7 +353,9 @@ static bool has_another_worker(const struct control *c, const struct worker *exc
 const char *instance_standby_obstacle(const struct control *c, const struct instance *instance)
 {
     if (!instance_is_stateful(instance) || instance->standby.worker != NULL) return NULL;
-    if (instance->status != INSTANCE_RUNNING) return instance->current.is_running ? "an update is pending" : "the pipeline is not running";
+    if (instance->status != INSTANCE_RUNNING)
+        return instance->current.is_running ? "an update is pending" : "the pipeline is not running";
     if (!has_another_worker(c, instance->current.worker)) return "only one worker";
-    return instance->standby.error != NULL ? instance->standby.error : "no other worker has free capacity and matching labels";
+    return instance->standby.error != NULL ? instance->standby.error
+                                           : "no other worker has free capacity and matching labels";
 }

@@ -10,17 +10,19 @@
 /* ---- enum names ---- */
 #define ENUM(type) static const char *const type##_texts[] = {
 #define VALUE(constant, text) [constant] = text,
-#define END(type) };
+#define END(type) \
+    } \
+    ;
 #include "coordinator/control/state.def"
 #define ENUM(type) \
-    const struct names type##_names = { type##_texts, ARRAY_COUNT(type##_texts) }; \
+    const struct names type##_names = {type##_texts, ARRAY_COUNT(type##_texts)}; \
     const char *type##_name(enum type value) \
     { \
         return names_text(&type##_names, (int)value); \
     }
 #include "coordinator/control/state.def"
 
-const struct names run_state_names = { run_state_words, RUN_STATES_COUNT };
+const struct names run_state_names = {run_state_words, RUN_STATES_COUNT};
 
 const struct retention retention_initial = {
 #define RETENTION(name, limit, initial, minimum) .name = (initial),
@@ -29,7 +31,8 @@ const struct retention retention_initial = {
 
 bool retention_is_valid(const struct retention *retention)
 {
-#define RETENTION(name, limit, initial, minimum) if ((int64_t)retention->name - (minimum) < 0) return false;
+#define RETENTION(name, limit, initial, minimum) \
+    if ((int64_t)retention->name - (minimum) < 0) return false;
 #include "coordinator/control/retention.def"
     return true;
 }
@@ -48,15 +51,16 @@ struct control *control_new(void)
 void control_free(struct control *c)
 {
     if (c == NULL) return;
-    MAP_EACH(entry, &c->instances) instance_delete(entry->value);
-    MAP_EACH(entry, &c->groups) group_free(entry->value);
-    MAP_EACH(entry, &c->workers) worker_free(entry->value);
-    MAP_EACH(entry, &c->connectors) connector_free(entry->value);
-    MAP_EACH(entry, &c->migrations) migration_free(entry->value);
-    MAP_EACH(entry, &c->removed_workers) removed_worker_free(entry->value);
+    MAP_EACH (entry, &c->instances) instance_delete(entry->value);
+    MAP_EACH (entry, &c->groups) group_free(entry->value);
+    MAP_EACH (entry, &c->workers) worker_free(entry->value);
+    MAP_EACH (entry, &c->connectors) connector_free(entry->value);
+    MAP_EACH (entry, &c->migrations) migration_free(entry->value);
+    MAP_EACH (entry, &c->removed_workers) removed_worker_free(entry->value);
     for (uint32_t i = 0; i < c->history_count; i++)
         fields_free(history_event_fields(), &c->history[(c->history_first + i) % c->history_capacity]);
-    struct map *maps[] = {&c->workers, &c->connectors, &c->groups, &c->groups_by_name, &c->instances, &c->migrations, &c->removed_workers};
+    struct map *maps[] = {&c->workers,   &c->connectors, &c->groups,         &c->groups_by_name,
+                          &c->instances, &c->migrations, &c->removed_workers};
     for (size_t i = 0; i < ARRAY_COUNT(maps); i++) map_free(maps[i]);
     idempotency_free(c);
     for (uint32_t i = 0; i < c->members_count; i++) fields_free(member_fields(), &c->members[i]);
@@ -171,8 +175,10 @@ enum group_status group_status(const struct group *group)
 
 struct program_view instance_program(const struct instance *instance)
 {
-    struct program_view program = instance->program != NULL ? program_view_of(instance->program)
-                                                         : program_view_in(instance->group->spec, instance->group->connectors, instance->pipeline);
+    struct program_view program =
+        instance->program != NULL
+            ? program_view_of(instance->program)
+            : program_view_in(instance->group->spec, instance->group->connectors, instance->pipeline);
     program.version = instance->version;
     program.is_draining = instance->is_unsubscribed;
     return program;
@@ -185,17 +191,23 @@ const struct assignment *instance_next(const struct instance *instance)
 
 struct program_view instance_program_at(const struct instance *instance, uint64_t epoch)
 {
-    if (epoch == instance->standby.epoch && instance_standby_has_previous(instance)) return program_view_of(&instance->previous.items[0]);
+    if (epoch == instance->standby.epoch && instance_standby_has_previous(instance))
+        return program_view_of(&instance->previous.items[0]);
     bool is_previous = instance->current.program != NULL && epoch == instance->current.epoch;
     return is_previous ? program_view_of(instance->current.program) : instance_program(instance);
 }
 
 const struct program_copy *instance_previous_program(const struct instance *instance)
 {
-    bool is_rolling = instance->roll == ROLL_STARTED || instance->roll == ROLL_WAITING || instance->roll == ROLL_LEAVING;
-    if (!is_rolling || instance->is_unsubscribed || !instance->current.is_running || !instance->has_run || instance->previous.count == 0) return NULL;
+    bool is_rolling =
+        instance->roll == ROLL_STARTED || instance->roll == ROLL_WAITING || instance->roll == ROLL_LEAVING;
+    if (!is_rolling || instance->is_unsubscribed || !instance->current.is_running || !instance->has_run ||
+        instance->previous.count == 0)
+        return NULL;
     const struct program_copy *previous = &instance->previous.items[0]; /* The last program that ran. */
-    return previous->is_draining || program_views_same(program_view_of(previous), instance_program(instance)) ? NULL : previous;
+    return previous->is_draining || program_views_same(program_view_of(previous), instance_program(instance))
+               ? NULL
+               : previous;
 }
 
 bool instance_is_update_preparing(const struct instance *instance)
@@ -233,7 +245,8 @@ bool instance_awaits_target(const struct instance *instance)
 
 const struct spec_pipeline *instance_spec(const struct instance *instance)
 {
-    return instance->program != NULL ? &instance->program->pipeline : &instance->group->spec->pipelines.items[instance->pipeline];
+    return instance->program != NULL ? &instance->program->pipeline
+                                     : &instance->group->spec->pipelines.items[instance->pipeline];
 }
 
 bool instance_uses(const struct instance *instance, const char *connector)
@@ -241,8 +254,8 @@ bool instance_uses(const struct instance *instance, const char *connector)
     return program_view_uses(instance_program(instance), connector);
 }
 
-static void add_connector(const struct control *c, const struct connector_list *contents, const char *name, const struct connector_spec **out,
-                          uint32_t out_max, uint32_t *count)
+static void add_connector(const struct control *c, const struct connector_list *contents, const char *name,
+                          const struct connector_spec **out, uint32_t out_max, uint32_t *count)
 {
     const struct connector *connector = control_connector(c, name);
     const struct connector_spec *spec = contents == NULL ? NULL : connector_list_find(contents, name);
@@ -252,7 +265,8 @@ static void add_connector(const struct control *c, const struct connector_list *
     (*count)++;
 }
 
-uint32_t program_connectors(const struct control *c, struct program_view program, const struct connector_spec **out, uint32_t out_max)
+uint32_t program_connectors(const struct control *c, struct program_view program, const struct connector_spec **out,
+                            uint32_t out_max)
 {
     const char *dead_letter = program.dead_letter_connector;
     uint32_t count = 0;
@@ -279,12 +293,14 @@ uint64_t instance_desired_epoch(const struct instance *instance, const struct wo
 
 bool instance_is_target_paused(const struct instance *instance)
 {
-    return instance->target.worker != NULL && (instance->handover == HANDOVER_PREPARING || instance->handover == HANDOVER_STOPPING);
+    return instance->target.worker != NULL &&
+           (instance->handover == HANDOVER_PREPARING || instance->handover == HANDOVER_STOPPING);
 }
 
 bool instance_must_reach(const struct instance *instance)
 {
-    bool is_optional = migration_is_probe(instance->migration) || (instance->migration != NULL && instance->migration->reason == MOVE_REBALANCE);
+    bool is_optional = migration_is_probe(instance->migration) ||
+                       (instance->migration != NULL && instance->migration->reason == MOVE_REBALANCE);
     /* The previous program keeps running while the target prepares. */
     bool is_update = instance->current.program != NULL && instance->current.is_running;
     return (is_optional || is_update) && instance_is_target_paused(instance);
@@ -298,16 +314,16 @@ bool migration_is_probe(const struct migration *migration)
 void control_desired(const struct control *c, const struct worker *worker, control_desired_fn visit, void *arg)
 {
     (void)c;
-    LIST_EACH(node, &worker->assigned) {
+    LIST_EACH (node, &worker->assigned) {
         const struct instance *instance = container_of(node, struct instance, current.node);
         uint64_t epoch = instance_desired_epoch(instance, worker);
         if (epoch != 0 && instance->target.worker != worker) visit(arg, instance, epoch);
     }
-    LIST_EACH(node, &worker->incoming) {
+    LIST_EACH (node, &worker->incoming) {
         const struct instance *instance = container_of(node, struct instance, target.node);
         visit(arg, instance, instance->target.epoch);
     }
-    LIST_EACH(node, &worker->standbys) {
+    LIST_EACH (node, &worker->standbys) {
         const struct instance *instance = container_of(node, struct instance, standby.node);
         visit(arg, instance, instance->standby.epoch);
     }
@@ -330,7 +346,7 @@ static bool source_report_changes_state(const struct instance *instance, struct 
     enum instance_status status = is_source ? instance_source_status(instance) : instance->status;
     if (report.state == RUN_RUNNING) return status == INSTANCE_DEPLOYING || status == INSTANCE_FAILED;
     bool has_changed = is_new_error(&instance->current.waiting, report.error) ||
-                   (report.error != NULL && report.is_previous_running != instance->current.is_running);
+                       (report.error != NULL && report.is_previous_running != instance->current.is_running);
     if (report.state == RUN_STARTING) return status != INSTANCE_FAILED && has_changed;
     return is_source || status != INSTANCE_FAILED;
 }
@@ -342,7 +358,9 @@ bool instance_target_lacks_state(const struct instance *instance, enum run_state
 
 static bool target_report_changes_state(const struct instance *instance, struct report_view report)
 {
-    if (report.state == RUN_PREPARED) return instance->handover == HANDOVER_PREPARING || instance_target_lacks_state(instance, report.state, report.error);
+    if (report.state == RUN_PREPARED)
+        return instance->handover == HANDOVER_PREPARING ||
+               instance_target_lacks_state(instance, report.state, report.error);
     return report.state != RUN_STARTING || is_new_error(&instance->target.waiting, report.error);
 }
 
@@ -358,7 +376,8 @@ const uint64_t *instance_seq(const struct instance *instance, const struct worke
     return instance->current.worker == worker && epoch == instance->current.epoch ? &instance->current.seq : NULL;
 }
 
-bool instance_report_changes_state(const struct instance *instance, const struct worker *worker, struct report_view report)
+bool instance_report_changes_state(const struct instance *instance, const struct worker *worker,
+                                   struct report_view report)
 {
     const uint64_t *seq = instance_seq(instance, worker, report.epoch);
     if (seq == NULL || worker_is_lost(worker) || (report.seq != 0 && report.seq <= *seq)) return false;
@@ -378,15 +397,20 @@ bool instance_is_running(const struct instance *instance)
     const struct worker *worker = instance->current.worker;
     bool is_settled = instance->status != INSTANCE_DEPLOYING && instance->status != INSTANCE_MIGRATING;
     if (is_settled) return instance->status == INSTANCE_RUNNING;
-    return worker != NULL && instance->current.is_running && !worker_is_lost(worker) && !instance_is_source_gone(instance);
+    return worker != NULL && instance->current.is_running && !worker_is_lost(worker) &&
+           !instance_is_source_gone(instance);
 }
 
 const char *instance_error(const struct instance *instance)
 {
     if (instance->status == INSTANCE_FAILED || instance->status == INSTANCE_QUARANTINED) return instance->error;
     if (instance->target.waiting.error != NULL) return instance->target.waiting.error;
-    if (instance_awaits_target(instance)) return "no ready worker has free capacity and matching labels for the new version; the previous version keeps running";
-    return instance_is_source_gone(instance) && !migration_is_probe(instance->migration) ? NULL : instance->current.waiting.error;
+    if (instance_awaits_target(instance))
+        return "no ready worker has free capacity and matching labels for the new version; the previous version keeps "
+               "running";
+    return instance_is_source_gone(instance) && !migration_is_probe(instance->migration)
+               ? NULL
+               : instance->current.waiting.error;
 }
 
 /* ---- connectors ---- */
@@ -401,7 +425,8 @@ static bool spec_uses(const struct spec *spec, const struct text_list *connector
 static bool instance_references(const struct instance *instance, const char *connector)
 {
     if (instance_uses(instance, connector)) return true;
-    if (instance->current.program != NULL && program_view_uses(program_view_of(instance->current.program), connector)) return true;
+    if (instance->current.program != NULL && program_view_uses(program_view_of(instance->current.program), connector))
+        return true;
     for (uint32_t i = 0; i < instance->previous.count; i++)
         if (program_view_uses(program_view_of(&instance->previous.items[i]), connector)) return true;
     return false;
@@ -412,7 +437,9 @@ static bool instance_references(const struct instance *instance, const char *con
 static bool group_uses(const struct group *group, const char *connector)
 {
     if (spec_uses(group->spec, group->connectors, connector)) return true;
-    if (group->base != NULL && group->base->spec != NULL && spec_uses(group->base->spec, group->base->connectors, connector)) return true;
+    if (group->base != NULL && group->base->spec != NULL &&
+        spec_uses(group->base->spec, group->base->connectors, connector))
+        return true;
     for (uint32_t i = 0; i < group->instances.count; i++)
         if (instance_references(group->instances.items[i], connector)) return true;
     return false;
@@ -422,7 +449,7 @@ uint32_t control_connector_users(const struct control *c, const char *name, cons
 {
     const struct group **users = mem_zalloc_array(c->groups.count, sizeof *users);
     uint32_t count = 0;
-    MAP_EACH(entry, &c->groups)
+    MAP_EACH (entry, &c->groups)
         if (group_uses(entry->value, name)) users[count++] = entry->value;
     *out = users;
     return count;
@@ -436,15 +463,15 @@ void control_count(const struct control *c, struct control_counts *out)
         .connectors = (uint32_t)c->connectors.count,
         .migrations_open = c->migrations_open,
     };
-    MAP_EACH(entry, &c->workers) {
+    MAP_EACH (entry, &c->workers) {
         const struct worker *worker = entry->value;
         out->workers[worker->status]++;
         out->workers_flapping += worker_is_flapping(worker);
     }
-    MAP_EACH(entry, &c->groups) {
+    MAP_EACH (entry, &c->groups) {
         const struct group *group = entry->value;
         out->groups[group_status(group)]++;
         for (size_t i = 0; i < ARRAY_COUNT(out->placements); i++) out->placements[i] += group->status_counts[i];
     }
-    LIST_EACH(node, &c->standbys_wanted) out->standbys_wanted++;
+    LIST_EACH (node, &c->standbys_wanted) out->standbys_wanted++;
 }

@@ -38,9 +38,13 @@
 /* For each enum in state.def, declares the type, the function TYPE_name() and the table TYPE_names. */
 #define ENUM(type) enum type {
 #define VALUE(constant, text) constant,
-#define END(type) };
+#define END(type) \
+    } \
+    ;
 #include "coordinator/control/state.def"
-#define ENUM(type) extern const struct names type##_names; const char *type##_name(enum type value);
+#define ENUM(type) \
+    extern const struct names type##_names; \
+    const char *type##_name(enum type value);
 #include "coordinator/control/state.def"
 extern const struct names run_state_names; /* Names for the enum in common/base/run_state.h. */
 
@@ -61,11 +65,11 @@ struct later_owner { /* A worker that was assigned an instance after its last ru
 
 struct worker {
     char *id;
-    char *address;                     /* NULL while registering */
+    char *address; /* NULL while registering */
     char *api_key; /* Secret, never displayed. May be NULL. */
     char *version; /* NULL if not reported. */
     struct label_list labels;
-    uint32_t cpu_cores;                /* at least 1 */
+    uint32_t cpu_cores; /* at least 1 */
     uint32_t max_pipelines;
     bool keeps_state; /* The worker stores pipeline state on disk (see instance_state_holder). */
     enum worker_status status;
@@ -82,7 +86,10 @@ struct worker {
     enum worker_reason lost_cause;
     uint64_t joined_at_ms; /* Time of the last registration, recovery or restart. 0 if unknown. */
     uint32_t flap_count; /* Consecutive losses or restarts within WORKER_STABLE_MS of joining. */
-    struct { struct unreachable_connector *items; uint32_t count; } unreachable_connectors;     /* oldest first */
+    struct {
+        struct unreachable_connector *items;
+        uint32_t count;
+    } unreachable_connectors; /* oldest first */
     enum worker_reason drain; /* The requested drain: WORKER_REASON_NONE, _DRAIN or _DELETE. */
     uint64_t drain_deadline_ms; /* 0 if there is no deadline. */
     bool is_drained; /* The drain has completed and is recorded in the history. */
@@ -157,7 +164,7 @@ struct standby {
 
 /* The latest state-preserving change of a pipeline's replica count (see rescale.c). */
 struct rescale_record {
-    uint32_t phase;                    /* enum run_barrier_phase */
+    uint32_t phase; /* enum run_barrier_phase */
     uint32_t from, to; /* Old and new replica counts. They are equal until the barrier is triggered. */
     uint64_t id; /* Raft index of the entry that planned the rescale. */
 };
@@ -185,7 +192,10 @@ struct instance {
     /* Value of ran_epoch before the last standby takeover. The two are equal if that standby was stale. */
     uint64_t ran_before_epoch;
     uint64_t declined_epoch; /* Value of ran_epoch when a worker last declined to start without the state. */
-    struct { struct later_owner *items; uint32_t count; } later_owners; /* Assignments after ran_epoch, oldest first. */
+    struct {
+        struct later_owner *items;
+        uint32_t count;
+    } later_owners; /* Assignments after ran_epoch, oldest first. */
     /* The pipeline has stateful operators. This is reported up front because no coordinator may be reachable when the
      * first input arrives. */
     bool is_stateful;
@@ -246,26 +256,32 @@ struct rollout_base { /* The version that a failed rollout restores. */
 };
 
 struct group {
-    char *id;                          /* UUID */
+    char *id; /* UUID */
     char *name;
     struct spec *spec; /* Spec of the active version. */
     struct text_list *connectors; /* Names of the cluster connectors used by each pipeline of `spec`. */
     uint32_t version; /* The active version. */
     uint32_t last_version; /* Highest version so far. Numbers are not reused after a rollback. */
-    struct { struct group_version *items; uint32_t count; } versions;       /* oldest first, at most retention.versions */
+    struct {
+        struct group_version *items;
+        uint32_t count;
+    } versions; /* oldest first, at most retention.versions */
     struct rollout rollout;
     struct rollout_base *base; /* NULL unless a rollout is in progress. */
     char *diagnostics; /* Serialized JSON array, or NULL. */
     uint64_t created_at_ms;
     uint64_t updated_at_ms;
     /* In spec order, then by replica number. Instances that are being removed come last. */
-    struct { struct instance **items; uint32_t count; } instances;
+    struct {
+        struct instance **items;
+        uint32_t count;
+    } instances;
     uint32_t status_counts[INSTANCE_QUARANTINED + 1]; /* Instance counts, indexed by enum instance_status. */
 };
 
 struct migration {
     char *id;
-    char *pipeline_name;               /* instance name */
+    char *pipeline_name; /* instance name */
     char *group_id;
     char *group_name;
     char *pipeline_id;
@@ -327,21 +343,21 @@ struct state_check {
 };
 
 struct control {
-    char *cluster_id;                  /* NULL before CLUSTER_CREATED */
+    char *cluster_id; /* NULL before CLUSTER_CREATED */
     uint32_t format; /* The negotiated format (see format.h), or 0 before negotiation. */
     uint64_t applied_index; /* Index of the last command, even if it was rejected. */
     uint64_t applied_at_ms; /* Timestamp of the last command. */
     uint32_t leader_node; /* Set by LEADER_CHANGED. */
     uint64_t leader_term;
-    struct map workers;                /* id -> struct worker */
-    struct map connectors;             /* name -> struct connector */
-    struct map groups;                 /* id -> struct group */
-    struct map groups_by_name;         /* name -> struct group */
-    struct map instances;              /* pipeline_id -> struct instance */
-    struct map migrations;             /* id -> struct migration, oldest first */
+    struct map workers; /* id -> struct worker */
+    struct map connectors; /* name -> struct connector */
+    struct map groups; /* id -> struct group */
+    struct map groups_by_name; /* name -> struct group */
+    struct map instances; /* pipeline_id -> struct instance */
+    struct map migrations; /* id -> struct migration, oldest first */
     uint32_t migrations_open;
     struct map removed_workers; /* id -> struct removed_worker. These incarnations may not rejoin. */
-    struct member members[LIMIT_RAFT_NODES_MAX];       /* sorted by node_id */
+    struct member members[LIMIT_RAFT_NODES_MAX]; /* sorted by node_id */
     uint32_t members_count;
     uint32_t members_removed; /* Bit n is set if node n was removed and not added again. */
     struct scaling_policy scaling;
@@ -350,7 +366,7 @@ struct control {
     uint32_t history_capacity;
     uint32_t history_first;
     uint32_t history_count;
-    struct map requests;               /* actor and key -> struct idempotency_record (idempotency.h) */
+    struct map requests; /* actor and key -> struct idempotency_record (idempotency.h) */
     struct list requests_by_age;
     struct list requests_with_body;
     uint64_t requests_bytes; /* Total size of the stored response bodies. */
@@ -429,7 +445,8 @@ bool rescale_preserves_state(const struct instance *first, const struct spec_pip
 bool instance_is_draining(const struct instance *instance);
 /* Stores the settings of up to `out_max` cluster connectors that the program uses, and returns their total number. Each
  * appears once, with a separate dead letter connector last. `out` may be NULL. */
-uint32_t program_connectors(const struct control *c, struct program_view program, const struct connector_spec **out, uint32_t out_max);
+uint32_t program_connectors(const struct control *c, struct program_view program, const struct connector_spec **out,
+                            uint32_t out_max);
 /* True if the target of a move should prepare but not connect yet. */
 bool instance_is_target_paused(const struct instance *instance);
 /* True if the target must reach its connectors before it reports as prepared. This applies to probes, rebalancing, and
@@ -447,13 +464,15 @@ struct report_view {
     bool is_previous_running;
 };
 /* True if applying the report would change the state. Senders repeat a report until this returns false. */
-bool instance_report_changes_state(const struct instance *instance, const struct worker *worker, struct report_view report);
+bool instance_report_changes_state(const struct instance *instance, const struct worker *worker,
+                                   struct report_view report);
 /* True if a standby that reports this state has stopped replicating. */
 bool standby_has_ended(enum run_state state);
 /* True if the target of a move reports that it could not fetch the state, and an in-sync standby can take over. */
 bool instance_target_lacks_state(const struct instance *instance, enum run_state state, const char *error);
 /* True if the standby status in the primary's report would change the state. */
-bool instance_standby_report_is_new(const struct instance *instance, const struct worker *worker, uint64_t epoch, uint64_t standby, uint64_t standby_lost);
+bool instance_standby_report_is_new(const struct instance *instance, const struct worker *worker, uint64_t epoch,
+                                    uint64_t standby, uint64_t standby_lost);
 /* True if COMMAND_WORKER_SILENT would have an effect. This requires the worker to host a standby, or a primary with an
  * in-sync standby, for an instance that is not being moved or updated. */
 bool worker_is_in_standby_pair(const struct worker *worker);

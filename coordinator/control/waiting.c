@@ -8,7 +8,8 @@
 #include "common/base/mem.h"
 #include "coordinator/control/machine.h"
 
-void waiting_begin(struct change *change, struct instance *instance, struct waiting *waiting, const struct command_report *report)
+void waiting_begin(struct change *change, struct instance *instance, struct waiting *waiting,
+                   const struct command_report *report)
 {
     /* A new error during the same outage keeps the original start time. */
     if (waiting->error == NULL) waiting->since_ms = change->cmd->at_ms;
@@ -22,26 +23,30 @@ void waiting_end(struct waiting *waiting)
 {
     free(waiting->error);
     free(waiting->connector);
-    *waiting = (struct waiting){ 0 };
+    *waiting = (struct waiting){0};
 }
 
 /* ---- unreachable connectors per worker ---- */
 
 /* True if the record applies to the instance. A cluster connector's record applies to all its users. The record of a
  * connector declared in a program applies only to that pipeline. */
-static bool applies_to(const struct unreachable_connector *record, const struct instance *instance, const char *connector)
+static bool applies_to(const struct unreachable_connector *record, const struct instance *instance,
+                       const char *connector)
 {
     if (strcmp(record->connector, connector) != 0) return false;
     if (record->declared_by == NULL) return instance_uses(instance, connector);
     size_t group_length = strlen(instance->group->name);
-    return strncmp(record->declared_by, instance->group->name, group_length) == 0 && record->declared_by[group_length] == '/' &&
+    return strncmp(record->declared_by, instance->group->name, group_length) == 0 &&
+           record->declared_by[group_length] == '/' &&
            strcmp(record->declared_by + group_length + 1, instance_spec(instance)->name) == 0;
 }
 
-static struct unreachable_connector *find(const struct worker *worker, const struct instance *instance, const char *connector)
+static struct unreachable_connector *find(const struct worker *worker, const struct instance *instance,
+                                          const char *connector)
 {
     for (uint32_t i = 0; i < worker->unreachable_connectors.count; i++)
-        if (applies_to(&worker->unreachable_connectors.items[i], instance, connector)) return &worker->unreachable_connectors.items[i];
+        if (applies_to(&worker->unreachable_connectors.items[i], instance, connector))
+            return &worker->unreachable_connectors.items[i];
     return NULL;
 }
 
@@ -55,20 +60,26 @@ static void remove_record(struct worker *worker, struct unreachable_connector *r
 {
     free(record->connector);
     free(record->declared_by);
-    size_t following = (size_t)(worker->unreachable_connectors.items + worker->unreachable_connectors.count - record - 1);
+    size_t following =
+        (size_t)(worker->unreachable_connectors.items + worker->unreachable_connectors.count - record - 1);
     memmove(record, record + 1, following * sizeof *record);
     worker->unreachable_connectors.count--;
 }
 
-void waiting_record_unreachable(struct change *change, const struct instance *instance, struct worker *worker, const struct waiting *waiting)
+void waiting_record_unreachable(struct change *change, const struct instance *instance, struct worker *worker,
+                                const struct waiting *waiting)
 {
     if (waiting->connector == NULL) return;
     struct unreachable_connector *known = find(worker, instance, waiting->connector);
     if (known != NULL) remove_record(worker, known);
-    while (worker->unreachable_connectors.count >= change->c->retention.unreachable_connectors) remove_record(worker, worker->unreachable_connectors.items);
-    struct text_builder declared_by = { 0 };
-    if (!instance_uses(instance, waiting->connector)) text_append_format(&declared_by, "%s/%s", instance->group->name, instance_spec(instance)->name);
-    worker->unreachable_connectors.items = mem_realloc_array(worker->unreachable_connectors.items, worker->unreachable_connectors.count + 1, sizeof *worker->unreachable_connectors.items);
+    while (worker->unreachable_connectors.count >= change->c->retention.unreachable_connectors)
+        remove_record(worker, worker->unreachable_connectors.items);
+    struct text_builder declared_by = {0};
+    if (!instance_uses(instance, waiting->connector))
+        text_append_format(&declared_by, "%s/%s", instance->group->name, instance_spec(instance)->name);
+    worker->unreachable_connectors.items =
+        mem_realloc_array(worker->unreachable_connectors.items, worker->unreachable_connectors.count + 1,
+                          sizeof *worker->unreachable_connectors.items);
     worker->unreachable_connectors.items[worker->unreachable_connectors.count++] = (struct unreachable_connector){
         .connector = mem_strdup(waiting->connector),
         .declared_by = declared_by.length == 0 ? NULL : text_builder_take(&declared_by),

@@ -24,5 +24,6 @@ bool auth_has_role(const struct auth_keys *keys, enum api_role role);
  * - An admin key is valid for any id.
  * - A worker key is valid for the ids that match its pattern.
  * - An operator key is valid only if no worker keys exist, and only for new ids and ids that it registered. */
-const char *auth_worker_refusal(const struct auth_keys *keys, struct text presented, const char *id, const char *registered, struct text_builder *why);
+const char *auth_worker_refusal(const struct auth_keys *keys, struct text presented, const char *id,
+                                const char *registered, struct text_builder *why);
 void auth_keys_free(struct auth_keys *keys);

@@ -49,7 +49,8 @@ struct backend {
     void (*wake)(void *self);
     /* Proposes a command, which is borrowed only during the call. On success, `done` runs once after this call returns.
      * On error, `done` is not called. */
-    MUST_CHECK int (*propose)(void *self, const struct command *command, uint32_t timeout_ms, replog_done_fn done, void *arg);
+    MUST_CHECK int (*propose)(void *self, const struct command *command, uint32_t timeout_ms, replog_done_fn done,
+                              void *arg);
     MUST_CHECK int (*barrier)(void *self, uint32_t timeout_ms, replog_done_fn done, void *arg);
     void (*status)(void *self, struct replog_status *out);
     /* Fills `out` with the status of the other members and returns their number. The status is exact only on the

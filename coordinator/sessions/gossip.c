@@ -28,7 +28,8 @@ struct gossip {
     bool is_stopped;
 };
 
-static void put_session(struct json_writer *w, const struct telemetry *telemetry, const struct liveness_session *session, uint64_t now)
+static void put_session(struct json_writer *w, const struct telemetry *telemetry,
+                        const struct liveness_session *session, uint64_t now)
 {
     json_begin_object(w);
     json_field_cstr(w, "worker_id", session->worker_id);
@@ -45,9 +46,10 @@ static void put_sessions(struct json_writer *w, const struct backend *backend, u
 {
     const struct liveness *liveness = backend->liveness(backend->self);
     json_field_array(w, "sessions");
-    MAP_EACH(entry, &liveness->sessions) {
+    MAP_EACH (entry, &liveness->sessions) {
         const struct liveness_session *session = entry->value;
-        if (session->node == backend->node_id && session->holding == LIVENESS_HELD) put_session(w, backend->telemetry, session, now);
+        if (session->node == backend->node_id && session->holding == LIVENESS_HELD)
+            put_session(w, backend->telemetry, session, now);
     }
     json_end_array(w);
 }
@@ -71,20 +73,22 @@ static void on_response(void *arg, const struct http_response *response)
     const struct backend *backend = peer->gossip->backend;
     peer->call = NULL;
     const char *address = backend->address(backend->self, peer->node_id);
-    if (!peer->gossip->is_stopped && address != NULL) peer_http_record_result(&peer->health, backend, peer->node_id, address, response);
+    if (!peer->gossip->is_stopped && address != NULL)
+        peer_http_record_result(&peer->health, backend, peer->node_id, address, response);
 }
 
 static void on_timer(void *arg)
 {
     struct gossip *gossip = arg;
     const struct backend *backend = gossip->backend;
-    OWNED(text_builder) message = { 0 };
+    OWNED(text_builder) message = {0};
     for (uint32_t id = 1; id <= LIMIT_RAFT_NODES_MAX; id++) {
-        const char *address = id == backend->node_id || gossip->peers[id].call != NULL ? NULL : backend->address(backend->self, id);
+        const char *address =
+            id == backend->node_id || gossip->peers[id].call != NULL ? NULL : backend->address(backend->self, id);
         if (address == NULL) continue;
         if (message.length == 0) write_message(backend, &message);
-        gossip->peers[id].call = peer_http_post(gossip->backend, address, GOSSIP_PATH, text_builder_view(&message), GOSSIP_TIMEOUT_MS, on_response,
-                                                &gossip->peers[id]);
+        gossip->peers[id].call = peer_http_post(gossip->backend, address, GOSSIP_PATH, text_builder_view(&message),
+                                                GOSSIP_TIMEOUT_MS, on_response, &gossip->peers[id]);
     }
 }
 
@@ -105,7 +109,8 @@ struct gossip *gossip_new(const struct backend *backend)
 {
     struct gossip *gossip = mem_zalloc(sizeof *gossip);
     gossip->backend = backend;
-    for (uint32_t id = 0; id <= LIMIT_RAFT_NODES_MAX; id++) gossip->peers[id] = (struct peer){ .gossip = gossip, .node_id = id };
+    for (uint32_t id = 0; id <= LIMIT_RAFT_NODES_MAX; id++)
+        gossip->peers[id] = (struct peer){.gossip = gossip, .node_id = id};
     gossip->timer = net_timer_start(backend->loop, GOSSIP_SOON_MS, GOSSIP_INTERVAL_MS, on_timer, gossip);
     gossip->telemetry = telemetry_share_new(backend);
     return gossip;

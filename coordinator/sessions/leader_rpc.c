@@ -90,7 +90,8 @@ static void propose_locally(struct leader_rpc *leader_rpc)
 
 static void queue_fail(struct leader_rpc *leader_rpc, int status)
 {
-    while (!list_is_empty(&leader_rpc->queue)) entry_end(container_of(leader_rpc->queue.next, struct entry, node), status, 0);
+    while (!list_is_empty(&leader_rpc->queue))
+        entry_end(container_of(leader_rpc->queue.next, struct entry, node), status, 0);
 }
 
 /* ---- Closed sessions ---- */
@@ -116,7 +117,7 @@ static bool closure_is_due(const struct leader_rpc *leader_rpc, const struct clo
 
 static bool has_due_closure(const struct leader_rpc *leader_rpc, uint64_t now)
 {
-    LIST_EACH(node, &leader_rpc->closures)
+    LIST_EACH (node, &leader_rpc->closures)
         if (closure_is_due(leader_rpc, container_of(node, struct closure, node), now)) return true;
     return false;
 }
@@ -124,7 +125,7 @@ static bool has_due_closure(const struct leader_rpc *leader_rpc, uint64_t now)
 static void put_closures(struct leader_rpc *leader_rpc, struct json_writer *w, uint64_t now)
 {
     json_field_array(w, "closed");
-    LIST_EACH(node, &leader_rpc->closures) {
+    LIST_EACH (node, &leader_rpc->closures) {
         struct closure *closure = container_of(node, struct closure, node);
         if (!closure_is_due(leader_rpc, closure, now)) continue;
         closure->sent_ms = now;
@@ -132,13 +133,16 @@ static void put_closures(struct leader_rpc *leader_rpc, struct json_writer *w, u
         json_field_cstr(w, "worker_id", closure->worker_id);
         json_field_u64(w, "session", closure->session);
         json_field_cstr(w, "cause", worker_reason_name(closure->cause));
-        json_field_u64(w, "silent_ms", liveness_silent_ms(leader_rpc->backend->liveness(leader_rpc->backend->self), closure->session, now));
+        json_field_u64(
+            w, "silent_ms",
+            liveness_silent_ms(leader_rpc->backend->liveness(leader_rpc->backend->self), closure->session, now));
         json_end_object(w);
     }
     json_end_array(w);
 }
 
-void leader_rpc_report_closed(struct leader_rpc *leader_rpc, const char *worker_id, uint64_t session, enum worker_reason cause)
+void leader_rpc_report_closed(struct leader_rpc *leader_rpc, const char *worker_id, uint64_t session,
+                              enum worker_reason cause)
 {
     struct closure *closure = mem_zalloc(sizeof *closure);
     closure->worker_id = mem_strdup(worker_id);
@@ -155,7 +159,9 @@ static void post_end(struct post *post, int status, const struct json *results)
     const struct json *result = json_first(results);
     while (!list_is_empty(&post->entries)) {
         struct entry *entry = container_of(post->entries.next, struct entry, node);
-        int entry_status = status != 0 ? status : result == NULL ? ERR_PROTOCOL : err_of_name(text_of(json_text_or(result, "status", "")));
+        int entry_status = status != 0      ? status
+                           : result == NULL ? ERR_PROTOCOL
+                                            : err_of_name(text_of(json_text_or(result, "status", "")));
         int entry_result = err_of_name(text_of(json_text_or(result, "result", "")));
         if (result != NULL) result = json_next(result);
         entry_end(entry, entry_status, entry_result);
@@ -169,7 +175,7 @@ static void on_posted(void *arg, const struct http_response *response)
     struct post *post = arg;
     struct leader_rpc *leader_rpc = post->leader_rpc;
     if (response->error != 0 || response->status != 200) {
-        LIST_EACH(node, &leader_rpc->closures) container_of(node, struct closure, node)->sent_ms = 0;
+        LIST_EACH (node, &leader_rpc->closures) container_of(node, struct closure, node)->sent_ms = 0;
         post_end(post, response->error != 0 ? response->error : ERR_REFUSED, NULL);
         return;
     }
@@ -181,12 +187,13 @@ static void on_posted(void *arg, const struct http_response *response)
 }
 
 /* Moves commands from the queue into the message until it reaches LIMIT_FACTS_BYTES. */
-static void put_commands(struct leader_rpc *leader_rpc, struct json_writer *w, const struct text_builder *message, struct post *post)
+static void put_commands(struct leader_rpc *leader_rpc, struct json_writer *w, const struct text_builder *message,
+                         struct post *post)
 {
     json_field_array(w, "commands");
     while (!list_is_empty(&leader_rpc->queue) && message->length < LIMIT_FACTS_BYTES) {
         struct entry *entry = container_of(leader_rpc->queue.next, struct entry, node);
-        OWNED(bytes_buffer) encoded = { 0 };
+        OWNED(bytes_buffer) encoded = {0};
         list_remove(&entry->node);
         list_append(&post->entries, &entry->node);
         entry->is_queued = false;
@@ -200,7 +207,7 @@ static void post_batch(struct leader_rpc *leader_rpc, const char *leader_url, ui
 {
     const struct backend *backend = leader_rpc->backend;
     struct post *post = mem_zalloc(sizeof *post);
-    OWNED(text_builder) body = { 0 };
+    OWNED(text_builder) body = {0};
     struct json_writer w = json_writer_of(&body);
     post->leader_rpc = leader_rpc;
     post->leader = leader;
@@ -211,13 +218,14 @@ static void post_batch(struct leader_rpc *leader_rpc, const char *leader_url, ui
     put_closures(leader_rpc, &w, clock_monotonic_ms());
     put_commands(leader_rpc, &w, &body, post);
     json_end_object(&w);
-    post->call = peer_http_post(backend, leader_url, LEADER_RPC_PATH, text_builder_view(&body), POST_TIMEOUT_MS, on_posted, post);
+    post->call = peer_http_post(backend, leader_url, LEADER_RPC_PATH, text_builder_view(&body), POST_TIMEOUT_MS,
+                                on_posted, post);
 }
 
 /* Cancels requests to previous leaders so that their callers can retry. A stalled leader would not respond. */
 static void cancel_stale_posts(struct leader_rpc *leader_rpc, uint32_t leader)
 {
-    LIST_EACH(node, &leader_rpc->posts) {
+    LIST_EACH (node, &leader_rpc->posts) {
         struct post *post = container_of(node, struct post, node);
         if (post->leader != leader) http_client_cancel(post->call);
     }
@@ -226,9 +234,10 @@ static void cancel_stale_posts(struct leader_rpc *leader_rpc, uint32_t leader)
 /* ---- Scheduling ---- */
 static void drop_old_closures(struct leader_rpc *leader_rpc, uint64_t now)
 {
-    LIST_EACH(node, &leader_rpc->closures) {
+    LIST_EACH (node, &leader_rpc->closures) {
         struct closure *closure = container_of(node, struct closure, node);
-        if (now - closure->since_ms >= CLOSURE_RETENTION_MS && !closure_is_pending(leader_rpc, closure)) closure_free(closure);
+        if (now - closure->since_ms >= CLOSURE_RETENTION_MS && !closure_is_pending(leader_rpc, closure))
+            closure_free(closure);
     }
 }
 
@@ -259,7 +268,8 @@ static void on_due(void *arg)
 
 void leader_rpc_wake(struct leader_rpc *leader_rpc)
 {
-    bool is_idle = list_is_empty(&leader_rpc->queue) && list_is_empty(&leader_rpc->closures) && list_is_empty(&leader_rpc->posts);
+    bool is_idle =
+        list_is_empty(&leader_rpc->queue) && list_is_empty(&leader_rpc->closures) && list_is_empty(&leader_rpc->posts);
     if (leader_rpc->is_due || leader_rpc->is_stopped || is_idle) return;
     leader_rpc->is_due = true;
     net_loop_defer(leader_rpc->backend->loop, on_due, leader_rpc);
@@ -268,7 +278,7 @@ void leader_rpc_wake(struct leader_rpc *leader_rpc)
 void leader_rpc_propose(struct leader_rpc *leader_rpc, struct command *command, leader_rpc_done_fn done, void *arg)
 {
     struct entry *entry = mem_zalloc(sizeof *entry);
-    *entry = (struct entry){ .leader_rpc = leader_rpc, .command = command, .done = done, .arg = arg, .is_queued = true };
+    *entry = (struct entry){.leader_rpc = leader_rpc, .command = command, .done = done, .arg = arg, .is_queued = true};
     list_append(&leader_rpc->queue, &entry->node);
     list_append(&leader_rpc->outstanding, &entry->outstanding);
     leader_rpc_wake(leader_rpc);
@@ -276,7 +286,7 @@ void leader_rpc_propose(struct leader_rpc *leader_rpc, struct command *command, 
 
 void leader_rpc_cancel(struct leader_rpc *leader_rpc, const void *arg)
 {
-    LIST_EACH(node, &leader_rpc->outstanding) {
+    LIST_EACH (node, &leader_rpc->outstanding) {
         struct entry *entry = container_of(node, struct entry, outstanding);
         if (entry->arg != arg) continue;
         entry->done = NULL;
@@ -303,9 +313,10 @@ void leader_rpc_stop(struct leader_rpc *leader_rpc)
 void leader_rpc_free(struct leader_rpc *leader_rpc)
 {
     if (leader_rpc == NULL) return;
-    LIST_EACH(node, &leader_rpc->outstanding) container_of(node, struct entry, outstanding)->done = NULL;
-    while (!list_is_empty(&leader_rpc->outstanding)) entry_end(container_of(leader_rpc->outstanding.next, struct entry, outstanding), ERR_CLOSED, 0);
-    LIST_EACH(node, &leader_rpc->closures) closure_free(container_of(node, struct closure, node));
-    LIST_EACH(node, &leader_rpc->posts) free(container_of(node, struct post, node));
+    LIST_EACH (node, &leader_rpc->outstanding) container_of(node, struct entry, outstanding)->done = NULL;
+    while (!list_is_empty(&leader_rpc->outstanding))
+        entry_end(container_of(leader_rpc->outstanding.next, struct entry, outstanding), ERR_CLOSED, 0);
+    LIST_EACH (node, &leader_rpc->closures) closure_free(container_of(node, struct closure, node));
+    LIST_EACH (node, &leader_rpc->posts) free(container_of(node, struct post, node));
     free(leader_rpc);
 }

@@ -20,7 +20,8 @@ void leader_rpc_propose(struct leader_rpc *leader_rpc, struct command *command, 
 /* Cancels all callbacks with this `arg`, and discards their commands if they have not been sent yet. */
 void leader_rpc_cancel(struct leader_rpc *leader_rpc, const void *arg);
 /* Reports a closed session to the leader, and repeats the report until the replicated state reflects it. */
-void leader_rpc_report_closed(struct leader_rpc *leader_rpc, const char *worker_id, uint64_t session, enum worker_reason cause);
+void leader_rpc_report_closed(struct leader_rpc *leader_rpc, const char *worker_id, uint64_t session,
+                              enum worker_reason cause);
 /* Call after applies, after leader changes and on each tick. Calls in flight to a previous leader complete with
  * ERR_CANCELED, and their outcome is unknown. */
 void leader_rpc_wake(struct leader_rpc *leader_rpc);

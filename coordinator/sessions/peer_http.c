@@ -29,12 +29,13 @@ int peer_url_parse(const char *source, char **out, char **raft_address, const ch
     if (rc == 0 && url.target[0] != '\0') rc = refuse(why, "must have no path");
     if (rc == 0 && !url.has_port) rc = refuse(why, "must have a port");
     if (rc == 0 && has_raft_port && text_parse_u64(raft_port_text, UINT16_MAX, &raft_port) != 0) raft_port = 0;
-    if (rc == 0 && (raft_port == 0 || raft_port > UINT16_MAX)) rc = refuse(why, "must have a Raft port from 1 to 65535 (given after #, or the HTTP port + 1 by default)");
+    if (rc == 0 && (raft_port == 0 || raft_port > UINT16_MAX))
+        rc = refuse(why, "must have a Raft port from 1 to 65535 (given after #, or the HTTP port + 1 by default)");
     if (rc != 0) {
         free(plain);
         return rc;
     }
-    struct text_builder address = { 0 };
+    struct text_builder address = {0};
     url_append_address(&address, url.host, (unsigned)raft_port);
     *out = plain;
     *raft_address = text_builder_take(&address);
@@ -66,29 +67,42 @@ static void log_failure(uint32_t node_id, const char *address, const struct http
         cause = "no server is listening at this URL";
         fix = "correct the peer's --advertise-address or its URL in --raft-peers";
     }
-    log_event(EVENT_PEER_HTTP_FAILED, "peer=%u url=%s cause=%s fix=%s", node_id, log_quote(address), log_quote(cause), log_quote(fix));
+    log_event(EVENT_PEER_HTTP_FAILED, "peer=%u url=%s cause=%s fix=%s", node_id, log_quote(address), log_quote(cause),
+              log_quote(fix));
 }
 
-void peer_http_record_result(struct peer_http *health, const struct backend *backend, uint32_t node_id, const char *address, const struct http_response *response)
+void peer_http_record_result(struct peer_http *health, const struct backend *backend, uint32_t node_id,
+                             const char *address, const struct http_response *response)
 {
     uint64_t now = clock_monotonic_ms();
     bool is_success = response->error == 0 && response->status == 200;
-    if (is_success && health->is_logged) log_event(EVENT_PEER_HTTP_RECOVERED, "peer=%u url=%s", node_id, log_quote(address));
-    if (is_success) *health = (struct peer_http){ 0 };
-    else if (!has_raft_connection(backend, node_id)) health->failing_since_ms = 0;
-    else if (health->failing_since_ms == 0) health->failing_since_ms = now;
+    if (is_success && health->is_logged)
+        log_event(EVENT_PEER_HTTP_RECOVERED, "peer=%u url=%s", node_id, log_quote(address));
+    if (is_success)
+        *health = (struct peer_http){0};
+    else if (!has_raft_connection(backend, node_id))
+        health->failing_since_ms = 0;
+    else if (health->failing_since_ms == 0)
+        health->failing_since_ms = now;
     else if (!health->is_logged && now - health->failing_since_ms >= LOG_DELAY_MS) {
         health->is_logged = true;
         log_failure(node_id, address, response);
     }
 }
 
-struct http_client_request *peer_http_post(const struct backend *backend, const char *address, const char *path, struct text body, uint32_t timeout_ms,
-                                           http_done_fn done, void *arg)
+struct http_client_request *peer_http_post(const struct backend *backend, const char *address, const char *path,
+                                           struct text body, uint32_t timeout_ms, http_done_fn done, void *arg)
 {
-    OWNED(text_builder) url = { 0 };
+    OWNED(text_builder) url = {0};
     text_append_format(&url, "%s%s", address, path);
-    struct http_call call = { .method = HTTP_POST, .url = text_builder_cstr(&url), .seal_keys = &backend->peer_keys,
-                              .content_type = API_JSON, .body = body, .is_persistent = true, .timeout_ms = timeout_ms, .on_done = done, .arg = arg };
+    struct http_call call = {.method = HTTP_POST,
+                             .url = text_builder_cstr(&url),
+                             .seal_keys = &backend->peer_keys,
+                             .content_type = API_JSON,
+                             .body = body,
+                             .is_persistent = true,
+                             .timeout_ms = timeout_ms,
+                             .on_done = done,
+                             .arg = arg};
     return http_client_start(backend->loop, &call);
 }

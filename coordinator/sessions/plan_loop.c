@@ -78,7 +78,7 @@ static void propose_all(struct plan_loop *planner, const struct command_list *co
 
 static void notify_reconciled(const struct plan_loop *planner, const struct command_list *commands, uint64_t started_ns)
 {
-    struct reconciliation done = { .seconds = (double)(clock_monotonic_ns() - started_ns) / 1e9 };
+    struct reconciliation done = {.seconds = (double)(clock_monotonic_ns() - started_ns) / 1e9};
     done.workers_checked = (uint32_t)backend_control(planner->backend)->workers.count;
     for (uint32_t i = 0; i < commands->count; i++)
         if (commands->items[i]->kind == COMMAND_WORKER_LOST) done.workers_lost++;
@@ -90,19 +90,27 @@ static void on_due(void *arg)
     struct plan_loop *planner = arg;
     planner->is_due = false;
     const struct backend *backend = planner->backend;
-    if (planner->is_stopped || planner->in_flight > 0 || planner->backoff != NULL || !backend_is_leader(backend)) return;
-    OWNED(command_list) commands = { 0 };
+    if (planner->is_stopped || planner->in_flight > 0 || planner->backoff != NULL || !backend_is_leader(backend))
+        return;
+    OWNED(command_list) commands = {0};
     uint64_t started_ns = clock_monotonic_ns();
-    control_plan(&(struct plan_input){ .control = backend_control(backend), .liveness = backend->liveness(backend->self), .policy = &planner->policy,
-                                       .now_ms = clock_monotonic_ms(), .wall_ms = clock_wall_ms(), .node = backend->node_id,
-                                       .ids = &planner->rng }, &commands);
+    control_plan(&(struct plan_input){.control = backend_control(backend),
+                                      .liveness = backend->liveness(backend->self),
+                                      .policy = &planner->policy,
+                                      .now_ms = clock_monotonic_ms(),
+                                      .wall_ms = clock_wall_ms(),
+                                      .node = backend->node_id,
+                                      .ids = &planner->rng},
+                 &commands);
     notify_reconciled(planner, &commands, started_ns);
     propose_all(planner, &commands);
 }
 
 void plan_loop_wake(struct plan_loop *planner)
 {
-    if (planner->is_due || planner->is_stopped || planner->in_flight > 0 || planner->backoff != NULL || !backend_is_leader(planner->backend)) return;
+    if (planner->is_due || planner->is_stopped || planner->in_flight > 0 || planner->backoff != NULL ||
+        !backend_is_leader(planner->backend))
+        return;
     planner->is_due = true;
     net_loop_defer(planner->backend->loop, on_due, planner);
 }

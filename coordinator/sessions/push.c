@@ -16,8 +16,9 @@ static struct connector_def connector_of(const struct connector_spec *connector,
     const struct label_list *params = &connector->params;
     struct named_text *pairs = arena_alloc(arena, (params->count + 1) * sizeof *pairs);
     for (uint32_t i = 0; i < params->count; i++)
-        pairs[i] = (struct named_text){ .name = params->items[i].key, .value = params->items[i].value };
-    return (struct connector_def){ .name = connector->name, .type = connector->type, .params = pairs, .params_count = params->count };
+        pairs[i] = (struct named_text){.name = params->items[i].key, .value = params->items[i].value};
+    return (struct connector_def){
+        .name = connector->name, .type = connector->type, .params = pairs, .params_count = params->count};
 }
 
 static bool is_standby(const struct instance *instance, uint64_t epoch)
@@ -36,7 +37,8 @@ static bool is_paused(const struct instance *instance, uint64_t epoch)
     return is_standby(instance, epoch) || (instance_is_target_paused(instance) && epoch == instance->target.epoch);
 }
 
-static const struct connector_def *connectors_of(const struct control *control, struct program_view program, struct arena *arena, uint32_t *count)
+static const struct connector_def *connectors_of(const struct control *control, struct program_view program,
+                                                 struct arena *arena, uint32_t *count)
 {
     const struct connector_spec *used[CONNECTORS_OF_INSTANCE_MAX];
     *count = program_connectors(control, program, used, CONNECTORS_OF_INSTANCE_MAX);
@@ -59,8 +61,8 @@ static bool may_change_subscriptions(const struct program_copy *previous, const 
     return !is_same || uses_shared_subscription(&previous->pipeline) != uses_shared_subscription(current);
 }
 
-static void add_previous_programs(const struct control *control, const struct instance *instance, const struct spec_pipeline *current, struct arena *arena,
-                      struct run_assignment *out)
+static void add_previous_programs(const struct control *control, const struct instance *instance,
+                                  const struct spec_pipeline *current, struct arena *arena, struct run_assignment *out)
 {
     out->has_run = instance->has_run && instance->previous.count == 0;
     if (instance->previous.count == 0) return;
@@ -73,22 +75,26 @@ static void add_previous_programs(const struct control *control, const struct in
             continue;
         }
         struct run_previous *to = &list[out->previous_count++];
-        *to = (struct run_previous){ .source = previous->pipeline.source, .replicas = previous->pipeline.replicas,
-                                    .partition_key = previous->pipeline.partition_key, .has_run = has_run };
+        *to = (struct run_previous){.source = previous->pipeline.source,
+                                    .replicas = previous->pipeline.replicas,
+                                    .partition_key = previous->pipeline.partition_key,
+                                    .has_run = has_run};
         to->connectors = connectors_of(control, program_view_of(previous), arena, &to->connectors_count);
     }
     out->previous = list;
 }
 
 /* Appends the URL on `worker` for transferring the pipeline's state from epoch `from` to epoch `to`. */
-static void append_url(const struct instance *instance, const struct worker *worker, const char *endpoint, uint64_t from, uint64_t to, struct text_builder *urls)
+static void append_url(const struct instance *instance, const struct worker *worker, const char *endpoint,
+                       uint64_t from, uint64_t to, struct text_builder *urls)
 {
     char ticket[TICKET_BYTES];
     struct text address = text_of(worker->address);
     while (address.length > 0 && address.data[address.length - 1] == '/') address.length--;
     ticket_for_state(ticket, worker->api_key, instance->pipeline_id, from, to);
-    text_append_format(urls, "%s%.*s/api/v1/pipelines/%s/%s?epoch=%" PRIu64 "&for=%" PRIu64 "&ticket=%s", urls->length == 0 ? "" : " ",
-                       TEXT_ARGS(address), instance->pipeline_id, endpoint, from, to, ticket);
+    text_append_format(urls, "%s%.*s/api/v1/pipelines/%s/%s?epoch=%" PRIu64 "&for=%" PRIu64 "&ticket=%s",
+                       urls->length == 0 ? "" : " ", TEXT_ARGS(address), instance->pipeline_id, endpoint, from, to,
+                       ticket);
 }
 static bool is_duplicate_source(const struct instance *instance, uint32_t i)
 {
@@ -99,63 +105,75 @@ static bool is_duplicate_source(const struct instance *instance, uint32_t i)
 /* Returns the space-separated URLs from which the pipeline's state may be fetched, or NULL. The candidates are the
  * worker that last ran the pipeline, and later assignees that may have fetched the state but never started. Lost
  * workers are skipped. A restarted worker reports that it has no state. */
-static const char *state_urls(const struct control *control, const struct instance *instance, const struct worker *worker, uint64_t epoch, struct arena *arena)
+static const char *state_urls(const struct control *control, const struct instance *instance,
+                              const struct worker *worker, uint64_t epoch, struct arena *arena)
 {
-    OWNED(text_builder) urls = { 0 };
+    OWNED(text_builder) urls = {0};
     for (uint32_t i = instance->later_owners.count + 1; i > 0; i--) {
         bool is_heir = i > 1;
         const struct later_owner *heir = is_heir ? &instance->later_owners.items[i - 2] : NULL;
         if (is_heir && (heir->epoch >= epoch || is_duplicate_source(instance, i - 2))) continue;
         const struct worker *previous = control_worker(control, is_heir ? heir->worker : instance->ran_on);
-        bool can_fetch = previous != NULL && previous != worker && !worker_is_lost(previous) && previous->address != NULL;
+        bool can_fetch =
+            previous != NULL && previous != worker && !worker_is_lost(previous) && previous->address != NULL;
         if (can_fetch) append_url(instance, previous, "state", instance->ran_epoch, epoch, &urls);
     }
     return urls.length == 0 ? NULL : arena_text(arena, text_builder_view(&urls)).data;
 }
 
-static struct run_origin origin_of(const struct control *control, const struct instance *instance, uint64_t epoch, struct arena *arena)
+static struct run_origin origin_of(const struct control *control, const struct instance *instance, uint64_t epoch,
+                                   struct arena *arena)
 {
     const struct worker *worker = epoch == instance->target.epoch ? instance->target.worker : instance->current.worker;
     bool gets_state_from_primary = is_standby(instance, epoch);
-    if (instance->ran_epoch == 0 || instance->ran_epoch >= epoch || gets_state_from_primary) return (struct run_origin){ 0 };
-    return (struct run_origin){ .epoch = instance->ran_epoch, .has_state = instance->has_state, .has_synced_standby = has_other_standby(instance, epoch),
-                                 .is_on_other_disk = instance_is_on_other_disk(control, instance, worker),
-                                 .urls = state_urls(control, instance, worker, epoch, arena) };
+    if (instance->ran_epoch == 0 || instance->ran_epoch >= epoch || gets_state_from_primary)
+        return (struct run_origin){0};
+    return (struct run_origin){.epoch = instance->ran_epoch,
+                               .has_state = instance->has_state,
+                               .has_synced_standby = has_other_standby(instance, epoch),
+                               .is_on_other_disk = instance_is_on_other_disk(control, instance, worker),
+                               .urls = state_urls(control, instance, worker, epoch, arena)};
 }
 
 /* Describes the standby to the primary. Returns a zeroed struct for any other assignment. */
 static struct run_standby standby_of(const struct instance *instance, uint64_t epoch, struct arena *arena)
 {
     const struct standby *standby = &instance->standby;
-    if (standby->worker == NULL || epoch != instance->current.epoch) return (struct run_standby){ 0 };
-    OWNED(text_builder) url = { 0 };
+    if (standby->worker == NULL || epoch != instance->current.epoch) return (struct run_standby){0};
+    OWNED(text_builder) url = {0};
     append_url(instance, standby->worker, "standby", epoch, standby->epoch, &url);
-    return (struct run_standby){ .epoch = standby->epoch, .url = arena_text(arena, text_builder_view(&url)).data,
-                                  .may_fence = true };
+    return (struct run_standby){
+        .epoch = standby->epoch, .url = arena_text(arena, text_builder_view(&url)).data, .may_fence = true};
 }
 
 /* Returns one URL per replica for fetching its state at the rescale barrier, or "-" for an unavailable replica. These
  * URLs identify the state by barrier id instead of by epoch. */
 static const char *barrier_state_urls(const struct instance *first, uint32_t count, struct arena *arena)
 {
-    OWNED(text_builder) urls = { 0 };
+    OWNED(text_builder) urls = {0};
     for (uint32_t i = 0; i < count; i++) {
         const struct instance *instance = instance_sibling(first, i);
         const struct worker *worker = instance == NULL ? NULL : instance->current.worker;
-        if (worker != NULL && !worker_is_lost(worker) && worker->address != NULL) append_url(instance, worker, "state", first->rescale.id, 0, &urls);
-        else text_append_cstr(&urls, i == 0 ? "-" : " -");
+        if (worker != NULL && !worker_is_lost(worker) && worker->address != NULL)
+            append_url(instance, worker, "state", first->rescale.id, 0, &urls);
+        else
+            text_append_cstr(&urls, i == 0 ? "-" : " -");
     }
     return arena_text(arena, text_builder_view(&urls)).data;
 }
 
-static struct run_barrier barrier_of(const struct instance *instance, const struct spec_pipeline *pipeline, struct arena *arena)
+static struct run_barrier barrier_of(const struct instance *instance, const struct spec_pipeline *pipeline,
+                                     struct arena *arena)
 {
     const struct instance *first = pipeline->partition_key == NULL ? NULL : instance_sibling(instance, 0);
-    if (first == NULL || first->rescale.phase == RUN_BARRIER_NONE) return (struct run_barrier){ 0 };
-    OWNED(text_builder) topic = { 0 };
+    if (first == NULL || first->rescale.phase == RUN_BARRIER_NONE) return (struct run_barrier){0};
+    OWNED(text_builder) topic = {0};
     text_append_format(&topic, RUN_BARRIER_TOPICS "%s/%" PRIu64, first->pipeline_id, first->rescale.id);
-    struct run_barrier barrier = { .phase = first->rescale.phase, .id = first->rescale.id, .from = first->rescale.from, .to = first->rescale.to,
-                           .topic = arena_text(arena, text_builder_view(&topic)).data };
+    struct run_barrier barrier = {.phase = first->rescale.phase,
+                                  .id = first->rescale.id,
+                                  .from = first->rescale.from,
+                                  .to = first->rescale.to,
+                                  .topic = arena_text(arena, text_builder_view(&topic)).data};
     uint32_t members = barrier.from > barrier.to ? barrier.from : barrier.to;
     /* This replica belongs to a superseded update and never owned a partition. */
     if (barrier.phase == RUN_BARRIER_REACHED && instance->replica >= members) barrier.phase = RUN_BARRIER_PASSED;
@@ -165,25 +183,38 @@ static struct run_barrier barrier_of(const struct instance *instance, const stru
 
 static const char *name_of(const struct spec_pipeline *pipeline, uint32_t replica, struct arena *arena)
 {
-    OWNED(text_builder) name = { 0 };
+    OWNED(text_builder) name = {0};
     spec_instance_name(&name, pipeline, replica);
     return arena_text(arena, text_builder_view(&name)).data;
 }
 
-static struct run_assignment assignment_of(const struct control *control, const struct instance *instance, uint64_t epoch, struct arena *arena)
+static struct run_assignment assignment_of(const struct control *control, const struct instance *instance,
+                                           uint64_t epoch, struct arena *arena)
 {
     struct program_view program = instance_program_at(instance, epoch);
     const struct spec_pipeline *pipeline = program.pipeline;
     uint32_t count;
     const struct connector_def *connectors = connectors_of(control, program, arena, &count);
     struct run_assignment assignment = {
-        .pipeline_id = instance->pipeline_id, .group = instance->group->name, .name = name_of(pipeline, instance->replica, arena), .replica = instance->replica,
-        .replicas = pipeline->replicas, .epoch = epoch, .version = program.version, .source = pipeline->source,
-        .connectors = connectors, .connectors_count = count, .partition_key = pipeline->partition_key,
-        .dead_letter = { program.dead_letter_connector, program.dead_letter_topic }, .state_disk = pipeline->state_disk,
-        .is_paused = is_paused(instance, epoch), .must_reach_brokers = is_paused(instance, epoch) && instance_must_reach(instance),
-        .is_draining = program.is_draining, .origin = origin_of(control, instance, epoch, arena),
-        .is_standby = is_standby(instance, epoch), .standby = standby_of(instance, epoch, arena),
+        .pipeline_id = instance->pipeline_id,
+        .group = instance->group->name,
+        .name = name_of(pipeline, instance->replica, arena),
+        .replica = instance->replica,
+        .replicas = pipeline->replicas,
+        .epoch = epoch,
+        .version = program.version,
+        .source = pipeline->source,
+        .connectors = connectors,
+        .connectors_count = count,
+        .partition_key = pipeline->partition_key,
+        .dead_letter = {program.dead_letter_connector, program.dead_letter_topic},
+        .state_disk = pipeline->state_disk,
+        .is_paused = is_paused(instance, epoch),
+        .must_reach_brokers = is_paused(instance, epoch) && instance_must_reach(instance),
+        .is_draining = program.is_draining,
+        .origin = origin_of(control, instance, epoch, arena),
+        .is_standby = is_standby(instance, epoch),
+        .standby = standby_of(instance, epoch, arena),
         .barrier = barrier_of(instance, pipeline, arena),
     };
     add_previous_programs(control, instance, pipeline, arena, &assignment);
@@ -205,13 +236,17 @@ static void collect_one(void *arg, const struct instance *instance, uint64_t epo
     collect->items[collect->count++] = assignment_of(collect->control, instance, epoch, collect->arena);
 }
 
-static void desired_of(const struct control *control, const struct worker *worker, struct arena *arena, struct wire_desired *out)
+static void desired_of(const struct control *control, const struct worker *worker, struct arena *arena,
+                       struct wire_desired *out)
 {
     uint32_t capacity = worker_load(worker);
-    struct collect collect = { .control = control, .arena = arena, .capacity = capacity,
-                               .items = arena_alloc(arena, (capacity + 1) * sizeof *collect.items) };
+    struct collect collect = {.control = control,
+                              .arena = arena,
+                              .capacity = capacity,
+                              .items = arena_alloc(arena, (capacity + 1) * sizeof *collect.items)};
     control_desired(control, worker, collect_one, &collect);
-    *out = (struct wire_desired){ .index = worker->desired_index, .assignments = collect.items, .assignments_count = collect.count };
+    *out = (struct wire_desired){
+        .index = worker->desired_index, .assignments = collect.items, .assignments_count = collect.count};
 }
 
 /* ---- Deleted pipelines that the worker still has ---- */
@@ -225,12 +260,13 @@ static void add_if_undeployed(const struct control *control, const char *pipelin
     if (*count < WIRE_UNDEPLOYED_MAX && control_instance(control, pipeline_id) == NULL) ids[(*count)++] = pipeline_id;
 }
 
-void push_desired(const struct control *control, const struct worker *worker, const struct run_report *running, uint32_t running_count,
-                  struct arena *arena, struct wire_desired *out)
+void push_desired(const struct control *control, const struct worker *worker, const struct run_report *running,
+                  uint32_t running_count, struct arena *arena, struct wire_desired *out)
 {
     const char **undeployed = alloc_undeployed(arena, running_count);
     desired_of(control, worker, arena, out);
-    for (uint32_t i = 0; i < running_count; i++) add_if_undeployed(control, running[i].pipeline_id, undeployed, &out->undeployed_count);
+    for (uint32_t i = 0; i < running_count; i++)
+        add_if_undeployed(control, running[i].pipeline_id, undeployed, &out->undeployed_count);
     out->undeployed = undeployed;
 }
 
@@ -252,30 +288,32 @@ static void record_sent(struct map *records, const char *pipeline_id, struct sen
 
 static bool is_same(const struct sent_assignment *a, const struct sent_assignment *b)
 {
-    return a->epoch == b->epoch && a->standby == b->standby && a->is_paused == b->is_paused && a->is_draining == b->is_draining &&
-           a->has_standby == b->has_standby;
+    return a->epoch == b->epoch && a->standby == b->standby && a->is_paused == b->is_paused &&
+           a->is_draining == b->is_draining && a->has_standby == b->has_standby;
 }
 
 static void free_records(struct map *records)
 {
-    MAP_EACH(entry, records) free(entry->value);
+    MAP_EACH (entry, records) free(entry->value);
     map_free(records);
 }
 
-static void send_full_set(struct push *push, const struct control *control, const struct worker *worker, const struct ws_desired_sink *sink)
+static void send_full_set(struct push *push, const struct control *control, const struct worker *worker,
+                          const struct ws_desired_sink *sink)
 {
-    OWNED(arena) arena = { 0 };
+    OWNED(arena) arena = {0};
     struct wire_desired desired;
     struct map before = push->sent;
     const char **undeployed = alloc_undeployed(&arena, (uint32_t)before.count);
     desired_of(control, worker, &arena, &desired);
-    MAP_EACH(entry, &before) add_if_undeployed(control, entry->key, undeployed, &desired.undeployed_count);
+    MAP_EACH (entry, &before) add_if_undeployed(control, entry->key, undeployed, &desired.undeployed_count);
     desired.undeployed = undeployed;
-    push->sent = (struct map){ 0 };
+    push->sent = (struct map){0};
     for (uint32_t i = 0; i < desired.assignments_count; i++) {
         const struct run_assignment *sent = &desired.assignments[i];
-        record_sent(&push->sent, sent->pipeline_id, (struct sent_assignment){ sent->epoch, sent->standby.epoch, sent->is_paused, sent->is_draining,
-                                                                    sent->origin.has_synced_standby, worker->desired_index });
+        record_sent(&push->sent, sent->pipeline_id,
+                    (struct sent_assignment){sent->epoch, sent->standby.epoch, sent->is_paused, sent->is_draining,
+                                             sent->origin.has_synced_standby, worker->desired_index});
     }
     ws_desired_send(&desired, sink);
     free_records(&before);
@@ -291,27 +329,33 @@ struct difference {
 
 static void send_frame(const struct difference *difference, const struct ws_frame *frame)
 {
-    OWNED(text_builder) message = { 0 };
+    OWNED(text_builder) message = {0};
     ws_frame_write(&message, frame);
     bool is_too_large = message.length > LIMIT_WS_MESSAGE_BYTES_MAX;
-    if (!is_too_large) difference->sink->send(difference->sink->arg, text_builder_view(&message));
-    else if (frame->kind == WS_FRAME_ASSIGN) difference->sink->on_oversized(difference->sink->arg, &frame->assign.assignment);
+    if (!is_too_large)
+        difference->sink->send(difference->sink->arg, text_builder_view(&message));
+    else if (frame->kind == WS_FRAME_ASSIGN)
+        difference->sink->on_oversized(difference->sink->arg, &frame->assign.assignment);
 }
 
 static void assign_if_new(void *arg, const struct instance *instance, uint64_t epoch)
 {
     struct difference *difference = arg;
     uint64_t standby = epoch == instance->current.epoch ? instance->standby.epoch : 0;
-    struct sent_assignment sent_assignment = { epoch, standby, is_paused(instance, epoch), instance_program_at(instance, epoch).is_draining,
-                         has_other_standby(instance, epoch), difference->worker->desired_index };
+    struct sent_assignment sent_assignment = {epoch,
+                                              standby,
+                                              is_paused(instance, epoch),
+                                              instance_program_at(instance, epoch).is_draining,
+                                              has_other_standby(instance, epoch),
+                                              difference->worker->desired_index};
     struct sent_assignment *stored = map_get_cstr(&difference->push->sent, instance->pipeline_id);
     if (stored != NULL && is_same(stored, &sent_assignment)) {
         stored->index = sent_assignment.index;
         return;
     }
     record_sent(&difference->push->sent, instance->pipeline_id, sent_assignment);
-    OWNED(arena) arena = { 0 };
-    struct ws_frame frame = { .kind = WS_FRAME_ASSIGN };
+    OWNED(arena) arena = {0};
+    struct ws_frame frame = {.kind = WS_FRAME_ASSIGN};
     frame.assign.index = difference->worker->desired_index;
     frame.assign.assignment = assignment_of(difference->control, instance, epoch, &arena);
     send_frame(difference, &frame);
@@ -319,26 +363,29 @@ static void assign_if_new(void *arg, const struct instance *instance, uint64_t e
 
 static void revoke_removed(struct difference *difference)
 {
-    MAP_EACH(entry, &difference->push->sent) {
+    MAP_EACH (entry, &difference->push->sent) {
         const struct sent_assignment *sent_assignment = entry->value;
         if (sent_assignment->index == difference->worker->desired_index) continue;
-        struct ws_frame frame = { .kind = WS_FRAME_REVOKE };
-        frame.revoke = (struct ws_revoke){ .index = difference->worker->desired_index, .pipeline_id = entry->key,
-                                           .epoch = sent_assignment->epoch,
-                                           .is_undeployed = control_instance(difference->control, entry->key) == NULL };
+        struct ws_frame frame = {.kind = WS_FRAME_REVOKE};
+        frame.revoke = (struct ws_revoke){.index = difference->worker->desired_index,
+                                          .pipeline_id = entry->key,
+                                          .epoch = sent_assignment->epoch,
+                                          .is_undeployed = control_instance(difference->control, entry->key) == NULL};
         send_frame(difference, &frame);
         free(map_remove_cstr(&difference->push->sent, entry->key));
     }
 }
 
-static void send_difference(struct push *push, const struct control *control, const struct worker *worker, const struct ws_desired_sink *sink)
+static void send_difference(struct push *push, const struct control *control, const struct worker *worker,
+                            const struct ws_desired_sink *sink)
 {
-    struct difference difference = { .push = push, .control = control, .worker = worker, .sink = sink };
+    struct difference difference = {.push = push, .control = control, .worker = worker, .sink = sink};
     control_desired(control, worker, assign_if_new, &difference);
     revoke_removed(&difference);
 }
 
-void push_step(struct push *push, const struct control *control, const struct worker *worker, const struct ws_desired_sink *sink)
+void push_step(struct push *push, const struct control *control, const struct worker *worker,
+               const struct ws_desired_sink *sink)
 {
     if (push->has_sent && push->sent_index == worker->desired_index) return;
     if (push->has_sent)
@@ -351,7 +398,7 @@ void push_step(struct push *push, const struct control *control, const struct wo
 
 void push_claim(struct push *push, const char *pipeline_id, uint64_t epoch)
 {
-    if (!push->has_sent) record_sent(&push->sent, pipeline_id, (struct sent_assignment){ .epoch = epoch });
+    if (!push->has_sent) record_sent(&push->sent, pipeline_id, (struct sent_assignment){.epoch = epoch});
 }
 
 void push_heartbeat(struct push *push, uint64_t acted_index)
@@ -363,5 +410,5 @@ void push_heartbeat(struct push *push, uint64_t acted_index)
 void push_free(struct push *push)
 {
     free_records(&push->sent);
-    *push = (struct push){ 0 };
+    *push = (struct push){0};
 }

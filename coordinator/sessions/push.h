@@ -16,7 +16,8 @@ struct push { /* Tracks the assignments sent on one session. Initialize to zero.
 };
 
 /* Sends the assignments that changed since the last call. This is cheap if nothing changed. */
-void push_step(struct push *push, const struct control *control, const struct worker *worker, const struct ws_desired_sink *sink);
+void push_step(struct push *push, const struct control *control, const struct worker *worker,
+               const struct ws_desired_sink *sink);
 /* Detects lost messages. `acted_index` is the index that the worker's heartbeat acknowledges. If it is lower than the
  * index sent before the previous heartbeat, the next push_step sends the full set again. */
 void push_heartbeat(struct push *push, uint64_t acted_index);
@@ -28,5 +29,5 @@ void push_claim(struct push *push, const char *pipeline_id, uint64_t epoch);
 
 /* Builds a worker's full set of assignments for the response to a REST heartbeat. `running` lists the pipelines that
  * the worker reported. The result is allocated in `arena` and borrows strings from the arguments. */
-void push_desired(const struct control *control, const struct worker *worker, const struct run_report *running, uint32_t running_count,
-                  struct arena *arena, struct wire_desired *out);
+void push_desired(const struct control *control, const struct worker *worker, const struct run_report *running,
+                  uint32_t running_count, struct arena *arena, struct wire_desired *out);

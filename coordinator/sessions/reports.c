@@ -67,7 +67,7 @@ static void pending_free(struct reports *reports, struct pending *pending)
 
 static struct pending *pending_of(struct reports *reports, const char *worker_id, const char *pipeline_id)
 {
-    OWNED(text_builder) key = { 0 };
+    OWNED(text_builder) key = {0};
     text_append_format(&key, "%s/%s", worker_id, pipeline_id);
     struct pending *pending = map_get_cstr(&reports->by_key, text_builder_cstr(&key));
     if (pending == NULL) {
@@ -91,7 +91,8 @@ static void move_to(struct list *list, struct pending *pending)
  * counts as newer. */
 static bool is_outdated(const struct pending *pending, const struct run_report *report)
 {
-    return report->epoch < pending->epoch || (report->epoch == pending->epoch && report->seq != 0 && report->seq < pending->seq);
+    return report->epoch < pending->epoch ||
+           (report->epoch == pending->epoch && report->seq != 0 && report->seq < pending->seq);
 }
 
 static const struct control *control_of(const struct reports *reports)
@@ -101,7 +102,8 @@ static const struct control *control_of(const struct reports *reports)
 
 static bool has_unrecorded_loss(const struct reports *reports, const struct pending *pending)
 {
-    const struct instance *instance = pending->sessions_lost == 0 ? NULL : control_instance(control_of(reports), pending->pipeline_id);
+    const struct instance *instance =
+        pending->sessions_lost == 0 ? NULL : control_instance(control_of(reports), pending->pipeline_id);
     return instance != NULL && instance_session_loss_is_new(instance, pending->epoch, pending->sessions_lost);
 }
 
@@ -109,14 +111,15 @@ static bool has_unrecorded_loss(const struct reports *reports, const struct pend
  * must still be delivered, because each epoch counts from zero. */
 static void rekey_by_epoch(struct reports *reports, struct pending *pending)
 {
-    OWNED(text_builder) key = { 0 };
+    OWNED(text_builder) key = {0};
     text_append_format(&key, "%s@%" PRIu64, pending->key, pending->epoch);
     (void)map_remove_cstr(&reports->by_key, pending->key);
     mem_replace(&pending->key, text_builder_cstr(&key));
     (void)map_put_cstr(&reports->by_key, pending->key, pending);
 }
 
-void reports_add(struct reports *reports, const char *worker_id, uint64_t session, const struct run_report *report, uint64_t now_ms)
+void reports_add(struct reports *reports, const char *worker_id, uint64_t session, const struct run_report *report,
+                 uint64_t now_ms)
 {
     struct pending *pending = pending_of(reports, worker_id, report->pipeline_id);
     if (is_outdated(pending, report)) {
@@ -147,7 +150,7 @@ void reports_add(struct reports *reports, const char *worker_id, uint64_t sessio
 
 static void discard_worker(struct reports *reports, const struct list *list, const char *worker_id)
 {
-    LIST_EACH(node, list) {
+    LIST_EACH (node, list) {
         struct pending *pending = container_of(node, struct pending, node);
         if (strcmp(pending->worker_id, worker_id) == 0) pending_free(reports, pending);
     }
@@ -162,8 +165,11 @@ void reports_discard_worker(struct reports *reports, const char *worker_id)
 /* ---- Evaluating reports ---- */
 static struct report_view view_of(const struct pending *pending)
 {
-    return (struct report_view){ .epoch = pending->epoch, .state = pending->state, .error = pending->error, .seq = pending->seq,
-                                 .is_previous_running = pending->is_previous_running };
+    return (struct report_view){.epoch = pending->epoch,
+                                .state = pending->state,
+                                .error = pending->error,
+                                .seq = pending->seq,
+                                .is_previous_running = pending->is_previous_running};
 }
 
 /* Returns true if the report must still be committed. This includes a report that only raises the sequence number.
@@ -171,8 +177,11 @@ static struct report_view view_of(const struct pending *pending)
 static bool needs_commit(const struct instance *instance, const struct worker *worker, const struct pending *pending)
 {
     const uint64_t *seq = instance_seq(instance, worker, pending->epoch);
-    if (!worker_is_lost(worker) && instance_session_loss_is_new(instance, pending->epoch, pending->sessions_lost)) return true;
-    if (!worker_is_lost(worker) && instance_standby_report_is_new(instance, worker, pending->epoch, pending->standby, pending->standby_lost)) return true;
+    if (!worker_is_lost(worker) && instance_session_loss_is_new(instance, pending->epoch, pending->sessions_lost))
+        return true;
+    if (!worker_is_lost(worker) &&
+        instance_standby_report_is_new(instance, worker, pending->epoch, pending->standby, pending->standby_lost))
+        return true;
     if (instance_report_changes_state(instance, worker, view_of(pending))) return true;
     bool is_informative = pending->state != RUN_STARTING || pending->error != NULL;
     return is_informative && seq != NULL && *seq < pending->seq && !worker_is_lost(worker);
@@ -189,10 +198,13 @@ static bool arrived_in_current_period(const struct pending *pending, uint64_t pe
  *   scan all of the migrating pipelines. */
 static bool is_due(const struct instance *instance, const struct pending *pending, uint64_t now_ms)
 {
-    bool only_updates_error = pending->state == RUN_STARTING && instance->target.worker == NULL && instance->current.waiting.error != NULL;
-    bool is_bulk_migration = pending->state == RUN_RUNNING && pending->epoch == instance->target.epoch && instance->target.worker != NULL &&
-                       instance->target.worker->incoming_count >= BULK_MIGRATION_MIN;
-    bool may_wait = (only_updates_error && arrived_in_current_period(pending, ERROR_BATCH_MS, now_ms)) || (is_bulk_migration && arrived_in_current_period(pending, REPORT_RECHECK_MS, now_ms));
+    bool only_updates_error =
+        pending->state == RUN_STARTING && instance->target.worker == NULL && instance->current.waiting.error != NULL;
+    bool is_bulk_migration = pending->state == RUN_RUNNING && pending->epoch == instance->target.epoch &&
+                             instance->target.worker != NULL &&
+                             instance->target.worker->incoming_count >= BULK_MIGRATION_MIN;
+    bool may_wait = (only_updates_error && arrived_in_current_period(pending, ERROR_BATCH_MS, now_ms)) ||
+                    (is_bulk_migration && arrived_in_current_period(pending, REPORT_RECHECK_MS, now_ms));
     return !may_wait && now_ms >= pending->send_at_ms;
 }
 
@@ -204,7 +216,8 @@ static enum verdict evaluate(const struct control *control, const struct pending
     const struct worker *worker = control_worker(control, pending->worker_id);
     bool is_recent = now_ms - pending->since_ms < REPORT_RETENTION_MS;
     if (instance == NULL && pending->state == RUN_STOPPED) return VERDICT_DROP; /* The pipeline was deleted. */
-    if (instance == NULL || worker == NULL || instance->last_epoch < pending->epoch) return is_recent ? VERDICT_EARLY : VERDICT_DROP;
+    if (instance == NULL || worker == NULL || instance->last_epoch < pending->epoch)
+        return is_recent ? VERDICT_EARLY : VERDICT_DROP;
     /* A worker reports its pipelines as soon as it connects. Wait until its new session is registered, because until
      * then the loss of its old session may still be applied and make these reports necessary. */
     if (worker->session != pending->session && is_recent) return VERDICT_WAIT;
@@ -216,8 +229,9 @@ static enum verdict evaluate(const struct control *control, const struct pending
 static void drop(struct reports *reports, struct pending *pending)
 {
     const struct instance *instance = control_instance(control_of(reports), pending->pipeline_id);
-    bool is_known = instance != NULL && (pending->epoch == instance->current.epoch || pending->epoch == instance->target.epoch ||
-                                         pending->epoch == instance->standby.epoch);
+    bool is_known =
+        instance != NULL && (pending->epoch == instance->current.epoch || pending->epoch == instance->target.epoch ||
+                             pending->epoch == instance->standby.epoch);
     reports->counts.stale += !is_known;
     reports->counts.repeated += is_known;
     pending_free(reports, pending);
@@ -231,7 +245,7 @@ static void scan_waiting(struct reports *reports, uint64_t now_ms)
     if (reports->scanned_index == control->applied_index && now_ms - reports->scanned_ms < REPORT_RECHECK_MS) return;
     reports->scanned_index = control->applied_index;
     reports->scanned_ms = now_ms;
-    LIST_EACH(node, &reports->waiting) {
+    LIST_EACH (node, &reports->waiting) {
         struct pending *pending = container_of(node, struct pending, node);
         enum verdict verdict = evaluate(control, pending, now_ms);
         if (verdict == VERDICT_DROP) drop(reports, pending);
@@ -327,9 +341,10 @@ static void on_done(void *arg, int status, int result)
     uint64_t now_ms = clock_monotonic_ms();
     (void)result;
     reports->in_flight--;
-    LIST_EACH(node, &reports->waiting) {
+    LIST_EACH (node, &reports->waiting) {
         struct pending *pending = container_of(node, struct pending, node);
-        if (status != 0 && pending->send_at_ms > now_ms + REPORT_RETRY_FAILED_MS) pending->send_at_ms = now_ms + REPORT_RETRY_FAILED_MS;
+        if (status != 0 && pending->send_at_ms > now_ms + REPORT_RETRY_FAILED_MS)
+            pending->send_at_ms = now_ms + REPORT_RETRY_FAILED_MS;
     }
     send_batch(reports, now_ms);
 }
@@ -358,7 +373,7 @@ struct reports *reports_new(struct leader_rpc *leader_rpc, const struct backend 
 
 static void free_all(struct reports *reports, const struct list *list)
 {
-    LIST_EACH(node, list) pending_free(reports, container_of(node, struct pending, node));
+    LIST_EACH (node, list) pending_free(reports, container_of(node, struct pending, node));
 }
 
 void reports_free(struct reports *reports)

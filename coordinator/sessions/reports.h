@@ -17,7 +17,8 @@ struct reports_counts { /* The first three fields are totals since startup. The 
 
 struct reports *reports_new(struct leader_rpc *leader_rpc, const struct backend *backend);
 /* Buffers a copy of a report that arrived on the given worker session. */
-void reports_add(struct reports *reports, const char *worker_id, uint64_t session, const struct run_report *report, uint64_t now_ms);
+void reports_add(struct reports *reports, const char *worker_id, uint64_t session, const struct run_report *report,
+                 uint64_t now_ms);
 /* Discards the buffered reports of a worker whose session has ended. */
 void reports_discard_worker(struct reports *reports, const char *worker_id);
 /* Sends the reports that are due. Call it after applies and on each tick. */

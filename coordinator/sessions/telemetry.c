@@ -41,22 +41,25 @@ static bool is_same_row(const char *a, const char *b)
     return strcmp(a, b) == 0;
 }
 
-static void row_put(struct telemetry *telemetry, struct telemetry_worker *worker, const char *group, const char *pipeline, struct text json)
+static void row_put(struct telemetry *telemetry, struct telemetry_worker *worker, const char *group,
+                    const char *pipeline, struct text json)
 {
-    OWNED(text_builder) key = { 0 };
+    OWNED(text_builder) key = {0};
     struct telemetry_row *row = mem_zalloc(sizeof *row);
     row->json = mem_strndup(json.data, json.length);
     row_key(&key, group, pipeline);
     struct telemetry_row *previous = map_put_cstr(&worker->rows, text_builder_cstr(&key), row);
-    row->revision = previous != NULL && is_same_row(previous->json, row->json) ? previous->revision : ++telemetry->revision;
+    row->revision =
+        previous != NULL && is_same_row(previous->json, row->json) ? previous->revision : ++telemetry->revision;
     row_free(previous);
 }
 
 static struct telemetry_row *row_of(const struct telemetry *telemetry, const struct instance *instance)
 {
-    const struct telemetry_worker *worker = instance->current.worker == NULL ? NULL : telemetry_worker(telemetry, instance->current.worker->id);
+    const struct telemetry_worker *worker =
+        instance->current.worker == NULL ? NULL : telemetry_worker(telemetry, instance->current.worker->id);
     if (worker == NULL) return NULL;
-    OWNED(text_builder) key = { 0 };
+    OWNED(text_builder) key = {0};
     row_key(&key, instance->group->name, instance->name);
     return map_get_cstr(&worker->rows, text_builder_cstr(&key));
 }
@@ -102,21 +105,23 @@ static void row_write(struct text_builder *out, const char *worker_id, const str
     json_end_object(&w);
 }
 
-void telemetry_heartbeat(struct telemetry *telemetry, const char *worker_id, uint32_t node, const struct wire_heartbeat *heartbeat, uint64_t now_ms)
+void telemetry_heartbeat(struct telemetry *telemetry, const char *worker_id, uint32_t node,
+                         const struct wire_heartbeat *heartbeat, uint64_t now_ms)
 {
-    OWNED(text_builder) row = { 0 };
+    OWNED(text_builder) row = {0};
     telemetry_set_totals(telemetry, worker_id, node, heartbeat->events_processed, heartbeat->pipelines_running, now_ms);
     telemetry_memory(telemetry, worker_id, heartbeat->memory_used_bytes, heartbeat->memory_limit_bytes);
     for (uint32_t i = 0; i < heartbeat->pipelines_count; i++) {
         const struct wire_pipeline_metrics *pipeline = &heartbeat->pipelines[i];
         text_builder_clear(&row);
         row_write(&row, worker_id, pipeline);
-        row_put(telemetry, worker_of(telemetry, worker_id), pipeline->group, pipeline->pipeline_name, text_builder_view(&row));
+        row_put(telemetry, worker_of(telemetry, worker_id), pipeline->group, pipeline->pipeline_name,
+                text_builder_view(&row));
     }
 }
 
-void telemetry_set_totals(struct telemetry *telemetry, const char *worker_id, uint32_t node, uint64_t events_processed, uint32_t pipelines_running,
-                    uint64_t now_ms)
+void telemetry_set_totals(struct telemetry *telemetry, const char *worker_id, uint32_t node, uint64_t events_processed,
+                          uint32_t pipelines_running, uint64_t now_ms)
 {
     struct telemetry_worker *worker = worker_of(telemetry, worker_id);
     worker->node = node;
@@ -128,7 +133,8 @@ void telemetry_set_totals(struct telemetry *telemetry, const char *worker_id, ui
 void telemetry_memory(struct telemetry *telemetry, const char *worker_id, uint64_t used_bytes, uint64_t limit_bytes)
 {
     struct telemetry_worker *worker = worker_of(telemetry, worker_id);
-    if (worker->memory_used_bytes != used_bytes || worker->memory_limit_bytes != limit_bytes) worker->memory_revision = ++telemetry->revision;
+    if (worker->memory_used_bytes != used_bytes || worker->memory_limit_bytes != limit_bytes)
+        worker->memory_revision = ++telemetry->revision;
     worker->memory_used_bytes = used_bytes;
     worker->memory_limit_bytes = limit_bytes;
 }
@@ -143,13 +149,14 @@ void telemetry_put_memory(struct json_writer *w, const struct telemetry *telemet
 /* ---- Messages between coordinators, in the form {"rows":[row, ...]} ---- */
 #define MESSAGE_BEGIN "{\"rows\":["
 
-void telemetry_export(const struct telemetry *telemetry, uint32_t node, void (*send)(void *arg, struct text message), void *arg)
+void telemetry_export(const struct telemetry *telemetry, uint32_t node, void (*send)(void *arg, struct text message),
+                      void *arg)
 {
-    OWNED(text_builder) message = { 0 };
-    MAP_EACH(entry, &telemetry->workers) {
+    OWNED(text_builder) message = {0};
+    MAP_EACH (entry, &telemetry->workers) {
         const struct telemetry_worker *worker = entry->value;
         if (worker->node != node) continue;
-        MAP_EACH(row, &worker->rows) {
+        MAP_EACH (row, &worker->rows) {
             text_append_cstr(&message, message.length == 0 ? MESSAGE_BEGIN : ",");
             text_append_cstr(&message, ((const struct telemetry_row *)row->value)->json);
             if (message.length < LIMIT_TELEMETRY_BYTES) continue;
@@ -166,7 +173,7 @@ void telemetry_export(const struct telemetry *telemetry, uint32_t node, void (*s
 
 void telemetry_import(struct telemetry *telemetry, const struct json *message)
 {
-    OWNED(text_builder) text = { 0 };
+    OWNED(text_builder) text = {0};
     for (const struct json *row = json_first(json_get(message, "rows")); row != NULL; row = json_next(row)) {
         struct json_writer w = json_writer_of(&text);
         text_builder_clear(&text);
@@ -184,7 +191,7 @@ const struct telemetry_worker *telemetry_worker(const struct telemetry *telemetr
 
 static void worker_free(struct telemetry_worker *worker)
 {
-    MAP_EACH(entry, &worker->rows) row_free(entry->value);
+    MAP_EACH (entry, &worker->rows) row_free(entry->value);
     map_free(&worker->rows);
     free(worker->id);
     free(worker);
@@ -192,7 +199,7 @@ static void worker_free(struct telemetry_worker *worker)
 
 static void prune_rows(struct telemetry_worker *worker)
 {
-    MAP_EACH(entry, &worker->rows) {
+    MAP_EACH (entry, &worker->rows) {
         struct telemetry_row *row = entry->value;
         bool is_present = row->is_present;
         row->is_present = false;
@@ -202,11 +209,11 @@ static void prune_rows(struct telemetry_worker *worker)
 
 void telemetry_prune(struct telemetry *telemetry, const struct control *control)
 {
-    MAP_EACH(instance_entry, &control->instances) {
+    MAP_EACH (instance_entry, &control->instances) {
         struct telemetry_row *row = row_of(telemetry, instance_entry->value);
         if (row != NULL) row->is_present = true;
     }
-    MAP_EACH(entry, &telemetry->workers) {
+    MAP_EACH (entry, &telemetry->workers) {
         struct telemetry_worker *worker = entry->value;
         prune_rows(worker);
         if (control_worker(control, worker->id) != NULL) continue;
@@ -218,15 +225,16 @@ void telemetry_prune(struct telemetry *telemetry, const struct control *control)
 uint64_t telemetry_total_events(const struct telemetry *telemetry)
 {
     uint64_t total = 0;
-    MAP_EACH(entry, &telemetry->workers) total += ((const struct telemetry_worker *)entry->value)->events_processed;
+    MAP_EACH (entry, &telemetry->workers) total += ((const struct telemetry_worker *)entry->value)->events_processed;
     return total;
 }
 
 void telemetry_put_sums(struct json_writer *w, const struct telemetry *telemetry, const struct control *control)
 {
-    static const char *const keys[] = { "events_in", "events_out", "events_filtered", "errors", "rejected", "missing", "unaccounted", "repeated", "lost" };
-    uint64_t sums[ARRAY_COUNT(keys)] = { 0 };
-    MAP_EACH(entry, &control->instances) {
+    static const char *const keys[] = {"events_in", "events_out",  "events_filtered", "errors", "rejected",
+                                       "missing",   "unaccounted", "repeated",        "lost"};
+    uint64_t sums[ARRAY_COUNT(keys)] = {0};
+    MAP_EACH (entry, &control->instances) {
         const struct telemetry_row *row = row_of(telemetry, entry->value);
         struct json *counts;
         if (row == NULL || json_parse_trusted(&counts, text_of(row->json)) != 0) continue;
@@ -241,14 +249,15 @@ void telemetry_sample(struct telemetry *telemetry, uint64_t now_ms)
     uint64_t total = telemetry_total_events(telemetry);
     uint64_t elapsed_ms = now_ms - telemetry->sampled_at_ms;
     bool has_rate = telemetry->sampled_at_ms != 0 && elapsed_ms > 0 && total >= telemetry->sampled_total;
-    telemetry->events_per_second = has_rate ? (double)(total - telemetry->sampled_total) * 1000.0 / (double)elapsed_ms : 0;
+    telemetry->events_per_second =
+        has_rate ? (double)(total - telemetry->sampled_total) * 1000.0 / (double)elapsed_ms : 0;
     telemetry->sampled_total = total;
     telemetry->sampled_at_ms = now_ms;
 }
 
 void telemetry_free(struct telemetry *telemetry)
 {
-    MAP_EACH(entry, &telemetry->workers) worker_free(entry->value);
+    MAP_EACH (entry, &telemetry->workers) worker_free(entry->value);
     map_free(&telemetry->workers);
-    *telemetry = (struct telemetry){ 0 };
+    *telemetry = (struct telemetry){0};
 }

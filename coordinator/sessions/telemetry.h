@@ -33,10 +33,11 @@ struct telemetry { /* A zeroed struct is empty. */
     double events_per_second;
 };
 
-void telemetry_heartbeat(struct telemetry *telemetry, const char *worker_id, uint32_t node, const struct wire_heartbeat *heartbeat, uint64_t now_ms);
+void telemetry_heartbeat(struct telemetry *telemetry, const char *worker_id, uint32_t node,
+                         const struct wire_heartbeat *heartbeat, uint64_t now_ms);
 /* Stores a worker's totals, as received by coordinator `node`. */
-void telemetry_set_totals(struct telemetry *telemetry, const char *worker_id, uint32_t node, uint64_t events_processed, uint32_t pipelines_running,
-                    uint64_t now_ms);
+void telemetry_set_totals(struct telemetry *telemetry, const char *worker_id, uint32_t node, uint64_t events_processed,
+                          uint32_t pipelines_running, uint64_t now_ms);
 void telemetry_memory(struct telemetry *telemetry, const char *worker_id, uint64_t used_bytes, uint64_t limit_bytes);
 /* Writes a worker's memory fields into an open JSON object. */
 void telemetry_put_memory(struct json_writer *w, const struct telemetry *telemetry, const char *worker_id);
@@ -44,7 +45,8 @@ void telemetry_put_memory(struct json_writer *w, const struct telemetry *telemet
 void telemetry_put_sums(struct json_writer *w, const struct telemetry *telemetry, const struct control *control);
 /* Serializes the pipeline counters of the workers connected to `node`, for telemetry_import on another coordinator.
  * Calls `send` with borrowed messages of about LIMIT_TELEMETRY_BYTES. */
-void telemetry_export(const struct telemetry *telemetry, uint32_t node, void (*send)(void *arg, struct text message), void *arg);
+void telemetry_export(const struct telemetry *telemetry, uint32_t node, void (*send)(void *arg, struct text message),
+                      void *arg);
 void telemetry_import(struct telemetry *telemetry, const struct json *message);
 /* Returns the counters from the instance's current worker, or NULL if that worker has not reported any yet. */
 const struct telemetry_row *telemetry_row(const struct telemetry *telemetry, const struct instance *instance);

@@ -68,9 +68,11 @@ static void send_next(struct recipient *recipient)
 {
     const struct telemetry_share *share = recipient->share;
     const struct backend *backend = share->backend;
-    const char *address = recipient->node_id == share->backend->node_id ? NULL : backend->address(backend->self, recipient->node_id);
+    const char *address =
+        recipient->node_id == share->backend->node_id ? NULL : backend->address(backend->self, recipient->node_id);
     if (address == NULL || recipient->sent_count == share->count) return;
-    recipient->call = peer_http_post(share->backend, address, TELEMETRY_PATH, share->messages[recipient->sent_count++], TIMEOUT_MS, on_response, recipient);
+    recipient->call = peer_http_post(share->backend, address, TELEMETRY_PATH, share->messages[recipient->sent_count++],
+                                     TIMEOUT_MS, on_response, recipient);
 }
 
 static void on_timer(void *arg)
@@ -91,7 +93,8 @@ struct telemetry_share *telemetry_share_new(const struct backend *backend)
 {
     struct telemetry_share *share = mem_zalloc(sizeof *share);
     share->backend = backend;
-    for (uint32_t id = 1; id <= LIMIT_RAFT_NODES_MAX; id++) share->recipients[id] = (struct recipient){ .share = share, .node_id = id };
+    for (uint32_t id = 1; id <= LIMIT_RAFT_NODES_MAX; id++)
+        share->recipients[id] = (struct recipient){.share = share, .node_id = id};
     share->timer = net_timer_start(backend->loop, INTERVAL_MS, INTERVAL_MS, on_timer, share);
     return share;
 }

@@ -122,7 +122,7 @@ static void session_send_text(void *arg, struct text message)
 
 static void session_send(struct ws_session *s, const struct ws_frame *frame)
 {
-    OWNED(text_builder) message = { 0 };
+    OWNED(text_builder) message = {0};
     ws_frame_write(&message, frame);
     session_send_text(s, text_builder_view(&message));
 }
@@ -130,12 +130,13 @@ static void session_send(struct ws_session *s, const struct ws_frame *frame)
 static void session_error(struct ws_session *s, const char *code, const char *format, ...) PRINTF_LIKE(3, 4);
 static void session_error(struct ws_session *s, const char *code, const char *format, ...)
 {
-    OWNED(text_builder) message = { 0 };
+    OWNED(text_builder) message = {0};
     va_list args;
     va_start(args, format);
     text_append_format_list(&message, format, args);
     va_end(args);
-    session_send(s, &(struct ws_frame){ .kind = WS_FRAME_ERROR, .error = { .message = text_builder_cstr(&message), .code = code } });
+    session_send(
+        s, &(struct ws_frame){.kind = WS_FRAME_ERROR, .error = {.message = text_builder_cstr(&message), .code = code}});
 }
 
 /* ---- Ending a session ---- */
@@ -160,7 +161,9 @@ static bool session_detach(struct ws_session *s, const char *cause)
 static void session_report_end(struct ws_session *s, enum worker_reason cause)
 {
     struct ws_hub *hub = s->hub;
-    if (!session_detach(s, cause == WORKER_REASON_NONE ? "superseded" : worker_reason_name(cause)) || cause == WORKER_REASON_NONE) return;
+    if (!session_detach(s, cause == WORKER_REASON_NONE ? "superseded" : worker_reason_name(cause)) ||
+        cause == WORKER_REASON_NONE)
+        return;
     reports_discard_worker(hub->reports, s->worker_id);
     report_closed(hub, s->worker_id, s->session, cause);
     if (s->previous_session != 0) report_closed(hub, s->worker_id, s->previous_session, cause);
@@ -177,8 +180,8 @@ static void session_release(struct ws_session *s, const char *cause)
 
 static void session_close_socket(struct ws_session *s, unsigned code, const char *message, bool is_silent)
 {
-    OWNED(text_builder) bye = { 0 };
-    struct ws_frame frame = { .kind = WS_FRAME_BYE, .bye = { .code = code, .message = message } };
+    OWNED(text_builder) bye = {0};
+    struct ws_frame frame = {.kind = WS_FRAME_BYE, .bye = {.code = code, .message = message}};
     ws_frame_write(&bye, &frame);
     int rc = websocket_send(s->socket, text_builder_view(&bye));
     if (rc == 0 && !is_silent)
@@ -206,8 +209,11 @@ static void on_close(void *self, struct websocket *socket, unsigned code, unsign
     (void)socket, (void)http_status, (void)reason;
     s->socket = NULL;
     bool is_graceful = code == WS_CLOSE_GOING_AWAY;
-    if (code == WS_CLOSE_MOVED && s->phase != WS_ENDED) session_release(s, "moved");
-    else if (s->phase != WS_ENDED) session_report_end(s, is_graceful ? WORKER_REASON_CLOSED : liveness_close_cause(liveness_of(s->hub), s->session));
+    if (code == WS_CLOSE_MOVED && s->phase != WS_ENDED)
+        session_release(s, "moved");
+    else if (s->phase != WS_ENDED)
+        session_report_end(s,
+                           is_graceful ? WORKER_REASON_CLOSED : liveness_close_cause(liveness_of(s->hub), s->session));
     list_remove(&s->node);
     command_free(s->join);
     push_free(&s->push);
@@ -220,8 +226,10 @@ static void on_close(void *self, struct websocket *socket, unsigned code, unsign
 /* ---- Identify ---- */
 static void send_stale(struct ws_session *s, uint64_t incarnation)
 {
-    session_send(s, &(struct ws_frame){ .kind = WS_FRAME_ERROR, .error = { .message = "A newer process is running with this worker id",
-                                                                               .code = "stale_incarnation", .incarnation = incarnation } });
+    session_send(s, &(struct ws_frame){.kind = WS_FRAME_ERROR,
+                                       .error = {.message = "A newer process is running with this worker id",
+                                                 .code = "stale_incarnation",
+                                                 .incarnation = incarnation}});
     session_end(s, WS_CLOSE_SUPERSEDED, WORKER_REASON_NONE, "A newer process is running with this worker id");
 }
 
@@ -239,8 +247,11 @@ static void send_deleted(struct ws_session *s)
 
 const char *ws_hub_refusal(const struct ws_hub *hub, const struct wire_identity *identity, struct text_builder *why)
 {
-    struct join_context facts = { .keys = &hub->backend->keys, .control = backend_control(hub->backend), .liveness = liveness_of(hub),
-                                .wall_ms = clock_wall_ms(), .now_ms = clock_monotonic_ms() };
+    struct join_context facts = {.keys = &hub->backend->keys,
+                                 .control = backend_control(hub->backend),
+                                 .liveness = liveness_of(hub),
+                                 .wall_ms = clock_wall_ms(),
+                                 .now_ms = clock_monotonic_ms()};
     return join_refusal(identity, &facts, why);
 }
 
@@ -248,14 +259,15 @@ const char *ws_hub_refusal(const struct ws_hub *hub, const struct wire_identity 
  * message leaves it open. */
 static bool check_admission(struct ws_session *s, const struct wire_identity *identity)
 {
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) why = {0};
     const char *code = ws_hub_refusal(s->hub, identity, &why);
     if (code == NULL) return true;
     if (strcmp(code, "invalid_request") == 0) {
         session_error(s, code, "Invalid message: %s", text_builder_cstr(&why));
     } else {
         session_error(s, code, "%s", text_builder_cstr(&why));
-        session_end(s, WS_CLOSE_REFUSED, s->phase == WS_NEW ? WORKER_REASON_NONE : WORKER_REASON_CLOSED, "The worker's registration was rejected");
+        session_end(s, WS_CLOSE_REFUSED, s->phase == WS_NEW ? WORKER_REASON_NONE : WORKER_REASON_CLOSED,
+                    "The worker's registration was rejected");
     }
     return false;
 }
@@ -273,8 +285,8 @@ static uint64_t members_hash(const struct ws_hub *hub)
 
 static void send_ack(struct ws_session *s)
 {
-    OWNED(arena) arena = { 0 };
-    struct ws_frame frame = { .kind = WS_FRAME_IDENTIFY_ACK };
+    OWNED(arena) arena = {0};
+    struct ws_frame frame = {.kind = WS_FRAME_IDENTIFY_ACK};
     ws_hub_welcome(s->hub, control_worker(backend_control(s->hub->backend), s->worker_id), &arena, &frame.identify_ack);
     s->sent_members_hash = members_hash(s->hub);
     session_send(s, &frame);
@@ -317,8 +329,10 @@ static void session_identify(struct ws_session *s, struct wire_identity *identit
     if (s->phase == WS_NEW) session_start(s, identity);
     s->incarnation = identity->incarnation;
     command_free(s->join);
-    s->join = join_command(identity, &(struct join){ .node = hub->backend->node_id, .wall_ms = clock_wall_ms(), .session = s->session,
-                                                     .transport = TRANSPORT_WS });
+    s->join = join_command(identity, &(struct join){.node = hub->backend->node_id,
+                                                    .wall_ms = clock_wall_ms(),
+                                                    .session = s->session,
+                                                    .transport = TRANSPORT_WS});
     uint64_t now = clock_monotonic_ms();
     liveness_opened(liveness_of(hub), s->worker_id, s->session, hub->backend->node_id, TRANSPORT_WS, now);
     for (uint32_t i = 0; i < identity->running_count; i++) {
@@ -343,8 +357,10 @@ static void on_joined(void *arg, int status, int result)
     case 0: return;
     case ERR_REFUSED: send_deleted(s); return;
     case ERR_STALE:
-        if (worker != NULL && worker->incarnation > s->incarnation) send_stale(s, worker->incarnation);
-        else send_superseded(s);
+        if (worker != NULL && worker->incarnation > s->incarnation)
+            send_stale(s, worker->incarnation);
+        else
+            send_superseded(s);
         return;
     default:
         session_error(s, "overloaded", "The cluster cannot accept more workers: %s", err_text(result));
@@ -354,7 +370,7 @@ static void on_joined(void *arg, int status, int result)
 
 static struct command *command_copy(const struct command *command)
 {
-    OWNED(bytes_buffer) encoded = { 0 };
+    OWNED(bytes_buffer) encoded = {0};
     struct command *copy = NULL;
     command_encode(command, &encoded);
     INVARIANT(command_decode(&copy, bytes_buffer_view(&encoded)) == 0);
@@ -366,8 +382,11 @@ static struct command *command_copy(const struct command *command)
 static void on_too_large(void *arg, const struct run_assignment *assignment)
 {
     const struct ws_session *s = arg;
-    struct run_report report = { .pipeline_id = assignment->pipeline_id, .epoch = assignment->epoch, .state = RUN_FAILED,
-                                  .error = "the program and its connectors exceed the 1 MiB limit for a message to a worker" };
+    struct run_report report = {.pipeline_id = assignment->pipeline_id,
+                                .epoch = assignment->epoch,
+                                .state = RUN_FAILED,
+                                .error =
+                                    "the program and its connectors exceed the 1 MiB limit for a message to a worker"};
     reports_add(s->hub->reports, s->worker_id, s->session, &report, clock_monotonic_ms());
 }
 
@@ -397,7 +416,7 @@ static void session_step(struct ws_session *s, uint64_t members, uint64_t now)
     }
     if (is_registered && ws_hub_can_confirm(s->hub) && websocket_unsent_bytes(s->socket) <= PUSH_UNSENT_BYTES_MAX)
         push_step(&s->push, backend_control(s->hub->backend), worker,
-                  &(struct ws_desired_sink){ .arg = s, .send = session_send_text, .on_oversized = on_too_large });
+                  &(struct ws_desired_sink){.arg = s, .send = session_send_text, .on_oversized = on_too_large});
 }
 
 void ws_hub_wake(struct ws_hub *hub)
@@ -406,7 +425,7 @@ void ws_hub_wake(struct ws_hub *hub)
     if (hub->is_stopping) return;
     update_leader_contact(hub, now);
     uint64_t members = members_hash(hub);
-    LIST_EACH(node, &hub->sessions) {
+    LIST_EACH (node, &hub->sessions) {
         struct ws_session *s = container_of(node, struct ws_session, node);
         if (s->phase == WS_PENDING || s->phase == WS_JOINED) session_step(s, members, now);
     }
@@ -414,7 +433,10 @@ void ws_hub_wake(struct ws_hub *hub)
 }
 
 /* ---- Timeouts ---- */
-static void on_proposed(void *arg, int status, int result) { (void)arg, (void)status, (void)result; }
+static void on_proposed(void *arg, int status, int result)
+{
+    (void)arg, (void)status, (void)result;
+}
 
 /* Reports a silent worker that hosts a primary or a standby. The report is not retried, because the normal ping timeout
  * follows shortly. */
@@ -427,8 +449,9 @@ static void session_suspect(struct ws_session *s, uint64_t now)
     const struct worker *worker = control_worker(control, s->worker_id);
     if (worker == NULL || !worker_is_in_standby_pair(worker)) return;
     struct command *command = command_new(COMMAND_WORKER_SILENT, clock_wall_ms(), s->hub->backend->node_id);
-    command->worker_silent = (struct command_worker_silent){ .id = command_text(command, text_of(s->worker_id)), .session = s->session,
-                                                             .seed = ws_hub_new_session_id(s->hub) };
+    command->worker_silent = (struct command_worker_silent){.id = command_text(command, text_of(s->worker_id)),
+                                                            .session = s->session,
+                                                            .seed = ws_hub_new_session_id(s->hub)};
     leader_rpc_propose(s->hub->leader_rpc, command, on_proposed, s);
 }
 
@@ -440,7 +463,8 @@ static void session_check(struct ws_session *s, uint64_t now)
         return;
     }
     if (s->phase == WS_NEW) {
-        if (now - s->opened_ms >= WS_IDENTIFY_TIMEOUT_MS) session_end(s, WS_CLOSE_REFUSED, WORKER_REASON_NONE, "Timed out waiting for the Identify message");
+        if (now - s->opened_ms >= WS_IDENTIFY_TIMEOUT_MS)
+            session_end(s, WS_CLOSE_REFUSED, WORKER_REASON_NONE, "Timed out waiting for the Identify message");
         return;
     }
     struct liveness *liveness = liveness_of(s->hub);
@@ -453,7 +477,7 @@ static void session_check(struct ws_session *s, uint64_t now)
         return;
     }
     session_suspect(s, now);
-    if (now - s->sent_ms >= s->hub->ping_interval_ms) session_send(s, &(struct ws_frame){ .kind = WS_FRAME_PING });
+    if (now - s->sent_ms >= s->hub->ping_interval_ms) session_send(s, &(struct ws_frame){.kind = WS_FRAME_PING});
 }
 
 static void rest_session_free(struct ws_hub *hub, struct rest_session *rest)
@@ -467,9 +491,12 @@ static void rest_check(struct ws_hub *hub, struct rest_session *rest, uint64_t n
 {
     const struct worker *worker = control_worker(backend_control(hub->backend), rest->worker_id);
     const struct liveness_session *liveness = liveness_session(liveness_of(hub), rest->session);
-    bool is_replaced = worker != NULL && worker->session != rest->session && (liveness == NULL || now - liveness->since_ms > WS_IDENTIFY_TIMEOUT_MS);
+    bool is_replaced = worker != NULL && worker->session != rest->session &&
+                       (liveness == NULL || now - liveness->since_ms > WS_IDENTIFY_TIMEOUT_MS);
     bool is_leaderless = ws_hub_is_leaderless(hub);
-    enum worker_reason cause = liveness == NULL || is_leaderless ? WORKER_REASON_NONE : liveness_own_overdue(liveness_of(hub), rest->session, now);
+    enum worker_reason cause = liveness == NULL || is_leaderless
+                                   ? WORKER_REASON_NONE
+                                   : liveness_own_overdue(liveness_of(hub), rest->session, now);
     if (cause != WORKER_REASON_NONE) {
         reports_discard_worker(hub->reports, rest->worker_id);
         report_closed(hub, rest->worker_id, rest->session, cause);
@@ -486,8 +513,8 @@ static void on_tick(void *arg)
     if (hub->is_stopping) return;
     update_leader_contact(hub, now);
     liveness_poll(liveness_of(hub), now);
-    LIST_EACH(node, &hub->sessions) session_check(container_of(node, struct ws_session, node), now);
-    MAP_EACH(entry, &hub->rest) rest_check(hub, entry->value, now);
+    LIST_EACH (node, &hub->sessions) session_check(container_of(node, struct ws_session, node), now);
+    MAP_EACH (entry, &hub->rest) rest_check(hub, entry->value, now);
 }
 
 /* ---- Receiving messages ---- */
@@ -495,10 +522,11 @@ static void on_heartbeat(struct ws_session *s, const struct wire_heartbeat *hear
 {
     uint64_t now = clock_monotonic_ms();
     liveness_heartbeat(liveness_of(s->hub), s->session, heartbeat->events_processed, heartbeat->pipelines_running, now);
-    liveness_memory(liveness_of(s->hub), s->session, wire_memory_is_low(heartbeat->memory_used_bytes, heartbeat->memory_limit_bytes));
+    liveness_memory(liveness_of(s->hub), s->session,
+                    wire_memory_is_low(heartbeat->memory_used_bytes, heartbeat->memory_limit_bytes));
     telemetry_heartbeat(s->hub->backend->telemetry, s->worker_id, s->hub->backend->node_id, heartbeat, now);
     if (heartbeat->has_desired_index) push_heartbeat(&s->push, heartbeat->desired_index);
-    session_send(s, &(struct ws_frame){ .kind = WS_FRAME_HEARTBEAT_ACK });
+    session_send(s, &(struct ws_frame){.kind = WS_FRAME_HEARTBEAT_ACK});
 }
 
 static void on_first_frame(struct ws_session *s, struct ws_frame *frame)
@@ -507,7 +535,7 @@ static void on_first_frame(struct ws_session *s, struct ws_frame *frame)
     case WS_FRAME_IDENTIFY: session_identify(s, &frame->identify); return;
     case WS_FRAME_HEARTBEAT: session_error(s, "identify_first", "Must identify before sending heartbeats"); return;
     case WS_FRAME_REPORT: session_error(s, "identify_first", "Must identify before sending reports"); return;
-    case WS_FRAME_PING: session_send(s, &(struct ws_frame){ .kind = WS_FRAME_PONG }); return;
+    case WS_FRAME_PING: session_send(s, &(struct ws_frame){.kind = WS_FRAME_PONG}); return;
     default: return; /* Ignore frames that only coordinators send, and unknown frames from newer versions. */
     }
 }
@@ -527,7 +555,7 @@ static void on_frame(struct ws_session *s, struct ws_frame *frame)
     switch (frame->kind) {
     case WS_FRAME_IDENTIFY: session_identify(s, &frame->identify); return;
     case WS_FRAME_HEARTBEAT: on_heartbeat(s, &frame->heartbeat); return;
-    case WS_FRAME_PING: session_send(s, &(struct ws_frame){ .kind = WS_FRAME_PONG }); return;
+    case WS_FRAME_PING: session_send(s, &(struct ws_frame){.kind = WS_FRAME_PONG}); return;
     case WS_FRAME_REPORT:
         reports_add(s->hub->reports, s->worker_id, s->session, &frame->report, clock_monotonic_ms());
         s->hub->backend->wake(s->hub->backend->self);
@@ -540,15 +568,16 @@ static void on_frame(struct ws_session *s, struct ws_frame *frame)
 static void on_message(void *self, struct websocket *socket, struct text message)
 {
     struct ws_session *s = self;
-    OWNED(arena) arena = { 0 };
-    OWNED(text_builder) why = { 0 };
+    OWNED(arena) arena = {0};
+    OWNED(text_builder) why = {0};
     struct ws_frame frame;
     (void)socket;
     if (s->phase == WS_ENDED) return;
     if (s->session != 0) liveness_heard(liveness_of(s->hub), s->session, clock_monotonic_ms());
     int rc = ws_frame_read(&frame, &arena, message, &why);
     if (rc != 0)
-        session_error(s, rc == ERR_PARSE ? "malformed_json" : "invalid_request", "Invalid message: %s", text_builder_cstr(&why));
+        session_error(s, rc == ERR_PARSE ? "malformed_json" : "invalid_request", "Invalid message: %s",
+                      text_builder_cstr(&why));
     else if (s->phase == WS_NEW)
         on_first_frame(s, &frame);
     else
@@ -562,7 +591,7 @@ void ws_hub_accept(struct ws_hub *hub, struct http_request *http, struct text ke
     s->hub = hub;
     s->key = mem_strndup(key.data == NULL ? "" : key.data, key.length);
     s->opened_ms = s->sent_ms = clock_monotonic_ms();
-    s->handler = (struct websocket_handler){ .self = s, .on_message = on_message, .on_close = on_close };
+    s->handler = (struct websocket_handler){.self = s, .on_message = on_message, .on_close = on_close};
     list_append(&hub->sessions, &s->node);
     s->socket = http_upgrade(http, &s->handler);
     websocket_set_stall_timeout(s->socket, liveness_of(hub)->options.silence_ms);
@@ -588,11 +617,14 @@ static void rest_keep_alive(struct ws_hub *hub, const char *worker_id, uint64_t 
         liveness_opened(liveness_of(hub), worker_id, session, hub->backend->node_id, TRANSPORT_REST, now);
 }
 
-void ws_hub_rest_join(struct ws_hub *hub, const struct wire_identity *identity, uint64_t session, leader_rpc_done_fn done, void *arg)
+void ws_hub_rest_join(struct ws_hub *hub, const struct wire_identity *identity, uint64_t session,
+                      leader_rpc_done_fn done, void *arg)
 {
     rest_keep_alive(hub, identity->worker_id, session, clock_monotonic_ms());
-    struct command *command = join_command(identity, &(struct join){ .node = hub->backend->node_id, .wall_ms = clock_wall_ms(),
-                                                                     .session = session, .transport = TRANSPORT_REST });
+    struct command *command = join_command(identity, &(struct join){.node = hub->backend->node_id,
+                                                                    .wall_ms = clock_wall_ms(),
+                                                                    .session = session,
+                                                                    .transport = TRANSPORT_REST});
     leader_rpc_propose(hub->leader_rpc, command, done, arg);
 }
 
@@ -602,13 +634,15 @@ uint64_t ws_hub_rest_session(const struct ws_hub *hub, const char *worker_id)
     return rest == NULL ? 0 : rest->session;
 }
 
-void ws_hub_rest_heartbeat(struct ws_hub *hub, const char *worker_id, uint64_t session, const struct wire_heartbeat *heartbeat)
+void ws_hub_rest_heartbeat(struct ws_hub *hub, const char *worker_id, uint64_t session,
+                           const struct wire_heartbeat *heartbeat)
 {
     uint64_t now = clock_monotonic_ms();
     rest_keep_alive(hub, worker_id, session, now);
     liveness_heartbeat(liveness_of(hub), session, heartbeat->events_processed, heartbeat->pipelines_running, now);
     telemetry_heartbeat(hub->backend->telemetry, worker_id, hub->backend->node_id, heartbeat, now);
-    for (uint32_t i = 0; i < heartbeat->running_count; i++) reports_add(hub->reports, worker_id, session, &heartbeat->running[i], now);
+    for (uint32_t i = 0; i < heartbeat->running_count; i++)
+        reports_add(hub->reports, worker_id, session, &heartbeat->running[i], now);
     if (heartbeat->running_count > 0) hub->backend->wake(hub->backend->self);
 }
 
@@ -621,9 +655,11 @@ void ws_hub_welcome(struct ws_hub *hub, const struct worker *worker, struct aren
     for (uint32_t i = 0; i < control->members_count; i++)
         if (control->members[i].address != NULL) urls[count++] = control->members[i].address;
     if (count == 0) urls[count++] = hub->backend->own_url;
-    *out = (struct wire_welcome){ .heartbeat_interval_ms = hub->heartbeat_interval_ms, .coordinators = urls, .coordinators_count = count,
-                                  .desired_index = worker == NULL ? 0 : worker->desired_index,
-                                  .cluster_id = control->cluster_id == NULL ? "" : control->cluster_id };
+    *out = (struct wire_welcome){.heartbeat_interval_ms = hub->heartbeat_interval_ms,
+                                 .coordinators = urls,
+                                 .coordinators_count = count,
+                                 .desired_index = worker == NULL ? 0 : worker->desired_index,
+                                 .cluster_id = control->cluster_id == NULL ? "" : control->cluster_id};
 }
 
 /* ---- Lifecycle ---- */
@@ -660,14 +696,15 @@ void ws_hub_stop(struct ws_hub *hub)
 {
     hub->is_stopping = true;
     net_timer_stop(&hub->tick);
-    LIST_EACH(node, &hub->sessions)
-        session_end(container_of(node, struct ws_session, node), WS_CLOSE_GOING_AWAY, WORKER_REASON_CLOSED, "The coordinator is stopping");
+    LIST_EACH (node, &hub->sessions)
+        session_end(container_of(node, struct ws_session, node), WS_CLOSE_GOING_AWAY, WORKER_REASON_CLOSED,
+                    "The coordinator is stopping");
 }
 
 void ws_hub_free(struct ws_hub *hub)
 {
     if (hub == NULL) return;
-    MAP_EACH(entry, &hub->rest) rest_session_free(hub, entry->value);
+    MAP_EACH (entry, &hub->rest) rest_session_free(hub, entry->value);
     map_free(&hub->rest);
     map_free(&hub->by_worker);
     free(hub);

@@ -52,12 +52,14 @@ const char *ws_hub_refusal(const struct ws_hub *hub, const struct wire_identity 
 uint64_t ws_hub_new_session_id(struct ws_hub *hub);
 /* Registers a REST session for the worker on this node. `done` receives the result of the WORKER_JOINED command (see
  * leader_rpc.h). */
-void ws_hub_rest_join(struct ws_hub *hub, const struct wire_identity *identity, uint64_t session, leader_rpc_done_fn done, void *arg);
+void ws_hub_rest_join(struct ws_hub *hub, const struct wire_identity *identity, uint64_t session,
+                      leader_rpc_done_fn done, void *arg);
 /* Returns the id of the worker's registered or pending REST session on this node, or 0 if there is none. */
 uint64_t ws_hub_rest_session(const struct ws_hub *hub, const char *worker_id);
 /* Processes a REST heartbeat and keeps the session alive. `session` must be the worker's session in the replicated
  * state. */
-void ws_hub_rest_heartbeat(struct ws_hub *hub, const char *worker_id, uint64_t session, const struct wire_heartbeat *heartbeat);
+void ws_hub_rest_heartbeat(struct ws_hub *hub, const char *worker_id, uint64_t session,
+                           const struct wire_heartbeat *heartbeat);
 /* Builds the response to a worker's registration. The list is allocated in `arena`. The strings are borrowed from the
  * replicated state and are valid for this loop iteration only. */
 void ws_hub_welcome(struct ws_hub *hub, const struct worker *worker, struct arena *arena, struct wire_welcome *out);

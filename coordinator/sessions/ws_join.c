@@ -10,40 +10,51 @@
  * wins, so such a process would lock its successors out of the worker id. The reference is the later of the local clock
  * and the last log entry's time, because some machines boot with a 1970 date. Incrementing the previous incarnation by
  * one is always allowed. */
-static bool is_clock_ahead(const struct wire_identity *identity, const struct join_context *context, const struct worker *worker, uint64_t *clock_ms)
+static bool is_clock_ahead(const struct wire_identity *identity, const struct join_context *context,
+                           const struct worker *worker, uint64_t *clock_ms)
 {
     uint64_t known = worker == NULL ? 0 : worker->incarnation, incarnation = identity->incarnation;
     *clock_ms = context->wall_ms > context->control->applied_at_ms ? context->wall_ms : context->control->applied_at_ms;
-    return incarnation > *clock_ms && incarnation - *clock_ms > LIMIT_CLOCK_AHEAD_MS && incarnation > known && incarnation - known > 1;
+    return incarnation > *clock_ms && incarnation - *clock_ms > LIMIT_CLOCK_AHEAD_MS && incarnation > known &&
+           incarnation - known > 1;
 }
 
 /* Returns true if another live process has this worker id. A newer process at the same address is a restart, because
  * two processes cannot listen on one address. */
-static bool is_in_use(const struct wire_identity *identity, const struct join_context *context, const struct worker *worker)
+static bool is_in_use(const struct wire_identity *identity, const struct join_context *context,
+                      const struct worker *worker)
 {
-    if (worker == NULL || worker_is_lost(worker) || worker->address == NULL || identity->incarnation <= worker->incarnation) return false;
+    if (worker == NULL || worker_is_lost(worker) || worker->address == NULL ||
+        identity->incarnation <= worker->incarnation)
+        return false;
     if (identity->address != NULL && strcmp(identity->address, worker->address) == 0) return false;
     return liveness_loss_cause(context->liveness, worker, context->now_ms) == WORKER_REASON_NONE;
 }
 
-const char *join_refusal(const struct wire_identity *identity, const struct join_context *context, struct text_builder *why)
+const char *join_refusal(const struct wire_identity *identity, const struct join_context *context,
+                         struct text_builder *why)
 {
     const char *id = identity->worker_id;
     const struct worker *worker = control_worker(context->control, id);
     uint64_t clock_ms;
     if (!text_is_name(text_of(id), LIMIT_NAME_BYTES_MAX) || identity->labels_count > LIMIT_LABELS_MAX) {
-        text_append_cstr(why, "worker_id must match [A-Za-z0-9][A-Za-z0-9_.-]{0,127}, and a worker has at most 32 labels");
+        text_append_cstr(why,
+                         "worker_id must match [A-Za-z0-9][A-Za-z0-9_.-]{0,127}, and a worker has at most 32 labels");
         return "invalid_request";
     }
-    const char *code = auth_worker_refusal(context->keys, text_of(identity->api_key), id, worker == NULL ? NULL : worker->api_key, why);
+    const char *code = auth_worker_refusal(context->keys, text_of(identity->api_key), id,
+                                           worker == NULL ? NULL : worker->api_key, why);
     if (code != NULL) return code;
     if (is_clock_ahead(identity, context, worker, &clock_ms)) {
-        text_append_format(why, "the start time (incarnation) of worker %s is %" PRIu64 " hours ahead of the coordinator's clock. Synchronize the clocks", id,
-                           (identity->incarnation - clock_ms) / HOUR_MS);
+        text_append_format(why,
+                           "the start time (incarnation) of worker %s is %" PRIu64
+                           " hours ahead of the coordinator's clock. Synchronize the clocks",
+                           id, (identity->incarnation - clock_ms) / HOUR_MS);
         return "invalid_request";
     }
     if (!is_in_use(identity, context, worker)) return NULL;
-    text_append_format(why, "Worker id %s is in use by a running process at %s. Choose another id or stop that process", id, worker->address);
+    text_append_format(why, "Worker id %s is in use by a running process at %s. Choose another id or stop that process",
+                       id, worker->address);
     return "worker_in_use";
 }
 

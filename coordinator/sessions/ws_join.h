@@ -15,7 +15,8 @@ struct join_context { /* Inputs to the admission check. All pointers are borrowe
 };
 /* Returns NULL if the worker may join. Otherwise returns a code from common/net/api_errors.def and appends the reason
  * to `why`. A stale incarnation is rejected later, when the command is applied. */
-const char *join_refusal(const struct wire_identity *identity, const struct join_context *context, struct text_builder *why);
+const char *join_refusal(const struct wire_identity *identity, const struct join_context *context,
+                         struct text_builder *why);
 
 struct join {
     uint32_t node;

@@ -21,8 +21,26 @@ SEED = int(os.environ.get("PERUN_SEED", "11"))
 class ManagedWorker:
     def __init__(self, directory, coordinator, *flags):
         self.port = free_port()
-        self.process = Process("w-1", [binary(), "server", "--port", self.port, "--worker-id", "w-1", "--workdir", directory, "--coordinator", coordinator.url,
-                                       "--ping-interval-ms", "100", *RELAXED_PINGS, *flags], directory)
+        self.process = Process(
+            "w-1",
+            [
+                binary(),
+                "server",
+                "--port",
+                self.port,
+                "--worker-id",
+                "w-1",
+                "--workdir",
+                directory,
+                "--coordinator",
+                coordinator.url,
+                "--ping-interval-ms",
+                "100",
+                *RELAXED_PINGS,
+                *flags,
+            ],
+            directory,
+        )
         self.api = Api(f"http://127.0.0.1:{self.port}", prefix="/api/v1/pipelines/")
 
     def pipelines(self):
@@ -52,8 +70,15 @@ def some_id():
 
 def test_identify_describes_the_worker(fake_coordinator, worker):
     message = fake_coordinator.wait("Identify")
-    assert message["worker_id"] == "w-1" and message["address"] == worker.api.url and message["incarnation"] > 1_600_000_000_000
-    assert set(message["capacity"]) == {"cpu_cores", "pipelines_running", "max_pipelines"} and message["capacity"]["max_pipelines"] == 100
+    assert (
+        message["worker_id"] == "w-1"
+        and message["address"] == worker.api.url
+        and message["incarnation"] > 1_600_000_000_000
+    )
+    assert (
+        set(message["capacity"]) == {"cpu_cores", "pipelines_running", "max_pipelines"}
+        and message["capacity"]["max_pipelines"] == 100
+    )
     beat = fake_coordinator.wait("Heartbeat")
     assert (beat["events_processed"], beat["pipelines_running"]) == (0, 0)
 
@@ -74,7 +99,13 @@ def test_assign_and_revoke_ignore_older_epochs(fake_coordinator, worker):
 
 def test_invalid_program_is_reported_as_failed_with_a_diagnostic(fake_coordinator, worker):
     one = some_id()
-    fake_coordinator.send({"type": "Assign", "index": 5, "assignment": assignment(one, source="stream Hot = Reading\n  .where(temperature >)\n")})
+    fake_coordinator.send(
+        {
+            "type": "Assign",
+            "index": 5,
+            "assignment": assignment(one, source="stream Hot = Reading\n  .where(temperature >)\n"),
+        }
+    )
     report = fake_coordinator.wait("Report", pipeline_id=one, state="failed")
     assert report["epoch"] == 1 and report["error"].startswith("line 2, column 23: E013 "), report
     shown = worker.api.get(one).json
@@ -89,9 +120,15 @@ def test_invalid_program_is_reported_as_failed_with_a_diagnostic(fake_coordinato
 
 def test_missing_worker_secret_fails_the_pipeline(fake_coordinator, worker):
     one = some_id()
-    mqtt = {"name": "mq", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": "1", "password": "env:PERUN_SECRET_NOT_SET"}}
+    mqtt = {
+        "name": "mq",
+        "connector_type": "mqtt",
+        "params": {"host": "127.0.0.1", "port": "1", "password": "env:PERUN_SECRET_NOT_SET"},
+    }
     source = 'stream Hot = Reading.from(mq, topic: "a").where(temperature > 50.0)\n'
-    fake_coordinator.send({"type": "Assign", "index": 5, "assignment": assignment(one, source=source, connectors=[mqtt])})
+    fake_coordinator.send(
+        {"type": "Assign", "index": 5, "assignment": assignment(one, source=source, connectors=[mqtt])}
+    )
     assert "PERUN_SECRET_NOT_SET" in fake_coordinator.wait("Report", pipeline_id=one, state="failed")["error"]
 
 
@@ -109,8 +146,14 @@ def test_desired_replaces_all_assignments_unless_its_index_is_stale(fake_coordin
     fake_coordinator.wait("Heartbeat", desired_index=11)
 
 
-@pytest.mark.parametrize("body, total, why", [(b"", 100, "the previous worker sent an invalid response"), (b"x", 100, "the previous worker sent an invalid response"),
-                                              (b"x" * 100, 100, "corrupt")])
+@pytest.mark.parametrize(
+    "body, total, why",
+    [
+        (b"", 100, "the previous worker sent an invalid response"),
+        (b"x", 100, "the previous worker sent an invalid response"),
+        (b"x" * 100, 100, "corrupt"),
+    ],
+)
 def test_invalid_state_from_the_previous_worker_is_fetched_only_once(fake_coordinator, worker, body, total, why):
     requests = []
 
@@ -128,8 +171,18 @@ def test_invalid_state_from_the_previous_worker_is_fetched_only_once(fake_coordi
 
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), PreviousWorker) as previous:
         threading.Thread(target=previous.serve_forever, daemon=True).start()
-        one, origin = some_id(), {"epoch": 1, "url": f"http://127.0.0.1:{previous.server_address[1]}/state?epoch=1&for=2", "has_state": True}
-        fake_coordinator.send({"type": "Assign", "index": 1, "assignment": assignment(one, 2, source="stream A = B.limit(1)\n", origin=origin)})
+        one, origin = some_id(), {
+            "epoch": 1,
+            "url": f"http://127.0.0.1:{previous.server_address[1]}/state?epoch=1&for=2",
+            "has_state": True,
+        }
+        fake_coordinator.send(
+            {
+                "type": "Assign",
+                "index": 1,
+                "assignment": assignment(one, 2, source="stream A = B.limit(1)\n", origin=origin),
+            }
+        )
         report = fake_coordinator.wait("Report", pipeline_id=one, epoch=2, state="running")
         previous.shutdown()
     assert why in report["state_lost"] and len(requests) == 1, (report, requests)
@@ -154,10 +207,16 @@ def test_superseded_or_deleted_worker_exits(tmp_path):
         managed = ManagedWorker(tmp_path, fake_coordinator)
         managed.process.start()
         incarnation = fake_coordinator.wait("Identify")["incarnation"]
-        message = [{"type": "Error", "message": "superseded", "code": "superseded", "incarnation": incarnation + 1}] if code == 4001 else []
+        message = (
+            [{"type": "Error", "message": "superseded", "code": "superseded", "incarnation": incarnation + 1}]
+            if code == 4001
+            else []
+        )
         message.append({"type": "Bye", "code": code, "message": "go"})
         # Send all frames in one write, because the worker disconnects after the first frame.
-        fake_coordinator.send_raw(b"".join(frame(json.dumps(m).encode()) for m in message) + frame(code.to_bytes(2, "big"), opcode=8))
+        fake_coordinator.send_raw(
+            b"".join(frame(json.dumps(m).encode()) for m in message) + frame(code.to_bytes(2, "big"), opcode=8)
+        )
         status = managed.process.wait()
         assert exit_code is None or status == exit_code
         managed.process.stop()
@@ -165,14 +224,33 @@ def test_superseded_or_deleted_worker_exits(tmp_path):
 
 
 HOSTILE = [
-    "", "null", "[]", "7", '"x"', "{", '{"type":7}', '{"type":"Assign"}', '{"type":"Assign","index":-1,"assignment":{}}',
-    '{"type":"Assign","index":5,"assignment":[]}', '{"type":"Revoke"}', '{"type":"Revoke","index":1,"pipeline_id":7,"epoch":1}',
-    '{"type":"Desired","index":"x","assignments":[]}', '{"type":"Desired","index":7,"assignments":[7,null,{}]}',
-    '{"type":"Desired","index":7,"assignments":{}}', '{"type":"IdentifyAck"}', '{"type":"IdentifyAck","coordinators":[7]}',
+    "",
+    "null",
+    "[]",
+    "7",
+    '"x"',
+    "{",
+    '{"type":7}',
+    '{"type":"Assign"}',
+    '{"type":"Assign","index":-1,"assignment":{}}',
+    '{"type":"Assign","index":5,"assignment":[]}',
+    '{"type":"Revoke"}',
+    '{"type":"Revoke","index":1,"pipeline_id":7,"epoch":1}',
+    '{"type":"Desired","index":"x","assignments":[]}',
+    '{"type":"Desired","index":7,"assignments":[7,null,{}]}',
+    '{"type":"Desired","index":7,"assignments":{}}',
+    '{"type":"IdentifyAck"}',
+    '{"type":"IdentifyAck","coordinators":[7]}',
     '{"type":"IdentifyAck","heartbeat_interval_ms":0,"heartbeat_interval_secs":0,"coordinators":["x","http://"],"desired_index":0,"cluster_id":""}',
-    '{"type":"Error"}', '{"type":"Error","code":7,"message":7}', '{"type":"HeartbeatAck","x":' + "[" * 60 + "]" * 60 + "}",
-    '{"type":"X","x":' + "[" * 100 + "]" * 100 + "}", '{"type":"Tomorrow"}', "\u0000", '{"type":"Assign","type":"Revoke"}',
-    '{"type":"Bye"}', '{"type":"Bye","code":"x"}',
+    '{"type":"Error"}',
+    '{"type":"Error","code":7,"message":7}',
+    '{"type":"HeartbeatAck","x":' + "[" * 60 + "]" * 60 + "}",
+    '{"type":"X","x":' + "[" * 100 + "]" * 100 + "}",
+    '{"type":"Tomorrow"}',
+    "\u0000",
+    '{"type":"Assign","type":"Revoke"}',
+    '{"type":"Bye"}',
+    '{"type":"Bye","code":"x"}',
 ]
 
 
@@ -187,19 +265,34 @@ def test_invalid_messages_do_not_affect_running_pipelines(fake_coordinator, work
         fake_coordinator.send({"type": "Assign", "index": 6, "assignment": assignment(two)})
     except OSError:
         pass  # The worker is allowed to close the connection and reconnect.
-    wait_until(lambda: fake_coordinator.sessions >= 2 or worker.pipelines().get(two) == ("running", 1), what="the worker to start the second pipeline or reconnect")
+    wait_until(
+        lambda: fake_coordinator.sessions >= 2 or worker.pipelines().get(two) == ("running", 1),
+        what="the worker to start the second pipeline or reconnect",
+    )
     assert worker.process.is_alive() and worker.pipelines()[one] == ("running", 1)
 
 
 def test_worker_survives_mutated_messages(fake_coordinator, worker):
     rng = random.Random(SEED)
     mqtt = {"name": "mq", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": "1"}}
-    good = [json.dumps(m) for m in (
-        {"type": "Assign", "index": 5, "assignment": assignment(some_id(), connectors=[mqtt])},
-        {"type": "Desired", "index": 7, "assignments": [assignment(some_id())]}, {"type": "Revoke", "index": 9, "pipeline_id": some_id(), "epoch": 1},
-        {"type": "IdentifyAck", "heartbeat_interval_secs": 1, "heartbeat_interval_ms": 200, "coordinators": [fake_coordinator.url], "desired_index": 1,
-         "cluster_id": CLUSTER},
-        {"type": "Error", "message": "m", "code": "internal"}, {"type": "HeartbeatAck"})]
+    good = [
+        json.dumps(m)
+        for m in (
+            {"type": "Assign", "index": 5, "assignment": assignment(some_id(), connectors=[mqtt])},
+            {"type": "Desired", "index": 7, "assignments": [assignment(some_id())]},
+            {"type": "Revoke", "index": 9, "pipeline_id": some_id(), "epoch": 1},
+            {
+                "type": "IdentifyAck",
+                "heartbeat_interval_secs": 1,
+                "heartbeat_interval_ms": 200,
+                "coordinators": [fake_coordinator.url],
+                "desired_index": 1,
+                "cluster_id": CLUSTER,
+            },
+            {"type": "Error", "message": "m", "code": "internal"},
+            {"type": "HeartbeatAck"},
+        )
+    ]
     for _ in range(400):
         data = bytearray(rng.choice(good).encode())
         for _ in range(rng.randrange(1, 5)):
@@ -207,19 +300,37 @@ def test_worker_survives_mutated_messages(fake_coordinator, worker):
             if rng.random() < 0.5:
                 data[at] = rng.randrange(32, 127)
             else:
-                del data[at:at + rng.randrange(1, 20)]
+                del data[at : at + rng.randrange(1, 20)]
             data = data or bytearray(b"{")
         try:
             fake_coordinator.send_raw(frame(bytes(data)))
         except OSError:
-            wait_until(lambda: fake_coordinator.sessions and fake_coordinator.send({"type": "HeartbeatAck"}) is None, 8, "the worker to reconnect")
+            wait_until(
+                lambda: fake_coordinator.sessions and fake_coordinator.send({"type": "HeartbeatAck"}) is None,
+                8,
+                "the worker to reconnect",
+            )
     assert worker.process.is_alive()
     assert worker.api.get("/livez").status == 200
 
 
-@pytest.mark.parametrize("data", [b"\x81\xff" + b"\xff" * 8, b"\x82\x01\x00", b"\x83\x00", b"\x81\x81abcdx", b"\xf1\x01x", b"\x89\xfe" + b"x" * 126,
-                                  frame(b"\xff\xfe"), frame(b"x" * ((1 << 20) + 1)), frame(b"", 0) * 1000, b"\x88\x01x", random.Random(SEED).randbytes(4096)],
-                         ids=range(11))
+@pytest.mark.parametrize(
+    "data",
+    [
+        b"\x81\xff" + b"\xff" * 8,
+        b"\x82\x01\x00",
+        b"\x83\x00",
+        b"\x81\x81abcdx",
+        b"\xf1\x01x",
+        b"\x89\xfe" + b"x" * 126,
+        frame(b"\xff\xfe"),
+        frame(b"x" * ((1 << 20) + 1)),
+        frame(b"", 0) * 1000,
+        b"\x88\x01x",
+        random.Random(SEED).randbytes(4096),
+    ],
+    ids=range(11),
+)
 def test_websocket_violations_close_only_the_connection(fake_coordinator, worker, data):
     one = some_id()
     fake_coordinator.send({"type": "Assign", "index": 5, "assignment": assignment(one)})

@@ -41,7 +41,10 @@ def test_viewer_trace_excludes_payloads_and_closes_on_key_reload(keyed_cluster):
 
 def test_sighup_reloads_keys_and_ignores_an_invalid_file(keyed_cluster):
     coordinator = keyed_cluster.coordinators[0]
-    assert Api(coordinator.url, "k-view").delete("workers/none").json["error"] == "This request requires an admin key, but a viewer key was given"
+    assert (
+        Api(coordinator.url, "k-view").delete("workers/none").json["error"]
+        == "This request requires an admin key, but a viewer key was given"
+    )
     connection = http.client.HTTPConnection("127.0.0.1", coordinator.port, timeout=TIMEOUT_S_MIN)
     connection.request("GET", "/api/v1/cluster/events/stream", headers={"x-api-key": "k-view"})
     stream = connection.getresponse()
@@ -56,8 +59,17 @@ def test_sighup_reloads_keys_and_ignores_an_invalid_file(keyed_cluster):
     assert Api(coordinator.url, "new").get("workers").status == 200
 
 
-@pytest.mark.parametrize("content", ["", "{}", '{"keys":[]}', '{"keys":[{"key":"a","role":"king"}]}', '{"keys":[{"key":"","role":"admin"}]}',
-                                     '{"keys":[{"key":"a","role":"admin"},{"key":"a","role":"viewer"}]}'])
+@pytest.mark.parametrize(
+    "content",
+    [
+        "",
+        "{}",
+        '{"keys":[]}',
+        '{"keys":[{"key":"a","role":"king"}]}',
+        '{"keys":[{"key":"","role":"admin"}]}',
+        '{"keys":[{"key":"a","role":"admin"},{"key":"a","role":"viewer"}]}',
+    ],
+)
 def test_invalid_key_file_prevents_startup(tmp_path, content):
     path = tmp_path / "keys.json"
     path.write_text(content)
@@ -83,7 +95,12 @@ def test_worker_key_is_accepted_in_the_header_or_in_identify(keyed_cluster):
 
 
 def test_a_wrong_key_in_the_handshake_is_refused_before_the_upgrade(keyed_cluster):
-    headers = {"connection": "Upgrade", "upgrade": "websocket", "sec-websocket-version": "13", "sec-websocket-key": "AAAAAAAAAAAAAAAAAAAAAA=="}
+    headers = {
+        "connection": "Upgrade",
+        "upgrade": "websocket",
+        "sec-websocket-version": "13",
+        "sec-websocket-key": "AAAAAAAAAAAAAAAAAAAAAA==",
+    }
     for key, status, code in (("wrong", 401, "invalid_api_key"), ("k-view", 403, "forbidden")):
         assert_error(Api(keyed_cluster.coordinators[0].url, key).get("ws", headers=headers), status, code)
 

@@ -56,5 +56,6 @@ def test_a_connector_can_be_deleted_during_compilation(coordinator):
 def test_concurrent_deployments_are_queued(coordinator):
     def deploy(n):
         return coordinator.api.put(f"pipeline-groups/g{n}?wait=0", spec(f"g{n}"), timeout=60).status
+
     with concurrent.futures.ThreadPoolExecutor(12) as pool:
         assert list(pool.map(deploy, range(12))) == [201] * 12

@@ -6,12 +6,12 @@ import uuid
 import pytest
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2]))
-from tests.api.scripted_worker import ScriptedWorker        # noqa: E402
-from tests.harness import contract                          # noqa: E402
-from tests.harness.cluster import Cluster                   # noqa: E402
-from tests.harness.guard import check_child_errors, pytest_runtest_protocol      # noqa: E402,F401
-from tests.harness.http import Api                          # noqa: E402
-from tests.harness.process import wait_until                # noqa: E402
+from tests.api.scripted_worker import ScriptedWorker  # noqa: E402
+from tests.harness import contract  # noqa: E402
+from tests.harness.cluster import Cluster  # noqa: E402
+from tests.harness.guard import check_child_errors, pytest_runtest_protocol  # noqa: E402,F401
+from tests.harness.http import Api  # noqa: E402
+from tests.harness.process import wait_until  # noqa: E402
 
 Api.on_response = staticmethod(contract.check)
 SOURCE = "stream Hot = Reading.where(temperature > 50.0)\n"
@@ -23,8 +23,13 @@ FLAGS = ["--ping-misses", "100", "--heartbeat-timeout", "600", "--log-level", "d
 def wait_bootstrapped(cluster):
     """Wait until every coordinator has the full member list, which marks the end of the startup writes."""
     for coordinator in cluster.coordinators:
-        wait_until(lambda c=coordinator: sum(m["version"] is not None for m in c.api.get("members").json["members"]) == len(cluster.coordinators)
-                   and len(c.raft()["nodes"]) == len(cluster.coordinators), 5, f"the member list on {coordinator.name}")
+        wait_until(
+            lambda c=coordinator: sum(m["version"] is not None for m in c.api.get("members").json["members"])
+            == len(cluster.coordinators)
+            and len(c.raft()["nodes"]) == len(cluster.coordinators),
+            5,
+            f"the member list on {coordinator.name}",
+        )
     return cluster
 
 
@@ -56,7 +61,9 @@ def trio():
 @pytest.fixture
 def stable_trio():
     """Three coordinators with a long election timeout, so that a stalled test machine does not trigger an election."""
-    with Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=FLAGS + ["--raft-election-ms", "5000"]) as running:
+    with Cluster(
+        coordinators=3, workers=0, broker=False, coordinator_flags=FLAGS + ["--raft-election-ms", "5000"]
+    ) as running:
         yield wait_bootstrapped(running)
 
 
@@ -64,9 +71,13 @@ def stable_trio():
 def keyed_cluster(tmp_path):
     """A coordinator with an admin key, an operator key and a viewer key."""
     path = tmp_path / "keys.json"
-    path.write_text('{"keys":[{"key":"k-admin","role":"admin","name":"root"},{"key":"k-op","role":"deploy","name":"ci"},'
-                    '{"key":"k-view","role":"readonly","name":"eye"}]}')
-    with Cluster(coordinators=1, workers=0, broker=False, key="k-admin", coordinator_flags=FLAGS + ["--api-keys", str(path)]) as running:
+    path.write_text(
+        '{"keys":[{"key":"k-admin","role":"admin","name":"root"},{"key":"k-op","role":"deploy","name":"ci"},'
+        '{"key":"k-view","role":"readonly","name":"eye"}]}'
+    )
+    with Cluster(
+        coordinators=1, workers=0, broker=False, key="k-admin", coordinator_flags=FLAGS + ["--api-keys", str(path)]
+    ) as running:
         running.key_file = path
         yield running
 
@@ -80,6 +91,7 @@ def add_worker():
         worker = ScriptedWorker(coordinator, worker_id, **options)
         created.append(worker)
         return worker.join()
+
     yield make
     for worker in created:
         worker.close()
@@ -104,4 +116,6 @@ def assert_error(response, status, code):
 
 
 def wait_status(api, worker_id, status, timeout=10):
-    return wait_until(lambda: api.get(f"workers/{worker_id}").json["status"] == status, timeout, f"{worker_id} to be {status}")
+    return wait_until(
+        lambda: api.get(f"workers/{worker_id}").json["status"] == status, timeout, f"{worker_id} to be {status}"
+    )

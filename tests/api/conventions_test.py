@@ -8,7 +8,12 @@ import pytest
 from conftest import assert_error, spec, unique
 
 UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$")
-LISTS = {"workers": "workers", "pipeline-groups": "pipeline_groups", "connectors": "connectors", "migrations": "migrations"}
+LISTS = {
+    "workers": "workers",
+    "pipeline-groups": "pipeline_groups",
+    "connectors": "connectors",
+    "migrations": "migrations",
+}
 
 
 def test_every_response_has_request_id_node_leader_and_index_headers(api):
@@ -56,13 +61,23 @@ def test_head_is_get_without_a_body(api):
     assert response.status == 200 and response.body == b"" and int(response.headers["content-length"]) > 0
 
 
-@pytest.mark.parametrize("body, code", [
-    (b"", "malformed_json"), (b"{", "malformed_json"), (b'{"a":1,"a":2}', "malformed_json"), (b"\xff", "malformed_json"),
-    (b"[]", "invalid_request"), (b"null", "invalid_request"), (b"{}", "invalid_request"), (b"{} x", "malformed_json"),
-    (b'{"name":7,"pipelines":[]}', "invalid_request"), (("[" * 65 + "]" * 65).encode(), "malformed_json"),
-    (('{"name":"x","pipelines":' + "[" * 64 + "]" * 64 + "}").encode(), "malformed_json"),
-    (json.dumps({"a": [0] * 100001}).encode(), "malformed_json"),
-])
+@pytest.mark.parametrize(
+    "body, code",
+    [
+        (b"", "malformed_json"),
+        (b"{", "malformed_json"),
+        (b'{"a":1,"a":2}', "malformed_json"),
+        (b"\xff", "malformed_json"),
+        (b"[]", "invalid_request"),
+        (b"null", "invalid_request"),
+        (b"{}", "invalid_request"),
+        (b"{} x", "malformed_json"),
+        (b'{"name":7,"pipelines":[]}', "invalid_request"),
+        (("[" * 65 + "]" * 65).encode(), "malformed_json"),
+        (('{"name":"x","pipelines":' + "[" * 64 + "]" * 64 + "}").encode(), "malformed_json"),
+        (json.dumps({"a": [0] * 100001}).encode(), "malformed_json"),
+    ],
+)
 def test_bad_bodies(api, body, code):
     groups = api.get("pipeline-groups").json["total"]
     assert_error(api.post("pipeline-groups", body), 400, code)
@@ -86,7 +101,9 @@ def test_oversized_body_url_and_headers_are_rejected(api):
 
 def test_unknown_fields_are_rejected_only_in_stored_objects(api):
     assert_error(api.post("pipeline-groups", dict(spec("odd"), colour="red")), 422, "invalid_spec")
-    assert_error(api.post("connectors", {"name": "odd", "connector_type": "console", "colour": 1}), 400, "connector_validation")
+    assert_error(
+        api.post("connectors", {"name": "odd", "connector_type": "console", "colour": 1}), 400, "connector_validation"
+    )
     assert api.post("validate", {"source": "stream A = B", "colour": 1}).json["valid"]
 
 
@@ -94,7 +111,12 @@ def test_unknown_fields_are_rejected_only_in_stored_objects(api):
 def test_pagination_parameters(api, path):
     response = api.get(path).json
     assert isinstance(response[LISTS[path]], list)
-    assert response["pagination"] == {"total": response["total"], "limit": 50, "offset": 0, "has_more": response["total"] > 50}
+    assert response["pagination"] == {
+        "total": response["total"],
+        "limit": 50,
+        "offset": 0,
+        "has_more": response["total"] > 50,
+    }
     page = api.get(f"{path}?limit=1000&offset=7").json["pagination"]
     assert (page["limit"], page["offset"], page["has_more"]) == (1000, 7, False)
     for bad in ("limit=0", "limit=1001", "limit=x", "limit=-1", "limit=", "offset=-1", "offset=x"):
@@ -118,8 +140,16 @@ def test_large_responses_are_compressed_if_the_client_accepts_gzip(fresh_cluster
     api = fresh_cluster.coordinators[0].api
     for n in range(20):
         assert api.post("connectors", {"name": f"c{n}", "connector_type": "console"}).status == 201
-    plain, compressed, short = api.get("connectors"), api.get("connectors", headers={"accept-encoding": "deflate, gzip"}), api.get("connectors/c1")
-    assert "content-encoding" not in plain.headers and compressed.headers["content-encoding"] == "gzip" and "content-encoding" not in short.headers
+    plain, compressed, short = (
+        api.get("connectors"),
+        api.get("connectors", headers={"accept-encoding": "deflate, gzip"}),
+        api.get("connectors/c1"),
+    )
+    assert (
+        "content-encoding" not in plain.headers
+        and compressed.headers["content-encoding"] == "gzip"
+        and "content-encoding" not in short.headers
+    )
     assert len(compressed.body) < len(plain.body) / 4 and gzip.decompress(compressed.body) == plain.body
 
 
@@ -128,7 +158,10 @@ def test_page_of_large_objects_is_shortened_and_reports_its_limit(fresh_cluster)
     source = "stream A = B\n# " + "x" * 60000
     names = [f"g{n}" for n in range(12)]
     for name in names:
-        assert api.put(f"pipeline-groups/{name}?wait=0", spec(name, [f"p{n}" for n in range(16)], source=source)).status == 201
+        assert (
+            api.put(f"pipeline-groups/{name}?wait=0", spec(name, [f"p{n}" for n in range(16)], source=source)).status
+            == 201
+        )
     seen, offset = [], 0
     while offset < len(names):
         response = api.get(f"pipeline-groups?limit=1000&offset={offset}")
@@ -155,18 +188,30 @@ def test_wait_parameter_is_validated(api):
         assert_error(api.post(f"pipeline-groups?wait={bad}", spec(unique("g"))), 400, "invalid_parameter")
 
 
-@pytest.mark.parametrize("path, why", [("events?sinc=5", "sinc is not a query parameter of this route (did you mean `since`?)"),
-                                       ("workers?limit=5&stauts=dead", "stauts is not a query parameter of this route (did you mean `status`?)"),
-                                       ("events?kinds=x", "kinds is not a query parameter of this route (did you mean `kind`?)"),
-                                       ("topology?consistensy=strong", "consistensy is not a query parameter of this route (did you mean `consistency`?)"),
-                                       ("members?=1", " is not a query parameter of this route")])
+@pytest.mark.parametrize(
+    "path, why",
+    [
+        ("events?sinc=5", "sinc is not a query parameter of this route (did you mean `since`?)"),
+        ("workers?limit=5&stauts=dead", "stauts is not a query parameter of this route (did you mean `status`?)"),
+        ("events?kinds=x", "kinds is not a query parameter of this route (did you mean `kind`?)"),
+        (
+            "topology?consistensy=strong",
+            "consistensy is not a query parameter of this route (did you mean `consistency`?)",
+        ),
+        ("members?=1", " is not a query parameter of this route"),
+    ],
+)
 def test_unknown_query_parameter_is_rejected_with_a_suggestion(api, path, why):
     response = api.get(path)
     assert (response.status, response.json["code"], response.json["error"]) == (400, "invalid_parameter", why)
 
 
 def test_probe_parameters_and_empty_query_pairs_are_ignored(api):
-    assert api.get("/health?t=1").status == 200 and api.get("/metrics?t=1").status == 200 and api.get("workers?&limit=5&").status == 200
+    assert (
+        api.get("/health?t=1").status == 200
+        and api.get("/metrics?t=1").status == 200
+        and api.get("workers?&limit=5&").status == 200
+    )
 
 
 def test_errors_echo_no_control_characters(api):
@@ -174,5 +219,7 @@ def test_errors_echo_no_control_characters(api):
     for response in api.get(f"pipeline-groups/{sent}"), api.get(f"workers/{sent}"), api.get(f"workers?{sent}=1"):
         assert r"a\u001b[2J\u0007\u007f\u009b\u202eéz" in response.json["error"], response
     assert r"a\u001bz" in api.post("pipeline-groups", {"a\x1bz": 1}).json["error"]
-    diagnostics = api.post("validate", {"source": 'import "a\x1b\x9b\u202ez"\nstream A = B.to(x\x9b)'}).json["diagnostics"]
+    diagnostics = api.post("validate", {"source": 'import "a\x1b\x9b\u202ez"\nstream A = B.to(x\x9b)'}).json[
+        "diagnostics"
+    ]
     assert diagnostics and all((d["message"] + d.get("hint", "")).isprintable() for d in diagnostics), diagnostics

@@ -9,14 +9,23 @@ from tests.harness.seal import sealed_status
 
 APP, FOREIGN = "https://app.example", "http://site.example"
 ALLOWED = ["--allow-origin", APP, "--allow-host", "perun.example"]
-HANDSHAKE = {"connection": "upgrade", "upgrade": "websocket", "sec-websocket-version": "13",
-             "sec-websocket-key": "A" * 22 + "=="}
+HANDSHAKE = {
+    "connection": "upgrade",
+    "upgrade": "websocket",
+    "sec-websocket-version": "13",
+    "sec-websocket-key": "A" * 22 + "==",
+}
 
 
 @pytest.fixture(scope="module")
 def keyless():
-    with Cluster(coordinators=2, workers=1, broker=False, coordinator_flags=ALLOWED,
-                 worker_flags=[*ALLOWED, "--advertise-address", "http://w1.example:9000"]) as cluster:
+    with Cluster(
+        coordinators=2,
+        workers=1,
+        broker=False,
+        coordinator_flags=ALLOWED,
+        worker_flags=[*ALLOWED, "--advertise-address", "http://w1.example:9000"],
+    ) as cluster:
         yield cluster
 
 

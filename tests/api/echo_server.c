@@ -26,7 +26,7 @@ struct delayed_response {
 
 static void respond(struct http_request *request, unsigned status, struct text body)
 {
-    struct http_header header = { "x-echo", "1" };
+    struct http_header header = {"x-echo", "1"};
     http_respond(request, status, &header, 1, "text/plain", body);
 }
 
@@ -35,11 +35,14 @@ static void respond_echo(struct http_request *request)
 {
     struct text_builder out = {0};
     struct text value;
-    text_append_format(&out, "%s %.*s\n", http_method_name(http_request_method(request)), TEXT_ARGS(http_request_target(request)));
+    text_append_format(&out, "%s %.*s\n", http_method_name(http_request_method(request)),
+                       TEXT_ARGS(http_request_target(request)));
     text_append_format(&out, "path=%.*s\n", TEXT_ARGS(http_request_path(request)));
     if (http_request_query(request, "q", &value)) text_append_format(&out, "q=%.*s\n", TEXT_ARGS(value));
-    if (http_request_header(request, "x-api-key", &value)) text_append_format(&out, "x-api-key=%.*s\n", TEXT_ARGS(value));
-    if (http_request_header(request, "traceparent", &value)) text_append_format(&out, "traceparent=%.*s\n", TEXT_ARGS(value));
+    if (http_request_header(request, "x-api-key", &value))
+        text_append_format(&out, "x-api-key=%.*s\n", TEXT_ARGS(value));
+    if (http_request_header(request, "traceparent", &value))
+        text_append_format(&out, "traceparent=%.*s\n", TEXT_ARGS(value));
     text_append_format(&out, "body=%.*s\n", TEXT_ARGS(http_request_body(request)));
     respond(request, 200, text_builder_view(&out));
     text_builder_free(&out);
@@ -90,8 +93,10 @@ static void on_request(void *self, struct http_request *request)
     struct echo *echo = self;
     struct text path = http_request_path(request), value;
     if (http_request_is_upgrade(request)) {
-        if (http_request_header(request, "origin", &value)) respond(request, 403, TEXT("no browsers"));
-        else if (http_upgrade(request, &echo->socket_handler) != NULL) echo->sockets++;
+        if (http_request_header(request, "origin", &value))
+            respond(request, 403, TEXT("no browsers"));
+        else if (http_upgrade(request, &echo->socket_handler) != NULL)
+            echo->sockets++;
     } else if (text_is(path, "/ws")) {
         respond(request, 426, TEXT("upgrade required"));
     } else if (text_is(path, "/late")) {
@@ -118,11 +123,14 @@ static void on_refuse(void *self, struct http_request *request, struct text_buil
 static void on_message(void *self, struct websocket *socket, struct text message)
 {
     (void)self;
-    if (text_is(message, "close 4001")) websocket_close(socket, 4001, "closed on request");
-    else if (websocket_send(socket, message) != 0) websocket_abort(socket);
+    if (text_is(message, "close 4001"))
+        websocket_close(socket, 4001, "closed on request");
+    else if (websocket_send(socket, message) != 0)
+        websocket_abort(socket);
 }
 
-static void on_socket_close(void *self, struct websocket *socket, unsigned code, unsigned http_status, const char *reason)
+static void on_socket_close(void *self, struct websocket *socket, unsigned code, unsigned http_status,
+                            const char *reason)
 {
     struct echo *echo = self;
     (void)socket;
@@ -150,18 +158,29 @@ int main(int argc, char **argv)
 {
     struct echo echo = {0};
     uint64_t port = 0, max = 0;
-    if (option(argc, argv, "--port") != NULL && text_parse_u64(text_of(option(argc, argv, "--port")), 65535, &port) != 0) return 2;
-    if (option(argc, argv, "--max") != NULL && text_parse_u64(text_of(option(argc, argv, "--max")), 65535, &max) != 0) return 2;
+    if (option(argc, argv, "--port") != NULL &&
+        text_parse_u64(text_of(option(argc, argv, "--port")), 65535, &port) != 0)
+        return 2;
+    if (option(argc, argv, "--max") != NULL && text_parse_u64(text_of(option(argc, argv, "--max")), 65535, &max) != 0)
+        return 2;
     echo.prints_closes = option(argc, argv, "--closes") != NULL;
-    struct net_loop_options loop_options = { .connections_max = (uint32_t)max };
+    struct net_loop_options loop_options = {.connections_max = (uint32_t)max};
     if (net_loop_open(&echo.loop, &loop_options) != 0) return 1;
-    echo.socket_handler = (struct websocket_handler){ .self = &echo, .on_message = on_message, .on_close = on_socket_close };
+    echo.socket_handler =
+        (struct websocket_handler){.self = &echo, .on_message = on_message, .on_close = on_socket_close};
     struct http_handler handler = {
-        .self = &echo, .on_request = on_request, .on_gone = on_disconnect, .websocket_path = "/ws", .on_refuse = on_refuse,
+        .self = &echo,
+        .on_request = on_request,
+        .on_gone = on_disconnect,
+        .websocket_path = "/ws",
+        .on_refuse = on_refuse,
     };
     struct http_server_options options = {
-        .bind = "127.0.0.1", .port = (uint16_t)port, .tls_cert_file = option(argc, argv, "--cert"),
-        .tls_key_file = option(argc, argv, "--key"), .tls_client_ca_file = option(argc, argv, "--client-ca"),
+        .bind = "127.0.0.1",
+        .port = (uint16_t)port,
+        .tls_cert_file = option(argc, argv, "--cert"),
+        .tls_key_file = option(argc, argv, "--key"),
+        .tls_client_ca_file = option(argc, argv, "--client-ca"),
     };
     struct text_builder why = {0};
     if (http_server_open(&echo.server, echo.loop, &options, &handler, &why) != 0) {

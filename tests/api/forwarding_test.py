@@ -17,13 +17,21 @@ def leader_and_followers(cluster):
 def timeouts(coordinator):
     """Return the number of requests that this coordinator forwarded to a leader and that timed out."""
     lines = coordinator.api.get("/metrics").body.decode().splitlines()
-    return next(float(line.split()[-1]) for line in lines if line.startswith('perun_cluster_forwarded_requests_total{result="timeout"}'))
+    return next(
+        float(line.split()[-1])
+        for line in lines
+        if line.startswith('perun_cluster_forwarded_requests_total{result="timeout"}')
+    )
 
 
 def write(coordinator, body, **more):
     """Create a connector and return the response. Retry on 421, which means that no leader was elected within 3 s and
     the request had no effect."""
-    return wait_until(lambda: (lambda a: a if a.status != 421 else None)(coordinator.api.post("connectors", body, **more)), 30, "a leader")
+    return wait_until(
+        lambda: (lambda a: a if a.status != 421 else None)(coordinator.api.post("connectors", body, **more)),
+        30,
+        "a leader",
+    )
 
 
 def test_follower_forwards_a_write_and_then_serves_its_result(stable_trio, add_worker):
@@ -32,13 +40,21 @@ def test_follower_forwards_a_write_and_then_serves_its_result(stable_trio, add_w
     response = follower.api.post("pipeline-groups", spec("grp"), headers={"x-request-id": "r-5"})
     assert response.status == 201 and response.json["status"] == "running"
     assert (response.headers["x-perun-node"], response.headers["x-perun-leader"]) == (str(leader.id),) * 2
-    assert response.headers["x-request-id"] == "r-5" and response.headers["etag"] == '"1"' and "location" in response.headers
+    assert (
+        response.headers["x-request-id"] == "r-5"
+        and response.headers["etag"] == '"1"'
+        and "location" in response.headers
+    )
     assert follower.api.get("pipeline-groups/grp").status == 200
     assert other.api.get("pipeline-groups/grp?consistency=strong").json == leader.api.get("pipeline-groups/grp").json
     assert other.api.get("pipeline-groups/grp?consistency=strong").headers["x-perun-node"] == str(leader.id)
     assert other.api.get("pipeline-groups").headers["x-perun-node"] == str(other.id)
     assert assert_error(follower.api.post("pipeline-groups", spec("grp", ("z",))), 409, "group_exists")
-    assert assert_error(follower.api.put("pipeline-groups/grp", spec("grp", ("z",)), headers={"if-match": '"9"'}), 412, "version_mismatch")
+    assert assert_error(
+        follower.api.put("pipeline-groups/grp", spec("grp", ("z",)), headers={"if-match": '"9"'}),
+        412,
+        "version_mismatch",
+    )
     assert_error(follower.api.delete("workers/none"), 404, "worker_not_found")
     created = leader.api.get("events?kind=group_created").json["events"][0]
     assert (created["request_id"], created["node"]) == ("r-5", leader.id)
@@ -60,7 +76,11 @@ def test_follower_manages_its_workers_and_detects_their_loss(stable_trio, add_wo
     shown = leader.api.get("workers/w-1").json
     assert shown["coordinator"] == follower.id and follower.api.get("/health").json["ws_connections"] == 1
     first.send({"type": "Heartbeat", "events_processed": 77, "pipelines_running": 1})
-    wait_until(lambda: other.api.get("workers/w-1").json["events_processed"] == 77, 5, "the counters to reach the other coordinator")
+    wait_until(
+        lambda: other.api.get("workers/w-1").json["events_processed"] == 77,
+        5,
+        "the counters to reach the other coordinator",
+    )
     first.abort()
     assert second.wait("Assign")["assignment"]["epoch"] == 2
     wait_status(leader.api, "w-1", "unhealthy")
@@ -72,7 +92,10 @@ def test_leader_crash_recovers_quickly_without_losing_workers(stable_trio, add_w
     leader, (follower, other) = leader_and_followers(stable_trio)
     add_worker(leader, "w-1", incarnation=5)
     group = leader.api.post("pipeline-groups", spec("grp")).json
-    wait_until(lambda: follower.api.get("pipeline-groups/grp").status == 200 and follower.api.get("pipeline-groups/grp").json["status"] == "running")
+    wait_until(
+        lambda: follower.api.get("pipeline-groups/grp").status == 200
+        and follower.api.get("pipeline-groups/grp").json["status"] == "running"
+    )
     leader.kill()
     response = write(follower, {"name": "after", "connector_type": "console"})
     if response.status == 503:
@@ -80,7 +103,11 @@ def test_leader_crash_recovers_quickly_without_losing_workers(stable_trio, add_w
         response = write(follower, {"name": "after", "connector_type": "console"})
     assert response.status in (200, 201) and not timeouts(follower)
     add_worker(other, "w-1", incarnation=5)
-    wait_until(lambda: follower.api.get("workers/w-1").json["coordinator"] == other.id, 5, "w-1 to register with the other coordinator")
+    wait_until(
+        lambda: follower.api.get("workers/w-1").json["coordinator"] == other.id,
+        5,
+        "w-1 to register with the other coordinator",
+    )
     shown = follower.api.get("pipeline-groups/grp").json
     assert shown["placements"] == group["placements"]
     assert "worker_lost" not in [e["kind"] for e in follower.api.get("events?limit=1000").json["events"]]
@@ -93,7 +120,10 @@ def test_workers_of_a_dead_coordinator_are_lost_unless_they_reconnect(stable_tri
     _, (follower, other) = leader_and_followers(stable_trio)
     add_worker(follower, "w-1")
     second = add_worker(other, "w-2")
-    assert other.api.post("pipeline-groups", spec("grp", worker_affinity="w-1")).json["placements"][0]["worker_id"] == "w-1"
+    assert (
+        other.api.post("pipeline-groups", spec("grp", worker_affinity="w-1")).json["placements"][0]["worker_id"]
+        == "w-1"
+    )
     follower.kill()
     assert second.wait("Assign", timeout=12)["assignment"]["epoch"] == 2
     wait_status(other.api, "w-1", "unhealthy")
@@ -104,17 +134,26 @@ def test_without_quorum_reads_succeed_and_writes_fail_promptly(trio):
     leader, (follower, other) = leader_and_followers(trio)
     other.kill()  # Kill the follower first, or the two followers would elect a new leader.
     leader.kill()
-    wait_until(lambda: follower.api.get("/raft/metrics").json["current_leader"] is None, 5, "the follower to report no leader")
+    wait_until(
+        lambda: follower.api.get("/raft/metrics").json["current_leader"] is None, 5, "the follower to report no leader"
+    )
     started = time.monotonic()
     response = follower.api.post("connectors", {"name": "never", "connector_type": "console"})
     assert_error(response, 421, "not_leader")
-    assert response.json["error"] == "Not the leader coordinator: no leader elected yet" and "retry-after" in response.headers
+    assert (
+        response.json["error"] == "Not the leader coordinator: no leader elected yet"
+        and "retry-after" in response.headers
+    )
     assert time.monotonic() - started > 2.5 and not timeouts(follower)
     assert follower.api.get("/health").status == 200 and follower.api.get("workers").status == 200
     assert follower.api.get("/readyz").status == 503 and follower.api.get("/livez").status == 200
     assert_error(follower.api.get("workers?consistency=strong"), 421, "not_leader")
     members = follower.api.get("members").json
-    assert members["total"] == 3 and members["leader_id"] is None and all(m["match_index"] is None for m in members["members"])
+    assert (
+        members["total"] == 3
+        and members["leader_id"] is None
+        and all(m["match_index"] is None for m in members["members"])
+    )
     other.start(wait=False)
     assert write(follower, {"name": "soon", "connector_type": "console"}).status == 201
 
@@ -150,7 +189,12 @@ def test_restart_of_all_coordinators_loses_nothing(trio, add_worker):
 
 def test_worker_belongs_to_the_follower_that_it_registers_with(stable_trio):
     _, (follower, _) = leader_and_followers(stable_trio)
-    body = {"worker_id": "w-r", "address": "http://127.0.0.1:9", "api_key": "", "capacity": {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 1}}
+    body = {
+        "worker_id": "w-r",
+        "address": "http://127.0.0.1:9",
+        "api_key": "",
+        "capacity": {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 1},
+    }
     response = follower.api.post("workers/register", body)
     assert response.status == 201 and sorted(response.json["coordinators"]) == sorted(stable_trio.peer_urls)
     assert follower.api.get("workers/w-r").json["coordinator"] == follower.id
@@ -173,8 +217,14 @@ def test_write_in_flight_to_a_frozen_leader_returns_after_the_election(trio):
             assert response.status == 201
         finally:
             leader.process.signal(signal.SIGCONT)
-        wait_until(lambda l=leader: l.raft()["leader_id"] not in (None, l.id), 10, "the old leader to become a follower")
-        wait_until(lambda l=leader, n=body["name"]: l.api.get(f"connectors/{n}").status == 200, 10, "the old leader to catch up")
+        wait_until(
+            lambda l=leader: l.raft()["leader_id"] not in (None, l.id), 10, "the old leader to become a follower"
+        )
+        wait_until(
+            lambda l=leader, n=body["name"]: l.api.get(f"connectors/{n}").status == 200,
+            10,
+            "the old leader to catch up",
+        )
         if is_late:
             return
     raise AssertionError("no attempt had a write in flight to the frozen leader")
@@ -186,9 +236,16 @@ def test_leader_confirms_leadership_before_responding_to_no_op_writes():
     group = Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=FLAGS + STABLE_LEADER)
     leader, *followers = group.coordinators
     stored, other = ({"name": "stored", "connector_type": "console", "description": n} for n in "12")
-    requests = [("DELETE", "connectors/none", None, 404), ("PUT", "connectors/none", {**stored, "name": "none"}, 404), ("PUT", "connectors/stored", stored, 200),
-             ("POST", "connectors", stored, 200), ("POST", "connectors", other, 409), ("POST", "rebalance", None, 200),
-             ("DELETE", "workers/none", None, 404), ("DELETE", "pipeline-groups/none", None, 404)]
+    requests = [
+        ("DELETE", "connectors/none", None, 404),
+        ("PUT", "connectors/none", {**stored, "name": "none"}, 404),
+        ("PUT", "connectors/stored", stored, 200),
+        ("POST", "connectors", stored, 200),
+        ("POST", "connectors", other, 409),
+        ("POST", "rebalance", None, 200),
+        ("DELETE", "workers/none", None, 404),
+        ("DELETE", "pipeline-groups/none", None, 404),
+    ]
     with group:
         wait_bootstrapped(group)
         assert followers[0].api.post("leader", {"node_id": leader.id}).status == 200
@@ -205,7 +262,9 @@ def test_leader_confirms_leadership_before_responding_to_no_op_writes():
             for follower in followers:
                 follower.process.thaw()
         group.wait_leader()
-        assert [leader.api.request(method, path, body).status for method, path, body, _ in requests] == [status for *_, status in requests]
+        assert [leader.api.request(method, path, body).status for method, path, body, _ in requests] == [
+            status for *_, status in requests
+        ]
 
 
 def test_queued_write_keeps_its_parameters_after_the_client_disconnects(trio, add_worker):
@@ -222,17 +281,22 @@ def test_queued_write_keeps_its_parameters_after_the_client_disconnects(trio, ad
     # Freeze the follower so that the writes queue in the kernel. Otherwise they could exceed their 3 s wait for a
     # leader while the other coordinator starts.
     follower.process.freeze()
-    requests = [("PUT", "pipeline-groups/grp", spec("grp", ("other",)), {"if-match": '"9"'}),
-             ("DELETE", "pipeline-groups/grp", None, {"if-match": '"9"'}),
-             # Without `force`, the drain would never finish because there is no other worker.
-             ("DELETE", "workers/w-1?force=true", None, {})]
+    requests = [
+        ("PUT", "pipeline-groups/grp", spec("grp", ("other",)), {"if-match": '"9"'}),
+        ("DELETE", "pipeline-groups/grp", None, {"if-match": '"9"'}),
+        # Without `force`, the drain would never finish because there is no other worker.
+        ("DELETE", "workers/w-1?force=true", None, {}),
+    ]
     for method, path, body, headers in requests:
         with pytest.raises(ConnectionError, match="TimeoutError"):
             follower.api.request(method, path, body, headers=headers, timeout=0.1)
     lagging.start()
     follower.process.thaw()
     assert trio.wait_leader() is follower
-    log_lines = [follower.process.wait_line(f"method={method} path=/api/v1/cluster/{path.split('?')[0]}") for method, path, *_ in requests]
+    log_lines = [
+        follower.process.wait_line(f"method={method} path=/api/v1/cluster/{path.split('?')[0]}")
+        for method, path, *_ in requests
+    ]
     assert [line.split("status=")[1].split()[0] for line in log_lines] == ["412", "412", "200"]
     assert follower.api.get("pipeline-groups/grp").json["version"] == 1
     assert_error(follower.api.get("workers/w-1"), 404, "worker_not_found")

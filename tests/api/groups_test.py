@@ -29,11 +29,26 @@ def test_create_shows_every_field(cluster):
     assert (group["name"], group["status"], group["version"], group["pipeline_count"]) == ("grp", "running", 1, 2)
     assert group["sources"] == {"px": SOURCE, "py": SOURCE} and group["rollout"] is None
     placement = group["placements"][0]
-    assert placement["pipeline_name"] == "px" and placement["worker_id"] == "w-1" and placement["worker_address"] == "http://127.0.0.1:9"
+    assert (
+        placement["pipeline_name"] == "px"
+        and placement["worker_id"] == "w-1"
+        and placement["worker_address"] == "http://127.0.0.1:9"
+    )
     assert (placement["status"], placement["epoch"], placement["version"]) == ("Running", 1, 1)
     assert placement["target_worker_id"] is None and placement["error"] is None and placement["since"].endswith("Z")
-    assert set(group) == {"id", "name", "status", "version", "pipeline_count", "placements", "sources", "rollout", "diagnostics", "created_at",
-                          "updated_at"}
+    assert set(group) == {
+        "id",
+        "name",
+        "status",
+        "version",
+        "pipeline_count",
+        "placements",
+        "sources",
+        "rollout",
+        "diagnostics",
+        "created_at",
+        "updated_at",
+    }
     for key in ("grp", group["id"]):
         shown = api.get(f"pipeline-groups/{key}")
         assert shown.json == group and shown.headers["etag"] == '"1"'
@@ -47,30 +62,67 @@ def test_repeated_create_is_idempotent_and_a_different_spec_conflicts(cluster):
     same["pipelines"][0].update(replicas=0, worker_affinity=None, worker_selector={}, partition_key=None)
     again = api.post("pipeline-groups", dict(same, routes=[]))
     assert again.status == 200 and again.json["id"] == first.json["id"] and again.json["version"] == 1
-    assert len(cluster.one.assigned) == 1 and cluster.one.assigned[first.json["placements"][0]["pipeline_id"]]["epoch"] == 1
+    assert (
+        len(cluster.one.assigned) == 1
+        and cluster.one.assigned[first.json["placements"][0]["pipeline_id"]]["epoch"] == 1
+    )
     assert_error(api.post("pipeline-groups", spec("grp", ("other",))), 409, "group_exists")
 
 
-@pytest.mark.parametrize("body, status, code", [
-    ({"pipelines": []}, 400, "invalid_request"), ({"name": "g"}, 400, "invalid_request"), ({"name": "g", "pipelines": []}, 422, "invalid_spec"),
-    ({"name": "g", "pipelines": {}}, 400, "invalid_request"), ({"name": "g", "pipelines": [7]}, 400, "invalid_request"),
-    ({"name": "g", "pipelines": [{"name": "p"}]}, 400, "invalid_request"), ({"name": "g", "pipelines": [{"source": SOURCE}]}, 400, "invalid_request"),
-    ({"name": "-g", "pipelines": [{"name": "p", "source": SOURCE}]}, 422, "invalid_spec"),
-    ({"name": "x" * 129, "pipelines": [{"name": "p", "source": SOURCE}]}, 422, "invalid_spec"),
-    ({"name": "123e4567-e89b-42d3-a456-426614174000", "pipelines": [{"name": "p", "source": SOURCE}]}, 422, "invalid_spec"),
-    ({"name": "g", "pipelines": [{"name": "p", "source": SOURCE}, {"name": "p", "source": SOURCE}]}, 422, "invalid_spec"),
-    ({"name": "g", "pipelines": [{"name": "p#1", "source": SOURCE}]}, 422, "invalid_spec"),
-    ({"name": "g", "pipelines": [{"name": "p", "source": SOURCE, "replicas": 65}]}, 422, "invalid_spec"),
-    ({"name": "g", "pipelines": [{"name": "p", "source": SOURCE, "replicas": "2"}]}, 400, "invalid_request"),
-    ({"name": "g", "pipelines": [{"name": "p", "source": "x" * 65537}]}, 422, "invalid_spec"),
-    ({"name": "g", "pipelines": [{"name": "p", "source": SOURCE}], "routes": [{"from_pipeline": "_external"}]}, 400, "invalid_request"),
-    ({"name": "g", "pipelines": [{"name": "p", "source": SOURCE}], "routes": [{"from_pipeline": "_external", "to_pipeline": "q", "event_types": ["A"]}]},
-     422, "invalid_spec"),
-    ({"name": "g", "pipelines": [{"name": "p", "source": SOURCE}], "dead_letter": {"connector": "none", "topic": "t"}}, 422, "invalid_spec"),
-    ({"name": "g", "pipelines": [{"name": "p", "source": "stream = ("}]}, 422, "invalid_vpl"),
-    ({"name": "g", "pipelines": [{"name": "p", "source": ""}]}, 422, "invalid_vpl"),
-    ({"name": "g", "pipelines": [{"name": "p", "source": "# nothing yet\n\n"}]}, 422, "invalid_vpl"),
-])
+@pytest.mark.parametrize(
+    "body, status, code",
+    [
+        ({"pipelines": []}, 400, "invalid_request"),
+        ({"name": "g"}, 400, "invalid_request"),
+        ({"name": "g", "pipelines": []}, 422, "invalid_spec"),
+        ({"name": "g", "pipelines": {}}, 400, "invalid_request"),
+        ({"name": "g", "pipelines": [7]}, 400, "invalid_request"),
+        ({"name": "g", "pipelines": [{"name": "p"}]}, 400, "invalid_request"),
+        ({"name": "g", "pipelines": [{"source": SOURCE}]}, 400, "invalid_request"),
+        ({"name": "-g", "pipelines": [{"name": "p", "source": SOURCE}]}, 422, "invalid_spec"),
+        ({"name": "x" * 129, "pipelines": [{"name": "p", "source": SOURCE}]}, 422, "invalid_spec"),
+        (
+            {"name": "123e4567-e89b-42d3-a456-426614174000", "pipelines": [{"name": "p", "source": SOURCE}]},
+            422,
+            "invalid_spec",
+        ),
+        (
+            {"name": "g", "pipelines": [{"name": "p", "source": SOURCE}, {"name": "p", "source": SOURCE}]},
+            422,
+            "invalid_spec",
+        ),
+        ({"name": "g", "pipelines": [{"name": "p#1", "source": SOURCE}]}, 422, "invalid_spec"),
+        ({"name": "g", "pipelines": [{"name": "p", "source": SOURCE, "replicas": 65}]}, 422, "invalid_spec"),
+        ({"name": "g", "pipelines": [{"name": "p", "source": SOURCE, "replicas": "2"}]}, 400, "invalid_request"),
+        ({"name": "g", "pipelines": [{"name": "p", "source": "x" * 65537}]}, 422, "invalid_spec"),
+        (
+            {"name": "g", "pipelines": [{"name": "p", "source": SOURCE}], "routes": [{"from_pipeline": "_external"}]},
+            400,
+            "invalid_request",
+        ),
+        (
+            {
+                "name": "g",
+                "pipelines": [{"name": "p", "source": SOURCE}],
+                "routes": [{"from_pipeline": "_external", "to_pipeline": "q", "event_types": ["A"]}],
+            },
+            422,
+            "invalid_spec",
+        ),
+        (
+            {
+                "name": "g",
+                "pipelines": [{"name": "p", "source": SOURCE}],
+                "dead_letter": {"connector": "none", "topic": "t"},
+            },
+            422,
+            "invalid_spec",
+        ),
+        ({"name": "g", "pipelines": [{"name": "p", "source": "stream = ("}]}, 422, "invalid_vpl"),
+        ({"name": "g", "pipelines": [{"name": "p", "source": ""}]}, 422, "invalid_vpl"),
+        ({"name": "g", "pipelines": [{"name": "p", "source": "# nothing yet\n\n"}]}, 422, "invalid_vpl"),
+    ],
+)
 def test_invalid_group_is_not_stored(api, body, status, code):
     assert_error(api.post("pipeline-groups", body), status, code)
     assert api.get("pipeline-groups").json["total"] == 0
@@ -78,7 +130,9 @@ def test_invalid_group_is_not_stored(api, body, status, code):
 
 def test_diagnostics_point_into_the_source(api):
     source = SOURCE + "stream Bad = Reading.where(temperature >)\n"
-    body = assert_error(api.post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": source}]}), 422, "invalid_vpl")
+    body = assert_error(
+        api.post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": source}]}), 422, "invalid_vpl"
+    )
     first = [d for d in body["diagnostics"] if d["severity"] == "error"][0]
     assert (first["line"], body["pipeline"]) == (2, "p") and first["column"] > 1 and first["message"]
 
@@ -91,7 +145,11 @@ def test_without_a_worker_nothing_is_stored(api):
 def test_put_without_workers_deploys_when_a_worker_joins(fresh_cluster, add_worker):
     api = api_of(fresh_cluster)
     response = api.put("pipeline-groups/later?wait=0", spec("later"))
-    assert response.status == 201 and response.json["placements"][0]["worker_id"] == "" and response.json["status"] == "deploying"
+    assert (
+        response.status == 201
+        and response.json["placements"][0]["worker_id"] == ""
+        and response.json["status"] == "deploying"
+    )
     assert response.json["placements"][0]["error"] == "no ready worker has free capacity and the required labels"
     add_worker(fresh_cluster.coordinators[0], "w-1")
     wait_until(lambda: api.get("pipeline-groups/later").json["status"] == "running", 10, "the group to run")
@@ -122,7 +180,9 @@ def test_wait_zero_responds_after_the_commit(fresh_cluster, add_worker):
     worker.auto = False
     response = coordinator.api.post("pipeline-groups?wait=0", spec("slow"))
     assert response.status == 201 and response.json["status"] == "deploying"
-    assert coordinator.api.post("pipeline-groups?wait=0.2", spec("slower")).json["placements"][0]["status"] == "Deploying"
+    assert (
+        coordinator.api.post("pipeline-groups?wait=0.2", spec("slower")).json["placements"][0]["status"] == "Deploying"
+    )
 
 
 def test_update_history_rollback_and_versions(cluster):
@@ -141,7 +201,10 @@ def test_update_history_rollback_and_versions(cluster):
     assert api.put("pipeline-groups/grp", changed).json["version"] == 2
     history = api.get("pipeline-groups/grp/history").json
     assert (history["name"], history["current"]) == ("grp", 2)
-    assert [(v["version"], v["action"], v["state"]) for v in history["versions"]] == [(2, "update", "active"), (1, "create", "superseded")]
+    assert [(v["version"], v["action"], v["state"]) for v in history["versions"]] == [
+        (2, "update", "active"),
+        (1, "create", "superseded"),
+    ]
     assert api.get("pipeline-groups/grp/history?version=1").json["spec"]["pipelines"][1]["source"] == SOURCE
     assert_error(api.get("pipeline-groups/grp/history?version=9"), 404, "version_not_found")
     assert_error(api.get("pipeline-groups/grp/history?version=x"), 400, "invalid_parameter")
@@ -175,7 +238,11 @@ def test_replicas_have_distinct_names_and_spread_across_workers(fresh_cluster, a
     for name in ("w-1", "w-2", "w-3"):
         add_worker(fresh_cluster.coordinators[0], name)
     group = api_of(fresh_cluster).post("pipeline-groups", spec("many", replicas=3)).json
-    assert group["pipeline_count"] == 1 and [p["pipeline_name"] for p in group["placements"]] == ["px#0", "px#1", "px#2"]
+    assert group["pipeline_count"] == 1 and [p["pipeline_name"] for p in group["placements"]] == [
+        "px#0",
+        "px#1",
+        "px#2",
+    ]
     assert {p["worker_id"] for p in group["placements"]} == {"w-1", "w-2", "w-3"}
 
 
@@ -183,7 +250,10 @@ def test_selectors_are_hard_and_affinity_is_soft(fresh_cluster, add_worker):
     add_worker(fresh_cluster.coordinators[0], "w-a", labels={"zone": "a"})
     add_worker(fresh_cluster.coordinators[0], "w-b", labels={"zone": "b"})
     api = api_of(fresh_cluster)
-    assert api.post("pipeline-groups", spec("sel", worker_selector={"zone": "b"})).json["placements"][0]["worker_id"] == "w-b"
+    assert (
+        api.post("pipeline-groups", spec("sel", worker_selector={"zone": "b"})).json["placements"][0]["worker_id"]
+        == "w-b"
+    )
     assert api.post("pipeline-groups", spec("aff", worker_affinity="w-b")).json["placements"][0]["worker_id"] == "w-b"
     assert api.post("pipeline-groups", spec("aff2", worker_affinity="w-none")).status == 201
     assert_error(api.post("pipeline-groups", spec("sel2", worker_selector={"zone": "c"})), 503, "no_workers_available")
@@ -197,15 +267,21 @@ def test_placements_survive_a_coordinator_restart_unchanged(fresh_cluster, add_w
     coordinator.start()
     worker = add_worker(coordinator, "w-1")
     desired = worker.wait("Desired")
-    assert sorted((a["pipeline_id"], a["epoch"]) for a in desired["assignments"]) == sorted((p["pipeline_id"], 1) for p in before["placements"])
+    assert sorted((a["pipeline_id"], a["epoch"]) for a in desired["assignments"]) == sorted(
+        (p["pipeline_id"], 1) for p in before["placements"]
+    )
     after = wait_until(lambda: coordinator.api.get("pipeline-groups/kept").json, 5)
     assert after["placements"] == before["placements"] and after["id"] == before["id"]
 
 
 def test_program_without_a_stream_is_rejected(api):
-    body = assert_error(api.post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": " \n"}]}), 422, "invalid_vpl")
+    body = assert_error(
+        api.post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": " \n"}]}), 422, "invalid_vpl"
+    )
     assert body["error"] == "Pipeline 'p' does not compile: the program has no stream" and body["pipeline"] == "p"
-    assert [(d["severity"], d["line"], d["column"]) for d in body["diagnostics"]] == [("error", 1, 1)] and body["diagnostics"][0]["hint"]
+    assert [(d["severity"], d["line"], d["column"]) for d in body["diagnostics"]] == [("error", 1, 1)] and body[
+        "diagnostics"
+    ][0]["hint"]
     shown = api.post("validate", {"source": ""}).json
     assert not shown["valid"] and shown["diagnostics"] == body["diagnostics"]
     assert api.get("pipeline-groups/g").status == 404
@@ -227,10 +303,19 @@ def test_groups_are_listed_by_name(cluster):
 
 def test_misspelled_field_is_rejected_with_a_suggestion(api):
     body = {"name": "typo", "pipelines": [{"name": "px", "source": SOURCE, "replica": 2}]}
-    assert "pipelines[0].replica is not a known field (did you mean `replicas`?)" in assert_error(api.post("pipeline-groups", body), 422, "invalid_spec")["error"]
+    assert (
+        "pipelines[0].replica is not a known field (did you mean `replicas`?)"
+        in assert_error(api.post("pipeline-groups", body), 422, "invalid_spec")["error"]
+    )
     program = 'connector Mq = mqtt(host: "b1", pasword: "pw")\n' + SOURCE
-    found = assert_error(api.post("pipeline-groups", {"name": "typo", "pipelines": [{"name": "px", "source": program}]}), 422, "invalid_vpl")["diagnostics"]
-    assert [(d["line"], d["column"], d["hint"]) for d in found if d["severity"] == "error"] == [(1, 33, "did you mean `password`?")]
+    found = assert_error(
+        api.post("pipeline-groups", {"name": "typo", "pipelines": [{"name": "px", "source": program}]}),
+        422,
+        "invalid_vpl",
+    )["diagnostics"]
+    assert [(d["line"], d["column"], d["hint"]) for d in found if d["severity"] == "error"] == [
+        (1, 33, "did you mean `password`?")
+    ]
     assert "pw" not in str(found)
 
 
@@ -242,8 +327,19 @@ def test_passwords_in_programs_are_masked_and_survive_a_round_trip(fresh_cluster
     responses = [api.post("pipeline-groups", spec)]
     assert responses[0].status == 201 and worker.wait("Assign")["assignment"]["source"] == program % 1
     shown = (program % 1).replace("geheim", "***")
-    responses += [api.get(path) for path in ("pipeline-groups", "pipeline-groups/plant", "pipeline-groups/plant/history?version=1", "topology", "events")]
-    assert responses[2].json["sources"] == {"px": shown} and responses[3].json["spec"]["pipelines"][0]["source"] == shown
+    responses += [
+        api.get(path)
+        for path in (
+            "pipeline-groups",
+            "pipeline-groups/plant",
+            "pipeline-groups/plant/history?version=1",
+            "topology",
+            "events",
+        )
+    ]
+    assert (
+        responses[2].json["sources"] == {"px": shown} and responses[3].json["spec"]["pipelines"][0]["source"] == shown
+    )
     assert not [a for a in responses if "geheim" in a.body.decode()]
 
     read = responses[3].json["spec"]
@@ -253,8 +349,20 @@ def test_passwords_in_programs_are_masked_and_survive_a_round_trip(fresh_cluster
     first = worker.received.index(worker.wait("Assign"))
     assert worker.wait("Assign", since=first + 1)["assignment"]["source"] == program % 2
     moved = {"name": "plant", "pipelines": [{"name": "px", "source": shown.replace("b1", "mine")}]}
-    named = {"name": "plant", "pipelines": [{"name": "px", "source": 'let pw = "***"\n' + shown.replace('"***"', "pw").replace(".to(", ".emit(v: pw).to(")}]}
-    for response in (api.post("pipeline-groups", {**read, "name": "other"}), api.put("pipeline-groups/plant", moved), api.put("pipeline-groups/plant", named)):
+    named = {
+        "name": "plant",
+        "pipelines": [
+            {
+                "name": "px",
+                "source": 'let pw = "***"\n' + shown.replace('"***"', "pw").replace(".to(", ".emit(v: pw).to("),
+            }
+        ],
+    }
+    for response in (
+        api.post("pipeline-groups", {**read, "name": "other"}),
+        api.put("pipeline-groups/plant", moved),
+        api.put("pipeline-groups/plant", named),
+    ):
         assert "enter the secret again" in assert_error(response, 422, "invalid_vpl")["diagnostics"][0]["hint"]
 
 
@@ -270,7 +378,11 @@ def test_cycles_across_groups_produce_a_warning(api):
 
     assert warnings("one", ("a/+", "b/1")) == []
     assert warnings("two", ("b/#", "c/1")) == []
-    assert warnings("three", ("c/1", "a/2"), ("x", "y")) == [("p0", "feedback loop: the output of `S` returns to its input through pipeline one/p0")]
-    assert warnings("three", ("x", "y"), ("y", "x")) == [("p0", "feedback loop: the output of `S` returns to its input through pipeline p1"),
-                                                         ("p1", "feedback loop: the output of `S` returns to its input through pipeline p0")]
+    assert warnings("three", ("c/1", "a/2"), ("x", "y")) == [
+        ("p0", "feedback loop: the output of `S` returns to its input through pipeline one/p0")
+    ]
+    assert warnings("three", ("x", "y"), ("y", "x")) == [
+        ("p0", "feedback loop: the output of `S` returns to its input through pipeline p1"),
+        ("p1", "feedback loop: the output of `S` returns to its input through pipeline p0"),
+    ]
     assert warnings("three", ("z/#", "z/1")) == [("p0", "feedback loop: `S` receives its own output")]

@@ -36,6 +36,7 @@ def assert_idle(server):
         used = server.cpu_s() - before
         started, before = time.monotonic(), server.cpu_s()
         return used < IDLE_WINDOW_S / 4
+
     wait_until(is_idle, 10, "the server to become idle", every=0.02)
 
 
@@ -50,8 +51,9 @@ def program():
 
 class Server:
     def __init__(self, *arguments, preexec=None):
-        self.process = subprocess.Popen([program(), *arguments], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
-                                        preexec_fn=preexec)
+        self.process = subprocess.Popen(
+            [program(), *arguments], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, preexec_fn=preexec
+        )
         self.port = int(self.process.stdout.readline().split()[1])
 
     # The timeout is long because a response can take 10 s when 1,500 connections are queued.
@@ -112,7 +114,9 @@ class Reader:
         while b"\r\n\r\n" not in self.data:
             assert self.fill(), f"closed after {self.data!r}"
         head, self.data = self.data.split(b"\r\n\r\n", 1)
-        length = int(re.search(rb"content-length: (\d+)", head).group(1)) if has_body and b"content-length" in head else 0
+        length = (
+            int(re.search(rb"content-length: (\d+)", head).group(1)) if has_body and b"content-length" in head else 0
+        )
         while len(self.data) < length:
             assert self.fill()
         body, self.data = self.data[:length], self.data[length:]
@@ -229,20 +233,43 @@ def test_chunked_requests_get_411(server, extra):
     assert send_request(server, data, closes=True).error()["code"] == "length_required"
 
 
-@pytest.mark.parametrize("length", [b"-1", b"+5", b"5, 5", b"5\r\nContent-Length: 5", b"5\r\nContent-Length: 6", b"0x5", b"", b"5 5", b"1e3",
-                                    b"9" * 100])
+@pytest.mark.parametrize(
+    "length",
+    [
+        b"-1",
+        b"+5",
+        b"5, 5",
+        b"5\r\nContent-Length: 5",
+        b"5\r\nContent-Length: 6",
+        b"0x5",
+        b"",
+        b"5 5",
+        b"1e3",
+        b"9" * 100,
+    ],
+)
 def test_bad_content_lengths_get_400(server, length):
-    response = send_request(server, b"POST / HTTP/1.1\r\n" + HOST + b"Content-Length: " + length + b"\r\n\r\nhello", closes=True)
+    response = send_request(
+        server, b"POST / HTTP/1.1\r\n" + HOST + b"Content-Length: " + length + b"\r\n\r\nhello", closes=True
+    )
     assert response.status == 400
     assert response.error()["code"] == "invalid_request"
 
 
 @pytest.mark.parametrize("length", [b"1048577", b"99999999999", b"18446744073709551616"])
 def test_a_body_over_the_limit_gets_413_before_it_is_sent(server, length):
-    response = send_request(server, b"POST / HTTP/1.1\r\n" + HOST + b"X-Request-Id: r-7\r\nContent-Length: " + length + b"\r\n\r\n", closes=True)
+    response = send_request(
+        server,
+        b"POST / HTTP/1.1\r\n" + HOST + b"X-Request-Id: r-7\r\nContent-Length: " + length + b"\r\n\r\n",
+        closes=True,
+    )
     assert response.status == 413
-    assert response.error() == {"error": "the request body exceeds the size limit", "code": "body_too_large", "request_id": "r-7",
-                              "limit_bytes": 1048576}
+    assert response.error() == {
+        "error": "the request body exceeds the size limit",
+        "code": "body_too_large",
+        "request_id": "r-7",
+        "limit_bytes": 1048576,
+    }
     assert response.headers["x-perun-node"] == "echo"
 
 
@@ -276,8 +303,13 @@ def test_disconnect_during_the_body_is_cleaned_up(server):
 # Protocol upgrades.
 @pytest.mark.parametrize("upgrade", [b"h2c", b"foo", b"TLS/1.0", b"h2c, websocket2", b"\t"])
 def test_an_unknown_upgrade_is_ignored(server, upgrade):
-    data = (b"GET / HTTP/1.1\r\n" + HOST + b"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: " + upgrade +
-            b"\r\nHTTP2-Settings: AAMAAABkAAQAAP__\r\n\r\n")
+    data = (
+        b"GET / HTTP/1.1\r\n"
+        + HOST
+        + b"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: "
+        + upgrade
+        + b"\r\nHTTP2-Settings: AAMAAABkAAQAAP__\r\n\r\n"
+    )
     with server.connect() as sock:
         sock.sendall(data + get(b"/next"))
         reader = Reader(sock)
@@ -290,8 +322,19 @@ def test_the_http2_preface_gets_400(server):
 
 
 def handshake(path=b"/ws", key=b"dGhlIHNhbXBsZSBub25jZQ==", version=b"13", extra=b""):
-    return (b"GET " + path + b" HTTP/1.1\r\n" + HOST + b"Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Key: " + key +
-            b"\r\nSec-WebSocket-Version: " + version + b"\r\n" + extra + b"\r\n")
+    return (
+        b"GET "
+        + path
+        + b" HTTP/1.1\r\n"
+        + HOST
+        + b"Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Key: "
+        + key
+        + b"\r\nSec-WebSocket-Version: "
+        + version
+        + b"\r\n"
+        + extra
+        + b"\r\n"
+    )
 
 
 def test_rfc_6455_sample_handshake(server):
@@ -302,11 +345,19 @@ def test_rfc_6455_sample_handshake(server):
         assert response.headers["sec-websocket-accept"] == "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
 
 
-@pytest.mark.parametrize("data, status", [
-    (handshake(version=b"8"), 426), (handshake(key=b"short"), 426), (handshake(key=b"*" * 24), 426), (get(b"/ws"), 426),
-    (handshake(path=b"/elsewhere"), 200), (handshake(extra=b"Origin: http://evil\r\n"), 403),
-    (handshake().replace(b"GET", b"POST"), 426), (handshake(extra=b"Content-Length: 3\r\n") + b"abc", 426),
-])
+@pytest.mark.parametrize(
+    "data, status",
+    [
+        (handshake(version=b"8"), 426),
+        (handshake(key=b"short"), 426),
+        (handshake(key=b"*" * 24), 426),
+        (get(b"/ws"), 426),
+        (handshake(path=b"/elsewhere"), 200),
+        (handshake(extra=b"Origin: http://evil\r\n"), 403),
+        (handshake().replace(b"GET", b"POST"), 426),
+        (handshake(extra=b"Content-Length: 3\r\n") + b"abc", 426),
+    ],
+)
 def test_invalid_handshake_is_handled_as_a_plain_request(server, data, status):
     with server.connect() as sock:
         sock.sendall(data)
@@ -317,27 +368,34 @@ def test_invalid_handshake_is_handled_as_a_plain_request(server, data, status):
 
 
 # Request lines and headers.
-@pytest.mark.parametrize("data, status, code", [
-    (b"GET /" + b"a" * 4096 + b" HTTP/1.1\r\n" + HOST + b"\r\n", 414, "url_too_long"),
-    (b"GET /" + b"a" * 1000000, 414, "url_too_long"),
-    (b"GET / HTTP/1.1\r\n" + HOST + b"a: " + b"b" * 8192 + b"\r\n\r\n", 431, "headers_too_large"),
-    (b"GET / HTTP/1.1\r\n" + HOST + b"a: b\r\n" * 64 + b"\r\n", 431, "headers_too_large"),
-    (b"GET / HTTP/1.1\r\n" + HOST + b"".join(b"a%d: %s\r\n" % (i, b"b" * 1000) for i in range(17)) + b"\r\n", 431, "headers_too_large"),
-    (b"GET / HTTP/1.1\r\n" + HOST + b"a: b\r\n" * 200000, 431, "headers_too_large"),
-    (b"GET / HTTP/1.1\r\n" + b"x" * 1000000, 431, "headers_too_large"),
-    (b"GET / HTTP/1.1\n" + HOST + b"\r\n", 400, "invalid_request"),
-    (b"GET / HTTP/1.1\r\n" + HOST + b"a: b\r\n c\r\n\r\n", 400, "invalid_request"),
-    (b"GET / HTTP/1.1\r\n" + HOST + b"a : b\r\n\r\n", 400, "invalid_request"),
-    (b"GET / HTTP/1.1\r\n" + HOST + b"a: \0\r\n\r\n", 400, "invalid_request"),
-    (b"GET / HTTP/1.1\r\n\r\n", 400, "invalid_request"),
-    (b"GET / HTTP/1.1\r\n" + HOST + HOST + b"\r\n", 400, "invalid_request"),
-    (b"GET /%zz HTTP/1.1\r\n" + HOST + b"\r\n", 400, "invalid_request"),
-    (b"GET /%00 HTTP/1.1\r\n" + HOST + b"\r\n", 400, "invalid_request"),
-    (b"GET /%ff HTTP/1.1\r\n" + HOST + b"\r\n", 400, "invalid_request"),
-    (b"GET /\xff HTTP/1.1\r\n" + HOST + b"\r\n", 400, "invalid_request"),
-    (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + b"\x0a" * 100, 400, "invalid_request"),
-    (b"\0" * 100000, 414, "url_too_long"),
-])
+@pytest.mark.parametrize(
+    "data, status, code",
+    [
+        (b"GET /" + b"a" * 4096 + b" HTTP/1.1\r\n" + HOST + b"\r\n", 414, "url_too_long"),
+        (b"GET /" + b"a" * 1000000, 414, "url_too_long"),
+        (b"GET / HTTP/1.1\r\n" + HOST + b"a: " + b"b" * 8192 + b"\r\n\r\n", 431, "headers_too_large"),
+        (b"GET / HTTP/1.1\r\n" + HOST + b"a: b\r\n" * 64 + b"\r\n", 431, "headers_too_large"),
+        (
+            b"GET / HTTP/1.1\r\n" + HOST + b"".join(b"a%d: %s\r\n" % (i, b"b" * 1000) for i in range(17)) + b"\r\n",
+            431,
+            "headers_too_large",
+        ),
+        (b"GET / HTTP/1.1\r\n" + HOST + b"a: b\r\n" * 200000, 431, "headers_too_large"),
+        (b"GET / HTTP/1.1\r\n" + b"x" * 1000000, 431, "headers_too_large"),
+        (b"GET / HTTP/1.1\n" + HOST + b"\r\n", 400, "invalid_request"),
+        (b"GET / HTTP/1.1\r\n" + HOST + b"a: b\r\n c\r\n\r\n", 400, "invalid_request"),
+        (b"GET / HTTP/1.1\r\n" + HOST + b"a : b\r\n\r\n", 400, "invalid_request"),
+        (b"GET / HTTP/1.1\r\n" + HOST + b"a: \0\r\n\r\n", 400, "invalid_request"),
+        (b"GET / HTTP/1.1\r\n\r\n", 400, "invalid_request"),
+        (b"GET / HTTP/1.1\r\n" + HOST + HOST + b"\r\n", 400, "invalid_request"),
+        (b"GET /%zz HTTP/1.1\r\n" + HOST + b"\r\n", 400, "invalid_request"),
+        (b"GET /%00 HTTP/1.1\r\n" + HOST + b"\r\n", 400, "invalid_request"),
+        (b"GET /%ff HTTP/1.1\r\n" + HOST + b"\r\n", 400, "invalid_request"),
+        (b"GET /\xff HTTP/1.1\r\n" + HOST + b"\r\n", 400, "invalid_request"),
+        (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + b"\x0a" * 100, 400, "invalid_request"),
+        (b"\0" * 100000, 414, "url_too_long"),
+    ],
+)
 def test_invalid_request_head_gets_a_json_error(server, data, status, code):
     with server.connect() as sock:
         try:
@@ -362,7 +420,9 @@ def test_request_sent_byte_by_byte_is_parsed(server):
 
 
 def test_target_stays_raw_while_path_and_query_are_decoded(server):
-    body = send_request(server, b"GET /a%2Fb%20c/%C3%A9?q=1%202+3&q=4 HTTP/1.1\r\n" + HOST + b"TraceParent: 00-1\r\n\r\n").body
+    body = send_request(
+        server, b"GET /a%2Fb%20c/%C3%A9?q=1%202+3&q=4 HTTP/1.1\r\n" + HOST + b"TraceParent: 00-1\r\n\r\n"
+    ).body
     assert body.decode() == "GET /a%2Fb%20c/%C3%A9?q=1%202+3&q=4\npath=/a/b c/é\nq=1 2 3\ntraceparent=00-1\nbody=\n"
 
 
@@ -406,7 +466,10 @@ def test_connection_limit_reserves_capacity_for_websockets():
     limited = Server("--max", "40")
     socks = [limited.connect() for _ in range(30)]
     assert send_request(limited, get(), closes=True).error()["code"] == "overloaded"
-    sockets = [websocket.create_connection(f"ws://127.0.0.1:{limited.port}/ws", timeout=TIMEOUT_S_MIN, suppress_origin=True) for _ in range(10)]
+    sockets = [
+        websocket.create_connection(f"ws://127.0.0.1:{limited.port}/ws", timeout=TIMEOUT_S_MIN, suppress_origin=True)
+        for _ in range(10)
+    ]
     with limited.connect() as sock:
         assert Reader(sock).read_response().error()["code"] == "overloaded"
     for i, sock in enumerate(socks):
@@ -423,7 +486,10 @@ def test_connection_limit_reserves_capacity_for_websockets():
 
 def test_per_address_limit_excludes_websockets():
     capped = Server()
-    sockets = [websocket.create_connection(f"ws://127.0.0.1:{capped.port}/ws", timeout=TIMEOUT_S_MIN, suppress_origin=True) for _ in range(20)]
+    sockets = [
+        websocket.create_connection(f"ws://127.0.0.1:{capped.port}/ws", timeout=TIMEOUT_S_MIN, suppress_origin=True)
+        for _ in range(20)
+    ]
     socks = [capped.connect() for _ in range(256)]
     with capped.connect() as sock:
         assert Reader(sock).read_response().error()["code"] == "overloaded"
@@ -435,6 +501,7 @@ def test_per_address_limit_excludes_websockets():
 
 def test_server_survives_descriptor_exhaustion_without_spinning():
     import resource
+
     starved = Server(preexec=lambda: resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64)))
     socks = [starved.connect() for _ in range(150)]
     assert_idle(starved)
@@ -446,6 +513,7 @@ def test_server_survives_descriptor_exhaustion_without_spinning():
             return send_request(starved, get()).status == 200
         except AssertionError:  # The server may still close new connections immediately.
             return False
+
     wait_until(responds, what="the server to respond again")
     starved.stop()
 
@@ -490,12 +558,12 @@ class Socket(Reader):
     def frame(self):
         first, second = self.take(2)
         assert first & 0x70 == 0 and second & 0x80 == 0
-        length = second & 0x7f
+        length = second & 0x7F
         if length == 126:
             length = struct.unpack(">H", self.take(2))[0]
         elif length == 127:
             length = struct.unpack(">Q", self.take(8))[0]
-        return first & 0x0f, self.take(length)
+        return first & 0x0F, self.take(length)
 
     def close_code(self):
         while True:
@@ -506,16 +574,33 @@ class Socket(Reader):
                 return struct.unpack(">H", payload[:2])[0] if payload else 1005
 
 
-@pytest.mark.parametrize("data, code", [
-    (frame(1, b"x", mask=None), 1002), (frame(1, b"x", reserved=4), 1002), (frame(3, b"x"), 1002), (frame(11), 1002),
-    (frame(9, b"x", final=False), 1002), (frame(9, b"x" * 126), 1002), (frame(0, b"x"), 1002),
-    (frame(1, b"a", final=False) + frame(1, b"b"), 1002), (frame(8, b"x"), 1002), (frame(8, b"\x03\xed"), 1002),
-    (frame(8, b"\x00\x00"), 1002), (frame(2, b"x"), 1003), (frame(1, b"\xff"), 1007), (frame(1, b"\xed\xa0\x80"), 1007),
-    (frame(1, b"\xc3", final=False) + frame(0, b"("), 1007), (frame(8, b"\x03\xe8\xff"), 1007),
-    (b"\x81\xff" + struct.pack(">Q", 64 << 20) + b"\1\2\3\4", 1009), (b"\x81\xff" + b"\xff" * 8 + b"\1\2\3\4", 1009),
-    (frame(1, b"x" * 600000, final=False) + frame(0, b"x" * 600000), 1009),
-    (frame(8, b"\x03\xe8"), 1000), (frame(8, b"\x0f\xa0bye"), 4000), (frame(8), 1005),
-])
+@pytest.mark.parametrize(
+    "data, code",
+    [
+        (frame(1, b"x", mask=None), 1002),
+        (frame(1, b"x", reserved=4), 1002),
+        (frame(3, b"x"), 1002),
+        (frame(11), 1002),
+        (frame(9, b"x", final=False), 1002),
+        (frame(9, b"x" * 126), 1002),
+        (frame(0, b"x"), 1002),
+        (frame(1, b"a", final=False) + frame(1, b"b"), 1002),
+        (frame(8, b"x"), 1002),
+        (frame(8, b"\x03\xed"), 1002),
+        (frame(8, b"\x00\x00"), 1002),
+        (frame(2, b"x"), 1003),
+        (frame(1, b"\xff"), 1007),
+        (frame(1, b"\xed\xa0\x80"), 1007),
+        (frame(1, b"\xc3", final=False) + frame(0, b"("), 1007),
+        (frame(8, b"\x03\xe8\xff"), 1007),
+        (b"\x81\xff" + struct.pack(">Q", 64 << 20) + b"\1\2\3\4", 1009),
+        (b"\x81\xff" + b"\xff" * 8 + b"\1\2\3\4", 1009),
+        (frame(1, b"x" * 600000, final=False) + frame(0, b"x" * 600000), 1009),
+        (frame(8, b"\x03\xe8"), 1000),
+        (frame(8, b"\x0f\xa0bye"), 4000),
+        (frame(8), 1005),
+    ],
+)
 def test_websocket_violations_close_with_the_right_code(server, data, code):
     sock = Socket(server)
     try:
@@ -568,8 +653,16 @@ def test_websocket_client_that_never_reads_uses_bounded_memory(server):
 # Random input.
 def test_random_bytes_and_mutated_requests(server):
     import random
+
     rng = random.Random(7)
-    seeds = [get(), post(b"hello") + get(), handshake() + frame(1, b"hello"), get(b"/late"), get(b"/stream"), get(b"/big")]
+    seeds = [
+        get(),
+        post(b"hello") + get(),
+        handshake() + frame(1, b"hello"),
+        get(b"/late"),
+        get(b"/stream"),
+        get(b"/big"),
+    ]
     for _ in range(1500):
         data = bytearray(rng.choice(seeds) + rng.choice(seeds))
         for _ in range(rng.randrange(6)):
@@ -577,7 +670,7 @@ def test_random_bytes_and_mutated_requests(server):
             if action == 0:
                 data[at] = rng.randrange(256)
             elif action == 1:
-                del data[at:at + rng.randrange(1, 9)]
+                del data[at : at + rng.randrange(1, 9)]
             else:
                 data[at:at] = rng.randbytes(rng.randrange(1, 5))
             if not data:

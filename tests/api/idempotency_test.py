@@ -33,14 +33,20 @@ def test_retry_replays_the_first_response(api):
     assert api.post("connectors", body).status == 200
     assert api.put(f"connectors/{name}", dict(body, description="other")).status == 200
     assert api.delete(f"connectors/{name}").status == 200
-    assert_replay(api.post("connectors", body, headers=key_header), first)  # The replay must not recreate the connector.
+    assert_replay(
+        api.post("connectors", body, headers=key_header), first
+    )  # The replay must not recreate the connector.
     assert_error(api.get(f"connectors/{name}"), 404, "connector_not_found")
 
 
 def test_another_body_or_path_under_the_same_key_is_refused(api):
     name, key_header = unique("c").replace("-", "_"), key()
     assert api.post("connectors", dict(CONNECTOR, name=name), headers=key_header).status == 201
-    assert_error(api.post("connectors", dict(CONNECTOR, name=name, description="x"), headers=key_header), 409, "idempotency_mismatch")
+    assert_error(
+        api.post("connectors", dict(CONNECTOR, name=name, description="x"), headers=key_header),
+        409,
+        "idempotency_mismatch",
+    )
     assert_error(api.post("rebalance", dict(CONNECTOR, name=name), headers=key_header), 409, "idempotency_mismatch")
     assert api.get(f"connectors/{name}").json["description"] == "first"
 
@@ -62,7 +68,11 @@ def test_retryable_errors_are_not_recorded(fresh_cluster, add_worker):
 
 @pytest.mark.parametrize("bad", ["", "a b", "x" * 129, "ä".encode().decode("latin-1")])
 def test_malformed_keys_are_refused(api, bad):
-    assert_error(api.post("connectors", dict(CONNECTOR, name=unique("c").replace("-", "_")), headers={"idempotency-key": bad}), 400, "invalid_parameter")
+    assert_error(
+        api.post("connectors", dict(CONNECTOR, name=unique("c").replace("-", "_")), headers={"idempotency-key": bad}),
+        400,
+        "invalid_parameter",
+    )
 
 
 def test_key_is_ignored_on_routes_that_do_not_support_it(api):
@@ -84,7 +94,12 @@ def test_concurrent_retries_share_one_response(fresh_cluster, add_worker):
     api, key_header = fresh_cluster.coordinators[0].api, key()
     worker = add_worker(fresh_cluster.coordinators[0], "w-1", auto=False)
     responses = []
-    callers = [threading.Thread(target=lambda: responses.append(api.post("pipeline-groups?wait=8", spec("grp"), headers=key_header))) for _ in range(3)]
+    callers = [
+        threading.Thread(
+            target=lambda: responses.append(api.post("pipeline-groups?wait=8", spec("grp"), headers=key_header))
+        )
+        for _ in range(3)
+    ]
     for caller in callers:
         caller.start()
     assignment = worker.wait("Assign")["assignment"]
@@ -104,8 +119,13 @@ def test_documented_writes_accept_a_key(fresh_cluster, add_worker):
         add_worker(coordinator, worker)
     assert api.post("pipeline-groups", spec("grp", worker_affinity="w-1")).status == 201
     assert api.put("pipeline-groups/grp", spec("grp", ("px", "py"))).status == 200
-    for path, body, status in [("pipeline-groups/grp/rollback", {"version": 1}, 200), ("pipelines/grp/px/migrate", {"target_worker_id": "w-2"}, None),
-                               ("rebalance", None, 200), ("workers/w-1/drain", None, 200), ("workers/w-1/undrain", None, 200)]:
+    for path, body, status in [
+        ("pipeline-groups/grp/rollback", {"version": 1}, 200),
+        ("pipelines/grp/px/migrate", {"target_worker_id": "w-2"}, None),
+        ("rebalance", None, 200),
+        ("workers/w-1/drain", None, 200),
+        ("workers/w-1/undrain", None, 200),
+    ]:
         key_header = key()
         first = api.post(path, body, headers=key_header)
         assert status is None or first.status == status, first
@@ -125,7 +145,12 @@ def test_every_coordinator_replays_across_a_leader_change(stable_trio, add_worke
     for coordinator in stable_trio.coordinators:
         assert_replay(coordinator.api.post("pipeline-groups", group, headers=key_header), first)
     leader.kill()
-    response = wait_until(lambda: (lambda a: a if a.status < 421 else None)(followers[0].api.post("pipeline-groups", group, headers=key_header)), 10)
+    response = wait_until(
+        lambda: (lambda a: a if a.status < 421 else None)(
+            followers[0].api.post("pipeline-groups", group, headers=key_header)
+        ),
+        10,
+    )
     assert_replay(response, first)
     leader.start()
     wait_until(lambda: leader.raft()["leader_id"], 10, "the restarted coordinator to find a leader")
@@ -140,7 +165,9 @@ def test_leader_crashes_between_commit_and_response(stable_trio, add_worker):
     follower, home = [c for c in stable_trio.coordinators if c is not leader]
     worker = add_worker(home, "w-1", auto=False, incarnation=3)
     key_header, group, responses = key(), spec("grp"), []
-    caller = threading.Thread(target=lambda: responses.append(follower.api.post("pipeline-groups?wait=8", group, headers=key_header)))
+    caller = threading.Thread(
+        target=lambda: responses.append(follower.api.post("pipeline-groups?wait=8", group, headers=key_header))
+    )
     caller.start()
     assignment = worker.wait("Assign")["assignment"]
     leader.kill()
@@ -148,7 +175,10 @@ def test_leader_crashes_between_commit_and_response(stable_trio, add_worker):
     assert responses[0].status == 503 and responses[0].json["code"] == "outcome_unknown"
     wait_until(lambda: follower.raft()["leader_id"] not in (None, leader.id), 10, "another leader")
     worker.report(assignment["pipeline_id"], 1, "running")
-    second = wait_until(lambda: (lambda a: a if a.status < 421 else None)(home.api.post("pipeline-groups", group, headers=key_header)), 10)
+    second = wait_until(
+        lambda: (lambda a: a if a.status < 421 else None)(home.api.post("pipeline-groups", group, headers=key_header)),
+        10,
+    )
     assert second.status == 201 and second.json["status"] == "running" and second.json["version"] == 1
     again = follower.api.post("pipeline-groups", group, headers=key_header)
     assert (again.status, again.body) == (201, second.body) and again.headers["idempotency-replayed"] == "true"
@@ -163,7 +193,9 @@ def test_retried_leadership_transfer_happens_once(stable_trio):
     assert first.status == 200 and first.json["leader_id"] != leader.id
     for coordinator in stable_trio.coordinators:
         response = coordinator.api.post("leader", {}, headers=key_header)
-        assert (response.status, response.body) == (200, first.body) and response.headers["idempotency-replayed"] == "true"
+        assert (response.status, response.body) == (200, first.body) and response.headers[
+            "idempotency-replayed"
+        ] == "true"
     assert follower.raft()["leader_id"] == first.json["leader_id"]
 
 
@@ -195,6 +227,7 @@ def test_retries_during_leader_changes_take_effect_once(stable_trio):
     def run(numbers):
         for number in numbers:
             write(number, expected.setdefault(number, []))
+
     callers = [threading.Thread(target=run, args=(range(at, count, 4),)) for at in range(4)]
     for caller in callers:
         caller.start()
@@ -205,7 +238,9 @@ def test_retries_during_leader_changes_take_effect_once(stable_trio):
     for caller in callers:
         caller.join()
     assert problems == []
-    assert all(len(responses) >= 2 and len(set(responses)) == 1 and responses[0][0] == 201 for responses in expected.values()), expected
+    assert all(
+        len(responses) >= 2 and len(set(responses)) == 1 and responses[0][0] == 201 for responses in expected.values()
+    ), expected
     api = stable_trio.coordinators[0].api
     # Use a strong read, because this coordinator may not have applied the last writes yet.
     assert api.get("connectors?limit=1000&consistency=strong").json["total"] == count

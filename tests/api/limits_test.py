@@ -42,7 +42,12 @@ def test_batch_body_size(large_api):
     at = '{"events": []}'.ljust(16 * MIB)
     response = large_api.post("pipeline-groups/batch/inject-batch", at)
     assert response.status == 200 and response.json["events_sent"] == 0, response
-    assert assert_error(large_api.post("pipeline-groups/batch/inject-batch", at + " "), 413, "body_too_large")["limit_bytes"] == 16 * MIB
+    assert (
+        assert_error(large_api.post("pipeline-groups/batch/inject-batch", at + " "), 413, "body_too_large")[
+            "limit_bytes"
+        ]
+        == 16 * MIB
+    )
 
 
 def raw(api, head):
@@ -88,11 +93,13 @@ def test_header_count(api):
 def test_json_depth_and_node_count(api):
     def deep(levels):  # The outer object counts as one level.
         return '{"source":"stream A = B","x":' + "[" * (levels - 1) + "]" * (levels - 1) + "}"
+
     assert api.post("validate", deep(64)).status == 200
     assert_error(api.post("validate", deep(65)), 400, "malformed_json")
 
     def wide(nodes):  # The object, the source string and the array count as three nodes.
         return json.dumps({"source": "stream A = B", "x": [0] * (nodes - 3)}, separators=(",", ":"))
+
     assert api.post("validate", wide(100000)).status == 200
     assert_error(api.post("validate", wide(100001)), 400, "malformed_json")
 
@@ -103,8 +110,15 @@ def test_name_length(large_api):
     assert_error(large_api.post("pipeline-groups", spec(long)), 422, "invalid_spec")
     assert_error(large_api.post("pipeline-groups", spec("g", (long,))), 422, "invalid_spec")
     assert large_api.post("connectors", {"name": "c" * 64, "connector_type": "console"}).status == 201
-    assert_error(large_api.post("connectors", {"name": "c" * 65, "connector_type": "console"}), 400, "connector_validation")
-    body = {"worker_id": good, "address": "http://10.0.0.7:9000", "api_key": "", "capacity": dict(CAPACITY, max_pipelines=0)}
+    assert_error(
+        large_api.post("connectors", {"name": "c" * 65, "connector_type": "console"}), 400, "connector_validation"
+    )
+    body = {
+        "worker_id": good,
+        "address": "http://10.0.0.7:9000",
+        "api_key": "",
+        "capacity": dict(CAPACITY, max_pipelines=0),
+    }
     assert large_api.post("workers/register", body).status == 201
     assert_error(large_api.post("workers/register", dict(body, worker_id=long)), 400, "invalid_request")
     for bad in ("", ".a", "a/b", "a b", "ä"):
@@ -123,7 +137,9 @@ def test_source_size(large_api):
 
 
 def test_pipelines_per_group(large_api):
-    assert large_api.post("pipeline-groups", spec("full", [f"p{n}" for n in range(1000)])).json["pipeline_count"] == 1000
+    assert (
+        large_api.post("pipeline-groups", spec("full", [f"p{n}" for n in range(1000)])).json["pipeline_count"] == 1000
+    )
     assert_error(large_api.post("pipeline-groups", spec("over", [f"p{n}" for n in range(1001)])), 422, "invalid_spec")
     assert large_api.delete("pipeline-groups/full").status == 200
 
@@ -141,14 +157,19 @@ def test_replicas_per_pipeline(large_api):
 
 def test_connector_parameter_length(api):
     for length, status in ((4096, 201), (4097, 400)):
-        response = api.post("connectors", {"name": f"length{length}", "connector_type": "mqtt", "params": {"host": "h", "password": "p" * length}})
+        response = api.post(
+            "connectors",
+            {"name": f"length{length}", "connector_type": "mqtt", "params": {"host": "h", "password": "p" * length}},
+        )
         assert response.status == status, response
 
 
 def test_labels_per_worker(api):
     body = {"worker_id": "w-labels", "address": "http://10.0.0.7:9000", "api_key": "", "capacity": CAPACITY}
     assert api.post("workers/register", dict(body, labels={f"l{n}": "x" for n in range(32)})).status == 201
-    assert_error(api.post("workers/register", dict(body, labels={f"l{n}": "x" for n in range(33)})), 400, "invalid_request")
+    assert_error(
+        api.post("workers/register", dict(body, labels={f"l{n}": "x" for n in range(33)})), 400, "invalid_request"
+    )
 
 
 def test_connector_count(fresh_cluster):

@@ -11,7 +11,21 @@ from tests.harness.process import ROOT
 
 MONITORING = ROOT / "docker/monitoring"
 TARGET_LABELS = {"instance", "job"}  # Prometheus adds these labels to every series.
-FUNCTIONS = {"sum", "max", "min", "rate", "increase", "histogram_quantile", "by", "without", "and", "or", "unless", "on", "time"}
+FUNCTIONS = {
+    "sum",
+    "max",
+    "min",
+    "rate",
+    "increase",
+    "histogram_quantile",
+    "by",
+    "without",
+    "and",
+    "or",
+    "unless",
+    "on",
+    "time",
+}
 KINDS = {"stat", "timeseries", "gauge", "bargauge", "table"}
 GRID_WIDTH = 24
 
@@ -56,7 +70,9 @@ def test_expression_uses_existing_metrics_and_labels(where, expression):
     used = set(re.findall(r"[a-zA-Z_][\w:]*", bare)) - FUNCTIONS
     assert used and used <= set(names), f"{where} uses unknown metrics {sorted(used - set(names))}"
     labels = set.union(TARGET_LABELS, *(names[n] for n in used))
-    assert matched | grouped <= labels, f"{where}: {sorted(used)} do not have the labels {sorted((matched | grouped) - labels)}"
+    assert (
+        matched | grouped <= labels
+    ), f"{where}: {sorted(used)} do not have the labels {sorted((matched | grouped) - labels)}"
 
 
 def test_all_rules_are_parsed():
@@ -70,9 +86,13 @@ RUNBOOK = ["Impact", "Diagnosis", "First step", "Follow-up", "Caution", "Drill"]
 def test_each_alert_has_a_runbook_in_the_standard_format():
     """Each runbook must also belong to an alert and refer to an existing drill or test."""
     text = (MONITORING / "rules.yml").read_text()
-    linked = dict(re.findall(r"- alert: (\w+)\n(?:(?!\s+- ).*\n)*?\s+runbook: docs/operations/runbooks\.md#(\w+)\n", text))
+    linked = dict(
+        re.findall(r"- alert: (\w+)\n(?:(?!\s+- ).*\n)*?\s+runbook: docs/operations/runbooks\.md#(\w+)\n", text)
+    )
     alerts = re.findall(r"- alert: (\w+)", text)
-    sections = dict(re.findall(r"^## (\w+)\n(.*?)(?=^## )", (ROOT / "docs/operations/runbooks.md").read_text(), re.M | re.S))
+    sections = dict(
+        re.findall(r"^## (\w+)\n(.*?)(?=^## )", (ROOT / "docs/operations/runbooks.md").read_text(), re.M | re.S)
+    )
     assert {name: name.lower() for name in alerts} == linked and set(alerts) == set(sections)
     listed = subprocess.run([ROOT / "tests/drills/run", "list"], capture_output=True, text=True, check=True).stdout
     drills = set(re.findall(r"^(\S+) +n +\d", listed, re.M))
@@ -84,14 +104,18 @@ def test_each_alert_has_a_runbook_in_the_standard_format():
 
 def test_alert_summary_includes_the_grouping_labels():
     text = (MONITORING / "rules.yml").read_text()
-    for expression, summary in re.findall(r"- alert: \w+\n\s+expr: (.+)\n(?:(?!\s+- ).*\n)*?\s+summary: \"(.+)\"", text):
+    for expression, summary in re.findall(
+        r"- alert: \w+\n\s+expr: (.+)\n(?:(?!\s+- ).*\n)*?\s+summary: \"(.+)\"", text
+    ):
         for label in re.findall(r"\w+", "".join(re.findall(r"\bby \(([^)]*)\)", expression))):
             assert label == "le" or f"$labels.{label} " in summary, (label, summary)
 
 
 def test_grafana_dashboard_is_well_formed():
     board = dashboard()
-    source = re.search(r"uid: ([\w-]+)", (MONITORING / "grafana/provisioning/datasources/prometheus.yml").read_text())[1]
+    source = re.search(r"uid: ([\w-]+)", (MONITORING / "grafana/provisioning/datasources/prometheus.yml").read_text())[
+        1
+    ]
     assert board["uid"] and board["title"] and isinstance(board["schemaVersion"], int)
     ids = [p["id"] for p in board["panels"]]
     assert len(ids) == len(set(ids)) > 0
@@ -118,5 +142,7 @@ def test_provisioning_matches_the_compose_file():
     services = set(re.findall(r"^  ([\w-]+):$", compose, re.M))
     assert host in services
     targets = set(re.findall(r"\"([\w-]+):(\d+)\"", (MONITORING / "prometheus.yml").read_text()))
-    nodes = {(s, "9100") for s in services if s.startswith("coordinator-") and "-data" not in s} | {(s, "9000") for s in services if s.startswith("worker-")}
+    nodes = {(s, "9100") for s in services if s.startswith("coordinator-") and "-data" not in s} | {
+        (s, "9000") for s in services if s.startswith("worker-")
+    }
     assert targets == nodes and len(nodes) == 7

@@ -26,9 +26,17 @@ def test_health_without_workers(fresh_cluster):
     assert body.pop("uptime_seconds") >= 0 and re.match(r"[0-9a-f-]{36}$", body.pop("cluster_id"))
     assert isinstance(body.pop("version"), str) and "last_health_sweep" in body
     body.pop("last_health_sweep")
-    assert body == {"status": "no_workers", "role": "coordinator", "node_id": 1, "leader_id": 1,
-                    "workers": {"total": 0, "healthy": 0, "unhealthy": 0, "draining": 0, "dead": 0}, "ws_connections": 0, "pipeline_groups": 0,
-                    "active_migrations": 0, "total_events_processed": 0}
+    assert body == {
+        "status": "no_workers",
+        "role": "coordinator",
+        "node_id": 1,
+        "leader_id": 1,
+        "workers": {"total": 0, "healthy": 0, "unhealthy": 0, "draining": 0, "dead": 0},
+        "ws_connections": 0,
+        "pipeline_groups": 0,
+        "active_migrations": 0,
+        "total_events_processed": 0,
+    }
 
 
 def test_health_status_reflects_the_workers(fresh_cluster, add_worker):
@@ -36,6 +44,7 @@ def test_health_status_reflects_the_workers(fresh_cluster, add_worker):
 
     def health_status():
         return coordinator.api.get("/health").json["status"]
+
     add_worker(coordinator, "w-1")
     assert health_status() == "healthy"
     second = add_worker(coordinator, "w-2")
@@ -60,7 +69,11 @@ def test_livez_fails_once_after_a_stall(fresh_cluster):
         finally:
             coordinator.process.signal(signal.SIGCONT)
         response = b"".join(iter(lambda: connection.recv(65536), b""))
-    assert response.startswith(b"HTTP/1.1 503 ") and b'"status":"failed"' in response and b'"name":"event_loop","ok":false' in response
+    assert (
+        response.startswith(b"HTTP/1.1 503 ")
+        and b'"status":"failed"' in response
+        and b'"name":"event_loop","ok":false' in response
+    )
     wait_until(lambda: coordinator.api.get("/livez").status == 200, 10, "/livez to recover")
 
 
@@ -69,26 +82,44 @@ def test_ready_livez_readyz(api):
     alive = api.get("/livez")
     assert alive.status == 200 and alive.json["status"] == "ok" and alive.json["checks"][0]["name"] == "event_loop"
     ready = api.get("/readyz")
-    assert ready.status == 200 and [c["name"] for c in ready.json["checks"]] == ["storage", "leader", "applied", "stopping"]
+    assert ready.status == 200 and [c["name"] for c in ready.json["checks"]] == [
+        "storage",
+        "leader",
+        "applied",
+        "stopping",
+    ]
 
 
 def file_sizes(directory):
     """Return the total sizes of the log files and of the snapshot files, in bytes."""
     files = [path for path in directory.rglob("*") if path.is_file()]
-    return tuple(sum(path.stat().st_size for path in files if path.name.startswith("snapshot") == is_snapshot) for is_snapshot in (False, True))
+    return tuple(
+        sum(path.stat().st_size for path in files if path.name.startswith("snapshot") == is_snapshot)
+        for is_snapshot in (False, True)
+    )
 
 
 def test_the_storage_metric_is_the_size_of_the_files(fresh_cluster):
     coordinator = fresh_cluster.coordinators[0]
     for n in range(20):
-        assert coordinator.api.post("connectors", {"name": f"c{n}", "connector_type": "http", "params": {"url": "http://h/" + "x" * 1000}}).status == 201
+        assert (
+            coordinator.api.post(
+                "connectors", {"name": f"c{n}", "connector_type": "http", "params": {"url": "http://h/" + "x" * 1000}}
+            ).status
+            == 201
+        )
 
     def shown():
         """Return the file sizes and the metric values, or None if a file changed during the scrape."""
         before = file_sizes(coordinator.data_dir)
-        lines = dict(line.rsplit(" ", 1) for line in coordinator.api.get("/metrics").body.decode().splitlines() if "storage_bytes{" in line)
+        lines = dict(
+            line.rsplit(" ", 1)
+            for line in coordinator.api.get("/metrics").body.decode().splitlines()
+            if "storage_bytes{" in line
+        )
         sizes = tuple(float(lines[f'perun_cluster_storage_bytes{{kind="{kind}"}}']) for kind in ("log", "snapshot"))
         return (before, sizes) if before == file_sizes(coordinator.data_dir) else None
+
     files, reported = wait_until(shown, 30, "a moment without writes")
     assert reported == files and files[0] > 20000
 
@@ -96,9 +127,24 @@ def test_the_storage_metric_is_the_size_of_the_files(fresh_cluster):
 def test_raft_metrics_and_raft(api):
     body = api.get("/raft/metrics").json
     assert (body["id"], body["state"], body["current_leader"], body["membership"]) == (1, "Leader", 1, "voters 1")
-    assert body["last_applied"]["leader_id"] == {"term": body["current_term"], "node_id": 1} and body["last_applied"]["index"] > 0
-    assert set(body) == {"id", "state", "current_term", "current_leader", "last_applied", "last_log_index", "membership", "commit_index", "snapshot_index"}
-    raft = wait_until(lambda: (shown := api.get("raft").json)["nodes"] and shown, 10, "the first leader to write the member list")
+    assert (
+        body["last_applied"]["leader_id"] == {"term": body["current_term"], "node_id": 1}
+        and body["last_applied"]["index"] > 0
+    )
+    assert set(body) == {
+        "id",
+        "state",
+        "current_term",
+        "current_leader",
+        "last_applied",
+        "last_log_index",
+        "membership",
+        "commit_index",
+        "snapshot_index",
+    }
+    raft = wait_until(
+        lambda: (shown := api.get("raft").json)["nodes"] and shown, 10, "the first leader to write the member list"
+    )
     assert raft["enabled"] is True and raft["this_node_id"] == 1 and raft["leader_id"] == 1
     assert raft["nodes"] == [{"id": 1, "address": api.url, "role": "leader", "is_current": True}]
 
@@ -124,7 +170,7 @@ def test_all_metrics_are_exposed(api):
     text = response.body.decode()
     assert [name for name in METRICS if f"# TYPE {name} " not in text] == []
     assert 'perun_http_requests_total{method="GET",route="/api/v1/cluster/workers",status="200"}' in text
-    assert 'perun_cluster_workers{status="ready"} 0' in text and 'perun_build_info{version=' in text
+    assert 'perun_cluster_workers{status="ready"} 0' in text and "perun_build_info{version=" in text
     assert api.get("prometheus").status == 200
     for line in text.splitlines():
         assert re.match(r'(# (HELP|TYPE) .+|[a-z_]+(\{([a-z_]+="[^"]*",?)+\})? [-+0-9.eInfNa]+)$', line), line
@@ -135,9 +181,24 @@ def test_summary(fresh_cluster, add_worker):
     add_worker(coordinator, "w-1")
     coordinator.api.post("pipeline-groups", spec("grp"))
     assert coordinator.api.get("summary").json == {
-        "total_workers": 1, "healthy_workers": 1, "unhealthy_workers": 0, "draining_workers": 0, "total_pipeline_groups": 1,
-        "active_pipeline_groups": 1, "total_events_processed": 0, "events_per_second": 0, "events_in": 0, "events_out": 0, "events_filtered": 0,
-        "errors": 0, "rejected": 0, "missing": 0, "unaccounted": 0, "repeated": 0, "lost": 0}
+        "total_workers": 1,
+        "healthy_workers": 1,
+        "unhealthy_workers": 0,
+        "draining_workers": 0,
+        "total_pipeline_groups": 1,
+        "active_pipeline_groups": 1,
+        "total_events_processed": 0,
+        "events_per_second": 0,
+        "events_in": 0,
+        "events_out": 0,
+        "events_filtered": 0,
+        "errors": 0,
+        "rejected": 0,
+        "missing": 0,
+        "unaccounted": 0,
+        "repeated": 0,
+        "lost": 0,
+    }
 
 
 def test_history_pages_never_split_a_log_index(fresh_cluster, add_worker):
@@ -146,7 +207,10 @@ def test_history_pages_never_split_a_log_index(fresh_cluster, add_worker):
     add_worker(coordinator, "w-1")
     api.post("pipeline-groups", spec("grp", ("px", "py")), headers={"x-request-id": "r-1"})
     everything = api.get("events?limit=1000").json
-    assert everything["truncated"] is False and everything["next_since"] == everything["last_index"] == everything["events"][-1]["index"]
+    assert (
+        everything["truncated"] is False
+        and everything["next_since"] == everything["last_index"] == everything["events"][-1]["index"]
+    )
     assert everything["first_index"] == everything["events"][0]["index"]
     assert [e["index"] for e in everything["events"]] == sorted(e["index"] for e in everything["events"])
     seen, since = [], 0
@@ -157,8 +221,12 @@ def test_history_pages_never_split_a_log_index(fresh_cluster, add_worker):
         since = page["next_since"]
     assert seen == everything["events"]
     created = api.get("events?kind=group_created").json["events"]
-    assert [(e["subject"]["type"], e["actor"], e["request_id"], e["node"]) for e in created] == [("group", "anonymous", "r-1", 1)]
-    assert api.get("events?subject=grp").json["events"] == [e for e in everything["events"] if e["subject"]["id"].startswith("grp")]
+    assert [(e["subject"]["type"], e["actor"], e["request_id"], e["node"]) for e in created] == [
+        ("group", "anonymous", "r-1", 1)
+    ]
+    assert api.get("events?subject=grp").json["events"] == [
+        e for e in everything["events"] if e["subject"]["id"].startswith("grp")
+    ]
     running = api.get("events?kind=placement_running").json["events"]
     assert {e["subject"]["id"] for e in running} == {"grp/px", "grp/py"}
     assert {(e["detail"]["group"], e["detail"]["pipeline"]) for e in running} == {("grp", "px"), ("grp", "py")}
@@ -201,7 +269,11 @@ def test_history_stream_can_be_resumed(fresh_cluster, add_worker):
     connection, response = open_stream(coordinator.api)
     add_worker(coordinator, "w-1")
     index, kind, data = read_events(response, 1)[0]
-    assert kind == data["kind"] == "worker_registered" and index == data["index"] and data["subject"] == {"type": "worker", "id": "w-1"}
+    assert (
+        kind == data["kind"] == "worker_registered"
+        and index == data["index"]
+        and data["subject"] == {"type": "worker", "id": "w-1"}
+    )
     connection.close()
     assert coordinator.api.post("connectors", {"name": "later", "connector_type": "console"}).status == 201
     for query, headers in ((f"?since={index}", {}), ("", {"Last-Event-ID": str(index)})):
@@ -229,15 +301,34 @@ def test_stream_sends_only_changed_counters(fresh_cluster, add_worker):
     assert coordinator.api.post("pipeline-groups", spec("grp", ("px", "py"))).status == 201
 
     def count(**events_in):
-        rows = [{"pipeline_name": name, "group": "grp", "events_in": n, "events_out": 0, "connector_health": []} for name, n in events_in.items()]
-        worker.send({"type": "Heartbeat", "events_processed": 1, "pipelines_running": 2, "pipeline_metrics": rows, "memory_used_bytes": 7})
-        wait_until(lambda: {p["pipeline_name"]: p["events_in"] for p in coordinator.api.get("metrics").json["pipelines"]} == events_in, 10, "the counters")
+        rows = [
+            {"pipeline_name": name, "group": "grp", "events_in": n, "events_out": 0, "connector_health": []}
+            for name, n in events_in.items()
+        ]
+        worker.send(
+            {
+                "type": "Heartbeat",
+                "events_processed": 1,
+                "pipelines_running": 2,
+                "pipeline_metrics": rows,
+                "memory_used_bytes": 7,
+            }
+        )
+        wait_until(
+            lambda: {p["pipeline_name"]: p["events_in"] for p in coordinator.api.get("metrics").json["pipelines"]}
+            == events_in,
+            10,
+            "the counters",
+        )
+
     count(px=1, py=1)
     connection, response = open_stream(coordinator.api, "?counters=true")
     _, kind, first = read_events(response, 1)[0]
-    assert kind == "counters" and first == {"applied_index": coordinator.api.get("/raft/metrics").json["last_applied"]["index"],
-                                            "pipelines": coordinator.api.get("metrics").json["pipelines"],
-                                            "workers": [{"id": "w-1", "memory_used_bytes": 7, "memory_limit_bytes": 0}]}
+    assert kind == "counters" and first == {
+        "applied_index": coordinator.api.get("/raft/metrics").json["last_applied"]["index"],
+        "pipelines": coordinator.api.get("metrics").json["pipelines"],
+        "workers": [{"id": "w-1", "memory_used_bytes": 7, "memory_limit_bytes": 0}],
+    }
     second = read_events(response, 1)[0][2]
     assert len(first["pipelines"]) == 2 and second["pipelines"] == second["workers"] == []
     count(px=1, py=2)
@@ -254,7 +345,9 @@ def test_stream_sends_null_operators_when_they_are_unavailable(fresh_cluster, ad
         add_worker(coordinator, "w-1", address=f"http://127.0.0.1:{unresponsive.getsockname()[1]}")
         assert coordinator.api.post("pipeline-groups", spec("grp", ("px",))).status == 201
         connection, response = open_stream(coordinator.api, "?operators=grp/px")
-        with unresponsive.accept()[0] as request:  # The client disconnects while the request to the worker is in flight.
+        with unresponsive.accept()[
+            0
+        ] as request:  # The client disconnects while the request to the worker is in flight.
             response.close()
             connection.close()
             request.settimeout(TIMEOUT_S_MIN)
@@ -263,7 +356,11 @@ def test_stream_sends_null_operators_when_they_are_unavailable(fresh_cluster, ad
     for path in "grp/px", "grp/other", "other/px":
         connection, response = open_stream(coordinator.api, f"?operators={path}")
         events = (read_events(response, 1)[0] for _ in range(10))
-        assert next(data for _, kind, data in events if kind == "operators") == {"events_late": None, "operators_total": None, "operators": None}
+        assert next(data for _, kind, data in events if kind == "operators") == {
+            "events_late": None,
+            "operators_total": None,
+            "operators": None,
+        }
         connection.close()
 
 
@@ -275,7 +372,10 @@ def test_follower_stream_relays_the_member_list_and_flags_it_stale_without_a_lea
     def members():
         _, kind, data = read_events(response, 1)[0]
         return data if kind == "members" else {}
-    wait_until(lambda: [m["lag"] for m in members().get("members", [])] == [0, 0, 0], 60, "the replication lag from the leader")
+
+    wait_until(
+        lambda: [m["lag"] for m in members().get("members", [])] == [0, 0, 0], 60, "the replication lag from the leader"
+    )
     leader.kill()
     other.kill()
     wait_until(lambda: "stale_since" in members(), 60, "the member list to be marked stale")
@@ -299,17 +399,36 @@ def test_stream_count_is_limited(fresh_cluster):
     wait_until(lambda: [open_stream(api)], 5, "a free stream slot")
 
 
-POLICY = {"min_workers": 2, "max_workers": 10, "up_threshold": 5.0, "down_threshold": 1.0, "cooldown_secs": 60, "webhook_url": None}
+POLICY = {
+    "min_workers": 2,
+    "max_workers": 10,
+    "up_threshold": 5.0,
+    "down_threshold": 1.0,
+    "cooldown_secs": 60,
+    "webhook_url": None,
+}
 
 
 def test_scaling(fresh_cluster, add_worker):
     api = fresh_cluster.coordinators[0].api
     advice = api.get("scaling").json
     assert advice.pop("timestamp").endswith("Z")
-    assert advice == {"action": "stable", "current_workers": 0, "target_workers": 0, "reason": "No scaling policy configured",
-                      "avg_pipelines_per_worker": 0, "total_pipelines": 0}
-    assert api.get("scaling-policy").json == {"min_workers": 0, "max_workers": 100, "up_threshold": 5, "down_threshold": 1, "cooldown_secs": 60,
-                                              "webhook_url": None}
+    assert advice == {
+        "action": "stable",
+        "current_workers": 0,
+        "target_workers": 0,
+        "reason": "No scaling policy configured",
+        "avg_pipelines_per_worker": 0,
+        "total_pipelines": 0,
+    }
+    assert api.get("scaling-policy").json == {
+        "min_workers": 0,
+        "max_workers": 100,
+        "up_threshold": 5,
+        "down_threshold": 1,
+        "cooldown_secs": 60,
+        "webhook_url": None,
+    }
     assert api.put("scaling-policy", POLICY).json == POLICY == api.get("scaling-policy").json
     advice = api.get("scaling").json
     assert advice["action"] == "scale_up" and advice["target_workers"] == 2
@@ -317,17 +436,27 @@ def test_scaling(fresh_cluster, add_worker):
 
 def test_scaling_webhook_is_called_once_per_cooldown(fresh_cluster):
     port = EventPort()
-    fresh_cluster.coordinators[0].api.put("scaling-policy", dict(POLICY, webhook_url=port.url + "/scale", cooldown_secs=3600))
+    fresh_cluster.coordinators[0].api.put(
+        "scaling-policy", dict(POLICY, webhook_url=port.url + "/scale", cooldown_secs=3600)
+    )
     path, _, body = wait_until(lambda: port.requests, 5, "the webhook call")[0]
     assert path == "/scale" and (body["action"], body["target_workers"]) == ("scale_up", 2)
     port.close()
     assert len(port.requests) == 1
 
 
-@pytest.mark.parametrize("change, status, code", [
-    ({"min_workers": None}, 400, "invalid_request"), ({"min_workers": "2"}, 400, "invalid_request"), ({"webhook_url": 7}, 400, "invalid_request"),
-    ({"min_workers": 11}, 422, "invalid_spec"), ({"up_threshold": 0.5}, 422, "invalid_spec"), ({"max_workers": 1001}, 422, "invalid_spec"),
-    ({"webhook_url": "ftp://x"}, 422, "invalid_spec"), ({"down_threshold": -1}, 422, "invalid_spec"),
-])
+@pytest.mark.parametrize(
+    "change, status, code",
+    [
+        ({"min_workers": None}, 400, "invalid_request"),
+        ({"min_workers": "2"}, 400, "invalid_request"),
+        ({"webhook_url": 7}, 400, "invalid_request"),
+        ({"min_workers": 11}, 422, "invalid_spec"),
+        ({"up_threshold": 0.5}, 422, "invalid_spec"),
+        ({"max_workers": 1001}, 422, "invalid_spec"),
+        ({"webhook_url": "ftp://x"}, 422, "invalid_spec"),
+        ({"down_threshold": -1}, 422, "invalid_spec"),
+    ],
+)
 def test_bad_scaling_policies(api, change, status, code):
     assert_error(api.put("scaling-policy", dict(POLICY, **change)), status, code)

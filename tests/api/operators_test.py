@@ -19,18 +19,33 @@ def operator_sources(response):
     lines = response["source"].split("\n")
 
     def offset(line, column):
-        return sum(len(text) + 1 for text in lines[:line - 1]) + column - 1
-    return [(o["name"], response["source"][offset(o["line"], o["column"]):offset(o["end_line"], o["end_column"])]) for o in response["operators"]]
+        return sum(len(text) + 1 for text in lines[: line - 1]) + column - 1
+
+    return [
+        (o["name"], response["source"][offset(o["line"], o["column"]) : offset(o["end_line"], o["end_column"])])
+        for o in response["operators"]
+    ]
 
 
 def test_positions_match_the_source_with_masked_passwords(api):
     assert api.put("pipeline-groups/placed?wait=0", spec("placed", source=PROGRAM)).status == 201
     response = api.get("pipelines/placed/px/operators").json
-    assert response["source"] == api.get("pipeline-groups/placed").json["sources"]["px"] == PROGRAM.replace("a long\nsecret", "***")
+    assert (
+        response["source"]
+        == api.get("pipeline-groups/placed").json["sources"]["px"]
+        == PROGRAM.replace("a long\nsecret", "***")
+    )
     assert operator_sources(response) == [
-        ("from", 'Reading.from(own, topic: "in/ü")'), ("where", '.where(t > 1 and\n    name != "größer")'), ("window", ".window(5)\n    .aggregate(n: count())"),
-        ("to", '.to(own, topic: "out")'), ("merge", "merge(Hot.where(n > 1), Other)"), ("prev", ".where(prev(n) < n)"), ("where", ".where(prev(n) < n)"),
-        ("sequence", "A as a -> B where x > a.x as b .within(1m)"), ("emit", ".emit(x: b.x)")]
+        ("from", 'Reading.from(own, topic: "in/ü")'),
+        ("where", '.where(t > 1 and\n    name != "größer")'),
+        ("window", ".window(5)\n    .aggregate(n: count())"),
+        ("to", '.to(own, topic: "out")'),
+        ("merge", "merge(Hot.where(n > 1), Other)"),
+        ("prev", ".where(prev(n) < n)"),
+        ("where", ".where(prev(n) < n)"),
+        ("sequence", "A as a -> B where x > a.x as b .within(1m)"),
+        ("emit", ".emit(x: b.x)"),
+    ]
     assert [(o["id"], o["in"], o["out"]) for o in response["operators"]] == [(n, None, None) for n in range(9)]
     assert (response["version"], response["operators_total"], response["diagnostics"]) == (1, 9, [])
     assert_error(api.get("pipelines/placed/py/operators"), 404, "pipeline_not_found")
@@ -55,8 +70,20 @@ def test_counters_belong_to_the_running_version():
         for t in range(6):
             publisher.client.publish("in", f'{{"event_type":"Reading","t":{t}}}', qos=1).wait_for_publish(10)
         publisher.close()
-        wanted = [("from", 6, 6), ("emit", None, None), ("where", 6, 4), ("where", 4, 2), ("to", None, None), ("limit", 2, 1)]
-        wait_until(lambda: [(o["name"], o["in"], o["out"]) for o in api.get("pipelines/g/px/operators").json["operators"]] == wanted, 60, "the counts")
+        wanted = [
+            ("from", 6, 6),
+            ("emit", None, None),
+            ("where", 6, 4),
+            ("where", 4, 2),
+            ("to", None, None),
+            ("limit", 2, 1),
+        ]
+        wait_until(
+            lambda: [(o["name"], o["in"], o["out"]) for o in api.get("pipelines/g/px/operators").json["operators"]]
+            == wanted,
+            60,
+            "the counts",
+        )
         waiting = spec("g", source=source.replace("t > 3", "t > 4"), worker_selector={"zone": "nowhere"})
         assert api.put("pipeline-groups/g?wait=0", waiting).json["version"] == 2
         response = api.get("pipelines/g/px/operators").json

@@ -9,7 +9,15 @@ LIMIT = 100_000_000
 
 def send_heartbeat(worker, used):
     since = len(worker.received)
-    worker.send({"type": "Heartbeat", "events_processed": 0, "pipelines_running": 0, "memory_used_bytes": used, "memory_limit_bytes": LIMIT})
+    worker.send(
+        {
+            "type": "Heartbeat",
+            "events_processed": 0,
+            "pipelines_running": 0,
+            "memory_used_bytes": used,
+            "memory_limit_bytes": LIMIT,
+        }
+    )
     worker.wait("HeartbeatAck", since=since)
 
 
@@ -29,7 +37,7 @@ def run_and_lose_worker(api, coordinator, add_worker, number, used, is_graceful=
         worker.socket.send_close(1001)
     else:
         worker.abort()
-    return wait_until(lambda: losses(api)[number - 1:], 10, "the worker_lost event")[0]
+    return wait_until(lambda: losses(api)[number - 1 :], 10, "the worker_lost event")[0]
 
 
 def deploy(coordinator, add_worker):
@@ -49,7 +57,10 @@ def test_three_out_of_memory_crashes_quarantine_the_pipeline_until_release(fresh
     assert (shown["status"], shown["worker_id"]) == ("Quarantined", "") and "out of memory" in shown["error"]
     assert [e["subject"]["id"] for e in api.get("events?kind=placement_quarantined").json["events"]] == ["grp/px"]
     text = api.get("/metrics").body.decode()
-    assert 'perun_cluster_workers_lost_total{cause="out_of_memory"} 3' in text and 'perun_cluster_placements{status="Quarantined"} 1' in text
+    assert (
+        'perun_cluster_workers_lost_total{cause="out_of_memory"} 3' in text
+        and 'perun_cluster_placements{status="Quarantined"} 1' in text
+    )
     add_worker(coordinator, "w-1", incarnation=9)
     add_worker(coordinator, "w-2")
     assert placement(api)["status"] == "Quarantined"
@@ -66,7 +77,10 @@ def test_low_memory_crashes_and_graceful_shutdowns_do_not_quarantine(fresh_clust
     for number in range(2, 8):
         is_graceful = number % 2 == 0
         used = LIMIT if is_graceful else LIMIT * 79 // 100
-        assert run_and_lose_worker(coordinator.api, coordinator, add_worker, number, used, is_graceful) == "connection closed by peer"
+        assert (
+            run_and_lose_worker(coordinator.api, coordinator, add_worker, number, used, is_graceful)
+            == "connection closed by peer"
+        )
     assert placement(coordinator.api)["status"] != "Quarantined"
 
 

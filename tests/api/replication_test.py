@@ -24,6 +24,7 @@ BATCH = 100  # Default number of input events per publish() call.
 
 class ManagedWorker:
     """A worker with its own scripted coordinator."""
+
     program = PROGRAM
     params = {}  # Additional connector parameters.
     standby = {}  # Additional fields for the `standby` object of an assignment.
@@ -32,16 +33,45 @@ class ManagedWorker:
         self.coordinator = ScriptedCoordinator()
         self.port = port = free_port()
         self.url = f"http://127.0.0.1:{port}"
-        self.process = Process(name, [*prefix, binary(), "server", "--port", port, "--worker-id", name, "--workdir", directory, "--coordinator", self.coordinator.url,
-                                      "--ping-interval-ms", "100", *RELAXED_PINGS, *flags], directory)
+        self.process = Process(
+            name,
+            [
+                *prefix,
+                binary(),
+                "server",
+                "--port",
+                port,
+                "--worker-id",
+                name,
+                "--workdir",
+                directory,
+                "--coordinator",
+                self.coordinator.url,
+                "--ping-interval-ms",
+                "100",
+                *RELAXED_PINGS,
+                *flags,
+            ],
+            directory,
+        )
         self.process.start()
         self.coordinator.wait("Identify")
         self.index = 1
 
     def assign(self, pipeline, epoch, broker, **more):
         self.index += 1
-        connector = {"name": "mq", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": str(broker.port), **LOGINS.get(kind(), {}), **self.params}}
-        self.coordinator.send({"type": "Assign", "index": self.index, "assignment": assignment(pipeline, epoch, self.program, connectors=[connector], **more)})
+        connector = {
+            "name": "mq",
+            "connector_type": "mqtt",
+            "params": {"host": "127.0.0.1", "port": str(broker.port), **LOGINS.get(kind(), {}), **self.params},
+        }
+        self.coordinator.send(
+            {
+                "type": "Assign",
+                "index": self.index,
+                "assignment": assignment(pipeline, epoch, self.program, connectors=[connector], **more),
+            }
+        )
 
     def run(self, pipeline, epoch, broker):
         self.assign(pipeline, epoch, broker)
@@ -149,7 +179,11 @@ def test_redelivered_inputs_do_not_wait_for_a_standby_ack(rig):
     two.process.freeze()
     traffic.publish(40)  # Enough to fill the broker's in-flight limit, but too few to close the window.
     api = Api(one.url, prefix="/api/v1/pipelines/")
-    wait_until(lambda: api.get(f"{pipeline}/metrics").json["events_processed"] >= 20, 20, "the broker to wait for acknowledgements")
+    wait_until(
+        lambda: api.get(f"{pipeline}/metrics").json["events_processed"] >= 20,
+        20,
+        "the broker to wait for acknowledgements",
+    )
     since = len(one.coordinator.received)  # Skip earlier `starting` reports, which a slow first connection can cause.
     bridge.cut()
     bridge.open()
@@ -225,9 +259,14 @@ def test_primary_that_reconnects_after_a_takeover_publishes_nothing(rig):
         nonlocal is_dropping
         is_dropping = is_dropping or b"Fives" in data
         return b"" if is_dropping else data
+
     bridge.to_target = lose
     traffic.publish(10)
-    wait_until(lambda: series(one, "mqtt_inflight_messages") == [1 if broker.sends_one_at_a_time else 2], 20, "outputs to be in flight")
+    wait_until(
+        lambda: series(one, "mqtt_inflight_messages") == [1 if broker.sends_one_at_a_time else 2],
+        20,
+        "outputs to be in flight",
+    )
     since = len(one.coordinator.received)  # Skip earlier `starting` reports, which a broker without MQTT 5 causes.
     bridge.cut()
     one.coordinator.wait("Report", since=since, pipeline_id=pipeline, epoch=1, state="starting")
@@ -267,8 +306,12 @@ def test_replication_metrics(rig):
     traffic.publish(BATCH + 3)
     traffic.check()
     wait_until(lambda: series(one, "state_bytes")[0] > 0, 20, "an open window")
-    assert series(one, "standby_in_sync") == [1] and series(one, "state_lost_total") == series(one, "state_diverged_total") == [0]
-    assert series(one, "standby_ack_seconds_count")[0] > 0 and series(one, "log_bytes_total")[0] > BATCH * len('{"seq": 1}')
+    assert series(one, "standby_in_sync") == [1] and series(one, "state_lost_total") == series(
+        one, "state_diverged_total"
+    ) == [0]
+    assert series(one, "standby_ack_seconds_count")[0] > 0 and series(one, "log_bytes_total")[0] > BATCH * len(
+        '{"seq": 1}'
+    )
     two.process.kill()
     one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
     assert series(one, "standby_in_sync") == [0]
@@ -296,7 +339,10 @@ def test_standby_writes_a_large_snapshot_to_disk_before_acknowledging(rig, tmp_p
     broker, workers, traffic = rig
     one, two = workers[0], ManagedWorker(tmp_path, "w-3", ["--state-dir", tmp_path / "state"])
     workers.append(two)
-    one.program = two.program = PROGRAM + 'stream Held = Big.from(mq, topic: "big").window(1000).select(size: len(pad)).to(mq, topic: "never")\n'
+    one.program = two.program = (
+        PROGRAM
+        + 'stream Held = Big.from(mq, topic: "big").window(1000).select(size: len(pad)).to(mq, topic: "never")\n'
+    )
     pipeline = str(uuid.uuid4())
     one.run(pipeline, 1, broker)
     for _ in range(30):
@@ -430,8 +476,14 @@ def test_takeover_from_a_live_primary_does_not_trigger_fencing(rig):
     slow.cut()
 
 
-@pytest.mark.parametrize("missing, fix", [("version", "use MQTT 5 for the broker and the connector"), ("permission", "allow the pipeline to subscribe to $perun/alone/+"),
-                                          ("session", "remove the clean and client parameters")])
+@pytest.mark.parametrize(
+    "missing, fix",
+    [
+        ("version", "use MQTT 5 for the broker and the connector"),
+        ("permission", "allow the pipeline to subscribe to $perun/alone/+"),
+        ("session", "remove the clean and client parameters"),
+    ],
+)
 def test_primary_that_cannot_fence_logs_the_fix_and_waits_for_a_coordinator(rig, missing, fix):
     broker, (one, two), traffic = rig
     bridge = Bridge(broker.port).open()
@@ -483,7 +535,8 @@ def test_truncated_record_is_discarded(rig, tampered):
     def half(data):
         if last in data:
             link.to_target = lambda _: b""
-        return data[:data.index(last) + 5] if last in data else data
+        return data[: data.index(last) + 5] if last in data else data
+
     link.to_target = half
     traffic.publish(1)
     one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
@@ -495,7 +548,13 @@ def test_truncated_record_is_discarded(rig, tampered):
     traffic.check()
 
 
-@pytest.mark.parametrize("corruption, cause", [("state", "the standby's outputs differ from the primary's"), ("ack", "the standby sent an invalid acknowledgement")])
+@pytest.mark.parametrize(
+    "corruption, cause",
+    [
+        ("state", "the standby's outputs differ from the primary's"),
+        ("ack", "the standby sent an invalid acknowledgement"),
+    ],
+)
 def test_diverged_standby_is_dropped(rig, tampered, corruption, cause):
     (broker, (one, two), traffic), (pipeline, link, url) = rig, tampered
     attach_standby(pipeline, broker, one, two, 1, url)
@@ -513,7 +572,9 @@ def test_diverged_standby_is_dropped(rig, tampered, corruption, cause):
         traffic.check()
     else:  # If the coordinators promote the diverged standby first, it must report the state loss.
         two.assign(pipeline, 2, broker)
-        two.coordinator.wait("Report", pipeline_id=pipeline, epoch=2, state_lost="the standby had diverged from the primary")
+        two.coordinator.wait(
+            "Report", pipeline_id=pipeline, epoch=2, state_lost="the standby had diverged from the primary"
+        )
 
 
 def test_missing_state_directory_is_logged(rig):
@@ -553,6 +614,8 @@ def test_standby_with_disk_off_removes_the_previous_journal(rig, tmp_path):
     assert len(list((tmp_path / "state").glob("*.journal"))) == 1
     two.assign(pipeline, 3, broker, hold=True, follow=True, state_disk="off")
     two.coordinator.wait("Report", pipeline_id=pipeline, epoch=3, state="prepared")
-    one.assign(pipeline, 1, broker, standby={"epoch": 3, "url": f"{two.url}/api/v1/pipelines/{pipeline}/standby?epoch=1&for=3"})
+    one.assign(
+        pipeline, 1, broker, standby={"epoch": 3, "url": f"{two.url}/api/v1/pipelines/{pipeline}/standby?epoch=1&for=3"}
+    )
     one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, standby=3)
     assert list((tmp_path / "state").glob("*.journal")) == []

@@ -16,18 +16,42 @@ from tests.harness.process import ROOT, wait_until
 from tests.harness.seal import sealed_status
 
 SECRET = "a secret of more than sixteen characters"
-KEYS = {"anonymous": None, "wrong": "k-wrong", "worker": "k-worker", "viewer": "k-viewer", "operator": "k-operator", "admin": "k-admin", "secret": SECRET}
-RANKS = {"VIEWER": ("viewer", "operator", "admin"), "OPERATOR": ("operator", "admin"), "ADMIN": ("admin",),
-         "WORKER": ("worker", "admin")}
-REGISTRATION = {"worker_id": "w-rest", "address": "http://127.0.0.1:1", "api_key": "", "capacity": {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 1}}
+KEYS = {
+    "anonymous": None,
+    "wrong": "k-wrong",
+    "worker": "k-worker",
+    "viewer": "k-viewer",
+    "operator": "k-operator",
+    "admin": "k-admin",
+    "secret": SECRET,
+}
+RANKS = {
+    "VIEWER": ("viewer", "operator", "admin"),
+    "OPERATOR": ("operator", "admin"),
+    "ADMIN": ("admin",),
+    "WORKER": ("worker", "admin"),
+}
+REGISTRATION = {
+    "worker_id": "w-rest",
+    "address": "http://127.0.0.1:1",
+    "api_key": "",
+    "capacity": {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 1},
+}
 
 
 def routes(path, row):
     """Return (method, path, role, flags) for each row of a routes.def file."""
     found = re.findall(row, (ROOT / path).read_text(), re.M)
     assert len(found) == (ROOT / path).read_text().count("\nX("), "cannot parse all rows of routes.def"
-    return [(method, re.sub(r"\{\w+\}", "w-rest", pattern.replace("CLUSTER ", "/api/v1/cluster").replace('"', "")), role, flags)
-            for method, pattern, role, flags in found]
+    return [
+        (
+            method,
+            re.sub(r"\{\w+\}", "w-rest", pattern.replace("CLUSTER ", "/api/v1/cluster").replace('"', "")),
+            role,
+            flags,
+        )
+        for method, pattern, role, flags in found
+    ]
 
 
 COORDINATOR_ROUTES = routes("coordinator/api/routes.def", r'^X\((\w+), ((?:CLUSTER )?"[^"]+"), (\w+), ([^,]+),')
@@ -38,10 +62,28 @@ WORKER_ROUTES = routes("worker/api/routes.def", r'^X\(\w+, (\w+), ("[^"]+"), (\w
 def guarded(tmp_path_factory):
     directory = tmp_path_factory.mktemp("keys")
     (directory / "secret").write_text(SECRET)
-    (directory / "keys").write_text(json.dumps({"keys": [{"key": f"k-{role}", "role": role} for role in ("viewer", "operator", "admin")]
-                                             + [{"key": "k-worker", "role": "worker", "workers": "w*"}]}))
-    with Cluster(coordinators=1, workers=1, broker=False, key="k-admin", worker_flags=["--api-key", "k-worker"],
-                 coordinator_flags=[*FLAGS, "--api-keys", str(directory / "keys"), "--cluster-secret-file", str(directory / "secret")]) as running:
+    (directory / "keys").write_text(
+        json.dumps(
+            {
+                "keys": [{"key": f"k-{role}", "role": role} for role in ("viewer", "operator", "admin")]
+                + [{"key": "k-worker", "role": "worker", "workers": "w*"}]
+            }
+        )
+    )
+    with Cluster(
+        coordinators=1,
+        workers=1,
+        broker=False,
+        key="k-admin",
+        worker_flags=["--api-key", "k-worker"],
+        coordinator_flags=[
+            *FLAGS,
+            "--api-keys",
+            str(directory / "keys"),
+            "--cluster-secret-file",
+            str(directory / "secret"),
+        ],
+    ) as running:
         yield running
 
 
@@ -74,7 +116,10 @@ def test_every_route_of_a_coordinator_with_every_key(guarded):
             if (status if status in (401, 403) else 0) != expected(role, flags, caller):
                 wrong.append((method, path, caller, status))
     assert wrong == []
-    assert Api(api.url, "k-viewer").post("rebalance", {}).json["error"] == "This request requires an operator key, but a viewer key was given"
+    assert (
+        Api(api.url, "k-viewer").post("rebalance", {}).json["error"]
+        == "This request requires an operator key, but a viewer key was given"
+    )
 
 
 def test_the_cluster_secret_opens_peer_routes_only(guarded):
@@ -113,26 +158,48 @@ def test_worker_id_cannot_be_hijacked(guarded):
     later = before["incarnation"] + 1000
     assert refused(guarded, "forbidden", worker_id="b-1", key="k-worker") == "The key is for worker w*, not for b-1"
     for caller in ("operator", "viewer"):
-        assert "Use a key with the worker role" in refused(guarded, "forbidden", worker_id="w1", key=f"k-{caller}", incarnation=later, address=before["address"])
+        assert "Use a key with the worker role" in refused(
+            guarded, "forbidden", worker_id="w1", key=f"k-{caller}", incarnation=later, address=before["address"]
+        )
     for key in ("k-worker", "k-admin"):
         assert before["address"] in refused(guarded, "worker_in_use", worker_id="w1", key=key, incarnation=later)
-    assert "Synchronize the clocks" in refused(guarded, "invalid_request", worker_id="w-new", key="k-worker", incarnation=2 ** 53 - 1)
-    assert "without a path" in refused(guarded, "invalid_request", worker_id="w-new", key="k-worker", address="http://10.0.0.1/admin?x=")
+    assert "Synchronize the clocks" in refused(
+        guarded, "invalid_request", worker_id="w-new", key="k-worker", incarnation=2**53 - 1
+    )
+    assert "without a path" in refused(
+        guarded, "invalid_request", worker_id="w-new", key="k-worker", address="http://10.0.0.1/admin?x="
+    )
     body = {**REGISTRATION, "worker_id": "w1"}
     assert_error(Api(guarded.api().url, "k-worker").post("workers/register", body), 409, "worker_in_use")
     assert_error(Api(guarded.api().url, "k-worker").post("workers/b-1/heartbeat", {}), 403, "forbidden")
     after = guarded.api().get("workers/w1").json
-    assert (after["status"], after["incarnation"], after["address"]) == ("ready", before["incarnation"], before["address"])
+    assert (after["status"], after["incarnation"], after["address"]) == (
+        "ready",
+        before["incarnation"],
+        before["address"],
+    )
 
 
 def test_operator_key_becomes_a_worker_key_without_a_worker_restart(tmp_path):
     """Follows the documented procedure for giving workers their own role."""
+
     def write_keys(**worker_key):
-        keys = [{"key": "k-admin", "role": "admin"}, {"key": "k-other", "role": "operator"}, {"key": "k-plant", **worker_key}]
+        keys = [
+            {"key": "k-admin", "role": "admin"},
+            {"key": "k-other", "role": "operator"},
+            {"key": "k-plant", **worker_key},
+        ]
         (tmp_path / "keys").write_text(json.dumps({"keys": keys}))
+
     write_keys(role="operator")
-    with Cluster(coordinators=1, workers=1, broker=False, key="k-admin", worker_flags=["--api-key", "k-plant"],
-                 coordinator_flags=[*FLAGS, "--api-keys", str(tmp_path / "keys")]) as cluster:
+    with Cluster(
+        coordinators=1,
+        workers=1,
+        broker=False,
+        key="k-admin",
+        worker_flags=["--api-key", "k-plant"],
+        coordinator_flags=[*FLAGS, "--api-keys", str(tmp_path / "keys")],
+    ) as cluster:
         coordinator = cluster.coordinators[0]
         coordinator.process.wait_line("no API key has the worker role")
         assert "was registered with a different API key" in refused(cluster, "forbidden", worker_id="w1", key="k-other")
@@ -147,11 +214,16 @@ def test_operator_key_becomes_a_worker_key_without_a_worker_restart(tmp_path):
 
 
 def test_second_process_with_the_same_id_registers_after_the_first_exits(guarded):
-    first, second = guarded.workers[0], type(guarded.workers[0])(guarded, "w1", guarded.coordinators[0], ["--api-key", "k-worker"])
+    first, second = guarded.workers[0], type(guarded.workers[0])(
+        guarded, "w1", guarded.coordinators[0], ["--api-key", "k-worker"]
+    )
     second.start()
     try:
         second.process.wait_line("is in use by a running process at " + first.url)
         first.kill()
-        wait_until(lambda: guarded.api().get("workers/w1").json["address"] == second.url, what="the second process to register as w1")
+        wait_until(
+            lambda: guarded.api().get("workers/w1").json["address"] == second.url,
+            what="the second process to register as w1",
+        )
     finally:
         second.process.stop()

@@ -50,15 +50,17 @@ class ScriptedCoordinator(ScriptedPeer):
         try:
             stream = connection.makefile("rb")
             lines = []
-            while (line := stream.readline().strip()):
+            while line := stream.readline().strip():
                 lines.append(line.decode())
             headers = {k.lower(): v for k, v in (one.split(": ", 1) for one in lines[1:])}
             if "sec-websocket-key" not in headers:
                 connection.sendall(b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\nconnection: close\r\n\r\n")
                 return
             accept = base64.b64encode(hashlib.sha1((headers["sec-websocket-key"] + MAGIC).encode()).digest()).decode()
-            connection.sendall(f"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-                               f"Sec-WebSocket-Accept: {accept}\r\n\r\n".encode())
+            connection.sendall(
+                f"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+                f"Sec-WebSocket-Accept: {accept}\r\n\r\n".encode()
+            )
             with self._changed:
                 self.connection = connection
             self._read(stream)
@@ -70,16 +72,16 @@ class ScriptedCoordinator(ScriptedPeer):
     def _read(self, stream):
         while True:
             first, second = stream.read(2)
-            length = second & 0x7f
+            length = second & 0x7F
             if length == 126:
                 length = struct.unpack(">H", stream.read(2))[0]
             elif length == 127:
                 length = struct.unpack(">Q", stream.read(8))[0]
             mask = stream.read(4)
             data = bytes(b ^ mask[i & 3] for i, b in enumerate(stream.read(length)))
-            if first & 0x0f == 8:
+            if first & 0x0F == 8:
                 return
-            if first & 0x0f == 1:
+            if first & 0x0F == 1:
                 self._handle_message(json.loads(data))
 
     def _handle_message(self, message):
@@ -95,8 +97,16 @@ class ScriptedCoordinator(ScriptedPeer):
             self._changed.notify_all()
 
     def acknowledge(self):
-        self.send({"type": "IdentifyAck", "heartbeat_interval_secs": 1, "heartbeat_interval_ms": 200, "coordinators": [self.url], "desired_index": 1,
-                   "cluster_id": CLUSTER})
+        self.send(
+            {
+                "type": "IdentifyAck",
+                "heartbeat_interval_secs": 1,
+                "heartbeat_interval_ms": 200,
+                "coordinators": [self.url],
+                "desired_index": 1,
+                "cluster_id": CLUSTER,
+            }
+        )
         self.send({"type": "Desired", "index": 1, "assignments": []})
 
     def send(self, message):
@@ -129,4 +139,13 @@ class ScriptedCoordinator(ScriptedPeer):
 
 
 def assignment(pipeline_id, epoch=1, source="stream Hot = Reading.where(temperature > 50.0)\n", **more):
-    return {"pipeline_id": pipeline_id, "group": "grp", "name": "px", "replica": 0, "epoch": epoch, "source": source, "connectors": [], **more}
+    return {
+        "pipeline_id": pipeline_id,
+        "group": "grp",
+        "name": "px",
+        "replica": 0,
+        "epoch": epoch,
+        "source": source,
+        "connectors": [],
+        **more,
+    }

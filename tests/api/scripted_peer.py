@@ -15,8 +15,18 @@ class ScriptedPeer:
 
     def wait(self, kind, timeout=TIMEOUT_S_MIN, since=0, **fields):
         """Wait for the first message in received[since:] with this type and these fields, and return it."""
-        return self._wait_for(lambda: next((m for m in self.received[since:] if m.get("type") == kind and all(m.get(k) == v for k, v in fields.items())), None),
-                              f"{kind} {fields}", timeout)
+        return self._wait_for(
+            lambda: next(
+                (
+                    m
+                    for m in self.received[since:]
+                    if m.get("type") == kind and all(m.get(k) == v for k, v in fields.items())
+                ),
+                None,
+            ),
+            f"{kind} {fields}",
+            timeout,
+        )
 
     def _wait_for(self, condition, what, timeout):
         """Wait until condition() returns a true value, and return that value."""
@@ -24,5 +34,7 @@ class ScriptedPeer:
         with self._changed:
             found = self._changed.wait_for(condition, timeout)
             if not found:
-                raise WaitTimeout(f"timed out after {timeout} s waiting for {what}; {self.state()}; last messages: {self.received[-8:]}")
+                raise WaitTimeout(
+                    f"timed out after {timeout} s waiting for {what}; {self.state()}; last messages: {self.received[-8:]}"
+                )
             return found

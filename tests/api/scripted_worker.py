@@ -14,8 +14,19 @@ from tests.harness.process import TIMEOUT_S_MIN
 
 
 class ScriptedWorker(ScriptedPeer):
-    def __init__(self, coordinator, worker_id, key="", address=None, incarnation=None, capacity=True, header_key=None, auto=True, labels=None,
-                 max_pipelines=100):
+    def __init__(
+        self,
+        coordinator,
+        worker_id,
+        key="",
+        address=None,
+        incarnation=None,
+        capacity=True,
+        header_key=None,
+        auto=True,
+        labels=None,
+        max_pipelines=100,
+    ):
         super().__init__()
         self.id = worker_id
         self.auto = auto  # If true, assignments and revocations are confirmed automatically.
@@ -23,7 +34,12 @@ class ScriptedWorker(ScriptedPeer):
         self.assigned = {}
         self.closed = None
         self._send_lock = threading.Lock()
-        self.identify = {"type": "Identify", "worker_id": worker_id, "api_key": key, "address": address or "http://127.0.0.1:1"}
+        self.identify = {
+            "type": "Identify",
+            "worker_id": worker_id,
+            "api_key": key,
+            "address": address or "http://127.0.0.1:1",
+        }
         if capacity:
             self.identify["capacity"] = {"cpu_cores": 4, "pipelines_running": 0, "max_pipelines": max_pipelines}
         if incarnation is not None:
@@ -77,7 +93,9 @@ class ScriptedWorker(ScriptedPeer):
         """Drop the connection without a close frame, as if the process had been killed."""
         self.auto, self.is_silent = False, True
         connection = self.socket.sock  # None if the connection is already closed.
-        assert connection is not None, f"cannot abort {self.id}: connection already closed ({self.closed}); last messages: {self.received[-8:]}"
+        assert (
+            connection is not None
+        ), f"cannot abort {self.id}: connection already closed ({self.closed}); last messages: {self.received[-8:]}"
         # close() would not take effect while the reader thread is blocked on the socket.
         connection.shutdown(socket.SHUT_RDWR)
 
@@ -162,8 +180,11 @@ class EventPort:
                 body = json.loads(self.rfile.read(int(self.headers["content-length"])))
                 port.requests.append((self.path, self.headers.get("x-api-key"), body))
                 if "events" in body:
-                    message = {"accepted": len(body["events"]), "output_events": [{"event_type": e["event_type"], **e["fields"]} for e in body["events"]],
-                            "processing_time_us": 1}
+                    message = {
+                        "accepted": len(body["events"]),
+                        "output_events": [{"event_type": e["event_type"], **e["fields"]} for e in body["events"]],
+                        "processing_time_us": 1,
+                    }
                 else:
                     message = response or {"accepted": True, "output_events": []}
                 data = json.dumps(message).encode()

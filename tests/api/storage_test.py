@@ -14,7 +14,9 @@ MIB = 2**20
 def small_disk(tmp_path):
     """A coordinator whose data directory is on a private 64 MiB file system."""
     port, directory = free_port(2), tmp_path / "data"
-    process = Process("c1", [*on_small_disk(directory), binary(), "coordinator", "--port", port, "--data-dir", directory], tmp_path)
+    process = Process(
+        "c1", [*on_small_disk(directory), binary(), "coordinator", "--port", port, "--data-dir", directory], tmp_path
+    )
     process.start()
     process.disk = f"/proc/{process.pid}/root{directory}"
     process.api = Api(f"http://127.0.0.1:{port}")
@@ -55,7 +57,12 @@ def test_writes_are_refused_while_the_disk_is_nearly_full(small_disk):
 
 def test_uninitialized_memory_is_not_written_to_disk():
     """With malloc.perturb=90, glibc fills newly allocated memory with 0xa5."""
-    with Cluster(coordinators=3, workers=0, broker=False, env={"GLIBC_TUNABLES": "glibc.malloc.perturb=90:glibc.malloc.tcache_count=0"}) as cluster:
+    with Cluster(
+        coordinators=3,
+        workers=0,
+        broker=False,
+        env={"GLIBC_TUNABLES": "glibc.malloc.perturb=90:glibc.malloc.tcache_count=0"},
+    ) as cluster:
         assert cluster.api().get("workers?consistency=strong").status == 200
         assert put(cluster.api(), "c").status == 201
         logs = [path for coordinator in cluster.coordinators for path in coordinator.data_dir.rglob("log-*")]

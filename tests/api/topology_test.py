@@ -18,15 +18,35 @@ def pair(fresh_cluster, add_worker):
 
 def test_topology_names_workers_groups_and_routes(pair):
     response = pair.coordinators[0].api.get("topology").json
-    assert response["workers"] == [{"id": "w-1", "address": "http://127.0.0.1:9", "status": "ready", "pipeline_groups": ["grp"]},
-                                 {"id": "w-2", "address": "http://127.0.0.1:1", "status": "ready", "pipeline_groups": []}]
-    assert response["routes"] == [{"source_worker": "w-1", "source_pipeline": "px", "target_worker": "w-1", "target_pipeline": "py",
-                                 "route_type": "inter-pipeline"}]
+    assert response["workers"] == [
+        {"id": "w-1", "address": "http://127.0.0.1:9", "status": "ready", "pipeline_groups": ["grp"]},
+        {"id": "w-2", "address": "http://127.0.0.1:1", "status": "ready", "pipeline_groups": []},
+    ]
+    assert response["routes"] == [
+        {
+            "source_worker": "w-1",
+            "source_pipeline": "px",
+            "target_worker": "w-1",
+            "target_pipeline": "py",
+            "route_type": "inter-pipeline",
+        }
+    ]
     group = response["groups"][0]
     assert (group["group_id"], group["group_name"]) == (pair.group["id"], "grp")
     assert group["routes"] == [{"from_pipeline": "px", "to_pipeline": "py", "event_types": ["A*"]}]
-    assert group["pipelines"] == [{"name": n, "worker_id": "w-1", "worker_address": "http://127.0.0.1:9", "status": "Running", "epoch": 1,
-                                   "pipeline_id": p["pipeline_id"], "error": None, "standby": None} for n, p in zip(("px", "py"), pair.group["placements"])]
+    assert group["pipelines"] == [
+        {
+            "name": n,
+            "worker_id": "w-1",
+            "worker_address": "http://127.0.0.1:9",
+            "status": "Running",
+            "epoch": 1,
+            "pipeline_id": p["pipeline_id"],
+            "error": None,
+            "standby": None,
+        }
+        for n, p in zip(("px", "py"), pair.group["placements"])
+    ]
 
 
 def shown(api):
@@ -53,7 +73,10 @@ def test_waiting_placement_shows_its_cause(pair):
     assert api.get("pipeline-groups/grp").json["status"] == "running"
     assert api.get("summary").json["active_pipeline_groups"] == 1
     kinds = [(e["kind"], e["subject"]["id"], e["why"]) for e in api.get(f"events?since={since}").json["events"]]
-    assert kinds == [("placement_waiting", "grp/px", "broker b1:1883: connection refused"), ("placement_running", "grp/px", "")]
+    assert kinds == [
+        ("placement_waiting", "grp/px", "broker b1:1883: connection refused"),
+        ("placement_running", "grp/px", ""),
+    ]
 
 
 def test_unreachable_connector_is_probed_from_another_worker(pair):
@@ -62,8 +85,15 @@ def test_unreachable_connector_is_probed_from_another_worker(pair):
     pair.second.auto = False
     pair.first.report(px["pipeline_id"], 1, "starting", error="broker b1:1883: no route", connector="mq", seq=5)
     assignment = pair.second.wait("Assign")["assignment"]
-    assert (assignment["pipeline_id"], assignment["epoch"], assignment["hold"], assignment["must_reach"]) == (px["pipeline_id"], 2, True, True)
-    pair.second.report(px["pipeline_id"], 2, "starting", error="broker b1:1883: connection refused", connector="mq", seq=1)
+    assert (assignment["pipeline_id"], assignment["epoch"], assignment["hold"], assignment["must_reach"]) == (
+        px["pipeline_id"],
+        2,
+        True,
+        True,
+    )
+    pair.second.report(
+        px["pipeline_id"], 2, "starting", error="broker b1:1883: connection refused", connector="mq", seq=1
+    )
     pair.second.wait("Revoke", pipeline_id=px["pipeline_id"])
     assert api.get("migrations").json["migrations"] == []  # A failed probe is not listed as a migration.
     assert shown(api) == {("Deploying", "broker b1:1883: no route")}
@@ -85,12 +115,25 @@ def test_cause_is_shown_before_the_first_start(fresh_cluster, add_worker):
 def test_manual_migration(pair):
     api = pair.coordinators[0].api
     response = api.post("pipelines/grp/px/migrate", {"target_worker_id": "w-2"})
-    assert response.status == 202 and response.json["status"] == "started" and response.json["pipeline"] == "px" and response.json["group_id"] == pair.group["id"]
+    assert (
+        response.status == 202
+        and response.json["status"] == "started"
+        and response.json["pipeline"] == "px"
+        and response.json["group_id"] == pair.group["id"]
+    )
     migration_id = response.json["migration_id"]
     assert response.headers["location"] == f"/api/v1/cluster/migrations/{migration_id}"
-    done = wait_until(lambda: (m := api.get(f"migrations/{migration_id}").json)["finished_at"] and m, 5, "the migration to finish")
-    assert (done["pipeline_name"], done["source_worker"], done["target_worker"], done["status"], done["reason"], done["epoch"]) == (
-        "px", "w-1", "w-2", "completed", "manual", 2)
+    done = wait_until(
+        lambda: (m := api.get(f"migrations/{migration_id}").json)["finished_at"] and m, 5, "the migration to finish"
+    )
+    assert (
+        done["pipeline_name"],
+        done["source_worker"],
+        done["target_worker"],
+        done["status"],
+        done["reason"],
+        done["epoch"],
+    ) == ("px", "w-1", "w-2", "completed", "manual", 2)
     assert api.get(f"migrations/{migration_id}").json["elapsed_ms"] == done["elapsed_ms"]
     assert api.get("pipeline-groups/grp").json["placements"][0]["worker_id"] == "w-2"
     pair.first.wait("Revoke")
@@ -110,7 +153,12 @@ def test_migration_request_is_validated(pair):
     first = api.post("pipelines/grp/px/migrate", {"target_worker_id": "w-2"}).json["migration_id"]
     shown = api.get("pipeline-groups/grp").json["placements"][0]
     assert (shown["status"], shown["worker_id"], shown["target_worker_id"]) == ("Migrating", "w-1", "w-2")
-    assert assert_error(api.post("pipelines/grp/px/migrate", {"target_worker_id": "w-2"}), 409, "move_in_progress")["migration_id"] == first
+    assert (
+        assert_error(api.post("pipelines/grp/px/migrate", {"target_worker_id": "w-2"}), 409, "move_in_progress")[
+            "migration_id"
+        ]
+        == first
+    )
     assert [m["id"] for m in api.get("migrations?active=true").json["migrations"]] == [first]
     assert_error(api.get("migrations?active=perhaps"), 400, "invalid_parameter")
 
@@ -140,7 +188,11 @@ def test_rebalance_levels_the_load(pair):
     api = pair.coordinators[0].api
     response = api.post("rebalance").json
     assert response["migrations_started"] == len(response["migration_ids"]) == 1
-    wait_until(lambda: {p["worker_id"] for p in api.get("pipeline-groups/grp").json["placements"]} == {"w-1", "w-2"}, 5, "one pipeline on each worker")
+    wait_until(
+        lambda: {p["worker_id"] for p in api.get("pipeline-groups/grp").json["placements"]} == {"w-1", "w-2"},
+        5,
+        "one pipeline on each worker",
+    )
     assert api.post("rebalance").json == {"migrations_started": 0, "migration_ids": []}
 
 
@@ -149,12 +201,31 @@ def test_explain_is_a_dry_run(pair):
     response = api.post("explain", spec("dry")).json
     assert response["feasible"] is True
     placement = response["placements"][0]
-    assert (placement["pipeline_name"], placement["worker_id"], placement["reason"]) == ("px", "w-2", "least loaded of 2 eligible")
+    assert (placement["pipeline_name"], placement["worker_id"], placement["reason"]) == (
+        "px",
+        "w-2",
+        "least loaded of 2 eligible",
+    )
     assert placement["candidates"] == [
-        {"worker_id": "w-1", "eligible": True, "score": 0.5, "unreachable_connectors": [], "reason": "0.50 pipelines per core"},
-        {"worker_id": "w-2", "eligible": True, "score": 0, "unreachable_connectors": [], "reason": "0.00 pipelines per core"}]
+        {
+            "worker_id": "w-1",
+            "eligible": True,
+            "score": 0.5,
+            "unreachable_connectors": [],
+            "reason": "0.50 pipelines per core",
+        },
+        {
+            "worker_id": "w-2",
+            "eligible": True,
+            "score": 0,
+            "unreachable_connectors": [],
+            "reason": "0.00 pipelines per core",
+        },
+    ]
     lost = api.post("explain", spec("dry", worker_selector={"zone": "z"})).json
     assert lost["feasible"] is False and lost["placements"][0]["worker_id"] == ""
     assert not any(c["eligible"] or c["score"] is not None for c in lost["placements"][0]["candidates"])
-    assert_error(api.post("explain", {"name": "dry", "pipelines": [{"name": "p", "source": "stream = ("}]}), 422, "invalid_vpl")
+    assert_error(
+        api.post("explain", {"name": "dry", "pipelines": [{"name": "p", "source": "stream = ("}]}), 422, "invalid_vpl"
+    )
     assert api.get("pipeline-groups").json["total"] == 1

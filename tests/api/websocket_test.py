@@ -11,8 +11,17 @@ from tests.harness.process import TIMEOUT_S_MIN, wait_until
 def raw_handshake(coordinator, *lines):
     """Send a WebSocket handshake with these additional headers, and return the status line."""
     with socket.create_connection(("127.0.0.1", coordinator.port), timeout=TIMEOUT_S_MIN) as connection:
-        head = ["GET /api/v1/cluster/ws HTTP/1.1", f"Host: 127.0.0.1:{coordinator.port}", "Connection: Upgrade", "Upgrade: websocket",
-                "Sec-WebSocket-Version: 13", "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==", *lines, "", ""]
+        head = [
+            "GET /api/v1/cluster/ws HTTP/1.1",
+            f"Host: 127.0.0.1:{coordinator.port}",
+            "Connection: Upgrade",
+            "Upgrade: websocket",
+            "Sec-WebSocket-Version: 13",
+            "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==",
+            *lines,
+            "",
+            "",
+        ]
         connection.sendall("\r\n".join(head).encode())
         return connection.recv(4096).decode().split("\r\n")[0]
 
@@ -25,16 +34,30 @@ def test_plain_get_and_browser_origins_are_rejected(shared_cluster, api):
 
 def test_identify_is_acknowledged_and_registers(fresh_cluster, add_worker):
     coordinator = fresh_cluster.coordinators[0]
-    worker = add_worker(coordinator, "w-7", labels={"zone": "a"}, address="http://10.0.0.7:9000", incarnation=1767225600123)
+    worker = add_worker(
+        coordinator, "w-7", labels={"zone": "a"}, address="http://10.0.0.7:9000", incarnation=1767225600123
+    )
     ack = worker.wait("IdentifyAck")
     cluster_id = coordinator.api.get("/health").json["cluster_id"]
     assert {k: v for k, v in ack.items() if k != "desired_index"} == {
-        "type": "IdentifyAck", "heartbeat_interval_secs": 5, "heartbeat_interval_ms": 5000, "coordinators": [coordinator.url], "cluster_id": cluster_id}
+        "type": "IdentifyAck",
+        "heartbeat_interval_secs": 5,
+        "heartbeat_interval_ms": 5000,
+        "coordinators": [coordinator.url],
+        "cluster_id": cluster_id,
+    }
     assert worker.wait("Desired")["assignments"] == []
     shown = coordinator.api.get("workers/w-7").json
-    assert shown["status"] == "ready" and shown["address"] == "http://10.0.0.7:9000" and shown["labels"] == {"zone": "a"}
+    assert (
+        shown["status"] == "ready" and shown["address"] == "http://10.0.0.7:9000" and shown["labels"] == {"zone": "a"}
+    )
     assert (shown["incarnation"], shown["coordinator"], shown["transport"]) == (1767225600123, 1, "ws")
-    assert (shown["cpu_cores"], shown["max_pipelines"], shown["pipelines_running"], shown["assigned_pipelines"]) == (4, 100, 0, [])
+    assert (shown["cpu_cores"], shown["max_pipelines"], shown["pipelines_running"], shown["assigned_pipelines"]) == (
+        4,
+        100,
+        0,
+        [],
+    )
     assert "api_key" not in shown
     assert coordinator.api.get("/health").json["ws_connections"] == 1
     coordinator.process.wait_line("identified via WebSocket")
@@ -45,7 +68,14 @@ def test_identify_comes_first(shared_cluster):
     worker.send({"type": "Heartbeat", "events_processed": 0, "pipelines_running": 0})
     error = worker.wait("Error")
     assert (error["message"], error["code"]) == ("Must identify before sending heartbeats", "identify_first")
-    for bad in ("{", "[]", '{"type":7}', '{"type":"Identify"}', '{"type":"Identify","worker_id":"a b","api_key":""}', '{"type":"Report"}'):
+    for bad in (
+        "{",
+        "[]",
+        '{"type":7}',
+        '{"type":"Identify"}',
+        '{"type":"Identify","worker_id":"a b","api_key":""}',
+        '{"type":"Report"}',
+    ):
         since = len(worker.received)
         worker.send(bad)
         assert worker.wait("Error", since=since)["message"].startswith(("Invalid message: ", "Must identify"))
@@ -57,17 +87,51 @@ def test_heartbeats_are_acknowledged_and_counted(fresh_cluster, add_worker):
     coordinator = fresh_cluster.coordinators[0]
     worker = add_worker(coordinator, "w-1")
     assert coordinator.api.post("pipeline-groups", spec("grp")).json["status"] == "running"
-    health = {"connector_name": "mq", "connector_type": "mqtt", "connected": True, "messages_received": 3, "seconds_since_last_message": 1}
-    worker.send({"type": "Heartbeat", "events_processed": 42, "pipelines_running": 1,
-                 "pipeline_metrics": [{"pipeline_name": "px", "group": "grp", "events_in": 42, "events_out": 7, "events_filtered": 34, "rejected": 1,
-                                       "connector_health": [health]}]})
+    health = {
+        "connector_name": "mq",
+        "connector_type": "mqtt",
+        "connected": True,
+        "messages_received": 3,
+        "seconds_since_last_message": 1,
+    }
+    worker.send(
+        {
+            "type": "Heartbeat",
+            "events_processed": 42,
+            "pipelines_running": 1,
+            "pipeline_metrics": [
+                {
+                    "pipeline_name": "px",
+                    "group": "grp",
+                    "events_in": 42,
+                    "events_out": 7,
+                    "events_filtered": 34,
+                    "rejected": 1,
+                    "connector_health": [health],
+                }
+            ],
+        }
+    )
     assert worker.wait("HeartbeatAck") == {"type": "HeartbeatAck"}
     assert coordinator.api.get("workers/w-1").json["events_processed"] == 42
     assert coordinator.api.get("/health").json["total_events_processed"] == 42
     row = coordinator.api.get("metrics").json["pipelines"][0]
-    assert row == {"pipeline_name": "px", "group": "grp", "worker_id": "w-1", "events_in": 42, "events_out": 7,
-                   "events_filtered": 34, "errors": 0, "rejected": 1, "missing": 0, "unaccounted": 0, "repeated": 0, "lost": 0, "sessions_lost": 0,
-                   "connector_health": [dict(health, last_error=None)]}
+    assert row == {
+        "pipeline_name": "px",
+        "group": "grp",
+        "worker_id": "w-1",
+        "events_in": 42,
+        "events_out": 7,
+        "events_filtered": 34,
+        "errors": 0,
+        "rejected": 1,
+        "missing": 0,
+        "unaccounted": 0,
+        "repeated": 0,
+        "lost": 0,
+        "sessions_lost": 0,
+        "connector_health": [dict(health, last_error=None)],
+    }
     worker.send({"type": "Heartbeat", "events_processed": "many"})
     assert worker.wait("Error")["message"].startswith("Invalid message: ")
 
@@ -88,10 +152,18 @@ def test_assign_report_revoke(fresh_cluster, add_worker):
     assign = worker.wait("Assign")
     assignment = assign["assignment"]
     assert assignment["pipeline_id"] == group["placements"][0]["pipeline_id"]
-    assert (assignment["group"], assignment["name"], assignment["replica"], assignment["epoch"], assignment["connectors"]) == ("grp", "px", 0, 1, [])
+    assert (
+        assignment["group"],
+        assignment["name"],
+        assignment["replica"],
+        assignment["epoch"],
+        assignment["connectors"],
+    ) == ("grp", "px", 0, 1, [])
     coordinator.api.delete("pipeline-groups/grp")
     revoke = worker.wait("Revoke")
-    assert (revoke["pipeline_id"], revoke["epoch"]) == (assignment["pipeline_id"], 1) and revoke["index"] > assign["index"]
+    assert (revoke["pipeline_id"], revoke["epoch"]) == (assignment["pipeline_id"], 1) and revoke["index"] > assign[
+        "index"
+    ]
 
 
 def test_closed_socket_triggers_immediate_failover(fresh_cluster, add_worker):
@@ -111,7 +183,9 @@ def test_closed_socket_triggers_immediate_failover(fresh_cluster, add_worker):
     coordinator.process.wait_line("WebSocket disconnected")
     assert "triggering failover" in coordinator.process.wait_line("marked unhealthy")
     migrations = coordinator.api.get("migrations").json["migrations"]
-    assert [(m["source_worker"], m["target_worker"], m["status"], m["reason"]) for m in migrations] == [("w-1", "w-2", "completed", "failover")] * 2
+    assert [(m["source_worker"], m["target_worker"], m["status"], m["reason"]) for m in migrations] == [
+        ("w-1", "w-2", "completed", "failover")
+    ] * 2
     assert coordinator.api.get("/health").json["ws_connections"] == 1
     text = coordinator.api.get("/metrics").body.decode()
     assert 'perun_cluster_workers_lost_total{cause="closed"} 1' in text
@@ -128,7 +202,11 @@ def test_worker_that_switches_coordinators_gets_a_grace_period(trio, add_worker)
     assert again.wait("Desired")["assignments"][0]["epoch"] == group["placements"][0]["epoch"] == 1
     assert second.api.get("workers/w-1").json["coordinator"] == second.id
     again.disconnect(4003)
-    lost = wait_until(lambda: next((c.process for c in trio.coordinators if " worker_lost " in "\n".join(c.process.lines)), None), 20, "the grace period to expire")
+    lost = wait_until(
+        lambda: next((c.process for c in trio.coordinators if " worker_lost " in "\n".join(c.process.lines)), None),
+        20,
+        "the grace period to expire",
+    )
     assert "worker=w-1 cause=coordinator_gone" in lost.wait_line(" worker_lost ")
 
 

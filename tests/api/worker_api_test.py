@@ -61,26 +61,50 @@ def test_create_repeat_conflict_get_reload_delete(worker_api):
     response = worker_api.post("/api/v1/pipelines", {"name": "px", "source": SOURCE})
     pipeline_id = response.json["id"]
     assert response.status == 201 and response.json == {"id": pipeline_id, "name": "px", "status": "running"}
-    assert response.headers["location"] == f"/api/v1/pipelines/{pipeline_id}" and response.headers["x-perun-node"] == "w-alone"
+    assert (
+        response.headers["location"] == f"/api/v1/pipelines/{pipeline_id}"
+        and response.headers["x-perun-node"] == "w-alone"
+    )
     again = worker_api.post("/api/v1/pipelines", {"name": "px", "source": SOURCE})
     assert again.status == 200 and again.json == response.json
     assert_error(worker_api.post("/api/v1/pipelines", {"name": "px", "source": OTHER}), 409, "pipeline_exists")
     shown = worker_api.get(pipeline_id).json
     assert shown.pop("uptime_secs") >= 0
-    assert shown == {"id": pipeline_id, "name": "px", "status": "running", "source": SOURCE, "group": "", "epoch": 1, "error": None}
+    assert shown == {
+        "id": pipeline_id,
+        "name": "px",
+        "status": "running",
+        "source": SOURCE,
+        "group": "",
+        "epoch": 1,
+        "error": None,
+    }
     assert worker_api.post(f"{pipeline_id}/reload", {"source": OTHER}).json == {"reloaded": True}
-    wait_until(lambda: (worker_api.get(pipeline_id).json["source"], worker_api.get(pipeline_id).json["status"]) == (OTHER, "running"), 5, "the new program")
+    wait_until(
+        lambda: (worker_api.get(pipeline_id).json["source"], worker_api.get(pipeline_id).json["status"])
+        == (OTHER, "running"),
+        5,
+        "the new program",
+    )
     assert worker_api.delete(pipeline_id).json == {"deleted": True}
     assert_error(worker_api.get(pipeline_id), 404, "pipeline_not_found")
     assert_error(worker_api.delete(pipeline_id), 404, "pipeline_not_found")
 
 
-@pytest.mark.parametrize("body, status, code", [
-    ({"name": "bad"}, 400, "invalid_request"), ({"source": SOURCE}, 400, "invalid_request"), ({"name": 7, "source": SOURCE}, 400, "invalid_request"),
-    ({"name": "bad", "source": 7}, 400, "invalid_request"), ([], 400, "invalid_request"), ("{", 400, "malformed_json"),
-    ({"name": "-bad", "source": SOURCE}, 422, "invalid_spec"), ({"name": "bad", "source": "stream = ("}, 422, "invalid_vpl"),
-    ({"name": "bad", "source": "x" * 65537}, 422, "invalid_spec"),
-])
+@pytest.mark.parametrize(
+    "body, status, code",
+    [
+        ({"name": "bad"}, 400, "invalid_request"),
+        ({"source": SOURCE}, 400, "invalid_request"),
+        ({"name": 7, "source": SOURCE}, 400, "invalid_request"),
+        ({"name": "bad", "source": 7}, 400, "invalid_request"),
+        ([], 400, "invalid_request"),
+        ("{", 400, "malformed_json"),
+        ({"name": "-bad", "source": SOURCE}, 422, "invalid_spec"),
+        ({"name": "bad", "source": "stream = ("}, 422, "invalid_vpl"),
+        ({"name": "bad", "source": "x" * 65537}, 422, "invalid_spec"),
+    ],
+)
 def test_invalid_pipeline_is_not_created(worker_api, body, status, code):
     before = worker_api.get("/api/v1/pipelines").json["total"]
     error = assert_error(worker_api.post("/api/v1/pipelines", body), status, code)
@@ -94,13 +118,20 @@ def test_a_reload_that_does_not_compile_leaves_the_old_one_running(worker_api):
     assert_error(worker_api.post(f"{pipeline_id}/reload", {"source": "stream = ("}), 422, "invalid_vpl")
     assert_error(worker_api.post(f"{pipeline_id}/reload", {}), 400, "invalid_request")
     assert_error(worker_api.post(f"{UNKNOWN_ID}/reload", {"source": SOURCE}), 404, "pipeline_not_found")
-    assert worker_api.get(pipeline_id).json["source"] == SOURCE and worker_api.get(pipeline_id).json["status"] == "running"
+    assert (
+        worker_api.get(pipeline_id).json["source"] == SOURCE and worker_api.get(pipeline_id).json["status"] == "running"
+    )
 
 
 def test_pipeline_list_is_paginated(worker_api):
     create(worker_api)
     response = worker_api.get("/api/v1/pipelines?limit=1").json
-    assert len(response["pipelines"]) == 1 and response["pagination"] == {"total": response["total"], "limit": 1, "offset": 0, "has_more": response["total"] > 1}
+    assert len(response["pipelines"]) == 1 and response["pagination"] == {
+        "total": response["total"],
+        "limit": 1,
+        "offset": 0,
+        "has_more": response["total"] > 1,
+    }
     for bad in ("limit=0", "limit=1001", "offset=-1", "limit=x"):
         assert_error(worker_api.get(f"/api/v1/pipelines?{bad}"), 400, "invalid_parameter")
 
@@ -116,21 +147,42 @@ def test_events_one_by_one_and_in_batches_are_counted(worker_api):
     assert worker_api.post(f"{pipeline_id}/events-batch", {"events": []}).json["accepted"] == 0
     numbers = worker_api.get(f"{pipeline_id}/metrics").json
     operators = [(o["operator"], o["position"], o["events_in"], o["events_out"]) for o in numbers.pop("operators")]
-    assert numbers == {"pipeline_id": pipeline_id, "events_processed": 5, "output_events_emitted": 3, "events_filtered": 2, "events_late": 0, "errors": 0,
-                       "dead_lettered": 0, "operators_total": len(operators)}
+    assert numbers == {
+        "pipeline_id": pipeline_id,
+        "events_processed": 5,
+        "output_events_emitted": 3,
+        "events_filtered": 2,
+        "events_late": 0,
+        "errors": 0,
+        "dead_lettered": 0,
+        "operators_total": len(operators),
+    }
     assert operators[-1] == ("where", 1, 5, 3)
     ready = worker_api.get("/ready").json
-    assert ready["status"] == "ready" and ready["engine_loaded"] is True and ready["events_processed"] >= 5 and ready["streams_count"] >= 1
+    assert (
+        ready["status"] == "ready"
+        and ready["engine_loaded"] is True
+        and ready["events_processed"] >= 5
+        and ready["streams_count"] >= 1
+    )
 
 
 def test_events_that_match_no_stream_are_not_accepted(worker_api):
     pipeline_id = create(worker_api)
     assert worker_api.post(f"{pipeline_id}/events", {"event_type": "Raeding"}).json == {
-        "accepted": False, "reason": "no stream consumes events of this type", "output_events": []}
-    assert worker_api.post(f"{pipeline_id}/events-batch", {"events": [HOT, {"event_type": "Raeding"}]}).json["accepted"] == 1
+        "accepted": False,
+        "reason": "no stream consumes events of this type",
+        "output_events": [],
+    }
+    assert (
+        worker_api.post(f"{pipeline_id}/events-batch", {"events": [HOT, {"event_type": "Raeding"}]}).json["accepted"]
+        == 1
+    )
 
 
-@pytest.mark.parametrize("body", [{}, {"event_type": 7}, {"event_type": ""}, {"event_type": "A", "fields": []}, [], {**HOT, "timestamp": 1}])
+@pytest.mark.parametrize(
+    "body", [{}, {"event_type": 7}, {"event_type": ""}, {"event_type": "A", "fields": []}, [], {**HOT, "timestamp": 1}]
+)
 def test_bad_events(worker_api, body):
     pipeline_id = create(worker_api)
     assert_error(worker_api.post(f"{pipeline_id}/events-batch", {"events": [HOT], "event": 1}), 400, "invalid_request")
@@ -157,9 +209,20 @@ def test_pipeline_resumes_from_a_checkpoint(worker_api):
     assert_error(worker_api.post(f"{second}/restore", {}), 400, "invalid_request")
 
 
-@pytest.mark.parametrize("method, path, body", [
-    ("GET", "", None), ("DELETE", "", None), ("POST", "/reload", {"source": SOURCE}), ("POST", "/events", HOT), ("POST", "/events-batch", {"events": []}),
-    ("POST", "/checkpoint", None), ("POST", "/restore", {"checkpoint": {}}), ("GET", "/metrics", None), ("GET", "/logs", None)])
+@pytest.mark.parametrize(
+    "method, path, body",
+    [
+        ("GET", "", None),
+        ("DELETE", "", None),
+        ("POST", "/reload", {"source": SOURCE}),
+        ("POST", "/events", HOT),
+        ("POST", "/events-batch", {"events": []}),
+        ("POST", "/checkpoint", None),
+        ("POST", "/restore", {"checkpoint": {}}),
+        ("GET", "/metrics", None),
+        ("GET", "/logs", None),
+    ],
+)
 def test_unknown_pipeline_returns_404(worker_api, method, path, body):
     assert_error(worker_api.request(method, UNKNOWN_ID + path, body), 404, "pipeline_not_found")
 
@@ -169,7 +232,11 @@ def test_paths_and_methods(worker_api):
     response = worker_api.put("/api/v1/pipelines", {})
     assert_error(response, 405, "method_not_allowed")
     assert set(response.headers["allow"].split(", ")) == {"GET", "HEAD", "OPTIONS", "POST"}
-    assert_error(worker_api.post("/api/v1/pipelines", "{}", headers={"content-type": "text/plain"}), 415, "unsupported_media_type")
+    assert_error(
+        worker_api.post("/api/v1/pipelines", "{}", headers={"content-type": "text/plain"}),
+        415,
+        "unsupported_media_type",
+    )
     assert worker_api.request("HEAD", "/health").body == b""
     assert worker_api.request("OPTIONS", "/api/v1/pipelines").status == 204
 
@@ -201,6 +268,7 @@ def test_stream_count_is_limited(worker_api):
         connection = http.client.HTTPConnection(worker_api.host, worker_api.port, timeout=TIMEOUT_S_MIN)
         connection.request("GET", f"/api/v1/pipelines/{pipeline_id}/logs")
         return connection, connection.getresponse()
+
     streams = [open_stream() for _ in range(64)]
     assert {response.status for _, response in streams} == {200}
     assert_error(worker_api.get(f"{pipeline_id}/logs"), 503, "overloaded")
@@ -220,11 +288,18 @@ def test_health_of_a_standalone_worker(worker_api):
 
 def test_managed_worker_rejects_direct_deployment(managed):
     worker_api = managed.workers[0].api
-    for method, path, body in (("POST", "/api/v1/pipelines", {"name": "x", "source": SOURCE}), ("POST", f"{UNKNOWN_ID}/reload", {"source": SOURCE}),
-                               ("DELETE", UNKNOWN_ID, None)):
+    for method, path, body in (
+        ("POST", "/api/v1/pipelines", {"name": "x", "source": SOURCE}),
+        ("POST", f"{UNKNOWN_ID}/reload", {"source": SOURCE}),
+        ("DELETE", UNKNOWN_ID, None),
+    ):
         assert_error(worker_api.request(method, path, body), 409, "managed")
     health = worker_api.get("/health").json
-    assert (health["coordinator"], health["transport"], health["worker_id"]) == (managed.coordinators[0].url, "ws", "w1")
+    assert (health["coordinator"], health["transport"], health["worker_id"]) == (
+        managed.coordinators[0].url,
+        "ws",
+        "w1",
+    )
     assert [c["name"] for c in worker_api.get("/readyz").json["checks"]] == ["coordinator", "desired", "stopping"]
 
 
@@ -232,18 +307,32 @@ def test_a_worker_that_finds_no_coordinator_is_alive_but_not_ready(tmp_path):
     with Standalone(tmp_path, "--coordinator", f"http://127.0.0.1:{free_port()}") as disconnected:
         response = disconnected.api.get("/ready")
         assert response.status == 503
-        assert response.json == {"status": "not_ready", "engine_loaded": False, "reason": "Not connected to a coordinator"}
+        assert response.json == {
+            "status": "not_ready",
+            "engine_loaded": False,
+            "reason": "Not connected to a coordinator",
+        }
         response = disconnected.api.get("/readyz")
         assert response.status == 503 and response.json["status"] == "not_ready"
-        assert [(c["name"], c["ok"]) for c in response.json["checks"]] == [("coordinator", False), ("desired", False), ("stopping", True)]
-        assert disconnected.api.get("/livez").status == 200 and disconnected.api.get("/health").json["transport"] == "none"
+        assert [(c["name"], c["ok"]) for c in response.json["checks"]] == [
+            ("coordinator", False),
+            ("desired", False),
+            ("stopping", True),
+        ]
+        assert (
+            disconnected.api.get("/livez").status == 200 and disconnected.api.get("/health").json["transport"] == "none"
+        )
 
 
 def test_api_key_is_required_except_for_probes_and_metrics(tmp_path):
     with Standalone(tmp_path, key="k") as worker:
         for wrong in (None, "", "K", "kk"):
             assert_error(Api(worker.api.url, wrong).get("/api/v1/pipelines"), 401, "invalid_api_key")
-            assert_error(Api(worker.api.url, wrong).post("/api/v1/pipelines", {"name": "x", "source": SOURCE}), 401, "invalid_api_key")
+            assert_error(
+                Api(worker.api.url, wrong).post("/api/v1/pipelines", {"name": "x", "source": SOURCE}),
+                401,
+                "invalid_api_key",
+            )
         for path in ("/health", "/ready", "/livez", "/readyz", "/metrics"):
             assert Api(worker.api.url, None).get(path).status == 200
         assert worker.api.get("/api/v1/pipelines").json["total"] == 0
@@ -255,7 +344,11 @@ def test_rate_limit_applies_only_to_injection(tmp_path):
         responses = [worker.api.post(f"{pipeline_id}/events", COOL) for _ in range(30)]
         assert [a.status for a in responses[:2]] == [200] * 2 and {a.status for a in responses} == {200, 429}
         limited = next(a for a in responses if a.status == 429)
-        assert assert_error(limited, 429, "rate_limited")["retry_after_seconds"] == int(limited.headers["retry-after"]) == 1
+        assert (
+            assert_error(limited, 429, "rate_limited")["retry_after_seconds"]
+            == int(limited.headers["retry-after"])
+            == 1
+        )
         assert all(worker.api.get(pipeline_id).status == 200 for _ in range(30))
 
 
@@ -276,9 +369,12 @@ def test_state_survives_shutdown_and_crash(tmp_path):
     state.mkdir()
 
     def inject(worker, pipeline_id, n):
-        wait_until(lambda: worker.api.get(pipeline_id).json["status"] == "running", TIMEOUT_S_MIN, "the pipeline to run")
+        wait_until(
+            lambda: worker.api.get(pipeline_id).json["status"] == "running", TIMEOUT_S_MIN, "the pipeline to run"
+        )
         response = worker.api.post(f"{pipeline_id}/events", {"event_type": "Reading", "fields": {"n": n}}).json
         return [event["fields"]["total"] for event in response["output_events"]]
+
     with Standalone(tmp_path, "--state-dir", state) as first:
         pipeline_id = create(first.api, "stream Third = Reading.window(3).aggregate(total: sum(n))\n")
         fresh_id = create(first.api, "stream Third = Reading.window(3).aggregate(total: sum(n))\n")

@@ -19,21 +19,44 @@ def beat(**more):
 @pytest.fixture
 def quick():
     """A coordinator with a short heartbeat timeout, for workers that use REST."""
-    with Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=FLAGS + ["--heartbeat-interval", "0.2", "--heartbeat-timeout", "0.6"]) as c:
+    with Cluster(
+        coordinators=1,
+        workers=0,
+        broker=False,
+        coordinator_flags=FLAGS + ["--heartbeat-interval", "0.2", "--heartbeat-timeout", "0.6"],
+    ) as c:
         yield c
 
 
 def test_register_returns_the_worker_settings(fresh_cluster):
     coordinator = fresh_cluster.coordinators[0]
-    response = coordinator.api.post("workers/register", registration("w-7", labels={"zone": "a"}, version="9.9", incarnation=5))
+    response = coordinator.api.post(
+        "workers/register", registration("w-7", labels={"zone": "a"}, version="9.9", incarnation=5)
+    )
     assert response.status == 201 and response.headers["location"] == "/api/v1/cluster/workers/w-7"
     body = response.json
     assert {k: body[k] for k in body if k != "desired_index"} == {
-        "worker_id": "w-7", "status": "registered", "heartbeat_interval_secs": 5, "heartbeat_interval_ms": 5000, "coordinators": [coordinator.url],
-        "cluster_id": coordinator.api.get("/health").json["cluster_id"]}
+        "worker_id": "w-7",
+        "status": "registered",
+        "heartbeat_interval_secs": 5,
+        "heartbeat_interval_ms": 5000,
+        "coordinators": [coordinator.url],
+        "cluster_id": coordinator.api.get("/health").json["cluster_id"],
+    }
     shown = coordinator.api.get("workers/w-7").json
-    assert (shown["status"], shown["transport"], shown["coordinator"], shown["version"], shown["incarnation"]) == ("ready", "rest", 1, "9.9", 5)
-    assert shown["labels"] == {"zone": "a"} and shown["cpu_cores"] == 8 and shown["max_pipelines"] == 10 and shown["status_reason"] is None
+    assert (shown["status"], shown["transport"], shown["coordinator"], shown["version"], shown["incarnation"]) == (
+        "ready",
+        "rest",
+        1,
+        "9.9",
+        5,
+    )
+    assert (
+        shown["labels"] == {"zone": "a"}
+        and shown["cpu_cores"] == 8
+        and shown["max_pipelines"] == 10
+        and shown["status_reason"] is None
+    )
     assert_error(coordinator.api.post("workers/register", registration("w-7", incarnation=4)), 409, "stale_incarnation")
     assert coordinator.api.post("workers/register", registration("w-7", incarnation=5)).status == 201
 
@@ -49,7 +72,11 @@ def test_register_validates_required_fields(api, field):
 
 def test_bad_names_and_too_many_labels(api):
     assert_error(api.post("workers/register", registration("a b")), 400, "invalid_request")
-    assert_error(api.post("workers/register", registration("w-l", labels={f"l{n}": "x" for n in range(33)})), 400, "invalid_request")
+    assert_error(
+        api.post("workers/register", registration("w-l", labels={f"l{n}": "x" for n in range(33)})),
+        400,
+        "invalid_request",
+    )
 
 
 def test_heartbeat_returns_the_desired_assignments(fresh_cluster):
@@ -75,7 +102,11 @@ def test_worker_is_lost_without_heartbeats_and_recovers_on_the_next_one(quick):
     wait_status(api, "w-7", "unhealthy")
     assert api.get("workers/w-7").json["status_reason"] == "heartbeat_timeout"
     assert api.post("workers/w-7/heartbeat", beat()).status == 200
-    wait_until(lambda: api.post("workers/w-7/heartbeat", beat()) and api.get("workers/w-7").json["status"] == "ready", 5, "w-7 to be ready")
+    wait_until(
+        lambda: api.post("workers/w-7/heartbeat", beat()) and api.get("workers/w-7").json["status"] == "ready",
+        5,
+        "w-7 to be ready",
+    )
 
 
 def test_worker_list_is_filtered_by_status(fresh_cluster, add_worker):
@@ -97,7 +128,11 @@ def test_drain_migrates_all_pipelines_and_undrain_restores_readiness(fresh_clust
     api.post("pipeline-groups", spec("grp", ("px", "py")))
     add_worker(coordinator, "w-2")
     response = api.post("workers/w-1/drain")
-    assert response.status == 200 and response.json == {"worker_id": "w-1", "pipelines_migrated": 2, "status": "drained"}
+    assert response.status == 200 and response.json == {
+        "worker_id": "w-1",
+        "pipelines_migrated": 2,
+        "status": "drained",
+    }
     shown = api.get("workers/w-1").json
     assert (shown["status"], shown["status_reason"], shown["assigned_pipelines"]) == ("draining", "drain", [])
     assert api.post("workers/w-1/drain").json["pipelines_migrated"] == 0

@@ -15,13 +15,27 @@ RECEIVE_BYTES = 4096
 class DeafWorker:
     def __init__(self, coordinator, worker_id, label):
         self.port = coordinator.port
-        self.socket = websocket.create_connection(coordinator.url.replace("http", "ws") + "/api/v1/cluster/ws", timeout=10, suppress_origin=True,
-                                                  sockopt=[(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BYTES)])
+        self.socket = websocket.create_connection(
+            coordinator.url.replace("http", "ws") + "/api/v1/cluster/ws",
+            timeout=10,
+            suppress_origin=True,
+            sockopt=[(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BYTES)],
+        )
         self.local_port = self.socket.sock.getsockname()[1]
         self.refused_ns = None  # Time at which sending a Ping first failed.
         self.waiting_bytes = []  # Samples of the coordinator's kernel send queue for this connection.
-        self.socket.send(json.dumps({"type": "Identify", "worker_id": worker_id, "api_key": "", "address": "http://127.0.0.1:1", "labels": {"zone": label},
-                                     "capacity": {"cpu_cores": 4, "pipelines_running": 0, "max_pipelines": 1000}}))
+        self.socket.send(
+            json.dumps(
+                {
+                    "type": "Identify",
+                    "worker_id": worker_id,
+                    "api_key": "",
+                    "address": "http://127.0.0.1:1",
+                    "labels": {"zone": label},
+                    "capacity": {"cpu_cores": 4, "pipelines_running": 0, "max_pipelines": 1000},
+                }
+            )
+        )
         while json.loads(self.socket.recv())["type"] != "Desired":
             pass
         threading.Thread(target=self._send_pings, daemon=True).start()

@@ -32,7 +32,7 @@ class Drill:
         self.figures = []
         self.proofs = {}
         self.parts = []  # For each failover, the detect, decide, assign and resume times in ms.
-        self.samples = {}                # name -> [ms]
+        self.samples = {}  # name -> [ms]
         self.notes = []
         self.counted = {}  # name -> (violations, checks)
         self.skipped = None
@@ -44,7 +44,11 @@ class Drill:
             yield number
             if self.n >= 40 and number % 20 == 0:
                 shown = next(iter(self.samples.items()), None)
-                print(f"    {number}/{self.n}" + (f"  {shown[0]} p50 {quantile(shown[1], 0.5):.1f} max {max(shown[1]):.1f} ms" if shown else ""), flush=True)
+                print(
+                    f"    {number}/{self.n}"
+                    + (f"  {shown[0]} p50 {quantile(shown[1], 0.5):.1f} max {max(shown[1]):.1f} ms" if shown else ""),
+                    flush=True,
+                )
 
     def confirm_fault(self, what, took_effect):
         """Record an injected fault. If the fault had no effect, abort the drill with the outcome ERROR."""
@@ -76,8 +80,18 @@ class Drill:
             self.figures.append({"name": name, "value": value, "unit": unit, "n": n})
             return
         is_met = value >= limit if is_minimum else value <= limit
-        self.gates.append({"name": name, "value": value, "limit": limit, "unit": unit, "n": n, "is_exact": is_exact,
-                           "relation": ">=" if is_minimum else "<=", "is_met": is_met})
+        self.gates.append(
+            {
+                "name": name,
+                "value": value,
+                "limit": limit,
+                "unit": unit,
+                "n": n,
+                "is_exact": is_exact,
+                "relation": ">=" if is_minimum else "<=",
+                "is_met": is_met,
+            }
+        )
 
     def check_never(self, name, is_wrong):
         """Record one check for a condition that must never occur. close_counts() turns the total into a gate."""
@@ -99,13 +113,17 @@ class Drill:
             if label in limits:
                 self.gate(f"{name}.{label}", quantile(values, q), limits[label], "ms", n=len(values))
             else:
-                self.figures.append({"name": f"{name}.{label}", "value": quantile(values, q), "unit": "ms", "n": len(values)})
+                self.figures.append(
+                    {"name": f"{name}.{label}", "value": quantile(values, q), "unit": "ms", "n": len(values)}
+                )
 
     def figure_samples(self, name, unit):
         """Replace the samples with their p50, p99 and max, which are reported without limits."""
         values = self.samples.pop(name)
         for label, q in QUANTILES:
-            self.figures.append({"name": f"{name}.{label}", "value": quantile(values, q), "unit": unit, "n": len(values)})
+            self.figures.append(
+                {"name": f"{name}.{label}", "value": quantile(values, q), "unit": unit, "n": len(values)}
+            )
 
     def is_indicative(self, gate):
         return not gate["is_exact"] and gate["name"].endswith(".p99") and gate["n"] < P99_N_MIN
@@ -135,7 +153,19 @@ class Drill:
             shutil.copy(file, destination)
 
     def as_json(self):
-        return {"id": self.id, "title": self.about["title"], "outcome": self.outcome(), "is_quick": self.is_quick, "n": self.n, "seed": self.seed, "seconds": round(self.seconds, 1),
-                "problem": self.problem, "gates": [{**g, "is_indicative": self.is_indicative(g)} for g in self.gates], "figures": self.figures,
-                "proofs": self.proofs, "samples_ms": {k: [round(v, 3) for v in vs] for k, vs in self.samples.items()},
-                "failover_parts_ms": [{k: round(v, 3) for k, v in p.items()} for p in self.parts], "notes": self.notes}
+        return {
+            "id": self.id,
+            "title": self.about["title"],
+            "outcome": self.outcome(),
+            "is_quick": self.is_quick,
+            "n": self.n,
+            "seed": self.seed,
+            "seconds": round(self.seconds, 1),
+            "problem": self.problem,
+            "gates": [{**g, "is_indicative": self.is_indicative(g)} for g in self.gates],
+            "figures": self.figures,
+            "proofs": self.proofs,
+            "samples_ms": {k: [round(v, 3) for v in vs] for k, vs in self.samples.items()},
+            "failover_parts_ms": [{k: round(v, 3) for k, v in p.items()} for p in self.parts],
+            "notes": self.notes,
+        }

@@ -67,7 +67,9 @@ def contradiction(operations, model):
             response, after = model(state, operation)
             # An operation with an unknown outcome and no effect on the state can be left out.
             is_idle = operation.response is None and after == state
-            fits = operation.response in (None, response) or (operation.response == SUPERSEDED and response[0] in (200, 201))
+            fits = operation.response in (None, response) or (
+                operation.response == SUPERSEDED and response[0] in (200, 201)
+            )
             if not fits or is_idle or (done | 1 << n, after) in seen:
                 continue
             seen.add((done | 1 << n, after))

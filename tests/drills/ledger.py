@@ -19,7 +19,9 @@ def load_binary():
     path = pathlib.Path(binary()).with_name("bench_load")
     source = ROOT / "bench/load.c"
     if not path.exists() or (source.exists() and path.stat().st_mtime < source.stat().st_mtime):
-        subprocess.run(["cmake", "--build", str(path.parent), "--target", "bench_load"], check=True, capture_output=True)
+        subprocess.run(
+            ["cmake", "--build", str(path.parent), "--target", "bench_load"], check=True, capture_output=True
+        )
     return path
 
 
@@ -27,18 +29,37 @@ class Load(Process):
     """Publishes numbered events to the topics `{into}N` and records the outputs from `{out}N`.
 
     Every second event is "hot", which means that it passes the pipeline's temperature filter."""
+
     has_stdin = True
 
-    def __init__(self, directory, port, topics=4, into="in/", out="out/", window=1000, host="127.0.0.1", name="load", options=()):
+    def __init__(
+        self, directory, port, topics=4, into="in/", out="out/", window=1000, host="127.0.0.1", name="load", options=()
+    ):
         self.ledger_path = pathlib.Path(directory) / f"{name}.ledger"
         self.topics = topics
-        argv = [load_binary(), "--port", port, "--host", host, "--ledger", self.ledger_path, "--topics", topics, "--in", into, "--out", out,
-                "--window", window, *options]
+        argv = [
+            load_binary(),
+            "--port",
+            port,
+            "--host",
+            host,
+            "--ledger",
+            self.ledger_path,
+            "--topics",
+            topics,
+            "--in",
+            into,
+            "--out",
+            out,
+            "--window",
+            window,
+            *options,
+        ]
         super().__init__(name, argv, directory)
         self.sent_times = []  # Send time in ns, indexed by sequence number.
         self.sent_again = set()
         self.acked = set()
-        self.arrivals = [[] for _ in range(topics)]      # topic -> [(ns, seq)] in order of arrival
+        self.arrivals = [[] for _ in range(topics)]  # topic -> [(ns, seq)] in order of arrival
         self.repeated_to_sink = 0
         self.strays = []  # Outputs that arrived on unknown topics.
         self._offset = 0
@@ -64,7 +85,7 @@ class Load(Process):
         with open(self.ledger_path, "rb") as file:
             file.seek(self._offset)
             appended = file.read()
-        appended = appended[:len(appended) - len(appended) % RECORD.size]
+        appended = appended[: len(appended) - len(appended) % RECORD.size]
         self._offset += len(appended)
         for ns, seq, topic, kind, flags in RECORD.iter_unpack(appended):
             if kind == RECEIVED:
@@ -109,7 +130,12 @@ class Load(Process):
 
     def wait_arrival(self, topic, ns, timeout):
         """Wait for the first arrival on `topic` at or after `ns`, regardless of send time. Return the arrival time."""
-        return wait_until(lambda: next((when for when, _ in self.read().arrivals[topic] if when >= ns), None), timeout, f"output on topic {topic}", every=0.004)
+        return wait_until(
+            lambda: next((when for when, _ in self.read().arrivals[topic] if when >= ns), None),
+            timeout,
+            f"output on topic {topic}",
+            every=0.004,
+        )
 
     def wait_sent(self, count, timeout):
         wait_until(lambda: len(self.read().sent_times) >= count, timeout, f"{count} events to be sent", every=0.02)
@@ -117,7 +143,12 @@ class Load(Process):
     def run_for(self, seconds):
         """Wait until the load generator has been sending for another `seconds`."""
         moment = time.monotonic_ns() + int(seconds * 1e9)
-        wait_until(lambda: self.read().sent_times and self.sent_times[-1] >= moment, seconds * 3 + 15, "the load generator to send more events", every=0.02)
+        wait_until(
+            lambda: self.read().sent_times and self.sent_times[-1] >= moment,
+            seconds * 3 + 15,
+            "the load generator to send more events",
+            every=0.02,
+        )
 
     def finish(self, silent_s=TIMEOUT_S_MIN, quiet_s=0.5):
         """Stop sending, wait for the remaining outputs, and return compare().
@@ -159,9 +190,17 @@ class Load(Process):
             received += len(self.arrivals[topic])
             lost += [(topic, seq, self.sent_times[seq]) for seq in sorted(wanted - seen)]
         unexpected += [(-1, seq, ns) for ns, seq in self.strays]
-        return {"published": len(self.sent_times), "expected": expected, "received": received, "lost": lost,
-                "duplicates": duplicates, "unexpected": unexpected, "disordered": disordered, "sent_again": len(self.sent_again),
-                "repeated_to_sink": self.repeated_to_sink}
+        return {
+            "published": len(self.sent_times),
+            "expected": expected,
+            "received": received,
+            "lost": lost,
+            "duplicates": duplicates,
+            "unexpected": unexpected,
+            "disordered": disordered,
+            "sent_again": len(self.sent_again),
+            "repeated_to_sink": self.repeated_to_sink,
+        }
 
     def largest_gap_ms(self, topic, begin_ns, end_ns):
         """Return the longest gap between outputs on a topic. The ends of the interval count as outputs."""
@@ -171,5 +210,9 @@ class Load(Process):
     def counts_within(self, topics, begin_ns, end_ns):
         """Return the numbers of outputs received and of hot events sent on these topics during the interval."""
         received = sum(1 for t in topics for ns, _ in self.arrivals[t] if begin_ns <= ns < end_ns)
-        sent = sum(1 for seq, ns in enumerate(self.sent_times) if begin_ns <= ns < end_ns and seq % self.topics in topics and self.is_hot(seq))
+        sent = sum(
+            1
+            for seq, ns in enumerate(self.sent_times)
+            if begin_ns <= ns < end_ns and seq % self.topics in topics and self.is_hot(seq)
+        )
         return received, sent

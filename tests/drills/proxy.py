@@ -73,7 +73,9 @@ class Proxy:
         if is_socket:
             self._sockets.add(asyncio.current_task())
         try:
-            await asyncio.gather(self.pump(reader, to, "up", is_socket), self.pump(from_target, writer, "down", is_socket))
+            await asyncio.gather(
+                self.pump(reader, to, "up", is_socket), self.pump(from_target, writer, "down", is_socket)
+            )
         finally:
             self._sockets.discard(asyncio.current_task())
 
@@ -114,7 +116,13 @@ async def read_frame(reader):
 
 def frame_bytes(first, payload, is_masked):
     length = len(payload)
-    head = bytes([length]) if length < 126 else b"\x7e" + length.to_bytes(2, "big") if length < 65536 else b"\x7f" + length.to_bytes(8, "big")
+    head = (
+        bytes([length])
+        if length < 126
+        else b"\x7e" + length.to_bytes(2, "big")
+        if length < 65536
+        else b"\x7f" + length.to_bytes(8, "big")
+    )
     head = bytes([first, head[0] | (128 if is_masked else 0)]) + head[1:]
     # An all-zero masking key leaves the payload unchanged.
     return head + b"\0\0\0\0" + payload if is_masked else head + payload
@@ -124,6 +132,7 @@ class Shuffler(Proxy):
     """Delays each WebSocket text message by a random time and duplicates some, so that messages are reordered.
 
     New REST connections are delayed too. The ORDERED message types open or close a session and are never delayed."""
+
     DELAY_S = 2.0
     DUPLICATE_PROBABILITY = 0.2
     ORDERED = ("Identify", "IdentifyAck", "Bye", "Error")

@@ -8,7 +8,7 @@ PAGE, RUNBOOKS = ROOT / "docs/operations/readiness.md", ROOT / "docs/operations/
 LEVELS = {
     "1: Single failures": "D-W01 D-W02 D-W03 D-W12 D-W14 D-C01 D-B01 D-M01 D-S01 D-S02",
     "2: Hangs, network partitions and resource exhaustion": "D-W04 D-W05 D-W06 D-W07 D-W08 D-W09 D-W10 D-W11 D-W13 D-C04 D-C05 D-C06 D-N01 D-N02 D-N05 D-N06 D-N07 "
-                                                   "D-B02 D-B03 D-B04 D-B05 D-B06 D-B07",
+    "D-B02 D-B03 D-B04 D-B05 D-B06 D-B07",
     "3: Combined failures and sustained load": "D-C02 D-C09 D-C10 D-C11 D-M02 D-S03 D-L01 campaign campaign-state chaos",
     "4: Failures of stateful pipelines": " ".join(f"S-{number:02}" for number in range(1, 17)),
 }
@@ -52,7 +52,7 @@ RESULTS = """
 
 
 def times(drill):
-    """"elsewhere 11 / 47 / 63 ms" for each sample that was taken."""
+    """ "elsewhere 11 / 47 / 63 ms" for each sample that was taken."""
     values = {f["name"]: f for f in drill["gates"] + drill["figures"]}
     for name in [name[:-4] for name in values if name.endswith(".p50")]:
         found = [values.get(f"{name}.{q}") for q in ("p50", "p99", "max")]
@@ -63,7 +63,11 @@ def times(drill):
 
 def measured(drill):
     counted = [f"{g['value']:.0f} of {g['n']:,} events lost" for g in drill["gates"] if g["name"] == "lost"]
-    missed = [f"**{g['name']}: {g['value']:.4g} {g['unit']}**" for g in drill["gates"] if not g["is_met"] and (g["is_exact"] or not drill["is_quick"])]
+    missed = [
+        f"**{g['name']}: {g['value']:.4g} {g['unit']}**"
+        for g in drill["gates"]
+        if not g["is_met"] and (g["is_exact"] or not drill["is_quick"])
+    ]
     problem = [" ".join(drill["problem"].split()).replace("|", "/")[:PROBLEM_CHARACTERS]] if drill["problem"] else []
     return "; ".join([*problem, *missed, *counted, *list(times(drill))[:2]]) or "all counts correct"
 
@@ -75,8 +79,10 @@ def row(drill, about, report):
     is_whole = drill["n"] >= about["n"] and not drill["is_quick"]
     word = {"PASS": "passed" if is_whole else "passed, few", "ERROR": "not proven"}.get(drill["outcome"], "**failed**")
     machine = report["machine"]
-    return (f"| `{drill['id']}` {about['title']} | {word} | {measured(drill)} | {drill['n']} | {report['at'][:10]}, {machine['cores']} cores, "
-            f"load {machine['load']}, {machine['commit']} |")
+    return (
+        f"| `{drill['id']}` {about['title']} | {word} | {measured(drill)} | {drill['n']} | {report['at'][:10]}, {machine['cores']} cores, "
+        f"load {machine['load']}, {machine['commit']} |"
+    )
 
 
 def rows_of(page):
@@ -87,7 +93,15 @@ def result(ids, rows):
     passed = sum("| passed" in rows.get(i, "") for i in ids)
     few = any("| passed, few |" in rows.get(i, "") for i in ids)
     failed = [i for i in ids if "| **failed** |" in rows.get(i, "")]
-    word = f"**no-go**: {', '.join(failed)}" if failed else "incomplete" if passed < len(ids) else "passed with reduced repetitions" if few else "**go**"
+    word = (
+        f"**no-go**: {', '.join(failed)}"
+        if failed
+        else "incomplete"
+        if passed < len(ids)
+        else "passed with reduced repetitions"
+        if few
+        else "**go**"
+    )
     return passed, word
 
 
@@ -97,7 +111,9 @@ def render(rows):
         passed, word = result(ids.split(), rows)
         out += f"| {level} | {passed} of {len(ids.split())} | {word} |\n"
     out += FAILURES
-    for alert, what, drills in re.findall(r"^## (\w+)\n\n(.+?)[.:](?:\s).*?^- \*\*Drill:\*\* ([^\n]+)$", RUNBOOKS.read_text(encoding="utf-8"), re.M | re.S):
+    for alert, what, drills in re.findall(
+        r"^## (\w+)\n\n(.+?)[.:](?:\s).*?^- \*\*Drill:\*\* ([^\n]+)$", RUNBOOKS.read_text(encoding="utf-8"), re.M | re.S
+    ):
         ids = re.findall(r"`([\w-]+)`", drills)
         out += f"| [{' '.join(what.split())}](runbooks.md#{alert.lower()}) | {drills} | {result(ids, rows)[1] if ids else 'covered by the test suite'} |\n"
     return out + RESULTS + "".join(rows[i] + "\n" for ids in LEVELS.values() for i in ids.split() if i in rows)

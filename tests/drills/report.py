@@ -20,12 +20,24 @@ border-bottom:1px solid #ccc}td.n{text-align:right}.PASS{color:#2a7a2a}.FAIL,.ER
 
 def machine():
     lines = pathlib.Path("/proc/cpuinfo").read_text(encoding="utf-8").split("\n")
-    model = next((line.split(":", 1)[1].strip() for line in lines if line.startswith("model name")), "unknown processor")
+    model = next(
+        (line.split(":", 1)[1].strip() for line in lines if line.startswith("model name")), "unknown processor"
+    )
     cores = sum(line.startswith("processor") for line in lines)
-    commit = os.environ.get("PERUN_COMMIT") or subprocess.run(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, capture_output=True, text=True,
-                                                              check=False).stdout.strip()
-    return {"cpu": model, "cores": cores, "kernel": platform.release(), "load": round(os.getloadavg()[0]), "commit": commit or "unknown",
-            "profile": "defaults: raft heartbeat 30 ms, election 300 ms, pre-vote; ping 100 ms, 10 misses"}
+    commit = (
+        os.environ.get("PERUN_COMMIT")
+        or subprocess.run(
+            ["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, capture_output=True, text=True, check=False
+        ).stdout.strip()
+    )
+    return {
+        "cpu": model,
+        "cores": cores,
+        "kernel": platform.release(),
+        "load": round(os.getloadavg()[0]),
+        "commit": commit or "unknown",
+        "profile": "defaults: raft heartbeat 30 ms, election 300 ms, pre-vote; ping 100 ms, 10 misses",
+    }
 
 
 def gate_line(drill, gate):
@@ -38,15 +50,31 @@ def gate_line(drill, gate):
 
 
 def parts_summary(parts):
-    return {name: {"p50": quantile([p[name] for p in parts], 0.5), "p99": quantile([p[name] for p in parts], 0.99), "max": max(p[name] for p in parts)}
-            for name in PARTS} if parts else {}
+    return (
+        {
+            name: {
+                "p50": quantile([p[name] for p in parts], 0.5),
+                "p99": quantile([p[name] for p in parts], 0.99),
+                "max": max(p[name] for p in parts),
+            }
+            for name in PARTS
+        }
+        if parts
+        else {}
+    )
 
 
 def reason(drill):
     """Return one line with the drill's missed gates and its exception. The line is empty if there are none."""
     missed = [] if drill.skipped else drill.missed()
-    parts = [f"{g['name']}: {g['value']:.4g} {g['unit']}".rstrip() + f", wanted {g['relation']} {g['limit']:g}, n {g['n']}" for g in missed]
-    return "; ".join(parts + ([" | ".join(line.strip() for line in drill.problem.splitlines() if line.strip())] if drill.problem else []))
+    parts = [
+        f"{g['name']}: {g['value']:.4g} {g['unit']}".rstrip() + f", wanted {g['relation']} {g['limit']:g}, n {g['n']}"
+        for g in missed
+    ]
+    return "; ".join(
+        parts
+        + ([" | ".join(line.strip() for line in drill.problem.splitlines() if line.strip())] if drill.problem else [])
+    )
 
 
 def print_drill(drill):
@@ -54,9 +82,14 @@ def print_drill(drill):
     for gate in missed + [g for g in drill.gates if g not in missed]:
         print("    " + gate_line(drill, gate))
     for figure in drill.figures:
-        print(f"    {figure['name']:<42}{figure['value']:>12.6g} {figure['unit']}" + (f"  n {figure['n']}" if "n" in figure else ""))
+        print(
+            f"    {figure['name']:<42}{figure['value']:>12.6g} {figure['unit']}"
+            + (f"  n {figure['n']}" if "n" in figure else "")
+        )
     for name, values in parts_summary(drill.parts).items():
-        print(f"    {'failover: ' + name:<42}p50 {values['p50']:.1f}  p99 {values['p99']:.1f}  max {values['max']:.1f} ms  n {len(drill.parts)}")
+        print(
+            f"    {'failover: ' + name:<42}p50 {values['p50']:.1f}  p99 {values['p99']:.1f}  max {values['max']:.1f} ms  n {len(drill.parts)}"
+        )
     print(f"    injected: {', '.join(f'{what} {count}' for what, count in drill.proofs.items()) or 'nothing'}")
     for note in drill.notes:
         print("    " + note.replace("\n", "\n      "))
@@ -79,35 +112,56 @@ def write(drills, path, seconds):
     path = pathlib.Path(path)
     path.parent.mkdir(parents=True, exist_ok=True)
     about = machine()
-    content = {"machine": about, "at": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()), "seconds": round(seconds, 1),
-               "passed": sum(d.outcome() == "PASS" for d in drills), "failed": sum(d.outcome() in ("FAIL", "ERROR") for d in drills), "drills": [d.as_json() for d in drills]}
+    content = {
+        "machine": about,
+        "at": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
+        "seconds": round(seconds, 1),
+        "passed": sum(d.outcome() == "PASS" for d in drills),
+        "failed": sum(d.outcome() in ("FAIL", "ERROR") for d in drills),
+        "drills": [d.as_json() for d in drills],
+    }
     path.write_text(json.dumps(content, indent=1) + "\n")
     path.with_suffix(".html").write_text(page(drills, about, seconds))
     print(f"report: {path} and {path.with_suffix('.html')}")
 
 
 def page(drills, about, seconds):
-    rows = "".join(f"<tr><td><a href='#{d.id}'>{d.id}</a></td><td>{html.escape(d.about['title'])}</td><td class='{d.outcome()}'>{d.outcome()}</td>"
-                   f"<td class=n>{d.n}</td><td class=n>{d.seconds:.1f}</td></tr>" for d in drills)
+    rows = "".join(
+        f"<tr><td><a href='#{d.id}'>{d.id}</a></td><td>{html.escape(d.about['title'])}</td><td class='{d.outcome()}'>{d.outcome()}</td>"
+        f"<td class=n>{d.n}</td><td class=n>{d.seconds:.1f}</td></tr>"
+        for d in drills
+    )
     facts = "".join(f"<li>{k}: {html.escape(str(v))}</li>" for k, v in about.items())
-    return (f"<!doctype html><meta charset=utf-8><title>Drills</title><style>{STYLE}</style><h1>Failure drills</h1><ul>{facts}<li>seconds: {seconds:.0f}</li></ul>"
-            f"<table><tr><th>Drill<th>Scenario<th>Result<th>n<th>s</tr>{rows}</table>" + "".join(section(d) for d in drills) + "\n")
+    return (
+        f"<!doctype html><meta charset=utf-8><title>Drills</title><style>{STYLE}</style><h1>Failure drills</h1><ul>{facts}<li>seconds: {seconds:.0f}</li></ul>"
+        f"<table><tr><th>Drill<th>Scenario<th>Result<th>n<th>s</tr>{rows}</table>"
+        + "".join(section(d) for d in drills)
+        + "\n"
+    )
 
 
 def section(drill):
     rows = ""
     for g in drill.gates:
         word = ("met" if g["is_met"] else "missed") + (" (indicative)" if drill.is_indicative(g) else "")
-        rows += (f"<tr><td>{html.escape(g['name'])}</td><td class=n>{g['value']:.4g} {g['unit']}</td><td>{html.escape(g['relation'])} {g['limit']:g}</td>"
-                 f"<td class=n>{g['n']}</td><td class={'PASS' if g['is_met'] else 'FAIL'}>{word}</td></tr>")
+        rows += (
+            f"<tr><td>{html.escape(g['name'])}</td><td class=n>{g['value']:.4g} {g['unit']}</td><td>{html.escape(g['relation'])} {g['limit']:g}</td>"
+            f"<td class=n>{g['n']}</td><td class={'PASS' if g['is_met'] else 'FAIL'}>{word}</td></tr>"
+        )
     for f in drill.figures:
         rows += f"<tr><td>{html.escape(f['name'])}</td><td class=n>{f['value']:.6g} {f['unit']}</td><td></td><td class=n>{f.get('n', '')}</td><td></td></tr>"
-    notes = f"<pre>{html.escape(chr(10).join(drill.notes + ([drill.problem] if drill.problem else [])))}</pre>" if drill.notes or drill.problem else ""
+    notes = (
+        f"<pre>{html.escape(chr(10).join(drill.notes + ([drill.problem] if drill.problem else [])))}</pre>"
+        if drill.notes or drill.problem
+        else ""
+    )
     proofs = ", ".join(f"{what}: {count}" for what, count in drill.proofs.items()) or "nothing"
     outcome = drill.outcome()
-    return (f"<h2 id='{drill.id}'>{drill.id} <span class={outcome}>{outcome}</span> {html.escape(drill.about['title'])}</h2>"
-            f"<p>n {drill.n}, seed {drill.seed}; injected faults: {html.escape(proofs)}</p>"
-            f"<table><tr><th>Gate or figure<th>Value<th>Limit<th>n<th></tr>{rows}</table>{histogram(drill.parts)}{notes}")
+    return (
+        f"<h2 id='{drill.id}'>{drill.id} <span class={outcome}>{outcome}</span> {html.escape(drill.about['title'])}</h2>"
+        f"<p>n {drill.n}, seed {drill.seed}; injected faults: {html.escape(proofs)}</p>"
+        f"<table><tr><th>Gate or figure<th>Value<th>Limit<th>n<th></tr>{rows}</table>{histogram(drill.parts)}{notes}"
+    )
 
 
 def histogram(parts):
@@ -122,10 +176,18 @@ def histogram(parts):
             width = 600 * len(inside) / len(parts)
             whole = sum(sum(p.values()) for p in inside) or 1
             shares = {name: width * sum(p[name] for p in inside) / whole for name in PARTS}
-            bars = "".join(f"<span class=bar style='width:{share:.0f}px;background:{COLOURS[name]}'></span>" for name, share in shares.items())
+            bars = "".join(
+                f"<span class=bar style='width:{share:.0f}px;background:{COLOURS[name]}'></span>"
+                for name, share in shares.items()
+            )
             rows += f"<tr><td class=n>{low}&ndash;{high} ms</td><td class=n>{len(inside)}</td><td>{bars}</td></tr>"
         low = high
-    summary = "".join(f"<tr><td><span class=bar style='width:1em;background:{COLOURS[name]}'></span> {name}</td><td class=n>{v['p50']:.1f}</td>"
-                      f"<td class=n>{v['p99']:.1f}</td><td class=n>{v['max']:.1f}</td></tr>" for name, v in parts_summary(parts).items())
-    return (f"<h3>Failover, {len(parts)} times</h3><table><tr><th>ms<th>n<th>share of detect, decide, assign, resume</tr>{rows}</table>"
-            f"<table><tr><th>part<th>p50<th>p99<th>max ms</tr>{summary}</table>")
+    summary = "".join(
+        f"<tr><td><span class=bar style='width:1em;background:{COLOURS[name]}'></span> {name}</td><td class=n>{v['p50']:.1f}</td>"
+        f"<td class=n>{v['p99']:.1f}</td><td class=n>{v['max']:.1f}</td></tr>"
+        for name, v in parts_summary(parts).items()
+    )
+    return (
+        f"<h3>Failover, {len(parts)} times</h3><table><tr><th>ms<th>n<th>share of detect, decide, assign, resume</tr>{rows}</table>"
+        f"<table><tr><th>part<th>p50<th>p99<th>max ms</tr>{summary}</table>"
+    )

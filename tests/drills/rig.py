@@ -44,7 +44,11 @@ def wait_current(cluster, timeout=HANG_S):
     for worker in cluster.workers:
         if worker.process.is_alive():
             wait_until(lambda w=worker: w.api.get("/readyz").status == 200, timeout, f"/readyz of {worker.id}")
-    wait_until(lambda: cluster.api().get("workers?consistency=strong").require_success(), timeout, "the queried coordinator to catch up with the leader")
+    wait_until(
+        lambda: cluster.api().get("workers?consistency=strong").require_success(),
+        timeout,
+        "the queried coordinator to catch up with the leader",
+    )
 
 
 def wait_for_zero(wrong):
@@ -59,8 +63,20 @@ def wait_for_zero(wrong):
 class Rig:
     """Context manager for a cluster that runs `pipelines` filter pipelines at a total of `rate` events per second."""
 
-    def __init__(self, drill, coordinators=3, workers=4, pipelines=4, rate=None, broker_extra="", with_firewall=False, group_settings=None, is_numbered=False,
-                 connector=None, **cluster_options):
+    def __init__(
+        self,
+        drill,
+        coordinators=3,
+        workers=4,
+        pipelines=4,
+        rate=None,
+        broker_extra="",
+        with_firewall=False,
+        group_settings=None,
+        is_numbered=False,
+        connector=None,
+        **cluster_options,
+    ):
         self.drill = drill
         # If true, the pipelines output every event and report inputs lost by the broker as gaps.
         self.is_numbered = is_numbered
@@ -68,7 +84,9 @@ class Rig:
         options = {**cluster_options, **({"broker_extra": broker_extra} if broker_extra else {})}
         # Quick runs share the machine with other tests, so processes may stall for a second.
         is_patient = drill.is_quick and drill.about.get("relaxed_timeouts", False)
-        self.cluster = drill.runner.cluster(coordinators=coordinators, workers=workers, relaxed_timeouts=is_patient, **options)
+        self.cluster = drill.runner.cluster(
+            coordinators=coordinators, workers=workers, relaxed_timeouts=is_patient, **options
+        )
         self.group_settings = group_settings or {}
         self.connector = connector or {}  # Additional parameters for the MQTT connector.
         self.wall = drill.runner.wall(self.cluster) if with_firewall else None
@@ -77,7 +95,7 @@ class Rig:
         self.load = None
         self.writers = None
         self.disk = None
-        self.slow = []                   # (begin, end, parts, topics) of failovers that took longer than SLOW_MS
+        self.slow = []  # (begin, end, parts, topics) of failovers that took longer than SLOW_MS
         self.timeline = Timeline()
         # Time at which the last freeze or partition took effect. The affected worker may have produced output until
         # then.
@@ -93,7 +111,9 @@ class Rig:
             for first in range(0, len(self.names), GROUP_PIPELINES):
                 numbers = range(first, min(first + GROUP_PIPELINES, len(self.names)))
                 self.deploy(self._group(first), [(f"in/{n}", f"out/{n}") for n in numbers], **self.group_settings)
-            self.load = Load(self.cluster.folder, self.cluster.broker.port, topics=len(self.names), host=self.cluster.broker.address)
+            self.load = Load(
+                self.cluster.folder, self.cluster.broker.port, topics=len(self.names), host=self.cluster.broker.address
+            )
             if self.is_numbered:
                 self.load.is_hot = lambda _: True
             self.load.start()
@@ -120,7 +140,14 @@ class Rig:
     def _start_writers(self):
         if self.drill.writes_s == 0:
             return
-        argv = ["/usr/bin/python3", WRITERS, WRITERS_COUNT, self.drill.writes_s, self.drill.seed, *self.cluster.peer_urls]
+        argv = [
+            "/usr/bin/python3",
+            WRITERS,
+            WRITERS_COUNT,
+            self.drill.writes_s,
+            self.drill.seed,
+            *self.cluster.peer_urls,
+        ]
         self.writers = Process("writers", argv, self.cluster.folder)
         self.writers.has_stdin = True
         self.writers.start()
@@ -136,7 +163,15 @@ class Rig:
         drill, n = self.drill, found["operations"]
         drill.gate("acknowledged writes lost or undone", found["lost"], 0, "", n=n, is_exact=True)
         drill.gate("incorrect strong reads", found["wrong_reads"], 0, "", n=n, is_exact=True)
-        drill.gate("share of operations that succeeded", 1 - found["failed"] / max(1, n), 0.999, "", n=n, is_minimum=True, is_exact=True)
+        drill.gate(
+            "share of operations that succeeded",
+            1 - found["failed"] / max(1, n),
+            0.999,
+            "",
+            n=n,
+            is_minimum=True,
+            is_exact=True,
+        )
         drill.figure("slowest control-plane operation", found["slowest_ms"], "ms")
         if found["first"]:
             drill.note(f"control plane: {found['first']}")
@@ -147,10 +182,18 @@ class Rig:
 
     def deploy(self, group, topics, **settings):
         program = numbered_program if self.is_numbered else filter_program
-        spec = {"name": group, "pipelines": [{"name": f"p{n}", "source": program(i, o)} for n, (i, o) in enumerate(topics)], **settings}
+        spec = {
+            "name": group,
+            "pipelines": [{"name": f"p{n}", "source": program(i, o)} for n, (i, o) in enumerate(topics)],
+            **settings,
+        }
         api = self.cluster.api()
-        wait_until(lambda: api.post("pipeline-groups", spec).require_success(), HANG_S, f"the group {group} to be created")
-        wait_until(lambda: api.get(f"pipeline-groups/{group}").json["status"] == "running", HANG_S, f"the group {group} to run")
+        wait_until(
+            lambda: api.post("pipeline-groups", spec).require_success(), HANG_S, f"the group {group} to be created"
+        )
+        wait_until(
+            lambda: api.get(f"pipeline-groups/{group}").json["status"] == "running", HANG_S, f"the group {group} to run"
+        )
 
     # Placement and cluster status.
     def topics_of(self, worker_id):
@@ -256,7 +299,9 @@ class Rig:
             if None not in running.values():
                 break
             if time.monotonic() > deadline:
-                raise WaitTimeout(f"pipelines {[self.names[t] for t, r in running.items() if r is None]} did not fail over within {timeout} s")
+                raise WaitTimeout(
+                    f"pipelines {[self.names[t] for t, r in running.items() if r is None]} did not fail over within {timeout} s"
+                )
             self._tick.wait(0.004)
         left = deadline - time.monotonic() + 1
         still_delivers = still_delivers or not self.drill.runner.is_instant
@@ -274,15 +319,24 @@ class Rig:
         def all_logged():
             line = self.lines().all("pipeline_state", moment, state="running")
             return wanted <= {s.fields["pipeline"] for s in line if s.process != victim.id}
-        wait_until(all_logged, timeout, f"{sorted(wanted)[:5]}... to run on a worker other than {victim.id}", every=0.004)
+
+        wait_until(
+            all_logged, timeout, f"{sorted(wanted)[:5]}... to run on a worker other than {victim.id}", every=0.004
+        )
 
     def wait_settled(self):
         """Wait until no migration is active and all pipelines are running."""
-        wait_until(lambda: not self.cluster.api().get("migrations?active=true").json["migrations"] and self.all_running(), HANG_S, "migrations to finish")
+        wait_until(
+            lambda: not self.cluster.api().get("migrations?active=true").json["migrations"] and self.all_running(),
+            HANG_S,
+            "migrations to finish",
+        )
 
     def wait_log(self, event, since, timeout=HANG_S, **fields):
         """Wait for the first log line with this event and these fields at or after `since`, and return it."""
-        return wait_until(lambda: self.lines().first(event, since, **fields), timeout, f"the log event {event} {fields}", every=0.002)
+        return wait_until(
+            lambda: self.lines().first(event, since, **fields), timeout, f"the log event {event} {fields}", every=0.002
+        )
 
     def _running_elsewhere(self, moment, victim, topic):
         found = self.timeline.all("pipeline_state", moment, pipeline=self.names[topic], state="running")
@@ -319,16 +373,36 @@ class Rig:
         if is_ordered:
             drill.gate("out of order", len(result["disordered"]), 0, "events", is_exact=True, n=result["expected"])
         if result["sent_again"] or result["repeated_to_sink"]:
-            drill.figure("duplicates caused by load generator reconnects", result["sent_again"] + result["repeated_to_sink"], "events")
+            drill.figure(
+                "duplicates caused by load generator reconnects",
+                result["sent_again"] + result["repeated_to_sink"],
+                "events",
+            )
         hit = sum(max(1, len(topics)) for _, _, topics in self.faults)  # Count each fault once per affected pipeline.
         mean = len(result["duplicates"]) / max(1, hit)
-        drill.gate("duplicates per pipeline and fault, max", worst, duplicates_max, "events", is_exact=True, n=max(1, len(self.faults)))
+        drill.gate(
+            "duplicates per pipeline and fault, max",
+            worst,
+            duplicates_max,
+            "events",
+            is_exact=True,
+            n=max(1, len(self.faults)),
+        )
         # The number of events in flight at a fault is random. Quick runs therefore enforce the mean only if there are
         # enough samples or no duplicates are allowed.
-        drill.gate("duplicates per pipeline and fault, mean", mean, duplicates_mean_max, "events", is_exact=duplicates_mean_max == 0 or hit >= MEAN_N_MIN, n=max(1, hit))
+        drill.gate(
+            "duplicates per pipeline and fault, mean",
+            mean,
+            duplicates_mean_max,
+            "events",
+            is_exact=duplicates_mean_max == 0 or hit >= MEAN_N_MIN,
+            n=max(1, hit),
+        )
         drill.figure("duplicates", len(result["duplicates"]), "events")
         if result["lost"]:
-            drill.note(f"lost (topic, seq, sent ns): {result['lost'][:20]}; faults near: {self._faults_near(result['lost'][0][2])}")
+            drill.note(
+                f"lost (topic, seq, sent ns): {result['lost'][:20]}; faults near: {self._faults_near(result['lost'][0][2])}"
+            )
         if result["disordered"]:
             drill.note(f"out of order (topic, seq, ns): {result['disordered'][:20]}")
         return result
@@ -342,9 +416,14 @@ class Rig:
             self.drill.figure(f"disk: 4 KiB synced write, {label}", quantile(values, q), "ms")
         for begin, end, parts, topics in self.slow:
             rounded = {k: round(v, 1) for k, v in (parts or {}).items()}
-            gap_ms = max((self.load.largest_gap_ms(t, begin, end) for t in range(self.load.topics) if t not in topics), default=0.0)
-            self.drill.note(f"slow failover {(end - begin) / 1e6:.0f} ms {rounded}: the slowest concurrent disk write took {self.disk.worst_ms(begin, end):.0f} ms,"
-                            f" and an unaffected pipeline paused for {gap_ms:.0f} ms")
+            gap_ms = max(
+                (self.load.largest_gap_ms(t, begin, end) for t in range(self.load.topics) if t not in topics),
+                default=0.0,
+            )
+            self.drill.note(
+                f"slow failover {(end - begin) / 1e6:.0f} ms {rounded}: the slowest concurrent disk write took {self.disk.worst_ms(begin, end):.0f} ms,"
+                f" and an unaffected pipeline paused for {gap_ms:.0f} ms"
+            )
 
     def duplicates_per_fault(self, result):
         """Return (number of the preceding fault, topic) -> duplicate count."""
@@ -369,23 +448,54 @@ class Rig:
         for worker in self.cluster.workers:
             if worker.process.is_alive():
                 text = worker.api.get("/metrics").body.decode()
-                total += sum(float(line.rsplit(" ", 1)[1]) for line in text.split("\n") if line.startswith((name + "{", name + " ")))
+                total += sum(
+                    float(line.rsplit(" ", 1)[1])
+                    for line in text.split("\n")
+                    if line.startswith((name + "{", name + " "))
+                )
         return total
 
     def _faults_near(self, ns):
-        return [(n, what, topics, round((at - ns) / 1e6)) for n, (at, what, topics) in enumerate(self.faults) if abs(at - ns) < 2e9]
+        return [
+            (n, what, topics, round((at - ns) / 1e6))
+            for n, (at, what, topics) in enumerate(self.faults)
+            if abs(at - ns) < 2e9
+        ]
 
     def check_invariants(self):
         """Check that the coordinators agree, no migration is stuck, all inputs are accounted for and no descriptors
         leaked."""
         drill, cluster = self.drill, self.cluster
-        wait_until(lambda: len({c.raft()["commit_index"] for c in cluster.alive()}) == 1, HANG_S, "equal commit indexes")
-        drill.gate("diverging cluster views", wait_for_zero(lambda: self._distinct_views() - 1), 0, "", is_exact=True, n=len(cluster.alive()))
+        wait_until(
+            lambda: len({c.raft()["commit_index"] for c in cluster.alive()}) == 1, HANG_S, "equal commit indexes"
+        )
+        drill.gate(
+            "diverging cluster views",
+            wait_for_zero(lambda: self._distinct_views() - 1),
+            0,
+            "",
+            is_exact=True,
+            n=len(cluster.alive()),
+        )
         active = cluster.api().get("migrations?active=true&limit=1000").json["migrations"]
         old = [m for m in active if m.get("elapsed_ms", 0) > MIGRATION_S_MAX * 1000]
         drill.gate("migrations older than 10 s", len(old), 0, "", is_exact=True, n=1)
-        drill.gate("inputs that workers cannot account for", wait_for_zero(self._unaccounted), 0, "", is_exact=True, n=len(self.names))
-        drill.gate("coordinator descriptors leaked", wait_for_zero(self._fds_grown), 0, "", is_exact=True, n=len(self.fds_before))
+        drill.gate(
+            "inputs that workers cannot account for",
+            wait_for_zero(self._unaccounted),
+            0,
+            "",
+            is_exact=True,
+            n=len(self.names),
+        )
+        drill.gate(
+            "coordinator descriptors leaked",
+            wait_for_zero(self._fds_grown),
+            0,
+            "",
+            is_exact=True,
+            n=len(self.fds_before),
+        )
 
     def _unaccounted(self):
         return abs(self.metric("perun_pipeline_events_unaccounted"))
@@ -394,10 +504,16 @@ class Rig:
         return len({str(sorted(c.api.get("topology").json["groups"], key=str)) for c in self.cluster.alive()})
 
     def _fds(self):
-        return {c.process: c.process.fd_count() for c in self.cluster.coordinators if c.process and c.process.is_alive()}
+        return {
+            c.process: c.process.fd_count() for c in self.cluster.coordinators if c.process and c.process.is_alive()
+        }
 
     def _fds_grown(self):
         """Count leaked descriptors on coordinators that were not restarted. Allow 5% growth, plus five for the drill's
         own connections."""
         after = self._fds()
-        return sum(max(0, after[process] - int(count * FD_SLACK) - 5) for process, count in self.fds_before.items() if process in after)
+        return sum(
+            max(0, after[process] - int(count * FD_SLACK) - 5)
+            for process, count in self.fds_before.items()
+            if process in after
+        )

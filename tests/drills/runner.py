@@ -51,6 +51,7 @@ class Compose:
     @staticmethod
     def cluster(broker_extra="", relaxed_timeouts=False, **options):
         from tests.harness.compose import ComposeCluster  # Imported lazily because it requires a container engine.
+
         if broker_extra:
             raise Skip("the broker configuration is fixed in the container image")
         return ComposeCluster(**options)
@@ -62,6 +63,7 @@ class Compose:
     @staticmethod
     def wall(cluster):
         from tests.harness.compose_wall import ContainerWall
+
         return ContainerWall(cluster.project)
 
     @staticmethod

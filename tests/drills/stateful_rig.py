@@ -48,13 +48,24 @@ class Readings(Source):
         self.payloads = []
 
     def has_capacity(self):
-        is_queue_full = self.queue_max is not None and self.sent - self.results.inputs_done() >= self.queue_max - QUEUE_SPARE
+        is_queue_full = (
+            self.queue_max is not None and self.sent - self.results.inputs_done() >= self.queue_max - QUEUE_SPARE
+        )
         return super().has_capacity() and not is_queue_full
 
     def publish_one(self, later_ms=0):
         seq = self.sent
-        self.payloads.append(json.dumps({"event_type": "Reading", "seq": seq, "dev": self.random.randrange(7), "kind": self.random.choice(KINDS),
-                                         "ts": self.begin_ms + seq // 2 + later_ms}))
+        self.payloads.append(
+            json.dumps(
+                {
+                    "event_type": "Reading",
+                    "seq": seq,
+                    "dev": self.random.randrange(7),
+                    "kind": self.random.choice(KINDS),
+                    "ts": self.begin_ms + seq // 2 + later_ms,
+                }
+            )
+        )
         self.sent_at.append(time.monotonic())
         self.sent += 1
         self.client.publish("in/0", self.payloads[seq], qos=1)
@@ -87,16 +98,33 @@ class Results(Sink):
 
 def totals_of(count):
     """Return the expected (first, seq, sum, total) of each window for the inputs 0 to count - 1."""
-    return [(end - WINDOW, end - 1, sum(range(end - WINDOW, end)), end * (end - 1) // 2) for end in range(WINDOW, count + 1, WINDOW)]
+    return [
+        (end - WINDOW, end - 1, sum(range(end - WINDOW, end)), end * (end - 1) // 2)
+        for end in range(WINDOW, count + 1, WINDOW)
+    ]
 
 
 def simulated(directory, payloads):
     """Run PATTERNS through `perun simulate`. Return topic -> expected results in order."""
     (directory / "patterns.vpl").write_text('connector exact = mqtt(host: "127.0.0.1", port: 1)\n' + PATTERNS)
     (directory / "readings").write_text("\n".join(payloads) + "\n")
-    argv = [binary(), "simulate", "--program", directory / "patterns.vpl", "--events", directory / "readings", "--time", "ts", "--topic", "--end", "drop"]
+    argv = [
+        binary(),
+        "simulate",
+        "--program",
+        directory / "patterns.vpl",
+        "--events",
+        directory / "readings",
+        "--time",
+        "ts",
+        "--topic",
+        "--end",
+        "drop",
+    ]
     lines = subprocess.run(argv, capture_output=True, text=True, check=True).stdout.splitlines()
-    return {topic: [line.split("\t", 1)[1] for line in lines if line.startswith(topic + "\t")] for topic in PATTERN_TOPICS}
+    return {
+        topic: [line.split("\t", 1)[1] for line in lines if line.startswith(topic + "\t")] for topic in PATTERN_TOPICS
+    }
 
 
 class StatefulRig:
@@ -116,11 +144,18 @@ class StatefulRig:
             self.cluster.start()
             self.cluster.add_mqtt_connector()
             self.cluster.add_mqtt_connector("exact", qos="2")
-            spec = {"name": "state", "pipelines": [{"name": name, "source": source} for name, source in self.programs.items()]}
+            spec = {
+                "name": "state",
+                "pipelines": [{"name": name, "source": source} for name, source in self.programs.items()],
+            }
             response = self.cluster.api().post("pipeline-groups?wait=9", spec)
             assert response.status == 201 and response.json["status"] == "running", response
-            self.results = Results(self.cluster.broker.port, ["out/totals", *(PATTERN_TOPICS if "patterns" in self.programs else [])])
-            self.source = Readings(self.cluster.broker, self.drill.seed, self.results).start(EVENTS_S_QUICK if self.drill.is_quick else EVENTS_S)
+            self.results = Results(
+                self.cluster.broker.port, ["out/totals", *(PATTERN_TOPICS if "patterns" in self.programs else [])]
+            )
+            self.source = Readings(self.cluster.broker, self.drill.seed, self.results).start(
+                EVENTS_S_QUICK if self.drill.is_quick else EVENTS_S
+            )
             self.wait_in_sync()
             return self
         except BaseException:
@@ -148,7 +183,11 @@ class StatefulRig:
 
     def wait_in_sync(self):
         def are_in_sync():
-            return all(p["status"].lower() == "running" and (p["standby"] or {}).get("in_sync") for p in self.placements().values())
+            return all(
+                p["status"].lower() == "running" and (p["standby"] or {}).get("in_sync")
+                for p in self.placements().values()
+            )
+
         self.cluster.wait_leader(HANG_S)
         wait_current(self.cluster)
         self.cluster.wait_workers_ready(HANG_S)
@@ -161,7 +200,12 @@ class StatefulRig:
     def wait_results(self, moment, since=None):
         """Wait for the first result triggered by an input sent after `moment` (monotonic seconds). Return the time in
         ms from `since`, which defaults to `moment`."""
-        first = wait_until(lambda: self.results.first_sent_after("out/totals", self.source, moment), HANG_S, "results to resume", every=0.002)
+        first = wait_until(
+            lambda: self.results.first_sent_after("out/totals", self.source, moment),
+            HANG_S,
+            "results to resume",
+            every=0.002,
+        )
         return (first - (since or moment)) * 1000
 
     def finish(self):
@@ -191,6 +235,13 @@ class StatefulRig:
         n = len(wanted)
         self.drill.gate(f"{topic}: missing", len(missing), 0, "", n=n, is_exact=True)
         self.drill.gate(f"{topic}: wrong", len(unexpected), 0, "", n=n, is_exact=True)
-        self.drill.gate(f"{topic}: out of order", int(not missing and not unexpected and received != wanted), 0, "", n=n, is_exact=True)
+        self.drill.gate(
+            f"{topic}: out of order",
+            int(not missing and not unexpected and received != wanted),
+            0,
+            "",
+            n=n,
+            is_exact=True,
+        )
         if missing or unexpected:
             self.drill.note(f"{topic}: first missing {missing[:2]}, first wrong {unexpected[:2]}")

@@ -49,8 +49,13 @@ class Timeline:
         """Return the lines with this event and these fields from `since_ns` on, including that same millisecond."""
         # Use binary search because a long campaign logs many lines.
         begin = bisect.bisect_right(self.lines, since_ns - LOG_RESOLUTION_NS, key=lambda s: s.ns)
-        return [s for s in itertools.islice(self.lines, begin, None) if s.event == event and (until_ns is None or s.ns < until_ns)
-                and all(s.fields.get(k) == v for k, v in fields.items())]
+        return [
+            s
+            for s in itertools.islice(self.lines, begin, None)
+            if s.event == event
+            and (until_ns is None or s.ns < until_ns)
+            and all(s.fields.get(k) == v for k, v in fields.items())
+        ]
 
     def first(self, event, since_ns, until_ns=None, **fields):
         found = self.all(event, since_ns, until_ns, **fields)

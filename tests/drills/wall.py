@@ -40,7 +40,10 @@ class Wall:
         rules = [f"{to} tcp flags syn counter name syns drop", f"{to} counter name dropped drop"]
         mine = ", ".join(str(local) for local, peer in connections(node.process.pid, "-a") if peer in ports)
         if mine:
-            rules += [f"tcp sport {{ {mine} }} tcp dport {there} counter name dropped drop", f"tcp sport {there} tcp dport {{ {mine} }} counter name dropped drop"]
+            rules += [
+                f"tcp sport {{ {mine} }} tcp dport {there} counter name dropped drop",
+                f"tcp sport {there} tcp dport {{ {mine} }} counter name dropped drop",
+            ]
         return rules
 
     @staticmethod

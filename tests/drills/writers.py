@@ -17,8 +17,8 @@ import threading
 import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2]))
-from tests.harness.http import Api                   # noqa: E402
-from tests.harness.process import TIMEOUT_S_MIN, wait_until         # noqa: E402
+from tests.harness.http import Api  # noqa: E402
+from tests.harness.process import TIMEOUT_S_MIN, wait_until  # noqa: E402
 
 CONNECTORS_MAX = 20
 HISTORY_MAX = 200
@@ -67,7 +67,10 @@ class Client:
         return None
 
     def _record_event(self, method, path, at, outcome):
-        self.history = [*self.history[-HISTORY_MAX:], (round(time.time() % 3600, 3), method, path, f"c{at + 1}", outcome)]
+        self.history = [
+            *self.history[-HISTORY_MAX:],
+            (round(time.time() % 3600, 3), method, path, f"c{at + 1}", outcome),
+        ]
 
     def write(self, method, path, name, content):
         body = None if content is None else {"name": name, "connector_type": "console", "description": content}
@@ -86,7 +89,9 @@ class Client:
             self.failed += 1
         elif name not in self.unknown and response.json["description"] != self.known[name]:
             self.wrong_reads += 1
-            self.problems.append(f"strong read of {name}: {response.json['description']}, acknowledged {self.known[name]}; {response.headers}; {[h for h in self.history if h[2].startswith(f'connectors/{name}') or h[2] == 'connectors'][-8:]}")
+            self.problems.append(
+                f"strong read of {name}: {response.json['description']}, acknowledged {self.known[name]}; {response.headers}; {[h for h in self.history if h[2].startswith(f'connectors/{name}') or h[2] == 'connectors'][-8:]}"
+            )
 
     def delete_unknown(self):
         """Delete one connector in an unknown state, to stay below the cluster's connector limit."""
@@ -139,6 +144,7 @@ def check(clients, urls):
             held = stored(Api(url))
             lost += [f"{url} {n}: {held.get(n)!r}, acknowledged {c!r}" for n, c in wanted.items() if held.get(n) != c]
         return lost
+
     try:
         wait_until(lambda: not differences(), 5, "all coordinators to have the acknowledged writes")
     except AssertionError:
@@ -160,9 +166,22 @@ def main():
     for thread in threads:
         thread.join()
     lost = check(clients, urls)
-    print("writers " + json.dumps({"operations": sum(c.operations for c in clients), "failed": sum(c.failed for c in clients),
-                                   "wrong_reads": sum(c.wrong_reads for c in clients), "slowest_ms": max(c.slowest_ms for c in clients),
-                                   "lost": len(lost), "first": (lost + sorted((p for c in clients for p in c.problems), key=lambda p: not p.startswith("strong")))[:5]}), flush=True)
+    print(
+        "writers "
+        + json.dumps(
+            {
+                "operations": sum(c.operations for c in clients),
+                "failed": sum(c.failed for c in clients),
+                "wrong_reads": sum(c.wrong_reads for c in clients),
+                "slowest_ms": max(c.slowest_ms for c in clients),
+                "lost": len(lost),
+                "first": (
+                    lost + sorted((p for c in clients for p in c.problems), key=lambda p: not p.startswith("strong"))
+                )[:5],
+            }
+        ),
+        flush=True,
+    )
 
 
 if __name__ == "__main__":

@@ -13,13 +13,20 @@ import time
 import urllib.request
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2]))
-from tests.harness.http import Api                   # noqa: E402
-from tests.harness.phases import Suite               # noqa: E402
-from tests.harness.process import ROOT, free_port, wait_until    # noqa: E402
+from tests.harness.http import Api  # noqa: E402
+from tests.harness.phases import Suite  # noqa: E402
+from tests.harness.process import ROOT, free_port, wait_until  # noqa: E402
 
 DOCKER = ROOT / "docker"
 CLUSTER = {"mosquitto", *(f"coordinator-{n}" for n in (1, 2, 3)), *(f"worker-{n}" for n in (1, 2, 3, 4))}
-PORTS = ["MQTT_PORT", "COORDINATOR_1_PORT", "COORDINATOR_2_PORT", "COORDINATOR_3_PORT", "PROMETHEUS_PORT", "GRAFANA_PORT"]
+PORTS = [
+    "MQTT_PORT",
+    "COORDINATOR_1_PORT",
+    "COORDINATOR_2_PORT",
+    "COORDINATOR_3_PORT",
+    "PROMETHEUS_PORT",
+    "GRAFANA_PORT",
+]
 PROFILES = ["--profile", "monitoring", "--profile", "load"]
 KEYS = {"admin": "admin-key-of-the-compose-suite-0001", "worker": "worker-key-of-the-compose-suite-0002"}
 
@@ -28,13 +35,21 @@ class Project:
     def __init__(self, name, results):
         self.name, self.results = name, results
         self.ports = {variable: str(free_port()) for variable in PORTS}
-        self.environment = {**os.environ, **self.ports, "COMPOSE_PROJECT_NAME": name, "LOAD_SECONDS": "4", "LOAD_RATE": "500"}
+        self.environment = {
+            **os.environ,
+            **self.ports,
+            "COMPOSE_PROJECT_NAME": name,
+            "LOAD_SECONDS": "4",
+            "LOAD_RATE": "500",
+        }
 
     def run(self, *argv):
         with open(self.results / "compose.log", "a", encoding="utf-8") as log:
             log.write(f"$ {' '.join(argv)}\n")
             log.flush()
-            done = subprocess.run(argv, env=self.environment, stdout=subprocess.PIPE, stderr=log, text=True, check=False)
+            done = subprocess.run(
+                argv, env=self.environment, stdout=subprocess.PIPE, stderr=log, text=True, check=False
+            )
             log.write(done.stdout)
         assert done.returncode == 0, f"{' '.join(argv)} exited with status {done.returncode}: {done.stdout[-500:]}"
         return done.stdout
@@ -66,7 +81,13 @@ class Project:
 
     def left(self):
         project_filter = ["--filter", f"label=com.docker.compose.project={self.name}"]
-        return sum((self.run("docker", *what, *project_filter).split() for what in (("ps", "-aq"), ("network", "ls", "-q"), ("volume", "ls", "-q"))), [])
+        return sum(
+            (
+                self.run("docker", *what, *project_filter).split()
+                for what in (("ps", "-aq"), ("network", "ls", "-q"), ("volume", "ls", "-q"))
+            ),
+            [],
+        )
 
     def clear(self):
         """Remove services that remain because an earlier phase failed or the shutdown phase was skipped."""
@@ -120,15 +141,27 @@ def check_load_output(project, output, note):
 def window_across_crash(project):
     """Inject three events into a window of five, kill and restart the worker, and inject two more. Return the
     output."""
+
     def inject(n):
         return project.api().post("pipeline-groups/five/inject", {"event_type": "E", "fields": {"n": n}})
+
     source = "stream Five = E.window(5).aggregate(sum: sum(n))\n"
-    assert project.api().post("pipeline-groups?wait=9", {"name": "five", "pipelines": [{"name": "p", "source": source}]}).json["status"] == "running"
+    assert (
+        project.api()
+        .post("pipeline-groups?wait=9", {"name": "five", "pipelines": [{"name": "p", "source": source}]})
+        .json["status"]
+        == "running"
+    )
     assert [inject(n).status for n in (1, 2, 3)] == [200] * 3
     container = project.inspect()["worker"]["Id"]
     project.run("docker", "kill", container)
     project.run("docker", "start", container)
-    wait_until(lambda: project.api().get("pipelines/five/p").json["status"] == "Running" and inject(4).status == 200, 60, "the pipeline to run again", every=0.2)
+    wait_until(
+        lambda: project.api().get("pipelines/five/p").json["status"] == "Running" and inject(4).status == 200,
+        60,
+        "the pipeline to run again",
+        every=0.2,
+    )
     return inject(5).json["worker_response"]["output_events"]
 
 
@@ -139,14 +172,22 @@ def run_tutorial(project, note):
     typed = re.findall(r"^\$ docker compose (.*)\n((?:(?!\$ |```).*\n)*)", page, re.M)
     files = f"-f {DOCKER / 'docker-compose.single.yml'}"
     for command, response in typed:
-        note.equal(command.split(" -f ")[0], project.run("bash", "-c", f"cd {project.results} && {os.environ['COMPOSE']} {files} {command}"), response)
+        note.equal(
+            command.split(" -f ")[0],
+            project.run("bash", "-c", f"cd {project.results} && {os.environ['COMPOSE']} {files} {command}"),
+            response,
+        )
     assert len(typed) == 2
 
 
 def check_hardened(project):
     for service, container in project.inspect().items():
         host = container["HostConfig"]
-        assert host["ReadonlyRootfs"] and host["CapDrop"] == ["ALL"] and container["Config"]["User"] not in ("", "root", "0"), service
+        assert (
+            host["ReadonlyRootfs"]
+            and host["CapDrop"] == ["ALL"]
+            and container["Config"]["User"] not in ("", "root", "0")
+        ), service
         assert "no-new-privileges:true" in host["SecurityOpt"], service
 
 
@@ -160,20 +201,38 @@ def build(project):
         note.figure("time until all containers are healthy", (time.monotonic() - started) * 1000)
         check_hardened(project)
         for number in (1, 2, 3):
-            wait_until(lambda n=number: project.api(n).get("/health").json["workers"]["healthy"] == 4, 20, f"four workers at coordinator {number}")
-        note.log("every coordinator reports four healthy workers; all containers are non-root, read-only and without capabilities")
+            wait_until(
+                lambda n=number: project.api(n).get("/health").json["workers"]["healthy"] == 4,
+                20,
+                f"four workers at coordinator {number}",
+            )
+        note.log(
+            "every coordinator reports four healthy workers; all containers are non-root, read-only and without capabilities"
+        )
 
     @suite.phase(1, "load profile: no event is lost")
     def _(note):
-        check_load_output(project, project.compose(["docker-compose.yml"], "--profile", "load", "run", "-T", "--rm", "load"), note)
+        check_load_output(
+            project, project.compose(["docker-compose.yml"], "--profile", "load", "run", "-T", "--rm", "load"), note
+        )
 
     @suite.phase(2, "monitoring profile: all targets are up and all rules load", "slow")
     def _(note):
         project.compose(["docker-compose.yml"], "--profile", "monitoring", "up", "-d", "--no-build", "prometheus")
         base = f"http://127.0.0.1:{project.ports['PROMETHEUS_PORT']}/api/v1"
-        wait_until(lambda: [t["health"] for t in get(f"{base}/targets")["activeTargets"]] == ["up"] * 7, 60, "seven targets to be up", every=0.2)
+        wait_until(
+            lambda: [t["health"] for t in get(f"{base}/targets")["activeTargets"]] == ["up"] * 7,
+            60,
+            "seven targets to be up",
+            every=0.2,
+        )
         written = len(re.findall(r"- (?:record|alert):", (DOCKER / "monitoring/rules.yml").read_text()))
-        wait_until(lambda: [r["health"] for g in get(f"{base}/rules")["groups"] for r in g["rules"]] == ["ok"] * written, 60, f"{written} rules to be ok", every=0.2)
+        wait_until(
+            lambda: [r["health"] for g in get(f"{base}/rules")["groups"] for r in g["rules"]] == ["ok"] * written,
+            60,
+            f"{written} rules to be ok",
+            every=0.2,
+        )
         note.log(f"7 targets up, {written} rules evaluated")
 
     @suite.phase(3, "shutdown: one command removes everything")
@@ -187,10 +246,29 @@ def build(project):
         project.up(files, {"mosquitto", "coordinator", "worker"})
         check_hardened(project)
         run_tutorial(project, note)
-        check_load_output(project, project.run("docker", "run", "--rm", "--network", f"{project.name}_default", "--label", f"com.docker.compose.project={project.name}",
-                                 f"perun-driver:{os.environ['PERUN_IMAGE_TAG']}", "docker/load.py",
-                                 "--coordinators", "http://coordinator:9100", "--broker", "mosquitto",
-                                 "--rate", "500", "--seconds", "3"), note)
+        check_load_output(
+            project,
+            project.run(
+                "docker",
+                "run",
+                "--rm",
+                "--network",
+                f"{project.name}_default",
+                "--label",
+                f"com.docker.compose.project={project.name}",
+                f"perun-driver:{os.environ['PERUN_IMAGE_TAG']}",
+                "docker/load.py",
+                "--coordinators",
+                "http://coordinator:9100",
+                "--broker",
+                "mosquitto",
+                "--rate",
+                "500",
+                "--seconds",
+                "3",
+            ),
+            note,
+        )
         note.equal("window sum after the crash", [e["fields"]["sum"] for e in window_across_crash(project)], [15])
         project.down(note, files)
 
@@ -199,14 +277,22 @@ def build(project):
         project.clear()
         files = ["docker-compose.yml", "docker-compose.secrets.yml"]
         keys, worker = project.results / "api-keys.json", project.results / "worker.json"
-        listed = [{"key": KEYS["admin"], "role": "admin", "name": "me"}, {"key": KEYS["worker"], "role": "worker", "workers": "worker-*"}]
+        listed = [
+            {"key": KEYS["admin"], "role": "admin", "name": "me"},
+            {"key": KEYS["worker"], "role": "worker", "workers": "worker-*"},
+        ]
         for file, content in ((keys, {"keys": listed}), (worker, {"api-key": KEYS["worker"]})):
             file.write_text(json.dumps(content))
             file.chmod(0o644)
         project.environment.update(API_KEYS_FILE=str(keys), WORKER_CONFIG_FILE=str(worker))
         project.up(files, CLUSTER)
         note.equal("status without a key", project.api().get("workers").status, 401)
-        wait_until(lambda: [w["status"] for w in project.api(key=KEYS["admin"]).get("workers").json["workers"]] == ["ready"] * 4, 20, "four workers to authenticate")
+        wait_until(
+            lambda: [w["status"] for w in project.api(key=KEYS["admin"]).get("workers").json["workers"]]
+            == ["ready"] * 4,
+            20,
+            "four workers to authenticate",
+        )
         # This worker's command starts with a flag, so the health check must find the role in a later argument.
         container = project.inspect()["worker-1"]["Id"]
         trace = project.run("docker", "exec", container, "sh", "-c", "sh -x /usr/local/bin/perun-healthcheck 2>&1")
@@ -218,8 +304,14 @@ def build(project):
     @suite.phase(6, "an interrupted run cleans up", "slow")
     def _(note):
         other = Project(f"{project.name}-interrupted", project.results)
-        environment = {**os.environ, "PERUN_E2E_PROJECT": other.name, "PERUN_E2E_RESULTS": str(project.results / "interrupted")}
-        with subprocess.Popen([ROOT / "tests/e2e-compose/run.sh", "--no-build"], env=environment, stdout=subprocess.DEVNULL) as run:
+        environment = {
+            **os.environ,
+            "PERUN_E2E_PROJECT": other.name,
+            "PERUN_E2E_RESULTS": str(project.results / "interrupted"),
+        }
+        with subprocess.Popen(
+            [ROOT / "tests/e2e-compose/run.sh", "--no-build"], env=environment, stdout=subprocess.DEVNULL
+        ) as run:
             wait_until(other.left, 60, "the run to create its first Docker resource", every=0.1)
             run.terminate()
             note.equal("exit status of the interrupted run", run.wait(180), 130)

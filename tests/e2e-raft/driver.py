@@ -8,11 +8,16 @@ import sys
 import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2]))
-from tests.harness.compose_wall import ContainerWall                                                # noqa: E402
-from tests.harness.containers import ContainerCluster, Traffic, Writer, exact_events, wait_until    # noqa: E402
-from tests.harness.phases import MARKS, Skip, Suite                                                     # noqa: E402
+from tests.harness.compose_wall import ContainerWall  # noqa: E402
+from tests.harness.containers import ContainerCluster, Traffic, Writer, exact_events, wait_until  # noqa: E402
+from tests.harness.phases import MARKS, Skip, Suite  # noqa: E402
 
-HOMES = {"worker-1": "coordinator-1", "worker-2": "coordinator-1", "worker-3": "coordinator-2", "worker-4": "coordinator-3"}
+HOMES = {
+    "worker-1": "coordinator-1",
+    "worker-2": "coordinator-1",
+    "worker-3": "coordinator-2",
+    "worker-4": "coordinator-3",
+}
 TOPICS = ["plant/0", "plant/1", "plant/2", "plant/3"]
 PAIRS = {f"{t}/in": f"{t}/hot" for t in TOPICS}
 IN_FLIGHT = 20  # The in-flight limit, which bounds the duplicates per pipeline after a worker crash.
@@ -35,8 +40,14 @@ class Run:
         if not self.is_deployed:
             c = self.cluster.coordinators
             self.cluster.deploy(c["coordinator-1"].api, "plants-a", {"p0": "worker-1", "p1": "worker-2"}, TOPICS[:2])
-            self.cluster.deploy(c["coordinator-3"].api, "plants-b", {"p2": "worker-3", "p3": "worker-4"}, TOPICS[2:], connector=False)
-            response = self.cluster.post(c["coordinator-2"].api, "connectors", {"name": "probe", "connector_type": "mqtt", "params": {"host": "mosquitto"}})
+            self.cluster.deploy(
+                c["coordinator-3"].api, "plants-b", {"p2": "worker-3", "p3": "worker-4"}, TOPICS[2:], connector=False
+            )
+            response = self.cluster.post(
+                c["coordinator-2"].api,
+                "connectors",
+                {"name": "probe", "connector_type": "mqtt", "params": {"host": "mosquitto"}},
+            )
             assert response.status in (200, 201), response
             self.is_deployed = True
         return self.cluster
@@ -65,13 +76,21 @@ def percentile(values, share):
 def add_member(cluster, node):
     """Start an empty coordinator, add it to the Raft cluster and wait until it is a voter."""
     node.start()
-    response = cluster.post(cluster.coordinators["coordinator-1"].api, "members", {"node_id": node.number, "address": f"http://{node.name}:9100"})
+    response = cluster.post(
+        cluster.coordinators["coordinator-1"].api,
+        "members",
+        {"node_id": node.number, "address": f"http://{node.name}:9100"},
+    )
     if response.status in (404, 405, 501):
         raise Skip(f"POST /members returned {response.status}: membership changes are not supported")
     assert response.status == 202, response
 
     def votes():
-        return any(m["node_id"] == node.number and m["role"] == "voter" for m in cluster.coordinators["coordinator-1"].api.get("members").json["members"])
+        return any(
+            m["node_id"] == node.number and m["role"] == "voter"
+            for m in cluster.coordinators["coordinator-1"].api.get("members").json["members"]
+        )
+
     wait_until(votes, 20, f"{node.name} to become a voter")
 
 
@@ -82,6 +101,7 @@ def cut_from_peers(run, leader):
 
     def heal():
         assert wall.heal() > 0, "the partition dropped no packets"
+
     return heal
 
 
@@ -93,6 +113,7 @@ def disconnect_from_network(run, leader):
     def heal():
         leader.container.connect(place)
         leader.is_up = True
+
     return heal
 
 
@@ -107,8 +128,11 @@ def partition(run, note, traffic, what, cut):
         def stepped_down():
             output = leader.container.run("curl", "-s", "-m", "1", "http://127.0.0.1:9100/raft/metrics")
             return output and "Leader" not in json.loads(output)["state"]
+
         wait_until(stepped_down, 10, "the isolated leader to step down")
-        note.figure(f"partition {what}: time until the leader steps down (upper bound)", (time.monotonic() - moment) * 1000)
+        note.figure(
+            f"partition {what}: time until the leader steps down (upper bound)", (time.monotonic() - moment) * 1000
+        )
         successor = cluster.wait_leader(20, others)
         writer.wait_after(time.monotonic())
         note.figure(f"partition {what}: gap between acknowledged writes", writer.gap_ms(moment))
@@ -117,8 +141,16 @@ def partition(run, note, traffic, what, cut):
         heal()
         healed = time.monotonic()
         cluster.wait_leader(20)
-        wait_until(lambda: cluster.raft(leader)["last_applied"]["index"] >= cluster.raft(successor)["last_applied"]["index"] - 50, 15, "the old leader to catch up")
-        note.figure(f"partition {what}: time from healing until the old leader has caught up", (time.monotonic() - healed) * 1000)
+        wait_until(
+            lambda: cluster.raft(leader)["last_applied"]["index"]
+            >= cluster.raft(successor)["last_applied"]["index"] - 50,
+            15,
+            "the old leader to catch up",
+        )
+        note.figure(
+            f"partition {what}: time from healing until the old leader has caught up",
+            (time.monotonic() - healed) * 1000,
+        )
         traffic.run_for(1)
     assert cluster.raft(cluster.wait_leader())["current_term"] > term
 
@@ -134,7 +166,11 @@ def build(run):
         cluster.wait_responsive()
         note.figure("from compose up to ready", (time.time() - int(os.environ["BEGAN_MS"]) / 1000) * 1000)
         # Coordinators are promoted to voters one at a time.
-        wait_until(lambda: all(cluster.raft(c)["state"] != "Learner" for c in cluster.up()), 30, "all coordinators to become voters")
+        wait_until(
+            lambda: all(cluster.raft(c)["state"] != "Learner" for c in cluster.up()),
+            30,
+            "all coordinators to become voters",
+        )
         leader = cluster.wait_leader()
         states = sorted(cluster.raft(c)["state"] for c in cluster.up())
         note.equal("states", states, ["Follower", "Follower", "Leader"])
@@ -147,7 +183,11 @@ def build(run):
         note.log(f"leader {leader.name}, term {cluster.raft(leader)['current_term']}")
         for node in cluster.nodes():
             settings = node.container.inspect()
-            assert settings["HostConfig"]["ReadonlyRootfs"] and settings["HostConfig"]["CapDrop"] == ["ALL"] and settings["Config"]["User"] == "10001:10001"
+            assert (
+                settings["HostConfig"]["ReadonlyRootfs"]
+                and settings["HostConfig"]["CapDrop"] == ["ALL"]
+                and settings["Config"]["User"] == "10001:10001"
+            )
         note.log("all nodes are non-root, read-only and without capabilities")
 
     @suite.phase(1, "replication: writes to different coordinators are visible on all of them")
@@ -157,14 +197,38 @@ def build(run):
         def same(path, pick):
             seen = {c.name: json.dumps(pick(c.api.get(path).json), sort_keys=True) for c in cluster.up()}
             return len(set(seen.values())) == 1
-        wait_until(lambda: same("topology", lambda j: [j["groups"], sorted(w["id"] + w["status"] for w in j["workers"])]), 5, "equal topologies")
+
+        wait_until(
+            lambda: same("topology", lambda j: [j["groups"], sorted(w["id"] + w["status"] for w in j["workers"])]),
+            5,
+            "equal topologies",
+        )
         wait_until(lambda: same("connectors", lambda j: j["connectors"]), 5, "equal connectors")
-        wait_until(lambda: same("pipeline-groups", lambda j: sorted(g["name"] + str(g["version"]) for g in j["pipeline_groups"])), 5, "equal groups")
-        note.equal("groups at coordinator-2", sorted(g["name"] for g in cluster.coordinators["coordinator-2"].api.get("pipeline-groups").json["pipeline_groups"]),
-                   ["plants-a", "plants-b"])
-        note.equal("connectors at coordinator-3", sorted(c["name"] for c in cluster.coordinators["coordinator-3"].api.get("connectors").json["connectors"]),
-                   ["mq", "probe"])
-        note.equal("pipelines by worker", sorted(w for w, _, _ in cluster.placements().values()), ["worker-1", "worker-2", "worker-3", "worker-4"])
+        wait_until(
+            lambda: same(
+                "pipeline-groups", lambda j: sorted(g["name"] + str(g["version"]) for g in j["pipeline_groups"])
+            ),
+            5,
+            "equal groups",
+        )
+        note.equal(
+            "groups at coordinator-2",
+            sorted(
+                g["name"]
+                for g in cluster.coordinators["coordinator-2"].api.get("pipeline-groups").json["pipeline_groups"]
+            ),
+            ["plants-a", "plants-b"],
+        )
+        note.equal(
+            "connectors at coordinator-3",
+            sorted(c["name"] for c in cluster.coordinators["coordinator-3"].api.get("connectors").json["connectors"]),
+            ["mq", "probe"],
+        )
+        note.equal(
+            "pipelines by worker",
+            sorted(w for w, _, _ in cluster.placements().values()),
+            ["worker-1", "worker-2", "worker-3", "worker-4"],
+        )
 
     @suite.phase(2, "baseline: 500 events, 250 match, QoS 0 and QoS 1")
     def _(note):
@@ -209,7 +273,11 @@ def build(run):
         cluster.wait_running()
         owners = {w for w, status, _ in cluster.placements().values() if status == "Running"}
         assert owners and owners <= {"worker-3", "worker-4"}, owners
-        note.equal("pipelines running on the other coordinators' workers", len([1 for w, s, _ in cluster.placements().values() if w in owners and s == "Running"]), 4)
+        note.equal(
+            "pipelines running on the other coordinators' workers",
+            len([1 for w, s, _ in cluster.placements().values() if w in owners and s == "Running"]),
+            4,
+        )
         note.exact("QoS 0 to all four inputs", exact_events(PAIRS, 500, 0))
 
     @suite.phase(5, "leader failover: a new leader accepts writes", "destructive")
@@ -264,7 +332,11 @@ def build(run):
                 partition(run, note, traffic, what, cut)
             cluster.wait_ready()
             note.exact(f"QoS 1 during the partition {what}", traffic.result)
-            note.equal("placements unchanged", {n: p[0] for n, p in cluster.placements().items()}, {n: p[0] for n, p in before.items()})
+            note.equal(
+                "placements unchanged",
+                {n: p[0] for n, p in cluster.placements().items()},
+                {n: p[0] for n, p in before.items()},
+            )
 
     @suite.phase(9, "rolling restart of every container under traffic", "slow")
     def _(note):
@@ -307,12 +379,20 @@ def build(run):
             cluster.wait_ready()
             response = cluster.any().api.post("rebalance")
             assert response.status == 200, response
-            wait_until(lambda: cluster.any().api.get("migrations?active=true").json["total"] == 0, 15, "all migrations to finish")
+            wait_until(
+                lambda: cluster.any().api.get("migrations?active=true").json["total"] == 0,
+                15,
+                "all migrations to finish",
+            )
             cluster.wait_running()
             traffic.run_for(1)
         note.exact("QoS 1 during scaling", traffic.result)
         note.equal("workers ready", len([s for s in cluster.worker_states().values() if s == "ready"]), 5)
-        note.equal("maximum pipelines per worker", max(list(w for w, _, _ in cluster.placements().values()).count(n) for n in cluster.workers), 1)
+        note.equal(
+            "maximum pipelines per worker",
+            max(list(w for w, _, _ in cluster.placements().values()).count(n) for n in cluster.workers),
+            1,
+        )
         spare = cluster.workers["worker-5"]
         spare.stop()
         cluster.wait_status(spare, "unhealthy")
@@ -348,7 +428,12 @@ def build(run):
                 note.equal("members", cluster.any().api.get("members").json["total"], 5)
                 note.equal("failures tolerated", cluster.any().api.get("members").json["failures_tolerated"], 2)
                 for node in added:
-                    wait_until(lambda n=node: cluster.coordinators["coordinator-1"].api.delete(f"members/{n.number}").status == 200, 20, f"{node.name} to be removed")
+                    wait_until(
+                        lambda n=node: cluster.coordinators["coordinator-1"].api.delete(f"members/{n.number}").status
+                        == 200,
+                        20,
+                        f"{node.name} to be removed",
+                    )
                     node.stop()
                 note.equal("members", cluster.any().api.get("members").json["total"], 3)
         finally:
@@ -371,7 +456,9 @@ def build(run):
                 traffic.run_for(0.3)
                 moment = time.monotonic()
                 victim.kill()
-                wait_until(lambda: all(traffic.sink.first_after(t, moment + 0.3) for t in topics), 10, "output to resume")
+                wait_until(
+                    lambda: all(traffic.sink.first_after(t, moment + 0.3) for t in topics), 10, "output to resume"
+                )
                 cluster.wait_status(victim, "unhealthy")
             worker_ms.append(traffic.gap_ms(topics, moment))
             assert traffic.result["lost"] == [], f"kill {n + 1}: lost {traffic.result['lost'][:10]}"
@@ -380,7 +467,9 @@ def build(run):
             cluster.wait_ready()
         note.figure(f"worker failover p50 of {len(worker_ms)}", percentile(worker_ms, 0.5))
         note.figure(f"worker failover p99 of {len(worker_ms)}", percentile(worker_ms, 0.99))
-        note.log(f"QoS 1 events lost 0, duplicates {duplicates}; failover times in ms: {' '.join(f'{v:.0f}' for v in worker_ms)}")
+        note.log(
+            f"QoS 1 events lost 0, duplicates {duplicates}; failover times in ms: {' '.join(f'{v:.0f}' for v in worker_ms)}"
+        )
         for n in range(run.options.kills):
             leader = cluster.wait_leader()
             with Writer(cluster.followers()) as writer:
@@ -394,7 +483,9 @@ def build(run):
         note.figure(f"leader failover p99 of {len(leader_ms)}", percentile(leader_ms, 0.99))
         note.log(f"failover times in ms: {' '.join(f'{v:.0f}' for v in leader_ms)}")
         if percentile(worker_ms, 0.99) > WORKER_GATE_MS or percentile(leader_ms, 0.99) > LEADER_GATE_MS:
-            note.log(f"p99 exceeds the targets for an idle machine (worker {WORKER_GATE_MS} ms, leader {LEADER_GATE_MS} ms); load average is {os.getloadavg()[0]:.1f}")
+            note.log(
+                f"p99 exceeds the targets for an idle machine (worker {WORKER_GATE_MS} ms, leader {LEADER_GATE_MS} ms); load average is {os.getloadavg()[0]:.1f}"
+            )
 
     return suite
 
@@ -409,7 +500,12 @@ def main():
     options = parser.parse_args()
     run = Run(options)
     suite = build(run)
-    suite.facts = {"kernel": os.uname().release, "processors": os.cpu_count(), "compose": os.environ["COMPOSE"], "load at start": round(os.getloadavg()[0], 1)}
+    suite.facts = {
+        "kernel": os.uname().release,
+        "processors": os.cpu_count(),
+        "compose": os.environ["COMPOSE"],
+        "load at start": round(os.getloadavg()[0], 1),
+    }
     is_passed = suite.run(options.phase, options.skip + (["slow"] if options.short else []))
     run.cluster.save_logs(pathlib.Path(options.results) / "logs")
     return 0 if is_passed else 1

@@ -10,8 +10,8 @@ import sys
 import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2]))
-from tests.harness.containers import ContainerCluster, Traffic, exact_events                # noqa: E402
-from tests.harness.phases import MARKS, Suite                                               # noqa: E402
+from tests.harness.containers import ContainerCluster, Traffic, exact_events  # noqa: E402
+from tests.harness.phases import MARKS, Suite  # noqa: E402
 
 HOMES = {"worker-1": "coordinator-1", "worker-2": "coordinator-1", "worker-3": "coordinator-2"}
 TOPICS_A, TOPICS_B = ["a/0", "a/1"], ["b/0", "b/1"]
@@ -70,8 +70,12 @@ class Run:
         node = node or self.c2
         raft = self.cluster.raft(node)
         placements = {n: p for n, p in self.cluster.placements(node).items() if n.startswith("plants-b/")}
-        return {"placements": placements, "leader": self.is_raft or raft["current_leader"], "term": self.is_raft or raft["current_term"],
-                "worker-3": self.cluster.worker_states(node).get("worker-3")}
+        return {
+            "placements": placements,
+            "leader": self.is_raft or raft["current_leader"],
+            "term": self.is_raft or raft["current_term"],
+            "worker-3": self.cluster.worker_states(node).get("worker-3"),
+        }
 
 
 def build(run):
@@ -90,9 +94,13 @@ def build(run):
         note.exact("warm-up through coordinator-2's worker", exact_events(PAIRS_B, 20, 1))
         names = {c.name: sorted(cluster.worker_states(c)) for c in cluster.up()}
         if run.is_raft:
-            note.equal("workers registered on coordinator-2", names["coordinator-2"], ["worker-1", "worker-2", "worker-3"])
+            note.equal(
+                "workers registered on coordinator-2", names["coordinator-2"], ["worker-1", "worker-2", "worker-3"]
+            )
         else:
-            note.equal("registered workers", names, {"coordinator-1": ["worker-1", "worker-2"], "coordinator-2": ["worker-3"]})
+            note.equal(
+                "registered workers", names, {"coordinator-1": ["worker-1", "worker-2"], "coordinator-2": ["worker-3"]}
+            )
 
     @suite.phase(1, "baseline: 500 events, 250 match")
     def _(note):
@@ -104,7 +112,11 @@ def build(run):
     @suite.phase(2, "WebSocket connections: 2 and 1")
     def _(note):
         cluster.wait_sockets({"coordinator-1": 2, "coordinator-2": 1})
-        note.equal("sockets", {n: s for n, s in cluster.sockets().items() if n != "coordinator-3"}, {"coordinator-1": 2, "coordinator-2": 1})
+        note.equal(
+            "sockets",
+            {n: s for n, s in cluster.sockets().items() if n != "coordinator-3"},
+            {"coordinator-1": 2, "coordinator-2": 1},
+        )
         for name in HOMES:
             note.equal(f"transport of {name}", cluster.workers[name].health()["transport"], "ws")
         assert "identified via WebSocket" in c1.container.logs() and "identified via WebSocket" in c2.container.logs()
@@ -112,7 +124,11 @@ def build(run):
     @suite.phase(3, "worker failover by WebSocket: worker-1 killed in the middle of traffic", "destructive")
     def _(note):
         victim = cluster.workers["worker-1"]
-        topics = [f"a/{n.rsplit('p', 1)[1]}/hot" for n, (w, _, _) in cluster.placements(c1).items() if w == victim.name and n.startswith("plants-a/")]
+        topics = [
+            f"a/{n.rsplit('p', 1)[1]}/hot"
+            for n, (w, _, _) in cluster.placements(c1).items()
+            if w == victim.name and n.startswith("plants-a/")
+        ]
         assert topics, "worker-1 runs no pipeline"
         with Traffic(PAIRS_A, 400) as traffic:
             traffic.run_for(0.7)
@@ -126,7 +142,11 @@ def build(run):
         note.log("WebSocket connections of coordinator-1 dropped from 2 to 1")
         assert "WebSocket disconnected" in c1.container.logs(tail=100), "coordinator-1 did not log the disconnect"
         note.log("coordinator-1 logged: WebSocket disconnected")
-        moved = [m for m in c1.api.get("migrations?limit=1000").json["migrations"] if m["reason"] == "failover" and m["status"] == "completed"]
+        moved = [
+            m
+            for m in c1.api.get("migrations?limit=1000").json["migrations"]
+            if m["reason"] == "failover" and m["status"] == "completed"
+        ]
         note.equal("at least one failover migration completed", len(moved) >= 1, True)
         assert victim.name not in {w for w, _, _ in cluster.placements(c1).values()}
         note.exact("QoS 0 after the failover", exact_events(PAIRS_A, 500, 0))
@@ -165,7 +185,11 @@ def build(run):
         note.exact("QoS 0 through the workers of the dead coordinator", exact_events(PAIRS_A, 200, 0))
         note.exact("QoS 1 through the workers of the dead coordinator", exact_events(PAIRS_A, 200, 1))
         if not run.is_raft:
-            note.equal("/livez of worker-1 and worker-2 without a coordinator", [cluster.workers[n].api.get("/livez").status for n in ("worker-1", "worker-2")], [200, 200])
+            note.equal(
+                "/livez of worker-1 and worker-2 without a coordinator",
+                [cluster.workers[n].api.get("/livez").status for n in ("worker-1", "worker-2")],
+                [200, 200],
+            )
 
     @suite.phase(6, "recovery: all nodes restart without redeployment", "destructive")
     def _(note):
@@ -178,7 +202,11 @@ def build(run):
         for qos in (0, 1):
             note.exact(f"QoS {qos} through plants-a", exact_events(PAIRS_A, 500, qos))
             note.exact(f"QoS {qos} through plants-b", exact_events(PAIRS_B, 500, qos))
-        note.equal("sockets", {n: s for n, s in cluster.sockets().items() if n != "coordinator-3"}, {"coordinator-1": 2, "coordinator-2": 1})
+        note.equal(
+            "sockets",
+            {n: s for n, s in cluster.sockets().items() if n != "coordinator-3"},
+            {"coordinator-1": 2, "coordinator-2": 1},
+        )
 
     @suite.phase(7, "traffic during a coordinator kill: no losses or duplicates", "destructive")
     def _(note):
@@ -218,7 +246,12 @@ def main():
     options = parser.parse_args()
     run = Run(options)
     suite = build(run)
-    suite.facts = {"kernel": os.uname().release, "processors": os.cpu_count(), "compose": os.environ["COMPOSE"], "load at start": round(os.getloadavg()[0], 1)}
+    suite.facts = {
+        "kernel": os.uname().release,
+        "processors": os.cpu_count(),
+        "compose": os.environ["COMPOSE"],
+        "load at start": round(os.getloadavg()[0], 1),
+    }
     is_passed = suite.run(options.phase, options.skip + (["slow"] if options.short else []))
     run.cluster.save_logs(pathlib.Path(options.results) / "logs")
     return 0 if is_passed else 1

@@ -13,7 +13,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 static void check_round_trip(struct control *control)
 {
-    struct bytes_buffer first = { 0 }, second = { 0 };
+    struct bytes_buffer first = {0}, second = {0};
     control_snapshot(control, &first);
     INVARIANT(control_restore(control, bytes_buffer_view(&first)) == 0);
     control_snapshot(control, &second);
@@ -24,13 +24,13 @@ static void check_round_trip(struct control *control)
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
-    struct bytes_buffer snapshot = { 0 };
+    struct bytes_buffer snapshot = {0};
     struct control *control = control_new();
     uint64_t lines = 0;
     char end[96];
     for (size_t i = 0; i < size; i++) lines += data[i] == '\n';
-    int length = snprintf(end, sizeof end,
-                          "{\"t\":\"end\",\"lines\":%" PRIu64 ",\"hash\":\"%016" PRIx64 "\"}\n", lines, bytes_hash(BYTES_HASH_SEED, data, size));
+    int length = snprintf(end, sizeof end, "{\"t\":\"end\",\"lines\":%" PRIu64 ",\"hash\":\"%016" PRIx64 "\"}\n", lines,
+                          bytes_hash(BYTES_HASH_SEED, data, size));
     bytes_buffer_append(&snapshot, data, size);
     bytes_buffer_append(&snapshot, end, (size_t)length);
     if (control_restore(control, bytes_buffer_view(&snapshot)) == 0) {

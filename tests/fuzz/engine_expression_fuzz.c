@@ -61,7 +61,8 @@ static void append_all(struct text_builder *out, const struct oracle_value *even
     text_append_cstr(out, "}\n");
 }
 
-static void append_expected(struct text_builder *out, struct oracle *o, const struct oracle_node *node, bool has_conditions)
+static void append_expected(struct text_builder *out, struct oracle *o, const struct oracle_node *node,
+                            bool has_conditions)
 {
     struct oracle_value v = oracle_walk(o, node);
     append_head(out, "Value");
@@ -88,16 +89,21 @@ static void append_expected(struct text_builder *out, struct oracle *o, const st
 /* ---- Test program ---- */
 static void append_program(struct text_builder *out, const struct oracle_node *node, bool has_conditions)
 {
-    struct text_builder full = { 0 }, minimal = { 0 };
+    struct text_builder full = {0}, minimal = {0};
     expression_print(&full, node, false);
     expression_print(&minimal, node, true);
     const char *e = text_builder_cstr(&full);
-    text_append_format(out, "fn whole():\n    return %s\nstream Value = E.emit(r: %s, k: type_of(%s), f: whole())\n", text_builder_cstr(&minimal), e, e);
-    text_append_cstr(out, "stream All = E.emit()\nstream Fields = E.select(a, b, c, d, e)\nstream Copy = Fields.where(true)\n");
+    text_append_format(out, "fn whole():\n    return %s\nstream Value = E.emit(r: %s, k: type_of(%s), f: whole())\n",
+                       text_builder_cstr(&minimal), e, e);
+    text_append_cstr(
+        out, "stream All = E.emit()\nstream Fields = E.select(a, b, c, d, e)\nstream Copy = Fields.where(true)\n");
     text_append_format(out, "stream Again = Fields.emit(r: %s)\n", e);
     if (has_conditions)
-        text_append_format(out, "stream Yes = E.where(%s).emit(none: null)\nstream No = E.where(not %s).emit(none: null)\n"
-                                "stream If = E.where((%s) == true).emit(none: null)\nstream Else = E.where(not (whole() == true)).emit(none: null)\n", e, e, e);
+        text_append_format(out,
+                           "stream Yes = E.where(%s).emit(none: null)\nstream No = E.where(not %s).emit(none: null)\n"
+                           "stream If = E.where((%s) == true).emit(none: null)\nstream Else = E.where(not (whole() == "
+                           "true)).emit(none: null)\n",
+                           e, e, e);
     text_builder_free(&full);
     text_builder_free(&minimal);
 }
@@ -117,24 +123,26 @@ static void run_event(struct pipeline *pipeline, struct text event, struct text_
 {
     struct pipeline_result result;
     text_builder_clear(outputs);
-    pipeline_input(pipeline, PIPELINE_INJECTED, text_slice(NULL, 0), bytes_of(event.data, event.length), TIME_MS, &result);
+    pipeline_input(pipeline, PIPELINE_INJECTED, text_slice(NULL, 0), bytes_of(event.data, event.length), TIME_MS,
+                   &result);
     INVARIANT(result.outcome == PIPELINE_PASSED);
     pipeline_batch_end(pipeline);
 }
 
 static void run(const struct program *program, struct text source, struct text event, struct text expected)
 {
-    struct text_builder outputs = { 0 };
+    struct text_builder outputs = {0};
     struct pipeline *pipeline = NULL;
-    struct diag_list why = { 0 };
-    struct pipeline_options options = { .on_output = on_output, .self = &outputs };
+    struct diag_list why = {0};
+    struct pipeline_options options = {.on_output = on_output, .self = &outputs};
     int rc = pipeline_create(&pipeline, program, &options, &why);
     INVARIANT(rc == 0);
     for (int pass = 0; pass < 2; pass++) {
         run_event(pipeline, event, &outputs);
-        if (text_equal(text_builder_view(&outputs), expected) && pipeline_counters(pipeline)->errors_eval == 0) continue;
-        fprintf(stderr, "%.*s%.*s\npass %d, actual output:\n%sexpected output:\n%.*s", TEXT_ARGS(source), TEXT_ARGS(event), pass, text_builder_cstr(&outputs),
-                TEXT_ARGS(expected));
+        if (text_equal(text_builder_view(&outputs), expected) && pipeline_counters(pipeline)->errors_eval == 0)
+            continue;
+        fprintf(stderr, "%.*s%.*s\npass %d, actual output:\n%sexpected output:\n%.*s", TEXT_ARGS(source),
+                TEXT_ARGS(event), pass, text_builder_cstr(&outputs), TEXT_ARGS(expected));
         abort();
     }
     pipeline_free(pipeline);
@@ -145,22 +153,26 @@ static void run(const struct program *program, struct text source, struct text e
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     static struct oracle o;
-    struct expression_source bytes = { .data = data, .size = size, .nodes_left = NODES_MAX };
-    struct text_builder event = { 0 }, source = { 0 }, expected = { 0 };
-    struct vpl_options options = { .mode = VPL_SIMULATE };
-    struct diag_list why = { 0 };
+    struct expression_source bytes = {.data = data, .size = size, .nodes_left = NODES_MAX};
+    struct text_builder event = {0}, source = {0}, expected = {0};
+    struct vpl_options options = {.mode = VPL_SIMULATE};
+    struct diag_list why = {0};
     struct program *program = NULL;
     o.is_too_large = false;
     o.time_ms = TIME_MS;
     unsigned want = expression_byte(&bytes, WANT_TIME + 3);
     bool has_conditions = want >= WANT_TIME + 1 || want == WANT_BOOL;
     expression_make_event(&o, &bytes, &event);
-    const struct oracle_node *node = want == WANT_TIME + 1 ? expression_make_condition(&o, &bytes, 3)
-                                   : expression_make(&o, &bytes, has_conditions ? WANT_BOOL : (enum expression_type)want, EXPRESSION_DEPTH_MAX);
+    const struct oracle_node *node =
+        want == WANT_TIME + 1 ? expression_make_condition(&o, &bytes, 3)
+                              : expression_make(&o, &bytes, has_conditions ? WANT_BOOL : (enum expression_type)want,
+                                                EXPRESSION_DEPTH_MAX);
     append_program(&source, node, has_conditions);
     append_expected(&expected, &o, node, has_conditions);
-    if (vpl_compile(&program, text_builder_view(&source), &options, &why) != 0) check_compile_errors(&why, text_builder_view(&source));
-    else if (!o.is_too_large) run(program, text_builder_view(&source), text_builder_view(&event), text_builder_view(&expected));
+    if (vpl_compile(&program, text_builder_view(&source), &options, &why) != 0)
+        check_compile_errors(&why, text_builder_view(&source));
+    else if (!o.is_too_large)
+        run(program, text_builder_view(&source), text_builder_view(&event), text_builder_view(&expected));
     program_free(program);
     diag_list_free(&why);
     text_builder_free(&event);

@@ -12,18 +12,16 @@
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 static const char *const programs[] = {
-    CONNECTOR
-    "stream In = A.from(Mq, topic: \"in\", dead_letter: \"rejected\", sequence: \"n\")\n"
-    "stream Filter = In.where(v > 1 or k == \"a\").to(Mq, topic: \"out/${k}\")\n"
-    "stream Fields = In.emit(v, w: o.w[1], text: to_string(o), at: timestamp)\n"
-    "stream Unique = In.distinct().emit()\n"
-    "stream Last = In.partition_by(k).debounce(1s)\n"
-    "stream Stats = In.window(2).aggregate(s: sum(v), m: median(v), c: collect(o), u: count_distinct(v))\n"
-    "stream Pair = A as a -> B where k == a.k as b .within(1s)\n",
+    CONNECTOR "stream In = A.from(Mq, topic: \"in\", dead_letter: \"rejected\", sequence: \"n\")\n"
+              "stream Filter = In.where(v > 1 or k == \"a\").to(Mq, topic: \"out/${k}\")\n"
+              "stream Fields = In.emit(v, w: o.w[1], text: to_string(o), at: timestamp)\n"
+              "stream Unique = In.distinct().emit()\n"
+              "stream Last = In.partition_by(k).debounce(1s)\n"
+              "stream Stats = In.window(2).aggregate(s: sum(v), m: median(v), c: collect(o), u: count_distinct(v))\n"
+              "stream Pair = A as a -> B where k == a.k as b .within(1s)\n",
 
-    CONNECTOR
-    "stream Objects = A.from(Mq, topic: \"in\", type: \"kind\").changed().emit()\n"
-    "stream Values = B.from(Mq, topic: \"in\", format: \"value\").debounce(1s).emit(value)\n",
+    CONNECTOR "stream Objects = A.from(Mq, topic: \"in\", type: \"kind\").changed().emit()\n"
+              "stream Values = B.from(Mq, topic: \"in\", format: \"value\").debounce(1s).emit(value)\n",
 
     CONNECTOR
     "stream Timed = A.from(Mq, topic: \"in\", time: ts, allowed_lateness: 2s).partition_by(k).window(1s).emit()\n",
@@ -41,11 +39,11 @@ static void on_output(void *self, const struct pipeline_output *output)
 static struct pipeline *create_pipeline(size_t index)
 {
     static struct program *compiled[ARRAY_COUNT(programs)];
-    struct vpl_options options = { .mode = VPL_SIMULATE };
-    struct diag_list why = { 0 };
+    struct vpl_options options = {.mode = VPL_SIMULATE};
+    struct diag_list why = {0};
     struct pipeline *p = NULL;
     int rc = compiled[index] != NULL ? 0 : vpl_compile(&compiled[index], text_of(programs[index]), &options, &why);
-    if (rc == 0) rc = pipeline_create(&p, compiled[index], &(struct pipeline_options){ .on_output = on_output }, &why);
+    if (rc == 0) rc = pipeline_create(&p, compiled[index], &(struct pipeline_options){.on_output = on_output}, &why);
     INVARIANT(rc == 0);
     diag_list_free(&why);
     return p;
@@ -66,7 +64,7 @@ static void feed_payload(struct pipeline *p, struct bytes payload)
 
 static void check_state_restores(struct pipeline *p)
 {
-    struct bytes_buffer state = { 0 };
+    struct bytes_buffer state = {0};
     pipeline_write_state(p, &state);
     int rc = pipeline_replace_state(p, bytes_of(state.data, state.length));
     INVARIANT(rc == 0);

@@ -26,10 +26,13 @@ static const char *const programs[] = {
     "stream T = A.emit(k, v, list: [v, t]).partition_by(k).throttle(2s)\n"
     "stream Beat = timer(5s)\n",
 
-    "stream N = A.partition_by(k).window(4).aggregate(k, s: sum(v), d: stddev(v), a: avg(v), l: last(t), f: first(t), c: collect(t))\n"
-    "stream S = A.partition_by(t).window(4, sliding: 2).aggregate(t, s: sum(v), m: max(v), q: median(v), b: top(2, v, k), d: variance(v))\n"
+    "stream N = A.partition_by(k).window(4).aggregate(k, s: sum(v), d: stddev(v), a: avg(v), l: last(t), f: first(t), "
+    "c: collect(t))\n"
+    "stream S = A.partition_by(t).window(4, sliding: 2).aggregate(t, s: sum(v), m: max(v), q: median(v), b: top(2, v, "
+    "k), d: variance(v))\n"
     "stream W = A.window(3s).aggregate(e: ema(v, 3), b: top(2, v), n: count_distinct(t), l: min(t))\n"
-    "stream K = A.window(3s, sliding: 1s, keep: 5s).aggregate(s: sum(v), m: min(v), p: percentile(v, 90), d: stddev(v))\n"
+    "stream K = A.window(3s, sliding: 1s, keep: 5s).aggregate(s: sum(v), m: min(v), p: percentile(v, 90), d: "
+    "stddev(v))\n"
     "stream G = A.window(4s, sliding: 2s).partition_by(k).aggregate(k, s: sum(v), p: median(v))\n"
     "stream G2 = A.window(3).partition_by(k).aggregate(k, s: sum(v))\n"
     "stream E = A.partition_by(k).window(2s).emit(k, v)\n"
@@ -59,7 +62,8 @@ static void on_output(void *self, const struct pipeline_output *output)
 {
     uint32_t *count = self;
     struct scan_value value;
-    bool is_json = scan_document(text_slice((const char *)output->payload.data, output->payload.length), &value) == SCAN_OK;
+    bool is_json =
+        scan_document(text_slice((const char *)output->payload.data, output->payload.length), &value) == SCAN_OK;
     INVARIANT(is_json && ++*count < OUTPUTS_MAX);
 }
 
@@ -72,7 +76,8 @@ static void feed_events(struct pipeline *p, uint32_t from, uint32_t to)
         uint64_t now_ms = START_MS + 500 * (uint64_t)i;
         /* The huge exponent forces sums into their wide representation. */
         const char *suffix = i % 5 == 0 ? "e200" : i % 2 == 0 ? ".5" : "";
-        int length = snprintf(event, sizeof event, "{\"event_type\":\"%s\",\"k\":%u,\"v\":%u%s,\"t\":\"a text %u\",\"ts\":%" PRIu64 "}",
+        int length = snprintf(event, sizeof event,
+                              "{\"event_type\":\"%s\",\"k\":%u,\"v\":%u%s,\"t\":\"a text %u\",\"ts\":%" PRIu64 "}",
                               i % 3 == 2 ? "B" : "A", i % 4 / 2, i * 7 % 11, suffix, i % 3, now_ms - i % 3 * 700);
         pipeline_input(p, PIPELINE_INJECTED, TEXT("in"), bytes_of(event, (size_t)length), now_ms, &result);
         pipeline_batch_end(p);
@@ -81,8 +86,8 @@ static void feed_events(struct pipeline *p, uint32_t from, uint32_t to)
 
 static struct pipeline *create(const struct program *program, uint32_t *outputs)
 {
-    struct pipeline_options options = { .on_output = on_output, .self = outputs, .outputs_per_advance = 20 };
-    struct diag_list why = { 0 };
+    struct pipeline_options options = {.on_output = on_output, .self = outputs, .outputs_per_advance = 20};
+    struct diag_list why = {0};
     struct pipeline *p = NULL;
     int rc = pipeline_create(&p, program, &options, &why);
     INVARIANT(rc == 0);
@@ -93,8 +98,8 @@ static struct pipeline *create(const struct program *program, uint32_t *outputs)
 static const struct program *program_at(size_t at) /* Each program is compiled once and cached. */
 {
     static struct program *compiled[ARRAY_COUNT(programs)];
-    struct vpl_options vpl = { .mode = VPL_SIMULATE };
-    struct diag_list why = { 0 };
+    struct vpl_options vpl = {.mode = VPL_SIMULATE};
+    struct diag_list why = {0};
     if (compiled[at] != NULL) return compiled[at];
     int rc = vpl_compile(&compiled[at], text_of(programs[at]), &vpl, &why);
     INVARIANT(rc == 0);
@@ -105,9 +110,25 @@ static const struct program *program_at(size_t at) /* Each program is compiled o
 /* Overwrites part of the state. The four bytes in `data` select the offset, width and value. */
 static void corrupt_state(struct bytes_buffer *state, const uint8_t *data)
 {
-    static const int64_t numbers[] = { 0, 1, -1, 2, 255, UINT16_MAX, INT32_MAX, UINT32_MAX, INT64_MAX, INT64_MAX - 1, INT64_MIN, START_MS, START_MS + 9000,
-                                       START_MS - 86400000, 253402300799999, -62135596800000 };
-    size_t at = (size_t)(data[0] | data[1] << 8) % state->length, width = data[2] % 3 == 0 ? 1 : data[2] % 3 == 1 ? 4 : 8;
+    static const int64_t numbers[] = {0,
+                                      1,
+                                      -1,
+                                      2,
+                                      255,
+                                      UINT16_MAX,
+                                      INT32_MAX,
+                                      UINT32_MAX,
+                                      INT64_MAX,
+                                      INT64_MAX - 1,
+                                      INT64_MIN,
+                                      START_MS,
+                                      START_MS + 9000,
+                                      START_MS - 86400000,
+                                      253402300799999,
+                                      -62135596800000};
+    size_t at = (size_t)(data[0] | data[1] << 8) % state->length, width = data[2] % 3 == 0   ? 1
+                                                                          : data[2] % 3 == 1 ? 4
+                                                                                             : 8;
     int64_t number = width == 1 ? data[3] : numbers[data[3] % ARRAY_COUNT(numbers)];
     if (width > state->length - at) width = state->length - at;
     memcpy(state->data + at, &number, width);
@@ -117,8 +138,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     uint32_t outputs = 0, events = size > 1 ? data[1] % 32 : 0;
     const struct program *program = program_at(size > 0 ? data[0] % ARRAY_COUNT(programs) : 0);
-    struct bytes_buffer state = { 0 };
-    struct text_builder reset_operators = { 0 };
+    struct bytes_buffer state = {0};
+    struct text_builder reset_operators = {0};
     struct pipeline *p = create(program, &outputs);
     feed_events(p, 0, events);
     pipeline_write_state(p, &state);

@@ -18,7 +18,8 @@ enum expression_type { WANT_ANY, WANT_NUMBER, WANT_STRING, WANT_BOOL, WANT_ARRAY
 /* Consumes one input byte and returns a number less than `limit`. */
 unsigned expression_byte(struct expression_source *source, unsigned limit);
 /* Generates an expression of type `want` in the oracle's arena. */
-struct oracle_node *expression_make(struct oracle *o, struct expression_source *source, enum expression_type want, unsigned depth);
+struct oracle_node *expression_make(struct oracle *o, struct expression_source *source, enum expression_type want,
+                                    unsigned depth);
 /* Generates field-to-literal comparisons combined with `and`, `or` and `not`. */
 struct oracle_node *expression_make_condition(struct oracle *o, struct expression_source *source, unsigned depth);
 /* Appends the VPL source of an expression. It is fully parenthesized unless `is_minimal` is set. */

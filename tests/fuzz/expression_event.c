@@ -19,13 +19,51 @@ static void put(struct writer *w, const char *text)
 
 static struct oracle_value make_number(struct writer *w)
 {
-    static const char *const edge_cases[] = { "0", "-0", "-0.0", "1", "1.0", "1.50", "9223372036854775807", "9223372036854775808", "-9223372036854775808",
-                                       "-9223372036854775809", "9007199254740993", "9007199254740993.0", "1e400", "-1E+400", "1e-400", "0.1", "1E2", "2.5e-3",
-                                       "0.30000000000000004", "123456789012345678901234567890", "0.000001", "10000000000000000.0", "5e-324", "100.000",
-                                       "12345678.12345678", "1.7976931348623157e308", "-17", "0.00001", "63", "3", "2", "2.0", "1.5", "0.5", "64",
-                                       "9007199254740992.0", "9223372036854775808.0", "4611686018427387904", "-9223372036854775807", "9999999999999998.0",
-                                       "0.0",
-                                       "-1.5", "-2", "1e308", "-1e16" };
+    static const char *const edge_cases[] = {"0",
+                                             "-0",
+                                             "-0.0",
+                                             "1",
+                                             "1.0",
+                                             "1.50",
+                                             "9223372036854775807",
+                                             "9223372036854775808",
+                                             "-9223372036854775808",
+                                             "-9223372036854775809",
+                                             "9007199254740993",
+                                             "9007199254740993.0",
+                                             "1e400",
+                                             "-1E+400",
+                                             "1e-400",
+                                             "0.1",
+                                             "1E2",
+                                             "2.5e-3",
+                                             "0.30000000000000004",
+                                             "123456789012345678901234567890",
+                                             "0.000001",
+                                             "10000000000000000.0",
+                                             "5e-324",
+                                             "100.000",
+                                             "12345678.12345678",
+                                             "1.7976931348623157e308",
+                                             "-17",
+                                             "0.00001",
+                                             "63",
+                                             "3",
+                                             "2",
+                                             "2.0",
+                                             "1.5",
+                                             "0.5",
+                                             "64",
+                                             "9007199254740992.0",
+                                             "9223372036854775808.0",
+                                             "4611686018427387904",
+                                             "-9223372036854775807",
+                                             "9999999999999998.0",
+                                             "0.0",
+                                             "-1.5",
+                                             "-2",
+                                             "1e308",
+                                             "-1e16"};
     char text[40];
     unsigned choice = expression_byte(w->source, 8);
     if (choice < 3) {
@@ -35,21 +73,42 @@ static struct oracle_value make_number(struct writer *w)
     }
     unsigned integer = expression_byte(w->source, 200), fraction = expression_byte(w->source, 250);
     if (choice < 5) integer %= 4; /* A small range often produces equal ints and floats. */
-    snprintf(text, sizeof text, choice == 3 ? "%u" : choice == 4 ? "%u.0" : choice == 5 ? "%u.%u" : "-%u.%03u", integer, fraction);
+    snprintf(text, sizeof text,
+             choice == 3   ? "%u"
+             : choice == 4 ? "%u.0"
+             : choice == 5 ? "%u.%u"
+                           : "-%u.%03u",
+             integer, fraction);
     put(w, text);
     return oracle_read_number(text_of(text));
 }
 
 static struct text make_string(struct writer *w)
 {
-    static const struct { const char *json; struct text bytes; } pieces[] = {
-        { "a", { "a", 1 } }, { "b", { "b", 1 } }, { "ab", { "ab", 2 } }, { "1", { "1", 1 } }, { "-2.5", { "-2.5", 4 } }, { " ", { " ", 1 } },
-        { "B", { "B", 1 } },
-        { "\\n", { "\n", 1 } }, { "\\u0041", { "A", 1 } }, { "\\\"", { "\"", 1 } }, { "\\\\", { "\\", 1 } }, { "\\/", { "/", 1 } }, { "\\u0000", { "\0", 1 } },
-        { "\\ud83d\\ude00", { "\xf0\x9f\x98\x80", 4 } }, { "\xc3\xa9", { "\xc3\xa9", 2 } }, { "\\u00e9", { "\xc3\xa9", 2 } }, { "\x7f", { "\x7f", 1 } },
-        { "e5", { "e5", 2 } },
+    static const struct {
+        const char *json;
+        struct text bytes;
+    } pieces[] = {
+        {"a", {"a", 1}},
+        {"b", {"b", 1}},
+        {"ab", {"ab", 2}},
+        {"1", {"1", 1}},
+        {"-2.5", {"-2.5", 4}},
+        {" ", {" ", 1}},
+        {"B", {"B", 1}},
+        {"\\n", {"\n", 1}},
+        {"\\u0041", {"A", 1}},
+        {"\\\"", {"\"", 1}},
+        {"\\\\", {"\\", 1}},
+        {"\\/", {"/", 1}},
+        {"\\u0000", {"\0", 1}},
+        {"\\ud83d\\ude00", {"\xf0\x9f\x98\x80", 4}},
+        {"\xc3\xa9", {"\xc3\xa9", 2}},
+        {"\\u00e9", {"\xc3\xa9", 2}},
+        {"\x7f", {"\x7f", 1}},
+        {"e5", {"e5", 2}},
     };
-    struct text_builder bytes = { 0 }, encoded = { 0 };
+    struct text_builder bytes = {0}, encoded = {0};
     text_append_char(&encoded, '"');
     for (unsigned count = expression_byte(w->source, 4); count > 0; count--) {
         unsigned i = expression_byte(w->source, ARRAY_COUNT(pieces));
@@ -65,8 +124,9 @@ static struct oracle_value make_value(struct writer *w, unsigned depth);
 
 static struct oracle_value make_container(struct writer *w, bool is_map, unsigned depth)
 {
-    static const struct { const char *json, *bytes; } keys[] = { { "\"a\"", "a" }, { "\"b\"", "b" }, { "\"c\"", "c" }, { "\"\\u0061\"", "a" },
-        { "\"a b\"", "a b" } };
+    static const struct {
+        const char *json, *bytes;
+    } keys[] = {{"\"a\"", "a"}, {"\"b\"", "b"}, {"\"c\"", "c"}, {"\"\\u0061\"", "a"}, {"\"a b\"", "a b"}};
     unsigned count = expression_byte(w->source, 4);
     size_t start = w->compact.length;
     struct oracle_value out = is_map ? oracle_map(w->o, count) : oracle_array(w->o, count);
@@ -77,8 +137,10 @@ static struct oracle_value make_container(struct writer *w, bool is_map, unsigne
         if (is_map) put(w, keys[key].json);
         if (is_map) put(w, ":");
         struct oracle_value v = make_value(w, depth - 1);
-        if (is_map) oracle_put(&out, text_of(keys[key].bytes), v);
-        else out.items[i] = v;
+        if (is_map)
+            oracle_put(&out, text_of(keys[key].bytes), v);
+        else
+            out.items[i] = v;
     }
     put(w, is_map ? "}" : "]");
     out.source = arena_text(&w->o->arena, text_slice(w->compact.data + start, w->compact.length - start));
@@ -91,7 +153,8 @@ static struct oracle_value make_value(struct writer *w, unsigned depth)
     case 0: put(w, "null"); return oracle_null();
     case 1: put(w, "true"); return oracle_bool(true);
     case 2: put(w, "false"); return oracle_bool(false);
-    case 3: case 4: return make_number(w);
+    case 3:
+    case 4: return make_number(w);
     case 5: return oracle_string(make_string(w));
     case 6: return make_container(w, false, depth);
     default: return make_container(w, true, depth);
@@ -100,8 +163,8 @@ static struct oracle_value make_value(struct writer *w, unsigned depth)
 
 void expression_make_event(struct oracle *o, struct expression_source *source, struct text_builder *json)
 {
-    static const char *const fields[] = { "a", "b", "c", "d", "e", "timestamp" };
-    struct writer w = { .o = o, .source = source, .json = json };
+    static const char *const fields[] = {"a", "b", "c", "d", "e", "timestamp"};
+    struct writer w = {.o = o, .source = source, .json = json};
     unsigned count = expression_byte(source, 8);
     o->event = oracle_map(o, count);
     put(&w, "{");

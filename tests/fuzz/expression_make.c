@@ -29,9 +29,31 @@ static struct oracle_node *literal(struct oracle *o, const char *text, struct or
 /* ---- Literals ---- */
 static struct oracle_node *make_number(struct oracle *o, struct expression_source *s)
 {
-    static const char *const edge_cases[] = { "0", "1", "2", "63", "64", "9223372036854775807", "0.0", "0.1", "0.5", "1.5", "2.0", "9007199254740993",
-                                       "9007199254740992.0", "9223372036854775808.0", "1e16", "9999999999999998.0", "0.00001", "9e-6", "1e308", "5e-324",
-                                       "123456789.123456789", "4611686018427387904", "1e22", "2.5e-7", "1000" };
+    static const char *const edge_cases[] = {"0",
+                                             "1",
+                                             "2",
+                                             "63",
+                                             "64",
+                                             "9223372036854775807",
+                                             "0.0",
+                                             "0.1",
+                                             "0.5",
+                                             "1.5",
+                                             "2.0",
+                                             "9007199254740993",
+                                             "9007199254740992.0",
+                                             "9223372036854775808.0",
+                                             "1e16",
+                                             "9999999999999998.0",
+                                             "0.00001",
+                                             "9e-6",
+                                             "1e308",
+                                             "5e-324",
+                                             "123456789.123456789",
+                                             "4611686018427387904",
+                                             "1e22",
+                                             "2.5e-7",
+                                             "1000"};
     char text[32];
     if (expression_byte(s, 3) == 0) {
         const char *from = PICK(s, edge_cases);
@@ -45,13 +67,27 @@ static struct oracle_node *make_number(struct oracle *o, struct expression_sourc
 
 static struct oracle_node *make_string(struct oracle *o, struct expression_source *s)
 {
-    static const struct { const char *vpl, *bytes; } pieces[] = {
-        { "a", "a" }, { "b", "b" }, { "ab", "ab" }, { "B", "B" }, { " ", " " }, { "\\\"", "\"" }, { "\\\\", "\\" }, { "\\n", "\n" }, { "1", "1" },
-        { "-2.5", "-2.5" },
-        { "{}", "{}" }, { "\xc3\xa9", "\xc3\xa9" }, { "\\u{2615}", "\xe2\x98\x95" }, { "\\ud83d\\ude00", "\xf0\x9f\x98\x80" }, { "\\u{1}", "\1" },
-        { "e3", "e3" },
+    static const struct {
+        const char *vpl, *bytes;
+    } pieces[] = {
+        {"a", "a"},
+        {"b", "b"},
+        {"ab", "ab"},
+        {"B", "B"},
+        {" ", " "},
+        {"\\\"", "\""},
+        {"\\\\", "\\"},
+        {"\\n", "\n"},
+        {"1", "1"},
+        {"-2.5", "-2.5"},
+        {"{}", "{}"},
+        {"\xc3\xa9", "\xc3\xa9"},
+        {"\\u{2615}", "\xe2\x98\x95"},
+        {"\\ud83d\\ude00", "\xf0\x9f\x98\x80"},
+        {"\\u{1}", "\1"},
+        {"e3", "e3"},
     };
-    struct text_builder vpl = { 0 }, bytes = { 0 };
+    struct text_builder vpl = {0}, bytes = {0};
     text_append_char(&vpl, '"');
     for (unsigned count = expression_byte(s, 4); count > 0; count--) {
         unsigned i = expression_byte(s, ARRAY_COUNT(pieces));
@@ -65,18 +101,28 @@ static struct oracle_node *make_string(struct oracle *o, struct expression_sourc
 
 static struct oracle_node *make_time(struct oracle *o, struct expression_source *s)
 {
-    static const struct { const char *text; enum oracle_kind kind; int64_t ms; } times[] = {
-        { "5s", O_DURATION, 5000 }, { "1ms", O_DURATION, 1 }, { "2d", O_DURATION, 172800000 }, { "106751991167d", O_DURATION, INT64_C(9223372036828800000) },
-        { "@2026-03-01T10:00:03.123Z", O_TIMESTAMP, INT64_C(1772359203123) }, { "@1970-01-01", O_TIMESTAMP, 0 }, { "0s", O_DURATION, 0 },
-        { "@9999-12-31T23:59:59.999Z", O_TIMESTAMP, INT64_C(253402300799999) }, { "@0001-01-01", O_TIMESTAMP, INT64_C(-62135596800000) },
+    static const struct {
+        const char *text;
+        enum oracle_kind kind;
+        int64_t ms;
+    } times[] = {
+        {"5s", O_DURATION, 5000},
+        {"1ms", O_DURATION, 1},
+        {"2d", O_DURATION, 172800000},
+        {"106751991167d", O_DURATION, INT64_C(9223372036828800000)},
+        {"@2026-03-01T10:00:03.123Z", O_TIMESTAMP, INT64_C(1772359203123)},
+        {"@1970-01-01", O_TIMESTAMP, 0},
+        {"0s", O_DURATION, 0},
+        {"@9999-12-31T23:59:59.999Z", O_TIMESTAMP, INT64_C(253402300799999)},
+        {"@0001-01-01", O_TIMESTAMP, INT64_C(-62135596800000)},
     };
     unsigned i = expression_byte(s, ARRAY_COUNT(times));
-    return literal(o, times[i].text, (struct oracle_value){ .kind = times[i].kind, .integer = times[i].ms });
+    return literal(o, times[i].text, (struct oracle_value){.kind = times[i].kind, .integer = times[i].ms});
 }
 
 static struct oracle_node *make_field(struct oracle *o, struct expression_source *s)
 {
-    static const char *const fields[] = { "a", "b", "c", "d", "e", "missing", "timestamp" };
+    static const char *const fields[] = {"a", "b", "c", "d", "e", "missing", "timestamp"};
     return new_node(o, NODE_FIELD, PICK(s, fields));
 }
 
@@ -84,8 +130,9 @@ static struct oracle_node *make_field(struct oracle *o, struct expression_source
  * interpreter. */
 static struct oracle_node *make_comparison(struct oracle *o, struct expression_source *s)
 {
-    static const char *const operators[] = { "<", "<=", ">", ">=", "==", "!=" };
-    struct oracle_node *path = make_field(o, s), *value = expression_byte(s, 4) == 0 ? make_string(o, s) : make_number(o, s);
+    static const char *const operators[] = {"<", "<=", ">", ">=", "==", "!="};
+    struct oracle_node *path = make_field(o, s),
+                       *value = expression_byte(s, 4) == 0 ? make_string(o, s) : make_number(o, s);
     if (expression_byte(s, 4) == 0) {
         struct oracle_node *member = new_node(o, NODE_MEMBER, "a");
         member->children[member->count++] = path;
@@ -113,7 +160,8 @@ static struct oracle_node *make_leaf(struct oracle *o, struct expression_source 
     case WANT_TIME: return make_time(o, s);
     case WANT_BOOL:
         if (expression_byte(s, 4) > 0) return make_comparison(o, s);
-        return expression_byte(s, 2) == 0 ? literal(o, "true", oracle_bool(true)) : literal(o, "false", oracle_bool(false));
+        return expression_byte(s, 2) == 0 ? literal(o, "true", oracle_bool(true))
+                                          : literal(o, "false", oracle_bool(false));
     case WANT_ARRAY: return new_node(o, NODE_ARRAY, "[]");
     case WANT_MAP: return new_node(o, NODE_MAP, "{}");
     case WANT_ANY: break;
@@ -132,116 +180,116 @@ struct rule {
 };
 
 static const struct rule rules[] = {
-    { WANT_NUMBER, NODE_BINARY, "+", 2, { WANT_NUMBER, WANT_NUMBER } },
-    { WANT_NUMBER, NODE_BINARY, "-", 2, { WANT_NUMBER, WANT_NUMBER } },
-    { WANT_NUMBER, NODE_BINARY, "*", 2, { WANT_NUMBER, WANT_NUMBER } },
-    { WANT_NUMBER, NODE_BINARY, "/", 2, { WANT_NUMBER, WANT_NUMBER } },
-    { WANT_NUMBER, NODE_BINARY, "%", 2, { WANT_NUMBER, WANT_NUMBER } },
-    { WANT_NUMBER, NODE_BINARY, "**", 2, { WANT_NUMBER, WANT_NUMBER } },
-    { WANT_NUMBER, NODE_BINARY, "&", 2, { WANT_NUMBER, WANT_NUMBER } },
-    { WANT_NUMBER, NODE_BINARY, "|", 2, { WANT_NUMBER, WANT_NUMBER } },
-    { WANT_NUMBER, NODE_BINARY, "^", 2, { WANT_NUMBER, WANT_NUMBER } },
-    { WANT_NUMBER, NODE_BINARY, "<<", 2, { WANT_NUMBER, WANT_NUMBER } },
-    { WANT_NUMBER, NODE_BINARY, ">>", 2, { WANT_NUMBER, WANT_NUMBER } },
-    { WANT_NUMBER, NODE_UNARY, "-", 1, { WANT_NUMBER } },
-    { WANT_NUMBER, NODE_UNARY, "~", 1, { WANT_NUMBER } },
-    { WANT_NUMBER, NODE_CALL, "abs", 1, { WANT_NUMBER } },
-    { WANT_NUMBER, NODE_CALL, "div", 2, { WANT_NUMBER, WANT_NUMBER } },
-    { WANT_NUMBER, NODE_CALL, "div", 2, { WANT_TIME, WANT_TIME } },
-    { WANT_NUMBER, NODE_CALL, "floor", 1, { WANT_NUMBER } },
-    { WANT_NUMBER, NODE_CALL, "ceil", 1, { WANT_NUMBER } },
-    { WANT_NUMBER, NODE_CALL, "round", 1, { WANT_NUMBER } },
-    { WANT_NUMBER, NODE_CALL, "sqrt", 1, { WANT_NUMBER } },
-    { WANT_NUMBER, NODE_CALL, "pow", 2, { WANT_NUMBER, WANT_NUMBER } },
-    { WANT_NUMBER, NODE_CALL, "len", 1, { WANT_ANY } },
-    { WANT_NUMBER, NODE_CALL, "sum", 1, { WANT_ARRAY } },
-    { WANT_NUMBER, NODE_CALL, "avg", 1, { WANT_ARRAY } },
-    { WANT_NUMBER, NODE_CALL, "to_int", 1, { WANT_ANY } },
-    { WANT_NUMBER, NODE_CALL, "to_float", 1, { WANT_ANY } },
-    { WANT_STRING, NODE_BINARY, "+", 2, { WANT_STRING, WANT_STRING } },
-    { WANT_STRING, NODE_CALL, "lower", 1, { WANT_STRING } },
-    { WANT_STRING, NODE_CALL, "upper", 1, { WANT_STRING } },
-    { WANT_STRING, NODE_CALL, "trim", 1, { WANT_STRING } },
-    { WANT_STRING, NODE_CALL, "replace", 3, { WANT_STRING, WANT_STRING, WANT_STRING } },
-    { WANT_STRING, NODE_CALL, "substring", 2, { WANT_STRING, WANT_NUMBER } },
-    { WANT_STRING, NODE_CALL, "substring", 3, { WANT_STRING, WANT_NUMBER, WANT_NUMBER } },
-    { WANT_STRING, NODE_CALL, "join", 2, { WANT_ARRAY, WANT_STRING } },
-    { WANT_STRING, NODE_CALL, "concat", 3, { WANT_ANY, WANT_ANY, WANT_ANY } },
-    { WANT_STRING, NODE_CALL, "format", 3, { WANT_STRING, WANT_ANY, WANT_ANY } },
-    { WANT_STRING, NODE_CALL, "to_string", 1, { WANT_ANY } },
-    { WANT_STRING, NODE_CALL, "type_of", 1, { WANT_ANY } },
-    { WANT_STRING, NODE_CALL, "reverse", 1, { WANT_STRING } },
-    { WANT_BOOL, NODE_BINARY, "==", 2, { WANT_ANY, WANT_ANY } },
-    { WANT_BOOL, NODE_BINARY, "!=", 2, { WANT_ANY, WANT_ANY } },
-    { WANT_BOOL, NODE_BINARY, "==", 2, { WANT_NUMBER, WANT_NUMBER } },
-    { WANT_BOOL, NODE_BINARY, "<", 2, { WANT_NUMBER, WANT_NUMBER } },
-    { WANT_BOOL, NODE_BINARY, "<=", 2, { WANT_NUMBER, WANT_NUMBER } },
-    { WANT_BOOL, NODE_BINARY, ">", 2, { WANT_STRING, WANT_STRING } },
-    { WANT_BOOL, NODE_BINARY, ">=", 2, { WANT_TIME, WANT_TIME } },
-    { WANT_BOOL, NODE_BINARY, "in", 2, { WANT_ANY, WANT_ARRAY } },
-    { WANT_BOOL, NODE_BINARY, "not in", 2, { WANT_STRING, WANT_STRING } },
-    { WANT_BOOL, NODE_BINARY, "in", 2, { WANT_STRING, WANT_MAP } },
-    { WANT_BOOL, NODE_BINARY, "and", 2, { WANT_BOOL, WANT_BOOL } },
-    { WANT_BOOL, NODE_BINARY, "or", 2, { WANT_BOOL, WANT_BOOL } },
-    { WANT_BOOL, NODE_UNARY, "not", 1, { WANT_BOOL } },
-    { WANT_BOOL, NODE_UNARY, "is null", 1, { WANT_ANY } },
-    { WANT_BOOL, NODE_UNARY, "is not null", 1, { WANT_ANY } },
-    { WANT_BOOL, NODE_CALL, "contains", 2, { WANT_ANY, WANT_ANY } },
-    { WANT_BOOL, NODE_CALL, "starts_with", 2, { WANT_STRING, WANT_STRING } },
-    { WANT_BOOL, NODE_CALL, "ends_with", 2, { WANT_STRING, WANT_STRING } },
-    { WANT_BOOL, NODE_CALL, "is_null", 1, { WANT_ANY } },
-    { WANT_BOOL, NODE_CALL, "is_int", 1, { WANT_ANY } },
-    { WANT_BOOL, NODE_CALL, "is_float", 1, { WANT_ANY } },
-    { WANT_BOOL, NODE_CALL, "is_string", 1, { WANT_ANY } },
-    { WANT_BOOL, NODE_CALL, "is_bool", 1, { WANT_ANY } },
-    { WANT_BOOL, NODE_CALL, "is_array", 1, { WANT_ANY } },
-    { WANT_BOOL, NODE_CALL, "is_map", 1, { WANT_ANY } },
-    { WANT_ARRAY, NODE_ARRAY, "[]", 1, { WANT_ANY } },
-    { WANT_ARRAY, NODE_ARRAY, "[]", 3, { WANT_NUMBER, WANT_NUMBER, WANT_NUMBER } },
-    { WANT_ARRAY, NODE_ARRAY, "[]", 3, { WANT_STRING, WANT_STRING, WANT_STRING } },
-    { WANT_ARRAY, NODE_ARRAY, "[]", 4, { WANT_ANY, WANT_ANY, WANT_ANY, WANT_ANY } },
-    { WANT_ARRAY, NODE_SLICE, "[:]", 3, { WANT_ARRAY, WANT_NUMBER, WANT_NUMBER } },
-    { WANT_ARRAY, NODE_BINARY, "..", 2, { WANT_NUMBER, WANT_NUMBER } },
-    { WANT_ARRAY, NODE_BINARY, "..=", 2, { WANT_NUMBER, WANT_NUMBER } },
-    { WANT_ARRAY, NODE_CALL, "push", 2, { WANT_ARRAY, WANT_ANY } },
-    { WANT_ARRAY, NODE_CALL, "pop", 1, { WANT_ARRAY } },
-    { WANT_ARRAY, NODE_CALL, "reverse", 1, { WANT_ARRAY } },
-    { WANT_ARRAY, NODE_CALL, "unique", 1, { WANT_ARRAY } },
-    { WANT_ARRAY, NODE_CALL, "flatten", 1, { WANT_ARRAY } },
-    { WANT_ARRAY, NODE_CALL, "zip", 2, { WANT_ARRAY, WANT_ARRAY } },
-    { WANT_ARRAY, NODE_CALL, "sort", 1, { WANT_ARRAY } },
-    { WANT_ARRAY, NODE_CALL, "split", 2, { WANT_STRING, WANT_STRING } },
-    { WANT_ARRAY, NODE_CALL, "range", 1, { WANT_NUMBER } },
-    { WANT_ARRAY, NODE_CALL, "range", 2, { WANT_NUMBER, WANT_NUMBER } },
-    { WANT_ARRAY, NODE_CALL, "keys", 1, { WANT_MAP } },
-    { WANT_ARRAY, NODE_CALL, "values", 1, { WANT_MAP } },
-    { WANT_MAP, NODE_MAP, "{}", 2, { WANT_ANY, WANT_ANY } },
-    { WANT_MAP, NODE_MAP, "{}", 3, { WANT_ANY, WANT_ANY, WANT_ANY } },
-    { WANT_MAP, NODE_CALL, "set", 3, { WANT_MAP, WANT_STRING, WANT_ANY } },
-    { WANT_ANY, NODE_CALL, "set", 3, { WANT_ARRAY, WANT_NUMBER, WANT_ANY } },
-    { WANT_ANY, NODE_CALL, "get", 2, { WANT_MAP, WANT_STRING } },
-    { WANT_ANY, NODE_CALL, "get", 3, { WANT_ARRAY, WANT_NUMBER, WANT_ANY } },
-    { WANT_ANY, NODE_CALL, "first", 1, { WANT_ARRAY } },
-    { WANT_ANY, NODE_CALL, "last", 1, { WANT_ARRAY } },
-    { WANT_ANY, NODE_CALL, "coalesce", 3, { WANT_ANY, WANT_ANY, WANT_ANY } },
-    { WANT_ANY, NODE_CALL, "if_null", 2, { WANT_ANY, WANT_ANY } },
-    { WANT_ANY, NODE_CALL, "min", 2, { WANT_NUMBER, WANT_NUMBER } },
-    { WANT_ANY, NODE_CALL, "max", 2, { WANT_ANY, WANT_ANY } },
-    { WANT_ANY, NODE_CALL, "clamp", 3, { WANT_NUMBER, WANT_NUMBER, WANT_NUMBER } },
-    { WANT_ANY, NODE_INDEX, "[]", 2, { WANT_ARRAY, WANT_NUMBER } },
-    { WANT_ANY, NODE_INDEX, "[]", 2, { WANT_STRING, WANT_NUMBER } },
-    { WANT_ANY, NODE_INDEX, "[]", 2, { WANT_MAP, WANT_STRING } },
-    { WANT_ANY, NODE_SLICE, "[:]", 3, { WANT_STRING, WANT_NUMBER, WANT_NUMBER } },
-    { WANT_ANY, NODE_MEMBER, "a", 1, { WANT_MAP } },
-    { WANT_ANY, NODE_MEMBER, "b", 1, { WANT_MAP } },
-    { WANT_TIME, NODE_CALL, "timestamp", 1, { WANT_NUMBER } },
-    { WANT_TIME, NODE_CALL, "event_time", 0, { WANT_ANY } },
-    { WANT_ANY, NODE_BINARY, "+", 2, { WANT_TIME, WANT_TIME } },
-    { WANT_ANY, NODE_BINARY, "-", 2, { WANT_TIME, WANT_TIME } },
-    { WANT_ANY, NODE_BINARY, "*", 2, { WANT_TIME, WANT_NUMBER } },
-    { WANT_ANY, NODE_BINARY, "/", 2, { WANT_TIME, WANT_TIME } },
-    { WANT_ANY, NODE_BINARY, "/", 2, { WANT_TIME, WANT_NUMBER } },
-    { WANT_ANY, NODE_UNARY, "-", 1, { WANT_TIME } },
+    {WANT_NUMBER, NODE_BINARY, "+", 2, {WANT_NUMBER, WANT_NUMBER}},
+    {WANT_NUMBER, NODE_BINARY, "-", 2, {WANT_NUMBER, WANT_NUMBER}},
+    {WANT_NUMBER, NODE_BINARY, "*", 2, {WANT_NUMBER, WANT_NUMBER}},
+    {WANT_NUMBER, NODE_BINARY, "/", 2, {WANT_NUMBER, WANT_NUMBER}},
+    {WANT_NUMBER, NODE_BINARY, "%", 2, {WANT_NUMBER, WANT_NUMBER}},
+    {WANT_NUMBER, NODE_BINARY, "**", 2, {WANT_NUMBER, WANT_NUMBER}},
+    {WANT_NUMBER, NODE_BINARY, "&", 2, {WANT_NUMBER, WANT_NUMBER}},
+    {WANT_NUMBER, NODE_BINARY, "|", 2, {WANT_NUMBER, WANT_NUMBER}},
+    {WANT_NUMBER, NODE_BINARY, "^", 2, {WANT_NUMBER, WANT_NUMBER}},
+    {WANT_NUMBER, NODE_BINARY, "<<", 2, {WANT_NUMBER, WANT_NUMBER}},
+    {WANT_NUMBER, NODE_BINARY, ">>", 2, {WANT_NUMBER, WANT_NUMBER}},
+    {WANT_NUMBER, NODE_UNARY, "-", 1, {WANT_NUMBER}},
+    {WANT_NUMBER, NODE_UNARY, "~", 1, {WANT_NUMBER}},
+    {WANT_NUMBER, NODE_CALL, "abs", 1, {WANT_NUMBER}},
+    {WANT_NUMBER, NODE_CALL, "div", 2, {WANT_NUMBER, WANT_NUMBER}},
+    {WANT_NUMBER, NODE_CALL, "div", 2, {WANT_TIME, WANT_TIME}},
+    {WANT_NUMBER, NODE_CALL, "floor", 1, {WANT_NUMBER}},
+    {WANT_NUMBER, NODE_CALL, "ceil", 1, {WANT_NUMBER}},
+    {WANT_NUMBER, NODE_CALL, "round", 1, {WANT_NUMBER}},
+    {WANT_NUMBER, NODE_CALL, "sqrt", 1, {WANT_NUMBER}},
+    {WANT_NUMBER, NODE_CALL, "pow", 2, {WANT_NUMBER, WANT_NUMBER}},
+    {WANT_NUMBER, NODE_CALL, "len", 1, {WANT_ANY}},
+    {WANT_NUMBER, NODE_CALL, "sum", 1, {WANT_ARRAY}},
+    {WANT_NUMBER, NODE_CALL, "avg", 1, {WANT_ARRAY}},
+    {WANT_NUMBER, NODE_CALL, "to_int", 1, {WANT_ANY}},
+    {WANT_NUMBER, NODE_CALL, "to_float", 1, {WANT_ANY}},
+    {WANT_STRING, NODE_BINARY, "+", 2, {WANT_STRING, WANT_STRING}},
+    {WANT_STRING, NODE_CALL, "lower", 1, {WANT_STRING}},
+    {WANT_STRING, NODE_CALL, "upper", 1, {WANT_STRING}},
+    {WANT_STRING, NODE_CALL, "trim", 1, {WANT_STRING}},
+    {WANT_STRING, NODE_CALL, "replace", 3, {WANT_STRING, WANT_STRING, WANT_STRING}},
+    {WANT_STRING, NODE_CALL, "substring", 2, {WANT_STRING, WANT_NUMBER}},
+    {WANT_STRING, NODE_CALL, "substring", 3, {WANT_STRING, WANT_NUMBER, WANT_NUMBER}},
+    {WANT_STRING, NODE_CALL, "join", 2, {WANT_ARRAY, WANT_STRING}},
+    {WANT_STRING, NODE_CALL, "concat", 3, {WANT_ANY, WANT_ANY, WANT_ANY}},
+    {WANT_STRING, NODE_CALL, "format", 3, {WANT_STRING, WANT_ANY, WANT_ANY}},
+    {WANT_STRING, NODE_CALL, "to_string", 1, {WANT_ANY}},
+    {WANT_STRING, NODE_CALL, "type_of", 1, {WANT_ANY}},
+    {WANT_STRING, NODE_CALL, "reverse", 1, {WANT_STRING}},
+    {WANT_BOOL, NODE_BINARY, "==", 2, {WANT_ANY, WANT_ANY}},
+    {WANT_BOOL, NODE_BINARY, "!=", 2, {WANT_ANY, WANT_ANY}},
+    {WANT_BOOL, NODE_BINARY, "==", 2, {WANT_NUMBER, WANT_NUMBER}},
+    {WANT_BOOL, NODE_BINARY, "<", 2, {WANT_NUMBER, WANT_NUMBER}},
+    {WANT_BOOL, NODE_BINARY, "<=", 2, {WANT_NUMBER, WANT_NUMBER}},
+    {WANT_BOOL, NODE_BINARY, ">", 2, {WANT_STRING, WANT_STRING}},
+    {WANT_BOOL, NODE_BINARY, ">=", 2, {WANT_TIME, WANT_TIME}},
+    {WANT_BOOL, NODE_BINARY, "in", 2, {WANT_ANY, WANT_ARRAY}},
+    {WANT_BOOL, NODE_BINARY, "not in", 2, {WANT_STRING, WANT_STRING}},
+    {WANT_BOOL, NODE_BINARY, "in", 2, {WANT_STRING, WANT_MAP}},
+    {WANT_BOOL, NODE_BINARY, "and", 2, {WANT_BOOL, WANT_BOOL}},
+    {WANT_BOOL, NODE_BINARY, "or", 2, {WANT_BOOL, WANT_BOOL}},
+    {WANT_BOOL, NODE_UNARY, "not", 1, {WANT_BOOL}},
+    {WANT_BOOL, NODE_UNARY, "is null", 1, {WANT_ANY}},
+    {WANT_BOOL, NODE_UNARY, "is not null", 1, {WANT_ANY}},
+    {WANT_BOOL, NODE_CALL, "contains", 2, {WANT_ANY, WANT_ANY}},
+    {WANT_BOOL, NODE_CALL, "starts_with", 2, {WANT_STRING, WANT_STRING}},
+    {WANT_BOOL, NODE_CALL, "ends_with", 2, {WANT_STRING, WANT_STRING}},
+    {WANT_BOOL, NODE_CALL, "is_null", 1, {WANT_ANY}},
+    {WANT_BOOL, NODE_CALL, "is_int", 1, {WANT_ANY}},
+    {WANT_BOOL, NODE_CALL, "is_float", 1, {WANT_ANY}},
+    {WANT_BOOL, NODE_CALL, "is_string", 1, {WANT_ANY}},
+    {WANT_BOOL, NODE_CALL, "is_bool", 1, {WANT_ANY}},
+    {WANT_BOOL, NODE_CALL, "is_array", 1, {WANT_ANY}},
+    {WANT_BOOL, NODE_CALL, "is_map", 1, {WANT_ANY}},
+    {WANT_ARRAY, NODE_ARRAY, "[]", 1, {WANT_ANY}},
+    {WANT_ARRAY, NODE_ARRAY, "[]", 3, {WANT_NUMBER, WANT_NUMBER, WANT_NUMBER}},
+    {WANT_ARRAY, NODE_ARRAY, "[]", 3, {WANT_STRING, WANT_STRING, WANT_STRING}},
+    {WANT_ARRAY, NODE_ARRAY, "[]", 4, {WANT_ANY, WANT_ANY, WANT_ANY, WANT_ANY}},
+    {WANT_ARRAY, NODE_SLICE, "[:]", 3, {WANT_ARRAY, WANT_NUMBER, WANT_NUMBER}},
+    {WANT_ARRAY, NODE_BINARY, "..", 2, {WANT_NUMBER, WANT_NUMBER}},
+    {WANT_ARRAY, NODE_BINARY, "..=", 2, {WANT_NUMBER, WANT_NUMBER}},
+    {WANT_ARRAY, NODE_CALL, "push", 2, {WANT_ARRAY, WANT_ANY}},
+    {WANT_ARRAY, NODE_CALL, "pop", 1, {WANT_ARRAY}},
+    {WANT_ARRAY, NODE_CALL, "reverse", 1, {WANT_ARRAY}},
+    {WANT_ARRAY, NODE_CALL, "unique", 1, {WANT_ARRAY}},
+    {WANT_ARRAY, NODE_CALL, "flatten", 1, {WANT_ARRAY}},
+    {WANT_ARRAY, NODE_CALL, "zip", 2, {WANT_ARRAY, WANT_ARRAY}},
+    {WANT_ARRAY, NODE_CALL, "sort", 1, {WANT_ARRAY}},
+    {WANT_ARRAY, NODE_CALL, "split", 2, {WANT_STRING, WANT_STRING}},
+    {WANT_ARRAY, NODE_CALL, "range", 1, {WANT_NUMBER}},
+    {WANT_ARRAY, NODE_CALL, "range", 2, {WANT_NUMBER, WANT_NUMBER}},
+    {WANT_ARRAY, NODE_CALL, "keys", 1, {WANT_MAP}},
+    {WANT_ARRAY, NODE_CALL, "values", 1, {WANT_MAP}},
+    {WANT_MAP, NODE_MAP, "{}", 2, {WANT_ANY, WANT_ANY}},
+    {WANT_MAP, NODE_MAP, "{}", 3, {WANT_ANY, WANT_ANY, WANT_ANY}},
+    {WANT_MAP, NODE_CALL, "set", 3, {WANT_MAP, WANT_STRING, WANT_ANY}},
+    {WANT_ANY, NODE_CALL, "set", 3, {WANT_ARRAY, WANT_NUMBER, WANT_ANY}},
+    {WANT_ANY, NODE_CALL, "get", 2, {WANT_MAP, WANT_STRING}},
+    {WANT_ANY, NODE_CALL, "get", 3, {WANT_ARRAY, WANT_NUMBER, WANT_ANY}},
+    {WANT_ANY, NODE_CALL, "first", 1, {WANT_ARRAY}},
+    {WANT_ANY, NODE_CALL, "last", 1, {WANT_ARRAY}},
+    {WANT_ANY, NODE_CALL, "coalesce", 3, {WANT_ANY, WANT_ANY, WANT_ANY}},
+    {WANT_ANY, NODE_CALL, "if_null", 2, {WANT_ANY, WANT_ANY}},
+    {WANT_ANY, NODE_CALL, "min", 2, {WANT_NUMBER, WANT_NUMBER}},
+    {WANT_ANY, NODE_CALL, "max", 2, {WANT_ANY, WANT_ANY}},
+    {WANT_ANY, NODE_CALL, "clamp", 3, {WANT_NUMBER, WANT_NUMBER, WANT_NUMBER}},
+    {WANT_ANY, NODE_INDEX, "[]", 2, {WANT_ARRAY, WANT_NUMBER}},
+    {WANT_ANY, NODE_INDEX, "[]", 2, {WANT_STRING, WANT_NUMBER}},
+    {WANT_ANY, NODE_INDEX, "[]", 2, {WANT_MAP, WANT_STRING}},
+    {WANT_ANY, NODE_SLICE, "[:]", 3, {WANT_STRING, WANT_NUMBER, WANT_NUMBER}},
+    {WANT_ANY, NODE_MEMBER, "a", 1, {WANT_MAP}},
+    {WANT_ANY, NODE_MEMBER, "b", 1, {WANT_MAP}},
+    {WANT_TIME, NODE_CALL, "timestamp", 1, {WANT_NUMBER}},
+    {WANT_TIME, NODE_CALL, "event_time", 0, {WANT_ANY}},
+    {WANT_ANY, NODE_BINARY, "+", 2, {WANT_TIME, WANT_TIME}},
+    {WANT_ANY, NODE_BINARY, "-", 2, {WANT_TIME, WANT_TIME}},
+    {WANT_ANY, NODE_BINARY, "*", 2, {WANT_TIME, WANT_NUMBER}},
+    {WANT_ANY, NODE_BINARY, "/", 2, {WANT_TIME, WANT_TIME}},
+    {WANT_ANY, NODE_BINARY, "/", 2, {WANT_TIME, WANT_NUMBER}},
+    {WANT_ANY, NODE_UNARY, "-", 1, {WANT_TIME}},
 };
 
 static const struct rule *pick_rule(struct expression_source *s, enum expression_type want)
@@ -257,13 +305,13 @@ static const struct rule *pick_rule(struct expression_source *s, enum expression
 
 static const char *make_key(struct expression_source *s)
 {
-    static const char *const keys[] = { "a", "b", "c", "in", "a b", "" };
+    static const char *const keys[] = {"a", "b", "c", "in", "a b", ""};
     return PICK(s, keys);
 }
 
 struct oracle_node *expression_make_condition(struct oracle *o, struct expression_source *s, unsigned depth)
 {
-    static const char *const names[] = { "and", "or", "not" };
+    static const char *const names[] = {"and", "or", "not"};
     unsigned choice = expression_byte(s, 6);
     if (depth == 0 || choice > 2) return make_comparison(o, s);
     struct oracle_node *node = new_node(o, choice == 2 ? NODE_UNARY : NODE_BINARY, names[choice]);
@@ -272,7 +320,8 @@ struct oracle_node *expression_make_condition(struct oracle *o, struct expressio
     return node;
 }
 
-static struct oracle_node *make_conditional(struct oracle *o, struct expression_source *s, enum expression_type want, unsigned depth)
+static struct oracle_node *make_conditional(struct oracle *o, struct expression_source *s, enum expression_type want,
+                                            unsigned depth)
 {
     bool is_if = expression_byte(s, 2) == 0;
     struct oracle_node *node = new_node(o, is_if ? NODE_IF : NODE_BINARY, is_if ? "if" : "??");
@@ -282,7 +331,8 @@ static struct oracle_node *make_conditional(struct oracle *o, struct expression_
     return node;
 }
 
-struct oracle_node *expression_make(struct oracle *o, struct expression_source *s, enum expression_type want, unsigned depth)
+struct oracle_node *expression_make(struct oracle *o, struct expression_source *s, enum expression_type want,
+                                    unsigned depth)
 {
     unsigned choice = depth == EXPRESSION_DEPTH_MAX ? 7 : expression_byte(s, 8);
     if (depth == 0 || choice < 2 || s->nodes_left == 0) return make_leaf(o, s, want);

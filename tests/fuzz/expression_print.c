@@ -1,8 +1,24 @@
 /* Prints an expression as VPL, either fully parenthesized or with only the parentheses that the grammar requires. */
 #include "tests/fuzz/expression.h"
 
-enum level { LEVEL_RANGE, LEVEL_OR, LEVEL_AND, LEVEL_NOT, LEVEL_COMPARE, LEVEL_COALESCE, LEVEL_BIT_OR, LEVEL_BIT_XOR, LEVEL_BIT_AND, LEVEL_SHIFT, LEVEL_ADD,
-             LEVEL_MULTIPLY, LEVEL_POWER, LEVEL_UNARY, LEVEL_POSTFIX, LEVEL_BRACKETS };
+enum level {
+    LEVEL_RANGE,
+    LEVEL_OR,
+    LEVEL_AND,
+    LEVEL_NOT,
+    LEVEL_COMPARE,
+    LEVEL_COALESCE,
+    LEVEL_BIT_OR,
+    LEVEL_BIT_XOR,
+    LEVEL_BIT_AND,
+    LEVEL_SHIFT,
+    LEVEL_ADD,
+    LEVEL_MULTIPLY,
+    LEVEL_POWER,
+    LEVEL_UNARY,
+    LEVEL_POSTFIX,
+    LEVEL_BRACKETS
+};
 
 struct printer {
     struct text_builder *out;
@@ -11,10 +27,14 @@ struct printer {
 
 static int level_of_operator(const char *name)
 {
-    static const struct { const char *name; enum level level; } levels[] = {
-        { "..", LEVEL_RANGE }, { "..=", LEVEL_RANGE }, { "or", LEVEL_OR }, { "and", LEVEL_AND }, { "??", LEVEL_COALESCE }, { "|", LEVEL_BIT_OR },
-        { "^", LEVEL_BIT_XOR }, { "&", LEVEL_BIT_AND }, { "<<", LEVEL_SHIFT }, { ">>", LEVEL_SHIFT }, { "+", LEVEL_ADD }, { "-", LEVEL_ADD },
-        { "*", LEVEL_MULTIPLY }, { "/", LEVEL_MULTIPLY }, { "%", LEVEL_MULTIPLY }, { "**", LEVEL_POWER },
+    static const struct {
+        const char *name;
+        enum level level;
+    } levels[] = {
+        {"..", LEVEL_RANGE},    {"..=", LEVEL_RANGE},  {"or", LEVEL_OR},      {"and", LEVEL_AND},
+        {"??", LEVEL_COALESCE}, {"|", LEVEL_BIT_OR},   {"^", LEVEL_BIT_XOR},  {"&", LEVEL_BIT_AND},
+        {"<<", LEVEL_SHIFT},    {">>", LEVEL_SHIFT},   {"+", LEVEL_ADD},      {"-", LEVEL_ADD},
+        {"*", LEVEL_MULTIPLY},  {"/", LEVEL_MULTIPLY}, {"%", LEVEL_MULTIPLY}, {"**", LEVEL_POWER},
     };
     for (size_t i = 0; i < ARRAY_COUNT(levels); i++)
         if (strcmp(levels[i].name, name) == 0) return levels[i].level;
@@ -28,7 +48,13 @@ static int level_of(const struct oracle_node *node)
     case NODE_UNARY: return node->name[0] == 'i' ? LEVEL_COMPARE : node->name[0] == 'n' ? LEVEL_NOT : LEVEL_UNARY;
     case NODE_IF: return LEVEL_RANGE; /* The else branch would absorb any following operator. */
     case NODE_LITERAL: return LEVEL_UNARY; /* A literal needs parentheses before a field access, as in (1).a. */
-    case NODE_FIELD: case NODE_INDEX: case NODE_SLICE: case NODE_MEMBER: case NODE_ARRAY: case NODE_MAP: case NODE_CALL: return LEVEL_POSTFIX;
+    case NODE_FIELD:
+    case NODE_INDEX:
+    case NODE_SLICE:
+    case NODE_MEMBER:
+    case NODE_ARRAY:
+    case NODE_MAP:
+    case NODE_CALL: return LEVEL_POSTFIX;
     }
     UNREACHABLE();
 }
@@ -86,7 +112,7 @@ static void print_postfix(const struct printer *p, const struct oracle_node *nod
 
 static void print_if(const struct printer *p, const struct oracle_node *node)
 {
-    static const char *const words[] = { "if ", " then ", " else " };
+    static const char *const words[] = {"if ", " then ", " else "};
     for (int i = 0; i < 3; i++) {
         text_append_cstr(p->out, words[i]);
         print(p, node->children[i], LEVEL_RANGE);
@@ -99,11 +125,14 @@ static void print(const struct printer *p, const struct oracle_node *node, int l
     bool needs_parentheses = p->is_minimal ? level_of(node) < level_min : node->kind != NODE_FIELD;
     if (needs_parentheses) text_append_char(p->out, '(');
     switch (node->kind) {
-    case NODE_LITERAL: case NODE_FIELD: text_append_cstr(p->out, node->name); break;
+    case NODE_LITERAL:
+    case NODE_FIELD: text_append_cstr(p->out, node->name); break;
     case NODE_UNARY: print_unary(p, node); break;
     case NODE_BINARY: print_binary(p, node); break;
     case NODE_IF: print_if(p, node); break;
-    case NODE_INDEX: case NODE_SLICE: case NODE_MEMBER: print_postfix(p, node); break;
+    case NODE_INDEX:
+    case NODE_SLICE:
+    case NODE_MEMBER: print_postfix(p, node); break;
     case NODE_ARRAY: print_list(p, node, "[", "]"); break;
     case NODE_MAP: print_list(p, node, "{", "}"); break;
     case NODE_CALL:
@@ -116,5 +145,5 @@ static void print(const struct printer *p, const struct oracle_node *node, int l
 
 void expression_print(struct text_builder *out, const struct oracle_node *node, bool is_minimal)
 {
-    print(&(struct printer){ .out = out, .is_minimal = is_minimal }, node, LEVEL_RANGE);
+    print(&(struct printer){.out = out, .is_minimal = is_minimal}, node, LEVEL_RANGE);
 }

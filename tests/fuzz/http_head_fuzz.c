@@ -25,7 +25,8 @@ static void check_head(const struct http_head *head, const char *copy, size_t le
         const struct http_header *header = &head->headers[i];
         check_within(copy, length, header->name, strlen(header->name));
         check_within(copy, length, header->value, strlen(header->value));
-        for (const char *at = header->name; *at != '\0'; at++) INVARIANT(*at > ' ' && *at < 0x7f && !(*at >= 'A' && *at <= 'Z'));
+        for (const char *at = header->name; *at != '\0'; at++)
+            INVARIANT(*at > ' ' && *at < 0x7f && !(*at >= 'A' && *at <= 'Z'));
         INVARIANT(http_head_value(head, header->name) != NULL);
     }
     if (is_request) INVARIANT(!head->has_transfer_coding);
@@ -33,7 +34,7 @@ static void check_head(const struct http_head *head, const char *copy, size_t le
 
 static void decode_target(struct text target)
 {
-    struct arena arena = { 0 };
+    struct arena arena = {0};
     struct text decoded;
     if (http_decode(&arena, target, true, &decoded)) INVARIANT(decoded.length <= target.length);
     arena_free(&arena);
@@ -44,20 +45,25 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     if (size < 2) return 0;
     bool is_request = (data[0] & 1) != 0;
     struct text bytes = text_slice((const char *)data + 1, size - 1);
-    struct http_problem why = { 0 };
+    struct http_problem why = {0};
     size_t first = data[0] < bytes.length ? data[0] : bytes.length, scanned = 0, full_scanned = 0;
     size_t early = http_head_end(text_slice(bytes.data, first), &scanned);
     size_t length = http_head_end(bytes, &full_scanned);
-    if (early != 0) INVARIANT(early == length);
-    else INVARIANT(http_head_end(bytes, &scanned) == length);
+    if (early != 0)
+        INVARIANT(early == length);
+    else
+        INVARIANT(http_head_end(bytes, &scanned) == length);
     if (length == 0 && http_head_is_over_limit(bytes, &why)) INVARIANT(why.status >= 400 && why.code != NULL);
     if (length == 0 || length == HTTP_HEAD_MALFORMED) return 0;
     char *copy = mem_alloc(length);
     struct http_head *head = mem_zalloc(sizeof *head);
     memcpy(copy, bytes.data, length);
-    bool is_ok = is_request ? http_head_read_request(copy, length, head, &why) : http_head_read_response(copy, length, head, &why);
-    if (is_ok) check_head(head, copy, length, is_request);
-    else INVARIANT(why.status >= 400 && why.code != NULL && why.text != NULL);
+    bool is_ok = is_request ? http_head_read_request(copy, length, head, &why)
+                            : http_head_read_response(copy, length, head, &why);
+    if (is_ok)
+        check_head(head, copy, length, is_request);
+    else
+        INVARIANT(why.status >= 400 && why.code != NULL && why.text != NULL);
     if (is_ok && is_request) decode_target(head->target);
     free(copy);
     free(head);

@@ -24,7 +24,8 @@ static void compare_field(const struct json *body, const char *name, const struc
     INVARIANT(json_is(expected, JSON_STRING) == (found->kind == SCAN_STRING || found->kind == SCAN_ESCAPED));
     INVARIANT(json_is(expected, JSON_OBJECT) == (found->kind == SCAN_OBJECT));
     INVARIANT(json_is(expected, JSON_ARRAY) == (found->kind == SCAN_ARRAY));
-    if (json_as_text(expected, &text) == 0 && memchr(text.data, 0xef, text.length) == NULL) INVARIANT(scan_text_equal(found, text));
+    if (json_as_text(expected, &text) == 0 && memchr(text.data, 0xef, text.length) == NULL)
+        INVARIANT(scan_text_equal(found, text));
     if (found->kind == SCAN_NUMBER && json_as_f64(expected, &number) == 0) {
         char copy[512];
         if (found->text.length >= sizeof copy) return;
@@ -36,13 +37,15 @@ static void compare_field(const struct json *body, const char *name, const struc
 
 static bool same_value(const struct scan_value *a, const struct scan_value *b)
 {
-    return a->kind == b->kind && (a->kind == SCAN_MISSING || (a->text.data == b->text.data && a->text.length == b->text.length));
+    return a->kind == b->kind &&
+           (a->kind == SCAN_MISSING || (a->text.data == b->text.data && a->text.length == b->text.length));
 }
 
-static void check_same(const struct scan_event *event, const struct scan_value *values, const struct scan_event *expected_event,
-                       const struct scan_value *expected)
+static void check_same(const struct scan_event *event, const struct scan_value *values,
+                       const struct scan_event *expected_event, const struct scan_value *expected)
 {
-    INVARIANT(same_value(&event->type, &expected_event->type) && same_value(&event->timestamp, &expected_event->timestamp));
+    INVARIANT(same_value(&event->type, &expected_event->type) &&
+              same_value(&event->timestamp, &expected_event->timestamp));
     INVARIANT(event->body.data == expected_event->body.data && event->body.length == expected_event->body.length);
     INVARIANT(event->is_envelope == expected_event->is_envelope);
     for (size_t i = 0; i < NAMES; i++) INVARIANT(same_value(&values[i], &expected[i]));
@@ -63,7 +66,8 @@ static void compare_with_strict(struct scan_keys *keys, const struct scan_path *
             if (status != SCAN_OK) continue;
             check_same(&event, values, &expected_event, expected);
             for (size_t i = 0; i < PATHS; i++) {
-                struct scan_value nested = scan_path(&values[paths[i].field], paths[i].segments, paths[i].segments_count);
+                struct scan_value nested =
+                    scan_path(&values[paths[i].field], paths[i].segments, paths[i].segments_count);
                 INVARIANT(values[NAMES + i].kind == SCAN_UNREAD || same_value(&values[NAMES + i], &nested));
             }
         }
@@ -91,8 +95,10 @@ static void compare_widths(const struct scan_keys *keys, struct text messages)
                 INVARIANT(i == 0 || is_known == is_first_known);
                 is_first_known = is_known;
                 INVARIANT(!is_known || status == SCAN_OK);
-                if (is_known) check_same(&event, values, &expected_event, expected);
-                else if (has_name && memmem(message.data, message.length, "\"\"", 2) == NULL && shapes_may_learn(shapes[i]))
+                if (is_known)
+                    check_same(&event, values, &expected_event, expected);
+                else if (has_name && memmem(message.data, message.length, "\"\"", 2) == NULL &&
+                         shapes_may_learn(shapes[i]))
                     shapes_learn(shapes[i], message, &expected_event, expected);
             }
         }
@@ -103,26 +109,29 @@ static void compare_widths(const struct scan_keys *keys, struct text messages)
 /* Returns true if the parser error concerns JSON that the control plane rejects but event payloads may contain. */
 static bool is_control_plane_restriction(const char *message)
 {
-    return strstr(message, "number") != NULL || strstr(message, "\\u") != NULL || strstr(message, "surrogate") != NULL || strstr(message, "NUL") != NULL;
+    return strstr(message, "number") != NULL || strstr(message, "\\u") != NULL ||
+           strstr(message, "surrogate") != NULL || strstr(message, "NUL") != NULL;
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
-    const struct text short_path[] = { TEXT("a"), TEXT("k") }, long_path[] = { TEXT("k"), TEXT("a"), TEXT("k") };
-    const struct scan_path paths[PATHS] = { { 1, short_path, ARRAY_COUNT(short_path) }, { 2, long_path, ARRAY_COUNT(long_path) } };
-    struct text names[NAMES] = { TEXT("temperature"), TEXT("a"), TEXT("k") };
+    const struct text short_path[] = {TEXT("a"), TEXT("k")}, long_path[] = {TEXT("k"), TEXT("a"), TEXT("k")};
+    const struct scan_path paths[PATHS] = {{1, short_path, ARRAY_COUNT(short_path)},
+                                           {2, long_path, ARRAY_COUNT(long_path)}};
+    struct text names[NAMES] = {TEXT("temperature"), TEXT("a"), TEXT("k")};
     struct text source = text_slice((const char *)data, size);
     struct scan_keys *keys = scan_keys_create(names, ARRAY_COUNT(names));
     struct scan_value values[ARRAY_COUNT(names)];
     struct scan_event event;
     struct json *tree = NULL;
-    struct json_error why = { 0 };
+    struct json_error why = {0};
     enum scan_status status = scan_event(keys, source, &event, values);
     int rc = json_parse(&tree, source, &why);
     if (rc == 0 && json_is(tree, JSON_OBJECT)) {
         INVARIANT(status == SCAN_OK || status == SCAN_TOO_LARGE);
         const struct json *body = status == SCAN_OK && event.is_envelope ? json_get(tree, "data") : tree;
-        for (size_t i = 0; i < ARRAY_COUNT(names) && status == SCAN_OK; i++) compare_field(body, names[i].data, &values[i]);
+        for (size_t i = 0; i < ARRAY_COUNT(names) && status == SCAN_OK; i++)
+            compare_field(body, names[i].data, &values[i]);
     } else if (rc == 0) {
         INVARIANT(status == SCAN_NOT_OBJECT);
     } else if (status == SCAN_OK) {

@@ -11,12 +11,15 @@ static void check_publish(uint8_t first, struct bytes body, bool is_v5)
     struct mqtt_publish decoded, round_trip;
     if (mqtt_publish_read(first, body, is_v5, &decoded) != 0) return;
     INVARIANT(decoded.topic.length + decoded.payload.length <= body.length);
-    struct bytes_buffer out = { 0 };
+    struct bytes_buffer out = {0};
     struct mqtt_frame frame;
     mqtt_publish_write(&out, &decoded, is_v5);
-    INVARIANT(mqtt_frame_read(bytes_buffer_view(&out), &frame) == 0 && frame.head_bytes + frame.body_bytes == out.length);
-    INVARIANT(mqtt_publish_read(out.data[0], bytes_of(out.data + frame.head_bytes, frame.body_bytes), is_v5, &round_trip) == 0);
-    INVARIANT(text_equal(decoded.topic, round_trip.topic) && decoded.payload.length == round_trip.payload.length && decoded.id == round_trip.id && decoded.qos == round_trip.qos);
+    INVARIANT(mqtt_frame_read(bytes_buffer_view(&out), &frame) == 0 &&
+              frame.head_bytes + frame.body_bytes == out.length);
+    INVARIANT(mqtt_publish_read(out.data[0], bytes_of(out.data + frame.head_bytes, frame.body_bytes), is_v5,
+                                &round_trip) == 0);
+    INVARIANT(text_equal(decoded.topic, round_trip.topic) && decoded.payload.length == round_trip.payload.length &&
+              decoded.id == round_trip.id && decoded.qos == round_trip.qos);
     bytes_buffer_free(&out);
 }
 
@@ -32,7 +35,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     uint16_t id;
     uint8_t code;
     if (mqtt_connack_read(body, is_v5, &connack) == 0) INVARIANT(connack.receive_max > 0);
-    if (mqtt_suback_read(body, is_v5, &suback) == 0) INVARIANT(suback.codes.length > 0 && suback.codes.length < body.length);
+    if (mqtt_suback_read(body, is_v5, &suback) == 0)
+        INVARIANT(suback.codes.length > 0 && suback.codes.length < body.length);
     if (mqtt_ack_read(body, is_v5, &id, &code) == 0) INVARIANT(id > 0);
     if (mqtt_disconnect_read(body, &code) != 0) return 0;
     check_publish(frame.first, body, is_v5);

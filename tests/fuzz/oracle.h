@@ -28,7 +28,17 @@ struct oracle_value {
 };
 
 enum oracle_node_kind {
-    NODE_LITERAL, NODE_FIELD, NODE_UNARY, NODE_BINARY, NODE_IF, NODE_INDEX, NODE_SLICE, NODE_MEMBER, NODE_ARRAY, NODE_MAP, NODE_CALL,
+    NODE_LITERAL,
+    NODE_FIELD,
+    NODE_UNARY,
+    NODE_BINARY,
+    NODE_IF,
+    NODE_INDEX,
+    NODE_SLICE,
+    NODE_MEMBER,
+    NODE_ARRAY,
+    NODE_MAP,
+    NODE_CALL,
 };
 
 #define ORACLE_CHILDREN_MAX 4
@@ -68,7 +78,8 @@ bool oracle_equal(struct oracle_value a, struct oracle_value b);
 bool oracle_can_order(struct oracle_value a, struct oracle_value b);
 bool oracle_less(struct oracle_value a, struct oracle_value b);
 bool oracle_in(struct oracle_value element, struct oracle_value container);
-struct oracle_value oracle_arithmetic(struct oracle *o, const char *operator, struct oracle_value a, struct oracle_value b);
+struct oracle_value oracle_arithmetic(struct oracle *o, const char *operator, struct oracle_value a,
+                                      struct oracle_value b);
 struct oracle_value oracle_negate(struct oracle_value v);
 /* ---- Parsing and formatting (oracle_text.c) ---- */
 struct oracle_value oracle_read_number(struct text json);
@@ -80,7 +91,8 @@ struct text oracle_copy_text(struct oracle *o, struct text_builder *built);
 /* ---- Built-in functions, indexing and slicing (oracle_call.c) ---- */
 struct oracle_value oracle_call(struct oracle *o, const char *name, const struct oracle_value *args, unsigned count);
 struct oracle_value oracle_index(struct oracle_value container, struct oracle_value index);
-struct oracle_value oracle_slice(struct oracle *o, struct oracle_value container, const struct oracle_value *from, const struct oracle_value *to);
+struct oracle_value oracle_slice(struct oracle *o, struct oracle_value container, const struct oracle_value *from,
+                                 const struct oracle_value *to);
 const char *oracle_type_name(enum oracle_kind kind);
 /* ---- Evaluation (oracle_walk.c) ---- */
 struct oracle_value oracle_walk(struct oracle *o, const struct oracle_node *node);

@@ -7,7 +7,8 @@
 
 const char *oracle_type_name(enum oracle_kind kind)
 {
-    static const char *const names[] = { "null", "bool", "int", "float", "string", "timestamp", "duration", "array", "map" };
+    static const char *const names[] = {"null",      "bool",     "int",   "float", "string",
+                                        "timestamp", "duration", "array", "map"};
     return names[kind];
 }
 
@@ -48,7 +49,8 @@ struct oracle_value oracle_index(struct oracle_value container, struct oracle_va
     if ((container.kind != O_ARRAY && container.kind != O_STRING) || index.kind != O_INT) return oracle_null();
     int64_t length = (int64_t)length_of(container), at = index.integer < 0 ? index.integer + length : index.integer;
     if (at < 0 || at >= length) return oracle_null();
-    return container.kind == O_ARRAY ? container.items[at] : oracle_string(points(container.string, (size_t)at, (size_t)at + 1));
+    return container.kind == O_ARRAY ? container.items[at]
+                                     : oracle_string(points(container.string, (size_t)at, (size_t)at + 1));
 }
 
 static int64_t bound(const struct oracle_value *v, int64_t open, int64_t length)
@@ -57,7 +59,8 @@ static int64_t bound(const struct oracle_value *v, int64_t open, int64_t length)
     return at < 0 ? 0 : at > length ? length : at;
 }
 
-struct oracle_value oracle_slice(struct oracle *o, struct oracle_value container, const struct oracle_value *from, const struct oracle_value *to)
+struct oracle_value oracle_slice(struct oracle *o, struct oracle_value container, const struct oracle_value *from,
+                                 const struct oracle_value *to)
 {
     if (container.kind != O_ARRAY && container.kind != O_STRING) return oracle_null();
     if ((from != NULL && from->kind != O_INT) || (to != NULL && to->kind != O_INT)) return oracle_null();
@@ -80,8 +83,12 @@ static struct oracle_value round_to_int(struct oracle_value v, double (*round_to
 static struct oracle_value integer_divide(struct oracle *o, struct oracle_value a, struct oracle_value b)
 {
     bool is_exact = a.kind == b.kind && (a.kind == O_INT || a.kind == O_DURATION);
-    if (!is_exact) return oracle_is_number(a) && oracle_is_number(b) ? round_to_int(oracle_arithmetic(o, "/", a, b), trunc) : oracle_null();
-    return b.integer == 0 ? oracle_null() : oracle_wide(((oracle_wide_int)a.integer - (oracle_wide_int)a.integer % b.integer) / b.integer);
+    if (!is_exact)
+        return oracle_is_number(a) && oracle_is_number(b) ? round_to_int(oracle_arithmetic(o, "/", a, b), trunc)
+                                                          : oracle_null();
+    return b.integer == 0
+               ? oracle_null()
+               : oracle_wide(((oracle_wide_int)a.integer - (oracle_wide_int)a.integer % b.integer) / b.integer);
 }
 
 static struct oracle_value min_or_max(struct oracle_value a, struct oracle_value b, bool is_min)
@@ -92,7 +99,7 @@ static struct oracle_value min_or_max(struct oracle_value a, struct oracle_value
 
 static struct oracle_value sum_or_average(struct oracle_value array, bool is_average)
 {
-    struct plain_sum sum = { 0 };
+    struct plain_sum sum = {0};
     oracle_wide_int exact = 0;
     size_t numbers = 0;
     bool has_float = false;
@@ -102,8 +109,10 @@ static struct oracle_value sum_or_average(struct oracle_value array, bool is_ave
         numbers++;
         has_float |= array.items[i].kind == O_FLOAT;
         exact += array.items[i].kind == O_INT ? array.items[i].integer : 0;
-        if (array.items[i].kind == O_INT) plain_add_int(&sum, array.items[i].integer);
-        else plain_add(&sum, array.items[i].number);
+        if (array.items[i].kind == O_INT)
+            plain_add_int(&sum, array.items[i].integer);
+        else
+            plain_add(&sum, array.items[i].number);
     }
     if (!is_average) return has_float ? oracle_float(plain_divide(&sum, 1)) : oracle_wide(exact);
     return numbers == 0 ? oracle_null() : oracle_float(plain_divide(&sum, numbers));
@@ -156,7 +165,7 @@ static bool matches_at(struct text s, size_t at, struct text part)
 
 static struct oracle_value replace(struct oracle *o, struct text s, struct text from, struct text to)
 {
-    struct text_builder out = { 0 };
+    struct text_builder out = {0};
     for (size_t i = 0; i < s.length;) {
         bool is_match = from.length > 0 && matches_at(s, i, from);
         text_append(&out, is_match ? to : text_slice(s.data + i, 1));
@@ -178,18 +187,23 @@ static struct oracle_value split(struct oracle *o, struct text s, struct text se
             i++;
         }
     }
-    if (separator.length > 0) parts.items[parts.count++] = oracle_string(text_slice(s.data + start, s.length - start));
-    else for (; code_point_offset(s, parts.count) < s.length; parts.count++) parts.items[parts.count] = oracle_string(points(s, parts.count, parts.count + 1));
+    if (separator.length > 0)
+        parts.items[parts.count++] = oracle_string(text_slice(s.data + start, s.length - start));
+    else
+        for (; code_point_offset(s, parts.count) < s.length; parts.count++)
+            parts.items[parts.count] = oracle_string(points(s, parts.count, parts.count + 1));
     return parts;
 }
 
 static struct oracle_value change_case(struct oracle *o, struct text s, bool is_upper)
 {
-    struct text_builder out = { 0 };
+    struct text_builder out = {0};
     for (size_t i = 0; i < s.length; i++) { /* The only non-ASCII letter that the generator produces is e acute. */
         char c = s.data[i];
-        if (is_upper && c >= 'a' && c <= 'z') c = (char)(c - 32);
-        else if (!is_upper && c >= 'A' && c <= 'Z') c = (char)(c + 32);
+        if (is_upper && c >= 'a' && c <= 'z')
+            c = (char)(c - 32);
+        else if (!is_upper && c >= 'A' && c <= 'Z')
+            c = (char)(c + 32);
         else if (matches_at(s, i, TEXT("\xc3\xa9")) || matches_at(s, i, TEXT("\xc3\x89"))) {
             text_append_cstr(&out, is_upper ? "\xc3\x89" : "\xc3\xa9");
             i++;
@@ -202,14 +216,17 @@ static struct oracle_value change_case(struct oracle *o, struct text s, bool is_
 
 static struct oracle_value trim(struct text s)
 {
-    while (s.length > 0 && strchr(" \t\n\r\f\v", s.data[0]) != NULL && s.data[0] != '\0') s = text_slice(s.data + 1, s.length - 1);
-    while (s.length > 0 && strchr(" \t\n\r\f\v", s.data[s.length - 1]) != NULL && s.data[s.length - 1] != '\0') s.length--;
+    while (s.length > 0 && strchr(" \t\n\r\f\v", s.data[0]) != NULL && s.data[0] != '\0')
+        s = text_slice(s.data + 1, s.length - 1);
+    while (s.length > 0 && strchr(" \t\n\r\f\v", s.data[s.length - 1]) != NULL && s.data[s.length - 1] != '\0')
+        s.length--;
     return oracle_string(s);
 }
 
-static struct oracle_value join(struct oracle *o, const struct oracle_value *items, size_t count, struct text separator, bool skips_null)
+static struct oracle_value join(struct oracle *o, const struct oracle_value *items, size_t count, struct text separator,
+                                bool skips_null)
 {
-    struct text_builder out = { 0 };
+    struct text_builder out = {0};
     for (size_t i = 0; i < count; i++) {
         if (i > 0) text_append(&out, separator);
         if (items[i].kind != O_NULL || !skips_null) text_append(&out, oracle_to_string(o, items[i]));
@@ -219,7 +236,7 @@ static struct oracle_value join(struct oracle *o, const struct oracle_value *ite
 
 static struct oracle_value format(struct oracle *o, struct text t, const struct oracle_value *args, unsigned count)
 {
-    struct text_builder out = { 0 };
+    struct text_builder out = {0};
     unsigned next = 0;
     for (size_t i = 0; i < t.length; i++) {
         bool is_match = next < count && matches_at(t, i, TEXT("{}"));
@@ -238,12 +255,16 @@ static struct oracle_value collect(struct oracle *o, const char *name, struct or
     out.count = 0;
     for (size_t i = 0; i < a.count; i++) {
         struct oracle_value v = a.items[i];
-        if (strcmp(name, "reverse") == 0) out.items[out.count++] = a.items[a.count - 1 - i];
-        else if (strcmp(name, "unique") == 0 && !oracle_in(v, out)) out.items[out.count++] = v;
-        else if (strcmp(name, "flatten") == 0 && v.kind != O_ARRAY) out.items[out.count++] = v;
+        if (strcmp(name, "reverse") == 0)
+            out.items[out.count++] = a.items[a.count - 1 - i];
+        else if (strcmp(name, "unique") == 0 && !oracle_in(v, out))
+            out.items[out.count++] = v;
+        else if (strcmp(name, "flatten") == 0 && v.kind != O_ARRAY)
+            out.items[out.count++] = v;
         else if (strcmp(name, "flatten") == 0)
             for (size_t j = 0; j < v.count; j++) out.items[out.count++] = v.items[j];
-        else if (strcmp(name, "pop") == 0 && i + 1 < a.count) out.items[out.count++] = v;
+        else if (strcmp(name, "pop") == 0 && i + 1 < a.count)
+            out.items[out.count++] = v;
     }
     return out;
 }
@@ -314,7 +335,10 @@ static struct oracle_value to_timestamp(struct oracle_value v)
 }
 
 /* ---- Dispatch by function name ---- */
-static bool is(const char *name, const char *other) { return strcmp(name, other) == 0; }
+static bool is(const char *name, const char *other)
+{
+    return strcmp(name, other) == 0;
+}
 
 static struct oracle_value call_any(struct oracle *o, const char *name, const struct oracle_value *a, unsigned count)
 {
@@ -341,10 +365,13 @@ static struct oracle_value call_any(struct oracle *o, const char *name, const st
 
 static struct oracle_value call_number(struct oracle *o, const char *name, const struct oracle_value *a)
 {
-    if (is(name, "pow")) return oracle_is_number(a[0]) && oracle_is_number(a[1]) ? oracle_arithmetic(o, "**", a[0], a[1]) : oracle_null();
+    if (is(name, "pow"))
+        return oracle_is_number(a[0]) && oracle_is_number(a[1]) ? oracle_arithmetic(o, "**", a[0], a[1])
+                                                                : oracle_null();
     if (!oracle_is_number(a[0])) return oracle_null();
     double f = a[0].kind == O_INT ? (double)a[0].integer : a[0].number;
-    if (is(name, "abs")) return a[0].kind == O_FLOAT ? oracle_float(fabs(f)) : a[0].integer < 0 ? oracle_negate(a[0]) : a[0];
+    if (is(name, "abs"))
+        return a[0].kind == O_FLOAT ? oracle_float(fabs(f)) : a[0].integer < 0 ? oracle_negate(a[0]) : a[0];
     if (is(name, "floor")) return round_to_int(a[0], floor);
     if (is(name, "ceil")) return round_to_int(a[0], ceil);
     if (is(name, "round")) return round_to_int(a[0], round);
@@ -356,19 +383,22 @@ static struct oracle_value call_string(struct oracle *o, const char *name, const
 {
     bool is_string = a[0].kind == O_STRING, are_both_strings = is_string && count > 1 && a[1].kind == O_STRING;
     struct text s = a[0].string;
-    if (is(name, "substring")) return is_string ? oracle_slice(o, a[0], &a[1], count == 3 ? &a[2] : NULL) : oracle_null();
+    if (is(name, "substring"))
+        return is_string ? oracle_slice(o, a[0], &a[1], count == 3 ? &a[2] : NULL) : oracle_null();
     if (is(name, "format")) return is_string ? format(o, s, a + 1, count - 1) : oracle_null();
     if (is(name, "lower") || is(name, "upper")) return is_string ? change_case(o, s, is(name, "upper")) : oracle_null();
     if (is(name, "trim")) return is_string ? trim(s) : oracle_null();
     if (!are_both_strings) return oracle_null();
     if (is(name, "replace")) return a[2].kind == O_STRING ? replace(o, s, a[1].string, a[2].string) : oracle_null();
     if (is(name, "starts_with")) return oracle_bool(matches_at(s, 0, a[1].string));
-    if (is(name, "ends_with")) return oracle_bool(a[1].string.length <= s.length && matches_at(s, s.length - a[1].string.length, a[1].string));
+    if (is(name, "ends_with"))
+        return oracle_bool(a[1].string.length <= s.length && matches_at(s, s.length - a[1].string.length, a[1].string));
     if (is(name, "split")) return split(o, s, a[1].string);
     UNREACHABLE();
 }
 
-static struct oracle_value call_container(struct oracle *o, const char *name, const struct oracle_value *a, unsigned count)
+static struct oracle_value call_container(struct oracle *o, const char *name, const struct oracle_value *a,
+                                          unsigned count)
 {
     bool is_array = a[0].kind == O_ARRAY, is_map = a[0].kind == O_MAP, is_string = a[0].kind == O_STRING;
     if (is(name, "len")) return is_array || is_map || is_string ? oracle_int((int64_t)length_of(a[0])) : oracle_null();
@@ -382,11 +412,13 @@ static struct oracle_value call_container(struct oracle *o, const char *name, co
         return found.kind == O_NULL && count == 3 ? a[2] : found;
     }
     if (is(name, "set")) return set(o, a[0], a[1], a[2]);
-    if (is(name, "keys") || is(name, "values")) return is_map ? keys_or_values(o, a[0], is(name, "keys")) : oracle_null();
+    if (is(name, "keys") || is(name, "values"))
+        return is_map ? keys_or_values(o, a[0], is(name, "keys")) : oracle_null();
     if (is(name, "sum") || is(name, "avg")) return sum_or_average(a[0], is(name, "avg"));
     if (!is_array) return oracle_null();
     if (is(name, "first") || is(name, "last")) return oracle_index(a[0], oracle_int(is(name, "first") ? 0 : -1));
-    if (is(name, "join")) return a[1].kind == O_STRING ? join(o, a[0].items, a[0].count, a[1].string, false) : oracle_null();
+    if (is(name, "join"))
+        return a[1].kind == O_STRING ? join(o, a[0].items, a[0].count, a[1].string, false) : oracle_null();
     if (is(name, "zip")) return a[1].kind == O_ARRAY ? zip(o, a[0], a[1]) : oracle_null();
     if (is(name, "sort")) return sort(o, a[0]);
     if (!is(name, "push")) return collect(o, name, a[0]);
@@ -398,10 +430,12 @@ static struct oracle_value call_container(struct oracle *o, const char *name, co
 
 struct oracle_value oracle_call(struct oracle *o, const char *name, const struct oracle_value *args, unsigned count)
 {
-    static const char *const numbers[] = { "abs", "floor", "ceil", "round", "sqrt", "pow" };
-    static const char *const strings[] = { "lower", "upper", "trim", "replace", "starts_with", "ends_with", "substring", "split", "format" };
-    static const char *const containers[] = { "len", "reverse", "get", "set", "keys", "values", "sum", "avg", "first", "last", "join", "zip", "sort",
-                                              "push", "pop", "unique", "flatten" };
+    static const char *const numbers[] = {"abs", "floor", "ceil", "round", "sqrt", "pow"};
+    static const char *const strings[] = {"lower",     "upper",     "trim",  "replace", "starts_with",
+                                          "ends_with", "substring", "split", "format"};
+    static const char *const containers[] = {"len",  "reverse", "get",   "set",    "keys",   "values",
+                                             "sum",  "avg",     "first", "last",   "join",   "zip",
+                                             "sort", "push",    "pop",   "unique", "flatten"};
     for (size_t i = 0; i < ARRAY_COUNT(numbers); i++)
         if (is(name, numbers[i])) return call_number(o, name, args);
     for (size_t i = 0; i < ARRAY_COUNT(strings); i++)

@@ -79,14 +79,19 @@ static void write_float(struct text_builder *out, double value)
 /* ---- Formatting of other types ---- */
 void oracle_write_string(struct text_builder *out, struct text text)
 {
-    static const char *const names[] = { ['\b'] = "\\b", ['\f'] = "\\f", ['\n'] = "\\n", ['\r'] = "\\r", ['\t'] = "\\t", [0x1f] = NULL };
+    static const char *const names[] = {
+        ['\b'] = "\\b", ['\f'] = "\\f", ['\n'] = "\\n", ['\r'] = "\\r", ['\t'] = "\\t", [0x1f] = NULL};
     text_append_char(out, '"');
     for (size_t i = 0; i < text.length; i++) {
         unsigned char c = (unsigned char)text.data[i];
-        if (c == '"' || c == '\\') text_append_format(out, "\\%c", c);
-        else if (c >= 0x20) text_append_char(out, (char)c);
-        else if (names[c] != NULL) text_append_cstr(out, names[c]);
-        else text_append_format(out, "\\u%04x", c);
+        if (c == '"' || c == '\\')
+            text_append_format(out, "\\%c", c);
+        else if (c >= 0x20)
+            text_append_char(out, (char)c);
+        else if (names[c] != NULL)
+            text_append_cstr(out, names[c]);
+        else
+            text_append_format(out, "\\u%04x", c);
     }
     text_append_char(out, '"');
 }
@@ -101,8 +106,8 @@ static void write_timestamp(struct text_builder *out, int64_t ms)
     struct tm tm;
     time_t when = (time_t)seconds;
     gmtime_r(&when, &tm);
-    text_append_format(out, "%04d-%02d-%02dT%02d:%02d:%02d.%03dZ", tm.tm_year + 1900, tm.tm_mon + 1, tm.tm_mday, tm.tm_hour, tm.tm_min, tm.tm_sec,
-                       (int)millis);
+    text_append_format(out, "%04d-%02d-%02dT%02d:%02d:%02d.%03dZ", tm.tm_year + 1900, tm.tm_mon + 1, tm.tm_mday,
+                       tm.tm_hour, tm.tm_min, tm.tm_sec, (int)millis);
 }
 
 static void write_container(struct text_builder *out, struct oracle_value v)
@@ -124,7 +129,8 @@ void oracle_write(struct text_builder *out, struct oracle_value v)
     switch (v.kind) {
     case O_NULL: text_append_cstr(out, "null"); return;
     case O_BOOL: text_append_cstr(out, v.boolean ? "true" : "false"); return;
-    case O_INT: case O_DURATION: text_append_format(out, "%lld", (long long)v.integer); return;
+    case O_INT:
+    case O_DURATION: text_append_format(out, "%lld", (long long)v.integer); return;
     case O_FLOAT: write_float(out, v.number); return;
     case O_STRING: oracle_write_string(out, v.string); return;
     case O_TIMESTAMP:
@@ -132,18 +138,23 @@ void oracle_write(struct text_builder *out, struct oracle_value v)
         write_timestamp(out, v.integer);
         text_append_char(out, '"');
         return;
-    case O_ARRAY: case O_MAP:
-        if (v.source.length > 0) text_append(out, v.source);
-        else write_container(out, v);
+    case O_ARRAY:
+    case O_MAP:
+        if (v.source.length > 0)
+            text_append(out, v.source);
+        else
+            write_container(out, v);
         return;
     }
 }
 
 struct text oracle_to_string(struct oracle *o, struct oracle_value v)
 {
-    struct text_builder out = { 0 };
+    struct text_builder out = {0};
     if (v.kind == O_STRING) return v.string;
-    if (v.kind == O_TIMESTAMP) write_timestamp(&out, v.integer);
-    else oracle_write(&out, v);
+    if (v.kind == O_TIMESTAMP)
+        write_timestamp(&out, v.integer);
+    else
+        oracle_write(&out, v);
     return oracle_copy_text(o, &out);
 }

@@ -10,17 +10,32 @@ typedef oracle_wide_int wide;
 __extension__ typedef unsigned __int128 carry_int;
 #define LARGE_ARRAY_COUNT 200u
 
-struct oracle_value oracle_null(void) { return (struct oracle_value){ .kind = O_NULL }; }
-struct oracle_value oracle_bool(bool b) { return (struct oracle_value){ .kind = O_BOOL, .boolean = b }; }
-struct oracle_value oracle_int(int64_t i) { return (struct oracle_value){ .kind = O_INT, .integer = i }; }
-struct oracle_value oracle_float(double f) { return isfinite(f) ? (struct oracle_value){ .kind = O_FLOAT, .number = f } : oracle_null(); }
-struct oracle_value oracle_string(struct text text) { return (struct oracle_value){ .kind = O_STRING, .string = text }; }
+struct oracle_value oracle_null(void)
+{
+    return (struct oracle_value){.kind = O_NULL};
+}
+struct oracle_value oracle_bool(bool b)
+{
+    return (struct oracle_value){.kind = O_BOOL, .boolean = b};
+}
+struct oracle_value oracle_int(int64_t i)
+{
+    return (struct oracle_value){.kind = O_INT, .integer = i};
+}
+struct oracle_value oracle_float(double f)
+{
+    return isfinite(f) ? (struct oracle_value){.kind = O_FLOAT, .number = f} : oracle_null();
+}
+struct oracle_value oracle_string(struct text text)
+{
+    return (struct oracle_value){.kind = O_STRING, .string = text};
+}
 
 struct oracle_value oracle_time(enum oracle_kind kind, wide ms)
 {
     wide low = kind == O_TIMESTAMP ? CLOCK_MS_MIN : INT64_MIN, high = kind == O_TIMESTAMP ? CLOCK_MS_MAX : INT64_MAX;
     if (ms < low || ms > high) return oracle_null();
-    return (struct oracle_value){ .kind = kind, .integer = (int64_t)ms };
+    return (struct oracle_value){.kind = kind, .integer = (int64_t)ms};
 }
 
 struct oracle_value oracle_wide(wide exact)
@@ -32,7 +47,7 @@ struct oracle_value oracle_array(struct oracle *o, size_t count)
 {
     o->is_too_large |= count > LARGE_ARRAY_COUNT;
     struct oracle_value *items = arena_zalloc(&o->arena, (count + 1) * sizeof *items);
-    return (struct oracle_value){ .kind = O_ARRAY, .items = items, .count = count };
+    return (struct oracle_value){.kind = O_ARRAY, .items = items, .count = count};
 }
 
 struct oracle_value oracle_map(struct oracle *o, size_t capacity)
@@ -53,8 +68,14 @@ void oracle_put(struct oracle_value *map, struct text key, struct oracle_value v
     map->items[at] = value;
 }
 
-bool oracle_is_number(struct oracle_value v) { return v.kind == O_INT || v.kind == O_FLOAT; }
-bool oracle_is_true(struct oracle_value v) { return v.kind == O_BOOL && v.boolean; }
+bool oracle_is_number(struct oracle_value v)
+{
+    return v.kind == O_INT || v.kind == O_FLOAT;
+}
+bool oracle_is_true(struct oracle_value v)
+{
+    return v.kind == O_BOOL && v.boolean;
+}
 
 /* ---- Comparison ---- */
 /* Converts a number to long double, which represents every int64 and every double exactly. */
@@ -68,7 +89,8 @@ static bool maps_equal(struct oracle_value a, struct oracle_value b)
 {
     for (size_t i = 0; i < a.count; i++) {
         bool is_found = false;
-        for (size_t j = 0; j < b.count; j++) is_found |= text_equal(a.keys[i], b.keys[j]) && oracle_equal(a.items[i], b.items[j]);
+        for (size_t j = 0; j < b.count; j++)
+            is_found |= text_equal(a.keys[i], b.keys[j]) && oracle_equal(a.items[i], b.items[j]);
         if (!is_found) return false;
     }
     return a.count == b.count;
@@ -100,7 +122,8 @@ bool oracle_less(struct oracle_value a, struct oracle_value b)
     if (oracle_is_number(a)) return as_real(a) < as_real(b);
     if (a.kind != O_STRING) return a.integer < b.integer;
     for (size_t i = 0; i < a.string.length && i < b.string.length; i++)
-        if (a.string.data[i] != b.string.data[i]) return (unsigned char)a.string.data[i] < (unsigned char)b.string.data[i];
+        if (a.string.data[i] != b.string.data[i])
+            return (unsigned char)a.string.data[i] < (unsigned char)b.string.data[i];
     return a.string.length < b.string.length;
 }
 
@@ -114,18 +137,23 @@ bool oracle_in(struct oracle_value element, struct oracle_value container)
             if (text_equal(element.string, container.keys[i])) return true;
     if (container.kind != O_STRING || element.kind != O_STRING) return false;
     for (size_t i = 0; i + element.string.length <= container.string.length; i++)
-        if (element.string.length == 0 || memcmp(container.string.data + i, element.string.data, element.string.length) == 0) return true;
+        if (element.string.length == 0 ||
+            memcmp(container.string.data + i, element.string.data, element.string.length) == 0)
+            return true;
     return false;
 }
 
 /* ---- Arithmetic ---- */
-static double as_double(struct oracle_value v) { return v.kind == O_INT ? (double)v.integer : v.number; }
+static double as_double(struct oracle_value v)
+{
+    return v.kind == O_INT ? (double)v.integer : v.number;
+}
 
 /* Computes an integer power by long multiplication in base 2^16. Large results are printed in hexadecimal and rounded
  * by strtod(). */
 static struct oracle_value exact_power(int64_t base, int64_t exponent)
 {
-    uint32_t digits[80] = { 1 };
+    uint32_t digits[80] = {1};
     uint64_t magnitude = base < 0 ? 0 - (uint64_t)base : (uint64_t)base;
     if (exponent == 0) return oracle_int(1);
     if (magnitude <= 1) return oracle_int(base < 0 && exponent % 2 == 0 ? 1 : base);
@@ -139,7 +167,8 @@ static struct oracle_value exact_power(int64_t base, int64_t exponent)
         if (digits[72] != 0 || carry != 0) return oracle_null(); /* A result of 2^1152 or more overflows a double. */
     }
     char text[400] = "0x";
-    for (unsigned i = 0; i < ARRAY_COUNT(digits); i++) snprintf(text + 2 + 4 * i, 5, "%04x", digits[ARRAY_COUNT(digits) - 1 - i]);
+    for (unsigned i = 0; i < ARRAY_COUNT(digits); i++)
+        snprintf(text + 2 + 4 * i, 5, "%04x", digits[ARRAY_COUNT(digits) - 1 - i]);
     uint64_t low = digits[0] | (uint64_t)digits[1] << 16 | (uint64_t)digits[2] << 32 | (uint64_t)digits[3] << 48;
     bool is_negative = base < 0 && exponent % 2 != 0, is_small = true;
     for (unsigned i = 4; i < ARRAY_COUNT(digits); i++) is_small &= digits[i] == 0;
@@ -182,24 +211,28 @@ static struct oracle_value float_arithmetic(char operator, bool is_power, double
 
 static struct oracle_value time_arithmetic(char operator, struct oracle_value a, struct oracle_value b)
 {
-    bool is_duration = a.kind == O_DURATION && b.kind == O_DURATION, is_time = a.kind == O_TIMESTAMP && b.kind == O_DURATION;
-    if (operator == '+' && (is_duration || is_time)) return oracle_time(a.kind, (wide)a.integer + b.integer);
-    if (operator == '-' && (is_duration || is_time)) return oracle_time(a.kind, (wide)a.integer - b.integer);
-    if (operator == '-' && a.kind == O_TIMESTAMP && b.kind == O_TIMESTAMP) return oracle_time(O_DURATION, (wide)a.integer - b.integer);
+    bool is_duration = a.kind == O_DURATION && b.kind == O_DURATION,
+         is_time = a.kind == O_TIMESTAMP && b.kind == O_DURATION;
+    if (operator== '+' &&(is_duration || is_time)) return oracle_time(a.kind, (wide)a.integer + b.integer);
+    if (operator== '-' &&(is_duration || is_time)) return oracle_time(a.kind, (wide)a.integer - b.integer);
+    if (operator== '-' && a.kind == O_TIMESTAMP && b.kind == O_TIMESTAMP)
+        return oracle_time(O_DURATION, (wide)a.integer - b.integer);
     if (a.kind != O_DURATION) return oracle_null();
-    if (operator == '*' && b.kind == O_INT) return oracle_time(O_DURATION, (wide)a.integer * b.integer);
-    if (operator != '/' || b.integer == 0) return oracle_null();
+    if (operator== '*' && b.kind == O_INT) return oracle_time(O_DURATION, (wide)a.integer * b.integer);
+    if (operator!= '/' || b.integer == 0) return oracle_null();
     if (b.kind == O_INT) return oracle_time(O_DURATION, (wide)a.integer / b.integer);
     return b.kind == O_DURATION ? oracle_float((double)a.integer / (double)b.integer) : oracle_null();
 }
 
-struct oracle_value oracle_arithmetic(struct oracle *o, const char *operator, struct oracle_value a, struct oracle_value b)
+struct oracle_value oracle_arithmetic(struct oracle *o, const char *operator, struct oracle_value a,
+                                      struct oracle_value b)
 {
     bool is_power = operator[1] == '*';
     if (a.kind == O_INT && b.kind == O_INT) return int_arithmetic(operator[0], is_power, a.integer, b.integer);
-    if (oracle_is_number(a) && oracle_is_number(b)) return float_arithmetic(operator[0], is_power, as_double(a), as_double(b));
+    if (oracle_is_number(a) && oracle_is_number(b))
+        return float_arithmetic(operator[0], is_power, as_double(a), as_double(b));
     if (a.kind == O_STRING && b.kind == O_STRING && operator[0] == '+') {
-        struct text_builder joined = { 0 };
+        struct text_builder joined = {0};
         text_append(&joined, a.string);
         text_append(&joined, b.string);
         return oracle_string(oracle_copy_text(o, &joined));

@@ -1,7 +1,10 @@
 /* Evaluates expression trees for the reference interpreter. */
 #include "tests/fuzz/oracle.h"
 
-static bool is(const char *name, const char *other) { return strcmp(name, other) == 0; }
+static bool is(const char *name, const char *other)
+{
+    return strcmp(name, other) == 0;
+}
 
 /* Evaluates the short-circuit operators `and`, `or` and `??`. Returns false for any other operator. */
 static bool walk_short_circuit(struct oracle *o, const struct oracle_node *node, struct oracle_value *out)
@@ -39,7 +42,7 @@ static struct oracle_value walk_binary(struct oracle *o, const struct oracle_nod
             o->is_too_large = true;
             return oracle_null();
         }
-        return oracle_call(o, "range", (struct oracle_value[]){ a, is_inclusive ? oracle_int(b.integer + 1) : b }, 2);
+        return oracle_call(o, "range", (struct oracle_value[]){a, is_inclusive ? oracle_int(b.integer + 1) : b}, 2);
     }
     return oracle_arithmetic(o, op, a, b);
 }
@@ -72,8 +75,10 @@ static struct oracle_value walk_container(struct oracle *o, const struct oracle_
     struct oracle_value out = node->kind == NODE_ARRAY ? oracle_array(o, node->count) : oracle_map(o, node->count);
     for (unsigned i = 0; i < node->count; i++) {
         struct oracle_value v = oracle_walk(o, node->children[i]);
-        if (node->kind == NODE_ARRAY) out.items[i] = v;
-        else oracle_put(&out, text_of(node->keys[i]), v);
+        if (node->kind == NODE_ARRAY)
+            out.items[i] = v;
+        else
+            oracle_put(&out, text_of(node->keys[i]), v);
     }
     return out;
 }
@@ -99,7 +104,8 @@ static struct oracle_value walk(struct oracle *o, const struct oracle_node *node
         struct oracle_value v = oracle_walk(o, node->children[0]);
         return v.kind == O_MAP ? oracle_index(v, oracle_string(text_of(node->name))) : oracle_null();
     }
-    case NODE_ARRAY: case NODE_MAP: return walk_container(o, node);
+    case NODE_ARRAY:
+    case NODE_MAP: return walk_container(o, node);
     case NODE_CALL: return walk_call(o, node);
     }
     UNREACHABLE();

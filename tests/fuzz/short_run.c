@@ -100,7 +100,7 @@ static void mutate(struct input *input, struct rng *rng, const struct input *oth
 
 int main(int argc, char **argv)
 {
-    glob_t files = { 0 };
+    glob_t files = {0};
     struct rng rng;
     rng_init(&rng, 1);
     (void)snprintf(crash_path, sizeof crash_path, "%s.crash", argv[0]);
@@ -114,9 +114,11 @@ int main(int argc, char **argv)
         run(&inputs[i]);
     }
     uint32_t runs = 0;
-    for (uint64_t end_ns = argc > 1 ? 0 : clock_thread_ns() + SEARCH_NS; runs % RUNS_PER_CLOCK_CHECK != 0 || clock_thread_ns() < end_ns; runs++) {
+    for (uint64_t end_ns = argc > 1 ? 0 : clock_thread_ns() + SEARCH_NS;
+         runs % RUNS_PER_CLOCK_CHECK != 0 || clock_thread_ns() < end_ns; runs++) {
         *mutated = inputs[rng_below(&rng, files.gl_pathc)];
-        for (uint64_t left = 1 + rng_below(&rng, MUTATIONS_MAX); left > 0; left--) mutate(mutated, &rng, &inputs[rng_below(&rng, files.gl_pathc)]);
+        for (uint64_t left = 1 + rng_below(&rng, MUTATIONS_MAX); left > 0; left--)
+            mutate(mutated, &rng, &inputs[rng_below(&rng, files.gl_pathc)]);
         run(mutated);
     }
     printf("%zu inputs, %u mutations\n", files.gl_pathc, runs);

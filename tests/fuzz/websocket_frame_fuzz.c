@@ -23,9 +23,9 @@ static void digest_add(struct digest *digest, uint64_t kind, const void *bytes, 
 
 static void check_round_trip(const struct bytes_buffer *message)
 {
-    static const uint8_t mask[4] = { 1, 2, 3, 4 };
-    struct bytes_buffer frame = { 0 };
-    struct websocket_decoder decoder = { .expects_mask = true, .message_bytes_max = MESSAGE_BYTES_MAX };
+    static const uint8_t mask[4] = {1, 2, 3, 4};
+    struct bytes_buffer frame = {0};
+    struct websocket_decoder decoder = {.expects_mask = true, .message_bytes_max = MESSAGE_BYTES_MAX};
     struct text payload = text_slice((const char *)message->data, message->length);
     websocket_encode(&frame, WEBSOCKET_TEXT, payload, mask);
     struct bytes rest = bytes_buffer_view(&frame);
@@ -63,8 +63,8 @@ static bool decode_chunk(struct websocket_decoder *decoder, struct bytes chunk, 
 
 static struct digest decode(const uint8_t *data, size_t size, bool expects_mask, size_t chunk_bytes)
 {
-    struct websocket_decoder decoder = { .expects_mask = expects_mask, .message_bytes_max = MESSAGE_BYTES_MAX };
-    struct digest digest = { .hash = 1 };
+    struct websocket_decoder decoder = {.expects_mask = expects_mask, .message_bytes_max = MESSAGE_BYTES_MAX};
+    struct digest digest = {.hash = 1};
     for (size_t at = 0; at < size; at += chunk_bytes) {
         size_t left = size - at;
         if (!decode_chunk(&decoder, bytes_of(data + at, left < chunk_bytes ? left : chunk_bytes), &digest)) break;

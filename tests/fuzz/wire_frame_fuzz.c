@@ -6,9 +6,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
-    struct arena arena = { 0 };
-    struct ws_frame frame = { 0 }, round_trip = { 0 };
-    struct text_builder why = { 0 }, first = { 0 }, second = { 0 };
+    struct arena arena = {0};
+    struct ws_frame frame = {0}, round_trip = {0};
+    struct text_builder why = {0}, first = {0}, second = {0};
     if (ws_frame_read(&frame, &arena, text_slice((const char *)data, size), &why) != 0) {
         INVARIANT(why.length > 0);
     } else if (frame.kind != WS_FRAME_UNKNOWN) {

@@ -22,6 +22,7 @@ def kind():
 
 class Broker:
     """A Mosquitto broker with the settings from docker/mosquitto.conf."""
+
     has_qos_2 = True
     has_fence = True  # UNSUBACK reports whether the subscription existed, which standby fencing requires.
     saves_sessions = True  # Sessions survive a graceful restart.
@@ -32,9 +33,16 @@ class Broker:
         self._init_location(folder, name, port)
         self.config, self.saved = self.folder / "mosquitto.conf", self.folder / "mosquitto.db"
         shipped = (ROOT / "docker/mosquitto.conf").read_text()
-        settings = [l for l in shipped.split("\n") if not l.startswith(("listener", "persistence_location", "user ", "log_dest", "include_dir"))]
+        settings = [
+            l
+            for l in shipped.split("\n")
+            if not l.startswith(("listener", "persistence_location", "user ", "log_dest", "include_dir"))
+        ]
         user = "user root\n" if os.geteuid() == 0 else ""
-        self.config.write_text("\n".join(settings) + f"\nlistener {self.port} 127.0.0.1\npersistence_location {self.folder}/\nlog_dest stderr\n{user}{extra}\n")
+        self.config.write_text(
+            "\n".join(settings)
+            + f"\nlistener {self.port} 127.0.0.1\npersistence_location {self.folder}/\nlog_dest stderr\n{user}{extra}\n"
+        )
         path = shutil.which("mosquitto") or "/usr/sbin/mosquitto"
         self.process = Process(name, [path, "-c", self.config], self.folder)
 
@@ -82,6 +90,7 @@ class Broker:
 
 class Ejabberd(Broker):
     """An ejabberd server that allows anonymous logins and runs only the MQTT module, with default settings."""
+
     has_fence = saves_sessions = False
     sends_one_at_a_time = starts_slowly = True
     queue_max = 5000  # Above this limit, ejabberd discards the session and all of its queued messages.
@@ -89,17 +98,25 @@ class Ejabberd(Broker):
     def __init__(self, folder, name="broker"):
         self._init_location(folder, name)
         config = self.folder / "ejabberd.yml"
-        config.write_text(f"""hosts: [localhost]
+        config.write_text(
+            f"""hosts: [localhost]
 auth_method: anonymous
 anonymous_protocol: login_anon
 listen:
   - {{port: {self.port}, ip: "127.0.0.1", module: mod_mqtt, backlog: 1000}}
 modules:
   mod_mqtt: {{}}
-""")
-        env = {"HOME": str(self.folder), "ERL_LIBS": ":".join(map(str, pathlib.Path("/usr/lib").glob("*-linux-gnu"))),
-               "EJABBERD_CONFIG_PATH": str(config), "EJABBERD_LOG_PATH": str(self.folder / "ejabberd.log")}
-        self.process = Process(name, ["erl", "-noinput", "-mnesia", "dir", f'"{self.saved}"', "-s", "ejabberd"], self.folder, env=env)
+"""
+        )
+        env = {
+            "HOME": str(self.folder),
+            "ERL_LIBS": ":".join(map(str, pathlib.Path("/usr/lib").glob("*-linux-gnu"))),
+            "EJABBERD_CONFIG_PATH": str(config),
+            "EJABBERD_LOG_PATH": str(self.folder / "ejabberd.log"),
+        }
+        self.process = Process(
+            name, ["erl", "-noinput", "-mnesia", "dir", f'"{self.saved}"', "-s", "ejabberd"], self.folder, env=env
+        )
 
     def start(self):
         return self._start("Start accepting TCP connections", ERLANG_START_TIMEOUT_S)
@@ -107,20 +124,30 @@ modules:
 
 class RabbitMQ(Broker):
     """A RabbitMQ server with default settings and the MQTT plugin enabled."""
+
     has_qos_2 = has_fence = False
     starts_slowly = True
 
     def __init__(self, folder, name="broker"):
         self._init_location(folder, name)
         epmd_port, node_port = free_port(), free_port()
-        (self.folder / "rabbitmq.conf").write_text(f"listeners.tcp = none\nmqtt.listeners.tcp.1 = 127.0.0.1:{self.port}\nlog.console = true\nlog.file = false\n")
+        (self.folder / "rabbitmq.conf").write_text(
+            f"listeners.tcp = none\nmqtt.listeners.tcp.1 = 127.0.0.1:{self.port}\nlog.console = true\nlog.file = false\n"
+        )
         (self.folder / "plugins").write_text("[rabbitmq_mqtt].")
-        env = {"HOME": str(self.folder), "ERL_EPMD_PORT": str(epmd_port), "ERL_EPMD_ADDRESS": "127.0.0.1",
-               "RABBITMQ_NODENAME": "perun@localhost", "RABBITMQ_DIST_PORT": str(node_port),
-               "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "-kernel inet_dist_use_interface {127,0,0,1}",
-               "RABBITMQ_CONFIG_FILE": str(self.folder / "rabbitmq"), "RABBITMQ_ENABLED_PLUGINS_FILE": str(self.folder / "plugins"),
-               "RABBITMQ_MNESIA_BASE": str(self.saved), "RABBITMQ_LOG_BASE": str(self.folder),
-               "detached": "yes"}  # Makes the start script exec the broker, so that the broker is our direct child.
+        env = {
+            "HOME": str(self.folder),
+            "ERL_EPMD_PORT": str(epmd_port),
+            "ERL_EPMD_ADDRESS": "127.0.0.1",
+            "RABBITMQ_NODENAME": "perun@localhost",
+            "RABBITMQ_DIST_PORT": str(node_port),
+            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "-kernel inet_dist_use_interface {127,0,0,1}",
+            "RABBITMQ_CONFIG_FILE": str(self.folder / "rabbitmq"),
+            "RABBITMQ_ENABLED_PLUGINS_FILE": str(self.folder / "plugins"),
+            "RABBITMQ_MNESIA_BASE": str(self.saved),
+            "RABBITMQ_LOG_BASE": str(self.folder),
+            "detached": "yes",
+        }  # Makes the start script exec the broker, so that the broker is our direct child.
         # Start epmd explicitly, or RabbitMQ would start an epmd daemon that outlives the test.
         self.epmd = Process(f"{name}-names", ["epmd"], self.folder, env=env)
         self.process = Process(name, [PACKAGES["rabbitmq"][1]], self.folder, env=env)
@@ -136,7 +163,10 @@ class RabbitMQ(Broker):
 
 
 KINDS = {"mosquitto": Broker, "ejabberd": Ejabberd, "rabbitmq": RabbitMQ}
-PACKAGES = {"ejabberd": ("ejabberd", "/usr/sbin/ejabberdctl"), "rabbitmq": ("rabbitmq-server", "/usr/lib/rabbitmq/bin/rabbitmq-server")}
+PACKAGES = {
+    "ejabberd": ("ejabberd", "/usr/sbin/ejabberdctl"),
+    "rabbitmq": ("rabbitmq-server", "/usr/lib/rabbitmq/bin/rabbitmq-server"),
+}
 
 
 def new_broker(folder):
@@ -150,7 +180,9 @@ class Bridge:
         self.target = target
         self.port = free_port()
         self.pairs = []
-        self.to_target = self.from_target = bytes  # Hooks that transform each chunk sent to and received from the target.
+        self.to_target = (
+            self.from_target
+        ) = bytes  # Hooks that transform each chunk sent to and received from the target.
 
     def open(self):
         self.listener = socket.create_server(("127.0.0.1", self.port))

@@ -12,8 +12,10 @@ from .preload import no_netlink
 from .process import Process, WaitTimeout, wait_until
 
 START_TIMEOUT_S = 60
-LOADED_BYTES_SCRIPT = ("[...performance.getEntriesByType('navigation'), ...performance.getEntriesByType('resource')]"
-         ".filter(e => e.name.includes('/ui/')).reduce((sum, e) => sum + e.decodedBodySize, 0)")
+LOADED_BYTES_SCRIPT = (
+    "[...performance.getEntriesByType('navigation'), ...performance.getEntriesByType('resource')]"
+    ".filter(e => e.name.includes('/ui/')).reduce((sum, e) => sum + e.decodedBodySize, 0)"
+)
 # JavaScript that lists visible text whose WCAG 2 contrast ratio is below 4.5 in either theme. The script uses a canvas
 # to parse CSS colors and to blend the background layers.
 LOW_CONTRAST_SCRIPT = """(() => {
@@ -53,8 +55,22 @@ class Page:
 
     def __init__(self, folder, width=1440, height=900):
         path = shutil.which("chromium-headless-shell") or "/usr/bin/chromium-headless-shell"
-        self.process = Process("browser", [path, "--headless", "--no-sandbox", "--disable-gpu", "--hide-scrollbars", "--remote-debugging-port=0",
-                                           f"--user-data-dir={folder}/browser", f"--window-size={width},{height}", "about:blank"], folder, env=no_netlink())
+        self.process = Process(
+            "browser",
+            [
+                path,
+                "--headless",
+                "--no-sandbox",
+                "--disable-gpu",
+                "--hide-scrollbars",
+                "--remote-debugging-port=0",
+                f"--user-data-dir={folder}/browser",
+                f"--window-size={width},{height}",
+                "about:blank",
+            ],
+            folder,
+            env=no_netlink(),
+        )
         self.problems = []
         self.requests = []
         self._calls = 0
@@ -93,7 +109,11 @@ class Page:
             self._record_event(message)
 
     def _record_event(self, message):
-        if message["method"] == "Runtime.exceptionThrown" or message["method"] == "Log.entryAdded" and message["params"]["entry"]["level"] == "error":
+        if (
+            message["method"] == "Runtime.exceptionThrown"
+            or message["method"] == "Log.entryAdded"
+            and message["params"]["entry"]["level"] == "error"
+        ):
             self.problems.append(message["params"])
         elif message["method"] == "Network.requestWillBeSent":
             self.requests.append(message["params"]["request"]["url"])
@@ -115,6 +135,7 @@ class Page:
         def shown():
             seen[:] = [self.text(selector)]
             return part in seen[0] and seen[0]
+
         seen = [""]
         try:
             return wait_until(shown, timeout, f"{part!r} on the page")

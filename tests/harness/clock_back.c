@@ -10,6 +10,7 @@ int clock_gettime(clockid_t clock, struct timespec *now)
     static int (*real)(clockid_t, struct timespec *);
     if (real == NULL) real = (int (*)(clockid_t, struct timespec *))dlsym(RTLD_NEXT, "clock_gettime");
     int rc = real(clock, now);
-    if (clock == CLOCK_REALTIME && access(getenv("CLOCK_BACK_TRIGGER"), F_OK) == 0) now->tv_sec -= atol(getenv("CLOCK_BACK_S"));
+    if (clock == CLOCK_REALTIME && access(getenv("CLOCK_BACK_TRIGGER"), F_OK) == 0)
+        now->tv_sec -= atol(getenv("CLOCK_BACK_S"));
     return rc;
 }

@@ -34,7 +34,17 @@ class Coordinator:
         self.process = None
 
     def start(self, wait=True):
-        argv = [*self.prefix, binary(), "coordinator", "--port", self.port, "--raft-node-id", self.id, "--data-dir", self.data_dir]
+        argv = [
+            *self.prefix,
+            binary(),
+            "coordinator",
+            "--port",
+            self.port,
+            "--raft-node-id",
+            self.id,
+            "--data-dir",
+            self.data_dir,
+        ]
         if len(self.cluster.peer_urls) > 1 and not {"--join", "--raft-join"} & set(self.flags):
             argv += ["--raft-peers", ",".join(self.cluster.peer_urls)]
         if self.cluster.key:
@@ -67,7 +77,17 @@ class Worker:
         self.prefix = []  # Optional wrapper command, for example to run the process under a different group id.
 
     def start(self):
-        argv = [*self.prefix, binary(), "worker", "--port", self.port, "--worker-id", self.id, "--workdir", self.cluster.folder]
+        argv = [
+            *self.prefix,
+            binary(),
+            "worker",
+            "--port",
+            self.port,
+            "--worker-id",
+            self.id,
+            "--workdir",
+            self.cluster.folder,
+        ]
         if self.home is not None:
             argv += ["--coordinator", self.home.url]
         if self.cluster.key:
@@ -88,8 +108,19 @@ class Cluster:
     By default, failure detection is slowed down so that a stall on a busy machine does not trigger a failover. Tests
     that measure the detection time must pass relaxed_timeouts=False."""
 
-    def __init__(self, coordinators=3, workers=4, key=None, broker=True, env=None, coordinator_flags=(), worker_flags=(), homes=None, keep=None,
-                 relaxed_timeouts=True):
+    def __init__(
+        self,
+        coordinators=3,
+        workers=4,
+        key=None,
+        broker=True,
+        env=None,
+        coordinator_flags=(),
+        worker_flags=(),
+        homes=None,
+        keep=None,
+        relaxed_timeouts=True,
+    ):
         ping_flags = RELAXED_PINGS if relaxed_timeouts else []
         self.folder = pathlib.Path(keep or tempfile.mkdtemp(prefix="perun-"))
         self.folder.mkdir(parents=True, exist_ok=True)
@@ -99,9 +130,13 @@ class Cluster:
         ports = [free_port(2) for _ in range(coordinators)]
         self.peer_urls = [f"http://127.0.0.1:{port}" for port in ports]
         self.broker = new_broker(self.folder) if broker else None
-        self.coordinators = [Coordinator(self, n + 1, ports[n], [*ping_flags, *coordinator_flags]) for n in range(coordinators)]
+        self.coordinators = [
+            Coordinator(self, n + 1, ports[n], [*ping_flags, *coordinator_flags]) for n in range(coordinators)
+        ]
         homes = homes or [n % coordinators for n in range(workers)]
-        self.workers = [Worker(self, f"w{n + 1}", self.coordinators[homes[n]], [*ping_flags, *worker_flags]) for n in range(workers)]
+        self.workers = [
+            Worker(self, f"w{n + 1}", self.coordinators[homes[n]], [*ping_flags, *worker_flags]) for n in range(workers)
+        ]
 
     def __enter__(self):
         try:
@@ -114,7 +149,9 @@ class Cluster:
         if failure is not None:
             self.print_last_lines()
         self.stop()
-        diverged = [line for c in self.coordinators if c.process for line in c.process.lines if " state_diverged " in line]
+        diverged = [
+            line for c in self.coordinators if c.process for line in c.process.lines if " state_diverged " in line
+        ]
         assert not diverged, diverged
 
     def print_last_lines(self):
@@ -122,7 +159,12 @@ class Cluster:
         failures."""
         for node in self.coordinators + self.workers:
             lines = node.process.lines if node.process else []
-            print("", f"the last {LAST_LINES} of {len(lines)} lines of {node.name if node in self.coordinators else node.id}:", *lines[-LAST_LINES:], sep="\n")
+            print(
+                "",
+                f"the last {LAST_LINES} of {len(lines)} lines of {node.name if node in self.coordinators else node.id}:",
+                *lines[-LAST_LINES:],
+                sep="\n",
+            )
 
     def start(self):
         if self.broker:
@@ -130,7 +172,11 @@ class Cluster:
         for coordinator in self.coordinators:
             coordinator.start(wait=False)
         for coordinator in self.coordinators:
-            wait_until(lambda c=coordinator: c.api.get("/health").status == 200, START_TIMEOUT_S, f"/health of {coordinator.name}")
+            wait_until(
+                lambda c=coordinator: c.api.get("/health").status == 200,
+                START_TIMEOUT_S,
+                f"/health of {coordinator.name}",
+            )
         self.wait_leader()
         self.wait_voters()
         for worker in self.workers:
@@ -168,10 +214,16 @@ class Cluster:
     def wait_voters(self):
         """Waits until all coordinators are voters. A new Raft cluster adds its members one at a time, and may not
         survive a failure before then."""
+
         def all_vote():
             leader = self.leader()
             response = leader and leader.api.get("members")
-            return response and response.status == 200 and [m["role"] for m in response.json["members"]] == ["voter"] * len(self.coordinators)
+            return (
+                response
+                and response.status == 200
+                and [m["role"] for m in response.json["members"]] == ["voter"] * len(self.coordinators)
+            )
+
         wait_until(all_vote, START_TIMEOUT_S, "all coordinators to become voters")
 
     def api(self):
@@ -192,12 +244,17 @@ class Cluster:
         def all_ready():
             states = self.worker_states()
             return all(states.get(i) == "ready" for i in ids)
+
         return wait_until(all_ready, timeout, f"workers {sorted(ids)} to be ready")
 
     def placements(self):
         """Returns a map from "group/pipeline" to (worker id, status) for all pipelines."""
         topology = self.api().get("topology").json
-        return {f"{g['group_name']}/{p['name']}": (p["worker_id"], p["status"]) for g in topology["groups"] for p in g["pipelines"]}
+        return {
+            f"{g['group_name']}/{p['name']}": (p["worker_id"], p["status"])
+            for g in topology["groups"]
+            for p in g["pipelines"]
+        }
 
     def add_mqtt_connector(self, name="mq", api=None, **params):
         if "url" not in params:
@@ -209,5 +266,6 @@ class Cluster:
             last[:] = [(api or self.api()).post("connectors", spec)]
             assert last[0].status in (200, 201, 421, 503), last[0]
             return last[0].status in (200, 201)
+
         wait_until(try_create, 30, f"connector {name} to be created")
         return last[0]

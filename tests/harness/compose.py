@@ -112,7 +112,9 @@ class ContainerCoordinator(Coordinator):
         self.process = None
 
     def start(self, wait=True):
-        self.process = ContainerProcess(self.container, self.cluster.folder, self.process.lines if self.process else ()).start()
+        self.process = ContainerProcess(
+            self.container, self.cluster.folder, self.process.lines if self.process else ()
+        ).start()
         if wait:
             wait_until(lambda: self.api.get("/health").status == 200, 20, f"/health of {self.name}")
         return self
@@ -128,7 +130,9 @@ class ContainerWorker(Worker):
         self.process = None
 
     def start(self):
-        self.process = ContainerProcess(self.container, self.cluster.folder, self.process.lines if self.process else ()).start()
+        self.process = ContainerProcess(
+            self.container, self.cluster.folder, self.process.lines if self.process else ()
+        ).start()
         return self
 
 
@@ -145,7 +149,10 @@ class ContainerBroker:
         self.process.start()
         self.process.wait_line("running", 20, since=since)
         now = self.container.address()
-        assert self.address in (None, now), f"the broker's address changed from {self.address} to {now} during the restart"
+        assert self.address in (
+            None,
+            now,
+        ), f"the broker's address changed from {self.address} to {now} during the restart"
         self.address = now
         return self
 
@@ -204,10 +211,17 @@ class ComposeCluster(Cluster):
             if container.is_running():
                 container.kill()
                 container.wait()
+
         with concurrent.futures.ThreadPoolExecutor(max_workers=4) as pool:
             list(pool.map(kill, self.parts.values()))
 
     def _empty_volumes(self):
         volumes = sorted({v for container in self.parts.values() for v in container.volumes()})
         argv = ["sh", "-c", "rm -rf /volumes/*/*"]
-        engine.run_helper(self.project, TOOLS_IMAGE, argv, Binds=[f"{v}:/volumes/{n}" for n, v in enumerate(volumes)], CapAdd=["DAC_OVERRIDE"])
+        engine.run_helper(
+            self.project,
+            TOOLS_IMAGE,
+            argv,
+            Binds=[f"{v}:/volumes/{n}" for n, v in enumerate(volumes)],
+            CapAdd=["DAC_OVERRIDE"],
+        )

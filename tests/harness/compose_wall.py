@@ -19,8 +19,10 @@ def drop(peer, port, is_local_port=False):
     out_field, in_field = ("sport", "dport") if is_local_port else ("dport", "sport")
     flow_out, flow_in = f"ip daddr {peer} tcp {out_field} {port}", f"ip saddr {peer} tcp {in_field} {port}"
     chain_out, chain_in = f"add rule {link.TABLE} out", f"add rule {link.TABLE} in"
-    return (f"{chain_out} {flow_out} tcp flags syn counter name syns drop\n{chain_out} {flow_out} counter name dropped drop\n"
-            f"{chain_in} {flow_in} counter name dropped drop\n")
+    return (
+        f"{chain_out} {flow_out} tcp flags syn counter name syns drop\n{chain_out} {flow_out} counter name dropped drop\n"
+        f"{chain_in} {flow_in} counter name dropped drop\n"
+    )
 
 
 class ContainerWall:
@@ -37,7 +39,10 @@ class ContainerWall:
         last rule took effect."""
         self.partitioned.update({container.id: container for container in rules})
         with concurrent.futures.ThreadPoolExecutor(max_workers=4) as pool:
-            return max(int(output) for output in pool.map(lambda item: self._run_in_namespace(item[0], ["apply", item[1]]), rules.items()))
+            return max(
+                int(output)
+                for output in pool.map(lambda item: self._run_in_namespace(item[0], ["apply", item[1]]), rules.items())
+            )
 
     def cut(self, nodes, servers):
         """Drops all traffic between `nodes` and the listening ports of `servers`, in both directions."""
@@ -46,12 +51,17 @@ class ContainerWall:
 
     def cut_peers(self, node, peers):
         """Drops Raft traffic between the coordinator `node` and `peers`. Other traffic is not affected."""
-        rules = "".join(drop(a, p.raft_port) + drop(a, node.raft_port, is_local_port=True) for p, a in ((p, p.container.address()) for p in peers))
+        rules = "".join(
+            drop(a, p.raft_port) + drop(a, node.raft_port, is_local_port=True)
+            for p, a in ((p, p.container.address()) for p in peers)
+        )
         return self._apply({node.container: rules})
 
     def cut_server(self, node):
         """Drops all incoming traffic to the listening port of `node`."""
-        return self._apply({node.container: f"add rule {link.TABLE} in tcp dport {node.port} counter name dropped drop\n"})
+        return self._apply(
+            {node.container: f"add rule {link.TABLE} in tcp dport {node.port} counter name dropped drop\n"}
+        )
 
     def delay(self, coordinators, delay_ms, jitter_ms):
         """Delays every Raft packet by delay_ms, plus or minus jitter_ms, in each direction."""
@@ -62,14 +72,21 @@ class ContainerWall:
             wait_until(lambda h=helper: "delaying" in h.logs(), 15, "the delay to take effect")
 
     def counted(self, name="dropped"):
-        return sum(json.loads(self._run_in_namespace(c, ["counters"]))[name] for c in self.partitioned.values() if c.is_running())
+        return sum(
+            json.loads(self._run_in_namespace(c, ["counters"]))[name]
+            for c in self.partitioned.values()
+            if c.is_running()
+        )
 
     def heal(self):
         """Removes all partitions and delays. Returns the number of packets that were dropped or delayed."""
         count = 0
         running = [c for c in self.partitioned.values() if c.is_running()]
         with concurrent.futures.ThreadPoolExecutor(max_workers=4) as pool:
-            count += sum(sum(json.loads(output).values()) for output in pool.map(lambda c: self._run_in_namespace(c, ["heal"]), running))
+            count += sum(
+                sum(json.loads(output).values())
+                for output in pool.map(lambda c: self._run_in_namespace(c, ["heal"]), running)
+            )
         self.partitioned.clear()
         while self.delays:
             helper = self.delays.pop()

@@ -67,13 +67,17 @@ class ContainerCluster:
 
     def wait_responsive(self):
         """Waits until every started node passes /readyz and the broker accepts connections."""
+
         def all_ready():
-            assert all(part.is_running() for part in [self.broker, *(n.container for n in self.nodes() if n.is_up)]), "a container has exited"
+            assert all(
+                part.is_running() for part in [self.broker, *(n.container for n in self.nodes() if n.is_up)]
+            ), "a container has exited"
             socket.create_connection((BROKER, 1883), 3.0).close()
             not_ready = [n.name for n in self.nodes() if n.is_up and n.api.get("/readyz", timeout=3.0).status != 200]
             if not_ready:
                 raise ValueError(f"not ready: {not_ready}")
             return True
+
         wait_until(all_ready, 300, "the cluster to respond")
 
     # Queries of the cluster status
@@ -83,7 +87,11 @@ class ContainerCluster:
     def placements(self, at=None):
         """Returns a map from "group/pipeline" to (worker, status, epoch)."""
         topology = (at or self.any()).api.get("topology").json
-        return {f"{g['group_name']}/{p['name']}": (p["worker_id"], p["status"], p["epoch"]) for g in topology["groups"] for p in g["pipelines"]}
+        return {
+            f"{g['group_name']}/{p['name']}": (p["worker_id"], p["status"], p["epoch"])
+            for g in topology["groups"]
+            for p in g["pipelines"]
+        }
 
     def raft(self, node):
         return node.api.get("/raft/metrics").json
@@ -109,19 +117,28 @@ class ContainerCluster:
         return {c.name: c.health()["ws_connections"] for c in self.up()}
 
     def wait_sockets(self, expected, timeout=20.0):
-        return wait_until(lambda: {n: self.coordinators[n].health()["ws_connections"] for n in expected} == expected, timeout, f"worker sockets {expected}")
+        return wait_until(
+            lambda: {n: self.coordinators[n].health()["ws_connections"] for n in expected} == expected,
+            timeout,
+            f"worker sockets {expected}",
+        )
 
     def wait_status(self, worker, status, at=None, timeout=15.0):
-        return wait_until(lambda: self.worker_states(at).get(worker.name) == status, timeout, f"{worker.name} to be {status}")
+        return wait_until(
+            lambda: self.worker_states(at).get(worker.name) == status, timeout, f"{worker.name} to be {status}"
+        )
 
     def wait_ready(self, workers=None, at=None, timeout=30.0):
         names = [w.name for w in (self.workers.values() if workers is None else workers) if w.is_up]
-        return wait_until(lambda: all(self.worker_states(at).get(n) == "ready" for n in names), timeout, f"{names} to be ready")
+        return wait_until(
+            lambda: all(self.worker_states(at).get(n) == "ready" for n in names), timeout, f"{names} to be ready"
+        )
 
     def wait_running(self, at=None, timeout=20.0):
         def all_running():
             placements = self.placements(at)
             return placements and all(status == "Running" and worker for worker, status, _ in placements.values())
+
         return wait_until(all_running, timeout, "every pipeline to run")
 
     # Operations that change the cluster
@@ -132,17 +149,22 @@ class ContainerCluster:
         def attempt():
             response = api.post(path, body, headers=headers)
             return response if response.status not in (421, 503) else None
+
         return wait_until(attempt, 20, f"a response to POST {path}", every=0.05)
 
     def deploy(self, api, group, pipelines, topics, connector=True):
         """Deploys a group with one filter pipeline per topic. `pipelines` maps each pipeline name to its preferred
         worker. Returns a map from input topic to output topic."""
         if connector:
-            response = self.post(api, "connectors", {"name": "mq", "connector_type": "mqtt", "params": {"host": BROKER, "port": "1883"}})
+            response = self.post(
+                api, "connectors", {"name": "mq", "connector_type": "mqtt", "params": {"host": BROKER, "port": "1883"}}
+            )
             assert response.status in (200, 201), response
         pairs = {f"{t}/in": f"{t}/hot" for t in topics}
-        specs = [{"name": name, "worker_affinity": worker, "source": filter_program(f"{t}/in", f"{t}/hot")}
-                  for (name, worker), t in zip(pipelines.items(), topics)]
+        specs = [
+            {"name": name, "worker_affinity": worker, "source": filter_program(f"{t}/in", f"{t}/hot")}
+            for (name, worker), t in zip(pipelines.items(), topics)
+        ]
         response = self.post(api, "pipeline-groups", {"name": group, "pipelines": specs})
         assert response.status in (200, 201) and response.json["status"] == "running", response
         return pairs
@@ -174,12 +196,20 @@ class ContainerCluster:
 class Traffic:
     """Context manager that publishes numbered events at `rate` per second. After the block, `result` holds the
     comparison of expected and received outputs."""
+
     number = 0
 
     def __init__(self, pairs, rate, qos=1, persistent_session=False):
         Traffic.number += 1
         self.pairs, self.rate, self.qos = pairs, rate, qos
-        self.sink = Sink(1883, list(pairs.values()), qos=qos, client_id=f"sink-{Traffic.number}", host=BROKER, clean=not persistent_session)
+        self.sink = Sink(
+            1883,
+            list(pairs.values()),
+            qos=qos,
+            client_id=f"sink-{Traffic.number}",
+            host=BROKER,
+            clean=not persistent_session,
+        )
         self.source = Source(1883, list(pairs), qos=qos, client_id=f"source-{Traffic.number}", host=BROKER)
         self.result = None
 

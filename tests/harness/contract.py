@@ -10,21 +10,33 @@ from .process import ROOT
 
 # Characters of numbers, timestamps and ids. Responses that differ only in these characters are validated once.
 VARYING = b"0123456789abcdef"
-UNKNOWN_OPERATION = {"operationId": None, "responses": {"default": {"content": {"application/json": {"schema": {"$ref": "#/components/schemas/Error"}}}}}}
+UNKNOWN_OPERATION = {
+    "operationId": None,
+    "responses": {"default": {"content": {"application/json": {"schema": {"$ref": "#/components/schemas/Error"}}}}},
+}
 
 
 class Contract:
     def __init__(self, role):
         document = json.loads((ROOT / role / "api/openapi.json").read_text())
         self.resolver = jsonschema.RefResolver("", document)
-        self.paths = [(re.compile(re.sub(r"\{\w+\}", "[^/]+", path.replace(".", r"\."))), operations)
-                      # Literal paths take precedence over paths with parameters.
-                      for path, operations in sorted(document["paths"].items(), key=lambda item: item[0].count("{"))]
+        self.paths = [
+            (re.compile(re.sub(r"\{\w+\}", "[^/]+", path.replace(".", r"\."))), operations)
+            # Literal paths take precedence over paths with parameters.
+            for path, operations in sorted(document["paths"].items(), key=lambda item: item[0].count("{"))
+        ]
         self.checked = set()
 
     @functools.lru_cache(maxsize=1000)
     def operation(self, method, path):
-        return next((operations[method] for pattern, operations in self.paths if method in operations and pattern.fullmatch(path)), UNKNOWN_OPERATION)
+        return next(
+            (
+                operations[method]
+                for pattern, operations in self.paths
+                if method in operations and pattern.fullmatch(path)
+            ),
+            UNKNOWN_OPERATION,
+        )
 
     def problem(self, method, path, response):
         """Returns a description of how the response violates the schema, or None if it is valid."""
@@ -57,4 +69,6 @@ def check(method, path, response):
         return  # The response is not part of perun's public API.
     role = "coordinator" if "x-perun-leader" in response.headers else "worker"
     problem = contract(role).problem(method, path, response)
-    assert not problem, f"{method} {path}: response {response.status} does not match {role}/api/openapi.json: {problem} (see docs/openapi.yaml)"
+    assert (
+        not problem
+    ), f"{method} {path}: response {response.status} does not match {role}/api/openapi.json: {problem} (see docs/openapi.yaml)"

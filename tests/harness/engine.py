@@ -29,7 +29,12 @@ def call(method, path, body=None, timeout=60.0, **query):
     params = {k: json.dumps(v) if isinstance(v, (dict, list)) else str(v) for k, v in query.items()}
     target = path + ("?" + urllib.parse.urlencode(params) if params else "")
     try:
-        connection.request(method, target, body=json.dumps(body) if body is not None else None, headers={"content-type": "application/json"})
+        connection.request(
+            method,
+            target,
+            body=json.dumps(body) if body is not None else None,
+            headers={"content-type": "application/json"},
+        )
         response = connection.getresponse()
         content = response.read()
     finally:
@@ -60,8 +65,8 @@ def _unframe(raw):
     length."""
     lines, at = [], 0
     while at + 8 <= len(raw):
-        length = struct.unpack(">I", raw[at + 4:at + 8])[0]
-        lines.append(raw[at + 8:at + 8 + length])
+        length = struct.unpack(">I", raw[at + 4 : at + 8])[0]
+        lines.append(raw[at + 8 : at + 8 + length])
         at += 8 + length
     return b"".join(lines).decode(errors="replace")
 
@@ -108,7 +113,13 @@ class Container:
 
     def follow(self, since_ns):
         """Yields chunks of output from the wall-clock time since_ns until the container exits."""
-        return _stream(f"/containers/{self.id}/logs", stdout=1, stderr=1, follow=1, since=f"{since_ns // 10**9}.{since_ns % 10**9:09}")
+        return _stream(
+            f"/containers/{self.id}/logs",
+            stdout=1,
+            stderr=1,
+            follow=1,
+            since=f"{since_ns // 10**9}.{since_ns % 10**9:09}",
+        )
 
     def address(self):
         """Returns the container's IP address in the project network."""
@@ -132,15 +143,30 @@ class Container:
         return {"network": settings["NetworkID"], "name": name, "address": settings["IPAddress"]}
 
     def connect(self, endpoint):
-        settings = {"Aliases": [self.service], "IPAMConfig": {"IPv4Address": endpoint["address"]} if endpoint.get("keep_address") else None}
+        settings = {
+            "Aliases": [self.service],
+            "IPAMConfig": {"IPv4Address": endpoint["address"]} if endpoint.get("keep_address") else None,
+        }
         call("POST", f"/networks/{endpoint['network']}/connect", {"Container": self.id, "EndpointConfig": settings})
 
 
 def helper(project, image, argv, **host_config):
     """Starts a helper container, which the caller must remove. The container is labeled so that the project cleanup
     finds it."""
-    body = {"Image": image, "Entrypoint": argv[:1], "Cmd": argv[1:], "User": "0:0", "Labels": {HELPER_LABEL: project},
-            "HostConfig": {"NetworkMode": "none", "CapDrop": ["ALL"], "ReadonlyRootfs": True, "Tmpfs": {"/run": ""}, **host_config}}
+    body = {
+        "Image": image,
+        "Entrypoint": argv[:1],
+        "Cmd": argv[1:],
+        "User": "0:0",
+        "Labels": {HELPER_LABEL: project},
+        "HostConfig": {
+            "NetworkMode": "none",
+            "CapDrop": ["ALL"],
+            "ReadonlyRootfs": True,
+            "Tmpfs": {"/run": ""},
+            **host_config,
+        },
+    }
     created = Container("helper", call("POST", "/containers/create", body)["Id"])
     try:
         created.start()
@@ -165,4 +191,7 @@ def run_helper(project, image, argv, **host_config):
 def containers(project):
     """Returns a map from service name to Container for the Compose project, including stopped containers."""
     found = call("GET", "/containers/json", all=1, filters={"label": [f"com.docker.compose.project={project}"]})
-    return {c["Labels"]["com.docker.compose.service"]: Container(c["Labels"]["com.docker.compose.service"], c["Id"]) for c in found}
+    return {
+        c["Labels"]["com.docker.compose.service"]: Container(c["Labels"]["com.docker.compose.service"], c["Id"])
+        for c in found
+    }

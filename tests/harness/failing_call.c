@@ -35,7 +35,8 @@ __attribute__((constructor)) static void read_settings(void)
 
 __attribute__((destructor)) static void print_count(void)
 {
-    if (*failing_kind != '\0' && fail_at == 0) (void)dprintf(STDERR_FILENO, "calls counted: %ld\n", atomic_load(&calls));
+    if (*failing_kind != '\0' && fail_at == 0)
+        (void)dprintf(STDERR_FILENO, "calls counted: %ld\n", atomic_load(&calls));
 }
 
 static bool should_fail(const char *kind, int error)
@@ -51,7 +52,8 @@ static bool should_fail_write(int fd)
 {
     struct stat info;
     if (*failing_kind == '\0' || fstat(fd, &info) != 0) return false;
-    return S_ISREG(info.st_mode) ? should_fail("write", ENOSPC) : S_ISSOCK(info.st_mode) && should_fail("send", ECONNRESET);
+    return S_ISREG(info.st_mode) ? should_fail("write", ENOSPC)
+                                 : S_ISSOCK(info.st_mode) && should_fail("send", ECONNRESET);
 }
 
 void *malloc(size_t size)

@@ -13,6 +13,7 @@ TEST_SECONDS_MAX = 600  # Time limit for one test, including its fixtures.
 def pytest_runtest_protocol(item):
     def on_alarm(*_):
         raise WaitTimeout(f"{item.nodeid} timed out after {TEST_SECONDS_MAX} s")
+
     before = signal.signal(signal.SIGALRM, on_alarm)
     signal.alarm(TEST_SECONDS_MAX)
     yield
@@ -23,6 +24,6 @@ def pytest_runtest_protocol(item):
 @pytest.fixture(autouse=True)
 def check_child_errors():
     yield
-    reports = ["\n  ".join([process.name, *process.lines[at:at + 40]]) for process, at in fatal_errors[:3]]
+    reports = ["\n  ".join([process.name, *process.lines[at : at + 40]]) for process, at in fatal_errors[:3]]
     fatal_errors.clear()
     assert not reports, "\n".join(reports)

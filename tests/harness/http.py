@@ -42,6 +42,7 @@ def _is_deploying(group):
 
 class Api:
     """Client for one coordinator or worker. `prefix` is prepended to paths that do not start with a slash."""
+
     on_response = None  # Optional callback(method, path, response). tests/api uses it to validate every response.
 
     def __init__(self, url, key=None, prefix="/api/v1/cluster/"):
@@ -60,7 +61,13 @@ class Api:
             sent.setdefault("x-api-key", self.key)
         data = None
         if body is not None:
-            data = body if isinstance(body, bytes) else body.encode() if isinstance(body, str) else json.dumps(body).encode()
+            data = (
+                body
+                if isinstance(body, bytes)
+                else body.encode()
+                if isinstance(body, str)
+                else json.dumps(body).encode()
+            )
             sent.setdefault("content-type", "application/json")
         connection = getattr(self._local, "connection", None)
         for attempt in (1, 2):
@@ -112,7 +119,10 @@ class Api:
         def drained():
             moved = response.json["pipelines_migrated"] + response.json["pipelines_left"]
             result = {"worker_id": response.json["worker_id"], "pipelines_migrated": moved, "status": "drained"}
-            return self.get(waits["worker"]).json["assigned_pipelines"] == [] and Response(200, {}, json.dumps(result).encode())
+            return self.get(waits["worker"]).json["assigned_pipelines"] == [] and Response(
+                200, {}, json.dumps(result).encode()
+            )
+
         is_in_progress = response.status == 202 if waits["worker"] else _is_deploying(response.json)
         try:
             return wait_until(drained if waits["worker"] else settled) if is_in_progress else response

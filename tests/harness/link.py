@@ -41,9 +41,11 @@ def nft(text):
 
 def base():
     """Returns an idempotent nft script that creates the table, chains and counters."""
-    return (f"add table {TABLE}\nadd chain {TABLE} out {{ type filter hook output priority 0 ; policy accept ; }}\n"
-            f"add chain {TABLE} in {{ type filter hook input priority 0 ; policy accept ; }}\n"
-            + "".join(f"add counter {TABLE} {name}\n" for name in COUNTERS))
+    return (
+        f"add table {TABLE}\nadd chain {TABLE} out {{ type filter hook output priority 0 ; policy accept ; }}\n"
+        f"add chain {TABLE} in {{ type filter hook input priority 0 ; policy accept ; }}\n"
+        + "".join(f"add counter {TABLE} {name}\n" for name in COUNTERS)
+    )
 
 
 def apply(rules):
@@ -53,10 +55,14 @@ def apply(rules):
 
 def counters():
     """Returns the packet count of each counter by name. All counts are zero if the table does not exist."""
-    listed = subprocess.run(["nft", "-j", "list", "counters", "table", *TABLE.split()], text=True, capture_output=True, check=False)
+    listed = subprocess.run(
+        ["nft", "-j", "list", "counters", "table", *TABLE.split()], text=True, capture_output=True, check=False
+    )
     if listed.returncode != 0:
         return dict.fromkeys(COUNTERS, 0)
-    found = {e["counter"]["name"]: e["counter"]["packets"] for e in json.loads(listed.stdout)["nftables"] if "counter" in e}
+    found = {
+        e["counter"]["name"]: e["counter"]["packets"] for e in json.loads(listed.stdout)["nftables"] if "counter" in e
+    }
     return {name: found.get(name, 0) for name in COUNTERS}
 
 
@@ -139,7 +145,22 @@ class Delay:
 def queue_rules(ports):
     rules = []
     for side in ("--dport", "--sport"):
-        rules.append(["INPUT", "-p", "tcp", "-m", "multiport", side + "s", ports, "-j", "NFQUEUE", "--queue-num", str(QUEUE), "--queue-bypass"])
+        rules.append(
+            [
+                "INPUT",
+                "-p",
+                "tcp",
+                "-m",
+                "multiport",
+                side + "s",
+                ports,
+                "-j",
+                "NFQUEUE",
+                "--queue-num",
+                str(QUEUE),
+                "--queue-bypass",
+            ]
+        )
     return rules
 
 
@@ -149,6 +170,7 @@ def delay(ports, delay_ms, jitter_ms):
 
     def end(*_):
         line.is_stopping = True
+
     signal.signal(signal.SIGTERM, end)
     for rule in queue_rules(ports):
         subprocess.run(["iptables", "-w", "-I", *rule], check=True)

@@ -12,7 +12,9 @@ from .process import wait_until
 
 INFLIGHT_MAX = 1000  # Maximum number of unacknowledged messages, including those queued in Paho.
 WINDOW = 200  # Paho's in-flight window. It is small because Paho scans the whole window on every ack.
-STALL_TIMEOUT_S = 20.0  # A wait fails after this long without progress. A busy machine is slow but still makes progress.
+STALL_TIMEOUT_S = (
+    20.0  # A wait fails after this long without progress. A busy machine is slow but still makes progress.
+)
 
 
 def _wait_while_progressing(changed, is_done, progress, silent_s):
@@ -42,7 +44,7 @@ class Sink:
     resubscribes."""
 
     def __init__(self, port, topics, qos=1, client_id="test-sink", host="127.0.0.1", clean=True):
-        self.arrivals = {}                   # topic -> {seq: [monotonic times]}
+        self.arrivals = {}  # topic -> {seq: [monotonic times]}
         self.count = 0
         self._changed = threading.Condition()
         self._subscribed = threading.Event()
@@ -76,8 +78,12 @@ class Sink:
     def wait_distinct(self, count, silent_s=STALL_TIMEOUT_S, topic=None):
         """Waits until `count` distinct events have arrived. Returns False if nothing arrives for silent_s seconds."""
         with self._changed:
-            return _wait_while_progressing(self._changed, lambda: sum(len(s) for t, s in self.arrivals.items() if topic in (None, t)) >= count, lambda: self.count,
-                                          silent_s)
+            return _wait_while_progressing(
+                self._changed,
+                lambda: sum(len(s) for t, s in self.arrivals.items() if topic in (None, t)) >= count,
+                lambda: self.count,
+                silent_s,
+            )
 
     def wait_quiet(self, quiet_s=0.3, timeout=20.0):
         """Waits until no message has arrived for quiet_s seconds. Returns False on timeout."""
@@ -161,7 +167,14 @@ class Source:
         topic = self.topics[seq % len(self.topics)]
         # Adjacent topics start in opposite phases, so that 500 events contain 250 hot ones.
         is_hot = (seq // len(self.topics) + seq % len(self.topics)) % 2 == 0
-        payload = json.dumps({"event_type": "SensorReading", "seq": seq, "sensor": f"s{seq % 97}", "temperature": 75.5 if is_hot else 20.5})
+        payload = json.dumps(
+            {
+                "event_type": "SensorReading",
+                "seq": seq,
+                "sensor": f"s{seq % 97}",
+                "temperature": 75.5 if is_hot else 20.5,
+            }
+        )
         self.published[topic].append((seq, is_hot))
         self.sent_at.append(time.monotonic())
         self.sent += 1
@@ -178,6 +191,7 @@ class Source:
     def start(self, rate):
         """Publishes `rate` events per second from a thread until stop() is called. Slows down if acks lag behind,
         because a long queue makes Paho even slower."""
+
         def run():
             started, sent = time.monotonic(), 0
             while not self._stop.wait(0.005):
@@ -185,6 +199,7 @@ class Source:
                 while sent < due and self.has_capacity():
                     self.publish_one()
                     sent += 1
+
         self._stop.clear()
         self._thread = threading.Thread(target=run, daemon=True)
         self._thread.start()
@@ -199,8 +214,12 @@ class Source:
 
     def wait_acked(self, silent_s=STALL_TIMEOUT_S):
         with self._changed:
-            is_acked = _wait_while_progressing(self._changed, lambda: self._acked >= self.sent, lambda: self._acked, silent_s)
-            assert is_acked, f"the broker acknowledged only {self._acked} of {self.sent} messages and then stalled for {silent_s} s"
+            is_acked = _wait_while_progressing(
+                self._changed, lambda: self._acked >= self.sent, lambda: self._acked, silent_s
+            )
+            assert (
+                is_acked
+            ), f"the broker acknowledged only {self._acked} of {self.sent} messages and then stalled for {silent_s} s"
 
     def expected(self, topic):
         return {seq for seq, is_hot in self.published[topic] if is_hot}
@@ -225,7 +244,14 @@ def compare(source, sink, pairs):
         lost += sorted(wanted - set(arrived))
         unexpected += sorted(set(arrived) - wanted)
         duplicates += sorted(seq for seq, times in arrived.items() for _ in times[1:])
-    return {"published": source.sent, "expected": expected, "received": received, "lost": lost, "duplicates": duplicates, "unexpected": unexpected}
+    return {
+        "published": source.sent,
+        "expected": expected,
+        "received": received,
+        "lost": lost,
+        "duplicates": duplicates,
+        "unexpected": unexpected,
+    }
 
 
 __all__ = ["Sink", "Source", "compare", "wait_until"]

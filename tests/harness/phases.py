@@ -61,6 +61,7 @@ class Suite:
         def register(function):
             self.phases.append(Phase(number, title, function, marks))
             return function
+
         return register
 
     def run(self, only=(), skip_marks=()):
@@ -98,7 +99,11 @@ class Suite:
             phase.state, phase.problem = "FAIL", f"{type(problem).__name__}: {problem}"
             phase.notes.append(traceback.format_exc())
         phase.seconds = time.monotonic() - started
-        print(f"{phase.state}  phase {phase.number}: {phase.title}  {phase.seconds:.1f} s" + (f"  ({phase.problem})" if phase.problem else ""), flush=True)
+        print(
+            f"{phase.state}  phase {phase.number}: {phase.title}  {phase.seconds:.1f} s"
+            + (f"  ({phase.problem})" if phase.problem else ""),
+            flush=True,
+        )
 
     # Report generation
     def count(self, state):
@@ -125,10 +130,27 @@ class Suite:
         print("+" + "-" * width + "+", flush=True)
 
     def _as_json(self):
-        return {"suite": self.name, "seconds": round(self.seconds, 1), "facts": self.facts,
-                "passed": self.count("PASS"), "failed": self.count("FAIL"), "skipped": self.count("SKIP"),
-                "phases": [{"number": p.number, "title": p.title, "marks": sorted(p.marks), "state": p.state, "seconds": round(p.seconds, 2), "figures": p.figures,
-                            "problem": p.problem, "notes": p.notes} for p in self.ran()]}
+        return {
+            "suite": self.name,
+            "seconds": round(self.seconds, 1),
+            "facts": self.facts,
+            "passed": self.count("PASS"),
+            "failed": self.count("FAIL"),
+            "skipped": self.count("SKIP"),
+            "phases": [
+                {
+                    "number": p.number,
+                    "title": p.title,
+                    "marks": sorted(p.marks),
+                    "state": p.state,
+                    "seconds": round(p.seconds, 2),
+                    "figures": p.figures,
+                    "problem": p.problem,
+                    "notes": p.notes,
+                }
+                for p in self.ran()
+            ],
+        }
 
     def _as_junit(self):
         cases = []
@@ -142,16 +164,25 @@ class Suite:
                 inner = f"<system-out>{xml.escape(chr(10).join(p.notes))}</system-out>"
             title = xml.quoteattr(f"phase {p.number}: {p.title}")
             cases.append(f'  <testcase classname="{self.name}" name={title} time="{p.seconds:.3f}">{inner}</testcase>')
-        return (f'<?xml version="1.0" encoding="UTF-8"?>\n<testsuite name="{self.name}" tests="{len(cases)}" failures="{self.count("FAIL")}" '
-                f'skipped="{self.count("SKIP")}" time="{self.seconds:.3f}">\n' + "\n".join(cases) + "\n</testsuite>\n")
+        return (
+            f'<?xml version="1.0" encoding="UTF-8"?>\n<testsuite name="{self.name}" tests="{len(cases)}" failures="{self.count("FAIL")}" '
+            f'skipped="{self.count("SKIP")}" time="{self.seconds:.3f}">\n' + "\n".join(cases) + "\n</testsuite>\n"
+        )
 
     def _as_markdown(self):
-        lines = [f"# {self.name}", "", f"{self.count('PASS')} passed, {self.count('FAIL')} failed, {self.count('SKIP')} skipped in {self.seconds:.1f} s", ""]
+        lines = [
+            f"# {self.name}",
+            "",
+            f"{self.count('PASS')} passed, {self.count('FAIL')} failed, {self.count('SKIP')} skipped in {self.seconds:.1f} s",
+            "",
+        ]
         lines += [f"- {name}: {value}" for name, value in self.facts.items()]
         lines += ["", "| Phase | | Marks | Result | Seconds | Figures |", "|---|---|---|---|---|---|"]
         for p in self.ran():
             figures = ", ".join(f"{name} {value:g}" for name, value in p.figures.items())
-            lines.append(f"| {p.number} | {p.title} | {', '.join(sorted(p.marks))} | {p.state} | {p.seconds:.1f} | {figures} |")
+            lines.append(
+                f"| {p.number} | {p.title} | {', '.join(sorted(p.marks))} | {p.state} | {p.seconds:.1f} | {figures} |"
+            )
         for p in self.ran():
             lines += ["", f"## Phase {p.number}: {p.title}", ""] + ([f"**{p.problem}**", ""] if p.problem else [])
             lines += ["```"] + p.notes + ["```"]

@@ -35,7 +35,11 @@ class PowerCut:
         (folder / "synced").mkdir(parents=True)
         self.boots = 0
         self._boot()
-        self.env = {"LD_PRELOAD": _build_library("power_cut.c"), "SYNCED": str(folder / "synced"), "BOOT_ID": str(folder / "boot")}
+        self.env = {
+            "LD_PRELOAD": _build_library("power_cut.c"),
+            "SYNCED": str(folder / "synced"),
+            "BOOT_ID": str(folder / "boot"),
+        }
 
     def _boot(self):
         self.boots += 1
@@ -58,7 +62,11 @@ class PowerCut:
 
 def rewindable_clock(trigger, seconds):
     """Returns an environment in which the wall clock jumps back by `seconds` when the file `trigger` is created."""
-    return {"LD_PRELOAD": _build_library("clock_back.c"), "CLOCK_BACK_TRIGGER": str(trigger), "CLOCK_BACK_S": str(seconds)}
+    return {
+        "LD_PRELOAD": _build_library("clock_back.c"),
+        "CLOCK_BACK_TRIGGER": str(trigger),
+        "CLOCK_BACK_S": str(seconds),
+    }
 
 
 def no_netlink():

@@ -100,12 +100,15 @@ def free_port(count=1):
 def on_small_disk(folder):
     """Creates `folder` and returns a command prefix that mounts a private 64 MiB tmpfs on it."""
     folder.mkdir()
-    namespace = ["unshare", "--mount", "--propagation", "private"] + ([] if os.geteuid() == 0 else ["--user", "--map-root-user"])
+    namespace = ["unshare", "--mount", "--propagation", "private"] + (
+        [] if os.geteuid() == 0 else ["--user", "--map-root-user"]
+    )
     return [*namespace, "sh", "-c", f'mount -t tmpfs -o size=64m tmpfs {folder} && exec "$@"', "sh"]
 
 
 class Process:
     """A child process. Its stdout and stderr are collected in `lines` and written to a log file."""
+
     has_stdin = False  # If True, stdin is a pipe instead of /dev/null.
 
     def __init__(self, name, argv, log_dir, env=None, cwd=None):
@@ -124,8 +127,15 @@ class Process:
         environment = {key: value for key, value in os.environ.items() if not key.startswith("PERUN_")}
         # Set the variables through env(1), so that LD_PRELOAD does not affect setpriv.
         env_prefix = ["env", *(f"{key}={value}" for key, value in self.env.items())] if self.env else []
-        self.child = subprocess.Popen([*DIES_WITH_PARENT, *env_prefix, *self.argv], stdin=subprocess.PIPE if self.has_stdin else subprocess.DEVNULL,
-                                      stdout=subprocess.PIPE, stderr=subprocess.STDOUT, env=environment, cwd=self.cwd, process_group=0)
+        self.child = subprocess.Popen(
+            [*DIES_WITH_PARENT, *env_prefix, *self.argv],
+            stdin=subprocess.PIPE if self.has_stdin else subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            env=environment,
+            cwd=self.cwd,
+            process_group=0,
+        )
         _children.append(self.child)
         self._reader = threading.Thread(target=self._read, args=(self.child,), daemon=True)
         self._reader.start()
@@ -163,7 +173,9 @@ class Process:
                 has_exited = not self.is_alive() and not self._reader.is_alive()
                 if left <= 0 or (has_exited and at >= len(self.lines) and left < timeout - 1):
                     tail = "\n  ".join(self.lines[-15:])
-                    raise WaitTimeout(f"{self.name}: no line contains {part!r}; the process {'is running' if self.is_alive() else 'has exited'}; last lines:\n  {tail}")
+                    raise WaitTimeout(
+                        f"{self.name}: no line contains {part!r}; the process {'is running' if self.is_alive() else 'has exited'}; last lines:\n  {tail}"
+                    )
                 self._changed.wait(min(left, 0.2))
 
     @property

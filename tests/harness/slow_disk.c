@@ -9,7 +9,8 @@ static int delayed_sync(long call, int fd)
 {
     const char *text = getenv("SLOW_SYNC_MS");
     long ms = text == NULL ? 0 : strtol(text, NULL, 10);
-    (void)clock_nanosleep(CLOCK_MONOTONIC, 0, &(struct timespec){ .tv_sec = ms / 1000, .tv_nsec = ms % 1000 * 1000000 }, NULL);
+    (void)clock_nanosleep(CLOCK_MONOTONIC, 0, &(struct timespec){.tv_sec = ms / 1000, .tv_nsec = ms % 1000 * 1000000},
+                          NULL);
     return (int)syscall(call, fd);
 }
 

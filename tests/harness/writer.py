@@ -18,7 +18,11 @@ class Writer:
         self.nodes = nodes
         self.acknowledged = []  # Monotonic time of each acknowledged write, in seconds.
         self._stop = threading.Event()
-        wait_until(lambda: nodes[0].api.post("connectors", connector_spec(0)).status in (200, 201, 409), 15, "the write_probe connector to be created")
+        wait_until(
+            lambda: nodes[0].api.post("connectors", connector_spec(0)).status in (200, 201, 409),
+            15,
+            "the write_probe connector to be created",
+        )
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
 
@@ -35,7 +39,9 @@ class Writer:
             number += 1
             api = self.nodes[number % len(self.nodes)].api
             try:
-                if api.put("connectors/write_probe?wait=0", connector_spec(number), timeout=REQUEST_TIMEOUT_S).status in (200, 201):
+                if api.put(
+                    "connectors/write_probe?wait=0", connector_spec(number), timeout=REQUEST_TIMEOUT_S
+                ).status in (200, 201):
                     self.acknowledged.append(time.monotonic())
                     continue
             except (ConnectionError, OSError, ValueError):
@@ -43,7 +49,9 @@ class Writer:
             self._stop.wait(0.005)
 
     def wait_after(self, moment, timeout=20.0):
-        return wait_until(lambda: self.acknowledged and self.acknowledged[-1] > moment, timeout, "an acknowledged write", every=0.002)
+        return wait_until(
+            lambda: self.acknowledged and self.acknowledged[-1] > moment, timeout, "an acknowledged write", every=0.002
+        )
 
     def stop(self):
         self._stop.set()

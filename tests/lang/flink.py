@@ -43,43 +43,78 @@ END = "DATE_FORMAT(window_end, 'yyyy-MM-dd''T''HH:mm:ss.SSS''Z''') AS `timestamp
 
 
 def window_query(window, end=END):
-    return (f"SELECT {end}device, MIN(ts) AS since, COUNT(*) AS n, SUM(temperature) AS s, AVG(temperature) AS a, MAX(temperature) AS hi, "
-            f"COUNT(DISTINCT state) AS states FROM TABLE({window}) GROUP BY device, window_start, window_end")
+    return (
+        f"SELECT {end}device, MIN(ts) AS since, COUNT(*) AS n, SUM(temperature) AS s, AVG(temperature) AS a, MAX(temperature) AS hi, "
+        f"COUNT(DISTINCT state) AS states FROM TABLE({window}) GROUP BY device, window_start, window_end"
+    )
 
 
 def match_query(ids, skip, pattern, define):
-    return (f"SELECT {ids} FROM events MATCH_RECOGNIZE (PARTITION BY device ORDER BY t MEASURES A.id AS a, B.id AS b, C.id AS c "
-            f"ONE ROW PER MATCH AFTER MATCH SKIP {skip} PATTERN ({pattern}) WITHIN INTERVAL '5.001' SECOND DEFINE {define})")
+    return (
+        f"SELECT {ids} FROM events MATCH_RECOGNIZE (PARTITION BY device ORDER BY t MEASURES A.id AS a, B.id AS b, C.id AS c "
+        f"ONE ROW PER MATCH AFTER MATCH SKIP {skip} PATTERN ({pattern}) WITHIN INTERVAL '5.001' SECOND DEFINE {define})"
+    )
 
 
 # Maps each workload name to its VPL program and the equivalent SQL query.
 WORKLOADS = {
-    "tumbling": (f"stream S = R.partition_by(device).window(10s){AGGREGATE}", window_query("TUMBLE(TABLE events, DESCRIPTOR(t), INTERVAL '10' SECOND)")),
-    "sliding": (f"stream S = R.partition_by(device).window(10s, sliding: 2s){AGGREGATE}",
-                window_query("HOP(TABLE events, DESCRIPTOR(t), INTERVAL '2' SECOND, INTERVAL '10' SECOND)")),
-    "session": (f"stream S = R.partition_by(device).window(session: 3s){AGGREGATE}",
-                window_query("SESSION(TABLE events PARTITION BY device, DESCRIPTOR(t), INTERVAL '2.999' SECOND)", end="")),
-    "last_five": ("stream S = R.partition_by(device).window(5, sliding: 1).aggregate(id: last(id), since: min(ts), s: sum(temperature))",
-                  "SELECT id, since, s FROM (SELECT id, MIN(ts) OVER w AS since, SUM(temperature) OVER w AS s, COUNT(*) OVER w AS n FROM events "
-                  "WINDOW w AS (PARTITION BY device ORDER BY t ROWS BETWEEN 4 PRECEDING AND CURRENT ROW)) WHERE n = 5"),
-    "join_newest": ("stream Left = R.where(side == 0)\nstream Right = R.where(side == 1)\n"
-                    "stream S = join(Left, Right).on(Left.device == Right.device).window(2s).emit(l: Left.id, r: Right.id)",
-                    "SELECT IF(e.side = 0, e.id, o.id) AS l, IF(e.side = 0, o.id, e.id) AS r FROM events e "
-                    "JOIN newest FOR SYSTEM_TIME AS OF e.t AS o ON e.device = o.device AND o.side = 1 - e.side WHERE e.ts - o.ts <= 2000"),
-    "join_pairs": ("stream Even = R.where(id % 2 == 0)\nstream Odd = R.where(id % 2 == 1).select(id, before: id - 1)\n"
-                   "stream S = join(Even, Odd).on(Even.id == Odd.before).window(2s).emit(e: Even.id, o: Odd.id)",
-                   "SELECT e.id AS e, o.id AS o FROM (SELECT * FROM events WHERE MOD(id, 2) = 0) e JOIN (SELECT * FROM events WHERE MOD(id, 2) = 1) o "
-                   "ON e.id = o.id - 1 AND e.t BETWEEN o.t - INTERVAL '2' SECOND AND o.t + INTERVAL '2' SECOND"),
-    "relaxed": ("stream S = R where temperature > 50.0 as a -> R where temperature > a.temperature as b -> R where temperature > b.temperature as c "
-                ".within(5s).partition_by(device).emit(a: a.id, b: b.id, c: c.id)",
-                match_query("a, b, c", "TO NEXT ROW", "A X* B Y* C", "A AS A.temperature > 50.0, X AS X.temperature <= A.temperature, "
-                        "B AS B.temperature > A.temperature, Y AS Y.temperature <= B.temperature, C AS C.temperature > B.temperature")),
-    "strict": ("stream S = R where temperature > 50.0 as a .not(R where temperature <= a.temperature) -> R where temperature > a.temperature as b "
-               ".not(R where temperature <= b.temperature) -> R where temperature > b.temperature as c "
-               ".within(5s).partition_by(device).emit(a: a.id, b: b.id, c: c.id)",
-               match_query("a, b, c", "TO NEXT ROW", "A B C", "A AS A.temperature > 50.0, B AS B.temperature > A.temperature, C AS C.temperature > B.temperature")),
-    "loop": ('stream S = all R where state == "fail" as a -> R where state == "ok" as c .within(5s).partition_by(device).emit(a: a[0].id, c: c.id)',
-             match_query("a, c", "PAST LAST ROW", "A B* C", "A AS A.state = 'fail', B AS B.state <> 'ok', C AS C.state = 'ok'")),
+    "tumbling": (
+        f"stream S = R.partition_by(device).window(10s){AGGREGATE}",
+        window_query("TUMBLE(TABLE events, DESCRIPTOR(t), INTERVAL '10' SECOND)"),
+    ),
+    "sliding": (
+        f"stream S = R.partition_by(device).window(10s, sliding: 2s){AGGREGATE}",
+        window_query("HOP(TABLE events, DESCRIPTOR(t), INTERVAL '2' SECOND, INTERVAL '10' SECOND)"),
+    ),
+    "session": (
+        f"stream S = R.partition_by(device).window(session: 3s){AGGREGATE}",
+        window_query("SESSION(TABLE events PARTITION BY device, DESCRIPTOR(t), INTERVAL '2.999' SECOND)", end=""),
+    ),
+    "last_five": (
+        "stream S = R.partition_by(device).window(5, sliding: 1).aggregate(id: last(id), since: min(ts), s: sum(temperature))",
+        "SELECT id, since, s FROM (SELECT id, MIN(ts) OVER w AS since, SUM(temperature) OVER w AS s, COUNT(*) OVER w AS n FROM events "
+        "WINDOW w AS (PARTITION BY device ORDER BY t ROWS BETWEEN 4 PRECEDING AND CURRENT ROW)) WHERE n = 5",
+    ),
+    "join_newest": (
+        "stream Left = R.where(side == 0)\nstream Right = R.where(side == 1)\n"
+        "stream S = join(Left, Right).on(Left.device == Right.device).window(2s).emit(l: Left.id, r: Right.id)",
+        "SELECT IF(e.side = 0, e.id, o.id) AS l, IF(e.side = 0, o.id, e.id) AS r FROM events e "
+        "JOIN newest FOR SYSTEM_TIME AS OF e.t AS o ON e.device = o.device AND o.side = 1 - e.side WHERE e.ts - o.ts <= 2000",
+    ),
+    "join_pairs": (
+        "stream Even = R.where(id % 2 == 0)\nstream Odd = R.where(id % 2 == 1).select(id, before: id - 1)\n"
+        "stream S = join(Even, Odd).on(Even.id == Odd.before).window(2s).emit(e: Even.id, o: Odd.id)",
+        "SELECT e.id AS e, o.id AS o FROM (SELECT * FROM events WHERE MOD(id, 2) = 0) e JOIN (SELECT * FROM events WHERE MOD(id, 2) = 1) o "
+        "ON e.id = o.id - 1 AND e.t BETWEEN o.t - INTERVAL '2' SECOND AND o.t + INTERVAL '2' SECOND",
+    ),
+    "relaxed": (
+        "stream S = R where temperature > 50.0 as a -> R where temperature > a.temperature as b -> R where temperature > b.temperature as c "
+        ".within(5s).partition_by(device).emit(a: a.id, b: b.id, c: c.id)",
+        match_query(
+            "a, b, c",
+            "TO NEXT ROW",
+            "A X* B Y* C",
+            "A AS A.temperature > 50.0, X AS X.temperature <= A.temperature, "
+            "B AS B.temperature > A.temperature, Y AS Y.temperature <= B.temperature, C AS C.temperature > B.temperature",
+        ),
+    ),
+    "strict": (
+        "stream S = R where temperature > 50.0 as a .not(R where temperature <= a.temperature) -> R where temperature > a.temperature as b "
+        ".not(R where temperature <= b.temperature) -> R where temperature > b.temperature as c "
+        ".within(5s).partition_by(device).emit(a: a.id, b: b.id, c: c.id)",
+        match_query(
+            "a, b, c",
+            "TO NEXT ROW",
+            "A B C",
+            "A AS A.temperature > 50.0, B AS B.temperature > A.temperature, C AS C.temperature > B.temperature",
+        ),
+    ),
+    "loop": (
+        'stream S = all R where state == "fail" as a -> R where state == "ok" as c .within(5s).partition_by(device).emit(a: a[0].id, c: c.id)',
+        match_query(
+            "a, c", "PAST LAST ROW", "A B* C", "A AS A.state = 'fail', B AS B.state <> 'ok', C AS C.state = 'ok'"
+        ),
+    ),
 }
 
 
@@ -90,8 +125,17 @@ def write_events(path, count, keys, seed):
     with open(path, "w", encoding="utf-8") as file:
         for i in range(count):
             tick = (1767225600000 + i * 1500 // keys - rng.randrange(4500)) // GRID_MS
-            file.write('{"event_type":"Reading","device":%d,"id":%d,"temperature":%.2f,"state":"%s","ts":%d,"side":%d}\n'
-                       % (rng.randrange(keys), i, rng.randrange(400) / 4, rng.choice(("ok", "warn", "fail")), tick * GRID_MS, tick % 2))
+            file.write(
+                '{"event_type":"Reading","device":%d,"id":%d,"temperature":%.2f,"state":"%s","ts":%d,"side":%d}\n'
+                % (
+                    rng.randrange(keys),
+                    i,
+                    rng.randrange(400) / 4,
+                    rng.choice(("ok", "warn", "fail")),
+                    tick * GRID_MS,
+                    tick % 2,
+                )
+            )
 
 
 def count_rows(paths, fields):
@@ -108,7 +152,13 @@ def simulate(perun, program, events, results):
     source = results.with_suffix(".vpl")
     source.write_text(SOURCE + program + "\n", encoding="utf-8")
     with open(results, "w", encoding="utf-8") as file:
-        process = subprocess.run([perun, "simulate", "-p", str(source), "-e", str(events)], check=True, stdout=file, stderr=subprocess.PIPE, text=True)
+        process = subprocess.run(
+            [perun, "simulate", "-p", str(source), "-e", str(events)],
+            check=True,
+            stdout=file,
+            stderr=subprocess.PIPE,
+            text=True,
+        )
     return process.stderr.splitlines()[-1]
 
 
@@ -116,7 +166,9 @@ def compare(perun, directory, names, count, keys, seed):
     """Prints one summary line per workload and a sample of the rows that differ. Returns the number of differences."""
     events = directory / "events.ndjson"
     write_events(events, count, keys, seed)
-    peer.run(events, [(WORKLOADS[name][1], peer.file(directory / name)) for name in names], LATENESS_S, watermark_ms=60_000)
+    peer.run(
+        events, [(WORKLOADS[name][1], peer.file(directory / name)) for name in names], LATENESS_S, watermark_ms=60_000
+    )
     total = 0
     for name in names:
         summary = simulate(perun, WORKLOADS[name][0], events, directory / "ours")
@@ -150,7 +202,9 @@ def main():
     differences = 0
     for i, keys in enumerate(map(int, options.keys.split(","))):
         with tempfile.TemporaryDirectory() as directory:
-            differences += compare(options.perun, pathlib.Path(directory), options.only.split(","), options.events, keys, options.seed + i)
+            differences += compare(
+                options.perun, pathlib.Path(directory), options.only.split(","), options.events, keys, options.seed + i
+            )
     sys.exit(1 if differences else 0)
 
 

@@ -31,6 +31,7 @@ DERIVED_STREAMS = {  # Derived streams that deliver an input a second time, eith
 
 class Generator:
     """Generates one program and its events deterministically from a seed."""
+
     def __init__(self, seed, only):
         self.random = random.Random(seed)
         self.only = only
@@ -43,7 +44,13 @@ class Generator:
         return text if self.random.random() < chance else ""
 
     def condition(self):
-        return self.pick("v > %d" % self.random.randrange(8), "k == %d" % self.random.randrange(3), "v is not null", "s != \"x\"", "(v ?? 0) %% 2 == %d" % self.pick(0, 1))
+        return self.pick(
+            "v > %d" % self.random.randrange(8),
+            "k == %d" % self.random.randrange(3),
+            "v is not null",
+            's != "x"',
+            "(v ?? 0) %% 2 == %d" % self.pick(0, 1),
+        )
 
     # ---- aggregates ----
     def top(self, rank):
@@ -51,19 +58,57 @@ class Generator:
         return "top(%d, %s%s)" % (self.pick(1, 2, 3, 4, 5, 200), rank, self.pick("", ", s", ", w", ", v"))
 
     def aggregate(self, has_window):
-        x = self.pick("v", "w", "s", "v + w", "v * 0.1", "event_time()", "event_time() - timestamp(ts)", "v ?? (event_time() - timestamp(ts))")
-        calls = ["count()", "count(%s)" % x, "sum(%s)" % x, "avg(%s)" % x, "min(%s)" % x, "max(%s)" % x, "first(%s)" % x, "last(%s)" % x,
-                 "stddev(w)", "variance(%s)" % x, "ema(w, %d)" % self.pick(1, 3, 12), "max(w) - min(w)", "round(avg(w) * 10) / 10"]
+        x = self.pick(
+            "v",
+            "w",
+            "s",
+            "v + w",
+            "v * 0.1",
+            "event_time()",
+            "event_time() - timestamp(ts)",
+            "v ?? (event_time() - timestamp(ts))",
+        )
+        calls = [
+            "count()",
+            "count(%s)" % x,
+            "sum(%s)" % x,
+            "avg(%s)" % x,
+            "min(%s)" % x,
+            "max(%s)" % x,
+            "first(%s)" % x,
+            "last(%s)" % x,
+            "stddev(w)",
+            "variance(%s)" % x,
+            "ema(w, %d)" % self.pick(1, 3, 12),
+            "max(w) - min(w)",
+            "round(avg(w) * 10) / 10",
+        ]
         if has_window:
-            calls += ["median(%s)" % x, "percentile(w, %d)" % self.pick(0, 33, 90, 100), "collect(%s)" % x, "count_distinct(%s)" % x, self.top(x), self.top("v")]
-        return ".aggregate(%s)" % ", ".join("r%d: %s" % (i, self.random.choice(calls)) for i in range(self.random.randrange(1, 5)))
+            calls += [
+                "median(%s)" % x,
+                "percentile(w, %d)" % self.pick(0, 33, 90, 100),
+                "collect(%s)" % x,
+                "count_distinct(%s)" % x,
+                self.top(x),
+                self.top("v"),
+            ]
+        return ".aggregate(%s)" % ", ".join(
+            "r%d: %s" % (i, self.random.choice(calls)) for i in range(self.random.randrange(1, 5))
+        )
 
     def window(self):
         n, d = self.random.randrange(1, 6), self.pick(1, 2, 5, 10, 30)
-        return self.pick(".window(%d)" % n, ".window(%d, sliding: %d)" % (n, self.random.randrange(1, 7)), ".window(%ds)" % d,
-                        ".window(%ds, sliding: %ds)" % (d * self.random.randrange(1, 7), d), ".window(session: %ds)" % d, ".window(while: %s)" % self.pick("s", "k"),
-                        ".window(%ds, align: \"first\")" % d, ".window(%ds, align: %dms)" % (d, self.random.randrange(2000)),
-                        ".window(%ds, keep: %ds)" % (d, d * self.random.randrange(1, 4)))
+        return self.pick(
+            ".window(%d)" % n,
+            ".window(%d, sliding: %d)" % (n, self.random.randrange(1, 7)),
+            ".window(%ds)" % d,
+            ".window(%ds, sliding: %ds)" % (d * self.random.randrange(1, 7), d),
+            ".window(session: %ds)" % d,
+            ".window(while: %s)" % self.pick("s", "k"),
+            '.window(%ds, align: "first")' % d,
+            ".window(%ds, align: %dms)" % (d, self.random.randrange(2000)),
+            ".window(%ds, keep: %ds)" % (d, d * self.random.randrange(1, 4)),
+        )
 
     def windowed(self, has_key=False):
         if self.random.random() < 0.15:
@@ -71,19 +116,36 @@ class Generator:
         if self.random.random() < 0.2:
             window = self.window()
             return window if "keep" not in window else ".window(7s)"
-        return self.window() + self.maybe(".partition_by(%s)" % self.pick("k", "s"), 0.15) + self.aggregate(True) + self.maybe(".having(r0 is not null)", 0.2)
+        return (
+            self.window()
+            + self.maybe(".partition_by(%s)" % self.pick("k", "s"), 0.15)
+            + self.aggregate(True)
+            + self.maybe(".having(r0 is not null)", 0.2)
+        )
 
     def chain(self):
-        text = self.maybe(".where(%s)" % self.condition(), 0.3) + self.maybe(".partition_by(%s)" % self.pick("k", "s", "[k, s]", "v"), 0.5)
-        return text + self.pick(self.windowed(), self.windowed(), ".distinct(%s)" % self.pick("", "k", "v"), ".limit(%d)" % self.random.randrange(1, 9), ".first()")
+        text = self.maybe(".where(%s)" % self.condition(), 0.3) + self.maybe(
+            ".partition_by(%s)" % self.pick("k", "s", "[k, s]", "v"), 0.5
+        )
+        return text + self.pick(
+            self.windowed(),
+            self.windowed(),
+            ".distinct(%s)" % self.pick("", "k", "v"),
+            ".limit(%d)" % self.random.randrange(1, 9),
+            ".first()",
+        )
 
     def sources(self):
         """Gives half of the programs MQTT sources for A and B. Half of those programs use event time."""
         if self.random.random() < 0.5:
             return []
         self.has_sources = True
-        time = self.pick("", "", "", ", time: ts", ", time: ts, allowed_lateness: 1s", ", time: ts, allowed_lateness: 10s")
-        return ["connector Mq = mqtt(host: \"h\")"] + ["stream From%s = %s.from(Mq, topic: \"t\"%s)" % (t, t, time) for t in TYPES[:2]]
+        time = self.pick(
+            "", "", "", ", time: ts", ", time: ts, allowed_lateness: 1s", ", time: ts, allowed_lateness: 10s"
+        )
+        return ['connector Mq = mqtt(host: "h")'] + [
+            'stream From%s = %s.from(Mq, topic: "t"%s)' % (t, t, time) for t in TYPES[:2]
+        ]
 
     def program(self):
         streams = self.sources()
@@ -102,62 +164,118 @@ class Generator:
 
     # ---- change detection ----
     def previous(self):
-        return "prev(%s%s)" % (self.pick("v", "w", "w * 2", "k", "s"), self.maybe(", %d" % self.random.randrange(1, 4), 0.3))
+        return "prev(%s%s)" % (
+            self.pick("v", "w", "w * 2", "k", "s"),
+            self.maybe(", %d" % self.random.randrange(1, 4), 0.3),
+        )
 
     def make_recall(self, source):
         d = self.pick("1s", "3s", "10s")
-        steps = [".select(k, s, v, w, d: w - prev(w))", ".select(k, s, w, n: (prev(n) ?? 0) + 1)", ".where(w > (%s ?? 0))" % self.previous(),
-                 ".emit(k, s, w, p: %s, q: %s)" % (self.previous(), self.previous()), ".changed(%s)" % self.pick("", "v", "k, s"),
-                 ".changed(%s)" % self.pick("w, by: 5", "w, by: 0.5", "v, by: 0.1", "v, by: 1.3"), ".changed(s, every: %s)" % d, ".debounce(%s)" % d, ".throttle(%s)" % d]
-        return source + "".join(self.maybe(".partition_by(%s)" % self.pick("k", "s"), 0.3) + self.random.choice(steps) for _ in range(self.random.randrange(1, 4))) \
+        steps = [
+            ".select(k, s, v, w, d: w - prev(w))",
+            ".select(k, s, w, n: (prev(n) ?? 0) + 1)",
+            ".where(w > (%s ?? 0))" % self.previous(),
+            ".emit(k, s, w, p: %s, q: %s)" % (self.previous(), self.previous()),
+            ".changed(%s)" % self.pick("", "v", "k, s"),
+            ".changed(%s)" % self.pick("w, by: 5", "w, by: 0.5", "v, by: 0.1", "v, by: 1.3"),
+            ".changed(s, every: %s)" % d,
+            ".debounce(%s)" % d,
+            ".throttle(%s)" % d,
+        ]
+        return (
+            source
+            + "".join(
+                self.maybe(".partition_by(%s)" % self.pick("k", "s"), 0.3) + self.random.choice(steps)
+                for _ in range(self.random.randrange(1, 4))
+            )
             + self.maybe(self.windowed(), 0.3)
+        )
 
     # ---- joins and lookups ----
     def make_join(self, _):
         sides = self.random.sample(TYPES, self.pick(2, 2, 3))
         names = ["l%d" % i if self.random.random() < 0.3 else side for i, side in enumerate(sides)]
         keys = self.random.sample(["k", "s", "v"], self.pick(1, 1, 2, 0))
-        conditions = ["%s.%s == %s.%s" % (names[0], key, name, key) for key in keys for name in names[1:]] + ["%s.w < %s.w" % tuple(names[:2])] * self.pick(0, 0, 1)
+        conditions = ["%s.%s == %s.%s" % (names[0], key, name, key) for key in keys for name in names[1:]] + [
+            "%s.w < %s.w" % tuple(names[:2])
+        ] * self.pick(0, 0, 1)
         self.random.shuffle(conditions)
-        text = "join(%s)" % ", ".join(side if name == side else "stream %s = %s" % (name, side) for name, side in zip(names, sides))
+        text = "join(%s)" % ", ".join(
+            side if name == side else "stream %s = %s" % (name, side) for name, side in zip(names, sides)
+        )
         text += ".on(%s)" % " and ".join(conditions) if conditions else ""
         text += self.maybe(".window(%ds)" % self.pick(1, 5, 20))
         part = self.random.choice(names)
-        return text + self.pick("", self.maybe(".where(v is not null)") + ".emit(k, w, v: %s.v, t: %s.timestamp)" % (part, part), ".emit(k, s, w, d: %s.w - %s.w)" % tuple(names[:2]),
-                               ".select(a: %s, k)" % part, ".where(%s.s == \"x\")" % part, ".debounce(3s).emit(w: %s.w, s)" % part, ".partition_by(k)" + self.aggregate(False))
+        return text + self.pick(
+            "",
+            self.maybe(".where(v is not null)") + ".emit(k, w, v: %s.v, t: %s.timestamp)" % (part, part),
+            ".emit(k, s, w, d: %s.w - %s.w)" % tuple(names[:2]),
+            ".select(a: %s, k)" % part,
+            '.where(%s.s == "x")' % part,
+            ".debounce(3s).emit(w: %s.w, s)" % part,
+            ".partition_by(k)" + self.aggregate(False),
+        )
 
     def make_lookup(self, source):
         table = self.random.choice(TYPES)
         key = self.pick("k", "k: k", "s: s", "k: k, s: s", "v: w")
         steps = [".where(%s is not null)" % table, ".where(%s.w > w)" % table, ".debounce(2s)"]
         result = ".emit(k, w, v: %s.v, all: %s, n: %s is null)" % (table, table, table)
-        return source + ".lookup(%s, %s)" % (table, key) + "".join(self.random.choice(steps) for _ in range(self.random.randrange(3))) \
+        return (
+            source
+            + ".lookup(%s, %s)" % (table, key)
+            + "".join(self.random.choice(steps) for _ in range(self.random.randrange(3)))
             + self.pick("", result, ".window(3)" + result, ".partition_by(%s.k)" % table + self.windowed())
+        )
 
     # ---- sequences ----
     def step_source(self):
         return self.pick("A", "B", "C", self.pick(*DERIVED_STREAMS))
 
     def step(self, name, before, can_loop):
-        condition = self.pick("", " where w > 20", " where k == %s.k" % before if before else "", " where w > %s.w" % before if before else "")
+        condition = self.pick(
+            "",
+            " where w > 20",
+            " where k == %s.k" % before if before else "",
+            " where w > %s.w" % before if before else "",
+        )
         return self.maybe("all ", 0.25 if can_loop else 0) + self.step_source() + condition + " as " + name
 
     def make_match(self, source):
-        names = ["a", "b", "c", "d"][:self.random.randrange(2, 4)]
+        names = ["a", "b", "c", "d"][: self.random.randrange(2, 4)]
         steps = [self.step(name, names[i - 1] if i else None, i > 0) for i, name in enumerate(names)]
-        text = " -> ".join(steps) + self.maybe(" .not(%s where w < %d)" % (self.step_source(), self.pick(30, 60)), 0.3) + " .within(%ds)" % self.pick(2, 10, 60)
+        text = (
+            " -> ".join(steps)
+            + self.maybe(" .not(%s where w < %d)" % (self.step_source(), self.pick(30, 60)), 0.3)
+            + " .within(%ds)" % self.pick(2, 10, 60)
+        )
         text += self.maybe(".partition_by(%s)" % self.pick("k", "s"), 0.3)
-        return text + self.pick("", ".emit(%s)" % ", ".join("%s: %s.w" % (name, name) for name in names), ".emit(k: a.k, w, t: b.timestamp)")
+        return text + self.pick(
+            "", ".emit(%s)" % ", ".join("%s: %s.w" % (name, name) for name in names), ".emit(k: a.k, w, t: b.timestamp)"
+        )
 
     def make_absence(self, _source):
         condition = self.pick("", " where k == a.k", " where w > a.w")
-        return "%s as a .not(%s%s).within(%ds)%s%s" % (self.step_source(), self.step_source(), condition, self.pick(1, 5, 30),
-                                                       self.maybe(".partition_by(%s)" % self.pick("k", "s"), 0.4), self.pick("", ".emit(k: a.k, w: a.w)"))
+        return "%s as a .not(%s%s).within(%ds)%s%s" % (
+            self.step_source(),
+            self.step_source(),
+            condition,
+            self.pick(1, 5, 30),
+            self.maybe(".partition_by(%s)" % self.pick("k", "s"), 0.4),
+            self.pick("", ".emit(k: a.k, w: a.w)"),
+        )
 
     # ---- events ----
     def value(self):
-        return self.pick(str(self.random.randrange(-3, 12)), "%.1f" % (self.random.random() * 10), "%d.0" % self.random.randrange(5), "null",
-                        "\"%s\"" % self.pick("a", "b", "long text that needs room"), "1e%d" % self.random.randrange(-9, 20), "true")
+        return self.pick(
+            str(self.random.randrange(-3, 12)),
+            "%.1f" % (self.random.random() * 10),
+            "%d.0" % self.random.randrange(5),
+            "null",
+            '"%s"' % self.pick("a", "b", "long text that needs room"),
+            "1e%d" % self.random.randrange(-9, 20),
+            "true",
+        )
 
     def events(self, count):
         lines, now = [], 0
@@ -168,10 +286,14 @@ class Generator:
                 fields.append('"k":%s' % self.pick("0", "1", "2", "1.0", "null"))
             if self.random.random() < 0.9:
                 fields.append('"v":%s' % self.value())
-            fields.append('"w":%s' % self.pick("%.2f" % (self.random.random() * 100), str(self.random.randrange(100)), "0.1"))
+            fields.append(
+                '"w":%s' % self.pick("%.2f" % (self.random.random() * 100), str(self.random.randrange(100)), "0.1")
+            )
             if self.random.random() < 0.9:
                 fields.append('"s":"%s"' % self.pick("x", "y", "a longer word"))
-            fields.append('"ts":%d' % (20000 + max(0, now - self.pick(0, 0, 0, 500, 1500, self.random.randrange(15000)))))
+            fields.append(
+                '"ts":%d' % (20000 + max(0, now - self.pick(0, 0, 0, 500, 1500, self.random.randrange(15000))))
+            )
             lines.append("@%dms %s{%s}" % (now, self.maybe(">t ") if self.has_sources else "", ",".join(fields)))
         return lines
 
@@ -184,8 +306,14 @@ def run(perun, program, events, end, extra_flags=()):
     with tempfile.NamedTemporaryFile("w", suffix=".vpl") as file:
         file.write(program)
         file.flush()
-        process = subprocess.run([perun, "simulate", "-p", file.name, "-e", "-", "--end", end, *extra_flags], text=True, timeout=TIMEOUT_S, input="\n".join(events) + "\n",
-                              stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+        process = subprocess.run(
+            [perun, "simulate", "-p", file.name, "-e", "-", "--end", end, *extra_flags],
+            text=True,
+            timeout=TIMEOUT_S,
+            input="\n".join(events) + "\n",
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+        )
     return process.stdout if process.returncode == 0 else "exit code %d\n%s" % (process.returncode, process.stderr)
 
 
@@ -204,7 +332,7 @@ def shrink(perun, program, events, end):
     while size > 0:
         at = 0
         while at < len(events):
-            candidate = events[:at] + events[at + size:]
+            candidate = events[:at] + events[at + size :]
             if candidate and differs(perun, program, candidate, end):
                 events = candidate
             else:
@@ -216,12 +344,24 @@ def shrink(perun, program, events, end):
 def check(job):
     perun, seed, count, only = job
     generator = Generator(seed, only)
-    program, events, end = generator.program(), generator.events(count), generator.pick("run-out", "run-out", "flush", "drop")
+    program, events, end = (
+        generator.program(),
+        generator.events(count),
+        generator.pick("run-out", "run-out", "flush", "drop"),
+    )
     if differs(perun, program, events, end) is None:
         return None
     events = shrink(perun, program, events, end)
     expected_output, actual_output, extra_flags = differs(perun, program, events, end)
-    return "seed %d --end %s %s\n%s\n%s\n  expected\n%s  got\n%s" % (seed, end, " ".join(extra_flags), program, "\n".join(events), expected_output, actual_output)
+    return "seed %d --end %s %s\n%s\n%s\n  expected\n%s  got\n%s" % (
+        seed,
+        end,
+        " ".join(extra_flags),
+        program,
+        "\n".join(events),
+        expected_output,
+        actual_output,
+    )
 
 
 def main():
@@ -230,7 +370,9 @@ def main():
     parser.add_argument("--count", type=int, default=200, help="number of programs")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--events", type=int, default=40, help="number of events per program")
-    parser.add_argument("--only", default=",".join(sorted(name[5:] for name in dir(Generator) if name.startswith("make_"))))
+    parser.add_argument(
+        "--only", default=",".join(sorted(name[5:] for name in dir(Generator) if name.startswith("make_")))
+    )
     options = parser.parse_args()
     jobs = [(options.perun, options.seed + i, options.events, options.only.split(",")) for i in range(options.count)]
     failures = []

@@ -33,6 +33,7 @@ def repeat(text):
     def expand_repeat(match):
         count, piece = int(match.group(1)), match.group(2)
         return "".join(piece.replace("{i}", str(i)) for i in range(count)) if "{i}" in piece else piece * count
+
     return REPEAT.sub(expand_repeat, text)
 
 
@@ -40,17 +41,26 @@ def expand(text):
     def format_timestamp(match):
         time = datetime.datetime(1970, 1, 1) + datetime.timedelta(milliseconds=round(float(match.group(1)) * 1000))
         return '"timestamp":"%s.%03dZ"' % (time.strftime("%Y-%m-%dT%H:%M:%S"), time.microsecond // 1000)
+
     return re.sub(r"(?<=,)~(\d+(?:\.\d+)?)", format_timestamp, text)
 
 
 def decode_escapes(text):
     r"""Decodes the escapes \n, \r and \x80 to \xff."""
-    return re.sub(r"\\(n|r|x[89a-f][0-9a-f])", lambda m: {"n": "\n", "r": "\r"}.get(m.group(1)) or chr(0xdc00 + int(m.group(1)[1:], 16)), text)
+    return re.sub(
+        r"\\(n|r|x[89a-f][0-9a-f])",
+        lambda m: {"n": "\n", "r": "\r"}.get(m.group(1)) or chr(0xDC00 + int(m.group(1)[1:], 16)),
+        text,
+    )
 
 
 # Each test runs in all of these modes and must produce identical output. The extra modes restart the pipeline from a
 # snapshot after every event, or let a standby take over periodically.
-MODES = {"": [], " restarted after each event": ["--restart-every", "1"], " with a standby": ["--standby", "--restart-every", "2", "--why"]}
+MODES = {
+    "": [],
+    " restarted after each event": ["--restart-every", "1"],
+    " with a standby": ["--standby", "--restart-every", "2", "--why"],
+}
 # Sanitizer runs skip the restart mode, because the standby mode exercises the same code.
 if os.environ.get("PERUN_WITH_SANITIZERS"):
     del MODES[" restarted after each event"]
@@ -58,6 +68,7 @@ if os.environ.get("PERUN_WITH_SANITIZERS"):
 
 class Case:
     """One input and its expected outputs."""
+
     def __init__(self, number, line):
         self.number, self.line, self.expected, self.outcome = number, line, [], None
 
@@ -68,6 +79,7 @@ def format_lines(lines):
 
 class Script:
     """A test program and its expectations. `path` is the file to run, with `make` and `pad` directives expanded."""
+
     def __init__(self, path, directory):
         self.name, self.path = path.name, path
         self.cases, self.fails, self.warns, self.rules, self.more, self.use = [], [], [], [], None, "any"
@@ -114,8 +126,14 @@ class Script:
 def simulate(perun, path, cases, mode):
     """Returns a list of (output lines, outcomes) per input, and the raw transcript. The list is None if the program did
     not start."""
-    process = subprocess.run([perun, "simulate", "-p", str(path), "-e", "-", "--topic", "-v", *mode], text=True, timeout=TIMEOUT_S,
-                          input="".join(case.line + "\n" for case in cases), stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+    process = subprocess.run(
+        [perun, "simulate", "-p", str(path), "-e", "-", "--topic", "-v", *mode],
+        text=True,
+        timeout=TIMEOUT_S,
+        input="".join(case.line + "\n" for case in cases),
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+    )
     if "\nprogram: " not in "\n" + process.stdout:
         return None, process.stdout
     transcript = ("\n" + process.stdout).split("\nprogram: ", 1)[1].splitlines()[1:]
@@ -140,12 +158,27 @@ def check_cases(perun, script, mode):
     if results is None:
         return 0, ["%s:%s failed to start:\n%s" % (script.name, mode, transcript)]
     if "\nperun simulate: " in transcript:
-        failures.append("%s:%s\n%s" % (script.name, mode, transcript[transcript.index("\nperun simulate: ") + 1:]))
+        failures.append("%s:%s\n%s" % (script.name, mode, transcript[transcript.index("\nperun simulate: ") + 1 :]))
     for case, (lines, outcomes) in zip(script.cases, results):
         if lines != case.expected:
-            failures.append("%s:%d:%s %s\n  expected %s\n  got      %s" % (script.name, case.number, mode, format_lines([case.line]), format_lines(case.expected), format_lines(lines)))
-        elif case.outcome is not None and not any(re.match(re.escape(case.outcome) + r"($|[:; ])", outcome) for outcome in outcomes):
-            failures.append("%s:%d:%s %s\n  expected %s\n  got      %s" % (script.name, case.number, mode, format_lines([case.line]), case.outcome, outcomes))
+            failures.append(
+                "%s:%d:%s %s\n  expected %s\n  got      %s"
+                % (
+                    script.name,
+                    case.number,
+                    mode,
+                    format_lines([case.line]),
+                    format_lines(case.expected),
+                    format_lines(lines),
+                )
+            )
+        elif case.outcome is not None and not any(
+            re.match(re.escape(case.outcome) + r"($|[:; ])", outcome) for outcome in outcomes
+        ):
+            failures.append(
+                "%s:%d:%s %s\n  expected %s\n  got      %s"
+                % (script.name, case.number, mode, format_lines([case.line]), case.outcome, outcomes)
+            )
         else:
             passed += max(1, len(case.expected)) + (case.outcome is not None)
     return passed, failures
@@ -155,21 +188,33 @@ def compare(script, kind, expected, found):
     """Compares the codes and positions of the diagnostics, then checks their text."""
     actual = ["%s %d:%d" % (d["code"], d["line"], d["column"]) for d in found]
     if actual != [location for location, _ in expected]:
-        return 0, ["%s: %s\n  expected %s\n  got      %s" % (script.name, kind, [location for location, _ in expected], actual)]
+        return 0, [
+            "%s: %s\n  expected %s\n  got      %s" % (script.name, kind, [location for location, _ in expected], actual)
+        ]
     texts = ["%s (%s)" % (d["message"], d["hint"]) for d in found]
-    failures = ["%s: %s %s has the text %s\n  expected %s" % (script.name, kind, location, text, expected_text)
-                for (location, expected_text), text in zip(expected, texts) if expected_text not in text]
+    failures = [
+        "%s: %s %s has the text %s\n  expected %s" % (script.name, kind, location, text, expected_text)
+        for (location, expected_text), text in zip(expected, texts)
+        if expected_text not in text
+    ]
     return len(expected) + sum(expected_text != "" for _, expected_text in expected) - len(failures), failures
 
 
 def check_diagnostics(perun, script):
-    process = subprocess.run([perun, "check", "-o", "json", "--for", *script.use.split(), str(script.path)], text=True, timeout=TIMEOUT_S, stdout=subprocess.PIPE,
-                          stderr=subprocess.PIPE)
+    process = subprocess.run(
+        [perun, "check", "-o", "json", "--for", *script.use.split(), str(script.path)],
+        text=True,
+        timeout=TIMEOUT_S,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+    )
     try:
         report = json.loads(process.stdout)
     except ValueError:
         return 0, ["%s: perun check printed invalid JSON: %s %s" % (script.name, process.stdout, process.stderr)]
-    found = {severity: [d for d in report["diagnostics"] if d["severity"] == severity] for severity in ("error", "warning")}
+    found = {
+        severity: [d for d in report["diagnostics"] if d["severity"] == severity] for severity in ("error", "warning")
+    }
     passed, failures = compare(script, "fails", script.fails, found["error"])
     if script.warns:
         more_passed, more_failures = compare(script, "warns", script.warns, found["warning"])
@@ -221,7 +266,7 @@ def index_of(scripts):
 
 def readme_with(index):
     text = (DIRECTORY / "README.md").read_text(encoding="utf-8")
-    return text[:text.index("| Rule |")] + index if "| Rule |" in text else text + "\n" + index
+    return text[: text.index("| Rule |")] + index if "| Rule |" in text else text + "\n" + index
 
 
 def check_coverage(scripts):
@@ -230,9 +275,20 @@ def check_coverage(scripts):
     rules = reference_rules()
     documented = re.findall(r"^\| ([EW]\d+) \|", (REFERENCE / "diagnostics.md").read_text(encoding="utf-8"), re.M)
     failures = ["no script triggers %s" % code for code in codes if code not in triggered]
-    failures += ["%s must be listed in both docs/reference/vpl/diagnostics.md and diagnostics.def" % code for code in sorted(set(documented) ^ {*codes, *COORDINATOR_CODES})]
-    failures += ["no script covers the rule %s" % rule for rule in rules if rule not in COVERED_ELSEWHERE and not any(rule in script.rules for script in scripts)]
-    failures += ["%s: the `rules:` tag is missing or names an unknown rule; see tests/lang/README.md" % script.name for script in scripts if not script.rules or not set(script.rules) <= set(rules)]
+    failures += [
+        "%s must be listed in both docs/reference/vpl/diagnostics.md and diagnostics.def" % code
+        for code in sorted(set(documented) ^ {*codes, *COORDINATOR_CODES})
+    ]
+    failures += [
+        "no script covers the rule %s" % rule
+        for rule in rules
+        if rule not in COVERED_ELSEWHERE and not any(rule in script.rules for script in scripts)
+    ]
+    failures += [
+        "%s: the `rules:` tag is missing or names an unknown rule; see tests/lang/README.md" % script.name
+        for script in scripts
+        if not script.rules or not set(script.rules) <= set(rules)
+    ]
     if not failures and (DIRECTORY / "README.md").read_text(encoding="utf-8") != readme_with(index_of(scripts)):
         failures.append("README.md: the rule index is out of date; run tests/lang/run.py --index")
     return len(codes) + len(rules), failures
@@ -240,8 +296,15 @@ def check_coverage(scripts):
 
 # ---- golden tests, whose expected outputs were computed by reference.py ----
 
+
 def check_golden(perun, programs, mode):
-    process = subprocess.run([perun, "test", "--simulate", " ".join(MODES[mode]), *programs], text=True, timeout=TIMEOUT_S, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+    process = subprocess.run(
+        [perun, "test", "--simulate", " ".join(MODES[mode]), *programs],
+        text=True,
+        timeout=TIMEOUT_S,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+    )
     output, summary = process.stdout.rstrip("\n").rsplit("\n", 1)
     numbers = re.fullmatch(r"(\d+) passed, (\d+) failed", summary)
     if numbers is None:
@@ -267,32 +330,54 @@ def check_example(perun, directory, program, events, expected, ignored, mode=())
     simulation options."""
     (directory / "example.vpl").write_text(program, encoding="utf-8")
     options = " ".join(re.findall(r"^# with (--.*)$", events, re.M)).split() + list(mode)
-    process = subprocess.run([perun, "simulate", "--topic", "-p", directory / "example.vpl", "-e", "-", *options], input=events, text=True, timeout=TIMEOUT_S,
-                          stdout=subprocess.PIPE, stderr=subprocess.PIPE)
-    diagnostics = [line for line in process.stderr.splitlines() if re.search(r": (error|warning) (?!%s)" % ignored, line)]
+    process = subprocess.run(
+        [perun, "simulate", "--topic", "-p", directory / "example.vpl", "-e", "-", *options],
+        input=events,
+        text=True,
+        timeout=TIMEOUT_S,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+    )
+    diagnostics = [
+        line for line in process.stderr.splitlines() if re.search(r": (error|warning) (?!%s)" % ignored, line)
+    ]
     if process.returncode == 0 and process.stdout == expected and not diagnostics:
         return []
-    return ["%s\n  expected %s\n  got      %s" % (program, format_lines(expected.splitlines()), format_lines(process.stdout.splitlines() + diagnostics))]
+    return [
+        "%s\n  expected %s\n  got      %s"
+        % (program, format_lines(expected.splitlines()), format_lines(process.stdout.splitlines() + diagnostics))
+    ]
 
 
 def example_of_values(text):
     """Converts lines of the form `expression  # value` to the arguments of check_example()."""
     pairs = [re.split(r"\s+# ", line, maxsplit=1) for line in text.splitlines()]
-    return ("stream V = E.emit(r: [\n%s])\n" % ",\n".join(pair[0] for pair in pairs), '{"event_type":"E"}\n',
-            expand('-\t{"event_type":"V",~0,"r":[%s]}\n' % ",".join(pair[-1] for pair in pairs)), "W")
+    return (
+        "stream V = E.emit(r: [\n%s])\n" % ",\n".join(pair[0] for pair in pairs),
+        '{"event_type":"E"}\n',
+        expand('-\t{"event_type":"V",~0,"r":[%s]}\n' % ",".join(pair[-1] for pair in pairs)),
+        "W",
+    )
 
 
 def dead_links(text):
     """Returns a failure for each link to a missing heading on the same page."""
     anchors = {slug(title) for title in re.findall(r"^#+ (.*)$", text, re.M)}
-    return ["no heading for the link #" + location for location in re.findall(r"\]\(#([^)]*)\)", text) if location not in anchors]
+    return [
+        "no heading for the link #" + location
+        for location in re.findall(r"\]\(#([^)]*)\)", text)
+        if location not in anchors
+    ]
 
 
 def check_document(perun, directory, name, ignored):
     text, directory = (ROOT / name).read_text(encoding="utf-8"), pathlib.Path(tempfile.mkdtemp(dir=directory))
     blocks, failures, count = BLOCKS.findall(text), dead_links(text), 0
-    failures += ["line %d is longer than %d characters" % (number, LINE_LENGTH_MAX) for number, line in enumerate(text.split("\n"), 1)
-                 if len(line) > LINE_LENGTH_MAX and not line.startswith("|")]
+    failures += [
+        "line %d is longer than %d characters" % (number, LINE_LENGTH_MAX)
+        for number, line in enumerate(text.split("\n"), 1)
+        if len(line) > LINE_LENGTH_MAX and not line.startswith("|")
+    ]
     while blocks:
         count += 1
         if blocks[0][0] == "values":
@@ -301,13 +386,19 @@ def check_document(perun, directory, name, ignored):
         if [kind for kind, _ in blocks[:3]] != ["vpl", "events", "output"]:
             return 0, ["%s: example %d must consist of a vpl, an events and an output block" % (name, count)]
         program, events, expected = (text for _, text in blocks[:3])
-        failures += [failure for mode in MODES.values() for failure in check_example(perun, directory, program, events, expand(expected), ignored, mode)][:1]
+        failures += [
+            failure
+            for mode in MODES.values()
+            for failure in check_example(perun, directory, program, events, expand(expected), ignored, mode)
+        ][:1]
         del blocks[:3]
     return max(0, count - len(failures)), ["%s:\n%s" % (name, failure) for failure in failures]
 
 
 def checks_of(perun, scripts, golden):
-    checks = [(check_diagnostics, perun, script) for script in scripts if script.fails or script.warns or not script.cases]
+    checks = [
+        (check_diagnostics, perun, script) for script in scripts if script.fails or script.warns or not script.cases
+    ]
     checks += [(check_cases, perun, script, mode) for script in scripts if script.cases for mode in MODES]
     batches = [golden[n::BATCHES] for n in range(BATCHES) if golden[n::BATCHES]]
     return checks + [(check_golden, perun, batch, mode) for batch in batches for mode in MODES]
@@ -325,7 +416,12 @@ def main():
         if sys.argv[1] == "--index":
             (DIRECTORY / "README.md").write_text(readme_with(index_of(scripts)), encoding="utf-8")
             return
-        checks = [] if sys.argv[2:] else [(check_coverage, scripts)] + [(check_document, sys.argv[1], pathlib.Path(directory), *item) for item in DOCUMENTS.items()]
+        checks = (
+            []
+            if sys.argv[2:]
+            else [(check_coverage, scripts)]
+            + [(check_document, sys.argv[1], pathlib.Path(directory), *item) for item in DOCUMENTS.items()]
+        )
         checks += checks_of(sys.argv[1], scripts, golden)
         with concurrent.futures.ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:
             results = list(pool.map(lambda check: check[0](*check[1:]), checks))

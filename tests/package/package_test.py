@@ -25,7 +25,10 @@ def run(*argv, **options):
 
 
 def has_engine():
-    return shutil.which("docker") is not None and subprocess.run(["docker", "version"], capture_output=True).returncode == 0
+    return (
+        shutil.which("docker") is not None
+        and subprocess.run(["docker", "version"], capture_output=True).returncode == 0
+    )
 
 
 class Machine:
@@ -34,10 +37,31 @@ class Machine:
     def __enter__(self):
         run("bash", ROOT / "docker/base-image.sh")
         image = run("docker", "build", "-q", "-", input=IMAGE, env={**os.environ, "DOCKER_BUILDKIT": "0"}).split()[-1]
-        self.name = run("docker", "run", "-d", "--cap-add", "SYS_ADMIN", "--security-opt", "seccomp=unconfined", "--security-opt", "apparmor=unconfined",
-                        "--cgroupns=private", "--tmpfs", "/run", "--tmpfs", "/run/lock", "-e", "container=docker", image).strip()
+        self.name = run(
+            "docker",
+            "run",
+            "-d",
+            "--cap-add",
+            "SYS_ADMIN",
+            "--security-opt",
+            "seccomp=unconfined",
+            "--security-opt",
+            "apparmor=unconfined",
+            "--cgroupns=private",
+            "--tmpfs",
+            "/run",
+            "--tmpfs",
+            "/run/lock",
+            "-e",
+            "container=docker",
+            image,
+        ).strip()
         try:
-            wait_until(lambda: self.output_of("systemctl", "is-system-running") in ("running\n", "degraded\n"), 60, "systemd to be up")
+            wait_until(
+                lambda: self.output_of("systemctl", "is-system-running") in ("running\n", "degraded\n"),
+                60,
+                "systemd to be up",
+            )
         except BaseException:
             self.__exit__()
             raise
@@ -60,8 +84,18 @@ class Machine:
 def make_package(folder, version):
     """Builds a Debian package from the binary under test and returns its path."""
     build = pathlib.Path(os.environ.get("PERUN_BINARY") or ROOT / "build/release/perun").parent
-    run("cpack", "-G", "DEB", "--config", build / "CPackConfig.cmake", "-B", folder, "-D", f"CPACK_PACKAGE_VERSION={version}",
-        cwd=folder)
+    run(
+        "cpack",
+        "-G",
+        "DEB",
+        "--config",
+        build / "CPackConfig.cmake",
+        "-B",
+        folder,
+        "-D",
+        f"CPACK_PACKAGE_VERSION={version}",
+        cwd=folder,
+    )
     package = folder / f"perun_{version}_{run('dpkg', '--print-architecture').strip()}.deb"
     assert "libraft2 (>= 0.15.0), libraft2 (<< 0.15.0.1)" in run("dpkg-deb", "--field", package, "Depends")
     return package
@@ -71,17 +105,31 @@ def make_package(folder, version):
 def test_install_start_upgrade_and_purge(tmp_path):
     with Machine() as machine:
         machine.install(make_package(tmp_path, "0.1.0"))
-        assert "fault-tolerant complex event processing for MQTT" in machine("man", "perun") and "--state-dir" in machine("man", "perun")
-        assert "_perun" in machine("bash", "-c", "source /usr/share/bash-completion/completions/perun && complete -p perun")
+        assert "fault-tolerant complex event processing for MQTT" in machine(
+            "man", "perun"
+        ) and "--state-dir" in machine("man", "perun")
+        assert "_perun" in machine(
+            "bash", "-c", "source /usr/share/bash-completion/completions/perun && complete -p perun"
+        )
         enable, status_command = re.findall(r"^(?:systemctl|perun) .*", (ROOT / "deploy/README.md").read_text(), re.M)
         machine(*enable.split())
         wait_until(lambda: "ready" in machine.output_of(*status_command.split()), 30, "the worker to be ready")
         assert machine("ps", "-o", "user=", "-C", "perun").split() == ["perun", "perun"]
         machine("sh", "-c", "echo 'worker-id: press-line' >>/etc/perun/worker.yaml && systemctl restart perun-worker")
-        machine("sh", "-c", """echo '{"name":"g","pipelines":[{"name":"p","source":"stream A = B.from(mq, topic: \\"t\\")"}]}' >/tmp/g.json""")
-        machine("sh", "-c", """echo '{"connectors":[{"name":"mq","connector_type":"mqtt","params":{"host":"127.0.0.1"}}]}' >/tmp/c.json""")
+        machine(
+            "sh",
+            "-c",
+            """echo '{"name":"g","pipelines":[{"name":"p","source":"stream A = B.from(mq, topic: \\"t\\")"}]}' >/tmp/g.json""",
+        )
+        machine(
+            "sh",
+            "-c",
+            """echo '{"connectors":[{"name":"mq","connector_type":"mqtt","params":{"host":"127.0.0.1"}}]}' >/tmp/c.json""",
+        )
         machine("systemctl", "start", "mosquitto")
-        assert machine("perun", "apply", "-f", "/tmp/c.json", "-f", "/tmp/g.json").endswith("group g: created, running\n")
+        assert machine("perun", "apply", "-f", "/tmp/c.json", "-f", "/tmp/g.json").endswith(
+            "group g: created, running\n"
+        )
 
         before = machine("systemctl", "show", "-p", "MainPID", "perun-coordinator")
         machine.install(make_package(tmp_path, "0.1.1"))
@@ -95,8 +143,15 @@ def test_install_start_upgrade_and_purge(tmp_path):
         for command in re.findall(r"`(systemctl [^`]*)`", (ROOT / "docs/operations/runbooks.md").read_text()):
             _, verb, unit = command.split()
             machine("systemctl", verb, unit)
-            assert machine.output_of("systemctl", "is-active", unit) == ("inactive\n" if verb == "stop" else "active\n"), command
+            assert machine.output_of("systemctl", "is-active", unit) == (
+                "inactive\n" if verb == "stop" else "active\n"
+            ), command
 
         machine("dpkg", "--purge", "perun")
-        assert machine.output_of("sh", "-c", "ls -d /etc/perun /var/lib/perun /usr/bin/perun; getent passwd perun; pgrep perun") == ""
+        assert (
+            machine.output_of(
+                "sh", "-c", "ls -d /etc/perun /var/lib/perun /usr/bin/perun; getent passwd perun; pgrep perun"
+            )
+            == ""
+        )
         assert machine("systemctl", "list-units", "--failed", "--plain", "--no-legend") == ""

@@ -31,10 +31,17 @@ def configuration(api):
     """Returns all user-defined configuration as reported by the API."""
     groups = api.get("pipeline-groups?limit=1000").json["pipeline_groups"]
     constant = ("id", "name", "version", "sources", "created_at")
-    return {"connectors": api.get("connectors?limit=1000").json["connectors"], "policy": api.get("scaling-policy").json,
-            "groups": [{key: group[key] for key in constant} for group in groups],
-            "ids": {p["pipeline_id"] for group in groups for p in group["placements"]},
-            "versions": [api.get(f"pipeline-groups/{group['name']}/history?version={n}").json for group in groups for n in range(1, group["version"] + 1)]}
+    return {
+        "connectors": api.get("connectors?limit=1000").json["connectors"],
+        "policy": api.get("scaling-policy").json,
+        "groups": [{key: group[key] for key in constant} for group in groups],
+        "ids": {p["pipeline_id"] for group in groups for p in group["placements"]},
+        "versions": [
+            api.get(f"pipeline-groups/{group['name']}/history?version={n}").json
+            for group in groups
+            for n in range(1, group["version"] + 1)
+        ],
+    }
 
 
 def epochs(api):
@@ -59,13 +66,35 @@ def test_restored_cluster_resumes_broker_sessions_while_old_workers_still_run():
         pairs = deploy_filters(old)
         params = {"host": old.broker.host, "port": str(old.broker.port), "username": "u", "password": SECRET}
         assert old.api().put("connectors/mq?wait=9", {"connector_type": "mqtt", "params": params}).status == 200
-        sources = [{"name": f"p{n}", "source": filter_program(i, o) + "# again\n"} for n, (i, o) in enumerate(pairs.items())]
-        assert old.api().put("pipeline-groups/filters?wait=9", {"name": "filters", "pipelines": sources}).json["status"] == "running"
-        assert old.api().put("scaling-policy", {"min_workers": 2, "max_workers": 9, "up_threshold": 5, "down_threshold": 1, "cooldown_secs": 7,
-                                                "webhook_url": None}).status == 200
+        sources = [
+            {"name": f"p{n}", "source": filter_program(i, o) + "# again\n"} for n, (i, o) in enumerate(pairs.items())
+        ]
+        assert (
+            old.api().put("pipeline-groups/filters?wait=9", {"name": "filters", "pipelines": sources}).json["status"]
+            == "running"
+        )
+        assert (
+            old.api()
+            .put(
+                "scaling-policy",
+                {
+                    "min_workers": 2,
+                    "max_workers": 9,
+                    "up_threshold": 5,
+                    "down_threshold": 1,
+                    "cooldown_secs": 7,
+                    "webhook_url": None,
+                },
+            )
+            .status
+            == 200
+        )
         follower = next(c for c in old.coordinators if c is not old.wait_leader())
         output = perun("backup", "save", path, "--server", follower.url, "--with-secrets", "--passphrase-file", phrase)
-        assert re.fullmatch(rf"{path}: log index \d+, groups: 1, connectors: 1, with secrets, encrypted, {path.stat().st_size} bytes\n", output), output
+        assert re.fullmatch(
+            rf"{path}: log index \d+, groups: 1, connectors: 1, with secrets, encrypted, {path.stat().st_size} bytes\n",
+            output,
+        ), output
         assert "actor=anonymous secrets=true" in old.wait_leader().process.wait_line("backup_created")
         assert path.stat().st_mode & 0o777 == 0o600 and SECRET.encode() not in path.read_bytes()
         before, old_epochs = configuration(old.api()), epochs(old.api())
@@ -83,7 +112,11 @@ def test_restored_cluster_resumes_broker_sessions_while_old_workers_still_run():
             assert new.api().get("members").json["members"][2]["role"] == "voter"
             source.publish(400).close()
             for topic_in, topic_out in pairs.items():
-                assert wait_until(lambda i=topic_in, o=topic_out: sink.seen(o) == source.expected(i), 60, f"all outputs on {topic_out}")
+                assert wait_until(
+                    lambda i=topic_in, o=topic_out: sink.seen(o) == source.expected(i),
+                    60,
+                    f"all outputs on {topic_out}",
+                )
         sink.close()
 
 
@@ -92,7 +125,12 @@ def test_running_workers_reconnect_to_a_restored_coordinator():
         pairs, coordinator, path = deploy_filters(cluster), cluster.coordinators[0], cluster.folder / "c.backup"
         perun("backup", "save", path, "--server", coordinator.url)
         late_program = filter_program("in/late", "out/late")
-        assert coordinator.api.post("pipeline-groups?wait=9", {"name": "late", "pipelines": [{"name": "p", "source": late_program}]}).json["status"] == "running"
+        assert (
+            coordinator.api.post(
+                "pipeline-groups?wait=9", {"name": "late", "pipelines": [{"name": "p", "source": late_program}]}
+            ).json["status"]
+            == "running"
+        )
         log_offsets = {worker.id: len(worker.process.lines) for worker in cluster.workers}
         sink = Sink(cluster.broker.port, list(pairs.values()))
         source = Source(cluster.broker.port, list(pairs)).start(500)
@@ -104,11 +142,20 @@ def test_running_workers_reconnect_to_a_restored_coordinator():
         wait_running(cluster)
         source.stop().publish(100).close()
         for topic_in, topic_out in pairs.items():
-            assert wait_until(lambda i=topic_in, o=topic_out: sink.seen(o) == source.expected(i), 60, f"all outputs on {topic_out}")
+            assert wait_until(
+                lambda i=topic_in, o=topic_out: sink.seen(o) == source.expected(i), 60, f"all outputs on {topic_out}"
+            )
         sink.close()
         assert coordinator.api.get("pipeline-groups/late").status == 404
-        assert wait_until(lambda: any("pipeline=late/p " in line and "state=stopped" in line
-                                      for worker in cluster.workers for line in worker.process.lines[log_offsets[worker.id]:]), 30, "the pipeline deployed after the backup to stop")
+        assert wait_until(
+            lambda: any(
+                "pipeline=late/p " in line and "state=stopped" in line
+                for worker in cluster.workers
+                for line in worker.process.lines[log_offsets[worker.id] :]
+            ),
+            30,
+            "the pipeline deployed after the backup to stop",
+        )
 
 
 def test_backup_is_a_prefix_of_the_writes_that_includes_all_acknowledged_ones():
@@ -117,8 +164,14 @@ def test_backup_is_a_prefix_of_the_writes_that_includes_all_acknowledged_ones():
 
         def write():
             while not stop_event.is_set():
-                assert cluster.coordinators[len(written) % 3].api.post("connectors", {"name": f"c{len(written)}", **HTTP}).status == 201
+                assert (
+                    cluster.coordinators[len(written) % 3]
+                    .api.post("connectors", {"name": f"c{len(written)}", **HTTP})
+                    .status
+                    == 201
+                )
                 written.append(len(written))
+
         writer = threading.Thread(target=write)
         writer.start()
         for n in range(5):
@@ -144,12 +197,19 @@ def test_backup_without_secrets_lists_them_and_works_once_they_are_supplied():
         spec = {"name": "filters", "pipelines": [{"name": name, "source": source} for name, source in sources.items()]}
         assert old.api().post("pipeline-groups?wait=9", spec).json["status"] == "running"
         perun("backup", "save", path, "--server", old.coordinators[0].url)
-        unreachable = {"connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": str(free_port()), "username": "u", "password": SECRET}}
+        unreachable = {
+            "connector_type": "mqtt",
+            "params": {"host": "127.0.0.1", "port": str(free_port()), "username": "u", "password": SECRET},
+        }
         # During an update, the cluster state also holds the previous connector settings.
         assert old.api().put("connectors/mq?wait=0", unreachable).status == 200
         perun("backup", "save", old.folder / "updating", "--server", old.coordinators[0].url)
         updating = (old.folder / "updating").read_bytes()
-        assert SECRET.encode() not in path.read_bytes() + updating and b"env:PERUN_SECRET_WORD" in updating and updating.count(b'"contents":') >= 2
+        assert (
+            SECRET.encode() not in path.read_bytes() + updating
+            and b"env:PERUN_SECRET_WORD" in updating
+            and updating.count(b'"contents":') >= 2
+        )
         assert inspect_backup(path)["missing"] == ["connector mq: password", "program filters/alone"]
         assert "omitted secrets (2): connector mq: password, program filters/alone" in perun("backup", "inspect", path)
         for part in old.workers + old.coordinators:
@@ -158,10 +218,21 @@ def test_backup_without_secrets_lists_them_and_works_once_they_are_supplied():
             assert new.api().get("connectors/hook").json == hook
 
             def errors():
-                return {p["pipeline_name"]: p["error"] or "" for p in new.api().get("pipeline-groups/filters").json["placements"]}
-            wait_until(lambda: "password was omitted from the backup" in errors()["shared"] and "parameter `password`" in errors()["alone"], 30, "both pipelines to report the missing password")
+                return {
+                    p["pipeline_name"]: p["error"] or ""
+                    for p in new.api().get("pipeline-groups/filters").json["placements"]
+                }
+
+            wait_until(
+                lambda: "password was omitted from the backup" in errors()["shared"]
+                and "parameter `password`" in errors()["alone"],
+                30,
+                "both pipelines to report the missing password",
+            )
             params = {"host": "127.0.0.1", "port": str(old.broker.port), "username": "u"}
-            refused = new.api().put("connectors/mq", {"connector_type": "mqtt", "params": {**params, "password": "***"}})
+            refused = new.api().put(
+                "connectors/mq", {"connector_type": "mqtt", "params": {**params, "password": "***"}}
+            )
             assert (refused.status, refused.json["code"]) == (400, "connector_validation"), refused
             files = new.folder / "all.json"
             mq = {"name": "mq", "connector_type": "mqtt", "params": {**params, "password": SECRET}}
@@ -180,11 +251,14 @@ def test_the_path_of_a_webhook_url_is_a_secret():
         assert hook["params"] == {"url": f"{server}/***"}
         policy = {"min_workers": 1, "max_workers": 2, "up_threshold": 5.0, "down_threshold": 1.0, "cooldown_secs": 60}
         assert api.put("scaling-policy", {**policy, "webhook_url": url}).json["webhook_url"] == f"{server}/***"
-        source = (f'let address = "{url}"\nconnector a = http(url: address)\nconnector b = http(url: "{url}")\n'
-                  'stream S = E.from(mq, topic: "in").to(a).to(b).to(hook)\n')
+        source = (
+            f'let address = "{url}"\nconnector a = http(url: address)\nconnector b = http(url: "{url}")\n'
+            'stream S = E.from(mq, topic: "in").to(a).to(b).to(hook)\n'
+        )
 
         def deploy(program):
             return api.put("pipeline-groups/g?wait=1", {"pipelines": [{"name": "p", "source": program}]}).json
+
         shown = deploy(source)["sources"]["p"]
         assert shown == source.replace("services/pathSecret", "***")
         assert deploy(shown)["version"] == 1
@@ -206,7 +280,9 @@ def test_documented_backup_commands_work(tmp_path):
         assert cluster.api().post("connectors", {"name": "kept", **HTTP}).status == 201
         env = {**os.environ, "PERUN_SERVER": cluster.coordinators[0].url}
         for command in commands[:-1]:
-            result = subprocess.run([binary(), *command.split()[1:]], cwd=tmp_path, env=env, capture_output=True, text=True, check=False)
+            result = subprocess.run(
+                [binary(), *command.split()[1:]], cwd=tmp_path, env=env, capture_output=True, text=True, check=False
+            )
             assert result.returncode == 0 and result.stderr == "", (command, result)
     port = free_port(2)
     coordinator = Process("restored", [binary(), *commands[-1].split()[1:], "--port", port], tmp_path, cwd=tmp_path)
@@ -225,11 +301,19 @@ CORRUPTIONS = {
     "the file is not a perun backup": lambda data: b"PK" + data,
     "the backup is truncated": lambda data: data[:-1],
     "the backup is truncated. Use": lambda data: data[:40],
-    "checksum mismatch": lambda data: data[:len(data) // 2] + bytes([data[len(data) // 2] ^ 1]) + data[len(data) // 2 + 1:],
+    "checksum mismatch": lambda data: data[: len(data) // 2]
+    + bytes([data[len(data) // 2] ^ 1])
+    + data[len(data) // 2 + 1 :],
     "the backup is damaged": lambda data: data + b"\n",
     "older perun (format 6,": lambda data: with_checksum(re.sub(rb'"format":\d+', b'"format":6', data[:-65])),
-    "created by perun 99.0.0, which is newer": lambda data: with_checksum(re.sub(rb'"version":"[^"]*"', b'"version":"99.0.0"',
-                                                                            re.sub(rb'"format":\d+', b'"format":999', data[:-65], count=1), count=1)),
+    "created by perun 99.0.0, which is newer": lambda data: with_checksum(
+        re.sub(
+            rb'"version":"[^"]*"',
+            b'"version":"99.0.0"',
+            re.sub(rb'"format":\d+', b'"format":999', data[:-65], count=1),
+            count=1,
+        )
+    ),
 }
 
 
@@ -246,15 +330,28 @@ def test_invalid_backups_and_overwrites_are_rejected():
         for message, damage in CORRUPTIONS.items():
             (folder / "bad").write_bytes(damage(data))
             for command in (["inspect"], ["restore", "--data-dir", folder / "never"]):
-                assert f"{folder / 'bad'}: " in (output := perun("backup", *command, folder / "bad", code=1)) and message in output, (message, output)
+                assert (
+                    f"{folder / 'bad'}: " in (output := perun("backup", *command, folder / "bad", code=1))
+                    and message in output
+                ), (message, output)
         assert not (folder / "never").exists()
-        assert "must be used together" in perun("backup", "save", folder / "s", "--server", url, "--with-secrets", code=2)
-        assert "at least 8" in perun("backup", "save", folder / "s", "--server", url, "--with-secrets", "--passphrase-file", short, code=1)
+        assert "must be used together" in perun(
+            "backup", "save", folder / "s", "--server", url, "--with-secrets", code=2
+        )
+        assert "at least 8" in perun(
+            "backup", "save", folder / "s", "--server", url, "--with-secrets", "--passphrase-file", short, code=1
+        )
         perun("backup", "save", folder / "s", "--server", url, "--with-secrets", "--passphrase-file", phrase)
         assert "use --passphrase-file to list its contents" in perun("backup", "inspect", folder / "s")
         assert "a different passphrase" in perun("backup", "inspect", folder / "s", "--passphrase-file", other, code=1)
-        assert "Provide its passphrase with --passphrase-file" in perun("backup", "restore", folder / "s", "--data-dir", folder / "never", code=1)
+        assert "Provide its passphrase with --passphrase-file" in perun(
+            "backup", "restore", folder / "s", "--data-dir", folder / "never", code=1
+        )
         own = cluster.coordinators[0].data_dir
-        assert "already contains the log of coordinator 1; specify a new or empty directory" in perun("backup", "restore", path, "--data-dir", own, code=1)
-        assert "is not empty and is not a perun data directory" in perun("backup", "restore", path, "--data-dir", folder, code=1)
+        assert "already contains the log of coordinator 1; specify a new or empty directory" in perun(
+            "backup", "restore", path, "--data-dir", own, code=1
+        )
+        assert "is not empty and is not a perun data directory" in perun(
+            "backup", "restore", path, "--data-dir", folder, code=1
+        )
         assert not list(folder.glob("*.backup.*"))

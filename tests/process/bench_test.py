@@ -7,7 +7,9 @@ from bench import cluster, control, dashboard, failover, sizing, standby
 
 
 def test_failover_benchmark_runs(monkeypatch):
-    monkeypatch.setattr(failover, "SCENARIOS", [(scenario, prefix, n, 1) for scenario, prefix, n, _ in failover.SCENARIOS])
+    monkeypatch.setattr(
+        failover, "SCENARIOS", [(scenario, prefix, n, 1) for scenario, prefix, n, _ in failover.SCENARIOS]
+    )
     rows = {row["name"]: row for row in failover.run(quick=True)}
     for prefix in ("w_kill", "w_frozen", "w_drain"):
         assert rows[f"{prefix}.published"]["value"] > 0 and rows[f"{prefix}.lost"]["value"] == 0
@@ -16,11 +18,27 @@ def test_failover_benchmark_runs(monkeypatch):
 def test_cluster_benchmark_runs(monkeypatch):
     monkeypatch.setattr(cluster, "KILLS_QUICK", 2)
     rows = {row["name"]: row for row in cluster.run(quick=True)}
-    assert rows["deploy_200_s"]["n"] == 3 and rows["worker_failover_ms.p50"]["n"] == rows["leader_failover_ms.p50"]["n"] == 2
+    assert (
+        rows["deploy_200_s"]["n"] == 3
+        and rows["worker_failover_ms.p50"]["n"] == rows["leader_failover_ms.p50"]["n"] == 2
+    )
 
 
 def test_standby_benchmark_runs(monkeypatch):
-    monkeypatch.setattr(standby, "QUICK", {"kills": 1, "freezes": 1, "seconds": 0.1, "rounds": 1, "snapshots": 1, "state_mb": 2, "pipelines": 3, "mass_failover_rounds": 1})
+    monkeypatch.setattr(
+        standby,
+        "QUICK",
+        {
+            "kills": 1,
+            "freezes": 1,
+            "seconds": 0.1,
+            "rounds": 1,
+            "snapshots": 1,
+            "state_mb": 2,
+            "pipelines": 3,
+            "mass_failover_rounds": 1,
+        },
+    )
     for rate in ("RATE", "LATENCY_RATE", "CPU_RATE"):
         monkeypatch.setattr(standby, rate, 200)
     monkeypatch.setattr(standby, "RELAXED_TIMEOUTS", True)
@@ -33,7 +51,11 @@ def test_standby_benchmark_runs(monkeypatch):
 def test_sizing_benchmark_runs(monkeypatch):
     monkeypatch.setattr(sizing, "QUICK", (20, 1000, 1000, 5))
     rows = {row["name"]: row["value"] for row in sizing.run(quick=True)}
-    assert rows["filter_us_per_event"] > 0 and rows["state_dir_bytes_per_event"] > rows["payload_bytes"] and rows["log_entries_for_events"] == 0
+    assert (
+        rows["filter_us_per_event"] > 0
+        and rows["state_dir_bytes_per_event"] > rows["payload_bytes"]
+        and rows["log_entries_for_events"] == 0
+    )
 
 
 def test_dashboard_benchmark_runs(monkeypatch):
@@ -43,7 +65,10 @@ def test_dashboard_benchmark_runs(monkeypatch):
     assert rows["longest_task_ms.loss"] > 0 and rows["all_screens_unpacked_kib"] > 0
 
 
-@pytest.mark.skipif(not shutil.which("etcd") or not shutil.which("wrk"), reason="requires etcd and wrk; install them with .ci/install bench")
+@pytest.mark.skipif(
+    not shutil.which("etcd") or not shutil.which("wrk"),
+    reason="requires etcd and wrk; install them with .ci/install bench",
+)
 def test_control_plane_benchmark_runs(monkeypatch):
     monkeypatch.setattr(control, "QUICK", {"rounds": 1, "kills": 1, "restarts": 1, "minutes": 0.02, "commands_s": 1})
     monkeypatch.setattr(control, "ENTRIES", 100)

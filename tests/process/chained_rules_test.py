@@ -45,22 +45,32 @@ def test_a_worker_logs_a_source_that_accepts_nothing_once(single):
         source.publish(1)
         wait_until(lambda: sum("print All" in line for line in worker.lines) == count, 60, "the message to arrive")
     source.close()
-    line, = [line for line in worker.lines if "type_mismatch" in line]
+    (line,) = [line for line in worker.lines if "type_mismatch" in line]
     assert f'stream=Hot topic=metric expected=Reading received=Metric fix="{FIX}"' in line
 
 
-@pytest.mark.parametrize("program, events, count", [
-    (READER % "", METRIC * 2, 1),
-    (READER % "" + "\n" + PRODUCER, METRIC, 1),
-    (READER % ", time: ts, allowed_lateness: 1s", METRIC, 1),
-    (READER % ', type: "kind"', '>metric {"kind":"Metric"}\n', 1),
-    (READER % "", METRIC + ">metric {}\n", 0),
-    (READER % "" + '\nstream M = Metric.from(mq, topic: "metric")', METRIC * 99, 0),
-    (READER % "" + '\nstream M = Metric.from(mq, topic: "metric")', METRIC * 100, 1),
-], ids=["unknown", "stream_name", "event_time", "type_field", "accepted", "routed", "routed_100"])
+@pytest.mark.parametrize(
+    "program, events, count",
+    [
+        (READER % "", METRIC * 2, 1),
+        (READER % "" + "\n" + PRODUCER, METRIC, 1),
+        (READER % ", time: ts, allowed_lateness: 1s", METRIC, 1),
+        (READER % ', type: "kind"', '>metric {"kind":"Metric"}\n', 1),
+        (READER % "", METRIC + ">metric {}\n", 0),
+        (READER % "" + '\nstream M = Metric.from(mq, topic: "metric")', METRIC * 99, 0),
+        (READER % "" + '\nstream M = Metric.from(mq, topic: "metric")', METRIC * 100, 1),
+    ],
+    ids=["unknown", "stream_name", "event_time", "type_field", "accepted", "routed", "routed_100"],
+)
 def test_simulate_reports_a_source_that_accepts_nothing(tmp_path, program, events, count):
     (tmp_path / "p.vpl").write_text(program)
-    result = subprocess.run([binary(), "simulate", "-p", tmp_path / "p.vpl", "-e", "-"], input=events, text=True,
-                          capture_output=True, timeout=60, check=True)
+    result = subprocess.run(
+        [binary(), "simulate", "-p", tmp_path / "p.vpl", "-e", "-"],
+        input=events,
+        text=True,
+        capture_output=True,
+        timeout=60,
+        check=True,
+    )
     expected = f"`Hot` accepted no message: it expects the type `Reading` and received `Metric` ({FIX})"
     assert [line for line in result.stderr.splitlines() if "accepted no message" in line] == [expected] * count

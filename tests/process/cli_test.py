@@ -18,15 +18,23 @@ from tests.process.conftest import deploy_filters, filter_program
 
 
 def perun(cluster, *argv, stdin=None):
-    env = {"PERUN_SERVER": ",".join(cluster.peer_urls) if cluster else f"http://127.0.0.1:{free_port()}", "PATH": "/usr/bin:/bin", "PERUN_TIMEOUT": "60",
-           "PERUN_WAIT": "30"}
+    env = {
+        "PERUN_SERVER": ",".join(cluster.peer_urls) if cluster else f"http://127.0.0.1:{free_port()}",
+        "PATH": "/usr/bin:/bin",
+        "PERUN_TIMEOUT": "60",
+        "PERUN_WAIT": "30",
+    }
     return subprocess.run([binary(), *argv], env=env, input=stdin, capture_output=True, text=True, timeout=60)
 
 
 def write_specs(tmp_path, cluster):
     (tmp_path / "hot.vpl").write_text(filter_program("in/0", "out/0"))
-    spec = {"connectors": [{"name": "mq", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": str(cluster.broker.port)}}],
-            "groups": [{"name": "plant", "pipelines": [{"name": "hot", "source_file": "hot.vpl"}]}]}
+    spec = {
+        "connectors": [
+            {"name": "mq", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": str(cluster.broker.port)}}
+        ],
+        "groups": [{"name": "plant", "pipelines": [{"name": "hot", "source_file": "hot.vpl"}]}],
+    }
     (tmp_path / "plant.json").write_text(json.dumps(spec))
     return tmp_path / "plant.json"
 
@@ -36,7 +44,10 @@ def test_apply_get_describe_migrate_drain_delete(cluster, tmp_path):
     result = perun(cluster, "apply", "-f", str(spec))
     assert (result.returncode, result.stdout) == (0, "connector mq: created\ngroup plant: created, running\n"), result
     result = perun(cluster, "apply", "-f", str(spec))
-    assert (result.returncode, result.stdout) == (0, "connector mq: up to date\ngroup plant: up to date, running\n"), result
+    assert (result.returncode, result.stdout) == (
+        0,
+        "connector mq: up to date\ngroup plant: up to date, running\n",
+    ), result
 
     result = perun(cluster, "get", "pipelines")
     header, row = result.stdout.split("\n")[:2]
@@ -69,7 +80,9 @@ def test_apply_get_describe_migrate_drain_delete(cluster, tmp_path):
         assert "pipeline plant/hot" in line and f"{source} -> {target}, manual, " in line, line
 
     result = perun(cluster, "delete", "connector", "mq")
-    assert result.returncode == 1 and "in use by plant (409 connector_in_use); change or delete" in result.stderr, result
+    assert (
+        result.returncode == 1 and "in use by plant (409 connector_in_use); change or delete" in result.stderr
+    ), result
     assert perun(cluster, "delete", "group", "plant").returncode == 0
     assert perun(cluster, "delete", "connector", "mq").returncode == 0
 
@@ -87,33 +100,57 @@ def test_documented_commands_produce_the_documented_output(single, tmp_path):
     commands = [re.match(r"\$ perun (.*)\n", text) for kind, text in blocks if kind == "console"]
     assert len(commands) == 3
     for command in commands:
-        result = subprocess.run([binary(), *command[1].split()], env={"PERUN_SERVER": single.peer_urls[0], "PERUN_WAIT": "30"}, cwd=tmp_path,
-                              capture_output=True, text=True, timeout=60)
-        assert (result.returncode, result.stdout) == (0, command.string[command.end():]), result
+        result = subprocess.run(
+            [binary(), *command[1].split()],
+            env={"PERUN_SERVER": single.peer_urls[0], "PERUN_WAIT": "30"},
+            cwd=tmp_path,
+            capture_output=True,
+            text=True,
+            timeout=60,
+        )
+        assert (result.returncode, result.stdout) == (0, command.string[command.end() :]), result
 
 
 def test_why_uses_the_state_of_a_running_pipeline_without_changing_it(single):
     """When `perun why` runs, the window contains the events 3, 4, 5 and 6."""
     single.add_mqtt_connector()
     source = 'stream Fives = SensorReading.from(mq, topic: "in/0").where(seq > 2).window(5).aggregate(sum: sum(seq)).having(sum > 30).to(mq, topic: "out")\n'
-    assert perun(single, "apply", "-f", "-", stdin=json.dumps({"name": "why", "pipelines": [{"name": "p", "source": source}]})).returncode == 0
+    assert (
+        perun(
+            single,
+            "apply",
+            "-f",
+            "-",
+            stdin=json.dumps({"name": "why", "pipelines": [{"name": "p", "source": source}]}),
+        ).returncode
+        == 0
+    )
     events = Source(single.broker.port, ["in/0"])
     events.publish(7).close()
 
     def inputs_processed():
         return sum(p["events_in"] for p in single.api().get("metrics").json["pipelines"] if p["pipeline_name"] == "p")
+
     wait_until(lambda: inputs_processed() == 7, 30, "the inputs to be processed")
     event_lines = '>in/0 {"event_type":"SensorReading","seq":1}\n>in/0 {"event_type":"SensorReading","seq":7}\n'
     for _ in range(2):
         result = perun(single, "why", "why", "p", "-", stdin=event_lines)
-        assert result.returncode == 0 and [line for line in result.stderr.splitlines() if line.startswith("event ")] == [
-            "event 1: filtered: seq > 2 is false (seq = 1)", "event 2: filtered: sum > 30 is false (sum = 25)"], result
+        assert result.returncode == 0 and [
+            line for line in result.stderr.splitlines() if line.startswith("event ")
+        ] == [
+            "event 1: filtered: seq > 2 is false (seq = 1)",
+            "event 2: filtered: sum > 30 is false (sum = 25)",
+        ], result
     result = perun(single, "why", "why", "p", "-", stdin=event_lines.replace('"seq":7', '"seq":17'))
     assert json.loads(result.stdout.strip().split("\t")[-1])["sum"] == 35 and inputs_processed() == 7, result
     pretty = json.dumps({"event_type": "SensorReading", "seq": 1}, indent=2)  # Pretty-printed JSON is also accepted.
     for end in ("", "\n"):
         result = perun(single, "why", "why", "p", "-", stdin=pretty + end)
-        assert (result.returncode, result.stdout, result.stderr) == (0, "", "event 1: filtered: seq > 2 is false (seq = 1)\n"), result
+        assert (result.returncode, result.stdout, result.stderr) == (
+            0,
+            "",
+            "event 1: filtered: seq > 2 is false (seq = 1)\n",
+        ), result
     assert perun(single, "why", "why", "p", "-", "-o", "json", stdin=pretty).returncode == 2
     assert perun(single, "why", "why", "nobody", "-", stdin="").returncode == 1
     assert perun(single, "delete", "group", "why").returncode == 0
@@ -126,7 +163,10 @@ def test_why_reports_the_outcome_for_each_replica(single, tmp_path):
     assert perun(single, "apply", "-f", "-", stdin=json.dumps(group)).returncode == 0
     event_lines = '>in {"id":3,"v":1}\n{"id":3,"v":1}\nR { id: 3, v: 1 }\n'
     (tmp_path / "asked").write_text(event_lines)
-    other, own = ([f"event {n}: {outcome}" for n in (1, 2, 3)] for outcome in ("unmatched: handled by another replica", "filtered: v > 2 is false (v = 1)"))
+    other, own = (
+        [f"event {n}: {outcome}" for n in (1, 2, 3)]
+        for outcome in ("unmatched: handled by another replica", "filtered: v > 2 is false (v = 1)")
+    )
     for events in "-", "/dev/stdin", str(tmp_path / "asked"):
         result = perun(single, "why", "g", "p", events, stdin=event_lines)
         assert (result.returncode, result.stderr.splitlines()) == (0, ["g/p#0:", *other, "g/p#1:", *own]), result
@@ -138,10 +178,18 @@ def test_diff_does_not_report_a_rescale_as_a_migration(single):
     single.add_mqtt_connector()
 
     def group(replicas):
-        return json.dumps({"name": "g", "pipelines": [{"name": "p", "source": 'stream A = R.from(mq, topic: "in")', "replicas": replicas}]})
+        return json.dumps(
+            {
+                "name": "g",
+                "pipelines": [{"name": "p", "source": 'stream A = R.from(mq, topic: "in")', "replicas": replicas}],
+            }
+        )
+
     assert perun(single, "apply", "-f", "-", stdin=group(2)).returncode == 0
     assert [perun(single, "diff", "-f", "-", stdin=group(replicas)).stdout.splitlines()[1] for replicas in (1, 3)] == [
-        "  pipeline p: changed, will restart on w1", "  pipeline p: changed, will restart on w1, w1, w1"]
+        "  pipeline p: changed, will restart on w1",
+        "  pipeline p: changed, will restart on w1, w1, w1",
+    ]
 
 
 def test_describe_does_not_blame_the_worker_for_a_broker_outage(single):
@@ -149,7 +197,10 @@ def test_describe_does_not_blame_the_worker_for_a_broker_outage(single):
     group = {"name": "g", "pipelines": [{"name": "p", "source": 'stream A = R.from(mq, topic: "in")'}]}
     assert perun(single, "apply", "-f", "-", "--wait", "0", stdin=json.dumps(group)).returncode == 0
     wait_until(lambda: single.api().get("pipelines/g/p").json["error"], 30, "the connection error")
-    assert "\noperator statistics are unavailable because the pipeline is not running\n" in perun(single, "describe", "pipeline", "g/p").stdout
+    assert (
+        "\noperator statistics are unavailable because the pipeline is not running\n"
+        in perun(single, "describe", "pipeline", "g/p").stdout
+    )
 
 
 def test_describe_escapes_special_characters_in_group_names(single):
@@ -165,19 +216,38 @@ def test_apply_reports_the_result_of_an_update(single):
     single.add_mqtt_connector("locked", password="env:PERUN_SECRET_NOT_SET")
 
     def apply(source):
-        result = perun(single, "apply", "-f", "-", stdin=json.dumps({"name": "g", "pipelines": [{"name": "p", "source": source}]}))
+        result = perun(
+            single, "apply", "-f", "-", stdin=json.dumps({"name": "g", "pipelines": [{"name": "p", "source": source}]})
+        )
         return result.returncode, result.stdout, result.stderr
+
     assert apply(filter_program("a", "b")) == (0, "group g: created, running\n", "")
     assert apply(filter_program("a", "c")) == (0, "group g: updated, running\n", "")
     code, output, reason = apply(filter_program("a", "c").replace("from(mq", "from(locked"))
-    assert (code, output) == (1, "group g: rolled back, running\n") and "pipeline p: " in reason and "PERUN_SECRET_NOT_SET" in reason, reason
+    assert (
+        (code, output) == (1, "group g: rolled back, running\n")
+        and "pipeline p: " in reason
+        and "PERUN_SECRET_NOT_SET" in reason
+    ), reason
     assert apply(filter_program("a", "c")) == (0, "group g: up to date, running\n", "")
-    unplaceable = {"name": "h", "pipelines": [{"name": "p", "source": filter_program("d", "e"), "worker_selector": {"zone": "none"}}]}
+    unplaceable = {
+        "name": "h",
+        "pipelines": [{"name": "p", "source": filter_program("d", "e"), "worker_selector": {"zone": "none"}}],
+    }
     result = perun(single, "apply", "-f", "-", "--wait", "0.1", stdin=json.dumps(unplaceable))
     assert (result.returncode, result.stdout) == (4, "group h: created, deploying\n"), result
-    assert result.stderr == "perun: group h, pipeline p: Deploying: no ready worker has free capacity and the required labels\n"
+    assert (
+        result.stderr
+        == "perun: group h, pipeline p: Deploying: no ready worker has free capacity and the required labels\n"
+    )
     row = next(line for line in perun(single, "get", "pipelines").stdout.split("\n") if line.startswith("h "))
-    assert row.split(maxsplit=6)[2:] == ["(unplaced)", "Deploying", "0", "-", "no ready worker has free capacity and the required labels"], row
+    assert row.split(maxsplit=6)[2:] == [
+        "(unplaced)",
+        "Deploying",
+        "0",
+        "-",
+        "no ready worker has free capacity and the required labels",
+    ], row
 
 
 def test_apply_reports_pipelines_that_fail_after_a_connector_update(single):
@@ -186,47 +256,86 @@ def test_apply_reports_pipelines_that_fail_after_a_connector_update(single):
     assert perun(single, "apply", "-f", "-", stdin=json.dumps(spec)).returncode == 0
 
     def apply(*flags, **params):
-        connector = {"name": "mq", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": str(free_port()), **params}}
+        connector = {
+            "name": "mq",
+            "connector_type": "mqtt",
+            "params": {"host": "127.0.0.1", "port": str(free_port()), **params},
+        }
         result = perun(single, "apply", "-f", "-", *flags, stdin=json.dumps({"connectors": [connector]}))
         return result.returncode, result.stdout, result.stderr
+
     code, output, reason = apply(password="env:PERUN_SECRET_NOT_SET")
     assert (code, output) == (1, "connector mq: updated\n") and "PERUN_SECRET_NOT_SET" in reason, reason
-    assert reason.startswith("perun: connector mq, pipeline g/p: rolled_back: ") and "rolled back to the previous connector settings" in reason, reason
+    assert (
+        reason.startswith("perun: connector mq, pipeline g/p: rolled_back: ")
+        and "rolled back to the previous connector settings" in reason
+    ), reason
     assert apply("--wait", "0")[0] == 0  # Without waiting, the command cannot see the failure.
     code, output, reason = apply("--wait", "0.5")
-    assert (code, output) == (4, "connector mq: updated\n") and reason.startswith("perun: connector mq, pipeline g/p: Deploying: "), reason
+    assert (code, output) == (4, "connector mq: updated\n") and reason.startswith(
+        "perun: connector mq, pipeline g/p: Deploying: "
+    ), reason
 
 
 def test_apply_reports_validation_errors_of_a_new_connector(single):
-    result = perun(single, "apply", "-f", "-", stdin=json.dumps({"connectors": [{"name": "k", "connector_type": "kafka", "params": {}}], "groups": []}))
-    assert result.returncode == 1 and "400 connector_validation" in result.stderr and "not_found" not in result.stderr, result
+    result = perun(
+        single,
+        "apply",
+        "-f",
+        "-",
+        stdin=json.dumps({"connectors": [{"name": "k", "connector_type": "kafka", "params": {}}], "groups": []}),
+    )
+    assert (
+        result.returncode == 1 and "400 connector_validation" in result.stderr and "not_found" not in result.stderr
+    ), result
 
 
 def test_duplicate_names_are_rejected_before_anything_is_applied(single, tmp_path):
     group = {"name": "g", "pipelines": [{"name": "p", "source": filter_program("a", "b")}]}
     spec = tmp_path / "twice.json"
-    spec.write_text(json.dumps({"connectors": [{"name": "g", "connector_type": "console", "params": {}}], "groups": [group, group]}))
+    spec.write_text(
+        json.dumps({"connectors": [{"name": "g", "connector_type": "console", "params": {}}], "groups": [group, group]})
+    )
     result = perun(single, "apply", "-f", str(spec))
-    assert (result.returncode, result.stdout, result.stderr) == (1, "", f"perun: {spec}: group g is already defined in this file; rename one of them\n"), result
+    assert (result.returncode, result.stdout, result.stderr) == (
+        1,
+        "",
+        f"perun: {spec}: group g is already defined in this file; rename one of them\n",
+    ), result
     assert single.api().get("connectors").json["total"] == 0
 
 
 def test_apply_locates_each_error_and_continues_with_the_other_objects(single, tmp_path):
     single.add_mqtt_connector()
     (tmp_path / "good.vpl").write_text(filter_program("a", "b"))
-    (tmp_path / "odd.vpl").write_text('stream Unused = Nobody.where(x > 1)\n' + filter_program("c", "d"))
-    (tmp_path / "bad.vpl").write_text('\nstream A = B.emt(x: 1)\n')
-    groups = [{"name": "refused", "pipelines": [{"name": "p", "source_file": "bad.vpl"}]},
-              {"name": "inline", "pipelines": [{"name": "p", "source": "stream = ("}]},
-              {"name": "odd", "pipelines": [{"name": "p", "source_file": "odd.vpl"}]},
-              {"name": "misspelt", "pipelines": [{"name": "p", "source_file": "good.vpl", "replica": 2}]},
-              {"name": "good", "pipelines": [{"name": "p", "source_file": "good.vpl"}]}]
+    (tmp_path / "odd.vpl").write_text("stream Unused = Nobody.where(x > 1)\n" + filter_program("c", "d"))
+    (tmp_path / "bad.vpl").write_text("\nstream A = B.emt(x: 1)\n")
+    groups = [
+        {"name": "refused", "pipelines": [{"name": "p", "source_file": "bad.vpl"}]},
+        {"name": "inline", "pipelines": [{"name": "p", "source": "stream = ("}]},
+        {"name": "odd", "pipelines": [{"name": "p", "source_file": "odd.vpl"}]},
+        {"name": "misspelt", "pipelines": [{"name": "p", "source_file": "good.vpl", "replica": 2}]},
+        {"name": "good", "pipelines": [{"name": "p", "source_file": "good.vpl"}]},
+    ]
     spec = tmp_path / "all.json"
-    spec.write_text(json.dumps({"groups": groups, "connectors": [{"name": "x", "connector_type": "mqt", "params": {}}]}))
+    spec.write_text(
+        json.dumps({"groups": groups, "connectors": [{"name": "x", "connector_type": "mqt", "params": {}}]})
+    )
     result = perun(single, "apply", "-f", str(spec))
-    assert (result.returncode, result.stdout) == (1, "group odd: created, running\ngroup good: created, running\n"), result
-    for part in (f"perun: {spec}: connector x: ", f"perun: {spec}: group refused: ", f"{tmp_path}/bad.vpl:2:14: error E021: ", "(did you mean `emit`?)",
-                 f"{spec}: group inline, source of p:1:", f"{tmp_path}/odd.vpl:1:17: warning W031: ", f"{spec}: group misspelt: pipelines[0].replica ", "(did you mean `replicas`?)"):
+    assert (result.returncode, result.stdout) == (
+        1,
+        "group odd: created, running\ngroup good: created, running\n",
+    ), result
+    for part in (
+        f"perun: {spec}: connector x: ",
+        f"perun: {spec}: group refused: ",
+        f"{tmp_path}/bad.vpl:2:14: error E021: ",
+        "(did you mean `emit`?)",
+        f"{spec}: group inline, source of p:1:",
+        f"{tmp_path}/odd.vpl:1:17: warning W031: ",
+        f"{spec}: group misspelt: pipelines[0].replica ",
+        "(did you mean `replicas`?)",
+    ):
         assert part in result.stderr, (part, result.stderr)
 
 
@@ -239,7 +348,12 @@ def test_get_lists_all_pages_as_table_and_json(single):
     assert {c["name"] for c in listed["connectors"]} == names and listed["total"] == 60
     assert {line.split()[0] for line in perun(single, "get", "connectors").stdout.split("\n")[1:-1]} == names
     for n in range(1000):
-        assert api.put("connectors/c0", {"name": "c0", "connector_type": "console", "params": {}, "description": str(n)}).status == 200
+        assert (
+            api.put(
+                "connectors/c0", {"name": "c0", "connector_type": "console", "params": {}, "description": str(n)}
+            ).status
+            == 200
+        )
     last = api.get("events?last=1").json["events"]
     assert json.loads(perun(single, "get", "events", "-o", "json").stdout)["events"][-1:] == last
     rows = perun(single, "get", "events").stdout.split("\n")[1:-1]
@@ -274,18 +388,33 @@ def test_control_characters_are_escaped_on_a_terminal(single, tmp_path):
     program = f'stream A = E.from(mq, topic: "in").to(mq, topic: "out")  # {words}{controls}\n'
     connector = {"name": "odd", "connector_type": "console", "description": f"{words}{controls}\x1b[2J"}
     for name, source in (("now", program), ("next", program.replace('"out"', '"other"'))):
-        (tmp_path / name).write_text(json.dumps({"connectors": [connector], "groups": [{"name": "g", "pipelines": [{"name": "p", "source": source}]}]}))
+        (tmp_path / name).write_text(
+            json.dumps(
+                {"connectors": [connector], "groups": [{"name": "g", "pipelines": [{"name": "p", "source": source}]}]}
+            )
+        )
     assert perun(single, "apply", "-f", str(tmp_path / "now")).returncode == 0
     # The event is larger than the output buffer, so a buffer boundary splits a UTF-8 character.
     event = f'{{"event_type":"E","text":"{(words + controls) * 5000}"}}'
     (tmp_path / "event").write_text(f">in {event}\n")
     why = ["why", "g", "p", str(tmp_path / "event")]
-    for argv, exit_code in ((["get", "connectors"], 0), (["describe", "connector", "odd"], 0), (["diff", "-f", str(tmp_path / "next")], 6), (why, 0),
-                            (["describe", "group", words + controls], 1), (["trace", "g", words + controls], 1)):
+    for argv, exit_code in (
+        (["get", "connectors"], 0),
+        (["describe", "connector", "odd"], 0),
+        (["diff", "-f", str(tmp_path / "next")], 6),
+        (why, 0),
+        (["describe", "group", words + controls], 1),
+        (["trace", "g", words + controls], 1),
+    ):
         text = on_terminal(200, *argv, *server, exit_code=exit_code)
         assert words + escaped in text and not set(text) & set(controls + "\x1b"), (argv, text[:500])
-    assert on_terminal(200, *why, *server).count(words + escaped) == 5000 and perun(single, *why).stdout == f"out\t{event}\n"
-    assert json.loads(on_terminal(200, "get", "connectors", "-o", "json", *server)) == json.loads(perun(single, "get", "connectors", "-o", "json").stdout)
+    assert (
+        on_terminal(200, *why, *server).count(words + escaped) == 5000
+        and perun(single, *why).stdout == f"out\t{event}\n"
+    )
+    assert json.loads(on_terminal(200, "get", "connectors", "-o", "json", *server)) == json.loads(
+        perun(single, "get", "connectors", "-o", "json").stdout
+    )
     source = Source(single.broker.port, [])
     with subprocess.Popen([binary(), "trace", "g", "--once", "1", *server], stdout=subprocess.PIPE, text=True) as trace:
         trace.stdout.readline()
@@ -298,19 +427,27 @@ def test_control_characters_are_escaped_on_a_terminal(single, tmp_path):
 
 def test_output_adapts_to_a_narrow_terminal(single):
     """Tables switch to one field per line, help text wraps, and wide characters count as two columns."""
+
     def shown(columns, *argv):
         return on_terminal(columns, *argv, "--server", single.peer_urls[0])
+
     mq = {"name": "mq", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": "1"}}
     wide = [{**mq, "description": "炉子在大厅后面"}, {**mq, "name": "other", "description": "x"}]
     assert perun(single, "apply", "-f", "-", stdin=json.dumps({"connectors": wide})).returncode == 0
-    assert shown(40, "get", "connectors") == "CONNECTOR  TYPE  DESCRIPTION\nmq         mqtt  炉子在大厅后面\nother      mqtt  x\n"
-    assert shown(30, "get", "connectors").startswith("CONNECTOR    mq\nTYPE         mqtt\nDESCRIPTION  炉子在大厅后面\n\nCONNECTOR    other\n")
+    assert (
+        shown(40, "get", "connectors") == "CONNECTOR  TYPE  DESCRIPTION\nmq         mqtt  炉子在大厅后面\nother      mqtt  x\n"
+    )
+    assert shown(30, "get", "connectors").startswith(
+        "CONNECTOR    mq\nTYPE         mqtt\nDESCRIPTION  炉子在大厅后面\n\nCONNECTOR    other\n"
+    )
     assert shown(20, "get", "migrations").startswith("GROUP ")  # An empty table still prints its header.
     assert shown(80, "get", "workers").startswith("WORKER  STATUS ")
     assert "(PERUN_STRONG)" in shown(4, "trace", "--help")  # Wrapping must terminate even if no word fits on a line.
     for columns in (40, 80):
         text = shown(columns, "trace", "--help")
-        assert all(len(line) <= columns for line in text.split("\n")) and " ".join(text.split()) == " ".join(perun(None, "trace", "--help").stdout.split())
+        assert all(len(line) <= columns for line in text.split("\n")) and " ".join(text.split()) == " ".join(
+            perun(None, "trace", "--help").stdout.split()
+        )
     for connector in wide:
         assert perun(single, "delete", "connector", connector["name"]).returncode == 0
 
@@ -318,29 +455,46 @@ def test_output_adapts_to_a_narrow_terminal(single):
 def test_apply_reports_a_state_reset_and_drain_reports_remaining_pipelines(single, tmp_path):
     def apply(limit):
         source = f'stream W = SensorReading.from(mq, topic: "in/0").window({limit}).aggregate(n: count()).to(mq, topic: "out")'
-        (tmp_path / "w.json").write_text(json.dumps({"groups": [{"name": "g", "pipelines": [{"name": "p", "source": source}]}]}))
+        (tmp_path / "w.json").write_text(
+            json.dumps({"groups": [{"name": "g", "pipelines": [{"name": "p", "source": source}]}]})
+        )
         return perun(single, "apply", "-f", str(tmp_path / "w.json"))
+
     single.add_mqtt_connector()
     assert apply(50).returncode == 0
     Source(single.broker.port, ["in/0"]).publish(3).close()
-    wait_until(lambda: single.api().get("pipeline-groups/g").json["placements"][0]["has_state"], 30, "the pipeline to report state")
+    wait_until(
+        lambda: single.api().get("pipeline-groups/g").json["placements"][0]["has_state"],
+        30,
+        "the pipeline to report state",
+    )
     row = next(line for line in perun(single, "get", "pipelines").stdout.split("\n") if line.startswith("g "))
     assert row.split(maxsplit=5)[5] == "none: only one worker  -", row
     result = apply(60)
-    assert (result.returncode, result.stdout) == (0, "group g: updated, running\n") and "the update reset some operator state" in result.stderr, result
+    assert (result.returncode, result.stdout) == (
+        0,
+        "group g: updated, running\n",
+    ) and "the update reset some operator state" in result.stderr, result
     result = perun(single, "drain", "w1", "--wait", "0.3")
     assert (result.returncode, result.stdout) == (4, "worker w1: draining, 1 pipelines left\n"), result
 
 
 def test_client_suggests_https_if_the_server_closes_the_connection():
     with socket.create_server(("127.0.0.1", 0)) as server:
+
         def hang_up():
             peer = server.accept()[0]
             peer.recv(1)
             peer.shutdown(socket.SHUT_RDWR)
+
         thread = threading.Thread(target=hang_up)
         thread.start()
-        result = subprocess.run([binary(), "get", "workers", "--server", f"http://127.0.0.1:{server.getsockname()[1]}"], capture_output=True, text=True, timeout=60)
+        result = subprocess.run(
+            [binary(), "get", "workers", "--server", f"http://127.0.0.1:{server.getsockname()[1]}"],
+            capture_output=True,
+            text=True,
+            timeout=60,
+        )
         thread.join()
     assert result.returncode == 3 and "if the coordinator uses TLS, use an https:// URL" in result.stderr, result
 
@@ -355,7 +509,9 @@ def test_deploy_reads_stdin_and_rejects_an_existing_group(single):
 
 
 def test_events_follow_accepts_a_server_url_with_a_trailing_slash(single, tmp_path):
-    following = Process("events", [binary(), "events", "--follow", "--server", single.peer_urls[0] + "/"], tmp_path).start()
+    following = Process(
+        "events", [binary(), "events", "--follow", "--server", single.peer_urls[0] + "/"], tmp_path
+    ).start()
     following.wait_line("worker_registered")
     # Create several events, because the first may be read from the history instead of the live stream.
     for name in ("a", "b", "c"):
@@ -391,10 +547,17 @@ def test_exit_codes(single, tmp_path):
     for command in ["coordinator", "server", "run", "check", "simulate", "apply", "get", "drain", "top", "events"]:
         result = perun(single, command, "--help")
         assert result.returncode == 0 and "--" in result.stdout, command
-    for content, output in (('{"name": ', "broken.json:1:"), ("[]", "broken.json:1:1: expected a group"), ('{"conectors":[]}', "broken.json: expected a group"),
-                          ('{"groups":{"name":"g"}}', "broken.json: expected a group"),
-                          ('{"pipelines":[]}', "broken.json: group without a name: "),
-                          ('{"name":"g","pipelines":[{"name":"p","source_file":"none.vpl"}]}', "broken.json: cannot read the source_file of pipeline p")):
+    for content, output in (
+        ('{"name": ', "broken.json:1:"),
+        ("[]", "broken.json:1:1: expected a group"),
+        ('{"conectors":[]}', "broken.json: expected a group"),
+        ('{"groups":{"name":"g"}}', "broken.json: expected a group"),
+        ('{"pipelines":[]}', "broken.json: group without a name: "),
+        (
+            '{"name":"g","pipelines":[{"name":"p","source_file":"none.vpl"}]}',
+            "broken.json: cannot read the source_file of pipeline p",
+        ),
+    ):
         (tmp_path / "broken.json").write_text(content)
         result = perun(single, "apply", "-f", str(tmp_path / "broken.json"))
         assert result.returncode == 1 and output in result.stderr, result
@@ -402,11 +565,17 @@ def test_exit_codes(single, tmp_path):
 
 def test_config_file_sets_options_and_unknown_keys_are_rejected(single, tmp_path):
     config = tmp_path / "perun.json"
-    config.write_text(json.dumps({"server": [f"http://127.0.0.1:{free_port()}", single.peer_urls[0]], "output": "json"}))
-    result = subprocess.run([binary(), "--config", str(config), "get", "workers"], capture_output=True, text=True, env={}, timeout=30)
+    config.write_text(
+        json.dumps({"server": [f"http://127.0.0.1:{free_port()}", single.peer_urls[0]], "output": "json"})
+    )
+    result = subprocess.run(
+        [binary(), "--config", str(config), "get", "workers"], capture_output=True, text=True, env={}, timeout=30
+    )
     assert result.returncode == 0 and json.loads(result.stdout)["total"] == 1, result
     config.write_text(json.dumps({"sever": "x"}))
-    result = subprocess.run([binary(), "-c", str(config), "get", "workers"], capture_output=True, text=True, env={}, timeout=30)
+    result = subprocess.run(
+        [binary(), "-c", str(config), "get", "workers"], capture_output=True, text=True, env={}, timeout=30
+    )
     assert result.returncode == 2 and "sever" in result.stderr, result
 
 
@@ -414,30 +583,59 @@ def test_the_next_server_is_tried_when_one_is_down(cluster):
     cluster.coordinators[0].kill()
     wait_until(lambda: cluster.leader() is not None, 10, "a leader")
     assert perun(cluster, "get", "workers").returncode == 0
-    wait_until(lambda: "Coordinators  1 UNREACHABLE" in perun(cluster, "top", "--once").stdout, 10, "top to show the unreachable coordinator")
+    wait_until(
+        lambda: "Coordinators  1 UNREACHABLE" in perun(cluster, "top", "--once").stdout,
+        10,
+        "top to show the unreachable coordinator",
+    )
     rows = [line.split()[:4] for line in perun(cluster, "get", "members").stdout.split("\n")[1:4]]
-    assert rows[0] == ["1", "voter", "false", "UNREACHABLE"] and sorted(r[2] for r in rows) == ["false", "false", "true"], rows
+    assert rows[0] == ["1", "voter", "false", "UNREACHABLE"] and sorted(r[2] for r in rows) == [
+        "false",
+        "false",
+        "true",
+    ], rows
 
 
 def test_the_manual_page_has_every_flag_of_every_command():
-    page = subprocess.run([pathlib.Path(__file__).resolve().parents[2] / "deploy/manual", binary()], capture_output=True, text=True, check=True).stdout
+    page = subprocess.run(
+        [pathlib.Path(__file__).resolve().parents[2] / "deploy/manual", binary()],
+        capture_output=True,
+        text=True,
+        check=True,
+    ).stdout
     parts = dict(part.split("\n", 1) for part in page.replace("\\-", "-").split("\n.SS perun ")[1:])
-    assert [name for name in parts if " " not in name] == re.findall(r"^  ([a-z]+) ", perun(None, "--help").stdout, re.M)
+    assert [name for name in parts if " " not in name] == re.findall(
+        r"^  ([a-z]+) ", perun(None, "--help").stdout, re.M
+    )
     assert "--with-secrets" in parts["backup save"] and "--spare" in parts["members add"]
     for command, part in parts.items():
         flags = re.findall(r"^  (--.*?)  ", perun(None, *command.split(), "--help").stdout, re.M)
-        assert re.findall(r"^\.TP\n\.B (--.*)$", part, re.M) == flags and (flags or command in ("completion", "members", "backup")), command
+        assert re.findall(r"^\.TP\n\.B (--.*)$", part, re.M) == flags and (
+            flags or command in ("completion", "members", "backup")
+        ), command
 
 
 def test_help_version_and_completion(single):
-    assert perun(None, "help").stdout == perun(None, "--help").stdout and perun(None, "help", "apply").stdout == perun(None, "apply", "--help").stdout
+    assert (
+        perun(None, "help").stdout == perun(None, "--help").stdout
+        and perun(None, "help", "apply").stdout == perun(None, "apply", "--help").stdout
+    )
     assert perun(None, "version").stdout == perun(None, "--version").stdout
     assert "(did you mean `apply`?)" in perun(None, "aply").stderr
     deploy_filters(single)
     assert perun(single, "get", "worker").stdout == perun(single, "get", "workers").stdout != ""
-    for line, expected in (("perun dra", "drain"), ("perun get conn", "connectors"), ("perun apply --dry", "--dry-run"), ("perun backup ins", "inspect"),
-                         ("perun drain w", "w1"), ("perun describe worker w", "w1"), ("perun trace fil", "filters"), ("perun trace filters p", "p0 p1 p2 p3"),
-                         ("perun backup save --for", "--force"), ("perun describe pipeline filters/p1", "filters/p1")):
+    for line, expected in (
+        ("perun dra", "drain"),
+        ("perun get conn", "connectors"),
+        ("perun apply --dry", "--dry-run"),
+        ("perun backup ins", "inspect"),
+        ("perun drain w", "w1"),
+        ("perun describe worker w", "w1"),
+        ("perun trace fil", "filters"),
+        ("perun trace filters p", "p0 p1 p2 p3"),
+        ("perun backup save --for", "--force"),
+        ("perun describe pipeline filters/p1", "filters/p1"),
+    ):
         script = f'export PERUN_SERVER={single.peer_urls[0]} PATH={os.path.dirname(binary())}:$PATH; source <(perun completion bash); COMP_WORDS=({line}); COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1)); _perun; echo "${{COMPREPLY[@]}}"'
         result = subprocess.run(["bash", "-c", script], capture_output=True, text=True, check=True)
         assert result.stdout == expected + "\n", result
@@ -446,11 +644,19 @@ def test_help_version_and_completion(single):
 
 def test_write_errors_are_reported_and_follow_exits_on_a_closed_pipe(single):
     server = single.coordinators[0].url
-    result = subprocess.run([binary(), "get", "events", "-o", "json", "--server", server], stdout=open("/dev/full", "w", encoding="utf-8"), stderr=subprocess.PIPE,
-                          text=True, timeout=60, check=False)
+    result = subprocess.run(
+        [binary(), "get", "events", "-o", "json", "--server", server],
+        stdout=open("/dev/full", "w", encoding="utf-8"),
+        stderr=subprocess.PIPE,
+        text=True,
+        timeout=60,
+        check=False,
+    )
     assert (result.returncode, result.stderr) == (1, "perun: cannot write the output: No space left on device\n")
     reader, writer = os.pipe()
-    following = subprocess.Popen([binary(), "events", "--follow", "--server", server], stdout=writer, stderr=subprocess.DEVNULL)
+    following = subprocess.Popen(
+        [binary(), "events", "--follow", "--server", server], stdout=writer, stderr=subprocess.DEVNULL
+    )
     os.close(writer)
     assert os.read(reader, 1)
     os.close(reader)
@@ -460,24 +666,60 @@ def test_write_errors_are_reported_and_follow_exits_on_a_closed_pipe(single):
 
 def test_every_client_command_explains_connection_and_authorization_errors(tmp_path):
     (tmp_path / "keys").write_text('{"keys":[{"key":"boss","role":"admin"},{"key":"look","role":"viewer"}]}')
-    with Cluster(coordinators=1, workers=2, key="boss", coordinator_flags=["--api-keys", str(tmp_path / "keys")]) as cluster:
+    with Cluster(
+        coordinators=1, workers=2, key="boss", coordinator_flags=["--api-keys", str(tmp_path / "keys")]
+    ) as cluster:
         deploy_filters(cluster, 1)
         group = {"name": "filters", "pipelines": [{"name": "p0", "source": filter_program("a", "b")}]}
         assert cluster.api().put("pipeline-groups/filters?wait=9", group).status == 200
         (tmp_path / "g.json").write_text(json.dumps(group))
         (tmp_path / "p.vpl").write_text(filter_program("a", "b"))
-        read_only = ["diff -f g.json", "explain -f g.json", "doctor", "get pipelines", "describe pipeline filters/p0", "history filters", "members",
-                   "trace filters --for 0.1", "validate p.vpl", "events", "top --interval 0.1"]
-        others = ["apply -f g.json", "deploy -f g.json", "rollback filters", "delete group filters", "drain w1", "migrate filters p0 --to w2",
-                  "release filters p0", "members remove 1", "leader transfer", "backup save copy", "why filters p0 p.vpl", "rebalance"]
-        listed = re.findall(r"^  ([a-z]+) ", perun(None, "--help").stdout.split("client commands:")[1].split("\n\n")[0], re.M)
+        read_only = [
+            "diff -f g.json",
+            "explain -f g.json",
+            "doctor",
+            "get pipelines",
+            "describe pipeline filters/p0",
+            "history filters",
+            "members",
+            "trace filters --for 0.1",
+            "validate p.vpl",
+            "events",
+            "top --interval 0.1",
+        ]
+        others = [
+            "apply -f g.json",
+            "deploy -f g.json",
+            "rollback filters",
+            "delete group filters",
+            "drain w1",
+            "migrate filters p0 --to w2",
+            "release filters p0",
+            "members remove 1",
+            "leader transfer",
+            "backup save copy",
+            "why filters p0 p.vpl",
+            "rebalance",
+        ]
+        listed = re.findall(
+            r"^  ([a-z]+) ", perun(None, "--help").stdout.split("client commands:")[1].split("\n\n")[0], re.M
+        )
         # The restore command does not contact a server.
         assert {line.split()[0] for line in read_only + others} == set(listed) - {"restore"}
         for line in read_only + others:
             argv = [str(tmp_path / word) if word in ("g.json", "p.vpl", "copy") else word for word in line.split()]
-            no_server, wrong, viewer = perun(None, *argv), perun(cluster, *argv, "--api-key", "wrong"), perun(cluster, *argv, "--api-key", "look")
-            assert no_server.returncode == (2 if line == "doctor" else 3) and "--server or PERUN_SERVER" in no_server.stderr, no_server
-            assert wrong.returncode == (2 if line == "doctor" else 1) and "--api-key or PERUN_API_KEY" in wrong.stderr, wrong
+            no_server, wrong, viewer = (
+                perun(None, *argv),
+                perun(cluster, *argv, "--api-key", "wrong"),
+                perun(cluster, *argv, "--api-key", "look"),
+            )
+            assert (
+                no_server.returncode == (2 if line == "doctor" else 3)
+                and "--server or PERUN_SERVER" in no_server.stderr
+            ), no_server
+            assert (
+                wrong.returncode == (2 if line == "doctor" else 1) and "--api-key or PERUN_API_KEY" in wrong.stderr
+            ), wrong
             # Doctor exits with status 1 because it warns about the single coordinator.
             assert viewer.returncode == (line in others or line == "doctor"), viewer
             assert ("use a key with a higher role" in viewer.stderr) == (line in others), viewer

@@ -13,7 +13,9 @@ def test_event_time_keeps_advancing_when_the_clock_is_set_back(tmp_path):
     with Cluster(coordinators=1, workers=1, env=rewindable_clock(trigger, 7200)) as cluster:
         cluster.add_mqtt_connector()
         source = 'stream S = R.from(mq, topic: "in").emit(at: to_int(event_time())).to(mq, topic: "out")'
-        response = cluster.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": source}]})
+        response = cluster.api().post(
+            "pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": source}]}
+        )
         assert response.status == 201 and response.json["status"] == "running", response
         client = new_client("watch")
         client.on_message = lambda _client_, _data, message: arrived.put(json.loads(message.payload)["at"])
@@ -24,6 +26,7 @@ def test_event_time_keeps_advancing_when_the_clock_is_set_back(tmp_path):
         def time_of_next_event():
             client.publish("in", "{}", qos=1)
             return arrived.get(timeout=30)
+
         before = time_of_next_event()
         trigger.touch()
         at = time_of_next_event()

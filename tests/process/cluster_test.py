@@ -31,7 +31,9 @@ def drive(cluster, pairs, events, during=None, rate=1000):
 
 
 def assert_exact(result):
-    assert result["lost"] == [] and result["duplicates"] == [] and result["unexpected"] == [], {k: v if isinstance(v, int) else v[:20] for k, v in result.items()}
+    assert result["lost"] == [] and result["duplicates"] == [] and result["unexpected"] == [], {
+        k: v if isinstance(v, int) else v[:20] for k, v in result.items()
+    }
     assert result["received"] == result["expected"]
 
 
@@ -42,10 +44,16 @@ def test_each_matching_event_is_delivered_once_without_failures(cluster):
 
 def test_every_coordinator_shows_the_same_cluster(cluster):
     deploy_filters(cluster, api=cluster.coordinators[2].api)
-    wait_until(lambda: len({str(sorted(c.api.get("topology").json["groups"], key=str)) for c in cluster.coordinators}) == 1, 5, "equal topologies")
+    wait_until(
+        lambda: len({str(sorted(c.api.get("topology").json["groups"], key=str)) for c in cluster.coordinators}) == 1,
+        5,
+        "equal topologies",
+    )
     names = {c.api.get("connectors").json["connectors"][0]["name"] for c in cluster.coordinators}
     assert names == {"mq"}
-    workers = [sorted((w["id"], w["status"]) for w in c.api.get("workers").json["workers"]) for c in cluster.coordinators]
+    workers = [
+        sorted((w["id"], w["status"]) for w in c.api.get("workers").json["workers"]) for c in cluster.coordinators
+    ]
     assert workers[0] == workers[1] == workers[2]
 
 
@@ -57,6 +65,7 @@ def test_worker_failover_loses_nothing_and_duplicates_only_inflight_inputs(clust
         victim.kill()
         wait_until(lambda: cluster.worker_states()[victim.id] == "unhealthy", 10, "the worker to be unhealthy")
         assert all(where != victim.id and status == "Running" for where, status in cluster.placements().values())
+
     result = drive(cluster, pairs, 2000, kill)
     assert result["unexpected"] == [] and result["lost"] == [], result
     assert len(result["duplicates"]) <= INFLIGHT
@@ -77,6 +86,7 @@ def test_leader_failover_loses_no_events_and_writes_resume(cluster):
         wait_until(lambda: cluster.api().post("connectors", body).require_success(), 10, "a write under a new leader")
         cluster.wait_workers_ready()
         leader.start()
+
     assert_exact(drive(cluster, pairs, 2000, kill))
     cluster.wait_leader()
     assert [c["name"] for c in cluster.api().get("connectors").json["connectors"]] == ["mq", "probe"]
@@ -93,6 +103,7 @@ def test_pipelines_survive_a_restart_of_all_coordinators(cluster):
             coordinator.start(wait=False)
         cluster.wait_leader()
         cluster.wait_workers_ready()
+
     assert_exact(drive(cluster, pairs, 2000, restart))
     assert cluster.placements() == before
 
@@ -139,7 +150,11 @@ def test_graceful_broker_restart_loses_nothing(cluster):
     source.close()
     sink.close()
     cluster.broker.restart()
-    wait_until(lambda: all(status == "Running" for _, status in cluster.placements().values()), 20, "the pipelines to run again")
+    wait_until(
+        lambda: all(status == "Running" for _, status in cluster.placements().values()),
+        20,
+        "the pipelines to run again",
+    )
     assert_exact(drive(cluster, pairs, 2000))
 
 
@@ -152,7 +167,11 @@ def test_frozen_worker_is_detected_by_the_ping_timeout(cluster):
     assert cluster.api().get(f"workers/{victim.id}").json["status_reason"] == "pong_timeout"
     victim.process.signal(signal.SIGCONT)
     wait_until(lambda: cluster.worker_states()[victim.id] == "ready", 10, "the thawed worker to be ready")
-    wait_until(lambda: victim.api.get("/api/v1/pipelines").json["pipelines"] == [], 10, "the thawed worker to release the broker session")
+    wait_until(
+        lambda: victim.api.get("/api/v1/pipelines").json["pipelines"] == [],
+        10,
+        "the thawed worker to release the broker session",
+    )
     assert_exact(drive(cluster, pairs, 2000))
 
 
@@ -164,13 +183,24 @@ def test_workers_of_a_dead_coordinator_reconnect_without_a_failover(cluster):
 
     def kill(_):
         victim.kill()
-        wait_until(lambda: all(w["coordinator"] not in (None, victim.id) and w["status"] == "ready" for w in cluster.api().get("workers").json["workers"]),
-                   10, "the workers to connect to other coordinators")
+        wait_until(
+            lambda: all(
+                w["coordinator"] not in (None, victim.id) and w["status"] == "ready"
+                for w in cluster.api().get("workers").json["workers"]
+            ),
+            10,
+            "the workers to connect to other coordinators",
+        )
+
     assert_exact(drive(cluster, pairs, 2000, kill))
     assert cluster.placements() == before
     victim.start()
     homes = {w.id: w.home.id for w in cluster.workers}
-    wait_until(lambda: {w["id"]: w["coordinator"] for w in cluster.api().get("workers").json["workers"]} == homes, 20, "the workers to return to their home coordinators")
+    wait_until(
+        lambda: {w["id"]: w["coordinator"] for w in cluster.api().get("workers").json["workers"]} == homes,
+        20,
+        "the workers to return to their home coordinators",
+    )
 
 
 def test_paused_coordinator_does_not_mark_its_workers_lost():
@@ -194,7 +224,11 @@ def test_paused_coordinator_does_not_mark_its_workers_lost():
 def test_deleted_group_stops_publishing(single):
     pairs = deploy_filters(single, 1)
     assert single.api().delete("pipeline-groups/filters").json == {"torn_down": True}
-    wait_until(lambda: single.workers[0].api.get("/api/v1/pipelines").json["pipelines"] == [], 5, "the worker to stop the pipeline")
+    wait_until(
+        lambda: single.workers[0].api.get("/api/v1/pipelines").json["pipelines"] == [],
+        5,
+        "the worker to stop the pipeline",
+    )
     single.workers[0].process.wait_line(" state=stopped ")  # The list omits pipelines that are still shutting down.
     sink = Sink(single.broker.port, list(pairs.values()))
     source = Source(single.broker.port, list(pairs)).publish(10)
@@ -209,10 +243,14 @@ def test_pipelines_wait_for_the_broker_to_start():
         cluster.broker.process.terminate()
         cluster.add_mqtt_connector()
         source = 'stream Hot = SensorReading.from(mq, topic: "in/0").where(temperature > 50.0).to(mq, topic: "out/0")'
-        response = cluster.api().post("pipeline-groups?wait=1", {"name": "early", "pipelines": [{"name": "p", "source": source}]})
+        response = cluster.api().post(
+            "pipeline-groups?wait=1", {"name": "early", "pipelines": [{"name": "p", "source": source}]}
+        )
         assert response.status == 201 and response.json["status"] == "deploying", response
         cluster.broker.start()
-        wait_until(lambda: cluster.api().get("pipeline-groups/early").json["status"] == "running", 10, "the pipeline to run")
+        wait_until(
+            lambda: cluster.api().get("pipeline-groups/early").json["status"] == "running", 10, "the pipeline to run"
+        )
         assert_exact(drive(cluster, {"in/0": "out/0"}, 400))
 
 
@@ -233,18 +271,36 @@ def test_leader_shuts_down_gracefully_and_transfers_leadership(cluster):
 def test_compose_load_generator_counts_its_events():
     """Runs docker/load.py, which the Compose profile "load" uses, outside its container."""
     with Cluster(coordinators=1, workers=1) as cluster:
-        argv = ["/usr/bin/python3", ROOT / "docker/load.py", "--coordinators", cluster.coordinators[0].url, "--broker", "127.0.0.1",
-                "--broker-port", cluster.broker.port, "--rate", 200, "--seconds", 1]
+        argv = [
+            "/usr/bin/python3",
+            ROOT / "docker/load.py",
+            "--coordinators",
+            cluster.coordinators[0].url,
+            "--broker",
+            "127.0.0.1",
+            "--broker-port",
+            cluster.broker.port,
+            "--rate",
+            200,
+            "--seconds",
+            1,
+        ]
         result = subprocess.run([str(a) for a in argv], capture_output=True, text=True, timeout=120, check=False)
     assert result.returncode == 0, result.stdout + result.stderr
-    expected, received, lost, duplicated = map(int, re.search(r"expected (\d+)  received (\d+)  lost (\d+)  duplicated (\d+)", result.stdout).groups())
+    expected, received, lost, duplicated = map(
+        int, re.search(r"expected (\d+)  received (\d+)  lost (\d+)  duplicated (\d+)", result.stdout).groups()
+    )
     assert expected > 0 and (received, lost, duplicated) == (expected, 0, 0), result.stdout
 
 
 def gossip_count(coordinator):
     """Returns the number of gossip requests that the coordinator has received."""
     lines = coordinator.api.get("/metrics").body.decode().splitlines()
-    return sum(float(line.split()[-1]) for line in lines if line.startswith("perun_http_requests_total") and 'route="/internal/v1/gossip"' in line)
+    return sum(
+        float(line.split()[-1])
+        for line in lines
+        if line.startswith("perun_http_requests_total") and 'route="/internal/v1/gossip"' in line
+    )
 
 
 def test_worker_reports_do_not_trigger_gossip(cluster):

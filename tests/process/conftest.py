@@ -6,8 +6,8 @@ import sys
 import pytest
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2]))
-from tests.harness.cluster import Cluster            # noqa: E402
-from tests.harness.guard import check_child_errors, pytest_runtest_protocol      # noqa: E402,F401
+from tests.harness.cluster import Cluster  # noqa: E402
+from tests.harness.guard import check_child_errors, pytest_runtest_protocol  # noqa: E402,F401
 
 GROUP_TOPICS = 4
 # Give workers 60 s to reconnect after their coordinator fails, because the other coordinators may still be starting.
@@ -30,7 +30,10 @@ def deploy_filters(cluster, count=GROUP_TOPICS, api=None):
     api = api or cluster.api()
     cluster.add_mqtt_connector(api=api)
     pairs = {f"in/{n}": f"out/{n}" for n in range(count)}
-    spec = {"name": "filters", "pipelines": [{"name": f"p{n}", "source": filter_program(i, o)} for n, (i, o) in enumerate(pairs.items())]}
+    spec = {
+        "name": "filters",
+        "pipelines": [{"name": f"p{n}", "source": filter_program(i, o)} for n, (i, o) in enumerate(pairs.items())],
+    }
     response = api.post("pipeline-groups?wait=9", spec)
     assert response.status == 201, response
     assert response.json["status"] == "running", response

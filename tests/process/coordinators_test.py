@@ -29,7 +29,9 @@ def test_mismatched_secrets_are_logged_and_a_shared_secret_file_fixes_them(tmp_p
             coordinator.start(wait=False)
         for coordinator in cluster.coordinators:
             for peer in {1, 2, 3} - {coordinator.id}:
-                line = coordinator.process.wait_line(f" peer_rejected another coordinator rejected the connection peer={peer}", 30)
+                line = coordinator.process.wait_line(
+                    f" peer_rejected another coordinator rejected the connection peer={peer}", 30
+                )
                 assert "--cluster-secret-file" in line
         for coordinator in cluster.coordinators:
             coordinator.kill()
@@ -55,7 +57,9 @@ def test_cluster_secret_can_be_rotated_without_downtime(tmp_path):
     with cluster:
         leader = cluster.wait_leader()
         for number in range(len(cluster.coordinators)):
-            assert cluster.api().post("connectors", {"name": f"c{number}", "connector_type": "console"}).require_success()
+            assert (
+                cluster.api().post("connectors", {"name": f"c{number}", "connector_type": "console"}).require_success()
+            )
         order = [*(c for c in cluster.coordinators if c is not leader), leader]
         for secrets in (f"{new}\n{old}", new):
             for coordinator in order:
@@ -63,8 +67,16 @@ def test_cluster_secret_can_be_rotated_without_downtime(tmp_path):
                 coordinator.process.signal(signal.SIGHUP)
                 # Write through every coordinator, because followers need the secret to forward requests to the leader.
                 for number, target in enumerate(cluster.coordinators):
-                    spec = {"name": f"c{number}", "connector_type": "console", "description": f"{secrets} {coordinator.id}"}
-                    wait_until(lambda a=target, s=spec: a.api.put(f"connectors/{s['name']}", s).require_success(), 30, "a write")
+                    spec = {
+                        "name": f"c{number}",
+                        "connector_type": "console",
+                        "description": f"{secrets} {coordinator.id}",
+                    }
+                    wait_until(
+                        lambda a=target, s=spec: a.api.put(f"connectors/{s['name']}", s).require_success(),
+                        30,
+                        "a write",
+                    )
         assert [len(peer_http_errors(c)) for c in cluster.coordinators] == [0, 0, 0]
 
 
@@ -82,7 +94,11 @@ def test_unauthenticated_traffic_on_the_raft_port_is_ignored():
                     while connection.recv(4096):
                         pass
         assert [c.raft()["term"] for c in cluster.coordinators] == before
-        assert cluster.api().post("connectors", {"name": "mq", "connector_type": "mqtt", "params": {"host": "h"}}).require_success()
+        assert (
+            cluster.api()
+            .post("connectors", {"name": "mq", "connector_type": "mqtt", "params": {"host": "h"}})
+            .require_success()
+        )
 
 
 def test_unreachable_advertise_address_is_logged_by_the_peers():
@@ -126,7 +142,13 @@ def test_restarted_coordinator_serves_no_state_until_it_has_caught_up():
 
 
 def test_leader_is_elected_when_fsync_is_slower_than_the_election_timeout():
-    cluster = Cluster(coordinators=3, workers=0, broker=False, env=slow_disk(sync_ms=200), coordinator_flags=["--raft-heartbeat-ms", "20", "--raft-election-ms", "150"])
+    cluster = Cluster(
+        coordinators=3,
+        workers=0,
+        broker=False,
+        env=slow_disk(sync_ms=200),
+        coordinator_flags=["--raft-heartbeat-ms", "20", "--raft-election-ms", "150"],
+    )
     with cluster:  # Starting the cluster waits for a leader.
         spec = {"name": "mq", "connector_type": "mqtt", "params": {"host": "h"}}
         wait_until(lambda: cluster.api().post("connectors", spec).require_success(), 30, "a write")
@@ -134,8 +156,10 @@ def test_leader_is_elected_when_fsync_is_slower_than_the_election_timeout():
 
 def test_reads_without_a_leader_are_marked_stale():
     """Worker failures cannot be recorded without a leader, so no response may appear to be current."""
+
     def perun(*argv):
         return subprocess.run([binary(), *argv, "--server", survivor.url], capture_output=True, text=True, timeout=60)
+
     with Cluster(coordinators=3, workers=1, broker=False) as cluster:
         survivor = cluster.coordinators[0]
         assert "stale_since" not in survivor.api.get("workers").json and perun("get", "workers").returncode == 0
@@ -147,7 +171,13 @@ def test_reads_without_a_leader_are_marked_stale():
         for path in ("workers/w1", "topology", "summary", "members", "pipeline-groups", "migrations", "events"):
             assert survivor.api.get(path).json["stale_since"] == since, path
         assert survivor.api.get("/health").json["status"] == "no_leader"
-        for command in (["get", "workers"], ["get", "pipelines"], ["top", "--once"], ["events"], ["describe", "worker", "w1"]):
+        for command in (
+            ["get", "workers"],
+            ["get", "pipelines"],
+            ["top", "--once"],
+            ["events"],
+            ["describe", "worker", "w1"],
+        ):
             result = perun(*command)
             assert result.returncode == 4 and result.stderr.startswith(f"perun: no leader since {since}, "), result
         assert f"no leader since {since}" in perun("top", "--once").stdout

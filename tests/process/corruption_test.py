@@ -34,7 +34,7 @@ def bit_flipped(folder, _):
 
 
 def truncated(folder, _):
-    change(newest_log(folder), lambda data: data[:data.index(b'"n5"')])
+    change(newest_log(folder), lambda data: data[: data.index(b'"n5"')])
 
 
 def zeroed(folder, _):
@@ -72,9 +72,18 @@ def overwritten_by_old_copy(folder, older):
 
 
 NON_VOTING, EXITS = "votes=false", "start_failed"
-DAMAGES = [(bit_flipped, NON_VOTING, "log-0"), (truncated, NON_VOTING, "log-0"), (zeroed, NON_VOTING, "log-0"), (deleted, NON_VOTING, "log-0"),
-           (older_file_missing, NON_VOTING, "before log-0"), (trailing_garbage, None, None), (emptied, None, None), (vote_changed, EXITS, "the file vote"),
-           (replaced_by_old_copy, EXITS, "is a copy"), (overwritten_by_old_copy, EXITS, "is a copy")]
+DAMAGES = [
+    (bit_flipped, NON_VOTING, "log-0"),
+    (truncated, NON_VOTING, "log-0"),
+    (zeroed, NON_VOTING, "log-0"),
+    (deleted, NON_VOTING, "log-0"),
+    (older_file_missing, NON_VOTING, "before log-0"),
+    (trailing_garbage, None, None),
+    (emptied, None, None),
+    (vote_changed, EXITS, "the file vote"),
+    (replaced_by_old_copy, EXITS, "is a copy"),
+    (overwritten_by_old_copy, EXITS, "is a copy"),
+]
 
 
 @pytest.mark.parametrize("damage, outcome, message", DAMAGES, ids=[row[0].__name__ for row in DAMAGES])
@@ -83,7 +92,11 @@ def test_disk_corruption_loses_no_acknowledged_write(damage, outcome, message):
         corrupted, intact, lagging = cluster.coordinators
         older = cluster.folder / "older"
         write(cluster, "first")
-        wait_until(lambda: all(connector_names(c) == {"first"} for c in cluster.coordinators), 30, "all coordinators to apply the membership changes and the first write")
+        wait_until(
+            lambda: all(connector_names(c) == {"first"} for c in cluster.coordinators),
+            30,
+            "all coordinators to apply the membership changes and the first write",
+        )
         corrupted.kill()
         shutil.copytree(corrupted.data_dir, older)
         lagging.kill()
@@ -96,7 +109,9 @@ def test_disk_corruption_loses_no_acknowledged_write(damage, outcome, message):
         lagging.start()
         corrupted.start(wait=False)
         if outcome:
-            reports = wait_until(lambda: [line for line in corrupted.process.lines if outcome in line], 30, f"a line with {outcome}")
+            reports = wait_until(
+                lambda: [line for line in corrupted.process.lines if outcome in line], 30, f"a line with {outcome}"
+            )
             assert len(reports) == 1 and message in reports[0], reports
         if outcome == EXITS:
             assert "empty" in reports[0] and corrupted.process.wait() == 1
@@ -104,14 +119,20 @@ def test_disk_corruption_loses_no_acknowledged_write(damage, outcome, message):
             corrupted.start(wait=False)
         intact.start()
         for coordinator in cluster.coordinators:
-            wait_until(lambda c=coordinator: connector_names(c) == {"first", *WRITTEN}, 60, f"all writes on {coordinator.name}")
+            wait_until(
+                lambda c=coordinator: connector_names(c) == {"first", *WRITTEN}, 60, f"all writes on {coordinator.name}"
+            )
 
 
 def patch_memory(process, old, new):
     """Replaces every occurrence of `old` with `new` in the heap of a stopped process."""
     areas = [line.split() for line in pathlib.Path(f"/proc/{process.pid}/maps").read_text().splitlines()]
     with open(f"/proc/{process.pid}/mem", "r+b", buffering=0) as memory:
-        for begin, end in ([int(at, 16) for at in area[0].split("-")] for area in areas if area[1] == "rw-p" and area[5:] in ([], ["[heap]"])):
+        for begin, end in (
+            [int(at, 16) for at in area[0].split("-")]
+            for area in areas
+            if area[1] == "rw-p" and area[5:] in ([], ["[heap]"])
+        ):
             for found in re.finditer(old, os.pread(memory.fileno(), min(end - begin, 2**24), begin)):
                 os.pwrite(memory.fileno(), new, begin + found.start())
 
@@ -125,6 +146,7 @@ def write_past_a_comparison(cluster):
         for number in range(COMPARED_ENTRIES // WRITERS):
             spec = {"name": f"c{writer}", "connector_type": "console", "description": f"{leader.id} {number}"}
             wait_until(lambda: cluster.api().put(f"connectors/c{writer}", spec).require_success(), 30, "a write")
+
     with ThreadPoolExecutor(WRITERS) as pool:
         list(pool.map(write, range(WRITERS)))
 
@@ -133,7 +155,11 @@ def test_coordinator_logs_diverged_state():
     with Cluster(coordinators=3, workers=0, broker=False) as cluster:
         spec = {"name": "turned", "connector_type": "console", "description": "as it was written"}
         wait_until(lambda: cluster.api().post("connectors", spec).require_success(), 30, "a connector")
-        wait_until(lambda: all(connector_names(c) == {"turned"} for c in cluster.coordinators), 30, "the connector on all coordinators")
+        wait_until(
+            lambda: all(connector_names(c) == {"turned"} for c in cluster.coordinators),
+            30,
+            "the connector on all coordinators",
+        )
         leader = cluster.wait_leader()
         corrupted = next(c for c in cluster.coordinators if c is not leader)
         corrupted.process.freeze()  # Prevent the process from freeing memory while it is being patched.
@@ -142,6 +168,7 @@ def test_coordinator_logs_diverged_state():
 
         def diverged_nodes():
             return [c for c in cluster.coordinators if any(" state_diverged " in line for line in c.process.lines)]
+
         write_past_a_comparison(cluster)
         reports = wait_until(diverged_nodes, 30, "state_diverged")
         # If the corrupted coordinator became the leader, the other coordinators report the divergence instead.

@@ -25,7 +25,9 @@ PROGRAM = "stream Hot = Reading.where(temperature > 50.0)\n"
 
 
 def perun(*argv, env=None, stdin=None):
-    return subprocess.run([binary(), *map(str, argv)], env=env or {}, input=stdin, capture_output=True, text=True, timeout=20)
+    return subprocess.run(
+        [binary(), *map(str, argv)], env=env or {}, input=stdin, capture_output=True, text=True, timeout=20
+    )
 
 
 @pytest.fixture
@@ -37,6 +39,7 @@ def daemon(tmp_path):
         process = Process(name or f"d{len(started) + 1}", [binary(), *argv], tmp_path, env=env, cwd=tmp_path)
         started.append(process)
         return process.start()
+
     yield start
     for process in started:
         process.stop()
@@ -49,7 +52,9 @@ def wait_healthy(port):
 
 
 # Flags and configuration
-@pytest.mark.parametrize("command, flags", [("coordinator", COORDINATOR_FLAGS), ("server", WORKER_FLAGS), ("worker", WORKER_FLAGS)])
+@pytest.mark.parametrize(
+    "command, flags", [("coordinator", COORDINATOR_FLAGS), ("server", WORKER_FLAGS), ("worker", WORKER_FLAGS)]
+)
 def test_help_lists_every_flag(command, flags):
     result = perun(command, "--help")
     assert result.returncode == 0 and result.stderr == ""
@@ -65,22 +70,55 @@ def test_help_and_version_everywhere(command):
     assert version.returncode == 0 and version.stdout.startswith("perun ")
 
 
-@pytest.mark.parametrize("argv", [
-    [], ["nonsense"], ["coordinator", "--nonsense"], ["coordinator", "--port", "x"], ["coordinator", "--port", "65536"], ["coordinator", "--port"],
-    ["coordinator", "extra"], ["coordinator", "--tls-cert", "a"], ["coordinator", "--raft-peers", "http://127.0.0.1:1,http://127.0.0.1:3"],
-    ["coordinator", "--raft-election-ms", "100"], ["coordinator", "--raft-join"], ["coordinator", "--raft-bind", "here"], ["members", "nobody"],
-    ["coordinator", "--join", "http://127.0.0.1:1", "--raft-join"], ["members", "add"], ["coordinator", "--raft-node-id", "7", "--raft-peers", "http://127.0.0.1:1"],
-    *(["coordinator", f"--{flag}", value] for flag in ("heartbeat-timeout", "reconnect-grace", "worker-forget-after", "worker-remove-after")
-      for value in ("2592001", "1e300", "-1")),
-    ["coordinator", "--heartbeat-interval", "1e-9"], ["coordinator", "--scaling-up-threshold", "-1"], ["coordinator", "--tls-client-key", "k"],
-    ["top", "--interval", "1e300"], ["get", "workers", "--tls-client-key", "k"],
-    ["coordinator", "--rate-limit", "1000001"], ["server", "--rate-limit", "1000001"],
-    ["server", "--port", "-1"], ["server", "--log-level", "loud"], ["server", "--label", "nothing"], ["server", "--worker-id", "a b"],
-    ["server", "--max-pipelines", "1.5"], ["server", "--max-pipelines", "0"],
-    ["server", "--coordinator", "ftp://x"], ["check"], ["run"], ["simulate", "-p", "x"], ["get"],
-    ["get", "workers", "--server", "c1"], ["get", "workers", "--server", "ws://c1:9100"], ["get", "workers", "--timeout", "0"],
-    ["get", "workers", "--timeout", "-1"], ["get", "workers", "--wait", "-1"],
-])
+@pytest.mark.parametrize(
+    "argv",
+    [
+        [],
+        ["nonsense"],
+        ["coordinator", "--nonsense"],
+        ["coordinator", "--port", "x"],
+        ["coordinator", "--port", "65536"],
+        ["coordinator", "--port"],
+        ["coordinator", "extra"],
+        ["coordinator", "--tls-cert", "a"],
+        ["coordinator", "--raft-peers", "http://127.0.0.1:1,http://127.0.0.1:3"],
+        ["coordinator", "--raft-election-ms", "100"],
+        ["coordinator", "--raft-join"],
+        ["coordinator", "--raft-bind", "here"],
+        ["members", "nobody"],
+        ["coordinator", "--join", "http://127.0.0.1:1", "--raft-join"],
+        ["members", "add"],
+        ["coordinator", "--raft-node-id", "7", "--raft-peers", "http://127.0.0.1:1"],
+        *(
+            ["coordinator", f"--{flag}", value]
+            for flag in ("heartbeat-timeout", "reconnect-grace", "worker-forget-after", "worker-remove-after")
+            for value in ("2592001", "1e300", "-1")
+        ),
+        ["coordinator", "--heartbeat-interval", "1e-9"],
+        ["coordinator", "--scaling-up-threshold", "-1"],
+        ["coordinator", "--tls-client-key", "k"],
+        ["top", "--interval", "1e300"],
+        ["get", "workers", "--tls-client-key", "k"],
+        ["coordinator", "--rate-limit", "1000001"],
+        ["server", "--rate-limit", "1000001"],
+        ["server", "--port", "-1"],
+        ["server", "--log-level", "loud"],
+        ["server", "--label", "nothing"],
+        ["server", "--worker-id", "a b"],
+        ["server", "--max-pipelines", "1.5"],
+        ["server", "--max-pipelines", "0"],
+        ["server", "--coordinator", "ftp://x"],
+        ["check"],
+        ["run"],
+        ["simulate", "-p", "x"],
+        ["get"],
+        ["get", "workers", "--server", "c1"],
+        ["get", "workers", "--server", "ws://c1:9100"],
+        ["get", "workers", "--timeout", "0"],
+        ["get", "workers", "--timeout", "-1"],
+        ["get", "workers", "--wait", "-1"],
+    ],
+)
 def test_usage_error_exits_with_2_and_a_message(argv):
     result = perun(*argv)
     assert result.returncode == 2 and result.stdout + result.stderr != "", result
@@ -88,12 +126,22 @@ def test_usage_error_exits_with_2_and_a_message(argv):
 
 def test_unknown_variables_and_perun_port_are_ignored(daemon):
     port = free_port()
-    env = {"PERUN_PORT": str(free_port()), "PERUN_BIND": "127.0.0.9", "PERUN_TOMORROW": "x", "PERUN_EPHEMERAL": "true", "PERUN_LOG_FORMAT": "json",
-           "PERUN_COORDINATOR_RATE_LIMIT": "1"}
+    env = {
+        "PERUN_PORT": str(free_port()),
+        "PERUN_BIND": "127.0.0.9",
+        "PERUN_TOMORROW": "x",
+        "PERUN_EPHEMERAL": "true",
+        "PERUN_LOG_FORMAT": "json",
+        "PERUN_COORDINATOR_RATE_LIMIT": "1",
+    }
     process = daemon("coordinator", "--port", port, env=env)
     api = wait_healthy(port)
     line = json.loads(process.wait_line('"listening"'))
-    assert set(line) >= {"ts", "level", "node", "event", "msg"} and line["event"] == "listening" and line["level"] == "info"
+    assert (
+        set(line) >= {"ts", "level", "node", "event", "msg"}
+        and line["event"] == "listening"
+        and line["level"] == "info"
+    )
     assert 429 in [api.delete("connectors/none").status for _ in range(5)]
 
 
@@ -101,9 +149,19 @@ def test_kubernetes_service_variables_are_ignored(daemon):
     """Kubernetes sets these variables in every container of a namespace that has services named perun and
     perun-metrics."""
     address, port = "tcp://10.0.0.1:9100", free_port()
-    env = {name + suffix: value for name in ("PERUN", "PERUN_METRICS") for suffix, value in {
-        "_SERVICE_HOST": "10.0.0.1", "_SERVICE_PORT": "9100", "_PORT": address, "_PORT_9100_TCP": address, "_PORT_9100_TCP_PROTO": "tcp",
-        "_PORT_9100_TCP_PORT": "9100", "_PORT_9100_TCP_ADDR": "10.0.0.1"}.items()}
+    env = {
+        name + suffix: value
+        for name in ("PERUN", "PERUN_METRICS")
+        for suffix, value in {
+            "_SERVICE_HOST": "10.0.0.1",
+            "_SERVICE_PORT": "9100",
+            "_PORT": address,
+            "_PORT_9100_TCP": address,
+            "_PORT_9100_TCP_PROTO": "tcp",
+            "_PORT_9100_TCP_PORT": "9100",
+            "_PORT_9100_TCP_ADDR": "10.0.0.1",
+        }.items()
+    }
     daemon("server", "--port", port, env=env)
     wait_healthy(port)
 
@@ -116,7 +174,9 @@ def test_flag_overrides_environment_which_overrides_config_file(daemon, tmp_path
     assert wait_healthy(ports[1]).get("/health").json["worker_id"] == "from-env"
     daemon("-c", config, "server")
     assert wait_healthy(ports[0]).get("/health").json["worker_id"] == "from-file"
-    daemon("-c", config, "server", "--port", ports[1] + 0, "--worker-id", "from-flag", env={"PERUN_WORKER_ID": "from-env"}).wait_line("cannot start")
+    daemon(
+        "-c", config, "server", "--port", ports[1] + 0, "--worker-id", "from-flag", env={"PERUN_WORKER_ID": "from-env"}
+    ).wait_line("cannot start")
 
 
 @pytest.mark.parametrize("content", ["", "[]", '{"prt": 1}', '{"port": "x"}', '{"port": 1, "port": 2}', '{"port": {}}'])
@@ -131,7 +191,10 @@ def test_invalid_config_file_is_a_usage_error(tmp_path, content):
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_signals_stop_cleanly(daemon, tmp_path, number):
     ports = [free_port(), free_port()]
-    for process, port in ((daemon("coordinator", "--port", ports[0], "--data-dir", tmp_path / "d"), ports[0]), (daemon("server", "--port", ports[1]), ports[1])):
+    for process, port in (
+        (daemon("coordinator", "--port", ports[0], "--data-dir", tmp_path / "d"), ports[0]),
+        (daemon("server", "--port", ports[1]), ports[1]),
+    ):
         wait_healthy(port)
         process.signal(number)
         assert process.wait() == 0
@@ -141,12 +204,16 @@ def test_signals_stop_cleanly(daemon, tmp_path, number):
 @pytest.mark.parametrize("argv", [("coordinator", "--data-dir", "d"), ("server",)], ids=["coordinator", "server"])
 def test_inherited_child_processes_are_reaped(daemon, tmp_path, argv):
     """As PID 1 of a container, a daemon inherits orphaned processes, for example from an aborted health check."""
+
     def children():
         stats = [path.read_text().rsplit(")", 1)[1].split() for path in pathlib.Path("/proc").glob("[0-9]*/stat")]
         return [state for state, parent, *_ in stats if int(parent) == process.pid]
+
     port, fifo = free_port(), tmp_path / "until-opened"
     os.mkfifo(fifo)
-    process = Process("adopts", ["sh", "-c", 'cat "$0" & exec "$@"', fifo, binary(), *argv, "--port", port], tmp_path, cwd=tmp_path)
+    process = Process(
+        "adopts", ["sh", "-c", 'cat "$0" & exec "$@"', fifo, binary(), *argv, "--port", port], tmp_path, cwd=tmp_path
+    )
     process.start()
     try:
         wait_healthy(port)
@@ -157,15 +224,24 @@ def test_inherited_child_processes_are_reaped(daemon, tmp_path, argv):
         process.stop()
 
 
-AT_NICENESS = "import os, sys; os.setpriority(os.PRIO_PROCESS, 0, int(sys.argv[1])); os.execvp(sys.argv[2], sys.argv[2:])"
+AT_NICENESS = (
+    "import os, sys; os.setpriority(os.PRIO_PROCESS, 0, int(sys.argv[1])); os.execvp(sys.argv[2], sys.argv[2:])"
+)
 
 
 @pytest.mark.parametrize("given, expected", [(0, -10), (1, 1)])
 def test_coordinator_raises_its_priority_unless_a_nice_value_is_set(tmp_path, given, expected):
-    if subprocess.run([sys.executable, "-c", AT_NICENESS, "-10", "true"], capture_output=True, check=False).returncode != 0:
+    if (
+        subprocess.run([sys.executable, "-c", AT_NICENESS, "-10", "true"], capture_output=True, check=False).returncode
+        != 0
+    ):
         # Use the smallest possible nice value, or the process could starve on a busy machine.
         given = expected = max(1, os.getpriority(os.PRIO_PROCESS, 0))
-    process = Process("c", [sys.executable, "-c", AT_NICENESS, given, binary(), "coordinator", "--port", free_port(), "--ephemeral"], tmp_path).start()
+    process = Process(
+        "c",
+        [sys.executable, "-c", AT_NICENESS, given, binary(), "coordinator", "--port", free_port(), "--ephemeral"],
+        tmp_path,
+    ).start()
     process.wait_line(" listening ")
     assert os.getpriority(os.PRIO_PROCESS, process.pid) == expected
     process.stop()
@@ -184,7 +260,9 @@ def test_shutdown_finishes_pending_requests_and_rejects_new_ones(daemon, tmp_pat
     caller.start()
     wait_until(lambda: api.get("pipeline-groups/g").status == 200, 5, "the group to be created")
     process.signal(signal.SIGTERM)
-    refused = wait_until(lambda: (response := api.get("pipeline-groups/g")).status != 200 and response, 5, "a request to be rejected")
+    refused = wait_until(
+        lambda: (response := api.get("pipeline-groups/g")).status != 200 and response, 5, "a request to be rejected"
+    )
     assert (refused.status, refused.json["code"]) == (503, "shutting_down")
     caller.join()
     assert responses[0].status == 201 and responses[0].json["status"] == "deploying", responses
@@ -195,8 +273,11 @@ def test_startup_fails_if_the_port_or_data_directory_is_in_use(daemon, tmp_path)
     port = free_port()
     daemon("coordinator", "--port", port, "--data-dir", tmp_path / "d")
     wait_healthy(port)
-    for argv in (["coordinator", "--port", port, "--data-dir", tmp_path / "e"], ["coordinator", "--port", free_port(), "--data-dir", tmp_path / "d"],
-                 ["server", "--port", port]):
+    for argv in (
+        ["coordinator", "--port", port, "--data-dir", tmp_path / "e"],
+        ["coordinator", "--port", free_port(), "--data-dir", tmp_path / "d"],
+        ["server", "--port", port],
+    ):
         process = daemon(*argv)
         assert "cannot start" in process.wait_line("start_failed")
         assert process.wait() == 1
@@ -206,10 +287,14 @@ def test_startup_fails_if_the_port_or_data_directory_is_in_use(daemon, tmp_path)
 def test_data_directory_of_another_node_is_rejected(daemon, tmp_path):
     ports = [free_port(2), free_port(2)]
     peers = ",".join(f"http://127.0.0.1:{p}" for p in ports)
-    first = daemon("coordinator", "--port", ports[0], "--raft-peers", peers, "--raft-node-id", 1, "--data-dir", tmp_path / "d")
+    first = daemon(
+        "coordinator", "--port", ports[0], "--raft-peers", peers, "--raft-node-id", 1, "--data-dir", tmp_path / "d"
+    )
     wait_healthy(ports[0])
     assert first.terminate() == 0
-    second = daemon("coordinator", "--port", ports[1], "--raft-peers", peers, "--raft-node-id", 2, "--data-dir", tmp_path / "d")
+    second = daemon(
+        "coordinator", "--port", ports[1], "--raft-peers", peers, "--raft-node-id", 2, "--data-dir", tmp_path / "d"
+    )
     assert str(tmp_path / "d") in second.wait_line("start_failed")
     assert second.wait() == 1
 
@@ -219,7 +304,9 @@ def test_state_persists_with_data_dir_but_not_with_ephemeral(daemon, tmp_path):
     for flags, left in ((["--ephemeral"], 0), (["--data-dir", tmp_path / "d"], 1)):
         process = daemon("coordinator", "--port", port, *flags)
         api = wait_healthy(port)
-        wait_until(lambda a=api: a.post("connectors", {"name": "c", "connector_type": "console"}).status == 201, 5, "a write")
+        wait_until(
+            lambda a=api: a.post("connectors", {"name": "c", "connector_type": "console"}).status == 201, 5, "a write"
+        )
         assert process.terminate() == 0
         process = daemon("coordinator", "--port", port, *flags)
         api = wait_healthy(port)
@@ -258,7 +345,9 @@ def test_worker_supports_port_0_and_a_separate_metrics_port(daemon):
     extra = free_port()
     process = daemon("server", "--port", 0, "--metrics", "--metrics-port", extra)
     process.wait_line("listening")
-    assert b"perun_build_info" in wait_until(lambda: urllib.request.urlopen(f"http://127.0.0.1:{extra}/metrics", timeout=TIMEOUT_S_MIN).read(), 5)
+    assert b"perun_build_info" in wait_until(
+        lambda: urllib.request.urlopen(f"http://127.0.0.1:{extra}/metrics", timeout=TIMEOUT_S_MIN).read(), 5
+    )
 
 
 # Log messages
@@ -267,8 +356,19 @@ def test_log_phrases_used_by_the_e2e_suites_are_present():
         coordinator, worker = cluster.coordinators[0].process, cluster.workers[0].process
         assert f"as 'w1' at {cluster.peer_urls[0]}" in worker.wait_line("Registered with coordinator")
         worker.wait_line("identified via WebSocket")
-        wait_until(lambda: any("identified via WebSocket" in line and "w1" in line for line in coordinator.lines), 10, "the coordinator to log the connection of w1")
-        assert cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": f"p{n}", "source": PROGRAM} for n in range(4)]}).status == 201
+        wait_until(
+            lambda: any("identified via WebSocket" in line and "w1" in line for line in coordinator.lines),
+            10,
+            "the coordinator to log the connection of w1",
+        )
+        assert (
+            cluster.api()
+            .post(
+                "pipeline-groups", {"name": "g", "pipelines": [{"name": f"p{n}", "source": PROGRAM} for n in range(4)]}
+            )
+            .status
+            == 201
+        )
         cluster.workers[0].kill()
         assert "w1" in coordinator.wait_line("WebSocket disconnected")
         line = coordinator.wait_line("marked unhealthy")
@@ -302,7 +402,11 @@ def test_check_reports_success_or_the_error_location(tmp_path):
     result = perun("check", good)
     assert result.returncode == 0 and "Syntax OK" in result.stdout and "Statements: 2" in result.stdout, result
     result = perun("check", bad)
-    assert result.returncode == 1 and f"{bad}:2:" in result.stdout + result.stderr and "error E" in result.stdout + result.stderr, result
+    assert (
+        result.returncode == 1
+        and f"{bad}:2:" in result.stdout + result.stderr
+        and "error E" in result.stdout + result.stderr
+    ), result
     assert perun("check", tmp_path / "none.vpl").returncode == 1
 
 
@@ -312,8 +416,13 @@ def test_run_without_a_source_prints_a_hint():
     assert perun("run", "-c", "stream = (").returncode == 1
 
 
-@pytest.mark.parametrize("events, name", [('Reading { temperature: 60.5 }\nReading { temperature: 20 }\n', "e.evt"),
-                                          ('{"event_type":"Reading","temperature":60.5}\n{"event_type":"Reading","temperature":20}\n', "e.jsonl")])
+@pytest.mark.parametrize(
+    "events, name",
+    [
+        ("Reading { temperature: 60.5 }\nReading { temperature: 20 }\n", "e.evt"),
+        ('{"event_type":"Reading","temperature":60.5}\n{"event_type":"Reading","temperature":20}\n', "e.jsonl"),
+    ],
+)
 def test_simulate_counts(tmp_path, events, name):
     (tmp_path / "p.vpl").write_text(PROGRAM)
     (tmp_path / name).write_text(events)

@@ -13,21 +13,46 @@ from tests.harness.process import wait_until
 
 WORKERS, GROUPS, PER_GROUP = (0, 1, 2, 3, 4, 7, 10, 11), 10, 100
 SOURCE = '# Warn above 80 bar.\nstream High = Press.from(plant, topic: "press/+")\n    .where(running == true)\n    .where(pressure > 80)\n    .to(plant, topic: "high")\n'
-SCREENS = {"": "Duplicates", "pipelines": "hall-0/press-3", "p/hall-0/press-3": "pressure > 80", "g/hall-0": "Pipeline press-0: added",
-           "deploy/hall-0/press-3": "no problems", "connectors": "plant", "events": "hall-0 was created", "cluster": "edge-7"}
+SCREENS = {
+    "": "Duplicates",
+    "pipelines": "hall-0/press-3",
+    "p/hall-0/press-3": "pressure > 80",
+    "g/hall-0": "Pipeline press-0: added",
+    "deploy/hall-0/press-3": "no problems",
+    "connectors": "plant",
+    "events": "hall-0 was created",
+    "cluster": "edge-7",
+}
 KEY_CODES = {"Tab": 9, "Enter": 13, "Escape": 27, "End": 35, "ArrowLeft": 37, "ArrowRight": 39, "ArrowDown": 40}
 
 
 @pytest.fixture(scope="module")
 def workers():
-    with Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=["--ping-misses", "1000", "--heartbeat-timeout", "600"]) as cluster, \
-            contextlib.ExitStack() as stack:
-        scripted = [stack.enter_context(contextlib.closing(ScriptedWorker(cluster.coordinators[0], f"edge-{n}", max_pipelines=200))).join() for n in WORKERS]
+    with Cluster(
+        coordinators=1,
+        workers=0,
+        broker=False,
+        coordinator_flags=["--ping-misses", "1000", "--heartbeat-timeout", "600"],
+    ) as cluster, contextlib.ExitStack() as stack:
+        scripted = [
+            stack.enter_context(
+                contextlib.closing(ScriptedWorker(cluster.coordinators[0], f"edge-{n}", max_pipelines=200))
+            ).join()
+            for n in WORKERS
+        ]
         cluster.add_mqtt_connector("plant", url="mqtt://127.0.0.1:9")
         for n in range(GROUPS):
             pipelines = [{"name": f"press-{n * PER_GROUP + i}", "source": SOURCE} for i in range(PER_GROUP)]
-            assert cluster.api().post("pipeline-groups?wait=0", {"name": f"hall-{n}", "pipelines": pipelines}).status == 201
-        wait_until(lambda: [status for _, status in cluster.placements().values()] == ["Running"] * GROUPS * PER_GROUP, 120, "all pipelines to run", every=0.2)
+            assert (
+                cluster.api().post("pipeline-groups?wait=0", {"name": f"hall-{n}", "pipelines": pipelines}).status
+                == 201
+            )
+        wait_until(
+            lambda: [status for _, status in cluster.placements().values()] == ["Running"] * GROUPS * PER_GROUP,
+            120,
+            "all pipelines to run",
+            every=0.2,
+        )
         for worker in scripted:
             send_counters(worker)
         yield cluster.coordinators[0].url, scripted
@@ -35,8 +60,16 @@ def workers():
 
 def send_counters(worker):
     rng = random.Random(worker.id)
-    rows = [{"pipeline_name": a["name"], "group": a["group"], "events_in": rng.randrange(10 ** 7), "events_out": rng.randrange(1000), "repeated": 1234}
-            for a in list(worker.assigned.values())]
+    rows = [
+        {
+            "pipeline_name": a["name"],
+            "group": a["group"],
+            "events_in": rng.randrange(10**7),
+            "events_out": rng.randrange(1000),
+            "repeated": 1234,
+        }
+        for a in list(worker.assigned.values())
+    ]
     worker.send({"type": "Heartbeat", "events_processed": 0, "pipelines_running": len(rows), "pipeline_metrics": rows})
 
 
@@ -53,7 +86,11 @@ def show(page, screen):
     page.run(f"location.hash = '#/{screen}'")
     page.wait_text(SCREENS[screen], f"main.screen-{screen.split('/')[0] or 'overview'}")
     if screen == "":
-        wait_until(lambda: page.run("document.querySelectorAll('.tile').length") == GROUPS * PER_GROUP, 60, "all tiles to be rendered")
+        wait_until(
+            lambda: page.run("document.querySelectorAll('.tile').length") == GROUPS * PER_GROUP,
+            60,
+            "all tiles to be rendered",
+        )
 
 
 def press(page, *keys):
@@ -66,13 +103,17 @@ def press(page, *keys):
 def test_keyboard_navigation(page):
     def focus(what="title"):
         return page.run(f"document.activeElement.{what}")
+
     show(page, "")
     page.run("document.querySelector('.tile').focus()")
     names = page.run("[...document.querySelector('.tiles').children].map(tile => tile.title)")
     for key, name in ("ArrowRight", names[1]), ("End", names[-1]), ("ArrowLeft", names[-2]):
         press(page, key)
         assert focus() == name
-    assert page.run("(s => [s.outlineStyle, s.outlineWidth])(getComputedStyle(document.activeElement))") == ["solid", "2px"]
+    assert page.run("(s => [s.outlineStyle, s.outlineWidth])(getComputedStyle(document.activeElement))") == [
+        "solid",
+        "2px",
+    ]
     press(page, "Tab")
     assert focus("textContent") == "edge-1"  # All tiles of a worker share one tab stop.
     for digit, screen in enumerate(("pipelines", "deploy", "connectors", "events", "cluster"), 2):
@@ -92,7 +133,11 @@ def test_every_screen_is_readable_in_both_themes_and_at_three_widths(page):
         assert page.low_contrast_texts() == [], screen
         for width in 800, 390, 1440:
             page("Emulation.setDeviceMetricsOverride", width=width, height=900, deviceScaleFactor=1, mobile=False)
-            wait_until(lambda w=width: page.run("[innerWidth, document.documentElement.scrollWidth]") == [w, w], 30, f"{screen!r} to fit into {width}")
+            wait_until(
+                lambda w=width: page.run("[innerWidth, document.documentElement.scrollWidth]") == [w, w],
+                30,
+                f"{screen!r} to fit into {width}",
+            )
 
 
 def test_list_renders_only_visible_rows(page):
@@ -119,10 +164,16 @@ def test_tiles_are_reused_across_two_failovers_within_the_size_budgets(workers, 
         worker.abort()
         page.wait_text(f"Its {assigned} pipelines failed over", ".verdict")
     surviving_tiles = "[...document.querySelectorAll('.worker:not(.gone) .tile.run')].filter(tile => tile.isOld).length"
-    wait_until(lambda: page.run(surviving_tiles) == GROUPS * PER_GROUP, 60, "the same tiles to appear on the surviving workers")
+    wait_until(
+        lambda: page.run(surviving_tiles) == GROUPS * PER_GROUP, 60, "the same tiles to appear on the surviving workers"
+    )
     assert page.low_contrast_texts() == []
     show(page, "events")
-    wait_until(lambda: " moved" in page.run("document.querySelector('.story.bad pre').textContent"), 60, "the last event of the failover")
+    wait_until(
+        lambda: " moved" in page.run("document.querySelector('.story.bad pre').textContent"),
+        60,
+        "the last event of the failover",
+    )
     page("HeapProfiler.collectGarbage")
     assert page("Runtime.getHeapUsage")["usedSize"] < 50e6
     assert 0 < page.file_bytes() <= 300 * 1024
@@ -140,4 +191,5 @@ def test_idle_page_sends_no_requests(page):
         before = len(page.requests)
         page.run(updates)
         return len(page.requests) == before
+
     wait_until(is_quiet, 60, "four updates without a request")

@@ -42,8 +42,12 @@ def test_overview_shows_a_worker_failover(cluster, page):
         victim.kill()
         page.wait_text(f"{victim.id} was lost", ".verdict")
         page.wait_text("failed over in", ".verdict")
-        wait_until(lambda: not any(is_gone for _, is_gone in page.run(TILES)), 30, "all tiles to move to surviving workers")
-        wait_until(lambda: page.text(".figures div:nth-child(3)").split()[:2] == ["Lost", "0"], 60, "the counters to load")
+        wait_until(
+            lambda: not any(is_gone for _, is_gone in page.run(TILES)), 30, "all tiles to move to surviving workers"
+        )
+        wait_until(
+            lambda: page.text(".figures div:nth-child(3)").split()[:2] == ["Lost", "0"], 60, "the counters to load"
+        )
         page.wait_text("after its last message", "#side")
         cluster.wait_leader().kill()  # If the leader served the page, the page must switch to another coordinator.
         page.wait_text("1 coordinator unreachable", "h1")
@@ -63,14 +67,23 @@ def test_page_opened_after_a_large_failover_shows_all_of_it(page):
         assert cluster.api().post("workers/w2/undrain").status == 200
         wait_until(lambda: cluster.worker_states()["w2"] == "ready", 30, "w2 to accept pipelines again")
         cluster.worker("w1").kill()
-        wait_until(lambda: len(cluster.api().get("events?last=1000&kind=migration_completed").json["events"]) == 310, 60, "all migrations to complete")
+        wait_until(
+            lambda: len(cluster.api().get("events?last=1000&kind=migration_completed").json["events"]) == 310,
+            60,
+            "all migrations to complete",
+        )
         page.open(f"{cluster.coordinators[0].url}/ui")
         page.wait_text("Its 310 pipelines failed over", ".verdict")
         page.wait_text("until all 310 pipelines resumed", "#side")
         assert "needs a worker" not in page.text("#now")
         page.run("location.hash = '#/g/filters'")
         page.wait_text("and 280 more", "#difference")
-        assert page.run("document.querySelector('[data-all]').click(); document.querySelectorAll('.facts a, #difference h3').length") == 620
+        assert (
+            page.run(
+                "document.querySelector('[data-all]').click(); document.querySelectorAll('.facts a, #difference h3').length"
+            )
+            == 620
+        )
 
 
 def test_page_reports_missing_failover_capacity_and_a_lost_majority(cluster, page):
@@ -80,7 +93,9 @@ def test_page_reports_missing_failover_capacity_and_a_lost_majority(cluster, pag
     holder = cluster.placements()["filters/p0"][0]
     for worker in sorted(cluster.workers, key=lambda w: w.id == holder):  # Kill the pipeline's worker last.
         worker.kill()
-        wait_until(lambda w=worker: cluster.worker_states()[w.id] == "unhealthy", 30, "the worker to be marked unhealthy")
+        wait_until(
+            lambda w=worker: cluster.worker_states()[w.id] == "unhealthy", 30, "the worker to be marked unhealthy"
+        )
     page.wait_text("No other worker can take over its pipeline", "body")
     for coordinator in cluster.coordinators[1:]:
         coordinator.kill()
@@ -102,11 +117,18 @@ def test_lost_broker_session_is_shown_as_possible_input_loss(single, page):
 def test_repeated_inputs_are_counted_as_duplicates(single, page):
     single.add_mqtt_connector()
     numbered = filter_program("in/0", "out/0").replace('"in/0"', '"in/0", sequence: "seq"')
-    assert single.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": numbered}]}).json["status"] == "running"
+    assert (
+        single.api()
+        .post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": numbered}]})
+        .json["status"]
+        == "running"
+    )
     page.open(f"{single.coordinators[0].url}/ui")
     source = Source(single.broker.port, [])
     for seq in 5, 6, 6, 7, 5, 8:
-        source.client.publish("in/0", json.dumps({"event_type": "SensorReading", "seq": seq}), qos=1).wait_for_publish(10)
+        source.client.publish("in/0", json.dumps({"event_type": "SensorReading", "seq": seq}), qos=1).wait_for_publish(
+            10
+        )
     source.close()
     wait_until(lambda: single.api().get("summary").json["events_in"] == 6, 60, "all inputs to be counted")
     page.wait_text("Duplicates\n2\n", ".figures")
@@ -119,7 +141,11 @@ def test_page_switches_away_from_a_frozen_coordinator(cluster, page):
     page.wait_text("can tolerate 1 coordinator failure", "h1")
     home.process.freeze()
     page.wait_text("unreachable", f"[data-key=m{home.id}]")
-    wait_until(lambda: page.text("#link") in [c.url.removeprefix("http://") for c in cluster.alive()], 60, "the page to connect to another coordinator")
+    wait_until(
+        lambda: page.text("#link") in [c.url.removeprefix("http://") for c in cluster.alive()],
+        60,
+        "the page to connect to another coordinator",
+    )
 
 
 def test_cluster_screen_shows_fault_tolerance_and_versions(page):
@@ -128,7 +154,13 @@ def test_cluster_screen_shows_fault_tolerance_and_versions(page):
         page.wait_text("can tolerate 2 coordinator failures", "h1")
         page.wait_text("All nodes run version", ".verdict")
         capacity = {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 1}
-        late = {"worker_id": "late", "address": "http://127.0.0.1:9", "api_key": "", "capacity": capacity, "version": "0.0.1"}
+        late = {
+            "worker_id": "late",
+            "address": "http://127.0.0.1:9",
+            "api_key": "",
+            "capacity": capacity,
+            "version": "0.0.1",
+        }
         assert cluster.api().post("workers/register", late).status == 201
         page.wait_text("2 versions are running", ".verdict")
         page.wait_text("0.0.1 on late", ".verdict")
@@ -147,7 +179,10 @@ def test_state_resets_and_dropped_outputs_are_shown_as_losses(page):
     with Cluster(coordinators=1, workers=2) as cluster:
         cluster.add_mqtt_connector()
         pipelines = [{"name": name, "source": source} for name, source in {"w": WINDOW, "n": UNROUTABLE}.items()]
-        assert cluster.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": pipelines}).json["status"] == "running"
+        assert (
+            cluster.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": pipelines}).json["status"]
+            == "running"
+        )
         page.open(f"{cluster.coordinators[0].url}/ui")
         page.wait_text("No input lost", ".verdict")
         source = Source(cluster.broker.port, ["in/n"]).publish(3)
@@ -155,7 +190,11 @@ def test_state_resets_and_dropped_outputs_are_shown_as_losses(page):
         source.close()
         Source(cluster.broker.port, ["in/w"]).publish(3).close()
         survivor = next(w for w in cluster.workers if w.id != cluster.placements()["g/w"][0])
-        wait_until(lambda: any(p["has_state"] for p in cluster.api().get("pipeline-groups/g").json["placements"]), 30, "the pipeline to report state")
+        wait_until(
+            lambda: any(p["has_state"] for p in cluster.api().get("pipeline-groups/g").json["placements"]),
+            30,
+            "the pipeline to report state",
+        )
         for worker in cluster.workers:  # Kill both workers, or the standby would take over with the state intact.
             worker.kill()
         survivor.start()
@@ -165,8 +204,16 @@ def test_state_resets_and_dropped_outputs_are_shown_as_losses(page):
         assert page.wait_text("g/w lost its state", "main").count("the worker that had the state is unavailable") == 1
 
 
-@pytest.mark.parametrize("screen, expected_text", [("pipelines", "filters/p3"), ("p/filters/p0", "where(temperature > 50.0)"), ("deploy/filters/p0", "no changes"),
-                                          ("connectors", "mq"), ("events", "Group filters was created")])
+@pytest.mark.parametrize(
+    "screen, expected_text",
+    [
+        ("pipelines", "filters/p3"),
+        ("p/filters/p0", "where(temperature > 50.0)"),
+        ("deploy/filters/p0", "no changes"),
+        ("connectors", "mq"),
+        ("events", "Group filters was created"),
+    ],
+)
 def test_every_screen_shows_the_cluster(deployed, page, screen, expected_text):
     page.open(f"{deployed.coordinators[0].url}/ui/#/{screen}")
     page.wait_text(expected_text)
@@ -192,14 +239,25 @@ def test_sample_program_deploys_unchanged(deployed, page):
     page.wait_text("will run on w1", "#placement")
     page.run("document.querySelector('#deploy').click()")
     page.wait_text("Deployed in", "#go")
-    assert deployed.api().get("pipeline-groups/alerts").json["sources"]["hot"].startswith("# Forward readings above 50 degrees")
+    assert (
+        deployed.api()
+        .get("pipeline-groups/alerts")
+        .json["sources"]["hot"]
+        .startswith("# Forward readings above 50 degrees")
+    )
 
 
 def test_invalid_name_is_explained_and_a_connector_link_selects_its_row(deployed, page):
     page.open(f"{deployed.coordinators[0].url}/ui/#/deploy")
     page.wait_text("no problems", "#check")
-    for name, selector, expected_text in ("炉 <b>", "#go", "name must match [A-Za-z0-9]"), ("oven", "#placement", "will run on w1"):
-        page.run(f"(e => {{ e.value = '{name}'; e.dispatchEvent(new Event('input', {{bubbles: true}})); }})(document.querySelector('#group'))")
+    for name, selector, expected_text in ("炉 <b>", "#go", "name must match [A-Za-z0-9]"), (
+        "oven",
+        "#placement",
+        "will run on w1",
+    ):
+        page.run(
+            f"(e => {{ e.value = '{name}'; e.dispatchEvent(new Event('input', {{bubbles: true}})); }})(document.querySelector('#group'))"
+        )
         page.wait_text(expected_text, selector)
     assert "must match" not in page.text("#go")
     page.run("location.hash = '#/connectors/mq'")
@@ -207,8 +265,10 @@ def test_invalid_name_is_explained_and_a_connector_link_selects_its_row(deployed
 
 
 def change_source(page, old, new):
-    page.run(f"""(() => {{ const s = document.querySelector('#source'); s.value = s.value.replace('{old}', '{new}');
-        s.dispatchEvent(new Event('input', {{bubbles: true}})); }})()""")
+    page.run(
+        f"""(() => {{ const s = document.querySelector('#source'); s.value = s.value.replace('{old}', '{new}');
+        s.dispatchEvent(new Event('input', {{bubbles: true}})); }})()"""
+    )
 
 
 def test_compile_error_is_shown_and_fixed_by_a_click(deployed, page):
@@ -232,8 +292,11 @@ def test_live_events_can_be_tested_before_deploying_a_change(deployed, page):
 
     def publish_and_capture():
         page.run("document.querySelector('#events').value || document.querySelector('#take').click()")
-        source.client.publish("in/1", '{"event_type":"SensorReading","temperature":55.5,"note":"<script>alert(1)</script>"}', qos=1).wait_for_publish(10)
+        source.client.publish(
+            "in/1", '{"event_type":"SensorReading","temperature":55.5,"note":"<script>alert(1)</script>"}', qos=1
+        ).wait_for_publish(10)
         return "a different outcome" in page.text("#test")
+
     wait_until(publish_and_capture, 60, "live inputs to be tested")
     source.close()
     page.wait_text("filtered: temperature > 60.0 is false (temperature = 55.5)", "#test")
@@ -248,7 +311,9 @@ def test_captured_inputs_are_tested_unchanged(single, page):
     """The input has spaces in its topic and line breaks in its payload."""
     single.add_mqtt_connector()
     program = 'stream S = R.from(mq, topic: "hall 2/+").where(t > 50).to(mq, topic: "out")'
-    assert single.api().put("pipeline-groups/blanks", {"pipelines": [{"name": "p", "source": program}]}).require_success()
+    assert (
+        single.api().put("pipeline-groups/blanks", {"pipelines": [{"name": "p", "source": program}]}).require_success()
+    )
     page.open(f"{single.coordinators[0].url}/ui/#/deploy/blanks/p")
     page.wait_text("no changes")
     source = Source(single.broker.port, [])
@@ -257,6 +322,7 @@ def test_captured_inputs_are_tested_unchanged(single, page):
         page.run("document.querySelector('#events').value || document.querySelector('#take').click()")
         source.client.publish("hall 2/oven 1", '{\n "t": 7\n}\n', qos=1).wait_for_publish(10)
         return page.text(".tried")
+
     assert "filtered: t > 50 is false (t = 7)" in wait_until(publish_and_capture, 60, "live inputs to be tested")
     source.close()
 
@@ -266,7 +332,11 @@ def test_trace_shows_inputs_and_the_condition_that_filtered_them(single, page):
     page.open(f"{single.coordinators[0].url}/ui/#/p/filters/p0")
     page.wait_text("Waiting for the first input", "#trace")
     source = Source(single.broker.port, [])
-    for payload in ['{"event_type":"SensorReading","temperature":20.5,"note":"<img src=x onerror=alert(1)>"}', '{"event_type":"SensorReading","temperature":75.5}', "no JSON"]:
+    for payload in [
+        '{"event_type":"SensorReading","temperature":20.5,"note":"<img src=x onerror=alert(1)>"}',
+        '{"event_type":"SensorReading","temperature":75.5}',
+        "no JSON",
+    ]:
         source.client.publish("in/0", payload, qos=1).wait_for_publish(10)
     source.close()
     page.wait_text("filtered: temperature > 50.0 is false (temperature = 20.5)", "#trace")
@@ -277,10 +347,18 @@ def test_trace_shows_inputs_and_the_condition_that_filtered_them(single, page):
     page.wait_text("2 in, 1 out", "#program")
     # The one-line program is displayed with one row per operator.
     page.wait_text(".where(temperature > 50.0)", "#program .code > :nth-child(2)")
-    assert "1 stopped here" in page.text("#program .code > :nth-child(2)") and "2 in, 1 out" in page.text("#program .code > :nth-child(2)")
-    assert page.run("document.querySelectorAll('#trace img').length") == 0 and page.run("document.querySelectorAll('#trace li').length") == 3
+    assert "1 stopped here" in page.text("#program .code > :nth-child(2)") and "2 in, 1 out" in page.text(
+        "#program .code > :nth-child(2)"
+    )
+    assert (
+        page.run("document.querySelectorAll('#trace img').length") == 0
+        and page.run("document.querySelectorAll('#trace li').length") == 3
+    )
     for clicked, shown in (("[data-line]", 1), ("#line", 3), ("[data-outcome=filtered]", 1)):
-        assert page.run(f"document.querySelector('{clicked}').click(); document.querySelectorAll('#trace li').length") == shown, clicked
+        assert (
+            page.run(f"document.querySelector('{clicked}').click(); document.querySelectorAll('#trace li').length")
+            == shown
+        ), clicked
     assert page.problems == []
 
 
@@ -293,10 +371,13 @@ def test_operator_counters_update_without_polling(single, page):
     def is_quiet(n):
         before = len(page.requests)
         for _ in range(2):
-            source.client.publish(f"in/{n}", '{"event_type":"SensorReading","temperature":75.5}', qos=1).wait_for_publish(10)
+            source.client.publish(
+                f"in/{n}", '{"event_type":"SensorReading","temperature":75.5}', qos=1
+            ).wait_for_publish(10)
             sent[n] += 1
             page.wait_text(f"{sent[n]} in, {sent[n]} out", "#program")
         return len(page.requests) == before
+
     for n in 0, 1:  # The event stream must follow the user from one pipeline's screen to the next.
         page.run(f"location.hash = '#/p/filters/p{n}'")
         page.wait_text(f"p{n}", "h1")
@@ -318,8 +399,12 @@ def test_trace_follows_a_failover_and_pauses_on_hover(page):
         # Wait for the final layout. The header is taller until the pipeline is running.
         page.wait_text(f"running on {survivor.id}", "#head")
         box = page.run("document.querySelector('#trace').getBoundingClientRect().toJSON()")
-        page("Input.dispatchMouseEvent", type="mouseMoved", x=box["x"] + box["width"] / 2, y=box["y"] + box["height"] / 2)
-        wait_until(lambda: page.run("document.querySelector('#trace').matches(':hover')"), 30, "the pointer on the list")
+        page(
+            "Input.dispatchMouseEvent", type="mouseMoved", x=box["x"] + box["width"] / 2, y=box["y"] + box["height"] / 2
+        )
+        wait_until(
+            lambda: page.run("document.querySelector('#trace').matches(':hover')"), 30, "the pointer on the list"
+        )
         source = Source(cluster.broker.port, [])
         source.client.publish("in/0", '{"event_type":"Heartbeat"}', qos=1).wait_for_publish(10)
         source.close()
@@ -342,7 +427,11 @@ def test_group_screen_shows_versions_and_previews_a_rollback(deployed, page):
     page.run("document.querySelector('.crumb a:last-child').click()")
     page.wait_text("update by anonymous", "#versions")
     page.wait_text("Pipeline hot: changed", "#difference")
-    assert "- stream Hot" in page.text(".diff") and "+ # <img" in page.text(".diff") and page.run("document.querySelectorAll('main img').length") == 0
+    assert (
+        "- stream Hot" in page.text(".diff")
+        and "+ # <img" in page.text(".diff")
+        and page.run("document.querySelectorAll('main img').length") == 0
+    )
     page.run("document.querySelector('[data-version=\"1\"]').click()")
     page.wait_text("Roll back to version 1", "#difference")
     page.run("document.querySelector('#back').click()")
@@ -360,7 +449,12 @@ def test_group_screen_shows_versions_and_previews_a_rollback(deployed, page):
 def test_replicas_share_one_row_and_the_screen_follows_an_update(deployed, page):
     def put(limit):
         program = filter_program("in/r", "out/r").replace("50.0", limit)
-        assert deployed.api().put("pipeline-groups/shared?wait=9", {"pipelines": [{"name": "many", "source": program, "replicas": 3}]}).require_success()
+        assert (
+            deployed.api()
+            .put("pipeline-groups/shared?wait=9", {"pipelines": [{"name": "many", "source": program, "replicas": 3}]})
+            .require_success()
+        )
+
     put("51.0")
     page.open(f"{deployed.coordinators[0].url}/ui/#/pipelines/shared")
     wait_until(lambda: page.text("#rows .why") == "3 replicas", 60, "one row for all replicas")
@@ -375,7 +469,11 @@ def test_replicas_share_one_row_and_the_screen_follows_an_update(deployed, page)
 
 def test_editor_preserves_passwords_and_offers_completions(deployed, page):
     program = f'connector own = mqtt(host: "127.0.0.1", port: {deployed.broker.port}, password: "s3cret")\nstream A = B.from(own, topic: "in/own")'
-    assert deployed.api().put("pipeline-groups/own?wait=9", {"pipelines": [{"name": "p", "source": program}]}).require_success()
+    assert (
+        deployed.api()
+        .put("pipeline-groups/own?wait=9", {"pipelines": [{"name": "p", "source": program}]})
+        .require_success()
+    )
     page.open(f"{deployed.coordinators[0].url}/ui/#/deploy/own/p")
     page.wait_text("no changes")
     page.run("(s => { s.focus(); s.selectionStart = s.value.length; })(document.querySelector('#source'))")
@@ -387,7 +485,10 @@ def test_editor_preserves_passwords_and_offers_completions(deployed, page):
     page.wait_text("Pipeline p: changed and will restart on w1", "#change")
     page.run("document.querySelector('#deploy').click()")
     page.wait_text("Deployed in", "#go")
-    edited = {"name": "own", "pipelines": [{"name": "p", "source": program + '.where(x > 1).to(own, topic: "out/own")'}]}
+    edited = {
+        "name": "own",
+        "pipelines": [{"name": "p", "source": program + '.where(x > 1).to(own, topic: "out/own")'}],
+    }
     assert deployed.api().post("explain", edited).json["changes"] is False
     built = re.findall(r'^X\(\w+, "(\w+)", \w+, true,', (ROOT / "common/vpl/operator_names.def").read_text(), re.M)
     assert sorted(page.run("import('./vpl.js').then(vpl => vpl.OPERATORS)")) == sorted([*built, "from"])
@@ -425,6 +526,7 @@ def test_stale_response_does_not_replace_a_newer_list(single, page, part, shown)
         single.add_mqtt_connector(name)
         spec = {"name": name, "pipelines": [{"name": "p", "source": filter_program(f"in/{name}", f"out/{name}")}]}
         assert single.api().post("pipeline-groups?wait=9", spec).status == 201
+
     add("mq")
     page.open(f"{single.coordinators[0].url}/ui")
     page.wait_text("1 pipeline running", "h1")
@@ -440,23 +542,42 @@ def test_stale_response_does_not_replace_a_newer_list(single, page, part, shown)
 
 
 # Each case lists the screen, the request whose response is delayed, and the button that sends the request.
-LATE = [("deploy/filters/p0", "/history", None), ("deploy/filters/p0", "/validate", None), ("deploy/filters/p0", "/explain", None),
-        ("p/filters/p0", "/operators", None), ("g/filters", "/history", None), ("pipelines/worker:w1", "drain", "[data-act]")]
+LATE = [
+    ("deploy/filters/p0", "/history", None),
+    ("deploy/filters/p0", "/validate", None),
+    ("deploy/filters/p0", "/explain", None),
+    ("p/filters/p0", "/operators", None),
+    ("g/filters", "/history", None),
+    ("pipelines/worker:w1", "drain", "[data-act]"),
+]
 
 
 def test_response_is_ignored_after_leaving_its_screen(page):
-    with Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=["--ping-misses", "1000", "--heartbeat-timeout", "600"]) as cluster, \
-            contextlib.closing(ScriptedWorker(cluster.coordinators[0], "w1")) as worker:
+    with Cluster(
+        coordinators=1,
+        workers=0,
+        broker=False,
+        coordinator_flags=["--ping-misses", "1000", "--heartbeat-timeout", "600"],
+    ) as cluster, contextlib.closing(ScriptedWorker(cluster.coordinators[0], "w1")) as worker:
         worker.join()
         cluster.add_mqtt_connector(url="mqtt://127.0.0.1:9")
-        assert cluster.api().put("pipeline-groups/filters", {"pipelines": [{"name": "p0", "source": filter_program("in", "out")}]}).status == 201
+        assert (
+            cluster.api()
+            .put("pipeline-groups/filters", {"pipelines": [{"name": "p0", "source": filter_program("in", "out")}]})
+            .status
+            == 201
+        )
         page.open(f"{cluster.coordinators[0].url}/ui/#/connectors")
         page.wait_text("mq", "main.screen-connectors")
         page.run(HOLD)
         for (screen, part, button), fails in itertools.product(LATE, ("false", "true")):
             page.run(f"hold('{part}', {fails}); location.hash = '#/{screen}'")
             if button:
-                wait_until(lambda b=button: page.run(f"(b => (b?.click(), Boolean(b)))(document.querySelector('{b}'))"), 60, button)
+                wait_until(
+                    lambda b=button: page.run(f"(b => (b?.click(), Boolean(b)))(document.querySelector('{b}'))"),
+                    60,
+                    button,
+                )
             wait_until(lambda: page.run("held.length"), 60, f"the response to {part}")
             page.run("location.hash = '#/connectors'")
             page.wait_text("mq", "main.screen-connectors")
@@ -465,16 +586,31 @@ def test_response_is_ignored_after_leaving_its_screen(page):
 
 def test_event_data_and_names_are_html_escaped(deployed, page):
     api = deployed.api()
-    assert api.post("connectors", {"name": "odd", "connector_type": "mqtt", "params": {"host": "<img src=x onerror=alert(1)>"}, "description": "<b>bold</b>"}).status == 201
+    assert (
+        api.post(
+            "connectors",
+            {
+                "name": "odd",
+                "connector_type": "mqtt",
+                "params": {"host": "<img src=x onerror=alert(1)>"},
+                "description": "<b>bold</b>",
+            },
+        ).status
+        == 201
+    )
     page.open(f"{deployed.coordinators[0].url}/ui/#/connectors")
     page.wait_text("<b>bold</b>")
     assert page.run("document.querySelectorAll('main img, main b b').length") == 0
     program = filter_program("any/#", "out/any")
-    assert api.put("pipeline-groups/odd", {"name": "odd", "pipelines": [{"name": "any", "source": program}]}).require_success()
+    assert api.put(
+        "pipeline-groups/odd", {"name": "odd", "pipelines": [{"name": "any", "source": program}]}
+    ).require_success()
     page.run("location.hash = '#/p/odd/any'")
     page.wait_text("Waiting for the first input", "#trace")
     source, markup = Source(deployed.broker.port, []), "<script>alert(1)</script>"
-    source.client.publish(f"any/{markup}", json.dumps({"event_type": markup, "temperature": markup}), qos=1).wait_for_publish(10)
+    source.client.publish(
+        f"any/{markup}", json.dumps({"event_type": markup, "temperature": markup}), qos=1
+    ).wait_for_publish(10)
     source.close()
     page.wait_text(f"any/{markup}", "#trace")
     assert page.run("document.querySelectorAll('main script').length") == 0
@@ -519,7 +655,9 @@ def test_api_key_is_requested_and_stored_only_in_the_tab(page):
     with Cluster(coordinators=1, workers=0, broker=False, key="secret") as guarded:
         page.open(f"{guarded.coordinators[0].url}/ui/")
         page.wait_text("This cluster requires an API key")
-        page.run("(() => { document.querySelector('form input').value = 'secret'; document.querySelector('form button').click(); })()")
+        page.run(
+            "(() => { document.querySelector('form input').value = 'secret'; document.querySelector('form button').click(); })()"
+        )
         page.wait_text("No workers yet")
         assert page.run("[document.cookie, localStorage.length, location.search]") == ["", 0, ""]
 
@@ -529,7 +667,9 @@ def test_non_ascii_key_is_reported_as_invalid_and_not_as_an_outage(page):
         page.open(f"{guarded.coordinators[0].url}/ui/")
         page.wait_text("This cluster requires an API key")
         page.wait_text("key rejected", "#link")  # The status is rendered in the next animation frame.
-        page.run("(() => { document.querySelector('form input').value = '鍵'; document.querySelector('form button').click(); })()")
+        page.run(
+            "(() => { document.querySelector('form input').value = '鍵'; document.querySelector('form button').click(); })()"
+        )
         wait_until(lambda: "Invalid API key" in page.text("main") or page.text("#notice"), 120, "a response")
         assert (page.text("#link").strip(), page.text("#notice")) == ("key rejected", "")
 
@@ -543,7 +683,9 @@ def test_viewer_sees_outcomes_without_payloads_and_a_revoked_key_is_reported(pag
         page.open(f"{guarded.coordinators[0].url}/ui/#/p/filters/p0")
         for key in "wrong", "look":
             page.wait_text("This cluster requires an API key")
-            page.run(f"(() => {{ document.querySelector('form input').value = '{key}'; document.querySelector('form button').click(); }})()")
+            page.run(
+                f"(() => {{ document.querySelector('form input').value = '{key}'; document.querySelector('form button').click(); }})()"
+            )
             page.wait_text({"wrong": "Invalid API key", "look": "Waiting for the first input"}[key], "main")
         Source(guarded.broker.port, ["in/0"]).publish(1).close()
         page.wait_text("in/0", "#trace")
@@ -552,8 +694,10 @@ def test_viewer_sees_outcomes_without_payloads_and_a_revoked_key_is_reported(pag
         page.wait_text("stays on w1", "#placement")
         page.run("document.querySelector('#take').click()")
         page.wait_text("Live events contain payloads and require an operator key", "#test")
-        page.run("""(e => { e.value = 'in/0 {"event_type":"SensorReading","temperature":1}'; e.dispatchEvent(new Event('input', {bubbles: true})); })
-            (document.querySelector('#events'))""")
+        page.run(
+            """(e => { e.value = 'in/0 {"event_type":"SensorReading","temperature":1}'; e.dispatchEvent(new Event('input', {bubbles: true})); })
+            (document.querySelector('#events'))"""
+        )
         page.wait_text("filtered: temperature > 50.0 is false (temperature = 1)", "#test")
         path.write_text(json.dumps({"keys": keys[:1]}))
         guarded.coordinators[0].process.signal(signal.SIGHUP)
@@ -574,13 +718,33 @@ def rule(about, event, topic, condition, alarm):
     return f'# {about}\nstream Alarm = {event}.from(plant, topic: "{topic}")\n    .where({condition})\n    .to(plant, topic: "{alarm}")\n'
 
 
-PLANT = {"ovens": {"hot": rule("Ovens above 80 degrees, with the door shut.", "Oven", "ovens/+/state", "celsius > 80 and door == false", "alerts/ovens"),
-                   "cold": rule("Ovens that cool down.", "Oven", "ovens/+/state", "celsius < 60", "alerts/ovens")},
-         "press": {"pressure": rule("Presses above 90 bar.", "Press", "press/+/state", "running == true and bar > 90", "alerts/press"),
-                   "idle": rule("Presses that stand still.", "Press", "press/+/state", "running == false", "press/idle")},
-         "packing": {"jam": rule("Belts that jam.", "Belt", "packing/+/belt", "speed < 0.1", "alerts/packing"),
-                     "weight": rule("Boxes that are too light.", "Box", "packing/+/box", "grams < 480", "alerts/packing")},
-         "audit": {"doors": rule("Doors that are open.", "Door", "doors/+", "open == true", "audit/doors").replace("from(plant", "from(gatehouse")}}
+PLANT = {
+    "ovens": {
+        "hot": rule(
+            "Ovens above 80 degrees, with the door shut.",
+            "Oven",
+            "ovens/+/state",
+            "celsius > 80 and door == false",
+            "alerts/ovens",
+        ),
+        "cold": rule("Ovens that cool down.", "Oven", "ovens/+/state", "celsius < 60", "alerts/ovens"),
+    },
+    "press": {
+        "pressure": rule(
+            "Presses above 90 bar.", "Press", "press/+/state", "running == true and bar > 90", "alerts/press"
+        ),
+        "idle": rule("Presses that stand still.", "Press", "press/+/state", "running == false", "press/idle"),
+    },
+    "packing": {
+        "jam": rule("Belts that jam.", "Belt", "packing/+/belt", "speed < 0.1", "alerts/packing"),
+        "weight": rule("Boxes that are too light.", "Box", "packing/+/box", "grams < 480", "alerts/packing"),
+    },
+    "audit": {
+        "doors": rule("Doors that are open.", "Door", "doors/+", "open == true", "audit/doors").replace(
+            "from(plant", "from(gatehouse"
+        )
+    },
+}
 
 
 def publish_readings(client, stop_event):
@@ -588,10 +752,18 @@ def publish_readings(client, stop_event):
     rng = random.Random(7)
     while not stop_event.wait(0.04):
         n = rng.randrange(1, 9)
-        for topic, event in ((f"ovens/{n}/state", {"event_type": "Oven", "celsius": round(rng.gauss(73, 6), 1), "door": rng.random() < 0.1}),
-                             (f"press/{n}/state", {"event_type": "Press", "bar": round(rng.gauss(84, 4), 1), "running": rng.random() < 0.9}),
-                             (f"packing/{n}/belt", {"event_type": "Belt", "speed": round(rng.random(), 2)}),
-                             (f"packing/{n}/box", {"event_type": "Box", "grams": rng.randrange(470, 530)})):
+        for topic, event in (
+            (
+                f"ovens/{n}/state",
+                {"event_type": "Oven", "celsius": round(rng.gauss(73, 6), 1), "door": rng.random() < 0.1},
+            ),
+            (
+                f"press/{n}/state",
+                {"event_type": "Press", "bar": round(rng.gauss(84, 4), 1), "running": rng.random() < 0.9},
+            ),
+            (f"packing/{n}/belt", {"event_type": "Belt", "speed": round(rng.random(), 2)}),
+            (f"packing/{n}/box", {"event_type": "Box", "grams": rng.randrange(470, 530)}),
+        ):
             if rng.random() < 0.6:
                 client.publish(topic, json.dumps(event), qos=1)
 
@@ -626,8 +798,19 @@ def accessibility_tree(page, screen):
 
     def walk(node):
         properties = {p["name"]: p["value"].get("value") for p in node.get("properties", [])}
-        own = [] if node.get("ignored") else [(node["role"]["value"], node.get("name", {}).get("value", ""), properties.get("level", properties.get("pressed")))]
+        own = (
+            []
+            if node.get("ignored")
+            else [
+                (
+                    node["role"]["value"],
+                    node.get("name", {}).get("value", ""),
+                    properties.get("level", properties.get("pressed")),
+                )
+            ]
+        )
         return sum((walk(nodes[child]) for child in node.get("childIds", []) if child in nodes), own)
+
     parts = walk(next(iter(nodes.values())))
     assert [part for part in parts if part[0] in CONTROLS and not re.search(r"\w", part[1])] == [], screen
     return parts
@@ -637,9 +820,18 @@ CONTROLS = {"button", "combobox", "DisclosureTriangle", "image", "link", "option
 PICTURES = os.environ.get("PERUN_PICTURES")
 # Each entry has a screen's route, text that appears once the screen has loaded, and an optional screenshot name and
 # size.
-SCREENS = [("", "failed over in", ("overview", 1400, 760)), ("pipelines", "running\n6", None), ("p/ovens/hot", "celsius was", ("inputs", 1200, 640)),
-           ("p/audit/doors", "Connector gatehouse", None), ("g/ovens", "Pipeline hot: added", None), ("deploy/ovens/hot", "a different outcome", ("change", 1200, 640)),
-           ("deploy", "no problems", None), ("connectors", "connection refused", None), ("events", "was lost", None), ("cluster", "rejoins automatically", None)]
+SCREENS = [
+    ("", "failed over in", ("overview", 1400, 760)),
+    ("pipelines", "running\n6", None),
+    ("p/ovens/hot", "celsius was", ("inputs", 1200, 640)),
+    ("p/audit/doors", "Connector gatehouse", None),
+    ("g/ovens", "Pipeline hot: added", None),
+    ("deploy/ovens/hot", "a different outcome", ("change", 1200, 640)),
+    ("deploy", "no problems", None),
+    ("connectors", "connection refused", None),
+    ("events", "was lost", None),
+    ("cluster", "rejoins automatically", None),
+]
 
 
 def test_every_screen_is_accessible_during_an_incident(plant, page):
@@ -651,14 +843,32 @@ def test_every_screen_is_accessible_during_an_incident(plant, page):
         if screen == "deploy/ovens/hot":
             page.wait_text("no changes")
             change_source(page, "80 and", "70 and")
-            wait_until(lambda s=expected_text: s in page.text("#test") or page.run("document.querySelector('#take').click()"), 120, "live inputs to be tested", every=0.5)
+            wait_until(
+                lambda s=expected_text: s in page.text("#test") or page.run("document.querySelector('#take').click()"),
+                120,
+                "live inputs to be tested",
+                every=0.5,
+            )
         page.wait_text(expected_text, "main")
         assert page.low_contrast_texts() == [], screen
-        assert page.run("[...document.querySelectorAll('[id]')].filter(e => document.getElementById(e.id) !== e).map(e => e.id)") == [], screen
+        assert (
+            page.run(
+                "[...document.querySelectorAll('[id]')].filter(e => document.getElementById(e.id) !== e).map(e => e.id)"
+            )
+            == []
+        ), screen
         parts = accessibility_tree(page, screen)
         levels = [level for role, _, level in parts if role == "heading"]
-        assert levels[0] == 1 and levels.count(1) == 1 and all(after <= before + 1 for before, after in zip(levels, levels[1:])), (screen, levels)
-        assert [role for role, _, _ in parts if role in ("banner", "navigation", "main")] == ["banner", "navigation", "main"], screen
+        assert (
+            levels[0] == 1
+            and levels.count(1) == 1
+            and all(after <= before + 1 for before, after in zip(levels, levels[1:]))
+        ), (screen, levels)
+        assert [role for role, _, _ in parts if role in ("banner", "navigation", "main")] == [
+            "banner",
+            "navigation",
+            "main",
+        ], screen
         if screen in ("", "pipelines"):
             assert any(role == "link" and name.startswith("ovens/cold") for role, name, _ in parts), screen
         if screen == "p/audit/doors":
@@ -668,12 +878,26 @@ def test_every_screen_is_accessible_during_an_incident(plant, page):
             page.wait_text(" out", "#program .code > :nth-child(3) span.count")
         if screen == "pipelines":
             expected = {("button", "all 7", "true"), ("button", "running 6", "false"), ("columnheader", "Worker", None)}
-            wait_until(lambda w=expected: w <= set(accessibility_tree(page, "pipelines")), 60, "the pipeline list to reflect the failover")
+            wait_until(
+                lambda w=expected: w <= set(accessibility_tree(page, "pipelines")),
+                60,
+                "the pipeline list to reflect the failover",
+            )
         page("Emulation.setDeviceMetricsOverride", width=360, height=700, deviceScaleFactor=1, mobile=False)
-        wait_until(lambda: page.run("[innerWidth, document.documentElement.scrollWidth]") == [360, 360], 30, f"{screen!r} to fit on a phone")
+        wait_until(
+            lambda: page.run("[innerWidth, document.documentElement.scrollWidth]") == [360, 360],
+            30,
+            f"{screen!r} to fit on a phone",
+        )
         page("Emulation.clearDeviceMetricsOverride")
         if PICTURES and picture:
-            page("Emulation.setDeviceMetricsOverride", width=picture[1], height=picture[2], deviceScaleFactor=1, mobile=False)
+            page(
+                "Emulation.setDeviceMetricsOverride",
+                width=picture[1],
+                height=picture[2],
+                deviceScaleFactor=1,
+                mobile=False,
+            )
             page.run("new Promise(done => setTimeout(done, 9000))")  # Let the charts and the input list fill up.
             page.screenshot(ROOT / f"docs/pictures/{picture[0]}.png")
     page.run("document.querySelector('#find').click()")
@@ -682,16 +906,21 @@ def test_every_screen_is_accessible_during_an_incident(plant, page):
     assert [p for p in page.problems if p.get("entry", {}).get("source") != "network"] == []
 
 
-
 def fetch(url, **headers):
-    with urllib.request.urlopen(urllib.request.Request(url, headers={k.replace("_", "-"): v for k, v in headers.items()}), timeout=10) as response:
+    with urllib.request.urlopen(
+        urllib.request.Request(url, headers={k.replace("_", "-"): v for k, v in headers.items()}), timeout=10
+    ) as response:
         return response.status, response.headers, response.read()
 
 
 def test_static_files_support_gzip_and_etags(deployed):
     url = deployed.coordinators[0].url + "/ui/main.js"
     status, headers, plain = fetch(url)
-    assert (status, headers["content-type"], headers["cache-control"]) == (200, "text/javascript; charset=utf-8", "no-cache")
+    assert (status, headers["content-type"], headers["cache-control"]) == (
+        200,
+        "text/javascript; charset=utf-8",
+        "no-cache",
+    )
     assert (headers["x-content-type-options"], headers["referrer-policy"]) == ("nosniff", "no-referrer")
     assert len({fetch(coordinator.url + "/ui")[2] for coordinator in deployed.coordinators}) == 1
     policy = headers["content-security-policy"]

@@ -22,11 +22,19 @@ def change(spec, **changed):
 def test_diff_shows_changes_without_applying_them(single, tmp_path):
     spec = write_specs(tmp_path, single)
     result = perun(single, "diff", "-f", spec)
-    assert (result.returncode, result.stdout) == (6, "connector mq: new\ngroup plant: new\n  pipeline hot: new\n"), result
+    assert (result.returncode, result.stdout) == (
+        6,
+        "connector mq: new\ngroup plant: new\n  pipeline hot: new\n",
+    ), result
     assert "group plant cannot be checked until the new connectors exist" in result.stderr
     assert perun(single, "get", "groups", "-o", "json").stdout.count("plant") == 0
     content = spec.read_text()
-    change(spec, group=lambda g: g.update(pipelines=[{"name": "broken", "source": 'stream A = B.from(mq, topic: "in").wher(t > 1)'}]))
+    change(
+        spec,
+        group=lambda g: g.update(
+            pipelines=[{"name": "broken", "source": 'stream A = B.from(mq, topic: "in").wher(t > 1)'}]
+        ),
+    )
     result = perun(single, "apply", "--dry-run", "-f", spec)
     # The program is checked even though its connector does not exist yet.
     assert result.returncode == 1 and "did you mean `where`" in result.stderr, result
@@ -34,12 +42,22 @@ def test_diff_shows_changes_without_applying_them(single, tmp_path):
 
     assert perun(single, "apply", "-f", spec).returncode == 0
     result = perun(single, "diff", "-f", spec)
-    assert (result.returncode, result.stdout, result.stderr) == (0, "connector mq: up to date\ngroup plant: up to date\n", ""), result
+    assert (result.returncode, result.stdout, result.stderr) == (
+        0,
+        "connector mq: up to date\ngroup plant: up to date\n",
+        "",
+    ), result
 
     program = filter_program("in/0", "out/0")
-    (tmp_path / "hot.vpl").write_text("# Which ovens?\n" + program.replace("50.0", "60.0") + "\n\nstream Other = X.from(mq, topic: \"in/9\")\n")
+    (tmp_path / "hot.vpl").write_text(
+        "# Which ovens?\n" + program.replace("50.0", "60.0") + '\n\nstream Other = X.from(mq, topic: "in/9")\n'
+    )
     change(spec, group=lambda g: g["pipelines"].append({"name": "more", "source": program, "replicas": 2}))
-    change(spec, group=lambda g: g["pipelines"][0].update(worker_selector={"zone": "a"}), connector=lambda c: c["params"].update(keepalive="30"))
+    change(
+        spec,
+        group=lambda g: g["pipelines"][0].update(worker_selector={"zone": "a"}),
+        connector=lambda c: c["params"].update(keepalive="30"),
+    )
     old, new = (text.rstrip("\n") for text in (program, program.replace("50.0", "60.0")))
     expected = f"""connector mq: changed
   keepalive: none -> 30
@@ -71,18 +89,30 @@ def test_diff_validates_a_connector_and_lists_all_affected_pipelines(single, tmp
     result = perun(single, "diff", "-f", spec)
     assert result.returncode == 1 and "did you mean" in result.stderr and "connector mq" not in result.stdout, result
     change(spec, connector=lambda c: c["params"].update(username="u", password=c["params"].pop("pasword")))
-    assert perun(single, "apply", "--dry-run", "-f", spec).returncode == 0 and single.api().get("connectors/mq").status == 404
+    assert (
+        perun(single, "apply", "--dry-run", "-f", spec).returncode == 0
+        and single.api().get("connectors/mq").status == 404
+    )
     assert perun(single, "apply", "-f", spec).returncode == 0
-    pipelines = [{"name": "p", "source": filter_program("in/1", "out/1"), "replicas": 2}, {"name": "apart", "source": "stream A = B.where(x > 1)"}]
+    pipelines = [
+        {"name": "p", "source": filter_program("in/1", "out/1"), "replicas": 2},
+        {"name": "apart", "source": "stream A = B.where(x > 1)"},
+    ]
     assert single.api().post("pipeline-groups", {"name": "other", "pipelines": pipelines}).status == 201
     before = single.placements()
 
     change(spec, connector=lambda c: c["params"].update(password="an0ther"))
-    users = "".join(f"  pipeline {name}: will restart with the new settings and keep its state\n" for name in ("other/p#0", "other/p#1", "plant/hot"))
+    users = "".join(
+        f"  pipeline {name}: will restart with the new settings and keep its state\n"
+        for name in ("other/p#0", "other/p#1", "plant/hot")
+    )
     for _ in range(2):  # The second run shows that the first run changed nothing.
         result = perun(single, "diff", "-f", spec)
-        assert (result.returncode, result.stdout) == (6, f"connector mq: changed\n  a password changed, or a change that was rolled back will be retried\n{users}"
-                                                     "group plant: up to date\n"), result
+        assert (result.returncode, result.stdout) == (
+            6,
+            f"connector mq: changed\n  a password changed, or a change that was rolled back will be retried\n{users}"
+            "group plant: up to date\n",
+        ), result
     assert single.placements() == before
     change(spec, connector=lambda c: c["params"].update(keepalive="soon"))
     result = perun(single, "diff", "-f", spec)
@@ -90,8 +120,10 @@ def test_diff_validates_a_connector_and_lists_all_affected_pipelines(single, tmp
 
 
 def test_diff_hides_passwords_and_reports_state_resets(single, tmp_path):
-    program = ('connector own = mqtt(host: "127.0.0.1", port: %d, password: "s3cret")\n' % single.broker.port
-               + 'stream Sums = Reading.from(own, topic: "in/0").window(5).aggregate(sum: sum(n)).to(own, topic: "out/0")\n')
+    program = (
+        'connector own = mqtt(host: "127.0.0.1", port: %d, password: "s3cret")\n' % single.broker.port
+        + 'stream Sums = Reading.from(own, topic: "in/0").window(5).aggregate(sum: sum(n)).to(own, topic: "out/0")\n'
+    )
     spec = {"name": "g", "pipelines": [{"name": "p", "source": program}]}
     path = tmp_path / "g.json"
     path.write_text(json.dumps(spec))
@@ -100,13 +132,25 @@ def test_diff_hides_passwords_and_reports_state_resets(single, tmp_path):
     assert (result.returncode, result.stdout) == (0, "group g: up to date\n"), result
     path.write_text(json.dumps(spec).replace("s3cret", "0ther"))
     result = perun(single, "diff", "-f", path)
-    assert (result.returncode, result.stdout) == (6, "group g: changed\n  pipeline p: changed, will restart on w1\n    a password changed\n"), result
+    assert (result.returncode, result.stdout) == (
+        6,
+        "group g: changed\n  pipeline p: changed, will restart on w1\n    a password changed\n",
+    ), result
     spec["pipelines"][0]["source"] = program.replace("window(5)", "window(6)").replace('"127.0.0.1"', '"localhost"')
     path.write_text(json.dumps(spec))
     single.api().post("pipeline-groups/g/inject", {"event_type": "Reading", "fields": {"n": 1}})
-    wait_until(lambda: single.api().get("pipeline-groups/g").json["placements"][0]["has_state"], 30, "the pipeline to report state")
+    wait_until(
+        lambda: single.api().get("pipeline-groups/g").json["placements"][0]["has_state"],
+        30,
+        "the pipeline to report state",
+    )
     result = perun(single, "diff", "-f", path)
-    assert result.returncode == 6 and "s3cret" not in result.stdout and 'host: "localhost"' in result.stdout and "the state of `Sums` is reset by this update" in result.stderr, result
+    assert (
+        result.returncode == 6
+        and "s3cret" not in result.stdout
+        and 'host: "localhost"' in result.stdout
+        and "the state of `Sums` is reset by this update" in result.stderr
+    ), result
     assert "state will be kept" not in result.stdout and "some of its state will be reset" in result.stdout
     path.write_text(json.dumps(spec).replace("Sums", "Renamed"))
     assert "some of its state will be reset" in perun(single, "diff", "-f", path).stdout
@@ -115,24 +159,39 @@ def test_diff_hides_passwords_and_reports_state_resets(single, tmp_path):
 def test_update_matches_the_placement_and_state_that_diff_predicted(tmp_path):
     """A pipeline whose affinity is removed stays on its worker, even though the other worker has less load."""
     sums = 'stream Sums = Reading.from(mq, topic: "in/0").window(2).aggregate(sum: sum(n))\n'
-    pipelines = [{"name": "sums", "source": sums, "worker_affinity": "w1"}, *({"name": name, "source": filter_program("a", "b"), "worker_affinity": "w1"} for name in "ab")]
+    pipelines = [
+        {"name": "sums", "source": sums, "worker_affinity": "w1"},
+        *({"name": name, "source": filter_program("a", "b"), "worker_affinity": "w1"} for name in "ab"),
+    ]
     path = tmp_path / "g.json"
     with Cluster(coordinators=1, workers=2) as cluster:
+
         def run(command):
             path.write_text(json.dumps({"name": "g", "pipelines": pipelines}))
             return perun(cluster, command, "-f", path, "--wait", "9")
 
         def inject(n):
             return cluster.api().post("pipeline-groups/g/inject", {"event_type": "Reading", "fields": {"n": n}}).json
+
         cluster.add_mqtt_connector()
         assert run("apply").returncode == 0
         inject(3)
-        wait_until(lambda: cluster.api().get("pipeline-groups/g").json["placements"][0]["has_state"], 30, "the pipeline to report state")
+        wait_until(
+            lambda: cluster.api().get("pipeline-groups/g").json["placements"][0]["has_state"],
+            30,
+            "the pipeline to report state",
+        )
         pipelines[0]["worker_affinity"], pipelines[1]["worker_affinity"] = "w2", None
         assert [line for line in run("diff").stdout.splitlines() if line.startswith("  pipeline")] == [
-            "  pipeline sums: changed, will migrate from w1 to w2; its state will be kept", "  pipeline a: changed, will restart on w1"]
+            "  pipeline sums: changed, will migrate from w1 to w2; its state will be kept",
+            "  pipeline a: changed, will restart on w1",
+        ]
         assert run("apply").returncode == 0
-        assert {name: place[0] for name, place in cluster.placements().items()} == {"g/sums": "w2", "g/a": "w1", "g/b": "w1"}
+        assert {name: place[0] for name, place in cluster.placements().items()} == {
+            "g/sums": "w2",
+            "g/a": "w1",
+            "g/b": "w1",
+        }
         assert [event["fields"]["sum"] for event in inject(4)["worker_response"]["output_events"]] == [7]
 
 
@@ -146,9 +205,16 @@ def test_history_and_rollback(single, tmp_path):
     result = perun(single, "rollback", "plant")
     assert (result.returncode, result.stdout) == (0, "group plant: restored version 1 as version 3, running\n"), result
     rows = [line.split()[:4] for line in perun(single, "history", "plant").stdout.splitlines()]
-    assert rows == [["VERSION", "ACTION", "STATE", "ACTOR"], ["3", "rollback", "active", "anonymous"], ["2", "update", "superseded", "anonymous"],
-                    ["1", "create", "superseded", "anonymous"]]
-    assert perun(single, "rollback", "--to", "2", "plant").stdout == "group plant: restored version 2 as version 4, running\n"
+    assert rows == [
+        ["VERSION", "ACTION", "STATE", "ACTOR"],
+        ["3", "rollback", "active", "anonymous"],
+        ["2", "update", "superseded", "anonymous"],
+        ["1", "create", "superseded", "anonymous"],
+    ]
+    assert (
+        perun(single, "rollback", "--to", "2", "plant").stdout
+        == "group plant: restored version 2 as version 4, running\n"
+    )
     assert "60.0" in single.api().get("pipeline-groups/plant").json["sources"]["hot"]
 
 
@@ -176,20 +242,42 @@ pipelines:
 def test_directory_of_yaml_and_json_files_is_applied(single, tmp_path):
     (tmp_path / "a.yaml").write_text(YAML.replace("PORT", str(single.broker.port)) + SECOND)
     (tmp_path / "more").mkdir()
-    (tmp_path / "more/b.json").write_text(json.dumps({"name": "c", "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0").replace("mq", "plant")}]}))
+    (tmp_path / "more/b.json").write_text(
+        json.dumps(
+            {
+                "name": "c",
+                "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0").replace("mq", "plant")}],
+            }
+        )
+    )
     (tmp_path / "notes.txt").write_text("no spec")
     result = perun(single, "apply", "-f", tmp_path)
-    assert (result.returncode, result.stdout) == (0, "connector plant: created\ngroup ovens: created, running\ngroup no: created, running\n"
-                                                 "group c: created, running\n"), result
-    assert single.api().get("pipeline-groups/ovens").json["sources"]["hot"].endswith('.to(plant, topic: "alerts/hot")\n')
+    assert (result.returncode, result.stdout) == (
+        0,
+        "connector plant: created\ngroup ovens: created, running\ngroup no: created, running\n"
+        "group c: created, running\n",
+    ), result
+    assert (
+        single.api().get("pipeline-groups/ovens").json["sources"]["hot"].endswith('.to(plant, topic: "alerts/hot")\n')
+    )
     result = perun(single, "diff", "-f", tmp_path)
     assert (result.returncode, result.stdout.count("up to date")) == (0, 4), result
-    assert "the directory contains no .json, .yaml or .yml files" in perun(single, "apply", "-f", "/proc/self/fd").stderr
+    assert (
+        "the directory contains no .json, .yaml or .yml files" in perun(single, "apply", "-f", "/proc/self/fd").stderr
+    )
     assert "rule.vpl is a program, but -f expects a group spec" in perun(single, "apply", "-f", "rule.vpl").stderr
 
 
-@pytest.mark.parametrize("text, output", [("a: [1, 2", "2:1: did not find expected ',' or ']'"), ("a: &x 1\nb: *x", "2:4: anchors and aliases (& and *) are not supported"),
-                                        ("? [a]\n: 1", "1:3: a key must be a string"), ("- 1", "expected a group"), ('{"name": ', "1:10: ")])
+@pytest.mark.parametrize(
+    "text, output",
+    [
+        ("a: [1, 2", "2:1: did not find expected ',' or ']'"),
+        ("a: &x 1\nb: *x", "2:4: anchors and aliases (& and *) are not supported"),
+        ("? [a]\n: 1", "1:3: a key must be a string"),
+        ("- 1", "expected a group"),
+        ('{"name": ', "1:10: "),
+    ],
+)
 def test_parse_errors_include_the_location(single, tmp_path, text, output):
     (tmp_path / "x.yml").write_text(text)
     result = perun(single, "diff", "-f", tmp_path / "x.yml")
@@ -199,15 +287,33 @@ def test_parse_errors_include_the_location(single, tmp_path, text, output):
 def test_diff_reports_only_effective_changes(single, tmp_path):
     """An equivalent spec is not a difference. Any change that would create a new version is a difference."""
     source, path = filter_program("in/0", "out/0"), tmp_path / "x.json"
-    connector = {"name": "mq", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": single.broker.port, "clean": False, "password": "s3cret"}, "description": ""}
-    group = {"name": "g", "pipelines": [{"name": "p", "source": source, "replicas": 0, "worker_selector": None}, {"name": "q", "source": source}], "routes": None,
-             "dead_letter": {"topic": "dead", "connector": "mq"}}
+    connector = {
+        "name": "mq",
+        "connector_type": "mqtt",
+        "params": {"host": "127.0.0.1", "port": single.broker.port, "clean": False, "password": "s3cret"},
+        "description": "",
+    }
+    group = {
+        "name": "g",
+        "pipelines": [
+            {"name": "p", "source": source, "replicas": 0, "worker_selector": None},
+            {"name": "q", "source": source},
+        ],
+        "routes": None,
+        "dead_letter": {"topic": "dead", "connector": "mq"},
+    }
     path.write_text(json.dumps({"connectors": [connector], "groups": [group]}))
     assert perun(single, "apply", "-f", path).returncode == 0
     result = perun(single, "diff", "-f", path)
-    assert (result.returncode, result.stdout) == (0, "connector mq: up to date (passwords are not compared)\ngroup g: up to date\n"), result
-    for change, output in ((lambda: group["pipelines"].reverse(), "the order of the pipelines changed"), (lambda: group["pipelines"][0].update(source=source.rstrip()), "the final newline changed"),
-                         (lambda: connector.update(params={"url": "mqtt://u:S3CRET@localhost"}), "mqtt://")):
+    assert (result.returncode, result.stdout) == (
+        0,
+        "connector mq: up to date (passwords are not compared)\ngroup g: up to date\n",
+    ), result
+    for change, output in (
+        (lambda: group["pipelines"].reverse(), "the order of the pipelines changed"),
+        (lambda: group["pipelines"][0].update(source=source.rstrip()), "the final newline changed"),
+        (lambda: connector.update(params={"url": "mqtt://u:S3CRET@localhost"}), "mqtt://"),
+    ):
         change()
         path.write_text(json.dumps({"connectors": [connector], "groups": [group]}))
         result = perun(single, "diff", "-f", path)
@@ -218,17 +324,24 @@ def test_explain_shows_placement_decisions(single, tmp_path):
     spec = write_specs(tmp_path, single)
     assert perun(single, "apply", "-f", spec).returncode == 0
     result = perun(single, "explain", "-f", spec)
-    assert result.returncode == 0 and result.stdout.startswith("plant/hot: on w1: stays on its current worker\n  WORKER  ELIGIBLE  REASON\n  w1      yes  "), result
+    assert result.returncode == 0 and result.stdout.startswith(
+        "plant/hot: on w1: stays on its current worker\n  WORKER  ELIGIBLE  REASON\n  w1      yes  "
+    ), result
     change(spec, group=lambda g: g["pipelines"][0].update(worker_selector={"zone": "a"}))
     result = perun(single, "explain", "-f", spec)
-    assert (result.returncode, result.stdout) == (1, "plant/hot: cannot be placed: no worker is eligible\n  WORKER  ELIGIBLE  REASON\n  w1      no        labels do not match\n"), result
+    assert (result.returncode, result.stdout) == (
+        1,
+        "plant/hot: cannot be placed: no worker is eligible\n  WORKER  ELIGIBLE  REASON\n  w1      no        labels do not match\n",
+    ), result
     assert json.loads(perun(single, "explain", "-f", spec, "-o", "json").stdout)["feasible"] is False
 
 
 def test_explain_warns_that_it_ignores_connectors_in_the_file(single, tmp_path):
     result = perun(single, "explain", "-f", write_specs(tmp_path, single))
     assert (result.returncode, result.stderr.splitlines()[0]) == (
-        1, "perun: group plant: explain uses only connectors that exist in the cluster; apply the new connectors first")
+        1,
+        "perun: group plant: explain uses only connectors that exist in the cluster; apply the new connectors first",
+    )
 
 
 def test_the_paho_warning_follows_the_current_cluster_connector(single, tmp_path):
@@ -238,6 +351,7 @@ def test_the_paho_warning_follows_the_current_cluster_connector(single, tmp_path
         result = perun(single, *arguments)
         assert result.returncode == 0, result
         return result.stderr.count("W036")
+
     for client, count in (("paho", 1), ("native", 0), ("paho", 1)):
         change(spec, connector=lambda c: c["params"].update(client=client))
         # Both the connector and the program that reads from it get a warning.
@@ -256,12 +370,17 @@ def test_diff_warns_about_state_if_replicas_and_a_connector_change_together(sing
     change(spec, group=lambda g: g["pipelines"][0].update(replicas=2))
     assert "; its state will be kept\n" in perun(single, "diff", "-f", spec).stdout
     change(spec, connector=lambda c: c["params"].update(client="paho"))
-    assert "; its state may be reset (apply the connectors first, then run diff again)\n" in perun(single, "diff", "-f", spec).stdout
+    assert (
+        "; its state may be reset (apply the connectors first, then run diff again)\n"
+        in perun(single, "diff", "-f", spec).stdout
+    )
 
 
 def test_connector_update_keeps_state_and_a_viewer_gets_a_partial_diff(tmp_path):
     (tmp_path / "keys").write_text('{"keys":[{"key":"boss","role":"admin"},{"key":"look","role":"viewer"}]}')
-    with Cluster(coordinators=1, workers=1, key="boss", coordinator_flags=["--api-keys", str(tmp_path / "keys")]) as cluster:
+    with Cluster(
+        coordinators=1, workers=1, key="boss", coordinator_flags=["--api-keys", str(tmp_path / "keys")]
+    ) as cluster:
         state_test.deploy(cluster)
         results, source = state_test.Results(cluster.broker.port), Source(cluster.broker.port, ["in/0"]).publish(7)
         assert results.wait_distinct(1)
@@ -269,7 +388,15 @@ def test_connector_update_keeps_state_and_a_viewer_gets_a_partial_diff(tmp_path)
         connector["params"]["keepalive"] = "30"
         path.write_text(json.dumps({"connectors": [connector]}))
         result = perun(cluster, "diff", "-f", path, "--api-key", "look")
-        assert (result.returncode, result.stdout) == (6, "connector mq: changed\n  keepalive: none -> 30\n") and "an operator key is required" in result.stderr, result
-        assert "g/p: will restart with the new settings and keep its state" in perun(cluster, "diff", "-f", path, "--api-key", "boss").stdout
+        assert (result.returncode, result.stdout) == (
+            6,
+            "connector mq: changed\n  keepalive: none -> 30\n",
+        ) and "an operator key is required" in result.stderr, result
+        assert (
+            "g/p: will restart with the new settings and keep its state"
+            in perun(cluster, "diff", "-f", path, "--api-key", "boss").stdout
+        )
         assert perun(cluster, "apply", "-f", path, "--api-key", "boss").returncode == 0
-        assert state_test.finish(source.publish(13), results) == results.results and cluster.events_of("state_lost") == []
+        assert (
+            state_test.finish(source.publish(13), results) == results.results and cluster.events_of("state_lost") == []
+        )

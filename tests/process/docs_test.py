@@ -11,9 +11,17 @@ import pytest
 from tests.harness.cluster import Cluster, binary
 from tests.harness.load import Source
 from tests.harness.process import ROOT, Process, free_port, wait_until
-from tests.process.tls_test import folder, sign                  # noqa: F401 (folder is a fixture)
+from tests.process.tls_test import folder, sign  # noqa: F401 (folder is a fixture)
 
-PAGES = [ROOT / "README.md", ROOT / "CHANGELOG.md", ROOT / "SECURITY.md", *sorted((ROOT / "docs").rglob("*.md")), ROOT / "deploy/README.md", ROOT / "deploy/k8s/README.md", ROOT / "docker/README.md"]
+PAGES = [
+    ROOT / "README.md",
+    ROOT / "CHANGELOG.md",
+    ROOT / "SECURITY.md",
+    *sorted((ROOT / "docs").rglob("*.md")),
+    ROOT / "deploy/README.md",
+    ROOT / "deploy/k8s/README.md",
+    ROOT / "docker/README.md",
+]
 QUICKSTART = ROOT / "docs/getting-started/quickstart.md"
 THIS_FILE = "tests/process/docs_test.py"
 BLOCK = re.compile(r"^```\w*\n(.*?)^```$", re.M | re.S)
@@ -47,7 +55,14 @@ def test_links_resolve(page):
 
 def test_site_builds_with_valid_links_and_search_index(tmp_path):
     """MkDocs 1.4 checks neither anchors nor navigation coverage, so this test checks both."""
-    done = subprocess.run(["mkdocs", "build", "--strict", "--site-dir", tmp_path], cwd=ROOT, capture_output=True, text=True, timeout=300, check=False)
+    done = subprocess.run(
+        ["mkdocs", "build", "--strict", "--site-dir", tmp_path],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=300,
+        check=False,
+    )
     assert done.returncode == 0, done.stderr
     navigation = set(re.findall(r"\S+\.md$", (ROOT / "mkdocs.yml").read_text(), re.M))
     assert navigation == {page.relative_to(ROOT / "docs").as_posix() for page in (ROOT / "docs").rglob("*.md")}
@@ -66,18 +81,30 @@ def test_site_builds_with_valid_links_and_search_index(tmp_path):
 
 @functools.cache
 def flags_of(command):
-    done = subprocess.run([binary(), *command.split(), "--help"], capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run(
+        [binary(), *command.split(), "--help"], capture_output=True, text=True, timeout=60, check=False
+    )
     return done.returncode, set(re.findall(r"(?<![\w-])--?[\w-]+", done.stdout))
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.relative_to(ROOT).as_posix())
 def test_commands_and_flags_exist(page):
     text = read(page).replace("\\|", "|")
-    documented = re.findall(r"^(?:\$ )?(perun [a-z].*)$", "".join(BLOCK.findall(text)), re.M) + re.findall(r"`(perun [a-z][^`]*)`", BLOCK.sub("", text))
+    documented = re.findall(r"^(?:\$ )?(perun [a-z].*)$", "".join(BLOCK.findall(text)), re.M) + re.findall(
+        r"`(perun [a-z][^`]*)`", BLOCK.sub("", text)
+    )
     for line in documented:
         words = line.split("  #")[0].split(" >")[0].split()
         subcommand = " ".join(words[1:3])
-        has_subcommand = subcommand in ("coordinator recover", "members add", "members remove", "members promote", "backup save", "backup inspect", "backup restore")
+        has_subcommand = subcommand in (
+            "coordinator recover",
+            "members add",
+            "members remove",
+            "members promote",
+            "backup save",
+            "backup inspect",
+            "backup restore",
+        )
         name = subcommand if has_subcommand else "get" if words[1] == "members" else words[1]
         code, flags = flags_of(name)
         assert code == 0, f"{page.name}: {line}: there is no such command"
@@ -89,22 +116,37 @@ def test_commands_and_flags_exist(page):
 TESTED_BY = {
     "README.md": {"Run the demo and the tests": "tests/run.py", "Deploy a rule with Compose and curl": THIS_FILE},
     "deploy/README.md": {"Install the package": "tests/package/package_test.py"},
-    "deploy/k8s/README.md": dict.fromkeys(["Install with Helm", "Install with kustomize", "Workers without disks", "Connect to the cluster", "Regenerate the manifest"], "tests/process/kubernetes_test.py"),
+    "deploy/k8s/README.md": dict.fromkeys(
+        [
+            "Install with Helm",
+            "Install with kustomize",
+            "Workers without disks",
+            "Connect to the cluster",
+            "Regenerate the manifest",
+        ],
+        "tests/process/kubernetes_test.py",
+    ),
     "docker/README.md": {"Deploy a rule": "tests/e2e-compose/driver.py"},
     "docs/reference/api/README.md": {"Example": THIS_FILE},
     "docs/getting-started/first-rule.md": {"Simulate the rule": "tests/process/cli_test.py"},
     "docs/how-to/test-rules.md": {"Record the expected output": "tests/process/cli_test.py"},
     "docs/how-to/deploy-rules.md": {"Deploy to a cluster": "tests/process/cli_test.py"},
     "docs/getting-started/quickstart.md": dict.fromkeys(
-        ["Start a cluster", "Deploy a rule", "Publish events", "Trigger a failover", "Check a rule for errors"], THIS_FILE),
+        ["Start a cluster", "Deploy a rule", "Publish events", "Trigger a failover", "Check a rule for errors"],
+        THIS_FILE,
+    ),
     "docs/operations/backup.md": dict.fromkeys(["Create a backup", "Restore a backup"], "tests/process/backup_test.py"),
     "docs/operations/cluster.md": dict.fromkeys(["Start a cluster", "Add or remove coordinators"], THIS_FILE),
     "docs/operations/security.md": dict.fromkeys(["TLS and mTLS", "Connector secrets"], THIS_FILE),
     "docs/operations/monitoring.md": {"Check cluster health": THIS_FILE},
-    "docs/operations/troubleshooting.md": dict.fromkeys(["Trace live inputs", "Check the operator counters", "Test a sample message"], THIS_FILE),
+    "docs/operations/troubleshooting.md": dict.fromkeys(
+        ["Trace live inputs", "Check the operator counters", "Test a sample message"], THIS_FILE
+    ),
     "docs/reference/vpl/diagnostics.md": {"Diagnostics": THIS_FILE},
 }
-COMMAND = re.compile(r"^ *(\$ |\./|(sudo|apt|cmake|curl|docker|helm|kubectl|mosquitto\w*|openssl|perun|systemctl) [a-z-])", re.M)
+COMMAND = re.compile(
+    r"^ *(\$ |\./|(sudo|apt|cmake|curl|docker|helm|kubectl|mosquitto\w*|openssl|perun|systemctl) [a-z-])", re.M
+)
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.relative_to(ROOT).as_posix())
@@ -119,14 +161,22 @@ def test_every_command_block_has_a_test(page):
 
 def test_diagnostic_example_matches_output(tmp_path):
     command, expected = BLOCK.search(read(ROOT / "docs/reference/vpl/diagnostics.md"))[1].split("\n", 1)
-    (tmp_path / "rule.vpl").write_text('connector plant = mqtt(host: "localhost")\n' + expected.splitlines()[1].strip() + "\n")
-    done = subprocess.run([binary(), *command.split()[2:]], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
+    (tmp_path / "rule.vpl").write_text(
+        'connector plant = mqtt(host: "localhost")\n' + expected.splitlines()[1].strip() + "\n"
+    )
+    done = subprocess.run(
+        [binary(), *command.split()[2:]], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False
+    )
     assert done.returncode != 0 and done.stdout + done.stderr == expected, done
 
 
 def test_cli_reference_lists_every_command():
     contract = (ROOT / "docs/reference/cli.md").read_text()
-    listed = re.findall(r"^  ([a-z]+) ", subprocess.run([binary(), "--help"], capture_output=True, text=True, timeout=60, check=True).stdout, re.M)
+    listed = re.findall(
+        r"^  ([a-z]+) ",
+        subprocess.run([binary(), "--help"], capture_output=True, text=True, timeout=60, check=True).stdout,
+        re.M,
+    )
     assert len(listed) > 20 and [name for name in listed if not re.search(rf"`(perun )?{name}\b", contract)] == []
 
 
@@ -142,11 +192,14 @@ def test_quickstart_program_works_with_check_simulate_and_test(single, tmp_path)
     (tmp_path / "hot.evt").write_text(f">sensors/7/reading {hot}\n")
 
     def perun(line):
-        return subprocess.run([binary(), *line.split()], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
+        return subprocess.run(
+            [binary(), *line.split()], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False
+        )
+
     assert perun("check hot.vpl").returncode == 0 and perun("simulate -p hot.vpl -e hot.evt").stdout == f"{hot}\n"
     assert perun("test --update hot.vpl").returncode == 0 and hot in (tmp_path / "hot.out").read_text()
     with_cluster = f"test hot.vpl --server {single.peer_urls[0]}"
-    assert perun(with_cluster).returncode == 1               # The connector does not exist yet.
+    assert perun(with_cluster).returncode == 1  # The connector does not exist yet.
     single.add_mqtt_connector("plant")
     assert perun(with_cluster).returncode == 0
 
@@ -160,9 +213,13 @@ def test_readme_rule_deploys_with_curl_and_alerts(single, tmp_path):
     timestamp = re.compile(r'"timestamp":"[^"]+"')
     for command, expected in steps:
         local = command.replace("http://localhost:9100", single.peer_urls[0])
-        local = local.replace('{"host":"mosquitto"}', json.dumps({"host": "127.0.0.1", "port": str(single.broker.port)}))
+        local = local.replace(
+            '{"host":"mosquitto"}', json.dumps({"host": "127.0.0.1", "port": str(single.broker.port)})
+        )
         local = re.sub(r"docker compose exec -T mosquitto (\w+)", rf"\1 -p {single.broker.port}", local)
-        done = subprocess.run(["bash", "-c", local], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=True)
+        done = subprocess.run(
+            ["bash", "-c", local], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=True
+        )
         assert timestamp.sub("", done.stdout) == timestamp.sub("", expected), done
 
 
@@ -170,14 +227,22 @@ def test_quickstart_runs_as_documented(tmp_path):
     """Runs the quickstart in one shell, and waits for the cluster between steps."""
     text = read(QUICKSTART)
     ports = {"18830": free_port(), "9100": free_port(2), "9001": free_port(), "9002": free_port()}
-    waits = {"perun apply": 'grep -q "mosquitto version .* running" /tmp/perun.log && [ "$(perun get workers | grep -c " ready ")" = 2 ]',
-             "perun get workers": "perun get workers | grep -q unhealthy",
-             "mosquitto_pub": 'grep -q "Sending SUBACK to auto" /tmp/perun.log', "perun migrate": '[ -z "$(jobs -r %5 2>/dev/null)" ]'}
+    waits = {
+        "perun apply": 'grep -q "mosquitto version .* running" /tmp/perun.log && [ "$(perun get workers | grep -c " ready ")" = 2 ]',
+        "perun get workers": "perun get workers | grep -q unhealthy",
+        "mosquitto_pub": 'grep -q "Sending SUBACK to auto" /tmp/perun.log',
+        "perun migrate": '[ -z "$(jobs -r %5 2>/dev/null)" ]',
+    }
     script, expected = ["set -m", f"cd {tmp_path}"], {}
     for block in BLOCK.findall(text):
         if not block.startswith("$ "):
             lines = [line for line in block.splitlines() if not line.startswith((".ci/install", "export PATH"))]
-            script += [line.replace("perun coordinator", "perun coordinator --port 9100").replace("mosquitto -p", "mosquitto -v -p") for line in lines]
+            script += [
+                line.replace("perun coordinator", "perun coordinator --port 9100").replace(
+                    "mosquitto -p", "mosquitto -v -p"
+                )
+                for line in lines
+            ]
             continue
         for command, output in commands_with_output(block):
             if command.startswith("cat "):
@@ -192,8 +257,12 @@ def test_quickstart_runs_as_documented(tmp_path):
     for shown, port in ports.items():
         documented = re.sub(rf"(?<=[ :\"]){shown}\b", str(port), documented)
     documented = documented.replace("/tmp/perun", str(tmp_path / "perun"))
-    env = {**os.environ, "PATH": f"{os.path.dirname(binary())}:{os.environ['PATH']}", "PERUN_SERVER": f"http://127.0.0.1:{ports['9100']}",
-           "PERUN_PING_MISSES": "50"}    # Use the same relaxed timeout as the Cluster harness.
+    env = {
+        **os.environ,
+        "PATH": f"{os.path.dirname(binary())}:{os.environ['PATH']}",
+        "PERUN_SERVER": f"http://127.0.0.1:{ports['9100']}",
+        "PERUN_PING_MISSES": "50",
+    }  # Use the same relaxed timeout as the Cluster harness.
     done = subprocess.run(["bash", "-c", documented], env=env, capture_output=True, text=True, timeout=120, check=False)
     actual = dict(re.findall(r"^=== (\w+)\n(.*?)(?=^=== |\Z)", done.stdout, re.M | re.S))
     for number, (command, output) in expected.items():
@@ -209,7 +278,9 @@ def test_api_example_matches_responses(single, tmp_path):
         if command.startswith("cat "):
             (tmp_path / command[4:]).write_text(expected)
             continue
-        done = subprocess.run(["bash", "-c", command], env=env, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
+        done = subprocess.run(
+            ["bash", "-c", command], env=env, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False
+        )
         assert done.stdout.strip() == expected.replace("\n ", "").strip(), done
 
 
@@ -218,7 +289,12 @@ def section(page, title):
 
 
 def commands(page, title):
-    return [line.removeprefix("$ ") for block in BLOCK.findall(section(page, title)) for line in block.splitlines() if re.match(r"(\$ )?perun ", line)]
+    return [
+        line.removeprefix("$ ")
+        for block in BLOCK.findall(section(page, title))
+        for line in block.splitlines()
+        if re.match(r"(\$ )?perun ", line)
+    ]
 
 
 class CommandRunner:
@@ -237,6 +313,7 @@ class CommandRunner:
     def localize(self, line):
         def port(address):
             return self.ports.setdefault(address, free_port(2))
+
         words = line.split()
         if "--bind" in words:
             bind = words[words.index("--bind") + 1]
@@ -251,9 +328,13 @@ class CommandRunner:
         words = self.localize(line).split()[1:]
         if words[0] in ("coordinator", "worker"):
             words += [] if "--port" in words else ["--port", "0"]
-            self.daemons.append(Process(f"d{len(self.daemons)}", [binary(), *words], self.folder, cwd=self.folder).start())
+            self.daemons.append(
+                Process(f"d{len(self.daemons)}", [binary(), *words], self.folder, cwd=self.folder).start()
+            )
             return ""
-        done = subprocess.run([binary(), *words], cwd=self.folder, capture_output=True, text=True, timeout=60, check=False)
+        done = subprocess.run(
+            [binary(), *words], cwd=self.folder, capture_output=True, text=True, timeout=60, check=False
+        )
         assert done.returncode == 0, (line, done)
         return done.stdout
 
@@ -265,12 +346,23 @@ def test_cluster_starts_and_grows_as_documented(tmp_path):
     first, worker = commands("cluster", "Start a cluster")
     with CommandRunner(tmp_path) as runner:
         for n in (1, 2, 3):
-            runner.run(first.replace("--bind 10.0.0.1", f"--bind 10.0.0.{n}").replace("--raft-node-id 1", f"--raft-node-id {n}"))
+            runner.run(
+                first.replace("--bind 10.0.0.1", f"--bind 10.0.0.{n}").replace(
+                    "--raft-node-id 1", f"--raft-node-id {n}"
+                )
+            )
         runner.run(worker)
 
         def shows(kind, pattern):
-            done = subprocess.run([binary(), "get", kind, "--server", runner.url(1)], capture_output=True, text=True, timeout=60, check=False)
+            done = subprocess.run(
+                [binary(), "get", kind, "--server", runner.url(1)],
+                capture_output=True,
+                text=True,
+                timeout=60,
+                check=False,
+            )
             return re.search(pattern, done.stdout)
+
         wait_until(lambda: shows("workers", r"(?m)^w1 +ready "), 60, "the worker")
         runner.run(commands("security", "Connector secrets")[0].replace("/run/secrets", str(tmp_path)))
         wait_until(lambda: shows("workers", r"(?m)^press-1 +ready "), 60, "the worker with a secrets directory")
@@ -282,17 +374,19 @@ def test_cluster_starts_and_grows_as_documented(tmp_path):
         assert runner.run(remove) == "member 4: removed; stop its process now\n"
         runner.daemons[-1].stop()
         shutil.rmtree(tmp_path / "10.0.0.4")
-        runner.run(join.replace("--join http://10.0.0.1:9100", "--raft-join --raft-node-id 4"))            # Start the spare.
+        runner.run(join.replace("--join http://10.0.0.1:9100", "--raft-join --raft-node-id 4"))  # Start the spare.
         runner.run(add)
         wait_until(lambda: shows("members", r"(?m)^4 +spare +false +HEALTHY"), 60, "the spare")
         runner.run(promote)
         wait_until(lambda: shows("members", r"(?m)^4 +voter +\w+ +HEALTHY"), 60, "the spare to vote")
 
 
-def test_mtls_example_works(folder):          # noqa: F811
+def test_mtls_example_works(folder):  # noqa: F811
     for name in ("c1", "w1", "me"):
         sign(folder, name)
-    coordinator, worker, client = (line.replace("/var/lib/perun", "d1") for line in commands("security", "TLS and mTLS"))
+    coordinator, worker, client = (
+        line.replace("/var/lib/perun", "d1") for line in commands("security", "TLS and mTLS")
+    )
     with CommandRunner(folder) as runner:
         runner.run(coordinator)
         runner.daemons[0].wait_line("leader_changed", timeout=60)
@@ -303,32 +397,69 @@ def test_mtls_example_works(folder):          # noqa: F811
 
 def test_doctor_example_matches_output():
     with Cluster(coordinators=1, workers=1, broker=False) as cluster:
-        shown = next(block for block in BLOCK.findall(section("monitoring", "Check cluster health")) if block.startswith("$ perun doctor\n"))
-        done = subprocess.run([binary(), "doctor", "--server", cluster.peer_urls[0]], capture_output=True, text=True, timeout=60, check=False)
-        assert normalize(done.stdout.replace(cluster.peer_urls[0], "http://127.0.0.1:9100")) == normalize(shown.split("\n", 1)[1])
+        shown = next(
+            block
+            for block in BLOCK.findall(section("monitoring", "Check cluster health"))
+            if block.startswith("$ perun doctor\n")
+        )
+        done = subprocess.run(
+            [binary(), "doctor", "--server", cluster.peer_urls[0]],
+            capture_output=True,
+            text=True,
+            timeout=60,
+            check=False,
+        )
+        assert normalize(done.stdout.replace(cluster.peer_urls[0], "http://127.0.0.1:9100")) == normalize(
+            shown.split("\n", 1)[1]
+        )
 
 
 def test_trace_and_why_examples_match_output(single, tmp_path):
     """Uses the program from docs/getting-started/first-rule.md."""
     trace, counts, why = (block for block in BLOCK.findall(section("troubleshooting", "A rule produces no output")))
-    program = re.search(r"^```vpl\n(.*?)^```$", (ROOT / "docs/getting-started/first-rule.md").read_text(), re.M | re.S)[1]
+    program = re.search(r"^```vpl\n(.*?)^```$", (ROOT / "docs/getting-started/first-rule.md").read_text(), re.M | re.S)[
+        1
+    ]
     single.add_mqtt_connector(name="plant")
-    assert single.api().post("pipeline-groups", {"name": "ovens", "pipelines": [{"name": "hot", "source": program}]}).json["status"] == "running"
+    assert (
+        single.api()
+        .post("pipeline-groups", {"name": "ovens", "pipelines": [{"name": "hot", "source": program}]})
+        .json["status"]
+        == "running"
+    )
     _, message, command, expected = why.splitlines()
     (tmp_path / "message.evt").write_text(message + "\n")
     env = {**os.environ, "PERUN_SERVER": single.peer_urls[0]}
-    done = subprocess.run([binary(), *command.split()[2:]], env=env, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run(
+        [binary(), *command.split()[2:]], env=env, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False
+    )
     assert (done.returncode, done.stdout, done.stderr) == (0, "", expected + "\n"), done
     command, *shown = trace.split("^C")[0].splitlines()
-    tracing = subprocess.Popen([binary(), *command.split()[2:], "--once", str(len(shown) - 1)], env=env, stdout=subprocess.PIPE, text=True, bufsize=1)
+    tracing = subprocess.Popen(
+        [binary(), *command.split()[2:], "--once", str(len(shown) - 1)],
+        env=env,
+        stdout=subprocess.PIPE,
+        text=True,
+        bufsize=1,
+    )
     assert tracing.stdout.readline() == shown[0].replace(" 9.7 ", " 0 ") + "\n"
     source = Source(single.broker.port, [])
     for topic, payload in (line.split()[-2:] for line in shown[1:]):
         source.client.publish(topic, payload, qos=1).wait_for_publish(10)
     source.close()
-    assert [tracing.stdout.readline().split("  ", 1)[1] for _ in shown[1:]] == [line.split("  ", 1)[1] + "\n" for line in shown[1:]]
+    assert [tracing.stdout.readline().split("  ", 1)[1] for _ in shown[1:]] == [
+        line.split("  ", 1)[1] + "\n" for line in shown[1:]
+    ]
     assert tracing.wait(30) == 0
     tracing.stdout.close()
     command, expected = counts.split("\n", 1)
-    done = subprocess.run(command.replace("$ perun", binary()), shell=True, env=env, capture_output=True, text=True, timeout=60, check=True)
+    done = subprocess.run(
+        command.replace("$ perun", binary()),
+        shell=True,
+        env=env,
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=True,
+    )
     assert done.stdout == expected

@@ -15,8 +15,15 @@ WINDOW = 'stream W = SensorReading.from(mq, topic: "in/0").window(50).aggregate(
 
 
 def doctor(urls, *flags, key=None):
-    env = {"PERUN_SERVER": ",".join(urls), "PATH": "/usr/bin:/bin", "PERUN_TIMEOUT": "60", **({"PERUN_API_KEY": key} if key else {})}
-    return subprocess.run([binary(), "doctor", *flags], env=env, capture_output=True, text=True, timeout=120, check=False)
+    env = {
+        "PERUN_SERVER": ",".join(urls),
+        "PATH": "/usr/bin:/bin",
+        "PERUN_TIMEOUT": "60",
+        **({"PERUN_API_KEY": key} if key else {}),
+    }
+    return subprocess.run(
+        [binary(), "doctor", *flags], env=env, capture_output=True, text=True, timeout=120, check=False
+    )
 
 
 def findings(urls, *flags, **more):
@@ -34,6 +41,7 @@ def wait_for(urls, *kinds, flags=(), **more):
     def are_found():
         last[:] = findings(urls, *flags, **more)
         return set(kinds) <= set(last[1])
+
     try:
         wait_until(are_found, 60, f"{kinds} to be found", every=0.1)
     except AssertionError:
@@ -45,23 +53,41 @@ def test_healthy_cluster_has_no_findings_and_each_node_failure_adds_one():
     with Cluster(coordinators=3, workers=2) as cluster:
         deploy_filters(cluster, 2)
         healthy = 0, "no problems found (coordinators 3, workers 2, pipelines 2)\n"
-        wait_until(lambda: (result := doctor(cluster.peer_urls)) and (result.returncode, result.stdout) == healthy, 30, "doctor to report no problems")
+        wait_until(
+            lambda: (result := doctor(cluster.peer_urls)) and (result.returncode, result.stdout) == healthy,
+            30,
+            "doctor to report no problems",
+        )
         cluster.workers[1].kill()
         # Doctor reads the history before the worker list, so an earlier run could see the loss without its cause.
         wait_until(lambda: cluster.worker_states()["w2"] == "unhealthy", 30, "w2 to be marked unhealthy")
         code, found, _ = wait_for(cluster.peer_urls, "worker_lost", "one_worker")
-        assert (code, found["worker_lost"]["subjects"], found["worker_lost"]["alert"]) == (1, ["w2"], "PerunWorkerUnhealthy")
-        assert found["worker_lost"]["fix"].endswith("perun delete worker w2") and found["worker_lost"]["cause"] == "connection closed by peer"
+        assert (code, found["worker_lost"]["subjects"], found["worker_lost"]["alert"]) == (
+            1,
+            ["w2"],
+            "PerunWorkerUnhealthy",
+        )
+        assert (
+            found["worker_lost"]["fix"].endswith("perun delete worker w2")
+            and found["worker_lost"]["cause"] == "connection closed by peer"
+        )
         cluster.coordinators[1].kill()
         cluster.wait_leader()
         _, found, _ = wait_for(cluster.peer_urls, "coordinator_down")
-        assert found["coordinator_down"]["subjects"] == ["2"] and found["coordinator_down"]["cause"] == cluster.peer_urls[1]
+        assert (
+            found["coordinator_down"]["subjects"] == ["2"]
+            and found["coordinator_down"]["cause"] == cluster.peer_urls[1]
+        )
         cluster.coordinators[0].kill()
         code, found, _ = wait_for(cluster.peer_urls, "no_leader")
         assert (code, found["no_leader"]["level"]) == (1, "critical")
         cluster.coordinators[2].kill()
         result = doctor(cluster.peer_urls)
-        assert (result.returncode, result.stdout) == (2, "") and "no coordinator reachable" in result.stderr and "set the coordinator URLs with --server or PERUN_SERVER" in result.stderr
+        assert (
+            (result.returncode, result.stdout) == (2, "")
+            and "no coordinator reachable" in result.stderr
+            and "set the coordinator URLs with --server or PERUN_SERVER" in result.stderr
+        )
 
 
 def test_pipeline_problems_are_reported_with_a_fix():
@@ -71,29 +97,69 @@ def test_pipeline_problems_are_reported_with_a_fix():
         cluster.add_mqtt_connector()
         cluster.add_mqtt_connector("away", host="127.0.0.1", port=str(free_port()))
         cluster.add_mqtt_connector("locked", password="env:PERUN_SECRET_NOT_SET")
-        sources = {"hot": filter_program("in/0", "out/0"), "avg": WINDOW, "waits": filter_program("a", "b").replace("from(mq", "from(away"),
-                   "fails": filter_program("c", "d").replace("from(mq", "from(locked")}
+        sources = {
+            "hot": filter_program("in/0", "out/0"),
+            "avg": WINDOW,
+            "waits": filter_program("a", "b").replace("from(mq", "from(away"),
+            "fails": filter_program("c", "d").replace("from(mq", "from(locked"),
+        }
         spec = {"name": "g", "pipelines": [{"name": name, "source": source} for name, source in sources.items()]}
         assert api.post("pipeline-groups?wait=1", spec).status == 201
-        unplaceable = {"name": "h", "pipelines": [{"name": "p", "source": filter_program("a", "b"), "worker_selector": {"zone": "none"}}]}
+        unplaceable = {
+            "name": "h",
+            "pipelines": [{"name": "p", "source": filter_program("a", "b"), "worker_selector": {"zone": "none"}}],
+        }
         assert api.put("pipeline-groups/h?wait=0", unplaceable).status == 201
-        wait_until(lambda: all(cluster.placements()[name][1] == "Running" for name in ("g/hot", "g/avg")), 30, "both pipelines on in/0 to run")
+        wait_until(
+            lambda: all(cluster.placements()[name][1] == "Running" for name in ("g/hot", "g/avg")),
+            30,
+            "both pipelines on in/0 to run",
+        )
         events = Source(cluster.broker.port, ["in/0"]).publish(3)
         events.client.publish("in/0", b"no json", qos=1).wait_for_publish(30)
         events.close()
-        code, found, skipped = wait_for(url, "connector_down", "pipeline_unplaced", "standby_missing", "dead_letters", "worker_full", "pipeline_failed")
+        code, found, skipped = wait_for(
+            url,
+            "connector_down",
+            "pipeline_unplaced",
+            "standby_missing",
+            "dead_letters",
+            "worker_full",
+            "pipeline_failed",
+        )
         assert (code, skipped) == (1, [])
-        assert found["connector_down"]["subjects"] == ["g/waits"] and "connection refused" in found["connector_down"]["cause"]
-        assert found["pipeline_failed"]["subjects"] == ["g/fails"] and "PERUN_SECRET_NOT_SET" in found["pipeline_failed"]["cause"]
-        assert found["pipeline_unplaced"]["subjects"] == ["h/p"] and "no ready worker has free capacity and the required labels" in found["pipeline_unplaced"]["cause"]
-        assert found["standby_missing"]["subjects"] == ["g/avg"] and found["standby_missing"]["cause"] == "only one worker"
+        assert (
+            found["connector_down"]["subjects"] == ["g/waits"]
+            and "connection refused" in found["connector_down"]["cause"]
+        )
+        assert (
+            found["pipeline_failed"]["subjects"] == ["g/fails"]
+            and "PERUN_SECRET_NOT_SET" in found["pipeline_failed"]["cause"]
+        )
+        assert (
+            found["pipeline_unplaced"]["subjects"] == ["h/p"]
+            and "no ready worker has free capacity and the required labels" in found["pipeline_unplaced"]["cause"]
+        )
+        assert (
+            found["standby_missing"]["subjects"] == ["g/avg"] and found["standby_missing"]["cause"] == "only one worker"
+        )
         assert re.search("perun trace g (hot|avg) --outcome rejected", found["dead_letters"]["fix"])
         assert found["worker_full"]["cause"] == "4 pipelines"
-        wait_until(lambda: findings(url)[1]["dead_letters"]["cause"] == "2 inputs in total", 30, "one finding that covers both pipelines")
+        wait_until(
+            lambda: findings(url)[1]["dead_letters"]["cause"] == "2 inputs in total",
+            30,
+            "one finding that covers both pipelines",
+        )
         assert found["pipeline_failed"]["fix"].endswith("perun rollback g")
         report = doctor(url).stdout
-        assert re.search(r"^critical  h/p: pipeline is not assigned to a worker: no ready worker .*\n  impact  .*\n     fix  .*\n     see  PerunPipelineNotRunning in ", report, re.M), report
-        assert report.index("critical") < report.index("warning") and report.splitlines()[-1].endswith(" (coordinators 1, workers 1, pipelines 5)")
+        assert re.search(
+            r"^critical  h/p: pipeline is not assigned to a worker: no ready worker .*\n  impact  .*\n     fix  .*\n     see  PerunPipelineNotRunning in ",
+            report,
+            re.M,
+        ), report
+        assert report.index("critical") < report.index("warning") and report.splitlines()[-1].endswith(
+            " (coordinators 1, workers 1, pipelines 5)"
+        )
 
 
 def test_broker_without_qos_2_is_reported():
@@ -102,7 +168,10 @@ def test_broker_without_qos_2_is_reported():
         cluster.broker.restart()
         cluster.add_mqtt_connector()
         source = 'stream S = SensorReading.from(mq, topic: "in/0").to(mq, topic: "out", qos: 2)\n'
-        assert cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": source}]}).status == 201
+        assert (
+            cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": source}]}).status
+            == 201
+        )
         wait_until(lambda: cluster.placements()["g/p"][1] == "Running", 30, "the pipeline to run")
         events = Source(cluster.broker.port, ["in/0"]).publish(1)
         events.wait_acked()
@@ -113,47 +182,98 @@ def test_broker_without_qos_2_is_reported():
 
 def test_two_coordinators_and_an_older_rest_worker_are_reported():
     with Cluster(coordinators=2, workers=1, broker=False) as cluster:
-        old_worker = {"worker_id": "former", "address": f"http://127.0.0.1:{free_port()}", "api_key": "", "version": "0.0.1",
-                  "capacity": {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 9}}
+        old_worker = {
+            "worker_id": "former",
+            "address": f"http://127.0.0.1:{free_port()}",
+            "api_key": "",
+            "version": "0.0.1",
+            "capacity": {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 9},
+        }
         assert cluster.api().post("workers/register", old_worker).status == 201
         code, found, skipped = wait_for(cluster.peer_urls, "two_coordinators", "versions_differ", "worker_no_websocket")
-        assert code == 1 and found["versions_differ"]["subjects"] == ["worker former"] and found["versions_differ"]["cause"] == "0.0.1"
+        assert (
+            code == 1
+            and found["versions_differ"]["subjects"] == ["worker former"]
+            and found["versions_differ"]["cause"] == "0.0.1"
+        )
         assert len(skipped) == 1 and "worker former" in skipped[0] and "is unreachable from this host" in skipped[0]
 
 
 def test_doctor_requires_at_least_a_viewer_key(tmp_path):
     keys = tmp_path / "keys.json"
-    keys.write_text(json.dumps({"keys": [{"key": "boss", "role": "admin"}, {"key": "wall", "role": "viewer"}, {"key": "press", "role": "worker", "workers": "*"}]}))
+    keys.write_text(
+        json.dumps(
+            {
+                "keys": [
+                    {"key": "boss", "role": "admin"},
+                    {"key": "wall", "role": "viewer"},
+                    {"key": "press", "role": "worker", "workers": "*"},
+                ]
+            }
+        )
+    )
     with Cluster(coordinators=1, workers=1, key="boss", coordinator_flags=["--api-keys", str(keys)]) as cluster:
         code, found, skipped = findings(cluster.peer_urls, key="wall")
         assert (code, set(found), skipped) == (1, {"one_coordinator", "one_worker"}, [])
-        for key, output in (("guess", "set the key with --api-key or PERUN_API_KEY"), (None, "set the key with --api-key or PERUN_API_KEY"), ("press", "a higher role")):
+        for key, output in (
+            ("guess", "set the key with --api-key or PERUN_API_KEY"),
+            (None, "set the key with --api-key or PERUN_API_KEY"),
+            ("press", "a higher role"),
+        ):
             result = doctor(cluster.peer_urls, key=key)
             assert (result.returncode, result.stdout) == (2, "") and output in result.stderr, result
 
 
 def test_open_api_and_skipped_checks_are_reported():
-    with Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=["--advertise-address", "http://coordinator.invalid:9100"]) as cluster:
+    with Cluster(
+        coordinators=1,
+        workers=0,
+        broker=False,
+        coordinator_flags=["--advertise-address", "http://coordinator.invalid:9100"],
+    ) as cluster:
         code, found, skipped = wait_for(cluster.peer_urls, "open_api", "no_worker")
         assert code == 1 and found["open_api"]["cause"] == "http://coordinator.invalid:9100"
-        assert len(skipped) == 1 and skipped[0].startswith("disk, certificate and clock checks for coordinator 1: http://coordinator.invalid:9100 is unreachable from this host")
+        assert len(skipped) == 1 and skipped[0].startswith(
+            "disk, certificate and clock checks for coordinator 1: http://coordinator.invalid:9100 is unreachable from this host"
+        )
 
 
-def test_expiring_certificate_is_reported(folder):              # noqa: F811
+def test_expiring_certificate_is_reported(folder):  # noqa: F811
     port = free_port(2)
-    process = Process("c1", [binary(), "coordinator", "--port", port, "--data-dir", "d", "--tls-cert", "server.crt", "--tls-key", "server.key"], folder, cwd=folder)
+    process = Process(
+        "c1",
+        [
+            binary(),
+            "coordinator",
+            "--port",
+            port,
+            "--data-dir",
+            "d",
+            "--tls-cert",
+            "server.crt",
+            "--tls-key",
+            "server.key",
+        ],
+        folder,
+        cwd=folder,
+    )
     process.start()
     process.wait_line("leader_changed")
     url = [f"https://127.0.0.1:{port}"]
     # Poll, because the coordinator becomes the leader before it appears in the member list.
     found = wait_for(url, "certificate_expiring", flags=["--tls-ca-cert", str(folder / "ca.crt")])[1]
-    assert found["certificate_expiring"]["subjects"] == ["coordinator 1"] and found["certificate_expiring"]["alert"] == "PerunCertificateExpires"
+    assert (
+        found["certificate_expiring"]["subjects"] == ["coordinator 1"]
+        and found["certificate_expiring"]["alert"] == "PerunCertificateExpires"
+    )
     process.stop()
 
 
 def test_low_disk_space_is_reported(tmp_path):
     port, data = free_port(2), tmp_path / "data"
-    process = Process("c1", [*on_small_disk(data), binary(), "coordinator", "--port", port, "--data-dir", data], tmp_path)
+    process = Process(
+        "c1", [*on_small_disk(data), binary(), "coordinator", "--port", port, "--data-dir", data], tmp_path
+    )
     process.start()
     process.wait_line("leader_changed")
     assert wait_for([f"http://127.0.0.1:{port}"], "disk_low")[1]["disk_low"]["subjects"] == ["coordinator 1"]
@@ -185,4 +305,6 @@ def alerts():
 
 def test_findings_refer_to_existing_alerts():
     rows = re.findall(r'^X\((\w+), (\w+), [A-Z]+, "(\w*)", ', (ROOT / "cli/commands/findings.def").read_text(), re.M)
-    assert len(rows) > 20 and all(kind.lower() == name and (alert == "" or alert in alerts()) for kind, name, alert in rows), rows
+    assert len(rows) > 20 and all(
+        kind.lower() == name and (alert == "" or alert in alerts()) for kind, name, alert in rows
+    ), rows

@@ -20,7 +20,12 @@ def test_run_subcommand_is_optional():
     assert run_drills("run", "list") == run_drills("list")
     code, out, _ = run_drills("list")
     listed = [line.split()[0] for line in out.splitlines()]
-    expected = [f"D-W{n:02}" for n in range(1, 15)] + ["D-N05", "D-N06"] + [f"D-B{n:02}" for n in range(1, 8)] + ["D-S01", "D-S02", "D-S03", "campaign", "S-01", "S-16"]
+    expected = (
+        [f"D-W{n:02}" for n in range(1, 15)]
+        + ["D-N05", "D-N06"]
+        + [f"D-B{n:02}" for n in range(1, 8)]
+        + ["D-S01", "D-S02", "D-S03", "campaign", "S-01", "S-16"]
+    )
     assert code == 0 and [i for i in expected if i not in listed] == []
 
 
@@ -32,7 +37,9 @@ def test_each_drill_has_exactly_one_readiness_level():
 
 def test_readiness_page_is_up_to_date():
     written = readiness.PAGE.read_text()
-    assert readiness.rows_of(written) and readiness.render(readiness.rows_of(written)) == written, "run tests/drills/run readiness"
+    assert (
+        readiness.rows_of(written) and readiness.render(readiness.rows_of(written)) == written
+    ), "run tests/drills/run readiness"
 
 
 def test_a_report_replaces_the_results_of_its_own_drills(tmp_path):
@@ -43,17 +50,30 @@ def test_a_report_replaces_the_results_of_its_own_drills(tmp_path):
         drill.samples["elsewhere_ms"] = [1.0] * n
         drill.gate_samples("elsewhere_ms", p99=250)
         report.write([drill], tmp_path / "r.json", 1.0)
-        readiness.write([tmp_path / "r.json"], {"D-W01": type("Scenario", (), {"ABOUT": {"title": "Crash detection", "n": 300}})}, page)
+        readiness.write(
+            [tmp_path / "r.json"],
+            {"D-W01": type("Scenario", (), {"ABOUT": {"title": "Crash detection", "n": 300}})},
+            page,
+        )
         return readiness.rows_of(page.read_text())
+
     page = tmp_path / "page.md"
     page.write_text("| `D-W02` Worker crash | passed | 0 of 5 events lost | 300 | then |\n")
     rows = run(lost=0, n=300)
-    assert "| passed | 0 of 1,000 events lost; elsewhere 1.0 / 1.0 / 1.0 ms | 300 |" in rows["D-W01"] and "0 of 5 events lost" in rows["D-W02"]
+    assert (
+        "| passed | 0 of 1,000 events lost; elsewhere 1.0 / 1.0 / 1.0 ms | 300 |" in rows["D-W01"]
+        and "0 of 5 events lost" in rows["D-W02"]
+    )
     assert "| passed, few |" in run(lost=0, n=20)["D-W01"]
-    assert "| **failed** | **lost: 3 events**; 3 of 1,000 events lost" in run(lost=3, n=300)["D-W01"] and "**no-go**: D-W01" in page.read_text()
+    assert (
+        "| **failed** | **lost: 3 events**; 3 of 1,000 events lost" in run(lost=3, n=300)["D-W01"]
+        and "**no-go**: D-W01" in page.read_text()
+    )
 
 
-@pytest.mark.parametrize("arguments", [["run"], ["D-W01", "--n", "0"], ["run", "D-W01", "--n", "-1"], ["campaign", "--kills", "0"], []])
+@pytest.mark.parametrize(
+    "arguments", [["run"], ["D-W01", "--n", "0"], ["run", "D-W01", "--n", "-1"], ["campaign", "--kills", "0"], []]
+)
 def test_usage_error_exits_with_2_and_runs_nothing(arguments):
     code, out, errors = run_drills(*arguments)
     assert (code, out) == (2, "") and "error: " in errors
@@ -68,7 +88,10 @@ def test_unknown_drill_is_rejected_before_anything_runs(monkeypatch):
 def test_the_report_splits_each_failover_into_its_four_parts(tmp_path):
     drill = Drill({"id": "D-X01", "title": "Example"}, 2, 7)
     drill.confirm_fault("SIGKILL", True)
-    drill.parts = [{"detect": 1.0, "decide": 2.0, "assign": 3.0, "resume": 1.0}, {"detect": 1000.0, "decide": 2.0, "assign": 3.0, "resume": 1.0}]
+    drill.parts = [
+        {"detect": 1.0, "decide": 2.0, "assign": 3.0, "resume": 1.0},
+        {"detect": 1000.0, "decide": 2.0, "assign": 3.0, "resume": 1.0},
+    ]
     report.write([drill], tmp_path / "r.json", 1.0)
     written = json.loads((tmp_path / "r.json").read_text())
     assert (written["passed"], written["failed"], written["drills"][0]["seed"]) == (1, 0, 7)

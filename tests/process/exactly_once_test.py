@@ -97,6 +97,7 @@ def test_worker_crash_at_any_byte_loses_and_duplicates_nothing(tmp_path, version
 
     def has_all():
         return sink.distinct() >= len(outputs) * len(source.expected("in"))
+
     for death in range(DEATHS):
         if death % PAUSE_EVERY == 0:
             proxy.run(has_all)
@@ -110,21 +111,31 @@ def test_worker_crash_at_any_byte_loses_and_duplicates_nothing(tmp_path, version
     source.close()
     for topic in outputs:
         result = compare(source, sink, {"in": topic})
-        assert result["received"] == result["expected"] == DEATHS * ROUND // 2 and result["lost"] + result["duplicates"] == [], (topic, result)
+        assert (
+            result["received"] == result["expected"] == DEATHS * ROUND // 2
+            and result["lost"] + result["duplicates"] == []
+        ), (topic, result)
     worker.kill()
     sink.close()
     broker.stop()
 
 
-@pytest.mark.parametrize("operators", ["", ".window(1).aggregate(seq: last(seq), pad: last(pad))"],
-                         ids=["stateless", "stateful"])
-@pytest.mark.parametrize("fault, messages, batch, pad_bytes", [("kill", 11, 420, 0), ("restart", 40, 1, 60000)],
-                         ids=["kill-4096-results", "broker-restart-1-MiB"])
-def test_a_backlog_that_fills_the_outbox_during_recovery_is_delivered_once(tmp_path, operators, fault, messages, batch,
-                                                                           pad_bytes):
+@pytest.mark.parametrize(
+    "operators", ["", ".window(1).aggregate(seq: last(seq), pad: last(pad))"], ids=["stateless", "stateful"]
+)
+@pytest.mark.parametrize(
+    "fault, messages, batch, pad_bytes",
+    [("kill", 11, 420, 0), ("restart", 40, 1, 60000)],
+    ids=["kill-4096-results", "broker-restart-1-MiB"],
+)
+def test_a_backlog_that_fills_the_outbox_during_recovery_is_delivered_once(
+    tmp_path, operators, fault, messages, batch, pad_bytes
+):
     broker = Broker(tmp_path).start()
-    program = (f'connector mq = mqtt(host: "127.0.0.1", port: {broker.port}, client_id: "backlog")\n'
-               f'stream S = E.from(mq, topic: "in"){operators}.to(mq, topic: "out", qos: 2)\n')
+    program = (
+        f'connector mq = mqtt(host: "127.0.0.1", port: {broker.port}, client_id: "backlog")\n'
+        f'stream S = E.from(mq, topic: "in"){operators}.to(mq, topic: "out", qos: 2)\n'
+    )
     worker = Process("perun", [binary(), "run", "-c", program], tmp_path).start()
     worker.wait_line("state=running", TIMEOUT_S)
     if fault == "kill":

@@ -16,12 +16,12 @@ OLD, NEW = 7, 9
 
 
 def crc32c(data, crc=0):
-    crc ^= 0xffffffff
+    crc ^= 0xFFFFFFFF
     for byte in data:
         crc ^= byte
         for _ in range(8):
-            crc = crc >> 1 ^ (0x82f63b78 if crc & 1 else 0)
-    return crc ^ 0xffffffff
+            crc = crc >> 1 ^ (0x82F63B78 if crc & 1 else 0)
+    return crc ^ 0xFFFFFFFF
 
 
 def set_formats(data, negotiated, announced):
@@ -33,10 +33,10 @@ def rewrite_log(folder, *formats):
     for path in folder.glob("raft/log-*"):
         data, at = bytearray(path.read_bytes()), HEADER_BYTES
         seed = int.from_bytes(data[40:44], "little")
-        while length := int.from_bytes(data[at + 4:at + 8], "little"):
+        while length := int.from_bytes(data[at + 4 : at + 8], "little"):
             end = at + RECORD_BYTES + length
             data[at:end] = set_formats(data[at:end], *formats)
-            struct.pack_into("<I", data, at, crc32c(data[at + 4:end], seed))
+            struct.pack_into("<I", data, at, crc32c(data[at + 4 : end], seed))
             at = end + -length % 8
         path.write_bytes(data)
 
@@ -57,6 +57,7 @@ def wait_negotiated(cluster):
         perun("backup", "save", path, "--force", "--server", cluster.coordinators[0].url)
         backup = inspect_backup(path)
         return backup["format"] > OLD and backup["index"]
+
     return wait_until(index, what="a negotiated format")
 
 

@@ -70,15 +70,22 @@ def deploy(cluster, server, program=PROGRAM, dead_letter=None, **params):
     params = {"url": f"http://127.0.0.1:{server.port}/hook?a=1", **params}
     response = cluster.api().post("connectors", {"name": "hook", "connector_type": "http", "params": params})
     assert response.status == 201, response
-    response = cluster.api().post("pipeline-groups?wait=5", {"name": "g", "dead_letter": dead_letter, "pipelines": [{"name": "p", "source": program}]})
+    response = cluster.api().post(
+        "pipeline-groups?wait=5",
+        {"name": "g", "dead_letter": dead_letter, "pipelines": [{"name": "p", "source": program}]},
+    )
     assert response.status == 201, response
     return response.json
 
 
 def metrics(worker):
     lines = worker.api.get("/metrics").body.decode().split("\n")
-    return {line.split("{")[0] + ("/" + line.split('reason="')[1].split('"')[0] if 'reason="' in line else ""): float(line.rsplit(" ", 1)[1])
-            for line in lines if line.startswith("perun_pipeline_") and "connector=" not in line and "le=" not in line}
+    return {
+        line.split("{")[0]
+        + ("/" + line.split('reason="')[1].split('"')[0] if 'reason="' in line else ""): float(line.rsplit(" ", 1)[1])
+        for line in lines
+        if line.startswith("perun_pipeline_") and "connector=" not in line and "le=" not in line
+    }
 
 
 def hot(source):
@@ -94,7 +101,11 @@ def test_every_output_is_one_request_in_order_over_one_connection():
         wait_until(lambda: len(server.bodies) == 200, 20, "200 requests")
         assert server.accepted() == hot(source) and server.connections <= 2
         path, head = server.heads[0]
-        assert path == "/hook?a=1" and head["authorization"] == "Bearer s3cret" and head["content-type"] == "application/json"
+        assert (
+            path == "/hook?a=1"
+            and head["authorization"] == "Bearer s3cret"
+            and head["content-type"] == "application/json"
+        )
         assert "s3cret" not in "\n".join(cluster.workers[0].process.lines + cluster.coordinators[0].process.lines)
         source.close()
     server.stop()
@@ -107,7 +118,11 @@ def test_rejected_event_is_dropped_and_counted():
         source = Source(cluster.broker.port, ["in/0"]).publish(40)
         wait_until(lambda: len(server.bodies) == 20, 20, "20 requests")
         assert len(server.accepted()) == 19 and [s for s, _ in server.bodies] == hot(source)
-        wait_until(lambda: metrics(cluster.workers[0])["perun_pipeline_errors_total/publish"] == 1, 5, "the error to be counted")
+        wait_until(
+            lambda: metrics(cluster.workers[0])["perun_pipeline_errors_total/publish"] == 1,
+            5,
+            "the error to be counted",
+        )
         source.close()
     server.stop()
 
@@ -148,14 +163,35 @@ def test_unreachable_server_causes_backpressure_without_loss():
         assert deploy(cluster, absent)["status"] == "deploying"
         worker = cluster.workers[0]
         pipeline_status = lambda: worker.api.get("/api/v1/pipelines").json["pipelines"][0]
-        assert wait_until(lambda: pipeline_status()["error"], 5, "the connection error") == f"http://127.0.0.1:{port}: connection refused"
+        assert (
+            wait_until(lambda: pipeline_status()["error"], 5, "the connection error")
+            == f"http://127.0.0.1:{port}: connection refused"
+        )
         params = {"url": f"https://127.0.0.1:{port}/"}
-        assert cluster.api().put("connectors/hook?wait=0", {"name": "hook", "connector_type": "http", "params": params}).status == 200
-        wait_until(lambda: pipeline_status()["error"] == f"https://127.0.0.1:{port}: connection refused", 5, "the connection error for the new URL")
+        assert (
+            cluster.api()
+            .put("connectors/hook?wait=0", {"name": "hook", "connector_type": "http", "params": params})
+            .status
+            == 200
+        )
+        wait_until(
+            lambda: pipeline_status()["error"] == f"https://127.0.0.1:{port}: connection refused",
+            5,
+            "the connection error for the new URL",
+        )
         params = {"url": f"http://127.0.0.1:{port}/"}
-        assert cluster.api().put("connectors/hook?wait=0", {"name": "hook", "connector_type": "http", "params": params}).status == 200
+        assert (
+            cluster.api()
+            .put("connectors/hook?wait=0", {"name": "hook", "connector_type": "http", "params": params})
+            .status
+            == 200
+        )
         server = Server(port)
-        wait_until(lambda: pipeline_status()["status"] == "running" and pipeline_status()["error"] is None, 20, "the pipeline to run")
+        wait_until(
+            lambda: pipeline_status()["status"] == "running" and pipeline_status()["error"] is None,
+            20,
+            "the pipeline to run",
+        )
         source = Source(cluster.broker.port, ["in/0"]).publish(200)
         wait_until(lambda: len(server.accepted()) >= 50, 20, "the first half of the outputs")
         server.stop()
@@ -174,10 +210,12 @@ def test_worker_crash_loses_no_http_outputs():
     def publish_until(is_enough):
         """Publishes until is_enough() is true, with at most 16 inputs in flight. With a backlog, Mosquitto would exceed
         the worker's receive maximum and cause more duplicates."""
+
         def step():
             while source.sent - 2 * len(set(server.accepted())) < 16 and not is_enough():
                 source.publish_one()
             return is_enough()
+
         wait_until(step, 60, "more outputs")
 
     with Cluster(coordinators=1, workers=2) as cluster:
@@ -205,6 +243,7 @@ def subscribe_dead_letters(cluster):
         letter = json.loads(message.payload)
         assert (letter["reason"], letter["connector"], letter["pipeline"]) == ("output_refused", "hook", "g/p")
         found.append((letter["cause"], json.loads(base64.b64decode(letter["payload"]))["seq"]))
+
     sink.client.message_callback_add("dead", on_letter)
     return sink, found
 
@@ -218,7 +257,10 @@ def test_event_that_always_gets_500_is_dropped_after_retries():
         assert 20 in expected and len(expected) == 40
         wait_until(lambda: len(server.accepted()) == 39, 60, "all other events")
         # Sort the results, because Mosquitto 2.0 lets newly published messages overtake queued ones.
-        assert sorted(server.accepted()) == [seq for seq in expected if seq != 20] and [seq for seq, _ in server.bodies].count(20) >= 3
+        assert (
+            sorted(server.accepted()) == [seq for seq in expected if seq != 20]
+            and [seq for seq, _ in server.bodies].count(20) >= 3
+        )
         assert "500 Internal Server Error" in cluster.workers[0].process.wait_line("output refused")
         source.close()
     server.stop()
@@ -238,7 +280,11 @@ def test_one_failing_event_does_not_affect_the_others(status, dead_letter):
         if dead_letter is not None:
             wait_until(lambda: letters, 20, "the dead letter")
             assert letters[0][0].startswith(f"the server returned {status} ") and [seq for _, seq in letters] == [20]
-        wait_until(lambda: metrics(cluster.workers[0])["perun_pipeline_errors_total/publish"] == 1, 10, "the error to be counted")
+        wait_until(
+            lambda: metrics(cluster.workers[0])["perun_pipeline_errors_total/publish"] == 1,
+            10,
+            "the error to be counted",
+        )
         letter_sink.close()
         source.close()
     server.stop()
@@ -263,16 +309,26 @@ COLD = 'stream Cold = SensorReading.from(mq, topic: "in/0").where(temperature <=
 def test_unreachable_server_yields_dead_letters_and_does_not_block_other_streams():
     port = free_port()
     with Cluster(coordinators=1, workers=1) as cluster:
-        deploy(cluster, type("Absent", (), {"port": port}), PROGRAM + COLD, {"connector": "mq", "topic": "dead"}, tries="2")
+        deploy(
+            cluster, type("Absent", (), {"port": port}), PROGRAM + COLD, {"connector": "mq", "topic": "dead"}, tries="2"
+        )
         (letter_sink, letters), cold = subscribe_dead_letters(cluster), Sink(cluster.broker.port, ["out/0"])
         source = Source(cluster.broker.port, ["in/0"]).publish(400)
         cold.wait_distinct(200)
         wait_until(lambda: len(letters) >= 196, 60, "dead letters for all but the last few events")
         assert {cause for cause, _ in letters} == {"connection refused"}
         server = Server(port)
-        wait_until(lambda: len({seq for _, seq in letters} | set(server.accepted())) == 200, 60, "every event to be delivered or dead-lettered")
+        wait_until(
+            lambda: len({seq for _, seq in letters} | set(server.accepted())) == 200,
+            60,
+            "every event to be delivered or dead-lettered",
+        )
         assert sorted({seq for _, seq in letters} | set(server.accepted())) == hot(source)
-        wait_until(lambda: metrics(cluster.workers[0])["perun_pipeline_errors_total/publish"] == len(letters), 10, "the errors to be counted")
+        wait_until(
+            lambda: metrics(cluster.workers[0])["perun_pipeline_errors_total/publish"] == len(letters),
+            10,
+            "the errors to be counted",
+        )
         for client in (letter_sink, cold, source):
             client.close()
         server.stop()
@@ -359,7 +415,11 @@ class RawServer:
                 if line == b"":
                     continue  # A connection without a request is a reachability probe.
                 seq = json.loads(lines.read(length))["seq"]
-                response = self.responses[number] if number < len(self.responses) else b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
+                response = (
+                    self.responses[number]
+                    if number < len(self.responses)
+                    else b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
+                )
                 number += 1
                 if response.startswith((b"HTTP/1.1 2", b"HTTP/1.1 1")):
                     self.accepted.append(seq)
@@ -367,13 +427,15 @@ class RawServer:
 
 
 def test_unusual_responses_are_parsed_and_invalid_ones_are_retried():
-    responses = [b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n",
-               b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 204 No Content\r\n\r\n",
-               b"HTTP/1.1 200 OK\r\ncontent-length: 99999999\r\n\r\n",
-               b"SSH-2.0-OpenSSH_9.2\r\n\r\n",
-               b"\x16\x03\x01" * 30000,
-               b"HTTP/1.1 101 Switching Protocols\r\n\r\n"[9:],
-               b"HTTP/1.0 200 OK\r\n\r\nall that follows"]
+    responses = [
+        b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n",
+        b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 204 No Content\r\n\r\n",
+        b"HTTP/1.1 200 OK\r\ncontent-length: 99999999\r\n\r\n",
+        b"SSH-2.0-OpenSSH_9.2\r\n\r\n",
+        b"\x16\x03\x01" * 30000,
+        b"HTTP/1.1 101 Switching Protocols\r\n\r\n"[9:],
+        b"HTTP/1.0 200 OK\r\n\r\nall that follows",
+    ]
     server = RawServer(responses)
     with Cluster(coordinators=1, workers=1) as cluster:
         deploy(cluster, server)

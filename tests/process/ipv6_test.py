@@ -34,13 +34,17 @@ def guarded_broker(folder, port):
     """Returns a password-protected broker that listens on [::1]:`port` in addition to 127.0.0.1."""
     passwords = folder / "passwords"
     passwords.touch(0o600)
-    subprocess.run([shutil.which("mosquitto_passwd") or "/usr/bin/mosquitto_passwd", "-b", passwords, "us@er", "p:w"], check=True)
+    subprocess.run(
+        [shutil.which("mosquitto_passwd") or "/usr/bin/mosquitto_passwd", "-b", passwords, "us@er", "p:w"], check=True
+    )
     return Broker(folder, extra=f"listener {port} ::1\nallow_anonymous false\npassword_file {passwords}\n")
 
 
 @pytest.mark.skipif(not has_ipv6(), reason="IPv6 loopback is not available")
 def test_coordinators_a_worker_and_a_broker_on_ipv6():
-    cluster = on_ipv6(Cluster(coordinators=3, workers=1, coordinator_flags=["--bind", "::1"], worker_flags=["--bind", "::1"]))
+    cluster = on_ipv6(
+        Cluster(coordinators=3, workers=1, coordinator_flags=["--bind", "::1"], worker_flags=["--bind", "::1"])
+    )
     port = free_port()
     cluster.broker = guarded_broker(cluster.folder, port)
     with cluster:
@@ -51,5 +55,7 @@ def test_coordinators_a_worker_and_a_broker_on_ipv6():
         assert shown["params"]["url"] == f"mqtt://us%40er:***@[::1]:{port}/"
         # The mask "***" keeps the stored password.
         assert cluster.api().put("connectors/mq", shown).json["rolled_pipelines"] == []
-        response = cluster.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in", "out")}]})
+        response = cluster.api().post(
+            "pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in", "out")}]}
+        )
         assert response.json["status"] == "running", response

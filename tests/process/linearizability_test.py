@@ -13,17 +13,26 @@ def test_concurrent_operations_may_be_ordered_either_way():
     later = Operation("put", 0, 3, (200, 2), "b")
     reads = [Operation("get", 1.5, 2, (200, 1)), Operation("get", 2.1, 3, (200, 2))]
     assert contradiction([later, PUT_1, *reads], group) is None
-    assert contradiction([later, PUT_1, *(o._replace(response=a.response) for o, a in zip(reads, reversed(reads)))], group) is not None
+    assert (
+        contradiction([later, PUT_1, *(o._replace(response=a.response) for o, a in zip(reads, reversed(reads)))], group)
+        is not None
+    )
 
 
-@pytest.mark.parametrize("wrong", [
-    [Operation("get", 2, 3, (404, None))],  # Lost write.
-    [Operation("delete", 2, 3, (200, None)), Operation("get", 4, 5, (200, 1))],  # Stale read.
-    # Two conditional writes both replaced version 1.
-    [Operation("put", 2, 5, (200, 2), "b", 1), Operation("put", 2, 5, (200, 2), "c", 1)],
-    [Operation("put", 2, 3, (412, 2), "b", 1)],  # The response reports a version that was never written.
-    [Operation("put", 2, 3, (200, 2), "b"), Operation("put", 4, 5, (200, 2), "c")],  # The second write lost the first.
-])
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        [Operation("get", 2, 3, (404, None))],  # Lost write.
+        [Operation("delete", 2, 3, (200, None)), Operation("get", 4, 5, (200, 1))],  # Stale read.
+        # Two conditional writes both replaced version 1.
+        [Operation("put", 2, 5, (200, 2), "b", 1), Operation("put", 2, 5, (200, 2), "c", 1)],
+        [Operation("put", 2, 3, (412, 2), "b", 1)],  # The response reports a version that was never written.
+        [
+            Operation("put", 2, 3, (200, 2), "b"),
+            Operation("put", 4, 5, (200, 2), "c"),
+        ],  # The second write lost the first.
+    ],
+)
 def test_non_linearizable_history_is_rejected(wrong):
     assert contradiction([PUT_1, *wrong], group) is not None
 
@@ -42,7 +51,13 @@ def test_random_linearizable_history_passes_until_a_response_is_altered(seed):
     rng, state, history = random.Random(seed), None, []
     for moment in range(200):
         kind = rng.choice(["get", "get", "put", "put", "post", "delete"])
-        operation = Operation(kind, moment - 3 * rng.random(), moment + 3 * rng.random(), None, f"v{moment}" if kind in ("put", "post") else None)
+        operation = Operation(
+            kind,
+            moment - 3 * rng.random(),
+            moment + 3 * rng.random(),
+            None,
+            f"v{moment}" if kind in ("put", "post") else None,
+        )
         response, state = connector(state, operation)
         is_unknown = kind != "get" and rng.random() < 0.05
         history.append(operation._replace(end=math.inf) if is_unknown else operation._replace(response=response))

@@ -20,6 +20,7 @@ def wait_moved(cluster, old):
     def is_elsewhere():
         worker, status = placement_of(cluster)
         return status == "Running" and worker != old
+
     wait_until(is_elsewhere, 10, f"the pipeline to leave {old}")
 
 
@@ -64,8 +65,10 @@ def move_under_load(cluster, move):
     sink.close()
     result = compare(source, sink, pairs)
     gaps = sorted(gap_after(sink, "out/0", *moment) for moment in moments)
-    print(f"\n{move.__name__}: {MOVES} moves, {result['published']} events, lost {len(result['lost'])}, duplicates {len(result['duplicates'])}, "
-          f"gap p50 {gaps[len(gaps) // 2] * 1000:.0f} ms, p99 {gaps[min(len(gaps) - 1, len(gaps) * 99 // 100)] * 1000:.0f} ms")
+    print(
+        f"\n{move.__name__}: {MOVES} moves, {result['published']} events, lost {len(result['lost'])}, duplicates {len(result['duplicates'])}, "
+        f"gap p50 {gaps[len(gaps) // 2] * 1000:.0f} ms, p99 {gaps[min(len(gaps) - 1, len(gaps) * 99 // 100)] * 1000:.0f} ms"
+    )
     assert result["lost"] == [] and result["duplicates"] == [] and result["unexpected"] == [], result
 
 

@@ -25,7 +25,7 @@ def packets(connection):
 
 def publication(packet_id, n, is_repeated):
     body = b"\0\2in" + packet_id.to_bytes(2, "big") + json.dumps({"n": n}).encode()
-    return bytes([0x3a if is_repeated else 0x32, len(body)]) + body
+    return bytes([0x3A if is_repeated else 0x32, len(body)]) + body
 
 
 class OldRabbit:
@@ -49,7 +49,9 @@ class OldRabbit:
         if body[7] & 2:  # A clean session identifies a reachability probe.
             return b"\x20\2\0\0"
         self.connection = connection
-        return b"\x20\2\1\0" + b"".join(publication(at + 1, *message) for at, message in enumerate(self.sessions.pop(0)))
+        return b"\x20\2\1\0" + b"".join(
+            publication(at + 1, *message) for at, message in enumerate(self.sessions.pop(0))
+        )
 
     def _serve(self, connection):
         with connection, contextlib.suppress(OSError):
@@ -75,7 +77,11 @@ class OldRabbit:
 def pipeline_on(rabbit):
     with rabbit.listener, Cluster(coordinators=1, workers=1, broker=False) as cluster:
         cluster.add_mqtt_connector(url=f"mqtt://127.0.0.1:{rabbit.port}")
-        assert cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": PROGRAM}]}).require_success()
+        assert (
+            cluster.api()
+            .post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": PROGRAM}]})
+            .require_success()
+        )
         yield rabbit, cluster
 
 
@@ -85,7 +91,10 @@ def test_unacknowledged_messages_of_the_previous_connection_are_processed_first(
 
 
 def test_new_event_with_an_identical_payload_is_not_deduplicated():
-    with pipeline_on(OldRabbit([], [(1, False), (2, False)], [(2, False)], [(2, True), (3, False), (4, False)])) as (rabbit, _):
+    with pipeline_on(OldRabbit([], [(1, False), (2, False)], [(2, False)], [(2, True), (3, False), (4, False)])) as (
+        rabbit,
+        _,
+    ):
         assert rabbit.next_result() == (1, 2)
         rabbit.connection.shutdown(socket.SHUT_RDWR)
         assert rabbit.next_result(skip=(1, 2)) == (2, 3)

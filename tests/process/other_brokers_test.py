@@ -16,7 +16,9 @@ KILLS = int(os.environ.get("PERUN_KILLS", "3"))
 # Events published before each kill. The burst is small because ejabberd delivers one message at a time and discards a
 # session with more than 5,000 queued messages.
 BURST = 200
-FILTER = 'stream Hot = SensorReading.from(mq, topic: "in/0").where(temperature > 50.0).to(mq, topic: "out/hot", qos: 2)\n'
+FILTER = (
+    'stream Hot = SensorReading.from(mq, topic: "in/0").where(temperature > 50.0).to(mq, topic: "out/hot", qos: 2)\n'
+)
 PIPELINES = {"state": PROGRAM.replace(")\n", ", qos: 2)\n"), "filter": FILTER}
 
 
@@ -32,8 +34,14 @@ def broker(request, monkeypatch):
 def kill_owner(cluster, name):
     victim = cluster.worker(cluster.placements()[f"g/{name}"][0])
     victim.kill()
-    wait_until(lambda: all(at != victim.id and status == "Running" for at, status in cluster.placements().values()), 30, f"all pipelines to fail over from {victim.id}")
-    wait_until(lambda: (standby(cluster, "state") or {}).get("worker_id") not in (None, victim.id), 30, "another standby")
+    wait_until(
+        lambda: all(at != victim.id and status == "Running" for at, status in cluster.placements().values()),
+        30,
+        f"all pipelines to fail over from {victim.id}",
+    )
+    wait_until(
+        lambda: (standby(cluster, "state") or {}).get("worker_id") not in (None, victim.id), 30, "another standby"
+    )
     victim.start()
 
 
@@ -42,7 +50,9 @@ def test_every_event_counts_once_across_worker_crashes(broker):
         cluster.add_mqtt_connector()
         spec = {"name": "g", "pipelines": [{"name": name, "source": source} for name, source in PIPELINES.items()]}
         assert cluster.api().post("pipeline-groups?wait=9", spec).json["status"] == "running"
-        results, hot = Results(cluster.broker.port, qos=2), Sink(cluster.broker.port, ["out/hot"], qos=2, client_id="hot")
+        results, hot = Results(cluster.broker.port, qos=2), Sink(
+            cluster.broker.port, ["out/hot"], qos=2, client_id="hot"
+        )
         # Give the pipeline some state before waiting for its standby.
         source = Source(cluster.broker.port, ["in/0"]).publish(5)
         for at in range(KILLS):

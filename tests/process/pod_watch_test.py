@@ -15,12 +15,36 @@ from tests.harness.process import wait_until
 
 class ApiServer(http.server.ThreadingHTTPServer):
     """Streams the queued `events` in response to an authorized GET .../pods?watch=1."""
+
     daemon_threads = True
 
     def __init__(self, folder):
         super().__init__(("127.0.0.1", 0), Watch)
-        subprocess.run(["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-keyout", "key", "-out", "ca.crt",
-                        "-days", "9", "-subj", "/CN=kubernetes", "-addext", "subjectAltName=IP:127.0.0.1"], cwd=folder, check=True, capture_output=True)
+        subprocess.run(
+            [
+                "openssl",
+                "req",
+                "-x509",
+                "-newkey",
+                "ec",
+                "-pkeyopt",
+                "ec_paramgen_curve:prime256v1",
+                "-nodes",
+                "-keyout",
+                "key",
+                "-out",
+                "ca.crt",
+                "-days",
+                "9",
+                "-subj",
+                "/CN=kubernetes",
+                "-addext",
+                "subjectAltName=IP:127.0.0.1",
+            ],
+            cwd=folder,
+            check=True,
+            capture_output=True,
+        )
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(folder / "ca.crt", folder / "key")
         self.socket = context.wrap_socket(self.socket, server_side=True)
@@ -36,7 +60,9 @@ class Watch(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
     def do_GET(self):
-        is_allowed = self.headers["authorization"] == "Bearer good" and self.path.startswith("/api/v1/namespaces/plant/pods?watch=1&")
+        is_allowed = self.headers["authorization"] == "Bearer good" and self.path.startswith(
+            "/api/v1/namespaces/plant/pods?watch=1&"
+        )
         self.send_response(200 if is_allowed else 403)
         self.send_header("transfer-encoding", "chunked")
         self.end_headers()
@@ -71,8 +97,12 @@ def test_rest_worker_is_lost_when_its_pod_terminates(kubernetes, tmp_path):
         log, api = cluster.coordinators[0].process, cluster.api()
         assert "grant the service account a Role that allows it to watch pods" in log.wait_line(" pod_watch_failed ")
         for number in (1, 2):
-            worker = {"worker_id": f"rest-{number}", "address": f"http://10.0.0.{number}:9000", "api_key": "",
-                      "capacity": {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 9}}
+            worker = {
+                "worker_id": f"rest-{number}",
+                "address": f"http://10.0.0.{number}:9000",
+                "api_key": "",
+                "capacity": {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 9},
+            }
             assert api.post("workers/register", worker).status == 201
         (tmp_path / "token").write_text("good\n")  # Kubernetes rotates the token, so the coordinator must reread it.
         # This pod failed long ago, and another pod now has its address.
@@ -87,7 +117,10 @@ def test_rest_worker_is_lost_when_its_pod_terminates(kubernetes, tmp_path):
         kubernetes.send_event("ADDED", "dead", "Running", "10.0.0.1")
         kubernetes.send_event("MODIFIED", "dead", "Failed", "10.0.0.1")
         assert "worker=rest-1" in log.wait_line(" worker_lost ")
-        wait_until(lambda: cluster.worker_states() == {"rest-1": "unhealthy", "rest-2": "ready", "w1": "ready"}, what="only rest-1 to be lost")
+        wait_until(
+            lambda: cluster.worker_states() == {"rest-1": "unhealthy", "rest-2": "ready", "w1": "ready"},
+            what="only rest-1 to be lost",
+        )
 
 
 def test_startup_fails_outside_kubernetes(tmp_path):

@@ -23,16 +23,27 @@ def test_paho_uses_qos_2_and_loses_nothing(version, inputs):
     with cluster:
         api = cluster.api()
         cluster.add_mqtt_connector(client="paho", qos="2", version=version)
-        response = api.post("pipeline-groups?wait=8", {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0")}]})
+        response = api.post(
+            "pipeline-groups?wait=8",
+            {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0")}]},
+        )
         assert response.status == 201 and response.json["status"] == "running", response
-        sink, source = Sink(cluster.broker.port, ["out/0"], qos=2, clean=False), Source(cluster.broker.port, ["in/0"], qos=2)
+        sink, source = Sink(cluster.broker.port, ["out/0"], qos=2, clean=False), Source(
+            cluster.broker.port, ["in/0"], qos=2
+        )
         source.publish(ROUND).wait_acked()
         assert sink.wait_distinct(ROUND // 2)
         sink.wait_quiet()
         result = compare(source, sink, {"in/0": "out/0"})
-        assert result["received"] == result["expected"] == ROUND // 2 and not result["lost"] + result["duplicates"], result
+        assert (
+            result["received"] == result["expected"] == ROUND // 2 and not result["lost"] + result["duplicates"]
+        ), result
         sink.wait_acknowledged()
-        wait_until(lambda: lines_from_perun(cluster.broker, "Received SUBSCRIBE from test-sink") == 3, 20, "the broker log to catch up")
+        wait_until(
+            lambda: lines_from_perun(cluster.broker, "Received SUBSCRIBE from test-sink") == 3,
+            20,
+            "the broker log to catch up",
+        )
         assert lines_from_perun(cluster.broker, rf"Sending PUBLISH to US \(d0, q{inputs}, ") == ROUND
         assert lines_from_perun(cluster.broker, r"Received PUBLISH from US \(d0, q2, ") == ROUND // 2
         source.publish(ROUND)

@@ -48,7 +48,11 @@ def test_events_are_distributed_round_robin_without_a_partition_key():
         placed = deploy(cluster, replicas=3)
         assert sorted(placed) == ["p#0", "p#1", "p#2"] and len(set(placed.values())) == 3
         assert_all_delivered(cluster, 600)
-        seen = wait_until(lambda: (h := replica_counters(cluster)) and sum(v["events_in_total"] for v in h.values()) == 600 and h, 5, "600 inputs")
+        seen = wait_until(
+            lambda: (h := replica_counters(cluster)) and sum(v["events_in_total"] for v in h.values()) == 600 and h,
+            5,
+            "600 inputs",
+        )
         assert [v["events_in_total"] for v in seen.values()] == [200, 200, 200]
 
 
@@ -57,11 +61,24 @@ def test_events_are_partitioned_by_key_and_invalid_inputs_count_once():
         deploy(cluster, replicas=3, partition_key="sensor")
         assert_all_delivered(cluster, 600)
         bad = Source(cluster.broker.port, ["in/0"], client_id="bad")
-        for payload in ("no json", "[1]", '{"temperature":80}', '{"temperature":80,"sensor":null}', '{"temperature":80,"sensor":{"a":1}}'):
+        for payload in (
+            "no json",
+            "[1]",
+            '{"temperature":80}',
+            '{"temperature":80,"sensor":null}',
+            '{"temperature":80,"sensor":{"a":1}}',
+        ):
             bad.client.publish("in/0", payload, qos=1).wait_for_publish()
         bad.close()
-        counts = lambda h: (sum(v["events_in_total"] for v in h.values()), sum(v["events_out_total"] for v in h.values()))
-        seen = wait_until(lambda: (h := replica_counters(cluster)) and counts(h) == (3 * 605, 303) and h, 15, "the inputs and the outputs")
+        counts = lambda h: (
+            sum(v["events_in_total"] for v in h.values()),
+            sum(v["events_out_total"] for v in h.values()),
+        )
+        seen = wait_until(
+            lambda: (h := replica_counters(cluster)) and counts(h) == (3 * 605, 303) and h,
+            15,
+            "the inputs and the outputs",
+        )
         assert seen["p#0"]["dead_lettered_total"] == 2 and sum(v["dead_lettered_total"] for v in seen.values()) == 2
         assert all(v["events_out_total"] > 50 for v in seen.values())
 
@@ -71,18 +88,28 @@ def test_injected_event_goes_to_the_same_replica_as_an_mqtt_event():
         deploy(cluster, replicas=2, partition_key="k")
         sink = Sink(cluster.broker.port, ["out/0"])
         source = Source(cluster.broker.port, ["in/0"])
-        values = ["a", "b\u00e9\"", 1, 2, 2.5, -7, 1e300, True, False, "", "1"]
+        values = ["a", 'b\u00e9"', 1, 2, 2.5, -7, 1e300, True, False, "", "1"]
         for at, value in enumerate(values):
             before = replica_counters(cluster)
             event = {"event_type": "SensorReading", "seq": at, "temperature": 80.0, "k": value}
             source.client.publish("in/0", json.dumps(event), qos=1).wait_for_publish()
             assert sink.wait_distinct(at + 1)
-            after = wait_until(lambda: (h := replica_counters(cluster)) and sum(v["events_out_total"] for v in h.values()) == 2 * at + 1 and h, 5, "the output to be counted")
+            after = wait_until(
+                lambda: (h := replica_counters(cluster))
+                and sum(v["events_out_total"] for v in h.values()) == 2 * at + 1
+                and h,
+                5,
+                "the output to be counted",
+            )
             handler = next(name for name in after if after[name]["events_out_total"] > before[name]["events_out_total"])
             fields = {"temperature": 80.0, "k": value, "seq": 1000}
             response = cluster.api().post("pipeline-groups/g/inject", {"event_type": "SensorReading", "fields": fields})
             assert response.json["routed_to"] == handler, (value, handler, response)
-            wait_until(lambda: sum(v["events_out_total"] for v in replica_counters(cluster).values()) == 2 * at + 2, 5, "the output of the injected event")
+            wait_until(
+                lambda: sum(v["events_out_total"] for v in replica_counters(cluster).values()) == 2 * at + 2,
+                5,
+                "the output of the injected event",
+            )
         source.close()
         sink.close()
 
@@ -96,7 +123,11 @@ def check_failover(**settings):
             assert sink.wait_distinct(sink.distinct() + 300)
             victim = cluster.worker(cluster.placements()[f"g/{instance}"][0])
             victim.kill()
-            wait_until(lambda: all(w and w != victim.id and s == "Running" for w, s in cluster.placements().values()), 15, "all replicas to fail over")
+            wait_until(
+                lambda: all(w and w != victim.id and s == "Running" for w, s in cluster.placements().values()),
+                15,
+                "all replicas to fail over",
+            )
             victim.start()
             cluster.wait_workers_ready()
         source.stop()

@@ -28,7 +28,10 @@ def test_drill_prints_failed_gates_first_and_last(capsys):
     assert lines[-1] == f"FAIL  D-X01 Example  0.0 s  ({REASON})"
     drill.problem = "WaitTimeout: in vain; last lines:\n  one\n"
     report.print_failures([drill])
-    assert capsys.readouterr().out.splitlines() == [f"FAILED D-X01 seed 7: {REASON}; WaitTimeout: in vain; last lines: | one", "FAILED D-X01     lost (topic, seq): [(1, 5)] | near: a kill"]
+    assert capsys.readouterr().out.splitlines() == [
+        f"FAILED D-X01 seed 7: {REASON}; WaitTimeout: in vain; last lines: | one",
+        "FAILED D-X01     lost (topic, seq): [(1, 5)] | near: a kill",
+    ]
 
 
 def test_passing_drill_prints_no_reason(capsys):
@@ -51,18 +54,34 @@ def end_of_run(capsys, *outputs):
 
 def test_summary_repeats_the_failure_lines(capsys):
     noise = "\n".join(f"    ok {n}" for n in range(300))
-    assert end_of_run(capsys, ("drills", f"FAIL  D-X01 Example  1.0 s  (lost: 3)\n{noise}\n0 passed, 1 failed"),
-                      ("api", f"{noise}\ntests/api/a_test.py:7: in test_a\nFAILED tests/api/a_test.py::test_a - assert 1 == 2\n1 failed in 2.0s"),
-                      ("unit", f"tests/unit/a.c:9: 1 is not 2\nFAILED a_test (tests/unit/a.c)\n{noise}\n1 passed, 1 failed"),
-                      ("sim", f"==7==ERROR: AddressSanitizer: heap-use-after-free\n{noise}\nSUMMARY: AddressSanitizer: heap-use-after-free a.c:3")) == [
-        "failures:", "  drills: FAIL  D-X01 Example  1.0 s  (lost: 3)",
-        "  api: tests/api/a_test.py:7: in test_a", "  api: FAILED tests/api/a_test.py::test_a - assert 1 == 2",
-        "  unit: tests/unit/a.c:9: 1 is not 2", "  unit: FAILED a_test (tests/unit/a.c)",
-        "  sim: ==7==ERROR: AddressSanitizer: heap-use-after-free", "  sim: SUMMARY: AddressSanitizer: heap-use-after-free a.c:3"]
+    assert end_of_run(
+        capsys,
+        ("drills", f"FAIL  D-X01 Example  1.0 s  (lost: 3)\n{noise}\n0 passed, 1 failed"),
+        (
+            "api",
+            f"{noise}\ntests/api/a_test.py:7: in test_a\nFAILED tests/api/a_test.py::test_a - assert 1 == 2\n1 failed in 2.0s",
+        ),
+        ("unit", f"tests/unit/a.c:9: 1 is not 2\nFAILED a_test (tests/unit/a.c)\n{noise}\n1 passed, 1 failed"),
+        (
+            "sim",
+            f"==7==ERROR: AddressSanitizer: heap-use-after-free\n{noise}\nSUMMARY: AddressSanitizer: heap-use-after-free a.c:3",
+        ),
+    ) == [
+        "failures:",
+        "  drills: FAIL  D-X01 Example  1.0 s  (lost: 3)",
+        "  api: tests/api/a_test.py:7: in test_a",
+        "  api: FAILED tests/api/a_test.py::test_a - assert 1 == 2",
+        "  unit: tests/unit/a.c:9: 1 is not 2",
+        "  unit: FAILED a_test (tests/unit/a.c)",
+        "  sim: ==7==ERROR: AddressSanitizer: heap-use-after-free",
+        "  sim: SUMMARY: AddressSanitizer: heap-use-after-free a.c:3",
+    ]
 
 
 def test_summary_falls_back_to_the_last_lines_of_output(capsys):
-    assert end_of_run(capsys, ("e2e", "\n".join(f"step {n}" for n in range(20)))) == ["failures:"] + [f"  e2e: step {n}" for n in range(12, 20)]
+    assert end_of_run(capsys, ("e2e", "\n".join(f"step {n}" for n in range(20)))) == ["failures:"] + [
+        f"  e2e: step {n}" for n in range(12, 20)
+    ]
 
 
 def test_summary_is_empty_without_failures(capsys):
@@ -85,8 +104,10 @@ def test_every_skip_is_listed_with_its_reason(capsys, tmp_path):
 
 
 def test_core_and_rest_together_run_every_command_once():
-    core, rest, everything = ([(job.build, title) for job in suites.select_jobs([name], "release")
-                               for title in job.commands] for name in ("core", "rest", "all"))
+    core, rest, everything = (
+        [(job.build, title) for job in suites.select_jobs([name], "release") for title in job.commands]
+        for name in ("core", "rest", "all")
+    )
     assert sorted(core + rest) == sorted(set(everything))
 
 
@@ -94,5 +115,9 @@ def test_the_demo_reports_each_kind_of_error():
     a, b, c, d, e = (demo.Alarm("m1", n, n + 1) for n in range(5))
     comparison = demo.compare([a, b, c, d], [b, a, c, c, e])
     assert {kind: comparison[kind] for kind in demo.ERROR_KINDS} == {
-        "missing": [d], "duplicated": [c], "wrong": [e], "out of order": [b, a]}
+        "missing": [d],
+        "duplicated": [c],
+        "wrong": [e],
+        "out of order": [b, a],
+    }
     assert not demo.print_report({"sequence": comparison}, 5)

@@ -36,11 +36,18 @@ class Sums(Sink):
 
 
 def expected(events):
-    return [(seq, LENGTH, sum(seq - i * SENSORS for i in range(LENGTH))) for seq in range(events) if seq // SENSORS % LENGTH == LENGTH - 1]
+    return [
+        (seq, LENGTH, sum(seq - i * SENSORS for i in range(LENGTH)))
+        for seq in range(events)
+        if seq // SENSORS % LENGTH == LENGTH - 1
+    ]
 
 
 def group(replicas, source):
-    return {"name": "g", "pipelines": [{"name": "p", "source": source, "replicas": replicas, "partition_key": "sensor"}]}
+    return {
+        "name": "g",
+        "pipelines": [{"name": "p", "source": source, "replicas": replicas, "partition_key": "sensor"}],
+    }
 
 
 def instances(cluster):
@@ -78,7 +85,10 @@ def check_exact(cluster, sums, events):
     sums.close()
     assert cluster.events_of("state_lost") == []
     got, wanted = Counter(sums.sums), Counter(expected(events.sent))
-    assert (sorted((got - wanted).elements())[:10], sorted((wanted - got).elements())[:10]) == ([], []), "the first unexpected results and the first missing results"
+    assert (sorted((got - wanted).elements())[:10], sorted((wanted - got).elements())[:10]) == (
+        [],
+        [],
+    ), "the first unexpected results and the first missing results"
 
 
 def reset_causes(cluster, count):
@@ -97,7 +107,9 @@ def test_rescaling_under_load_keeps_the_state_of_every_key():
 
 
 def test_rescaling_from_and_to_one_replica_hides_the_barrier_from_wildcards():
-    source = PROGRAM.replace('"in/0"', '"#", dead_letter: "$dead"').replace("In.partition_by", "In.where(sensor is not null).partition_by")
+    source = PROGRAM.replace('"in/0"', '"#", dead_letter: "$dead"').replace(
+        "In.partition_by", "In.where(sensor is not null).partition_by"
+    )
     with Cluster(coordinators=1, workers=1) as cluster:
         dead, letters = Sink(cluster.broker.port, ["$dead"], client_id="test-dead"), []
         dead.client.on_message = lambda _client, _data, message: letters.append(message.payload)
@@ -117,21 +129,32 @@ def test_standby_of_a_new_replica_has_its_partitions():
         sums, events = deploy(cluster, 2, source)
         events.start(RATE)
         assert rescale(cluster, 3, source) == []
-        wait_until(lambda: all((p["standby"] or {}).get("in_sync") for p in instances(cluster)), 30, "all replicas to have an in-sync standby")
+        wait_until(
+            lambda: all((p["standby"] or {}).get("in_sync") for p in instances(cluster)),
+            30,
+            "all replicas to have an in-sync standby",
+        )
         cluster.worker(instances(cluster)[2]["worker_id"]).kill()
         wait_for_progress(sums)
         check_exact(cluster, sums, events)
 
 
 def extra_sources(*topics, connector="mq", qos=1):
-    return "".join(f'stream {connector}{n} = Other.from({connector}, topic: "{topic}", qos: {qos})\n' for n, topic in enumerate(topics))
+    return "".join(
+        f'stream {connector}{n} = Other.from({connector}, topic: "{topic}", qos: {qos})\n'
+        for n, topic in enumerate(topics)
+    )
 
 
-@pytest.mark.parametrize("source", [
-    PROGRAM + extra_sources("a/+/c", "a/b/+", "a/#"),
-    PROGRAM + extra_sources("in/0", qos=0),
-    PROGRAM + extra_sources("a", connector="twin"),
-], ids=["overlapping-inside-a-third", "qos-0-inside-qos-1", "connectors-of-one-connection"])
+@pytest.mark.parametrize(
+    "source",
+    [
+        PROGRAM + extra_sources("a/+/c", "a/b/+", "a/#"),
+        PROGRAM + extra_sources("in/0", qos=0),
+        PROGRAM + extra_sources("a", connector="twin"),
+    ],
+    ids=["overlapping-inside-a-third", "qos-0-inside-qos-1", "connectors-of-one-connection"],
+)
 def test_state_is_kept_if_all_inputs_share_one_connection(source):
     with Cluster(coordinators=1, workers=1) as cluster:
         cluster.add_mqtt_connector("twin", topic="a")
@@ -141,13 +164,17 @@ def test_state_is_kept_if_all_inputs_share_one_connection(source):
         check_exact(cluster, sums, events.start(RATE))
 
 
-@pytest.mark.parametrize("source, connector, cause", [
-    (PROGRAM.replace("partition_by(sensor)", "partition_by([sensor, 1])"), {}, ""),
-    (PROGRAM.replace('"in/0"', '"in/0", qos: 0'), {}, "; an input uses `qos: 0` or `clean: true`"),
-    (PROGRAM, {"client": "paho"}, "; the input connector uses `client: paho`"),
-    (PROGRAM, {"clean": "true"}, "; an input uses `qos: 0` or `clean: true`"),
-    (PROGRAM + extra_sources("a/+", "+/b"), {}, "; the pipeline reads from more than one connection"),
-], ids=["computed-key", "qos-0", "paho", "clean", "overlapping"])
+@pytest.mark.parametrize(
+    "source, connector, cause",
+    [
+        (PROGRAM.replace("partition_by(sensor)", "partition_by([sensor, 1])"), {}, ""),
+        (PROGRAM.replace('"in/0"', '"in/0", qos: 0'), {}, "; an input uses `qos: 0` or `clean: true`"),
+        (PROGRAM, {"client": "paho"}, "; the input connector uses `client: paho`"),
+        (PROGRAM, {"clean": "true"}, "; an input uses `qos: 0` or `clean: true`"),
+        (PROGRAM + extra_sources("a/+", "+/b"), {}, "; the pipeline reads from more than one connection"),
+    ],
+    ids=["computed-key", "qos-0", "paho", "clean", "overlapping"],
+)
 def test_unavoidable_state_reset_is_predicted_and_reported(source, connector, cause):
     with Cluster(coordinators=1, workers=1) as cluster:
         sums, events = deploy(cluster, 2, source, **connector)
@@ -157,7 +184,11 @@ def test_unavoidable_state_reset_is_predicted_and_reported(source, connector, ca
         check_state_reset(sums, events)
 
 
-@pytest.mark.parametrize("source, connector", [(PROGRAM + extra_sources("a/+", "+/b"), {}), (PROGRAM, {"client_id": "old"})], ids=["overlapping", "client-id"])
+@pytest.mark.parametrize(
+    "source, connector",
+    [(PROGRAM + extra_sources("a/+", "+/b"), {}), (PROGRAM, {"client_id": "old"})],
+    ids=["overlapping", "client-id"],
+)
 def test_explain_predicts_a_state_reset_if_the_rescale_also_drops_a_session(source, connector):
     with Cluster(coordinators=1, workers=1) as cluster:
         cluster.add_mqtt_connector("plain")
@@ -174,7 +205,9 @@ def check_state_reset(sums, events):
     assert sums.wait_distinct(SENSORS)
     sums.wait_quiet()
     sums.close()
-    assert sorted(sums.sums) == [(seq + 2 * SENSORS, n, total + 2 * SENSORS * LENGTH) for seq, n, total in expected(LENGTH * SENSORS)]
+    assert sorted(sums.sums) == [
+        (seq + 2 * SENSORS, n, total + 2 * SENSORS * LENGTH) for seq, n, total in expected(LENGTH * SENSORS)
+    ]
 
 
 def cluster_rejecting_barriers(workers, allowed=""):
@@ -189,8 +222,10 @@ def test_pipeline_continues_if_the_broker_rejects_the_barrier():
     with cluster_rejecting_barriers(workers=1) as cluster:
         sums, events = deploy(cluster, 3)
         rescale(cluster, 2)
-        assert reset_causes(cluster, 3) == {"the number of replicas changed, and the rescale marker did not arrive in time; "
-                                      "let any backlog drain first, and allow $perun/cut/# at the broker"}
+        assert reset_causes(cluster, 3) == {
+            "the number of replicas changed, and the rescale marker did not arrive in time; "
+            "let any backlog drain first, and allow $perun/cut/# at the broker"
+        }
         check_state_reset(sums, events)
 
 
@@ -199,7 +234,12 @@ def test_barrier_falls_back_to_a_topic_without_a_dollar_that_other_pipelines_ign
     other = 'stream All = Any.from(mq, topic: "perun/#", dead_letter: "out/other").to(mq, topic: "out/other")\n'
     with cluster_rejecting_barriers(workers=1, allowed="topic readwrite perun/#\n") as cluster:
         sums, events = deploy(cluster, 2)
-        assert cluster.api().post("pipeline-groups?wait=9", {"name": "other", "pipelines": [{"name": "p", "source": other}]}).json["status"] == "running"
+        assert (
+            cluster.api()
+            .post("pipeline-groups?wait=9", {"name": "other", "pipelines": [{"name": "p", "source": other}]})
+            .json["status"]
+            == "running"
+        )
         passed = Sink(cluster.broker.port, ["out/other"], client_id="test-other")
         events.start(RATE)
         assert rescale(cluster, 3) == []
@@ -213,12 +253,27 @@ def test_barrier_falls_back_to_a_topic_without_a_dollar_that_other_pipelines_ign
 def with_subscriptions(*topics):
     cluster = Cluster(coordinators=1, workers=1)
     allowed = [{"acltype": "subscribePattern", "topic": topic, "allow": True} for topic in ("in/#", "out/#", *topics)]
-    (cluster.broker.folder / "rules.json").write_text(json.dumps({
-        "defaultACLAccess": {"publishClientSend": True, "publishClientReceive": True, "subscribe": False, "unsubscribe": True}, "clients": [],
-        "roles": [{"rolename": "r", "acls": allowed}], "groups": [{"groupname": "all", "roles": [{"rolename": "r"}]}], "anonymousGroup": "all"}))
+    (cluster.broker.folder / "rules.json").write_text(
+        json.dumps(
+            {
+                "defaultACLAccess": {
+                    "publishClientSend": True,
+                    "publishClientReceive": True,
+                    "subscribe": False,
+                    "unsubscribe": True,
+                },
+                "clients": [],
+                "roles": [{"rolename": "r", "acls": allowed}],
+                "groups": [{"groupname": "all", "roles": [{"rolename": "r"}]}],
+                "anonymousGroup": "all",
+            }
+        )
+    )
     with cluster.broker.config.open("a") as config:
-        config.write(f"plugin {next(pathlib.Path('/usr/lib').glob('*/mosquitto_dynamic_security.so'))}\n"
-                     f"plugin_opt_config_file {cluster.broker.folder}/rules.json\n")
+        config.write(
+            f"plugin {next(pathlib.Path('/usr/lib').glob('*/mosquitto_dynamic_security.so'))}\n"
+            f"plugin_opt_config_file {cluster.broker.folder}/rules.json\n"
+        )
     return cluster
 
 
@@ -233,7 +288,9 @@ def test_pipeline_continues_if_the_broker_rejects_the_barrier_subscription():
     with with_subscriptions() as cluster:
         sums, events = deploy(cluster, 2)
         rescale(cluster, 3)
-        assert reset_causes(cluster, 3) == {"the number of replicas changed, and the broker refused a subscription to $perun/cut/#; allow it in the broker's ACL"}
+        assert reset_causes(cluster, 3) == {
+            "the number of replicas changed, and the broker refused a subscription to $perun/cut/#; allow it in the broker's ACL"
+        }
         check_state_reset(sums, events)
 
 
@@ -242,8 +299,14 @@ def test_worker_crash_during_a_rescale_is_reported_and_the_pipeline_continues():
     with cluster_rejecting_barriers(workers=3) as cluster:
         sums, events = deploy(cluster, 2)
         assert cluster.api().put("pipeline-groups/g", group(3, PROGRAM)).status in (200, 202)
-        wait_until(lambda: cluster.api().get("pipeline-groups/g").json["rollout"]["state"] == "done", 30, "the rescale to start")
+        wait_until(
+            lambda: cluster.api().get("pipeline-groups/g").json["rollout"]["state"] == "done",
+            30,
+            "the rescale to start",
+        )
         cluster.worker(instances(cluster)[1]["worker_id"]).kill()
         assert reset_causes(cluster, 3)
-        wait_until(lambda: cluster.api().get("pipeline-groups/g").json["status"] == "running", 60, "all replicas to run")
+        wait_until(
+            lambda: cluster.api().get("pipeline-groups/g").json["status"] == "running", 60, "all replicas to run"
+        )
         check_state_reset(sums, events)

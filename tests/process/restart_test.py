@@ -18,8 +18,9 @@ ORDERS = {
 }
 
 
-@pytest.mark.parametrize("workers, order, number", [(1, "workers at once", signal.SIGINT),
-                                                    *((3, order, signal.SIGTERM) for order in ORDERS)])
+@pytest.mark.parametrize(
+    "workers, order, number", [(1, "workers at once", signal.SIGINT), *((3, order, signal.SIGTERM) for order in ORDERS)]
+)
 def test_state_survives_a_graceful_restart(tmp_path, workers, order, number):
     cluster = Cluster(coordinators=1, workers=workers, coordinator_flags=["--state-wait", "600"])
     with with_state_dirs(cluster, tmp_path):
@@ -45,8 +46,16 @@ def test_state_survives_a_graceful_restart(tmp_path, workers, order, number):
 
 def test_a_generated_worker_id_is_stored_with_the_state(tmp_path):
     with Cluster(coordinators=1, workers=0, broker=False) as cluster:
-        argv = [binary(), "worker", "--port", 0, "--state-dir", tmp_path / "state",
-                "--coordinator", cluster.coordinators[0].url]
+        argv = [
+            binary(),
+            "worker",
+            "--port",
+            0,
+            "--state-dir",
+            tmp_path / "state",
+            "--coordinator",
+            cluster.coordinators[0].url,
+        ]
         for _ in range(2):
             worker = Process("unnamed", argv, tmp_path)
             worker.start()

@@ -12,15 +12,22 @@ from tests.process.conftest import deploy_filters, filter_program
 
 
 def spec_of(pairs, **programs):
-    return {"name": "filters", "pipelines": [{"name": f"p{n}", "source": programs.get(f"p{n}", filter_program(i, o))}
-                                             for n, (i, o) in enumerate(pairs.items())]}
+    return {
+        "name": "filters",
+        "pipelines": [
+            {"name": f"p{n}", "source": programs.get(f"p{n}", filter_program(i, o))}
+            for n, (i, o) in enumerate(pairs.items())
+        ],
+    }
 
 
 def equivalent_program(pairs, number, connector="mq"):
     """Returns a different but equivalent filter program for pipeline `number`."""
     topic_in, topic_out = list(pairs.items())[number]
-    return (f'stream Warm = SensorReading.from({connector}, topic: "{topic_in}").where(temperature > 50.0 and temperature > 49.0)'
-            f'.to({connector}, topic: "{topic_out}")\n')
+    return (
+        f'stream Warm = SensorReading.from({connector}, topic: "{topic_in}").where(temperature > 50.0 and temperature > 49.0)'
+        f'.to({connector}, topic: "{topic_out}")\n'
+    )
 
 
 def placements(api):
@@ -32,9 +39,20 @@ def test_update_under_load_loses_nothing_and_restarts_only_changed_pipelines(clu
     api = cluster.api()
 
     def update(_):
-        response = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=equivalent_program(pairs, 0), p2=equivalent_program(pairs, 2)))
+        response = api.put(
+            "pipeline-groups/filters?wait=9",
+            spec_of(pairs, p0=equivalent_program(pairs, 0), p2=equivalent_program(pairs, 2)),
+        )
         assert response.status == 200 and response.json["status"] == "running", response
-        assert response.json["rollout"] == {"version": 2, "state": "done", "done": 2, "total": 2, "failed_pipeline": None, "error": None}
+        assert response.json["rollout"] == {
+            "version": 2,
+            "state": "done",
+            "done": 2,
+            "total": 2,
+            "failed_pipeline": None,
+            "error": None,
+        }
+
     result = drive(cluster, pairs, 2000, update)
     assert result["lost"] == [] and result["unexpected"] == [], result
     assert len(result["duplicates"]) <= 2 * INFLIGHT
@@ -51,8 +69,12 @@ def test_updates_that_rename_the_connector_lose_nothing(cluster):
 
     def update(_):
         for n in range(100):
-            response = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=equivalent_program(pairs, 0, ["again", "mq"][n % 2])))
+            response = api.put(
+                "pipeline-groups/filters?wait=9",
+                spec_of(pairs, p0=equivalent_program(pairs, 0, ["again", "mq"][n % 2])),
+            )
             assert response.status == 200 and response.json["status"] == "running", response
+
     result = drive(cluster, pairs, 2000, update, rate=1500)
     assert result["lost"] == [] and result["unexpected"] == [], result
     assert placements(api)["p0"]["version"] == 101
@@ -68,23 +90,41 @@ def test_updates_that_replace_the_connector_lose_nothing(cluster):
 
     def update(_):
         for n in range(20):
-            source = equivalent_program(pairs, 0, ["again", "mq"][n % 2]) + 'stream Other = F.from(other, topic: "z").to(other, topic: "y")\n'
+            source = (
+                equivalent_program(pairs, 0, ["again", "mq"][n % 2])
+                + 'stream Other = F.from(other, topic: "z").to(other, topic: "y")\n'
+            )
             response = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=source))
             assert response.status == 200 and response.json["status"] == "running", response
+
     result = drive(cluster, pairs, 2000, update, rate=1500)
     assert result["lost"] == [] and result["unexpected"] == [], result
 
 
 def test_replaced_connectors_keep_separate_backlogs_and_an_abandoned_session_is_logged(cluster):
     second, api = Broker(cluster.folder, name="second").start(), cluster.api()
-    for name, params in {"a": {}, "a2": {"username": "bob"}, "b": {"port": str(second.port)}, "b2": {"port": str(second.port), "username": "bob"}}.items():
+    for name, params in {
+        "a": {},
+        "a2": {"username": "bob"},
+        "b": {"port": str(second.port)},
+        "b2": {"port": str(second.port), "username": "bob"},
+    }.items():
         cluster.add_mqtt_connector(name, **params)
 
     def deploy(**streams):
-        source = "".join(f'stream {name} = SensorReading.from({connector}, topic: "in").to(a, topic: "{name}")\n' for name, connector in streams.items())
-        assert api.put("pipeline-groups/g?wait=9", {"pipelines": [{"name": "p", "source": source}]}).json["status"] == "running"
+        source = "".join(
+            f'stream {name} = SensorReading.from({connector}, topic: "in").to(a, topic: "{name}")\n'
+            for name, connector in streams.items()
+        )
+        assert (
+            api.put("pipeline-groups/g?wait=9", {"pipelines": [{"name": "p", "source": source}]}).json["status"]
+            == "running"
+        )
+
     deploy(A="a", B="b")
-    sink, sources = Sink(cluster.broker.port, ["A", "B"]), [Source(port, ["in"]) for port in (cluster.broker.port, second.port)]
+    sink, sources = Sink(cluster.broker.port, ["A", "B"]), [
+        Source(port, ["in"]) for port in (cluster.broker.port, second.port)
+    ]
     for worker in cluster.workers:
         worker.process.terminate()
     for source, count in zip(sources, (30, 70)):
@@ -110,11 +150,30 @@ def test_failed_update_rolls_back_to_the_last_good_version(cluster):
     api.post("connectors", {"name": "nowhere", "connector_type": "mqtt", "params": {"url": "env:PERUN_SECRET_NOT_SET"}})
 
     def update(_):
-        response = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=equivalent_program(pairs, 0), p1=equivalent_program(pairs, 1, "nowhere"), p3=equivalent_program(pairs, 3)))
+        response = api.put(
+            "pipeline-groups/filters?wait=9",
+            spec_of(
+                pairs,
+                p0=equivalent_program(pairs, 0),
+                p1=equivalent_program(pairs, 1, "nowhere"),
+                p3=equivalent_program(pairs, 3),
+            ),
+        )
         assert response.status == 200, response
-        rollout = wait_until(lambda: (lambda r: r if r["state"] != "rolling" else None)(api.get("pipeline-groups/filters").json["rollout"]), 40)
-        assert rollout["state"] == "rolled_back" and rollout["failed_pipeline"] == "p1" and rollout["version"] == 2 and rollout["error"]
+        rollout = wait_until(
+            lambda: (lambda r: r if r["state"] != "rolling" else None)(
+                api.get("pipeline-groups/filters").json["rollout"]
+            ),
+            40,
+        )
+        assert (
+            rollout["state"] == "rolled_back"
+            and rollout["failed_pipeline"] == "p1"
+            and rollout["version"] == 2
+            and rollout["error"]
+        )
         wait_until(lambda: api.get("pipeline-groups/filters").json["status"] == "running", 10, "the old version to run")
+
     result = drive(cluster, pairs, 2000, update)
     assert result["lost"] == [] and result["unexpected"] == [], result
     group = api.get("pipeline-groups/filters").json
@@ -134,13 +193,25 @@ def test_invalid_connector_update_is_rolled_back(cluster):
     response = api.put("connectors/mq?wait=9", {"name": "mq", "connector_type": "mqtt", "params": params})
     assert response.status == 200 and sorted(response.json["rolled_pipelines"]) == [f"filters/p{n}" for n in range(4)]
     wait_until(lambda: api.get("pipeline-groups/filters").json["rollout"]["state"] == "rolled_back", 40, "the rollback")
-    wait_until(lambda: api.get("pipeline-groups/filters").json["status"] == "running", 10, "the group to run with the old address")
+    wait_until(
+        lambda: api.get("pipeline-groups/filters").json["status"] == "running",
+        10,
+        "the group to run with the old address",
+    )
     again = api.put("connectors/mq?wait=9", {"name": "mq", "connector_type": "mqtt", "params": params})
     # Repeating the request retries the update.
-    assert sorted(again.json["rolled_pipelines"]) == [f"filters/p{n}" for n in range(4)] and again.json["not_running"], again
+    assert (
+        sorted(again.json["rolled_pipelines"]) == [f"filters/p{n}" for n in range(4)] and again.json["not_running"]
+    ), again
     update = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=equivalent_program(pairs, 0)))
-    assert update.json["rollout"]["state"] == "rolled_back" and {p["version"] for p in update.json["placements"]} == {1}, update
-    wait_until(lambda: api.get("pipeline-groups/filters").json["status"] == "running", 10, "the group to run after the second rollback")
+    assert update.json["rollout"]["state"] == "rolled_back" and {p["version"] for p in update.json["placements"]} == {
+        1
+    }, update
+    wait_until(
+        lambda: api.get("pipeline-groups/filters").json["status"] == "running",
+        10,
+        "the group to run after the second rollback",
+    )
     result = drive(cluster, pairs, 2000)
     assert result["lost"] == [] and result["duplicates"] == []
 
@@ -151,13 +222,19 @@ def test_superseded_update_returns_409_to_the_waiting_client(cluster):
     unplaceable = spec_of(pairs, p0=equivalent_program(pairs, 0))
     unplaceable["pipelines"][0]["worker_selector"] = {"zone": "none"}
     responses = []
-    caller = threading.Thread(target=lambda: responses.append(cluster.api().put("pipeline-groups/filters?wait=9", unplaceable)))
+    caller = threading.Thread(
+        target=lambda: responses.append(cluster.api().put("pipeline-groups/filters?wait=9", unplaceable))
+    )
     caller.start()
     wait_until(lambda: api.get("pipeline-groups/filters").json["version"] == 2, 5, "the first update")
     second = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=equivalent_program(pairs, 0)))
     caller.join()
     assert second.status == 200 and second.json["version"] == 3 and second.json["status"] == "running", second
-    assert responses[0].status == 409 and responses[0].json["code"] == "superseded" and "version 3" in responses[0].json["error"], responses
+    assert (
+        responses[0].status == 409
+        and responses[0].json["code"] == "superseded"
+        and "version 3" in responses[0].json["error"]
+    ), responses
 
 
 def test_new_leader_continues_the_rollout(cluster):
@@ -170,7 +247,11 @@ def test_new_leader_continues_the_rollout(cluster):
     wait_until(lambda: other.api.get("pipeline-groups/filters").json["version"] == 2, 10, "the update to be stored")
     leader.kill()
     caller.join()
-    wait_until(lambda: other.api.get("pipeline-groups/filters").json["rollout"]["state"] == "done", 20, "the rollout to be done")
+    wait_until(
+        lambda: other.api.get("pipeline-groups/filters").json["rollout"]["state"] == "done",
+        20,
+        "the rollout to be done",
+    )
     assert {p["version"] for p in placements(other.api).values()} == {2}
     assert drive(cluster, pairs, 2000)["lost"] == []
 
@@ -190,7 +271,9 @@ def test_update_removes_obsolete_subscriptions(client, version):
         source.wait_acked()
         assert sink.wait_distinct(50) and sink.wait_quiet() and sink.distinct() == 50
         lines = cluster.workers[0].api.get("/metrics").body.decode().split("\n")
-        assert [line.rsplit(" ", 1)[1] for line in lines if line.startswith("perun_pipeline_events_in_total{")] == ["100"]
+        assert [line.rsplit(" ", 1)[1] for line in lines if line.startswith("perun_pipeline_events_in_total{")] == [
+            "100"
+        ]
         source.close()
         sink.close()
 
@@ -207,13 +290,17 @@ def test_update_removes_the_obsolete_subscriptions_of_a_lost_worker(client):
         first.process.freeze()  # This worker never receives the update.
         spec["pipelines"][0]["source"] = filter_program("new/0", "out/0")
         assert api.put("pipeline-groups/g?wait=0", spec).status == 200
-        wait_until(lambda: cluster.placements()["g/p"] == (other.id, "Running"), 20, "the update to run on the other worker")
+        wait_until(
+            lambda: cluster.placements()["g/p"] == (other.id, "Running"), 20, "the update to run on the other worker"
+        )
         sink = Sink(cluster.broker.port, ["out/0"])
         source = Source(cluster.broker.port, ["old/0", "new/0"]).publish(200)
         source.wait_acked()
         assert sink.wait_distinct(50) and sink.wait_quiet() and sink.distinct() == 50
         lines = other.api.get("/metrics").body.decode().split("\n")
-        assert [line.rsplit(" ", 1)[1] for line in lines if line.startswith("perun_pipeline_events_in_total{")] == ["100"]
+        assert [line.rsplit(" ", 1)[1] for line in lines if line.startswith("perun_pipeline_events_in_total{")] == [
+            "100"
+        ]
         source.close()
         sink.close()
         first.process.thaw()

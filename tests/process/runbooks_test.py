@@ -13,7 +13,9 @@ from tests.harness.load import Source
 from tests.harness.process import ROOT, free_port, wait_until
 from tests.process.conftest import GRACE, filter_program
 
-DOCUMENTED_COMMANDS = set(re.findall(r"`(perun [a-z][^`]*)`", " ".join((ROOT / "docs/operations/runbooks.md").read_text().split())))
+DOCUMENTED_COMMANDS = set(
+    re.findall(r"`(perun [a-z][^`]*)`", " ".join((ROOT / "docs/operations/runbooks.md").read_text().split()))
+)
 WINDOW = 'stream W = SensorReading.from(mq, topic: "in/w").window(1000).aggregate(n: count()).to(mq, topic: "out/w")\n'
 
 
@@ -24,9 +26,16 @@ class Operator:
     def start(self, command, **values):
         assert command in DOCUMENTED_COMMANDS
         self.executed.add(command)
-        env = {**os.environ, "PERUN_WAIT": "60", "PERUN_TIMEOUT": "70", "PERUN_SERVER": ",".join(c.url for c in self.cluster.alive())}
+        env = {
+            **os.environ,
+            "PERUN_WAIT": "60",
+            "PERUN_TIMEOUT": "70",
+            "PERUN_SERVER": ",".join(c.url for c in self.cluster.alive()),
+        }
         words = [str(values.get(word, word)) for word in command.split()[1:]]
-        return subprocess.Popen([binary(), *words], env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, bufsize=1)
+        return subprocess.Popen(
+            [binary(), *words], env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, bufsize=1
+        )
 
     def run(self, command, exit_code=0, **values):
         with self.start(command, **values) as process:
@@ -35,7 +44,12 @@ class Operator:
         return output
 
     def wait_for_output(self, command, pattern, **values):
-        wait_until(lambda: re.search(pattern, self.run(command, None, **values), re.M), 60, f"{command} to print {pattern!r}", every=0.2)
+        wait_until(
+            lambda: re.search(pattern, self.run(command, None, **values), re.M),
+            60,
+            f"{command} to print {pattern!r}",
+            every=0.2,
+        )
 
     def apply(self, name, pipelines):
         file = self.cluster.folder / "group.json"
@@ -46,7 +60,14 @@ class Operator:
 def roll_back_update(cluster, operator):
     for limit in "50.0", "60.0":
         others = [{"name": f"p{n}", "source": filter_program(f"in/{n}", f"out/{n}")} for n in (1, 2)]
-        operator.apply("g", [{"name": "hot", "source": filter_program("in/0", "out/0").replace("50.0", limit)}, {"name": "sums", "source": WINDOW}, *others])
+        operator.apply(
+            "g",
+            [
+                {"name": "hot", "source": filter_program("in/0", "out/0").replace("50.0", limit)},
+                {"name": "sums", "source": WINDOW},
+                *others,
+            ],
+        )
     operator.run("perun rollback GROUP", GROUP="g")
     assert "50.0" in cluster.api().get("pipeline-groups/g?consistency=strong").json["sources"]["hot"]
     operator.wait_for_output("perun get pipelines", r"(?s)STANDBY.*Running.*Running")
@@ -78,7 +99,11 @@ def drain_kill_and_delete_worker(cluster, operator):
     second.start()
     cluster.wait_workers_ready()
     operator.run("perun rebalance")
-    wait_until(lambda: set(cluster.placements().values()) == {(first.id, "Running"), (second.id, "Running")}, 60, "both workers to run pipelines")
+    wait_until(
+        lambda: set(cluster.placements().values()) == {(first.id, "Running"), (second.id, "Running")},
+        60,
+        "both workers to run pipelines",
+    )
     second.kill()
     operator.wait_for_output("perun get workers", rf"^{second.id} +unhealthy")
     operator.run("perun delete worker NAME", NAME=second.id)
@@ -87,16 +112,28 @@ def drain_kill_and_delete_worker(cluster, operator):
 
 def release_quarantined_pipeline(cluster, operator):
     """Uses a scripted worker that reports high memory usage and then disconnects."""
+
     def start_worker(number):
         return ScriptedWorker(cluster.wait_leader(), "small", incarnation=number, labels={"size": "small"}).join()
 
     def status():
         return cluster.placements()["greedy/p"][1]
+
     worker = start_worker(1)
-    operator.apply("greedy", [{"name": "p", "source": "stream S = A.where(a > 1)\n", "worker_selector": {"size": "small"}}])
+    operator.apply(
+        "greedy", [{"name": "p", "source": "stream S = A.where(a > 1)\n", "worker_selector": {"size": "small"}}]
+    )
     for number in 2, 3, 4:
         wait_until(lambda: status() == "Running", 60, "the pipeline to run")
-        worker.send({"type": "Heartbeat", "events_processed": 0, "pipelines_running": 1, "memory_used_bytes": 99, "memory_limit_bytes": 100})
+        worker.send(
+            {
+                "type": "Heartbeat",
+                "events_processed": 0,
+                "pipelines_running": 1,
+                "memory_used_bytes": 99,
+                "memory_limit_bytes": 100,
+            }
+        )
         worker.wait("HeartbeatAck")
         worker.abort()
         wait_until(lambda: cluster.worker_states()["small"] == "unhealthy", 60, "the worker to become unhealthy")
@@ -112,7 +149,9 @@ def replace_coordinator(cluster, operator):
     failed.kill()
     operator.wait_for_output("perun get members", rf"^{failed.id} .*UNREACHABLE")
     operator.wait_for_output("perun events", "leader_changed")
-    cluster.coordinators.append(Coordinator(cluster, 4, free_port(2), [*failed.flags, "--join", cluster.wait_leader().url]).start())
+    cluster.coordinators.append(
+        Coordinator(cluster, 4, free_port(2), [*failed.flags, "--join", cluster.wait_leader().url]).start()
+    )
     operator.wait_for_output("perun get members", r"^4 +voter +\w+ +HEALTHY")
     assert "removed" in operator.run("perun members remove N", N=failed.id)
 
@@ -135,7 +174,13 @@ def test_runbook_commands_work_as_documented():
     with Cluster(coordinators=3, workers=2, coordinator_flags=[*GRACE, "--heartbeat-timeout", "600"]) as cluster:
         cluster.add_mqtt_connector()
         operator = Operator(cluster)
-        for scenario in (roll_back_update, trace_invalid_message, drain_kill_and_delete_worker, release_quarantined_pipeline,
-                        replace_coordinator, recover_from_quorum_loss):
+        for scenario in (
+            roll_back_update,
+            trace_invalid_message,
+            drain_kill_and_delete_worker,
+            release_quarantined_pipeline,
+            replace_coordinator,
+            recover_from_quorum_loss,
+        ):
             scenario(cluster, operator)
     assert operator.executed == DOCUMENTED_COMMANDS

@@ -63,11 +63,16 @@ def spec_of(source, **settings):
 def deploy(cluster, source, **settings):
     """Creates or updates the group and waits until it is running. Retries the write, because a disk stall can leave its
     outcome unknown."""
-    wait_until(lambda: cluster.api().put("pipeline-groups/g", spec_of(source, **settings)).require_success(), 60, "the group to be accepted")
+    wait_until(
+        lambda: cluster.api().put("pipeline-groups/g", spec_of(source, **settings)).require_success(),
+        60,
+        "the group to be accepted",
+    )
 
     def runs():
         group = cluster.api().get("pipeline-groups/g").json
         return group["status"] == "running" and (group["rollout"] is None or group["rollout"]["state"] == "done")
+
     wait_until(runs, 60, "the group to run")
 
 
@@ -108,7 +113,9 @@ def scales_with_a_backlog(before, after, rate=0, events=900, delay_s=0.02, **sou
         deploy(cluster, program, **after)
         wait_instances(cluster, ["p"] if after["replicas"] == 1 else [f"p#{n}" for n in range(after["replicas"])])
         result = finish(source, sink)
-        print(f"\n{before} -> {after}: {result['expected']} expected, {len(result['lost'])} lost, {len(result['duplicates'])} duplicates")
+        print(
+            f"\n{before} -> {after}: {result['expected']} expected, {len(result['lost'])} lost, {len(result['duplicates'])} duplicates"
+        )
         assert (result["lost"], result["unexpected"]) == ([], []), result
         from_backlog = [seq for seq in result["duplicates"] if seq < events]
         assert len(from_backlog) <= REPLICA_WINDOW, result
@@ -131,7 +138,9 @@ def test_existing_replicas_drain_their_backlog_when_a_partitioned_replica_is_add
 
 
 def test_partitioned_replica_is_added_while_the_backlog_grows():
-    scales_with_a_backlog({"replicas": 2, "partition_key": "sensor"}, {"replicas": 3, "partition_key": "sensor"}, rate=300)
+    scales_with_a_backlog(
+        {"replicas": 2, "partition_key": "sensor"}, {"replicas": 3, "partition_key": "sensor"}, rate=300
+    )
 
 
 def test_backlog_is_drained_when_a_pipeline_becomes_partitioned():

@@ -29,7 +29,9 @@ def has_session(port, client_id):
 def deploy(cluster, **connector):
     """Deploys a group with one pipeline and returns the pipeline's MQTT client id."""
     cluster.add_mqtt_connector(**connector)
-    response = cluster.api().post("pipeline-groups?wait=8", {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0")}]})
+    response = cluster.api().post(
+        "pipeline-groups?wait=8", {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0")}]}
+    )
     assert response.status == 201 and response.json["status"] == "running", response
     return f"perun-{response.json['placements'][0]['pipeline_id']}"
 
@@ -80,7 +82,9 @@ def test_session_is_deleted_by_a_worker_on_the_rest_transport():
 def test_retained_message_is_processed_once_across_migrations(client):
     with Cluster(coordinators=1, workers=2) as cluster:
         sink, source = Sink(cluster.broker.port, ["out/0"]), Source(cluster.broker.port, ["in/0"])
-        source.client.publish("in/0", '{"event_type":"SensorReading","temperature":60.0,"seq":"kept"}', qos=1, retain=True).wait_for_publish(10)
+        source.client.publish(
+            "in/0", '{"event_type":"SensorReading","temperature":60.0,"seq":"kept"}', qos=1, retain=True
+        ).wait_for_publish(10)
         deploy(cluster, client=client)
         sink.wait_distinct(1)
         for worker in ("w2", "w1"):
@@ -99,12 +103,22 @@ def test_loss_of_inputs_acknowledged_by_paho_is_logged():
         cluster.add_mqtt_connector(client="paho")
         cluster.add_mqtt_connector("away", port=str(sink_broker.port))
         program = 'stream A = Ev.from(mq, topic: "in/0").to(away, topic: "out")'
-        assert cluster.api().post("pipeline-groups?wait=8", {"name": "g", "pipelines": [{"name": "p", "source": program}]}).json["status"] == "running"
+        assert (
+            cluster.api()
+            .post("pipeline-groups?wait=8", {"name": "g", "pipelines": [{"name": "p", "source": program}]})
+            .json["status"]
+            == "running"
+        )
         sink_broker.process.kill()
         for _ in range(5):
             source.client.publish("in/0", "{}", qos=1)
         worker = cluster.workers[0]
-        wait_until(lambda: 'perun_pipeline_events_in_total{group="g",pipeline="p"} 5\n' in worker.api.get("/metrics").body.decode(), 10, "all inputs")
+        wait_until(
+            lambda: 'perun_pipeline_events_in_total{group="g",pipeline="p"} 5\n'
+            in worker.api.get("/metrics").body.decode(),
+            10,
+            "all inputs",
+        )
         assert cluster.api().delete("pipeline-groups/g").status == 200
         assert "pipeline=g/p inputs=0 outputs=5" in worker.process.wait_line("inflight_lost")
         source.close()
@@ -116,18 +130,27 @@ def sessions_lost(cluster):
 
 
 def wait_running(cluster, worker_id):
-    wait_until(lambda: set(cluster.placements().values()) == {(worker_id, "Running")}, 30, f"all pipelines to run on {worker_id}")
+    wait_until(
+        lambda: set(cluster.placements().values()) == {(worker_id, "Running")},
+        30,
+        f"all pipelines to run on {worker_id}",
+    )
 
 
 PERSISTENT = 'stream A = Ev.from(mq, topic: "in/a/+").to(mq, topic: "out")\n'
 OVERLAPPING = PERSISTENT + 'stream B = Ev.from(mq, topic: "in/+/b").to(mq, topic: "out")\n'
-PROGRAMS = {"keeps": PERSISTENT,
-            "forgets": 'stream A = Ev.from(mq, topic: "in/0", qos: 0).to(mq, topic: "out", qos: 1)\n',
-            "clean": 'stream A = Ev.from(clean, topic: "in/1").to(mq, topic: "out")\n'}
+PROGRAMS = {
+    "keeps": PERSISTENT,
+    "forgets": 'stream A = Ev.from(mq, topic: "in/0", qos: 0).to(mq, topic: "out", qos: 1)\n',
+    "clean": 'stream A = Ev.from(clean, topic: "in/1").to(mq, topic: "out")\n',
+}
 
 
 def put(cluster, wait=9, **changed):
-    spec = {"name": "g", "pipelines": [{"name": name, "source": source} for name, source in {**PROGRAMS, **changed}.items()]}
+    spec = {
+        "name": "g",
+        "pipelines": [{"name": name, "source": source} for name, source in {**PROGRAMS, **changed}.items()],
+    }
     return cluster.api().put(f"pipeline-groups/g?wait={wait}", spec).json["status"]
 
 
@@ -148,11 +171,20 @@ def test_session_lost_while_the_worker_was_down_is_reported():
         wait_running(cluster, "w1")
         assert wait_until(lambda: sessions_lost(cluster), 10, "the session loss to be reported") == ["g/keeps"]
         assert "pipeline=g/keeps connector=mq" in worker.process.wait_line("session_lost")
-        assert 'perun_pipeline_mqtt_sessions_lost_total{group="g",pipeline="keeps",connector="mq"} 1\n' in worker.api.get("/metrics").body.decode()
+        assert (
+            'perun_pipeline_mqtt_sessions_lost_total{group="g",pipeline="keeps",connector="mq"} 1\n'
+            in worker.api.get("/metrics").body.decode()
+        )
         assert "perun_cluster_sessions_lost_total 1\n" in cluster.wait_leader().api.get("/metrics").body.decode()
         for coordinator in cluster.coordinators:
-            wait_until(lambda c=coordinator: {p["pipeline_name"]: p["sessions_lost"] for p in c.api.get("metrics").json["pipelines"]} ==
-                       {"keeps": 1, "forgets": 0, "clean": 0}, 10, f"{coordinator.name} to count the lost session")
+            wait_until(
+                lambda c=coordinator: {
+                    p["pipeline_name"]: p["sessions_lost"] for p in c.api.get("metrics").json["pipelines"]
+                }
+                == {"keeps": 1, "forgets": 0, "clean": 0},
+                10,
+                f"{coordinator.name} to count the lost session",
+            )
         # Neither an update that needs additional sessions nor reverting that update counts as a session loss.
         assert put(cluster, keeps=OVERLAPPING) == "running" and put(cluster) == "running"
         assert sessions_lost(cluster) == ["g/keeps"]
@@ -174,4 +206,7 @@ def test_session_lost_before_a_failover_or_an_update_is_reported():
         assert cluster.api().put("pipeline-groups/g?wait=0.1", changed).json["status"] == "deploying"
         cluster.broker.restart_empty()
         wait_running(cluster, other)
-        assert wait_until(lambda: len(sessions_lost(cluster)) > 1, 10, "the second session loss to be reported") and sessions_lost(cluster) == ["g/p"] * 2
+        assert (
+            wait_until(lambda: len(sessions_lost(cluster)) > 1, 10, "the second session loss to be reported")
+            and sessions_lost(cluster) == ["g/p"] * 2
+        )

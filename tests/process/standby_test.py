@@ -13,7 +13,20 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source, new_client
 from tests.harness.preload import PowerCut
 from tests.harness.process import wait_until
-from tests.process.state_test import LONG, PROGRAM, RATE, Results, deduplicated_unless_exact, deploy, differences, finish, deduplicated, placement_of, placement_field, wait_moved
+from tests.process.state_test import (
+    LONG,
+    PROGRAM,
+    RATE,
+    Results,
+    deduplicated_unless_exact,
+    deploy,
+    differences,
+    finish,
+    deduplicated,
+    placement_of,
+    placement_field,
+    wait_moved,
+)
 
 KILLS = int(os.environ.get("PERUN_KILLS", "4"))
 
@@ -24,7 +37,9 @@ def standby(cluster, name="p"):
 
 def wait_in_sync(cluster, name="p"):
     """Waits until the pipeline has an in-sync standby, and returns the standby's worker id."""
-    return wait_until(lambda: (info := standby(cluster, name) or {}).get("in_sync") and info["worker_id"], 30, "an in-sync standby")
+    return wait_until(
+        lambda: (info := standby(cluster, name) or {}).get("in_sync") and info["worker_id"], 30, "an in-sync standby"
+    )
 
 
 @pytest.mark.parametrize("qos", [1, 2])
@@ -43,10 +58,15 @@ def test_state_survives_a_crash_of_the_primary_or_the_standby(qos):
             if victim.id == primary:
                 wait_moved(cluster, primary)
                 assert placement_of(cluster)[0] == standby_worker
-            wait_until(lambda: (standby(cluster) or {}).get("worker_id") not in (None, victim.id), 30, "another standby")
+            wait_until(
+                lambda: (standby(cluster) or {}).get("worker_id") not in (None, victim.id), 30, "another standby"
+            )
             victim.start()
         expected = finish(source, results)
-        assert source.sent > LONG and differences(deduplicated_unless_exact(results.results, qos, cluster.broker), expected) == []
+        assert (
+            source.sent > LONG
+            and differences(deduplicated_unless_exact(results.results, qos, cluster.broker), expected) == []
+        )
         assert cluster.events_of("state_lost") == [] and placement_field(cluster, "states_lost") == {"p": 0}
         # Reports about operator state or the standby must not log the same pipeline status again.
         for worker in cluster.workers:
@@ -60,7 +80,12 @@ def test_standby_takes_over_when_the_backlog_exceeds_the_input_queue():
     with Cluster(coordinators=1, workers=2) as cluster:
         cluster.add_mqtt_connector(inflight="1000", response_timeout_ms="60000")
         program = 'stream S = E.from(mq, topic: "in").window(1).aggregate(seq: max(seq)).to(mq, topic: "out")'
-        assert cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": program}]}).json["status"] == "running"
+        assert (
+            cluster.api()
+            .post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": program}]})
+            .json["status"]
+            == "running"
+        )
         sink, device = Sink(cluster.broker.port, ["out"]), new_client("device")
         device.connect(cluster.broker.host, cluster.broker.port)
         device.loop_start()
@@ -69,7 +94,9 @@ def test_standby_takes_over_when_the_backlog_exceeds_the_input_queue():
         wait_in_sync(cluster)
         primary = cluster.worker(placement_of(cluster)[0])
         primary.process.freeze()
-        [device.publish("in", json.dumps({"seq": seq, "x": "x" * 100_000}), 1) for seq in range(450)][-1].wait_for_publish()
+        [device.publish("in", json.dumps({"seq": seq, "x": "x" * 100_000}), 1) for seq in range(450)][
+            -1
+        ].wait_for_publish()
         primary.process.kill()
         sink.wait_distinct(451)
         assert sink.distinct() == 451
@@ -91,9 +118,17 @@ def test_pipeline_runs_without_a_fence_if_the_broker_disconnects_on_it():
         bridge = Bridge(cluster.broker.port).open()
         bridge.to_target = disconnect_on_fence
         cluster.add_mqtt_connector(port=str(bridge.port))
-        program = 'stream S = SensorReading.from(mq, topic: "in/0").window(1).aggregate(seq: max(seq)).to(mq, topic: "out")'
-        cluster.api().post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": program}]}).require_success()
-        logged = wait_until(lambda: [line for w in cluster.workers for line in w.process.lines if " fence_refused " in line], 30, "the fence_refused log line")[0]
+        program = (
+            'stream S = SensorReading.from(mq, topic: "in/0").window(1).aggregate(seq: max(seq)).to(mq, topic: "out")'
+        )
+        cluster.api().post(
+            "pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": program}]}
+        ).require_success()
+        logged = wait_until(
+            lambda: [line for w in cluster.workers for line in w.process.lines if " fence_refused " in line],
+            30,
+            "the fence_refused log line",
+        )[0]
         assert "the connection ended twice before the broker responded" in logged
         assert "subscribe to $perun/alone/+" in logged and "perun migrate" in logged
         sink = Sink(cluster.broker.port, ["out"])
@@ -107,7 +142,11 @@ def start_migration_to_third_worker(cluster):
     if that worker is rejected, for example because it is flapping."""
     standby_worker, primary = wait_in_sync(cluster), placement_of(cluster)[0]
     third = next(w.id for w in cluster.workers if w.id not in (standby_worker, primary))
-    return primary if cluster.api().post("pipelines/g/p/migrate", {"target_worker_id": third}).status in (200, 202) else None
+    return (
+        primary
+        if cluster.api().post("pipelines/g/p/migrate", {"target_worker_id": third}).status in (200, 202)
+        else None
+    )
 
 
 def test_state_survives_a_crash_of_the_primary_during_a_migration():
@@ -119,7 +158,9 @@ def test_state_survives_a_crash_of_the_primary_during_a_migration():
         source = Source(cluster.broker.port, ["in/0"]).start(RATE)
         for at in range(2 * KILLS):
             results.wait_distinct(results.distinct() + RATE // 20)
-            victim = cluster.worker(wait_until(lambda: start_migration_to_third_worker(cluster), 60, "the migration to be accepted"))
+            victim = cluster.worker(
+                wait_until(lambda: start_migration_to_third_worker(cluster), 60, "the migration to be accepted")
+            )
             moment.wait(at / 1000)
             victim.process.kill()
             wait_moved(cluster, victim.id)
@@ -140,7 +181,9 @@ def with_state_dirs(cluster, folder):
 def test_state_survives_a_simultaneous_crash_of_all_workers(tmp_path, qos):
     """The last primary has the complete state on disk. The pipeline waits for that worker, even if other workers
     restart first."""
-    with with_state_dirs(Cluster(coordinators=3, workers=3, key="secret", coordinator_flags=["--state-wait", "600"]), tmp_path) as cluster:
+    with with_state_dirs(
+        Cluster(coordinators=3, workers=3, key="secret", coordinator_flags=["--state-wait", "600"]), tmp_path
+    ) as cluster:
         deploy(cluster, PROGRAM.replace(")\n", f", qos: {qos})\n"))
         results = Results(cluster.broker.port, qos=qos)
         source = Source(cluster.broker.port, ["in/0"]).start(RATE)
@@ -150,9 +193,15 @@ def test_state_survives_a_simultaneous_crash_of_all_workers(tmp_path, qos):
             first = standby_worker if at % 2 else primary
             for worker in sorted(cluster.workers, key=lambda w: w.id != first):
                 worker.process.kill()
-            for worker in sorted(cluster.workers, key=lambda w: (w.id == standby_worker, w.id == primary), reverse=at % 4 > 1):
+            for worker in sorted(
+                cluster.workers, key=lambda w: (w.id == standby_worker, w.id == primary), reverse=at % 4 > 1
+            ):
                 worker.start()
-                wait_until(lambda w=worker: cluster.api().get(f"workers/{w.id}").json["status"] == "ready", 30, f"{worker.id} to be ready")
+                wait_until(
+                    lambda w=worker: cluster.api().get(f"workers/{w.id}").json["status"] == "ready",
+                    30,
+                    f"{worker.id} to be ready",
+                )
         wait_until(lambda: source.sent > LONG, 30, "the long window to be full")
         expected = finish(source, results)
         assert differences(deduplicated_unless_exact(results.results, qos, cluster.broker), expected) == []
@@ -160,7 +209,9 @@ def test_state_survives_a_simultaneous_crash_of_all_workers(tmp_path, qos):
 
 
 def test_pipeline_restarts_without_state_after_state_wait_expires(tmp_path):
-    with with_state_dirs(Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "8"]), tmp_path) as cluster:
+    with with_state_dirs(
+        Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "8"]), tmp_path
+    ) as cluster:
         deploy(cluster)
         results, source = Results(cluster.broker.port), Source(cluster.broker.port, ["in/0"]).publish(13)
         assert results.wait_distinct(2)
@@ -171,8 +222,16 @@ def test_pipeline_restarts_without_state_after_state_wait_expires(tmp_path):
         primary.kill()
         standby_worker.start()
         why = "waiting for the lost worker that has the pipeline's state on disk"
-        wait_until(lambda: cluster.api().get("pipeline-groups/g").json["placements"][0]["error"] == why, 30, "the reason for waiting to be reported")
-        wait_until(lambda: placement_of(cluster) == (standby_worker.id, "Running"), 30, "the pipeline to restart without its state")
+        wait_until(
+            lambda: cluster.api().get("pipeline-groups/g").json["placements"][0]["error"] == why,
+            30,
+            "the reason for waiting to be reported",
+        )
+        wait_until(
+            lambda: placement_of(cluster) == (standby_worker.id, "Running"),
+            30,
+            "the pipeline to restart without its state",
+        )
         source.publish(12).close()
         assert results.wait_distinct(4)
         results.close()
@@ -181,7 +240,9 @@ def test_pipeline_restarts_without_state_after_state_wait_expires(tmp_path):
 
 def test_primary_that_ran_alone_is_preferred_over_its_stale_standby(tmp_path):
     """The coordinator is down when the standby fails, so the Raft log still lists the standby."""
-    with with_state_dirs(Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "600"]), tmp_path) as cluster:
+    with with_state_dirs(
+        Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "600"]), tmp_path
+    ) as cluster:
         deploy(cluster, SUMS)
         results, source = Results(cluster.broker.port), Source(cluster.broker.port, ["in/0"]).publish(5)
         standby_worker, primary = cluster.worker(wait_in_sync(cluster)), cluster.worker(placement_of(cluster)[0])
@@ -194,12 +255,16 @@ def test_primary_that_ran_alone_is_preferred_over_its_stale_standby(tmp_path):
         primary.kill()
         cluster.coordinators[0].start()
         primary.start()
-        wait_until(lambda: cluster.api().get(f"workers/{primary.id}").json["status"] == "ready", 30, "the primary to be ready")
+        wait_until(
+            lambda: cluster.api().get(f"workers/{primary.id}").json["status"] == "ready", 30, "the primary to be ready"
+        )
         standby_worker.start()
         source.publish(5).close()
         assert results.wait_distinct(15)
         results.close()
-        assert deduplicated(results.results)["out/fives"] == [{"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(15)]
+        assert deduplicated(results.results)["out/fives"] == [
+            {"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(15)
+        ]
 
 
 def test_pipeline_returns_from_a_stale_standby_to_the_previous_primary():
@@ -222,7 +287,11 @@ def test_pipeline_returns_from_a_stale_standby_to_the_previous_primary():
         source.publish(5)
         cluster.coordinators[0].start()
         standby_worker.process.wait_line(" standby_stale ", 60)
-        wait_until(lambda: any("stale" in e["why"] for e in cluster.events_of("standby_failed")), 30, "the coordinator to record the stale standby")
+        wait_until(
+            lambda: any("stale" in e["why"] for e in cluster.events_of("standby_failed")),
+            30,
+            "the coordinator to record the stale standby",
+        )
         primary.process.thaw()
         source.publish(5).close()
         assert results.wait_distinct(25)
@@ -239,7 +308,9 @@ LARGE, LARGE_BYTES = 700, 100000  # Enough data to trigger a journal compaction.
 def test_state_created_during_a_coordinator_outage_survives(tmp_path, first):
     """The first inputs arrive during the outage, so the coordinator never receives a report that the pipeline holds
     state."""
-    with with_state_dirs(Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "600"]), tmp_path) as cluster:
+    with with_state_dirs(
+        Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "600"]), tmp_path
+    ) as cluster:
         deploy(cluster, SUMS)
         results, source = Results(cluster.broker.port), Source(cluster.broker.port, ["in/0"])
         both = {"standby": cluster.worker(wait_in_sync(cluster)), "primary": cluster.worker(placement_of(cluster)[0])}
@@ -249,19 +320,32 @@ def test_state_created_during_a_coordinator_outage_survives(tmp_path, first):
         for worker in both.values():
             worker.process.kill()
         cluster.coordinators[0].process.thaw()
-        wait_until(lambda: {w["status"] for w in cluster.api().get("workers").json["workers"]} == {"unhealthy"}, 30, "both workers to be lost")
+        wait_until(
+            lambda: {w["status"] for w in cluster.api().get("workers").json["workers"]} == {"unhealthy"},
+            30,
+            "both workers to be lost",
+        )
         for worker in sorted(both.values(), key=lambda w: w != both[first]):
             worker.start()
-            wait_until(lambda w=worker: cluster.api().get(f"workers/{w.id}").json["status"] == "ready", 30, f"{worker.id} to be ready")
+            wait_until(
+                lambda w=worker: cluster.api().get(f"workers/{w.id}").json["status"] == "ready",
+                30,
+                f"{worker.id} to be ready",
+            )
         source.publish(5).close()
         assert results.wait_distinct(10)
         results.close()
-        assert deduplicated(results.results)["out/fives"] == [{"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(10)]
+        assert deduplicated(results.results)["out/fives"] == [
+            {"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(10)
+        ]
         assert cluster.events_of("state_lost") == []
 
 
-@pytest.mark.parametrize("flags, disk, cuts", [(["--state-sync"], None, KILLS), ([], None, KILLS), ([], "sync", 1), (["--state-sync"], "lazy", 1)],
-                         ids=["synced", "not synced", "synced by the pipeline", "not synced by the pipeline"])
+@pytest.mark.parametrize(
+    "flags, disk, cuts",
+    [(["--state-sync"], None, KILLS), ([], None, KILLS), ([], "sync", 1), (["--state-sync"], "lazy", 1)],
+    ids=["synced", "not synced", "synced by the pipeline", "not synced by the pipeline"],
+)
 def test_power_failure_loses_state_only_without_sync(tmp_path, flags, disk, cuts):
     """The only worker loses its unsynced journal data. Without sync, every power failure must be reported as a state
     loss."""
@@ -278,7 +362,11 @@ def test_power_failure_loses_state_only_without_sync(tmp_path, flags, disk, cuts
             cluster.workers[0].process.kill()
             power.cut(state)
             cluster.workers[0].start()
-            wait_until(lambda: placement_field(cluster, "epoch")["p"] > epoch and placement_of(cluster)[1] == "Running", 30, "the pipeline to run again")
+            wait_until(
+                lambda: placement_field(cluster, "epoch")["p"] > epoch and placement_of(cluster)[1] == "Running",
+                30,
+                "the pipeline to run again",
+            )
         expected = finish(source, results)
         # Check this last, because a loss is reported only after the pipeline has restarted.
         lost = [e["why"] for e in cluster.events_of("state_lost")]
@@ -291,12 +379,16 @@ def test_power_failure_loses_state_only_without_sync(tmp_path, flags, disk, cuts
 def test_pipeline_with_disk_off_relies_on_its_standby(tmp_path):
     """An update disables the journal but keeps the state in memory. A restarted worker then has no state, so the
     pipeline does not wait for it."""
-    with with_state_dirs(Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "600"]), tmp_path) as cluster:
+    with with_state_dirs(
+        Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "600"]), tmp_path
+    ) as cluster:
         deploy(cluster, SUMS)
         results, source = Results(cluster.broker.port), Source(cluster.broker.port, ["in/0"]).publish(5)
         wait_in_sync(cluster)
         assert results.wait_distinct(5) and len(list(tmp_path.glob("*/*.journal"))) == 2
-        response = cluster.api().put("pipeline-groups/g?wait=9", {"pipelines": [{"name": "p", "source": SUMS, "state": {"disk": "off"}}]})
+        response = cluster.api().put(
+            "pipeline-groups/g?wait=9", {"pipelines": [{"name": "p", "source": SUMS, "state": {"disk": "off"}}]}
+        )
         assert response.status == 200 and response.json["version"] == 2, response
         wait_until(lambda: list(tmp_path.glob("*/*.journal")) == [], 30, "the journals to be deleted")
         wait_in_sync(cluster)
@@ -305,11 +397,15 @@ def test_pipeline_with_disk_off_relies_on_its_standby(tmp_path):
         source.publish(5).close()
         assert results.wait_distinct(10) and list(tmp_path.glob("*/*.journal")) == []
         results.close()
-        assert deduplicated(results.results)["out/fives"] == [{"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(10)]
+        assert deduplicated(results.results)["out/fives"] == [
+            {"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(10)
+        ]
         wait_moved(cluster, primary.id)
         cluster.worker(placement_of(cluster)[0]).kill()
         primary.start()
-        assert [e["why"] for e in wait_until(lambda: cluster.events_of("state_lost"), 30, "the state reset")] == ["the worker that had the state is unavailable"]
+        assert [e["why"] for e in wait_until(lambda: cluster.events_of("state_lost"), 30, "the state reset")] == [
+            "the worker that had the state is unavailable"
+        ]
 
 
 def test_journal_compaction_keeps_outputs_that_wait_for_the_standby(tmp_path):
@@ -319,7 +415,9 @@ def test_journal_compaction_keeps_outputs_that_wait_for_the_standby(tmp_path):
         source.publish(1)
         standby_worker, primary = cluster.worker(wait_in_sync(cluster)), cluster.worker(placement_of(cluster)[0])
         for seq in range(1, LARGE):
-            source.client.publish("in/0", json.dumps({"event_type": "SensorReading", "seq": seq, "pad": "x" * LARGE_BYTES}), qos=1)
+            source.client.publish(
+                "in/0", json.dumps({"event_type": "SensorReading", "seq": seq, "pad": "x" * LARGE_BYTES}), qos=1
+            )
             source.sent += 1
             assert seq % 20 != 0 or results.wait_distinct(seq)
         assert results.wait_distinct(LARGE)
@@ -332,5 +430,7 @@ def test_journal_compaction_keeps_outputs_that_wait_for_the_standby(tmp_path):
         assert results.wait_distinct(LARGE + 5)
         results.wait_quiet()
         results.close()
-        assert deduplicated(results.results)["out/fives"] == [{"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(LARGE + 5)]
+        assert deduplicated(results.results)["out/fives"] == [
+            {"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(LARGE + 5)
+        ]
         assert cluster.events_of("state_lost") == []

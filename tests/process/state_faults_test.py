@@ -11,13 +11,26 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.process import wait_until
 from tests.process.standby_test import wait_in_sync
-from tests.process.state_test import PROGRAM, Results, deduplicated_unless_exact, deploy, differences, finish, placement_of, wait_moved
+from tests.process.state_test import (
+    PROGRAM,
+    Results,
+    deduplicated_unless_exact,
+    deploy,
+    differences,
+    finish,
+    placement_of,
+    wait_moved,
+)
 
 EXACT = PROGRAM.replace(")\n", ", qos: 2)\n")
 
 
 def metric_sum(worker, name):
-    return sum(float(line.rsplit(" ", 1)[1]) for line in worker.api.get("/metrics").body.decode().splitlines() if line.startswith(name + "{"))
+    return sum(
+        float(line.rsplit(" ", 1)[1])
+        for line in worker.api.get("/metrics").body.decode().splitlines()
+        if line.startswith(name + "{")
+    )
 
 
 @pytest.mark.parametrize("is_killed", [False, True], ids=["graceful", "killed"])
@@ -33,6 +46,7 @@ def test_windows_survive_a_broker_restart(is_killed):
             source.publish(count).wait_acked()
             assert results.wait_distinct(source.sent // 5)
             results.wait_acknowledged()
+
         publish(105)
         wait_in_sync(cluster)
         if is_killed:
@@ -44,7 +58,11 @@ def test_windows_survive_a_broker_restart(is_killed):
         is_session_lost = is_killed or not cluster.broker.saves_sessions
         if is_session_lost:
             wait_until(lambda: cluster.events_of("session_lost"), 30, "the session_lost event")
-            logged = wait_until(lambda: [line for w in cluster.workers for line in w.process.lines if " session_lost " in line], 30, "the session_lost log line")
+            logged = wait_until(
+                lambda: [line for w in cluster.workers for line in w.process.lines if " session_lost " in line],
+                30,
+                "the session_lost log line",
+            )
             assert "enable session persistence at the broker" in logged[0]
 
         # After a broker outage of 5 s, the pipeline may migrate. The new worker's first connection does not count as a
@@ -53,6 +71,7 @@ def test_windows_survive_a_broker_restart(is_killed):
             worker, status = placement_of(cluster)
             has_reconnected = sum(metric_sum(w, "perun_pipeline_mqtt_reconnects_total") for w in cluster.workers) > 0
             return status == "Running" and (has_reconnected or (cluster.broker.starts_slowly and worker != primary.id))
+
         wait_until(has_resumed, 30, "the pipeline to reconnect")
         source.wait_connected()
         results.wait_acknowledged()
@@ -62,25 +81,55 @@ def test_windows_survive_a_broker_restart(is_killed):
         primary.kill()
         publish(102)
         expected = finish(source, results)
-        assert differences(deduplicated_unless_exact(results.results, 2, cluster.broker), expected) == [] and cluster.events_of("state_lost") == []
+        assert (
+            differences(deduplicated_unless_exact(results.results, 2, cluster.broker), expected) == []
+            and cluster.events_of("state_lost") == []
+        )
         assert len(cluster.events_of("session_lost")) == is_session_lost
 
 
 def test_expired_inputs_are_reported_as_a_sequence_gap():
-    program = ('stream Fives = SensorReading.from(mq, topic: "in/0", sequence: "seq").window(5).aggregate(first: first(seq), seq: last(seq), sum: sum(seq))'
-               '.to(mq, topic: "out/fives", qos: 2)\n')
+    program = (
+        'stream Fives = SensorReading.from(mq, topic: "in/0", sequence: "seq").window(5).aggregate(first: first(seq), seq: last(seq), sum: sum(seq))'
+        '.to(mq, topic: "out/fives", qos: 2)\n'
+    )
     with Cluster(coordinators=1, workers=1) as cluster:
         deploy(cluster, program)
-        results, source, worker = Results(cluster.broker.port), Source(cluster.broker.port, ["in/0"]), cluster.workers[0]
+        results, source, worker = (
+            Results(cluster.broker.port),
+            Source(cluster.broker.port, ["in/0"]),
+            cluster.workers[0],
+        )
         source.publish(5)
         assert results.wait_distinct(1)
 
         def publish(topic, seq, *options):
-            subprocess.run(["mosquitto_pub", "-p", str(cluster.broker.port), "-V", "5", "-q", "1", "-t", topic, "-m", json.dumps({"seq": seq}), *options], check=True)
+            subprocess.run(
+                [
+                    "mosquitto_pub",
+                    "-p",
+                    str(cluster.broker.port),
+                    "-V",
+                    "5",
+                    "-q",
+                    "1",
+                    "-t",
+                    topic,
+                    "-m",
+                    json.dumps({"seq": seq}),
+                    *options,
+                ],
+                check=True,
+            )
 
         def has_expired():
-            result = subprocess.run(["mosquitto_sub", "-p", str(cluster.broker.port), "-t", "clock/a", "-t", "clock/b", "-C", "1"], capture_output=True, check=True)
+            result = subprocess.run(
+                ["mosquitto_sub", "-p", str(cluster.broker.port), "-t", "clock/a", "-t", "clock/b", "-C", "1"],
+                capture_output=True,
+                check=True,
+            )
             return json.loads(result.stdout)["seq"] == 0
+
         worker.process.freeze()
         source.publish(20).wait_acked()  # Fill the in-flight window, so that later messages queue at the broker.
         for seq in (25, 26, 27):
@@ -102,8 +151,10 @@ def test_expired_inputs_are_reported_as_a_sequence_gap():
 
 def test_primary_and_standby_evict_the_same_entries_at_the_state_limit():
     """Each of the 64 operators may use 4 MiB."""
-    program = "".join(f'stream Held{n} = Big.from(mq, topic: "big/{n}").partition_by(dev).window(2).select(seq, size: len(pad)).to(mq, topic: "out/fives", qos: 2)\n'
-                   for n in range(64))
+    program = "".join(
+        f'stream Held{n} = Big.from(mq, topic: "big/{n}").partition_by(dev).window(2).select(seq, size: len(pad)).to(mq, topic: "out/fives", qos: 2)\n'
+        for n in range(64)
+    )
     with Cluster(coordinators=1, workers=2) as cluster:
         deploy(cluster, program)
         results, source = Results(cluster.broker.port), Source(cluster.broker.port, [])
@@ -111,7 +162,10 @@ def test_primary_and_standby_evict_the_same_entries_at_the_state_limit():
         primary = cluster.worker(placement_of(cluster)[0])
 
         def publish(dev, seq):
-            source.client.publish("big/0", json.dumps({"dev": dev, "seq": seq, "pad": "x" * 100000}), qos=1).wait_for_publish(30)
+            source.client.publish(
+                "big/0", json.dumps({"dev": dev, "seq": seq, "pad": "x" * 100000}), qos=1
+            ).wait_for_publish(30)
+
         for dev in range(60):
             publish(dev, dev)
         logged = primary.process.wait_line(" pipeline_error ")
@@ -125,4 +179,6 @@ def test_primary_and_standby_evict_the_same_entries_at_the_state_limit():
         assert results.wait_distinct(4)
         results.close()
         source.client.disconnect()
-        assert [r["seq"] for r in results.results["out/fives"]] == [59, 100, 58, 102] and cluster.events_of("state_lost") == []
+        assert [r["seq"] for r in results.results["out/fives"]] == [59, 100, 58, 102] and cluster.events_of(
+            "state_lost"
+        ) == []

@@ -56,7 +56,9 @@ def finish(source, results):
 
 def deploy(cluster, source=PROGRAM, **fields):
     cluster.add_mqtt_connector()
-    response = cluster.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": source, **fields}]})
+    response = cluster.api().post(
+        "pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": source, **fields}]}
+    )
     assert response.status == 201 and response.json["status"] == "running", response
 
 
@@ -65,7 +67,11 @@ def placement_of(cluster):
 
 
 def wait_moved(cluster, old):
-    wait_until(lambda: placement_of(cluster)[1] == "Running" and placement_of(cluster)[0] != old, 30, f"the pipeline to leave {old}")
+    wait_until(
+        lambda: placement_of(cluster)[1] == "Running" and placement_of(cluster)[0] != old,
+        30,
+        f"the pipeline to leave {old}",
+    )
 
 
 def placement_field(cluster, field):
@@ -109,7 +115,10 @@ def test_drains_migrations_and_updates_preserve_state():
 
 def deduplicated(results):
     """Removes duplicates from the results, keeping the first occurrence."""
-    return {topic: [json.loads(r) for r in dict.fromkeys(json.dumps(r) for r in of_topic)] for topic, of_topic in results.items()}
+    return {
+        topic: [json.loads(r) for r in dict.fromkeys(json.dumps(r) for r in of_topic)]
+        for topic, of_topic in results.items()
+    }
 
 
 def deduplicated_unless_exact(results, qos, broker):
@@ -124,8 +133,10 @@ def differences(results, expected):
         actual, correct = ([json.dumps(r) for r in of_topic] for of_topic in (results[topic], correct))
         at = next((i for i, (a, b) in enumerate(zip(actual, correct)) if a != b), min(len(actual), len(correct)))
         if actual != correct:
-            found.append(f"{topic}: {len(set(correct) - set(actual))} missing, {len(actual) - len(set(actual))} repeated, {len(set(actual) - set(correct))} wrong; "
-                         f"result {at} is {actual[at:at + 2]}, not {correct[at:at + 2]}")
+            found.append(
+                f"{topic}: {len(set(correct) - set(actual))} missing, {len(actual) - len(set(actual))} repeated, {len(set(actual) - set(correct))} wrong; "
+                f"result {at} is {actual[at:at + 2]}, not {correct[at:at + 2]}"
+            )
     return found
 
 
@@ -149,18 +160,38 @@ class Standalone:
         self.broker.stop()
 
     def _process(self):
-        argv = [binary(), "worker", "--port", free_port(), "--worker-id", "alone", "--workdir", self.folder, "--state-dir", self.folder / "state"]
+        argv = [
+            binary(),
+            "worker",
+            "--port",
+            free_port(),
+            "--worker-id",
+            "alone",
+            "--workdir",
+            self.folder,
+            "--state-dir",
+            self.folder / "state",
+        ]
         worker = Process("alone", argv, self.folder)
         worker.start()
         return worker, Api(f"http://127.0.0.1:{argv[3]}", None, prefix="/api/v1/pipelines/")
 
     def wait_running(self):
-        wait_until(lambda: self.api.get("/api/v1/pipelines").json["pipelines"][0]["status"] == "running", 20, "the pipeline to run")
+        wait_until(
+            lambda: self.api.get("/api/v1/pipelines").json["pipelines"][0]["status"] == "running",
+            20,
+            "the pipeline to run",
+        )
 
     def wait_settled(self):
         def inflight():
             lines = self.api.get("/metrics").body.decode().splitlines()
-            return [float(line.rsplit(" ", 1)[1]) for line in lines if line.startswith("perun_pipeline_mqtt_inflight_messages{")]
+            return [
+                float(line.rsplit(" ", 1)[1])
+                for line in lines
+                if line.startswith("perun_pipeline_mqtt_inflight_messages{")
+            ]
+
         wait_until(lambda: inflight() == [0.0], 20, "the broker to acknowledge all results")
         # The pipeline thread writes the acks to the journal later in the same loop iteration. A checkpoint request
         # waits for that iteration to finish and does not modify the journal.
@@ -207,8 +238,13 @@ def cut_power(journal):
     journal.write_bytes(content + bytes(4096))
 
 
-@pytest.mark.parametrize("damage, why", [(corrupt, "the journal is damaged; the inputs after the damaged block are missing"),
-                                         (cut_power, "the machine restarted; up to 1 s of inputs may be missing")])
+@pytest.mark.parametrize(
+    "damage, why",
+    [
+        (corrupt, "the journal is damaged; the inputs after the damaged block are missing"),
+        (cut_power, "the machine restarted; up to 1 s of inputs may be missing"),
+    ],
+)
 def test_journal_damage_is_logged(tmp_path, damage, why):
     with Standalone(tmp_path) as standalone:
         results, source = Results(standalone.broker.port), Source(standalone.broker.port, ["in/0"])
@@ -226,7 +262,9 @@ def test_state_directory_cannot_be_shared(tmp_path):
         second = Process("second", [*standalone.worker.argv[:3], free_port(), *standalone.worker.argv[4:]], tmp_path)
         second.start()
         assert second.wait() != 0
-        assert "the directory is in use by another worker; give each worker its own --state-dir" in second.wait_line("cannot")
+        assert "the directory is in use by another worker; give each worker its own --state-dir" in second.wait_line(
+            "cannot"
+        )
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
@@ -239,7 +277,10 @@ def test_standalone_worker_resumes_after_a_restart(tmp_path, is_killed):
             standalone.stop_worker(is_killed)
             standalone.start()
         expected = finish(source, results)
-        assert source.sent > LONG and differences(deduplicated(results.results) if is_killed else results.results, expected) == []
+        assert (
+            source.sent > LONG
+            and differences(deduplicated(results.results) if is_killed else results.results, expected) == []
+        )
 
 
 @pytest.mark.parametrize("qos", [1, 2])
@@ -253,7 +294,10 @@ def test_state_survives_a_crash_of_the_only_worker(tmp_path, qos):
             cluster.workers[0].kill()
             cluster.workers[0].start()
         expected = finish(source, results)
-        assert source.sent > LONG and differences(results.results if qos == 2 else deduplicated(results.results), expected) == []
+        assert (
+            source.sent > LONG
+            and differences(results.results if qos == 2 else deduplicated(results.results), expected) == []
+        )
         assert cluster.events_of("state_lost") == []
 
 
@@ -291,7 +335,11 @@ def test_pending_outputs_are_transferred_in_a_migration(tmp_path):
         results.wait_acknowledged()  # Otherwise, the broker would redeliver the result after its restart.
         sink.process.terminate()
         source.publish(23)
-        wait_until(lambda: sum(p["events_in"] for p in cluster.api().get("metrics").json["pipelines"]) == 28, 30, "the inputs to be processed")
+        wait_until(
+            lambda: sum(p["events_in"] for p in cluster.api().get("metrics").json["pipelines"]) == 28,
+            30,
+            "the inputs to be processed",
+        )
         old = placement_of(cluster)[0]
         assert cluster.api().post(f"workers/{old}/drain?wait=9", {}).json["status"] == "drained"
         sink.start()
@@ -299,7 +347,9 @@ def test_pending_outputs_are_transferred_in_a_migration(tmp_path):
         assert results.wait_distinct(6)
         results.wait_quiet()
         results.close()
-        assert results.results["out/fives"] == [{"first": at, "seq": at + 4, "sum": 5 * at + 10} for at in range(0, 30, 5)]
+        assert results.results["out/fives"] == [
+            {"first": at, "seq": at + 4, "sum": 5 * at + 10} for at in range(0, 30, 5)
+        ]
         assert cluster.events_of("state_lost") == []
     sink.stop()
 
@@ -314,18 +364,31 @@ def test_crash_without_a_standby_reports_one_state_reset():
         cluster.add_mqtt_connector()
         home = cluster.workers[0].id
         cluster.workers[1].kill()
-        pipelines = [{"name": name, "source": source, "worker_affinity": home} for name, source in
-                     {"p": PROGRAM, "silent": IDLE, "stateless": STATELESS}.items()]
-        assert cluster.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": pipelines}).json["status"] == "running"
+        pipelines = [
+            {"name": name, "source": source, "worker_affinity": home}
+            for name, source in {"p": PROGRAM, "silent": IDLE, "stateless": STATELESS}.items()
+        ]
+        assert (
+            cluster.api().post("pipeline-groups?wait=9", {"name": "g", "pipelines": pipelines}).json["status"]
+            == "running"
+        )
         results = Results(cluster.broker.port)
         source = Source(cluster.broker.port, ["in/0"]).publish(13)
         metric_line = 'perun_pipeline_events_in_total{group="g",pipeline="p"} 13\n'
-        wait_until(lambda: metric_line in cluster.worker(home).api.get("/metrics").body.decode(), 30, "all inputs to be processed")
+        wait_until(
+            lambda: metric_line in cluster.worker(home).api.get("/metrics").body.decode(),
+            30,
+            "all inputs to be processed",
+        )
         wait_until(lambda: placement_field(cluster, "has_state")["p"], 30, "the pipeline to report state")
         assert results.wait_distinct(2)
         cluster.worker(home).kill()
         cluster.workers[1].start()
-        wait_until(lambda: all(where == (cluster.workers[1].id, "Running") for where in cluster.placements().values()), 30, "the failover")
+        wait_until(
+            lambda: all(where == (cluster.workers[1].id, "Running") for where in cluster.placements().values()),
+            30,
+            "the failover",
+        )
         source.publish(12).close()
         wait_until(lambda: max(results.seen("out/fives")) >= 20, 30, "the last window")
         results.wait_quiet()
@@ -333,9 +396,13 @@ def test_crash_without_a_standby_reports_one_state_reset():
         fives = results.results["out/fives"]
         # The first new window can start early, because the broker redelivers inputs whose acks were lost in the crash.
         first_seq = fives[2]["first"]
-        assert 5 <= first_seq <= 13 and fives == [{"first": at, "seq": at + 4, "sum": 5 * at + 10} for at in (0, 5, *range(first_seq, 21, 5))]
+        assert 5 <= first_seq <= 13 and fives == [
+            {"first": at, "seq": at + 4, "sum": 5 * at + 10} for at in (0, 5, *range(first_seq, 21, 5))
+        ]
         lost = cluster.events_of("state_lost")
-        assert [(e["subject"]["id"], e["why"]) for e in lost] == [("g/p", "the worker that had the state is unavailable")]
+        assert [(e["subject"]["id"], e["why"]) for e in lost] == [
+            ("g/p", "the worker that had the state is unavailable")
+        ]
         assert placement_field(cluster, "states_lost") == {"p": 1, "silent": 0, "stateless": 0}
         assert "perun_cluster_states_lost_total 1\n" in cluster.wait_leader().api.get("/metrics").body.decode()
 
@@ -350,16 +417,28 @@ def test_stateful_replicas_must_use_the_partition_key():
     with Cluster(coordinators=1, workers=3) as cluster:
         cluster.add_mqtt_connector()
         api, pipeline = cluster.api(), {"name": "p", "replicas": 3, "partition_key": "dev"}
-        refused = api.post("pipeline-groups", {"name": "g", "pipelines": [{**pipeline, "source": KEYED.replace("partition_by(dev).", "")}]})
+        refused = api.post(
+            "pipeline-groups",
+            {"name": "g", "pipelines": [{**pipeline, "source": KEYED.replace("partition_by(dev).", "")}]},
+        )
         assert refused.status == 422 and refused.json["code"] == "invalid_vpl", refused
-        assert [(d["code"], d["line"], d["column"], d["hint"]) for d in refused.json["diagnostics"]] == [("E101", 3, 19, "add `.partition_by(dev)`")]
-        assert api.post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{**pipeline, "source": KEYED}]}).json["status"] == "running"
+        assert [(d["code"], d["line"], d["column"], d["hint"]) for d in refused.json["diagnostics"]] == [
+            ("E101", 3, 19, "add `.partition_by(dev)`")
+        ]
+        assert (
+            api.post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{**pipeline, "source": KEYED}]}).json[
+                "status"
+            ]
+            == "running"
+        )
         results = Results(cluster.broker.port)
         source = Source(cluster.broker.port, ["in/keyed"])
         devices, rounds = 40, 12
         for n in range(rounds):
             for dev in range(devices):
-                source.client.publish("in/keyed", json.dumps({"event_type": "Reading", "dev": f"d{dev}", "n": n * devices + dev}), qos=1)
+                source.client.publish(
+                    "in/keyed", json.dumps({"event_type": "Reading", "dev": f"d{dev}", "n": n * devices + dev}), qos=1
+                )
             if n % 4 == 3:
                 for worker in cluster.workers[:2]:
                     assert api.post(f"workers/{worker.id}/drain?wait=9", {}).json["status"] == "drained"
@@ -381,11 +460,18 @@ def test_update_keeps_the_state_of_unchanged_streams():
         source = Source(cluster.broker.port, ["in/0"]).publish(8)
         assert results.wait_distinct(1)
         wait_until(lambda: placement_field(cluster, "has_state")["p"], 30, "the pipeline to report state")
-        changed = PROGRAM.replace("sliding: 5", "sliding: 10") + 'stream More = In.window(3).aggregate(n: count()).to(mq, topic: "out/more")\n'
-        response = cluster.api().put("pipeline-groups/g?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": changed}]})
+        changed = (
+            PROGRAM.replace("sliding: 5", "sliding: 10")
+            + 'stream More = In.window(3).aggregate(n: count()).to(mq, topic: "out/more")\n'
+        )
+        response = cluster.api().put(
+            "pipeline-groups/g?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": changed}]}
+        )
         assert response.json["status"] == "running"
         notes = [d for d in response.json["diagnostics"] if "state" in d["message"]]
-        assert [(d["severity"], d["pipeline"], d["message"]) for d in notes] == [("warning", "p", "the state of `Long` is reset by this update")]
+        assert [(d["severity"], d["pipeline"], d["message"]) for d in notes] == [
+            ("warning", "p", "the state of `Long` is reset by this update")
+        ]
         source.publish(2).close()
         assert results.wait_distinct(2)
         results.close()
@@ -400,25 +486,56 @@ def test_operator_statistics_include_state_size():
 
         def window_of_fives():  # The state size is measured at the end of a batch, so it can lag behind the counters.
             operators = cluster.api().get("pipelines/g/p").json["operators"] or []
-            counted = (o for o in operators if o["stream"] == "Fives" and (o["events_in"], o["events_out"], o["partitions"]) == (12, 2, 1))
+            counted = (
+                o
+                for o in operators
+                if o["stream"] == "Fives" and (o["events_in"], o["events_out"], o["partitions"]) == (12, 2, 1)
+            )
             return next((o for o in counted if o["state_bytes"] > 0), None)
+
         shown = wait_until(window_of_fives, 10, "the operator statistics")
         assert shown.pop("state_bytes") > 0
-        assert shown == {"stream": "Fives", "operator": "window", "position": 1, "line": 3, "events_in": 12, "events_out": 2,
-                         "partitions": 1, "evicted": 0, "late": 0}
+        assert shown == {
+            "stream": "Fives",
+            "operator": "window",
+            "position": 1,
+            "line": 3,
+            "events_in": 12,
+            "events_out": 2,
+            "partitions": 1,
+            "evicted": 0,
+            "late": 0,
+        }
         metrics = cluster.workers[0].api.get("/metrics").body.decode()
-        assert 'perun_operator_events_out_total{group="g",pipeline="p",stream="Fives",operator="1 window"} 2\n' in metrics
+        assert (
+            'perun_operator_events_out_total{group="g",pipeline="p",stream="Fives",operator="1 window"} 2\n' in metrics
+        )
         assert f"perun_worker_operators {cluster.api().get('pipelines/g/p').json['operators_total']}\n" in metrics
         assert cluster.api().get("pipelines/g/none").status == 404
-        described = subprocess.run([binary(), "describe", "pipeline", "g/p", "--server", cluster.coordinators[0].url], capture_output=True, text=True, timeout=30)
-        heads = described.stdout[described.stdout.index("operators:\n"):].splitlines()[1]
-        assert described.returncode == 0 and heads.split() == ["STREAM", "OPERATOR", "IN", "OUT", "PARTITIONS", "STATE_BYTES"], described
+        described = subprocess.run(
+            [binary(), "describe", "pipeline", "g/p", "--server", cluster.coordinators[0].url],
+            capture_output=True,
+            text=True,
+            timeout=30,
+        )
+        heads = described.stdout[described.stdout.index("operators:\n") :].splitlines()[1]
+        assert described.returncode == 0 and heads.split() == [
+            "STREAM",
+            "OPERATOR",
+            "IN",
+            "OUT",
+            "PARTITIONS",
+            "STATE_BYTES",
+        ], described
 
 
 def test_describe_shows_the_number_of_late_events():
     with Cluster(coordinators=1, workers=1) as cluster:
-        deploy(cluster, 'stream In = Reading.from(mq, topic: "in/0", time: ts).to(mq, topic: "out/all")\n'
-                        'stream Other = Other.from(mq, topic: "in/other", time: ts).to(mq, topic: "out/all")\n')
+        deploy(
+            cluster,
+            'stream In = Reading.from(mq, topic: "in/0", time: ts).to(mq, topic: "out/all")\n'
+            'stream Other = Other.from(mq, topic: "in/other", time: ts).to(mq, topic: "out/all")\n',
+        )
         source = Source(cluster.broker.port, [])
         begin_ms = int(time.time() * 1000)
         for topic, ms in (("in/0", 5000), ("in/0", 4000), ("in/other", 5500), ("in/0", 3000), ("in/0", 6000)):
@@ -427,10 +544,19 @@ def test_describe_shows_the_number_of_late_events():
 
         def counted():  # Operator counters are updated immediately, but pipeline counters only at the end of a batch.
             pipeline = cluster.api().get("pipelines/g/p").json
-            return pipeline["events_late"], [(o["stream"], o["operator"], o["events_in"], o["events_out"], o["late"]) for o in pipeline["operators"] or []]
+            return pipeline["events_late"], [
+                (o["stream"], o["operator"], o["events_in"], o["events_out"], o["late"])
+                for o in pipeline["operators"] or []
+            ]
+
         expected = 2, [("In", "from", 4, 2, 2), ("Other", "from", 1, 1, 0)]
         wait_until(lambda: counted() == expected, 10, f"the counts {expected}")
-        described = subprocess.run([binary(), "describe", "pipeline", "g/p", "--server", cluster.coordinators[0].url], capture_output=True, text=True, timeout=30)
+        described = subprocess.run(
+            [binary(), "describe", "pipeline", "g/p", "--server", cluster.coordinators[0].url],
+            capture_output=True,
+            text=True,
+            timeout=30,
+        )
         assert described.returncode == 0 and "\n  events_late: 2\n" in described.stdout, described
         source.close()
 
@@ -438,15 +564,25 @@ def test_describe_shows_the_number_of_late_events():
 def test_large_state_is_transferred_in_several_chunks():
     """The window holds 15 MB of events, and the previous worker sends at most 8 MiB per response."""
     with Cluster(coordinators=1, workers=2) as cluster:
-        deploy(cluster, 'stream Held = Big.from(mq, topic: "in/0").window(150).select(seq, size: len(pad)).to(mq, topic: "out/fives")\n')
+        deploy(
+            cluster,
+            'stream Held = Big.from(mq, topic: "in/0").window(150).select(seq, size: len(pad)).to(mq, topic: "out/fives")\n',
+        )
         results = Results(cluster.broker.port)
         source = Source(cluster.broker.port, ["in/0"])
 
         def publish(numbers):
             for n in numbers:
-                source.client.publish("in/0", json.dumps({"event_type": "Big", "seq": n, "pad": chr(65 + n % 26) * 100000}), qos=1)
+                source.client.publish(
+                    "in/0", json.dumps({"event_type": "Big", "seq": n, "pad": chr(65 + n % 26) * 100000}), qos=1
+                )
+
         publish(range(149))
-        wait_until(lambda: {o["events_in"] for o in cluster.api().get("pipelines/g/p").json["operators"] or []} == {149}, 30, "all events to be in the window")
+        wait_until(
+            lambda: {o["events_in"] for o in cluster.api().get("pipelines/g/p").json["operators"] or []} == {149},
+            30,
+            "all events to be in the window",
+        )
         migrate(cluster)
         publish([149])
         assert results.wait_distinct(150)
@@ -457,12 +593,12 @@ def test_large_state_is_transferred_in_several_chunks():
         assert cluster.events_of("state_lost") == []
 
 
-TIMED = '''stream In = Reading.from(mq, topic: "in/0", time: ts, allowed_lateness: 5s)
+TIMED = """stream In = Reading.from(mq, topic: "in/0", time: ts, allowed_lateness: 5s)
 stream Dev = Device.from(mq, topic: "in/dev", time: ts, allowed_lateness: 5s)
 stream All = In.emit(seq).to(mq, topic: "out/all")
 stream Fives = In.lookup(Dev, id: dev).emit(seq, most: Dev.max).window(5).aggregate(seq: last(seq), sum: sum(most)).to(mq, topic: "out/fives")
 stream Other = In.where(seq > %d).emit(seq)
-'''
+"""
 
 
 def test_update_keeps_event_time_buffers_and_lookup_tables():
@@ -474,6 +610,7 @@ def test_update_keeps_event_time_buffers_and_lookup_tables():
 
         def publish(topic, **fields):
             source.publish(topic, json.dumps(fields), qos=1).wait_for_publish(20)
+
         begin_ms = int(time.time() * 1000)
         publish("in/dev", event_type="Device", id=7, max=3, ts=begin_ms)
         for seq in range(20):
@@ -499,7 +636,10 @@ def test_buffered_events_survive_a_new_source_and_a_scale_down():
         source = Source(cluster.broker.port, []).client
 
         def publish(seq, ts):
-            source.publish("in/0", json.dumps({"event_type": "Reading", "seq": seq, "ts": ts}), qos=1).wait_for_publish(20)
+            source.publish("in/0", json.dumps({"event_type": "Reading", "seq": seq, "ts": ts}), qos=1).wait_for_publish(
+                20
+            )
+
         begin_ms = int(time.time() * 1000)
         for seq in range(20):
             publish(seq, begin_ms + seq)

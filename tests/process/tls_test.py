@@ -23,17 +23,64 @@ def openssl(folder, *argv):
 
 def sign(folder, name):
     """Issues a new certificate `name` from the test CA and replaces any existing files, as a renewal does."""
-    openssl(folder, "req", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-keyout", f"{name}.key.new", "-out", f"{name}.csr",
-            "-subj", f"/CN={name}", "-addext", ADDRESS)
-    openssl(folder, "x509", "-req", "-in", f"{name}.csr", "-CA", "ca.crt", "-CAkey", "ca.key", "-CAcreateserial", "-days", 9, "-copy_extensions", "copy",
-            "-out", f"{name}.crt.new")
+    openssl(
+        folder,
+        "req",
+        "-newkey",
+        "ec",
+        "-pkeyopt",
+        "ec_paramgen_curve:prime256v1",
+        "-nodes",
+        "-keyout",
+        f"{name}.key.new",
+        "-out",
+        f"{name}.csr",
+        "-subj",
+        f"/CN={name}",
+        "-addext",
+        ADDRESS,
+    )
+    openssl(
+        folder,
+        "x509",
+        "-req",
+        "-in",
+        f"{name}.csr",
+        "-CA",
+        "ca.crt",
+        "-CAkey",
+        "ca.key",
+        "-CAcreateserial",
+        "-days",
+        9,
+        "-copy_extensions",
+        "copy",
+        "-out",
+        f"{name}.crt.new",
+    )
     for suffix in ("crt", "key"):
         os.replace(folder / f"{name}.{suffix}.new", folder / f"{name}.{suffix}")
 
 
 def create_ca(folder):
-    openssl(folder, "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-keyout", "ca.key", "-out", "ca.crt",
-            "-days", 9, "-subj", "/CN=authority")
+    openssl(
+        folder,
+        "req",
+        "-x509",
+        "-newkey",
+        "ec",
+        "-pkeyopt",
+        "ec_paramgen_curve:prime256v1",
+        "-nodes",
+        "-keyout",
+        "ca.key",
+        "-out",
+        "ca.crt",
+        "-days",
+        9,
+        "-subj",
+        "/CN=authority",
+    )
     for name in ("server", "client"):
         sign(folder, name)
 
@@ -51,9 +98,36 @@ def group(folder):
     urls = [f"https://127.0.0.1:{port}" for port in ports]
     server = ["--tls-cert", "server.crt", "--tls-key", "server.key", "--tls-ca-cert", "ca.crt"]
     client = ["--tls-ca-cert", "ca.crt", "--tls-client-cert", "client.crt", "--tls-client-key", "client.key"]
-    processes = [Process(f"c{n + 1}", [binary(), "coordinator", "--port", port, "--raft-node-id", n + 1, "--raft-peers", ",".join(urls), "--data-dir",
-                                       f"d{n + 1}", *server, *RELAXED_PINGS], folder, cwd=folder) for n, port in enumerate(ports)]
-    processes.append(Process("w1", [binary(), "worker", "--port", 0, "--worker-id", "w1", "--coordinator", urls[0], *client, *RELAXED_PINGS], folder, cwd=folder))
+    processes = [
+        Process(
+            f"c{n + 1}",
+            [
+                binary(),
+                "coordinator",
+                "--port",
+                port,
+                "--raft-node-id",
+                n + 1,
+                "--raft-peers",
+                ",".join(urls),
+                "--data-dir",
+                f"d{n + 1}",
+                *server,
+                *RELAXED_PINGS,
+            ],
+            folder,
+            cwd=folder,
+        )
+        for n, port in enumerate(ports)
+    ]
+    processes.append(
+        Process(
+            "w1",
+            [binary(), "worker", "--port", 0, "--worker-id", "w1", "--coordinator", urls[0], *client, *RELAXED_PINGS],
+            folder,
+            cwd=folder,
+        )
+    )
     for process in processes[:3]:
         process.start()
     processes[0].wait_line("leader_changed", timeout=60)  # A coordinator without a leader would disconnect the worker.
@@ -75,16 +149,23 @@ def test_mtls_is_required_and_connections_stay_open(folder, group):
     def is_healthy(url):
         result = get(folder, "members", url, *client_flags)
         return result.returncode == 0 and [m["status"] for m in json.loads(result.stdout)["members"]] == ["HEALTHY"] * 3
+
     for url in urls:
         wait_until(lambda u=url: is_healthy(u), 60, f"three members on {url}")
     refused = get(folder, "members", urls[0])
-    assert refused.returncode != 0 and refused.stderr.startswith(f"perun: {urls[0]}: the peer requires a client certificate; check --tls-ca-cert and "), refused
+    assert refused.returncode != 0 and refused.stderr.startswith(
+        f"perun: {urls[0]}: the peer requires a client certificate; check --tls-ca-cert and "
+    ), refused
     port = re.search(r"port=(\d+)", processes[3].wait_line("listening")).group(1)
 
     def heartbeats():
         with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=10) as response:
-            return sum(float(line.split()[-1]) for line in response.read().decode().splitlines()
-                       if line.startswith("perun_worker_heartbeats_total") and 'result="ok"' in line)
+            return sum(
+                float(line.split()[-1])
+                for line in response.read().decode().splitlines()
+                if line.startswith("perun_worker_heartbeats_total") and 'result="ok"' in line
+            )
+
     wait_until(lambda: heartbeats() >= 12, 120, "12 heartbeats")
     assert sum("identified via WebSocket" in line for line in processes[3].lines) == 1
 
@@ -96,8 +177,11 @@ def test_renewed_certificates_are_served_without_a_restart(folder, group):
     context.load_cert_chain(folder / "client.crt", folder / "client.key")
 
     def served():
-        with socket.create_connection(("127.0.0.1", port), timeout=10) as plain, context.wrap_socket(plain, server_hostname="127.0.0.1") as connection:
+        with socket.create_connection(("127.0.0.1", port), timeout=10) as plain, context.wrap_socket(
+            plain, server_hostname="127.0.0.1"
+        ) as connection:
             return connection.getpeercert()["serialNumber"]
+
     original = wait_until(served, 60, "a certificate")
     sign(folder, "server")
     renewed = served()
@@ -107,22 +191,61 @@ def test_renewed_certificates_are_served_without_a_restart(folder, group):
     assert served() == renewed
     processes[0].wait_line("certificate_refused")
     with urllib.request.urlopen(f"{urls[0]}/metrics", timeout=10, context=context) as response:
-        expiries = re.findall(r'^perun_certificate_expiry_timestamp_seconds\{use="(\w+)"\} (\S+)$', response.read().decode(), re.M)
-    assert sorted(use for use, _ in expiries) == ["client", "server"] and all(float(end) > time.time() for _, end in expiries), expiries
+        expiries = re.findall(
+            r'^perun_certificate_expiry_timestamp_seconds\{use="(\w+)"\} (\S+)$', response.read().decode(), re.M
+        )
+    assert sorted(use for use, _ in expiries) == ["client", "server"] and all(
+        float(end) > time.time() for _, end in expiries
+    ), expiries
 
 
 def test_untrusted_peer_certificate_is_logged_once_and_the_leader_is_kept(folder):
     ports = [free_port(2) for _ in range(3)]
-    flags = ["--raft-peers", ",".join(f"https://127.0.0.1:{port}" for port in ports), "--tls-cert", "server.crt", "--tls-key", "server.key"]
-    processes = {n: Process(f"c{n}", [binary(), "coordinator", "--port", port, "--raft-node-id", n, "--data-dir", f"d{n}", *flags, *coordinators_test.SLOW_ELECTIONS],
-                            folder, cwd=folder).start() for n, port in enumerate(ports, 1)}
+    flags = [
+        "--raft-peers",
+        ",".join(f"https://127.0.0.1:{port}" for port in ports),
+        "--tls-cert",
+        "server.crt",
+        "--tls-key",
+        "server.key",
+    ]
+    processes = {
+        n: Process(
+            f"c{n}",
+            [
+                binary(),
+                "coordinator",
+                "--port",
+                port,
+                "--raft-node-id",
+                n,
+                "--data-dir",
+                f"d{n}",
+                *flags,
+                *coordinators_test.SLOW_ELECTIONS,
+            ],
+            folder,
+            cwd=folder,
+        ).start()
+        for n, port in enumerate(ports, 1)
+    }
     try:
         for n, process in processes.items():
             process.wait_line("leader_changed", 60)
             for peer in set(processes) - {n}:
                 assert "--tls-ca-cert" in process.wait_line(f"{coordinators_test.PEER_HTTP_FAILED} peer={peer}", 60)
         assert [sum(" peer_http_failed " in line for line in p.lines) for p in processes.values()] == [2, 2, 2]
-        assert len({line.split(" leader changed ")[1] for p in processes.values() for line in p.lines if " leader_changed " in line}) == 1
+        assert (
+            len(
+                {
+                    line.split(" leader changed ")[1]
+                    for p in processes.values()
+                    for line in p.lines
+                    if " leader_changed " in line
+                }
+            )
+            == 1
+        )
     finally:
         for process in processes.values():
             process.stop()

@@ -29,10 +29,21 @@ class Top:
         self.master, self.slave = pty.openpty()
         fcntl.ioctl(self.slave, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
         self.settings = termios.tcgetattr(self.slave)
-        self.child = subprocess.Popen([binary(), "top", "--interval", "0.2", "--server", ",".join(cluster.peer_urls)], stdin=self.slave,
-                                      stdout=self.slave, stderr=self.slave, env={"LC_ALL": locale})
+        self.child = subprocess.Popen(
+            [binary(), "top", "--interval", "0.2", "--server", ",".join(cluster.peer_urls)],
+            stdin=self.slave,
+            stdout=self.slave,
+            stderr=self.slave,
+            env={"LC_ALL": locale},
+        )
         self.cells = [[" "] * columns for _ in range(rows)]
-        self.decoder, self.unread, self.written, self.row, self.column = codecs.getincrementaldecoder("utf-8")(), "", "", 0, 0
+        self.decoder, self.unread, self.written, self.row, self.column = (
+            codecs.getincrementaldecoder("utf-8")(),
+            "",
+            "",
+            0,
+            0,
+        )
 
     def __enter__(self):
         return self
@@ -52,11 +63,11 @@ class Top:
             assert select.select([self.master], [], [], 30)[0] and len(self.written) < 20000, screen
             self.unread += self.decoder.decode(os.read(self.master, 65536))
             while token := TOKEN.match(self.unread):
-                self.unread, self.written = self.unread[token.end():], self.written + token[0]
+                self.unread, self.written = self.unread[token.end() :], self.written + token[0]
                 if token[1]:
                     self.row, self.column = int(token[1]) - 1, int(token[2]) - 1
                 elif token[3] == "K":
-                    self.cells[self.row][self.column:] = " " * (len(self.cells[0]) - self.column)
+                    self.cells[self.row][self.column :] = " " * (len(self.cells[0]) - self.column)
                 elif token[4]:
                     self.cells[self.row][self.column] = token[4]
                     self.column += 1
@@ -65,7 +76,7 @@ class Top:
     def read_after(self, text):
         """Reads until `text` appears after top has left the alternate screen, and returns the output since then."""
         seen = read_until(self.master, LEAVE_SCREEN)
-        return read_until(self.master, text, seen[seen.index(LEAVE_SCREEN) + len(LEAVE_SCREEN):])
+        return read_until(self.master, text, seen[seen.index(LEAVE_SCREEN) + len(LEAVE_SCREEN) :])
 
 
 def deploy_unplaceable(cluster):
@@ -74,7 +85,10 @@ def deploy_unplaceable(cluster):
 
 
 def test_top_restores_the_terminal_on_exit(single):
-    for ending, exit_code in ((lambda top: top.type("xq"), 0), (lambda top: top.child.send_signal(signal.SIGINT), -signal.SIGINT)):
+    for ending, exit_code in (
+        (lambda top: top.type("xq"), 0),
+        (lambda top: top.child.send_signal(signal.SIGINT), -signal.SIGINT),
+    ):
         with Top(single, 24, 80) as top:
             top.wait_for("pipelines up")
             assert termios.tcgetattr(top.slave) != top.settings  # Echo and line buffering are disabled.
@@ -86,31 +100,56 @@ def test_top_restores_the_terminal_on_exit(single):
 def test_wide_layout_shows_all_sections_and_redraws_only_changes(single):
     single.add_mqtt_connector()
     program = 'stream A = SensorReading.from(mq, topic: "in/0").where(seq < 0).to(mq, topic: "out")\n'
-    assert single.api().post("pipeline-groups", {"name": "alerts", "pipelines": [{"name": "hot", "source": program}]}).json["status"] == "running"
+    assert (
+        single.api()
+        .post("pipeline-groups", {"name": "alerts", "pipelines": [{"name": "hot", "source": program}]})
+        .json["status"]
+        == "running"
+    )
     deploy_unplaceable(single)
     source = Source(single.broker.port, ["in/0"]).start(50)
     busy = r"● alerts/hot {14}w1 {14}[ \d.]{6} {7}0  seq < 0 {23}100 %"
-    expected = [r"perun   1 of 2 pipelines up   lost 0   rejected 0   duplicates 0 +in \d+/s  out 0/s  \d\d:\d\d:\d\d", r"◷ audit/doors is waiting: .+", "",
-              r"Coordinators  1 leader, term \d+ +tolerates no failures", "",
-              "WORKER          IN/S  SHARE                 PIPELINES   MEMORY", r"w1 {12}[ \d.]{6}  █{20} +1 of \d+ [ \d]{3} MiB", "",
-              "PIPELINE                  WORKER            IN/S   OUT/S  FILTERED BY", r"◷ audit/doors {13}- {20}0 {7}0  .+", busy, "",
-              "RECENT EVENTS", *[r"[ \d]{4} s  \S.+"] * 4, ""]
+    expected = [
+        r"perun   1 of 2 pipelines up   lost 0   rejected 0   duplicates 0 +in \d+/s  out 0/s  \d\d:\d\d:\d\d",
+        r"◷ audit/doors is waiting: .+",
+        "",
+        r"Coordinators  1 leader, term \d+ +tolerates no failures",
+        "",
+        "WORKER          IN/S  SHARE                 PIPELINES   MEMORY",
+        r"w1 {12}[ \d.]{6}  █{20} +1 of \d+ [ \d]{3} MiB",
+        "",
+        "PIPELINE                  WORKER            IN/S   OUT/S  FILTERED BY",
+        r"◷ audit/doors {13}- {20}0 {7}0  .+",
+        busy,
+        "",
+        "RECENT EVENTS",
+        *[r"[ \d]{4} s  \S.+"] * 4,
+        "",
+    ]
     with Top(single, 30, 100) as top:
-        lines = top.wait_for("\n".join([*expected, r"↑↓ select  Enter trace  m move  / find  p pause  \? help  q quit"])).split("\n")
+        lines = top.wait_for(
+            "\n".join([*expected, r"↑↓ select  Enter trace  m move  / find  p pause  \? help  q quit"])
+        ).split("\n")
         assert len(lines[0]) == len(lines[3]) == 100 and top.written.count("FILTERED BY") == 1
         top.type("?")
         top.wait_for("● running  → migrating\n◷ waiting  ✕ failed or lost")
         top.type(" ")
         top.wait_for("FILTERED BY")
-    wait_until(lambda: re.search(busy.replace("●", r"\*"), perun(single, "top", "--once").stdout), 30, "top --once to show rates")
+    wait_until(
+        lambda: re.search(busy.replace("●", r"\*"), perun(single, "top", "--once").stdout),
+        30,
+        "top --once to show rates",
+    )
     source.close()
 
 
 def test_narrow_layout_supports_rates_filter_and_pause(single):
     source = Source(single.broker.port, list(deploy_filters(single))).start(50)
     with Top(single, 24, 40, "C") as top:
-        top.wait_for(r"\Aperun  4 of 4 up    in \d+/s  lost 0\n\nWORKER         IN/S SHARE\nw1 {11}[ \d.]{6} #{10}\n\n"
-                  r"PIPELINE               IN/S  OUT/S\n(\* filters/p\d[ \d.]{22}\n){4}Enter trace  / find  q quit$")
+        top.wait_for(
+            r"\Aperun  4 of 4 up    in \d+/s  lost 0\n\nWORKER         IN/S SHARE\nw1 {11}[ \d.]{6} #{10}\n\n"
+            r"PIPELINE               IN/S  OUT/S\n(\* filters/p\d[ \d.]{22}\n){4}Enter trace  / find  q quit$"
+        )
         top.type("/p1\n")
         top.wait_for(r"OUT/S\n\* filters/p1 .*\nfilter: p1  Enter trace")
         top.type("p")
@@ -130,10 +169,17 @@ def test_top_summarizes_a_failover_in_one_line():
         moved = sum(place[0] == "w2" for place in cluster.placements().values())
         cluster.worker("w2").kill()
         summary = rf": connection closed by peer; {moved} pipelines failed over in \d+ ms\n"
-        wait_until(lambda: re.search(rf"\nx w2 lost \d+ s ago{summary}", perun(cluster, "top").stdout), 30, "the failover to be shown")
+        wait_until(
+            lambda: re.search(rf"\nx w2 lost \d+ s ago{summary}", perun(cluster, "top").stdout),
+            30,
+            "the failover to be shown",
+        )
         # Run top again. It fetches the failover last, so the other sections of the previous output may be older.
         shown = perun(cluster, "top").stdout
-        assert re.search(rf"\nRECENT EVENTS\n +\d+ s  w2 was lost{summary}", shown) and "Group filters was created" in shown, shown
+        assert (
+            re.search(rf"\nRECENT EVENTS\n +\d+ s  w2 was lost{summary}", shown)
+            and "Group filters was created" in shown
+        ), shown
         assert re.search(r"\nw2 +-  lost \d+ s ago\n", shown), shown
 
 
@@ -156,17 +202,24 @@ def test_top_truncates_long_lists_to_the_window(single):
     assert single.api().post("pipeline-groups", {"name": "g", "pipelines": pipelines}).json["status"] == "running"
     deploy_unplaceable(single)
     with Top(single, 12, 60) as top:
-        top.wait_for(r"\Aperun   30 of 31 pipelines up.*\n◷ audit/doors is waiting.*\n(.*\n)*PIPELINE .*\n◷ audit/doors .*\n(● g/.*\n)*  and \d+ more running\n\n↑↓ select")
+        top.wait_for(
+            r"\Aperun   30 of 31 pipelines up.*\n◷ audit/doors is waiting.*\n(.*\n)*PIPELINE .*\n◷ audit/doors .*\n(● g/.*\n)*  and \d+ more running\n\n↑↓ select"
+        )
         top.type("\x1b[B" * 31)
         top.wait_for("g/p29 <")
         single.coordinators[0].process.terminate()
         # The last cluster view stays on the screen.
-        top.wait_for(r"\Aperun: no coordinator reachable(?:.*\n){1,3}.*PERUN_SERVER\nperun   30 of 31 pipelines (?:were )?up")
+        top.wait_for(
+            r"\Aperun: no coordinator reachable(?:.*\n){1,3}.*PERUN_SERVER\nperun   30 of 31 pipelines (?:were )?up"
+        )
 
 
 def lists_read(coordinator):
-    found = re.findall(r'^perun_http_requests_total\{method="GET",route="/api/v1/cluster/(?:topology|workers|members|metrics|events)".*\} (\d+)$',
-                       coordinator.api.get("/metrics").body.decode(), re.M)
+    found = re.findall(
+        r'^perun_http_requests_total\{method="GET",route="/api/v1/cluster/(?:topology|workers|members|metrics|events)".*\} (\d+)$',
+        coordinator.api.get("/metrics").body.decode(),
+        re.M,
+    )
     assert found
     return sum(map(int, found))
 
@@ -179,6 +232,7 @@ def test_top_reloads_lists_only_on_changes_and_switches_coordinators():
         def reject(count):
             source.client.publish("in/0", "no JSON", qos=1).wait_for_publish(10)
             top.wait_for(f"rejected {count} ")
+
         with Top(cluster, 24, 100) as top:
             top.wait_for(r"1 of 1 pipelines up.* in 0/s")
             counts = iter(range(1, 10))

@@ -28,7 +28,16 @@ stream Sums = Reading.from(mq, topic: "in/+").window(3).aggregate(sum: sum(celsi
 stream Jumps = Reading.from(mq, topic: "in/+").where(prev(celsius) == null or celsius > prev(celsius)).to(mq, topic: "out/jumps")
 """
 FILTER = PROGRAM.split("stream Sums")[0]
-INPUTS = ['{"celsius":81,"ok":true}', '{"celsius":72}', "no JSON", '{"event_type":"Other"}', '{"celsius":95,"ok":false}', '{"celsius":82,"ok":true}', '["list"]', "{}"]
+INPUTS = [
+    '{"celsius":81,"ok":true}',
+    '{"celsius":72}',
+    "no JSON",
+    '{"event_type":"Other"}',
+    '{"celsius":95,"ok":false}',
+    '{"celsius":82,"ok":true}',
+    '["list"]',
+    "{}",
+]
 OUTCOME = re.compile(r"event \d+: (.*)")
 OPENING = r"g/p is running on (w\d), version 1, 0 inputs/s\. Press Ctrl-C for a summary\."
 
@@ -37,8 +46,13 @@ class Tracing:
     """Context manager that runs `perun trace` with the given arguments and reads its output."""
 
     def __init__(self, cluster, *argv):
-        self.child = subprocess.Popen([binary(), "trace", *argv, "--server", ",".join(cluster.peer_urls)], stdout=subprocess.PIPE, stderr=subprocess.PIPE,
-                                      text=True, bufsize=1)
+        self.child = subprocess.Popen(
+            [binary(), "trace", *argv, "--server", ",".join(cluster.peer_urls)],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+            bufsize=1,
+        )
 
     def __enter__(self):
         return self
@@ -78,10 +92,14 @@ def publish(source, payloads):
 def wait_processed(worker, inputs):
     """Waits until the worker has received `inputs` inputs in total and has nothing in flight. events_in_total alone
     would not be enough, because it includes in-flight inputs."""
+
     def sums():
         text = worker.api.get("/metrics").body.decode()
-        return [sum(map(int, re.findall(rf"^perun_pipeline_{name}\{{.*\}} (\d+)$", text, re.M)))
-                for name in ("events_in_total", "events_in_flight", "mqtt_inflight_messages")]
+        return [
+            sum(map(int, re.findall(rf"^perun_pipeline_{name}\{{.*\}} (\d+)$", text, re.M)))
+            for name in ("events_in_total", "events_in_flight", "mqtt_inflight_messages")
+        ]
+
     wait_until(lambda: sums() == [inputs, 0, 0], 30, f"{worker.id} to finish {inputs} inputs")
 
 
@@ -89,7 +107,12 @@ def simulated(folder, program, payloads):
     """Returns the explanation of each payload from `perun simulate --why`."""
     (folder / "p.vpl").write_text('connector mq = mqtt(host: "127.0.0.1")\n' + program)
     (folder / "events").write_text("".join(f">in/1 {payload}\n" for payload in payloads))
-    result = subprocess.run([binary(), "simulate", "--why", "--end", "drop", "-p", folder / "p.vpl", "-e", folder / "events"], capture_output=True, text=True, check=True)
+    result = subprocess.run(
+        [binary(), "simulate", "--why", "--end", "drop", "-p", folder / "p.vpl", "-e", folder / "events"],
+        capture_output=True,
+        text=True,
+        check=True,
+    )
     return [OUTCOME.match(line)[1] for line in result.stderr.splitlines() if OUTCOME.match(line)]
 
 
@@ -99,19 +122,29 @@ def test_trace_matches_simulate(tmp_path, program):
         deploy(cluster, program)
         source = Source(cluster.broker.port, [])
         with Tracing(cluster, "g", "p", "-o", "json") as trace:
-            assert trace.events("running", 1) == [{"event": "running", "group": "g", "pipeline": "p", "worker_id": "w1", "epoch": 1, "version": 1}]
+            assert trace.events("running", 1) == [
+                {"event": "running", "group": "g", "pipeline": "p", "worker_id": "w1", "epoch": 1, "version": 1}
+            ]
             publish(source, INPUTS)
             output = trace.events("input", len(INPUTS))
             trace.end()
         source.close()
         assert [(s["pipeline"], s["topic"], s["payload"]) for s in output] == [("p", "in/1", i) for i in INPUTS]
         extra_reasons = [[f"{r['stream']}: {r['text']}" for r in s["reasons"] if s["outcome"] == "out"] for s in output]
-        assert ["; ".join([f"{s['outcome'].replace('skip', 'unmatched')}: {s['text']}", *more]) for s, more in zip(output, extra_reasons)] == simulated(tmp_path, program, INPUTS)
+        assert [
+            "; ".join([f"{s['outcome'].replace('skip', 'unmatched')}: {s['text']}", *more])
+            for s, more in zip(output, extra_reasons)
+        ] == simulated(tmp_path, program, INPUTS)
         assert output[0]["outputs"] == (["out/hot"] if program == FILTER else ["out/hot", "out/jumps"])
         assert "celsius > 80 is false (celsius = 72)" in output[1]["reasons"][0]["text"]
-        assert [(s["reasons"][0].get("field"), s["reasons"][0].get("value")) for s in (output[1], output[4], output[7])] == [
+        assert [
+            (s["reasons"][0].get("field"), s["reasons"][0].get("value")) for s in (output[1], output[4], output[7])
+        ] == [
             # No value is reported for `ok`, which is not a number, or for the empty last input.
-            ("celsius", 72), (None, None), (None, None)]
+            ("celsius", 72),
+            (None, None),
+            (None, None),
+        ]
 
 
 def test_trace_follows_a_failover_and_prints_a_summary():
@@ -131,44 +164,68 @@ def test_trace_follows_a_failover_and_prints_a_summary():
             wait_processed(owner, 3)  # Unfinished inputs would be redelivered after the kill.
             owner.kill()
             # Skip any earlier line that reports the pipeline as waiting.
-            assert re.fullmatch(rf"\S+  -- {owner.id} was lost; running on w\d after \d+ ms --\n", trace.line_with("running on"))
-            publish(source, ['{"celsius":60}', '{"event_type":"Heartbeat"}', '{}'])
+            assert re.fullmatch(
+                rf"\S+  -- {owner.id} was lost; running on w\d after \d+ ms --\n", trace.line_with("running on")
+            )
+            publish(source, ['{"celsius":60}', '{"event_type":"Heartbeat"}', "{}"])
             output = [line[14:] for line in trace.lines(5)]
             assert "celsius = 60" in output[0] and "celsius missing" in output[3]
-            assert output[1:3] == ["unmatched: no stream reads event type Heartbeat", " " * 48 + 'in/1  {"event_type":"Heartbeat"}']
+            assert output[1:3] == [
+                "unmatched: no stream reads event type Heartbeat",
+                " " * 48 + 'in/1  {"event_type":"Heartbeat"}',
+            ]
             summary = trace.end()
         source.close()
         assert re.fullmatch(r"6 inputs in \d+ s, 6 shown: 1 out, 3 filtered, 1 unmatched, 1 rejected", summary[0])
-        assert summary[1:] == ["    3  line 2  celsius > 80 is false; celsius was 60 to 70, or not a number",
-                             "    1          no stream reads event type Heartbeat",
-                             "    1          invalid JSON at byte 13; sent to dead/in",
-                             "a worker or coordinator stopped responding, so some inputs may be missing from this trace"]
+        assert summary[1:] == [
+            "    3  line 2  celsius > 80 is false; celsius was 60 to 70, or not a number",
+            "    1          no stream reads event type Heartbeat",
+            "    1          invalid JSON at byte 13; sent to dead/in",
+            "a worker or coordinator stopped responding, so some inputs may be missing from this trace",
+        ]
 
 
 def test_trace_switches_to_another_coordinator():
     with Cluster(coordinators=3, workers=1, coordinator_flags=GRACE) as cluster:
         deploy(cluster, FILTER)
         source = Source(cluster.broker.port, [])
-        wait_until(lambda: cluster.coordinators[0].api.get("pipelines/g/p").status == 200, 30, "the first coordinator to list the pipeline")
+        wait_until(
+            lambda: cluster.coordinators[0].api.get("pipelines/g/p").status == 200,
+            30,
+            "the first coordinator to list the pipeline",
+        )
         with Tracing(cluster, "g", "--outcome", "filtered", "--once", "1") as trace:
             trace.line_with("Ctrl-C")
             cluster.coordinators[0].kill()
             trace.line_with("-- the coordinator is not responding; trying another coordinator --")
             trace.line_with("-- running on w1 --")
             publish(source, ['{"celsius":99,"ok":true}', '{"celsius":70}'])
-            assert "  filtered: celsius > 80 " in trace.lines(1)[0] and " 1 shown: " in trace.lines(1)[0] and trace.child.wait(30) == 0
+            assert (
+                "  filtered: celsius > 80 " in trace.lines(1)[0]
+                and " 1 shown: " in trace.lines(1)[0]
+                and trace.child.wait(30) == 0
+            )
         source.close()
 
 
-@pytest.mark.parametrize("columns, colour, expected", [
-    (80, {}, b'  \x1b[32mout: out/hot\x1b[0m' + b" " * 36 + b'in/1  {"celsius":>\r\n'),
-    (40, {"NO_COLOR": "1"}, b"  out: out/hot\r\n")])
+@pytest.mark.parametrize(
+    "columns, colour, expected",
+    [
+        (80, {}, b"  \x1b[32mout: out/hot\x1b[0m" + b" " * 36 + b'in/1  {"celsius":>\r\n'),
+        (40, {"NO_COLOR": "1"}, b"  out: out/hot\r\n"),
+    ],
+)
 def test_trace_uses_color_and_truncates_columns_on_a_terminal(single, columns, colour, expected):
     deploy(single, FILTER)
     source = Source(single.broker.port, [])
     master, slave = pty.openpty()
     fcntl.ioctl(slave, termios.TIOCSWINSZ, struct.pack("HHHH", 24, columns, 0, 0))
-    with subprocess.Popen([binary(), "trace", "g", "--once", "2", "--for", "60", "--server", single.peer_urls[0]], stdout=slave, stderr=slave, env=colour):
+    with subprocess.Popen(
+        [binary(), "trace", "g", "--once", "2", "--for", "60", "--server", single.peer_urls[0]],
+        stdout=slave,
+        stderr=slave,
+        env=colour,
+    ):
         os.close(slave)
         read_until(master, b"for a summary")
         publish(source, ['{"celsius":99,"ok":true}', '{"celsius":70}'])
@@ -181,22 +238,40 @@ def test_trace_uses_color_and_truncates_columns_on_a_terminal(single, columns, c
 def test_without_payloads_no_value_is_shown(single):
     deploy(single, FILTER)
     source = Source(single.broker.port, [])
-    with urllib.request.urlopen(f"{single.peer_urls[0]}/api/v1/cluster/pipelines/g/p/trace?payload=0&outcome=filtered,skip&operator=2", timeout=60) as stream:
+    with urllib.request.urlopen(
+        f"{single.peer_urls[0]}/api/v1/cluster/pipelines/g/p/trace?payload=0&outcome=filtered,skip&operator=2",
+        timeout=60,
+    ) as stream:
+
         def event(kind):
             next(line for line in stream if line == f"event: {kind}\n".encode())
-            return json.loads(stream.readline()[len("data:"):])
+            return json.loads(stream.readline()[len("data:") :])
+
         assert stream.headers["content-type"] == "text/event-stream" and event("running")["worker_id"] == "w1"
         publish(source, ['{"celsius":99,"ok":true}', '{"celsius":71.3}'])
-        assert {**event("input"), "at": ""} == {"at": "", "topic": "in/1", "payload": None, "truncated": False, "outcome": "filtered", "operator": 2,
-                                                "text": "celsius > 80 is false", "outputs": [], "reasons": []}
-        assert event("reasons")["reasons"] == [{"outcome": "filtered", "operator": 2, "text": "celsius > 80 is false", "count": 1}]
+        assert {**event("input"), "at": ""} == {
+            "at": "",
+            "topic": "in/1",
+            "payload": None,
+            "truncated": False,
+            "outcome": "filtered",
+            "operator": 2,
+            "text": "celsius > 80 is false",
+            "outputs": [],
+            "reasons": [],
+        }
+        assert event("reasons")["reasons"] == [
+            {"outcome": "filtered", "operator": 2, "text": "celsius > 80 is false", "count": 1}
+        ]
     source.close()
 
 
 def test_without_payloads_event_types_and_output_topics_are_hidden(single):
     deploy(single, FILTER)
     source = Source(single.broker.port, [])
-    with urllib.request.urlopen(f"{single.peer_urls[0]}/api/v1/cluster/pipelines/g/p/trace?payload=0", timeout=60) as stream:
+    with urllib.request.urlopen(
+        f"{single.peer_urls[0]}/api/v1/cluster/pipelines/g/p/trace?payload=0", timeout=60
+    ) as stream:
         next(line for line in stream if line == b"event: running\n")
         publish(source, ['{"celsius":99,"ok":true}', '{"event_type":"Secret"}'])
         output = b""
@@ -223,12 +298,18 @@ def test_inputs_around_a_migration_or_an_update_are_traced():
             sink.wait_distinct(number + 1)
 
         def move():
-            assert perun(cluster, "migrate", "g", "p", "--to", "w2" if placement_of(cluster)[0] == "w1" else "w1").returncode == 0
+            assert (
+                perun(
+                    cluster, "migrate", "g", "p", "--to", "w2" if placement_of(cluster)[0] == "w1" else "w1"
+                ).returncode
+                == 0
+            )
 
         def update():
             spec = {"name": "g", "pipelines": [{"name": "p", "source": FILTER.replace("80", "81")}]}
             assert cluster.api().put("pipeline-groups/g?wait=9", spec).json["status"] == "running"
             send(2)
+
         with Tracing(cluster, "g") as trace:
             trace.lines(1)
             for number, change in enumerate((move, update)):
@@ -244,8 +325,10 @@ def test_inputs_around_a_migration_or_an_update_are_traced():
 
 
 def test_input_counts_once_across_replicas_and_having_reports_it_as_filtered():
-    program = ('stream A = Reading.from(mq, topic: "in/+").partition_by(dev)\n  .window(2).aggregate(n: count())\n'
-               '  .having(n > 5).to(mq, topic: "out/a")\n')
+    program = (
+        'stream A = Reading.from(mq, topic: "in/+").partition_by(dev)\n  .window(2).aggregate(n: count())\n'
+        '  .having(n > 5).to(mq, topic: "out/a")\n'
+    )
     with Cluster(coordinators=1, workers=1) as cluster:
         deploy(cluster, program, replicas=3, partition_key="dev")
         source = Source(cluster.broker.port, [])
@@ -257,7 +340,15 @@ def test_input_counts_once_across_replicas_and_having_reports_it_as_filtered():
 
             def outcomes():
                 ids = [cluster.api().get(f"pipelines/g/p%23{n}").json["pipeline_id"] for n in range(3)]
-                return [{outcome: n for outcome, n in cluster.workers[0].api.get(f"{each}/trace").json["outcomes"].items() if n} for each in ids]
+                return [
+                    {
+                        outcome: n
+                        for outcome, n in cluster.workers[0].api.get(f"{each}/trace").json["outcomes"].items()
+                        if n
+                    }
+                    for each in ids
+                ]
+
             assert sorted(outcomes(), key=len) == [{}, {}, {"filtered": 1, "buffered": 1}]
         source.close()
 
@@ -268,7 +359,9 @@ def test_trace_warns_if_the_operator_filter_matches_nothing():
         with Tracing(cluster, "g", "p", "--operator", "99") as trace:
             trace.lines(1)
             summary = trace.end()
-        assert "no sampled input stopped or was buffered at line 99; check that an operator starts on that line" in summary, summary
+        assert (
+            "no sampled input stopped or was buffered at line 99; check that an operator starts on that line" in summary
+        ), summary
 
 
 def test_trace_samples_a_busy_pipeline_and_exits_after_the_limit():
@@ -296,21 +389,37 @@ def test_large_state_is_not_copied_for_tracing():
         for _ in range(12):
             source.client.publish("in/1", json.dumps({"text": "x" * 100000}), qos=1).wait_for_publish(10)
         metric_line = 'perun_pipeline_events_in_total{group="g",pipeline="p"} 12\n'
-        wait_until(lambda: metric_line in cluster.workers[0].api.get("/metrics").body.decode(), 30, "all inputs to be processed")
+        wait_until(
+            lambda: metric_line in cluster.workers[0].api.get("/metrics").body.decode(),
+            30,
+            "all inputs to be processed",
+        )
         with Tracing(cluster, "g", "p") as trace:
             trace.lines(1)
             publish(source, ["{}"])
-            assert "unknown: the pipeline's state is too large for live tracing; use `perun why` instead" in trace.lines(1)[0]
+            assert (
+                "unknown: the pipeline's state is too large for live tracing; use `perun why` instead"
+                in trace.lines(1)[0]
+            )
         source.close()
 
 
 def test_trace_reports_invalid_arguments_and_idle_pipelines(single):
     deploy(single, FILTER)
-    for argv, code, output in [(["nothing"], 1, "'nothing'"), (["g", "q"], 1, "pipeline 'q' not found in group 'g'; available pipelines: p"), ([], 2, "expected a group name"),
-                             (["g", "p", "--outcome", "filtered,gone"], 2, "invalid --outcome; valid values are out, filtered, skip"), (["g", "p", "x"], 2, "expected a group name")]:
+    for argv, code, output in [
+        (["nothing"], 1, "'nothing'"),
+        (["g", "q"], 1, "pipeline 'q' not found in group 'g'; available pipelines: p"),
+        ([], 2, "expected a group name"),
+        (["g", "p", "--outcome", "filtered,gone"], 2, "invalid --outcome; valid values are out, filtered, skip"),
+        (["g", "p", "x"], 2, "expected a group name"),
+    ]:
         result = perun(single, "trace", *argv)
         assert result.returncode == code and output in result.stderr, result
-    for path, status, code in [("p/trace?outcome=passed", 400, "invalid_parameter"), ("p/trace?for=x", 400, "invalid_parameter"), ("q/trace", 404, "pipeline_not_found")]:
+    for path, status, code in [
+        ("p/trace?outcome=passed", 400, "invalid_parameter"),
+        ("p/trace?for=x", 400, "invalid_parameter"),
+        ("q/trace", 404, "pipeline_not_found"),
+    ]:
         response = single.api().get(f"pipelines/g/{path}")
         assert (response.status, response.json["code"]) == (status, code)
     started = time.monotonic()
@@ -335,12 +444,19 @@ def test_trace_follows_a_rescale_and_exits_when_the_group_is_deleted(tmp_path):
             assert sorted(line.split()[0] for line in trace.lines(2)) == ["g/p#0", "g/p#1"]
             publish(source, [json.dumps({"dev": n}) for n in range(6)])
             output = trace.lines(6)  # Each input appears once, from the replica that owns its key.
-            assert sorted(re.search(r'"dev": (\d)', line)[1] for line in output) == list("012345") and all("  buffered: window is waiting for more events " in line for line in output)
+            assert sorted(re.search(r'"dev": (\d)', line)[1] for line in output) == list("012345") and all(
+                "  buffered: window is waiting for more events " in line for line in output
+            )
             event = tmp_path / "event.evt"
             event.write_text('>in/1 {"dev":1}\n')
-            whys = sorted(perun(cluster, "why", "g", f"p#{replica}", str(event), "--api-key", "secret").stderr for replica in (0, 1))
+            whys = sorted(
+                perun(cluster, "why", "g", f"p#{replica}", str(event), "--api-key", "secret").stderr
+                for replica in (0, 1)
+            )
             assert whys == ["event 1: unmatched: handled by another replica\n", "event 1: out: out/a\n"], whys
-            response = cluster.api().put("pipeline-groups/g?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": program}]})
+            response = cluster.api().put(
+                "pipeline-groups/g?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": program}]}
+            )
             assert response.json["status"] == "running"
             trace.line_with("g/p is running on")
             assert cluster.api().request("DELETE", "pipeline-groups/g").status in (200, 202, 204)
@@ -352,8 +468,10 @@ def test_trace_follows_a_rescale_and_exits_when_the_group_is_deleted(tmp_path):
 
 
 def test_inputs_in_a_sequence_or_join_are_shown_as_buffered():
-    program = ('stream F = M.from(mq, topic: "in/+")\nstream T = F where k == "a" as a -> F where k == "b" as b .emit(x: a.x).to(mq, topic: "out/t")\n'
-               'stream J = join(F, T).on(F.k == T.x).window(5m).emit(k: F.k).to(mq, topic: "out/j")\n')
+    program = (
+        'stream F = M.from(mq, topic: "in/+")\nstream T = F where k == "a" as a -> F where k == "b" as b .emit(x: a.x).to(mq, topic: "out/t")\n'
+        'stream J = join(F, T).on(F.k == T.x).window(5m).emit(k: F.k).to(mq, topic: "out/j")\n'
+    )
     with Cluster(coordinators=1, workers=1) as cluster:
         deploy(cluster, program)
         source = Source(cluster.broker.port, [])
@@ -361,8 +479,14 @@ def test_inputs_in_a_sequence_or_join_are_shown_as_buffered():
             trace.lines(1)
             publish(source, ['{"k":"a","x":1}', '{"k":"b"}', '{"k":"c"}'])
             first, _, second, third, _ = trace.lines(5)
-            assert "buffered: T: sequence is waiting for more events; J: join is waiting for more events" in first and "out: out/t" in second
-            assert "buffered: T: the event does not start or advance the sequence; J: join is waiting for more events" in third
+            assert (
+                "buffered: T: sequence is waiting for more events; J: join is waiting for more events" in first
+                and "out: out/t" in second
+            )
+            assert (
+                "buffered: T: the event does not start or advance the sequence; J: join is waiting for more events"
+                in third
+            )
         source.close()
 
 
@@ -370,19 +494,32 @@ def test_trace_of_a_large_group_names_the_traced_range(single):
     deploy_filters(single, 49)
     names = [p["pipeline_name"] for p in single.api().get("pipeline-groups/filters").json["placements"]]
     more = "only pipelines 1 to 48 of 49 are traced; use `--offset 48` for the next pipelines, or `perun trace filters PIPELINE` for a specific one"
-    for offset, output in ((0, more), (1, "only pipelines 2 to 49 of 49 are traced"), (48, "only pipelines 49 to 49 of 49 are traced")):
+    for offset, output in (
+        (0, more),
+        (1, "only pipelines 2 to 49 of 49 are traced"),
+        (48, "only pipelines 49 to 49 of 49 are traced"),
+    ):
         with Tracing(single, "filters", "--offset", str(offset)) as trace:
             first, *others = trace.lines(1 + len(names[offset:][:48]))
-            assert first == output and sorted(line.split()[0] for line in others) == sorted(f"filters/{name}" for name in names[offset:][:48])
+            assert first == output and sorted(line.split()[0] for line in others) == sorted(
+                f"filters/{name}" for name in names[offset:][:48]
+            )
             assert trace.end()[-1] == output
-    assert "--offset skips all pipelines; it must be less than 49" in perun(single, "trace", "filters", "--offset", "49").stderr
-    assert perun(single, "trace", "filters", "q").stderr.endswith(f"{names[19]} and 29 more (see 'perun get pipelines')\n")
+    assert (
+        "--offset skips all pipelines; it must be less than 49"
+        in perun(single, "trace", "filters", "--offset", "49").stderr
+    )
+    assert perun(single, "trace", "filters", "q").stderr.endswith(
+        f"{names[19]} and 29 more (see 'perun get pipelines')\n"
+    )
 
 
 def test_traces_on_one_thread_share_a_cpu_budget():
     """The cost estimate assumes that explaining a false condition evaluates it at least twice."""
-    program = ('fn long(n):\n    var s = 0\n    for i in 0..100:\n        for k in 0..n:\n            s := s + k\n    s\n'
-               'stream A = Reading.from(mq, topic: "in/+").where(long(n) < 0).to(mq, topic: "out")\n')
+    program = (
+        "fn long(n):\n    var s = 0\n    for i in 0..100:\n        for k in 0..n:\n            s := s + k\n    s\n"
+        'stream A = Reading.from(mq, topic: "in/+").where(long(n) < 0).to(mq, topic: "out")\n'
+    )
     pipelines, inputs = 16, 10
     with Cluster(coordinators=1, workers=1) as cluster:
         cluster.add_mqtt_connector()
@@ -396,36 +533,55 @@ def test_traces_on_one_thread_share_a_cpu_budget():
         def cpu_seconds():
             # This is the clock id that clock_getcpuclockid(3) returns on Linux.
             return time.clock_gettime(~worker.process.pid << 3 | 2)
+
         with Tracing(cluster, "g") as trace:
             trace.lines(pipelines)
             traces()  # Poll every trace once, so that each one accounts for the others in its budget.
             started, used = time.monotonic(), cpu_seconds()
             publish(source, ['{"n":300}'] * inputs)
-            wait_until(lambda: all(each["outcomes"]["filtered"] == inputs and each["count"] > 0 for each in traces()), 60,
-                       "all inputs to be processed and explained")
-            passed, used, explained = time.monotonic() - started, cpu_seconds() - used, [each["count"] for each in traces()]
+            wait_until(
+                lambda: all(each["outcomes"]["filtered"] == inputs and each["count"] > 0 for each in traces()),
+                60,
+                "all inputs to be processed and explained",
+            )
+            passed, used, explained = (
+                time.monotonic() - started,
+                cpu_seconds() - used,
+                [each["count"] for each in traces()],
+            )
         source.close()
     cost = 2 * used / (pipelines * inputs + 2 * sum(explained))
     # The budget allows a burst of one second.
     assert min(explained) > 0 and (sum(explained) - pipelines) * cost <= 0.03 * (passed + 1), (explained, cost, passed)
 
 
-@pytest.mark.parametrize("rest, payload, cause", [
-    ('to(mq, topic: "out/${dev.id}")', {}, "a value in the output topic is missing or null: dev.id"),
-    ('to(mq, topic: "out/${dev}")', {"dev": [1]}, "a value in the output topic is an array or a map: dev"),
-    ('to(mq, topic: "out/${dev}/${dev}")', {"dev": "x" * 40000}, "output topic is invalid or too long"),
-    ('emit(a: dev, b: dev).to(mq, topic: "out")', {"dev": "x" * 600000}, "output is too large"),
-    ('where(deep(n) < 0).to(mq, topic: "out")', {"n": 99}, "function calls are nested too deeply; A: deep(n) < 0 "),
-    ('where(wide(n) < 0).to(mq, topic: "out")', {"n": 25}, "evaluation exceeded the step limit; A: ")], ids=["null", "array", "topic", "size", "calls", "steps"])
+@pytest.mark.parametrize(
+    "rest, payload, cause",
+    [
+        ('to(mq, topic: "out/${dev.id}")', {}, "a value in the output topic is missing or null: dev.id"),
+        ('to(mq, topic: "out/${dev}")', {"dev": [1]}, "a value in the output topic is an array or a map: dev"),
+        ('to(mq, topic: "out/${dev}/${dev}")', {"dev": "x" * 40000}, "output topic is invalid or too long"),
+        ('emit(a: dev, b: dev).to(mq, topic: "out")', {"dev": "x" * 600000}, "output is too large"),
+        ('where(deep(n) < 0).to(mq, topic: "out")', {"n": 99}, "function calls are nested too deeply; A: deep(n) < 0 "),
+        ('where(wide(n) < 0).to(mq, topic: "out")', {"n": 25}, "evaluation exceeded the step limit; A: "),
+    ],
+    ids=["null", "array", "topic", "size", "calls", "steps"],
+)
 def test_failed_input_is_explained(tmp_path, rest, payload, cause):
-    functions = "fn deep(n): if n > 0 then deep(n - 1) + 1 else 0\nfn wide(n): if n > 0 then wide(n - 1) + wide(n - 1) else 1\n"
-    output, = simulated(tmp_path, f'{functions}stream A = Reading.from(mq, topic: "in/+").{rest}\n', [json.dumps(payload)])
+    functions = (
+        "fn deep(n): if n > 0 then deep(n - 1) + 1 else 0\nfn wide(n): if n > 0 then wide(n - 1) + wide(n - 1) else 1\n"
+    )
+    (output,) = simulated(
+        tmp_path, f'{functions}stream A = Reading.from(mq, topic: "in/+").{rest}\n', [json.dumps(payload)]
+    )
     assert output.startswith(f"failed: A: {cause}"), output
 
 
 def test_viewer_sees_failure_causes_but_cannot_access_the_worker(tmp_path):
     (tmp_path / "keys").write_text('{"keys":[{"key":"secret","role":"admin"},{"key":"look","role":"viewer"}]}')
-    with Cluster(coordinators=1, workers=1, key="secret", coordinator_flags=["--api-keys", str(tmp_path / "keys")]) as cluster:
+    with Cluster(
+        coordinators=1, workers=1, key="secret", coordinator_flags=["--api-keys", str(tmp_path / "keys")]
+    ) as cluster:
         deploy(cluster, FILTER.replace("out/hot", "out/${dev}"))
         source = Source(cluster.broker.port, [])
         cause = "Hot: a value in the output topic is missing or null: dev"
@@ -438,7 +594,12 @@ def test_viewer_sees_failure_causes_but_cannot_access_the_worker(tmp_path):
         placement = Api(cluster.peer_urls[0], "look").get("pipelines/g/p")
         assert b"secret" not in placement.body + Api(cluster.peer_urls[0], "look").get("workers").body
         for route in ("logs", "trace"):
-            assert Api(cluster.workers[0].url, "look").get(f"/api/v1/pipelines/{placement.json['pipeline_id']}/{route}").status == 401
+            assert (
+                Api(cluster.workers[0].url, "look")
+                .get(f"/api/v1/pipelines/{placement.json['pipeline_id']}/{route}")
+                .status
+                == 401
+            )
 
 
 def test_why_uses_the_pipeline_name_in_diagnostics(single):
@@ -449,9 +610,13 @@ def test_why_uses_the_pipeline_name_in_diagnostics(single):
 
 def test_stream_limit_error_is_explained(single):
     deploy(single, FILTER)
-    others = [urllib.request.urlopen(f"{single.peer_urls[0]}/api/v1/cluster/events/stream", timeout=60) for _ in range(64)]
+    others = [
+        urllib.request.urlopen(f"{single.peer_urls[0]}/api/v1/cluster/events/stream", timeout=60) for _ in range(64)
+    ]
     for argv in (["trace", "g"], ["events", "--follow"]):
         result = perun(single, *argv)
-        assert result.returncode == 1 and "64 with key 'anonymous', 0 with other keys). Close a trace" in result.stderr, result
+        assert (
+            result.returncode == 1 and "64 with key 'anonymous', 0 with other keys). Close a trace" in result.stderr
+        ), result
     for other in others:
         other.close()

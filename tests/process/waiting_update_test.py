@@ -20,9 +20,11 @@ GAP_S_MAX = TIMEOUT_S_MIN
 
 def with_copy(pairs):
     """Returns the filter program with an additional stream that publishes to a second broker."""
-    (topic_in, topic_out), = pairs.items()
-    return (f'stream Warm = SensorReading.from(mq, topic: "{topic_in}").where(temperature > 50.0).to(mq, topic: "{topic_out}")\n'
-            'stream Copy = Warm.to(away, topic: "copy")\n')
+    ((topic_in, topic_out),) = pairs.items()
+    return (
+        f'stream Warm = SensorReading.from(mq, topic: "{topic_in}").where(temperature > 50.0).to(mq, topic: "{topic_out}")\n'
+        'stream Copy = Warm.to(away, topic: "copy")\n'
+    )
 
 
 def drain(cluster, current, _):
@@ -48,12 +50,18 @@ class PendingUpdate:
     def __init__(self, cluster, port):
         self.cluster, self.api = cluster, cluster.api()
         self.pairs = deploy_filters(cluster, count=1)
-        self.api.post("connectors", {"name": "away", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": str(port)}})
+        self.api.post(
+            "connectors", {"name": "away", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": str(port)}}
+        )
         self.sink = Sink(cluster.broker.port, list(self.pairs.values()), clean=False)
         self.source = Source(cluster.broker.port, list(self.pairs)).start(RATE)
         spec = {"name": "filters", "pipelines": [{"name": "p0", "source": with_copy(self.pairs)}]}
         assert self.api.put("pipeline-groups/filters?wait=0", spec).status == 200
-        wait_until(lambda: "broker 127.0.0.1" in (self.placement()["error"] or ""), 10, "the update to report the unreachable broker")
+        wait_until(
+            lambda: "broker 127.0.0.1" in (self.placement()["error"] or ""),
+            10,
+            "the update to report the unreachable broker",
+        )
 
     def group(self):
         return self.api.get("pipeline-groups/filters").json
@@ -68,7 +76,11 @@ class PendingUpdate:
         # Ignore the first 0.5 s, because the new version would also process a few events before it blocks on the second
         # broker.
         moment = time.monotonic() + 0.5
-        wait_until(lambda: self.sink.first_sent_after("out/0", self.source, moment) is not None, GAP_S_MAX, "outputs for newly published events")
+        wait_until(
+            lambda: self.sink.first_sent_after("out/0", self.source, moment) is not None,
+            GAP_S_MAX,
+            "outputs for newly published events",
+        )
 
     def longest_gap(self):
         times = sorted(at for arrived in self.sink.arrivals["out/0"].values() for at in arrived)
@@ -133,20 +145,38 @@ def test_stateful_pipeline_keeps_its_standby_while_the_update_waits(victim):
             return api.get("pipeline-groups/g").json
 
         def wait_waiting():
-            return wait_until(lambda: "broker 127.0.0.1" in ((at := group()["placements"][0])["error"] or "") and at, 30, "the update to report the unreachable broker")
+            return wait_until(
+                lambda: "broker 127.0.0.1" in ((at := group()["placements"][0])["error"] or "") and at,
+                30,
+                "the update to report the unreachable broker",
+            )
+
         deploy(cluster, program)
         cluster.add_mqtt_connector("away", port=str(second_broker.port))
         results, source = Results(cluster.broker.port, qos=2), Source(cluster.broker.port, ["in/0"]).start(RATE)
         standby_id, primary = wait_in_sync(cluster), placement_of(cluster)[0]
         with_copy_too = program + 'stream Copy = In.where(seq < 0).to(away, topic: "copy")\n'
-        assert api.put("pipeline-groups/g?wait=0", {"name": "g", "pipelines": [{"name": "p", "source": with_copy_too}]}).status == 200
+        assert (
+            api.put(
+                "pipeline-groups/g?wait=0", {"name": "g", "pipelines": [{"name": "p", "source": with_copy_too}]}
+            ).status
+            == 200
+        )
         placement = wait_waiting()
-        assert placement["version"] == 1 and placement["standby"] == {"worker_id": standby_id, "in_sync": True, "reason": None}
+        assert placement["version"] == 1 and placement["standby"] == {
+            "worker_id": standby_id,
+            "in_sync": True,
+            "reason": None,
+        }
         assert results.wait_distinct(results.distinct() + 20)
         if victim != "none":
             cluster.worker(primary if victim == "primary" else standby_id).kill()
             wait_until(lambda: group()["placements"][0]["standby"]["worker_id"] is None, 30, "the crash to be detected")
-            wait_until(lambda: wait_waiting()["worker_id"] == (standby_id if victim == "primary" else primary), 30, "the update to wait on the surviving worker")
+            wait_until(
+                lambda: wait_waiting()["worker_id"] == (standby_id if victim == "primary" else primary),
+                30,
+                "the update to wait on the surviving worker",
+            )
             assert results.wait_distinct(results.distinct() + 20)
         second_broker.start()
         wait_until(lambda: group()["rollout"]["state"] == "done", 30, "the update to run")

@@ -36,4 +36,7 @@ def test_native_client_rejects_websocket_and_suggests_paho():
     with Cluster(coordinators=1, workers=1) as cluster:
         connector = {"name": "mq", "connector_type": "mqtt", "params": {"host": "b", "websocket": "/mqtt"}}
         response = cluster.api().post("connectors", connector)
-        assert response.status == 400 and "params.client must be paho when connecting to the broker over WebSocket" in str(response.json)
+        assert (
+            response.status == 400
+            and "params.client must be paho when connecting to the broker over WebSocket" in str(response.json)
+        )

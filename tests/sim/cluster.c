@@ -33,7 +33,7 @@ void cluster_free(struct cluster *cluster)
     sim_free(cluster->sim);
     for (uint32_t i = 0; i < cluster->pipelines_count; i++) {
         struct map *runners = &cluster->pipelines[i].runners;
-        MAP_EACH(entry, runners) free(entry->value);
+        MAP_EACH (entry, runners) free(entry->value);
         map_free(runners);
     }
     free(cluster);
@@ -53,8 +53,8 @@ struct cluster_pipeline *cluster_pipeline(struct cluster *cluster, const char *p
 
 void cluster_violation(struct cluster *cluster, const char *message, const char *pipeline_id, uint64_t epoch)
 {
-    fprintf(stderr, "%.*s\nVIOLATION at %" PRIu64 ": %s, pipeline %s epoch %" PRIu64 "\n", TEXT_ARGS(sim_trace_text(cluster->sim)),
-            sim_now_ms(cluster->sim), message, pipeline_id, epoch);
+    fprintf(stderr, "%.*s\nVIOLATION at %" PRIu64 ": %s, pipeline %s epoch %" PRIu64 "\n",
+            TEXT_ARGS(sim_trace_text(cluster->sim)), sim_now_ms(cluster->sim), message, pipeline_id, epoch);
     panic_at(__FILE__, __LINE__, message);
 }
 
@@ -64,16 +64,20 @@ void cluster_note_epoch(struct cluster *cluster, const char *pipeline_id, uint64
     if (pipeline->last_epoch < last_epoch) pipeline->last_epoch = last_epoch;
 }
 
-void cluster_note_runner(struct cluster *cluster, const char *pipeline_id, uint64_t epoch, const char *worker, uint64_t incarnation)
+void cluster_note_runner(struct cluster *cluster, const char *pipeline_id, uint64_t epoch, const char *worker,
+                         uint64_t incarnation)
 {
     struct cluster_pipeline *pipeline = cluster_pipeline(cluster, pipeline_id);
     char key[24], process[40];
     snprintf(key, sizeof key, "%" PRIu64, epoch);
     snprintf(process, sizeof process, "%s#%" PRIu64, worker, incarnation);
     const char *before = map_get_cstr(&pipeline->runners, key);
-    if (before == NULL) map_put_cstr(&pipeline->runners, key, mem_strdup(process));
-    else if (strcmp(before, process) != 0) cluster_violation(cluster, "two processes ran the same epoch", pipeline_id, epoch);
-    if (epoch > pipeline->last_epoch) cluster_violation(cluster, "a worker runs an epoch that no coordinator has issued", pipeline_id, epoch);
+    if (before == NULL)
+        map_put_cstr(&pipeline->runners, key, mem_strdup(process));
+    else if (strcmp(before, process) != 0)
+        cluster_violation(cluster, "two processes ran the same epoch", pipeline_id, epoch);
+    if (epoch > pipeline->last_epoch)
+        cluster_violation(cluster, "a worker runs an epoch that no coordinator has issued", pipeline_id, epoch);
 }
 
 /* ---- Commands for the leader ---- */
@@ -91,9 +95,10 @@ static void *leader_app(struct cluster *cluster)
 
 static struct spec *spec_of(const char *name, uint32_t pipelines, const char *source)
 {
-    struct text_builder json = { 0 }, why = { 0 };
+    struct text_builder json = {0}, why = {0};
     text_append_format(&json, "{\"name\":\"%s\",\"pipelines\":[", name);
-    for (uint32_t i = 0; i < pipelines; i++) text_append_format(&json, "%s{\"name\":\"p%u\",\"source\":\"%s\"}", i == 0 ? "" : ",", i, source);
+    for (uint32_t i = 0; i < pipelines; i++)
+        text_append_format(&json, "%s{\"name\":\"p%u\",\"source\":\"%s\"}", i == 0 ? "" : ",", i, source);
     text_append_cstr(&json, "]}");
     struct json *body = NULL;
     struct json_error where;
@@ -119,18 +124,20 @@ uint64_t cluster_program(const struct run_assignment *assignment)
     add(&hash, assignment->dead_letter.topic);
     hash = bytes_hash(hash, &assignment->replicas, sizeof assignment->replicas);
     for (uint32_t i = 0; i < assignment->connectors_count; i++)
-        for (uint32_t k = 0; k < assignment->connectors[i].params_count; k++) add(&hash, assignment->connectors[i].params[k].value);
+        for (uint32_t k = 0; k < assignment->connectors[i].params_count; k++)
+            add(&hash, assignment->connectors[i].params[k].value);
     return hash;
 }
 /* Returns the hash of the program that a coordinator would push to the instance's worker. */
 static uint64_t program_of(const struct control *c, const struct instance *instance)
 {
-    struct arena arena = { 0 };
+    struct arena arena = {0};
     struct wire_desired desired;
     uint64_t hash = 0;
     push_desired(c, instance->current.worker, NULL, 0, &arena, &desired);
     for (uint32_t i = 0; i < desired.assignments_count; i++)
-        if (strcmp(desired.assignments[i].pipeline_id, instance->pipeline_id) == 0) hash = cluster_program(&desired.assignments[i]);
+        if (strcmp(desired.assignments[i].pipeline_id, instance->pipeline_id) == 0)
+            hash = cluster_program(&desired.assignments[i]);
     arena_free(&arena);
     return hash;
 }
@@ -143,7 +150,8 @@ bool cluster_put(struct cluster *cluster, const char *name, uint32_t pipelines, 
     struct plan_input in = cluster_node_plan_input(app);
     const struct group *group = control_group(in.control, name);
     uint32_t unplaced;
-    (void)!cluster_node_propose(app, plan_group_put(&in, spec, NULL, NULL, group, group == NULL ? VERSION_CREATE : VERSION_UPDATE, &unplaced));
+    (void)!cluster_node_propose(
+        app, plan_group_put(&in, spec, NULL, NULL, group, group == NULL ? VERSION_CREATE : VERSION_UPDATE, &unplaced));
     spec_free(spec);
     return true;
 }
@@ -161,7 +169,8 @@ bool cluster_drain(struct cluster *cluster, const char *worker)
 {
     void *app = leader_app(cluster);
     if (app == NULL) return false;
-    struct command *cmd = command_new(COMMAND_WORKER_DRAINING, sim_now_ms(cluster->sim) + SIM_WALL_MS, sim_leader(cluster->sim));
+    struct command *cmd =
+        command_new(COMMAND_WORKER_DRAINING, sim_now_ms(cluster->sim) + SIM_WALL_MS, sim_leader(cluster->sim));
     cmd->worker_draining.id = command_text(cmd, text_of(worker));
     cmd->worker_draining.reason = WORKER_REASON_DRAIN;
     return cluster_node_propose(app, cmd) == 0;
@@ -172,7 +181,7 @@ void cluster_repair(struct cluster *cluster)
     sim_heal_all(cluster->sim);
     for (uint32_t i = 0; i < cluster->coordinators + cluster->workers; i++) {
         bool is_worker = i >= cluster->coordinators;
-        char name[4] = { is_worker ? 'w' : 'c', (char)('1' + (is_worker ? i - cluster->coordinators : i)), '\0' };
+        char name[4] = {is_worker ? 'w' : 'c', (char)('1' + (is_worker ? i - cluster->coordinators : i)), '\0'};
         sim_resume(cluster->sim, name);
         sim_restart(cluster->sim, name);
     }
@@ -183,7 +192,8 @@ bool cluster_change_members(struct cluster *cluster, uint32_t node, bool is_adde
     char address[24], raft_address[16];
     void *app = leader_app(cluster);
     if (app == NULL) return false;
-    struct command *cmd = command_new(is_added ? COMMAND_MEMBER_PUT : COMMAND_MEMBER_REMOVED, sim_now_ms(cluster->sim) + SIM_WALL_MS, sim_leader(cluster->sim));
+    struct command *cmd = command_new(is_added ? COMMAND_MEMBER_PUT : COMMAND_MEMBER_REMOVED,
+                                      sim_now_ms(cluster->sim) + SIM_WALL_MS, sim_leader(cluster->sim));
     (void)snprintf(address, sizeof address, "http://c%u:9100", node % 10);
     (void)snprintf(raft_address, sizeof raft_address, "c%u:9101", node % 10);
     if (is_added) {
@@ -216,7 +226,8 @@ static bool runs_as_assigned(struct cluster *cluster, const struct instance *ins
     const struct cluster_pipeline *pipeline = cluster_pipeline(cluster, instance->pipeline_id);
     return model != NULL && strcmp(cluster_worker_state(model, instance->pipeline_id), expected) == 0 &&
            cluster_worker_program(model, instance->pipeline_id) == program_of(cluster_state(cluster), instance) &&
-           strcmp(pipeline->holder, instance->current.worker->id) == 0 && pipeline->holder_epoch == instance->current.epoch;
+           strcmp(pipeline->holder, instance->current.worker->id) == 0 &&
+           pipeline->holder_epoch == instance->current.epoch;
 }
 
 static bool worker_is_settled(const struct cluster *cluster, const struct worker *worker)
@@ -233,20 +244,23 @@ const char *cluster_convergence_problem(struct cluster *cluster)
     const struct control *c = cluster_state(cluster);
     if (sim_leader(cluster->sim) == 0 || c == NULL) return "there is no leader";
     if (!sim_is_caught_up(cluster->sim)) return "the coordinators have different applied indexes";
-    MAP_EACH(entry, &c->instances) {
+    MAP_EACH (entry, &c->instances) {
         const struct instance *instance = entry->value;
         if (runs_as_assigned(cluster, instance)) continue;
-        const void *model = instance->current.worker == NULL ? NULL : sim_model(cluster->sim, instance->current.worker->id);
-        snprintf(problem, sizeof problem, "%s is %s on %s@%" PRIu64 ", worker state %s, broker session held by %s", instance->name,
-                 instance_status_name(instance->status), instance->current.worker == NULL ? "-" : instance->current.worker->id, instance->current.epoch,
+        const void *model =
+            instance->current.worker == NULL ? NULL : sim_model(cluster->sim, instance->current.worker->id);
+        snprintf(problem, sizeof problem, "%s is %s on %s@%" PRIu64 ", worker state %s, broker session held by %s",
+                 instance->name, instance_status_name(instance->status),
+                 instance->current.worker == NULL ? "-" : instance->current.worker->id, instance->current.epoch,
                  model == NULL ? "dead" : cluster_worker_state(model, instance->pipeline_id),
                  cluster_pipeline(cluster, instance->pipeline_id)->holder);
         return problem;
     }
-    MAP_EACH(entry, &c->workers) {
+    MAP_EACH (entry, &c->workers) {
         const struct worker *worker = entry->value;
         if (worker_is_settled(cluster, worker)) continue;
-        snprintf(problem, sizeof problem, "%s is %s with %u pipelines", worker->id, worker_status_name(worker->status), worker->assigned_count);
+        snprintf(problem, sizeof problem, "%s is %s with %u pipelines", worker->id, worker_status_name(worker->status),
+                 worker->assigned_count);
         return problem;
     }
     return c->migrations_open == 0 ? "" : "a migration is open";
@@ -260,7 +274,7 @@ bool cluster_is_converged(void *arg)
 bool cluster_is_replicated(void *arg)
 {
     if (!cluster_is_converged(arg)) return false;
-    MAP_EACH(entry, &cluster_state(arg)->instances)
+    MAP_EACH (entry, &cluster_state(arg)->instances)
         if (!((const struct instance *)entry->value)->standby.is_in_sync) return false;
     return true;
 }

@@ -39,7 +39,8 @@ struct cluster {
     uint32_t workers;
     uint32_t fail_percent; /* Percentage of pipeline starts that fail. */
     bool has_state; /* True if the pipelines are stateful. */
-    const char *unreachable_source; /* Programs with this source text use a second broker that is unreachable. May be NULL. */
+    const char
+        *unreachable_source; /* Programs with this source text use a second broker that is unreachable. May be NULL. */
     struct cluster_pipeline pipelines[CLUSTER_PIPELINES_MAX];
     uint32_t pipelines_count;
 };
@@ -90,7 +91,8 @@ const char *cluster_worker_state(const void *model, const char *pipeline_id);
 uint32_t cluster_worker_instances(const void *model);
 struct cluster_pipeline *cluster_pipeline(struct cluster *cluster, const char *pipeline_id);
 void cluster_note_epoch(struct cluster *cluster, const char *pipeline_id, uint64_t last_epoch);
-void cluster_note_runner(struct cluster *cluster, const char *pipeline_id, uint64_t epoch, const char *worker, uint64_t incarnation);
+void cluster_note_runner(struct cluster *cluster, const char *pipeline_id, uint64_t epoch, const char *worker,
+                         uint64_t incarnation);
 void cluster_violation(struct cluster *cluster, const char *message, const char *pipeline_id, uint64_t epoch);
 /* Returns a hash of the assignment's program and connector settings. */
 uint64_t cluster_program(const struct run_assignment *assignment);

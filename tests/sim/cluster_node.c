@@ -28,10 +28,12 @@ static void trace_event(struct app *app, const struct history_event *event)
     INVARIANT(rc == 0);
     const char *kind = history_kind_name(event->kind);
     if (event->subject_type == SUBJECT_MIGRATION)
-        sim_trace(sim, app->name, "%s %s %s>%s@%" PRIu64 "%s%s", kind, json_text_or(detail, "pipeline", ""), json_text_or(detail, "source_worker", ""),
-                  json_text_or(detail, "target_worker", ""), json_u64_or(detail, "epoch", 0), event->why[0] == '\0' ? "" : " ", event->why);
+        sim_trace(sim, app->name, "%s %s %s>%s@%" PRIu64 "%s%s", kind, json_text_or(detail, "pipeline", ""),
+                  json_text_or(detail, "source_worker", ""), json_text_or(detail, "target_worker", ""),
+                  json_u64_or(detail, "epoch", 0), event->why[0] == '\0' ? "" : " ", event->why);
     else if (event->subject_type == SUBJECT_PIPELINE)
-        sim_trace(sim, app->name, "%s %s %s@%" PRIu64, kind, event->subject_id, json_text_or(detail, "worker_id", ""), json_u64_or(detail, "epoch", 0));
+        sim_trace(sim, app->name, "%s %s %s@%" PRIu64, kind, event->subject_id, json_text_or(detail, "worker_id", ""),
+                  json_u64_or(detail, "epoch", 0));
     else if (event->kind != HISTORY_LEADER_CHANGED)
         sim_trace(sim, app->name, "%s %s", kind, event->subject_id);
     json_free(detail);
@@ -47,7 +49,7 @@ static void app_apply(void *self, uint64_t index)
 {
     struct app *app = self;
     struct replog_status status;
-    MAP_EACH(entry, &app->node.control->instances) {
+    MAP_EACH (entry, &app->node.control->instances) {
         const struct instance *instance = entry->value;
         INVARIANT(instance->current.epoch <= instance->last_epoch && instance->target.epoch <= instance->last_epoch);
         cluster_note_epoch(app->cluster, instance->pipeline_id, instance->last_epoch);
@@ -64,16 +66,23 @@ static uint64_t app_hash(const void *self)
 /* ---- Lifecycle ---- */
 static void read_options(struct app *app, uint32_t id)
 {
-    struct text_builder peers = { 0 }, why = { 0 };
+    struct text_builder peers = {0}, why = {0};
     char number[12], address[24];
     bool is_spare = id > app->cluster->coordinators;
-    for (uint32_t i = 1; i <= app->cluster->coordinators; i++) text_append_format(&peers, "%shttp://c%u:9100", i == 1 ? "" : ",", i);
+    for (uint32_t i = 1; i <= app->cluster->coordinators; i++)
+        text_append_format(&peers, "%shttp://c%u:9100", i == 1 ? "" : ",", i);
     (void)snprintf(number, sizeof number, "%u", id);
     (void)snprintf(address, sizeof address, "http://c%u:9100", id % 10);
-    char *argv[] = { "--ephemeral", "--bind", "0.0.0.0", "--raft-node-id", number, is_spare ? "--advertise-address" : "--raft-peers",
-                     is_spare ? address : peers.data, is_spare ? "--raft-join" : "--raft" };
-    struct option_sources sources = { .argc = ARRAY_COUNT(argv), .argv = argv };
-    struct option_rest rest = { 0 };
+    char *argv[] = {"--ephemeral",
+                    "--bind",
+                    "0.0.0.0",
+                    "--raft-node-id",
+                    number,
+                    is_spare ? "--advertise-address" : "--raft-peers",
+                    is_spare ? address : peers.data,
+                    is_spare ? "--raft-join" : "--raft"};
+    struct option_sources sources = {.argc = ARRAY_COUNT(argv), .argv = argv};
+    struct option_rest rest = {0};
     int rc = options_parse(coordinator_option_table, coordinator_option_count, &app->options, &sources, &rest, &why);
     if (rc == 0) rc = node_config_read(&app->node.config, &app->options, &why);
     if (rc != 0) fprintf(stderr, "%s\n", text_builder_cstr(&why));
@@ -84,7 +93,7 @@ static void read_options(struct app *app, uint32_t id)
 static void *app_create(struct sim *sim, uint32_t id, void *arg)
 {
     struct app *app = mem_zalloc(sizeof *app);
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     app->cluster = arg;
     app->cluster->sim = sim;
     app->policy = PLAN_POLICY_DEFAULT;
@@ -112,8 +121,13 @@ struct plan_input cluster_node_plan_input(void *app)
 {
     struct node *node = &((struct app *)app)->node;
     uint64_t now_ms = sim_now_ms(((struct app *)app)->cluster->sim);
-    return (struct plan_input){ .control = node->control, .liveness = &node->liveness, .policy = &((struct app *)app)->policy, .now_ms = now_ms,
-                                .wall_ms = now_ms + SIM_WALL_MS, .node = node->config.id, .ids = sim_rng(((struct app *)app)->cluster->sim) };
+    return (struct plan_input){.control = node->control,
+                               .liveness = &node->liveness,
+                               .policy = &((struct app *)app)->policy,
+                               .now_ms = now_ms,
+                               .wall_ms = now_ms + SIM_WALL_MS,
+                               .node = node->config.id,
+                               .ids = sim_rng(((struct app *)app)->cluster->sim)};
 }
 static void ignore(void *arg, int status, uint64_t index, int result)
 {
@@ -127,4 +141,5 @@ int cluster_node_propose(void *app, struct command *cmd)
     return rc;
 }
 
-const struct sim_app cluster_app = { .create = app_create, .destroy = app_destroy, .hash = app_hash, .on_apply = app_apply };
+const struct sim_app cluster_app = {
+    .create = app_create, .destroy = app_destroy, .hash = app_hash, .on_apply = app_apply};

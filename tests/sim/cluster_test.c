@@ -30,7 +30,7 @@ static const char *random_actor(struct cluster *cluster)
 static void wipe(struct cluster *cluster)
 {
     struct sim *sim = cluster->sim;
-    struct replog_status status = { 0 };
+    struct replog_status status = {0};
     if (sim_leader(sim) == 0 || !sim_is_caught_up(sim)) return;
     sim_status(sim, sim_leader(sim), &status);
     for (uint32_t i = 1; i <= cluster->coordinators; i++) {
@@ -73,8 +73,12 @@ static void fault(struct cluster *cluster)
 /* Runs one seed. Returns the time in milliseconds that the cluster took to converge, or UINT64_MAX if it did not. */
 static uint64_t run_seed(uint64_t seed, struct text_builder *trace)
 {
-    struct cluster *cluster = cluster_new(
-        &(struct cluster_options){ .coordinators = 3, .workers = 5, .seed = seed, .fail_percent = 5, .has_state = seed % 2 == 1, .snapshot_threshold = 60 });
+    struct cluster *cluster = cluster_new(&(struct cluster_options){.coordinators = 3,
+                                                                    .workers = 5,
+                                                                    .seed = seed,
+                                                                    .fail_percent = 5,
+                                                                    .has_state = seed % 2 == 1,
+                                                                    .snapshot_threshold = 60});
     struct sim *sim = cluster->sim;
     sim_run_ms(sim, 1500);
     bool is_deployed = cluster_deploy(cluster, "g", 6);
@@ -111,7 +115,7 @@ TEST(cluster_converges_after_random_faults)
 
 TEST(cluster_simulation_is_deterministic)
 {
-    struct text_builder first = { 0 }, second = { 0 };
+    struct text_builder first = {0}, second = {0};
     run_seed(99, &first);
     run_seed(99, &second);
     CHECK(first.length > 100);

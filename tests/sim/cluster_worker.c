@@ -73,10 +73,18 @@ static bool is_replacing(const struct run *run)
 }
 static void report(struct run *run, enum run_state state, bool needs_confirm)
 {
-    struct run_report message = { .pipeline_id = run->pipeline_id, .epoch = run->epoch, .state = state, .is_previous_running = is_replacing(run),
-                                .error = state == RUN_FAILED ? "broken" : state == RUN_STARTING && run->link != LINK_LOST ? "away" : NULL,
-                                .is_stateful = run->model->cluster->has_state, .has_state = run->last_input > 0, .state_lost = run->state_lost,
-                                .standby = run->link == LINK_IN_SYNC ? run->standby : 0, .standby_lost = run->link == LINK_LOST ? run->standby : 0 };
+    struct run_report message = {.pipeline_id = run->pipeline_id,
+                                 .epoch = run->epoch,
+                                 .state = state,
+                                 .is_previous_running = is_replacing(run),
+                                 .error = state == RUN_FAILED                               ? "broken"
+                                          : state == RUN_STARTING && run->link != LINK_LOST ? "away"
+                                                                                            : NULL,
+                                 .is_stateful = run->model->cluster->has_state,
+                                 .has_state = run->last_input > 0,
+                                 .state_lost = run->state_lost,
+                                 .standby = run->link == LINK_IN_SYNC ? run->standby : 0,
+                                 .standby_lost = run->link == LINK_LOST ? run->standby : 0};
     run->state = state;
     agent_report(run->model->agent, &message, needs_confirm);
 }
@@ -85,7 +93,7 @@ static void report(struct run *run, enum run_state state, bool needs_confirm)
 static void leave_savepoint(const struct run *run)
 {
     struct savepoint *savepoint = mem_zalloc(sizeof *savepoint);
-    *savepoint = (struct savepoint){ .epoch = run->epoch, .last_input = run->last_input };
+    *savepoint = (struct savepoint){.epoch = run->epoch, .last_input = run->last_input};
     free(map_put_cstr(&run->model->savepoints, run->pipeline_id, savepoint));
 }
 static void fetch_savepoint(struct run *run, const char *worker)
@@ -93,7 +101,8 @@ static void fetch_savepoint(struct run *run, const char *worker)
     struct sim *sim = run->model->cluster->sim;
     const struct model *model = sim_can_communicate(sim, run->model->name, worker) ? sim_model(sim, worker) : NULL;
     const struct savepoint *savepoint = model == NULL ? NULL : map_get_cstr(&model->savepoints, run->pipeline_id);
-    if (savepoint != NULL && savepoint->epoch == run->origin_epoch && savepoint->last_input > run->last_input) run->last_input = savepoint->last_input;
+    if (savepoint != NULL && savepoint->epoch == run->origin_epoch && savepoint->last_input > run->last_input)
+        run->last_input = savepoint->last_input;
 }
 /* Extracts the host name from a URL such as "http://w2:9000/path". */
 static void copy_host(char to[8], const char *url)
@@ -113,7 +122,8 @@ static void restore_state(struct run *run)
     if (is_superseded(run)) return;
     pipeline->newest_epoch = run->epoch;
     if (run->was_standby && run->last_input < pipeline->acknowledged)
-        cluster_violation(run->model->cluster, "a standby took over without all acknowledged inputs", run->pipeline_id, run->epoch);
+        cluster_violation(run->model->cluster, "a standby took over without all acknowledged inputs", run->pipeline_id,
+                          run->epoch);
     fetch_savepoint(run, run->model->name);
     for (const char *url = run->origin; *url != '\0'; url += strcspn(url, " "), url += strspn(url, " ")) {
         char host[8];
@@ -148,7 +158,8 @@ static void on_built(void *arg)
 {
     struct run *run = arg;
     net_timer_stop(&run->timer);
-    if (run->uses_second_broker && run->model->cluster->unreachable_source != NULL && (run->must_reach || !run->is_paused)) {
+    if (run->uses_second_broker && run->model->cluster->unreachable_source != NULL &&
+        (run->must_reach || !run->is_paused)) {
         if (!run->is_outage_reported) report(run, RUN_STARTING, false);
         run->is_outage_reported = true;
         run->timer = net_timer_start(run->model->loop, 1000, 0, on_built, run);
@@ -159,8 +170,10 @@ static void on_built(void *arg)
         run->link = LINK_LOST;
         run->is_waiting = true;
         report(run, RUN_STARTING, false);
-    } else if (run->is_paused) report(run, RUN_PREPARED, false);
-    else take_session(run);
+    } else if (run->is_paused)
+        report(run, RUN_PREPARED, false);
+    else
+        take_session(run);
 }
 static void remove_run(struct run *run)
 {
@@ -185,9 +198,15 @@ static int on_run(void *self, const struct run_assignment *assignment)
         cluster_pipeline(m->cluster, run->pipeline_id)->holder_epoch = assignment->epoch;
     if (run != NULL) remove_run(run);
     run = mem_zalloc(sizeof *run);
-    *run = (struct run){ .model = m, .epoch = assignment->epoch, .program = cluster_program(assignment), .is_paused = assignment->is_paused,
-                         .is_draining = assignment->is_draining, .state = RUN_STARTING, .must_reach = assignment->must_reach_brokers,
-                         .uses_second_broker = m->cluster->unreachable_source != NULL && strcmp(assignment->source, m->cluster->unreachable_source) == 0 };
+    *run = (struct run){.model = m,
+                        .epoch = assignment->epoch,
+                        .program = cluster_program(assignment),
+                        .is_paused = assignment->is_paused,
+                        .is_draining = assignment->is_draining,
+                        .state = RUN_STARTING,
+                        .must_reach = assignment->must_reach_brokers,
+                        .uses_second_broker = m->cluster->unreachable_source != NULL &&
+                                              strcmp(assignment->source, m->cluster->unreachable_source) == 0};
     (void)snprintf(run->pipeline_id, sizeof run->pipeline_id, "%s", assignment->pipeline_id);
     run->is_standby = assignment->is_standby;
     run->origin_epoch = assignment->origin.epoch;
@@ -218,7 +237,7 @@ static void on_stopped(void *arg)
     enum run_state state = run->is_draining ? RUN_DRAINED : RUN_STOPPED;
     char pipeline_id[sizeof run->pipeline_id];
     memcpy(pipeline_id, run->pipeline_id, sizeof pipeline_id);
-    struct run_report message = { .pipeline_id = pipeline_id, .epoch = run->epoch, .state = state };
+    struct run_report message = {.pipeline_id = pipeline_id, .epoch = run->epoch, .state = state};
     remove_run(run);
     agent_report(m->agent, &message, false);
 }
@@ -277,7 +296,9 @@ static struct run *standby_of(const struct run *run)
 {
     const struct model *model = sim_model(run->model->cluster->sim, run->standby_on);
     struct run *standby = model == NULL ? NULL : map_get_cstr(&model->runs, run->pipeline_id);
-    return standby != NULL && standby->epoch == run->standby && standby->is_standby && standby->state == RUN_PREPARED ? standby : NULL;
+    return standby != NULL && standby->epoch == run->standby && standby->is_standby && standby->state == RUN_PREPARED
+               ? standby
+               : NULL;
 }
 static void advance_sync(struct run *run, struct run *standby, bool has_responded)
 {
@@ -319,7 +340,9 @@ static void read_input(struct run *run)
 {
     struct cluster_pipeline *pipeline = cluster_pipeline(run->model->cluster, run->pipeline_id);
     if (is_superseded(run)) return;
-    if (run->last_input < pipeline->acknowledged) cluster_violation(run->model->cluster, "the state of a running pipeline lacks acknowledged inputs", run->pipeline_id, run->epoch);
+    if (run->last_input < pipeline->acknowledged)
+        cluster_violation(run->model->cluster, "the state of a running pipeline lacks acknowledged inputs",
+                          run->pipeline_id, run->epoch);
     if (!replicate(run)) return;
     pipeline->acknowledged = run->last_input;
     run->last_input++;
@@ -330,9 +353,11 @@ static void read_input(struct run *run)
 static void model_tick(void *self)
 {
     struct model *m = self;
-    MAP_EACH(entry, &m->runs) {
+    MAP_EACH (entry, &m->runs) {
         struct run *run = entry->value;
-        if (m->cluster->has_state && run->state == RUN_RUNNING && !run->is_stopping && !run->is_waiting && is_holder(run)) read_input(run);
+        if (m->cluster->has_state && run->state == RUN_RUNNING && !run->is_stopping && !run->is_waiting &&
+            is_holder(run))
+            read_input(run);
         if (run->state != RUN_RUNNING || run->is_stopping || run->is_waiting || is_holder(run)) continue;
         run->is_waiting = true;
         report(run, RUN_FENCED, true);
@@ -350,20 +375,39 @@ static void *model_create(struct sim *sim, const char *name, void *arg)
     (void)snprintf(address, sizeof address, "http://%s:9000", name);
     (void)!text_parse_u64(text_of(name + 1), 1000, &number);
     for (uint32_t i = 0; i < m->cluster->coordinators; i++) {
-        (void)snprintf(urls[i], sizeof urls[i], "http://c%u:9100", (unsigned)((number - 1 + i) % m->cluster->coordinators + 1));
+        (void)snprintf(urls[i], sizeof urls[i], "http://c%u:9100",
+                       (unsigned)((number - 1 + i) % m->cluster->coordinators + 1));
         list[i] = urls[i];
     }
     m->incarnation = sim_now_ms(sim) + SIM_WALL_MS;
     m->metrics = metrics_new();
     int rc = net_loop_open(&m->loop, NULL);
     INVARIANT(rc == 0);
-    m->agent = agent_open(&(struct agent_options){
-        .loop = m->loop, .metrics = m->metrics, .advertise_address = address, .bind = "0.0.0.0", .port = 9000, .cpu_cores = 4, .max_pipelines = 100,
-        .version = "sim",
-        .session = { .worker_id = name, .incarnation = m->incarnation, .urls = list, .urls_count = m->cluster->coordinators, .ping_interval_ms = 100,
-                     .ping_misses = 10, .seed = rng_next(sim_rng(sim)) },
-        .work = { .self = m, .run = on_run, .confirm = on_confirm, .drain = on_drain, .stop = on_end, .set_link = on_link,
-                  .reset_epochs = on_forget_epochs, .pending_state_bytes = on_states_left, .fill_heartbeat = on_fill_heartbeat, .on_exit = on_exit_code } });
+    m->agent = agent_open(&(struct agent_options){.loop = m->loop,
+                                                  .metrics = m->metrics,
+                                                  .advertise_address = address,
+                                                  .bind = "0.0.0.0",
+                                                  .port = 9000,
+                                                  .cpu_cores = 4,
+                                                  .max_pipelines = 100,
+                                                  .version = "sim",
+                                                  .session = {.worker_id = name,
+                                                              .incarnation = m->incarnation,
+                                                              .urls = list,
+                                                              .urls_count = m->cluster->coordinators,
+                                                              .ping_interval_ms = 100,
+                                                              .ping_misses = 10,
+                                                              .seed = rng_next(sim_rng(sim))},
+                                                  .work = {.self = m,
+                                                           .run = on_run,
+                                                           .confirm = on_confirm,
+                                                           .drain = on_drain,
+                                                           .stop = on_end,
+                                                           .set_link = on_link,
+                                                           .reset_epochs = on_forget_epochs,
+                                                           .pending_state_bytes = on_states_left,
+                                                           .fill_heartbeat = on_fill_heartbeat,
+                                                           .on_exit = on_exit_code}});
     return m;
 }
 /* Kills the worker, which also closes its broker connections. */
@@ -375,7 +419,7 @@ static void model_destroy(void *self)
         remove_run(map_next(&m->runs, &position)->value);
     }
     map_free(&m->runs);
-    MAP_EACH(entry, &m->savepoints) free(entry->value);
+    MAP_EACH (entry, &m->savepoints) free(entry->value);
     map_free(&m->savepoints);
     agent_close(m->agent, NULL, NULL);
     net_loop_stop(m->loop);
@@ -403,4 +447,4 @@ uint32_t cluster_worker_instances(const void *model)
     return (uint32_t)((const struct model *)model)->runs.count;
 }
 
-const struct sim_model cluster_worker = { .create = model_create, .destroy = model_destroy, .on_tick = model_tick };
+const struct sim_model cluster_worker = {.create = model_create, .destroy = model_destroy, .on_tick = model_tick};

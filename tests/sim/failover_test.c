@@ -6,7 +6,8 @@
  * w3. */
 static struct cluster *start_cluster(uint32_t workers, uint32_t pipelines, uint64_t seed)
 {
-    struct cluster *cluster = cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = workers, .seed = seed });
+    struct cluster *cluster =
+        cluster_new(&(struct cluster_options){.coordinators = 3, .workers = workers, .seed = seed});
     INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
     sim_run_ms(cluster->sim, 1000);
     INVARIANT(cluster_deploy(cluster, "g", pipelines));
@@ -34,13 +35,12 @@ TEST(killed_worker_fails_over_within_250_ms)
     sim_kill_worker(cluster->sim, "w1");
     CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 1000));
     CHECK(sim_now_ms(cluster->sim) - start_ms <= 250);
-    CHECK_TRACE(cluster->sim,
-                "[1591] c1 worker_lost w1\n"
-                "[1591] c1 migration_started p0 w1>w2@2 failover\n"
-                "[1591] c1 migration_started p3 w1>w3@2 failover\n"
-                "[1619] c1 migration_completed p0 w1>w2@2\n"
-                "[1636] c1 migration_completed p3 w1>w3@2\n"
-                "[1636] c1 worker_unhealthy w1\n");
+    CHECK_TRACE(cluster->sim, "[1591] c1 worker_lost w1\n"
+                              "[1591] c1 migration_started p0 w1>w2@2 failover\n"
+                              "[1591] c1 migration_started p3 w1>w3@2 failover\n"
+                              "[1619] c1 migration_completed p0 w1>w2@2\n"
+                              "[1636] c1 migration_completed p3 w1>w3@2\n"
+                              "[1636] c1 worker_unhealthy w1\n");
     cluster_free(cluster);
 }
 
@@ -56,12 +56,11 @@ TEST(frozen_worker_times_out_and_rejoins_without_pipelines)
     sim_resume(cluster->sim, "w2");
     CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 2000));
     CHECK(sim_now_ms(cluster->sim) - start_ms <= 2000);
-    CHECK_TRACE(cluster->sim,
-                "[2525] c1 worker_lost w2\n"
-                "[2525] c1 migration_started p1 w2>w1@2 failover\n"
-                "[2546] c1 migration_completed p1 w2>w1@2\n"
-                "[2546] c1 worker_unhealthy w2\n"
-                "[3100] c1 worker_recovered w2\n");
+    CHECK_TRACE(cluster->sim, "[2525] c1 worker_lost w2\n"
+                              "[2525] c1 migration_started p1 w2>w1@2 failover\n"
+                              "[2546] c1 migration_completed p1 w2>w1@2\n"
+                              "[2546] c1 worker_unhealthy w2\n"
+                              "[3100] c1 worker_recovered w2\n");
     cluster_free(cluster);
 }
 
@@ -77,7 +76,7 @@ TEST(workers_of_a_killed_coordinator_reconnect_without_moving_pipelines)
     sim_run_ms(cluster->sim, 10000);
     CHECK(cluster_is_converged(cluster));
     for (uint32_t i = 1; i <= 4; i++) {
-        char name[4] = { 'w', (char)('0' + i), '\0' };
+        char name[4] = {'w', (char)('0' + i), '\0'};
         CHECK_INT(control_worker(cluster_state(cluster), name)->coordinator, (i - 1) % 3 + 1);
     }
     cluster_free(cluster);
@@ -114,22 +113,20 @@ static struct cluster *killed_with_the_leader(const char *worker)
 TEST(new_leader_fails_over_a_worker_killed_with_the_old_leader)
 {
     struct cluster *cluster = killed_with_the_leader("w2");
-    CHECK_TRACE(cluster->sim,
-                "[2629] c1 worker_lost w2\n"
-                "[2629] c1 migration_started p1 w2>w1@2 failover\n"
-                "[2686] c1 migration_completed p1 w2>w1@2\n"
-                "[2686] c1 worker_unhealthy w2\n");
+    CHECK_TRACE(cluster->sim, "[2629] c1 worker_lost w2\n"
+                              "[2629] c1 migration_started p1 w2>w1@2 failover\n"
+                              "[2686] c1 migration_completed p1 w2>w1@2\n"
+                              "[2686] c1 worker_unhealthy w2\n");
     cluster_free(cluster);
 }
 
 TEST(worker_killed_with_its_coordinator_fails_over_after_the_grace_period)
 {
     struct cluster *cluster = killed_with_the_leader("w3");
-    CHECK_TRACE(cluster->sim,
-                "[5706] c1 worker_lost w3\n"
-                "[5706] c1 migration_started p2 w3>w1@2 failover\n"
-                "[5732] c1 migration_completed p2 w3>w1@2\n"
-                "[5732] c1 worker_unhealthy w3\n");
+    CHECK_TRACE(cluster->sim, "[5706] c1 worker_lost w3\n"
+                              "[5706] c1 migration_started p2 w3>w1@2 failover\n"
+                              "[5732] c1 migration_completed p2 w3>w1@2\n"
+                              "[5732] c1 worker_unhealthy w3\n");
     cluster_free(cluster);
 }
 
@@ -147,7 +144,7 @@ TEST(restarting_all_coordinators_restarts_no_pipelines)
     CHECK(cluster_is_converged(cluster));
     CHECK_TRACE(cluster->sim, "");
     for (uint32_t i = 0; i < 6; i++) {
-        char name[4] = { 'p', (char)('0' + i), '\0' };
+        char name[4] = {'p', (char)('0' + i), '\0'};
         CHECK_INT(epoch_of(cluster, name), 1);
     }
     cluster_free(cluster);
@@ -160,12 +157,11 @@ TEST(isolated_worker_fails_over_and_rejoins_without_pipelines)
     sim_run_ms(cluster->sim, 2000);
     sim_heal_all(cluster->sim);
     CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 3000));
-    CHECK_TRACE(cluster->sim,
-                "[2524] c1 worker_lost w1\n"
-                "[2524] c1 migration_started p0 w1>w2@2 failover\n"
-                "[2542] c1 migration_completed p0 w1>w2@2\n"
-                "[2542] c1 worker_unhealthy w1\n"
-                "[3594] c1 worker_recovered w1\n");
+    CHECK_TRACE(cluster->sim, "[2524] c1 worker_lost w1\n"
+                              "[2524] c1 migration_started p0 w1>w2@2 failover\n"
+                              "[2542] c1 migration_completed p0 w1>w2@2\n"
+                              "[2542] c1 worker_unhealthy w1\n"
+                              "[3594] c1 worker_recovered w1\n");
     cluster_free(cluster);
 }
 
@@ -182,7 +178,7 @@ TEST(worker_partitioned_from_its_coordinator_connects_to_another)
 /* Partitions c3 and w3 from the rest of the cluster. */
 static void partition(struct cluster *cluster)
 {
-    static const char *const minority[] = { "c3", "w3" }, *const majority[] = { "c1", "c2", "w1", "w2" };
+    static const char *const minority[] = {"c3", "w3"}, *const majority[] = {"c1", "c2", "w1", "w2"};
     for (size_t i = 0; i < ARRAY_COUNT(minority); i++)
         for (size_t k = 0; k < ARRAY_COUNT(majority); k++) sim_partition(cluster->sim, minority[i], majority[k]);
 }
@@ -243,11 +239,10 @@ TEST(drained_worker_hands_over_all_pipelines)
     CHECK(cluster_drain(cluster, "w1"));
     sim_run_ms(cluster->sim, 500);
     CHECK(cluster_is_converged(cluster));
-    CHECK_TRACE(cluster->sim,
-                "[1592] c1 worker_draining w1\n"
-                "[1596] c1 migration_started p0 w1>w2@2 drain\n"
-                "[1662] c1 migration_completed p0 w1>w2@2\n"
-                "[1662] c1 worker_drained w1\n");
+    CHECK_TRACE(cluster->sim, "[1592] c1 worker_draining w1\n"
+                              "[1596] c1 migration_started p0 w1>w2@2 drain\n"
+                              "[1662] c1 migration_completed p0 w1>w2@2\n"
+                              "[1662] c1 worker_drained w1\n");
     cluster_free(cluster);
 }
 
@@ -262,20 +257,19 @@ TEST(first_worker_to_return_after_a_total_outage_takes_over)
     uint64_t start_ms = sim_now_ms(cluster->sim);
     CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 2000));
     CHECK(sim_now_ms(cluster->sim) - start_ms <= 500);
-    CHECK_TRACE(cluster->sim,
-                "[1591] c1 worker_lost w1\n"
-                "[1591] c1 migration_started p0 w1>w2@2 failover\n"
-                "[1594] c1 worker_lost w2\n"
-                "[1594] c1 migration_failed p0 w1>w2@2 the target worker was lost\n"
-                "[1594] c1 placement_failed g/p0 w1@1\n"
-                "[1594] c1 placement_failed g/p1 w2@1\n"
-                "[6604] c1 worker_unhealthy w1\n"
-                "[6605] c1 worker_unhealthy w2\n"
-                "[7598] c1 worker_recovered w2\n"
-                "[7602] c1 placement_assigned g/p0 w2@3\n"
-                "[7602] c1 placement_assigned g/p1 w2@2\n"
-                "[7622] c1 placement_running g/p1 w2@2\n"
-                "[7650] c1 placement_running g/p0 w2@3\n");
+    CHECK_TRACE(cluster->sim, "[1591] c1 worker_lost w1\n"
+                              "[1591] c1 migration_started p0 w1>w2@2 failover\n"
+                              "[1594] c1 worker_lost w2\n"
+                              "[1594] c1 migration_failed p0 w1>w2@2 the target worker was lost\n"
+                              "[1594] c1 placement_failed g/p0 w1@1\n"
+                              "[1594] c1 placement_failed g/p1 w2@1\n"
+                              "[6604] c1 worker_unhealthy w1\n"
+                              "[6605] c1 worker_unhealthy w2\n"
+                              "[7598] c1 worker_recovered w2\n"
+                              "[7602] c1 placement_assigned g/p0 w2@3\n"
+                              "[7602] c1 placement_assigned g/p1 w2@2\n"
+                              "[7622] c1 placement_running g/p1 w2@2\n"
+                              "[7650] c1 placement_running g/p0 w2@3\n");
     cluster_free(cluster);
 }
 

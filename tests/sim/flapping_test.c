@@ -19,7 +19,7 @@ static bool is_w1_flapping(const struct cluster *cluster)
 /* Restarts w1 repeatedly and kills the leader halfway through. The next leader must still treat w1 as flapping. */
 static void flap(uint64_t seed)
 {
-    struct cluster *cluster = cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = 4, .seed = seed });
+    struct cluster *cluster = cluster_new(&(struct cluster_options){.coordinators = 3, .workers = 4, .seed = seed});
     INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
     sim_run_ms(cluster->sim, 1000);
     INVARIANT(cluster_deploy(cluster, "g", 8) && sim_run_until(cluster->sim, cluster_is_converged, cluster, 5000));

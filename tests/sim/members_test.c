@@ -7,7 +7,7 @@
 static void crash_random_member(struct cluster *cluster, uint32_t count)
 {
     struct sim *sim = cluster->sim;
-    char name[4] = { 'c', (char)('1' + rng_below(sim_rng(sim), count)), '\0' };
+    char name[4] = {'c', (char)('1' + rng_below(sim_rng(sim), count)), '\0'};
     if (!sim_is_alive(sim, name)) return;
     sim_run_ms(sim, rng_below(sim_rng(sim), 300));
     sim_kill(sim, name);
@@ -19,7 +19,9 @@ static void crash_random_member(struct cluster *cluster, uint32_t count)
 static void change(struct cluster *cluster, uint32_t node, bool is_added)
 {
     for (uint32_t i = 0; i < 20; i++) {
-        if (sim_run_until_leader(cluster->sim, 5000) != 0 && (control_member(cluster_state(cluster), node) != NULL) == is_added) break;
+        if (sim_run_until_leader(cluster->sim, 5000) != 0 &&
+            (control_member(cluster_state(cluster), node) != NULL) == is_added)
+            break;
         (void)cluster_change_members(cluster, node, is_added);
         crash_random_member(cluster, 5);
     }
@@ -27,7 +29,7 @@ static void change(struct cluster *cluster, uint32_t node, bool is_added)
 
 static uint32_t voters(struct cluster *cluster)
 {
-    struct replog_status status = { 0 };
+    struct replog_status status = {0};
     uint32_t leader = sim_leader(cluster->sim);
     if (leader != 0) sim_status(cluster->sim, leader, &status);
     return status.voters_count;
@@ -46,14 +48,15 @@ static bool has_three_voters(void *cluster)
 static void wait_or_fail(struct cluster *cluster, bool (*is_true)(void *arg), uint64_t seed)
 {
     if (!sim_run_until(cluster->sim, is_true, cluster, 20000))
-        test_fail(__FILE__, __LINE__, "seed %u: %u voters, %s\n%.*s", (unsigned)seed, voters(cluster), cluster_convergence_problem(cluster),
-                  TEXT_ARGS(sim_trace_text(cluster->sim)));
+        test_fail(__FILE__, __LINE__, "seed %u: %u voters, %s\n%.*s", (unsigned)seed, voters(cluster),
+                  cluster_convergence_problem(cluster), TEXT_ARGS(sim_trace_text(cluster->sim)));
 }
 
 /* Grows the Raft cluster to five members and then removes two, which may include the leader. */
 static void grow_and_shrink(uint64_t seed)
 {
-    struct cluster *cluster = cluster_new(&(struct cluster_options){ .coordinators = 3, .spares = 2, .workers = 3, .seed = seed, .snapshot_threshold = 60 });
+    struct cluster *cluster = cluster_new(&(struct cluster_options){
+        .coordinators = 3, .spares = 2, .workers = 3, .seed = seed, .snapshot_threshold = 60});
     struct sim *sim = cluster->sim;
     INVARIANT(cluster_deploy(cluster, "g", 4));
     sim_restart(sim, "c4");
@@ -67,7 +70,7 @@ static void grow_and_shrink(uint64_t seed)
         change(cluster, i == 0 ? first : second, false);
     }
     sim_run_ms(sim, 3000);
-    char removed[2][4] = { { 'c', (char)('0' + first) }, { 'c', (char)('0' + second) } };
+    char removed[2][4] = {{'c', (char)('0' + first)}, {'c', (char)('0' + second)}};
     for (uint32_t i = 0; i < 2; i++) sim_kill(sim, removed[i]);
     wait_or_fail(cluster, has_three_voters, seed);
     cluster_free(cluster);

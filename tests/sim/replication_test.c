@@ -37,7 +37,7 @@ static bool is_caught_up(void *sim)
 
 TEST(single_node_elects_itself_and_applies_commands)
 {
-    struct sim *sim = sim_new(&(struct sim_options){ .coordinators = 1, .seed = 1 });
+    struct sim *sim = sim_new(&(struct sim_options){.coordinators = 1, .seed = 1});
     CHECK_INT(sim_run_until_leader(sim, 1000), 1);
     CHECK_INT(sim_counter_add(sim, 1, 5, NULL, NULL), 0);
     sim_run_ms(sim, 100);
@@ -47,12 +47,12 @@ TEST(single_node_elects_itself_and_applies_commands)
 
 TEST(killed_leader_is_replaced_before_the_election_timeout)
 {
-    struct sim *sim = sim_new(&(struct sim_options){ .coordinators = 3, .seed = 7 });
+    struct sim *sim = sim_new(&(struct sim_options){.coordinators = 3, .seed = 7});
     uint32_t first = sim_run_until_leader(sim, 3000);
     CHECK(first != 0);
     CHECK_INT(sim_counter_add(sim, first, 3, NULL, NULL), 0);
     CHECK(sim_run_until(sim, is_caught_up, sim, 1000));
-    char name[] = { 'c', (char)('0' + first), '\0' };
+    char name[] = {'c', (char)('0' + first), '\0'};
     uint64_t killed_ms = sim_now_ms(sim);
     sim_kill(sim, name);
     uint32_t second = sim_run_until_leader(sim, 3000);
@@ -67,9 +67,9 @@ TEST(killed_leader_is_replaced_before_the_election_timeout)
 
 TEST(isolated_leader_steps_down_and_discards_uncommitted_entries)
 {
-    struct sim *sim = sim_new(&(struct sim_options){ .coordinators = 3, .seed = 11 });
+    struct sim *sim = sim_new(&(struct sim_options){.coordinators = 3, .seed = 11});
     uint32_t first = sim_run_until_leader(sim, 3000);
-    char name[] = { 'c', (char)('0' + first), '\0' };
+    char name[] = {'c', (char)('0' + first), '\0'};
     sim_isolate(sim, name);
     CHECK_INT(sim_counter_add(sim, first, 100, NULL, NULL), 0); /* This entry cannot be replicated. */
     sim_run_ms(sim, 2000);
@@ -85,9 +85,9 @@ TEST(isolated_leader_steps_down_and_discards_uncommitted_entries)
 
 TEST(frozen_leader_is_replaced_and_steps_down_when_resumed)
 {
-    struct sim *sim = sim_new(&(struct sim_options){ .coordinators = 3, .seed = 5 });
+    struct sim *sim = sim_new(&(struct sim_options){.coordinators = 3, .seed = 5});
     uint32_t first = sim_run_until_leader(sim, 3000);
-    char name[] = { 'c', (char)('0' + first), '\0' };
+    char name[] = {'c', (char)('0' + first), '\0'};
     sim_run_ms(sim, 500);
     sim_hang(sim, name);
     sim_run_ms(sim, 1500);
@@ -101,7 +101,7 @@ TEST(frozen_leader_is_replaced_and_steps_down_when_resumed)
 
 static void random_fault(struct sim *sim)
 {
-    char name[] = { 'c', (char)('1' + rng_below(sim_rng(sim), 3)), '\0' };
+    char name[] = {'c', (char)('1' + rng_below(sim_rng(sim), 3)), '\0'};
     switch (rng_below(sim_rng(sim), 5)) {
     case 0: sim_kill(sim, name); break;
     case 1: sim_hang(sim, name); break;
@@ -118,7 +118,7 @@ static void add_some(struct sim *sim, struct tally *tally, struct addition *addi
 {
     for (unsigned i = 0; i < count; i++) {
         uint32_t leader = sim_leader(sim);
-        additions[i] = (struct addition){ .tally = tally, .amount = 1 + i % 7 };
+        additions[i] = (struct addition){.tally = tally, .amount = 1 + i % 7};
         if (leader == 0 || sim_counter_add(sim, leader, additions[i].amount, on_added, &additions[i]) != 0) continue;
         tally->proposed += additions[i].amount;
         if (rng_below(sim_rng(sim), 3) == 0) sim_run_ms(sim, rng_below(sim_rng(sim), 6));
@@ -130,8 +130,8 @@ static void add_some(struct sim *sim, struct tally *tally, struct addition *addi
 
 static void run_seed(uint64_t seed, struct text_builder *trace)
 {
-    struct sim *sim = sim_new(&(struct sim_options){ .coordinators = 3, .seed = seed, .snapshot_threshold = 40 });
-    struct tally tally = { 0 };
+    struct sim *sim = sim_new(&(struct sim_options){.coordinators = 3, .seed = seed, .snapshot_threshold = 40});
+    struct tally tally = {0};
     struct addition *additions = calloc(ROUNDS * ADDITIONS, sizeof *additions);
     for (unsigned round = 0; round < ROUNDS; round++) {
         (void)sim_run_until_leader(sim, 3000);
@@ -159,7 +159,7 @@ TEST(acknowledged_commands_survive_random_faults)
 
 TEST(the_same_seed_gives_the_same_trace)
 {
-    struct text_builder first = { 0 }, second = { 0 }, other = { 0 };
+    struct text_builder first = {0}, second = {0}, other = {0};
     run_seed(99, &first);
     run_seed(99, &second);
     run_seed(100, &other);

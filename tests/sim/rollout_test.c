@@ -8,8 +8,8 @@
 
 static struct cluster *start_cluster(uint64_t seed, uint32_t fail_percent)
 {
-    struct cluster *cluster =
-        cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = 3, .seed = seed, .fail_percent = fail_percent, .has_state = seed % 3 == 2 });
+    struct cluster *cluster = cluster_new(&(struct cluster_options){
+        .coordinators = 3, .workers = 3, .seed = seed, .fail_percent = fail_percent, .has_state = seed % 3 == 2});
     INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
     sim_run_ms(cluster->sim, 1000);
     INVARIANT(cluster_deploy(cluster, "g", PIPELINES));
@@ -19,12 +19,13 @@ static struct cluster *start_cluster(uint64_t seed, uint32_t fail_percent)
 
 static struct spec *updated_spec(void)
 {
-    struct text_builder text = { 0 }, why = { 0 };
+    struct text_builder text = {0}, why = {0};
     struct json *root;
     struct json_error error;
     struct spec *spec;
     text_append_cstr(&text, "{\"name\":\"g\",\"pipelines\":[");
-    for (uint32_t i = 0; i < PIPELINES; i++) text_append_format(&text, "%s{\"name\":\"p%u\",\"source\":\"new\"}", i == 0 ? "" : ",", i);
+    for (uint32_t i = 0; i < PIPELINES; i++)
+        text_append_format(&text, "%s{\"name\":\"p%u\",\"source\":\"new\"}", i == 0 ? "" : ",", i);
     text_append_cstr(&text, "]}");
     INVARIANT(json_parse(&root, text_builder_view(&text), &error) == 0);
     INVARIANT(spec_parse(&spec, root, NULL, &why) == 0);
@@ -45,20 +46,23 @@ static void update(struct cluster *cluster)
     struct plan_input in = cluster_node_plan_input(app);
     struct spec *spec = updated_spec();
     uint32_t unplaced;
-    INVARIANT(cluster_node_propose(app, plan_group_put(&in, spec, NULL, NULL, group(cluster), VERSION_UPDATE, &unplaced)) == 0);
+    INVARIANT(cluster_node_propose(
+                  app, plan_group_put(&in, spec, NULL, NULL, group(cluster), VERSION_UPDATE, &unplaced)) == 0);
     spec_free(spec);
 }
 
 static uint32_t count_started(const struct cluster *cluster)
 {
     uint32_t started = 0;
-    for (uint32_t i = 0; i < group(cluster)->instances.count; i++) started += group(cluster)->instances.items[i]->roll == ROLL_STARTED;
+    for (uint32_t i = 0; i < group(cluster)->instances.count; i++)
+        started += group(cluster)->instances.items[i]->roll == ROLL_STARTED;
     return started;
 }
 
 static bool is_finished(void *cluster)
 {
-    return group(cluster)->last_version == 2 && group(cluster)->rollout.state != ROLLOUT_ROLLING && cluster_is_converged(cluster);
+    return group(cluster)->last_version == 2 && group(cluster)->rollout.state != ROLLOUT_ROLLING &&
+           cluster_is_converged(cluster);
 }
 
 /* Checks that every instance runs the group's active version. */
@@ -91,7 +95,7 @@ TEST(rollout_completes_after_a_crash_at_any_point)
 {
     for (uint64_t seed = 1; seed <= TEST_MANY(60, 8); seed++) {
         struct cluster *cluster = start_cluster(seed, 0);
-        char name[4] = { 'w', '1', '\0' };
+        char name[4] = {'w', '1', '\0'};
         update(cluster);
         sim_run_ms(cluster->sim, 5 + rng_below(sim_rng(cluster->sim), 120));
         if (seed % 2 == 0) {
@@ -124,12 +128,25 @@ static const char *idle_pipeline(struct cluster *cluster)
 static void random_fault(struct cluster *cluster)
 {
     struct sim *sim = cluster->sim;
-    char name[4] = { 'w', (char)('1' + rng_below(sim_rng(sim), cluster->workers)), '\0' };
+    char name[4] = {'w', (char)('1' + rng_below(sim_rng(sim), cluster->workers)), '\0'};
     switch (rng_below(sim_rng(sim), 4)) {
     case 0: (void)cluster_drain(cluster, name); return;
-    case 1: sim_kill(sim, name); sim_run_ms(sim, rng_below(sim_rng(sim), 3000)); sim_restart(sim, name); return;
-    case 2: sim_hang(sim, name); sim_run_ms(sim, 3000); sim_resume(sim, name); return;
-    default: name[0] = 'c'; sim_kill(sim, name); sim_run_ms(sim, 1000); sim_restart(sim, name); return;
+    case 1:
+        sim_kill(sim, name);
+        sim_run_ms(sim, rng_below(sim_rng(sim), 3000));
+        sim_restart(sim, name);
+        return;
+    case 2:
+        sim_hang(sim, name);
+        sim_run_ms(sim, 3000);
+        sim_resume(sim, name);
+        return;
+    default:
+        name[0] = 'c';
+        sim_kill(sim, name);
+        sim_run_ms(sim, 1000);
+        sim_restart(sim, name);
+        return;
     }
 }
 /* With even seeds the broker becomes reachable and the update completes. With odd seeds the update is rolled back. */
@@ -142,12 +159,13 @@ TEST(previous_program_survives_faults_while_an_update_waits)
         update(cluster);
         sim_run_ms(cluster->sim, rng_below(sim_rng(cluster->sim), 2000));
         random_fault(cluster);
-        for (uint64_t idle_ms = 0; sim_now_ms(cluster->sim) < 60000 && !is_finished(cluster); sim_run_ms(cluster->sim, 20)) {
+        for (uint64_t idle_ms = 0; sim_now_ms(cluster->sim) < 60000 && !is_finished(cluster);
+             sim_run_ms(cluster->sim, 20)) {
             idle_ms = idle_pipeline(cluster) == NULL ? 0 : idle_ms + 20;
             if (idle_ms > longest_ms) longest_ms = idle_ms;
             if (idle_ms > IDLE_MS_MAX) {
-                test_fail(__FILE__, __LINE__, "%.*s\nseed %u: pipeline %s was down for too long", TEXT_ARGS(sim_trace_text(cluster->sim)), (unsigned)seed,
-                          idle_pipeline(cluster));
+                test_fail(__FILE__, __LINE__, "%.*s\nseed %u: pipeline %s was down for too long",
+                          TEXT_ARGS(sim_trace_text(cluster->sim)), (unsigned)seed, idle_pipeline(cluster));
                 break;
             }
             if (seed % 2 == 0 && sim_now_ms(cluster->sim) > 20000) cluster->unreachable_source = NULL;

@@ -25,7 +25,8 @@ static struct sim_actor *find(const struct sim *sim, const char *name)
 /* Turns logging on or off. Logging is off while an actor is being killed, because its disk errors are expected. */
 static void set_log(bool is_on)
 {
-    log_configure(&(struct log_options){ .fd = is_on ? 2 : -1, .node = "sim", .level = test_setting("SIM_LOG", 0) != 0 ? LOG_DEBUG : LOG_ERROR });
+    log_configure(&(struct log_options){
+        .fd = is_on ? 2 : -1, .node = "sim", .level = test_setting("SIM_LOG", 0) != 0 ? LOG_DEBUG : LOG_ERROR});
 }
 
 /* ---- Actor lifecycle ---- */
@@ -51,7 +52,7 @@ static void begin_ticks(struct sim_actor *actor)
 {
     struct sim *sim = actor->sim;
     struct ticker *ticker = mem_zalloc(sizeof *ticker);
-    *ticker = (struct ticker){ .actor = actor, .incarnation = actor->incarnation };
+    *ticker = (struct ticker){.actor = actor, .incarnation = actor->incarnation};
     sim_schedule(sim, sim->now_ms + sim_random_ms(sim, sim->options.tick_ms), ticker_run, free, ticker);
 }
 
@@ -62,8 +63,10 @@ static void actor_start(struct sim_actor *actor)
     actor->is_alive = true;
     actor->is_hung = false;
     sim_enter(sim, actor->name);
-    if (actor->node != NULL) actor->self = sim->options.app->create(sim, actor->node->id, sim->options.arg);
-    else actor->self = sim->options.model->create(sim, actor->name, sim->options.arg);
+    if (actor->node != NULL)
+        actor->self = sim->options.app->create(sim, actor->node->id, sim->options.arg);
+    else
+        actor->self = sim->options.model->create(sim, actor->name, sim->options.arg);
     if (actor->node == NULL && sim->options.model->on_tick != NULL) begin_ticks(actor);
 }
 
@@ -296,13 +299,14 @@ static void set_defaults(struct sim_options *o)
     set_default(&o->disk_ms_max, 3);
     set_default(&o->tick_ms, 100);
     if (o->app == NULL) o->app = sim_counter_app();
-    INVARIANT(o->coordinators + o->spares <= SIM_COORDINATORS_MAX && o->workers <= SIM_WORKERS_MAX && (o->workers == 0 || o->model != NULL));
+    INVARIANT(o->coordinators + o->spares <= SIM_COORDINATORS_MAX && o->workers <= SIM_WORKERS_MAX &&
+              (o->workers == 0 || o->model != NULL));
 }
 
 static struct sim_actor *add_actor(struct sim *sim, char kind, unsigned number)
 {
     struct sim_actor *actor = &sim->actors[sim->actors_count];
-    *actor = (struct sim_actor){ .sim = sim, .index = sim->actors_count++ };
+    *actor = (struct sim_actor){.sim = sim, .index = sim->actors_count++};
     (void)snprintf(actor->name, sizeof actor->name, "%c%u", kind, number % 1000);
     return actor;
 }
@@ -328,7 +332,8 @@ struct sim *sim_new(const struct sim_options *options)
     wire_begin(sim);
     set_log(true);
     for (unsigned i = 0; i < sim->actors_count; i++)
-        if (i < sim->options.coordinators || i >= sim->options.coordinators + sim->options.spares) actor_start(&sim->actors[i]);
+        if (i < sim->options.coordinators || i >= sim->options.coordinators + sim->options.spares)
+            actor_start(&sim->actors[i]);
     return sim;
 }
 

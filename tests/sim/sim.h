@@ -79,7 +79,10 @@ void sim_partition_one_way(struct sim *sim, const char *from, const char *to);
 void sim_reset(struct sim *sim, const char *a, const char *b);
 void sim_isolate(struct sim *sim, const char *name); /* Blocks all traffic to and from an actor. */
 void sim_heal_all(struct sim *sim);
-static inline void sim_kill_worker(struct sim *sim, const char *name) { sim_kill(sim, name); }
+static inline void sim_kill_worker(struct sim *sim, const char *name)
+{
+    sim_kill(sim, name);
+}
 bool sim_is_alive(const struct sim *sim, const char *name); /* A hung actor counts as alive. */
 /* Returns true if both actors are alive, neither is hung, and no traffic between them is blocked. */
 bool sim_can_communicate(const struct sim *sim, const char *a, const char *b);

@@ -24,7 +24,8 @@ void sim_schedule(struct sim *sim, uint64_t at_ms, void (*run)(void *arg), void 
     }
     size_t at = sim->events_count++;
     uint64_t when = at_ms < sim->now_ms ? sim->now_ms : at_ms;
-    sim->events[at] = (struct sim_event){ .at_ms = when, .sequence = sim->sequence++, .run = run, .drop = drop, .arg = arg };
+    sim->events[at] =
+        (struct sim_event){.at_ms = when, .sequence = sim->sequence++, .run = run, .drop = drop, .arg = arg};
     for (; at > 0 && is_earlier(&sim->events[at], &sim->events[(at - 1) / 2]); at = (at - 1) / 2)
         swap(&sim->events[at], &sim->events[(at - 1) / 2]);
 }

@@ -106,10 +106,11 @@ static void on_timer(void *arg)
     timer->call = timer->repeat_ms == 0 ? NULL : wire_call(timer->loop, timer->repeat_ms, true, on_timer, timer);
     timer->fn(timer->arg);
 }
-struct net_timer *net_timer_start(struct net_loop *loop, uint64_t after_ms, uint64_t repeat_ms, net_timer_fn fn, void *arg)
+struct net_timer *net_timer_start(struct net_loop *loop, uint64_t after_ms, uint64_t repeat_ms, net_timer_fn fn,
+                                  void *arg)
 {
     struct net_timer *timer = mem_zalloc(sizeof *timer);
-    *timer = (struct net_timer){ .loop = virtual_of(loop), .repeat_ms = repeat_ms, .fn = fn, .arg = arg };
+    *timer = (struct net_timer){.loop = virtual_of(loop), .repeat_ms = repeat_ms, .fn = fn, .arg = arg};
     list_append(&loop->timers, &timer->node);
     timer->call = wire_call(timer->loop, after_ms, true, on_timer, timer);
     return timer;
@@ -168,7 +169,7 @@ static void kill_now(void *arg)
 struct connection *connection_new(struct net_loop *loop, const struct connection_events *events, void *self)
 {
     struct connection *c = mem_zalloc(sizeof *c);
-    *c = (struct connection){ .loop = loop, .events = events, .self = self, .is_input_wanted = true };
+    *c = (struct connection){.loop = loop, .events = events, .self = self, .is_input_wanted = true};
     loop_task_init(&c->kill_task, kill_now, c);
     list_append(&loop->connections, &c->node);
     return c;
@@ -181,7 +182,7 @@ void connection_discard(struct connection *c)
 }
 static void attach(struct connection *c, struct wire_stream *s)
 {
-    static const struct wire_events events = { .on_data = on_data, .on_end = on_end, .is_reading = is_reading };
+    static const struct wire_events events = {.on_data = on_data, .on_end = on_end, .is_reading = is_reading};
     c->wsi = (struct lws *)(void *)s;
     c->was_open = true;
     wire_attach(s, &events, c);
@@ -209,7 +210,7 @@ static void ignore_closed(void *self)
 }
 void connection_detach(struct connection *c)
 {
-    static const struct connection_events ignore_events = { .on_data = ignore_data, .on_closed = ignore_closed };
+    static const struct connection_events ignore_events = {.on_data = ignore_data, .on_closed = ignore_closed};
     c->events = &ignore_events;
     c->self = NULL;
 }
@@ -217,8 +218,10 @@ void connection_detach(struct connection *c)
 void connection_finish(struct connection *c, uint64_t flush_ms)
 {
     c->is_finishing = true;
-    if (stream_of(c) == NULL) connection_abort(c);
-    else wire_send(stream_of(c), NULL, 0, true);
+    if (stream_of(c) == NULL)
+        connection_abort(c);
+    else
+        wire_send(stream_of(c), NULL, 0, true);
     connection_set_deadline(c, flush_ms + 1000);
 }
 void connections_shorten_close_timeouts(struct net_loop *loop)
@@ -264,20 +267,24 @@ void connection_release_ip(struct connection *c)
     if (!c->counts_for_ip) return;
     c->counts_for_ip = false;
     uintptr_t count = (uintptr_t)map_get_cstr(&c->loop->accepted_by_ip, c->peer);
-    if (count > 1) map_put_cstr(&c->loop->accepted_by_ip, c->peer, (void *)(count - 1));
-    else map_remove_cstr(&c->loop->accepted_by_ip, c->peer);
+    if (count > 1)
+        map_put_cstr(&c->loop->accepted_by_ip, c->peer, (void *)(count - 1));
+    else
+        map_remove_cstr(&c->loop->accepted_by_ip, c->peer);
 }
 
 /* ---- Deadlines (checked at the same interval as in the real loop) ---- */
 static void on_sweep(void *arg)
 {
     struct net_loop *loop = arg;
-    LIST_EACH(node, &loop->connections) {
+    LIST_EACH (node, &loop->connections) {
         struct connection *c = container_of(node, struct connection, node);
         if (c->deadline_ms == 0 || c->deadline_ms > wire_sim()->now_ms || c->is_closing) continue;
         c->deadline_ms = 0;
-        if (c->is_finishing) connection_abort(c);
-        else if (c->events->on_deadline != NULL) c->events->on_deadline(c->self);
+        if (c->is_finishing)
+            connection_abort(c);
+        else if (c->events->on_deadline != NULL)
+            c->events->on_deadline(c->self);
     }
 }
 void connection_set_deadline(struct connection *c, uint64_t after_ms)
@@ -320,8 +327,8 @@ static void on_accept(void *self, struct wire_stream *s)
     struct listener *l = self;
     l->on_accept(l->self, (int)s->index, s->peer->actor->name, false);
 }
-int listener_open(struct listener **out, struct net_loop *loop, const char *address, uint16_t port, bool is_plain, listener_fn accept, void *self,
-                  struct text_builder *why)
+int listener_open(struct listener **out, struct net_loop *loop, const char *address, uint16_t port, bool is_plain,
+                  listener_fn accept, void *self, struct text_builder *why)
 {
     struct listener *l = mem_zalloc(sizeof *l);
     (void)address, (void)is_plain, (void)why;
@@ -429,6 +436,6 @@ void net_loop_close(struct net_loop *loop)
 /* Frees the loop and any timers that the killed process left running. */
 void wire_loop_free(struct virtual_loop *loop)
 {
-    LIST_EACH(node, &loop->loop.timers) free(container_of(node, struct net_timer, node));
+    LIST_EACH (node, &loop->loop.timers) free(container_of(node, struct net_timer, node));
     free(loop);
 }

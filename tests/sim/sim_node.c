@@ -11,7 +11,9 @@
 #include "tests/sim/sim_wire.h"
 
 #define SIM_LOG_FILE_BYTES 8192u /* Log files are small so that they rotate often. */
-#define DISK_CALLS_PER_BATCH 6u /* Approximate number of disk operations in a write batch that starts a new log file. */
+#define DISK_CALLS_PER_BATCH \
+    6u /* Approximate number of disk operations in a write batch that starts a new log file. \
+        */
 #define PROPOSAL_MS 5000u
 
 static struct sim *sim_of(const struct sim_node *node)
@@ -21,8 +23,8 @@ static struct sim *sim_of(const struct sim_node *node)
 
 void sim_violation(struct sim *sim, const char *message)
 {
-    fprintf(stderr, "seed %llu, [%llu]: %s\n%s", (unsigned long long)sim->options.seed, (unsigned long long)sim->now_ms, message,
-            text_builder_cstr(&sim->trace));
+    fprintf(stderr, "seed %llu, [%llu]: %s\n%s", (unsigned long long)sim->options.seed, (unsigned long long)sim->now_ms,
+            message, text_builder_cstr(&sim->trace));
     panic_at(__FILE__, __LINE__, message);
 }
 
@@ -42,7 +44,11 @@ int directory_open(struct directory *d, const char *path, uint32_t id, struct te
         fake_disk_free(&node->disk);
         fake_disk_init(&node->disk);
     }
-    *d = (struct directory){ .path = mem_strdup(path), .log_path = mem_strdup(path), .node = node->owner, .is_open = true, .is_new = !node->is_used };
+    *d = (struct directory){.path = mem_strdup(path),
+                            .log_path = mem_strdup(path),
+                            .node = node->owner,
+                            .is_open = true,
+                            .is_new = !node->is_used};
     return 0;
 }
 
@@ -58,7 +64,7 @@ void directory_close(struct directory *d)
 {
     free(d->path);
     free(d->log_path);
-    *d = (struct directory){ 0 };
+    *d = (struct directory){0};
 }
 
 uint32_t replog_stored_id(const char *path)
@@ -66,7 +72,8 @@ uint32_t replog_stored_id(const char *path)
     return node_at(path)->is_used ? (uint32_t)(node_at(path)->owner & 0xffff) : 0;
 }
 
-int replog_recover(const char *path, const char *address, uint64_t *index, uint64_t *term, struct text_builder *damage, struct text_builder *why)
+int replog_recover(const char *path, const char *address, uint64_t *index, uint64_t *term, struct text_builder *damage,
+                   struct text_builder *why)
 {
     (void)path, (void)address, (void)index, (void)term, (void)damage, (void)why;
     UNREACHABLE(); /* The simulation does not test disaster recovery. */
@@ -130,8 +137,10 @@ static void check_hashes(struct sim *sim, uint64_t index, uint64_t command, uint
     grow(&sim->state_hash, &sim->hashes_count, index);
     command |= 1;
     state |= 1;
-    if (sim->command_hash[index] != 0 && sim->command_hash[index] != command) sim_violation(sim, "nodes applied different commands at the same index");
-    if (sim->state_hash[index] != 0 && sim->state_hash[index] != state) sim_violation(sim, "nodes have different states at the same index");
+    if (sim->command_hash[index] != 0 && sim->command_hash[index] != command)
+        sim_violation(sim, "nodes applied different commands at the same index");
+    if (sim->state_hash[index] != 0 && sim->state_hash[index] != state)
+        sim_violation(sim, "nodes have different states at the same index");
     sim->command_hash[index] = command;
     sim->state_hash[index] = state;
 }
@@ -152,7 +161,8 @@ static int node_apply(void *self, uint64_t index, struct bytes command)
     struct sim_node *node = self;
     const struct sim_app *app = sim_of(node)->options.app;
     int result = node->app_options.machine.apply(node->app_options.machine.self, index, command);
-    check_hashes(sim_of(node), index, bytes_hash(BYTES_HASH_SEED, command.data, command.length), app->hash(node->actor->self));
+    check_hashes(sim_of(node), index, bytes_hash(BYTES_HASH_SEED, command.data, command.length),
+                 app->hash(node->actor->self));
     if (app->on_apply != NULL) app->on_apply(node->actor->self, index);
     return result;
 }
@@ -198,10 +208,13 @@ static void on_fatal(void *self, const char *message)
     sim_violation(sim_of(self), message);
 }
 
-int __real_replog_open(struct replog **out, uv_loop_t *loop, const struct replog_options *options, struct text_builder *why);
-int __wrap_replog_open(struct replog **out, uv_loop_t *loop, const struct replog_options *options, struct text_builder *why);
+int __real_replog_open(struct replog **out, uv_loop_t *loop, const struct replog_options *options,
+                       struct text_builder *why);
+int __wrap_replog_open(struct replog **out, uv_loop_t *loop, const struct replog_options *options,
+                       struct text_builder *why);
 
-int __wrap_replog_open(struct replog **out, uv_loop_t *loop, const struct replog_options *options, struct text_builder *why)
+int __wrap_replog_open(struct replog **out, uv_loop_t *loop, const struct replog_options *options,
+                       struct text_builder *why)
 {
     struct sim_node *node = wire_loop_of(loop)->actor->node;
     struct replog_options wrapped = *options;
@@ -209,7 +222,8 @@ int __wrap_replog_open(struct replog **out, uv_loop_t *loop, const struct replog
     wrapped.directory = node->actor->name;
     wrapped.log_file_bytes = SIM_LOG_FILE_BYTES;
     wrapped.snapshot_threshold = sim_of(node)->options.snapshot_threshold;
-    wrapped.machine = (struct replog_machine){ .self = node, .apply = node_apply, .snapshot = node_snapshot, .restore = node_restore };
+    wrapped.machine =
+        (struct replog_machine){.self = node, .apply = node_apply, .snapshot = node_snapshot, .restore = node_restore};
     wrapped.on_change = on_change;
     wrapped.on_applied = on_applied;
     wrapped.on_peer_gone = on_peer_gone;
@@ -224,8 +238,10 @@ int __wrap_replog_open(struct replog **out, uv_loop_t *loop, const struct replog
 void sim_status(const struct sim *sim, uint32_t id, struct replog_status *out)
 {
     const struct sim_node *node = &sim->nodes[id - 1];
-    if (node->log == NULL) *out = (struct replog_status){ .id = id };
-    else replog_status(node->log, out);
+    if (node->log == NULL)
+        *out = (struct replog_status){.id = id};
+    else
+        replog_status(node->log, out);
 }
 
 static void ignore(void *arg, int status, uint64_t index, int result)

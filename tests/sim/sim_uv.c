@@ -97,7 +97,7 @@ int uv_prepare_init(uv_loop_t *loop, uv_prepare_t *prepare)
 int uv_prepare_start(uv_prepare_t *prepare, uv_prepare_cb fn)
 {
     struct wire_prepare *own = mem_zalloc(sizeof *own);
-    *own = (struct wire_prepare){ .run = on_prepare, .arg = prepare };
+    *own = (struct wire_prepare){.run = on_prepare, .arg = prepare};
     prepare->prepare_cb = fn;
     prepare->u.reserved[0] = own;
     list_append(&wire_loop_of(prepare->loop)->prepares, &own->node);
@@ -126,7 +126,7 @@ int uv_queue_work(uv_loop_t *loop, uv_work_t *work, uv_work_cb run, uv_after_wor
 static void on_job(void *arg)
 {
     const struct backend_job *job = arg;
-    OWNED(bytes_buffer) result = { 0 };
+    OWNED(bytes_buffer) result = {0};
     job->run(job->arg, &result);
     job->done(job->arg, bytes_buffer_view(&result));
 }
@@ -150,7 +150,8 @@ static void on_resolved(void *arg)
     done(lookup, lookup->retcode, lookup->addrinfo);
 }
 
-int uv_getaddrinfo(uv_loop_t *loop, uv_getaddrinfo_t *lookup, uv_getaddrinfo_cb done, const char *host, const char *service, const struct addrinfo *hints)
+int uv_getaddrinfo(uv_loop_t *loop, uv_getaddrinfo_t *lookup, uv_getaddrinfo_cb done, const char *host,
+                   const char *service, const struct addrinfo *hints)
 {
     struct sim_actor *actor = wire_actor(host);
     struct found *found = actor == NULL ? NULL : mem_zalloc(sizeof *found);
@@ -159,9 +160,11 @@ int uv_getaddrinfo(uv_loop_t *loop, uv_getaddrinfo_t *lookup, uv_getaddrinfo_cb 
     lookup->retcode = actor == NULL ? UV_EAI_NONAME : 0;
     lookup->addrinfo = found == NULL ? NULL : &found->info;
     if (found != NULL) {
-        found->address = (struct sockaddr_in){ .sin_family = AF_INET, .sin_port = htons((uint16_t)atoi(service)),
-                                               .sin_addr.s_addr = htonl(FIRST_ADDRESS + actor->index) };
-        found->info = (struct addrinfo){ .ai_family = AF_INET, .ai_addr = (struct sockaddr *)&found->address, .ai_addrlen = sizeof found->address };
+        found->address = (struct sockaddr_in){.sin_family = AF_INET,
+                                              .sin_port = htons((uint16_t)atoi(service)),
+                                              .sin_addr.s_addr = htonl(FIRST_ADDRESS + actor->index)};
+        found->info = (struct addrinfo){
+            .ai_family = AF_INET, .ai_addr = (struct sockaddr *)&found->address, .ai_addrlen = sizeof found->address};
     }
     (void)wire_call(wire_loop_of(loop), 1, false, on_resolved, lookup);
     return 0;
@@ -186,7 +189,7 @@ static void on_data(void *self, struct bytes data)
     uv_stream_t *stream = (uv_stream_t *)tcp->handle;
     wire_enter(wire_loop_of(stream->loop));
     while (data.length > 0 && tcp->is_reading) {
-        uv_buf_t buffer = { 0 };
+        uv_buf_t buffer = {0};
         stream->alloc_cb((uv_handle_t *)stream, READ_BYTES, &buffer);
         size_t length = data.length < buffer.len ? data.length : buffer.len;
         memcpy(buffer.base, data.data, length);
@@ -200,7 +203,7 @@ static void on_end(void *self)
     struct tcp *tcp = self;
     uv_stream_t *stream = (uv_stream_t *)tcp->handle;
     wire_enter(wire_loop_of(stream->loop));
-    if (tcp->is_reading) stream->read_cb(stream, UV_EOF, &(uv_buf_t){ 0 });
+    if (tcp->is_reading) stream->read_cb(stream, UV_EOF, &(uv_buf_t){0});
 }
 
 static bool is_reading(const void *self)
@@ -210,7 +213,7 @@ static bool is_reading(const void *self)
 
 static void attach(struct tcp *tcp, struct wire_stream *stream)
 {
-    static const struct wire_events events = { .on_data = on_data, .on_end = on_end, .is_reading = is_reading };
+    static const struct wire_events events = {.on_data = on_data, .on_end = on_end, .is_reading = is_reading};
     tcp->stream = stream;
     stream->user_timeout_ms = tcp->user_timeout_ms;
     wire_attach(stream, &events, tcp);
@@ -270,7 +273,8 @@ int uv_tcp_connect(uv_connect_t *connect, uv_tcp_t *handle, const struct sockadd
     connect->cb = done;
     connect->handle = (uv_stream_t *)handle;
     handle->connect_req = connect;
-    tcp->dial = wire_dial(wire_loop_of(handle->loop), &wire_sim()->actors[ntohl(to->sin_addr.s_addr) - FIRST_ADDRESS], ntohs(to->sin_port), on_dialled, tcp);
+    tcp->dial = wire_dial(wire_loop_of(handle->loop), &wire_sim()->actors[ntohl(to->sin_addr.s_addr) - FIRST_ADDRESS],
+                          ntohs(to->sin_port), on_dialled, tcp);
     return 0;
 }
 
@@ -329,7 +333,8 @@ int uv_write(uv_write_t *write, uv_stream_t *stream, const uv_buf_t buffers[], u
     struct tcp *tcp = tcp_of((uv_handle_t *)stream);
     write->cb = done;
     write->error = tcp->stream == NULL || tcp->stream->is_closed ? UV_ECANCELED : 0;
-    for (unsigned i = 0; i < count && write->error == 0; i++) wire_send(tcp->stream, buffers[i].base, buffers[i].len, false);
+    for (unsigned i = 0; i < count && write->error == 0; i++)
+        wire_send(tcp->stream, buffers[i].base, buffers[i].len, false);
     (void)wire_call(wire_loop_of(stream->loop), 0, false, on_written, write);
     return 0;
 }

@@ -99,7 +99,7 @@ void wire_leave(void)
     struct virtual_loop *loop = wire.current;
     wire.current = NULL;
     if (loop == NULL || loop->is_dead) return;
-    LIST_EACH(node, &loop->prepares) {
+    LIST_EACH (node, &loop->prepares) {
         struct wire_prepare *prepare = container_of(node, struct wire_prepare, node);
         prepare->run(prepare->arg);
     }
@@ -129,10 +129,11 @@ static void on_call(void *arg)
     free(call);
 }
 
-struct wire_call *wire_call(struct virtual_loop *loop, uint64_t after_ms, bool is_timer, void (*run)(void *arg), void *arg)
+struct wire_call *wire_call(struct virtual_loop *loop, uint64_t after_ms, bool is_timer, void (*run)(void *arg),
+                            void *arg)
 {
     struct wire_call *call = mem_zalloc(sizeof *call);
-    *call = (struct wire_call){ .loop = loop, .run = run, .arg = arg, .is_timer = is_timer && after_ms > 0 };
+    *call = (struct wire_call){.loop = loop, .run = run, .arg = arg, .is_timer = is_timer && after_ms > 0};
     list_append(&loop->calls, &call->node);
     sim_schedule(wire.sim, wire.sim->now_ms + after_ms, on_call, free, call);
     return call;
@@ -148,7 +149,7 @@ void wire_cancel_call(struct wire_call **call)
 
 bool wire_flush_one(struct virtual_loop *loop)
 {
-    LIST_EACH(node, &loop->calls) {
+    LIST_EACH (node, &loop->calls) {
         struct wire_call *call = container_of(node, struct wire_call, node);
         if (call->is_timer) continue;
         make_call(call);
@@ -186,7 +187,8 @@ void wire_send(struct wire_stream *s, const void *data, size_t length, bool is_e
     struct wire_stream *to = s->peer;
     if (s->has_sent_fin) return;
     s->has_sent_fin = is_end;
-    struct segment *last = list_is_empty(&to->incoming) ? NULL : container_of(to->incoming.previous, struct segment, node);
+    struct segment *last =
+        list_is_empty(&to->incoming) ? NULL : container_of(to->incoming.previous, struct segment, node);
     uint64_t arrives_ms = wire.sim->now_ms + sim_random_ms(wire.sim, wire.sim->options.network_ms_max);
     if (arrives_ms < to->last_arrival_ms) arrives_ms = to->last_arrival_ms;
     if (last == NULL || is_end || last->is_end || last->arrives_ms != arrives_ms) {
@@ -248,15 +250,18 @@ static void on_incoming(void *arg)
         return;
     }
     struct segment *segment = container_of(s->incoming.next, struct segment, node);
-    bool is_blocked = s->peer->actor->is_blocked[s->actor->index], is_reading = s->events != NULL && s->events->is_reading(s->self);
+    bool is_blocked = s->peer->actor->is_blocked[s->actor->index],
+         is_reading = s->events != NULL && s->events->is_reading(s->self);
     if (is_blocked) (void)check_user_timeout(s->peer, segment);
     if (segment->arrives_ms > wire.sim->now_ms || s->actor->is_hung || is_blocked || !is_reading) {
         await_incoming(s, segment->arrives_ms > wire.sim->now_ms ? segment->arrives_ms : wire.sim->now_ms + RETRY_MS);
         return;
     }
     list_remove(&segment->node);
-    if (segment->is_end) s->events->on_end(s->self);
-    else s->events->on_data(s->self, bytes_buffer_view(&segment->bytes));
+    if (segment->is_end)
+        s->events->on_end(s->self);
+    else
+        s->events->on_data(s->self, bytes_buffer_view(&segment->bytes));
     segment_free(segment);
     await_incoming(s, wire.sim->now_ms);
 }
@@ -264,10 +269,11 @@ static void on_incoming(void *arg)
 static struct wire_stream *stream_new(struct sim_actor *actor)
 {
     struct wire_stream *s = mem_zalloc(sizeof *s);
-    *s = (struct wire_stream){ .index = wire.streams_count, .actor = actor, .incarnation = actor->incarnation };
+    *s = (struct wire_stream){.index = wire.streams_count, .actor = actor, .incarnation = actor->incarnation};
     list_init(&s->incoming);
     if ((wire.streams_count & (wire.streams_count - 1)) == 0)
-        wire.streams = mem_realloc_array(wire.streams, wire.streams_count == 0 ? 1 : 2 * wire.streams_count, sizeof *wire.streams);
+        wire.streams =
+            mem_realloc_array(wire.streams, wire.streams_count == 0 ? 1 : 2 * wire.streams_count, sizeof *wire.streams);
     wire.streams[wire.streams_count++] = s;
     INVARIANT(wire.streams_count < STREAMS_MAX);
     return s;
@@ -280,9 +286,10 @@ struct wire_stream *wire_stream_at(int at)
 
 /* ---- Listening and connecting ---- */
 
-void wire_listen(struct wire_port *port, struct virtual_loop *loop, uint16_t number, void (*on_accept)(void *self, struct wire_stream *stream), void *self)
+void wire_listen(struct wire_port *port, struct virtual_loop *loop, uint16_t number,
+                 void (*on_accept)(void *self, struct wire_stream *stream), void *self)
 {
-    *port = (struct wire_port){ .loop = loop, .port = number, .on_accept = on_accept, .self = self };
+    *port = (struct wire_port){.loop = loop, .port = number, .on_accept = on_accept, .self = self};
     list_append(&wire.ports, &port->node);
 }
 
@@ -296,7 +303,7 @@ struct wire_dial {
 
 static struct wire_port *find_port(const struct sim_actor *actor, uint16_t number)
 {
-    LIST_EACH(node, &wire.ports) {
+    LIST_EACH (node, &wire.ports) {
         struct wire_port *port = container_of(node, struct wire_port, node);
         if (port->loop->actor == actor && port->port == number && !port->loop->is_dead) return port;
     }
@@ -346,19 +353,21 @@ static void on_dial(void *arg)
         here->peer = stream_new(to);
         here->peer->peer = here;
         struct arrival *arrival = mem_zalloc(sizeof *arrival);
-        *arrival = (struct arrival){ .stream = here->peer, .port = done.port };
+        *arrival = (struct arrival){.stream = here->peer, .port = done.port};
         sim_schedule(wire.sim, wire.sim->now_ms, on_arrival, free, arrival);
     }
     wire_enter(done.from);
     done.on_done(done.self, here);
 }
 
-struct wire_dial *wire_dial(struct virtual_loop *loop, struct sim_actor *to, uint16_t port, wire_dialled_fn on_done, void *self)
+struct wire_dial *wire_dial(struct virtual_loop *loop, struct sim_actor *to, uint16_t port, wire_dialled_fn on_done,
+                            void *self)
 {
     struct wire_dial *dial = mem_zalloc(sizeof *dial);
     INVARIANT(to != NULL);
-    *dial = (struct wire_dial){ .from = loop, .to = to, .port = port, .on_done = on_done, .self = self };
-    sim_schedule(wire.sim, wire.sim->now_ms + sim_random_ms(wire.sim, wire.sim->options.network_ms_max), on_dial, free, dial);
+    *dial = (struct wire_dial){.from = loop, .to = to, .port = port, .on_done = on_done, .self = self};
+    sim_schedule(wire.sim, wire.sim->now_ms + sim_random_ms(wire.sim, wire.sim->options.network_ms_max), on_dial, free,
+                 dial);
     return dial;
 }
 
@@ -373,7 +382,7 @@ void wire_kill(struct sim_actor *actor)
 {
     for (uint32_t i = 0; i < wire.streams_count; i++)
         if (wire.streams[i]->actor == actor && !wire.streams[i]->is_closed) wire_close(wire.streams[i]);
-    LIST_EACH(node, &wire.loops) {
+    LIST_EACH (node, &wire.loops) {
         struct virtual_loop *loop = container_of(node, struct virtual_loop, node);
         if (loop->actor == actor) loop->is_dead = true;
     }
@@ -390,11 +399,12 @@ void wire_begin(struct sim *sim)
 void wire_end(void)
 {
     for (uint32_t i = 0; i < wire.streams_count; i++) {
-        while (!list_is_empty(&wire.streams[i]->incoming)) segment_free(container_of(wire.streams[i]->incoming.next, struct segment, node));
+        while (!list_is_empty(&wire.streams[i]->incoming))
+            segment_free(container_of(wire.streams[i]->incoming.next, struct segment, node));
         free(wire.streams[i]);
     }
     free(wire.streams);
-    LIST_EACH(node, &wire.loops) wire_loop_free(container_of(node, struct virtual_loop, node));
+    LIST_EACH (node, &wire.loops) wire_loop_free(container_of(node, struct virtual_loop, node));
     wire.streams = NULL;
     wire.streams_count = 0;
     wire.current = NULL;

@@ -35,7 +35,8 @@ struct wire_call {
     /* True for a timer with a nonzero delay. Teardown of a dead process skips such timers and runs all other calls. */
     bool is_timer;
 };
-struct wire_call *wire_call(struct virtual_loop *loop, uint64_t after_ms, bool is_timer, void (*run)(void *arg), void *arg);
+struct wire_call *wire_call(struct virtual_loop *loop, uint64_t after_ms, bool is_timer, void (*run)(void *arg),
+                            void *arg);
 void wire_cancel_call(struct wire_call **call);
 /* Runs the next pending non-timer call of a dead process. Returns false if there is none. */
 bool wire_flush_one(struct virtual_loop *loop);
@@ -78,7 +79,9 @@ void wire_reset(const struct sim_actor *a, const struct sim_actor *b); /* Closes
 /* Returns true if a partition is blocking data that the stream has sent. */
 bool wire_is_stuck(const struct wire_stream *stream);
 struct wire_stream *wire_stream_at(int at);
-#define WIRE_FIRST_FD (1 << 24) /* uv_tcp_open() treats the descriptor WIRE_FIRST_FD + i as the stream with index i. */
+#define WIRE_FIRST_FD \
+    (1 << 24) /* uv_tcp_open() treats the descriptor WIRE_FIRST_FD + i as the stream with index i. \
+               */
 
 struct wire_port {
     struct list node;
@@ -87,11 +90,13 @@ struct wire_port {
     void (*on_accept)(void *self, struct wire_stream *stream);
     void *self;
 };
-void wire_listen(struct wire_port *port, struct virtual_loop *loop, uint16_t number, void (*on_accept)(void *self, struct wire_stream *stream), void *self);
+void wire_listen(struct wire_port *port, struct virtual_loop *loop, uint16_t number,
+                 void (*on_accept)(void *self, struct wire_stream *stream), void *self);
 
 /* Called when a connection attempt completes. `stream` is NULL if the connection was refused. */
 typedef void (*wire_dialled_fn)(void *self, struct wire_stream *stream);
-struct wire_dial *wire_dial(struct virtual_loop *loop, struct sim_actor *to, uint16_t port, wire_dialled_fn on_done, void *self);
+struct wire_dial *wire_dial(struct virtual_loop *loop, struct sim_actor *to, uint16_t port, wire_dialled_fn on_done,
+                            void *self);
 void wire_cancel_dial(struct wire_dial *dial); /* Cancels a connection attempt without calling its callback. */
 
 struct sim_actor *wire_actor(const char *name); /* Returns NULL if no actor has this name. */

@@ -7,7 +7,8 @@
 
 static struct cluster *start_cluster(uint32_t workers, uint32_t pipelines, uint64_t seed)
 {
-    struct cluster *cluster = cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = workers, .seed = seed, .has_state = true });
+    struct cluster *cluster =
+        cluster_new(&(struct cluster_options){.coordinators = 3, .workers = workers, .seed = seed, .has_state = true});
     INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
     sim_run_ms(cluster->sim, 1000);
     INVARIANT(cluster_deploy(cluster, "g", pipelines));
@@ -30,11 +31,10 @@ TEST(standby_takes_over_from_a_killed_worker)
     sim_trace_clear(cluster->sim);
     sim_kill_worker(cluster->sim, "w1");
     CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 1000));
-    CHECK_TRACE(cluster->sim,
-                "[1864] c1 worker_lost w1\n"
-                "[1864] c1 migration_started p0 w1>w2@2 failover\n"
-                "[1877] c1 migration_completed p0 w1>w2@2\n"
-                "[1877] c1 worker_unhealthy w1\n");
+    CHECK_TRACE(cluster->sim, "[1864] c1 worker_lost w1\n"
+                              "[1864] c1 migration_started p0 w1>w2@2 failover\n"
+                              "[1877] c1 migration_completed p0 w1>w2@2\n"
+                              "[1877] c1 worker_unhealthy w1\n");
     CHECK_INT(states_lost(cluster), 0);
     cluster_free(cluster);
 }
@@ -85,7 +85,8 @@ static bool all_make_progress(struct cluster *cluster)
     bool has_progress = true;
     for (uint32_t i = 0; i < cluster->pipelines_count; i++) before[i] = cluster->pipelines[i].acknowledged;
     sim_run_ms(cluster->sim, 300);
-    for (uint32_t i = 0; i < cluster->pipelines_count; i++) has_progress &= cluster->pipelines[i].acknowledged > before[i];
+    for (uint32_t i = 0; i < cluster->pipelines_count; i++)
+        has_progress &= cluster->pipelines[i].acknowledged > before[i];
     return has_progress;
 }
 
@@ -94,8 +95,9 @@ static const char *one_fault(struct cluster *cluster)
 {
     struct sim *sim = cluster->sim;
     struct rng *r = sim_rng(sim);
-    char worker[] = { 'w', (char)('1' + rng_below(r, cluster->workers)), '\0' }, other[] = { 'w', (char)('1' + rng_below(r, cluster->workers)), '\0' };
-    char coordinator[] = { 'c', (char)('1' + rng_below(r, cluster->coordinators)), '\0' };
+    char worker[] = {'w', (char)('1' + rng_below(r, cluster->workers)), '\0'},
+         other[] = {'w', (char)('1' + rng_below(r, cluster->workers)), '\0'};
+    char coordinator[] = {'c', (char)('1' + rng_below(r, cluster->coordinators)), '\0'};
     switch (rng_below(r, 8)) {
     case 0:
     case 1:
@@ -103,7 +105,9 @@ static const char *one_fault(struct cluster *cluster)
     case 3: sim_kill(sim, coordinator); return "killed a coordinator";
     case 4: sim_hang(sim, worker); return "froze a worker";
     case 5: sim_isolate(sim, worker); return "isolated a worker";
-    case 6: if (strcmp(worker, other) != 0) sim_partition(sim, worker, other); return "partitioned two workers from each other";
+    case 6:
+        if (strcmp(worker, other) != 0) sim_partition(sim, worker, other);
+        return "partitioned two workers from each other";
     case 7: sim_partition(sim, worker, coordinator); return "partitioned a worker from a coordinator";
     }
     UNREACHABLE();
@@ -119,8 +123,9 @@ TEST(sequential_faults_lose_no_state)
         for (uint32_t i = 0; i <= FAULTS; i++) {
             bool is_replicated = sim_run_until(cluster->sim, cluster_is_replicated, cluster, 90000);
             if (!is_replicated || !all_make_progress(cluster) || states_lost(cluster) > 0) {
-                test_fail(__FILE__, __LINE__, "%.*s\nseed %u, fault %u (%s): %u states lost; %s", TEXT_ARGS(sim_trace_text(cluster->sim)), (unsigned)seed,
-                          (unsigned)i, fault, (unsigned)states_lost(cluster), cluster_convergence_problem(cluster));
+                test_fail(__FILE__, __LINE__, "%.*s\nseed %u, fault %u (%s): %u states lost; %s",
+                          TEXT_ARGS(sim_trace_text(cluster->sim)), (unsigned)seed, (unsigned)i, fault,
+                          (unsigned)states_lost(cluster), cluster_convergence_problem(cluster));
                 break;
             }
             fault = one_fault(cluster);

@@ -24,7 +24,14 @@ struct system_counts {
     uint64_t unmatched_releases; /* PUBREL packets with an unknown packet id. */
     uint64_t fences, stale; /* Fences that primaries set, and fences that stale standbys detected. */
 };
-enum system_marks { SYSTEM_KEEPS_MARKS, SYSTEM_REFUSES_MARKS, SYSTEM_FINDS_ANY_MARK, SYSTEM_FINDS_NO_MARK, SYSTEM_DISCONNECTS_ON_MARKS, SYSTEM_MARKS };
+enum system_marks {
+    SYSTEM_KEEPS_MARKS,
+    SYSTEM_REFUSES_MARKS,
+    SYSTEM_FINDS_ANY_MARK,
+    SYSTEM_FINDS_NO_MARK,
+    SYSTEM_DISCONNECTS_ON_MARKS,
+    SYSTEM_MARKS
+};
 
 /* ---- system_worker.c (the model's argument is the cluster) ---- */
 extern const struct sim_model system_model;

@@ -52,7 +52,8 @@ static void require(const struct system_broker *b, bool is_true, const char *pro
 {
     char message[160];
     if (is_true) return;
-    (void)snprintf(message, sizeof message, "%s (number %" PRIu64 ", %" PRIu64 " results so far)", problem, number, b->counts.results);
+    (void)snprintf(message, sizeof message, "%s (number %" PRIu64 ", %" PRIu64 " results so far)", problem, number,
+                   b->counts.results);
     sim_violation(wire_sim(), message);
 }
 /* Returns the most recent control state of any coordinator. A worker may act on an entry that only one coordinator has
@@ -66,12 +67,14 @@ static const struct control *newest_state(const struct cluster *cluster)
     }
     return newest;
 }
-static void require_replicated_to(const struct system_broker *b, const struct instance *instance, const struct worker *worker, uint64_t epoch, uint64_t number)
+static void require_replicated_to(const struct system_broker *b, const struct instance *instance,
+                                  const struct worker *worker, uint64_t epoch, uint64_t number)
 {
     const void *process = sim_model(wire_sim(), worker->id);
     uint64_t produced;
     if (process == NULL || !system_worker_results(process, instance->pipeline_id, epoch, &produced)) return;
-    require(b, produced >= number, "the standby lacks an input that was acknowledged or whose result was published", number);
+    require(b, produced >= number, "the standby lacks an input that was acknowledged or whose result was published",
+            number);
 }
 static void require_replicated(const struct system_broker *b, uint64_t number)
 {
@@ -80,9 +83,11 @@ static void require_replicated(const struct system_broker *b, uint64_t number)
     /* A fenced standby may be stale. Mark 1 is the last fence mark that a standby consumes. */
     if (group == NULL || (b->has_mark['1'] && b->mark_mode == SYSTEM_KEEPS_MARKS)) return;
     const struct instance *instance = group->instances.items[0];
-    bool is_promoted = instance->target.worker != NULL && (instance->target_was_standby || instance->ran_epoch == instance->target.epoch);
+    bool is_promoted = instance->target.worker != NULL &&
+                       (instance->target_was_standby || instance->ran_epoch == instance->target.epoch);
     if (is_promoted) require_replicated_to(b, instance, instance->target.worker, instance->target.epoch, number);
-    if (instance->standby.is_in_sync && !instance_is_source_gone(instance)) require_replicated_to(b, instance, instance->standby.worker, instance->standby.epoch, number);
+    if (instance->standby.is_in_sync && !instance_is_source_gone(instance))
+        require_replicated_to(b, instance, instance->standby.worker, instance->standby.epoch, number);
 }
 static uint64_t field_of(struct bytes payload, const char *name)
 {
@@ -98,8 +103,10 @@ static void deliver_result(struct system_broker *b, struct bytes payload)
     uint64_t number = field_of(payload, "n");
     require(b, number > b->counts.results, "a result was delivered twice", number);
     require(b, number == b->counts.results + 1, "a result is missing or out of order", number);
-    require(b, field_of(payload, "total") == number * (number + 1) / 2, "the state omits an input or counts it twice", number);
-    require(b, field_of(payload, "times") == b->times + field_of(payload, "at"), "the state does not match the published results", number);
+    require(b, field_of(payload, "total") == number * (number + 1) / 2, "the state omits an input or counts it twice",
+            number);
+    require(b, field_of(payload, "times") == b->times + field_of(payload, "at"),
+            "the state does not match the published results", number);
     b->times = field_of(payload, "times");
     b->counts.results++;
 }
@@ -111,17 +118,22 @@ static void send_bytes(const struct client *client, const void *data, size_t len
 }
 static void send_ack(const struct client *client, enum mqtt_type type, uint16_t id)
 {
-    OWNED(bytes_buffer) packet = { 0 };
+    OWNED(bytes_buffer) packet = {0};
     mqtt_ack_write(&packet, type, id);
     send_bytes(client, packet.data, packet.length);
 }
 static void send_input(const struct system_broker *b, const struct input *input, bool is_duplicate)
 {
-    OWNED(bytes_buffer) packet = { 0 };
+    OWNED(bytes_buffer) packet = {0};
     char payload[32];
     int length = snprintf(payload, sizeof payload, "{\"n\":%" PRIu64 "}", input->number);
-    mqtt_publish_write(&packet, &(struct mqtt_publish){ .topic = TEXT("in"), .payload = bytes_of(payload, (size_t)length), .id = input->id, .qos = 1,
-                                                        .is_duplicate = is_duplicate }, true);
+    mqtt_publish_write(&packet,
+                       &(struct mqtt_publish){.topic = TEXT("in"),
+                                              .payload = bytes_of(payload, (size_t)length),
+                                              .id = input->id,
+                                              .qos = 1,
+                                              .is_duplicate = is_duplicate},
+                       true);
     send_bytes(b->holder, packet.data, packet.length);
 }
 static uint32_t find_input(const struct system_broker *b, uint16_t id)
@@ -136,7 +148,7 @@ static void send_inputs(struct system_broker *b)
         if (b->reuses_ids) b->last_id = 0;
         do b->last_id = (uint16_t)(b->last_id % UINT16_MAX + 1);
         while (find_input(b, b->last_id) < b->inputs_count);
-        b->inputs[b->inputs_count] = (struct input){ .number = ++b->sent, .id = b->last_id };
+        b->inputs[b->inputs_count] = (struct input){.number = ++b->sent, .id = b->last_id};
         send_input(b, &b->inputs[b->inputs_count++], false);
     }
 }
@@ -161,12 +173,12 @@ static void on_connect(struct client *client, struct bytes body)
 {
     struct system_broker *b = client->broker;
     bool is_clean = (body.data[7] & 2) != 0; /* Only reachability probes connect with Clean Start. */
-    send_bytes(client, (uint8_t[]){ MQTT_CONNACK << 4, 6, !is_clean && b->has_session, 0, 3, 0x21, 0, WINDOW }, 8);
+    send_bytes(client, (uint8_t[]){MQTT_CONNACK << 4, 6, !is_clean && b->has_session, 0, 3, 0x21, 0, WINDOW}, 8);
     if (is_clean) return;
     sim_trace(wire_sim(), "broker", "%s connects", client->stream->peer->actor->name);
     if (b->holder != NULL) {
         /* Reason code 0x8e is "Session taken over". */
-        send_bytes(b->holder, (uint8_t[]){ MQTT_DISCONNECT << 4, 1, 0x8e }, 3);
+        send_bytes(b->holder, (uint8_t[]){MQTT_DISCONNECT << 4, 1, 0x8e}, 3);
         client_end(b->holder);
     }
     b->holder = client;
@@ -195,7 +207,8 @@ static void on_publish(struct system_broker *b, const struct mqtt_publish *publi
     require(b, publish->qos == 2, "a result was not published with QoS 2", number);
     require_replicated(b, number);
     if (result != NULL) {
-        bool is_same = result->payload.length == publish->payload.length && memcmp(result->payload.data, publish->payload.data, result->payload.length) == 0;
+        bool is_same = result->payload.length == publish->payload.length &&
+                       memcmp(result->payload.data, publish->payload.data, result->payload.length) == 0;
         require(b, is_same, "a result was retransmitted with a different payload", number);
         b->counts.results_repeated++;
     } else {
@@ -228,13 +241,17 @@ static uint8_t on_mark(struct system_broker *b, bool is_added, uint8_t letter)
 static void on_marks(struct client *client, bool is_added, struct bytes body)
 {
     struct system_broker *b = client->broker;
-    uint8_t response[32] = { is_added ? MQTT_SUBACK << 4 : MQTT_UNSUBACK << 4, 3, body.data[0], body.data[1], 0 };
+    uint8_t response[32] = {is_added ? MQTT_SUBACK << 4 : MQTT_UNSUBACK << 4, 3, body.data[0], body.data[1], 0};
     uint32_t count = 0;
     for (size_t at = 3; at < body.length; at += 2u + body.data[at + 1] + is_added)
         response[5 + count++] = on_mark(b, is_added, body.data[at + 1 + body.data[at + 1]]);
-    bool is_check = !is_added && count == 1, is_fence = is_added && count > 1, is_lost = is_check && b->responses_to_drop > 0;
-    if (is_check || is_fence) sim_trace(wire_sim(), "broker", "%s %s", client->stream->peer->actor->name, is_check ? "checks for a fence" : "sets its fence");
-    require(b, !(is_check || is_fence) || b->mark_mode == SYSTEM_KEEPS_MARKS, "a worker used a fence although the broker does not support fence marks", count);
+    bool is_check = !is_added && count == 1, is_fence = is_added && count > 1,
+         is_lost = is_check && b->responses_to_drop > 0;
+    if (is_check || is_fence)
+        sim_trace(wire_sim(), "broker", "%s %s", client->stream->peer->actor->name,
+                  is_check ? "checks for a fence" : "sets its fence");
+    require(b, !(is_check || is_fence) || b->mark_mode == SYSTEM_KEEPS_MARKS,
+            "a worker used a fence although the broker does not support fence marks", count);
     b->counts.fences += is_fence;
     b->counts.stale += is_check && !is_lost && response[5] == 0;
     b->responses_to_drop -= is_lost;
@@ -249,21 +266,30 @@ static void on_packet(struct client *client, const struct mqtt_frame *frame, str
     enum mqtt_type type = mqtt_frame_type(frame);
     uint16_t id = (uint16_t)(body.length < 2 ? 0 : body.data[0] << 8 | body.data[1]);
     b->is_subscribed |= type == MQTT_SUBSCRIBE;
-    if (type == MQTT_CONNECT) on_connect(client, body);
-    else if (type == MQTT_PUBACK) on_puback(b, id);
-    else if (type == MQTT_PUBREL) on_pubrel(b, id);
-    else if (type == MQTT_PUBLISH && mqtt_publish_read(frame->first, body, true, &publish) == 0) on_publish(b, &publish);
-    else if (type == MQTT_UNSUBSCRIBE || (type == MQTT_SUBSCRIBE && body.data[5] == '$')) on_marks(client, type == MQTT_SUBSCRIBE, body);
-    else if (type == MQTT_SUBSCRIBE) send_bytes(client, (uint8_t[]){ MQTT_SUBACK << 4, 4, body.data[0], body.data[1], 0, 1 }, 6);
-    else if (type == MQTT_PINGREQ) send_bytes(client, (uint8_t[]){ MQTT_PINGRESP << 4, 0 }, 2);
-    else require(b, type == MQTT_DISCONNECT, "the broker received an unexpected packet type", type);
+    if (type == MQTT_CONNECT)
+        on_connect(client, body);
+    else if (type == MQTT_PUBACK)
+        on_puback(b, id);
+    else if (type == MQTT_PUBREL)
+        on_pubrel(b, id);
+    else if (type == MQTT_PUBLISH && mqtt_publish_read(frame->first, body, true, &publish) == 0)
+        on_publish(b, &publish);
+    else if (type == MQTT_UNSUBSCRIBE || (type == MQTT_SUBSCRIBE && body.data[5] == '$'))
+        on_marks(client, type == MQTT_SUBSCRIBE, body);
+    else if (type == MQTT_SUBSCRIBE)
+        send_bytes(client, (uint8_t[]){MQTT_SUBACK << 4, 4, body.data[0], body.data[1], 0, 1}, 6);
+    else if (type == MQTT_PINGREQ)
+        send_bytes(client, (uint8_t[]){MQTT_PINGRESP << 4, 0}, 2);
+    else
+        require(b, type == MQTT_DISCONNECT, "the broker received an unexpected packet type", type);
 }
 static void on_data(void *self, struct bytes data)
 {
     struct client *client = self;
     struct mqtt_frame frame;
     bytes_buffer_append(&client->in, data.data, data.length);
-    while (mqtt_frame_read(bytes_buffer_view(&client->in), &frame) == 0 && client->in.length >= frame.head_bytes + frame.body_bytes) {
+    while (mqtt_frame_read(bytes_buffer_view(&client->in), &frame) == 0 &&
+           client->in.length >= frame.head_bytes + frame.body_bytes) {
         on_packet(client, &frame, bytes_of(client->in.data + frame.head_bytes, frame.body_bytes));
         bytes_buffer_consume(&client->in, frame.head_bytes + frame.body_bytes);
         if (mqtt_frame_type(&frame) != MQTT_DISCONNECT && !client->should_close) continue;
@@ -278,9 +304,9 @@ static bool is_reading(const void *self UNUSED)
 }
 static void on_accept(void *self, struct wire_stream *stream)
 {
-    static const struct wire_events events = { .on_data = on_data, .on_end = client_end, .is_reading = is_reading };
+    static const struct wire_events events = {.on_data = on_data, .on_end = client_end, .is_reading = is_reading};
     struct client *client = mem_zalloc(sizeof *client);
-    *client = (struct client){ .broker = self, .stream = stream };
+    *client = (struct client){.broker = self, .stream = stream};
     list_append(&client->broker->clients, &client->node);
     wire_attach(stream, &events, client);
 }
@@ -289,7 +315,7 @@ static void on_accept(void *self, struct wire_stream *stream)
 struct system_broker *system_broker_new(struct cluster *cluster)
 {
     struct system_broker *b = mem_zalloc(sizeof *b);
-    *b = (struct system_broker){ .cluster = cluster, .has_load = true };
+    *b = (struct system_broker){.cluster = cluster, .has_load = true};
     list_init(&b->clients);
     INVARIANT(net_loop_open(&b->loop, NULL) == 0);
     wire_listen(&b->port, wire_loop_of(net_loop_uv(b->loop)), 1883, on_accept, b);
@@ -298,7 +324,7 @@ struct system_broker *system_broker_new(struct cluster *cluster)
 }
 void system_broker_free(struct system_broker *b)
 {
-    LIST_EACH(node, &b->clients) client_end(container_of(node, struct client, node));
+    LIST_EACH (node, &b->clients) client_end(container_of(node, struct client, node));
     for (uint32_t i = 0; i < WINDOW; i++) bytes_buffer_free(&b->results[i].payload);
     list_remove(&b->port.node);
     net_timer_stop(&b->devices);

@@ -9,10 +9,14 @@
 #include "worker/mqtt/qos2.h"
 
 #define FAULTS 8
-#define PROGRAM "connector mq = mqtt(host: \\\"" SYSTEM_BROKER "\\\", port: 1883)\\n"                                                       \
-                "stream Out = Input.from(mq, topic: \\\"in\\\").emit(n, at: to_int(event_time()))"                                          \
-                ".emit(n, at, total: (prev(total) ?? 0) + n, times: (prev(times) ?? 0) + at).to(mq, topic: \\\"out\\\", qos: 2)\\n"
-#define UNREACHABLE_OUTPUT "connector away = mqtt(host: \\\"" SYSTEM_BROKER "\\\", port: 1)\\nstream Never = Out.where(n < 0).to(away, topic: \\\"never\\\")\\n"
+#define PROGRAM \
+    "connector mq = mqtt(host: \\\"" SYSTEM_BROKER "\\\", port: 1883)\\n" \
+    "stream Out = Input.from(mq, topic: \\\"in\\\").emit(n, at: to_int(event_time()))" \
+    ".emit(n, at, total: (prev(total) ?? 0) + n, times: (prev(times) ?? 0) + at).to(mq, topic: \\\"out\\\", qos: " \
+    "2)\\n"
+#define UNREACHABLE_OUTPUT \
+    "connector away = mqtt(host: \\\"" SYSTEM_BROKER \
+    "\\\", port: 1)\\nstream Never = Out.where(n < 0).to(away, topic: \\\"never\\\")\\n"
 
 static const struct instance *pipeline_of(const struct cluster *cluster)
 {
@@ -26,9 +30,10 @@ static struct system_broker *broker_of(const struct cluster *cluster)
 static bool is_replicated(void *arg)
 {
     const struct cluster *cluster = arg;
-    const struct instance *instance = sim_leader(cluster->sim) == 0 || !sim_is_caught_up(cluster->sim) ? NULL : pipeline_of(cluster);
+    const struct instance *instance =
+        sim_leader(cluster->sim) == 0 || !sim_is_caught_up(cluster->sim) ? NULL : pipeline_of(cluster);
     if (instance == NULL || instance->status != INSTANCE_RUNNING || !instance->standby.is_in_sync) return false;
-    MAP_EACH(entry, &cluster_state(cluster)->workers)
+    MAP_EACH (entry, &cluster_state(cluster)->workers)
         if (!worker_is_ready(entry->value)) return false;
     return true;
 }
@@ -43,7 +48,9 @@ static bool wait_until_settled(struct cluster *cluster)
 {
     for (uint32_t healthy_checks = 0; healthy_checks < 3; sim_run_ms(cluster->sim, 100)) {
         healthy_checks = is_replicated(cluster) && has_caught_up(cluster) ? healthy_checks + 1 : 0;
-        if (!sim_run_until(cluster->sim, is_replicated, cluster, 90000) || !sim_run_until(cluster->sim, has_caught_up, cluster, 90000)) return false;
+        if (!sim_run_until(cluster->sim, is_replicated, cluster, 90000) ||
+            !sim_run_until(cluster->sim, has_caught_up, cluster, 90000))
+            return false;
     }
     return is_replicated(cluster) || wait_until_settled(cluster);
 }
@@ -60,7 +67,8 @@ static void migrate(struct cluster *cluster, const char *to)
     struct plan_input in = cluster_node_plan_input(leader);
     enum placement_obstacle obstacle;
     struct command *command;
-    if (plan_migrate(&in, pipeline_of(cluster), control_worker(in.control, to), &obstacle, &command) == 0) (void)!cluster_node_propose(leader, command);
+    if (plan_migrate(&in, pipeline_of(cluster), control_worker(in.control, to), &obstacle, &command) == 0)
+        (void)!cluster_node_propose(leader, command);
 }
 static void partition_from_coordinators(struct cluster *cluster, const char *worker)
 {
@@ -108,7 +116,8 @@ static void lose_coordinators_and_standby(struct cluster *cluster, const char *s
     sim_run_ms(cluster->sim, 200);
     bool has_progress = system_broker_counts(broker_of(cluster)).results > before;
     if (has_progress != system_broker_keeps_marks(broker_of(cluster)))
-        sim_violation(cluster->sim, has_progress ? "the primary continued without a fence" : "the primary is waiting although the broker supports fences");
+        sim_violation(cluster->sim, has_progress ? "the primary continued without a fence"
+                                                 : "the primary is waiting although the broker supports fences");
 }
 /* Makes the primary fence its standby while it cannot reach the coordinators. The coordinators promote the standby at
  * about the same time or later. */
@@ -124,7 +133,7 @@ static void fault(struct cluster *cluster)
 {
     struct sim *sim = cluster->sim;
     const struct instance *instance = pipeline_of(cluster);
-    char primary[4], standby[4], third[] = "w1", coordinator[] = { 'c', (char)('1' + rng_below(sim_rng(sim), 3)), '\0' };
+    char primary[4], standby[4], third[] = "w1", coordinator[] = {'c', (char)('1' + rng_below(sim_rng(sim), 3)), '\0'};
     (void)snprintf(primary, sizeof primary, "%s", instance->current.worker->id);
     (void)snprintf(standby, sizeof standby, "%s", instance->standby.worker->id);
     while (strcmp(third, primary) == 0 || strcmp(third, standby) == 0) third[1]++;
@@ -133,23 +142,33 @@ static void fault(struct cluster *cluster)
     system_broker_drop_responses(broker_of(cluster), rng_below(sim_rng(sim), 4) == 0 ? 2 : 0);
     sim_trace(sim, "test", "fault %u, victim %s, primary %s, standby %s", choice, victim, primary, standby);
     switch (choice) {
-    case 0: case 1: sim_kill(sim, victim); return;
-    case 2: case 3: sim_hang(sim, victim); return;
+    case 0:
+    case 1: sim_kill(sim, victim); return;
+    case 2:
+    case 3: sim_hang(sim, victim); return;
     case 4: sim_isolate(sim, victim); return;
     case 5: sim_partition(sim, primary, standby); return;
     case 6: sim_partition(sim, primary, SYSTEM_BROKER); return;
     case 7: partition_from_coordinators(cluster, victim); return;
     case 8: system_broker_disconnect(broker_of(cluster)); return;
-    case 9: sim_kill(sim, coordinator); sim_kill(sim, victim); return;
+    case 9:
+        sim_kill(sim, coordinator);
+        sim_kill(sim, victim);
+        return;
     case 10: migrate(cluster, victim == standby ? third : standby); return;
-    case 11: migrate(cluster, victim == standby ? third : standby); sim_run_ms(sim, rng_below(sim_rng(sim), 40)); sim_kill(sim, primary); return;
+    case 11:
+        migrate(cluster, victim == standby ? third : standby);
+        sim_run_ms(sim, rng_below(sim_rng(sim), 40));
+        sim_kill(sim, primary);
+        return;
     case 12: update(cluster, ""); return;
     case 13: kill_while_an_update_waits(cluster, victim); return;
     case 14: lose_broker_and_stop(cluster, primary); return;
     case 15: connect_too_late(cluster, primary); return;
     case 16: lose_coordinators_and_standby(cluster, standby); return;
     case 17: sim_reset(sim, primary, standby); return;
-    case 18: case 19: fence_while_partitioned(cluster, primary, standby); return;
+    case 18:
+    case 19: fence_while_partitioned(cluster, primary, standby); return;
     }
     UNREACHABLE();
 }
@@ -166,11 +185,13 @@ static bool run_faults(struct cluster *cluster)
     for (uint32_t i = 0; i < FAULTS; i++) {
         if (!wait_until_settled(cluster)) return false;
         fault(cluster);
-        sim_run_ms(cluster->sim, rng_below(sim_rng(cluster->sim), rng_below(sim_rng(cluster->sim), 3) == 0 ? 4000 : 400));
+        sim_run_ms(cluster->sim,
+                   rng_below(sim_rng(cluster->sim), rng_below(sim_rng(cluster->sim), 3) == 0 ? 4000 : 400));
         cluster_repair(cluster);
     }
     system_broker_set_load(broker_of(cluster), false);
-    return wait_until_settled(cluster) && sim_run_until(cluster->sim, is_done, cluster, 90000) && pipeline_of(cluster)->states_lost == 0;
+    return wait_until_settled(cluster) && sim_run_until(cluster->sim, is_done, cluster, 90000) &&
+           pipeline_of(cluster)->states_lost == 0;
 }
 
 /* Set SIM_SEED=324 SIM_SEEDS=1 to repeat one seed, or SIM_SEEDS=10000 for a longer search. With even seeds, the broker
@@ -178,16 +199,20 @@ static bool run_faults(struct cluster *cluster)
 TEST(results_are_correct_and_delivered_exactly_once_under_faults)
 {
     uint64_t first = test_setting("SIM_SEED", 1), count = test_setting("SIM_SEEDS", TEST_MANY(30, 6));
-    struct system_counts sum = { 0 };
+    struct system_counts sum = {0};
     for (uint64_t seed = first; seed < first + count; seed++) {
-        struct cluster_options options = { .coordinators = 3, .workers = SYSTEM_WORKERS + 1, .seed = seed, .model = &system_model };
+        struct cluster_options options = {
+            .coordinators = 3, .workers = SYSTEM_WORKERS + 1, .seed = seed, .model = &system_model};
         struct cluster *cluster = cluster_new(&options);
         if (seed % 2 == 0) system_broker_reuse_ids(broker_of(cluster));
-        if (seed % 4 == 3) system_broker_set_marks(broker_of(cluster), (enum system_marks)(1 + seed / 4 % (SYSTEM_MARKS - 1)));
+        if (seed % 4 == 3)
+            system_broker_set_marks(broker_of(cluster), (enum system_marks)(1 + seed / 4 % (SYSTEM_MARKS - 1)));
         INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
         sim_run_ms(cluster->sim, 2000);
         update(cluster, "");
-        if (!run_faults(cluster)) test_fail(__FILE__, __LINE__, "%.*s\nseed %u: the pipeline stalled or lost state", TEXT_ARGS(sim_trace_text(cluster->sim)), (unsigned)seed);
+        if (!run_faults(cluster))
+            test_fail(__FILE__, __LINE__, "%.*s\nseed %u: the pipeline stalled or lost state",
+                      TEXT_ARGS(sim_trace_text(cluster->sim)), (unsigned)seed);
         struct system_counts counts = system_broker_counts(broker_of(cluster));
         sum.results += counts.results;
         sum.inputs_repeated += counts.inputs_repeated;
@@ -196,8 +221,8 @@ TEST(results_are_correct_and_delivered_exactly_once_under_faults)
         sum.stale += counts.stale;
         cluster_free(cluster);
     }
-    printf("%" PRIu64 " faults, %" PRIu64 " results; %" PRIu64 " inputs and %" PRIu64 " results were sent again\n", count * FAULTS, sum.results,
-           sum.inputs_repeated, sum.results_repeated);
+    printf("%" PRIu64 " faults, %" PRIu64 " results; %" PRIu64 " inputs and %" PRIu64 " results were sent again\n",
+           count * FAULTS, sum.results, sum.inputs_repeated, sum.results_repeated);
     printf("%" PRIu64 " fences, %" PRIu64 " stale standbys\n", sum.fences, sum.stale);
     CHECK(count == 1 || (sum.inputs_repeated > 0 && sum.results_repeated > 0));
     CHECK(count < 30 || sum.stale > 0); /* About one seed in three produces a stale standby. */
@@ -217,7 +242,8 @@ static uint64_t releases_after_crash(struct cluster *cluster)
 /* Releasing every possible packet id would send the broker 64,000 packets when a worker with 1,000 pipelines fails. */
 TEST(standby_releases_only_packet_ids_that_may_be_pending)
 {
-    struct cluster *cluster = cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = SYSTEM_WORKERS + 1, .seed = 1, .model = &system_model });
+    struct cluster *cluster = cluster_new(
+        &(struct cluster_options){.coordinators = 3, .workers = SYSTEM_WORKERS + 1, .seed = 1, .model = &system_model});
     INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
     sim_run_ms(cluster->sim, 2000);
     update(cluster, "");
@@ -244,7 +270,8 @@ TEST(standby_releases_only_packet_ids_that_may_be_pending)
  * arrive. */
 TEST(standby_repeats_unacknowledged_releases)
 {
-    struct cluster *cluster = cluster_new(&(struct cluster_options){ .coordinators = 3, .workers = SYSTEM_WORKERS + 1, .seed = 1, .model = &system_model });
+    struct cluster *cluster = cluster_new(
+        &(struct cluster_options){.coordinators = 3, .workers = SYSTEM_WORKERS + 1, .seed = 1, .model = &system_model});
     INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
     sim_run_ms(cluster->sim, 2000);
     update(cluster, "");

@@ -12,7 +12,8 @@
 /* ---- Link-time replacements for threads and the clock ---- */
 int __wrap_data_thread_start(struct data_thread **out);
 void __wrap_data_thread_join(struct data_thread *thread);
-int __wrap_mailbox_open(struct mailbox **out, uv_loop_t *loop, void (*on_item)(void *self, struct mailbox_item *item), void *self);
+int __wrap_mailbox_open(struct mailbox **out, uv_loop_t *loop, void (*on_item)(void *self, struct mailbox_item *item),
+                        void *self);
 void __wrap_mailbox_post(struct mailbox *mailbox, struct mailbox_item *item);
 void __wrap_mailbox_close(struct mailbox *mailbox, void (*done)(void *arg), void *arg);
 uint64_t __wrap_clock_event_ms(void);
@@ -39,10 +40,11 @@ static void on_mail(void *arg)
     mailbox->call = mailbox->first == NULL ? NULL : wire_call(mailbox->loop, 0, false, on_mail, mailbox);
     mailbox->on_item(mailbox->self, item);
 }
-int __wrap_mailbox_open(struct mailbox **out, uv_loop_t *loop, void (*on_item)(void *self, struct mailbox_item *item), void *self)
+int __wrap_mailbox_open(struct mailbox **out, uv_loop_t *loop, void (*on_item)(void *self, struct mailbox_item *item),
+                        void *self)
 {
     *out = mem_zalloc(sizeof **out);
-    **out = (struct mailbox){ .loop = wire_loop_of(loop), .on_item = on_item, .self = self };
+    **out = (struct mailbox){.loop = wire_loop_of(loop), .on_item = on_item, .self = self};
     return 0;
 }
 void __wrap_mailbox_post(struct mailbox *mailbox, struct mailbox_item *item)
@@ -50,7 +52,8 @@ void __wrap_mailbox_post(struct mailbox *mailbox, struct mailbox_item *item)
     item->next = NULL;
     *(mailbox->first == NULL ? &mailbox->first : &mailbox->last->next) = item;
     mailbox->last = item;
-    if (mailbox->call == NULL) mailbox->call = wire_call(mailbox->loop, rng_below(sim_rng(wire_sim()), 2), false, on_mail, mailbox);
+    if (mailbox->call == NULL)
+        mailbox->call = wire_call(mailbox->loop, rng_below(sim_rng(wire_sim()), 2), false, on_mail, mailbox);
 }
 void __wrap_mailbox_close(struct mailbox *mailbox, void (*done)(void *arg), void *arg)
 {
@@ -87,32 +90,48 @@ static void open_agent(struct node *node)
     const char *list[SIM_COORDINATORS_MAX];
     (void)snprintf(address, sizeof address, "http://%s:9000", node->worker_id);
     for (uint32_t i = 0; i < coordinators; i++) {
-        (void)snprintf(urls[i], sizeof urls[i], "http://c%u:9100", ((unsigned)node->worker_id[1] + i) % coordinators + 1);
+        (void)snprintf(urls[i], sizeof urls[i], "http://c%u:9100",
+                       ((unsigned)node->worker_id[1] + i) % coordinators + 1);
         list[i] = urls[i];
     }
-    node->agent = agent_open(&(struct agent_options){
-        .loop = node->loop, .metrics = node->metrics, .advertise_address = address, .bind = "0.0.0.0", .port = 9000, .cpu_cores = 4, .max_pipelines = 100,
-        .version = "sim", .work = node_work(node),
-        .session = { .worker_id = node->worker_id, .incarnation = clock_wall_ms(), .urls = list, .urls_count = coordinators,
-                     .ping_interval_ms = 100, .ping_misses = 10, .seed = rng_next(sim_rng(wire_sim())) } });
+    node->agent = agent_open(&(struct agent_options){.loop = node->loop,
+                                                     .metrics = node->metrics,
+                                                     .advertise_address = address,
+                                                     .bind = "0.0.0.0",
+                                                     .port = 9000,
+                                                     .cpu_cores = 4,
+                                                     .max_pipelines = 100,
+                                                     .version = "sim",
+                                                     .work = node_work(node),
+                                                     .session = {.worker_id = node->worker_id,
+                                                                 .incarnation = clock_wall_ms(),
+                                                                 .urls = list,
+                                                                 .urls_count = coordinators,
+                                                                 .ping_interval_ms = 100,
+                                                                 .ping_misses = 10,
+                                                                 .seed = rng_next(sim_rng(wire_sim()))}});
 }
 static struct node *worker_new(const char *name)
 {
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) why = {0};
     struct node *node = mem_zalloc(sizeof *node);
     (void)snprintf(node->worker_id, sizeof node->worker_id, "%s", name);
     list_init(&node->fetches);
     node->metrics = metrics_new();
     INVARIANT(net_loop_open(&node->loop, NULL) == 0);
     opening = wire_loop_of(net_loop_uv(node->loop));
-    struct host_options host = { .worker_id = name, .link = HOST_LINK_DOWN, .metrics = node->metrics,
-                                 .events = { .self = node, .on_state = node_on_state, .fetch_state = node_fetch_state } };
+    struct host_options host = {.worker_id = name,
+                                .link = HOST_LINK_DOWN,
+                                .metrics = node->metrics,
+                                .events = {.self = node, .on_state = node_on_state, .fetch_state = node_fetch_state}};
     INVARIANT(host_open(&node->host, net_loop_uv(node->loop), &host) == 0);
     node->backend = node_backend(node);
-    struct worker_api_options api = { .worker_id = node->worker_id, .api_key = "", .metrics = node->metrics, .backend = &node->backend };
+    struct worker_api_options api = {
+        .worker_id = node->worker_id, .api_key = "", .metrics = node->metrics, .backend = &node->backend};
     INVARIANT(worker_api_open(&node->api, node->loop, &api) == 0);
-    INVARIANT(http_server_open(&node->server, node->loop, &(struct http_server_options){ .bind = "0.0.0.0", .port = 9000 }, worker_api_handler(node->api),
-                               &why) == 0);
+    INVARIANT(http_server_open(&node->server, node->loop,
+                               &(struct http_server_options){.bind = "0.0.0.0", .port = 9000},
+                               worker_api_handler(node->api), &why) == 0);
     worker_api_set_server(node->api, node->server);
     open_agent(node);
     return node;
@@ -143,12 +162,14 @@ static void destroy(void *model)
     system_broker_free(model);
     broker = NULL;
 }
-const struct sim_model system_model = { .create = create, .destroy = destroy };
+const struct sim_model system_model = {.create = create, .destroy = destroy};
 
 bool system_worker_results(const void *worker, const char *pipeline_id, uint64_t epoch, uint64_t *count)
 {
     const struct pipeline_slot *entry = host_slot(((const struct node *)worker)->host, pipeline_id);
-    const struct instance *instance = entry == NULL ? NULL : entry->instance != NULL && entry->instance->epoch == epoch ? entry->instance : entry->next;
+    const struct instance *instance = entry == NULL                                                ? NULL
+                                      : entry->instance != NULL && entry->instance->epoch == epoch ? entry->instance
+                                                                                                   : entry->next;
     if (instance == NULL || instance->epoch != epoch) return false;
     *count = instance->channels[0].last_output_number;
     return true;

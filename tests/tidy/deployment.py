@@ -7,10 +7,19 @@ DOCKERFILE = "docker/Dockerfile"
 # Packages of `.ci/install build` that the build stage of the image does not need.
 NOT_IN_IMAGES = {"git", "ca-certificates", "libwebsockets-evlib-uv"}
 # Syntax that is not portable between Docker builders, or between Compose v2 and docker-compose 1.29.
-NOT_FOR_EVERY_BUILDER = [(r"^#\s*syntax\s*=", "an external frontend"), (r"^RUN --\w+", "a flag of RUN"), (r"^(RUN|COPY)\b.*<<", "a here-document")]
-NOT_FOR_EVERY_COMPOSE = [(r"^version:", "obsolete in Compose v2"), (r"^name:", "unknown to 1.29: set COMPOSE_PROJECT_NAME"), (r"^include:", "unknown to 1.29"),
-                         (r"\$\{[^}]*\$\{", "1.29 takes a nested default literally"), (r"\bstart_interval:", "unknown to 1.29"),
-                         (r"\brestart: true", "unknown to 1.29 in depends_on")]
+NOT_FOR_EVERY_BUILDER = [
+    (r"^#\s*syntax\s*=", "an external frontend"),
+    (r"^RUN --\w+", "a flag of RUN"),
+    (r"^(RUN|COPY)\b.*<<", "a here-document"),
+]
+NOT_FOR_EVERY_COMPOSE = [
+    (r"^version:", "obsolete in Compose v2"),
+    (r"^name:", "unknown to 1.29: set COMPOSE_PROJECT_NAME"),
+    (r"^include:", "unknown to 1.29"),
+    (r"\$\{[^}]*\$\{", "1.29 takes a nested default literally"),
+    (r"\bstart_interval:", "unknown to 1.29"),
+    (r"\brestart: true", "unknown to 1.29 in depends_on"),
+]
 
 
 def tracked(root):
@@ -53,7 +62,10 @@ def check_compose(root, find):
                 if re.search(pattern, line) and not line.lstrip().startswith("#"):
                     find(name, number, why)
             match = re.match(r"\s+([\w-]+): \{ condition: (\w+) \}", line)
-            if match and (match[1] not in services or match[2] not in ("service_healthy", "service_started", "service_completed_successfully")):
+            if match and (
+                match[1] not in services
+                or match[2] not in ("service_healthy", "service_started", "service_completed_successfully")
+            ):
                 find(name, number, f"waits for {match[1]} to be {match[2]}: no such service or condition")
 
 

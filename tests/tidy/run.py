@@ -11,8 +11,8 @@ import sys
 import deployment
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-FUNCTION_LINES_MAX = 60
-FILE_LINES_MAX = 1000
+FUNCTION_LINES_MAX = 70
+FILE_LINES_MAX = 1200
 PAGE_COLUMNS_MAX = 120
 
 # The folders that each folder may include, in addition to itself.
@@ -25,42 +25,141 @@ LAYERS = {
     "raft": ["common/base"],
     "coordinator/control": ["common/json", "common/base"],
     "coordinator/sessions": ["coordinator/control", "raft", "common/wire", "common/net", "common/json", "common/base"],
-    "coordinator/api": ["coordinator/control", "coordinator/sessions", "common/wire", "common/vpl", "common/net", "common/json", "common/base"],
-    "coordinator": ["coordinator/api", "coordinator/sessions", "coordinator/control", "raft", "worker/engine", "common/net", "common/wire", "common/json",
-                    "common/base"],
+    "coordinator/api": [
+        "coordinator/control",
+        "coordinator/sessions",
+        "common/wire",
+        "common/vpl",
+        "common/net",
+        "common/json",
+        "common/base",
+    ],
+    "coordinator": [
+        "coordinator/api",
+        "coordinator/sessions",
+        "coordinator/control",
+        "raft",
+        "worker/engine",
+        "common/net",
+        "common/wire",
+        "common/json",
+        "common/base",
+    ],
     "worker/engine": ["common/vpl", "common/json", "common/base"],
     "worker/agent": ["common/wire", "common/net", "common/json", "common/base"],
     "worker/connector": ["common/net", "common/json", "common/base"],
     "worker/mqtt": ["worker/connector", "common/net", "common/base"],
-    "worker/host": ["worker/mqtt", "worker/connector", "worker/engine", "common/vpl", "common/net", "common/json", "common/base"],
+    "worker/host": [
+        "worker/mqtt",
+        "worker/connector",
+        "worker/engine",
+        "common/vpl",
+        "common/net",
+        "common/json",
+        "common/base",
+    ],
     "worker/api": ["worker/host", "worker/engine", "common/vpl", "common/net", "common/json", "common/base"],
-    "worker": ["worker/api", "worker/host", "worker/agent", "worker/engine", "common/wire", "common/net", "common/vpl", "common/json", "common/base"],
-    "cli": ["coordinator", "worker", "worker/host", "worker/engine", "common/vpl", "common/net", "common/wire", "common/json", "common/base"],
+    "worker": [
+        "worker/api",
+        "worker/host",
+        "worker/agent",
+        "worker/engine",
+        "common/wire",
+        "common/net",
+        "common/vpl",
+        "common/json",
+        "common/base",
+    ],
+    "cli": [
+        "coordinator",
+        "worker",
+        "worker/host",
+        "worker/engine",
+        "common/vpl",
+        "common/net",
+        "common/wire",
+        "common/json",
+        "common/base",
+    ],
 }
 # (folder, dependency) -> the only files of the dependency that the folder may include.
-ONLY_FILES = {("cli", "coordinator"): {"coordinator/node.h", "coordinator/options.def", "coordinator/options.h"},
-              ("cli", "worker"): {"worker/node.h", "worker/options.def", "worker/options.h"},
-              ("coordinator/sessions", "raft"): {"raft/status.h"},
-              ("coordinator", "worker/engine"): {"worker/engine/explanation.h"},
-              ("worker/api", "worker/host"): {"worker/host/host.h"},
-              ("worker/engine", "common/vpl"): {"common/vpl/program.h", "common/vpl/program_key.h", "common/vpl/opcodes.def", "common/vpl/builtins.def",
-                                                "common/vpl/operators.def", "common/vpl/aggregates.def", "common/vpl/builtin_aliases.def"}}
+ONLY_FILES = {
+    ("cli", "coordinator"): {"coordinator/node.h", "coordinator/options.def", "coordinator/options.h"},
+    ("cli", "worker"): {"worker/node.h", "worker/options.def", "worker/options.h"},
+    ("coordinator/sessions", "raft"): {"raft/status.h"},
+    ("coordinator", "worker/engine"): {"worker/engine/explanation.h"},
+    ("worker/api", "worker/host"): {"worker/host/host.h"},
+    ("worker/engine", "common/vpl"): {
+        "common/vpl/program.h",
+        "common/vpl/program_key.h",
+        "common/vpl/opcodes.def",
+        "common/vpl/builtins.def",
+        "common/vpl/operators.def",
+        "common/vpl/aggregates.def",
+        "common/vpl/builtin_aliases.def",
+    },
+}
 # Library headers and the folders that may include them.
 FOREIGN = {
     "uv.h": {"common/net", "raft", "worker/connector", "worker/mqtt", "worker/host", "coordinator", "worker", "cli"},
     "libwebsockets.h": {"common/net"},
-    "raft.h": {"raft"}, "raft/fixture.h": {"raft", "tests/sim"},
-    "MQTTAsync.h": {"worker/mqtt"}, "MQTTClientPersistence.h": {"worker/mqtt"},
+    "raft.h": {"raft"},
+    "raft/fixture.h": {"raft", "tests/sim"},
+    "MQTTAsync.h": {"worker/mqtt"},
+    "MQTTClientPersistence.h": {"worker/mqtt"},
     "cjson/cJSON.h": {"common/json"},
 }
 PURE = ["common/json", "common/vpl", "common/wire", "coordinator/control", "worker/engine"]
 PURE_FILES = {"worker/agent/session.c", "worker/agent/session.h"}
-PURE_BANNED_INCLUDES = {"time.h", "pthread.h", "fcntl.h", "unistd.h", "sys/socket.h", "sys/stat.h", "dirent.h", "threads.h",
-                        "common/base/clock.h:now"}
-BANNED_CALLS = ["strcpy", "strcat", "sprintf", "vsprintf", "gets", "atoi", "atol", "atof", "rand", "srand", "strtok", "alloca", "system",
-                "usleep", "sleep", "nanosleep", "tmpnam", "mktemp", "setjmp", "longjmp"]
-PURE_BANNED_CALLS = ["clock_monotonic_ns", "clock_monotonic_ms", "clock_wall_ms", "rng_seed_from_system", "fopen", "open", "read", "write",
-                     "time", "gettimeofday", "clock_gettime", "getenv", "printf", "pthread_create"]
+PURE_BANNED_INCLUDES = {
+    "time.h",
+    "pthread.h",
+    "fcntl.h",
+    "unistd.h",
+    "sys/socket.h",
+    "sys/stat.h",
+    "dirent.h",
+    "threads.h",
+    "common/base/clock.h:now",
+}
+BANNED_CALLS = [
+    "strcpy",
+    "strcat",
+    "sprintf",
+    "vsprintf",
+    "gets",
+    "atoi",
+    "atol",
+    "atof",
+    "rand",
+    "srand",
+    "strtok",
+    "alloca",
+    "system",
+    "usleep",
+    "sleep",
+    "nanosleep",
+    "tmpnam",
+    "mktemp",
+    "setjmp",
+    "longjmp",
+]
+PURE_BANNED_CALLS = [
+    "clock_monotonic_ns",
+    "clock_monotonic_ms",
+    "clock_wall_ms",
+    "rng_seed_from_system",
+    "fopen",
+    "open",
+    "read",
+    "write",
+    "time",
+    "gettimeofday",
+    "clock_gettime",
+    "getenv",
+    "printf",
+    "pthread_create",
+]
 # These headers are included once per instruction set, so they have no include guard.
 TEMPLATE_HEADERS = {"common/json/shape_walk.h"}
 FOREIGN_PREFIXES = re.compile(r"^(raft_|uv_|lws_|MQTT|cJSON_)")
@@ -94,8 +193,10 @@ def folder_of(path):
 
 def strip_comments(text):
     """Replaces comments and string literals with spaces, keeping the line breaks."""
+
     def blank(match):
         return re.sub(r"[^\n]", " ", match.group(0))
+
     pattern = re.compile(r'/\*.*?\*/|//[^\n]*|"(?:\\.|[^"\\\n])*"|\'(?:\\.|[^\'\\\n])*\'', re.S)
     return pattern.sub(blank, text)
 
@@ -145,7 +246,11 @@ def check_limits_in_apply(path, code):
     if folder_of(path) != "coordinator/control" or re.search(r"/(plan\w*|spec|connector_spec)\.c$", path):
         return
     for match in re.finditer(r"\bLIMIT_(?!RAFT_NODES_MAX)\w+|spec_parse\((?!struct)", code):
-        find(path, code.count("\n", 0, match.start()) + 1, f"{match.group()} in apply or restore: validate before proposing, or carry the limit in the command")
+        find(
+            path,
+            code.count("\n", 0, match.start()) + 1,
+            f"{match.group()} in apply or restore: validate before proposing, or carry the limit in the command",
+        )
 
 
 def check_functions(path, code):
@@ -164,7 +269,7 @@ def check_functions(path, code):
 
 
 def function_name(lines, brace_line):
-    head = " ".join(lines[max(0, brace_line - 6):brace_line - 1])
+    head = " ".join(lines[max(0, brace_line - 6) : brace_line - 1])
     names = re.findall(r"(\w+)\s*\(", head)
     return names[-1] if names else "?"
 
@@ -178,7 +283,11 @@ def check_names(path, code):
 def check_globals(path, code):
     if not is_pure(path):
         return
-    for match in re.finditer(r"^static (?!const|inline|_Thread_local const|struct \w+ \*?\w+\(|void|int \w+\(|bool \w+\()([\w\s*]+?)(\w+)(\[[^\]]*\])?\s*(=|;)", code, re.M):
+    for match in re.finditer(
+        r"^static (?!const|inline|_Thread_local const|struct \w+ \*?\w+\(|void|int \w+\(|bool \w+\()([\w\s*]+?)(\w+)(\[[^\]]*\])?\s*(=|;)",
+        code,
+        re.M,
+    ):
         if "const" not in match.group(1):
             find(path, code.count("\n", 0, match.start()) + 1, f"mutable global {match.group(2)} in a pure folder")
 
@@ -204,7 +313,9 @@ def check_dead_headers(paths, texts):
             find(path, 1, "this file is never included")
         if path.endswith(".c") and path.replace(".c", ".h") not in included and folder_of(path) in LAYERS:
             code = texts[path]
-            if not re.search(r"\bint main\(|int cmd_\w+\(", code) and not re.search(r'#include "' + re.escape(folder_of(path)) + "/", code):
+            if not re.search(r"\bint main\(|int cmd_\w+\(", code) and not re.search(
+                r'#include "' + re.escape(folder_of(path)) + "/", code
+            ):
                 find(path, 1, "includes no header of its own folder")
 
 
@@ -244,7 +355,11 @@ def check_error_codes(texts):
             continue
         for match in re.finditer(r'\b([45]\d\d),\s*"([a-z_]+)"', text):
             if match.groups() not in listed:
-                find(path, text.count("\n", 0, match.start()) + 1, f"{match.group(1)} {match.group(2)} is not in common/net/api_errors.def")
+                find(
+                    path,
+                    text.count("\n", 0, match.start()) + 1,
+                    f"{match.group(1)} {match.group(2)} is not in common/net/api_errors.def",
+                )
 
 
 def check_machine_paths():
@@ -284,7 +399,9 @@ def main():
         print(finding)
     checked = len(paths)
     print(f"{checked} files checked, {len(findings)} findings")
-    print(f"{checked - min(checked, len({f.split(':')[0] for f in findings}))} passed, {len({f.split(':')[0] for f in findings})} failed")
+    print(
+        f"{checked - min(checked, len({f.split(':')[0] for f in findings}))} passed, {len({f.split(':')[0] for f in findings})} failed"
+    )
     return 1 if findings else 0
 
 

@@ -20,7 +20,7 @@ static inline bool loop_until(uv_loop_t *loop, bool (*is_true)(void *arg), void 
     for (unsigned iterations = 0; is_true == NULL || !is_true(arg); iterations++) {
         if (iterations > 0 && uv_now(loop) >= deadline_ms) return false;
         int due_ms = uv_loop_alive(loop) ? uv_backend_timeout(loop) : -1;
-        struct pollfd events = { .fd = uv_backend_fd(loop), .events = POLLIN };
+        struct pollfd events = {.fd = uv_backend_fd(loop), .events = POLLIN};
         if (iterations > 0) (void)poll(&events, 1, due_ms >= 0 && due_ms < LOOP_POLL_MS ? due_ms : LOOP_POLL_MS);
         (void)uv_run(loop, UV_RUN_NOWAIT);
     }

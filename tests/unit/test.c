@@ -60,10 +60,12 @@ static unsigned reserve_port_block(void)
 {
     for (unsigned i = 0; i < PORT_BLOCKS; i++) {
         unsigned first = PORT_FIRST + ((unsigned)getpid() * 31u + i) % PORT_BLOCKS * PORT_BLOCK;
-        struct sockaddr_un name = { .sun_family = AF_UNIX };
+        struct sockaddr_un name = {.sun_family = AF_UNIX};
         int length = snprintf(name.sun_path + 1, sizeof name.sun_path - 1, "perun-test-ports-%u", first);
         int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
-        if (bind(fd, (struct sockaddr *)&name, (socklen_t)(offsetof(struct sockaddr_un, sun_path) + 1 + (size_t)length)) == 0) return first;
+        if (bind(fd, (struct sockaddr *)&name,
+                 (socklen_t)(offsetof(struct sockaddr_un, sun_path) + 1 + (size_t)length)) == 0)
+            return first;
         (void)close(fd);
     }
     UNREACHABLE();
@@ -71,9 +73,15 @@ static unsigned reserve_port_block(void)
 
 #if defined(__SANITIZE_ADDRESS__) || defined(__SANITIZE_THREAD__)
 size_t __sanitizer_get_current_allocated_bytes(void);
-size_t test_heap_bytes(void) { return __sanitizer_get_current_allocated_bytes(); }
+size_t test_heap_bytes(void)
+{
+    return __sanitizer_get_current_allocated_bytes();
+}
 #else
-size_t test_heap_bytes(void) { return mallinfo2().uordblks + mallinfo2().hblkhd; }
+size_t test_heap_bytes(void)
+{
+    return mallinfo2().uordblks + mallinfo2().hblkhd;
+}
 #endif
 
 uint64_t test_setting(const char *name, uint64_t fallback)
@@ -88,7 +96,7 @@ uint16_t test_port(void)
     static unsigned next;
     for (;;) {
         if (next % PORT_BLOCK == 0) next = reserve_port_block();
-        struct sockaddr_in address = { .sin_family = AF_INET, .sin_port = htons((uint16_t)next++) };
+        struct sockaddr_in address = {.sin_family = AF_INET, .sin_port = htons((uint16_t)next++)};
         address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
         int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
         bool is_free = bind(fd, (struct sockaddr *)&address, sizeof address) == 0;

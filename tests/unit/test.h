@@ -40,7 +40,10 @@ void test_check_text(const char *file, int line, const char *expression, struct 
 
 #define TEST(name) \
     static void test_##name(void); \
-    __attribute__((constructor)) static void test_register_##name(void) { test_register(#name, __FILE__, test_##name); } \
+    __attribute__((constructor)) static void test_register_##name(void) \
+    { \
+        test_register(#name, __FILE__, test_##name); \
+    } \
     static void test_##name(void)
 
 /* If the condition is false, marks the test as failed and returns from the current function. */

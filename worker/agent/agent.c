@@ -24,7 +24,7 @@ static void on_open(void *self, struct websocket *websocket)
     struct agent_socket *socket = self;
     if (socket->link == 0) return;
     mem_replace(&socket->agent->local_address, websocket_local_address(websocket));
-    agent_step(socket->agent, (struct session_event){ .kind = SESSION_LINK_OPENED, .link = socket->link });
+    agent_step(socket->agent, (struct session_event){.kind = SESSION_LINK_OPENED, .link = socket->link});
 }
 
 static void on_message(void *self, struct websocket *websocket UNUSED, struct text message)
@@ -32,18 +32,19 @@ static void on_message(void *self, struct websocket *websocket UNUSED, struct te
     struct agent_socket *socket = self;
     struct agent *agent = socket->agent;
     if (socket->link == 0) return;
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) why = {0};
     struct ws_frame frame;
-    struct session_event event = { .kind = SESSION_FRAME, .link = socket->link, .frame = &frame };
+    struct session_event event = {.kind = SESSION_FRAME, .link = socket->link, .frame = &frame};
     arena_reset(&agent->in);
     if (ws_frame_read(&frame, &agent->in, message, &why) != 0) {
         log_event(EVENT_AGENT_INVALID_MESSAGE, "cause=%s", log_quote(text_builder_cstr(&why)));
-        event = (struct session_event){ .kind = SESSION_NOISE, .link = socket->link };
+        event = (struct session_event){.kind = SESSION_NOISE, .link = socket->link};
     }
     agent_step(agent, event);
 }
 
-static void on_close(void *self, struct websocket *websocket UNUSED, unsigned code, unsigned http_status, const char *reason)
+static void on_close(void *self, struct websocket *websocket UNUSED, unsigned code, unsigned http_status,
+                     const char *reason)
 {
     struct agent_socket *socket = self;
     struct agent *agent = socket->agent;
@@ -55,8 +56,10 @@ static void on_close(void *self, struct websocket *websocket UNUSED, unsigned co
     }
     free(socket);
     if (link != 0)
-        agent_step(agent, (struct session_event){ .kind = SESSION_LINK_CLOSED, .link = link, .code = code, .http_status = http_status,
-                                                  .reason = reason });
+        agent_step(
+            agent,
+            (struct session_event){
+                .kind = SESSION_LINK_CLOSED, .link = link, .code = code, .http_status = http_status, .reason = reason});
     agent_free_if_idle(agent);
 }
 
@@ -72,29 +75,40 @@ static void queue_followup(struct agent *agent, struct agent_followup followup)
 
 static struct session_event event_of(const struct agent_followup *followup, struct run_report *report)
 {
-    *report = (struct run_report){ .pipeline_id = followup->pipeline_id, .epoch = followup->epoch, .state = followup->state, .error = followup->error };
-    return (struct session_event){ .kind = followup->kind, .link = followup->link, .code = WS_CLOSE_LOST, .reason = followup->error, .report = report };
+    *report = (struct run_report){.pipeline_id = followup->pipeline_id,
+                                  .epoch = followup->epoch,
+                                  .state = followup->state,
+                                  .error = followup->error};
+    return (struct session_event){.kind = followup->kind,
+                                  .link = followup->link,
+                                  .code = WS_CLOSE_LOST,
+                                  .reason = followup->error,
+                                  .report = report};
 }
 
 /* ---- effects ---- */
 static void dial(struct agent *agent, const struct session_effect *effect)
 {
-    struct http_header key = { .name = "x-api-key", .value = agent->api_key };
+    struct http_header key = {.name = "x-api-key", .value = agent->api_key};
     struct agent_socket *socket = mem_zalloc(sizeof *socket);
-    *socket = (struct agent_socket){ .agent = agent, .link = effect->link, .next = agent->sockets,
-                                     .handler = { .self = socket, .on_open = on_open, .on_message = on_message, .on_close = on_close } };
+    *socket = (struct agent_socket){
+        .agent = agent,
+        .link = effect->link,
+        .next = agent->sockets,
+        .handler = {.self = socket, .on_open = on_open, .on_message = on_message, .on_close = on_close}};
     text_builder_clear(&agent->text);
     int rc = ERR_INVALID;
     if (ws_url_of(effect->url, &agent->text))
-        rc = websocket_connect(&socket->socket, agent->loop, text_builder_cstr(&agent->text), &key, agent->api_key == NULL ? 0 : 1,
-                               DIAL_TIMEOUT_MS, &socket->handler);
+        rc = websocket_connect(&socket->socket, agent->loop, text_builder_cstr(&agent->text), &key,
+                               agent->api_key == NULL ? 0 : 1, DIAL_TIMEOUT_MS, &socket->handler);
     if (rc == 0) {
         websocket_set_stall_timeout(socket->socket, agent->silence_ms);
         agent->sockets = socket;
         return;
     }
     free(socket);
-    queue_followup(agent, (struct agent_followup){ .kind = SESSION_LINK_CLOSED, .link = effect->link, .error = err_text(rc) });
+    queue_followup(agent,
+                   (struct agent_followup){.kind = SESSION_LINK_CLOSED, .link = effect->link, .error = err_text(rc)});
 }
 
 static int write_frame(struct agent *agent, struct agent_socket *socket, const struct ws_frame *frame)
@@ -106,7 +120,7 @@ static int write_frame(struct agent *agent, struct agent_socket *socket, const s
 
 static int write_heartbeat(struct agent *agent, struct agent_socket *socket, const struct wire_heartbeat *whole)
 {
-    struct ws_frame part = { .kind = WS_FRAME_HEARTBEAT };
+    struct ws_frame part = {.kind = WS_FRAME_HEARTBEAT};
     uint32_t at = 0;
     int rc;
     do {
@@ -119,7 +133,8 @@ static int write_heartbeat(struct agent *agent, struct agent_socket *socket, con
 static void send_frame(struct agent *agent, struct agent_socket *socket, struct ws_frame *frame)
 {
     agent_complete_frame(agent, frame);
-    int rc = frame->kind == WS_FRAME_HEARTBEAT ? write_heartbeat(agent, socket, &frame->heartbeat) : write_frame(agent, socket, frame);
+    int rc = frame->kind == WS_FRAME_HEARTBEAT ? write_heartbeat(agent, socket, &frame->heartbeat)
+                                               : write_frame(agent, socket, frame);
     if (rc == ERR_FULL) websocket_abort(socket->socket); /* The session is notified later, through on_close. */
     if (frame->kind == WS_FRAME_REPORT && rc == 0) agent_count_report(agent, frame->report.state);
     if (frame->kind == WS_FRAME_HEARTBEAT) agent_count_heartbeat(agent, "ws", rc == 0 ? "ok" : "failed");
@@ -133,7 +148,7 @@ static void close_socket(struct agent_socket *socket, unsigned code, const char 
         websocket_abort(socket->socket);
         return;
     }
-    struct ws_frame bye = { .kind = WS_FRAME_BYE, .bye = { .code = code, .message = text } };
+    struct ws_frame bye = {.kind = WS_FRAME_BYE, .bye = {.code = code, .message = text}};
     send_frame(agent, socket, &bye);
     websocket_close(socket->socket, code, text);
 }
@@ -142,28 +157,35 @@ static void start_instance(struct agent *agent, const struct run_assignment *ass
 {
     int rc = agent->work.run(agent->work.self, assignment);
     if (rc == 0) return;
-    queue_followup(agent, (struct agent_followup){ .kind = SESSION_INSTANCE, .pipeline_id = mem_strdup(assignment->pipeline_id),
-                                         .epoch = assignment->epoch, .state = RUN_FAILED, .error = err_text(rc) });
+    queue_followup(agent, (struct agent_followup){.kind = SESSION_INSTANCE,
+                                                  .pipeline_id = mem_strdup(assignment->pipeline_id),
+                                                  .epoch = assignment->epoch,
+                                                  .state = RUN_FAILED,
+                                                  .error = err_text(rc)});
 }
 
 static void stop_instance(struct agent *agent, const struct session_effect *effect)
 {
     if (agent->work.stop(agent->work.self, effect->pipeline_id, effect->epoch, effect->is_undeployed)) return;
-    queue_followup(agent, (struct agent_followup){ .kind = SESSION_INSTANCE, .pipeline_id = mem_strdup(effect->pipeline_id), .epoch = effect->epoch,
-                                         .state = RUN_STOPPED });
+    queue_followup(agent, (struct agent_followup){.kind = SESSION_INSTANCE,
+                                                  .pipeline_id = mem_strdup(effect->pipeline_id),
+                                                  .epoch = effect->epoch,
+                                                  .state = RUN_STOPPED});
 }
 
 static void log_effect(const struct agent *agent, const struct session_effect *effect)
 {
     const char *url = effect->url == NULL ? "-" : effect->url;
-    if (effect->kind == SESSION_EFFECT_LOG_IDENTIFIED) log_event(EVENT_AGENT_IDENTIFIED, "coordinator=%s", log_quote(url));
+    if (effect->kind == SESSION_EFFECT_LOG_IDENTIFIED)
+        log_event(EVENT_AGENT_IDENTIFIED, "coordinator=%s", log_quote(url));
     if (effect->kind == SESSION_EFFECT_LOG_REGISTERED)
         log_event(EVENT_AGENT_REGISTERED, "'%s' at %s\t", agent->worker_id, url);
     if (effect->kind == SESSION_EFFECT_LOG_DISCONNECTED)
         log_event(EVENT_AGENT_DISCONNECTED, "coordinator=%s cause=%s", log_quote(url), log_quote(effect->text));
     if (effect->kind == SESSION_EFFECT_LOG_REFUSED)
         log_event(EVENT_AGENT_REFUSED, "coordinator=%s cause=%s", log_quote(url), log_quote(effect->text));
-    if (effect->kind == SESSION_EFFECT_LOG_UNREACHABLE) log_event(EVENT_AGENT_UNREACHABLE, "cause=%s", log_quote(effect->text));
+    if (effect->kind == SESSION_EFFECT_LOG_UNREACHABLE)
+        log_event(EVENT_AGENT_UNREACHABLE, "cause=%s", log_quote(effect->text));
     if (effect->kind == SESSION_EFFECT_LOG_SUPERSEDED)
         log_event(EVENT_AGENT_SUPERSEDED, "coordinator=%s cause=%s", log_quote(url), log_quote(effect->text));
 }
@@ -173,8 +195,12 @@ static void perform(struct agent *agent, struct session_effect *effect)
     struct agent_socket *socket = effect->link == 0 ? NULL : socket_of(agent, effect->link);
     switch (effect->kind) {
     case SESSION_EFFECT_DIAL: dial(agent, effect); return;
-    case SESSION_EFFECT_SEND: if (socket != NULL) send_frame(agent, socket, &effect->frame); return;
-    case SESSION_EFFECT_CLOSE: if (socket != NULL) close_socket(socket, effect->code, effect->text); return;
+    case SESSION_EFFECT_SEND:
+        if (socket != NULL) send_frame(agent, socket, &effect->frame);
+        return;
+    case SESSION_EFFECT_CLOSE:
+        if (socket != NULL) close_socket(socket, effect->code, effect->text);
+        return;
     case SESSION_EFFECT_PROBE: agent_probe(agent, effect->url); return;
     case SESSION_EFFECT_REGISTER: agent_register(agent, effect->url, &effect->frame); return;
     case SESSION_EFFECT_HEARTBEAT: agent_heartbeat(agent, effect->url, &effect->frame); return;
@@ -202,14 +228,15 @@ static void on_timer(void *arg)
     struct agent *agent = arg;
     net_timer_stop(&agent->timer);
     agent->timer_at_ms = UINT64_MAX;
-    agent_step(agent, (struct session_event){ .kind = SESSION_TICK });
+    agent_step(agent, (struct session_event){.kind = SESSION_TICK});
 }
 
 /* An early tick is harmless, so the timer is restarted only if it would fire too late. */
 static void arm_timer(struct agent *agent)
 {
     uint64_t wakeup_ms = session_wakeup_ms(agent->session), now_ms = net_loop_now_ms(agent->loop);
-    if (wakeup_ms == UINT64_MAX || agent->is_closing || (agent->timer != NULL && agent->timer_at_ms <= wakeup_ms)) return;
+    if (wakeup_ms == UINT64_MAX || agent->is_closing || (agent->timer != NULL && agent->timer_at_ms <= wakeup_ms))
+        return;
     net_timer_stop(&agent->timer);
     agent->timer_at_ms = wakeup_ms;
     agent->timer = net_timer_start(agent->loop, wakeup_ms > now_ms ? wakeup_ms - now_ms : 0, 0, on_timer, agent);
@@ -249,7 +276,7 @@ static const char *address_of(struct agent *agent)
 {
     if (agent->advertise_address != NULL) return agent->advertise_address;
     const char *host = is_any_address(agent->bind) && agent->local_address != NULL ? agent->local_address : agent->bind;
-    OWNED(text_builder) url = { 0 };
+    OWNED(text_builder) url = {0};
     text_append_cstr(&url, agent->is_tls ? "https://" : "http://");
     url_append_address(&url, host, agent->port);
     struct text copy = arena_text(&agent->out, text_builder_view(&url));
@@ -258,7 +285,7 @@ static const char *address_of(struct agent *agent)
 
 void agent_complete_frame(struct agent *agent, struct ws_frame *frame)
 {
-    struct wire_heartbeat counters = { 0 };
+    struct wire_heartbeat counters = {0};
     arena_reset(&agent->out);
     if (frame->kind == WS_FRAME_HEARTBEAT) {
         agent->work.fill_heartbeat(agent->work.self, &agent->out, &frame->heartbeat);
@@ -286,13 +313,14 @@ static void on_memory_timer(void *arg)
     struct memory_use use = memory_use_now(&agent->memory);
     bool was_low = agent->is_memory_low;
     agent->is_memory_low = wire_memory_is_low(use.used_bytes, use.limit_bytes);
-    if (agent->is_memory_low && !was_low) agent_step(agent, (struct session_event){ .kind = SESSION_PULSE });
+    if (agent->is_memory_low && !was_low) agent_step(agent, (struct session_event){.kind = SESSION_PULSE});
 }
 
 static void watch_memory(struct agent *agent)
 {
     memory_limits_read(&agent->memory);
-    if (memory_limits_any(&agent->memory)) agent->memory_timer = net_timer_start(agent->loop, MEMORY_WATCH_MS, MEMORY_WATCH_MS, on_memory_timer, agent);
+    if (memory_limits_any(&agent->memory))
+        agent->memory_timer = net_timer_start(agent->loop, MEMORY_WATCH_MS, MEMORY_WATCH_MS, on_memory_timer, agent);
 }
 
 /* ---- startup ---- */
@@ -300,7 +328,7 @@ static void on_start(void *arg)
 {
     struct agent *agent = arg;
     net_timer_stop(&agent->timer);
-    agent_step(agent, (struct session_event){ .kind = SESSION_START });
+    agent_step(agent, (struct session_event){.kind = SESSION_START});
 }
 
 static void copy_labels(struct agent *agent, const struct agent_options *options)
@@ -308,7 +336,8 @@ static void copy_labels(struct agent *agent, const struct agent_options *options
     agent->labels = mem_zalloc_array(options->labels_count + 1, sizeof *agent->labels);
     agent->labels_count = options->labels_count;
     for (uint32_t i = 0; i < options->labels_count; i++)
-        agent->labels[i] = (struct named_text){ .name = mem_strdup(options->labels[i].name), .value = mem_strdup(options->labels[i].value) };
+        agent->labels[i] = (struct named_text){.name = mem_strdup(options->labels[i].name),
+                                               .value = mem_strdup(options->labels[i].value)};
 }
 
 static char *copy_optional(const char *source)
@@ -319,13 +348,21 @@ static char *copy_optional(const char *source)
 struct agent *agent_open(const struct agent_options *options)
 {
     struct agent *agent = mem_zalloc(sizeof *agent);
-    *agent = (struct agent){ .loop = options->loop, .session = session_new(&options->session), .work = options->work,
-                             .silence_ms = options->session.ping_interval_ms * options->session.ping_misses,
-                             .metrics = options->metrics, .worker_id = mem_strdup(options->session.worker_id),
-                             .api_key = copy_optional(options->api_key), .advertise_address = copy_optional(options->advertise_address),
-                             .bind = mem_strdup(options->bind), .version = mem_strdup(options->version), .port = options->port,
-                             .is_tls = options->is_tls, .timer_at_ms = UINT64_MAX,
-                             .keeps_state = options->keeps_state, .capacity = { .cpu_cores = options->cpu_cores, .max_pipelines = options->max_pipelines } };
+    *agent = (struct agent){.loop = options->loop,
+                            .session = session_new(&options->session),
+                            .work = options->work,
+                            .silence_ms = options->session.ping_interval_ms * options->session.ping_misses,
+                            .metrics = options->metrics,
+                            .worker_id = mem_strdup(options->session.worker_id),
+                            .api_key = copy_optional(options->api_key),
+                            .advertise_address = copy_optional(options->advertise_address),
+                            .bind = mem_strdup(options->bind),
+                            .version = mem_strdup(options->version),
+                            .port = options->port,
+                            .is_tls = options->is_tls,
+                            .timer_at_ms = UINT64_MAX,
+                            .keeps_state = options->keeps_state,
+                            .capacity = {.cpu_cores = options->cpu_cores, .max_pipelines = options->max_pipelines}};
     copy_labels(agent, options);
     agent->timer = net_timer_start(agent->loop, 0, 0, on_start, agent);
     watch_memory(agent);
@@ -334,7 +371,8 @@ struct agent *agent_open(const struct agent_options *options)
 
 void agent_report(struct agent *agent, const struct run_report *report, bool needs_confirm)
 {
-    agent_step(agent, (struct session_event){ .kind = SESSION_INSTANCE, .report = report, .needs_confirm = needs_confirm });
+    agent_step(agent,
+               (struct session_event){.kind = SESSION_INSTANCE, .report = report, .needs_confirm = needs_confirm});
 }
 
 /* ---- shutdown ---- */
@@ -343,7 +381,9 @@ void agent_report(struct agent *agent, const struct run_report *report, bool nee
 static uint64_t work_left(const struct agent *agent)
 {
     struct session_view view = session_get_view(agent->session);
-    return view.transport == SESSION_TRANSPORT_WS ? view.instances_with_state + agent->work.pending_state_bytes(agent->work.self) : 0;
+    return view.transport == SESSION_TRANSPORT_WS
+               ? view.instances_with_state + agent->work.pending_state_bytes(agent->work.self)
+               : 0;
 }
 static void on_handover_timer(void *arg)
 {
@@ -354,19 +394,19 @@ static void on_handover_timer(void *arg)
     bool is_stuck = now_ms - agent->last_progress_ms >= HANDOVER_STALL_MS || now_ms >= agent->handover_deadline_ms;
     if (left > 0 && !is_stuck) return;
     net_timer_stop(&agent->handover_timer);
-    agent_step(agent, (struct session_event){ .kind = SESSION_STOP });
+    agent_step(agent, (struct session_event){.kind = SESSION_STOP});
 }
 void agent_stop(struct agent *agent)
 {
     agent->work_left = work_left(agent);
     if (agent->work_left == 0) {
-        agent_step(agent, (struct session_event){ .kind = SESSION_STOP });
+        agent_step(agent, (struct session_event){.kind = SESSION_STOP});
         return;
     }
     agent->last_progress_ms = net_loop_now_ms(agent->loop);
     agent->handover_deadline_ms = agent->last_progress_ms + HANDOVER_MS_MAX;
     agent->handover_timer = net_timer_start(agent->loop, HANDOVER_POLL_MS, HANDOVER_POLL_MS, on_handover_timer, agent);
-    agent_step(agent, (struct session_event){ .kind = SESSION_LEAVE });
+    agent_step(agent, (struct session_event){.kind = SESSION_LEAVE});
 }
 
 struct session_view agent_get_view(const struct agent *agent)
@@ -402,7 +442,9 @@ static void agent_free(void *arg)
 
 void agent_free_if_idle(struct agent *agent)
 {
-    if (!agent->is_closing || agent->is_free_scheduled || agent->sockets != NULL || agent->probe != NULL || agent->call != NULL) return;
+    if (!agent->is_closing || agent->is_free_scheduled || agent->sockets != NULL || agent->probe != NULL ||
+        agent->call != NULL)
+        return;
     agent->is_free_scheduled = true;
     net_loop_defer(agent->loop, agent_free, agent); /* Deferred because agent_step may still be on the call stack. */
 }

@@ -20,7 +20,8 @@ bool memory_limit_path(const char *groups, bool is_v1, struct text_builder *out)
         if (!text_cut(line, ':', &id, &path) || !text_cut(path, ':', &controllers, &path)) continue;
         bool is_match = is_v1 ? text_equal(controllers, TEXT("memory")) : controllers.length == 0;
         if (!is_match) continue;
-        text_append_format(out, "/sys/fs/cgroup%s%.*s/%s", is_v1 ? "/memory" : "", TEXT_ARGS(path), is_v1 ? "memory.limit_in_bytes" : "memory.max");
+        text_append_format(out, "/sys/fs/cgroup%s%.*s/%s", is_v1 ? "/memory" : "", TEXT_ARGS(path),
+                           is_v1 ? "memory.limit_in_bytes" : "memory.max");
         return true;
     }
     return false;
@@ -37,14 +38,15 @@ static void update_tightest(struct memory_use *tightest, uint64_t used_bytes, ui
     if (limit_bytes == 0) return;
     double share = (double)used_bytes / (double)limit_bytes;
     if (tightest->limit_bytes != 0 && share <= (double)tightest->used_bytes / (double)tightest->limit_bytes) return;
-    *tightest = (struct memory_use){ .used_bytes = used_bytes, .limit_bytes = limit_bytes };
+    *tightest = (struct memory_use){.used_bytes = used_bytes, .limit_bytes = limit_bytes};
 }
 
 struct memory_use memory_use_of(const struct memory_limits *limits, const char *statm, uint64_t page_bytes)
 {
-    struct memory_use tightest = { 0 };
+    struct memory_use tightest = {0};
     uint64_t size, resident, shared, text, library, data;
-    if (sscanf(statm, "%" SCNu64 " %" SCNu64 " %" SCNu64 " %" SCNu64 " %" SCNu64 " %" SCNu64, &size, &resident, &shared, &text, &library, &data) != 6)
+    if (sscanf(statm, "%" SCNu64 " %" SCNu64 " %" SCNu64 " %" SCNu64 " %" SCNu64 " %" SCNu64, &size, &resident, &shared,
+               &text, &library, &data) != 6)
         return tightest;
     tightest.used_bytes = resident * page_bytes;
     update_tightest(&tightest, resident * page_bytes, limits->resident);
@@ -66,9 +68,10 @@ static bool read_file(const char *path, char *out)
 static uint64_t cgroup_limit(bool is_v1)
 {
     char content[FILE_BYTES_MAX];
-    OWNED(text_builder) path = { 0 };
+    OWNED(text_builder) path = {0};
     uint64_t limit = 0;
-    if (read_file("/proc/self/cgroup", content) && memory_limit_path(content, is_v1, &path) && read_file(text_builder_cstr(&path), content))
+    if (read_file("/proc/self/cgroup", content) && memory_limit_path(content, is_v1, &path) &&
+        read_file(text_builder_cstr(&path), content))
         limit = memory_limit_of(content);
     return limit;
 }
@@ -76,14 +79,16 @@ static uint64_t cgroup_limit(bool is_v1)
 static uint64_t resource_limit(int resource)
 {
     struct rlimit limit;
-    return getrlimit((__rlimit_resource_t)resource, &limit) != 0 || limit.rlim_cur == RLIM_INFINITY ? 0 : limit.rlim_cur;
+    return getrlimit((__rlimit_resource_t)resource, &limit) != 0 || limit.rlim_cur == RLIM_INFINITY ? 0
+                                                                                                    : limit.rlim_cur;
 }
 
 void memory_limits_read(struct memory_limits *out)
 {
     uint64_t v1 = cgroup_limit(true), v2 = cgroup_limit(false);
-    *out = (struct memory_limits){ .resident = v1 != 0 && (v2 == 0 || v1 < v2) ? v1 : v2, .size = resource_limit(RLIMIT_AS),
-                                   .data = resource_limit(RLIMIT_DATA) };
+    *out = (struct memory_limits){.resident = v1 != 0 && (v2 == 0 || v1 < v2) ? v1 : v2,
+                                  .size = resource_limit(RLIMIT_AS),
+                                  .data = resource_limit(RLIMIT_DATA)};
 }
 
 bool memory_limits_any(const struct memory_limits *limits)
@@ -94,6 +99,6 @@ bool memory_limits_any(const struct memory_limits *limits)
 struct memory_use memory_use_now(const struct memory_limits *limits)
 {
     char statm[FILE_BYTES_MAX];
-    if (!read_file("/proc/self/statm", statm)) return (struct memory_use){ 0 };
+    if (!read_file("/proc/self/statm", statm)) return (struct memory_use){0};
     return memory_use_of(limits, statm, (uint64_t)sysconf(_SC_PAGESIZE));
 }

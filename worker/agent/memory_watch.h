@@ -9,8 +9,8 @@
 
 struct memory_limits { /* All limits are in bytes. 0 means unlimited. */
     uint64_t resident; /* The cgroup limit (v1 or v2). */
-    uint64_t size;                           /* RLIMIT_AS */
-    uint64_t data;                           /* RLIMIT_DATA */
+    uint64_t size; /* RLIMIT_AS */
+    uint64_t data; /* RLIMIT_DATA */
 };
 /* Usage of the limit that is closest to exhaustion. Without any limit, limit_bytes is 0 and used_bytes is the resident
  * size. */

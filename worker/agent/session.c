@@ -17,7 +17,7 @@ const char *session_effect_name(enum session_effect_kind kind)
 void session_effects_free(struct session_effects *effects)
 {
     free(effects->items);
-    *effects = (struct session_effects){ 0 };
+    *effects = (struct session_effects){0};
 }
 
 /* Appends an effect. The returned pointer is valid until the next call. */
@@ -29,7 +29,7 @@ struct session_effect *session_emit(struct session *s, enum session_effect_kind 
         out->items = mem_realloc_array(out->items, out->capacity, sizeof *out->items);
     }
     struct session_effect *effect = &out->items[out->count++];
-    *effect = (struct session_effect){ .kind = kind };
+    *effect = (struct session_effect){.kind = kind};
     return effect;
 }
 
@@ -129,7 +129,8 @@ void session_step(struct session *s, const struct session_event *event, struct s
         session_links_tick(s);
         break;
     case SESSION_LEAVE:
-        if (s->current.state == LINK_ACTIVE && !s->is_stopping) session_send(s, &s->current, &(struct ws_frame){ .kind = WS_FRAME_LEAVING });
+        if (s->current.state == LINK_ACTIVE && !s->is_stopping)
+            session_send(s, &s->current, &(struct ws_frame){.kind = WS_FRAME_LEAVING});
         break;
     case SESSION_STOP: session_end(s, 0); break;
     }
@@ -152,9 +153,14 @@ uint64_t session_wakeup_ms(const struct session *s)
 
 struct session_view session_get_view(const struct session *s)
 {
-    struct session_view view = { .has_desired = s->has_desired, .is_stopping = s->is_stopping,
-                                 .desired_index = s->desired_index, .incarnation = s->incarnation, .switches = s->switches,
-                                 .stale_commands = s->stale_commands, .early_commands = s->early_commands, .fenced = s->fenced };
+    struct session_view view = {.has_desired = s->has_desired,
+                                .is_stopping = s->is_stopping,
+                                .desired_index = s->desired_index,
+                                .incarnation = s->incarnation,
+                                .switches = s->switches,
+                                .stale_commands = s->stale_commands,
+                                .early_commands = s->early_commands,
+                                .fenced = s->fenced};
     if (s->current.state == LINK_ACTIVE) {
         view.transport = SESSION_TRANSPORT_WS;
         view.coordinator = s->current.url;
@@ -162,7 +168,7 @@ struct session_view session_get_view(const struct session *s)
         view.transport = SESSION_TRANSPORT_REST;
         view.coordinator = s->rest.url;
     }
-    MAP_EACH(entry, &s->instances) {
+    MAP_EACH (entry, &s->instances) {
         const struct instance *instance = entry->value;
         if (instance->epoch == 0 || instance->state == RUN_STOPPED || instance->state == RUN_DRAINED) continue;
         view.instances[instance->state]++;

@@ -30,19 +30,19 @@ void session_free(struct session *session);
 /* ---- events ---- */
 /* X(NAME, "word"). The fields of struct session_event that each event uses are listed in parentheses. */
 #define SESSION_EVENTS(X) \
-    X(START, "start")                        /* The first event, passed exactly once. */ \
-    X(TICK, "tick")                          /* The time from session_wakeup_ms was reached. */ \
-    X(LINK_OPENED, "opened")                 /* A WebSocket opened (link). */ \
-    X(LINK_CLOSED, "closed")                 /* A WebSocket closed or failed to open (link, code, http_status, reason). */ \
-    X(FRAME, "frame")                        /* A message arrived (link, frame). */ \
-    X(NOISE, "noise")                        /* An unparsable message arrived, which still proves liveness (link). */ \
-    X(REGISTERED, "registered")              /* Registration ended (http_status, error_code, reason, incarnation, welcome). */ \
-    X(HEARTBEAT_ANSWERED, "answered")        /* A REST heartbeat completed (http_status, response). */ \
-    X(PROBED, "probed")                      /* The probe of the home coordinator completed (http_status). */ \
-    X(INSTANCE, "instance")                  /* An instance changed its status (report, needs_confirm). */ \
-    X(PULSE, "pulse")                        /* Send a heartbeat immediately. */ \
-    X(LEAVE, "leave")                        /* Request migration of this worker's pipelines and their state. */ \
-    X(STOP, "stop")                          /* Shut down gracefully. */
+    X(START, "start") /* The first event, passed exactly once. */ \
+    X(TICK, "tick") /* The time from session_wakeup_ms was reached. */ \
+    X(LINK_OPENED, "opened") /* A WebSocket opened (link). */ \
+    X(LINK_CLOSED, "closed") /* A WebSocket closed or failed to open (link, code, http_status, reason). */ \
+    X(FRAME, "frame") /* A message arrived (link, frame). */ \
+    X(NOISE, "noise") /* An unparsable message arrived, which still proves liveness (link). */ \
+    X(REGISTERED, "registered") /* Registration ended (http_status, error_code, reason, incarnation, welcome). */ \
+    X(HEARTBEAT_ANSWERED, "answered") /* A REST heartbeat completed (http_status, response). */ \
+    X(PROBED, "probed") /* The probe of the home coordinator completed (http_status). */ \
+    X(INSTANCE, "instance") /* An instance changed its status (report, needs_confirm). */ \
+    X(PULSE, "pulse") /* Send a heartbeat immediately. */ \
+    X(LEAVE, "leave") /* Request migration of this worker's pipelines and their state. */ \
+    X(STOP, "stop") /* Shut down gracefully. */
 
 enum session_event_kind {
 #define X(name, word) SESSION_##name,
@@ -71,26 +71,26 @@ struct session_event { /* All pointers are borrowed for the duration of session_
  * The caller adds the address, labels and counters to Identify and Heartbeat frames.
  * CLOSE with WS_CLOSE_LOST aborts the socket without a Bye. No event may be passed for a link after CLOSE. */
 #define SESSION_EFFECTS(X) \
-    X(DIAL, "dial")                          /* Open a WebSocket, then pass LINK_OPENED or LINK_CLOSED (link, url). */ \
-    X(SEND, "send")                          /* Send a message (link, frame). */ \
-    X(CLOSE, "close")                        /* Send Bye and close the socket (link, code, text). */ \
-    X(PROBE, "probe")                        /* GET /readyz, then pass PROBED (url). */ \
-    X(REGISTER, "register")                  /* POST the Identify frame, then pass REGISTERED (url, frame). */ \
-    X(HEARTBEAT, "heartbeat")                /* POST the Heartbeat frame, then pass HEARTBEAT_ANSWERED (url, frame). */ \
-    X(RUN, "run")                            /* Start an instance, then pass INSTANCE (assignment). */ \
-    X(CONFIRM, "confirm")                    /* Confirm that this worker owns an instance (pipeline_id, epoch, assignment). */ \
-    X(DRAIN, "drain")                        /* Unsubscribe, drain the broker session, then pass INSTANCE (pipeline_id, epoch). */ \
-    X(END, "end")                            /* Stop an instance, then pass INSTANCE (pipeline_id, epoch, is_undeployed). */ \
-    X(FORGET_EPOCHS, "forget-epochs")        /* Discard all epochs, because the cluster id has changed. */ \
-    X(LINK_UP, "link-up")                    /* A coordinator is reachable. */ \
-    X(LINK_DOWN, "link-down")                /* No coordinator is reachable. */ \
-    X(LOG_IDENTIFIED, "log-identified")      /* Log that a WebSocket became active (url). */ \
-    X(LOG_REGISTERED, "log-registered")      /* Log a successful registration (url). */ \
-    X(LOG_DISCONNECTED, "log-disconnected")  /* Log a lost connection and its cause (url, text). */ \
-    X(LOG_REFUSED, "log-refused")            /* Log why a coordinator rejected this worker (url, text). */ \
-    X(LOG_UNREACHABLE, "log-unreachable")    /* Log the cause of an outage, once per outage (text). */ \
-    X(LOG_SUPERSEDED, "log-superseded")      /* Log that this worker was superseded or deleted (text). */ \
-    X(EXIT, "exit")                          /* Exit the process. This is always the last effect (code). */
+    X(DIAL, "dial") /* Open a WebSocket, then pass LINK_OPENED or LINK_CLOSED (link, url). */ \
+    X(SEND, "send") /* Send a message (link, frame). */ \
+    X(CLOSE, "close") /* Send Bye and close the socket (link, code, text). */ \
+    X(PROBE, "probe") /* GET /readyz, then pass PROBED (url). */ \
+    X(REGISTER, "register") /* POST the Identify frame, then pass REGISTERED (url, frame). */ \
+    X(HEARTBEAT, "heartbeat") /* POST the Heartbeat frame, then pass HEARTBEAT_ANSWERED (url, frame). */ \
+    X(RUN, "run") /* Start an instance, then pass INSTANCE (assignment). */ \
+    X(CONFIRM, "confirm") /* Confirm that this worker owns an instance (pipeline_id, epoch, assignment). */ \
+    X(DRAIN, "drain") /* Unsubscribe, drain the broker session, then pass INSTANCE (pipeline_id, epoch). */ \
+    X(END, "end") /* Stop an instance, then pass INSTANCE (pipeline_id, epoch, is_undeployed). */ \
+    X(FORGET_EPOCHS, "forget-epochs") /* Discard all epochs, because the cluster id has changed. */ \
+    X(LINK_UP, "link-up") /* A coordinator is reachable. */ \
+    X(LINK_DOWN, "link-down") /* No coordinator is reachable. */ \
+    X(LOG_IDENTIFIED, "log-identified") /* Log that a WebSocket became active (url). */ \
+    X(LOG_REGISTERED, "log-registered") /* Log a successful registration (url). */ \
+    X(LOG_DISCONNECTED, "log-disconnected") /* Log a lost connection and its cause (url, text). */ \
+    X(LOG_REFUSED, "log-refused") /* Log why a coordinator rejected this worker (url, text). */ \
+    X(LOG_UNREACHABLE, "log-unreachable") /* Log the cause of an outage, once per outage (text). */ \
+    X(LOG_SUPERSEDED, "log-superseded") /* Log that this worker was superseded or deleted (text). */ \
+    X(EXIT, "exit") /* Exit the process. This is always the last effect (code). */
 
 enum session_effect_kind {
 #define X(name, word) SESSION_EFFECT_##name,

@@ -76,9 +76,10 @@ static void end_round(struct session *s)
         return;
     }
     if (s->rounds_failed == 1)
-        session_emit(s, SESSION_EFFECT_LOG_UNREACHABLE)->text = s->has_upgrade_refused ? "no coordinator accepts a WebSocket connection"
-                                                                : s->is_leader_missing ? "no reachable coordinator has a leader"
-                                                                                       : "no coordinator responds";
+        session_emit(s, SESSION_EFFECT_LOG_UNREACHABLE)->text =
+            s->has_upgrade_refused ? "no coordinator accepts a WebSocket connection"
+            : s->is_leader_missing ? "no reachable coordinator has a leader"
+                                   : "no coordinator responds";
     session_links_set_connected(s, false);
     s->dial_at_ms = s->now_ms + jittered(s, s->backoff_ms);
     s->backoff_ms = s->backoff_ms * 2 < BACKOFF_LAST_MS ? s->backoff_ms * 2 : BACKOFF_LAST_MS;
@@ -116,7 +117,7 @@ void session_links_redial(struct session *s)
 /* ---- identifying ---- */
 struct ws_frame session_links_identify(struct session *s)
 {
-    struct ws_frame frame = { .kind = WS_FRAME_IDENTIFY };
+    struct ws_frame frame = {.kind = WS_FRAME_IDENTIFY};
     frame.identify.worker_id = s->worker_id;
     frame.identify.api_key = "";
     frame.identify.incarnation = s->incarnation;
@@ -143,7 +144,7 @@ static bool is_url_known(const struct session *s, uint32_t count, const char *ur
 /* Replaces the discovered coordinator URLs with the current Raft members. Configured URLs are always kept. */
 static void update_discovered_urls(struct session *s, const struct wire_welcome *welcome)
 {
-    OWNED(text_builder) ignored = { 0 };
+    OWNED(text_builder) ignored = {0};
     for (uint32_t i = s->urls_configured; i < s->urls_count; i++) free(s->urls[i]);
     s->urls_count = s->urls_configured;
     s->urls = mem_realloc_array(s->urls, s->urls_configured + welcome->coordinators_count, sizeof *s->urls);
@@ -169,7 +170,8 @@ void session_links_welcome(struct session *s, const struct wire_welcome *welcome
 {
     /* Heartbeats carry counters that must be at most 2 s old. That allows 1 s for the heartbeat and 1 s for the
      * exchange between coordinators. */
-    s->heartbeat_interval_ms = welcome->heartbeat_interval_ms < COUNTERS_EVERY_MS ? welcome->heartbeat_interval_ms : COUNTERS_EVERY_MS;
+    s->heartbeat_interval_ms =
+        welcome->heartbeat_interval_ms < COUNTERS_EVERY_MS ? welcome->heartbeat_interval_ms : COUNTERS_EVERY_MS;
     update_discovered_urls(s, welcome);
     session_work_cluster(s, welcome->cluster_id);
     mem_free_at(&s->refusal);
@@ -195,9 +197,11 @@ static void activate_link(struct session *s)
 static void promote_home_link(struct session *s)
 {
     s->current = s->pending_home;
-    s->pending_home = (struct link){ 0 };
-    if (s->current.state == LINK_ACKNOWLEDGED) activate_link(s);
-    else begin_round(s, 1);
+    s->pending_home = (struct link){0};
+    if (s->current.state == LINK_ACKNOWLEDGED)
+        activate_link(s);
+    else
+        begin_round(s, 1);
 }
 
 static void switch_to_home(struct session *s)
@@ -278,16 +282,20 @@ static void on_link_failed(struct session *s, struct link *link)
 {
     bool is_current = link == &s->current;
     link_drop(link);
-    if (is_current) dial_next(s);
-    else if (!s->is_stopping) s->probe_at_ms = s->now_ms + HOME_PROBE_MS;
+    if (is_current)
+        dial_next(s);
+    else if (!s->is_stopping)
+        s->probe_at_ms = s->now_ms + HOME_PROBE_MS;
 }
 
 void session_links_closed(struct session *s, const struct session_event *event)
 {
     struct link *link = link_of(s, event->link);
     if (link == NULL) return;
-    if (event->code == WS_CLOSE_DELETED) on_worker_deleted(s);
-    else if (link->state == LINK_ACTIVE) on_link_lost(s, event->reason == NULL || *event->reason == '\0' ? "connection closed" : event->reason);
+    if (event->code == WS_CLOSE_DELETED)
+        on_worker_deleted(s);
+    else if (link->state == LINK_ACTIVE)
+        on_link_lost(s, event->reason == NULL || *event->reason == '\0' ? "connection closed" : event->reason);
     else {
         on_upgrade_refused(s, link, event->http_status);
         on_link_failed(s, link);
@@ -328,7 +336,8 @@ static void on_error(struct session *s, struct link *link, const struct ws_error
 /* Treat Bye as the end of the connection, because the Close frame may never arrive. */
 static void on_bye(struct session *s, struct link *link, const struct ws_bye *bye)
 {
-    struct session_event closed = { .kind = SESSION_LINK_CLOSED, .link = link->id, .code = bye->code, .reason = bye->message };
+    struct session_event closed = {
+        .kind = SESSION_LINK_CLOSED, .link = link->id, .code = bye->code, .reason = bye->message};
     struct session_effect *effect = session_emit(s, SESSION_EFFECT_CLOSE);
     effect->link = link->id;
     effect->code = WS_CLOSE_LOST;
@@ -342,8 +351,10 @@ static void on_desired(struct session *s, struct link *link, const struct wire_d
         switch_to_home(s);
         link = &s->current;
     }
-    if (link == &s->current && link->state == LINK_ACTIVE) session_work_desired(s, desired);
-    else s->early_commands++;
+    if (link == &s->current && link->state == LINK_ACTIVE)
+        session_work_desired(s, desired);
+    else
+        s->early_commands++;
 }
 
 static void on_frame(struct session *s, struct link *link, const struct ws_frame *frame)
@@ -351,20 +362,26 @@ static void on_frame(struct session *s, struct link *link, const struct ws_frame
     bool is_serving = link == &s->current && link->state == LINK_ACTIVE && !s->is_stopping;
     switch (frame->kind) {
     case WS_FRAME_IDENTIFY_ACK:
-        if (link->state == LINK_IDENTIFYING && !s->is_stopping) on_acknowledged(s, link, &frame->identify_ack);
-        else if (is_serving) update_discovered_urls(s, &frame->identify_ack); /* The Raft membership has changed. */
+        if (link->state == LINK_IDENTIFYING && !s->is_stopping)
+            on_acknowledged(s, link, &frame->identify_ack);
+        else if (is_serving)
+            update_discovered_urls(s, &frame->identify_ack); /* The Raft membership has changed. */
         return;
-    case WS_FRAME_PING: session_send(s, link, &(struct ws_frame){ .kind = WS_FRAME_PONG }); return;
+    case WS_FRAME_PING: session_send(s, link, &(struct ws_frame){.kind = WS_FRAME_PONG}); return;
     case WS_FRAME_BYE: on_bye(s, link, &frame->bye); return;
     case WS_FRAME_ERROR: on_error(s, link, &frame->error); return;
     case WS_FRAME_DESIRED: on_desired(s, link, &frame->desired); return;
     case WS_FRAME_ASSIGN:
-        if (is_serving) session_work_assign(s, &frame->assign);
-        else s->early_commands++;
+        if (is_serving)
+            session_work_assign(s, &frame->assign);
+        else
+            s->early_commands++;
         return;
     case WS_FRAME_REVOKE:
-        if (is_serving) session_work_revoke(s, &frame->revoke);
-        else s->early_commands++;
+        if (is_serving)
+            session_work_revoke(s, &frame->revoke);
+        else
+            s->early_commands++;
         return;
     case WS_FRAME_HEARTBEAT_ACK:
     case WS_FRAME_PONG:
@@ -406,8 +423,8 @@ static uint64_t link_wakeup_ms(const struct session *s, const struct link *link)
 
 uint64_t session_links_wakeup_ms(const struct session *s)
 {
-    uint64_t candidates[] = { link_wakeup_ms(s, &s->current), link_wakeup_ms(s, &s->pending_home), s->dial_at_ms, s->probe_at_ms,
-                              s->current.state == LINK_ACTIVE ? s->heartbeat_at_ms : NEVER };
+    uint64_t candidates[] = {link_wakeup_ms(s, &s->current), link_wakeup_ms(s, &s->pending_home), s->dial_at_ms,
+                             s->probe_at_ms, s->current.state == LINK_ACTIVE ? s->heartbeat_at_ms : NEVER};
     uint64_t first = NEVER;
     for (size_t i = 0; i < ARRAY_COUNT(candidates); i++)
         if (candidates[i] < first) first = candidates[i];
@@ -440,12 +457,13 @@ static void keep_alive(struct session *s)
         return;
     }
     if (s->now_ms >= s->heartbeat_at_ms) {
-        struct ws_frame frame = { .kind = WS_FRAME_HEARTBEAT,
-                                  .heartbeat = { .has_desired_index = true, .desired_index = s->desired_index } };
+        struct ws_frame frame = {.kind = WS_FRAME_HEARTBEAT,
+                                 .heartbeat = {.has_desired_index = true, .desired_index = s->desired_index}};
         session_send(s, &s->current, &frame);
         s->heartbeat_at_ms = s->now_ms + s->heartbeat_interval_ms;
     }
-    if (s->now_ms >= s->current.sent_ms + s->ping_interval_ms) session_send(s, &s->current, &(struct ws_frame){ .kind = WS_FRAME_PING });
+    if (s->now_ms >= s->current.sent_ms + s->ping_interval_ms)
+        session_send(s, &s->current, &(struct ws_frame){.kind = WS_FRAME_PING});
 }
 
 static void probe_home(struct session *s)
@@ -460,7 +478,8 @@ static void probe_home(struct session *s)
 void session_links_probed(struct session *s, unsigned http_status)
 {
     s->is_probing = false;
-    if (http_status != 200 || s->is_stopping || s->current.state != LINK_ACTIVE || s->pending_home.state != LINK_NONE) return;
+    if (http_status != 200 || s->is_stopping || s->current.state != LINK_ACTIVE || s->pending_home.state != LINK_NONE)
+        return;
     if (strcmp(s->current.url, s->urls[0]) != 0) dial(s, &s->pending_home, s->urls[0]);
 }
 

@@ -76,11 +76,13 @@ void session_rest_registered(struct session *s, const struct session_event *even
         activate_rest(s, event->welcome);
     } else if (event->http_status == 410) {
         on_worker_deleted(s);
-    } else if (event->http_status == 409 && event->error_code != NULL && strcmp(event->error_code, "stale_incarnation") == 0) {
+    } else if (event->http_status == 409 && event->error_code != NULL &&
+               strcmp(event->error_code, "stale_incarnation") == 0) {
         session_links_stale(s, event->incarnation, s->rest.url);
         if (!s->is_stopping) post_register(s);
     } else {
-        bool is_refused = event->http_status >= 400 && event->http_status < 500 && event->http_status != 421 && event->http_status != 429;
+        bool is_refused = event->http_status >= 400 && event->http_status < 500 && event->http_status != 421 &&
+                          event->http_status != 429;
         if (is_refused && event->reason != NULL) session_links_log_refused(s, s->rest.url, event->reason);
         on_rest_failed(s, "registration failed");
     }

@@ -28,7 +28,7 @@ static void instance_free(struct instance *instance)
  * size. */
 static void prune_stopped(struct session *s)
 {
-    MAP_EACH(entry, &s->instances) {
+    MAP_EACH (entry, &s->instances) {
         const struct instance *instance = entry->value;
         bool is_old = s->now_ms - instance->stopped_ms >= STOPPED_REPORTED_MS;
         if (!is_live(instance) && is_old) instance_free(map_remove_cstr(&s->instances, entry->key));
@@ -51,7 +51,7 @@ static struct instance *instance_of(struct session *s, const char *pipeline_id)
 
 void session_work_free(struct session *s)
 {
-    MAP_EACH(entry, &s->instances) instance_free(entry->value);
+    MAP_EACH (entry, &s->instances) instance_free(entry->value);
     map_free(&s->instances);
     free(s->reports);
 }
@@ -64,17 +64,24 @@ static void send_report(struct session *s, const struct run_report *report)
         s->rest.heartbeat_at_ms = s->now_ms;
     }
     if (s->current.state != LINK_ACTIVE) return;
-    session_send(s, &s->current, &(struct ws_frame){ .kind = WS_FRAME_REPORT, .report = *report });
+    session_send(s, &s->current, &(struct ws_frame){.kind = WS_FRAME_REPORT, .report = *report});
 }
 
 static struct run_report report_of(const struct instance *instance)
 {
-    return (struct run_report){ .pipeline_id = instance->pipeline_id, .epoch = instance->epoch, .state = instance->state,
-                                 .error = instance->error, .connector = instance->connector, .seq = instance->seq,
-                                 .sessions_lost = instance->sessions_lost, .is_stateful = instance->is_stateful, .has_state = instance->has_state,
-                                 .state_lost = instance->state_lost,
-                                 .is_previous_running = instance->is_previous_running, .standby = instance->standby,
-                                 .standby_lost = instance->standby_lost };
+    return (struct run_report){.pipeline_id = instance->pipeline_id,
+                               .epoch = instance->epoch,
+                               .state = instance->state,
+                               .error = instance->error,
+                               .connector = instance->connector,
+                               .seq = instance->seq,
+                               .sessions_lost = instance->sessions_lost,
+                               .is_stateful = instance->is_stateful,
+                               .has_state = instance->has_state,
+                               .state_lost = instance->state_lost,
+                               .is_previous_running = instance->is_previous_running,
+                               .standby = instance->standby,
+                               .standby_lost = instance->standby_lost};
 }
 
 static bool should_report(const struct session *s, const struct instance *instance, bool include_stopped)
@@ -94,7 +101,7 @@ const struct run_report *session_work_running(struct session *s, bool include_st
     size_t bytes = 0;
     free(s->reports);
     s->reports = mem_zalloc_array(s->instances.count + 1, sizeof *s->reports);
-    MAP_EACH(entry, &s->instances) {
+    MAP_EACH (entry, &s->instances) {
         if (should_report(s, entry->value, include_stopped)) s->reports[total++] = report_of(entry->value);
     }
     uint32_t first = s->running_at < total ? s->running_at : 0, end = first;
@@ -106,7 +113,7 @@ const struct run_report *session_work_running(struct session *s, bool include_st
 
 void session_work_report_all(struct session *s)
 {
-    MAP_EACH(entry, &s->instances) {
+    MAP_EACH (entry, &s->instances) {
         struct run_report report = report_of(entry->value);
         if (should_report(s, entry->value, true)) send_report(s, &report);
     }
@@ -119,10 +126,14 @@ static void set_needs_confirm(struct session *s, struct instance *instance, bool
 {
     if (instance->needs_confirm == needs_confirm) return;
     instance->needs_confirm = needs_confirm;
-    if (needs_confirm) s->waiting_confirms++;
-    else s->waiting_confirms--;
-    if (s->waiting_confirms == 0) s->confirm_request_at_ms = NEVER;
-    else if (s->confirm_request_at_ms == NEVER) s->confirm_request_at_ms = s->now_ms + CONFIRM_DELAY_MS;
+    if (needs_confirm)
+        s->waiting_confirms++;
+    else
+        s->waiting_confirms--;
+    if (s->waiting_confirms == 0)
+        s->confirm_request_at_ms = NEVER;
+    else if (s->confirm_request_at_ms == NEVER)
+        s->confirm_request_at_ms = s->now_ms + CONFIRM_DELAY_MS;
 }
 
 /* Sends a heartbeat with desired_index 0, which makes the coordinator resend the Desired set. One request covers all
@@ -133,7 +144,7 @@ static void request_confirmation(struct session *s)
     s->confirm_request_at_ms = s->now_ms + s->ping_interval_ms;
     if (s->rest.state == REST_ON) s->rest.is_dirty = true, s->rest.heartbeat_at_ms = s->now_ms;
     if (s->current.state != LINK_ACTIVE) return;
-    struct ws_frame frame = { .kind = WS_FRAME_HEARTBEAT, .heartbeat = { .has_desired_index = true } };
+    struct ws_frame frame = {.kind = WS_FRAME_HEARTBEAT, .heartbeat = {.has_desired_index = true}};
     session_send(s, &s->current, &frame);
 }
 
@@ -203,8 +214,10 @@ static void apply_assignment(struct session *s, const struct run_assignment *ass
         if (assignment->is_draining) drain(s, instance);
     } else {
         bool is_drained = instance->state == RUN_DRAINED && instance->epoch == assignment->epoch;
-        struct run_report report = { .pipeline_id = instance->pipeline_id, .epoch = assignment->epoch,
-                                      .state = is_drained ? RUN_DRAINED : RUN_STOPPED, .seq = ++s->seq };
+        struct run_report report = {.pipeline_id = instance->pipeline_id,
+                                    .epoch = assignment->epoch,
+                                    .state = is_drained ? RUN_DRAINED : RUN_STOPPED,
+                                    .seq = ++s->seq};
         send_report(s, &report); /* This epoch has already stopped here. Restarting requires a higher epoch. */
     }
 }
@@ -221,7 +234,7 @@ static void stop_instance(struct session *s, struct instance *instance, bool is_
 /* Stops the instances that are missing from the Desired set, unless a newer command assigned them. */
 static void stop_unmarked(struct session *s, uint64_t index)
 {
-    MAP_EACH(entry, &s->instances) {
+    MAP_EACH (entry, &s->instances) {
         struct instance *instance = entry->value;
         if (instance->mark != s->mark && is_live(instance) && instance->index_seen <= index)
             stop_instance(s, instance, instance->undeployed_mark == s->mark);
@@ -249,7 +262,8 @@ void session_work_desired(struct session *s, const struct wire_desired *desired)
     if (!s->is_receiving || desired->index != s->mark_index) s->mark++;
     s->mark_index = desired->index;
     s->is_receiving = desired->has_more;
-    for (uint32_t i = 0; i < desired->assignments_count; i++) apply_assignment(s, &desired->assignments[i], desired->index);
+    for (uint32_t i = 0; i < desired->assignments_count; i++)
+        apply_assignment(s, &desired->assignments[i], desired->index);
     mark_undeployed(s, desired);
     if (desired->has_more) return;
     stop_unmarked(s, desired->index);
@@ -275,8 +289,8 @@ void session_work_revoke(struct session *s, const struct ws_revoke *revoke)
         stop_instance(s, instance, revoke->is_undeployed);
         return;
     }
-    struct run_report report = { .pipeline_id = instance->pipeline_id, .epoch = revoke->epoch, .state = RUN_STOPPED,
-                                      .seq = ++s->seq };
+    struct run_report report = {
+        .pipeline_id = instance->pipeline_id, .epoch = revoke->epoch, .state = RUN_STOPPED, .seq = ++s->seq};
     send_report(s, &report);
 }
 
@@ -312,7 +326,7 @@ void session_work_cluster(struct session *s, const char *cluster_id)
     if (!has_changed) return;
     s->desired_index = s->full_index = 0;
     s->is_receiving = false;
-    MAP_EACH(entry, &s->instances) {
+    MAP_EACH (entry, &s->instances) {
         struct instance *instance = entry->value;
         instance->epoch_seen = instance->index_seen = 0;
     }
@@ -322,14 +336,14 @@ void session_work_cluster(struct session *s, const char *cluster_id)
 /* ---- shutdown ---- */
 void session_work_stop_all(struct session *s)
 {
-    MAP_EACH(entry, &s->instances) {
+    MAP_EACH (entry, &s->instances) {
         if (is_live(entry->value)) stop_instance(s, entry->value, false);
     }
 }
 
 bool session_work_is_idle(const struct session *s)
 {
-    MAP_EACH(entry, &s->instances) {
+    MAP_EACH (entry, &s->instances) {
         if (is_live(entry->value)) return false;
     }
     return true;

@@ -18,12 +18,12 @@ struct route {
     void (*handle)(struct call *call);
 };
 static const struct api_route routes[] = {
-#define X(handler, method, pattern, role, flags, query) { HTTP_##method, pattern, API_ROLE_##role, 0, query },
+#define X(handler, method, pattern, role, flags, query) {HTTP_##method, pattern, API_ROLE_##role, 0, query},
 #include "worker/api/routes.def"
 #undef X
 };
 static const struct route handlers[] = {
-#define X(handler, method, pattern, role, flags, query) { flags, handler },
+#define X(handler, method, pattern, role, flags, query) {flags, handler},
 #include "worker/api/routes.def"
 #undef X
 };
@@ -35,8 +35,8 @@ void call_count(const struct call *call, unsigned status)
     if (call->api->metrics == NULL) return;
     api_count_response(call->api->metrics, call->method, route, status, call->started_us);
     bool is_write = call->method != HTTP_GET && call->method != HTTP_HEAD && call->method != HTTP_OPTIONS;
-    log_event(is_write ? EVENT_HTTP_WRITE : EVENT_HTTP_READ, "method=%s route=%s status=%u request_id=%s", http_method_name(call->method),
-              route, status, call->request_id);
+    log_event(is_write ? EVENT_HTTP_WRITE : EVENT_HTTP_READ, "method=%s route=%s status=%u request_id=%s",
+              http_method_name(call->method), route, status, call->request_id);
 }
 void call_free(struct call *call)
 {
@@ -60,7 +60,8 @@ void call_upgraded(struct call *call)
 }
 void call_respond(struct call *call, unsigned status, const char *content_type, struct text body)
 {
-    if (call->http != NULL) http_respond(call->http, status, call->headers.items, call->headers.count, content_type, body);
+    if (call->http != NULL)
+        http_respond(call->http, status, call->headers.items, call->headers.count, content_type, body);
     call_end(call, status);
 }
 struct json_writer *call_json(struct call *call)
@@ -76,12 +77,13 @@ void call_respond_json(struct call *call, unsigned status)
 void call_fail_extra(struct call *call, unsigned status, const char *code, const char *extra, const char *message)
 {
     if (status == 503 || status == 429) api_headers_add(&call->headers, "retry-after", "1");
-    if (call->http != NULL) api_respond_error(call->http, &call->headers, status, message, code, call->request_id, extra);
+    if (call->http != NULL)
+        api_respond_error(call->http, &call->headers, status, message, code, call->request_id, extra);
     call_end(call, status);
 }
 void call_fail(struct call *call, unsigned status, const char *code, const char *format, ...)
 {
-    OWNED(text_builder) message = { 0 };
+    OWNED(text_builder) message = {0};
     va_list args;
     va_start(args, format);
     text_append_format_list(&message, format, args);
@@ -98,15 +100,16 @@ bool call_pipeline(struct call *call, struct host_view *out)
 /* ---- asynchronous pipeline operations ---- */
 static void on_wait_timeout(void *arg)
 {
-    call_fail(arg, 503, "overloaded", "the pipeline did not respond in time; the operation may still have been applied");
+    call_fail(arg, 503, "overloaded",
+              "the pipeline did not respond in time; the operation may still have been applied");
 }
 void call_wait(struct call *call, const struct host_view *pipeline, int rc)
 {
     if (rc == ERR_NOT_FOUND) {
         call_fail(call, 404, "pipeline_not_found", "no pipeline with id %s on this worker", call->id);
     } else if (rc != 0) {
-        call_fail(call, 503, "not_ready", "the pipeline is %s%s%s", run_state_name(pipeline->state), pipeline->error == NULL ? "" : ": ",
-                  pipeline->error == NULL ? "" : pipeline->error);
+        call_fail(call, 503, "not_ready", "the pipeline is %s%s%s", run_state_name(pipeline->state),
+                  pipeline->error == NULL ? "" : ": ", pipeline->error == NULL ? "" : pipeline->error);
     } else {
         call->has_pending_callback = true;
         call->timer = net_timer_start(call->api->loop, LIMIT_REQUEST_DEADLINE_MS - 500, 0, on_wait_timeout, call);
@@ -141,14 +144,14 @@ bool call_query_u64(const struct call *call, const char *name, uint64_t *out)
 }
 static bool call_check_query(struct call *call)
 {
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) why = {0};
     int rc = api_query_check(call->http, call->route, "", &why);
     if (rc != 0) call_fail(call, 400, "invalid_parameter", "%s", text_builder_cstr(&why));
     return rc == 0;
 }
 static bool call_read_body(struct call *call, unsigned flags)
 {
-    struct json_error why = { 0 };
+    struct json_error why = {0};
     struct text body = http_request_body(call->http);
     uint32_t nodes_max = (flags & ROUTE_BATCH) != 0 ? LIMIT_JSON_NODES_BATCH_MAX : LIMIT_JSON_NODES_MAX;
     if ((flags & ROUTE_BODY) == 0) return true;
@@ -179,13 +182,15 @@ static void call_dispatch(struct call *call, const struct api_match *match)
     struct worker_api *api = call->api;
     call->route = match->route;
     if (match->params_count > 0) call->id = mem_strndup(match->params[0].data, match->params[0].length);
-    if ((handler->flags & ROUTE_LIMITED) != 0 && !rate_limit_admit(&api->rate_limit, http_request_peer(call->http), net_loop_now_ms(api->loop))) {
+    if ((handler->flags & ROUTE_LIMITED) != 0 &&
+        !rate_limit_admit(&api->rate_limit, http_request_peer(call->http), net_loop_now_ms(api->loop))) {
         call_fail_extra(call, 429, "rate_limited", ",\"retry_after_seconds\":" RATE_LIMIT_RETRY_S, "too many requests");
         return;
     }
     if (!call_check_key(call) || !call_check_query(call)) return;
     if ((handler->flags & ROUTE_STANDALONE) != 0 && !api->is_standalone) {
-        call_fail(call, 409, "managed", "this worker is managed by a coordinator; send the request to the coordinator instead");
+        call_fail(call, 409, "managed",
+                  "this worker is managed by a coordinator; send the request to the coordinator instead");
         return;
     }
     if (call_read_body(call, handler->flags)) handler->handle(call);
@@ -209,7 +214,7 @@ static void on_request(void *self, struct http_request *request)
     struct worker_api *api = self;
     struct api_match match;
     struct call *call = call_new(api, request);
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) why = {0};
     const char *cors_origin = site_policy_cors_origin(&api->sites, request);
     api_headers_add_cors(&call->headers, cors_origin);
     if (!site_policy_admits(&api->sites, request, &why)) {
@@ -221,9 +226,12 @@ static void on_request(void *self, struct http_request *request)
         call_end(call, 204);
         return;
     }
-    enum api_found found = api_route_find(routes, ARRAY_COUNT(routes), call->method, http_request_path(request), &match);
-    if (found == API_FOUND) call_dispatch(call, &match);
-    else call_fail_no_route(call, found, &match);
+    enum api_found found =
+        api_route_find(routes, ARRAY_COUNT(routes), call->method, http_request_path(request), &match);
+    if (found == API_FOUND)
+        call_dispatch(call, &match);
+    else
+        call_fail_no_route(call, found, &match);
 }
 static void on_gone(void *self, struct http_request *request)
 {
@@ -242,7 +250,8 @@ static size_t body_bytes_max(void *self, enum http_method method, struct text pa
     struct api_match match;
     (void)self;
     if (api_route_find(routes, ARRAY_COUNT(routes), method, path, &match) != API_FOUND) return LIMIT_BODY_BYTES_MAX;
-    return (handlers[match.route - routes].flags & ROUTE_BATCH) != 0 ? LIMIT_BODY_BATCH_BYTES_MAX : LIMIT_BODY_BYTES_MAX;
+    return (handlers[match.route - routes].flags & ROUTE_BATCH) != 0 ? LIMIT_BODY_BATCH_BYTES_MAX
+                                                                     : LIMIT_BODY_BYTES_MAX;
 }
 /* Adds the common headers to error responses that the HTTP server generates itself. */
 static void on_refuse(void *self, struct http_request *request, struct text_builder *extra_headers)
@@ -266,13 +275,17 @@ int worker_api_open(struct worker_api **out, struct net_loop *loop, const struct
 {
     struct worker_api *api = mem_zalloc(sizeof *api);
     api->loop = loop;
-    api->handler = (struct http_handler){ .self = api, .on_request = on_request, .on_gone = on_gone, .body_bytes_max = body_bytes_max,
-                                          .on_refuse = on_refuse, .seal_keys = &api->seal_keys };
+    api->handler = (struct http_handler){.self = api,
+                                         .on_request = on_request,
+                                         .on_gone = on_gone,
+                                         .body_bytes_max = body_bytes_max,
+                                         .on_refuse = on_refuse,
+                                         .seal_keys = &api->seal_keys};
     api->backend = *options->backend;
     api->metrics = options->metrics;
     api->worker_id = mem_strdup(options->worker_id);
     if (options->api_key != NULL && options->api_key[0] != '\0') {
-        api->key = (struct api_key){ .key = mem_strdup(options->api_key), .name = "admin", .role = API_ROLE_ADMIN };
+        api->key = (struct api_key){.key = mem_strdup(options->api_key), .name = "admin", .role = API_ROLE_ADMIN};
         api->keys_count = 1;
         seal_keys_add(&api->seal_keys, text_of(options->api_key), api->worker_id);
     }
@@ -286,7 +299,7 @@ int worker_api_open(struct worker_api **out, struct net_loop *loop, const struct
     api->lag_due_ms = api->opened_ms + LAG_TICK_MS;
     api->lag_timer = net_timer_start(loop, LAG_TICK_MS, LAG_TICK_MS, on_lag_tick, api);
     if (api->metrics != NULL) {
-        OWNED(text_builder) labels = { 0 };
+        OWNED(text_builder) labels = {0};
         metric_labels(&labels, "version", version_text());
         metric_labels(&labels, "commit", version_commit());
         metric_labels(&labels, "role", "worker");
@@ -305,7 +318,7 @@ void worker_api_set_server(struct worker_api *api, const struct http_server *ser
 }
 void worker_api_on_state(struct worker_api *api, const char *pipeline_id)
 {
-    LIST_EACH(node, &api->calls) {
+    LIST_EACH (node, &api->calls) {
         struct call *call = container_of(node, struct call, node);
         if (call->on_state != NULL && strcmp(call->id, pipeline_id) == 0) call->on_state(call, false);
     }
@@ -317,7 +330,7 @@ void worker_api_on_stopping(struct worker_api *api)
 void worker_api_free(struct worker_api *api)
 {
     if (api == NULL) return;
-    LIST_EACH(node, &api->calls) call_free(container_of(node, struct call, node));
+    LIST_EACH (node, &api->calls) call_free(container_of(node, struct call, node));
     net_timer_stop(&api->lag_timer);
     rate_limit_free(&api->rate_limit);
     free((char *)(uintptr_t)api->key.key);

@@ -15,7 +15,7 @@ struct worker_api;
 struct worker_api_options {
     const char *worker_id; /* Copied. */
     const char *api_key; /* Copied. NULL or "" disables authentication. */
-    struct site_policy sites;            /* has_keys is derived from api_key */
+    struct site_policy sites; /* has_keys is derived from api_key */
     bool is_standalone; /* The worker has no coordinator, so pipelines are managed through this API. */
     uint64_t rate_limit; /* Injection requests per second for each client address. 0 disables the limit. */
     struct metrics *metrics; /* Borrowed until worker_api_free. */
@@ -23,7 +23,8 @@ struct worker_api_options {
 };
 
 /* The caller owns *out. */
-MUST_CHECK int worker_api_open(struct worker_api **out, struct net_loop *loop, const struct worker_api_options *options);
+MUST_CHECK int worker_api_open(struct worker_api **out, struct net_loop *loop,
+                               const struct worker_api_options *options);
 /* Returns the handler to pass to http_server_open. Several servers may share it. Valid until worker_api_free. */
 const struct http_handler *worker_api_handler(struct worker_api *api);
 /* Selects the server whose connection and certificate metrics are exported. */

@@ -13,9 +13,10 @@
 /* Responds with 400 and returns false if the body contains an unknown field. */
 static bool has_known_fields(struct call *call, const char *known, const char *known_event_fields)
 {
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) why = {0};
     int rc = known_fields_check(call->body, known, "", &why);
-    if (rc == 0 && known_event_fields != NULL) rc = known_fields_check_list(json_get(call->body, "events"), known_event_fields, "events", &why);
+    if (rc == 0 && known_event_fields != NULL)
+        rc = known_fields_check_list(json_get(call->body, "events"), known_event_fields, "events", &why);
     if (rc != 0) call_fail(call, 400, "invalid_request", "%s", text_builder_cstr(&why));
     return rc == 0;
 }
@@ -25,8 +26,10 @@ static bool append_fields(struct text_builder *texts, const struct json *event)
     const struct json *fields = json_get(event, "fields");
     struct json_writer w = json_writer_of(texts);
     if (fields != NULL && !json_is(fields, JSON_OBJECT)) return false;
-    if (fields == NULL) text_append_cstr(texts, "{}");
-    else json_put_value(&w, fields);
+    if (fields == NULL)
+        text_append_cstr(texts, "{}");
+    else
+        json_put_value(&w, fields);
     return true;
 }
 static void call_inject(struct call *call, const struct host_event *events, size_t count, host_injected_fn done)
@@ -52,7 +55,9 @@ static void on_event_injected(void *arg, const struct host_injection *injection)
     json_begin_object(w);
     json_field_bool(w, "accepted", injection->accepted > 0);
     if (injection->accepted == 0)
-        json_field_cstr(w, "reason", injection->unrouted > 0 ? "no stream consumes events of this type" : "processing failed; see the worker's log for the cause");
+        json_field_cstr(w, "reason",
+                        injection->unrouted > 0 ? "no stream consumes events of this type"
+                                                : "processing failed; see the worker's log for the cause");
     json_field_array(w, "output_events");
     for (size_t i = 0; i < injection->outputs_count; i++) {
         json_begin_object(w);
@@ -67,7 +72,7 @@ static void on_event_injected(void *arg, const struct host_injection *injection)
 void worker_api_pipeline_event(struct call *call)
 {
     struct text type;
-    OWNED(text_builder) fields = { 0 };
+    OWNED(text_builder) fields = {0};
     if (!has_known_fields(call, EVENT_FIELDS, NULL)) return;
     if (json_as_text(json_get(call->body, "event_type"), &type) != 0 || type.length == 0) {
         call_fail(call, 400, "invalid_request", "event_type must be a non-empty string");
@@ -77,7 +82,7 @@ void worker_api_pipeline_event(struct call *call)
         call_fail(call, 400, "invalid_request", "fields must be an object");
         return;
     }
-    call_inject(call, &(struct host_event){ .type = type, .fields = text_builder_view(&fields) }, 1, on_event_injected);
+    call_inject(call, &(struct host_event){.type = type, .fields = text_builder_view(&fields)}, 1, on_event_injected);
 }
 
 /* Writes an output in the batch format, which puts the event type and the fields into one object. */
@@ -116,10 +121,11 @@ void worker_api_pipeline_events(struct call *call)
     }
     struct host_event *events = mem_zalloc_array(json_count(list) + 1, sizeof *events);
     size_t *ends = mem_zalloc_array(json_count(list) + 1, sizeof *ends);
-    OWNED(text_builder) texts = { 0 };
+    OWNED(text_builder) texts = {0};
     size_t count = 0, at = 0;
     for (const struct json *item = json_first(list); item != NULL; item = json_next(item)) {
-        if (json_as_text(json_get(item, "event_type"), &events[count].type) != 0 || events[count].type.length == 0) continue;
+        if (json_as_text(json_get(item, "event_type"), &events[count].type) != 0 || events[count].type.length == 0)
+            continue;
         /* Invalid events are skipped and do not count as accepted. */
         if (append_fields(&texts, item)) ends[count++] = texts.length;
     }
@@ -136,7 +142,7 @@ static void stream_send(struct call *call, const struct text_builder *text)
 }
 static void stream_warn(struct call *call)
 {
-    OWNED(text_builder) text = { 0 };
+    OWNED(text_builder) text = {0};
     text_append_format(&text, "event: warning\ndata: {\"warning\":\"skipped %" PRIu64 " events\"}\n\n", call->skipped);
     stream_send(call, &text);
     call->skipped = 0;
@@ -144,7 +150,7 @@ static void stream_warn(struct call *call)
 static void on_output(void *arg, const struct host_output *output)
 {
     struct call *call = arg;
-    OWNED(text_builder) text = { 0 };
+    OWNED(text_builder) text = {0};
     struct json_writer w = json_writer_of(&text);
     if (http_stream_unsent_bytes(call->http) > STREAM_UNSENT_BYTES_MAX) {
         call->skipped++;
@@ -175,7 +181,7 @@ static void stream_close(struct call *call)
 static void on_ended(void *arg, const char *reason)
 {
     struct call *call = arg;
-    OWNED(text_builder) text = { 0 };
+    OWNED(text_builder) text = {0};
     struct json_writer w = json_writer_of(&text);
     text_append_cstr(&text, "event: error\ndata: ");
     json_begin_object(&w);
@@ -194,10 +200,12 @@ void worker_api_pipeline_logs(struct call *call)
 {
     struct worker_api *api = call->api;
     struct host_view pipeline;
-    struct host_tap_events events = { .arg = call, .on_output = on_output, .on_skipped = on_skipped, .on_ended = on_ended };
+    struct host_tap_events events = {
+        .arg = call, .on_output = on_output, .on_skipped = on_skipped, .on_ended = on_ended};
     if (!call_pipeline(call, &pipeline)) return;
     if (api->streams >= LIMIT_STREAMS_MAX) {
-        call_fail(call, 503, "overloaded", "the limit of %u open log streams is reached; close a stream and retry", api->streams);
+        call_fail(call, 503, "overloaded", "the limit of %u open log streams is reached; close a stream and retry",
+                  api->streams);
         return;
     }
     if (host_tap_open(&call->tap, api->backend.host, call->id, &events) != 0) {
@@ -216,11 +224,13 @@ void worker_api_pipeline_logs(struct call *call)
 void worker_api_pipeline_trace(struct call *call)
 {
     struct host_view pipeline;
-    struct host_trace_cursor after = { 0 };
+    struct host_trace_cursor after = {0};
     struct text given;
-    bool is_first = !http_request_query(call->http, "epoch", &given) && !http_request_query(call->http, "after", &given);
+    bool is_first =
+        !http_request_query(call->http, "epoch", &given) && !http_request_query(call->http, "after", &given);
     if (!is_first && (!call_query_u64(call, "epoch", &after.epoch) || !call_query_u64(call, "after", &after.count))) {
-        call_fail(call, 400, "invalid_parameter", "epoch and after must be numbers; use `epoch` and `count` from the previous response");
+        call_fail(call, 400, "invalid_parameter",
+                  "epoch and after must be numbers; use `epoch` and `count` from the previous response");
         return;
     }
     bool is_ended = http_request_query(call->http, "ended", &given) && text_is(given, "true");
@@ -232,9 +242,13 @@ void worker_api_pipeline_trace(struct call *call)
     struct json_writer *w = call_json(call);
     json_begin_object(w);
     json_field_cstr(w, "worker_id", call->api->worker_id);
-    int rc = is_ended ? host_trace_rest(call->api->backend.host, call->id, after, w) : host_trace(call->api->backend.host, call->id, after, w);
+    int rc = is_ended ? host_trace_rest(call->api->backend.host, call->id, after, w)
+                      : host_trace(call->api->backend.host, call->id, after, w);
     json_end_object(w);
-    if (rc == 0) call_respond_json(call, 200);
-    else if (is_ended) call_fail(call, 404, "pipeline_not_found", "this worker has no finished trace for this epoch");
-    else call_fail(call, 503, "not_ready", "the pipeline is not running");
+    if (rc == 0)
+        call_respond_json(call, 200);
+    else if (is_ended)
+        call_fail(call, 404, "pipeline_not_found", "this worker has no finished trace for this epoch");
+    else
+        call_fail(call, 503, "not_ready", "the pipeline is not running");
 }

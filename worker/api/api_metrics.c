@@ -50,7 +50,8 @@ void worker_api_ready(struct call *call)
     json_end_object(w);
     call_respond_json(call, status.is_identified ? 200 : 503);
 }
-static void checks_respond(struct call *call, const char *good, const char *bad, const struct api_check *checks, size_t count)
+static void checks_respond(struct call *call, const char *good, const char *bad, const struct api_check *checks,
+                           size_t count)
 {
     bool is_ok = api_append_checks(call_json(call)->out, "worker", good, bad, checks, count);
     call_respond_json(call, is_ok ? 200 : 503);
@@ -59,16 +60,16 @@ void worker_api_livez(struct call *call)
 {
     char lag[24];
     (void)snprintf(lag, sizeof lag, "%" PRIu64 " ms", call->api->lag_ms);
-    checks_respond(call, "ok", "failed", &(struct api_check){ "event_loop", call->api->lag_ms <= LAG_MS_MAX, lag }, 1);
+    checks_respond(call, "ok", "failed", &(struct api_check){"event_loop", call->api->lag_ms <= LAG_MS_MAX, lag}, 1);
 }
 void worker_api_readyz(struct call *call)
 {
     struct worker_status status;
     call_status(call, &status);
     const struct api_check checks[] = {
-        { "coordinator", status.is_identified, call->api->is_standalone ? "standalone" : status.coordinator },
-        { "desired", status.has_desired, status.has_desired ? "received" : "not received" },
-        { "stopping", !call->api->is_stopping, call->api->is_stopping ? "stopping" : "running" },
+        {"coordinator", status.is_identified, call->api->is_standalone ? "standalone" : status.coordinator},
+        {"desired", status.has_desired, status.has_desired ? "received" : "not received"},
+        {"stopping", !call->api->is_stopping, call->api->is_stopping ? "stopping" : "running"},
     };
     checks_respond(call, "ready", "not_ready", checks, ARRAY_COUNT(checks));
 }
@@ -77,20 +78,21 @@ void worker_api_readyz(struct call *call)
 void worker_api_metrics(struct call *call)
 {
     struct worker_api *api = call->api;
-    OWNED(text_builder) body = { 0 };
+    OWNED(text_builder) body = {0};
     if (api->metrics != NULL) {
         api->backend.collect_metrics(api->backend.self);
         metrics_collect_process(api->metrics);
         if (api->server != NULL) http_server_update_metrics(api->server, api->metrics);
         metrics_render(api->metrics, &body);
     }
-    http_respond(call->http, 200, call->headers.items, call->headers.count, "text/plain; version=0.0.4", text_builder_view(&body));
+    http_respond(call->http, 200, call->headers.items, call->headers.count, "text/plain; version=0.0.4",
+                 text_builder_view(&body));
     call_count(call, 200);
     call_free(call);
 }
 static void put_condition(struct json_writer *w, const struct pipeline_operator *operator)
 {
-    OWNED(text_builder) condition = { 0 };
+    OWNED(text_builder) condition = {0};
     for (uint32_t i = 0; i < operator->clauses_count; i++)
         text_append_format(&condition, "%s%.*s", i == 0 ? "" : " and ", TEXT_ARGS(operator->clauses[i].text));
     if (condition.length > 0) json_field_text(w, "condition", text_builder_view(&condition));
@@ -101,7 +103,7 @@ static void put_operators(struct json_writer *w, const struct host_view *pipelin
     json_field_u64(w, "operators_total", count);
     json_field_array(w, "operators");
     for (uint32_t i = 0; i < count && i < LIMIT_OPERATORS_SHOWN_MAX; i++) {
-        struct pipeline_operator operator = pipeline_operator(pipeline->pipeline, i);
+        struct pipeline_operator operator= pipeline_operator(pipeline->pipeline, i);
         json_begin_object(w);
         json_field_text(w, "stream", operator.stream);
         json_field_cstr(w, "operator", operator.name);

@@ -11,7 +11,7 @@
 static void put_pipeline(struct json_writer *w, const struct host_view *p)
 {
     uint64_t now_ms = clock_wall_ms();
-    OWNED(text_builder) redacted = { 0 };
+    OWNED(text_builder) redacted = {0};
     json_begin_object(w);
     json_field_cstr(w, "id", p->pipeline_id);
     json_field_cstr(w, "name", p->name);
@@ -35,11 +35,12 @@ static void on_listed(void *arg, const struct host_view *pipeline)
 {
     struct listing *listing = arg;
     if (pipeline->state == RUN_STOPPED) return;
-    if (api_page_includes(&listing->page, listing->total++, listing->writer->out->length)) put_pipeline(listing->writer, pipeline);
+    if (api_page_includes(&listing->page, listing->total++, listing->writer->out->length))
+        put_pipeline(listing->writer, pipeline);
 }
 void worker_api_pipelines_list(struct call *call)
 {
-    struct listing listing = { .writer = call_json(call) };
+    struct listing listing = {.writer = call_json(call)};
     const char *why;
     if (api_page_parse(call->http, &listing.page, &why) != 0) {
         call_fail(call, 400, "invalid_parameter", "%s", why);
@@ -66,12 +67,12 @@ void worker_api_pipeline_get(struct call *call)
 /* Responds with 422 and returns false if the program does not compile. */
 static bool source_compiles(struct call *call, struct text source)
 {
-    OWNED(diag_list) diagnostics = { 0 };
+    OWNED(diag_list) diagnostics = {0};
     struct program *program = NULL;
-    int rc = vpl_compile(&program, source, &(struct vpl_options){ .mode = VPL_DEPLOY }, &diagnostics);
+    int rc = vpl_compile(&program, source, &(struct vpl_options){.mode = VPL_DEPLOY}, &diagnostics);
     program_free(program);
     if (rc != 0) {
-        OWNED(text_builder) extra = { 0 };
+        OWNED(text_builder) extra = {0};
         struct json_writer w = json_writer_of(&extra);
         text_append_cstr(&extra, ",\"diagnostics\":");
         json_begin_array(&w);
@@ -126,7 +127,8 @@ static void call_start(struct call *call, const char *id, const char *name, stru
     char new_id[37] = "";
     int rc = call->api->backend.start(call->api->backend.self, id, name, source, new_id);
     if (rc == ERR_FULL) {
-        call_fail(call, 503, "overloaded", "the worker has reached its pipeline limit; delete a pipeline or raise --max-pipelines");
+        call_fail(call, 503, "overloaded",
+                  "the worker has reached its pipeline limit; delete a pipeline or raise --max-pipelines");
         return;
     }
     if (rc != 0) {
@@ -135,7 +137,7 @@ static void call_start(struct call *call, const char *id, const char *name, stru
     }
     if (call->id == NULL) call->id = mem_strdup(new_id);
     if (status == 201) {
-        struct text_builder location = { 0 };
+        struct text_builder location = {0};
         text_append_format(&location, "/api/v1/pipelines/%s", call->id);
         call->location = text_builder_take(&location);
         api_headers_add(&call->headers, "location", call->location);
@@ -156,7 +158,7 @@ static void on_name_search(void *arg, const struct host_view *pipeline)
 }
 void worker_api_pipelines_create(struct call *call)
 {
-    struct name_search search = { 0 };
+    struct name_search search = {0};
     struct text source;
     if (json_as_text(json_get(call->body, "name"), &search.name) != 0) {
         call_fail(call, 400, "invalid_request", "name must be a string");
@@ -174,7 +176,8 @@ void worker_api_pipelines_create(struct call *call)
         call->wait_status = 200;
         respond_started(call, &search.found, false);
     } else {
-        call_fail(call, 409, "pipeline_exists", "a pipeline named %s already exists with a different source", search.found.name);
+        call_fail(call, 409, "pipeline_exists", "a pipeline named %s already exists with a different source",
+                  search.found.name);
     }
 }
 void worker_api_pipeline_reload(struct call *call)

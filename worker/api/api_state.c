@@ -23,13 +23,15 @@ static void respond_chunk(struct call *call, const struct host_state_chunk *chun
     char total[24];
     (void)snprintf(total, sizeof total, "%zu", chunk->total);
     api_headers_add(&call->headers, "x-perun-state-bytes", total);
-    call_respond(call, 200, "application/octet-stream", text_slice((const char *)chunk->bytes.data, chunk->bytes.length));
+    call_respond(call, 200, "application/octet-stream",
+                 text_slice((const char *)chunk->bytes.data, chunk->bytes.length));
 }
 void worker_api_pipeline_state(struct call *call)
 {
-    struct host_state_request request = { 0 };
+    struct host_state_request request = {0};
     struct host_state_chunk chunk;
-    if (!call_query_u64(call, "epoch", &request.epoch) || !call_query_u64(call, "for", &request.for_epoch) || !call_query_u64(call, "from", &request.from)) {
+    if (!call_query_u64(call, "epoch", &request.epoch) || !call_query_u64(call, "for", &request.for_epoch) ||
+        !call_query_u64(call, "from", &request.from)) {
         call_fail(call, 400, "invalid_parameter", "the query parameters `epoch`, `for` and `from` must be numbers");
         return;
     }
@@ -40,27 +42,36 @@ void worker_api_pipeline_state(struct call *call)
     switch (host_read_savepoint(call->api->backend.host, call->id, &request, &chunk)) {
     case 0: respond_chunk(call, &chunk); return;
     case ERR_BUSY: call_fail(call, 503, "not_ready", "the pipeline is still running on this worker"); return;
-    case ERR_CONFLICT: call_fail(call, 409, "state_transferred", "the state was already transferred to another worker"); return;
+    case ERR_CONFLICT:
+        call_fail(call, 409, "state_transferred", "the state was already transferred to another worker");
+        return;
     case ERR_TOO_BIG: call_fail(call, 413, "body_too_large", "the state is too large to transfer"); return;
-    default: call_fail(call, 404, "pipeline_not_found", "this worker has no state of pipeline %s for that epoch", call->id); return;
+    default:
+        call_fail(call, 404, "pipeline_not_found", "this worker has no state of pipeline %s for that epoch", call->id);
+        return;
     }
 }
 
 /* Accepts the replication connection from a pipeline's primary to its standby on this worker. */
 void worker_api_pipeline_standby(struct call *call)
 {
-    struct host_state_request request = { 0 };
+    struct host_state_request request = {0};
     if (!call_query_u64(call, "epoch", &request.epoch) || !call_query_u64(call, "for", &request.for_epoch)) {
         call_fail(call, 400, "invalid_parameter", "the query parameters `epoch` and `for` must be numbers");
     } else if (!has_ticket(call, &request)) {
         call_fail(call, 401, "invalid_api_key", "this request requires a valid ticket from a coordinator");
     } else if (!http_tunnel_is_requested(call->http, HOST_REPLICATION_PROTOCOL)) {
-        call_fail(call, 426, "upgrade_required", "the workers run different versions; this worker requires the protocol %s", HOST_REPLICATION_PROTOCOL);
+        call_fail(call, 426, "upgrade_required",
+                  "the workers run different versions; this worker requires the protocol %s",
+                  HOST_REPLICATION_PROTOCOL);
     } else {
         int rc = host_accept_replication(call->api->backend.host, call->id, request.for_epoch, call->http);
-        if (rc == 0) call_upgraded(call);
-        else if (rc == ERR_BUSY) call_fail(call, 503, "not_ready", "the standby is not ready yet");
-        else call_fail(call, 404, "pipeline_not_found", "this worker is not a standby for pipeline %s", call->id);
+        if (rc == 0)
+            call_upgraded(call);
+        else if (rc == ERR_BUSY)
+            call_fail(call, 503, "not_ready", "the standby is not ready yet");
+        else
+            call_fail(call, 404, "pipeline_not_found", "this worker is not a standby for pipeline %s", call->id);
     }
 }
 
@@ -71,8 +82,9 @@ static void on_checkpoint(void *arg, const struct pipeline_checkpoint *checkpoin
     struct json_writer *w = call_json(call);
     if (!call_resume(call)) return;
     if (checkpoint->state.length > LIMIT_CHECKPOINT_BYTES_MAX) {
-        call_fail(call, 413, "body_too_large", "the pipeline has %zu bytes of state, which exceeds the checkpoint limit of %u bytes", checkpoint->state.length,
-                  LIMIT_CHECKPOINT_BYTES_MAX);
+        call_fail(call, 413, "body_too_large",
+                  "the pipeline has %zu bytes of state, which exceeds the checkpoint limit of %u bytes",
+                  checkpoint->state.length, LIMIT_CHECKPOINT_BYTES_MAX);
         return;
     }
     json_begin_object(w);
@@ -91,7 +103,8 @@ static void on_checkpoint(void *arg, const struct pipeline_checkpoint *checkpoin
 void worker_api_pipeline_checkpoint(struct call *call)
 {
     struct host_view pipeline;
-    if (call_pipeline(call, &pipeline)) call_wait(call, &pipeline, host_take_checkpoint(call->api->backend.host, call->id, NULL, on_checkpoint, call));
+    if (call_pipeline(call, &pipeline))
+        call_wait(call, &pipeline, host_take_checkpoint(call->api->backend.host, call->id, NULL, on_checkpoint, call));
 }
 static void on_restored(void *arg, const struct pipeline_checkpoint *checkpoint)
 {
@@ -99,7 +112,8 @@ static void on_restored(void *arg, const struct pipeline_checkpoint *checkpoint)
     struct json_writer *w = call_json(call);
     if (!call_resume(call)) return;
     if (checkpoint->result != 0) {
-        call_fail(call, 422, "invalid_checkpoint", "the checkpoint is corrupt or belongs to a different program; the pipeline's state is unchanged");
+        call_fail(call, 422, "invalid_checkpoint",
+                  "the checkpoint is corrupt or belongs to a different program; the pipeline's state is unchanged");
         return;
     }
     json_begin_object(w);
@@ -114,7 +128,7 @@ void worker_api_pipeline_restore(struct call *call)
 {
     struct host_view pipeline;
     const struct json *checkpoint = json_get(call->body, "checkpoint");
-    OWNED(bytes_buffer) state = { 0 };
+    OWNED(bytes_buffer) state = {0};
     struct text source;
     uint64_t version, events;
     if (!call_pipeline(call, &pipeline)) return;
@@ -123,9 +137,11 @@ void worker_api_pipeline_restore(struct call *call)
         return;
     }
     bool is_valid = json_as_u64(json_get(checkpoint, "version"), &version) == 0 && version == CHECKPOINT_VERSION &&
-                   json_as_u64(json_get(checkpoint, "events_processed"), &events) == 0 &&
-                   json_as_text(json_get(checkpoint, "state"), &source) == 0 && base64_read(source, &state) == 0;
+                    json_as_u64(json_get(checkpoint, "events_processed"), &events) == 0 &&
+                    json_as_text(json_get(checkpoint, "state"), &source) == 0 && base64_read(source, &state) == 0;
     struct bytes given = bytes_buffer_view(&state);
-    if (is_valid) call_wait(call, &pipeline, host_take_checkpoint(call->api->backend.host, call->id, &given, on_restored, call));
-    else call_fail(call, 422, "invalid_checkpoint", "expected a valid checkpoint of version %u", CHECKPOINT_VERSION);
+    if (is_valid)
+        call_wait(call, &pipeline, host_take_checkpoint(call->api->backend.host, call->id, &given, on_restored, call));
+    else
+        call_fail(call, 422, "invalid_checkpoint", "expected a valid checkpoint of version %u", CHECKPOINT_VERSION);
 }

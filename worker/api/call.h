@@ -26,7 +26,7 @@ struct worker_api {
     const struct http_server *server; /* NULL until worker_api_set_server is called. */
     char *worker_id;
     struct api_key key;
-    size_t keys_count;                   /* 0 or 1 */
+    size_t keys_count; /* 0 or 1 */
     struct seal_keys seal_keys; /* Keys for sealed calls from coordinators. */
     struct site_policy sites;
     bool is_standalone;

@@ -21,14 +21,14 @@ static bool param_get(const void *params, const char *name, struct text *value)
 }
 int connector_params_check_conflicts(const struct connector_params *params, const char *type, struct text_builder *why)
 {
-    struct connector_param_source given = { params, param_get };
+    struct connector_param_source given = {params, param_get};
     struct connector_conflict clash;
     if (!connector_rules_conflict(text_of(type), &given, &clash)) return 0;
     text_append_format(why, "parameter %s must be %s", clash.name, clash.expected);
     return ERR_INVALID;
 }
-int connector_param_u32(const struct connector_params *params, const char *name, uint32_t fallback, uint32_t min, uint32_t max,
-                        uint32_t *out, struct text_builder *why)
+int connector_param_u32(const struct connector_params *params, const char *name, uint32_t fallback, uint32_t min,
+                        uint32_t max, uint32_t *out, struct text_builder *why)
 {
     const char *value = connector_param(params, name, NULL);
     uint64_t number = fallback;
@@ -39,9 +39,10 @@ int connector_param_u32(const struct connector_params *params, const char *name,
     *out = (uint32_t)number;
     return 0;
 }
-int connector_param_bool(const struct connector_params *params, const char *name, bool fallback, bool *out, struct text_builder *why)
+int connector_param_bool(const struct connector_params *params, const char *name, bool fallback, bool *out,
+                         struct text_builder *why)
 {
-    static const char *const words[] = { "false", "true", "0", "1", "no", "yes" };
+    static const char *const words[] = {"false", "true", "0", "1", "no", "yes"};
     const char *value = connector_param(params, name, NULL);
     if (value == NULL) {
         *out = fallback;
@@ -61,7 +62,8 @@ static bool is_ignored(const char *name, const char *const *ignored)
         if (strcmp(name, *ignored) == 0) return true;
     return false;
 }
-static bool params_include(const struct connector_params *a, const struct connector_params *b, const char *const *ignored)
+static bool params_include(const struct connector_params *a, const struct connector_params *b,
+                           const char *const *ignored)
 {
     for (size_t i = 0; i < b->count; i++) {
         if (is_ignored(b->items[i].name, ignored)) continue;
@@ -70,15 +72,18 @@ static bool params_include(const struct connector_params *a, const struct connec
     }
     return true;
 }
-bool connector_params_equal(const struct connector_params *a, const struct connector_params *b, const char *const *ignored)
+bool connector_params_equal(const struct connector_params *a, const struct connector_params *b,
+                            const char *const *ignored)
 {
     return params_include(a, b, ignored) && params_include(b, a, ignored);
 }
 struct connector_params connector_params_copy(const struct connector_params *params)
 {
-    struct connector_params copy = { .items = mem_zalloc_array(params->count + 1, sizeof *copy.items), .count = params->count };
+    struct connector_params copy = {.items = mem_zalloc_array(params->count + 1, sizeof *copy.items),
+                                    .count = params->count};
     for (size_t i = 0; i < params->count; i++)
-        copy.items[i] = (struct connector_param){ .name = mem_strdup(params->items[i].name), .value = mem_strdup(params->items[i].value) };
+        copy.items[i] = (struct connector_param){.name = mem_strdup(params->items[i].name),
+                                                 .value = mem_strdup(params->items[i].value)};
     return copy;
 }
 void connector_params_free(struct connector_params *params)
@@ -88,7 +93,7 @@ void connector_params_free(struct connector_params *params)
         free(params->items[i].value);
     }
     free(params->items);
-    *params = (struct connector_params){ 0 };
+    *params = (struct connector_params){0};
 }
 
 bool connector_payload_is_json(struct bytes payload)

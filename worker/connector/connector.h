@@ -26,19 +26,21 @@ struct connector_params { /* Owns its strings. A zeroed struct is empty. */
  * "file:NAME" becomes the content of that file in secrets_dir, or its path for file parameters such as ca_file.
  * secrets_dir may be NULL or empty. Returns ERR_NOT_FOUND, ERR_FORBIDDEN, ERR_TOO_BIG or ERR_IO with a message in
  * *why. */
-MUST_CHECK int connector_params_add(struct connector_params *params, struct text name, struct text value, const char *secrets_dir,
-                                    struct text_builder *why);
+MUST_CHECK int connector_params_add(struct connector_params *params, struct text name, struct text value,
+                                    const char *secrets_dir, struct text_builder *why);
 const char *connector_param(const struct connector_params *params, const char *name, const char *fallback);
 /* Returns ERR_INVALID if two parameters conflict. The check includes values that were resolved from secrets. */
-MUST_CHECK int connector_params_check_conflicts(const struct connector_params *params, const char *type, struct text_builder *why);
+MUST_CHECK int connector_params_check_conflicts(const struct connector_params *params, const char *type,
+                                                struct text_builder *why);
 /* Reads an integer parameter, or `fallback` if it is missing. Returns ERR_INVALID with a message in *why if the value
  * is not a number from min to max. */
-MUST_CHECK int connector_param_u32(const struct connector_params *params, const char *name, uint32_t fallback, uint32_t min,
-                                   uint32_t max, uint32_t *out, struct text_builder *why);
+MUST_CHECK int connector_param_u32(const struct connector_params *params, const char *name, uint32_t fallback,
+                                   uint32_t min, uint32_t max, uint32_t *out, struct text_builder *why);
 /* Reads a boolean parameter. Accepts "true", "false", "1", "0", "yes" and "no". */
 MUST_CHECK int connector_param_bool(const struct connector_params *params, const char *name, bool fallback, bool *out,
                                     struct text_builder *why);
-bool connector_params_equal(const struct connector_params *a, const struct connector_params *b, const char *const *ignored);
+bool connector_params_equal(const struct connector_params *a, const struct connector_params *b,
+                            const char *const *ignored);
 struct connector_params connector_params_copy(const struct connector_params *params);
 void connector_params_free(struct connector_params *params);
 

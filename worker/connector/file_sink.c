@@ -54,8 +54,10 @@ static void on_pending_events(struct thread_task *task)
     unsigned pending_events = sink->pending_events;
     sink->pending_events = 0;
     sink->is_posted = false;
-    if ((pending_events & SINK_EVENT_CLOSED) == 0 && (pending_events & SINK_EVENT_CONNECTED) != 0) events->on_connected(self, false);
-    if ((pending_events & SINK_EVENT_CLOSED) == 0 && (pending_events & SINK_EVENT_ENDED) != 0) events->on_ended(self, CONNECTION_REFUSED, sink->error);
+    if ((pending_events & SINK_EVENT_CLOSED) == 0 && (pending_events & SINK_EVENT_CONNECTED) != 0)
+        events->on_connected(self, false);
+    if ((pending_events & SINK_EVENT_CLOSED) == 0 && (pending_events & SINK_EVENT_ENDED) != 0)
+        events->on_ended(self, CONNECTION_REFUSED, sink->error);
     if ((pending_events & SINK_EVENT_PUBLISHED) != 0) {
         uint32_t published = sink->published, failed = sink->failed;
         sink->published = sink->failed = 0;
@@ -90,12 +92,14 @@ static int sink_publish(struct connection *connection, const struct connection_p
 {
     struct sink *sink = sink_of(connection);
     struct bytes payload = publication->payload;
-    bool has_break = payload.length > 0
-                     && (memchr(payload.data, '\n', payload.length) != NULL || memchr(payload.data, '\r', payload.length) != NULL);
+    bool has_break = payload.length > 0 && (memchr(payload.data, '\n', payload.length) != NULL ||
+                                            memchr(payload.data, '\r', payload.length) != NULL);
     size_t start = sink->lines.length;
-    if (has_break && connector_payload_is_json(payload)) append_without_blanks(&sink->lines, payload);
-    else bytes_buffer_append(&sink->lines, payload.data, payload.length);
-    bytes_buffer_append(&sink->lengths, &(size_t){ sink->lines.length - start }, sizeof(size_t));
+    if (has_break && connector_payload_is_json(payload))
+        append_without_blanks(&sink->lines, payload);
+    else
+        bytes_buffer_append(&sink->lines, payload.data, payload.length);
+    bytes_buffer_append(&sink->lengths, &(size_t){sink->lines.length - start}, sizeof(size_t));
     bytes_buffer_append(&sink->lines, "\n", 1);
     sink->lines_count++;
     return 0;
@@ -104,7 +108,7 @@ static void sink_refuse_lines(const struct sink *sink, const char *why)
 {
     for (size_t i = 0, at = 0, length; i < sink->lines_count; i++, at += length + 1) {
         memcpy(&length, sink->lengths.data + i * sizeof length, sizeof length);
-        struct connection_publication line = { .topic = TEXT(""), .payload = bytes_of(sink->lines.data + at, length) };
+        struct connection_publication line = {.topic = TEXT(""), .payload = bytes_of(sink->lines.data + at, length)};
         sink->base.options.events->on_refused(sink->base.options.self, &line, why);
     }
 }
@@ -129,10 +133,11 @@ static bool sink_is_full(const struct connection *connection)
 }
 
 /* ---- Lifecycle ---- */
-static int sink_open(struct connection **out, const struct connection_options *options, const struct connection_class *class)
+static int sink_open(struct connection **out, const struct connection_options *options,
+                     const struct connection_class *class)
 {
     struct sink *sink = mem_zalloc(sizeof *sink);
-    sink->base = (struct connection){ .class = class, .options = *options };
+    sink->base = (struct connection){.class = class, .options = *options};
     sink->fd = -1;
     sink->task.run = on_pending_events;
     *out = &sink->base;
@@ -160,7 +165,7 @@ static void file_connect(struct connection *connection)
 {
     struct sink *sink = sink_of(connection);
     const char *path = connector_param(connection->options.params, "path", "");
-    OWNED(text_builder) full = { 0 };
+    OWNED(text_builder) full = {0};
     if (path[0] != '/') text_append_format(&full, "%s/", connection->options.workdir);
     text_append_cstr(&full, path);
     sink->is_owned = true;
@@ -168,7 +173,7 @@ static void file_connect(struct connection *connection)
     if (sink->fd >= 0) {
         sink_notify(sink, SINK_EVENT_CONNECTED);
     } else {
-        struct text_builder error = { 0 };
+        struct text_builder error = {0};
         text_append_format(&error, "file %s: %s", path, strerror(errno));
         free(sink->error);
         sink->error = text_builder_take(&error);
@@ -190,9 +195,14 @@ static void sink_close(struct connection *connection, enum connection_close how,
 }
 
 #define SINK_METHODS \
-    .publish = sink_publish, .is_full = sink_is_full, .flush = sink_flush, .disconnect = sink_disconnect, .close = sink_close
+    .publish = sink_publish, .is_full = sink_is_full, .flush = sink_flush, .disconnect = sink_disconnect, \
+    .close = sink_close
 
-const struct connection_class console_class = { .type = "console", .client = "", .is_local_only = true, .open = console_open,
-                                                .connect = console_connect, SINK_METHODS };
-const struct connection_class file_class = { .type = "file", .client = "", .is_local_only = true, .open = file_open,
-                                             .connect = file_connect, SINK_METHODS };
+const struct connection_class console_class = {.type = "console",
+                                               .client = "",
+                                               .is_local_only = true,
+                                               .open = console_open,
+                                               .connect = console_connect,
+                                               SINK_METHODS};
+const struct connection_class file_class = {
+    .type = "file", .client = "", .is_local_only = true, .open = file_open, .connect = file_connect, SINK_METHODS};

@@ -139,7 +139,8 @@ static bool may_be_event_error(unsigned status)
 static void sink_count_try(struct http_sink *sink, unsigned status, bool is_alone, const char *why)
 {
     struct outbox_item item;
-    bool has_dead_letters = sink->base.options.has_dead_letters, is_event_at_fault = is_alone && (may_be_event_error(status) || (has_dead_letters && status != 0));
+    bool has_dead_letters = sink->base.options.has_dead_letters,
+         is_event_at_fault = is_alone && (may_be_event_error(status) || (has_dead_letters && status != 0));
     mem_replace(&sink->cause, why);
     sink->tries++;
     if ((sink->tries < sink->tries_max && !sink_is_down(sink)) || (!has_dead_letters && !is_event_at_fault)) return;
@@ -156,7 +157,7 @@ static void sink_end_with_status(struct http_sink *sink, enum connection_end end
         sink_finish(sink);
         return;
     }
-    OWNED(text_builder) reason = { 0 };
+    OWNED(text_builder) reason = {0};
     bool is_alone = sink->outbox.sent <= 1;
     text_append_format(&reason, "%s://%s: %s", sink->url.is_tls ? "https" : "http", sink->url.authority, why);
     sink->base.was_reached = sink->is_open; /* A failover would not help, and it would reset the retry count. */
@@ -176,7 +177,8 @@ static void sink_end(struct http_sink *sink, enum connection_end end, const char
 static bool sink_is_full(const struct connection *connection)
 {
     const struct http_sink *sink = container_of(connection, const struct http_sink, base);
-    bool has_many = sink->has_backlog ? sink->outbox.sent + sink->outbox.waiting > LIMIT_SINK_BACKLOG_MAX : sink->outbox.waiting > FULL_REQUESTS;
+    bool has_many = sink->has_backlog ? sink->outbox.sent + sink->outbox.waiting > LIMIT_SINK_BACKLOG_MAX
+                                      : sink->outbox.waiting > FULL_REQUESTS;
     return has_many || sink->outbox.waiting_bytes >= FULL_BYTES;
 }
 static void sink_notify(struct http_sink *sink)
@@ -218,22 +220,26 @@ static bool sink_add_suspect(struct http_sink *sink, unsigned status)
 {
     /* Reserve the last attempt for the retry after the following outputs. */
     bool was_tried = sink->tries + 2 >= sink->tries_max || sink_is_down(sink);
-    if ((!is_refusal(status) && !was_tried) || sink->outbox.waiting == 0 || sink->outbox.sent >= SUSPECTS_MAX) return false;
+    if ((!is_refusal(status) && !was_tried) || sink->outbox.waiting == 0 || sink->outbox.sent >= SUSPECTS_MAX)
+        return false;
     sink_close_link(sink); /* A server may disconnect after an error, which must not affect the next output. */
     return true;
 }
 /* Handles the status of the request in flight. Returns false if the link was closed. */
 static bool sink_on_response(struct http_sink *sink, unsigned status)
 {
-    bool is_done = status >= 200 && status < 300, is_refused = !is_done && (is_event_error(status) || sink->request_position < sink->accepted_position);
+    bool is_done = status >= 200 && status < 300,
+         is_refused = !is_done && (is_event_error(status) || sink->request_position < sink->accepted_position);
     char why[96];
     (void)snprintf(why, sizeof why, "the server returned %u %s", status, http_reason(status));
     if (!is_done && !is_refused) {
         if (!sink_add_suspect(sink, status)) sink_on_server_error(sink, status, why);
         return false;
     }
-    if (is_done) sink->settled++;
-    else sink_event_refused(sink, why);
+    if (is_done)
+        sink->settled++;
+    else
+        sink_event_refused(sink, why);
     outbox_done(&sink->outbox, sink->request_position);
     if (sink->outbox.sent > 0) { /* Retry the suspects once, because the server may have just recovered. */
         sink->accepted_position = sink->request_position;
@@ -254,18 +260,22 @@ static bool sink_take_head(struct http_sink *sink)
     size_t length;
     if (!http_head_try_read_response(&sink->in, &sink->scanned, &head, &length)) return false;
     if (head.status == 0 || head.status == 101 || !sink->is_request_in_flight) {
-        sink_end(sink, sink->phase == HTTP_CONNECTING ? CONNECTION_UNREACHABLE : CONNECTION_LOST, "the response is not HTTP/1.1");
+        sink_end(sink, sink->phase == HTTP_CONNECTING ? CONNECTION_UNREACHABLE : CONNECTION_LOST,
+                 "the response is not HTTP/1.1");
         return false;
     }
     unsigned status = head.status;
-    bool is_bodiless = status == 204 || status == 304, is_keep_alive = head.keep_alive && (is_bodiless || head.has_length);
+    bool is_bodiless = status == 204 || status == 304,
+         is_keep_alive = head.keep_alive && (is_bodiless || head.has_length);
     uint64_t body_bytes = is_bodiless || !head.has_length ? 0 : head.length;
     bytes_buffer_consume(&sink->in, length);
     sink->scanned = 0;
     if (status < 200) return true; /* An interim response. The final response follows. */
     if (!sink_on_response(sink, status)) return false;
-    if (is_keep_alive && body_bytes <= SKIPPED_BYTES_MAX) sink->skip_bytes = body_bytes;
-    else sink_drop_link(sink);
+    if (is_keep_alive && body_bytes <= SKIPPED_BYTES_MAX)
+        sink->skip_bytes = body_bytes;
+    else
+        sink_drop_link(sink);
     return true;
 }
 static void sink_set_connected(struct http_sink *sink)
@@ -327,7 +337,7 @@ static void on_end(void *self, const char *reason)
     }
     sink_end(sink, sink->phase == HTTP_CONNECTING ? CONNECTION_UNREACHABLE : CONNECTION_LOST, reason);
 }
-static const struct tcp_link_events link_events = { .on_open = on_open, .on_bytes = on_bytes, .on_end = on_end };
+static const struct tcp_link_events link_events = {.on_open = on_open, .on_bytes = on_bytes, .on_end = on_end};
 
 static void on_timeout(uv_timer_t *timer)
 {
@@ -336,7 +346,7 @@ static void on_timeout(uv_timer_t *timer)
 }
 static void sink_open_link(struct http_sink *sink)
 {
-    struct tcp_link_target target = { .host = sink->url.host, .port = sink->url.port, .tls = sink->tls };
+    struct tcp_link_target target = {.host = sink->url.host, .port = sink->url.port, .tls = sink->tls};
     sink->link = tcp_link_open(&sink->base.options.thread->loop, &target, &link_events, sink);
     (void)uv_timer_start(&sink->timer, on_timeout, sink->timeout_ms, 0);
 }
@@ -344,7 +354,8 @@ static void sink_open_link(struct http_sink *sink)
 static void sink_send_next(struct http_sink *sink)
 {
     struct outbox_item item;
-    if (sink->is_request_in_flight || sink->skip_bytes > 0 || sink->phase == HTTP_IDLE || sink->phase == HTTP_CLOSED) return;
+    if (sink->is_request_in_flight || sink->skip_bytes > 0 || sink->phase == HTTP_IDLE || sink->phase == HTTP_CLOSED)
+        return;
     if (!outbox_peek(&sink->outbox, &item)) {
         if (sink->phase == HTTP_DRAINING) sink_finish(sink);
         return;
@@ -363,7 +374,8 @@ static int sink_publish(struct connection *connection, const struct connection_p
     struct http_sink *sink = sink_of(connection);
     struct connection_publication request = *publication;
     struct outbox_item oldest;
-    while (sink_is_down(sink) && sink->outbox.sent + sink->outbox.waiting >= QUEUED_WHILE_DOWN && outbox_peek(&sink->outbox, &oldest))
+    while (sink_is_down(sink) && sink->outbox.sent + sink->outbox.waiting >= QUEUED_WHILE_DOWN &&
+           outbox_peek(&sink->outbox, &oldest))
         sink_discard(sink, &oldest);
     request.topic = TEXT("http"); /* A placeholder, because the outbox requires a valid topic. */
     int rc = outbox_add(&sink->outbox, &request, 0, 0);
@@ -419,15 +431,18 @@ static void on_wake(struct thread_task *task)
     bool is_last = sink->phase == HTTP_CLOSED;
     sink->is_awake = is_last; /* Prevent further wake-ups while the sink is being freed. */
     sink_notify(sink);
-    if (is_last) uv_close((uv_handle_t *)&sink->timer, on_timer_closed);
-    else if (sink->phase == HTTP_DRAINING) sink_send_next(sink);
+    if (is_last)
+        uv_close((uv_handle_t *)&sink->timer, on_timer_closed);
+    else if (sink->phase == HTTP_DRAINING)
+        sink_send_next(sink);
 }
 static char *request_head(const struct http_sink *sink, const struct connector_params *params)
 {
-    struct text_builder head = { 0 };
+    struct text_builder head = {0};
     const char *token = connector_param(params, "token", NULL);
     text_append_format(&head, "%s %s%s HTTP/1.1\r\nhost: %s\r\nuser-agent: perun\r\n",
-                       connector_param(params, "method", "POST"), sink->url.target[0] == '/' ? "" : "/", sink->url.target, sink->url.authority);
+                       connector_param(params, "method", "POST"), sink->url.target[0] == '/' ? "" : "/",
+                       sink->url.target, sink->url.authority);
     if (token != NULL) text_append_format(&head, "authorization: Bearer %s\r\n", token);
     text_append_cstr(&head, "content-length: ");
     return text_builder_take(&head);
@@ -438,20 +453,24 @@ static bool has_line_break(const char *value)
 }
 static int read_params(struct http_sink *sink, const struct connector_params *params, struct text_builder *why)
 {
-    const char *url = connector_param(params, "url", ""), *ca_file = connector_param(params, "ca_file", NULL), *problem = "";
+    const char *url = connector_param(params, "url", ""), *ca_file = connector_param(params, "ca_file", NULL),
+               *problem = "";
     int rc = connector_params_check_conflicts(params, "http", why);
-    if (rc == 0) rc = connector_param_u32(params, "timeout_ms", TIMEOUT_MS_DEFAULT, 1, TIMEOUT_MS_MAX, &sink->timeout_ms, why);
+    if (rc == 0)
+        rc = connector_param_u32(params, "timeout_ms", TIMEOUT_MS_DEFAULT, 1, TIMEOUT_MS_MAX, &sink->timeout_ms, why);
     if (rc == 0) rc = connector_param_u32(params, "tries", TRIES_DEFAULT, 1, TRIES_MAX, &sink->tries_max, why);
     if (rc != 0) return rc;
     if (url_parse(&sink->url, url, URL_HTTP, &problem) != 0) {
         text_append_format(why, "parameter url %s", problem);
         return ERR_INVALID;
     }
-    if (has_line_break(connector_param(params, "token", NULL)) || has_line_break(connector_param(params, "method", NULL))) {
+    if (has_line_break(connector_param(params, "token", NULL)) ||
+        has_line_break(connector_param(params, "method", NULL))) {
         text_append_cstr(why, "parameters token and method must not contain line breaks");
         return ERR_INVALID;
     }
-    if (!sink->url.is_tls || tls_context_open(&sink->tls, TLS_CLIENT, &(struct tls_files){ .ca = ca_file }) == 0) return 0;
+    if (!sink->url.is_tls || tls_context_open(&sink->tls, TLS_CLIENT, &(struct tls_files){.ca = ca_file}) == 0)
+        return 0;
     text_append_cstr(why, "cannot load ca_file; see the worker log for details");
     return ERR_INVALID;
 }
@@ -463,7 +482,7 @@ static int sink_open(struct connection **out, const struct connection_options *o
         free(sink);
         return rc;
     }
-    sink->base = (struct connection){ .class = &http_class, .outbox = &sink->outbox, .options = *options };
+    sink->base = (struct connection){.class = &http_class, .outbox = &sink->outbox, .options = *options};
     sink->head = request_head(sink, options->params);
     sink->wake.run = on_wake;
     (void)uv_timer_init(&options->thread->loop, &sink->timer);

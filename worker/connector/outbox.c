@@ -53,8 +53,14 @@ int outbox_add(struct outbox *outbox, const struct connection_publication *publi
     size_t length = (sizeof(struct record) + topic_length + 1 + payload_length + 7u) & ~(size_t)7u;
     outbox_reserve(outbox, length);
     struct record *record = record_at(outbox, outbox->end);
-    *record = (struct record){ .length = (uint32_t)length, .payload_bytes = (uint32_t)payload_length, .topic_bytes = (uint16_t)topic_length,
-                               .qos = publication->qos, .retain = publication->retain, .input = input, .id = id, .number = publication->number };
+    *record = (struct record){.length = (uint32_t)length,
+                              .payload_bytes = (uint32_t)payload_length,
+                              .topic_bytes = (uint16_t)topic_length,
+                              .qos = publication->qos,
+                              .retain = publication->retain,
+                              .input = input,
+                              .id = id,
+                              .number = publication->number};
     char *topic = (char *)(record + 1);
     memcpy(topic, publication->topic.data, topic_length);
     topic[topic_length] = '\0';
@@ -68,15 +74,15 @@ void outbox_get(const struct outbox *outbox, uint64_t position, struct outbox_it
 {
     const struct record *record = record_at(outbox, (size_t)(position - outbox->base));
     const char *topic = (const char *)(record + 1);
-    *out = (struct outbox_item){ .position = position,
-                                 .topic = topic,
-                                 .payload = bytes_of(topic + record->topic_bytes + 1, record->payload_bytes),
-                                 .qos = record->qos,
-                                 .retain = record->retain,
-                                 .was_sent = record->was_sent,
-                                 .number = record->number,
-                                 .input = record->input,
-                                 .id = record->id };
+    *out = (struct outbox_item){.position = position,
+                                .topic = topic,
+                                .payload = bytes_of(topic + record->topic_bytes + 1, record->payload_bytes),
+                                .qos = record->qos,
+                                .retain = record->retain,
+                                .was_sent = record->was_sent,
+                                .number = record->number,
+                                .input = record->input,
+                                .id = record->id};
 }
 bool outbox_peek(const struct outbox *outbox, struct outbox_item *out)
 {
@@ -91,13 +97,15 @@ static bool should_send(const struct record *record)
 /* Advances `next` past records that must not be sent. After outbox_rewind, these can be anywhere in the buffer. */
 static void outbox_skip_done(struct outbox *outbox)
 {
-    while (outbox->next < outbox->end && !should_send(record_at(outbox, outbox->next))) outbox->next += record_at(outbox, outbox->next)->length;
+    while (outbox->next < outbox->end && !should_send(record_at(outbox, outbox->next)))
+        outbox->next += record_at(outbox, outbox->next)->length;
 }
 static void outbox_trim(struct outbox *outbox)
 {
     while (outbox->head < outbox->next && record_at(outbox, outbox->head)->is_done) {
         outbox->settled += !record_at(outbox, outbox->head)->is_moved;
-        if (record_at(outbox, outbox->head)->number > 0) outbox->settled_number = record_at(outbox, outbox->head)->number;
+        if (record_at(outbox, outbox->head)->number > 0)
+            outbox->settled_number = record_at(outbox, outbox->head)->number;
         outbox->head += record_at(outbox, outbox->head)->length;
     }
     if (outbox->head != outbox->end) return;
@@ -214,7 +222,8 @@ uint32_t outbox_requeue_withheld(struct outbox *outbox)
         size_t length = record_at(outbox, (size_t)(at - outbox->base))->length;
         if (record_at(outbox, (size_t)(at - outbox->base))->is_withheld) {
             outbox_reserve(outbox, length);
-            struct record *record = record_at(outbox, (size_t)(at - outbox->base)), *copy = record_at(outbox, outbox->end);
+            struct record *record = record_at(outbox, (size_t)(at - outbox->base)),
+                          *copy = record_at(outbox, outbox->end);
             memcpy(copy, record, length);
             record_discard(outbox, record);
             record->is_moved = true;
@@ -251,11 +260,11 @@ static void report_undelivered(void *arg, const struct connection_publication *p
 }
 void outbox_close(struct outbox *outbox, const struct connection_events *events, void *self)
 {
-    if (events->on_undelivered != NULL) outbox_each(outbox, report_undelivered, &(struct close_context){ events, self });
+    if (events->on_undelivered != NULL) outbox_each(outbox, report_undelivered, &(struct close_context){events, self});
     outbox_free(outbox);
 }
 void outbox_free(struct outbox *outbox)
 {
     free(outbox->data);
-    *outbox = (struct outbox){ 0 };
+    *outbox = (struct outbox){0};
 }

@@ -40,15 +40,19 @@ struct outbox_item { /* Valid until the next call on the outbox. */
  *
  * Returns ERR_TOO_BIG for an oversized payload. Returns ERR_INVALID if the topic is empty, exceeds 65,535 bytes, is not
  * UTF-8, or contains NUL or a wildcard. */
-MUST_CHECK int outbox_add(struct outbox *outbox, const struct connection_publication *publication, uint16_t input, uint16_t id);
+MUST_CHECK int outbox_add(struct outbox *outbox, const struct connection_publication *publication, uint16_t input,
+                          uint16_t id);
 /* Gets the next publication to send. Returns false if there is none. */
 bool outbox_peek(const struct outbox *outbox, struct outbox_item *out);
 /* Gets the publication at `position`, which must be unsettled. */
 void outbox_get(const struct outbox *outbox, uint64_t position, struct outbox_item *out);
 static inline struct connection_publication outbox_publication(const struct outbox_item *item)
 {
-    return (struct connection_publication){ .topic = text_of(item->topic), .payload = item->payload, .qos = item->qos, .retain = item->retain,
-                                           .number = item->number };
+    return (struct connection_publication){.topic = text_of(item->topic),
+                                           .payload = item->payload,
+                                           .qos = item->qos,
+                                           .retain = item->retain,
+                                           .number = item->number};
 }
 /* Marks the publication from outbox_peek as sent. A nonzero `id` is reused as its packet id after a reconnect. */
 void outbox_sent(struct outbox *outbox, uint16_t id);

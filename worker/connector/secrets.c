@@ -38,21 +38,28 @@ static char *resolve_inside(const char *secrets_dir, const char *path)
 }
 static int read_secret(const char *path, const char *name, char **out, struct text_builder *why)
 {
-    OWNED(text_builder) content = { 0 }, cause = { 0 };
-    int rc = file_read(open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK), LIMIT_CONNECTOR_PARAM_BYTES_MAX + 2, &content, &cause);
+    OWNED(text_builder) content = {0}, cause = {0};
+    int rc = file_read(open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK), LIMIT_CONNECTOR_PARAM_BYTES_MAX + 2,
+                       &content, &cause);
     while (content.length > 0 && strchr("\r\n", content.data[content.length - 1]) != NULL) content.length--;
     if (rc == 0 && content.length > LIMIT_CONNECTOR_PARAM_BYTES_MAX) rc = ERR_TOO_BIG;
-    if (rc == ERR_TOO_BIG) text_append_format(why, "%s exceeds the maximum length of a parameter", name);
-    else if (rc != 0) text_append_format(why, "cannot read %s: %s", name, text_builder_cstr(&cause));
-    else *out = mem_strndup(content.data == NULL ? "" : content.data, content.length);
+    if (rc == ERR_TOO_BIG)
+        text_append_format(why, "%s exceeds the maximum length of a parameter", name);
+    else if (rc != 0)
+        text_append_format(why, "cannot read %s: %s", name, text_builder_cstr(&cause));
+    else
+        *out = mem_strndup(content.data == NULL ? "" : content.data, content.length);
     return rc;
 }
 /* If `is_path` is set, the result is the path of the file instead of its content, as ca_file requires. */
-static int param_from_file(const char *secrets_dir, const char *name, bool is_path, char **out, struct text_builder *why)
+static int param_from_file(const char *secrets_dir, const char *name, bool is_path, char **out,
+                           struct text_builder *why)
 {
-    OWNED(text_builder) given = { 0 };
+    OWNED(text_builder) given = {0};
     if (secrets_dir == NULL || *secrets_dir == '\0') {
-        text_append_format(why, "cannot read file:%s: start the worker with --secrets-dir set to the directory that contains the file", name);
+        text_append_format(
+            why, "cannot read file:%s: start the worker with --secrets-dir set to the directory that contains the file",
+            name);
         return ERR_FORBIDDEN;
     }
     text_append_format(&given, "%s%s%s", name[0] == '/' ? "" : secrets_dir, name[0] == '/' ? "" : "/", name);
@@ -60,12 +67,15 @@ static int param_from_file(const char *secrets_dir, const char *name, bool is_pa
     int rc = path == NULL ? ERR_NOT_FOUND : 0;
     if (rc != 0) text_append_format(why, "there is no file %s in --secrets-dir", name);
     /* Keep the unresolved path, because rotating the secret may change the link target. */
-    else if (is_path) *out = text_builder_take(&given);
-    else rc = read_secret(path, name, out, why);
+    else if (is_path)
+        *out = text_builder_take(&given);
+    else
+        rc = read_secret(path, name, out, why);
     free(path);
     return rc;
 }
-int connector_params_add(struct connector_params *params, struct text name, struct text value, const char *secrets_dir, struct text_builder *why)
+int connector_params_add(struct connector_params *params, struct text name, struct text value, const char *secrets_dir,
+                         struct text_builder *why)
 {
     char *given = mem_strndup(value.data == NULL ? "" : value.data, value.length);
     char *resolved = NULL;
@@ -75,7 +85,10 @@ int connector_params_add(struct connector_params *params, struct text name, stru
     } else if (text_starts_with(value, "file:")) {
         rc = param_from_file(secrets_dir, given + 5, connector_param_is_file(name), &resolved, why);
     } else if (connector_param_is_masked(value)) {
-        text_append_format(why, "%.*s was omitted from the backup that the cluster was restored from; update the connector to set it again", TEXT_ARGS(name));
+        text_append_format(
+            why,
+            "%.*s was omitted from the backup that the cluster was restored from; update the connector to set it again",
+            TEXT_ARGS(name));
         rc = ERR_NOT_FOUND;
     } else {
         resolved = given;
@@ -84,6 +97,7 @@ int connector_params_add(struct connector_params *params, struct text name, stru
     free(given);
     if (rc != 0) return rc;
     params->items = mem_realloc_array(params->items, params->count + 1, sizeof *params->items);
-    params->items[params->count++] = (struct connector_param){ .name = mem_strndup(name.data, name.length), .value = resolved };
+    params->items[params->count++] =
+        (struct connector_param){.name = mem_strndup(name.data, name.length), .value = resolved};
     return 0;
 }

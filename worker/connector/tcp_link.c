@@ -84,13 +84,14 @@ static void on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buffer)
 static const char *tls_reason(const struct tls *tls, int rc)
 {
     if (rc == ERR_CLOSED) return "connection closed by peer";
-    return tls_auth_error(tls) != NULL ? tls_auth_error(tls) : "TLS: the peer refused the connection or does not support TLS";
+    return tls_auth_error(tls) != NULL ? tls_auth_error(tls)
+                                       : "TLS: the peer refused the connection or does not support TLS";
 }
 /* Feeds received bytes to TLS. Empty data starts the handshake. Any callback may drop the link, but its memory stays
  * valid until a later loop iteration. */
 static void link_take_tls(struct tcp_link *link, struct bytes data)
 {
-    OWNED(bytes_buffer) plain = { 0 };
+    OWNED(bytes_buffer) plain = {0};
     bool was_open = tls_is_open(link->tls);
     int rc = tls_receive(link->tls, data, &plain, &link->wire);
     bool is_open = tls_is_open(link->tls);
@@ -115,8 +116,10 @@ static struct bytes_buffer *link_wire(struct tcp_link *link)
 static void link_broken(struct tcp_link *link, int error)
 {
     link->was_closed = error == UV_EOF || error == UV_ECONNRESET;
-    if (link->tls != NULL && !tls_is_open(link->tls)) link_end(link, tls_reason(link->tls, ERR_PROTOCOL));
-    else link_end(link, error == UV_EOF ? "connection closed by peer" : uv_strerror(error));
+    if (link->tls != NULL && !tls_is_open(link->tls))
+        link_end(link, tls_reason(link->tls, ERR_PROTOCOL));
+    else
+        link_end(link, error == UV_EOF ? "connection closed by peer" : uv_strerror(error));
 }
 static void link_set(const struct tcp_link *link, int level, int option, int value)
 {
@@ -140,8 +143,10 @@ static void on_acknowledge_timer(uv_timer_t *timer)
 static void link_acknowledge(struct tcp_link *link)
 {
     if (link->events == NULL || link->has_written || link->is_peer_worker) return;
-    if (uv_now(link->tcp.loop) != link->acknowledged_ms) link_acknowledge_now(link);
-    else if (!uv_is_active((const uv_handle_t *)&link->acknowledge)) (void)uv_timer_start(&link->acknowledge, on_acknowledge_timer, 1, 0);
+    if (uv_now(link->tcp.loop) != link->acknowledged_ms)
+        link_acknowledge_now(link);
+    else if (!uv_is_active((const uv_handle_t *)&link->acknowledge))
+        (void)uv_timer_start(&link->acknowledge, on_acknowledge_timer, 1, 0);
 }
 static void on_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buffer)
 {
@@ -152,8 +157,10 @@ static void on_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buffer)
         return;
     }
     link->has_written = false;
-    if (link->tls != NULL) link_take_tls(link, bytes_of(buffer->base, (size_t)count));
-    else link->events->on_bytes(link->self, bytes_of(buffer->base, (size_t)count));
+    if (link->tls != NULL)
+        link_take_tls(link, bytes_of(buffer->base, (size_t)count));
+    else
+        link->events->on_bytes(link->self, bytes_of(buffer->base, (size_t)count));
     link_acknowledge(link);
 }
 static void link_read(struct tcp_link *link)
@@ -167,7 +174,8 @@ static void on_connected(uv_connect_t *request, int status);
  * and keepalive probes (RFC 9293, section 3.8.4) cover an idle connection. */
 static void link_watch_silence(const struct tcp_link *link)
 {
-    int timeout_ms = (int)link->silence_ms, probe_s = timeout_ms < 6000 ? 1 : timeout_ms / 3000, probes = (timeout_ms - 1) / (probe_s * 1000);
+    int timeout_ms = (int)link->silence_ms, probe_s = timeout_ms < 6000 ? 1 : timeout_ms / 3000,
+        probes = (timeout_ms - 1) / (probe_s * 1000);
     if (timeout_ms == 0) return;
     link_set(link, SOL_SOCKET, SO_KEEPALIVE, 1);
     link_set(link, IPPROTO_TCP, TCP_KEEPIDLE, probe_s);
@@ -194,8 +202,10 @@ static void on_watch(uv_timer_t *timer)
     }
     link->is_last_check = is_over;
     /* Read once more before failing. After a process stall, timers run before pending data is read. */
-    if (is_over) wait_ms = 1;
-    else if (over_ms > now_ms && over_ms - now_ms < wait_ms) wait_ms = over_ms - now_ms;
+    if (is_over)
+        wait_ms = 1;
+    else if (over_ms > now_ms && over_ms - now_ms < wait_ms)
+        wait_ms = over_ms - now_ms;
     (void)uv_timer_start(timer, on_watch, wait_ms, 0);
 }
 static void link_wrote(struct tcp_link *link)
@@ -248,8 +258,10 @@ static void on_connected(uv_connect_t *request, int status)
     link_set(link, IPPROTO_TCP, TCP_USER_TIMEOUT, 0); /* From here on, on_watch detects timeouts. */
     (void)uv_tcp_nodelay(&link->tcp, 1);
     link_read(link);
-    if (link->tls != NULL) link_take_tls(link, bytes_of("", 0));
-    else link->events->on_open(link->self);
+    if (link->tls != NULL)
+        link_take_tls(link, bytes_of("", 0));
+    else
+        link->events->on_open(link->self);
 }
 static void on_resolved(uv_getaddrinfo_t *request, int status, struct addrinfo *found)
 {
@@ -283,7 +295,8 @@ static struct tcp_link *link_new(uv_loop_t *loop, const struct tcp_link_events *
     INVARIANT(uv_tcp_init(loop, &link->tcp) == 0);
     return link;
 }
-struct tcp_link *tcp_link_adopt(uv_loop_t *loop, int fd, struct tls *tls, const struct tcp_link_events *events, void *self)
+struct tcp_link *tcp_link_adopt(uv_loop_t *loop, int fd, struct tls *tls, const struct tcp_link_events *events,
+                                void *self)
 {
     struct tcp_link *link = link_new(loop, events, self);
     link->tls = tls;
@@ -292,11 +305,12 @@ struct tcp_link *tcp_link_adopt(uv_loop_t *loop, int fd, struct tls *tls, const 
     link_read(link);
     return link;
 }
-struct tcp_link *tcp_link_open(uv_loop_t *loop, const struct tcp_link_target *target, const struct tcp_link_events *events, void *self)
+struct tcp_link *tcp_link_open(uv_loop_t *loop, const struct tcp_link_target *target,
+                               const struct tcp_link_events *events, void *self)
 {
     struct tcp_link *link = link_new(loop, events, self);
     char service[8];
-    struct addrinfo hints = { .ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM };
+    struct addrinfo hints = {.ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM};
     link->silence_ms = target->silence_ms;
     link->is_peer_worker = target->is_peer_worker;
     if (target->tls != NULL) link->tls = tls_connect(target->tls, target->host);
@@ -338,7 +352,8 @@ static void on_written(uv_write_t *request, int status)
         return;
     }
     tcp_link_flush(link);
-    if (link->events != NULL && link->events->on_drained != NULL && tcp_link_unsent_bytes(link) == 0) link->events->on_drained(link->self);
+    if (link->events != NULL && link->events->on_drained != NULL && tcp_link_unsent_bytes(link) == 0)
+        link->events->on_drained(link->self);
 }
 /* Tries a direct write first. Any remainder is swapped into `writing` and written asynchronously. */
 void tcp_link_flush(struct tcp_link *link)

@@ -25,10 +25,12 @@ struct tcp_link_target { /* Borrowed only during tcp_link_open. */
     bool is_peer_worker; /* The peer is a perun worker, which does not wait for TCP ACKs before sending more. */
 };
 /* Starts connecting. The result is always reported asynchronously through on_open or on_end. */
-struct tcp_link *tcp_link_open(uv_loop_t *loop, const struct tcp_link_target *target, const struct tcp_link_events *events, void *self);
+struct tcp_link *tcp_link_open(uv_loop_t *loop, const struct tcp_link_target *target,
+                               const struct tcp_link_events *events, void *self);
 /* Takes ownership of an accepted connection from another worker and of its TLS session, if any. on_open is not
  * called. */
-struct tcp_link *tcp_link_adopt(uv_loop_t *loop, int fd, struct tls *tls, const struct tcp_link_events *events, void *self);
+struct tcp_link *tcp_link_adopt(uv_loop_t *loop, int fd, struct tls *tls, const struct tcp_link_events *events,
+                                void *self);
 bool tcp_link_was_closed(const struct tcp_link *link); /* True if the peer closed the link. Valid in on_end. */
 bool tcp_link_is_open(const struct tcp_link *link); /* True once the TCP handshake has completed. */
 /* Returns the output buffer. Append to it, then call tcp_link_flush. */

@@ -11,14 +11,16 @@
 
 void tcp_silence_check(struct tcp_silence *silence, int fd, uint64_t written_ms, uint64_t now_ms)
 {
-    struct tcp_info info = { 0 };
+    struct tcp_info info = {0};
     socklen_t length = sizeof info;
     (void)getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &length);
     silence->is_in_flight = info.tcpi_unacked > 0 || info.tcpi_notsent_bytes > 0;
     silence->was_retransmitted = info.tcpi_unacked > 0 ? info.tcpi_retransmits > 0 : info.tcpi_probes > 1;
     if (info.tcpi_unacked == 0) {
-        if (info.tcpi_probes == 0) silence->since_ms = 0;
-        else if (silence->since_ms < now_ms - info.tcpi_last_ack_recv) silence->since_ms = now_ms;
+        if (info.tcpi_probes == 0)
+            silence->since_ms = 0;
+        else if (silence->since_ms < now_ms - info.tcpi_last_ack_recv)
+            silence->since_ms = now_ms;
     } else if (silence->since_ms == 0 || info.tcpi_bytes_acked != silence->acked_bytes) {
         uint64_t acked_ms = now_ms - info.tcpi_last_ack_recv;
         silence->since_ms = acked_ms > written_ms ? acked_ms : written_ms;

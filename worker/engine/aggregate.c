@@ -47,7 +47,11 @@ static uint32_t part_bytes(enum part_kind kind)
     case PART_SUM: return (1 + EXACT_SUM_LIMBS) * 8;
     case PART_SQUARES: return EXACT_SQUARES_LIMBS * 8;
     case PART_EMA: return 16;
-    case PART_MIN: case PART_MAX: case PART_FIRST: case PART_LAST: case PART_TOP: return 0;
+    case PART_MIN:
+    case PART_MAX:
+    case PART_FIRST:
+    case PART_LAST:
+    case PART_TOP: return 0;
     }
     UNREACHABLE();
 }
@@ -58,12 +62,17 @@ static uint32_t part_values(enum part_kind kind)
 }
 static bool is_same_part(const struct part *a, const struct part *b)
 {
-    return a->kind == b->kind && a->argument == b->argument && a->output_argument == b->output_argument && a->number >= b->number && a->number <= b->number;
+    return a->kind == b->kind && a->argument == b->argument && a->output_argument == b->output_argument &&
+           a->number >= b->number && a->number <= b->number;
 }
 static uint32_t add_part(struct aggregates *a, enum part_kind kind, const struct program_aggregate *aggregate)
 {
-    struct part part = { .kind = kind, .argument = aggregate->argument, .output_argument = aggregate->result_argument, .number = aggregate->number,
-                         .value = a->record.values, .bytes = a->record.bytes };
+    struct part part = {.kind = kind,
+                        .argument = aggregate->argument,
+                        .output_argument = aggregate->result_argument,
+                        .number = aggregate->number,
+                        .value = a->record.values,
+                        .bytes = a->record.bytes};
     for (uint32_t i = 0; i < a->parts_count; i++)
         if (is_same_part(&a->parts[i], &part)) return i;
     a->parts[a->parts_count] = part;
@@ -86,13 +95,12 @@ static uint32_t add_parts(struct aggregates *a, const struct program_aggregate *
 {
     if (needs_values(a->window, aggregate)) return PROGRAM_NONE;
     switch (aggregate->kind) {
-    case AGGREGATE_COUNT: return aggregate->argument == PROGRAM_NONE ? PROGRAM_NONE : add_part(a, PART_COUNT, aggregate);
+    case AGGREGATE_COUNT:
+        return aggregate->argument == PROGRAM_NONE ? PROGRAM_NONE : add_part(a, PART_COUNT, aggregate);
     case AGGREGATE_SUM:
     case AGGREGATE_AVG: return add_part(a, PART_SUM, aggregate);
     case AGGREGATE_STDDEV:
-    case AGGREGATE_VARIANCE:
-        add_part(a, PART_SUM, aggregate);
-        return add_part(a, PART_SQUARES, aggregate);
+    case AGGREGATE_VARIANCE: add_part(a, PART_SUM, aggregate); return add_part(a, PART_SQUARES, aggregate);
     case AGGREGATE_MIN: return add_part(a, PART_MIN, aggregate);
     case AGGREGATE_MAX: return add_part(a, PART_MAX, aggregate);
     case AGGREGATE_FIRST: return add_part(a, PART_FIRST, aggregate);
@@ -110,7 +118,8 @@ static uint32_t buffered_index(const struct aggregates *a, uint32_t argument)
 }
 static void buffer_argument(struct aggregates *a, uint32_t argument)
 {
-    if (argument != PROGRAM_NONE && buffered_index(a, argument) == a->buffered_count) a->buffered[a->buffered_count++] = argument;
+    if (argument != PROGRAM_NONE && buffered_index(a, argument) == a->buffered_count)
+        a->buffered[a->buffered_count++] = argument;
 }
 struct aggregates *aggregates_create(const struct program_window *window)
 {
@@ -123,7 +132,8 @@ struct aggregates *aggregates_create(const struct program_window *window)
     for (uint32_t i = 0; i < window->aggregates_count; i++) {
         const struct program_aggregate *aggregate = &window->aggregates[i];
         a->part_of[i] = add_parts(a, aggregate);
-        if (needs_values(window, aggregate)) buffer_argument(a, aggregate->argument), buffer_argument(a, aggregate->result_argument);
+        if (needs_values(window, aggregate))
+            buffer_argument(a, aggregate->argument), buffer_argument(a, aggregate->result_argument);
     }
     a->count_offset = a->record.values * sizeof(struct retained);
     for (uint32_t i = 0; i < a->parts_count; i++) a->parts[i].bytes += a->count_offset;
@@ -139,13 +149,28 @@ void aggregates_free(struct aggregates *a)
     free(a->merged);
     free(a);
 }
-struct store_record aggregates_record(const struct aggregates *a) { return a->record; }
-uint32_t aggregates_buffered_count(const struct aggregates *a) { return a->buffered_count; }
-uint32_t aggregates_buffered_argument(const struct aggregates *a, uint32_t i) { return a->buffered[i]; }
+struct store_record aggregates_record(const struct aggregates *a)
+{
+    return a->record;
+}
+uint32_t aggregates_buffered_count(const struct aggregates *a)
+{
+    return a->buffered_count;
+}
+uint32_t aggregates_buffered_argument(const struct aggregates *a, uint32_t i)
+{
+    return a->buffered[i];
+}
 
 /* Casting away const is safe because records are always in writable memory. */
-static uint64_t *numbers_at(const struct retained *record, uint32_t at) { return (uint64_t *)((uintptr_t)record + at); }
-uint64_t aggregates_count(const struct aggregates *a, const struct retained *record) { return *numbers_at(record, a->count_offset); }
+static uint64_t *numbers_at(const struct retained *record, uint32_t at)
+{
+    return (uint64_t *)((uintptr_t)record + at);
+}
+uint64_t aggregates_count(const struct aggregates *a, const struct retained *record)
+{
+    return *numbers_at(record, a->count_offset);
+}
 
 /* ---- Sums in short and wide form ---- */
 #define WIDE_BYTES (EXACT_WIDE_LIMBS * sizeof(uint64_t))
@@ -154,7 +179,10 @@ struct sum {
     enum exact_form form;
     uint64_t limbs[EXACT_WIDE_LIMBS];
 };
-static enum exact_form short_form(const struct part *part) { return part->kind == PART_SUM ? EXACT_SUM : EXACT_SQUARES; }
+static enum exact_form short_form(const struct part *part)
+{
+    return part->kind == PART_SUM ? EXACT_SUM : EXACT_SQUARES;
+}
 static uint64_t *short_limbs(const struct part *part, const struct retained *record)
 {
     return numbers_at(record, part->bytes) + (part->kind == PART_SUM);
@@ -163,20 +191,26 @@ static inline void sum_load(const struct part *part, const struct retained *reco
 {
     const struct retained *wide = &record[part->value];
     sum->form = wide->kind == VALUE_NULL ? short_form(part) : EXACT_WIDE;
-    if (sum->form == EXACT_WIDE) memcpy(sum->limbs, retained_get(wide, work).string, WIDE_BYTES);
-    else if (sum->form == EXACT_SUM) memcpy(sum->limbs, short_limbs(part, record), EXACT_SUM_LIMBS * sizeof(uint64_t));
-    else memcpy(sum->limbs, short_limbs(part, record), EXACT_SQUARES_LIMBS * sizeof(uint64_t));
+    if (sum->form == EXACT_WIDE)
+        memcpy(sum->limbs, retained_get(wide, work).string, WIDE_BYTES);
+    else if (sum->form == EXACT_SUM)
+        memcpy(sum->limbs, short_limbs(part, record), EXACT_SUM_LIMBS * sizeof(uint64_t));
+    else
+        memcpy(sum->limbs, short_limbs(part, record), EXACT_SQUARES_LIMBS * sizeof(uint64_t));
 }
-static void sum_store_wide(const struct part *part, struct pool *pool, struct retained *record, struct work *work, const struct sum *sum)
+static void sum_store_wide(const struct part *part, struct pool *pool, struct retained *record, struct work *work,
+                           const struct sum *sum)
 {
     retained_set(pool, &record[part->value], work, value_string(text_slice((const char *)sum->limbs, WIDE_BYTES)));
 }
 static inline bool add_number(const struct part *part, enum exact_form form, uint64_t *limbs, struct value v)
 {
-    if (part->kind == PART_SUM) return v.kind == VALUE_INT ? exact_add_int(form, limbs, v.integer) : exact_add(form, limbs, v.number);
+    if (part->kind == PART_SUM)
+        return v.kind == VALUE_INT ? exact_add_int(form, limbs, v.integer) : exact_add(form, limbs, v.number);
     return v.kind == VALUE_INT ? exact_add_square_int(form, limbs, v.integer) : exact_add_square(form, limbs, v.number);
 }
-__attribute__((noinline)) static void add_wide(const struct part *part, struct pool *pool, struct retained *record, struct work *work, struct value v)
+__attribute__((noinline)) static void add_wide(const struct part *part, struct pool *pool, struct retained *record,
+                                               struct work *work, struct value v)
 {
     struct sum sum;
     sum_load(part, record, work, &sum);
@@ -185,7 +219,8 @@ __attribute__((noinline)) static void add_wide(const struct part *part, struct p
     INVARIANT(is_added);
     sum_store_wide(part, pool, record, work, &sum);
 }
-__attribute__((noinline)) static void merge_wide(const struct part *part, struct pool *pool, struct retained *record, struct work *work, const struct retained *later)
+__attribute__((noinline)) static void merge_wide(const struct part *part, struct pool *pool, struct retained *record,
+                                                 struct work *work, const struct retained *later)
 {
     struct sum sum, more;
     sum_load(part, record, work, &sum);
@@ -202,11 +237,17 @@ static inline bool is_plain_sum(const struct part *part, const struct retained *
 {
     return record[part->value].kind == VALUE_NULL && (*numbers_at(record, part->bytes) & IS_DURATION_SUM) == 0;
 }
-static inline uint64_t merged_counts(uint64_t a, uint64_t b) { return ((a & SUM_COUNT) + (b & SUM_COUNT)) | ((a | b) & ~SUM_COUNT); }
+static inline uint64_t merged_counts(uint64_t a, uint64_t b)
+{
+    return ((a & SUM_COUNT) + (b & SUM_COUNT)) | ((a | b) & ~SUM_COUNT);
+}
 
 /* Returns true if `sum` describes a sum of durations and `by` a sum of numbers. Numbers take precedence, so the
  * durations are then discarded. */
-static bool is_displaced(uint64_t sum, uint64_t by) { return (sum & IS_DURATION_SUM) != 0 && (by & SUM_COUNT) > 0 && (by & IS_DURATION_SUM) == 0; }
+static bool is_displaced(uint64_t sum, uint64_t by)
+{
+    return (sum & IS_DURATION_SUM) != 0 && (by & SUM_COUNT) > 0 && (by & IS_DURATION_SUM) == 0;
+}
 static void sum_clear(const struct part *part, struct pool *pool, struct retained *record)
 {
     retained_clear(pool, &record[part->value]);
@@ -216,7 +257,8 @@ static void sum_clear(const struct part *part, struct pool *pool, struct retaine
 /* ---- Adding an event ---- */
 /* Returns true if `v` is the new minimum or maximum. If the types differ, the higher value_rank() wins. On a tie, the
  * earlier value wins. */
-static inline bool is_new_extreme(const struct part *part, const struct retained *best, struct work *work, struct value v)
+static inline bool is_new_extreme(const struct part *part, const struct retained *best, struct work *work,
+                                  struct value v)
 {
     uint32_t rank = value_rank(v.kind), best_rank = value_rank(best->kind);
     if (rank != best_rank || rank == 0) return rank > best_rank;
@@ -226,16 +268,21 @@ static inline bool is_new_extreme(const struct part *part, const struct retained
  * current value is neither a float nor null. */
 static inline bool update_float_extreme(const struct part *part, struct retained *best, double x)
 {
-    static const double none[] = { [VALUE_NULL] = INFINITY, [VALUE_FLOAT] = 0 };
+    static const double none[] = {[VALUE_NULL] = INFINITY, [VALUE_FLOAT] = 0};
     if ((1u << best->kind & (1u << VALUE_NULL | 1u << VALUE_FLOAT)) == 0) return false;
     /* best->number is 0 for null, which makes the result positive or negative infinity. */
     double current = best->number - (part->kind == PART_MIN ? 0 - none[best->kind] : none[best->kind]);
-    if (part->kind == PART_MIN) best->number = x < current ? x : current;
-    else best->number = x > current ? x : current;
+    if (part->kind == PART_MIN)
+        best->number = x < current ? x : current;
+    else
+        best->number = x > current ? x : current;
     best->kind = VALUE_FLOAT;
     return true;
 }
-static inline bool is_extreme(const struct part *part) { return part->kind == PART_MIN || part->kind == PART_MAX; }
+static inline bool is_extreme(const struct part *part)
+{
+    return part->kind == PART_MIN || part->kind == PART_MAX;
+}
 /* Updates an exponential moving average. ema[0] is 1 once a value has been added, and ema[1] is the average. */
 static void add_ema(double *ema, double n, struct value v)
 {
@@ -244,20 +291,27 @@ static void add_ema(double *ema, double n, struct value v)
     ema[1] = ema[0] > 0 ? ema[1] + 2 / (n + 1) * (x - ema[1]) : x;
     ema[0] = 1;
 }
-static struct value ema_result(const double *ema) { return ema[0] > 0 ? value_float(ema[1]) : value_null(); }
-static void add_to_sum(const struct part *part, struct pool *pool, struct retained *record, struct work *work, struct value v)
+static struct value ema_result(const double *ema)
 {
-    uint64_t *numbers = numbers_at(record, part->bytes), kind = v.kind == VALUE_FLOAT ? HAS_FLOATS : v.kind == VALUE_DURATION ? IS_DURATION_SUM : 0;
+    return ema[0] > 0 ? value_float(ema[1]) : value_null();
+}
+static void add_to_sum(const struct part *part, struct pool *pool, struct retained *record, struct work *work,
+                       struct value v)
+{
+    uint64_t *numbers = numbers_at(record, part->bytes), kind = v.kind == VALUE_FLOAT      ? HAS_FLOATS
+                                                                : v.kind == VALUE_DURATION ? IS_DURATION_SUM
+                                                                                           : 0;
     if (v.kind == VALUE_TIMESTAMP) *numbers |= HAS_TIMESTAMPS;
     if (!value_is_number(v) && v.kind != VALUE_DURATION) return;
     if (is_displaced(1 | kind, *numbers)) return;
     if (is_displaced(*numbers, 1 | kind)) sum_clear(part, pool, record);
     *numbers = (*numbers + 1) | kind;
     if (v.kind == VALUE_DURATION) v = value_int(v.integer);
-    if (record[part->value].kind != VALUE_NULL || !add_number(part, EXACT_SUM, numbers + 1, v)) add_wide(part, pool, record, work, v);
+    if (record[part->value].kind != VALUE_NULL || !add_number(part, EXACT_SUM, numbers + 1, v))
+        add_wide(part, pool, record, work, v);
 }
-__attribute__((noinline)) static void add_to_part(const struct part *part, struct pool *pool, struct retained *record, struct work *work,
-                                                  const struct value *values, bool is_first)
+__attribute__((noinline)) static void add_to_part(const struct part *part, struct pool *pool, struct retained *record,
+                                                  struct work *work, const struct value *values, bool is_first)
 {
     uint64_t *numbers = numbers_at(record, part->bytes);
     struct value v = values[part->argument];
@@ -266,9 +320,11 @@ __attribute__((noinline)) static void add_to_part(const struct part *part, struc
     case PART_SUM: add_to_sum(part, pool, record, work, v); return;
     case PART_SQUARES:
         if (!value_is_number(v)) return;
-        if (record[part->value].kind != VALUE_NULL || !add_number(part, EXACT_SQUARES, numbers, v)) add_wide(part, pool, record, work, v);
+        if (record[part->value].kind != VALUE_NULL || !add_number(part, EXACT_SQUARES, numbers, v))
+            add_wide(part, pool, record, work, v);
         return;
-    case PART_MIN: case PART_MAX:
+    case PART_MIN:
+    case PART_MAX:
         if (is_new_extreme(part, &record[part->value], work, v)) retained_set(pool, &record[part->value], work, v);
         return;
     case PART_FIRST:
@@ -277,7 +333,8 @@ __attribute__((noinline)) static void add_to_part(const struct part *part, struc
     case PART_LAST: retained_set(pool, &record[part->value], work, v); return;
     case PART_EMA: add_ema((double *)(void *)numbers, part->number, v); return;
     case PART_TOP:
-        top_add(pool, (void *)&record[part->value], (uint32_t)part->number, work, v, part->output_argument == PROGRAM_NONE ? NULL : &values[part->output_argument]);
+        top_add(pool, (void *)&record[part->value], (uint32_t)part->number, work, v,
+                part->output_argument == PROGRAM_NONE ? NULL : &values[part->output_argument]);
         return;
     }
 }
@@ -291,20 +348,23 @@ static inline bool add_float(const struct part *part, struct retained *record, d
     *numbers = (*numbers + 1) | HAS_FLOATS;
     return true;
 }
-void aggregates_add(const struct aggregates *a, struct pool *pool, struct retained *record, struct work *work, const struct value *values)
+void aggregates_add(const struct aggregates *a, struct pool *pool, struct retained *record, struct work *work,
+                    const struct value *values)
 {
     bool is_first = (*numbers_at(record, a->count_offset))++ == 0;
     for (const struct part *part = a->parts, *end = part + a->parts_count; part < end; part++) {
         const struct value *v = &values[part->argument];
-        if (UNLIKELY(v->kind != VALUE_FLOAT || !add_float(part, record, v->number))) add_to_part(part, pool, record, work, values, is_first);
+        if (UNLIKELY(v->kind != VALUE_FLOAT || !add_float(part, record, v->number)))
+            add_to_part(part, pool, record, work, values, is_first);
     }
 }
 
 /* ---- Merging and validating records ---- */
-__attribute__((noinline)) static void merge_part(const struct part *part, struct pool *pool, struct retained *record, struct work *work,
-                                                 const struct retained *later, bool is_first)
+__attribute__((noinline)) static void merge_part(const struct part *part, struct pool *pool, struct retained *record,
+                                                 struct work *work, const struct retained *later, bool is_first)
 {
-    uint64_t *numbers = numbers_at(record, part->bytes), more = part->kind == PART_SUM || part->kind == PART_COUNT ? *numbers_at(later, part->bytes) : 0;
+    uint64_t *numbers = numbers_at(record, part->bytes),
+             more = part->kind == PART_SUM || part->kind == PART_COUNT ? *numbers_at(later, part->bytes) : 0;
     struct retained *own = &record[part->value];
     const struct retained *other = &later[part->value];
     switch (part->kind) {
@@ -315,31 +375,36 @@ __attribute__((noinline)) static void merge_part(const struct part *part, struct
         *numbers = merged_counts(*numbers, more);
         break;
     case PART_SQUARES: break;
-    case PART_MIN: case PART_MAX:
+    case PART_MIN:
+    case PART_MAX:
         if (is_new_extreme(part, own, work, retained_get(other, work))) retained_copy(pool, own, other);
         return;
     case PART_FIRST:
         if (is_first) retained_copy(pool, own, other);
         return;
     case PART_LAST: retained_copy(pool, own, other); return;
-    case PART_TOP:
-        top_merge(pool, (void *)own, (uint32_t)part->number, work, (const void *)other);
-        return;
+    case PART_TOP: top_merge(pool, (void *)own, (uint32_t)part->number, work, (const void *)other); return;
     case PART_EMA: UNREACHABLE(); /* Sliding windows have no EMA part. See needs_values(). */
     }
     bool are_short = own->kind == VALUE_NULL && other->kind == VALUE_NULL;
-    if (!are_short || !exact_merge(short_form(part), short_limbs(part, record), short_limbs(part, later))) merge_wide(part, pool, record, work, later);
+    if (!are_short || !exact_merge(short_form(part), short_limbs(part, record), short_limbs(part, later)))
+        merge_wide(part, pool, record, work, later);
 }
 /* Fast path that merges short sums and float minima or maxima. Returns false if the caller must use merge_part(). */
 static inline bool merge_fast(const struct part *part, struct retained *record, const struct retained *later)
 {
-    if (is_extreme(part)) return later[part->value].kind == VALUE_FLOAT && update_float_extreme(part, &record[part->value], later[part->value].number);
+    if (is_extreme(part))
+        return later[part->value].kind == VALUE_FLOAT &&
+               update_float_extreme(part, &record[part->value], later[part->value].number);
     uint64_t *numbers = numbers_at(record, part->bytes), *more = numbers_at(later, part->bytes);
-    if (part->kind != PART_SUM || !is_plain_sum(part, record) || !is_plain_sum(part, later) || !exact_merge(EXACT_SUM, numbers + 1, more + 1)) return false;
+    if (part->kind != PART_SUM || !is_plain_sum(part, record) || !is_plain_sum(part, later) ||
+        !exact_merge(EXACT_SUM, numbers + 1, more + 1))
+        return false;
     *numbers = merged_counts(*numbers, *more);
     return true;
 }
-void aggregates_merge(const struct aggregates *a, struct pool *pool, struct retained *record, struct work *work, const struct retained *later)
+void aggregates_merge(const struct aggregates *a, struct pool *pool, struct retained *record, struct work *work,
+                      const struct retained *later)
 {
     uint64_t *count = numbers_at(record, a->count_offset), more = aggregates_count(a, later);
     if (more == 0) return;
@@ -347,16 +412,21 @@ void aggregates_merge(const struct aggregates *a, struct pool *pool, struct reta
         if (UNLIKELY(!merge_fast(part, record, later))) merge_part(part, pool, record, work, later, *count == 0);
     *count += more;
 }
-const struct retained *aggregates_merged(const struct aggregates *a, struct pool *pool, const struct retained *first, struct work *work, const struct retained *later)
+const struct retained *aggregates_merged(const struct aggregates *a, struct pool *pool, const struct retained *first,
+                                         struct work *work, const struct retained *later)
 {
     struct retained *record = a->merged;
     memcpy(record, first, a->count_offset + a->record.bytes);
-    for (const struct retained *value = first, *end = first + a->record.values; retained_may_have_block(pool) && value < end; value++)
+    for (const struct retained *value = first, *end = first + a->record.values;
+         retained_may_have_block(pool) && value < end; value++)
         if (value->form != RETAINED_INLINE) retained_share(pool, value);
     aggregates_merge(a, pool, record, work, later);
     return record;
 }
-void aggregates_release_merged(const struct aggregates *a, struct pool *pool) { retained_release_all(pool, a->merged, a->record.values); }
+void aggregates_release_merged(const struct aggregates *a, struct pool *pool)
+{
+    retained_release_all(pool, a->merged, a->record.values);
+}
 void aggregates_clear(const struct aggregates *a, struct pool *pool, struct retained *record)
 {
     retained_release_all(pool, record, a->record.values);
@@ -368,7 +438,7 @@ void aggregates_clear(const struct aggregates *a, struct pool *pool, struct reta
 #define WIDE_TOP_MAX (INT64_C(1) << 40)
 static bool is_sum_valid(const struct retained *wide)
 {
-    struct work none = { 0 };
+    struct work none = {0};
     int64_t top;
     if (wide->kind == VALUE_NULL) return true;
     if (wide->kind != VALUE_STRING || wide->length != WIDE_BYTES) return false;
@@ -380,9 +450,13 @@ bool aggregates_are_valid(const struct aggregates *a, const struct retained *rec
     for (const struct part *part = a->parts, *end = part + a->parts_count; part < end; part++) {
         const struct retained *values = &record[part->value];
         bool is_valid = true;
-        if (part->kind == PART_SUM || part->kind == PART_SQUARES) is_valid = is_sum_valid(values);
-        else if (part->kind == PART_TOP) is_valid = top_is_valid((const void *)values, (uint32_t)part->number, part->output_argument != PROGRAM_NONE);
-        else is_valid = retained_are_values(values, part_values(part->kind));
+        if (part->kind == PART_SUM || part->kind == PART_SQUARES)
+            is_valid = is_sum_valid(values);
+        else if (part->kind == PART_TOP)
+            is_valid =
+                top_is_valid((const void *)values, (uint32_t)part->number, part->output_argument != PROGRAM_NONE);
+        else
+            is_valid = retained_are_values(values, part_values(part->kind));
         if (!is_valid) return false;
     }
     return true;
@@ -402,8 +476,9 @@ static struct value mean_result(const struct sum *sum, uint64_t numbers)
     if ((numbers & IS_DURATION_SUM) != 0) return value_divide(sum_result(sum, numbers), value_int((int64_t)count));
     return value_float(exact_mean(sum->form, sum->limbs, count));
 }
-__attribute__((noinline)) static struct value variance_result(const struct aggregates *a, const struct part *squares, const struct retained *record,
-                                                            struct work *work, bool is_variance)
+__attribute__((noinline)) static struct value variance_result(const struct aggregates *a, const struct part *squares,
+                                                              const struct retained *record, struct work *work,
+                                                              bool is_variance)
 {
     const struct part *part = a->parts;
     struct sum sum, square;
@@ -415,8 +490,9 @@ __attribute__((noinline)) static struct value variance_result(const struct aggre
     double variance = exact_variance(sum.form, sum.limbs, square.form, square.limbs, count);
     return value_float(is_variance ? variance : sqrt(variance));
 }
-__attribute__((noinline)) static struct value part_result(const struct aggregates *a, enum aggregate kind, const struct part *part,
-                                                          const struct retained *record, struct work *work)
+__attribute__((noinline)) static struct value part_result(const struct aggregates *a, enum aggregate kind,
+                                                          const struct part *part, const struct retained *record,
+                                                          struct work *work)
 {
     /* Not dereferenced here because some parts have no raw bytes. */
     uint64_t *numbers = numbers_at(record, part->bytes);
@@ -424,11 +500,15 @@ __attribute__((noinline)) static struct value part_result(const struct aggregate
     switch (part->kind) {
     case PART_COUNT: return value_int((int64_t)*numbers);
     case PART_SUM:
-        if ((*numbers & SUM_COUNT) == 0 && (kind == AGGREGATE_AVG || (*numbers & HAS_TIMESTAMPS) != 0)) return value_null();
+        if ((*numbers & SUM_COUNT) == 0 && (kind == AGGREGATE_AVG || (*numbers & HAS_TIMESTAMPS) != 0))
+            return value_null();
         sum_load(part, record, work, &sum);
         return kind == AGGREGATE_AVG ? mean_result(&sum, *numbers) : sum_result(&sum, *numbers);
     case PART_SQUARES: return variance_result(a, part, record, work, kind == AGGREGATE_VARIANCE);
-    case PART_MIN: case PART_MAX: case PART_FIRST: case PART_LAST: return retained_get(&record[part->value], work);
+    case PART_MIN:
+    case PART_MAX:
+    case PART_FIRST:
+    case PART_LAST: return retained_get(&record[part->value], work);
     case PART_EMA: return ema_result((const double *)(const void *)numbers);
     case PART_TOP: return top_result((const void *)&record[part->value], work);
     }
@@ -436,7 +516,10 @@ __attribute__((noinline)) static struct value part_result(const struct aggregate
 }
 
 /* ---- Results computed from buffered values ---- */
-static bool is_less(const void *a, const void *b) { return *(const double *)a < *(const double *)b; }
+static bool is_less(const void *a, const void *b)
+{
+    return *(const double *)a < *(const double *)b;
+}
 /* Interpolates linearly between a and b. The midpoint is rounded only once, so the median of 0.2 and 3 is exactly
  * 1.6. */
 static double interpolate(double a, double b, double fraction)
@@ -444,7 +527,7 @@ static double interpolate(double a, double b, double fraction)
     if (fraction < 0.5 || fraction > 0.5) return a + fraction * (b - a);
     return isfinite(a + b) ? (a + b) / 2 : a / 2 + b / 2;
 }
-#define DURATION_MS_END 9223372036854775808.0               /* 2^63 */
+#define DURATION_MS_END 9223372036854775808.0 /* 2^63 */
 static struct value percentile(struct work *work, const struct value *column, uint32_t stride, uint64_t count, double p)
 {
     double *numbers = work_alloc_uncharged(work, (2 * count + 1) * sizeof *numbers);
@@ -475,7 +558,7 @@ static struct value collect(struct work *work, const struct value *column, uint3
 }
 static struct value ema(const struct value *column, uint32_t stride, uint64_t count, double n)
 {
-    double state[2] = { 0 };
+    double state[2] = {0};
     for (uint64_t i = 0; i < count; i++) add_ema(state, n, column[i * stride]);
     return ema_result(state);
 }
@@ -486,7 +569,10 @@ struct seen {
     size_t at, length; /* Position of the encoded value in `keys`. */
     const struct bytes_buffer *keys;
 };
-static struct text entry_key(const struct seen *seen) { return text_slice((const char *)seen->keys->data + seen->at, seen->length); }
+static struct text entry_key(const struct seen *seen)
+{
+    return text_slice((const char *)seen->keys->data + seen->at, seen->length);
+}
 static bool is_entry_less(const void *a, const void *b)
 {
     const struct seen *x = a, *y = b;
@@ -503,20 +589,23 @@ static struct value count_distinct(struct work *work, const struct value *column
         size_t at = keys->length;
         if (column[i * stride].kind == VALUE_NULL) continue;
         key_append(work, keys, column[i * stride]);
-        struct key key = { .data = (const char *)keys->data + at, .length = (uint32_t)(keys->length - at) };
-        seen[n++] = (struct seen){ .hash = key_hash(key, 0), .at = at, .length = key.length, .keys = keys };
+        struct key key = {.data = (const char *)keys->data + at, .length = (uint32_t)(keys->length - at)};
+        seen[n++] = (struct seen){.hash = key_hash(key, 0), .at = at, .length = key.length, .keys = keys};
     }
     sort_stable(seen, seen + count, n, sizeof *seen, is_entry_less);
     for (uint64_t i = 1; i < n; i++) repeated += !is_entry_less(&seen[i - 1], &seen[i]);
     return value_int((int64_t)(n - repeated));
 }
 
-__attribute__((noinline)) static struct value result_of_values(const struct aggregates *a, const struct program_aggregate *aggregate, struct work *work,
-                                                               const struct value *rows, uint64_t count)
+__attribute__((noinline)) static struct value result_of_values(const struct aggregates *a,
+                                                               const struct program_aggregate *aggregate,
+                                                               struct work *work, const struct value *rows,
+                                                               uint64_t count)
 {
     uint32_t stride = a->buffered_count;
     const struct value *column = rows + buffered_index(a, aggregate->argument);
-    const struct value *outputs = aggregate->result_argument == PROGRAM_NONE ? column : rows + buffered_index(a, aggregate->result_argument);
+    const struct value *outputs =
+        aggregate->result_argument == PROGRAM_NONE ? column : rows + buffered_index(a, aggregate->result_argument);
     switch (aggregate->kind) {
     case AGGREGATE_MEDIAN: return percentile(work, column, stride, count, 50);
     case AGGREGATE_PERCENTILE: return percentile(work, column, stride, count, aggregate->number);
@@ -528,20 +617,28 @@ __attribute__((noinline)) static struct value result_of_values(const struct aggr
     }
 }
 
-static inline struct value part_result_fast(const struct aggregates *a, enum aggregate kind, const struct part *part, const struct retained *record, struct work *work)
+static inline struct value part_result_fast(const struct aggregates *a, enum aggregate kind, const struct part *part,
+                                            const struct retained *record, struct work *work)
 {
     if (is_extreme(part)) return retained_get(&record[part->value], work);
     const uint64_t *numbers = numbers_at(record, part->bytes);
     bool is_plain_mean = kind == AGGREGATE_AVG && is_plain_sum(part, record) && (*numbers & SUM_COUNT) > 0;
-    return LIKELY(is_plain_mean) ? value_float(exact_mean(EXACT_SUM, numbers + 1, *numbers & SUM_COUNT)) : part_result(a, kind, part, record, work);
+    return LIKELY(is_plain_mean) ? value_float(exact_mean(EXACT_SUM, numbers + 1, *numbers & SUM_COUNT))
+                                 : part_result(a, kind, part, record, work);
 }
-void aggregates_results(const struct aggregates *a, const struct retained *record, struct work *work, struct aggregate_rows rows, struct value *results)
+void aggregates_results(const struct aggregates *a, const struct retained *record, struct work *work,
+                        struct aggregate_rows rows, struct value *results)
 {
     const uint32_t *part = a->part_of;
-    for (const struct program_aggregate *aggregate = a->window->aggregates, *end = aggregate + a->window->aggregates_count; aggregate < end; aggregate++) {
-        if (*part != PROGRAM_NONE) *results = part_result_fast(a, aggregate->kind, &a->parts[*part], record, work);
-        else if (aggregate->kind == AGGREGATE_COUNT) *results = value_int((int64_t)aggregates_count(a, record));
-        else *results = result_of_values(a, aggregate, work, rows.values, rows.count);
+    for (const struct program_aggregate *aggregate = a->window->aggregates,
+                                        *end = aggregate + a->window->aggregates_count;
+         aggregate < end; aggregate++) {
+        if (*part != PROGRAM_NONE)
+            *results = part_result_fast(a, aggregate->kind, &a->parts[*part], record, work);
+        else if (aggregate->kind == AGGREGATE_COUNT)
+            *results = value_int((int64_t)aggregates_count(a, record));
+        else
+            *results = result_of_values(a, aggregate, work, rows.values, rows.count);
         part++, results++;
     }
 }

@@ -28,13 +28,15 @@ bool aggregates_are_valid(const struct aggregates *aggregates, const struct reta
 /* Returns the number of events in the record. */
 uint64_t aggregates_count(const struct aggregates *aggregates, const struct retained *record);
 /* Adds one event to the record. `values` has one value per window argument. */
-void aggregates_add(const struct aggregates *aggregates, struct pool *pool, struct retained *record, struct work *work, const struct value *values);
+void aggregates_add(const struct aggregates *aggregates, struct pool *pool, struct retained *record, struct work *work,
+                    const struct value *values);
 /* Merges `later` into `record`. The events in `later` must be newer than those in `record`. */
-void aggregates_merge(const struct aggregates *aggregates, struct pool *pool, struct retained *record, struct work *work, const struct retained *later);
+void aggregates_merge(const struct aggregates *aggregates, struct pool *pool, struct retained *record,
+                      struct work *work, const struct retained *later);
 /* Merges `first` and `later` into the single scratch record of `aggregates` and returns that record. The caller must
  * release it with aggregates_release_merged(). */
-const struct retained *aggregates_merged(const struct aggregates *aggregates, struct pool *pool, const struct retained *first, struct work *work,
-                                     const struct retained *later);
+const struct retained *aggregates_merged(const struct aggregates *aggregates, struct pool *pool,
+                                         const struct retained *first, struct work *work, const struct retained *later);
 void aggregates_release_merged(const struct aggregates *aggregates, struct pool *pool);
 void aggregates_clear(const struct aggregates *aggregates, struct pool *pool, struct retained *record);
 struct aggregate_rows { /* Buffered argument values, one row per event. Zeroed if nothing is buffered. */
@@ -42,4 +44,5 @@ struct aggregate_rows { /* Buffered argument values, one row per event. Zeroed i
     uint64_t count;
 };
 /* Writes one value per aggregate to `results`. */
-void aggregates_results(const struct aggregates *aggregates, const struct retained *record, struct work *work, struct aggregate_rows rows, struct value *results);
+void aggregates_results(const struct aggregates *aggregates, const struct retained *record, struct work *work,
+                        struct aggregate_rows rows, struct value *results);

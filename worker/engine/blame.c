@@ -9,16 +9,19 @@
 
 #define STEPS_MAX 100000u /* Step budget for one search. */
 
-static bool is_null_part(struct vm *vm, struct instruction *code, const struct program_subexpr *part, uint32_t stack_max)
+static bool is_null_part(struct vm *vm, struct instruction *code, const struct program_subexpr *part,
+                         uint32_t stack_max)
 {
     struct instruction saved = code[part->start + part->count];
-    code[part->start + part->count] = (struct instruction){ .opcode = OP_RETURN };
-    struct value value = vm_evaluate(vm, &(struct program_code){ .start = part->start, .count = part->count + 1, .stack_max = stack_max });
+    code[part->start + part->count] = (struct instruction){.opcode = OP_RETURN};
+    struct value value =
+        vm_evaluate(vm, &(struct program_code){.start = part->start, .count = part->count + 1, .stack_max = stack_max});
     code[part->start + part->count] = saved;
     return value_is_null(value);
 }
 /* Returns the innermost null part. Parts are stored in post-order, so nested parts precede their parent. */
-static const struct program_subexpr *innermost(struct vm *vm, struct instruction *code, const struct program_initializer *load)
+static const struct program_subexpr *innermost(struct vm *vm, struct instruction *code,
+                                               const struct program_initializer *load)
 {
     const struct program_subexpr *found = &load->subexprs[load->subexprs_count - 1];
     uint32_t end = found->start + found->count;

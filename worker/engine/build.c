@@ -39,16 +39,18 @@ static uint32_t given_of(const struct program *program, const struct program_cod
 
 static void init_items(struct build *build, const struct program *program)
 {
-    OWNED(text_builder) frame = { 0 };
+    OWNED(text_builder) frame = {0};
     for (uint32_t i = 0; i < build->op->items_count; i++) {
         const struct program_item *item = &build->op->items[i];
         text_builder_clear(&frame);
         /* The name is an identifier, so it needs no escaping. */
         text_append_format(&frame, ",\"%.*s\":", TEXT_ARGS(item->name));
         bool is_field = item->path != PROGRAM_NONE && program->paths[item->path].segments_count == 1;
-        build->items[i] = (struct item){ .name = text_slice(copy_padded(build, &frame).data + 2, item->name.length), .code = &item->code,
-                                         .path = item->path, .field = is_field ? program->paths[item->path].field : PROGRAM_NONE,
-                                         .given = given_of(program, &item->code) };
+        build->items[i] = (struct item){.name = text_slice(copy_padded(build, &frame).data + 2, item->name.length),
+                                        .code = &item->code,
+                                        .path = item->path,
+                                        .field = is_field ? program->paths[item->path].field : PROGRAM_NONE,
+                                        .given = given_of(program, &item->code)};
         if (text_is(item->name, "event_type") || text_is(item->name, "timestamp")) build->has_template = false;
     }
 }
@@ -61,7 +63,7 @@ struct build *build_create(const struct program *program, const struct program_o
     build->has_template = !op->is_all;
     init_items(build, program);
     if (op->type.length > 0) {
-        OWNED(text_builder) head = { 0 };
+        OWNED(text_builder) head = {0};
         text_append_cstr(&head, "{\"event_type\":");
         json_append_text(&head, op->type);
         text_append_cstr(&head, ",\"timestamp\":");
@@ -86,24 +88,31 @@ static inline struct value item_value(struct vm *vm, const struct item *item)
         if (found->kind == SCAN_STRING) return value_string_of_input(found->text);
         if (found->kind == SCAN_NUMBER && number_is_shortest(found->text)) return value_unparsed(found->text);
     }
-    if (item->path != PROGRAM_NONE && event->kind == EVENT_BUILT && event->has_parts && event->captures != NULL && !work_is_exhausted(&vm->work))
+    if (item->path != PROGRAM_NONE && event->kind == EVENT_BUILT && event->has_parts && event->captures != NULL &&
+        !work_is_exhausted(&vm->work))
         return event_captured(&vm->work, event, item->path);
     return vm_read(vm, item->code, item->path);
 }
 
-__attribute__((always_inline)) static inline bool run_items(const struct build *build, struct vm *vm, const struct value *values, struct event *built)
+__attribute__((always_inline)) static inline bool run_items(const struct build *build, struct vm *vm,
+                                                            const struct value *values, struct event *built)
 {
     uint32_t count = build->op->items_count;
     bool has_template = build->has_template;
     struct value_member *fields = work_alloc_uncharged(&vm->work, count * sizeof *fields), *next = fields;
     if (fields == NULL) return false;
     for (const struct item *item = build->items, *end = item + count; item < end; item++) {
-        if (values != NULL) next->value = *values++;
-        else if (item->given != PROGRAM_NONE) next->value = value_copy(&vm->given[item->given]);
-        else next->value = item_value(vm, item);
+        if (values != NULL)
+            next->value = *values++;
+        else if (item->given != PROGRAM_NONE)
+            next->value = value_copy(&vm->given[item->given]);
+        else
+            next->value = item_value(vm, item);
         next->key = item->name;
-        if (LIKELY(has_template) || !text_is(item->name, "event_type")) next += next->value.kind != VALUE_NULL;
-        else if (next->value.kind == VALUE_STRING && next->value.count > 0) built->type = value_text(next->value);
+        if (LIKELY(has_template) || !text_is(item->name, "event_type"))
+            next += next->value.kind != VALUE_NULL;
+        else if (next->value.kind == VALUE_STRING && next->value.count > 0)
+            built->type = value_text(next->value);
     }
     built->fields = fields;
     built->fields_count = (uint32_t)(next - fields);
@@ -135,8 +144,10 @@ static bool add_items(const struct build *build, struct vm *vm, struct event *bu
         }
         if (!work_charge(&vm->work, count / FIELDS_PER_STEP)) return false;
         while (at < count && !text_equal(fields[at].key, item->name)) at++;
-        if (v.kind == VALUE_NULL) remove_field(fields, &count, at);
-        else fields[at] = (struct value_member){ .key = item->name, .value = v };
+        if (v.kind == VALUE_NULL)
+            remove_field(fields, &count, at);
+        else
+            fields[at] = (struct value_member){.key = item->name, .value = v};
         if (v.kind != VALUE_NULL && at == count) count++;
     }
     built->fields = fields;

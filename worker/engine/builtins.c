@@ -6,7 +6,11 @@ BUILTIN(BUILTIN_TYPE_OF)
     return value_string(text_of(value_kind_name((enum value_kind)args[0].kind)));
 }
 
-#define IS_KIND(name, value_kind) BUILTIN(name) { return value_bool(args[0].kind == value_kind); }
+#define IS_KIND(name, value_kind) \
+    BUILTIN(name) \
+    { \
+        return value_bool(args[0].kind == value_kind); \
+    }
 IS_KIND(BUILTIN_IS_NULL, VALUE_NULL)
 IS_KIND(BUILTIN_IS_BOOL, VALUE_BOOL)
 IS_KIND(BUILTIN_IS_INT, VALUE_INT)
@@ -60,12 +64,18 @@ BUILTIN(BUILTIN_PRINT)
 }
 
 /* if_null(a, b) is an alias for coalesce(a, b). prev() is compiled to a separate operator, so it is never called. */
-BUILTIN(BUILTIN_IF_NULL) { return run_BUILTIN_COALESCE(vm, args, count); }
-BUILTIN(BUILTIN_PREV) { UNREACHABLE(); }
+BUILTIN(BUILTIN_IF_NULL)
+{
+    return run_BUILTIN_COALESCE(vm, args, count);
+}
+BUILTIN(BUILTIN_PREV)
+{
+    UNREACHABLE();
+}
 
 struct value builtin_call(struct vm *vm, enum builtin builtin, const struct value *args, uint32_t args_count)
 {
-    static struct value (*const builtins[BUILTIN_COUNT])(struct vm *vm, const struct value *args, uint32_t count) = {
+    static struct value (*const builtins[BUILTIN_COUNT])(struct vm * vm, const struct value *args, uint32_t count) = {
 #define X(name, text, args_min, args_max, kind, signature) run_##name,
 #include "common/vpl/builtins.def"
 #undef X

@@ -6,7 +6,8 @@
 
 #include "worker/engine/vm.h"
 
-#define BUILTIN(name) struct value run_##name(UNUSED struct vm *vm, UNUSED const struct value *args, UNUSED uint32_t count)
+#define BUILTIN(name) \
+    struct value run_##name(UNUSED struct vm *vm, UNUSED const struct value *args, UNUSED uint32_t count)
 
 #define X(name, text, args_min, args_max, kind, signature) BUILTIN(name);
 #include "common/vpl/builtins.def"

@@ -24,9 +24,12 @@ BUILTIN(BUILTIN_LEN)
     uint32_t length = 0;
     if (args[0].kind == VALUE_STRING && work_charge(&vm->work, args[0].count / WORK_BYTES_PER_STEP))
         return value_int((int64_t)text_count_points(value_text(args[0])));
-    if (args[0].kind == VALUE_ARRAY) (void)value_items(&vm->work, args[0], &length);
-    else if (args[0].kind == VALUE_MAP) (void)value_members(&vm->work, args[0], &length);
-    else return value_null();
+    if (args[0].kind == VALUE_ARRAY)
+        (void)value_items(&vm->work, args[0], &length);
+    else if (args[0].kind == VALUE_MAP)
+        (void)value_members(&vm->work, args[0], &length);
+    else
+        return value_null();
     return value_int(length);
 }
 
@@ -95,7 +98,8 @@ BUILTIN(BUILTIN_REVERSE)
 
 /* ---- unique() ---- */
 /* Looks up `v` in a hash table of indexes into the result array. Inserts it and returns true if it is absent. */
-static bool insert_if_new(struct vm *vm, uint32_t *slots, uint32_t mask, const struct value *unique, uint32_t unique_count, struct value v)
+static bool insert_if_new(struct vm *vm, uint32_t *slots, uint32_t mask, const struct value *unique,
+                          uint32_t unique_count, struct value v)
 {
     uint64_t hash = value_hash(&vm->work, v);
     uint32_t slot = (uint32_t)(hash ^ hash >> 29) & mask;
@@ -148,7 +152,8 @@ BUILTIN(BUILTIN_ZIP)
     if (args[0].kind != VALUE_ARRAY || args[1].kind != VALUE_ARRAY) return value_null();
     const struct value *a = value_items(&vm->work, args[0], &a_length), *b = value_items(&vm->work, args[1], &b_length);
     uint32_t length = a_length < b_length ? a_length : b_length;
-    struct value *pairs = new_items(vm, length), *cells = pairs == NULL ? NULL : work_alloc(&vm->work, 2u * length * sizeof *cells);
+    struct value *pairs = new_items(vm, length),
+                 *cells = pairs == NULL ? NULL : work_alloc(&vm->work, 2u * length * sizeof *cells);
     if (cells == NULL) return value_null();
     for (uint32_t i = 0; i < length; i++) {
         cells[2 * i] = a[i];
@@ -159,7 +164,10 @@ BUILTIN(BUILTIN_ZIP)
 }
 
 /* ---- sort() and range() ---- */
-static bool is_below(const void *a, const void *b) { return value_compare(*(const struct value *)a, *(const struct value *)b) == VALUE_LESS; }
+static bool is_below(const void *a, const void *b)
+{
+    return value_compare(*(const struct value *)a, *(const struct value *)b) == VALUE_LESS;
+}
 
 /* Returns true if the elements are all numbers or all strings. Also charges for the sort, assuming 14 comparisons per
  * element. */
@@ -187,7 +195,8 @@ BUILTIN(BUILTIN_SORT)
 
 BUILTIN(BUILTIN_RANGE)
 {
-    return count == 1 ? value_range(&vm->work, value_int(0), args[0], false) : value_range(&vm->work, args[0], args[1], false);
+    return count == 1 ? value_range(&vm->work, value_int(0), args[0], false)
+                      : value_range(&vm->work, args[0], args[1], false);
 }
 
 /* ---- Maps ---- */
@@ -197,7 +206,8 @@ static struct value list_members(struct vm *vm, struct value map, bool wants_key
     if (map.kind != VALUE_MAP) return value_null();
     const struct value_member *members = value_members(&vm->work, map, &length);
     struct value *items = new_items(vm, length);
-    for (uint32_t i = 0; items != NULL && i < length; i++) items[i] = wants_keys ? value_string(members[i].key) : members[i].value;
+    for (uint32_t i = 0; items != NULL && i < length; i++)
+        items[i] = wants_keys ? value_string(members[i].key) : members[i].value;
     return array_or_null(items, length);
 }
 
@@ -222,20 +232,22 @@ static struct value set_member(struct vm *vm, struct value map, struct text key,
 {
     uint32_t length, at = 0;
     const struct value_member *members = value_members(&vm->work, map, &length);
-    if (length >= LIMIT_EXPRESSION_ELEMENTS_MAX + 1 || !work_charge(&vm->work, length / 16 + length * (key.length / WORK_BYTES_PER_STEP)))
+    if (length >= LIMIT_EXPRESSION_ELEMENTS_MAX + 1 ||
+        !work_charge(&vm->work, length / 16 + length * (key.length / WORK_BYTES_PER_STEP)))
         return value_null();
     struct value_member *copies = work_alloc(&vm->work, ((size_t)length + 1) * sizeof *copies);
     if (copies == NULL) return value_null();
     if (length > 0) memcpy(copies, members, length * sizeof *copies);
     while (at < length && !text_equal(copies[at].key, key)) at++;
-    copies[at] = (struct value_member){ .key = key, .value = v };
+    copies[at] = (struct value_member){.key = key, .value = v};
     return value_map(copies, at == length ? (size_t)length + 1 : length);
 }
 
 BUILTIN(BUILTIN_SET)
 {
     uint32_t length;
-    if (args[0].kind == VALUE_MAP && args[1].kind == VALUE_STRING) return set_member(vm, args[0], value_text(args[1]), args[2]);
+    if (args[0].kind == VALUE_MAP && args[1].kind == VALUE_STRING)
+        return set_member(vm, args[0], value_text(args[1]), args[2]);
     if (args[0].kind != VALUE_ARRAY || args[1].kind != VALUE_INT) return value_null();
     const struct value *items = value_items(&vm->work, args[0], &length);
     int64_t at = args[1].integer < 0 ? args[1].integer + length : args[1].integer;

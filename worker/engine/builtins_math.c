@@ -22,7 +22,11 @@ static struct value apply(double (*function)(double), struct value n)
     return value_is_number(n) ? value_float(function(value_as_double(n))) : value_null();
 }
 
-#define APPLY(name, function) BUILTIN(name) { return apply(function, args[0]); }
+#define APPLY(name, function) \
+    BUILTIN(name) \
+    { \
+        return apply(function, args[0]); \
+    }
 APPLY(BUILTIN_SQRT, sqrt)
 APPLY(BUILTIN_EXP, exp)
 APPLY(BUILTIN_LOG, log)
@@ -78,9 +82,10 @@ BUILTIN(BUILTIN_CEIL)
  * already the nearest float. */
 static struct value to_decimals(double n, int64_t decimals)
 {
-    static const double powers[] = { 1, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15 };
+    static const double powers[] = {1, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15};
     if (decimals < 0 || (uint64_t)decimals >= ARRAY_COUNT(powers)) return value_null();
-    double scale = powers[decimals], shifted = fabs(n) * scale, scaling_error = fma(fabs(n), scale, -shifted), whole = floor(shifted);
+    double scale = powers[decimals], shifted = fabs(n) * scale, scaling_error = fma(fabs(n), scale, -shifted),
+           whole = floor(shifted);
     if (shifted >= 9007199254740992.0) return value_float(n);
     if (shifted - whole - 0.5 >= -scaling_error) whole++;
     return value_float(n < 0 && whole > 0 ? -(whole / scale) : whole / scale);
@@ -88,7 +93,8 @@ static struct value to_decimals(double n, int64_t decimals)
 
 BUILTIN(BUILTIN_ROUND)
 {
-    if (count == 1 || args[0].kind != VALUE_FLOAT) return count == 1 || args[1].kind == VALUE_INT ? to_integer(round, args[0]) : value_null();
+    if (count == 1 || args[0].kind != VALUE_FLOAT)
+        return count == 1 || args[1].kind == VALUE_INT ? to_integer(round, args[0]) : value_null();
     return args[1].kind == VALUE_INT ? to_decimals(args[0].number, args[1].integer) : value_null();
 }
 
@@ -124,7 +130,8 @@ struct total {
 
 static bool add_number(struct total *total, struct value n)
 {
-    return n.kind == VALUE_INT ? exact_add_int(total->form, total->limbs, n.integer) : exact_add(total->form, total->limbs, n.number);
+    return n.kind == VALUE_INT ? exact_add_int(total->form, total->limbs, n.integer)
+                               : exact_add(total->form, total->limbs, n.number);
 }
 
 static bool sum_array(struct vm *vm, struct value array, struct total *total)
@@ -187,11 +194,16 @@ static struct value parse_decimal(struct text source)
 static struct value to_number(struct vm *vm, struct value v)
 {
     switch ((enum value_kind)v.kind) {
-    case VALUE_INT: case VALUE_FLOAT: return v;
+    case VALUE_INT:
+    case VALUE_FLOAT: return v;
     case VALUE_BOOL: return value_int(v.boolean);
-    case VALUE_TIMESTAMP: case VALUE_DURATION: return value_int(v.integer);
+    case VALUE_TIMESTAMP:
+    case VALUE_DURATION: return value_int(v.integer);
     case VALUE_STRING: return work_charge(&vm->work, v.count / 8) ? parse_decimal(value_text(v)) : value_null();
-    case VALUE_NULL: case VALUE_ARRAY: case VALUE_MAP: case VALUE_UNSET: return value_null();
+    case VALUE_NULL:
+    case VALUE_ARRAY:
+    case VALUE_MAP:
+    case VALUE_UNSET: return value_null();
     }
     UNREACHABLE();
 }

@@ -148,7 +148,8 @@ static size_t count_parts(struct text whole, struct text separator)
 {
     if (separator.length == 0) return text_count_points(whole);
     size_t parts = 1;
-    for (const char *at; (at = find(whole, separator)) != NULL; whole = suffix_from(whole, at + separator.length)) parts++;
+    for (const char *at; (at = find(whole, separator)) != NULL; whole = suffix_from(whole, at + separator.length))
+        parts++;
     return parts;
 }
 
@@ -188,7 +189,8 @@ BUILTIN(BUILTIN_CONCAT)
 
 BUILTIN(BUILTIN_FORMAT)
 {
-    if (args[0].kind != VALUE_STRING || !work_charge(&vm->work, args[0].count / WORK_BYTES_PER_STEP)) return value_null();
+    if (args[0].kind != VALUE_STRING || !work_charge(&vm->work, args[0].count / WORK_BYTES_PER_STEP))
+        return value_null();
     struct text rest = value_text(args[0]);
     struct text_builder *out = scratch(vm);
     uint32_t next = 1;
@@ -216,7 +218,8 @@ BUILTIN(BUILTIN_PARSE)
 BUILTIN(BUILTIN_TIMESTAMP)
 {
     int64_t ms, zone_ms = 0;
-    if (count == 2 && (args[1].kind != VALUE_STRING || clock_parse_zone(value_text(args[1]), &zone_ms) != 0)) return value_null();
+    if (count == 2 && (args[1].kind != VALUE_STRING || clock_parse_zone(value_text(args[1]), &zone_ms) != 0))
+        return value_null();
     switch ((enum value_kind)args[0].kind) {
     case VALUE_TIMESTAMP: return args[0];
     case VALUE_INT: return value_timestamp(args[0].integer);
@@ -224,7 +227,12 @@ BUILTIN(BUILTIN_TIMESTAMP)
     case VALUE_STRING:
         if (!work_charge(&vm->work, args[0].count / 8)) return value_null();
         return clock_parse_time(value_text(args[0]), zone_ms, &ms) == 0 ? value_timestamp(ms) : value_null();
-    case VALUE_NULL: case VALUE_BOOL: case VALUE_DURATION: case VALUE_ARRAY: case VALUE_MAP: case VALUE_UNSET: return value_null();
+    case VALUE_NULL:
+    case VALUE_BOOL:
+    case VALUE_DURATION:
+    case VALUE_ARRAY:
+    case VALUE_MAP:
+    case VALUE_UNSET: return value_null();
     }
     UNREACHABLE();
 }
@@ -236,11 +244,15 @@ static bool read_local_time(struct vm *vm, const struct value *args, uint32_t co
     int64_t zone_ms = 0;
     struct value time = run_BUILTIN_TIMESTAMP(vm, args, 1);
     if (time.kind != VALUE_TIMESTAMP) return false;
-    if (count == 2 && (args[1].kind != VALUE_STRING || clock_parse_zone(value_text(args[1]), &zone_ms) != 0)) return false;
+    if (count == 2 && (args[1].kind != VALUE_STRING || clock_parse_zone(value_text(args[1]), &zone_ms) != 0))
+        return false;
     *ms = time.integer + zone_ms;
     return *ms >= CLOCK_MS_MIN && *ms <= CLOCK_MS_MAX;
 }
-static int64_t day_of(int64_t ms) { return (ms - CLOCK_MS_MIN) / DAY_MS + CLOCK_MS_MIN / DAY_MS; }
+static int64_t day_of(int64_t ms)
+{
+    return (ms - CLOCK_MS_MIN) / DAY_MS + CLOCK_MS_MIN / DAY_MS;
+}
 
 BUILTIN(BUILTIN_HOUR)
 {

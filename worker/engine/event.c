@@ -48,7 +48,8 @@ static struct value part_path(struct work *work, const struct event *event, cons
 {
     uint32_t count;
     const struct value *part = find_field(event->fields, event->fields_count, path->segments[0]);
-    if (part != NULL && path->segments_count == 2 && text_is(path->segments[1], PROGRAM_LENGTH_MEMBER)) return value_int(part->count);
+    if (part != NULL && path->segments_count == 2 && text_is(path->segments[1], PROGRAM_LENGTH_MEMBER))
+        return value_int(part->count);
     if (part != NULL) return path->segments_count == 1 ? *part : follow_path(work, last_of(work, *part), path);
     for (uint32_t i = 0; i < event->fields_count; i++) {
         struct value part_value = last_of(work, event->fields[i].value);
@@ -66,7 +67,8 @@ struct event_slot *event_slots_create(const struct program_part_read *reads, uin
     for (uint32_t i = 0; i < count; i++)
         if (reads[i].path >= paths_count) paths_count = reads[i].path + 1;
     struct event_slot *slots = mem_zalloc_array(paths_count + 1, sizeof *slots);
-    for (uint32_t i = 0; i < count; i++) slots[reads[i].path] = (struct event_slot){ .first = reads[i].capture, .count = reads[i].captures_count };
+    for (uint32_t i = 0; i < count; i++)
+        slots[reads[i].path] = (struct event_slot){.first = reads[i].capture, .count = reads[i].captures_count};
     return slots;
 }
 
@@ -84,8 +86,9 @@ struct value event_as_part(struct work *work, const struct event *event)
     const struct value_member *fields = event_fields(work, event, &count);
     struct value_member *members = work_alloc_uncharged(work, (count + 1) * sizeof *members);
     if (members == NULL) return value_null();
-    for (uint32_t i = 0; i < count; i++) members[i] = (struct value_member){ .key = fields[i].key, .value = read_number(fields[i].value) };
-    members[count] = (struct value_member){ .key = TEXT("timestamp"), .value = value_timestamp(event->time_ms) };
+    for (uint32_t i = 0; i < count; i++)
+        members[i] = (struct value_member){.key = fields[i].key, .value = read_number(fields[i].value)};
+    members[count] = (struct value_member){.key = TEXT("timestamp"), .value = value_timestamp(event->time_ms)};
     struct value part = value_map(members, count);
     part.has_time = true;
     return part;
@@ -93,24 +96,29 @@ struct value event_as_part(struct work *work, const struct event *event)
 
 /* Reads a path directly from the JSON text, which is cheaper than parsing a nested object for one field. The scanner
  * has usually located the value already. The step charge must be the same in both cases. */
-static struct value read_path(struct work *work, const struct event *event, const struct program_path *path, uint32_t nested)
+static struct value read_path(struct work *work, const struct event *event, const struct program_path *path,
+                              uint32_t nested)
 {
     const struct scan_value *field = &event->values[path->field];
     if (path->segments_count == 1) return value_of_scan(work, field);
     uint64_t levels = path->segments_count - 1;
-    if (field->kind != SCAN_OBJECT || !work_charge(work, levels * (field->text.length / WORK_BYTES_PER_STEP))) return value_null();
-    if (nested != PROGRAM_NONE && event->values[nested].kind != SCAN_UNREAD) return value_of_scan(work, &event->values[nested]);
+    if (field->kind != SCAN_OBJECT || !work_charge(work, levels * (field->text.length / WORK_BYTES_PER_STEP)))
+        return value_null();
+    if (nested != PROGRAM_NONE && event->values[nested].kind != SCAN_UNREAD)
+        return value_of_scan(work, &event->values[nested]);
     struct scan_value found = scan_path(field, path->segments, path->segments_count);
     return value_of_scan(work, &found);
 }
 
 /* Not inlined, so that the fast path for numbers in event_read_path() needs no stack frame. */
-__attribute__((noinline)) static struct value find_path(struct work *work, const struct event *event, const struct program *program, uint32_t index)
+__attribute__((noinline)) static struct value find_path(struct work *work, const struct event *event,
+                                                        const struct program *program, uint32_t index)
 {
     const struct program_path *path = &program->paths[index];
     if (event->kind != EVENT_BUILT) return event->cache[index] = read_path(work, event, path, event->nested[index]);
     if (event->has_parts && event->captures != NULL) return read_number(event_captured(work, event, index));
-    return event->has_parts ? part_path(work, event, path) : follow_path(work, built_field(event, path->segments[0]), path);
+    return event->has_parts ? part_path(work, event, path)
+                            : follow_path(work, built_field(event, path->segments[0]), path);
 }
 
 __attribute__((noinline)) static struct value read_long_number(struct text text, struct value *cached)
@@ -118,10 +126,12 @@ __attribute__((noinline)) static struct value read_long_number(struct text text,
     return *cached = value_of_parsed(number_parse(text));
 }
 
-struct value event_read_path(struct work *work, const struct event *event, const struct program *program, uint32_t index)
+struct value event_read_path(struct work *work, const struct event *event, const struct program *program,
+                             uint32_t index)
 {
     const struct program_path *path = &program->paths[index];
-    bool is_number = event->kind != EVENT_BUILT && path->segments_count == 1 && event->values[path->field].kind == SCAN_NUMBER;
+    bool is_number =
+        event->kind != EVENT_BUILT && path->segments_count == 1 && event->values[path->field].kind == SCAN_NUMBER;
     if (UNLIKELY(!is_number)) return find_path(work, event, program, index);
     struct text text = event->values[path->field].text;
     struct number_short simple;
@@ -151,7 +161,8 @@ struct value event_item(struct work *work, const struct event *event, const stru
     return v.kind == VALUE_NULL && !event_has_field(event, program, index) ? retained_missing() : v;
 }
 
-struct value event_capture(struct work *work, const struct event *event, const struct program *program, const struct program_capture *capture)
+struct value event_capture(struct work *work, const struct event *event, const struct program *program,
+                           const struct program_capture *capture)
 {
     if (capture->kind == PROGRAM_CAPTURE_EVENT) return event_as_part(work, event);
     if (capture->kind == PROGRAM_CAPTURE_ITEM) return event_item(work, event, program, capture->path);
@@ -180,7 +191,8 @@ static const struct value_member *scanned_fields(struct work *work, const struct
     for (uint32_t i = 0; i < total; i++)
         if (!text_is(members[i].key, "event_type")) fields[copied++] = members[i];
     if (event->scan.timestamp.kind != SCAN_MISSING)
-        fields[copied++] = (struct value_member){ .key = TEXT("timestamp"), .value = value_of_scan(work, &event->scan.timestamp) };
+        fields[copied++] =
+            (struct value_member){.key = TEXT("timestamp"), .value = value_of_scan(work, &event->scan.timestamp)};
     *count = copied;
     return fields;
 }
@@ -208,11 +220,17 @@ static const struct value *find_timestamp(const struct value_member *fields, uin
 static inline bool append_value(struct text_builder *out, struct value v, size_t length_max)
 {
     if (out->length > length_max) return false;
-    if (v.kind == VALUE_UNSET) text_append(out, value_text(v));
-    else if (v.kind == VALUE_STRING && v.is_source) json_append_plain(out, value_text(v));
-    else if (v.kind == VALUE_INT) out->length += number_format_i64(v.integer, text_builder_reserve(out, NUMBER_TEXT_BYTES));
-    else if (v.kind == VALUE_FLOAT) out->length += number_format_f64(v.number, text_builder_reserve(out, NUMBER_TEXT_BYTES));
-    else return value_append_json(out, v, (struct value_text_limits){ .depth = LIMIT_PAYLOAD_DEPTH_MAX - 1, .length = length_max });
+    if (v.kind == VALUE_UNSET)
+        text_append(out, value_text(v));
+    else if (v.kind == VALUE_STRING && v.is_source)
+        json_append_plain(out, value_text(v));
+    else if (v.kind == VALUE_INT)
+        out->length += number_format_i64(v.integer, text_builder_reserve(out, NUMBER_TEXT_BYTES));
+    else if (v.kind == VALUE_FLOAT)
+        out->length += number_format_f64(v.number, text_builder_reserve(out, NUMBER_TEXT_BYTES));
+    else
+        return value_append_json(
+            out, v, (struct value_text_limits){.depth = LIMIT_PAYLOAD_DEPTH_MAX - 1, .length = length_max});
     return true;
 }
 
@@ -270,7 +288,10 @@ static void append_head(struct text_builder *out, struct text type)
     text_append(out, TEXT(",\"timestamp\":"));
 }
 
-static inline bool is_short_unparsed(struct value v) { return v.kind == VALUE_UNSET && v.count - 1 < sizeof(uint64_t); }
+static inline bool is_short_unparsed(struct value v)
+{
+    return v.kind == VALUE_UNSET && v.count - 1 < sizeof(uint64_t);
+}
 /* Copies an unparsed number of up to 8 bytes and returns its length. Always writes 8 bytes. */
 static inline size_t copy_short(char *to, struct value v)
 {
@@ -284,24 +305,32 @@ static inline bool append_from_template(struct work *work, const struct event *e
 {
     const struct event_template *json_template = event->json_template;
     size_t length_max = out->length + LIMIT_PAYLOAD_BYTES_MAX;
-    if (json_template->head.length > 0) append_blocks(out, json_template->head.data, json_template->head.length);
-    else append_head(out, event->type);
+    if (json_template->head.length > 0)
+        append_blocks(out, json_template->head.data, json_template->head.length);
+    else
+        append_head(out, event->type);
     append_time(work, out, event->time_ms);
     bool is_ok = true;
-    for (const struct value_member *field = event->fields, *end = field + event->fields_count; field < end && is_ok; field++) {
+    for (const struct value_member *field = event->fields, *end = field + event->fields_count; field < end && is_ok;
+         field++) {
         size_t frame = field->key.length + 4, length = out->length + frame;
         char *at = copy_blocks(text_builder_reserve(out, frame + NUMBER_TEXT_BYTES), field->key.data - 2, frame);
         out->length = length;
-        if (field->value.kind == VALUE_INT && length <= length_max) out->length = length + number_format_i64(field->value.integer, at);
-        else if (field->value.kind == VALUE_FLOAT && length <= length_max) out->length = length + number_format_f64(field->value.number, at);
-        else if (is_short_unparsed(field->value) && length <= length_max) out->length = length + copy_short(at, field->value);
-        else is_ok = append_value(out, field->value, length_max);
+        if (field->value.kind == VALUE_INT && length <= length_max)
+            out->length = length + number_format_i64(field->value.integer, at);
+        else if (field->value.kind == VALUE_FLOAT && length <= length_max)
+            out->length = length + number_format_f64(field->value.number, at);
+        else if (is_short_unparsed(field->value) && length <= length_max)
+            out->length = length + copy_short(at, field->value);
+        else
+            is_ok = append_value(out, field->value, length_max);
     }
     text_append_char(out, '}');
     return is_ok;
 }
 
-__attribute__((noinline)) static bool append_built(struct work *work, const struct event *event, struct text_builder *out)
+__attribute__((noinline)) static bool append_built(struct work *work, const struct event *event,
+                                                   struct text_builder *out)
 {
     uint32_t count;
     uint64_t steps_left = work_suspend(work);
@@ -310,9 +339,12 @@ __attribute__((noinline)) static bool append_built(struct work *work, const stru
     size_t length_max = out->length + LIMIT_PAYLOAD_BYTES_MAX;
     bool is_ok = true;
     append_head(out, event->type);
-    if (timestamp != NULL) is_ok = append_value(out, *timestamp, length_max);
-    else if (is_time_in_range(event)) append_time(work, out, event->time_ms);
-    else is_ok = append_value(out, value_timestamp(event->time_ms), length_max);
+    if (timestamp != NULL)
+        is_ok = append_value(out, *timestamp, length_max);
+    else if (is_time_in_range(event))
+        append_time(work, out, event->time_ms);
+    else
+        is_ok = append_value(out, value_timestamp(event->time_ms), length_max);
     for (uint32_t i = 0; i < count && is_ok; i++) {
         if (fields[i].value.kind == VALUE_NULL || is_timestamp(fields[i].key)) continue;
         text_append_char(out, ',');
@@ -325,7 +357,8 @@ __attribute__((noinline)) static bool append_built(struct work *work, const stru
 
 bool event_append_json(struct work *work, const struct event *event, struct text_builder *out)
 {
-    if (LIKELY(event->kind == EVENT_BUILT && event->json_template != NULL && is_time_in_range(event))) return append_from_template(work, event, out);
+    if (LIKELY(event->kind == EVENT_BUILT && event->json_template != NULL && is_time_in_range(event)))
+        return append_from_template(work, event, out);
     if (event->kind != EVENT_ORIGINAL) return append_built(work, event, out);
     text_append(out, event->payload);
     return true;

@@ -81,9 +81,11 @@ struct event_template {
 };
 
 /* Slow path of event_path() for a value that is not cached. */
-struct value event_read_path(struct work *work, const struct event *event, const struct program *program, uint32_t path);
+struct value event_read_path(struct work *work, const struct event *event, const struct program *program,
+                             uint32_t path);
 /* Returns the value at program.paths[path], or null if any segment of the path is missing. */
-static inline struct value event_path(struct work *work, const struct event *event, const struct program *program, uint32_t path)
+static inline struct value event_path(struct work *work, const struct event *event, const struct program *program,
+                                      uint32_t path)
 {
     bool is_cached = event->kind != EVENT_BUILT && event->cache[path].kind != VALUE_UNSET;
     return is_cached ? event->cache[path] : event_read_path(work, event, program, path);
@@ -100,7 +102,8 @@ bool event_has_field(const struct event *event, const struct program *program, u
 struct value event_lookup_column(const struct event *event, uint32_t table, uint32_t column);
 /* Returns the value that a sequence, join or lookup table stores for `capture`. This is a field, the event time or the
  * whole event. An absent field yields retained_missing(). */
-struct value event_capture(struct work *work, const struct event *event, const struct program *program, const struct program_capture *capture);
+struct value event_capture(struct work *work, const struct event *event, const struct program *program,
+                           const struct program_capture *capture);
 /* Converts the event to a map that also carries the event time. Join and match results consist of such maps. */
 struct value event_as_part(struct work *work, const struct event *event);
 /* Returns all fields except `event_type`, in order and without duplicates. Null fields are included, and numbers may be

@@ -13,7 +13,7 @@ enum buffered_field { BUFFERED_JSON, BUFFERED_PAYLOAD, BUFFERED_TYPE, BUFFERED_T
 /* ---- Creation and destruction ---- */
 static void reorder_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms);
 static bool reorder_validate(struct pipeline *p, const struct stage *stage, struct cell *cell);
-static const struct operator_class reorder_class = { .on_timer = reorder_on_timer, .validate = reorder_validate };
+static const struct operator_class reorder_class = {.on_timer = reorder_on_timer, .validate = reorder_validate};
 
 void event_time_open(struct pipeline *p)
 {
@@ -21,7 +21,8 @@ void event_time_open(struct pipeline *p)
     bool is_timed = false;
     for (uint32_t i = 0; i < p->sources_count; i++) {
         const struct program_from *from = p->sources[i].from;
-        const struct program_path *path = from->time.code.count == 0 || from->time.path == PROGRAM_NONE ? NULL : &p->program->paths[from->time.path];
+        const struct program_path *path =
+            from->time.code.count == 0 || from->time.path == PROGRAM_NONE ? NULL : &p->program->paths[from->time.path];
         p->sources[i].time_field = path != NULL && path->segments_count == 1 ? path->field : PROGRAM_NONE;
         is_timed |= from->time.code.count > 0;
         if (from->lateness_ms > lateness_ms) lateness_ms = from->lateness_ms;
@@ -30,9 +31,11 @@ void event_time_open(struct pipeline *p)
     struct event_time *time = mem_zalloc(sizeof *time);
     time->lateness_ms = lateness_ms;
     time->target_ms = INT64_MIN;
-    time->reorder_buffer = (struct stage){ .class = &reorder_class, .stream = WORK_NO_STREAM };
-    store_init(&time->reorder_buffer.store, &(struct store_layout){ .head = { .values = BUFFERED_VALUES }, .has_tick_keys = true, .cells_max = UINT32_MAX },
-               p->options.seed);
+    time->reorder_buffer = (struct stage){.class = &reorder_class, .stream = WORK_NO_STREAM};
+    store_init(
+        &time->reorder_buffer.store,
+        &(struct store_layout){.head = {.values = BUFFERED_VALUES}, .has_tick_keys = true, .cells_max = UINT32_MAX},
+        p->options.seed);
     p->event_time = time;
 }
 void event_time_close(struct pipeline *p)
@@ -46,11 +49,14 @@ void event_time_close(struct pipeline *p)
 /* ---- Processing an event ---- */
 __attribute__((noinline)) static struct value read_time_slow(struct pipeline *p, const struct program_from *from)
 {
-    if (from->time.path == PROGRAM_NONE) stream_clear_cache(p);
-    else p->cache[from->time.path].kind = VALUE_UNSET;
+    if (from->time.path == PROGRAM_NONE)
+        stream_clear_cache(p);
+    else
+        p->cache[from->time.path].kind = VALUE_UNSET;
     p->original.time_ms = (int64_t)p->counters.last_event_ms;
     struct value field = stage_read(p, &p->original, &from->time.code, from->time.path);
-    return field.kind == VALUE_INT ? value_timestamp(field.integer) : builtin_call(&p->vm, BUILTIN_TIMESTAMP, (struct value[]){ field }, 1);
+    return field.kind == VALUE_INT ? value_timestamp(field.integer)
+                                   : builtin_call(&p->vm, BUILTIN_TIMESTAMP, (struct value[]){field}, 1);
 }
 /* Reads the event's timestamp, with a fast path for a top-level field in milliseconds. Returns false if there is no
  * valid timestamp. */
@@ -73,16 +79,20 @@ static void advance_watermark(struct pipeline *p, int64_t time_ms)
     work_begin(&p->vm.work);
     p->vm.work.output_bytes_left = output_bytes_left;
 }
-static void buffer_for_route(struct pipeline *p, const struct source *source, const struct arrival *arrival, int64_t time_ms)
+static void buffer_for_route(struct pipeline *p, const struct source *source, const struct arrival *arrival,
+                             int64_t time_ms)
 {
     struct stage *buffer = &p->event_time->reorder_buffer;
-    struct key number = { .data = (const char *)&(uint64_t){ buffer->store.tick }, .length = sizeof(uint64_t) };
+    struct key number = {.data = (const char *)&(uint64_t){buffer->store.tick}, .length = sizeof(uint64_t)};
     struct cell *cell = store_get_or_create(&buffer->store, number);
-    struct text texts[] = { [BUFFERED_JSON] = arrival->json, [BUFFERED_PAYLOAD] = arrival->payload, [BUFFERED_TYPE] = arrival->type,
-                            [BUFFERED_TOPIC] = text_builder_view(&p->matched_topic) };
+    struct text texts[] = {[BUFFERED_JSON] = arrival->json,
+                           [BUFFERED_PAYLOAD] = arrival->payload,
+                           [BUFFERED_TYPE] = arrival->type,
+                           [BUFFERED_TOPIC] = text_builder_view(&p->matched_topic)};
     bool is_whole = arrival->payload.data == arrival->json.data && arrival->payload.length == arrival->json.length;
     for (uint32_t i = 0; i < BUFFERED_ROUTE; i++)
-        if (i != BUFFERED_PAYLOAD || !is_whole) retained_set(&buffer->store.pool, &cell->head[i], &p->vm.work, value_string(texts[i]));
+        if (i != BUFFERED_PAYLOAD || !is_whole)
+            retained_set(&buffer->store.pool, &cell->head[i], &p->vm.work, value_string(texts[i]));
     /* The route id has 63 bits, so the shift loses nothing. */
     uint64_t route = routes_encode_id(p, source) << 1 | p->pending_events.is_value;
     retained_set(&buffer->store.pool, &cell->head[BUFFERED_ROUTE], &p->vm.work, value_int((int64_t)route));
@@ -99,7 +109,9 @@ static struct arrival arrival_of(struct pipeline *p, const struct cell *cell)
     struct text texts[BUFFERED_TOPIC];
     for (uint32_t i = 0; i < BUFFERED_TOPIC; i++) texts[i] = value_text(retained_get(&cell->head[i], &p->vm.work));
     bool is_whole = cell->head[BUFFERED_PAYLOAD].kind == VALUE_NULL;
-    return (struct arrival){ .json = texts[BUFFERED_JSON], .payload = texts[is_whole ? BUFFERED_JSON : BUFFERED_PAYLOAD], .type = texts[BUFFERED_TYPE] };
+    return (struct arrival){.json = texts[BUFFERED_JSON],
+                            .payload = texts[is_whole ? BUFFERED_JSON : BUFFERED_PAYLOAD],
+                            .type = texts[BUFFERED_TYPE]};
 }
 void event_time_scan_buffered(struct pipeline *p, const struct cell *cell)
 {
@@ -114,11 +126,16 @@ static bool reorder_validate(struct pipeline *p, const struct stage *stage, stru
     (void)stage;
     for (uint32_t i = 0; i < BUFFERED_ROUTE; i++)
         if (head[i].kind != VALUE_STRING && (i != BUFFERED_PAYLOAD || head[i].kind != VALUE_NULL)) return false;
-    if (head[BUFFERED_ROUTE].kind != VALUE_INT || !retained_is_value(&head[BUFFERED_TYPE]) || !retained_is_value(&head[BUFFERED_TOPIC])) return false;
+    if (head[BUFFERED_ROUTE].kind != VALUE_INT || !retained_is_value(&head[BUFFERED_TYPE]) ||
+        !retained_is_value(&head[BUFFERED_TOPIC]))
+        return false;
     struct arrival arrival = arrival_of(p, cell);
     return input_rescan(p, &arrival);
 }
-static struct text topic_of(struct pipeline *p, const struct cell *cell) { return value_text(retained_get(&cell->head[BUFFERED_TOPIC], &p->vm.work)); }
+static struct text topic_of(struct pipeline *p, const struct cell *cell)
+{
+    return value_text(retained_get(&cell->head[BUFFERED_TOPIC], &p->vm.work));
+}
 static uint32_t route_of(struct pipeline *p, const struct cell *cell)
 {
     return routes_decode_id(p, (uint64_t)cell->head[BUFFERED_ROUTE].integer >> 1, topic_of(p, cell));
@@ -137,7 +154,8 @@ uint32_t event_time_drop_unsubscribed(struct pipeline *p)
     struct store *buffer = &p->event_time->reorder_buffer.store;
     uint32_t count = buffer->count;
     for (uint32_t i = 0; i < buffer->cells_used; i++)
-        if (buffer->cells[i] != NULL && route_of(p, buffer->cells[i]) == PIPELINE_NO_ROUTE) store_remove(buffer, buffer->cells[i]);
+        if (buffer->cells[i] != NULL && route_of(p, buffer->cells[i]) == PIPELINE_NO_ROUTE)
+            store_remove(buffer, buffer->cells[i]);
     return count - buffer->count;
 }
 /* Advances the watermark and releases buffered events. Releasing them overwrites the source match of the current
@@ -159,7 +177,8 @@ __attribute__((noinline)) static void release_buffered(struct pipeline *p, int64
 /* Counts the event at every source that accepts it, although only the first source determines its timestamp. */
 static void count_sources(struct pipeline *p, bool is_late)
 {
-    for (struct source **source = p->distinct_sources, **end = source + p->distinct_sources_count; source != end; source++)
+    for (struct source **source = p->distinct_sources, **end = source + p->distinct_sources_count; source != end;
+         source++)
         counter_add(is_late ? &(*source)->events_late : &(*source)->events_in, (*source)->is_accepting);
 }
 
@@ -177,7 +196,8 @@ void event_time_observe(struct pipeline *p, const struct source *source)
     p->is_buffered = false;
 }
 
-bool event_time_admit(struct pipeline *p, struct source *source, const struct arrival *arrival, struct pipeline_result *result)
+bool event_time_admit(struct pipeline *p, struct source *source, const struct arrival *arrival,
+                      struct pipeline_result *result)
 {
     const struct program_from *from = source->from;
     int64_t time_ms;
@@ -188,10 +208,12 @@ bool event_time_admit(struct pipeline *p, struct source *source, const struct ar
     } else if (UNLIKELY(time_ms < p->vm.now_ms || time_ms < p->event_time->target_ms)) {
         p->counters.events_late++;
         count_sources(p, true);
-        p->counters.last_late_by_ms = (uint64_t)((p->vm.now_ms > p->event_time->target_ms ? p->vm.now_ms : p->event_time->target_ms) - time_ms);
+        p->counters.last_late_by_ms =
+            (uint64_t)((p->vm.now_ms > p->event_time->target_ms ? p->vm.now_ms : p->event_time->target_ms) - time_ms);
         result->outcome = PIPELINE_FILTERED;
         result->is_late = true;
-    } else if (p->event_time->lateness_ms == 0 && !p->event_time->is_behind && p->event_time->reorder_buffer.store.count == 0) {
+    } else if (p->event_time->lateness_ms == 0 && !p->event_time->is_behind &&
+               p->event_time->reorder_buffer.store.count == 0) {
         /* The event can bypass the reorder buffer because no buffered event has to run first. */
         count_sources(p, false);
         advance_watermark(p, time_ms);

@@ -9,9 +9,9 @@ static const struct {
     uint32_t limbs;
     int32_t lowest; /* Binary exponent of the least significant bit. */
 } forms[] = {
-    [EXACT_SUM] = { EXACT_SUM_LIMBS, EXACT_SUM_LOWEST },
-    [EXACT_SQUARES] = { EXACT_SQUARES_LIMBS, 2 * EXACT_SUM_LOWEST },
-    [EXACT_WIDE] = { EXACT_WIDE_LIMBS, -64 * 34 }, /* Squares of doubles range from 2^-2148 to just below 2^2048. */
+    [EXACT_SUM] = {EXACT_SUM_LIMBS, EXACT_SUM_LOWEST},
+    [EXACT_SQUARES] = {EXACT_SQUARES_LIMBS, 2 * EXACT_SUM_LOWEST},
+    [EXACT_WIDE] = {EXACT_WIDE_LIMBS, -64 * 34}, /* Squares of doubles range from 2^-2148 to just below 2^2048. */
 };
 
 /* ---- Addition ---- */
@@ -25,7 +25,7 @@ static void add_at(uint64_t *limbs, uint32_t count, uint32_t position, uint128 m
 {
     uint32_t i = position / 64, shift = position % 64;
     uint64_t low = (uint64_t)magnitude, high = (uint64_t)(magnitude >> 64);
-    const uint64_t parts[] = { low << shift, high << shift | low >> 1 >> (63 - shift), high >> 1 >> (63 - shift) };
+    const uint64_t parts[] = {low << shift, high << shift | low >> 1 >> (63 - shift), high >> 1 >> (63 - shift)};
     uint64_t flip = is_negative ? UINT64_MAX : 0, carry = is_negative; /* In two's complement, -x is ~x + 1. */
     for (uint32_t part = 0; part < ARRAY_COUNT(parts) && i < count; part++, i++) {
         uint128 sum = (uint128)limbs[i] + (parts[part] ^ flip) + carry;
@@ -70,12 +70,14 @@ static struct parts parts_of(double x)
     int exponent = (int)(bits >> 52 & 0x7ff);
     uint64_t fraction = bits & ((UINT64_C(1) << 52) - 1);
     bool is_normal = exponent != 0;
-    return (struct parts){ .magnitude = fraction | (uint64_t)is_normal << 52, .exponent = exponent + !is_normal - 1075, .is_negative = bits >> 63 != 0 };
+    return (struct parts){.magnitude = fraction | (uint64_t)is_normal << 52,
+                          .exponent = exponent + !is_normal - 1075,
+                          .is_negative = bits >> 63 != 0};
 }
 
 static struct parts parts_of_int(int64_t x)
 {
-    return (struct parts){ .magnitude = x < 0 ? 0 - (uint64_t)x : (uint64_t)x, .is_negative = x < 0 };
+    return (struct parts){.magnitude = x < 0 ? 0 - (uint64_t)x : (uint64_t)x, .is_negative = x < 0};
 }
 
 static bool add_square(enum exact_form form, uint64_t *limbs, struct parts x)
@@ -151,8 +153,10 @@ static bool magnitude_of(enum exact_form form, const uint64_t *limbs, struct nat
         uint64_t shifted = limb << shift | before >> 1 >> (63 - shift);
         carry &= limb == 0;
         before = limb;
-        if (shifted == 0 && out->count == 0) out->limb_offset++;
-        else out->limbs[out->count++] = shifted;
+        if (shifted == 0 && out->count == 0)
+            out->limb_offset++;
+        else
+            out->limbs[out->count++] = shifted;
     }
     while (out->count > 0 && out->limbs[out->count - 1] == 0) out->count--;
     return is_negative;
@@ -182,7 +186,8 @@ static double mean_of_short(const uint64_t *limbs, int64_t count)
     int count_bits = 64 - __builtin_clzll((uint64_t)count), down = 71 - count_bits;
     magnitude = magnitude << up >> 1; /* Normalize to 127 bits. */
     double inverse = 1 / (double)count;
-    int64_t quotient = (int64_t)((double)(int64_t)(magnitude >> 64) * (inverse * power_of_two(64 - down))) - ESTIMATE_ERROR_MAX;
+    int64_t quotient =
+        (int64_t)((double)(int64_t)(magnitude >> 64) * (inverse * power_of_two(64 - down))) - ESTIMATE_ERROR_MAX;
     int64_t residual = (int64_t)((uint64_t)(magnitude >> down) - (uint64_t)quotient * (uint64_t)count);
     /* Adding 0.5 keeps the product far enough from an integer that rounding cannot change the result. */
     int64_t correction = (int64_t)(((double)residual + 0.5) * inverse);
@@ -201,7 +206,8 @@ __attribute__((noinline)) static double mean_slow(enum exact_form form, const ui
 
 double exact_mean(enum exact_form form, const uint64_t *limbs, uint64_t count)
 {
-    return form == EXACT_SUM && count < SHORT_COUNT_END ? mean_of_short(limbs, (int64_t)count) : mean_slow(form, limbs, count);
+    return form == EXACT_SUM && count < SHORT_COUNT_END ? mean_of_short(limbs, (int64_t)count)
+                                                        : mean_slow(form, limbs, count);
 }
 
 double exact_round(enum exact_form form, const uint64_t *limbs)
@@ -217,12 +223,14 @@ bool exact_as_int(enum exact_form form, const uint64_t *limbs, int64_t *out)
         *out = 0;
         return true;
     }
-    if (magnitude.count != 1 || magnitude.limb_offset != 0 || magnitude.limbs[0] > (uint64_t)INT64_MAX + is_negative) return false;
+    if (magnitude.count != 1 || magnitude.limb_offset != 0 || magnitude.limbs[0] > (uint64_t)INT64_MAX + is_negative)
+        return false;
     *out = (int64_t)(is_negative ? 0 - magnitude.limbs[0] : magnitude.limbs[0]);
     return true;
 }
 
-double exact_variance(enum exact_form sum_form, const uint64_t *sum, enum exact_form squares_form, const uint64_t *squares, uint64_t count)
+double exact_variance(enum exact_form sum_form, const uint64_t *sum, enum exact_form squares_form,
+                      const uint64_t *squares, uint64_t count)
 {
     struct natural s1, s2, square, difference;
     magnitude_of(sum_form, sum, &s1);

@@ -43,7 +43,8 @@ MUST_CHECK bool exact_as_int(enum exact_form form, const uint64_t *limbs, int64_
 double exact_mean(enum exact_form form, const uint64_t *limbs, uint64_t count); /* `count` must be positive. */
 /* Returns the sample variance (n * S2 - S1 * S1) / (n * (n - 1)). S1 is the sum of n numbers and S2 is the sum of their
  * squares. n must be greater than 1. */
-double exact_variance(enum exact_form sum_form, const uint64_t *sum, enum exact_form squares_form, const uint64_t *squares, uint64_t count);
+double exact_variance(enum exact_form sum_form, const uint64_t *sum, enum exact_form squares_form,
+                      const uint64_t *squares, uint64_t count);
 
 /* ---- Inline fast paths ---- */
 static inline bool exact_add_short(uint64_t *limbs, uint128 term)
@@ -75,5 +76,6 @@ MUST_CHECK static inline bool exact_add_int(enum exact_form form, uint64_t *limb
 /* Adds another sum to `limbs`. Both sums must have the same form and must not overlap. */
 MUST_CHECK static inline bool exact_merge(enum exact_form form, uint64_t *limbs, const uint64_t *other)
 {
-    return form == EXACT_SUM ? exact_add_short(limbs, (uint128)other[1] << 64 | other[0]) : exact_merge_slow(form, limbs, other);
+    return form == EXACT_SUM ? exact_add_short(limbs, (uint128)other[1] << 64 | other[0])
+                             : exact_merge_slow(form, limbs, other);
 }

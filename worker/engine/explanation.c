@@ -5,8 +5,13 @@
 #define TYPE_BYTES_MAX 60u
 
 /* The order must match pipeline_reject_reasons. */
-static const char *const reject_messages[PIPELINE_REJECT_REASONS] = { "invalid JSON", "not a JSON object", "invalid UTF-8", "nested too deeply", "too large",
-                                                                   "missing or invalid event time", "event time is too far in the future" };
+static const char *const reject_messages[PIPELINE_REJECT_REASONS] = {"invalid JSON",
+                                                                     "not a JSON object",
+                                                                     "invalid UTF-8",
+                                                                     "nested too deeply",
+                                                                     "too large",
+                                                                     "missing or invalid event time",
+                                                                     "event time is too far in the future"};
 
 void explanation_add_output(struct explanation *explanation, const struct pipeline_output *output)
 {
@@ -21,10 +26,12 @@ void explanation_add_output(struct explanation *explanation, const struct pipeli
 void explanation_add_reason(struct explanation *explanation, const struct pipeline_reason *reason)
 {
     struct json_writer w = json_writer_of(&explanation->reasons);
-    if (explanation->stops_count++ == 0 || (reason->is_buffered && !explanation->is_buffered)) explanation->line = reason->line;
+    if (explanation->stops_count++ == 0 || (reason->is_buffered && !explanation->is_buffered))
+        explanation->line = reason->line;
     explanation->is_buffered |= reason->is_buffered;
     if (explanation->stops.length <= TEXT_BYTES_MAX)
-        text_append_format(&explanation->stops, "%s%.*s: %.*s", explanation->stops_count > 1 ? "; " : "", TEXT_ARGS(reason->stream), TEXT_ARGS(reason->text));
+        text_append_format(&explanation->stops, "%s%.*s: %.*s", explanation->stops_count > 1 ? "; " : "",
+                           TEXT_ARGS(reason->stream), TEXT_ARGS(reason->text));
     if (explanation->reasons.length > TEXT_BYTES_MAX) return;
     if (explanation->reasons.length > 0) text_append_char(&explanation->reasons, ',');
     json_begin_object(&w);
@@ -42,11 +49,15 @@ void explanation_add_reason(struct explanation *explanation, const struct pipeli
 
 enum outcome explanation_outcome(const struct explanation *explanation, const struct pipeline_result *result)
 {
-    static const enum outcome outcomes[PIPELINE_OUTCOMES] = { [PIPELINE_PASSED] = OUTCOME_EMITTED, [PIPELINE_FILTERED] = OUTCOME_FILTERED, [PIPELINE_REJECTED] = OUTCOME_REJECTED,
-                                                     [PIPELINE_UNROUTED] = OUTCOME_SKIPPED, [PIPELINE_FAILED] = OUTCOME_FAILED };
+    static const enum outcome outcomes[PIPELINE_OUTCOMES] = {[PIPELINE_PASSED] = OUTCOME_EMITTED,
+                                                             [PIPELINE_FILTERED] = OUTCOME_FILTERED,
+                                                             [PIPELINE_REJECTED] = OUTCOME_REJECTED,
+                                                             [PIPELINE_UNROUTED] = OUTCOME_SKIPPED,
+                                                             [PIPELINE_FAILED] = OUTCOME_FAILED};
     if (result->is_for_other_replica) return OUTCOME_SKIPPED;
     if (result->outcome != PIPELINE_PASSED || result->outputs > 0) return outcomes[result->outcome];
-    return explanation->is_buffered || explanation->stops_count == 0 || result->is_waiting ? OUTCOME_BUFFERED : OUTCOME_FILTERED;
+    return explanation->is_buffered || explanation->stops_count == 0 || result->is_waiting ? OUTCOME_BUFFERED
+                                                                                           : OUTCOME_FILTERED;
 }
 
 /* Appends the 1-based offset of the syntax error. The payload is parsed again because the fast scanner does not record
@@ -67,62 +78,83 @@ static void append_rejection(const struct pipeline_result *result, struct text_b
 {
     for (size_t i = 0; i < PIPELINE_REJECT_REASONS; i++)
         if (result->reason == pipeline_reject_reasons[i]) text_append_cstr(out, reject_messages[i]);
-    if (result->reason == pipeline_reject_reasons[0]) append_error_offset(text_slice((const char *)result->rejected.data, result->rejected.length), out);
-    if (result->dead_letter_topic.length > 0) text_append_format(out, "; sent to %.*s", TEXT_ARGS(result->dead_letter_topic));
+    if (result->reason == pipeline_reject_reasons[0])
+        append_error_offset(text_slice((const char *)result->rejected.data, result->rejected.length), out);
+    if (result->dead_letter_topic.length > 0)
+        text_append_format(out, "; sent to %.*s", TEXT_ARGS(result->dead_letter_topic));
 }
 
 void explanation_append_rule(const struct pipeline_result *result, struct text_builder *out)
 {
-    if (result->is_late) text_append_cstr(out, "late");
-    else if (result->is_for_other_replica) text_append_cstr(out, "handled by another replica");
-    else if (result->is_waiting) text_append_cstr(out, "buffered until the watermark reaches its event time");
-    else if (result->outcome == PIPELINE_REJECTED) append_rejection(result, out);
-    else if (result->outcome != PIPELINE_UNROUTED && result->outcome != PIPELINE_FAILED) return;
-    else if (result->reason != NULL) text_append_cstr(out, result->reason);
-    else if (result->unknown_type.length == 0) text_append_cstr(out, "no stream reads this event type from this topic");
-    else text_append_cstr(out, "no stream reads this event type");
+    if (result->is_late)
+        text_append_cstr(out, "late");
+    else if (result->is_for_other_replica)
+        text_append_cstr(out, "handled by another replica");
+    else if (result->is_waiting)
+        text_append_cstr(out, "buffered until the watermark reaches its event time");
+    else if (result->outcome == PIPELINE_REJECTED)
+        append_rejection(result, out);
+    else if (result->outcome != PIPELINE_UNROUTED && result->outcome != PIPELINE_FAILED)
+        return;
+    else if (result->reason != NULL)
+        text_append_cstr(out, result->reason);
+    else if (result->unknown_type.length == 0)
+        text_append_cstr(out, "no stream reads this event type from this topic");
+    else
+        text_append_cstr(out, "no stream reads this event type");
 }
 
 void explanation_append_cause(const struct pipeline_result *result, struct text_builder *out)
 {
-    if (result->outcome != PIPELINE_UNROUTED || result->unknown_type.length == 0) explanation_append_rule(result, out);
-    else text_append_format(out, "no stream reads event type %.*s", TEXT_ARGS(text_prefix(result->unknown_type, TYPE_BYTES_MAX)));
+    if (result->outcome != PIPELINE_UNROUTED || result->unknown_type.length == 0)
+        explanation_append_rule(result, out);
+    else
+        text_append_format(out, "no stream reads event type %.*s",
+                           TEXT_ARGS(text_prefix(result->unknown_type, TYPE_BYTES_MAX)));
 }
 
 /* Appends the output topics or the reasons. The stream name is omitted if there is only one reason, unless the input
  * failed. */
-static void append_text(const struct explanation *explanation, const struct pipeline_result *result, struct text_builder *out)
+static void append_text(const struct explanation *explanation, const struct pipeline_result *result,
+                        struct text_builder *out)
 {
     size_t before = out->length;
     struct text stops = text_builder_view(&explanation->stops), stream;
     if (explanation_outcome(explanation, result) == OUTCOME_EMITTED) {
         text_append(out, text_builder_view(&explanation->topics));
-        if (result->is_waiting) text_append_cstr(out, "; these outputs are from earlier events, and this event is buffered");
+        if (result->is_waiting)
+            text_append_cstr(out, "; these outputs are from earlier events, and this event is buffered");
         return;
     }
     explanation_append_cause(result, out);
-    if (out->length > before && stops.length > 0) text_append_cstr(out, result->outcome == PIPELINE_FAILED ? "; " : "; earlier events were released: ");
-    if (explanation->stops_count == 1 && result->outcome != PIPELINE_FAILED) (void)text_cut(stops, ' ', &stream, &stops);
+    if (out->length > before && stops.length > 0)
+        text_append_cstr(out, result->outcome == PIPELINE_FAILED ? "; " : "; earlier events were released: ");
+    if (explanation->stops_count == 1 && result->outcome != PIPELINE_FAILED)
+        (void)text_cut(stops, ' ', &stream, &stops);
     text_append(out, stops);
 }
 
-void explanation_append_line(const struct explanation *explanation, const struct pipeline_result *result, struct text_builder *out)
+void explanation_append_line(const struct explanation *explanation, const struct pipeline_result *result,
+                             struct text_builder *out)
 {
-    OWNED(text_builder) text = { 0 };
+    OWNED(text_builder) text = {0};
     enum outcome outcome = explanation_outcome(explanation, result);
     append_text(explanation, result, &text);
-    if (outcome == OUTCOME_EMITTED && explanation->stops_count > 0) text_append_format(&text, "; %.*s", TEXT_ARGS(text_builder_view(&explanation->stops)));
+    if (outcome == OUTCOME_EMITTED && explanation->stops_count > 0)
+        text_append_format(&text, "; %.*s", TEXT_ARGS(text_builder_view(&explanation->stops)));
     text_append_format(out, "%s%s%s", outcome_labels[outcome], text.length > 0 ? ": " : "", text_builder_cstr(&text));
 }
 
 void explanation_write(struct explanation *explanation, const struct pipeline_result *result, struct json_writer *w)
 {
-    OWNED(text_builder) text = { 0 };
+    OWNED(text_builder) text = {0};
     enum outcome outcome = explanation_outcome(explanation, result);
     append_text(explanation, result, &text);
     json_field_cstr(w, "outcome", outcome_names[outcome]);
-    if (outcome == OUTCOME_EMITTED || explanation->stops_count == 0) json_field_null(w, "operator");
-    else json_field_u64(w, "operator", explanation->line);
+    if (outcome == OUTCOME_EMITTED || explanation->stops_count == 0)
+        json_field_null(w, "operator");
+    else
+        json_field_u64(w, "operator", explanation->line);
     json_field_text(w, "text", text_builder_view(&text));
     json_field_array(w, "reasons");
     text_append(w->out, text_builder_view(&explanation->reasons));

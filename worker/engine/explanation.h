@@ -30,7 +30,8 @@ void explanation_append_cause(const struct pipeline_result *result, struct text_
 void explanation_append_rule(const struct pipeline_result *result, struct text_builder *out);
 /* Appends a one-line summary with the outcome and its reasons. If the input produced outputs, the summary also lists
  * the streams in which the event stopped. */
-void explanation_append_line(const struct explanation *explanation, const struct pipeline_result *result, struct text_builder *out);
+void explanation_append_line(const struct explanation *explanation, const struct pipeline_result *result,
+                             struct text_builder *out);
 /* Writes the outcome, source line, summary, reasons and outputs as fields of an open JSON object. Then clears the
  * explanation. */
 void explanation_write(struct explanation *explanation, const struct pipeline_result *result, struct json_writer *w);

@@ -41,23 +41,26 @@ static struct path_index *path_of(struct feed_index *index, uint32_t path)
     for (uint32_t i = 0; i < index->paths_count; i++)
         if (index->paths[i].path == path) return &index->paths[i];
     index->paths = mem_realloc_array(index->paths, index->paths_count + 1, sizeof *index->paths);
-    index->paths[index->paths_count] = (struct path_index){ .path = path };
+    index->paths[index->paths_count] = (struct path_index){.path = path};
     return &index->paths[index->paths_count++];
 }
 
 /* Gets the comparison that the feed starts with. Returns false if the feed starts with anything else. */
-static bool first_comparison(const struct program *program, const struct predicate_set *predicates, const struct program_feed *feed,
-                             struct predicate_comparison *out)
+static bool first_comparison(const struct program *program, const struct predicate_set *predicates,
+                             const struct program_feed *feed, struct predicate_comparison *out)
 {
     const struct program_stream *stream = &program->streams[feed->stream];
     if (stream->inputs[feed->input].code.count > 0 || stream->inputs[feed->input].entry_operator > 0) return false;
     if (stream->operators_count == 0 || stream->operators[0].kind != OPERATOR_WHERE) return false;
-    return stream->operators[0].predicate != PROGRAM_NONE && predicate_as_comparison(predicates, stream->operators[0].predicate, out);
+    return stream->operators[0].predicate != PROGRAM_NONE &&
+           predicate_as_comparison(predicates, stream->operators[0].predicate, out);
 }
 
 static bool order_kind_of(enum predicate_kind kind, enum order_kind *out)
 {
-    *out = kind == PREDICATE_GREATER || kind == PREDICATE_GREATER_EQUAL ? ORDER_ABOVE : kind == PREDICATE_EQUAL ? ORDER_SAME : ORDER_BELOW;
+    *out = kind == PREDICATE_GREATER || kind == PREDICATE_GREATER_EQUAL ? ORDER_ABOVE
+           : kind == PREDICATE_EQUAL                                    ? ORDER_SAME
+                                                                        : ORDER_BELOW;
     return *out != ORDER_BELOW || kind == PREDICATE_LESS || kind == PREDICATE_LESS_EQUAL;
 }
 
@@ -65,8 +68,9 @@ static void push_threshold(struct path_index *at, enum order_kind kind, struct v
 {
     uint32_t count = at->counts[kind]++;
     if ((count & (count - 1)) == 0) /* Double the array whenever its size reaches a power of two. */
-        at->thresholds[kind] = mem_realloc_array(at->thresholds[kind], count == 0 ? 1 : (size_t)count * 2, sizeof **at->thresholds);
-    at->thresholds[kind][count] = (struct threshold){ .value = value, .feed = feed };
+        at->thresholds[kind] =
+            mem_realloc_array(at->thresholds[kind], count == 0 ? 1 : (size_t)count * 2, sizeof **at->thresholds);
+    at->thresholds[kind][count] = (struct threshold){.value = value, .feed = feed};
 }
 
 static uint32_t text_slot(const struct path_index *at, struct text text)
@@ -79,7 +83,7 @@ static void put_text(struct path_index *at, struct text text, uint32_t feed)
 {
     uint32_t slot = text_slot(at, text);
     while (at->texts[slot].feed != 0) slot = (slot + 1) & at->texts_mask;
-    at->texts[slot] = (struct text_entry){ .text = text, .feed = feed + 1 };
+    at->texts[slot] = (struct text_entry){.text = text, .feed = feed + 1};
 }
 
 static void grow_texts(struct path_index *at)
@@ -119,7 +123,8 @@ static void sort_thresholds(struct feed_index *index)
     for (uint32_t i = 0; i < index->paths_count; i++)
         for (uint32_t k = 0; k < ORDER_KINDS; k++)
             if (index->paths[i].counts[k] > 1)
-                qsort(index->paths[i].thresholds[k], index->paths[i].counts[k], sizeof(struct threshold), compare_thresholds);
+                qsort(index->paths[i].thresholds[k], index->paths[i].counts[k], sizeof(struct threshold),
+                      compare_thresholds);
 }
 
 static void mark(struct feed_index *index, uint32_t feed)
@@ -133,7 +138,8 @@ static void set_bit(uint64_t *words, uint32_t bit)
     words[bit / 64] |= UINT64_C(1) << (bit % 64);
 }
 
-struct feed_index *feed_index_create(const struct vm *vm, const struct predicate_set *predicates, const struct program_type *type)
+struct feed_index *feed_index_create(const struct vm *vm, const struct predicate_set *predicates,
+                                     const struct program_type *type)
 {
     if (type->feeds_count < FEED_INDEX_MIN) return NULL;
     struct feed_index *index = mem_zalloc(sizeof *index);
@@ -144,9 +150,12 @@ struct feed_index *feed_index_create(const struct vm *vm, const struct predicate
     index->summary = mem_zalloc_array(index->words_count / 64 + 1, sizeof *index->summary);
     for (uint32_t i = 0; i < type->feeds_count; i++) {
         struct predicate_comparison comparison;
-        bool is_indexed = first_comparison(vm->program, predicates, &type->feeds[i], &comparison) && add(index, &comparison, i);
-        if (is_indexed) indexed++;
-        else set_bit(index->unindexed, i);
+        bool is_indexed =
+            first_comparison(vm->program, predicates, &type->feeds[i], &comparison) && add(index, &comparison, i);
+        if (is_indexed)
+            indexed++;
+        else
+            set_bit(index->unindexed, i);
         index->has_unindexed |= !is_indexed;
     }
     sort_thresholds(index);
@@ -177,8 +186,10 @@ static uint32_t bound(const struct threshold *from, uint32_t count, struct value
     while (low < count) {
         uint32_t middle = low + (count - low) / 2;
         enum value_order order = value_compare(from[middle].value, v);
-        if (order == VALUE_LESS || (is_upper && order == VALUE_EQUAL)) low = middle + 1;
-        else count = middle;
+        if (order == VALUE_LESS || (is_upper && order == VALUE_EQUAL))
+            low = middle + 1;
+        else
+            count = middle;
     }
     return low;
 }
@@ -210,8 +221,10 @@ void feed_index_find(struct feed_index *index, struct vm *vm, const struct event
     }
     for (uint32_t i = 0; i < index->paths_count; i++) {
         struct value v = event_path(&vm->work, event, vm->program, index->paths[i].path);
-        if (value_is_number(v)) mark_thresholds(index, &index->paths[i], v);
-        else if (v.kind == VALUE_STRING) mark_texts(index, &index->paths[i], value_text(v));
+        if (value_is_number(v))
+            mark_thresholds(index, &index->paths[i], v);
+        else if (v.kind == VALUE_STRING)
+            mark_texts(index, &index->paths[i], value_text(v));
     }
 }
 

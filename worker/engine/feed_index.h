@@ -15,7 +15,8 @@
 
 struct feed_index;
 /* Returns NULL if too few feeds start with an indexable comparison. Free the result with feed_index_free(). */
-struct feed_index *feed_index_create(const struct vm *vm, const struct predicate_set *predicates, const struct program_type *type);
+struct feed_index *feed_index_create(const struct vm *vm, const struct predicate_set *predicates,
+                                     const struct program_type *type);
 void feed_index_free(struct feed_index *index);
 /* Finds the feeds that may accept the event. The caller must then call feed_index_next(), which yields them in
  * declaration order, until it returns false. */

@@ -57,6 +57,6 @@ uint64_t gap_watch_record(struct gap_watch *watch, struct text topic, uint64_t n
 }
 void gap_watch_free(struct gap_watch *watch)
 {
-    MAP_EACH(at, &watch->streams) free(at->value);
+    MAP_EACH (at, &watch->streams) free(at->value);
     map_free(&watch->streams);
 }

@@ -24,7 +24,7 @@ static void prev_open(struct stage *stage, struct store_layout *form)
     history->rings = mem_zalloc_array(program->values_count, sizeof *history->rings);
     history->given = mem_zalloc_array(program->refs_count + program->values_count, sizeof *history->given);
     for (uint32_t i = 0; i < program->values_count; i++) {
-        history->rings[i] = (struct ring){ .first = form->head.values, .size = program->values[i].events + 1 };
+        history->rings[i] = (struct ring){.first = form->head.values, .size = program->values[i].events + 1};
         form->head.values += history->rings[i].size;
     }
     form->head.bytes = sizeof(uint64_t); /* Holds the number of events seen. */
@@ -46,16 +46,19 @@ static bool prev_on_event(struct pipeline *p, struct stage *stage, const struct 
     struct value *now = history->given + program->refs_count;
     for (uint32_t i = 0; i < program->refs_count; i++) {
         struct ring ring = history->rings[program->refs[i].value];
-        history->given[i] = retained_get(&cell->head[ring.first + (*seen + ring.size - program->refs[i].back) % ring.size], &p->vm.work);
+        history->given[i] = retained_get(
+            &cell->head[ring.first + (*seen + ring.size - program->refs[i].back) % ring.size], &p->vm.work);
     }
     p->vm.given = history->given;
-    for (uint32_t i = 0; i < program->values_count; i++) now[i] = stage_read(p, event, &program->values[i].value.code, program->values[i].value.path);
     for (uint32_t i = 0; i < program->values_count; i++)
-        retained_set(&stage->store.pool, &cell->head[history->rings[i].first + *seen % history->rings[i].size], &p->vm.work, now[i]);
+        now[i] = stage_read(p, event, &program->values[i].value.code, program->values[i].value.path);
+    for (uint32_t i = 0; i < program->values_count; i++)
+        retained_set(&stage->store.pool, &cell->head[history->rings[i].first + *seen % history->rings[i].size],
+                     &p->vm.work, now[i]);
     (*seen)++;
     return true;
 }
-const struct operator_class prev_class = { .open = prev_open, .close = prev_close, .on_event = prev_on_event };
+const struct operator_class prev_class = {.open = prev_open, .close = prev_close, .on_event = prev_on_event};
 
 /* ---- changed ---- */
 /* Describes the last forwarded event and follows its values in the cell head. `changed` compares with that event rather
@@ -68,7 +71,7 @@ struct forwarded {
 static void changed_open(struct stage *stage, struct store_layout *form)
 {
     uint32_t count = stage->op->changed->values_count;
-    form->head = (struct store_record){ .values = count == 0 ? 1 : count, .bytes = sizeof(struct forwarded) };
+    form->head = (struct store_record){.values = count == 0 ? 1 : count, .bytes = sizeof(struct forwarded)};
 }
 /* Returns true if a and b differ by less than the deadband `by`.
  *
@@ -88,17 +91,21 @@ static bool is_within_deadband(struct value a, struct value b, struct value by)
 }
 static bool is_same(struct pipeline *p, const struct program_changed *changed, struct value a, struct value b)
 {
-    if (changed->by == PROGRAM_NONE || !value_is_number(a) || !value_is_number(b)) return value_equal(&p->vm.work, a, b);
+    if (changed->by == PROGRAM_NONE || !value_is_number(a) || !value_is_number(b))
+        return value_equal(&p->vm.work, a, b);
     return is_within_deadband(a, b, p->vm.constants[changed->by]);
 }
 /* Returns true if every field of `a` has the same value in `b`. A missing field counts as null. */
 static bool are_fields_same(struct pipeline *p, const struct program_changed *changed, struct value a, struct value b)
 {
     uint32_t count, other_count;
-    const struct value_member *fields = value_members(&p->vm.work, a, &count), *others = value_members(&p->vm.work, b, &other_count);
+    const struct value_member *fields = value_members(&p->vm.work, a, &count),
+                              *others = value_members(&p->vm.work, b, &other_count);
     for (uint32_t i = 0; i < count; i++) {
         bool is_in_place = i < other_count && text_equal(fields[i].key, others[i].key);
-        if (!is_same(p, changed, fields[i].value, is_in_place ? others[i].value : value_member(&p->vm.work, b, fields[i].key))) return false;
+        if (!is_same(p, changed, fields[i].value,
+                     is_in_place ? others[i].value : value_member(&p->vm.work, b, fields[i].key)))
+            return false;
     }
     return true;
 }
@@ -117,28 +124,33 @@ static bool changed_on_event(struct pipeline *p, struct stage *stage, const stru
     uint32_t count = changed->values_count;
     struct value all, *values = count == 0 ? &all : work_alloc_uncharged(work, count * sizeof *values);
     if (values == NULL) return false;
-    bool should_forward = !forwarded->is_set || (changed->every_ms > 0 && p->vm.now_ms - forwarded->at_ms >= changed->every_ms);
+    bool should_forward =
+        !forwarded->is_set || (changed->every_ms > 0 && p->vm.now_ms - forwarded->at_ms >= changed->every_ms);
     if (count == 0) {
         struct value before = retained_get(&cell->head[0], work);
         all = all_fields(work, event);
-        should_forward = should_forward || !are_fields_same(p, changed, all, before) || !are_fields_same(p, changed, before, all);
+        should_forward =
+            should_forward || !are_fields_same(p, changed, all, before) || !are_fields_same(p, changed, before, all);
     }
     for (uint32_t i = 0; i < count; i++) {
         values[i] = stage_read(p, event, &changed->values[i].code, changed->values[i].path);
         should_forward = should_forward || !is_same(p, changed, values[i], retained_get(&cell->head[i], work));
     }
     if (!should_forward) return false;
-    for (uint32_t i = 0; i < stage->store.layout.head.values; i++) retained_set(&stage->store.pool, &cell->head[i], work, values[i]);
-    *forwarded = (struct forwarded){ .at_ms = p->vm.now_ms, .is_set = true };
+    for (uint32_t i = 0; i < stage->store.layout.head.values; i++)
+        retained_set(&stage->store.pool, &cell->head[i], work, values[i]);
+    *forwarded = (struct forwarded){.at_ms = p->vm.now_ms, .is_set = true};
     return true;
 }
 static bool changed_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
 {
     const struct forwarded *forwarded = cell_bytes(&stage->store, cell);
-    bool has_fields = stage->op->changed->values_count > 0 || cell->head[0].kind == VALUE_MAP || cell->head[0].kind == VALUE_NULL;
+    bool has_fields =
+        stage->op->changed->values_count > 0 || cell->head[0].kind == VALUE_MAP || cell->head[0].kind == VALUE_NULL;
     return has_fields && state_is_past(p, forwarded->at_ms) && state_has_values(stage, cell);
 }
-const struct operator_class changed_class = { .open = changed_open, .on_event = changed_on_event, .validate = changed_validate };
+const struct operator_class changed_class = {
+    .open = changed_open, .on_event = changed_on_event, .validate = changed_validate};
 
 /* ---- distinct, with one cell per partition and value ---- */
 /* Returns the event's non-null fields as a map, so that null and missing fields produce the same key. */
@@ -159,13 +171,13 @@ static bool distinct_on_event(struct pipeline *p, struct stage *stage, const str
     stage->key.length = 0;
     key_append(work, &stage->key, v);
     bytes_buffer_append(&stage->key, p->key.data, p->key.length);
-    struct key seen = { .data = (const char *)stage->key.data, .length = (uint32_t)stage->key.length };
+    struct key seen = {.data = (const char *)stage->key.data, .length = (uint32_t)stage->key.length};
     uint32_t count = stage->store.count;
     uint64_t evicted = stage->store.evicted;
     (void)store_get_or_create(&stage->store, seen);
     return stage->store.count != count || stage->store.evicted != evicted;
 }
-const struct operator_class distinct_class = { .on_event = distinct_on_event };
+const struct operator_class distinct_class = {.on_event = distinct_on_event};
 
 /* ---- limit ---- */
 static void limit_open(struct stage *stage, struct store_layout *form)
@@ -187,7 +199,7 @@ static bool limit_validate(struct pipeline *p, const struct stage *stage, struct
     (void)p;
     return *forwarded >= 0 && *forwarded <= stage->op->number;
 }
-const struct operator_class limit_class = { .open = limit_open, .on_event = limit_on_event, .validate = limit_validate };
+const struct operator_class limit_class = {.open = limit_open, .on_event = limit_on_event, .validate = limit_validate};
 
 /* ---- debounce and throttle, which buffer the latest event per partition ---- */
 static void pending_open(struct stage *stage, struct store_layout *form)
@@ -195,7 +207,10 @@ static void pending_open(struct stage *stage, struct store_layout *form)
     (void)stage;
     form->head.values = RETAINED_EVENT_VALUES;
 }
-static bool has_event(const struct cell *cell) { return cell->head[RETAINED_EVENT_TYPE].kind != VALUE_NULL; }
+static bool has_event(const struct cell *cell)
+{
+    return cell->head[RETAINED_EVENT_TYPE].kind != VALUE_NULL;
+}
 
 static void emit_pending(struct pipeline *p, struct stage *stage, struct cell *cell)
 {
@@ -220,7 +235,11 @@ static void debounce_on_timer(struct pipeline *p, struct stage *stage, struct ce
     emit_pending(p, stage, cell);
     store_remove(&stage->store, cell);
 }
-const struct operator_class debounce_class = { .open = pending_open, .on_event = debounce_on_event, .on_timer = debounce_on_timer, .flush = emit_pending, .validate = pending_validate };
+const struct operator_class debounce_class = {.open = pending_open,
+                                              .on_event = debounce_on_event,
+                                              .on_timer = debounce_on_timer,
+                                              .flush = emit_pending,
+                                              .validate = pending_validate};
 
 /* A throttle cell exists only during an interval. An event that finds no cell is forwarded and starts a new
  * interval. */
@@ -244,4 +263,8 @@ static void throttle_on_timer(struct pipeline *p, struct stage *stage, struct ce
     emit_pending(p, stage, cell);
     for (uint32_t i = 0; i < RETAINED_EVENT_VALUES; i++) retained_clear(&stage->store.pool, &cell->head[i]);
 }
-const struct operator_class throttle_class = { .open = pending_open, .on_event = throttle_on_event, .on_timer = throttle_on_timer, .flush = emit_pending, .validate = pending_validate };
+const struct operator_class throttle_class = {.open = pending_open,
+                                              .on_event = throttle_on_event,
+                                              .on_timer = throttle_on_timer,
+                                              .flush = emit_pending,
+                                              .validate = pending_validate};

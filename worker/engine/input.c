@@ -2,8 +2,8 @@
  * to streams. */
 #include "worker/engine/reason.h"
 
-const char *const pipeline_reject_reasons[PIPELINE_REJECT_REASONS] = { "malformed_json", "not_an_object", "invalid_utf8", "too_deep",
-                                                                      "too_large", "no_time", "time_ahead" };
+const char *const pipeline_reject_reasons[PIPELINE_REJECT_REASONS] = {
+    "malformed_json", "not_an_object", "invalid_utf8", "too_deep", "too_large", "no_time", "time_ahead"};
 
 /* ---- Matching and delivery ---- */
 static inline void catch_up(struct pipeline *p, uint64_t now_ms)
@@ -20,7 +20,7 @@ static inline void begin_input(struct pipeline *p, uint64_t now_ms, struct pipel
     p->is_buffered = false;
     p->counters.events_in++;
     p->counters.last_event_ms = p->event_time == NULL ? (uint64_t)p->vm.now_ms : now_ms;
-    *result = (struct pipeline_result){ .outcome = PIPELINE_UNROUTED };
+    *result = (struct pipeline_result){.outcome = PIPELINE_UNROUTED};
 }
 
 static void end_input(struct pipeline *p, struct pipeline_result *result)
@@ -41,7 +41,8 @@ bool input_match(struct pipeline *p, uint32_t route, struct text topic)
 
 __attribute__((noinline)) static bool owns_partition(struct pipeline *p, bool is_event)
 {
-    if (p->options.partition_key == NULL || (p->matched_route == PIPELINE_INJECTED && !p->options.is_inject_broadcast)) return true;
+    if (p->options.partition_key == NULL || (p->matched_route == PIPELINE_INJECTED && !p->options.is_inject_broadcast))
+        return true;
     if (!is_event) return p->options.replica == 0;
     struct value value = value_of_scan(&p->vm.work, &p->values[p->partition_field]);
     if (replica_of_value(value, p->options.replicas) == p->options.replica) return true;
@@ -88,7 +89,9 @@ __attribute__((noinline)) static struct type_route *search_type_route(struct pip
 
 static inline struct type_route *find_type_route(struct pipeline *p, struct text type)
 {
-    return LIKELY(p->last_type_route != NULL && text_equal_short(p->last_type_route->type, type)) ? p->last_type_route : search_type_route(p, type);
+    return LIKELY(p->last_type_route != NULL && text_equal_short(p->last_type_route->type, type))
+               ? p->last_type_route
+               : search_type_route(p, type);
 }
 
 static inline bool feed_matches(const struct feed *feed)
@@ -123,7 +126,8 @@ static inline bool deliver_to_all(struct pipeline *p, const struct event *event,
     return is_routed;
 }
 
-__attribute__((noinline)) static bool deliver_to_candidates(struct pipeline *p, const struct event *event, const struct type_route *route)
+__attribute__((noinline)) static bool deliver_to_candidates(struct pipeline *p, const struct event *event,
+                                                            const struct type_route *route)
 {
     bool is_routed = false;
     uint32_t feed;
@@ -136,10 +140,14 @@ __attribute__((noinline)) static bool deliver_to_candidates(struct pipeline *p, 
     return is_routed;
 }
 
-static inline void determine_outcome(struct pipeline *p, bool is_routed, uint64_t faults_before, struct pipeline_result *result)
+static inline void determine_outcome(struct pipeline *p, bool is_routed, uint64_t faults_before,
+                                     struct pipeline_result *result)
 {
     uint64_t faults = p->vm.work.faults - faults_before;
-    if (is_routed) result->outcome = p->outputs > 0 || p->is_buffered ? PIPELINE_PASSED : faults + p->dropped > 0 ? PIPELINE_FAILED : PIPELINE_FILTERED;
+    if (is_routed)
+        result->outcome = p->outputs > 0 || p->is_buffered ? PIPELINE_PASSED
+                          : faults + p->dropped > 0        ? PIPELINE_FAILED
+                                                           : PIPELINE_FILTERED;
     if (is_routed && result->outcome == PIPELINE_FAILED) result->reason = reason_format_failure(p, faults > 0);
 }
 
@@ -166,23 +174,28 @@ __attribute__((noinline)) static void record_mismatch(struct pipeline *p, struct
 
 static inline void count_at_source(struct pipeline *p, struct source *source, bool is_accepted)
 {
-    if (LIKELY(is_accepted)) counter_add(&source->events_out, 1);
-    else if (source->mismatch.state == MISMATCH_WATCHING) record_mismatch(p, source);
+    if (LIKELY(is_accepted))
+        counter_add(&source->events_out, 1);
+    else if (source->mismatch.state == MISMATCH_WATCHING)
+        record_mismatch(p, source);
 }
 
 static inline void count_input(struct pipeline *p, struct type_route *route)
 {
     counter_add(&route->events, 1);
-    for (struct source **source = p->distinct_sources, **end = source + p->distinct_sources_count; source != end; source++)
+    for (struct source **source = p->distinct_sources, **end = source + p->distinct_sources_count; source != end;
+         source++)
         count_at_source(p, *source, &p->type_routes[(*source)->type] == route);
 }
 
-static inline void deliver(struct pipeline *p, struct event *event, struct type_route *route, struct pipeline_result *result)
+static inline void deliver(struct pipeline *p, struct event *event, struct type_route *route,
+                           struct pipeline_result *result)
 {
     uint64_t faults = p->vm.work.faults;
     count_input(p, route);
     event->type = route->type; /* Use the program's copy of the type name. */
-    bool is_routed = LIKELY(route->index == NULL) ? deliver_to_all(p, event, route) : deliver_to_candidates(p, event, route);
+    bool is_routed =
+        LIKELY(route->index == NULL) ? deliver_to_all(p, event, route) : deliver_to_candidates(p, event, route);
     determine_outcome(p, is_routed, faults, result);
 }
 
@@ -213,14 +226,15 @@ __attribute__((noinline)) static bool has_event_type(struct text source)
 static struct message_type read_message_type(struct pipeline *p, struct text source)
 {
     const struct scan_value *type = &p->original.scan.type;
-    if (type->kind == SCAN_MISSING) return (struct message_type){ .is_explicit = false };
+    if (type->kind == SCAN_MISSING) return (struct message_type){.is_explicit = false};
     struct type_route *route = find_type_route(p, type_text(p, type));
-    return (struct message_type){ .is_explicit = route != NULL || has_event_type(source), .route = route };
+    return (struct message_type){.is_explicit = route != NULL || has_event_type(source), .route = route};
 }
 
 /* Determines the message's type according to the rules of one source. Returns NULL if the program does not define that
  * type. */
-static struct type_route *type_route_for(struct pipeline *p, const struct source *source, const struct message_type *message_type)
+static struct type_route *type_route_for(struct pipeline *p, const struct source *source,
+                                         const struct message_type *message_type)
 {
     const struct program_from *from = source->from;
     struct type_route *default_type = &p->type_routes[source->type];
@@ -241,16 +255,22 @@ static void resolve_source_types(struct pipeline *p, const struct message_type *
         if (LIKELY(route != NULL)) route->is_matched = true;
     }
     for (uint32_t i = 0; i < p->sources_count; i++) {
-        struct type_route *route = p->sources[i].has_earlier_copy && p->sources[i].from->is_value == p->pending_events.is_value ? type_route_for(p, &p->sources[i], message_type) : NULL;
+        struct type_route *route =
+            p->sources[i].has_earlier_copy && p->sources[i].from->is_value == p->pending_events.is_value
+                ? type_route_for(p, &p->sources[i], message_type)
+                : NULL;
         if (LIKELY(route != NULL)) route->is_matched = false;
     }
-    for (uint32_t i = 0; i < p->program->types_count; i++) counter_add(&p->type_routes[i].events, p->type_routes[i].is_matched);
-    for (uint32_t i = 0; i < p->distinct_sources_count; i++) count_at_source(p, p->distinct_sources[i], p->distinct_sources[i]->is_accepting);
+    for (uint32_t i = 0; i < p->program->types_count; i++)
+        counter_add(&p->type_routes[i].events, p->type_routes[i].is_matched);
+    for (uint32_t i = 0; i < p->distinct_sources_count; i++)
+        count_at_source(p, p->distinct_sources[i], p->distinct_sources[i]->is_accepting);
 }
 
 /* Delivers a message whose type depends on the source. Each accepting stream receives it as the type that the stream
  * reads, in declaration order. */
-__attribute__((noinline)) static void deliver_to_each(struct pipeline *p, const struct message_type *message_type, struct pipeline_result *result)
+__attribute__((noinline)) static void deliver_to_each(struct pipeline *p, const struct message_type *message_type,
+                                                      struct pipeline_result *result)
 {
     struct event *event = &p->original;
     uint64_t faults = p->vm.work.faults;
@@ -276,15 +296,20 @@ __attribute__((noinline)) static void read_flat(struct pipeline *p, struct text 
     scan->is_envelope = false;
 }
 
-__attribute__((noinline)) static void resolve_type_and_deliver(struct pipeline *p, struct text source, struct pipeline_result *result)
+__attribute__((noinline)) static void resolve_type_and_deliver(struct pipeline *p, struct text source,
+                                                               struct pipeline_result *result)
 {
     struct message_type message_type = read_message_type(p, source);
     if (!message_type.is_explicit && p->original.scan.is_envelope) read_flat(p, source);
     struct type_route *route = message_type.is_explicit ? message_type.route : p->default_type_route;
-    if (p->has_source_rules || (route == NULL && !message_type.is_explicit)) deliver_to_each(p, &message_type, result);
-    else if (LIKELY(route != NULL)) deliver(p, &p->original, route, result);
-    else for (uint32_t i = 0; i < p->distinct_sources_count; i++) count_at_source(p, p->distinct_sources[i], false);
-    if (route == NULL && message_type.is_explicit && result->outcome == PIPELINE_UNROUTED) result->unknown_type = p->original.scan.type.text;
+    if (p->has_source_rules || (route == NULL && !message_type.is_explicit))
+        deliver_to_each(p, &message_type, result);
+    else if (LIKELY(route != NULL))
+        deliver(p, &p->original, route, result);
+    else
+        for (uint32_t i = 0; i < p->distinct_sources_count; i++) count_at_source(p, p->distinct_sources[i], false);
+    if (route == NULL && message_type.is_explicit && result->outcome == PIPELINE_UNROUTED)
+        result->unknown_type = p->original.scan.type.text;
 }
 
 /* Fast type lookup for a message that names a known type and has no per-source rules. Returns NULL in all other
@@ -299,13 +324,15 @@ static inline struct type_route *find_type_route_fast(struct pipeline *p)
 static void read_sequence_number(const struct pipeline *p, struct pipeline_result *result)
 {
     const struct scan_value *value = &p->values[p->sequence_field];
-    bool is_integer = value->kind == SCAN_NUMBER && text_parse_u64(value->text, PIPELINE_SEQUENCE_MAX, &result->sequence_number) == 0;
+    bool is_integer =
+        value->kind == SCAN_NUMBER && text_parse_u64(value->text, PIPELINE_SEQUENCE_MAX, &result->sequence_number) == 0;
     result->sequence_status = is_integer ? PIPELINE_SEQUENCE_FOUND : PIPELINE_SEQUENCE_MISSING;
 }
 
 #define BYTE_ORDER_MARK "\xef\xbb\xbf"
 
-static void read_original_noinline(struct pipeline *p, struct text source, struct text payload, struct pipeline_result *result);
+static void read_original_noinline(struct pipeline *p, struct text source, struct text payload,
+                                   struct pipeline_result *result);
 
 static void read_element(struct pipeline *p, struct pipeline_result *result)
 {
@@ -334,8 +361,8 @@ static enum scan_status open_array(struct pipeline *p, struct text source)
 
 /* Handles a payload that did not scan as a JSON object. It may be an array of objects or start with a byte order mark.
  * Any other payload is rejected. */
-__attribute__((noinline)) static void read_non_object(struct pipeline *p, enum scan_status status, struct text source, struct text payload,
-                                                 struct pipeline_result *result)
+__attribute__((noinline)) static void read_non_object(struct pipeline *p, enum scan_status status, struct text source,
+                                                      struct text payload, struct pipeline_result *result)
 {
     /* Skip a byte order mark only at the start of the payload. This also bounds the recursion. */
     if (status == SCAN_MALFORMED && source.data == payload.data && text_starts_with(source, BYTE_ORDER_MARK)) {
@@ -343,39 +370,50 @@ __attribute__((noinline)) static void read_non_object(struct pipeline *p, enum s
         return;
     }
     if (status == SCAN_NOT_OBJECT) status = open_array(p, source);
-    if (status == SCAN_OK && p->pending_events.elements_count > 0) read_element(p, result);
-    else if (status == SCAN_OK) result->outcome = PIPELINE_FILTERED; /* The array is empty. */
-    else reject(p, status, payload, result);
+    if (status == SCAN_OK && p->pending_events.elements_count > 0)
+        read_element(p, result);
+    else if (status == SCAN_OK)
+        result->outcome = PIPELINE_FILTERED; /* The array is empty. */
+    else
+        reject(p, status, payload, result);
 }
 
 /* Delivers a scanned message. `route` must be the result of find_type_route_fast(). */
-static inline void run_original(struct pipeline *p, struct type_route *route, struct text source, struct text payload, int64_t time_ms,
-                                struct pipeline_result *result)
+static inline void run_original(struct pipeline *p, struct type_route *route, struct text source, struct text payload,
+                                int64_t time_ms, struct pipeline_result *result)
 {
     p->original.time_ms = time_ms;
     p->original.payload = payload;
     stream_clear_cache(p);
-    if (LIKELY(route != NULL)) deliver(p, &p->original, route, result);
-    else resolve_type_and_deliver(p, source, result);
+    if (LIKELY(route != NULL))
+        deliver(p, &p->original, route, result);
+    else
+        resolve_type_and_deliver(p, source, result);
 }
 
 /* ---- Injected events and event time ---- */
-__attribute__((noinline)) static void run_injected(struct pipeline *p, struct text type, int64_t time_ms, struct pipeline_result *result)
+__attribute__((noinline)) static void run_injected(struct pipeline *p, struct text type, int64_t time_ms,
+                                                   struct pipeline_result *result)
 {
     struct event event = p->original;
     struct type_route *route = find_type_route(p, type);
     event.kind = EVENT_INJECTED;
     event.time_ms = time_ms;
     stream_clear_cache(p);
-    if (LIKELY(route != NULL)) deliver(p, &event, route, result);
-    else result->unknown_type = type;
+    if (LIKELY(route != NULL))
+        deliver(p, &event, route, result);
+    else
+        result->unknown_type = type;
 }
 
 /* Delivers the most recently scanned event to its streams. */
-__attribute__((noinline)) static void input_run(struct pipeline *p, const struct arrival *arrival, int64_t time_ms, struct pipeline_result *result)
+__attribute__((noinline)) static void input_run(struct pipeline *p, const struct arrival *arrival, int64_t time_ms,
+                                                struct pipeline_result *result)
 {
-    if (arrival->type.length > 0) run_injected(p, arrival->type, time_ms, result);
-    else run_original(p, find_type_route_fast(p), arrival->json, arrival->payload, time_ms, result);
+    if (arrival->type.length > 0)
+        run_injected(p, arrival->type, time_ms, result);
+    else
+        run_original(p, find_type_route_fast(p), arrival->json, arrival->payload, time_ms, result);
 }
 
 static enum scan_status scan_injected(struct pipeline *p, struct text fields)
@@ -406,15 +444,19 @@ void input_replay(struct pipeline *p, uint32_t route, struct text topic, const s
 __attribute__((noinline)) static struct source *timing_source(struct pipeline *p, const struct arrival *arrival)
 {
     bool is_injected = arrival->type.length > 0;
-    struct message_type message_type = { .is_explicit = true };
-    if (is_injected) message_type.route = find_type_route(p, arrival->type);
-    else message_type = read_message_type(p, arrival->json);
+    struct message_type message_type = {.is_explicit = true};
+    if (is_injected)
+        message_type.route = find_type_route(p, arrival->type);
+    else
+        message_type = read_message_type(p, arrival->json);
     if (!message_type.is_explicit && p->original.scan.is_envelope) read_flat(p, arrival->json);
     struct source *first = NULL;
     for (uint32_t i = 0; i < p->distinct_sources_count; i++) {
         struct source *source = p->distinct_sources[i];
         bool is_eligible = is_injected || source->from->is_value == p->pending_events.is_value;
-        source->is_accepting = is_eligible && (is_injected ? message_type.route : type_route_for(p, source, &message_type)) == &p->type_routes[source->type];
+        source->is_accepting =
+            is_eligible && (is_injected ? message_type.route : type_route_for(p, source, &message_type)) ==
+                               &p->type_routes[source->type];
         if (source->is_accepting && first == NULL) first = source;
     }
     return first;
@@ -426,20 +468,26 @@ __attribute__((noinline)) static void observe_event_time(struct pipeline *p, con
     if (source != NULL) event_time_observe(p, source);
 }
 
-__attribute__((noinline)) static void process_with_event_time(struct pipeline *p, const struct arrival *arrival, struct pipeline_result *result)
+__attribute__((noinline)) static void process_with_event_time(struct pipeline *p, const struct arrival *arrival,
+                                                              struct pipeline_result *result)
 {
     struct type_route *route = arrival->type.length > 0 ? NULL : find_type_route_fast(p);
     bool all_accept = route != NULL && route == p->default_type_route;
-    for (struct source **one = p->distinct_sources, **end = one + p->distinct_sources_count; all_accept && one != end; one++) (*one)->is_accepting = true;
+    for (struct source **one = p->distinct_sources, **end = one + p->distinct_sources_count; all_accept && one != end;
+         one++)
+        (*one)->is_accepting = true;
     struct source *source = all_accept ? p->distinct_sources[0] : timing_source(p, arrival);
     if (LIKELY(source != NULL) && !event_time_admit(p, source, arrival, result)) return;
-    if (LIKELY(route != NULL)) run_original(p, route, arrival->json, arrival->payload, p->vm.now_ms, result);
-    else input_run(p, arrival, p->vm.now_ms, result);
+    if (LIKELY(route != NULL))
+        run_original(p, route, arrival->json, arrival->payload, p->vm.now_ms, result);
+    else
+        input_run(p, arrival, p->vm.now_ms, result);
 }
 
 /* Scans and processes one event. The source text is parsed, and the payload is published if the event is
  * forwarded unchanged. */
-__attribute__((always_inline)) static inline void read_original(struct pipeline *p, struct text source, struct text payload, struct pipeline_result *result)
+__attribute__((always_inline)) static inline void read_original(struct pipeline *p, struct text source,
+                                                                struct text payload, struct pipeline_result *result)
 {
     enum scan_status status = scan_event(p->keys, source, &p->original.scan, p->values);
     if (UNLIKELY(status != SCAN_OK)) {
@@ -448,16 +496,19 @@ __attribute__((always_inline)) static inline void read_original(struct pipeline 
     }
     if (UNLIKELY(p->sequence_field != PROGRAM_NONE)) read_sequence_number(p, result);
     if (UNLIKELY(p->is_partitioned) && !owns_partition(p, true)) {
-        if (p->event_time != NULL) observe_event_time(p, &(struct arrival){ .json = source, .payload = payload });
+        if (p->event_time != NULL) observe_event_time(p, &(struct arrival){.json = source, .payload = payload});
         skip_for_other_replica(p, result);
         return;
     }
-    if (p->event_time != NULL) process_with_event_time(p, &(struct arrival){ .json = source, .payload = payload }, result);
-    else run_original(p, find_type_route_fast(p), source, payload, p->vm.now_ms, result);
+    if (p->event_time != NULL)
+        process_with_event_time(p, &(struct arrival){.json = source, .payload = payload}, result);
+    else
+        run_original(p, find_type_route_fast(p), source, payload, p->vm.now_ms, result);
 }
 
 /* Out-of-line copy of read_original() for the uncommon paths, such as array elements. The common path inlines it. */
-__attribute__((noinline)) static void read_original_noinline(struct pipeline *p, struct text source, struct text payload, struct pipeline_result *result)
+__attribute__((noinline)) static void read_original_noinline(struct pipeline *p, struct text source,
+                                                             struct text payload, struct pipeline_result *result)
 {
     read_original(p, source, payload, result);
 }
@@ -475,8 +526,10 @@ static void read_value(struct pipeline *p, struct text payload, struct pipeline_
     }
     text_builder_clear(&p->value);
     text_append_cstr(&p->value, "{\"value\":");
-    if (status == SCAN_OK) text_append(&p->value, text_trim(source));
-    else json_append_text(&p->value, source);
+    if (status == SCAN_OK)
+        text_append(&p->value, text_trim(source));
+    else
+        json_append_text(&p->value, source);
     text_append_char(&p->value, '}');
     p->pending_events.is_value = true;
     read_original_noinline(p, text_builder_view(&p->value), payload, result);
@@ -485,10 +538,11 @@ static void read_value(struct pipeline *p, struct text payload, struct pipeline_
 
 /* Reads a message under per-source rules. If only some of its sources use format: "value", the message is processed
  * once in each format. */
-__attribute__((noinline)) static void read_with_source_rules(struct pipeline *p, struct text payload, struct pipeline_result *result)
+__attribute__((noinline)) static void read_with_source_rules(struct pipeline *p, struct text payload,
+                                                             struct pipeline_result *result)
 {
     bool has_objects = false;
-    p->pending_events = (struct pending_events){ .payload = payload };
+    p->pending_events = (struct pending_events){.payload = payload};
     for (uint32_t i = 0; i < p->sources_count; i++) {
         const struct source *source = &p->sources[i];
         p->pending_events.has_value |= source->is_matched && source->from->is_value;
@@ -511,8 +565,10 @@ void pipeline_input(struct pipeline *p, uint32_t route, struct text topic, struc
     begin_input(p, now_ms, result);
     if (route == PIPELINE_INJECTED) topic = text_slice(NULL, 0);
     if (LIKELY(input_match(p, route, topic))) {
-        if (UNLIKELY(p->has_source_rules)) read_with_source_rules(p, source, result);
-        else read_original(p, source, source, result);
+        if (UNLIKELY(p->has_source_rules))
+            read_with_source_rules(p, source, result);
+        else
+            read_original(p, source, source, result);
     }
     end_input(p, result);
 }
@@ -540,18 +596,25 @@ void pipeline_set_replicas(struct pipeline *p, uint32_t replicas)
     p->is_partitioned = replicas > 1 || (replicas == 1 && p->options.replica > 0);
 }
 
-void pipeline_inject(struct pipeline *p, struct text event_type, struct bytes fields, uint64_t now_ms, struct pipeline_result *result)
+void pipeline_inject(struct pipeline *p, struct text event_type, struct bytes fields, uint64_t now_ms,
+                     struct pipeline_result *result)
 {
     catch_up(p, now_ms);
     begin_input(p, now_ms, result);
-    struct arrival arrival = { .json = fields.length == 0 ? TEXT("{}") : text_slice((const char *)fields.data, fields.length), .type = event_type };
+    struct arrival arrival = {.json = fields.length == 0 ? TEXT("{}")
+                                                         : text_slice((const char *)fields.data, fields.length),
+                              .type = event_type};
     arrival.payload = arrival.json;
     (void)input_match(p, PIPELINE_INJECTED, text_slice(NULL, 0));
     enum scan_status status = scan_injected(p, arrival.json);
-    if (UNLIKELY(status != SCAN_OK)) reject(p, status, arrival.json, result);
-    else if (p->is_partitioned && !owns_partition(p, true)) skip_for_other_replica(p, result);
-    else if (p->event_time != NULL) process_with_event_time(p, &arrival, result);
-    else run_injected(p, event_type, p->vm.now_ms, result);
+    if (UNLIKELY(status != SCAN_OK))
+        reject(p, status, arrival.json, result);
+    else if (p->is_partitioned && !owns_partition(p, true))
+        skip_for_other_replica(p, result);
+    else if (p->event_time != NULL)
+        process_with_event_time(p, &arrival, result);
+    else
+        run_injected(p, event_type, p->vm.now_ms, result);
     end_input(p, result);
 }
 

@@ -4,13 +4,14 @@
 #include "worker/engine/streams.h"
 
 /* ---- Keys ---- */
-static struct value read_argument(struct pipeline *p, const struct event *event, const struct program_argument *argument)
+static struct value read_argument(struct pipeline *p, const struct event *event,
+                                  const struct program_argument *argument)
 {
     return stage_read(p, event, &argument->code, argument->path);
 }
 static struct key key_of_stage(const struct stage *stage)
 {
-    return (struct key){ .data = (const char *)stage->key.data, .length = (uint32_t)stage->key.length };
+    return (struct key){.data = (const char *)stage->key.data, .length = (uint32_t)stage->key.length};
 }
 /* Appends `v` to the stage's key. Returns false for null, which never matches. */
 static bool append_key(struct pipeline *p, struct stage *stage, struct value v)
@@ -21,13 +22,15 @@ static bool append_key(struct pipeline *p, struct stage *stage, struct value v)
 }
 
 /* ---- Capturing fields ---- */
-static void store_captures(struct pipeline *p, struct stage *stage, const struct program_capture *captures, uint32_t count, struct cell *cell, uint32_t side,
-                 const struct event *event)
+static void store_captures(struct pipeline *p, struct stage *stage, const struct program_capture *captures,
+                           uint32_t count, struct cell *cell, uint32_t side, const struct event *event)
 {
     /* Storing an event is free, so that it cannot affect the program's results. */
     uint64_t steps_left = work_suspend(&p->vm.work);
     for (uint32_t i = 0; i < count; i++)
-        if (captures[i].step == side) retained_set(&stage->store.pool, &cell->head[i], &p->vm.work, event_capture(&p->vm.work, event, p->program, &captures[i]));
+        if (captures[i].step == side)
+            retained_set(&stage->store.pool, &cell->head[i], &p->vm.work,
+                         event_capture(&p->vm.work, event, p->program, &captures[i]));
     work_resume(&p->vm.work, steps_left);
 }
 
@@ -40,8 +43,12 @@ static void join_open(struct stage *stage, struct store_layout *form)
     form->head.bytes = join->sides_count * (uint32_t)sizeof(int64_t);
     stage->context = event_slots_create(join->reads, join->reads_count);
 }
-static void join_close(struct stage *stage) { free(stage->context); }
-static bool read_join_key(struct pipeline *p, struct stage *stage, const struct program_side *side, const struct event *event)
+static void join_close(struct stage *stage)
+{
+    free(stage->context);
+}
+static bool read_join_key(struct pipeline *p, struct stage *stage, const struct program_side *side,
+                          const struct event *event)
 {
     stage->key.length = 0;
     for (uint32_t i = 0; i < stage->op->join->keys_count; i++) {
@@ -56,7 +63,7 @@ static bool read_join_key(struct pipeline *p, struct stage *stage, const struct 
 static void emit_joined(struct pipeline *p, struct stage *stage, const struct cell *cell)
 {
     const struct program_join *join = stage->op->join;
-    struct event_captures captures = { .slots = stage->context, .values = cell->head };
+    struct event_captures captures = {.slots = stage->context, .values = cell->head};
     struct event joined;
     event_init(&joined, stage->op->type, p->vm.now_ms);
     joined.has_parts = true;
@@ -65,12 +72,13 @@ static void emit_joined(struct pipeline *p, struct stage *stage, const struct ce
         struct value_member *parts = work_alloc_uncharged(&p->vm.work, join->sides_count * sizeof *parts);
         if (parts == NULL) return;
         for (uint32_t i = 0; i < join->sides_count; i++)
-            parts[i] = (struct value_member){ .key = join->sides[i].name, .value = retained_get(&cell->head[i], &p->vm.work) };
+            parts[i] =
+                (struct value_member){.key = join->sides[i].name, .value = retained_get(&cell->head[i], &p->vm.work)};
         joined.fields = parts;
         joined.fields_count = join->sides_count;
         joined.captures = NULL;
     }
-    stage_emit(p, stage, (struct key){ 0 }, &joined);
+    stage_emit(p, stage, (struct key){0}, &joined);
 }
 static bool join_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
 {
@@ -96,7 +104,8 @@ static void join_on_timer(struct pipeline *p, struct stage *stage, struct cell *
     (void)due_ms;
     store_remove(&stage->store, cell);
 }
-const struct operator_class join_class = { .open = join_open, .close = join_close, .on_event = join_on_event, .on_timer = join_on_timer };
+const struct operator_class join_class = {
+    .open = join_open, .close = join_close, .on_event = join_on_event, .on_timer = join_on_timer};
 
 /* ---- Lookup ---- */
 /* A lookup cell holds one table row. */
@@ -104,7 +113,8 @@ static void lookup_open(struct stage *stage, struct store_layout *form)
 {
     form->head.values = stage->op->lookup->columns_count;
 }
-static bool read_lookup_key(struct pipeline *p, struct stage *stage, const struct program_argument *arguments, const struct event *event)
+static bool read_lookup_key(struct pipeline *p, struct stage *stage, const struct program_argument *arguments,
+                            const struct event *event)
 {
     stage->key.length = 0;
     for (uint32_t i = 0; i < stage->op->lookup->fields_count; i++)
@@ -114,7 +124,8 @@ static bool read_lookup_key(struct pipeline *p, struct stage *stage, const struc
 static const struct value *read_row(struct pipeline *p, const struct program_lookup *lookup, const struct cell *cell)
 {
     struct value *row = lookup_row(&p->vm.work, lookup);
-    for (uint32_t i = 0; row != NULL && i < lookup->columns_count; i++) row[lookup->column_indexes[i]] = retained_get_field(&cell->head[i], &p->vm.work);
+    for (uint32_t i = 0; row != NULL && i < lookup->columns_count; i++)
+        row[lookup->column_indexes[i]] = retained_get_field(&cell->head[i], &p->vm.work);
     return row;
 }
 static bool lookup_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
@@ -123,14 +134,17 @@ static bool lookup_on_event(struct pipeline *p, struct stage *stage, const struc
     bool is_row = p->input == lookup->input;
     bool has_key = read_lookup_key(p, stage, is_row ? lookup->fields : lookup->values, event);
     if (is_row) {
-        if (has_key) store_captures(p, stage, lookup->columns, lookup->columns_count, store_get_or_create(&stage->store, key_of_stage(stage)), 0, event);
+        if (has_key)
+            store_captures(p, stage, lookup->columns, lookup->columns_count,
+                           store_get_or_create(&stage->store, key_of_stage(stage)), 0, event);
         return false;
     }
     const struct cell *cell = has_key ? store_find(&stage->store, key_of_stage(stage)) : NULL;
-    struct event_lookup_result found = { .previous = event->lookups, .lookup = lookup, .row = cell == NULL ? NULL : read_row(p, lookup, cell) };
+    struct event_lookup_result found = {
+        .previous = event->lookups, .lookup = lookup, .row = cell == NULL ? NULL : read_row(p, lookup, cell)};
     struct event with_row = *event;
     with_row.lookups = &found;
     stage_emit(p, stage, p->key, &with_row);
     return false;
 }
-const struct operator_class lookup_class = { .open = lookup_open, .on_event = lookup_on_event };
+const struct operator_class lookup_class = {.open = lookup_open, .on_event = lookup_on_event};

@@ -5,13 +5,14 @@
 #include "worker/engine/retained.h"
 #include "worker/engine/sort.h"
 
-#define INT_LIMIT 9223372036854775808.0                     /* 2^63 */
+#define INT_LIMIT 9223372036854775808.0 /* 2^63 */
 
 /* Converts an integral float to the equal integer so that both have the same encoding. */
 static struct value canonical(struct value v)
 {
     if (v.kind == VALUE_UNSET) v = value_of_number(value_text(v)); /* Built events can contain unparsed numbers. */
-    bool is_int = v.kind == VALUE_FLOAT && v.number >= -INT_LIMIT && v.number < INT_LIMIT && v.number == (double)(int64_t)v.number;
+    bool is_int = v.kind == VALUE_FLOAT && v.number >= -INT_LIMIT && v.number < INT_LIMIT &&
+                  v.number == (double)(int64_t)v.number;
     return is_int ? value_int((int64_t)v.number) : v;
 }
 
@@ -41,8 +42,10 @@ static void append_map(struct work *work, struct bytes_buffer *memory, struct va
     uint32_t count;
     const struct value_member *members = value_members(work, v, &count);
     struct value_member *sorted = work_alloc(work, (2 * count + 1) * sizeof *sorted);
-    if (sorted == NULL) count = 0;
-    else if (count > 0) memcpy(sorted, members, count * sizeof *sorted);
+    if (sorted == NULL)
+        count = 0;
+    else if (count > 0)
+        memcpy(sorted, members, count * sizeof *sorted);
     if (count > 1) sort_stable(sorted, sorted + count, count, sizeof *sorted, is_name_before);
     append_length(memory, count);
     for (uint32_t i = 0; i < count; i++) {
@@ -57,9 +60,13 @@ void key_append(struct work *work, struct bytes_buffer *memory, struct value v)
     uint32_t count;
     v = canonical(v);
     switch ((enum value_kind)v.kind) {
-    case VALUE_NULL: case VALUE_UNSET: append_tagged(memory, VALUE_NULL, NULL, 0); return;
+    case VALUE_NULL:
+    case VALUE_UNSET: append_tagged(memory, VALUE_NULL, NULL, 0); return;
     case VALUE_BOOL: append_tagged(memory, VALUE_BOOL, &v.boolean, 1); return;
-    case VALUE_INT: case VALUE_FLOAT: case VALUE_TIMESTAMP: case VALUE_DURATION: append_tagged(memory, v.kind, &v.integer, sizeof v.integer); return;
+    case VALUE_INT:
+    case VALUE_FLOAT:
+    case VALUE_TIMESTAMP:
+    case VALUE_DURATION: append_tagged(memory, v.kind, &v.integer, sizeof v.integer); return;
     case VALUE_STRING:
         append_tagged(memory, VALUE_STRING, &v.count, sizeof v.count);
         bytes_buffer_append(memory, v.string, v.count);
@@ -82,13 +89,18 @@ struct key key_of_slow(struct work *work, struct bytes_buffer *memory, struct va
 {
     memory->length = 0;
     /* A single string needs no length prefix. */
-    if (v.kind == VALUE_STRING) append_tagged(memory, VALUE_STRING, v.string, v.count);
-    else key_append(work, memory, v);
+    if (v.kind == VALUE_STRING)
+        append_tagged(memory, VALUE_STRING, v.string, v.count);
+    else
+        key_append(work, memory, v);
     size_t length = memory->length;
-    bool needs_original_form = (v.kind == VALUE_FLOAT && memory->data[0] == VALUE_INT) || v.kind == VALUE_ARRAY || v.kind == VALUE_MAP;
+    bool needs_original_form =
+        (v.kind == VALUE_FLOAT && memory->data[0] == VALUE_INT) || v.kind == VALUE_ARRAY || v.kind == VALUE_MAP;
     if (needs_original_form) value_write(work, v, memory);
     if (memory->length - length > UINT16_MAX) memory->length = length;
-    return (struct key){ .data = (const char *)memory->data, .length = (uint32_t)length, .extra_length = (uint32_t)(memory->length - length) };
+    return (struct key){.data = (const char *)memory->data,
+                        .length = (uint32_t)length,
+                        .extra_length = (uint32_t)(memory->length - length)};
 }
 
 __attribute__((noinline)) static struct value original_value(struct work *work, struct key key)
@@ -100,7 +112,7 @@ __attribute__((noinline)) static struct value original_value(struct work *work, 
 
 struct value key_value(struct work *work, struct key key)
 {
-    struct value v = { .kind = key.length == 0 ? VALUE_NULL : (uint8_t)key.data[0] };
+    struct value v = {.kind = key.length == 0 ? VALUE_NULL : (uint8_t)key.data[0]};
     int64_t bits = 0;
     if (key.extra_length > 0) return original_value(work, key);
     if (v.kind == VALUE_STRING) return value_string(text_slice(key.data + 1, key.length - 1));
@@ -110,7 +122,7 @@ struct value key_value(struct work *work, struct key key)
     }
     if (v.kind == VALUE_BOOL) return value_bool(key.data[1] != 0);
     if (v.kind != VALUE_NULL) memcpy(&bits, key.data + 1, sizeof bits);
-    return (struct value){ .kind = v.kind, .integer = bits };
+    return (struct value){.kind = v.kind, .integer = bits};
 }
 
 static bool read_text(struct bytes *in, struct value *out)
@@ -135,14 +147,13 @@ static bool read_nested(struct bytes *in, struct value *out, uint32_t depth)
         if (!bytes_take(in, &is_true, 1)) return false;
         *out = value_bool(is_true != 0);
         return true;
-    case VALUE_ARRAY: case VALUE_MAP:
+    case VALUE_ARRAY:
+    case VALUE_MAP:
         if (!bytes_take(in, &count, sizeof count)) return false;
         for (; count > 0; count--)
             if ((kind == VALUE_MAP && !read_text(in, &part)) || !read_nested(in, &part, depth + 1)) return false;
         return true;
-    default:
-        out->kind = kind;
-        return kind < VALUE_UNSET && bytes_take(in, &out->integer, sizeof out->integer);
+    default: out->kind = kind; return kind < VALUE_UNSET && bytes_take(in, &out->integer, sizeof out->integer);
     }
 }
 bool key_read_component(struct bytes *in, struct value *out)

@@ -25,7 +25,7 @@ static inline struct key key_of(struct work *work, struct bytes_buffer *memory, 
     data[0] = VALUE_INT;
     memcpy(data + 1, &v.integer, sizeof v.integer);
     memory->length = KEY_NUMBER_BYTES;
-    return (struct key){ .data = (const char *)data, .length = KEY_NUMBER_BYTES };
+    return (struct key){.data = (const char *)data, .length = KEY_NUMBER_BYTES};
 }
 /* Decodes a key made by key_of() to the original value. Strings borrow from the key. */
 struct value key_value(struct work *work, struct key key);
@@ -59,11 +59,15 @@ static inline uint64_t key_hash(struct key key, uint64_t seed)
     return key_fold(KEY_ODD_2, key_fold(number ^ seed ^ KEY_ODD_1, number ^ tagged ^ KEY_ODD_0));
 }
 
-static inline bool key_is_set(struct key key) { return key.length > 0; }
+static inline bool key_is_set(struct key key)
+{
+    return key.length > 0;
+}
 /* Compares two keys. The tag byte is compared separately because it was just written by a separate store. Loading a
  * word that spans two recent stores causes a store-forwarding stall. */
 static inline bool key_equal(struct key a, struct key b)
 {
     if (a.length == 0 || b.length == 0) return a.length == b.length;
-    return a.data[0] == b.data[0] && text_equal_short(text_slice(a.data + 1, a.length - 1), text_slice(b.data + 1, b.length - 1));
+    return a.data[0] == b.data[0] &&
+           text_equal_short(text_slice(a.data + 1, a.length - 1), text_slice(b.data + 1, b.length - 1));
 }

@@ -10,7 +10,7 @@ struct range {
     int32_t distance;
 };
 
-#define X(range_first, range_last, range_step, range_distance) { range_first, range_last, range_step, range_distance },
+#define X(range_first, range_last, range_step, range_distance) {range_first, range_last, range_step, range_distance},
 static const struct range upper_ranges[] = {
 #include "worker/engine/case_upper.def"
 };
@@ -24,8 +24,10 @@ static uint32_t map_point(const struct range *ranges, size_t count, uint32_t poi
     size_t low = 0, high = count; /* Binary search for the first range that ends at or after `point`. */
     while (low < high) {
         size_t middle = (low + high) / 2;
-        if (ranges[middle].last < point) low = middle + 1;
-        else high = middle;
+        if (ranges[middle].last < point)
+            low = middle + 1;
+        else
+            high = middle;
     }
     if (low == count || point < ranges[low].first || (point - ranges[low].first) % ranges[low].step != 0) return point;
     return (uint32_t)((int64_t)point + ranges[low].distance);

@@ -44,12 +44,25 @@ static void match_open(struct stage *stage, struct store_layout *form)
 {
     struct match *m = stage->context = match_create(stage->op->match);
     form->has_split_rows = true;
-    form->row = (struct store_record){ .values = m->program->captures_count, .bytes = sizeof(struct run) + (m->has_extra ? sizeof(struct run_extra) : 0) };
+    form->row = (struct store_record){.values = m->program->captures_count,
+                                      .bytes = sizeof(struct run) + (m->has_extra ? sizeof(struct run_extra) : 0)};
 }
-static void match_close(struct stage *stage) { match_free(stage->context); }
-static int64_t deadline_after(int64_t from_ms, int64_t ms) { return ms == STORE_NEVER ? ms : from_ms + ms; }
-static struct run *run_at(const struct stage *stage, const struct cell *cell, uint32_t index) { return cell_row_bytes(&stage->store, cell, index); }
-static struct run_extra *extra_of(const struct run *run) { return (struct run_extra *)(uintptr_t)(run + 1); }
+static void match_close(struct stage *stage)
+{
+    match_free(stage->context);
+}
+static int64_t deadline_after(int64_t from_ms, int64_t ms)
+{
+    return ms == STORE_NEVER ? ms : from_ms + ms;
+}
+static struct run *run_at(const struct stage *stage, const struct cell *cell, uint32_t index)
+{
+    return cell_row_bytes(&stage->store, cell, index);
+}
+static struct run_extra *extra_of(const struct run *run)
+{
+    return (struct run_extra *)(uintptr_t)(run + 1);
+}
 
 /* ---- Captures ---- */
 static struct value read_capture(struct offer *offer, const struct program_capture *capture)
@@ -68,9 +81,11 @@ __attribute__((noinline)) static void load_shared_capture(struct offer *offer, c
 static void clear_shared_captures(struct offer *offer)
 {
     const struct match *m = offer->stage->context;
-    for (uint64_t known = offer->shared_ready; known != 0; known &= known - 1) retained_clear(&offer->stage->store.pool, &m->shared[__builtin_ctzll(known)]);
+    for (uint64_t known = offer->shared_ready; known != 0; known &= known - 1)
+        retained_clear(&offer->stage->store.pool, &m->shared[__builtin_ctzll(known)]);
 }
-__attribute__((noinline)) static void capture_per_run(struct offer *offer, const struct step_plan *plan, struct retained *row)
+__attribute__((noinline)) static void capture_per_run(struct offer *offer, const struct step_plan *plan,
+                                                      struct retained *row)
 {
     const struct program_match *program = offer->stage->op->match;
     struct pool *pool = &offer->stage->store.pool;
@@ -79,11 +94,14 @@ __attribute__((noinline)) static void capture_per_run(struct offer *offer, const
         const struct program_capture *capture = &program->captures[plan->captures[i].index];
         struct retained *retained = &row[plan->captures[i].index];
         uint64_t steps_left = work_suspend(work);
-        if (capture->kind == PROGRAM_CAPTURE_COUNT) *retained = (struct retained){ .kind = VALUE_INT, .integer = retained->integer + 1 };
-        else if (capture->kind == PROGRAM_CAPTURE_TIMES) retained_push(pool, retained, work, value_int(offer->p->vm.now_ms));
+        if (capture->kind == PROGRAM_CAPTURE_COUNT)
+            *retained = (struct retained){.kind = VALUE_INT, .integer = retained->integer + 1};
+        else if (capture->kind == PROGRAM_CAPTURE_TIMES)
+            retained_push(pool, retained, work, value_int(offer->p->vm.now_ms));
         else if (program_loop_repeats(program->steps[capture->step].loop) && capture->kind == PROGRAM_CAPTURE_EVENT)
             retained_push(pool, retained, work, read_capture(offer, capture));
-        else retained_set(pool, retained, work, read_capture(offer, capture));
+        else
+            retained_set(pool, retained, work, read_capture(offer, capture));
         work_resume(work, steps_left);
     }
 }
@@ -100,12 +118,14 @@ static void update_deadline(const struct match *m, struct run *run)
     for (uint32_t g = 0; g < m->program->groups_count; g++) {
         if (run->last_step[g] == NO_STEP) continue;
         const struct step_plan *plan = &m->step_plans[run->last_step[g]];
-        int64_t first = deadline_after(extra->first_ms, plan->since_first), last = deadline_after(extra->last_ms, plan->since_last);
+        int64_t first = deadline_after(extra->first_ms, plan->since_first),
+                last = deadline_after(extra->last_ms, plan->since_last);
         if (first < run->deadline_ms) run->deadline_ms = first;
         if (last < run->deadline_ms) run->deadline_ms = last;
     }
 }
-__attribute__((noinline)) static void record_last_event(const struct pipeline *p, const struct match *m, struct run *run)
+__attribute__((noinline)) static void record_last_event(const struct pipeline *p, const struct match *m,
+                                                        struct run *run)
 {
     extra_of(run)->last_ms = p->vm.now_ms;
     extra_of(run)->input_number = p->vm.work.input_number;
@@ -114,9 +134,12 @@ __attribute__((noinline)) static void record_last_event(const struct pipeline *p
 static double bound_of(const struct retained *retained)
 {
     if (LIKELY(retained->kind == VALUE_FLOAT)) return retained->number;
-    return retained->kind == VALUE_INT && retained->integer <= EXACT_MAX && retained->integer >= -EXACT_MAX ? (double)retained->integer : (double)NAN;
+    return retained->kind == VALUE_INT && retained->integer <= EXACT_MAX && retained->integer >= -EXACT_MAX
+               ? (double)retained->integer
+               : (double)NAN;
 }
-static inline void capture(struct offer *offer, const struct match *m, struct retained *row, struct run *run, uint32_t step)
+static inline void capture(struct offer *offer, const struct match *m, struct retained *row, struct run *run,
+                           uint32_t step)
 {
     const struct step_plan *plan = &m->step_plans[step];
     const struct step_capture *at = plan->captures;
@@ -155,7 +178,8 @@ static inline bool test_event(struct offer *offer, const struct program_conditio
     struct pipeline *p = offer->p;
     if (condition->code.count == 0) return true;
     p->vm.event = offer->event;
-    if (condition->predicate != PROGRAM_NONE) return predicate_is_true(p->predicates, &p->vm, predicate_get(p->predicates, condition->predicate));
+    if (condition->predicate != PROGRAM_NONE)
+        return predicate_is_true(p->predicates, &p->vm, predicate_get(p->predicates, condition->predicate));
     return value_is_true(vm_evaluate(&p->vm, &condition->code));
 }
 /* Loads the captures that `code` reads into m->given. Decoding the events of a loop costs steps for each run. Returns
@@ -164,9 +188,11 @@ static bool load_captures(struct offer *offer, const struct program_code *code, 
 {
     const struct match *m = offer->stage->context;
     struct work *work = &offer->p->vm.work;
-    for (const struct instruction *in = &offer->p->program->instructions[code->start], *end = in + code->count; in < end; in++) {
+    for (const struct instruction *in = &offer->p->program->instructions[code->start], *end = in + code->count;
+         in < end; in++) {
         if (in->opcode != OP_GIVEN) continue;
-        if (row[in->a].kind == VALUE_ARRAY && !work_charge(work, row[in->a].length / UNPACKED_BYTES_PER_STEP)) return false;
+        if (row[in->a].kind == VALUE_ARRAY && !work_charge(work, row[in->a].length / UNPACKED_BYTES_PER_STEP))
+            return false;
         m->given[in->a] = retained_get_field(&row[in->a], work);
     }
     return true;
@@ -178,7 +204,9 @@ static bool test_captures(struct offer *offer, const struct program_condition *c
     for (uint32_t i = 0; i < condition->comparisons_count; i++) {
         const struct program_comparison *comparison = &condition->comparisons[i];
         struct value event_value = event_path(&p->vm.work, offer->event, p->program, comparison->path);
-        if (!is_comparison_true(&p->vm.work, comparison->kind, event_value, retained_get_field(&row[comparison->capture], &p->vm.work))) return false;
+        if (!is_comparison_true(&p->vm.work, comparison->kind, event_value,
+                                retained_get_field(&row[comparison->capture], &p->vm.work)))
+            return false;
     }
     if (condition->rest.count == 0) return !work_is_exhausted(&p->vm.work);
     if (!load_captures(offer, &condition->rest, row)) return false;
@@ -188,7 +216,8 @@ static bool test_captures(struct offer *offer, const struct program_condition *c
 }
 /* Tests a condition for one run. The part that depends only on the event is evaluated once and cached in the two
  * bitmaps. */
-static bool test_condition(struct offer *offer, const struct program_condition *condition, const struct retained *row, uint64_t bit, uint64_t *tested, uint64_t *passed)
+static bool test_condition(struct offer *offer, const struct program_condition *condition, const struct retained *row,
+                           uint64_t bit, uint64_t *tested, uint64_t *passed)
 {
     if ((*tested & bit) == 0 && test_event(offer, condition)) *passed |= bit;
     *tested |= bit;
@@ -209,12 +238,18 @@ static double next_above(double finite)
 /* Narrows the prefilter to the run bounds for which the comparison with the event's value is true. */
 static void find_range(struct prefilter *prefilter, enum predicate_kind kind, double event_value)
 {
-    if (kind == PREDICATE_GREATER) prefilter->high = -next_above(-event_value);
-    else if (kind == PREDICATE_LESS) prefilter->low = next_above(event_value);
-    else if (kind == PREDICATE_GREATER_EQUAL) prefilter->high = event_value;
-    else if (kind == PREDICATE_LESS_EQUAL) prefilter->low = event_value;
-    else if (kind == PREDICATE_EQUAL) prefilter->low = prefilter->high = event_value;
-    else prefilter->is_exact = false;
+    if (kind == PREDICATE_GREATER)
+        prefilter->high = -next_above(-event_value);
+    else if (kind == PREDICATE_LESS)
+        prefilter->low = next_above(event_value);
+    else if (kind == PREDICATE_GREATER_EQUAL)
+        prefilter->high = event_value;
+    else if (kind == PREDICATE_LESS_EQUAL)
+        prefilter->low = event_value;
+    else if (kind == PREDICATE_EQUAL)
+        prefilter->low = prefilter->high = event_value;
+    else
+        prefilter->is_exact = false;
 }
 static inline void compute_prefilter(struct offer *offer, const struct match *m, uint32_t at)
 {
@@ -222,22 +257,26 @@ static inline void compute_prefilter(struct offer *offer, const struct match *m,
     const struct program_condition *condition = &next->condition;
     struct prefilter *prefilter = &m->prefilters[at];
     offer->prefilters_ready |= UINT64_C(1) << at;
-    if (m->step_plans[at].shares_prefilter) { /* Eager prefilters are computed in step order, so the previous one is ready. */
+    if (m->step_plans[at]
+            .shares_prefilter) { /* Eager prefilters are computed in step order, so the previous one is ready. */
         /* Copy field by field. A vector load of freshly written fields would stall the CPU. */
-        *prefilter = (struct prefilter){ prefilter[-1].low, prefilter[-1].high, prefilter[-1].is_exact };
+        *prefilter = (struct prefilter){prefilter[-1].low, prefilter[-1].high, prefilter[-1].is_exact};
         return;
     }
     if (next->input != offer->input || !test_event(offer, condition)) {
-        *prefilter = (struct prefilter){ .low = INFINITY, .high = -INFINITY };
+        *prefilter = (struct prefilter){.low = INFINITY, .high = -INFINITY};
         return;
     }
     *prefilter = MATCH_PREFILTER_ALL;
     prefilter->is_exact = condition->comparisons_count <= 1 && condition->rest.count == 0;
     if (condition->comparisons_count == 0) return;
-    struct value event_value = event_path(&offer->p->vm.work, offer->event, offer->p->program, condition->comparisons[0].path);
-    double number = bound_of(&(struct retained){ .kind = event_value.kind, .integer = event_value.integer });
-    if (isnan(number)) prefilter->is_exact = false;
-    else find_range(prefilter, condition->comparisons[0].kind, number);
+    struct value event_value =
+        event_path(&offer->p->vm.work, offer->event, offer->p->program, condition->comparisons[0].path);
+    double number = bound_of(&(struct retained){.kind = event_value.kind, .integer = event_value.integer});
+    if (isnan(number))
+        prefilter->is_exact = false;
+    else
+        find_range(prefilter, condition->comparisons[0].kind, number);
 }
 
 /* ---- Runs ---- */
@@ -250,7 +289,9 @@ static bool is_negated(struct offer *offer, const struct retained *row, const st
     for (uint32_t i = 0; i < program->negations_count; i++) {
         const struct program_negation *negation = &program->negations[i];
         bool is_active = negation->input == offer->input && (negation->active & last) != 0;
-        if (is_active && test_condition(offer, &negation->condition, row, UINT64_C(1) << i, &offer->negations_tested, &offer->negations_passed)) return true;
+        if (is_active && test_condition(offer, &negation->condition, row, UINT64_C(1) << i, &offer->negations_tested,
+                                        &offer->negations_passed))
+            return true;
     }
     return false;
 }
@@ -259,13 +300,18 @@ static bool is_in_time(const struct program_step *step, const struct run_extra *
     if (step->within_ms > 0 && now_ms > extra->first_ms + step->within_ms) return false;
     return step->since_previous_ms == 0 || now_ms <= extra->last_ms + step->since_previous_ms;
 }
-static bool step_accepts(struct offer *offer, const struct retained *row, const struct run *run, uint32_t index, bool is_repetition)
+static bool step_accepts(struct offer *offer, const struct retained *row, const struct run *run, uint32_t index,
+                         bool is_repetition)
 {
     const struct program_step *step = &offer->stage->op->match->steps[index];
     const struct match *m = offer->stage->context;
-    if (step->input != offer->input || (run != NULL && m->has_extra && !is_in_time(step, extra_of(run), offer->p->vm.now_ms))) return false;
-    if (!test_condition(offer, &step->condition, row, UINT64_C(1) << index, &offer->steps_tested, &offer->steps_passed)) return false;
-    return !is_repetition || (test_event(offer, &step->repeat_condition) && test_captures(offer, &step->repeat_condition, row));
+    if (step->input != offer->input ||
+        (run != NULL && m->has_extra && !is_in_time(step, extra_of(run), offer->p->vm.now_ms)))
+        return false;
+    if (!test_condition(offer, &step->condition, row, UINT64_C(1) << index, &offer->steps_tested, &offer->steps_passed))
+        return false;
+    return !is_repetition ||
+           (test_event(offer, &step->repeat_condition) && test_captures(offer, &step->repeat_condition, row));
 }
 /* Returns the step of `group` that accepts the event, or PROGRAM_NONE. The next required step has priority. The
  * optional steps before it are tried next, and the current loop is tried last. */
@@ -273,12 +319,14 @@ static uint32_t step_for(struct offer *offer, const struct retained *row, const 
 {
     const struct match *m = offer->stage->context;
     uint32_t at = run->last_step[group], end = m->group_steps[group + 1];
-    if (at == NO_STEP) return step_accepts(offer, row, run, m->group_steps[group], false) ? m->group_steps[group] : PROGRAM_NONE;
+    if (at == NO_STEP)
+        return step_accepts(offer, row, run, m->group_steps[group], false) ? m->group_steps[group] : PROGRAM_NONE;
     uint32_t required = m->step_plans[at].required;
     if (required < end && step_accepts(offer, row, run, required, false)) return required;
     for (uint32_t i = at + 1; i < required; i++)
         if (step_accepts(offer, row, run, i, false)) return i;
-    return program_loop_repeats(m->program->steps[at].loop) && step_accepts(offer, row, run, at, true) ? at : PROGRAM_NONE;
+    return program_loop_repeats(m->program->steps[at].loop) && step_accepts(offer, row, run, at, true) ? at
+                                                                                                       : PROGRAM_NONE;
 }
 static uint32_t next_step(struct offer *offer, const struct retained *row, const struct run *run)
 {
@@ -286,12 +334,14 @@ static uint32_t next_step(struct offer *offer, const struct retained *row, const
     uint32_t step = PROGRAM_NONE;
     if (m->program->groups_count == 1) return step_for(offer, row, run, 0);
     for (uint32_t g = 0; g < m->program->groups_count && step == PROGRAM_NONE; g++)
-        if (run->last_step[g] == NO_STEP || (m->final_steps >> run->last_step[g] & 1) == 0) step = step_for(offer, row, run, g);
+        if (run->last_step[g] == NO_STEP || (m->final_steps >> run->last_step[g] & 1) == 0)
+            step = step_for(offer, row, run, g);
     return step;
 }
 /* Tries to keep an expired run alive by dropping the oldest events of its leading loop. At least one event must remain.
  * Returns false if the run is still expired. */
-__attribute__((noinline)) static bool drop_oldest_events(struct pipeline *p, struct stage *stage, struct retained *row, struct run *run)
+__attribute__((noinline)) static bool drop_oldest_events(struct pipeline *p, struct stage *stage, struct retained *row,
+                                                         struct run *run)
 {
     const struct match *m = stage->context;
     struct pool *pool = &stage->store.pool;
@@ -306,8 +356,10 @@ __attribute__((noinline)) static bool drop_oldest_events(struct pipeline *p, str
     for (uint32_t i = 0; i < m->program->captures_count; i++) {
         const struct program_capture *capture = &m->program->captures[i];
         if (capture->step > 0) continue;
-        if (capture->kind == PROGRAM_CAPTURE_COUNT) row[i].integer -= dropped;
-        else if (capture->kind == PROGRAM_CAPTURE_TIMES || capture->kind == PROGRAM_CAPTURE_EVENT) retained_shift(pool, &row[i], &p->vm.work, dropped);
+        if (capture->kind == PROGRAM_CAPTURE_COUNT)
+            row[i].integer -= dropped;
+        else if (capture->kind == PROGRAM_CAPTURE_TIMES || capture->kind == PROGRAM_CAPTURE_EVENT)
+            retained_shift(pool, &row[i], &p->vm.work, dropped);
     }
     return true;
 }
@@ -319,12 +371,14 @@ static bool is_full(const struct match *m, const struct retained *row, uint32_t 
 {
     return m->counts[step] != PROGRAM_NONE && row[m->counts[step]].integer >= LIMIT_MATCH_LOOP_EVENTS_MAX;
 }
-__attribute__((always_inline)) static inline void advance(struct offer *offer, struct retained *row, struct run *run, uint32_t step)
+__attribute__((always_inline)) static inline void advance(struct offer *offer, struct retained *row, struct run *run,
+                                                          uint32_t step)
 {
     const struct match *m = offer->stage->context;
     offer->p->is_buffered = true;
     capture(offer, m, row, run, step);
-    bool is_matched = LIKELY(m->program->groups_count == 1) ? m->step_plans[step].is_match : is_complete(m, run) && !m->program->is_absence;
+    bool is_matched = LIKELY(m->program->groups_count == 1) ? m->step_plans[step].is_match
+                                                            : is_complete(m, run) && !m->program->is_absence;
     run->is_matched = is_matched;
     run->is_finished = is_matched & m->matches_once;
 }
@@ -339,8 +393,10 @@ __attribute__((noinline)) static void offer_to_run(struct offer *offer, struct r
     if (has_consumed_event(offer, run)) return;
     run->is_finished = !is_alive(offer->p, offer->stage, row, run) || is_negated(offer, row, run);
     uint32_t step = run->is_finished ? PROGRAM_NONE : next_step(offer, row, run);
-    if (step != PROGRAM_NONE && is_full(offer->stage->context, row, step)) offer->stage->store.evicted++;
-    else if (step != PROGRAM_NONE) advance(offer, row, run, step);
+    if (step != PROGRAM_NONE && is_full(offer->stage->context, row, step))
+        offer->stage->store.evicted++;
+    else if (step != PROGRAM_NONE)
+        advance(offer, row, run, step);
     offer->is_consumed |= step == 0 && offer->stage->op->match->groups_count == 1;
 }
 static uint32_t first_step(struct offer *offer)
@@ -348,7 +404,10 @@ static uint32_t first_step(struct offer *offer)
     const struct match *m = offer->stage->context;
     const struct program_step *first = m->program->steps;
     if (LIKELY(m->has_simple_start))
-        return first->input == offer->input && test_event(offer, &first->condition) && !work_is_exhausted(&offer->p->vm.work) ? 0 : PROGRAM_NONE;
+        return first->input == offer->input && test_event(offer, &first->condition) &&
+                       !work_is_exhausted(&offer->p->vm.work)
+                   ? 0
+                   : PROGRAM_NONE;
     for (uint32_t g = 0; g < m->program->groups_count; g++)
         if (step_accepts(offer, m->initial_captures, NULL, m->group_steps[g], false)) return m->group_steps[g];
     return PROGRAM_NONE;
@@ -358,7 +417,9 @@ static uint32_t first_step(struct offer *offer)
 static void prune_runs(struct pipeline *p, struct stage *stage, struct cell *cell)
 {
     uint32_t count = 0;
-    while (count < cell->rows_count && !is_alive(p, stage, cell_row(&stage->store, cell, count), run_at(stage, cell, count))) count++;
+    while (count < cell->rows_count &&
+           !is_alive(p, stage, cell_row(&stage->store, cell, count), run_at(stage, cell, count)))
+        count++;
     if (cell->rows_count - count == LIMIT_MATCH_RUNS_MAX) {
         stage->store.evicted++;
         count++;
@@ -368,14 +429,17 @@ static void prune_runs(struct pipeline *p, struct stage *stage, struct cell *cel
 static struct cell *begin_run(struct offer *offer, struct key key, struct cell *cell, uint32_t step)
 {
     struct store *store = &offer->stage->store;
-    if (cell == NULL) cell = store_get_or_create(store, key);
-    else prune_runs(offer->p, offer->stage, cell);
+    if (cell == NULL)
+        cell = store_get_or_create(store, key);
+    else
+        prune_runs(offer->p, offer->stage, cell);
     struct retained *row = cell_push(store, cell);
     struct run *run = run_at(offer->stage, cell, cell->rows_count - 1);
     const struct match *m = offer->stage->context;
     memcpy(row, m->initial_captures, m->program->captures_count * sizeof *row);
     run->deadline_ms = deadline_after(offer->p->vm.now_ms, m->length_ms);
-    if (UNLIKELY(m->has_extra)) *extra_of(run) = (struct run_extra){ .first_ms = offer->p->vm.now_ms, .created_tick = store->tick };
+    if (UNLIKELY(m->has_extra))
+        *extra_of(run) = (struct run_extra){.first_ms = offer->p->vm.now_ms, .created_tick = store->tick};
     memset(run->last_step, NO_STEP, sizeof run->last_step);
     advance(offer, row, run, step);
     return cell;
@@ -392,21 +456,25 @@ static bool add_parts(struct pipeline *p, const struct match *m, const struct re
         const struct retained *part = &row[m->events[i]];
         /* Skip unnamed steps and optional steps that matched no event. */
         if (step->name.length == 0 || retained_is_missing(part)) continue;
-        parts[event->fields_count++] = (struct value_member){ .key = step->name, .value = retained_get(part, &p->vm.work) };
+        parts[event->fields_count++] =
+            (struct value_member){.key = step->name, .value = retained_get(part, &p->vm.work)};
     }
     return true;
 }
 static void emit_match(struct pipeline *p, struct stage *stage, struct key key, const struct retained *row)
 {
     const struct match *m = stage->context;
-    struct event_captures captures = { .slots = m->slots, .values = row };
+    struct event_captures captures = {.slots = m->slots, .values = row};
     struct event event;
     event_init(&event, stage->op->type, p->vm.now_ms);
     event.has_parts = true;
     if (!m->program->is_whole) event.captures = &captures;
     if (!m->program->is_whole || add_parts(p, m, row, &event)) stage_emit(p, stage, key, &event);
 }
-static bool is_run_finished(const void *run) { return ((const struct run *)run)->is_finished; }
+static bool is_run_finished(const void *run)
+{
+    return ((const struct run *)run)->is_finished;
+}
 
 static uint64_t loop_bytes(const struct match *m, const struct retained *row)
 {
@@ -417,10 +485,11 @@ static uint64_t loop_bytes(const struct match *m, const struct retained *row)
 }
 
 /* Emits the matches in the given range of runs, oldest first, and then removes the finished runs. */
-__attribute__((noinline)) static void finish_runs(struct pipeline *p, struct stage *stage, struct cell *cell, uint32_t first, uint32_t end)
+__attribute__((noinline)) static void finish_runs(struct pipeline *p, struct stage *stage, struct cell *cell,
+                                                  uint32_t first, uint32_t end)
 {
     const struct match *m = stage->context;
-    struct key key = { 0 };
+    struct key key = {0};
     struct work_mark mark = work_mark(&p->vm.work);
     uint64_t bytes = 0;
     if (stage->op->code.count > 0) key = cell_key(&stage->store, cell);
@@ -428,8 +497,10 @@ __attribute__((noinline)) static void finish_runs(struct pipeline *p, struct sta
         struct run *run = run_at(stage, cell, i);
         const struct retained *row = cell_row(&stage->store, cell, i);
         if (!run->is_matched) continue;
-        if (bytes < LIMIT_MATCH_LOOP_BYTES_MAX) emit_match(p, stage, key, row);
-        else stage->store.evicted++;
+        if (bytes < LIMIT_MATCH_LOOP_BYTES_MAX)
+            emit_match(p, stage, key, row);
+        else
+            stage->store.evicted++;
         if (m->captures_loops) bytes += loop_bytes(m, row);
         run->is_matched = false;
         work_reclaim(&p->vm.work, mark);
@@ -457,8 +528,10 @@ __attribute__((noinline)) static void schedule_absence(struct pipeline *p, struc
 static void schedule_expiry(struct pipeline *p, struct stage *stage, struct cell *cell, const struct run *run)
 {
     bool is_next = run->deadline_ms != STORE_NEVER && (cell->due_ms == STORE_NEVER || run->deadline_ms >= cell->due_ms);
-    if (UNLIKELY(stage->op->match->is_absence)) schedule_absence(p, stage, cell);
-    else if (is_next) stage_set_due(p, stage, cell, run->deadline_ms + 1);
+    if (UNLIKELY(stage->op->match->is_absence))
+        schedule_absence(p, stage, cell);
+    else if (is_next)
+        stage_set_due(p, stage, cell, run->deadline_ms + 1);
 }
 static void match_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
@@ -474,8 +547,10 @@ static void match_on_timer(struct pipeline *p, struct stage *stage, struct cell 
         has_matched |= is_match;
     }
     finish_runs(p, stage, cell, 0, cell->rows_count);
-    if (cell->rows_count == 0) store_remove(&stage->store, cell);
-    else schedule_expiry(p, stage, cell, run_at(stage, cell, cell->rows_count - 1));
+    if (cell->rows_count == 0)
+        store_remove(&stage->store, cell);
+    else
+        schedule_expiry(p, stage, cell, run_at(stage, cell, cell->rows_count - 1));
 }
 
 /* ---- Event processing ---- */
@@ -507,14 +582,17 @@ static void offer_to_run_at(struct offer *offer, struct cell *cell, uint32_t ind
     const struct match *m = offer->stage->context;
     struct retained *captures = cell_row(&offer->stage->store, cell, index);
     bool is_accepted = false;
-    if (offer->p->vm.now_ms <= run->deadline_ms && (m->linear_steps >> (run->last_step[0] % MATCH_PREFILTERS) & 1) != 0) {
+    if (offer->p->vm.now_ms <= run->deadline_ms &&
+        (m->linear_steps >> (run->last_step[0] % MATCH_PREFILTERS) & 1) != 0) {
         if ((offer->prefilters_ready >> run->last_step[0] & 1) == 0) compute_prefilter(offer, m, run->last_step[0]);
         const struct prefilter *prefilter = &m->prefilters[run->last_step[0]];
         if (run->bound < prefilter->low || run->bound > prefilter->high || has_consumed_event(offer, run)) return;
         is_accepted = prefilter->is_exact && !isnan(run->bound);
     }
-    if (LIKELY(is_accepted)) advance(offer, captures, run, run->last_step[0] + 1u);
-    else offer_to_run(offer, captures, run);
+    if (LIKELY(is_accepted))
+        advance(offer, captures, run, run->last_step[0] + 1u);
+    else
+        offer_to_run(offer, captures, run);
     bool is_done = run->is_finished | run->is_matched;
     offer->first = is_done && offer->first > index ? index : offer->first;
     offer->end = is_done ? index + 1 : offer->end;
@@ -532,10 +610,13 @@ static void offer_to_runs(struct offer *offer, struct cell *cell)
     /* The newest runs are the most likely to advance. */
     store_prefetch(cell_row(&stage->store, cell, count < 2 ? 0 : count - 2));
     store_prefetch(cell_row(&stage->store, cell, count));
-    for (uint32_t steps = m->linear_steps & m->eager_steps; steps != 0; steps &= steps - 1) compute_prefilter(offer, m, (uint32_t)__builtin_ctz(steps));
-    for (uint32_t steps = m->linear_steps & ~m->eager_steps; steps != 0; steps &= steps - 1) m->prefilters[__builtin_ctz(steps)] = MATCH_PREFILTER_ALL;
+    for (uint32_t steps = m->linear_steps & m->eager_steps; steps != 0; steps &= steps - 1)
+        compute_prefilter(offer, m, (uint32_t)__builtin_ctz(steps));
+    for (uint32_t steps = m->linear_steps & ~m->eager_steps; steps != 0; steps &= steps - 1)
+        m->prefilters[__builtin_ctz(steps)] = MATCH_PREFILTER_ALL;
     for (uint32_t first = 0; first < count; first += 64) {
-        for (uint64_t left = candidate_runs(offer, runs + first * run_bytes, count - first < 64 ? count - first : 64); left != 0; left &= left - 1) {
+        for (uint64_t left = candidate_runs(offer, runs + first * run_bytes, count - first < 64 ? count - first : 64);
+             left != 0; left &= left - 1) {
             uint32_t index = first + (uint32_t)__builtin_ctzll(left);
             offer_to_run_at(offer, cell, index, (struct run *)(void *)(runs + index * run_bytes));
         }
@@ -548,8 +629,8 @@ static bool match_on_event(struct pipeline *p, struct stage *stage, const struct
     const struct program_operator *op = stage->op;
     const struct match *m = stage->context;
     const uint32_t *links = m->program->links;
-    struct offer offer = { .p = p, .stage = stage, .event = event, .input = p->input };
-    struct key key = { 0 };
+    struct offer offer = {.p = p, .stage = stage, .event = event, .input = p->input};
+    struct key key = {0};
     struct cell *cell = NULL;
     bool is_linked = links != NULL;
     if (LIKELY(op->code.count > 0)) key = key_at(&offer, &op->code, op->path);
@@ -580,7 +661,9 @@ static bool are_steps_valid(const struct match *m, const struct run *run)
     bool has_begun = false;
     for (uint32_t g = 0; g < PROGRAM_GROUPS_MAX; g++) {
         if (run->last_step[g] == NO_STEP) continue;
-        if (g >= m->program->groups_count || run->last_step[g] < m->group_steps[g] || run->last_step[g] >= m->group_steps[g + 1]) return false;
+        if (g >= m->program->groups_count || run->last_step[g] < m->group_steps[g] ||
+            run->last_step[g] >= m->group_steps[g + 1])
+            return false;
         has_begun = true;
     }
     return has_begun;
@@ -588,18 +671,27 @@ static bool are_steps_valid(const struct match *m, const struct run *run)
 static bool is_capture_valid(const struct match *m, uint32_t index, const struct retained *retained)
 {
     const struct program_capture *capture = &m->program->captures[index];
-    bool is_growing = capture->kind == PROGRAM_CAPTURE_EVENT && program_loop_repeats(m->program->steps[capture->step].loop);
+    bool is_growing =
+        capture->kind == PROGRAM_CAPTURE_EVENT && program_loop_repeats(m->program->steps[capture->step].loop);
     if (capture->kind == PROGRAM_CAPTURE_COUNT)
-        return retained->kind == VALUE_NULL || (retained->kind == VALUE_INT && retained->integer >= 0 && retained->integer <= LIMIT_MATCH_LOOP_EVENTS_MAX);
-    return (!is_growing && capture->kind != PROGRAM_CAPTURE_TIMES) || retained->kind == VALUE_NULL || (retained->kind == VALUE_ARRAY && !retained->is_source);
+        return retained->kind == VALUE_NULL || (retained->kind == VALUE_INT && retained->integer >= 0 &&
+                                                retained->integer <= LIMIT_MATCH_LOOP_EVENTS_MAX);
+    return (!is_growing && capture->kind != PROGRAM_CAPTURE_TIMES) || retained->kind == VALUE_NULL ||
+           (retained->kind == VALUE_ARRAY && !retained->is_source);
 }
-static bool is_run_valid(const struct pipeline *p, const struct stage *stage, const struct retained *row, const struct run *run)
+static bool is_run_valid(const struct pipeline *p, const struct stage *stage, const struct retained *row,
+                         const struct run *run)
 {
     static const uint8_t cleared_flags[2]; /* is_finished and is_matched must both be false in a snapshot. */
     const struct match *m = stage->context;
-    if (memcmp(&run->is_finished, cleared_flags, sizeof cleared_flags) != 0 || run->input >= m->program->inputs_count || !are_steps_valid(m, run)) return false;
-    if (run->deadline_ms != STORE_NEVER && (run->deadline_ms < CLOCK_MS_MIN || run->deadline_ms > CLOCK_MS_MAX + LIMIT_VPL_DURATION_MS_MAX)) return false;
-    if (m->has_extra && (!state_is_past(p, extra_of(run)->first_ms) || !state_is_past(p, extra_of(run)->last_ms))) return false;
+    if (memcmp(&run->is_finished, cleared_flags, sizeof cleared_flags) != 0 || run->input >= m->program->inputs_count ||
+        !are_steps_valid(m, run))
+        return false;
+    if (run->deadline_ms != STORE_NEVER &&
+        (run->deadline_ms < CLOCK_MS_MIN || run->deadline_ms > CLOCK_MS_MAX + LIMIT_VPL_DURATION_MS_MAX))
+        return false;
+    if (m->has_extra && (!state_is_past(p, extra_of(run)->first_ms) || !state_is_past(p, extra_of(run)->last_ms)))
+        return false;
     for (uint32_t i = 0; i < m->program->captures_count; i++)
         if (!is_capture_valid(m, i, &row[i])) return false;
     return true;
@@ -607,10 +699,15 @@ static bool is_run_valid(const struct pipeline *p, const struct stage *stage, co
 static bool match_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
 {
     bool is_key_forwarded = stage->op->code.count > 0; /* The key is decoded only if it is passed downstream. */
-    if (cell->rows_count == 0 || cell->rows_count > LIMIT_MATCH_RUNS_MAX || !state_has_values(stage, cell)) return false;
+    if (cell->rows_count == 0 || cell->rows_count > LIMIT_MATCH_RUNS_MAX || !state_has_values(stage, cell))
+        return false;
     for (uint32_t i = 0; i < cell->rows_count; i++)
         if (!is_run_valid(p, stage, cell_row(&stage->store, cell, i), run_at(stage, cell, i))) return false;
     return !is_key_forwarded || key_is_valid(cell_key(&stage->store, cell));
 }
 
-const struct operator_class match_class = { .open = match_open, .close = match_close, .on_event = match_on_event, .on_timer = match_on_timer, .validate = match_validate };
+const struct operator_class match_class = {.open = match_open,
+                                           .close = match_close,
+                                           .on_event = match_on_event,
+                                           .on_timer = match_on_timer,
+                                           .validate = match_validate};

@@ -5,7 +5,10 @@
 #include "worker/engine/store.h"
 
 /* ---- Transitions and lifetimes ---- */
-static int64_t shorter(int64_t a, int64_t b_ms) { return b_ms > 0 && b_ms < a ? b_ms : a; }
+static int64_t shorter(int64_t a, int64_t b_ms)
+{
+    return b_ms > 0 && b_ms < a ? b_ms : a;
+}
 
 /* Computes how long a run can stay at step `at`. An incomplete run expires with the earliest time limit of the steps
  * that it still requires. A complete run expires with the time limit of the last step. */
@@ -15,22 +18,27 @@ static void find_lifetime(const struct match *m, uint32_t at, uint32_t end)
     struct step_plan *plan = &m->step_plans[at];
     uint32_t next = plan->required;
     plan->since_first = plan->since_last = STORE_NEVER;
-    for (uint32_t i = next; i < end; i = m->step_plans[i].required) plan->since_first = shorter(plan->since_first, steps[i].within_ms);
+    for (uint32_t i = next; i < end; i = m->step_plans[i].required)
+        plan->since_first = shorter(plan->since_first, steps[i].within_ms);
     if (next < end && next == at + 1) plan->since_last = shorter(plan->since_last, steps[next].since_previous_ms);
     if (next == end) plan->since_first = shorter(plan->since_first, steps[end - 1].within_ms);
-    if (next == end && !m->program->is_absence) plan->since_last = shorter(plan->since_last, steps[end - 1].since_previous_ms);
+    if (next == end && !m->program->is_absence)
+        plan->since_last = shorter(plan->since_last, steps[end - 1].since_previous_ms);
 }
 /* Returns true if both steps make the same single comparison, possibly against different captures. */
 static bool has_same_comparison(const struct program_step *a, const struct program_step *b)
 {
     const struct program_condition *x = &a->condition, *y = &b->condition;
-    if (a->input != b->input || x->comparisons_count != 1 || y->comparisons_count != 1 || x->rest.count > 0 || y->rest.count > 0) return false;
+    if (a->input != b->input || x->comparisons_count != 1 || y->comparisons_count != 1 || x->rest.count > 0 ||
+        y->rest.count > 0)
+        return false;
     return x->comparisons[0].kind == y->comparisons[0].kind && x->comparisons[0].path == y->comparisons[0].path;
 }
 static void classify_step(struct match *m, uint32_t at)
 {
     const struct program_match *program = m->program;
-    bool is_linear = program->groups_count == 1 && m->step_plans[at].required == at + 1 && at + 1 < program->steps_count;
+    bool is_linear =
+        program->groups_count == 1 && m->step_plans[at].required == at + 1 && at + 1 < program->steps_count;
     is_linear &= !program_loop_repeats(program->steps[at].loop);
     for (uint32_t i = 0; i < program->negations_count; i++) is_linear &= (program->negations[i].active >> at & 1) == 0;
     m->step_plans[at].bound = PROGRAM_NONE;
@@ -68,10 +76,12 @@ static void plan_run_layout(struct match *m)
 {
     const struct program_match *program = m->program;
     m->length_ms = m->step_plans[0].since_first;
-    m->has_extra = program->inputs_count > 1 || program->groups_count > 1 || m->times != PROGRAM_NONE || program->is_absence;
+    m->has_extra =
+        program->inputs_count > 1 || program->groups_count > 1 || m->times != PROGRAM_NONE || program->is_absence;
     for (uint32_t i = 0; i < program->steps_count; i++) {
         int64_t within_ms = program->steps[i].within_ms;
-        m->has_extra |= m->step_plans[i].since_last != STORE_NEVER || m->step_plans[i].since_first != m->length_ms || (within_ms > 0 && within_ms != m->length_ms);
+        m->has_extra |= m->step_plans[i].since_last != STORE_NEVER || m->step_plans[i].since_first != m->length_ms ||
+                        (within_ms > 0 && within_ms != m->length_ms);
     }
 }
 
@@ -80,14 +90,18 @@ static void plan_run_layout(struct match *m)
 static bool is_shared(const struct program_match *program, uint32_t index)
 {
     const struct program_capture *capture = &program->captures[index];
-    bool is_growing = program_loop_repeats(program->steps[capture->step].loop) && capture->kind == PROGRAM_CAPTURE_EVENT;
-    return index < MATCH_SHARED_MAX && !is_growing && capture->kind != PROGRAM_CAPTURE_COUNT && capture->kind != PROGRAM_CAPTURE_TIMES;
+    bool is_growing =
+        program_loop_repeats(program->steps[capture->step].loop) && capture->kind == PROGRAM_CAPTURE_EVENT;
+    return index < MATCH_SHARED_MAX && !is_growing && capture->kind != PROGRAM_CAPTURE_COUNT &&
+           capture->kind != PROGRAM_CAPTURE_TIMES;
 }
 static uint32_t first_equivalent(const struct program_match *program, uint32_t index)
 {
     const struct program_capture *capture = &program->captures[index];
     for (uint32_t i = 0; i < index; i++)
-        if (is_shared(program, i) && program->captures[i].kind == capture->kind && program->captures[i].path == capture->path) return i;
+        if (is_shared(program, i) && program->captures[i].kind == capture->kind &&
+            program->captures[i].path == capture->path)
+            return i;
     return index;
 }
 static void sort_captures(struct match *m)
@@ -98,7 +112,8 @@ static void sort_captures(struct match *m)
             struct step_plan *plan = &m->step_plans[program->captures[i].step];
             if (is_shared(program, i) != (pass == 0)) continue;
             plan->captures = mem_realloc_array(plan->captures, plan->captures_count + 1, sizeof *plan->captures);
-            plan->captures[plan->captures_count++] = (struct step_capture){ .index = i, .shared = first_equivalent(program, i) };
+            plan->captures[plan->captures_count++] =
+                (struct step_capture){.index = i, .shared = first_equivalent(program, i)};
             plan->shared_count += pass == 0;
         }
     }
@@ -114,11 +129,15 @@ static void find_captures(struct match *m)
         bool is_any = program->steps[capture->step].loop == PROGRAM_LOOP_ANY;
         if (capture->kind == PROGRAM_CAPTURE_COUNT) m->counts[capture->step] = i;
         if (capture->kind == PROGRAM_CAPTURE_EVENT) m->events[capture->step] = i;
-        m->captures_loops |= capture->kind == PROGRAM_CAPTURE_EVENT && program_loop_repeats(program->steps[capture->step].loop);
+        m->captures_loops |=
+            capture->kind == PROGRAM_CAPTURE_EVENT && program_loop_repeats(program->steps[capture->step].loop);
         if (capture->kind == PROGRAM_CAPTURE_TIMES) m->times = i;
-        if (capture->kind == PROGRAM_CAPTURE_COUNT && is_any) m->initial_captures[i].kind = VALUE_INT;
-        else if (capture->kind == PROGRAM_CAPTURE_EVENT && is_any) m->initial_captures[i] = (struct retained){ .kind = VALUE_ARRAY, .length = sizeof(uint32_t) };
-        else if (is_shared(program, i)) m->initial_captures[i].kind = VALUE_UNSET;
+        if (capture->kind == PROGRAM_CAPTURE_COUNT && is_any)
+            m->initial_captures[i].kind = VALUE_INT;
+        else if (capture->kind == PROGRAM_CAPTURE_EVENT && is_any)
+            m->initial_captures[i] = (struct retained){.kind = VALUE_ARRAY, .length = sizeof(uint32_t)};
+        else if (is_shared(program, i))
+            m->initial_captures[i].kind = VALUE_UNSET;
     }
     sort_captures(m);
 }
@@ -127,7 +146,8 @@ static void find_captures(struct match *m)
 struct match *match_create(const struct program_match *program)
 {
     struct match *m = mem_zalloc(sizeof *m);
-    *m = (struct match){ .program = program, .times = PROGRAM_NONE, .slots = event_slots_create(program->reads, program->reads_count) };
+    *m = (struct match){
+        .program = program, .times = PROGRAM_NONE, .slots = event_slots_create(program->reads, program->reads_count)};
     m->step_plans = mem_zalloc_array(program->steps_count, sizeof *m->step_plans);
     m->prefilters = mem_zalloc_array(MATCH_PREFILTERS, sizeof *m->prefilters);
     for (uint32_t i = 0; i < MATCH_PREFILTERS; i++) m->prefilters[i] = MATCH_PREFILTER_ALL;
@@ -141,10 +161,12 @@ struct match *match_create(const struct program_match *program)
     plan_run_layout(m);
     m->matches_once = program->groups_count > 1 || !program_loop_repeats(program->steps[program->steps_count - 1].loop);
     const struct program_condition *first = &program->steps[0].condition;
-    m->has_simple_start = program->groups_count == 1 && !program_loop_repeats(program->steps[0].loop) && first->comparisons_count == 0 && first->rest.count == 0;
+    m->has_simple_start = program->groups_count == 1 && !program_loop_repeats(program->steps[0].loop) &&
+                          first->comparisons_count == 0 && first->rest.count == 0;
     m->affects_runs = mem_zalloc_array(program->inputs_count, sizeof *m->affects_runs);
     for (uint32_t i = 0; i < program->steps_count; i++)
-        m->affects_runs[program->steps[i].input] |= i > 0 || program_loop_repeats(program->steps[i].loop) || program->groups_count > 1;
+        m->affects_runs[program->steps[i].input] |=
+            i > 0 || program_loop_repeats(program->steps[i].loop) || program->groups_count > 1;
     for (uint32_t i = 0; i < program->negations_count; i++) m->affects_runs[program->negations[i].input] = true;
     return m;
 }

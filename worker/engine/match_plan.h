@@ -15,7 +15,9 @@ struct step_plan { /* Describes the runs whose last matched step is this step. *
     uint32_t required; /* The next required step in the group, or the end of the group. */
     uint32_t bound; /* The capture used in the next step's first comparison, or PROGRAM_NONE. */
     /* The values captured from this step's event. Those cached in match.shared come first. */
-    struct step_capture { uint32_t index, shared; } *captures;
+    struct step_capture {
+        uint32_t index, shared;
+    } * captures;
     uint32_t captures_count, shared_count;
     uint32_t group;
     bool is_match; /* Reaching this step completes the match. Used only for patterns with one group. */
@@ -27,11 +29,12 @@ struct prefilter { /* A range check, computed from the current event, that quick
     bool is_exact; /* Passing the range check implies that the whole condition is true. */
 };
 #define MATCH_PREFILTERS 32u /* Equals the maximum number of steps. */
-#define MATCH_PREFILTER_ALL ((struct prefilter){ .low = -INFINITY, .high = INFINITY })
+#define MATCH_PREFILTER_ALL ((struct prefilter){.low = -INFINITY, .high = INFINITY})
 struct match {
     const struct program_match *program;
     struct step_plan *step_plans;
-    struct prefilter *prefilters; /* One per step, for the current event. A prefilter passes all runs until it is computed. */
+    struct prefilter
+        *prefilters; /* One per step, for the current event. A prefilter passes all runs until it is computed. */
     /* Values captured from the current event. Equivalent captures use the slot of the first one. */
     struct retained *shared;
     /* Bitmap of the steps whose only transition is to the next step (no loop, optional step or negation). */

@@ -60,7 +60,8 @@ void natural_subtract(struct natural *out, const struct natural *a, const struct
     INVARIANT(out->count <= NATURAL_LIMBS_MAX);
     uint64_t borrow = 0;
     for (uint32_t i = 0; i < out->count; i++) {
-        uint128 difference = (uint128)limb_at(a, out->limb_offset + (int32_t)i) - limb_at(b, out->limb_offset + (int32_t)i) - borrow;
+        uint128 difference =
+            (uint128)limb_at(a, out->limb_offset + (int32_t)i) - limb_at(b, out->limb_offset + (int32_t)i) - borrow;
         out->limbs[i] = (uint64_t)difference;
         borrow = (uint64_t)(difference >> 64) & 1;
     }

@@ -17,9 +17,11 @@ static bool load_globals(struct pipeline *p, struct diag_list *why)
         p->vm.globals[load->global] = v;
         if (!value_is_null(v) || load->is_null_literal) continue;
         struct text name = p->program->globals[load->global].name;
-        OWNED(text_builder) hint = { 0 };
+        OWNED(text_builder) hint = {0};
         if (why->errors < LIMIT_VPL_DIAGNOSTICS_MAX) blame_append(&p->vm, load, &hint);
-        diag_add(why, DIAG_ERROR, "E042", load->line, load->column, text_builder_cstr(&hint), "`%.*s` has no value", TEXT_ARGS(name))->file = load->file;
+        diag_add(why, DIAG_ERROR, "E042", load->line, load->column, text_builder_cstr(&hint), "`%.*s` has no value",
+                 TEXT_ARGS(name))
+            ->file = load->file;
         is_ok = false;
     }
     work_batch_end(&p->vm.work);
@@ -53,10 +55,11 @@ static void add_stateful_stage(struct pipeline *p, struct stage *stage)
 static void open_stage(struct pipeline *p, struct stage *stage, uint32_t stream, uint32_t index)
 {
     const struct program_operator *op = &p->program->streams[stream].operators[index];
-    *stage = (struct stage){ .op = op, .class = class_of(op->kind), .stream = stream, .index = index };
-    if (op->kind == OPERATOR_SELECT || op->kind == OPERATOR_EMIT || op->kind == OPERATOR_WINDOW) stage->build = build_create(p->program, op);
+    *stage = (struct stage){.op = op, .class = class_of(op->kind), .stream = stream, .index = index};
+    if (op->kind == OPERATOR_SELECT || op->kind == OPERATOR_EMIT || op->kind == OPERATOR_WINDOW)
+        stage->build = build_create(p->program, op);
     if (stage->class == NULL) return;
-    struct store_layout layout = { .cells_max = LIMIT_PARTITIONS_MAX };
+    struct store_layout layout = {.cells_max = LIMIT_PARTITIONS_MAX};
     if (stage->class->open != NULL) stage->class->open(stage, &layout);
     store_init(&stage->store, &layout, p->options.seed);
     if (stage->class->start != NULL) p->due_ms = 0;
@@ -73,7 +76,8 @@ static void open_stages(struct pipeline *p)
         p->stages[s] = mem_zalloc_array(count + 1, sizeof **p->stages);
         for (uint32_t i = 0; i < count; i++) open_stage(p, &p->stages[s][i], s, i);
     }
-    for (uint32_t i = 0; i < p->stateful_count; i++) p->stateful_stages[i]->store.layout.bytes_max = LIMIT_STATE_BYTES_MAX / p->stateful_count;
+    for (uint32_t i = 0; i < p->stateful_count; i++)
+        p->stateful_stages[i]->store.layout.bytes_max = LIMIT_STATE_BYTES_MAX / p->stateful_count;
     p->emits = mem_zalloc_array(program->emits_count + 1, sizeof *p->emits);
     for (uint32_t i = 0; i < program->emits_count; i++) p->emits[i] = build_create(program, &program->emits[i]);
     event_time_open(p);
@@ -92,7 +96,8 @@ static void close_stage(struct stage *stage)
 static void close_stages(struct pipeline *p)
 {
     for (uint32_t s = 0; p->stages != NULL && s < p->program->streams_count; s++) {
-        for (uint32_t i = 0; p->stages[s] != NULL && i < p->program->streams[s].operators_count; i++) close_stage(&p->stages[s][i]);
+        for (uint32_t i = 0; p->stages[s] != NULL && i < p->program->streams[s].operators_count; i++)
+            close_stage(&p->stages[s][i]);
         free(p->stages[s]);
     }
     free(p->stages);
@@ -109,13 +114,15 @@ static void add_paths(struct pipeline *p)
     const struct program *program = p->program;
     uint32_t count = 0, fields = scan_keys_count(p->keys), nested = 0;
     for (uint32_t i = 0; i < program->paths_count; i++) nested += program->paths[i].segments_count > 1;
-    if (nested > 0) p->scan_paths = mem_zalloc_array(nested < SCAN_PATHS_MAX ? nested : SCAN_PATHS_MAX, sizeof *p->scan_paths);
+    if (nested > 0)
+        p->scan_paths = mem_zalloc_array(nested < SCAN_PATHS_MAX ? nested : SCAN_PATHS_MAX, sizeof *p->scan_paths);
     p->nested = mem_zalloc_array(program->paths_count + 1, sizeof *p->nested);
     for (uint32_t i = 0; i < program->paths_count; i++) {
         const struct program_path *path = &program->paths[i];
         p->nested[i] = PROGRAM_NONE;
         if (path->segments_count == 1 || count == SCAN_PATHS_MAX) continue;
-        p->scan_paths[count] = (struct scan_path){ .field = path->field, .segments = path->segments, .segments_count = path->segments_count };
+        p->scan_paths[count] = (struct scan_path){
+            .field = path->field, .segments = path->segments, .segments_count = path->segments_count};
         p->nested[i] = fields + count++;
     }
     if (count > 0) scan_keys_add_paths(p->keys, p->scan_paths, count);
@@ -140,7 +147,8 @@ static void create_keys(struct pipeline *p)
     free(names);
 }
 
-int pipeline_create(struct pipeline **out, const struct program *program, const struct pipeline_options *options, struct diag_list *why)
+int pipeline_create(struct pipeline **out, const struct program *program, const struct pipeline_options *options,
+                    struct diag_list *why)
 {
     struct pipeline *p = mem_zalloc(sizeof *p);
     p->program = program;
@@ -165,7 +173,7 @@ int pipeline_create(struct pipeline **out, const struct program *program, const 
     open_stages(p);
     state_open(p);
     stats_open(p);
-    p->original = (struct event){ .kind = EVENT_ORIGINAL, .values = p->values, .nested = p->nested, .cache = p->cache };
+    p->original = (struct event){.kind = EVENT_ORIGINAL, .values = p->values, .nested = p->nested, .cache = p->cache};
     *out = p;
     return 0;
 }

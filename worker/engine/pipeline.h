@@ -89,8 +89,8 @@ struct pipeline_options {
 
 /* Creates a pipeline and evaluates its globals. Returns ERR_INVALID and adds E042 to *why if a global has no value. The
  * caller owns *out. `program` must stay valid until pipeline_free(). */
-MUST_CHECK int pipeline_create(struct pipeline **out, const struct program *program, const struct pipeline_options *options,
-                               struct diag_list *why);
+MUST_CHECK int pipeline_create(struct pipeline **out, const struct program *program,
+                               const struct pipeline_options *options, struct diag_list *why);
 void pipeline_free(struct pipeline *pipeline);
 
 /* ---- Subscriptions and routes ---- */
@@ -109,7 +109,8 @@ void pipeline_set_route(struct pipeline *pipeline, uint32_t subscription, uint32
 /* Records that the subscription `filter` on `route` was served by `previous_route` in the previous program version. If
  * a message for that version is queued on several routes, the subscription's streams accept only the copy from
  * `previous_route`. */
-void pipeline_set_previous_route(struct pipeline *pipeline, uint32_t route, struct text filter, uint32_t previous_route);
+void pipeline_set_previous_route(struct pipeline *pipeline, uint32_t route, struct text filter,
+                                 uint32_t previous_route);
 /* Assigns an origin id to each route. Routes to the same broker have the same id. Messages queued for a previous
  * program version then go only to sources with the same origin. The array is copied. */
 void pipeline_set_origins(struct pipeline *pipeline, const uint32_t *origins, uint32_t count);
@@ -127,9 +128,10 @@ enum pipeline_outcome {
     PIPELINE_FAILED, /* Produced no output because of a limit or an invalid output topic. */
 };
 enum pipeline_sequence_status { /* Result of reading the field named by the `sequence` parameter of `.from`. */
-    PIPELINE_SEQUENCE_UNUSED, /* The source has no `sequence` parameter. */
-    PIPELINE_SEQUENCE_FOUND,
-    PIPELINE_SEQUENCE_MISSING, /* The field is absent or is not an integer from 0 to PIPELINE_SEQUENCE_MAX. */
+                                PIPELINE_SEQUENCE_UNUSED, /* The source has no `sequence` parameter. */
+                                PIPELINE_SEQUENCE_FOUND,
+                                PIPELINE_SEQUENCE_MISSING, /* The field is absent or is not an integer from 0 to
+                                                              PIPELINE_SEQUENCE_MAX. */
 };
 struct pipeline_result {
     enum pipeline_outcome outcome;
@@ -224,7 +226,8 @@ struct pipeline_share {
  * replica. All snapshots must have been taken after the same input. Streams whose state is discarded are listed in
  * `reset_reason`, including those not keyed by the partition key. Returns ERR_CONFLICT if the snapshot does not belong
  * to `from`, or ERR_CORRUPT if it is malformed. Any error clears all state. */
-MUST_CHECK int pipeline_import_share(struct pipeline *pipeline, struct bytes state, struct pipeline_share from, struct text_builder *reset_reason);
+MUST_CHECK int pipeline_import_share(struct pipeline *pipeline, struct bytes state, struct pipeline_share from,
+                                     struct text_builder *reset_reason);
 /* Call this directly after the last pipeline_import_share(). It advances the clock to that of the latest snapshot and
  * fires the timers that become due. */
 void pipeline_finish_import(struct pipeline *pipeline);
@@ -294,7 +297,9 @@ struct pipeline_operator {
     uint32_t clauses_count;
     union {
         /* `late` applies only to `.from`. */
-        struct { uint64_t events_in, events_out, partitions, bytes, evicted, late; };
+        struct {
+            uint64_t events_in, events_out, partitions, bytes, evicted, late;
+        };
         uint64_t numbers[6];
     };
 };

@@ -101,7 +101,8 @@ static void release_all(struct pool *pool)
 static bool should_trim(const struct pool *pool)
 {
     size_t needed = pool->used_bytes + pool->spare_bytes;
-    return (needed <= pool->peak_bytes / 2 && pool->peak_bytes - needed >= TRIM_DROP_BYTES_MIN) || needed < pool->trimmed_bytes / 4;
+    return (needed <= pool->peak_bytes / 2 && pool->peak_bytes - needed >= TRIM_DROP_BYTES_MIN) ||
+           needed < pool->trimmed_bytes / 4;
 }
 __attribute__((noinline)) static void trim(struct pool *pool)
 {
@@ -111,8 +112,14 @@ __attribute__((noinline)) static void trim(struct pool *pool)
     pool->peak_bytes = pool->used_bytes;
     pool->trimmed_bytes = pool->used_bytes < RETRIM_BYTES_MIN ? 0 : pool->used_bytes;
 }
-static size_t base_cache_limit(const struct pool *pool) { return FREE_BYTES_MIN + pool->used_bytes / FREE_DIVISOR; }
-static bool exceeds_cache_limit(const struct pool *pool) { return pool->free_bytes > base_cache_limit(pool) + pool->spare_bytes; }
+static size_t base_cache_limit(const struct pool *pool)
+{
+    return FREE_BYTES_MIN + pool->used_bytes / FREE_DIVISOR;
+}
+static bool exceeds_cache_limit(const struct pool *pool)
+{
+    return pool->free_bytes > base_cache_limit(pool) + pool->spare_bytes;
+}
 static void cache_chunk(struct pool *pool, void *chunk, size_t index)
 {
     *(void **)chunk = pool->sizes[index].free;
@@ -130,12 +137,17 @@ void pool_free(struct pool *pool, void *chunk, size_t size_bytes)
     size_t index = size_class_of(size_bytes);
     if (chunk == NULL) return;
     pool->used_bytes -= pool_usable_size(size_bytes);
-    if (index < POOL_SIZES) cache_chunk(pool, chunk, index);
-    else free(chunk);
+    if (index < POOL_SIZES)
+        cache_chunk(pool, chunk, index);
+    else
+        free(chunk);
     if (should_trim(pool)) trim(pool);
 }
 
-bool pool_has_spare(const struct pool *pool) { return pool->spare_bytes > 0 && pool->free_bytes > base_cache_limit(pool); }
+bool pool_has_spare(const struct pool *pool)
+{
+    return pool->spare_bytes > 0 && pool->free_bytes > base_cache_limit(pool);
+}
 void pool_review(struct pool *pool)
 {
     if (pool_has_spare(pool) && pool->min_free_bytes > base_cache_limit(pool)) {

@@ -17,8 +17,16 @@ static uint8_t orders_of(enum predicate_kind kind)
     case PREDICATE_LESS_EQUAL: return ORDER_BIT(VALUE_LESS) | ORDER_BIT(VALUE_EQUAL);
     case PREDICATE_GREATER: return ORDER_BIT(VALUE_GREATER);
     case PREDICATE_GREATER_EQUAL: return ORDER_BIT(VALUE_GREATER) | ORDER_BIT(VALUE_EQUAL);
-    case PREDICATE_AND: case PREDICATE_OR: case PREDICATE_NOT: case PREDICATE_TRUE: case PREDICATE_EQUAL: case PREDICATE_NOT_EQUAL:
-    case PREDICATE_IN: case PREDICATE_NOT_IN: case PREDICATE_IS_NULL: case PREDICATE_IS_NOT_NULL: return 0;
+    case PREDICATE_AND:
+    case PREDICATE_OR:
+    case PREDICATE_NOT:
+    case PREDICATE_TRUE:
+    case PREDICATE_EQUAL:
+    case PREDICATE_NOT_EQUAL:
+    case PREDICATE_IN:
+    case PREDICATE_NOT_IN:
+    case PREDICATE_IS_NULL:
+    case PREDICATE_IS_NOT_NULL: return 0;
     }
     UNREACHABLE();
 }
@@ -34,7 +42,7 @@ struct neighbours { /* The nearest integers and floats at or below (floor) and a
 
 static struct neighbours neighbours_of_int(int64_t i)
 {
-    struct neighbours n = { .int_floor = i, .int_ceil = i, .has_int_floor = true, .has_int_ceil = true };
+    struct neighbours n = {.int_floor = i, .int_ceil = i, .has_int_floor = true, .has_int_ceil = true};
     double nearest = (double)i;
     enum value_order order = value_compare(value_float(nearest), value_int(i));
     n.float_floor = order == VALUE_GREATER ? nextafter(nearest, -INFINITY) : nearest;
@@ -44,17 +52,19 @@ static struct neighbours neighbours_of_int(int64_t i)
 
 static struct neighbours neighbours_of_float(double f)
 {
-    struct neighbours n = { .float_floor = f, .float_ceil = f, .has_int_floor = f >= -TWO_63, .has_int_ceil = f < TWO_63 };
+    struct neighbours n = {
+        .float_floor = f, .float_ceil = f, .has_int_floor = f >= -TWO_63, .has_int_ceil = f < TWO_63};
     n.int_floor = f >= TWO_63 ? INT64_MAX : n.has_int_floor ? (int64_t)floor(f) : 0;
     n.int_ceil = f < -TWO_63 ? INT64_MIN : n.has_int_ceil ? (int64_t)ceil(f) : 0;
     return n;
 }
 
-static const struct predicate_ranges empty_ranges = { .int_low = 1, .int_high = 0, .float_low = 1, .float_high = 0 };
+static const struct predicate_ranges empty_ranges = {.int_low = 1, .int_high = 0, .float_low = 1, .float_high = 0};
 
 static void set_upper_bound(struct predicate_ranges *r, const struct neighbours *n, bool is_inclusive)
 {
-    bool is_int = n->has_int_floor && n->has_int_ceil && n->int_floor == n->int_ceil, is_float = n->float_floor == n->float_ceil;
+    bool is_int = n->has_int_floor && n->has_int_ceil && n->int_floor == n->int_ceil,
+         is_float = n->float_floor == n->float_ceil;
     bool is_stepped = !is_inclusive && is_int;
     r->float_low = -INFINITY;
     r->float_high = !is_inclusive && is_float ? nextafter(n->float_floor, -INFINITY) : n->float_floor;
@@ -65,7 +75,8 @@ static void set_upper_bound(struct predicate_ranges *r, const struct neighbours 
 
 static void set_lower_bound(struct predicate_ranges *r, const struct neighbours *n, bool is_inclusive)
 {
-    bool is_int = n->has_int_floor && n->has_int_ceil && n->int_floor == n->int_ceil, is_float = n->float_floor == n->float_ceil;
+    bool is_int = n->has_int_floor && n->has_int_ceil && n->int_floor == n->int_ceil,
+         is_float = n->float_floor == n->float_ceil;
     bool is_stepped = !is_inclusive && is_int;
     r->float_high = INFINITY;
     r->float_low = !is_inclusive && is_float ? nextafter(n->float_ceil, INFINITY) : n->float_ceil;
@@ -76,7 +87,8 @@ static void set_lower_bound(struct predicate_ranges *r, const struct neighbours 
 
 static struct predicate_ranges ranges_of(enum predicate_kind kind, struct value number)
 {
-    struct neighbours n = number.kind == VALUE_INT ? neighbours_of_int(number.integer) : neighbours_of_float(number.number);
+    struct neighbours n =
+        number.kind == VALUE_INT ? neighbours_of_int(number.integer) : neighbours_of_float(number.number);
     struct predicate_ranges r = empty_ranges;
     if (kind == PREDICATE_LESS || kind == PREDICATE_LESS_EQUAL) {
         set_upper_bound(&r, &n, kind == PREDICATE_LESS_EQUAL);
@@ -97,8 +109,9 @@ static int32_t clamp(double digits)
 static struct predicate_decimals decimals_of(const struct predicate_ranges *r, uint32_t decimals)
 {
     double power = pow(10, decimals);
-    if (decimals == 0) return (struct predicate_decimals){ .low = clamp((double)r->int_low), .high = clamp((double)r->int_high) };
-    struct predicate_decimals d = { .low = clamp(r->float_low * power), .high = clamp(r->float_high * power) };
+    if (decimals == 0)
+        return (struct predicate_decimals){.low = clamp((double)r->int_low), .high = clamp((double)r->int_high)};
+    struct predicate_decimals d = {.low = clamp(r->float_low * power), .high = clamp(r->float_high * power)};
     /* Rounding may have moved each bound by less than 1. Widen the range, then narrow it exactly. */
     if (d.low > -DECIMAL_LIMIT) d.low--;
     if (d.high < DECIMAL_LIMIT) d.high++;
@@ -117,7 +130,8 @@ static void find_shared_paths(struct predicate_set *set, uint32_t paths_count)
     uint32_t *tests = mem_zalloc_array(paths_count + 1, sizeof *tests); /* Number of tests per path. */
     for (uint32_t i = 0; i < set->count; i++)
         if (set->tests[i].path != PROGRAM_NONE) tests[set->tests[i].path]++;
-    for (uint32_t i = 0; i < set->count; i++) set->tests[i].is_path_shared = set->tests[i].path != PROGRAM_NONE && tests[set->tests[i].path] > 1;
+    for (uint32_t i = 0; i < set->count; i++)
+        set->tests[i].is_path_shared = set->tests[i].path != PROGRAM_NONE && tests[set->tests[i].path] > 1;
     free(tests);
 }
 
@@ -129,9 +143,12 @@ struct predicate_set *predicate_set_create(const struct vm *vm)
     for (uint32_t i = 0; i < set->count; i++) {
         const struct predicate *from = &program->predicates[i];
         struct predicate_test *test = &set->tests[i];
-        *test = (struct predicate_test){ .kind = from->kind, .path = from->path, .child = from->child, .next = from->next };
-        if (from->constant != PROGRAM_NONE) test->value = vm->constants[from->constant];
-        else if (from->global != PROGRAM_NONE) test->value = vm->globals[from->global];
+        *test =
+            (struct predicate_test){.kind = from->kind, .path = from->path, .child = from->child, .next = from->next};
+        if (from->constant != PROGRAM_NONE)
+            test->value = vm->constants[from->constant];
+        else if (from->global != PROGRAM_NONE)
+            test->value = vm->globals[from->global];
         bool is_field = from->path != PROGRAM_NONE && program->paths[from->path].segments_count == 1;
         test->field = is_field ? program->paths[from->path].field : PROGRAM_NONE;
         test->orders = orders_of(test->kind);
@@ -161,10 +178,12 @@ __attribute__((noinline)) static bool range_is_true(struct vm *vm, const struct 
     struct number_short simple;
     if (UNLIKELY(event->kind == EVENT_BUILT || test->field == PROGRAM_NONE)) return range_is_true_slow(vm, test);
     const struct scan_value *found = &event->values[test->field];
-    if (UNLIKELY(found->kind != SCAN_NUMBER || !number_read_short(found->text, &simple))) return range_is_true_slow(vm, test);
+    if (UNLIKELY(found->kind != SCAN_NUMBER || !number_read_short(found->text, &simple)))
+        return range_is_true_slow(vm, test);
     if (UNLIKELY(test->is_path_shared)) {
         struct number number = number_of_short(&simple);
-        event->cache[test->path] = (struct value){ .kind = number.kind == NUMBER_INT ? VALUE_INT : VALUE_FLOAT, .integer = number.i };
+        event->cache[test->path] =
+            (struct value){.kind = number.kind == NUMBER_INT ? VALUE_INT : VALUE_FLOAT, .integer = number.i};
     }
     int32_t digits = simple.is_negative ? -(int32_t)simple.digits : (int32_t)simple.digits;
     const struct predicate_decimals *r = &test->decimals[simple.decimals];
@@ -177,7 +196,8 @@ static bool is_true(const struct predicate_set *set, struct vm *vm, const struct
 static inline bool is_child_true(const struct predicate_set *set, struct vm *vm, uint32_t index)
 {
     const struct predicate_test *test = &set->tests[index];
-    bool is_cached = test->is_range && vm->event->kind != EVENT_BUILT && vm->event->cache[test->path].kind != VALUE_UNSET;
+    bool is_cached =
+        test->is_range && vm->event->kind != EVENT_BUILT && vm->event->cache[test->path].kind != VALUE_UNSET;
     return is_cached ? predicate_is_within(test, vm->event->cache[test->path]) : is_true(set, vm, test);
 }
 
@@ -207,8 +227,13 @@ static bool leaf_is_true(struct vm *vm, const struct predicate_test *test)
     case PREDICATE_NOT_IN: return !value_in(&vm->work, v, test->value);
     case PREDICATE_IS_NULL: return value_is_null(v);
     case PREDICATE_IS_NOT_NULL: return !value_is_null(v);
-    case PREDICATE_AND: case PREDICATE_OR: case PREDICATE_NOT: break;
-    case PREDICATE_LESS: case PREDICATE_LESS_EQUAL: case PREDICATE_GREATER: case PREDICATE_GREATER_EQUAL: break;
+    case PREDICATE_AND:
+    case PREDICATE_OR:
+    case PREDICATE_NOT: break;
+    case PREDICATE_LESS:
+    case PREDICATE_LESS_EQUAL:
+    case PREDICATE_GREATER:
+    case PREDICATE_GREATER_EQUAL: break;
     }
     UNREACHABLE();
 }
@@ -220,15 +245,24 @@ static bool is_true(const struct predicate_set *set, struct vm *vm, const struct
     case PREDICATE_AND: return all_children(set, vm, test);
     case PREDICATE_OR: return any_child(set, vm, test);
     case PREDICATE_NOT: return !is_child_true(set, vm, test->child);
-    case PREDICATE_TRUE: case PREDICATE_EQUAL: case PREDICATE_NOT_EQUAL: case PREDICATE_LESS: case PREDICATE_LESS_EQUAL:
-    case PREDICATE_GREATER: case PREDICATE_GREATER_EQUAL: case PREDICATE_IN: case PREDICATE_NOT_IN: case PREDICATE_IS_NULL:
+    case PREDICATE_TRUE:
+    case PREDICATE_EQUAL:
+    case PREDICATE_NOT_EQUAL:
+    case PREDICATE_LESS:
+    case PREDICATE_LESS_EQUAL:
+    case PREDICATE_GREATER:
+    case PREDICATE_GREATER_EQUAL:
+    case PREDICATE_IN:
+    case PREDICATE_NOT_IN:
+    case PREDICATE_IS_NULL:
     case PREDICATE_IS_NOT_NULL: return leaf_is_true(vm, test);
     }
     UNREACHABLE();
 }
 
 /* Not inlined, so that predicate_evaluate() needs no stack frame. */
-__attribute__((noinline)) static bool tree_is_true(const struct predicate_set *set, struct vm *vm, const struct predicate_test *test)
+__attribute__((noinline)) static bool tree_is_true(const struct predicate_set *set, struct vm *vm,
+                                                   const struct predicate_test *test)
 {
     return is_true(set, vm, test);
 }
@@ -242,6 +276,6 @@ bool predicate_as_comparison(const struct predicate_set *set, uint32_t index, st
 {
     const struct predicate_test *test = &set->tests[index];
     if (!is_comparison(test->kind)) return false;
-    *out = (struct predicate_comparison){ .kind = test->kind, .path = test->path, .value = test->value };
+    *out = (struct predicate_comparison){.kind = test->kind, .path = test->path, .value = test->value};
     return true;
 }

@@ -46,15 +46,20 @@ struct predicate_set {
 struct predicate_set *predicate_set_create(const struct vm *vm);
 void predicate_set_free(struct predicate_set *set);
 /* The returned test is owned by the set. */
-static inline const struct predicate_test *predicate_get(const struct predicate_set *set, uint32_t index) { return &set->tests[index]; }
+static inline const struct predicate_test *predicate_get(const struct predicate_set *set, uint32_t index)
+{
+    return &set->tests[index];
+}
 
 /* Applies a range test to `v`. Requires test->is_range. */
 static inline bool predicate_is_within(const struct predicate_test *test, struct value v)
 {
     const struct predicate_ranges *r = &test->ranges;
     bool is_inside = false;
-    if (LIKELY(v.kind == VALUE_FLOAT)) is_inside = (r->float_low <= v.number) & (v.number <= r->float_high);
-    else if (v.kind == VALUE_INT) is_inside = (r->int_low <= v.integer) & (v.integer <= r->int_high);
+    if (LIKELY(v.kind == VALUE_FLOAT))
+        is_inside = (r->float_low <= v.number) & (v.number <= r->float_high);
+    else if (v.kind == VALUE_INT)
+        is_inside = (r->int_low <= v.integer) & (v.integer <= r->int_high);
     return is_inside != test->is_negated;
 }
 
@@ -63,8 +68,10 @@ bool predicate_evaluate(const struct predicate_set *set, struct vm *vm, const st
 /* Tests vm->event. As with bytecode, the result is false once the step budget is exhausted. */
 static inline bool predicate_is_true(const struct predicate_set *set, struct vm *vm, const struct predicate_test *test)
 {
-    bool is_cached = test->is_range && vm->event->kind != EVENT_BUILT && vm->event->cache[test->path].kind != VALUE_UNSET;
-    return (is_cached ? predicate_is_within(test, vm->event->cache[test->path]) : predicate_evaluate(set, vm, test)) && !work_is_exhausted(&vm->work);
+    bool is_cached =
+        test->is_range && vm->event->kind != EVENT_BUILT && vm->event->cache[test->path].kind != VALUE_UNSET;
+    return (is_cached ? predicate_is_within(test, vm->event->cache[test->path]) : predicate_evaluate(set, vm, test)) &&
+           !work_is_exhausted(&vm->work);
 }
 
 /* A single comparison between a path and a value that is fixed at load time. */

@@ -19,7 +19,8 @@ static struct text field_of_key(const struct pipeline *p, const struct stage *st
     const struct program_operator *op = stage->op, *first = op - stage->index;
     bool has_own_key = op->kind == OPERATOR_MATCH;
     while (!has_own_key && op > first && op->kind != OPERATOR_PARTITION_BY) op--;
-    if ((!has_own_key && op->kind != OPERATOR_PARTITION_BY) || op->code.count == 0 || op->path == PROGRAM_NONE) return TEXT("");
+    if ((!has_own_key && op->kind != OPERATOR_PARTITION_BY) || op->code.count == 0 || op->path == PROGRAM_NONE)
+        return TEXT("");
     const struct program_path *path = &p->program->paths[op->path];
     return path->segments[path->segments_count - 1];
 }
@@ -30,7 +31,8 @@ bool pipeline_should_prefetch(struct pipeline *p)
     const struct stage *largest = NULL;
     uint32_t max_cells = PREFETCH_CELLS_MIN;
     for (uint32_t i = 0; i < p->stateful_count; i++) {
-        if (p->stateful_stages[i]->store.count < max_cells || field_of_key(p, p->stateful_stages[i]).length == 0) continue;
+        if (p->stateful_stages[i]->store.count < max_cells || field_of_key(p, p->stateful_stages[i]).length == 0)
+            continue;
         largest = p->stateful_stages[i];
         max_cells = largest->store.count;
     }
@@ -47,7 +49,8 @@ bool pipeline_should_prefetch(struct pipeline *p)
 static struct text text_after_name(struct prefetch *prefetch, struct text payload)
 {
     struct text name = text_builder_view(&prefetch->name);
-    if (prefetch->name_offset + name.length > payload.length || !text_equal_short(name, text_slice(payload.data + prefetch->name_offset, name.length))) {
+    if (prefetch->name_offset + name.length > payload.length ||
+        !text_equal_short(name, text_slice(payload.data + prefetch->name_offset, name.length))) {
         const char *found = memmem(payload.data, payload.length, name.data, name.length);
         if (found == NULL) return TEXT("");
         prefetch->name_offset = (size_t)(found - payload.data);
@@ -70,7 +73,8 @@ static struct value guess_value(struct text rest)
         uint64_t digits = number_load_digits(rest.data, NUMBER_SHORT_DIGITS), others = number_non_digits(digits);
         if (others != 0) return value_int(number_join_digits(digits << 8 << (63 - __builtin_ctzll(others))));
     }
-    for (size_t i = 0; i < rest.length && rest.data[i] >= '0' && rest.data[i] <= '9'; i++) number = number * 10 + (uint64_t)(rest.data[i] - '0');
+    for (size_t i = 0; i < rest.length && rest.data[i] >= '0' && rest.data[i] <= '9'; i++)
+        number = number * 10 + (uint64_t)(rest.data[i] - '0');
     return value_int((int64_t)number);
 }
 

@@ -16,29 +16,35 @@ static void report(const struct pipeline *p, uint32_t stream, struct pipeline_re
 
 static void append_path(struct text_builder *out, const struct program_path *path)
 {
-    for (uint32_t i = 0; i < path->segments_count; i++) text_append_format(out, "%s%.*s", i == 0 ? "" : ".", TEXT_ARGS(path->segments[i]));
+    for (uint32_t i = 0; i < path->segments_count; i++)
+        text_append_format(out, "%s%.*s", i == 0 ? "" : ".", TEXT_ARGS(path->segments[i]));
 }
 
 static void append_value(struct text_builder *out, struct value value)
 {
-    OWNED(text_builder) json = { 0 };
-    (void)value_append_json(&json, value, (struct value_text_limits){ .depth = LIMIT_JSON_DEPTH_MAX, .length = VALUE_BYTES_MAX });
+    OWNED(text_builder) json = {0};
+    (void)value_append_json(&json, value,
+                            (struct value_text_limits){.depth = LIMIT_JSON_DEPTH_MAX, .length = VALUE_BYTES_MAX});
     struct text shown = text_prefix(text_builder_view(&json), VALUE_BYTES_MAX);
     text_append_format(out, " = %.*s%s", TEXT_ARGS(shown), json.length > shown.length ? "..." : "");
 }
 
 /* Appends the values that the clause reads, such as " (a.b = 7, c missing, prev(c) = 3)". */
-static void append_values(struct pipeline *p, const struct event *event, const struct program_clause *clause, struct text_builder *out)
+static void append_values(struct pipeline *p, const struct event *event, const struct program_clause *clause,
+                          struct text_builder *out)
 {
     const struct program_reads *reads = &clause->reads;
     for (uint32_t i = 0; i < reads->paths_count; i++) {
         const struct program_path *path = &p->program->paths[reads->paths[i]];
         struct value value = event_path(&p->vm.work, event, p->program, reads->paths[i]);
-        bool is_missing = value_is_null(value) && (path->segments_count > 1 || !event_has_field(event, p->program, reads->paths[i]));
+        bool is_missing =
+            value_is_null(value) && (path->segments_count > 1 || !event_has_field(event, p->program, reads->paths[i]));
         text_append_cstr(out, i == 0 ? " (" : ", ");
         append_path(out, path);
-        if (is_missing) text_append_cstr(out, " missing");
-        else append_value(out, value);
+        if (is_missing)
+            text_append_cstr(out, " missing");
+        else
+            append_value(out, value);
     }
     for (uint32_t i = 0; i < clause->terms_count; i++) {
         text_append_format(out, "%s%.*s", reads->paths_count + i == 0 ? " (" : ", ", TEXT_ARGS(clause->terms[i].text));
@@ -49,31 +55,42 @@ static void append_values(struct pipeline *p, const struct event *event, const s
 
 /* If the first path in `reads` holds a number, appends the path to `field` and returns the number. Otherwise returns
  * 0. */
-static double read_number(struct pipeline *p, const struct event *event, const struct program_reads *reads, struct text_builder *field)
+static double read_number(struct pipeline *p, const struct event *event, const struct program_reads *reads,
+                          struct text_builder *field)
 {
-    struct value value = reads->paths_count == 0 ? value_null() : event_path(&p->vm.work, event, p->program, reads->paths[0]);
+    struct value value =
+        reads->paths_count == 0 ? value_null() : event_path(&p->vm.work, event, p->program, reads->paths[0]);
     if (!value_is_number(value)) return 0;
     append_path(field, &p->program->paths[reads->paths[0]]);
     return value_as_double(value);
 }
 
 /* Reports the clause if the event does not satisfy it. Returns true if a reason was reported. */
-static bool report_clause(struct pipeline *p, uint32_t stream, const struct program_clause *clause, const struct event *event)
+static bool report_clause(struct pipeline *p, uint32_t stream, const struct program_clause *clause,
+                          const struct event *event)
 {
-    OWNED(text_builder) text = { 0 }, field = { 0 };
+    OWNED(text_builder) text = {0}, field = {0};
     struct value value = stage_read(p, event, &clause->code, PROGRAM_NONE);
     if (value_is_true(value)) return false;
-    text_append_format(&text, "%.*s is %s", TEXT_ARGS(clause->text), value_is_null(value) ? "null" : value.kind == VALUE_BOOL ? "false" : "not true");
+    text_append_format(&text, "%.*s is %s", TEXT_ARGS(clause->text),
+                       value_is_null(value)       ? "null"
+                       : value.kind == VALUE_BOOL ? "false"
+                                                  : "not true");
     size_t rule_bytes = text.length;
     append_values(p, event, clause, &text);
     double number = read_number(p, event, &clause->reads, &field);
-    report(p, stream, &(struct pipeline_reason){ .line = clause->line, .text = text_builder_view(&text), .rule = text_slice(text.data, rule_bytes),
-                                               .field = text_builder_view(&field), .value = number });
+    report(p, stream,
+           &(struct pipeline_reason){.line = clause->line,
+                                     .text = text_builder_view(&text),
+                                     .rule = text_slice(text.data, rule_bytes),
+                                     .field = text_builder_view(&field),
+                                     .value = number});
     return true;
 }
 
 /* Reports the first unsatisfied clause of each branch. */
-static void report_clauses(struct pipeline *p, uint32_t stream, const struct program_clause *clauses, uint32_t count, const struct event *event)
+static void report_clauses(struct pipeline *p, uint32_t stream, const struct program_clause *clauses, uint32_t count,
+                           const struct event *event)
 {
     struct work *work = &p->vm.work;
     uint64_t steps_left = work->steps_left, faults = work->faults, stream_faults = work->budgets[stream].faults;
@@ -82,21 +99,26 @@ static void report_clauses(struct pipeline *p, uint32_t stream, const struct pro
     p->vm.on_print = NULL; /* Suppress print(), which already ran in the first evaluation. */
     work->steps_left = LIMIT_EVALUATION_STEPS_MAX;
     for (uint32_t i = 0; i < count; i++)
-        if (clauses[i].branch != reported_branch && report_clause(p, stream, &clauses[i], event)) reported_branch = clauses[i].branch;
+        if (clauses[i].branch != reported_branch && report_clause(p, stream, &clauses[i], event))
+            reported_branch = clauses[i].branch;
     if (reported_branch == PROGRAM_NONE)
-        report(p, stream, &(struct pipeline_reason){ .text = text_of(steps_left == 0 ? "the condition exceeded the step limit" : "the condition is not true") });
+        report(p, stream,
+               &(struct pipeline_reason){.text = text_of(steps_left == 0 ? "the condition exceeded the step limit"
+                                                                         : "the condition is not true")});
     p->vm.on_print = on_print;
     work->steps_left = steps_left;
     work->faults = faults;
     work->budgets[stream].faults = stream_faults;
 }
 
-void reason_report_condition(struct pipeline *p, uint32_t stream, const struct program_operator *op, const struct event *event)
+void reason_report_condition(struct pipeline *p, uint32_t stream, const struct program_operator *op,
+                             const struct event *event)
 {
     report_clauses(p, stream, op->clauses, op->clauses_count, event);
 }
 
-void reason_report_branch(struct pipeline *p, uint32_t stream, const struct program_input *input, const struct event *event)
+void reason_report_branch(struct pipeline *p, uint32_t stream, const struct program_input *input,
+                          const struct event *event)
 {
     report_clauses(p, stream, input->clauses, input->clauses_count, event);
 }
@@ -112,8 +134,10 @@ static void append_buffered(const struct pipeline *p, struct stage *stage, struc
         return;
     }
     clock_format_rfc3339(cell->due_ms, until);
-    if (cell->due_ms - p->vm.now_ms < DAY_MS) text_append_format(out, "%s until %.8s", stage->op->display_name, until + 11);
-    else text_append_format(out, "%s until %.10s %.8s", stage->op->display_name, until, until + 11);
+    if (cell->due_ms - p->vm.now_ms < DAY_MS)
+        text_append_format(out, "%s until %.8s", stage->op->display_name, until + 11);
+    else
+        text_append_format(out, "%s until %.10s %.8s", stage->op->display_name, until, until + 11);
 }
 
 void reason_report_stage(const struct pipeline *p, struct stage *stage, uint64_t events_out_before)
@@ -121,12 +145,18 @@ void reason_report_stage(const struct pipeline *p, struct stage *stage, uint64_t
     /* A lookup forwards every event. It consumes only table rows, which need no reason. */
     bool is_row = stage->op->kind == OPERATOR_LOOKUP;
     if (is_row || stage->events_out > events_out_before) return;
-    OWNED(text_builder) text = { 0 };
-    if (p->is_buffered) append_buffered(p, stage, &text);
-    else if (stage->op->kind == OPERATOR_MATCH) text_append_cstr(&text, "the event does not start or advance the sequence");
-    else text_append_format(&text, "dropped by `%s`", stage->op->display_name);
-    report(p, stage->stream, &(struct pipeline_reason){ .line = stage->op->line, .is_buffered = p->is_buffered, .text = text_builder_view(&text),
-                                                      .rule = text_of(p->is_buffered ? stage->op->display_name : "") });
+    OWNED(text_builder) text = {0};
+    if (p->is_buffered)
+        append_buffered(p, stage, &text);
+    else if (stage->op->kind == OPERATOR_MATCH)
+        text_append_cstr(&text, "the event does not start or advance the sequence");
+    else
+        text_append_format(&text, "dropped by `%s`", stage->op->display_name);
+    report(p, stage->stream,
+           &(struct pipeline_reason){.line = stage->op->line,
+                                     .is_buffered = p->is_buffered,
+                                     .text = text_builder_view(&text),
+                                     .rule = text_of(p->is_buffered ? stage->op->display_name : "")});
 }
 
 const char *reason_format_failure(struct pipeline *p, bool is_fault)

@@ -19,11 +19,13 @@ uint32_t replica_of_value(struct value value, uint32_t replicas)
 
 bool repartition_is_supported(const struct pipeline *p, const struct stage *stage)
 {
-    return stage->stream == WORK_NO_STREAM || program_is_keyed_by(p->program, &p->program->streams[stage->stream], p->options.partition_key);
+    return stage->stream == WORK_NO_STREAM ||
+           program_is_keyed_by(p->program, &p->program->streams[stage->stream], p->options.partition_key);
 }
 
 /* Extracts the value of the partition key from a cell. Returns false if the cell's key is malformed. */
-static bool read_partition_value(struct pipeline *p, const struct stage *stage, const struct cell *cell, struct value *out)
+static bool read_partition_value(struct pipeline *p, const struct stage *stage, const struct cell *cell,
+                                 struct value *out)
 {
     if (stage->stream == WORK_NO_STREAM) {
         event_time_scan_buffered(p, cell);
@@ -33,7 +35,8 @@ static bool read_partition_value(struct pipeline *p, const struct stage *stage, 
     struct program_key_position place;
     struct key key = cell_key(&stage->store, cell);
     struct bytes rest = bytes_of(key.data, key.length);
-    (void)program_key_position(p->program, &p->program->streams[stage->stream], stage->index, p->options.partition_key, &place);
+    (void)program_key_position(p->program, &p->program->streams[stage->stream], stage->index, p->options.partition_key,
+                               &place);
     for (uint32_t i = 0; i < place.values_before; i++)
         if (!key_read_component(&rest, out)) return false;
     *out = value_null();
@@ -43,7 +46,8 @@ static bool read_partition_value(struct pipeline *p, const struct stage *stage, 
     return true;
 }
 
-int repartition_write(struct pipeline *p, const struct stage *stage, struct pipeline_share from, struct bytes_buffer *out)
+int repartition_write(struct pipeline *p, const struct stage *stage, struct pipeline_share from,
+                      struct bytes_buffer *out)
 {
     struct cell **cells = store_cells_by_age(&stage->store);
     uint32_t owned_count = 0;
@@ -52,8 +56,10 @@ int repartition_write(struct pipeline *p, const struct stage *stage, struct pipe
         struct value value;
         if (!read_partition_value(p, stage, cells[i], &value)) rc = ERR_CORRUPT;
         /* A timer() cell exists on every replica, so it is not a conflict. */
-        else if (replica_of_value(value, from.replicas) != from.replica) rc = stage->class->start != NULL ? 0 : ERR_CONFLICT;
-        else if (replica_of_value(value, p->options.replicas) == p->options.replica) cells[owned_count++] = cells[i];
+        else if (replica_of_value(value, from.replicas) != from.replica)
+            rc = stage->class->start != NULL ? 0 : ERR_CONFLICT;
+        else if (replica_of_value(value, p->options.replicas) == p->options.replica)
+            cells[owned_count++] = cells[i];
         if (p->vm.work.bytes_used > WORK_RECLAIM_BYTES) work_batch_end(&p->vm.work);
     }
     if (rc == 0 && owned_count > 0) store_write_cells(&stage->store, cells, owned_count, out);

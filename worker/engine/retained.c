@@ -52,11 +52,12 @@ static struct text text_of_value(struct value v)
 static struct value value_of_text(struct work *work, uint8_t kind, bool is_source, struct text text)
 {
     if (kind == VALUE_STRING || kind == VALUE_UNSET)
-        return (struct value){ .kind = kind, .is_source = is_source, .count = (uint32_t)text.length, .string = text.data };
+        return (struct value){
+            .kind = kind, .is_source = is_source, .count = (uint32_t)text.length, .string = text.data};
     struct value_source *source = work_alloc_uncharged(work, sizeof *source);
     if (source == NULL) return value_null();
-    *source = (struct value_source){ .text = text };
-    return (struct value){ .kind = kind, .is_source = true, .source = source };
+    *source = (struct value_source){.text = text};
+    return (struct value){.kind = kind, .is_source = true, .source = source};
 }
 
 /* ---- Serializing VPL values ---- */
@@ -80,9 +81,12 @@ void value_write(struct work *work, struct value v, struct bytes_buffer *out)
 {
     uint8_t tag = (uint8_t)(v.kind | (v.is_source ? IS_SOURCE : 0) | (v.has_time ? HAS_TIME : 0));
     bytes_buffer_append(out, &tag, 1);
-    if (is_text(v.kind, v.is_source)) put_text(out, text_of_value(v));
-    else if (v.kind == VALUE_ARRAY || v.kind == VALUE_MAP) write_container(work, v, out);
-    else if (v.kind != VALUE_NULL) bytes_buffer_append(out, &(int64_t){ bits_of(v) }, sizeof(int64_t));
+    if (is_text(v.kind, v.is_source))
+        put_text(out, text_of_value(v));
+    else if (v.kind == VALUE_ARRAY || v.kind == VALUE_MAP)
+        write_container(work, v, out);
+    else if (v.kind != VALUE_NULL)
+        bytes_buffer_append(out, &(int64_t){bits_of(v)}, sizeof(int64_t));
 }
 /* Deserializes `count` elements. Returns NULL if the data is malformed or the memory budget is exhausted. */
 static const struct value *read_items(struct work *work, struct bytes *in, uint32_t count)
@@ -100,7 +104,8 @@ static bool read_array(struct work *work, struct bytes *in, uint32_t count, stru
 }
 static bool read_members(struct work *work, struct bytes *in, uint32_t count, bool has_time, struct value *out)
 {
-    struct value_member *members = count > in->length ? NULL : work_alloc_uncharged(work, (count + 1) * sizeof *members);
+    struct value_member *members =
+        count > in->length ? NULL : work_alloc_uncharged(work, (count + 1) * sizeof *members);
     for (uint32_t i = 0; members != NULL && i < count + has_time; i++)
         if (!read_text(in, &members[i].key) || !value_read(work, in, &members[i].value)) return false;
     *out = members == NULL ? value_null() : value_map(members, count);
@@ -114,7 +119,7 @@ bool value_read(struct work *work, struct bytes *in, struct value *out)
     struct text text;
     if (!bytes_take(in, &tag, 1)) return false;
     kind = tag & KIND_BITS;
-    *out = (struct value){ .kind = kind };
+    *out = (struct value){.kind = kind};
     if (kind == VALUE_NULL) return true;
     if (kind > VALUE_UNSET) return false;
     if (is_text(kind, (tag & IS_SOURCE) != 0)) {
@@ -124,7 +129,8 @@ bool value_read(struct work *work, struct bytes *in, struct value *out)
     }
     if (kind != VALUE_ARRAY && kind != VALUE_MAP) return bytes_take(in, &out->integer, sizeof out->integer);
     if (!bytes_take(in, &count, sizeof count)) return false;
-    return kind == VALUE_ARRAY ? read_array(work, in, count, out) : read_members(work, in, count, (tag & HAS_TIME) != 0, out);
+    return kind == VALUE_ARRAY ? read_array(work, in, count, out)
+                               : read_members(work, in, count, (tag & HAS_TIME) != 0, out);
 }
 
 /* ---- Storing values ---- */
@@ -138,7 +144,10 @@ static struct retained *items_of(const struct retained *list)
 }
 /* Returns the size to count in pool.logical_bytes. It depends only on the length, regardless of whether a short string
  * is stored inline or in a reused block. */
-static size_t text_logical_size(uint32_t length) { return length > RETAINED_INLINE_BYTES ? sizeof(struct retained_block) + length : 0; }
+static size_t text_logical_size(uint32_t length)
+{
+    return length > RETAINED_INLINE_BYTES ? sizeof(struct retained_block) + length : 0;
+}
 static size_t logical_size(const struct retained *retained)
 {
     if (retained->form != RETAINED_LIST) return text_logical_size(retained->length);
@@ -163,15 +172,15 @@ static struct retained_block *new_block(struct pool *pool, size_t length)
     size_t bytes = pool_usable_size(sizeof(struct retained_block) + length);
     struct retained_block *block = pool_alloc(pool, bytes);
     pool->blocks++;
-    *block = (struct retained_block){ .refcount = 1, .capacity = (uint32_t)(bytes - sizeof *block) };
+    *block = (struct retained_block){.refcount = 1, .capacity = (uint32_t)(bytes - sizeof *block)};
     return block;
 }
 /* Returns storage for `length` bytes. Reuses the current block if it is unshared and of a suitable size, because
  * successive values from a device tend to have similar lengths. */
 static char *reserve(struct pool *pool, struct retained *retained, size_t length)
 {
-    bool is_reusable = retained->form == RETAINED_SHARED && retained->block->refcount == 1 && length <= retained->block->capacity
-        && length >= retained->block->capacity / REUSE_RATIO_MAX;
+    bool is_reusable = retained->form == RETAINED_SHARED && retained->block->refcount == 1 &&
+                       length <= retained->block->capacity && length >= retained->block->capacity / REUSE_RATIO_MAX;
     if (is_reusable) {
         pool->logical_bytes -= text_logical_size(retained->length);
         return retained->block->data;
@@ -192,7 +201,8 @@ static void set_text(struct pool *pool, struct retained *retained, uint8_t kind,
     retained->length = (uint32_t)text.length;
     pool->logical_bytes += text_logical_size(retained->length);
 }
-__attribute__((noinline)) static void set_other(struct pool *pool, struct retained *retained, struct work *work, struct value v)
+__attribute__((noinline)) static void set_other(struct pool *pool, struct retained *retained, struct work *work,
+                                                struct value v)
 {
     if (is_text(v.kind, v.is_source)) {
         set_text(pool, retained, v.kind, v.is_source, text_of_value(v));
@@ -207,17 +217,19 @@ __attribute__((noinline)) static void set_other(struct pool *pool, struct retain
         return;
     }
     retained_clear(pool, retained);
-    *retained = (struct retained){ .kind = v.kind, .integer = v.kind == VALUE_NULL ? 0 : bits_of(v) };
+    *retained = (struct retained){.kind = v.kind, .integer = v.kind == VALUE_NULL ? 0 : bits_of(v)};
 }
 /* Stores a value of any type. Most strings are short and are copied as a single word. */
 void retained_set_slow(struct pool *pool, struct retained *retained, struct work *work, struct value v)
 {
-    bool is_short = (v.kind == VALUE_STRING || v.kind == VALUE_UNSET) && v.count - 1 < RETAINED_INLINE_BYTES && retained->form == RETAINED_INLINE;
+    bool is_short = (v.kind == VALUE_STRING || v.kind == VALUE_UNSET) && v.count - 1 < RETAINED_INLINE_BYTES &&
+                    retained->form == RETAINED_INLINE;
     if (!is_short) {
         set_other(pool, retained, work, v);
         return;
     }
-    *retained = (struct retained){ .kind = v.kind, .is_source = v.is_source, .length = v.count, .integer = (int64_t)value_short_text(v) };
+    *retained = (struct retained){
+        .kind = v.kind, .is_source = v.is_source, .length = v.count, .integer = (int64_t)value_short_text(v)};
 }
 void retained_share(struct pool *pool, const struct retained *copy)
 {
@@ -237,7 +249,8 @@ static void set_length(struct pool *pool, struct retained *retained, size_t leng
  * array is rarely copied. */
 static char *grow(struct pool *pool, struct retained *retained, size_t length)
 {
-    if (retained->form == RETAINED_SHARED && retained->block->refcount == 1 && length <= retained->block->capacity) return retained->block->data;
+    if (retained->form == RETAINED_SHARED && retained->block->refcount == 1 && length <= retained->block->capacity)
+        return retained->block->data;
     struct retained old = *retained;
     struct text text = retained_text(&old);
     retained->form = RETAINED_INLINE;
@@ -254,7 +267,8 @@ void retained_push(struct pool *pool, struct retained *array, struct work *work,
     struct bytes_buffer *element = &work->encode_buffer;
     element->length = 0;
     uint32_t count = 0;
-    if (array->kind == VALUE_NULL) set_text(pool, array, VALUE_ARRAY, false, text_slice((const char *)&count, sizeof count));
+    if (array->kind == VALUE_NULL)
+        set_text(pool, array, VALUE_ARRAY, false, text_slice((const char *)&count, sizeof count));
     value_write(work, v, element);
     char *data = grow(pool, array, array->length + element->length);
     memcpy(&count, data, sizeof count);
@@ -280,14 +294,23 @@ void retained_shift(struct pool *pool, struct retained *array, struct work *work
 }
 
 /* ---- Lists ---- */
-uint32_t retained_list_count(const struct retained *list) { return list->form == RETAINED_LIST ? list->length : 0; }
-const struct retained *retained_list_item(const struct retained *list, uint32_t at) { return &items_of(list)[at]; }
+uint32_t retained_list_count(const struct retained *list)
+{
+    return list->form == RETAINED_LIST ? list->length : 0;
+}
+const struct retained *retained_list_item(const struct retained *list, uint32_t at)
+{
+    return &items_of(list)[at];
+}
 /* Gives the list an unshared block with space for `capacity` elements. Its logical size does not change. */
 static void unshare_list(struct pool *pool, struct retained *list, uint32_t capacity)
 {
     size_t bytes = capacity * sizeof *list;
     if (list->form == RETAINED_LIST && list->block->refcount == 1 && bytes <= list->block->capacity) return;
-    struct retained copy = { .kind = VALUE_ARRAY, .form = RETAINED_LIST, .length = retained_list_count(list), .block = new_block(pool, bytes) };
+    struct retained copy = {.kind = VALUE_ARRAY,
+                            .form = RETAINED_LIST,
+                            .length = retained_list_count(list),
+                            .block = new_block(pool, bytes)};
     for (uint32_t i = 0; i < copy.length; i++) {
         items_of(&copy)[i] = items_of(list)[i];
         if (items_of(list)[i].form != RETAINED_INLINE) items_of(list)[i].block->refcount++;
@@ -303,7 +326,7 @@ struct retained *retained_list_insert(struct pool *pool, struct retained *list, 
     struct retained *items = items_of(list);
     if (last < count) retained_clear(pool, &items[last]);
     memmove(&items[at + 1], &items[at], (last - at) * sizeof *items);
-    items[at] = (struct retained){ 0 };
+    items[at] = (struct retained){0};
     pool->logical_bytes += (last + 1 - count) * sizeof *items;
     list->length = last + 1;
     return &items[at];
@@ -319,13 +342,16 @@ static struct value value_of_list(const struct retained *list, struct work *work
 struct value retained_get_slow(const struct retained *retained, struct work *work)
 {
     if (retained->form == RETAINED_LIST) return value_of_list(retained, work);
-    if (is_text(retained->kind, retained->is_source)) return value_of_text(work, retained->kind, retained->is_source, retained_text(retained));
+    if (is_text(retained->kind, retained->is_source))
+        return value_of_text(work, retained->kind, retained->is_source, retained_text(retained));
     struct text text = retained_text(retained);
     struct bytes in = bytes_of(text.data, text.length);
     struct value v;
     uint32_t count;
     bool is_read = bytes_take(&in, &count, sizeof count);
-    if (is_read) is_read = retained->kind == VALUE_ARRAY ? read_array(work, &in, count, &v) : read_members(work, &in, count, retained->has_time, &v);
+    if (is_read)
+        is_read = retained->kind == VALUE_ARRAY ? read_array(work, &in, count, &v)
+                                                : read_members(work, &in, count, retained->has_time, &v);
     return is_read ? v : value_null(); /* Decoding fails only if the memory budget is exhausted. */
 }
 
@@ -343,15 +369,18 @@ const struct value *retained_items(const struct retained *array, struct work *wo
 void retained_write(const struct retained *retained, struct bytes_buffer *out)
 {
     if (retained->form == RETAINED_LIST) {
-        bytes_buffer_append(out, &(uint8_t){ LIST_TAG }, 1);
+        bytes_buffer_append(out, &(uint8_t){LIST_TAG}, 1);
         put_u32(out, retained->length);
         for (uint32_t i = 0; i < retained->length; i++) retained_write(&items_of(retained)[i], out);
         return;
     }
-    uint8_t tag = (uint8_t)(retained->kind | (retained->is_source ? IS_SOURCE : 0) | (retained->has_time ? HAS_TIME : 0));
+    uint8_t tag =
+        (uint8_t)(retained->kind | (retained->is_source ? IS_SOURCE : 0) | (retained->has_time ? HAS_TIME : 0));
     bytes_buffer_append(out, &tag, 1);
-    if (is_text(retained->kind, retained->is_source) || retained->kind == VALUE_ARRAY || retained->kind == VALUE_MAP) put_text(out, retained_text(retained));
-    else if (retained->kind != VALUE_NULL) bytes_buffer_append(out, &retained->integer, sizeof retained->integer);
+    if (is_text(retained->kind, retained->is_source) || retained->kind == VALUE_ARRAY || retained->kind == VALUE_MAP)
+        put_text(out, retained_text(retained));
+    else if (retained->kind != VALUE_NULL)
+        bytes_buffer_append(out, &retained->integer, sizeof retained->integer);
 }
 static bool read_one(struct pool *pool, struct retained *retained, uint8_t tag, struct bytes *in)
 {
@@ -372,10 +401,12 @@ static bool read_list(struct pool *pool, struct retained *list, struct bytes *in
 {
     uint32_t count;
     uint8_t tag;
-    if (!bytes_take(in, &count, sizeof count) || count > LIMIT_EXPRESSION_ELEMENTS_MAX || count > in->length) return false;
+    if (!bytes_take(in, &count, sizeof count) || count > LIMIT_EXPRESSION_ELEMENTS_MAX || count > in->length)
+        return false;
     unshare_list(pool, list, count);
     for (uint32_t i = 0; i < count; i++)
-        if (!bytes_take(in, &tag, 1) || !read_one(pool, retained_list_insert(pool, list, i, count), tag, in)) return false;
+        if (!bytes_take(in, &tag, 1) || !read_one(pool, retained_list_insert(pool, list, i, count), tag, in))
+            return false;
     return true;
 }
 bool retained_read(struct pool *pool, struct retained *retained, struct bytes *in)
@@ -427,17 +458,21 @@ static bool skip_value(struct bytes *in, uint32_t depth)
     uint8_t tag;
     struct text text;
     if (!bytes_take(in, &tag, 1) || (tag & KIND_BITS) > VALUE_UNSET) return false;
-    struct value v = { .kind = tag & KIND_BITS, .is_source = (tag & IS_SOURCE) != 0 };
+    struct value v = {.kind = tag & KIND_BITS, .is_source = (tag & IS_SOURCE) != 0};
     if (is_text(v.kind, v.is_source)) return read_text(in, &text) && is_valid_text(v.kind, v.is_source, text);
     if (v.kind == VALUE_ARRAY || v.kind == VALUE_MAP) return skip_content(in, v.kind, (tag & HAS_TIME) != 0, depth);
     return v.kind == VALUE_NULL || (bytes_take(in, &v.integer, sizeof v.integer) && is_valid_scalar(v));
 }
-bool value_skip(struct bytes *in) { return skip_value(in, 0); }
+bool value_skip(struct bytes *in)
+{
+    return skip_value(in, 0);
+}
 
 bool retained_is_value(const struct retained *retained)
 {
     if (retained->form == RETAINED_LIST) return false;
-    if (retained_is_scalar(retained->kind)) return is_valid_scalar((struct value){ .kind = retained->kind, .integer = retained->integer });
+    if (retained_is_scalar(retained->kind))
+        return is_valid_scalar((struct value){.kind = retained->kind, .integer = retained->integer});
     struct text text = retained_text(retained);
     if (is_text(retained->kind, retained->is_source)) return is_valid_text(retained->kind, retained->is_source, text);
     struct bytes in = bytes_of(text.data, text.length);

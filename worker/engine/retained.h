@@ -35,28 +35,40 @@ struct retained { /* A zeroed struct is the null value. */
 
 /* Marker for a field that an event did not have. It differs from null because an unqualified field name in a join or
  * match resolves to the first event that has the field. */
-static inline struct value retained_missing(void) { return (struct value){ .kind = VALUE_UNSET }; }
-static inline bool retained_is_missing(const struct retained *retained) { return retained->kind == VALUE_UNSET && retained->length == 0; }
+static inline struct value retained_missing(void)
+{
+    return (struct value){.kind = VALUE_UNSET};
+}
+static inline bool retained_is_missing(const struct retained *retained)
+{
+    return retained->kind == VALUE_UNSET && retained->length == 0;
+}
 /* Returns true for the types whose value fits in one word. */
 static inline bool retained_is_scalar(uint8_t kind)
 {
-    return (1u << kind & (1u << VALUE_NULL | 1u << VALUE_BOOL | 1u << VALUE_INT | 1u << VALUE_FLOAT | 1u << VALUE_TIMESTAMP | 1u << VALUE_DURATION)) != 0;
+    return (1u << kind & (1u << VALUE_NULL | 1u << VALUE_BOOL | 1u << VALUE_INT | 1u << VALUE_FLOAT |
+                          1u << VALUE_TIMESTAMP | 1u << VALUE_DURATION)) != 0;
 }
 void retained_set_slow(struct pool *pool, struct retained *retained, struct work *work, struct value v);
 /* Replaces the retained value with a copy of `v`. */
 static inline void retained_set(struct pool *pool, struct retained *retained, struct work *work, struct value v)
 {
-    if (value_is_number(v) && retained->form == RETAINED_INLINE) *retained = (struct retained){ .kind = v.kind, .integer = v.integer };
-    else retained_set_slow(pool, retained, work, v);
+    if (value_is_number(v) && retained->form == RETAINED_INLINE)
+        *retained = (struct retained){.kind = v.kind, .integer = v.integer};
+    else
+        retained_set_slow(pool, retained, work, v);
 }
 struct value retained_get_slow(const struct retained *retained, struct work *work);
 /* Returns the stored value. Strings in the result are valid until the retained value changes. */
 static inline struct value retained_get(const struct retained *retained, struct work *work)
 {
-    if (LIKELY(retained_is_scalar(retained->kind))) return (struct value){ .kind = retained->kind, .integer = retained->integer };
-    bool is_short_text = retained->form == RETAINED_INLINE && (retained->kind == VALUE_STRING || retained->kind == VALUE_UNSET);
+    if (LIKELY(retained_is_scalar(retained->kind)))
+        return (struct value){.kind = retained->kind, .integer = retained->integer};
+    bool is_short_text =
+        retained->form == RETAINED_INLINE && (retained->kind == VALUE_STRING || retained->kind == VALUE_UNSET);
     if (!is_short_text) return retained_get_slow(retained, work);
-    return (struct value){ .kind = retained->kind, .is_source = retained->is_source, .count = retained->length, .string = retained->text };
+    return (struct value){
+        .kind = retained->kind, .is_source = retained->is_source, .count = retained->length, .string = retained->text};
 }
 /* Like retained_get(), but returns null for a missing field. */
 static inline struct value retained_get_field(const struct retained *retained, struct work *work)
@@ -72,7 +84,10 @@ void retained_shift(struct pool *pool, struct retained *array, struct work *work
 const struct value *retained_items(const struct retained *array, struct work *work, uint32_t *count);
 /* Returns false if no value in the pool has a block. Old values can then be discarded without reading them, which
  * avoids cache misses. */
-static inline bool retained_may_have_block(const struct pool *pool) { return UNLIKELY(pool->blocks > 0); }
+static inline bool retained_may_have_block(const struct pool *pool)
+{
+    return UNLIKELY(pool->blocks > 0);
+}
 /* Drops the block reference of a non-inline value. The value must not be used afterwards. */
 void retained_release(struct pool *pool, const struct retained *retained);
 /* Drops the block references, if any, of `count` values. Does not reset the values to null. */
@@ -86,7 +101,7 @@ static inline void retained_release_all(struct pool *pool, const struct retained
 static inline void retained_clear(struct pool *pool, struct retained *retained)
 {
     if (UNLIKELY(retained->form != RETAINED_INLINE)) retained_release(pool, retained);
-    *retained = (struct retained){ 0 };
+    *retained = (struct retained){0};
 }
 /* Adds a block reference after a non-inline value has been copied bytewise. */
 void retained_share(struct pool *pool, const struct retained *copy);

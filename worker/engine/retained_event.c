@@ -18,7 +18,8 @@ static struct value text_of_event(struct work *work, const struct event *event)
 {
     uint32_t count;
     if (event->kind == EVENT_ORIGINAL) return value_string(event->payload);
-    if (event->kind == EVENT_INJECTED) return value_of_scan(work, &(struct scan_value){ .kind = SCAN_OBJECT, .text = event->scan.body });
+    if (event->kind == EVENT_INJECTED)
+        return value_of_scan(work, &(struct scan_value){.kind = SCAN_OBJECT, .text = event->scan.body});
     const struct value_member *fields = event_fields(work, event, &count);
     return value_map(fields, count);
 }
@@ -31,8 +32,10 @@ static uint64_t id_of(const struct pipeline *p, const struct program_lookup *loo
 static struct value value_of_row(struct work *work, const struct event_lookup_result *found)
 {
     const struct program_lookup *lookup = found->lookup;
-    struct value *values = found->row == NULL ? NULL : work_alloc_uncharged(work, (lookup->columns_count + 1) * sizeof *values);
-    for (uint32_t i = 0; values != NULL && i < lookup->columns_count; i++) values[i] = found->row[lookup->column_indexes[i]];
+    struct value *values =
+        found->row == NULL ? NULL : work_alloc_uncharged(work, (lookup->columns_count + 1) * sizeof *values);
+    for (uint32_t i = 0; values != NULL && i < lookup->columns_count; i++)
+        values[i] = found->row[lookup->column_indexes[i]];
     return values == NULL ? value_null() : value_array(values, lookup->columns_count);
 }
 /* Encodes the lookup results as an array of alternating lookup ids and rows, newest first. The row is null if the
@@ -67,7 +70,8 @@ void retained_event_set(struct pipeline *p, struct stage *stage, struct retained
 }
 
 /* ---- Restoring events ---- */
-static bool read_original(struct pipeline *p, const struct retained *values, struct event *event, struct scan_value *found)
+static bool read_original(struct pipeline *p, const struct retained *values, struct event *event,
+                          struct scan_value *found)
 {
     const struct retained *retained = &values[RETAINED_EVENT_SOURCE];
     struct text source = event->payload;
@@ -121,8 +125,10 @@ static bool decode_lookups(struct pipeline *p, const struct retained *retained, 
         struct value *row = items[2 * i + 1].kind == VALUE_NULL ? NULL : lookup_row(work, lookup);
         const struct value *values = row == NULL ? NULL : value_items(work, items[2 * i + 1], &values_count);
         if (values != NULL && values_count != lookup->columns_count) return false;
-        for (uint32_t k = 0; values != NULL && k < lookup->columns_count; k++) row[lookup->column_indexes[k]] = values[k];
-        found[i] = (struct event_lookup_result){ .lookup = lookup, .row = row, .previous = 2 * i + 2 < count ? &found[i + 1] : NULL };
+        for (uint32_t k = 0; values != NULL && k < lookup->columns_count; k++)
+            row[lookup->column_indexes[k]] = values[k];
+        found[i] = (struct event_lookup_result){
+            .lookup = lookup, .row = row, .previous = 2 * i + 2 < count ? &found[i + 1] : NULL};
     }
     event->lookups = found;
     return true;
@@ -131,7 +137,9 @@ static bool read_event(struct pipeline *p, const struct retained *values, struct
 {
     struct work *work = &p->vm.work;
     const struct retained *text = &values[RETAINED_EVENT_TEXT];
-    *event = (struct event){ .kind = EVENT_BUILT, .type = value_text(retained_get(&values[RETAINED_EVENT_TYPE], work)), .time_ms = values[RETAINED_EVENT_TIME].integer };
+    *event = (struct event){.kind = EVENT_BUILT,
+                            .type = value_text(retained_get(&values[RETAINED_EVENT_TYPE], work)),
+                            .time_ms = values[RETAINED_EVENT_TIME].integer};
     if (!decode_lookups(p, &values[RETAINED_EVENT_LOOKUPS], event)) return false;
     if (text->kind == VALUE_STRING || text->is_source) return read_scanned(p, values, event);
     event->fields = value_members(work, retained_get(text, work), &event->fields_count);
@@ -145,16 +153,23 @@ bool retained_event_get(struct pipeline *p, const struct retained *values, struc
     work_resume(&p->vm.work, steps_left);
     return is_read;
 }
-static bool is_container(const struct retained *retained, uint8_t kind) { return retained->kind == kind && !retained->is_source && retained_is_value(retained); }
+static bool is_container(const struct retained *retained, uint8_t kind)
+{
+    return retained->kind == kind && !retained->is_source && retained_is_value(retained);
+}
 /* Checks the types of the stored values. The payload of an original event may be arbitrary bytes if the event was
  * parsed from separate JSON text. */
 static bool has_valid_types(const struct retained *values)
 {
-    const struct retained *text = &values[RETAINED_EVENT_TEXT], *source = &values[RETAINED_EVENT_SOURCE], *found = &values[RETAINED_EVENT_LOOKUPS];
+    const struct retained *text = &values[RETAINED_EVENT_TEXT], *source = &values[RETAINED_EVENT_SOURCE],
+                          *found = &values[RETAINED_EVENT_LOOKUPS];
     bool is_original = text->kind == VALUE_STRING, is_built = is_container(text, VALUE_MAP);
-    if (values[RETAINED_EVENT_TYPE].kind != VALUE_STRING || values[RETAINED_EVENT_TOPIC].kind != VALUE_STRING) return false;
+    if (values[RETAINED_EVENT_TYPE].kind != VALUE_STRING || values[RETAINED_EVENT_TOPIC].kind != VALUE_STRING)
+        return false;
     if (!retained_are_values(&values[RETAINED_EVENT_TYPE], RETAINED_EVENT_VALUES - RETAINED_EVENT_TYPE)) return false;
-    if (values[RETAINED_EVENT_TIME].kind != VALUE_INT || value_timestamp(values[RETAINED_EVENT_TIME].integer).kind == VALUE_NULL) return false;
+    if (values[RETAINED_EVENT_TIME].kind != VALUE_INT ||
+        value_timestamp(values[RETAINED_EVENT_TIME].integer).kind == VALUE_NULL)
+        return false;
     if (found->kind != VALUE_NULL && !is_container(found, VALUE_ARRAY)) return false;
     if (is_built) return source->kind == VALUE_BOOL;
     return is_original || (text->kind == VALUE_MAP && retained_is_value(text));
@@ -162,7 +177,8 @@ static bool has_valid_types(const struct retained *values)
 bool retained_event_is_valid(struct pipeline *p, const struct retained *values)
 {
     struct event event;
-    return values[RETAINED_EVENT_TYPE].kind == VALUE_NULL || (has_valid_types(values) && retained_event_get(p, values, &event));
+    return values[RETAINED_EVENT_TYPE].kind == VALUE_NULL ||
+           (has_valid_types(values) && retained_event_get(p, values, &event));
 }
 void retained_event_emit(struct pipeline *p, struct stage *stage, struct key key, const struct retained *values)
 {
@@ -170,7 +186,7 @@ void retained_event_emit(struct pipeline *p, struct stage *stage, struct key key
     /* The memory budget is exhausted. The allocator has already counted the fault. */
     if (!retained_event_get(p, values, &event)) return;
     struct text topic = value_text(retained_get(&values[RETAINED_EVENT_TOPIC], &p->vm.work));
-    struct text_builder event_topic = { .data = (char *)(uintptr_t)topic.data, .length = topic.length };
+    struct text_builder event_topic = {.data = (char *)(uintptr_t)topic.data, .length = topic.length};
     const struct text_builder *topic_before = p->vm.topic;
     struct value *cache_before = p->cache;
     p->vm.topic = &event_topic;

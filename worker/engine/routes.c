@@ -10,22 +10,29 @@
 /* Returns a 63-bit hash of the source's connector name, topic filter and share name. */
 static uint64_t source_id(const struct program *program, const struct program_from *from)
 {
-    return (text_hash(text_hash(text_hash(BYTES_HASH_SEED, program->connectors[from->connector].name), from->topic), from->share) | SOURCE_ID_BIT) & INT64_MAX;
+    return (text_hash(text_hash(text_hash(BYTES_HASH_SEED, program->connectors[from->connector].name), from->topic),
+                      from->share) |
+            SOURCE_ID_BIT) &
+           INT64_MAX;
 }
 
 /* Returns true if both sources always match and accept the same events. */
 static bool is_same_source(const struct source *a, const struct source *b)
 {
     const struct program_from *x = a->from, *y = b->from;
-    return a->id == b->id && a->type == b->type && x->typing == y->typing && x->type_path == y->type_path && x->is_value == y->is_value;
+    return a->id == b->id && a->type == b->type && x->typing == y->typing && x->type_path == y->type_path &&
+           x->is_value == y->is_value;
 }
 
 static void add_source(struct pipeline *p, uint32_t stream, const struct program_input *input)
 {
     struct source *source = &p->sources[p->sources_count++];
     uint32_t i = 0;
-    *source = (struct source){ .from = &input->from, .stream = stream, .type = input->type, .id = source_id(p->program, &input->from),
-                               .route = input->from.connector };
+    *source = (struct source){.from = &input->from,
+                              .stream = stream,
+                              .type = input->type,
+                              .id = source_id(p->program, &input->from),
+                              .route = input->from.connector};
     while (i < p->distinct_sources_count && !is_same_source(p->distinct_sources[i], source)) i++;
     if (i == p->distinct_sources_count) p->distinct_sources[p->distinct_sources_count++] = source;
     source->canonical = p->distinct_sources[i];
@@ -59,7 +66,8 @@ bool routes_tests_first_condition(const struct pipeline *p, uint32_t stream, uin
     const struct program_input *input = &definition->inputs[index];
     bool is_event = input->kind == PROGRAM_INPUT_FROM || input->kind == PROGRAM_INPUT_TYPE;
     if (!is_event || input->code.count > 0 || input->entry_operator > 0 || p->options.on_reason != NULL) return false;
-    return definition->operators_count > 0 && definition->operators[0].kind == OPERATOR_WHERE && definition->operators[0].predicate != PROGRAM_NONE;
+    return definition->operators_count > 0 && definition->operators[0].kind == OPERATOR_WHERE &&
+           definition->operators[0].predicate != PROGRAM_NONE;
 }
 
 static struct feed feed_of(const struct pipeline *p, const struct program_feed *from)
@@ -68,10 +76,13 @@ static struct feed feed_of(const struct pipeline *p, const struct program_feed *
     const struct program_input *input = &stream->inputs[from->input];
     uint32_t source = p->source_of_input[p->inputs_first[from->stream] + from->input];
     bool is_where = routes_tests_first_condition(p, from->stream, from->input);
-    return (struct feed){ .stream = from->stream, .input_index = from->input, .first_operator = input->entry_operator + is_where, .type = input->type,
-                          .source = source == PROGRAM_NONE ? NULL : &p->sources[source],
-                          .input = input->code.count > 0 ? input : NULL,
-                          .where = is_where ? predicate_get(p->predicates, stream->operators[0].predicate) : NULL };
+    return (struct feed){.stream = from->stream,
+                         .input_index = from->input,
+                         .first_operator = input->entry_operator + is_where,
+                         .type = input->type,
+                         .source = source == PROGRAM_NONE ? NULL : &p->sources[source],
+                         .input = input->code.count > 0 ? input : NULL,
+                         .where = is_where ? predicate_get(p->predicates, stream->operators[0].predicate) : NULL};
 }
 
 static void collect_feeds(struct pipeline *p)
@@ -82,9 +93,10 @@ static void collect_feeds(struct pipeline *p)
     p->feeds = mem_zalloc_array(inputs + 1, sizeof *p->feeds);
     for (uint32_t s = 0; s < program->streams_count; s++)
         for (uint32_t i = 0; i < program->streams[s].inputs_count; i++) {
-            struct program_feed feed = { .stream = s, .input = program_input_at(&program->streams[s], i) };
+            struct program_feed feed = {.stream = s, .input = program_input_at(&program->streams[s], i)};
             enum program_input_kind kind = program->streams[s].inputs[feed.input].kind;
-            if (kind == PROGRAM_INPUT_FROM || kind == PROGRAM_INPUT_TYPE) p->feeds[p->feeds_count++] = feed_of(p, &feed);
+            if (kind == PROGRAM_INPUT_FROM || kind == PROGRAM_INPUT_TYPE)
+                p->feeds[p->feeds_count++] = feed_of(p, &feed);
         }
 }
 
@@ -95,7 +107,7 @@ static void collect_type_routes(struct pipeline *p)
     for (uint32_t t = 0; t < program->types_count; t++) {
         const struct program_type *type = &program->types[t];
         struct type_route *route = &p->type_routes[t];
-        *route = (struct type_route){ .type = type->name, .feeds_count = type->feeds_count };
+        *route = (struct type_route){.type = type->name, .feeds_count = type->feeds_count};
         route->feeds = mem_zalloc_array(type->feeds_count + 1, sizeof *route->feeds);
         for (uint32_t i = 0; i < type->feeds_count; i++) route->feeds[i] = feed_of(p, &type->feeds[i]);
         route->index = p->options.on_reason != NULL ? NULL : feed_index_create(&p->vm, p->predicates, type);
@@ -175,13 +187,16 @@ void routes_open(struct pipeline *p)
 #define CONNECTOR_SHIFT 32
 static uint64_t scoped_id(const struct pipeline *p, const struct source *source)
 {
-    uint64_t connector = text_hash(BYTES_HASH_SEED, p->program->connectors[source->from->connector].name) >> (CONNECTOR_SHIFT + 1) | 1;
+    uint64_t connector =
+        text_hash(BYTES_HASH_SEED, p->program->connectors[source->from->connector].name) >> (CONNECTOR_SHIFT + 1) | 1;
     return connector << CONNECTOR_SHIFT | (uint32_t)(source->id & ~SOURCE_ID_BIT);
 }
 static bool is_topic_shared(const struct pipeline *p, uint32_t connector)
 {
     for (const struct source *other = p->sources, *end = other + p->sources_count; other < end; other++)
-        if (other->from->connector != connector && !other->is_matched && topic_matches(other->from->topic, text_builder_view(&p->matched_topic))) return true;
+        if (other->from->connector != connector && !other->is_matched &&
+            topic_matches(other->from->topic, text_builder_view(&p->matched_topic)))
+            return true;
     return false;
 }
 const struct source *routes_next_source(const struct pipeline *p, const struct source *previous)
@@ -192,7 +207,8 @@ const struct source *routes_next_source(const struct pipeline *p, const struct s
         if (!source->is_matched) continue;
         /* The arrival route matched, so no other route is involved. */
         if (source->route == p->matched_route) return source;
-        if ((previous == NULL || source->route > previous->route) && (next == NULL || source->route < next->route)) next = source;
+        if ((previous == NULL || source->route > previous->route) && (next == NULL || source->route < next->route))
+            next = source;
     }
     return next;
 }
@@ -207,7 +223,8 @@ static uint32_t route_of_scoped_id(const struct pipeline *p, uint64_t id, struct
     for (const struct source *source = p->sources, *end = source + p->sources_count; source < end; source++) {
         uint64_t candidate = scoped_id(p, source);
         if (candidate == id) return source->route;
-        if (candidate >> CONNECTOR_SHIFT == id >> CONNECTOR_SHIFT && topic_matches(source->from->topic, topic)) route = source->route;
+        if (candidate >> CONNECTOR_SHIFT == id >> CONNECTOR_SHIFT && topic_matches(source->from->topic, topic))
+            route = source->route;
     }
     return route;
 }
@@ -267,7 +284,9 @@ static bool mark_sources_of(struct pipeline *p, uint32_t route, struct text topi
     bool has_matched = false;
     for (uint32_t i = 0; i < p->sources_count; i++) {
         struct source *source = &p->sources[i];
-        bool is_eligible = is_leftover ? !has_copy_on_previous_route(source, route) && !has_other_origin(p, source, route) : source->route == route;
+        bool is_eligible = is_leftover
+                               ? !has_copy_on_previous_route(source, route) && !has_other_origin(p, source, route)
+                               : source->route == route;
         source->is_matched = is_eligible && topic_matches(source->from->topic, topic);
         has_matched |= source->is_matched;
     }
@@ -283,8 +302,9 @@ static void mark_earlier_copies(struct pipeline *p, uint32_t route, struct text 
         if (p->sources[i].is_matched && p->sources[i].route == route) broker = p->sources[i].broker;
     for (uint32_t i = 0; i < p->sources_count; i++) {
         struct source *source = &p->sources[i];
-        bool has_copy = broker == PROGRAM_NONE ? has_copy_on_previous_route(source, route) && !has_other_origin(p, source, route)
-                                               : source->broker == broker && source->route < route;
+        bool has_copy = broker == PROGRAM_NONE
+                            ? has_copy_on_previous_route(source, route) && !has_other_origin(p, source, route)
+                            : source->broker == broker && source->route < route;
         source->has_earlier_copy = has_copy && topic_matches(source->from->topic, topic);
         p->has_source_rules |= source->has_earlier_copy;
     }
@@ -294,7 +314,8 @@ void routes_mark_sources(struct pipeline *p, uint32_t route, struct text topic)
 {
     bool is_injected = route == PIPELINE_INJECTED;
     for (uint32_t i = 0; is_injected && i < p->sources_count; i++) p->sources[i].is_matched = true;
-    p->has_matched = is_injected || mark_sources_of(p, route, topic, false) || (p->has_routes && mark_sources_of(p, route, topic, true));
+    p->has_matched = is_injected || mark_sources_of(p, route, topic, false) ||
+                     (p->has_routes && mark_sources_of(p, route, topic, true));
     p->sequence_field = is_injected ? PROGRAM_NONE : sequence_field(p);
     p->matched_route = route;
     text_builder_clear(&p->matched_topic);

@@ -7,7 +7,10 @@
 
 /* ---- Advancing the clock ---- */
 /* Returns true for a timer() source that has not started yet. Starting it takes priority over all timers. */
-static bool needs_start(const struct stage *stage) { return UNLIKELY(stage->class->start != NULL) && stage->store.count == 0; }
+static bool needs_start(const struct stage *stage)
+{
+    return UNLIKELY(stage->class->start != NULL) && stage->store.count == 0;
+}
 
 /* Returns the stage with the earliest timer, or NULL. Ties are resolved in program order. */
 static struct stage *next_due(const struct pipeline *p, int64_t *due_ms)
@@ -25,7 +28,7 @@ static struct stage *next_due(const struct pipeline *p, int64_t *due_ms)
 
 /* Timers see an empty topic. The last input's topic is not part of the snapshot, so using it would change results after
  * a restore. */
-const struct text_builder timer_empty_topic = { 0 };
+const struct text_builder timer_empty_topic = {0};
 static void begin_timer_evaluation(struct pipeline *p, const struct stage *stage)
 {
     work_begin(&p->vm.work);
@@ -43,7 +46,10 @@ bool pipeline_is_behind(const struct pipeline *p)
     return p->event_time != NULL && p->event_time->is_behind;
 }
 
-static uint64_t outputs_of(const struct pipeline *p) { return p->counters.outputs_published + p->counters.outputs_terminal; }
+static uint64_t outputs_of(const struct pipeline *p)
+{
+    return p->counters.outputs_published + p->counters.outputs_terminal;
+}
 
 int64_t pipeline_due_ms(const struct pipeline *p)
 {
@@ -58,7 +64,9 @@ int64_t pipeline_due_ms(const struct pipeline *p)
 __attribute__((noinline)) static bool fire_due_timers(struct pipeline *p, int64_t to_ms)
 {
     struct stage *stage;
-    uint64_t outputs_max = p->event_time == NULL || p->options.outputs_per_advance == 0 ? UINT64_MAX : outputs_of(p) + p->options.outputs_per_advance;
+    uint64_t outputs_max = p->event_time == NULL || p->options.outputs_per_advance == 0
+                               ? UINT64_MAX
+                               : outputs_of(p) + p->options.outputs_per_advance;
     while (p->due_ms <= to_ms && (stage = next_due(p, &p->due_ms)) != NULL && p->due_ms <= to_ms) {
         int64_t due_ms = p->due_ms;
         if (outputs_of(p) >= outputs_max) return false;
@@ -91,8 +99,10 @@ static void review_memory(struct pipeline *p, int64_t now_ms)
 void pipeline_advance(struct pipeline *p, uint64_t now_ms)
 {
     if ((int64_t)now_ms >= p->review_ms) review_memory(p, (int64_t)now_ms);
-    if (p->event_time == NULL) clock_advance(p, (int64_t)now_ms);
-    else if (pipeline_is_behind(p)) clock_advance(p, p->event_time->target_ms);
+    if (p->event_time == NULL)
+        clock_advance(p, (int64_t)now_ms);
+    else if (pipeline_is_behind(p))
+        clock_advance(p, p->event_time->target_ms);
 }
 
 /* Stops the timer() sources after the last event. They would otherwise fire forever. */
@@ -100,7 +110,8 @@ static void stop_timer_sources(struct pipeline *p)
 {
     for (uint32_t i = 0; i < p->stateful_count; i++) {
         struct stage *stage = p->stateful_stages[i];
-        if (stage->class->start != NULL) cell_set_due(&stage->store, store_get_or_create(&stage->store, (struct key){ 0 }), STORE_NEVER);
+        if (stage->class->start != NULL)
+            cell_set_due(&stage->store, store_get_or_create(&stage->store, (struct key){0}), STORE_NEVER);
     }
 }
 
@@ -137,7 +148,8 @@ static void flush_stages(struct pipeline *p, uint32_t count)
 void pipeline_drain_reorder_buffer(struct pipeline *p)
 {
     int64_t due_ms;
-    while (p->event_time != NULL && (due_ms = store_due_ms(&p->event_time->reorder_buffer.store)) != STORE_NEVER) clock_advance(p, due_ms);
+    while (p->event_time != NULL && (due_ms = store_due_ms(&p->event_time->reorder_buffer.store)) != STORE_NEVER)
+        clock_advance(p, due_ms);
 }
 void pipeline_flush(struct pipeline *p)
 {

@@ -14,9 +14,11 @@ __attribute__((always_inline)) static inline void sort_stable(void *items, void 
     char *from = items, *to = scratch;
     for (size_t width = 1; width < count; width *= 2) {
         for (size_t start = 0; start < count; start += 2 * width) {
-            size_t middle = start + width < count ? start + width : count, end = middle + width < count ? middle + width : count;
+            size_t middle = start + width < count ? start + width : count,
+                   end = middle + width < count ? middle + width : count;
             for (size_t at = start, left = start, right = middle; at < end; at++) {
-                bool takes_right = left == middle || (right < end && is_before(from + right * size, from + left * size));
+                bool takes_right =
+                    left == middle || (right < end && is_before(from + right * size, from + left * size));
                 memcpy(to + at * size, from + (takes_right ? right++ : left++) * size, size);
             }
         }

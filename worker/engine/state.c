@@ -7,11 +7,12 @@
 
 /* ---- State ids ---- */
 /* Adds the list of captures, in order, to the hash `id`. */
-static uint64_t hash_captures(uint64_t id, const struct program *program, const struct program_capture *captures, uint32_t count)
+static uint64_t hash_captures(uint64_t id, const struct program *program, const struct program_capture *captures,
+                              uint32_t count)
 {
     for (uint32_t i = 0; i < count; i++) {
         const struct program_path *path = captures[i].path == PROGRAM_NONE ? NULL : &program->paths[captures[i].path];
-        id = bytes_hash(id, &(uint32_t[2]){ captures[i].kind, captures[i].step }, 2 * sizeof(uint32_t));
+        id = bytes_hash(id, &(uint32_t[2]){captures[i].kind, captures[i].step}, 2 * sizeof(uint32_t));
         for (uint32_t k = 0; path != NULL && k < path->segments_count; k++) id = text_hash(id, path->segments[k]);
     }
     return id;
@@ -22,7 +23,11 @@ static uint64_t hash_captures(uint64_t id, const struct program *program, const 
 static bool stores_events(const struct program_operator *op)
 {
     switch (op->kind) {
-    case OPERATOR_DEBOUNCE: case OPERATOR_THROTTLE: case OPERATOR_JOIN: case OPERATOR_MATCH: case OPERATOR_LOOKUP: return true;
+    case OPERATOR_DEBOUNCE:
+    case OPERATOR_THROTTLE:
+    case OPERATOR_JOIN:
+    case OPERATOR_MATCH:
+    case OPERATOR_LOOKUP: return true;
     case OPERATOR_WINDOW: return !op->window->has_aggregate;
     case OPERATOR_CHANGED: return op->changed->values_count == 0;
     case OPERATOR_DISTINCT: return op->is_all;
@@ -44,7 +49,8 @@ static void add_captures(const struct pipeline *p, uint32_t stream, uint32_t fro
         if (builds_new_event(&s->operators[i])) return;
     }
     for (uint32_t i = 0; i < s->consumers_count; i++) {
-        uint32_t next = s->consumers[i].stream, enters = p->program->streams[next].inputs[s->consumers[i].input].entry_operator;
+        uint32_t next = s->consumers[i].stream,
+                 enters = p->program->streams[next].inputs[s->consumers[i].input].entry_operator;
         if (entered[next] > 0 && entered[next] <= enters + 1) continue;
         entered[next] = enters + 1;
         add_captures(p, next, enters, id, entered);
@@ -54,9 +60,11 @@ static void add_captures(const struct pipeline *p, uint32_t stream, uint32_t fro
 static uint64_t captures_id(const struct program *program, const struct program_operator *op)
 {
     if (op->join != NULL) return hash_captures(BYTES_HASH_SEED, program, op->join->captures, op->join->captures_count);
-    if (op->match != NULL) return hash_captures(BYTES_HASH_SEED, program, op->match->captures, op->match->captures_count);
+    if (op->match != NULL)
+        return hash_captures(BYTES_HASH_SEED, program, op->match->captures, op->match->captures_count);
     if (op->lookup == NULL) return 0;
-    return hash_captures(text_hash(BYTES_HASH_SEED, op->lookup->table->name), program, op->lookup->columns, op->lookup->columns_count);
+    return hash_captures(text_hash(BYTES_HASH_SEED, op->lookup->table->name), program, op->lookup->columns,
+                         op->lookup->columns_count);
 }
 static void add_operator(struct pipeline *p, uint32_t stream, uint32_t at)
 {
@@ -68,21 +76,22 @@ static void add_operator(struct pipeline *p, uint32_t stream, uint32_t at)
     free(entered);
     if (op->lookup == NULL) return;
     p->lookups = mem_realloc_array(p->lookups, p->lookups_count + 1, sizeof *p->lookups);
-    p->lookups[p->lookups_count++] = (struct lookup_entry){ .id = id, .lookup = op->lookup };
+    p->lookups[p->lookups_count++] = (struct lookup_entry){.id = id, .lookup = op->lookup};
 }
 
 static uint64_t partitioning_id_of(const struct pipeline *p, uint32_t replicas)
 {
     /* The events are not partitioned. */
     if (p->options.partition_key == NULL || replicas <= 1) return BYTES_HASH_SEED;
-    return bytes_hash(bytes_hash(BYTES_HASH_SEED, &replicas, sizeof replicas), p->options.partition_key, strlen(p->options.partition_key));
+    return bytes_hash(bytes_hash(BYTES_HASH_SEED, &replicas, sizeof replicas), p->options.partition_key,
+                      strlen(p->options.partition_key));
 }
 
 static uint64_t state_id_of(const struct pipeline *p, const struct stage *stage, uint64_t partitioning_id)
 {
     const struct store_layout *layout = &stage->store.layout;
     bool is_reorder_buffer = stage->stream == WORK_NO_STREAM; /* The reorder buffer belongs to no stream. */
-    uint64_t hashed[] = { is_reorder_buffer ? 0 : p->program->streams[stage->stream].fingerprint, stage->captures_id };
+    uint64_t hashed[] = {is_reorder_buffer ? 0 : p->program->streams[stage->stream].fingerprint, stage->captures_id};
     /* The id of the reorder buffer ignores partitioning, because the replica that buffered an event must also process
      * it. */
     uint64_t id = bytes_hash(is_reorder_buffer ? BYTES_HASH_SEED : partitioning_id, hashed, sizeof hashed);
@@ -96,7 +105,8 @@ void state_open(struct pipeline *p)
     p->partitioning_id = partitioning_id_of(p, p->options.replicas);
     for (uint32_t s = 0; s < program->streams_count; s++)
         for (uint32_t i = 0; i < program->streams[s].operators_count; i++) add_operator(p, s, i);
-    for (uint32_t i = 0; i < p->stateful_count; i++) p->stateful_stages[i]->state_id = state_id_of(p, p->stateful_stages[i], p->partitioning_id);
+    for (uint32_t i = 0; i < p->stateful_count; i++)
+        p->stateful_stages[i]->state_id = state_id_of(p, p->stateful_stages[i], p->partitioning_id);
 }
 
 /* ---- Writing snapshots ---- */
@@ -122,10 +132,11 @@ struct section {
 /* The section name is part of the snapshot, so changing its text changes the snapshot bytes. */
 static void write_section(const struct pipeline *p, const struct stage *stage, struct bytes_buffer *out)
 {
-    struct text name = stage->stream == WORK_NO_STREAM ? TEXT("events that wait for their time") : p->program->streams[stage->stream].name;
+    struct text name = stage->stream == WORK_NO_STREAM ? TEXT("events that wait for their time")
+                                                       : p->program->streams[stage->stream].name;
     /* Omit the name for timer(), which restarts by itself and is never reported as reset. */
     if (stage->class->start != NULL) name = TEXT("");
-    struct section section = { .id = stage->state_id, .stream = stage->stream, .name_bytes = (uint32_t)name.length };
+    struct section section = {.id = stage->state_id, .stream = stage->stream, .name_bytes = (uint32_t)name.length};
     size_t at = out->length;
     bytes_buffer_append(out, &section, sizeof section);
     bytes_buffer_append(out, name.data, name.length);
@@ -137,9 +148,11 @@ static void write_section(const struct pipeline *p, const struct stage *stage, s
 
 void pipeline_write_state(const struct pipeline *p, struct bytes_buffer *out)
 {
-    uint64_t head[4] = { STATE_MAGIC, (uint64_t)p->vm.now_ms, p->vm.work.input_number, pipeline_is_behind(p) ? (uint64_t)p->event_time->target_ms : 0 };
+    uint64_t head[4] = {STATE_MAGIC, (uint64_t)p->vm.now_ms, p->vm.work.input_number,
+                        pipeline_is_behind(p) ? (uint64_t)p->event_time->target_ms : 0};
     bytes_buffer_append(out, head, sizeof head);
-    if (p->options.partition_key != NULL) bytes_buffer_append(out, &(struct section){ .id = p->partitioning_id }, sizeof(struct section));
+    if (p->options.partition_key != NULL)
+        bytes_buffer_append(out, &(struct section){.id = p->partitioning_id}, sizeof(struct section));
     for (uint32_t i = 0; i < p->stateful_count; i++)
         if (p->stateful_stages[i]->store.count > 0) write_section(p, p->stateful_stages[i], out);
 }
@@ -151,7 +164,8 @@ bool state_has_values(const struct stage *stage, const struct cell *cell)
 {
     const struct store *store = &stage->store;
     bool are_values = retained_are_values(cell->head, store->layout.head.values);
-    for (uint32_t i = 0; are_values && i < cell->rows_count; i++) are_values = retained_are_values(cell_row(store, cell, i), store->layout.row.values);
+    for (uint32_t i = 0; are_values && i < cell->rows_count; i++)
+        are_values = retained_are_values(cell_row(store, cell, i), store->layout.row.values);
     return are_values;
 }
 /* Validates a cell's due time. A time before the snapshot's clock is invalid because the timer would fire repeatedly
@@ -159,14 +173,17 @@ bool state_has_values(const struct stage *stage, const struct cell *cell)
 static bool is_due_time_valid(const struct pipeline *p, const struct stage *stage, int64_t due_ms)
 {
     if (due_ms == STORE_NEVER) return true;
-    return stage->class->on_timer != NULL && due_ms >= (stage->class->start != NULL ? CLOCK_MS_MIN : p->vm.now_ms) && due_ms <= DUE_MS_MAX;
+    return stage->class->on_timer != NULL && due_ms >= (stage->class->start != NULL ? CLOCK_MS_MIN : p->vm.now_ms) &&
+           due_ms <= DUE_MS_MAX;
 }
 static bool is_stage_valid(struct pipeline *p, const struct stage *stage)
 {
     bool is_valid = true;
     for (uint32_t i = 0; is_valid && i < stage->store.cells_used; i++) {
         struct cell *cell = stage->store.cells[i];
-        is_valid = is_due_time_valid(p, stage, cell->due_ms) && (stage->class->validate == NULL ? state_has_values(stage, cell) : stage->class->validate(p, stage, cell));
+        is_valid =
+            is_due_time_valid(p, stage, cell->due_ms) &&
+            (stage->class->validate == NULL ? state_has_values(stage, cell) : stage->class->validate(p, stage, cell));
         if (p->vm.work.bytes_used > WORK_RECLAIM_BYTES) work_batch_end(&p->vm.work);
     }
     return is_valid;
@@ -214,7 +231,8 @@ static uint32_t count_stateful_stages(const struct pipeline *p, struct text stre
 {
     uint32_t count = 0;
     for (uint32_t i = 0; i < p->stateful_count; i++)
-        count += p->stateful_stages[i]->stream != WORK_NO_STREAM && text_equal(p->program->streams[p->stateful_stages[i]->stream].name, stream);
+        count += p->stateful_stages[i]->stream != WORK_NO_STREAM &&
+                 text_equal(p->program->streams[p->stateful_stages[i]->stream].name, stream);
     return count;
 }
 
@@ -240,7 +258,8 @@ static int read_sections(struct pipeline *p, struct bytes in, struct text_builde
         if (rc != 0) return rc;
         has_unknown_section |= !is_known;
         if (!is_known && section.stream != last && should_report_reset(p, section.stream, name)) {
-            const char *why = partitioning_id == p->partitioning_id ? "the update changed " : "the update changed the partitioning of ";
+            const char *why = partitioning_id == p->partitioning_id ? "the update changed "
+                                                                    : "the update changed the partitioning of ";
             text_append_format(reset_reason, "%s%.*s", reset_reason->length == 0 ? why : ", ", TEXT_ARGS(name));
             last = section.stream;
             unchanged -= count_stateful_stages(p, name);
@@ -279,7 +298,8 @@ int pipeline_read_state(struct pipeline *p, struct bytes state, struct text_buil
     p->vm.work.input_number = head[2];
     uint32_t dropped = p->event_time == NULL ? 0 : event_time_drop_unsubscribed(p);
     if (dropped > 0)
-        text_append_format(reset_reason, "%sthe source of buffered events (%u dropped)", reset_reason->length == 0 ? "the update changed " : ", ", dropped);
+        text_append_format(reset_reason, "%sthe source of buffered events (%u dropped)",
+                           reset_reason->length == 0 ? "the update changed " : ", ", dropped);
     if (p->event_time != NULL && head[3] != 0) {
         p->event_time->target_ms = (int64_t)head[3];
         p->event_time->is_behind = true;
@@ -290,13 +310,14 @@ int pipeline_read_state(struct pipeline *p, struct bytes state, struct text_buil
 /* To verify that the whole snapshot was restored, this function serializes the state again and compares the bytes. */
 int pipeline_replace_state(struct pipeline *p, struct bytes state)
 {
-    OWNED(bytes_buffer) before = { 0 }, after = { 0 };
-    OWNED(text_builder) reset_reason = { 0 };
+    OWNED(bytes_buffer) before = {0}, after = {0};
+    OWNED(text_builder) reset_reason = {0};
     pipeline_write_state(p, &before);
     pipeline_clear_state(p);
     int rc = pipeline_read_state(p, state, &reset_reason);
     if (rc == 0) pipeline_write_state(p, &after);
-    if (rc == 0 && (after.length != state.length || memcmp(after.data, state.data, state.length) != 0)) rc = ERR_INVALID;
+    if (rc == 0 && (after.length != state.length || memcmp(after.data, state.data, state.length) != 0))
+        rc = ERR_INVALID;
     if (rc != 0) {
         pipeline_clear_state(p);
         INVARIANT(pipeline_read_state(p, bytes_buffer_view(&before), &reset_reason) == 0);
@@ -309,7 +330,7 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
  * the usual validation. */
 static int import_stage_share(struct pipeline *p, struct stage *stage, struct bytes content, struct pipeline_share from)
 {
-    OWNED(bytes_buffer) owned = { 0 };
+    OWNED(bytes_buffer) owned = {0};
     struct store imported = stage->store;
     store_init(&stage->store, &imported.layout, imported.seed);
     int rc = read_store(p, stage, content);
@@ -332,7 +353,8 @@ static void append_reset_stream(struct text_builder *reset_reason, struct text n
     text_append_format(reset_reason, "%s %.*s", reset_reason->length == 0 ? why : ",", TEXT_ARGS(name));
 }
 
-static int import_sections(struct pipeline *p, struct bytes in, struct pipeline_share from, struct text_builder *reset_reason)
+static int import_sections(struct pipeline *p, struct bytes in, struct pipeline_share from,
+                           struct text_builder *reset_reason)
 {
     uint64_t partitioning_id = partitioning_id_of(p, from.replicas);
     struct section section;
@@ -344,17 +366,20 @@ static int import_sections(struct pipeline *p, struct bytes in, struct pipeline_
         uint32_t i = 0;
         if (!read_section(&in, &section, &name, &content)) return ERR_CORRUPT;
         while (i < p->stateful_count && state_id_of(p, p->stateful_stages[i], partitioning_id) != section.id) i++;
-        if (i < p->stateful_count && repartition_is_supported(p, p->stateful_stages[i])) rc = import_stage_share(p, p->stateful_stages[i], content, from);
-        else if (should_report_reset(p, section.stream, name)) append_reset_stream(reset_reason, name);
+        if (i < p->stateful_count && repartition_is_supported(p, p->stateful_stages[i]))
+            rc = import_stage_share(p, p->stateful_stages[i], content, from);
+        else if (should_report_reset(p, section.stream, name))
+            append_reset_stream(reset_reason, name);
     }
     return rc;
 }
 
 /* During the import, the clock stays at the earliest time of the snapshots that contributed state, so no timer is in
  * the past. */
-int pipeline_import_share(struct pipeline *p, struct bytes state, struct pipeline_share from, struct text_builder *reset_reason)
+int pipeline_import_share(struct pipeline *p, struct bytes state, struct pipeline_share from,
+                          struct text_builder *reset_reason)
 {
-    uint64_t head[4] = { 0 };
+    uint64_t head[4] = {0};
     int64_t earliest_ms = pipeline_has_state(p) ? p->vm.now_ms : INT64_MAX, now_ms = p->vm.now_ms;
     int rc = read_header(&state, head) ? 0 : ERR_CORRUPT;
     p->due_ms = INT64_MIN;

@@ -40,10 +40,14 @@ void stats_open(struct pipeline *p)
     p->merges = mem_zalloc_array(program->streams_count + 1, sizeof *p->merges);
     p->stats_entries = mem_zalloc_array(capacity + 1, sizeof *p->stats_entries);
     for (uint32_t s = 0; s < program->streams_count; s++) {
-        if (has_source(&program->streams[s])) p->stats_entries[p->stats_entries_count++] = (struct stats_entry){ .stream = s };
-        if (has_branches(&program->streams[s])) p->stats_entries[p->stats_entries_count++] = (struct stats_entry){ .stream = s, .is_merge = true };
+        if (has_source(&program->streams[s]))
+            p->stats_entries[p->stats_entries_count++] = (struct stats_entry){.stream = s};
+        if (has_branches(&program->streams[s]))
+            p->stats_entries[p->stats_entries_count++] = (struct stats_entry){.stream = s, .is_merge = true};
         for (uint32_t i = 0; i < program->streams[s].operators_count; i++)
-            if (has_stats(&p->stages[s][i])) p->stats_entries[p->stats_entries_count++] = (struct stats_entry){ .stream = s, .stage = &p->stages[s][i] };
+            if (has_stats(&p->stages[s][i]))
+                p->stats_entries[p->stats_entries_count++] =
+                    (struct stats_entry){.stream = s, .stage = &p->stages[s][i]};
     }
 }
 
@@ -60,14 +64,15 @@ const struct pipeline_counters *pipeline_counters(const struct pipeline *p)
 
 void pipeline_reset_counters(struct pipeline *p)
 {
-    p->counters = (struct pipeline_counters){ .last_event_ms = p->counters.last_event_ms };
+    p->counters = (struct pipeline_counters){.last_event_ms = p->counters.last_event_ms};
     p->vm.work.faults = 0;
     for (uint32_t i = 0; i < p->stats_entries_count; i++) {
         struct stage *stage = p->stats_entries[i].stage;
         if (stage != NULL) stage->events_in = stage->events_out = stage->store.evicted = 0;
     }
-    for (uint32_t i = 0; i < p->sources_count; i++) p->sources[i].events_in = p->sources[i].events_out = p->sources[i].events_late = 0;
-    for (uint32_t i = 0; i < p->sources_count; i++) p->sources[i].mismatch = (struct mismatch){ 0 };
+    for (uint32_t i = 0; i < p->sources_count; i++)
+        p->sources[i].events_in = p->sources[i].events_out = p->sources[i].events_late = 0;
+    for (uint32_t i = 0; i < p->sources_count; i++) p->sources[i].mismatch = (struct mismatch){0};
     for (uint32_t i = 0; i < p->program->types_count; i++) p->type_routes[i].events = 0;
     for (uint32_t i = 0; i < p->program->streams_count; i++) p->merges[i].events_in = p->merges[i].events_out = 0;
 }
@@ -79,9 +84,10 @@ bool pipeline_next_mismatch(struct pipeline *p, struct pipeline_mismatch *out)
         if (source->mismatch.state != MISMATCH_FOUND) continue;
         source->mismatch.state = MISMATCH_DONE;
         if (source->events_in + source->events_out + source->events_late > 0) continue;
-        *out = (struct pipeline_mismatch){ .stream = p->program->streams[source->stream].name,
-                                           .filter = source->from->topic, .expected = p->type_routes[source->type].type,
-                                           .received = { source->mismatch.type, source->mismatch.type_length } };
+        *out = (struct pipeline_mismatch){.stream = p->program->streams[source->stream].name,
+                                          .filter = source->from->topic,
+                                          .expected = p->type_routes[source->type].type,
+                                          .received = {source->mismatch.type, source->mismatch.type_length}};
         return true;
     }
     p->has_mismatch = false;
@@ -131,7 +137,9 @@ static void add_stage(const struct pipeline *p, const struct stage *stage, struc
     out->evicted = counter_load(&stage->evicted);
     for (uint32_t i = 0; stage->index == 0 && i < stream->inputs_count; i++) {
         const struct source *source = source_of(p, stage->stream, i);
-        if (routes_tests_first_condition(p, stage->stream, i)) out->events_in += counter_load(source == NULL ? &p->type_routes[stream->inputs[i].type].events : &source->events_out);
+        if (routes_tests_first_condition(p, stage->stream, i))
+            out->events_in +=
+                counter_load(source == NULL ? &p->type_routes[stream->inputs[i].type].events : &source->events_out);
     }
 }
 
@@ -142,7 +150,8 @@ static void add_sources(const struct pipeline *p, const struct stats_entry *stat
     for (uint32_t i = 0; i < p->program->streams[stats_entry->stream].inputs_count; i++) {
         const struct source *source = source_of(p, stats_entry->stream, i);
         if (source == NULL) continue;
-        uint64_t forwarded = counter_load(&source->events_out), received = counter_load(&source->events_in), late = counter_load(&source->events_late);
+        uint64_t forwarded = counter_load(&source->events_out), received = counter_load(&source->events_in),
+                 late = counter_load(&source->events_late);
         out->events_out += forwarded;
         out->events_in += (received > forwarded ? received : forwarded) + late;
         out->late += late;
@@ -155,7 +164,7 @@ static void add_sources(const struct pipeline *p, const struct stats_entry *stat
 struct pipeline_operator pipeline_operator(const struct pipeline *p, uint32_t index)
 {
     const struct stats_entry *stats_entry = &p->stats_entries[index];
-    struct pipeline_operator operator = { .stream = p->program->streams[stats_entry->stream].name, .name = "from" };
+    struct pipeline_operator operator= {.stream = p->program->streams[stats_entry->stream].name, .name = "from"};
     operator.line = p->program->streams[stats_entry->stream].line;
     if (stats_entry->is_merge) {
         operator.name = "merge";

@@ -22,7 +22,8 @@ __attribute__((noinline)) static void heap_push(struct store_heap *heap, struct 
         heap->items = mem_realloc_array(heap->items, heap->capacity, sizeof *heap->items);
     }
     uint32_t at = heap->count++;
-    for (; at > 0 && is_before(&entry, &heap->items[(at - 1) / 2]); at = (at - 1) / 2) heap->items[at] = heap->items[(at - 1) / 2];
+    for (; at > 0 && is_before(&entry, &heap->items[(at - 1) / 2]); at = (at - 1) / 2)
+        heap->items[at] = heap->items[(at - 1) / 2];
     heap->items[at] = entry;
 }
 __attribute__((noinline)) static void heap_pop(struct store_heap *heap)
@@ -47,7 +48,11 @@ static size_t record_bytes(struct store_record record)
 }
 void store_init(struct store *store, const struct store_layout *layout, uint64_t seed)
 {
-    *store = (struct store){ .layout = *layout, .head_bytes = record_bytes(layout->head), .row_bytes = record_bytes(layout->row), .seed = seed, .last_timer_id = 1 };
+    *store = (struct store){.layout = *layout,
+                            .head_bytes = record_bytes(layout->head),
+                            .row_bytes = record_bytes(layout->row),
+                            .seed = seed,
+                            .last_timer_id = 1};
     store->row_stride = layout->has_split_rows ? store->row_bytes - layout->row.bytes : store->row_bytes;
     store->key_offset = store->head_bytes + (store->row_bytes > 0 ? sizeof(struct cell_rows) : 0);
 }
@@ -58,13 +63,16 @@ static size_t cell_size(const struct store *store, uint32_t key_bytes)
 static void clear_rows(struct store *store, const struct cell *cell, uint32_t count)
 {
     if (!retained_may_have_block(&store->pool)) return;
-    for (uint32_t i = 0; i < count; i++) retained_release_all(&store->pool, cell_row(store, cell, i), store->layout.row.values);
+    for (uint32_t i = 0; i < count; i++)
+        retained_release_all(&store->pool, cell_row(store, cell, i), store->layout.row.values);
 }
 static void cell_free(struct store *store, struct cell *cell)
 {
-    store->pool.logical_bytes -= cell_size(store, cell->key_length + cell->key_extra_length) + cell->rows_count * store->row_bytes;
+    store->pool.logical_bytes -=
+        cell_size(store, cell->key_length + cell->key_extra_length) + cell->rows_count * store->row_bytes;
     clear_rows(store, cell, cell->rows_count);
-    if (store->row_bytes > 0) pool_free(&store->pool, cell_rows(store, cell)->data, cell_rows(store, cell)->capacity * store->row_bytes);
+    if (store->row_bytes > 0)
+        pool_free(&store->pool, cell_rows(store, cell)->data, cell_rows(store, cell)->capacity * store->row_bytes);
     retained_release_all(&store->pool, cell->head, store->layout.head.values);
     pool_free(&store->pool, cell, cell_size(store, cell->key_length + cell->key_extra_length));
 }
@@ -80,8 +88,8 @@ static void free_indexes(struct store *store)
     store->cells = NULL;
     store->free = NULL;
     store->cells_used = store->cells_capacity = store->free_count = 0;
-    store->timers = (struct store_timers){ 0 };
-    store->lru = (struct store_heap){ 0 };
+    store->timers = (struct store_timers){0};
+    store->lru = (struct store_heap){0};
     if (is_large) mem_trim();
 }
 void store_free(struct store *store)
@@ -91,7 +99,7 @@ void store_free(struct store *store)
     pool_close(&store->pool);
     free(store->slots);
     free_indexes(store);
-    *store = (struct store){ 0 };
+    *store = (struct store){0};
 }
 
 /* ---- Hash table with linear probing and backward-shift deletion ---- */
@@ -128,7 +136,8 @@ static void table_remove(struct store *store, const struct cell *cell)
         hole = next;
     }
     store->slots[hole].cell = NULL;
-    if (store->slots_count > SLOTS_MIN && store->count < store->slots_count / 8) table_resize(store, store->slots_count / 2);
+    if (store->slots_count > SLOTS_MIN && store->count < store->slots_count / 8)
+        table_resize(store, store->slots_count / 2);
 }
 
 /* ---- Cells ---- */
@@ -136,7 +145,8 @@ static void table_remove(struct store *store, const struct cell *cell)
  * access. If `cell` is NULL, the entry is a placeholder for the next cell at that index. */
 static void lru_push(struct store *store, uint32_t at, const struct cell *cell)
 {
-    heap_push(&store->lru, (struct store_entry){ .first = (int64_t)(cell == NULL ? store->tick + 1 : cell->access_tick), .cell_index = at });
+    heap_push(&store->lru, (struct store_entry){.first = (int64_t)(cell == NULL ? store->tick + 1 : cell->access_tick),
+                                                .cell_index = at});
 }
 __attribute__((noinline)) static void evict(struct store *store)
 {
@@ -170,11 +180,15 @@ __attribute__((always_inline)) static inline struct cell *find(struct store *sto
     if (cell != NULL) cell->access_tick = ++store->tick;
     return cell;
 }
-__attribute__((noinline)) static struct cell *find_generic(struct store *store, struct key key) { return find(store, key); }
+__attribute__((noinline)) static struct cell *find_generic(struct store *store, struct key key)
+{
+    return find(store, key);
+}
 /* find() is inlined separately for numeric keys, whose constant length removes all byte loops and calls. */
 struct cell *store_find(struct store *store, struct key key)
 {
-    return key.length == KEY_NUMBER_BYTES ? find(store, (struct key){ .data = key.data, .length = KEY_NUMBER_BYTES }) : find_generic(store, key);
+    return key.length == KEY_NUMBER_BYTES ? find(store, (struct key){.data = key.data, .length = KEY_NUMBER_BYTES})
+                                          : find_generic(store, key);
 }
 /* Guesses the cell for a hash without unpredictable branches. May return the wrong cell or NULL. */
 static inline const struct cell *likely_cell(const struct store *store, uint32_t hash)
@@ -211,7 +225,7 @@ static struct cell *add(struct store *store, struct key key, uint32_t hash)
     cell->due_ms = STORE_NEVER;
     if (key.length > 0) memcpy((char *)cell->head + store->key_offset, key.data, key.length + key.extra_length);
     store->cells[cell->index] = cell;
-    store->slots[slot_of(store, key, hash)] = (struct store_slot){ .cell = cell, .hash = hash };
+    store->slots[slot_of(store, key, hash)] = (struct store_slot){.cell = cell, .hash = hash};
     store->count++;
     if (store->lru.count > 0 && store->lru.count < store->cells_used) lru_push(store, cell->index, cell);
     return cell;
@@ -251,17 +265,20 @@ void store_enforce_limit(struct store *store)
 
 /* ---- Rows ---- */
 /* Moves `count` rows. Positions are relative to the start of the buffer, not to the first row. */
-static void rows_move(const struct store *store, const struct cell_rows *to, uint32_t to_position, const struct cell_rows *from, uint32_t from_position, uint32_t count)
+static void rows_move(const struct store *store, const struct cell_rows *to, uint32_t to_position,
+                      const struct cell_rows *from, uint32_t from_position, uint32_t count)
 {
     size_t step = store->row_stride, split_bytes = store->row_bytes - step;
     if (count == 0) return;
     memmove(to->data + to_position * step, from->data + from_position * step, count * step);
-    if (split_bytes > 0) memmove(to->data + to->capacity * step + to_position * split_bytes, from->data + from->capacity * step + from_position * split_bytes, count * split_bytes);
+    if (split_bytes > 0)
+        memmove(to->data + to->capacity * step + to_position * split_bytes,
+                from->data + from->capacity * step + from_position * split_bytes, count * split_bytes);
 }
 __attribute__((noinline)) static void rows_resize(struct store *store, struct cell *cell, uint32_t capacity)
 {
     struct cell_rows *rows = cell_rows(store, cell), old = *rows;
-    *rows = (struct cell_rows){ .data = pool_alloc(&store->pool, capacity * store->row_bytes), .capacity = capacity };
+    *rows = (struct cell_rows){.data = pool_alloc(&store->pool, capacity * store->row_bytes), .capacity = capacity};
     rows_move(store, rows, 0, &old, old.first, cell->rows_count);
     pool_free(&store->pool, old.data, old.capacity * store->row_bytes);
 }
@@ -302,15 +319,18 @@ void cell_shift(struct store *store, struct cell *cell, uint32_t count)
     if (cell->rows_count == 0) rows->first = 0;
     if (rows->capacity > 16 && cell->rows_count < rows->capacity / 8) rows_resize(store, cell, rows->capacity / 4);
 }
-void cell_filter(struct store *store, struct cell *cell, uint32_t first, uint32_t end, bool (*should_remove)(const void *bytes))
+void cell_filter(struct store *store, struct cell *cell, uint32_t first, uint32_t end,
+                 bool (*should_remove)(const void *bytes))
 {
     const struct cell_rows *rows = cell_rows(store, cell);
     uint32_t oldest = 0; /* Leading rows can be removed without moving the others. */
     while (first == 0 && oldest < end && should_remove(cell_row_bytes(store, cell, oldest))) oldest++;
     uint32_t kept = first += oldest;
     for (uint32_t i = first; i < end; i++) {
-        if (should_remove(cell_row_bytes(store, cell, i))) retained_release_all(&store->pool, cell_row(store, cell, i), store->layout.row.values);
-        else if (kept++ < i) rows_move(store, rows, rows->first + kept - 1, rows, rows->first + i, 1);
+        if (should_remove(cell_row_bytes(store, cell, i)))
+            retained_release_all(&store->pool, cell_row(store, cell, i), store->layout.row.values);
+        else if (kept++ < i)
+            rows_move(store, rows, rows->first + kept - 1, rows, rows->first + i, 1);
     }
     if (kept < end) rows_move(store, rows, rows->first + kept, rows, rows->first + end, cell->rows_count - end);
     cell->rows_count -= end - kept;
@@ -333,7 +353,8 @@ __attribute__((noinline)) static void fifo_reserve(struct store_timers *t)
     if (t->first > 0) memmove(t->fifo, t->fifo + t->first, count * sizeof *t->fifo);
     t->first = 0;
     t->end = count;
-    bool is_capacity_ok = count < t->capacity - t->capacity / 6 && (count >= t->capacity / 8 || t->capacity <= STALE_TIMERS_MIN);
+    bool is_capacity_ok =
+        count < t->capacity - t->capacity / 6 && (count >= t->capacity / 8 || t->capacity <= STALE_TIMERS_MIN);
     if (is_capacity_ok) return;
     /* Leave enough slack that the same number of timers causes no further resize. */
     t->capacity = count < STALE_TIMERS_MIN / 8 ? STALE_TIMERS_MIN / 4 : count + count / 4 + STALE_TIMERS_MIN / 8;
@@ -351,18 +372,21 @@ static inline void timers_push(struct store_timers *t, struct store_entry entry)
 /* Returns the earliest entry of the FIFO and the heap, or NULL if both are empty. */
 static const struct store_entry *timers_first(const struct store_timers *t)
 {
-    const struct store_entry *fifo = t->first < t->end ? &t->fifo[t->first] : NULL, *heap = t->heap.count > 0 ? t->heap.items : NULL;
+    const struct store_entry *fifo = t->first < t->end ? &t->fifo[t->first] : NULL,
+                             *heap = t->heap.count > 0 ? t->heap.items : NULL;
     return fifo == NULL || (heap != NULL && is_before(heap, fifo)) ? heap : fifo;
 }
 static void timers_pop(struct store_timers *t, const struct store_entry *first)
 {
-    if (first == t->heap.items) heap_pop(&t->heap);
-    else t->first++;
+    if (first == t->heap.items)
+        heap_pop(&t->heap);
+    else
+        t->first++;
 }
 __attribute__((noinline)) static void purge_stale_timers(struct store *store)
 {
     struct store_timers old = store->timers;
-    store->timers = (struct store_timers){ 0 };
+    store->timers = (struct store_timers){0};
     for (uint32_t i = old.first; i < old.end; i++)
         if (is_current(store, &old.fifo[i])) timers_push(&store->timers, old.fifo[i]);
     for (uint32_t i = 0; i < old.heap.count; i++)
@@ -376,7 +400,10 @@ static void enqueue(struct store *store, struct cell *cell)
     if (UNLIKELY(t->end - t->first + t->heap.count > 2 * store->count + STALE_TIMERS_MIN)) purge_stale_timers(store);
     store->last_timer_id = (uint16_t)(store->last_timer_id + 2); /* Ids stay odd, so they never equal NOT_QUEUED. */
     cell->timer_id = store->last_timer_id;
-    timers_push(&store->timers, (struct store_entry){ .first = cell->due_ms, .second = cell->created_tick, .cell_index = cell->index, .timer_id = cell->timer_id });
+    timers_push(&store->timers, (struct store_entry){.first = cell->due_ms,
+                                                     .second = cell->created_tick,
+                                                     .cell_index = cell->index,
+                                                     .timer_id = cell->timer_id});
 }
 void cell_set_due(struct store *store, struct cell *cell, int64_t due_ms)
 {
@@ -386,7 +413,8 @@ void cell_set_due(struct store *store, struct cell *cell, int64_t due_ms)
 }
 static bool is_up_to_date(const struct store *store, const struct store_entry *entry)
 {
-    return is_current(store, entry) && store->cells[entry->cell_index]->due_ms == entry->first && store->cells[entry->cell_index]->created_tick == entry->second;
+    return is_current(store, entry) && store->cells[entry->cell_index]->due_ms == entry->first &&
+           store->cells[entry->cell_index]->created_tick == entry->second;
 }
 __attribute__((noinline)) static const struct store_entry *search_timer(struct store *store)
 {
@@ -418,7 +446,8 @@ __attribute__((always_inline)) static inline void prefetch_next_timers(const str
 {
     const struct store_timers *t = &store->timers;
     if (t->end - t->first <= 2 * TIMER_PREFETCH_DISTANCE) return;
-    const struct cell *near = store->cells[t->fifo[t->first + TIMER_PREFETCH_DISTANCE].cell_index], *far = store->cells[t->fifo[t->first + 2 * TIMER_PREFETCH_DISTANCE].cell_index];
+    const struct cell *near = store->cells[t->fifo[t->first + TIMER_PREFETCH_DISTANCE].cell_index],
+                      *far = store->cells[t->fifo[t->first + 2 * TIMER_PREFETCH_DISTANCE].cell_index];
     if (far != NULL) store_prefetch(far);
     if (near == NULL || near->rows_count == 0) return;
     uintptr_t first_end = (uintptr_t)cell_row(store, near, 0) + store->row_stride - 1;
@@ -439,7 +468,8 @@ struct cell *store_pop_due(struct store *store, int64_t now_ms)
 }
 
 /* ---- Serialization ---- */
-static void write_record(struct store_record layout, const struct retained *values, const void *bytes, struct bytes_buffer *out)
+static void write_record(struct store_record layout, const struct retained *values, const void *bytes,
+                         struct bytes_buffer *out)
 {
     for (uint32_t i = 0; i < layout.values; i++) retained_write(&values[i], out);
     bytes_buffer_append(out, bytes, layout.bytes);
@@ -456,12 +486,17 @@ struct cell_header { /* The serialized form of struct cell. */
 };
 static void write_cell(const struct store *store, const struct cell *cell, struct bytes_buffer *out)
 {
-    struct cell_header header = { .created_tick = cell->created_tick, .access_tick = cell->access_tick, .due_ms = cell->due_ms, .key_length = cell->key_length,
-                                  .key_extra_length = cell->key_extra_length, .rows_count = cell->rows_count };
+    struct cell_header header = {.created_tick = cell->created_tick,
+                                 .access_tick = cell->access_tick,
+                                 .due_ms = cell->due_ms,
+                                 .key_length = cell->key_length,
+                                 .key_extra_length = cell->key_extra_length,
+                                 .rows_count = cell->rows_count};
     bytes_buffer_append(out, &header, sizeof header);
     bytes_buffer_append(out, cell_key(store, cell).data, cell->key_length + cell->key_extra_length);
     write_record(store->layout.head, cell->head, cell->head + store->layout.head.values, out);
-    for (uint32_t i = 0; i < cell->rows_count; i++) write_record(store->layout.row, cell_row(store, cell, i), cell_row_bytes(store, cell, i), out);
+    for (uint32_t i = 0; i < cell->rows_count; i++)
+        write_record(store->layout.row, cell_row(store, cell, i), cell_row_bytes(store, cell, i), out);
 }
 struct cell **store_cells_by_age(const struct store *store)
 {
@@ -474,7 +509,7 @@ struct cell **store_cells_by_age(const struct store *store)
 }
 void store_write_cells(const struct store *store, struct cell *const *cells, uint32_t count, struct bytes_buffer *out)
 {
-    uint64_t numbers[2] = { store->tick, count };
+    uint64_t numbers[2] = {store->tick, count};
     bytes_buffer_append(out, numbers, sizeof numbers);
     for (uint32_t i = 0; i < count; i++) write_cell(store, cells[i], out);
 }
@@ -484,7 +519,8 @@ void store_write(const struct store *store, struct bytes_buffer *out)
     store_write_cells(store, cells, store->count, out);
     free(cells);
 }
-static bool read_record(struct store *store, struct store_record layout, struct retained *values, void *bytes, struct bytes *in)
+static bool read_record(struct store *store, struct store_record layout, struct retained *values, void *bytes,
+                        struct bytes *in)
 {
     for (uint32_t i = 0; i < layout.values; i++)
         if (!retained_read(&store->pool, &values[i], in)) return false;
@@ -494,11 +530,15 @@ static bool read_cell(struct store *store, struct bytes *in, uint64_t tick_offse
 {
     struct cell_header header;
     struct bytes name;
-    if (!bytes_take(in, &header, sizeof header) || !bytes_cut(in, (size_t)header.key_length + header.key_extra_length, &name)) return false;
+    if (!bytes_take(in, &header, sizeof header) ||
+        !bytes_cut(in, (size_t)header.key_length + header.key_extra_length, &name))
+        return false;
     if (header.key_extra_length > UINT16_MAX || (header.rows_count > 0 && store->row_bytes == 0)) return false;
-    struct key key = { .data = (const char *)name.data, .length = header.key_length, .extra_length = header.key_extra_length };
+    struct key key = {
+        .data = (const char *)name.data, .length = header.key_length, .extra_length = header.key_extra_length};
     uint64_t number = tick_offset + header.created_tick - 1;
-    if (store->layout.has_tick_keys && tick_offset > 0) key = (struct key){ .data = (const char *)&number, .length = sizeof number };
+    if (store->layout.has_tick_keys && tick_offset > 0)
+        key = (struct key){.data = (const char *)&number, .length = sizeof number};
     if (store_find(store, key) != NULL || store->count == store->layout.cells_max) return false;
     struct cell *cell = store_get_or_create(store, key);
     cell->created_tick = tick_offset + header.created_tick;

@@ -33,7 +33,8 @@ struct cell { /* Keep this struct small, because stores with a million cells are
     uint64_t created_tick; /* Store tick at creation. Breaks ties between timers. */
     uint64_t access_tick; /* Store tick at the last access, for LRU eviction. */
     int64_t due_ms;
-    struct retained head[]; /* Followed by the head's raw bytes, struct cell_rows (if the layout has rows) and the key. */
+    struct retained
+        head[]; /* Followed by the head's raw bytes, struct cell_rows (if the layout has rows) and the key. */
 };
 struct cell_rows {
     char *data;
@@ -97,10 +98,15 @@ void store_prefetch_key(const struct store *store, struct key key, uint32_t hash
 void store_remove(struct store *store, struct cell *cell);
 /* Evicts the least recently used cells until the state fits in bytes_max. */
 void store_enforce_limit(struct store *store);
-static inline void *cell_bytes(const struct store *store, struct cell *cell) { return cell->head + store->layout.head.values; }
+static inline void *cell_bytes(const struct store *store, struct cell *cell)
+{
+    return cell->head + store->layout.head.values;
+}
 static inline struct key cell_key(const struct store *store, const struct cell *cell)
 {
-    return (struct key){ .data = (const char *)cell->head + store->key_offset, .length = cell->key_length, .extra_length = cell->key_extra_length };
+    return (struct key){.data = (const char *)cell->head + store->key_offset,
+                        .length = cell->key_length,
+                        .extra_length = cell->key_extra_length};
 }
 
 /* Returns all cells in creation order. The caller frees the array. */
@@ -119,7 +125,10 @@ static inline struct retained *cell_row(const struct store *store, const struct 
     return (struct retained *)(void *)(rows->data + (size_t)(rows->first + index) * store->row_stride);
 }
 /* Returns the raw bytes of a row. Not valid if the layout has `has_split_rows` set. */
-static inline void *row_bytes(const struct store *store, struct retained *row) { return row + store->layout.row.values; }
+static inline void *row_bytes(const struct store *store, struct retained *row)
+{
+    return row + store->layout.row.values;
+}
 static inline void *cell_row_bytes(const struct store *store, const struct cell *cell, uint32_t index)
 {
     const struct cell_rows *rows = cell_rows(store, cell);
@@ -129,7 +138,8 @@ static inline void *cell_row_bytes(const struct store *store, const struct cell 
 struct retained *cell_push(struct store *store, struct cell *cell); /* Appends a zeroed row and returns it. */
 void cell_shift(struct store *store, struct cell *cell, uint32_t count); /* Removes the `count` oldest rows. */
 /* Removes the rows in [first, end) for which the callback returns true. The other rows keep their order. */
-void cell_filter(struct store *store, struct cell *cell, uint32_t first, uint32_t end, bool (*should_remove)(const void *bytes));
+void cell_filter(struct store *store, struct cell *cell, uint32_t first, uint32_t end,
+                 bool (*should_remove)(const void *bytes));
 
 /* Prefetches three cache lines, which covers a cell or two typical rows. Functions that only prefetch must be
  * force-inlined. GCC otherwise treats them as having no effect and removes the calls. */
@@ -145,7 +155,8 @@ int64_t store_due_ms(struct store *store); /* Returns the time of the next timer
 static inline bool store_may_be_due(const struct store *store, int64_t now_ms)
 {
     const struct store_timers *t = &store->timers;
-    return (t->first < t->end && t->fifo[t->first].first <= now_ms) || (t->heap.count > 0 && t->heap.items[0].first <= now_ms);
+    return (t->first < t->end && t->fifo[t->first].first <= now_ms) ||
+           (t->heap.count > 0 && t->heap.items[0].first <= now_ms);
 }
 /* Returns the next cell that is due at or before `now_ms` and clears its timer. Older cells come first on a tie.
  * Returns NULL if no cell is due. */

@@ -25,7 +25,7 @@ static inline void begin_output(struct pipeline_output *output, enum pipeline_ou
 
 static void deliver_output(struct pipeline *p, struct pipeline_output *output, const struct event *event)
 {
-    struct output_context context = { .work = &p->vm.work, .event = event };
+    struct output_context context = {.work = &p->vm.work, .event = event};
     output->stream = p->program->streams[p->vm.work.stream].name;
     output->event = &context;
     output->event_type = event->type;
@@ -53,7 +53,8 @@ static bool write_payload(struct pipeline *p, const struct event *event, struct 
         return true;
     }
     text_builder_clear(&p->payload);
-    if (!event_append_json(&p->vm.work, event, &p->payload) || p->payload.length > LIMIT_PAYLOAD_BYTES_MAX) return false;
+    if (!event_append_json(&p->vm.work, event, &p->payload) || p->payload.length > LIMIT_PAYLOAD_BYTES_MAX)
+        return false;
     *payload = bytes_of(p->payload.data, p->payload.length);
     return true;
 }
@@ -64,10 +65,12 @@ static bool write_value(struct pipeline *p, const struct event *event, const str
 {
     /* Evaluate before clearing p->payload, because print() in the expression uses the same buffer. */
     struct value v = stage_read(p, event, &expression->code, expression->path);
-    struct value_text_limits limits = { .depth = VALUE_DEPTH_MAX, .length = LIMIT_PAYLOAD_BYTES_MAX };
+    struct value_text_limits limits = {.depth = VALUE_DEPTH_MAX, .length = LIMIT_PAYLOAD_BYTES_MAX};
     text_builder_clear(&p->payload);
-    if (v.kind == VALUE_STRING) text_append(&p->payload, value_text(v));
-    else if (!value_append_json(&p->payload, v, limits)) return false;
+    if (v.kind == VALUE_STRING)
+        text_append(&p->payload, value_text(v));
+    else if (!value_append_json(&p->payload, v, limits))
+        return false;
     *payload = bytes_of(text_builder_cstr(&p->payload), p->payload.length);
     return payload->length <= LIMIT_PAYLOAD_BYTES_MAX;
 }
@@ -76,7 +79,7 @@ static bool write_value(struct pipeline *p, const struct event *event, const str
 static bool drop_output(struct pipeline *p, const char *cause, uint32_t path)
 {
     p->dropped++;
-    p->drop = (struct work_fault){ cause, p->vm.work.stream };
+    p->drop = (struct work_fault){cause, p->vm.work.stream};
     p->drop_path = path;
     return false;
 }
@@ -108,14 +111,17 @@ static bool append_piece(struct pipeline *p, const struct event *event, const st
     }
     struct value v = stage_read(p, event, &piece->code, piece->path);
     if (v.kind == VALUE_NULL) return drop_output(p, "a value in the output topic is missing or null", piece->path);
-    if (v.kind == VALUE_ARRAY || v.kind == VALUE_MAP) return drop_output(p, "a value in the output topic is an array or a map", piece->path);
+    if (v.kind == VALUE_ARRAY || v.kind == VALUE_MAP)
+        return drop_output(p, "a value in the output topic is an array or a map", piece->path);
     text_builder_clear(&p->vm.work.text);
-    if (!value_append_text(&p->vm.work.text, v, UINT16_MAX)) return drop_output(p, "a value in the output topic is too long", piece->path);
+    if (!value_append_text(&p->vm.work.text, v, UINT16_MAX))
+        return drop_output(p, "a value in the output topic is too long", piece->path);
     append_topic_text(&p->topic, text_builder_view(&p->vm.work.text));
     return true;
 }
 
-static bool write_topic(struct pipeline *p, const struct event *event, const struct program_sink *sink, struct text *topic)
+static bool write_topic(struct pipeline *p, const struct event *event, const struct program_sink *sink,
+                        struct text *topic)
 {
     if (sink->pieces_count == 0) { /* This connector type has no topics. */
         *topic = text_slice(NULL, 0);
@@ -132,7 +138,8 @@ static bool write_topic(struct pipeline *p, const struct event *event, const str
     return topic_is_valid(*topic) || drop_output(p, "output topic is invalid or too long", PROGRAM_NONE);
 }
 
-__attribute__((noinline)) static void run_to(struct pipeline *p, const struct event *event, const struct program_sink *sink)
+__attribute__((noinline)) static void run_to(struct pipeline *p, const struct event *event,
+                                             const struct program_sink *sink)
 {
     struct pipeline_output output;
     begin_output(&output, PIPELINE_OUTPUT_PUBLISH, sink->connector);
@@ -193,8 +200,10 @@ static void append_word(struct pipeline *p, struct value v)
 
 static void deliver_line(struct pipeline *p, enum pipeline_level level)
 {
-    struct pipeline_output output = { .kind = PIPELINE_OUTPUT_LINE, .level = level, .connector = PROGRAM_NONE,
-                                      .payload = bytes_of(p->payload.data, p->payload.length) };
+    struct pipeline_output output = {.kind = PIPELINE_OUTPUT_LINE,
+                                     .level = level,
+                                     .connector = PROGRAM_NONE,
+                                     .payload = bytes_of(p->payload.data, p->payload.length)};
     if (p->vm.work.stream != WORK_NO_STREAM) output.stream = p->program->streams[p->vm.work.stream].name;
     p->options.on_output(p->options.self, &output);
 }
@@ -208,12 +217,14 @@ void stream_print_values(void *pipeline, const struct value *args, uint32_t args
     deliver_line(p, PIPELINE_INFO);
 }
 
-__attribute__((noinline)) static void run_print(struct pipeline *p, const struct event *event, const struct program_operator *op)
+__attribute__((noinline)) static void run_print(struct pipeline *p, const struct event *event,
+                                                const struct program_operator *op)
 {
     /* Evaluate all arguments before building the line, because a nested print() uses the same buffer. */
     struct value words[LIMIT_VPL_ITEMS_MAX];
     INVARIANT(op->items_count <= LIMIT_VPL_ITEMS_MAX);
-    for (uint32_t i = 0; i < op->items_count; i++) words[i] = stage_read(p, event, &op->items[i].code, op->items[i].path);
+    for (uint32_t i = 0; i < op->items_count; i++)
+        words[i] = stage_read(p, event, &op->items[i].code, op->items[i].path);
     if (!may_write_line(p)) return;
     begin_line(p, "print");
     for (uint32_t i = 0; i < op->items_count; i++) append_word(p, words[i]);
@@ -224,10 +235,13 @@ __attribute__((noinline)) static void run_print(struct pipeline *p, const struct
     deliver_line(p, PIPELINE_INFO);
 }
 
-__attribute__((noinline)) static void run_log(struct pipeline *p, const struct event *event, const struct program_log *log)
+__attribute__((noinline)) static void run_log(struct pipeline *p, const struct event *event,
+                                              const struct program_log *log)
 {
-    static const enum pipeline_level levels[] = { [PROGRAM_LOG_DEBUG] = PIPELINE_DEBUG, [PROGRAM_LOG_INFO] = PIPELINE_INFO,
-                                                  [PROGRAM_LOG_WARN] = PIPELINE_WARN, [PROGRAM_LOG_ERROR] = PIPELINE_ERROR };
+    static const enum pipeline_level levels[] = {[PROGRAM_LOG_DEBUG] = PIPELINE_DEBUG,
+                                                 [PROGRAM_LOG_INFO] = PIPELINE_INFO,
+                                                 [PROGRAM_LOG_WARN] = PIPELINE_WARN,
+                                                 [PROGRAM_LOG_ERROR] = PIPELINE_ERROR};
     struct value message = value_null(), data = value_null();
     if (log->message.count > 0) message = stage_read(p, event, &log->message, PROGRAM_NONE);
     if (log->data.count > 0) data = stage_read(p, event, &log->data, PROGRAM_NONE);
@@ -239,14 +253,17 @@ __attribute__((noinline)) static void run_log(struct pipeline *p, const struct e
 }
 
 /* ---- Conditions ---- */
-static bool is_condition_true(struct pipeline *p, const struct event *event, const struct program_code *code, uint32_t predicate)
+static bool is_condition_true(struct pipeline *p, const struct event *event, const struct program_code *code,
+                              uint32_t predicate)
 {
     p->vm.event = event;
-    if (predicate != PROGRAM_NONE) return predicate_is_true(p->predicates, &p->vm, predicate_get(p->predicates, predicate));
+    if (predicate != PROGRAM_NONE)
+        return predicate_is_true(p->predicates, &p->vm, predicate_get(p->predicates, predicate));
     return value_is_true(vm_evaluate(&p->vm, code));
 }
 
-__attribute__((noinline)) bool stream_input_accepts(struct pipeline *p, uint32_t stream, const struct program_input *input, const struct event *event)
+__attribute__((noinline)) bool stream_input_accepts(struct pipeline *p, uint32_t stream,
+                                                    const struct program_input *input, const struct event *event)
 {
     if (input->code.count == 0) return true;
     bool is_accepted = is_condition_true(p, event, &input->code, input->predicate);
@@ -264,7 +281,8 @@ struct emission { /* An emitted event, queued in the arena until the function re
 void stream_emit(void *pipeline, uint32_t emit, const struct value *values)
 {
     struct pipeline *p = pipeline;
-    struct emission *result = p->emitted == LIMIT_PROCESS_EVENTS_MAX ? NULL : work_alloc_uncharged(&p->vm.work, sizeof *result);
+    struct emission *result =
+        p->emitted == LIMIT_PROCESS_EVENTS_MAX ? NULL : work_alloc_uncharged(&p->vm.work, sizeof *result);
     if (result == NULL || !build_run_values(p->emits[emit], &p->vm, values, &result->event)) {
         work_fault(&p->vm.work, "`.process` exceeded the limit on the number or size of emitted events");
         return;
@@ -277,7 +295,8 @@ void stream_emit(void *pipeline, uint32_t emit, const struct value *values)
 
 /* Calls the function and runs each emitted event through the rest of the stream. Raising the arena floor protects the
  * queued events, while temporary data can still be freed between them. */
-__attribute__((noinline)) static void run_process(struct pipeline *p, uint32_t stream, uint32_t at, const struct event *event)
+__attribute__((noinline)) static void run_process(struct pipeline *p, uint32_t stream, uint32_t at,
+                                                  const struct event *event)
 {
     struct work *work = &p->vm.work;
     struct work_mark floor = work->floor;
@@ -308,18 +327,22 @@ void stream_switch(struct pipeline *p, uint32_t stream)
     stream_clear_cache(p);
 }
 
-__attribute__((noinline)) static void deliver_to_consumers(struct pipeline *p, const struct program_stream *stream, const struct event *event)
+__attribute__((noinline)) static void deliver_to_consumers(struct pipeline *p, const struct program_stream *stream,
+                                                           const struct event *event)
 {
     struct work *work = &p->vm.work;
     struct work_mark floor = work->floor;
     work->floor = work_mark(work);
-    for (const struct program_feed *feed = stream->consumers, *end = feed + stream->consumers_count; feed < end; feed++) {
+    for (const struct program_feed *feed = stream->consumers, *end = feed + stream->consumers_count; feed < end;
+         feed++) {
         const struct program_input *input = &p->program->streams[feed->stream].inputs[feed->input];
         stream_begin(p, feed->stream);
         p->input = feed->input;
         if (!work_charge(work, WORK_STEPS_PER_DELIVERY)) continue;
-        if (LIKELY(input->code.count == 0) || stream_input_accepts(p, feed->stream, input, event)) stream_run(p, feed->stream, input->entry_operator, event);
-        else if (p->options.on_reason != NULL) reason_report_branch(p, feed->stream, input, event);
+        if (LIKELY(input->code.count == 0) || stream_input_accepts(p, feed->stream, input, event))
+            stream_run(p, feed->stream, input->entry_operator, event);
+        else if (p->options.on_reason != NULL)
+            reason_report_branch(p, feed->stream, input, event);
     }
     work->floor = floor;
 }
@@ -353,7 +376,8 @@ __attribute__((noinline)) static void fire_stage_timers(struct pipeline *p, stru
     struct cell *cell;
     int64_t due_ms;
     p->vm.topic = &timer_empty_topic;
-    while ((due_ms = store_due_ms(&stage->store)) <= p->vm.now_ms && (cell = store_pop_due(&stage->store, p->vm.now_ms)) != NULL) {
+    while ((due_ms = store_due_ms(&stage->store)) <= p->vm.now_ms &&
+           (cell = store_pop_due(&stage->store, p->vm.now_ms)) != NULL) {
         stage->class->on_timer(p, stage, cell, due_ms);
         work_reclaim(&p->vm.work, mark);
     }
@@ -362,10 +386,12 @@ __attribute__((noinline)) static void fire_stage_timers(struct pipeline *p, stru
     p->input = input;
 }
 
-__attribute__((always_inline)) static inline bool stage_process(struct pipeline *p, struct stage *stage, const struct event *event)
+__attribute__((always_inline)) static inline bool stage_process(struct pipeline *p, struct stage *stage,
+                                                                const struct event *event)
 {
     if (UNLIKELY(store_may_be_due(&stage->store, p->vm.now_ms))) fire_stage_timers(p, stage);
-    bool is_row = UNLIKELY(stage->op->kind == OPERATOR_LOOKUP) && program_is_table_input(&p->program->streams[stage->stream], p->input);
+    bool is_row = UNLIKELY(stage->op->kind == OPERATOR_LOOKUP) &&
+                  program_is_table_input(&p->program->streams[stage->stream], p->input);
     counter_add(&stage->events_in, !is_row); /* Lookup rows are never forwarded, so they are not counted. */
     uint64_t events_out = stage->events_out;
     bool was_buffered = p->is_buffered;
@@ -384,7 +410,8 @@ static inline void run_end(struct pipeline *p, const struct program_stream *stre
     if (stream->consumers_count > 0) deliver_to_consumers(p, stream, event);
 }
 
-__attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t index, uint32_t first, const struct event *event)
+__attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t index, uint32_t first,
+                                                    const struct event *event)
 {
     const struct program_stream *stream = &p->program->streams[index];
     struct stage *stages = p->stages[index];
@@ -400,7 +427,8 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
             }
             counter_add(&stages[i].events_out, 1);
             break;
-        case OPERATOR_SELECT: case OPERATOR_EMIT: {
+        case OPERATOR_SELECT:
+        case OPERATOR_EMIT: {
             struct event *result = &built[event == &built[0]];
             if (!build_run(stages[i].build, &p->vm, event, result)) return;
             event = result;
@@ -410,9 +438,18 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
         case OPERATOR_TO: run_to(p, event, &op->sink); break;
         case OPERATOR_PRINT: run_print(p, event, op); break;
         case OPERATOR_LOG: run_log(p, event, &op->log); break;
-        case OPERATOR_PARTITION_BY: p->key = key_of(&p->vm.work, &stages[i].key, stage_read(p, event, &op->code, op->path)); break;
-        case OPERATOR_WINDOW: case OPERATOR_DISTINCT: case OPERATOR_LIMIT: case OPERATOR_PREV: case OPERATOR_CHANGED:
-        case OPERATOR_DEBOUNCE: case OPERATOR_THROTTLE: case OPERATOR_JOIN: case OPERATOR_LOOKUP:
+        case OPERATOR_PARTITION_BY:
+            p->key = key_of(&p->vm.work, &stages[i].key, stage_read(p, event, &op->code, op->path));
+            break;
+        case OPERATOR_WINDOW:
+        case OPERATOR_DISTINCT:
+        case OPERATOR_LIMIT:
+        case OPERATOR_PREV:
+        case OPERATOR_CHANGED:
+        case OPERATOR_DEBOUNCE:
+        case OPERATOR_THROTTLE:
+        case OPERATOR_JOIN:
+        case OPERATOR_LOOKUP:
             if (!stage_process(p, &stages[i], event)) return;
             break;
         case OPERATOR_MATCH:
@@ -421,7 +458,8 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
             if (i + 1 == stream->operators_count || stream->operators[i + 1].kind != OPERATOR_MATCH) return;
             break;
         /* Timer events start at the operator after timer(). */
-        case OPERATOR_TIMER: case OPERATOR_COUNT: UNREACHABLE();
+        case OPERATOR_TIMER:
+        case OPERATOR_COUNT: UNREACHABLE();
         }
     }
     run_end(p, stream, event);
@@ -431,7 +469,10 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
 void stream_run(struct pipeline *p, uint32_t index, uint32_t first, const struct event *event)
 {
     const struct program_stream *stream = &p->program->streams[index];
-    if (first + 1 == stream->operators_count && stream->operators[first].kind == OPERATOR_TO) run_to(p, event, &stream->operators[first++].sink);
-    if (first < stream->operators_count) run_operators(p, index, first, event);
-    else run_end(p, stream, event);
+    if (first + 1 == stream->operators_count && stream->operators[first].kind == OPERATOR_TO)
+        run_to(p, event, &stream->operators[first++].sink);
+    if (first < stream->operators_count)
+        run_operators(p, index, first, event);
+    else
+        run_end(p, stream, event);
 }

@@ -121,10 +121,15 @@ struct pipeline {
     struct stats_entry *stats_entries; /* The operators that report statistics, in program order. */
     uint32_t stats_entries_count;
     /* For each stream, the events tested and accepted by its merge conditions. */
-    struct merge_counters { _Atomic uint64_t events_in, events_out; } *merges;
+    struct merge_counters {
+        _Atomic uint64_t events_in, events_out;
+    } * merges;
     uint64_t partitioning_id; /* Hash of the partition key name and the replica count. */
     /* Stable ids by which retained events refer to lookups. */
-    struct lookup_entry { uint64_t id; const struct program_lookup *lookup; } *lookups;
+    struct lookup_entry {
+        uint64_t id;
+        const struct program_lookup *lookup;
+    } * lookups;
     uint32_t lookups_count;
     int64_t due_ms; /* Lower bound for the time of the next timer. */
     int64_t review_ms; /* Wall-clock time of the next pool_review(). Not included in snapshots. */
@@ -180,7 +185,8 @@ struct source {
     bool has_earlier_copy;
     /* The current event has this source's type and format. Updated only with per-source rules or event time. */
     bool is_accepting;
-    struct source *canonical; /* The first equivalent source, possibly this one. It holds the counters for all of them. */
+    struct source
+        *canonical; /* The first equivalent source, possibly this one. It holds the counters for all of them. */
     _Atomic uint64_t events_in; /* Counted only with event time. Excludes late events. */
     _Atomic uint64_t events_out, events_late;
     struct mismatch mismatch;
@@ -254,7 +260,10 @@ void state_open(struct pipeline *p);
 /* Returns true if the cell's head and rows contain only valid VPL values. */
 bool state_has_values(const struct stage *stage, const struct cell *cell);
 /* Returns true if `ms` is a valid time that is not after the program clock. */
-static inline bool state_is_past(const struct pipeline *p, int64_t ms) { return ms >= CLOCK_MS_MIN && ms <= p->vm.now_ms; }
+static inline bool state_is_past(const struct pipeline *p, int64_t ms)
+{
+    return ms >= CLOCK_MS_MIN && ms <= p->vm.now_ms;
+}
 
 /* ---- repartition.c ---- */
 /* Returns the replica that owns a value of the partition key. */
@@ -264,7 +273,8 @@ bool repartition_is_supported(const struct pipeline *p, const struct stage *stag
 /* Serializes the cells that this replica owns, for store_read(). The stage must hold the state of replica `from`.
  * Writes nothing if no cell qualifies. Returns ERR_CONFLICT if a cell does not belong to `from`, or ERR_CORRUPT if a
  * key is malformed. */
-MUST_CHECK int repartition_write(struct pipeline *p, const struct stage *stage, struct pipeline_share from, struct bytes_buffer *out);
+MUST_CHECK int repartition_write(struct pipeline *p, const struct stage *stage, struct pipeline_share from,
+                                 struct bytes_buffer *out);
 
 /* ---- input.c ---- */
 /* Marks the sources that match the route and topic. Returns false if there are none. */
@@ -273,7 +283,8 @@ void input_reject(struct pipeline *p, uint32_t reason, struct text payload, stru
 /* input_rescan() scans a buffered event again and returns false if it is invalid. input_replay() also delivers it to
  * the streams. */
 bool input_rescan(struct pipeline *p, const struct arrival *arrival);
-void input_replay(struct pipeline *p, uint32_t route, struct text topic, const struct arrival *arrival, int64_t time_ms);
+void input_replay(struct pipeline *p, uint32_t route, struct text topic, const struct arrival *arrival,
+                  int64_t time_ms);
 void stream_switch(struct pipeline *p, uint32_t stream);
 /* Makes `stream` the current stream, so that evaluation is charged to its budget. */
 static inline void stream_begin(struct pipeline *p, uint32_t stream)
@@ -331,21 +342,25 @@ void event_time_scan_buffered(struct pipeline *p, const struct cell *cell);
 void event_time_observe(struct pipeline *p, const struct source *source);
 /* Applies event-time ordering to the scanned event. Returns true if the caller must process it now, in which case the
  * clock equals its time. Returns false if the event was buffered, late or rejected. */
-MUST_CHECK bool event_time_admit(struct pipeline *p, struct source *source, const struct arrival *arrival, struct pipeline_result *result);
+MUST_CHECK bool event_time_admit(struct pipeline *p, struct source *source, const struct arrival *arrival,
+                                 struct pipeline_result *result);
 
 /* ---- streams.c ---- */
 /* Returns true if the event satisfies the merge condition of `input`. */
-bool stream_input_accepts(struct pipeline *p, uint32_t stream, const struct program_input *input, const struct event *event);
+bool stream_input_accepts(struct pipeline *p, uint32_t stream, const struct program_input *input,
+                          const struct event *event);
 /* VM callback for the statement `emit T(...)`. */
 void stream_emit(void *pipeline, uint32_t emit, const struct value *values);
-static inline struct value stage_read(struct pipeline *p, const struct event *event, const struct program_code *code, uint32_t path)
+static inline struct value stage_read(struct pipeline *p, const struct event *event, const struct program_code *code,
+                                      uint32_t path)
 {
     p->vm.event = event;
     return vm_read(&p->vm, code, path);
 }
 
 /* The stateful operators, defined in window.c, history.c, match.c, join.c and timer.c. */
-extern const struct operator_class window_class, distinct_class, limit_class, prev_class, changed_class, debounce_class, throttle_class, match_class;
+extern const struct operator_class window_class, distinct_class, limit_class, prev_class, changed_class, debounce_class,
+    throttle_class, match_class;
 extern const struct operator_class join_class, lookup_class, timer_class;
 /* VM callback for print(). */
 void stream_print_values(void *pipeline, const struct value *args, uint32_t args_count);

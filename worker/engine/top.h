@@ -14,11 +14,13 @@ struct top { /* The highest-ranked events so far. A zeroed struct is empty. */
     struct retained output; /* The output value for each rank. Empty if the ranks themselves are the output. */
 };
 /* Adds an event. `output` is NULL if the rank itself is the output. */
-void top_add(struct pool *pool, struct top *top, uint32_t n, struct work *work, struct value rank, const struct value *output);
+void top_add(struct pool *pool, struct top *top, uint32_t n, struct work *work, struct value rank,
+             const struct value *output);
 /* Merges `later` into `top`. The events in `later` must be newer than those in `top`. */
 void top_merge(struct pool *pool, struct top *top, uint32_t n, struct work *work, const struct top *later);
 /* Returns true if lists that were read from a snapshot are well formed and have at most n entries. */
 bool top_is_valid(const struct top *top, uint32_t n, bool has_output);
 struct value top_result(const struct top *top, struct work *work);
 /* Computes top() from the buffered values of `count` events. Consecutive events are `stride` values apart. */
-struct value top_of_values(struct work *work, const struct value *ranks, const struct value *output, uint32_t stride, uint64_t count, uint32_t n);
+struct value top_of_values(struct work *work, const struct value *ranks, const struct value *output, uint32_t stride,
+                           uint64_t count, uint32_t n);

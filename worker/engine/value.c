@@ -4,10 +4,10 @@
 
 #include <math.h>
 
-
 const char *value_kind_name(enum value_kind kind)
 {
-    static const char *const names[] = { "null", "bool", "int", "float", "string", "timestamp", "duration", "array", "map", "null" };
+    static const char *const names[] = {"null",      "bool",     "int",   "float", "string",
+                                        "timestamp", "duration", "array", "map",   "null"};
     return names[kind];
 }
 
@@ -38,13 +38,19 @@ enum value_order value_compare(struct value a, struct value b)
 {
     if (a.kind == b.kind) {
         switch ((enum value_kind)a.kind) {
-        case VALUE_INT: case VALUE_TIMESTAMP: case VALUE_DURATION: return order_of_ints(a.integer, b.integer);
+        case VALUE_INT:
+        case VALUE_TIMESTAMP:
+        case VALUE_DURATION: return order_of_ints(a.integer, b.integer);
         case VALUE_FLOAT: return a.number < b.number ? VALUE_LESS : a.number > b.number ? VALUE_GREATER : VALUE_EQUAL;
         case VALUE_STRING: {
             int order = text_compare(value_text(a), value_text(b));
             return order < 0 ? VALUE_LESS : order > 0 ? VALUE_GREATER : VALUE_EQUAL;
         }
-        case VALUE_NULL: case VALUE_BOOL: case VALUE_ARRAY: case VALUE_MAP: case VALUE_UNSET: return VALUE_UNORDERED;
+        case VALUE_NULL:
+        case VALUE_BOOL:
+        case VALUE_ARRAY:
+        case VALUE_MAP:
+        case VALUE_UNSET: return VALUE_UNORDERED;
         }
     }
     if (a.kind == VALUE_INT && b.kind == VALUE_FLOAT) return order_int_float(a.integer, b.number);
@@ -61,7 +67,8 @@ enum value_order value_compare_charged(struct work *work, struct value a, struct
 }
 
 /* ---- Equality and hashing ---- */
-static const struct value *find_member(struct work *work, const struct value_member *members, uint32_t count, struct text key)
+static const struct value *find_member(struct work *work, const struct value_member *members, uint32_t count,
+                                       struct text key)
 {
     if (!work_charge(work, count / 16 + count * (key.length / WORK_BYTES_PER_STEP))) return NULL;
     for (uint32_t i = 0; i < count; i++)
@@ -82,11 +89,13 @@ static bool arrays_equal(struct work *work, struct value a, struct value b)
 static bool maps_equal(struct work *work, struct value a, struct value b)
 {
     uint32_t a_count, b_count;
-    const struct value_member *a_members = value_members(work, a, &a_count), *b_members = value_members(work, b, &b_count);
+    const struct value_member *a_members = value_members(work, a, &a_count),
+                              *b_members = value_members(work, b, &b_count);
     if (a_count != b_count || !work_charge(work, a_count)) return false;
     for (uint32_t i = 0; i < a_count; i++) {
         const struct value *other = text_equal(a_members[i].key, b_members[i].key)
-                                  ? &b_members[i].value : find_member(work, b_members, b_count, a_members[i].key);
+                                        ? &b_members[i].value
+                                        : find_member(work, b_members, b_count, a_members[i].key);
         if (other == NULL || !value_equal(work, a_members[i].value, *other)) return false;
     }
     return true;
@@ -101,8 +110,13 @@ bool value_equal(struct work *work, struct value a, struct value b)
         case VALUE_ARRAY: return arrays_equal(work, a, b);
         case VALUE_MAP: return maps_equal(work, a, b);
         case VALUE_STRING:
-            return a.count == b.count && work_charge(work, a.count / WORK_BYTES_PER_STEP) && text_equal_short(value_text(a), value_text(b));
-        case VALUE_INT: case VALUE_FLOAT: case VALUE_TIMESTAMP: case VALUE_DURATION: case VALUE_UNSET: break;
+            return a.count == b.count && work_charge(work, a.count / WORK_BYTES_PER_STEP) &&
+                   text_equal_short(value_text(a), value_text(b));
+        case VALUE_INT:
+        case VALUE_FLOAT:
+        case VALUE_TIMESTAMP:
+        case VALUE_DURATION:
+        case VALUE_UNSET: break;
         }
     }
     return value_compare(a, b) == VALUE_EQUAL;
@@ -112,7 +126,8 @@ static uint64_t hash_number(uint64_t seed, struct value v)
 {
     if (v.kind == VALUE_FLOAT && v.number >= -TWO_63 && v.number < TWO_63 && v.number == trunc(v.number))
         v = value_int((int64_t)v.number);
-    return v.kind == VALUE_INT ? bytes_hash(seed, &v.integer, sizeof v.integer) : bytes_hash(seed ^ 1, &v.number, sizeof v.number);
+    return v.kind == VALUE_INT ? bytes_hash(seed, &v.integer, sizeof v.integer)
+                               : bytes_hash(seed ^ 1, &v.number, sizeof v.number);
 }
 
 static uint64_t hash_map(struct work *work, uint64_t seed, struct value v)
@@ -140,11 +155,15 @@ uint64_t value_hash(struct work *work, struct value v)
 {
     uint64_t seed = BYTES_HASH_SEED + (uint64_t)(v.kind == VALUE_FLOAT ? VALUE_INT : v.kind) * 0x9e3779b97f4a7c15u;
     switch ((enum value_kind)v.kind) {
-    case VALUE_NULL: case VALUE_UNSET: return seed;
+    case VALUE_NULL:
+    case VALUE_UNSET: return seed;
     case VALUE_BOOL: return seed + v.boolean;
-    case VALUE_INT: case VALUE_FLOAT: return hash_number(seed, v);
-    case VALUE_TIMESTAMP: case VALUE_DURATION: return bytes_hash(seed, &v.integer, sizeof v.integer);
-    case VALUE_STRING: return work_charge(work, v.count / WORK_BYTES_PER_STEP) ? bytes_hash(seed, v.string, v.count) : seed;
+    case VALUE_INT:
+    case VALUE_FLOAT: return hash_number(seed, v);
+    case VALUE_TIMESTAMP:
+    case VALUE_DURATION: return bytes_hash(seed, &v.integer, sizeof v.integer);
+    case VALUE_STRING:
+        return work_charge(work, v.count / WORK_BYTES_PER_STEP) ? bytes_hash(seed, v.string, v.count) : seed;
     case VALUE_ARRAY: return hash_array(work, seed, v);
     case VALUE_MAP: return hash_map(work, seed, v);
     }

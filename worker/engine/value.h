@@ -73,25 +73,38 @@ static inline struct value value_copy(const struct value *from)
     v.integer = from->integer;
     return v;
 }
-static inline struct value value_null(void) { return (struct value){ .kind = VALUE_NULL }; }
-static inline struct value value_bool(bool b) { return (struct value){ .kind = VALUE_BOOL, .boolean = b }; }
-static inline struct value value_int(int64_t i) { return (struct value){ .kind = VALUE_INT, .integer = i }; }
-static inline struct value value_duration(int64_t ms) { return (struct value){ .kind = VALUE_DURATION, .integer = ms }; }
+static inline struct value value_null(void)
+{
+    return (struct value){.kind = VALUE_NULL};
+}
+static inline struct value value_bool(bool b)
+{
+    return (struct value){.kind = VALUE_BOOL, .boolean = b};
+}
+static inline struct value value_int(int64_t i)
+{
+    return (struct value){.kind = VALUE_INT, .integer = i};
+}
+static inline struct value value_duration(int64_t ms)
+{
+    return (struct value){.kind = VALUE_DURATION, .integer = ms};
+}
 /* Returns null for infinity and NaN. */
 static inline struct value value_float(double f)
 {
-    return LIKELY(isfinite(f)) ? (struct value){ .kind = VALUE_FLOAT, .number = f } : value_null();
+    return LIKELY(isfinite(f)) ? (struct value){.kind = VALUE_FLOAT, .number = f} : value_null();
 }
 /* Returns null outside the years 1 to 9999. */
 static inline struct value value_timestamp(int64_t ms)
 {
-    return UNLIKELY(ms < CLOCK_MS_MIN || ms > CLOCK_MS_MAX) ? value_null() : (struct value){ .kind = VALUE_TIMESTAMP, .integer = ms };
+    return UNLIKELY(ms < CLOCK_MS_MIN || ms > CLOCK_MS_MAX) ? value_null()
+                                                            : (struct value){.kind = VALUE_TIMESTAMP, .integer = ms};
 }
 /* Returns null if the number overflows a double. */
 static inline struct value value_of_parsed(struct number number)
 {
     if (number.kind == NUMBER_OVERFLOW) return value_null();
-    return (struct value){ .kind = number.kind == NUMBER_INT ? VALUE_INT : VALUE_FLOAT, .integer = number.i };
+    return (struct value){.kind = number.kind == NUMBER_INT ? VALUE_INT : VALUE_FLOAT, .integer = number.i};
 }
 /* Parses a JSON number that has already been validated. */
 static inline struct value value_of_number(struct text source)
@@ -102,17 +115,17 @@ static inline struct value value_of_number(struct text source)
 /* Returns a string value that borrows `text`. */
 static inline struct value value_string(struct text text)
 {
-    return (struct value){ .kind = VALUE_STRING, .count = (uint32_t)text.length, .string = text.data };
+    return (struct value){.kind = VALUE_STRING, .count = (uint32_t)text.length, .string = text.data};
 }
 /* Like value_string(), for a string from input JSON that contains no escapes. */
 static inline struct value value_string_of_input(struct text text)
 {
-    return (struct value){ .kind = VALUE_STRING, .is_source = true, .count = (uint32_t)text.length, .string = text.data };
+    return (struct value){.kind = VALUE_STRING, .is_source = true, .count = (uint32_t)text.length, .string = text.data};
 }
 /* Wraps the text of a number without parsing it. A built event copies the text to its output unchanged. */
 static inline struct value value_unparsed(struct text number)
 {
-    return (struct value){ .kind = VALUE_UNSET, .count = (uint32_t)number.length, .string = number.data };
+    return (struct value){.kind = VALUE_UNSET, .count = (uint32_t)number.length, .string = number.data};
 }
 /* value_array() and value_map() borrow their elements. They return null if the result would exceed
  * LIMIT_EXPRESSION_ELEMENTS_MAX or this nesting depth. */
@@ -125,12 +138,27 @@ struct value value_of_scan(struct work *work, const struct scan_value *source);
 struct value value_parse(struct work *work, struct text json);
 
 /* ---- Accessors ---- */
-static inline bool value_is_null(struct value v) { return v.kind == VALUE_NULL; }
-static inline bool value_is_true(struct value v) { return v.kind == VALUE_BOOL && v.boolean; }
-static inline bool value_is_number(struct value v) { return v.kind == VALUE_INT || v.kind == VALUE_FLOAT; }
-static inline struct text value_text(struct value string) { return text_slice(string.string, string.count); }
+static inline bool value_is_null(struct value v)
+{
+    return v.kind == VALUE_NULL;
+}
+static inline bool value_is_true(struct value v)
+{
+    return v.kind == VALUE_BOOL && v.boolean;
+}
+static inline bool value_is_number(struct value v)
+{
+    return v.kind == VALUE_INT || v.kind == VALUE_FLOAT;
+}
+static inline struct text value_text(struct value string)
+{
+    return text_slice(string.string, string.count);
+}
 /* Returns a string of 1 to 8 bytes packed into a word. */
-static inline uint64_t value_short_text(struct value v) { return number_load_word(v.string, v.count) >> 8 * (8 - v.count); }
+static inline uint64_t value_short_text(struct value v)
+{
+    return number_load_word(v.string, v.count) >> 8 * (8 - v.count);
+}
 const char *value_kind_name(enum value_kind kind); /* Returns the name that type_of() reports, such as "int". */
 double value_as_double(struct value number); /* Converts an int or float to the nearest double. */
 /* Return the elements of an array or the fields of a map, parsing JSON text on first access. If the container is empty
@@ -150,7 +178,8 @@ enum value_order value_compare(struct value a, struct value b);
  * strings. */
 static inline uint32_t value_rank(uint8_t kind)
 {
-    static const uint8_t ranks[] = { [VALUE_INT] = 4, [VALUE_FLOAT] = 4, [VALUE_DURATION] = 3, [VALUE_TIMESTAMP] = 2, [VALUE_STRING] = 1, [VALUE_UNSET] = 0 };
+    static const uint8_t ranks[] = {[VALUE_INT] = 4,       [VALUE_FLOAT] = 4,  [VALUE_DURATION] = 3,
+                                    [VALUE_TIMESTAMP] = 2, [VALUE_STRING] = 1, [VALUE_UNSET] = 0};
     return ranks[kind];
 }
 enum value_order value_compare_charged(struct work *work, struct value a, struct value b);

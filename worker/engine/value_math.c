@@ -50,7 +50,8 @@ struct value value_add(struct work *work, struct value a, struct value b)
     }
     if (are_numbers(a, b)) return value_float(value_as_double(a) + value_as_double(b));
     if (have_types(a, VALUE_STRING, b, VALUE_STRING)) return concatenate(work, a, b);
-    bool is_time = have_types(a, VALUE_TIMESTAMP, b, VALUE_DURATION), is_duration = have_types(a, VALUE_DURATION, b, VALUE_DURATION);
+    bool is_time = have_types(a, VALUE_TIMESTAMP, b, VALUE_DURATION),
+         is_duration = have_types(a, VALUE_DURATION, b, VALUE_DURATION);
     if (!(is_time || is_duration) || __builtin_add_overflow(a.integer, b.integer, &sum)) return value_null();
     return is_time ? value_timestamp(sum) : value_duration(sum);
 }
@@ -64,7 +65,8 @@ struct value value_subtract(struct value a, struct value b)
     }
     if (are_numbers(a, b)) return value_float(value_as_double(a) - value_as_double(b));
     bool is_time = have_types(a, VALUE_TIMESTAMP, b, VALUE_DURATION);
-    bool is_duration = have_types(a, VALUE_DURATION, b, VALUE_DURATION) || have_types(a, VALUE_TIMESTAMP, b, VALUE_TIMESTAMP);
+    bool is_duration =
+        have_types(a, VALUE_DURATION, b, VALUE_DURATION) || have_types(a, VALUE_TIMESTAMP, b, VALUE_TIMESTAMP);
     if (!(is_time || is_duration) || __builtin_sub_overflow(a.integer, b.integer, &difference)) return value_null();
     return is_time ? value_timestamp(difference) : value_duration(difference);
 }
@@ -77,7 +79,8 @@ struct value value_multiply(struct value a, struct value b)
         return value_of_wide((int128)a.integer * b.integer);
     }
     if (are_numbers(a, b)) return value_float(value_as_double(a) * value_as_double(b));
-    if (!have_types(a, VALUE_DURATION, b, VALUE_INT) || __builtin_mul_overflow(a.integer, b.integer, &product)) return value_null();
+    if (!have_types(a, VALUE_DURATION, b, VALUE_INT) || __builtin_mul_overflow(a.integer, b.integer, &product))
+        return value_null();
     return value_duration(product);
 }
 
@@ -85,7 +88,8 @@ struct value value_divide(struct value a, struct value b)
 {
     bool is_whole = are_ints(a, b) && b.integer != 0 && (b.integer == -1 || a.integer % b.integer == 0);
     if (is_whole) return value_of_wide((int128)a.integer / b.integer);
-    if (are_numbers(a, b)) return value_as_double(b) == 0 ? value_null() : value_float(value_as_double(a) / value_as_double(b));
+    if (are_numbers(a, b))
+        return value_as_double(b) == 0 ? value_null() : value_float(value_as_double(a) / value_as_double(b));
     if (a.kind != VALUE_DURATION || b.integer == 0) return value_null();
     if (b.kind == VALUE_DURATION) return value_float((double)a.integer / (double)b.integer);
     if (b.kind != VALUE_INT || (a.integer == INT64_MIN && b.integer == -1)) return value_null();

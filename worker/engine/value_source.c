@@ -16,7 +16,7 @@ struct value value_array(const struct value *items, size_t count)
     if (count > LIMIT_EXPRESSION_ELEMENTS_MAX) return value_null();
     for (size_t i = 0; i < count; i++) depth = depth_with(depth, items[i]);
     if (depth > VALUE_DEPTH_MAX) return value_null();
-    return (struct value){ .kind = VALUE_ARRAY, .depth = depth, .count = (uint32_t)count, .items = items };
+    return (struct value){.kind = VALUE_ARRAY, .depth = depth, .count = (uint32_t)count, .items = items};
 }
 
 struct value value_map(const struct value_member *members, size_t count)
@@ -25,7 +25,7 @@ struct value value_map(const struct value_member *members, size_t count)
     if (count > LIMIT_EXPRESSION_ELEMENTS_MAX) return value_null();
     for (size_t i = 0; i < count; i++) depth = depth_with(depth, members[i].value);
     if (depth > VALUE_DEPTH_MAX) return value_null();
-    return (struct value){ .kind = VALUE_MAP, .depth = depth, .count = (uint32_t)count, .members = members };
+    return (struct value){.kind = VALUE_MAP, .depth = depth, .count = (uint32_t)count, .members = members};
 }
 
 /* ---- Scalars ---- */
@@ -40,14 +40,17 @@ static struct value container_value(struct work *work, const struct scan_value *
 {
     struct value_source *lazy = work_alloc(work, sizeof *lazy);
     if (lazy == NULL) return value_null();
-    *lazy = (struct value_source){ .text = source->text };
-    return (struct value){ .kind = source->kind == SCAN_ARRAY ? VALUE_ARRAY : VALUE_MAP, .is_source = true, .source = lazy };
+    *lazy = (struct value_source){.text = source->text};
+    return (struct value){
+        .kind = source->kind == SCAN_ARRAY ? VALUE_ARRAY : VALUE_MAP, .is_source = true, .source = lazy};
 }
 
 struct value value_of_scan(struct work *work, const struct scan_value *source)
 {
     switch (source->kind) {
-    case SCAN_MISSING: case SCAN_UNREAD: case SCAN_NULL: return value_null();
+    case SCAN_MISSING:
+    case SCAN_UNREAD:
+    case SCAN_NULL: return value_null();
     case SCAN_FALSE: return value_bool(false);
     case SCAN_TRUE: return value_bool(true);
     case SCAN_NUMBER: return value_of_number(source->text);
@@ -56,7 +59,8 @@ struct value value_of_scan(struct work *work, const struct scan_value *source)
         struct text text = unescaped(work, source);
         return text.data == NULL ? value_null() : value_string(text);
     }
-    case SCAN_ARRAY: case SCAN_OBJECT: return container_value(work, source);
+    case SCAN_ARRAY:
+    case SCAN_OBJECT: return container_value(work, source);
     }
     UNREACHABLE();
 }
@@ -114,7 +118,7 @@ struct key_index {
 
 static bool key_index_init(struct key_index *index, struct work *work, uint32_t count_max)
 {
-    *index = (struct key_index){ 0 };
+    *index = (struct key_index){0};
     if (count_max <= KEYS_SEARCHED_MAX) return true;
     uint32_t size = 32;
     while (size < count_max * 2) size *= 2;
@@ -126,7 +130,8 @@ static bool key_index_init(struct key_index *index, struct work *work, uint32_t 
 
 /* Returns the index of `key`, or `count` if the key is new. Each probe costs a step so that colliding keys cannot block
  * the thread. The index is arbitrary once the budget is exhausted. */
-static uint32_t key_index_add(struct key_index *index, struct work *work, const struct value_member *members, uint32_t count, struct text key)
+static uint32_t key_index_add(struct key_index *index, struct work *work, const struct value_member *members,
+                              uint32_t count, struct text key)
 {
     if (index->slots == NULL) {
         for (uint32_t i = 0; i < count; i++)
@@ -193,7 +198,7 @@ static struct value materialize(struct work *work, struct value v)
         struct value_member *copies = work_alloc(work, count * sizeof *copies);
         if (copies == NULL || count > LIMIT_EXPRESSION_ELEMENTS_MAX) return value_null();
         for (uint32_t i = 0; i < count; i++)
-            copies[i] = (struct value_member){ .key = members[i].key, .value = materialize(work, members[i].value) };
+            copies[i] = (struct value_member){.key = members[i].key, .value = materialize(work, members[i].value)};
         return value_map(copies, count);
     }
     return v;
@@ -202,6 +207,7 @@ static struct value materialize(struct work *work, struct value v)
 struct value value_parse(struct work *work, struct text json)
 {
     struct scan_value root;
-    if (!work_charge(work, json.length / WORK_BYTES_PER_STEP) || scan_document(json, &root) != SCAN_OK) return value_null();
+    if (!work_charge(work, json.length / WORK_BYTES_PER_STEP) || scan_document(json, &root) != SCAN_OK)
+        return value_null();
     return materialize(work, value_of_scan(work, &root));
 }

@@ -9,10 +9,14 @@ static uint32_t nesting_of(struct text json)
     bool is_string = false;
     for (size_t i = 0; i < json.length; i++) {
         char c = json.data[i];
-        if (is_string && c == '\\') i++;
-        else if (c == '"') is_string = !is_string;
-        else if (!is_string && (c == '{' || c == '[') && ++depth > deepest) deepest = depth;
-        else if (!is_string && (c == '}' || c == ']')) depth--;
+        if (is_string && c == '\\')
+            i++;
+        else if (c == '"')
+            is_string = !is_string;
+        else if (!is_string && (c == '{' || c == '[') && ++depth > deepest)
+            deepest = depth;
+        else if (!is_string && (c == '}' || c == ']'))
+            depth--;
     }
     return deepest;
 }
@@ -67,28 +71,33 @@ bool value_append_json(struct text_builder *out, struct value v, struct value_te
     case VALUE_NULL: text_append(out, TEXT("null")); return true;
     case VALUE_UNSET: text_append(out, value_text(v)); return true;
     case VALUE_BOOL: text_append(out, v.boolean ? TEXT("true") : TEXT("false")); return true;
-    case VALUE_INT: case VALUE_DURATION: out->length += number_format_i64(v.integer, text_builder_reserve(out, NUMBER_TEXT_BYTES)); return true;
-    case VALUE_FLOAT: out->length += number_format_f64(v.number, text_builder_reserve(out, NUMBER_TEXT_BYTES)); return true;
+    case VALUE_INT:
+    case VALUE_DURATION:
+        out->length += number_format_i64(v.integer, text_builder_reserve(out, NUMBER_TEXT_BYTES));
+        return true;
+    case VALUE_FLOAT:
+        out->length += number_format_f64(v.number, text_builder_reserve(out, NUMBER_TEXT_BYTES));
+        return true;
     case VALUE_STRING:
-        if (v.is_source) json_append_plain(out, value_text(v));
-        else json_append_text(out, value_text(v));
+        if (v.is_source)
+            json_append_plain(out, value_text(v));
+        else
+            json_append_text(out, value_text(v));
         return true;
     case VALUE_TIMESTAMP:
         text_append_char(out, '"');
         append_time(out, v.integer);
         text_append_char(out, '"');
         return true;
-    case VALUE_ARRAY:
-        return v.is_source ? append_source(out, v.source->text, limits) : append_array(out, v, limits);
-    case VALUE_MAP:
-        return v.is_source ? append_source(out, v.source->text, limits) : append_map(out, v, limits);
+    case VALUE_ARRAY: return v.is_source ? append_source(out, v.source->text, limits) : append_array(out, v, limits);
+    case VALUE_MAP: return v.is_source ? append_source(out, v.source->text, limits) : append_map(out, v, limits);
     }
     UNREACHABLE();
 }
 
 bool value_append_text(struct text_builder *out, struct value v, size_t length_max)
 {
-    struct value_text_limits limits = { .depth = 2 * VALUE_DEPTH_MAX, .length = length_max };
+    struct value_text_limits limits = {.depth = 2 * VALUE_DEPTH_MAX, .length = length_max};
     if (v.kind == VALUE_TIMESTAMP) {
         append_time(out, v.integer);
         return out->length <= length_max;

@@ -3,7 +3,9 @@
 
 #include "common/base/mem.h"
 
-#define STACK_VALUES_MAX 65536u /* 1 MiB. A call that needs more stack fails as if it exceeded the call depth limit. */
+#define STACK_VALUES_MAX \
+    65536u /* 1 MiB. A call that needs more stack fails as if it exceeded the call depth limit. \
+            */
 
 /* ---- Creation and destruction ---- */
 static struct value constant_value(struct vm *vm, uint32_t index)
@@ -38,7 +40,7 @@ static uint32_t call_stack_size(const struct program *program)
 
 void vm_init(struct vm *vm, const struct program *program)
 {
-    *vm = (struct vm){ .program = program };
+    *vm = (struct vm){.program = program};
     vm->persistent.block_bytes = 1024;
     vm->work.arena.block_bytes = 4096;
     vm->work.stream = WORK_NO_STREAM;
@@ -80,7 +82,8 @@ struct value vm_persist(struct vm *vm, struct value v)
         if (!work_charge(&vm->work, count)) return value_null();
         struct value_member *copies = arena_alloc(&vm->persistent, (count + 1) * sizeof *copies);
         for (uint32_t i = 0; i < count; i++)
-            copies[i] = (struct value_member){ .key = persist_text(vm, members[i].key), .value = vm_persist(vm, members[i].value) };
+            copies[i] = (struct value_member){.key = persist_text(vm, members[i].key),
+                                              .value = vm_persist(vm, members[i].value)};
         return value_map(copies, count);
     }
     return v;
@@ -105,7 +108,8 @@ static struct value fault(struct vm *vm, const char *cause)
 static struct value call(struct vm *vm, const struct program_function *function, const struct value *args)
 {
     uint32_t frame = function->locals_count + function->code.stack_max;
-    if (vm->call_depth == LIMIT_CALL_DEPTH_MAX || vm->stack_end - vm->stack_used < frame) return fault(vm, "function calls are nested too deeply");
+    if (vm->call_depth == LIMIT_CALL_DEPTH_MAX || vm->stack_end - vm->stack_used < frame)
+        return fault(vm, "function calls are nested too deeply");
     struct value *base = vm->stack + vm->stack_used;
     for (uint32_t i = 0; i < function->locals_count; i++) base[i] = i < function->params_count ? args[i] : value_null();
     vm->call_depth++;
@@ -122,7 +126,9 @@ static void loop_start(struct value *slots, struct value iterable, int128 count)
 {
     slots[0] = iterable;
     slots[1] = value_int(0);
-    slots[2] = value_int(count < 0 ? 0 : count > LIMIT_LOOP_ITERATIONS_MAX ? LIMIT_LOOP_ITERATIONS_MAX + 1 : (int64_t)count);
+    slots[2] = value_int(count < 0                           ? 0
+                         : count > LIMIT_LOOP_ITERATIONS_MAX ? LIMIT_LOOP_ITERATIONS_MAX + 1
+                                                             : (int64_t)count);
 }
 
 static void loop_start_iterable(struct vm *vm, struct value *slots, struct value iterable)
@@ -132,8 +138,10 @@ static void loop_start_iterable(struct vm *vm, struct value *slots, struct value
         loop_start(slots, value_int(0), iterable.integer);
         return;
     }
-    if (iterable.kind == VALUE_ARRAY) (void)value_items(&vm->work, iterable, &count);
-    else if (iterable.kind == VALUE_MAP) (void)value_members(&vm->work, iterable, &count);
+    if (iterable.kind == VALUE_ARRAY)
+        (void)value_items(&vm->work, iterable, &count);
+    else if (iterable.kind == VALUE_MAP)
+        (void)value_members(&vm->work, iterable, &count);
     loop_start(slots, iterable, count);
 }
 
@@ -164,9 +172,12 @@ static bool loop_next(struct vm *vm, struct value *slots, struct value *element)
         return false;
     }
     slots[1].integer++;
-    if (slots[0].kind == VALUE_INT) *element = value_int(slots[0].integer + at);
-    else if (slots[0].kind == VALUE_ARRAY) *element = value_items(&vm->work, slots[0], &count)[at];
-    else *element = map_pair(vm, slots[0], at);
+    if (slots[0].kind == VALUE_INT)
+        *element = value_int(slots[0].integer + at);
+    else if (slots[0].kind == VALUE_ARRAY)
+        *element = value_items(&vm->work, slots[0], &count)[at];
+    else
+        *element = map_pair(vm, slots[0], at);
     return true;
 }
 
@@ -195,7 +206,7 @@ static struct value make_map(struct vm *vm, const struct value *pairs, uint32_t 
         uint32_t at = has_duplicates ? 0 : done;
         while (at < done && !text_equal(members[at].key, key)) at++;
         if (has_duplicates && !work_charge(&vm->work, at / 8)) return value_null();
-        members[at] = (struct value_member){ .key = key, .value = pairs[2 * i + 1] };
+        members[at] = (struct value_member){.key = key, .value = pairs[2 * i + 1]};
         done += at == done;
     }
     return done > LIMIT_EXPRESSION_ELEMENTS_MAX ? value_null() : value_map(members, done);
@@ -259,7 +270,9 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
         case OP_EVENT_TYPE: *top++ = vm->event == NULL ? value_null() : value_string(vm->event->type); break;
         case OP_LOCAL: *top++ = locals[in.a]; break;
         case OP_GLOBAL: *top++ = vm->globals[in.a]; break;
-        case OP_LOOKED_UP: *top++ = vm->event == NULL ? value_null() : event_lookup_column(vm->event, in.a, in.b); break;
+        case OP_LOOKED_UP:
+            *top++ = vm->event == NULL ? value_null() : event_lookup_column(vm->event, in.a, in.b);
+            break;
         case OP_GIVEN: *top++ = vm->given[in.a]; break;
         case OP_POP: top--; break;
         case OP_SET_LOCAL: locals[in.a] = *--top; break;
@@ -284,9 +297,10 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
         case OP_SHIFT_RIGHT: BINARY(value_shift_right(left, right)); break;
         case OP_EQUAL: BINARY(value_bool(value_equal(work, left, right))); break;
         case OP_NOT_EQUAL: BINARY(value_bool(!value_equal(work, left, right))); break;
-        case OP_LESS: case OP_LESS_EQUAL: case OP_GREATER: case OP_GREATER_EQUAL:
-            BINARY(value_bool(is_order(vm, in.opcode, left, right)));
-            break;
+        case OP_LESS:
+        case OP_LESS_EQUAL:
+        case OP_GREATER:
+        case OP_GREATER_EQUAL: BINARY(value_bool(is_order(vm, in.opcode, left, right))); break;
         case OP_IN: BINARY(value_bool(value_in(work, left, right))); break;
         case OP_NOT_IN: BINARY(value_bool(!value_in(work, left, right))); break;
         case OP_IS_NULL: UNARY(value_bool(value_is_null(top[-1]))); break;
@@ -317,12 +331,16 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
             }
             break;
         case OP_OR:
-            if (value_is_true(top[-1])) at = &program->instructions[in.a];
-            else top--;
+            if (value_is_true(top[-1]))
+                at = &program->instructions[in.a];
+            else
+                top--;
             break;
         case OP_COALESCE:
-            if (!value_is_null(top[-1])) at = &program->instructions[in.a];
-            else top--;
+            if (!value_is_null(top[-1]))
+                at = &program->instructions[in.a];
+            else
+                top--;
             break;
         case OP_CALL:
             top -= program->functions[in.a].params_count;
@@ -345,8 +363,10 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
             loop_start_range(&locals[in.b], top[0], top[1], in.a == 1);
             break;
         case OP_FOR_NEXT:
-            if (loop_next(vm, &locals[in.b], top)) top++;
-            else at = &program->instructions[in.a];
+            if (loop_next(vm, &locals[in.b], top))
+                top++;
+            else
+                at = &program->instructions[in.a];
             break;
         case OP_WHILE: locals[in.b] = value_int(0); break;
         case OP_WHILE_NEXT:

@@ -62,7 +62,10 @@ static int64_t common_divisor(int64_t a, int64_t b)
     }
     return a;
 }
-static bool has_group(const struct window *w) { return UNLIKELY(w->program->group.code.count > 0); }
+static bool has_group(const struct window *w)
+{
+    return UNLIKELY(w->program->group.code.count > 0);
+}
 
 static void window_layout(struct window *w, struct store_layout *layout)
 {
@@ -74,10 +77,12 @@ static void window_layout(struct window *w, struct store_layout *layout)
         struct store_record record = aggregates_record(w->aggregates);
         w->buffer_index = values;
         w->record_index = w->buffer_index + (w->buffered_per_event > 0);
-        layout->head = (struct store_record){ .values = w->record_index + record.values, .bytes = record.bytes };
+        layout->head = (struct store_record){.values = w->record_index + record.values, .bytes = record.bytes};
         w->pane_index = has_group(w);
-        if (w->is_sliding) layout->row = (struct store_record){ .values = w->pane_index + record.values, .bytes = record.bytes };
-        else if (has_group(w)) layout->row = (struct store_record){ .values = 1, .bytes = sizeof(struct group_row) };
+        if (w->is_sliding)
+            layout->row = (struct store_record){.values = w->pane_index + record.values, .bytes = record.bytes};
+        else if (has_group(w))
+            layout->row = (struct store_record){.values = 1, .bytes = sizeof(struct group_row)};
     }
     w->head_offset = layout->head.bytes;
     w->row_end_offset = layout->row.bytes;
@@ -89,8 +94,10 @@ static void window_open(struct stage *stage, struct store_layout *layout)
     const struct program_window *program = stage->op->window;
     struct window *w = mem_zalloc(sizeof *w);
     stage->context = w;
-    *w = (struct window){ .program = program, .is_sliding = program->slide > 0 };
-    w->step = !w->is_sliding ? program->length : program->kind == PROGRAM_WINDOW_TIME ? program->slide : common_divisor(program->length, program->slide);
+    *w = (struct window){.program = program, .is_sliding = program->slide > 0};
+    w->step = !w->is_sliding                         ? program->length
+              : program->kind == PROGRAM_WINDOW_TIME ? program->slide
+                                                     : common_divisor(program->length, program->slide);
     w->values = mem_zalloc_array(program->arguments_count + 1, sizeof *w->values);
     w->given = mem_zalloc_array(program->aggregates_count + 1, sizeof *w->given);
     if (program->has_aggregate) w->aggregates = aggregates_create(program);
@@ -113,7 +120,10 @@ static struct window_head *head_of(const struct stage *stage, struct cell *cell)
     const struct window *w = stage->context;
     return (struct window_head *)(void *)((char *)cell_bytes(&stage->store, cell) + w->head_offset);
 }
-static struct retained *record_of(const struct window *w, struct cell *cell) { return cell->head + w->record_index; }
+static struct retained *record_of(const struct window *w, struct cell *cell)
+{
+    return cell->head + w->record_index;
+}
 static struct row_end *end_of(const struct stage *stage, struct retained *row)
 {
     const struct window *w = stage->context;
@@ -124,7 +134,10 @@ static struct retained *pane(const struct stage *stage, const struct cell *cell,
     const struct window *w = stage->context;
     return cell_row(&stage->store, cell, index) + w->pane_index;
 }
-static struct retained *last_row(const struct stage *stage, const struct cell *cell) { return cell_row(&stage->store, cell, cell->rows_count - 1); }
+static struct retained *last_row(const struct stage *stage, const struct cell *cell)
+{
+    return cell_row(&stage->store, cell, cell->rows_count - 1);
+}
 
 /* ---- Value buffer ---- */
 /* Expires the buffered values of the oldest `events` events. The buffer is compacted only when at least half of it has
@@ -136,7 +149,8 @@ static void expire_values(struct pipeline *p, struct stage *stage, struct cell *
     head->buffered -= events;
     head->expired += events;
     if (head->expired < COMPACT_EXPIRED_MIN || head->expired < head->buffered) return;
-    retained_shift(&stage->store.pool, &cell->head[w->buffer_index], &p->vm.work, head->expired * w->buffered_per_event);
+    retained_shift(&stage->store.pool, &cell->head[w->buffer_index], &p->vm.work,
+                   head->expired * w->buffered_per_event);
     head->expired = 0;
 }
 static void buffer_values(struct pipeline *p, struct stage *stage, struct cell *cell)
@@ -149,20 +163,22 @@ static void buffer_values(struct pipeline *p, struct stage *stage, struct cell *
         stage->store.evicted += w->program->kind != PROGRAM_WINDOW_COUNT;
     }
     for (uint32_t i = 0; i < w->buffered_per_event; i++)
-        retained_push(&stage->store.pool, &cell->head[w->buffer_index], &p->vm.work, w->values[aggregates_buffered_argument(w->aggregates, i)]);
+        retained_push(&stage->store.pool, &cell->head[w->buffer_index], &p->vm.work,
+                      w->values[aggregates_buffered_argument(w->aggregates, i)]);
     head->buffered++;
 }
 /* Decodes the buffered values. Returns false if the memory budget is exhausted. */
 static bool load_values(struct pipeline *p, const struct stage *stage, struct cell *cell, struct aggregate_rows *out)
 {
     const struct window *w = stage->context;
-    *out = (struct aggregate_rows){ 0 };
+    *out = (struct aggregate_rows){0};
     if (LIKELY(w->buffered_per_event == 0)) return true;
     const struct window_head *head = head_of(stage, cell);
     uint32_t count;
     const struct value *values = retained_items(&cell->head[w->buffer_index], &p->vm.work, &count);
     if (count != (head->buffered + head->expired) * w->buffered_per_event) return false;
-    *out = (struct aggregate_rows){ .values = values + (size_t)head->expired * w->buffered_per_event, .count = head->buffered };
+    *out = (struct aggregate_rows){.values = values + (size_t)head->expired * w->buffered_per_event,
+                                   .count = head->buffered};
     return true;
 }
 
@@ -180,7 +196,8 @@ static void panes_to_front(struct pipeline *p, struct stage *stage, struct cell 
 {
     const struct window *w = stage->context;
     for (uint32_t i = cell->rows_count - 1; i > 0; i--)
-        aggregates_merge(w->aggregates, &stage->store.pool, pane(stage, cell, i - 1), &p->vm.work, pane(stage, cell, i));
+        aggregates_merge(w->aggregates, &stage->store.pool, pane(stage, cell, i - 1), &p->vm.work,
+                         pane(stage, cell, i));
     aggregates_clear(w->aggregates, &stage->store.pool, record_of(w, cell));
     head_of(stage, cell)->front = cell->rows_count;
     head_of(stage, cell)->back = 0;
@@ -194,7 +211,8 @@ static void close_pane(struct pipeline *p, struct stage *stage, struct cell *cel
 {
     const struct window *w = stage->context;
     if (!has_open_pane(stage, cell)) return;
-    aggregates_merge(w->aggregates, &stage->store.pool, record_of(w, cell), &p->vm.work, pane(stage, cell, cell->rows_count - 1));
+    aggregates_merge(w->aggregates, &stage->store.pool, record_of(w, cell), &p->vm.work,
+                     pane(stage, cell, cell->rows_count - 1));
     head_of(stage, cell)->back++;
 }
 static uint64_t events_in_panes(const struct stage *stage, struct cell *cell)
@@ -209,7 +227,8 @@ static void slide_to(struct pipeline *p, struct stage *stage, struct cell *cell,
     const struct window *w = stage->context;
     int64_t from = end - w->program->length;
     if (w->aggregates == NULL) {
-        while (cell->rows_count > 0 && end_of(stage, cell_row(&stage->store, cell, 0))->at < from) cell_shift(&stage->store, cell, 1);
+        while (cell->rows_count > 0 && end_of(stage, cell_row(&stage->store, cell, 0))->at < from)
+            cell_shift(&stage->store, cell, 1);
         return;
     }
     close_pane(p, stage, cell);
@@ -220,7 +239,8 @@ static void slide_to(struct pipeline *p, struct stage *stage, struct cell *cell,
         cell_shift(&stage->store, cell, 1);
     }
     uint64_t events = w->buffered_per_event == 0 ? 0 : events_in_panes(stage, cell);
-    if (head_of(stage, cell)->buffered > events) expire_values(p, stage, cell, head_of(stage, cell)->buffered - (uint32_t)events);
+    if (head_of(stage, cell)->buffered > events)
+        expire_values(p, stage, cell, head_of(stage, cell)->buffered - (uint32_t)events);
 }
 static struct retained *get_or_create_pane(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end)
 {
@@ -230,8 +250,10 @@ static struct retained *get_or_create_pane(struct pipeline *p, struct stage *sta
         /* A time window can postpone sliding until its next result. With buffered values it must slide now, to stay
          * within the buffer limit. */
         bool slides_soon = w->program->kind == PROGRAM_WINDOW_TIME && w->buffered_per_event == 0;
-        if (slides_soon) close_pane(p, stage, cell);
-        else slide_to(p, stage, cell, end);
+        if (slides_soon)
+            close_pane(p, stage, cell);
+        else
+            slide_to(p, stage, cell, end);
         end_of(stage, cell_push(&stage->store, cell))->at = end;
     }
     return pane(stage, cell, cell->rows_count - 1);
@@ -254,7 +276,8 @@ static void emit_aggregates(struct pipeline *p, struct stage *stage, struct cell
     struct aggregate_rows rows;
     bool has_front = w->is_sliding && head_of(stage, cell)->front > 0;
     if (!load_values(p, stage, cell, &rows)) return;
-    if (has_front) record = aggregates_merged(w->aggregates, &stage->store.pool, pane(stage, cell, 0), &p->vm.work, record);
+    if (has_front)
+        record = aggregates_merged(w->aggregates, &stage->store.pool, pane(stage, cell, 0), &p->vm.work, record);
     aggregates_results(w->aggregates, record, &p->vm.work, rows, w->given + 1);
     emit_result(p, stage, key);
     if (has_front) aggregates_release_merged(w->aggregates, &stage->store.pool);
@@ -274,11 +297,13 @@ static struct key key_of_group(struct pipeline *p, struct window *w, struct key 
     struct key key = key_of(&p->vm.work, &w->group, group);
     struct bytes_buffer *memory = &w->group_key;
     memory->length = 0;
-    bytes_buffer_append(memory, &(char){ GROUP_TAG }, 1);
+    bytes_buffer_append(memory, &(char){GROUP_TAG}, 1);
     bytes_buffer_append(memory, &window.length, sizeof window.length);
     bytes_buffer_append(memory, window.data, window.length);
     bytes_buffer_append(memory, key.data, key.length + key.extra_length);
-    return (struct key){ .data = (const char *)memory->data, .length = (uint32_t)memory->length - key.extra_length, .extra_length = key.extra_length };
+    return (struct key){.data = (const char *)memory->data,
+                        .length = (uint32_t)memory->length - key.extra_length,
+                        .extra_length = key.extra_length};
 }
 static bool is_group(const struct stage *stage, const struct cell *cell)
 {
@@ -292,20 +317,27 @@ static struct key group_of(const struct stage *stage, const struct cell *cell)
     uint32_t before;
     memcpy(&before, key.data + 1, sizeof before);
     before += 1 + sizeof before;
-    return (struct key){ .data = key.data + before, .length = key.length - before, .extra_length = key.extra_length };
+    return (struct key){.data = key.data + before, .length = key.length - before, .extra_length = key.extra_length};
 }
-static struct group_row *group_row_of(const struct stage *stage, struct retained *row) { return row_bytes(&stage->store, row); }
+static struct group_row *group_row_of(const struct stage *stage, struct retained *row)
+{
+    return row_bytes(&stage->store, row);
+}
 static void clear_all(struct stage *stage, struct cell *cell)
 {
     const struct window *w = stage->context;
     cell_shift(&stage->store, cell, cell->rows_count);
     if (w->aggregates != NULL) aggregates_clear(w->aggregates, &stage->store.pool, record_of(w, cell));
     if (w->buffered_per_event > 0) retained_clear(&stage->store.pool, &cell->head[w->buffer_index]);
-    if (w->has_head) head_of(stage, cell)->front = head_of(stage, cell)->back = head_of(stage, cell)->buffered = head_of(stage, cell)->expired = 0;
+    if (w->has_head)
+        head_of(stage, cell)->front = head_of(stage, cell)->back = head_of(stage, cell)->buffered =
+            head_of(stage, cell)->expired = 0;
 }
-static struct cell *get_or_create_group(struct pipeline *p, struct stage *stage, struct cell *window, struct value value)
+static struct cell *get_or_create_group(struct pipeline *p, struct stage *stage, struct cell *window,
+                                        struct value value)
 {
-    struct cell *cell = store_get_or_create(&stage->store, key_of_group(p, stage->context, cell_key(&stage->store, window), value));
+    struct cell *cell =
+        store_get_or_create(&stage->store, key_of_group(p, stage->context, cell_key(&stage->store, window), value));
     if (head_of(stage, cell)->listed_tick > window->created_tick) return cell;
     clear_all(stage, cell); /* The cell may contain data from an earlier window that was evicted. */
     struct retained *row = cell_push(&stage->store, window);
@@ -313,7 +345,10 @@ static struct cell *get_or_create_group(struct pipeline *p, struct stage *stage,
     group_row_of(stage, row)->listed_tick = head_of(stage, cell)->listed_tick = cell->access_tick;
     return cell;
 }
-static bool is_group_removed(const void *bytes) { return ((const struct group_row *)bytes)->listed_tick == 0; }
+static bool is_group_removed(const void *bytes)
+{
+    return ((const struct group_row *)bytes)->listed_tick == 0;
+}
 /* Emits one result per group for the window ending at `end`, in order of first appearance. Removes the groups that have
  * no data left. If `is_flush` is set, the caller removes their cells. */
 static void emit_groups(struct pipeline *p, struct stage *stage, struct cell *window, int64_t end, bool is_flush)
@@ -322,12 +357,14 @@ static void emit_groups(struct pipeline *p, struct stage *stage, struct cell *wi
     struct work_mark mark = work_mark(&p->vm.work);
     for (uint32_t i = 0; i < window->rows_count; i++) {
         struct retained *row = cell_row(&stage->store, window, i);
-        struct key key = key_of_group(p, stage->context, cell_key(&stage->store, window), retained_get(&row[0], &p->vm.work));
+        struct key key =
+            key_of_group(p, stage->context, cell_key(&stage->store, window), retained_get(&row[0], &p->vm.work));
         struct cell *cell = store_find(&stage->store, key);
         /* False if the group was evicted. */
         bool is_listed = cell != NULL && head_of(stage, cell)->listed_tick == group_row_of(stage, row)->listed_tick;
         if (is_listed && w->is_sliding) slide_to(p, stage, cell, end);
-        if (is_listed && (!w->is_sliding || cell->rows_count > 0)) emit_aggregates(p, stage, cell, group_of(stage, cell));
+        if (is_listed && (!w->is_sliding || cell->rows_count > 0))
+            emit_aggregates(p, stage, cell, group_of(stage, cell));
         bool has_data = is_listed && w->is_sliding && cell->rows_count > 0;
         if (!has_data) group_row_of(stage, row)->listed_tick = 0;
         if (is_listed && !has_data && !is_flush) store_remove(&stage->store, cell);
@@ -344,9 +381,12 @@ static void emit_window(struct pipeline *p, struct stage *stage, struct cell *ce
 {
     const struct window *w = stage->context;
     struct key key = cell_key(&stage->store, cell);
-    if (has_group(w)) emit_groups(p, stage, cell, end, is_flush);
-    else if (w->aggregates != NULL) emit_aggregates(p, stage, cell, key);
-    else emit_events(p, stage, cell, key);
+    if (has_group(w))
+        emit_groups(p, stage, cell, end, is_flush);
+    else if (w->aggregates != NULL)
+        emit_aggregates(p, stage, cell, key);
+    else
+        emit_events(p, stage, cell, key);
 }
 static bool is_empty(const struct stage *stage, struct cell *cell)
 {
@@ -383,7 +423,8 @@ static void read_values(struct pipeline *p, const struct window *w, const struct
         const struct program_argument *argument = &w->program->arguments[i];
         w->values[i] = stage_read(p, event, &argument->code, argument->path);
     }
-    if (has_group(w)) w->values[w->program->arguments_count] = stage_read(p, event, &w->program->group.code, w->program->group.path);
+    if (has_group(w))
+        w->values[w->program->arguments_count] = stage_read(p, event, &w->program->group.code, w->program->group.path);
 }
 static void buffer_event(struct pipeline *p, struct stage *stage, struct cell *cell, const struct event *event)
 {
@@ -400,7 +441,8 @@ static void aggregate_event(struct pipeline *p, struct stage *stage, struct cell
     const struct window *w = stage->context;
     int64_t end = w->is_sliding ? pane_end(stage, window) : 0;
     read_values(p, w, event);
-    struct cell *cell = has_group(w) ? get_or_create_group(p, stage, window, w->values[w->program->arguments_count]) : window;
+    struct cell *cell =
+        has_group(w) ? get_or_create_group(p, stage, window, w->values[w->program->arguments_count]) : window;
     struct retained *record = w->is_sliding ? get_or_create_pane(p, stage, cell, end) : record_of(w, cell);
     aggregates_add(w->aggregates, &stage->store.pool, record, &p->vm.work, w->values);
     if (w->buffered_per_event > 0) buffer_values(p, stage, cell);
@@ -452,10 +494,13 @@ static bool window_on_event(struct pipeline *p, struct stage *stage, const struc
         head_of(stage, cell)->seen++;
     }
     if (program->kind == PROGRAM_WINDOW_WHILE) advance_while_window(p, stage, cell, event);
-    if (program->kind == PROGRAM_WINDOW_TIME && cell->due_ms == STORE_NEVER) stage_set_due(p, stage, cell, first_boundary(w, now_ms));
+    if (program->kind == PROGRAM_WINDOW_TIME && cell->due_ms == STORE_NEVER)
+        stage_set_due(p, stage, cell, first_boundary(w, now_ms));
     if (program->kind == PROGRAM_WINDOW_SESSION) stage_set_due(p, stage, cell, now_ms + program->length);
-    if (w->aggregates == NULL) buffer_event(p, stage, cell, event);
-    else aggregate_event(p, stage, cell, event);
+    if (w->aggregates == NULL)
+        buffer_event(p, stage, cell, event);
+    else
+        aggregate_event(p, stage, cell, event);
     if (program->kind == PROGRAM_WINDOW_COUNT) advance_count_window(p, stage, cell);
     if (program->kind == PROGRAM_WINDOW_ALL) emit_window(p, stage, cell, now_ms, false);
     return false;
@@ -464,7 +509,8 @@ static void window_flush(struct pipeline *p, struct stage *stage, struct cell *c
 {
     const struct window *w = stage->context;
     if (has_group(w) && is_group(stage, cell)) return; /* Groups are flushed through their window's cell. */
-    bool has_emitted = w->program->kind == PROGRAM_WINDOW_ALL || (w->program->kind == PROGRAM_WINDOW_COUNT && w->is_sliding);
+    bool has_emitted =
+        w->program->kind == PROGRAM_WINDOW_ALL || (w->program->kind == PROGRAM_WINDOW_COUNT && w->is_sliding);
     if (!has_emitted && w->is_sliding && !has_group(w)) slide_to(p, stage, cell, cell->due_ms);
     if (!has_emitted && !is_empty(stage, cell)) emit_window(p, stage, cell, cell->due_ms, true);
 }
@@ -489,22 +535,28 @@ static bool is_head_valid(const struct pipeline *p, const struct stage *stage, s
     if (has_panes ? panes > cell->rows_count || panes + 1 < cell->rows_count : panes > 0) return false;
     if (w->buffered_per_event == 0) return head->buffered == 0 && head->expired == 0;
     bool is_array = buffer->kind == VALUE_NULL || (buffer->kind == VALUE_ARRAY && !buffer->is_source);
-    return is_array && head->buffered <= LIMIT_WINDOW_EVENTS_MAX && head->expired <= LIMIT_WINDOW_EVENTS_MAX + COMPACT_EXPIRED_MIN;
+    return is_array && head->buffered <= LIMIT_WINDOW_EVENTS_MAX &&
+           head->expired <= LIMIT_WINDOW_EVENTS_MAX + COMPACT_EXPIRED_MIN;
 }
 static bool is_row_valid(struct pipeline *p, const struct stage *stage, struct retained *row, bool is_pane)
 {
     const struct window *w = stage->context;
-    if (w->aggregates == NULL) return row[RETAINED_EVENT_TYPE].kind != VALUE_NULL && retained_event_is_valid(p, row) && state_is_past(p, end_of(stage, row)->at);
+    if (w->aggregates == NULL)
+        return row[RETAINED_EVENT_TYPE].kind != VALUE_NULL && retained_event_is_valid(p, row) &&
+               state_is_past(p, end_of(stage, row)->at);
     if (!is_pane) return retained_are_values(row, stage->store.layout.row.values);
     int64_t end_max = w->program->kind == PROGRAM_WINDOW_TIME ? p->vm.now_ms + w->step : EVENTS_SEEN_MAX + w->step;
-    return aggregates_are_valid(w->aggregates, row + w->pane_index) && end_of(stage, row)->at <= end_max && end_of(stage, row)->at >= CLOCK_MS_MIN;
+    return aggregates_are_valid(w->aggregates, row + w->pane_index) && end_of(stage, row)->at <= end_max &&
+           end_of(stage, row)->at >= CLOCK_MS_MIN;
 }
 static bool window_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
 {
     const struct window *w = stage->context;
-    bool is_group_cell = has_group(w) && is_group(stage, cell), has_panes = w->aggregates != NULL && w->is_sliding && is_group_cell == has_group(w);
+    bool is_group_cell = has_group(w) && is_group(stage, cell),
+         has_panes = w->aggregates != NULL && w->is_sliding && is_group_cell == has_group(w);
     if (!is_key_valid(stage, cell, is_group_cell) || (is_group_cell && cell->due_ms != STORE_NEVER)) return false;
-    if (!retained_are_values(cell->head, w->aggregates == NULL ? stage->store.layout.head.values : w->record_index)) return false;
+    if (!retained_are_values(cell->head, w->aggregates == NULL ? stage->store.layout.head.values : w->record_index))
+        return false;
     if (w->aggregates != NULL && !aggregates_are_valid(w->aggregates, record_of(w, cell))) return false;
     if (w->has_head && !is_head_valid(p, stage, cell, has_panes)) return false;
     if (w->aggregates == NULL && cell->rows_count > LIMIT_WINDOW_EVENTS_MAX) return false;
@@ -515,5 +567,9 @@ static bool window_validate(struct pipeline *p, const struct stage *stage, struc
     return true;
 }
 
-const struct operator_class window_class = { .open = window_open, .close = window_close, .on_event = window_on_event, .on_timer = window_on_timer, .flush = window_flush,
-                                             .validate = window_validate };
+const struct operator_class window_class = {.open = window_open,
+                                            .close = window_close,
+                                            .on_event = window_on_event,
+                                            .on_timer = window_on_timer,
+                                            .flush = window_flush,
+                                            .validate = window_validate};

@@ -9,7 +9,8 @@ void work_switch_stream(struct work *work, uint32_t stream)
 {
     if (work->stream != WORK_NO_STREAM) {
         struct work_budget *last = &work->budgets[work->stream];
-        *last = (struct work_budget){ last->faults, work->input_number, work->steps_left, work->refills, last->reserve_bytes };
+        *last = (struct work_budget){last->faults, work->input_number, work->steps_left, work->refills,
+                                     last->reserve_bytes};
     }
     const struct work_budget *budget = &work->budgets[stream];
     work->steps_left = budget->input_number == work->input_number ? budget->steps_left : LIMIT_EVALUATION_STEPS_MAX;
@@ -49,8 +50,10 @@ void work_batch_end(struct work *work)
 {
     if (work->bytes_used == 0) return;
     /* Free the arena only after unusually high usage. Normal usage by many small inputs is likely to recur. */
-    if (work->bytes_used > 2 * WORK_RECLAIM_BYTES) arena_free(&work->arena);
-    else arena_reset(&work->arena);
+    if (work->bytes_used > 2 * WORK_RECLAIM_BYTES)
+        arena_free(&work->arena);
+    else
+        arena_reset(&work->arena);
     if (work->text.capacity > TEXT_CACHED_BYTES_MAX) text_builder_free(&work->text);
     if (work->encode_buffer.capacity > WORK_RECLAIM_BYTES) bytes_buffer_free(&work->encode_buffer);
     work->bytes_used = 0;

@@ -83,7 +83,7 @@ static inline bool work_is_exhausted(const struct work *work)
 static inline void work_fault(struct work *work, const char *cause)
 {
     work->faults++;
-    work->fault = (struct work_fault){ cause, work->stream };
+    work->fault = (struct work_fault){cause, work->stream};
     if (work->stream != WORK_NO_STREAM) work->budgets[work->stream].faults++;
 }
 /* Deducts `steps` from the budget. If that exhausts the budget, records a fault and returns false. */
@@ -118,7 +118,8 @@ bool work_charge_reserve(struct work *work, uint32_t streams_count, size_t bytes
 /* Charges `bytes` to the output budget. Returns false if the output does not fit. */
 static inline bool work_charge_output(struct work *work, uint32_t streams_count, size_t bytes)
 {
-    if (UNLIKELY(work->output_bytes_left < LIMIT_OUTPUT_RESERVE_BYTES + bytes)) return work_charge_reserve(work, streams_count, bytes);
+    if (UNLIKELY(work->output_bytes_left < LIMIT_OUTPUT_RESERVE_BYTES + bytes))
+        return work_charge_reserve(work, streams_count, bytes);
     work->output_bytes_left -= bytes;
     return true;
 }
@@ -139,7 +140,7 @@ static inline void *work_alloc_uncharged(struct work *work, size_t size_bytes)
 }
 static inline struct work_mark work_mark(const struct work *work)
 {
-    return (struct work_mark){ .arena = arena_mark(&work->arena), .bytes_used = work->bytes_used };
+    return (struct work_mark){.arena = arena_mark(&work->arena), .bytes_used = work->bytes_used};
 }
 /* Frees everything allocated since `mark`. Lazily parsed input values are parsed again on their next access. */
 void work_rewind(struct work *work, struct work_mark mark);

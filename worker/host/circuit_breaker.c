@@ -26,7 +26,7 @@ void breaker_join(struct list *breakers, struct breaker_member *member, const ch
 {
     struct circuit_breaker *breaker = NULL;
     if (address == NULL) return;
-    LIST_EACH(node, breakers) {
+    LIST_EACH (node, breakers) {
         struct circuit_breaker *existing = container_of(node, struct circuit_breaker, node);
         if (strcmp(existing->address, address) == 0) breaker = existing;
     }
@@ -89,7 +89,7 @@ uint64_t breaker_others_lost(const struct breaker_member *member)
 void breaker_on_timeout(struct breaker_member *member)
 {
     if (member->breaker == NULL) return;
-    LIST_EACH(node, &member->breaker->all) {
+    LIST_EACH (node, &member->breaker->all) {
         struct breaker_member *other = container_of(node, struct breaker_member, all_node);
         if (other != member && other->is_up) other->on_check_liveness(other);
     }

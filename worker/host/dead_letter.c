@@ -38,9 +38,12 @@ void dead_letter_append_sample(struct text_builder *out, struct bytes payload, s
     text_append_char(out, '"');
     for (size_t i = 0; i < payload.length && i < bytes_max; i++) {
         uint8_t c = payload.data[i];
-        if (c == '"' || c == '\\') text_append_format(out, "\\%c", c);
-        else if (c < 0x20 || c >= 0x7F) text_append_format(out, "\\x%02x", c);
-        else text_append_char(out, (char)c);
+        if (c == '"' || c == '\\')
+            text_append_format(out, "\\%c", c);
+        else if (c < 0x20 || c >= 0x7F)
+            text_append_format(out, "\\x%02x", c);
+        else
+            text_append_char(out, (char)c);
     }
     text_append_char(out, '"');
 }
@@ -53,7 +56,8 @@ static void copy_topic(char shown[SHOWN_TOPIC_BYTES], struct text topic)
     memcpy(shown, topic.data == NULL ? "" : topic.data, length);
     shown[length] = '\0';
 }
-static void dead_letter_sample(struct instance *instance, const char *reason, struct text topic, struct bytes payload, uint64_t now_ms)
+static void dead_letter_sample(struct instance *instance, const char *reason, struct text topic, struct bytes payload,
+                               uint64_t now_ms)
 {
     if (instance->standby != NULL) return; /* Only the primary logs. */
     if (instance->last_sample_ms != 0 && now_ms - instance->last_sample_ms < SAMPLE_EVERY_MS) {
@@ -64,26 +68,34 @@ static void dead_letter_sample(struct instance *instance, const char *reason, st
     copy_topic(shown_topic, topic);
     text_builder_clear(&instance->scratch);
     dead_letter_append_sample(&instance->scratch, payload, SAMPLE_BYTES_MAX);
-    log_event(EVENT_DEAD_LETTER, "pipeline=%s reason=%s topic=%s bytes=%zu suppressed=%" PRIu64 " payload=%s", log_quote(instance->label),
-              reason, log_quote(shown_topic), payload.length, instance->samples_skipped, text_builder_cstr(&instance->scratch));
+    log_event(EVENT_DEAD_LETTER, "pipeline=%s reason=%s topic=%s bytes=%zu suppressed=%" PRIu64 " payload=%s",
+              log_quote(instance->label), reason, log_quote(shown_topic), payload.length, instance->samples_skipped,
+              text_builder_cstr(&instance->scratch));
     instance->last_sample_ms = now_ms;
     instance->samples_skipped = 0;
 }
-void instance_dead_letter(struct instance *instance, uint32_t connector, struct text topic, const struct pipeline_result *result, uint64_t now_ms)
+void instance_dead_letter(struct instance *instance, uint32_t connector, struct text topic,
+                          const struct pipeline_result *result, uint64_t now_ms)
 {
     const struct dead_letter_target *target = &instance->dead_letters[connector];
     dead_letter_sample(instance, result->reason, topic, result->rejected, now_ms);
     if (result->dead_letter_topic.length > 0) /* A dead-letter topic set in the program receives the raw payload. */
         instance_publish(instance, instance->channel_of_connector[result->dead_letter_connector],
-                         &(struct connection_publication){ .topic = result->dead_letter_topic, .payload = result->rejected, .qos = 1 });
+                         &(struct connection_publication){
+                             .topic = result->dead_letter_topic, .payload = result->rejected, .qos = 1});
     if (target->channel == PROGRAM_NONE) return;
     text_builder_clear(&instance->scratch);
-    dead_letter_append(&instance->scratch, &(struct dead_letter){ .reason = result->reason, .topic = topic,
-                                                                  .pipeline = instance->label, .worker = instance->worker_id,
-                                                                  .at_wall_ms = now_ms, .payload = result->rejected });
-    instance_publish(instance, target->channel,
-                     &(struct connection_publication){ .topic = text_of(target->topic), .qos = 1,
-                                                       .payload = bytes_of(instance->scratch.data, instance->scratch.length) });
+    dead_letter_append(&instance->scratch, &(struct dead_letter){.reason = result->reason,
+                                                                 .topic = topic,
+                                                                 .pipeline = instance->label,
+                                                                 .worker = instance->worker_id,
+                                                                 .at_wall_ms = now_ms,
+                                                                 .payload = result->rejected});
+    instance_publish(
+        instance, target->channel,
+        &(struct connection_publication){.topic = text_of(target->topic),
+                                         .qos = 1,
+                                         .payload = bytes_of(instance->scratch.data, instance->scratch.length)});
 }
 
 /* ---- Refused outputs ---- */
@@ -97,8 +109,9 @@ void channel_log_refused(const struct channel *channel, struct text topic, const
     }
     char shown_topic[SHOWN_TOPIC_BYTES];
     copy_topic(shown_topic, topic);
-    log_event(EVENT_OUTPUT_REFUSED, "pipeline=%s connector=%s topic=%s reason=%s suppressed=%" PRIu64, log_quote(instance->label), channel->name,
-              log_quote(shown_topic), log_quote(reason), instance->refusals_skipped);
+    log_event(EVENT_OUTPUT_REFUSED, "pipeline=%s connector=%s topic=%s reason=%s suppressed=%" PRIu64,
+              log_quote(instance->label), channel->name, log_quote(shown_topic), log_quote(reason),
+              instance->refusals_skipped);
     instance->last_refusal_ms = now_ms;
     instance->refusals_skipped = 0;
 }
@@ -123,10 +136,14 @@ void channel_on_refused(void *self, const struct connection_publication *publica
     instance->outputs_refused += !was_dead_letter;
     instance->refused_lost += is_lost;
     if (is_lost) return; /* A refused dead letter never produces another dead letter. */
-    dead_letter_append(&channel->dead_letters, &(struct dead_letter){ .reason = "output_refused", .cause = reason, .connector = channel->name,
-                                                              .topic = publication->topic, .pipeline = instance->label,
-                                                              .worker = instance->worker_id, .at_wall_ms = clock_wall_ms(),
-                                                              .payload = publication->payload });
+    dead_letter_append(&channel->dead_letters, &(struct dead_letter){.reason = "output_refused",
+                                                                     .cause = reason,
+                                                                     .connector = channel->name,
+                                                                     .topic = publication->topic,
+                                                                     .pipeline = instance->label,
+                                                                     .worker = instance->worker_id,
+                                                                     .at_wall_ms = clock_wall_ms(),
+                                                                     .payload = publication->payload});
     text_append_char(&channel->dead_letters, '\n');
     instance->has_dead_letters = true;
 }
@@ -137,11 +154,13 @@ static void channel_send_dead_letters(struct channel *channel)
     struct instance *instance = channel->instance;
     const struct dead_letter_target *target = channel->outputs_dead_letter;
     OWNED(text_builder) dead_letters = channel->dead_letters;
-    channel->dead_letters = (struct text_builder){ 0 };
+    channel->dead_letters = (struct text_builder){0};
     struct text rest = text_builder_view(&dead_letters), line;
     struct channel *to = &instance->channels[target->channel];
     while (text_cut(rest, '\n', &line, &rest))
-        channel_publish(to, &(struct connection_publication){ .topic = text_of(target->topic), .payload = bytes_of(line.data, line.length), .qos = 1 });
+        channel_publish(to, &(struct connection_publication){.topic = text_of(target->topic),
+                                                             .payload = bytes_of(line.data, line.length),
+                                                             .qos = 1});
     if (to->connection != NULL) to->class->flush(to->connection);
     channel_acks_wait_for(channel, to);
 }
@@ -157,6 +176,7 @@ void channel_on_downgraded(void *self, struct text topic, const char *feature)
     char shown_topic[SHOWN_TOPIC_BYTES];
     copy_topic(shown_topic, topic);
     atomic_store_explicit(&channel->unsupported_feature, feature, memory_order_relaxed);
-    log_event(EVENT_OUTPUT_DOWNGRADED, "pipeline=%s connector=%s topic=%s unsupported=%s fix=%s", log_quote(channel->instance->label), channel->name,
-              log_quote(shown_topic), log_quote(feature), log_quote("enable the feature at the broker, or lower qos or disable retain in .to"));
+    log_event(EVENT_OUTPUT_DOWNGRADED, "pipeline=%s connector=%s topic=%s unsupported=%s fix=%s",
+              log_quote(channel->instance->label), channel->name, log_quote(shown_topic), log_quote(feature),
+              log_quote("enable the feature at the broker, or lower qos or disable retain in .to"));
 }

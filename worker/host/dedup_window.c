@@ -9,7 +9,9 @@
 
 static uint64_t fingerprint_of(uint16_t id, struct text topic, struct bytes payload)
 {
-    return key_hash_bytes(text_slice((const char *)payload.data, payload.length), 0, key_hash_bytes(topic, 0, id)) << 16 | id;
+    return key_hash_bytes(text_slice((const char *)payload.data, payload.length), 0, key_hash_bytes(topic, 0, id))
+               << 16 |
+           id;
 }
 static uint64_t *at(const struct dedup_window *dedup, uint32_t position)
 {
@@ -42,12 +44,14 @@ static void resize(struct dedup_window *dedup, uint32_t size)
 }
 static void append(struct dedup_window *dedup, uint64_t fingerprint)
 {
-    if (dedup->count == dedup->size && dedup->size < DEDUP_WINDOW_INPUTS_MAX) resize(dedup, dedup->size == 0 ? SIZE_FIRST : dedup->size * 2);
+    if (dedup->count == dedup->size && dedup->size < DEDUP_WINDOW_INPUTS_MAX)
+        resize(dedup, dedup->size == 0 ? SIZE_FIRST : dedup->size * 2);
     *at(dedup, dedup->next++) = fingerprint;
     if (dedup->count < dedup->size) dedup->count++;
 }
 
-bool dedup_window_check_and_add(struct dedup_window *dedup, uint16_t id, struct text topic, struct bytes payload, bool is_duplicate)
+bool dedup_window_check_and_add(struct dedup_window *dedup, uint16_t id, struct text topic, struct bytes payload,
+                                bool is_duplicate)
 {
     uint64_t fingerprint = fingerprint_of(id, topic, payload);
     if (is_duplicate && contains(dedup, fingerprint)) return true;
@@ -85,14 +89,17 @@ void dedup_window_trim(struct dedup_window *dedup, uint64_t kept)
 void dedup_window_write(const struct dedup_window *dedup, struct bytes_buffer *out)
 {
     bytes_buffer_append(out, &dedup->count, sizeof dedup->count);
-    for (uint32_t i = dedup->count; i >= 1; i--) bytes_buffer_append(out, at(dedup, dedup->next - i), sizeof *dedup->inputs);
+    for (uint32_t i = dedup->count; i >= 1; i--)
+        bytes_buffer_append(out, at(dedup, dedup->next - i), sizeof *dedup->inputs);
 }
 bool dedup_window_read(struct dedup_window *dedup, struct bytes *in)
 {
     uint32_t count;
     uint64_t fingerprint;
     dedup_window_free(dedup);
-    if (!bytes_take(in, &count, sizeof count) || count > DEDUP_WINDOW_INPUTS_MAX || in->length / sizeof fingerprint < count) return false;
+    if (!bytes_take(in, &count, sizeof count) || count > DEDUP_WINDOW_INPUTS_MAX ||
+        in->length / sizeof fingerprint < count)
+        return false;
     for (uint32_t i = 0; i < count && bytes_take(in, &fingerprint, sizeof fingerprint); i++) append(dedup, fingerprint);
     return true;
 }
@@ -100,5 +107,5 @@ bool dedup_window_read(struct dedup_window *dedup, struct bytes *in)
 void dedup_window_free(struct dedup_window *dedup)
 {
     free(dedup->inputs);
-    *dedup = (struct dedup_window){ 0 };
+    *dedup = (struct dedup_window){0};
 }

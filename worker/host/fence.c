@@ -14,7 +14,8 @@
 #define ACL_FIX "allow the pipeline to subscribe to " TOPIC "+ at the broker"
 /* The marks, followed by two control topics. The broker must report the first control as found and the second as
  * missing. Some brokers report every filter as found. */
-static const char *const topics[] = { TOPIC "1", TOPIC "2", TOPIC "3", TOPIC "4", TOPIC "5", TOPIC "6", TOPIC "7", TOPIC "8", TOPIC "yes", TOPIC "no" };
+static const char *const topics[] = {TOPIC "1", TOPIC "2", TOPIC "3", TOPIC "4",   TOPIC "5",
+                                     TOPIC "6", TOPIC "7", TOPIC "8", TOPIC "yes", TOPIC "no"};
 _Static_assert(ARRAY_COUNT(topics) == MARKS + 2, "topics must contain the marks and two control topics");
 
 /* Returns the first channel with a persistent session, which is the same for every instance of a program. Returns NULL
@@ -52,17 +53,21 @@ static void disable_fencing(struct instance *instance, const char *cause, const 
 {
     instance->fence.is_refused = true;
     instance->fence.is_clear = false;
-    log_event(EVENT_FENCE_REFUSED, "pipeline=%s cause=%s fix=%s", log_quote(instance->label), log_quote(cause), log_quote(fix));
+    log_event(EVENT_FENCE_REFUSED, "pipeline=%s cause=%s fix=%s", log_quote(instance->label), log_quote(cause),
+              log_quote(fix));
 }
 void fence_clear(struct instance *instance)
 {
     struct channel *channel = fence_channel(instance);
     if (channel == NULL && !instance->fence.is_refused)
-        disable_fencing(instance, "the pipeline has no persistent broker session that can store a fence", "set qos: 1 on .from, and remove the clean and client parameters from the connectors");
+        disable_fencing(instance, "the pipeline has no persistent broker session that can store a fence",
+                        "set qos: 1 on .from, and remove the clean and client parameters from the connectors");
     if (!can_request(instance, channel) || channel->connection->is_muted || instance->fence.is_clear) return;
-    struct connection_marks marks = { .added = &topics[MARKS], .added_count = 1, .removed = topics, .removed_count = MARKS + 2 };
+    struct connection_marks marks = {
+        .added = &topics[MARKS], .added_count = 1, .removed = topics, .removed_count = MARKS + 2};
     if (send_request(channel, FENCE_CLEARING, &marks)) return;
-    disable_fencing(instance, "MQTT 3.1.1 does not report which subscriptions exist", "use MQTT 5 for the broker and the connector");
+    disable_fencing(instance, "MQTT 3.1.1 does not report which subscriptions exist",
+                    "use MQTT 5 for the broker and the connector");
 }
 static void on_cleared(struct instance *instance, const char *refusal, uint32_t found)
 {
@@ -70,7 +75,8 @@ static void on_cleared(struct instance *instance, const char *refusal, uint32_t 
     if (refusal != NULL) {
         disable_fencing(instance, refusal, ACL_FIX);
     } else if (!are_controls_right(found, MARKS)) {
-        disable_fencing(instance, "the broker does not report which subscriptions exist", "run at least three coordinators, so that one is available to replace a lost standby");
+        disable_fencing(instance, "the broker does not report which subscriptions exist",
+                        "run at least three coordinators, so that one is available to replace a lost standby");
     } else {
         instance->fence.is_clear = true;
         primary_on_fence_clear(instance);
@@ -84,7 +90,8 @@ static bool set_marks(struct instance *instance)
 {
     struct channel *channel = fence_channel(instance);
     instance->fence.is_clear = false;
-    return can_request(instance, channel) && send_request(channel, FENCE_SETTING, &(struct connection_marks){ .added = topics, .added_count = MARKS });
+    return can_request(instance, channel) &&
+           send_request(channel, FENCE_SETTING, &(struct connection_marks){.added = topics, .added_count = MARKS});
 }
 /* Fencing is unsafe on a connection made after the standby's last response. The standby may have acquired the session
  * in between and already passed its check. */
@@ -98,8 +105,10 @@ void fence_set_best_effort(struct instance *instance)
 }
 static void on_set(struct instance *instance, const char *refusal)
 {
-    if (refusal != NULL) disable_fencing(instance, refusal, ACL_FIX);
-    else primary_on_fenced(instance);
+    if (refusal != NULL)
+        disable_fencing(instance, refusal, ACL_FIX);
+    else
+        primary_on_fenced(instance);
 }
 
 /* ---- Takeover from a standby's state ---- */
@@ -113,7 +122,7 @@ static void record_unchecked(struct instance *instance, uint32_t unchecked)
 {
     instance->fence.unchecked = unchecked;
     if (instance->journal == NULL) return;
-    journal_append(instance, &(struct input_record){ .kind = INPUT_FENCE, .number = unchecked });
+    journal_append(instance, &(struct input_record){.kind = INPUT_FENCE, .number = unchecked});
     journal_flush(instance);
 }
 static void resume_processing(struct instance *instance)
@@ -126,7 +135,8 @@ static void resume_processing(struct instance *instance)
 static void mark_stale(struct instance *instance, const char *cause)
 {
     instance->fence.is_stale = true;
-    log_event(EVENT_STANDBY_STALE, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(instance->label), instance->epoch, log_quote(cause));
+    log_event(EVENT_STANDBY_STALE, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(instance->label),
+              instance->epoch, log_quote(cause));
     journal_close(instance);
     if (instance->state_dir != NULL) journal_remove(instance->state_dir, instance->pipeline_id);
     instance_report_kind(instance, REPORT_STALE);
@@ -147,26 +157,31 @@ static bool start_check(struct channel *channel)
     record_unchecked(instance, instance->fence.unchecked - 1);
     /* A restarted mosquitto reports every filter under $perun as found until a client subscribes there. Subscribing
      * to the first control topic ends that, and the two control results show whether the response can be trusted. */
-    const char *const removed[] = { topics[instance->fence.unchecked - 1], topics[MARKS], topics[MARKS + 1] };
-    struct connection_marks marks = { .added = &topics[MARKS], .added_count = 1,
-                                      .removed = removed, .removed_count = ARRAY_COUNT(removed) };
+    const char *const removed[] = {topics[instance->fence.unchecked - 1], topics[MARKS], topics[MARKS + 1]};
+    struct connection_marks marks = {
+        .added = &topics[MARKS], .added_count = 1, .removed = removed, .removed_count = ARRAY_COUNT(removed)};
     return send_request(channel, FENCE_CHECKING, &marks);
 }
 /* Handles the result of a check. A closing instance ignores the result, and its successor checks again. */
 static void on_checked(struct instance *instance, const char *refusal, uint32_t found)
 {
     if (instance->is_closing) return;
-    if (refusal != NULL) mark_stale(instance, refusal);
-    else if (!are_controls_right(found, 1)) mark_stale(instance, "the broker does not report which subscriptions exist");
-    else if ((found & 1) != 0) mark_stale(instance, "the previous primary set a fence at the broker");
-    else resume_processing(instance);
+    if (refusal != NULL)
+        mark_stale(instance, refusal);
+    else if (!are_controls_right(found, 1))
+        mark_stale(instance, "the broker does not report which subscriptions exist");
+    else if ((found & 1) != 0)
+        mark_stale(instance, "the previous primary set a fence at the broker");
+    else
+        resume_processing(instance);
 }
 
 /* ---- Connection callbacks ---- */
 bool fence_on_connected(struct channel *channel)
 {
     const struct fence *fence = &channel->instance->fence;
-    return !fence_needs_check(fence) || fence->is_stale || channel != fence_channel(channel->instance) || start_check(channel);
+    return !fence_needs_check(fence) || fence->is_stale || channel != fence_channel(channel->instance) ||
+           start_check(channel);
 }
 void fence_on_marked(void *self, const char *refusal, uint32_t found)
 {
@@ -186,7 +201,7 @@ void fence_on_ended(struct channel *channel)
     if (channel != fence_channel(channel->instance)) return;
     if (fence->pending == FENCE_CLEARING && ++fence->disconnects == DISCONNECTS_MAX)
         disable_fencing(channel->instance, "the connection ended twice before the broker responded",
-               ACL_FIX "; if the cause was a broker outage, run perun migrate to retry");
+                        ACL_FIX "; if the cause was a broker outage, run perun migrate to retry");
     fence->pending = FENCE_NONE;
     fence->is_clear = false;
 }

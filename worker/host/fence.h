@@ -1,4 +1,5 @@
-/* Uses the broker session to arbitrate between a primary and its standby without the coordinators (docs/internals/adr/0013).
+/* Uses the broker session to arbitrate between a primary and its standby without the coordinators
+ * (docs/internals/adr/0013).
  *
  * A primary that loses its standby sets marks in the broker session, and continues once the broker confirms them. A
  * standby that takes over first acquires the session, which prevents further marks, and then checks for marks. If they

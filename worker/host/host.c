@@ -28,7 +28,7 @@ static void slot_free(struct pipeline_slot *slot)
 static void host_free(struct host *host)
 {
     for (uint32_t i = 0; i < host->threads_count; i++) data_thread_join(host->threads[i]);
-    MAP_EACH(at, &host->slots) slot_free(at->value);
+    MAP_EACH (at, &host->slots) slot_free(at->value);
     map_free(&host->slots);
     free(host->threads);
     free(host->loads);
@@ -144,7 +144,7 @@ static void slot_unlist_stopped(struct pipeline_slot *slot)
 }
 static void host_evict_stopped(struct host *host)
 {
-    LIST_EACH(node, &host->stopped) {
+    LIST_EACH (node, &host->stopped) {
         struct pipeline_slot *slot = container_of(node, struct pipeline_slot, stopped);
         if (host->stopped_count <= LIMIT_STOPPED_PIPELINES_MAX) return;
         if (slot->tasks > 0) continue;
@@ -170,7 +170,8 @@ static void slot_list_stopped(struct pipeline_slot *slot)
 static void slot_check_journal(const struct pipeline_slot *slot, const struct instance *instance)
 {
     if (instance->is_state_dir_missing) log_event(EVENT_STATE_DIR_MISSING, "pipeline=%s", log_quote(instance->label));
-    if (instance->state_dir == NULL && slot->host->state_dir != NULL) journal_remove(slot->host->state_dir, slot->pipeline_id);
+    if (instance->state_dir == NULL && slot->host->state_dir != NULL)
+        journal_remove(slot->host->state_dir, slot->pipeline_id);
 }
 static void slot_open_next(struct pipeline_slot *slot)
 {
@@ -201,8 +202,10 @@ static void slot_open_next(struct pipeline_slot *slot)
 /* Called when `next` is built and the slot has no open instance. */
 static void slot_next_is_ready(struct pipeline_slot *slot)
 {
-    if (slot->is_paused) slot_prepare(slot);
-    else slot_open_next(slot);
+    if (slot->is_paused)
+        slot_prepare(slot);
+    else
+        slot_open_next(slot);
 }
 struct slot_task { /* Defers work, because on_state must not run inside a call to a host function. */
     struct thread_task task;
@@ -244,8 +247,12 @@ static void slot_close_instance(struct pipeline_slot *slot, bool delete_session)
     slot->is_instance_closing = true;
     bool is_state_preserved = !slot->host->is_closing || slot->instance->state_dir != NULL;
     bool has_successor = !delete_session && is_state_preserved && pipeline_is_stateful(slot->instance->pipeline);
-    bool is_rescale = slot->next != NULL && slot->next->rescale.phase == RUN_BARRIER_REACHED && slot->instance->rescale.phase == RUN_BARRIER_PENDING;
-    instance_post(slot->instance, delete_session ? close_and_delete_session : !has_successor ? close_and_keep_session : is_rescale ? rescale_close : close_and_hand_over);
+    bool is_rescale = slot->next != NULL && slot->next->rescale.phase == RUN_BARRIER_REACHED &&
+                      slot->instance->rescale.phase == RUN_BARRIER_PENDING;
+    instance_post(slot->instance, delete_session   ? close_and_delete_session
+                                  : !has_successor ? close_and_keep_session
+                                  : is_rescale     ? rescale_close
+                                                   : close_and_hand_over);
 }
 void slot_replace_now(struct pipeline_slot *slot)
 {
@@ -294,8 +301,10 @@ void slot_on_built(struct pipeline_slot *slot, const struct build_result *made)
     slot->job = NULL;
     slot->next = made->instance;
     slot_inherit(slot);
-    if (slot->instance != NULL) slot_replace(slot);
-    else if (slot->next != NULL) slot_next_is_ready(slot);
+    if (slot->instance != NULL)
+        slot_replace(slot);
+    else if (slot->next != NULL)
+        slot_next_is_ready(slot);
     if (made->rc != 0) slot_set_state(slot, RUN_FAILED, made->why, NULL, false);
 }
 
@@ -337,7 +346,8 @@ int host_start(struct host *host, const struct run_assignment *spec)
     if (strlen(spec->source) > LIMIT_VPL_SOURCE_BYTES_MAX) return ERR_TOO_BIG;
     struct pipeline_slot *slot = host_slot(host, spec->pipeline_id);
     if (slot == NULL) slot = slot_new(host, spec->pipeline_id);
-    if (spec->epoch < slot->epoch || (spec->epoch == slot->epoch && slot->is_stopped && slot->epoch > 0)) return ERR_STALE;
+    if (spec->epoch < slot->epoch || (spec->epoch == slot->epoch && slot->is_stopped && slot->epoch > 0))
+        return ERR_STALE;
     if (spec->epoch == slot->epoch && !slot->is_stopped) {
         if (spec->is_paused) return 0;
         slot_set_origin(slot, &spec->origin);
@@ -396,7 +406,7 @@ void host_drain(struct host *host, const char *pipeline_id, uint64_t epoch)
 }
 void host_reset_epochs(struct host *host)
 {
-    MAP_EACH(at, &host->slots) {
+    MAP_EACH (at, &host->slots) {
         struct pipeline_slot *slot = at->value;
         if (!slot->is_stopped) continue;
         slot->epoch = 0;
@@ -432,7 +442,7 @@ void host_close(struct host *host, void (*done)(void *arg), void *arg)
     host->is_closing = true;
     host->on_closed = done;
     host->on_closed_arg = arg;
-    MAP_EACH(at, &host->slots) {
+    MAP_EACH (at, &host->slots) {
         struct pipeline_slot *slot = at->value;
         if (!slot->is_stopped) slot_stop(slot, false);
     }

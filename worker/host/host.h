@@ -114,7 +114,8 @@ struct host_state_chunk { /* Valid until the next call into the host. */
  * - ERR_CONFLICT: another epoch has resumed from the savepoint.
  * - ERR_TOO_BIG: the state exceeded the size limit.
  * - ERR_INVALID: the offset is out of range. */
-MUST_CHECK int host_read_savepoint(struct host *host, const char *pipeline_id, const struct host_state_request *request, struct host_state_chunk *out);
+MUST_CHECK int host_read_savepoint(struct host *host, const char *pipeline_id, const struct host_state_request *request,
+                                   struct host_state_chunk *out);
 
 /* ---- Standbys (docs/internals/adr/0013) ---- */
 /* Sets or removes the standby of a pipeline that runs here at this epoch. */
@@ -123,18 +124,19 @@ void host_set_standby(struct host *host, const char *pipeline_id, uint64_t epoch
 #define HOST_REPLICATION_PROTOCOL "perun-standby-3"
 /* Accepts a primary's replication connection for the local standby at `epoch`. On success, the request becomes a tunnel
  * and must not be used again. Returns ERR_NOT_FOUND if there is no such standby and ERR_BUSY if it is not ready. */
-MUST_CHECK int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t epoch, struct http_request *request);
+MUST_CHECK int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t epoch,
+                                       struct http_request *request);
 
 /* ---- Status and counters ---- */
 enum host_dead_letter { /* In the same order as pipeline_reject_reasons. */
-    HOST_MALFORMED_JSON,
-    HOST_NOT_AN_OBJECT,
-    HOST_INVALID_UTF8,
-    HOST_TOO_DEEP,
-    HOST_TOO_LARGE,
-    HOST_NO_TIME,
-    HOST_TIME_AHEAD,
-    HOST_DEAD_LETTERS
+                        HOST_MALFORMED_JSON,
+                        HOST_NOT_AN_OBJECT,
+                        HOST_INVALID_UTF8,
+                        HOST_TOO_DEEP,
+                        HOST_TOO_LARGE,
+                        HOST_NO_TIME,
+                        HOST_TIME_AHEAD,
+                        HOST_DEAD_LETTERS
 };
 
 /* Counters of one epoch. Between two inputs, this equation always holds:
@@ -166,7 +168,8 @@ struct host_counts {
 /* Returns the difference between events_in and the sum of all outcomes. A nonzero result indicates a bug. */
 static inline uint64_t host_unaccounted(const struct host_counts *c)
 {
-    uint64_t known = c->events_matched + c->events_filtered + c->events_dead_lettered + c->events_failed + c->events_in_flight;
+    uint64_t known =
+        c->events_matched + c->events_filtered + c->events_dead_lettered + c->events_failed + c->events_in_flight;
     return known > c->events_in ? known - c->events_in : c->events_in - known;
 }
 
@@ -247,12 +250,13 @@ typedef void (*host_injected_fn)(void *arg, const struct host_injection *injecti
 
 /* Injects events and later calls `done` once. Returns ERR_NOT_FOUND for an unknown pipeline and ERR_BUSY if it is not
  * running. `done` is not called in either case. */
-MUST_CHECK int host_inject(struct host *host, const char *pipeline_id, const struct host_event *events, size_t events_count,
-                           host_injected_fn done, void *arg);
+MUST_CHECK int host_inject(struct host *host, const char *pipeline_id, const struct host_event *events,
+                           size_t events_count, host_injected_fn done, void *arg);
 
 /* Takes a snapshot of the pipeline's state between two batches. If `given` is not NULL, a copy of it replaces the state
  * first. Errors and completion are the same as for host_inject. */
-MUST_CHECK int host_take_checkpoint(struct host *host, const char *pipeline_id, const struct bytes *given, pipeline_checkpoint_fn done, void *arg);
+MUST_CHECK int host_take_checkpoint(struct host *host, const char *pipeline_id, const struct bytes *given,
+                                    pipeline_checkpoint_fn done, void *arg);
 
 struct host_tap;
 struct host_tap_events { /* Callbacks run on the control loop. */
@@ -263,7 +267,8 @@ struct host_tap_events { /* Callbacks run on the control loop. */
     void (*on_ended)(void *arg, const char *reason); /* The pipeline stopped. The tap is freed after this call. */
 };
 /* Opens a tap that receives the pipeline's outputs. Copies *events. Returns ERR_NOT_FOUND for an unknown pipeline. */
-MUST_CHECK int host_tap_open(struct host_tap **out, struct host *host, const char *pipeline_id, const struct host_tap_events *events);
+MUST_CHECK int host_tap_open(struct host_tap **out, struct host *host, const char *pipeline_id,
+                             const struct host_tap_events *events);
 void host_tap_close(struct host_tap *tap); /* No callback runs afterwards. Accepts NULL. */
 
 struct host_trace_cursor { /* The position from the previous trace response. Zeroed for the first request. */
@@ -272,7 +277,9 @@ struct host_trace_cursor { /* The position from the previous trace response. Zer
 /* Writes the outcomes of the inputs sampled since `after` as fields of the JSON object that is open in `w`. The first
  * call only starts tracing, which continues as long as calls arrive every few seconds. Returns the errors of
  * host_inject, or ERR_INVALID if the tracer cannot be created. */
-MUST_CHECK int host_trace(struct host *host, const char *pipeline_id, struct host_trace_cursor after, struct json_writer *w);
+MUST_CHECK int host_trace(struct host *host, const char *pipeline_id, struct host_trace_cursor after,
+                          struct json_writer *w);
 /* Writes the rest of the trace of an epoch that ended on this worker. Only the most recent such trace is available.
  * Returns ERR_NOT_FOUND for any other epoch. */
-MUST_CHECK int host_trace_rest(const struct host *host, const char *pipeline_id, struct host_trace_cursor after, struct json_writer *w);
+MUST_CHECK int host_trace_rest(const struct host *host, const char *pipeline_id, struct host_trace_cursor after,
+                               struct json_writer *w);

@@ -34,9 +34,12 @@ static struct connector_def *copy_connectors(struct arena *arena, const struct c
     for (size_t i = 0; i < count; i++) {
         struct named_text *params = arena_zalloc(arena, (from[i].params_count + 1) * sizeof *params);
         for (size_t k = 0; k < from[i].params_count; k++)
-            params[k] = (struct named_text){ copy_cstr(arena, from[i].params[k].name), copy_cstr(arena, from[i].params[k].value) };
-        to[i] = (struct connector_def){ .name = copy_cstr(arena, from[i].name), .type = copy_cstr(arena, from[i].type),
-                                         .params = params, .params_count = from[i].params_count };
+            params[k] = (struct named_text){copy_cstr(arena, from[i].params[k].name),
+                                            copy_cstr(arena, from[i].params[k].value)};
+        to[i] = (struct connector_def){.name = copy_cstr(arena, from[i].name),
+                                       .type = copy_cstr(arena, from[i].type),
+                                       .params = params,
+                                       .params_count = from[i].params_count};
     }
     return to;
 }
@@ -44,12 +47,13 @@ static const struct run_previous *copy_previous(struct arena *arena, const struc
 {
     struct run_previous *to = arena_zalloc(arena, (count + 1) * sizeof *to);
     for (size_t i = 0; i < count; i++)
-        to[i] = (struct run_previous){ .source = copy_cstr(arena, from[i].source),
-                                      .connectors = copy_connectors(arena, from[i].connectors, from[i].connectors_count),
-                                      .connectors_count = from[i].connectors_count,
-                                      .replicas = from[i].replicas,
-                                      .partition_key = copy_cstr(arena, from[i].partition_key),
-                                      .has_run = from[i].has_run };
+        to[i] =
+            (struct run_previous){.source = copy_cstr(arena, from[i].source),
+                                  .connectors = copy_connectors(arena, from[i].connectors, from[i].connectors_count),
+                                  .connectors_count = from[i].connectors_count,
+                                  .replicas = from[i].replicas,
+                                  .partition_key = copy_cstr(arena, from[i].partition_key),
+                                  .has_run = from[i].has_run};
     return to;
 }
 static void spec_copy(struct run_assignment *to, const struct run_assignment *from, struct arena *arena)
@@ -64,30 +68,37 @@ static void spec_copy(struct run_assignment *to, const struct run_assignment *fr
     to->state_disk = copy_cstr(arena, from->state_disk);
     to->source = copy_cstr(arena, from->source);
     to->connectors = copy_connectors(arena, from->connectors, from->connectors_count);
-    to->dead_letter = (struct run_dead_letter){ copy_cstr(arena, from->dead_letter.connector), copy_cstr(arena, from->dead_letter.topic) };
+    to->dead_letter = (struct run_dead_letter){copy_cstr(arena, from->dead_letter.connector),
+                                               copy_cstr(arena, from->dead_letter.topic)};
     to->previous = copy_previous(arena, from->previous, from->previous_count);
 }
 static struct instance_spec spec_for(const struct build_job *job, const struct run_assignment *spec)
 {
     const struct host *host = job->host;
-    return (struct instance_spec){ .spec = spec, .worker_id = host->worker_id, .workdir = host->workdir, .secrets_dir = host->secrets_dir,
-                                   .state_dir = host->state_dir, .is_state_synced = host->is_state_synced, .peers = host->peers,
-                                   .is_local = job->is_local, .files = job->files };
+    return (struct instance_spec){.spec = spec,
+                                  .worker_id = host->worker_id,
+                                  .workdir = host->workdir,
+                                  .secrets_dir = host->secrets_dir,
+                                  .state_dir = host->state_dir,
+                                  .is_state_synced = host->is_state_synced,
+                                  .peers = host->peers,
+                                  .is_local = job->is_local,
+                                  .files = job->files};
 }
 /* Compiles an earlier version only to find its subscriptions. A version that fails to compile never subscribed. */
 static void inherit_previous(struct build_job *job, const struct run_previous *previous)
 {
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) why = {0};
     struct run_assignment spec = job->spec;
     struct instance *before;
     spec.source = previous->source;
     spec.connectors = previous->connectors;
     spec.connectors_count = previous->connectors_count;
     spec.partition_key = previous->partition_key;
-    spec.barrier = (struct run_barrier){ 0 };
+    spec.barrier = (struct run_barrier){0};
     spec.has_run = previous->has_run;
     spec.replicas = previous->replicas > spec.replica ? previous->replicas : spec.replica + 1;
-    spec.dead_letter = (struct run_dead_letter){ 0 };
+    spec.dead_letter = (struct run_dead_letter){0};
     struct instance_spec from = spec_for(job, &spec);
     if (instance_create(&before, &from, &why) == 0) {
         instance_inherit(job->built, before, 0);
@@ -119,7 +130,7 @@ static bool is_superseded(const struct build_job *job) /* True after a later sta
 static void on_built(uv_work_t *work, int status)
 {
     struct build_job *job = container_of(work, struct build_job, work);
-    struct build_result built = { .instance = job->built, .why = text_builder_cstr(&job->why), .rc = job->rc };
+    struct build_result built = {.instance = job->built, .why = text_builder_cstr(&job->why), .rc = job->rc};
     (void)status;
     if (!is_superseded(job)) {
         job->built = NULL;
@@ -129,8 +140,10 @@ static void on_built(uv_work_t *work, int status)
 }
 static void job_begin(struct build_job *job)
 {
-    if (is_superseded(job)) job_end(job);
-    else INVARIANT(uv_queue_work(job->host->control_loop, &job->work, on_build, on_built) == 0);
+    if (is_superseded(job))
+        job_end(job);
+    else
+        INVARIANT(uv_queue_work(job->host->control_loop, &job->work, on_build, on_built) == 0);
 }
 
 /* ---- Rate limiting ---- */
@@ -149,8 +162,10 @@ static void on_pace(uv_timer_t *timer)
     struct host *host = container_of(timer, struct host, builder.pace);
     bool is_over = list_is_empty(&host->builder.queue);
     host->builder.first_starts_left = is_over ? FIRST_START_BURST : FIRST_START_STEP;
-    if (is_over) (void)uv_timer_stop(timer);
-    else queue_step(host);
+    if (is_over)
+        (void)uv_timer_stop(timer);
+    else
+        queue_step(host);
 }
 static bool is_paced(const struct host *host, const struct run_assignment *spec)
 {
@@ -175,20 +190,30 @@ void slot_build(struct pipeline_slot *slot, const struct run_assignment *spec)
     }
     list_append(&host->builder.queue, &job->node);
     queue_step(host);
-    if (!uv_is_active((uv_handle_t *)&host->builder.pace)) (void)uv_timer_start(&host->builder.pace, on_pace, FIRST_START_STEP_MS, FIRST_START_STEP_MS);
+    if (!uv_is_active((uv_handle_t *)&host->builder.pace))
+        (void)uv_timer_start(&host->builder.pace, on_pace, FIRST_START_STEP_MS, FIRST_START_STEP_MS);
 }
 
 /* ---- Warm-up ---- */
 static void on_warm_up(uv_work_t *work)
 {
-    static const struct named_text params[] = { { "host", "localhost" } };
-    static const struct connector_def connector = { .name = "mq", .type = "mqtt", .params = params, .params_count = ARRAY_COUNT(params) };
-    static const struct run_assignment filter = { .pipeline_id = "-", .group = "", .name = "-", .epoch = 1, .connectors = &connector, .connectors_count = 1,
-                                                  .source = "stream S = E.from(mq, topic: \"in\").where(x > 0.0).to(mq, topic: \"out\")" };
-    OWNED(text_builder) why = { 0 };
+    static const struct named_text params[] = {{"host", "localhost"}};
+    static const struct connector_def connector = {
+        .name = "mq", .type = "mqtt", .params = params, .params_count = ARRAY_COUNT(params)};
+    static const struct run_assignment filter = {
+        .pipeline_id = "-",
+        .group = "",
+        .name = "-",
+        .epoch = 1,
+        .connectors = &connector,
+        .connectors_count = 1,
+        .source = "stream S = E.from(mq, topic: \"in\").where(x > 0.0).to(mq, topic: \"out\")"};
+    OWNED(text_builder) why = {0};
     struct instance *built;
     (void)work;
-    INVARIANT(instance_create(&built, &(struct instance_spec){ .spec = &filter, .worker_id = "-", .workdir = ".", .secrets_dir = "" }, &why) == 0);
+    INVARIANT(instance_create(
+                  &built, &(struct instance_spec){.spec = &filter, .worker_id = "-", .workdir = ".", .secrets_dir = ""},
+                  &why) == 0);
     instance_free(built);
 }
 static void on_warm(uv_work_t *work, int status)
@@ -213,7 +238,7 @@ void host_builder_open(struct host *host)
 }
 void host_builder_cancel(struct host *host)
 {
-    LIST_EACH(node, &host->builder.queue) {
+    LIST_EACH (node, &host->builder.queue) {
         list_remove(node);
         job_end(container_of(node, struct build_job, node));
     }

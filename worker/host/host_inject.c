@@ -21,13 +21,16 @@ static void on_injected(struct thread_task *task)
     const char *texts = text_builder_cstr(&injection->output);
     for (size_t i = 0; i < injection->outputs_count; i++) {
         const struct captured_output *o = &injection->outputs[i];
-        outputs[i] = (struct host_output){ .type = text_slice(texts + o->type_at, o->type_bytes),
-                                           .fields = text_slice(texts + o->fields_at, o->fields_bytes),
-                                           .timestamp_ms = o->timestamp_ms };
+        outputs[i] = (struct host_output){.type = text_slice(texts + o->type_at, o->type_bytes),
+                                          .fields = text_slice(texts + o->fields_at, o->fields_bytes),
+                                          .timestamp_ms = o->timestamp_ms};
     }
-    injection->done(injection->arg, &(struct host_injection){ .accepted = injection->accepted, .failed = injection->failed, .unrouted = injection->unrouted,
-                                                              .outputs = outputs, .outputs_count = injection->outputs_count,
-                                                              .processing_us = injection->processing_us });
+    injection->done(injection->arg, &(struct host_injection){.accepted = injection->accepted,
+                                                             .failed = injection->failed,
+                                                             .unrouted = injection->unrouted,
+                                                             .outputs = outputs,
+                                                             .outputs_count = injection->outputs_count,
+                                                             .processing_us = injection->processing_us});
     free(outputs);
     injection_free(injection);
 }
@@ -37,8 +40,10 @@ static void on_inject(struct thread_task *task) /* Runs on the data thread. */
     struct instance *instance = injection->instance;
     instance_inject(instance, injection);
     injection->task.run = injection->on_done;
-    if (primary_is_deferring(instance)) primary_defer_response(instance, &injection->task);
-    else mailbox_post(instance->control, &injection->task.item);
+    if (primary_is_deferring(instance))
+        primary_defer_response(instance, &injection->task);
+    else
+        mailbox_post(instance->control, &injection->task.item);
 }
 static void injection_copy_events(struct injection *injection, const struct host_event *events, size_t count)
 {
@@ -61,7 +66,9 @@ int host_find_running(const struct host *host, const char *pipeline_id, struct i
 {
     const struct pipeline_slot *slot = host_slot(host, pipeline_id);
     if (slot == NULL || slot->is_stopped) return ERR_NOT_FOUND;
-    if ((slot->state != RUN_RUNNING && !slot->is_previous_running) || slot->instance == NULL || slot->is_instance_closing) return ERR_BUSY;
+    if ((slot->state != RUN_RUNNING && !slot->is_previous_running) || slot->instance == NULL ||
+        slot->is_instance_closing)
+        return ERR_BUSY;
     *out = slot->instance;
     return 0;
 }
@@ -96,7 +103,9 @@ struct checkpoint_task {
 static void on_checkpoint_taken(struct thread_task *task)
 {
     struct checkpoint_task *checkpoint = container_of(task, struct checkpoint_task, task);
-    checkpoint->done(checkpoint->arg, &(struct pipeline_checkpoint){ checkpoint->result, bytes_buffer_view(&checkpoint->state), checkpoint->events });
+    checkpoint->done(
+        checkpoint->arg,
+        &(struct pipeline_checkpoint){checkpoint->result, bytes_buffer_view(&checkpoint->state), checkpoint->events});
     bytes_buffer_free(&checkpoint->state);
     free(checkpoint);
 }
@@ -115,13 +124,15 @@ static void on_take_checkpoint(struct thread_task *task) /* Runs on the data thr
     checkpoint->task.run = on_checkpoint_taken;
     mailbox_post(instance->control, &checkpoint->task.item);
 }
-int host_take_checkpoint(struct host *host, const char *pipeline_id, const struct bytes *given, pipeline_checkpoint_fn done, void *arg)
+int host_take_checkpoint(struct host *host, const char *pipeline_id, const struct bytes *given,
+                         pipeline_checkpoint_fn done, void *arg)
 {
     struct instance *instance;
     int rc = host_find_running(host, pipeline_id, &instance);
     if (rc != 0) return rc;
     struct checkpoint_task *checkpoint = mem_zalloc(sizeof *checkpoint);
-    *checkpoint = (struct checkpoint_task){ .task.run = on_take_checkpoint, .instance = instance, .is_given = given != NULL, .done = done, .arg = arg };
+    *checkpoint = (struct checkpoint_task){
+        .task.run = on_take_checkpoint, .instance = instance, .is_given = given != NULL, .done = done, .arg = arg};
     if (given != NULL) bytes_buffer_append(&checkpoint->state, given->data, given->length);
     data_thread_post(instance->thread, &checkpoint->task);
     return 0;
@@ -130,9 +141,11 @@ int host_take_checkpoint(struct host *host, const char *pipeline_id, const struc
 /* ---- Output taps ---- */
 static void slot_count_taps(struct pipeline_slot *slot, int change)
 {
-    if (slot->instance != NULL) atomic_fetch_add_explicit(&slot->instance->taps, (uint32_t)change, memory_order_relaxed);
+    if (slot->instance != NULL)
+        atomic_fetch_add_explicit(&slot->instance->taps, (uint32_t)change, memory_order_relaxed);
 }
-int host_tap_open(struct host_tap **out, struct host *host, const char *pipeline_id, const struct host_tap_events *events)
+int host_tap_open(struct host_tap **out, struct host *host, const char *pipeline_id,
+                  const struct host_tap_events *events)
 {
     struct pipeline_slot *slot = host_slot(host, pipeline_id);
     if (slot == NULL || slot->is_stopped) return ERR_NOT_FOUND;
@@ -154,7 +167,7 @@ void host_tap_close(struct host_tap *tap)
 void slot_taps_attach(struct pipeline_slot *slot, struct instance *instance)
 {
     uint32_t count = 0;
-    LIST_EACH(node, &slot->taps) count++;
+    LIST_EACH (node, &slot->taps) count++;
     atomic_store_explicit(&instance->taps, count, memory_order_relaxed);
 }
 void slot_taps_end(struct pipeline_slot *slot, const char *reason)
@@ -169,11 +182,12 @@ void slot_taps_end(struct pipeline_slot *slot, const char *reason)
 void slot_on_output(struct pipeline_slot *slot, struct instance_report *report)
 {
     const char *text = text_builder_cstr(&report->text);
-    struct host_output output = { .type = text_slice(text, report->type_bytes),
-                                  .fields = text_slice(text + report->type_bytes, report->text.length - report->type_bytes),
-                                  .timestamp_ms = report->timestamp_ms };
+    struct host_output output = {.type = text_slice(text, report->type_bytes),
+                                 .fields =
+                                     text_slice(text + report->type_bytes, report->text.length - report->type_bytes),
+                                 .timestamp_ms = report->timestamp_ms};
     atomic_fetch_sub_explicit(&report->instance->taps_waiting, 1, memory_order_relaxed);
-    LIST_EACH(node, &slot->taps) {
+    LIST_EACH (node, &slot->taps) {
         struct host_tap *tap = container_of(node, struct host_tap, node);
         struct host_tap_events events = tap->events;
         if (report->number > 0) events.on_skipped(events.arg, report->number);

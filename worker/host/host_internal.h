@@ -53,12 +53,13 @@ struct host {
 };
 
 struct slot_metrics {
-    struct metric *up, *epoch, *in, *out, *refused, *lost, *filtered, *late, *in_flight, *unaccounted, *last_event, *gaps, *restarts, *unnumbered, *processing;
+    struct metric *up, *epoch, *in, *out, *refused, *lost, *filtered, *late, *in_flight, *unaccounted, *last_event,
+        *gaps, *restarts, *unnumbered, *processing;
     struct metric *in_sync, *state_bytes, *state_lost; /* NULL for a stateless pipeline. */
     struct metric *errors[3], *dead_letters[HOST_DEAD_LETTERS];
     struct channel_metrics {
         struct metric *connected, *inflight, *reconnects, *takeovers, *sessions_lost, *window_exceeded;
-    } *channels;
+    } * channels;
     uint32_t channels_count;
 };
 struct savepoint { /* The serialized state of the slot's last instance. See host_savepoint.c. */
@@ -132,7 +133,7 @@ struct host_tap {
 };
 
 /* host.c */
-struct pipeline_slot *host_slot(const struct host *host, const char *pipeline_id);          /* NULL if unknown */
+struct pipeline_slot *host_slot(const struct host *host, const char *pipeline_id); /* NULL if unknown */
 void slot_on_instance_closed(struct pipeline_slot *slot);
 struct build_result {
     struct instance *instance; /* Ownership passes to slot_on_built. NULL on error. */
@@ -156,7 +157,8 @@ void host_builder_cancel(struct host *host); /* Cancels the queued builds. */
 void host_builder_close(struct host *host, void (*on_closed)(struct host *host));
 
 /* host_preflight.c */
-void slot_replace(struct pipeline_slot *slot); /* Calls slot_replace_now once the brokers that `next` adds are reachable. */
+void slot_replace(
+    struct pipeline_slot *slot); /* Calls slot_replace_now once the brokers that `next` adds are reachable. */
 /* Reports RUN_PREPARED for a paused assignment, after the reachability check if one is required. */
 void slot_prepare(struct pipeline_slot *slot);
 /* Continues an update that was waiting for previous_standby to be removed. */
@@ -172,7 +174,8 @@ void slot_drop_state(struct pipeline_slot *slot);
 /* Removes the journal of an undeployed pipeline. After any other stop the journal may be the only copy of the state,
  * so it stays until the coordinators have had time to return the pipeline. */
 void slot_retire_journal(struct pipeline_slot *slot);
-void slot_consume_savepoint(struct pipeline_slot *slot); /* Call when `next` opens, which makes the savepoint obsolete. */
+void slot_consume_savepoint(
+    struct pipeline_slot *slot); /* Call when `next` opens, which makes the savepoint obsolete. */
 void slot_set_origin(struct pipeline_slot *slot, const struct run_origin *origin);
 /* Logs and records that `next` starts without all of its previous state. */
 void slot_record_state_lost(struct pipeline_slot *slot, const char *why);
@@ -190,13 +193,15 @@ void slot_assign_standby(struct pipeline_slot *slot, const struct run_standby *s
 /* Returns true if `next` must wait until the previous standby is removed. The next report requests the removal, and
  * slot_on_standby_removed follows. */
 bool slot_request_standby_removal(struct pipeline_slot *slot);
-void slot_configure_replication(struct pipeline_slot *slot); /* Sends the assigned standby to the instance's data thread. */
+void slot_configure_replication(
+    struct pipeline_slot *slot); /* Sends the assigned standby to the instance's data thread. */
 void slot_on_standby(struct pipeline_slot *slot, const struct instance_report *report);
 
 /* host_state.c */
 void host_on_report(struct thread_task *task);
 /* Sets the run state and reports any change. `connector` names the connector that caused the error, or is NULL. */
-void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char *error, const char *connector, bool needs_confirm);
+void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char *error, const char *connector,
+                    bool needs_confirm);
 void slot_refresh_state(struct pipeline_slot *slot);
 
 /* host_view.c */
@@ -213,6 +218,8 @@ int host_find_running(const struct host *host, const char *pipeline_id, struct i
 
 /* host_trace.c */
 void slot_on_traced(struct pipeline_slot *slot, struct instance_report *report);
-void slot_trace_end(struct pipeline_slot *slot, const struct host_counts *counts); /* Call when the instance has closed. */
-void slot_trace_resume(struct pipeline_slot *slot); /* Continues an active trace from the first input of the new instance. */
+void slot_trace_end(struct pipeline_slot *slot,
+                    const struct host_counts *counts); /* Call when the instance has closed. */
+void slot_trace_resume(
+    struct pipeline_slot *slot); /* Continues an active trace from the first input of the new instance. */
 void slot_trace_free(struct pipeline_slot *slot);

@@ -64,9 +64,11 @@ void slot_report_waiting(struct pipeline_slot *slot)
 {
     const struct preflight *check = slot->preflight;
     bool needs_confirm = false;
-    for (uint32_t i = 0; slot->instance != NULL && i < slot->instance->channels_count; i++) needs_confirm |= slot->instance->channels[i].is_waiting;
-    slot_set_state(slot, RUN_STARTING, check->why, check->why == NULL ? NULL : slot->next->channels[check->channel].name,
-                    needs_confirm && slot->host->link == HOST_LINK_UP);
+    for (uint32_t i = 0; slot->instance != NULL && i < slot->instance->channels_count; i++)
+        needs_confirm |= slot->instance->channels[i].is_waiting;
+    slot_set_state(slot, RUN_STARTING, check->why,
+                   check->why == NULL ? NULL : slot->next->channels[check->channel].name,
+                   needs_confirm && slot->host->link == HOST_LINK_UP);
 }
 
 /* ---- Choosing the servers to probe ---- */
@@ -79,19 +81,23 @@ static bool is_http(const struct channel *channel)
 static bool channel_server(struct mqtt_options *out, const struct channel *channel)
 {
     struct url url;
-    struct text_builder address = { 0 };
+    struct text_builder address = {0};
     if (!is_http(channel)) return channel_broker(out, channel);
     if (url_parse(&url, connector_param(&channel->params, "url", ""), URL_HTTP, NULL) != 0) return false;
     text_append_format(&address, "%s://%s", url.is_tls ? "https" : "http", url.authority);
-    *out = (struct mqtt_options){ .host = mem_strdup(url.host), .port = url.port, .address = text_builder_take(&address), .is_tls = url.is_tls,
-                                  .ca_file = connector_param(&channel->params, "ca_file", NULL), .response_timeout_ms = HTTP_RESPONSE_MS };
+    *out = (struct mqtt_options){.host = mem_strdup(url.host),
+                                 .port = url.port,
+                                 .address = text_builder_take(&address),
+                                 .is_tls = url.is_tls,
+                                 .ca_file = connector_param(&channel->params, "ca_file", NULL),
+                                 .response_timeout_ms = HTTP_RESPONSE_MS};
     return true;
 }
 static bool is_connected_to(const struct instance *instance, const char *address)
 {
     bool is_found = false;
     for (uint32_t i = 0; instance != NULL && i < instance->channels_count && !is_found; i++) {
-        OWNED(mqtt_options) options = { 0 };
+        OWNED(mqtt_options) options = {0};
         if (instance->channels[i].is_retired || !channel_server(&options, &instance->channels[i])) continue;
         is_found = strcmp(options.address, address) == 0;
     }
@@ -104,19 +110,25 @@ static void finish_preflight(struct pipeline_slot *slot)
         return;
     }
     slot_stop_preflight(slot);
-    if (slot->is_paused) slot_set_state(slot, RUN_PREPARED, NULL, NULL, false);
-    else slot_replace_now(slot);
+    if (slot->is_paused)
+        slot_set_state(slot, RUN_PREPARED, NULL, NULL, false);
+    else
+        slot_replace_now(slot);
 }
 static void try_next(struct preflight *check)
 {
     struct pipeline_slot *slot = check->slot;
     for (; check->channel < slot->next->channels_count; check->channel++) {
-        struct mqtt_options options = { 0 };
-        if (slot->next->channels[check->channel].is_retired || !channel_server(&options, &slot->next->channels[check->channel])) continue;
+        struct mqtt_options options = {0};
+        if (slot->next->channels[check->channel].is_retired ||
+            !channel_server(&options, &slot->next->channels[check->channel]))
+            continue;
         if (!is_connected_to(slot->instance, options.address)) {
-            struct mqtt_probe_target target = { .broker = options, .is_http = is_http(&slot->next->channels[check->channel]),
-                                                .client_id = slot->next->channels[check->channel].client_id,
-                                                .timeout_ms = slot->is_paused ? MIGRATION_TIMEOUT_MS : options.response_timeout_ms };
+            struct mqtt_probe_target target = {.broker = options,
+                                               .is_http = is_http(&slot->next->channels[check->channel]),
+                                               .client_id = slot->next->channels[check->channel].client_id,
+                                               .timeout_ms = slot->is_paused ? MIGRATION_TIMEOUT_MS
+                                                                             : options.response_timeout_ms};
             check->probe = mqtt_probe_open(slot->host->control_loop, &target, on_probe_result, check);
             return;
         }
@@ -135,13 +147,17 @@ static void begin(struct pipeline_slot *slot, uint32_t first_channel)
 }
 void slot_on_standby_removed(struct pipeline_slot *slot)
 {
-    if (slot->preflight != NULL && slot->preflight->channel == slot->next->channels_count) finish_preflight(slot);
-    else if (slot->instance == NULL) slot_resume(slot);
+    if (slot->preflight != NULL && slot->preflight->channel == slot->next->channels_count)
+        finish_preflight(slot);
+    else if (slot->instance == NULL)
+        slot_resume(slot);
 }
 void slot_prepare(struct pipeline_slot *slot)
 {
-    if (slot->must_reach) begin(slot, 0);
-    else finish_preflight(slot);
+    if (slot->must_reach)
+        begin(slot, 0);
+    else
+        finish_preflight(slot);
 }
 
 /* True if all current channels are connected. Otherwise there is no working instance to protect, and the check is
@@ -154,6 +170,8 @@ static bool is_fully_connected(const struct instance *instance)
 }
 void slot_replace(struct pipeline_slot *slot)
 {
-    if (slot->next == NULL || slot->is_instance_closing || slot->is_paused) slot_replace_now(slot);
-    else begin(slot, is_fully_connected(slot->instance) ? 0 : slot->next->channels_count);
+    if (slot->next == NULL || slot->is_instance_closing || slot->is_paused)
+        slot_replace_now(slot);
+    else
+        begin(slot, is_fully_connected(slot->instance) ? 0 : slot->next->channels_count);
 }

@@ -33,7 +33,7 @@ struct state_job { /* Runs on the thread pool, because a large state would block
 static struct state_job *job_new(struct pipeline_slot *slot, struct instance *instance)
 {
     struct state_job *job = mem_zalloc(sizeof *job);
-    *job = (struct state_job){ .slot = slot, .instance = instance };
+    *job = (struct state_job){.slot = slot, .instance = instance};
     slot->tasks++;
     slot->host->jobs++;
     return job;
@@ -54,20 +54,24 @@ void slot_drop_state(struct pipeline_slot *slot)
     slot->host->savepoint_bytes -= savepoint->bytes.length;
     list_remove(&savepoint->node);
     bytes_buffer_free(&savepoint->bytes);
-    *savepoint = (struct savepoint){ 0 };
+    *savepoint = (struct savepoint){0};
 }
 void slot_consume_savepoint(struct pipeline_slot *slot)
 {
     const struct rescale *rescale = &slot->next->rescale;
-    bool is_unreported = rescale->phase == RUN_BARRIER_REACHED && rescale->completed_to == 0 && slot->state_lost == NULL;
-    if (is_unreported) slot_record_state_lost(slot, "the pipeline lost its worker while the number of replicas changed");
+    bool is_unreported =
+        rescale->phase == RUN_BARRIER_REACHED && rescale->completed_to == 0 && slot->state_lost == NULL;
+    if (is_unreported)
+        slot_record_state_lost(slot, "the pipeline lost its worker while the number of replicas changed");
     /* Keep the savepoint, because other replicas may still fetch it. */
-    if (rescale->phase == RUN_BARRIER_REACHED && slot->savepoint.rescale_id == rescale->id) slot->savepoint.transferred_to = slot->epoch;
-    else slot_drop_state(slot);
+    if (rescale->phase == RUN_BARRIER_REACHED && slot->savepoint.rescale_id == rescale->id)
+        slot->savepoint.transferred_to = slot->epoch;
+    else
+        slot_drop_state(slot);
 }
 static void drop_oldest(struct host *host)
 {
-    LIST_EACH(node, &host->savepoints) {
+    LIST_EACH (node, &host->savepoints) {
         struct pipeline_slot *slot = container_of(node, struct pipeline_slot, savepoint.node);
         if (host->savepoint_bytes <= LIMIT_STATES_RETAINED_BYTES_MAX) return;
         if (slot->load_job == NULL) slot_drop_state(slot);
@@ -78,7 +82,7 @@ static bool expire_journals(struct host *host)
 {
     uint64_t now_ms = uv_now(host->control_loop);
     bool has_more = false;
-    LIST_EACH(node, &host->stopped) {
+    LIST_EACH (node, &host->stopped) {
         struct pipeline_slot *slot = container_of(node, struct pipeline_slot, stopped);
         if (slot->journal_until_ms == 0) continue;
         if (host->link != HOST_LINK_UP) slot->journal_until_ms = now_ms + RETENTION_MS;
@@ -94,7 +98,7 @@ static bool expire_journals(struct host *host)
 static void on_expiry_timer(uv_timer_t *timer)
 {
     struct host *host = container_of(timer, struct host, expiry_timer);
-    LIST_EACH(node, &host->savepoints) {
+    LIST_EACH (node, &host->savepoints) {
         struct pipeline_slot *slot = container_of(node, struct pipeline_slot, savepoint.node);
         if (slot->savepoint.until_ms <= uv_now(host->control_loop) && slot->load_job == NULL) slot_drop_state(slot);
     }
@@ -110,8 +114,10 @@ void slot_retire_journal(struct pipeline_slot *slot)
     struct host *host = slot->host;
     if (host->state_dir == NULL) return;
     slot->journal_until_ms = slot->is_undeployed ? 0 : uv_now(host->control_loop) + RETENTION_MS;
-    if (slot->is_undeployed) journal_remove(host->state_dir, slot->pipeline_id);
-    else start_expiry_timer(host);
+    if (slot->is_undeployed)
+        journal_remove(host->state_dir, slot->pipeline_id);
+    else
+        start_expiry_timer(host);
 }
 /* Stores a savepoint and takes ownership of *bytes. */
 static void store_savepoint(struct pipeline_slot *slot, uint64_t epoch, struct bytes_buffer *bytes)
@@ -122,14 +128,14 @@ static void store_savepoint(struct pipeline_slot *slot, uint64_t epoch, struct b
         return;
     }
     slot_drop_state(slot);
-    slot->savepoint = (struct savepoint){ .epoch = epoch, .until_ms = uv_now(host->control_loop) + RETENTION_MS };
+    slot->savepoint = (struct savepoint){.epoch = epoch, .until_ms = uv_now(host->control_loop) + RETENTION_MS};
     if (bytes->length > LIMIT_STATE_SERIALIZED_BYTES_MAX) {
         slot->savepoint.error = "the state was too large to transfer";
         bytes_buffer_free(bytes);
     }
     slot->savepoint.bytes = *bytes;
     host->savepoint_bytes += bytes->length;
-    *bytes = (struct bytes_buffer){ 0 };
+    *bytes = (struct bytes_buffer){0};
     list_append(&host->savepoints, &slot->savepoint.node);
     drop_oldest(host);
     start_expiry_timer(host);
@@ -148,11 +154,14 @@ static void write_session(const char *name, uint64_t number, const struct dedup_
 }
 static void write_sessions(const struct instance *instance, struct bytes_buffer *out)
 {
-    for (uint32_t i = 0; i < instance->channels_count; i++) write_session(instance->channels[i].client_id, instance->channels[i].last_output_number, &instance->channels[i].dedup, out);
-    write_session(FENCE_NAME, instance->fence.unchecked, &(struct dedup_window){ 0 }, out);
-    write_session(MARKER_NAME, instance->rescale.is_reached ? instance->rescale.last_input : 0, &(struct dedup_window){ 0 }, out);
-    write_session(RESCALE_NAME, instance->rescale.completed_to, &(struct dedup_window){ 0 }, out);
-    bytes_buffer_append(out, &(uint32_t){ 0 }, sizeof(uint32_t));
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        write_session(instance->channels[i].client_id, instance->channels[i].last_output_number,
+                      &instance->channels[i].dedup, out);
+    write_session(FENCE_NAME, instance->fence.unchecked, &(struct dedup_window){0}, out);
+    write_session(MARKER_NAME, instance->rescale.is_reached ? instance->rescale.last_input : 0,
+                  &(struct dedup_window){0}, out);
+    write_session(RESCALE_NAME, instance->rescale.completed_to, &(struct dedup_window){0}, out);
+    bytes_buffer_append(out, &(uint32_t){0}, sizeof(uint32_t));
 }
 /* Reads the per-session records. For another replica's state, `instance` is NULL and only *last_input is set. */
 static bool read_sessions(struct instance *instance, struct bytes *in, uint64_t *last_input)
@@ -160,19 +169,22 @@ static bool read_sessions(struct instance *instance, struct bytes *in, uint64_t 
     uint32_t length;
     struct bytes id;
     while (bytes_take(in, &length, sizeof length)) {
-        struct channel placeholder = { 0 }, *channel = &placeholder;
+        struct channel placeholder = {0}, *channel = &placeholder;
         if (length == 0) return true;
         if (!bytes_cut(in, length, &id)) return false;
         struct text client_id = text_slice((const char *)id.data, length);
         for (uint32_t i = 0; instance != NULL && i < instance->channels_count; i++)
             if (text_is(client_id, instance->channels[i].client_id)) channel = &instance->channels[i];
-        bool is_read = bytes_take(in, &channel->last_output_number, sizeof channel->last_output_number) && dedup_window_read(&channel->dedup, in);
+        bool is_read = bytes_take(in, &channel->last_output_number, sizeof channel->last_output_number) &&
+                       dedup_window_read(&channel->dedup, in);
         dedup_window_free(&placeholder.dedup);
         if (!is_read) return false;
         if (text_is(client_id, MARKER_NAME)) *last_input = placeholder.last_output_number;
         if (instance == NULL) continue;
-        if (text_is(client_id, RESCALE_NAME) && placeholder.last_output_number == instance->partition_replicas) instance->rescale.completed_to = placeholder.last_output_number;
-        if (text_is(client_id, FENCE_NAME) && !fence_restore(&instance->fence, placeholder.last_output_number)) return false;
+        if (text_is(client_id, RESCALE_NAME) && placeholder.last_output_number == instance->partition_replicas)
+            instance->rescale.completed_to = placeholder.last_output_number;
+        if (text_is(client_id, FENCE_NAME) && !fence_restore(&instance->fence, placeholder.last_output_number))
+            return false;
     }
     return false;
 }
@@ -192,15 +204,17 @@ static bool read_deliveries(struct instance *instance, struct bytes *in, uint64_
     uint64_t length;
     *last_input = 0;
     if (!bytes_take(in, &length, sizeof length) || !bytes_cut(in, length, &pending_outputs)) return false;
-    return (instance == NULL || instance_load_pending_outputs(instance, pending_outputs)) && read_sessions(instance, in, last_input);
+    return (instance == NULL || instance_load_pending_outputs(instance, pending_outputs)) &&
+           read_sessions(instance, in, last_input);
 }
 /* On error, the partially loaded state is discarded. */
 int instance_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams)
 {
     uint64_t last_input;
     bool is_read = read_deliveries(instance, &in, &last_input);
-    int rc = !is_read ? ERR_CORRUPT : pipeline_has_state(instance->pipeline) ? pipeline_replace_state(instance->pipeline, in)
-                                                                             : pipeline_read_state(instance->pipeline, in, reset_streams);
+    int rc = !is_read                                 ? ERR_CORRUPT
+             : pipeline_has_state(instance->pipeline) ? pipeline_replace_state(instance->pipeline, in)
+                                                      : pipeline_read_state(instance->pipeline, in, reset_streams);
     if (rc == 0) return 0;
     bytes_buffer_free(&instance->pending_outputs);
     for (uint32_t i = 0; i < instance->channels_count; i++) dedup_window_free(&instance->channels[i].dedup);
@@ -230,7 +244,8 @@ void slot_save_state(struct pipeline_slot *slot)
     bool should_save = instance->is_handed_over && !slot->host->is_closing;
     bool is_lost = slot->host->is_closing && instance->state_dir == NULL && instance->how == CONNECTION_KEEP_SESSION;
     if (is_lost && pipeline_has_state(instance->pipeline))
-        log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(instance->label), instance->epoch, log_quote("the worker is shutting down"));
+        log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(instance->label),
+                  instance->epoch, log_quote("the worker is shutting down"));
     if (should_save) { /* Save even an empty state, in order to preserve the pipeline's clock. */
         INVARIANT(uv_queue_work(slot->host->control_loop, &job_new(slot, instance)->work, on_write, on_written) == 0);
         return;
@@ -243,7 +258,8 @@ void slot_record_state_lost(struct pipeline_slot *slot, const char *why)
 {
     slot->needs_report = true;
     mem_replace(&slot->state_lost, why);
-    log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(slot->next->label), slot->epoch, log_quote(why));
+    log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(slot->next->label), slot->epoch,
+              log_quote(why));
 }
 /* Accepts and reports a loss of state. If the previous owner's standby has the state and should take over, pauses the
  * assignment instead and returns false. Resuming the assignment retries the load. */
@@ -262,8 +278,11 @@ static bool accept_state_loss(struct pipeline_slot *slot, const char *why)
 static void on_read(uv_work_t *work)
 {
     struct state_job *job = container_of(work, struct state_job, work);
-    if (job->is_journal) job->rc = journal_read(job->instance, job->slot->host->state_dir, job->slot->origin.epoch, &job->reset_streams);
-    else job->rc = instance_read_state(job->instance, bytes_buffer_view(&job->slot->savepoint.bytes), &job->reset_streams);
+    if (job->is_journal)
+        job->rc = journal_read(job->instance, job->slot->host->state_dir, job->slot->origin.epoch, &job->reset_streams);
+    else
+        job->rc =
+            instance_read_state(job->instance, bytes_buffer_view(&job->slot->savepoint.bytes), &job->reset_streams);
 }
 static void on_read_done(uv_work_t *work, int status UNUSED)
 {
@@ -277,10 +296,15 @@ static void on_read_done(uv_work_t *work, int status UNUSED)
         slot->next = job->instance;
         slot->next->has_no_journal = job->is_journal && job->rc == ERR_NOT_FOUND;
         slot->next->is_state_settled = !slot->next->has_no_journal;
-        if (job->reset_streams.length > 0 && slot->next->rescale.skip_reason != NULL) text_append_format(&job->reset_streams, "; %s", slot->next->rescale.skip_reason);
-        if (slot->next->has_no_journal) job->reset_streams.length = 0;
-        else if (job->rc != 0) (void)accept_state_loss(slot, job->reset_streams.length > 0 ? text_builder_cstr(&job->reset_streams) : err_text(job->rc));
-        else if (job->reset_streams.length > 0) (void)accept_state_loss(slot, text_builder_cstr(&job->reset_streams));
+        if (job->reset_streams.length > 0 && slot->next->rescale.skip_reason != NULL)
+            text_append_format(&job->reset_streams, "; %s", slot->next->rescale.skip_reason);
+        if (slot->next->has_no_journal)
+            job->reset_streams.length = 0;
+        else if (job->rc != 0)
+            (void)accept_state_loss(slot, job->reset_streams.length > 0 ? text_builder_cstr(&job->reset_streams)
+                                                                        : err_text(job->rc));
+        else if (job->reset_streams.length > 0)
+            (void)accept_state_loss(slot, text_builder_cstr(&job->reset_streams));
         slot->has_state = slot->next->has_reported_state = pipeline_has_state(slot->next->pipeline);
         slot->needs_report = true;
     }
@@ -319,7 +343,9 @@ static bool fetch(struct pipeline_slot *slot, const struct run_origin *from)
 /* ---- Collecting partitions from each replica after a rescale barrier ---- */
 static void skip_share(struct rescale *rescale, const char *why)
 {
-    if (rescale->failure.length == 0) text_append_format(&rescale->failure, "the number of replicas changed without the state of replica %u: %s", rescale->gathered, why);
+    if (rescale->failure.length == 0)
+        text_append_format(&rescale->failure, "the number of replicas changed without the state of replica %u: %s",
+                           rescale->gathered, why);
     rescale->gathered++;
 }
 /* Merges this replica's partitions from one state. Returns NULL on success, or the reason for the failure. Comparing
@@ -328,12 +354,15 @@ static const char *merge_share(struct instance *instance, struct bytes in)
 {
     struct rescale *rescale = &instance->rescale;
     uint64_t last_input;
-    if (!read_deliveries(rescale->gathered == instance->replica ? instance : NULL, &in, &last_input)) return "the state cannot be read";
+    if (!read_deliveries(rescale->gathered == instance->replica ? instance : NULL, &in, &last_input))
+        return "the state cannot be read";
     if (rescale->failure.length > 0) return "";
     if (last_input == 0) return "the replica did not stop at the rescale marker";
     if (rescale->last_input == RESCALE_NO_INPUT) rescale->last_input = last_input;
-    if (last_input != RESCALE_NO_INPUT && last_input != rescale->last_input) return "the broker delivered inputs to the replicas in different orders";
-    int rc = pipeline_import_share(instance->pipeline, in, (struct pipeline_share){ rescale->gathered, rescale->from }, &rescale->reset_streams);
+    if (last_input != RESCALE_NO_INPUT && last_input != rescale->last_input)
+        return "the broker delivered inputs to the replicas in different orders";
+    int rc = pipeline_import_share(instance->pipeline, in, (struct pipeline_share){rescale->gathered, rescale->from},
+                                   &rescale->reset_streams);
     if (rc == ERR_CONFLICT) return "the state contains keys of another replica, possibly from injected events";
     return rc == 0 ? NULL : "the state cannot be read, or there are too many partitions for one replica";
 }
@@ -341,10 +370,14 @@ static void on_gather(uv_work_t *work)
 {
     struct state_job *job = container_of(work, struct state_job, work);
     struct rescale *rescale = &job->instance->rescale;
-    const char *why = merge_share(job->instance, bytes_buffer_view(rescale->gathered == job->instance->replica ? &job->slot->savepoint.bytes : &job->bytes));
+    const char *why = merge_share(
+        job->instance,
+        bytes_buffer_view(rescale->gathered == job->instance->replica ? &job->slot->savepoint.bytes : &job->bytes));
     bytes_buffer_free(&job->bytes);
-    if (why != NULL) skip_share(rescale, why);
-    else rescale->gathered++;
+    if (why != NULL)
+        skip_share(rescale, why);
+    else
+        rescale->gathered++;
 }
 static void on_gathered(uv_work_t *work, int status UNUSED)
 {
@@ -352,8 +385,10 @@ static void on_gathered(uv_work_t *work, int status UNUSED)
     struct pipeline_slot *slot = job->slot;
     struct host *host = slot->host;
     slot->load_job = NULL;
-    if (job->is_superseded) instance_free(job->instance);
-    else slot->next = job->instance;
+    if (job->is_superseded)
+        instance_free(job->instance);
+    else
+        slot->next = job->instance;
     job_end(job);
     slot_try_open(slot);
     host_finish_if_closed(host);
@@ -363,7 +398,7 @@ static bool read_share(struct pipeline_slot *slot, struct bytes_buffer *state)
 {
     slot->load_job = job_new(slot, slot->next);
     slot->load_job->bytes = *state;
-    *state = (struct bytes_buffer){ 0 };
+    *state = (struct bytes_buffer){0};
     slot->next = NULL;
     INVARIANT(uv_queue_work(slot->host->control_loop, &slot->load_job->work, on_gather, on_gathered) == 0);
     return true;
@@ -373,9 +408,9 @@ static bool fetch_share(struct pipeline_slot *slot, const struct rescale *rescal
     struct text url, left = text_of(rescale->urls);
     for (uint32_t i = 0; i <= rescale->gathered; i++) (void)text_cut(left, ' ', &url, &left);
     if (url.length <= 1 || slot->host->events.fetch_state == NULL) return false;
-    OWNED(text_builder) copy = { 0 };
+    OWNED(text_builder) copy = {0};
     text_append(&copy, url);
-    return fetch(slot, &(struct run_origin){ .urls = text_builder_cstr(&copy) });
+    return fetch(slot, &(struct run_origin){.urls = text_builder_cstr(&copy)});
 }
 /* Fetches the state of each replica in turn, and returns true while that is in progress. Continues even after a
  * failure, which ensures that no replica still uses the old replica count when this one subscribes. */
@@ -384,9 +419,12 @@ static bool gather(struct pipeline_slot *slot)
     struct instance *next = slot->next;
     struct rescale *rescale = &next->rescale;
     if (slot->savepoint.rescale_skip_reason != NULL && rescale->failure.length == 0)
-        text_append_format(&rescale->failure, "the number of replicas changed, and %s", slot->savepoint.rescale_skip_reason);
+        text_append_format(&rescale->failure, "the number of replicas changed, and %s",
+                           slot->savepoint.rescale_skip_reason);
     for (; rescale->gathered < rescale_members(rescale); skip_share(rescale, "its worker is unavailable"))
-        if (rescale->gathered == next->replica ? read_share(slot, &(struct bytes_buffer){ 0 }) : fetch_share(slot, rescale)) return true;
+        if (rescale->gathered == next->replica ? read_share(slot, &(struct bytes_buffer){0})
+                                               : fetch_share(slot, rescale))
+            return true;
     struct text_builder *lost = rescale->failure.length > 0 ? &rescale->failure : &rescale->reset_streams;
     if (rescale->failure.length > 0) pipeline_clear_state(next->pipeline);
     rescale->completed_to = rescale->failure.length > 0 ? 0 : rescale->to;
@@ -397,8 +435,10 @@ static bool gather(struct pipeline_slot *slot)
 }
 static void take_fetched_share(struct pipeline_slot *slot, struct bytes_buffer *state, const char *error)
 {
-    if (error == NULL) (void)read_share(slot, state);
-    else skip_share(&slot->next->rescale, error);
+    if (error == NULL)
+        (void)read_share(slot, state);
+    else
+        skip_share(&slot->next->rescale, error);
 }
 
 /* ---- Choosing the source of the state ---- */
@@ -428,7 +468,9 @@ bool slot_awaits_state(struct pipeline_slot *slot)
     if (slot->next->is_state_settled || !pipeline_is_stateful(slot->next->pipeline)) return false;
     const struct rescale *rescale = &slot->next->rescale;
     bool is_local = savepoint->epoch > 0 && savepoint->epoch >= origin->epoch && savepoint->transferred_to == 0;
-    if (rescale->phase == RUN_BARRIER_REACHED && (rescale->gathered > 0 || (is_local && savepoint->rescale_id == rescale->id))) return gather(slot);
+    if (rescale->phase == RUN_BARRIER_REACHED &&
+        (rescale->gathered > 0 || (is_local && savepoint->rescale_id == rescale->id)))
+        return gather(slot);
     if (is_local) return read_savepoint(slot);
     /* After a handover the receiver may have a newer state than the local journal, so the fetch comes first. */
     if (savepoint->transferred_to == 0 && may_have_journal(slot)) return read_next(slot, true);
@@ -443,9 +485,12 @@ void host_take_state(struct host *host, const char *pipeline_id, struct bytes_bu
     slot->tasks--;
     host->jobs--;
     bool is_awaited = slot->next != NULL && slot->epoch == requested_for;
-    if (slot->fetching != 0 && error == NULL) store_savepoint(slot, slot->fetching, state);
-    else if (is_awaited && slot->fetching == 0) take_fetched_share(slot, state, error);
-    else if (is_awaited) (void)fall_back(slot, error);
+    if (slot->fetching != 0 && error == NULL)
+        store_savepoint(slot, slot->fetching, state);
+    else if (is_awaited && slot->fetching == 0)
+        take_fetched_share(slot, state, error);
+    else if (is_awaited)
+        (void)fall_back(slot, error);
     bytes_buffer_free(state);
     slot_try_open(slot);
     host_finish_if_closed(host);
@@ -466,12 +511,16 @@ void host_set_origin(struct host *host, const char *pipeline_id, uint64_t epoch,
 static int check_share_request(const struct pipeline_slot *slot, uint64_t rescale)
 {
     if (rescale != 0 && slot->savepoint.rescale_id == rescale) return slot->savepoint.error != NULL ? ERR_TOO_BIG : 0;
-    return slot->instance != NULL && slot->instance->rescale.phase == RUN_BARRIER_PENDING && slot->instance->rescale.id == rescale ? ERR_BUSY : ERR_NOT_FOUND;
+    return slot->instance != NULL && slot->instance->rescale.phase == RUN_BARRIER_PENDING &&
+                   slot->instance->rescale.id == rescale
+               ? ERR_BUSY
+               : ERR_NOT_FOUND;
 }
 static int check_state_request(const struct pipeline_slot *slot, const struct host_state_request *request)
 {
     const struct savepoint *savepoint = &slot->savepoint;
-    if (slot->fetching_for != 0 || (slot->instance != NULL && slot->instance->epoch < request->for_epoch)) return ERR_BUSY;
+    if (slot->fetching_for != 0 || (slot->instance != NULL && slot->instance->epoch < request->for_epoch))
+        return ERR_BUSY;
     if (savepoint->epoch < request->epoch || savepoint->epoch >= request->for_epoch) return ERR_NOT_FOUND;
     if (savepoint->error != NULL) return ERR_TOO_BIG;
     return savepoint->transferred_to != 0 && savepoint->transferred_to != request->for_epoch ? ERR_CONFLICT : 0;
@@ -481,7 +530,8 @@ static void note_handed_over(struct pipeline_slot *slot, uint64_t to_epoch)
     slot->savepoint.transferred_to = to_epoch;
     if (slot->host->state_dir != NULL) journal_mark_handed_over(slot->host->state_dir, slot->pipeline_id, to_epoch);
 }
-int host_read_savepoint(struct host *host, const char *pipeline_id, const struct host_state_request *request, struct host_state_chunk *out)
+int host_read_savepoint(struct host *host, const char *pipeline_id, const struct host_state_request *request,
+                        struct host_state_chunk *out)
 {
     struct pipeline_slot *slot = host_slot(host, pipeline_id);
     if (slot == NULL) return ERR_NOT_FOUND;
@@ -490,18 +540,22 @@ int host_read_savepoint(struct host *host, const char *pipeline_id, const struct
     if (rc != 0) return rc;
     if (request->from > savepoint->bytes.length) return ERR_INVALID;
     size_t left = savepoint->bytes.length - request->from;
-    *out = (struct host_state_chunk){ .bytes = bytes_of(savepoint->bytes.data + request->from, left), .total = savepoint->bytes.length };
-    if (left > LIMIT_STATE_CHUNK_BYTES) out->bytes.length = LIMIT_STATE_CHUNK_BYTES;
-    else if (request->for_epoch != 0) note_handed_over(slot, request->for_epoch);
+    *out = (struct host_state_chunk){.bytes = bytes_of(savepoint->bytes.data + request->from, left),
+                                     .total = savepoint->bytes.length};
+    if (left > LIMIT_STATE_CHUNK_BYTES)
+        out->bytes.length = LIMIT_STATE_CHUNK_BYTES;
+    else if (request->for_epoch != 0)
+        note_handed_over(slot, request->for_epoch);
     savepoint->transferred_bytes = request->from;
     return 0;
 }
 uint64_t host_pending_state_bytes(const struct host *host)
 {
     uint64_t bytes = 0;
-    LIST_EACH(node, &host->savepoints) {
+    LIST_EACH (node, &host->savepoints) {
         const struct pipeline_slot *slot = container_of(node, struct pipeline_slot, savepoint.node);
-        if (slot->has_state && slot->savepoint.transferred_to == 0) bytes += 1 + slot->savepoint.bytes.length - slot->savepoint.transferred_bytes;
+        if (slot->has_state && slot->savepoint.transferred_to == 0)
+            bytes += 1 + slot->savepoint.bytes.length - slot->savepoint.transferred_bytes;
     }
     return bytes;
 }

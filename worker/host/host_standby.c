@@ -1,6 +1,6 @@
-/* The control loop's part of replication (docs/internals/adr/0013). For a primary, it passes the assigned standby to the data
- * thread and reports the replication status. For a standby, it accepts the replication tunnel. A standby's engine is
- * already on its data thread, so a takeover only has to open the instance. */
+/* The control loop's part of replication (docs/internals/adr/0013). For a primary, it passes the assigned standby to
+ * the data thread and reports the replication status. For a standby, it accepts the replication tunnel. A standby's
+ * engine is already on its data thread, so a takeover only has to open the instance. */
 #include <inttypes.h>
 
 #include "common/base/log.h"
@@ -38,10 +38,14 @@ void slot_configure_replication(struct pipeline_slot *slot)
     bool is_alone = should_run_alone(slot);
     if (!is_alone && slot->instance->epoch != slot->epoch) return;
     struct standby_task *task = mem_zalloc(sizeof *task);
-    *task = (struct standby_task){ .task.run = on_standby_task, .instance = slot->instance,
-                                   .url = is_alone || slot->assigned_standby_url == NULL ? NULL : mem_strdup(slot->assigned_standby_url) };
-    task->config = (struct standby_config){ .standby = { is_alone ? 0 : slot->assigned_standby, task->url, slot->may_fence },
-                                          .silence_ms = slot->host->silence_ms, .is_unconfirmed = slot->assigned_standby == 0 && slot->standby_lost != 0 };
+    *task = (struct standby_task){
+        .task.run = on_standby_task,
+        .instance = slot->instance,
+        .url = is_alone || slot->assigned_standby_url == NULL ? NULL : mem_strdup(slot->assigned_standby_url)};
+    task->config =
+        (struct standby_config){.standby = {is_alone ? 0 : slot->assigned_standby, task->url, slot->may_fence},
+                                .silence_ms = slot->host->silence_ms,
+                                .is_unconfirmed = slot->assigned_standby == 0 && slot->standby_lost != 0};
     data_thread_post(slot->instance->thread, &task->task);
 }
 static void note_standby(struct pipeline_slot *slot, const struct run_standby *standby)
@@ -55,8 +59,10 @@ static void note_standby(struct pipeline_slot *slot, const struct run_standby *s
  * valid. */
 void slot_assign_standby(struct pipeline_slot *slot, const struct run_standby *standby)
 {
-    if (standby->epoch != 0 && standby->epoch < slot->epoch) slot->previous_standby = standby->epoch;
-    else note_standby(slot, standby);
+    if (standby->epoch != 0 && standby->epoch < slot->epoch)
+        slot->previous_standby = standby->epoch;
+    else
+        note_standby(slot, standby);
 }
 /* The old standby must be removed first, or it could take over with state from before the update. */
 bool slot_request_standby_removal(struct pipeline_slot *slot)
@@ -84,7 +90,8 @@ void slot_on_standby(struct pipeline_slot *slot, const struct instance_report *r
     if (slot->instance != report->instance || slot->assigned_standby != report->number) return;
     if (report->kind == REPORT_STANDBY_STILL_LOST) {
         if (slot->host->link == HOST_LINK_UP) return;
-        log_event(EVENT_STANDBY_ABANDONED, "pipeline=%s standby_epoch=%" PRIu64, log_quote(report->instance->label), report->number);
+        log_event(EVENT_STANDBY_ABANDONED, "pipeline=%s standby_epoch=%" PRIu64, log_quote(report->instance->label),
+                  report->number);
         slot->assigned_standby = 0;
         slot_configure_replication(slot);
         return;
@@ -164,9 +171,12 @@ void slot_stop_standby(struct pipeline_slot *slot)
 void slot_drop_next(struct pipeline_slot *slot)
 {
     struct instance *next = slot->next;
-    if (slot->standby_session != NULL) slot->standby_session->is_dropped = true;
-    else if (next != NULL && next->thread != NULL) instance_post(next, instance_free);
-    else instance_free(next);
+    if (slot->standby_session != NULL)
+        slot->standby_session->is_dropped = true;
+    else if (next != NULL && next->thread != NULL)
+        instance_post(next, instance_free);
+    else
+        instance_free(next);
     slot_stop_standby(slot);
     slot->standby_session = NULL;
     slot->next = NULL;
@@ -177,7 +187,8 @@ static void on_tunnel_task(struct thread_task *task) /* Runs on the data thread.
     struct tunnel_task *request = container_of(task, struct tunnel_task, task);
     /* If this standby writes no journal, remove the previous standby's journal. That standby ran on this thread and has
      * finished writing. */
-    if (request->instance->state_dir == NULL && request->state_dir != NULL) journal_remove(request->state_dir, request->instance->pipeline_id);
+    if (request->instance->state_dir == NULL && request->state_dir != NULL)
+        journal_remove(request->state_dir, request->instance->pipeline_id);
     standby_link_accept(request->link, request->tunnel);
     free(request);
 }
@@ -191,14 +202,17 @@ static void on_tunnel(void *self, struct http_tunnel tunnel)
         return;
     }
     struct tunnel_task *task = mem_zalloc(sizeof *task);
-    *task = (struct tunnel_task){ .task.run = on_tunnel_task, .link = session->link, .tunnel = tunnel, .instance = session->instance,
-                                  .state_dir = session->slot->host->state_dir };
+    *task = (struct tunnel_task){.task.run = on_tunnel_task,
+                                 .link = session->link,
+                                 .tunnel = tunnel,
+                                 .instance = session->instance,
+                                 .state_dir = session->slot->host->state_dir};
     data_thread_post(session->instance->thread, &task->task);
 }
 static struct standby_session *standby_session_new(struct pipeline_slot *slot)
 {
     struct standby_session *session = mem_zalloc(sizeof *session);
-    *session = (struct standby_session){ .slot = slot, .instance = slot->next, .link = standby_link_new(slot->next) };
+    *session = (struct standby_session){.slot = slot, .instance = slot->next, .link = standby_link_new(slot->next)};
     session->instance->thread = slot->host->threads[slot->thread_index];
     session->instance->control = slot->host->mailbox;
     slot->tasks++;

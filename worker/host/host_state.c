@@ -27,18 +27,22 @@ static bool is_stateful(const struct pipeline_slot *slot)
 }
 static void log_state(const struct pipeline_slot *slot)
 {
-    log_event_at(slot->state == RUN_FAILED ? LOG_ERROR : LOG_INFO, EVENT_PIPELINE_STATE, "pipeline=%s%s%s id=%s epoch=%" PRIu64 " state=%s error=%s",
-                 slot->group, slot->group[0] == '\0' ? "" : "/", slot->name, slot->pipeline_id, slot->epoch, run_state_name(slot->state),
-                 log_quote(slot->error));
+    log_event_at(slot->state == RUN_FAILED ? LOG_ERROR : LOG_INFO, EVENT_PIPELINE_STATE,
+                 "pipeline=%s%s%s id=%s epoch=%" PRIu64 " state=%s error=%s", slot->group,
+                 slot->group[0] == '\0' ? "" : "/", slot->name, slot->pipeline_id, slot->epoch,
+                 run_state_name(slot->state), log_quote(slot->error));
 }
-void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char *error, const char *connector, bool needs_confirm)
+void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char *error, const char *connector,
+                    bool needs_confirm)
 {
     struct host *host = slot->host;
-    bool is_new_request = needs_confirm && !slot->needs_confirm, is_previous_running = slot->preflight != NULL && slot->instance != NULL;
+    bool is_new_request = needs_confirm && !slot->needs_confirm,
+         is_previous_running = slot->preflight != NULL && slot->instance != NULL;
     uint64_t sessions_lost = slot_sessions_lost(slot);
     slot->needs_confirm = needs_confirm;
     bool is_logged = slot->state == state && is_same_text(slot->error, error);
-    bool is_reported = is_logged && slot->sessions_lost == sessions_lost && slot->is_previous_running == is_previous_running;
+    bool is_reported =
+        is_logged && slot->sessions_lost == sessions_lost && slot->is_previous_running == is_previous_running;
     if (is_reported && !is_new_request && !slot->needs_report) return;
     slot->needs_report = false;
     slot->state = state;
@@ -47,16 +51,25 @@ void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char
     mem_replace(&slot->error, error);
     if (!is_logged) log_state(slot);
     if (host->is_closing || host->events.on_state == NULL) return;
-    struct run_report report = { .pipeline_id = slot->pipeline_id, .epoch = slot->epoch, .state = state, .error = slot->error, .connector = connector,
-                                 .sessions_lost = sessions_lost, .is_stateful = is_stateful(slot), .has_state = slot->has_state,
-                                 .state_lost = slot->state_lost,
-                                 .is_previous_running = is_previous_running, .standby = slot->standby, .standby_lost = slot->standby_lost };
+    struct run_report report = {.pipeline_id = slot->pipeline_id,
+                                .epoch = slot->epoch,
+                                .state = state,
+                                .error = slot->error,
+                                .connector = connector,
+                                .sessions_lost = sessions_lost,
+                                .is_stateful = is_stateful(slot),
+                                .has_state = slot->has_state,
+                                .state_lost = slot->state_lost,
+                                .is_previous_running = is_previous_running,
+                                .standby = slot->standby,
+                                .standby_lost = slot->standby_lost};
     host->events.on_state(host->events.self, &report, needs_confirm);
 }
 /* True if another worker may have taken the channel's session and no coordinator is available to confirm ownership. */
 static bool channel_may_be_taken_over(const struct host *host, const struct channel *channel)
 {
-    return channel->is_waiting && host->link == HOST_LINK_DOWN && channel->broker_status != REPORT_UNREACHABLE && channel->broker_status != REPORT_RECOVERED;
+    return channel->is_waiting && host->link == HOST_LINK_DOWN && channel->broker_status != REPORT_UNREACHABLE &&
+           channel->broker_status != REPORT_RECOVERED;
 }
 static enum run_state channel_state(const struct channel *channel)
 {
@@ -69,21 +82,23 @@ static enum run_state channel_state(const struct channel *channel)
 /* Returns the channel's error message, which is borrowed from the channel or from `scratch`. */
 static const char *channel_error(const struct host *host, const struct channel *channel, struct text_builder *scratch)
 {
-    if (!channel_may_be_taken_over(host, channel) || channel->broker_status != REPORT_TAKEN_OVER) return channel->last_error;
+    if (!channel_may_be_taken_over(host, channel) || channel->broker_status != REPORT_TAKEN_OVER)
+        return channel->last_error;
     text_builder_clear(scratch);
-    text_append_format(scratch, "%s; another worker may own the pipeline, so it waits for a coordinator with a leader", channel->last_error);
+    text_append_format(scratch, "%s; another worker may own the pipeline, so it waits for a coordinator with a leader",
+                       channel->last_error);
     return text_builder_cstr(scratch);
 }
 /* The worst channel determines the run state, in the order fenced, failed, starting, running. A retired channel counts
  * only until it has unsubscribed or failed. */
 void slot_refresh_state(struct pipeline_slot *slot)
 {
-    static const int ranks[] = { [RUN_RUNNING] = 0, [RUN_STARTING] = 1, [RUN_FAILED] = 2, [RUN_FENCED] = 3 };
+    static const int ranks[] = {[RUN_RUNNING] = 0, [RUN_STARTING] = 1, [RUN_FAILED] = 2, [RUN_FENCED] = 3};
     const struct instance *instance = slot->instance;
     enum run_state state = RUN_RUNNING;
     const char *error = NULL, *connector = NULL;
     bool is_waiting = false;
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) why = {0};
     if (slot->preflight != NULL) {
         slot_report_waiting(slot);
         return;
@@ -125,8 +140,10 @@ static void slot_try_reconnect(struct pipeline_slot *slot)
         is_waiting = true;
         is_unreachable |= host->link == HOST_LINK_DOWN && channel->broker_status == REPORT_UNREACHABLE;
     }
-    if (is_unreachable) instance_post(slot->instance, instance_await_brokers);
-    else if (is_waiting) slot_allow_reconnect(slot);
+    if (is_unreachable)
+        instance_post(slot->instance, instance_await_brokers);
+    else if (is_waiting)
+        slot_allow_reconnect(slot);
 }
 static bool slot_is_live(const struct pipeline_slot *slot)
 {
@@ -154,14 +171,14 @@ struct link_task { /* Defers reports, because on_state must not run inside host_
 static void on_link_task(struct thread_task *task)
 {
     struct link_task *link_task = container_of(task, struct link_task, task);
-    MAP_EACH(at, &link_task->host->slots) slot_refresh_state(at->value);
+    MAP_EACH (at, &link_task->host->slots) slot_refresh_state(at->value);
     free(link_task);
 }
 void host_set_link(struct host *host, enum host_link link)
 {
     if (host->link == link || host->is_closing) return;
     host->link = link;
-    MAP_EACH(at, &host->slots) {
+    MAP_EACH (at, &host->slots) {
         struct pipeline_slot *slot = at->value;
         if (link != HOST_LINK_UP) slot->needs_confirm = false;
         if (slot_is_live(slot)) slot_try_reconnect(slot);
@@ -176,9 +193,12 @@ void host_set_link(struct host *host, enum host_link link)
 /* Errors are warnings only in local runs. In a cluster, a coordinator warns once for all affected pipelines. */
 static void log_channel(const struct host *host, const struct channel *channel, const char *error)
 {
-    log_event_at(error == NULL ? LOG_DEBUG : host->is_local ? LOG_WARN : LOG_INFO, EVENT_CONNECTOR_STATE,
-                 "pipeline=%s connector=%s connected=%s error=%s", log_quote(channel->instance->label), channel->name,
-                 error == NULL ? "true" : "false", log_quote(error));
+    log_event_at(error == NULL    ? LOG_DEBUG
+                 : host->is_local ? LOG_WARN
+                                  : LOG_INFO,
+                 EVENT_CONNECTOR_STATE, "pipeline=%s connector=%s connected=%s error=%s",
+                 log_quote(channel->instance->label), channel->name, error == NULL ? "true" : "false",
+                 log_quote(error));
 }
 static void on_channel_report(struct pipeline_slot *slot, struct instance_report *report)
 {
@@ -193,7 +213,9 @@ static void on_channel_report(struct pipeline_slot *slot, struct instance_report
         channel->is_worker_independent = report->is_worker_independent;
         if (connection_end_was_up(report->end)) {
             channel->is_waiting = true;
-            channel->broker_status = report->end == CONNECTION_TAKEN_OVER ? REPORT_TAKEN_OVER : report->end == CONNECTION_LOST ? REPORT_UNREACHABLE : REPORT_DOWN;
+            channel->broker_status = report->end == CONNECTION_TAKEN_OVER ? REPORT_TAKEN_OVER
+                                     : report->end == CONNECTION_LOST     ? REPORT_UNREACHABLE
+                                                                          : REPORT_DOWN;
         }
         slot_try_reconnect(slot);
     }
@@ -211,7 +233,9 @@ static void on_broker_status(struct pipeline_slot *slot, const struct instance_r
 static void on_channel_slow(struct pipeline_slot *slot, struct instance_report *report)
 {
     struct channel *channel = &report->instance->channels[report->channel];
-    if (channel->last_error != NULL || channel->is_connected || slot->instance != report->instance || slot->is_instance_closing) return;
+    if (channel->last_error != NULL || channel->is_connected || slot->instance != report->instance ||
+        slot->is_instance_closing)
+        return;
     mem_replace(&channel->last_error, text_builder_cstr(&report->text));
     log_channel(slot->host, channel, channel->last_error);
     slot_refresh_state(slot);
@@ -220,7 +244,8 @@ static void on_drained(struct pipeline_slot *slot, const struct instance *instan
 {
     /* The successor that is being built will inherit the session. */
     bool has_successor = instance->epoch != slot->epoch;
-    if (slot->instance == instance && !has_successor && !slot->is_instance_closing && !slot->is_stopped) slot_drained(slot);
+    if (slot->instance == instance && !has_successor && !slot->is_instance_closing && !slot->is_stopped)
+        slot_drained(slot);
 }
 static void on_has_state(struct pipeline_slot *slot, const struct instance *instance)
 {

@@ -40,12 +40,15 @@ void slot_on_traced(struct pipeline_slot *slot, struct instance_report *report)
     *element = text_builder_take(&report->text);
 }
 
-static bool is_active(const struct trace *trace) { return trace != NULL && trace->until_ms > clock_monotonic_ms(); }
+static bool is_active(const struct trace *trace)
+{
+    return trace != NULL && trace->until_ms > clock_monotonic_ms();
+}
 
 static uint32_t count_traced(const struct host *host, uint32_t thread_index)
 {
     uint32_t count = 0;
-    MAP_EACH(item, &host->slots) {
+    MAP_EACH (item, &host->slots) {
         const struct pipeline_slot *slot = item->value;
         count += slot->thread_index == thread_index && is_active(slot->trace);
     }
@@ -83,9 +86,13 @@ static void put_outcomes(const struct trace *trace, struct json_writer *w)
 {
     const struct host_counts *c = &trace->counts;
     uint64_t stopped = trace->stopped < c->events_buffered ? trace->stopped : c->events_buffered;
-    uint64_t outcomes[OUTCOME_COUNT] = { [OUTCOME_EMITTED] = c->events_matched - c->events_buffered, [OUTCOME_SKIPPED] = c->events_unrouted, [OUTCOME_BUFFERED] = c->events_buffered - stopped,
-                              [OUTCOME_FILTERED] = c->events_filtered - c->events_of_others - c->events_unrouted + stopped,
-                              [OUTCOME_REJECTED] = c->events_dead_lettered, [OUTCOME_FAILED] = c->events_failed };
+    uint64_t outcomes[OUTCOME_COUNT] = {[OUTCOME_EMITTED] = c->events_matched - c->events_buffered,
+                                        [OUTCOME_SKIPPED] = c->events_unrouted,
+                                        [OUTCOME_BUFFERED] = c->events_buffered - stopped,
+                                        [OUTCOME_FILTERED] =
+                                            c->events_filtered - c->events_of_others - c->events_unrouted + stopped,
+                                        [OUTCOME_REJECTED] = c->events_dead_lettered,
+                                        [OUTCOME_FAILED] = c->events_failed};
     json_field_object(w, "outcomes");
     for (size_t i = 0; i < OUTCOME_COUNT; i++) json_field_u64(w, outcome_names[i], outcomes[i]);
     json_end_object(w);
@@ -122,7 +129,8 @@ int host_trace(struct host *host, const char *pipeline_id, struct host_trace_cur
     put_trace(slot->trace, after, w);
     return 0;
 }
-int host_trace_rest(const struct host *host, const char *pipeline_id, struct host_trace_cursor after, struct json_writer *w)
+int host_trace_rest(const struct host *host, const char *pipeline_id, struct host_trace_cursor after,
+                    struct json_writer *w)
 {
     const struct pipeline_slot *slot = host_slot(host, pipeline_id);
     if (slot == NULL || slot->ended_trace == NULL || slot->ended_trace->epoch != after.epoch) return ERR_NOT_FOUND;

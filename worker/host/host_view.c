@@ -4,7 +4,7 @@
 #include "common/base/mem.h"
 #include "worker/host/host_internal.h"
 
-static const char *const error_reasons[] = { "eval", "publish", "state" };
+static const char *const error_reasons[] = {"eval", "publish", "state"};
 
 /* ---- Status views ---- */
 static uint64_t stat_read(const _Atomic uint64_t *value)
@@ -16,7 +16,8 @@ static void channel_add_to(const struct channel *channel, struct host_connection
     uint64_t last_ms = stat_read(&channel->stats.last_message_wall_ms);
     out->is_connected &= channel->is_connected;
     if (out->last_error == NULL) out->last_error = channel->last_error;
-    if (out->unsupported_feature == NULL) out->unsupported_feature = atomic_load_explicit(&channel->unsupported_feature, memory_order_relaxed);
+    if (out->unsupported_feature == NULL)
+        out->unsupported_feature = atomic_load_explicit(&channel->unsupported_feature, memory_order_relaxed);
     if (last_ms > out->last_message_wall_ms) out->last_message_wall_ms = last_ms;
     out->messages_received += stat_read(&channel->stats.messages_received);
     out->inflight_messages += stat_read(&channel->stats.inflight_messages);
@@ -33,7 +34,8 @@ static bool channel_is_shown(const struct channel *channel)
 static struct host_connection_view channel_view(const struct channel *channel)
 {
     const struct instance *instance = channel->instance;
-    struct host_connection_view view = { .connector_name = channel->name, .connector_type = channel->class->type, .is_connected = true };
+    struct host_connection_view view = {
+        .connector_name = channel->name, .connector_type = channel->class->type, .is_connected = true};
     for (uint32_t i = channel->index; i < instance->channels_count; i++)
         if (instance->channels[i].first == channel->index) channel_add_to(&instance->channels[i], &view);
     return view;
@@ -42,22 +44,23 @@ static void slot_view(struct pipeline_slot *slot, struct host_view *out)
 {
     struct host *host = slot->host;
     struct instance *instance = slot->instance;
-    *out = (struct host_view){ .pipeline_id = slot->pipeline_id,
-                               .group = slot->group,
-                               .name = slot->name,
-                               .replica = slot->replica,
-                               .epoch = slot->epoch,
-                               .state = slot->state,
-                               .error = slot->error,
-                               .source = text_slice(slot->source, slot->source_bytes),
-                               .started_wall_ms = slot->started_wall_ms };
+    *out = (struct host_view){.pipeline_id = slot->pipeline_id,
+                              .group = slot->group,
+                              .name = slot->name,
+                              .replica = slot->replica,
+                              .epoch = slot->epoch,
+                              .state = slot->state,
+                              .error = slot->error,
+                              .source = text_slice(slot->source, slot->source_bytes),
+                              .started_wall_ms = slot->started_wall_ms};
     if (instance == NULL) return;
     if (instance->channels_count > host->views_capacity) {
         host->views_capacity = instance->channels_count;
         host->views = mem_realloc_array(host->views, host->views_capacity, sizeof *host->views);
     }
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (channel_is_shown(&instance->channels[i])) host->views[out->connections_count++] = channel_view(&instance->channels[i]);
+        if (channel_is_shown(&instance->channels[i]))
+            host->views[out->connections_count++] = channel_view(&instance->channels[i]);
     out->pipeline = instance->pipeline;
     out->streams_count = instance->program->streams_count;
     out->sessions_lost = instance_sessions_lost(instance);
@@ -71,7 +74,7 @@ static bool slot_is_shown(const struct pipeline_slot *slot)
 }
 void host_each(struct host *host, void (*fn)(void *arg, const struct host_view *view), void *arg)
 {
-    MAP_EACH(at, &host->slots) {
+    MAP_EACH (at, &host->slots) {
         struct host_view view;
         if (!slot_is_shown(at->value)) continue;
         slot_view(at->value, &view);
@@ -88,7 +91,7 @@ bool host_get(struct host *host, const char *pipeline_id, struct host_view *out)
 uint32_t host_running_count(const struct host *host)
 {
     uint32_t count = 0;
-    MAP_EACH(at, &host->slots) {
+    MAP_EACH (at, &host->slots) {
         const struct pipeline_slot *slot = at->value;
         if (!slot->is_stopped && slot->state == RUN_RUNNING) count++;
     }
@@ -106,7 +109,7 @@ void host_counts_add(struct host_counts *sum, const struct host_counts *counts)
 struct host_counts host_totals(struct host *host)
 {
     struct host_counts sum = host->ended, counts;
-    MAP_EACH(at, &host->slots) {
+    MAP_EACH (at, &host->slots) {
         struct pipeline_slot *slot = at->value;
         if (slot->instance == NULL) continue;
         instance_counts(slot->instance, &counts);
@@ -136,9 +139,10 @@ static const char *labels_with(struct series *s, const char *key, const char *va
     if (key != NULL) metric_labels(&s->labels, key, value);
     return text_builder_cstr(&s->labels);
 }
-static void series_init(struct series *s, struct metrics *metrics, const struct instance *instance, void (*visit)(struct metric *metric))
+static void series_init(struct series *s, struct metrics *metrics, const struct instance *instance,
+                        void (*visit)(struct metric *metric))
 {
-    *s = (struct series){ .metrics = metrics, .visit = visit };
+    *s = (struct series){.metrics = metrics, .visit = visit};
     metric_labels(&s->labels, "group", instance->group);
     metric_labels(&s->labels, "pipeline", instance->name);
     s->base_bytes = s->labels.length;
@@ -158,24 +162,31 @@ static void pipeline_series(struct series *s, struct slot_metrics *m)
     m->in = counter(s, "perun_pipeline_events_in_total", "Inputs received and injected");
     m->out = counter(s, "perun_pipeline_events_out_total", "Outputs passed to sinks");
     m->refused = counter(s, "perun_pipeline_outputs_refused_total", "Outputs that their sinks refused");
-    m->lost = counter(s, "perun_pipeline_lost_total", "Dropped inputs, plus outputs and dead letters that could not be delivered");
+    m->lost = counter(s, "perun_pipeline_lost_total",
+                      "Dropped inputs, plus outputs and dead letters that could not be delivered");
     m->filtered = counter(s, "perun_pipeline_events_filtered_total", "Inputs that caused no output");
-    m->late = counter(s, "perun_pipeline_events_late_total", "Late events dropped because they arrived after the watermark");
+    m->late =
+        counter(s, "perun_pipeline_events_late_total", "Late events dropped because they arrived after the watermark");
     m->in_flight = gauge(s, "perun_pipeline_events_in_flight", "Inputs received and not processed yet");
     m->unaccounted = gauge(s, "perun_pipeline_events_unaccounted",
                            "Inputs minus matched, filtered, dead-lettered, failed and in flight; must be 0");
-    m->gaps = counter(s, "perun_pipeline_input_gap_total", "Missing sequence numbers in streams with a sequence option");
-    m->restarts = counter(s, "perun_pipeline_input_restarts_total", "Restarts of the sequence numbers in streams with a sequence option");
-    m->unnumbered = counter(s, "perun_pipeline_input_unnumbered_total", "Inputs without a valid sequence number in streams with a sequence option");
+    m->gaps =
+        counter(s, "perun_pipeline_input_gap_total", "Missing sequence numbers in streams with a sequence option");
+    m->restarts = counter(s, "perun_pipeline_input_restarts_total",
+                          "Restarts of the sequence numbers in streams with a sequence option");
+    m->unnumbered = counter(s, "perun_pipeline_input_unnumbered_total",
+                            "Inputs without a valid sequence number in streams with a sequence option");
     m->last_event = gauge(s, "perun_pipeline_last_event_timestamp_seconds", "Time of the last input");
     for (size_t i = 0; i < ARRAY_COUNT(error_reasons); i++)
         m->errors[i] = visit_metric(s, metrics_counter(s->metrics, "perun_pipeline_errors_total", "Errors by reason",
-                                                labels_with(s, "reason", error_reasons[i])));
+                                                       labels_with(s, "reason", error_reasons[i])));
     for (size_t i = 0; i < HOST_DEAD_LETTERS; i++)
-        m->dead_letters[i] = visit_metric(s, metrics_counter(s->metrics, "perun_pipeline_dead_lettered_total", "Inputs that could not be decoded",
-                                                      labels_with(s, "reason", pipeline_reject_reasons[i])));
+        m->dead_letters[i] = visit_metric(s, metrics_counter(s->metrics, "perun_pipeline_dead_lettered_total",
+                                                             "Inputs that could not be decoded",
+                                                             labels_with(s, "reason", pipeline_reject_reasons[i])));
     m->processing = visit_metric(s, metrics_histogram(s->metrics, "perun_pipeline_processing_duration_seconds",
-                                               "Time from receiving an input to passing its outputs to the sink", labels_with(s, NULL, NULL), METRIC_BUCKETS_SHORT));
+                                                      "Time from receiving an input to passing its outputs to the sink",
+                                                      labels_with(s, NULL, NULL), METRIC_BUCKETS_SHORT));
 }
 static void state_series(struct series *s, struct slot_metrics *m, struct instance *instance)
 {
@@ -183,26 +194,37 @@ static void state_series(struct series *s, struct slot_metrics *m, struct instan
     if (!instance->is_stateful) return;
     m->in_sync = gauge(s, "perun_pipeline_standby_in_sync", "1 if a standby has the complete state of the pipeline");
     m->state_bytes = gauge(s, "perun_pipeline_state_bytes", "Size of the pipeline's operator state in bytes");
-    m->state_lost = counter(s, "perun_pipeline_state_lost_total", "1 if the pipeline lost state when it started on this worker");
-    own->diverged = counter(s, "perun_pipeline_state_diverged_total", "Standbys dropped because of diverging outputs or invalid acknowledgements");
-    own->log_bytes = counter(s, "perun_pipeline_log_bytes_total", "Bytes replicated to standbys, excluding initial snapshots");
-    own->outputs_repeated = counter(s, "perun_pipeline_outputs_repeated_total", "Outputs resent after a takeover because their delivery was unconfirmed");
-    own->ack_seconds = visit_metric(s, metrics_histogram(s->metrics, "perun_pipeline_standby_ack_seconds", "Time from sending records to the standby until it acknowledges them",
-                                                  labels_with(s, NULL, NULL), METRIC_BUCKETS_SHORT));
+    m->state_lost =
+        counter(s, "perun_pipeline_state_lost_total", "1 if the pipeline lost state when it started on this worker");
+    own->diverged = counter(s, "perun_pipeline_state_diverged_total",
+                            "Standbys dropped because of diverging outputs or invalid acknowledgements");
+    own->log_bytes =
+        counter(s, "perun_pipeline_log_bytes_total", "Bytes replicated to standbys, excluding initial snapshots");
+    own->outputs_repeated = counter(s, "perun_pipeline_outputs_repeated_total",
+                                    "Outputs resent after a takeover because their delivery was unconfirmed");
+    own->ack_seconds =
+        visit_metric(s, metrics_histogram(s->metrics, "perun_pipeline_standby_ack_seconds",
+                                          "Time from sending records to the standby until it acknowledges them",
+                                          labels_with(s, NULL, NULL), METRIC_BUCKETS_SHORT));
 }
 static void channel_series(struct series *s, const struct channel *channel, struct channel_metrics *m)
 {
     if (strcmp(channel->class->type, "mqtt") != 0 || !channel_is_shown(channel)) return;
     const char *labels = labels_with(s, "connector", channel->name);
-    m->connected = visit_metric(s, metrics_gauge(s->metrics, "perun_pipeline_mqtt_connected", "1 while connected and subscribed", labels));
-    m->inflight = visit_metric(s, metrics_gauge(s->metrics, "perun_pipeline_mqtt_inflight_messages", "Outputs sent and not acknowledged", labels));
-    m->reconnects = visit_metric(s, metrics_counter(s->metrics, "perun_pipeline_mqtt_reconnects_total", "Successful reconnects to the broker", labels));
+    m->connected = visit_metric(
+        s, metrics_gauge(s->metrics, "perun_pipeline_mqtt_connected", "1 while connected and subscribed", labels));
+    m->inflight = visit_metric(s, metrics_gauge(s->metrics, "perun_pipeline_mqtt_inflight_messages",
+                                                "Outputs sent and not acknowledged", labels));
+    m->reconnects = visit_metric(s, metrics_counter(s->metrics, "perun_pipeline_mqtt_reconnects_total",
+                                                    "Successful reconnects to the broker", labels));
     m->takeovers = visit_metric(s, metrics_counter(s->metrics, "perun_pipeline_mqtt_session_takeovers_total",
-                                            "Broker sessions taken over by another client", labels));
-    m->sessions_lost = visit_metric(s, metrics_counter(s->metrics, "perun_pipeline_mqtt_sessions_lost_total",
-                                                "Sessions that were missing at the broker when the pipeline reconnected", labels));
-    m->window_exceeded = visit_metric(s, metrics_counter(s->metrics, "perun_pipeline_mqtt_window_exceeded_total",
-                                                  "Inputs that the broker sent in excess of the client's Receive Maximum", labels));
+                                                   "Broker sessions taken over by another client", labels));
+    m->sessions_lost = visit_metric(
+        s, metrics_counter(s->metrics, "perun_pipeline_mqtt_sessions_lost_total",
+                           "Sessions that were missing at the broker when the pipeline reconnected", labels));
+    m->window_exceeded = visit_metric(
+        s, metrics_counter(s->metrics, "perun_pipeline_mqtt_window_exceeded_total",
+                           "Inputs that the broker sent in excess of the client's Receive Maximum", labels));
 }
 void slot_metrics_create(struct pipeline_slot *slot, struct instance *instance)
 {
@@ -215,7 +237,8 @@ void slot_metrics_create(struct pipeline_slot *slot, struct instance *instance)
     instance->processing_seconds = m->processing;
     m->channels_count = instance->channels_count;
     m->channels = mem_zalloc_array(instance->channels_count + 1, sizeof *m->channels);
-    for (uint32_t i = 0; i < instance->channels_count; i++) channel_series(&series, &instance->channels[i], &m->channels[i]);
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        channel_series(&series, &instance->channels[i], &m->channels[i]);
     text_builder_free(&series.labels);
 }
 void slot_metrics_drop(struct pipeline_slot *slot)
@@ -226,14 +249,15 @@ void slot_metrics_drop(struct pipeline_slot *slot)
     series_init(&series, slot->host->metrics, slot->instance, metric_release);
     pipeline_series(&series, m);
     state_series(&series, m, slot->instance);
-    for (uint32_t i = 0; i < m->channels_count; i++) channel_series(&series, &slot->instance->channels[i], &m->channels[i]);
+    for (uint32_t i = 0; i < m->channels_count; i++)
+        channel_series(&series, &slot->instance->channels[i], &m->channels[i]);
     text_builder_free(&series.labels);
     free(m->channels);
-    slot->metrics = (struct slot_metrics){ 0 };
+    slot->metrics = (struct slot_metrics){0};
 }
 static void export_counts(const struct slot_metrics *m, const struct host_counts *c)
 {
-    uint64_t errors[] = { c->errors_eval, c->errors_publish, c->errors_state };
+    uint64_t errors[] = {c->errors_eval, c->errors_publish, c->errors_state};
     metric_set(m->in, (double)c->events_in);
     metric_set(m->out, (double)c->events_out);
     metric_set(m->refused, (double)c->outputs_refused);
@@ -263,16 +287,17 @@ static void export_state(const struct pipeline_slot *slot)
 static const struct {
     const char *name, *help;
 } operator_series[] = {
-    { "perun_operator_events_in_total", "Events received by the operator" },
-    { "perun_operator_events_out_total", "Events emitted by the operator" },
-    { "perun_operator_partitions", "Partitions for which the operator has state" },
-    { "perun_operator_state_bytes", "Size of the operator's state in bytes" },
-    { "perun_operator_evicted_total", "State entries that the operator evicted at a state limit" },
-    { "perun_operator_late_total", "Late events received from the source" },
+    {"perun_operator_events_in_total", "Events received by the operator"},
+    {"perun_operator_events_out_total", "Events emitted by the operator"},
+    {"perun_operator_partitions", "Partitions for which the operator has state"},
+    {"perun_operator_state_bytes", "Size of the operator's state in bytes"},
+    {"perun_operator_evicted_total", "State entries that the operator evicted at a state limit"},
+    {"perun_operator_late_total", "Late events received from the source"},
 };
-static void export_operator(struct host *host, const struct instance *instance, const struct pipeline_operator *operator)
+static void export_operator(struct host *host, const struct instance *instance,
+                            const struct pipeline_operator *operator)
 {
-    OWNED(text_builder) labels = { 0 }, name = { 0 };
+    OWNED(text_builder) labels = {0}, name = {0};
     text_append_format(&name, "%.*s", TEXT_ARGS(operator->stream));
     metric_labels(&labels, "group", instance->group);
     metric_labels(&labels, "pipeline", instance->name);
@@ -281,30 +306,36 @@ static void export_operator(struct host *host, const struct instance *instance, 
     text_append_format(&name, "%u %s", operator->position, operator->name);
     metric_labels(&labels, "operator", text_builder_cstr(&name));
     for (size_t i = 0; i < ARRAY_COUNT(operator_series); i++) {
-        bool is_gauge = &operator->numbers[i] == &operator->partitions || &operator->numbers[i] == &operator->bytes;
-        struct metric *(*make)(struct metrics *, const char *, const char *, const char *) = is_gauge ? metrics_gauge : metrics_counter;
-        metric_set(make(host->metrics, operator_series[i].name, operator_series[i].help, text_builder_cstr(&labels)), (double)operator->numbers[i]);
+        bool is_gauge = &operator->numbers[i] == & operator->partitions || & operator->numbers[i] == & operator->bytes;
+        struct metric *(*make)(struct metrics *, const char *, const char *, const char *) =
+            is_gauge ? metrics_gauge : metrics_counter;
+        metric_set(make(host->metrics, operator_series[i].name, operator_series[i].help, text_builder_cstr(&labels)),
+                   (double)operator->numbers[i]);
     }
 }
 static void export_operators(struct host *host)
 {
     uint32_t count = 0;
     if (host->metrics == NULL) return;
-    for (size_t i = 0; i < ARRAY_COUNT(operator_series); i++) metrics_remove_named(host->metrics, operator_series[i].name);
-    MAP_EACH(at, &host->slots) {
+    for (size_t i = 0; i < ARRAY_COUNT(operator_series); i++)
+        metrics_remove_named(host->metrics, operator_series[i].name);
+    MAP_EACH (at, &host->slots) {
         struct pipeline_slot *slot = at->value;
         for (uint32_t i = 0; slot->instance != NULL && i < pipeline_operators_count(slot->instance->pipeline); i++) {
             if (count++ >= LIMIT_OPERATORS_SHOWN_MAX) continue;
-            struct pipeline_operator operator = pipeline_operator(slot->instance->pipeline, i);
+            struct pipeline_operator operator= pipeline_operator(slot->instance->pipeline, i);
             export_operator(host, slot->instance, &operator);
         }
     }
-    metric_set(metrics_gauge(host->metrics, "perun_worker_operators", "Operators that can filter or buffer events; only the first 1000 have per-operator metrics", ""), count);
+    metric_set(
+        metrics_gauge(host->metrics, "perun_worker_operators",
+                      "Operators that can filter or buffer events; only the first 1000 have per-operator metrics", ""),
+        count);
 }
 void host_collect_metrics(struct host *host)
 {
     export_operators(host);
-    MAP_EACH(at, &host->slots) {
+    MAP_EACH (at, &host->slots) {
         struct pipeline_slot *slot = at->value;
         const struct slot_metrics *m = &slot->metrics;
         struct host_counts counts;

@@ -1,6 +1,6 @@
-/* The record format for replication and journals (docs/internals/adr/0013). The log contains, in order, everything that changes
- * the engine's state. A standby acknowledges with the 8-byte count of the records that it has applied. The format uses
- * native byte order, so both ends must have the same architecture. This module does no I/O. */
+/* The record format for replication and journals (docs/internals/adr/0013). The log contains, in order, everything that
+ * changes the engine's state. A standby acknowledges with the 8-byte count of the records that it has applied. The
+ * format uses native byte order, so both ends must have the same architecture. This module does no I/O. */
 #pragma once
 
 #include <stdbool.h>

@@ -49,7 +49,8 @@ static void channel_report(struct channel *channel, enum report_kind kind, enum 
 {
     struct instance_report *report = mem_zalloc(sizeof *report);
     bool was_reached = kind == REPORT_DOWN && channel->connection != NULL && channel->connection->was_reached;
-    report->is_worker_independent = was_reached || end == CONNECTION_PUBLISH_REJECTED || (end == CONNECTION_CLOSED && channel->takeover.consecutive > 0);
+    report->is_worker_independent = was_reached || end == CONNECTION_PUBLISH_REJECTED ||
+                                    (end == CONNECTION_CLOSED && channel->takeover.consecutive > 0);
     report->kind = kind;
     report->channel = channel->index;
     report->end = end;
@@ -86,14 +87,16 @@ static void channel_check_slow(struct channel *channel, uint64_t now_ms)
 {
     if (channel->slow_at_ms == 0 || channel->slow_at_ms > now_ms) return;
     /* A session's backlog can arrive before the SUBACK. One message proves that the broker is reachable, so a later
-     * pause must not make the coordinator move the pipeline. The connector's response_timeout_ms still limits the wait. */
+     * pause must not make the coordinator move the pipeline. The connector's response_timeout_ms still limits the wait.
+     */
     uint64_t attempt_started_ms = channel->slow_at_ms - SLOW_MS;
     channel->slow_at_ms = 0;
     if (channel->phase == CHANNEL_SUBSCRIBING && channel->received_ns / 1000000u >= attempt_started_ms) return;
     if (channel->phase != CHANNEL_CONNECTING && channel->phase != CHANNEL_SUBSCRIBING) return;
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) why = {0};
     const char *address = channel->connection->address;
-    text_append_format(&why, "%s %s: no response", address == NULL ? "connector" : "broker", address == NULL ? channel->name : address);
+    text_append_format(&why, "%s %s: no response", address == NULL ? "connector" : "broker",
+                       address == NULL ? channel->name : address);
     channel_report(channel, REPORT_SLOW, CONNECTION_UNREACHABLE, text_builder_cstr(&why));
 }
 static void channel_close_retired(struct channel *channel, enum connection_close how);
@@ -110,8 +113,10 @@ static void on_timer(uv_timer_t *timer)
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel *channel = &instance->channels[i];
         bool is_due = channel->retry_at_ms != 0 && channel->retry_at_ms <= now_ms;
-        if (is_due && channel->is_retired && now_ms > channel->retired_until_ms) channel_close_retired(channel, CONNECTION_ABANDON);
-        else if (is_due) channel_request_connect(channel);
+        if (is_due && channel->is_retired && now_ms > channel->retired_until_ms)
+            channel_close_retired(channel, CONNECTION_ABANDON);
+        else if (is_due)
+            channel_request_connect(channel);
         channel_check_slow(channel, now_ms);
     }
     if (instance->rescale.until_ms != 0 && instance->rescale.until_ms <= now_ms) rescale_on_timeout(instance);
@@ -119,15 +124,18 @@ static void on_timer(uv_timer_t *timer)
 }
 void instance_arm_timer(struct instance *instance)
 {
-    uint64_t now_ms = uv_now(&instance->thread->loop), at_ms = instance->rescale.until_ms == 0 ? UINT64_MAX : instance->rescale.until_ms;
+    uint64_t now_ms = uv_now(&instance->thread->loop),
+             at_ms = instance->rescale.until_ms == 0 ? UINT64_MAX : instance->rescale.until_ms;
     if (instance->is_closing) return; /* The close uses the timer for its own timeout. */
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         const struct channel *channel = &instance->channels[i];
         if (channel->retry_at_ms != 0 && channel->retry_at_ms < at_ms) at_ms = channel->retry_at_ms;
         if (channel->slow_at_ms != 0 && channel->slow_at_ms < at_ms) at_ms = channel->slow_at_ms;
     }
-    if (at_ms == UINT64_MAX) (void)uv_timer_stop(&instance->timer);
-    else (void)uv_timer_start(&instance->timer, on_timer, timer_wait_ms(at_ms, now_ms), 0);
+    if (at_ms == UINT64_MAX)
+        (void)uv_timer_stop(&instance->timer);
+    else
+        (void)uv_timer_start(&instance->timer, on_timer, timer_wait_ms(at_ms, now_ms), 0);
 }
 /* Schedules a retry with exponential backoff. The delay is randomized between 50% and 100%, so that pipelines do not
  * retry in lockstep. */
@@ -141,8 +149,10 @@ static void channel_retry_later(struct channel *channel, uint32_t doublings, uin
 }
 static void channel_retry_failed(struct channel *channel, enum connection_end end)
 {
-    if (end == CONNECTION_REFUSED) channel_retry_later(channel, channel->failures, RETRY_REFUSED_FIRST_MS, RETRY_REFUSED_MAX_MS);
-    else channel_retry_later(channel, channel->failures, RETRY_FIRST_MS, RETRY_MAX_MS);
+    if (end == CONNECTION_REFUSED)
+        channel_retry_later(channel, channel->failures, RETRY_REFUSED_FIRST_MS, RETRY_REFUSED_MAX_MS);
+    else
+        channel_retry_later(channel, channel->failures, RETRY_FIRST_MS, RETRY_MAX_MS);
     channel->failures++;
 }
 static void on_breaker_allowed(struct breaker_member *member)
@@ -151,12 +161,14 @@ static void on_breaker_allowed(struct breaker_member *member)
 }
 static void on_breaker_probe(struct breaker_member *member, uint32_t doublings)
 {
-    channel_retry_later(container_of(member, struct channel, breaker), doublings, RETRY_FIRST_MS, RETRY_UNREACHABLE_MAX_MS);
+    channel_retry_later(container_of(member, struct channel, breaker), doublings, RETRY_FIRST_MS,
+                        RETRY_UNREACHABLE_MAX_MS);
 }
 static void on_breaker_check_liveness(struct breaker_member *member)
 {
     const struct channel *channel = container_of(member, struct channel, breaker);
-    if (channel->phase == CHANNEL_READY && channel->class->check_liveness != NULL) channel->class->check_liveness(channel->connection);
+    if (channel->phase == CHANNEL_READY && channel->class->check_liveness != NULL)
+        channel->class->check_liveness(channel->connection);
 }
 static void channel_stop_probe(struct channel *channel)
 {
@@ -189,20 +201,22 @@ void instance_allow_reconnect(struct instance *instance)
     if (instance->is_closing) return;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel *channel = &instance->channels[i];
-        if (!channel->may_connect && channel->phase == CHANNEL_DOWN && channel->connection != NULL) channel_reconnect(channel);
+        if (!channel->may_connect && channel->phase == CHANNEL_DOWN && channel->connection != NULL)
+            channel_reconnect(channel);
     }
 }
 
 /* ---- Session takeovers ---- */
 static struct takeover_others channel_others(const struct channel *channel)
 {
-    return (struct takeover_others){ .up = breaker_others_up(&channel->breaker), .losses = breaker_others_lost(&channel->breaker) };
+    return (struct takeover_others){.up = breaker_others_up(&channel->breaker),
+                                    .losses = breaker_others_lost(&channel->breaker)};
 }
 static void channel_log_takeover(struct channel *channel)
 {
     uint64_t times = atomic_fetch_add_explicit(&channel->takeovers, 1, memory_order_relaxed) + 1;
-    log_event(EVENT_SESSION_TAKEN_OVER, "pipeline=%s connector=%s client_id=%s times=%" PRIu64, log_quote(channel->instance->label), channel->name,
-              log_quote(channel->client_id), times);
+    log_event(EVENT_SESSION_TAKEN_OVER, "pipeline=%s connector=%s client_id=%s times=%" PRIu64,
+              log_quote(channel->instance->label), channel->name, log_quote(channel->client_id), times);
 }
 
 /* ---- Connection callbacks ---- */
@@ -233,30 +247,36 @@ static void channel_ready(struct channel *channel)
 /* Subscribes to the current filters and unsubscribes from those of earlier versions. */
 static void channel_subscribe(struct channel *channel)
 {
-    channel->is_unsubscribing = (channel->is_retired || channel->instance->is_draining) && channel->previous_filters_count > 0;
+    channel->is_unsubscribing =
+        (channel->is_retired || channel->instance->is_draining) && channel->previous_filters_count > 0;
     if (channel->filters_count + channel->previous_filters_count == 0) {
         channel_ready(channel);
         return;
     }
     channel->phase = CHANNEL_SUBSCRIBING;
-    channel->class->subscribe(channel->connection, &(struct connection_filters){ .subscription = channel->instance->partition_replicas,
-                                                                           .items = channel->filters, .count = channel->filters_count,
-                                                                           .previous = channel->previous_filters,
-                                                                           .previous_count = channel->previous_filters_count });
+    channel->class->subscribe(channel->connection,
+                              &(struct connection_filters){.subscription = channel->instance->partition_replicas,
+                                                           .items = channel->filters,
+                                                           .count = channel->filters_count,
+                                                           .previous = channel->previous_filters,
+                                                           .previous_count = channel->previous_filters_count});
 }
 /* Logs a missing broker session. The session may have expired, been lost in a broker restart, or remained at a previous
  * address. */
 static void channel_check_session(struct channel *channel, bool has_session)
 {
     if (channel->may_abandon_session && !has_session)
-        log_event(EVENT_SESSION_ABANDONED, "pipeline=%s connector=%s client_id=%s fix=%s", log_quote(channel->instance->label), channel->name,
-                  log_quote(channel->client_id), log_quote("to avoid losing messages, read from both brokers for a while before removing the old one"));
+        log_event(
+            EVENT_SESSION_ABANDONED, "pipeline=%s connector=%s client_id=%s fix=%s",
+            log_quote(channel->instance->label), channel->name, log_quote(channel->client_id),
+            log_quote("to avoid losing messages, read from both brokers for a while before removing the old one"));
     channel->may_abandon_session = false;
     if (has_session || !channel->has_session) return;
     channel->has_session = false;
     uint64_t times = atomic_fetch_add_explicit(&channel->sessions_lost, 1, memory_order_relaxed) + 1;
-    log_event(EVENT_SESSION_LOST, "pipeline=%s connector=%s client_id=%s times=%" PRIu64 " fix=%s", log_quote(channel->instance->label), channel->name,
-              log_quote(channel->client_id), times, log_quote("enable session persistence at the broker, and set a session expiry longer than any outage"));
+    log_event(EVENT_SESSION_LOST, "pipeline=%s connector=%s client_id=%s times=%" PRIu64 " fix=%s",
+              log_quote(channel->instance->label), channel->name, log_quote(channel->client_id), times,
+              log_quote("enable session persistence at the broker, and set a session expiry longer than any outage"));
 }
 static void channel_check_qos(struct channel *channel)
 {
@@ -265,7 +285,8 @@ static void channel_check_qos(struct channel *channel)
         if (channel->filters[i].qos > requested) requested = channel->filters[i].qos;
     if (requested <= granted || channel->has_logged_qos) return;
     channel->has_logged_qos = true;
-    log_event(EVENT_INPUT_DOWNGRADED, "pipeline=%s connector=%s requested=%u granted=%u", log_quote(channel->instance->label), channel->name, requested, granted);
+    log_event(EVENT_INPUT_DOWNGRADED, "pipeline=%s connector=%s requested=%u granted=%u",
+              log_quote(channel->instance->label), channel->name, requested, granted);
 }
 void channel_unmute(const struct channel *channel)
 {
@@ -288,7 +309,8 @@ static void on_connected(void *self, bool has_session)
         return;
     }
     struct takeover_others others = channel_others(channel);
-    if (takeover_on_up(&channel->takeover, &others, uv_now(&channel->instance->thread->loop))) channel_log_takeover(channel);
+    if (takeover_on_up(&channel->takeover, &others, uv_now(&channel->instance->thread->loop)))
+        channel_log_takeover(channel);
     breaker_on_response(&channel->breaker, true);
     if (channel->has_been_up) atomic_fetch_add_explicit(&channel->reconnects, 1, memory_order_relaxed);
     channel->has_been_up = true;
@@ -298,7 +320,7 @@ static void on_connected(void *self, bool has_session)
 static void channel_on_disconnect(struct channel *channel, enum connection_end end, const char *reason)
 {
     struct takeover_others others = channel_others(channel);
-    OWNED(text_builder) cause = { 0 };
+    OWNED(text_builder) cause = {0};
     channel->may_connect = false;
     channel_replicate_unreleased(channel);
     text_append_cstr(&cause, reason);
@@ -315,7 +337,8 @@ static void channel_on_disconnect(struct channel *channel, enum connection_end e
     }
     channel->is_awaiting_broker = false;
     channel_report(channel, REPORT_DOWN, end, text_builder_cstr(&cause));
-    if (end == CONNECTION_CLOSED || end == CONNECTION_GONE || end == CONNECTION_PUBLISH_REJECTED) channel_probe(channel);
+    if (end == CONNECTION_CLOSED || end == CONNECTION_GONE || end == CONNECTION_PUBLISH_REJECTED)
+        channel_probe(channel);
 }
 static void channel_failed(struct channel *channel, enum connection_end end, const char *reason)
 {
@@ -363,12 +386,12 @@ static void on_probe_result(void *self, const char *error)
 }
 bool channel_broker(struct mqtt_options *out, const struct channel *channel)
 {
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) why = {0};
     return strcmp(channel->class->type, "mqtt") == 0 && mqtt_options_read(out, &channel->params, &why) == 0;
 }
 static void channel_probe(struct channel *channel)
 {
-    struct mqtt_probe_target target = { .client_id = channel->client_id, .timeout_ms = PROBE_MS };
+    struct mqtt_probe_target target = {.client_id = channel->client_id, .timeout_ms = PROBE_MS};
     if (channel_broker(&target.broker, channel)) {
         channel->probe = mqtt_probe_open(&channel->instance->thread->loop, &target, on_probe_result, channel);
     } else {
@@ -382,7 +405,9 @@ void instance_await_brokers(struct instance *instance)
     if (instance->is_closing) return;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel *channel = &instance->channels[i];
-        if (channel->may_connect || channel->is_awaiting_broker || channel->phase != CHANNEL_DOWN || channel->connection == NULL) continue;
+        if (channel->may_connect || channel->is_awaiting_broker || channel->phase != CHANNEL_DOWN ||
+            channel->connection == NULL)
+            continue;
         channel->is_awaiting_broker = true;
         channel->recovered_ms = 0;
         channel_request_connect(channel);
@@ -397,8 +422,10 @@ static void on_ended(void *self, enum connection_end end, const char *reason)
     channel_drop_acks(channel);
     fence_on_ended(channel);
     breaker_on_disconnect(&channel->breaker);
-    if (connection_end_was_up(end)) channel_on_disconnect(channel, end, reason);
-    else channel_failed(channel, end, reason);
+    if (connection_end_was_up(end))
+        channel_on_disconnect(channel, end, reason);
+    else
+        channel_failed(channel, end, reason);
     if (end == CONNECTION_LOST || end == CONNECTION_GONE) breaker_on_timeout(&channel->breaker);
 }
 static void on_subscribed(void *self, int result, const char *reason)
@@ -474,10 +501,17 @@ static const struct connection_events channel_events = {
 static int channel_make_connection(struct channel *channel, struct text_builder *why)
 {
     struct instance *instance = channel->instance;
-    struct connection_options options = { .thread = instance->thread, .params = &channel->params, .client_id = channel->client_id,
-                                          .workdir = instance->workdir, .has_dead_letters = channel->outputs_dead_letter != NULL,
-                                          .is_stateful = instance->is_stateful, .has_several_sinks = instance->has_several_sinks,
-                                          .qos_2_sinks = channel->qos_2_sinks, .stats = &channel->stats, .events = &channel_events, .self = channel };
+    struct connection_options options = {.thread = instance->thread,
+                                         .params = &channel->params,
+                                         .client_id = channel->client_id,
+                                         .workdir = instance->workdir,
+                                         .has_dead_letters = channel->outputs_dead_letter != NULL,
+                                         .is_stateful = instance->is_stateful,
+                                         .has_several_sinks = instance->has_several_sinks,
+                                         .qos_2_sinks = channel->qos_2_sinks,
+                                         .stats = &channel->stats,
+                                         .events = &channel_events,
+                                         .self = channel};
     int rc = channel->class->open(&channel->connection, &options, why);
     instance->channels_open += rc == 0;
     return rc;
@@ -486,12 +520,14 @@ static void channel_open(struct channel *channel)
 {
     struct instance *instance = channel->instance;
     channel->retired_until_ms = uv_now(&instance->thread->loop) + RETIRED_SESSION_MS;
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) why = {0};
     text_append_format(&why, "connector %s: ", channel->name);
     channel->permit.on_granted = channel_connect;
     if (channel_make_connection(channel, &why) == 0) {
         channel->connection->unreleased_from = standby_unreleased_from(instance, channel->index);
-        channel->breaker = (struct breaker_member){ .on_allowed = on_breaker_allowed, .on_probe = on_breaker_probe, .on_check_liveness = on_breaker_check_liveness };
+        channel->breaker = (struct breaker_member){.on_allowed = on_breaker_allowed,
+                                                   .on_probe = on_breaker_probe,
+                                                   .on_check_liveness = on_breaker_check_liveness};
         breaker_join(&instance->thread->breakers, &channel->breaker, channel->connection->address);
         channel_request_connect(channel);
     } else {
@@ -510,7 +546,9 @@ void instance_open(struct instance *instance)
     if (instance->standby != NULL) standby_promote(instance);
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         const struct channel *channel = &instance->channels[i];
-        uint64_t first = channel->connection == NULL || channel->connection->outbox == NULL ? 0 : outbox_first_number(channel->connection->outbox);
+        uint64_t first = channel->connection == NULL || channel->connection->outbox == NULL
+                             ? 0
+                             : outbox_first_number(channel->connection->outbox);
         channel_release(channel, first > 0 ? first - 1 : channel->last_output_number);
     }
     pipeline_finish_import(instance->pipeline);
@@ -547,7 +585,8 @@ static void instance_log_undelivered(const struct instance *instance)
 {
     uint64_t dropped = instance_inputs_dropped(instance);
     if (dropped + instance->outputs_undelivered > 0)
-        log_event(EVENT_INFLIGHT_LOST, "pipeline=%s inputs=%" PRIu64 " outputs=%" PRIu64, log_quote(instance->label), dropped, instance->outputs_undelivered);
+        log_event(EVENT_INFLIGHT_LOST, "pipeline=%s inputs=%" PRIu64 " outputs=%" PRIu64, log_quote(instance->label),
+                  dropped, instance->outputs_undelivered);
 }
 /* True if a close has nothing left to wait for. The standby must acknowledge the final delivery records, or it would
  * publish those outputs again. */
@@ -582,7 +621,8 @@ static void instance_close_step(struct instance *instance)
         sources_open++;
         channel_close(&instance->channels[i], instance->how);
     }
-    for (uint32_t i = 0; sources_open == 0 && i < instance->channels_count; i++) channel_close(&instance->channels[i], instance->how);
+    for (uint32_t i = 0; sources_open == 0 && i < instance->channels_count; i++)
+        channel_close(&instance->channels[i], instance->how);
     if (instance->channels_open == 0 && !start_settling(instance)) instance_end(instance);
 }
 static void on_closed(void *self)
@@ -599,7 +639,7 @@ void instance_close(struct instance *instance, enum connection_close how)
     if (instance->is_closing) return;
     if (instance->fence.is_stale) instance->is_handed_over = false;
     /* Release the deferred outputs, because no successor will publish them. */
-    if (!instance->is_handed_over) instance_set_standby(instance, &(struct standby_config){ 0 });
+    if (!instance->is_handed_over) instance_set_standby(instance, &(struct standby_config){0});
     instance->is_closing = true;
     instance->how = fence_needs_check(&instance->fence) && how == CONNECTION_KEEP_SESSION ? CONNECTION_ABANDON : how;
     if (instance->primary != NULL) primary_flush(instance);

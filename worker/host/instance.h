@@ -66,7 +66,14 @@ struct instance_report {
 };
 
 /* ---- Channels ---- */
-enum channel_phase { CHANNEL_DOWN, CHANNEL_CONNECTING, CHANNEL_SUBSCRIBING, CHANNEL_READY, CHANNEL_CLOSING, CHANNEL_CLOSED };
+enum channel_phase {
+    CHANNEL_DOWN,
+    CHANNEL_CONNECTING,
+    CHANNEL_SUBSCRIBING,
+    CHANNEL_READY,
+    CHANNEL_CLOSING,
+    CHANNEL_CLOSED
+};
 
 struct channel { /* One connection of an instance. Connectors with the same connection parameters share a channel. */
     struct instance *instance;
@@ -251,7 +258,9 @@ struct instance {
     uint64_t last_sample_ms, samples_skipped;
     uint64_t last_gap_line_ms;
     uint64_t last_refusal_ms, refusals_skipped;
-    struct log_throttle { uint64_t at_ms, count; } limits_log, late_log, dropped_log; /* Rate limits for log messages. */
+    struct log_throttle {
+        uint64_t at_ms, count;
+    } limits_log, late_log, dropped_log; /* Rate limits for log messages. */
     uint64_t evicted; /* Entries that operators dropped at a state limit. */
     struct text_builder scratch;
     struct injection *injection; /* The injection in progress, which captures outputs. */
@@ -320,7 +329,8 @@ void instance_publish(struct instance *instance, uint32_t channel_index, struct 
 void channel_publish(struct channel *channel, const struct connection_publication *publication);
 void channel_release(const struct channel *channel, uint64_t number); /* Calls connection_class.release if available. */
 void instance_flush(struct instance *instance);
-void pending_output_write(struct bytes_buffer *out, const char *connector, const struct connection_publication *publication);
+void pending_output_write(struct bytes_buffer *out, const char *connector,
+                          const struct connection_publication *publication);
 bool pending_output_read(struct bytes *in, struct text *connector, struct connection_publication *out);
 /* Copies the previous instance's pending outputs. Returns false if they are malformed. */
 bool instance_load_pending_outputs(struct instance *instance, struct bytes pending_outputs);
@@ -332,11 +342,13 @@ void instance_schedule_due(struct instance *instance); /* Arms instance.due for 
 
 /* ---- Dead letters (dead_letter.c, data thread) ---- */
 /* Handles an undecodable input. `connector` is the index of its source connector. */
-void instance_dead_letter(struct instance *instance, uint32_t connector, struct text topic, const struct pipeline_result *result, uint64_t now_ms);
+void instance_dead_letter(struct instance *instance, uint32_t connector, struct text topic,
+                          const struct pipeline_result *result, uint64_t now_ms);
 void channel_on_refused(void *self, const struct connection_publication *publication, const char *reason);
 void channel_on_downgraded(void *self, struct text topic, const char *feature);
 void channel_log_refused(const struct channel *channel, struct text topic, const char *reason); /* Rate-limited. */
-void instance_send_dead_letters(struct instance *instance); /* Publishes the dead letters that channel_on_refused queued. */
+void instance_send_dead_letters(
+    struct instance *instance); /* Publishes the dead letters that channel_on_refused queued. */
 
 /* ---- Input acknowledgements (instance_acks.c, data thread) ---- */
 /* Acknowledges the current input as soon as its outputs on other channels are settled. Outputs on the same channel need

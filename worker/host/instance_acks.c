@@ -20,7 +20,9 @@ static bool has_outputs_elsewhere(const struct channel *channel)
 bool instance_is_other_channel_down(const struct instance *instance, const struct channel *channel)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (&instance->channels[i] != channel && !instance->channels[i].is_retired && instance->channels[i].phase != CHANNEL_READY) return true;
+        if (&instance->channels[i] != channel && !instance->channels[i].is_retired &&
+            instance->channels[i].phase != CHANNEL_READY)
+            return true;
     return false;
 }
 /* Defers an acknowledgement. The outputs of a duplicate are unknown, so it waits for all outputs published so far. */
@@ -29,7 +31,8 @@ static void channel_defer_ack(struct channel *channel, uint64_t ack, bool is_dup
     const struct instance *instance = channel->instance;
     bytes_buffer_append(&channel->waiting_acks, &ack, sizeof ack);
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        bool is_needed = i != channel->index && (is_duplicate || instance->channels[i].published_for == instance->cause);
+        bool is_needed =
+            i != channel->index && (is_duplicate || instance->channels[i].published_for == instance->cause);
         uint64_t needed = is_needed ? instance->channels[i].published : 0;
         bytes_buffer_append(&channel->waiting_acks, &needed, sizeof needed);
     }
@@ -37,16 +40,21 @@ static void channel_defer_ack(struct channel *channel, uint64_t ack, bool is_dup
 void channel_acknowledge(struct channel *channel, uint64_t ack)
 {
     bool may_ack_now = channel->waiting_acks.length == 0 || instance_is_other_channel_down(channel->instance, channel);
-    if (may_ack_now && !has_outputs_elsewhere(channel)) channel->class->ack(channel->connection, ack);
-    else channel_defer_ack(channel, ack, false);
+    if (may_ack_now && !has_outputs_elsewhere(channel))
+        channel->class->ack(channel->connection, ack);
+    else
+        channel_defer_ack(channel, ack, false);
 }
 void channel_acknowledge_duplicate(struct channel *channel, uint64_t ack)
 {
     const struct instance *instance = channel->instance;
     bool is_settled = channel->waiting_acks.length == 0;
-    for (uint32_t i = 0; i < instance->channels_count; i++) is_settled &= i == channel->index || instance->channels[i].settled == instance->channels[i].published;
-    if (is_settled) channel->class->ack(channel->connection, ack);
-    else channel_defer_ack(channel, ack, true);
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        is_settled &= i == channel->index || instance->channels[i].settled == instance->channels[i].published;
+    if (is_settled)
+        channel->class->ack(channel->connection, ack);
+    else
+        channel_defer_ack(channel, ack, true);
 }
 
 static uint64_t word_at(const uint8_t *words, size_t index)
@@ -89,14 +97,16 @@ static void channel_release_acks(struct channel *channel)
 void instance_release_acks(struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].waiting_acks.length > 0 && instance->channels[i].connection != NULL) channel_release_acks(&instance->channels[i]);
+        if (instance->channels[i].waiting_acks.length > 0 && instance->channels[i].connection != NULL)
+            channel_release_acks(&instance->channels[i]);
 }
 
 void instance_release_all_acks(struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel *channel = &instance->channels[i];
-        for (size_t at = 0; channel->connection != NULL && at < channel->waiting_acks.length; at += record_bytes(instance))
+        for (size_t at = 0; channel->connection != NULL && at < channel->waiting_acks.length;
+             at += record_bytes(instance))
             channel->class->ack(channel->connection, word_at(channel->waiting_acks.data + at, 0));
         if (channel->connection != NULL && channel->waiting_acks.length > 0) channel->class->flush(channel->connection);
         channel->waiting_acks.length = 0;
@@ -111,7 +121,8 @@ void channel_acks_wait_for(const struct channel *refusing, const struct channel 
         for (size_t at = 0; i != dead_letters->index && at < waiting->length; at += record_bytes(instance)) {
             uint8_t *record = waiting->data + at;
             if (word_at(record, 1 + refusing->index) <= refusing->settled) continue;
-            memcpy(record + (1 + dead_letters->index) * sizeof(uint64_t), &dead_letters->published, sizeof dead_letters->published);
+            memcpy(record + (1 + dead_letters->index) * sizeof(uint64_t), &dead_letters->published,
+                   sizeof dead_letters->published);
         }
     }
 }

@@ -42,25 +42,36 @@ static struct vpl_connector *vpl_connectors_of(const struct run_assignment *spec
         const struct connector_def *from = &spec->connectors[i];
         struct program_param *params = mem_zalloc_array(from->params_count + 1, sizeof *params);
         for (size_t k = 0; k < from->params_count; k++)
-            params[k] = (struct program_param){ .name = text_of(from->params[k].name), .value = text_of(from->params[k].value) };
-        connectors[i] = (struct vpl_connector){ .name = text_of(from->name), .kind = text_of(from->type), .params = params,
-                                                .params_count = (uint32_t)from->params_count };
+            params[k] =
+                (struct program_param){.name = text_of(from->params[k].name), .value = text_of(from->params[k].value)};
+        connectors[i] = (struct vpl_connector){.name = text_of(from->name),
+                                               .kind = text_of(from->type),
+                                               .params = params,
+                                               .params_count = (uint32_t)from->params_count};
     }
     return connectors;
 }
 static int make_program(struct build_context *build)
 {
     const struct run_assignment *spec = build->spec->spec;
-    OWNED(diag_list) diagnostics = { 0 };
+    OWNED(diag_list) diagnostics = {0};
     struct vpl_connector *connectors = vpl_connectors_of(spec);
-    struct vpl_options options = { .mode = build->spec->is_local ? VPL_RUN : VPL_DEPLOY, .connectors = connectors,
-                                   .connectors_count = spec->connectors_count, .files = build->spec->files, .was_accepted = !build->spec->is_local,
-                                   .has_clauses = true };
-    struct pipeline_options pipeline_options = { .on_output = instance_on_output, .self = build->instance,
-                                                 .partition_key = build->instance->partition_key, .replica = spec->replica, .replicas = build->instance->partition_replicas,
-                                                 .outputs_per_advance = OUTPUTS_AT_ONCE, .seed = rng_seed_from_system() };
+    struct vpl_options options = {.mode = build->spec->is_local ? VPL_RUN : VPL_DEPLOY,
+                                  .connectors = connectors,
+                                  .connectors_count = spec->connectors_count,
+                                  .files = build->spec->files,
+                                  .was_accepted = !build->spec->is_local,
+                                  .has_clauses = true};
+    struct pipeline_options pipeline_options = {.on_output = instance_on_output,
+                                                .self = build->instance,
+                                                .partition_key = build->instance->partition_key,
+                                                .replica = spec->replica,
+                                                .replicas = build->instance->partition_replicas,
+                                                .outputs_per_advance = OUTPUTS_AT_ONCE,
+                                                .seed = rng_seed_from_system()};
     int rc = vpl_compile(&build->instance->program, text_of(spec->source), &options, &diagnostics);
-    if (rc == 0) rc = pipeline_create(&build->instance->pipeline, build->instance->program, &pipeline_options, &diagnostics);
+    if (rc == 0)
+        rc = pipeline_create(&build->instance->pipeline, build->instance->program, &pipeline_options, &diagnostics);
     if (rc != 0) why_from_diagnostics(build->why, &diagnostics);
     build->instance->is_stateful = rc == 0 && pipeline_is_stateful(build->instance->pipeline);
     vpl_connectors_free(connectors, spec->connectors_count);
@@ -68,13 +79,15 @@ static int make_program(struct build_context *build)
 }
 
 /* ---- Connection classes ---- */
-static const struct connection_class *const classes[] = { &mqtt_native_class, &mqtt_paho_class, &http_class, &console_class, &file_class };
+static const struct connection_class *const classes[] = {&mqtt_native_class, &mqtt_paho_class, &http_class,
+                                                         &console_class, &file_class};
 
 /* Returns the matching class, or NULL. A NULL client selects the type's default class. */
 static const struct connection_class *class_find(struct text type, const char *client)
 {
     for (size_t i = 0; i < ARRAY_COUNT(classes); i++)
-        if (text_is(type, classes[i]->type) && (client == NULL || strcmp(client, classes[i]->client) == 0)) return classes[i];
+        if (text_is(type, classes[i]->type) && (client == NULL || strcmp(client, classes[i]->client) == 0))
+            return classes[i];
     return NULL;
 }
 /* Returns the list of connector types for error messages. */
@@ -100,49 +113,64 @@ static void channel_free(struct channel *channel)
 }
 /* Appends a channel and takes ownership of `params`. This reallocates the array, so it is allowed only before
  * instance_open. */
-static struct channel *channel_add(struct instance *instance, const struct connection_class *class, struct connector_params params, struct text name)
+static struct channel *channel_add(struct instance *instance, const struct connection_class *class,
+                                   struct connector_params params, struct text name)
 {
     char *copy = mem_strndup(name.data, name.length);
-    instance->channels = mem_realloc_array(instance->channels, instance->channels_count + 1, sizeof *instance->channels);
+    instance->channels =
+        mem_realloc_array(instance->channels, instance->channels_count + 1, sizeof *instance->channels);
     struct channel *channel = &instance->channels[instance->channels_count];
-    *channel = (struct channel){ .instance = instance, .index = instance->channels_count, .first = instance->channels_count, .class = class, .params = params,
-                           .name = copy, .may_connect = true };
+    *channel = (struct channel){.instance = instance,
+                                .index = instance->channels_count,
+                                .first = instance->channels_count,
+                                .class = class,
+                                .params = params,
+                                .name = copy,
+                                .may_connect = true};
     instance->channels_count++;
     return channel;
 }
 /* Finds a channel to share. Connectors share a channel if they differ only in per-topic parameters. */
-static uint32_t channel_find(const struct instance *instance, const struct connection_class *class, const struct connector_params *params)
+static uint32_t channel_find(const struct instance *instance, const struct connection_class *class,
+                             const struct connector_params *params)
 {
-    static const char *const topic_params[] = { PROGRAM_TOPIC_PARAMS, NULL };
+    static const char *const topic_params[] = {PROGRAM_TOPIC_PARAMS, NULL};
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].class == class && connector_params_equal(&instance->channels[i].params, params, topic_params)) return i;
+        if (instance->channels[i].class == class &&
+            connector_params_equal(&instance->channels[i].params, params, topic_params))
+            return i;
     return PROGRAM_NONE;
 }
-static int make_channel(struct build_context *build, struct text name, struct text type, const struct program_param *params, uint32_t params_count, uint32_t *out)
+static int make_channel(struct build_context *build, struct text name, struct text type,
+                        const struct program_param *params, uint32_t params_count, uint32_t *out)
 {
-    struct connector_params resolved = { 0 };
+    struct connector_params resolved = {0};
     int rc = 0;
     text_append_format(build->why, "connector %.*s: ", TEXT_ARGS(name));
     for (uint32_t i = 0; i < params_count && rc == 0; i++)
         rc = connector_params_add(&resolved, params[i].name, params[i].value, build->spec->secrets_dir, build->why);
     const struct connection_class *class = class_find(type, connector_param(&resolved, "client", NULL));
     if (rc == 0 && (class == NULL || (class->is_local_only && !build->spec->is_local))) {
-        text_append_format(build->why, "type %.*s is not supported here; known types: %s", TEXT_ARGS(type), class_types());
+        text_append_format(build->why, "type %.*s is not supported here; known types: %s", TEXT_ARGS(type),
+                           class_types());
         rc = ERR_UNSUPPORTED;
     }
     if (rc == 0) {
         text_builder_clear(build->why);
         *out = channel_find(build->instance, class, &resolved);
     }
-    if (rc == 0 && *out == PROGRAM_NONE) *out = channel_add(build->instance, class, resolved, name)->index;
-    else connector_params_free(&resolved);
+    if (rc == 0 && *out == PROGRAM_NONE)
+        *out = channel_add(build->instance, class, resolved, name)->index;
+    else
+        connector_params_free(&resolved);
     return rc;
 }
 static int make_channels(struct build_context *build)
 {
     struct instance *instance = build->instance;
     const struct program *program = instance->program;
-    instance->channel_of_connector = mem_zalloc_array(program->connectors_count + 1, sizeof *instance->channel_of_connector);
+    instance->channel_of_connector =
+        mem_zalloc_array(program->connectors_count + 1, sizeof *instance->channel_of_connector);
     for (uint32_t i = 0; i < program->connectors_count; i++) {
         const struct program_connector *c = &program->connectors[i];
         int rc = make_channel(build, c->name, c->kind, c->params, c->params_count, &instance->channel_of_connector[i]);
@@ -150,7 +178,8 @@ static int make_channels(struct build_context *build)
     }
     instance->terminal_channel = PROGRAM_NONE;
     for (uint32_t i = 0; build->spec->is_local && i < program->streams_count; i++)
-        if (program->streams[i].is_terminal) return make_channel(build, TEXT("stdout"), TEXT("console"), NULL, 0, &instance->terminal_channel);
+        if (program->streams[i].is_terminal)
+            return make_channel(build, TEXT("stdout"), TEXT("console"), NULL, 0, &instance->terminal_channel);
     return 0;
 }
 
@@ -160,25 +189,29 @@ static void count_sinks(struct instance *instance)
     uint32_t before = PROGRAM_NONE;
     for (uint32_t i = 0; i < program->streams_count; i++)
         for (uint32_t k = 0; k < program->streams[i].operators_count; k++) {
-            const struct program_operator *operator = &program->streams[i].operators[k];
+            const struct program_operator *operator= & program->streams[i].operators[k];
             if (operator->kind != OPERATOR_TO) continue;
             uint32_t first = instance->channel_of_connector[operator->sink.connector];
             instance->has_several_sinks |= before != PROGRAM_NONE && before != first;
             before = first;
-            if (operator->sink.qos < 2) continue;
-            for (uint32_t j = first; j < instance->channels_count; j++) instance->channels[j].qos_2_sinks += instance->channels[j].first == first;
+            if (operator->sink.qos<2) continue;
+            for (uint32_t j = first; j < instance->channels_count; j++)
+                instance->channels[j].qos_2_sinks += instance->channels[j].first == first;
         }
 }
 
 /* ---- Subscriptions ---- */
 /* Appends the $share prefix if needed. Replicas without a partition key use a shared subscription, whose name is based
  * on the instance name without the "#replica" suffix. */
-static void append_share(struct text_builder *filter, bool is_one_of_many, const struct run_assignment *spec, struct text share)
+static void append_share(struct text_builder *filter, bool is_one_of_many, const struct run_assignment *spec,
+                         struct text share)
 {
     const char *number = strrchr(spec->name, '#');
     int length = (int)(number == NULL ? strlen(spec->name) : (size_t)(number - spec->name));
-    if (share.length > 0) text_append_format(filter, "$share/%.*s/", TEXT_ARGS(share));
-    else if (is_one_of_many) text_append_format(filter, "$share/perun-%s-%.*s/", spec->group, length, spec->name);
+    if (share.length > 0)
+        text_append_format(filter, "$share/%.*s/", TEXT_ARGS(share));
+    else if (is_one_of_many)
+        text_append_format(filter, "$share/perun-%s-%.*s/", spec->group, length, spec->name);
 }
 static bool overlaps(const struct program_subscription *all, const uint32_t *channels, uint32_t index, uint32_t channel)
 {
@@ -189,7 +222,8 @@ static bool overlaps(const struct program_subscription *all, const uint32_t *cha
 /* Chooses a channel for a subscription. Overlapping filters need separate connections. If a message matches several
  * filters, a broker may send one copy or one per filter, without always identifying the filter (MQTT 3.1.1 and 5,
  * section 3.3.4). Returns PROGRAM_NONE if too many connections would be needed. */
-static uint32_t channel_for(struct instance *instance, const struct program_subscription *all, const uint32_t *channels, uint32_t index)
+static uint32_t channel_for(struct instance *instance, const struct program_subscription *all, const uint32_t *channels,
+                            uint32_t index)
 {
     uint32_t first = instance->channel_of_connector[all[index].connector], count = 0;
     for (uint32_t i = first; i < instance->channels_count; i++) {
@@ -199,7 +233,8 @@ static uint32_t channel_for(struct instance *instance, const struct program_subs
     }
     if (count >= LIMIT_OVERLAPPING_FILTERS_MAX) return PROGRAM_NONE;
     const struct channel *like = &instance->channels[first];
-    struct channel *channel = channel_add(instance, like->class, connector_params_copy(&like->params), text_of(like->name));
+    struct channel *channel =
+        channel_add(instance, like->class, connector_params_copy(&like->params), text_of(like->name));
     channel->first = first;
     return channel->index;
 }
@@ -211,10 +246,12 @@ static int make_filters(struct build_context *build)
     uint32_t *channels = instance->channel_of_subscription = mem_zalloc_array(count + 1, sizeof *channels);
     int rc = 0;
     for (uint32_t i = 0; i < count && rc == 0; i++) {
-        struct text_builder filter = { 0 };
+        struct text_builder filter = {0};
         channels[i] = channel_for(instance, all, channels, i);
         if (channels[i] == PROGRAM_NONE) {
-            text_append_format(build->why, "topic filter \"%.*s\" overlaps with %u others, and each needs its own connection; replace some of them with one wider filter",
+            text_append_format(build->why,
+                               "topic filter \"%.*s\" overlaps with %u others, and each needs its own connection; "
+                               "replace some of them with one wider filter",
                                TEXT_ARGS(all[i].filter), LIMIT_OVERLAPPING_FILTERS_MAX);
             rc = ERR_TOO_BIG;
             continue;
@@ -228,7 +265,8 @@ static int make_filters(struct build_context *build)
         append_share(&filter, instance->is_load_balanced, build->spec->spec, all[i].share);
         text_append(&filter, all[i].filter);
         channel->filters = mem_realloc_array(channel->filters, channel->filters_count + 1, sizeof *channel->filters);
-        channel->filters[channel->filters_count++] = (struct connection_filter){ .filter = text_builder_take(&filter), .qos = all[i].qos };
+        channel->filters[channel->filters_count++] =
+            (struct connection_filter){.filter = text_builder_take(&filter), .qos = all[i].qos};
         pipeline_set_route(instance->pipeline, i, channels[i], channel->first);
     }
     return rc;
@@ -252,15 +290,16 @@ static uint32_t hash_of(struct text_builder *text)
 }
 static struct session_key session_key_of(const struct channel *channel)
 {
-    OWNED(mqtt_options) options = { 0 };
-    struct text_builder address = { 0 }, broker = { 0 }, filters = { 0 };
-    if (channel->filters_count == 0) return (struct session_key){ 0 };
+    OWNED(mqtt_options) options = {0};
+    struct text_builder address = {0}, broker = {0}, filters = {0};
+    if (channel->filters_count == 0) return (struct session_key){0};
     if (mqtt_options_read(&options, &channel->params, &broker) == 0) {
         text_append_cstr(&address, options.address);
         text_append_format(&broker, "%s %s", options.address, options.username == NULL ? "" : options.username);
     }
-    for (uint32_t i = 0; i < channel->filters_count; i++) text_append_format(&filters, "%s ", channel->filters[i].filter);
-    return (struct session_key){ hash_of(&address), hash_of(&broker), hash_of(&filters) };
+    for (uint32_t i = 0; i < channel->filters_count; i++)
+        text_append_format(&filters, "%s ", channel->filters[i].filter);
+    return (struct session_key){hash_of(&address), hash_of(&broker), hash_of(&filters)};
 }
 static void append_session(struct text_builder *id, const struct session_key *keys, uint32_t count, uint32_t index)
 {
@@ -277,7 +316,7 @@ static void append_session(struct text_builder *id, const struct session_key *ke
 }
 static bool has_persistent_session(const struct channel *channel)
 {
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) why = {0};
     bool is_clean = false, has_acknowledged = false;
     for (uint32_t i = 0; i < channel->filters_count; i++) has_acknowledged |= channel->filters[i].qos > 0;
     bool is_known = connector_param_bool(&channel->params, "clean", false, &is_clean, &why) == 0;
@@ -288,16 +327,19 @@ static void make_sessions(const struct build_context *build)
     struct instance *instance = build->instance;
     struct session_key *keys = mem_zalloc_array(instance->channels_count + 1, sizeof *keys);
     uint32_t sources = 0;
-    for (uint32_t i = 0; i < instance->channels_count; i++) sources |= (keys[i] = session_key_of(&instance->channels[i])).broker;
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        sources |= (keys[i] = session_key_of(&instance->channels[i])).broker;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel *channel = &instance->channels[i];
-        struct text_builder id = { 0 };
+        struct text_builder id = {0};
         const char *prefix = connector_param(&channel->params, "client_id", NULL);
         bool is_given = prefix != NULL && build->spec->is_local;
         text_append_cstr(&id, prefix == NULL ? "perun" : prefix);
         if (!is_given) text_append_format(&id, "-%s", build->spec->spec->pipeline_id);
-        if (keys[i].broker != 0) append_session(&id, keys, instance->channels_count, i);
-        else if (!is_given || sources != 0 || i > 0) text_append_format(&id, "-to-%s", channel->name);
+        if (keys[i].broker != 0)
+            append_session(&id, keys, instance->channels_count, i);
+        else if (!is_given || sources != 0 || i > 0)
+            text_append_format(&id, "-to-%s", channel->name);
         channel->client_id = text_builder_take(&id);
         channel->address = keys[i].address;
         channel->origin = channel->broker = keys[i].broker;
@@ -316,7 +358,8 @@ static void set_origins(struct instance *instance)
 uint64_t instance_sessions_lost(const struct instance *instance)
 {
     uint64_t sum = 0;
-    for (uint32_t i = 0; i < instance->channels_count; i++) sum += atomic_load_explicit(&instance->channels[i].sessions_lost, memory_order_relaxed);
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        sum += atomic_load_explicit(&instance->channels[i].sessions_lost, memory_order_relaxed);
     return sum;
 }
 
@@ -326,7 +369,8 @@ static void channel_add_previous_filter(struct channel *channel, const char *fil
         if (strcmp(channel->filters[i].filter, filter) == 0) return;
     for (uint32_t i = 0; i < channel->previous_filters_count; i++)
         if (strcmp(channel->previous_filters[i], filter) == 0) return;
-    channel->previous_filters = mem_realloc_array(channel->previous_filters, channel->previous_filters_count + 1, sizeof *channel->previous_filters);
+    channel->previous_filters = mem_realloc_array(channel->previous_filters, channel->previous_filters_count + 1,
+                                                  sizeof *channel->previous_filters);
     channel->previous_filters[channel->previous_filters_count++] = mem_strdup(filter);
 }
 void channel_retire_filters(struct channel *channel)
@@ -346,8 +390,10 @@ void channel_retire_filters(struct channel *channel)
 static struct channel *channel_with_session(struct instance *instance, const struct channel *before)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].class->is_source && strcmp(instance->channels[i].client_id, before->client_id) == 0) return &instance->channels[i];
-    struct channel *channel = channel_add(instance, before->class, connector_params_copy(&before->params), text_of(before->name));
+        if (instance->channels[i].class->is_source && strcmp(instance->channels[i].client_id, before->client_id) == 0)
+            return &instance->channels[i];
+    struct channel *channel =
+        channel_add(instance, before->class, connector_params_copy(&before->params), text_of(before->name));
     channel->client_id = mem_strdup(before->client_id);
     channel->address = before->address;
     channel->broker = before->broker;
@@ -358,7 +404,8 @@ static struct channel *channel_with_session(struct instance *instance, const str
 static struct text without_share(const char *filter)
 {
     struct text rest = text_of(filter), share;
-    if (text_starts_with(rest, "$share/") && text_cut(text_slice(rest.data + 7, rest.length - 7), '/', &share, &rest)) return rest;
+    if (text_starts_with(rest, "$share/") && text_cut(text_slice(rest.data + 7, rest.length - 7), '/', &share, &rest))
+        return rest;
     return text_of(filter);
 }
 /* Routes the messages that the session of `channel` queued for the filters of `from` to the identical current
@@ -370,14 +417,16 @@ static void inherit_queued(struct instance *next, const struct channel *channel,
         for (uint32_t i = 0; i < successor->filters_count; i++)
             for (uint32_t j = 0; j < from->filters_count; j++)
                 if (from->filters[j].qos > 0 && strcmp(successor->filters[i].filter, from->filters[j].filter) == 0)
-                    pipeline_set_previous_route(next->pipeline, k, without_share(successor->filters[i].filter), channel->index);
+                    pipeline_set_previous_route(next->pipeline, k, without_share(successor->filters[i].filter),
+                                                channel->index);
     }
 }
 /* Returns the first source channel with this broker, or else the first with this name, or NULL. */
 static const struct channel *find_source(const struct instance *instance, uint32_t broker, const char *name)
 {
     const struct channel *named = NULL;
-    for (const struct channel *channel = instance->channels, *end = channel + instance->channels_count; channel < end; channel++) {
+    for (const struct channel *channel = instance->channels, *end = channel + instance->channels_count; channel < end;
+         channel++) {
         if (channel->filters_count == 0) continue;
         if (channel->broker == broker) return channel;
         if (named == NULL && strcmp(channel->name, name) == 0) named = channel;
@@ -386,17 +435,22 @@ static const struct channel *find_source(const struct instance *instance, uint32
 }
 static const struct channel *source_of(const struct instance *instance, const struct program_input *input)
 {
-    return input->kind == PROGRAM_INPUT_FROM ? &instance->channels[instance->channel_of_connector[input->from.connector]] : NULL;
+    return input->kind == PROGRAM_INPUT_FROM
+               ? &instance->channels[instance->channel_of_connector[input->from.connector]]
+               : NULL;
 }
 /* Finds a stream input that previously read from the broker `origin` and returns its new channel, or NULL. */
-static const struct channel *find_replacement_source(const struct instance *next, const struct instance *before, uint32_t origin)
+static const struct channel *find_replacement_source(const struct instance *next, const struct instance *before,
+                                                     uint32_t origin)
 {
     const struct program *old = before->program, *program = next->program;
     for (const struct program_stream *was = old->streams; was < old->streams + old->streams_count; was++)
         for (uint32_t i = 0; i < was->inputs_count; i++) {
             const struct channel *read = source_of(before, &was->inputs[i]);
-            const struct program_stream *stream = read == NULL || read->broker != origin ? NULL : program_stream_find(program, was->name);
-            if (stream != NULL && i < stream->inputs_count && source_of(next, &stream->inputs[i]) != NULL) return source_of(next, &stream->inputs[i]);
+            const struct program_stream *stream =
+                read == NULL || read->broker != origin ? NULL : program_stream_find(program, was->name);
+            if (stream != NULL && i < stream->inputs_count && source_of(next, &stream->inputs[i]) != NULL)
+                return source_of(next, &stream->inputs[i]);
         }
     return NULL;
 }
@@ -410,8 +464,11 @@ static uint32_t origin_of(const struct instance *next, const struct instance *be
     const struct channel *owner = find_source(before, from->origin, from->name);
     const struct channel *successor = find_source(next, from->origin, owner == NULL ? from->name : owner->name);
     if (successor == NULL) successor = find_replacement_source(next, before, from->origin);
-    for (const struct channel *channel = next->channels, *end = channel + next->channels_count; successor == NULL && channel < end; channel++)
-        if (channel->filters_count > 0 && channel->address == from->address && find_source(before, channel->broker, channel->name) == NULL) successor = channel;
+    for (const struct channel *channel = next->channels, *end = channel + next->channels_count;
+         successor == NULL && channel < end; channel++)
+        if (channel->filters_count > 0 && channel->address == from->address &&
+            find_source(before, channel->broker, channel->name) == NULL)
+            successor = channel;
     return successor == NULL ? from->origin : successor->broker;
 }
 void instance_inherit(struct instance *next, const struct instance *before, uint64_t sessions_reported)
@@ -429,8 +486,10 @@ void instance_inherit(struct instance *next, const struct instance *before, uint
         channel->has_session |= is_same_session;
         channel->may_abandon_session |= from->may_abandon_session || (from->has_session && !is_same_session);
         if (is_same_session) inherit_queued(next, channel, from);
-        for (uint32_t i = 0; i < from->filters_count; i++) channel_add_previous_filter(channel, from->filters[i].filter);
-        for (uint32_t i = 0; i < from->previous_filters_count; i++) channel_add_previous_filter(channel, from->previous_filters[i]);
+        for (uint32_t i = 0; i < from->filters_count; i++)
+            channel_add_previous_filter(channel, from->filters[i].filter);
+        for (uint32_t i = 0; i < from->previous_filters_count; i++)
+            channel_add_previous_filter(channel, from->previous_filters[i]);
     }
     set_origins(next);
 }
@@ -455,7 +514,8 @@ static int make_group_dead_letter(struct build_context *build, uint32_t *channel
     for (size_t i = 0; i < spec->connectors_count; i++) {
         if (strcmp(spec->connectors[i].name, spec->dead_letter.connector) != 0) continue;
         struct vpl_connector *connectors = vpl_connectors_of(spec);
-        int rc = make_channel(build, connectors[i].name, connectors[i].kind, connectors[i].params, connectors[i].params_count, channel);
+        int rc = make_channel(build, connectors[i].name, connectors[i].kind, connectors[i].params,
+                              connectors[i].params_count, channel);
         vpl_connectors_free(connectors, spec->connectors_count);
         return rc;
     }
@@ -505,7 +565,8 @@ static int make_dead_letters(struct build_context *build)
             target->topic = mem_strndup(topic.data, topic.length);
         }
     }
-    for (uint32_t i = 0; i < instance->channels_count; i++) instance->channels[i].outputs_dead_letter = outputs_dead_letter(instance, i);
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        instance->channels[i].outputs_dead_letter = outputs_dead_letter(instance, i);
     return 0;
 }
 
@@ -513,7 +574,7 @@ static int make_dead_letters(struct build_context *build)
 static void make_identity(struct instance *instance, const struct instance_spec *from)
 {
     const struct run_assignment *spec = from->spec;
-    struct text_builder label = { 0 };
+    struct text_builder label = {0};
     instance->pipeline_id = mem_strdup(spec->pipeline_id);
     instance->group = mem_strdup(spec->group);
     instance->name = mem_strdup(spec->name);
@@ -541,11 +602,12 @@ static void configure_journal(struct instance *instance, const struct instance_s
 }
 /* Builds an instance for a program that cannot use a rescale barrier. Its replicas switch one at a time, and their
  * state is reset. */
-static int create_without_rescale(struct instance **out, const struct instance_spec *spec, const char *reason, struct text_builder *why)
+static int create_without_rescale(struct instance **out, const struct instance_spec *spec, const char *reason,
+                                  struct text_builder *why)
 {
     struct run_assignment assignment = *spec->spec;
     struct instance_spec plain = *spec;
-    assignment.barrier = (struct run_barrier){ 0 };
+    assignment.barrier = (struct run_barrier){0};
     plain.spec = &assignment;
     int rc = instance_create(out, &plain, why);
     if (rc == 0 && spec->spec->barrier.phase == RUN_BARRIER_PENDING) (*out)->rescale.skip_reason = reason;
@@ -554,7 +616,7 @@ static int create_without_rescale(struct instance **out, const struct instance_s
 int instance_create(struct instance **out, const struct instance_spec *spec, struct text_builder *why)
 {
     struct instance *instance = mem_zalloc(sizeof *instance);
-    struct build_context build_context = { .instance = instance, .spec = spec, .why = why };
+    struct build_context build_context = {.instance = instance, .spec = spec, .why = why};
     make_identity(instance, spec);
     int rc = make_program(&build_context);
     if (rc == 0) rc = make_channels(&build_context);

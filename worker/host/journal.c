@@ -13,7 +13,7 @@
 #include "worker/host/standby.h"
 #include "worker/host/fork_snapshot.h"
 
-#define JOURNAL_MAGIC UINT64_C(0x324c4e4a4e555250)       /* "PRUNJNL2" */
+#define JOURNAL_MAGIC UINT64_C(0x324c4e4a4e555250) /* "PRUNJNL2" */
 /* The journal is compacted at this size, provided that it is at least four times as large as its snapshot. */
 #define COMPACT_BYTES (64u << 20)
 #define SYNC_MS 1000u
@@ -39,7 +39,7 @@ struct journal_file { /* A snapshot file that is written on the thread pool. */
     uint64_t bytes;
     char directory[];
 };
-static const struct block end_marker = { .crc = 0x21444e45 }; /* Marks a cleanly closed journal. */
+static const struct block end_marker = {.crc = 0x21444e45}; /* Marks a cleanly closed journal. */
 struct journal {
     struct instance *instance;
     struct fork_snapshot *snapshot; /* The forked snapshot for a compaction in progress, or NULL. */
@@ -75,13 +75,13 @@ static uint64_t flags_of(const struct instance *instance)
 }
 static struct head head_of(const struct instance *instance)
 {
-    struct head head = { .magic = JOURNAL_MAGIC, .epoch = instance->epoch, .flags = flags_of(instance) };
+    struct head head = {.magic = JOURNAL_MAGIC, .epoch = instance->epoch, .flags = flags_of(instance)};
     read_boot(head.boot);
     return head;
 }
 static void begin_block(struct journal *j)
 {
-    if (j->out.length == 0) bytes_buffer_append(&j->out, &(struct block){ 0 }, sizeof(struct block));
+    if (j->out.length == 0) bytes_buffer_append(&j->out, &(struct block){0}, sizeof(struct block));
 }
 static void on_sync_timer(uv_timer_t *timer);
 
@@ -95,7 +95,7 @@ static bool sync_written(struct journal *j, int fd)
 }
 static bool write_block(struct journal *j, int fd)
 {
-    struct block block = { .length = (uint32_t)(j->out.length - sizeof block) };
+    struct block block = {.length = (uint32_t)(j->out.length - sizeof block)};
     block.crc = bytes_crc32c(0, j->out.data + sizeof block, block.length);
     memcpy(j->out.data, &block, sizeof block);
     if (j->is_after_fork) bytes_buffer_append(&j->tail, j->out.data, j->out.length);
@@ -117,8 +117,9 @@ static void drop_snapshot(struct journal *j)
 static void on_write_error(struct journal *j)
 {
     drop_snapshot(j);
-    log_event(EVENT_JOURNAL_FAILED, "pipeline=%s directory=%s cause=%s fix=%s", log_quote(j->instance->label), log_quote(j->instance->state_dir),
-              log_quote(strerror(errno)), log_quote("free disk space or repair the disk; the write is retried every minute"));
+    log_event(EVENT_JOURNAL_FAILED, "pipeline=%s directory=%s cause=%s fix=%s", log_quote(j->instance->label),
+              log_quote(j->instance->state_dir), log_quote(strerror(errno)),
+              log_quote("free disk space or repair the disk; the write is retried every minute"));
     journal_remove(j->instance->state_dir, j->instance->pipeline_id);
     if (j->fd >= 0) (void)close(j->fd);
     j->fd = -1;
@@ -129,7 +130,7 @@ static void on_write_error(struct journal *j)
 /* Atomically replaces the journal with a complete new file. */
 static bool replace_with(const struct instance *instance, const struct text_builder *new_file)
 {
-    OWNED(text_builder) path = { 0 };
+    OWNED(text_builder) path = {0};
     path_of(&path, instance->state_dir, instance->pipeline_id, "");
     return rename(text_builder_cstr(new_file), text_builder_cstr(&path)) == 0 &&
            (!instance->is_state_synced || file_sync_parent_directory(text_builder_cstr(&path)));
@@ -137,7 +138,7 @@ static bool replace_with(const struct instance *instance, const struct text_buil
 static bool rewrite(struct journal *j)
 {
     const struct instance *instance = j->instance;
-    OWNED(text_builder) new_file = { 0 };
+    OWNED(text_builder) new_file = {0};
     struct head head = head_of(instance);
     path_of(&new_file, instance->state_dir, instance->pipeline_id, ".new");
     int fd = open(text_builder_cstr(&new_file), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
@@ -156,10 +157,11 @@ static bool rewrite(struct journal *j)
 static void store(void *target, struct bytes bytes)
 {
     struct journal_file *new_file = target;
-    struct block block = { .length = (uint32_t)bytes.length, .crc = bytes_crc32c(0, bytes.data, bytes.length) };
+    struct block block = {.length = (uint32_t)bytes.length, .crc = bytes_crc32c(0, bytes.data, bytes.length)};
     new_file->fd = open(new_file->directory, O_TMPFILE | O_WRONLY | O_CLOEXEC, 0600);
     new_file->bytes = sizeof block + bytes.length;
-    bool is_written = new_file->fd >= 0 && file_write(new_file->fd, &new_file->head, sizeof new_file->head) && file_write(new_file->fd, &block, sizeof block) &&
+    bool is_written = new_file->fd >= 0 && file_write(new_file->fd, &new_file->head, sizeof new_file->head) &&
+                      file_write(new_file->fd, &block, sizeof block) &&
                       file_write(new_file->fd, bytes.data, bytes.length) && fdatasync(new_file->fd) == 0;
     if (new_file->fd >= 0 && !is_written) (void)close(new_file->fd);
     if (!is_written) new_file->fd = -1;
@@ -168,14 +170,14 @@ static struct journal_file *file_new(const struct instance *instance)
 {
     size_t length = strlen(instance->state_dir);
     struct journal_file *file = mem_zalloc(sizeof *file + length + 1);
-    *file = (struct journal_file){ .fd = -1, .head = head_of(instance) };
+    *file = (struct journal_file){.fd = -1, .head = head_of(instance)};
     memcpy(file->directory, instance->state_dir, length + 1);
     return file;
 }
 struct journal_file *journal_file_write(const struct instance *instance)
 {
     if (instance->state_dir == NULL) return NULL;
-    OWNED(bytes_buffer) state = { 0 };
+    OWNED(bytes_buffer) state = {0};
     struct journal_file *file = file_new(instance);
     instance_write_snapshot(instance, &state);
     store(file, bytes_buffer_view(&state));
@@ -192,17 +194,19 @@ static void drop_new_file(void *target)
 }
 static bool replace_with_unnamed(const struct journal *j, int fd)
 {
-    OWNED(text_builder) new_file = { 0 };
+    OWNED(text_builder) new_file = {0};
     char from[32];
     path_of(&new_file, j->instance->state_dir, j->instance->pipeline_id, ".new");
     (void)snprintf(from, sizeof from, "/proc/self/fd/%d", fd);
     (void)unlink(text_builder_cstr(&new_file));
-    return linkat(AT_FDCWD, from, AT_FDCWD, text_builder_cstr(&new_file), AT_SYMLINK_FOLLOW) == 0 && replace_with(j->instance, &new_file);
+    return linkat(AT_FDCWD, from, AT_FDCWD, text_builder_cstr(&new_file), AT_SYMLINK_FOLLOW) == 0 &&
+           replace_with(j->instance, &new_file);
 }
 /* Appends the blocks written since the snapshot and makes the new file the journal. */
 static bool adopt(struct journal *j, struct journal_file *new_file)
 {
-    if (new_file->fd < 0 || !file_write(new_file->fd, j->tail.data, j->tail.length) || !sync_written(j, new_file->fd) || !replace_with_unnamed(j, new_file->fd))
+    if (new_file->fd < 0 || !file_write(new_file->fd, j->tail.data, j->tail.length) || !sync_written(j, new_file->fd) ||
+        !replace_with_unnamed(j, new_file->fd))
         return false;
     if (j->fd >= 0) (void)close(j->fd);
     j->fd = new_file->fd;
@@ -223,7 +227,9 @@ static bool rewrite_in_background(struct journal *j)
 {
     if (j->snapshot != NULL || j->has_fork_failed) return j->snapshot != NULL;
     struct journal_file *new_file = file_new(j->instance);
-    j->snapshot = fork_snapshot_begin(j->instance, &(struct fork_snapshot_events){ .self = j, .done = on_stored, .store = store, .drop = drop_new_file, .target = new_file });
+    j->snapshot = fork_snapshot_begin(
+        j->instance, &(struct fork_snapshot_events){
+                         .self = j, .done = on_stored, .store = store, .drop = drop_new_file, .target = new_file});
     j->new_file = new_file;
     if (j->snapshot == NULL) free(new_file);
     return j->snapshot != NULL;
@@ -259,7 +265,8 @@ static void on_sync_timer(uv_timer_t *timer)
 static void update_flags(struct journal *j)
 {
     uint64_t flags = flags_of(j->instance); /* Clear the standby flag after a takeover. */
-    if (j->fd >= 0 && pwrite(j->fd, &flags, sizeof flags, offsetof(struct head, flags)) != sizeof flags) on_write_error(j);
+    if (j->fd >= 0 && pwrite(j->fd, &flags, sizeof flags, offsetof(struct head, flags)) != sizeof flags)
+        on_write_error(j);
 }
 void journal_open(struct instance *instance)
 {
@@ -323,14 +330,14 @@ void journal_close(struct instance *instance)
 /* ---- Reading ---- */
 void journal_remove(const char *state_dir, const char *pipeline_id)
 {
-    OWNED(text_builder) path = { 0 };
+    OWNED(text_builder) path = {0};
     path_of(&path, state_dir, pipeline_id, "");
     (void)unlink(text_builder_cstr(&path));
 }
 void journal_mark_handed_over(const char *state_dir, const char *pipeline_id, uint64_t to_epoch)
 {
     struct head head;
-    OWNED(text_builder) path = { 0 };
+    OWNED(text_builder) path = {0};
     path_of(&path, state_dir, pipeline_id, "");
     int fd = open(text_builder_cstr(&path), O_RDWR | O_CLOEXEC);
     bool is_ok = fd >= 0 && pread(fd, &head, sizeof head, 0) == sizeof head;
@@ -353,7 +360,9 @@ static bool read_block(FILE *file, struct bytes_buffer *content, enum ending *en
     if (fread(&block, sizeof block, 1, file) != 1) return false;
     /* A power failure can leave zeros at the end of the file. */
     bool is_zeroed = block.length == 0 && block.crc == 0;
-    *ending = memcmp(&block, &end_marker, sizeof block) == 0 ? ENDING_CLOSED : is_zeroed ? ENDING_TRUNCATED : ENDING_DAMAGED;
+    *ending = memcmp(&block, &end_marker, sizeof block) == 0 ? ENDING_CLOSED
+              : is_zeroed                                    ? ENDING_TRUNCATED
+                                                             : ENDING_DAMAGED;
     if (block.length == 0 || block.length > LIMIT_STATE_SERIALIZED_BYTES_MAX + COMPACT_BYTES) return false;
     content->length = fread(bytes_buffer_reserve(content, block.length), 1, block.length, file);
     if (content->length != block.length) *ending = ENDING_TRUNCATED;
@@ -361,10 +370,11 @@ static bool read_block(FILE *file, struct bytes_buffer *content, enum ending *en
 }
 static int read_blocks(FILE *file, struct instance *instance, enum ending *ending, struct text_builder *why)
 {
-    OWNED(bytes_buffer) content = { 0 };
+    OWNED(bytes_buffer) content = {0};
     uint64_t applied = 0;
     int rc = 0;
-    while (rc == 0 && read_block(file, &content, ending)) rc = standby_apply(instance, bytes_buffer_view(&content), &applied, why);
+    while (rc == 0 && read_block(file, &content, ending))
+        rc = standby_apply(instance, bytes_buffer_view(&content), &applied, why);
     if (applied > 0) return 0;
     if (rc == 0) text_append_cstr(why, "the journal is damaged");
     return ERR_CORRUPT;
@@ -374,11 +384,13 @@ int journal_read(struct instance *instance, const char *state_dir, uint64_t epoc
     struct head head;
     char boot[BOOT_BYTES];
     enum ending ending = ENDING_TRUNCATED;
-    OWNED(text_builder) path = { 0 };
+    OWNED(text_builder) path = {0};
     path_of(&path, state_dir, instance->pipeline_id, "");
     FILE *file = fopen(text_builder_cstr(&path), "rbe");
     if (file == NULL) return ERR_NOT_FOUND;
-    int rc = fread(&head, sizeof head, 1, file) != 1 || head.magic != JOURNAL_MAGIC || head.epoch < epoch ? ERR_NOT_FOUND : 0;
+    int rc = fread(&head, sizeof head, 1, file) != 1 || head.magic != JOURNAL_MAGIC || head.epoch < epoch
+                 ? ERR_NOT_FOUND
+                 : 0;
     if (rc == 0 && (head.flags & WRITTEN_BY_STANDBY) != 0 && head.epoch != epoch) rc = ERR_NOT_FOUND;
     if (rc == 0) {
         standby_start(instance);
@@ -387,10 +399,14 @@ int journal_read(struct instance *instance, const char *state_dir, uint64_t epoc
     (void)fclose(file);
     read_boot(boot);
     if (rc == 0 && why->length == 0 && (head.flags & HANDED_OVER) != 0)
-        text_append_cstr(why, "resumed from the state before an interrupted migration; any inputs that the target processed are missing");
+        text_append_cstr(
+            why,
+            "resumed from the state before an interrupted migration; any inputs that the target processed are missing");
     if (rc != 0 || why->length > 0 || ending == ENDING_CLOSED) return rc;
     bool is_complete = (head.flags & SYNCED) != 0 && ending == ENDING_TRUNCATED;
-    if (memcmp(boot, head.boot, sizeof boot) != 0 && !is_complete) text_append_cstr(why, "the machine restarted; up to 1 s of inputs may be missing");
-    else if (ending == ENDING_DAMAGED) text_append_cstr(why, "the journal is damaged; the inputs after the damaged block are missing");
+    if (memcmp(boot, head.boot, sizeof boot) != 0 && !is_complete)
+        text_append_cstr(why, "the machine restarted; up to 1 s of inputs may be missing");
+    else if (ending == ENDING_DAMAGED)
+        text_append_cstr(why, "the journal is damaged; the inputs after the damaged block are missing");
     return rc;
 }

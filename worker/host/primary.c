@@ -36,7 +36,8 @@ enum replication_phase {
     REPLICATION_COPYING, /* The standby is loading the snapshot and the records after it. */
     REPLICATION_JOINING, /* Outputs are deferred, but the standby is not yet eligible for takeover. */
     REPLICATION_IN_SYNC, /* The standby was reported as in sync and may take over at any time. */
-    REPLICATION_LOST, /* The standby may have taken over. Outputs stay deferred until the standby is removed or fenced. */
+    REPLICATION_LOST, /* The standby may have taken over. Outputs stay deferred until the standby is removed or fenced.
+                       */
 };
 struct primary {
     struct instance *instance;
@@ -74,7 +75,14 @@ struct primary {
     uint32_t deferred_count;
     bool was_full, is_refusal_logged;
 };
-enum deferred_kind { DEFERRED_OUTPUT, DEFERRED_RELEASE, DEFERRED_ACK, DEFERRED_DUPLICATE_ACK, DEFERRED_RESPONSE, DEFERRED_CONNECTION };
+enum deferred_kind {
+    DEFERRED_OUTPUT,
+    DEFERRED_RELEASE,
+    DEFERRED_ACK,
+    DEFERRED_DUPLICATE_ACK,
+    DEFERRED_RESPONSE,
+    DEFERRED_CONNECTION
+};
 struct deferred {
     uint64_t after; /* The action runs when the standby has acknowledged this many records. */
     uint64_t cause; /* Value of instance.cause when the action was deferred. */
@@ -103,7 +111,8 @@ bool primary_has_unacked(const struct instance *instance)
 bool primary_has_capacity(const struct instance *instance)
 {
     struct primary *p = instance->primary;
-    bool is_full = p->deferred.length - p->deferred_from >= DEFERRED_BYTES_MAX || p->deferred_count >= DEFERRED_COUNT_MAX;
+    bool is_full =
+        p->deferred.length - p->deferred_from >= DEFERRED_BYTES_MAX || p->deferred_count >= DEFERRED_COUNT_MAX;
     p->was_full |= is_full;
     return !is_full;
 }
@@ -116,18 +125,26 @@ static void defer(struct primary *p, struct deferred deferred, const struct conn
     bytes_buffer_append(&p->deferred, publication->payload.data, deferred.payload_bytes);
     p->deferred_count++;
     p->batched_acks += deferred.kind == DEFERRED_ACK;
-    p->is_urgent |= deferred.kind == DEFERRED_RELEASE ? p->instance->channels[deferred.channel].qos_2_sinks > 0 : deferred.kind != DEFERRED_ACK;
+    p->is_urgent |= deferred.kind == DEFERRED_RELEASE ? p->instance->channels[deferred.channel].qos_2_sinks > 0
+                                                      : deferred.kind != DEFERRED_ACK;
 }
 void primary_defer_output(const struct channel *channel, const struct connection_publication *publication)
 {
-    defer(channel->instance->primary, (struct deferred){ .kind = DEFERRED_OUTPUT, .channel = channel->index, .topic_bytes = (uint32_t)publication->topic.length,
-                                                 .payload_bytes = (uint32_t)publication->payload.length, .ack = publication->number,
-                                                 .qos = publication->qos,
-                                                 .retain = publication->retain }, publication);
+    defer(channel->instance->primary,
+          (struct deferred){.kind = DEFERRED_OUTPUT,
+                            .channel = channel->index,
+                            .topic_bytes = (uint32_t)publication->topic.length,
+                            .payload_bytes = (uint32_t)publication->payload.length,
+                            .ack = publication->number,
+                            .qos = publication->qos,
+                            .retain = publication->retain},
+          publication);
 }
 void primary_defer_release(const struct channel *channel, uint64_t number)
 {
-    defer(channel->instance->primary, (struct deferred){ .kind = DEFERRED_RELEASE, .channel = channel->index, .ack = number }, &(struct connection_publication){ 0 });
+    defer(channel->instance->primary,
+          (struct deferred){.kind = DEFERRED_RELEASE, .channel = channel->index, .ack = number},
+          &(struct connection_publication){0});
 }
 void primary_defer_ack(struct channel *channel, uint64_t ack, bool is_duplicate)
 {
@@ -137,44 +154,54 @@ void primary_defer_ack(struct channel *channel, uint64_t ack, bool is_duplicate)
         channel_acknowledge_duplicate(channel, ack);
         return;
     }
-    defer(channel->instance->primary, (struct deferred){ .kind = is_duplicate ? DEFERRED_DUPLICATE_ACK : DEFERRED_ACK, .channel = channel->index, .ack = ack },
-         &(struct connection_publication){ 0 });
+    defer(channel->instance->primary,
+          (struct deferred){
+              .kind = is_duplicate ? DEFERRED_DUPLICATE_ACK : DEFERRED_ACK, .channel = channel->index, .ack = ack},
+          &(struct connection_publication){0});
 }
 void primary_defer_response(struct instance *instance, struct thread_task *response)
 {
-    defer(instance->primary, (struct deferred){ .kind = DEFERRED_RESPONSE, .response = response }, &(struct connection_publication){ 0 });
+    defer(instance->primary, (struct deferred){.kind = DEFERRED_RESPONSE, .response = response},
+          &(struct connection_publication){0});
     primary_flush(instance);
 }
 void primary_on_connected(struct channel *channel)
 {
     bool must_ping = primary_is_deferring(channel->instance);
-    channel->connection->is_muted = (must_ping || fence_needs_check(&channel->instance->fence)) && channel->class->resume != NULL;
+    channel->connection->is_muted =
+        (must_ping || fence_needs_check(&channel->instance->fence)) && channel->class->resume != NULL;
     channel->connections++;
     if (!channel->connection->is_muted || !must_ping) return;
     struct primary *p = channel->instance->primary;
     if (p->phase == REPLICATION_LOST) (void)uv_timer_start(&p->timer, on_lost_timer, LOST_CHECK_MS, LOST_CHECK_MS);
-    primary_replicate(channel->instance, &(struct input_record){ .kind = INPUT_PING });
-    defer(p, (struct deferred){ .kind = DEFERRED_CONNECTION, .channel = channel->index, .ack = channel->connections }, &(struct connection_publication){ 0 });
+    primary_replicate(channel->instance, &(struct input_record){.kind = INPUT_PING});
+    defer(p, (struct deferred){.kind = DEFERRED_CONNECTION, .channel = channel->index, .ack = channel->connections},
+          &(struct connection_publication){0});
     primary_flush(channel->instance);
 }
 static void unmute(const struct channel *channel, uint64_t connections)
 {
     if (channel->connections == connections && !fence_needs_check(&channel->instance->fence)) channel_unmute(channel);
 }
-static bool deferred_at(const struct primary *p, size_t at, struct deferred *deferred, struct connection_publication *out, size_t *bytes)
+static bool deferred_at(const struct primary *p, size_t at, struct deferred *deferred,
+                        struct connection_publication *out, size_t *bytes)
 {
     struct bytes rest = bytes_of(p->deferred.data + at, p->deferred.length - at), topic, payload;
-    if (!bytes_take(&rest, deferred, sizeof *deferred) || !bytes_cut(&rest, deferred->topic_bytes, &topic) || !bytes_cut(&rest, deferred->payload_bytes, &payload))
+    if (!bytes_take(&rest, deferred, sizeof *deferred) || !bytes_cut(&rest, deferred->topic_bytes, &topic) ||
+        !bytes_cut(&rest, deferred->payload_bytes, &payload))
         return false;
-    *out = (struct connection_publication){ text_slice((const char *)topic.data, topic.length), payload, deferred->qos, deferred->retain, deferred->ack };
+    *out = (struct connection_publication){text_slice((const char *)topic.data, topic.length), payload, deferred->qos,
+                                           deferred->retain, deferred->ack};
     *bytes = sizeof *deferred + topic.length + payload.length;
     return true;
 }
-static bool next_deferred(const struct primary *p, struct deferred *deferred, struct connection_publication *out, size_t *bytes)
+static bool next_deferred(const struct primary *p, struct deferred *deferred, struct connection_publication *out,
+                          size_t *bytes)
 {
     return deferred_at(p, p->deferred_from, deferred, out, bytes);
 }
-void primary_each_deferred(const struct channel *channel, void (*fn)(void *arg, const struct connection_publication *publication), void *arg)
+void primary_each_deferred(const struct channel *channel,
+                           void (*fn)(void *arg, const struct connection_publication *publication), void *arg)
 {
     const struct primary *p = channel->instance->primary;
     struct deferred deferred;
@@ -183,7 +210,8 @@ void primary_each_deferred(const struct channel *channel, void (*fn)(void *arg, 
     for (size_t at = p->deferred_from; deferred_at(p, at, &deferred, &publication, &bytes); at += bytes)
         if (deferred.kind == DEFERRED_OUTPUT && deferred.channel == channel->index) fn(arg, &publication);
 }
-static void run_deferred(struct instance *instance, const struct deferred *deferred, const struct connection_publication *publication)
+static void run_deferred(struct instance *instance, const struct deferred *deferred,
+                         const struct connection_publication *publication)
 {
     struct channel *channel = &instance->channels[deferred->channel];
     uint64_t cause = instance->cause;
@@ -246,7 +274,7 @@ void primary_replicate_hash(struct instance *instance)
     struct primary *p = instance->primary;
     if (p->hash == instance->outputs_hash || !is_replicating(p)) return;
     p->hash = instance->outputs_hash;
-    primary_replicate(instance, &(struct input_record){ .kind = INPUT_HASH, .number = p->hash });
+    primary_replicate(instance, &(struct input_record){.kind = INPUT_HASH, .number = p->hash});
 }
 
 /* ---- Closing the link ---- */
@@ -282,7 +310,7 @@ void primary_on_fence_clear(struct instance *instance)
 {
     struct primary *p = instance->primary;
     if (p->phase != REPLICATION_IN_SYNC || p->fence_announced_at != 0) return;
-    primary_replicate(instance, &(struct input_record){ .kind = INPUT_FENCE, .number = fence_initial_unchecked() });
+    primary_replicate(instance, &(struct input_record){.kind = INPUT_FENCE, .number = fence_initial_unchecked()});
     p->fence_announced_at = p->sent;
     p->is_urgent = true;
     primary_flush(instance);
@@ -290,12 +318,15 @@ void primary_on_fence_clear(struct instance *instance)
 static void prepare_fence(struct primary *p)
 {
     if (!p->may_fence || p->phase != REPLICATION_IN_SYNC) return;
-    if (p->instance->fence.is_clear) primary_on_fence_clear(p->instance);
-    else fence_clear(p->instance);
+    if (p->instance->fence.is_clear)
+        primary_on_fence_clear(p->instance);
+    else
+        fence_clear(p->instance);
 }
 static bool set_fence(struct primary *p)
 {
-    p->is_fencing = p->phase == REPLICATION_LOST && p->fence_announced_at != 0 && p->acked >= p->fence_announced_at && fence_set(p->instance);
+    p->is_fencing = p->phase == REPLICATION_LOST && p->fence_announced_at != 0 && p->acked >= p->fence_announced_at &&
+                    fence_set(p->instance);
     return p->is_fencing;
 }
 void primary_on_fenced(struct instance *instance)
@@ -323,12 +354,14 @@ static void on_retry_timer(uv_timer_t *timer)
 }
 static void log_standby_event(const struct primary *p, enum event event, const char *why)
 {
-    log_event(event, "pipeline=%s standby_epoch=%" PRIu64 " cause=%s", log_quote(p->instance->label), p->epoch, log_quote(why));
+    log_event(event, "pipeline=%s standby_epoch=%" PRIu64 " cause=%s", log_quote(p->instance->label), p->epoch,
+              log_quote(why));
 }
 static void fail_link(struct primary *p, const char *why)
 {
     bool was_in_sync = p->phase == REPLICATION_IN_SYNC;
-    if (p->phase >= REPLICATION_COPYING || p->failures == 8) log_standby_event(p, was_in_sync ? EVENT_STANDBY_LOST : EVENT_STANDBY_WAITING, why);
+    if (p->phase >= REPLICATION_COPYING || p->failures == 8)
+        log_standby_event(p, was_in_sync ? EVENT_STANDBY_LOST : EVENT_STANDBY_WAITING, why);
     drop_link(p);
     if (was_in_sync) {
         p->phase = REPLICATION_LOST;
@@ -351,20 +384,25 @@ static void arm_timeout(struct primary *p)
 {
     if (p->acked == p->sent || uv_is_active((uv_handle_t *)&p->timer)) return;
     p->acked_at_check = p->acked;
-    (void)uv_timer_start(&p->timer, on_silence_timer, p->phase == REPLICATION_COPYING ? SNAPSHOT_TIMEOUT_MS : p->silence_ms, 0);
+    (void)uv_timer_start(&p->timer, on_silence_timer,
+                         p->phase == REPLICATION_COPYING ? SNAPSHOT_TIMEOUT_MS : p->silence_ms, 0);
 }
 static void on_last_check(uv_timer_t *timer)
 {
     struct primary *p = container_of(timer, struct primary, timer);
-    if (p->acked == p->acked_at_check) fail_link(p, "no response");
-    else arm_timeout(p);
+    if (p->acked == p->acked_at_check)
+        fail_link(p, "no response");
+    else
+        arm_timeout(p);
 }
 /* Allows one more read before timing out. After a process stall, timers run before pending data is read. */
 static void on_silence_timer(uv_timer_t *timer)
 {
     struct primary *p = container_of(timer, struct primary, timer);
-    if (p->acked == p->acked_at_check) (void)uv_timer_start(timer, on_last_check, LAST_CHECK_MS, 0);
-    else arm_timeout(p);
+    if (p->acked == p->acked_at_check)
+        (void)uv_timer_start(timer, on_last_check, LAST_CHECK_MS, 0);
+    else
+        arm_timeout(p);
 }
 
 /* ---- Acknowledgements from the standby ---- */
@@ -397,7 +435,8 @@ static void read_acks(struct primary *p, struct bytes bytes)
     memcpy(&acked, p->in.data + whole - sizeof acked, sizeof acked);
     bytes_buffer_consume(&p->in, whole);
     if (acked > p->sent || acked < p->acked) {
-        on_diverged(p, acked == INPUT_DIVERGED ? "the standby's outputs differ from the primary's" : "the standby sent an invalid acknowledgement");
+        on_diverged(p, acked == INPUT_DIVERGED ? "the standby's outputs differ from the primary's"
+                                               : "the standby sent an invalid acknowledgement");
         return;
     }
     p->acked = acked;
@@ -414,7 +453,8 @@ static void read_acks(struct primary *p, struct bytes bytes)
 /* ---- Connecting and sending the snapshot ---- */
 static void write_out(struct primary *p)
 {
-    if (p->instance->series.ack_seconds != NULL && p->timed == 0 && p->phase == REPLICATION_IN_SYNC && p->acked < p->sent) {
+    if (p->instance->series.ack_seconds != NULL && p->timed == 0 && p->phase == REPLICATION_IN_SYNC &&
+        p->acked < p->sent) {
         p->timed = p->sent;
         p->timed_ns = clock_monotonic_ns();
     }
@@ -440,7 +480,8 @@ static void send_chunk(struct primary *p)
         drop_snapshot(p);
     }
     write_out(p);
-    if (chunk < left && tcp_link_unsent_bytes(p->link) == 0) (void)uv_timer_start(&p->write_timer, on_chunk_timer, 1, 0);
+    if (chunk < left && tcp_link_unsent_bytes(p->link) == 0)
+        (void)uv_timer_start(&p->write_timer, on_chunk_timer, 1, 0);
 }
 static void send_inline_snapshot(struct primary *p)
 {
@@ -460,7 +501,7 @@ static void on_snapshot_done(void *self, struct bytes_buffer *bytes)
         return;
     }
     p->state = *bytes;
-    *bytes = (struct bytes_buffer){ 0 };
+    *bytes = (struct bytes_buffer){0};
     send_chunk(p);
 }
 static void start_snapshot(struct primary *p)
@@ -469,7 +510,7 @@ static void start_snapshot(struct primary *p)
     p->sent = 1;
     p->acked = p->hash = p->instance->outputs_hash = 0;
     p->snapshot_bytes = 0;
-    p->snapshot = fork_snapshot_begin(p->instance, &(struct fork_snapshot_events){ .self = p, .done = on_snapshot_done });
+    p->snapshot = fork_snapshot_begin(p->instance, &(struct fork_snapshot_events){.self = p, .done = on_snapshot_done});
     if (p->snapshot == NULL) send_inline_snapshot(p);
 }
 static void on_drained(void *self)
@@ -489,7 +530,8 @@ static void read_handshake(struct primary *p, struct bytes bytes)
         start_snapshot(p);
         return;
     }
-    if (head.status == 426 && !p->is_refusal_logged) log_standby_event(p, EVENT_STANDBY_REFUSED, "the workers run incompatible versions");
+    if (head.status == 426 && !p->is_refusal_logged)
+        log_standby_event(p, EVENT_STANDBY_REFUSED, "the workers run incompatible versions");
     p->is_refusal_logged = head.status == 426;
     char why[64];
     (void)snprintf(why, sizeof why, "the standby returned HTTP status %u", head.status);
@@ -499,17 +541,22 @@ static void on_open(void *self)
 {
     struct primary *p = self;
     struct url url;
-    OWNED(text_builder) request = { 0 };
+    OWNED(text_builder) request = {0};
     INVARIANT(url_parse(&url, p->url, URL_HTTP, NULL) == 0);
-    text_append_format(&request, "GET %s HTTP/1.1\r\nhost: %s\r\nupgrade: " HOST_REPLICATION_PROTOCOL "\r\nconnection: Upgrade\r\n\r\n", url.target, url.authority);
+    text_append_format(&request,
+                       "GET %s HTTP/1.1\r\nhost: %s\r\nupgrade: " HOST_REPLICATION_PROTOCOL
+                       "\r\nconnection: Upgrade\r\n\r\n",
+                       url.target, url.authority);
     bytes_buffer_append(tcp_link_out(p->link), request.data, request.length);
     tcp_link_flush(p->link);
 }
 static void on_bytes(void *self, struct bytes bytes)
 {
     struct primary *p = self;
-    if (p->phase == REPLICATION_CONNECTING) read_handshake(p, bytes);
-    else read_acks(p, bytes);
+    if (p->phase == REPLICATION_CONNECTING)
+        read_handshake(p, bytes);
+    else
+        read_acks(p, bytes);
 }
 /* A standby that closed the socket has usually crashed, so it is fenced immediately. A silent standby may be on the
  * coordinators' side of a partition, so it is given time to take over. */
@@ -520,7 +567,8 @@ static void on_end(void *self, const char *reason)
     fail_link(p, reason);
     if (has_hung_up) (void)set_fence(p);
 }
-static const struct tcp_link_events link_events = { .on_open = on_open, .on_bytes = on_bytes, .on_end = on_end, .on_drained = on_drained };
+static const struct tcp_link_events link_events = {
+    .on_open = on_open, .on_bytes = on_bytes, .on_end = on_end, .on_drained = on_drained};
 
 static void on_handshake_timer(uv_timer_t *timer)
 {
@@ -559,11 +607,13 @@ static void connect_to_standby(struct primary *p)
         fail_link(p, "the standby's address is not a valid URL");
         return;
     }
-    if (url.is_tls && p->tls == NULL && tls_context_open(&p->tls, TLS_CLIENT, files == NULL ? &(struct tls_files){ 0 } : files) != 0) {
+    if (url.is_tls && p->tls == NULL &&
+        tls_context_open(&p->tls, TLS_CLIENT, files == NULL ? &(struct tls_files){0} : files) != 0) {
         fail_link(p, "cannot load the TLS files of this worker");
         return;
     }
-    struct tcp_link_target target = { .host = url.host, .port = url.port, .tls = url.is_tls ? p->tls : NULL, .is_peer_worker = true };
+    struct tcp_link_target target = {
+        .host = url.host, .port = url.port, .tls = url.is_tls ? p->tls : NULL, .is_peer_worker = true};
     p->link = tcp_link_open(&p->instance->thread->loop, &target, &link_events, p);
     (void)uv_timer_start(&p->timer, on_handshake_timer, HANDSHAKE_MS, 0);
 }
@@ -577,7 +627,8 @@ static void on_batch_timer(uv_timer_t *timer)
 static bool may_batch(const struct primary *p)
 {
     bool may_acks_wait = p->batched_acks < BATCH_ACKS && uv_now(&p->instance->thread->loop) >= p->batch_from_ms;
-    return p->phase == REPLICATION_IN_SYNC && !p->is_urgent && !p->instance->is_closing && (p->batched_acks == 0 || may_acks_wait);
+    return p->phase == REPLICATION_IN_SYNC && !p->is_urgent && !p->instance->is_closing &&
+           (p->batched_acks == 0 || may_acks_wait);
 }
 void primary_flush(struct instance *instance)
 {
@@ -588,9 +639,12 @@ void primary_flush(struct instance *instance)
         return;
     }
     if (tcp_link_out(p->link)->length == 0) return;
-    if (!may_batch(p)) write_out(p);
-    else if (!uv_is_active((uv_handle_t *)&p->write_timer)) (void)uv_timer_start(&p->write_timer, on_batch_timer, BATCH_MS, 0);
-    if (p->phase == REPLICATION_COPYING && tcp_link_unsent_bytes(p->link) > LAG_BYTES_MAX + p->snapshot_bytes) fail_link(p, "the standby cannot keep up with the input rate");
+    if (!may_batch(p))
+        write_out(p);
+    else if (!uv_is_active((uv_handle_t *)&p->write_timer))
+        (void)uv_timer_start(&p->write_timer, on_batch_timer, BATCH_MS, 0);
+    if (p->phase == REPLICATION_COPYING && tcp_link_unsent_bytes(p->link) > LAG_BYTES_MAX + p->snapshot_bytes)
+        fail_link(p, "the standby cannot keep up with the input rate");
 }
 
 /* ---- Lifecycle ---- */
@@ -605,7 +659,8 @@ void instance_set_standby(struct instance *instance, const struct standby_config
         (void)uv_timer_init(&instance->thread->loop, &p->timer);
         (void)uv_timer_init(&instance->thread->loop, &p->write_timer);
     }
-    if (config->is_unconfirmed && p->phase == REPLICATION_LOST && p->fence_announced_at != 0) fence_set_best_effort(instance);
+    if (config->is_unconfirmed && p->phase == REPLICATION_LOST && p->fence_announced_at != 0)
+        fence_set_best_effort(instance);
     drop_link(p);
     p->phase = REPLICATION_NONE;
     p->epoch = epoch;
@@ -640,8 +695,10 @@ void primary_close(struct instance *instance)
     size_t bytes;
     if (p == NULL) return;
     for (; next_deferred(p, &deferred, &publication, &bytes); p->deferred_from += bytes) {
-        if (deferred.kind == DEFERRED_OUTPUT) channel_on_undelivered(&instance->channels[deferred.channel], &publication);
-        else if (deferred.kind == DEFERRED_RESPONSE) mailbox_post(instance->control, &deferred.response->item);
+        if (deferred.kind == DEFERRED_OUTPUT)
+            channel_on_undelivered(&instance->channels[deferred.channel], &publication);
+        else if (deferred.kind == DEFERRED_RESPONSE)
+            mailbox_post(instance->control, &deferred.response->item);
     }
     drop_link(p);
     instance->primary = NULL;

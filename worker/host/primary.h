@@ -1,6 +1,6 @@
-/* The primary's side of state replication (docs/internals/adr/0013). The primary sends a snapshot to a standby on another worker,
- * followed by every input. Once the standby has caught up, the effects of an input are deferred until the standby
- * acknowledges that input. These effects are outputs, input acknowledgements and responses to injections.
+/* The primary's side of state replication (docs/internals/adr/0013). The primary sends a snapshot to a standby on
+ * another worker, followed by every input. Once the standby has caught up, the effects of an input are deferred until
+ * the standby acknowledges that input. These effects are outputs, input acknowledgements and responses to injections.
  *
  * Data thread only. */
 #pragma once
@@ -39,4 +39,5 @@ void primary_defer_response(struct instance *instance, struct thread_task *respo
  * standby that already took over. The channel is therefore muted until the standby responds again. */
 void primary_on_connected(struct channel *channel);
 /* Calls `fn` for each deferred output of the channel, oldest first. */
-void primary_each_deferred(const struct channel *channel, void (*fn)(void *arg, const struct connection_publication *publication), void *arg);
+void primary_each_deferred(const struct channel *channel,
+                           void (*fn)(void *arg, const struct connection_publication *publication), void *arg);

@@ -1,7 +1,7 @@
 /* The rescale barrier is the point in the input at which all replicas of a pipeline switch to a new replica count
- * (docs/internals/adr/0014). Each replica receives the same messages in its own broker session, so a marker message has the same
- * position in all sessions. Each replica stops at the marker. Its successor then collects its partitions from the
- * states of all replicas. */
+ * (docs/internals/adr/0014). Each replica receives the same messages in its own broker session, so a marker message has
+ * the same position in all sessions. Each replica stops at the marker. Its successor then collects its partitions from
+ * the states of all replicas. */
 #pragma once
 
 #include "common/base/run_assignment.h"
@@ -11,10 +11,10 @@ struct instance;
 struct channel;
 
 enum rescale_fallback { /* State of the marker's fallback topic, which has no leading $. */
-    RESCALE_FALLBACK_NONE,
-    RESCALE_FALLBACK_SUBSCRIBED,
-    RESCALE_FALLBACK_DUE, /* The broker refused the marker on the $ topic. */
-    RESCALE_FALLBACK_PUBLISHED,
+                        RESCALE_FALLBACK_NONE,
+                        RESCALE_FALLBACK_SUBSCRIBED,
+                        RESCALE_FALLBACK_DUE, /* The broker refused the marker on the $ topic. */
+                        RESCALE_FALLBACK_PUBLISHED,
 };
 struct rescale {
     /* Constant after the instance is built. */
@@ -38,7 +38,10 @@ struct rescale {
 };
 #define RESCALE_NO_INPUT 1u
 
-static inline uint32_t rescale_members(const struct rescale *rescale) { return rescale->from > rescale->to ? rescale->from : rescale->to; }
+static inline uint32_t rescale_members(const struct rescale *rescale)
+{
+    return rescale->from > rescale->to ? rescale->from : rescale->to;
+}
 
 /* Sets up the barrier after the channels have been assigned their sessions. Returns the reason if the program cannot
  * use a barrier. Returns NULL on success or if no barrier is requested. */
@@ -52,6 +55,7 @@ bool rescale_on_refused(struct channel *channel);
 bool rescale_on_marker_refused(struct channel *channel, struct text topic, const char *reason);
 /* Inspects a message for a replica with a partition key. Returns NULL for a marker. Otherwise returns the message, or a
  * copy in *scratch, whose `subscription` field is the replica count to partition by. */
-const struct connection_message *rescale_inspect(struct channel *channel, const struct connection_message *message, struct connection_message *scratch);
+const struct connection_message *rescale_inspect(struct channel *channel, const struct connection_message *message,
+                                                 struct connection_message *scratch);
 void rescale_close(struct instance *instance); /* Closes the instance at the marker, or after a timeout. */
 void rescale_on_timeout(struct instance *instance); /* Call when until_ms is reached. */

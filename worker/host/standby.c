@@ -57,46 +57,55 @@ void standby_buffer_output(const struct channel *channel, const struct connectio
 struct bytes standby_buffered_outputs(const struct instance *instance, uint32_t channel)
 {
     const struct output_buffer *output_buffer = &instance->standby->buffers[channel];
-    return bytes_of(output_buffer->outputs.data + output_buffer->from, output_buffer->outputs.length - output_buffer->from);
+    return bytes_of(output_buffer->outputs.data + output_buffer->from,
+                    output_buffer->outputs.length - output_buffer->from);
 }
 /* The value is reliable only for a live standby that will check the fence. A journal may be outdated, and only the
  * fence check proves that the primary did not continue alone. */
 uint64_t standby_unreleased_from(const struct instance *instance, uint32_t channel)
 {
     const struct standby_state *standby = instance->standby;
-    bool is_newest = standby != NULL && standby->has_journal && standby_unusable_reason(instance) == NULL && fence_needs_check(&instance->fence);
+    bool is_newest = standby != NULL && standby->has_journal && standby_unusable_reason(instance) == NULL &&
+                     fence_needs_check(&instance->fence);
     return is_newest ? standby->buffers[channel].unreleased_from : 0;
 }
 static void apply_settled(const struct instance *instance, const struct input_record *record)
 {
     struct output_buffer *output_buffer = &instance->standby->buffers[record->channel];
     struct bytes rest = standby_buffered_outputs(instance, record->channel), payload = record->payload;
-    if (!bytes_take(&payload, &output_buffer->unreleased_from, sizeof output_buffer->unreleased_from)) output_buffer->unreleased_from = 0;
+    if (!bytes_take(&payload, &output_buffer->unreleased_from, sizeof output_buffer->unreleased_from))
+        output_buffer->unreleased_from = 0;
     struct text connector;
     struct connection_publication publication;
-    for (struct bytes next = rest; pending_output_read(&next, &connector, &publication) && publication.number <= record->number;) rest = next;
+    for (struct bytes next = rest;
+         pending_output_read(&next, &connector, &publication) && publication.number <= record->number;)
+        rest = next;
     output_buffer->from = output_buffer->outputs.length - rest.length;
     if (output_buffer->from * 2 < output_buffer->outputs.length) return;
     bytes_buffer_consume(&output_buffer->outputs, output_buffer->from);
     output_buffer->from = 0;
 }
-static void each_buffered(const struct instance *instance, uint32_t channel, void (*fn)(void *arg, const struct connection_publication *publication), void *arg)
+static void each_buffered(const struct instance *instance, uint32_t channel,
+                          void (*fn)(void *arg, const struct connection_publication *publication), void *arg)
 {
     struct text connector;
     struct connection_publication publication;
-    for (struct bytes left = standby_buffered_outputs(instance, channel); pending_output_read(&left, &connector, &publication);) fn(arg, &publication);
+    for (struct bytes left = standby_buffered_outputs(instance, channel);
+         pending_output_read(&left, &connector, &publication);)
+        fn(arg, &publication);
 }
 /* Returns a hash that identifies the program. */
 static uint64_t program_id(const struct instance *instance)
 {
     uint64_t id = BYTES_HASH_SEED;
     for (uint32_t i = 0; i < instance->program->streams_count; i++)
-        id = bytes_hash(id, &instance->program->streams[i].fingerprint, sizeof instance->program->streams[i].fingerprint);
+        id = bytes_hash(id, &instance->program->streams[i].fingerprint,
+                        sizeof instance->program->streams[i].fingerprint);
     return id;
 }
 static int apply_state(struct instance *instance, const struct input_record *record, struct text_builder *why)
 {
-    OWNED(text_builder) reset_streams = { 0 };
+    OWNED(text_builder) reset_streams = {0};
     if (record->number != program_id(instance)) {
         text_append_cstr(why, "the state belongs to a different program");
         return ERR_CONFLICT;
@@ -111,7 +120,8 @@ static int apply_hash(const struct instance *instance, const struct input_record
 {
     if (!instance->standby->has_journal || record->number == instance->outputs_hash) return 0;
     instance->standby->has_diverged = true;
-    text_append_format(why, "the standby's outputs differ from the primary's before record %" PRIu64, instance->standby->applied + 1);
+    text_append_format(why, "the standby's outputs differ from the primary's before record %" PRIu64,
+                       instance->standby->applied + 1);
     return ERR_STALE;
 }
 static int apply_record(struct instance *instance, const struct input_record *record, struct text_builder *why)
@@ -119,7 +129,8 @@ static int apply_record(struct instance *instance, const struct input_record *re
     struct pipeline_result result;
     uint64_t now_ms = record->number;
     if (instance->standby->applied == 0 && record->kind != INPUT_STATE) return ERR_PROTOCOL;
-    bool has_channel = record->kind == INPUT_MESSAGE || record->kind == INPUT_PENDING || record->kind == INPUT_SETTLED || record->kind == INPUT_ACKS_CONFIRMED;
+    bool has_channel = record->kind == INPUT_MESSAGE || record->kind == INPUT_PENDING ||
+                       record->kind == INPUT_SETTLED || record->kind == INPUT_ACKS_CONFIRMED;
     if (has_channel && record->channel >= instance->channels_count) return ERR_PROTOCOL;
     struct channel *channel = has_channel ? &instance->channels[record->channel] : NULL;
     switch (record->kind) {
@@ -130,14 +141,19 @@ static int apply_record(struct instance *instance, const struct input_record *re
     case INPUT_HASH: return apply_hash(instance, record, why);
     case INPUT_STATE: return apply_state(instance, record, why);
     case INPUT_PENDING:
-        standby_buffer_output(channel, &(struct connection_publication){ record->topic, record->payload, (uint8_t)record->packet_id,
-                                                                      record->subscription != 0, record->number });
+        standby_buffer_output(channel, &(struct connection_publication){record->topic, record->payload,
+                                                                        (uint8_t)record->packet_id,
+                                                                        record->subscription != 0, record->number});
         return 0;
     case INPUT_CLOCK: pipeline_advance(instance->pipeline, now_ms); return 0;
     case INPUT_EVENT: pipeline_inject(instance->pipeline, record->topic, record->payload, now_ms, &result); return 0;
     case INPUT_MESSAGE:
-        (void)channel_process(channel, &(struct connection_message){ .topic = record->topic, .payload = record->payload, .ack = record->packet_id,
-                                                            .subscription = record->subscription }, now_ms);
+        (void)channel_process(channel,
+                              &(struct connection_message){.topic = record->topic,
+                                                           .payload = record->payload,
+                                                           .ack = record->packet_id,
+                                                           .subscription = record->subscription},
+                              now_ms);
         return 0;
     }
     UNREACHABLE();
@@ -156,9 +172,12 @@ int standby_apply(struct instance *instance, struct bytes bytes, uint64_t *appli
         standby->applied += record.kind != INPUT_PENDING;
     }
     pipeline_batch_end(instance->pipeline);
-    if (standby->has_journal && rc == 0 && rest.length < all.length) journal_append_replicated(instance, bytes_of(all.data, all.length - rest.length));
-    if (has_partial) bytes_buffer_consume(&standby->in, all.length - rest.length);
-    else bytes_buffer_append(&standby->in, rest.data, rest.length);
+    if (standby->has_journal && rc == 0 && rest.length < all.length)
+        journal_append_replicated(instance, bytes_of(all.data, all.length - rest.length));
+    if (has_partial)
+        bytes_buffer_consume(&standby->in, all.length - rest.length);
+    else
+        bytes_buffer_append(&standby->in, rest.data, rest.length);
     *applied = standby->applied;
     if (rc == 0 && found == INPUT_CORRUPT) rc = ERR_PROTOCOL;
     if (rc != 0 && why->length == 0) text_append_cstr(why, "invalid replication record");
@@ -180,11 +199,13 @@ void standby_promote(struct instance *instance)
 }
 
 /* ---- Writing snapshots ---- */
-static void write_state(const struct instance *instance, void (*take)(void *arg, const struct input_record *record), void *arg)
+static void write_state(const struct instance *instance, void (*take)(void *arg, const struct input_record *record),
+                        void *arg)
 {
-    OWNED(bytes_buffer) state = { 0 };
+    OWNED(bytes_buffer) state = {0};
     instance_write_state(instance, &state);
-    take(arg, &(struct input_record){ .kind = INPUT_STATE, .number = program_id(instance), .payload = bytes_buffer_view(&state) });
+    take(arg, &(struct input_record){
+                  .kind = INPUT_STATE, .number = program_id(instance), .payload = bytes_buffer_view(&state)});
 }
 static void replicate(void *arg, const struct input_record *record)
 {
@@ -205,16 +226,20 @@ struct pending {
 static void append_pending(void *arg, const struct connection_publication *publication)
 {
     const struct pending *pending = arg;
-    append(pending->out, &(struct input_record){ .kind = INPUT_PENDING, .channel = pending->channel, .number = publication->number,
-                                                 .packet_id = publication->qos, .subscription = publication->retain, .topic = publication->topic,
-                                                 .payload = publication->payload });
+    append(pending->out, &(struct input_record){.kind = INPUT_PENDING,
+                                                .channel = pending->channel,
+                                                .number = publication->number,
+                                                .packet_id = publication->qos,
+                                                .subscription = publication->retain,
+                                                .topic = publication->topic,
+                                                .payload = publication->payload});
 }
 void instance_write_snapshot(const struct instance *instance, struct bytes_buffer *out)
 {
     write_state(instance, append, out);
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         const struct connection *connection = instance->channels[i].connection;
-        struct pending pending = { out, (uint16_t)i };
+        struct pending pending = {out, (uint16_t)i};
         if (instance->standby != NULL) each_buffered(instance, i, append_pending, &pending);
         if (connection != NULL && connection->outbox != NULL) outbox_each(connection->outbox, append_pending, &pending);
         if (instance->primary != NULL) primary_each_deferred(&instance->channels[i], append_pending, &pending);

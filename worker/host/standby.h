@@ -1,6 +1,6 @@
-/* The standby's side of state replication (docs/internals/adr/0013). A standby is an instance without connections whose engine
- * processes the same records as the primary's. It buffers its outputs until the primary reports their delivery. After a
- * takeover, it publishes the remaining outputs first. Journal recovery uses the same code.
+/* The standby's side of state replication (docs/internals/adr/0013). A standby is an instance without connections whose
+ * engine processes the same records as the primary's. It buffers its outputs until the primary reports their delivery.
+ * After a takeover, it publishes the remaining outputs first. Journal recovery uses the same code.
  *
  * The calling thread must have exclusive access to the instance. */
 #pragma once
@@ -21,7 +21,8 @@ void standby_enable_journal(struct instance *instance);
 /* Applies a stream of records and buffers an incomplete last record. Sets *applied to the total number of applied
  * records. On error, *why contains a message. ERR_STALE means that the outputs diverged from the primary's. Must run on
  * the data thread once the journal is enabled. */
-MUST_CHECK int standby_apply(struct instance *instance, struct bytes bytes, uint64_t *applied, struct text_builder *why);
+MUST_CHECK int standby_apply(struct instance *instance, struct bytes bytes, uint64_t *applied,
+                             struct text_builder *why);
 bool standby_has_partial_record(const struct instance *instance); /* True if an incomplete record is buffered. */
 /* Returns the reason that the standby's state is unusable for a takeover, or NULL. */
 const char *standby_unusable_reason(const struct instance *instance);

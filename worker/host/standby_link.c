@@ -35,8 +35,9 @@ static void drop(struct standby_link *link)
 static void log_failure(const struct standby_link *link, const char *cause)
 {
     const struct instance *instance = link->instance;
-    log_event(link->rc == ERR_STALE ? EVENT_STANDBY_DIVERGED : EVENT_STANDBY_REFUSED, "pipeline=%s standby_epoch=%" PRIu64 " cause=%s",
-              log_quote(instance->label), instance->epoch, log_quote(cause));
+    log_event(link->rc == ERR_STALE ? EVENT_STANDBY_DIVERGED : EVENT_STANDBY_REFUSED,
+              "pipeline=%s standby_epoch=%" PRIu64 " cause=%s", log_quote(instance->label), instance->epoch,
+              log_quote(cause));
 }
 static void send_number(const struct standby_link *link, uint64_t number)
 {
@@ -80,7 +81,8 @@ static void on_read_done(uv_work_t *work, int status UNUSED)
     if (link->tcp != NULL && link->rc == 0) journal_open_with(link->instance, link->journal);
     journal_file_free(link->journal);
     link->journal = NULL;
-    if (link->on_closed != NULL) finish(link);
+    if (link->on_closed != NULL)
+        finish(link);
     else if (link->tcp != NULL) {
         standby_enable_journal(link->instance);
         tcp_link_resume(link->tcp);
@@ -121,13 +123,14 @@ static void on_bytes(void *self, struct bytes bytes)
 static void on_end(void *self, const char *reason UNUSED)
 {
     struct standby_link *link = self;
-    bool has_partial_record = !link->is_reading && !link->is_lingering && (link->snapshot.length > 0 || standby_has_partial_record(link->instance));
+    bool has_partial_record = !link->is_reading && !link->is_lingering &&
+                              (link->snapshot.length > 0 || standby_has_partial_record(link->instance));
     if (has_partial_record)
-        log_event(EVENT_STANDBY_RECORD_TRUNCATED, "pipeline=%s standby_epoch=%" PRIu64 " records=%" PRIu64, log_quote(link->instance->label), link->instance->epoch,
-                  link->applied);
+        log_event(EVENT_STANDBY_RECORD_TRUNCATED, "pipeline=%s standby_epoch=%" PRIu64 " records=%" PRIu64,
+                  log_quote(link->instance->label), link->instance->epoch, link->applied);
     drop(link);
 }
-static const struct tcp_link_events tcp_events = { .on_bytes = on_bytes, .on_end = on_end };
+static const struct tcp_link_events tcp_events = {.on_bytes = on_bytes, .on_end = on_end};
 
 struct standby_link *standby_link_new(struct instance *instance)
 {

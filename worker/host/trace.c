@@ -11,7 +11,8 @@
 #define SAMPLE_INTERVAL_NS 50000000u
 #define BURST_NS UINT64_C(1000000000)
 #define COST_FACTOR 50u /* Limits tracing to 2% of the thread's time. */
-#define LARGE_STATE_COST_FACTOR 200u /* Higher, because copying a large state also evicts the live state from the CPU caches. */
+#define LARGE_STATE_COST_FACTOR \
+    200u /* Higher, because copying a large state also evicts the live state from the CPU caches. */
 #define LARGE_STATE_BYTES (1u << 15)
 #define DELAY_NS_MAX (2 * BURST_NS)
 #define PAYLOAD_BYTES_MAX 400u
@@ -28,8 +29,14 @@ struct tracer {
     size_t explained_count;
 };
 
-static void on_output(void *self, const struct pipeline_output *output) { explanation_add_output(&((struct tracer *)self)->explanation, output); }
-static void on_reason(void *self, const struct pipeline_reason *reason) { explanation_add_reason(&((struct tracer *)self)->explanation, reason); }
+static void on_output(void *self, const struct pipeline_output *output)
+{
+    explanation_add_output(&((struct tracer *)self)->explanation, output);
+}
+static void on_reason(void *self, const struct pipeline_reason *reason)
+{
+    explanation_add_reason(&((struct tracer *)self)->explanation, reason);
+}
 
 /* ---- Lifecycle ---- */
 void tracer_free(struct tracer *tracer)
@@ -53,11 +60,16 @@ static void on_start(struct thread_task *task) /* Runs on the data thread. */
 }
 int tracer_start(struct instance *instance)
 {
-    OWNED(diag_list) why = { 0 };
+    OWNED(diag_list) why = {0};
     uint32_t subscriptions;
     struct tracer *tracer = mem_zalloc(sizeof *tracer);
-    struct pipeline_options options = { .on_output = on_output, .on_reason = on_reason, .self = tracer, .partition_key = instance->partition_key,
-                                        .replica = instance->replica, .replicas = instance->partition_replicas, .seed = rng_seed_from_system() };
+    struct pipeline_options options = {.on_output = on_output,
+                                       .on_reason = on_reason,
+                                       .self = tracer,
+                                       .partition_key = instance->partition_key,
+                                       .replica = instance->replica,
+                                       .replicas = instance->partition_replicas,
+                                       .seed = rng_seed_from_system()};
     int rc = pipeline_create(&tracer->pipeline, instance->program, &options, &why);
     if (rc != 0) {
         free(tracer);
@@ -75,7 +87,10 @@ int tracer_start(struct instance *instance)
 }
 
 /* ---- Tracing an input ---- */
-static bool has_budget(const struct tracer *t, uint64_t now_ns) { return t->spent_until_ns <= now_ns + BURST_NS; }
+static bool has_budget(const struct tracer *t, uint64_t now_ns)
+{
+    return t->spent_until_ns <= now_ns + BURST_NS;
+}
 
 /* Frees the tracer and returns false if tracing has expired. */
 static bool check_active(struct instance *instance, uint64_t now_ns)
@@ -114,24 +129,28 @@ static void put_unknown(struct json_writer *w)
 }
 static void put_known(struct tracer *t, const struct pipeline_result *result, struct json_writer *w)
 {
-    OWNED(text_builder) rule = { 0 };
+    OWNED(text_builder) rule = {0};
     explanation_append_rule(result, &rule);
     explanation_write(&t->explanation, result, w);
     json_field_text(w, "rule", text_builder_view(&rule));
 }
 /* Queues the report for one input. `result` is NULL if the input could not be traced. */
-static void queue_report(struct tracer *t, struct text topic, struct text payload, uint64_t now_ms, const struct pipeline_result *result)
+static void queue_report(struct tracer *t, struct text topic, struct text payload, uint64_t now_ms,
+                         const struct pipeline_result *result)
 {
     if (result != NULL && result->is_for_other_replica) return; /* Each replica reports only its own inputs. */
     struct instance_report *report = mem_zalloc(sizeof *report);
     struct json_writer w = json_writer_of(&report->text);
-    report->number = result != NULL && result->outcome == PIPELINE_PASSED && explanation_outcome(&t->explanation, result) == OUTCOME_FILTERED;
+    report->number = result != NULL && result->outcome == PIPELINE_PASSED &&
+                     explanation_outcome(&t->explanation, result) == OUTCOME_FILTERED;
     json_begin_object(&w);
     json_field_time(&w, "at", now_ms);
     json_field_text(&w, "topic", topic);
     put_payload(&w, payload);
-    if (result == NULL) put_unknown(&w);
-    else put_known(t, result, &w);
+    if (result == NULL)
+        put_unknown(&w);
+    else
+        put_known(t, result, &w);
     json_end_object(&w);
     report->kind = REPORT_TRACED;
     t->explained = mem_realloc_array((void *)t->explained, t->explained_count + 1, sizeof *t->explained);
@@ -147,14 +166,16 @@ void trace_flush(struct instance *instance)
  * copying a large state, the input's wall-clock delay is charged too, which protects a thread that is short of CPU. */
 static void charge_budget(struct tracer *t, uint64_t now_ns, uint64_t began_ns)
 {
-    uint64_t used_ns = (clock_thread_ns() - began_ns) * (t->state.length > LARGE_STATE_BYTES ? LARGE_STATE_COST_FACTOR : COST_FACTOR);
+    uint64_t used_ns =
+        (clock_thread_ns() - began_ns) * (t->state.length > LARGE_STATE_BYTES ? LARGE_STATE_COST_FACTOR : COST_FACTOR);
     uint64_t delay_ns = t->state.length > LARGE_STATE_BYTES ? (clock_monotonic_ns() - now_ns) * COST_FACTOR : 0;
     used_ns += delay_ns < DELAY_NS_MAX ? delay_ns : DELAY_NS_MAX;
     used_ns *= atomic_load_explicit(&t->instance->traced_count, memory_order_relaxed);
-    t->spent_until_ns = (t->spent_until_ns > now_ns ? t->spent_until_ns : now_ns) + (used_ns > SAMPLE_INTERVAL_NS ? used_ns : SAMPLE_INTERVAL_NS);
+    t->spent_until_ns = (t->spent_until_ns > now_ns ? t->spent_until_ns : now_ns) +
+                        (used_ns > SAMPLE_INTERVAL_NS ? used_ns : SAMPLE_INTERVAL_NS);
 }
-__attribute__((noinline)) static void explain_message(struct instance *instance, const struct channel *channel, const struct connection_message *message,
-                                                      uint64_t now_ms)
+__attribute__((noinline)) static void explain_message(struct instance *instance, const struct channel *channel,
+                                                      const struct connection_message *message, uint64_t now_ms)
 {
     struct pipeline_result result;
     if (!check_active(instance, message->received_ns)) return;
@@ -176,7 +197,8 @@ __attribute__((noinline)) static void explain_message(struct instance *instance,
     charge_budget(t, message->received_ns, began_ns);
 }
 /* Most inputs incur only this budget check. */
-void trace_message(struct instance *instance, const struct channel *channel, const struct connection_message *message, uint64_t now_ms)
+void trace_message(struct instance *instance, const struct channel *channel, const struct connection_message *message,
+                   uint64_t now_ms)
 {
     if (has_budget(instance->tracer, message->received_ns)) explain_message(instance, channel, message, now_ms);
 }

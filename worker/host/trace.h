@@ -13,7 +13,8 @@ MUST_CHECK int tracer_start(struct instance *instance);
 
 /* ---- Data thread ---- */
 void tracer_free(struct tracer *tracer); /* Accepts NULL. */
-void trace_message(struct instance *instance, const struct channel *channel, const struct connection_message *message, uint64_t now_ms);
+void trace_message(struct instance *instance, const struct channel *channel, const struct connection_message *message,
+                   uint64_t now_ms);
 void trace_event(struct instance *instance, struct text type, struct bytes fields, uint64_t now_ms);
 /* Reports the inputs traced since the last call. Call after publishing the counters, so that they include every
  * reported input. */

@@ -20,7 +20,8 @@
 #define DELETE_SESSION_TIMEOUT_MS 2000u /* Timeout of the extra connection that deletes an MQTT 3.1.1 session. */
 /* A fixed delay, because the broker does not signal when the previous connection is closed. */
 #define EVICTION_WAIT_MS 50u
-#define EVICTION_DISCONNECT_MS 500u /* A timeout, because a broker is not required to close the socket after DISCONNECT. */
+#define EVICTION_DISCONNECT_MS \
+    500u /* A timeout, because a broker is not required to close the socket after DISCONNECT. */
 #define DRAIN_PING_MS 100u /* Interval between the pings that test whether the session is empty. */
 #define DRAIN_RESPONSES 2u
 #define CONFIRM_INPUTS 128u /* Confirm acknowledgements after this many inputs. */
@@ -69,12 +70,16 @@ static void client_write_item(struct mqtt_client *c, const struct outbox_item *i
 static bool client_write_publication(struct mqtt_client *c, struct outbox_item *item)
 {
     const char *unsupported = publish_limits_downgrade(&c->publish_limits, item);
-    struct mqtt_publish publish = { .topic = text_of(item->topic), .payload = item->payload, .qos = item->qos,
-                                    .is_duplicate = item->was_sent && item->qos > 0, .is_retained = item->retain };
+    struct mqtt_publish publish = {.topic = text_of(item->topic),
+                                   .payload = item->payload,
+                                   .qos = item->qos,
+                                   .is_duplicate = item->was_sent && item->qos > 0,
+                                   .is_retained = item->retain};
     size_t bytes = mqtt_publish_bytes(&publish, c->is_v5);
     if (unsupported != NULL) c->base.options.events->on_downgraded(c->base.options.self, publish.topic, unsupported);
     if (publish.qos == 2 && (publish.id = qos2_sendable(&c->qos2, item->id)) == 0) return false;
-    enum publish_limits_verdict verdict = publish_limits_check(&c->publish_limits, item, bytes, c->outbox.sent, client_now_ms(c));
+    enum publish_limits_verdict verdict =
+        publish_limits_check(&c->publish_limits, item, bytes, c->outbox.sent, client_now_ms(c));
     if (verdict == PUBLISH_LIMITS_WAIT) return false;
     if (verdict == PUBLISH_LIMITS_DISCARD) {
         client_discard(c, item);
@@ -104,8 +109,10 @@ static inline void client_write_ack(struct mqtt_client *c, uint16_t id, bool is_
     c->acks_unsent++;
     if (c->unacked > 0) c->unacked--;
     if (c->qos2.rows == 0) return;
-    if (is_qos_2) c->incomplete++;
-    else client_complete_input(c, id);
+    if (is_qos_2)
+        c->incomplete++;
+    else
+        client_complete_input(c, id);
 }
 /* True if QoS 2 outputs require the acknowledgement of this input to be deferred. See qos2.h. */
 static bool client_must_wait(const struct mqtt_client *c, uint16_t id, bool is_qos_2)
@@ -162,7 +169,8 @@ static void client_send_waiting(struct mqtt_client *c)
  * shown whether the broker supports QoS 2. */
 static bool client_is_recovery_due(const struct mqtt_client *c)
 {
-    return c->qos2.is_recovering && c->qos2.is_redelivery_done && !client_is_subscription_pending(c) && !c->base.is_muted;
+    return c->qos2.is_recovering && c->qos2.is_redelivery_done && !client_is_subscription_pending(c) &&
+           !c->base.is_muted;
 }
 /* A stateless pipeline must process redelivered inputs before recovery, because they determine the packet ids of its
  * outputs. A stateful pipeline derives the ids from output numbers. */
@@ -186,8 +194,9 @@ static int client_publish(struct connection *connection, const struct connection
     struct mqtt_client *c = client_of(connection);
     /* Output numbers require a persistent session, or the broker would lose unreleased outputs on disconnect. */
     bool has_number = publication->number > 0 && !c->mqtt.is_clean;
-    uint16_t id = publication->qos < 2 ? 0 : has_number ? qos2_claim_number(&c->qos2, publication->number)
-                                                        : qos2_claim(&c->qos2, c->input, c->is_input_redelivered);
+    uint16_t id = publication->qos < 2 ? 0
+                  : has_number         ? qos2_claim_number(&c->qos2, publication->number)
+                                       : qos2_claim(&c->qos2, c->input, c->is_input_redelivered);
     int rc = outbox_add(&c->outbox, publication, c->input, id);
     if (rc != 0) return rc;
     if (publication->qos == 2 && !has_number) {
@@ -201,7 +210,7 @@ static int client_publish(struct connection *connection, const struct connection
 }
 static void client_ack_later(struct mqtt_client *c, uint16_t id, bool is_qos_2)
 {
-    struct waiting_ack waiting = { .id = id, .is_qos_2 = is_qos_2, .after = c->added };
+    struct waiting_ack waiting = {.id = id, .is_qos_2 = is_qos_2, .after = c->added};
     bytes_buffer_append(&c->waiting_acks, &waiting, sizeof waiting);
 }
 static void client_ack(struct connection *connection, uint64_t ack)
@@ -211,8 +220,10 @@ static void client_ack(struct connection *connection, uint64_t ack)
     bool is_qos_2 = ack >> 48 == 2;
     if (id == 0 || (uint32_t)(ack >> 16) != c->generation || !client_is_up(c)) return;
     if (id == c->input) c->is_input_done = true;
-    if (c->outbox.waiting > 0 || c->waiting_acks.length > 0 || client_must_wait(c, id, is_qos_2)) client_ack_later(c, id, is_qos_2);
-    else client_write_ack(c, id, is_qos_2);
+    if (c->outbox.waiting > 0 || c->waiting_acks.length > 0 || client_must_wait(c, id, is_qos_2))
+        client_ack_later(c, id, is_qos_2);
+    else
+        client_write_ack(c, id, is_qos_2);
 }
 void client_on_done(struct mqtt_client *c, uint64_t position)
 {
@@ -229,10 +240,13 @@ static void client_recover(struct mqtt_client *c)
         uint64_t superseded = qos2_is_numbered(&c->qos2, id) ? UINT64_MAX : qos2_reserve(&c->qos2, id);
         if (superseded != UINT64_MAX) client_on_done(c, superseded);
     }
-    uint64_t next_number = outbox_first_number(&c->outbox), settled = c->outbox.settled_number > c->released ? c->outbox.settled_number : c->released;
+    uint64_t next_number = outbox_first_number(&c->outbox),
+             settled = c->outbox.settled_number > c->released ? c->outbox.settled_number : c->released;
     /* Without QoS 2 there is nothing to release, and RabbitMQ never responds to PUBREL. */
-    if (c->publish_limits.broker.qos_max < 2) (void)qos2_on_up(&c->qos2, false, c->qos2.quota);
-    else qos2_recover(&c->qos2, next_number > 0 ? next_number : settled + 1, c->base.unreleased_from, client_release, c);
+    if (c->publish_limits.broker.qos_max < 2)
+        (void)qos2_on_up(&c->qos2, false, c->qos2.quota);
+    else
+        qos2_recover(&c->qos2, next_number > 0 ? next_number : settled + 1, c->base.unreleased_from, client_release, c);
     qos2_release(&c->qos2, c->released, client_release, c);
     /* Complete these inputs before sending any output, because their packet ids will be reused. */
     client_release_completes(c);
@@ -248,11 +262,13 @@ static void client_release_numbers(struct connection *connection, uint64_t numbe
 /* True if a response from the broker is outstanding, not counting `ignored_pings` pings. */
 static bool client_awaits_response(const struct mqtt_client *c, uint32_t ignored_pings)
 {
-    return c->outbox.sent > 0 || c->qos2.leftovers > 0 || client_is_subscription_pending(c) || c->pings > ignored_pings || c->marking.added + c->marking.removed > 0;
+    return c->outbox.sent > 0 || c->qos2.leftovers > 0 || client_is_subscription_pending(c) ||
+           c->pings > ignored_pings || c->marking.added + c->marking.removed > 0;
 }
 bool client_is_read_blocked(const struct mqtt_client *c)
 {
-    return c->rx.length > CLIENT_PAUSED_BYTES_MAX && !client_awaits_response(c, c->blocked_pings) && !client_is_full(&c->base) && !client_is_at_input_limit(c);
+    return c->rx.length > CLIENT_PAUSED_BYTES_MAX && !client_awaits_response(c, c->blocked_pings) &&
+           !client_is_full(&c->base) && !client_is_at_input_limit(c);
 }
 static void client_update_deadline(struct mqtt_client *c)
 {
@@ -269,16 +285,22 @@ static void client_request_confirmation(struct mqtt_client *c)
 {
     struct client_confirmation *confirmation = &c->confirmation;
     uint64_t now_ms = client_now_ms(c);
-    bool is_due = c->inputs - confirmation->inputs >= CONFIRM_INPUTS || (c->inputs > confirmation->inputs && now_ms - confirmation->ping_ms >= CONFIRM_MS);
+    bool is_due = c->inputs - confirmation->inputs >= CONFIRM_INPUTS ||
+                  (c->inputs > confirmation->inputs && now_ms - confirmation->ping_ms >= CONFIRM_MS);
     if (!is_due || confirmation->responses > 0 || c->unacked > 0 || c->is_paused || c->phase != CLIENT_UP) return;
     client_ping(c);
-    *confirmation = (struct client_confirmation){ .responses = c->pings, .inputs_at_ping = c->qos2.is_redelivery_done ? c->inputs : 0, .inputs = confirmation->inputs, .ping_ms = now_ms };
+    *confirmation = (struct client_confirmation){.responses = c->pings,
+                                                 .inputs_at_ping = c->qos2.is_redelivery_done ? c->inputs : 0,
+                                                 .inputs = confirmation->inputs,
+                                                 .ping_ms = now_ms};
 }
 void client_confirm_on_pingresp(struct mqtt_client *c)
 {
     struct client_confirmation *confirmation = &c->confirmation;
     /* A PINGRESP confirms nothing while paused, because inputs that preceded it are still unprocessed. */
-    if (confirmation->responses == 0 || --confirmation->responses > 0 || confirmation->inputs_at_ping == 0 || c->is_paused) return;
+    if (confirmation->responses == 0 || --confirmation->responses > 0 || confirmation->inputs_at_ping == 0 ||
+        c->is_paused)
+        return;
     confirmation->inputs = confirmation->inputs_at_ping;
     c->base.options.events->on_acks_confirmed(c->base.options.self, c->inputs - confirmation->inputs);
 }
@@ -288,7 +310,8 @@ static void client_flush(struct connection *connection)
     if (c->link == NULL) return;
     client_send_waiting(c);
     if (c->base.options.is_stateful) client_request_confirmation(c);
-    if (c->written != c->pinged && client_is_up(c) && publish_limits_needs_ping(&c->publish_limits, client_now_ms(c))) client_ping(c);
+    if (c->written != c->pinged && client_is_up(c) && publish_limits_needs_ping(&c->publish_limits, client_now_ms(c)))
+        client_ping(c);
     if (tcp_link_unsent_bytes(c->link) > 0) c->sent_ms = client_now_ms(c);
     tcp_link_flush(c->link);
     c->acks_unsent = 0;
@@ -306,10 +329,10 @@ static void client_drop_link(struct mqtt_client *c)
     c->skip_bytes = 0;
     c->is_subscribing = c->is_unsubscribing = c->is_last_check = false;
     c->pings = c->blocked_pings = 0;
-    c->deferred_response = (struct client_response){ 0 };
-    c->drain = (struct client_drain){ 0 };
-    c->confirmation = (struct client_confirmation){ 0 };
-    c->marking = (struct client_marking){ 0 };
+    c->deferred_response = (struct client_response){0};
+    c->drain = (struct client_drain){0};
+    c->confirmation = (struct client_confirmation){0};
+    c->marking = (struct client_marking){0};
     c->eviction.phase = EVICTION_NONE;
     c->unacked = c->acks_unsent = 0;
     c->awaiting_since_ms = c->liveness_check_ms = 0;
@@ -321,7 +344,7 @@ static void client_drop_link(struct mqtt_client *c)
     qos2_on_down(&c->qos2);
     c->base.unreleased_from = 0; /* The broker may restart with an older state. */
     atomic_store_explicit(&c->base.options.stats->inflight_messages, 0, memory_order_relaxed);
-    c->pace = (struct pace){ 0 };
+    c->pace = (struct pace){0};
     c->is_flow_controlled = false;
     (void)uv_timer_stop(&c->pace_timer);
     (void)uv_timer_stop(&c->timer);
@@ -359,7 +382,7 @@ void client_end(struct mqtt_client *c, enum connection_end end, const char *why)
         client_finish(c);
         return;
     }
-    OWNED(text_builder) reason = { 0 };
+    OWNED(text_builder) reason = {0};
     if (end == CONNECTION_UNREACHABLE) publish_limits_on_unreachable(&c->publish_limits);
     mqtt_append_broker(&reason, &c->mqtt);
     text_append_cstr(&reason, why);
@@ -396,7 +419,8 @@ static uint64_t later_of(uint64_t a, uint64_t b)
 static uint64_t client_response_due_ms(const struct mqtt_client *c)
 {
     if (c->liveness_check_ms != 0) return c->liveness_check_ms + LIVENESS_TIMEOUT_MS;
-    return (client_is_subscription_pending(c) ? c->awaiting_since_ms : later_of(c->awaiting_since_ms, c->read_ms)) + c->mqtt.response_timeout_ms;
+    return (client_is_subscription_pending(c) ? c->awaiting_since_ms : later_of(c->awaiting_since_ms, c->read_ms)) +
+           c->mqtt.response_timeout_ms;
 }
 /* Returns the time of the next ping. The broker disconnects a client that is silent for 1.5 keepalive intervals, even
  * if responses are outstanding. Pings also detect a hung broker on an idle connection, since its kernel still
@@ -404,7 +428,8 @@ static uint64_t client_response_due_ms(const struct mqtt_client *c)
 static uint64_t client_ping_due_ms(const struct mqtt_client *c)
 {
     uint64_t silent_since_ms = c->pings == 0 && c->read_ms < c->sent_ms ? c->read_ms : c->sent_ms;
-    return silent_since_ms + (c->mqtt.response_timeout_ms < c->mqtt.keepalive_s * 500u ? c->mqtt.response_timeout_ms : c->mqtt.keepalive_s * 500u);
+    return silent_since_ms + (c->mqtt.response_timeout_ms < c->mqtt.keepalive_s * 500u ? c->mqtt.response_timeout_ms
+                                                                                       : c->mqtt.keepalive_s * 500u);
 }
 void client_ping(struct mqtt_client *c)
 {
@@ -443,7 +468,7 @@ void client_drain_on_pingresp(struct mqtt_client *c)
         client_arm_timer(c);
         return;
     }
-    *drain = (struct client_drain){ 0 };
+    *drain = (struct client_drain){0};
     c->base.options.events->on_drained(c->base.options.self);
 }
 /* Handles the timer while connected. Checks for overdue responses and sends the pings that are due. */
@@ -451,10 +476,12 @@ static void client_check_deadlines(struct mqtt_client *c)
 {
     uint64_t now_ms = client_now_ms(c);
     bool is_late = c->awaiting_since_ms != 0 && now_ms >= client_response_due_ms(c);
-    bool is_read_blocked = client_is_read_blocked(c); /* If reading is blocked, the response may be unread in the socket. */
+    bool is_read_blocked =
+        client_is_read_blocked(c); /* If reading is blocked, the response may be unread in the socket. */
     if (is_late && is_read_blocked) c->read_ms = now_ms;
     if (is_late && !is_read_blocked && c->is_last_check) {
-        client_end(c, CONNECTION_LOST, client_is_subscription_pending(c) ? "the subscription request timed out" : "no response");
+        client_end(c, CONNECTION_LOST,
+                   client_is_subscription_pending(c) ? "the subscription request timed out" : "no response");
         return;
     }
     c->is_last_check = is_late && !is_read_blocked;
@@ -493,7 +520,8 @@ void client_end_batch(struct mqtt_client *c)
         events->on_batch_end(self);
     }
     client_recover(c);
-    if (c->phase == CLIENT_UP && qos2_has_completed(&c->qos2) && !c->has_unnumbered && !c->mqtt.is_clean) c->base.unreleased_from = c->released + 1;
+    if (c->phase == CLIENT_UP && qos2_has_completed(&c->qos2) && !c->has_unnumbered && !c->mqtt.is_clean)
+        c->base.unreleased_from = c->released + 1;
     client_flush(&c->base);
     c->is_ending_batch = false;
     if (c->settled + c->failed > 0) {
@@ -519,16 +547,23 @@ void client_set_pace(struct mqtt_client *c)
 {
     bool is_gathering = c->pace.gather_bytes > 0;
     tcp_link_set_read_threshold(c->link, is_gathering ? c->pace.gather_bytes : 1);
-    if (!is_gathering) (void)uv_timer_stop(&c->pace_timer);
-    else if (!uv_is_active((uv_handle_t *)&c->pace_timer)) (void)uv_timer_start(&c->pace_timer, on_pace_timer, PACE_TICK_MS, PACE_TICK_MS);
+    if (!is_gathering)
+        (void)uv_timer_stop(&c->pace_timer);
+    else if (!uv_is_active((uv_handle_t *)&c->pace_timer))
+        (void)uv_timer_start(&c->pace_timer, on_pace_timer, PACE_TICK_MS, PACE_TICK_MS);
 }
 static void on_link_open(void *self)
 {
     struct mqtt_client *c = self;
     bool is_deleting_session = c->phase == CLIENT_DELETING_SESSION;
-    struct mqtt_connect connect = { .client_id = c->base.options.client_id, .username = c->mqtt.username, .password = c->mqtt.password,
-                                    .keepalive_s = (uint16_t)c->mqtt.keepalive_s, .is_v5 = c->is_v5, .is_clean = c->mqtt.is_clean || is_deleting_session,
-                                    .session_expiry_s = c->mqtt.session_expiry_s, .receive_max = (uint16_t)c->mqtt.inflight };
+    struct mqtt_connect connect = {.client_id = c->base.options.client_id,
+                                   .username = c->mqtt.username,
+                                   .password = c->mqtt.password,
+                                   .keepalive_s = (uint16_t)c->mqtt.keepalive_s,
+                                   .is_v5 = c->is_v5,
+                                   .is_clean = c->mqtt.is_clean || is_deleting_session,
+                                   .session_expiry_s = c->mqtt.session_expiry_s,
+                                   .receive_max = (uint16_t)c->mqtt.inflight};
     mqtt_connect_write(tcp_link_out(c->link), &connect);
     c->sent_ms = client_now_ms(c);
     tcp_link_flush(c->link);
@@ -540,7 +575,7 @@ static void on_link_drained(void *self)
     client_close_step(c);
 }
 static const struct tcp_link_events link_events = {
-    .on_open = on_link_open, .on_bytes = client_on_bytes, .on_drained = on_link_drained, .on_end = on_link_end };
+    .on_open = on_link_open, .on_bytes = client_on_bytes, .on_drained = on_link_drained, .on_end = on_link_end};
 /* ---- Connecting and subscribing ---- */
 static void client_open_link(struct mqtt_client *c)
 {
@@ -548,7 +583,8 @@ static void client_open_link(struct mqtt_client *c)
     c->sent_ms = 0;
     c->read_ms = client_now_ms(c);
     for (uint32_t i = 0; i < c->window; i++) c->positions[i] = UINT64_MAX;
-    struct tcp_link_target target = { .host = c->mqtt.host, .port = c->mqtt.port, .tls = c->tls, .silence_ms = c->mqtt.silence_ms };
+    struct tcp_link_target target = {
+        .host = c->mqtt.host, .port = c->mqtt.port, .tls = c->tls, .silence_ms = c->mqtt.silence_ms};
     c->link = tcp_link_open(&c->base.options.thread->loop, &target, &link_events, c);
     (void)uv_timer_start(&c->timer, on_timer, c->mqtt.response_timeout_ms, 0);
 }
@@ -563,7 +599,7 @@ static void client_connect(struct connection *connection)
 bool client_evict(struct mqtt_client *c)
 {
     if (!c->base.options.is_stateful || !c->mqtt.is_v5 || c->is_v5 || c->eviction.phase == EVICTION_DONE) return false;
-    c->eviction = (struct client_eviction){ .phase = EVICTION_WAITING };
+    c->eviction = (struct client_eviction){.phase = EVICTION_WAITING};
     (void)uv_timer_start(&c->timer, on_timer, EVICTION_WAIT_MS, 0);
     return true;
 }
@@ -576,7 +612,8 @@ static void client_connect_again(struct mqtt_client *c)
 static void client_on_connect_time(struct mqtt_client *c)
 {
     switch (c->eviction.phase) {
-    case EVICTION_NONE: case EVICTION_DONE: client_end(c, CONNECTION_UNREACHABLE, "no response"); return;
+    case EVICTION_NONE:
+    case EVICTION_DONE: client_end(c, CONNECTION_UNREACHABLE, "no response"); return;
     case EVICTION_DISCONNECTING: client_connect_again(c); return;
     case EVICTION_WAITING:
         c->eviction.phase = EVICTION_DISCONNECTING;
@@ -591,10 +628,13 @@ static void on_timer(uv_timer_t *timer)
     struct mqtt_client *c = container_of(timer, struct mqtt_client, timer);
     switch (c->phase) {
     case CLIENT_CONNECTING: client_on_connect_time(c); return;
-    case CLIENT_DRAINING: case CLIENT_DISCONNECTING: case CLIENT_DELETING_SESSION:
+    case CLIENT_DRAINING:
+    case CLIENT_DISCONNECTING:
+    case CLIENT_DELETING_SESSION:
         if (uv_timer_get_repeat(timer) == 0 || ++c->close_ticks == CONNECTION_CLOSE_TICKS) client_finish(c);
         return;
-    case CLIENT_IDLE: case CLIENT_CLOSED: return;
+    case CLIENT_IDLE:
+    case CLIENT_CLOSED: return;
     case CLIENT_UP: client_check_deadlines(c); return;
     }
 }
@@ -604,15 +644,18 @@ static void client_write_subscribe(struct mqtt_client *c, const struct connectio
     c->qos_requested = 0;
     c->is_sharing = false;
     for (size_t i = 0; i < count; i++) {
-        list[i] = (struct mqtt_filter){ .filter = filters[i].filter, .qos = filters[i].qos };
+        list[i] = (struct mqtt_filter){.filter = filters[i].filter, .qos = filters[i].qos};
         if (filters[i].qos > c->qos_requested) c->qos_requested = filters[i].qos;
         c->is_sharing |= strncmp(filters[i].filter, "$share/", 7) == 0;
     }
     c->is_probing_qos_2 = !c->is_v5 && (c->qos2.outputs != NULL || c->is_sharing) && c->qos_requested < 2;
-    if (c->is_probing_qos_2) list[count++] = (struct mqtt_filter){ .filter = QOS_2_FILTER, .qos = 2 };
+    if (c->is_probing_qos_2) list[count++] = (struct mqtt_filter){.filter = QOS_2_FILTER, .qos = 2};
     mqtt_subscribe_write(tcp_link_out(c->link),
-                         &(struct mqtt_subscribe){ .id = CLIENT_SUBSCRIBE_ID, .subscription = c->has_subscription_ids ? c->subscription : 0,
-                                                   .filters = list, .count = count }, c->is_v5);
+                         &(struct mqtt_subscribe){.id = CLIENT_SUBSCRIBE_ID,
+                                                  .subscription = c->has_subscription_ids ? c->subscription : 0,
+                                                  .filters = list,
+                                                  .count = count},
+                         c->is_v5);
     free(list);
     c->is_subscribing = true;
     c->filters_count = (uint32_t)count;
@@ -625,7 +668,8 @@ static void client_subscribe(struct connection *connection, const struct connect
     c->subscription = filters->subscription;
     if (filters->count > 0) client_write_subscribe(c, filters->items, filters->count);
     if (filters->previous_count > 0) {
-        mqtt_unsubscribe_write(tcp_link_out(c->link), CLIENT_UNSUBSCRIBE_ID, (const char *const *)filters->previous, filters->previous_count, c->is_v5);
+        mqtt_unsubscribe_write(tcp_link_out(c->link), CLIENT_UNSUBSCRIBE_ID, (const char *const *)filters->previous,
+                               filters->previous_count, c->is_v5);
         c->is_unsubscribing = true;
     }
     c->awaiting_since_ms = 0; /* Restart the response timeout for this request. */
@@ -638,11 +682,14 @@ static bool client_mark(struct connection *connection, const struct connection_m
     struct mqtt_filter added[32];
     c->marking.needs_v5 = !c->is_v5;
     if (!c->is_v5 || c->phase != CLIENT_UP) return c->is_v5;
-    for (uint32_t i = 0; i < marks->added_count; i++) added[i] = (struct mqtt_filter){ .filter = marks->added[i] };
+    for (uint32_t i = 0; i < marks->added_count; i++) added[i] = (struct mqtt_filter){.filter = marks->added[i]};
     if (marks->added_count > 0)
-        mqtt_subscribe_write(tcp_link_out(c->link), &(struct mqtt_subscribe){ .id = CLIENT_MARK_ID, .filters = added, .count = marks->added_count }, true);
-    if (marks->removed_count > 0) mqtt_unsubscribe_write(tcp_link_out(c->link), CLIENT_UNMARK_ID, marks->removed, marks->removed_count, true);
-    c->marking = (struct client_marking){ .added = marks->added_count, .removed = marks->removed_count };
+        mqtt_subscribe_write(
+            tcp_link_out(c->link),
+            &(struct mqtt_subscribe){.id = CLIENT_MARK_ID, .filters = added, .count = marks->added_count}, true);
+    if (marks->removed_count > 0)
+        mqtt_unsubscribe_write(tcp_link_out(c->link), CLIENT_UNMARK_ID, marks->removed, marks->removed_count, true);
+    c->marking = (struct client_marking){.added = marks->added_count, .removed = marks->removed_count};
     client_flush(connection);
     return true;
 }
@@ -650,7 +697,7 @@ static void client_drain(struct connection *connection)
 {
     struct mqtt_client *c = client_of(connection);
     if (c->phase != CLIENT_UP || c->drain.is_on) return;
-    c->drain = (struct client_drain){ .is_on = true, .inputs = UINT64_MAX, .ping_at_ms = client_now_ms(c) };
+    c->drain = (struct client_drain){.is_on = true, .inputs = UINT64_MAX, .ping_at_ms = client_now_ms(c)};
     client_arm_timer(c);
 }
 static void client_resume(struct connection *connection)
@@ -687,8 +734,10 @@ static void client_delete_session(struct mqtt_client *c, uint64_t timeout_ms)
 /* In MQTT 5, DISCONNECT can delete the session. MQTT 3.1.1 requires another connection with a clean start. */
 static void client_on_disconnected(struct mqtt_client *c)
 {
-    if (c->how == CONNECTION_DELETE_SESSION && !c->is_v5) client_delete_session(c, DELETE_SESSION_TIMEOUT_MS);
-    else client_finish(c);
+    if (c->how == CONNECTION_DELETE_SESSION && !c->is_v5)
+        client_delete_session(c, DELETE_SESSION_TIMEOUT_MS);
+    else
+        client_finish(c);
 }
 static void client_close(struct connection *connection, enum connection_close how, uint32_t timeout_ms)
 {
@@ -727,7 +776,8 @@ static void on_timers_closed(uv_handle_t *handle)
 }
 static void on_timer_closed(uv_handle_t *handle)
 {
-    uv_close((uv_handle_t *)&container_of((uv_timer_t *)handle, struct mqtt_client, timer)->pace_timer, on_timers_closed);
+    uv_close((uv_handle_t *)&container_of((uv_timer_t *)handle, struct mqtt_client, timer)->pace_timer,
+             on_timers_closed);
 }
 static void on_wake(struct thread_task *task)
 {
@@ -744,7 +794,8 @@ static void on_wake(struct thread_task *task)
 static int client_open_tls(struct mqtt_client *c, struct text_builder *why)
 {
     const struct mqtt_options *o = &c->mqtt;
-    int rc = tls_context_open(&c->tls, TLS_CLIENT, &(struct tls_files){ .ca = o->ca_file, .cert = o->cert_file, .key = o->key_file });
+    int rc = tls_context_open(&c->tls, TLS_CLIENT,
+                              &(struct tls_files){.ca = o->ca_file, .cert = o->cert_file, .key = o->key_file});
     if (rc == 0) return 0;
     text_append_cstr(why, "cannot load ca_file, cert_file or key_file; see the worker log for details");
     mqtt_options_free(&c->mqtt);
@@ -759,7 +810,8 @@ static int client_open(struct connection **out, const struct connection_options 
         free(c);
         return rc;
     }
-    c->base = (struct connection){ .class = &mqtt_native_class, .address = c->mqtt.address, .outbox = &c->outbox, .options = *options };
+    c->base = (struct connection){
+        .class = &mqtt_native_class, .address = c->mqtt.address, .outbox = &c->outbox, .options = *options};
     c->is_v5 = c->mqtt.is_v5;
     c->window = connector_param(options->params, "window", NULL) == NULL ? WINDOW_DEFAULT : c->mqtt.window;
     c->positions = mem_zalloc_array(c->window, sizeof *c->positions);

@@ -202,7 +202,8 @@ void client_ping(struct mqtt_client *c); /* Buffers a PINGREQ without flushing. 
 void client_release(void *self, uint16_t id); /* Buffers the PUBREL of an output. */
 void client_on_done(struct mqtt_client *c, uint64_t position);
 void client_on_released(struct mqtt_client *c, uint16_t id); /* Handles the PUBREL of an input. */
-void client_arm_timer(struct mqtt_client *c); /* Arms the timer for the next ping or response deadline while connected. */
+void client_arm_timer(
+    struct mqtt_client *c); /* Arms the timer for the next ping or response deadline while connected. */
 /* Ends a batch of packets. Flushes outputs and acknowledgements in one write, then notifies the owner. */
 void client_end_batch(struct mqtt_client *c);
 void client_close_step(struct mqtt_client *c);

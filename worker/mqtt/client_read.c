@@ -34,14 +34,18 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
     }
     if (connack->has_session && client_evict(c)) return;
     if (connack->keepalive_s > 0) c->mqtt.keepalive_s = connack->keepalive_s;
-    publish_limits_on_up(&c->publish_limits, &(struct broker_limits){ connack->packet_bytes_max, connack->qos_max, connack->has_retain, c->is_v5 },
-                      client_now_ms(c));
+    publish_limits_on_up(
+        &c->publish_limits,
+        &(struct broker_limits){connack->packet_bytes_max, connack->qos_max, connack->has_retain, c->is_v5},
+        client_now_ms(c));
     c->has_subscription_ids = connack->has_subscription_ids;
     c->base.qos_max = connack->qos_max;
     client_reset_ids(c, connack->receive_max);
     if (!connack->has_session) outbox_requeue_released(&c->outbox);
-    if (connack->has_session && !c->base.options.is_stateful) outbox_withhold(&c->outbox);
-    else (void)outbox_requeue_withheld(&c->outbox);
+    if (connack->has_session && !c->base.options.is_stateful)
+        outbox_withhold(&c->outbox);
+    else
+        (void)outbox_requeue_withheld(&c->outbox);
     c->added = c->outbox.waiting;
     c->written = c->pinged = 0;
     c->phase = CLIENT_UP;
@@ -52,13 +56,14 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
 /* Calls on_subscribed once no SUBACK or UNSUBACK is outstanding. */
 static void client_report_subscribed(struct mqtt_client *c)
 {
-    OWNED(text_builder) reason = { 0 };
+    OWNED(text_builder) reason = {0};
     if (client_is_subscription_pending(c)) return;
     if (c->refused != 0) {
         mqtt_append_broker(&reason, &c->mqtt);
         text_append_format(&reason, "subscription refused: %s", mqtt_reason_text(c->refused));
     }
-    c->base.options.events->on_subscribed(c->base.options.self, c->refused == 0 ? 0 : ERR_REFUSED, text_builder_cstr(&reason));
+    c->base.options.events->on_subscribed(c->base.options.self, c->refused == 0 ? 0 : ERR_REFUSED,
+                                          text_builder_cstr(&reason));
 }
 /* A broker with neither MQTT 5 nor QoS 2 is assumed to be RabbitMQ before 3.13. It accepts a shared subscription, but
  * treats it as an ordinary topic and never delivers messages. */
@@ -72,12 +77,16 @@ static void client_on_suback(struct mqtt_client *c, const struct mqtt_suback *su
     if (c->outbox.withheld > 0 && c->pings == 0) client_ping(c); /* The PINGRESP will mark the end of redelivery. */
     uint8_t granted = 0;
     size_t count = suback->codes.length - (c->is_probing_qos_2 ? 1 : 0);
-    if (c->is_probing_qos_2 && suback->codes.data[count] < 2) c->publish_limits.broker.qos_max = suback->codes.data[count];
+    if (c->is_probing_qos_2 && suback->codes.data[count] < 2)
+        c->publish_limits.broker.qos_max = suback->codes.data[count];
     for (size_t i = 0; i < count && c->refused == 0; i++) {
-        if (suback->codes.data[i] >= 0x80) c->refused = suback->codes.data[i];
-        else if (suback->codes.data[i] > granted) granted = suback->codes.data[i];
+        if (suback->codes.data[i] >= 0x80)
+            c->refused = suback->codes.data[i];
+        else if (suback->codes.data[i] > granted)
+            granted = suback->codes.data[i];
     }
-    if (granted < c->qos_requested && granted < c->base.qos_max) c->base.qos_max = c->publish_limits.broker.qos_max = granted;
+    if (granted < c->qos_requested && granted < c->base.qos_max)
+        c->base.qos_max = c->publish_limits.broker.qos_max = granted;
     if (c->is_sharing && client_is_old_rabbit(c) && c->refused == 0) c->refused = REASON_NOT_SHARED;
     client_report_subscribed(c);
 }
@@ -99,7 +108,8 @@ static int client_on_marks(struct mqtt_client *c, struct bytes codes, uint32_t *
     }
     *due = 0;
     if (marking->added + marking->removed == 0)
-        c->base.options.events->on_marked(c->base.options.self, marking->refused == 0 ? NULL : mqtt_reason_text(marking->refused), marking->found);
+        c->base.options.events->on_marked(
+            c->base.options.self, marking->refused == 0 ? NULL : mqtt_reason_text(marking->refused), marking->found);
     return 0;
 }
 static int client_take_suback(struct mqtt_client *c, struct bytes body)
@@ -107,7 +117,8 @@ static int client_take_suback(struct mqtt_client *c, struct bytes body)
     struct mqtt_suback suback;
     if (mqtt_suback_read(body, c->is_v5, &suback) != 0) return ERR_PROTOCOL;
     if (suback.id == CLIENT_MARK_ID) return client_on_marks(c, suback.codes, &c->marking.added);
-    if (suback.id != CLIENT_SUBSCRIBE_ID || !c->is_subscribing || suback.codes.length != c->filters_count) return ERR_PROTOCOL;
+    if (suback.id != CLIENT_SUBSCRIBE_ID || !c->is_subscribing || suback.codes.length != c->filters_count)
+        return ERR_PROTOCOL;
     client_on_suback(c, &suback);
     return 0;
 }
@@ -170,7 +181,7 @@ static void client_settle(struct mqtt_client *c, struct client_response response
 static void client_settle_deferred(struct mqtt_client *c)
 {
     struct client_response response = c->deferred_response;
-    c->deferred_response = (struct client_response){ 0 };
+    c->deferred_response = (struct client_response){0};
     publish_limits_on_survived(&c->publish_limits);
     if (response.id != 0) client_settle(c, response);
 }
@@ -178,7 +189,8 @@ static void client_settle_deferred(struct mqtt_client *c)
 static int client_on_response(struct mqtt_client *c, struct client_response response)
 {
     if (client_position(c, response.id) == UINT64_MAX || response.id == c->deferred_response.id) return ERR_PROTOCOL;
-    if (response.code == REASON_ID_IN_USE) response.code = 0; /* The broker already has this retransmitted publication. */
+    if (response.code == REASON_ID_IN_USE)
+        response.code = 0; /* The broker already has this retransmitted publication. */
     client_settle_deferred(c);
     bool is_refused = response.code >= 0x80;
     if (!is_refused && !c->publish_limits.is_isolated) {
@@ -219,7 +231,8 @@ static int client_note_input(struct mqtt_client *c, const struct mqtt_publish *p
 }
 static uint64_t hash_of(const struct mqtt_publish *publish)
 {
-    return bytes_hash(bytes_hash(BYTES_HASH_SEED, publish->topic.data, publish->topic.length), publish->payload.data, publish->payload.length);
+    return bytes_hash(bytes_hash(BYTES_HASH_SEED, publish->topic.data, publish->topic.length), publish->payload.data,
+                      publish->payload.length);
 }
 static void client_note_fresh(struct client_eviction *eviction, const struct mqtt_publish *publish)
 {
@@ -239,18 +252,27 @@ static bool client_was_fresh(struct client_eviction *eviction, const struct mqtt
 }
 static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *publish)
 {
-    struct connection_message message = { .topic = publish->topic, .payload = publish->payload, .received_ns = c->batch_start_ns,
-                                          .ack = (uint64_t)publish->qos << 48 | (uint64_t)c->generation << 16 | publish->id, .qos = publish->qos,
-                                          .is_duplicate = publish->is_duplicate, .has_new_id = c->has_new_ids, .is_retained = publish->is_retained,
-                                          .subscription = c->has_subscription_ids ? publish->subscription : c->subscription };
-    if (publish->is_duplicate && c->has_new_ids && client_was_fresh(&c->eviction, publish)) message.is_duplicate = false;
+    struct connection_message message = {
+        .topic = publish->topic,
+        .payload = publish->payload,
+        .received_ns = c->batch_start_ns,
+        .ack = (uint64_t)publish->qos << 48 | (uint64_t)c->generation << 16 | publish->id,
+        .qos = publish->qos,
+        .is_duplicate = publish->is_duplicate,
+        .has_new_id = c->has_new_ids,
+        .is_retained = publish->is_retained,
+        .subscription = c->has_subscription_ids ? publish->subscription : c->subscription};
+    if (publish->is_duplicate && c->has_new_ids && client_was_fresh(&c->eviction, publish))
+        message.is_duplicate = false;
     struct connection_stats *stats = c->base.options.stats;
     /* There is only one writer, so a load and a store avoid a locked instruction. */
     uint64_t received = atomic_load_explicit(&stats->messages_received, memory_order_relaxed);
     atomic_store_explicit(&stats->messages_received, received + 1, memory_order_relaxed);
     if (c->outbox.withheld > 0 && publish->qos > 0) {
-        if (publish->is_duplicate) c->settled += outbox_drop_withheld(&c->outbox, publish->id);
-        else client_requeue_withheld(c);
+        if (publish->is_duplicate)
+            c->settled += outbox_drop_withheld(&c->outbox, publish->id);
+        else
+            client_requeue_withheld(c);
     }
     c->input = publish->id;
     c->is_input_redelivered = publish->is_duplicate;
@@ -262,8 +284,14 @@ static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *
 }
 static void client_on_disconnect(struct mqtt_client *c, uint8_t code)
 {
-    bool is_publish_rejected = mqtt_is_publication_refusal(code) && publish_limits_on_disconnect(&c->publish_limits, mqtt_reason_text(code), client_now_ms(c));
-    client_end(c, code == 0x8e ? CONNECTION_TAKEN_OVER : is_publish_rejected ? CONNECTION_PUBLISH_REJECTED : CONNECTION_LOST, mqtt_reason_text(code));
+    bool is_publish_rejected =
+        mqtt_is_publication_refusal(code) &&
+        publish_limits_on_disconnect(&c->publish_limits, mqtt_reason_text(code), client_now_ms(c));
+    client_end(c,
+               code == 0x8e          ? CONNECTION_TAKEN_OVER
+               : is_publish_rejected ? CONNECTION_PUBLISH_REJECTED
+                                     : CONNECTION_LOST,
+               mqtt_reason_text(code));
 }
 static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *frame, struct bytes body)
 {
@@ -273,7 +301,8 @@ static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *fram
     uint8_t code;
     bool is_up = client_is_up(c);
     if (!is_up && client_is_evicting(c)) {
-        if (mqtt_frame_type(frame) == MQTT_PUBLISH && mqtt_publish_read(frame->first, body, false, &publish) == 0) client_note_fresh(&c->eviction, &publish);
+        if (mqtt_frame_type(frame) == MQTT_PUBLISH && mqtt_publish_read(frame->first, body, false, &publish) == 0)
+            client_note_fresh(&c->eviction, &publish);
         return 0;
     }
     switch ((int)mqtt_frame_type(frame)) {
@@ -286,14 +315,18 @@ static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *fram
         if (client_note_input(c, &publish) != 0) return ERR_PROTOCOL;
         client_on_publish(c, &publish);
         return 0;
-    case MQTT_PUBACK: case MQTT_PUBREC:
+    case MQTT_PUBACK:
+    case MQTT_PUBREC:
         if (!is_up || mqtt_ack_read(body, c->is_v5, &id, &code) != 0) return ERR_PROTOCOL;
         if (!qos2_is_id(id) && mqtt_frame_type(frame) == MQTT_PUBREC) return ERR_PROTOCOL;
-        return client_on_response(c, (struct client_response){ id, code, mqtt_frame_type(frame) == MQTT_PUBACK });
-    case MQTT_PUBREL: case MQTT_PUBCOMP:
+        return client_on_response(c, (struct client_response){id, code, mqtt_frame_type(frame) == MQTT_PUBACK});
+    case MQTT_PUBREL:
+    case MQTT_PUBCOMP:
         if (!is_up || mqtt_ack_read(body, c->is_v5, &id, &code) != 0) return ERR_PROTOCOL;
-        if (mqtt_frame_type(frame) == MQTT_PUBREL) client_on_released(c, id);
-        else client_on_complete(c, id);
+        if (mqtt_frame_type(frame) == MQTT_PUBREL)
+            client_on_released(c, id);
+        else
+            client_on_complete(c, id);
         return 0;
     case MQTT_SUBACK: return is_up ? client_take_suback(c, body) : ERR_PROTOCOL;
     case MQTT_UNSUBACK: return is_up ? client_take_unsuback(c, body) : ERR_PROTOCOL;
@@ -327,7 +360,8 @@ static bool client_may_process(struct mqtt_client *c, const struct mqtt_frame *f
 {
     if (mqtt_frame_type(frame) != MQTT_PUBLISH) return true;
     bool is_closing = c->phase == CLIENT_DRAINING || c->phase == CLIENT_DISCONNECTING;
-    return client_is_evicting(c) || (!is_closing && !client_is_at_input_limit(c) && c->base.options.events->can_take(c->base.options.self));
+    return client_is_evicting(c) ||
+           (!is_closing && !client_is_at_input_limit(c) && c->base.options.events->can_take(c->base.options.self));
 }
 /* Consumes one packet from *ahead. If it is a complete PUBLISH, passes its payload to on_lookahead. */
 static void client_lookahead(struct mqtt_client *c, struct bytes *ahead)
@@ -335,7 +369,9 @@ static void client_lookahead(struct mqtt_client *c, struct bytes *ahead)
     struct mqtt_frame frame;
     struct mqtt_publish publish;
     struct bytes head, body;
-    if (mqtt_frame_read(*ahead, &frame) != 0 || !bytes_cut(ahead, frame.head_bytes, &head) || !bytes_cut(ahead, frame.body_bytes, &body)) ahead->length = 0;
+    if (mqtt_frame_read(*ahead, &frame) != 0 || !bytes_cut(ahead, frame.head_bytes, &head) ||
+        !bytes_cut(ahead, frame.body_bytes, &body))
+        ahead->length = 0;
     else if (mqtt_frame_type(&frame) == MQTT_PUBLISH && mqtt_publish_read(frame.first, body, c->is_v5, &publish) == 0)
         c->base.options.events->on_lookahead(c->base.options.self, publish.payload);
 }
@@ -369,7 +405,8 @@ static size_t client_process_packets(struct mqtt_client *c, struct bytes in)
         used += frame.head_bytes + kept;
         /* Set skip_bytes only for an oversized packet, because it may already refer to a later packet. */
         if (is_oversized) {
-            size_t rest_bytes = frame.body_bytes - kept, here = in.length - used < rest_bytes ? in.length - used : rest_bytes;
+            size_t rest_bytes = frame.body_bytes - kept,
+                   here = in.length - used < rest_bytes ? in.length - used : rest_bytes;
             used += here;
             c->skip_bytes = rest_bytes - here;
         }
@@ -380,7 +417,8 @@ static size_t client_process_packets(struct mqtt_client *c, struct bytes in)
  * Returns ERR_BUSY if the part to keep has not fully arrived. */
 static int client_truncate_packet(struct mqtt_client *c, size_t at, struct mqtt_frame *frame)
 {
-    size_t begin = at + frame->head_bytes, excess = frame->body_bytes - BUFFERED_PACKET_BYTES_MAX, rest = BUFFERED_PACKET_BYTES_MAX;
+    size_t begin = at + frame->head_bytes, excess = frame->body_bytes - BUFFERED_PACKET_BYTES_MAX,
+           rest = BUFFERED_PACKET_BYTES_MAX;
     if (c->rx.length - begin < BUFFERED_PACKET_BYTES_MAX) return ERR_BUSY;
     size_t here = c->rx.length - begin - BUFFERED_PACKET_BYTES_MAX;
     if (here > excess) here = excess;
@@ -407,7 +445,8 @@ static void client_process_control_packets(struct mqtt_client *c)
         if (rc == 0) rest.length = c->rx.length - from;
         if (rc == ERR_BUSY || (rc == 0 && rest.length - frame.head_bytes < frame.body_bytes)) break;
         size_t length = rc == 0 ? frame.head_bytes + frame.body_bytes : 0;
-        bool is_input = rc == 0 && mqtt_frame_type(&frame) == MQTT_PUBLISH, is_at_most_once = is_input && (frame.first >> 1 & 3u) == 0;
+        bool is_input = rc == 0 && mqtt_frame_type(&frame) == MQTT_PUBLISH,
+             is_at_most_once = is_input && (frame.first >> 1 & 3u) == 0;
         bool is_buffer_full = is_input && to - c->used_bytes > CLIENT_PAUSED_BYTES_MAX && !client_is_read_blocked(c);
         /* QoS 1 and 2 inputs that are dropped during a close will be redelivered. */
         if (is_buffer_full && (is_at_most_once || c->phase == CLIENT_DRAINING)) {
@@ -433,8 +472,11 @@ static void client_process_control_packets(struct mqtt_client *c)
 static void client_pace(struct mqtt_client *c, size_t bytes)
 {
     uint32_t before = c->pace.gather_bytes;
-    if (!c->is_paused && c->unacked == 0) pace_on_read(&c->pace, c->batch_start_ns, bytes, c->messages, c->is_flow_controlled ? c->mqtt.inflight : UINT32_MAX);
-    else if (before > 0) pace_stop(&c->pace, c->batch_start_ns);
+    if (!c->is_paused && c->unacked == 0)
+        pace_on_read(&c->pace, c->batch_start_ns, bytes, c->messages,
+                     c->is_flow_controlled ? c->mqtt.inflight : UINT32_MAX);
+    else if (before > 0)
+        pace_stop(&c->pace, c->batch_start_ns);
     if (c->pace.gather_bytes != before) client_set_pace(c);
 }
 static void client_process_bytes(struct mqtt_client *c, struct bytes bytes)
@@ -444,15 +486,19 @@ static void client_process_bytes(struct mqtt_client *c, struct bytes bytes)
     if (!is_direct) bytes_buffer_append(&c->rx, bytes.data, bytes.length);
     if (c->is_paused) return;
     size_t used = client_process_packets(c, is_direct ? bytes : bytes_buffer_view(&c->rx));
-    if (c->link == link && is_direct) bytes_buffer_append(&c->rx, bytes.data + used, bytes.length - used);
-    else if (c->link == link) bytes_buffer_consume(&c->rx, used);
+    if (c->link == link && is_direct)
+        bytes_buffer_append(&c->rx, bytes.data + used, bytes.length - used);
+    else if (c->link == link)
+        bytes_buffer_consume(&c->rx, used);
 }
 /* Returns the number of bytes needed to complete the partial packet in rx. Only those bytes of the new read must be
  * copied. Returns 0 if splitting the read would not help. */
 static size_t client_missing_bytes(const struct mqtt_client *c, size_t read_bytes)
 {
     struct mqtt_frame frame;
-    if (c->is_paused || mqtt_frame_read(bytes_buffer_view(&c->rx), &frame) != 0 || frame.body_bytes > BUFFERED_PACKET_BYTES_MAX) return 0;
+    if (c->is_paused || mqtt_frame_read(bytes_buffer_view(&c->rx), &frame) != 0 ||
+        frame.body_bytes > BUFFERED_PACKET_BYTES_MAX)
+        return 0;
     size_t missing = frame.head_bytes + frame.body_bytes - c->rx.length;
     return missing < read_bytes ? missing : 0;
 }
@@ -470,7 +516,8 @@ void client_on_bytes(void *self, struct bytes bytes)
     }
     size_t first = client_missing_bytes(c, bytes.length);
     if (first > 0) client_process_bytes(c, bytes_of(bytes.data, first));
-    if (c->link == link && c->phase != CLIENT_DISCONNECTING) client_process_bytes(c, bytes_of(bytes.data + first, bytes.length - first));
+    if (c->link == link && c->phase != CLIENT_DISCONNECTING)
+        client_process_bytes(c, bytes_of(bytes.data + first, bytes.length - first));
     if (c->link == link && c->is_paused) client_process_control_packets(c);
     if (c->link == link) client_pace(c, bytes.length);
     if (c->rx.length == 0 && c->rx.capacity > 65536) bytes_buffer_free(&c->rx);

@@ -1,8 +1,6 @@
 /* Encodes and decodes MQTT 3.1.1 and MQTT 5 packets. */
 #include "worker/mqtt/codec.h"
 
-
-
 /* ---- Decoding ---- */
 struct reader {
     const uint8_t *at;
@@ -12,7 +10,7 @@ struct reader {
 
 static struct reader reader_of(struct bytes in)
 {
-    return (struct reader){ .at = in.data, .left = in.length };
+    return (struct reader){.at = in.data, .left = in.length};
 }
 static uint32_t read_u8(struct reader *r)
 {
@@ -59,7 +57,7 @@ static inline uint32_t read_varint(struct reader *r)
 
 int mqtt_frame_read(struct bytes in, struct mqtt_frame *out)
 {
-    struct mqtt_frame frame = { 0 };
+    struct mqtt_frame frame = {0};
     if (in.length < 2) return ERR_BUSY;
     frame.first = in.data[0];
     if (frame.first >> 4 == 0 || frame.first >> 4 == 15) return ERR_PROTOCOL;
@@ -86,11 +84,32 @@ struct properties {
 static int property_form(uint32_t id)
 {
     switch (id) {
-    case 0x01: case 0x17: case 0x19: case 0x24: case 0x25: case 0x28: case 0x29: case 0x2a: return 1;
-    case 0x13: case 0x21: case 0x22: case 0x23: return 2;
-    case 0x02: case 0x11: case 0x18: case 0x27: return 4;
+    case 0x01:
+    case 0x17:
+    case 0x19:
+    case 0x24:
+    case 0x25:
+    case 0x28:
+    case 0x29:
+    case 0x2a: return 1;
+    case 0x13:
+    case 0x21:
+    case 0x22:
+    case 0x23: return 2;
+    case 0x02:
+    case 0x11:
+    case 0x18:
+    case 0x27: return 4;
     case 0x0b: return 'v';
-    case 0x03: case 0x08: case 0x09: case 0x12: case 0x15: case 0x16: case 0x1a: case 0x1c: case 0x1f: return 's';
+    case 0x03:
+    case 0x08:
+    case 0x09:
+    case 0x12:
+    case 0x15:
+    case 0x16:
+    case 0x1a:
+    case 0x1c:
+    case 0x1f: return 's';
     case 0x26: return 'p';
     default: return 0;
     }
@@ -134,22 +153,30 @@ static inline void read_properties(struct reader *r, struct properties *out)
 int mqtt_connack_read(struct bytes body, bool is_v5, struct mqtt_connack *out)
 {
     struct reader r = reader_of(body);
-    struct properties p = { .receive_max = UINT16_MAX, .packet_bytes_max = UINT32_MAX, .qos_max = 2, .has_retain = 1,
-                            .has_subscription_ids = is_v5 };
+    struct properties p = {.receive_max = UINT16_MAX,
+                           .packet_bytes_max = UINT32_MAX,
+                           .qos_max = 2,
+                           .has_retain = 1,
+                           .has_subscription_ids = is_v5};
     uint32_t flags = read_u8(&r), code = read_u8(&r);
     /* An older broker responds to an MQTT 5 CONNECT with a two-byte CONNACK that has no properties. */
     if (is_v5 && r.left > 0) read_properties(&r, &p);
     if (r.has_failed || flags > 1 || p.receive_max == 0) return ERR_PROTOCOL;
-    *out = (struct mqtt_connack){ .code = (uint8_t)code, .has_session = flags == 1, .receive_max = (uint16_t)p.receive_max,
-                                  .packet_bytes_max = p.packet_bytes_max, .keepalive_s = (uint16_t)p.keepalive_s, .qos_max = (uint8_t)p.qos_max,
-                                  .has_retain = p.has_retain != 0, .has_subscription_ids = p.has_subscription_ids != 0 };
+    *out = (struct mqtt_connack){.code = (uint8_t)code,
+                                 .has_session = flags == 1,
+                                 .receive_max = (uint16_t)p.receive_max,
+                                 .packet_bytes_max = p.packet_bytes_max,
+                                 .keepalive_s = (uint16_t)p.keepalive_s,
+                                 .qos_max = (uint8_t)p.qos_max,
+                                 .has_retain = p.has_retain != 0,
+                                 .has_subscription_ids = p.has_subscription_ids != 0};
     return 0;
 }
 
 int mqtt_publish_read(uint8_t first, struct bytes body, bool is_v5, struct mqtt_publish *out)
 {
     struct reader r = reader_of(body);
-    struct properties p = { 0 };
+    struct properties p = {0};
     uint8_t qos = (first >> 1) & 3u;
     struct bytes topic = read_bytes(&r, read_u16(&r));
     uint32_t id = qos > 0 ? read_u16(&r) : 0;
@@ -157,8 +184,13 @@ int mqtt_publish_read(uint8_t first, struct bytes body, bool is_v5, struct mqtt_
     if (r.has_failed || qos > 2 || (qos > 0 && id == 0)) return ERR_PROTOCOL;
     struct text text = text_slice((const char *)topic.data, topic.length);
     if (text.length == 0 || !text_is_utf8_without_nul(text)) return ERR_PROTOCOL;
-    *out = (struct mqtt_publish){ .topic = text, .payload = bytes_of(r.at, r.left), .id = (uint16_t)id, .qos = qos,
-                                  .is_duplicate = (first & 8u) != 0, .is_retained = (first & 1u) != 0, .subscription = p.subscription };
+    *out = (struct mqtt_publish){.topic = text,
+                                 .payload = bytes_of(r.at, r.left),
+                                 .id = (uint16_t)id,
+                                 .qos = qos,
+                                 .is_duplicate = (first & 8u) != 0,
+                                 .is_retained = (first & 1u) != 0,
+                                 .subscription = p.subscription};
     return 0;
 }
 
@@ -176,11 +208,11 @@ int mqtt_ack_read(struct bytes body, bool is_v5, uint16_t *id, uint8_t *code)
 int mqtt_suback_read(struct bytes body, bool is_v5, struct mqtt_suback *out)
 {
     struct reader r = reader_of(body);
-    struct properties ignored = { 0 };
+    struct properties ignored = {0};
     uint32_t id = read_u16(&r);
     if (is_v5) read_properties(&r, &ignored);
     if (r.has_failed || id == 0 || r.left == 0) return ERR_PROTOCOL;
-    *out = (struct mqtt_suback){ .id = (uint16_t)id, .codes = bytes_of(r.at, r.left) };
+    *out = (struct mqtt_suback){.id = (uint16_t)id, .codes = bytes_of(r.at, r.left)};
     return 0;
 }
 
@@ -242,8 +274,8 @@ void mqtt_connect_write(struct bytes_buffer *out, const struct mqtt_connect *c)
     struct text id = text_of(c->client_id), username = text_of(c->username), password = text_of(c->password);
     bool is_persistent = !c->is_clean;
     size_t properties = c->is_v5 ? (is_persistent ? 5u : 0u) + 3u : 0u;
-    size_t body = 10 + (c->is_v5 ? 1 + properties : 0) + 2 + id.length + (c->username == NULL ? 0 : 2 + username.length) +
-                  (c->password == NULL ? 0 : 2 + password.length);
+    size_t body = 10 + (c->is_v5 ? 1 + properties : 0) + 2 + id.length +
+                  (c->username == NULL ? 0 : 2 + username.length) + (c->password == NULL ? 0 : 2 + password.length);
     uint32_t flags = (c->is_clean ? 0x02u : 0) | (c->username == NULL ? 0 : 0x80u) | (c->password == NULL ? 0 : 0x40u);
     uint8_t *at = begin(out, MQTT_CONNECT << 4, body);
     at = put_string(at, TEXT("MQTT"));
@@ -282,7 +314,7 @@ void mqtt_publish_write(struct bytes_buffer *out, const struct mqtt_publish *p, 
 
 void mqtt_ack_write(struct bytes_buffer *out, enum mqtt_type type, uint16_t id)
 {
-    uint32_t flags = type == MQTT_PUBREL ? 2 : 0;      /* MQTT 5, section 2.1.3 */
+    uint32_t flags = type == MQTT_PUBREL ? 2 : 0; /* MQTT 5, section 2.1.3 */
     end(out, put_u16(put_u8(put_u8(bytes_buffer_reserve(out, 4), (uint32_t)type << 4 | flags), 2), id));
 }
 
@@ -290,13 +322,15 @@ void mqtt_ack_write(struct bytes_buffer *out, enum mqtt_type type, uint16_t id)
  * again. */
 void mqtt_subscribe_write(struct bytes_buffer *out, const struct mqtt_subscribe *s, bool is_v5)
 {
-    size_t properties = s->subscription > 0 ? 1 + varint_bytes(s->subscription) : 0, body = 2 + (is_v5 ? 1 + properties : 0);
+    size_t properties = s->subscription > 0 ? 1 + varint_bytes(s->subscription) : 0,
+           body = 2 + (is_v5 ? 1 + properties : 0);
     for (size_t i = 0; i < s->count; i++) body += 3 + strlen(s->filters[i].filter);
     uint8_t retained_once = is_v5 ? 1u << 4 : 0;
     uint8_t *at = put_u16(begin(out, MQTT_SUBSCRIBE << 4 | 2, body), s->id);
     if (is_v5) at = put_varint(at, properties);
     if (is_v5 && properties > 0) at = put_varint(put_u8(at, 0x0b), s->subscription);
-    for (size_t i = 0; i < s->count; i++) at = put_u8(put_string(at, text_of(s->filters[i].filter)), s->filters[i].qos | retained_once);
+    for (size_t i = 0; i < s->count; i++)
+        at = put_u8(put_string(at, text_of(s->filters[i].filter)), s->filters[i].qos | retained_once);
     end(out, at);
 }
 

@@ -11,9 +11,20 @@
 #include "common/base/text.h"
 
 enum mqtt_type {
-    MQTT_CONNECT = 1, MQTT_CONNACK = 2, MQTT_PUBLISH = 3, MQTT_PUBACK = 4, MQTT_PUBREC = 5, MQTT_PUBREL = 6, MQTT_PUBCOMP = 7,
-    MQTT_SUBSCRIBE = 8, MQTT_SUBACK = 9,
-    MQTT_UNSUBSCRIBE = 10, MQTT_UNSUBACK = 11, MQTT_PINGREQ = 12, MQTT_PINGRESP = 13, MQTT_DISCONNECT = 14
+    MQTT_CONNECT = 1,
+    MQTT_CONNACK = 2,
+    MQTT_PUBLISH = 3,
+    MQTT_PUBACK = 4,
+    MQTT_PUBREC = 5,
+    MQTT_PUBREL = 6,
+    MQTT_PUBCOMP = 7,
+    MQTT_SUBSCRIBE = 8,
+    MQTT_SUBACK = 9,
+    MQTT_UNSUBSCRIBE = 10,
+    MQTT_UNSUBACK = 11,
+    MQTT_PINGREQ = 12,
+    MQTT_PINGRESP = 13,
+    MQTT_DISCONNECT = 14
 };
 
 /* ---- Fixed header ---- */
@@ -43,7 +54,7 @@ struct mqtt_connack {
 struct mqtt_publish {
     struct text topic;
     struct bytes payload;
-    uint16_t id;                         /* 0 at QoS 0 */
+    uint16_t id; /* 0 at QoS 0 */
     uint8_t qos;
     bool is_duplicate;
     bool is_retained;
@@ -76,7 +87,7 @@ struct mqtt_connect {
 void mqtt_connect_write(struct bytes_buffer *out, const struct mqtt_connect *connect);
 /* `id` is 0 at QoS 0. */
 void mqtt_publish_write(struct bytes_buffer *out, const struct mqtt_publish *publish, bool is_v5);
-void mqtt_ack_write(struct bytes_buffer *out, enum mqtt_type type, uint16_t id);       /* PUBACK, PUBREC, PUBREL or PUBCOMP */
+void mqtt_ack_write(struct bytes_buffer *out, enum mqtt_type type, uint16_t id); /* PUBACK, PUBREC, PUBREL or PUBCOMP */
 struct mqtt_filter {
     const char *filter;
     uint8_t qos;
@@ -88,7 +99,8 @@ struct mqtt_subscribe {
     size_t count;
 };
 void mqtt_subscribe_write(struct bytes_buffer *out, const struct mqtt_subscribe *subscribe, bool is_v5);
-void mqtt_unsubscribe_write(struct bytes_buffer *out, uint16_t id, const char *const *filters, size_t count, bool is_v5);
+void mqtt_unsubscribe_write(struct bytes_buffer *out, uint16_t id, const char *const *filters, size_t count,
+                            bool is_v5);
 void mqtt_pingreq_write(struct bytes_buffer *out);
 /* In MQTT 5, `deletes_session` sets the session expiry to 0, so that the broker deletes the session. */
 void mqtt_disconnect_write(struct bytes_buffer *out, bool is_v5, bool deletes_session);

@@ -13,7 +13,8 @@ static int read_url(struct mqtt_options *o, const char *source, uint16_t *port, 
     struct url url;
     const char *problem = "";
     int rc = url_parse_with_user(&url, source, URL_MQTT | URL_WEBSOCKET, &problem);
-    bool is_websocket = rc == 0 && url.kind == URL_WEBSOCKET, has_path = rc == 0 && url.target[0] != '\0' && strcmp(url.target, "/") != 0;
+    bool is_websocket = rc == 0 && url.kind == URL_WEBSOCKET,
+         has_path = rc == 0 && url.target[0] != '\0' && strcmp(url.target, "/") != 0;
     if (rc == 0 && has_path && !is_websocket) {
         problem = "must not have a path; use the topic parameter to set the topic";
         rc = ERR_INVALID;
@@ -32,14 +33,16 @@ static int read_url(struct mqtt_options *o, const char *source, uint16_t *port, 
 }
 /* Reads the broker address from `url`, or else from `host`. The host is a name or an IP address, optionally in
  * brackets. */
-static int read_address(struct mqtt_options *o, const struct connector_params *params, uint16_t *port, struct text_builder *why)
+static int read_address(struct mqtt_options *o, const struct connector_params *params, uint16_t *port,
+                        struct text_builder *why)
 {
     struct text host = text_of(connector_param(params, "host", NULL));
     const char *url = connector_param(params, "url", NULL);
     if (url != NULL) return read_url(o, url, port, why);
     if (text_starts_with(host, "[") && text_ends_with(host, "]")) host = text_slice(host.data + 1, host.length - 2);
     if (host.length == 0 || host.length >= URL_HOST_BYTES || memchr(host.data, '/', host.length) != NULL) {
-        text_append_cstr(why, host.length == 0 ? "parameter host is missing" : "parameter host must be a name or address");
+        text_append_cstr(why,
+                         host.length == 0 ? "parameter host is missing" : "parameter host must be a name or address");
         return ERR_INVALID;
     }
     o->host = mem_strndup(host.data, host.length);
@@ -58,7 +61,8 @@ static uint16_t default_port(const struct mqtt_options *o)
     if (o->websocket_path != NULL) return o->is_tls ? 443 : 80;
     return o->is_tls ? 8883 : 1883;
 }
-static int read_port(struct mqtt_options *o, const struct connector_params *params, uint16_t url_port, struct text_builder *why)
+static int read_port(struct mqtt_options *o, const struct connector_params *params, uint16_t url_port,
+                     struct text_builder *why)
 {
     uint32_t port;
     int rc = connector_param_u32(params, "port", url_port == 0 ? default_port(o) : url_port, 1, 65535, &port, why);
@@ -76,14 +80,16 @@ static int read_version(struct mqtt_options *o, const struct connector_params *p
 static int read_timeouts(struct mqtt_options *o, const struct connector_params *params, struct text_builder *why)
 {
     int rc = connector_param_u32(params, "silence_ms", 1500, 0, TIMEOUT_MS_MAX, &o->silence_ms, why);
-    if (rc == 0) rc = connector_param_u32(params, "response_timeout_ms", 5000, 100, TIMEOUT_MS_MAX, &o->response_timeout_ms, why);
+    if (rc == 0)
+        rc =
+            connector_param_u32(params, "response_timeout_ms", 5000, 100, TIMEOUT_MS_MAX, &o->response_timeout_ms, why);
     return rc;
 }
 int mqtt_options_read(struct mqtt_options *out, const struct connector_params *params, struct text_builder *why)
 {
-    struct mqtt_options o = { .ca_file = connector_param(params, "ca_file", connector_param(params, "ca", NULL)),
-                              .cert_file = connector_param(params, "cert_file", NULL),
-                              .key_file = connector_param(params, "key_file", NULL) };
+    struct mqtt_options o = {.ca_file = connector_param(params, "ca_file", connector_param(params, "ca", NULL)),
+                             .cert_file = connector_param(params, "cert_file", NULL),
+                             .key_file = connector_param(params, "key_file", NULL)};
     uint16_t url_port = 0;
     int rc = read_address(&o, params, &url_port, why);
     bool implies_tls = o.is_tls || o.ca_file != NULL || o.cert_file != NULL || o.key_file != NULL;
@@ -102,7 +108,7 @@ int mqtt_options_read(struct mqtt_options *out, const struct connector_params *p
         mqtt_options_free(&o);
         return rc;
     }
-    struct text_builder address = { 0 };
+    struct text_builder address = {0};
     text_append_format(&address, "%s%s", o.websocket_path == NULL ? "" : "websocket ", o.is_tls ? "tls " : "");
     url_append_address(&address, o.host, o.port);
     o.address = text_builder_take(&address);
@@ -132,37 +138,37 @@ static const struct {
     int code;
     const char *text;
 } reasons[] = {
-    { 1, "protocol version not accepted" },
-    { 2, "client id rejected" },
-    { 3, "broker unavailable" },
-    { 4, "bad user name or password" },
-    { 5, "not authorized" },
-    { 0x80, "unspecified error" },
-    { 0x81, "malformed packet" },
-    { 0x82, "protocol error" },
-    { 0x84, "protocol version not accepted" },
-    { 0x85, "client id rejected" },
-    { 0x86, "bad user name or password" },
-    { 0x87, "not authorized" },
-    { 0x88, "broker unavailable" },
-    { 0x89, "broker busy" },
-    { 0x8A, "banned" },
-    { 0x8B, "broker is shutting down" },
-    { 0x8C, "bad authentication method" },
-    { 0x8D, "keep-alive timeout" },
-    { 0x8E, "session taken over by another client" },
-    { 0x8F, "topic filter not accepted" },
-    { 0x90, "topic not accepted" },
-    { 0x93, "receive maximum exceeded" },
-    { 0x95, "packet too large" },
-    { 0x97, "quota exceeded" },
-    { 0x99, "payload format not accepted" },
-    { 0x9A, "retained messages not supported" },
-    { 0x9B, "QoS not supported" },
-    { 0x98, "disconnected by the broker's administrator" },
-    { 0x9C, "use another broker" },
-    { 0x9D, "broker has moved" },
-    { 0x9E, "shared subscriptions not supported" },
+    {1, "protocol version not accepted"},
+    {2, "client id rejected"},
+    {3, "broker unavailable"},
+    {4, "bad user name or password"},
+    {5, "not authorized"},
+    {0x80, "unspecified error"},
+    {0x81, "malformed packet"},
+    {0x82, "protocol error"},
+    {0x84, "protocol version not accepted"},
+    {0x85, "client id rejected"},
+    {0x86, "bad user name or password"},
+    {0x87, "not authorized"},
+    {0x88, "broker unavailable"},
+    {0x89, "broker busy"},
+    {0x8A, "banned"},
+    {0x8B, "broker is shutting down"},
+    {0x8C, "bad authentication method"},
+    {0x8D, "keep-alive timeout"},
+    {0x8E, "session taken over by another client"},
+    {0x8F, "topic filter not accepted"},
+    {0x90, "topic not accepted"},
+    {0x93, "receive maximum exceeded"},
+    {0x95, "packet too large"},
+    {0x97, "quota exceeded"},
+    {0x99, "payload format not accepted"},
+    {0x9A, "retained messages not supported"},
+    {0x9B, "QoS not supported"},
+    {0x98, "disconnected by the broker's administrator"},
+    {0x9C, "use another broker"},
+    {0x9D, "broker has moved"},
+    {0x9E, "shared subscriptions not supported"},
 };
 const char *mqtt_reason_text(int code)
 {
@@ -173,14 +179,27 @@ const char *mqtt_reason_text(int code)
 enum connection_end mqtt_connack_end(int code)
 {
     switch (code) {
-    case 3: case 0x88: case 0x89: case 0x8B: case 0x97: return CONNECTION_BUSY;
+    case 3:
+    case 0x88:
+    case 0x89:
+    case 0x8B:
+    case 0x97: return CONNECTION_BUSY;
     default: return CONNECTION_REFUSED;
     }
 }
 bool mqtt_is_publication_refusal(int code)
 {
     switch (code) {
-    case 0x80: case 0x81: case 0x82: case 0x83: case 0x87: case 0x90: case 0x95: case 0x99: case 0x9A: case 0x9B: return true;
+    case 0x80:
+    case 0x81:
+    case 0x82:
+    case 0x83:
+    case 0x87:
+    case 0x90:
+    case 0x95:
+    case 0x99:
+    case 0x9A:
+    case 0x9B: return true;
     default: return false;
     }
 }

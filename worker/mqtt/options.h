@@ -32,7 +32,8 @@ struct mqtt_options { /* Strings are borrowed from the connector parameters unle
     uint32_t inflight; /* Maximum number of unacknowledged inputs. */
 };
 /* Parses the parameters. Returns ERR_INVALID with a message in *why. On success, free *out with mqtt_options_free. */
-MUST_CHECK int mqtt_options_read(struct mqtt_options *out, const struct connector_params *params, struct text_builder *why);
+MUST_CHECK int mqtt_options_read(struct mqtt_options *out, const struct connector_params *params,
+                                 struct text_builder *why);
 void mqtt_options_free(struct mqtt_options *options);
 /* Appends an error prefix such as "broker c1:1883: ". */
 void mqtt_append_broker(struct text_builder *out, const struct mqtt_options *options);

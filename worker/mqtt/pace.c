@@ -21,12 +21,14 @@ static bool pace_should_coalesce(const struct pace *pace, uint64_t now_ns)
 {
     uint64_t rate = pace->messages * SECOND_NS / (now_ns - pace->sample_start_ns);
     if (pace->gather_bytes > 0) return rate >= PACE_END_RATE;
-    return rate >= PACE_BEGIN_RATE && now_ns >= pace->not_before_ns && pace->messages < pace->reads * MESSAGES_PER_READ_MAX;
+    return rate >= PACE_BEGIN_RATE && now_ns >= pace->not_before_ns &&
+           pace->messages < pace->reads * MESSAGES_PER_READ_MAX;
 }
 static uint32_t pace_threshold_bytes(const struct pace *pace, uint64_t now_ns, uint32_t window)
 {
     uint32_t messages_max = window / 2 < GATHERED_MESSAGES_MAX ? window / 2 : GATHERED_MESSAGES_MAX;
-    uint64_t bytes = pace->bytes * PACE_GATHER_US * 1000u / (now_ns - pace->sample_start_ns), limit = messages_max * pace->bytes / pace->messages;
+    uint64_t bytes = pace->bytes * PACE_GATHER_US * 1000u / (now_ns - pace->sample_start_ns),
+             limit = messages_max * pace->bytes / pace->messages;
     return (uint32_t)(bytes < limit ? bytes : limit);
 }
 void pace_on_read(struct pace *pace, uint64_t now_ns, size_t bytes, uint32_t messages, uint32_t window)

@@ -81,7 +81,8 @@ static void paho_set_inflight(struct paho *paho)
 }
 static bool paho_can_send(const struct paho *paho)
 {
-    return paho->phase == PHASE_UP || paho->phase == PHASE_DRAINING_OUTPUTS || (paho->phase == PHASE_FINAL_CONNECTION && paho->is_final_connection_up);
+    return paho->phase == PHASE_UP || paho->phase == PHASE_DRAINING_OUTPUTS ||
+           (paho->phase == PHASE_FINAL_CONNECTION && paho->is_final_connection_up);
 }
 static uint64_t paho_now_ms(const struct paho *paho)
 {
@@ -95,10 +96,12 @@ static void paho_refused(const struct paho *paho, const struct outbox_item *item
 static enum paho_send paho_send_one(struct paho *paho, struct outbox_item *item)
 {
     const char *unsupported = publish_limits_downgrade(&paho->publish_limits, item);
-    struct mqtt_publish publish = { .topic = text_of(item->topic), .payload = item->payload, .qos = item->qos };
+    struct mqtt_publish publish = {.topic = text_of(item->topic), .payload = item->payload, .qos = item->qos};
     size_t bytes = mqtt_publish_bytes(&publish, paho->link.is_v5);
-    if (unsupported != NULL) paho->base.options.events->on_downgraded(paho->base.options.self, publish.topic, unsupported);
-    enum publish_limits_verdict verdict = publish_limits_check(&paho->publish_limits, item, bytes, paho->outbox.sent, paho_now_ms(paho));
+    if (unsupported != NULL)
+        paho->base.options.events->on_downgraded(paho->base.options.self, publish.topic, unsupported);
+    enum publish_limits_verdict verdict =
+        publish_limits_check(&paho->publish_limits, item, bytes, paho->outbox.sent, paho_now_ms(paho));
     if (verdict == PUBLISH_LIMITS_WAIT) return PAHO_SEND_LATER;
     if (verdict == PUBLISH_LIMITS_DISCARD) {
         paho_refused(paho, item, paho->publish_limits.reason);
@@ -106,7 +109,9 @@ static enum paho_send paho_send_one(struct paho *paho, struct outbox_item *item)
     }
     enum paho_send sent = paho_link_send(&paho->link, item);
     paho->has_sent |= sent == PAHO_SENT;
-    if (sent == PAHO_SENT) publish_limits_on_sent(&paho->publish_limits, item, bytes, verdict == PUBLISH_LIMITS_SEND_ALONE, paho_now_ms(paho));
+    if (sent == PAHO_SENT)
+        publish_limits_on_sent(&paho->publish_limits, item, bytes, verdict == PUBLISH_LIMITS_SEND_ALONE,
+                               paho_now_ms(paho));
     if (sent == PAHO_SEND_NEVER) paho_refused(paho, item, "rejected by the Paho client library");
     return sent;
 }
@@ -147,8 +152,10 @@ static void paho_connect(struct connection *connection)
     struct paho *paho = paho_of(connection);
     INVARIANT(paho->phase == PHASE_IDLE);
     paho->phase = PHASE_CONNECTING;
-    paho_link_connect(&paho->link, &(struct paho_connect){ .mqtt = &paho->mqtt, .client_id = paho->base.options.client_id,
-                                                           .is_v5 = paho->is_v5, .is_clean = paho->mqtt.is_clean });
+    paho_link_connect(&paho->link, &(struct paho_connect){.mqtt = &paho->mqtt,
+                                                          .client_id = paho->base.options.client_id,
+                                                          .is_v5 = paho->is_v5,
+                                                          .is_clean = paho->mqtt.is_clean});
 }
 static void on_stable_timer(uv_timer_t *timer)
 {
@@ -175,8 +182,9 @@ static void paho_open_final_connection(struct paho *paho)
     char client_id[320];
     (void)snprintf(client_id, sizeof client_id, "%s%s", paho->base.options.client_id, deletes_session ? "" : "-bye");
     paho->phase = PHASE_FINAL_CONNECTION;
-    paho_link_connect(&paho->link, &(struct paho_connect){ .mqtt = &paho->mqtt, .client_id = client_id, .is_v5 = paho->is_v5,
-                                                           .is_clean = true });
+    paho_link_connect(
+        &paho->link,
+        &(struct paho_connect){.mqtt = &paho->mqtt, .client_id = client_id, .is_v5 = paho->is_v5, .is_clean = true});
 }
 
 /* Handles a disconnect during a close. Remaining outputs are sent on a new connection after the next tick. */
@@ -209,7 +217,8 @@ static void paho_on_connected(struct paho *paho, const struct paho_event *event)
     paho->phase = PHASE_UP;
     paho->has_subscription_ids = event->has_subscription_ids;
     paho->base.qos_max = event->limits.qos_max;
-    if (publish_limits_wake_ms(&paho->publish_limits) != 0) (void)uv_timer_start(&paho->timer, on_stable_timer, PUBLISH_LIMITS_STABLE_MS, 0);
+    if (publish_limits_wake_ms(&paho->publish_limits) != 0)
+        (void)uv_timer_start(&paho->timer, on_stable_timer, PUBLISH_LIMITS_STABLE_MS, 0);
     paho->base.options.events->on_connected(paho->base.options.self, event->has_session);
 }
 static void paho_append_broker(const struct paho *paho, struct text_builder *out)
@@ -218,7 +227,7 @@ static void paho_append_broker(const struct paho *paho, struct text_builder *out
 }
 static void paho_end(struct paho *paho, enum connection_end end, const char *why)
 {
-    OWNED(text_builder) reason = { 0 };
+    OWNED(text_builder) reason = {0};
     if (end == CONNECTION_UNREACHABLE) publish_limits_on_unreachable(&paho->publish_limits);
     paho_append_broker(paho, &reason);
     text_append_cstr(&reason, why);
@@ -254,17 +263,22 @@ static void on_diagnosis_bytes(void *self, struct bytes bytes)
 {
     (void)self, (void)bytes;
 }
-static const struct tcp_link_events diagnosis_events = { .on_open = on_diagnosis_open, .on_bytes = on_diagnosis_bytes, .on_drained = on_diagnosis_open, .on_end = on_diagnosis_end };
+static const struct tcp_link_events diagnosis_events = {.on_open = on_diagnosis_open,
+                                                        .on_bytes = on_diagnosis_bytes,
+                                                        .on_drained = on_diagnosis_open,
+                                                        .on_end = on_diagnosis_end};
 static void paho_diagnose_tls(struct paho *paho)
 {
     const struct mqtt_options *o = &paho->mqtt;
     struct tls_context *tls;
-    if (tls_context_open(&tls, TLS_CLIENT, &(struct tls_files){ .ca = o->ca_file, .cert = o->cert_file, .key = o->key_file }) != 0) {
-        paho_end(paho, CONNECTION_REFUSED, "cannot load ca_file, cert_file or key_file; see the worker log for details");
+    if (tls_context_open(&tls, TLS_CLIENT,
+                         &(struct tls_files){.ca = o->ca_file, .cert = o->cert_file, .key = o->key_file}) != 0) {
+        paho_end(paho, CONNECTION_REFUSED,
+                 "cannot load ca_file, cert_file or key_file; see the worker log for details");
         return;
     }
     paho_link_down(paho);
-    struct tcp_link_target target = { .host = o->host, .port = o->port, .tls = tls, .silence_ms = o->silence_ms };
+    struct tcp_link_target target = {.host = o->host, .port = o->port, .tls = tls, .silence_ms = o->silence_ms};
     paho->diagnosis_link = tcp_link_open(&paho->base.options.thread->loop, &target, &diagnosis_events, paho);
     tls_context_close(tls);
     (void)uv_timer_start(&paho->timer, on_diagnosis_timer, TLS_DIAGNOSIS_MS, 0);
@@ -289,15 +303,22 @@ static void paho_on_lost(struct paho *paho, const struct paho_event *event)
 {
     bool may_be_rejection = event->code == 0 || mqtt_is_publication_refusal(event->code);
     const char *broker_reason = event->code == 0 ? NULL : mqtt_reason_text(event->code);
-    bool is_publish_rejected = may_be_rejection && publish_limits_on_disconnect(&paho->publish_limits, broker_reason, paho_now_ms(paho));
+    bool is_publish_rejected =
+        may_be_rejection && publish_limits_on_disconnect(&paho->publish_limits, broker_reason, paho_now_ms(paho));
     if (paho->phase == PHASE_DRAINING_OUTPUTS || paho->phase == PHASE_FINAL_CONNECTION) {
         paho_interrupted(paho);
         return;
     }
     if (paho->phase != PHASE_UP) return;
-    const char *why = event->code != 0 ? mqtt_reason_text(event->code) : is_publish_rejected ? PUBLISH_LIMITS_DISCONNECT_REASON : "connection lost";
+    const char *why = event->code != 0      ? mqtt_reason_text(event->code)
+                      : is_publish_rejected ? PUBLISH_LIMITS_DISCONNECT_REASON
+                                            : "connection lost";
     enum connection_end end = event->code == 0 ? CONNECTION_GONE : CONNECTION_LOST;
-    paho_end(paho, event->code == 0x8E ? CONNECTION_TAKEN_OVER : is_publish_rejected ? CONNECTION_PUBLISH_REJECTED : end, why);
+    paho_end(paho,
+             event->code == 0x8E   ? CONNECTION_TAKEN_OVER
+             : is_publish_rejected ? CONNECTION_PUBLISH_REJECTED
+                                   : end,
+             why);
 }
 /* Unsubscribes from the previous filters after the current filters are subscribed. */
 static void paho_unsubscribe_previous(struct paho *paho)
@@ -315,7 +336,7 @@ static void paho_on_subscribed(struct paho *paho, const struct paho_event *event
         paho_unsubscribe_previous(paho);
         return;
     }
-    OWNED(text_builder) reason = { 0 };
+    OWNED(text_builder) reason = {0};
     paho_append_broker(paho, &reason);
     text_append_format(&reason, "subscription refused: %s", mqtt_reason_text(event->code));
     paho->base.options.events->on_subscribed(paho->base.options.self, ERR_REFUSED, text_builder_cstr(&reason));
@@ -348,12 +369,14 @@ static void paho_on_event(struct paho *paho, const struct paho_event *event, uin
     case PAHO_PUBLISH_FAILED:
         /* The publication was not sent. The next connection retries it. */
         if (event->kind == PAHO_PUBLISH_FAILED && event->code < 0x80) {
-            paho_on_lost(paho, &(struct paho_event){ .kind = PAHO_LOST });
+            paho_on_lost(paho, &(struct paho_event){.kind = PAHO_LOST});
             return;
         }
         paho_on_settled(paho, event);
-        if (event->kind == PAHO_PUBLISHED) ++*published;
-        else ++*failed;
+        if (event->kind == PAHO_PUBLISHED)
+            ++*published;
+        else
+            ++*failed;
         return;
     }
     UNREACHABLE();
@@ -380,13 +403,14 @@ static void paho_deliver(struct paho *paho, struct bytes record)
     struct paho_message head;
     memcpy(&head, record.data, sizeof head);
     const char *topic = (const char *)record.data + sizeof head;
-    struct connection_message message = { .topic = text_slice(topic, head.topic_bytes),
-                                          .payload = bytes_of(topic + head.topic_bytes, head.payload_bytes),
-                                          .received_ns = head.received_ns,
-                                          .qos = head.qos,
-                                          .is_duplicate = head.is_duplicate,
-                                          .is_retained = head.is_retained,
-                                          .subscription = paho->has_subscription_ids ? head.subscription : paho->subscription };
+    struct connection_message message = {.topic = text_slice(topic, head.topic_bytes),
+                                         .payload = bytes_of(topic + head.topic_bytes, head.payload_bytes),
+                                         .received_ns = head.received_ns,
+                                         .qos = head.qos,
+                                         .is_duplicate = head.is_duplicate,
+                                         .is_retained = head.is_retained,
+                                         .subscription =
+                                             paho->has_subscription_ids ? head.subscription : paho->subscription};
     paho->base.options.events->on_message(paho->base.options.self, &message);
 }
 static void paho_drain_messages(struct paho *paho)
@@ -395,7 +419,8 @@ static void paho_drain_messages(struct paho *paho)
     struct bytes record;
     uint32_t count = 0;
     if (paho->phase == PHASE_DRAINING_OUTPUTS || paho->phase == PHASE_CLOSED) return;
-    while (count < BATCH_MESSAGES_MAX && paho_queue_peek(&paho->link.messages, &record) && events->can_take(paho->base.options.self)) {
+    while (count < BATCH_MESSAGES_MAX && paho_queue_peek(&paho->link.messages, &record) &&
+           events->can_take(paho->base.options.self)) {
         paho_deliver(paho, record);
         paho_queue_pop(&paho->link.messages);
         count++;
@@ -417,10 +442,14 @@ static void paho_close_step(struct paho *paho)
     bool has_messages = paho_queue_peek(&paho->link.messages, &record);
     if (paho->phase == PHASE_DRAINING_INPUTS && (!has_messages || paho_is_full(&paho->base))) {
         bool has_more = has_messages || !outbox_is_empty(&paho->outbox) || paho->how == CONNECTION_DELETE_SESSION;
-        if (!has_more) paho_finish(paho);
-        else if (paho->is_final_connection_due) paho_open_final_connection(paho);
+        if (!has_more)
+            paho_finish(paho);
+        else if (paho->is_final_connection_due)
+            paho_open_final_connection(paho);
     }
-    if (paho->phase == PHASE_FINAL_CONNECTION && paho->is_final_connection_up && !has_messages && outbox_is_empty(&paho->outbox)) paho_finish(paho);
+    if (paho->phase == PHASE_FINAL_CONNECTION && paho->is_final_connection_up && !has_messages &&
+        outbox_is_empty(&paho->outbox))
+        paho_finish(paho);
 }
 /* Counts the queued inputs as dropped. Paho has acknowledged them, so they will not be redelivered. */
 static void paho_drop_messages(struct paho *paho)
@@ -460,7 +489,8 @@ static void paho_close(struct connection *connection, enum connection_close how,
     bool was_up = paho->phase == PHASE_UP;
     paho->how = how;
     paho->is_final_connection_due = true;
-    (void)uv_timer_start(&paho->timer, on_close_tick, timeout_ms / CONNECTION_CLOSE_TICKS, timeout_ms / CONNECTION_CLOSE_TICKS);
+    (void)uv_timer_start(&paho->timer, on_close_tick, timeout_ms / CONNECTION_CLOSE_TICKS,
+                         timeout_ms / CONNECTION_CLOSE_TICKS);
     if (how == CONNECTION_ABANDON || (how == CONNECTION_KEEP_SESSION && !was_up)) {
         paho_finish(paho);
         return;
@@ -531,7 +561,7 @@ static void paho_subscribe(struct connection *connection, const struct connectio
     if (paho_link_subscribe(&paho->link, filters->items, filters->count, subscription) == 0) return;
     /* Paho rejected the request locally. Either a filter is not UTF-8, or the connection is ending and PAHO_LOST will
      * follow. */
-    paho_on_subscribed(paho, &(struct paho_event){ .kind = PAHO_SUBSCRIBED, .code = 0x8F });
+    paho_on_subscribed(paho, &(struct paho_event){.kind = PAHO_SUBSCRIBED, .code = 0x8F});
 }
 static void paho_ack(struct connection *connection, uint64_t ack)
 {
@@ -550,7 +580,8 @@ static int paho_open(struct connection **out, const struct connection_options *o
         free(paho);
         return rc;
     }
-    paho->base = (struct connection){ .class = &mqtt_paho_class, .address = paho->mqtt.address, .outbox = &paho->outbox, .options = *options };
+    paho->base = (struct connection){
+        .class = &mqtt_paho_class, .address = paho->mqtt.address, .outbox = &paho->outbox, .options = *options};
     paho->is_v5 = paho->mqtt.is_v5;
     paho->window = paho->mqtt.window;
     paho->wake.run = on_wake;

@@ -75,15 +75,16 @@ static void waker_pause(void)
 }
 static int waker_accept(int listener)
 {
-    struct pollfd poller = { .fd = listener, .events = POLLIN };
-    int fd = poll(&poller, 1, ACCEPT_TIMEOUT_MS) == 1 ? accept4(listener, NULL, NULL, SOCK_CLOEXEC | SOCK_NONBLOCK) : -1;
+    struct pollfd poller = {.fd = listener, .events = POLLIN};
+    int fd =
+        poll(&poller, 1, ACCEPT_TIMEOUT_MS) == 1 ? accept4(listener, NULL, NULL, SOCK_CLOEXEC | SOCK_NONBLOCK) : -1;
     (void)close(listener);
     return fd;
 }
 /* A minimal broker that accepts one connection, sends CONNACK and then sends PINGRESP periodically. */
 static void *waker_main(void *arg)
 {
-    static const uint8_t connack[] = { 0x20, 2, 0, 0 }, pingresp[] = { 0xD0, 0 };
+    static const uint8_t connack[] = {0x20, 2, 0, 0}, pingresp[] = {0xD0, 0};
     uint8_t ignored[256];
     int fd = waker_accept((int)(intptr_t)arg);
     bool is_open = fd >= 0 && send(fd, connack, sizeof connack, MSG_NOSIGNAL) > 0;
@@ -98,13 +99,13 @@ static void *waker_main(void *arg)
 }
 static int listen_on_loopback(uint16_t *port)
 {
-    struct sockaddr_in address = { .sin_family = AF_INET };
+    struct sockaddr_in address = {.sin_family = AF_INET};
     socklen_t length = sizeof address;
     address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
     int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd < 0) return -1;
-    if (bind(fd, (struct sockaddr *)&address, length) != 0 || listen(fd, 1) != 0
-        || getsockname(fd, (struct sockaddr *)&address, &length) != 0) {
+    if (bind(fd, (struct sockaddr *)&address, length) != 0 || listen(fd, 1) != 0 ||
+        getsockname(fd, (struct sockaddr *)&address, &length) != 0) {
         (void)close(fd);
         return -1;
     }
@@ -148,7 +149,8 @@ static uint32_t subscription_of(MQTTProperties *properties)
     uint32_t lowest = 0;
     int count = MQTTProperties_propertyCount(properties, MQTTPROPERTY_CODE_SUBSCRIPTION_IDENTIFIER);
     for (int i = 0; i < count; i++) {
-        uint32_t id = (uint32_t)MQTTProperties_getNumericValueAt(properties, MQTTPROPERTY_CODE_SUBSCRIPTION_IDENTIFIER, i);
+        uint32_t id =
+            (uint32_t)MQTTProperties_getNumericValueAt(properties, MQTTPROPERTY_CODE_SUBSCRIPTION_IDENTIFIER, i);
         if (lowest == 0 || id < lowest) lowest = id;
     }
     return lowest;
@@ -156,11 +158,15 @@ static uint32_t subscription_of(MQTTProperties *properties)
 static int on_message(void *context, char *topic, int topic_length, MQTTAsync_message *message)
 {
     struct paho_link *link = context;
-    size_t topic_bytes = topic_length > 0 ? (size_t)topic_length : strlen(topic), payload_bytes = (size_t)message->payloadlen;
-    struct paho_message head = { .received_ns = clock_monotonic_ns(), .payload_bytes = (uint32_t)payload_bytes,
-                                 .subscription = link->is_v5 ? subscription_of(&message->properties) : 0,
-                                 .topic_bytes = (uint16_t)topic_bytes, .qos = (uint8_t)message->qos,
-                                 .is_duplicate = message->dup != 0, .is_retained = message->retained != 0 };
+    size_t topic_bytes = topic_length > 0 ? (size_t)topic_length : strlen(topic),
+           payload_bytes = (size_t)message->payloadlen;
+    struct paho_message head = {.received_ns = clock_monotonic_ns(),
+                                .payload_bytes = (uint32_t)payload_bytes,
+                                .subscription = link->is_v5 ? subscription_of(&message->properties) : 0,
+                                .topic_bytes = (uint16_t)topic_bytes,
+                                .qos = (uint8_t)message->qos,
+                                .is_duplicate = message->dup != 0,
+                                .is_retained = message->retained != 0};
     if (paho_queue_waiting_bytes(&link->messages) > WAITING_BYTES_MAX) {
         atomic_fetch_add_explicit(&link->stats->messages_dropped, 1, memory_order_relaxed);
     } else {
@@ -180,12 +186,12 @@ static int on_message(void *context, char *topic, int topic_length, MQTTAsync_me
 static void on_lost(void *context, char *cause)
 {
     (void)cause; /* Always NULL in this Paho version. */
-    push_event(context, &(struct paho_event){ .kind = PAHO_LOST });
+    push_event(context, &(struct paho_event){.kind = PAHO_LOST});
 }
 static void on_disconnect_packet(void *context, MQTTProperties *properties, enum MQTTReasonCodes reason)
 {
     (void)properties;
-    push_event(context, &(struct paho_event){ .kind = PAHO_LOST, .code = (int)reason });
+    push_event(context, &(struct paho_event){.kind = PAHO_LOST, .code = (int)reason});
 }
 static _Thread_local int connack_socket = -1;
 
@@ -198,7 +204,7 @@ static void on_trace(enum MQTTASYNC_TRACE_LEVELS level, char *line)
 }
 static void socket_switch_on(int socket, int option)
 {
-    if (socket >= 0) (void)setsockopt(socket, IPPROTO_TCP, option, &(int){ 1 }, sizeof(int));
+    if (socket >= 0) (void)setsockopt(socket, IPPROTO_TCP, option, &(int){1}, sizeof(int));
 }
 static int connack_socket_without_delay(void)
 {
@@ -209,29 +215,33 @@ static int connack_socket_without_delay(void)
 }
 static void on_connected(void *context, MQTTAsync_successData *data)
 {
-    push_event(context, &(struct paho_event){ .kind = PAHO_CONNECTED, .socket = connack_socket_without_delay(),
-                                              .has_session = data->alt.connect.sessionPresent != 0,
-                                              .limits = { UINT32_MAX, 2, true, false } });
+    push_event(context, &(struct paho_event){.kind = PAHO_CONNECTED,
+                                             .socket = connack_socket_without_delay(),
+                                             .has_session = data->alt.connect.sessionPresent != 0,
+                                             .limits = {UINT32_MAX, 2, true, false}});
 }
 static uint32_t property_of(MQTTProperties *properties, enum MQTTPropertyCodes code, uint32_t fallback)
 {
-    return MQTTProperties_hasProperty(properties, code) ? (uint32_t)MQTTProperties_getNumericValue(properties, code) : fallback;
+    return MQTTProperties_hasProperty(properties, code) ? (uint32_t)MQTTProperties_getNumericValue(properties, code)
+                                                        : fallback;
 }
 static void on_connected5(void *context, MQTTAsync_successData5 *data)
 {
     push_event(context,
-               &(struct paho_event){ .kind = PAHO_CONNECTED,
-                                     .socket = connack_socket_without_delay(),
-                                     .has_session = data->alt.connect.sessionPresent != 0,
-                                     .has_subscription_ids = property_of(&data->properties, MQTTPROPERTY_CODE_SUBSCRIPTION_IDENTIFIERS_AVAILABLE, 1) != 0,
-                                     .receive_max = property_of(&data->properties, MQTTPROPERTY_CODE_RECEIVE_MAXIMUM, 0),
-                                     .limits = { property_of(&data->properties, MQTTPROPERTY_CODE_MAXIMUM_PACKET_SIZE, UINT32_MAX),
-                                                 (uint8_t)property_of(&data->properties, MQTTPROPERTY_CODE_MAXIMUM_QOS, 2),
-                                                 property_of(&data->properties, MQTTPROPERTY_CODE_RETAIN_AVAILABLE, 1) != 0, true } });
+               &(struct paho_event){
+                   .kind = PAHO_CONNECTED,
+                   .socket = connack_socket_without_delay(),
+                   .has_session = data->alt.connect.sessionPresent != 0,
+                   .has_subscription_ids =
+                       property_of(&data->properties, MQTTPROPERTY_CODE_SUBSCRIPTION_IDENTIFIERS_AVAILABLE, 1) != 0,
+                   .receive_max = property_of(&data->properties, MQTTPROPERTY_CODE_RECEIVE_MAXIMUM, 0),
+                   .limits = {property_of(&data->properties, MQTTPROPERTY_CODE_MAXIMUM_PACKET_SIZE, UINT32_MAX),
+                              (uint8_t)property_of(&data->properties, MQTTPROPERTY_CODE_MAXIMUM_QOS, 2),
+                              property_of(&data->properties, MQTTPROPERTY_CODE_RETAIN_AVAILABLE, 1) != 0, true}});
 }
 static void connect_failed(struct paho_link *link, int code, const char *message)
 {
-    struct paho_event event = { .kind = PAHO_CONNECT_FAILED, .code = code };
+    struct paho_event event = {.kind = PAHO_CONNECT_FAILED, .code = code};
     (void)snprintf(event.text, sizeof event.text, "%s", message == NULL ? "" : message);
     push_event(link, &event);
 }
@@ -246,7 +256,7 @@ static void on_connect_failed5(void *context, MQTTAsync_failureData5 *data)
 static void on_subscribed(void *context, MQTTAsync_successData *data)
 {
     struct paho_link *link = context;
-    struct paho_event event = { .kind = PAHO_SUBSCRIBED };
+    struct paho_event event = {.kind = PAHO_SUBSCRIBED};
     for (uint32_t i = 0; link->subscribing_count > 1 && i < link->subscribing_count && event.code == 0; i++) {
         if (data->alt.qosList[i] < 0x80) continue;
         event.code = data->alt.qosList[i];
@@ -257,7 +267,7 @@ static void on_subscribed(void *context, MQTTAsync_successData *data)
 static void on_subscribed5(void *context, MQTTAsync_successData5 *data)
 {
     struct paho_link *link = context;
-    struct paho_event event = { .kind = PAHO_SUBSCRIBED };
+    struct paho_event event = {.kind = PAHO_SUBSCRIBED};
     for (int i = 0; link->subscribing_count > 1 && i < data->alt.sub.reasonCodeCount && event.code == 0; i++) {
         if ((int)data->alt.sub.reasonCodes[i] < 0x80) continue;
         event.code = (int)data->alt.sub.reasonCodes[i];
@@ -267,36 +277,38 @@ static void on_subscribed5(void *context, MQTTAsync_successData5 *data)
 }
 static void on_subscribe_failed(void *context, MQTTAsync_failureData *data)
 {
-    push_event(context, &(struct paho_event){ .kind = PAHO_SUBSCRIBED, .code = data == NULL || data->code < 0x80 ? 0x80 : data->code });
+    push_event(context, &(struct paho_event){.kind = PAHO_SUBSCRIBED,
+                                             .code = data == NULL || data->code < 0x80 ? 0x80 : data->code});
 }
 static void on_subscribe_failed5(void *context, MQTTAsync_failureData5 *data)
 {
     int code = data == NULL || (int)data->reasonCode < 0x80 ? 0x80 : (int)data->reasonCode;
-    push_event(context, &(struct paho_event){ .kind = PAHO_SUBSCRIBED, .code = code });
+    push_event(context, &(struct paho_event){.kind = PAHO_SUBSCRIBED, .code = code});
 }
 static void on_unsubscribed(void *context, MQTTAsync_successData *data)
 {
     (void)data;
-    push_event(context, &(struct paho_event){ .kind = PAHO_UNSUBSCRIBED });
+    push_event(context, &(struct paho_event){.kind = PAHO_UNSUBSCRIBED});
 }
 static void on_unsubscribed5(void *context, MQTTAsync_successData5 *data)
 {
     (void)data;
-    push_event(context, &(struct paho_event){ .kind = PAHO_UNSUBSCRIBED });
+    push_event(context, &(struct paho_event){.kind = PAHO_UNSUBSCRIBED});
 }
 static void on_unsubscribe_failed(void *context, MQTTAsync_failureData *data)
 {
     (void)data;
-    push_event(context, &(struct paho_event){ .kind = PAHO_UNSUBSCRIBED });
+    push_event(context, &(struct paho_event){.kind = PAHO_UNSUBSCRIBED});
 }
 static void on_unsubscribe_failed5(void *context, MQTTAsync_failureData5 *data)
 {
     (void)data;
-    push_event(context, &(struct paho_event){ .kind = PAHO_UNSUBSCRIBED });
+    push_event(context, &(struct paho_event){.kind = PAHO_UNSUBSCRIBED});
 }
 static void published(struct paho_slot *slot, enum paho_kind kind, int code)
 {
-    push_event(slot->link, &(struct paho_event){ .kind = kind, .code = code, .slot = (uint32_t)(slot - slot->link->slots) });
+    push_event(slot->link,
+               &(struct paho_event){.kind = kind, .code = code, .slot = (uint32_t)(slot - slot->link->slots)});
 }
 static void on_published(void *context, MQTTAsync_successData *data)
 {
@@ -332,9 +344,11 @@ static void on_idle_lost(void *context, char *cause)
 }
 
 /* ---- Functions for the data thread ---- */
-void paho_link_init(struct paho_link *link, struct connection_stats *stats, uint32_t window, void (*wake)(struct paho_link *link))
+void paho_link_init(struct paho_link *link, struct connection_stats *stats, uint32_t window,
+                    void (*wake)(struct paho_link *link))
 {
-    *link = (struct paho_link){ .socket = -1, .slots_count = window, .slot_free = SLOT_NONE, .stats = stats, .wake = wake };
+    *link =
+        (struct paho_link){.socket = -1, .slots_count = window, .slot_free = SLOT_NONE, .stats = stats, .wake = wake};
     paho_queue_init(&link->messages);
     paho_queue_init(&link->events);
 }
@@ -356,7 +370,8 @@ static void idle_handle_open(void)
     (void)snprintf(uri, sizeof uri, "tcp://127.0.0.1:%u", port == 0 ? 1 : port);
     options.MQTTVersion = connect.MQTTVersion = MQTTVERSION_3_1_1;
     connect.keepAliveInterval = 0;
-    if (MQTTAsync_createWithOptions(&idle_handle, uri, "perun-idle", MQTTCLIENT_PERSISTENCE_NONE, NULL, &options) != MQTTASYNC_SUCCESS)
+    if (MQTTAsync_createWithOptions(&idle_handle, uri, "perun-idle", MQTTCLIENT_PERSISTENCE_NONE, NULL, &options) !=
+        MQTTASYNC_SUCCESS)
         return;
     (void)MQTTAsync_setCallbacks(idle_handle, NULL, on_idle_lost, on_idle_message, NULL);
     if (port != 0) (void)MQTTAsync_connect(idle_handle, &connect);
@@ -377,16 +392,18 @@ static int handle_create(struct paho_link *link, const struct paho_connect *conn
     options.maxBufferedMessages = (int)link->slots_count * 2 + 16;
     options.restoreMessages = 0;
     idle_handle_open();
-    OWNED(text_builder) uri = { 0 };
+    OWNED(text_builder) uri = {0};
     append_uri(&uri, connect->mqtt);
-    int rc = MQTTAsync_createWithOptions(&link->handle, text_builder_cstr(&uri), connect->client_id, MQTTCLIENT_PERSISTENCE_NONE, NULL, &options);
+    int rc = MQTTAsync_createWithOptions(&link->handle, text_builder_cstr(&uri), connect->client_id,
+                                         MQTTCLIENT_PERSISTENCE_NONE, NULL, &options);
     if (rc != MQTTASYNC_SUCCESS) {
         link->handle = NULL;
         return rc;
     }
     link->is_v5 = connect->is_v5;
     rc = MQTTAsync_setCallbacks(link->handle, link, on_lost, on_message, NULL);
-    if (rc == MQTTASYNC_SUCCESS && link->is_v5) rc = MQTTAsync_setDisconnected(link->handle, link, on_disconnect_packet);
+    if (rc == MQTTASYNC_SUCCESS && link->is_v5)
+        rc = MQTTAsync_setDisconnected(link->handle, link, on_disconnect_packet);
     return rc;
 }
 static void connect_options_fill_tls(MQTTAsync_SSLOptions *tls, const struct mqtt_options *mqtt)
@@ -403,7 +420,7 @@ static int handle_connect(struct paho_link *link, const struct paho_connect *con
     MQTTAsync_connectOptions options = link->is_v5 ? v5 : v3;
     MQTTAsync_SSLOptions tls = MQTTAsync_SSLOptions_initializer;
     MQTTProperties properties = MQTTProperties_initializer;
-    MQTTProperty expiry = { .identifier = MQTTPROPERTY_CODE_SESSION_EXPIRY_INTERVAL };
+    MQTTProperty expiry = {.identifier = MQTTPROPERTY_CODE_SESSION_EXPIRY_INTERVAL};
     expiry.value.integer4 = connect->is_clean ? 0 : connect->mqtt->session_expiry_s;
     options.keepAliveInterval = (int)connect->mqtt->keepalive_s;
     options.connectTimeout = CONNECT_TIMEOUT_S;
@@ -469,11 +486,13 @@ void paho_link_acknowledge(const struct paho_link *link)
     /* Harmless even if Paho has closed the socket and the descriptor was reused. */
     socket_switch_on(link->socket, TCP_QUICKACK);
 }
-int paho_link_subscribe(struct paho_link *link, const struct connection_filter *filters, size_t count, uint32_t subscription)
+int paho_link_subscribe(struct paho_link *link, const struct connection_filter *filters, size_t count,
+                        uint32_t subscription)
 {
     char **topics = mem_zalloc_array(count, sizeof *topics);
     int *qos = mem_zalloc_array(count, sizeof *qos);
-    MQTTSubscribe_options *each = mem_zalloc_array(count, sizeof *each), retained_once = MQTTSubscribe_options_initializer;
+    MQTTSubscribe_options *each = mem_zalloc_array(count, sizeof *each),
+                          retained_once = MQTTSubscribe_options_initializer;
     retained_once.retainHandling = 1; /* Request retained messages only for new subscriptions. */
     for (size_t i = 0; i < count; i++) {
         topics[i] = filters[i].filter;
@@ -492,7 +511,7 @@ int paho_link_subscribe(struct paho_link *link, const struct connection_filter *
         options.onSuccess = on_subscribed;
         options.onFailure = on_subscribe_failed;
     }
-    MQTTProperty identifier = { .identifier = MQTTPROPERTY_CODE_SUBSCRIPTION_IDENTIFIER, .value.integer4 = subscription };
+    MQTTProperty identifier = {.identifier = MQTTPROPERTY_CODE_SUBSCRIPTION_IDENTIFIER, .value.integer4 = subscription};
     if (link->is_v5 && subscription > 0) (void)MQTTProperties_add(&options.properties, &identifier);
     link->subscribing_count = (uint32_t)count;
     (void)pthread_mutex_lock(&calls_lock);
@@ -527,7 +546,7 @@ void paho_link_slots_reset(struct paho_link *link)
 {
     if (link->slots == NULL) link->slots = mem_zalloc_array(link->slots_count, sizeof *link->slots);
     for (uint32_t i = 0; i < link->slots_count; i++)
-        link->slots[i] = (struct paho_slot){ .link = link, .next_free = i + 1 < link->slots_count ? i + 1 : SLOT_NONE };
+        link->slots[i] = (struct paho_slot){.link = link, .next_free = i + 1 < link->slots_count ? i + 1 : SLOT_NONE};
     link->slot_free = 0;
 }
 uint64_t paho_link_slot_release(struct paho_link *link, uint32_t slot)
@@ -552,9 +571,11 @@ enum paho_send paho_link_send(struct paho_link *link, const struct outbox_item *
         options.onFailure = on_publish_failed;
     }
     (void)pthread_mutex_lock(&calls_lock);
-    int rc = MQTTAsync_send(link->handle, item->topic, (int)item->payload.length, item->payload.data, item->qos, item->retain, &options);
+    int rc = MQTTAsync_send(link->handle, item->topic, (int)item->payload.length, item->payload.data, item->qos,
+                            item->retain, &options);
     (void)pthread_mutex_unlock(&calls_lock);
-    if (rc == MQTTASYNC_DISCONNECTED || rc == MQTTASYNC_MAX_BUFFERED_MESSAGES || rc == MQTTASYNC_NO_MORE_MSGIDS) return PAHO_SEND_LATER;
+    if (rc == MQTTASYNC_DISCONNECTED || rc == MQTTASYNC_MAX_BUFFERED_MESSAGES || rc == MQTTASYNC_NO_MORE_MSGIDS)
+        return PAHO_SEND_LATER;
     if (rc != MQTTASYNC_SUCCESS) return PAHO_SEND_NEVER;
     link->slot_free = slot->next_free;
     slot->position = item->position;

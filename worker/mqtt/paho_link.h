@@ -49,7 +49,7 @@ struct paho_slot { /* The callback context of a publication in flight. */
     uint32_t next_free;
 };
 struct paho_link {
-    void *handle;                        /* MQTTAsync, or NULL */
+    void *handle; /* MQTTAsync, or NULL */
     int socket; /* The socket reported by PAHO_CONNECTED, or -1 if unknown. */
     uint32_t generation; /* Changes only while there is no handle. */
     bool is_v5; /* The handle uses MQTT 5. */
@@ -70,7 +70,8 @@ struct paho_connect {
     bool is_clean; /* Start without a session and leave none behind. */
 };
 
-void paho_link_init(struct paho_link *link, struct connection_stats *stats, uint32_t window, void (*wake)(struct paho_link *link));
+void paho_link_init(struct paho_link *link, struct connection_stats *stats, uint32_t window,
+                    void (*wake)(struct paho_link *link));
 void paho_link_free(struct paho_link *link); /* The handle must already be destroyed. */
 /* Creates a handle and starts one attempt, which always results in PAHO_CONNECTED or PAHO_CONNECT_FAILED. */
 void paho_link_connect(struct paho_link *link, const struct paho_connect *connect);
@@ -81,7 +82,8 @@ void paho_link_destroy(struct paho_link *link);
 void paho_link_acknowledge(const struct paho_link *link);
 /* `subscription` is the subscription identifier, or 0. Returns 0 or a Paho error code. PAHO_SUBSCRIBED follows only on
  * success. */
-MUST_CHECK int paho_link_subscribe(struct paho_link *link, const struct connection_filter *filters, size_t count, uint32_t subscription);
+MUST_CHECK int paho_link_subscribe(struct paho_link *link, const struct connection_filter *filters, size_t count,
+                                   uint32_t subscription);
 /* Returns 0 or a Paho error code. On success, PAHO_UNSUBSCRIBED follows unless the connection ends. */
 MUST_CHECK int paho_link_unsubscribe(struct paho_link *link, char *const *filters, size_t count);
 enum paho_send { PAHO_SENT, PAHO_SEND_LATER, PAHO_SEND_NEVER };

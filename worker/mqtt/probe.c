@@ -25,12 +25,14 @@ struct mqtt_probe {
 
 static void probe_finish(struct mqtt_probe *probe, const char *error)
 {
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     mqtt_probe_fn on_result = probe->on_result;
     probe->on_result = NULL;
     if (on_result == NULL) return;
-    if (error != NULL && probe->is_http) text_append_format(&why, "%s: ", probe->mqtt.address);
-    else if (error != NULL) mqtt_append_broker(&why, &probe->mqtt);
+    if (error != NULL && probe->is_http)
+        text_append_format(&why, "%s: ", probe->mqtt.address);
+    else if (error != NULL)
+        mqtt_append_broker(&why, &probe->mqtt);
     text_append_cstr(&why, error == NULL ? "" : error);
     on_result(probe->self, error == NULL ? NULL : text_builder_cstr(&why));
     text_builder_free(&why); /* The callback may have dropped the probe. */
@@ -50,9 +52,14 @@ static void on_open(void *self)
         probe_finish(probe, NULL);
         return;
     }
-    mqtt_connect_write(tcp_link_out(probe->link), &(struct mqtt_connect){ .client_id = probe->client_id, .username = probe->mqtt.username,
-                                                                          .password = probe->mqtt.password, .keepalive_s = (uint16_t)probe->mqtt.keepalive_s,
-                                                                          .is_v5 = probe->is_v5, .is_clean = true, .receive_max = 1 });
+    mqtt_connect_write(tcp_link_out(probe->link),
+                       &(struct mqtt_connect){.client_id = probe->client_id,
+                                              .username = probe->mqtt.username,
+                                              .password = probe->mqtt.password,
+                                              .keepalive_s = (uint16_t)probe->mqtt.keepalive_s,
+                                              .is_v5 = probe->is_v5,
+                                              .is_clean = true,
+                                              .receive_max = 1});
     probe->has_sent_connect = true;
     tcp_link_flush(probe->link);
 }
@@ -81,8 +88,9 @@ static void on_bytes(void *self, struct bytes bytes)
     bool is_complete = rc == 0 && all.length >= frame.head_bytes + frame.body_bytes;
     if (rc == ERR_BUSY || (rc == 0 && mqtt_frame_type(&frame) == MQTT_CONNACK && !is_complete)) return;
     if (rc == 0 && is_complete && mqtt_frame_type(&frame) == MQTT_CONNACK)
-        probe_on_connack(probe, (struct bytes){ .data = all.data + frame.head_bytes, .length = frame.body_bytes });
-    else probe_finish(probe, "protocol error");
+        probe_on_connack(probe, (struct bytes){.data = all.data + frame.head_bytes, .length = frame.body_bytes});
+    else
+        probe_finish(probe, "protocol error");
 }
 static void on_drained(void *self)
 {
@@ -104,24 +112,31 @@ static void on_end(void *self, const char *reason)
 }
 static void probe_connect(struct mqtt_probe *probe)
 {
-    static const struct tcp_link_events events = { .on_open = on_open, .on_bytes = on_bytes, .on_drained = on_drained, .on_end = on_end };
+    static const struct tcp_link_events events = {
+        .on_open = on_open, .on_bytes = on_bytes, .on_drained = on_drained, .on_end = on_end};
     probe->has_sent_connect = false;
     probe->rx.length = 0;
-    struct tcp_link_target target = { .host = probe->mqtt.host, .port = probe->mqtt.port, .tls = probe->tls, .silence_ms = probe->mqtt.silence_ms };
+    struct tcp_link_target target = {
+        .host = probe->mqtt.host, .port = probe->mqtt.port, .tls = probe->tls, .silence_ms = probe->mqtt.silence_ms};
     probe->link = tcp_link_open(probe->timer.loop, &target, &events, probe);
 }
 
 /* ---- Lifecycle ---- */
-struct mqtt_probe *mqtt_probe_open(uv_loop_t *loop, const struct mqtt_probe_target *target, mqtt_probe_fn on_result, void *self)
+struct mqtt_probe *mqtt_probe_open(uv_loop_t *loop, const struct mqtt_probe_target *target, mqtt_probe_fn on_result,
+                                   void *self)
 {
     struct mqtt_probe *probe = mem_zalloc(sizeof *probe);
     const struct mqtt_options *o = &target->broker;
-    *probe = (struct mqtt_probe){ .mqtt = *o, .is_http = target->is_http, .is_v5 = o->is_v5, .on_result = on_result, .self = self };
+    *probe = (struct mqtt_probe){
+        .mqtt = *o, .is_http = target->is_http, .is_v5 = o->is_v5, .on_result = on_result, .self = self};
     (void)snprintf(probe->client_id, sizeof probe->client_id, "%s-probe", target->client_id);
     (void)uv_timer_init(loop, &probe->timer);
-    bool has_error = o->is_tls && tls_context_open(&probe->tls, TLS_CLIENT, &(struct tls_files){ o->ca_file, o->cert_file, o->key_file }) != 0;
-    if (has_error) probe->error = "cannot load the TLS certificate or key files";
-    else probe_connect(probe);
+    bool has_error = o->is_tls && tls_context_open(&probe->tls, TLS_CLIENT,
+                                                   &(struct tls_files){o->ca_file, o->cert_file, o->key_file}) != 0;
+    if (has_error)
+        probe->error = "cannot load the TLS certificate or key files";
+    else
+        probe_connect(probe);
     (void)uv_timer_start(&probe->timer, on_timer, has_error ? 0 : target->timeout_ms, 0);
     return probe;
 }

@@ -22,5 +22,6 @@ struct mqtt_probe_target {
 /* Receives the failure reason, or NULL if the broker is reachable. Called once, never inside mqtt_probe_open. The owner
  * must then call mqtt_probe_drop. */
 typedef void (*mqtt_probe_fn)(void *self, const char *error);
-struct mqtt_probe *mqtt_probe_open(uv_loop_t *loop, const struct mqtt_probe_target *target, mqtt_probe_fn on_result, void *self);
+struct mqtt_probe *mqtt_probe_open(uv_loop_t *loop, const struct mqtt_probe_target *target, mqtt_probe_fn on_result,
+                                   void *self);
 void mqtt_probe_drop(struct mqtt_probe *probe); /* Cancels and frees the probe. Accepts NULL. */

@@ -1,7 +1,6 @@
 /* Applies the broker's limits to outputs and finds the outputs that make the broker disconnect. */
 #include "worker/mqtt/publish_limits.h"
 
-
 #define DISCONNECT_WINDOW_MS 1000u /* A disconnect is attributed only to outputs sent within this time. */
 /* Initial search length, doubled after each failed search. The broker reads in order, so the offender is among the
  * first outputs. */
@@ -44,7 +43,7 @@ const char *publish_limits_downgrade(struct publish_limits *a, struct outbox_ite
 /* ---- Suspects ---- */
 static uint64_t hash_of(const struct outbox_item *item)
 {
-    uint64_t hash = UINT64_C(14695981039346656037) ^ item->qos ^ (uint64_t)item->retain << 8;      /* FNV-1a */
+    uint64_t hash = UINT64_C(14695981039346656037) ^ item->qos ^ (uint64_t)item->retain << 8; /* FNV-1a */
     for (const char *c = item->topic; *c != '\0'; c++) hash = (hash ^ (uint8_t)*c) * UINT64_C(1099511628211);
     return hash;
 }
@@ -77,24 +76,31 @@ static void suspect_record(struct publish_limits *a, const struct publish_limits
 }
 static enum publish_limits_verdict discard(struct publish_limits *a, const struct publish_limits_suspect *suspect)
 {
-    a->reason = suspect->broker_reason != NULL ? suspect->broker_reason : "the broker disconnects on this output; check that its topic, size, QoS and retain flag are allowed";
+    a->reason =
+        suspect->broker_reason != NULL
+            ? suspect->broker_reason
+            : "the broker disconnects on this output; check that its topic, size, QoS and retain flag are allowed";
     a->search_length = 0;
     return PUBLISH_LIMITS_DISCARD;
 }
-static enum publish_limits_verdict suspect_check(struct publish_limits *a, struct publish_limits_suspect *suspect, uint32_t in_flight, uint64_t now_ms)
+static enum publish_limits_verdict suspect_check(struct publish_limits *a, struct publish_limits_suspect *suspect,
+                                                 uint32_t in_flight, uint64_t now_ms)
 {
-    if (suspect->discarded >= PUBLISH_LIMITS_BLOCKED_AFTER && now_ms < suspect->blocked_until_ms) return discard(a, suspect);
+    if (suspect->discarded >= PUBLISH_LIMITS_BLOCKED_AFTER && now_ms < suspect->blocked_until_ms)
+        return discard(a, suspect);
     if (suspect->disconnects >= PUBLISH_LIMITS_DISCONNECTS) {
         suspect->disconnects = 0;
         suspect->discarded++;
         suspect->blocked_until_ms = now_ms + PUBLISH_LIMITS_BLOCKED_MS;
         return discard(a, suspect);
     }
-    return in_flight == 0 && now_ms - a->up_ms >= PUBLISH_LIMITS_STABLE_MS ? PUBLISH_LIMITS_SEND_ALONE : PUBLISH_LIMITS_WAIT;
+    return in_flight == 0 && now_ms - a->up_ms >= PUBLISH_LIMITS_STABLE_MS ? PUBLISH_LIMITS_SEND_ALONE
+                                                                           : PUBLISH_LIMITS_WAIT;
 }
 
 /* ---- Sending ---- */
-enum publish_limits_verdict publish_limits_check(struct publish_limits *a, const struct outbox_item *item, size_t bytes, uint32_t in_flight, uint64_t now_ms)
+enum publish_limits_verdict publish_limits_check(struct publish_limits *a, const struct outbox_item *item, size_t bytes,
+                                                 uint32_t in_flight, uint64_t now_ms)
 {
     if (bytes > a->broker.packet_bytes_max) {
         a->reason = "exceeds the broker's maximum packet size";
@@ -107,19 +113,20 @@ enum publish_limits_verdict publish_limits_check(struct publish_limits *a, const
     if (a->search_remaining == 0) return PUBLISH_LIMITS_SEND;
     return in_flight == 0 ? PUBLISH_LIMITS_SEND_ALONE : PUBLISH_LIMITS_WAIT;
 }
-void publish_limits_on_sent(struct publish_limits *a, const struct outbox_item *item, size_t bytes, bool is_alone, uint64_t now_ms)
+void publish_limits_on_sent(struct publish_limits *a, const struct outbox_item *item, size_t bytes, bool is_alone,
+                            uint64_t now_ms)
 {
     a->sent_ms = now_ms;
     if (item->qos == 0 || !a->broker.has_reason_codes) a->sent_without_code_ms = now_ms;
     if (!is_alone) return;
     a->is_isolated = true;
-    a->isolated = (struct publish_limits_suspect){ .hash = hash_of(item), .bytes = bytes };
+    a->isolated = (struct publish_limits_suspect){.hash = hash_of(item), .bytes = bytes};
 }
 void publish_limits_on_refused(struct publish_limits *a, const struct outbox_item *item, const char *broker_reason)
 {
     struct outbox_item sent = *item;
     (void)publish_limits_downgrade(a, &sent);
-    a->refused = (struct publish_limits_suspect){ .hash = hash_of(&sent), .broker_reason = broker_reason };
+    a->refused = (struct publish_limits_suspect){.hash = hash_of(&sent), .broker_reason = broker_reason};
 }
 void publish_limits_on_pingresp(struct publish_limits *a)
 {
@@ -139,8 +146,12 @@ static bool is_within_window(uint64_t then_ms, uint64_t now_ms)
 static void start_search(struct publish_limits *a, const char *broker_reason, uint64_t now_ms)
 {
     if (now_ms - a->up_ms >= SETTLED_MS) a->search_length = a->late_disconnects = 0;
-    if (broker_reason == NULL && now_ms - a->up_ms >= EARLY_DISCONNECT_MS && ++a->late_disconnects < LATE_DISCONNECTS_MAX) return;
-    a->search_length = a->search_length == 0 ? SEARCH_LENGTH_MIN : a->search_length < SEARCH_LENGTH_MAX ? a->search_length * 2 : SEARCH_LENGTH_MAX;
+    if (broker_reason == NULL && now_ms - a->up_ms >= EARLY_DISCONNECT_MS &&
+        ++a->late_disconnects < LATE_DISCONNECTS_MAX)
+        return;
+    a->search_length = a->search_length == 0                  ? SEARCH_LENGTH_MIN
+                       : a->search_length < SEARCH_LENGTH_MAX ? a->search_length * 2
+                                                              : SEARCH_LENGTH_MAX;
     a->search_remaining = a->search_length;
 }
 bool publish_limits_on_disconnect(struct publish_limits *a, const char *broker_reason, uint64_t now_ms)

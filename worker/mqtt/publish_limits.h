@@ -72,11 +72,13 @@ void publish_limits_on_up(struct publish_limits *publish_limits, const struct br
 const char *publish_limits_downgrade(struct publish_limits *publish_limits, struct outbox_item *item);
 /* Decides whether to send an output now. `bytes` is its packet size, and `in_flight` is the number of unacknowledged
  * outputs. */
-enum publish_limits_verdict publish_limits_check(struct publish_limits *publish_limits, const struct outbox_item *item, size_t bytes, uint32_t in_flight,
-                                       uint64_t now_ms);
-void publish_limits_on_sent(struct publish_limits *publish_limits, const struct outbox_item *item, size_t bytes, bool is_alone, uint64_t now_ms);
+enum publish_limits_verdict publish_limits_check(struct publish_limits *publish_limits, const struct outbox_item *item,
+                                                 size_t bytes, uint32_t in_flight, uint64_t now_ms);
+void publish_limits_on_sent(struct publish_limits *publish_limits, const struct outbox_item *item, size_t bytes,
+                            bool is_alone, uint64_t now_ms);
 /* Records that the broker rejected an output with a reason code. */
-void publish_limits_on_refused(struct publish_limits *publish_limits, const struct outbox_item *item, const char *broker_reason);
+void publish_limits_on_refused(struct publish_limits *publish_limits, const struct outbox_item *item,
+                               const char *broker_reason);
 /* The broker stayed connected after a rejection. */
 static inline void publish_limits_on_survived(struct publish_limits *publish_limits)
 {

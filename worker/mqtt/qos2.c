@@ -18,20 +18,21 @@ static void make_ids(struct qos2 *qos2, uint32_t rows)
 }
 void qos2_open(struct qos2 *qos2, uint32_t outputs)
 {
-    *qos2 = (struct qos2){ 0 };
+    *qos2 = (struct qos2){0};
     make_ids(qos2, outputs < QOS2_ROWS_MAX ? outputs : QOS2_ROWS_MAX);
 }
 void qos2_free(struct qos2 *qos2)
 {
     free(qos2->outputs);
-    *qos2 = (struct qos2){ 0 };
+    *qos2 = (struct qos2){0};
 }
 /* The state of released outputs survives a reconnect only if the broker still has the session. */
 bool qos2_on_up(struct qos2 *qos2, bool has_session, uint32_t quota)
 {
     qos2->quota = quota;
     qos2->is_recovering = has_session && qos2->outputs != NULL;
-    for (uint32_t i = 0; qos2->outputs != NULL && !has_session && i < qos2->ids; i++) qos2->outputs[i] = (struct qos2_output){ 0 };
+    for (uint32_t i = 0; qos2->outputs != NULL && !has_session && i < qos2->ids; i++)
+        qos2->outputs[i] = (struct qos2_output){0};
     if (!has_session) qos2->in_flight = 0;
     return qos2->is_recovering;
 }
@@ -42,9 +43,12 @@ void qos2_on_down(struct qos2 *qos2)
     memset(qos2->inputs, 0, sizeof qos2->inputs);
     for (uint32_t i = 0; qos2->outputs != NULL && i < qos2->ids; i++) {
         struct qos2_output *output = &qos2->outputs[i];
-        bool is_to_be_released = output->phase == QOS2_RECEIVED && qos2_is_numbered(qos2, (uint16_t)(QOS2_FIRST_ID + i));
-        if (is_to_be_released || (output->phase == QOS2_RELEASED && output->position != UINT64_MAX)) qos2->in_flight++;
-        else *output = (struct qos2_output){ 0 };
+        bool is_to_be_released =
+            output->phase == QOS2_RECEIVED && qos2_is_numbered(qos2, (uint16_t)(QOS2_FIRST_ID + i));
+        if (is_to_be_released || (output->phase == QOS2_RELEASED && output->position != UINT64_MAX))
+            qos2->in_flight++;
+        else
+            *output = (struct qos2_output){0};
     }
 }
 uint64_t qos2_reserve(struct qos2 *qos2, uint16_t id)
@@ -56,15 +60,20 @@ uint64_t qos2_reserve(struct qos2 *qos2, uint16_t id)
 static void recover_id(const struct qos2 *qos2, uint16_t id, void (*release)(void *self, uint16_t id), void *self)
 {
     struct qos2_output *output = qos2_output(qos2, id);
-    if (output->phase == QOS2_RESERVED) output->phase = QOS2_FREE;
-    else if (output->phase != QOS2_RECEIVED) release(self, id);
+    if (output->phase == QOS2_RESERVED)
+        output->phase = QOS2_FREE;
+    else if (output->phase != QOS2_RECEIVED)
+        release(self, id);
 }
-void qos2_recover(struct qos2 *qos2, uint64_t next_number, uint64_t unreleased_from, void (*release)(void *self, uint16_t id), void *self)
+void qos2_recover(struct qos2 *qos2, uint64_t next_number, uint64_t unreleased_from,
+                  void (*release)(void *self, uint16_t id), void *self)
 {
-    for (uint16_t id = QOS2_FIRST_ID; unreleased_from == 0 && !qos2_is_numbered(qos2, id); id++) recover_id(qos2, id, release, self);
+    for (uint16_t id = QOS2_FIRST_ID; unreleased_from == 0 && !qos2_is_numbered(qos2, id); id++)
+        recover_id(qos2, id, release, self);
     /* Skip the ids of the next QOS2_SLOTS outputs, which may have been sent already and must stay unreleased. */
     for (uint64_t at = next_number + QOS2_SLOTS; qos2->rows == 0 && at < next_number + 2 * QOS2_SLOTS; at++)
-        if (unreleased_from == 0 || at >= unreleased_from + 2 * QOS2_SLOTS) recover_id(qos2, qos2_claim_number(qos2, at), release, self);
+        if (unreleased_from == 0 || at >= unreleased_from + 2 * QOS2_SLOTS)
+            recover_id(qos2, qos2_claim_number(qos2, at), release, self);
     qos2->is_recovering = false;
 }
 
@@ -93,7 +102,7 @@ void qos2_complete_input(struct qos2 *qos2, uint16_t id, void (*release)(void *s
         if (qos2_output(qos2, output)->phase == QOS2_RECEIVED) release(self, output);
         qos2_output(qos2, output)->input = 0; /* The broker may reuse the input's packet id. */
     }
-    *input = (struct qos2_input){ 0 };
+    *input = (struct qos2_input){0};
 }
 void qos2_complete_previous_input(struct qos2 *qos2, uint16_t id, void (*release)(void *self, uint16_t id), void *self)
 {
@@ -132,7 +141,7 @@ void qos2_release(struct qos2 *qos2, uint64_t number, void (*release)(void *self
         struct qos2_output *output = qos2_output(qos2, id);
         if (output->phase != QOS2_RECEIVED || output->position > number) continue;
         /* The output stops counting against the quota when the broker reads the PUBREL. */
-        *output = (struct qos2_output){ 0 };
+        *output = (struct qos2_output){0};
         qos2->in_flight--;
         release(self, id);
     }
@@ -154,7 +163,8 @@ uint16_t qos2_sendable(const struct qos2 *qos2, uint16_t id)
 bool qos2_on_sent(struct qos2 *qos2, uint16_t id, uint16_t input_id, uint64_t position)
 {
     struct qos2_input *input = id >= id_at(1, 0) ? input_find(qos2, input_id) : NULL;
-    *qos2_output(qos2, id) = (struct qos2_output){ .position = position, .input = input == NULL ? 0 : input_id, .phase = QOS2_PUBLISHED };
+    *qos2_output(qos2, id) =
+        (struct qos2_output){.position = position, .input = input == NULL ? 0 : input_id, .phase = QOS2_PUBLISHED};
     qos2->in_flight++;
     if (input != NULL) input->awaited++;
     return input != NULL && input->is_redelivered;
@@ -176,7 +186,7 @@ void qos2_on_refused(struct qos2 *qos2, uint16_t id)
 {
     struct qos2_output *output = qos2_output(qos2, id);
     (void)output_on_response(qos2, output);
-    *output = (struct qos2_output){ 0 };
+    *output = (struct qos2_output){0};
     qos2->in_flight--;
 }
 void qos2_on_released(struct qos2 *qos2, uint16_t id)
@@ -193,8 +203,10 @@ uint64_t qos2_on_complete(struct qos2 *qos2, uint16_t id)
     struct qos2_output *output = qos2_output(qos2, id);
     if (output == NULL || output->phase != QOS2_RELEASED) return UINT64_MAX;
     uint64_t position = output->position;
-    *output = (struct qos2_output){ 0 };
-    if (position == UINT64_MAX) qos2->leftovers--;
-    else qos2->in_flight--;
+    *output = (struct qos2_output){0};
+    if (position == UINT64_MAX)
+        qos2->leftovers--;
+    else
+        qos2->in_flight--;
     return position;
 }

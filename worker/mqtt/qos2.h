@@ -58,7 +58,7 @@ struct qos2_output { /* The state of one packet id. */
      * is the output number instead. */
     uint64_t position;
     uint16_t input;
-    uint8_t phase;                       /* enum qos2_phase */
+    uint8_t phase; /* enum qos2_phase */
 };
 struct qos2_input { /* An unfinished input that has QoS 2 outputs. */
     uint16_t id; /* 0 if the slot is free. */
@@ -99,7 +99,8 @@ void qos2_on_down(struct qos2 *qos2);
  * qos2_reserve returns the outbox position of a superseded copy of the output, which the caller must settle, or
  * UINT64_MAX. Such a copy exists if the broker missed its PUBREL and redelivered the input. */
 uint64_t qos2_reserve(struct qos2 *qos2, uint16_t id);
-void qos2_recover(struct qos2 *qos2, uint64_t next_number, uint64_t unreleased_from, void (*release)(void *self, uint16_t id), void *self);
+void qos2_recover(struct qos2 *qos2, uint64_t next_number, uint64_t unreleased_from,
+                  void (*release)(void *self, uint16_t id), void *self);
 
 /* ---- Sending ---- */
 /* Returns the packet id for the next output of `input`, or 0 if any free id can be assigned when sending. */
@@ -147,4 +148,5 @@ bool qos2_is_awaited(const struct qos2 *qos2, uint16_t input);
  * received. */
 void qos2_complete_input(struct qos2 *qos2, uint16_t input, void (*release)(void *self, uint16_t id), void *self);
 /* Releases all possible outputs of an input that a previous connection acknowledged. */
-void qos2_complete_previous_input(struct qos2 *qos2, uint16_t input, void (*release)(void *self, uint16_t id), void *self);
+void qos2_complete_previous_input(struct qos2 *qos2, uint16_t input, void (*release)(void *self, uint16_t id),
+                                  void *self);

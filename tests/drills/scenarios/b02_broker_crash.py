@@ -24,8 +24,10 @@ def crash(broker, load):
 
     Closing a socket with unread data resets it and discards unsent data (RFC 2525, section 2.17). That would lose
     outputs that the broker has already acknowledged."""
+
     def unsent_bytes():
         return sum(one.unsent_bytes for one in sockets(f"sport = :{broker.port}") if one.peer_port in ports)
+
     ports = {local for local, _ in connections(load.pid)}
     broker.process.freeze()
     wait_until(lambda: unsent_bytes() == 0, what="the broker's send buffers to drain")
@@ -47,10 +49,25 @@ def run(drill):
             delivered = rig.load.wait_after(everything, listening)
             drill.sample("flow_after_listening_ms", (max(delivered.values()) - listening) / 1e6)
             rig.wait_healthy()
-        result = rig.settle(duplicates_max=float("inf"), duplicates_mean_max=float("inf"), lost_max=float("inf"), is_ordered=False)
+        result = rig.settle(
+            duplicates_max=float("inf"), duplicates_mean_max=float("inf"), lost_max=float("inf"), is_ordered=False
+        )
         reported = rig.metric("perun_pipeline_input_gap_total")
         rig.check_invariants()
-    drill.gate("lost in the worst crash", max(rig.lost_per_fault(result).values(), default=0), LOST_PER_CRASH_MAX, "events", n=drill.n)
+    drill.gate(
+        "lost in the worst crash",
+        max(rig.lost_per_fault(result).values(), default=0),
+        LOST_PER_CRASH_MAX,
+        "events",
+        n=drill.n,
+    )
     drill.figure("lost by the broker", len(result["lost"]), "events")
-    drill.gate("difference between lost events and reported gaps", abs(len(result["lost"]) - reported), 0, "events", n=drill.n, is_exact=True)
+    drill.gate(
+        "difference between lost events and reported gaps",
+        abs(len(result["lost"]) - reported),
+        0,
+        "events",
+        n=drill.n,
+        is_exact=True,
+    )
     drill.gate_samples("flow_after_listening_ms")

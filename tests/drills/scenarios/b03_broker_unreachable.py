@@ -23,16 +23,34 @@ def run(drill):
         for _ in drill.repeat():
             moment = rig.cut(rig.cluster.workers, [rig.cluster.broker], "partition from the broker")
             try:
-                wait_until(lambda: disconnected(rig) == len(everything), OUTAGE_S / 2, "every pipeline to report the broker as disconnected", every=0.2)
+                wait_until(
+                    lambda: disconnected(rig) == len(everything),
+                    OUTAGE_S / 2,
+                    "every pipeline to report the broker as disconnected",
+                    every=0.2,
+                )
                 drill.sample("cause_visible_ms", (time.monotonic_ns() - moment) / 1e6)
             except AssertionError as problem:
                 drill.note(str(problem))
             spec = {"name": "meanwhile", "pipelines": [{"name": "p", "source": filter_program("m/in", "m/out")}]}
-            drill.check_never("deployments rejected during the outage", rig.cluster.api().post("pipeline-groups?wait=0", spec).status not in (200, 201))
+            drill.check_never(
+                "deployments rejected during the outage",
+                rig.cluster.api().post("pipeline-groups?wait=0", spec).status not in (200, 201),
+            )
             left = OUTAGE_S - (time.monotonic_ns() - moment) / 1e9
             rig.load.run_for(max(0.1, left))
-            drill.check_never("coordinators not ready during the outage", any(c.api.get("/readyz").status != 200 for c in rig.cluster.coordinators))
-            drill.gate("connection attempts per second", rig.wall.counted("syns") / OUTAGE_S, CONNECTS_PER_S_MAX, "1/s", n=1, is_exact=True)
+            drill.check_never(
+                "coordinators not ready during the outage",
+                any(c.api.get("/readyz").status != 200 for c in rig.cluster.coordinators),
+            )
+            drill.gate(
+                "connection attempts per second",
+                rig.wall.counted("syns") / OUTAGE_S,
+                CONNECTS_PER_S_MAX,
+                "1/s",
+                n=1,
+                is_exact=True,
+            )
             healed = rig.heal("partition")
             flowing = [rig.load.wait_arrival(topic, healed, 30) for topic in everything]
             drill.sample("flow_after_return_ms", (max(flowing) - healed) / 1e6)
@@ -41,5 +59,12 @@ def run(drill):
             rig.wait_healthy(60)
         rig.settle()
         rig.check_invariants()
-    drill.gate("outages shown with their cause", len(drill.samples.get("cause_visible_ms", [])), drill.n, "", is_exact=True, is_minimum=True)
+    drill.gate(
+        "outages shown with their cause",
+        len(drill.samples.get("cause_visible_ms", [])),
+        drill.n,
+        "",
+        is_exact=True,
+        is_minimum=True,
+    )
     drill.gate_samples("flow_after_return_ms", max=FLOW_MS_MAX)

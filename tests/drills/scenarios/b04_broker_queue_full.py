@@ -21,10 +21,22 @@ def run(drill):
             rig.load.run_for(1.0)
         result = rig.settle(lost_max=float("inf"))
         try:
-            wait_until(lambda: rig.metric("perun_pipeline_input_gap_total") == len(result["lost"]), REPORTED_S_MAX, "every loss to be reported", every=0.1)
+            wait_until(
+                lambda: rig.metric("perun_pipeline_input_gap_total") == len(result["lost"]),
+                REPORTED_S_MAX,
+                "every loss to be reported",
+                every=0.1,
+            )
         except AssertionError as problem:
             drill.note(str(problem))
         reported = rig.metric("perun_pipeline_input_gap_total")
         rig.check_invariants()
     drill.confirm_fault("queue overflow", len(result["lost"]) > 0)
-    drill.gate("difference between lost events and reported gaps", abs(len(result["lost"]) - reported), 0, "events", n=len(result["lost"]), is_exact=True)
+    drill.gate(
+        "difference between lost events and reported gaps",
+        abs(len(result["lost"]) - reported),
+        0,
+        "events",
+        n=len(result["lost"]),
+        is_exact=True,
+    )

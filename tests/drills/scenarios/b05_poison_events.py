@@ -15,9 +15,14 @@ HUGE_BYTES = 2 << 20
 
 def poison(number):
     """Return a unique invalid payload and its expected dead-letter reason."""
-    kinds = [(f'{{"seq":{number}'.encode(), "malformed_json"), (f'[{number}]'.encode(), "not_an_object"),
-             (b'{"a":"\xff\xfe"' + f',"n":{number}}}'.encode(), "invalid_utf8"), (b"[" * 70 + str(number).encode() + b"]" * 70, "too_deep"),
-             (f'{{"n":NaN,"i":{number}}}'.encode(), "malformed_json"), (f"{number} words".encode(), "malformed_json")]
+    kinds = [
+        (f'{{"seq":{number}'.encode(), "malformed_json"),
+        (f"[{number}]".encode(), "not_an_object"),
+        (b'{"a":"\xff\xfe"' + f',"n":{number}}}'.encode(), "invalid_utf8"),
+        (b"[" * 70 + str(number).encode() + b"]" * 70, "too_deep"),
+        (f'{{"n":NaN,"i":{number}}}'.encode(), "malformed_json"),
+        (f"{number} words".encode(), "malformed_json"),
+    ]
     if number % 50 == 0:
         return f'{{"i":{number},"x":"'.encode() + b"x" * HUGE_BYTES + b'"}', "too_large"
     return kinds[number % len(kinds)]
@@ -75,9 +80,20 @@ def run(drill):
         rig.settle(duplicates_max=0, duplicates_mean_max=0)
         rig.check_invariants()
     wrong = [(k, sent[k], got[k]) for k in sent if k in got and set(got[k]) != {sent[k]}]
-    drill.gate("invalid events without a dead letter", sum(k not in got for k in sent), 0, "events", n=len(sent), is_exact=True)
-    drill.gate("invalid events with several dead letters", sum(len(v) > 1 for v in got.values()), 0, "events", n=len(sent), is_exact=True)
+    drill.gate(
+        "invalid events without a dead letter", sum(k not in got for k in sent), 0, "events", n=len(sent), is_exact=True
+    )
+    drill.gate(
+        "invalid events with several dead letters",
+        sum(len(v) > 1 for v in got.values()),
+        0,
+        "events",
+        n=len(sent),
+        is_exact=True,
+    )
     drill.gate("dead letters with the wrong reason", len(wrong), 0, "events", n=len(sent), is_exact=True)
-    drill.gate("dead letters for valid events", sum(k not in sent for k in got), 0, "events", n=len(sent), is_exact=True)
+    drill.gate(
+        "dead letters for valid events", sum(k not in sent for k in got), 0, "events", n=len(sent), is_exact=True
+    )
     if wrong:
         drill.note(f"first wrong reasons (payload, expected, got): {wrong[:5]}")

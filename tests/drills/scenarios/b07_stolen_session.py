@@ -33,13 +33,19 @@ def run(drill):
         connects = [line for line in broker.lines[since:] if f"as {client_id} " in line and "p5" in line]
         log_line = rig.wait_log("session_taken_over", stolen)
         drill.sample("incident_ms", (log_line.ns - stolen) / 1e6)
-        shown = [e for e in rig.cluster.api().get("events?kind=placement_waiting&limit=1000").json["events"] if f"another client uses the client id {client_id}" in e["why"]]
+        shown = [
+            e
+            for e in rig.cluster.api().get("events?kind=placement_waiting&limit=1000").json["events"]
+            if f"another client uses the client id {client_id}" in e["why"]
+        ]
         moment = time.monotonic_ns()
         flowing = rig.load.wait_after([0], moment, 30)
         drill.sample("flow_after_theft_ms", (flowing[0] - moment) / 1e6)
         counted = rig.metric("perun_pipeline_mqtt_session_takeovers_total")
         # Events that the other client acknowledged are lost. Events that it only received are redelivered later.
-        rig.settle(lost_max=float("inf"), duplicates_max=float("inf"), duplicates_mean_max=float("inf"), is_ordered=False)
+        rig.settle(
+            lost_max=float("inf"), duplicates_max=float("inf"), duplicates_mean_max=float("inf"), is_ordered=False
+        )
         rig.check_invariants()
     drill.gate("reconnects per second", len(connects) / STEALING_S, RECONNECTS_PER_S_MAX, "1/s", is_exact=True)
     drill.gate("cluster events that report the takeover", len(shown), 1, "", is_exact=True, is_minimum=True)

@@ -7,8 +7,14 @@ from tests.drills.rig import HANG_S, Rig
 from tests.harness.process import wait_until
 from tests.harness.preload import slow_disk
 
-ABOUT = {"id": "D-C05", "title": "Leader crash with slow disks", "n": 500, "quick": 3, "relaxed_timeouts": True,
-         "local_only": "uses a preloaded library to slow down disk writes"}
+ABOUT = {
+    "id": "D-C05",
+    "title": "Leader crash with slow disks",
+    "n": 500,
+    "quick": 3,
+    "relaxed_timeouts": True,
+    "local_only": "uses a preloaded library to slow down disk writes",
+}
 WRITE_MS = 40
 
 
@@ -18,6 +24,7 @@ def inject_fault(drill, rig):
 
     def has_ended():
         return not all(c.process.is_alive() for c in others)
+
     rig.kill(leader)
     wait_until(lambda: has_ended() or rig.cluster.leader(others), HANG_S, "another leader")
     rig.load.run_for(2 * WRITE_MS / 1000)  # Let the disk writes that were in progress at the crash complete.
@@ -30,13 +37,24 @@ def inject_fault(drill, rig):
 
 def mean_write_ms(coordinator):
     text = coordinator.api.get("/metrics").body.decode()
-    seconds, count = (float(re.search(rf"^perun_cluster_raft_fsync_duration_seconds_{part}\S* (\S+)$", text, re.M)[1]) for part in ("sum", "count"))
+    seconds, count = (
+        float(re.search(rf"^perun_cluster_raft_fsync_duration_seconds_{part}\S* (\S+)$", text, re.M)[1])
+        for part in ("sum", "count")
+    )
     return seconds / count * 1000
 
 
 def run(drill):
     with Rig(drill, workers=1, pipelines=1, rate=100, env=slow_disk(WRITE_MS)) as rig:
-        drill.gate("mean log write time", mean_write_ms(rig.cluster.wait_leader()), WRITE_MS, "ms", n=1, is_minimum=True, is_exact=True)
+        drill.gate(
+            "mean log write time",
+            mean_write_ms(rig.cluster.wait_leader()),
+            WRITE_MS,
+            "ms",
+            n=1,
+            is_minimum=True,
+            is_exact=True,
+        )
         for _ in drill.repeat():
             rig.pause()
             inject_fault(drill, rig)

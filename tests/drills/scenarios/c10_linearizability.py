@@ -16,7 +16,14 @@ from tests.drills.rig import wait_for_zero
 from tests.harness.http import Api
 from tests.harness.process import wait_until
 
-ABOUT = {"id": "D-C10", "title": "Linearizability under coordinator faults", "n": 1000, "quick": 6, "namespace": True, "local_only": "corrupts Raft log files"}
+ABOUT = {
+    "id": "D-C10",
+    "title": "Linearizability under coordinator faults",
+    "n": 1000,
+    "quick": 6,
+    "namespace": True,
+    "local_only": "corrupts Raft log files",
+}
 CLIENTS, PAUSE_S = 8, 0.01
 KEYS, KEY_OPERATIONS = 6, 100  # KEYS keys are in use at a time. Each key is replaced after KEY_OPERATIONS operations.
 REQUEST_TIMEOUT_S = 2.0
@@ -63,7 +70,10 @@ class Clients:
         self.malformed = []  # Descriptions of malformed responses.
         self.is_over = threading.Event()
         self.lock = threading.Lock()
-        self.threads = [threading.Thread(target=self._run, args=(random.Random(f"{seed}/{n}"),), daemon=True) for n in range(CLIENTS)]
+        self.threads = [
+            threading.Thread(target=self._run, args=(random.Random(f"{seed}/{n}"),), daemon=True)
+            for n in range(CLIENTS)
+        ]
 
     def __enter__(self):
         for thread in self.threads:
@@ -91,11 +101,19 @@ class Clients:
     def send(self, url, key, kind, value=None, version=None):
         """Send one request and record it in the key's history. Return the HTTP status, or None if the request
         failed."""
-        path = {"get": f"{key.path}?consistency=strong", "post": "connectors", "put": f"{key.path}?wait=0"}.get(kind, key.path)
+        path = {"get": f"{key.path}?consistency=strong", "post": "connectors", "put": f"{key.path}?wait=0"}.get(
+            kind, key.path
+        )
         headers = {"connection": "close", **({} if version is None else {"if-match": f'"{version}"'})}
         begin, result = time.monotonic(), None
         try:
-            response = Api(url).request(kind.upper(), path, None if value is None else key.body(value), headers=headers, timeout=REQUEST_TIMEOUT_S)
+            response = Api(url).request(
+                kind.upper(),
+                path,
+                None if value is None else key.body(value),
+                headers=headers,
+                timeout=REQUEST_TIMEOUT_S,
+            )
             if response.status == NOT_LEADER:
                 return response.status
             if response.status < 500:
@@ -106,14 +124,18 @@ class Clients:
         except (KeyError, ValueError) as error:
             self.malformed.append(f"{kind} {key.name}: {error!r}")
         if result is not None or kind != "get":
-            key.operations.append(Operation(kind, begin, math.inf if result is None else time.monotonic(), result, value, version))
+            key.operations.append(
+                Operation(kind, begin, math.inf if result is None else time.monotonic(), result, value, version)
+            )
         return result and result[0]
 
 
 def is_healthy(cluster):
     """Return True if all coordinators are healthy voters. Otherwise raise ValueError."""
     members = cluster.wait_leader().api.get("members").json["members"]
-    if len(members) == len(cluster.coordinators) and all((m["role"], m["status"]) == ("voter", "HEALTHY") for m in members):
+    if len(members) == len(cluster.coordinators) and all(
+        (m["role"], m["status"]) == ("voter", "HEALTHY") for m in members
+    ):
         return True
     raise ValueError(members)  # wait_until() includes this error in its timeout message.
 
@@ -164,7 +186,9 @@ def inject_fault(drill, cluster, wall, rng):
 
 
 def cluster_views(cluster):
-    return {json.dumps([c.api.get(path).json for path in SAME_EVERYWHERE], sort_keys=True) for c in cluster.coordinators}
+    return {
+        json.dumps([c.api.get(path).json for path in SAME_EVERYWHERE], sort_keys=True) for c in cluster.coordinators
+    }
 
 
 def check_histories(drill, clients):
@@ -178,7 +202,12 @@ def check_histories(drill, clients):
     drill.gate("malformed responses", len(clients.malformed), 0, "", n=len(operations), is_exact=True)
     for key in (key for key in clients.all_keys if key.name in wrong):
         path = drill.logs / f"{drill.id}-{key.name}.txt"
-        path.write_text("\n".join(map(str, [*sorted(key.operations, key=lambda o: o.begin), "cannot be linearized:", *wrong[key.name]])) + "\n")
+        path.write_text(
+            "\n".join(
+                map(str, [*sorted(key.operations, key=lambda o: o.begin), "cannot be linearized:", *wrong[key.name]])
+            )
+            + "\n"
+        )
         drill.note(f"{path}: {wrong[key.name][1]}")
     drill.note("\n".join(clients.malformed[:5]))
 
@@ -193,7 +222,14 @@ def run_faults(drill, cluster, wall):
         wait_until(lambda k=key: clients.send(cluster.peer_urls[0], k, "get"), 30, f"a last read of {key.name}")
     wait_until(lambda: len({c.raft()["commit_index"] for c in cluster.coordinators}) == 1, 60, "equal commit indexes")
     check_histories(drill, clients)
-    drill.gate("diverging coordinator states", wait_for_zero(lambda: len(cluster_views(cluster)) - 1), 0, "", n=len(cluster.coordinators), is_exact=True)
+    drill.gate(
+        "diverging coordinator states",
+        wait_for_zero(lambda: len(cluster_views(cluster)) - 1),
+        0,
+        "",
+        n=len(cluster.coordinators),
+        is_exact=True,
+    )
 
 
 def run(drill):

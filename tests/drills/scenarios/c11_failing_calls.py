@@ -12,7 +12,13 @@ from tests.harness.cluster import Cluster
 from tests.harness.preload import failing_call
 from tests.harness.process import wait_until
 
-ABOUT = {"id": "D-C11", "title": "Failing system calls", "n": 1000, "quick": 10, "local_only": "uses a preloaded library to intercept system calls"}
+ABOUT = {
+    "id": "D-C11",
+    "title": "Failing system calls",
+    "n": 1000,
+    "quick": 10,
+    "local_only": "uses a preloaded library to intercept system calls",
+}
 WRITES = 6
 KINDS = ("write", "sync", "open", "send", "allocate")
 ERROR_MARKERS = (" error ", "broken invariant", "perun: ")
@@ -29,7 +35,10 @@ def write(node, number):
     group = {"name": name, "pipelines": [{"name": "p", "source": f"stream A = B.where(x > {number})"}]}
     try:
         if number % 2:
-            return node.api.put(f"pipeline-groups/{name}?wait=0", group, timeout=5).status in (200, 201) and f"pipeline-groups/{name}"
+            return (
+                node.api.put(f"pipeline-groups/{name}?wait=0", group, timeout=5).status in (200, 201)
+                and f"pipeline-groups/{name}"
+            )
         return node.api.post("connectors", connector, timeout=5).status in (200, 201) and f"connectors/{name}"
     except ConnectionError:
         return None
@@ -44,7 +53,11 @@ def run_failing(drill, node, numbers, where):
     since = len(node.process.lines) if node.process else 0
     node.start(wait=False)
     wait_until(lambda: is_up(node), 30, f"{where}: the coordinator to become ready or exit")
-    wait_until(lambda: not node.process.is_alive() or node.cluster.worker_states() == {"w1": "ready"}, 30, f"{where}: the worker to become ready")
+    wait_until(
+        lambda: not node.process.is_alive() or node.cluster.worker_states() == {"w1": "ready"},
+        30,
+        f"{where}: the worker to become ready",
+    )
     written = [path for path in (write(node, n) for n in numbers if node.process.is_alive()) if path]
     wait_until(lambda: not node.process.is_alive() or all_run(node), 30, f"{where}: the pipelines to run")
     code = node.process.terminate()
@@ -52,7 +65,10 @@ def run_failing(drill, node, numbers, where):
     log_lines = node.process.lines[since:]
     is_silent = code != 0 and (code != 1 or not any(word in line for line in log_lines for word in ERROR_MARKERS))
     if not where.startswith("allocate"):
-        drill.check_never("crashes and exits without an error message", is_silent and drill.note(f"{where}: exit code {code}; {log_lines[-3:]}") is None)
+        drill.check_never(
+            "crashes and exits without an error message",
+            is_silent and drill.note(f"{where}: exit code {code}; {log_lines[-3:]}") is None,
+        )
     if any("a call fails" in line for line in log_lines):
         drill.confirm_fault("failed call", True)
     return written
@@ -64,10 +80,14 @@ def try_call(drill, cluster, kind, at):
     cluster.env = None
     worker.start()
     cluster.env = failing_call(kind, at)
-    written = run_failing(drill, node, range(WRITES), where) + run_failing(drill, node, range(WRITES, 2 * WRITES), where + ", second start")
+    written = run_failing(drill, node, range(WRITES), where) + run_failing(
+        drill, node, range(WRITES, 2 * WRITES), where + ", second start"
+    )
     cluster.env = None
     node.start(wait=False)
-    wait_until(lambda: is_up(node) and node.process.is_alive(), 30, f"{where}: the coordinator to restart without faults")
+    wait_until(
+        lambda: is_up(node) and node.process.is_alive(), 30, f"{where}: the coordinator to restart without faults"
+    )
     lost = [path for path in written if node.api.get(path).status != 200]
     drill.check_never("acknowledged writes lost", lost and drill.note(f"{where}: {lost}") is None)
     wait_until(lambda: all_run(node), 30, f"{where}: the pipelines to run afterwards")
@@ -80,7 +100,9 @@ def try_call(drill, cluster, kind, at):
 
 def count_calls(drill, cluster, kind):
     try_call(drill, cluster, kind, 0)
-    return max([int(line.split()[-1]) for line in cluster.coordinators[0].process.lines if "calls counted: " in line][-2:])
+    return max(
+        [int(line.split()[-1]) for line in cluster.coordinators[0].process.lines if "calls counted: " in line][-2:]
+    )
 
 
 def run(drill):

@@ -11,8 +11,19 @@ def baseline(drill, rig):
     begin = rig.fault("none", [])
     rig.load.run_for(BASELINE_S)
     end = rig.load.sent_times[-1]
-    drill.figure("baseline: longest output gap", max(rig.load.largest_gap_ms(t, begin, end) for t in range(rig.load.topics)), "ms")
-    drill.gate("baseline: duplicates", len(rig.load.compare()["duplicates"]), 0, "events", n=len(rig.load.sent_times), is_exact=True)
+    drill.figure(
+        "baseline: longest output gap",
+        max(rig.load.largest_gap_ms(t, begin, end) for t in range(rig.load.topics)),
+        "ms",
+    )
+    drill.gate(
+        "baseline: duplicates",
+        len(rig.load.compare()["duplicates"]),
+        0,
+        "events",
+        n=len(rig.load.sent_times),
+        is_exact=True,
+    )
     rig.faults.clear()
 
 
@@ -32,6 +43,14 @@ def run(drill):
         result = rig.settle()
         rig.check_invariants()
     drill.gate("duplicates per kill, mean", len(result["duplicates"]) / drill.n, 1, "events", n=drill.n, is_exact=True)
-    drill.gate("events published", result["published"], drill.n * EVENTS_PER_KILL, "events", n=1, is_exact=True, is_minimum=True)
+    drill.gate(
+        "events published",
+        result["published"],
+        drill.n * EVENTS_PER_KILL,
+        "events",
+        n=1,
+        is_exact=True,
+        is_minimum=True,
+    )
     drill.gate_samples("elsewhere_ms", p50=15, p99=100)
     drill.figure_samples("worker_rss_mib", "MiB")

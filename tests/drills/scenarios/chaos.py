@@ -2,13 +2,32 @@
 import time
 
 from tests.drills.rig import INFLIGHT, Rig
-from tests.drills.scenarios import (b01_graceful_broker_restart, c01_leader_crash, c02_random_node_crash, c04_paused_leader, c09_cascade,
-                                    l01_sustained_load, n02_leader_partitioned, n07_slow_network, w02_crash_under_load, w05_zombie_returns)
+from tests.drills.scenarios import (
+    b01_graceful_broker_restart,
+    c01_leader_crash,
+    c02_random_node_crash,
+    c04_paused_leader,
+    c09_cascade,
+    l01_sustained_load,
+    n02_leader_partitioned,
+    n07_slow_network,
+    w02_crash_under_load,
+    w05_zombie_returns,
+)
 
 ABOUT = {"id": "chaos", "title": "Chaos", "n": 1, "quick": 0}
-FAILURES = {"random-node": c02_random_node_crash, "leader": c01_leader_crash, "worker": w02_crash_under_load, "cascading": c09_cascade,
-            "partition": n02_leader_partitioned, "delay": n07_slow_network, "pause": w05_zombie_returns, "pause-leader": c04_paused_leader,
-            "broker-restart": b01_graceful_broker_restart, "sustained-load": l01_sustained_load}
+FAILURES = {
+    "random-node": c02_random_node_crash,
+    "leader": c01_leader_crash,
+    "worker": w02_crash_under_load,
+    "cascading": c09_cascade,
+    "partition": n02_leader_partitioned,
+    "delay": n07_slow_network,
+    "pause": w05_zombie_returns,
+    "pause-leader": c04_paused_leader,
+    "broker-restart": b01_graceful_broker_restart,
+    "sustained-load": l01_sustained_load,
+}
 DURATION_S = 60.0
 
 
@@ -26,8 +45,10 @@ def health(rig):
     ready = sum(status == "ready" for status in rig.cluster.worker_states().values())
     running = sum(status == "Running" for _, status in rig.cluster.placements().values())
     rig.load.read()
-    return (f"leader {leader.name} term {leader.raft()['term']}, workers ready {ready}/{len(rig.cluster.workers)}, "
-            f"pipelines running {running}/{len(rig.names)}, sent {len(rig.load.sent_times)}, received {sum(map(len, rig.load.arrivals))}")
+    return (
+        f"leader {leader.name} term {leader.raft()['term']}, workers ready {ready}/{len(rig.cluster.workers)}, "
+        f"pipelines running {running}/{len(rig.names)}, sent {len(rig.load.sent_times)}, received {sum(map(len, rig.load.arrivals))}"
+    )
 
 
 def failures(rig, names):
@@ -39,7 +60,9 @@ def failures(rig, names):
 def run(drill):
     names = possible(drill)
     with Rig(drill, with_firewall=drill.runner.can_cut()) as rig:
-        drill.log(f"chaos for {drill.duration or DURATION_S:.0f} s, seed {drill.seed}, on {drill.runner.name}: {health(rig)}")
+        drill.log(
+            f"chaos for {drill.duration or DURATION_S:.0f} s, seed {drill.seed}, on {drill.runner.name}: {health(rig)}"
+        )
         deadline = time.monotonic() + (drill.duration or DURATION_S)
         for name in failures(rig, names):
             started = time.monotonic()
@@ -54,6 +77,8 @@ def run(drill):
                 break
         result = rig.settle(duplicates_mean_max=INFLIGHT)
         rig.check_invariants()
-        drill.log(f"expected {result['expected']}, received {result['received']}, lost {len(result['lost'])}, duplicates {len(result['duplicates'])}")
+        drill.log(
+            f"expected {result['expected']}, received {result['received']}, lost {len(result['lost'])}, duplicates {len(result['duplicates'])}"
+        )
     for name, values in drill.samples.items():
         drill.figure(f"{name}, worst of {len(values)}", max(values), "")

@@ -16,7 +16,9 @@ def inject_fault(drill, rig):
     drill.sample("worker_rss_mib", max(w.process.rss_bytes() for w in rig.cluster.workers) / 2**20)
     drill.sample("leader_changes", rig.cluster.wait_leader() is not leader)
     drill.check_never("periods in which a pipeline moved", rig.owners() != before)
-    drill.confirm_fault("nothing", all(node.process.is_alive() for node in [*rig.cluster.workers, *rig.cluster.coordinators]))
+    drill.confirm_fault(
+        "nothing", all(node.process.is_alive() for node in [*rig.cluster.workers, *rig.cluster.coordinators])
+    )
 
 
 def run(drill):

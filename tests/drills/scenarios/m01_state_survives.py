@@ -9,7 +9,13 @@ from tests.drills.stateful_rig import PATTERN_TOPICS, PATTERNS, TOTALS, Stateful
 from tests.drills.rig import HANG_S
 from tests.harness.process import wait_until
 
-ABOUT = {"id": "D-M01", "title": "State survives single worker faults", "n": 20, "quick": 1, "local_only": "needs direct access to the primary and standby processes"}
+ABOUT = {
+    "id": "D-M01",
+    "title": "State survives single worker faults",
+    "n": 20,
+    "quick": 1,
+    "local_only": "needs direct access to the primary and standby processes",
+}
 # Suspect a worker only after 1.5 s of silence, which is longer than a stall on a busy machine.
 RELAXED_PINGS = ["--ping-misses", "22"]
 EXTRA = 'stream Extra = In.window({size}s, sliding: 1000s).aggregate(n: count()).to(mq, topic: "out/extra")\n'
@@ -24,7 +30,12 @@ def kill(load, worker):
 
 
 def wait_moved(load, primary):
-    wait_until(lambda: load.placements()["totals"]["worker_id"] not in ("", None, primary.id), HANG_S, f"the pipeline to leave {primary.id}", every=0.005)
+    wait_until(
+        lambda: load.placements()["totals"]["worker_id"] not in ("", None, primary.id),
+        HANG_S,
+        f"the pipeline to leave {primary.id}",
+        every=0.005,
+    )
 
 
 def kill_owner(load):
@@ -79,7 +90,9 @@ def cut_link(load):
     primary, standby = load.pair()
     load.wall.cut([primary], [standby])
     load.drill.sample("recovery after replication link loss", load.wait_results(time.monotonic()))
-    load.drill.check_never("failovers caused by replication link loss", load.placements()["totals"]["worker_id"] != primary.id)
+    load.drill.check_never(
+        "failovers caused by replication link loss", load.placements()["totals"]["worker_id"] != primary.id
+    )
     load.drill.confirm_fault("partition from the standby", load.wall.heal() > 0)
 
 
@@ -103,8 +116,13 @@ def lose_coordinators(load):
     for coordinator in load.cluster.coordinators:
         coordinator.kill()
     load.drill.sample("recovery without coordinators and standby", load.wait_results(kill(load, standby)))
-    log_lines = wait_until(lambda: [line for line in primary.process.lines[since:] if re.search(" standby_(fenced|missed) .*state/totals", line)], HANG_S,
-                      "the primary to log that it runs without a standby")
+    log_lines = wait_until(
+        lambda: [
+            line for line in primary.process.lines[since:] if re.search(" standby_(fenced|missed) .*state/totals", line)
+        ],
+        HANG_S,
+        "the primary to log that it runs without a standby",
+    )
     if load.cluster.broker.has_fence:
         load.drill.check_never("primaries that continued without fencing", " standby_abandoned " in log_lines[-1])
     for coordinator in load.cluster.coordinators:
@@ -117,7 +135,10 @@ def move(load):
     """Migrate the pipeline, then drain its worker. Planned migrations must not produce duplicates."""
     repeated = load.results.duplicate_count()
     primary, target = load.pair()  # Target the standby, because another worker may be rejected as flapping.
-    assert load.cluster.api().post("pipelines/state/totals/migrate", {"target_worker_id": target.id}).status in (200, 202)
+    assert load.cluster.api().post("pipelines/state/totals/migrate", {"target_worker_id": target.id}).status in (
+        200,
+        202,
+    )
     wait_moved(load, primary)
     load.wait_results(time.monotonic())
     load.wait_in_sync()
@@ -132,7 +153,9 @@ def move(load):
 def kill_while_moving(load):
     """Kill the primary at a random point of a migration. The standby must have the full state at every point."""
     primary, target = load.pair()
-    request = threading.Thread(target=lambda: load.cluster.api().post("pipelines/state/totals/migrate", {"target_worker_id": target.id}))
+    request = threading.Thread(
+        target=lambda: load.cluster.api().post("pipelines/state/totals/migrate", {"target_worker_id": target.id})
+    )
     request.start()
     time.sleep(load.random.random() / 100)
     moment = kill(load, primary)
@@ -145,14 +168,25 @@ def kill_while_moving(load):
 def update(load):
     """Apply three updates, all of which must preserve the state of Totals. Only the stream whose window changes is
     reset, and the response must name that stream."""
-    for more, expected_resets in ((f"# {load.source.sent}\n", []), (EXTRA.format(size=5000), []), (EXTRA.format(size=6000), ["Extra"])):
+    for more, expected_resets in (
+        (f"# {load.source.sent}\n", []),
+        (EXTRA.format(size=5000), []),
+        (EXTRA.format(size=6000), ["Extra"]),
+    ):
         programs = {**load.programs, "totals": TOTALS + more}
         spec = {"name": "state", "pipelines": [{"name": name, "source": source} for name, source in programs.items()]}
         response = load.cluster.api().put("pipeline-groups/state", spec)
         assert response.status == 200, response
         notes = [d["message"] for d in response.json["diagnostics"]]
-        load.drill.check_never("updates that reported the wrong state resets", [note.split("`")[1] for note in notes if "is reset by this update" in note] != expected_resets)
-        wait_until(lambda: load.cluster.api().get("pipeline-groups/state").json["rollout"]["state"] == "done", HANG_S, "the rollout to finish")
+        load.drill.check_never(
+            "updates that reported the wrong state resets",
+            [note.split("`")[1] for note in notes if "is reset by this update" in note] != expected_resets,
+        )
+        wait_until(
+            lambda: load.cluster.api().get("pipeline-groups/state").json["rollout"]["state"] == "done",
+            HANG_S,
+            "the rollout to finish",
+        )
         load.wait_results(time.monotonic())
         load.wait_in_sync()
         wait_until(lambda: load.placements()["totals"]["has_state"], HANG_S, "the placement to report has_state")
@@ -160,16 +194,33 @@ def update(load):
     load.drill.confirm_fault("update", True)
 
 
-FAULTS = {"kill-owner": kill_owner, "kill-standby": kill_standby, "kill-one-after-the-other": kill_one_after_the_other, "freeze-owner": freeze_owner,
-          "freeze-standby": freeze_standby, "cut-link": cut_link, "cut-from-coordinators": cut_from_coordinators, "lose-coordinators": lose_coordinators,
-          "move": move, "kill-while-moving": kill_while_moving, "update": update}
+FAULTS = {
+    "kill-owner": kill_owner,
+    "kill-standby": kill_standby,
+    "kill-one-after-the-other": kill_one_after_the_other,
+    "freeze-owner": freeze_owner,
+    "freeze-standby": freeze_standby,
+    "cut-link": cut_link,
+    "cut-from-coordinators": cut_from_coordinators,
+    "lose-coordinators": lose_coordinators,
+    "move": move,
+    "kill-while-moving": kill_while_moving,
+    "update": update,
+}
 NEEDS_WALL = ("cut-link", "cut-from-coordinators")
 
 
 def gate_exactly_once(load):
     """Require exactly-once results. If the broker does not support QoS 2, require a log message about that instead."""
     if load.cluster.broker.has_qos_2:
-        load.drill.gate("duplicate results at QoS 2", load.results.duplicate_count(PATTERN_TOPICS), 0, "", is_exact=True, n=load.results.count)
+        load.drill.gate(
+            "duplicate results at QoS 2",
+            load.results.duplicate_count(PATTERN_TOPICS),
+            0,
+            "",
+            is_exact=True,
+            n=load.results.count,
+        )
         return
     is_logged = any('unsupported="QoS 2"' in line for worker in load.cluster.workers for line in worker.process.lines)
     load.drill.check_never("missing QoS 2 support not logged", not is_logged)
@@ -195,7 +246,9 @@ def run(drill, only=(), inputs_each=0, gates=None, ping_flags=RELAXED_PINGS):
                 FAULTS[name](load)
                 load.wait_in_sync()
                 more = load.results.duplicate_count() - repeated
-                drill.log(f"{name:<26}{time.monotonic() - started:6.1f} s  {load.results.count} results, {more} duplicates")
+                drill.log(
+                    f"{name:<26}{time.monotonic() - started:6.1f} s  {load.results.count} results, {more} duplicates"
+                )
             rounds += 1
             wait_until(lambda: load.source.sent >= rounds * inputs_each, HANG_S, "the inputs of this round")
         # Use the placement counters, because the event history drops its oldest entries.

@@ -5,7 +5,14 @@ from tests.drills.stateful_rig import TOTALS, WINDOW, StatefulRig
 from tests.drills.rig import HANG_S, INFLIGHT
 from tests.harness.process import wait_until
 
-ABOUT = {"id": "D-M02", "title": "Primary and standby crash together", "n": 50, "quick": 1, "relaxed_timeouts": True, "local_only": "needs direct access to the primary and standby processes"}
+ABOUT = {
+    "id": "D-M02",
+    "title": "Primary and standby crash together",
+    "n": 50,
+    "quick": 1,
+    "relaxed_timeouts": True,
+    "local_only": "needs direct access to the primary and standby processes",
+}
 
 
 def result_of(first, total):
@@ -50,5 +57,9 @@ def run(drill):
     drill.gate("missing or extra state_lost events", abs(len(lost) - drill.n), 0, "", is_exact=True, n=drill.n)
     drill.gate("wrong results", wrong, 0, "", is_exact=True, n=len(received))
     drill.gate("missing or extra resets of the total", abs(begins - 1 - drill.n), 0, "", is_exact=True, n=drill.n)
-    drill.gate("inputs missing from the results", missing, drill.n * (WINDOW - 1), "", is_exact=True, n=load.source.sent)
-    drill.gate("inputs counted twice after a lost ack", again, drill.n * INFLIGHT, "", is_exact=True, n=load.source.sent)
+    drill.gate(
+        "inputs missing from the results", missing, drill.n * (WINDOW - 1), "", is_exact=True, n=load.source.sent
+    )
+    drill.gate(
+        "inputs counted twice after a lost ack", again, drill.n * INFLIGHT, "", is_exact=True, n=load.source.sent
+    )

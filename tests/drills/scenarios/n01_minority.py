@@ -6,7 +6,14 @@ import time
 
 from tests.drills.rig import Rig
 
-ABOUT = {"id": "D-N01", "title": "Minority partition with workers", "n": 10, "quick": 1, "namespace": True, "relaxed_timeouts": True}
+ABOUT = {
+    "id": "D-N01",
+    "title": "Minority partition with workers",
+    "n": 10,
+    "quick": 1,
+    "namespace": True,
+    "relaxed_timeouts": True,
+}
 PARTITION_S = 6.0  # How long the partition lasts after the failover.
 AFTER_S = 5.0
 SILENT_MS_MAX = 500
@@ -58,8 +65,22 @@ def run(drill):
             inject_fault(drill, rig, reaches_broker=number % 2 == 1)
         rig.settle()
         rig.check_invariants()
-    drill.gate("takeovers per session during the partition", max(drill.samples["takeovers_apart"]), 1, "", n=drill.n, is_exact=True)
-    drill.gate("takeovers per session after healing", max(drill.samples["takeovers_after_healing"]), 0, "", n=drill.n, is_exact=True)
+    drill.gate(
+        "takeovers per session during the partition",
+        max(drill.samples["takeovers_apart"]),
+        1,
+        "",
+        n=drill.n,
+        is_exact=True,
+    )
+    drill.gate(
+        "takeovers per session after healing",
+        max(drill.samples["takeovers_after_healing"]),
+        0,
+        "",
+        n=drill.n,
+        is_exact=True,
+    )
     for name in ("takeovers_apart", "takeovers_after_healing"):
         drill.figure_samples(name, "")
     drill.gate_samples("elsewhere_ms")

@@ -7,7 +7,14 @@ from tests.drills.rig import HANG_S, Rig
 from tests.harness.process import wait_until
 from tests.harness.writer import Writer
 
-ABOUT = {"id": "D-N02", "title": "Leader partitioned from its peers", "n": 100, "quick": 2, "namespace": True, "relaxed_timeouts": True}
+ABOUT = {
+    "id": "D-N02",
+    "title": "Leader partitioned from its peers",
+    "n": 100,
+    "quick": 2,
+    "namespace": True,
+    "relaxed_timeouts": True,
+}
 CUT_S = (1.0, 4.0)
 
 

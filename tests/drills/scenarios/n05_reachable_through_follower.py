@@ -5,7 +5,14 @@ import time
 
 from tests.drills.rig import Rig, filter_program
 
-ABOUT = {"id": "D-N05", "title": "Worker reachable through a follower only", "n": 30, "quick": 3, "namespace": True, "relaxed_timeouts": True}
+ABOUT = {
+    "id": "D-N05",
+    "title": "Worker reachable through a follower only",
+    "n": 30,
+    "quick": 3,
+    "namespace": True,
+    "relaxed_timeouts": True,
+}
 
 
 def run(drill):
@@ -17,11 +24,22 @@ def run(drill):
         failed = 0
         for number in drill.repeat():
             started = time.monotonic()
-            body = {"name": f"via{number}", "pipelines": [{"name": "p", "source": filter_program(f"v/{number}", f"vo/{number}"), "worker_affinity": worker.id}]}
+            body = {
+                "name": f"via{number}",
+                "pipelines": [
+                    {"name": "p", "source": filter_program(f"v/{number}", f"vo/{number}"), "worker_affinity": worker.id}
+                ],
+            }
             response = leader.api.post("pipeline-groups", body)
             drill.sample("deploy_ms", (time.monotonic() - started) * 1000)
-            failed += response.status != 201 or response.json["status"] != "running" or response.json["placements"][0]["worker_id"] != worker.id
-        response = leader.api.post("pipeline-groups/via1/inject", {"event_type": "SensorReading", "fields": {"temperature": 60.0}})
+            failed += (
+                response.status != 201
+                or response.json["status"] != "running"
+                or response.json["placements"][0]["worker_id"] != worker.id
+            )
+        response = leader.api.post(
+            "pipeline-groups/via1/inject", {"event_type": "SensorReading", "fields": {"temperature": 60.0}}
+        )
         drill.figure("HTTP status of an event injection", response.status, "")
         lost = rig.lines().all("worker_lost", begin)
         rig.heal("partition")

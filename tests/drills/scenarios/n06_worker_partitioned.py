@@ -6,7 +6,13 @@ import time
 
 from tests.drills.rig import Rig
 
-ABOUT = {"id": "D-N06", "title": "Worker partitioned from coordinators, broker or both", "n": 30, "quick": 0, "namespace": True}
+ABOUT = {
+    "id": "D-N06",
+    "title": "Worker partitioned from coordinators, broker or both",
+    "n": 30,
+    "quick": 0,
+    "namespace": True,
+}
 LIMITS_MS = {"coordinators": 1500, "broker": 3000, "both": 1500}
 SILENT_P99_MS = 1200
 WAIT_S = 12.0
@@ -20,12 +26,19 @@ def run(drill):
             rig.pause()
             victim = rig.loaded_worker()
             topics = rig.topics_of(victim.id)
-            servers = {"coordinators": rig.cluster.coordinators, "broker": [rig.cluster.broker], "both": [*rig.cluster.coordinators, rig.cluster.broker]}
+            servers = {
+                "coordinators": rig.cluster.coordinators,
+                "broker": [rig.cluster.broker],
+                "both": [*rig.cluster.coordinators, rig.cluster.broker],
+            }
             moment = rig.cut([victim], servers[kind], f"partitioned from {kind}")
             if kind == "broker":
                 stayed += not moved_from_broker(drill, rig, moment, victim, topics)
             else:
-                drill.sample(f"elsewhere_ms, partitioned from {kind}", rig.measure_failover(moment, victim, topics, kind == "coordinators"))
+                drill.sample(
+                    f"elsewhere_ms, partitioned from {kind}",
+                    rig.measure_failover(moment, victim, topics, kind == "coordinators"),
+                )
             rig.load.run_for(0.3)
             rig.heal(f"partitioned from {kind}")
             rig.load.wait_after(topics, time.monotonic_ns())
@@ -35,7 +48,11 @@ def run(drill):
     drill.gate("broker partitions without a failover", stayed, 0, "", n=drill.n // len(kinds), is_exact=True)
     for kind, limit in LIMITS_MS.items():
         if f"elsewhere_ms, partitioned from {kind}" in drill.samples:
-            drill.gate_samples(f"elsewhere_ms, partitioned from {kind}", max=limit, **({"p99": SILENT_P99_MS} if kind == "both" else {}))
+            drill.gate_samples(
+                f"elsewhere_ms, partitioned from {kind}",
+                max=limit,
+                **({"p99": SILENT_P99_MS} if kind == "both" else {}),
+            )
 
 
 def moved_from_broker(drill, rig, moment, victim, topics):

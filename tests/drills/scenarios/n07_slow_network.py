@@ -4,7 +4,14 @@ Writes become slower, but there must be no election and no lost or duplicated ev
 from tests.drills.rig import Rig
 from tests.harness.writer import Writer
 
-ABOUT = {"id": "D-N07", "title": "Slow network between coordinators", "n": 10, "quick": 1, "namespace": True, "relaxed_timeouts": True}
+ABOUT = {
+    "id": "D-N07",
+    "title": "Slow network between coordinators",
+    "n": 10,
+    "quick": 1,
+    "namespace": True,
+    "relaxed_timeouts": True,
+}
 DELAY_MS, JITTER_MS = 50, 20
 SLOW_S = 3.0
 
@@ -20,7 +27,7 @@ def inject_fault(drill, rig):
         begin, count = writer.acknowledged[-1], len(writer.acknowledged)
         rig.load.run_for(SLOW_S)
         writer.wait_after(begin + SLOW_S / 2)
-    times = writer.acknowledged[count - 1:]
+    times = writer.acknowledged[count - 1 :]
     drill.sample("write_ms", (times[-1] - times[0]) / (len(times) - 1) * 1000)
     rig.heal("delay")
     drill.sample("elections", term(rig) - before)
@@ -35,5 +42,13 @@ def run(drill):
         rig.settle(duplicates_max=0, duplicates_mean_max=0)
         rig.check_invariants()
     drill.gate("elections", sum(drill.samples.pop("elections")), 0, "", n=drill.n)
-    drill.gate("fastest write", min(drill.samples["write_ms"]), 2 * (DELAY_MS - JITTER_MS), "ms", n=drill.n, is_exact=True, is_minimum=True)
+    drill.gate(
+        "fastest write",
+        min(drill.samples["write_ms"]),
+        2 * (DELAY_MS - JITTER_MS),
+        "ms",
+        n=drill.n,
+        is_exact=True,
+        is_minimum=True,
+    )
     drill.gate_samples("write_ms")

@@ -23,7 +23,9 @@ def run(drill):
                 moment = rig.fault("drain", topics)
                 response = api.post(f"workers/{worker.id}/drain?wait=9", {"timeout_secs": 30})
                 drill.sample("drain_ms", (time.monotonic_ns() - moment) / 1e6)
-                drill.confirm_fault("drain", response.status == 200 and response.json["pipelines_migrated"] == len(topics))
+                drill.confirm_fault(
+                    "drain", response.status == 200 and response.json["pipelines_migrated"] == len(topics)
+                )
             drill.check_never("uneven placements after scaling down", spread(rig, staying) > 1)
             rig.load.run_for(0.3)
             for worker in leaving:

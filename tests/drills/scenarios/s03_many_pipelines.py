@@ -19,7 +19,9 @@ def write_probes(drill, rig, stop_event):
     while not stop_event.wait(0.02):
         number += 1
         started = time.monotonic()
-        response = api.put("connectors/probe", {"name": "probe", "connector_type": "console", "description": str(number)})
+        response = api.put(
+            "connectors/probe", {"name": "probe", "connector_type": "console", "description": str(number)}
+        )
         drill.sample("write_ms", (time.monotonic() - started) * 1000)
         drill.check_never("writes refused", response.status not in (200, 201))
 

@@ -16,44 +16,92 @@ ABOUT = {"local_only": m01.ABOUT["local_only"], "quick": 0}
 
 def faults(*names, **gates):
     """Return a drill that repeats these D-M01 faults. It uses the default timeouts if recovery times are enforced."""
-    return lambda drill: m01.run(drill, names, gates=gates, ping_flags=m01.PATIENCE if drill.is_quick or not gates else [])
+    return lambda drill: m01.run(
+        drill, names, gates=gates, ping_flags=m01.PATIENCE if drill.is_quick or not gates else []
+    )
 
 
 def tests(*names, times=None):
     """Return a drill that runs these pytest tests. `times` names the environment variable that sets their repetition
     count. Without it, pytest is run once per repetition."""
+
     def run(drill):
         for _ in [1] if times else drill.repeat():
-            done = subprocess.run([sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *names], cwd=ROOT, capture_output=True, text=True,
-                                  env={**os.environ, **({times: str(drill.n)} if times else {})}, check=False)
+            done = subprocess.run(
+                [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *names],
+                cwd=ROOT,
+                capture_output=True,
+                text=True,
+                env={**os.environ, **({times: str(drill.n)} if times else {})},
+                check=False,
+            )
             drill.check_never("failed test runs", done.returncode != 0)
             drill.confirm_fault("test run", re.search(r"\d+ (passed|failed)", done.stdout))
             if done.returncode != 0:
                 # Repeat the assertion lines, because captured logs may push them out of the output tail.
                 failures = [line[:500] for line in done.stdout.splitlines() if line.startswith("E ")]
                 drill.note("\n".join([done.stdout[-4000:], *failures[:10]]))
+
     return run
 
 
 STANDBY = "tests/process/standby_test.py::test_"
-DRILLS = [types.SimpleNamespace(ABOUT={**ABOUT, "id": name, "title": title, "n": n}, run=run) for name, title, n, run in (
-    ("S-01", "The primary is killed", 300, faults("kill-owner", p99=25)),
-    ("S-02", "The standby is killed", 300, faults("kill-standby", p99=10)),
-    ("S-03", "The primary is frozen and resumes", 100, faults("freeze-owner", p99=300)),
-    ("S-04", "The standby is frozen", 100, faults("freeze-standby", p99=300)),
-    ("S-05", "The primary is partitioned from its standby or the coordinators", 20, faults("cut-link", "cut-from-coordinators")),
-    ("S-06", "Two successive primaries are killed", 50, faults("kill-one-after-the-other")),
-    ("S-07", "The primary and the standby are killed together", 50, m02.run),
-    ("S-08", "The primary connects after its standby took over", 20, tests("tests/api/replication_test.py::test_primary_that_reconnects_after_a_takeover_publishes_nothing")),
-    ("S-09", "The standby is killed while all coordinators are down", 10, faults("lose-coordinators")),
-    ("S-10", "Planned migrations and drains", 50, faults("move")),
-    ("S-11", "Updates that change a comment, add a stream or resize a window", 17, faults("update")),
-    ("S-12", "Per-key results stay exact when rescaling 2 -> 5 -> 3 replicas", 20,
-     tests("tests/process/rescale_state_test.py::test_rescaling_under_load_keeps_the_state_of_every_key", times="PERUN_CUTS")),
-    ("S-13", "All workers are killed or lose power", 20,
-     tests(STANDBY + "state_survives_a_simultaneous_crash_of_all_workers", STANDBY + "power_failure_loses_state_only_without_sync", times="PERUN_KILLS")),
-    ("S-14", "The broker restarts or is killed", 10, tests("tests/process/state_faults_test.py::test_windows_survive_a_broker_restart")),
-    ("S-15", "Event-time results match an uninterrupted run", 50, faults("kill-one-after-the-other")),
-    ("S-16", "Session windows, joins, sequences and absence rules survive kills", 50, faults("kill-owner", "kill-while-moving")),
-)]
+DRILLS = [
+    types.SimpleNamespace(ABOUT={**ABOUT, "id": name, "title": title, "n": n}, run=run)
+    for name, title, n, run in (
+        ("S-01", "The primary is killed", 300, faults("kill-owner", p99=25)),
+        ("S-02", "The standby is killed", 300, faults("kill-standby", p99=10)),
+        ("S-03", "The primary is frozen and resumes", 100, faults("freeze-owner", p99=300)),
+        ("S-04", "The standby is frozen", 100, faults("freeze-standby", p99=300)),
+        (
+            "S-05",
+            "The primary is partitioned from its standby or the coordinators",
+            20,
+            faults("cut-link", "cut-from-coordinators"),
+        ),
+        ("S-06", "Two successive primaries are killed", 50, faults("kill-one-after-the-other")),
+        ("S-07", "The primary and the standby are killed together", 50, m02.run),
+        (
+            "S-08",
+            "The primary connects after its standby took over",
+            20,
+            tests("tests/api/replication_test.py::test_primary_that_reconnects_after_a_takeover_publishes_nothing"),
+        ),
+        ("S-09", "The standby is killed while all coordinators are down", 10, faults("lose-coordinators")),
+        ("S-10", "Planned migrations and drains", 50, faults("move")),
+        ("S-11", "Updates that change a comment, add a stream or resize a window", 17, faults("update")),
+        (
+            "S-12",
+            "Per-key results stay exact when rescaling 2 -> 5 -> 3 replicas",
+            20,
+            tests(
+                "tests/process/rescale_state_test.py::test_rescaling_under_load_keeps_the_state_of_every_key",
+                times="PERUN_CUTS",
+            ),
+        ),
+        (
+            "S-13",
+            "All workers are killed or lose power",
+            20,
+            tests(
+                STANDBY + "state_survives_a_simultaneous_crash_of_all_workers",
+                STANDBY + "power_failure_loses_state_only_without_sync",
+                times="PERUN_KILLS",
+            ),
+        ),
+        (
+            "S-14",
+            "The broker restarts or is killed",
+            10,
+            tests("tests/process/state_faults_test.py::test_windows_survive_a_broker_restart"),
+        ),
+        ("S-15", "Event-time results match an uninterrupted run", 50, faults("kill-one-after-the-other")),
+        (
+            "S-16",
+            "Session windows, joins, sequences and absence rules survive kills",
+            50,
+            faults("kill-owner", "kill-while-moving"),
+        ),
+    )
+]
 DRILLS[4].ABOUT["namespace"] = True

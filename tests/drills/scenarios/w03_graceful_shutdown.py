@@ -54,7 +54,10 @@ def run(drill):
         result = rig.settle(duplicates_max=0, duplicates_mean_max=0)
         rig.check_invariants()
         for is_drain, begin, end, topics in gaps:
-            drill.sample("drain_gap_ms" if is_drain else "sigterm_gap_ms", max(rig.load.largest_gap_ms(t, begin, end) for t in topics))
+            drill.sample(
+                "drain_gap_ms" if is_drain else "sigterm_gap_ms",
+                max(rig.load.largest_gap_ms(t, begin, end) for t in topics),
+            )
     assert result["published"] > 0
     drill.gate_samples("sigterm_gap_ms", p99=100)
     if drill.n > 1:

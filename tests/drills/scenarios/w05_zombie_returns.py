@@ -30,7 +30,9 @@ def inject_fault(drill, rig, seconds=None):
     thawed = rig.thaw(victim)
     rig.wait_healthy()
     if was_lost:
-        drill.check_never("zombies that did not stop their pipelines", not measure_zombie(drill, rig, victim, topics, thawed))
+        drill.check_never(
+            "zombies that did not stop their pipelines", not measure_zombie(drill, rig, victim, topics, thawed)
+        )
     return was_lost
 
 
@@ -51,10 +53,16 @@ def run(drill):
 
 def measure_zombie(drill, rig, victim, topics, thawed):
     """Record how long the resumed worker's old pipelines take to leave the running state. Return False on timeout."""
+
     def ended():
-        log_lines = [s for s in rig.lines().all("pipeline_state", thawed) if s.process == victim.id and s.fields.get("state") != "running"]
+        log_lines = [
+            s
+            for s in rig.lines().all("pipeline_state", thawed)
+            if s.process == victim.id and s.fields.get("state") != "running"
+        ]
         firsts = [next((s for s in log_lines if s.fields["pipeline"] == rig.names[topic]), None) for topic in topics]
         return None not in firsts and firsts
+
     try:
         ends = wait_until(ended, HANG_S, "the resumed worker's old pipelines to stop")
     except WaitTimeout:

@@ -7,8 +7,14 @@ import time
 from tests.drills.rig import HANG_S, Rig
 from tests.harness.cluster import Worker
 
-ABOUT = {"id": "D-W06", "title": "Two workers, one id", "n": 20, "quick": 2,
-         "relaxed_timeouts": True, "local_only": "needs a second process with the same worker id"}
+ABOUT = {
+    "id": "D-W06",
+    "title": "Two workers, one id",
+    "n": 20,
+    "quick": 2,
+    "relaxed_timeouts": True,
+    "local_only": "needs a second process with the same worker id",
+}
 
 
 def run(drill):
@@ -20,7 +26,10 @@ def run(drill):
             second.start()
             second.process.wait_line(f"is in use by a running process at {first.url}", HANG_S)
             drill.confirm_fault("second process", first.process.is_alive())
-            drill.check_never("duplicate workers accepted while the original was alive", rig.owners() != owners or "identified via" in "".join(second.process.lines))
+            drill.check_never(
+                "duplicate workers accepted while the original was alive",
+                rig.owners() != owners or "identified via" in "".join(second.process.lines),
+            )
             moment, topics = rig.kill(first)
             second.process.wait_line("identified via WebSocket", HANG_S)
             drill.sample("taken_over_ms", (time.monotonic_ns() - moment) / 1e6)

@@ -8,8 +8,14 @@ from tests.drills.proxy import behind_proxies
 from tests.drills.rig import HANG_S, Rig
 from tests.harness.process import wait_until
 
-ABOUT = {"id": "D-W09", "title": "WebSocket unavailable", "n": 20, "quick": 1,
-         "relaxed_timeouts": True, "local_only": "needs local proxies in front of the coordinators"}
+ABOUT = {
+    "id": "D-W09",
+    "title": "WebSocket unavailable",
+    "n": 20,
+    "quick": 1,
+    "relaxed_timeouts": True,
+    "local_only": "needs local proxies in front of the coordinators",
+}
 FLAGS = ["--heartbeat-interval", "1", "--heartbeat-timeout", "3"]
 USABLE_MS, FOUND_MS, RETURNED_MS = 2000, 4000, 5000
 
@@ -19,7 +25,12 @@ def transports(rig):
 
 
 def wait_transport(rig, worker_ids, transport, timeout=HANG_S):
-    wait_until(lambda: all(transports(rig).get(i) == transport for i in worker_ids), timeout, f"{worker_ids} to connect over {transport}", every=0.005)
+    wait_until(
+        lambda: all(transports(rig).get(i) == transport for i in worker_ids),
+        timeout,
+        f"{worker_ids} to connect over {transport}",
+        every=0.005,
+    )
 
 
 def start_over_rest(drill, rig, victim):
@@ -28,7 +39,11 @@ def start_over_rest(drill, rig, victim):
     victim.start()
     wait_transport(rig, [victim.id], "rest")
     drill.sample("usable_ms", (time.monotonic_ns() - begin) / 1e6)
-    wait_until(lambda: 'perun_worker_connected{transport="rest"} 1' in victim.api.get("/metrics").body.decode(), HANG_S, "the worker's metrics to show the REST transport")
+    wait_until(
+        lambda: 'perun_worker_connected{transport="rest"} 1' in victim.api.get("/metrics").body.decode(),
+        HANG_S,
+        "the worker's metrics to show the REST transport",
+    )
 
 
 def crash_over_rest(drill, rig, victim, topics):
@@ -37,7 +52,9 @@ def crash_over_rest(drill, rig, victim, topics):
     drill.confirm_fault("SIGKILL over REST", victim.process.child.returncode == -signal.SIGKILL)
     lost = rig.wait_log("worker_lost", moment, worker=victim.id)
     drill.sample("crash_found_ms", (lost.ns - moment) / 1e6)
-    drill.check_never("losses with a cause other than heartbeat_timeout", lost.fields.get("cause") != "heartbeat_timeout")
+    drill.check_never(
+        "losses with a cause other than heartbeat_timeout", lost.fields.get("cause") != "heartbeat_timeout"
+    )
     rig.wait_running_elsewhere(moment, victim, topics)
 
 

@@ -9,20 +9,36 @@ from tests.drills.proxy import Shuffler, behind_proxies
 from tests.drills.rig import HANG_S, Rig
 from tests.harness.process import wait_until
 
-ABOUT = {"id": "D-W10", "title": "Delayed, duplicated and reordered messages", "n": 20, "quick": 1, "local_only": "needs local proxies in front of the coordinators"}
+ABOUT = {
+    "id": "D-W10",
+    "title": "Delayed, duplicated and reordered messages",
+    "n": 20,
+    "quick": 1,
+    "local_only": "needs local proxies in front of the coordinators",
+}
 # Raise the ping timeout to 6 s, so that a delay of 2 s in each direction does not trigger it.
 FLAGS = ["--ping-misses", "60", "--reconnect-grace", "8"]
 MOVE_MS_MAX = 10_000
 PENDING_MAX = 1000
 # Legal state transitions within one epoch of a pipeline, as logged by its worker.
-LEGAL = {None: {"starting", "prepared", "running", "failed", "stopped"}, "starting": {"starting", "prepared", "running", "failed", "stopped", "fenced"},
-         "prepared": {"prepared", "starting", "running", "failed", "stopped"}, "running": {"running", "starting", "failed", "stopped", "fenced"},
-         "failed": {"starting", "running", "stopped", "failed"}, "fenced": {"stopped", "fenced", "starting"}, "stopped": {"stopped"}}
+LEGAL = {
+    None: {"starting", "prepared", "running", "failed", "stopped"},
+    "starting": {"starting", "prepared", "running", "failed", "stopped", "fenced"},
+    "prepared": {"prepared", "starting", "running", "failed", "stopped"},
+    "running": {"running", "starting", "failed", "stopped", "fenced"},
+    "failed": {"starting", "running", "stopped", "failed"},
+    "fenced": {"stopped", "fenced", "starting"},
+    "stopped": {"stopped"},
+}
 
 
 def metric(text, name, **labels):
     """Return the sum of the samples that have these labels."""
-    rows = [line for line in text.split("\n") if re.match(rf"{name}[ {{]", line) and all(f'{k}="{v}"' in line for k, v in labels.items())]
+    rows = [
+        line
+        for line in text.split("\n")
+        if re.match(rf"{name}[ {{]", line) and all(f'{k}="{v}"' in line for k, v in labels.items())
+    ]
     return sum(float(row.rsplit(" ", 1)[1]) for row in rows)
 
 
@@ -81,12 +97,18 @@ def run(drill):
                 rig.load.run_for(0.3)
                 pending += coordinator_metric(rig, "perun_cluster_reports_pending")
             moment = time.monotonic_ns()
-            wait_until(lambda: not rig.cluster.api().get("migrations?active=true").json["migrations"] and rig.all_running(), HANG_S, "migrations to finish")
+            wait_until(
+                lambda: not rig.cluster.api().get("migrations?active=true").json["migrations"] and rig.all_running(),
+                HANG_S,
+                "migrations to finish",
+            )
             drill.sample("settled_ms", (time.monotonic_ns() - moment) / 1e6)
             rig.load.wait_after(range(rig.load.topics), time.monotonic_ns())
         moves = rig.cluster.api().get("migrations?limit=1000").json["migrations"]
         counts = {k: sum(p.counts[k] for p in proxies) for k in proxies[0].counts}
-        stale = sum(coordinator_metric(rig, "perun_cluster_reports_total")) + workers_metric(rig, "perun_worker_stale_commands_total")
+        stale = sum(coordinator_metric(rig, "perun_cluster_reports_total")) + workers_metric(
+            rig, "perun_worker_stale_commands_total"
+        )
         for proxy in proxies:
             proxy.is_on = False
         for what in ("delayed", "duplicated", "reordered"):

@@ -91,7 +91,9 @@ class Valve(Bridge):
         if self.passed_bytes >= STEP_BYTES:
             self.passed_bytes = 0
             wait_until(self._is_all_read, HANG_S, "the worker to read the forwarded data")
-            wait_until(lambda: all(map(self._has_reported, self.workers)), HANG_S, "the worker to report high memory use")
+            wait_until(
+                lambda: all(map(self._has_reported, self.workers)), HANG_S, "the worker to report high memory use"
+            )
         return data
 
     def _is_all_read(self):
@@ -105,7 +107,10 @@ class Valve(Bridge):
             return True
         known = worker.home.api.get(f"workers/{worker.id}").json
         figures = worker.id, known["memory_used_bytes"], known["events_processed"]
-        return known["memory_used_bytes"] >= SHORT_BYTES and self.reported_by.setdefault(figures, process.pid) == process.pid
+        return (
+            known["memory_used_bytes"] >= SHORT_BYTES
+            and self.reported_by.setdefault(figures, process.pid) == process.pid
+        )
 
 
 def hierarchy():
@@ -113,7 +118,9 @@ def hierarchy():
     if (ROOT_V2 / "cgroup.controllers").exists():
         found = ROOT_V2, "memory.max", "memory.events"
         if "memory" not in (ROOT_V2 / "cgroup.subtree_control").read_text().split():
-            raise Skip(f"needs memory cgroups, but the memory controller is not enabled in {ROOT_V2}/cgroup.subtree_control")
+            raise Skip(
+                f"needs memory cgroups, but the memory controller is not enabled in {ROOT_V2}/cgroup.subtree_control"
+            )
     else:
         found = ROOT_V1, "memory.limit_in_bytes", "memory.oom_control"
     if not os.access(found[0], os.W_OK):
@@ -138,7 +145,12 @@ class Limits:
             worker.prefix = ["sh", "-c", f'echo $$ > {directory}/cgroup.procs && exec "$@"', "sh"]
 
     def killed(self):
-        return sum(int(line.split()[1]) for f in self.folders for line in (f / self.account).read_text().split("\n") if line.startswith("oom_kill "))
+        return sum(
+            int(line.split()[1])
+            for f in self.folders
+            for line in (f / self.account).read_text().split("\n")
+            if line.startswith("oom_kill ")
+        )
 
     def close(self):
         for directory in self.folders:
@@ -156,7 +168,9 @@ def add_connectors(rig, source, sink):
 def deploy_offender(rig):
     """Deploy the offending pipeline. It stays idle until feed() publishes the large events."""
     source = 'stream Fat = Fat.from(wide, topic: "fat").to(far, topic: "fat-out")\n'
-    response = rig.cluster.api().post("pipeline-groups", {"name": "guilty", "pipelines": [{"name": "fat", "source": source}]})
+    response = rig.cluster.api().post(
+        "pipeline-groups", {"name": "guilty", "pipelines": [{"name": "fat", "source": source}]}
+    )
     assert response.status == 201 and response.json["status"] == "running", response
 
 
@@ -198,15 +212,26 @@ def run_once(drill, rig, limits, source):
     begin = rig.fault("out of memory", everything)
     group = rig.cluster.api().get("pipeline-groups/guilty").json["id"]
     feed(source)
-    wait_until(lambda: restart_dead_workers(rig, dead) or placement(rig)["status"] == "Quarantined", 3 * HANG_S, "the offending pipeline to be quarantined")
+    wait_until(
+        lambda: restart_dead_workers(rig, dead) or placement(rig)["status"] == "Quarantined",
+        3 * HANG_S,
+        "the offending pipeline to be quarantined",
+    )
     # The cluster detects a crash when the connections close, which can be before the process has exited.
-    wait_until(lambda: restart_dead_workers(rig, dead) or len(dead) >= limits.killed() - killed, HANG_S, "the killed workers to exit")
+    wait_until(
+        lambda: restart_dead_workers(rig, dead) or len(dead) >= limits.killed() - killed,
+        HANG_S,
+        "the killed workers to exit",
+    )
     drill.confirm_fault("out of memory", limits.killed() - killed >= CRASHES_MAX)
     drill.check_never(f"quarantines after more than {CRASHES_MAX} crashes", len(dead) > CRASHES_MAX)
     for _, code in dead:
         drill.check_never("exits not caused by SIGKILL", code != -signal.SIGKILL)
-    moves = [m for m in rig.cluster.api().get("migrations?limit=1000").json["migrations"] if m["pipeline_name"] == "fat" and m["group_id"] == group and
-             m["reason"] == "failover"]
+    moves = [
+        m
+        for m in rig.cluster.api().get("migrations?limit=1000").json["migrations"]
+        if m["pipeline_name"] == "fat" and m["group_id"] == group and m["reason"] == "failover"
+    ]
     drill.check_never(f"offending pipelines placed more than {CRASHES_MAX} times", 1 + len(moves) > CRASHES_MAX)
     lost = rig.lines().all("worker_lost", begin)
     for line in lost:
@@ -228,7 +253,9 @@ def clean_up(drill, rig):
     events = rig.cluster.api().get("events?kind=placement_quarantined&limit=1000").json["events"]
     drill.check_never("quarantine events for other pipelines", any(e["subject"]["id"] != "guilty/fat" for e in events))
     source = 'stream Fat = Fat.from(wide, topic: "fat").where(size > 1)\n'
-    response = rig.cluster.api().put("pipeline-groups/guilty", {"name": "guilty", "pipelines": [{"name": "fat", "source": source}]})
+    response = rig.cluster.api().put(
+        "pipeline-groups/guilty", {"name": "guilty", "pipelines": [{"name": "fat", "source": source}]}
+    )
     assert response.status == 200, response
     wait_until(lambda: placement(rig)["status"] == "Running", HANG_S, "the changed pipeline to run")
     rig.load.run_for(2)
@@ -238,7 +265,11 @@ def clean_up(drill, rig):
 def run(drill):
     hierarchy()
     rig = Rig(drill, rate=1000, coordinator_flags=FLAGS + RARE_HEARTBEATS, worker_flags=FLAGS)
-    limits, sink, source = Limits(rig.cluster), SilentSink(), Broker(rig.cluster.folder, extra="persistence false\n", name="fat-broker")
+    limits, sink, source = (
+        Limits(rig.cluster),
+        SilentSink(),
+        Broker(rig.cluster.folder, extra="persistence false\n", name="fat-broker"),
+    )
     valve = Valve(source.port, rig.cluster.workers).open()
     try:
         with rig:
@@ -247,7 +278,11 @@ def run(drill):
             for _ in drill.repeat():
                 rig.pause()
                 run_once(drill, rig, limits, source)
-                wait_until(lambda: not any(w.get("flapping") for w in rig.cluster.api().get("workers").json["workers"]), HANG_S, "stable workers")
+                wait_until(
+                    lambda: not any(w.get("flapping") for w in rig.cluster.api().get("workers").json["workers"]),
+                    HANG_S,
+                    "stable workers",
+                )
             rig.settle()
             rig.check_invariants()
     finally:

@@ -13,7 +13,11 @@ def run(drill):
             rig.pause()
             for worker in rig.cluster.workers:
                 rig.kill_worker(worker)
-            wait_until(lambda: not any(status == "Running" for _, status in rig.cluster.placements().values()), HANG_S, "no pipeline to run")
+            wait_until(
+                lambda: not any(status == "Running" for _, status in rig.cluster.placements().values()),
+                HANG_S,
+                "no pipeline to run",
+            )
             rig.load.run_for(OUTAGE_S)
             first = rig.random.choice(rig.cluster.workers)
             begin = rig.fault("return", everything)

@@ -43,11 +43,17 @@ def run(drill):
             for victim in victims:
                 victim.start()
             rig.wait_healthy()
-            wait_until(lambda: not rig.cluster.api().get("migrations?active=true").json["migrations"], HANG_S, "migrations to finish")
+            wait_until(
+                lambda: not rig.cluster.api().get("migrations?active=true").json["migrations"],
+                HANG_S,
+                "migrations to finish",
+            )
         owners = {}
         for line in rig.lines().all("pipeline_state", 0, state="running"):
             owners.setdefault((line.fields["pipeline"], line.fields["epoch"]), set()).add(line.process)
         rig.settle()
         rig.check_invariants()
-    drill.gate("epochs with more than one owner", sum(len(o) > 1 for o in owners.values()), 0, "", n=len(owners), is_exact=True)
+    drill.gate(
+        "epochs with more than one owner", sum(len(o) > 1 for o in owners.values()), 0, "", n=len(owners), is_exact=True
+    )
     drill.gate_samples("finished_ms", max=FINISHED_MS_MAX)

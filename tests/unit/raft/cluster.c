@@ -26,7 +26,7 @@ static int machine_apply(void *self, uint64_t index, struct bytes command)
 static int machine_snapshot(void *self, struct bytes_buffer *out)
 {
     struct node *node = self;
-    uint64_t words[3] = { node->commands, node->hash, node->last_index };
+    uint64_t words[3] = {node->commands, node->hash, node->last_index};
     if (node->gate != NULL) INVARIANT(sem_wait(node->gate) == 0);
     if (node->child_fails && getpid() != node->process) _exit(1);
     node->snapshots++;
@@ -64,21 +64,22 @@ static void on_fatal(void *self, const char *reason)
 
 /* ---- Nodes ---- */
 
-const struct replog_key cluster_key = { .name = "test key", .key = "the same for all nodes" };
+const struct replog_key cluster_key = {.name = "test key", .key = "the same for all nodes"};
 
 void cluster_init(struct cluster *cluster, unsigned count)
 {
     char root[] = "/tmp/perun-raft-test-XXXXXX";
-    log_configure(&(struct log_options){ .level = LOG_ERROR, .node = "test", .fd = 2 });
+    log_configure(&(struct log_options){.level = LOG_ERROR, .node = "test", .fd = 2});
     /* The long election timeout avoids spurious elections on a busy machine. */
-    *cluster = (struct cluster){ .count = count, .heartbeat_ms = 50, .election_ms = 1000 };
+    *cluster = (struct cluster){.count = count, .heartbeat_ms = 50, .election_ms = 1000};
     INVARIANT(uv_loop_init(&cluster->loop) == 0 && mkdtemp(root) != NULL);
     cluster->root = mem_strdup(root);
     for (unsigned i = 0; i < count; i++) {
         struct node *node = &cluster->nodes[i];
-        struct text_builder directory = { 0 };
+        struct text_builder directory = {0};
         text_append_format(&directory, "%s/n%u", root, i + 1);
-        *node = (struct node){ .cluster = cluster, .id = i + 1, .directory = text_builder_take(&directory), .process = getpid() };
+        *node = (struct node){
+            .cluster = cluster, .id = i + 1, .directory = text_builder_take(&directory), .process = getpid()};
         unsigned port = test_port();
         (void)snprintf(node->address, sizeof node->address, "127.0.0.1:%u", port);
         (void)snprintf(node->name, sizeof node->name, "%s:%u", i % 2 == 0 ? "127.0.0.1" : "localhost", port);
@@ -88,11 +89,12 @@ void cluster_init(struct cluster *cluster, unsigned count)
 int node_open(struct node *node, struct text_builder *why)
 {
     struct cluster *cluster = node->cluster;
-    struct text_builder ignored = { 0 };
+    struct text_builder ignored = {0};
     struct replog_peer peers[NODES_MAX];
     unsigned peers_count = cluster->initial_members == 0 ? cluster->count : cluster->initial_members;
-    for (unsigned i = 0; i < peers_count; i++) peers[i] = (struct replog_peer){ .id = i + 1, .address = cluster->nodes[i].name };
-    if (node->id > peers_count) peers[peers_count++] = (struct replog_peer){ .id = node->id, .address = node->name };
+    for (unsigned i = 0; i < peers_count; i++)
+        peers[i] = (struct replog_peer){.id = i + 1, .address = cluster->nodes[i].name};
+    if (node->id > peers_count) peers[peers_count++] = (struct replog_peer){.id = node->id, .address = node->name};
     struct replog_options options = {
         .id = node->id,
         .peers = peers,
@@ -107,7 +109,7 @@ int node_open(struct node *node, struct text_builder *why)
         .snapshot_threshold = cluster->snapshot_threshold,
         .check_ms = cluster->check_ms,
         .seed = node->id,
-        .machine = { .self = node, .apply = machine_apply, .snapshot = machine_snapshot, .restore = machine_restore },
+        .machine = {.self = node, .apply = machine_apply, .snapshot = machine_snapshot, .restore = machine_restore},
         .on_change = on_change,
         .on_applied = on_applied,
         .on_fatal = on_fatal,
@@ -148,7 +150,7 @@ static void remove_tree(const char *path)
     DIR *dir = opendir(path);
     for (struct dirent *entry; dir != NULL && (entry = readdir(dir)) != NULL;) {
         if (strcmp(entry->d_name, ".") == 0 || strcmp(entry->d_name, "..") == 0) continue;
-        struct text_builder child = { 0 };
+        struct text_builder child = {0};
         text_append_format(&child, "%s/%s", path, entry->d_name);
         if (unlink(text_builder_cstr(&child)) != 0) remove_tree(text_builder_cstr(&child));
         text_builder_free(&child);
@@ -187,11 +189,13 @@ static void cluster_print(const struct cluster *cluster)
 {
     for (unsigned i = 0; i < cluster->count; i++) {
         const struct node *node = &cluster->nodes[i];
-        struct replog_status s = { 0 };
+        struct replog_status s = {0};
         if (node->log != NULL) replog_status(node->log, &s);
-        fprintf(stderr, "  node %u: %s, role %d, leader %u, term %" PRIu64 ", applied %" PRIu64 ", %" PRIu64 " commands, fatal \"%s\"\n", node->id,
-                node->log == NULL ? "closed" : "open", (int)s.role, (unsigned)s.leader_id, s.term, s.applied_index, node->commands,
-                node->fatal == NULL ? "" : node->fatal);
+        fprintf(stderr,
+                "  node %u: %s, role %d, leader %u, term %" PRIu64 ", applied %" PRIu64 ", %" PRIu64
+                " commands, fatal \"%s\"\n",
+                node->id, node->log == NULL ? "closed" : "open", (int)s.role, (unsigned)s.leader_id, s.term,
+                s.applied_index, node->commands, node->fatal == NULL ? "" : node->fatal);
     }
 }
 
@@ -262,7 +266,7 @@ struct node *cluster_follower(struct cluster *cluster)
 void outcome_done(void *arg, int status, uint64_t index, int result)
 {
     struct outcome *outcome = arg;
-    *outcome = (struct outcome){ .calls = outcome->calls + 1, .status = status, .index = index, .result = result };
+    *outcome = (struct outcome){.calls = outcome->calls + 1, .status = status, .index = index, .result = result};
 }
 
 bool outcome_is_done(void *outcome)
@@ -272,8 +276,8 @@ bool outcome_is_done(void *outcome)
 
 int node_propose(struct node *node, const void *data, size_t length, struct outcome *out)
 {
-    struct outcome local = { 0 }, *outcome = out == NULL ? &local : out;
-    *outcome = (struct outcome){ 0 };
+    struct outcome local = {0}, *outcome = out == NULL ? &local : out;
+    *outcome = (struct outcome){0};
     int rc = replog_propose(node->log, bytes_of(data, length), TEST_TIMEOUT_MS / 2, outcome_done, outcome);
     if (rc != 0) return rc;
     INVARIANT(outcome->calls == 0 && cluster_wait(node->cluster, outcome_is_done, outcome));
@@ -313,7 +317,7 @@ void file_flip_bit(const char *path, long offset)
 
 static bool is_written(const char *directory, const char *name)
 {
-    struct text_builder path = { 0 };
+    struct text_builder path = {0};
     text_append_format(&path, "%s/%s", directory, name);
     FILE *file = fopen(text_builder_cstr(&path), "rb");
     bool has_header = file != NULL && fgetc(file) > 0;
@@ -324,7 +328,7 @@ static bool is_written(const char *directory, const char *name)
 
 char *node_log_file(struct node *node)
 {
-    struct text_builder path = { 0 };
+    struct text_builder path = {0};
     text_append_format(&path, "%s/raft", node->directory);
     DIR *dir = opendir(text_builder_cstr(&path));
     char *found = NULL;

@@ -50,15 +50,16 @@ static void store_log(const char *directory, raft_term term, unsigned count, raf
     struct disk disk;
     struct log_store store;
     struct raft_configuration configuration;
-    struct bytes_buffer encoded = { 0 };
-    struct text_builder why = { 0 };
+    struct bytes_buffer encoded = {0};
+    struct text_builder why = {0};
     INVARIANT(disk_open(&disk, directory, &why) == 0 && log_store_open(&store, &disk, 1, 1, LOG_STORE_NEW, &why) == 0);
     three_voters(&configuration);
     configuration_encode(&encoded, &configuration);
     raft_configuration_close(&configuration);
     for (unsigned i = 0; i <= count; i++) {
-        struct raft_entry entry = { .term = entries_term, .type = RAFT_COMMAND, .buf = { (void *)(uintptr_t)payload, sizeof payload } };
-        if (i == 0) entry = (struct raft_entry){ .term = 1, .type = RAFT_CHANGE, .buf = { encoded.data, encoded.length } };
+        struct raft_entry entry = {
+            .term = entries_term, .type = RAFT_COMMAND, .buf = {(void *)(uintptr_t)payload, sizeof payload}};
+        if (i == 0) entry = (struct raft_entry){.term = 1, .type = RAFT_CHANGE, .buf = {encoded.data, encoded.length}};
         log_files_add(&store.log, log_store_track(&store, &entry, 1), &entry, 1);
     }
     INVARIANT(log_files_flush(&store.log, &why) == 0 && vote_file_set(&store.vote, term, 0, &why) == 0);
@@ -97,7 +98,7 @@ static int machine_snapshot(struct raft_fsm *fsm, struct raft_buffer *buffers[],
 {
     (void)fsm;
     *buffers = raft_calloc(1, sizeof **buffers);
-    **buffers = (struct raft_buffer){ .base = raft_calloc(1, 8), .len = 8 };
+    **buffers = (struct raft_buffer){.base = raft_calloc(1, 8), .len = 8};
     *n = 1;
     return 0;
 }
@@ -121,11 +122,20 @@ static void on_step(void *self)
 
 static void rig_start(struct rig *rig)
 {
-    struct text_builder why = { 0 };
-    struct log_io_options options = { .loop = &rig->loop, .directory = rig->directory, .has_others = true, .file_bytes = 1u << 16, .check_ms = HOUR_MS,
-                                      .seed = 1, .self = rig, .send = on_send, .on_step = on_step, .on_written = on_written };
+    struct text_builder why = {0};
+    struct log_io_options options = {.loop = &rig->loop,
+                                     .directory = rig->directory,
+                                     .has_others = true,
+                                     .file_bytes = 1u << 16,
+                                     .check_ms = HOUR_MS,
+                                     .seed = 1,
+                                     .self = rig,
+                                     .send = on_send,
+                                     .on_step = on_step,
+                                     .on_written = on_written};
     INVARIANT(log_io_open(&rig->io, &options, &why) == 0);
-    rig->fsm = (struct raft_fsm){ .version = 1, .apply = machine_apply, .snapshot = machine_snapshot, .restore = machine_restore };
+    rig->fsm = (struct raft_fsm){
+        .version = 1, .apply = machine_apply, .snapshot = machine_snapshot, .restore = machine_restore};
     INVARIANT(raft_init(&rig->raft, log_io_raft_io(rig->io), &rig->fsm, 1, "one") == 0);
     raft_set_heartbeat_timeout(&rig->raft, HOUR_MS);
     raft_set_election_timeout(&rig->raft, 5 * HOUR_MS);
@@ -190,9 +200,10 @@ static void rig_stop(struct rig *rig)
 static void rig_free(struct rig *rig)
 {
     struct disk disk;
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     rig_stop(rig);
-    INVARIANT(uv_loop_close(&rig->loop) == 0 && disk_open(&disk, rig->directory, &why) == 0 && disk.list(disk.self, remove_file, &disk) == 0);
+    INVARIANT(uv_loop_close(&rig->loop) == 0 && disk_open(&disk, rig->directory, &why) == 0 &&
+              disk.list(disk.self, remove_file, &disk) == 0);
     disk_close(&disk);
     (void)rmdir(rig->directory);
     free(rig);
@@ -207,21 +218,30 @@ static void receive(struct rig *rig, raft_id from, struct raft_message message)
 }
 
 /* Injects an AppendEntries request from node 2, the leader of `term`, with `count` entries of term `entries_term`. */
-static void receive_entries(struct rig *rig, raft_term term, raft_index prev_index, raft_term prev_term, raft_index commit, unsigned count, raft_term entries_term)
+static void receive_entries(struct rig *rig, raft_term term, raft_index prev_index, raft_term prev_term,
+                            raft_index commit, unsigned count, raft_term entries_term)
 {
     struct raft_entry *entries = count == 0 ? NULL : raft_calloc(count, sizeof *entries);
     uint8_t *batch = count == 0 ? NULL : raft_calloc(count, 8);
     for (unsigned i = 0; i < count; i++)
-        entries[i] = (struct raft_entry){ .term = entries_term, .type = RAFT_COMMAND, .buf = { batch + 8 * i, 8 }, .batch = batch };
-    receive(rig, 2, (struct raft_message){ .type = RAFT_IO_APPEND_ENTRIES, .append_entries = {
-        .term = term, .prev_log_index = prev_index, .prev_log_term = prev_term, .leader_commit = commit, .entries = entries, .n_entries = count } });
+        entries[i] =
+            (struct raft_entry){.term = entries_term, .type = RAFT_COMMAND, .buf = {batch + 8 * i, 8}, .batch = batch};
+    receive(rig, 2,
+            (struct raft_message){.type = RAFT_IO_APPEND_ENTRIES,
+                                  .append_entries = {.term = term,
+                                                     .prev_log_index = prev_index,
+                                                     .prev_log_term = prev_term,
+                                                     .leader_commit = commit,
+                                                     .entries = entries,
+                                                     .n_entries = count}});
 }
 
 /* Injects a response in which node `from` acknowledges all entries up to `index`. */
 static void receive_ack(struct rig *rig, raft_id from, raft_index index)
 {
-    receive(rig, from, (struct raft_message){ .type = RAFT_IO_APPEND_ENTRIES_RESULT,
-                                           .append_entries_result = { .term = rig->raft.current_term, .last_log_index = index } });
+    receive(rig, from,
+            (struct raft_message){.type = RAFT_IO_APPEND_ENTRIES_RESULT,
+                                  .append_entries_result = {.term = rig->raft.current_term, .last_log_index = index}});
 }
 
 static void expire_election_timer(struct rig *rig)
@@ -234,14 +254,17 @@ static void expire_election_timer(struct rig *rig)
 static void elect(struct rig *rig)
 {
     expire_election_timer(rig);
-    receive(rig, 2, (struct raft_message){ .type = RAFT_IO_REQUEST_VOTE_RESULT, .request_vote_result = {
-        .term = rig->raft.current_term, .vote_granted = true, .pre_vote = raft_tribool_false } });
+    receive(rig, 2,
+            (struct raft_message){.type = RAFT_IO_REQUEST_VOTE_RESULT,
+                                  .request_vote_result = {.term = rig->raft.current_term,
+                                                          .vote_granted = true,
+                                                          .pre_vote = raft_tribool_false}});
     INVARIANT(rig->raft.state == RAFT_LEADER);
 }
 
 static void propose(struct rig *rig, struct raft_apply *req)
 {
-    struct raft_buffer command = { .base = raft_calloc(1, 8), .len = 8 };
+    struct raft_buffer command = {.base = raft_calloc(1, 8), .len = 8};
     INVARIANT(raft_apply(&rig->raft, req, &command, 1, NULL) == 0);
     finish_sends(rig);
 }
@@ -250,9 +273,11 @@ static void propose(struct rig *rig, struct raft_apply *req)
 
 static bool votes_for(struct rig *rig, raft_id candidate, raft_term term)
 {
-    rig->sent = (struct raft_message){ 0 };
-    receive(rig, candidate, (struct raft_message){ .type = RAFT_IO_REQUEST_VOTE, .request_vote = {
-        .term = term, .candidate_id = candidate, .last_log_index = 9, .last_log_term = 3 } });
+    rig->sent = (struct raft_message){0};
+    receive(rig, candidate,
+            (struct raft_message){
+                .type = RAFT_IO_REQUEST_VOTE,
+                .request_vote = {.term = term, .candidate_id = candidate, .last_log_index = 9, .last_log_term = 3}});
     return rig->sent.type == RAFT_IO_REQUEST_VOTE_RESULT && rig->sent.request_vote_result.vote_granted;
 }
 
@@ -262,8 +287,9 @@ TEST(node_votes_once_per_term_during_a_leadership_transfer)
     struct raft_transfer transfer;
     elect(rig);
     CHECK_INT(raft_transfer(&rig->raft, &transfer, 3, NULL), 0);
-    receive(rig, 2, (struct raft_message){ .type = RAFT_IO_APPEND_ENTRIES_RESULT,
-                                        .append_entries_result = { .term = 4, .rejected = 1, .last_log_index = 1 } });
+    receive(rig, 2,
+            (struct raft_message){.type = RAFT_IO_APPEND_ENTRIES_RESULT,
+                                  .append_entries_result = {.term = 4, .rejected = 1, .last_log_index = 1}});
     CHECK(votes_for(rig, 2, 4));
     CHECK(!votes_for(rig, 3, 4)); /* Even the transfer target does not get a second vote in this term. */
     CHECK(votes_for(rig, 3, 5));
@@ -368,7 +394,7 @@ TEST(commit_notification_gets_no_redundant_response)
     receive_entries(rig, 2, 1, 1, 1, 2, 2);
     wait_for_write(rig, 0);
     CHECK_INT(rig->sent.append_entries_result.last_log_index, 3);
-    rig->sent = (struct raft_message){ 0 };
+    rig->sent = (struct raft_message){0};
     receive_entries(rig, 2, 3, 2, 2, 0, 0);
     CHECK_INT(rig->raft.last_applied, 2);
     CHECK_INT(rig->sent.type, 0);
@@ -438,8 +464,12 @@ TEST(failure_to_send_a_response_is_harmless)
 
 static void receive_snapshot(struct rig *rig)
 {
-    struct raft_message message = { .type = RAFT_IO_INSTALL_SNAPSHOT, .install_snapshot = {
-        .term = 2, .last_index = 50, .last_term = 2, .conf_index = 1, .data = { .base = raft_calloc(1, 8), .len = 8 } } };
+    struct raft_message message = {.type = RAFT_IO_INSTALL_SNAPSHOT,
+                                   .install_snapshot = {.term = 2,
+                                                        .last_index = 50,
+                                                        .last_term = 2,
+                                                        .conf_index = 1,
+                                                        .data = {.base = raft_calloc(1, 8), .len = 8}}};
     three_voters(&message.install_snapshot.conf);
     receive(rig, 2, message);
 }
@@ -460,7 +490,9 @@ TEST(node_does_not_campaign_while_installing_a_snapshot)
     struct rig *rig = rig_new(2, 0, 0);
     receive_snapshot(rig);
     expire_election_timer(rig);
-    receive(rig, 2, (struct raft_message){ .type = RAFT_IO_TIMEOUT_NOW, .timeout_now = { .term = 2, .last_log_index = 50, .last_log_term = 2 } });
+    receive(rig, 2,
+            (struct raft_message){.type = RAFT_IO_TIMEOUT_NOW,
+                                  .timeout_now = {.term = 2, .last_log_index = 50, .last_log_term = 2}});
     CHECK_INT(rig->raft.state, RAFT_FOLLOWER);
     store_snapshot(rig);
     CHECK_INT(rig->sent.append_entries_result.last_log_index, 50);
@@ -473,18 +505,25 @@ TEST(node_does_not_campaign_while_installing_a_snapshot)
 static void receive_member_change(struct rig *rig, raft_index prev_index, raft_term prev_term)
 {
     struct raft_configuration members;
-    struct bytes_buffer encoded = { 0 };
+    struct bytes_buffer encoded = {0};
     three_voters(&members);
     INVARIANT(raft_configuration_add(&members, 4, "four", RAFT_VOTER) == 0);
     configuration_encode(&encoded, &members);
     raft_configuration_close(&members);
     struct raft_entry *entry = raft_calloc(1, sizeof *entry);
-    *entry = (struct raft_entry){ .term = 2, .type = RAFT_CHANGE, .buf = { raft_calloc(1, encoded.length), encoded.length } };
+    *entry =
+        (struct raft_entry){.term = 2, .type = RAFT_CHANGE, .buf = {raft_calloc(1, encoded.length), encoded.length}};
     memcpy(entry->buf.base, encoded.data, encoded.length);
     entry->batch = entry->buf.base;
     bytes_buffer_free(&encoded);
-    receive(rig, 2, (struct raft_message){ .type = RAFT_IO_APPEND_ENTRIES, .append_entries = {
-        .term = 2, .prev_log_index = prev_index, .prev_log_term = prev_term, .leader_commit = prev_index, .entries = entry, .n_entries = 1 } });
+    receive(rig, 2,
+            (struct raft_message){.type = RAFT_IO_APPEND_ENTRIES,
+                                  .append_entries = {.term = 2,
+                                                     .prev_log_index = prev_index,
+                                                     .prev_log_term = prev_term,
+                                                     .leader_commit = prev_index,
+                                                     .entries = entry,
+                                                     .n_entries = 1}});
 }
 
 /* The node receives a membership change, and then a snapshot that covers the change before it is committed locally. */

@@ -40,14 +40,16 @@ static bool one_peer_is_unreachable(void *arg)
 static bool is_in_contact(void *arg)
 {
     struct replog_peer_status peers[NODES_MAX];
-    return replog_peers(((struct node *)arg)->log, peers, NODES_MAX) == 2 && peers[0].last_contact_ms < 1000 && peers[1].last_contact_ms < 1000;
+    return replog_peers(((struct node *)arg)->log, peers, NODES_MAX) == 2 && peers[0].last_contact_ms < 1000 &&
+           peers[1].last_contact_ms < 1000;
 }
 
 static bool peers_are_caught_up(void *arg)
 {
     const struct node *node = arg;
     struct replog_peer_status peers[NODES_MAX];
-    return replog_peers(node->log, peers, NODES_MAX) == 2 && peers[0].match_index >= node->last_index && peers[1].match_index >= node->last_index;
+    return replog_peers(node->log, peers, NODES_MAX) == 2 && peers[0].match_index >= node->last_index &&
+           peers[1].match_index >= node->last_index;
 }
 
 static bool has_no_leader(void *arg)
@@ -88,7 +90,8 @@ TEST(a_closed_leader_is_replaced_long_before_the_election_timeout)
     node_close(old);
     struct node *new = cluster_wait_leader(&cluster);
     uint64_t took_ms = uv_now(&cluster.loop) - started_ms;
-    if (took_ms >= cluster.election_ms - cluster.heartbeat_ms) test_fail(__FILE__, __LINE__, "the election took %u ms", (unsigned)took_ms);
+    if (took_ms >= cluster.election_ms - cluster.heartbeat_ms)
+        test_fail(__FILE__, __LINE__, "the election took %u ms", (unsigned)took_ms);
     CHECK(new != old);
     CHECK_INT(new->commands, 1); /* A new leader is announced only after it has applied all earlier entries. */
     CHECK_INT(node_propose(new, "after", 5, &outcome), 0);
@@ -101,10 +104,10 @@ TEST(node_votes_before_it_has_received_its_own_promotion)
     struct cluster cluster;
     cluster_init(&cluster, 3);
     settle(&cluster);
-    struct node *leader = cluster_leader(&cluster), *late = leader == &cluster.nodes[0] ? &cluster.nodes[1] : &cluster.nodes[0];
+    struct node *leader = cluster_leader(&cluster),
+                *late = leader == &cluster.nodes[0] ? &cluster.nodes[1] : &cluster.nodes[0];
     struct raft_configuration *members = &late->log->raft.configuration;
-    for (unsigned i = 0; i < members->n; i++)
-        /* Pretend that the entry that promotes this node is still in flight. */
+    for (unsigned i = 0; i < members->n; i++) /* Pretend that the entry that promotes this node is still in flight. */
         if (members->servers[i].id == late->log->raft.id) members->servers[i].role = RAFT_STANDBY;
     node_close(leader);
     struct node *next = cluster_wait_leader(&cluster);
@@ -133,7 +136,7 @@ TEST(false_failure_report_does_not_depose_the_leader)
 TEST(leadership_is_handed_over_on_request)
 {
     struct cluster cluster;
-    struct outcome outcome = { 0 };
+    struct outcome outcome = {0};
     cluster_init(&cluster, 3);
     settle(&cluster);
     struct node *old = cluster_leader(&cluster), *target = cluster_follower(&cluster);
@@ -154,7 +157,7 @@ TEST(leadership_is_handed_over_on_request)
 TEST(leadership_transfer_without_a_target_fails_once)
 {
     struct cluster cluster;
-    struct outcome outcome = { 0 };
+    struct outcome outcome = {0};
     cluster_init(&cluster, 1);
     cluster_open_all(&cluster);
     struct node *node = cluster_wait_leader(&cluster);
@@ -162,7 +165,7 @@ TEST(leadership_transfer_without_a_target_fails_once)
     CHECK(cluster_wait(&cluster, outcome_is_done, &outcome));
     CHECK_INT(outcome.status, ERR_INVALID);
     CHECK_INT(outcome.calls, 1);
-    struct outcome twice[2] = { 0 };
+    struct outcome twice[2] = {0};
     replog_transfer(node->log, 0, 1000, outcome_done, &twice[0]);
     replog_transfer(node->log, 0, 1000, outcome_done, &twice[1]);
     CHECK_INT(twice[1].calls, 0);
@@ -176,7 +179,7 @@ TEST(leadership_transfer_without_a_target_fails_once)
 TEST(leader_without_a_quorum_times_out_proposals_and_steps_down)
 {
     struct cluster cluster;
-    struct outcome outcome = { 0 };
+    struct outcome outcome = {0};
     struct replog_status status;
     cluster_init(&cluster, 3);
     settle(&cluster);
@@ -200,7 +203,7 @@ TEST(leader_without_a_quorum_times_out_proposals_and_steps_down)
 TEST(closing_the_leader_completes_a_pending_proposal_once)
 {
     struct cluster cluster;
-    struct outcome outcome = { 0 };
+    struct outcome outcome = {0};
     cluster_init(&cluster, 1);
     cluster_open_all(&cluster);
     struct node *node = cluster_wait_leader(&cluster);
@@ -214,8 +217,8 @@ TEST(closing_the_leader_completes_a_pending_proposal_once)
 TEST(closing_the_leader_completes_each_queued_proposal_once)
 {
     struct cluster cluster;
-    struct outcome outcomes[64] = { 0 };
-    static const uint8_t command[65536] = { 1 };
+    struct outcome outcomes[64] = {0};
+    static const uint8_t command[65536] = {1};
     cluster_init(&cluster, 1);
     cluster_open_all(&cluster);
     struct node *node = cluster_wait_leader(&cluster);
@@ -254,7 +257,7 @@ TEST(peer_status_shows_reachability_and_match_index)
 TEST(barrier_waits_for_earlier_proposals)
 {
     struct cluster cluster;
-    struct outcome proposed = { 0 }, barrier = { 0 };
+    struct outcome proposed = {0}, barrier = {0};
     cluster_init(&cluster, 3);
     settle(&cluster);
     struct node *leader = cluster_leader(&cluster);

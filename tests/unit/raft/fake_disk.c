@@ -46,7 +46,7 @@ static int fake_open(void *self, const char *name, bool is_new)
     file = free_slot(d);
     free(file->data);
     free(file->durable);
-    *file = (struct fake_file){ .inode = ++d->inodes };
+    *file = (struct fake_file){.inode = ++d->inodes};
     (void)snprintf(file->name, sizeof file->name, "%s", name);
     return (int)(file - d->files);
 }
@@ -127,7 +127,8 @@ static int fake_sync_directory(void *self)
 {
     struct fake_disk *d = self;
     if (fails(d)) return -EIO;
-    for (unsigned i = 0; i < FAKE_FILES_MAX; i++) memcpy(d->files[i].durable_name, d->files[i].name, sizeof d->files[i].name);
+    for (unsigned i = 0; i < FAKE_FILES_MAX; i++)
+        memcpy(d->files[i].durable_name, d->files[i].name, sizeof d->files[i].name);
     return 0;
 }
 
@@ -148,9 +149,19 @@ static int fake_identify(void *self, int file, uint64_t out[2])
 
 void fake_disk_init(struct fake_disk *d)
 {
-    *d = (struct fake_disk){ .disk = {
-        .self = d, .open = fake_open, .close = fake_close, .size = fake_size, .read = fake_read, .write = fake_write, .truncate = fake_truncate, .sync = fake_sync,
-        .rename = fake_rename, .remove = fake_remove, .sync_directory = fake_sync_directory, .list = fake_list, .identify = fake_identify } };
+    *d = (struct fake_disk){.disk = {.self = d,
+                                     .open = fake_open,
+                                     .close = fake_close,
+                                     .size = fake_size,
+                                     .read = fake_read,
+                                     .write = fake_write,
+                                     .truncate = fake_truncate,
+                                     .sync = fake_sync,
+                                     .rename = fake_rename,
+                                     .remove = fake_remove,
+                                     .sync_directory = fake_sync_directory,
+                                     .list = fake_list,
+                                     .identify = fake_identify}};
 }
 
 void fake_disk_free(struct fake_disk *d)
@@ -159,7 +170,7 @@ void fake_disk_free(struct fake_disk *d)
         free(d->files[i].data);
         free(d->files[i].durable);
     }
-    *d = (struct fake_disk){ 0 };
+    *d = (struct fake_disk){0};
 }
 
 void fake_disk_copy(struct fake_disk *to, const struct fake_disk *from)
@@ -211,6 +222,7 @@ void fake_disk_cut_power(struct fake_disk *d, struct rng *rng)
 struct fake_file *fake_disk_find(struct fake_disk *d, const char *prefix, unsigned nth)
 {
     for (unsigned i = 0; i < FAKE_FILES_MAX; i++)
-        if (d->files[i].name[0] != '\0' && strncmp(d->files[i].name, prefix, strlen(prefix)) == 0 && nth-- == 0) return &d->files[i];
+        if (d->files[i].name[0] != '\0' && strncmp(d->files[i].name, prefix, strlen(prefix)) == 0 && nth-- == 0)
+            return &d->files[i];
     return NULL;
 }

@@ -43,7 +43,8 @@ static size_t payload_of(uint8_t out[128], uint64_t term, uint64_t index)
 static void initial_members(struct raft_configuration *out)
 {
     raft_configuration_init(out);
-    INVARIANT(raft_configuration_add(out, NODE, "seven:1", RAFT_VOTER) == 0 && raft_configuration_add(out, 8, "eight:1", RAFT_VOTER) == 0);
+    INVARIANT(raft_configuration_add(out, NODE, "seven:1", RAFT_VOTER) == 0 &&
+              raft_configuration_add(out, 8, "eight:1", RAFT_VOTER) == 0);
 }
 
 /* ---- Store operations, as performed by log_io (each returns false if the disk failed) ---- */
@@ -52,13 +53,13 @@ static bool append(struct session *s, uint64_t term, unsigned count)
 {
     struct raft_entry entries[8];
     uint8_t payloads[8][128];
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     uint64_t index = s->store.next_index;
     for (unsigned i = 0; i < count; i++) {
         size_t length = payload_of(payloads[i], term, index + i);
-        entries[i] = (struct raft_entry){ .term = term, .type = RAFT_COMMAND, .buf = { payloads[i], length } };
+        entries[i] = (struct raft_entry){.term = term, .type = RAFT_COMMAND, .buf = {payloads[i], length}};
     }
-    struct log_position last = { term, index + count - 1 };
+    struct log_position last = {term, index + count - 1};
     s->pending = index;
     log_files_add(&s->store.log, log_store_track(&s->store, entries, count), entries, count);
     bool is_good = log_files_flush(&s->store.log, &why) == 0 && vote_file_raise_mark(&s->store.vote, last, &why) == 0;
@@ -73,17 +74,18 @@ static bool append(struct session *s, uint64_t term, unsigned count)
 static bool take_snapshot(struct session *s, uint64_t index, bool replaces_log)
 {
     uint64_t word = index, oldest = 0, term = replaces_log ? s->term : s->model.terms[index];
-    struct raft_buffer data = { &word, sizeof word };
-    struct raft_snapshot snapshot = { .index = index, .term = term, .configuration_index = 1, .bufs = &data, .n_bufs = 1 };
-    struct text_builder why = { 0 };
+    struct raft_buffer data = {&word, sizeof word};
+    struct raft_snapshot snapshot = {
+        .index = index, .term = term, .configuration_index = 1, .bufs = &data, .n_bufs = 1};
+    struct text_builder why = {0};
     initial_members(&snapshot.configuration);
     int rc = snapshot_files_write(&s->disk.disk, &snapshot, &why);
     if (rc == 0) s->model.snapshot = index;
     if (rc == 0) rc = snapshot_files_prune(&s->disk.disk, replaces_log ? 1 : 2, &oldest, &why);
     if (replaces_log) {
-        log_store_replace(&s->store, (struct log_position){ term, index });
-        if (rc == 0) rc = log_files_reset(&s->store.log, (struct log_position){ term, index }, &why);
-        if (rc == 0) rc = vote_file_raise_mark(&s->store.vote, (struct log_position){ term, index }, &why);
+        log_store_replace(&s->store, (struct log_position){term, index});
+        if (rc == 0) rc = log_files_reset(&s->store.log, (struct log_position){term, index}, &why);
+        if (rc == 0) rc = vote_file_raise_mark(&s->store.vote, (struct log_position){term, index}, &why);
     } else if (rc == 0) {
         rc = log_files_drop(&s->store.log, oldest, &why);
     }
@@ -98,7 +100,7 @@ static bool take_snapshot(struct session *s, uint64_t index, bool replaces_log)
 
 static bool vote(struct session *s, uint64_t term, uint64_t candidate)
 {
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     bool is_good = vote_file_set(&s->store.vote, term, candidate, &why) == 0;
     if (is_good) s->model.term = term, s->model.vote = candidate;
     text_builder_free(&why);
@@ -128,7 +130,7 @@ static void free_loaded(struct log_loaded *loaded)
     for (size_t i = 0; i < loaded->entries_count; i++) raft_free(loaded->entries[i].buf.base);
     raft_free(loaded->entries);
     snapshot_files_free(loaded->snapshot);
-    *loaded = (struct log_loaded){ 0 };
+    *loaded = (struct log_loaded){0};
 }
 
 static int start(struct session *s, struct log_loaded *loaded, struct text_builder *why)
@@ -140,21 +142,29 @@ static int start(struct session *s, struct log_loaded *loaded, struct text_build
 }
 
 /* Describes the first item of `model` that the loaded store lacks. Returns "" if nothing is missing. */
-static const char *missing(const struct log_loaded *loaded, const struct log_store *store, const struct model *model, uint64_t pending)
+static const char *missing(const struct log_loaded *loaded, const struct log_store *store, const struct model *model,
+                           uint64_t pending)
 {
     static char text[96];
     uint64_t first = loaded->start_index, covered = loaded->snapshot == NULL ? 0 : loaded->snapshot->index;
-    if (store->vote.vote.term < model->term || (store->vote.vote.term == model->term && model->vote != 0 && store->vote.vote.vote != model->vote))
+    if (store->vote.vote.term < model->term ||
+        (store->vote.vote.term == model->term && model->vote != 0 && store->vote.vote.vote != model->vote))
         return "a vote";
     if (covered < model->snapshot && first > 1 && first > covered + 1) return "a snapshot";
     for (uint64_t index = covered + 1; index <= model->last; index++) {
         uint8_t payload[128];
         size_t at = index - first, length = payload_of(payload, model->terms[index], index);
-        bool is_present = index >= first && at < loaded->entries_count && loaded->entries[at].term == model->terms[index];
-        if (is_present && index > 1) is_present = loaded->entries[at].buf.len == length && memcmp(loaded->entries[at].buf.base, payload, length) == 0;
+        bool is_present =
+            index >= first && at < loaded->entries_count && loaded->entries[at].term == model->terms[index];
+        if (is_present && index > 1)
+            is_present =
+                loaded->entries[at].buf.len == length && memcmp(loaded->entries[at].buf.base, payload, length) == 0;
         if (is_present) continue;
-        if (index >= pending && index >= first && at < loaded->entries_count && loaded->entries[at].term > model->terms[index]) break;
-        (void)snprintf(text, sizeof text, "entry %llu of term %llu", (unsigned long long)index, (unsigned long long)model->terms[index]);
+        if (index >= pending && index >= first && at < loaded->entries_count &&
+            loaded->entries[at].term > model->terms[index])
+            break;
+        (void)snprintf(text, sizeof text, "entry %llu of term %llu", (unsigned long long)index,
+                       (unsigned long long)model->terms[index]);
         return text;
     }
     return "";
@@ -163,9 +173,9 @@ static const char *missing(const struct log_loaded *loaded, const struct log_sto
 static void session_init(struct session *s, uint64_t seed)
 {
     struct raft_configuration configuration;
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     struct log_loaded loaded;
-    *s = (struct session){ .term = 1 };
+    *s = (struct session){.term = 1};
     fake_disk_init(&s->disk);
     rng_init(&s->rng, seed);
     initial_members(&configuration);
@@ -174,7 +184,7 @@ static void session_init(struct session *s, uint64_t seed)
     INVARIANT(log_store_bootstrap(&s->store, &configuration, &why) == 0);
     raft_configuration_close(&configuration);
     log_store_close(&s->store);
-    s->model = (struct model){ .last = 1, .term = 1 };
+    s->model = (struct model){.last = 1, .term = 1};
     s->model.terms[1] = 1;
     INVARIANT(start(s, &loaded, &why) == 0);
     free_loaded(&loaded);
@@ -197,7 +207,7 @@ static bool survives(uint64_t seed, unsigned call, bool is_power_cut, bool *is_d
 {
     struct session *s = mem_zalloc(sizeof *s);
     struct log_loaded loaded;
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     const char *lost = "";
     session_init(s, seed);
     s->disk.calls = 0;
@@ -209,11 +219,14 @@ static bool survives(uint64_t seed, unsigned call, bool is_power_cut, bool *is_d
         log_store_close(&s->store);
         s->disk.fails_at = 0;
         if (is_power_cut && round == 0) fake_disk_cut_power(&s->disk, &s->rng);
-        if (start(s, &loaded, &why) != 0) lost = text_builder_cstr(&why);
-        else lost = missing(&loaded, &s->store, &s->model, s->has_failed ? s->pending : UINT64_MAX);
+        if (start(s, &loaded, &why) != 0)
+            lost = text_builder_cstr(&why);
+        else
+            lost = missing(&loaded, &s->store, &s->model, s->has_failed ? s->pending : UINT64_MAX);
         if (lost[0] == '\0' && log_store_has_lost_entries(&s->store)) lost = "none, but the store reports lost entries";
-        if (lost[0] != '\0') fprintf(stderr, "seed %llu, %s at call %u, restart %u, missing data: %s\n", (unsigned long long)seed,
-                                     is_power_cut ? "power cut" : "failure", call, round + 1, lost);
+        if (lost[0] != '\0')
+            fprintf(stderr, "seed %llu, %s at call %u, restart %u, missing data: %s\n", (unsigned long long)seed,
+                    is_power_cut ? "power cut" : "failure", call, round + 1, lost);
         free_loaded(&loaded);
         /* A failed operation may or may not have taken effect, so the model cannot be used further. */
         if (s->has_failed) break;
@@ -247,14 +260,16 @@ TEST(io_error_at_any_operation_loses_no_acknowledged_data)
 /* Loads a corrupted copy of the store. Returns false if data is missing and the store does not report it. */
 static bool is_detected(struct session *s, struct fake_disk *damaged, const char *how, const char *name, size_t at)
 {
-    struct log_loaded loaded = { 0 };
-    struct text_builder why = { 0 };
-    struct session copy = { .disk = *damaged, .model = s->model };
+    struct log_loaded loaded = {0};
+    struct text_builder why = {0};
+    struct session copy = {.disk = *damaged, .model = s->model};
     copy.disk.disk.self = &copy.disk;
     rng_init(&copy.rng, 1);
     int rc = start(&copy, &loaded, &why);
-    const char *lost = rc == 0 && !log_store_has_lost_entries(&copy.store) ? missing(&loaded, &copy.store, &s->model, UINT64_MAX) : "";
-    if (lost[0] != '\0') fprintf(stderr, "%s %s at byte %zu: %s is missing, but the store reported no loss\n", how, name, at, lost);
+    const char *lost =
+        rc == 0 && !log_store_has_lost_entries(&copy.store) ? missing(&loaded, &copy.store, &s->model, UINT64_MAX) : "";
+    if (lost[0] != '\0')
+        fprintf(stderr, "%s %s at byte %zu: %s is missing, but the store reported no loss\n", how, name, at, lost);
     free_loaded(&loaded);
     text_builder_free(&why);
     log_store_close(&copy.store);
@@ -274,10 +289,14 @@ static void check_damage(uint64_t seed, size_t stride)
             fake_disk_copy(&damaged, &s->disk);
             struct fake_file *target = &damaged.files[file - s->disk.files];
             const char *how = "flipped a bit in";
-            if (at < file->length) target->data[at] ^= (uint8_t)(1u << (at % 8));
-            else if (at == file->length) how = "truncated", target->length /= 2;
-            else if (at == file->length + 1) how = "zeroed", memset(target->data, 0, target->length);
-            else how = "removed", target->name[0] = '\0';
+            if (at < file->length)
+                target->data[at] ^= (uint8_t)(1u << (at % 8));
+            else if (at == file->length)
+                how = "truncated", target->length /= 2;
+            else if (at == file->length + 1)
+                how = "zeroed", memset(target->data, 0, target->length);
+            else
+                how = "removed", target->name[0] = '\0';
             bool is_good = is_detected(s, &damaged, how, file->name, at);
             fake_disk_free(&damaged);
             if (!is_good) test_fail(__FILE__, __LINE__, "seed %llu", (unsigned long long)seed);
@@ -290,21 +309,22 @@ static void check_damage(uint64_t seed, size_t stride)
 
 TEST(corruption_is_detected_or_harmless)
 {
-    for (uint64_t seed = 1; seed <= test_setting("STORE_SEEDS", TEST_MANY(6, 1)); seed++) check_damage(seed, TEST_MANY(3, 17));
+    for (uint64_t seed = 1; seed <= test_setting("STORE_SEEDS", TEST_MANY(6, 1)); seed++)
+        check_damage(seed, TEST_MANY(3, 17));
 }
 
 TEST(store_overwritten_with_an_older_live_copy_is_rejected)
 {
     struct fake_disk *disk = mem_alloc(sizeof *disk), *older = mem_alloc(sizeof *older);
     struct vote_file votes;
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) why = {0};
     for (unsigned change = 0; change < 3; change++) {
         fake_disk_init(disk);
         CHECK_INT(vote_file_create(&votes, &disk->disk, 1, &why), 0);
         votes.is_mark_synced = true;
         fake_disk_copy(older, disk);
         if (change == 1) CHECK_INT(vote_file_set(&votes, 2, 3, &why), 0);
-        if (change == 2) CHECK_INT(vote_file_raise_mark(&votes, (struct log_position){ 1, 1 }, &why), 0);
+        if (change == 2) CHECK_INT(vote_file_raise_mark(&votes, (struct log_position){1, 1}, &why), 0);
         vote_file_close(&votes);
         const struct fake_file *from;
         for (unsigned n = 0; (from = fake_disk_find(older, "", n)) != NULL; n++) {
@@ -324,8 +344,8 @@ TEST(store_overwritten_with_an_older_live_copy_is_rejected)
 TEST(a_copy_of_the_store_is_refused)
 {
     struct session *s = mem_zalloc(sizeof *s), *copy = mem_zalloc(sizeof *copy);
-    struct log_loaded loaded = { 0 };
-    struct text_builder why = { 0 };
+    struct log_loaded loaded = {0};
+    struct text_builder why = {0};
     session_init(s, 1);
     fake_disk_copy(&copy->disk, &s->disk);
     for (unsigned i = 0; i < FAKE_FILES_MAX; i++) copy->disk.files[i].inode += 100;

@@ -31,14 +31,15 @@ static bool have_voters(void *arg)
 
 static bool wait_voters(struct cluster *cluster, unsigned count)
 {
-    return cluster_wait(cluster, have_voters, &(struct wanted_voters){ cluster, count });
+    return cluster_wait(cluster, have_voters, &(struct wanted_voters){cluster, count});
 }
 
 static void set_desired_members(struct cluster *cluster, unsigned count, unsigned removed)
 {
     struct replog_member members[NODES_MAX];
     for (unsigned i = 0; i < count; i++)
-        members[i] = (struct replog_member){ .id = i + 1, .address = cluster->nodes[i].name, .is_removed = i + 1 == removed };
+        members[i] =
+            (struct replog_member){.id = i + 1, .address = cluster->nodes[i].name, .is_removed = i + 1 == removed};
     for (unsigned i = 0; i < cluster->count; i++)
         if (cluster->nodes[i].log != NULL) replog_set_desired_members(cluster->nodes[i].log, members, count);
 }
@@ -113,7 +114,7 @@ TEST(cluster_grows_from_one_to_five_members_and_removes_the_first)
     CHECK_INT(node_open(&cluster.nodes[0], NULL), 0);
     struct node *first = cluster_wait_leader(&cluster);
     for (; number < 10; number++) CHECK_INT(node_propose(first, &number, sizeof number, NULL), 0);
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     CHECK_INT(replog_listen(first->log, &why), 0);
     for (unsigned count = 2; count <= 5; count++) {
         CHECK_INT(node_open(&cluster.nodes[count - 1], NULL), 0);
@@ -121,7 +122,8 @@ TEST(cluster_grows_from_one_to_five_members_and_removes_the_first)
         for (unsigned i = 0; i < 10; i++, number++) CHECK_INT(node_propose(first, &number, sizeof number, NULL), 0);
         CHECK(wait_voters(&cluster, count));
     }
-    set_desired_members(&cluster, 5, 1); /* Node 1 is the leader, so it must transfer leadership before it is removed. */
+    set_desired_members(&cluster, 5,
+                        1); /* Node 1 is the leader, so it must transfer leadership before it is removed. */
     CHECK(cluster_wait(&cluster, has_left, first));
     node_close(first); /* A removed node is not notified. It only logs that its connections are rejected. */
     CHECK(wait_voters(&cluster, 4));
@@ -135,12 +137,13 @@ TEST(cluster_grows_from_one_to_five_members_and_removes_the_first)
 TEST(second_process_with_a_member_id_is_rejected)
 {
     struct cluster cluster;
-    struct text_builder directory = { 0 };
+    struct text_builder directory = {0};
     cluster_init(&cluster, 4);
     cluster.count = 3;
     cluster_open_all(&cluster);
     CHECK(wait_voters(&cluster, 3));
-    struct node *leader = cluster_wait_leader(&cluster), *second = &cluster.nodes[3], *other = cluster_follower(&cluster);
+    struct node *leader = cluster_wait_leader(&cluster), *second = &cluster.nodes[3],
+                *other = cluster_follower(&cluster);
     text_append_format(&directory, "%s/other", cluster.root);
     free(second->directory);
     second->directory = text_builder_take(&directory);
@@ -167,7 +170,8 @@ static void check_step(struct member_view views[VIEWS], enum member_step step, u
 
 TEST(membership_changes_run_one_at_a_time_in_priority_order)
 {
-    struct member_view views[VIEWS] = { [1] = { .id = 1, .role = RAFT_VOTER, .is_wanted = true }, [2] = { .is_wanted = true } };
+    struct member_view views[VIEWS] = {
+        [1] = {.id = 1, .role = RAFT_VOTER, .is_wanted = true}, [2] = {.is_wanted = true}};
     check_step(views, MEMBER_STEP_NONE, 0); /* Node 2 is not connected. */
     views[2].connected_id = 2;
     check_step(views, MEMBER_STEP_NONE, 0); /* Node 2 has the log of another cluster. */
@@ -175,7 +179,7 @@ TEST(membership_changes_run_one_at_a_time_in_priority_order)
     check_step(views, MEMBER_STEP_ADD, 2);
     views[2].id = 2;
     views[2].role = RAFT_SPARE;
-    views[3] = (struct member_view){ .is_wanted = true, .connected_id = 3, .is_blank = true };
+    views[3] = (struct member_view){.is_wanted = true, .connected_id = 3, .is_blank = true};
     check_step(views, MEMBER_STEP_REPLICATE, 2);
     views[2].role = RAFT_STANDBY;
     check_step(views, MEMBER_STEP_ADD, 3);

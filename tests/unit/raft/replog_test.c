@@ -72,14 +72,15 @@ TEST(followers_apply_commits_without_waiting_for_a_heartbeat)
     }
     uint64_t took_ms = uv_now(&cluster.loop) - began_ms;
     /* Waiting for heartbeats would take about 400 ms per command. */
-    if (took_ms >= COMMANDS * 400 / 2) test_fail(__FILE__, __LINE__, "replicating the commands took %u ms", (unsigned)took_ms);
+    if (took_ms >= COMMANDS * 400 / 2)
+        test_fail(__FILE__, __LINE__, "replicating the commands took %u ms", (unsigned)took_ms);
     cluster_free(&cluster);
 }
 
 TEST(three_nodes_agree_and_a_follower_refuses_proposals)
 {
     struct cluster cluster;
-    struct outcome outcome = { 0 };
+    struct outcome outcome = {0};
     cluster_init(&cluster, 3);
     struct node *leader = cluster_bootstrap(&cluster);
     for (unsigned i = 0; i < 50; i++) CHECK_INT(node_propose(leader, &i, sizeof i, NULL), 0);

@@ -17,7 +17,7 @@
 
 static char *path_in(const struct node *node, const char *name)
 {
-    struct text_builder path = { 0 };
+    struct text_builder path = {0};
     text_append_format(&path, "%s/%s", node->directory, name);
     return text_builder_take(&path);
 }
@@ -41,7 +41,7 @@ TEST(data_directory_has_mode_0700)
 TEST(a_directory_of_another_node_is_refused)
 {
     struct cluster cluster;
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     cluster_init(&cluster, 3);
     cluster_open_all(&cluster);
     for (unsigned i = 0; i < 3; i++) node_close(&cluster.nodes[i]);
@@ -55,7 +55,7 @@ TEST(a_directory_of_another_node_is_refused)
 TEST(directory_with_unrelated_files_is_rejected)
 {
     struct cluster cluster;
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     cluster_init(&cluster, 1);
     char *file = path_in(&cluster.nodes[0], "letter");
     CHECK(mkdir(cluster.nodes[0].directory, 0700) == 0 && close(open(file, O_CREAT | O_WRONLY, 0600)) == 0);
@@ -69,10 +69,10 @@ TEST(directory_with_unrelated_files_is_rejected)
 TEST(data_directory_cannot_be_opened_twice)
 {
     struct cluster cluster;
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     cluster_init(&cluster, 1);
     cluster_open_all(&cluster);
-    struct node second = { .cluster = &cluster, .id = 1, .directory = cluster.nodes[0].directory };
+    struct node second = {.cluster = &cluster, .id = 1, .directory = cluster.nodes[0].directory};
     CHECK_INT(node_open(&second, &why), ERR_BUSY);
     CHECK(contains(&why, "in use by another process"));
     text_builder_free(&why);
@@ -82,7 +82,7 @@ TEST(data_directory_cannot_be_opened_twice)
 TEST(used_data_directory_with_a_missing_log_is_rejected)
 {
     struct cluster cluster;
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     cluster_init(&cluster, 1);
     cluster_open_all(&cluster);
     CHECK(cluster_wait_leader(&cluster) != NULL);
@@ -100,7 +100,7 @@ TEST(used_data_directory_with_a_missing_log_is_rejected)
 TEST(a_damaged_marker_is_refused)
 {
     struct cluster cluster;
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     cluster_init(&cluster, 1);
     cluster_open_all(&cluster);
     node_close(&cluster.nodes[0]);
@@ -116,7 +116,7 @@ TEST(a_damaged_marker_is_refused)
 TEST(a_sole_voter_that_has_lost_entries_does_not_start_and_names_the_file)
 {
     struct cluster cluster;
-    struct text_builder why = { 0 }, path = { 0 };
+    struct text_builder why = {0}, path = {0};
     cluster_init(&cluster, 1);
     cluster_open_all(&cluster);
     struct node *node = cluster_wait_leader(&cluster);
@@ -140,13 +140,19 @@ TEST(a_sole_voter_that_has_lost_entries_does_not_start_and_names_the_file)
 TEST(port_in_use_is_reported)
 {
     struct cluster cluster;
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     cluster_init(&cluster, 3);
     CHECK_INT(node_open(&cluster.nodes[0], NULL), 0);
-    struct replog_peer peers[] = { { .id = 1, .address = "127.0.0.1:21998" }, { .id = 2, .address = "127.0.0.1:21999" } };
-    struct replog_options options = { .id = 2, .peers = peers, .peers_count = 2, .keys = &cluster_key, .keys_count = 1,
-                                      .bind = cluster.nodes[0].address, .heartbeat_ms = 30,
-                                      .election_ms = 300, .directory = cluster.nodes[1].directory };
+    struct replog_peer peers[] = {{.id = 1, .address = "127.0.0.1:21998"}, {.id = 2, .address = "127.0.0.1:21999"}};
+    struct replog_options options = {.id = 2,
+                                     .peers = peers,
+                                     .peers_count = 2,
+                                     .keys = &cluster_key,
+                                     .keys_count = 1,
+                                     .bind = cluster.nodes[0].address,
+                                     .heartbeat_ms = 30,
+                                     .election_ms = 300,
+                                     .directory = cluster.nodes[1].directory};
     struct replog *log = NULL;
     CHECK_INT(replog_open(&log, &cluster.loop, &options, &why), ERR_IO);
     CHECK(contains(&why, "cannot listen on"));
@@ -158,11 +164,16 @@ TEST(port_in_use_is_reported)
 TEST(invalid_options_are_rejected_with_a_message)
 {
     uv_loop_t loop;
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     struct replog *log = NULL;
-    struct replog_peer peers[] = { { .id = 1, .address = "127.0.0.1:21998" }, { .id = 1, .address = "127.0.0.1:21999" } };
-    struct replog_options options = { .id = 1, .peers = peers, .peers_count = 2, .keys = &cluster_key, .keys_count = 1, .heartbeat_ms = 30,
-                                      .election_ms = 300 };
+    struct replog_peer peers[] = {{.id = 1, .address = "127.0.0.1:21998"}, {.id = 1, .address = "127.0.0.1:21999"}};
+    struct replog_options options = {.id = 1,
+                                     .peers = peers,
+                                     .peers_count = 2,
+                                     .keys = &cluster_key,
+                                     .keys_count = 1,
+                                     .heartbeat_ms = 30,
+                                     .election_ms = 300};
     uv_loop_init(&loop);
     CHECK_INT(replog_open(&log, &loop, &options, &why), ERR_INVALID);
     CHECK(contains(&why, "two Raft peers have the id 1"));
@@ -202,13 +213,14 @@ TEST(in_memory_log_is_empty_after_a_restart)
 TEST(maximum_size_commands_are_persisted_and_larger_commands_are_rejected)
 {
     struct cluster cluster;
-    struct outcome outcome = { 0 };
+    struct outcome outcome = {0};
     cluster_init(&cluster, 3);
     cluster.election_ms = 3000; /* Three nodes handle megabytes of data on one thread, which delays heartbeats. */
     struct node *leader = cluster_bootstrap(&cluster);
     uint8_t *big = mem_zalloc(LIMIT_COMMAND_BYTES_MAX + 1);
     for (size_t i = 0; i < LIMIT_COMMAND_BYTES_MAX; i++) big[i] = (uint8_t)(i * 7 + 1);
-    CHECK_INT(replog_propose(leader->log, bytes_of(big, LIMIT_COMMAND_BYTES_MAX + 1), 1000, outcome_done, &outcome), ERR_TOO_BIG);
+    CHECK_INT(replog_propose(leader->log, bytes_of(big, LIMIT_COMMAND_BYTES_MAX + 1), 1000, outcome_done, &outcome),
+              ERR_TOO_BIG);
     CHECK_INT(replog_propose(leader->log, bytes_of(NULL, 0), 1000, outcome_done, &outcome), ERR_INVALID);
     struct node *follower = cluster_follower(&cluster);
     node_close(follower);
@@ -278,7 +290,8 @@ static bool have_snapshots(const struct cluster *cluster, uint64_t index)
 static uint64_t propose_until_snapshots(struct node *leader, uint64_t index)
 {
     uint64_t proposed = 0;
-    for (; !have_snapshots(leader->cluster, index); proposed++) INVARIANT(node_propose(leader, &proposed, sizeof proposed, NULL) == 0);
+    for (; !have_snapshots(leader->cluster, index); proposed++)
+        INVARIANT(node_propose(leader, &proposed, sizeof proposed, NULL) == 0);
     return proposed;
 }
 
@@ -441,13 +454,14 @@ static void limit_files(rlim_t bytes)
 TEST(disk_error_is_fatal_and_fails_pending_proposals_once)
 {
     struct cluster cluster;
-    struct outcome outcomes[2] = { 0 };
+    struct outcome outcomes[2] = {0};
     cluster_init(&cluster, 1);
     cluster_open_all(&cluster);
     struct node *node = cluster_wait_leader(&cluster);
     (void)signal(SIGXFSZ, SIG_IGN);
     limit_files(0);
-    for (unsigned i = 0; i < 2; i++) CHECK_INT(replog_propose(node->log, bytes_of("x", 1), TEST_TIMEOUT_MS, outcome_done, &outcomes[i]), 0);
+    for (unsigned i = 0; i < 2; i++)
+        CHECK_INT(replog_propose(node->log, bytes_of("x", 1), TEST_TIMEOUT_MS, outcome_done, &outcomes[i]), 0);
     CHECK(cluster_wait(&cluster, is_fatal, node));
     limit_files(RLIM_INFINITY);
     CHECK(strstr(node->fatal, node->directory) != NULL);
@@ -470,7 +484,7 @@ static void track_oldest(void *arg, const char *name)
 static char *oldest_snapshot(const struct node *node)
 {
     struct disk disk;
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     char *directory = path_in(node, "raft"), *oldest = NULL;
     INVARIANT(disk_open(&disk, directory, &why) == 0 && disk.list(disk.self, track_oldest, &oldest) == 0);
     disk_close(&disk);

@@ -30,7 +30,7 @@ struct endpoint {
     char refusal[160];
 };
 
-static const struct replog_key key_a = { "name a", "the key of secret a" }, key_b = { "name b", "the key of secret b" };
+static const struct replog_key key_a = {"name a", "the key of secret a"}, key_b = {"name b", "the key of secret b"};
 
 static void on_message(void *self, struct raft_message *message)
 {
@@ -43,7 +43,8 @@ static void on_message(void *self, struct raft_message *message)
     }
     if (message->type == RAFT_IO_INSTALL_SNAPSHOT) {
         const uint8_t *data = message->install_snapshot.data.base;
-        endpoint->has_snapshot = message->install_snapshot.data.len == SNAPSHOT_BYTES && data[0] == 1 && data[SNAPSHOT_BYTES - 1] == 9;
+        endpoint->has_snapshot =
+            message->install_snapshot.data.len == SNAPSHOT_BYTES && data[0] == 1 && data[SNAPSHOT_BYTES - 1] == 9;
     }
     message_free_payload(message);
 }
@@ -71,14 +72,24 @@ static void on_refused(void *self, raft_id peer, const char *why)
 
 static void endpoint_open(struct endpoint *endpoint, uv_loop_t *loop, raft_id id, const struct replog_key *key)
 {
-    struct text_builder why = { 0 };
-    if (endpoint->address[0] == '\0') (void)snprintf(endpoint->address, sizeof endpoint->address, "127.0.0.1:%u", test_port());
+    struct text_builder why = {0};
+    if (endpoint->address[0] == '\0')
+        (void)snprintf(endpoint->address, sizeof endpoint->address, "127.0.0.1:%u", test_port());
     endpoint->loop = loop;
     endpoint->id = id;
     endpoint->is_closed = endpoint->is_up = false;
-    struct transport_options options = { .loop = loop, .bind = endpoint->address, .address = endpoint->address, .id = id, .keys = { *key }, .keys_count = 1,
-                                         .idle_timeout_ms = 5000, .self = endpoint, .on_message = on_message, .on_link = on_link, .on_gone = on_gone,
-                                         .on_refused = on_refused };
+    struct transport_options options = {.loop = loop,
+                                        .bind = endpoint->address,
+                                        .address = endpoint->address,
+                                        .id = id,
+                                        .keys = {*key},
+                                        .keys_count = 1,
+                                        .idle_timeout_ms = 5000,
+                                        .self = endpoint,
+                                        .on_message = on_message,
+                                        .on_link = on_link,
+                                        .on_gone = on_gone,
+                                        .on_refused = on_refused};
     endpoint->transport = transport_open(&options);
     INVARIANT(transport_listen(endpoint->transport, &why) == 0);
 }
@@ -146,7 +157,7 @@ static void send_to_b(struct pair *pair, struct sent *sent, struct raft_message 
 {
     message.server_id = 2;
     message.server_address = pair->b.address;
-    *sent = (struct sent){ .req = { .cb = on_sent } };
+    *sent = (struct sent){.req = {.cb = on_sent}};
     transport_send(pair->a.transport, &sent->req, &message);
     INVARIANT(sent->calls == 0); /* The callback must not run synchronously. */
 }
@@ -158,8 +169,9 @@ static bool is_sent(void *arg)
 
 static struct raft_message heartbeat(void)
 {
-    return (struct raft_message){ .type = RAFT_IO_APPEND_ENTRIES, .append_entries = {
-        .term = 3, .prev_log_index = 9, .prev_log_term = 2, .leader_commit = 9 } };
+    return (struct raft_message){
+        .type = RAFT_IO_APPEND_ENTRIES,
+        .append_entries = {.term = 3, .prev_log_index = 9, .prev_log_term = 2, .leader_commit = 9}};
 }
 
 struct count {
@@ -175,7 +187,7 @@ static bool has_count(void *arg)
 
 static bool wait_for(struct pair *pair, const unsigned *value, unsigned wanted)
 {
-    return loop_until(&pair->loop, has_count, &(struct count){ value, wanted }, TEST_TIMEOUT_MS);
+    return loop_until(&pair->loop, has_count, &(struct count){value, wanted}, TEST_TIMEOUT_MS);
 }
 
 TEST(messages_arrive_as_they_were_sent)
@@ -183,15 +195,20 @@ TEST(messages_arrive_as_they_were_sent)
     struct pair *pair = pair_new(&key_a);
     struct sent sent;
     CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
-    send_to_b(pair, &sent, (struct raft_message){ .type = RAFT_IO_REQUEST_VOTE, .request_vote = {
-        .term = 4, .candidate_id = 1, .last_log_index = 7, .last_log_term = 3, .pre_vote = true } });
+    send_to_b(
+        pair, &sent,
+        (struct raft_message){
+            .type = RAFT_IO_REQUEST_VOTE,
+            .request_vote = {.term = 4, .candidate_id = 1, .last_log_index = 7, .last_log_term = 3, .pre_vote = true}});
     CHECK(wait_for(pair, &pair->b.messages, 1));
     CHECK_INT(sent.status, 0);
     const struct raft_request_vote *vote = &pair->b.last.request_vote;
-    CHECK(vote->term == 4 && vote->candidate_id == 1 && vote->last_log_index == 7 && vote->last_log_term == 3 && vote->pre_vote && !vote->disrupt_leader);
+    CHECK(vote->term == 4 && vote->candidate_id == 1 && vote->last_log_index == 7 && vote->last_log_term == 3 &&
+          vote->pre_vote && !vote->disrupt_leader);
     CHECK(pair->b.last.server_id == 1);
-    send_to_b(pair, &sent, (struct raft_message){ .type = RAFT_IO_APPEND_ENTRIES_RESULT, .append_entries_result = {
-        .term = 4, .rejected = 5, .last_log_index = 6 } });
+    send_to_b(pair, &sent,
+              (struct raft_message){.type = RAFT_IO_APPEND_ENTRIES_RESULT,
+                                    .append_entries_result = {.term = 4, .rejected = 5, .last_log_index = 6}});
     CHECK(wait_for(pair, &pair->b.messages, 2));
     const struct raft_append_entries_result *result = &pair->b.last.append_entries_result;
     CHECK(result->term == 4 && result->rejected == 5 && result->last_log_index == 6);
@@ -224,7 +241,7 @@ TEST(large_append_is_split_and_its_commit_index_is_capped)
     struct sent sent;
     CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
     for (unsigned i = 0; i < ARRAY_COUNT(entries); i++)
-        entries[i] = (struct raft_entry){ .term = 3, .type = RAFT_COMMAND, .buf = { mem_zalloc(700000), 700000 } };
+        entries[i] = (struct raft_entry){.term = 3, .type = RAFT_COMMAND, .buf = {mem_zalloc(700000), 700000}};
     struct raft_message message = heartbeat();
     message.append_entries.entries = entries;
     message.append_entries.n_entries = ARRAY_COUNT(entries);
@@ -243,8 +260,10 @@ TEST(large_snapshot_does_not_delay_heartbeats)
     struct pair *pair = pair_new(&key_a);
     struct sent snapshot, beat;
     uint8_t *data = mem_zalloc(SNAPSHOT_BYTES);
-    struct raft_message message = { .type = RAFT_IO_INSTALL_SNAPSHOT, .install_snapshot = {
-        .term = 3, .last_index = 50, .last_term = 2, .conf_index = 1, .data = { data, SNAPSHOT_BYTES } } };
+    struct raft_message message = {
+        .type = RAFT_IO_INSTALL_SNAPSHOT,
+        .install_snapshot = {
+            .term = 3, .last_index = 50, .last_term = 2, .conf_index = 1, .data = {data, SNAPSHOT_BYTES}}};
     raft_configuration_init(&message.install_snapshot.conf);
     INVARIANT(raft_configuration_add(&message.install_snapshot.conf, 1, "one:1", RAFT_VOTER) == 0);
     data[0] = 1;
@@ -318,7 +337,7 @@ TEST(secret_mismatch_is_reported_on_both_sides)
 TEST(secret_can_be_rotated_without_a_restart)
 {
     struct pair *pair = pair_new(&key_a);
-    const struct replog_key new_and_old[] = { key_b, key_a };
+    const struct replog_key new_and_old[] = {key_b, key_a};
     CHECK(loop_until(&pair->loop, is_linked, pair, TEST_TIMEOUT_MS));
     transport_set_keys(pair->a.transport, new_and_old, 2);
     CHECK(pair->a.is_up); /* Connections stay open while their secret is still accepted. */
@@ -347,9 +366,11 @@ TEST(connection_to_the_wrong_node_is_rejected_with_both_ids)
 
 static int dial(const struct endpoint *endpoint)
 {
-    struct sockaddr_in to = { .sin_family = AF_INET, .sin_port = htons((uint16_t)strtoul(strchr(endpoint->address, ':') + 1, NULL, 10)) };
+    struct sockaddr_in to = {.sin_family = AF_INET,
+                             .sin_port = htons((uint16_t)strtoul(strchr(endpoint->address, ':') + 1, NULL, 10))};
     int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    INVARIANT(inet_pton(AF_INET, "127.0.0.1", &to.sin_addr) == 1 && fd >= 0 && connect(fd, (struct sockaddr *)&to, sizeof to) == 0);
+    INVARIANT(inet_pton(AF_INET, "127.0.0.1", &to.sin_addr) == 1 && fd >= 0 &&
+              connect(fd, (struct sockaddr *)&to, sizeof to) == 0);
     return fd;
 }
 
@@ -364,7 +385,7 @@ TEST(unauthenticated_clients_are_disconnected_without_affecting_peers)
 {
     struct pair *pair = pair_new(&key_a);
     /* A message in libraft's native wire format with an enormous entry count. */
-    uint64_t libraft_message[] = { 1, 1, 24, 0, 0, 0, 1, 40, UINT64_MAX, 0, 0, 0, 0 };
+    uint64_t libraft_message[] = {1, 1, 24, 0, 0, 0, 1, 40, UINT64_MAX, 0, 0, 0, 0};
     uint8_t noise[3000];
     int silent[100];
     struct sent sent;
@@ -391,9 +412,10 @@ TEST(unauthenticated_clients_are_disconnected_without_affecting_peers)
 
 static int listen_at(char address[32])
 {
-    struct sockaddr_in at = { .sin_family = AF_INET, .sin_port = htons(test_port()) };
+    struct sockaddr_in at = {.sin_family = AF_INET, .sin_port = htons(test_port())};
     int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    INVARIANT(inet_pton(AF_INET, "127.0.0.1", &at.sin_addr) == 1 && bind(fd, (struct sockaddr *)&at, sizeof at) == 0 && listen(fd, 8) == 0);
+    INVARIANT(inet_pton(AF_INET, "127.0.0.1", &at.sin_addr) == 1 && bind(fd, (struct sockaddr *)&at, sizeof at) == 0 &&
+              listen(fd, 8) == 0);
     (void)snprintf(address, 32, "127.0.0.1:%u", ntohs(at.sin_port));
     return fd;
 }
@@ -403,16 +425,18 @@ static int listen_at(char address[32])
 static void *impostor_run(void *arg)
 {
     /* The frame length, the response frame type and the 64-bit node id. */
-    static const uint32_t response[] = { 8, 4, 2, 0 };
+    static const uint32_t response[] = {8, 4, 2, 0};
     struct identity identity;
     identity_make(&identity);
     SSL_CTX *context = SSL_CTX_new(TLS_server_method());
-    INVARIANT(SSL_CTX_use_certificate_chain_file(context, identity.cert) == 1 && SSL_CTX_use_PrivateKey_file(context, identity.key, SSL_FILETYPE_PEM) == 1);
+    INVARIANT(SSL_CTX_use_certificate_chain_file(context, identity.cert) == 1 &&
+              SSL_CTX_use_PrivateKey_file(context, identity.key, SSL_FILETYPE_PEM) == 1);
     identity_free(&identity);
     for (int client; (client = accept(*(const int *)arg, NULL, NULL)) >= 0; (void)close(client)) {
         char bytes[256];
         SSL *tls = SSL_new(context);
-        bool is_accepted = SSL_set_fd(tls, client) == 1 && SSL_accept(tls) == 1 && SSL_write(tls, response, sizeof response) > 0;
+        bool is_accepted =
+            SSL_set_fd(tls, client) == 1 && SSL_accept(tls) == 1 && SSL_write(tls, response, sizeof response) > 0;
         while (is_accepted && SSL_read(tls, bytes, sizeof bytes) > 0) continue;
         SSL_free(tls);
     }
@@ -465,9 +489,9 @@ static void *relay_run(void *arg)
     struct relay *relay = arg;
     for (int client; (client = accept(relay->listener, NULL, NULL)) >= 0; relay->connections++) {
         int server = dial(relay->to);
-        struct pollfd ends[] = { { .fd = client, .events = POLLIN }, { .fd = server, .events = POLLIN } };
+        struct pollfd ends[] = {{.fd = client, .events = POLLIN}, {.fd = server, .events = POLLIN}};
         /* Each connection is corrupted at a later offset, to cover the handshake, the response and the messages. */
-        size_t passed[2] = { 0 }, changed = 40u * relay->connections + 50;
+        size_t passed[2] = {0}, changed = 40u * relay->connections + 50;
         bool is_open = true;
         /* Close the connection eventually, because TLS ignores changes to some handshake bytes. */
         while (is_open && passed[0] < changed + 1000 && poll(ends, 2, -1) > 0)
@@ -483,7 +507,7 @@ TEST(corrupted_byte_closes_only_the_affected_connection)
 {
     struct pair *pair = mem_zalloc(sizeof *pair);
     char address[32];
-    struct relay relay = { .listener = listen_at(address), .to = &pair->b };
+    struct relay relay = {.listener = listen_at(address), .to = &pair->b};
     pthread_t thread;
     struct sent sent;
     CHECK_INT(uv_loop_init(&pair->loop), 0);

@@ -11,7 +11,7 @@
 
 TEST(map_keeps_insertion_order_after_growth_and_removal)
 {
-    struct map map = { 0 };
+    struct map map = {0};
     static int values[1000];
     char key[16];
     for (int i = 0; i < 1000; i++) {
@@ -25,7 +25,7 @@ TEST(map_keeps_insertion_order_after_growth_and_removal)
     }
     CHECK_INT(map.count, 500);
     int expected = 1;
-    MAP_EACH(entry, &map) {
+    MAP_EACH (entry, &map) {
         if (entry->value != &values[expected]) test_fail(__FILE__, __LINE__, "wrong order at %d", expected);
         expected += 2;
     }
@@ -38,7 +38,7 @@ TEST(map_keeps_insertion_order_after_growth_and_removal)
 
 TEST(map_does_not_grow_with_repeated_put_and_remove)
 {
-    struct map map = { 0 };
+    struct map map = {0};
     char key[16];
     int value;
     for (int i = 0; i < 100000; i++) {
@@ -57,7 +57,7 @@ TEST(list_elements_can_be_removed_during_iteration)
     list_init(&head);
     for (int i = 0; i < 3; i++) list_append(&head, &nodes[i]);
     int seen = 0;
-    LIST_EACH(node, &head) {
+    LIST_EACH (node, &head) {
         seen++;
         list_remove(node);
     }
@@ -67,7 +67,7 @@ TEST(list_elements_can_be_removed_during_iteration)
 
 TEST(an_arena_reuses_its_blocks_after_a_reset)
 {
-    struct arena arena = { .block_bytes = 64 };
+    struct arena arena = {.block_bytes = 64};
     char *first = arena_alloc(&arena, 40);
     for (int i = 0; i < 100; i++) memset(arena_alloc(&arena, 40), i, 40);
     memset(arena_alloc(&arena, 1000), 1, 1000);
@@ -79,7 +79,7 @@ TEST(an_arena_reuses_its_blocks_after_a_reset)
 
 TEST(an_arena_frees_outgrown_blocks_and_rarely_grows)
 {
-    OWNED(arena) arena = { .block_bytes = 64 };
+    OWNED(arena) arena = {.block_bytes = 64};
     unsigned resizes = 0;
     for (size_t size = 64; size < 32000; size += 16) {
         size_t before = arena_capacity_bytes(&arena);
@@ -93,7 +93,7 @@ TEST(an_arena_frees_outgrown_blocks_and_rarely_grows)
 
 TEST(an_arena_stays_small_when_a_large_request_changes_position)
 {
-    OWNED(arena) arena = { .block_bytes = 64 };
+    OWNED(arena) arena = {.block_bytes = 64};
     for (int small_count = 100; small_count > 0; small_count--) {
         for (int i = 0; i < small_count; i++) (void)arena_alloc(&arena, 64);
         (void)arena_alloc(&arena, 10000);
@@ -104,7 +104,7 @@ TEST(an_arena_stays_small_when_a_large_request_changes_position)
 
 TEST(arena_rewind_releases_allocations_after_the_mark)
 {
-    struct arena arena = { .block_bytes = 64 };
+    struct arena arena = {.block_bytes = 64};
     struct arena_mark start = arena_mark(&arena);
     char *kept = arena_strndup(&arena, "kept", 4);
     struct arena_mark mark = arena_mark(&arena);
@@ -121,10 +121,23 @@ TEST(arena_rewind_releases_allocations_after_the_mark)
 
 TEST(utf8_validation_follows_the_standard)
 {
-    static const struct { const char *bytes; bool is_valid; } cases[] = {
-        { "", true },           { "caf\xc3\xa9", true },      { "\xe2\x98\x95", true },   { "\xf0\x9f\x98\x80", true }, { "\xf4\x8f\xbf\xbf", true },
-        { "\xc0\x80", false },  { "\xed\xa0\x80", false },    { "\xf4\x90\x80\x80", false }, { "\xe2\x98", false },     { "\x80", false },
-        { "\xe0\x80\x80", false }, { "\xf0\x80\x80\x80", false }, { "\xff", false },
+    static const struct {
+        const char *bytes;
+        bool is_valid;
+    } cases[] = {
+        {"", true},
+        {"caf\xc3\xa9", true},
+        {"\xe2\x98\x95", true},
+        {"\xf0\x9f\x98\x80", true},
+        {"\xf4\x8f\xbf\xbf", true},
+        {"\xc0\x80", false},
+        {"\xed\xa0\x80", false},
+        {"\xf4\x90\x80\x80", false},
+        {"\xe2\x98", false},
+        {"\x80", false},
+        {"\xe0\x80\x80", false},
+        {"\xf0\x80\x80\x80", false},
+        {"\xff", false},
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) CHECK(text_is_utf8(text_of(cases[i].bytes)) == cases[i].is_valid);
 }
@@ -139,13 +152,25 @@ TEST(nul_and_invalid_utf8_are_detected_at_every_offset)
                 bytes[at] = (char)byte;
                 CHECK(text_is_utf8_without_nul(text_slice(bytes, length)) == (byte > 0 && byte < 128));
             }
-    CHECK(text_is_utf8_without_nul(TEXT("k\xc3\xbc" "che/1/temperatur")) && !text_is_utf8_without_nul(TEXT("k\xc3\xbc" "che/1/\0")));
+    CHECK(text_is_utf8_without_nul(TEXT("k\xc3\xbc"
+                                        "che/1/temperatur")) &&
+          !text_is_utf8_without_nul(TEXT("k\xc3\xbc"
+                                         "che/1/\0")));
 }
 TEST(strings_are_truncated_at_character_boundaries)
 {
-    static const struct { size_t bytes_max; const char *expected; } cases[] = { { 0, "" }, { 1, "a" }, { 2, "a" }, { 3, "a\xc3\xa9" }, { 6, "a\xc3\xa9" },
-                                                                          { 7, "a\xc3\xa9\xf0\x9f\x98\x80" }, { 99, "a\xc3\xa9\xf0\x9f\x98\x80" } };
-    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) CHECK(text_is(text_prefix(TEXT("a\xc3\xa9\xf0\x9f\x98\x80"), cases[i].bytes_max), cases[i].expected));
+    static const struct {
+        size_t bytes_max;
+        const char *expected;
+    } cases[] = {{0, ""},
+                 {1, "a"},
+                 {2, "a"},
+                 {3, "a\xc3\xa9"},
+                 {6, "a\xc3\xa9"},
+                 {7, "a\xc3\xa9\xf0\x9f\x98\x80"},
+                 {99, "a\xc3\xa9\xf0\x9f\x98\x80"}};
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++)
+        CHECK(text_is(text_prefix(TEXT("a\xc3\xa9\xf0\x9f\x98\x80"), cases[i].bytes_max), cases[i].expected));
     CHECK_INT(text_prefix(text_of(NULL), 5).length, 0);
 }
 
@@ -193,9 +218,16 @@ TEST(constant_time_comparison_matches_only_equal_strings)
 
 TEST(rfc3339_timestamps_round_trip)
 {
-    static const struct { int64_t ms; const char *text; } cases[] = {
-        { 0, "1970-01-01T00:00:00.000Z" },           { 1772359203123, "2026-03-01T10:00:03.123Z" }, { -1, "1969-12-31T23:59:59.999Z" },
-        { 951782400000, "2000-02-29T00:00:00.000Z" }, { CLOCK_MS_MIN, "0001-01-01T00:00:00.000Z" }, { CLOCK_MS_MAX, "9999-12-31T23:59:59.999Z" },
+    static const struct {
+        int64_t ms;
+        const char *text;
+    } cases[] = {
+        {0, "1970-01-01T00:00:00.000Z"},
+        {1772359203123, "2026-03-01T10:00:03.123Z"},
+        {-1, "1969-12-31T23:59:59.999Z"},
+        {951782400000, "2000-02-29T00:00:00.000Z"},
+        {CLOCK_MS_MIN, "0001-01-01T00:00:00.000Z"},
+        {CLOCK_MS_MAX, "9999-12-31T23:59:59.999Z"},
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         char text[CLOCK_RFC3339_BYTES];
@@ -209,17 +241,18 @@ TEST(rfc3339_timestamps_round_trip)
 
 TEST(time_parser_accepts_offsets_and_fractions_and_rejects_invalid_input)
 {
-    static const char *const same[] = { "2026-03-01T12:00:03.1239+02:00", "2026-03-01 12:00:03.123+0200",
-                                        "2026-03-01t08:00:03.123 -02", "2026-03-01T10:00:03.123z",
-                                        "2026-03-01 11:00:03.123" };
+    static const char *const same[] = {"2026-03-01T12:00:03.1239+02:00", "2026-03-01 12:00:03.123+0200",
+                                       "2026-03-01t08:00:03.123 -02", "2026-03-01T10:00:03.123z",
+                                       "2026-03-01 11:00:03.123"};
     for (size_t i = 0; i < ARRAY_COUNT(same); i++) {
         int64_t ms = 0;
         CHECK_INT(clock_parse_time(text_of(same[i]), 3600000, &ms), 0);
         CHECK_INT(ms, 1772359203123);
     }
-    static const char *const wrong[] = { "2026-02-29T00:00:00Z", "2026-03-01T24:00:00Z", "2026-03-01", "2026-03-01T10:00:03.Z", "2026-03-01T10:00:03 ",
-                                         "2026-03-01T10:00:03Zx", "2026-03-01T10:00:03+1", "2026-03-01T10:00:03+01:", "2026-03-01T10:00:03+01000",
-                                         "0000-01-01T00:00:00Z", "2026-13-01T00:00:00Z" };
+    static const char *const wrong[] = {"2026-02-29T00:00:00Z",  "2026-03-01T24:00:00Z",    "2026-03-01",
+                                        "2026-03-01T10:00:03.Z", "2026-03-01T10:00:03 ",    "2026-03-01T10:00:03Zx",
+                                        "2026-03-01T10:00:03+1", "2026-03-01T10:00:03+01:", "2026-03-01T10:00:03+01000",
+                                        "0000-01-01T00:00:00Z",  "2026-13-01T00:00:00Z"};
     for (size_t i = 0; i < ARRAY_COUNT(wrong); i++) {
         int64_t ms = 1;
         CHECK_INT(clock_parse_time(text_of(wrong[i]), 0, &ms), ERR_PARSE);
@@ -257,7 +290,7 @@ TEST(rng_is_deterministic_and_generates_valid_uuids)
 
 TEST(diagnostics_are_sorted_by_position_and_truncated_at_the_limit)
 {
-    struct diag_list list = { 0 };
+    struct diag_list list = {0};
     diag_add(&list, DIAG_ERROR, "E030", 3, 1, NULL, "third %d", 3);
     diag_add(&list, DIAG_WARNING, "W001", 1, 9, "hint", "second");
     diag_add(&list, DIAG_ERROR, "E013", 1, 2, NULL, "first");

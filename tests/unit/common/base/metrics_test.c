@@ -6,7 +6,7 @@
 TEST(metrics_are_rendered_in_the_text_format)
 {
     struct metrics *m = metrics_new();
-    struct text_builder labels = { 0 }, out = { 0 };
+    struct text_builder labels = {0}, out = {0};
     metric_labels(&labels, "group", "g\"1\\");
     metric_labels(&labels, "pipeline", "p");
     metric_add(metrics_counter(m, "perun_x_total", "Things.", text_builder_cstr(&labels)), 3);
@@ -24,7 +24,7 @@ TEST(metrics_are_rendered_in_the_text_format)
 TEST(histograms_count_each_observation_once_in_cumulative_buckets)
 {
     struct metrics *m = metrics_new();
-    struct text_builder out = { 0 };
+    struct text_builder out = {0};
     struct metric *h = metrics_histogram(m, "perun_s", "S.", "", METRIC_BUCKETS_SHORT);
     metric_observe(h, 0.0001);
     metric_observe(h, 0.3);
@@ -41,7 +41,7 @@ TEST(histograms_count_each_observation_once_in_cumulative_buckets)
 TEST(series_is_removed_when_its_last_reference_is_released)
 {
     struct metrics *m = metrics_new();
-    struct text_builder out = { 0 };
+    struct text_builder out = {0};
     metric_add(metrics_counter(m, "a_total", "A.", "pipeline=\"x\""), 1);
     metric_add(metrics_counter(m, "a_total", "A.", "pipeline=\"y\""), 1);
     struct metric *series = metrics_counter(m, "a_total", "A.", "pipeline=\"x\"");

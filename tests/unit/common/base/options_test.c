@@ -14,12 +14,11 @@ struct sample {
 };
 static const struct option table[] = {
     OPTION_ROW(struct sample, bind, "bind", TEXT, "127.0.0.1", "address")
-    OPTION_ROW(struct sample, port, "port|p", U64, "9100", "port")
-    OPTION_ROW(struct sample, interval, "heartbeat-interval", F64, "5", "seconds")
-    OPTION_ROW(struct sample, raft, "raft", BOOL, "false", "raft")
-    OPTION_ROW(struct sample, peers, "raft-peers", LIST, NULL, "urls")
-    OPTION_ROW(struct sample, rate, "rate-limit|$PERUN_COORDINATOR_RATE_LIMIT", U64, "0", "limit")
-};
+        OPTION_ROW(struct sample, port, "port|p", U64, "9100", "port")
+            OPTION_ROW(struct sample, interval, "heartbeat-interval", F64, "5", "seconds")
+                OPTION_ROW(struct sample, raft, "raft", BOOL, "false", "raft")
+                    OPTION_ROW(struct sample, peers, "raft-peers", LIST, NULL, "urls")
+                        OPTION_ROW(struct sample, rate, "rate-limit|$PERUN_COORDINATOR_RATE_LIMIT", U64, "0", "limit")};
 
 static const char *no_variable(const char *name)
 {
@@ -36,11 +35,11 @@ static const char *some_variables(const char *name)
     return NULL;
 }
 
-static int parse(struct sample *out, struct option_rest *rest, struct text_builder *why, const char *(*variable)(const char *),
-                 const struct map *config, int argc, char **argv)
+static int parse(struct sample *out, struct option_rest *rest, struct text_builder *why,
+                 const char *(*variable)(const char *), const struct map *config, int argc, char **argv)
 {
-    *out = (struct sample){ 0 };
-    struct option_sources sources = { .argc = argc, .argv = argv, .variable = variable, .config = config };
+    *out = (struct sample){0};
+    struct option_sources sources = {.argc = argc, .argv = argv, .variable = variable, .config = config};
     return options_parse(table, ARRAY_COUNT(table), out, &sources, rest, why);
 }
 
@@ -48,12 +47,13 @@ TEST(precedence_is_flag_then_environment_then_config_file_then_default)
 {
     struct sample s;
     struct option_rest rest;
-    struct text_builder why = { 0 };
-    struct map config = { 0 };
+    struct text_builder why = {0};
+    struct map config = {0};
     map_put_cstr(&config, "heartbeat-interval", (void *)(uintptr_t) "3");
     map_put_cstr(&config, "bind", (void *)(uintptr_t) "0.0.0.0");
     map_put_cstr(&config, "port", (void *)(uintptr_t) "81");
-    char *argv[] = { (char *)"-p", (char *)"80", (char *)"file", (char *)"--raft", (char *)"--raft-peers=x", (char *)"--raft-peers", (char *)"y,z" };
+    char *argv[] = {(char *)"-p",           (char *)"80", (char *)"file", (char *)"--raft", (char *)"--raft-peers=x",
+                    (char *)"--raft-peers", (char *)"y,z"};
     CHECK_INT(parse(&s, &rest, &why, some_variables, &config, ARRAY_COUNT(argv), argv), 0);
     CHECK_INT(s.port, 80);
     CHECK_STR(s.bind, "0.0.0.0");
@@ -71,19 +71,21 @@ TEST(precedence_is_flag_then_environment_then_config_file_then_default)
 
 TEST(option_errors_name_the_option_and_suggest_a_fix)
 {
-    static const struct { const char *a, *b, *why; } cases[] = {
-        { "--prot", "1", "unknown flag '--prot' (did you mean `--port`?); --help lists the flags" },
-        { "--port", "x", "--port takes a whole number, not 'x'" },
-        { "--port=-1", NULL, "--port takes a whole number, not '-1'" },
-        { "--raft=maybe", NULL, "--raft takes true or false, not 'maybe'" },
-        { "--bind", NULL, "'--bind' needs a value" },
-        { "--p", "1", "unknown flag '--p'; --help lists the flags" },
+    static const struct {
+        const char *a, *b, *why;
+    } cases[] = {
+        {"--prot", "1", "unknown flag '--prot' (did you mean `--port`?); --help lists the flags"},
+        {"--port", "x", "--port takes a whole number, not 'x'"},
+        {"--port=-1", NULL, "--port takes a whole number, not '-1'"},
+        {"--raft=maybe", NULL, "--raft takes true or false, not 'maybe'"},
+        {"--bind", NULL, "'--bind' needs a value"},
+        {"--p", "1", "unknown flag '--p'; --help lists the flags"},
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         struct sample s;
         struct option_rest rest;
-        struct text_builder why = { 0 };
-        char *argv[] = { (char *)(uintptr_t)cases[i].a, (char *)(uintptr_t)cases[i].b };
+        struct text_builder why = {0};
+        char *argv[] = {(char *)(uintptr_t)cases[i].a, (char *)(uintptr_t)cases[i].b};
         CHECK_INT(parse(&s, &rest, &why, no_variable, NULL, cases[i].b == NULL ? 1 : 2, argv), ERR_INVALID);
         CHECK_STR(text_builder_cstr(&why), cases[i].why);
         text_builder_free(&why);
@@ -92,12 +94,13 @@ TEST(option_errors_name_the_option_and_suggest_a_fix)
 
 TEST(misspelled_environment_variable_is_reported)
 {
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     CHECK(!options_is_misspelt(table, ARRAY_COUNT(table), TEXT("PERUN_RAFT_PEERS"), &why));
     CHECK(!options_is_misspelt(table, ARRAY_COUNT(table), TEXT("PERUN_TOMORROW"), &why));
     CHECK_STR(text_builder_cstr(&why), "");
     CHECK(options_is_misspelt(table, ARRAY_COUNT(table), TEXT("PERUN_RAFT_PERS"), &why));
-    CHECK_STR(text_builder_cstr(&why), "ignoring unknown environment variable PERUN_RAFT_PERS (did you mean `PERUN_RAFT_PEERS`?)");
+    CHECK_STR(text_builder_cstr(&why),
+              "ignoring unknown environment variable PERUN_RAFT_PERS (did you mean `PERUN_RAFT_PEERS`?)");
     text_builder_free(&why);
 }
 
@@ -105,8 +108,8 @@ TEST(help_stops_parsing_and_lists_defaults_and_variables)
 {
     struct sample s;
     struct option_rest rest;
-    struct text_builder why = { 0 }, help = { 0 };
-    char *argv[] = { (char *)"--help", (char *)"--nonsense" };
+    struct text_builder why = {0}, help = {0};
+    char *argv[] = {(char *)"--help", (char *)"--nonsense"};
     CHECK_INT(parse(&s, &rest, &why, no_variable, NULL, 2, argv), 0);
     CHECK(rest.is_help);
     options_help(table, ARRAY_COUNT(table), &help);

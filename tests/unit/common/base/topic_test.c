@@ -5,12 +5,17 @@
 
 TEST(filters_match_topics_level_by_level)
 {
-    static const struct { const char *filter, *topic; bool matches; } cases[] = {
-        { "a", "a", true }, { "a", "b", false }, { "a", "a/b", false }, { "a/b", "a", false }, { "+", "a", true }, { "+", "a/b", false },
-        { "+/b", "a/b", true }, { "a/+", "a/", true }, { "a/+", "a", false }, { "#", "a/b/c", true }, { "a/#", "a", true }, { "a/#", "a/b/c", true },
-        { "a/#", "ab", false }, { "a/+/c", "a/b/c", true }, { "a/+/c", "a//c", true }, { "a/+/c", "a/b/d", false }, { "+/+", "/a", true },
-        { "#", "$SYS/x", false }, { "+/x", "$SYS/x", false }, { "$SYS/#", "$SYS/x", true }, { "a/b/#", "a", false }, { "f/+/#", "f/x", true },
-        { "/a", "/a", true }, { "/a", "a", false }, { "a/", "a", false },
+    static const struct {
+        const char *filter, *topic;
+        bool matches;
+    } cases[] = {
+        {"a", "a", true},      {"a", "b", false},        {"a", "a/b", false},      {"a/b", "a", false},
+        {"+", "a", true},      {"+", "a/b", false},      {"+/b", "a/b", true},     {"a/+", "a/", true},
+        {"a/+", "a", false},   {"#", "a/b/c", true},     {"a/#", "a", true},       {"a/#", "a/b/c", true},
+        {"a/#", "ab", false},  {"a/+/c", "a/b/c", true}, {"a/+/c", "a//c", true},  {"a/+/c", "a/b/d", false},
+        {"+/+", "/a", true},   {"#", "$SYS/x", false},   {"+/x", "$SYS/x", false}, {"$SYS/#", "$SYS/x", true},
+        {"a/b/#", "a", false}, {"f/+/#", "f/x", true},   {"/a", "/a", true},       {"/a", "a", false},
+        {"a/", "a", false},
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++)
         if (topic_matches(text_of(cases[i].filter), text_of(cases[i].topic)) != cases[i].matches)
@@ -19,11 +24,15 @@ TEST(filters_match_topics_level_by_level)
 
 TEST(filter_covers_equal_and_narrower_filters)
 {
-    static const struct { const char *filter, *other; bool covers; } cases[] = {
-        { "a/#", "a", true }, { "a/#", "a/+", true }, { "a/#", "a/b/#", true }, { "a/#", "a/#", true }, { "#", "+/b", true }, { "a/+", "a/b", true },
-        { "a/+/#", "a/b/#", true }, { "a/+/c", "a/+/c", true }, { "a/+", "a/#", false }, { "a/+/#", "a/#", false }, { "a/b", "a/+", false },
-        { "a/+", "+/b", false }, { "a/#", "#", false }, { "a/#", "b", false }, { "#", "$SYS/x", false }, { "+/x", "$SYS/x", false },
-        { "$SYS/#", "$SYS/+", true }, { "+/b", "+/+", false }, { "a/#", "+/#", false },
+    static const struct {
+        const char *filter, *other;
+        bool covers;
+    } cases[] = {
+        {"a/#", "a", true},         {"a/#", "a/+", true},    {"a/#", "a/b/#", true},   {"a/#", "a/#", true},
+        {"#", "+/b", true},         {"a/+", "a/b", true},    {"a/+/#", "a/b/#", true}, {"a/+/c", "a/+/c", true},
+        {"a/+", "a/#", false},      {"a/+/#", "a/#", false}, {"a/b", "a/+", false},    {"a/+", "+/b", false},
+        {"a/#", "#", false},        {"a/#", "b", false},     {"#", "$SYS/x", false},   {"+/x", "$SYS/x", false},
+        {"$SYS/#", "$SYS/+", true}, {"+/b", "+/+", false},   {"a/#", "+/#", false},
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++)
         if (topic_filter_covers(text_of(cases[i].filter), text_of(cases[i].other)) != cases[i].covers)
@@ -32,22 +41,28 @@ TEST(filter_covers_equal_and_narrower_filters)
 
 TEST(filters_overlap_if_a_topic_matches_both)
 {
-    static const struct { const char *a, *b; bool overlap; } cases[] = {
-        { "a", "a", true }, { "a", "b", false }, { "a/+", "+/b", true }, { "a/+", "b/+", false }, { "a/#", "a", true }, { "a/#", "+/b/c", true },
-        { "a/b", "a", false }, { "#", "a/b", true }, { "#", "$SYS/x", false }, { "+/x", "$SYS/x", false }, { "$SYS/#", "$SYS/+", true },
-        { "a/+/c", "a/b/+/d", false }, { "a/", "a/+", true }, { "+", "a/b", false },
+    static const struct {
+        const char *a, *b;
+        bool overlap;
+    } cases[] = {
+        {"a", "a", true},       {"a", "b", false},        {"a/+", "+/b", true},       {"a/+", "b/+", false},
+        {"a/#", "a", true},     {"a/#", "+/b/c", true},   {"a/b", "a", false},        {"#", "a/b", true},
+        {"#", "$SYS/x", false}, {"+/x", "$SYS/x", false}, {"$SYS/#", "$SYS/+", true}, {"a/+/c", "a/b/+/d", false},
+        {"a/", "a/+", true},    {"+", "a/b", false},
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++)
-        if (topic_filters_overlap(text_of(cases[i].a), text_of(cases[i].b)) != cases[i].overlap
-            || topic_filters_overlap(text_of(cases[i].b), text_of(cases[i].a)) != cases[i].overlap)
+        if (topic_filters_overlap(text_of(cases[i].a), text_of(cases[i].b)) != cases[i].overlap ||
+            topic_filters_overlap(text_of(cases[i].b), text_of(cases[i].a)) != cases[i].overlap)
             test_fail(__FILE__, __LINE__, "%s and %s", cases[i].a, cases[i].b);
 }
 
 TEST(wildcards_are_valid_only_in_filters)
 {
     CHECK(topic_is_valid(TEXT("a/b")) && topic_is_valid(TEXT("/")));
-    CHECK(!topic_is_valid(TEXT("")) && !topic_is_valid(TEXT("a/+")) && !topic_is_valid(TEXT("#")) && !topic_is_valid(TEXT("a\0b")));
+    CHECK(!topic_is_valid(TEXT("")) && !topic_is_valid(TEXT("a/+")) && !topic_is_valid(TEXT("#")) &&
+          !topic_is_valid(TEXT("a\0b")));
     CHECK(!topic_is_valid(TEXT("\xff")));
     CHECK(topic_is_filter(TEXT("a/+/#")) && topic_is_filter(TEXT("#")) && topic_is_filter(TEXT("+")));
-    CHECK(!topic_is_filter(TEXT("")) && !topic_is_filter(TEXT("a+")) && !topic_is_filter(TEXT("#/a")) && !topic_is_filter(TEXT("a\0")));
+    CHECK(!topic_is_filter(TEXT("")) && !topic_is_filter(TEXT("a+")) && !topic_is_filter(TEXT("#/a")) &&
+          !topic_is_filter(TEXT("a\0")));
 }

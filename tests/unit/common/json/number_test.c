@@ -18,7 +18,8 @@ TEST(integers_within_int64_range_parse_as_ints)
     CHECK(parse("9223372036854775807").kind == NUMBER_INT && parse("9223372036854775807").i == INT64_MAX);
     CHECK(parse("-9223372036854775808").kind == NUMBER_INT && parse("-9223372036854775808").i == INT64_MIN);
     CHECK(parse("9223372036854775808").kind == NUMBER_FLOAT && parse("9223372036854775808").f == 9223372036854775808.0);
-    CHECK(parse("-9223372036854775809").kind == NUMBER_FLOAT && parse("-9223372036854775809").f == -9223372036854775808.0);
+    CHECK(parse("-9223372036854775809").kind == NUMBER_FLOAT &&
+          parse("-9223372036854775809").f == -9223372036854775808.0);
     CHECK(parse("99999999999999999999999").kind == NUMBER_FLOAT && parse("99999999999999999999999").f == 1e23);
     CHECK(parse("1.0").kind == NUMBER_FLOAT && parse("1e2").kind == NUMBER_FLOAT);
     CHECK(parse("-0.0").kind == NUMBER_FLOAT && signbit(parse("-0.0").f));
@@ -30,9 +31,23 @@ TEST(integers_within_int64_range_parse_as_ints)
 TEST(number_parsing_matches_strtod)
 {
     static const char *const sources[] = {
-        "0.1", "3.14159", "1.7976931348623157e308", "2.2250738585072014e-308", "4.9e-324", "123456789012345678901234567890.5", "0.30000000000000004",
-        "9007199254740993.0", "9007199254740992.9999", "1e22", "1e23", "8.5e-22", "0.000001", "123e-30", "100000000000000000000000",
-        "2.22507385850720113605740979670913197593481954635164564e-308", "0.5000000000000000000000000000000000000000000000000001",
+        "0.1",
+        "3.14159",
+        "1.7976931348623157e308",
+        "2.2250738585072014e-308",
+        "4.9e-324",
+        "123456789012345678901234567890.5",
+        "0.30000000000000004",
+        "9007199254740993.0",
+        "9007199254740992.9999",
+        "1e22",
+        "1e23",
+        "8.5e-22",
+        "0.000001",
+        "123e-30",
+        "100000000000000000000000",
+        "2.22507385850720113605740979670913197593481954635164564e-308",
+        "0.5000000000000000000000000000000000000000000000000001",
     };
     for (size_t i = 0; i < ARRAY_COUNT(sources); i++)
         if (parse(sources[i]).f != strtod(sources[i], NULL)) test_fail(__FILE__, __LINE__, "%s", sources[i]);
@@ -119,11 +134,14 @@ TEST(floats_round_trip_with_the_fewest_digits)
     for (int i = 0; i < 40000; i++) {
         state = state * 6364136223846793005u + 1442695040888963407u;
         uint64_t bits = state ^ state >> 29;
-        double value = i % 3 == 0 ? (double)(bits % 10000000) / 1000.0 : i % 3 == 1 ? ldexp(1.0, (int)(bits % 2000) - 1000) : 0;
+        double value = i % 3 == 0   ? (double)(bits % 10000000) / 1000.0
+                       : i % 3 == 1 ? ldexp(1.0, (int)(bits % 2000) - 1000)
+                                    : 0;
         if (i % 3 == 2) memcpy(&value, &bits, sizeof value);
         if (!isfinite(value)) continue;
         const char *text = format(value);
-        if (strtod(text, NULL) != value || !is_shortest(value)) test_fail(__FILE__, __LINE__, "%.17g was formatted as %s", value, text);
+        if (strtod(text, NULL) != value || !is_shortest(value))
+            test_fail(__FILE__, __LINE__, "%.17g was formatted as %s", value, text);
     }
 }
 
@@ -159,7 +177,8 @@ TEST(nearest_of_the_shortest_representations_is_chosen)
         double value = ldexp((double)(bits >> 11), (int)(state % 96) - 90);
         char expected[40];
         format_by_search(value, expected);
-        if (digits_of(format(value)) != digits_of(expected)) test_fail(__FILE__, __LINE__, "%s was formatted as %s", expected, format(value));
+        if (digits_of(format(value)) != digits_of(expected))
+            test_fail(__FILE__, __LINE__, "%s was formatted as %s", expected, format(value));
     }
 }
 
@@ -171,9 +190,13 @@ TEST(parsing_random_decimals_matches_strtod)
         state = state * 6364136223846793005u + 1442695040888963407u;
         uint64_t digits = (state ^ state >> 29) >> (i % 62);
         unsigned where = (unsigned)(state >> 58), whole = (unsigned)(state >> 20) % 1000;
-        if (i % 3 == 0) snprintf(text, sizeof text, "%s%llue%d", i % 2 ? "-" : "", (unsigned long long)digits, (int)where - 32);
-        else if (i % 3 == 1) snprintf(text, sizeof text, "%s%u.%0*llu", i % 2 ? "-" : "", whole, (int)where % 20, (unsigned long long)digits);
-        else snprintf(text, sizeof text, "%.*g", (int)where % 18 + 1, ldexp((double)digits, -(int)whole % 200));
+        if (i % 3 == 0)
+            snprintf(text, sizeof text, "%s%llue%d", i % 2 ? "-" : "", (unsigned long long)digits, (int)where - 32);
+        else if (i % 3 == 1)
+            snprintf(text, sizeof text, "%s%u.%0*llu", i % 2 ? "-" : "", whole, (int)where % 20,
+                     (unsigned long long)digits);
+        else
+            snprintf(text, sizeof text, "%.*g", (int)where % 18 + 1, ldexp((double)digits, -(int)whole % 200));
         double expected = strtod(text, NULL);
         struct number found = parse(text);
         double got = found.kind == NUMBER_INT ? (double)found.i : found.f;
@@ -183,25 +206,47 @@ TEST(parsing_random_decimals_matches_strtod)
 
 TEST(number_is_shortest_agrees_with_the_formatter)
 {
-    static const struct { const char *text; bool is_shortest; } cases[] = {
-        { "0", true }, { "-0", false }, { "-7", true }, { "123456789012345", true }, { "1234567890123456", false }, { "0.0", true }, { "-0.0", true },
-        { "0.00", false }, { "1.50", false }, { "1.5", true }, { "-1.0", true }, { "0.00001", true }, { "0.000001", false }, { "0.0000123", true },
-        { "1e5", false }, { "1.5e3", false }, { "100.0", true }, { "1234567.12345678", true }, { "0.12345678901234", true }, { "10", true },
+    static const struct {
+        const char *text;
+        bool is_shortest;
+    } cases[] = {
+        {"0", true},
+        {"-0", false},
+        {"-7", true},
+        {"123456789012345", true},
+        {"1234567890123456", false},
+        {"0.0", true},
+        {"-0.0", true},
+        {"0.00", false},
+        {"1.50", false},
+        {"1.5", true},
+        {"-1.0", true},
+        {"0.00001", true},
+        {"0.000001", false},
+        {"0.0000123", true},
+        {"1e5", false},
+        {"1.5e3", false},
+        {"100.0", true},
+        {"1234567.12345678", true},
+        {"0.12345678901234", true},
+        {"10", true},
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         char text[NUMBER_TEXT_BYTES];
         struct number number = parse(cases[i].text);
         CHECK_INT(number_is_shortest(text_of(cases[i].text)), cases[i].is_shortest);
-        if (number.kind == NUMBER_INT) number_format_i64(number.i, text);
-        else number_format_f64(number.f, text);
+        if (number.kind == NUMBER_INT)
+            number_format_i64(number.i, text);
+        else
+            number_format_f64(number.f, text);
         if (cases[i].is_shortest) CHECK_STR(text, cases[i].text);
     }
     uint64_t state = 3;
     for (int i = 0; i < 100000; i++) {
         char text[40], written[NUMBER_TEXT_BYTES];
         state = state * 6364136223846793005u + 1442695040888963407u;
-        snprintf(text, sizeof text, "%s%llu.%0*llu", i % 2 ? "-" : "", (unsigned long long)(state >> 40) >> i % 24, i % 9 + 1,
-                 (unsigned long long)(state >> 33) % 100000 >> i % 17);
+        snprintf(text, sizeof text, "%s%llu.%0*llu", i % 2 ? "-" : "", (unsigned long long)(state >> 40) >> i % 24,
+                 i % 9 + 1, (unsigned long long)(state >> 33) % 100000 >> i % 17);
         if (!number_is_shortest(text_of(text))) continue;
         number_format_f64(parse(text).f, written);
         if (strcmp(text, written) != 0) test_fail(__FILE__, __LINE__, "%s was formatted as %s", text, written);
@@ -223,8 +268,13 @@ TEST(ints_of_all_lengths_round_trip)
 
 TEST(the_length_of_a_number_follows_the_grammar)
 {
-    static const struct { const char *text; size_t length; } cases[] = {
-        { "0", 1 }, { "01", 1 }, { "-1.5e+3,", 7 }, { "1.", 0 }, { "-", 0 }, { "1e", 0 }, { ".5", 0 }, { "12x", 2 }, { "", 0 }, { "1E5", 3 },
+    static const struct {
+        const char *text;
+        size_t length;
+    } cases[] = {
+        {"0", 1},  {"01", 1}, {"-1.5e+3,", 7}, {"1.", 0}, {"-", 0},
+        {"1e", 0}, {".5", 0}, {"12x", 2},      {"", 0},   {"1E5", 3},
     };
-    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) CHECK_INT(number_length(cases[i].text, cases[i].text + strlen(cases[i].text)), cases[i].length);
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++)
+        CHECK_INT(number_length(cases[i].text, cases[i].text + strlen(cases[i].text)), cases[i].length);
 }

@@ -41,11 +41,50 @@ TEST(event_must_be_exactly_one_json_object)
 TEST(syntax_errors_are_detected_at_any_depth)
 {
     static const char *const bad[] = {
-        "{", "{\"a\"", "{\"a\":", "{\"a\":1", "{\"a\":1,", "{\"a\":1,}", "{,}", "{\"a\" 1}", "{\"a\":}", "{a:1}", "{'a':1}", "{\"a\":1 \"b\":2}",
-        "{\"a\":tru}", "{\"a\":True}", "{\"a\":nul}", "{\"a\":nullx}", "{\"a\":01}", "{\"a\":-}", "{\"a\":+1}", "{\"a\":.5}", "{\"a\":1.}",
-        "{\"a\":1e}", "{\"a\":1e+}", "{\"a\":0x1}", "{\"a\":NaN}", "{\"a\":1_0}", "{\"a\":\"\\x\"}", "{\"a\":\"\\u12g4\"}", "{\"a\":\"\\u12\"}",
-        "{\"a\":\"\t\"}", "{\"a\":\"\n\"}", "{\"a\":\"abc}", "{\"a\":\"abc\\\"}", "{\"a\":[1,]}", "{\"a\":[,1]}", "{\"a\":[1 2]}", "{\"a\":[1}}",
-        "{\"a\":{\"b\":1]}", "{\"a\":[}]}", "{\"a\":{1:2}}", "{\"a\":{\"b\"}}", "{\"a\":[1]]}", "{\"a\":/**/1}", "{\"a\":1}//x",
+        "{",
+        "{\"a\"",
+        "{\"a\":",
+        "{\"a\":1",
+        "{\"a\":1,",
+        "{\"a\":1,}",
+        "{,}",
+        "{\"a\" 1}",
+        "{\"a\":}",
+        "{a:1}",
+        "{'a':1}",
+        "{\"a\":1 \"b\":2}",
+        "{\"a\":tru}",
+        "{\"a\":True}",
+        "{\"a\":nul}",
+        "{\"a\":nullx}",
+        "{\"a\":01}",
+        "{\"a\":-}",
+        "{\"a\":+1}",
+        "{\"a\":.5}",
+        "{\"a\":1.}",
+        "{\"a\":1e}",
+        "{\"a\":1e+}",
+        "{\"a\":0x1}",
+        "{\"a\":NaN}",
+        "{\"a\":1_0}",
+        "{\"a\":\"\\x\"}",
+        "{\"a\":\"\\u12g4\"}",
+        "{\"a\":\"\\u12\"}",
+        "{\"a\":\"\t\"}",
+        "{\"a\":\"\n\"}",
+        "{\"a\":\"abc}",
+        "{\"a\":\"abc\\\"}",
+        "{\"a\":[1,]}",
+        "{\"a\":[,1]}",
+        "{\"a\":[1 2]}",
+        "{\"a\":[1}}",
+        "{\"a\":{\"b\":1]}",
+        "{\"a\":[}]}",
+        "{\"a\":{1:2}}",
+        "{\"a\":{\"b\"}}",
+        "{\"a\":[1]]}",
+        "{\"a\":/**/1}",
+        "{\"a\":1}//x",
     };
     for (size_t i = 0; i < ARRAY_COUNT(bad); i++) {
         if (status_of(text_of(bad[i])) != SCAN_MALFORMED) test_fail(__FILE__, __LINE__, "not rejected: %s", bad[i]);
@@ -94,7 +133,7 @@ TEST(depth_is_limited_exactly)
 
 static enum scan_status scan_with_field_count(uint32_t count)
 {
-    struct text_builder json = { 0 };
+    struct text_builder json = {0};
     text_append_char(&json, '{');
     for (uint32_t i = 0; i < count; i++) text_append_format(&json, "%s\"f%u\":1", i == 0 ? "" : ",", i);
     text_append_char(&json, '}');
@@ -136,7 +175,7 @@ static struct found find(const char *json, const char *const *names, uint32_t co
 
 TEST(requested_top_level_fields_are_returned_as_slices)
 {
-    static const char *const names[] = { "temp", "t", "o", "missing", "", "s" };
+    static const char *const names[] = {"temp", "t", "o", "missing", "", "s"};
     struct found f = find("{\"temp\": -1.50e3 ,\"o\":{\"t\":1, \"x\":[2]},\"s\":\"a,}b\",\"\":true}", names, 6);
     CHECK_INT(f.status, SCAN_OK);
     CHECK_INT(f.values[0].kind, SCAN_NUMBER);
@@ -152,7 +191,7 @@ TEST(requested_top_level_fields_are_returned_as_slices)
 
 TEST(last_duplicate_field_wins_and_keys_are_unescaped)
 {
-    static const char *const names[] = { "a", "t\xc3\xa9" };
+    static const char *const names[] = {"a", "t\xc3\xa9"};
     struct found f = find("{\"a\":1,\"\\u0061\":\"\\n\",\"t\\u00e9\":null}", names, 2);
     CHECK_INT(f.status, SCAN_OK);
     CHECK_INT(f.values[0].kind, SCAN_ESCAPED);
@@ -163,10 +202,15 @@ TEST(last_duplicate_field_wins_and_keys_are_unescaped)
 TEST(type_comes_from_event_type_and_falls_back_to_type)
 {
     static const char *const cases[][2] = {
-        { "{\"event_type\":\"A\",\"type\":\"B\"}", "A" }, { "{\"type\":\"B\"}", "B" }, { "{\"event_type\":42,\"type\":\"B\"}", "B" },
-        { "{\"event_type\":\"\",\"type\":\"B\"}", "B" },  { "{\"event_type\":\"A\",\"event_type\":\"C\"}", "C" },
-        { "{\"event_type\":\"A\",\"event_type\":null}", "" }, { "{\"type\":\"\"}", "" }, { "{\"a\":{\"type\":\"B\"}}", "" },
-        { "{\"event\\u005ftype\":\"A\"}", "A" },
+        {"{\"event_type\":\"A\",\"type\":\"B\"}", "A"},
+        {"{\"type\":\"B\"}", "B"},
+        {"{\"event_type\":42,\"type\":\"B\"}", "B"},
+        {"{\"event_type\":\"\",\"type\":\"B\"}", "B"},
+        {"{\"event_type\":\"A\",\"event_type\":\"C\"}", "C"},
+        {"{\"event_type\":\"A\",\"event_type\":null}", ""},
+        {"{\"type\":\"\"}", ""},
+        {"{\"a\":{\"type\":\"B\"}}", ""},
+        {"{\"event\\u005ftype\":\"A\"}", "A"},
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         struct found f = find(cases[i][0], NULL, 0);
@@ -177,7 +221,7 @@ TEST(type_comes_from_event_type_and_falls_back_to_type)
 
 TEST(envelope_has_only_type_data_and_optional_timestamp)
 {
-    static const char *const names[] = { "a", "timestamp", "data", "type" };
+    static const char *const names[] = {"a", "timestamp", "data", "type"};
     struct found f = find("{\"event_type\":\"E\",\"data\":{\"a\":1,\"type\":2},\"timestamp\":7}", names, 4);
     CHECK(f.status == SCAN_OK && f.event.is_envelope);
     CHECK_TEXT(f.event.body, "{\"a\":1,\"type\":2}");
@@ -238,7 +282,7 @@ TEST(escapes_are_resolved_and_lone_surrogates_replaced)
     struct text escaped = TEXT("\\\"\\\\\\/\\b\\f\\n\\r\\t\\u00e9\\u2615\\ud83d\\ude00\\ud800x\\udc00");
     size_t length = scan_unescape(escaped, out);
     CHECK_TEXT(text_slice(out, length), "\"\\/\b\f\n\r\t\xc3\xa9\xe2\x98\x95\xf0\x9f\x98\x80\xef\xbf\xbdx\xef\xbf\xbd");
-    struct scan_value key = { .kind = SCAN_ESCAPED, .text = TEXT("a\\u00e9") };
+    struct scan_value key = {.kind = SCAN_ESCAPED, .text = TEXT("a\\u00e9")};
     CHECK(scan_text_equal(&key, TEXT("a\xc3\xa9")));
     CHECK(!scan_text_equal(&key, TEXT("a\xc3")));
     CHECK(!scan_text_equal(&key, TEXT("a\xc3\xa9x")));
@@ -253,7 +297,8 @@ TEST(compacting_removes_whitespace_only_outside_strings)
 
 TEST(truncated_events_are_rejected_without_overread)
 {
-    const char *json = "{\"a\":[1.5e3,true,null,{\"b\":\"x\\u00e9\\n\xc3\xa9\"}],\"c\":-0.25,\"dddddddddddddddd\":\"eeeeeeeeeeeeeeeeeeeee\"}";
+    const char *json = "{\"a\":[1.5e3,true,null,{\"b\":\"x\\u00e9\\n\xc3\xa9\"}],\"c\":-0.25,\"dddddddddddddddd\":"
+                       "\"eeeeeeeeeeeeeeeeeeeee\"}";
     for (size_t length = 0; length < strlen(json); length++)
         if (status_of(text_slice(json, length)) == SCAN_OK) test_fail(__FILE__, __LINE__, "accepted %zu bytes", length);
     CHECK_INT(status_of(text_of(json)), SCAN_OK);

@@ -21,28 +21,103 @@ static int parse(const char *source)
 
 TEST(every_value_type_is_accepted)
 {
-    static const char *const good[] = { "null", "true", "false", "0", "-0", "12", "-1.5e+3", "1E9", "0.25", "\"\"", "[]", "{}", " [ ] ",
-        "\r\n\t{ }", "[[],{}]", "{\"a\":{\"b\":[1,2,{\"c\":null}]}}", "{\"\":1}", "\"\\\"\\\\\\/\\b\\f\\n\\r\\t\\u00e9\"",
-        "\"\\ud83d\\ude00\"", "\"\xf0\x9f\x98\x80 \x7f\"", "{\"a\":1,\"A\":2}", "[1,1]", "1e308", "1e-999" };
+    static const char *const good[] = {"null",
+                                       "true",
+                                       "false",
+                                       "0",
+                                       "-0",
+                                       "12",
+                                       "-1.5e+3",
+                                       "1E9",
+                                       "0.25",
+                                       "\"\"",
+                                       "[]",
+                                       "{}",
+                                       " [ ] ",
+                                       "\r\n\t{ }",
+                                       "[[],{}]",
+                                       "{\"a\":{\"b\":[1,2,{\"c\":null}]}}",
+                                       "{\"\":1}",
+                                       "\"\\\"\\\\\\/\\b\\f\\n\\r\\t\\u00e9\"",
+                                       "\"\\ud83d\\ude00\"",
+                                       "\"\xf0\x9f\x98\x80 \x7f\"",
+                                       "{\"a\":1,\"A\":2}",
+                                       "[1,1]",
+                                       "1e308",
+                                       "1e-999"};
     for (size_t i = 0; i < ARRAY_COUNT(good); i++)
         if (parse(good[i]) != 0) test_fail(__FILE__, __LINE__, "rejected: %s", good[i]);
 }
 
 TEST(invalid_syntax_is_rejected)
 {
-    static const char *const bad[] = { "", " ", "nul", "True", "tru", "nullx", "+1", "01", "-01", "-", "1.", ".5", "1e", "1e+", "0x1", "NaN",
-        "Infinity", "'a'", "\"a", "\"\\", "\"\\x\"", "\"\\u12\"", "\"\\u12g4\"", "\"\n\"", "\"\t\"", "[", "[1", "[1,", "[1,]", "[,1]",
-        "[1 2]", "{", "{\"a\"", "{\"a\":", "{\"a\":1", "{\"a\":1,", "{\"a\":1,}", "{a:1}", "{1:1}", "{\"a\" 1}", "{,}", "[}", "{]",
-        "[1}", "{\"a\":1]", "1 2", "{} {}", "[] x", "// c\n1", "/**/1", "\v1", "\xef\xbb\xbf""1", "\xa0""1", "1e999", "-1e309" };
+    static const char *const bad[] = {"",
+                                      " ",
+                                      "nul",
+                                      "True",
+                                      "tru",
+                                      "nullx",
+                                      "+1",
+                                      "01",
+                                      "-01",
+                                      "-",
+                                      "1.",
+                                      ".5",
+                                      "1e",
+                                      "1e+",
+                                      "0x1",
+                                      "NaN",
+                                      "Infinity",
+                                      "'a'",
+                                      "\"a",
+                                      "\"\\",
+                                      "\"\\x\"",
+                                      "\"\\u12\"",
+                                      "\"\\u12g4\"",
+                                      "\"\n\"",
+                                      "\"\t\"",
+                                      "[",
+                                      "[1",
+                                      "[1,",
+                                      "[1,]",
+                                      "[,1]",
+                                      "[1 2]",
+                                      "{",
+                                      "{\"a\"",
+                                      "{\"a\":",
+                                      "{\"a\":1",
+                                      "{\"a\":1,",
+                                      "{\"a\":1,}",
+                                      "{a:1}",
+                                      "{1:1}",
+                                      "{\"a\" 1}",
+                                      "{,}",
+                                      "[}",
+                                      "{]",
+                                      "[1}",
+                                      "{\"a\":1]",
+                                      "1 2",
+                                      "{} {}",
+                                      "[] x",
+                                      "// c\n1",
+                                      "/**/1",
+                                      "\v1",
+                                      "\xef\xbb\xbf"
+                                      "1",
+                                      "\xa0"
+                                      "1",
+                                      "1e999",
+                                      "-1e309"};
     for (size_t i = 0; i < ARRAY_COUNT(bad); i++)
         if (parse(bad[i]) != ERR_PARSE) test_fail(__FILE__, __LINE__, "not rejected: %s", bad[i]);
 }
 
 TEST(invalid_utf8_lone_surrogates_and_nul_are_rejected)
 {
-    static const char *const bad[] = { "\"\x80\"", "\"\xc0\x80\"", "\"\xe0\x80\x80\"", "\"\xed\xa0\x80\"", "\"\xf5\x80\x80\x80\"", "\"\xc3\"",
-        "\"\xf0\x9f\x98\"", "\"\\ud800\"", "\"\\ud800x\"", "\"\\ud800\\u0041\"", "\"\\udc00\"", "\"\\u0000\"", "{\"\\u0000\":1}",
-        "{\"\xff\":1}" };
+    static const char *const bad[] = {
+        "\"\x80\"",    "\"\xc0\x80\"",     "\"\xe0\x80\x80\"", "\"\xed\xa0\x80\"", "\"\xf5\x80\x80\x80\"",
+        "\"\xc3\"",    "\"\xf0\x9f\x98\"", "\"\\ud800\"",      "\"\\ud800x\"",     "\"\\ud800\\u0041\"",
+        "\"\\udc00\"", "\"\\u0000\"",      "{\"\\u0000\":1}",  "{\"\xff\":1}"};
     for (size_t i = 0; i < ARRAY_COUNT(bad); i++)
         if (parse(bad[i]) != ERR_PARSE) test_fail(__FILE__, __LINE__, "not rejected: %s", bad[i]);
     CHECK_INT(parse_text(text_slice("1\0", 2), NULL), ERR_PARSE);
@@ -80,7 +155,7 @@ TEST(duplicate_key_is_reported_at_its_second_occurrence)
 
 static struct text_builder nested(unsigned depth)
 {
-    struct text_builder source = { 0 };
+    struct text_builder source = {0};
     for (unsigned i = 0; i < depth; i++) text_append_cstr(&source, i % 2 == 0 ? "[" : "{\"a\":");
     text_append_cstr(&source, "1");
     for (unsigned i = depth; i-- > 0;) text_append_cstr(&source, i % 2 == 0 ? "]" : "}");
@@ -95,7 +170,7 @@ TEST(parser_enforces_the_depth_limit)
         text_builder_free(&source);
         CHECK_INT(rc, i <= 0 ? 0 : ERR_TOO_DEEP);
     }
-    struct text_builder source = { 0 };
+    struct text_builder source = {0};
     for (unsigned i = 0; i < 1000000; i++) text_append_char(&source, '[');
     int rc = parse_text(text_builder_view(&source), NULL);
     text_builder_free(&source);
@@ -107,7 +182,7 @@ TEST(parser_enforces_the_node_limit)
     struct json *root;
     struct json_error why;
     for (uint32_t elements = 8; elements <= 10; elements++) {
-        struct text_builder source = { 0 };
+        struct text_builder source = {0};
         text_append_cstr(&source, "[1");
         for (uint32_t i = 1; i < elements; i++) text_append_cstr(&source, ",1");
         text_append_cstr(&source, "]");
@@ -121,7 +196,7 @@ TEST(parser_enforces_the_node_limit)
 
 TEST(parser_limits_the_length_of_numbers)
 {
-    char digits[66] = { 0 };
+    char digits[66] = {0};
     memset(digits, '1', 63);
     CHECK_INT(parse(digits), 0);
     digits[63] = '1';
@@ -130,10 +205,11 @@ TEST(parser_limits_the_length_of_numbers)
 
 TEST(numbers_keep_their_original_notation_when_rewritten)
 {
-    const char *source = "{\"7.5\\\"8\":[7.0,-0,1e2,2.50],\"a\":{\"b\":9007199254740993,\"c\":12,\"d\":-3.25},\"e\":\"1.0\",\"f\":100000000000000000000}";
+    const char *source = "{\"7.5\\\"8\":[7.0,-0,1e2,2.50],\"a\":{\"b\":9007199254740993,\"c\":12,\"d\":-3.25},\"e\":"
+                         "\"1.0\",\"f\":100000000000000000000}";
     struct json *root = NULL;
     struct json_error why;
-    struct text_builder out = { 0 };
+    struct text_builder out = {0};
     struct json_writer w = json_writer_of(&out);
     CHECK_INT(json_parse(&root, text_of(source), &why), 0);
     json_put_value(&w, root);
@@ -144,7 +220,7 @@ TEST(numbers_keep_their_original_notation_when_rewritten)
 
 TEST(duplicate_key_is_detected_in_a_large_object)
 {
-    struct text_builder source = { 0 };
+    struct text_builder source = {0};
     text_append_cstr(&source, "{");
     for (unsigned i = 0; i < 99990; i++) text_append_format(&source, "\"key%u\":%u,", i * 7919 % 99991, i);
     size_t length = source.length;

@@ -48,11 +48,15 @@ TEST(accessors_handle_missing_values)
 
 TEST(unsigned_integers_from_2_pow_53_must_be_strings)
 {
-    struct json *root = parsed("[0,9007199254740991,9007199254740992,-1,1.5,1e3,\"18446744073709551615\",\"18446744073709551616\",\"x\",\"\","
-                               "\"-1\",true,null]");
-    static const struct { int rc; uint64_t value; } expected[] = { { 0, 0 }, { 0, 9007199254740991 }, { ERR_TOO_BIG, 0 }, { ERR_TOO_BIG, 0 },
-        { ERR_TOO_BIG, 0 }, { 0, 1000 }, { 0, UINT64_MAX }, { ERR_TOO_BIG, 0 }, { ERR_TYPE, 0 }, { ERR_TYPE, 0 }, { ERR_TYPE, 0 },
-        { ERR_TYPE, 0 }, { ERR_TYPE, 0 } };
+    struct json *root = parsed(
+        "[0,9007199254740991,9007199254740992,-1,1.5,1e3,\"18446744073709551615\",\"18446744073709551616\",\"x\",\"\","
+        "\"-1\",true,null]");
+    static const struct {
+        int rc;
+        uint64_t value;
+    } expected[] = {{0, 0},        {0, 9007199254740991}, {ERR_TOO_BIG, 0}, {ERR_TOO_BIG, 0}, {ERR_TOO_BIG, 0},
+                    {0, 1000},     {0, UINT64_MAX},       {ERR_TOO_BIG, 0}, {ERR_TYPE, 0},    {ERR_TYPE, 0},
+                    {ERR_TYPE, 0}, {ERR_TYPE, 0},         {ERR_TYPE, 0}};
     size_t i = 0;
     for (const struct json *at = json_first(root); at != NULL; at = json_next(at), i++) {
         uint64_t value = 0;
@@ -65,9 +69,10 @@ TEST(unsigned_integers_from_2_pow_53_must_be_strings)
 
 TEST(integers_may_be_negative)
 {
-    struct json *root = parsed("[-9007199254740991,-9007199254740992,\"-9223372036854775808\",\"9223372036854775807\",\"9223372036854775808\"]");
-    static const int rcs[] = { 0, ERR_TOO_BIG, 0, 0, ERR_TOO_BIG };
-    static const int64_t values[] = { -9007199254740991, 0, INT64_MIN, INT64_MAX, 0 };
+    struct json *root = parsed("[-9007199254740991,-9007199254740992,\"-9223372036854775808\",\"9223372036854775807\","
+                               "\"9223372036854775808\"]");
+    static const int rcs[] = {0, ERR_TOO_BIG, 0, 0, ERR_TOO_BIG};
+    static const int64_t values[] = {-9007199254740991, 0, INT64_MIN, INT64_MAX, 0};
     size_t i = 0;
     for (const struct json *at = json_first(root); at != NULL; at = json_next(at), i++) {
         int64_t value = 0;
@@ -104,9 +109,13 @@ TEST(equality_ignores_field_order_but_not_element_order)
 {
     struct json *a = parsed("{\"x\":[1,{\"p\":1,\"q\":2}],\"y\":\"t\",\"z\":null}");
     struct json *b = parsed("{\"z\":null,\"y\":\"t\",\"x\":[1.0,{\"q\":2,\"p\":1}]}");
-    static const char *const others[] = { "{\"z\":null,\"y\":\"t\",\"x\":[{\"q\":2,\"p\":1},1]}", "{\"z\":null,\"y\":\"t\"}",
-        "{\"z\":0,\"y\":\"t\",\"x\":[1,{\"p\":1,\"q\":2}]}", "{\"z\":null,\"Y\":\"t\",\"x\":[1,{\"p\":1,\"q\":2}]}",
-        "{\"z\":null,\"y\":\"t\",\"x\":[1,{\"p\":1,\"q\":2},3]}", "[]", "true" };
+    static const char *const others[] = {"{\"z\":null,\"y\":\"t\",\"x\":[{\"q\":2,\"p\":1},1]}",
+                                         "{\"z\":null,\"y\":\"t\"}",
+                                         "{\"z\":0,\"y\":\"t\",\"x\":[1,{\"p\":1,\"q\":2}]}",
+                                         "{\"z\":null,\"Y\":\"t\",\"x\":[1,{\"p\":1,\"q\":2}]}",
+                                         "{\"z\":null,\"y\":\"t\",\"x\":[1,{\"p\":1,\"q\":2},3]}",
+                                         "[]",
+                                         "true"};
     CHECK(json_equal(a, b));
     for (size_t i = 0; i < ARRAY_COUNT(others); i++) {
         struct json *other = parsed(others[i]);

@@ -7,7 +7,7 @@
 
 TEST(writer_separates_fields_and_elements_with_commas)
 {
-    struct text_builder out = { 0 };
+    struct text_builder out = {0};
     struct json_writer w = json_writer_of(&out);
     json_begin_object(&w);
     json_field_u64(&w, "a", 1);
@@ -25,8 +25,9 @@ TEST(writer_separates_fields_and_elements_with_commas)
     json_field_bool(&w, "no", false);
     json_field_time(&w, "at", UINT64_C(1772359203123));
     json_end_object(&w);
-    CHECK_STR(text_builder_cstr(&out), "{\"a\":1,\"list\":[null,{},true],\"none\":null,\"raw\":[1],\"missing\":null,\"null\":null,\"no\":false,"
-                                       "\"at\":\"2026-03-01T10:00:03.123Z\"}");
+    CHECK_STR(text_builder_cstr(&out),
+              "{\"a\":1,\"list\":[null,{},true],\"none\":null,\"raw\":[1],\"missing\":null,\"null\":null,\"no\":false,"
+              "\"at\":\"2026-03-01T10:00:03.123Z\"}");
     text_builder_free(&out);
 }
 
@@ -34,7 +35,7 @@ TEST(writer_separates_fields_and_elements_with_commas)
  * the string has no special character. */
 static void check_text(size_t length, size_t position, const char *special, const char *escaped)
 {
-    struct text_builder source = { 0 }, expected = { 0 }, out = { 0 };
+    struct text_builder source = {0}, expected = {0}, out = {0};
     struct json_writer w = json_writer_of(&out);
     text_append_char(&expected, '"');
     for (size_t i = 0; i < length; i++) {
@@ -51,16 +52,18 @@ static void check_text(size_t length, size_t position, const char *special, cons
 
 TEST(special_characters_are_handled_at_every_offset)
 {
-    static const char *const specials[][2] = { { "\"", "\\\"" }, { "\\", "\\\\" }, { "\n", "\\n" }, { "\x01", "\\u0001" },
-                                               { "\xff", "\xef\xbf\xbd" }, { "\xc3\xa9", "\xc3\xa9" }, { "\x7f", "\x7f" } };
+    static const char *const specials[][2] = {{"\"", "\\\""},      {"\\", "\\\\"},           {"\n", "\\n"},
+                                              {"\x01", "\\u0001"}, {"\xff", "\xef\xbf\xbd"}, {"\xc3\xa9", "\xc3\xa9"},
+                                              {"\x7f", "\x7f"}};
     for (size_t length = 0; length <= 33; length++)
         for (size_t position = 0; position <= length; position++)
-            for (size_t i = 0; i < ARRAY_COUNT(specials); i++) check_text(length, position, specials[i][0], specials[i][1]);
+            for (size_t i = 0; i < ARRAY_COUNT(specials); i++)
+                check_text(length, position, specials[i][0], specials[i][1]);
 }
 
 static void check_number(double value, const char *expected)
 {
-    struct text_builder out = { 0 };
+    struct text_builder out = {0};
     struct json_writer w = json_writer_of(&out);
     json_put_f64(&w, value);
     CHECK_STR(text_builder_cstr(&out), expected);
@@ -120,7 +123,7 @@ TEST(fractions_match_the_shortest_printf_g_format)
 
 TEST(integers_from_2_pow_53_are_written_as_strings)
 {
-    struct text_builder out = { 0 };
+    struct text_builder out = {0};
     struct json_writer w = json_writer_of(&out);
     json_begin_array(&w);
     json_put_u64(&w, 9007199254740991);
@@ -132,10 +135,11 @@ TEST(integers_from_2_pow_53_are_written_as_strings)
 
 TEST(strings_are_escaped_and_invalid_utf8_is_replaced)
 {
-    struct text_builder out = { 0 };
+    struct text_builder out = {0};
     struct json_writer w = json_writer_of(&out);
     json_put_text(&w, text_slice("a\"\\/\b\f\n\r\t\x01\0\x7f\xc3\xa9\xf0\x9f\x98\x80\xff\xc3(", 21));
-    CHECK_STR(text_builder_cstr(&out), "\"a\\\"\\\\/\\b\\f\\n\\r\\t\\u0001\\u0000\x7f\xc3\xa9\xf0\x9f\x98\x80\xef\xbf\xbd\xef\xbf\xbd(\"");
+    CHECK_STR(text_builder_cstr(&out),
+              "\"a\\\"\\\\/\\b\\f\\n\\r\\t\\u0001\\u0000\x7f\xc3\xa9\xf0\x9f\x98\x80\xef\xbf\xbd\xef\xbf\xbd(\"");
     text_builder_clear(&out);
     w = json_writer_of(&out);
     json_put_text(&w, text_slice("\xf0\x9f", 2));
@@ -151,7 +155,7 @@ TEST(document_round_trips)
 {
     static const char source[] = "{\"b\":[1,-2.5,\"x\\ny\",true,false,null,{},[]],\"a\":{\"\\\"k\":1e+300}}";
     struct json *root, *reparsed;
-    struct text_builder out = { 0 };
+    struct text_builder out = {0};
     struct json_writer w = json_writer_of(&out);
     CHECK_INT(json_parse(&root, text_of(source), NULL), 0);
     json_put_value(&w, root);

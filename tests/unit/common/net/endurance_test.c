@@ -99,18 +99,25 @@ static void exercise_connections(struct fixture *f, struct clients *clients)
 
 static void check_no_timeouts(const struct net_loop_options *loop_options, struct http_server_options server_options)
 {
-    static const struct connection_events keepalive_events = { .on_open = on_keepalive_open, .on_data = on_keepalive_data, .on_closed = on_keepalive_closed };
+    static const struct connection_events keepalive_events = {
+        .on_open = on_keepalive_open, .on_data = on_keepalive_data, .on_closed = on_keepalive_closed};
     struct fixture f;
-    struct clients clients = { 0 };
-    struct websocket_handler handler = { .self = &clients, .on_open = on_open, .on_message = on_message, .on_close = on_close };
+    struct clients clients = {0};
+    struct websocket_handler handler = {
+        .self = &clients, .on_open = on_open, .on_message = on_message, .on_close = on_close};
     char url[FIXTURE_TEXT_BYTES];
     fixture_open_with(&f, loop_options, server_options);
     snprintf(url, sizeof url, "ws%s/ws", f.base + 4);
     CHECK_INT(websocket_connect(&clients.socket, f.loop, url, NULL, 0, TEST_TIMEOUT_MS / 2, &handler), 0);
     CHECK(fixture_wait(&f, &clients.is_open));
     snprintf(url, sizeof url, "%s/stream", f.base);
-    struct http_client_request *stream = http_client_start(f.loop, &(struct http_call){
-        .method = HTTP_GET, .url = url, .timeout_ms = TEST_TIMEOUT_MS / 2, .on_chunk = on_chunk, .on_done = on_stream_done, .arg = &clients });
+    struct http_client_request *stream =
+        http_client_start(f.loop, &(struct http_call){.method = HTTP_GET,
+                                                      .url = url,
+                                                      .timeout_ms = TEST_TIMEOUT_MS / 2,
+                                                      .on_chunk = on_chunk,
+                                                      .on_done = on_stream_done,
+                                                      .arg = &clients});
     CHECK(fixture_wait(&f, &f.has_pending));
     clients.keepalive = connection_new(f.loop, &keepalive_events, &clients);
     connection_dial(clients.keepalive, "127.0.0.1", http_server_port(f.server), server_options.tls_cert_file != NULL);
@@ -131,13 +138,13 @@ static void check_no_timeouts(const struct net_loop_options *loop_options, struc
 
 TEST(active_connections_never_time_out)
 {
-    check_no_timeouts(NULL, (struct http_server_options){ 0 });
+    check_no_timeouts(NULL, (struct http_server_options){0});
 }
 
 TEST(active_tls_connections_never_time_out)
 {
     struct identity identity;
     identity_make(&identity);
-    check_no_timeouts(&(struct net_loop_options){ .tls_ca_file = identity.cert }, identity_server_options(&identity));
+    check_no_timeouts(&(struct net_loop_options){.tls_ca_file = identity.cert}, identity_server_options(&identity));
     identity_free(&identity);
 }

@@ -10,7 +10,7 @@ static void respond_with(struct http_request *request, unsigned status, struct t
     struct text value;
     char echo[FIXTURE_TEXT_BYTES] = "";
     if (http_request_header(request, "x-custom", &value)) snprintf(echo, sizeof echo, "%.*s", TEXT_ARGS(value));
-    struct http_header header = { "x-echo", echo };
+    struct http_header header = {"x-echo", echo};
     http_respond(request, status, &header, 1, "text/plain", body);
 }
 
@@ -29,8 +29,10 @@ static void on_request(void *self, struct http_request *request)
     snprintf(f->last_path, sizeof f->last_path, "%.*s", TEXT_ARGS(http_request_path(request)));
     if (http_request_is_upgrade(request)) {
         struct text key;
-        if (http_request_header(request, "x-api-key", &key) && text_is(key, "wrong")) respond_with(request, 401, TEXT("no"));
-        else f->socket = http_upgrade(request, &f->socket_handler);
+        if (http_request_header(request, "x-api-key", &key) && text_is(key, "wrong"))
+            respond_with(request, 401, TEXT("no"));
+        else
+            f->socket = http_upgrade(request, &f->socket_handler);
     } else if (strcmp(f->last_path, "/hold") == 0) {
         f->pending = request;
         f->has_pending = true;
@@ -68,8 +70,10 @@ static void on_message(void *self, struct websocket *socket, struct text message
     struct fixture *f = self;
     f->messages++;
     f->has_message = true;
-    if (text_is(message, "close 4002")) websocket_close(socket, 4002, "gone");
-    else if (websocket_send(socket, message) != 0) websocket_abort(socket);
+    if (text_is(message, "close 4002"))
+        websocket_close(socket, 4002, "gone");
+    else if (websocket_send(socket, message) != 0)
+        websocket_abort(socket);
 }
 
 static void on_close(void *self, struct websocket *socket, unsigned code, unsigned http_status, const char *reason)
@@ -83,13 +87,18 @@ static void on_close(void *self, struct websocket *socket, unsigned code, unsign
     f->is_closed = true;
 }
 
-void fixture_open_with(struct fixture *f, const struct net_loop_options *loop_options, struct http_server_options server_options)
+void fixture_open_with(struct fixture *f, const struct net_loop_options *loop_options,
+                       struct http_server_options server_options)
 {
     *f = (struct fixture){0};
     f->handler = (struct http_handler){
-        .self = f, .on_request = on_request, .on_gone = on_gone, .on_refuse = on_refuse, .websocket_path = "/ws",
+        .self = f,
+        .on_request = on_request,
+        .on_gone = on_gone,
+        .on_refuse = on_refuse,
+        .websocket_path = "/ws",
     };
-    f->socket_handler = (struct websocket_handler){ .self = f, .on_message = on_message, .on_close = on_close };
+    f->socket_handler = (struct websocket_handler){.self = f, .on_message = on_message, .on_close = on_close};
     INVARIANT(net_loop_open(&f->loop, loop_options) == 0);
     server_options.bind = "127.0.0.1";
     INVARIANT(http_server_open(&f->server, f->loop, &server_options, &f->handler, NULL) == 0);
@@ -113,8 +122,9 @@ bool fixture_wait(struct fixture *f, const bool *is_done)
 {
     bool is_in_time = net_loop_run_until(f->loop, is_done, TEST_TIMEOUT_MS) == 0;
     if (!is_in_time)
-        fprintf(stderr, "timed out after %u ms: %d requests (last %s), %d refused, %d disconnects, %d messages, %d closes\n", TEST_TIMEOUT_MS, f->requests,
-                f->last_path, f->refused, f->disconnects, f->messages, f->closes);
+        fprintf(stderr,
+                "timed out after %u ms: %d requests (last %s), %d refused, %d disconnects, %d messages, %d closes\n",
+                TEST_TIMEOUT_MS, f->requests, f->last_path, f->refused, f->disconnects, f->messages, f->closes);
     return is_in_time;
 }
 
@@ -131,16 +141,24 @@ static void on_done(void *arg, const struct http_response *response)
     if (response->body.length > 0) text_append(&reply->body, response->body);
 }
 
-struct http_client_request *fixture_start(struct fixture *f, struct reply *reply, enum http_method method, const char *path,
-                                          struct text body)
+struct http_client_request *fixture_start(struct fixture *f, struct reply *reply, enum http_method method,
+                                          const char *path, struct text body)
 {
     char url[FIXTURE_TEXT_BYTES];
     snprintf(url, sizeof url, "%s%s", f->base, path);
-    struct http_header header = { "x-custom", "c" };
+    struct http_header header = {"x-custom", "c"};
     *reply = (struct reply){0};
     struct http_call call = {
-        .method = method, .url = url, .headers = &header, .headers_count = 1, .content_type = body.length > 0 ? "text/plain" : NULL,
-        .body = body, .is_persistent = f->is_persistent, .timeout_ms = TEST_TIMEOUT_MS / 2, .on_done = on_done, .arg = reply,
+        .method = method,
+        .url = url,
+        .headers = &header,
+        .headers_count = 1,
+        .content_type = body.length > 0 ? "text/plain" : NULL,
+        .body = body,
+        .is_persistent = f->is_persistent,
+        .timeout_ms = TEST_TIMEOUT_MS / 2,
+        .on_done = on_done,
+        .arg = reply,
     };
     return http_client_start(f->loop, &call);
 }

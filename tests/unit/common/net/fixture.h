@@ -38,11 +38,12 @@ struct reply {
 
 void fixture_open(struct fixture *f);
 /* Opens the fixture with custom options. The server uses HTTPS if server_options specifies a certificate. */
-void fixture_open_with(struct fixture *f, const struct net_loop_options *loop_options, struct http_server_options server_options);
+void fixture_open_with(struct fixture *f, const struct net_loop_options *loop_options,
+                       struct http_server_options server_options);
 void fixture_close(struct fixture *f);
 /* Runs the loop until *is_done is true. Returns false after TEST_TIMEOUT_MS. */
 bool fixture_wait(struct fixture *f, const bool *is_done);
-struct http_client_request *fixture_start(struct fixture *f, struct reply *reply, enum http_method method, const char *path,
-                                          struct text body);
+struct http_client_request *fixture_start(struct fixture *f, struct reply *reply, enum http_method method,
+                                          const char *path, struct text body);
 void fixture_call(struct fixture *f, struct reply *reply, enum http_method method, const char *path, struct text body);
 void reply_free(struct reply *reply);

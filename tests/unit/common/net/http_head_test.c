@@ -23,7 +23,8 @@ static unsigned read_request(const char *source)
 
 TEST(request_head_is_parsed_with_lowercase_header_names)
 {
-    char source[] = "GET /a%20b?x=1 HTTP/1.1\r\nHost: h\r\nX-API-Key:  secret \r\nTraceparent:\r\nContent-Length: 12\r\n\r\nrest";
+    char source[] =
+        "GET /a%20b?x=1 HTTP/1.1\r\nHost: h\r\nX-API-Key:  secret \r\nTraceparent:\r\nContent-Length: 12\r\n\r\nrest";
     struct http_head head;
     struct http_problem why;
     size_t scanned = 0, length = http_head_end(text_of(source), &scanned);
@@ -87,7 +88,8 @@ TEST(absolute_form_target_is_reduced_to_path_and_query)
     CHECK_TEXT(head.target, "/a?b");
 }
 
-static struct text repeated(struct text_builder *out, const char *head, const char *piece, size_t count, const char *tail)
+static struct text repeated(struct text_builder *out, const char *head, const char *piece, size_t count,
+                            const char *tail)
 {
     text_builder_clear(out);
     text_append_cstr(out, head);
@@ -103,9 +105,14 @@ TEST(url_and_header_limits_are_enforced)
     CHECK_INT(read_request(repeated(&out, "GET /", "a", LIMIT_URL_BYTES_MAX, " HTTP/1.1\r\n" HOST "\r\n").data), 414);
     CHECK_INT(read_request(repeated(&out, "GET / HTTP/1.1\r\n" HOST, "a: b\r\n", 63, "\r\n").data), 0);
     CHECK_INT(read_request(repeated(&out, "GET / HTTP/1.1\r\n" HOST, "a: b\r\n", 64, "\r\n").data), 431);
-    CHECK_INT(read_request(repeated(&out, "GET / HTTP/1.1\r\n" HOST "a:", "b", LIMIT_HEADER_BYTES_MAX - 2, "\r\n\r\n").data), 0);
-    CHECK_INT(read_request(repeated(&out, "GET / HTTP/1.1\r\n" HOST "a:", "b", LIMIT_HEADER_BYTES_MAX - 1, "\r\n\r\n").data), 431);
-    CHECK_INT(read_request(repeated(&out, "GET / HTTP/1.1\r\n" HOST, "0123456789: 0123456789\r\n", 60, "\r\n").data), 0);
+    CHECK_INT(
+        read_request(repeated(&out, "GET / HTTP/1.1\r\n" HOST "a:", "b", LIMIT_HEADER_BYTES_MAX - 2, "\r\n\r\n").data),
+        0);
+    CHECK_INT(
+        read_request(repeated(&out, "GET / HTTP/1.1\r\n" HOST "a:", "b", LIMIT_HEADER_BYTES_MAX - 1, "\r\n\r\n").data),
+        431);
+    CHECK_INT(read_request(repeated(&out, "GET / HTTP/1.1\r\n" HOST, "0123456789: 0123456789\r\n", 60, "\r\n").data),
+              0);
     struct http_problem why;
     CHECK(http_head_is_over_limit(repeated(&out, "GET /", "a", LIMIT_URL_BYTES_MAX + 64, ""), &why));
     CHECK_INT(why.status, 414);
@@ -163,13 +170,15 @@ TEST(response_head_is_parsed)
 
 TEST(random_mutations_do_not_crash_the_head_parser)
 {
-    static const char source[] = "POST /a%20b?x=1 HTTP/1.1\r\nHost: h\r\nX-A: b, c\r\nConnection: close\r\nContent-Length: 12\r\n\r\n";
+    static const char source[] =
+        "POST /a%20b?x=1 HTTP/1.1\r\nHost: h\r\nX-A: b, c\r\nConnection: close\r\nContent-Length: 12\r\n\r\n";
     struct rng rng;
     rng_init(&rng, 7);
     unsigned good = 0;
     for (int round = 0; round < 20000; round++) {
         char *copy = mem_strndup(source, sizeof source - 1);
-        for (uint64_t changes = rng_below(&rng, 4); changes > 0; changes--) copy[rng_below(&rng, sizeof source - 1)] = (char)rng_next(&rng);
+        for (uint64_t changes = rng_below(&rng, 4); changes > 0; changes--)
+            copy[rng_below(&rng, sizeof source - 1)] = (char)rng_next(&rng);
         struct http_head head;
         struct http_problem why;
         size_t scanned = 0, length = http_head_end(text_slice(copy, sizeof source - 1), &scanned);

@@ -15,7 +15,7 @@ TEST(server_responds_to_every_method)
     struct fixture f;
     struct reply reply;
     fixture_open(&f);
-    static const enum http_method methods[] = { HTTP_GET, HTTP_POST, HTTP_PUT, HTTP_DELETE, HTTP_PATCH, HTTP_OPTIONS };
+    static const enum http_method methods[] = {HTTP_GET, HTTP_POST, HTTP_PUT, HTTP_DELETE, HTTP_PATCH, HTTP_OPTIONS};
     for (size_t i = 0; i < ARRAY_COUNT(methods); i++) {
         fixture_call(&f, &reply, methods[i], "/a%20b?x", TEXT("body"));
         CHECK_INT(reply.error, 0);
@@ -67,7 +67,8 @@ TEST(a_body_over_the_limit_gets_413_with_the_limit)
     CHECK_INT(reply.error, 0);
     CHECK_INT(reply.status, 413);
     CHECK_STR(text_builder_cstr(&reply.body),
-              "{\"error\":\"the request body exceeds the size limit\",\"code\":\"body_too_large\",\"request_id\":\"r-1\",\"limit_bytes\":1048576}");
+              "{\"error\":\"the request body exceeds the size "
+              "limit\",\"code\":\"body_too_large\",\"request_id\":\"r-1\",\"limit_bytes\":1048576}");
     CHECK_INT(f.requests, 0);
     CHECK_INT(f.refused, 1);
     reply_free(&reply);
@@ -121,7 +122,8 @@ TEST(detached_request_stays_readable_after_the_client_disconnects)
     struct http_request *detached = http_request_take(f.pending);
     http_client_cancel(request);
     CHECK(fixture_wait(&f, &f.is_disconnected));
-    CHECK(http_request_method(detached) == HTTP_POST && text_is(http_request_path(detached), "/hold") && text_is(http_request_body(detached), "body"));
+    CHECK(http_request_method(detached) == HTTP_POST && text_is(http_request_path(detached), "/hold") &&
+          text_is(http_request_body(detached), "body"));
     CHECK(http_request_query(detached, "force", &value) && text_is(value, "a b"));
     CHECK(http_request_header(detached, "host", &value) && value.length > 0);
     http_request_free(detached);
@@ -182,8 +184,12 @@ TEST(streamed_response_arrives_incrementally_and_ends)
     struct reply reply = {0};
     fixture_open(&f);
     snprintf(f.base + strlen(f.base), 8, "/stream");
-    http_client_start(f.loop, &(struct http_call){ .method = HTTP_GET, .url = f.base, .timeout_ms = TEST_TIMEOUT_MS / 2, .on_chunk = on_chunk,
-                                                   .on_done = on_stream_done, .arg = &reply });
+    http_client_start(f.loop, &(struct http_call){.method = HTTP_GET,
+                                                  .url = f.base,
+                                                  .timeout_ms = TEST_TIMEOUT_MS / 2,
+                                                  .on_chunk = on_chunk,
+                                                  .on_done = on_stream_done,
+                                                  .arg = &reply});
     CHECK(fixture_wait(&f, &f.has_pending));
     http_stream_send(f.pending, TEXT("01234"));
     http_stream_send(f.pending, TEXT("56789"));
@@ -201,7 +207,7 @@ TEST(streamed_response_arrives_incrementally_and_ends)
 
 static int raw_client(const struct fixture *f)
 {
-    struct sockaddr_in address = { .sin_family = AF_INET, .sin_port = htons(http_server_port(f->server)) };
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_port = htons(http_server_port(f->server))};
     address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
     int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     INVARIANT(connect(fd, (struct sockaddr *)&address, sizeof address) == 0);
@@ -258,7 +264,7 @@ TEST(closed_server_releases_its_port_immediately)
     http_server_close(f.server, set_done, &is_closed);
     struct http_server *second;
     struct text_builder why = {0};
-    struct http_server_options options = { .bind = "127.0.0.1", .port = port };
+    struct http_server_options options = {.bind = "127.0.0.1", .port = port};
     CHECK_INT(http_server_open(&second, f.loop, &options, &f.handler, &why), 0);
     CHECK(fixture_wait(&f, &is_closed));
     struct http_server *third;
@@ -323,8 +329,12 @@ static void run_caller(void *arg)
     INVARIANT(net_loop_open(&caller->loop, NULL) == 0);
     caller->remaining = CALLS;
     for (int i = 0; i < CALLS; i++)
-        http_client_start(caller->loop, &(struct http_call){ .method = HTTP_POST, .url = caller->url, .body = TEXT("ping"),
-                                                             .timeout_ms = TEST_TIMEOUT_MS / 2, .on_done = on_call_done, .arg = caller });
+        http_client_start(caller->loop, &(struct http_call){.method = HTTP_POST,
+                                                            .url = caller->url,
+                                                            .body = TEXT("ping"),
+                                                            .timeout_ms = TEST_TIMEOUT_MS / 2,
+                                                            .on_done = on_call_done,
+                                                            .arg = caller});
     (void)!net_loop_run_until(caller->loop, &caller->is_done, TEST_TIMEOUT_MS);
     net_loop_close(caller->loop);
     mailbox_post(caller->mailbox, &caller->item);
@@ -360,7 +370,7 @@ static void start_late(void *arg)
     static struct reply reply;
     struct websocket *socket;
     struct http_server *server;
-    struct http_server_options options = { .bind = "127.0.0.1" };
+    struct http_server_options options = {.bind = "127.0.0.1"};
     fixture_start(f, &reply, HTTP_GET, "/", TEXT(""));
     f->messages = websocket_connect(&socket, f->loop, "ws://127.0.0.1:1/", NULL, 0, 1000, &f->socket_handler);
     f->closes = http_server_open(&server, f->loop, &options, &f->handler, NULL);

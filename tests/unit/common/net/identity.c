@@ -48,7 +48,7 @@ void identity_make_between(struct identity *identity, long from_s, long until_s)
 
 void identity_replace(struct identity *identity, const struct identity *other)
 {
-    const char *from[] = { other->cert, other->key }, *to[] = { identity->cert, identity->key };
+    const char *from[] = {other->cert, other->key}, *to[] = {identity->cert, identity->key};
     for (int i = 0; i < 2; i++) INVARIANT(unlink(to[i]) == 0 && link(from[i], to[i]) == 0);
 }
 
@@ -61,5 +61,5 @@ void identity_free(struct identity *identity)
 
 struct http_server_options identity_server_options(const struct identity *identity)
 {
-    return (struct http_server_options){ .tls_cert_file = identity->cert, .tls_key_file = identity->key };
+    return (struct http_server_options){.tls_cert_file = identity->cert, .tls_key_file = identity->key};
 }

@@ -20,9 +20,9 @@ struct scene {
 
 static void scene_open(struct scene *s)
 {
-    struct sockaddr_in address = { .sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK) };
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t length = sizeof address;
-    *s = (struct scene){ .listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0) };
+    *s = (struct scene){.listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0)};
     INVARIANT(bind(s->listener, (struct sockaddr *)&address, length) == 0 && listen(s->listener, 4) == 0);
     INVARIANT(getsockname(s->listener, (struct sockaddr *)&address, &length) == 0);
     fixture_open(&s->f);
@@ -41,7 +41,7 @@ static void run_until_readable(struct scene *s, int fd)
 {
     static const bool never = false;
     uint64_t end_ms = clock_monotonic_ms() + TEST_TIMEOUT_MS;
-    while (poll(&(struct pollfd){ .fd = fd, .events = POLLIN }, 1, 0) == 0) {
+    while (poll(&(struct pollfd){.fd = fd, .events = POLLIN}, 1, 0) == 0) {
         INVARIANT(clock_monotonic_ms() < end_ms);
         INVARIANT(net_loop_run_until(s->f.loop, &never, 1) == ERR_TIMEOUT);
     }
@@ -71,7 +71,8 @@ static void write_string(int fd, const char *bytes)
 static bool respond_and_check(struct scene *s, int fd, const char *reply)
 {
     write_string(fd, reply);
-    return fixture_wait(&s->f, &s->reply.is_done) && s->reply.error == 0 && strcmp(text_builder_cstr(&s->reply.body), "ok") == 0;
+    return fixture_wait(&s->f, &s->reply.is_done) && s->reply.error == 0 &&
+           strcmp(text_builder_cstr(&s->reply.body), "ok") == 0;
 }
 
 /* Returns true if the client closes the connection without sending more data. Closes `fd`. */
@@ -102,8 +103,8 @@ TEST(persistent_requests_share_a_connection_until_the_idle_timeout)
 
 TEST(connection_is_not_reused_after_a_close_header_or_extra_data)
 {
-    static const char *const responses[] = { "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\nok",
-                                           "HTTP/1.0 200 OK\r\ncontent-length: 2\r\n\r\nok", OK OK };
+    static const char *const responses[] = {"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\nok",
+                                            "HTTP/1.0 200 OK\r\ncontent-length: 2\r\n\r\nok", OK OK};
     struct scene s;
     scene_open(&s);
     for (size_t i = 0; i < ARRAY_COUNT(responses); i++) {
@@ -112,8 +113,10 @@ TEST(connection_is_not_reused_after_a_close_header_or_extra_data)
         int next = send_request(&s, -1);
         CHECK(is_closed_by_client(&s, fd));
         CHECK(respond_and_check(&s, next, OK));
-        if (i % 2 == 0) write_string(next, OK); /* Send unsolicited data on the idle connection. */
-        else shutdown(next, SHUT_WR);
+        if (i % 2 == 0)
+            write_string(next, OK); /* Send unsolicited data on the idle connection. */
+        else
+            shutdown(next, SHUT_WR);
         CHECK(is_closed_by_client(&s, next));
     }
     scene_close(&s);
@@ -127,8 +130,10 @@ TEST(failed_request_is_not_retried_and_its_connection_is_closed)
         int fd = send_request(&s, -1);
         CHECK(respond_and_check(&s, fd, OK));
         (void)send_request(&s, fd);
-        if (is_canceled) http_client_cancel(s.call);
-        else shutdown(fd, SHUT_WR);
+        if (is_canceled)
+            http_client_cancel(s.call);
+        else
+            shutdown(fd, SHUT_WR);
         CHECK(fixture_wait(&s.f, &s.reply.is_done));
         CHECK_INT(s.reply.error, is_canceled ? ERR_CANCELED : ERR_CLOSED);
         CHECK(is_closed_by_client(&s, fd));

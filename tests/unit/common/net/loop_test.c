@@ -181,7 +181,7 @@ TEST(mailbox_preserves_the_order_of_each_posting_thread)
     uv_thread_t threads[POSTERS];
     struct poster posters[POSTERS];
     for (int i = 0; i < POSTERS; i++) {
-        posters[i] = (struct poster){ .receiver = &receiver, .number = i };
+        posters[i] = (struct poster){.receiver = &receiver, .number = i};
         CHECK_INT(uv_thread_create(&threads[i], run_poster, &posters[i]), 0);
     }
     CHECK_INT(net_loop_run_until(loop, &receiver.is_done, TEST_TIMEOUT_MS), 0);

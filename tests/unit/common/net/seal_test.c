@@ -12,7 +12,7 @@ struct exchange {
 /* Seals a request at time 0. The server has only the second of the client's two keys. */
 static bool exchange_begin(struct exchange *e, const char *called_worker)
 {
-    struct seal_keys keys = { 0 };
+    struct seal_keys keys = {0};
     seal_keys_add(&keys, TEXT("new"), called_worker);
     seal_keys_add(&keys, TEXT("old"), called_worker);
     seal_keys_add(&e->keys, TEXT("old"), "w1");
@@ -31,7 +31,7 @@ static void exchange_free(struct exchange *e)
 
 static bool is_accepted(struct exchange *e, size_t length, uint64_t now_ms)
 {
-    OWNED(bytes_buffer) copy = { 0 };
+    OWNED(bytes_buffer) copy = {0};
     uint8_t key[SEAL_KEY_BYTES];
     bytes_buffer_append(&copy, e->message.data, length);
     return seal_open_request(&e->server, &e->keys, now_ms, &copy, key);
@@ -39,7 +39,7 @@ static bool is_accepted(struct exchange *e, size_t length, uint64_t now_ms)
 
 TEST(modified_expired_and_replayed_sealed_requests_are_rejected)
 {
-    OWNED(exchange) e = { 0 };
+    OWNED(exchange) e = {0};
     CHECK(exchange_begin(&e, "w1"));
     for (size_t i = 0; i < e.message.length; i++) {
         CHECK(!is_accepted(&e, i, 0));
@@ -55,7 +55,7 @@ TEST(modified_expired_and_replayed_sealed_requests_are_rejected)
 TEST(a_sealed_request_is_refused_after_the_window_wraps_or_the_server_restarts)
 {
     for (uint64_t count = 0; count <= SEAL_WINDOW_GRANTS; count += SEAL_WINDOW_GRANTS) {
-        OWNED(exchange) e = { 0 };
+        OWNED(exchange) e = {0};
         CHECK(exchange_begin(&e, "w1"));
         e.server.grants_count = count;
         CHECK(seal_grant(&e.server, &e.keys, bytes_buffer_view(&e.hello), 0, &e.grant));
@@ -65,7 +65,7 @@ TEST(a_sealed_request_is_refused_after_the_window_wraps_or_the_server_restarts)
 
 TEST(sealing_fails_for_the_wrong_worker_or_a_replayed_grant)
 {
-    OWNED(exchange) e = { 0 }, other = { 0 };
+    OWNED(exchange) e = {0}, other = {0};
     CHECK(!exchange_begin(&other, "w2"));
     CHECK(exchange_begin(&e, "w1"));
     seal_hello(&e.client, &e.keys, &e.hello);

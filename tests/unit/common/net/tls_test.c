@@ -13,7 +13,7 @@ TEST(http_works_over_tls)
     struct fixture f;
     struct reply reply;
     identity_make(&identity);
-    fixture_open_with(&f, &(struct net_loop_options){ .tls_ca_file = identity.cert }, identity_server_options(&identity));
+    fixture_open_with(&f, &(struct net_loop_options){.tls_ca_file = identity.cert}, identity_server_options(&identity));
     fixture_call(&f, &reply, HTTP_POST, "/x", TEXT("secret"));
     CHECK_INT(reply.error, 0);
     CHECK_STR(text_builder_cstr(&reply.body), "secret");
@@ -32,7 +32,8 @@ TEST(client_rejects_an_untrusted_server)
     struct reply reply;
     identity_make(&identity);
     identity_make(&unrelated);
-    fixture_open_with(&f, &(struct net_loop_options){ .tls_ca_file = unrelated.cert }, identity_server_options(&identity));
+    fixture_open_with(&f, &(struct net_loop_options){.tls_ca_file = unrelated.cert},
+                      identity_server_options(&identity));
     fixture_call(&f, &reply, HTTP_GET, "/", TEXT(""));
     CHECK_INT(reply.error, ERR_UNREACHABLE);
     CHECK_INT(f.requests, 0);
@@ -47,7 +48,7 @@ TEST(a_certificate_for_another_name_is_refused)
     struct fixture f;
     struct reply reply;
     identity_make(&identity);
-    fixture_open_with(&f, &(struct net_loop_options){ .tls_ca_file = identity.cert }, identity_server_options(&identity));
+    fixture_open_with(&f, &(struct net_loop_options){.tls_ca_file = identity.cert}, identity_server_options(&identity));
     snprintf(f.base, sizeof f.base, "https://localhost:%u", http_server_port(f.server));
     fixture_call(&f, &reply, HTTP_GET, "/", TEXT(""));
     CHECK_INT(reply.error, ERR_UNREACHABLE);
@@ -61,11 +62,13 @@ TEST(a_certificate_for_another_name_is_refused)
 static const char *handshake_error(const struct identity *identity, const struct identity *authority, const char *host)
 {
     struct tls_context *server, *client;
-    struct bytes_buffer up = { 0 }, down = { 0 }, plain = { 0 };
-    INVARIANT(tls_context_open(&server, TLS_SERVER, &(struct tls_files){ .cert = identity->cert, .key = identity->key }) == 0);
-    INVARIANT(tls_context_open(&client, TLS_CLIENT, &(struct tls_files){ .ca = authority->cert }) == 0);
+    struct bytes_buffer up = {0}, down = {0}, plain = {0};
+    INVARIANT(
+        tls_context_open(&server, TLS_SERVER, &(struct tls_files){.cert = identity->cert, .key = identity->key}) == 0);
+    INVARIANT(tls_context_open(&client, TLS_CLIENT, &(struct tls_files){.ca = authority->cert}) == 0);
     struct tls *client_tls = tls_connect(client, host), *server_tls = tls_accept(server);
-    INVARIANT(tls_receive(client_tls, (struct bytes){ 0 }, &plain, &up) == 0 && tls_receive(server_tls, bytes_buffer_view(&up), &plain, &down) == 0);
+    INVARIANT(tls_receive(client_tls, (struct bytes){0}, &plain, &up) == 0 &&
+              tls_receive(server_tls, bytes_buffer_view(&up), &plain, &down) == 0);
     up.length = 0;
     int rc = tls_receive(client_tls, bytes_buffer_view(&down), &plain, &up);
     const char *refusal = tls_auth_error(client_tls);
@@ -88,10 +91,12 @@ TEST(certificate_errors_report_the_cause)
     identity_make_between(&early, 3600, 7200);
     CHECK(handshake_error(&good, &good, "127.0.0.1") == NULL);
     CHECK_STR(handshake_error(&expired, &expired, "127.0.0.1"), "the peer's certificate has expired");
-    CHECK_STR(handshake_error(&early, &early, "127.0.0.1"), "the peer's certificate is not valid yet according to this host's clock");
+    CHECK_STR(handshake_error(&early, &early, "127.0.0.1"),
+              "the peer's certificate is not valid yet according to this host's clock");
     CHECK_STR(handshake_error(&good, &good, "127.0.0.2"), "the peer's certificate is for another host");
     CHECK_STR(handshake_error(&good, &good, "node2"), "the peer's certificate is for another host");
-    CHECK_STR(handshake_error(&good, &expired, "127.0.0.1"), "the peer's certificate is signed by an unknown certificate authority");
+    CHECK_STR(handshake_error(&good, &expired, "127.0.0.1"),
+              "the peer's certificate is signed by an unknown certificate authority");
     identity_free(&good);
     identity_free(&expired);
     identity_free(&early);
@@ -106,7 +111,7 @@ TEST(client_certificates_can_be_made_mandatory)
     options.tls_client_ca_file = identity.cert;
     for (int has_certificate = 0; has_certificate < 2; has_certificate++) {
         struct fixture f;
-        struct net_loop_options loop_options = { .tls_ca_file = identity.cert };
+        struct net_loop_options loop_options = {.tls_ca_file = identity.cert};
         if (has_certificate) {
             loop_options.tls_cert_file = identity.cert;
             loop_options.tls_key_file = identity.key;
@@ -137,7 +142,7 @@ TEST(renewed_certificate_is_reloaded_and_corrupt_files_are_ignored)
     struct fixture f;
     identity_make(&identity);
     identity_make(&renewed);
-    fixture_open_with(&f, &(struct net_loop_options){ .tls_ca_file = renewed.cert }, identity_server_options(&identity));
+    fixture_open_with(&f, &(struct net_loop_options){.tls_ca_file = renewed.cert}, identity_server_options(&identity));
     CHECK_INT(error_of_call(&f), ERR_UNREACHABLE);
     identity_replace(&identity, &renewed);
     CHECK_INT(error_of_call(&f), 0);
@@ -156,7 +161,7 @@ TEST(expired_or_mismatched_certificate_is_not_reloaded)
     identity_make(&identity);
     identity_make_for(&expired, -60);
     identity_make(&unrelated);
-    struct tls_files files = { .cert = identity.cert, .key = identity.key };
+    struct tls_files files = {.cert = identity.cert, .key = identity.key};
     CHECK_INT(tls_context_open(&context, TLS_SERVER, &files), 0);
     uint64_t expires_ms = tls_context_expires_ms(context);
     CHECK(expires_ms > clock_wall_ms());
@@ -204,9 +209,10 @@ TEST(websockets_work_over_tls)
     struct fixture f;
     struct peer peer = {0};
     struct websocket *socket;
-    struct websocket_handler handler = { .self = &peer, .on_open = on_open, .on_message = on_message, .on_close = on_close };
+    struct websocket_handler handler = {
+        .self = &peer, .on_open = on_open, .on_message = on_message, .on_close = on_close};
     identity_make(&identity);
-    fixture_open_with(&f, &(struct net_loop_options){ .tls_ca_file = identity.cert }, identity_server_options(&identity));
+    fixture_open_with(&f, &(struct net_loop_options){.tls_ca_file = identity.cert}, identity_server_options(&identity));
     char url[FIXTURE_TEXT_BYTES];
     snprintf(url, sizeof url, "wss%s/ws", f.base + 5);
     CHECK_INT(websocket_connect(&socket, f.loop, url, NULL, 0, TEST_TIMEOUT_MS / 2, &handler), 0);
@@ -221,12 +227,13 @@ TEST(websockets_work_over_tls)
 TEST(missing_tls_files_fail_at_startup)
 {
     struct net_loop *loop;
-    CHECK_INT(net_loop_open(&loop, &(struct net_loop_options){ .tls_ca_file = "/nowhere/ca.pem" }), ERR_INVALID);
+    CHECK_INT(net_loop_open(&loop, &(struct net_loop_options){.tls_ca_file = "/nowhere/ca.pem"}), ERR_INVALID);
     CHECK_INT(net_loop_open(&loop, NULL), 0);
     struct http_handler handler = {0};
     struct http_server *server;
     struct text_builder why = {0};
-    struct http_server_options options = { .bind = "127.0.0.1", .tls_cert_file = "/nowhere/cert.pem", .tls_key_file = "/nowhere/key.pem" };
+    struct http_server_options options = {
+        .bind = "127.0.0.1", .tls_cert_file = "/nowhere/cert.pem", .tls_key_file = "/nowhere/key.pem"};
     CHECK_INT(http_server_open(&server, loop, &options, &handler, &why), ERR_IO);
     CHECK_STR(text_builder_cstr(&why), "cannot use certificate /nowhere/cert.pem or its key");
     text_builder_free(&why);
@@ -237,7 +244,7 @@ TEST(missing_tls_files_fail_at_startup)
  * each pipeline that uses TLS. */
 TEST(contexts_share_the_system_ca_store)
 {
-    static const struct tls_files none = { 0 };
+    static const struct tls_files none = {0};
     struct tls_context *contexts[11];
     CHECK_INT(tls_context_open(&contexts[0], TLS_CLIENT, &none), 0);
     size_t before = test_heap_bytes();

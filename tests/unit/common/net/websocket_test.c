@@ -52,8 +52,9 @@ static void on_close(void *self, struct websocket *socket, unsigned code, unsign
 static void dial(struct fixture *f, struct peer *peer, const char *path, const char *key)
 {
     char url[FIXTURE_TEXT_BYTES];
-    struct http_header header = { "x-api-key", key };
-    *peer = (struct peer){ .handler = { .self = peer, .on_open = on_open, .on_message = on_message, .on_close = on_close } };
+    struct http_header header = {"x-api-key", key};
+    *peer =
+        (struct peer){.handler = {.self = peer, .on_open = on_open, .on_message = on_message, .on_close = on_close}};
     snprintf(url, sizeof url, "ws%s%s", f->base + 4, path);
     INVARIANT(websocket_connect(&peer->socket, f->loop, url, &header, 1, TEST_TIMEOUT_MS / 2, &peer->handler) == 0);
 }
@@ -70,7 +71,7 @@ TEST(messages_of_many_lengths_are_echoed)
     struct fixture f;
     struct peer peer;
     CHECK(open_pair(&f, &peer));
-    static const size_t lengths[] = { 0, 1, 125, 126, 65535, 65536, LIMIT_WS_MESSAGE_BYTES_MAX };
+    static const size_t lengths[] = {0, 1, 125, 126, 65535, 65536, LIMIT_WS_MESSAGE_BYTES_MAX};
     char *data = mem_alloc(LIMIT_WS_MESSAGE_BYTES_MAX);
     memset(data, 'm', LIMIT_WS_MESSAGE_BYTES_MAX);
     for (size_t i = 0; i < ARRAY_COUNT(lengths); i++) {
@@ -259,7 +260,8 @@ static int send_until_refused(struct fixture *f, int max_count, int *rc)
 static bool wait_until_all_is_sent(struct fixture *f)
 {
     bool never = false;
-    for (unsigned ms = 0; websocket_unsent_bytes(f->socket) > 0 && ms < TEST_TIMEOUT_MS; ms += 10) (void)!net_loop_run_until(f->loop, &never, 10);
+    for (unsigned ms = 0; websocket_unsent_bytes(f->socket) > 0 && ms < TEST_TIMEOUT_MS; ms += 10)
+        (void)!net_loop_run_until(f->loop, &never, 10);
     return websocket_unsent_bytes(f->socket) == 0;
 }
 

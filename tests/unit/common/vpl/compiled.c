@@ -10,9 +10,10 @@ static struct text_builder source_built;
 /* Compiles a tightly sized heap copy of the source, so that AddressSanitizer detects reads past its end. */
 static int compile(struct program **out, struct text source, enum vpl_mode mode, struct diag_list *why)
 {
-    const struct program_param params[] = { { TEXT("host"), TEXT("b1") }, { TEXT("topic"), TEXT("default/in") } };
-    const struct vpl_connector connectors[] = { { TEXT("Cluster"), TEXT("mqtt"), params, 2 } };
-    struct vpl_options options = { .mode = mode, .connectors = connectors, .connectors_count = 1, .has_all_connectors = true };
+    const struct program_param params[] = {{TEXT("host"), TEXT("b1")}, {TEXT("topic"), TEXT("default/in")}};
+    const struct vpl_connector connectors[] = {{TEXT("Cluster"), TEXT("mqtt"), params, 2}};
+    struct vpl_options options = {
+        .mode = mode, .connectors = connectors, .connectors_count = 1, .has_all_connectors = true};
     char *exact = malloc(source.length + 1);
     if (source.length > 0) memcpy(exact, source.data, source.length);
     int rc = vpl_compile(out, text_slice(exact, source.length), &options, why);
@@ -22,12 +23,13 @@ static int compile(struct program **out, struct text source, enum vpl_mode mode,
 
 const char *codes_of_text(struct text source, enum vpl_mode mode)
 {
-    struct diag_list why = { 0 };
+    struct diag_list why = {0};
     struct program *program = NULL;
     int rc = compile(&program, source, mode, &why);
     text_builder_clear(&result);
     for (uint32_t i = 0; i < why.count; i++)
-        text_append_format(&result, "%s%s %u:%u", i > 0 ? "|" : "", why.items[i].code, why.items[i].line, why.items[i].column);
+        text_append_format(&result, "%s%s %u:%u", i > 0 ? "|" : "", why.items[i].code, why.items[i].line,
+                           why.items[i].column);
     if (why.dropped > 0) text_append_format(&result, "|+%u", why.dropped);
     if ((rc == 0) != (why.errors == 0)) text_append_cstr(&result, " rc and errors differ");
     diag_list_free(&why);
@@ -42,18 +44,18 @@ const char *codes_of(const char *source)
 
 const char *messages_of(const char *source)
 {
-    struct diag_list why = { 0 };
+    struct diag_list why = {0};
     struct program *program = NULL;
     text_builder_clear(&result);
     if (compile(&program, text_of(source), VPL_CHECK, &why) == 0) program_free(program);
-    vpl_diag_text(&result, &(struct vpl_file){ .name = "f" }, &why);
+    vpl_diag_text(&result, &(struct vpl_file){.name = "f"}, &why);
     diag_list_free(&why);
     return text_builder_cstr(&result);
 }
 
 const char *dump_of(const char *source)
 {
-    struct diag_list why = { 0 };
+    struct diag_list why = {0};
     struct program *program = NULL;
     text_builder_clear(&result);
     if (compile(&program, text_of(source), VPL_CHECK, &why) == 0) {

@@ -9,7 +9,8 @@ TEST(duplicate_declarations_are_rejected)
     CHECK_CODES(MQ MQ, "E004 2:11");
     CHECK_CODES("type T = int\ntype T = str", "E007 2:6");
     CHECK_CODES("let a = 1\nvar a = 2", "E008 2:5");
-    CHECK_STR(messages_of("let a = 1\nvar a = 2"), "f:2:5: error E008: global `a` is already declared on line 1 (rename one of the declarations)\n");
+    CHECK_STR(messages_of("let a = 1\nvar a = 2"),
+              "f:2:5: error E008: global `a` is already declared on line 1 (rename one of the declarations)\n");
 }
 
 TEST(streams_and_patterns_share_a_namespace)
@@ -49,7 +50,8 @@ TEST(globals_cannot_read_events)
     CHECK_CODES("fn f(x): x + y\nlet a = f(1)", "E041 2:9");
     CHECK_CODES("fn f(x): g(x)\nfn g(x): f(x) + now()\nlet a = f(1)", "E041 3:9");
     CHECK_CODES("fn f(x): x + b\nlet b = 2\nlet a = f(1)", "");
-    CHECK_STR(messages_of("let a = x.y"), "f:1:9: error E041: a global cannot read field `x` (globals are evaluated before any event arrives, so move the expression into a stream)\n");
+    CHECK_STR(messages_of("let a = x.y"), "f:1:9: error E041: a global cannot read field `x` (globals are evaluated "
+                                          "before any event arrives, so move the expression into a stream)\n");
 }
 
 TEST(functions_assign_variables_and_parameters)
@@ -77,7 +79,8 @@ TEST(statements_at_top_level_have_no_effect)
     CHECK_CODES("if true: print(1)\nelse: print(2)", "W022 1:1");
     CHECK_CODES("for i in [1]: print(i)", "W022 1:1");
     CHECK_CODES("while false: 1", "W022 1:1");
-    CHECK_STR(messages_of("1 + 1"), "f:1:1: warning W022: top-level statement has no effect (remove it, or move it into a function)\n");
+    CHECK_STR(messages_of("1 + 1"),
+              "f:1:1: warning W022: top-level statement has no effect (remove it, or move it into a function)\n");
 }
 
 TEST(config_has_no_effect)
@@ -90,22 +93,25 @@ TEST(config_has_no_effect)
 
 TEST(errors_in_declaration_loops_point_to_the_original_source)
 {
-    CHECK_CODES("for i in 1..=2:\n    stream Out{i} = Msg.where(shard == {i})\n        .emit(x: 1)\nlet a = foo()", "W031 2:21|E050 4:9");
+    CHECK_CODES("for i in 1..=2:\n    stream Out{i} = Msg.where(shard == {i})\n        .emit(x: 1)\nlet a = foo()",
+                "W031 2:21|E050 4:9");
     CHECK_CODES("for i in 0..3:\r\n\tlet a{i} = \"\xc3\xa4{i}\" + b({i})\r\nlet c = d()", "E050 2:22|E050 3:9");
     CHECK_CODES("for i in 0..2:\n  for j in 0..2:\n    let a{i}{j} = \"{i}{i}{j}\\q\" + b(1)", "W019 3:29|E050 3:35");
     CHECK_CODES("for i in 0..0:\n  nonsense (", "");
-    CHECK_STR(messages_of("for i in 7..9:\n  for k in 0..2:\n    let a{i} = {k}"),
-              "f:3:9: error E008: global `a7` is already declared on line 3 (i=7, k=1) (rename one of the declarations)\n");
+    CHECK_STR(
+        messages_of("for i in 7..9:\n  for k in 0..2:\n    let a{i} = {k}"),
+        "f:3:9: error E008: global `a7` is already declared on line 3 (i=7, k=1) (rename one of the declarations)\n");
 }
 
 TEST(loops_have_limits)
 {
     CHECK_CODES("for i in 0..10000:\n  let a{i} = 1", "");
-    CHECK_STR(messages_of("for i in 0..10001:\n  let a{i} = 1\nlet b = c()"), "f:1:1: error E092: declaration loop has too many iterations: 10001 (the limit is 10000)\n");
+    CHECK_STR(messages_of("for i in 0..10001:\n  let a{i} = 1\nlet b = c()"),
+              "f:1:1: error E092: declaration loop has too many iterations: 10001 (the limit is 10000)\n");
     CHECK_CODES("for i in 0..9223372036854775807:\n  x", "E092 1:1");
     CHECK_STR(messages_of("for i in 0..9999:\n  # \n  for k in 0..9999:\n    let a{i}x{k} = 1"),
               "f:3:3: error E092: expanded loops make the program larger than the limit of 1024 KiB (i=6)\n");
-    struct text_builder nested = { 0 };
+    struct text_builder nested = {0};
     for (int i = 0; i < 10; i++) text_append_format(&nested, "%*sfor v%d in 0..1:\n", i, "", i);
     text_append_format(&nested, "%*slet a = 1", 10, "");
     CHECK_CODES(text_builder_cstr(&nested), "");
@@ -126,7 +132,8 @@ TEST(import_context_and_timer_problems_are_reported_once)
 TEST(emitting_functions_require_process)
 {
     CHECK_CODES("fn f(x):\n  emit A(x: 1, y)\nfn g(x): f(x)\n", "");
-    CHECK_CODES("fn g(x): f(x)\nfn f(x):\n  emit A(x: 1)\nlet a = g(1)\nstream S = A.where(g(1) == 1)", "E052 4:9|W031 5:12|E052 5:20");
+    CHECK_CODES("fn g(x): f(x)\nfn f(x):\n  emit A(x: 1)\nlet a = g(1)\nstream S = A.where(g(1) == 1)",
+                "E052 4:9|W031 5:12|E052 5:20");
 }
 
 TEST(imports_cannot_be_deployed)
@@ -145,20 +152,25 @@ TEST(function_names_and_argument_counts_are_checked)
     CHECK_CODES("fn f(x, y): x\nlet a = f(1)", "E051 2:9");
     CHECK_CODES("fn len(x, y): x\nlet a = len(1, 2)", "");
     CHECK_CODES("let a = concat() + concat(1, 2, 3, 4)", "");
-    CHECK_STR(messages_of("let a = uper(\"x\")"), "f:1:9: error E050: unknown function `uper` (did you mean `upper`?)\n");
-    CHECK_STR(messages_of("let a = clamp(1)"), "f:1:9: error E051: `clamp` takes 3 arguments, but the call has 1 (usage: clamp(x, lo, hi))\n");
-    CHECK_STR(messages_of("let a = get(1)"),
-              "f:1:9: error E051: `get` takes 2 to 3 arguments, but the call has 1 (usage: get(x, k) or get(x, k, default))\n");
-    CHECK_STR(messages_of("fn f(x): x\nlet a = f(1, 2)"), "f:2:9: error E051: `f` takes 1 argument, but the call has 2 (usage: f(x))\n");
+    CHECK_STR(messages_of("let a = uper(\"x\")"),
+              "f:1:9: error E050: unknown function `uper` (did you mean `upper`?)\n");
+    CHECK_STR(messages_of("let a = clamp(1)"),
+              "f:1:9: error E051: `clamp` takes 3 arguments, but the call has 1 (usage: clamp(x, lo, hi))\n");
+    CHECK_STR(messages_of("let a = get(1)"), "f:1:9: error E051: `get` takes 2 to 3 arguments, but the call has 1 "
+                                             "(usage: get(x, k) or get(x, k, default))\n");
+    CHECK_STR(messages_of("fn f(x): x\nlet a = f(1, 2)"),
+              "f:2:9: error E051: `f` takes 1 argument, but the call has 2 (usage: f(x))\n");
 }
 
 TEST(the_nearest_name_is_suggested)
 {
     CHECK_STR(messages_of("let a = sqr(1)"), "f:1:9: error E050: unknown function `sqr` (did you mean `sqrt`?)\n");
-    CHECK_STR(messages_of("let a = sbustring(\"x\", 1)"), "f:1:9: error E050: unknown function `sbustring` (did you mean `substring`?)\n");
+    CHECK_STR(messages_of("let a = sbustring(\"x\", 1)"),
+              "f:1:9: error E050: unknown function `sbustring` (did you mean `substring`?)\n");
     CHECK_STR(messages_of("let a = ln(1)"), "f:1:9: error E050: unknown function `ln` (did you mean `len`?)\n");
     CHECK_STR(messages_of("let a = xyz(1)"), "f:1:9: error E050: unknown function `xyz`\n");
-    CHECK_STR(messages_of("fn bbb(): 1\nfn aab(): 1\nlet a = abb()"), "f:3:9: error E050: unknown function `abb` (did you mean `aab`?)\n");
+    CHECK_STR(messages_of("fn bbb(): 1\nfn aab(): 1\nlet a = abb()"),
+              "f:3:9: error E050: unknown function `abb` (did you mean `aab`?)\n");
 }
 
 TEST(invalid_operand_types_are_rejected)
@@ -180,10 +192,10 @@ TEST(invalid_operand_types_are_rejected)
     CHECK_CODES("fn f(x) -> str: x\nlet a = f(1) * 2", "E061 2:14");
     CHECK_CODES("fn f(x: int): x + \"a\"", "E061 1:17");
     CHECK_CODES("let b = \"s\"\nlet a = b - 1", "E061 2:11");
-    CHECK_STR(messages_of("let a = 1 + \"x\""),
-              "f:1:11: error E061: invalid operand types: `number + string` (convert with `to_string(x)` or `to_float(x)`)\n");
-    CHECK_STR(messages_of("let a = 1 != \"x\""),
-              "f:1:11: warning W024: comparison of number and string is always true (convert one operand to the type of the other)\n");
+    CHECK_STR(messages_of("let a = 1 + \"x\""), "f:1:11: error E061: invalid operand types: `number + string` (convert "
+                                                "with `to_string(x)` or `to_float(x)`)\n");
+    CHECK_STR(messages_of("let a = 1 != \"x\""), "f:1:11: warning W024: comparison of number and string is always true "
+                                                 "(convert one operand to the type of the other)\n");
 }
 
 TEST(conditions_are_bools)
@@ -191,7 +203,8 @@ TEST(conditions_are_bools)
     CHECK_CODES("let a = if 1 then 2 else 3", "E060 1:12");
     CHECK_CODES("fn f(x):\n  if \"x\": 1\n  while 5s: 2", "E060 2:6|E060 3:9");
     CHECK_CODES("fn f(x: bool, y: int):\n  if x: 1\n  if y: 2", "E060 3:6");
-    CHECK_STR(messages_of("fn f(): if null then 1 else 2"), "f:1:12: error E060: condition must be a bool, but has type null (use a comparison, such as `x > 0`)\n");
+    CHECK_STR(messages_of("fn f(): if null then 1 else 2"),
+              "f:1:12: error E060: condition must be a bool, but has type null (use a comparison, such as `x > 0`)\n");
 }
 
 /* Generates `count` numbered declarations, such as "fn f0(): 1\nfn f1(): 1\n...". */

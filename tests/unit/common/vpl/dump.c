@@ -18,8 +18,10 @@ static void append_quoted(struct text_builder *out, struct text text)
     for (size_t i = 0; i < text.length; i++) {
         unsigned char b = (unsigned char)text.data[i];
         if (b == '"' || b == '\\') text_append_char(out, '\\');
-        if (b < ' ') text_append_format(out, "\\x%02x", b);
-        else text_append_char(out, (char)b);
+        if (b < ' ')
+            text_append_format(out, "\\x%02x", b);
+        else
+            text_append_char(out, (char)b);
     }
     text_append_char(out, '"');
 }
@@ -55,7 +57,8 @@ static void dump_path(const struct program *p, uint32_t index, struct text_build
     }
 }
 
-static void dump_operands(const struct program *p, const struct instruction *in, uint32_t start, struct text_builder *out)
+static void dump_operands(const struct program *p, const struct instruction *in, uint32_t start,
+                          struct text_builder *out)
 {
     switch (operand_of(in->opcode)) {
     case OPERAND_NONE: return;
@@ -70,7 +73,8 @@ static void dump_operands(const struct program *p, const struct instruction *in,
     case OPERAND_BUILTIN: text_append_format(out, "%s %u", builtin_name(in->a), in->b); return;
     case OPERAND_EMIT:
         text_append_format(out, "%.*s", TEXT_ARGS(p->emits[in->a].type));
-        for (uint32_t i = 0; i < p->emits[in->a].items_count; i++) text_append_format(out, " %.*s", TEXT_ARGS(p->emits[in->a].items[i].name));
+        for (uint32_t i = 0; i < p->emits[in->a].items_count; i++)
+            text_append_format(out, " %.*s", TEXT_ARGS(p->emits[in->a].items[i].name));
         return;
     case OPERAND_LOOP: text_append_format(out, "slots %u flag %u", in->b, in->a); return;
     case OPERAND_LOOP_JUMP: text_append_format(out, "slots %u else %u", in->b, in->a - start); return;
@@ -92,8 +96,8 @@ static void dump_code(const struct program *p, struct program_code code, struct 
 
 static void dump_predicate(const struct program *p, uint32_t index, struct text_builder *out)
 {
-    static const char *const symbols[] = { "and", "or", "not", "true", "==", "!=", "<", "<=", ">", ">=", "in", "not in", "is null",
-                                           "is not null" };
+    static const char *const symbols[] = {"and", "or", "not", "true", "==",     "!=",      "<",
+                                          "<=",  ">",  ">=",  "in",   "not in", "is null", "is not null"};
     const struct predicate *node = &p->predicates[index];
     text_append_format(out, "(%s", symbols[node->kind]);
     for (uint32_t child = node->child; child != PROGRAM_NONE; child = p->predicates[child].next) {
@@ -110,7 +114,8 @@ static void dump_predicate(const struct program *p, uint32_t index, struct text_
     text_append_char(out, ')');
 }
 
-static void dump_condition(const struct program *p, struct program_code code, uint32_t predicate, struct text_builder *out)
+static void dump_condition(const struct program *p, struct program_code code, uint32_t predicate,
+                           struct text_builder *out)
 {
     if (predicate != PROGRAM_NONE) {
         text_append_char(out, ' ');
@@ -131,7 +136,8 @@ static void dump_reads(const struct program *p, const struct program_reads *read
     text_append_char(out, '\n');
 }
 
-/* ---- operators ------------------------------------------------------------------------------------------------------ */
+/* ---- operators ------------------------------------------------------------------------------------------------------
+ */
 
 static void dump_items(const struct program *p, const struct program_operator *op, struct text_builder *out)
 {
@@ -154,8 +160,10 @@ static void dump_sink(const struct program *p, const struct program_sink *sink, 
                        sink->is_retained ? " retained" : "");
     for (uint32_t i = 0; i < sink->pieces_count; i++) {
         text_append_cstr(out, "   topic ");
-        if (sink->pieces[i].code.count == 0) append_quoted(out, sink->pieces[i].literal);
-        else if (sink->pieces[i].path != PROGRAM_NONE) dump_path(p, sink->pieces[i].path, out);
+        if (sink->pieces[i].code.count == 0)
+            append_quoted(out, sink->pieces[i].literal);
+        else if (sink->pieces[i].path != PROGRAM_NONE)
+            dump_path(p, sink->pieces[i].path, out);
         text_append_char(out, '\n');
         dump_code(p, sink->pieces[i].code, out);
     }
@@ -163,15 +171,16 @@ static void dump_sink(const struct program *p, const struct program_sink *sink, 
 
 static void dump_window(const struct program *p, const struct program_operator *op, struct text_builder *out)
 {
-    static const char *const kinds[] = { "all", "time", "count", "session", "while" };
+    static const char *const kinds[] = {"all", "time", "count", "session", "while"};
     static const char *const names[] = {
 #define X(name, text, args_min, args_max, keeps_values, signature) text,
 #include "common/vpl/aggregates.def"
 #undef X
     };
     const struct program_window *window = op->window;
-    text_append_format(out, " %s %" PRId64 " slide %" PRId64 " offset %" PRId64 "%s keep %" PRId64 "\n", kinds[window->kind], window->length, window->slide,
-                       window->offset, window->is_from_first ? " first" : "", window->keep);
+    text_append_format(out, " %s %" PRId64 " slide %" PRId64 " offset %" PRId64 "%s keep %" PRId64 "\n",
+                       kinds[window->kind], window->length, window->slide, window->offset,
+                       window->is_from_first ? " first" : "", window->keep);
     dump_code(p, window->value.code, out);
     dump_code(p, window->group.code, out);
     for (uint32_t i = 0; i < window->arguments_count; i++) {
@@ -179,8 +188,9 @@ static void dump_window(const struct program *p, const struct program_operator *
         dump_code(p, window->arguments[i].code, out);
     }
     for (uint32_t i = 0; i < window->aggregates_count; i++)
-        text_append_format(out, "   given %u: %s %d %d %g\n", i + 1, names[window->aggregates[i].kind], (int)window->aggregates[i].argument,
-                           (int)window->aggregates[i].result_argument, window->aggregates[i].number);
+        text_append_format(out, "   given %u: %s %d %d %g\n", i + 1, names[window->aggregates[i].kind],
+                           (int)window->aggregates[i].argument, (int)window->aggregates[i].result_argument,
+                           window->aggregates[i].number);
     if (window->has_aggregate) dump_items(p, op, out);
 }
 
@@ -188,7 +198,8 @@ static void dump_prev(const struct program *p, const struct program_prev *prev, 
 {
     text_append_char(out, '\n');
     for (uint32_t i = 0; i < prev->values_count; i++) {
-        text_append_format(out, "   given %u: value %u of this event, %u stored\n", prev->refs_count + i, i, prev->values[i].events);
+        text_append_format(out, "   given %u: value %u of this event, %u stored\n", prev->refs_count + i, i,
+                           prev->values[i].events);
         dump_code(p, prev->values[i].value.code, out);
     }
     for (uint32_t i = 0; i < prev->refs_count; i++)
@@ -197,29 +208,33 @@ static void dump_prev(const struct program *p, const struct program_prev *prev, 
 
 static void dump_changed(const struct program *p, const struct program_changed *changed, struct text_builder *out)
 {
-    text_append_format(out, "%s by %d every %" PRId64 "\n", changed->values_count == 0 ? " all" : "", (int)changed->by, changed->every_ms);
+    text_append_format(out, "%s by %d every %" PRId64 "\n", changed->values_count == 0 ? " all" : "", (int)changed->by,
+                       changed->every_ms);
     for (uint32_t i = 0; i < changed->values_count; i++) dump_code(p, changed->values[i].code, out);
 }
 
-static void dump_condition_of_step(const struct program *p, const char *what, const struct program_condition *condition, struct text_builder *out)
+static void dump_condition_of_step(const struct program *p, const char *what, const struct program_condition *condition,
+                                   struct text_builder *out)
 {
-    static const char *const symbols[] = { [PREDICATE_EQUAL] = "==", [PREDICATE_NOT_EQUAL] = "!=", [PREDICATE_LESS] = "<", [PREDICATE_LESS_EQUAL] = "<=",
-                                           [PREDICATE_GREATER] = ">", [PREDICATE_GREATER_EQUAL] = ">=" };
+    static const char *const symbols[] = {
+        [PREDICATE_EQUAL] = "==",      [PREDICATE_NOT_EQUAL] = "!=", [PREDICATE_LESS] = "<",
+        [PREDICATE_LESS_EQUAL] = "<=", [PREDICATE_GREATER] = ">",    [PREDICATE_GREATER_EQUAL] = ">="};
     if (condition->code.count + condition->comparisons_count + condition->rest.count == 0) return;
     text_append_format(out, "    %s", what);
     dump_condition(p, condition->code, condition->predicate, out);
     for (uint32_t i = 0; i < condition->comparisons_count; i++) {
         text_append_cstr(out, "    ");
         dump_path(p, condition->comparisons[i].path, out);
-        text_append_format(out, " %s given %u\n", symbols[condition->comparisons[i].kind], condition->comparisons[i].capture);
+        text_append_format(out, " %s given %u\n", symbols[condition->comparisons[i].kind],
+                           condition->comparisons[i].capture);
     }
     dump_code(p, condition->rest, out);
 }
 
 static void dump_match(const struct program *p, const struct program_match *match, struct text_builder *out)
 {
-    static const char *const kinds[] = { "field", "item", "time", "event", "count", "times" };
-    static const char *const loops[] = { "", "?", "+", "*" };
+    static const char *const kinds[] = {"field", "item", "time", "event", "count", "times"};
+    static const char *const loops[] = {"", "?", "+", "*"};
     text_append_cstr(out, match->is_absence ? " absence" : "");
     if (match->links != NULL) {
         text_append_cstr(out, " link ");
@@ -228,8 +243,9 @@ static void dump_match(const struct program *p, const struct program_match *matc
     text_append_char(out, '\n');
     for (uint32_t i = 0; i < match->steps_count; i++) {
         const struct program_step *step = &match->steps[i];
-        text_append_format(out, "   step %u %.*s%s group %u input %u within %" PRId64 " since previous %" PRId64 "\n", i, TEXT_ARGS(step->name),
-                           loops[step->loop], step->group, step->input, step->within_ms, step->since_previous_ms);
+        text_append_format(out, "   step %u %.*s%s group %u input %u within %" PRId64 " since previous %" PRId64 "\n",
+                           i, TEXT_ARGS(step->name), loops[step->loop], step->group, step->input, step->within_ms,
+                           step->since_previous_ms);
         dump_condition_of_step(p, "if", &step->condition, out);
         dump_condition_of_step(p, "again if", &step->repeat_condition, out);
     }
@@ -250,7 +266,8 @@ static void dump_join(const struct program *p, const struct program_join *join, 
     for (uint32_t i = 0; i < join->sides_count; i++) {
         text_append_format(out, "   side %.*s\n", TEXT_ARGS(join->sides[i].name));
         for (uint32_t k = 0; k < join->keys_count; k++)
-            for (uint32_t f = 0; f < join->sides[i].keys[k].fields_count; f++) dump_code(p, join->sides[i].keys[k].fields[f].code, out);
+            for (uint32_t f = 0; f < join->sides[i].keys[k].fields_count; f++)
+                dump_code(p, join->sides[i].keys[k].fields[f].code, out);
     }
 }
 
@@ -261,12 +278,15 @@ static void dump_operator(const struct program *p, const struct program_operator
 #include "common/vpl/operators.def"
 #undef X
     };
-    static const char *const levels[] = { "debug", "info", "warn", "error" };
+    static const char *const levels[] = {"debug", "info", "warn", "error"};
     text_append_format(out, "  %s", names[op->kind]);
     switch (op->kind) {
     case OPERATOR_WHERE:
     case OPERATOR_PROCESS: dump_condition(p, op->code, op->predicate, out); return;
-    case OPERATOR_EMIT: text_append_format(out, " %.*s", TEXT_ARGS(op->type)); dump_items(p, op, out); return;
+    case OPERATOR_EMIT:
+        text_append_format(out, " %.*s", TEXT_ARGS(op->type));
+        dump_items(p, op, out);
+        return;
     case OPERATOR_SELECT:
     case OPERATOR_PRINT: dump_items(p, op, out); return;
     case OPERATOR_TO: dump_sink(p, &op->sink, out); return;
@@ -305,12 +325,15 @@ static void dump_operator(const struct program *p, const struct program_operator
     UNREACHABLE();
 }
 
-/* ---- declarations --------------------------------------------------------------------------------------------------- */
+/* ---- declarations ---------------------------------------------------------------------------------------------------
+ */
 
 static void dump_input(const struct program *p, const struct program_input *input, struct text_builder *out)
 {
     switch (input->kind) {
-    case PROGRAM_INPUT_STREAM: text_append_format(out, "  stream %.*s", TEXT_ARGS(p->streams[input->stream].name)); break;
+    case PROGRAM_INPUT_STREAM:
+        text_append_format(out, "  stream %.*s", TEXT_ARGS(p->streams[input->stream].name));
+        break;
     case PROGRAM_INPUT_TIMER: text_append_cstr(out, "  timer"); break;
     case PROGRAM_INPUT_TYPE: text_append_format(out, "  type %.*s", TEXT_ARGS(p->types[input->type].name)); break;
     case PROGRAM_INPUT_FROM:
@@ -319,9 +342,11 @@ static void dump_input(const struct program *p, const struct program_input *inpu
         append_quoted(out, input->from.topic);
         text_append_format(out, " qos %u", input->from.qos);
         if (input->from.share.length > 0) text_append_format(out, " share %.*s", TEXT_ARGS(input->from.share));
-        if (input->from.dead_letter.length > 0) text_append_format(out, " dead_letter %.*s", TEXT_ARGS(input->from.dead_letter));
+        if (input->from.dead_letter.length > 0)
+            text_append_format(out, " dead_letter %.*s", TEXT_ARGS(input->from.dead_letter));
         if (input->from.time.code.count > 0)
-            text_append_format(out, " timed late %" PRId64 " ahead %" PRId64, input->from.lateness_ms, input->from.ahead_ms_max);
+            text_append_format(out, " timed late %" PRId64 " ahead %" PRId64, input->from.lateness_ms,
+                               input->from.ahead_ms_max);
         if (input->from.sequence.length > 0) text_append_format(out, " sequence %.*s", TEXT_ARGS(input->from.sequence));
         break;
     }
@@ -332,7 +357,8 @@ static void dump_feeds(const struct program *p, const char *what, const struct p
                        struct text_builder *out)
 {
     if (count > 0) text_append_format(out, " %s", what);
-    for (uint32_t i = 0; i < count; i++) text_append_format(out, " %.*s.%u", TEXT_ARGS(p->streams[feeds[i].stream].name), feeds[i].input);
+    for (uint32_t i = 0; i < count; i++)
+        text_append_format(out, " %.*s.%u", TEXT_ARGS(p->streams[feeds[i].stream].name), feeds[i].input);
 }
 
 static void dump_stream(const struct program *p, const struct program_stream *stream, struct text_builder *out)
@@ -359,21 +385,22 @@ void program_dump(const struct program *p, struct text_builder *out)
 {
     for (uint32_t i = 0; i < p->connectors_count; i++) dump_connector(&p->connectors[i], out);
     for (uint32_t i = 0; i < p->initializers_count; i++) {
-        text_append_format(out, "load %.*s at %u:%u%s\n", TEXT_ARGS(p->globals[p->initializers[i].global].name), p->initializers[i].line,
-                           p->initializers[i].column, p->initializers[i].is_null_literal ? " null" : "");
+        text_append_format(out, "load %.*s at %u:%u%s\n", TEXT_ARGS(p->globals[p->initializers[i].global].name),
+                           p->initializers[i].line, p->initializers[i].column,
+                           p->initializers[i].is_null_literal ? " null" : "");
         dump_code(p, p->initializers[i].code, out);
     }
     for (uint32_t i = 0; i < p->functions_count; i++) {
         const struct program_function *function = &p->functions[i];
-        text_append_format(out, "function %.*s params %u locals %u stack %u", TEXT_ARGS(function->name), function->params_count,
-                           function->locals_count, function->code.stack_max);
+        text_append_format(out, "function %.*s params %u locals %u stack %u", TEXT_ARGS(function->name),
+                           function->params_count, function->locals_count, function->code.stack_max);
         dump_reads(p, &function->reads, out);
         dump_code(p, function->code, out);
     }
     for (uint32_t i = 0; i < p->types_count; i++) {
         if (p->types[i].feeds_count == 0) continue; /* No stream reads this type. */
-        text_append_format(out, "type %.*s%s%s", TEXT_ARGS(p->types[i].name), p->types[i].is_declared ? " declared" : "",
-                           p->types[i].has_from ? " from" : "");
+        text_append_format(out, "type %.*s%s%s", TEXT_ARGS(p->types[i].name),
+                           p->types[i].is_declared ? " declared" : "", p->types[i].has_from ? " from" : "");
         dump_feeds(p, "feeds", p->types[i].feeds, p->types[i].feeds_count, out);
         dump_reads(p, &p->types[i].reads, out);
     }

@@ -55,7 +55,8 @@ TEST(access_reads_paths_fields_and_slices)
     CHECK_STR(code_of("a[1:]"), "local 0, constant 1, slice 1, return");
     CHECK_STR(code_of("a[:b]"), "local 0, local 1, slice 2, return");
     CHECK_STR(code_of("a[:]"), "local 0, slice 0, return");
-    CHECK_STR(code_of("{k: a, \"two words\": 1}"), "constant \"k\", local 0, constant \"two words\", constant 1, map 2, return");
+    CHECK_STR(code_of("{k: a, \"two words\": 1}"),
+              "constant \"k\", local 0, constant \"two words\", constant 1, map 2, return");
     CHECK_STR(code_of("event_type"), "event_type, return");
     CHECK_STR(code_of("timestamp"), "timestamp timestamp, return");
     CHECK_STR(code_of("concat(a, len(b))"), "local 0, local 1, builtin len 1, builtin concat 2, return");
@@ -117,7 +118,7 @@ TEST(syntax_errors_report_the_expected_token)
 
 TEST(nesting_is_bounded)
 {
-    CHECK_STR(codes_of_text(repeated("let a = ", "(", 64, "1") , VPL_CHECK), "E015 1:72");
+    CHECK_STR(codes_of_text(repeated("let a = ", "(", 64, "1"), VPL_CHECK), "E015 1:72");
     CHECK_STR(codes_of_text(repeated("let a = ", "(", 65, "1"), VPL_CHECK), "E018 1:73");
     CHECK_STR(codes_of_text(repeated("let a = ", "- ", 64, "1"), VPL_CHECK), "");
     CHECK_STR(codes_of_text(repeated("let a = ", "- ", 65, "1"), VPL_CHECK), "E018 1:137");

@@ -15,10 +15,11 @@ TEST(minus_and_open_brackets_begin_a_statement_at_its_indentation)
     CHECK_CODES("let a = 1\n(2)", "W022 2:1");
     CHECK_CODES("let a = \"s\"\n[0]", "W022 2:1");
     CHECK_CODES("let a = (1\n- 2)", "");
-    CHECK_STR(dump_of("fn f(x):\n  x\n  -x\n"),
-              "function f params 1 locals 1 stack 1 reads\n    0 local 0\n    1 pop\n    2 local 0\n    3 negate\n    4 return\n");
-    CHECK_STR(dump_of("fn f(x):\n  x\n    -x\n"),
-              "function f params 1 locals 1 stack 2 reads\n    0 local 0\n    1 local 0\n    2 subtract\n    3 return\n");
+    CHECK_STR(dump_of("fn f(x):\n  x\n  -x\n"), "function f params 1 locals 1 stack 1 reads\n    0 local 0\n    1 "
+                                                "pop\n    2 local 0\n    3 negate\n    4 return\n");
+    CHECK_STR(
+        dump_of("fn f(x):\n  x\n    -x\n"),
+        "function f params 1 locals 1 stack 2 reads\n    0 local 0\n    1 local 0\n    2 subtract\n    3 return\n");
 }
 
 TEST(a_return_value_must_be_on_the_same_line)
@@ -44,7 +45,8 @@ TEST(a_block_may_be_on_its_header_line)
     CHECK_CODES("fn f(x):\n  for i in 3: print(i)\n  while x: break\n  x\n", "");
     CHECK_STR(dump_of("fn f(x):\n  if x:\n    if x: 1\n  else: 2\n"),
               "function f params 1 locals 1 stack 1 reads\n    0 local 0\n    1 jump_unless_true 8\n    2 local 0\n"
-              "    3 jump_unless_true 6\n    4 constant 1\n    5 return\n    6 null\n    7 return\n    8 constant 2\n    9 return\n");
+              "    3 jump_unless_true 6\n    4 constant 1\n    5 return\n    6 null\n    7 return\n    8 constant 2\n  "
+              "  9 return\n");
 }
 
 TEST(an_empty_block_is_reported_at_its_header)
@@ -66,7 +68,7 @@ TEST(event_fields_end_with_their_indentation)
 
 TEST(blocks_count_toward_the_nesting_limit)
 {
-    struct text_builder source = { 0 };
+    struct text_builder source = {0};
     text_append_cstr(&source, "fn f(x):\n");
     for (unsigned depth = 1; depth <= 63; depth++) {
         for (unsigned i = 0; i < depth; i++) text_append_char(&source, ' ');

@@ -35,7 +35,8 @@ TEST(escapes_are_decoded_or_reported)
     CHECK_CODES("let a = \"\\ud83d x\"", "E017 1:10");
     CHECK_CODES("let a = \"\\ude00\"", "E017 1:10");
     CHECK_CODES("let a = \"\\ud800\\\" \"", "E017 1:10");
-    CHECK_STR(dump_of("let a = \"\\u{e9}\\u00e9\\d\\n\""), "load a at 1:9\n    0 constant \"\xc3\xa9\xc3\xa9\\\\d\\x0a\"\n    1 return\n");
+    CHECK_STR(dump_of("let a = \"\\u{e9}\\u00e9\\d\\n\""),
+              "load a at 1:9\n    0 constant \"\xc3\xa9\xc3\xa9\\\\d\\x0a\"\n    1 return\n");
 }
 
 TEST(out_of_range_numbers_are_rejected)
@@ -56,8 +57,9 @@ TEST(out_of_range_numbers_are_rejected)
 
 TEST(durations_are_whole_milliseconds)
 {
-    CHECK_STR(dump_of("let a = [1ms, 2s, 3m, 4h, 5d, 6000us, 7000000ns]"),
-              "load a at 1:9\n    0 constant [1ms, 2000ms, 180000ms, 14400000ms, 432000000ms, 6ms, 7ms]\n    1 return\n");
+    CHECK_STR(
+        dump_of("let a = [1ms, 2s, 3m, 4h, 5d, 6000us, 7000000ns]"),
+        "load a at 1:9\n    0 constant [1ms, 2000ms, 180000ms, 14400000ms, 432000000ms, 6ms, 7ms]\n    1 return\n");
     CHECK_CODES("let a = 1us", "W018 1:9");
     CHECK_STR(messages_of("let a = 1500us"), "f:1:9: warning W018: duration is rounded up to 2 ms\n");
     CHECK_CODES("let a = 9223372036854775807ms", "");

@@ -60,7 +60,8 @@ TEST(sequences_are_checked)
     CHECK_CODES(FROM "\nstream Q = S -> not S", "E024 3:14");
     CHECK_CODES(FROM "\nstream Q = S as a .not(S where x == a.x).within(30s)", "");
     CHECK_CODES(FROM "\nstream Q = S.within(5s)", "E020 3:14");
-    CHECK_CODES("pattern P = (SEQ(A as x, NOT B, C* where c > x.y as z) OR D) AND E? within 5m partition by k", "W025 1:66");
+    CHECK_CODES("pattern P = (SEQ(A as x, NOT B, C* where c > x.y as z) OR D) AND E? within 5m partition by k",
+                "W025 1:66");
     CHECK_CODES("pattern P = NOT SEQ(A, B)", "E025 1:13");
     CHECK_CODES("pattern P = NOT (A AND B)", "E025 1:13");
     CHECK_CODES("pattern P = SEQ(A, B)\nstream S = P.emit(x: A.x)", "W031 1:17|W031 1:20|W016 2:12");

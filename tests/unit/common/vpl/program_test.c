@@ -16,13 +16,16 @@ TEST(a_filter_pipeline_becomes_a_route_a_predicate_and_a_sink)
 
 TEST(simple_conditions_compile_to_predicates)
 {
-    CHECK_STR(dump_of("let m = 5\nstream S = E.where(not (a.b == \"x\" or 3 < c) and f and g in [1, 2] and h != m and i is not null)"),
+    CHECK_STR(dump_of("let m = 5\nstream S = E.where(not (a.b == \"x\" or 3 < c) and f and g in [1, 2] and h != m and "
+                      "i is not null)"),
               "load m at 1:9\n    0 constant 5\n    1 return\n"
               "type E feeds S.0 reads a.b c f g h i\n"
               "stream S terminal reads a.b c f g h i\n  type E\n"
               "  where (and (not (or (== a.b \"x\") (> c 3))) (true f) (in g [1, 2]) (!= h global m) (is not null i))\n"
-              "    0 field a.b\n    1 constant \"x\"\n    2 equal\n    3 or 8\n    4 constant 3\n    5 field c\n    6 less\n    7 truth\n"
-              "    8 not\n    9 and 23\n    10 field f\n    11 and 23\n    12 field g\n    13 constant [1, 2]\n    14 in\n    15 and 23\n"
+              "    0 field a.b\n    1 constant \"x\"\n    2 equal\n    3 or 8\n    4 constant 3\n    5 field c\n    6 "
+              "less\n    7 truth\n"
+              "    8 not\n    9 and 23\n    10 field f\n    11 and 23\n    12 field g\n    13 constant [1, 2]\n    14 "
+              "in\n    15 and 23\n"
               "    16 field h\n    17 global m\n    18 not_equal\n    19 and 23\n"
               "    20 field i\n    21 is_not_null\n    22 truth\n    23 return\n");
     CHECK(strstr(dump_of("stream S = E.where(a + 1 > 2)"), "  where\n") != NULL);
@@ -38,7 +41,8 @@ TEST(qualifiers_are_the_source_its_alias_and_its_root_type)
 {
     CHECK(strstr(dump_of("stream S = E as x where x.a > 1 .where(E.b > 1)"), "(> a 1)") != NULL);
     CHECK(strstr(dump_of("stream S = E as x where x.a > 1 .where(E.b > 1)"), "(> b 1)") != NULL);
-    CHECK(strstr(dump_of("stream S = E.where(true)\nstream T = S.where(E.a > S.b.c)"), "0 field a\n    1 field b.c\n") != NULL);
+    CHECK(strstr(dump_of("stream S = E.where(true)\nstream T = S.where(E.a > S.b.c)"),
+                 "0 field a\n    1 field b.c\n") != NULL);
     CHECK(strstr(dump_of("stream S = E.emit(a: 1)\nstream T = S.where(E.a > 1)"), "(> E.a 1)") != NULL);
     CHECK(strstr(dump_of("stream S = E.emit(x: E.a).where(E.a > 1)"), "(> E.a 1)") != NULL);
     CHECK(strstr(dump_of("let E = 1\nstream S = E.where(E.a > 1)"), "global E\n    1 member \"a\"") != NULL);
@@ -87,14 +91,16 @@ TEST(items_and_types_of_built_events)
 TEST(topic_templates_are_split_into_segments)
 {
     CHECK(strstr(dump_of("let g = \"z\"\nstream S = E.to(Cluster, topic: \"a/${b.c}/$$d/${g}\", qos: 0, retain: true)"),
-                 "  to Cluster qos 0 retained\n   topic \"a/\"\n   topic b.c\n    0 field b.c\n    1 return\n   topic \"/$d/\"\n   topic \n"
+                 "  to Cluster qos 0 retained\n   topic \"a/\"\n   topic b.c\n    0 field b.c\n    1 return\n   topic "
+                 "\"/$d/\"\n   topic \n"
                  "    0 global g\n    1 return\n") != NULL);
     CHECK(strstr(dump_of("stream S = E.to(Cluster)"), "   topic \"default/in\"\n") != NULL);
 }
 
 TEST(program_connectors_shadow_cluster_connectors)
 {
-    CHECK(strstr(dump_of("stream S = E.from(Cluster)"), "connector Cluster mqtt external host=\"b1\" topic=\"default/in\"\n") != NULL);
+    CHECK(strstr(dump_of("stream S = E.from(Cluster)"),
+                 "connector Cluster mqtt external host=\"b1\" topic=\"default/in\"\n") != NULL);
     CHECK(strstr(dump_of("connector Cluster = mqtt(host: \"own\", topic: \"t\")\nstream S = E.from(Cluster)"),
                  "connector Cluster mqtt host=\"own\" topic=\"t\"\n") != NULL);
     CHECK(strstr(dump_of("connector Unused = mqtt(host: \"own\")\nstream S = E.from(Cluster)"), "Unused") == NULL);
@@ -102,32 +108,37 @@ TEST(program_connectors_shadow_cluster_connectors)
 
 TEST(loops_and_branches_of_functions)
 {
-    CHECK_STR(dump_of("fn f(n):\n  var s = 0\n  for i in n:\n    if i == 3: continue\n    if i > 5: break\n    s := s + i\n  s"),
-              "function f params 1 locals 6 stack 2 reads\n"
-              "    0 constant 0\n    1 set_local 1\n    2 local 0\n    3 for slots 2 flag 0\n    4 for_next slots 2 else 23\n"
-              "    5 set_local 5\n"
-              "    6 local 5\n    7 constant 3\n    8 equal\n    9 jump_unless_true 12\n    10 jump 4\n    11 jump 12\n"
-              "    12 local 5\n    13 constant 5\n    14 greater\n    15 jump_unless_true 18\n    16 jump 23\n    17 jump 18\n"
-              "    18 local 1\n    19 local 5\n    20 add\n    21 set_local 1\n    22 jump 4\n    23 local 1\n    24 return\n");
+    CHECK_STR(
+        dump_of(
+            "fn f(n):\n  var s = 0\n  for i in n:\n    if i == 3: continue\n    if i > 5: break\n    s := s + i\n  s"),
+        "function f params 1 locals 6 stack 2 reads\n"
+        "    0 constant 0\n    1 set_local 1\n    2 local 0\n    3 for slots 2 flag 0\n    4 for_next slots 2 else 23\n"
+        "    5 set_local 5\n"
+        "    6 local 5\n    7 constant 3\n    8 equal\n    9 jump_unless_true 12\n    10 jump 4\n    11 jump 12\n"
+        "    12 local 5\n    13 constant 5\n    14 greater\n    15 jump_unless_true 18\n    16 jump 23\n    17 jump "
+        "18\n"
+        "    18 local 1\n    19 local 5\n    20 add\n    21 set_local 1\n    22 jump 4\n    23 local 1\n    24 "
+        "return\n");
     CHECK_STR(dump_of("fn f(n):\n  while n > 0:\n    n := n - 1\n"),
               "function f params 1 locals 4 stack 2 reads\n"
               "    0 while slots 1 flag 0\n    1 local 0\n    2 constant 0\n    3 greater\n    4 jump_unless_true 11\n"
-              "    5 while_next slots 1 else 11\n    6 local 0\n    7 constant 1\n    8 subtract\n    9 set_local 0\n    10 jump 1\n"
+              "    5 while_next slots 1 else 11\n    6 local 0\n    7 constant 1\n    8 subtract\n    9 set_local 0\n  "
+              "  10 jump 1\n"
               "    11 null\n    12 return\n");
 }
 
 TEST(function_reads_include_those_of_callees)
 {
     CHECK(strstr(dump_of("fn f(x): g(x) + a\nfn g(x): b.c\nstream S = E.where(f(d) > 1)"),
-                 "function f params 1 locals 1 stack 2 reads a b.c\n")
-          != NULL);
-    CHECK(strstr(dump_of("fn f(x): g(x) + a\nfn g(x): b.c\nstream S = E.where(f(d) > 1)"), "type E feeds S.0 reads a b.c d\n") != NULL);
+                 "function f params 1 locals 1 stack 2 reads a b.c\n") != NULL);
+    CHECK(strstr(dump_of("fn f(x): g(x) + a\nfn g(x): b.c\nstream S = E.where(f(d) > 1)"),
+                 "type E feeds S.0 reads a b.c d\n") != NULL);
 }
 
 TEST(functions_count_as_statements)
 {
     struct program *program = NULL;
-    struct diag_list why = { 0 };
+    struct diag_list why = {0};
     CHECK_INT(vpl_compile(&program, TEXT("fn f(x):\n  g(x)\nfn g(x): x"), NULL, &why), 0);
     CHECK_INT(program->statements_count, 2);
     CHECK_INT(why.count, 0);

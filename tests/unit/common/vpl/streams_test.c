@@ -12,7 +12,8 @@ TEST(sources_are_streams_or_event_types)
     CHECK_CODES("event Reading: x: int\nstream A = Readin", "W030 2:12|W031 2:12");
     CHECK_CODES("event A: x: int\nevent B extends AB: y: int", "W030 2:17");
     CHECK_STR(messages_of("event Reading: x: int\nstream A = Readng.where(true)"),
-              "f:2:12: warning W030: event type `Readng` is not declared, but the similar name `Reading` is (did you mean `Reading`?)\n"
+              "f:2:12: warning W030: event type `Readng` is not declared, but the similar name `Reading` is (did you "
+              "mean `Reading`?)\n"
               "f:2:12: warning W031: event type `Readng` has no source (add a stream with `Readng.from(...)`)\n");
 }
 
@@ -20,7 +21,8 @@ TEST(stream_cycles_are_rejected)
 {
     CHECK_CODES("stream A = B\nstream B = A", "E026 1:8");
     CHECK_STR(messages_of("stream A = B.where(x)\nstream B = merge(C, D)\nstream C = A"),
-              "f:1:8: error E026: streams form a cycle: A, C, B, A (a stream cannot read its own output, so change the source of one of these streams)\n"
+              "f:1:8: error E026: streams form a cycle: A, C, B, A (a stream cannot read its own output, so change the "
+              "source of one of these streams)\n"
               "f:2:21: warning W031: event type `D` has no source (add a stream with `D.from(...)`)\n");
 }
 
@@ -101,7 +103,10 @@ TEST(parameters_of_from_are_checked)
     CHECK_CODES(MQ "stream S = A.from(Mq, topic: \"t\", topc: \"x\")", "E037 2:35");
     CHECK_CODES(MQ "stream S = A.from(Mq, topic: \"t\", topic: \"x\")", "E022 2:35");
     CHECK_CODES(MQ "stream S = A.from(Mq, topic: \"t\", time: a.b, allowed_lateness: 2s)", "");
-    CHECK_CODES(MQ "stream S = A.from(Mq, topic: \"t\", time: b * 1000).allowed_lateness(2s)\nstream T = A.from(Mq, topic: \"u\")", "E036 3:14");
+    CHECK_CODES(
+        MQ
+        "stream S = A.from(Mq, topic: \"t\", time: b * 1000).allowed_lateness(2s)\nstream T = A.from(Mq, topic: \"u\")",
+        "E036 3:14");
     CHECK_CODES(MQ "stream S = A.from(Mq, topic: \"t\", time: b).where(x).allowed_lateness(2s)", "E023 2:53");
     CHECK_CODES(MQ "stream S = A.from()", "E013 2:19");
     CHECK_CODES(MQ "let t = \"x/#\"\nstream S = A.from(Mq, topic: t)", "");
@@ -120,7 +125,8 @@ TEST(parameters_of_to_are_checked)
 TEST(operator_names_and_arguments_are_checked)
 {
     CHECK_CODES("stream A = B.wher(x > 1)", "W031 1:12|E021 1:14");
-    CHECK_STR(messages_of(FROM ".wher(x > 1)"), "f:2:35: error E021: unknown operator `wher` (did you mean `where`?)\n");
+    CHECK_STR(messages_of(FROM ".wher(x > 1)"),
+              "f:2:35: error E021: unknown operator `wher` (did you mean `where`?)\n");
     CHECK_CODES(FROM ".where()", "E022 2:35");
     CHECK_CODES(FROM ".where(a, b)", "E022 2:35");
     CHECK_CODES(FROM ".where(x: a)", "E022 2:35");
@@ -166,9 +172,10 @@ TEST(fields_of_known_events_are_checked)
     CHECK_STR(messages_of(EVENT "stream S = A as a.where(a_id > 1)"),
               "f:2:12: warning W031: event type `A` has no source (add a stream with `A.from(...)`)\n"
               "f:2:25: warning W013: event `A` has no field `a_id` (did you mean `a.id`?)\n");
-    CHECK_STR(messages_of(EVENT "let id = 1\nstream S = A.where(id > 1)"),
-              "f:3:12: warning W031: event type `A` has no source (add a stream with `A.from(...)`)\n"
-              "f:3:20: warning W012: global `id` shadows a field with the same name (write `A.id` to read the field)\n");
+    CHECK_STR(
+        messages_of(EVENT "let id = 1\nstream S = A.where(id > 1)"),
+        "f:3:12: warning W031: event type `A` has no source (add a stream with `A.from(...)`)\n"
+        "f:3:20: warning W012: global `id` shadows a field with the same name (write `A.id` to read the field)\n");
 }
 
 TEST(merges_take_streams_types_and_conditions)

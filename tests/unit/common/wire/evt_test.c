@@ -13,8 +13,8 @@ static void describe(struct text_builder *out, const struct evt_event *event)
 static void check(const char *file, int line, const char *source, const char *expected)
 {
     struct evt_reader reader = evt_reader_of(text_of(source));
-    struct arena arena = { 0 };
-    struct text_builder seen = { 0 };
+    struct arena arena = {0};
+    struct text_builder seen = {0};
     struct evt_event event;
     struct evt_error why;
     for (int rc = 0; rc != ERR_NOT_FOUND;) {
@@ -30,7 +30,8 @@ static void check(const char *file, int line, const char *source, const char *ex
 
 TEST(comments_and_blank_lines_are_skipped)
 {
-    CHECK_EVENTS("A { x: 1 }\n\n# no\n// no\nB{}\r\n  Long.Name_2 { }  ", "1 A { \"x\": 1 }\n5 B {}\n6 Long.Name_2 { }\n");
+    CHECK_EVENTS("A { x: 1 }\n\n# no\n// no\nB{}\r\n  Long.Name_2 { }  ",
+                 "1 A { \"x\": 1 }\n5 B {}\n6 Long.Name_2 { }\n");
     CHECK_EVENTS("", "");
     CHECK_EVENTS("\n\n", "");
 }
@@ -38,7 +39,8 @@ TEST(comments_and_blank_lines_are_skipped)
 TEST(every_value_type_is_parsed)
 {
     CHECK_EVENTS("A { s: \"a: {b}, \\\"c\\\"\", f: -1.5e3, t: true, n: null, l: [1, \"x\", {k: 2}], \"q r\": 0 };",
-                 "1 A { \"s\": \"a: {b}, \\\"c\\\"\", \"f\": -1.5e3, \"t\": true, \"n\": null, \"l\": [1, \"x\", {\"k\": 2}], \"q r\": 0 }\n");
+                 "1 A { \"s\": \"a: {b}, \\\"c\\\"\", \"f\": -1.5e3, \"t\": true, \"n\": null, \"l\": [1, \"x\", "
+                 "{\"k\": 2}], \"q r\": 0 }\n");
 }
 
 TEST(positional_values_get_numbered_fields)
@@ -61,9 +63,13 @@ TEST(time_and_topic_prefixes_are_parsed)
 
 TEST(invalid_line_is_reported_and_parsing_continues)
 {
-    CHECK_EVENTS("A { x 1 }\nB\nC { x: 1\n1 {}\n@ A {}\n> A {}\nBATCH x\n{\"x\":1\nA(1,,2)\nD { x: 1, x: 2 }\nE { x: \"\nBATCHED { }",
-                 "1: expected a key in double quotes\n2: expected '{' or '(' after the event type\n3: expected '}' at the end\n"
-                 "4: expected an event: Type { name: value }\n5: expected a duration such as @5s\n6: expected a topic after '>'\n"
-                 "7: expected a time in milliseconds after BATCH\n8: expected '}' at the end\n9: expected a value\n10: duplicate key\n"
-                 "11: expected '}' at the end\n12 BATCHED { }\n");
+    CHECK_EVENTS(
+        "A { x 1 }\nB\nC { x: 1\n1 {}\n@ A {}\n> A {}\nBATCH x\n{\"x\":1\nA(1,,2)\nD { x: 1, x: 2 }\nE { x: "
+        "\"\nBATCHED { }",
+        "1: expected a key in double quotes\n2: expected '{' or '(' after the event type\n3: expected '}' at the end\n"
+        "4: expected an event: Type { name: value }\n5: expected a duration such as @5s\n6: expected a topic after "
+        "'>'\n"
+        "7: expected a time in milliseconds after BATCH\n8: expected '}' at the end\n9: expected a value\n10: "
+        "duplicate key\n"
+        "11: expected '}' at the end\n12 BATCHED { }\n");
 }

@@ -3,7 +3,7 @@
 
 void fixture_init(struct fixture *f)
 {
-    *f = (struct fixture){ .control = control_new(), .wall_ms = FIXTURE_WALL_MS };
+    *f = (struct fixture){.control = control_new(), .wall_ms = FIXTURE_WALL_MS};
     rng_init(&f->ids, 1);
 }
 
@@ -44,8 +44,8 @@ void fixture_connector(struct fixture *f, const char *text)
 {
     struct json *json = NULL;
     struct json_error error;
-    struct text_builder why = { 0 };
-    struct connector_spec spec = { 0 };
+    struct text_builder why = {0};
+    struct connector_spec spec = {0};
     INVARIANT(json_parse(&json, text_of(text), &error) == 0);
     INVARIANT(connector_spec_parse(&spec, json, NULL, NULL, &why) == 0);
     struct command *c = command(f, COMMAND_CONNECTOR_PUT);
@@ -66,22 +66,25 @@ void fixture_group(struct fixture *f, const char *text, const char *connector)
 {
     struct json *json = NULL;
     struct json_error error;
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     struct spec *spec = NULL;
     struct plan_policy policy = PLAN_POLICY_DEFAULT;
-    struct plan_use uses[8] = { { NULL, 0 } };
+    struct plan_use uses[8] = {{NULL, 0}};
     uint32_t unplaced;
     INVARIANT(json_parse(&json, text_of(text), &error) == 0);
     INVARIANT(spec_parse(&spec, json, NULL, &why) == 0);
-    for (uint32_t i = 0; connector != NULL && i < spec->pipelines.count; i++) uses[i] = (struct plan_use){ &connector, 1 };
+    for (uint32_t i = 0; connector != NULL && i < spec->pipelines.count; i++)
+        uses[i] = (struct plan_use){&connector, 1};
     f->wall_ms += 1000;
-    struct plan_input input = { .control = f->control, .policy = &policy, .wall_ms = f->wall_ms, .node = 1, .ids = &f->ids };
+    struct plan_input input = {
+        .control = f->control, .policy = &policy, .wall_ms = f->wall_ms, .node = 1, .ids = &f->ids};
     apply(f, plan_group_put(&input, spec, uses, NULL, NULL, VERSION_CREATE, &unplaced));
     spec_free(spec);
     json_free(json);
 }
 
-void fixture_report(struct fixture *f, const char *pipeline_id, const char *worker, uint64_t epoch, enum run_state state, const char *error)
+void fixture_report(struct fixture *f, const char *pipeline_id, const char *worker, uint64_t epoch,
+                    enum run_state state, const char *error)
 {
     struct command *c = command(f, COMMAND_REPORTED);
     struct command_report *report = command_items(c, 1, sizeof *report);

@@ -5,7 +5,7 @@
 #include "coordinator/control/apply.h"
 #include "coordinator/control/plan.h"
 
-#define FIXTURE_WALL_MS UINT64_C(1772359200000)       /* 2026-03-01T10:00:00.000Z */
+#define FIXTURE_WALL_MS UINT64_C(1772359200000) /* 2026-03-01T10:00:00.000Z */
 
 struct fixture {
     struct control *control;
@@ -21,6 +21,7 @@ void fixture_connector(struct fixture *f, const char *json);
 /* Deploys a pipeline group on the workers that have capacity. Every pipeline is recorded as using `connector`, which
  * may be NULL. */
 void fixture_group(struct fixture *f, const char *json, const char *connector);
-void fixture_report(struct fixture *f, const char *pipeline_id, const char *worker, uint64_t epoch, enum run_state state, const char *error);
+void fixture_report(struct fixture *f, const char *pipeline_id, const char *worker, uint64_t epoch,
+                    enum run_state state, const char *error);
 /* Returns the instance `name` of the given pipeline group. */
 const struct instance *fixture_instance(const struct fixture *f, const char *group, const char *name);

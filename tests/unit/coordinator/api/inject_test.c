@@ -7,8 +7,11 @@
 #include "tests/unit/coordinator/api/fixture.h"
 #include "tests/unit/test.h"
 
-#define SPEC "{\"name\":\"grp\",\"pipelines\":[{\"name\":\"a\",\"source\":\"stream A = B\"},{\"name\":\"b\",\"source\":\"stream A = B\",\"replicas\":3," \
-             "\"partition_key\":\"k\"}],\"routes\":[{\"from_pipeline\":\"_external\",\"to_pipeline\":\"b\",\"event_types\":[\"Temp*\",\"X\"]}]}"
+#define SPEC \
+    "{\"name\":\"grp\",\"pipelines\":[{\"name\":\"a\",\"source\":\"stream A = " \
+    "B\"},{\"name\":\"b\",\"source\":\"stream A = B\",\"replicas\":3," \
+    "\"partition_key\":\"k\"}],\"routes\":[{\"from_pipeline\":\"_external\",\"to_pipeline\":\"b\",\"event_types\":[" \
+    "\"Temp*\",\"X\"]}]}"
 
 TEST(first_matching_route_wins_and_unmatched_types_go_to_the_first_pipeline)
 {
@@ -39,8 +42,10 @@ TEST(same_key_value_always_goes_to_the_same_replica)
     const struct spec_pipeline *pipeline = &control_group(f.control, "grp")->spec->pipelines.items[1];
     CHECK_INT(json_parse(&fields, TEXT("{\"k\":\"device-1\",\"x\":1}"), &why), 0);
     CHECK_INT(json_parse(&without, TEXT("{\"x\":1}"), &why), 0);
-    for (uint64_t sequence = 0; sequence < 5; sequence++) CHECK_INT(inject_replica(pipeline, fields, sequence), inject_replica(pipeline, fields, 0));
-    for (uint64_t sequence = 0; sequence < 5; sequence++) CHECK_INT(inject_replica(pipeline, without, sequence), sequence % 3);
+    for (uint64_t sequence = 0; sequence < 5; sequence++)
+        CHECK_INT(inject_replica(pipeline, fields, sequence), inject_replica(pipeline, fields, 0));
+    for (uint64_t sequence = 0; sequence < 5; sequence++)
+        CHECK_INT(inject_replica(pipeline, without, sequence), sequence % 3);
     CHECK_INT(inject_replica(pipeline, NULL, 4), 1);
     json_free(fields);
     json_free(without);
@@ -54,12 +59,16 @@ TEST(compiling_a_group_lists_the_cluster_connectors_it_uses)
     struct compile_failure why;
     struct json *json = NULL;
     struct json_error error;
-    struct text_builder text = { 0 };
+    struct text_builder text = {0};
     struct spec *spec = NULL;
     fixture_init(&f);
     fixture_connector(&f, "{\"name\":\"mq\",\"connector_type\":\"mqtt\",\"params\":{\"host\":\"b1\"}}");
-    CHECK_INT(json_parse(&json, TEXT("{\"name\":\"g\",\"pipelines\":[{\"name\":\"p\",\"source\":\"stream A = B.from(mq, topic: \\\"in/#\\\")\\n\"}],"
-                                     "\"dead_letter\":{\"connector\":\"mq\",\"topic\":\"dead\"}}"), &error), 0);
+    CHECK_INT(json_parse(&json,
+                         TEXT("{\"name\":\"g\",\"pipelines\":[{\"name\":\"p\",\"source\":\"stream A = B.from(mq, "
+                              "topic: \\\"in/#\\\")\\n\"}],"
+                              "\"dead_letter\":{\"connector\":\"mq\",\"topic\":\"dead\"}}"),
+                         &error),
+              0);
     CHECK_INT(spec_parse(&spec, json, NULL, &text), 0);
     CHECK_INT(compile_group(&compiled, f.control, spec, &why), 0);
     CHECK_INT(compiled.uses[0].count, 1);

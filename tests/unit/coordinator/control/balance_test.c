@@ -25,7 +25,8 @@ static uint32_t load(const struct world *w, const char *id)
 static void setup_rejoined_worker(struct world *w)
 {
     world_init(w);
-    INVARIANT(world_join(w, "w1", 1) == 0 && world_join(w, "w2", 1) == 0 && world_join(w, "w3", 1) == 0 && world_deploy(w, 12) == 0);
+    INVARIANT(world_join(w, "w1", 1) == 0 && world_join(w, "w2", 1) == 0 && world_join(w, "w3", 1) == 0 &&
+              world_deploy(w, 12) == 0);
     world_settle(w);
     world_advance(w, 10000);
     world_close(w, "w3");
@@ -74,7 +75,11 @@ TEST(small_imbalance_moves_no_pipelines)
     world_init(&w);
     CHECK(world_join(&w, "w1", 1) == 0 && world_join(&w, "w2", 1) == 0 && world_deploy(&w, 10) == 0);
     world_settle(&w);
-    CHECK_INT(world_put(&w, "{'name':'h','pipelines':[{'name':'a','source':'s','worker_selector':{}},{'name':'b','source':'s'}]}", NULL), 0);
+    CHECK_INT(
+        world_put(&w,
+                  "{'name':'h','pipelines':[{'name':'a','source':'s','worker_selector':{}},{'name':'b','source':'s'}]}",
+                  NULL),
+        0);
     world_settle(&w);
     CHECK_INT(world_put(&w, "{'name':'i','pipelines':[{'name':'a','source':'s','worker_affinity':'w1'}]}", NULL), 0);
     world_settle(&w);
@@ -105,13 +110,17 @@ TEST(rebalancing_keeps_replicas_on_separate_workers)
     world_init(&w);
     CHECK(world_join(&w, "w1", 1) == 0 && world_join(&w, "w2", 1) == 0);
     CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p','source':'s','replicas':2}]}", NULL), 0);
-    CHECK_INT(world_put(&w, "{'name':'h','pipelines':[{'name':'a','source':'s','worker_affinity':'w1'},{'name':'b','source':'s','worker_affinity':'w1'},"
-                            "{'name':'c','source':'s','worker_affinity':'w1'}]}", NULL), 0);
+    CHECK_INT(world_put(&w,
+                        "{'name':'h','pipelines':[{'name':'a','source':'s','worker_affinity':'w1'},{'name':'b','source'"
+                        ":'s','worker_affinity':'w1'},"
+                        "{'name':'c','source':'s','worker_affinity':'w1'}]}",
+                        NULL),
+              0);
     world_settle(&w);
     CHECK(load(&w, "w1") == 4 && load(&w, "w2") == 1);
     /* Pipelines a, b and c have an affinity for w1. p#0 cannot move because w2 already runs p#1. */
     CHECK_INT(run_for(&w, 2 * AFTER_MS), 0);
-    struct plan_input in = { .control = w.control, .policy = &w.policy, .wall_ms = w.wall_ms, .node = 1, .ids = &w.ids };
+    struct plan_input in = {.control = w.control, .policy = &w.policy, .wall_ms = w.wall_ms, .node = 1, .ids = &w.ids};
     CHECK(plan_rebalance(&in) == NULL);
     world_free(&w);
 }

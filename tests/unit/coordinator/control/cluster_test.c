@@ -72,14 +72,15 @@ static int raise_format(struct world *w, uint32_t format)
 TEST(newer_formats_and_unknown_commands_are_unsupported)
 {
     struct world w;
-    struct bytes_buffer snapshot = { 0 };
+    struct bytes_buffer snapshot = {0};
     static const char unknown[] = "{\"kind\":\"moon_phase_set\",\"data\":{}}";
     world_init(&w);
     w.control->format = 0;
     CHECK_INT(raise_format(&w, CONTROL_FORMAT + 1), ERR_UNSUPPORTED);
     CHECK_INT(raise_format(&w, CONTROL_FORMAT), 0);
     CHECK_INT(raise_format(&w, CONTROL_FORMAT), ERR_STALE);
-    CHECK_INT(control_apply_bytes(w.control, w.control->applied_index + 1, bytes_of(unknown, sizeof unknown - 1)), ERR_UNSUPPORTED);
+    CHECK_INT(control_apply_bytes(w.control, w.control->applied_index + 1, bytes_of(unknown, sizeof unknown - 1)),
+              ERR_UNSUPPORTED);
     w.control->format = CONTROL_FORMAT + 1;
     control_snapshot(w.control, &snapshot);
     struct control *other = control_new();
@@ -92,7 +93,7 @@ TEST(newer_formats_and_unknown_commands_are_unsupported)
 static int announce(struct world *w, uint32_t node_id, uint32_t format)
 {
     struct command *cmd = world_command(w, COMMAND_MEMBER_PUT);
-    cmd->member_put = (struct command_member_put){ .node_id = node_id, .address = "http://c", .format = format };
+    cmd->member_put = (struct command_member_put){.node_id = node_id, .address = "http://c", .format = format};
     return world_apply(w, cmd);
 }
 
@@ -116,7 +117,7 @@ TEST(the_format_is_raised_only_when_all_members_support_it)
 TEST(an_obsolete_format_from_the_leader_is_rejected)
 {
     struct world w;
-    OWNED(bytes_buffer) snapshot = { 0 };
+    OWNED(bytes_buffer) snapshot = {0};
     world_init(&w);
     w.control->format = CONTROL_FORMAT_MIN - 1;
     control_snapshot(w.control, &snapshot);
@@ -130,7 +131,7 @@ TEST(an_obsolete_format_from_the_leader_is_rejected)
 static int check_state(struct control *c, uint64_t index, uint64_t checked, uint64_t hash)
 {
     struct command *cmd = command_new(COMMAND_STATE_CHECKED, 1, 1);
-    cmd->state_checked = (struct command_state_checked){ .index = checked, .hash = hash };
+    cmd->state_checked = (struct command_state_checked){.index = checked, .hash = hash};
     int rc = control_apply(c, index, cmd);
     command_free(cmd);
     return rc;
@@ -239,7 +240,8 @@ TEST(malformed_commands_are_rejected_but_advance_the_applied_index)
     CHECK_INT(w.control->applied_index, 8);
     CHECK(control_hash(w.control) != hash);
     CHECK_INT(w.control->history_count, 0);
-    CHECK_INT(apply_text(&w, "{\"kind\":\"LEADER_CHANGED\",\"at_ms\":5,\"new\":1,\"data\":{\"node_id\":2,\"term\":1,\"mood\":\"good\"}}"),
+    CHECK_INT(apply_text(&w, "{\"kind\":\"LEADER_CHANGED\",\"at_ms\":5,\"new\":1,\"data\":{\"node_id\":2,\"term\":1,"
+                             "\"mood\":\"good\"}}"),
               0);
     CHECK_INT(w.control->leader_node, 2);
     world_free(&w);

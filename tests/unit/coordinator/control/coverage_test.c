@@ -33,7 +33,7 @@ static struct broker_session *session_of(struct scenario *s, const struct instan
     while (at < s->count && strcmp(s->sessions[at].pipeline_id, instance->pipeline_id) != 0) at++;
     if (at == s->count) {
         INVARIANT(s->count < SESSIONS_MAX);
-        s->sessions[s->count++] = (struct broker_session){ .replica = instance->replica };
+        s->sessions[s->count++] = (struct broker_session){.replica = instance->replica};
         (void)snprintf(s->sessions[at].pipeline_id, sizeof s->sessions[at].pipeline_id, "%s", instance->pipeline_id);
     }
     return &s->sessions[at];
@@ -48,7 +48,9 @@ static void sync_sessions(struct scenario *s)
         const struct instance *instance = group->instances.items[i];
         struct broker_session *session = session_of(s, instance);
         session->exists = true;
-        session->pending_replicas = instance->status == INSTANCE_DEPLOYING && instance->current.worker != NULL ? instance_spec(instance)->replicas : 0;
+        session->pending_replicas = instance->status == INSTANCE_DEPLOYING && instance->current.worker != NULL
+                                        ? instance_spec(instance)->replicas
+                                        : 0;
         if (instance_is_draining(instance)) session->replicas = session->pending_replicas = 0;
     }
     for (uint32_t i = 0; i < s->count; i++)
@@ -61,7 +63,9 @@ static bool is_handled(const struct scenario *s, uint64_t hash, uint32_t subscri
 {
     for (uint32_t i = 0; i < s->count; i++) {
         const struct broker_session *session = &s->sessions[i];
-        uint32_t replicas = session->pending_replicas > 0 && (subscribed_mask >> i & 1u) != 0 ? session->pending_replicas : session->replicas;
+        uint32_t replicas = session->pending_replicas > 0 && (subscribed_mask >> i & 1u) != 0
+                                ? session->pending_replicas
+                                : session->replicas;
         if (replicas > 0 && !s->has_key) return true;
         if (replicas > 0 && partition_of_hash(hash, replicas) == session->replica) return true;
     }
@@ -71,7 +75,8 @@ static uint32_t count_unhandled(const struct scenario *s)
 {
     uint32_t unhandled = 0;
     for (uint32_t subscribed_mask = 0; subscribed_mask < 1u << s->count; subscribed_mask++)
-        for (uint64_t value = 0; value < VALUES; value++) unhandled += !is_handled(s, bytes_hash(BYTES_HASH_SEED, &value, sizeof value), subscribed_mask);
+        for (uint64_t value = 0; value < VALUES; value++)
+            unhandled += !is_handled(s, bytes_hash(BYTES_HASH_SEED, &value, sizeof value), subscribed_mask);
     return unhandled;
 }
 
@@ -91,13 +96,15 @@ static void report(struct scenario *s)
     if (instance->status != INSTANCE_DEPLOYING && !is_draining) return;
     if (!fails && !is_draining) session_of(s, instance)->replicas = instance_spec(instance)->replicas;
     (void)world_report(&s->world, instance->current.worker->id, "g", instance->name, instance->current.epoch,
-                       is_draining ? RUN_DRAINED : fails ? RUN_FAILED : RUN_RUNNING);
+                       is_draining ? RUN_DRAINED
+                       : fails     ? RUN_FAILED
+                                   : RUN_RUNNING);
 }
 
 TEST(every_event_is_handled_by_a_replica_during_random_updates)
 {
     for (uint64_t seed = 1; seed <= 200; seed++) {
-        struct scenario s = { .has_key = seed % 4 != 0 };
+        struct scenario s = {.has_key = seed % 4 != 0};
         world_init(&s.world);
         rng_init(&s.rng, seed);
         CHECK_INT(world_join(&s.world, "w1", 1), 0);
@@ -106,8 +113,10 @@ TEST(every_event_is_handled_by_a_replica_during_random_updates)
         sync_sessions(&s);
         for (uint32_t i = 0; i < s.count; i++) s.sessions[i].replicas = s.count;
         for (uint32_t step = 0; step < 60; step++) {
-            if (rng_below(&s.rng, 6) == 0) put(&s);
-            else report(&s);
+            if (rng_below(&s.rng, 6) == 0)
+                put(&s);
+            else
+                report(&s);
             sync_sessions(&s);
             uint32_t unhandled = count_unhandled(&s);
             if (unhandled > 0) (void)fprintf(stderr, "seed %u, step %u\n", (unsigned)seed, (unsigned)step);

@@ -20,7 +20,7 @@ static void start(struct world *w, const char *spec)
 
 static void check_snapshot(const struct world *w)
 {
-    struct bytes_buffer bytes = { 0 };
+    struct bytes_buffer bytes = {0};
     struct control *copy = control_new();
     control_snapshot(w->control, &bytes);
     CHECK_INT(control_restore(copy, bytes_buffer_view(&bytes)), 0);
@@ -157,7 +157,9 @@ TEST(last_unkeyed_replica_resubscribes_after_the_others_unsubscribe)
         CHECK(instance_is_draining(world_instance(&w, name)));
         CHECK_STR(world_show(&w, "p#0"), "p#0 Running w1@1");
         check_snapshot(&w);
-        CHECK_INT(world_report(&w, world_instance(&w, name)->current.worker->id, "g", name, 2, i == 0 ? RUN_RUNNING : RUN_DRAINED), 0);
+        CHECK_INT(world_report(&w, world_instance(&w, name)->current.worker->id, "g", name, 2,
+                               i == 0 ? RUN_RUNNING : RUN_DRAINED),
+                  0);
     }
     CHECK_STR(world_show(&w, "p#1"), "p#1 Stopped -@2"); /* The replica is kept in case the update is rolled back. */
     CHECK(instance_is_draining(world_instance(&w, "p#2")));
@@ -219,7 +221,9 @@ TEST(drained_replica_is_deleted_when_the_next_update_ends)
         CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p','source':'b'}]}", NULL), 0);
         CHECK_INT(world_report(&w, "w2", "g", "p#1", 1, RUN_DRAINED), 0);
         CHECK_STR(world_show(&w, "p#1"), "p#1 Stopped -@1");
-        CHECK_INT(world_report(&w, "w1", "g", "p", world_instance(&w, "p")->current.epoch, fails ? RUN_FAILED : RUN_RUNNING), 0);
+        CHECK_INT(
+            world_report(&w, "w1", "g", "p", world_instance(&w, "p")->current.epoch, fails ? RUN_FAILED : RUN_RUNNING),
+            0);
         CHECK(world_instance(&w, "p#1") == NULL);
         CHECK_INT(control_group(w.control, "g")->instances.count, 1);
         check_snapshot(&w);
@@ -250,7 +254,8 @@ static const char *previous_programs(struct world *w, const char *name)
     const struct program_list *list = &world_instance(w, name)->previous;
     text_builder_clear(&text);
     for (uint32_t i = 0; i < list->count; i++)
-        text_append_format(&text, "%s%s/%u", i == 0 ? "" : " ", list->items[i].pipeline.source, list->items[i].pipeline.replicas);
+        text_append_format(&text, "%s%s/%u", i == 0 ? "" : " ", list->items[i].pipeline.source,
+                           list->items[i].pipeline.replicas);
     return text_builder_cstr(&text);
 }
 

@@ -34,7 +34,8 @@ TEST(third_quick_loss_marks_a_worker_as_flapping_and_records_one_event)
     for (uint32_t i = 1; i <= 2 * WORKER_FLAPS; i++) {
         world_advance(&w, 300);
         CHECK_INT(world_lose(&w, "w1"), 0);
-        CHECK_STR(world_events(&w), i == WORKER_FLAPS ? "worker_lost worker_flapping worker_unhealthy" : "worker_lost worker_unhealthy");
+        CHECK_STR(world_events(&w),
+                  i == WORKER_FLAPS ? "worker_lost worker_flapping worker_unhealthy" : "worker_lost worker_unhealthy");
         CHECK_INT(worker_is_flapping(worker(&w, "w1")), i >= WORKER_FLAPS);
         CHECK_INT(world_join(&w, "w1", 1 + i), 0);
     }
@@ -44,8 +45,10 @@ TEST(third_quick_loss_marks_a_worker_as_flapping_and_records_one_event)
 
 TEST(loss_counts_as_a_flap_only_below_the_stability_threshold)
 {
-    static const struct { uint64_t uptime_ms; bool is_short; } cases[] = { { WORKER_STABLE_MS - 1, true }, { WORKER_STABLE_MS, false },
-                                                                         { WORKER_STABLE_MS + 1, false } };
+    static const struct {
+        uint64_t uptime_ms;
+        bool is_short;
+    } cases[] = {{WORKER_STABLE_MS - 1, true}, {WORKER_STABLE_MS, false}, {WORKER_STABLE_MS + 1, false}};
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         struct world w;
         world_init(&w);
@@ -65,8 +68,10 @@ TEST(coordinator_failure_does_not_count_as_a_flap)
     CHECK_INT(world_join(&w, "w1", 1), 0);
     for (uint32_t i = 0; i < 2 * WORKER_FLAPS; i++) {
         struct command *cmd = world_command(&w, COMMAND_WORKER_LOST);
-        cmd->worker_lost = (struct command_worker_lost){ .id = command_text(cmd, TEXT("w1")), .incarnation = 1,
-                                                         .session = worker(&w, "w1")->session, .cause = WORKER_REASON_COORDINATOR_GONE };
+        cmd->worker_lost = (struct command_worker_lost){.id = command_text(cmd, TEXT("w1")),
+                                                        .incarnation = 1,
+                                                        .session = worker(&w, "w1")->session,
+                                                        .cause = WORKER_REASON_COORDINATOR_GONE};
         CHECK_INT(world_apply(&w, cmd), 0);
         CHECK_INT(world_join(&w, "w1", 1), 0);
     }
@@ -85,7 +90,7 @@ TEST(flapping_worker_gets_no_new_pipelines_until_it_is_stable)
     CHECK_STR(world_show(&w, "p1"), "p1 Deploying w2@1");
     enum placement_obstacle obstacle;
     struct command *cmd = NULL;
-    struct plan_input in = { .control = w.control, .policy = &w.policy, .ids = &w.ids };
+    struct plan_input in = {.control = w.control, .policy = &w.policy, .ids = &w.ids};
     CHECK_INT(plan_migrate(&in, world_instance(&w, "p0"), worker(&w, "w1"), &obstacle, &cmd), ERR_REFUSED);
     CHECK_STR(placement_obstacle_text(obstacle), "flapping");
     CHECK(plan_rebalance(&in) == NULL);
@@ -105,7 +110,8 @@ TEST(failover_avoids_a_flapping_worker_even_if_stable_workers_are_full)
 {
     struct world w;
     world_init(&w);
-    CHECK(world_join(&w, "w1", 1) == 0 && world_join_with(&w, "w2", 1, 4, 1, NULL, NULL) == 0 && world_join(&w, "w3", 1) == 0);
+    CHECK(world_join(&w, "w1", 1) == 0 && world_join_with(&w, "w2", 1, 4, 1, NULL, NULL) == 0 &&
+          world_join(&w, "w3", 1) == 0);
     make_flapping(&w, "w1");
     CHECK_INT(world_deploy(&w, 2), 0);
     world_settle(&w);
@@ -157,7 +163,8 @@ TEST(worker_stable_command_for_an_earlier_join_is_stale)
     CHECK_INT(world_join(&w, "w1", 1), 0);
     make_flapping(&w, "w1");
     struct command *cmd = world_command(&w, COMMAND_WORKER_STABLE);
-    cmd->worker_stable = (struct command_worker_stable){ .id = command_text(cmd, TEXT("w1")), .joined_at_ms = worker(&w, "w1")->joined_at_ms - 1 };
+    cmd->worker_stable = (struct command_worker_stable){.id = command_text(cmd, TEXT("w1")),
+                                                        .joined_at_ms = worker(&w, "w1")->joined_at_ms - 1};
     CHECK_INT(world_apply(&w, cmd), ERR_STALE);
     cmd = world_command(&w, COMMAND_WORKER_STABLE);
     cmd->worker_stable.id = command_text(cmd, TEXT("w9"));

@@ -57,9 +57,11 @@ TEST(update_restarts_only_changed_pipelines)
     world_settle(&w);
     char id[40];
     snprintf(id, sizeof id, "%s", world_instance(&w, "p1")->pipeline_id);
-    CHECK_INT(
-        world_put(&w, "{'name':'g','pipelines':[{'name':'p2','source':'c'},{'name':'p1','source':'b2'},{'name':'p0','source':'a'}]}", "mq"),
-        0);
+    CHECK_INT(world_put(&w,
+                        "{'name':'g','pipelines':[{'name':'p2','source':'c'},{'name':'p1','source':'b2'},{'name':'p0','"
+                        "source':'a'}]}",
+                        "mq"),
+              0);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1");
     CHECK_STR(world_show(&w, "p1"), "p1 Running w2@1");
     CHECK_STR(world_show(&w, "p2"), "p2 Deploying w1@1");
@@ -86,12 +88,18 @@ TEST(route_change_restarts_no_pipelines_and_dead_letter_change_restarts_all)
     start(&w);
     CHECK_INT(world_put(&w, TWO, "mq"), 0);
     world_settle(&w);
-    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'a'},{'name':'p1','source':'b'}],"
-                            "'routes':[{'from_pipeline':'_external','to_pipeline':'p1','event_types':['A*']}]}", "mq"), 0);
+    CHECK_INT(world_put(&w,
+                        "{'name':'g','pipelines':[{'name':'p0','source':'a'},{'name':'p1','source':'b'}],"
+                        "'routes':[{'from_pipeline':'_external','to_pipeline':'p1','event_types':['A*']}]}",
+                        "mq"),
+              0);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1");
     CHECK_STR(rollout_state_name(group(&w)->rollout.state), "done");
-    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'a'},{'name':'p1','source':'b'}],"
-                            "'dead_letter':{'connector':'mq','topic':'dead'}}", "mq"), 0);
+    CHECK_INT(world_put(&w,
+                        "{'name':'g','pipelines':[{'name':'p0','source':'a'},{'name':'p1','source':'b'}],"
+                        "'dead_letter':{'connector':'mq','topic':'dead'}}",
+                        "mq"),
+              0);
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@2");
     CHECK_STR(world_show(&w, "p1"), "p1 Running w2@1");
     world_settle(&w);
@@ -126,7 +134,8 @@ TEST(replicas_are_spread_across_workers_and_drained_on_scale_down)
 static const char *put_affine(struct world *w, const char *source, const char *worker)
 {
     char spec[128];
-    snprintf(spec, sizeof spec, "{'name':'g','pipelines':[{'name':'p0','source':'%s','worker_affinity':'%s'}]}", source, worker);
+    snprintf(spec, sizeof spec, "{'name':'g','pipelines':[{'name':'p0','source':'%s','worker_affinity':'%s'}]}", source,
+             worker);
     INVARIANT(world_put(w, spec, NULL) == 0);
     world_settle(w);
     return world_show(w, "p0");
@@ -152,19 +161,22 @@ TEST(selector_change_moves_the_pipeline_to_a_matching_worker)
     CHECK_INT(world_join_with(&w, "w3", 1, 4, 100, "zone", "a"), 0);
     CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'a','worker_affinity':'w1'}]}", NULL), 0);
     world_settle(&w);
-    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'a','worker_selector':{'zone':'a'}}]}", NULL), 0);
+    CHECK_INT(
+        world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'a','worker_selector':{'zone':'a'}}]}", NULL), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w3@2");
     CHECK(instance_must_reach(world_instance(&w, "p0")));
     CHECK_INT(w.control->migrations_open, 0);
     world_settle(&w);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w3@2");
-    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'a','worker_selector':{'zone':'b'}}]}", NULL), 0);
+    CHECK_INT(
+        world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'a','worker_selector':{'zone':'b'}}]}", NULL), 0);
     /* No worker is in zone b, so the previous version keeps running. */
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w3@2");
     world_settle(&w);
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w3@2");
     CHECK(instance_is_running(world_instance(&w, "p0")));
-    CHECK(strstr(instance_error(world_instance(&w, "p0")), "no ready worker has free capacity and matching labels") != NULL);
+    CHECK(strstr(instance_error(world_instance(&w, "p0")), "no ready worker has free capacity and matching labels") !=
+          NULL);
     world_advance(&w, w.policy.stuck_ms);
     CHECK_INT(world_run(&w), 1);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w3@2");
@@ -180,7 +192,8 @@ TEST(reconnected_worker_does_not_resume_an_outdated_program)
     CHECK(world_join(&w, "w1", 1) == 0 && world_put(&w, TWO, NULL) == 0);
     world_settle(&w);
     CHECK_INT(world_lose(&w, "w1"), 0);
-    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'new'},{'name':'p1','source':'b'}]}", NULL), 0);
+    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'new'},{'name':'p1','source':'b'}]}", NULL),
+              0);
     CHECK_INT(world_join(&w, "w1", 1), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Failed w1@1");
     CHECK_STR(world_show(&w, "p1"), "p1 Deploying w1@1");
@@ -212,7 +225,8 @@ TEST(versions_are_kept_up_to_the_limit_and_the_last_one_is_active)
 static struct command *put_of(struct world *w, const char *spec_json, const struct group *existing)
 {
     struct spec *spec = world_spec(spec_json);
-    struct plan_input in = { .control = w->control, .policy = &w->policy, .wall_ms = w->wall_ms, .node = 1, .ids = &w->ids };
+    struct plan_input in = {
+        .control = w->control, .policy = &w->policy, .wall_ms = w->wall_ms, .node = 1, .ids = &w->ids};
     uint32_t unplaced;
     struct command *cmd = plan_group_put(&in, spec, NULL, NULL, existing, VERSION_CREATE, &unplaced);
     spec_free(spec);
@@ -234,24 +248,31 @@ TEST(invalid_group_put_is_rejected_without_side_effects)
     CHECK_INT(world_apply(&w, unknown), ERR_NOT_FOUND);
     struct command *renamed = put_of(&w, "{'name':'h','pipelines':[{'name':'p0','source':'a'}]}", group(&w));
     CHECK_INT(world_apply(&w, renamed), ERR_INVALID);
-    struct command *few = put_of(&w, "{'name':'h','pipelines':[{'name':'p0','source':'a'},{'name':'p1','source':'a'}]}", NULL);
+    struct command *few =
+        put_of(&w, "{'name':'h','pipelines':[{'name':'p0','source':'a'},{'name':'p1','source':'a'}]}", NULL);
     few->group_put.placements.count = 1;
     CHECK_INT(world_apply(&w, few), ERR_INVALID);
-    struct command *swapped = put_of(&w, "{'name':'h','pipelines':[{'name':'p0','source':'a'},{'name':'p1','source':'a'}]}", NULL);
+    struct command *swapped =
+        put_of(&w, "{'name':'h','pipelines':[{'name':'p0','source':'a'},{'name':'p1','source':'a'}]}", NULL);
     swapped->group_put.placements.items[0].pipeline = swapped->group_put.placements.items[1].pipeline;
     CHECK_INT(world_apply(&w, swapped), ERR_INVALID);
-    struct command *twice = put_of(&w, "{'name':'h','pipelines':[{'name':'p0','source':'a'},{'name':'p1','source':'a'}]}", NULL);
+    struct command *twice =
+        put_of(&w, "{'name':'h','pipelines':[{'name':'p0','source':'a'},{'name':'p1','source':'a'}]}", NULL);
     twice->group_put.placements.items[0].pipeline_id = twice->group_put.placements.items[1].pipeline_id;
     CHECK_INT(world_apply(&w, twice), ERR_INVALID);
     struct command *taken = put_of(&w, "{'name':'h','pipelines':[{'name':'p0','source':'a'}]}", NULL);
-    taken->group_put.placements.items[0].pipeline_id = command_text(taken, text_of(world_instance(&w, "p0")->pipeline_id));
+    taken->group_put.placements.items[0].pipeline_id =
+        command_text(taken, text_of(world_instance(&w, "p0")->pipeline_id));
     CHECK_INT(world_apply(&w, taken), ERR_INVALID);
     struct command *broken = put_of(&w, TWO, group(&w));
     broken->group_put.spec = command_text(broken, TEXT("{\"name\":\"g\"}"));
     CHECK_INT(world_apply(&w, broken), ERR_INVALID);
     CHECK_INT(world_put(&w, "{'name':'h','pipelines':[{'name':'p0','source':'a'}]}", "nowhere"), ERR_CONFLICT);
-    CHECK_INT(world_put(&w, "{'name':'h','pipelines':[{'name':'p0','source':'a'}],'dead_letter':{'connector':'no','topic':'t'}}", NULL),
-              ERR_CONFLICT);
+    CHECK_INT(
+        world_put(&w,
+                  "{'name':'h','pipelines':[{'name':'p0','source':'a'}],'dead_letter':{'connector':'no','topic':'t'}}",
+                  NULL),
+        ERR_CONFLICT);
     CHECK_INT(w.control->instances.count, instances);
     CHECK_INT(w.control->groups.count, 1);
     world_free(&w);
@@ -267,10 +288,10 @@ TEST(deleting_a_group_removes_its_instances_and_ends_their_migrations)
     world_run(&w);
     CHECK_INT(w.control->migrations_open, 1);
     struct command *cmd = world_command(&w, COMMAND_GROUP_DELETED);
-    cmd->group_deleted = (struct command_group_deleted){ .id = command_text(cmd, text_of(group(&w)->id)), .version = 2 };
+    cmd->group_deleted = (struct command_group_deleted){.id = command_text(cmd, text_of(group(&w)->id)), .version = 2};
     CHECK_INT(world_apply(&w, cmd), ERR_STALE);
     cmd = world_command(&w, COMMAND_GROUP_DELETED);
-    cmd->group_deleted = (struct command_group_deleted){ .id = command_text(cmd, text_of(group(&w)->id)), .version = 1 };
+    cmd->group_deleted = (struct command_group_deleted){.id = command_text(cmd, text_of(group(&w)->id)), .version = 1};
     CHECK_INT(world_apply(&w, cmd), 0);
     CHECK_STR(world_events(&w), "group_deleted migration_failed worker_unhealthy");
     CHECK(group(&w) == NULL);

@@ -18,7 +18,8 @@ static const char *show_handover(struct world *w)
     const struct instance *i = world_instance(w, "p0");
     unsigned w1 = (unsigned)instance_desired_epoch(i, control_worker(w->control, "w1"));
     unsigned w2 = (unsigned)instance_desired_epoch(i, control_worker(w->control, "w2"));
-    snprintf(out, sizeof out, "%s w1@%u w2@%u%s", handover_name(i->handover), w1, w2, instance_is_target_paused(i) ? " paused" : "");
+    snprintf(out, sizeof out, "%s w1@%u w2@%u%s", handover_name(i->handover), w1, w2,
+             instance_is_target_paused(i) ? " paused" : "");
     return out;
 }
 
@@ -57,10 +58,10 @@ TEST(late_and_duplicate_reports_do_not_affect_a_handover)
     CHECK_INT(report(&w, "w2", 1, RUN_PREPARED), 0);
     CHECK_INT(report(&w, "w1", 1, RUN_PREPARED), 0);
     CHECK_STR(show_handover(&w), "preparing w1@1 w2@2 paused");
-    CHECK(!instance_report_changes_state(p0, w1, (struct report_view){ .epoch = 1, .state = RUN_PREPARED }));
-    CHECK(instance_report_changes_state(p0, w2, (struct report_view){ .epoch = 2, .state = RUN_PREPARED }));
+    CHECK(!instance_report_changes_state(p0, w1, (struct report_view){.epoch = 1, .state = RUN_PREPARED}));
+    CHECK(instance_report_changes_state(p0, w2, (struct report_view){.epoch = 2, .state = RUN_PREPARED}));
     CHECK_INT(report(&w, "w2", 2, RUN_PREPARED), 0);
-    CHECK(!instance_report_changes_state(p0, w2, (struct report_view){ .epoch = 2, .state = RUN_PREPARED }));
+    CHECK(!instance_report_changes_state(p0, w2, (struct report_view){.epoch = 2, .state = RUN_PREPARED}));
     CHECK_INT(report(&w, "w1", 1, RUN_RUNNING), 0);
     CHECK_STR(show_handover(&w), "stopping w1@0 w2@2 paused");
     CHECK_INT(report(&w, "w1", 1, RUN_STOPPED), 0);
@@ -195,7 +196,7 @@ TEST(handover_survives_a_snapshot)
     struct world w;
     setup_move(&w);
     CHECK_INT(report(&w, "w2", 2, RUN_PREPARED), 0);
-    struct bytes_buffer bytes = { 0 };
+    struct bytes_buffer bytes = {0};
     struct control *copy = control_new();
     control_snapshot(w.control, &bytes);
     CHECK_INT(control_restore(copy, bytes_buffer_view(&bytes)), 0);

@@ -49,7 +49,7 @@ struct history {
     bool has_failed;
 };
 
-static const char *const worker_ids[WORKERS] = { "w1", "w2", "w3", "w4" };
+static const char *const worker_ids[WORKERS] = {"w1", "w2", "w3", "w4"};
 static const char *zone_of(uint32_t worker)
 {
     return worker < WORKERS / 2 ? "a" : "b";
@@ -57,11 +57,12 @@ static const char *zone_of(uint32_t worker)
 static void join(struct history *h, uint32_t at, uint64_t incarnation, uint32_t capacity)
 {
     int rc = world_join_with(&h->world, worker_ids[at], incarnation, 4, capacity, "zone", zone_of(at));
-    text_append_format(&h->trace, "%s joins with incarnation %u and capacity %u: %d\n", worker_ids[at], (unsigned)incarnation, capacity, rc);
+    text_append_format(&h->trace, "%s joins with incarnation %u and capacity %u: %d\n", worker_ids[at],
+                       (unsigned)incarnation, capacity, rc);
 }
 static void history_begin(struct history *h)
 {
-    *h = (struct history){ 0 };
+    *h = (struct history){0};
     world_init(&h->world);
     for (uint32_t i = 0; i < WORKERS; i++) join(h, i, 1, 100);
     (void)!world_connector(&h->world, "mq", "b1");
@@ -69,9 +70,9 @@ static void history_begin(struct history *h)
 }
 static void history_end(struct history *h)
 {
-    MAP_EACH(entry, &h->assigned) free(entry->value);
-    MAP_EACH(entry, &h->last_run) free(entry->value);
-    MAP_EACH(entry, &h->standbys) free(entry->value);
+    MAP_EACH (entry, &h->assigned) free(entry->value);
+    MAP_EACH (entry, &h->last_run) free(entry->value);
+    MAP_EACH (entry, &h->standbys) free(entry->value);
     map_free(&h->standbys);
     map_free(&h->assigned);
     map_free(&h->last_run);
@@ -109,14 +110,16 @@ static void check_assignment(void *arg, const struct instance *instance, uint64_
     }
     if (*assigned == hash || h->has_failed) return;
     h->has_failed = true;
-    text_append_format(&h->trace, "!! the program of %s/%s changed within epoch %u\n", instance->group->name, instance->name, (unsigned)epoch);
+    text_append_format(&h->trace, "!! the program of %s/%s changed within epoch %u\n", instance->group->name,
+                       instance->name, (unsigned)epoch);
 }
 static void show(struct history *h, const struct instance *instance)
 {
     const char *worker = instance->current.worker == NULL ? "-" : instance->current.worker->id;
     const char *target = instance->target.worker == NULL ? "-" : instance->target.worker->id;
-    text_append_format(&h->trace, "   %s/%s %s, %s, on %s at epoch %u, target %s at epoch %u%s%s\n", instance->group->name, instance->name,
-                       instance_status_name(instance->status), roll_name(instance->roll), worker, (unsigned)instance->current.epoch, target,
+    text_append_format(&h->trace, "   %s/%s %s, %s, on %s at epoch %u, target %s at epoch %u%s%s\n",
+                       instance->group->name, instance->name, instance_status_name(instance->status),
+                       roll_name(instance->roll), worker, (unsigned)instance->current.epoch, target,
                        (unsigned)instance->target.epoch, instance_is_source_gone(instance) ? ", source stopped" : "",
                        instance->group->rollout.state == ROLLOUT_ROLLING ? ", rollout in progress" : "");
 }
@@ -134,7 +137,8 @@ static const char *id_of(const struct worker *worker)
 {
     return worker_ids[worker->id[1] - '1'];
 }
-static void note_running(struct history *h, const struct instance *instance, const struct worker *worker, uint64_t epoch)
+static void note_running(struct history *h, const struct instance *instance, const struct worker *worker,
+                         uint64_t epoch)
 {
     struct last_run *last_run = last_run_of(h, instance);
     struct program_view program = instance_program_at(instance, epoch);
@@ -144,7 +148,8 @@ static void note_running(struct history *h, const struct instance *instance, con
     last_run->worker = id_of(worker);
     last_run->incarnation = worker->incarnation;
 }
-static void note_prepared(struct history *h, const struct instance *instance, const struct worker *worker, uint64_t epoch)
+static void note_prepared(struct history *h, const struct instance *instance, const struct worker *worker,
+                          uint64_t epoch)
 {
     struct last_run *last_run = last_run_of(h, instance);
     last_run->prepared = hash_of(h, instance_program_at(instance, epoch));
@@ -157,15 +162,17 @@ static bool is_process_of(const struct last_run *last_run, const struct worker *
 /* Returns true if the worker can run the program, no matter which other instances are placed at the same time. */
 static bool is_eligible(const struct history *h, const struct worker *worker, const struct last_run *last_run)
 {
-    bool is_available = worker_is_ready(worker) && liveness_loss_cause(&h->world.liveness, worker, h->world.now_ms) == WORKER_REASON_NONE;
+    bool is_available = worker_is_ready(worker) &&
+                        liveness_loss_cause(&h->world.liveness, worker, h->world.now_ms) == WORKER_REASON_NONE;
     bool matches_zone = last_run->zone == '\0' || last_run->zone == label_get(&worker->labels, "zone")[0];
-    return is_available && matches_zone && worker->max_pipelines > h->world.control->instances.count && !worker_is_flapping(worker);
+    return is_available && matches_zone && worker->max_pipelines > h->world.control->instances.count &&
+           !worker_is_flapping(worker);
 }
 /* Returns true if a worker other than `excluded` can run the program. `excluded` may be NULL. */
 static bool has_eligible_worker(const struct history *h, const struct last_run *last_run, const char *excluded)
 {
     bool has = false;
-    MAP_EACH(entry, &h->world.control->workers)
+    MAP_EACH (entry, &h->world.control->workers)
         has |= is_eligible(h, entry->value, last_run) && (excluded == NULL || strcmp(entry->key, excluded) != 0);
     return has;
 }
@@ -179,16 +186,22 @@ static bool has_ended(const struct history *h, const struct instance *instance, 
     switch (instance->status) {
     case INSTANCE_QUARANTINED: return true;
     case INSTANCE_FAILED: return instance->failures > 0 || instance->roll != ROLL_STARTED;
-    case INSTANCE_DEPLOYING: if (instance->current.waiting.error != NULL && !instance->current.is_running) return true; break;
-    case INSTANCE_RUNNING: case INSTANCE_MIGRATING: case INSTANCE_STOPPED: break;
+    case INSTANCE_DEPLOYING:
+        if (instance->current.waiting.error != NULL && !instance->current.is_running) return true;
+        break;
+    case INSTANCE_RUNNING:
+    case INSTANCE_MIGRATING:
+    case INSTANCE_STOPPED: break;
     }
-    return instance_is_draining(instance) || (!is_rolling(instance) && hash_of(h, instance_program(instance)) != last_run->program);
+    return instance_is_draining(instance) ||
+           (!is_rolling(instance) && hash_of(h, instance_program(instance)) != last_run->program);
 }
 /* Returns the assignment that is connected or connecting to the broker, or NULL. */
 static const struct assignment *connecting(const struct instance *instance)
 {
     if (instance->target.worker != NULL) return instance_is_target_paused(instance) ? NULL : &instance->target;
-    bool is_available = instance->current.worker != NULL && !instance_is_source_gone(instance) && !worker_is_lost(instance->current.worker);
+    bool is_available = instance->current.worker != NULL && !instance_is_source_gone(instance) &&
+                        !worker_is_lost(instance->current.worker);
     return is_available ? &instance->current : NULL;
 }
 static void check_previous_keeps_running(struct history *h, const struct instance *instance)
@@ -196,7 +209,9 @@ static void check_previous_keeps_running(struct history *h, const struct instanc
     struct last_run *last_run = last_run_of(h, instance);
     const struct assignment *now = connecting(instance);
     if (has_ended(h, instance, last_run)) last_run->program = 0;
-    if (last_run->program == 0 || now == NULL || !is_rolling(instance) || is_process_of(last_run, now->worker) || h->has_failed) return;
+    if (last_run->program == 0 || now == NULL || !is_rolling(instance) || is_process_of(last_run, now->worker) ||
+        h->has_failed)
+        return;
     uint64_t program = hash_of(h, instance_program_at(instance, now->epoch));
     bool is_reached = program == last_run->prepared && strcmp(now->worker->id, last_run->prepared_on) == 0;
     if (program == last_run->program || is_reached) return;
@@ -205,8 +220,9 @@ static void check_previous_keeps_running(struct history *h, const struct instanc
         return;
     }
     h->has_failed = true;
-    text_append_format(&h->trace, "!! %s/%s at epoch %u replaced the previous program before the update reached its brokers\n", instance->group->name,
-                       instance->name, (unsigned)now->epoch);
+    text_append_format(&h->trace,
+                       "!! %s/%s at epoch %u replaced the previous program before the update reached its brokers\n",
+                       instance->group->name, instance->name, (unsigned)now->epoch);
     show(h, instance);
 }
 
@@ -222,16 +238,20 @@ static struct standby_model *standby_model_of(struct history *h, const struct in
 static bool is_up(const struct history *h, const char *worker_id, uint64_t incarnation)
 {
     const struct worker *worker = control_worker(h->world.control, worker_id);
-    return !worker_is_lost(worker) && worker->incarnation == incarnation && liveness_loss_cause(&h->world.liveness, worker, h->world.now_ms) == WORKER_REASON_NONE;
+    return !worker_is_lost(worker) && worker->incarnation == incarnation &&
+           liveness_loss_cause(&h->world.liveness, worker, h->world.now_ms) == WORKER_REASON_NONE;
 }
 /* Returns true if a standby that was removed should have taken over instead. The primary counts as lost only once the
  * log records the loss, which may happen after an update. */
-static bool missed_takeover(const struct history *h, const struct instance *instance, const struct standby_model *standby_model)
+static bool missed_takeover(const struct history *h, const struct instance *instance,
+                            const struct standby_model *standby_model)
 {
     if (!standby_model->is_in_sync) return false;
-    const struct worker *worker = control_worker(h->world.control, standby_model->worker), *source = control_worker(h->world.control, standby_model->source);
+    const struct worker *worker = control_worker(h->world.control, standby_model->worker),
+                        *source = control_worker(h->world.control, standby_model->source);
     bool is_source_gone = worker_is_lost(source) || source->incarnation != standby_model->source_incarnation;
-    bool was_free = is_up(h, standby_model->worker, standby_model->incarnation) && worker_is_ready(worker) && worker->max_pipelines > 2 * h->world.control->instances.count;
+    bool was_free = is_up(h, standby_model->worker, standby_model->incarnation) && worker_is_ready(worker) &&
+                    worker->max_pipelines > 2 * h->world.control->instances.count;
     return instance->status != INSTANCE_QUARANTINED && !instance_is_draining(instance) && was_free && is_source_gone;
 }
 static void check_standby(struct history *h, const struct instance *instance)
@@ -241,17 +261,23 @@ static void check_standby(struct history *h, const struct instance *instance)
     const struct assignment *now = connecting(instance);
     const char *violation = NULL;
     bool took_over = now != NULL && standby_model->epoch != 0 && now->epoch == standby_model->epoch;
-    bool is_same_process = took_over && strcmp(now->worker->id, standby_model->worker) == 0 && now->worker->incarnation == standby_model->incarnation;
-    if (took_over && !(standby_model->is_in_sync && is_same_process)) violation = "runs at the epoch of a standby that was not in sync";
-    if (took_over) *standby_model = (struct standby_model){ 0 };
+    bool is_same_process = took_over && strcmp(now->worker->id, standby_model->worker) == 0 &&
+                           now->worker->incarnation == standby_model->incarnation;
+    if (took_over && !(standby_model->is_in_sync && is_same_process))
+        violation = "runs at the epoch of a standby that was not in sync";
+    if (took_over) *standby_model = (struct standby_model){0};
     /* A standby that is the target of a planned move keeps replicating until the move ends. */
     bool is_target = instance->target.worker != NULL && instance->target.epoch == standby_model->epoch;
     bool is_over = standby_model->epoch != standby->epoch && !is_target;
-    if (is_over && missed_takeover(h, instance, standby_model)) violation = "had an in-sync standby that did not take over";
+    if (is_over && missed_takeover(h, instance, standby_model))
+        violation = "had an in-sync standby that did not take over";
     if (is_over) standby_model->is_in_sync = false; /* The primary continues without this standby. */
     if (standby->worker != NULL && standby->epoch != standby_model->epoch)
-        *standby_model = (struct standby_model){ .epoch = standby->epoch, .worker = id_of(standby->worker), .incarnation = standby->worker->incarnation,
-                                .source = id_of(instance->current.worker), .source_incarnation = instance->current.worker->incarnation };
+        *standby_model = (struct standby_model){.epoch = standby->epoch,
+                                                .worker = id_of(standby->worker),
+                                                .incarnation = standby->worker->incarnation,
+                                                .source = id_of(instance->current.worker),
+                                                .source_incarnation = instance->current.worker->incarnation};
     if (violation == NULL || h->has_failed) return;
     h->has_failed = true;
     text_append_format(&h->trace, "!! %s/%s %s\n", instance->group->name, instance->name, violation);
@@ -262,37 +288,45 @@ static void report_standby_status(struct history *h, const struct instance *inst
 {
     struct standby_model *standby_model = standby_model_of(h, instance);
     if (instance->standby.worker == NULL || !is_up(h, standby_model->source, standby_model->source_incarnation)) return;
-    if (!is_lost && (instance->standby.is_in_sync || !is_up(h, standby_model->worker, standby_model->incarnation))) return;
-    text_append_format(&h->trace, "%s reports that the standby of %s/%s at epoch %u %s\n", standby_model->source, instance->group->name, instance->name,
-                       (unsigned)standby_model->epoch, is_lost ? "is lost" : "is in sync");
+    if (!is_lost && (instance->standby.is_in_sync || !is_up(h, standby_model->worker, standby_model->incarnation)))
+        return;
+    text_append_format(&h->trace, "%s reports that the standby of %s/%s at epoch %u %s\n", standby_model->source,
+                       instance->group->name, instance->name, (unsigned)standby_model->epoch,
+                       is_lost ? "is lost" : "is in sync");
     standby_model->is_in_sync = !is_lost;
-    (void)!world_report_stateful(&h->world, standby_model->source, instance, instance->current.epoch, is_lost ? 0 : standby_model->epoch, is_lost ? standby_model->epoch : 0);
+    (void)!world_report_stateful(&h->world, standby_model->source, instance, instance->current.epoch,
+                                 is_lost ? 0 : standby_model->epoch, is_lost ? standby_model->epoch : 0);
 }
 
 static void check(struct history *h)
 {
     const struct control *c = h->world.control;
-    MAP_EACH(entry, &c->workers)
+    MAP_EACH (entry, &c->workers)
         if (!worker_is_lost(entry->value)) control_desired(c, entry->value, check_assignment, h);
-    MAP_EACH(entry, &c->instances) check_previous_keeps_running(h, entry->value);
-    MAP_EACH(entry, &c->instances) check_standby(h, entry->value);
-    MAP_EACH(entry, &c->instances) {
+    MAP_EACH (entry, &c->instances) check_previous_keeps_running(h, entry->value);
+    MAP_EACH (entry, &c->instances) check_standby(h, entry->value);
+    MAP_EACH (entry, &c->instances) {
         const struct instance *instance = entry->value;
         if (instance->status != INSTANCE_RUNNING || instance->current.program == NULL || h->has_failed) continue;
         h->has_failed = true;
-        text_append_format(&h->trace, "!! %s/%s has status Running but runs the previous program\n", instance->group->name, instance->name);
+        text_append_format(&h->trace, "!! %s/%s has status Running but runs the previous program\n",
+                           instance->group->name, instance->name);
     }
 }
 
 /* ---- Worker reports ---- */
-static void report_running(struct history *h, const struct instance *instance, const struct worker *worker, uint64_t epoch)
+static void report_running(struct history *h, const struct instance *instance, const struct worker *worker,
+                           uint64_t epoch)
 {
-    if (instance_report_changes_state(instance, worker, (struct report_view){ .epoch = epoch, .state = RUN_RUNNING })) note_running(h, instance, worker, epoch);
+    if (instance_report_changes_state(instance, worker, (struct report_view){.epoch = epoch, .state = RUN_RUNNING}))
+        note_running(h, instance, worker, epoch);
     if (strcmp(instance_program_at(instance, epoch).pipeline->source, "s0") == 0)
         (void)!world_report(&h->world, worker->id, instance->group->name, instance->name, epoch, RUN_RUNNING);
-    else (void)!world_report_stateful(&h->world, worker->id, instance, epoch, 0, 0);
+    else
+        (void)!world_report_stateful(&h->world, worker->id, instance, epoch, 0, 0);
 }
-static void report_waiting(struct history *h, const struct instance *instance, const struct worker *worker, uint64_t epoch)
+static void report_waiting(struct history *h, const struct instance *instance, const struct worker *worker,
+                           uint64_t epoch)
 {
     struct last_run *last_run = last_run_of(h, instance);
     uint64_t program = hash_of(h, instance_program_at(instance, epoch));
@@ -300,16 +334,19 @@ static void report_waiting(struct history *h, const struct instance *instance, c
     if (program == last_run->program || program == last_run->prepared) last_run->program = 0;
     if (last_run->program != 0 && is_process_of(last_run, worker))
         (void)!world_report_update_waiting(&h->world, worker->id, instance->group->name, instance->name, epoch, "away");
-    else (void)!world_report_waiting(&h->world, worker->id, instance->group->name, instance->name, epoch, "away", 0);
+    else
+        (void)!world_report_waiting(&h->world, worker->id, instance->group->name, instance->name, epoch, "away", 0);
 }
 static void report_all_running(struct history *h)
 {
     for (uint32_t i = 0; i < WORKERS; i++) {
         const struct worker *worker = control_worker(h->world.control, worker_ids[i]);
-        MAP_EACH(entry, &h->world.control->instances) {
+        MAP_EACH (entry, &h->world.control->instances) {
             uint64_t epoch = worker_is_lost(worker) ? 0 : instance_desired_epoch(entry->value, worker);
-            if (epoch != 0 && epoch == ((const struct instance *)entry->value)->standby.epoch) report_standby_status(h, entry->value, false);
-            else if (epoch != 0) report_running(h, entry->value, worker, epoch);
+            if (epoch != 0 && epoch == ((const struct instance *)entry->value)->standby.epoch)
+                report_standby_status(h, entry->value, false);
+            else if (epoch != 0)
+                report_running(h, entry->value, worker, epoch);
         }
     }
 }
@@ -319,20 +356,21 @@ static void report_all_running(struct history *h)
  * it. */
 static void clear_failed_programs(struct history *h)
 {
-    MAP_EACH(entry, &h->world.control->instances)
-        if (((const struct instance *)entry->value)->status == INSTANCE_FAILED) last_run_of(h, entry->value)->program = 0;
+    MAP_EACH (entry, &h->world.control->instances)
+        if (((const struct instance *)entry->value)->status == INSTANCE_FAILED)
+            last_run_of(h, entry->value)->program = 0;
 }
 static void put_group(struct history *h, struct rng *r)
 {
     clear_failed_programs(h);
-    struct text_builder spec = { 0 };
-    static const char *const zones[] = { "a", "b", "c" }; /* No worker is in zone c. */
+    struct text_builder spec = {0};
+    static const char *const zones[] = {"a", "b", "c"}; /* No worker is in zone c. */
     bool uses_mq = rng_below(r, 2) == 0;
     uint64_t count = 1 + rng_below(r, 3);
     text_append_format(&spec, "{'name':'%s','pipelines':[", rng_below(r, 3) == 0 ? "h" : "g");
     for (uint64_t i = 0; i < count; i++) {
-        text_append_format(&spec, "%s{'name':'p%u','source':'s%u','replicas':%u", i == 0 ? "" : ",", (unsigned)i, (unsigned)rng_below(r, 3),
-                           (unsigned)rng_below(r, 4));
+        text_append_format(&spec, "%s{'name':'p%u','source':'s%u','replicas':%u", i == 0 ? "" : ",", (unsigned)i,
+                           (unsigned)rng_below(r, 3), (unsigned)rng_below(r, 4));
         if (rng_below(r, 3) == 0) text_append_cstr(&spec, ",'partition_key':'k'");
         if (rng_below(r, 3) == 0) text_append_format(&spec, ",'worker_selector':{'zone':'%s'}", zones[rng_below(r, 3)]);
         text_append_char(&spec, '}');
@@ -346,7 +384,7 @@ static const struct instance *any_instance(const struct history *h, struct rng *
 {
     const struct map *instances = &h->world.control->instances;
     uint64_t skip = instances->count == 0 ? 0 : rng_below(r, instances->count);
-    MAP_EACH(entry, instances)
+    MAP_EACH (entry, instances)
         if (skip-- == 0) return entry->value;
     return NULL;
 }
@@ -360,22 +398,29 @@ static void report(struct history *h, struct rng *r)
     enum run_state state = (enum run_state)rng_below(r, 7);
     if (worker == NULL) return;
     if (state == RUN_DRAINED && !instance_program_at(instance, epoch).is_draining) state = RUN_RUNNING;
-    bool was_standby = instance->ran_before_on != NULL && epoch >= instance->ran_epoch && epoch > instance->ran_before_epoch;
-    if (was_standby && (state == RUN_FENCED || state == RUN_FAILED) && (!is_target || instance_is_source_gone(instance))) state = RUN_STALE;
+    bool was_standby =
+        instance->ran_before_on != NULL && epoch >= instance->ran_epoch && epoch > instance->ran_before_epoch;
+    if (was_standby && (state == RUN_FENCED || state == RUN_FAILED) &&
+        (!is_target || instance_is_source_gone(instance)))
+        state = RUN_STALE;
     if (is_target && instance_target_lacks_state(instance, state, "")) {
-        text_append_format(&h->trace, "%s reports that it could not fetch the state of %s/%s\n", worker->id, instance->group->name, instance->name);
+        text_append_format(&h->trace, "%s reports that it could not fetch the state of %s/%s\n", worker->id,
+                           instance->group->name, instance->name);
         (void)!world_report_missing_state(&h->world, instance);
         return;
     }
-    text_append_format(&h->trace, "%s reports %s/%s at epoch %u: %s\n", worker->id, instance->group->name, instance->name, (unsigned)epoch,
-                       run_state_name(state));
+    text_append_format(&h->trace, "%s reports %s/%s at epoch %u: %s\n", worker->id, instance->group->name,
+                       instance->name, (unsigned)epoch, run_state_name(state));
     struct last_run *last_run = last_run_of(h, instance);
     if (state == RUN_PREPARED && is_target) note_prepared(h, instance, worker, epoch);
     bool has_ended = state == RUN_FAILED || state == RUN_STOPPED || state == RUN_FENCED || state == RUN_STALE;
     if (has_ended && last_run->program != 0 && is_process_of(last_run, worker)) last_run->program = 0;
-    if (state == RUN_RUNNING) report_running(h, instance, worker, epoch);
-    else if (state == RUN_STARTING) report_waiting(h, instance, worker, epoch);
-    else (void)!world_report(&h->world, worker->id, instance->group->name, instance->name, epoch, state);
+    if (state == RUN_RUNNING)
+        report_running(h, instance, worker, epoch);
+    else if (state == RUN_STARTING)
+        report_waiting(h, instance, worker, epoch);
+    else
+        (void)!world_report(&h->world, worker->id, instance->group->name, instance->name, epoch, state);
 }
 static void report_standby(struct history *h, struct rng *r)
 {
@@ -391,7 +436,7 @@ static void report_standby(struct history *h, struct rng *r)
 }
 static void plan(struct history *h)
 {
-    MAP_EACH(entry, &h->last_run) {
+    MAP_EACH (entry, &h->last_run) {
         struct last_run *last_run = entry->value;
         last_run->is_unplaceable = last_run->program != 0 && !has_eligible_worker(h, last_run, last_run->worker);
     }
@@ -434,12 +479,18 @@ static void take_step(struct history *h, const struct step *step)
     world_advance(&h->world, rng_below(&r, 1500));
     uint64_t choice = rng_below(&r, 20);
     if (step->seed % 8 == 0) mark_silent(h, worker_ids[step->seed / 8 % WORKERS]);
-    if (choice < 6) change_worker(h, &r);
-    else if (choice < 9) put_group(h, &r);
-    else if (choice == 9) change_connector(h, &r);
-    else if (choice < 13) report(h, &r);
-    else if (choice == 13) report_standby(h, &r);
-    else if (choice > 14) plan(h);
+    if (choice < 6)
+        change_worker(h, &r);
+    else if (choice < 9)
+        put_group(h, &r);
+    else if (choice == 9)
+        change_connector(h, &r);
+    else if (choice < 13)
+        report(h, &r);
+    else if (choice == 13)
+        report_standby(h, &r);
+    else if (choice > 14)
+        plan(h);
     else {
         text_append_cstr(&h->trace, "all workers report running\n");
         report_all_running(h);
@@ -455,11 +506,13 @@ static bool may_run(const struct instance *instance)
 }
 static const struct instance *find_unconverged(const struct control *c)
 {
-    MAP_EACH(entry, &c->instances) {
+    MAP_EACH (entry, &c->instances) {
         const struct instance *instance = entry->value;
         /* Draining replicas need no special case, because they always count as not converged. */
         bool lacks_standby = !list_is_empty(&instance->standby.wanted);
-        if ((instance->status != INSTANCE_RUNNING || instance_is_draining(instance) || lacks_standby) && may_run(instance)) return instance;
+        if ((instance->status != INSTANCE_RUNNING || instance_is_draining(instance) || lacks_standby) &&
+            may_run(instance))
+            return instance;
     }
     return NULL;
 }
@@ -473,13 +526,14 @@ static void complete_assignments(struct history *h)
     report_all_running(h);
     do {
         const struct instance *drained = NULL;
-        for (uint32_t i = 0; i < WORKERS; i++) control_desired(h->world.control, control_worker(h->world.control, worker_ids[i]), find_drained, &drained);
+        for (uint32_t i = 0; i < WORKERS; i++)
+            control_desired(h->world.control, control_worker(h->world.control, worker_ids[i]), find_drained, &drained);
         if (drained == NULL) return;
         const struct worker *worker = drained->target.worker != NULL ? drained->target.worker : drained->current.worker;
         uint64_t epoch = drained->target.worker != NULL ? drained->target.epoch : drained->current.epoch;
         before = h->world.control->instances.count;
         (void)!world_report(&h->world, worker->id, drained->group->name, drained->name, epoch, RUN_DRAINED);
-    /* During a rollout, a drained replica is stopped but not deleted. */
+        /* During a rollout, a drained replica is stopped but not deleted. */
     } while (h->world.control->instances.count < before);
 }
 static void converge(struct history *h)
@@ -501,29 +555,32 @@ static void converge(struct history *h)
         check(h);
         unconverged = find_unconverged(c);
         is_rolling = false;
-        MAP_EACH(entry, &c->groups) is_rolling |= ((const struct group *)entry->value)->rollout.state == ROLLOUT_ROLLING;
+        MAP_EACH (entry, &c->groups)
+            is_rolling |= ((const struct group *)entry->value)->rollout.state == ROLLOUT_ROLLING;
     }
     if (h->has_failed || (unconverged == NULL && !is_rolling)) return;
     h->has_failed = true;
-    text_append_format(&h->trace, "!! the cluster did not converge%s%s\n", unconverged == NULL ? "" : ": ", unconverged == NULL ? "" : unconverged->name);
-    MAP_EACH(entry, &c->instances) show(h, entry->value);
+    text_append_format(&h->trace, "!! the cluster did not converge%s%s\n", unconverged == NULL ? "" : ": ",
+                       unconverged == NULL ? "" : unconverged->name);
+    MAP_EACH (entry, &c->instances) show(h, entry->value);
 }
 
 /* ---- Restoring a backup ---- */
 static void restore_elsewhere(struct history *h)
 {
     struct control *c = h->world.control;
-    struct bytes_buffer snapshot = { 0 };
+    struct bytes_buffer snapshot = {0};
     text_append_cstr(&h->trace, "a backup is restored into a new cluster\n");
     control_move_to_new_cluster(c, "another", h->world.wall_ms);
     h->world.index = c->applied_index;
-    MAP_EACH(entry, &h->last_run) *(struct last_run *)entry->value = (struct last_run){ 0 };
-    MAP_EACH(entry, &h->standbys) *(struct standby_model *)entry->value = (struct standby_model){ 0 };
+    MAP_EACH (entry, &h->last_run) *(struct last_run *)entry->value = (struct last_run){0};
+    MAP_EACH (entry, &h->standbys) *(struct standby_model *)entry->value = (struct standby_model){0};
     control_snapshot(c, &snapshot);
-    h->has_failed |= c->workers.count != 0 || c->members_count != 0 || control_restore(c, bytes_buffer_view(&snapshot)) != 0;
+    h->has_failed |=
+        c->workers.count != 0 || c->members_count != 0 || control_restore(c, bytes_buffer_view(&snapshot)) != 0;
     bytes_buffer_free(&snapshot);
     /* Epochs must jump far ahead, because the old cluster may still be running. */
-    MAP_EACH(entry, &c->instances) h->has_failed |= ((const struct instance *)entry->value)->last_epoch < 1000000;
+    MAP_EACH (entry, &c->instances) h->has_failed |= ((const struct instance *)entry->value)->last_epoch < 1000000;
     for (uint32_t i = 0; i < WORKERS; i++) join(h, i, 1, 100);
 }
 

@@ -13,8 +13,8 @@ static struct command *connector_of(struct world *w, const char *actor, const ch
     cmd->actor = command_text(cmd, text_of(actor));
     cmd->connector_put.name = command_text(cmd, text_of(name));
     cmd->connector_put.connector_type = command_text(cmd, TEXT("console"));
-    cmd->claim = (struct command_claim){ .key = command_text(cmd, text_of(key)), .hash = UINT64_MAX - 7,
-                                         .subject = command_text(cmd, text_of(name)) };
+    cmd->claim = (struct command_claim){
+        .key = command_text(cmd, text_of(key)), .hash = UINT64_MAX - 7, .subject = command_text(cmd, text_of(name))};
     return cmd;
 }
 
@@ -22,8 +22,11 @@ static int store_response(struct world *w, const char *key, uint64_t hash, uint3
 {
     struct command *cmd = world_command(w, COMMAND_REQUEST_RECORDED);
     cmd->actor = command_text(cmd, TEXT("ci"));
-    cmd->request_recorded = (struct command_request_recorded){ .key = command_text(cmd, text_of(key)), .hash = hash, .status = status,
-                                                       .body = command_text(cmd, body), .etag = command_text(cmd, TEXT("\"1\"")) };
+    cmd->request_recorded = (struct command_request_recorded){.key = command_text(cmd, text_of(key)),
+                                                              .hash = hash,
+                                                              .status = status,
+                                                              .body = command_text(cmd, body),
+                                                              .etag = command_text(cmd, TEXT("\"1\""))};
     return world_apply(w, cmd);
 }
 
@@ -34,12 +37,13 @@ static const struct idempotency_record *find_record(const struct world *w, const
 
 static bool survives_a_snapshot(const struct world *w)
 {
-    struct bytes_buffer bytes = { 0 };
+    struct bytes_buffer bytes = {0};
     struct control *copy = control_new();
     control_snapshot(w->control, &bytes);
-    bool is_same = control_restore(copy, bytes_buffer_view(&bytes)) == 0 && control_hash(copy) == control_hash(w->control) &&
-                   copy->requests_bytes == w->control->requests_bytes;
-    is_same = is_same && control_restore(copy, bytes_buffer_view(&bytes)) == 0 && control_hash(copy) == control_hash(w->control);
+    bool is_same = control_restore(copy, bytes_buffer_view(&bytes)) == 0 &&
+                   control_hash(copy) == control_hash(w->control) && copy->requests_bytes == w->control->requests_bytes;
+    is_same = is_same && control_restore(copy, bytes_buffer_view(&bytes)) == 0 &&
+              control_hash(copy) == control_hash(w->control);
     control_free(copy);
     bytes_buffer_free(&bytes);
     return is_same;

@@ -10,9 +10,11 @@ struct fixture {
 
 static void fixture_init(struct fixture *s, uint32_t node, enum worker_transport transport)
 {
-    *s = (struct fixture){ .worker = { .id = "w1", .session = 7, .coordinator = node, .transport = transport } };
-    liveness_init(&s->l, &(struct liveness_options){
-                             .self = 1, .silence_ms = 1000, .heartbeat_timeout_ms = 15000, .grace_ms = 3000, .node_silence_ms = 3000 });
+    *s = (struct fixture){.worker = {.id = "w1", .session = 7, .coordinator = node, .transport = transport}};
+    liveness_init(
+        &s->l,
+        &(struct liveness_options){
+            .self = 1, .silence_ms = 1000, .heartbeat_timeout_ms = 15000, .grace_ms = 3000, .node_silence_ms = 3000});
     liveness_reset(&s->l, 100);
     liveness_opened(&s->l, "w1", 7, node, transport, 1000);
 }
@@ -108,8 +110,11 @@ TEST(releasing_a_closed_session_has_no_effect)
 
 static void gossip(struct fixture *s, uint32_t node, bool with_session, uint64_t heartbeat_age_ms, uint64_t now_ms)
 {
-    struct liveness_claim claim = {
-        .worker_id = "w1", .session = 7, .transport = TRANSPORT_WS, .heartbeat_age_ms = heartbeat_age_ms, .events_processed = 3};
+    struct liveness_claim claim = {.worker_id = "w1",
+                                   .session = 7,
+                                   .transport = TRANSPORT_WS,
+                                   .heartbeat_age_ms = heartbeat_age_ms,
+                                   .events_processed = 3};
     liveness_node_heard(&s->l, node, &claim, with_session, now_ms);
 }
 
@@ -178,7 +183,7 @@ TEST(unclaimed_session_has_a_grace_period_and_is_confirmed_by_gossip)
     liveness_sync(&s.l, w.control, 20000);
     CHECK_STR(loss_cause(&s, 22999), "");
     CHECK_STR(loss_cause(&s, 23000), "coordinator_gone");
-    struct liveness_claim claim = { .worker_id = "w9", .session = s.worker.session, .transport = TRANSPORT_WS };
+    struct liveness_claim claim = {.worker_id = "w9", .session = s.worker.session, .transport = TRANSPORT_WS};
     liveness_node_heard(&s.l, 3, &claim, 1, 23000);
     CHECK_STR(loss_cause(&s, 23000), "");
     CHECK_INT(s.l.sessions.count, 2);

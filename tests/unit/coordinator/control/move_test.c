@@ -9,7 +9,8 @@ static void two_workers(struct world *w, uint32_t pipelines)
     world_settle(w);
 }
 
-static int move(struct world *w, const char *name, uint64_t after_epoch, const char *target, enum move_reason reason, const char *id)
+static int move(struct world *w, const char *name, uint64_t after_epoch, const char *target, enum move_reason reason,
+                const char *id)
 {
     struct command *cmd = world_command(w, COMMAND_ASSIGNED);
     cmd->assigned.moves.items = command_items(cmd, 1, sizeof *cmd->assigned.moves.items);
@@ -34,7 +35,7 @@ static void setup_migration(struct world *w)
 static int finish(struct world *w, const char *id, uint64_t epoch)
 {
     struct command *cmd = world_command(w, COMMAND_MIGRATION_FINISHED);
-    cmd->migration_finished = (struct command_migration_finished){ .id = command_text(cmd, text_of(id)), .epoch = epoch };
+    cmd->migration_finished = (struct command_migration_finished){.id = command_text(cmd, text_of(id)), .epoch = epoch};
     return world_apply(w, cmd);
 }
 
@@ -114,8 +115,8 @@ TEST(pipeline_fails_if_its_source_is_fenced_and_its_target_fails)
 
 TEST(failures_are_retried_with_backoff_in_place_and_then_on_other_workers)
 {
-    static const uint32_t waits_ms[] = { 1000, 2000, 4000, 8000, 16000, 30000, 30000 };
-    static const char *const workers[] = { "w1", "w1", "w2", "w1", "w2", "w1", "w2" };
+    static const uint32_t waits_ms[] = {1000, 2000, 4000, 8000, 16000, 30000, 30000};
+    static const char *const workers[] = {"w1", "w1", "w2", "w1", "w2", "w1", "w2"};
     struct world w;
     two_workers(&w, 1);
     for (uint32_t i = 0; i < ARRAY_COUNT(waits_ms); i++) {
@@ -268,8 +269,12 @@ static enum placement_obstacle obstacle;
 
 static int migrate(struct world *w, const char *name, const char *target, struct command **out)
 {
-    struct plan_input in = {
-        .control = w->control, .policy = &w->policy, .now_ms = w->now_ms, .wall_ms = w->wall_ms, .node = 1, .ids = &w->ids};
+    struct plan_input in = {.control = w->control,
+                            .policy = &w->policy,
+                            .now_ms = w->now_ms,
+                            .wall_ms = w->wall_ms,
+                            .node = 1,
+                            .ids = &w->ids};
     return plan_migrate(&in, world_instance(w, name), control_worker(w->control, target), &obstacle, out);
 }
 
@@ -297,13 +302,13 @@ TEST(manual_rebalancing_uses_the_fewest_moves)
     struct world w;
     two_workers(&w, 10);
     CHECK(world_join(&w, "w3", 1) == 0 && world_join(&w, "w4", 1) == 0 && world_join(&w, "w5", 1) == 0);
-    struct plan_input in = { .control = w.control, .policy = &w.policy, .wall_ms = w.wall_ms, .node = 1, .ids = &w.ids };
+    struct plan_input in = {.control = w.control, .policy = &w.policy, .wall_ms = w.wall_ms, .node = 1, .ids = &w.ids};
     struct command *cmd = plan_rebalance(&in);
     CHECK(cmd != NULL);
     CHECK_INT(cmd->assigned.moves.count, 6);
     CHECK_INT(world_apply(&w, cmd), 0);
     world_settle(&w);
-    MAP_EACH(entry, &w.control->workers) CHECK_INT(((struct worker *)entry->value)->assigned_count, 2);
+    MAP_EACH (entry, &w.control->workers) CHECK_INT(((struct worker *)entry->value)->assigned_count, 2);
     CHECK(plan_rebalance(&in) == NULL);
     world_free(&w);
 }
@@ -317,7 +322,7 @@ TEST(manual_rebalancing_uses_a_worker_that_just_rejoined)
     CHECK_INT(world_deploy(&w, 4), 0);
     world_settle(&w);
     CHECK_INT(world_join(&w, "w2", 2), 0);
-    struct plan_input in = { .control = w.control, .policy = &w.policy, .wall_ms = w.wall_ms, .node = 1, .ids = &w.ids };
+    struct plan_input in = {.control = w.control, .policy = &w.policy, .wall_ms = w.wall_ms, .node = 1, .ids = &w.ids};
     struct command *cmd = plan_rebalance(&in);
     CHECK(cmd != NULL && cmd->assigned.moves.count == 2);
     command_free(cmd);
@@ -375,7 +380,8 @@ TEST(the_number_of_finished_migrations_is_limited)
         CHECK_INT(move(&w, "p0", i + 1, i % 2 == 0 ? "w2" : "w1", MOVE_MANUAL, id), 0);
         CHECK_INT(world_report(&w, i % 2 == 0 ? "w2" : "w1", "g", "p0", i + 2, RUN_RUNNING), 0);
     }
-    CHECK(w.control->migrations.count >= LIMIT_MIGRATIONS_MAX && w.control->migrations.count <= LIMIT_MIGRATIONS_MAX + 1000);
+    CHECK(w.control->migrations.count >= LIMIT_MIGRATIONS_MAX &&
+          w.control->migrations.count <= LIMIT_MIGRATIONS_MAX + 1000);
     CHECK(control_migration(w.control, "m0") == NULL);
     CHECK_INT(control_migration(w.control, "m11999")->epoch, 12001);
     world_free(&w);
@@ -386,11 +392,16 @@ TEST(rebalancing_respects_selectors_and_affinity)
     struct world w;
     world_init(&w);
     CHECK_INT(world_join_with(&w, "w1", 1, 4, 100, "zone", "a"), 0);
-    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'a1','source':'s','worker_selector':{'zone':'a'}},"
-                            "{'name':'a2','source':'s','worker_affinity':'w1'},{'name':'x','source':'s'},{'name':'y','source':'s'}]}", NULL), 0);
+    CHECK_INT(
+        world_put(
+            &w,
+            "{'name':'g','pipelines':[{'name':'a1','source':'s','worker_selector':{'zone':'a'}},"
+            "{'name':'a2','source':'s','worker_affinity':'w1'},{'name':'x','source':'s'},{'name':'y','source':'s'}]}",
+            NULL),
+        0);
     world_settle(&w);
     CHECK_INT(world_join(&w, "w2", 1), 0);
-    struct plan_input in = { .control = w.control, .policy = &w.policy, .wall_ms = w.wall_ms, .node = 1, .ids = &w.ids };
+    struct plan_input in = {.control = w.control, .policy = &w.policy, .wall_ms = w.wall_ms, .node = 1, .ids = &w.ids};
     struct command *cmd = plan_rebalance(&in);
     CHECK_INT(cmd->assigned.moves.count, 2);
     CHECK_INT(world_apply(&w, cmd), 0);

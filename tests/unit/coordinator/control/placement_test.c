@@ -7,8 +7,9 @@ static const char *chosen(struct world *w, const char *spec_json, const char *st
     struct spec *spec = world_spec(spec_json);
     struct placement p;
     placement_init(&p, w->control, w->wall_ms);
-    struct placement_request request = {
-        .pipeline = &spec->pipelines.items[0], .stay = control_worker(w->control, stay), .avoid = control_worker(w->control, avoid) };
+    struct placement_request request = {.pipeline = &spec->pipelines.items[0],
+                                        .stay = control_worker(w->control, stay),
+                                        .avoid = control_worker(w->control, avoid)};
     int at = placement_choose(&p, &request);
     const char *id = at < 0 ? "-" : p.candidates[at].worker->id;
     placement_free(&p);
@@ -58,9 +59,10 @@ TEST(placement_obstacles_have_descriptions)
     world_init(&w);
     CHECK_INT(world_join_with(&w, "w1", 1, 2, 1, NULL, NULL), 0);
     struct spec *plain = world_spec(PLAIN), *zone = world_spec(ZONE_A);
-    struct placement_candidate candidate = { .worker = control_worker(w.control, "w1") };
+    struct placement_candidate candidate = {.worker = control_worker(w.control, "w1")};
     CHECK_STR(placement_obstacle_text(placement_obstacle(&candidate, &plain->pipelines.items[0])), "");
-    CHECK_STR(placement_obstacle_text(placement_obstacle(&candidate, &zone->pipelines.items[0])), "labels do not match");
+    CHECK_STR(placement_obstacle_text(placement_obstacle(&candidate, &zone->pipelines.items[0])),
+              "labels do not match");
     candidate.load = 1;
     CHECK_STR(placement_obstacle_text(placement_obstacle(&candidate, &plain->pipelines.items[0])), "full");
     CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);

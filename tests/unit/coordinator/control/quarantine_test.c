@@ -83,9 +83,12 @@ TEST(crashes_without_oom_create_no_suspects)
 
 TEST(oom_count_is_reset_after_running_long_enough)
 {
-    static const struct { uint64_t ms; const char *status; } cases[] = { { QUARANTINE_CLEAR_MS - 1, "Quarantined" },
-                                                                         { QUARANTINE_CLEAR_MS, "Running" },
-                                                                         { QUARANTINE_CLEAR_MS + 1, "Running" } };
+    static const struct {
+        uint64_t ms;
+        const char *status;
+    } cases[] = {{QUARANTINE_CLEAR_MS - 1, "Quarantined"},
+                 {QUARANTINE_CLEAR_MS, "Running"},
+                 {QUARANTINE_CLEAR_MS + 1, "Running"}};
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         struct world w;
         world_init(&w);
@@ -109,9 +112,9 @@ TEST(suspects_on_a_single_worker_run_one_at_a_time)
     join_all(&w, 1);
     CHECK_INT(world_deploy(&w, 3), 0);
     world_settle(&w);
-    uint32_t crashes = 0, runs[3] = { 0 };
+    uint32_t crashes = 0, runs[3] = {0};
     for (uint32_t step = 0; step < 60; step++) {
-        static const char *const names[] = { "p0", "p1", "p2" };
+        static const char *const names[] = {"p0", "p1", "p2"};
         uint32_t running_count = 0;
         for (uint32_t i = 0; i < 3; i++) {
             bool is_running = world_instance(&w, names[i])->status == INSTANCE_RUNNING;
@@ -146,7 +149,7 @@ TEST(two_consecutive_culprits_are_quarantined_without_false_positives)
     join_all(&w, 4);
     CHECK_INT(world_deploy(&w, 8), 0);
     world_settle(&w);
-    static const char *const culprits[] = { "p0", "p5" };
+    static const char *const culprits[] = {"p0", "p5"};
     for (size_t i = 0; i < ARRAY_COUNT(culprits); i++) {
         uint32_t crashes = 0;
         for (; world_instance(&w, culprits[i])->status == INSTANCE_RUNNING && crashes < 10; crashes++) {
@@ -196,7 +199,11 @@ TEST(updating_the_program_releases_a_pipeline_from_quarantine)
     world_settle(&w);
     for (uint32_t i = 0; i < QUARANTINE_OOM_COUNT; i++) crash_oom_and_restart(&w, worker_of(&w, "p0"));
     CHECK_STR(instance_status_name(world_instance(&w, "p0")->status), "Quarantined");
-    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'stream N = Other'},{'name':'p1','source':'stream S = Event'}]}", NULL), 0);
+    CHECK_INT(world_put(&w,
+                        "{'name':'g','pipelines':[{'name':'p0','source':'stream N = "
+                        "Other'},{'name':'p1','source':'stream S = Event'}]}",
+                        NULL),
+              0);
     for (uint32_t i = 0; i < 4; i++) {
         world_run(&w);
         world_settle(&w);
@@ -215,7 +222,7 @@ TEST(quarantine_and_suspicion_survive_a_snapshot)
     world_settle(&w);
     for (uint32_t i = 0; i < QUARANTINE_OOM_COUNT; i++) crash_oom_and_restart(&w, worker_of(&w, "p0"));
     crash_oom_and_restart(&w, worker_of(&w, "p1"));
-    struct bytes_buffer snapshot = { 0 };
+    struct bytes_buffer snapshot = {0};
     struct control *copy = control_new();
     control_snapshot(w.control, &snapshot);
     CHECK_INT(control_restore(copy, bytes_buffer_view(&snapshot)), 0);

@@ -5,7 +5,8 @@
 #include "tests/unit/test.h"
 
 #define THREE(a, b, c) \
-    "{'name':'g','pipelines':[{'name':'p0','source':'" a "'},{'name':'p1','source':'" b "'},{'name':'p2','source':'" c "'}]}"
+    "{'name':'g','pipelines':[{'name':'p0','source':'" a "'},{'name':'p1','source':'" b "'},{'name':'p2','source':'" c \
+    "'}]}"
 
 static void start(struct world *w)
 {
@@ -71,8 +72,11 @@ TEST(one_failure_rolls_the_group_back_to_its_last_good_version)
 {
     struct world w;
     start(&w);
-    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'a2'},{'name':'new','source':'n'},{'name':'p2','source':'c2'}]}",
-                        NULL), 0);
+    CHECK_INT(world_put(&w,
+                        "{'name':'g','pipelines':[{'name':'p0','source':'a2'},{'name':'new','source':'n'},{'name':'p2',"
+                        "'source':'c2'}]}",
+                        NULL),
+              0);
     CHECK_INT(report(&w, "p0", RUN_RUNNING), 0);
     CHECK_INT(report(&w, "new", RUN_RUNNING), 0);
     /* A removed pipeline keeps running until the rollout completes. */
@@ -248,7 +252,7 @@ TEST(resubmitting_a_rolled_back_connector_retries_the_rollout)
     CHECK_INT(world_connector(&w, "mq", "b2"), 0);
     for (uint32_t i = 0; i < 3; i++) world_settle(&w);
     CHECK_STR(state_of(&w), "done");
-    for (uint32_t i = 0; i < 3; i++) CHECK_STR(host(&w, (const char *[]){ "p0", "p1", "p2" }[i]), "b2");
+    for (uint32_t i = 0; i < 3; i++) CHECK_STR(host(&w, (const char *[]){"p0", "p1", "p2"}[i]), "b2");
     CHECK_INT(world_connector(&w, "mq", "b2"), 0);
     CHECK_STR(state_of(&w), "done");
     CHECK(world_survives_snapshot(&w));

@@ -6,8 +6,8 @@
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
-static const char *const worker_ids[] = { "w1", "w2", "w3", "w4" };
-static const char *const group_names[] = { "g", "h", "i" };
+static const char *const worker_ids[] = {"w1", "w2", "w3", "w4"};
+static const char *const group_names[] = {"g", "h", "i"};
 
 static const char *pick(struct rng *rng, const char *const *items, size_t count)
 {
@@ -18,14 +18,14 @@ static const struct instance *any_instance(struct world *w, struct rng *rng)
 {
     if (w->control->instances.count == 0) return NULL;
     uint64_t skip = rng_below(rng, w->control->instances.count);
-    MAP_EACH(entry, &w->control->instances)
+    MAP_EACH (entry, &w->control->instances)
         if (skip-- == 0) return entry->value;
     return NULL;
 }
 
 static void random_put(struct world *w, struct rng *rng)
 {
-    struct text_builder spec = { 0 };
+    struct text_builder spec = {0};
     uint64_t pipelines = 1 + rng_below(rng, 4);
     text_append_format(&spec, "{'name':'%s','pipelines':[", pick(rng, group_names, ARRAY_COUNT(group_names)));
     for (uint64_t i = 0; i < pipelines; i++)
@@ -40,11 +40,15 @@ static void random_report(struct world *w, struct rng *rng)
 {
     const struct instance *instance = any_instance(w, rng);
     if (instance == NULL) return;
-    const struct worker *worker = instance->target.worker != NULL && rng_below(rng, 2) == 0 ? instance->target.worker : instance->current.worker;
+    const struct worker *worker =
+        instance->target.worker != NULL && rng_below(rng, 2) == 0 ? instance->target.worker : instance->current.worker;
     uint64_t epoch = instance->last_epoch - (rng_below(rng, 4) == 0 ? 1 : 0);
     if (worker == NULL) return;
-    if (rng_below(rng, 3) == 0) (void)!world_report_stateful(w, worker->id, instance, epoch, rng_below(rng, 2) * instance->standby.epoch, 0);
-    else (void)!world_report(w, worker->id, instance->group->name, instance->name, epoch, (enum run_state)rng_below(rng, 5));
+    if (rng_below(rng, 3) == 0)
+        (void)!world_report_stateful(w, worker->id, instance, epoch, rng_below(rng, 2) * instance->standby.epoch, 0);
+    else
+        (void)!world_report(w, worker->id, instance->group->name, instance->name, epoch,
+                            (enum run_state)rng_below(rng, 5));
 }
 
 static void random_delete(struct world *w, struct rng *rng)
@@ -67,55 +71,73 @@ static void random_worker_step(struct world *w, struct rng *rng, uint64_t choice
 {
     const char *id = pick(rng, worker_ids, ARRAY_COUNT(worker_ids));
     const struct worker *worker = control_worker(w->control, id);
-    if (choice == 0 || worker == NULL) (void)!world_join(w, id, 1 + rng_below(rng, 4));
+    if (choice == 0 || worker == NULL)
+        (void)!world_join(w, id, 1 + rng_below(rng, 4));
     else if (choice == 1)
-        (void)!world_drain(w, id, rng_below(rng, 3) == 0 ? WORKER_REASON_DELETE : WORKER_REASON_DRAIN, w->wall_ms + rng_below(rng, 9000));
-    else if (choice == 2 && rng_below(rng, 4) == 0) (void)!world_lose(w, id);
-    else if (worker->session != 0) world_close(w, id);
+        (void)!world_drain(w, id, rng_below(rng, 3) == 0 ? WORKER_REASON_DELETE : WORKER_REASON_DRAIN,
+                           w->wall_ms + rng_below(rng, 9000));
+    else if (choice == 2 && rng_below(rng, 4) == 0)
+        (void)!world_lose(w, id);
+    else if (worker->session != 0)
+        world_close(w, id);
 }
 
 static void random_step(struct world *w, struct rng *rng)
 {
     uint64_t choice = rng_below(rng, 16);
     world_advance(w, rng_below(rng, 2000));
-    if (choice < 4) random_worker_step(w, rng, choice);
-    else if (choice == 4) random_put(w, rng);
-    else if (choice == 5 && rng_below(rng, 4) == 0) random_delete(w, rng);
-    else if (choice == 6 && rng_below(rng, 8) == 0) random_removal(w, rng);
-    else if (choice == 7) (void)!world_connector(w, "mq", rng_below(rng, 2) == 0 ? "b1" : "b2");
-    else if (choice < 12) random_report(w, rng);
-    else if (choice == 12) world_settle(w);
-    else world_run(w);
+    if (choice < 4)
+        random_worker_step(w, rng, choice);
+    else if (choice == 4)
+        random_put(w, rng);
+    else if (choice == 5 && rng_below(rng, 4) == 0)
+        random_delete(w, rng);
+    else if (choice == 6 && rng_below(rng, 8) == 0)
+        random_removal(w, rng);
+    else if (choice == 7)
+        (void)!world_connector(w, "mq", rng_below(rng, 2) == 0 ? "b1" : "b2");
+    else if (choice < 12)
+        random_report(w, rng);
+    else if (choice == 12)
+        world_settle(w);
+    else
+        world_run(w);
 }
 
 /* Checks the invariants of the control state. */
 static void check_state(const struct control *c)
 {
     uint32_t open = 0;
-    MAP_EACH(entry, &c->migrations) open += ((const struct migration *)entry->value)->finished_at_ms == 0;
+    MAP_EACH (entry, &c->migrations) open += ((const struct migration *)entry->value)->finished_at_ms == 0;
     CHECK_INT(open, c->migrations_open);
     uint32_t assigned = 0, incoming = 0, standbys = 0, with_record = 0;
-    MAP_EACH(entry, &c->instances) {
+    MAP_EACH (entry, &c->instances) {
         const struct instance *i = entry->value;
         assigned += i->current.worker != NULL;
         incoming += i->target.worker != NULL;
         standbys += i->standby.worker != NULL;
         with_record += i->migration != NULL;
-        bool may_have_standby = i->current.worker != NULL && i->current.worker != i->standby.worker && i->target.worker == NULL && i->current.program == NULL;
-        CHECK(i->standby.worker == NULL ? i->standby.epoch == 0 && !i->standby.is_in_sync : may_have_standby && i->standby.epoch == i->last_epoch);
-        CHECK(list_is_empty(&i->standby.wanted) == !(i->has_state && i->status == INSTANCE_RUNNING && !i->standby.is_in_sync));
+        bool may_have_standby = i->current.worker != NULL && i->current.worker != i->standby.worker &&
+                                i->target.worker == NULL && i->current.program == NULL;
+        CHECK(i->standby.worker == NULL ? i->standby.epoch == 0 && !i->standby.is_in_sync
+                                        : may_have_standby && i->standby.epoch == i->last_epoch);
+        CHECK(list_is_empty(&i->standby.wanted) ==
+              !(i->has_state && i->status == INSTANCE_RUNNING && !i->standby.is_in_sync));
         CHECK(i->current.epoch <= i->last_epoch && i->target.epoch <= i->last_epoch);
         CHECK((i->target.worker == NULL) == (i->target.epoch == 0));
         bool is_probe = migration_is_probe(i->migration);
-        CHECK(i->target.worker == NULL ? i->status != INSTANCE_MIGRATING : i->status == INSTANCE_MIGRATING || (is_probe && i->status == INSTANCE_DEPLOYING));
-        CHECK(i->status != INSTANCE_RUNNING || (i->current.worker != NULL && !instance_is_source_gone(i) && !worker_is_lost(i->current.worker)));
+        CHECK(i->target.worker == NULL
+                  ? i->status != INSTANCE_MIGRATING
+                  : i->status == INSTANCE_MIGRATING || (is_probe && i->status == INSTANCE_DEPLOYING));
+        CHECK(i->status != INSTANCE_RUNNING ||
+              (i->current.worker != NULL && !instance_is_source_gone(i) && !worker_is_lost(i->current.worker)));
         CHECK((i->status == INSTANCE_RUNNING) == list_is_empty(&i->attention));
         CHECK(i->target.worker == NULL || (!worker_is_lost(i->target.worker) && i->target.worker != i->current.worker));
         bool is_being_removed = i->roll == ROLL_LEAVING || instance_is_draining(i);
         CHECK(i->group->instances.count > 0 && (i->pipeline < i->group->spec->pipelines.count || is_being_removed));
     }
     CHECK_INT(with_record, open);
-    MAP_EACH(entry, &c->workers) {
+    MAP_EACH (entry, &c->workers) {
         const struct worker *worker = entry->value;
         assigned -= worker->assigned_count;
         incoming -= worker->incoming_count;
@@ -126,7 +148,7 @@ static void check_state(const struct control *c)
     CHECK_INT(assigned, 0);
     CHECK_INT(incoming, 0);
     CHECK_INT(standbys, 0);
-    MAP_EACH(entry, &c->groups) {
+    MAP_EACH (entry, &c->groups) {
         const struct group *group = entry->value;
         uint32_t counted = 0;
         for (size_t i = 0; i < ARRAY_COUNT(group->status_counts); i++) counted += group->status_counts[i];
@@ -137,7 +159,7 @@ static void check_state(const struct control *c)
 /* Simulates a restart by restoring the state from its own snapshot. Returns true if the state hash is unchanged. */
 static bool restart(struct world *w)
 {
-    struct bytes_buffer snapshot = { 0 };
+    struct bytes_buffer snapshot = {0};
     uint64_t before = control_hash(w->control);
     control_snapshot(w->control, &snapshot);
     control_free(w->control);
@@ -178,7 +200,9 @@ static void setup_sample_state(struct world *w)
 {
     world_init(w);
     INVARIANT(world_join(w, "w1", 1) == 0 && world_join(w, "w2", 1) == 0 && world_connector(w, "mq", "b1") == 0);
-    INVARIANT(world_put(w, "{'name':'g','pipelines':[{'name':'p','source':'s','replicas':3},{'name':'q','source':'s'}]}", "mq") == 0);
+    INVARIANT(world_put(w,
+                        "{'name':'g','pipelines':[{'name':'p','source':'s','replicas':3},{'name':'q','source':'s'}]}",
+                        "mq") == 0);
     world_settle(w);
     world_close(w, "w1");
     world_run(w);
@@ -187,11 +211,11 @@ static void setup_sample_state(struct world *w)
 TEST(corrupt_snapshots_are_rejected_without_changing_the_state)
 {
     struct world w;
-    struct bytes_buffer snapshot = { 0 };
+    struct bytes_buffer snapshot = {0};
     setup_sample_state(&w);
     uint64_t hash = control_hash(w.control);
     control_snapshot(w.control, &snapshot);
-    CHECK_INT(control_restore(w.control, (struct bytes){ 0 }), ERR_CORRUPT);
+    CHECK_INT(control_restore(w.control, (struct bytes){0}), ERR_CORRUPT);
     for (size_t length = 0; length < snapshot.length; length += 7)
         CHECK_INT(control_restore(w.control, bytes_of(snapshot.data, length)), ERR_CORRUPT);
     for (size_t at = 0; at < snapshot.length - 1; at += 3) {
@@ -209,7 +233,7 @@ TEST(corrupt_snapshots_are_rejected_without_changing_the_state)
 /* Restores `body` with a valid trailer and checksum appended, so that only its content can cause an error. */
 static int restore_text(struct world *w, const char *body)
 {
-    struct text_builder text = { 0 };
+    struct text_builder text = {0};
     text_append_cstr(&text, body);
     uint32_t lines = 0;
     for (const char *c = body; *c != '\0'; c++) lines += *c == '\n';
@@ -230,14 +254,17 @@ TEST(inconsistent_snapshots_are_rejected)
         "{\"t\":\"worker\",\"id\":\"w\",\"status\":\"tired\"}\n",
         "{\"t\":\"connector\",\"name\":\"c\"}\n",
         "{\"t\":\"group\",\"id\":\"1\",\"name\":\"g\"}\n",
-        "{\"t\":\"group\",\"id\":\"1\",\"name\":\"g\",\"spec\":{\"name\":\"g\",\"pipelines\":[{\"name\":\"p\",\"source\":\"\"}]},"
+        "{\"t\":\"group\",\"id\":\"1\",\"name\":\"g\",\"spec\":{\"name\":\"g\",\"pipelines\":[{\"name\":\"p\","
+        "\"source\":\"\"}]},"
         "\"connectors\":[]}\n",
-        "{\"t\":\"group\",\"id\":\"1\",\"name\":\"g\",\"spec\":{\"name\":\"g\",\"pipelines\":[{\"name\":\"p\",\"source\":\"\"}]},"
+        "{\"t\":\"group\",\"id\":\"1\",\"name\":\"g\",\"spec\":{\"name\":\"g\",\"pipelines\":[{\"name\":\"p\","
+        "\"source\":\"\"}]},"
         "\"connectors\":[[]]}\n",
         "{\"t\":\"instance\",\"pipeline_id\":\"x\",\"group\":\"1\",\"at\":0}\n",
         "{\"t\":\"lists\",\"worker\":\"w\"}\n",
         "{\"t\":\"retention\"}\n",
-        "{\"t\":\"group\",\"id\":\"1\",\"name\":\"g\",\"spec\":{\"name\":\"g\",\"pipelines\":[{\"name\":\"p\",\"source\":\"\","
+        "{\"t\":\"group\",\"id\":\"1\",\"name\":\"g\",\"spec\":{\"name\":\"g\",\"pipelines\":[{\"name\":\"p\","
+        "\"source\":\"\","
         "\"replicas\":4000000000}]},\"connectors\":[[]]}\n",
     };
     struct world w;
@@ -255,7 +282,7 @@ TEST(inconsistent_snapshots_are_rejected)
 TEST(log_with_duplicate_commands_produces_equal_states)
 {
     struct world w;
-    struct bytes_buffer log[400] = { { 0 } };
+    struct bytes_buffer log[400] = {{0}};
     struct control *a = control_new(), *b = control_new();
     struct rng rng;
     setup_sample_state(&w);
@@ -264,11 +291,13 @@ TEST(log_with_duplicate_commands_produces_equal_states)
         struct command *cmd = world_command(&w, rng_below(&rng, 2) == 0 ? COMMAND_WORKER_JOINED : COMMAND_WORKER_LOST);
         const char *id = pick(&rng, worker_ids, ARRAY_COUNT(worker_ids));
         if (cmd->kind == COMMAND_WORKER_JOINED)
-            cmd->worker_joined = (struct command_worker_joined){
-                .id = command_text(cmd, text_of(id)), .incarnation = 1 + rng_below(&rng, 2), .session = 1 + rng_below(&rng, 5)};
+            cmd->worker_joined = (struct command_worker_joined){.id = command_text(cmd, text_of(id)),
+                                                                .incarnation = 1 + rng_below(&rng, 2),
+                                                                .session = 1 + rng_below(&rng, 5)};
         else
-            cmd->worker_lost = (struct command_worker_lost){
-                .id = command_text(cmd, text_of(id)), .incarnation = 1 + rng_below(&rng, 2), .session = 1 + rng_below(&rng, 5)};
+            cmd->worker_lost = (struct command_worker_lost){.id = command_text(cmd, text_of(id)),
+                                                            .incarnation = 1 + rng_below(&rng, 2),
+                                                            .session = 1 + rng_below(&rng, 5)};
         command_encode(cmd, &log[i]);
         command_free(cmd);
     }

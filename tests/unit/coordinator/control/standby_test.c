@@ -88,10 +88,15 @@ static struct command *loss_command(struct world *w, const char *target)
 {
     struct command *cmd = world_command(w, COMMAND_WORKER_LOST);
     struct command_move *move = command_items(cmd, 1, sizeof *move);
-    *move = (struct command_move){ .pipeline_id = command_text(cmd, text_of(world_instance(w, "p0")->pipeline_id)), .after_epoch = 2,
-                                   .worker_id = command_text(cmd, text_of(target)), .reason = MOVE_FAILOVER };
-    cmd->worker_lost = (struct command_worker_lost){ .id = command_text(cmd, TEXT("w1")), .incarnation = 1, .cause = WORKER_REASON_CLOSED,
-                                                     .session = control_worker(w->control, "w1")->session, .moves = { move, 1 } };
+    *move = (struct command_move){.pipeline_id = command_text(cmd, text_of(world_instance(w, "p0")->pipeline_id)),
+                                  .after_epoch = 2,
+                                  .worker_id = command_text(cmd, text_of(target)),
+                                  .reason = MOVE_FAILOVER};
+    cmd->worker_lost = (struct command_worker_lost){.id = command_text(cmd, TEXT("w1")),
+                                                    .incarnation = 1,
+                                                    .cause = WORKER_REASON_CLOSED,
+                                                    .session = control_worker(w->control, "w1")->session,
+                                                    .moves = {move, 1}};
     return cmd;
 }
 
@@ -190,7 +195,7 @@ TEST(standby_is_removed_when_its_worker_is_lost_drained_or_restarted)
 /* The pipeline moves to the third worker, regardless of which loss is applied first. */
 TEST(losing_primary_and_standby_together_causes_one_failover)
 {
-    static const char *const ids[][2] = { { "w1", "w2" }, { "w2", "w1" } };
+    static const char *const ids[][2] = {{"w1", "w2"}, {"w2", "w1"}};
     for (size_t i = 0; i < ARRAY_COUNT(ids); i++) {
         struct world w;
         world_init(&w);
@@ -329,7 +334,8 @@ TEST(updated_pipeline_gets_a_standby_before_the_rollout_ends)
     CHECK_INT(world_deploy(&w, 2), 0);
     world_settle(&w);
     CHECK_INT(world_join(&w, "w2", 1), 0);
-    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'t'},{'name':'p1','source':'t'}]}", NULL), 0);
+    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'t'},{'name':'p1','source':'t'}]}", NULL),
+              0);
     CHECK_INT(world_report_primary(&w, "p0", 0, 0), 0);
     CHECK_STR(world_show(&w, "p1"), "p1 Deploying w1@2");
     CHECK_STR(world_plan(&w), "ASSIGNED p0@3>w2 standby\n");
@@ -435,14 +441,17 @@ TEST(wait_for_the_previous_primary_of_a_stale_standby_times_out)
 /* The move was planned while the primary was alive, but is committed after the primary's loss. */
 TEST(late_move_does_not_interrupt_a_takeover)
 {
-    static const enum move_reason reasons[] = { MOVE_MANUAL, MOVE_DRAIN, MOVE_REBALANCE, MOVE_FAILOVER, MOVE_CONNECTOR_FAILURE };
+    static const enum move_reason reasons[] = {MOVE_MANUAL, MOVE_DRAIN, MOVE_REBALANCE, MOVE_FAILOVER,
+                                               MOVE_CONNECTOR_FAILURE};
     for (size_t i = 0; i < 2 * ARRAY_COUNT(reasons); i++) {
         struct world w;
         setup_in_sync(&w);
         struct command *cmd = world_command(&w, COMMAND_ASSIGNED);
         struct command_move *move = command_items(cmd, 1, sizeof *move);
-        *move = (struct command_move){ .pipeline_id = command_text(cmd, text_of(world_instance(&w, "p0")->pipeline_id)), .after_epoch = 2,
-                                       .worker_id = command_text(cmd, text_of(i % 2 == 0 ? "w2" : "w3")), .reason = reasons[i / 2] };
+        *move = (struct command_move){.pipeline_id = command_text(cmd, text_of(world_instance(&w, "p0")->pipeline_id)),
+                                      .after_epoch = 2,
+                                      .worker_id = command_text(cmd, text_of(i % 2 == 0 ? "w2" : "w3")),
+                                      .reason = reasons[i / 2]};
         cmd->assigned.moves.items = move;
         cmd->assigned.moves.count = 1;
         CHECK_INT(world_lose(&w, "w1"), 0);
@@ -496,8 +505,10 @@ TEST(standby_is_kept_during_a_move_to_a_third_worker)
     teardown(&w);
     for (int i = 0; i < 2; i++) { /* If the target is lost or fails, the primary and the standby are unchanged. */
         setup_move_to_third(&w, false);
-        if (i == 0) CHECK_INT(world_lose(&w, "w3"), 0);
-        else CHECK_INT(world_report(&w, "w3", "g", "p0", 3, RUN_FAILED), 0);
+        if (i == 0)
+            CHECK_INT(world_lose(&w, "w3"), 0);
+        else
+            CHECK_INT(world_report(&w, "w3", "g", "p0", 3, RUN_FAILED), 0);
         CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1+w2@2");
         teardown(&w);
     }
@@ -569,7 +580,7 @@ TEST(concurrent_standby_syncs_are_limited)
         (void)snprintf(name, sizeof name, "p%u", i);
         CHECK_INT(world_report_primary(&w, name, 0, 0), 0);
     }
-    for (uint32_t i = 2; i <= 3; i++) CHECK_INT(world_join(&w, (char[]){ 'w', (char)('0' + i), '\0' }, 1), 0);
+    for (uint32_t i = 2; i <= 3; i++) CHECK_INT(world_join(&w, (char[]){'w', (char)('0' + i), '\0'}, 1), 0);
     CHECK_INT(world_run(&w), 1);
     CHECK_INT(control_worker(w.control, "w2")->standbys_count, 8);
     CHECK_INT(control_worker(w.control, "w3")->standbys_count, 8);
@@ -591,7 +602,8 @@ TEST(standby_is_evicted_to_free_capacity_for_a_pipeline)
     CHECK_STR(group_instance(control_group(w.control, "h"), "q")->current.worker->id, "w2");
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1");
     CHECK_STR(world_plan(&w), "");
-    CHECK_STR(instance_standby_obstacle(w.control, world_instance(&w, "p0")), "the standby was evicted because its worker is full");
+    CHECK_STR(instance_standby_obstacle(w.control, world_instance(&w, "p0")),
+              "the standby was evicted because its worker is full");
     teardown(&w);
 }
 
@@ -607,7 +619,8 @@ static void lose_both(struct world *w)
     CHECK_STR(world_plan(w), "WORKER_LOST w1 closed p0@3>w2 failover\nWORKER_LOST w2 closed\n");
     (void)world_run(w);
     CHECK_STR(world_show(w, "p0"), "p0 Failed -@1");
-    CHECK_STR(instance_error(world_instance(w, "p0")), "waiting for the lost worker that has the pipeline's state on disk");
+    CHECK_STR(instance_error(world_instance(w, "p0")),
+              "waiting for the lost worker that has the pipeline's state on disk");
     CHECK_STR(world_plan(w), "");
 }
 
@@ -650,8 +663,10 @@ TEST(cluster_downtime_does_not_count_as_waiting_for_state)
         lose_both(&w);
         if (!is_leader_new) CHECK_INT(world_lose(&w, "w3"), 0);
         world_advance(&w, w.policy.state_wait_ms);
-        if (is_leader_new) liveness_reset(&w.liveness, w.now_ms);
-        else CHECK_INT(world_join(&w, "w3", 2), 0);
+        if (is_leader_new)
+            liveness_reset(&w.liveness, w.now_ms);
+        else
+            CHECK_INT(world_join(&w, "w3", 2), 0);
         world_advance(&w, w.policy.state_wait_ms - 1);
         CHECK_STR(world_plan(&w), "");
         world_advance(&w, 1);
@@ -674,13 +689,17 @@ TEST(declined_pipeline_returns_to_its_state_holder_or_starts_empty_after_the_wai
         CHECK(instance_is_on_other_disk(w.control, instance, instance->target.worker));
         struct command *cmd = world_command(&w, COMMAND_REPORTED);
         cmd->reported.reports.count = 1;
-        cmd->reported.reports.items = &(struct command_report){
-            .worker_id = instance->target.worker->id, .pipeline_id = instance->pipeline_id, .epoch = 2,
-            .state = RUN_STALE, .error = command_text(cmd, TEXT("unreachable")) };
+        cmd->reported.reports.items = &(struct command_report){.worker_id = instance->target.worker->id,
+                                                               .pipeline_id = instance->pipeline_id,
+                                                               .epoch = 2,
+                                                               .state = RUN_STALE,
+                                                               .error = command_text(cmd, TEXT("unreachable"))};
         CHECK_INT(world_apply(&w, cmd), 0);
         CHECK_STR(world_plan(&w), "");
-        if (returns) CHECK_INT(world_join(&w, "w1", 2), 0);
-        else world_advance(&w, w.policy.state_wait_ms);
+        if (returns)
+            CHECK_INT(world_join(&w, "w1", 2), 0);
+        else
+            world_advance(&w, w.policy.state_wait_ms);
         (void)world_run(&w);
         CHECK_STR(world_show(&w, "p0"), returns ? "p0 Deploying w1@3" : "p0 Deploying w2@3");
         CHECK(!instance_is_on_other_disk(w.control, instance, instance->current.worker));
@@ -761,7 +780,8 @@ TEST(standby_is_kept_while_a_third_worker_is_probed)
     CHECK_INT(world_report_waiting(&w, "w1", "g", "p0", 1, "away", 0), 0);
     world_advance(&w, 1000);
     CHECK_INT(world_run(&w), 1);
-    CHECK(world_instance(&w, "p0")->target.worker == control_worker(w.control, "w3") && world_instance(&w, "p0")->standby.is_in_sync);
+    CHECK(world_instance(&w, "p0")->target.worker == control_worker(w.control, "w3") &&
+          world_instance(&w, "p0")->standby.is_in_sync);
     world_close(&w, "w1");
     CHECK_INT(world_run(&w), 1);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");

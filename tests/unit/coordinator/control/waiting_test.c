@@ -3,7 +3,9 @@
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
-#define FOUR "{'name':'g','pipelines':[{'name':'p0','source':'s'},{'name':'p1','source':'s'},{'name':'p2','source':'s'},{'name':'p3','source':'s'}]}"
+#define FOUR \
+    "{'name':'g','pipelines':[{'name':'p0','source':'s'},{'name':'p1','source':'s'},{'name':'p2','source':'s'},{'" \
+    "name':'p3','source':'s'}]}"
 
 /* Sets up p0 and p2 on w1, and p1 and p3 on w2. All four pipelines use the connector mq. */
 static void setup_four_pipelines(struct world *w)
@@ -65,10 +67,12 @@ TEST(late_reports_of_one_process_do_not_undo_newer_ones)
     const struct instance *p0 = world_instance(&w, "p0");
     const struct worker *w1 = control_worker(w.control, "w1");
     CHECK_INT(world_report_waiting(&w, "w1", "g", "p0", 1, "gone", 7), 0);
-    CHECK(!instance_report_changes_state(p0, w1, (struct report_view){ .epoch = 1, .state = RUN_RUNNING, .seq = 6 }));
-    CHECK(!instance_report_changes_state(p0, w1, (struct report_view){ .epoch = 1, .state = RUN_STARTING, .error = "gone", .seq = 8 }));
-    CHECK(instance_report_changes_state(p0, w1, (struct report_view){ .epoch = 1, .state = RUN_STARTING, .error = "other", .seq = 8 }));
-    CHECK(instance_report_changes_state(p0, w1, (struct report_view){ .epoch = 1, .state = RUN_RUNNING, .seq = 9 }));
+    CHECK(!instance_report_changes_state(p0, w1, (struct report_view){.epoch = 1, .state = RUN_RUNNING, .seq = 6}));
+    CHECK(!instance_report_changes_state(
+        p0, w1, (struct report_view){.epoch = 1, .state = RUN_STARTING, .error = "gone", .seq = 8}));
+    CHECK(instance_report_changes_state(
+        p0, w1, (struct report_view){.epoch = 1, .state = RUN_STARTING, .error = "other", .seq = 8}));
+    CHECK(instance_report_changes_state(p0, w1, (struct report_view){.epoch = 1, .state = RUN_RUNNING, .seq = 9}));
     CHECK_INT(world_report_waiting(&w, "w1", "g", "p0", 1, "older", 5), 0);
     CHECK_STR(error_of(&w, "p0"), "gone");
     CHECK_INT(*instance_seq(p0, w1, 1), 7);
@@ -81,7 +85,7 @@ TEST(waiting_state_survives_a_snapshot)
     struct world w;
     setup_four_pipelines(&w);
     CHECK_INT(world_report_waiting(&w, "w1", "g", "p0", 1, "gone", 7), 0);
-    struct bytes_buffer bytes = { 0 };
+    struct bytes_buffer bytes = {0};
     control_snapshot(w.control, &bytes);
     struct control *copy = control_new();
     CHECK_INT(control_restore(copy, bytes_buffer_view(&bytes)), 0);
@@ -99,9 +103,10 @@ TEST(waiting_state_survives_a_snapshot)
 
 static void report_all_waiting(struct world *w, uint64_t seq)
 {
-    static const char *const names[] = { "p0", "p1", "p2", "p3" };
+    static const char *const names[] = {"p0", "p1", "p2", "p3"};
     for (uint32_t i = 0; i < ARRAY_COUNT(names); i++)
-        INVARIANT(world_report_waiting(w, world_instance(w, names[i])->current.worker->id, "g", names[i], 1, "gone", seq) == 0);
+        INVARIANT(world_report_waiting(w, world_instance(w, names[i])->current.worker->id, "g", names[i], 1, "gone",
+                                       seq) == 0);
 }
 
 TEST(broker_outage_and_recovery_move_no_pipelines)
@@ -226,7 +231,7 @@ TEST(unrelated_start_on_another_worker_does_not_skip_the_move_delay)
 
 TEST(failed_probe_leaves_the_source_assigned_and_is_retried_with_backoff)
 {
-    static const uint64_t pauses_ms[] = { 1000, 2000, 4000, 8000, 16000, 30000, 30000 };
+    static const uint64_t pauses_ms[] = {1000, 2000, 4000, 8000, 16000, 30000, 30000};
     struct world w;
     setup_w1_disconnected(&w);
     world_advance(&w, 1);
@@ -294,7 +299,8 @@ TEST(idle_worker_is_also_probed)
     CHECK_STR(world_plan(&w), "ASSIGNED p0@2>w2 connector_failure\n");
     CHECK_INT(world_run(&w), 1);
     hand_over(&w, "p0", "w1", "w2", 2);
-    CHECK_STR(world_plan(&w), "ASSIGNED p1@2>w2 connector_failure p2@2>w2 connector_failure p3@2>w2 connector_failure\n");
+    CHECK_STR(world_plan(&w),
+              "ASSIGNED p1@2>w2 connector_failure p2@2>w2 connector_failure p3@2>w2 connector_failure\n");
     world_free(&w);
 }
 
@@ -333,11 +339,12 @@ TEST(placement_temporarily_avoids_a_worker_that_could_not_reach_the_connector)
 static void check_reason(struct world *w, const char *connector, const char *worker, const char *reason)
 {
     struct spec *spec = world_spec("{'name':'x','pipelines':[{'name':'x','source':'s'}]}");
-    struct text_builder actual = { 0 };
+    struct text_builder actual = {0};
     struct placement p;
     placement_init(&p, w->control, w->wall_ms);
-    int at = placement_choose(&p, &(struct placement_request){
-                                      .pipeline = &spec->pipelines.items[0], .use = { .connectors = &connector, .count = 1 }, .reason = &actual });
+    int at = placement_choose(&p, &(struct placement_request){.pipeline = &spec->pipelines.items[0],
+                                                              .use = {.connectors = &connector, .count = 1},
+                                                              .reason = &actual});
     CHECK_STR(at < 0 ? "-" : p.candidates[at].worker->id, worker);
     CHECK_STR(text_builder_cstr(&actual), reason);
     text_builder_free(&actual);
@@ -361,7 +368,7 @@ TEST(placement_reason_names_the_deciding_rule)
     world_free(&w);
 }
 
-static const char *const four_workers[] = { "w1", "w2", "w3", "w4" };
+static const char *const four_workers[] = {"w1", "w2", "w3", "w4"};
 
 /* Sets up pipeline b, whose broker (connector mq) is down and has been probed from every worker. */
 static void setup_broker_down(struct world *w)
@@ -376,7 +383,8 @@ static void setup_broker_down(struct world *w)
         const struct instance *b = world_instance(w, "b");
         world_advance(w, 100);
         world_run(w);
-        if (b->target.worker != NULL) INVARIANT(world_report_waiting(w, b->target.worker->id, "g", "b", b->target.epoch, "refused", 1) == 0);
+        if (b->target.worker != NULL)
+            INVARIANT(world_report_waiting(w, b->target.worker->id, "g", "b", b->target.epoch, "refused", 1) == 0);
     }
 }
 
@@ -384,11 +392,13 @@ TEST(outage_of_one_broker_does_not_unbalance_placement)
 {
     struct world w;
     setup_broker_down(&w);
-    for (uint32_t i = 1; i < ARRAY_COUNT(four_workers); i++) CHECK_INT(control_worker(w.control, four_workers[i])->unreachable_connectors.count, 1);
+    for (uint32_t i = 1; i < ARRAY_COUNT(four_workers); i++)
+        CHECK_INT(control_worker(w.control, four_workers[i])->unreachable_connectors.count, 1);
     CHECK_INT(world_put(&w, "{'name':'h','pipelines':[{'name':'p','source':'s','replicas':7}]}", "plant"), 0);
     /* No worker can reach mq, so placement prefers none of them. */
     CHECK_INT(world_put(&w, "{'name':'i','pipelines':[{'name':'p','source':'s','replicas':4}]}", "mq"), 0);
-    for (uint32_t i = 0; i < ARRAY_COUNT(four_workers); i++) CHECK_INT(control_worker(w.control, four_workers[i])->assigned_count, 3);
+    for (uint32_t i = 0; i < ARRAY_COUNT(four_workers); i++)
+        CHECK_INT(control_worker(w.control, four_workers[i])->assigned_count, 3);
     world_free(&w);
 }
 
@@ -407,7 +417,8 @@ TEST(long_outage_with_a_failover_records_one_waiting_event)
     for (uint32_t i = 0; i < 1000; i++) {
         world_advance(&w, 1000);
         world_run(&w);
-        if (b->target.worker != NULL) CHECK_INT(world_report_waiting(&w, b->target.worker->id, "g", "b", b->target.epoch, "refused", 1), 0);
+        if (b->target.worker != NULL)
+            CHECK_INT(world_report_waiting(&w, b->target.worker->id, "g", "b", b->target.epoch, "refused", 1), 0);
         CHECK_INT(b->status, INSTANCE_DEPLOYING);
         CHECK_STR(error_of(&w, "b"), "refused");
     }
@@ -415,7 +426,8 @@ TEST(long_outage_with_a_failover_records_one_waiting_event)
         const struct history_event *event = control_history(w.control, i);
         event_count += event->subject_type == SUBJECT_PIPELINE || event->subject_type == SUBJECT_MIGRATION;
     }
-    CHECK_INT(event_count, 4); /* The events are the assignment, the wait, and the start and completion of the failover. */
+    CHECK_INT(event_count,
+              4); /* The events are the assignment, the wait, and the start and completion of the failover. */
     world_free(&w);
 }
 
@@ -490,7 +502,10 @@ TEST(reachability_of_an_inline_connector_is_compared_only_between_replicas)
     struct world w;
     world_init(&w);
     CHECK(world_join(&w, "w1", 1) == 0 && world_join(&w, "w2", 1) == 0);
-    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p','source':'s','replicas':2},{'name':'q','source':'s'}]}", NULL), 0);
+    CHECK_INT(world_put(&w,
+                        "{'name':'g','pipelines':[{'name':'p','source':'s','replicas':2},{'name':'q','source':'s'}]}",
+                        NULL),
+              0);
     world_settle(&w);
     world_advance(&w, 60000);
     CHECK_STR(world_instance(&w, "p#0")->current.worker->id, "w1");

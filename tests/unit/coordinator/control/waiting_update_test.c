@@ -4,7 +4,8 @@
 #include "tests/unit/test.h"
 
 #define GROUP(source) "{'name':'g','pipelines':[{'name':'p0','source':'" source "'}]}"
-#define IN_ZONE(source, zone) "{'name':'g','pipelines':[{'name':'p0','source':'" source "','worker_selector':{'zone':'" zone "'}}]}"
+#define IN_ZONE(source, zone) \
+    "{'name':'g','pipelines':[{'name':'p0','source':'" source "','worker_selector':{'zone':'" zone "'}}]}"
 
 static const struct instance *p0(struct world *w)
 {
@@ -19,7 +20,8 @@ static const char *source(struct world *w)
 static void start(struct world *w)
 {
     world_init(w);
-    CHECK(world_join_with(w, "w1", 1, 4, 100, "zone", "a") == 0 && world_join_with(w, "w2", 1, 4, 100, "zone", "a") == 0);
+    CHECK(world_join_with(w, "w1", 1, 4, 100, "zone", "a") == 0 &&
+          world_join_with(w, "w2", 1, 4, 100, "zone", "a") == 0);
     CHECK(world_connector(w, "mq", "b1") == 0 && world_put(w, GROUP("a"), NULL) == 0);
     world_settle(w);
     CHECK_INT(world_put(w, GROUP("b"), "mq"), 0);
@@ -100,12 +102,17 @@ TEST(previous_program_takes_priority_over_an_update_being_prepared_elsewhere)
         CHECK_INT(world_put(&w, IN_ZONE("b", "b"), "mq"), 0);
         CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@2>w3@3");
         CHECK(instance_must_reach(p0(&w)));
-        if (variant == 0) world_close(&w, "w1");
-        else if (variant == 1) CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
-        else CHECK_INT(world_join_with(&w, "w1", 2, 4, 100, "zone", "a"), 0);
+        if (variant == 0)
+            world_close(&w, "w1");
+        else if (variant == 1)
+            CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
+        else
+            CHECK_INT(world_join_with(&w, "w1", 2, 4, 100, "zone", "a"), 0);
         world_run(&w);
         CHECK_STR(source(&w), "a");
-        CHECK_STR(world_show(&w, "p0"), variant == 0 ? "p0 Migrating w1@2>w3@4" : variant == 1 ? "p0 Migrating w1@2>w2@4" : "p0 Deploying w1@4");
+        CHECK_STR(world_show(&w, "p0"), variant == 0   ? "p0 Migrating w1@2>w3@4"
+                                        : variant == 1 ? "p0 Migrating w1@2>w2@4"
+                                                       : "p0 Deploying w1@4");
         CHECK(world_survives_snapshot(&w));
         for (uint32_t i = 0; i < 3; i++) {
             world_settle(&w);
@@ -135,7 +142,8 @@ TEST(update_that_cannot_connect_after_replacing_the_program_is_rolled_back_early
     start(&w);
     world_advance(&w, w.policy.outage_ms + 1);
     CHECK(strstr(world_plan(&w), "ROLLOUT_FAILED") == NULL); /* Program "a" is still running. */
-    CHECK_INT(world_report_waiting(&w, "w1", "g", "p0", 2, "refused", 0), 0); /* The worker no longer runs program "a". */
+    CHECK_INT(world_report_waiting(&w, "w1", "g", "p0", 2, "refused", 0),
+              0); /* The worker no longer runs program "a". */
     CHECK(!instance_is_running(p0(&w)) && instance_running_version(p0(&w)) == 2);
     world_advance(&w, w.policy.outage_ms - 1);
     CHECK(strstr(world_plan(&w), "ROLLOUT_FAILED") == NULL);

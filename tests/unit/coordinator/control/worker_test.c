@@ -110,12 +110,12 @@ TEST(a_loss_of_another_session_or_incarnation_is_stale)
     world_init(&w);
     CHECK_INT(world_join(&w, "w1", 5), 0);
     struct command *cmd = world_command(&w, COMMAND_WORKER_LOST);
-    cmd->worker_lost =
-        (struct command_worker_lost){.id = command_text(cmd, TEXT("w1")), .incarnation = 5, .session = 99, .cause = WORKER_REASON_CLOSED};
+    cmd->worker_lost = (struct command_worker_lost){
+        .id = command_text(cmd, TEXT("w1")), .incarnation = 5, .session = 99, .cause = WORKER_REASON_CLOSED};
     CHECK_INT(world_apply(&w, cmd), ERR_STALE);
     cmd = world_command(&w, COMMAND_WORKER_LOST);
-    cmd->worker_lost =
-        (struct command_worker_lost){.id = command_text(cmd, TEXT("w1")), .incarnation = 4, .session = 1, .cause = WORKER_REASON_CLOSED};
+    cmd->worker_lost = (struct command_worker_lost){
+        .id = command_text(cmd, TEXT("w1")), .incarnation = 4, .session = 1, .cause = WORKER_REASON_CLOSED};
     CHECK_INT(world_apply(&w, cmd), ERR_STALE);
     cmd = world_command(&w, COMMAND_WORKER_LOST);
     cmd->worker_lost.id = command_text(cmd, TEXT("w9"));
@@ -169,7 +169,8 @@ TEST(reconnected_worker_does_not_regain_a_pipeline_that_is_failing_over)
     CHECK_INT(world_join(&w, "w1", 1), 0);
     CHECK_INT(instance_desired_epoch(world_instance(&w, "p0"), worker(&w, "w1")), 0);
     CHECK_INT(instance_desired_epoch(world_instance(&w, "p0"), worker(&w, "w2")), 2);
-    CHECK(!instance_report_changes_state(world_instance(&w, "p0"), worker(&w, "w1"), (struct report_view){ .epoch = 1, .state = RUN_RUNNING }));
+    CHECK(!instance_report_changes_state(world_instance(&w, "p0"), worker(&w, "w1"),
+                                         (struct report_view){.epoch = 1, .state = RUN_RUNNING}));
     CHECK_INT(world_report(&w, "w1", "g", "p0", 1, RUN_RUNNING), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");
     world_free(&w);
@@ -236,10 +237,10 @@ TEST(stale_settled_and_dead_commands_are_rejected)
     world_init(&w);
     CHECK(world_join(&w, "w1", 1) == 0 && world_deploy(&w, 1) == 0 && world_lose(&w, "w1") == 0);
     struct command *cmd = world_command(&w, COMMAND_WORKER_SETTLED);
-    cmd->worker_settled = (struct command_worker_settled){ .id = command_text(cmd, TEXT("w1")), .lost_at_ms = 1 };
+    cmd->worker_settled = (struct command_worker_settled){.id = command_text(cmd, TEXT("w1")), .lost_at_ms = 1};
     CHECK_INT(world_apply(&w, cmd), ERR_STALE);
     cmd = world_command(&w, COMMAND_WORKER_DEAD);
-    cmd->worker_dead = (struct command_worker_dead){ .id = command_text(cmd, TEXT("w1")), .lost_at_ms = w.wall_ms };
+    cmd->worker_dead = (struct command_worker_dead){.id = command_text(cmd, TEXT("w1")), .lost_at_ms = w.wall_ms};
     CHECK_INT(world_apply(&w, cmd), ERR_STALE);
     CHECK_STR(worker_reason_name(worker(&w, "w1")->reason), "lost");
     world_free(&w);
@@ -314,7 +315,8 @@ TEST(drain_persists_across_a_reconnect_but_not_a_restart)
 {
     struct world w;
     world_init(&w);
-    CHECK(world_join(&w, "w1", 1) == 0 && world_drain(&w, "w1", WORKER_REASON_DRAIN, 0) == 0 && world_lose(&w, "w1") == 0);
+    CHECK(world_join(&w, "w1", 1) == 0 && world_drain(&w, "w1", WORKER_REASON_DRAIN, 0) == 0 &&
+          world_lose(&w, "w1") == 0);
     CHECK_STR(worker_status_name(worker(&w, "w1")->status), "unhealthy");
     CHECK_INT(world_join(&w, "w1", 1), 0);
     CHECK_STR(worker_status_name(worker(&w, "w1")->status), "draining");
@@ -352,7 +354,7 @@ TEST(a_worker_removed_by_force_leaves_its_pipelines_unplaced)
     CHECK(world_join(&w, "w1", 5) == 0 && world_deploy(&w, 1) == 0);
     world_settle(&w);
     struct command *cmd = world_command(&w, COMMAND_WORKER_REMOVED);
-    cmd->worker_removed = (struct command_worker_removed){ .id = command_text(cmd, TEXT("w1")), .must_be_empty = true };
+    cmd->worker_removed = (struct command_worker_removed){.id = command_text(cmd, TEXT("w1")), .must_be_empty = true};
     CHECK_INT(world_apply(&w, cmd), ERR_BUSY);
     cmd = world_command(&w, COMMAND_WORKER_REMOVED);
     cmd->worker_removed.id = command_text(cmd, TEXT("w1"));
@@ -386,9 +388,12 @@ static int report_losses(struct world *w, uint64_t epoch, enum run_state state, 
 {
     struct command *cmd = world_command(w, COMMAND_REPORTED);
     struct command_report *report = command_items(cmd, 1, sizeof *report);
-    *report = (struct command_report){ .worker_id = command_text(cmd, TEXT("w1")), .epoch = epoch, .state = state, .seq = seq,
-                                       .sessions_lost = sessions_lost,
-                                       .pipeline_id = command_text(cmd, text_of(world_instance(w, "p0")->pipeline_id)) };
+    *report = (struct command_report){.worker_id = command_text(cmd, TEXT("w1")),
+                                      .epoch = epoch,
+                                      .state = state,
+                                      .seq = seq,
+                                      .sessions_lost = sessions_lost,
+                                      .pipeline_id = command_text(cmd, text_of(world_instance(w, "p0")->pipeline_id))};
     cmd->reported.reports.items = report;
     cmd->reported.reports.count = 1;
     return world_apply(w, cmd);
@@ -423,13 +428,17 @@ TEST(each_lost_broker_session_is_recorded_once)
     world_free(&w);
 }
 
-static int report_state(struct world *w, const char *worker, uint64_t epoch, enum run_state state, bool has_state, const char *state_lost)
+static int report_state(struct world *w, const char *worker, uint64_t epoch, enum run_state state, bool has_state,
+                        const char *state_lost)
 {
     struct command *cmd = world_command(w, COMMAND_REPORTED);
     struct command_report *report = command_items(cmd, 1, sizeof *report);
-    *report = (struct command_report){ .worker_id = command_text(cmd, text_of(worker)), .epoch = epoch, .state = state, .has_state = has_state,
-                                       .state_lost = command_text(cmd, text_of(state_lost)),
-                                       .pipeline_id = command_text(cmd, text_of(world_instance(w, "p0")->pipeline_id)) };
+    *report = (struct command_report){.worker_id = command_text(cmd, text_of(worker)),
+                                      .epoch = epoch,
+                                      .state = state,
+                                      .has_state = has_state,
+                                      .state_lost = command_text(cmd, text_of(state_lost)),
+                                      .pipeline_id = command_text(cmd, text_of(world_instance(w, "p0")->pipeline_id))};
     cmd->reported.reports.items = report;
     cmd->reported.reports.count = 1;
     return world_apply(w, cmd);
@@ -483,7 +492,8 @@ TEST(last_report_is_accepted_again_after_the_same_process_reconnects)
 static const char *detail_of(const struct world *w, enum history_kind kind, const char *from)
 {
     uint32_t at = w->control->history_count;
-    while (control_history(w->control, --at)->kind != kind) {}
+    while (control_history(w->control, --at)->kind != kind) {
+    }
     const char *detail = control_history(w->control, at)->detail, *part = strstr(detail, from);
     return part == NULL ? detail : part;
 }
@@ -505,9 +515,11 @@ TEST(loss_events_include_failover_times_and_waiting_pipelines)
     }
     CHECK_INT(world_report_waiting(&w, "w2", "g", "p3", 2, "refused", 0), 0);
     struct command *settled = world_command(&w, COMMAND_WORKER_SETTLED);
-    settled->worker_settled = (struct command_worker_settled){ .id = command_text(settled, TEXT("w1")), .lost_at_ms = worker(&w, "w1")->lost_at_ms };
+    settled->worker_settled = (struct command_worker_settled){.id = command_text(settled, TEXT("w1")),
+                                                              .lost_at_ms = worker(&w, "w1")->lost_at_ms};
     CHECK_INT(world_apply(&w, settled), 0);
     CHECK_STR(detail_of(&w, HISTORY_WORKER_UNHEALTHY, "\"moved"),
-              "\"moved\":3,\"first_ms\":5,\"median_ms\":10,\"last_ms\":15,\"waiting_count\":2,\"waiting\":[\"g/p3\",\"g/p4\"]}");
+              "\"moved\":3,\"first_ms\":5,\"median_ms\":10,\"last_ms\":15,\"waiting_count\":2,\"waiting\":[\"g/"
+              "p3\",\"g/p4\"]}");
     world_free(&w);
 }

@@ -9,11 +9,13 @@
 
 void world_init(struct world *w)
 {
-    *w = (struct world){ .control = control_new(), .policy = PLAN_POLICY_DEFAULT, .wall_ms = 1000000, .now_ms = 5000 };
+    *w = (struct world){.control = control_new(), .policy = PLAN_POLICY_DEFAULT, .wall_ms = 1000000, .now_ms = 5000};
     w->control->format = CONTROL_FORMAT;
     rng_init(&w->ids, 7);
-    liveness_init(&w->liveness, &(struct liveness_options){
-                                .self = 1, .silence_ms = 1000, .heartbeat_timeout_ms = 15000, .grace_ms = 3000, .node_silence_ms = 3000 });
+    liveness_init(
+        &w->liveness,
+        &(struct liveness_options){
+            .self = 1, .silence_ms = 1000, .heartbeat_timeout_ms = 15000, .grace_ms = 3000, .node_silence_ms = 3000});
 }
 
 void world_free(struct world *w)
@@ -27,7 +29,7 @@ void world_advance(struct world *w, uint64_t ms)
 {
     w->wall_ms += ms;
     w->now_ms += ms;
-    MAP_EACH(entry, &w->control->workers) {
+    MAP_EACH (entry, &w->control->workers) {
         const struct worker *worker = entry->value;
         liveness_heartbeat(&w->liveness, worker->session, 0, 0, w->now_ms);
     }
@@ -40,7 +42,7 @@ struct command *world_command(struct world *w, enum command_kind kind)
 
 int world_apply(struct world *w, struct command *cmd)
 {
-    struct bytes_buffer encoded = { 0 };
+    struct bytes_buffer encoded = {0};
     command_encode(cmd, &encoded);
     command_free(cmd);
     int rc = control_apply_bytes(w->control, ++w->index, bytes_buffer_view(&encoded));
@@ -50,8 +52,8 @@ int world_apply(struct world *w, struct command *cmd)
 
 /* ---- Workers ---- */
 
-int world_join_with(struct world *w, const char *id, uint64_t incarnation, uint32_t cores, uint32_t max_pipelines, const char *label,
-                    const char *value)
+int world_join_with(struct world *w, const char *id, uint64_t incarnation, uint32_t cores, uint32_t max_pipelines,
+                    const char *label, const char *value)
 {
     struct command *cmd = world_command(w, COMMAND_WORKER_JOINED);
     struct command_worker_joined *joined = &cmd->worker_joined;
@@ -70,8 +72,8 @@ int world_join_with(struct world *w, const char *id, uint64_t incarnation, uint3
     };
     if (label != NULL) {
         joined->labels.items = command_items(cmd, 1, sizeof *joined->labels.items);
-        joined->labels.items[joined->labels.count++] =
-            (struct command_label){.key = command_text(cmd, text_of(label)), .value = command_text(cmd, text_of(value))};
+        joined->labels.items[joined->labels.count++] = (struct command_label){
+            .key = command_text(cmd, text_of(label)), .value = command_text(cmd, text_of(value))};
     }
     liveness_opened(&w->liveness, id, w->session, 1, TRANSPORT_WS, w->now_ms);
     return world_apply(w, cmd);
@@ -103,8 +105,8 @@ int world_silent(struct world *w, const char *id)
 {
     const struct worker *worker = control_worker(w->control, id);
     struct command *cmd = world_command(w, COMMAND_WORKER_SILENT);
-    cmd->worker_silent = (struct command_worker_silent){ .id = command_text(cmd, text_of(id)), .session = worker == NULL ? 0 : worker->session,
-                                                         .seed = w->index };
+    cmd->worker_silent = (struct command_worker_silent){
+        .id = command_text(cmd, text_of(id)), .session = worker == NULL ? 0 : worker->session, .seed = w->index};
     return world_apply(w, cmd);
 }
 
@@ -141,7 +143,7 @@ struct spec *world_spec(const char *json)
     struct json *body = NULL;
     struct json_error where;
     struct spec *spec = NULL;
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     int rc = json_parse(&body, text_of(text), &where);
     INVARIANT(rc == 0);
     rc = spec_parse(&spec, body, NULL, &why);
@@ -172,7 +174,8 @@ int world_put(struct world *w, const char *spec_json, const char *connector)
         uses[i] = (struct plan_use){.connectors = &connector, .count = 1};
     struct plan_input in = input_of(w);
     uint32_t unplaced;
-    struct command *cmd = plan_group_put(&in, spec, uses, NULL, group, group == NULL ? VERSION_CREATE : VERSION_UPDATE, &unplaced);
+    struct command *cmd =
+        plan_group_put(&in, spec, uses, NULL, group, group == NULL ? VERSION_CREATE : VERSION_UPDATE, &unplaced);
     free(uses);
     spec_free(spec);
     return world_apply(w, cmd);
@@ -180,9 +183,10 @@ int world_put(struct world *w, const char *spec_json, const char *connector)
 
 int world_deploy(struct world *w, uint32_t pipelines)
 {
-    struct text_builder spec = { 0 };
+    struct text_builder spec = {0};
     text_append_cstr(&spec, "{'name':'g','pipelines':[");
-    for (uint32_t i = 0; i < pipelines; i++) text_append_format(&spec, "%s{'name':'p%u','source':'s'}", i == 0 ? "" : ",", i);
+    for (uint32_t i = 0; i < pipelines; i++)
+        text_append_format(&spec, "%s{'name':'p%u','source':'s'}", i == 0 ? "" : ",", i);
     text_append_cstr(&spec, "]}");
     int rc = world_put(w, text_builder_cstr(&spec), NULL);
     text_builder_free(&spec);
@@ -191,8 +195,8 @@ int world_deploy(struct world *w, uint32_t pipelines)
 
 /* ---- Worker reports ---- */
 
-static void set_report(struct command *cmd, struct command_report *report, const char *worker, const char *pipeline_id, uint64_t epoch,
-                       enum run_state state)
+static void set_report(struct command *cmd, struct command_report *report, const char *worker, const char *pipeline_id,
+                       uint64_t epoch, enum run_state state)
 {
     *report = (struct command_report){.worker_id = command_text(cmd, text_of(worker)),
                                       .pipeline_id = command_text(cmd, text_of(pipeline_id)),
@@ -201,7 +205,8 @@ static void set_report(struct command *cmd, struct command_report *report, const
     if (state == RUN_FAILED) report->error = command_text(cmd, TEXT("broken"));
 }
 
-static struct command_report *one_report(struct command *cmd, const char *worker, const char *pipeline_id, uint64_t epoch, enum run_state state)
+static struct command_report *one_report(struct command *cmd, const char *worker, const char *pipeline_id,
+                                         uint64_t epoch, enum run_state state)
 {
     struct command_report *report = command_items(cmd, 1, sizeof *report);
     cmd->reported.reports.items = report;
@@ -210,15 +215,17 @@ static struct command_report *one_report(struct command *cmd, const char *worker
     return report;
 }
 
-int world_report(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch, enum run_state state)
+int world_report(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch,
+                 enum run_state state)
 {
     struct command *cmd = world_command(w, COMMAND_REPORTED);
-    (void)one_report(cmd, worker, group_instance(control_group(w->control, group), instance)->pipeline_id, epoch, state);
+    (void)one_report(cmd, worker, group_instance(control_group(w->control, group), instance)->pipeline_id, epoch,
+                     state);
     return world_apply(w, cmd);
 }
 
-static int report_waiting(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch, const char *error, uint64_t seq,
-                 bool is_previous_running)
+static int report_waiting(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch,
+                          const char *error, uint64_t seq, bool is_previous_running)
 {
     struct command *cmd = world_command(w, COMMAND_REPORTED);
     const char *pipeline_id = group_instance(control_group(w->control, group), instance)->pipeline_id;
@@ -230,12 +237,14 @@ static int report_waiting(struct world *w, const char *worker, const char *group
     return world_apply(w, cmd);
 }
 
-int world_report_waiting(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch, const char *error, uint64_t seq)
+int world_report_waiting(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch,
+                         const char *error, uint64_t seq)
 {
     return report_waiting(w, worker, group, instance, epoch, error, seq, false);
 }
 
-int world_report_update_waiting(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch, const char *error)
+int world_report_update_waiting(struct world *w, const char *worker, const char *group, const char *instance,
+                                uint64_t epoch, const char *error)
 {
     return report_waiting(w, worker, group, instance, epoch, error, 0, true);
 }
@@ -252,12 +261,14 @@ int world_move(struct world *w, const struct instance *instance, const char *tar
 int world_report_missing_state(struct world *w, const struct instance *instance)
 {
     struct command *cmd = world_command(w, COMMAND_REPORTED);
-    struct command_report *report = one_report(cmd, instance->target.worker->id, instance->pipeline_id, instance->target.epoch, RUN_PREPARED);
+    struct command_report *report =
+        one_report(cmd, instance->target.worker->id, instance->pipeline_id, instance->target.epoch, RUN_PREPARED);
     report->error = command_text(cmd, TEXT("the previous worker is unreachable"));
     return world_apply(w, cmd);
 }
 
-int world_report_stateful(struct world *w, const char *worker, const struct instance *instance, uint64_t epoch, uint64_t standby, uint64_t standby_lost)
+int world_report_stateful(struct world *w, const char *worker, const struct instance *instance, uint64_t epoch,
+                          uint64_t standby, uint64_t standby_lost)
 {
     struct command *cmd = world_command(w, COMMAND_REPORTED);
     struct command_report *report = one_report(cmd, worker, instance->pipeline_id, epoch, RUN_RUNNING);
@@ -270,7 +281,8 @@ int world_report_stateful(struct world *w, const char *worker, const struct inst
 int world_report_primary(struct world *w, const char *name, uint64_t standby, uint64_t standby_lost)
 {
     const struct instance *instance = world_instance(w, name);
-    return world_report_stateful(w, instance->current.worker->id, instance, instance->current.epoch, standby, standby_lost);
+    return world_report_stateful(w, instance->current.worker->id, instance, instance->current.epoch, standby,
+                                 standby_lost);
 }
 
 struct collector {
@@ -282,15 +294,17 @@ static void collect(void *arg, const struct instance *instance, uint64_t epoch)
 {
     struct collector *c = arg;
     struct command_reported *reported = &c->cmd->reported;
-    set_report(c->cmd, &reported->reports.items[reported->reports.count++], c->worker->id, instance->pipeline_id, epoch, RUN_RUNNING);
+    set_report(c->cmd, &reported->reports.items[reported->reports.count++], c->worker->id, instance->pipeline_id, epoch,
+               RUN_RUNNING);
 }
 
 void world_settle(struct world *w)
 {
     struct command *cmd = world_command(w, COMMAND_REPORTED);
-    cmd->reported.reports.items = command_items(cmd, 2 * (uint32_t)w->control->instances.count + 1, sizeof *cmd->reported.reports.items);
-    MAP_EACH(entry, &w->control->workers) {
-        struct collector c = { cmd, entry->value };
+    cmd->reported.reports.items =
+        command_items(cmd, 2 * (uint32_t)w->control->instances.count + 1, sizeof *cmd->reported.reports.items);
+    MAP_EACH (entry, &w->control->workers) {
+        struct collector c = {cmd, entry->value};
         if (!worker_is_lost(c.worker)) control_desired(w->control, c.worker, collect, &c);
     }
     INVARIANT(world_apply(w, cmd) == 0);
@@ -325,7 +339,7 @@ static void trace_command(struct world *w, const struct command *cmd)
 const char *world_plan(struct world *w)
 {
     struct plan_input in = input_of(w);
-    struct command_list list = { 0 };
+    struct command_list list = {0};
     control_plan(&in, &list);
     text_builder_clear(&w->trace);
     for (uint32_t i = 0; i < list.count; i++) trace_command(w, list.items[i]);
@@ -338,7 +352,7 @@ uint32_t world_run(struct world *w)
     uint32_t commands = 0;
     for (uint32_t round = 0; round < 20; round++) {
         struct plan_input in = input_of(w);
-        struct command_list list = { 0 };
+        struct command_list list = {0};
         control_plan(&in, &list);
         for (uint32_t i = 0; i < list.count; i++) (void)!world_apply(w, list.items[i]);
         commands += list.count;
@@ -365,9 +379,12 @@ const char *world_show(struct world *w, const char *name)
     int length = snprintf(out, sizeof ring[0], "%s %s %s@%" PRIu64, i->name, instance_status_name(i->status),
                           i->current.worker == NULL ? "-" : i->current.worker->id, i->current.epoch);
     const struct standby *standby = &i->standby;
-    if (i->target.worker != NULL) length += snprintf(out + length, sizeof ring[0] - (size_t)length, ">%s@%" PRIu64, i->target.worker->id, i->target.epoch);
+    if (i->target.worker != NULL)
+        length += snprintf(out + length, sizeof ring[0] - (size_t)length, ">%s@%" PRIu64, i->target.worker->id,
+                           i->target.epoch);
     if (standby->worker != NULL)
-        snprintf(out + length, sizeof ring[0] - (size_t)length, "%c%s@%" PRIu64, standby->is_in_sync ? '+' : '~', standby->worker->id, standby->epoch);
+        snprintf(out + length, sizeof ring[0] - (size_t)length, "%c%s@%" PRIu64, standby->is_in_sync ? '+' : '~',
+                 standby->worker->id, standby->epoch);
     return out;
 }
 
@@ -384,10 +401,11 @@ const char *world_events(struct world *w)
 
 bool world_survives_snapshot(const struct world *w)
 {
-    struct bytes_buffer bytes = { 0 };
+    struct bytes_buffer bytes = {0};
     struct control *copy = control_new();
     control_snapshot(w->control, &bytes);
-    bool is_same = control_restore(copy, bytes_buffer_view(&bytes)) == 0 && control_hash(copy) == control_hash(w->control);
+    bool is_same =
+        control_restore(copy, bytes_buffer_view(&bytes)) == 0 && control_hash(copy) == control_hash(w->control);
     control_free(copy);
     bytes_buffer_free(&bytes);
     return is_same;

@@ -31,8 +31,8 @@ struct command *world_command(struct world *w, enum command_kind kind);
 /* Registers a worker on coordinator 1 with a new session, 4 cores and capacity for 100 pipelines. Incarnation 0 is
  * treated as 1. */
 int world_join(struct world *w, const char *id, uint64_t incarnation);
-int world_join_with(struct world *w, const char *id, uint64_t incarnation, uint32_t cores, uint32_t max_pipelines, const char *label,
-                    const char *value);
+int world_join_with(struct world *w, const char *id, uint64_t incarnation, uint32_t cores, uint32_t max_pipelines,
+                    const char *label, const char *value);
 /* Reports the worker's current session as closed to the failure detector. No command is applied. */
 void world_close(struct world *w, const char *id);
 int world_lose(struct world *w, const char *id); /* Applies a WORKER_LOST command that contains no moves. */
@@ -47,12 +47,15 @@ int world_put(struct world *w, const char *spec_json, const char *connector);
 /* Deploys a group named "g" with pipelines named p0, p1 and so on. */
 int world_deploy(struct world *w, uint32_t pipelines);
 
-int world_report(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch, enum run_state state);
+int world_report(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch,
+                 enum run_state state);
 /* Reports that an instance is waiting for the connector `mq` because of `error`. Pass 0 for `seq` to omit the sequence
  * number. */
-int world_report_waiting(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch, const char *error, uint64_t seq);
+int world_report_waiting(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch,
+                         const char *error, uint64_t seq);
 /* Reports that an update is waiting for the connector `mq` while the previous program keeps running. */
-int world_report_update_waiting(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch, const char *error);
+int world_report_update_waiting(struct world *w, const char *worker, const char *group, const char *instance,
+                                uint64_t epoch, const char *error);
 /* Starts a manual migration of the instance to the worker `target`. */
 int world_move(struct world *w, const struct instance *instance, const char *target);
 /* Reports that the target of the instance's move could not fetch the state from the source, so the standby should take
@@ -60,7 +63,8 @@ int world_move(struct world *w, const struct instance *instance, const char *tar
 int world_report_missing_state(struct world *w, const struct instance *instance);
 /* Reports that `worker` is running the instance with state. `standby` is the epoch of an in-sync standby and
  * `standby_lost` is the epoch of a lost standby. Use 0 for none. */
-int world_report_stateful(struct world *w, const char *worker, const struct instance *instance, uint64_t epoch, uint64_t standby, uint64_t standby_lost);
+int world_report_stateful(struct world *w, const char *worker, const struct instance *instance, uint64_t epoch,
+                          uint64_t standby, uint64_t standby_lost);
 /* Calls world_report_stateful() for the instance `name` of group "g", using its current worker and epoch. */
 int world_report_primary(struct world *w, const char *name, uint64_t standby, uint64_t standby_lost);
 /* Makes every connected worker report all of its assignments as running. */

@@ -4,7 +4,7 @@
 
 static int parse(const char *file, struct auth_keys *keys, char why[160])
 {
-    struct text_builder text = { 0 };
+    struct text_builder text = {0};
     int rc = auth_keys_parse(keys, text_of(file), &text);
     (void)snprintf(why, 160, "%s", text_builder_cstr(&text));
     text_builder_free(&text);
@@ -13,9 +13,12 @@ static int parse(const char *file, struct auth_keys *keys, char why[160])
 
 TEST(key_file_defines_keys_roles_and_names)
 {
-    struct auth_keys keys = { 0 };
+    struct auth_keys keys = {0};
     char why[160];
-    CHECK_INT(parse("{\"keys\":[{\"key\":\"a\",\"role\":\"read\",\"name\":\"eye\"},{\"key\":\"b\",\"role\":\"superadmin\"}]}", &keys, why), 0);
+    CHECK_INT(
+        parse("{\"keys\":[{\"key\":\"a\",\"role\":\"read\",\"name\":\"eye\"},{\"key\":\"b\",\"role\":\"superadmin\"}]}",
+              &keys, why),
+        0);
     CHECK_INT(keys.count, 2);
     CHECK_INT(keys.items[0].role, API_ROLE_VIEWER);
     CHECK_STR(keys.items[0].name, "eye");
@@ -28,17 +31,26 @@ TEST(key_file_defines_keys_roles_and_names)
 TEST(invalid_key_file_is_rejected_without_revealing_a_key)
 {
     static const char *const files[] = {
-        "{}", "[]", "{\"keys\":[]}", "{\"keys\":{}}", "{\"keys\":[{\"role\":\"admin\"}]}", "{\"keys\":[{\"key\":\"\",\"role\":\"admin\"}]}",
-        "{\"keys\":[{\"key\":\"hidden\",\"role\":\"king\"}]}", "{\"keys\":[{\"key\":\"hidden\"}]}",
+        "{}",
+        "[]",
+        "{\"keys\":[]}",
+        "{\"keys\":{}}",
+        "{\"keys\":[{\"role\":\"admin\"}]}",
+        "{\"keys\":[{\"key\":\"\",\"role\":\"admin\"}]}",
+        "{\"keys\":[{\"key\":\"hidden\",\"role\":\"king\"}]}",
+        "{\"keys\":[{\"key\":\"hidden\"}]}",
         "{\"keys\":[{\"key\":\"hidden\",\"role\":\"admin\"},{\"key\":\"hidden\",\"role\":\"viewer\"}]}",
-        "{\"keys\":[{\"key\":\"hidden\",\"role\":\"admin\",\"name\":\"a b\"}]}", "{\"keys\":[", "",
+        "{\"keys\":[{\"key\":\"hidden\",\"role\":\"admin\",\"name\":\"a b\"}]}",
+        "{\"keys\":[",
+        "",
         "{\"keys\":[{\"key\":\"a\",\"role\":\"admin\"},{\"key\":\"hidden\",\"role\":\"worker\"}]}",
         "{\"keys\":[{\"key\":\"a\",\"role\":\"admin\"},{\"key\":\"hidden\",\"role\":\"worker\",\"workers\":\"a b*\"}]}",
         "{\"keys\":[{\"key\":\"a\",\"role\":\"admin\"},{\"key\":\"hidden\",\"role\":\"worker\",\"workers\":7}]}",
-        "{\"keys\":[{\"key\":\"hidden\",\"role\":\"admin\",\"workers\":\"w-1\"}]}", "{\"keys\":[{\"key\":\"hidden\",\"role\":\"worker\",\"workers\":\"*\"}]}",
+        "{\"keys\":[{\"key\":\"hidden\",\"role\":\"admin\",\"workers\":\"w-1\"}]}",
+        "{\"keys\":[{\"key\":\"hidden\",\"role\":\"worker\",\"workers\":\"*\"}]}",
     };
     for (size_t i = 0; i < ARRAY_COUNT(files); i++) {
-        struct auth_keys keys = { 0 };
+        struct auth_keys keys = {0};
         char why[160];
         CHECK(parse(files[i], &keys, why) != 0);
         CHECK(why[0] != '\0' && strstr(why, "hidden") == NULL);
@@ -61,7 +73,7 @@ TEST(single_key_is_an_admin_key_and_empty_key_disables_authentication)
 /* Returns "" if `key` may register the worker `id`, and the error code otherwise. */
 static const char *refusal(const struct auth_keys *keys, const char *key, const char *id, const char *registered)
 {
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     const char *code = auth_worker_refusal(keys, text_of(key), id, registered, &why);
     INVARIANT((code == NULL) == (why.length == 0));
     text_builder_free(&why);
@@ -70,10 +82,14 @@ static const char *refusal(const struct auth_keys *keys, const char *key, const 
 
 TEST(worker_key_is_valid_only_for_its_worker_ids)
 {
-    struct auth_keys keys = { 0 };
+    struct auth_keys keys = {0};
     char why[160];
-    CHECK_INT(parse("{\"keys\":[{\"key\":\"root\",\"role\":\"admin\"},{\"key\":\"op\",\"role\":\"operator\"},{\"key\":\"eye\",\"role\":\"viewer\"},"
-                    "{\"key\":\"one\",\"role\":\"worker\",\"workers\":\"a-1\"},{\"key\":\"some\",\"role\":\"worker\",\"workers\":\"a-*\"}]}", &keys, why), 0);
+    CHECK_INT(parse("{\"keys\":[{\"key\":\"root\",\"role\":\"admin\"},{\"key\":\"op\",\"role\":\"operator\"},{\"key\":"
+                    "\"eye\",\"role\":\"viewer\"},"
+                    "{\"key\":\"one\",\"role\":\"worker\",\"workers\":\"a-1\"},{\"key\":\"some\",\"role\":\"worker\","
+                    "\"workers\":\"a-*\"}]}",
+                    &keys, why),
+              0);
     CHECK_STR(refusal(&keys, "one", "a-1", NULL), "");
     CHECK_STR(refusal(&keys, "one", "a-11", NULL), "forbidden");
     CHECK_STR(refusal(&keys, "some", "a-", "one"), "");
@@ -91,10 +107,12 @@ TEST(worker_key_is_valid_only_for_its_worker_ids)
 
 TEST(operator_keys_own_the_workers_they_register_if_there_are_no_worker_keys)
 {
-    struct auth_keys keys = { 0 };
+    struct auth_keys keys = {0};
     char why[160];
     CHECK_INT(parse("{\"keys\":[{\"key\":\"op\",\"role\":\"operator\"},"
-                    "{\"key\":\"ci\",\"role\":\"operator\"},{\"key\":\"eye\",\"role\":\"viewer\"}]}", &keys, why), 0);
+                    "{\"key\":\"ci\",\"role\":\"operator\"},{\"key\":\"eye\",\"role\":\"viewer\"}]}",
+                    &keys, why),
+              0);
     CHECK_STR(refusal(&keys, "op", "w-1", NULL), "");
     CHECK_STR(refusal(&keys, "op", "w-1", "op"), "");
     CHECK_STR(refusal(&keys, "op", "w-1", "ci"), "forbidden");

@@ -30,7 +30,7 @@ struct fixture {
 static void status(void *self, struct replog_status *out)
 {
     uint32_t leader = ((const struct fixture *)self)->leader;
-    *out = (struct replog_status){ .id = 1, .leader_id = leader, .role = leader == 1 ? REPLOG_LEADER : REPLOG_FOLLOWER };
+    *out = (struct replog_status){.id = 1, .leader_id = leader, .role = leader == 1 ? REPLOG_LEADER : REPLOG_FOLLOWER};
 }
 
 static const char *url_of(void *self, uint32_t node_id)
@@ -75,16 +75,21 @@ static void run_loop(struct fixture *fixture)
 
 static void fixture_open(struct fixture *fixture)
 {
-    struct sockaddr_in address = { .sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK) };
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t length = sizeof address;
-    *fixture = (struct fixture){ .frozen = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0), .leader = 2 };
+    *fixture = (struct fixture){.frozen = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0), .leader = 2};
     INVARIANT(bind(fixture->frozen, (struct sockaddr *)&address, length) == 0 && listen(fixture->frozen, 8) == 0);
     INVARIANT(getsockname(fixture->frozen, (struct sockaddr *)&address, &length) == 0);
     snprintf(fixture->url, sizeof fixture->url, "http://127.0.0.1:%u", ntohs(address.sin_port));
     state_init(&fixture->state);
     INVARIANT(net_loop_open(&fixture->loop, NULL) == 0);
-    fixture->backend = (struct backend){ .self = fixture, .loop = fixture->loop, .node_id = 1, .status = status, .propose = propose, .address = url_of,
-                                      .control = control_of };
+    fixture->backend = (struct backend){.self = fixture,
+                                        .loop = fixture->loop,
+                                        .node_id = 1,
+                                        .status = status,
+                                        .propose = propose,
+                                        .address = url_of,
+                                        .control = control_of};
     fixture->leader_rpc = leader_rpc_new(&fixture->backend);
 }
 
@@ -114,7 +119,7 @@ static void propose_join(struct fixture *fixture)
 static void await_requests(struct fixture *fixture, int count)
 {
     for (int i = 0; i < count; i++) {
-        struct pollfd arrival = { .fd = fixture->frozen, .events = POLLIN };
+        struct pollfd arrival = {.fd = fixture->frozen, .events = POLLIN};
         while (poll(&arrival, 1, 0) == 0) uv_run(net_loop_uv(fixture->loop), UV_RUN_ONCE);
         close(accept(fixture->frozen, NULL, NULL));
     }

@@ -17,17 +17,19 @@ struct world {
 static void on_message(void *arg, struct text message)
 {
     struct world *world = arg;
-    struct arena arena = { 0 };
-    struct text_builder why = { 0 };
+    struct arena arena = {0};
+    struct text_builder why = {0};
     struct ws_frame frame;
     INVARIANT(ws_frame_read(&frame, &arena, message, &why) == 0);
     text_append_cstr(&world->received, ws_frame_kind_name(frame.kind));
-    const struct run_assignment *list = frame.kind == WS_FRAME_DESIRED ? frame.desired.assignments : &frame.assign.assignment;
+    const struct run_assignment *list =
+        frame.kind == WS_FRAME_DESIRED ? frame.desired.assignments : &frame.assign.assignment;
     uint32_t count = frame.kind == WS_FRAME_DESIRED ? frame.desired.assignments_count : frame.kind == WS_FRAME_ASSIGN;
     for (uint32_t i = 0; i < count; i++) {
-        text_append_format(&world->received, " %s/%s@%u%s%s", list[i].group, list[i].name, (unsigned)list[i].epoch, list[i].is_paused ? " paused" : "",
-                           list[i].is_standby ? " standby" : "");
-        if (list[i].standby.epoch != 0) text_append_format(&world->received, " standby@%u", (unsigned)list[i].standby.epoch);
+        text_append_format(&world->received, " %s/%s@%u%s%s", list[i].group, list[i].name, (unsigned)list[i].epoch,
+                           list[i].is_paused ? " paused" : "", list[i].is_standby ? " standby" : "");
+        if (list[i].standby.epoch != 0)
+            text_append_format(&world->received, " standby@%u", (unsigned)list[i].standby.epoch);
     }
     text_builder_clear(&world->urls);
     if (count > 0 && list[count - 1].origin.urls != NULL) text_append_cstr(&world->urls, list[count - 1].origin.urls);
@@ -35,7 +37,8 @@ static void on_message(void *arg, struct text message)
     for (uint32_t i = 0; frame.kind == WS_FRAME_DESIRED && i < frame.desired.undeployed_count; i++)
         text_append_format(&world->received, " without %s", frame.desired.undeployed[i]);
     if (frame.kind == WS_FRAME_REVOKE)
-        text_append_format(&world->received, " @%u%s", (unsigned)frame.revoke.epoch, frame.revoke.is_undeployed ? " undeployed" : "");
+        text_append_format(&world->received, " @%u%s", (unsigned)frame.revoke.epoch,
+                           frame.revoke.is_undeployed ? " undeployed" : "");
     text_append_char(&world->received, '\n');
     arena_free(&arena);
 }
@@ -43,12 +46,13 @@ static void on_message(void *arg, struct text message)
 static void on_oversized(void *arg, const struct run_assignment *assignment)
 {
     struct world *world = arg;
-    text_append_format(&world->received, "oversized: %s/%s@%u\n", assignment->group, assignment->name, (unsigned)assignment->epoch);
+    text_append_format(&world->received, "oversized: %s/%s@%u\n", assignment->group, assignment->name,
+                       (unsigned)assignment->epoch);
 }
 
 static const char *step(struct world *world, const char *worker)
 {
-    struct ws_desired_sink sink = { .arg = world, .send = on_message, .on_oversized = on_oversized };
+    struct ws_desired_sink sink = {.arg = world, .send = on_message, .on_oversized = on_oversized};
     text_builder_clear(&world->received);
     push_step(&world->push, world->state.control, control_worker(world->state.control, worker), &sink);
     return text_builder_cstr(&world->received);
@@ -56,7 +60,7 @@ static const char *step(struct world *world, const char *worker)
 
 static void world_init(struct world *world)
 {
-    *world = (struct world){ 0 };
+    *world = (struct world){0};
     state_init(&world->state);
     state_join(&world->state, "w-1", 1);
 }
@@ -89,17 +93,18 @@ TEST(push_sends_the_full_set_first_and_then_only_changes)
 TEST(reconnected_worker_is_notified_of_deleted_pipelines)
 {
     struct world world;
-    struct arena arena = { 0 };
+    struct arena arena = {0};
     struct wire_desired response;
     world_init(&world);
     state_deploy(&world.state, "a");
     const char *id = group_instance(control_group(world.state.control, "a"), "p")->pipeline_id;
-    const struct run_report running[] = { { .pipeline_id = id, .epoch = 1 }, { .pipeline_id = "deleted", .epoch = 4 } };
+    const struct run_report running[] = {{.pipeline_id = id, .epoch = 1}, {.pipeline_id = "deleted", .epoch = 4}};
     for (size_t i = 0; i < ARRAY_COUNT(running); i++) push_claim(&world.push, running[i].pipeline_id, running[i].epoch);
     CHECK_STR(step(&world, "w-1"), "Desired a/p@1 without deleted\n");
     push_claim(&world.push, "too late", 1);
     CHECK_STR(step(&world, "w-1"), "");
-    push_desired(world.state.control, control_worker(world.state.control, "w-1"), running, ARRAY_COUNT(running), &arena, &response);
+    push_desired(world.state.control, control_worker(world.state.control, "w-1"), running, ARRAY_COUNT(running), &arena,
+                 &response);
     CHECK_INT(response.assignments_count, 1);
     CHECK_INT(response.undeployed_count, 1);
     CHECK_STR(response.undeployed[0], "deleted");
@@ -111,10 +116,11 @@ TEST(reconnected_worker_is_notified_of_deleted_pipelines)
 TEST(resent_desired_set_lists_deleted_pipelines)
 {
     struct world world;
-    struct text_builder expected = { 0 };
+    struct text_builder expected = {0};
     world_init(&world);
     state_deploy(&world.state, "a");
-    text_append_format(&expected, "Desired without %s\n", group_instance(control_group(world.state.control, "a"), "p")->pipeline_id);
+    text_append_format(&expected, "Desired without %s\n",
+                       group_instance(control_group(world.state.control, "a"), "p")->pipeline_id);
     (void)step(&world, "w-1");
     push_heartbeat(&world.push, world.push.sent_index);
     push_heartbeat(&world.push, 0);
@@ -124,14 +130,20 @@ TEST(resent_desired_set_lists_deleted_pipelines)
     world_free(&world);
 }
 
-static void report_with_state(struct world *world, const char *worker, const char *group, uint64_t epoch, enum run_state state, bool has_state, uint64_t standby)
+static void report_with_state(struct world *world, const char *worker, const char *group, uint64_t epoch,
+                              enum run_state state, bool has_state, uint64_t standby)
 {
     struct command *c = command_new(COMMAND_REPORTED, 1000, 1);
     c->reported.reports.items = command_items(c, 1, sizeof *c->reported.reports.items);
     c->reported.reports.count = 1;
     c->reported.reports.items[0] = (struct command_report){
-        .worker_id = command_text(c, text_of(worker)), .epoch = epoch, .state = state, .has_state = has_state, .standby = standby,
-        .pipeline_id = command_text(c, text_of(group_instance(control_group(world->state.control, group), "p")->pipeline_id)) };
+        .worker_id = command_text(c, text_of(worker)),
+        .epoch = epoch,
+        .state = state,
+        .has_state = has_state,
+        .standby = standby,
+        .pipeline_id =
+            command_text(c, text_of(group_instance(control_group(world->state.control, group), "p")->pipeline_id))};
     state_apply(&world->state, c);
 }
 
@@ -143,11 +155,12 @@ static void report(struct world *world, const char *worker, const char *group, u
 static void migrate(struct world *world, const char *group, const char *to)
 {
     struct plan_policy policy = PLAN_POLICY_DEFAULT;
-    struct plan_input input = { .control = world->state.control, .policy = &policy, .wall_ms = 1000, .node = 1, .ids = &world->state.ids };
+    struct plan_input input = {
+        .control = world->state.control, .policy = &policy, .wall_ms = 1000, .node = 1, .ids = &world->state.ids};
     struct command *c = NULL;
     enum placement_obstacle obstacle;
-    INVARIANT(plan_migrate(&input, group_instance(control_group(world->state.control, group), "p"), control_worker(world->state.control, to), &obstacle,
-                           &c) == 0);
+    INVARIANT(plan_migrate(&input, group_instance(control_group(world->state.control, group), "p"),
+                           control_worker(world->state.control, to), &obstacle, &c) == 0);
     state_apply(&world->state, c);
 }
 
@@ -155,7 +168,7 @@ static void migrate(struct world *world, const char *group, const char *to)
 TEST(move_pauses_the_target_revokes_the_source_and_starts_the_target)
 {
     struct world world;
-    struct push target = { 0 }, source;
+    struct push target = {0}, source;
     world_init(&world);
     state_deploy(&world.state, "a");
     report(&world, "w-1", "a", 1, RUN_RUNNING);
@@ -182,13 +195,16 @@ TEST(move_pauses_the_target_revokes_the_source_and_starts_the_target)
     world_free(&world);
 }
 
-static void assign(struct world *world, const char *group, const char *to, uint64_t after_epoch, enum move_reason reason)
+static void assign(struct world *world, const char *group, const char *to, uint64_t after_epoch,
+                   enum move_reason reason)
 {
     struct command *c = command_new(COMMAND_ASSIGNED, 1000, 1);
     const struct instance *instance = group_instance(control_group(world->state.control, group), "p");
     struct command_move *move = command_items(c, 1, sizeof *move);
-    *move = (struct command_move){ .pipeline_id = command_text(c, text_of(instance->pipeline_id)), .worker_id = command_text(c, text_of(to)),
-                                   .after_epoch = after_epoch, .reason = reason };
+    *move = (struct command_move){.pipeline_id = command_text(c, text_of(instance->pipeline_id)),
+                                  .worker_id = command_text(c, text_of(to)),
+                                  .after_epoch = after_epoch,
+                                  .reason = reason};
     c->assigned.moves.items = move;
     c->assigned.moves.count = 1;
     state_apply(&world->state, c);
@@ -198,7 +214,7 @@ static void assign(struct world *world, const char *group, const char *to, uint6
 TEST(assignment_lists_every_worker_that_may_have_the_state)
 {
     struct world world;
-    struct push source, target = { 0 };
+    struct push source, target = {0};
     world_init(&world);
     state_deploy(&world.state, "a");
     report(&world, "w-1", "a", 1, RUN_RUNNING);
@@ -211,21 +227,24 @@ TEST(assignment_lists_every_worker_that_may_have_the_state)
     source = world.push;
     world.push = target;
     CHECK_STR(step(&world, "w-3"), "Desired a/p@3\n");
-    const char *urls = text_builder_cstr(&world.urls), *first = strstr(urls, "http://w-2/"), *second = strstr(urls, " http://w-1/");
+    const char *urls = text_builder_cstr(&world.urls), *first = strstr(urls, "http://w-2/"),
+               *second = strstr(urls, " http://w-1/");
     CHECK(first == urls && second != NULL && strstr(second + 1, " ") == NULL);
     report(&world, "w-3", "a", 3, RUN_RUNNING);
     migrate(&world, "a", "w-2");
     target = world.push;
-    world.push = (struct push){ 0 };
+    world.push = (struct push){0};
     CHECK_STR(step(&world, "w-2"), "Desired a/p@4 paused\n");
-    CHECK(strncmp(text_builder_cstr(&world.urls), "http://w-3/", 11) == 0 && strchr(text_builder_cstr(&world.urls), ' ') == NULL);
+    CHECK(strncmp(text_builder_cstr(&world.urls), "http://w-3/", 11) == 0 &&
+          strchr(text_builder_cstr(&world.urls), ' ') == NULL);
     push_free(&source);
     push_free(&target);
     world_free(&world);
 }
 
 /* Checks the messages that are pushed to w-1 and then to w-2. */
-static void check_both(struct world *world, struct push *second, const char *first_expected, const char *second_expected)
+static void check_both(struct world *world, struct push *second, const char *first_expected,
+                       const char *second_expected)
 {
     CHECK_STR(step(world, "w-1"), first_expected);
     struct push first = world->push;
@@ -238,7 +257,7 @@ static void check_both(struct world *world, struct push *second, const char *fir
 TEST(standby_changes_are_pushed_to_both_workers_without_a_new_primary_epoch)
 {
     struct world world;
-    struct push second = { 0 };
+    struct push second = {0};
     world_init(&world);
     state_join(&world.state, "w-2", 1);
     state_deploy(&world.state, "a");
@@ -246,10 +265,12 @@ TEST(standby_changes_are_pushed_to_both_workers_without_a_new_primary_epoch)
     check_both(&world, &second, "Desired a/p@1\n", "Desired\n");
     assign(&world, "a", "w-2", 1, MOVE_STANDBY);
     CHECK_STR(step(&world, "w-1"), "Assign a/p@1 standby@2\n");
-    const char *id = group_instance(control_group(world.state.control, "a"), "p")->pipeline_id, *ticket = strstr(text_builder_cstr(&world.urls), "&ticket=");
-    struct text_builder url = { 0 };
+    const char *id = group_instance(control_group(world.state.control, "a"), "p")->pipeline_id,
+               *ticket = strstr(text_builder_cstr(&world.urls), "&ticket=");
+    struct text_builder url = {0};
     text_append_format(&url, "http://w-2/api/v1/pipelines/%s/standby?epoch=1&for=2", id);
-    CHECK(strncmp(text_builder_cstr(&world.urls), text_builder_cstr(&url), url.length) == 0 && ticket == text_builder_cstr(&world.urls) + url.length);
+    CHECK(strncmp(text_builder_cstr(&world.urls), text_builder_cstr(&url), url.length) == 0 &&
+          ticket == text_builder_cstr(&world.urls) + url.length);
     text_builder_free(&url);
     check_both(&world, &second, "", "Assign a/p@2 paused standby\n");
     /* The standby needs no URL, because the primary sends it the state. */
@@ -279,7 +300,7 @@ static void put_large_connector(struct state *state, const char *name)
     c->connector_put.connector_type = command_text(c, TEXT("mqtt"));
     c->connector_put.params.items = command_items(c, 1, sizeof *c->connector_put.params.items);
     c->connector_put.params.items[c->connector_put.params.count++] =
-        (struct command_label){ .key = command_text(c, TEXT("password")), .value = command_text(c, text_of(value)) };
+        (struct command_label){.key = command_text(c, TEXT("password")), .value = command_text(c, text_of(value))};
     state_apply(state, c);
     free(value);
 }

@@ -27,13 +27,13 @@ struct fixture {
 static void status(void *self, struct replog_status *out)
 {
     (void)self;
-    *out = (struct replog_status){ .id = 1, .leader_id = 1, .role = REPLOG_LEADER };
+    *out = (struct replog_status){.id = 1, .leader_id = 1, .role = REPLOG_LEADER};
 }
 
 static int propose(void *self, const struct command *command, uint32_t timeout_ms, replog_done_fn done, void *arg)
 {
     struct fixture *fixture = self;
-    struct bytes_buffer encoded = { 0 };
+    struct bytes_buffer encoded = {0};
     (void)timeout_ms;
     INVARIANT(fixture->count < PROPOSALS_MAX);
     struct proposal *proposal = &fixture->proposals[fixture->count++];
@@ -52,11 +52,16 @@ static const struct control *control_of(void *self)
 
 static void fixture_open(struct fixture *fixture)
 {
-    *fixture = (struct fixture){ .now_ms = clock_monotonic_ms() };
+    *fixture = (struct fixture){.now_ms = clock_monotonic_ms()};
     state_init(&fixture->state);
     state_join(&fixture->state, "w-1", 1);
     INVARIANT(net_loop_open(&fixture->loop, NULL) == 0);
-    fixture->backend = (struct backend){ .self = fixture, .loop = fixture->loop, .node_id = 1, .status = status, .propose = propose, .control = control_of };
+    fixture->backend = (struct backend){.self = fixture,
+                                        .loop = fixture->loop,
+                                        .node_id = 1,
+                                        .status = status,
+                                        .propose = propose,
+                                        .control = control_of};
     fixture->leader_rpc = leader_rpc_new(&fixture->backend);
     fixture->reports = reports_new(fixture->leader_rpc, &fixture->backend);
 }
@@ -88,12 +93,13 @@ static void wake(struct fixture *fixture)
 
 static void add_report(struct fixture *fixture, const struct run_report *report)
 {
-    reports_add(fixture->reports, "w-1", control_worker(fixture->state.control, "w-1")->session, report, fixture->now_ms);
+    reports_add(fixture->reports, "w-1", control_worker(fixture->state.control, "w-1")->session, report,
+                fixture->now_ms);
 }
 
 static void running(struct fixture *fixture, const char *pipeline_id)
 {
-    struct run_report report = { .pipeline_id = pipeline_id, .epoch = 1, .state = RUN_RUNNING };
+    struct run_report report = {.pipeline_id = pipeline_id, .epoch = 1, .state = RUN_RUNNING};
     add_report(fixture, &report);
 }
 
@@ -125,7 +131,7 @@ TEST(many_reports_are_batched_into_few_commands)
     wake(&fixture);
     CHECK_INT(fixture.count, 1);
     for (const char *name = "bcdef"; *name != '\0'; name++) {
-        deploy_and_report(&fixture, (char[]){ *name, '\0' });
+        deploy_and_report(&fixture, (char[]){*name, '\0'});
         wake(&fixture);
     }
     CHECK_INT(fixture.count, 1); /* The later reports wait for the first proposal to complete. */
@@ -148,8 +154,10 @@ static const char *fail_over_group(struct fixture *fixture, const char *group)
     const struct instance *instance = group_instance(control_group(fixture->state.control, group), "p");
     struct command *c = command_new(COMMAND_ASSIGNED, 1000, 1);
     struct command_move *move = command_items(c, 1, sizeof *move);
-    *move = (struct command_move){ .pipeline_id = command_text(c, text_of(instance->pipeline_id)), .worker_id = command_text(c, TEXT("w-2")),
-                                   .after_epoch = 1, .reason = MOVE_FAILOVER };
+    *move = (struct command_move){.pipeline_id = command_text(c, text_of(instance->pipeline_id)),
+                                  .worker_id = command_text(c, TEXT("w-2")),
+                                  .after_epoch = 1,
+                                  .reason = MOVE_FAILOVER};
     c->assigned.moves.items = move;
     c->assigned.moves.count = 1;
     state_apply(&fixture->state, c);
@@ -158,8 +166,9 @@ static const char *fail_over_group(struct fixture *fixture, const char *group)
 
 static void report_from_target(struct fixture *fixture, const char *pipeline_id, enum run_state state)
 {
-    struct run_report report = { .pipeline_id = pipeline_id, .epoch = 2, .state = state };
-    reports_add(fixture->reports, "w-2", control_worker(fixture->state.control, "w-2")->session, &report, fixture->now_ms);
+    struct run_report report = {.pipeline_id = pipeline_id, .epoch = 2, .state = state};
+    reports_add(fixture->reports, "w-2", control_worker(fixture->state.control, "w-2")->session, &report,
+                fixture->now_ms);
     wake(fixture);
 }
 
@@ -236,7 +245,7 @@ TEST(report_from_an_unknown_session_waits_until_the_session_is_applied)
     fixture_open(&fixture);
     state_deploy(&fixture.state, "a");
     const char *id = group_instance(control_group(fixture.state.control, "a"), "p")->pipeline_id;
-    struct run_report report = { .pipeline_id = id, .epoch = 1, .state = RUN_RUNNING };
+    struct run_report report = {.pipeline_id = id, .epoch = 1, .state = RUN_RUNNING};
     uint64_t next_session = fixture.state.index + 100;
     reports_add(fixture.reports, "w-1", next_session, &report, fixture.now_ms);
     wake(&fixture);
@@ -253,7 +262,8 @@ TEST(report_for_an_unknown_pipeline_is_deferred_unless_it_is_a_stop)
     struct fixture fixture;
     fixture_open(&fixture);
     running(&fixture, "77ab10c2-0000-4000-8000-000000000001");
-    struct run_report stopped = { .pipeline_id = "77ab10c2-0000-4000-8000-000000000002", .epoch = 1, .state = RUN_STOPPED };
+    struct run_report stopped = {
+        .pipeline_id = "77ab10c2-0000-4000-8000-000000000002", .epoch = 1, .state = RUN_STOPPED};
     add_report(&fixture, &stopped);
     wake(&fixture);
     CHECK_INT(fixture.count, 0);
@@ -297,8 +307,8 @@ TEST(older_report_does_not_replace_a_newer_one)
     fixture_open(&fixture);
     state_deploy(&fixture.state, "a");
     const char *id = group_instance(control_group(fixture.state.control, "a"), "p")->pipeline_id;
-    struct run_report running = { .pipeline_id = id, .epoch = 1, .state = RUN_RUNNING, .seq = 2 };
-    struct run_report starting = { .pipeline_id = id, .epoch = 1, .state = RUN_STARTING, .seq = 1 };
+    struct run_report running = {.pipeline_id = id, .epoch = 1, .state = RUN_RUNNING, .seq = 2};
+    struct run_report starting = {.pipeline_id = id, .epoch = 1, .state = RUN_STARTING, .seq = 1};
     add_report(&fixture, &running);
     add_report(&fixture, &starting);
     CHECK_INT(counts_of(&fixture).stale, 1);
@@ -321,8 +331,9 @@ TEST(report_for_the_next_epoch_does_not_discard_a_pending_session_loss)
     wake(&fixture);
     commit(&fixture, 0);
     struct instance *instance = group_instance(control_group(fixture.state.control, "a"), "p");
-    struct run_report first = { .pipeline_id = instance->pipeline_id, .epoch = 1, .state = RUN_RUNNING, .seq = 2, .sessions_lost = 1 };
-    struct run_report next = { .pipeline_id = instance->pipeline_id, .epoch = 2, .state = RUN_RUNNING, .seq = 3 };
+    struct run_report first = {
+        .pipeline_id = instance->pipeline_id, .epoch = 1, .state = RUN_RUNNING, .seq = 2, .sessions_lost = 1};
+    struct run_report next = {.pipeline_id = instance->pipeline_id, .epoch = 2, .state = RUN_RUNNING, .seq = 3};
     add_report(&fixture, &first);
     add_report(&fixture, &next);
     CHECK_INT(counts_of(&fixture).pending, 2);

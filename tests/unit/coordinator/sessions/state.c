@@ -5,7 +5,7 @@
 
 void state_init(struct state *state)
 {
-    *state = (struct state){ .control = control_new() };
+    *state = (struct state){.control = control_new()};
     rng_init(&state->ids, 7);
 }
 
@@ -24,7 +24,7 @@ void state_join(struct state *state, const char *id, uint64_t incarnation)
 {
     struct command *c = command_new(COMMAND_WORKER_JOINED, 1000, 1);
     c->worker_joined.id = command_text(c, text_of(id));
-    struct text_builder address = { 0 };
+    struct text_builder address = {0};
     text_append_format(&address, "http://%s", id);
     c->worker_joined.address = command_text(c, text_builder_view(&address));
     text_builder_free(&address);
@@ -42,17 +42,18 @@ void state_deploy(struct state *state, const char *name)
 
 void state_deploy_using(struct state *state, const char *name, const char *connector)
 {
-    struct text_builder text = { 0 }, why = { 0 };
+    struct text_builder text = {0}, why = {0};
     struct json *json = NULL;
     struct json_error error;
     struct spec *spec = NULL;
     struct plan_policy policy = PLAN_POLICY_DEFAULT;
-    struct plan_use use = { &connector, connector != NULL };
+    struct plan_use use = {&connector, connector != NULL};
     uint32_t unplaced;
     text_append_format(&text, "{\"name\":\"%s\",\"pipelines\":[{\"name\":\"p\",\"source\":\"stream A = B\"}]}", name);
     INVARIANT(json_parse(&json, text_builder_view(&text), &error) == 0);
     INVARIANT(spec_parse(&spec, json, NULL, &why) == 0);
-    struct plan_input input = { .control = state->control, .policy = &policy, .wall_ms = 1000, .node = 1, .ids = &state->ids };
+    struct plan_input input = {
+        .control = state->control, .policy = &policy, .wall_ms = 1000, .node = 1, .ids = &state->ids};
     state_apply(state, plan_group_put(&input, spec, &use, NULL, NULL, VERSION_CREATE, &unplaced));
     spec_free(spec);
     json_free(json);

@@ -8,19 +8,31 @@
 
 #define ROW_OF(worker) \
     "{\"pipeline_name\":\"p\",\"group\":\"grp\",\"worker_id\":\"" worker "\",\"events_in\":9,\"events_out\":4," \
-    "\"events_filtered\":5,\"errors\":0,\"rejected\":0,\"missing\":2,\"unaccounted\":0,\"repeated\":0,\"lost\":0,\"sessions_lost\":0,\"connector_health\":[" \
-    "{\"connector_name\":\"mq\",\"connector_type\":\"mqtt\",\"connected\":true,\"last_error\":null,\"messages_received\":3," \
+    "\"events_filtered\":5,\"errors\":0,\"rejected\":0,\"missing\":2,\"unaccounted\":0,\"repeated\":0,\"lost\":0," \
+    "\"sessions_lost\":0,\"connector_health\":[" \
+    "{\"connector_name\":\"mq\",\"connector_type\":\"mqtt\",\"connected\":true,\"last_error\":null,\"messages_" \
+    "received\":3," \
     "\"seconds_since_last_message\":1}]}"
 
-static const struct wire_connector_health health = { .connector_name = "mq", .connector_type = "mqtt", .is_connected = true, .messages_received = 3,
-                                                     .seconds_since_last_message = 1 };
-static const struct wire_pipeline_metrics metrics = { .pipeline_name = "p", .group = "grp", .events_in = 9, .events_out = 4, .events_filtered = 5,
-                                                      .missing = 2, .health = &health, .health_count = 1 };
-static const struct wire_heartbeat heartbeat = { .events_processed = 9, .pipelines_running = 1, .pipelines = &metrics, .pipelines_count = 1 };
+static const struct wire_connector_health health = {.connector_name = "mq",
+                                                    .connector_type = "mqtt",
+                                                    .is_connected = true,
+                                                    .messages_received = 3,
+                                                    .seconds_since_last_message = 1};
+static const struct wire_pipeline_metrics metrics = {.pipeline_name = "p",
+                                                     .group = "grp",
+                                                     .events_in = 9,
+                                                     .events_out = 4,
+                                                     .events_filtered = 5,
+                                                     .missing = 2,
+                                                     .health = &health,
+                                                     .health_count = 1};
+static const struct wire_heartbeat heartbeat = {
+    .events_processed = 9, .pipelines_running = 1, .pipelines = &metrics, .pipelines_count = 1};
 
 TEST(totals_use_the_latest_heartbeat_of_each_worker)
 {
-    struct telemetry telemetry = { 0 };
+    struct telemetry telemetry = {0};
     telemetry_heartbeat(&telemetry, "w-1", 1, &heartbeat, 10);
     telemetry_set_totals(&telemetry, "w-2", 2, 5, 1, 10);
     telemetry_set_totals(&telemetry, "w-2", 2, 7, 1, 20);
@@ -40,7 +52,7 @@ static const struct instance *deploy(struct state *state)
 
 TEST(pipeline_metrics_come_from_its_current_worker)
 {
-    struct telemetry telemetry = { 0 };
+    struct telemetry telemetry = {0};
     struct state state;
     const struct instance *instance = deploy(&state);
     telemetry_heartbeat(&telemetry, "w-2", 1, &heartbeat, 10);
@@ -57,12 +69,12 @@ TEST(pipeline_metrics_come_from_its_current_worker)
 
 TEST(row_revision_ignores_elapsed_time)
 {
-    struct telemetry telemetry = { 0 };
+    struct telemetry telemetry = {0};
     struct state state;
     const struct instance *instance = deploy(&state);
     struct wire_connector_health later = health;
     struct wire_pipeline_metrics row = metrics;
-    struct wire_heartbeat next = { .pipelines = &row, .pipelines_count = 1 };
+    struct wire_heartbeat next = {.pipelines = &row, .pipelines_count = 1};
     telemetry_heartbeat(&telemetry, "w-1", 1, &heartbeat, 10);
     uint64_t first = telemetry_row(&telemetry, instance)->revision;
     later.seconds_since_last_message = 10;
@@ -97,12 +109,12 @@ static void on_message(void *arg, struct text message)
 
 TEST(export_sends_all_local_rows_in_bounded_messages)
 {
-    struct telemetry telemetry = { 0 };
-    struct receiver receiver = { 0 };
+    struct telemetry telemetry = {0};
+    struct receiver receiver = {0};
     struct state state;
     char name[32];
     struct wire_pipeline_metrics one = metrics;
-    struct wire_heartbeat big = { .pipelines = &one, .pipelines_count = 1 };
+    struct wire_heartbeat big = {.pipelines = &one, .pipelines_count = 1};
     const struct instance *instance = deploy(&state);
     telemetry_heartbeat(&telemetry, "w-1", 1, &heartbeat, 10);
     /* w-2 is connected to coordinator 2, so coordinator 1 does not export it. */
@@ -125,7 +137,7 @@ TEST(export_sends_all_local_rows_in_bounded_messages)
 
 TEST(unknown_workers_are_pruned)
 {
-    struct telemetry telemetry = { 0 };
+    struct telemetry telemetry = {0};
     struct state state;
     state_init(&state);
     state_join(&state, "w-2", 1);
@@ -141,7 +153,7 @@ TEST(unknown_workers_are_pruned)
 
 TEST(event_rate_is_computed_between_two_samples)
 {
-    struct telemetry telemetry = { 0 };
+    struct telemetry telemetry = {0};
     telemetry_set_totals(&telemetry, "w-1", 1, 100, 1, 1);
     telemetry_sample(&telemetry, 1000);
     CHECK(telemetry.events_per_second == 0);

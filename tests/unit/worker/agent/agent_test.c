@@ -4,10 +4,12 @@
 #include "common/base/mem.h"
 #include "tests/unit/worker/agent/peer.h"
 
-#define ONE "{\"index\":5,\"assignments\":[{\"pipeline_id\":\"p\",\"group\":\"g\",\"name\":\"p\",\"replica\":0,\"epoch\":1," \
-            "\"source\":\"s\",\"connectors\":[]}]}"
-#define BROKEN "{\"index\":5,\"assignments\":[{\"pipeline_id\":\"p\",\"group\":\"g\",\"name\":\"p\",\"replica\":0,\"epoch\":1," \
-               "\"source\":\"broken\",\"connectors\":[]}]}"
+#define ONE \
+    "{\"index\":5,\"assignments\":[{\"pipeline_id\":\"p\",\"group\":\"g\",\"name\":\"p\",\"replica\":0,\"epoch\":1," \
+    "\"source\":\"s\",\"connectors\":[]}]}"
+#define BROKEN \
+    "{\"index\":5,\"assignments\":[{\"pipeline_id\":\"p\",\"group\":\"g\",\"name\":\"p\",\"replica\":0,\"epoch\":1," \
+    "\"source\":\"broken\",\"connectors\":[]}]}"
 
 struct scene {
     struct net_loop *loop;
@@ -20,7 +22,7 @@ struct scene {
 static struct scene *scene_new(void)
 {
     struct scene *scene = mem_zalloc(sizeof *scene);
-    INVARIANT(net_loop_open(&scene->loop, &(struct net_loop_options){ 0 }) == 0);
+    INVARIANT(net_loop_open(&scene->loop, &(struct net_loop_options){0}) == 0);
     scene->peers[0] = peer_new(scene->loop);
     scene->peers[1] = peer_new(scene->loop);
     scene->pipelines.loop = scene->loop;
@@ -31,14 +33,27 @@ static struct scene *scene_new(void)
 
 static void scene_start(struct scene *scene)
 {
-    const char *urls[] = { scene->peers[0]->url, scene->peers[1]->url };
-    static const struct named_text labels[] = { { "zone", "a" } };
+    const char *urls[] = {scene->peers[0]->url, scene->peers[1]->url};
+    static const struct named_text labels[] = {{"zone", "a"}};
     struct agent_options options = {
         .loop = scene->loop,
-        .session = { .worker_id = "w-7", .incarnation = 100, .urls = urls, .urls_count = 2, .ping_interval_ms = 250,
-                     .ping_misses = TEST_TIMEOUT_MS / 250, .seed = 1 },
-        .api_key = "secret", .bind = scene->bind, .port = 9000, .labels = labels, .labels_count = 1, .cpu_cores = 3, .max_pipelines = 10,
-        .version = "1.0.0", .metrics = scene->metrics, .work = pipelines_work(&scene->pipelines),
+        .session = {.worker_id = "w-7",
+                    .incarnation = 100,
+                    .urls = urls,
+                    .urls_count = 2,
+                    .ping_interval_ms = 250,
+                    .ping_misses = TEST_TIMEOUT_MS / 250,
+                    .seed = 1},
+        .api_key = "secret",
+        .bind = scene->bind,
+        .port = 9000,
+        .labels = labels,
+        .labels_count = 1,
+        .cpu_cores = 3,
+        .max_pipelines = 10,
+        .version = "1.0.0",
+        .metrics = scene->metrics,
+        .work = pipelines_work(&scene->pipelines),
     };
     scene->pipelines.agent = agent_open(&options);
 }
@@ -46,7 +61,8 @@ static void scene_start(struct scene *scene)
 static void scene_free(struct scene *scene)
 {
     agent_close(scene->pipelines.agent, pipelines_on_closed, &scene->pipelines);
-    if (net_loop_run_until(scene->loop, &scene->pipelines.is_closed, TEST_TIMEOUT_MS) != 0) test_fail(__FILE__, __LINE__, "timed out waiting for the agent to close");
+    if (net_loop_run_until(scene->loop, &scene->pipelines.is_closed, TEST_TIMEOUT_MS) != 0)
+        test_fail(__FILE__, __LINE__, "timed out waiting for the agent to close");
     net_loop_stop(scene->loop);
     net_loop_run(scene->loop);
     net_loop_close(scene->loop);
@@ -59,7 +75,7 @@ static void scene_free(struct scene *scene)
 
 static bool has_metric(struct scene *scene, const char *line)
 {
-    struct text_builder out = { 0 };
+    struct text_builder out = {0};
     agent_collect_metrics(scene->pipelines.agent);
     metrics_render(scene->metrics, &out);
     bool has_line = strstr(text_builder_cstr(&out), line) != NULL;
@@ -71,7 +87,8 @@ static bool has_metric(struct scene *scene, const char *line)
 static unsigned received_count(struct peer *peer, const char *line)
 {
     unsigned count = 0;
-    for (const char *at = text_builder_cstr(&peer->received); (at = strstr(at, line)) != NULL; at += strlen(line)) count++;
+    for (const char *at = text_builder_cstr(&peer->received); (at = strstr(at, line)) != NULL; at += strlen(line))
+        count++;
     return count;
 }
 
@@ -95,7 +112,8 @@ TEST(agent_identifies_starts_assignments_and_reports_status)
     agent_stop(scene->pipelines.agent);
     /* After the close, the coordinator has received every heartbeat that was sent. */
     CHECK(peer_wait(home, "closed"));
-    (void)snprintf(heartbeats, sizeof heartbeats, "perun_worker_heartbeats_total{transport=\"ws\",result=\"ok\"} %u\n", received_count(home, "Heartbeat\n"));
+    (void)snprintf(heartbeats, sizeof heartbeats, "perun_worker_heartbeats_total{transport=\"ws\",result=\"ok\"} %u\n",
+                   received_count(home, "Heartbeat\n"));
     CHECK(has_metric(scene, heartbeats));
     scene_free(scene);
 }

@@ -7,7 +7,7 @@
 
 static void check_path(const char *groups, bool is_v1, const char *expected)
 {
-    struct text_builder path = { 0 };
+    struct text_builder path = {0};
     CHECK_INT(memory_limit_path(groups, is_v1, &path), expected != NULL);
     CHECK_STR(text_builder_cstr(&path), expected == NULL ? "" : expected);
     text_builder_free(&path);
@@ -38,20 +38,21 @@ TEST(max_and_huge_values_mean_unlimited)
 TEST(most_utilized_limit_is_reported)
 {
     static const char statm[] = "1000 100 50 10 0 500 0\n";
-    struct memory_use use = memory_use_of(&(struct memory_limits){ .resident = 200 * PAGE }, statm, PAGE);
+    struct memory_use use = memory_use_of(&(struct memory_limits){.resident = 200 * PAGE}, statm, PAGE);
     CHECK(use.used_bytes == 100 * PAGE && use.limit_bytes == 200 * PAGE);
-    use = memory_use_of(&(struct memory_limits){ .resident = 200 * PAGE, .data = 600 * PAGE, .size = 2000 * PAGE }, statm, PAGE);
+    use = memory_use_of(&(struct memory_limits){.resident = 200 * PAGE, .data = 600 * PAGE, .size = 2000 * PAGE}, statm,
+                        PAGE);
     CHECK(use.used_bytes == 500 * PAGE && use.limit_bytes == 600 * PAGE);
-    use = memory_use_of(&(struct memory_limits){ .size = 1000 * PAGE, .data = 600 * PAGE }, statm, PAGE);
+    use = memory_use_of(&(struct memory_limits){.size = 1000 * PAGE, .data = 600 * PAGE}, statm, PAGE);
     CHECK(use.used_bytes == 1000 * PAGE && use.limit_bytes == 1000 * PAGE);
-    use = memory_use_of(&(struct memory_limits){ 0 }, statm, PAGE);
+    use = memory_use_of(&(struct memory_limits){0}, statm, PAGE);
     CHECK(use.used_bytes == 100 * PAGE && use.limit_bytes == 0);
-    use = memory_use_of(&(struct memory_limits){ .resident = PAGE }, "1 2", PAGE);
+    use = memory_use_of(&(struct memory_limits){.resident = PAGE}, "1 2", PAGE);
     CHECK_INT(use.limit_bytes, 0);
 }
 
 TEST(memory_use_of_the_current_process_is_measured)
 {
-    struct memory_use use = memory_use_now(&(struct memory_limits){ .resident = UINT64_C(1) << 40 });
+    struct memory_use use = memory_use_now(&(struct memory_limits){.resident = UINT64_C(1) << 40});
     CHECK(use.limit_bytes == UINT64_C(1) << 40 && use.used_bytes > 100 * 1024);
 }

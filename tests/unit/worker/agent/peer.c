@@ -14,7 +14,8 @@ static void record(struct peer *peer, const char *line)
 
 void peer_send(struct peer *peer, const char *message)
 {
-    if (peer->socket != NULL && websocket_send(peer->socket, text_of(message)) != 0) test_fail(__FILE__, __LINE__, "cannot send");
+    if (peer->socket != NULL && websocket_send(peer->socket, text_of(message)) != 0)
+        test_fail(__FILE__, __LINE__, "cannot send");
 }
 
 static void record_frame(struct peer *peer, const struct ws_frame *frame)
@@ -22,11 +23,11 @@ static void record_frame(struct peer *peer, const struct ws_frame *frame)
     char line[256];
     snprintf(line, sizeof line, "%s", ws_frame_kind_name(frame->kind));
     if (frame->kind == WS_FRAME_REPORT)
-        snprintf(line, sizeof line, "Report %s %llu %s", frame->report.pipeline_id, (unsigned long long)frame->report.epoch,
-                 run_state_name(frame->report.state));
+        snprintf(line, sizeof line, "Report %s %llu %s", frame->report.pipeline_id,
+                 (unsigned long long)frame->report.epoch, run_state_name(frame->report.state));
     if (frame->kind == WS_FRAME_IDENTIFY) {
-        snprintf(line, sizeof line, "Identify %s running=%u cores=%u", frame->identify.worker_id, frame->identify.running_count,
-                 frame->identify.capacity.cpu_cores);
+        snprintf(line, sizeof line, "Identify %s running=%u cores=%u", frame->identify.worker_id,
+                 frame->identify.running_count, frame->identify.capacity.cpu_cores);
         snprintf(peer->address, sizeof peer->address, "%s", frame->identify.address);
     }
     record(peer, line);
@@ -34,9 +35,11 @@ static void record_frame(struct peer *peer, const struct ws_frame *frame)
 
 static void send_identify_ack(struct peer *peer)
 {
-    peer_send(peer, "{\"type\":\"IdentifyAck\",\"heartbeat_interval_secs\":1,\"heartbeat_interval_ms\":100,\"coordinators\":[],"
-                    "\"desired_index\":5,\"cluster_id\":\"k\"}");
-    struct text_builder desired = { 0 };
+    peer_send(
+        peer,
+        "{\"type\":\"IdentifyAck\",\"heartbeat_interval_secs\":1,\"heartbeat_interval_ms\":100,\"coordinators\":[],"
+        "\"desired_index\":5,\"cluster_id\":\"k\"}");
+    struct text_builder desired = {0};
     text_append_format(&desired, "{\"type\":\"Desired\",%s", peer->desired + 1);
     peer_send(peer, text_builder_cstr(&desired));
     text_builder_free(&desired);
@@ -45,7 +48,7 @@ static void send_identify_ack(struct peer *peer)
 static void on_message(void *self, struct websocket *socket UNUSED, struct text message)
 {
     struct peer *peer = self;
-    struct arena arena = { 0 };
+    struct arena arena = {0};
     struct ws_frame frame;
     if (ws_frame_read(&frame, &arena, message, NULL) != 0) {
         record(peer, "unreadable");
@@ -58,7 +61,8 @@ static void on_message(void *self, struct websocket *socket UNUSED, struct text 
     arena_free(&arena);
 }
 
-static void on_close(void *self, struct websocket *socket, unsigned code, unsigned http_status UNUSED, const char *reason UNUSED)
+static void on_close(void *self, struct websocket *socket, unsigned code, unsigned http_status UNUSED,
+                     const char *reason UNUSED)
 {
     struct peer *peer = self;
     if (peer->socket == socket) peer->socket = NULL;
@@ -68,13 +72,16 @@ static void on_close(void *self, struct websocket *socket, unsigned code, unsign
 
 static void respond(struct peer *peer, struct http_request *request)
 {
-    struct text_builder body = { 0 };
+    struct text_builder body = {0};
     struct text path = http_request_path(request);
     if (text_ends_with(path, "/register"))
-        text_append_cstr(&body, "{\"worker_id\":\"w-7\",\"status\":\"registered\",\"heartbeat_interval_ms\":100,\"coordinators\":[],"
-                                "\"desired_index\":5,\"cluster_id\":\"k\"}");
-    else text_append_format(&body, "{\"acknowledged\":true,\"desired_index\":5,\"desired\":%s}", peer->desired);
-    http_respond(request, text_ends_with(path, "/register") ? 201 : 200, NULL, 0, "application/json", text_builder_view(&body));
+        text_append_cstr(
+            &body, "{\"worker_id\":\"w-7\",\"status\":\"registered\",\"heartbeat_interval_ms\":100,\"coordinators\":[],"
+                   "\"desired_index\":5,\"cluster_id\":\"k\"}");
+    else
+        text_append_format(&body, "{\"acknowledged\":true,\"desired_index\":5,\"desired\":%s}", peer->desired);
+    http_respond(request, text_ends_with(path, "/register") ? 201 : 200, NULL, 0, "application/json",
+                 text_builder_view(&body));
     text_builder_free(&body);
 }
 
@@ -88,10 +95,13 @@ static void on_request(void *self, struct http_request *request)
         peer->socket = http_upgrade(request, &peer->socket_handler);
         return;
     }
-    snprintf(line, sizeof line, "%s %.*s", http_method_name(http_request_method(request)), TEXT_ARGS(http_request_path(request)));
+    snprintf(line, sizeof line, "%s %.*s", http_method_name(http_request_method(request)),
+             TEXT_ARGS(http_request_path(request)));
     record(peer, line);
-    if (http_request_is_upgrade(request)) http_respond(request, 404, NULL, 0, "application/json", TEXT("{}"));
-    else respond(peer, request);
+    if (http_request_is_upgrade(request))
+        http_respond(request, 404, NULL, 0, "application/json", TEXT("{}"));
+    else
+        respond(peer, request);
 }
 
 struct peer *peer_new(struct net_loop *loop)
@@ -99,9 +109,9 @@ struct peer *peer_new(struct net_loop *loop)
     struct peer *peer = mem_zalloc(sizeof *peer);
     peer->loop = loop;
     peer->desired = "{\"index\":5,\"assignments\":[]}";
-    peer->handler = (struct http_handler){ .self = peer, .on_request = on_request, .websocket_path = WS_PATH };
-    peer->socket_handler = (struct websocket_handler){ .self = peer, .on_message = on_message, .on_close = on_close };
-    struct http_server_options options = { .bind = "127.0.0.1" };
+    peer->handler = (struct http_handler){.self = peer, .on_request = on_request, .websocket_path = WS_PATH};
+    peer->socket_handler = (struct websocket_handler){.self = peer, .on_message = on_message, .on_close = on_close};
+    struct http_server_options options = {.bind = "127.0.0.1"};
     INVARIANT(http_server_open(&peer->server, loop, &options, &peer->handler, NULL) == 0);
     snprintf(peer->url, sizeof peer->url, "http://127.0.0.1:%u", http_server_port(peer->server));
     return peer;
@@ -118,7 +128,9 @@ bool peer_wait(struct peer *peer, const char *expected)
     peer->expected = expected;
     peer->has_expected = strstr(text_builder_cstr(&peer->received), expected) != NULL;
     bool is_received = net_loop_run_until(peer->loop, &peer->has_expected, TEST_TIMEOUT_MS) == 0;
-    if (!is_received) test_fail(__FILE__, __LINE__, "timed out waiting for: %s\nreceived:\n%s", expected, text_builder_cstr(&peer->received));
+    if (!is_received)
+        test_fail(__FILE__, __LINE__, "timed out waiting for: %s\nreceived:\n%s", expected,
+                  text_builder_cstr(&peer->received));
     return is_received;
 }
 
@@ -126,7 +138,7 @@ bool peer_wait(struct peer *peer, const char *expected)
 static void report_later(void *arg)
 {
     struct pipelines *p = arg;
-    struct run_report report = { .pipeline_id = p->id, .epoch = p->epoch, .state = p->state };
+    struct run_report report = {.pipeline_id = p->id, .epoch = p->epoch, .state = p->state};
     agent_report(p->agent, &report, false);
 }
 
@@ -168,7 +180,10 @@ static void on_link(void *self, bool is_up)
     text_append_cstr(&p->calls, is_up ? "up\n" : "down\n");
 }
 
-static uint64_t on_states_left(void *self UNUSED) { return 0; }
+static uint64_t on_states_left(void *self UNUSED)
+{
+    return 0;
+}
 static void on_forget(void *self)
 {
     struct pipelines *p = self;
@@ -189,9 +204,15 @@ static void on_session_end(void *self, int exit_code)
 
 struct agent_work pipelines_work(struct pipelines *pipelines)
 {
-    return (struct agent_work){ .self = pipelines, .run = on_run, .confirm = on_confirm, .stop = on_end, .set_link = on_link,
-                                .reset_epochs = on_forget, .fill_heartbeat = on_fill, .pending_state_bytes = on_states_left,
-                                .on_exit = on_session_end };
+    return (struct agent_work){.self = pipelines,
+                               .run = on_run,
+                               .confirm = on_confirm,
+                               .stop = on_end,
+                               .set_link = on_link,
+                               .reset_epochs = on_forget,
+                               .fill_heartbeat = on_fill,
+                               .pending_state_bytes = on_states_left,
+                               .on_exit = on_session_end};
 }
 
 void pipelines_on_closed(void *pipelines)

@@ -32,7 +32,7 @@ TEST(session_tries_all_coordinators_then_backs_off_up_to_one_second)
     run_closed(run, 1, 1006, 0);
     run_closed(run, 2, 1006, 0);
     CHECK_TRACE(run, "[0] dial 1 http://c1\n[0] dial 2 http://c2\n[0] log-unreachable (no coordinator responds)\n");
-    uint64_t waits_max[] = { 200, 400, 800, 1000, 1000 };
+    uint64_t waits_max[] = {200, 400, 800, 1000, 1000};
     uint32_t link = 2;
     for (size_t i = 0; i < ARRAY_COUNT(waits_max); i++) {
         uint64_t wait_ms = session_wakeup_ms(run->session) - run->now_ms;
@@ -49,7 +49,9 @@ TEST(leaderless_coordinators_are_retried_without_rest_fallback)
     struct run *run = run_new("http://c1 http://c2");
     run_closed(run, 1, 1006, 421);
     run_closed(run, 2, 1006, 0);
-    CHECK_TRACE(run, "[0] dial 1 http://c1\n[0] dial 2 http://c2\n[0] log-unreachable (no reachable coordinator has a leader)\n");
+    CHECK_TRACE(
+        run,
+        "[0] dial 1 http://c1\n[0] dial 2 http://c2\n[0] log-unreachable (no reachable coordinator has a leader)\n");
     for (uint32_t link = 3; link < 20; link += 2) {
         run_until_ms(run, session_wakeup_ms(run->session));
         run_closed(run, link, 1006, 421);
@@ -66,7 +68,9 @@ TEST(session_sends_periodic_heartbeats_and_pings_when_idle)
         run_until_ms(run, ms);
         run_frame(run, 1, "{\"type\":\"HeartbeatAck\"}");
     }
-    CHECK_TRACE(run, "[250] send 1 Ping\n[500] send 1 Ping\n[750] send 1 Ping\n[1000] send 1 Heartbeat 0\n[1250] send 1 Ping\n");
+    CHECK_TRACE(
+        run,
+        "[250] send 1 Ping\n[500] send 1 Ping\n[750] send 1 Ping\n[1000] send 1 Heartbeat 0\n[1250] send 1 Ping\n");
     run_frame(run, 1, "{\"type\":\"Ping\"}");
     CHECK_TRACE(run, "[1400] send 1 Pong\n");
     run_free(run);
@@ -76,10 +80,11 @@ TEST(connection_closes_after_four_silent_ping_intervals)
 {
     struct run *run = connected("http://c1 http://c2");
     run_until_ms(run, 100);
-    run_event(run, (struct session_event){ .kind = SESSION_NOISE, .link = 1 });
+    run_event(run, (struct session_event){.kind = SESSION_NOISE, .link = 1});
     run_until_ms(run, 1100);
-    CHECK_TRACE(run, "[250] send 1 Ping\n[500] send 1 Ping\n[750] send 1 Ping\n[1000] send 1 Heartbeat 0\n"
-                     "[1100] close 1 4003 (silent)\n[1100] log-disconnected http://c1 (silent)\n[1100] dial 2 http://c2\n");
+    CHECK_TRACE(run,
+                "[250] send 1 Ping\n[500] send 1 Ping\n[750] send 1 Ping\n[1000] send 1 Heartbeat 0\n"
+                "[1100] close 1 4003 (silent)\n[1100] log-disconnected http://c1 (silent)\n[1100] dial 2 http://c2\n");
     run_free(run);
 }
 
@@ -90,8 +95,9 @@ TEST(session_reconnects_to_discovered_coordinators_in_order)
     run_closed(run, 1, 1006, 0);
     run_closed(run, 2, 1006, 0);
     run_ack(run, 3);
-    CHECK_TRACE(run, "[10] log-disconnected http://c1 (connection closed)\n[10] dial 2 http://c2\n[10] dial 3 http://c3\n"
-                     "[10] send 3 Identify 100\n[10] log-identified http://c3\n");
+    CHECK_TRACE(run,
+                "[10] log-disconnected http://c1 (connection closed)\n[10] dial 2 http://c2\n[10] dial 3 http://c3\n"
+                "[10] send 3 Identify 100\n[10] log-identified http://c3\n");
     CHECK_INT(session_get_view(run->session).switches, 1);
     run_free(run);
 }
@@ -121,21 +127,23 @@ TEST(session_returns_home_before_closing_the_old_socket)
     }
     run_clear(run);
     run->now_ms = 5001;
-    run_event(run, (struct session_event){ .kind = SESSION_PROBED, .http_status = 503 });
+    run_event(run, (struct session_event){.kind = SESSION_PROBED, .http_status = 503});
     CHECK_TRACE(run, "");
     for (uint64_t ms = 5200; ms <= 10000; ms += 200) {
         run_until_ms(run, ms);
         run_frame(run, 2, "{\"type\":\"Pong\"}");
     }
     run_clear(run);
-    run_event(run, (struct session_event){ .kind = SESSION_PROBED, .http_status = 200 });
+    run_event(run, (struct session_event){.kind = SESSION_PROBED, .http_status = 200});
     run_opened(run, 3);
     run_frame(run, 3, ACK);
     CHECK_TRACE(run, "[10000] dial 3 http://c1\n[10000] send 3 Identify 100\n");
     CHECK_STR(session_get_view(run->session).coordinator, "http://c2");
     run->now_ms = 10020;
     run_frame(run, 3, DESIRED("5", ASSIGNMENT("p", "1")));
-    CHECK_TRACE(run, "[10020] close 2 1001 (switched to the home coordinator)\n[10020] log-identified http://c1\n[10020] run p 1\n");
+    CHECK_TRACE(
+        run,
+        "[10020] close 2 1001 (switched to the home coordinator)\n[10020] log-identified http://c1\n[10020] run p 1\n");
     run_closed(run, 2, 4001, 0);
     CHECK_TRACE(run, "");
     CHECK_STR(session_get_view(run->session).coordinator, "http://c1");
@@ -147,7 +155,7 @@ TEST(return_home_is_abandoned_if_home_goes_silent)
     struct run *run = connected("http://c1");
     run_closed(run, 1, 1006, 0);
     run_ack(run, 2);
-    run_event(run, (struct session_event){ .kind = SESSION_PROBED, .http_status = 200 });
+    run_event(run, (struct session_event){.kind = SESSION_PROBED, .http_status = 200});
     run_ack(run, 3);
     run_clear(run);
     for (uint64_t ms = 200; ms <= 1600; ms += 200) {
@@ -164,7 +172,7 @@ TEST(superseded_error_during_the_return_home_is_harmless)
     struct run *run = connected("http://c1");
     run_closed(run, 1, 1006, 0);
     run_ack(run, 2);
-    run_event(run, (struct session_event){ .kind = SESSION_PROBED, .http_status = 200 });
+    run_event(run, (struct session_event){.kind = SESSION_PROBED, .http_status = 200});
     run_ack(run, 3);
     run_clear(run);
     run_frame(run, 2, "{\"type\":\"Error\",\"message\":\"newer\",\"code\":\"superseded\"}");
@@ -178,7 +186,7 @@ TEST(return_home_continues_if_the_old_connection_closes)
     struct run *run = connected("http://c1");
     run_closed(run, 1, 1006, 0);
     run_ack(run, 2);
-    run_event(run, (struct session_event){ .kind = SESSION_PROBED, .http_status = 200 });
+    run_event(run, (struct session_event){.kind = SESSION_PROBED, .http_status = 200});
     run_opened(run, 3);
     run_clear(run);
     run_closed(run, 2, 4001, 0);
@@ -223,7 +231,8 @@ TEST(stale_incarnation_is_raised_after_identify_ack)
     struct run *run = connected("http://c1");
     run_frame(run, 1, "{\"type\":\"Error\",\"message\":\"old\",\"code\":\"stale_incarnation\",\"incarnation\":500}");
     run_frame(run, 1, "{\"type\":\"Bye\",\"code\":4001,\"message\":\"old\"}");
-    CHECK_TRACE(run, "[0] send 1 Identify 501\n[0] close 1 1006\n[0] log-disconnected http://c1 (old)\n[0] dial 2 http://c2\n");
+    CHECK_TRACE(
+        run, "[0] send 1 Identify 501\n[0] close 1 1006\n[0] log-disconnected http://c1 (old)\n[0] dial 2 http://c2\n");
     run_opened(run, 2);
     CHECK_TRACE(run, "[0] send 2 Identify 501\n");
     run_free(run);
@@ -261,12 +270,13 @@ TEST(shutdown_reports_stopped_pipelines_before_closing)
     struct run *run = connected("http://c1");
     run_frame(run, 1, DESIRED("5", ASSIGNMENT("p", "1") "," ASSIGNMENT("q", "2")));
     run_clear(run);
-    run_event(run, (struct session_event){ .kind = SESSION_STOP });
+    run_event(run, (struct session_event){.kind = SESSION_STOP});
     CHECK_TRACE(run, "[0] end p 1\n[0] end q 2\n");
     run_instance(run, "q", 2, RUN_STOPPED, false);
     run_frame(run, 1, ASSIGN("6", ASSIGNMENT("r", "1")));
     run_instance(run, "p", 1, RUN_STOPPED, false);
-    CHECK_TRACE(run, "[0] send 1 Report q 2 stopped\n[0] send 1 Report p 1 stopped\n[0] close 1 1001 (going away)\n[0] exit\n");
+    CHECK_TRACE(
+        run, "[0] send 1 Report q 2 stopped\n[0] send 1 Report p 1 stopped\n[0] close 1 1001 (going away)\n[0] exit\n");
     run_free(run);
 }
 
@@ -288,7 +298,7 @@ TEST(immediate_heartbeat_restarts_the_heartbeat_interval)
     run_ack(run, 1);
     run_until_ms(run, 200);
     run_clear(run);
-    run_event(run, (struct session_event){ .kind = SESSION_PULSE });
+    run_event(run, (struct session_event){.kind = SESSION_PULSE});
     CHECK_TRACE(run, "[200] send 1 Heartbeat 0\n");
     for (uint64_t at_ms = 400; at_ms <= 1000; at_ms += 200) {
         run_until_ms(run, at_ms);

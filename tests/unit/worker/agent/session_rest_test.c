@@ -5,18 +5,25 @@
 
 static void respond_to_register(struct run *run, unsigned status, const char *code, uint64_t incarnation)
 {
-    static const char *const urls[] = { "http://c1" };
-    struct wire_welcome welcome = { .heartbeat_interval_ms = 1000, .coordinators = urls, .coordinators_count = 1, .desired_index = 5,
-                                    .cluster_id = "k" };
-    run_event(run, (struct session_event){ .kind = SESSION_REGISTERED, .http_status = status, .error_code = code, .incarnation = incarnation,
-                                           .welcome = status == 201 ? &welcome : NULL });
+    static const char *const urls[] = {"http://c1"};
+    struct wire_welcome welcome = {.heartbeat_interval_ms = 1000,
+                                   .coordinators = urls,
+                                   .coordinators_count = 1,
+                                   .desired_index = 5,
+                                   .cluster_id = "k"};
+    run_event(run, (struct session_event){.kind = SESSION_REGISTERED,
+                                          .http_status = status,
+                                          .error_code = code,
+                                          .incarnation = incarnation,
+                                          .welcome = status == 201 ? &welcome : NULL});
 }
 
 static void respond_to_heartbeat(struct run *run, unsigned status, const struct wire_desired *desired)
 {
-    struct wire_heartbeat_response response = { .desired_index = 5, .has_desired = desired != NULL };
+    struct wire_heartbeat_response response = {.desired_index = 5, .has_desired = desired != NULL};
     if (desired != NULL) response.desired = *desired;
-    run_event(run, (struct session_event){ .kind = SESSION_HEARTBEAT_ANSWERED, .http_status = status, .response = &response });
+    run_event(run,
+              (struct session_event){.kind = SESSION_HEARTBEAT_ANSWERED, .http_status = status, .response = &response});
 }
 
 static struct run *connected_over_rest(void)
@@ -32,7 +39,8 @@ TEST(a_refused_upgrade_falls_back_to_rest)
 {
     struct run *run = run_new("http://c1");
     run_closed(run, 1, 1006, 404);
-    CHECK_TRACE(run, "[0] dial 1 http://c1\n[0] log-unreachable (no coordinator accepts a WebSocket connection)\n[0] register http://c1 Identify 100\n");
+    CHECK_TRACE(run, "[0] dial 1 http://c1\n[0] log-unreachable (no coordinator accepts a WebSocket connection)\n[0] "
+                     "register http://c1 Identify 100\n");
     respond_to_register(run, 201, NULL, 0);
     CHECK_TRACE(run, "[0] log-registered http://c1\n[0] link-up\n");
     CHECK_INT(session_get_view(run->session).transport, SESSION_TRANSPORT_REST);
@@ -45,8 +53,9 @@ TEST(assignment_from_a_heartbeat_response_is_started_and_reported)
 {
     struct run *run = connected_over_rest();
     run_until_ms(run, 0);
-    struct run_assignment assignment = { .pipeline_id = "p", .group = "g", .name = "p", .epoch = 3 };
-    respond_to_heartbeat(run, 200, &(struct wire_desired){ .index = 5, .assignments = &assignment, .assignments_count = 1 });
+    struct run_assignment assignment = {.pipeline_id = "p", .group = "g", .name = "p", .epoch = 3};
+    respond_to_heartbeat(run, 200,
+                         &(struct wire_desired){.index = 5, .assignments = &assignment, .assignments_count = 1});
     run_clear(run);
     run->now_ms = 40;
     run_instance(run, "p", 3, RUN_RUNNING, false);
@@ -60,7 +69,7 @@ TEST(assignment_from_a_heartbeat_response_is_started_and_reported)
 
 TEST(websocket_is_retried_with_backoff_and_replaces_rest)
 {
-    static const uint64_t expected[] = { 1000, 3000, 7000, 11000, 15000 };
+    static const uint64_t expected[] = {1000, 3000, 7000, 11000, 15000};
     struct run *run = connected_over_rest();
     uint32_t link = 2;
     for (size_t i = 0; i < ARRAY_COUNT(expected); i++) {
@@ -155,22 +164,23 @@ TEST(many_instances_are_reported_across_several_heartbeats)
     struct run *run = connected_over_rest();
     struct run_assignment assignments[INSTANCE_COUNT];
     char ids[INSTANCE_COUNT][8], error[4000];
-    bool reported[INSTANCE_COUNT] = { false };
+    bool reported[INSTANCE_COUNT] = {false};
     memset(error, 'e', sizeof error - 1);
     error[sizeof error - 1] = '\0';
     for (uint32_t i = 0; i < INSTANCE_COUNT; i++) {
         snprintf(ids[i], sizeof ids[i], "p%u", i);
-        assignments[i] = (struct run_assignment){ .pipeline_id = ids[i], .group = "g", .name = "p", .epoch = 1 };
+        assignments[i] = (struct run_assignment){.pipeline_id = ids[i], .group = "g", .name = "p", .epoch = 1};
     }
-    respond_to_heartbeat(run, 200, &(struct wire_desired){ .index = 5, .assignments = assignments, .assignments_count = INSTANCE_COUNT });
+    respond_to_heartbeat(
+        run, 200, &(struct wire_desired){.index = 5, .assignments = assignments, .assignments_count = INSTANCE_COUNT});
     for (uint32_t i = 0; i < INSTANCE_COUNT; i++) {
-        struct run_report report = { .pipeline_id = ids[i], .epoch = 1, .state = RUN_STARTING, .error = error };
-        run_event(run, (struct session_event){ .kind = SESSION_INSTANCE, .report = &report });
+        struct run_report report = {.pipeline_id = ids[i], .epoch = 1, .state = RUN_STARTING, .error = error};
+        run_event(run, (struct session_event){.kind = SESSION_INSTANCE, .report = &report});
     }
     for (int i = 0; i < 20; i++) {
         respond_to_heartbeat(run, 200, NULL);
         mark_reported(run, reported);
-        run_event(run, (struct session_event){ .kind = SESSION_TICK });
+        run_event(run, (struct session_event){.kind = SESSION_TICK});
         mark_reported(run, reported);
     }
     for (uint32_t i = 0; i < INSTANCE_COUNT; i++) CHECK(reported[i]);

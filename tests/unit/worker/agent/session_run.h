@@ -30,15 +30,20 @@ void run_clear(struct run *run);
         run_clear(run); \
     } while (0)
 
-#define ACK "{\"type\":\"IdentifyAck\",\"heartbeat_interval_secs\":1,\"heartbeat_interval_ms\":1000," \
-            "\"coordinators\":[\"http://c1\",\"http://c2/\",\"http://c3\"],\"desired_index\":5,\"cluster_id\":\"k\"}"
-#define ASSIGNMENT(id, epoch) "{\"pipeline_id\":\"" id "\",\"group\":\"g\",\"name\":\"" id "\",\"replica\":0,\"epoch\":" epoch \
-                              ",\"source\":\"s\",\"connectors\":[]}"
-#define PAUSED(id, epoch) "{\"pipeline_id\":\"" id "\",\"group\":\"g\",\"name\":\"" id "\",\"replica\":0,\"epoch\":" epoch \
-                        ",\"source\":\"s\",\"connectors\":[],\"hold\":true}"
+#define ACK \
+    "{\"type\":\"IdentifyAck\",\"heartbeat_interval_secs\":1,\"heartbeat_interval_ms\":1000," \
+    "\"coordinators\":[\"http://c1\",\"http://c2/\",\"http://c3\"],\"desired_index\":5,\"cluster_id\":\"k\"}"
+#define ASSIGNMENT(id, epoch) \
+    "{\"pipeline_id\":\"" id "\",\"group\":\"g\",\"name\":\"" id "\",\"replica\":0,\"epoch\":" epoch \
+    ",\"source\":\"s\",\"connectors\":[]}"
+#define PAUSED(id, epoch) \
+    "{\"pipeline_id\":\"" id "\",\"group\":\"g\",\"name\":\"" id "\",\"replica\":0,\"epoch\":" epoch \
+    ",\"source\":\"s\",\"connectors\":[],\"hold\":true}"
 #define DESIRED(index, assignments) "{\"type\":\"Desired\",\"index\":" index ",\"assignments\":[" assignments "]}"
-#define DESIRED_PART(index, assignments) "{\"type\":\"Desired\",\"index\":" index ",\"assignments\":[" assignments "],\"more\":true}"
+#define DESIRED_PART(index, assignments) \
+    "{\"type\":\"Desired\",\"index\":" index ",\"assignments\":[" assignments "],\"more\":true}"
 #define DESIRED_WITHOUT(index, assignments, gone) \
     "{\"type\":\"Desired\",\"index\":" index ",\"assignments\":[" assignments "],\"undeployed\":[\"" gone "\"]}"
 #define ASSIGN(index, assignment) "{\"type\":\"Assign\",\"index\":" index ",\"assignment\":" assignment "}"
-#define REVOKE(index, id, epoch) "{\"type\":\"Revoke\",\"index\":" index ",\"pipeline_id\":\"" id "\",\"epoch\":" epoch "}"
+#define REVOKE(index, id, epoch) \
+    "{\"type\":\"Revoke\",\"index\":" index ",\"pipeline_id\":\"" id "\",\"epoch\":" epoch "}"

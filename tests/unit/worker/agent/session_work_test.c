@@ -79,7 +79,9 @@ TEST(different_cluster_does_not_undeploy_pipelines)
     struct run *run = running();
     run_closed(run, 1, 1006, 0);
     run_opened(run, 2);
-    run_frame(run, 2, "{\"type\":\"IdentifyAck\",\"heartbeat_interval_ms\":1000,\"coordinators\":[],\"desired_index\":1,\"cluster_id\":\"other\"}");
+    run_frame(run, 2,
+              "{\"type\":\"IdentifyAck\",\"heartbeat_interval_ms\":1000,\"coordinators\":[],\"desired_index\":1,"
+              "\"cluster_id\":\"other\"}");
     run_clear(run);
     run_frame(run, 2, DESIRED_WITHOUT("9", "", "p"));
     CHECK_TRACE(run, "[0] end p 2\n");
@@ -121,8 +123,9 @@ TEST(revoked_epoch_is_never_restarted)
     run_frame(run, 1, ASSIGN("7", ASSIGNMENT("p", "2")));
     run_frame(run, 1, REVOKE("8", "unknown", "9"));
     run_frame(run, 1, ASSIGN("9", ASSIGNMENT("unknown", "9")));
-    CHECK_TRACE(run, "[0] send 1 Report p 2 stopped\n[0] send 1 Report p 2 stopped\n[0] send 1 Report unknown 9 stopped\n"
-                     "[0] run unknown 9\n");
+    CHECK_TRACE(run,
+                "[0] send 1 Report p 2 stopped\n[0] send 1 Report p 2 stopped\n[0] send 1 Report unknown 9 stopped\n"
+                "[0] run unknown 9\n");
     run_frame(run, 1, ASSIGN("9", ASSIGNMENT("p", "3")));
     CHECK_TRACE(run, "[0] run p 3\n");
     run_free(run);
@@ -169,7 +172,8 @@ TEST(pipelines_keep_running_without_a_coordinator)
     run_closed(run, 3, 1006, 0);
     run_closed(run, 4, 1006, 0);
     run_until_ms(run, 20);
-    CHECK_TRACE(run, "[0] log-disconnected http://c1 (connection closed)\n[0] dial 2 http://c2\n[0] dial 3 http://c3\n[0] dial 4 http://c1\n"
+    CHECK_TRACE(run, "[0] log-disconnected http://c1 (connection closed)\n[0] dial 2 http://c2\n[0] dial 3 "
+                     "http://c3\n[0] dial 4 http://c1\n"
                      "[0] log-unreachable (no coordinator responds)\n[0] link-down\n");
     CHECK_INT(session_get_view(run->session).instances[RUN_RUNNING], 1);
     run_free(run);
@@ -206,7 +210,9 @@ TEST(another_cluster_resets_indices_and_epochs)
     run_closed(run, 1, 1006, 0);
     run_opened(run, 2);
     run_clear(run);
-    run_frame(run, 2, "{\"type\":\"IdentifyAck\",\"heartbeat_interval_ms\":1000,\"coordinators\":[],\"desired_index\":1,\"cluster_id\":\"other\"}");
+    run_frame(run, 2,
+              "{\"type\":\"IdentifyAck\",\"heartbeat_interval_ms\":1000,\"coordinators\":[],\"desired_index\":1,"
+              "\"cluster_id\":\"other\"}");
     run_frame(run, 2, DESIRED("1", ASSIGNMENT("p", "1")));
     CHECK_TRACE(run, "[0] forget-epochs\n[0] log-identified http://c2\n[0] send 2 Report p 2 running\n[0] run p 1\n");
     run_free(run);
@@ -239,20 +245,26 @@ static bool next_permutation(uint32_t *at)
  * never started. */
 TEST(reordered_and_duplicated_commands_converge)
 {
-    static const char *const commands[COMMAND_COUNT] = { DESIRED("6", ASSIGNMENT("p", "2") "," ASSIGNMENT("q", "1")), ASSIGN("7", ASSIGNMENT("r", "4")),
-                                                REVOKE("8", "q", "1"), ASSIGN("5", ASSIGNMENT("s", "1")), ASSIGN("9", ASSIGNMENT("t", "2")) };
-    uint32_t at[COMMAND_COUNT] = { 0, 1, 2, 3, 4 }, sequences = 0;
+    static const char *const commands[COMMAND_COUNT] = {
+        DESIRED("6", ASSIGNMENT("p", "2") "," ASSIGNMENT("q", "1")), ASSIGN("7", ASSIGNMENT("r", "4")),
+        REVOKE("8", "q", "1"), ASSIGN("5", ASSIGNMENT("s", "1")), ASSIGN("9", ASSIGNMENT("t", "2"))};
+    uint32_t at[COMMAND_COUNT] = {0, 1, 2, 3, 4}, sequences = 0;
     do {
         struct run *run = running();
         play(run, commands, at);
         struct session_view view = session_get_view(run->session);
-        char permutation[COMMAND_COUNT + 1] = { 0 };
+        char permutation[COMMAND_COUNT + 1] = {0};
         for (uint32_t i = 0; i < COMMAND_COUNT; i++) permutation[i] = (char)('0' + at[i]);
-        bool q_ends = strstr(text_builder_cstr(&run->trace), "end q 1") != NULL, q_runs = strstr(text_builder_cstr(&run->trace), "run q 1") != NULL;
-        bool s_ends = strstr(text_builder_cstr(&run->trace), "end s 1") != NULL, s_runs = strstr(text_builder_cstr(&run->trace), "run s 1") != NULL;
-        bool is_right = view.desired_index == 9 && q_ends == q_runs && s_ends == s_runs && strstr(text_builder_cstr(&run->trace), "end p") == NULL &&
-                        strstr(text_builder_cstr(&run->trace), "run r 4") != NULL && strstr(text_builder_cstr(&run->trace), "end r") == NULL &&
-                        strstr(text_builder_cstr(&run->trace), "run t 2") != NULL && strstr(text_builder_cstr(&run->trace), "end t") == NULL;
+        bool q_ends = strstr(text_builder_cstr(&run->trace), "end q 1") != NULL,
+             q_runs = strstr(text_builder_cstr(&run->trace), "run q 1") != NULL;
+        bool s_ends = strstr(text_builder_cstr(&run->trace), "end s 1") != NULL,
+             s_runs = strstr(text_builder_cstr(&run->trace), "run s 1") != NULL;
+        bool is_right = view.desired_index == 9 && q_ends == q_runs && s_ends == s_runs &&
+                        strstr(text_builder_cstr(&run->trace), "end p") == NULL &&
+                        strstr(text_builder_cstr(&run->trace), "run r 4") != NULL &&
+                        strstr(text_builder_cstr(&run->trace), "end r") == NULL &&
+                        strstr(text_builder_cstr(&run->trace), "run t 2") != NULL &&
+                        strstr(text_builder_cstr(&run->trace), "end t") == NULL;
         CHECK_STR(is_right ? "" : permutation, "");
         /* The Assign of s at index 5 is stale because the full set at index 6 arrived first. */
         if (sequences == 0) CHECK_INT(view.stale_commands, 2);
@@ -265,7 +277,7 @@ TEST(reordered_and_duplicated_commands_converge)
 TEST(commands_before_identify_ack_are_ignored_and_counted)
 {
     struct run *run = run_new("http://c1 http://c2");
-    run_event(run, (struct session_event){ .kind = SESSION_START });
+    run_event(run, (struct session_event){.kind = SESSION_START});
     run_opened(run, 1);
     run_clear(run);
     run_frame(run, 1, DESIRED("5", ASSIGNMENT("p", "2")));

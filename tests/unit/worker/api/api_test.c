@@ -10,13 +10,13 @@
 
 static struct rig_reply rig_delete(struct rig *rig, const char *path)
 {
-    return rig_send(rig, &(struct rig_request){ .method = HTTP_DELETE, .path = path });
+    return rig_send(rig, &(struct rig_request){.method = HTTP_DELETE, .path = path});
 }
 
 TEST(pipelines_are_listed_in_pages)
 {
     struct rig rig;
-    rig_open(&rig, &(struct rig_options){ .is_managed = true });
+    rig_open(&rig, &(struct rig_options){.is_managed = true});
     for (unsigned i = 0; i < 3; i++) {
         char name[8];
         (void)snprintf(name, sizeof name, "p%u", i);
@@ -44,14 +44,14 @@ TEST(pipelines_are_listed_in_pages)
 TEST(responses_include_the_request_id_and_worker_id)
 {
     struct rig rig;
-    rig_open(&rig, &(struct rig_options){ .is_managed = true });
-    struct rig_reply reply = rig_send(&rig, &(struct rig_request){ .path = "/health", .request_id = "r-1" });
+    rig_open(&rig, &(struct rig_options){.is_managed = true});
+    struct rig_reply reply = rig_send(&rig, &(struct rig_request){.path = "/health", .request_id = "r-1"});
     CHECK_STR(rig_header(&reply, "x-request-id"), "r-1");
     CHECK_STR(rig_header(&reply, "x-perun-node"), "w-1");
     CHECK_STR(json_text_or(reply.json, "status", ""), "healthy");
     CHECK_STR(json_text_or(reply.json, "worker_id", ""), "w-1");
     rig_reply_free(&reply);
-    reply = rig_send(&rig, &(struct rig_request){ .path = "/health", .request_id = "not allowed!" });
+    reply = rig_send(&rig, &(struct rig_request){.path = "/health", .request_id = "not allowed!"});
     CHECK_INT(strlen(rig_header(&reply, "x-request-id")), 36);
     rig_reply_free(&reply);
     rig_close(&rig);
@@ -59,17 +59,19 @@ TEST(responses_include_the_request_id_and_worker_id)
 TEST(unknown_paths_and_methods_are_rejected)
 {
     struct rig rig;
-    rig_open(&rig, &(struct rig_options){ .is_managed = true });
+    rig_open(&rig, &(struct rig_options){.is_managed = true});
     CHECK_STR(rig_error(rig_get(&rig, "/api/v1/nothing")), "404 not_found");
     CHECK_STR(rig_error(rig_get(&rig, "/api/v1/pipelines/x")), "404 pipeline_not_found");
     CHECK_STR(rig_error(rig_get(&rig, "/api/v1/pipelines/x/metrics")), "404 pipeline_not_found");
     CHECK_STR(rig_error(rig_get(&rig, "/api/v1/pipelines/x/logs")), "404 pipeline_not_found");
     CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines/x/checkpoint", NULL)), "404 pipeline_not_found");
-    CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines/x/events", "{\"event_type\":\"A\"}")), "404 pipeline_not_found");
-    struct rig_reply reply = rig_send(&rig, &(struct rig_request){ .method = HTTP_PUT, .path = "/api/v1/pipelines", .body = "{}" });
+    CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines/x/events", "{\"event_type\":\"A\"}")),
+              "404 pipeline_not_found");
+    struct rig_reply reply =
+        rig_send(&rig, &(struct rig_request){.method = HTTP_PUT, .path = "/api/v1/pipelines", .body = "{}"});
     CHECK_STR(rig_header(&reply, "allow"), "GET, HEAD, POST, OPTIONS");
     CHECK_STR(rig_error(reply), "405 method_not_allowed");
-    reply = rig_send(&rig, &(struct rig_request){ .method = HTTP_OPTIONS, .path = "/api/v1/pipelines" });
+    reply = rig_send(&rig, &(struct rig_request){.method = HTTP_OPTIONS, .path = "/api/v1/pipelines"});
     CHECK_INT(reply.status, 204);
     rig_reply_free(&reply);
     rig_close(&rig);
@@ -77,8 +79,8 @@ TEST(unknown_paths_and_methods_are_rejected)
 TEST(api_key_is_required_only_for_api_routes)
 {
     struct rig rig;
-    rig_open(&rig, &(struct rig_options){ .is_managed = true, .api_key = "s3cret" });
-    struct rig_request request = { .path = "/api/v1/pipelines" };
+    rig_open(&rig, &(struct rig_options){.is_managed = true, .api_key = "s3cret"});
+    struct rig_request request = {.path = "/api/v1/pipelines"};
     CHECK_STR(rig_error(rig_send(&rig, &request)), "401 invalid_api_key");
     request.key = "s3cres";
     CHECK_STR(rig_error(rig_send(&rig, &request)), "401 invalid_api_key");
@@ -86,7 +88,7 @@ TEST(api_key_is_required_only_for_api_routes)
     struct rig_reply reply = rig_send(&rig, &request);
     CHECK_INT(reply.status, 200);
     rig_reply_free(&reply);
-    static const char *const open[] = { "/health", "/ready", "/livez", "/readyz", "/metrics" };
+    static const char *const open[] = {"/health", "/ready", "/livez", "/readyz", "/metrics"};
     for (size_t i = 0; i < ARRAY_COUNT(open); i++) {
         reply = rig_get(&rig, open[i]);
         CHECK_INT(reply.status, 200);
@@ -97,8 +99,8 @@ TEST(api_key_is_required_only_for_api_routes)
 TEST(readiness_depends_on_the_coordinator_connection)
 {
     struct rig rig;
-    rig_open(&rig, &(struct rig_options){ .is_managed = true });
-    rig.status = (struct worker_status){ .transport = "none" };
+    rig_open(&rig, &(struct rig_options){.is_managed = true});
+    rig.status = (struct worker_status){.transport = "none"};
     struct rig_reply reply = rig_get(&rig, "/ready");
     CHECK_INT(reply.status, 503);
     CHECK_STR(json_text_or(reply.json, "reason", ""), "Not connected to a coordinator");
@@ -108,8 +110,11 @@ TEST(readiness_depends_on_the_coordinator_connection)
     CHECK_STR(json_text_or(reply.json, "status", ""), "not_ready");
     CHECK_INT(json_count(json_get(reply.json, "checks")), 3);
     rig_reply_free(&reply);
-    rig.status = (struct worker_status){ .coordinator = "http://c1:9100", .transport = "ws", .is_identified = true, .has_desired = true,
-                                         .streams_count = 2 };
+    rig.status = (struct worker_status){.coordinator = "http://c1:9100",
+                                        .transport = "ws",
+                                        .is_identified = true,
+                                        .has_desired = true,
+                                        .streams_count = 2};
     reply = rig_get(&rig, "/ready");
     CHECK_INT(reply.status, 200);
     CHECK_INT(json_u64_or(reply.json, "streams_count", 0), 2);
@@ -136,10 +141,11 @@ TEST(readiness_depends_on_the_coordinator_connection)
 TEST(managed_worker_rejects_direct_pipeline_changes)
 {
     struct rig rig;
-    rig_open(&rig, &(struct rig_options){ .is_managed = true });
+    rig_open(&rig, &(struct rig_options){.is_managed = true});
     const char *id = rig_add(&rig, "px", HOT);
     char path[96];
-    CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines", "{\"name\":\"py\",\"source\":\"" HOT "\"}")), "409 managed");
+    CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines", "{\"name\":\"py\",\"source\":\"" HOT "\"}")),
+              "409 managed");
     (void)snprintf(path, sizeof path, "/api/v1/pipelines/%s/reload", id);
     CHECK_STR(rig_error(rig_post(&rig, path, "{\"source\":\"" HOT "\"}")), "409 managed");
     (void)snprintf(path, sizeof path, "/api/v1/pipelines/%s", id);
@@ -149,7 +155,7 @@ TEST(managed_worker_rejects_direct_pipeline_changes)
 TEST(a_standalone_worker_creates_reloads_and_deletes)
 {
     struct rig rig;
-    rig_open(&rig, &(struct rig_options){ 0 });
+    rig_open(&rig, &(struct rig_options){0});
     struct rig_reply reply = rig_post(&rig, "/api/v1/pipelines", "{\"name\":\"px\",\"source\":\"" HOT "\"}");
     CHECK_INT(reply.status, 201);
     CHECK_STR(reply.body, "{\"id\":\"id-1\",\"name\":\"px\",\"status\":\"running\"}");
@@ -159,7 +165,8 @@ TEST(a_standalone_worker_creates_reloads_and_deletes)
     CHECK_INT(reply.status, 200);
     CHECK_STR(reply.body, "{\"id\":\"id-1\",\"name\":\"px\",\"status\":\"running\"}");
     rig_reply_free(&reply);
-    CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines", "{\"name\":\"px\",\"source\":\"stream A = B\"}")), "409 pipeline_exists");
+    CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines", "{\"name\":\"px\",\"source\":\"stream A = B\"}")),
+              "409 pipeline_exists");
     reply = rig_post(&rig, "/api/v1/pipelines/id-1/reload", "{\"source\":\"stream A = B\"}");
     CHECK_INT(reply.status, 200);
     CHECK_STR(reply.body, "{\"reloaded\":true}");
@@ -171,32 +178,37 @@ TEST(a_standalone_worker_creates_reloads_and_deletes)
     CHECK_STR(rig_error(rig_get(&rig, "/api/v1/pipelines/id-1")), "404 pipeline_not_found");
     CHECK_STR(rig_error(rig_delete(&rig, "/api/v1/pipelines/id-1")), "404 pipeline_not_found");
     rig.capacity = rig.pipelines_count;
-    CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines", "{\"name\":\"py\",\"source\":\"" HOT "\"}")), "503 overloaded");
+    CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines", "{\"name\":\"py\",\"source\":\"" HOT "\"}")),
+              "503 overloaded");
     rig_close(&rig);
 }
 TEST(invalid_deployments_are_rejected)
 {
     static const char *const cases[][2] = {
-        { "{\"name\":\"px\",\"source\":\"stream A = \"}", "422 invalid_vpl" },
-        { "{\"name\":\"a b\",\"source\":\"stream A = B\"}", "422 invalid_spec" },
-        { "{\"name\":\"px\"}", "400 invalid_request" },
-        { "{\"source\":\"stream A = B\"}", "400 invalid_request" },
-        { "{\"name\":7,\"source\":\"stream A = B\"}", "400 invalid_request" },
-        { "{\"name\":\"px\",\"name\":\"px\",\"source\":\"stream A = B\"}", "400 malformed_json" },
-        { "{\"name\":", "400 malformed_json" },
-        { "[]", "400 invalid_request" },
-        { "", "400 malformed_json" },
+        {"{\"name\":\"px\",\"source\":\"stream A = \"}", "422 invalid_vpl"},
+        {"{\"name\":\"a b\",\"source\":\"stream A = B\"}", "422 invalid_spec"},
+        {"{\"name\":\"px\"}", "400 invalid_request"},
+        {"{\"source\":\"stream A = B\"}", "400 invalid_request"},
+        {"{\"name\":7,\"source\":\"stream A = B\"}", "400 invalid_request"},
+        {"{\"name\":\"px\",\"name\":\"px\",\"source\":\"stream A = B\"}", "400 malformed_json"},
+        {"{\"name\":", "400 malformed_json"},
+        {"[]", "400 invalid_request"},
+        {"", "400 malformed_json"},
     };
     struct rig rig;
-    rig_open(&rig, &(struct rig_options){ 0 });
-    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines", cases[i][0])), cases[i][1]);
+    rig_open(&rig, &(struct rig_options){0});
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++)
+        CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines", cases[i][0])), cases[i][1]);
     struct rig_reply reply = rig_post(&rig, "/api/v1/pipelines", "{\"name\":\"px\",\"source\":\"stream A = \"}");
     const struct json *d = json_first(json_get(reply.json, "diagnostics"));
     CHECK_STR(json_text_or(d, "severity", ""), "error");
     CHECK_INT(json_u64_or(d, "line", 0), 1);
     rig_reply_free(&reply);
-    CHECK_STR(rig_error(rig_send(&rig, &(struct rig_request){ .method = HTTP_POST, .path = "/api/v1/pipelines", .body = "{}",
-                                                              .content_type = "text/plain" })), "415 unsupported_media_type");
+    CHECK_STR(rig_error(rig_send(&rig, &(struct rig_request){.method = HTTP_POST,
+                                                             .path = "/api/v1/pipelines",
+                                                             .body = "{}",
+                                                             .content_type = "text/plain"})),
+              "415 unsupported_media_type");
     CHECK_INT(rig.pipelines_count, 0);
     rig_close(&rig);
 }
@@ -206,7 +218,7 @@ TEST(invalid_deployments_are_rejected)
 static char *checkpoint_of(struct rig *rig)
 {
     struct rig_reply reply = rig_post(rig, "/api/v1/pipelines/id-1/checkpoint", NULL);
-    struct text_builder body = { 0 };
+    struct text_builder body = {0};
     struct json_writer w = json_writer_of(&body);
     json_begin_object(&w);
     json_put_key(&w, "checkpoint");
@@ -218,7 +230,7 @@ static char *checkpoint_of(struct rig *rig)
 TEST(checkpoint_restores_operator_state)
 {
     struct rig rig;
-    rig_open(&rig, &(struct rig_options){ .is_managed = true });
+    rig_open(&rig, &(struct rig_options){.is_managed = true});
     (void)rig_add(&rig, "px", "stream Second = Reading.limit(1)\n");
     char *empty = checkpoint_of(&rig);
     struct rig_reply reply = rig_post(&rig, "/api/v1/pipelines/id-1/events", EVENT);
@@ -238,7 +250,8 @@ TEST(checkpoint_restores_operator_state)
     char *before_failure = checkpoint_of(&rig);
     CHECK(strcmp(before_failure, empty) != 0);
     CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines/id-1/restore",
-                                 "{\"checkpoint\":{\"version\":2,\"events_processed\":9,\"state\":\"AAAA\"}}")), "422 invalid_checkpoint");
+                                 "{\"checkpoint\":{\"version\":2,\"events_processed\":9,\"state\":\"AAAA\"}}")),
+              "422 invalid_checkpoint");
     char *after_failure = checkpoint_of(&rig);
     CHECK_STR(after_failure, before_failure);
     free(empty);
@@ -250,34 +263,41 @@ TEST(checkpoint_restores_operator_state)
 TEST(invalid_checkpoints_are_rejected)
 {
     struct rig rig;
-    rig_open(&rig, &(struct rig_options){ .is_managed = true });
+    rig_open(&rig, &(struct rig_options){.is_managed = true});
     (void)rig_add(&rig, "px", HOT);
-    static const char *const bad[] = { "{\"version\":1,\"events_processed\":9}", "{\"version\":2,\"events_processed\":9}",
-                                       "{\"version\":2,\"events_processed\":9,\"state\":\"A\"}", "{\"version\":2,\"events_processed\":9,\"state\":\"A=AA\"}" };
+    static const char *const bad[] = {"{\"version\":1,\"events_processed\":9}",
+                                      "{\"version\":2,\"events_processed\":9}",
+                                      "{\"version\":2,\"events_processed\":9,\"state\":\"A\"}",
+                                      "{\"version\":2,\"events_processed\":9,\"state\":\"A=AA\"}"};
     for (size_t i = 0; i < ARRAY_COUNT(bad); i++) {
-        struct text_builder body = { 0 };
+        struct text_builder body = {0};
         text_append_format(&body, "{\"checkpoint\":%s}", bad[i]);
-        CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines/id-1/restore", text_builder_cstr(&body))), "422 invalid_checkpoint");
+        CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines/id-1/restore", text_builder_cstr(&body))),
+                  "422 invalid_checkpoint");
         text_builder_free(&body);
     }
     CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines/id-1/restore", "{}")), "400 invalid_request");
-    CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines/x/restore", "{\"checkpoint\":{}}")), "404 pipeline_not_found");
+    CHECK_STR(rig_error(rig_post(&rig, "/api/v1/pipelines/x/restore", "{\"checkpoint\":{}}")),
+              "404 pipeline_not_found");
     struct rig_reply reply = rig_post(&rig, "/api/v1/pipelines/id-1/events", EVENT);
     rig_reply_free(&reply);
     reply = rig_get(&rig, "/api/v1/pipelines/id-1/metrics");
-    CHECK_STR(reply.body, "{\"pipeline_id\":\"id-1\",\"events_processed\":1,\"output_events_emitted\":1,\"events_filtered\":0,\"events_late\":0,\"errors\":0,"
-                           "\"dead_lettered\":0,\"operators_total\":0,\"operators\":[]}");
+    CHECK_STR(reply.body, "{\"pipeline_id\":\"id-1\",\"events_processed\":1,\"output_events_emitted\":1,\"events_"
+                          "filtered\":0,\"events_late\":0,\"errors\":0,"
+                          "\"dead_lettered\":0,\"operators_total\":0,\"operators\":[]}");
     rig_reply_free(&reply);
     rig_close(&rig);
 }
 TEST(requests_are_counted_by_route)
 {
     struct rig rig;
-    rig_open(&rig, &(struct rig_options){ .is_managed = true });
+    rig_open(&rig, &(struct rig_options){.is_managed = true});
     CHECK_STR(rig_error(rig_get(&rig, "/api/v1/pipelines/x")), "404 pipeline_not_found");
     CHECK_STR(rig_error(rig_get(&rig, "/api/v1/pipelines/y")), "404 pipeline_not_found");
     struct rig_reply reply = rig_get(&rig, "/metrics");
-    CHECK(strstr(reply.body, "perun_http_requests_total{method=\"GET\",route=\"/api/v1/pipelines/{id}\",status=\"404\"} 2\n") != NULL);
+    CHECK(strstr(reply.body,
+                 "perun_http_requests_total{method=\"GET\",route=\"/api/v1/pipelines/{id}\",status=\"404\"} 2\n") !=
+          NULL);
     CHECK(strstr(reply.body, "perun_build_info{version=\"") != NULL);
     CHECK(strstr(reply.body, "process_resident_memory_bytes") != NULL);
     CHECK(strncmp(rig_header(&reply, "content-type"), "text/plain; version=0.0.4", 25) == 0);

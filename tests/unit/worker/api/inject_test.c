@@ -13,11 +13,13 @@
 TEST(injection_returns_the_outputs_of_the_event)
 {
     struct rig rig;
-    rig_open(&rig, &(struct rig_options){ .is_managed = true });
+    rig_open(&rig, &(struct rig_options){.is_managed = true});
     (void)rig_add(&rig, "px", HOT);
-    struct rig_reply reply = rig_post(&rig, EVENTS, "{\"event_type\":\"Reading\",\"fields\":{\"n\":11,\"s\":\"\\u00e9\\\"\"}}");
+    struct rig_reply reply =
+        rig_post(&rig, EVENTS, "{\"event_type\":\"Reading\",\"fields\":{\"n\":11,\"s\":\"\\u00e9\\\"\"}}");
     CHECK_INT(reply.status, 200);
-    CHECK_STR(reply.body, "{\"accepted\":true,\"output_events\":[{\"event_type\":\"Reading\",\"fields\":{\"n\":11,\"s\":\"\xC3\xA9\\\"\"}}]}");
+    CHECK_STR(reply.body, "{\"accepted\":true,\"output_events\":[{\"event_type\":\"Reading\",\"fields\":{\"n\":11,"
+                          "\"s\":\"\xC3\xA9\\\"\"}}]}");
     rig_reply_free(&reply);
     reply = rig_post(&rig, EVENTS, "{\"event_type\":\"Reading\"}");
     CHECK_STR(reply.body, "{\"accepted\":true,\"output_events\":[]}");
@@ -32,13 +34,15 @@ TEST(injection_returns_the_outputs_of_the_event)
 TEST(batch_skips_invalid_events_and_returns_flat_outputs)
 {
     struct rig rig;
-    rig_open(&rig, &(struct rig_options){ .is_managed = true });
+    rig_open(&rig, &(struct rig_options){.is_managed = true});
     (void)rig_add(&rig, "px", HOT);
-    struct rig_reply reply = rig_post(&rig, BATCH,
-                                        "{\"events\":[{\"event_type\":\"Reading\",\"fields\":{\"n\":1}},{\"event_type\":\"Reading\","
-                                        "\"fields\":{\"n\":20}},7,{\"fields\":{}},{\"event_type\":\"Reading\",\"fields\":3}]}");
+    struct rig_reply reply =
+        rig_post(&rig, BATCH,
+                 "{\"events\":[{\"event_type\":\"Reading\",\"fields\":{\"n\":1}},{\"event_type\":\"Reading\","
+                 "\"fields\":{\"n\":20}},7,{\"fields\":{}},{\"event_type\":\"Reading\",\"fields\":3}]}");
     CHECK_INT(reply.status, 200);
-    CHECK_STR(reply.body, "{\"accepted\":2,\"output_events\":[{\"event_type\":\"Reading\",\"n\":20}],\"processing_time_us\":5}");
+    CHECK_STR(reply.body,
+              "{\"accepted\":2,\"output_events\":[{\"event_type\":\"Reading\",\"n\":20}],\"processing_time_us\":5}");
     rig_reply_free(&reply);
     reply = rig_post(&rig, BATCH, "{\"events\":[]}");
     CHECK_INT(json_u64_or(reply.json, "accepted", 9), 0);
@@ -50,12 +54,13 @@ TEST(batch_skips_invalid_events_and_returns_flat_outputs)
 TEST(batches_have_a_higher_body_limit_than_single_events)
 {
     struct rig rig;
-    struct text_builder body = { 0 };
-    rig_open(&rig, &(struct rig_options){ .is_managed = true });
+    struct text_builder body = {0};
+    rig_open(&rig, &(struct rig_options){.is_managed = true});
     (void)rig_add(&rig, "px", HOT);
     text_append_cstr(&body, "{\"events\":[");
     for (unsigned i = 0; i < 1100; i++)
-        text_append_format(&body, "%s{\"event_type\":\"Reading\",\"fields\":{\"n\":1,\"padding\":\"%1000u\"}}", i == 0 ? "" : ",", i);
+        text_append_format(&body, "%s{\"event_type\":\"Reading\",\"fields\":{\"n\":1,\"padding\":\"%1000u\"}}",
+                           i == 0 ? "" : ",", i);
     text_append_cstr(&body, "]}");
     CHECK(body.length > (1u << 20));
     struct rig_reply reply = rig_post(&rig, BATCH, text_builder_cstr(&body));
@@ -69,7 +74,7 @@ TEST(injections_above_the_rate_limit_are_refused)
 {
     struct rig rig;
     unsigned refused = 0;
-    rig_open(&rig, &(struct rig_options){ .is_managed = true, .rate_limit = 1 });
+    rig_open(&rig, &(struct rig_options){.is_managed = true, .rate_limit = 1});
     (void)rig_add(&rig, "px", HOT);
     uint64_t began_ms = clock_monotonic_ms();
     for (unsigned i = 0; i < 5; i++) {
@@ -109,8 +114,10 @@ static struct http_client_request *open_log(struct rig *rig, struct reader *read
 {
     char url[128];
     (void)snprintf(url, sizeof url, "http://127.0.0.1:%u/api/v1/pipelines/id-1/logs", http_server_port(rig->server));
-    return http_client_start(rig->loop, &(struct http_call){ .url = url, .timeout_ms = TEST_TIMEOUT_MS, .on_chunk = on_chunk,
-                                                             .on_done = on_stream_done, .arg = reader });
+    return http_client_start(
+        rig->loop,
+        &(struct http_call){
+            .url = url, .timeout_ms = TEST_TIMEOUT_MS, .on_chunk = on_chunk, .on_done = on_stream_done, .arg = reader});
 }
 static bool wait_for_tap(struct rig *rig)
 {
@@ -123,8 +130,8 @@ static bool wait_for_tap(struct rig *rig)
 TEST(log_stream_delivers_outputs_warnings_and_a_final_error)
 {
     struct rig rig;
-    struct reader reader = { 0 };
-    rig_open(&rig, &(struct rig_options){ .is_managed = true });
+    struct reader reader = {0};
+    rig_open(&rig, &(struct rig_options){.is_managed = true});
     (void)rig_add(&rig, "px", HOT);
     (void)open_log(&rig, &reader);
     CHECK(wait_for_tap(&rig));
@@ -148,8 +155,8 @@ TEST(log_stream_delivers_outputs_warnings_and_a_final_error)
 TEST(client_disconnect_closes_the_tap)
 {
     struct rig rig;
-    struct reader reader = { 0 };
-    rig_open(&rig, &(struct rig_options){ .is_managed = true });
+    struct reader reader = {0};
+    rig_open(&rig, &(struct rig_options){.is_managed = true});
     (void)rig_add(&rig, "px", HOT);
     struct http_client_request *request = open_log(&rig, &reader);
     CHECK(wait_for_tap(&rig));

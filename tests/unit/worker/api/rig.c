@@ -18,15 +18,18 @@ static struct rig_pipeline *find(struct rig *rig, const char *id)
 static void view(const struct rig_pipeline *p, struct host_view *out)
 {
     const struct pipeline_counters *c = pipeline_counters(p->pipeline);
-    *out = (struct host_view){ .pipeline_id = p->id,
-                               .name = p->name,
-                               .group = "",
-                               .state = p->is_stopped ? RUN_STOPPED : p->is_running ? RUN_RUNNING : RUN_STARTING,
-                               .error = p->is_running ? NULL : "broker b1:1883: connection refused",
-                               .source = text_of(p->source),
-                               .epoch = p->epoch,
-                               .counts = { .events_in = c->events_in, .events_out = c->outputs_published + c->outputs_terminal,
-                                           .events_filtered = c->events_filtered } };
+    *out = (struct host_view){.pipeline_id = p->id,
+                              .name = p->name,
+                              .group = "",
+                              .state = p->is_stopped   ? RUN_STOPPED
+                                       : p->is_running ? RUN_RUNNING
+                                                       : RUN_STARTING,
+                              .error = p->is_running ? NULL : "broker b1:1883: connection refused",
+                              .source = text_of(p->source),
+                              .epoch = p->epoch,
+                              .counts = {.events_in = c->events_in,
+                                         .events_out = c->outputs_published + c->outputs_terminal,
+                                         .events_filtered = c->events_filtered}};
 }
 static void on_status(void *self, struct worker_status *out)
 {
@@ -61,27 +64,30 @@ static void on_output(void *self, const struct pipeline_output *output)
     text_append(&rig->output_texts[at], output->event_type);
     pipeline_output_fields(output, &rig->output_texts[at]);
     struct text all = text_builder_view(&rig->output_texts[at]);
-    rig->outputs[at] = (struct host_output){ .type = text_slice(all.data, output->event_type.length),
-                                               .fields = text_slice(all.data + output->event_type.length,
-                                                                    all.length - output->event_type.length),
-                                               .timestamp_ms = output->time_ms };
+    rig->outputs[at] = (struct host_output){
+        .type = text_slice(all.data, output->event_type.length),
+        .fields = text_slice(all.data + output->event_type.length, all.length - output->event_type.length),
+        .timestamp_ms = output->time_ms};
 }
 static void complete_injection(void *arg)
 {
     struct rig *rig = arg;
-    for (size_t i = 0; rig->tap.arg != NULL && i < rig->injected.outputs_count; i++) rig->tap.on_output(rig->tap.arg, &rig->outputs[i]);
+    for (size_t i = 0; rig->tap.arg != NULL && i < rig->injected.outputs_count; i++)
+        rig->tap.on_output(rig->tap.arg, &rig->outputs[i]);
     rig->injected_done(rig->injected_arg, &rig->injected);
 }
-int host_inject(struct host *host, const char *id, const struct host_event *events, size_t count, host_injected_fn done, void *arg)
+int host_inject(struct host *host, const char *id, const struct host_event *events, size_t count, host_injected_fn done,
+                void *arg)
 {
     struct rig *rig = rig_of(host);
     struct rig_pipeline *pipeline = find(rig, id);
     if (pipeline == NULL) return ERR_NOT_FOUND;
     if (!pipeline->is_running) return ERR_BUSY;
-    rig->injected = (struct host_injection){ .outputs = rig->outputs, .processing_us = 5 };
+    rig->injected = (struct host_injection){.outputs = rig->outputs, .processing_us = 5};
     for (size_t i = 0; i < count; i++) {
         struct pipeline_result result;
-        pipeline_inject(pipeline->pipeline, events[i].type, bytes_of(events[i].fields.data, events[i].fields.length), 1000, &result);
+        pipeline_inject(pipeline->pipeline, events[i].type, bytes_of(events[i].fields.data, events[i].fields.length),
+                        1000, &result);
         if (result.outcome != PIPELINE_REJECTED) rig->injected.accepted++;
     }
     pipeline_batch_end(pipeline->pipeline);
@@ -93,11 +99,12 @@ int host_inject(struct host *host, const char *id, const struct host_event *even
 static void complete_checkpoint(void *arg)
 {
     struct rig *rig = arg;
-    struct pipeline_checkpoint checkpoint = { rig->checkpoint_result, bytes_buffer_view(&rig->state), 1 };
+    struct pipeline_checkpoint checkpoint = {rig->checkpoint_result, bytes_buffer_view(&rig->state), 1};
     rig->checkpoint_done(rig->checkpoint_arg, &checkpoint);
     bytes_buffer_free(&rig->state);
 }
-int host_take_checkpoint(struct host *host, const char *id, const struct bytes *to_restore, pipeline_checkpoint_fn done, void *arg)
+int host_take_checkpoint(struct host *host, const char *id, const struct bytes *to_restore, pipeline_checkpoint_fn done,
+                         void *arg)
 {
     struct rig *rig = rig_of(host);
     struct rig_pipeline *pipeline = find(rig, id);
@@ -129,15 +136,18 @@ int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t
     (void)host, (void)pipeline_id, (void)epoch, (void)request;
     return ERR_BUSY;
 }
-int host_trace_rest(const struct host *host UNUSED, const char *pipeline_id UNUSED, struct host_trace_cursor after UNUSED, struct json_writer *w UNUSED)
+int host_trace_rest(const struct host *host UNUSED, const char *pipeline_id UNUSED,
+                    struct host_trace_cursor after UNUSED, struct json_writer *w UNUSED)
 {
     return ERR_NOT_FOUND;
 }
-int host_trace(struct host *host UNUSED, const char *pipeline_id UNUSED, struct host_trace_cursor after UNUSED, struct json_writer *w UNUSED)
+int host_trace(struct host *host UNUSED, const char *pipeline_id UNUSED, struct host_trace_cursor after UNUSED,
+               struct json_writer *w UNUSED)
 {
     return ERR_BUSY;
 }
-int host_read_savepoint(struct host *host, const char *id, const struct host_state_request *request, struct host_state_chunk *out)
+int host_read_savepoint(struct host *host, const char *id, const struct host_state_request *request,
+                        struct host_state_chunk *out)
 {
     (void)host, (void)id, (void)request, (void)out;
     return ERR_NOT_FOUND;
@@ -148,11 +158,11 @@ static void on_collect(void *self)
 }
 static void program_set(struct rig *rig, struct rig_pipeline *p, struct text source)
 {
-    struct diag_list why = { 0 };
-    struct pipeline_options options = { .on_output = on_output, .self = rig };
+    struct diag_list why = {0};
+    struct pipeline_options options = {.on_output = on_output, .self = rig};
     pipeline_free(p->pipeline);
     program_free(p->program);
-    INVARIANT(vpl_compile(&p->program, source, &(struct vpl_options){ .mode = VPL_DEPLOY }, &why) == 0);
+    INVARIANT(vpl_compile(&p->program, source, &(struct vpl_options){.mode = VPL_DEPLOY}, &why) == 0);
     INVARIANT(pipeline_create(&p->pipeline, p->program, &options, &why) == 0);
     diag_list_free(&why);
     free(p->source);
@@ -191,17 +201,24 @@ const char *rig_add(struct rig *rig, const char *name, const char *source)
 /* ---- Server ---- */
 void rig_open(struct rig *rig, const struct rig_options *options)
 {
-    struct text_builder why = { 0 };
-    *rig = (struct rig){ .metrics = metrics_new(), .capacity = RIG_PIPELINES_MAX };
-    rig->status = (struct worker_status){ .transport = "none", .is_identified = true, .has_desired = true };
-    rig->backend = (struct worker_backend){ .self = rig, .host = (struct host *)(void *)rig, .status = on_status,
-                                            .collect_metrics = on_collect, .start = on_start, .stop = on_stop };
-    INVARIANT(net_loop_open(&rig->loop, &(struct net_loop_options){ 0 }) == 0);
+    struct text_builder why = {0};
+    *rig = (struct rig){.metrics = metrics_new(), .capacity = RIG_PIPELINES_MAX};
+    rig->status = (struct worker_status){.transport = "none", .is_identified = true, .has_desired = true};
+    rig->backend = (struct worker_backend){.self = rig,
+                                           .host = (struct host *)(void *)rig,
+                                           .status = on_status,
+                                           .collect_metrics = on_collect,
+                                           .start = on_start,
+                                           .stop = on_stop};
+    INVARIANT(net_loop_open(&rig->loop, &(struct net_loop_options){0}) == 0);
     INVARIANT(worker_api_open(&rig->api, rig->loop,
-                              &(struct worker_api_options){ .worker_id = "w-1", .api_key = options->api_key,
-                                                            .is_standalone = !options->is_managed, .rate_limit = options->rate_limit,
-                                                            .metrics = rig->metrics, .backend = &rig->backend }) == 0);
-    INVARIANT(http_server_open(&rig->server, rig->loop, &(struct http_server_options){ .bind = "127.0.0.1" },
+                              &(struct worker_api_options){.worker_id = "w-1",
+                                                           .api_key = options->api_key,
+                                                           .is_standalone = !options->is_managed,
+                                                           .rate_limit = options->rate_limit,
+                                                           .metrics = rig->metrics,
+                                                           .backend = &rig->backend}) == 0);
+    INVARIANT(http_server_open(&rig->server, rig->loop, &(struct http_server_options){.bind = "127.0.0.1"},
                                worker_api_handler(rig->api), &why) == 0);
     worker_api_set_server(rig->api, rig->server);
 }
@@ -243,15 +260,20 @@ static void on_done(void *arg, const struct http_response *response)
 }
 struct rig_reply rig_send(struct rig *rig, const struct rig_request *request)
 {
-    struct rig_reply reply = { 0 };
-    struct text_builder url = { 0 };
+    struct rig_reply reply = {0};
+    struct text_builder url = {0};
     struct http_header headers[2];
     size_t count = 0;
-    if (request->key != NULL) headers[count++] = (struct http_header){ "x-api-key", request->key };
-    if (request->request_id != NULL) headers[count++] = (struct http_header){ "x-request-id", request->request_id };
+    if (request->key != NULL) headers[count++] = (struct http_header){"x-api-key", request->key};
+    if (request->request_id != NULL) headers[count++] = (struct http_header){"x-request-id", request->request_id};
     text_append_format(&url, "http://127.0.0.1:%u%s", http_server_port(rig->server), request->path);
-    struct http_call call = { .method = request->method, .url = text_builder_cstr(&url), .headers = headers, .headers_count = count,
-                              .timeout_ms = TEST_TIMEOUT_MS / 2, .on_done = on_done, .arg = &reply };
+    struct http_call call = {.method = request->method,
+                             .url = text_builder_cstr(&url),
+                             .headers = headers,
+                             .headers_count = count,
+                             .timeout_ms = TEST_TIMEOUT_MS / 2,
+                             .on_done = on_done,
+                             .arg = &reply};
     if (request->body != NULL) {
         call.content_type = request->content_type == NULL ? "application/json" : request->content_type;
         call.body = text_of(request->body);
@@ -263,11 +285,11 @@ struct rig_reply rig_send(struct rig *rig, const struct rig_request *request)
 }
 struct rig_reply rig_get(struct rig *rig, const char *path)
 {
-    return rig_send(rig, &(struct rig_request){ .method = HTTP_GET, .path = path });
+    return rig_send(rig, &(struct rig_request){.method = HTTP_GET, .path = path});
 }
 struct rig_reply rig_post(struct rig *rig, const char *path, const char *body)
 {
-    return rig_send(rig, &(struct rig_request){ .method = HTTP_POST, .path = path, .body = body });
+    return rig_send(rig, &(struct rig_request){.method = HTTP_POST, .path = path, .body = body});
 }
 const char *rig_header(const struct rig_reply *reply, const char *name)
 {
@@ -278,16 +300,18 @@ const char *rig_error(struct rig_reply reply)
 {
     static char text[128];
     const char *id = json_text_or(reply.json, "request_id", "");
-    bool has_shape = json_is(json_get(reply.json, "error"), JSON_STRING) && strcmp(id, rig_header(&reply, "x-request-id")) == 0;
-    (void)snprintf(text, sizeof text, "%u %s%s", reply.status, json_text_or(reply.json, "code", "-"), has_shape ? "" : " (shape)");
+    bool has_shape =
+        json_is(json_get(reply.json, "error"), JSON_STRING) && strcmp(id, rig_header(&reply, "x-request-id")) == 0;
+    (void)snprintf(text, sizeof text, "%u %s%s", reply.status, json_text_or(reply.json, "code", "-"),
+                   has_shape ? "" : " (shape)");
     rig_reply_free(&reply);
     return text;
 }
 void rig_reply_free(struct rig_reply *reply)
 {
-    MAP_EACH(at, &reply->headers) free(at->value);
+    MAP_EACH (at, &reply->headers) free(at->value);
     map_free(&reply->headers);
     json_free(reply->json);
     free(reply->body);
-    *reply = (struct rig_reply){ 0 };
+    *reply = (struct rig_reply){0};
 }

@@ -10,8 +10,8 @@
 
 TEST(env_references_read_only_secret_variables)
 {
-    struct connector_params params = { 0 };
-    struct text_builder why = { 0 };
+    struct connector_params params = {0};
+    struct text_builder why = {0};
     CHECK_INT(setenv("PERUN_SECRET_PARAM", "from env", 1), 0);
     CHECK_INT(connector_params_add(&params, TEXT("a"), TEXT("plain"), NULL, &why), 0);
     CHECK_INT(connector_params_add(&params, TEXT("b"), TEXT("env:PERUN_SECRET_PARAM"), NULL, &why), 0);
@@ -30,9 +30,16 @@ TEST(env_references_read_only_secret_variables)
 static const struct {
     const char *name, *content; /* `content` is NULL for a directory and "->x" for a symlink to x. */
 } tree[] = {
-    { "/secrets", NULL }, { "/secrets/..2026", NULL }, { "/secrets/sub", NULL }, { "/secrets-of-others", NULL }, { "/outside", "other" },
-    { "/secrets-of-others/password", "other" }, { "/secrets/..2026/password", "secret\n" }, { "/secrets/..data", "->..2026" },
-    { "/secrets/password", "->..data/password" }, { "/secrets/leads-out", "->../outside" },
+    {"/secrets", NULL},
+    {"/secrets/..2026", NULL},
+    {"/secrets/sub", NULL},
+    {"/secrets-of-others", NULL},
+    {"/outside", "other"},
+    {"/secrets-of-others/password", "other"},
+    {"/secrets/..2026/password", "secret\n"},
+    {"/secrets/..data", "->..2026"},
+    {"/secrets/password", "->..data/password"},
+    {"/secrets/leads-out", "->../outside"},
 };
 
 static void tree_path(char out[64], const char *top, size_t i)
@@ -47,7 +54,9 @@ static void tree_make(const char *top)
         const char *content = tree[i].content;
         tree_path(path, top, i);
         FILE *file = content == NULL || content[0] == '-' ? NULL : fopen(path, "we");
-        bool is_made = content == NULL ? mkdir(path, 0700) == 0 : file == NULL ? symlink(content + 2, path) == 0 : fputs(content, file) >= 0;
+        bool is_made = content == NULL ? mkdir(path, 0700) == 0
+                       : file == NULL  ? symlink(content + 2, path) == 0
+                                       : fputs(content, file) >= 0;
         INVARIANT(is_made && (file == NULL || fclose(file) == 0));
     }
 }
@@ -64,20 +73,32 @@ static void tree_remove(const char *top)
 
 TEST(file_references_cannot_escape_the_secrets_directory)
 {
-    static const struct { const char *value; int rc; } cases[] = {
-        { "file:password", 0 }, { "file:sub/../password", 0 }, { "file:missing", ERR_NOT_FOUND }, { "file:", ERR_NOT_FOUND }, { "file:..", ERR_NOT_FOUND },
-        { "file:../outside", ERR_NOT_FOUND }, { "file:../none", ERR_NOT_FOUND }, { "file:leads-out", ERR_NOT_FOUND }, { "file:/etc/passwd", ERR_NOT_FOUND },
-        { "file:../secrets-of-others/password", ERR_NOT_FOUND }, { "file:sub", ERR_IO },
+    static const struct {
+        const char *value;
+        int rc;
+    } cases[] = {
+        {"file:password", 0},
+        {"file:sub/../password", 0},
+        {"file:missing", ERR_NOT_FOUND},
+        {"file:", ERR_NOT_FOUND},
+        {"file:..", ERR_NOT_FOUND},
+        {"file:../outside", ERR_NOT_FOUND},
+        {"file:../none", ERR_NOT_FOUND},
+        {"file:leads-out", ERR_NOT_FOUND},
+        {"file:/etc/passwd", ERR_NOT_FOUND},
+        {"file:../secrets-of-others/password", ERR_NOT_FOUND},
+        {"file:sub", ERR_IO},
     };
-    struct connector_params params = { 0 };
-    struct text_builder why = { 0 };
+    struct connector_params params = {0};
+    struct text_builder why = {0};
     char top[] = "/tmp/perun_secrets_XXXXXX", dir[64], inside[80];
     CHECK(mkdtemp(top) != NULL);
     tree_make(top);
     tree_path(dir, top, 0);
     (void)snprintf(inside, sizeof inside, "file:%s/password", dir);
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++)
-        CHECK_INT(connector_params_add(&params, text_of(cases[i].value), text_of(cases[i].value), dir, &why), cases[i].rc);
+        CHECK_INT(connector_params_add(&params, text_of(cases[i].value), text_of(cases[i].value), dir, &why),
+                  cases[i].rc);
     CHECK_INT(connector_params_add(&params, TEXT("whole path"), text_of(inside), dir, &why), 0);
     CHECK_INT(params.count, 3);
     for (size_t i = 0; i < params.count; i++) CHECK_STR(params.items[i].value, "secret");

@@ -12,10 +12,16 @@ TEST(an_idle_http_connector_closes)
     char url[64];
     broker_start(&server);
     (void)snprintf(url, sizeof url, "http://127.0.0.1:%u/", server.port);
-    struct named_text params[] = { { "url", url } };
-    struct connector_def connector = { .name = "hook", .type = "http", .params = params, .params_count = 1 };
-    struct run_assignment spec = { .pipeline_id = "p1", .group = "grp", .name = "px", .epoch = 1, .replicas = 1,
-                              .source = "stream Out = Reading.to(hook)", .connectors = &connector, .connectors_count = 1 };
+    struct named_text params[] = {{"url", url}};
+    struct connector_def connector = {.name = "hook", .type = "http", .params = params, .params_count = 1};
+    struct run_assignment spec = {.pipeline_id = "p1",
+                                  .group = "grp",
+                                  .name = "px",
+                                  .epoch = 1,
+                                  .replicas = 1,
+                                  .source = "stream Out = Reading.to(hook)",
+                                  .connectors = &connector,
+                                  .connectors_count = 1};
     rig_open(&rig, HOST_LINK_STANDALONE);
     CHECK_INT(host_start(rig.host, &spec), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));

@@ -9,18 +9,20 @@
 
 static int add(struct outbox *outbox, const char *topic, const char *payload)
 {
-    return outbox_add(outbox, &(struct connection_publication){ text_of(topic), bytes_of(payload, strlen(payload)), 1, false, 0 }, 0, 0);
+    return outbox_add(outbox,
+                      &(struct connection_publication){text_of(topic), bytes_of(payload, strlen(payload)), 1, false, 0},
+                      0, 0);
 }
 static uint64_t send_one(struct outbox *outbox)
 {
-    struct outbox_item item = { 0 };
+    struct outbox_item item = {0};
     if (!outbox_peek(outbox, &item)) return UINT64_MAX;
     outbox_sent(outbox, 0);
     return item.position;
 }
 TEST(unacknowledged_publications_are_resent_in_order)
 {
-    struct outbox outbox = { 0 };
+    struct outbox outbox = {0};
     struct outbox_item item;
     CHECK_INT(add(&outbox, "t/1", "a"), 0);
     CHECK_INT(add(&outbox, "t/2", "b"), 0);
@@ -43,7 +45,7 @@ TEST(unacknowledged_publications_are_resent_in_order)
 }
 TEST(publication_settles_only_after_all_earlier_ones)
 {
-    struct outbox outbox = { 0 };
+    struct outbox outbox = {0};
     uint64_t positions[3];
     for (int i = 0; i < 3; i++) CHECK_INT(add(&outbox, "t", "a"), 0);
     for (int i = 0; i < 3; i++) positions[i] = send_one(&outbox);
@@ -58,14 +60,17 @@ TEST(publication_settles_only_after_all_earlier_ones)
 }
 TEST(invalid_topics_and_oversized_payloads_are_rejected)
 {
-    struct outbox outbox = { 0 };
-    struct bytes_buffer large = { 0 };
+    struct outbox outbox = {0};
+    struct bytes_buffer large = {0};
     CHECK_INT(add(&outbox, "", "a"), ERR_INVALID);
     CHECK_INT(add(&outbox, "a/+", "a"), ERR_INVALID);
     CHECK_INT(add(&outbox, "a/#", "a"), ERR_INVALID);
     CHECK_INT(add(&outbox, "a\xFF", "a"), ERR_INVALID);
     (void)bytes_buffer_reserve(&large, LIMIT_PAYLOAD_BYTES_MAX + 1);
-    CHECK_INT(outbox_add(&outbox, &(struct connection_publication){ TEXT("t"), bytes_of(large.data, LIMIT_PAYLOAD_BYTES_MAX + 1), 1, false, 0 }, 0, 0),
+    CHECK_INT(outbox_add(&outbox,
+                         &(struct connection_publication){TEXT("t"), bytes_of(large.data, LIMIT_PAYLOAD_BYTES_MAX + 1),
+                                                          1, false, 0},
+                         0, 0),
               ERR_TOO_BIG);
     CHECK(outbox_is_empty(&outbox));
     bytes_buffer_free(&large);
@@ -74,7 +79,8 @@ TEST(invalid_topics_and_oversized_payloads_are_rejected)
 /* Adds a publication that was produced by the input with the packet id `input`. */
 static int add_for_input(struct outbox *outbox, const char *payload, uint16_t input)
 {
-    return outbox_add(outbox, &(struct connection_publication){ TEXT("t"), bytes_of(payload, strlen(payload)), 1, false, 0 }, input, 0);
+    return outbox_add(
+        outbox, &(struct connection_publication){TEXT("t"), bytes_of(payload, strlen(payload)), 1, false, 0}, input, 0);
 }
 static const char *next_payload(struct outbox *outbox)
 {
@@ -87,7 +93,7 @@ static const char *next_payload(struct outbox *outbox)
 }
 TEST(outputs_are_withheld_until_input_redelivery_is_resolved)
 {
-    struct outbox outbox = { 0 };
+    struct outbox outbox = {0};
     CHECK_INT(add_for_input(&outbox, "of 7", 7), 0);
     CHECK_INT(add_for_input(&outbox, "of 7 too", 7), 0);
     CHECK_INT(add(&outbox, "t", "injected"), 0);
@@ -145,7 +151,7 @@ TEST(each_publication_completes_exactly_once_under_random_operations)
 {
     enum { COUNT = 5000, WINDOW = 16, INPUTS = 40 };
     static struct model m;
-    struct outbox outbox = { 0 };
+    struct outbox outbox = {0};
     struct rng rng;
     uint64_t positions[WINDOW], numbers[WINDOW];
     uint32_t open = 0, finished = 0;
@@ -161,7 +167,7 @@ TEST(each_publication_completes_exactly_once_under_random_operations)
             CHECK_INT(add_for_input(&outbox, payload, m.inputs[m.added]), 0);
             m.states[m.added++] = QUEUED;
         } else if (choice < 700 && open < WINDOW && outbox_peek(&outbox, &item)) {
-            char number[32] = { 0 };
+            char number[32] = {0};
             memcpy(number, item.payload.data, item.payload.length);
             positions[open] = item.position;
             CHECK_INT(text_parse_u64(text_of(number), COUNT, &numbers[open]), 0);
@@ -200,11 +206,13 @@ TEST(each_publication_completes_exactly_once_under_random_operations)
 
 TEST(released_qos2_publication_is_resent_only_after_session_loss)
 {
-    struct outbox outbox = { 0 };
+    struct outbox outbox = {0};
     struct outbox_item item;
     uint64_t position = 0;
     uint16_t id;
-    for (uint16_t i = 1; i <= 3; i++) CHECK_INT(outbox_add(&outbox, &(struct connection_publication){ TEXT("t"), bytes_of("x", 1), 2, false, 0 }, i, i), 0);
+    for (uint16_t i = 1; i <= 3; i++)
+        CHECK_INT(outbox_add(&outbox, &(struct connection_publication){TEXT("t"), bytes_of("x", 1), 2, false, 0}, i, i),
+                  0);
     for (uint16_t i = 1; i <= 2; i++) {
         CHECK(outbox_peek(&outbox, &item) && item.id == i && item.input == i);
         outbox_sent(&outbox, i);
@@ -231,12 +239,14 @@ static void append_number(void *arg, const struct connection_publication *public
 }
 TEST(publication_numbers_settle_in_order)
 {
-    struct outbox outbox = { 0 };
+    struct outbox outbox = {0};
     struct outbox_item items[4];
-    OWNED(text_builder) remaining = { 0 };
-    static const uint64_t numbers[] = { 5, 0, 6, 9 }; /* 0 means that the publication has no number. */
+    OWNED(text_builder) remaining = {0};
+    static const uint64_t numbers[] = {5, 0, 6, 9}; /* 0 means that the publication has no number. */
     for (size_t i = 0; i < 4; i++) {
-        CHECK_INT(outbox_add(&outbox, &(struct connection_publication){ TEXT("t"), bytes_of("x", 1), 1, false, numbers[i] }, 0, 0), 0);
+        CHECK_INT(outbox_add(&outbox,
+                             &(struct connection_publication){TEXT("t"), bytes_of("x", 1), 1, false, numbers[i]}, 0, 0),
+                  0);
         CHECK(outbox_peek(&outbox, &items[i]));
         outbox_sent(&outbox, 0);
     }

@@ -39,7 +39,8 @@ static void on_end(void *self, const char *reason)
     tcp_link_drop(wire->link);
     wire->link = NULL;
 }
-static const struct tcp_link_events wire_events = { .on_open = on_open, .on_bytes = on_bytes, .on_drained = on_drained, .on_end = on_end };
+static const struct tcp_link_events wire_events = {
+    .on_open = on_open, .on_bytes = on_bytes, .on_drained = on_drained, .on_end = on_end};
 
 static bool is_open(void *arg)
 {
@@ -47,13 +48,13 @@ static bool is_open(void *arg)
 }
 static void wire_open(struct wire *wire, uint32_t silence_ms)
 {
-    struct sockaddr_in address = { .sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK) };
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t length = sizeof address;
-    *wire = (struct wire){ .listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0) };
+    *wire = (struct wire){.listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0)};
     INVARIANT(bind(wire->listener, (struct sockaddr *)&address, sizeof address) == 0 && listen(wire->listener, 1) == 0);
     INVARIANT(getsockname(wire->listener, (struct sockaddr *)&address, &length) == 0);
     INVARIANT(uv_loop_init(&wire->loop) == 0);
-    struct tcp_link_target target = { .host = "127.0.0.1", .port = ntohs(address.sin_port), .silence_ms = silence_ms };
+    struct tcp_link_target target = {.host = "127.0.0.1", .port = ntohs(address.sin_port), .silence_ms = silence_ms};
     wire->link = tcp_link_open(&wire->loop, &target, &wire_events, wire);
     INVARIANT(loop_until(&wire->loop, is_open, wire, TEST_TIMEOUT_MS));
     wire->fd = accept(wire->listener, NULL, NULL);
@@ -118,8 +119,9 @@ static int other_end_of(int fd)
     INVARIANT(getpeername(fd, (struct sockaddr *)&peer_address, &length) == 0);
     for (int other = 0; other < 1024; other++) {
         length = sizeof found;
-        if (getsockname(other, (struct sockaddr *)&found, &length) == 0 && length == sizeof found && found.sin_family == AF_INET
-            && found.sin_port == peer_address.sin_port) return other;
+        if (getsockname(other, (struct sockaddr *)&found, &length) == 0 && length == sizeof found &&
+            found.sin_family == AF_INET && found.sin_port == peer_address.sin_port)
+            return other;
     }
     return -1;
 }

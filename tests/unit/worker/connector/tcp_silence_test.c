@@ -25,10 +25,10 @@ static uint64_t now_ms(void)
 }
 static void pair_open(struct pair *pair)
 {
-    struct sockaddr_in address = { .sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK) };
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t length = sizeof address;
     int listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    *pair = (struct pair){ .local = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0) };
+    *pair = (struct pair){.local = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0)};
     INVARIANT(bind(listener, (struct sockaddr *)&address, sizeof address) == 0 && listen(listener, 1) == 0);
     INVARIANT(getsockname(listener, (struct sockaddr *)&address, &length) == 0);
     INVARIANT(connect(pair->local, (struct sockaddr *)&address, sizeof address) == 0);
@@ -53,13 +53,15 @@ static void write_some(struct pair *pair)
 static bool wait_for_in_flight(struct pair *pair, bool is_in_flight)
 {
     uint64_t end_ms = now_ms() + TEST_TIMEOUT_MS;
-    for (poll_silence(pair); pair->silence.is_in_flight != is_in_flight && now_ms() < end_ms; poll_silence(pair)) (void)poll(NULL, 0, POLL_MS);
+    for (poll_silence(pair); pair->silence.is_in_flight != is_in_flight && now_ms() < end_ms; poll_silence(pair))
+        (void)poll(NULL, 0, POLL_MS);
     return pair->silence.is_in_flight == is_in_flight;
 }
 static bool wait_for_retransmit(struct pair *pair)
 {
     uint64_t end_ms = now_ms() + TEST_TIMEOUT_MS;
-    for (poll_silence(pair); !pair->silence.was_retransmitted && now_ms() < end_ms; poll_silence(pair)) (void)poll(NULL, 0, POLL_MS);
+    for (poll_silence(pair); !pair->silence.was_retransmitted && now_ms() < end_ms; poll_silence(pair))
+        (void)poll(NULL, 0, POLL_MS);
     return pair->silence.was_retransmitted;
 }
 TEST(peer_is_not_silent_if_all_data_is_acknowledged)
@@ -108,10 +110,11 @@ TEST(only_an_acknowledgement_ends_the_silence)
 static void close_window(const struct pair *pair)
 {
     static const uint8_t many[65536];
-    struct tcp_info info = { .tcpi_snd_wnd = 1 };
+    struct tcp_info info = {.tcpi_snd_wnd = 1};
     socklen_t length = sizeof info;
     while (info.tcpi_snd_wnd > 0) {
-        while (send(pair->local, many, sizeof many, MSG_NOSIGNAL | MSG_DONTWAIT) > 0) {}
+        while (send(pair->local, many, sizeof many, MSG_NOSIGNAL | MSG_DONTWAIT) > 0) {
+        }
         (void)poll(NULL, 0, POLL_MS);
         INVARIANT(getsockopt(pair->local, IPPROTO_TCP, TCP_INFO, &info, &length) == 0);
     }
@@ -122,7 +125,8 @@ TEST(peer_with_a_zero_window_is_not_silent)
     pair_open(&pair);
     close_window(&pair);
     uint64_t end_ms = now_ms() + TEST_TIMEOUT_MS;
-    for (poll_silence(&pair); pair.silence.since_ms != 0 && now_ms() < end_ms; poll_silence(&pair)) (void)poll(NULL, 0, POLL_MS);
+    for (poll_silence(&pair); pair.silence.since_ms != 0 && now_ms() < end_ms; poll_silence(&pair))
+        (void)poll(NULL, 0, POLL_MS);
     CHECK(pair.silence.is_in_flight && !pair.silence.was_retransmitted);
     CHECK_INT(pair.silence.since_ms, 0);
     pair_close(&pair);

@@ -58,21 +58,24 @@ static void merge(struct sum *s, const struct sum *more)
 
 static struct sum sum_of(const double *numbers, uint32_t count)
 {
-    struct sum s = { .form = EXACT_SUM };
+    struct sum s = {.form = EXACT_SUM};
     for (uint32_t i = 0; i < count; i++) add(&s, numbers[i]);
     return s;
 }
 
 static struct sum squares_of(const double *numbers, uint32_t count)
 {
-    struct sum s = { .form = EXACT_SQUARES };
+    struct sum s = {.form = EXACT_SQUARES};
     for (uint32_t i = 0; i < count; i++) add_square(&s, numbers[i]);
     return s;
 }
 
-static double round_sum(struct sum s) { return exact_round(s.form, s.limbs); }
+static double round_sum(struct sum s)
+{
+    return exact_round(s.form, s.limbs);
+}
 
-#define SUM(...) round_sum(sum_of((double[]){ __VA_ARGS__ }, sizeof (double[]){ __VA_ARGS__ } / sizeof(double)))
+#define SUM(...) round_sum(sum_of((double[]){__VA_ARGS__}, sizeof(double[]){__VA_ARGS__} / sizeof(double)))
 
 TEST(sums_are_exact_and_rounded_once)
 {
@@ -97,15 +100,16 @@ TEST(an_exact_zero_is_positive)
     CHECK_DOUBLE(SUM(-0.0), 0.0);
     CHECK_DOUBLE(SUM(-0.1, 0.1), 0.0);
     CHECK_DOUBLE(SUM(-1e300, 1e300), 0.0);
-    struct sum s = sum_of((double[]){ -0.1, 0.1 }, 2);
+    struct sum s = sum_of((double[]){-0.1, 0.1}, 2);
     CHECK_DOUBLE(exact_mean(s.form, s.limbs, 2), 0.0);
 }
 
 TEST(typical_sensor_values_fit_the_compact_form)
 {
-    static const double numbers[] = { 20.1, -273.15, 1e-6, 1.2345678901234567e-6, 0.25, 0x1p-72, 1e16, 0, 36028797018963964.0 };
+    static const double numbers[] = {20.1,    -273.15, 1e-6, 1.2345678901234567e-6, 0.25,
+                                     0x1p-72, 1e16,    0,    36028797018963964.0};
     for (uint32_t i = 0; i < ARRAY_COUNT(numbers); i++) {
-        uint64_t sum[EXACT_SUM_LIMBS] = { 0 }, squares[EXACT_SQUARES_LIMBS] = { 0 };
+        uint64_t sum[EXACT_SUM_LIMBS] = {0}, squares[EXACT_SQUARES_LIMBS] = {0};
         CHECK(exact_add(EXACT_SUM, sum, numbers[i]));
         CHECK(exact_add_square(EXACT_SQUARES, squares, numbers[i]));
         CHECK_DOUBLE(exact_round(EXACT_SUM, sum), numbers[i]);
@@ -116,12 +120,16 @@ TEST(typical_sensor_values_fit_the_compact_form)
 TEST(failed_addition_leaves_the_sum_unchanged)
 {
     const double largest = 0x1p55 - 4;
-    uint64_t high[EXACT_SUM_LIMBS] = { 0 }, low[EXACT_SUM_LIMBS] = { 0 }, squares[EXACT_SQUARES_LIMBS] = { 0 }, more[EXACT_SQUARES_LIMBS] = { 0 };
+    uint64_t high[EXACT_SUM_LIMBS] = {0}, low[EXACT_SUM_LIMBS] = {0}, squares[EXACT_SQUARES_LIMBS] = {0},
+             more[EXACT_SQUARES_LIMBS] = {0};
     CHECK(exact_add(EXACT_SUM, high, largest) && exact_add(EXACT_SUM, low, -largest));
-    CHECK(!exact_add(EXACT_SUM, high, 4) && !exact_add_int(EXACT_SUM, high, 4) && !exact_add_square(EXACT_SUM, high, 2));
+    CHECK(!exact_add(EXACT_SUM, high, 4) && !exact_add_int(EXACT_SUM, high, 4) &&
+          !exact_add_square(EXACT_SUM, high, 2));
     CHECK(!exact_add(EXACT_SUM, low, -5) && !exact_add_int(EXACT_SUM, low, -5));
-    CHECK(!exact_merge(EXACT_SUM, high, (uint64_t[]){ high[0], high[1] }) && !exact_merge(EXACT_SUM, low, (uint64_t[]){ low[0], low[1] }));
-    CHECK(!exact_add(EXACT_SUM, high, -0x1p55) && !exact_add(EXACT_SUM, high, 0x1p-73) && !exact_add(EXACT_SUM, high, -5e-324));
+    CHECK(!exact_merge(EXACT_SUM, high, (uint64_t[]){high[0], high[1]}) &&
+          !exact_merge(EXACT_SUM, low, (uint64_t[]){low[0], low[1]}));
+    CHECK(!exact_add(EXACT_SUM, high, -0x1p55) && !exact_add(EXACT_SUM, high, 0x1p-73) &&
+          !exact_add(EXACT_SUM, high, -5e-324));
     CHECK(!exact_add(EXACT_SUM, high, 1e300) && !exact_add_int(EXACT_SUM, high, INT64_MIN));
     CHECK_DOUBLE(exact_round(EXACT_SUM, high), largest);
     CHECK_DOUBLE(exact_round(EXACT_SUM, low), -largest);
@@ -133,9 +141,9 @@ TEST(failed_addition_leaves_the_sum_unchanged)
 
 TEST(integers_and_floats_are_summed_exactly_together)
 {
-    struct sum s = { .form = EXACT_SUM };
+    struct sum s = {.form = EXACT_SUM};
     int64_t whole = 7;
-    add_int(&s, INT64_C(9007199254740993));                 /* 2^53 + 1 */
+    add_int(&s, INT64_C(9007199254740993)); /* 2^53 + 1 */
     CHECK(exact_as_int(s.form, s.limbs, &whole) && whole == INT64_C(9007199254740993));
     add(&s, 0.5);
     CHECK(!exact_as_int(s.form, s.limbs, &whole) && whole == INT64_C(9007199254740993));
@@ -157,7 +165,8 @@ TEST(integers_and_floats_are_summed_exactly_together)
 
 TEST(means_and_variances_are_rounded_once)
 {
-    const double few[] = { 1, 2, 4 }, far[] = { 1e9 + 4, 1e9 + 7, 1e9 + 13, 1e9 + 16 }, equal[] = { 0.1, 0.1, 0.1 }, huge[] = { 1.5e308, 1.5e308 };
+    const double few[] = {1, 2, 4}, far[] = {1e9 + 4, 1e9 + 7, 1e9 + 13, 1e9 + 16}, equal[] = {0.1, 0.1, 0.1},
+                 huge[] = {1.5e308, 1.5e308};
     struct sum s = sum_of(few, 3), squares = squares_of(few, 3);
     CHECK_DOUBLE(exact_mean(s.form, s.limbs, 3), 7.0 / 3);
     CHECK_DOUBLE(exact_variance(s.form, s.limbs, squares.form, squares.limbs, 3), 7.0 / 3);
@@ -169,7 +178,7 @@ TEST(means_and_variances_are_rounded_once)
     s = sum_of(huge, 2);
     /* The mean is finite although the sum exceeds the range of a double. */
     CHECK_DOUBLE(exact_mean(s.form, s.limbs, 2), 1.5e308);
-    s = sum_of((double[]){ 5e-324, 0 }, 2);
+    s = sum_of((double[]){5e-324, 0}, 2);
     CHECK_DOUBLE(exact_mean(s.form, s.limbs, 2), 0); /* Half of the smallest subnormal is a tie and rounds to zero. */
     add(&s, 1e-323);
     /* 1.5 times the smallest subnormal is a tie and rounds up to even. */
@@ -181,13 +190,13 @@ TEST(means_and_variances_are_rounded_once)
 TEST(smallest_division_remainder_breaks_a_tie)
 {
     const uint64_t odd = (UINT64_C(1) << 53) + 1;
-    struct sum s = { .form = EXACT_SUM };
+    struct sum s = {.form = EXACT_SUM};
     add_int(&s, (int64_t)(3 * odd));
     CHECK_DOUBLE(exact_mean(s.form, s.limbs, 3), 0x1p53);
     add(&s, 0x1p-72);
     CHECK(s.form == EXACT_SUM);
     CHECK_DOUBLE(exact_mean(s.form, s.limbs, 3), 0x1p53 + 2);
-    struct natural n = { .count = 4, .limb_offset = -3, .limbs = { 0, 0, 0, 3 * odd } };
+    struct natural n = {.count = 4, .limb_offset = -3, .limbs = {0, 0, 0, 3 * odd}};
     CHECK_DOUBLE(natural_divide(&n, 3, 1), 0x1p53);
     n.limbs[0] = 1;
     CHECK_DOUBLE(natural_divide(&n, 3, 1), 0x1p53 + 2);
@@ -206,7 +215,7 @@ TEST(compact_and_wide_sums_have_the_same_mean)
         uint64_t tie = round % 8 == 0 ? (UINT64_C(1) << 54) - 1 : rng_next(&rng) >> 10 | UINT64_C(1) << 53 | 1;
         if (round % 2 == 0) sum = ((uint128)tie * count << rng_below(&rng, 28)) + rng_below(&rng, 3) - 1;
         if (round % 3 == 0) sum = 0 - sum;
-        const uint64_t limbs[] = { (uint64_t)sum, (uint64_t)(sum >> 64) };
+        const uint64_t limbs[] = {(uint64_t)sum, (uint64_t)(sum >> 64)};
         exact_widen(EXACT_SUM, limbs, wide);
         CHECK_DOUBLE(exact_mean(EXACT_SUM, limbs, count), exact_mean(EXACT_WIDE, wide, count));
     }
@@ -251,9 +260,9 @@ static uint32_t random_numbers(struct rng *rng, double numbers[NUMBERS_MAX])
 
 static double plain_variance(struct plain_sum *sum, const double *numbers, uint32_t count)
 {
-    struct plain_sum difference = { 0 };
+    struct plain_sum difference = {0};
     for (uint32_t i = 0; i < count; i++) {
-        struct plain_sum number = { 0 };
+        struct plain_sum number = {0};
         plain_add(&number, numbers[i]);
         plain_normalize(&number);
         plain_add_square(&difference, &number, (int)count);
@@ -274,10 +283,11 @@ TEST(random_sums_match_the_reference_in_any_order)
         struct sum first = sum_of(numbers, split), first_squares = squares_of(numbers, split);
         merge(&sum, &first);
         merge(&squares, &first_squares);
-        struct plain_sum plain = { 0 };
+        struct plain_sum plain = {0};
         for (uint32_t i = 0; i < count; i++) plain_add(&plain, numbers[i]);
         CHECK_DOUBLE(round_sum(sum), plain_divide(&plain, 1));
         CHECK_DOUBLE(exact_mean(sum.form, sum.limbs, count), plain_divide(&plain, count));
-        CHECK_DOUBLE(exact_variance(sum.form, sum.limbs, squares.form, squares.limbs, count), plain_variance(&plain, numbers, count));
+        CHECK_DOUBLE(exact_variance(sum.form, sum.limbs, squares.form, squares.limbs, count),
+                     plain_variance(&plain, numbers, count));
     }
 }

@@ -22,7 +22,7 @@ static void check_counts(const struct gap_watch *watch, uint64_t missing, uint64
 
 TEST(missing_numbers_are_counted_once_despite_duplicates)
 {
-    struct gap_watch watch = { 0 };
+    struct gap_watch watch = {0};
     CHECK_INT(observe(&watch, 7), 0); /* The first number only sets the baseline. */
     CHECK_INT(observe(&watch, 8), 0);
     CHECK_INT(observe(&watch, 8), 0);
@@ -37,8 +37,8 @@ TEST(missing_numbers_are_counted_once_despite_duplicates)
 }
 TEST(non_increasing_number_is_a_duplicate_unless_it_may_be_a_restart)
 {
-    static const uint64_t numbers[] = { 5, 6, 6, 4, 7, 1, 8, 0, 1, 2 }, repeated[] = { 0, 0, 1, 2, 2, 2, 3, 3, 3, 3 };
-    struct gap_watch watch = { 0 };
+    static const uint64_t numbers[] = {5, 6, 6, 4, 7, 1, 8, 0, 1, 2}, repeated[] = {0, 0, 1, 2, 2, 2, 3, 3, 3, 3};
+    struct gap_watch watch = {0};
     for (size_t i = 0; i < ARRAY_COUNT(numbers); i++) {
         (void)observe(&watch, numbers[i]);
         CHECK_INT(watch.counts.repeated, repeated[i]);
@@ -49,7 +49,7 @@ TEST(non_increasing_number_is_a_duplicate_unless_it_may_be_a_restart)
 }
 TEST(topics_are_tracked_independently)
 {
-    struct gap_watch watch = { 0 };
+    struct gap_watch watch = {0};
     CHECK_INT(gap_watch_record(&watch, TEXT("a/1"), 100, false), 0);
     CHECK_INT(gap_watch_record(&watch, TEXT("a/2"), 1, false), 0);
     CHECK_INT(gap_watch_record(&watch, TEXT("a/1"), 102, false), 1);
@@ -59,7 +59,7 @@ TEST(topics_are_tracked_independently)
 }
 TEST(source_restart_is_not_a_gap)
 {
-    struct gap_watch watch = { 0 };
+    struct gap_watch watch = {0};
     for (uint64_t n = 0; n < 50; n++) (void)observe(&watch, n);
     CHECK_INT(observe(&watch, 0), 0);
     CHECK_INT(observe(&watch, 1), 0);
@@ -75,7 +75,7 @@ TEST(source_restart_is_not_a_gap)
 }
 TEST(implausibly_large_jump_counts_as_a_restart)
 {
-    struct gap_watch watch = { 0 };
+    struct gap_watch watch = {0};
     (void)observe(&watch, 5);
     CHECK_INT(observe(&watch, 5 + GAP_MAX + 1), GAP_MAX);
     CHECK_INT(observe(&watch, 5 + 2 * GAP_MAX + 3), 0);
@@ -85,7 +85,7 @@ TEST(implausibly_large_jump_counts_as_a_restart)
 }
 TEST(topics_beyond_the_limit_are_counted_as_unnumbered)
 {
-    struct gap_watch watch = { 0 };
+    struct gap_watch watch = {0};
     char topic[32];
     for (unsigned i = 0; i <= LIMIT_SEQUENCE_TOPICS_MAX; i++) {
         int length = snprintf(topic, sizeof topic, "t/%u", i);

@@ -22,11 +22,11 @@ struct rig {
 static void on_output(void *self, const struct pipeline_output *output)
 {
     struct rig *rig = self;
-    static const char *const kinds[] = { "publish", "terminal", "line" };
+    static const char *const kinds[] = {"publish", "terminal", "line"};
     text_append_format(&rig->output, "%s %.*s", kinds[output->kind], TEXT_ARGS(output->stream));
     if (output->kind == PIPELINE_OUTPUT_PUBLISH)
-        text_append_format(&rig->output, " %u:%.*s q%d%s%s", output->connector, TEXT_ARGS(output->topic), output->qos, output->retain ? " r" : "",
-                           output->is_original ? " o" : "");
+        text_append_format(&rig->output, " %u:%.*s q%d%s%s", output->connector, TEXT_ARGS(output->topic), output->qos,
+                           output->retain ? " r" : "", output->is_original ? " o" : "");
     text_append_format(&rig->output, " %.*s", (int)output->payload.length, (const char *)output->payload.data);
     if (output->kind != PIPELINE_OUTPUT_LINE) {
         text_append_char(&rig->output, ' ');
@@ -37,9 +37,9 @@ static void on_output(void *self, const struct pipeline_output *output)
 
 static bool rig_open(struct rig *rig, const char *source)
 {
-    struct vpl_options vpl = { .mode = VPL_DEPLOY };
-    struct pipeline_options options = { .on_output = on_output, .self = rig };
-    *rig = (struct rig){ .now_ms = 1000 };
+    struct vpl_options vpl = {.mode = VPL_DEPLOY};
+    struct pipeline_options options = {.on_output = on_output, .self = rig};
+    *rig = (struct rig){.now_ms = 1000};
     if (vpl_compile(&rig->program, text_of(source), &vpl, &rig->why) != 0) return false;
     return pipeline_create(&rig->pipeline, rig->program, &options, &rig->why) == 0;
 }
@@ -55,7 +55,8 @@ static void rig_close(struct rig *rig)
 static const char *send_input(struct rig *rig, uint32_t connector, const char *topic, const char *payload)
 {
     text_builder_clear(&rig->output);
-    pipeline_input(rig->pipeline, connector, text_of(topic), bytes_of(payload, strlen(payload)), rig->now_ms, &rig->result);
+    pipeline_input(rig->pipeline, connector, text_of(topic), bytes_of(payload, strlen(payload)), rig->now_ms,
+                   &rig->result);
     pipeline_batch_end(rig->pipeline);
     return text_builder_cstr(&rig->output);
 }
@@ -65,12 +66,14 @@ static bool counters_add_up(const struct rig *rig)
     const struct pipeline_counters *c = pipeline_counters(rig->pipeline);
     uint64_t rejected = 0;
     for (int i = 0; i < PIPELINE_REJECT_REASONS; i++) rejected += c->rejected_by_reason[i];
-    return c->events_in == c->events_passed + c->events_filtered + c->events_rejected + c->events_unrouted + c->events_failed
-        && rejected == c->events_rejected;
+    return c->events_in ==
+               c->events_passed + c->events_filtered + c->events_rejected + c->events_unrouted + c->events_failed &&
+           rejected == c->events_rejected;
 }
 
 static const char *const simple = "connector Mq = mqtt(host: \"h\")\n"
-                                  "stream S = E.from(Mq, topic: \"in/+\", dead_letter: \"dead\").where(v > 1).to(Mq, topic: \"out\", qos: 0, retain: true)\n";
+                                  "stream S = E.from(Mq, topic: \"in/+\", dead_letter: \"dead\").where(v > 1).to(Mq, "
+                                  "topic: \"out\", qos: 0, retain: true)\n";
 
 TEST(each_input_is_counted_under_exactly_one_outcome)
 {
@@ -93,7 +96,8 @@ TEST(each_input_is_counted_under_exactly_one_outcome)
     (void)send_input(&rig, 0, "in/a", "{\"v\":\"\xff\"}");
     CHECK_STR(rig.result.reason, "invalid_utf8");
     const struct pipeline_counters *c = pipeline_counters(rig.pipeline);
-    CHECK(counters_add_up(&rig) && c->events_in == 7 && c->events_passed == 1 && c->events_filtered == 1 && c->events_unrouted == 2);
+    CHECK(counters_add_up(&rig) && c->events_in == 7 && c->events_passed == 1 && c->events_filtered == 1 &&
+          c->events_unrouted == 2);
     CHECK(c->events_rejected == 3 && c->outputs_published == 1 && c->last_event_ms == 1000);
     rig_close(&rig);
 }
@@ -117,29 +121,35 @@ TEST(an_output_over_the_payload_limit_is_dropped_and_counted)
 {
     struct rig rig;
     static char payload[LIMIT_PAYLOAD_BYTES_MAX + 1];
-    CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream S = E.from(Mq, topic: \"in\").emit(a: v, b: v).to(Mq, topic: \"out\")\n"));
+    CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream S = E.from(Mq, topic: \"in\").emit(a: v, b: "
+                         "v).to(Mq, topic: \"out\")\n"));
     memset(payload, 'x', sizeof payload - 1);
     memcpy(payload, "{\"v\":\"", 6);
     memcpy(payload + sizeof payload - 3, "\"}", 2);
     (void)send_input(&rig, 0, "in", payload);
-    CHECK(rig.result.outcome == PIPELINE_FAILED && pipeline_counters(rig.pipeline)->outputs_dropped_size == 1 && counters_add_up(&rig));
+    CHECK(rig.result.outcome == PIPELINE_FAILED && pipeline_counters(rig.pipeline)->outputs_dropped_size == 1 &&
+          counters_add_up(&rig));
     rig_close(&rig);
 }
 
 TEST(injected_events_match_every_source_and_are_serialized)
 {
     struct rig rig;
-    CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
-                         "stream S = E.from(Mq, topic: \"a\").to(Mq, topic: \"s\")\nstream T = E.from(Mq, topic: \"b\").where(x == 1)\n"
-                         "stream U = E.where(type == \"t\")\n"));
+    CHECK(rig_open(
+        &rig,
+        "connector Mq = mqtt(host: \"h\")\n"
+        "stream S = E.from(Mq, topic: \"a\").to(Mq, topic: \"s\")\nstream T = E.from(Mq, topic: \"b\").where(x == 1)\n"
+        "stream U = E.where(type == \"t\")\n"));
     rig.now_ms = 0;
     const char *json = "{\"x\": 1, \"o\":{\"k\": [1.50]},\"type\":\"t\",\"event_type\":\"Z\"}";
     struct bytes fields = bytes_of(json, strlen(json));
     pipeline_inject(rig.pipeline, TEXT("E"), fields, rig.now_ms, &rig.result);
-    const char *built = "{\"event_type\":\"E\",\"timestamp\":\"1970-01-01T00:00:00.000Z\",\"x\":1,\"o\":{\"k\":[1.50]},\"type\":\"t\"}";
+    const char *built =
+        "{\"event_type\":\"E\",\"timestamp\":\"1970-01-01T00:00:00.000Z\",\"x\":1,\"o\":{\"k\":[1.50]},\"type\":\"t\"}";
     const char *tail = "{\"x\":1,\"o\":{\"k\":[1.50]},\"type\":\"t\"}";
-    struct text_builder expected = { 0 };
-    text_append_format(&expected, "publish S 0:s q1 %s %s\nterminal T %s %s\nterminal U %s %s\n", built, tail, built, tail, built, tail);
+    struct text_builder expected = {0};
+    text_append_format(&expected, "publish S 0:s q1 %s %s\nterminal T %s %s\nterminal U %s %s\n", built, tail, built,
+                       tail, built, tail);
     CHECK_STR(text_builder_cstr(&rig.output), text_builder_cstr(&expected));
     CHECK_INT(rig.result.outputs, 3);
     CHECK_STR(send_input(&rig, PIPELINE_INJECTED, "ignored", "{\"x\":2}"), "publish S 0:s q1 o {\"x\":2} {\"x\":2}\n");
@@ -159,7 +169,8 @@ TEST(equal_filters_merge_into_one_subscription_with_the_highest_qos)
     struct rig rig;
     uint32_t count;
     CHECK(rig_open(&rig, "connector A = mqtt(host: \"a\", topic: \"t\", qos: 0)\nconnector B = mqtt(host: \"b\")\n"
-                         "stream S = X.from(A)\nstream T = Y.from(A, topic: \"t\", qos: 1)\nstream U = Y.from(A, topic: \"t\", share: \"g\", qos: 0)\n"
+                         "stream S = X.from(A)\nstream T = Y.from(A, topic: \"t\", qos: 1)\nstream U = Y.from(A, "
+                         "topic: \"t\", share: \"g\", qos: 0)\n"
                          "stream V = Z.from(B, topic: \"t\")\n"));
     const struct program_subscription *all = pipeline_subscriptions(rig.pipeline, &count);
     CHECK_INT(count, 3);
@@ -175,8 +186,10 @@ TEST(filter_covered_by_another_is_not_subscribed_separately)
 {
     struct rig rig;
     uint32_t count;
-    CHECK(rig_open(&rig, "connector A = mqtt(host: \"a\")\nconnector B = mqtt(host: \"b\")\nstream S = X.from(A, topic: \"t/a\", qos: 1)\n"
-                         "stream T = X.from(A, topic: \"t/+\", qos: 0)\nstream U = X.from(A, topic: \"t/#\", qos: 0)\nstream V = X.from(A, topic: \"+/a\")\n"
+    CHECK(rig_open(&rig, "connector A = mqtt(host: \"a\")\nconnector B = mqtt(host: \"b\")\nstream S = X.from(A, "
+                         "topic: \"t/a\", qos: 1)\n"
+                         "stream T = X.from(A, topic: \"t/+\", qos: 0)\nstream U = X.from(A, topic: \"t/#\", qos: "
+                         "0)\nstream V = X.from(A, topic: \"+/a\")\n"
                          "stream W = X.from(B, topic: \"t/a\")\nstream Y = X.from(A, topic: \"t/a\", share: \"g\")\n"));
     const struct program_subscription *all = pipeline_subscriptions(rig.pipeline, &count);
     CHECK_INT(count, 4);
@@ -211,7 +224,8 @@ TEST(hint_for_a_null_global_names_the_subexpression)
     check_hint("let a = (sqrt(0 - 1) ?? 2) * [1, 2][7]\n", "`index` at 1:30 evaluates to null");
     check_hint("let a = null\nlet b = if true then max(1, a) else 2\n", "`a` at 2:29 evaluates to null");
     check_hint("fn f(x): x / 0\nlet a = max(1, f(3))\n", "`f` at 2:16 evaluates to null");
-    check_hint("fn f(n): if n > 0 then f(n - 1) + f(n - 1) else 1\nlet a = f(60)\n", "evaluating the globals exceeded the step limit");
+    check_hint("fn f(n): if n > 0 then f(n - 1) + f(n - 1) else 1\nlet a = f(60)\n",
+               "evaluating the globals exceeded the step limit");
     check_hint("let a = {x: 1}\nlet b = a.x.y\n", "`member` at 2:9 evaluates to null");
 }
 
@@ -221,8 +235,10 @@ TEST(pipeline_clock_is_monotonic)
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream S = E.from(Mq, topic: \"in\").emit(t: now())\n"));
     (void)send_input(&rig, 0, "in", "{}");
     rig.now_ms = 500;
-    CHECK_STR(send_input(&rig, 0, "in", "{}"), "terminal S {\"event_type\":\"S\",\"timestamp\":\"1970-01-01T00:00:01.000Z\",\"t\":\"1970-01-01T00:00:01.000Z\"}"
-                                         " {\"t\":\"1970-01-01T00:00:01.000Z\"}\n");
+    CHECK_STR(send_input(&rig, 0, "in", "{}"),
+              "terminal S "
+              "{\"event_type\":\"S\",\"timestamp\":\"1970-01-01T00:00:01.000Z\",\"t\":\"1970-01-01T00:00:01.000Z\"}"
+              " {\"t\":\"1970-01-01T00:00:01.000Z\"}\n");
     rig_close(&rig);
 }
 
@@ -231,7 +247,9 @@ TEST(pipeline_clock_is_monotonic)
 TEST(log_lines_are_limited_per_second)
 {
     struct rig rig;
-    CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream S = E.from(Mq, topic: \"in\").print(n).to(Mq, topic: \"o\")\n"));
+    CHECK(rig_open(
+        &rig,
+        "connector Mq = mqtt(host: \"h\")\nstream S = E.from(Mq, topic: \"in\").print(n).to(Mq, topic: \"o\")\n"));
     for (uint32_t i = 0; i < LINES_SENT; i++) (void)send_input(&rig, 0, "in", "{}");
     CHECK_INT(pipeline_counters(rig.pipeline)->lines_dropped, LINES_SENT - LIMIT_LOG_LINES_PER_S);
     rig.now_ms += 1000;
@@ -241,16 +259,21 @@ TEST(log_lines_are_limited_per_second)
 
 TEST(inspecting_outputs_does_not_affect_results)
 {
-    const char *source = "connector Mq = mqtt(host: \"h\")\nfn busy(n):\n    var s = 0\n    for i in n: s := s + len(l)\n    s\n"
-                         "stream S = E.from(Mq, topic: \"in\").to(Mq, topic: \"a\").to(Mq, topic: \"b\").emit(x: busy(9000)).to(Mq, topic: \"c\")\n";
+    const char *source =
+        "connector Mq = mqtt(host: \"h\")\nfn busy(n):\n    var s = 0\n    for i in n: s := s + len(l)\n    s\n"
+        "stream S = E.from(Mq, topic: \"in\").to(Mq, topic: \"a\").to(Mq, topic: \"b\").emit(x: busy(9000)).to(Mq, "
+        "topic: \"c\")\n";
     struct rig rig;
     CHECK(rig_open(&rig, source));
-    struct text_builder payload = { 0 };
+    struct text_builder payload = {0};
     text_append_cstr(&payload, "{\"l\":[0");
     for (int i = 0; i < 100000; i++) text_append_cstr(&payload, ",1");
     text_append_cstr(&payload, "]}");
     const char *with_taps = send_input(&rig, 0, "in", text_builder_cstr(&payload));
-    CHECK(strstr(with_taps, "publish S 0:c q1 {\"event_type\":\"S\",\"timestamp\":\"1970-01-01T00:00:01.000Z\",\"x\":900009000} ") != NULL);
+    CHECK(
+        strstr(with_taps,
+               "publish S 0:c q1 {\"event_type\":\"S\",\"timestamp\":\"1970-01-01T00:00:01.000Z\",\"x\":900009000} ") !=
+        NULL);
     text_builder_free(&payload);
     rig_close(&rig);
 }
@@ -262,18 +285,22 @@ TEST(source_reports_the_sequence_number_of_each_input)
                          "stream A = X.from(Mq, topic: \"a\", sequence: \"id\").where(v > 1).to(Mq, topic: \"out\")\n"
                          "stream B = X.from(Mq, topic: \"b\").to(Mq, topic: \"out\")\n"
                          "stream C = X.from(Mq, topic: \"c\", share: \"g\").to(Mq, topic: \"out\")\n"));
-    static const struct { const char *topic, *payload; enum pipeline_sequence_status numbered; uint64_t number; } cases[] = {
-        { "a", "{\"v\":0,\"id\":7}", PIPELINE_SEQUENCE_FOUND, 7 }, /* A filtered event still reports its number. */
-        { "a", "{\"v\":2,\"id\":9007199254740991}", PIPELINE_SEQUENCE_FOUND, PIPELINE_SEQUENCE_MAX },
-        { "a", "{\"v\":2,\"id\":9007199254740992}", PIPELINE_SEQUENCE_MISSING, 0 },
-        { "a", "{\"v\":2,\"id\":-1}", PIPELINE_SEQUENCE_MISSING, 0 },
-        { "a", "{\"v\":2,\"id\":1.0}", PIPELINE_SEQUENCE_MISSING, 0 },
-        { "a", "{\"v\":2,\"id\":\"8\"}", PIPELINE_SEQUENCE_MISSING, 0 },
-        { "a", "{\"v\":2,\"n\":8}", PIPELINE_SEQUENCE_MISSING, 0 },
-        { "b", "{\"v\":2,\"n\":8}", PIPELINE_SEQUENCE_FOUND, 8 }, /* This source uses the connector's sequence field. */
+    static const struct {
+        const char *topic, *payload;
+        enum pipeline_sequence_status numbered;
+        uint64_t number;
+    } cases[] = {
+        {"a", "{\"v\":0,\"id\":7}", PIPELINE_SEQUENCE_FOUND, 7}, /* A filtered event still reports its number. */
+        {"a", "{\"v\":2,\"id\":9007199254740991}", PIPELINE_SEQUENCE_FOUND, PIPELINE_SEQUENCE_MAX},
+        {"a", "{\"v\":2,\"id\":9007199254740992}", PIPELINE_SEQUENCE_MISSING, 0},
+        {"a", "{\"v\":2,\"id\":-1}", PIPELINE_SEQUENCE_MISSING, 0},
+        {"a", "{\"v\":2,\"id\":1.0}", PIPELINE_SEQUENCE_MISSING, 0},
+        {"a", "{\"v\":2,\"id\":\"8\"}", PIPELINE_SEQUENCE_MISSING, 0},
+        {"a", "{\"v\":2,\"n\":8}", PIPELINE_SEQUENCE_MISSING, 0},
+        {"b", "{\"v\":2,\"n\":8}", PIPELINE_SEQUENCE_FOUND, 8}, /* This source uses the connector's sequence field. */
         /* Gaps are normal in a shared subscription, so its numbers are not tracked. */
-        { "c", "{\"v\":2,\"n\":8}", PIPELINE_SEQUENCE_UNUSED, 0 },
-        { "a", "{", PIPELINE_SEQUENCE_UNUSED, 0 },
+        {"c", "{\"v\":2,\"n\":8}", PIPELINE_SEQUENCE_UNUSED, 0},
+        {"a", "{", PIPELINE_SEQUENCE_UNUSED, 0},
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         (void)send_input(&rig, 0, cases[i].topic, cases[i].payload);
@@ -289,7 +316,8 @@ TEST(event_time_watermark_ignores_the_wall_clock)
 {
     struct rig rig;
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
-                         "stream S = E.from(Mq, topic: \"in\", time: ts, allowed_lateness: 1s, max_ahead: 1m).emit(ts).to(Mq, topic: \"out\")\n"));
+                         "stream S = E.from(Mq, topic: \"in\", time: ts, allowed_lateness: 1s, max_ahead: "
+                         "1m).emit(ts).to(Mq, topic: \"out\")\n"));
     rig.now_ms = 5000000;
     CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":4990000}"), "");
     CHECK_INT(rig.result.outcome, PIPELINE_PASSED); /* The event is buffered until the watermark reaches it. */
@@ -303,7 +331,8 @@ TEST(event_time_watermark_ignores_the_wall_clock)
     pipeline_advance(rig.pipeline, 9000000);
     CHECK_STR(text_builder_cstr(&rig.output), "");
     CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":5060000}"),
-              "publish S 0:out q1 {\"event_type\":\"S\",\"timestamp\":\"1970-01-01T01:23:10.000Z\",\"ts\":4990000} {\"ts\":4990000}\n");
+              "publish S 0:out q1 {\"event_type\":\"S\",\"timestamp\":\"1970-01-01T01:23:10.000Z\",\"ts\":4990000} "
+              "{\"ts\":4990000}\n");
     const struct pipeline_counters *c = pipeline_counters(rig.pipeline);
     CHECK(counters_add_up(&rig) && c->events_late == 1 && c->events_rejected == 2 && c->last_event_ms == 5000000);
     rig_close(&rig);
@@ -318,9 +347,11 @@ TEST(timer_starts_with_the_clock_and_runs_in_one_replica)
     CHECK_STR(text_builder_cstr(&rig.output), "");
     CHECK_INT(pipeline_due_ms(rig.pipeline), 1000000010000);
     pipeline_advance(rig.pipeline, 1000000010000);
-    CHECK_STR(text_builder_cstr(&rig.output), "terminal Beat {\"event_type\":\"Beat\",\"timestamp\":\"2001-09-09T01:46:50.000Z\"} {}\n");
+    CHECK_STR(text_builder_cstr(&rig.output),
+              "terminal Beat {\"event_type\":\"Beat\",\"timestamp\":\"2001-09-09T01:46:50.000Z\"} {}\n");
     struct pipeline *second = NULL;
-    CHECK_INT(pipeline_create(&second, rig.program, &(struct pipeline_options){ .replica = 1, .replicas = 2 }, &rig.why), 0);
+    CHECK_INT(pipeline_create(&second, rig.program, &(struct pipeline_options){.replica = 1, .replicas = 2}, &rig.why),
+              0);
     pipeline_advance(second, 1000000007000);
     CHECK_INT(pipeline_due_ms(second), INT64_MAX);
     pipeline_free(second);
@@ -330,8 +361,8 @@ TEST(timer_starts_with_the_clock_and_runs_in_one_replica)
 TEST(changing_a_timer_reports_a_reset_only_for_downstream_state)
 {
     struct rig old, new;
-    struct bytes_buffer state = { 0 };
-    struct text_builder reset_message = { 0 };
+    struct bytes_buffer state = {0};
+    struct text_builder reset_message = {0};
     CHECK(rig_open(&old, "stream A = timer(10s)\nstream B = timer(10s).emit(n: (prev(n) ?? 0) + 1)"));
     CHECK(rig_open(&new, "stream A = timer(20s)\nstream B = timer(20s).emit(n: (prev(n) ?? 0) + 1)"));
     pipeline_advance(old.pipeline, 0);
@@ -350,7 +381,7 @@ TEST(changing_a_timer_reports_a_reset_only_for_downstream_state)
  * state reset. As in a worker, each connector gets its own route. */
 static const char *update(struct rig *rig, const char *source)
 {
-    struct bytes_buffer state = { 0 };
+    struct bytes_buffer state = {0};
     uint32_t count;
     pipeline_write_state(rig->pipeline, &state);
     rig_close(rig);
@@ -369,27 +400,33 @@ TEST(buffered_events_survive_an_update_that_removes_allowed_lateness)
     CHECK(rig_open(&rig, MQ "stream S = E.from(Mq, topic: \"in\", time: ts, allowed_lateness: 1s).where(v > 1)"));
     CHECK_STR(send_input(&rig, 0, "in", "{\"v\":7,\"ts\":500}"), "");
     CHECK_STR(update(&rig, MQ "stream S = E.from(Mq, topic: \"in\", time: ts).where(v > 1)"), "");
-    CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":600,\"v\":0}"), "terminal S {\"v\":7,\"ts\":500} {\"v\":7,\"ts\":500}\n");
+    CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":600,\"v\":0}"),
+              "terminal S {\"v\":7,\"ts\":500} {\"v\":7,\"ts\":500}\n");
     rig_close(&rig);
 }
 
-#define PLANT(name, filter) "connector " name " = mqtt(host: \"" name "\")\n" \
-                            "stream Of" name " = E.from(" name ", topic: \"" filter "\", time: ts, allowed_lateness: 1s).where(ts > 0)\n"
+#define PLANT(name, filter) \
+    "connector " name " = mqtt(host: \"" name "\")\n" \
+    "stream Of" name " = E.from(" name ", topic: \"" filter "\", time: ts, allowed_lateness: 1s).where(ts > 0)\n"
 
 TEST(buffered_event_keeps_its_connector_across_an_update)
 {
-    static const struct { const char *before, *after, *output; } cases[] = {
-        { PLANT("B", "in") PLANT("A", "in"), PLANT("B", "in") PLANT("A", "in"), "terminal OfA {\"ts\":5} {\"ts\":5}\n" },
-        { PLANT("B", "in") PLANT("A", "in"), PLANT("B", "in") PLANT("A", "#"), "terminal OfA {\"ts\":5} {\"ts\":5}\n" },
-        { PLANT("B", "in") PLANT("A", "in"), PLANT("B", "in") PLANT("A", "other"), "" },
-        { PLANT("B", "in") PLANT("A", "in"), PLANT("B", "in"), "" },
-        { PLANT("B", "b") PLANT("A", "in"), PLANT("B", "b") PLANT("Renamed", "in"), "terminal OfRenamed {\"ts\":5} {\"ts\":5}\n" },
+    static const struct {
+        const char *before, *after, *output;
+    } cases[] = {
+        {PLANT("B", "in") PLANT("A", "in"), PLANT("B", "in") PLANT("A", "in"), "terminal OfA {\"ts\":5} {\"ts\":5}\n"},
+        {PLANT("B", "in") PLANT("A", "in"), PLANT("B", "in") PLANT("A", "#"), "terminal OfA {\"ts\":5} {\"ts\":5}\n"},
+        {PLANT("B", "in") PLANT("A", "in"), PLANT("B", "in") PLANT("A", "other"), ""},
+        {PLANT("B", "in") PLANT("A", "in"), PLANT("B", "in"), ""},
+        {PLANT("B", "b") PLANT("A", "in"), PLANT("B", "b") PLANT("Renamed", "in"),
+         "terminal OfRenamed {\"ts\":5} {\"ts\":5}\n"},
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         struct rig rig;
         CHECK(rig_open(&rig, cases[i].before));
         CHECK_STR(send_input(&rig, 1, "in", "{\"ts\":5}"), "");
-        CHECK_STR(update(&rig, cases[i].after), *cases[i].output != '\0' ? "" : "the update changed the source of buffered events (1 dropped)");
+        CHECK_STR(update(&rig, cases[i].after),
+                  *cases[i].output != '\0' ? "" : "the update changed the source of buffered events (1 dropped)");
         text_builder_clear(&rig.output);
         pipeline_drain_reorder_buffer(rig.pipeline);
         CHECK_STR(text_builder_cstr(&rig.output), cases[i].output);
@@ -403,7 +440,8 @@ TEST(clock_resets_if_an_update_resets_all_state)
     CHECK(rig_open(&rig, MQ "stream S = E.from(Mq, topic: \"in\").window(1m)"));
     rig.now_ms = 9000000;
     CHECK_STR(send_input(&rig, 0, "in", "{}"), "");
-    CHECK_STR(update(&rig, MQ "stream S = E.from(Mq, topic: \"in\", time: ts, max_ahead: 400d).window(1m)"), "the update changed S");
+    CHECK_STR(update(&rig, MQ "stream S = E.from(Mq, topic: \"in\", time: ts, max_ahead: 400d).window(1m)"),
+              "the update changed S");
     CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":5}"), "");
     CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":9000000000}"), "terminal S {\"ts\":5} {\"ts\":5}\n");
     CHECK_STR(update(&rig, MQ "stream S = E.from(Mq, topic: \"in\").window(1m)"), "the update changed S");
@@ -432,7 +470,7 @@ TEST(the_events_of_a_message_keep_their_topic_while_the_clock_catches_up)
     CHECK(rig_open(&rig, MQ "stream A = E.from(Mq, topic: \"a\", time: ts, allowed_lateness: 1s).where(ts > 0)\n"
                             "stream B = F.from(Mq, topic: \"b\", time: ts).where(ts > 0)"));
     pipeline_free(rig.pipeline);
-    struct pipeline_options options = { .on_output = on_output, .self = &rig, .outputs_per_advance = 1 };
+    struct pipeline_options options = {.on_output = on_output, .self = &rig, .outputs_per_advance = 1};
     CHECK_INT(pipeline_create(&rig.pipeline, rig.program, &options, &rig.why), 0);
     CHECK_STR(send_input(&rig, 0, "a", "{\"ts\":1}"), "");
     CHECK_STR(send_input(&rig, 0, "a", "{\"ts\":2}"), "");
@@ -440,8 +478,9 @@ TEST(the_events_of_a_message_keep_their_topic_while_the_clock_catches_up)
     CHECK(rig.result.has_more && pipeline_is_behind(rig.pipeline));
     pipeline_next(rig.pipeline, &rig.result);
     pipeline_drain_reorder_buffer(rig.pipeline);
-    CHECK_STR(text_builder_cstr(&rig.output), "terminal A {\"ts\":1} {\"ts\":1}\nterminal A {\"ts\":2} {\"ts\":2}\n"
-                                            "terminal B {\"ts\":5000} {\"ts\":5000}\nterminal B {\"ts\":5001} {\"ts\":5001}\n");
+    CHECK_STR(text_builder_cstr(&rig.output),
+              "terminal A {\"ts\":1} {\"ts\":1}\nterminal A {\"ts\":2} {\"ts\":2}\n"
+              "terminal B {\"ts\":5000} {\"ts\":5000}\nterminal B {\"ts\":5001} {\"ts\":5001}\n");
     rig_close(&rig);
 }
 
@@ -451,8 +490,8 @@ static void check_corrupt_snapshot(const char *program, struct bytes marker, siz
 {
     const char *payload = "{\"event_type\":\"A\",\"k\":\"some text\"}";
     struct rig rig;
-    struct bytes_buffer state = { 0 };
-    struct text_builder reset_message = { 0 };
+    struct bytes_buffer state = {0};
+    struct text_builder reset_message = {0};
     CHECK(rig_open(&rig, program));
     for (int i = 0; i < 2; i++) (void)send_input(&rig, PIPELINE_INJECTED, "", payload);
     pipeline_write_state(rig.pipeline, &state);
@@ -463,7 +502,7 @@ static void check_corrupt_snapshot(const char *program, struct bytes marker, siz
     CHECK_INT(pipeline_replace_state(rig.pipeline, bytes_buffer_view(&state)), ERR_CORRUPT);
     CHECK(pipeline_has_state(rig.pipeline)); /* The pipeline keeps its existing state. */
     pipeline_free(rig.pipeline);
-    CHECK_INT(pipeline_create(&rig.pipeline, rig.program, &(struct pipeline_options){ 0 }, &rig.why), 0);
+    CHECK_INT(pipeline_create(&rig.pipeline, rig.program, &(struct pipeline_options){0}, &rig.why), 0);
     CHECK_INT(pipeline_read_state(rig.pipeline, bytes_buffer_view(&state), &reset_message), ERR_CORRUPT);
     CHECK(!pipeline_has_state(rig.pipeline));
     text_builder_free(&reset_message);
@@ -476,12 +515,14 @@ TEST(inconsistent_snapshot_is_rejected_entirely)
     /* Set a deadline on an operator that has no timers. */
     check_corrupt_snapshot("stream T = A.distinct(k)", never, 0, bytes_of("\1\0\0\0\0\0\0\0", 8));
     /* Set a deadline so far in the past that the window would fire almost endlessly. */
-    check_corrupt_snapshot("stream T = A.window(1ms, keep: 1h).aggregate(n: count())", bytes_of("\xe9\3\0\0\0\0\0\0", 8), 0, bytes_of("\0\0\0\0\0\0\0\x80", 8));
+    check_corrupt_snapshot("stream T = A.window(1ms, keep: 1h).aggregate(n: count())",
+                           bytes_of("\xe9\3\0\0\0\0\0\0", 8), 0, bytes_of("\0\0\0\0\0\0\0\x80", 8));
     /* Set an impossibly large count of zero-length rows. */
     check_corrupt_snapshot("stream T = A.window(50).aggregate(n: count())", never, 16, bytes_of("\xff\xff\xff\xff", 4));
     /* Set a step index that the sequence does not have. The index follows the run's retained value, its deadline and
      * its next comparison value. */
-    check_corrupt_snapshot("stream T = A as a -> B as b .emit(k: a.k)", stored, stored.length + 16, bytes_of("\x40", 1));
+    check_corrupt_snapshot("stream T = A as a -> B as b .emit(k: a.k)", stored, stored.length + 16,
+                           bytes_of("\x40", 1));
     /* Put invalid UTF-8 in a stored string. */
     check_corrupt_snapshot("stream T = A.window(5).aggregate(k: last(k))", stored, 0, bytes_of("\xff", 1));
 }
@@ -490,12 +531,16 @@ TEST(partitioning_change_resets_state_and_reports_it)
 {
     struct rig rig;
     struct pipeline *two = NULL, *three = NULL;
-    struct bytes_buffer state = { 0 };
-    struct text_builder reset_message = { 0 };
+    struct bytes_buffer state = {0};
+    struct text_builder reset_message = {0};
     struct pipeline_result result;
     CHECK(rig_open(&rig, "stream A = E.partition_by(k).window(5)\nstream B = E.partition_by(k).limit(5)"));
-    CHECK_INT(pipeline_create(&two, rig.program, &(struct pipeline_options){ .replicas = 2, .partition_key = "k" }, &rig.why), 0);
-    CHECK_INT(pipeline_create(&three, rig.program, &(struct pipeline_options){ .replicas = 3, .partition_key = "k" }, &rig.why), 0);
+    CHECK_INT(
+        pipeline_create(&two, rig.program, &(struct pipeline_options){.replicas = 2, .partition_key = "k"}, &rig.why),
+        0);
+    CHECK_INT(
+        pipeline_create(&three, rig.program, &(struct pipeline_options){.replicas = 3, .partition_key = "k"}, &rig.why),
+        0);
     pipeline_inject(two, TEXT("E"), bytes_of("{\"k\":1}", 7), 0, &result);
     pipeline_batch_end(two);
     pipeline_write_state(two, &state);
@@ -512,14 +557,18 @@ TEST(partitioning_change_resets_state_and_reports_it)
 TEST(operator_statistics_use_vpl_names)
 {
     struct rig rig;
-    struct text_builder words = { 0 };
-    CHECK(rig_open(&rig, "stream A = E.window(5).aggregate(n: count()).first().limit(5).distinct().changed().debounce(1s).throttle(1s)\n"
-                         "stream B = E.aggregate(n: count()).where(n > prev(n)).lookup(A, n)\n"
-                         "stream C = E as a -> F as b .within(1m).emit(k: a.k)\n"
-                         "stream D = join(E, F).on(E.k == F.k).emit(k: E.k)\n"
-                         "stream T = timer(10s)"));
-    for (uint32_t i = 0; i < pipeline_operators_count(rig.pipeline); i++) text_append_format(&words, " %s", pipeline_operator(rig.pipeline, i).name);
-    CHECK_STR(text_builder_cstr(&words), " window first limit distinct changed debounce throttle aggregate prev where lookup sequence join timer");
+    struct text_builder words = {0};
+    CHECK(rig_open(
+        &rig,
+        "stream A = E.window(5).aggregate(n: count()).first().limit(5).distinct().changed().debounce(1s).throttle(1s)\n"
+        "stream B = E.aggregate(n: count()).where(n > prev(n)).lookup(A, n)\n"
+        "stream C = E as a -> F as b .within(1m).emit(k: a.k)\n"
+        "stream D = join(E, F).on(E.k == F.k).emit(k: E.k)\n"
+        "stream T = timer(10s)"));
+    for (uint32_t i = 0; i < pipeline_operators_count(rig.pipeline); i++)
+        text_append_format(&words, " %s", pipeline_operator(rig.pipeline, i).name);
+    CHECK_STR(text_builder_cstr(&words),
+              " window first limit distinct changed debounce throttle aggregate prev where lookup sequence join timer");
     text_builder_free(&words);
     rig_close(&rig);
 }
@@ -531,7 +580,8 @@ TEST(each_source_counts_its_late_events)
                          "stream A = E.from(Mq, topic: \"a\", time: ts, allowed_lateness: 1ms).first()\n"
                          "stream B = F.from(Mq, topic: \"b\", time: ts)\n"
                          "stream C = E.from(Mq, topic: \"+\", time: ts)\n"));
-    static const char *const events[][2] = { { "a", "{\"ts\":100}" }, { "b", "{\"ts\":50}" }, { "a", "{\"ts\":99}" }, { "a", "{}" }, { "a", "{\"ts\":98}" } };
+    static const char *const events[][2] = {
+        {"a", "{\"ts\":100}"}, {"b", "{\"ts\":50}"}, {"a", "{\"ts\":99}"}, {"a", "{}"}, {"a", "{\"ts\":98}"}};
     for (size_t i = 0; i < ARRAY_COUNT(events); i++) (void)send_input(&rig, 0, events[i][0], events[i][1]);
     CHECK_INT(pipeline_operators_count(rig.pipeline), 4);
     (void)pipeline_measure(rig.pipeline);
@@ -554,7 +604,8 @@ static const char *operator_counts(struct rig *rig)
     text_builder_clear(&rig->output);
     for (uint32_t i = 0; i < pipeline_operators_count(rig->pipeline); i++) {
         struct pipeline_operator o = pipeline_operator(rig->pipeline, i);
-        text_append_format(&rig->output, "%s%.*s %s %u %u", i == 0 ? "" : ", ", TEXT_ARGS(o.stream), o.name, (unsigned)o.events_in, (unsigned)o.events_out);
+        text_append_format(&rig->output, "%s%.*s %s %u %u", i == 0 ? "" : ", ", TEXT_ARGS(o.stream), o.name,
+                           (unsigned)o.events_in, (unsigned)o.events_out);
     }
     return text_builder_cstr(&rig->output);
 }
@@ -569,8 +620,9 @@ TEST(each_operator_counts_events_in_and_out)
                                       "stream Any = E.where(v < 3)\n"
                                       "stream Two = A.process(twice(v)).where(v == 4)\n"
                                       "stream Both = merge(A.where(v == 3), Any).where(v > 1)\n";
-    static const char *const numbers = "A from 4 4, A where 4 3, A where 3 2, B from 1 1, B where 1 1, Again from 4 4, Again where 4 1, "
-                                       "Any where 4 2, Two process 2 4, Two where 4 2, Both merge 2 1, Both where 3 2";
+    static const char *const numbers =
+        "A from 4 4, A where 4 3, A where 3 2, B from 1 1, B where 1 1, Again from 4 4, Again where 4 1, "
+        "Any where 4 2, Two process 2 4, Two where 4 2, Both merge 2 1, Both where 3 2";
     struct rig rig;
     CHECK(rig_open(&rig, source));
     for (int v = 1; v <= 4; v++) {
@@ -600,7 +652,9 @@ TEST(all_events_flushed_by_a_window_reach_the_next_stream)
         CHECK_STR(send_input(&rig, 0, "in", payload), "");
     }
     pipeline_advance(rig.pipeline, 3600000);
-    CHECK_STR(text_builder_cstr(&rig.output), "terminal Last {\"event_type\":\"Last\",\"timestamp\":\"1970-01-01T01:00:00.000Z\",\"n\":20000} {\"n\":20000}\n");
+    CHECK_STR(text_builder_cstr(&rig.output),
+              "terminal Last {\"event_type\":\"Last\",\"timestamp\":\"1970-01-01T01:00:00.000Z\",\"n\":20000} "
+              "{\"n\":20000}\n");
     CHECK_INT(pipeline_counters(rig.pipeline)->errors_eval, 0);
     rig_close(&rig);
 }
@@ -613,7 +667,9 @@ TEST(window_flush_is_not_limited_by_the_output_budget)
     memset(payload, 'x', EVENT_BYTES);
     memcpy(payload, "{\"v\":\"", 6);
     memcpy(payload + EVENT_BYTES - 2, "\"}", 2);
-    CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream S = E.from(Mq, topic: \"in\").window(1h).to(Mq, topic: \"out\")\n"));
+    CHECK(rig_open(
+        &rig,
+        "connector Mq = mqtt(host: \"h\")\nstream S = E.from(Mq, topic: \"in\").window(1h).to(Mq, topic: \"out\")\n"));
     for (unsigned i = 0; i < COUNT; i++) CHECK_STR(send_input(&rig, 0, "in", payload), "");
     pipeline_advance(rig.pipeline, 3600000);
     CHECK_INT((int64_t)pipeline_counters(rig.pipeline)->outputs_published, COUNT);
@@ -625,9 +681,10 @@ TEST(a_window_has_a_result_for_each_of_many_groups)
     enum { COUNT = 20000, GROUPS = 4000 };
     struct rig rig;
     char payload[64];
-    CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
-                         "stream W = E.from(Mq, topic: \"in\").window(1h).partition_by(k).aggregate(k, n: count(), s: sum(v))\n"
-                         "stream All = W.aggregate(n: count(), s: sum(s)).where(n == 4000)\n"));
+    CHECK(rig_open(
+        &rig, "connector Mq = mqtt(host: \"h\")\n"
+              "stream W = E.from(Mq, topic: \"in\").window(1h).partition_by(k).aggregate(k, n: count(), s: sum(v))\n"
+              "stream All = W.aggregate(n: count(), s: sum(s)).where(n == 4000)\n"));
     for (unsigned i = 0; i < COUNT; i++) {
         (void)snprintf(payload, sizeof payload, "{\"k\":%u,\"v\":1}", i * 7 % GROUPS);
         CHECK_STR(send_input(&rig, 0, "in", payload), "");
@@ -641,7 +698,8 @@ TEST(a_window_has_a_result_for_each_of_many_groups)
 TEST(limit_errors_in_timer_streams_are_counted)
 {
     struct rig rig;
-    CHECK(rig_open(&rig, "fn forever(x):\n    while true:\n        x\n    x\nstream Beat = timer(10s).emit(n: forever(1))"));
+    CHECK(rig_open(&rig,
+                   "fn forever(x):\n    while true:\n        x\n    x\nstream Beat = timer(10s).emit(n: forever(1))"));
     pipeline_advance(rig.pipeline, 0);
     pipeline_advance(rig.pipeline, 10000);
     CHECK_INT(pipeline_counters(rig.pipeline)->errors_eval, 1);
@@ -651,14 +709,16 @@ TEST(limit_errors_in_timer_streams_are_counted)
 /* Each replica processes only its own partitions, but every event advances the clock of all replicas. */
 TEST(replicas_have_the_same_event_time)
 {
-    static const char *const payloads[] = { "{\"ts\":0,\"dev\":\"a\"}", "{\"ts\":1000,\"dev\":\"b\"}", "{\"ts\":2000,\"dev\":\"c\"}",
-                                            "{\"ts\":3000,\"dev\":\"d\"}" };
+    static const char *const payloads[] = {"{\"ts\":0,\"dev\":\"a\"}", "{\"ts\":1000,\"dev\":\"b\"}",
+                                           "{\"ts\":2000,\"dev\":\"c\"}", "{\"ts\":3000,\"dev\":\"d\"}"};
     struct rig rig;
     struct pipeline *replicas[2];
-    CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
-                         "stream S = E.from(Mq, topic: \"in\", time: ts).partition_by(dev).window(1s).aggregate(dev)\n"));
+    CHECK(rig_open(&rig,
+                   "connector Mq = mqtt(host: \"h\")\n"
+                   "stream S = E.from(Mq, topic: \"in\", time: ts).partition_by(dev).window(1s).aggregate(dev)\n"));
     for (uint32_t i = 0; i < 2; i++) {
-        struct pipeline_options options = { .on_output = on_output, .self = &rig, .partition_key = "dev", .replica = i, .replicas = 2 };
+        struct pipeline_options options = {
+            .on_output = on_output, .self = &rig, .partition_key = "dev", .replica = i, .replicas = 2};
         CHECK_INT(pipeline_create(&replicas[i], rig.program, &options, &rig.why), 0);
         for (size_t k = 0; k < ARRAY_COUNT(payloads); k++)
             pipeline_input(replicas[i], 0, TEXT("in"), bytes_of(payloads[k], strlen(payloads[k])), 5000, &rig.result);
@@ -677,24 +737,29 @@ TEST(replicas_have_the_same_event_time)
  * catching up at once. */
 TEST(large_clock_jump_is_processed_in_steps)
 {
-    static const char *const lateness[] = { "", ", allowed_lateness: 2s" };
+    static const char *const lateness[] = {"", ", allowed_lateness: 2s"};
     for (size_t variant = 0; variant < 2; variant++) {
         struct rig whole, steps;
         char source[512], payload[64];
-        (void)snprintf(source, sizeof source, "connector Mq = mqtt(host: \"h\")\nstream In = E.from(Mq, topic: \"in\", time: ts%s)\n"
-                       "stream W = In.partition_by(k).window(1m, sliding: 1s).aggregate(k, n: count())\nstream All = In.emit(k)\n", lateness[variant]);
+        (void)snprintf(
+            source, sizeof source,
+            "connector Mq = mqtt(host: \"h\")\nstream In = E.from(Mq, topic: \"in\", time: ts%s)\n"
+            "stream W = In.partition_by(k).window(1m, sliding: 1s).aggregate(k, n: count())\nstream All = In.emit(k)\n",
+            lateness[variant]);
         CHECK(rig_open(&whole, source) && rig_open(&steps, source));
         pipeline_free(steps.pipeline);
-        struct pipeline_options options = { .on_output = on_output, .self = &steps, .outputs_per_advance = 7 };
+        struct pipeline_options options = {.on_output = on_output, .self = &steps, .outputs_per_advance = 7};
         CHECK_INT(pipeline_create(&steps.pipeline, steps.program, &options, &steps.why), 0);
         unsigned stops = 0;
         for (unsigned i = 0; i < 40; i++) {
-            struct rig *rigs[] = { &whole, &steps };
+            struct rig *rigs[] = {&whole, &steps};
             (void)snprintf(payload, sizeof payload, "{\"k\":%u,\"ts\":%u}", i % 5, i * 700 + i / 10 * 40000);
-            for (size_t k = 0; k < 2; k++) pipeline_input(rigs[k]->pipeline, 0, TEXT("in"), bytes_of(payload, strlen(payload)), 1000000, &rigs[k]->result);
+            for (size_t k = 0; k < 2; k++)
+                pipeline_input(rigs[k]->pipeline, 0, TEXT("in"), bytes_of(payload, strlen(payload)), 1000000,
+                               &rigs[k]->result);
             for (; pipeline_is_behind(steps.pipeline) && i % 3 != 0; stops++) {
-                struct bytes_buffer state = { 0 };
-                struct text_builder reset_message = { 0 };
+                struct bytes_buffer state = {0};
+                struct text_builder reset_message = {0};
                 CHECK_INT(pipeline_due_ms(steps.pipeline), 0);
                 pipeline_write_state(steps.pipeline, &state);
                 pipeline_free(steps.pipeline);
@@ -718,13 +783,15 @@ TEST(window_value_limit_does_not_affect_incremental_aggregates)
     struct rig rig;
     char payload[64];
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
-                         "stream W = E.from(Mq, topic: \"in\").window(1h).aggregate(n: count(), s: sum(v), lo: min(v), f: first(v), m: median(v))\n"));
+                         "stream W = E.from(Mq, topic: \"in\").window(1h).aggregate(n: count(), s: sum(v), lo: min(v), "
+                         "f: first(v), m: median(v))\n"));
     for (unsigned i = 0; i < LIMIT_WINDOW_EVENTS_MAX + 10; i++) {
         (void)snprintf(payload, sizeof payload, "{\"v\":%u}", i);
         CHECK_STR(send_input(&rig, 0, "in", payload), "");
     }
     pipeline_advance(rig.pipeline, 3600000);
-    CHECK(strstr(text_builder_cstr(&rig.output), "{\"n\":100010,\"s\":5000950045,\"lo\":0,\"f\":0,\"m\":50009.5}") != NULL);
+    CHECK(strstr(text_builder_cstr(&rig.output), "{\"n\":100010,\"s\":5000950045,\"lo\":0,\"f\":0,\"m\":50009.5}") !=
+          NULL);
     CHECK_INT((int64_t)pipeline_measure(rig.pipeline), 10);
     CHECK_INT((int64_t)pipeline_operator(rig.pipeline, 1).evicted, 10);
     rig_close(&rig);
@@ -763,7 +830,8 @@ TEST(collect_drops_values_beyond_the_array_limit_and_counts_an_error)
     struct rig rig;
     char payload[64];
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
-                         "stream W = E.from(Mq, topic: \"in\").window(while: k).aggregate(all: collect(v)).select(n: len(all), f: all[0])\n"));
+                         "stream W = E.from(Mq, topic: \"in\").window(while: k).aggregate(all: collect(v)).select(n: "
+                         "len(all), f: all[0])\n"));
     for (unsigned run = 0; run < 3; run++) {
         for (unsigned i = 0; i < LIMIT_EXPRESSION_ELEMENTS_MAX - 1 + run; i++) {
             (void)snprintf(payload, sizeof payload, "{\"k\":%u,\"v\":%u}", run, i);
@@ -771,7 +839,9 @@ TEST(collect_drops_values_beyond_the_array_limit_and_counts_an_error)
         }
         CHECK_INT(pipeline_counters(rig.pipeline)->errors_eval, 0);
         const char *output = send_input(&rig, 0, "in", "{}");
-        CHECK(strstr(output, run == 0 ? "{\"n\":9999,\"f\":0}" : run == 1 ? "{\"n\":10000,\"f\":0}" : "{\"n\":10000,\"f\":1}") != NULL);
+        CHECK(strstr(output, run == 0   ? "{\"n\":9999,\"f\":0}"
+                             : run == 1 ? "{\"n\":10000,\"f\":0}"
+                                        : "{\"n\":10000,\"f\":1}") != NULL);
     }
     CHECK_INT(pipeline_counters(rig.pipeline)->errors_eval, 1);
     rig_close(&rig);
@@ -781,8 +851,9 @@ TEST(collect_drops_values_beyond_the_array_limit_and_counts_an_error)
 TEST(key_too_long_for_the_output_counts_as_an_error)
 {
     struct rig rig;
-    struct text_builder payload = { 0 };
-    CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream W = E.from(Mq, topic: \"in\").partition_by(k).aggregate(k, n: count())\n"));
+    struct text_builder payload = {0};
+    CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream W = E.from(Mq, topic: "
+                         "\"in\").partition_by(k).aggregate(k, n: count())\n"));
     CHECK(strstr(send_input(&rig, 0, "in", "{}"), "{\"n\":1}") != NULL);
     CHECK(strstr(send_input(&rig, 0, "in", "{\"k\":{\"a\":[1]}}"), "{\"k\":{\"a\":[1]},\"n\":1}") != NULL);
     CHECK_INT(pipeline_counters(rig.pipeline)->errors_eval, 0);
@@ -799,14 +870,15 @@ TEST(oldest_partitions_are_evicted_at_the_limit_and_counted)
     struct rig rig;
     char payload[64];
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
-                         "stream W = E.from(Mq, topic: \"in\").partition_by(k).window(1s).aggregate(k, n: count()).where(k <= 10 or n != 1)\n"));
+                         "stream W = E.from(Mq, topic: \"in\").partition_by(k).window(1s).aggregate(k, n: "
+                         "count()).where(k <= 10 or n != 1)\n"));
     for (unsigned i = 0; i < LIMIT_PARTITIONS_MAX + 10; i++) {
         (void)snprintf(payload, sizeof payload, "{\"k\":%u}", i);
         (void)send_input(&rig, 0, "in", payload);
     }
     CHECK(pipeline_should_prefetch(rig.pipeline));
-    static const char *const upcoming[] = { "{\"k\":7}", "{\"k\": 1234567890123456789012345}", "{\"x\":1,\"k\":\"press\"}",
-                                          "\"k\":\xff\xff\xff\xff\xff\xff\xff\xff" };
+    static const char *const upcoming[] = {"{\"k\":7}", "{\"k\": 1234567890123456789012345}",
+                                           "{\"x\":1,\"k\":\"press\"}", "\"k\":\xff\xff\xff\xff\xff\xff\xff\xff"};
     /* Prefetching must tolerate invalid or truncated payloads and must not change the state. */
     for (size_t i = 0; i < ARRAY_COUNT(upcoming); i++) {
         for (size_t length = strlen(upcoming[i]); length > 0; length--) {
@@ -844,8 +916,10 @@ TEST(results_emitted_together_do_not_share_a_memory_budget)
     for (size_t i = 0; i < ARRAY_COUNT(streams); i++) {
         struct rig rig;
         char text[256];
-        (void)snprintf(text, sizeof text, MQ "stream In = E.from(Mq, topic: \"in\")\n"
-                       "stream Held = In.partition_by(k).throttle(1s).to(Mq, topic: \"held\")\nstream S = %s", streams[i]);
+        (void)snprintf(text, sizeof text,
+                       MQ "stream In = E.from(Mq, topic: \"in\")\n"
+                          "stream Held = In.partition_by(k).throttle(1s).to(Mq, topic: \"held\")\nstream S = %s",
+                       streams[i]);
         CHECK(rig_open(&rig, text));
         for (unsigned k = 0; k < 5000; k++) {
             (void)snprintf(text, sizeof text, "{\"k\":%u,\"n\":1}", k);
@@ -863,7 +937,8 @@ TEST(self_referencing_sequence_loop_is_capped_at_the_event_limit)
 {
     struct rig rig;
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream In = E.from(Mq, topic: \"in\")\n"
-                         "stream S = all In where v >= a.v as a -> In where v == 0 as b .within(1m).where(len(a) > 1).emit(n: len(a))\n"));
+                         "stream S = all In where v >= a.v as a -> In where v == 0 as b .within(1m).where(len(a) > "
+                         "1).emit(n: len(a))\n"));
     for (unsigned i = 0; i < 10000; i++) CHECK_STR(send_input(&rig, 0, "in", "{\"v\":1}"), "");
     CHECK_INT((int64_t)pipeline_measure(rig.pipeline), 10000 - LIMIT_MATCH_LOOP_EVENTS_MAX);
     CHECK(strstr(send_input(&rig, 0, "in", "{\"v\":0}"), "{\"n\":1000}") != NULL);
@@ -875,12 +950,15 @@ TEST(self_referencing_sequence_loop_is_capped_at_the_event_limit)
  * only for the stored events that it decodes. */
 TEST(decoding_loop_events_is_charged_to_the_step_budget)
 {
-    static const char *const reads[] = { "b.v", "b[-1].v" };
+    static const char *const reads[] = {"b.v", "b[-1].v"};
     for (size_t k = 0; k < ARRAY_COUNT(reads); k++) {
         struct rig rig;
         char text[1024];
-        (void)snprintf(text, sizeof text, "connector Mq = mqtt(host: \"h\")\nstream In = E.from(Mq, topic: \"in\")\n"
-                       "stream S = In as a -> all In where v + 0 >= %s as b -> In where v == 0 .within(1m).emit(first: b[0].v)\n", reads[k]);
+        (void)snprintf(
+            text, sizeof text,
+            "connector Mq = mqtt(host: \"h\")\nstream In = E.from(Mq, topic: \"in\")\n"
+            "stream S = In as a -> all In where v + 0 >= %s as b -> In where v == 0 .within(1m).emit(first: b[0].v)\n",
+            reads[k]);
         CHECK(rig_open(&rig, text));
         (void)snprintf(text, sizeof text, "{\"v\":1,\"s\":\"%0900d\"}", 0);
         for (unsigned i = 0; i < 150; i++) CHECK_STR(send_input(&rig, 0, "in", text), "");
@@ -893,12 +971,13 @@ TEST(decoding_loop_events_is_charged_to_the_step_budget)
  * events of 1 KiB, the matches total 32 MB. */
 TEST(matches_beyond_the_size_budget_are_dropped_and_counted)
 {
-    static const unsigned runs[] = { 150, 250 };
+    static const unsigned runs[] = {150, 250};
     for (size_t k = 0; k < ARRAY_COUNT(runs); k++) {
         struct rig rig;
         char text[1100];
         CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream In = E.from(Mq, topic: \"in\")\n"
-                             "stream S = In where v == 1 as a -> all In where v > 0 as b -> In where v == 0 .within(1m).emit(first: b[0].v)\n"));
+                             "stream S = In where v == 1 as a -> all In where v > 0 as b -> In where v == 0 "
+                             ".within(1m).emit(first: b[0].v)\n"));
         (void)snprintf(text, sizeof text, "{\"v\":1,\"s\":\"%01000d\"}", 0);
         for (unsigned i = 0; i <= runs[k]; i++) CHECK_STR(send_input(&rig, 0, "in", text), "");
         (void)send_input(&rig, 0, "in", "{\"v\":0}");

@@ -14,7 +14,7 @@ TEST(size_classes_have_bounded_overhead)
 TEST(unused_size_classes_are_evicted_from_the_cache)
 {
     static void *old[40000];
-    struct pool pool = { 0 };
+    struct pool pool = {0};
     for (size_t i = 0; i < sizeof old / sizeof *old; i++) old[i] = pool_alloc(&pool, 40);
     for (size_t i = 0; i < sizeof old / sizeof *old; i++) pool_free(&pool, old[i], 40);
     CHECK(pool.free_bytes <= 1u << 20 && pool.free_bytes > (1u << 20) - 100);
@@ -38,7 +38,7 @@ static void alloc_and_free_burst(struct pool *pool, size_t size)
 
 TEST(bursts_of_different_sizes_do_not_accumulate_free_memory)
 {
-    struct pool pool = { 0 };
+    struct pool pool = {0};
     for (size_t size = 64; size < 1024; size += 16) alloc_and_free_burst(&pool, size);
     CHECK(pool.free_bytes <= 3 * BURST_BYTES);
     pool_close(&pool);
@@ -46,7 +46,7 @@ TEST(bursts_of_different_sizes_do_not_accumulate_free_memory)
 
 TEST(spare_memory_is_released_while_other_size_classes_grow)
 {
-    struct pool pool = { 0 };
+    struct pool pool = {0};
     void *blocks[2];
     alloc_and_free_burst(&pool, 64);
     alloc_and_free_burst(&pool, 64);

@@ -29,10 +29,15 @@ static void on_output(void *self, const struct pipeline_output *output)
 
 static void open_all(struct replicas *all, uint32_t count)
 {
-    OWNED(diag_list) why = { 0 };
+    OWNED(diag_list) why = {0};
     all->count = count;
     for (uint32_t i = 0; i < count; i++) {
-        struct pipeline_options options = { .on_output = on_output, .self = all, .partition_key = "k", .replica = i, .replicas = count, .seed = i + count };
+        struct pipeline_options options = {.on_output = on_output,
+                                           .self = all,
+                                           .partition_key = "k",
+                                           .replica = i,
+                                           .replicas = count,
+                                           .seed = i + count};
         INVARIANT(pipeline_create(&all->items[i], all->program, &options, &why) == 0);
     }
 }
@@ -45,14 +50,14 @@ static void close_all(struct replicas *all)
 /* Writes and restores a snapshot, to verify that repartitioned state can be replicated to a standby. */
 static int round_trip_state(struct pipeline *pipeline)
 {
-    OWNED(bytes_buffer) state = { 0 };
+    OWNED(bytes_buffer) state = {0};
     pipeline_write_state(pipeline, &state);
     return pipeline_replace_state(pipeline, bytes_buffer_view(&state));
 }
 
 static int rescale(struct replicas *all, uint32_t count)
 {
-    struct bytes_buffer states[TEST_REPLICAS_MAX] = { 0 };
+    struct bytes_buffer states[TEST_REPLICAS_MAX] = {0};
     uint32_t before = all->count;
     int rc = 0;
     for (uint32_t i = 0; i < before; i++) pipeline_write_state(all->items[i], &states[i]);
@@ -60,7 +65,8 @@ static int rescale(struct replicas *all, uint32_t count)
     open_all(all, count);
     for (uint32_t i = 0; rc == 0 && i < count; i++) {
         for (uint32_t k = 0; rc == 0 && k < before; k++)
-            rc = pipeline_import_share(all->items[i], bytes_buffer_view(&states[k]), (struct pipeline_share){ k, before }, &all->reset_message);
+            rc = pipeline_import_share(all->items[i], bytes_buffer_view(&states[k]), (struct pipeline_share){k, before},
+                                       &all->reset_message);
         pipeline_finish_import(all->items[i]);
         if (rc == 0) rc = round_trip_state(all->items[i]);
     }
@@ -71,13 +77,14 @@ static int rescale(struct replicas *all, uint32_t count)
 /* Sends input number `n` to all replicas. The inputs have keys of every type and out-of-order timestamps. */
 static void send_input(struct replicas *all, uint32_t n)
 {
-    static const char *const odd[] = { "null", "true", "7.0", "7", "2.5", "[1]", "{\"a\":\"b\"}", "\"\"" };
+    static const char *const odd[] = {"null", "true", "7.0", "7", "2.5", "[1]", "{\"a\":\"b\"}", "\"\""};
     char key[16], payload[128];
     uint32_t mixed = n * 2654435761u >> 8, which = mixed % 40;
     struct pipeline_result result;
     (void)snprintf(key, sizeof key, which % 2 == 0 ? "%u" : "\"d%u\"", which);
-    int length = snprintf(payload, sizeof payload, "{\"k\":%s,\"n\":%u,\"v\":%u,\"ts\":%u}", which < ARRAY_COUNT(odd) ? odd[which] : key, n, mixed / 40 % 4,
-                          100000 + n * 10 - mixed % 300);
+    int length =
+        snprintf(payload, sizeof payload, "{\"k\":%s,\"n\":%u,\"v\":%u,\"ts\":%u}",
+                 which < ARRAY_COUNT(odd) ? odd[which] : key, n, mixed / 40 % 4, 100000 + n * 10 - mixed % 300);
     for (uint32_t i = 0; i < all->count; i++) {
         pipeline_input(all->items[i], 0, TEXT("in"), bytes_of(payload, (size_t)length), 100000 + n * 10, &result);
         pipeline_batch_end(all->items[i]);
@@ -86,17 +93,18 @@ static void send_input(struct replicas *all, uint32_t n)
 
 static struct program *compile(const char *source)
 {
-    OWNED(diag_list) why = { 0 };
+    OWNED(diag_list) why = {0};
     struct program *program = NULL;
-    return vpl_compile(&program, text_of(source), &(struct vpl_options){ .mode = VPL_DEPLOY }, &why) == 0 ? program : NULL;
+    return vpl_compile(&program, text_of(source), &(struct vpl_options){.mode = VPL_DEPLOY}, &why) == 0 ? program
+                                                                                                        : NULL;
 }
 
 static void check_matches_single_pipeline(const char *source)
 {
-    static const uint32_t counts[] = { 5, 3, 1, 4, 2 };
+    static const uint32_t counts[] = {5, 3, 1, 4, 2};
     struct program *program = compile(source);
     CHECK_STR(program == NULL ? source : "", "");
-    struct replicas one = { .program = program }, many = { .program = program };
+    struct replicas one = {.program = program}, many = {.program = program};
     open_all(&one, 1);
     open_all(&many, 2);
     for (uint32_t n = 1; n < (ARRAY_COUNT(counts) + 1) * INPUTS_PER_RESCALE; n++) {
@@ -124,21 +132,24 @@ TEST(rescaled_replicas_match_a_single_pipeline)
         "stream T = In.distinct(k)",
         "stream T = In.partition_by(k).distinct([v, \"a\"])",
         "stream T = In where v == 0 as a -> In where v == 1 as b .within(2s).partition_by(k).emit(a: a.n, b: b.n)",
-        "stream A = In.where(v < 2)\nstream B = In.where(v >= 2)\nstream T = join(A, B).on(A.k == B.k).window(2s).emit(a: A.n, b: B.n)",
+        "stream A = In.where(v < 2)\nstream B = In.where(v >= 2)\nstream T = join(A, B).on(A.k == "
+        "B.k).window(2s).emit(a: A.n, b: B.n)",
         "stream Rows = In.where(v == 0)\nstream T = In.lookup(Rows, k: k).emit(n, row: Rows.n)",
         "stream T = timer(1s).emit(at: now())",
     };
     for (size_t i = 0; i < 2 * ARRAY_COUNT(streams); i++) {
-        OWNED(text_builder) source = { 0 };
-        text_append_format(&source, "%s%s", i % 2 == 0 ? SOURCE("") : SOURCE(", time: ts, allowed_lateness: 500ms"), streams[i / 2]);
+        OWNED(text_builder) source = {0};
+        text_append_format(&source, "%s%s", i % 2 == 0 ? SOURCE("") : SOURCE(", time: ts, allowed_lateness: 500ms"),
+                           streams[i / 2]);
         check_matches_single_pipeline(text_builder_cstr(&source));
     }
 }
 
 TEST(merging_replicas_fires_timers_due_between_their_clocks)
 {
-    struct program *program = compile(SOURCE("") "stream T = In.partition_by(k).window(session: 5s).aggregate(n: count())");
-    struct replicas one = { .program = program }, two = { .program = program };
+    struct program *program =
+        compile(SOURCE("") "stream T = In.partition_by(k).window(session: 5s).aggregate(n: count())");
+    struct replicas one = {.program = program}, two = {.program = program};
     open_all(&one, 1);
     open_all(&two, 2);
     for (uint32_t n = 0; n < 200; n++) {
@@ -157,12 +168,14 @@ TEST(merging_replicas_fires_timers_due_between_their_clocks)
 
 TEST(streams_not_keyed_by_the_partition_key_are_reset_and_reported_once)
 {
-    struct program *program = compile(SOURCE("") "stream A = In.partition_by([k, v]).window(500).limit(9)\nstream B = In.partition_by(k).limit(9)\n"
-                                                 "stream C = In.distinct()");
-    struct replicas all = { .program = program };
+    struct program *program = compile(
+        SOURCE("") "stream A = In.partition_by([k, v]).window(500).limit(9)\nstream B = In.partition_by(k).limit(9)\n"
+                   "stream C = In.distinct()");
+    struct replicas all = {.program = program};
     open_all(&all, 2);
     for (uint32_t n = 0; n < 200; n++) send_input(&all, n);
-    CHECK(!program_is_keyed_by(program, &program->streams[1], "k") && program_is_keyed_by(program, &program->streams[2], "k"));
+    CHECK(!program_is_keyed_by(program, &program->streams[1], "k") &&
+          program_is_keyed_by(program, &program->streams[2], "k"));
     CHECK_INT(rescale(&all, 3), 0);
     CHECK_STR(text_builder_cstr(&all.reset_message), "the update changed the partitioning of A, C");
     text_builder_free(&all.reset_message);
@@ -173,18 +186,22 @@ TEST(streams_not_keyed_by_the_partition_key_are_reset_and_reported_once)
 TEST(snapshot_from_the_wrong_replica_is_rejected)
 {
     struct program *program = compile(SOURCE("") "stream T = In.partition_by(k).window(500)");
-    struct replicas before = { .program = program }, next = { .program = program };
-    OWNED(bytes_buffer) state = { 0 };
+    struct replicas before = {.program = program}, next = {.program = program};
+    OWNED(bytes_buffer) state = {0};
     open_all(&before, 2);
     open_all(&next, 1);
     for (uint32_t n = 0; n < 60; n++) send_input(&before, n);
     pipeline_write_state(before.items[0], &state);
     struct bytes whole = bytes_buffer_view(&state);
-    CHECK_INT(pipeline_import_share(next.items[0], whole, (struct pipeline_share){ 0, 2 }, &next.reset_message), 0);
-    CHECK_INT(pipeline_import_share(next.items[0], whole, (struct pipeline_share){ 1, 2 }, &next.reset_message), ERR_CONFLICT);
+    CHECK_INT(pipeline_import_share(next.items[0], whole, (struct pipeline_share){0, 2}, &next.reset_message), 0);
+    CHECK_INT(pipeline_import_share(next.items[0], whole, (struct pipeline_share){1, 2}, &next.reset_message),
+              ERR_CONFLICT);
     CHECK(!pipeline_has_state(next.items[0]));
-    CHECK_INT(pipeline_import_share(next.items[0], whole, (struct pipeline_share){ 0, 3 }, &next.reset_message), ERR_CONFLICT);
-    CHECK_INT(pipeline_import_share(next.items[0], bytes_of(whole.data, whole.length - 1), (struct pipeline_share){ 0, 2 }, &next.reset_message), ERR_CORRUPT);
+    CHECK_INT(pipeline_import_share(next.items[0], whole, (struct pipeline_share){0, 3}, &next.reset_message),
+              ERR_CONFLICT);
+    CHECK_INT(pipeline_import_share(next.items[0], bytes_of(whole.data, whole.length - 1),
+                                    (struct pipeline_share){0, 2}, &next.reset_message),
+              ERR_CORRUPT);
     close_all(&before);
     close_all(&next);
     program_free(program);

@@ -9,7 +9,8 @@
 
 #define KEYS 60u
 #define NO_KEY UINT32_MAX
-static struct store_layout form = { .head = { .values = 1, .bytes = 8 }, .row = { .values = 1, .bytes = 8 }, .cells_max = 40, .bytes_max = SIZE_MAX };
+static struct store_layout form = {
+    .head = {.values = 1, .bytes = 8}, .row = {.values = 1, .bytes = 8}, .cells_max = 40, .bytes_max = SIZE_MAX};
 
 /* Reference model of a store, using arrays indexed by key and linear searches. */
 struct model {
@@ -21,7 +22,7 @@ struct model {
 static struct key key_at(uint32_t index, char text[32])
 {
     int length = snprintf(text, 32, index % 2 == 0 ? "%u" : "a key that is longer %u", index);
-    return (struct key){ .data = text, .length = (uint32_t)length };
+    return (struct key){.data = text, .length = (uint32_t)length};
 }
 /* Returns the key with the earliest deadline at or before now_ms, or NO_KEY. */
 static uint32_t model_first_due(const struct model *model, int64_t now_ms)
@@ -29,7 +30,8 @@ static uint32_t model_first_due(const struct model *model, int64_t now_ms)
     uint32_t first = NO_KEY;
     for (uint32_t i = 0; i < KEYS; i++) {
         if (!model->exists[i] || model->due_ms[i] > now_ms) continue;
-        bool is_older = first != NO_KEY && model->due_ms[i] == model->due_ms[first] && model->created[i] < model->created[first];
+        bool is_older =
+            first != NO_KEY && model->due_ms[i] == model->due_ms[first] && model->created[i] < model->created[first];
         if (first == NO_KEY || model->due_ms[i] < model->due_ms[first] || is_older) first = i;
     }
     return first;
@@ -40,8 +42,10 @@ static void model_touch(struct model *model, uint32_t index)
     for (uint32_t i = 0; i < KEYS; i++)
         if (model->exists[i] && (oldest == NO_KEY || model->used[i] < model->used[oldest])) oldest = i;
     if (!model->exists[index]) {
-        if (model->count == form.cells_max) model->exists[oldest] = false;
-        else model->count++;
+        if (model->count == form.cells_max)
+            model->exists[oldest] = false;
+        else
+            model->count++;
         model->exists[index] = true;
         model->created[index] = model->tick + 1;
         model->due_ms[index] = STORE_NEVER;
@@ -51,7 +55,7 @@ static void model_touch(struct model *model, uint32_t index)
 }
 static struct bytes_buffer snapshot_of(const struct store *store)
 {
-    struct bytes_buffer out = { 0 };
+    struct bytes_buffer out = {0};
     store_write(store, &out);
     return out;
 }
@@ -81,8 +85,10 @@ static bool matches_model(struct store *store, const struct model *model)
         is_same &= (cell != NULL) == model->exists[i];
         if (cell == NULL) continue;
         cell->access_tick = model->used[i]; /* Undo the lookup's effect on the LRU order. */
-        is_same &= cell->rows_count == 0 || *(int64_t *)cell_row_bytes(store, cell, cell->rows_count - 1) == model->last_row[i];
-        is_same &= *(int64_t *)cell_bytes(store, cell) == model->number[i] && cell->rows_count == model->rows[i] && cell->due_ms == model->due_ms[i];
+        is_same &= cell->rows_count == 0 ||
+                   *(int64_t *)cell_row_bytes(store, cell, cell->rows_count - 1) == model->last_row[i];
+        is_same &= *(int64_t *)cell_bytes(store, cell) == model->number[i] && cell->rows_count == model->rows[i] &&
+                   cell->due_ms == model->due_ms[i];
     }
     store->tick = tick;
     return is_same;
@@ -92,8 +98,8 @@ static void compare_with_model(bool has_separate_rows)
 {
     form.has_split_rows = has_separate_rows;
     struct store store;
-    struct model model = { 0 };
-    struct work work = { 0 };
+    struct model model = {0};
+    struct work work = {0};
     struct rng rng;
     char text[32];
     int64_t now_ms = 0;
@@ -108,7 +114,8 @@ static void compare_with_model(bool has_separate_rows)
         retained_set(&store.pool, &cell->head[0], &work, value_string(text_slice(text, rng_below(&rng, 30))));
         /* Update the creation time, as sequence operators do for their next run. */
         if (rng_below(&rng, 6) == 0) cell->created_tick = model.created[index] = model.tick;
-        if (rng_below(&rng, 3) == 0) cell_set_due(&store, cell, model.due_ms[index] = now_ms + (int64_t)rng_below(&rng, 50));
+        if (rng_below(&rng, 3) == 0)
+            cell_set_due(&store, cell, model.due_ms[index] = now_ms + (int64_t)rng_below(&rng, 50));
         if (rng_below(&rng, 2) == 0) {
             retained_copy(&store.pool, cell_push(&store, cell), &cell->head[0]);
             *(int64_t *)cell_row_bytes(&store, cell, cell->rows_count - 1) = model.last_row[index] = round;
@@ -134,8 +141,14 @@ static void compare_with_model(bool has_separate_rows)
     store_free(&store);
     work_free(&work);
 }
-TEST(store_matches_the_model_across_snapshots) { compare_with_model(false); }
-TEST(store_with_separate_row_storage_matches_the_model) { compare_with_model(true); }
+TEST(store_matches_the_model_across_snapshots)
+{
+    compare_with_model(false);
+}
+TEST(store_with_separate_row_storage_matches_the_model)
+{
+    compare_with_model(true);
+}
 TEST(least_recently_used_cells_are_evicted_at_the_byte_limit)
 {
     struct store_layout small = form;
@@ -150,7 +163,8 @@ TEST(least_recently_used_cells_are_evicted_at_the_byte_limit)
         CHECK(store.pool.logical_bytes <= small.bytes_max);
     }
     CHECK(store.evicted > 0 && store.count + store.evicted == 39);
-    CHECK(store_find(&store, key_at(0, text)) != NULL && store_find(&store, key_at(1, text)) == NULL && store_find(&store, key_at(38, text)) != NULL);
+    CHECK(store_find(&store, key_at(0, text)) != NULL && store_find(&store, key_at(1, text)) == NULL &&
+          store_find(&store, key_at(38, text)) != NULL);
     store_free(&store);
 }
 TEST(truncated_store_snapshot_is_rejected)
@@ -172,10 +186,10 @@ TEST(truncated_store_snapshot_is_rejected)
 
 TEST(composite_key_hash_depends_on_later_values)
 {
-    static const uint64_t firsts[] = { 0, KEY_ODD_0, KEY_ODD_1, KEY_ODD_2 };
+    static const uint64_t firsts[] = {0, KEY_ODD_0, KEY_ODD_1, KEY_ODD_2};
     for (size_t i = 0; i < ARRAY_COUNT(firsts); i++) {
-        char bytes[17] = { VALUE_INT };
-        struct key key = { .data = bytes, .length = sizeof bytes };
+        char bytes[17] = {VALUE_INT};
+        struct key key = {.data = bytes, .length = sizeof bytes};
         memcpy(bytes + 1, &firsts[i], sizeof firsts[i]);
         uint64_t hash = key_hash(key, 42);
         bytes[16] = 1;

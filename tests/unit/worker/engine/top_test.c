@@ -13,22 +13,25 @@ static struct pool pool;
 
 static struct value random_rank(struct rng *rng)
 {
-    static const char *const texts[] = { "", "a", "b", "a text that needs a piece of memory" };
+    static const char *const texts[] = {"", "a", "b", "a text that needs a piece of memory"};
     switch (rng_below(rng, 12)) {
     case 0: return value_null();
-    case 1: case 2: return value_string(text_of(texts[rng_below(rng, 4)]));
-    case 3: case 4: return value_float((double)rng_below(rng, 20) / 2);
+    case 1:
+    case 2: return value_string(text_of(texts[rng_below(rng, 4)]));
+    case 3:
+    case 4: return value_float((double)rng_below(rng, 20) / 2);
     default: return value_int((int64_t)rng_below(rng, 10));
     }
 }
 static void round_trip(struct retained *retained)
 {
-    struct bytes_buffer bytes = { 0 }, rewritten = { 0 };
+    struct bytes_buffer bytes = {0}, rewritten = {0};
     retained_write(retained, &bytes);
     struct bytes in = bytes_buffer_view(&bytes);
     bool is_read = retained_read(&pool, retained, &in);
     retained_write(retained, &rewritten);
-    CHECK(is_read && in.length == 0 && bytes.length == rewritten.length && memcmp(bytes.data, rewritten.data, bytes.length) == 0);
+    CHECK(is_read && in.length == 0 && bytes.length == rewritten.length &&
+          memcmp(bytes.data, rewritten.data, bytes.length) == 0);
     bytes_buffer_free(&bytes);
     bytes_buffer_free(&rewritten);
 }
@@ -44,7 +47,7 @@ TEST(merged_top_n_equals_top_n_of_all_events)
     rng_init(&rng, 5);
     for (int round = 0; round < TEST_MANY(20000, 1000); round++) {
         struct value ranks[EVENTS_MAX], numbers[EVENTS_MAX];
-        struct top panes[EVENTS_MAX + 1] = { 0 }; /* Adjacent panes contain consecutive ranges of events. */
+        struct top panes[EVENTS_MAX + 1] = {0}; /* Adjacent panes contain consecutive ranges of events. */
         uint32_t count = 1 + (uint32_t)rng_below(&rng, EVENTS_MAX), n = 1 + (uint32_t)rng_below(&rng, 8), last = 0;
         bool has_result_value = rng_below(&rng, 2) == 0;
         work_begin(&work);

@@ -28,7 +28,8 @@ static void on_check_liveness(struct breaker_member *member)
 static void join(struct list *breakers, struct test_client clients[MEMBERS], const char *address)
 {
     for (int i = 0; i < MEMBERS; i++) {
-        clients[i] = (struct test_client){ .member = { .on_allowed = on_allowed, .on_probe = on_probe, .on_check_liveness = on_check_liveness } };
+        clients[i] = (struct test_client){
+            .member = {.on_allowed = on_allowed, .on_probe = on_probe, .on_check_liveness = on_check_liveness}};
         breaker_join(breakers, &clients[i].member, address);
     }
 }
@@ -49,7 +50,8 @@ TEST(one_member_probes_at_a_time_and_a_response_closes_the_breaker)
     struct test_client v[MEMBERS];
     list_init(&breakers);
     join(&breakers, v, "b1:1883");
-    for (int i = 0; i < MEMBERS; i++) CHECK(breaker_try_enter(&v[i].member)); /* The breaker is closed until an attempt fails. */
+    for (int i = 0; i < MEMBERS; i++)
+        CHECK(breaker_try_enter(&v[i].member)); /* The breaker is closed until an attempt fails. */
     for (int i = 0; i < MEMBERS; i++) CHECK(breaker_on_unreachable(&v[i].member, "no route"));
     CHECK_INT(sum(v, true), 1);
     CHECK_STR(breaker_reason(&v[2].member), "no route");
@@ -129,7 +131,8 @@ TEST(timeout_triggers_liveness_checks_on_connected_members)
     breaker_on_response(&other[0].member, true);
     breaker_on_disconnect(&v[0].member);
     breaker_on_timeout(&v[0].member);
-    CHECK(v[0].liveness_checks == 0 && v[1].liveness_checks == 1 && v[2].liveness_checks == 1 && v[3].liveness_checks == 0 && other[0].liveness_checks == 0);
+    CHECK(v[0].liveness_checks == 0 && v[1].liveness_checks == 1 && v[2].liveness_checks == 1 &&
+          v[3].liveness_checks == 0 && other[0].liveness_checks == 0);
     leave(v);
     leave(other);
     breaker_on_timeout(&v[0].member);

@@ -14,7 +14,7 @@ static void start_many(struct rig *rig)
     char id[16];
     for (unsigned i = 0; i < COUNT; i++) {
         (void)snprintf(id, sizeof id, "p%u", i);
-        CHECK_INT(rig_start(rig, &(struct rig_start){ .id = id, .epoch = 1, .source = SOURCE }), 0);
+        CHECK_INT(rig_start(rig, &(struct rig_start){.id = id, .epoch = 1, .source = SOURCE}), 0);
     }
 }
 static enum run_state state_of(struct rig *rig, const char *id)
@@ -52,7 +52,7 @@ TEST(failover_bypasses_the_queue_of_first_starts)
     unsigned expected = COUNT + 1;
     rig_open(&rig, HOST_LINK_UP);
     start_many(&rig);
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .id = "moved", .epoch = 2, .source = SOURCE }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.id = "moved", .epoch = 2, .source = SOURCE}), 0);
     CHECK(rig_until(&rig, is_running, "moved"));
     CHECK_INT(state_of(&rig, "p399"), RUN_STARTING);
     CHECK(rig_until(&rig, all_run, &expected));
@@ -66,7 +66,7 @@ TEST(queued_start_can_be_stopped_or_replaced)
     rig_open(&rig, HOST_LINK_UP);
     start_many(&rig);
     CHECK(host_stop(rig.host, "p399", 1, true));
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .id = "p398", .epoch = 2, .source = SOURCE }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.id = "p398", .epoch = 2, .source = SOURCE}), 0);
     CHECK(rig_until(&rig, is_running, "p398"));
     CHECK(rig_until(&rig, all_run, &expected));
     CHECK(!host_get(rig.host, "p399", &view));
@@ -98,12 +98,12 @@ TEST(deleted_pipelines_do_not_leak_memory)
     struct rig rig;
     size_t before = 0;
     char id[16];
-    log_configure(&(struct log_options){ .node = "test", .level = LOG_ERROR, .fd = STDERR_FILENO });
+    log_configure(&(struct log_options){.node = "test", .level = LOG_ERROR, .fd = STDERR_FILENO});
     (void)snprintf(source, sizeof source, "%s #%0*d", SOURCE, (int)(sizeof source - sizeof SOURCE - 4), 0);
     rig_open(&rig, HOST_LINK_STANDALONE);
     for (unsigned i = 0; i < DELETED; i++) {
         (void)snprintf(id, sizeof id, "p%u", i);
-        CHECK_INT(rig_start(&rig, &(struct rig_start){ .id = id, .epoch = 1, .source = source }), 0);
+        CHECK_INT(rig_start(&rig, &(struct rig_start){.id = id, .epoch = 1, .source = source}), 0);
         if (i % 2 == 0) CHECK(rig_until(&rig, is_running, id));
         rig.state = RUN_STARTING;
         CHECK(host_stop(rig.host, id, 1, true) && rig_until(&rig, has_stopped, NULL));
@@ -111,5 +111,5 @@ TEST(deleted_pipelines_do_not_leak_memory)
     }
     CHECK(test_heap_bytes() < before + (1u << 19));
     rig_close(&rig);
-    log_configure(&(struct log_options){ .node = "test", .level = LOG_INFO, .fd = STDERR_FILENO });
+    log_configure(&(struct log_options){.node = "test", .level = LOG_INFO, .fd = STDERR_FILENO});
 }

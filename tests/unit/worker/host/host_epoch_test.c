@@ -17,7 +17,7 @@ static unsigned receive_all(struct peer *peer, unsigned expected)
 }
 static struct rig_start start_of(const struct broker *broker, uint64_t epoch)
 {
-    return (struct rig_start){ .epoch = epoch, .source = PASS, .broker = broker };
+    return (struct rig_start){.epoch = epoch, .source = PASS, .broker = broker};
 }
 
 TEST_EACH_CLIENT(higher_epoch_replaces_the_instance_and_lower_epoch_is_stale)
@@ -76,7 +76,8 @@ TEST_EACH_CLIENT(pipeline_reports_an_unreachable_broker_and_recovers)
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(peer_connect(&peer, &broker, "t") && peer_subscribe(&peer, "out") && peer_publish(&peer, "in", "{}"));
     CHECK_INT(receive_all(&peer, 1), 1);
-    CHECK_INT(rig_metric(&rig, "perun_pipeline_mqtt_reconnects_total{group=\"grp\",pipeline=\"px\",connector=\"mq\"} "), 1);
+    CHECK_INT(rig_metric(&rig, "perun_pipeline_mqtt_reconnects_total{group=\"grp\",pipeline=\"px\",connector=\"mq\"} "),
+              1);
     peer_close(&peer);
     rig_close(&rig);
     broker_destroy(&broker);
@@ -246,9 +247,10 @@ static unsigned count_backlog_outputs(bool delete_session, const char *version)
     rig_open(&rig, HOST_LINK_STANDALONE);
     struct rig_start start = start_of(&broker, 1);
     start.version = version;
-    bool is_good = rig_start(&rig, &start) == 0 && rig_until_state(&rig, RUN_RUNNING) && host_stop(rig.host, "p1", 1, delete_session)
-                   && rig_until_state(&rig, RUN_STOPPED) && peer_connect(&in, &broker, "t-in") && peer_connect(&out, &broker, "t-out")
-                   && peer_subscribe(&out, "out");
+    bool is_good = rig_start(&rig, &start) == 0 && rig_until_state(&rig, RUN_RUNNING) &&
+                   host_stop(rig.host, "p1", 1, delete_session) && rig_until_state(&rig, RUN_STOPPED) &&
+                   peer_connect(&in, &broker, "t-in") && peer_connect(&out, &broker, "t-out") &&
+                   peer_subscribe(&out, "out");
     for (unsigned i = 0; is_good && i < 5; i++) is_good = peer_publish(&in, "in", "{}");
     start.epoch = 2;
     is_good = is_good && rig_start(&rig, &start) == 0 && rig_until_state(&rig, RUN_RUNNING);
@@ -281,7 +283,8 @@ static bool wait_for_one_client(struct peer *log, int connections)
         const char *text = (const char *)message.payload.data;
         size_t length = message.payload.length;
         bool is_connect = memmem(text, length, "New client connected", 20) != NULL;
-        bool is_disconnect = memmem(text, length, " disconnected", 13) != NULL || memmem(text, length, "closed its connection", 21) != NULL;
+        bool is_disconnect = memmem(text, length, " disconnected", 13) != NULL ||
+                             memmem(text, length, "closed its connection", 21) != NULL;
         clients += is_connect - is_disconnect;
         all += is_connect;
         if (all >= connections && clients == 1) return true;
@@ -330,7 +333,8 @@ TEST_EACH_CLIENT(update_that_adds_a_connector_keeps_the_existing_session)
     struct rig_start start = start_of(&broker, 0);
     start.sink = &broker;
     start.source = alone;
-    CHECK(start_next_epoch(&rig, &start) && host_stop(rig.host, "p1", start.epoch, false) && rig_until_state(&rig, RUN_STOPPED));
+    CHECK(start_next_epoch(&rig, &start) && host_stop(rig.host, "p1", start.epoch, false) &&
+          rig_until_state(&rig, RUN_STOPPED));
     CHECK(peer_connect(&peer, &broker, "t") && peer_subscribe(&peer, "out") && peer_publish(&peer, "in", "{}"));
     start.keepalive = "33"; /* A different keepalive gives mq its own connection. */
     start.previous_source = alone;
@@ -514,7 +518,7 @@ TEST_EACH_CLIENT(migration_under_load_loses_no_events)
 
 static bool is_forwarded(struct peer *in, struct peer *out, const char *payload)
 {
-    struct peer_message message = { 0 };
+    struct peer_message message = {0};
     bool is_ok = peer_publish(in, "in/a", payload);
     while (is_ok && !text_equal(message.payload, text_of(payload))) /* Skip duplicates of earlier outputs. */
         is_ok = peer_receive(out, &message, TEST_TIMEOUT_MS);
@@ -535,10 +539,11 @@ TEST_EACH_CLIENT(old_version_runs_until_the_new_broker_is_reachable)
     broker_start(&sink);
     broker_stop(&sink);
     rig_open(&rig, HOST_LINK_STANDALONE);
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = ONE_BROKER, .broker = &broker }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = ONE_BROKER, .broker = &broker}), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(peer_connect(&in, &broker, "t-in") && peer_connect(&out, &broker, "t-out") && peer_subscribe(&out, "out"));
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 2, .source = TWO_BROKERS, .broker = &broker, .sink = &sink }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 2, .source = TWO_BROKERS, .broker = &broker, .sink = &sink}),
+              0);
     CHECK(rig_until_state(&rig, RUN_STARTING) && rig.epoch == 2);
     CHECK(strstr(rig.error, "connection refused") != NULL && rig.is_previous_running);
     CHECK(is_forwarded(&in, &out, "{\"n\":50}"));
@@ -551,10 +556,11 @@ TEST_EACH_CLIENT(old_version_runs_until_the_new_broker_is_reachable)
     CHECK(is_forwarded(&in, &out, "{\"n\":54}"));
     CHECK(rig_inject(&rig, "p1", "Reading", "{\"n\":55}"));
     /* Roll back the update. */
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 3, .source = ONE_BROKER, .broker = &broker }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 3, .source = ONE_BROKER, .broker = &broker}), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING) && rig.epoch == 3);
     CHECK(is_forwarded(&in, &out, "{\"n\":51}"));
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 4, .source = TWO_BROKERS, .broker = &broker, .sink = &sink }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 4, .source = TWO_BROKERS, .broker = &broker, .sink = &sink}),
+              0);
     CHECK(rig_until_state(&rig, RUN_STARTING));
     CHECK(is_forwarded(&in, &out, "{\"n\":52}"));
     broker_restart(&sink);
@@ -576,15 +582,16 @@ TEST_EACH_CLIENT(pending_update_completes_after_both_brokers_restart)
     broker_start(&sink);
     broker_stop(&sink);
     rig_open(&rig, HOST_LINK_STANDALONE);
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = ONE_BROKER, .broker = &broker }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = ONE_BROKER, .broker = &broker}), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 2, .source = TWO_BROKERS, .broker = &broker, .sink = &sink }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 2, .source = TWO_BROKERS, .broker = &broker, .sink = &sink}),
+              0);
     CHECK(rig_until_state(&rig, RUN_STARTING));
     broker_stop(&broker);
     broker_restart(&sink);
     broker_restart(&broker);
     CHECK(rig_until_state(&rig, RUN_RUNNING) && rig.epoch == 2);
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 3, .source = ONE_BROKER, .broker = &sink }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 3, .source = ONE_BROKER, .broker = &sink}), 0);
     broker_stop(&sink);
     rig_run_ms(&rig, 100);
     rig_close(&rig); /* Close the host while the update is pending or in progress. */

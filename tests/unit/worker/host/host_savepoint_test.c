@@ -7,7 +7,7 @@
 static void start(struct rig *rig, uint64_t epoch, const char *source)
 {
     rig->state = RUN_STARTING;
-    CHECK_INT(rig_start(rig, &(struct rig_start){ .epoch = epoch, .source = source }), 0);
+    CHECK_INT(rig_start(rig, &(struct rig_start){.epoch = epoch, .source = source}), 0);
     CHECK(rig_until_state(rig, RUN_RUNNING));
 }
 static const char *inject(struct rig *rig, const char *fields)
@@ -16,7 +16,8 @@ static const char *inject(struct rig *rig, const char *fields)
 }
 static int read_savepoint(struct rig *rig, uint64_t epoch, uint64_t for_epoch, struct host_state_chunk *chunk)
 {
-    return host_read_savepoint(rig->host, "p1", &(struct host_state_request){ .epoch = epoch, .for_epoch = for_epoch }, chunk);
+    return host_read_savepoint(rig->host, "p1", &(struct host_state_request){.epoch = epoch, .for_epoch = for_epoch},
+                               chunk);
 }
 
 TEST(next_epoch_keeps_the_state_unless_the_program_changes)
@@ -53,7 +54,8 @@ TEST(savepoint_is_available_after_stop_and_to_one_successor_only)
     CHECK_INT(read_savepoint(&rig, 5, 6, &chunk), ERR_NOT_FOUND);
     CHECK_INT(read_savepoint(&rig, 4, 5, &chunk), 0);
     CHECK(chunk.total > 0 && chunk.bytes.length == chunk.total);
-    CHECK_INT(read_savepoint(&rig, 4, 5, &chunk), 0); /* The same successor may retry, for example after a lost response. */
+    CHECK_INT(read_savepoint(&rig, 4, 5, &chunk),
+              0); /* The same successor may retry, for example after a lost response. */
     CHECK_INT(read_savepoint(&rig, 4, 6, &chunk), ERR_CONFLICT); /* The state was already transferred to epoch 5. */
     rig_close(&rig);
 }
@@ -66,8 +68,12 @@ TEST(outdated_savepoint_is_not_used_when_newer_state_is_lost)
     (void)inject(&rig, "{\"n\":1}");
     CHECK(host_stop(rig.host, "p1", 1, false));
     CHECK(rig_until_state(&rig, RUN_STOPPED));
-    struct run_assignment spec = { .pipeline_id = "p1", .group = "grp", .name = "px", .epoch = 3, .source = THREES,
-                              .origin = { .epoch = 2, .has_state = true } };
+    struct run_assignment spec = {.pipeline_id = "p1",
+                                  .group = "grp",
+                                  .name = "px",
+                                  .epoch = 3,
+                                  .source = THREES,
+                                  .origin = {.epoch = 2, .has_state = true}};
     CHECK_INT(host_start(rig.host, &spec), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK_STR(rig.state_lost, "the worker that had the state is unavailable");

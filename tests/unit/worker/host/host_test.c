@@ -35,7 +35,7 @@ TEST_EACH_CLIENT(each_matching_input_produces_one_output)
     struct peer in, out;
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_STANDALONE);
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = FILTER, .broker = &broker }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = FILTER, .broker = &broker}), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(peer_connect(&in, &broker, "t-in") && peer_connect(&out, &broker, "t-out") && peer_subscribe(&out, "out"));
     CHECK(publish_numbers(&in, 0, COUNT));
@@ -51,7 +51,8 @@ TEST_EACH_CLIENT(each_matching_input_produces_one_output)
     CHECK_INT(rig_metric(&rig, "perun_pipeline_events_in_total{group=\"grp\",pipeline=\"px\"} "), COUNT);
     CHECK_INT(rig_metric(&rig, "perun_pipeline_events_unaccounted{group=\"grp\",pipeline=\"px\"} "), 0);
     CHECK_INT(rig_metric(&rig, "perun_pipeline_mqtt_connected{group=\"grp\",pipeline=\"px\",connector=\"mq\"} "), 1);
-    CHECK_INT(rig_metric(&rig, "perun_pipeline_processing_duration_seconds_count{group=\"grp\",pipeline=\"px\"} "), COUNT);
+    CHECK_INT(rig_metric(&rig, "perun_pipeline_processing_duration_seconds_count{group=\"grp\",pipeline=\"px\"} "),
+              COUNT);
     peer_close(&in);
     peer_close(&out);
     rig_close(&rig);
@@ -65,7 +66,8 @@ TEST_EACH_CLIENT(forwarded_payload_is_unchanged)
     struct peer_message message;
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_STANDALONE);
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = FILTER, .broker = &broker, .version = "3.1.1" }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = FILTER, .broker = &broker, .version = "3.1.1"}),
+              0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(peer_connect(&in, &broker, "t-in") && peer_connect(&out, &broker, "t-out") && peer_subscribe(&out, "out"));
     CHECK(peer_publish(&in, "in/b", " { \"n\" : 50 , \"id\":1700000000000000001, \"x\":\"\\u00e9\" } "));
@@ -84,7 +86,10 @@ TEST_EACH_CLIENT(undecodable_inputs_become_dead_letters)
     struct peer_message message;
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_STANDALONE);
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = FILTER, .broker = &broker, .dead_letter_topic = "dead" }), 0);
+    CHECK_INT(
+        rig_start(&rig,
+                  &(struct rig_start){.epoch = 1, .source = FILTER, .broker = &broker, .dead_letter_topic = "dead"}),
+        0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(peer_connect(&in, &broker, "t-in") && peer_connect(&out, &broker, "t-out") && peer_subscribe(&out, "dead"));
     CHECK(peer_publish(&in, "in/1", "{x"));
@@ -93,7 +98,9 @@ TEST_EACH_CLIENT(undecodable_inputs_become_dead_letters)
     CHECK(peer_publish(&in, "in/1", ""));
     CHECK(peer_publish(&in, "in/1", "{\"n\":99}"));
     CHECK(peer_receive(&out, &message, TEST_TIMEOUT_MS));
-    CHECK(text_starts_with(message.payload, "{\"reason\":\"malformed_json\",\"topic\":\"in/1\",\"pipeline\":\"grp/px\",\"worker\":\"w-1\",\"at\":\""));
+    CHECK(text_starts_with(
+        message.payload,
+        "{\"reason\":\"malformed_json\",\"topic\":\"in/1\",\"pipeline\":\"grp/px\",\"worker\":\"w-1\",\"at\":\""));
     CHECK(text_ends_with(message.payload, "\",\"payload\":\"e3g=\",\"truncated\":false}"));
     CHECK_INT(receive_all(&out, 3), 3);
     struct host_counts counts = rig_counts(&rig, 5);
@@ -117,8 +124,8 @@ TEST_EACH_CLIENT(outputs_of_injected_events_reach_the_sink)
     struct peer_message message;
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_STANDALONE);
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = FILTER, .broker = &broker }), 0);
-    struct host_event early = { .type = TEXT("Reading"), .fields = TEXT("{}") };
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = FILTER, .broker = &broker}), 0);
+    struct host_event early = {.type = TEXT("Reading"), .fields = TEXT("{}")};
     CHECK_INT(host_inject(rig.host, "p1", &early, 1, NULL, NULL), ERR_BUSY);
     CHECK_INT(host_inject(rig.host, "p2", &early, 1, NULL, NULL), ERR_NOT_FOUND);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
@@ -148,7 +155,8 @@ static void on_output(void *arg, const struct host_output *output)
 {
     struct watcher *watcher = arg;
     watcher->outputs++;
-    (void)snprintf(watcher->last, sizeof watcher->last, "%.*s %.*s", TEXT_ARGS(output->type), TEXT_ARGS(output->fields));
+    (void)snprintf(watcher->last, sizeof watcher->last, "%.*s %.*s", TEXT_ARGS(output->type),
+                   TEXT_ARGS(output->fields));
 }
 static void on_skipped(void *arg, uint64_t outputs)
 {
@@ -168,13 +176,14 @@ TEST(tap_receives_outputs_and_ends_with_the_pipeline)
 {
     struct broker broker;
     struct rig rig;
-    struct watcher watcher = { 0 };
-    struct host_tap_events events = { .arg = &watcher, .on_output = on_output, .on_skipped = on_skipped, .on_ended = on_ended };
+    struct watcher watcher = {0};
+    struct host_tap_events events = {
+        .arg = &watcher, .on_output = on_output, .on_skipped = on_skipped, .on_ended = on_ended};
     struct host_tap *tap;
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_STANDALONE);
     CHECK_INT(host_tap_open(&tap, rig.host, "p1", &events), ERR_NOT_FOUND);
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = FILTER, .broker = &broker }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = FILTER, .broker = &broker}), 0);
     CHECK_INT(host_tap_open(&tap, rig.host, "p1", &events), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(rig_inject(&rig, "p1", "Reading", "{\"n\":60}"));
@@ -192,7 +201,8 @@ TEST(invalid_program_fails_with_its_first_diagnostic)
 {
     struct rig rig;
     rig_open(&rig, HOST_LINK_STANDALONE);
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = "stream A = B.from(nowhere, topic: \"x\")" }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = "stream A = B.from(nowhere, topic: \"x\")"}),
+              0);
     CHECK(rig_until_state(&rig, RUN_FAILED));
     CHECK(strncmp(rig.error, "line 1, column ", 15) == 0);
     CHECK(strstr(rig.error, "E030") != NULL);
@@ -207,8 +217,12 @@ TEST_EACH_CLIENT(wrong_password_is_reported_as_a_failure)
     broker_start_with_password(&guarded, "u", "right");
     for (unsigned i = 0; i < 2; i++) {
         rig_open(&rig, HOST_LINK_STANDALONE);
-        struct rig_start start = { .epoch = 1, .source = FILTER, .broker = &guarded, .username = "u", .password = "wrong",
-                                   .version = i == 0 ? "5" : "3.1.1" };
+        struct rig_start start = {.epoch = 1,
+                                  .source = FILTER,
+                                  .broker = &guarded,
+                                  .username = "u",
+                                  .password = "wrong",
+                                  .version = i == 0 ? "5" : "3.1.1"};
         CHECK_INT(rig_start(&rig, &start), 0);
         CHECK(rig_until_state(&rig, RUN_FAILED));
         CHECK(strstr(rig.error, "bad user name or password") != NULL || strstr(rig.error, "not authorized") != NULL);
@@ -222,13 +236,16 @@ TEST_EACH_CLIENT(wrong_password_is_reported_as_a_failure)
 }
 TEST_EACH_CLIENT(refused_subscription_is_reported_as_a_failure)
 {
-    static const char *const versions[] = { "5", "3.1.1" };
+    static const char *const versions[] = {"5", "3.1.1"};
     struct broker broker;
     broker_start_refusing(&broker);
     for (unsigned i = 0; i < 2; i++) {
         struct rig rig;
         rig_open(&rig, HOST_LINK_STANDALONE);
-        CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = FILTER, .broker = &broker, .version = versions[i] }), 0);
+        CHECK_INT(
+            rig_start(&rig,
+                      &(struct rig_start){.epoch = 1, .source = FILTER, .broker = &broker, .version = versions[i]}),
+            0);
         CHECK(rig_until_state(&rig, RUN_FAILED));
         CHECK(strstr(rig.error, "subscription refused: ") != NULL);
         rig_close(&rig);
@@ -241,7 +258,10 @@ TEST(missing_secret_is_named_in_the_error)
     struct rig rig;
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_STANDALONE);
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = FILTER, .broker = &broker, .password = "env:PERUN_SECRET_NOT_SET" }), 0);
+    CHECK_INT(rig_start(&rig,
+                        &(struct rig_start){
+                            .epoch = 1, .source = FILTER, .broker = &broker, .password = "env:PERUN_SECRET_NOT_SET"}),
+              0);
     CHECK(rig_until_state(&rig, RUN_FAILED));
     CHECK_STR(rig.error, "connector mq: environment variable PERUN_SECRET_NOT_SET is not set");
     rig_close(&rig);
@@ -259,7 +279,7 @@ static void lose_session(struct rig *rig, struct broker *broker)
 {
     broker_start(broker);
     rig_open(rig, HOST_LINK_STANDALONE);
-    CHECK_INT(rig_start(rig, &(struct rig_start){ .epoch = 1, .source = FILTER, .broker = broker }), 0);
+    CHECK_INT(rig_start(rig, &(struct rig_start){.epoch = 1, .source = FILTER, .broker = broker}), 0);
     CHECK(rig_until_state(rig, RUN_RUNNING));
     broker_stop(broker);
     CHECK(rig_until_state(rig, RUN_STARTING));
@@ -286,7 +306,7 @@ TEST_EACH_CLIENT(unreported_session_loss_is_carried_to_the_next_epoch)
     struct broker broker;
     struct rig rig;
     lose_session(&rig, &broker);
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 2, .source = FILTER, .broker = &broker }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 2, .source = FILTER, .broker = &broker}), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(rig.epoch == 2 && rig.sessions_lost == 1);
     rig_close(&rig);

@@ -18,7 +18,7 @@ struct scene {
 };
 static void scene_open(struct scene *scene, const char *version)
 {
-    *scene = (struct scene){ .version = version };
+    *scene = (struct scene){.version = version};
     broker_start(&scene->broker);
     rig_open(&scene->rig, HOST_LINK_STANDALONE);
     CHECK(peer_connect(&scene->in, &scene->broker, "t-in") && peer_connect(&scene->out, &scene->broker, "t-out"));
@@ -34,8 +34,12 @@ static void scene_close(struct scene *scene)
 /* Starts replica 0 of `replicas`. `key` is the partition key, or NULL for an unpartitioned pipeline. */
 static void run(struct scene *scene, uint32_t replicas, const char *key)
 {
-    struct rig_start start = { .epoch = ++scene->epoch, .source = "stream Out = Reading.from(mq, topic: \"in\").to(mq, topic: \"out\")\n",
-                               .broker = &scene->broker, .version = scene->version, .replicas = replicas, .partition_key = key };
+    struct rig_start start = {.epoch = ++scene->epoch,
+                              .source = "stream Out = Reading.from(mq, topic: \"in\").to(mq, topic: \"out\")\n",
+                              .broker = &scene->broker,
+                              .version = scene->version,
+                              .replicas = replicas,
+                              .partition_key = key};
     CHECK_INT(rig_start(&scene->rig, &start), 0);
     CHECK(rig_until_state(&scene->rig, RUN_RUNNING));
 }
@@ -112,9 +116,13 @@ TEST(replica_resumes_with_the_old_count_after_a_rescale_barrier_timeout)
     struct scene scene;
     rig_client = "native";
     scene_open(&scene, NULL);
-    struct rig_start start = { .epoch = ++scene.epoch, .broker = &scene.broker, .replicas = 5, .partition_key = "n",
-                               .source = "stream Out = Reading.from(mq, topic: \"in\").partition_by(n).limit(1).to(mq, topic: \"out\")\n",
-                               .rescale = { .phase = RUN_BARRIER_PENDING, .id = 7, .from = 2, .to = 2, .topic = RUN_BARRIER_TOPICS "p1/7" } };
+    struct rig_start start = {
+        .epoch = ++scene.epoch,
+        .broker = &scene.broker,
+        .replicas = 5,
+        .partition_key = "n",
+        .source = "stream Out = Reading.from(mq, topic: \"in\").partition_by(n).limit(1).to(mq, topic: \"out\")\n",
+        .rescale = {.phase = RUN_BARRIER_PENDING, .id = 7, .from = 2, .to = 2, .topic = RUN_BARRIER_TOPICS "p1/7"}};
     CHECK_INT(rig_start(&scene.rig, &start), 0);
     CHECK(rig_until_state(&scene.rig, RUN_RUNNING));
     CHECK(peer_publish(&scene.in, start.rescale.topic, "cut"));

@@ -16,10 +16,11 @@ struct scene {
 };
 static void scene_open(struct scene *scene, const char *version, const char *outputs)
 {
-    *scene = (struct scene){ .start = { .broker = &scene->broker, .sink = &scene->broker, .version = version } };
+    *scene = (struct scene){.start = {.broker = &scene->broker, .sink = &scene->broker, .version = version}};
     broker_start(&scene->broker);
     rig_open(&scene->rig, HOST_LINK_STANDALONE);
-    CHECK(peer_connect(&scene->in, &scene->broker, "t-in") && peer_connect(&scene->out, &scene->broker, "t-out") && peer_subscribe(&scene->out, outputs));
+    CHECK(peer_connect(&scene->in, &scene->broker, "t-in") && peer_connect(&scene->out, &scene->broker, "t-out") &&
+          peer_subscribe(&scene->out, outputs));
 }
 static void scene_close(struct scene *scene)
 {
@@ -40,7 +41,8 @@ static unsigned count(struct scene *scene, const char *topic, unsigned expected)
 {
     struct peer_message message;
     unsigned found = 0;
-    while (peer_receive(&scene->out, &message, found < expected ? TEST_TIMEOUT_MS : 150)) found += text_is(message.topic, topic);
+    while (peer_receive(&scene->out, &message, found < expected ? TEST_TIMEOUT_MS : 150))
+        found += text_is(message.topic, topic);
     return found;
 }
 
@@ -48,7 +50,8 @@ TEST_EACH_CLIENT(renamed_connector_keeps_its_session)
 {
     struct scene scene;
     scene_open(&scene, NULL, "x");
-    CHECK(run(&scene, OF_MQ) && host_stop(scene.rig.host, "p1", scene.start.epoch, false) && rig_until_state(&scene.rig, RUN_STOPPED));
+    CHECK(run(&scene, OF_MQ) && host_stop(scene.rig.host, "p1", scene.start.epoch, false) &&
+          rig_until_state(&scene.rig, RUN_STOPPED));
     CHECK(peer_publish(&scene.in, "in/a/1", "{}"));
     CHECK(run(&scene, OF_SINK));
     CHECK_INT(count(&scene, "x", 1), 1);
@@ -64,8 +67,9 @@ static void check_overlapping(const char *version)
                             "stream V = Ev.from(sink, topic: \"in/#\").where(v).to(sink, topic: \"v\")"));
     CHECK(peer_publish(&scene.in, "in/a/1", "{\"v\":true}"));
     struct peer_message message;
-    unsigned all[128] = { 0 };
-    for (unsigned i = 0; i < 6 && peer_receive(&scene.out, &message, i < 5 ? TEST_TIMEOUT_MS : 150); i++) all[message.topic.data[0] & 127]++;
+    unsigned all[128] = {0};
+    for (unsigned i = 0; i < 6 && peer_receive(&scene.out, &message, i < 5 ? TEST_TIMEOUT_MS : 150); i++)
+        all[message.topic.data[0] & 127]++;
     CHECK(all['x'] == 1 && all['y'] == 1 && all['z'] == 1 && all['w'] == 1 && all['v'] == 1);
     scene_close(&scene);
 }
@@ -75,14 +79,16 @@ TEST_EACH_CLIENT(overlapping_filters_deliver_once_to_streams_that_read_by_type)
 {
     struct scene scene;
     struct peer_message message;
-    unsigned all[128] = { 0 };
+    unsigned all[128] = {0};
     scene_open(&scene, NULL, "+");
     CHECK(run(&scene, OF_MQ "stream Y = Ev.from(mq, topic: \"in/+/1\").to(mq, topic: \"y\")\n"
                             "stream Z = Da.from(mq, topic: \"+/a/1\").to(mq, topic: \"z\")\n"
                             "stream E = Ev.where(v).to(mq, topic: \"e\")\n"
                             "stream D = Da.where(v).to(mq, topic: \"d\")"));
-    CHECK(peer_publish(&scene.in, "in/a/1", "{\"v\":true}") && peer_publish(&scene.in, "in/a/1", "{\"event_type\":\"Ev\",\"v\":true}"));
-    for (unsigned i = 0; i < 9 && peer_receive(&scene.out, &message, i < 8 ? TEST_TIMEOUT_MS : 150); i++) all[message.topic.data[0] & 127]++;
+    CHECK(peer_publish(&scene.in, "in/a/1", "{\"v\":true}") &&
+          peer_publish(&scene.in, "in/a/1", "{\"event_type\":\"Ev\",\"v\":true}"));
+    for (unsigned i = 0; i < 9 && peer_receive(&scene.out, &message, i < 8 ? TEST_TIMEOUT_MS : 150); i++)
+        all[message.topic.data[0] & 127]++;
     CHECK(all['x'] == 2 && all['y'] == 2 && all['z'] == 1 && all['e'] == 2 && all['d'] == 1);
     scene_close(&scene);
 }
@@ -110,14 +116,15 @@ TEST_EACH_CLIENT(backlog_is_delivered_once_after_an_overlapping_filter_is_remove
     check_backlog(OF_MQ, 5);
     check_backlog(OF_MQ "stream Y = Ev.from(mq, topic: \"in/+/2\").to(mq, topic: \"y\")\n", 5);
     check_backlog(OF_MQ "stream Y = Ev.from(mq, topic: \"in/+/2\").to(mq, topic: \"y\")\n"
-                        "stream E = Ev.where(true).to(mq, topic: \"x\")\n", 10);
+                        "stream E = Ev.where(true).to(mq, topic: \"x\")\n",
+                  10);
 }
 /* Queues five events and a sixth with a later timestamp at the broker of mq, then updates the program from `before` to
  * `next`. The connector `sink` uses a different broker. */
 static void check_two_brokers(const char *before, const char *next, unsigned expected)
 {
     struct scene scene;
-    struct broker other = { 0 };
+    struct broker other = {0};
     scene_open(&scene, NULL, "x");
     broker_start(&other);
     scene.start.sink = &other;
@@ -131,7 +138,8 @@ static void check_two_brokers(const char *before, const char *next, unsigned exp
     scene_close(&scene);
     broker_destroy(&other);
 }
-#define FROM(name, connector, filter, more) "stream " name " = Ev.from(" connector ", topic: \"" filter "\"" more ").to(mq, topic: \"x\")\n"
+#define FROM(name, connector, filter, more) \
+    "stream " name " = Ev.from(" connector ", topic: \"" filter "\"" more ").to(mq, topic: \"x\")\n"
 #define OF_BOTH FROM("C", "mq", "c", "") FROM("Y", "sink", "in/a/+", ", qos: 0")
 TEST_EACH_CLIENT(backlog_does_not_reach_the_streams_of_another_broker)
 {
@@ -141,15 +149,17 @@ TEST_EACH_CLIENT(backlog_does_not_reach_the_streams_of_another_broker)
 }
 TEST_EACH_CLIENT(backlog_at_the_previous_broker_address_is_drained)
 {
-    const char *source = "stream X = Ev.from(mq, topic: \"in/a/+\").to(sink, topic: \"x\")\n" FROM("Y", "sink", "in/b", "");
+    const char *source =
+        "stream X = Ev.from(mq, topic: \"in/a/+\").to(sink, topic: \"x\")\n" FROM("Y", "sink", "in/b", "");
     struct scene scene;
-    struct broker first = { 0 }, second = { 0 };
+    struct broker first = {0}, second = {0};
     struct peer in;
     scene_open(&scene, NULL, "x");
     broker_start(&first);
     broker_start(&second);
     scene.start.broker = &first;
-    CHECK(run(&scene, source) && host_stop(scene.rig.host, "p1", scene.start.epoch, false) && rig_until_state(&scene.rig, RUN_STOPPED));
+    CHECK(run(&scene, source) && host_stop(scene.rig.host, "p1", scene.start.epoch, false) &&
+          rig_until_state(&scene.rig, RUN_STOPPED));
     CHECK(peer_connect(&in, &first, "t-in") && peer_publish(&in, "in/a/1", "{}"));
     scene.start.broker = &second;
     scene.start.previous_source = source;
@@ -166,7 +176,8 @@ TEST_EACH_CLIENT(backlog_at_the_previous_broker_address_is_drained)
 TEST_EACH_CLIENT(backlog_of_a_retired_session_is_buffered_for_event_time)
 {
     check_two_brokers(TIMED_X, TIMED_X FROM("Y", "sink", "in/a/+", TIMED), 5);
-    check_two_brokers(TIMED_X, TIMED_X FROM("Y", "mq", "in/+/1", TIMED) "stream E = Ev.where(true).to(mq, topic: \"x\")\n", 15);
+    check_two_brokers(TIMED_X,
+                      TIMED_X FROM("Y", "mq", "in/+/1", TIMED) "stream E = Ev.where(true).to(mq, topic: \"x\")\n", 15);
 }
 /* Cycles through programs that need different sessions. Every event published during the updates must reach topic x. */
 static void check_updates(const char *version)
@@ -219,16 +230,17 @@ TEST_EACH_CLIENT(updates_lose_no_events)
 TEST(too_many_overlapping_filters_are_rejected)
 {
     struct rig rig;
-    struct text_builder source = { 0 };
+    struct text_builder source = {0};
     rig_open(&rig, HOST_LINK_STANDALONE);
     /* Use wildcards for four of eight levels. No filter covers another, but all match a/a/a/a/a/a/a/a. */
     for (unsigned mask = 0; mask < 256; mask++) {
         if (__builtin_popcount(mask) != 4) continue;
         text_append_format(&source, "stream S%u = Ev.from(mq, topic: \"", mask);
-        for (unsigned k = 0; k < 8; k++) text_append_format(&source, "%s%s", k == 0 ? "" : "/", (mask >> k & 1u) != 0 ? "+" : "a");
+        for (unsigned k = 0; k < 8; k++)
+            text_append_format(&source, "%s%s", k == 0 ? "" : "/", (mask >> k & 1u) != 0 ? "+" : "a");
         text_append_cstr(&source, "\")\n");
     }
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = text_builder_cstr(&source) }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = text_builder_cstr(&source)}), 0);
     CHECK(rig_until_state(&rig, RUN_FAILED) && strstr(rig.error, "and each needs its own connection") != NULL);
     text_builder_free(&source);
     rig_close(&rig);

@@ -9,29 +9,37 @@
 
 static struct instance *create_instance(const char *source)
 {
-    static const struct named_text params[] = { { "host", "127.0.0.1" } };
-    static const struct connector_def mq = { .name = "mq", .type = "mqtt", .params = params, .params_count = 1 };
-    struct run_assignment assignment = { .pipeline_id = "p1", .group = "g", .name = "p", .epoch = 1, .source = source, .connectors = &mq,
-                                         .connectors_count = 1 };
-    struct instance_spec spec = { .spec = &assignment, .worker_id = "w", .workdir = "." };
+    static const struct named_text params[] = {{"host", "127.0.0.1"}};
+    static const struct connector_def mq = {.name = "mq", .type = "mqtt", .params = params, .params_count = 1};
+    struct run_assignment assignment = {.pipeline_id = "p1",
+                                        .group = "g",
+                                        .name = "p",
+                                        .epoch = 1,
+                                        .source = source,
+                                        .connectors = &mq,
+                                        .connectors_count = 1};
+    struct instance_spec spec = {.spec = &assignment, .worker_id = "w", .workdir = "."};
     struct instance *instance = NULL;
-    OWNED(text_builder) why = { 0 };
+    OWNED(text_builder) why = {0};
     INVARIANT(instance_create(&instance, &spec, &why) == 0);
     return instance;
 }
 static struct input_record message(uint16_t id, const char *payload)
 {
-    return (struct input_record){ .kind = INPUT_MESSAGE, .packet_id = id, .number = 1000 + id, .topic = TEXT("in"),
-                                   .payload = bytes_of(payload, strlen(payload)) };
+    return (struct input_record){.kind = INPUT_MESSAGE,
+                                 .packet_id = id,
+                                 .number = 1000 + id,
+                                 .topic = TEXT("in"),
+                                 .payload = bytes_of(payload, strlen(payload))};
 }
 static struct input_record settled(uint64_t outputs)
 {
-    return (struct input_record){ .kind = INPUT_SETTLED, .number = outputs };
+    return (struct input_record){.kind = INPUT_SETTLED, .number = outputs};
 }
 static void send_snapshot(struct instance *standby, const struct instance *primary)
 {
-    OWNED(bytes_buffer) record = { 0 };
-    OWNED(text_builder) why = { 0 };
+    OWNED(bytes_buffer) record = {0};
+    OWNED(text_builder) why = {0};
     uint64_t applied = 0;
     standby_start(standby);
     instance_write_snapshot(primary, &record);
@@ -43,8 +51,8 @@ static void send_snapshot(struct instance *standby, const struct instance *prima
 }
 static int replicate(struct instance *standby, struct input_record record, uint64_t *applied)
 {
-    OWNED(bytes_buffer) bytes = { 0 };
-    OWNED(text_builder) why = { 0 };
+    OWNED(bytes_buffer) bytes = {0};
+    OWNED(text_builder) why = {0};
     input_record_write(&bytes, &record);
     int rc = standby_apply(standby, bytes_buffer_view(&bytes), applied, &why);
     INVARIANT((rc == 0) == (why.length == 0));
@@ -52,10 +60,11 @@ static int replicate(struct instance *standby, struct input_record record, uint6
 }
 static void check_buffered_outputs(const struct instance *instance, const char *expected)
 {
-    OWNED(text_builder) found = { 0 };
+    OWNED(text_builder) found = {0};
     struct text connector;
     struct connection_publication publication;
-    for (struct bytes left = standby_buffered_outputs(instance, 0); pending_output_read(&left, &connector, &publication);)
+    for (struct bytes left = standby_buffered_outputs(instance, 0);
+         pending_output_read(&left, &connector, &publication);)
         text_append_format(&found, "%.*s ", (int)publication.payload.length, (const char *)publication.payload.data);
     CHECK_STR(text_builder_cstr(&found), expected);
 }
@@ -71,7 +80,7 @@ TEST(standby_buffers_outputs_until_their_delivery_is_confirmed)
     CHECK_INT(replicate(standby, message(8, "{\"n\":2}"), &applied), 0);
     CHECK(pipeline_has_state(standby->pipeline) == false);
     check_buffered_outputs(standby, "{\"event_type\":\"Twos\",\"timestamp\":\"1970-01-01T00:00:01.006Z\",\"sum\":2} "
-                         "{\"event_type\":\"Twos\",\"timestamp\":\"1970-01-01T00:00:01.008Z\",\"sum\":3} ");
+                                    "{\"event_type\":\"Twos\",\"timestamp\":\"1970-01-01T00:00:01.008Z\",\"sum\":3} ");
     instance_free(primary);
     instance_free(standby);
 }
@@ -95,8 +104,8 @@ TEST(standby_rejects_invalid_records_and_foreign_snapshots)
     struct instance *primary = create_instance(PROGRAM), *other = create_instance(THREES);
     struct instance *standby = create_instance(PROGRAM);
     struct pipeline_result result;
-    OWNED(bytes_buffer) state = { 0 };
-    OWNED(text_builder) why = { 0 };
+    OWNED(bytes_buffer) state = {0};
+    OWNED(text_builder) why = {0};
     uint64_t applied;
     standby_start(standby);
     /* An input record must not precede the snapshot. */
@@ -115,11 +124,12 @@ TEST(standby_rejects_invalid_records_and_foreign_snapshots)
 
 TEST(truncated_and_oversized_records_are_detected)
 {
-    OWNED(bytes_buffer) bytes = { 0 };
+    OWNED(bytes_buffer) bytes = {0};
     struct input_record record = message(1, "{}"), read;
     input_record_write(&bytes, &record);
     struct bytes rest = bytes_buffer_view(&bytes);
-    CHECK(input_record_read(&rest, &read) == INPUT_FOUND && rest.length == 0 && read.packet_id == 1 && text_is(read.topic, "in"));
+    CHECK(input_record_read(&rest, &read) == INPUT_FOUND && rest.length == 0 && read.packet_id == 1 &&
+          text_is(read.topic, "in"));
     for (size_t length = 0; length < bytes.length; length++) {
         rest = bytes_of(bytes.data, length);
         CHECK(input_record_read(&rest, &read) == INPUT_INCOMPLETE && rest.length == length);

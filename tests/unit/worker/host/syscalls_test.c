@@ -40,13 +40,14 @@ TEST(each_round_trip_uses_one_write_and_no_wake_up)
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_STANDALONE);
     CHECK(peer_connect(&peer, &broker, "t") && peer_subscribe(&peer, "out"));
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .broker = &broker, .source = PASS }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .broker = &broker, .source = PASS}), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(peer_publish(&peer, "in", "{\"n\":1}") && peer_receive(&peer, &message, TEST_TIMEOUT_MS));
     /* The counters are published after the write, so the kernel's count is now up to date. */
     CHECK_INT(rig_counts(&rig, 1).events_out, 1);
     uint64_t before = writes_of_others();
-    for (unsigned i = 0; i < ROUNDS; i++) CHECK(peer_publish(&peer, "in", "{\"n\":1}") && peer_receive(&peer, &message, TEST_TIMEOUT_MS));
+    for (unsigned i = 0; i < ROUNDS; i++)
+        CHECK(peer_publish(&peer, "in", "{\"n\":1}") && peer_receive(&peer, &message, TEST_TIMEOUT_MS));
     CHECK_INT(rig_counts(&rig, ROUNDS + 1).events_out, ROUNDS + 1);
     CHECK_INT(writes_of_others() - before, ROUNDS);
     peer_close(&peer);

@@ -42,7 +42,7 @@ TEST(second_takeover_is_reported_and_delays_the_reconnect)
     rig_client = "native";
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_STANDALONE);
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = PASS, .broker = &broker }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = PASS, .broker = &broker}), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(take_over_session(&rig, &broker, &intruder));
     CHECK(!reports_takeover(&rig, NULL)); /* A single disconnect could also be a broker restart. */
@@ -67,10 +67,10 @@ TEST(first_takeover_is_counted_if_another_connection_stays_up)
     rig_client = "native";
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_STANDALONE);
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .id = "p2", .epoch = 1, .source = PASS, .broker = &broker }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.id = "p2", .epoch = 1, .source = PASS, .broker = &broker}), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     rig.state = RUN_STARTING;
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = PASS, .broker = &broker }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = PASS, .broker = &broker}), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(take_over_session(&rig, &broker, &intruder));
     CHECK(rig_until(&rig, has_recovered, NULL));
@@ -86,7 +86,7 @@ TEST(real_broker_restart_is_not_counted_as_a_takeover)
     rig_client = "native";
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_STANDALONE);
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = PASS, .broker = &broker }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = PASS, .broker = &broker}), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     for (int i = 0; i < 3; i++) {
         broker_stop(&broker);

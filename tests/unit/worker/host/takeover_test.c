@@ -2,11 +2,11 @@
 #include "tests/unit/test.h"
 #include "worker/host/circuit_breaker.h"
 
-static const struct takeover_others alone = { 0, 0 }, with_others = { 3, 7 };
+static const struct takeover_others alone = {0, 0}, with_others = {3, 7};
 
 TEST(takeover_is_detected_if_other_connections_stay_up)
 {
-    struct takeover_watch w = { 0 };
+    struct takeover_watch w = {0};
     CHECK(!takeover_on_up(&w, &with_others, 100));
     CHECK(!takeover_on_closed(&w, &with_others, 50000));
     CHECK_INT(takeover_pause_ms(&w), 0); /* The cause is still unknown, so the reconnect is not delayed. */
@@ -16,7 +16,7 @@ TEST(takeover_is_detected_if_other_connections_stay_up)
 }
 TEST(single_connection_detects_a_takeover_on_the_second_disconnect)
 {
-    struct takeover_watch w = { 0 };
+    struct takeover_watch w = {0};
     (void)takeover_on_up(&w, &alone, 100);
     CHECK(!takeover_on_closed(&w, &alone, 50000));
     CHECK(!takeover_on_up(&w, &alone, 50005));
@@ -26,8 +26,8 @@ TEST(single_connection_detects_a_takeover_on_the_second_disconnect)
 }
 TEST(broker_restart_is_not_a_takeover)
 {
-    static const struct takeover_others before = { 3, 7 }, after = { 0, 10 };
-    struct takeover_watch w = { 0 };
+    static const struct takeover_others before = {3, 7}, after = {0, 10};
+    struct takeover_watch w = {0};
     /* Repeated restarts in which the other connections are also lost. */
     for (uint64_t now_ms = 1000; now_ms < 9000; now_ms += 1000) {
         CHECK(!takeover_on_closed(&w, &before, now_ms));
@@ -44,8 +44,8 @@ TEST(broker_restart_is_not_a_takeover)
 }
 TEST(repeated_takeovers_increase_the_reconnect_delay)
 {
-    struct takeover_watch w = { 0 };
-    static const uint64_t pauses_ms[] = { 0, 1000, 2000, 4000, 4000, 4000 };
+    struct takeover_watch w = {0};
+    static const uint64_t pauses_ms[] = {0, 1000, 2000, 4000, 4000, 4000};
     uint64_t now_ms = 50000;
     for (uint32_t i = 0; i < sizeof pauses_ms / sizeof *pauses_ms; i++) {
         CHECK_INT(takeover_on_closed(&w, &alone, now_ms), i > 0);

@@ -26,12 +26,14 @@ struct scene {
 static struct rig_start start_of(const struct scene *scene, uint64_t epoch)
 {
     bool has_sink = scene->sink.pid != 0;
-    return (struct rig_start){ .epoch = epoch, .source = has_sink ? TO_SINK : PASS, .broker = &scene->broker,
-                               .sink = has_sink ? &scene->sink : NULL };
+    return (struct rig_start){.epoch = epoch,
+                              .source = has_sink ? TO_SINK : PASS,
+                              .broker = &scene->broker,
+                              .sink = has_sink ? &scene->sink : NULL};
 }
 static void scene_open(struct scene *scene, const char *sink_settings)
 {
-    *scene = (struct scene){ 0 };
+    *scene = (struct scene){0};
     broker_start(&scene->broker);
     if (sink_settings != NULL) broker_start_with(&scene->sink, sink_settings);
     rig_open(&scene->rig, HOST_LINK_STANDALONE);
@@ -72,7 +74,8 @@ static void collect_times(struct scene *scene, unsigned expected, unsigned times
     for (unsigned count = 0; peer_receive(&scene->out, &message, count < expected * times ? TEST_TIMEOUT_MS : 200);) {
         uint64_t n;
         CHECK(message.payload.length > 6);
-        CHECK_INT(text_parse_u64(text_slice(message.payload.data + 5, message.payload.length - 6), COUNT_MAX - 1, &n), 0);
+        CHECK_INT(text_parse_u64(text_slice(message.payload.data + 5, message.payload.length - 6), COUNT_MAX - 1, &n),
+                  0);
         count += scene->seen[n]++ < times;
     }
 }
@@ -106,7 +109,7 @@ static struct bytes object_of(size_t length)
 }
 TEST_EACH_CLIENT(payloads_of_any_size_are_processed_or_dead_lettered_and_acknowledged)
 {
-    static const size_t sizes[] = { 0, LIMIT_PAYLOAD_BYTES_MAX + 1, 3u << 20, 12, LIMIT_PAYLOAD_BYTES_MAX };
+    static const size_t sizes[] = {0, LIMIT_PAYLOAD_BYTES_MAX + 1, 3u << 20, 12, LIMIT_PAYLOAD_BYTES_MAX};
     struct scene scene;
     struct peer_message message;
     struct peer dead;
@@ -124,9 +127,11 @@ TEST_EACH_CLIENT(payloads_of_any_size_are_processed_or_dead_lettered_and_acknowl
     CHECK_INT(message.payload.length, 12);
     CHECK(peer_receive(&scene.out, &message, TEST_TIMEOUT_MS));
     CHECK_INT(message.payload.length, LIMIT_PAYLOAD_BYTES_MAX);
-    CHECK(peer_receive(&dead, &message, TEST_TIMEOUT_MS) && text_starts_with(message.payload, "{\"reason\":\"malformed_json\""));
+    CHECK(peer_receive(&dead, &message, TEST_TIMEOUT_MS) &&
+          text_starts_with(message.payload, "{\"reason\":\"malformed_json\""));
     for (int i = 0; i < 2; i++) {
-        CHECK(peer_receive(&dead, &message, TEST_TIMEOUT_MS) && text_starts_with(message.payload, "{\"reason\":\"too_large\""));
+        CHECK(peer_receive(&dead, &message, TEST_TIMEOUT_MS) &&
+              text_starts_with(message.payload, "{\"reason\":\"too_large\""));
         CHECK(message.payload.length < 100000 && text_ends_with(message.payload, "\"truncated\":true}"));
     }
     struct host_counts counts = rig_counts(&scene.rig, 5);
@@ -161,7 +166,8 @@ TEST_EACH_CLIENT(stalled_sink_applies_backpressure_without_loss)
     struct scene scene;
     scene_open(&scene, "");
     struct rig_start start = start_of(&scene, 1);
-    start.response_timeout_ms = "60000"; /* Avoid a response timeout, because reconnecting to the sink would cause duplicates. */
+    start.response_timeout_ms =
+        "60000"; /* Avoid a response timeout, because reconnecting to the sink would cause duplicates. */
     CHECK(scene_start(&scene, start));
     CHECK(send_numbers(&scene, 0, 100));
     broker_freeze(&scene.sink, true);
@@ -225,7 +231,8 @@ TEST(large_inputs_do_not_deadlock_a_full_window)
     struct bytes large = object_of(LIMIT_PAYLOAD_BYTES_MAX), huge = object_of(5u << 20);
     for (int i = 0; i < 30; i++) CHECK(peer_publish_bytes(&scene.in, "in", i % 5 == 4 ? huge : large));
     struct peer_message message;
-    for (int i = 0; i < 24; i++) CHECK(peer_receive(&scene.out, &message, TEST_TIMEOUT_MS) && message.payload.length == LIMIT_PAYLOAD_BYTES_MAX);
+    for (int i = 0; i < 24; i++)
+        CHECK(peer_receive(&scene.out, &message, TEST_TIMEOUT_MS) && message.payload.length == LIMIT_PAYLOAD_BYTES_MAX);
     CHECK(!peer_receive(&scene.out, &message, 100));
     struct host_counts counts = rig_counts(&scene.rig, 30);
     CHECK_INT(counts.dead_letters[HOST_TOO_LARGE], 6);
@@ -275,7 +282,8 @@ TEST(an_input_is_not_acknowledged_while_its_sink_cannot_be_opened)
     scene_open(&scene, "");
     struct rig_start start = start_of(&scene, 1);
     start.sink_ca_file = "/nowhere/ca.pem";
-    CHECK(rig_start(&scene.rig, &start) == 0 && rig_until_state(&scene.rig, RUN_FAILED) && rig_until(&scene.rig, has_source, NULL));
+    CHECK(rig_start(&scene.rig, &start) == 0 && rig_until_state(&scene.rig, RUN_FAILED) &&
+          rig_until(&scene.rig, has_source, NULL));
     CHECK(send_numbers(&scene, 0, 30));
     CHECK_INT(scene.rig.state, RUN_FAILED);
     CHECK(scene_start(&scene, start_of(&scene, 2)));
@@ -331,7 +339,8 @@ static bool waits_for_its_broker(struct rig *rig, void *arg)
 }
 TEST_EACH_CLIENT(session_loss_is_counted_only_if_the_broker_lost_the_session)
 {
-    static const char lost[] = "perun_pipeline_mqtt_sessions_lost_total{group=\"grp\",pipeline=\"px\",connector=\"mq\"}";
+    static const char lost[] =
+        "perun_pipeline_mqtt_sessions_lost_total{group=\"grp\",pipeline=\"px\",connector=\"mq\"}";
     struct scene scene;
     char sessions[96];
     scene_open(&scene, NULL);
@@ -353,14 +362,18 @@ TEST_EACH_CLIENT(session_loss_is_counted_only_if_the_broker_lost_the_session)
  * receives the queued messages and then sees the gap. */
 TEST_EACH_CLIENT(messages_dropped_between_instances_are_counted_as_gaps)
 {
-    struct scene scene = { 0 };
-    struct peer_message message = { 0 };
+    struct scene scene = {0};
+    struct peer_message message = {0};
     /* Also limit in-flight messages, because the broker may be slow to notice the disconnect. */
     broker_start_with(&scene.broker, "max_queued_bytes 500\nmax_inflight_messages 20\n");
     rig_open(&scene.rig, HOST_LINK_STANDALONE);
-    CHECK(peer_connect(&scene.in, &scene.broker, "t-in") && peer_connect(&scene.out, &scene.broker, "t-out") && peer_subscribe(&scene.out, "out"));
-    struct rig_start start = { .epoch = 1, .broker = &scene.broker,
-                               .source = "stream Out = Reading.from(mq, topic: \"in\", sequence: \"n\").where(n >= 200).to(mq, topic: \"out\")\n" };
+    CHECK(peer_connect(&scene.in, &scene.broker, "t-in") && peer_connect(&scene.out, &scene.broker, "t-out") &&
+          peer_subscribe(&scene.out, "out"));
+    struct rig_start start = {
+        .epoch = 1,
+        .broker = &scene.broker,
+        .source =
+            "stream Out = Reading.from(mq, topic: \"in\", sequence: \"n\").where(n >= 200).to(mq, topic: \"out\")\n"};
     CHECK(scene_start(&scene, start));
     CHECK(scene_stop(&scene, 1)); /* The first instance received no input, so nothing is redelivered. */
     /* The acknowledged publish confirms that the broker has received all 200 messages. */
@@ -372,7 +385,8 @@ TEST_EACH_CLIENT(messages_dropped_between_instances_are_counted_as_gaps)
     do { /* Retry, because the broker may drop new messages until its queue has drained. */
         (void)snprintf(last, sizeof last, "{\"n\":%u}", published++);
         CHECK(peer_publish(&scene.in, "in", last));
-        while (peer_receive(&scene.out, &message, 1000) && !text_is(message.payload, last)) {}
+        while (peer_receive(&scene.out, &message, 1000) && !text_is(message.payload, last)) {
+        }
     } while (!text_is(message.payload, last) && published < 220);
     CHECK_TEXT(message.payload, last);
     /* The counters are updated shortly after the outputs are sent. */
@@ -427,14 +441,17 @@ TEST_EACH_CLIENT(output_above_the_packet_size_limit_is_discarded_and_counted)
  * later inputs. */
 static void check_too_large_for_source(const char *sink_qos)
 {
-    struct scene scene = { 0 };
+    struct scene scene = {0};
     struct peer_message message;
     char source[256];
     broker_start_with(&scene.broker, "max_packet_size 2000\n");
     rig_open(&scene.rig, HOST_LINK_STANDALONE);
-    CHECK(peer_connect(&scene.in, &scene.broker, "t-in") && peer_connect(&scene.out, &scene.broker, "t-out") && peer_subscribe(&scene.out, "out"));
-    (void)snprintf(source, sizeof source, "stream Twice = Reading.from(mq, topic: \"in\").emit(a: s, b: s).to(mq, topic: \"out\", qos: %s)\n", sink_qos);
-    struct rig_start start = { .epoch = 1, .source = source, .broker = &scene.broker, .version = "3.1.1" }, other = start;
+    CHECK(peer_connect(&scene.in, &scene.broker, "t-in") && peer_connect(&scene.out, &scene.broker, "t-out") &&
+          peer_subscribe(&scene.out, "out"));
+    (void)snprintf(source, sizeof source,
+                   "stream Twice = Reading.from(mq, topic: \"in\").emit(a: s, b: s).to(mq, topic: \"out\", qos: %s)\n",
+                   sink_qos);
+    struct rig_start start = {.epoch = 1, .source = source, .broker = &scene.broker, .version = "3.1.1"}, other = start;
     other.id = "p2";
     other.source = "stream Other = Reading.from(mq, topic: \"other\")";
     CHECK(rig_start(&scene.rig, &other) == 0 && rig_until_state(&scene.rig, RUN_RUNNING));
@@ -444,9 +461,12 @@ static void check_too_large_for_source(const char *sink_qos)
     CHECK(peer_publish_bytes(&scene.in, "in", large));
     for (int i = 0; i < 30; i++) CHECK(peer_publish(&scene.in, "in", "{\"s\":1}"));
     CHECK(wait_for_discards(&scene, 1));
-    for (int i = 0; i < 30; i++) CHECK(peer_receive(&scene.out, &message, TEST_TIMEOUT_MS) && message.payload.length < 200);
+    for (int i = 0; i < 30; i++)
+        CHECK(peer_receive(&scene.out, &message, TEST_TIMEOUT_MS) && message.payload.length < 200);
     CHECK(!peer_receive(&scene.out, &message, 100));
-    CHECK_INT(rig_metric(&scene.rig, "perun_pipeline_mqtt_session_takeovers_total{group=\"grp\",pipeline=\"px\",connector=\"mq\"}"), 0);
+    CHECK_INT(rig_metric(&scene.rig,
+                         "perun_pipeline_mqtt_session_takeovers_total{group=\"grp\",pipeline=\"px\",connector=\"mq\"}"),
+              0);
     free((void *)(uintptr_t)large.data);
     scene_close(&scene);
 }
@@ -459,16 +479,18 @@ TEST(output_that_causes_disconnects_is_discarded_and_its_input_acknowledged)
 /* The sink broker supports neither retained messages nor QoS 1. The outputs must still be delivered. */
 TEST_EACH_CLIENT(outputs_are_downgraded_to_the_features_of_the_broker)
 {
-    struct scene scene = { 0 };
+    struct scene scene = {0};
     struct peer_message message;
     broker_start(&scene.broker);
     broker_start_with(&scene.sink, "retain_available false\nmax_qos 0\n");
     rig_open(&scene.rig, HOST_LINK_STANDALONE);
-    CHECK(peer_connect(&scene.in, &scene.broker, "t-in") && peer_connect(&scene.out, &scene.sink, "t-out") && peer_subscribe(&scene.out, "out"));
+    CHECK(peer_connect(&scene.in, &scene.broker, "t-in") && peer_connect(&scene.out, &scene.sink, "t-out") &&
+          peer_subscribe(&scene.out, "out"));
     struct rig_start start = start_of(&scene, 1);
     start.source = "stream Out = Reading.from(mq, topic: \"in\").to(sink, topic: \"out\", retain: true)\n";
     CHECK(scene_start(&scene, start));
-    for (int i = 0; i < 3; i++) CHECK(peer_publish(&scene.in, "in", "{\"n\":1}") && peer_receive(&scene.out, &message, TEST_TIMEOUT_MS));
+    for (int i = 0; i < 3; i++)
+        CHECK(peer_publish(&scene.in, "in", "{\"n\":1}") && peer_receive(&scene.out, &message, TEST_TIMEOUT_MS));
     CHECK_INT(rig_counts(&scene.rig, 3).errors_publish, 0);
     scene_close(&scene);
 }
@@ -476,18 +498,20 @@ TEST_EACH_CLIENT(outputs_are_downgraded_to_the_features_of_the_broker)
  * may be discarded as a result, regardless of its size. */
 TEST_EACH_CLIENT(discarding_an_output_does_not_affect_other_streams)
 {
-    struct scene scene = { 0 };
+    struct scene scene = {0};
     struct peer_message message;
     broker_start_with(&scene.broker, "retain_available false\n");
     rig_open(&scene.rig, HOST_LINK_STANDALONE);
-    CHECK(peer_connect(&scene.in, &scene.broker, "t-in") && peer_connect(&scene.out, &scene.broker, "t-out") && peer_subscribe(&scene.out, "out"));
+    CHECK(peer_connect(&scene.in, &scene.broker, "t-in") && peer_connect(&scene.out, &scene.broker, "t-out") &&
+          peer_subscribe(&scene.out, "out"));
     struct rig_start start = start_of(&scene, 1);
     start.version = "3.1.1";
     start.source = "stream Bad = Reading.from(mq, topic: \"in/bad\").to(mq, topic: \"kept\", retain: true)\n"
                    "stream Good = Reading.from(mq, topic: \"in/good\").to(mq, topic: \"out\")\n";
     CHECK(scene_start(&scene, start));
     struct bytes large = object_of(3000);
-    CHECK(peer_publish(&scene.in, "in/bad", "{}") && peer_publish_bytes(&scene.in, "in/good", large) && peer_publish(&scene.in, "in/good", "{}"));
+    CHECK(peer_publish(&scene.in, "in/bad", "{}") && peer_publish_bytes(&scene.in, "in/good", large) &&
+          peer_publish(&scene.in, "in/good", "{}"));
     CHECK(wait_for_discards(&scene, 1));
     CHECK(peer_receive(&scene.out, &message, TEST_TIMEOUT_MS) && message.payload.length == 3000);
     /* A disconnect may duplicate the large output. */
@@ -504,7 +528,7 @@ TEST_EACH_CLIENT(discarding_an_output_does_not_affect_other_streams)
  * is complete. */
 TEST_EACH_CLIENT(refused_output_becomes_a_dead_letter_with_its_cause)
 {
-    struct scene scene = { 0 };
+    struct scene scene = {0};
     struct peer dead;
     struct peer_message message;
     char acl[96], settings[128];
@@ -522,9 +546,10 @@ TEST_EACH_CLIENT(refused_output_becomes_a_dead_letter_with_its_cause)
     CHECK(scene_start(&scene, start));
     CHECK(peer_publish(&scene.in, "in", "{\"n\":1}"));
     CHECK(peer_receive(&dead, &message, TEST_TIMEOUT_MS));
-    static const char expected[] =
-        "{\"reason\":\"output_refused\",\"cause\":\"not authorized\",\"connector\":\"sink\",\"topic\":\"out\",\"pipeline\":\"grp/px\"";
-    CHECK(text_starts_with(message.payload, expected) && memmem(message.payload.data, message.payload.length, "eyJuIjoxfQ==", 12) != NULL);
+    static const char expected[] = "{\"reason\":\"output_refused\",\"cause\":\"not "
+                                   "authorized\",\"connector\":\"sink\",\"topic\":\"out\",\"pipeline\":\"grp/px\"";
+    CHECK(text_starts_with(message.payload, expected) &&
+          memmem(message.payload.data, message.payload.length, "eyJuIjoxfQ==", 12) != NULL);
     CHECK(wait_for_discards(&scene, 1));
     struct host_counts counts = rig_counts(&scene.rig, 1);
     CHECK(host_outputs(&counts) == 0 && counts.lost == 0);
@@ -584,10 +609,12 @@ TEST_EACH_CLIENT(topic_with_a_hundred_levels_is_supported)
     struct peer peer;
     struct peer_message message;
     char topic[512] = "deep";
-    for (unsigned level = 1; level < 100; level++) (void)snprintf(topic + strlen(topic), sizeof topic - strlen(topic), "/%u", level);
+    for (unsigned level = 1; level < 100; level++)
+        (void)snprintf(topic + strlen(topic), sizeof topic - strlen(topic), "/%u", level);
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_STANDALONE);
-    struct rig_start start = { .epoch = 1, .source = "stream Out = Ev.from(mq, topic: \"deep/#\").to(mq, topic: \"out\")", .broker = &broker };
+    struct rig_start start = {
+        .epoch = 1, .source = "stream Out = Ev.from(mq, topic: \"deep/#\").to(mq, topic: \"out\")", .broker = &broker};
     CHECK_INT(rig_start(&rig, &start), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(peer_connect(&peer, &broker, "t") && peer_subscribe(&peer, "out") && peer_publish(&peer, topic, "{\"n\":1}"));
@@ -618,7 +645,8 @@ TEST_EACH_CLIENT(two_connectors_to_one_broker_each_receive_the_message)
     scene_open(&scene, NULL);
     struct rig_start start = start_of(&scene, 1);
     start.sink = &scene.broker;
-    start.source = PASS "stream Too = Reading.from(sink, topic: \"in\").to(sink, topic: \"out\")\nstream Own = Reading.from(sink, topic: \"own\")\n";
+    start.source = PASS "stream Too = Reading.from(sink, topic: \"in\").to(sink, topic: \"out\")\nstream Own = "
+                        "Reading.from(sink, topic: \"own\")\n";
     CHECK(scene_start(&scene, start) && send_numbers(&scene, 0, 50));
     collect_times(&scene, 50, 2);
     for (unsigned n = 0; n < 50; n++) CHECK_INT(scene.seen[n], 2);

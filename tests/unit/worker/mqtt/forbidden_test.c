@@ -28,11 +28,12 @@ struct scene {
 static void scene_open(struct scene *scene, const struct kind *kind)
 {
     char acl[96], settings[192];
-    *scene = (struct scene){ .input_broker = kind->has_separate_sink ? &scene->other : &scene->strict };
+    *scene = (struct scene){.input_broker = kind->has_separate_sink ? &scene->other : &scene->strict};
     broker_start(&scene->other);
     (void)snprintf(acl, sizeof acl, "%s/acl", scene->other.directory);
     FILE *file = fopen(acl, "we");
-    CHECK(file != NULL && fputs("topic readwrite in/#\ntopic readwrite ok\ntopic readwrite dead\n", file) > 0 && fclose(file) == 0);
+    CHECK(file != NULL && fputs("topic readwrite in/#\ntopic readwrite ok\ntopic readwrite dead\n", file) > 0 &&
+          fclose(file) == 0);
     (void)snprintf(settings, sizeof settings, "acl_file %s\n%s", acl, kind->settings);
     broker_start_with(&scene->strict, settings);
     rig_open(&scene->rig, HOST_LINK_STANDALONE);
@@ -51,8 +52,13 @@ static void scene_close(struct scene *scene)
 }
 static bool start_pipeline(struct scene *scene, const struct kind *kind, const char *id, const char *source)
 {
-    struct rig_start start = { .id = id, .epoch = 1, .source = source, .broker = scene->input_broker, .sink = kind->has_separate_sink ? &scene->strict : NULL,
-                               .version = kind->version, .dead_letter_topic = "dead" };
+    struct rig_start start = {.id = id,
+                              .epoch = 1,
+                              .source = source,
+                              .broker = scene->input_broker,
+                              .sink = kind->has_separate_sink ? &scene->strict : NULL,
+                              .version = kind->version,
+                              .dead_letter_topic = "dead"};
     scene->rig.state = RUN_STARTING;
     return rig_start(&scene->rig, &start) == 0 && rig_until_state(&scene->rig, RUN_RUNNING);
 }
@@ -62,9 +68,12 @@ static bool start_both(struct scene *scene, const struct kind *kind)
 {
     const char *to = kind->has_separate_sink ? "sink" : "mq";
     char source[256], other_source[128];
-    (void)snprintf(source, sizeof source, "stream Good = Ev.from(mq, topic: \"in/good\").to(%s, topic: \"ok\")\n"
-                   "stream Bad = Ev.from(mq, topic: \"in/bad\").to(%s, topic: \"forbidden\")\n", to, to);
-    (void)snprintf(other_source, sizeof other_source, "stream Beside = Ev.from(mq, topic: \"in/beside\").to(%s, topic: \"ok\")\n", to);
+    (void)snprintf(source, sizeof source,
+                   "stream Good = Ev.from(mq, topic: \"in/good\").to(%s, topic: \"ok\")\n"
+                   "stream Bad = Ev.from(mq, topic: \"in/bad\").to(%s, topic: \"forbidden\")\n",
+                   to, to);
+    (void)snprintf(other_source, sizeof other_source,
+                   "stream Beside = Ev.from(mq, topic: \"in/beside\").to(%s, topic: \"ok\")\n", to);
     return start_pipeline(scene, kind, "p2", other_source) && start_pipeline(scene, kind, "p1", source);
 }
 static void publish_one_bad_and_then_good(struct scene *scene)
@@ -94,14 +103,16 @@ static unsigned count_good(struct scene *scene)
 static void check_dead_letters(struct scene *scene, const struct kind *kind)
 {
     struct peer_message message;
-    const char *cause = strcmp(kind->version, "5") == 0 ? "\"cause\":\"not authorized\"" : "\"cause\":\"the broker disconnects on this output";
+    const char *cause = strcmp(kind->version, "5") == 0 ? "\"cause\":\"not authorized\""
+                                                        : "\"cause\":\"the broker disconnects on this output";
     for (uint32_t i = 0; i < kind->dead_letters; i++) {
         CHECK(peer_receive(&scene->dead, &message, TEST_TIMEOUT_MS));
         CHECK(memmem(message.payload.data, message.payload.length, "\"topic\":\"forbidden\"", 19) != NULL);
         CHECK(memmem(message.payload.data, message.payload.length, cause, strlen(cause)) != NULL);
     }
     CHECK(!peer_receive(&scene->dead, &message, 100));
-    for (int i = 0; i < 4000 && rig_counts(&scene->rig, 1).errors_publish < kind->dead_letters; i++) rig_run_ms(&scene->rig, 5);
+    for (int i = 0; i < 4000 && rig_counts(&scene->rig, 1).errors_publish < kind->dead_letters; i++)
+        rig_run_ms(&scene->rig, 5);
     CHECK_INT(rig_counts(&scene->rig, 1).errors_publish, kind->dead_letters);
 }
 static void check(const struct kind *kind)
@@ -119,18 +130,18 @@ static void check(const struct kind *kind)
 }
 TEST_EACH_CLIENT(forbidden_output_is_reported_if_possible_and_blocks_no_others)
 {
-    check(&(struct kind){ "5", "", false, 1 });
-    check(&(struct kind){ "5", "", true, 1 });
-    check(&(struct kind){ "3.1.1", "", false, 0 });
-    check(&(struct kind){ "3.1.1", "", true, 0 });
+    check(&(struct kind){"5", "", false, 1});
+    check(&(struct kind){"5", "", true, 1});
+    check(&(struct kind){"3.1.1", "", false, 0});
+    check(&(struct kind){"3.1.1", "", true, 0});
 }
 TEST_EACH_CLIENT(disconnect_after_a_refusal_blocks_no_other_outputs)
 {
     static const char disconnecting[] = "max_queued_messages 0\nmax_inflight_messages 0\n";
     /* With Paho, the input and the output are both acknowledged before the disconnect, so nothing is resent. */
     bool is_redelivered = strcmp(rig_client, "native") == 0;
-    check(&(struct kind){ "5", disconnecting, false, 1 });
-    check(&(struct kind){ "5", disconnecting, true, 1 });
-    check(&(struct kind){ "3.1.1", disconnecting, false, is_redelivered });
-    check(&(struct kind){ "3.1.1", disconnecting, true, 0 });
+    check(&(struct kind){"5", disconnecting, false, 1});
+    check(&(struct kind){"5", disconnecting, true, 1});
+    check(&(struct kind){"3.1.1", disconnecting, false, is_redelivered});
+    check(&(struct kind){"3.1.1", disconnecting, true, 0});
 }

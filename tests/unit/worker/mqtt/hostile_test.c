@@ -15,8 +15,8 @@
 
 static int start(struct rig *rig, const struct script_broker *script, uint64_t epoch)
 {
-    struct broker broker = { .port = script->port };
-    return rig_start(rig, &(struct rig_start){ .epoch = epoch, .source = PASS, .broker = &broker });
+    struct broker broker = {.port = script->port};
+    return rig_start(rig, &(struct rig_start){.epoch = epoch, .source = PASS, .broker = &broker});
 }
 static bool has_error(struct rig *rig, void *arg)
 {
@@ -29,34 +29,40 @@ static bool has_three_connections(struct rig *rig, void *arg)
     return atomic_load(&script->connections) >= 3;
 }
 
-#define BYTES(...) { (const uint8_t[]){ __VA_ARGS__ }, sizeof((const uint8_t[]){ __VA_ARGS__ }) }
-static const struct { enum script_kind kind; struct bytes bytes; } hostile[] = {
-    { SCRIPT_BYTES, BYTES(0x20, 3, 0, 0, 5) }, /* CONNACK with truncated properties. */
-    { SCRIPT_BYTES, BYTES(0x20, 6, 0, 0, 3, 0x21, 0, 0) }, /* CONNACK with a Receive Maximum of 0. */
-    { SCRIPT_BYTES, BYTES(0x20, 0xff, 0xff, 0xff, 0xff, 1) }, /* Remaining Length encoded in five bytes. */
-    { SCRIPT_BYTES, BYTES(0x00, 0) },
-    { SCRIPT_BYTES, BYTES(0x30, 5, 0, 1, 'a', 0, 'x') }, /* PUBLISH before CONNACK. */
-    { SCRIPT_BYTES, BYTES('H', 'T', 'T', 'P', '/', '1', '.', '1', ' ', '4', '0', '0') },
-    { SCRIPT_BYTES_AFTER_CONNACK, BYTES(0x20, 3, 0, 0, 0) }, /* A second CONNACK. */
-    { SCRIPT_BYTES_AFTER_CONNACK, BYTES(0x90, 4, 0xff, 0xff, 0, 1, 0x90, 4, 0xff, 0xff, 0, 1) },
+#define BYTES(...) \
+    { \
+        (const uint8_t[]){__VA_ARGS__}, sizeof((const uint8_t[]){__VA_ARGS__}) \
+    }
+static const struct {
+    enum script_kind kind;
+    struct bytes bytes;
+} hostile[] = {
+    {SCRIPT_BYTES, BYTES(0x20, 3, 0, 0, 5)}, /* CONNACK with truncated properties. */
+    {SCRIPT_BYTES, BYTES(0x20, 6, 0, 0, 3, 0x21, 0, 0)}, /* CONNACK with a Receive Maximum of 0. */
+    {SCRIPT_BYTES, BYTES(0x20, 0xff, 0xff, 0xff, 0xff, 1)}, /* Remaining Length encoded in five bytes. */
+    {SCRIPT_BYTES, BYTES(0x00, 0)},
+    {SCRIPT_BYTES, BYTES(0x30, 5, 0, 1, 'a', 0, 'x')}, /* PUBLISH before CONNACK. */
+    {SCRIPT_BYTES, BYTES('H', 'T', 'T', 'P', '/', '1', '.', '1', ' ', '4', '0', '0')},
+    {SCRIPT_BYTES_AFTER_CONNACK, BYTES(0x20, 3, 0, 0, 0)}, /* A second CONNACK. */
+    {SCRIPT_BYTES_AFTER_CONNACK, BYTES(0x90, 4, 0xff, 0xff, 0, 1, 0x90, 4, 0xff, 0xff, 0, 1)},
     /* SUBACK with more reason codes than filters. */
-    { SCRIPT_BYTES_AFTER_CONNACK, BYTES(0x90, 5, 0xff, 0xff, 0, 1, 1) },
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x40, 2, 0, 1) }, /* PUBACK for an unknown packet id. */
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x40, 2, 0, 0) },
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x40, 2, 0xff, 0xff) },
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x36, 6, 0, 1, 'a', 0, 1, 0) }, /* PUBLISH with QoS 3. */
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x32, 6, 0, 1, 'a', 0, 0, 0) }, /* PUBLISH with packet id 0. */
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x30, 4, 0xff, 0xff, 'a', 0) }, /* The topic length exceeds the packet size. */
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x30, 5, 0, 2, 0xc3, 0x28, 0) }, /* The topic is not valid UTF-8. */
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x30, 4, 0, 1, 0, 0) },
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x30, 3, 0, 0, 0) }, /* Empty topic, although topic aliases are disabled. */
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x50, 2, 0, 1) }, /* PUBREC for an unknown packet id. */
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x50, 2, 4, 0) },
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x62, 2, 0, 0) },
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x70, 1, 4) },
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0xf0, 0) },
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x10, 0) },
-    { SCRIPT_BYTES_AFTER_SUBACK, BYTES(0xe0, 1, 0x8e) }, /* DISCONNECT with the reason "Session taken over". */
+    {SCRIPT_BYTES_AFTER_CONNACK, BYTES(0x90, 5, 0xff, 0xff, 0, 1, 1)},
+    {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x40, 2, 0, 1)}, /* PUBACK for an unknown packet id. */
+    {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x40, 2, 0, 0)},
+    {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x40, 2, 0xff, 0xff)},
+    {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x36, 6, 0, 1, 'a', 0, 1, 0)}, /* PUBLISH with QoS 3. */
+    {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x32, 6, 0, 1, 'a', 0, 0, 0)}, /* PUBLISH with packet id 0. */
+    {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x30, 4, 0xff, 0xff, 'a', 0)}, /* The topic length exceeds the packet size. */
+    {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x30, 5, 0, 2, 0xc3, 0x28, 0)}, /* The topic is not valid UTF-8. */
+    {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x30, 4, 0, 1, 0, 0)},
+    {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x30, 3, 0, 0, 0)}, /* Empty topic, although topic aliases are disabled. */
+    {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x50, 2, 0, 1)}, /* PUBREC for an unknown packet id. */
+    {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x50, 2, 4, 0)},
+    {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x62, 2, 0, 0)},
+    {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x70, 1, 4)},
+    {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0xf0, 0)},
+    {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0x10, 0)},
+    {SCRIPT_BYTES_AFTER_SUBACK, BYTES(0xe0, 1, 0x8e)}, /* DISCONNECT with the reason "Session taken over". */
 };
 TEST(protocol_violations_are_reported_and_the_pipeline_can_be_stopped)
 {
@@ -69,7 +75,8 @@ TEST(protocol_violations_are_reported_and_the_pipeline_can_be_stopped)
         uint64_t epoch = i + 1;
         script_broker_set(&script, hostile[i].kind, hostile[i].bytes, false);
         CHECK_INT(start(&rig, &script, epoch), 0);
-        if (!rig_until(&rig, has_error, &epoch)) test_fail(__FILE__, __LINE__, "script %u: no error was reported", (unsigned)i);
+        if (!rig_until(&rig, has_error, &epoch))
+            test_fail(__FILE__, __LINE__, "script %u: no error was reported", (unsigned)i);
         CHECK(host_stop(rig.host, "p1", epoch, false));
         CHECK(rig_until_state(&rig, RUN_STOPPED));
     }
@@ -78,7 +85,7 @@ TEST(protocol_violations_are_reported_and_the_pipeline_can_be_stopped)
 }
 TEST(random_bytes_do_not_crash_the_client)
 {
-    static const uint8_t publish[] = { 0x32, 12, 0, 2, 'i', 'n', 0, 1, 0, '{', '}', ' ', ' ', ' ' };
+    static const uint8_t publish[] = {0x32, 12, 0, 2, 'i', 'n', 0, 1, 0, '{', '}', ' ', ' ', ' '};
     struct script_broker script;
     struct rig rig;
     struct rng rng;
@@ -88,8 +95,10 @@ TEST(random_bytes_do_not_crash_the_client)
     rig_open(&rig, HOST_LINK_UP);
     for (uint64_t epoch = 1; epoch <= 150; epoch++) {
         uint8_t bytes[512];
-        for (size_t i = 0; i < sizeof bytes; i++) bytes[i] = epoch % 3 == 0 ? (uint8_t)rng_below(&rng, 256) : publish[i % sizeof publish];
-        if (epoch % 3 != 0) for (int i = 0; i < 3; i++) bytes[rng_below(&rng, sizeof bytes)] = (uint8_t)rng_below(&rng, 256);
+        for (size_t i = 0; i < sizeof bytes; i++)
+            bytes[i] = epoch % 3 == 0 ? (uint8_t)rng_below(&rng, 256) : publish[i % sizeof publish];
+        if (epoch % 3 != 0)
+            for (int i = 0; i < 3; i++) bytes[rng_below(&rng, sizeof bytes)] = (uint8_t)rng_below(&rng, 256);
         script_broker_set(&script, (enum script_kind)(epoch % 3), bytes_of(bytes, sizeof bytes), true);
         CHECK_INT(start(&rig, &script, epoch), 0);
         CHECK(rig_until(&rig, has_error, &epoch));
@@ -116,9 +125,9 @@ TEST(faulty_broker_is_retried_with_backoff_until_it_recovers)
     script_broker_close(&script);
 }
 /* A QoS 1 input with packet id 1. The scripted broker never acknowledges the resulting output. */
-static const uint8_t input_1[] = { 0x32, 9, 0, 2, 'i', 'n', 0, 1, 0, '{', '}' };
+static const uint8_t input_1[] = {0x32, 9, 0, 2, 'i', 'n', 0, 1, 0, '{', '}'};
 /* A CONNACK with Session Present, followed by the redelivery of input_1. */
-static const uint8_t resumed[] = { 0x20, 3, 1, 0, 0, 0x3a, 9, 0, 2, 'i', 'n', 0, 1, 0, '{', '}' };
+static const uint8_t resumed[] = {0x20, 3, 1, 0, 0, 0x3a, 9, 0, 2, 'i', 'n', 0, 1, 0, '{', '}'};
 #define RESUMED_CONNACK_BYTES 5u
 
 struct published {
@@ -133,7 +142,8 @@ static bool has_published(struct rig *rig, void *arg)
 }
 static bool until_published(struct rig *rig, const struct script_broker *script, uint32_t count)
 {
-    return rig_until(rig, has_published, &(struct published){ script, count }) && atomic_load(&script->publications) == count;
+    return rig_until(rig, has_published, &(struct published){script, count}) &&
+           atomic_load(&script->publications) == count;
 }
 TEST(output_is_resent_only_if_its_input_is_not_redelivered)
 {
@@ -146,7 +156,8 @@ TEST(output_is_resent_only_if_its_input_is_not_redelivered)
         rig_open(&rig, HOST_LINK_STANDALONE);
         CHECK_INT(start(&rig, &script, 1), 0);
         CHECK(until_published(&rig, &script, 1));
-        script_broker_set(&script, SCRIPT_BYTES, bytes_of(resumed, is_redelivered ? sizeof resumed : RESUMED_CONNACK_BYTES), false);
+        script_broker_set(&script, SCRIPT_BYTES,
+                          bytes_of(resumed, is_redelivered ? sizeof resumed : RESUMED_CONNACK_BYTES), false);
         atomic_store(&script.should_disconnect, true);
         CHECK(until_published(&rig, &script, 2));
         rig_run_ms(&rig, 200);
@@ -158,22 +169,24 @@ TEST(output_is_resent_only_if_its_input_is_not_redelivered)
 static bool has_settled(struct rig *rig, void *arg)
 {
     (void)arg;
-    return rig_metric(rig, "perun_pipeline_mqtt_inflight_messages{group=\"grp\",pipeline=\"px\",connector=\"mq\"}") == 0;
+    return rig_metric(rig, "perun_pipeline_mqtt_inflight_messages{group=\"grp\",pipeline=\"px\",connector=\"mq\"}") ==
+           0;
 }
 /* RabbitMQ stops responding after it receives a PUBREL. */
 TEST(qos2_is_downgraded_even_if_the_broker_does_not_announce_its_limit)
 {
-    static const uint8_t input_311[] = { 0x32, 8, 0, 2, 'i', 'n', 0, 1, '{', '}' };
+    static const uint8_t input_311[] = {0x32, 8, 0, 2, 'i', 'n', 0, 1, '{', '}'};
     for (int is_announced = 0; is_announced <= 1; is_announced++) {
         struct script_broker script;
         struct rig rig;
         rig_client = "native";
         script_broker_open(&script);
-        script_broker_set(&script, is_announced ? SCRIPT_QOS_1 : SCRIPT_QOS_1_UNANNOUNCED, bytes_of(input_311, sizeof input_311), false);
+        script_broker_set(&script, is_announced ? SCRIPT_QOS_1 : SCRIPT_QOS_1_UNANNOUNCED,
+                          bytes_of(input_311, sizeof input_311), false);
         rig_open(&rig, HOST_LINK_STANDALONE);
-        struct broker broker = { .port = script.port };
+        struct broker broker = {.port = script.port};
         const char *source = "stream Out = Reading.from(mq, topic: \"in\", qos: 1).to(mq, topic: \"out\", qos: 2)\n";
-        CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = source, .broker = &broker }), 0);
+        CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = source, .broker = &broker}), 0);
         CHECK(until_published(&rig, &script, 1));
         for (uint32_t times = 2; is_announced && times <= 3; times++) {
             atomic_store(&script.should_disconnect, true);
@@ -200,9 +213,9 @@ TEST(unsupported_shared_subscription_is_an_error)
     script_broker_open(&script);
     script_broker_set(&script, SCRIPT_QOS_1, bytes_of("", 0), false);
     rig_open(&rig, HOST_LINK_STANDALONE);
-    struct broker broker = { .port = script.port };
+    struct broker broker = {.port = script.port};
     const char *source = "stream Out = Reading.from(mq, topic: \"in\", share: \"g\").to(mq, topic: \"out\")\n";
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = source, .broker = &broker }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = source, .broker = &broker}), 0);
     CHECK(rig_until(&rig, is_not_shared, NULL));
     rig_close(&rig);
     script_broker_close(&script);
@@ -238,7 +251,8 @@ TEST(inputs_beyond_the_receive_maximum_are_processed_and_counted)
     struct host_counts counts = rig_counts(&rig, FLOOD);
     CHECK_INT(counts.events_in, FLOOD);
     CHECK_INT(counts.events_out, FLOOD);
-    double exceeded = rig_metric(&rig, "perun_pipeline_mqtt_window_exceeded_total{group=\"grp\",pipeline=\"px\",connector=\"mq\"}");
+    double exceeded =
+        rig_metric(&rig, "perun_pipeline_mqtt_window_exceeded_total{group=\"grp\",pipeline=\"px\",connector=\"mq\"}");
     /* The count reaches its maximum if all inputs arrive in one read. */
     CHECK(exceeded > 0 && exceeded <= FLOOD - ALLOWED);
     rig_close(&rig);
@@ -262,13 +276,13 @@ TEST(unresponsive_broker_causes_a_timeout_and_a_reconnect)
     script_broker_open(&script);
     script_broker_set(&script, SCRIPT_MUTE, bytes_of("", 0), false);
     rig_open(&rig, HOST_LINK_STANDALONE);
-    struct broker broker = { .port = script.port };
-    struct rig_start idle = { .epoch = 1, .source = PASS, .broker = &broker, .response_timeout_ms = "300" };
+    struct broker broker = {.port = script.port};
+    struct rig_start idle = {.epoch = 1, .source = PASS, .broker = &broker, .response_timeout_ms = "300"};
     CHECK_INT(rig_start(&rig, &idle), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(rig_until(&rig, is_silent, NULL)); /* The connection is idle, so a ping times out. */
     CHECK(rig_until_state(&rig, RUN_RUNNING));
-    struct rig_start busy = { .epoch = 2, .source = PASS, .broker = &broker, .response_timeout_ms = "300" };
+    struct rig_start busy = {.epoch = 2, .source = PASS, .broker = &broker, .response_timeout_ms = "300"};
     CHECK_INT(rig_start(&rig, &busy), 0);
     CHECK(rig_until(&rig, is_epoch_2_running, NULL));
     rig.error[0] = '\0';
@@ -287,7 +301,7 @@ static bool has_pinged_often(struct rig *rig, void *arg)
 TEST(keepalive_pings_continue_with_a_long_response_timeout)
 {
     /* The first broker responds to pings, and the second does not. */
-    static const enum script_kind kinds[] = { SCRIPT_BYTES_AFTER_CONNACK, SCRIPT_MUTE };
+    static const enum script_kind kinds[] = {SCRIPT_BYTES_AFTER_CONNACK, SCRIPT_MUTE};
     for (size_t i = 0; i < ARRAY_COUNT(kinds); i++) {
         struct script_broker script;
         struct rig rig;
@@ -295,8 +309,9 @@ TEST(keepalive_pings_continue_with_a_long_response_timeout)
         script_broker_open(&script);
         script_broker_set(&script, kinds[i], bytes_of("", 0), false);
         rig_open(&rig, HOST_LINK_STANDALONE);
-        struct broker broker = { .port = script.port };
-        struct rig_start long_timeout = { .epoch = 1, .source = PASS, .broker = &broker, .response_timeout_ms = "60000", .keepalive = "1" };
+        struct broker broker = {.port = script.port};
+        struct rig_start long_timeout = {
+            .epoch = 1, .source = PASS, .broker = &broker, .response_timeout_ms = "60000", .keepalive = "1"};
         CHECK_INT(rig_start(&rig, &long_timeout), 0);
         CHECK(rig_until(&rig, has_pinged_often, &script));
         CHECK_INT(atomic_load(&script.connections), 1);
@@ -323,8 +338,11 @@ TEST(dead_host_is_detected_before_the_response_timeout)
     script_broker_open(&script);
     script_broker_set(&script, SCRIPT_MUTE, bytes_of("", 0), false);
     rig_open(&rig, HOST_LINK_STANDALONE);
-    struct broker broker = { .port = script.port };
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = PASS, .broker = &broker, .response_timeout_ms = "60000" }), 0);
+    struct broker broker = {.port = script.port};
+    CHECK_INT(
+        rig_start(&rig,
+                  &(struct rig_start){.epoch = 1, .source = PASS, .broker = &broker, .response_timeout_ms = "60000"}),
+        0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     atomic_store(&script.should_drop_packets, true);
     CHECK(rig_until(&rig, is_dropping_packets, &script));
@@ -354,9 +372,11 @@ TEST(timeout_on_one_connection_triggers_checks_on_the_others)
     rig_client = "native";
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_STANDALONE);
-    struct rig_start short_timeout = { .id = "p1", .epoch = 1, .source = PASS, .broker = &broker, .response_timeout_ms = "300", .keepalive = "1" };
+    struct rig_start short_timeout = {
+        .id = "p1", .epoch = 1, .source = PASS, .broker = &broker, .response_timeout_ms = "300", .keepalive = "1"};
     /* On its own, this connection would not send a ping for 30 s. */
-    struct rig_start long_timeout = { .id = "p2", .epoch = 1, .source = PASS, .broker = &broker, .response_timeout_ms = "60000" };
+    struct rig_start long_timeout = {
+        .id = "p2", .epoch = 1, .source = PASS, .broker = &broker, .response_timeout_ms = "60000"};
     CHECK(rig_start(&rig, &short_timeout) == 0 && rig_start(&rig, &long_timeout) == 0);
     CHECK(rig_until(&rig, both_run, NULL));
     broker_freeze(&broker, true);
@@ -378,7 +398,7 @@ static bool is_slow(struct rig *rig, void *arg)
 }
 TEST(slow_connect_is_reported_before_it_times_out)
 {
-    struct sockaddr_in address = { .sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK) };
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t length = sizeof address;
     /* The kernel completes the TCP handshake, but the socket never responds. */
     int listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
@@ -386,9 +406,9 @@ TEST(slow_connect_is_reported_before_it_times_out)
     rig_client = "native";
     INVARIANT(bind(listener, (struct sockaddr *)&address, sizeof address) == 0 && listen(listener, 16) == 0);
     INVARIANT(getsockname(listener, (struct sockaddr *)&address, &length) == 0);
-    struct broker broker = { .port = ntohs(address.sin_port) };
+    struct broker broker = {.port = ntohs(address.sin_port)};
     rig_open(&rig, HOST_LINK_STANDALONE);
-    struct rig_start start = { .epoch = 1, .source = PASS, .broker = &broker, .response_timeout_ms = "60000" };
+    struct rig_start start = {.epoch = 1, .source = PASS, .broker = &broker, .response_timeout_ms = "60000"};
     CHECK_INT(rig_start(&rig, &start), 0);
     CHECK(rig_until(&rig, is_slow, NULL));
     CHECK(rig.state == RUN_STARTING && strstr(rig.error, "no response") != NULL);
@@ -423,7 +443,7 @@ TEST(preflight_succeeds_only_if_the_broker_is_reachable)
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_UP);
     /* Without .broker, the rig uses a closed port. */
-    struct rig_start start = { .epoch = 1, .source = PASS, .is_paused = true, .must_reach = true };
+    struct rig_start start = {.epoch = 1, .source = PASS, .is_paused = true, .must_reach = true};
     CHECK_INT(rig_start(&rig, &start), 0);
     CHECK(rig_until(&rig, is_refused, NULL));
     start.epoch = 2;
@@ -443,7 +463,7 @@ TEST(preflight_succeeds_when_the_broker_recovers)
     broker_start(&broker);
     broker_stop(&broker);
     rig_open(&rig, HOST_LINK_UP);
-    struct rig_start start = { .epoch = 1, .source = PASS, .broker = &broker, .is_paused = true, .must_reach = true };
+    struct rig_start start = {.epoch = 1, .source = PASS, .broker = &broker, .is_paused = true, .must_reach = true};
     CHECK_INT(rig_start(&rig, &start), 0);
     CHECK(rig_until(&rig, is_refused, NULL));
     broker_restart(&broker);
@@ -453,7 +473,7 @@ TEST(preflight_succeeds_when_the_broker_recovers)
 }
 TEST_EACH_CLIENT(client_falls_back_to_mqtt_3_1_1)
 {
-    static const enum script_kind kinds[] = { SCRIPT_ONLY_311, SCRIPT_ONLY_311_DISCONNECTS };
+    static const enum script_kind kinds[] = {SCRIPT_ONLY_311, SCRIPT_ONLY_311_DISCONNECTS};
     /* Paho falls back only after an explicit refusal. */
     size_t count = strcmp(rig_client, "native") == 0 ? ARRAY_COUNT(kinds) : 1;
     for (size_t i = 0; i < count; i++) {

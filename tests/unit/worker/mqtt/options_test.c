@@ -5,18 +5,23 @@
 
 static int read_options(struct mqtt_options *out, const char *const *pairs, struct text_builder *why)
 {
-    struct connector_params params = { 0 };
+    struct connector_params params = {0};
     int rc = 0;
-    for (; *pairs != NULL && rc == 0; pairs += 2) rc = connector_params_add(&params, text_of(pairs[0]), text_of(pairs[1]), NULL, why);
+    for (; *pairs != NULL && rc == 0; pairs += 2)
+        rc = connector_params_add(&params, text_of(pairs[0]), text_of(pairs[1]), NULL, why);
     if (rc == 0) rc = mqtt_options_read(out, &params, why);
     connector_params_free(&params);
     return rc;
 }
-#define OPTIONS(...) (const char *const[]) { __VA_ARGS__, NULL }
+#define OPTIONS(...) \
+    (const char *const[]) \
+    { \
+        __VA_ARGS__, NULL \
+    }
 TEST(mqtt_options_have_the_documented_defaults)
 {
     struct mqtt_options o;
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     CHECK_INT(read_options(&o, OPTIONS("host", "b1"), &why), 0);
     CHECK_STR(o.host, "b1");
     CHECK_INT(o.port, 1883);
@@ -53,10 +58,10 @@ TEST(mqtt_options_have_the_documented_defaults)
 }
 TEST(certificate_file_or_tls_url_requires_tls)
 {
-    static const char *const files[] = { "ca_file", "ca", "cert_file", "key_file" };
-    static const char *const no[] = { "false", "FALSE", "no", "0" };
+    static const char *const files[] = {"ca_file", "ca", "cert_file", "key_file"};
+    static const char *const no[] = {"false", "FALSE", "no", "0"};
     struct mqtt_options o;
-    struct text_builder why = { 0 };
+    struct text_builder why = {0};
     for (size_t i = 0; i < ARRAY_COUNT(files); i++) {
         CHECK_INT(read_options(&o, OPTIONS("host", "b1", files[i], "/x.pem"), &why), 0);
         CHECK(o.is_tls && o.port == 8883);
@@ -73,21 +78,22 @@ TEST(certificate_file_or_tls_url_requires_tls)
 TEST(mqtt_option_errors_name_the_parameter)
 {
     static const char *const cases[][3] = {
-        { "host", "", "parameter host is missing" },
-        { "port", "0", "parameter port must be a number from 1 to 65535" },
-        { "port", "x", "parameter port must be a number from 1 to 65535" },
-        { "version", "6", "parameter version must be 5 or 3.1.1" },
-        { "tls", "maybe", "parameter tls must be true or false" },
-        { "silence_ms", "600001", "parameter silence_ms must be a number from 0 to 600000" },
-        { "response_timeout_ms", "99", "parameter response_timeout_ms must be a number from 100 to 600000" },
-        { "websocket", "mqtt", "parameter websocket must be a path such as /mqtt" },
-        { "keepalive", "70000", "parameter keepalive must be a number from 1 to 65535" },
+        {"host", "", "parameter host is missing"},
+        {"port", "0", "parameter port must be a number from 1 to 65535"},
+        {"port", "x", "parameter port must be a number from 1 to 65535"},
+        {"version", "6", "parameter version must be 5 or 3.1.1"},
+        {"tls", "maybe", "parameter tls must be true or false"},
+        {"silence_ms", "600001", "parameter silence_ms must be a number from 0 to 600000"},
+        {"response_timeout_ms", "99", "parameter response_timeout_ms must be a number from 100 to 600000"},
+        {"websocket", "mqtt", "parameter websocket must be a path such as /mqtt"},
+        {"keepalive", "70000", "parameter keepalive must be a number from 1 to 65535"},
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         struct mqtt_options o;
-        struct text_builder why = { 0 };
+        struct text_builder why = {0};
         bool is_host = strcmp(cases[i][0], "host") == 0;
-        int rc = read_options(&o, OPTIONS(is_host ? "clean" : "host", is_host ? "0" : "b1", cases[i][0], cases[i][1]), &why);
+        int rc =
+            read_options(&o, OPTIONS(is_host ? "clean" : "host", is_host ? "0" : "b1", cases[i][0], cases[i][1]), &why);
         CHECK_INT(rc, ERR_INVALID);
         CHECK_STR(text_builder_cstr(&why), cases[i][2]);
         text_builder_free(&why);

@@ -29,9 +29,9 @@ static void on_result(void *self, const char *error)
 static const char *probe_with_timeout(uint32_t timeout_ms, uint16_t port, const char *param, const char *value)
 {
     static struct probe_result probe_result;
-    struct connector_params params = { 0 };
-    struct mqtt_probe_target target = { .client_id = "perun-1", .timeout_ms = timeout_ms };
-    struct text_builder why = { 0 };
+    struct connector_params params = {0};
+    struct mqtt_probe_target target = {.client_id = "perun-1", .timeout_ms = timeout_ms};
+    struct text_builder why = {0};
     char number[8];
     uv_loop_t loop;
     (void)snprintf(number, sizeof number, "%u", port);
@@ -42,7 +42,7 @@ static const char *probe_with_timeout(uint32_t timeout_ms, uint16_t port, const 
     if (rc == 0 && param != NULL) rc = connector_params_add(&params, text_of(param), text_of(value), NULL, &why);
     if (rc == 0) rc = mqtt_options_read(&target.broker, &params, &why);
     INVARIANT(rc == 0 && uv_loop_init(&loop) == 0);
-    probe_result = (struct probe_result){ 0 };
+    probe_result = (struct probe_result){0};
     struct mqtt_probe *probe = mqtt_probe_open(&loop, &target, on_result, &probe_result);
     while (!probe_result.is_done) (void)uv_run(&loop, UV_RUN_ONCE);
     mqtt_probe_drop(probe);
@@ -78,14 +78,18 @@ TEST(probe_accepts_login_refusals_but_reports_connection_errors)
     broker_destroy(&tls);
 }
 
-#define BYTES(...) (struct bytes){ (const uint8_t[]){ __VA_ARGS__ }, sizeof((const uint8_t[]){ __VA_ARGS__ }) }
+#define BYTES(...) \
+    (struct bytes) \
+    { \
+        (const uint8_t[]){__VA_ARGS__}, sizeof((const uint8_t[]){__VA_ARGS__}) \
+    }
 TEST(probe_validates_the_connack)
 {
     struct script_broker script;
     script_broker_open(&script);
-    script_broker_set(&script, SCRIPT_ONLY_311, (struct bytes){ 0 }, false);
+    script_broker_set(&script, SCRIPT_ONLY_311, (struct bytes){0}, false);
     CHECK_STR(run_probe(script.port, NULL, NULL), "");
-    script_broker_set(&script, SCRIPT_ONLY_311_DISCONNECTS, (struct bytes){ 0 }, false);
+    script_broker_set(&script, SCRIPT_ONLY_311_DISCONNECTS, (struct bytes){0}, false);
     CHECK_STR(run_probe(script.port, NULL, NULL), "");
     script_broker_set(&script, SCRIPT_BYTES, BYTES(0x20, 3, 0, 0x88, 0), false);
     CHECK(strstr(run_probe(script.port, NULL, NULL), ": broker unavailable") != NULL);
@@ -98,7 +102,7 @@ TEST(probe_validates_the_connack)
 
 TEST(probe_fails_if_the_port_only_listens)
 {
-    struct sockaddr_in address = { .sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK) };
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t length = sizeof address;
     int listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     INVARIANT(bind(listener, (struct sockaddr *)&address, sizeof address) == 0 && listen(listener, 16) == 0);

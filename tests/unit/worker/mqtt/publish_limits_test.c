@@ -2,7 +2,7 @@
 #include "tests/unit/test.h"
 #include "worker/mqtt/publish_limits.h"
 
-static const struct broker_limits none = { UINT32_MAX, 2, true, false };
+static const struct broker_limits none = {UINT32_MAX, 2, true, false};
 
 /* Simulates a client whose broker disconnects when it receives certain outputs. */
 struct simulation {
@@ -13,7 +13,7 @@ struct simulation {
 };
 static struct outbox_item item_of(const char *topic, uint64_t position)
 {
-    return (struct outbox_item){ .topic = topic, .position = position, .qos = 1 };
+    return (struct outbox_item){.topic = topic, .position = position, .qos = 1};
 }
 static void reconnect(struct simulation *s)
 {
@@ -23,7 +23,8 @@ static void reconnect(struct simulation *s)
 }
 /* Sends an output, waiting and reconnecting as needed, until the broker accepts it or the client discards it. Unless
  * `is_accepted` is set, the broker disconnects each time with `broker_reason`, which may be NULL. */
-static enum publish_limits_verdict deliver(struct simulation *s, const char *topic, size_t bytes, bool is_accepted, const char *broker_reason)
+static enum publish_limits_verdict deliver(struct simulation *s, const char *topic, size_t bytes, bool is_accepted,
+                                           const char *broker_reason)
 {
     struct outbox_item item = item_of(topic, ++s->position);
     for (;;) {
@@ -44,11 +45,12 @@ static enum publish_limits_verdict deliver(struct simulation *s, const char *top
 }
 TEST(only_the_output_that_repeatedly_causes_disconnects_is_discarded)
 {
-    struct simulation s = { 0 };
+    struct simulation s = {0};
     reconnect(&s);
     CHECK_INT(deliver(&s, "bad", 100, false, NULL), PUBLISH_LIMITS_DISCARD);
     CHECK_INT(s.connections, 2 + PUBLISH_LIMITS_DISCONNECTS);
-    CHECK(deliver(&s, "good", 100, true, NULL) != PUBLISH_LIMITS_DISCARD && deliver(&s, "good", 100000, true, NULL) != PUBLISH_LIMITS_DISCARD);
+    CHECK(deliver(&s, "good", 100, true, NULL) != PUBLISH_LIMITS_DISCARD &&
+          deliver(&s, "good", 100000, true, NULL) != PUBLISH_LIMITS_DISCARD);
     /* A smaller output is still tried, because the size may have been the cause. */
     CHECK(deliver(&s, "bad", 99, true, NULL) != PUBLISH_LIMITS_DISCARD);
     /* The same size is also tried, because the cause may have been temporary. */
@@ -57,9 +59,10 @@ TEST(only_the_output_that_repeatedly_causes_disconnects_is_discarded)
 }
 TEST(blocked_topic_is_retried_once_a_minute)
 {
-    struct simulation s = { 0 };
+    struct simulation s = {0};
     reconnect(&s);
-    for (unsigned i = 0; i < PUBLISH_LIMITS_BLOCKED_AFTER; i++) CHECK_INT(deliver(&s, "bad", 100, false, NULL), PUBLISH_LIMITS_DISCARD);
+    for (unsigned i = 0; i < PUBLISH_LIMITS_BLOCKED_AFTER; i++)
+        CHECK_INT(deliver(&s, "bad", 100, false, NULL), PUBLISH_LIMITS_DISCARD);
     CHECK_INT(s.connections, 2 + PUBLISH_LIMITS_DISCONNECTS + PUBLISH_LIMITS_BLOCKED_AFTER - 1);
     uint32_t connections = s.connections;
     for (int i = 0; i < 1000; i++) CHECK_INT(deliver(&s, "bad", 100, false, NULL), PUBLISH_LIMITS_DISCARD);
@@ -73,7 +76,7 @@ TEST(blocked_topic_is_retried_once_a_minute)
 }
 TEST(output_is_discarded_sooner_if_the_broker_gives_a_reason)
 {
-    struct simulation s = { 0 };
+    struct simulation s = {0};
     reconnect(&s);
     CHECK_INT(deliver(&s, "bad", 100, false, "not authorized"), PUBLISH_LIMITS_DISCARD);
     /* The output is sent normally on the first connection, sent alone on the second, and discarded on the third. */
@@ -92,7 +95,7 @@ static void send_one(struct simulation *s, const char *topic)
 }
 TEST(disconnect_is_attributed_to_the_output_that_was_just_rejected)
 {
-    struct simulation s = { 0 };
+    struct simulation s = {0};
     struct outbox_item bad = item_of("bad", 1);
     reconnect(&s);
     send_one(&s, "bad");
@@ -112,8 +115,8 @@ TEST(disconnect_is_attributed_to_the_output_that_was_just_rejected)
 TEST(unexplained_disconnect_blames_outputs_only_without_reason_codes)
 {
     for (int i = 0; i < 2; i++) {
-        struct simulation s = { 0 };
-        publish_limits_on_up(&s.publish_limits, &(struct broker_limits){ UINT32_MAX, 2, true, i == 0 }, 100);
+        struct simulation s = {0};
+        publish_limits_on_up(&s.publish_limits, &(struct broker_limits){UINT32_MAX, 2, true, i == 0}, 100);
         s.now_ms = 1000;
         CHECK(!publish_limits_needs_ping(&s.publish_limits, s.now_ms));
         send_one(&s, "good");
@@ -125,7 +128,7 @@ TEST(unexplained_disconnect_blames_outputs_only_without_reason_codes)
 /* Inputs are redelivered on each reconnect, so many harmless outputs precede the offending output every time. */
 TEST(offending_output_is_found_after_many_harmless_ones)
 {
-    struct simulation s = { 0 };
+    struct simulation s = {0};
     for (unsigned round = 0; round < 20; round++) {
         reconnect(&s);
         for (unsigned i = 0; i < 200; i++) {
@@ -135,7 +138,8 @@ TEST(offending_output_is_found_after_many_harmless_ones)
             publish_limits_on_pingresp(&s.publish_limits);
         }
         struct outbox_item bad = item_of("bad", ++s.position);
-        enum publish_limits_verdict verdict = publish_limits_check(&s.publish_limits, &bad, 100, 0, s.now_ms += PUBLISH_LIMITS_STABLE_MS);
+        enum publish_limits_verdict verdict =
+            publish_limits_check(&s.publish_limits, &bad, 100, 0, s.now_ms += PUBLISH_LIMITS_STABLE_MS);
         if (verdict == PUBLISH_LIMITS_DISCARD) return;
         publish_limits_on_sent(&s.publish_limits, &bad, 100, verdict == PUBLISH_LIMITS_SEND_ALONE, s.now_ms);
         CHECK(publish_limits_on_disconnect(&s.publish_limits, NULL, ++s.now_ms));
@@ -144,7 +148,7 @@ TEST(offending_output_is_found_after_many_harmless_ones)
 }
 TEST(disconnect_is_not_attributed_to_confirmed_or_old_outputs)
 {
-    struct simulation s = { 0 };
+    struct simulation s = {0};
     struct outbox_item item = item_of("t", 1);
     reconnect(&s);
     CHECK(!publish_limits_on_disconnect(&s.publish_limits, NULL, s.now_ms)); /* No output was sent. */
@@ -165,7 +169,7 @@ TEST(disconnect_is_not_attributed_to_confirmed_or_old_outputs)
 }
 TEST(restarts_and_takeovers_do_not_start_a_search)
 {
-    struct simulation s = { 0 };
+    struct simulation s = {0};
     for (int i = 0; i < 5; i++) {
         reconnect(&s);
         s.now_ms += 1000;
@@ -177,22 +181,23 @@ TEST(restarts_and_takeovers_do_not_start_a_search)
 }
 TEST(immediate_disconnects_do_not_discard_outputs)
 {
-    struct simulation s = { 0 };
+    struct simulation s = {0};
     for (int i = 0; i < 100; i++) { /* Simulate another client that takes over the session right after each connect. */
         reconnect(&s);
         struct outbox_item item = item_of("t", ++s.position);
         enum publish_limits_verdict verdict = publish_limits_check(&s.publish_limits, &item, 100, 0, s.now_ms);
         CHECK(verdict != PUBLISH_LIMITS_DISCARD);
-        if (verdict != PUBLISH_LIMITS_WAIT) publish_limits_on_sent(&s.publish_limits, &item, 100, verdict == PUBLISH_LIMITS_SEND_ALONE, s.now_ms);
+        if (verdict != PUBLISH_LIMITS_WAIT)
+            publish_limits_on_sent(&s.publish_limits, &item, 100, verdict == PUBLISH_LIMITS_SEND_ALONE, s.now_ms);
         (void)publish_limits_on_disconnect(&s.publish_limits, NULL, s.now_ms + 1);
     }
 }
 TEST(announced_broker_limits_are_applied)
 {
-    struct publish_limits publish_limits = { 0 };
+    struct publish_limits publish_limits = {0};
     struct outbox_item item = item_of("t", 1);
     item.retain = true;
-    publish_limits_on_up(&publish_limits, &(struct broker_limits){ 2000, 0, false, true }, 1);
+    publish_limits_on_up(&publish_limits, &(struct broker_limits){2000, 0, false, true}, 1);
     CHECK_INT(publish_limits_check(&publish_limits, &item, 2000, 5, 1), PUBLISH_LIMITS_SEND);
     CHECK_INT(publish_limits_check(&publish_limits, &item, 2001, 5, 1), PUBLISH_LIMITS_DISCARD);
     CHECK_STR(publish_limits_downgrade(&publish_limits, &item), "QoS 1");

@@ -46,7 +46,7 @@ TEST(new_owner_derives_the_same_packet_ids)
 TEST(outputs_are_released_with_their_input_after_all_pubrecs)
 {
     struct qos2 qos2 = open_connected(2, false, 20);
-    struct released released = { .qos2 = &qos2 };
+    struct released released = {.qos2 = &qos2};
     uint16_t a = send(&qos2, 7, 100), b = send(&qos2, 7, 200);
     qos2_on_input_processed(&qos2, 7, true);
     CHECK(qos2_is_awaited(&qos2, 7) && !qos2_is_awaited(&qos2, 8));
@@ -73,12 +73,14 @@ TEST(refused_output_frees_its_input_and_packet_id)
 TEST(at_least_once_outputs_are_released_immediately)
 {
     struct qos2 qos2 = open_connected(1, false, 20);
-    uint16_t timer = send(&qos2, 0, 1), one = send(&qos2, 7, 2), many = send(&qos2, 7, 3), elsewhere = send(&qos2, 8, 4);
+    uint16_t timer = send(&qos2, 0, 1), one = send(&qos2, 7, 2), many = send(&qos2, 7, 3),
+             elsewhere = send(&qos2, 8, 4);
     qos2_on_input_processed(&qos2, 7, true);
     qos2_on_input_processed(&qos2, 8, false); /* Input 8 also has outputs on another connection. */
     CHECK(timer != 0 && one != 0 && many != 0 && elsewhere != 0);
     CHECK(!qos2_is_awaited(&qos2, 7) && !qos2_is_awaited(&qos2, 8));
-    CHECK(qos2_on_received(&qos2, timer) && qos2_on_received(&qos2, one) && qos2_on_received(&qos2, many) && qos2_on_received(&qos2, elsewhere));
+    CHECK(qos2_on_received(&qos2, timer) && qos2_on_received(&qos2, one) && qos2_on_received(&qos2, many) &&
+          qos2_on_received(&qos2, elsewhere));
     qos2_free(&qos2);
 }
 
@@ -95,7 +97,7 @@ TEST(in_flight_outputs_are_limited_by_the_quota)
 TEST(recovery_releases_unreserved_ids_before_sending)
 {
     struct qos2 qos2 = open_connected(1, true, 20);
-    struct released released = { .qos2 = &qos2 };
+    struct released released = {.qos2 = &qos2};
     uint16_t reserved = qos2_claim(&qos2, 7, true);
     CHECK(qos2.is_recovering && qos2_sendable(&qos2, reserved) == 0);
     CHECK(qos2_reserve(&qos2, reserved) == UINT64_MAX);
@@ -105,14 +107,15 @@ TEST(recovery_releases_unreserved_ids_before_sending)
     CHECK(qos2_sendable(&qos2, reserved) == reserved && qos2.in_flight == 0 && qos2.leftovers == released.count);
     /* A released packet id cannot be used until PUBCOMP arrives. */
     CHECK_INT(qos2_sendable(&qos2, QOS2_FIRST_ID + QOS2_SLOTS + 8), 0);
-    CHECK(qos2_on_complete(&qos2, QOS2_FIRST_ID + QOS2_SLOTS + 8) == UINT64_MAX && qos2_sendable(&qos2, QOS2_FIRST_ID + QOS2_SLOTS + 8) != 0);
+    CHECK(qos2_on_complete(&qos2, QOS2_FIRST_ID + QOS2_SLOTS + 8) == UINT64_MAX &&
+          qos2_sendable(&qos2, QOS2_FIRST_ID + QOS2_SLOTS + 8) != 0);
     qos2_free(&qos2);
 }
 
 TEST(unconfirmed_pubrel_is_resent_after_a_reconnect)
 {
     struct qos2 qos2 = open_connected(1, false, 20);
-    struct released released = { .qos2 = &qos2 };
+    struct released released = {.qos2 = &qos2};
     uint16_t first = send(&qos2, 7, 100), second = send(&qos2, 8, 200);
     for (uint16_t input = 7; input <= 8; input++) {
         (void)qos2_on_received(&qos2, input == 7 ? first : second);
@@ -142,9 +145,10 @@ static uint16_t send_number(struct qos2 *qos2, uint64_t number)
 TEST(numbered_outputs_are_released_in_order_after_replication)
 {
     struct qos2 qos2 = open_connected(0, false, 1000);
-    struct released released = { .qos2 = &qos2 };
+    struct released released = {.qos2 = &qos2};
     uint16_t ids[QOS2_SLOTS + 1];
-    for (uint64_t number = 50; number < 50 + QOS2_SLOTS; number++) CHECK((ids[number - 50] = send_number(&qos2, number)) != 0);
+    for (uint64_t number = 50; number < 50 + QOS2_SLOTS; number++)
+        CHECK((ids[number - 50] = send_number(&qos2, number)) != 0);
     CHECK_INT(send_number(&qos2, 50 + QOS2_SLOTS), 0); /* All slots are in use. */
     qos2_on_received_number(&qos2, ids[1], 51);
     qos2_on_received_number(&qos2, ids[0], 50);
@@ -160,7 +164,7 @@ TEST(numbered_outputs_are_released_in_order_after_replication)
 TEST(takeover_releases_earlier_numbers_and_continues_the_sequence)
 {
     struct qos2 first = open_connected(0, false, 20), next = open_connected(0, true, 20);
-    struct released released = { .qos2 = &next };
+    struct released released = {.qos2 = &next};
     uint16_t previous = send_number(&first, 99), upcoming = qos2_claim_number(&first, 100);
     qos2_recover(&next, 100, 0, on_release, &released);
     CHECK_INT(released.count, 2 * QOS2_SLOTS); /* The ids of unnumbered outputs are released too. */
@@ -175,11 +179,13 @@ TEST(takeover_releases_earlier_numbers_and_continues_the_sequence)
 
 TEST(recovery_releases_only_the_known_unreleased_range)
 {
-    static const struct { uint64_t from; uint32_t releases; } cases[] = {
-        { 100, 0 }, { 99, 1 }, { 97, 3 }, { 100 - QOS2_SLOTS, QOS2_SLOTS }, { 1, QOS2_SLOTS } };
+    static const struct {
+        uint64_t from;
+        uint32_t releases;
+    } cases[] = {{100, 0}, {99, 1}, {97, 3}, {100 - QOS2_SLOTS, QOS2_SLOTS}, {1, QOS2_SLOTS}};
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         struct qos2 next = open_connected(0, true, 20);
-        struct released released = { .qos2 = &next };
+        struct released released = {.qos2 = &next};
         qos2_recover(&next, 100, cases[i].from, on_release, &released);
         CHECK_INT(released.count, cases[i].releases);
         for (uint32_t k = 0; k < released.count; k++) {

@@ -24,8 +24,12 @@ TEST_EACH_CLIENT(tls_with_a_password_delivers_every_message_once)
     plain.port = broker.plain_port;
     (void)snprintf(ca_file, sizeof ca_file, "%s/ca.pem", broker.directory);
     rig_open(&rig, HOST_LINK_STANDALONE);
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = PASS, .broker = &broker, .ca_file = ca_file, .username = "u",
-                                                   .password = "p" }), 0);
+    CHECK_INT(
+        rig_start(
+            &rig,
+            &(struct rig_start){
+                .epoch = 1, .source = PASS, .broker = &broker, .ca_file = ca_file, .username = "u", .password = "p"}),
+        0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(peer_connect(&in, &plain, "t-in") && peer_connect(&out, &plain, "t-out") && peer_subscribe(&out, "out"));
     for (unsigned i = 0; i < COUNT; i++) CHECK(peer_publish(&in, "in", "{\"n\":1}"));
@@ -48,7 +52,8 @@ TEST_EACH_CLIENT(untrusted_broker_certificate_is_rejected)
     broker_start_tls(&other);
     (void)snprintf(ca_file, sizeof ca_file, "%s/ca.pem", other.directory);
     rig_open(&rig, HOST_LINK_STANDALONE);
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = PASS, .broker = &broker, .ca_file = ca_file }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = PASS, .broker = &broker, .ca_file = ca_file}),
+              0);
     CHECK(rig_until(&rig, has_error, error));
     rig_close(&rig);
     broker_destroy(&broker);
@@ -62,7 +67,8 @@ TEST_EACH_CLIENT(missing_client_certificate_is_reported_as_the_cause)
     broker_start_mtls(&broker);
     (void)snprintf(ca_file, sizeof ca_file, "%s/ca.pem", broker.directory);
     rig_open(&rig, HOST_LINK_STANDALONE);
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = PASS, .broker = &broker, .ca_file = ca_file }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = PASS, .broker = &broker, .ca_file = ca_file}),
+              0);
     CHECK(rig_until(&rig, has_error, error));
     rig_close(&rig);
     broker_destroy(&broker);
@@ -78,12 +84,20 @@ TEST(wrong_password_missing_ca_file_and_plaintext_broker_are_reported)
     plain.port = broker.plain_port;
     (void)snprintf(ca_file, sizeof ca_file, "%s/ca.pem", broker.directory);
     rig_open(&rig, HOST_LINK_STANDALONE);
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 1, .source = PASS, .broker = &broker, .ca_file = ca_file, .username = "u",
-                                                   .password = "x" }), 0);
+    CHECK_INT(
+        rig_start(
+            &rig,
+            &(struct rig_start){
+                .epoch = 1, .source = PASS, .broker = &broker, .ca_file = ca_file, .username = "u", .password = "x"}),
+        0);
     CHECK(rig_until_state(&rig, RUN_FAILED));
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 2, .source = PASS, .broker = &broker, .ca_file = "/nowhere/ca.pem" }), 0);
+    CHECK_INT(
+        rig_start(&rig,
+                  &(struct rig_start){.epoch = 2, .source = PASS, .broker = &broker, .ca_file = "/nowhere/ca.pem"}),
+        0);
     CHECK(rig_until(&rig, has_error, missing));
-    CHECK_INT(rig_start(&rig, &(struct rig_start){ .epoch = 3, .source = PASS, .broker = &plain, .ca_file = ca_file }), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 3, .source = PASS, .broker = &plain, .ca_file = ca_file}),
+              0);
     CHECK(rig_until(&rig, has_error, not_tls));
     rig_close(&rig);
     broker_destroy(&broker);

@@ -29,7 +29,7 @@
 
 static int connect_to(uint16_t port)
 {
-    struct sockaddr_in address = { .sin_family = AF_INET, .sin_port = htons(port) };
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_port = htons(port)};
     address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
     int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     int one = 1;
@@ -53,9 +53,12 @@ static void broker_write_config(const struct broker *broker, const char *setting
 }
 static _Noreturn void broker_abort(const struct broker *broker, const char *awaited, int status)
 {
-    fprintf(stderr, "broker on port %u (process %d): waited up to %u ms %s; ", broker->port, (int)broker->pid, TEST_TIMEOUT_MS, awaited);
-    if (status < 0) fprintf(stderr, "the process is still running\n");
-    else fprintf(stderr, "the process exited with wait status %d\n", status);
+    fprintf(stderr, "broker on port %u (process %d): waited up to %u ms %s; ", broker->port, (int)broker->pid,
+            TEST_TIMEOUT_MS, awaited);
+    if (status < 0)
+        fprintf(stderr, "the process is still running\n");
+    else
+        fprintf(stderr, "the process exited with wait status %d\n", status);
     (void)kill(broker->pid, SIGKILL);
     abort();
 }
@@ -64,12 +67,14 @@ static _Noreturn void broker_abort(const struct broker *broker, const char *awai
  * SIGTERM. */
 static bool broker_is_ready(const struct broker *broker)
 {
-    static const uint8_t connect_packet[] = { 0x10, 17, 0, 4, 'M', 'Q', 'T', 'T', 4, 2, 0, 0, 0, 5, 'r', 'e', 'a', 'd', 'y' };
+    static const uint8_t connect_packet[] = {0x10, 17, 0, 4, 'M', 'Q', 'T', 'T', 4,  2,
+                                             0,    0,  0, 5, 'r', 'e', 'a', 'd', 'y'};
     uint8_t first = 0;
-    struct pollfd poller = { .fd = connect_to(broker->plain_port != 0 ? broker->plain_port : broker->port), .events = POLLIN };
+    struct pollfd poller = {.fd = connect_to(broker->plain_port != 0 ? broker->plain_port : broker->port),
+                            .events = POLLIN};
     if (poller.fd < 0) return false;
     bool is_connack = send(poller.fd, connect_packet, sizeof connect_packet, MSG_NOSIGNAL) == sizeof connect_packet &&
-                     poll(&poller, 1, TEST_TIMEOUT_MS) == 1 && recv(poller.fd, &first, 1, 0) == 1 && first == 0x20;
+                      poll(&poller, 1, TEST_TIMEOUT_MS) == 1 && recv(poller.fd, &first, 1, 0) == 1 && first == 0x20;
     (void)close(poller.fd);
     return is_connack;
 }
@@ -78,7 +83,8 @@ static void broker_wait(const struct broker *broker)
     uint64_t until_ms = clock_monotonic_ms() + TEST_TIMEOUT_MS;
     while (!broker_is_ready(broker)) {
         int status = -1;
-        if (waitpid(broker->pid, &status, WNOHANG) != 0 || clock_monotonic_ms() >= until_ms) broker_abort(broker, "for CONNACK", status);
+        if (waitpid(broker->pid, &status, WNOHANG) != 0 || clock_monotonic_ms() >= until_ms)
+            broker_abort(broker, "for CONNACK", status);
         (void)poll(NULL, 0, 5); /* Poll, because there is no notification when a port starts listening. */
     }
 }
@@ -100,7 +106,7 @@ void broker_restart(struct broker *broker)
 }
 static void broker_init(struct broker *broker)
 {
-    *broker = (struct broker){ .port = test_port(), .directory = "/tmp/perun_broker_XXXXXX" };
+    *broker = (struct broker){.port = test_port(), .directory = "/tmp/perun_broker_XXXXXX"};
     INVARIANT(mkdtemp(broker->directory) != NULL);
 }
 void broker_start_with(struct broker *broker, const char *settings)
@@ -133,7 +139,7 @@ static void run_tool(const char *const *argv)
 }
 static void make_passwords(const char *path, const char *username, const char *password)
 {
-    run_tool((const char *const[]){ "mosquitto_passwd", "-b", "-c", path, username, password, NULL });
+    run_tool((const char *const[]){"mosquitto_passwd", "-b", "-c", path, username, password, NULL});
 }
 static void make_certificates(const char *directory)
 {
@@ -146,12 +152,13 @@ static void make_certificates(const char *directory)
     (void)snprintf(names, sizeof names, "%s/names", directory);
     FILE *file = fopen(names, "we");
     INVARIANT(file != NULL && fputs("subjectAltName=IP:127.0.0.1\n", file) >= 0 && fclose(file) == 0);
-    run_tool((const char *const[]){ "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-keyout",
-                                    ca_key, "-out", ca, "-subj", "/CN=test authority", "-days", "2", NULL });
-    run_tool((const char *const[]){ "openssl", "req", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-keyout", key,
-                                    "-out", request, "-subj", "/CN=broker", NULL });
-    run_tool((const char *const[]){ "openssl", "x509", "-req", "-in", request, "-CA", ca, "-CAkey", ca_key, "-CAcreateserial", "-out", cert,
-                                    "-days", "2", "-extfile", names, NULL });
+    run_tool((const char *const[]){"openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt",
+                                   "ec_paramgen_curve:prime256v1", "-nodes", "-keyout", ca_key, "-out", ca, "-subj",
+                                   "/CN=test authority", "-days", "2", NULL});
+    run_tool((const char *const[]){"openssl", "req", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1",
+                                   "-nodes", "-keyout", key, "-out", request, "-subj", "/CN=broker", NULL});
+    run_tool((const char *const[]){"openssl", "x509", "-req", "-in", request, "-CA", ca, "-CAkey", ca_key,
+                                   "-CAcreateserial", "-out", cert, "-days", "2", "-extfile", names, NULL});
 }
 static void start_tls(struct broker *broker, bool requires_client_cert)
 {
@@ -162,10 +169,12 @@ static void start_tls(struct broker *broker, bool requires_client_cert)
     (void)snprintf(path, sizeof path, "%s/passwords", broker->directory);
     make_passwords(path, "u", "p");
     (void)snprintf(settings, sizeof settings,
-                   "per_listener_settings true\nallow_anonymous false\npassword_file %s\ncertfile %s/broker.pem\nkeyfile %s/broker.key\n"
+                   "per_listener_settings true\nallow_anonymous false\npassword_file %s\ncertfile "
+                   "%s/broker.pem\nkeyfile %s/broker.key\n"
                    "cafile %s/ca.pem\nrequire_certificate %s\n"
                    "listener %u 127.0.0.1\nallow_anonymous true\n",
-                   path, broker->directory, broker->directory, broker->directory, requires_client_cert ? "true" : "false", broker->plain_port);
+                   path, broker->directory, broker->directory, broker->directory,
+                   requires_client_cert ? "true" : "false", broker->plain_port);
     broker_write_config(broker, settings);
     broker_restart(broker);
 }
@@ -189,23 +198,25 @@ void broker_start_with_password(struct broker *broker, const char *username, con
 }
 void broker_start_refusing(struct broker *broker)
 {
-    static const char rules[] = "{\"defaultACLAccess\":{\"publishClientSend\":true,\"publishClientReceive\":true,\"subscribe\":false,"
-                                "\"unsubscribe\":true},\"clients\":[],\"groups\":[],\"roles\":[]}";
+    static const char rules[] =
+        "{\"defaultACLAccess\":{\"publishClientSend\":true,\"publishClientReceive\":true,\"subscribe\":false,"
+        "\"unsubscribe\":true},\"clients\":[],\"groups\":[],\"roles\":[]}";
     char path[128], settings[320];
     broker_init(broker);
     (void)snprintf(path, sizeof path, "%s/rules.json", broker->directory);
     FILE *file = fopen(path, "we");
     INVARIANT(file != NULL && fputs(rules, file) >= 0 && fclose(file) == 0);
-    (void)snprintf(settings, sizeof settings,
-                   "allow_anonymous true\nplugin /usr/lib/%s-linux-gnu/mosquitto_dynamic_security.so\nplugin_opt_config_file %s\n",
-                   MACHINE, path);
+    (void)snprintf(
+        settings, sizeof settings,
+        "allow_anonymous true\nplugin /usr/lib/%s-linux-gnu/mosquitto_dynamic_security.so\nplugin_opt_config_file %s\n",
+        MACHINE, path);
     broker_write_config(broker, settings);
     broker_restart(broker);
 }
 void broker_stop(struct broker *broker)
 {
     if (broker->pid == 0) return;
-    struct pollfd poller = { .fd = pidfd_open(broker->pid, 0), .events = POLLIN };
+    struct pollfd poller = {.fd = pidfd_open(broker->pid, 0), .events = POLLIN};
     INVARIANT(poller.fd >= 0 && kill(broker->pid, SIGTERM) == 0);
     if (poll(&poller, 1, TEST_TIMEOUT_MS) != 1) broker_abort(broker, "for it to exit after SIGTERM", -1);
     /* Bypass ThreadSanitizer's close() interceptor to avoid a false race report. ThreadSanitizer sees neither
@@ -216,8 +227,9 @@ void broker_stop(struct broker *broker)
 }
 void broker_destroy(struct broker *broker)
 {
-    static const char *const names[] = { "mosquitto.conf", "mosquitto.db", "mosquitto.db.new", "passwords", "rules.json", "ca.pem", "ca.key", "ca.srl",
-                                         "broker.key", "broker.csr", "broker.pem", "names" };
+    static const char *const names[] = {"mosquitto.conf", "mosquitto.db", "mosquitto.db.new", "passwords",
+                                        "rules.json",     "ca.pem",       "ca.key",           "ca.srl",
+                                        "broker.key",     "broker.csr",   "broker.pem",       "names"};
     char path[128];
     broker_stop(broker);
     for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
@@ -240,13 +252,13 @@ static bool send_all(int fd, const uint8_t *data, size_t length)
 }
 static void append_text(struct bytes_buffer *out, const char *text)
 {
-    uint8_t length[2] = { (uint8_t)(strlen(text) >> 8), (uint8_t)strlen(text) };
+    uint8_t length[2] = {(uint8_t)(strlen(text) >> 8), (uint8_t)strlen(text)};
     bytes_buffer_append(out, length, 2);
     bytes_buffer_append(out, text, strlen(text));
 }
 static bool peer_send_packet(struct peer *peer, uint8_t first, const struct bytes_buffer *body)
 {
-    uint8_t head[5] = { first };
+    uint8_t head[5] = {first};
     size_t used = 1, left = body->length;
     do {
         head[used] = (uint8_t)(left & 0x7F);
@@ -270,12 +282,13 @@ static bool packet_at_front(const struct peer *peer, struct bytes *body, size_t 
     *packet_bytes = at + length;
     return true;
 }
-static bool peer_read_packet(struct peer *peer, uint8_t *first, struct bytes *body, size_t *packet_bytes, unsigned timeout_ms)
+static bool peer_read_packet(struct peer *peer, uint8_t *first, struct bytes *body, size_t *packet_bytes,
+                             unsigned timeout_ms)
 {
     uint64_t until_ms = clock_monotonic_ms() + timeout_ms;
     while (!packet_at_front(peer, body, packet_bytes)) {
         uint64_t now_ms = clock_monotonic_ms();
-        struct pollfd poller = { .fd = peer->fd, .events = POLLIN };
+        struct pollfd poller = {.fd = peer->fd, .events = POLLIN};
         if (poll(&poller, 1, until_ms > now_ms ? (int)(until_ms - now_ms) : 0) <= 0) return false;
         uint8_t *buffer = bytes_buffer_reserve(&peer->input, 65536);
         ssize_t got = recv(peer->fd, buffer, 65536, 0);
@@ -302,34 +315,36 @@ static bool peer_expect(struct peer *peer, uint8_t type, uint8_t *out, size_t le
 }
 bool peer_connect(struct peer *peer, const struct broker *broker, const char *client_id)
 {
-    struct bytes_buffer body = { 0 };
-    static const uint8_t rest[] = { 4, 2, 0, 0 }; /* Protocol level 4, clean session, no keepalive. */
-    *peer = (struct peer){ .fd = connect_to(broker->port), .next_id = 1 };
+    struct bytes_buffer body = {0};
+    static const uint8_t rest[] = {4, 2, 0, 0}; /* Protocol level 4, clean session, no keepalive. */
+    *peer = (struct peer){.fd = connect_to(broker->port), .next_id = 1};
     if (peer->fd < 0) return false;
     append_text(&body, "MQTT");
     bytes_buffer_append(&body, rest, sizeof rest);
     append_text(&body, client_id);
     uint8_t connack[2];
-    bool is_good = peer_send_packet(peer, 0x10, &body) && peer_expect(peer, 0x20, connack, sizeof connack) && connack[1] == 0;
+    bool is_good =
+        peer_send_packet(peer, 0x10, &body) && peer_expect(peer, 0x20, connack, sizeof connack) && connack[1] == 0;
     bytes_buffer_free(&body);
     return is_good;
 }
 bool peer_subscribe(struct peer *peer, const char *filter)
 {
-    struct bytes_buffer body = { 0 };
-    static const uint8_t id[] = { 0, 1 }, qos = 1;
+    struct bytes_buffer body = {0};
+    static const uint8_t id[] = {0, 1}, qos = 1;
     bytes_buffer_append(&body, id, 2);
     append_text(&body, filter);
     bytes_buffer_append(&body, &qos, 1);
     uint8_t suback[3];
-    bool is_good = peer_send_packet(peer, 0x82, &body) && peer_expect(peer, 0x90, suback, sizeof suback) && suback[2] <= 2;
+    bool is_good =
+        peer_send_packet(peer, 0x82, &body) && peer_expect(peer, 0x90, suback, sizeof suback) && suback[2] <= 2;
     bytes_buffer_free(&body);
     return is_good;
 }
 static bool peer_send_bytes(struct peer *peer, const char *topic, struct bytes payload)
 {
-    struct bytes_buffer body = { 0 };
-    uint8_t id[2] = { (uint8_t)(peer->next_id >> 8), (uint8_t)peer->next_id };
+    struct bytes_buffer body = {0};
+    uint8_t id[2] = {(uint8_t)(peer->next_id >> 8), (uint8_t)peer->next_id};
     peer->next_id = peer->next_id == 65535 ? 1 : (uint16_t)(peer->next_id + 1);
     append_text(&body, topic);
     bytes_buffer_append(&body, id, 2);
@@ -366,10 +381,10 @@ bool peer_receive(struct peer *peer, struct peer_message *out, unsigned timeout_
         if (is_message) {
             size_t topic_bytes = (size_t)body.data[0] << 8 | body.data[1], at = 2 + topic_bytes + (is_acked ? 2 : 0);
             size_t payload_bytes = body.length - at < sizeof payload ? body.length - at : sizeof payload;
-            uint8_t ack[4] = { 0x40, 2, body.data[2 + topic_bytes], body.data[3 + topic_bytes] };
+            uint8_t ack[4] = {0x40, 2, body.data[2 + topic_bytes], body.data[3 + topic_bytes]};
             memcpy(topic, body.data + 2, topic_bytes < sizeof topic ? topic_bytes : sizeof topic);
             memcpy(payload, body.data + at, payload_bytes);
-            *out = (struct peer_message){ text_slice(topic, topic_bytes), text_slice(payload, payload_bytes) };
+            *out = (struct peer_message){text_slice(topic, topic_bytes), text_slice(payload, payload_bytes)};
             if (is_acked && !send_all(peer->fd, ack, sizeof ack)) return false;
         }
         bytes_buffer_consume(&peer->input, packet_bytes);

@@ -28,10 +28,13 @@ static void on_state(void *self, const struct run_report *report, bool needs_con
 }
 static void rig_open_with(struct rig *rig, enum host_link link, bool is_local)
 {
-    *rig = (struct rig){ .metrics = metrics_new(), .state = RUN_STOPPED };
+    *rig = (struct rig){.metrics = metrics_new(), .state = RUN_STOPPED};
     INVARIANT(uv_loop_init(&rig->loop) == 0);
-    struct host_options options = { .worker_id = "w-1", .link = link, .is_local = is_local, .metrics = rig->metrics,
-                                    .events = { .self = rig, .on_state = on_state } };
+    struct host_options options = {.worker_id = "w-1",
+                                   .link = link,
+                                   .is_local = is_local,
+                                   .metrics = rig->metrics,
+                                   .events = {.self = rig, .on_state = on_state}};
     INVARIANT(host_open(&rig->host, &rig->loop, &options) == 0);
 }
 void rig_open(struct rig *rig, enum host_link link)
@@ -61,9 +64,10 @@ static bool check_condition(void *arg)
     wait->rig->is_loop_running = true;
     return result;
 }
-static bool rig_until_within(struct rig *rig, bool (*is_done)(struct rig *rig, void *arg), void *arg, uint64_t timeout_ms)
+static bool rig_until_within(struct rig *rig, bool (*is_done)(struct rig *rig, void *arg), void *arg,
+                             uint64_t timeout_ms)
 {
-    bool is_in_time = loop_until(&rig->loop, check_condition, &(struct rig_wait){ rig, is_done, arg }, timeout_ms);
+    bool is_in_time = loop_until(&rig->loop, check_condition, &(struct rig_wait){rig, is_done, arg}, timeout_ms);
     rig->is_loop_running = false;
     return is_in_time;
 }
@@ -71,8 +75,11 @@ bool rig_until(struct rig *rig, bool (*is_done)(struct rig *rig, void *arg), voi
 {
     bool is_in_time = rig_until_within(rig, is_done, arg, TEST_TIMEOUT_MS);
     if (!is_in_time)
-        fprintf(stderr, "timed out after %u ms; last report: %s, epoch %" PRIu64 ", error \"%s\"; %u reports, %u confirmation requests\n", TEST_TIMEOUT_MS,
-                run_state_name(rig->state), rig->epoch, rig->error, rig->reports, rig->confirm_requests);
+        fprintf(stderr,
+                "timed out after %u ms; last report: %s, epoch %" PRIu64
+                ", error \"%s\"; %u reports, %u confirmation requests\n",
+                TEST_TIMEOUT_MS, run_state_name(rig->state), rig->epoch, rig->error, rig->reports,
+                rig->confirm_requests);
     return is_in_time;
 }
 static bool is_in_state(struct rig *rig, void *arg)
@@ -115,58 +122,63 @@ void rig_close(struct rig *rig)
 int rig_start(struct rig *rig, const struct rig_start *start)
 {
     char port[8], sink_port[8];
-    struct named_text params[14] = { { "host", "127.0.0.1" }, { "port", port }, { "client", rig_client } };
+    struct named_text params[14] = {{"host", "127.0.0.1"}, {"port", port}, {"client", rig_client}};
     uint32_t count = 3;
     (void)snprintf(port, sizeof port, "%u", start->broker == NULL ? 1 : start->broker->port);
-    if (start->username != NULL) params[count++] = (struct named_text){ "username", start->username };
-    if (start->password != NULL) params[count++] = (struct named_text){ "password", start->password };
-    if (start->version != NULL) params[count++] = (struct named_text){ "version", start->version };
-    if (start->response_timeout_ms != NULL) params[count++] = (struct named_text){ "response_timeout_ms", start->response_timeout_ms };
-    if (start->keepalive != NULL) params[count++] = (struct named_text){ "keepalive", start->keepalive };
-    if (start->window != NULL) params[count++] = (struct named_text){ "window", start->window };
-    if (start->inflight != NULL) params[count++] = (struct named_text){ "inflight", start->inflight };
+    if (start->username != NULL) params[count++] = (struct named_text){"username", start->username};
+    if (start->password != NULL) params[count++] = (struct named_text){"password", start->password};
+    if (start->version != NULL) params[count++] = (struct named_text){"version", start->version};
+    if (start->response_timeout_ms != NULL)
+        params[count++] = (struct named_text){"response_timeout_ms", start->response_timeout_ms};
+    if (start->keepalive != NULL) params[count++] = (struct named_text){"keepalive", start->keepalive};
+    if (start->window != NULL) params[count++] = (struct named_text){"window", start->window};
+    if (start->inflight != NULL) params[count++] = (struct named_text){"inflight", start->inflight};
     if (start->ca_file != NULL) {
-        params[count++] = (struct named_text){ "tls", "true" };
-        params[count++] = (struct named_text){ "ca_file", start->ca_file };
+        params[count++] = (struct named_text){"tls", "true"};
+        params[count++] = (struct named_text){"ca_file", start->ca_file};
     }
     (void)snprintf(sink_port, sizeof sink_port, "%u", start->sink == NULL ? 1 : start->sink->port);
-    struct named_text sink_params[7] = { { "host", "127.0.0.1" }, { "port", sink_port }, { "client", rig_client } };
+    struct named_text sink_params[7] = {{"host", "127.0.0.1"}, {"port", sink_port}, {"client", rig_client}};
     uint32_t sink_count = 3;
-    if (start->version != NULL) sink_params[sink_count++] = (struct named_text){ "version", start->version };
-    if (start->response_timeout_ms != NULL) sink_params[sink_count++] = (struct named_text){ "response_timeout_ms", start->response_timeout_ms };
+    if (start->version != NULL) sink_params[sink_count++] = (struct named_text){"version", start->version};
+    if (start->response_timeout_ms != NULL)
+        sink_params[sink_count++] = (struct named_text){"response_timeout_ms", start->response_timeout_ms};
     if (start->sink_ca_file != NULL) {
-        sink_params[sink_count++] = (struct named_text){ "tls", "true" };
-        sink_params[sink_count++] = (struct named_text){ "ca_file", start->sink_ca_file };
+        sink_params[sink_count++] = (struct named_text){"tls", "true"};
+        sink_params[sink_count++] = (struct named_text){"ca_file", start->sink_ca_file};
     }
     struct connector_def connectors[] = {
-        { .name = "mq", .type = "mqtt", .params = params, .params_count = count },
-        { .name = "sink", .type = "mqtt", .params = sink_params, .params_count = sink_count } };
+        {.name = "mq", .type = "mqtt", .params = params, .params_count = count},
+        {.name = "sink", .type = "mqtt", .params = sink_params, .params_count = sink_count}};
     char previous_port[8];
     struct named_text previous_params[ARRAY_COUNT(params)];
-    struct connector_def previous_connectors[] = { connectors[0], connectors[1] };
+    struct connector_def previous_connectors[] = {connectors[0], connectors[1]};
     if (start->previous_broker != NULL) {
         (void)snprintf(previous_port, sizeof previous_port, "%u", start->previous_broker->port);
         previous_connectors[0].params = memcpy(previous_params, params, sizeof params);
-        previous_params[1] = (struct named_text){ "port", previous_port };
+        previous_params[1] = (struct named_text){"port", previous_port};
     }
-    struct run_previous previous = { .source = start->previous_source, .connectors = previous_connectors, .connectors_count = start->sink == NULL ? 1 : 2,
-                                  .has_run = true };
-    struct run_assignment spec = { .pipeline_id = start->id == NULL ? "p1" : start->id,
-                              .group = "grp",
-                              .name = "px",
-                              .epoch = start->epoch,
-                              .replica = start->replica,
-                              .replicas = start->replicas,
-                              .partition_key = start->partition_key,
-                              .barrier = start->rescale,
-                              .is_paused = start->is_paused,
-                              .must_reach_brokers = start->must_reach,
-                              .source = start->source,
-                              .connectors = connectors,
-                              .connectors_count = start->sink == NULL ? 1 : 2,
-                              .previous = &previous,
-                              .previous_count = start->previous_source != NULL,
-                              .dead_letter = { start->dead_letter_topic == NULL ? NULL : "mq", start->dead_letter_topic } };
+    struct run_previous previous = {.source = start->previous_source,
+                                    .connectors = previous_connectors,
+                                    .connectors_count = start->sink == NULL ? 1 : 2,
+                                    .has_run = true};
+    struct run_assignment spec = {
+        .pipeline_id = start->id == NULL ? "p1" : start->id,
+        .group = "grp",
+        .name = "px",
+        .epoch = start->epoch,
+        .replica = start->replica,
+        .replicas = start->replicas,
+        .partition_key = start->partition_key,
+        .barrier = start->rescale,
+        .is_paused = start->is_paused,
+        .must_reach_brokers = start->must_reach,
+        .source = start->source,
+        .connectors = connectors,
+        .connectors_count = start->sink == NULL ? 1 : 2,
+        .previous = &previous,
+        .previous_count = start->previous_source != NULL,
+        .dead_letter = {start->dead_letter_topic == NULL ? NULL : "mq", start->dead_letter_topic}};
     return host_start(rig->host, &spec);
 }
 
@@ -179,7 +191,8 @@ static void on_injected(void *arg, const struct host_injection *injection)
     rig->failed = injection->failed;
     text_builder_clear(&rig->outputs);
     for (size_t i = 0; i < injection->outputs_count; i++)
-        text_append_format(&rig->outputs, "%.*s %.*s\n", TEXT_ARGS(injection->outputs[i].type), TEXT_ARGS(injection->outputs[i].fields));
+        text_append_format(&rig->outputs, "%.*s %.*s\n", TEXT_ARGS(injection->outputs[i].type),
+                           TEXT_ARGS(injection->outputs[i].fields));
 }
 static bool is_injected(struct rig *rig, void *arg)
 {
@@ -188,7 +201,7 @@ static bool is_injected(struct rig *rig, void *arg)
 }
 bool rig_inject(struct rig *rig, const char *id, const char *type, const char *fields)
 {
-    struct host_event event = { .type = text_of(type), .fields = text_of(fields) };
+    struct host_event event = {.type = text_of(type), .fields = text_of(fields)};
     rig->is_injected = false;
     return host_inject(rig->host, id, &event, 1, on_injected, rig) == 0 && rig_until(rig, is_injected, NULL);
 }
@@ -196,7 +209,7 @@ bool rig_inject(struct rig *rig, const char *id, const char *type, const char *f
 /* ---- Metrics and counters ---- */
 double rig_metric(struct rig *rig, const char *series)
 {
-    struct text_builder text = { 0 };
+    struct text_builder text = {0};
     double value = -1;
     host_collect_metrics(rig->host);
     metrics_render(rig->metrics, &text);
@@ -223,7 +236,7 @@ static bool are_counted(struct rig *rig, void *arg)
 }
 struct host_counts rig_counts(struct rig *rig, uint64_t processed)
 {
-    struct counts_wait wait = { .processed = processed };
+    struct counts_wait wait = {.processed = processed};
     (void)rig_until(rig, are_counted, &wait);
     return wait.counts;
 }

@@ -10,8 +10,16 @@
 /* Defines a test that runs once with the Paho client and once with the native client. */
 #define TEST_EACH_CLIENT(name) \
     static void each_##name(void); \
-    TEST(name##_by_paho) { rig_client = "paho"; each_##name(); } \
-    TEST(name##_by_native) { rig_client = "native"; each_##name(); } \
+    TEST(name##_by_paho) \
+    { \
+        rig_client = "paho"; \
+        each_##name(); \
+    } \
+    TEST(name##_by_native) \
+    { \
+        rig_client = "native"; \
+        each_##name(); \
+    } \
     static void each_##name(void)
 extern const char *rig_client; /* The MQTT client that rig_start() uses, either "paho" or "native". */
 
@@ -63,7 +71,8 @@ struct rig_start {
     uint32_t replica, replicas;
     const char *partition_key;
     struct run_barrier rescale;
-    const char *previous_source; /* Source of the previous version. May be NULL if there is none or if this host ran it. */
+    const char
+        *previous_source; /* Source of the previous version. May be NULL if there is none or if this host ran it. */
     const struct broker *previous_broker; /* Broker of `mq` in the previous version. NULL if unchanged. */
 };
 int rig_start(struct rig *rig, const struct rig_start *start);

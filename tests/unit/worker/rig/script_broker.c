@@ -14,8 +14,9 @@
 #define POLL_MS 20
 #define BACKLOG_PAUSE_MS 2500
 
-static const uint8_t connack_5[] = { 0x20, 3, 0, 0, 0 }, connack_311[] = { 0x20, 2, 0, 0 }, connack_resumed[] = { 0x20, 2, 1, 0 };
-static const uint8_t refusal_5[] = { 0x20, 3, 0, 0x84, 0 };
+static const uint8_t connack_5[] = {0x20, 3, 0, 0, 0}, connack_311[] = {0x20, 2, 0, 0},
+                     connack_resumed[] = {0x20, 2, 1, 0};
+static const uint8_t refusal_5[] = {0x20, 3, 0, 0x84, 0};
 
 struct conn {
     struct script_broker *broker;
@@ -27,10 +28,10 @@ struct conn {
 void socket_drop_incoming(int fd, bool is_dropping)
 {
     struct sock_filter drop_all = BPF_STMT(BPF_RET | BPF_K, 0);
-    struct sock_fprog program = { 1, &drop_all };
+    struct sock_fprog program = {1, &drop_all};
     int none = 0;
     int rc = is_dropping ? setsockopt(fd, SOL_SOCKET, SO_ATTACH_FILTER, &program, sizeof program)
-                     : setsockopt(fd, SOL_SOCKET, SO_DETACH_FILTER, &none, sizeof none);
+                         : setsockopt(fd, SOL_SOCKET, SO_DETACH_FILTER, &none, sizeof none);
     INVARIANT(rc == 0);
 }
 /* Reads the next packet into `body` and returns its first header byte. Returns -1 if the client disconnects or the
@@ -47,7 +48,7 @@ static int conn_read_packet(struct conn *c, uint8_t body[256])
             bytes_buffer_consume(&c->input, 2 + length);
             return first;
         }
-        struct pollfd poller = { .fd = c->fd, .events = POLLIN };
+        struct pollfd poller = {.fd = c->fd, .events = POLLIN};
         if (atomic_load(&c->broker->is_stopping) || atomic_exchange(&c->broker->should_disconnect, false)) return -1;
         if (atomic_load(&c->broker->should_drop_packets)) {
             socket_drop_incoming(c->fd, true);
@@ -76,19 +77,20 @@ static bool script_is_qos_1(struct conn *c)
 }
 static void handle_subscribe_qos_1(struct conn *c, const uint8_t *body)
 {
-    uint8_t suback[16] = { 0x90, 2, body[0], body[1] }, granted = script_is(c, SCRIPT_QOS_1) ? 1 : 2;
-    for (size_t at = 2; at + 2 < c->length && suback[1] < 14; at += 3u + body[at + 1]) suback[2 + suback[1]++] = granted;
+    uint8_t suback[16] = {0x90, 2, body[0], body[1]}, granted = script_is(c, SCRIPT_QOS_1) ? 1 : 2;
+    for (size_t at = 2; at + 2 < c->length && suback[1] < 14; at += 3u + body[at + 1])
+        suback[2 + suback[1]++] = granted;
     conn_send(c, suback, 2u + suback[1]);
 }
 static void handle_publish(struct conn *c, const uint8_t *body)
 {
     atomic_fetch_add(&c->broker->publications, 1);
     const uint8_t *id = body + 2 + body[1];
-    if (script_is_qos_1(c)) conn_send(c, (const uint8_t[]){ 0x40, 2, id[0], id[1] }, 4);
+    if (script_is_qos_1(c)) conn_send(c, (const uint8_t[]){0x40, 2, id[0], id[1]}, 4);
 }
 static void handle_subscribe(const struct conn *c, const uint8_t *body)
 {
-    uint8_t suback[] = { 0x90, 4, body[0], body[1], 0, 1 };
+    uint8_t suback[] = {0x90, 4, body[0], body[1], 0, 1};
     if (c->is_v5) {
         conn_send(c, suback, sizeof suback);
         return;
@@ -114,12 +116,16 @@ static bool handle_connect(struct conn *c, const uint8_t *body)
     enum script_kind kind = c->broker->kind;
     pthread_mutex_unlock(&c->broker->mutex);
     if (kind == SCRIPT_BYTES) return send_script(c, kind);
-    bool is_refused = c->is_v5 && (kind == SCRIPT_ONLY_311 || kind == SCRIPT_ONLY_311_DISCONNECTS || script_is_qos_1(c));
+    bool is_refused =
+        c->is_v5 && (kind == SCRIPT_ONLY_311 || kind == SCRIPT_ONLY_311_DISCONNECTS || script_is_qos_1(c));
     if (is_refused && kind == SCRIPT_ONLY_311) conn_send(c, refusal_5, sizeof refusal_5);
     if (is_refused) return true;
-    if (c->is_v5) conn_send(c, connack_5, sizeof connack_5);
-    else if (script_is_qos_1(c) && c->broker->has_session) conn_send(c, connack_resumed, sizeof connack_resumed);
-    else conn_send(c, connack_311, sizeof connack_311);
+    if (c->is_v5)
+        conn_send(c, connack_5, sizeof connack_5);
+    else if (script_is_qos_1(c) && c->broker->has_session)
+        conn_send(c, connack_resumed, sizeof connack_resumed);
+    else
+        conn_send(c, connack_311, sizeof connack_311);
     c->broker->has_session = true;
     return send_script(c, SCRIPT_BYTES_AFTER_CONNACK);
 }
@@ -130,16 +136,19 @@ static void send_backlog(struct conn *c)
 }
 static void serve(struct conn *c)
 {
-    static const uint8_t pong[] = { 0xd0, 0 };
+    static const uint8_t pong[] = {0xd0, 0};
     uint8_t body[256];
     bool should_close = false;
     for (int first; !should_close && (first = conn_read_packet(c, body)) >= 0;) {
         if (first == 0x10) should_close = handle_connect(c, body);
         if (first == 0x82) {
             if (script_is(c, SCRIPT_BACKLOG)) send_backlog(c);
-            if (script_is_qos_1(c)) handle_subscribe_qos_1(c, body);
-            else handle_subscribe(c, body);
-            should_close = send_script(c, SCRIPT_BYTES_AFTER_SUBACK) || send_script(c, SCRIPT_QOS_1) || send_script(c, SCRIPT_QOS_1_UNANNOUNCED);
+            if (script_is_qos_1(c))
+                handle_subscribe_qos_1(c, body);
+            else
+                handle_subscribe(c, body);
+            should_close = send_script(c, SCRIPT_BYTES_AFTER_SUBACK) || send_script(c, SCRIPT_QOS_1) ||
+                           send_script(c, SCRIPT_QOS_1_UNANNOUNCED);
         }
         if (first == 0xc0 && !script_is(c, SCRIPT_MUTE)) conn_send(c, pong, sizeof pong);
         if (first == 0xc0) atomic_fetch_add(&c->broker->pings, 1);
@@ -152,9 +161,9 @@ static void *run(void *arg)
 {
     struct script_broker *broker = arg;
     while (!atomic_load(&broker->is_stopping)) {
-        struct pollfd poller = { .fd = broker->listener, .events = POLLIN };
+        struct pollfd poller = {.fd = broker->listener, .events = POLLIN};
         if (poll(&poller, 1, POLL_MS) <= 0) continue;
-        struct conn conn = { .broker = broker, .fd = accept(broker->listener, NULL, NULL) };
+        struct conn conn = {.broker = broker, .fd = accept(broker->listener, NULL, NULL)};
         atomic_fetch_add(&broker->connections, 1);
         serve(&conn);
         (void)close(conn.fd);
@@ -164,12 +173,13 @@ static void *run(void *arg)
 }
 void script_broker_open(struct script_broker *broker)
 {
-    struct sockaddr_in address = { .sin_family = AF_INET };
+    struct sockaddr_in address = {.sin_family = AF_INET};
     socklen_t length = sizeof address;
-    *broker = (struct script_broker){ 0 };
+    *broker = (struct script_broker){0};
     address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
     broker->listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    INVARIANT(bind(broker->listener, (struct sockaddr *)&address, sizeof address) == 0 && listen(broker->listener, 16) == 0);
+    INVARIANT(bind(broker->listener, (struct sockaddr *)&address, sizeof address) == 0 &&
+              listen(broker->listener, 16) == 0);
     INVARIANT(getsockname(broker->listener, (struct sockaddr *)&address, &length) == 0);
     broker->port = ntohs(address.sin_port);
     pthread_mutex_init(&broker->mutex, NULL);
