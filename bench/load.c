@@ -29,7 +29,7 @@
 #include "common/base/macros.h"
 #include "common/base/mem.h"
 #include "common/base/text.h"
-#include "worker/mqtt/codec.h"
+#include "worker/connectors/mqtt/codec.h"
 
 #define RETRY_NS 20000000u
 #define WINDOW_MAX 60000u

@@ -27,7 +27,7 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/base/text.h"
-#include "worker/mqtt/codec.h"
+#include "worker/connectors/mqtt/codec.h"
 
 #define READ_BYTES (256u << 10)
 #define BATCH 256u /* Maximum number of messages that the stub encodes per write. */

@@ -136,7 +136,7 @@ void standby_force_takeover(struct change *change, struct instance *instance, co
     instance_fail_over(change, instance, worker, epoch, migration_id);
 }
 
-/* The primary was declared lost, but had already fenced its standby and continued (see worker/host/fence.h). The
+/* The primary was declared lost, but had already fenced its standby and continued (see worker/runtime/fence.h). The
  * primary has the latest state. Any state obtained from the standby is outdated. */
 void standby_revert_takeover(struct change *change, struct instance *instance)
 {

@@ -1,6 +1,6 @@
 /* Fuzzes the MQTT decoder with data from a malicious broker. Decoded packets must lie within the input, and a PUBLISH
  * must survive an encoding round trip. */
-#include "worker/mqtt/codec.h"
+#include "worker/connectors/mqtt/codec.h"
 
 #include "common/base/macros.h"
 

@@ -2,7 +2,7 @@
  * order.
  *
  * The model only counts how many inputs are processed, journaled and acknowledged. standby.pml covers replication and
- * output ordering. The corresponding code is in worker/host/journal.c, and in apply_worker.c, standby.c and plan.c in
+ * output ordering. The corresponding code is in worker/replication/journal.c, and in apply_worker.c, standby.c and plan.c in
  * coordinator/control. */
 #ifndef WORKERS
 #define WORKERS 2 /* Must be 2 or 3. */

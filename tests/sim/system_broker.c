@@ -8,7 +8,7 @@
 #include "tests/sim/cluster.h"
 #include "tests/sim/sim_wire.h"
 #include "tests/sim/system.h"
-#include "worker/mqtt/codec.h"
+#include "worker/connectors/mqtt/codec.h"
 
 #define WINDOW 20u /* Maximum number of in-flight messages in each direction. */
 

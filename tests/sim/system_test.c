@@ -6,7 +6,7 @@
 #include "tests/sim/sim_wire.h"
 #include "tests/sim/system.h"
 #include "tests/unit/test.h"
-#include "worker/mqtt/qos2.h"
+#include "worker/connectors/mqtt/qos2.h"
 
 #define FAULTS 8
 #define PROGRAM \

@@ -6,7 +6,7 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/host/host_internal.h"
-#include "worker/host/journal.h"
+#include "worker/replication/journal.h"
 
 /* ---- Opening ---- */
 static void slot_free(struct pipeline_slot *slot)

@@ -3,7 +3,7 @@
 
 #include "common/base/mem.h"
 #include "worker/host/host_internal.h"
-#include "worker/host/primary.h"
+#include "worker/replication/primary.h"
 
 /* ---- Injection ---- */
 static void injection_free(struct injection *injection)

@@ -4,7 +4,7 @@
 #include "common/base/list.h"
 #include "common/base/map.h"
 #include "worker/host/host.h"
-#include "worker/host/instance.h"
+#include "worker/runtime/instance.h"
 
 struct standby_session;
 struct build_job;

@@ -4,14 +4,14 @@
  * brokers that it adds. The old instance keeps running in the meantime, so a mistyped address or an unavailable broker
  * causes no outage. The reason for the wait is reported, and the coordinator may roll back.
  *
- * The check uses a probe with a separate client id (worker/mqtt/probe.h). The new address may lead to the same broker,
- * where the pipeline's own id would disconnect the running instance. */
+ * The check uses a probe with a separate client id (worker/connectors/mqtt/probe.h). The new address may lead to the
+ * same broker, where the pipeline's own id would disconnect the running instance. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"
 #include "common/base/url.h"
 #include "worker/host/host_internal.h"
-#include "worker/mqtt/probe.h"
+#include "worker/connectors/mqtt/probe.h"
 
 #define MIGRATION_TIMEOUT_MS 1000u /* Short, because another worker may be able to accept the migration. */
 #define RETRY_MS 1000u /* Delay between attempts. */

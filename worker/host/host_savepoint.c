@@ -12,7 +12,7 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/host/host_internal.h"
-#include "worker/host/journal.h"
+#include "worker/replication/journal.h"
 
 #define RETENTION_MS 60000u /* The next owner normally fetches the savepoint immediately. */
 #define EXPIRY_CHECK_MS 10000u

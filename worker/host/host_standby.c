@@ -5,11 +5,11 @@
 
 #include "common/base/log.h"
 #include "common/base/mem.h"
-#include "worker/host/standby.h"
-#include "worker/host/standby_link.h"
+#include "worker/replication/standby.h"
+#include "worker/replication/standby_link.h"
 #include "worker/host/host_internal.h"
-#include "worker/host/journal.h"
-#include "worker/host/primary.h"
+#include "worker/replication/journal.h"
+#include "worker/replication/primary.h"
 
 /* ---- Primaries on this worker ---- */
 struct standby_task {

@@ -5,7 +5,7 @@
 #include "common/base/mem.h"
 #include "common/json/value.h"
 #include "worker/host/host_internal.h"
-#include "worker/host/trace.h"
+#include "worker/runtime/trace.h"
 
 #define TRACED_INPUTS_MAX 256u
 #define IDLE_TIMEOUT_MS 5000u /* Tracing stops after this long without a request. */

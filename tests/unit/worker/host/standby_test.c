@@ -1,8 +1,8 @@
 /* Tests how a standby applies replicated records and buffers outputs. The tests in tests/api cover replication between
  * real workers. */
 #include "tests/unit/test.h"
-#include "worker/host/standby.h"
-#include "worker/host/input_log.h"
+#include "worker/replication/standby.h"
+#include "worker/replication/input_log.h"
 
 #define THREES "stream Threes = Ev.from(mq, topic: \"in\").window(3).aggregate(sum: sum(n)).to(mq, topic: \"out\")"
 #define PROGRAM "stream Twos = Ev.from(mq, topic: \"in\").window(2).aggregate(sum: sum(n)).to(mq, topic: \"out\")"

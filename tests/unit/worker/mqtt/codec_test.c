@@ -1,5 +1,5 @@
 /* Tests that MQTT packets are encoded as the standards specify and that malformed packets are rejected. */
-#include "worker/mqtt/codec.h"
+#include "worker/connectors/mqtt/codec.h"
 
 #include "tests/unit/test.h"
 

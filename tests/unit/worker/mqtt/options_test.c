@@ -1,5 +1,5 @@
 /* Tests the defaults and validation of MQTT connector parameters. */
-#include "worker/mqtt/options.h"
+#include "worker/connectors/mqtt/options.h"
 
 #include "tests/unit/test.h"
 

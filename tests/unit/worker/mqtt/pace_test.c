@@ -1,6 +1,6 @@
 /* Tests read coalescing, which reduces wake-ups at high message rates. */
 #include "tests/unit/test.h"
-#include "worker/mqtt/pace.h"
+#include "worker/connectors/mqtt/pace.h"
 
 #define SECOND_NS UINT64_C(1000000000)
 #define MESSAGE_BYTES 160u

@@ -3,7 +3,7 @@
 #include <uv.h>
 
 #include "tests/unit/test.h"
-#include "worker/mqtt/paho_queue.h"
+#include "worker/connectors/paho/paho_queue.h"
 
 static void push(struct paho_queue *queue, uint64_t number, size_t length)
 {

@@ -1,5 +1,5 @@
 /* Tests that the probe distinguishes an MQTT broker from a port that merely accepts connections. */
-#include "worker/mqtt/probe.h"
+#include "worker/connectors/mqtt/probe.h"
 
 #include <arpa/inet.h>
 #include <stdio.h>

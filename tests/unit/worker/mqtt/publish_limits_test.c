@@ -1,6 +1,6 @@
 /* Tests that the client identifies an output that makes the broker disconnect and discards only that output. */
 #include "tests/unit/test.h"
-#include "worker/mqtt/publish_limits.h"
+#include "worker/connectors/mqtt/publish_limits.h"
 
 static const struct broker_limits none = {UINT32_MAX, 2, true, false};
 

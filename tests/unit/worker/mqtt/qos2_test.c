@@ -1,6 +1,6 @@
 /* Tests the assignment of QoS 2 packet ids and the timing of PUBREL. tests/process/exactly_once_test.py verifies
  * exactly-once delivery end to end. */
-#include "worker/mqtt/qos2.h"
+#include "worker/connectors/mqtt/qos2.h"
 
 #include "tests/unit/test.h"
 

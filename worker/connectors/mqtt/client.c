@@ -1,0 +1,848 @@
+/* The native MQTT client: connecting, sending and closing.
+ *
+ * One connection carries a pipeline's inputs and outputs. The client writes an input's PUBACK after the PUBLISH packets
+ * of its outputs. The broker reads them in order, so a crash can duplicate an input but cannot lose it. See qos2.h for
+ * exactly-once outputs.
+ *
+ * When a session is resumed, the broker redelivers unacknowledged inputs, and a stateless pipeline regenerates their
+ * outputs. The old outputs are resent only if the broker lost their input in a crash.
+ *
+ * While the send window is full, inputs are buffered unacknowledged, so flow control stops the broker. The client still
+ * processes the acknowledgements that follow those inputs, because they free the window. Reading stops only when the
+ * input buffer is full. */
+#include "worker/connectors/mqtt/client.h"
+
+#include "common/base/clock.h"
+#include "common/base/limits.h"
+#include "common/base/mem.h"
+
+#define LIVENESS_TIMEOUT_MS 500u /* Response timeout after other connections to the same broker have timed out. */
+#define DELETE_SESSION_TIMEOUT_MS 2000u /* Timeout of the extra connection that deletes an MQTT 3.1.1 session. */
+/* A fixed delay, because the broker does not signal when the previous connection is closed. */
+#define EVICTION_WAIT_MS 50u
+#define EVICTION_DISCONNECT_MS \
+    500u /* A timeout, because a broker is not required to close the socket after DISCONNECT. */
+#define DRAIN_PING_MS 100u /* Interval between the pings that test whether the session is empty. */
+#define DRAIN_RESPONSES 2u
+#define CONFIRM_INPUTS 128u /* Confirm acknowledgements after this many inputs. */
+#define CONFIRM_MS 1000u /* Confirm acknowledgements after this time, even with fewer inputs. */
+#define FULL_PUBLICATIONS 4096u
+#define FULL_BYTES (1u << 20)
+#define WINDOW_DEFAULT 256u /* Maximum number of publications in flight. */
+/* An unused topic. In MQTT 3.1.1, only a SUBACK reveals whether the broker supports QoS 2. */
+#define QOS_2_FILTER "$perun/qos-2"
+
+void client_wake(struct mqtt_client *c)
+{
+    if (c->is_awake) return;
+    c->is_awake = true;
+    data_thread_post(c->base.options.thread, &c->wake);
+}
+
+/* ---- Sending ---- */
+/* Discards the next unsent output and reports it as refused. */
+static void client_discard(struct mqtt_client *c, const struct outbox_item *item)
+{
+    uint64_t position = item->position;
+    struct connection_publication publication = outbox_publication(item);
+    c->base.options.events->on_refused(c->base.options.self, &publication, c->publish_limits.reason);
+    outbox_sent(&c->outbox, 0);
+    outbox_done(&c->outbox, position);
+    c->written++;
+    c->failed++;
+}
+static void client_write_item(struct mqtt_client *c, const struct outbox_item *item, struct mqtt_publish *publish)
+{
+    if (publish->qos == 1) {
+        publish->id = c->free_ids[--c->free_ids_count];
+        c->positions[publish->id - 1] = item->position;
+    }
+    if (publish->qos == 2) publish->is_duplicate |= qos2_on_sent(&c->qos2, publish->id, item->input, item->position);
+    mqtt_publish_write(tcp_link_out(c->link), publish, c->is_v5);
+    uint64_t position = item->position;
+    outbox_sent(&c->outbox, publish->qos == 2 ? publish->id : 0);
+    c->written++;
+    if (publish->qos > 0) return;
+    outbox_done(&c->outbox, position);
+    c->settled++;
+}
+/* Writes or discards an output. Returns false if the output must wait. */
+static bool client_write_publication(struct mqtt_client *c, struct outbox_item *item)
+{
+    const char *unsupported = publish_limits_downgrade(&c->publish_limits, item);
+    struct mqtt_publish publish = {.topic = text_of(item->topic),
+                                   .payload = item->payload,
+                                   .qos = item->qos,
+                                   .is_duplicate = item->was_sent && item->qos > 0,
+                                   .is_retained = item->retain};
+    size_t bytes = mqtt_publish_bytes(&publish, c->is_v5);
+    if (unsupported != NULL) c->base.options.events->on_downgraded(c->base.options.self, publish.topic, unsupported);
+    if (publish.qos == 2 && (publish.id = qos2_sendable(&c->qos2, item->id)) == 0) return false;
+    enum publish_limits_verdict verdict =
+        publish_limits_check(&c->publish_limits, item, bytes, c->outbox.sent, client_now_ms(c));
+    if (verdict == PUBLISH_LIMITS_WAIT) return false;
+    if (verdict == PUBLISH_LIMITS_DISCARD) {
+        client_discard(c, item);
+        return true;
+    }
+    publish_limits_on_sent(&c->publish_limits, item, bytes, verdict == PUBLISH_LIMITS_SEND_ALONE, client_now_ms(c));
+    client_write_item(c, item, &publish);
+    return true;
+}
+void client_release(void *self, uint16_t id)
+{
+    struct mqtt_client *c = self;
+    const struct qos2_output *output = qos2_output(&c->qos2, id);
+    if (output->phase != QOS2_FREE && output->position != UINT64_MAX) outbox_released(&c->outbox, output->position);
+    qos2_on_released(&c->qos2, id);
+    mqtt_ack_write(tcp_link_out(c->link), MQTT_PUBREL, id);
+}
+/* Releases an input's QoS 2 outputs in the same write as its final acknowledgement. */
+static void client_complete_input(struct mqtt_client *c, uint16_t id)
+{
+    qos2_complete_input(&c->qos2, id, client_release, c);
+    if (c->is_paused) client_wake(c); /* The client may have been paused at the QoS 2 input limit. */
+}
+static inline void client_write_ack(struct mqtt_client *c, uint16_t id, bool is_qos_2)
+{
+    mqtt_ack_write(tcp_link_out(c->link), is_qos_2 ? MQTT_PUBREC : MQTT_PUBACK, id);
+    c->acks_unsent++;
+    if (c->unacked > 0) c->unacked--;
+    if (c->qos2.rows == 0) return;
+    if (is_qos_2)
+        c->incomplete++;
+    else
+        client_complete_input(c, id);
+}
+/* True if QoS 2 outputs require the acknowledgement of this input to be deferred. See qos2.h. */
+static bool client_must_wait(const struct mqtt_client *c, uint16_t id, bool is_qos_2)
+{
+    return c->qos2.rows > 0 && (c->qos2.is_recovering || (!is_qos_2 && qos2_is_awaited(&c->qos2, id)));
+}
+static void client_release_acks(struct mqtt_client *c)
+{
+    size_t done = 0;
+    struct waiting_ack ack;
+    while (done < c->waiting_acks.length) {
+        memcpy(&ack, c->waiting_acks.data + done, sizeof ack);
+        if (ack.after > c->written || client_must_wait(c, ack.id, ack.is_qos_2)) break;
+        client_write_ack(c, ack.id, ack.is_qos_2);
+        done += sizeof ack;
+    }
+    if (done > 0) bytes_buffer_consume(&c->waiting_acks, done);
+}
+static void client_release_completes(struct mqtt_client *c)
+{
+    size_t kept = 0;
+    for (size_t at = 0; at < c->waiting_completes.length; at += sizeof(uint16_t)) {
+        uint16_t id;
+        memcpy(&id, c->waiting_completes.data + at, sizeof id);
+        if (qos2_is_awaited(&c->qos2, id)) {
+            memcpy(c->waiting_completes.data + kept, &id, sizeof id);
+            kept += sizeof id;
+            continue;
+        }
+        client_complete_input(c, id);
+        mqtt_ack_write(tcp_link_out(c->link), MQTT_PUBCOMP, id);
+        if (c->incomplete > 0) c->incomplete--;
+    }
+    c->waiting_completes.length = kept;
+}
+void client_on_released(struct mqtt_client *c, uint16_t id)
+{
+    bytes_buffer_append(&c->waiting_completes, &id, sizeof id);
+    if (!c->qos2.is_recovering) return;
+    c->incomplete++; /* A previous connection sent the PUBREC. */
+    c->settled += outbox_drop_withheld(&c->outbox, id);
+    qos2_complete_previous_input(&c->qos2, id, client_release, c);
+}
+static void client_send_waiting(struct mqtt_client *c)
+{
+    struct outbox_item item;
+    while (client_is_up(c) && !c->base.is_muted && c->outbox.sent < c->send_quota && outbox_peek(&c->outbox, &item))
+        if (!client_write_publication(c, &item)) break;
+    if (client_is_up(c) && c->waiting_acks.length > 0) client_release_acks(c);
+    if (client_is_up(c) && c->waiting_completes.length > 0 && !c->qos2.is_recovering) client_release_completes(c);
+    atomic_store_explicit(&c->base.options.stats->inflight_messages, c->outbox.sent, memory_order_relaxed);
+}
+/* True if QoS 2 recovery needs nothing more from the broker: all redelivered inputs have arrived, and the SUBACK has
+ * shown whether the broker supports QoS 2. */
+static bool client_is_recovery_due(const struct mqtt_client *c)
+{
+    return c->qos2.is_recovering && c->qos2.is_redelivery_done && !client_is_subscription_pending(c) &&
+           !c->base.is_muted;
+}
+/* A stateless pipeline must process redelivered inputs before recovery, because they determine the packet ids of its
+ * outputs. A stateful pipeline derives the ids from output numbers. */
+static bool client_recovery_needs_inputs(const struct mqtt_client *c)
+{
+    return c->qos2.rows > 0 && !client_is_at_input_limit(c);
+}
+bool client_is_full(const struct connection *connection)
+{
+    const struct mqtt_client *c = container_of(connection, const struct mqtt_client, base);
+    /* The outbox cannot drain before recovery, so backpressure on the inputs that recovery needs would deadlock.
+     * The excess is bounded by QOS2_INPUTS_MAX, and by CLIENT_PAUSED_BYTES_MAX for QoS 0 inputs. */
+    if (client_is_recovery_due(c) && client_recovery_needs_inputs(c)) return false;
+    /* Queued outputs do not cause backpressure during recovery, because recovery waits for inputs. */
+    bool is_stuck = c->outbox.waiting > 0 && client_is_up(c) && !c->qos2.is_recovering;
+    return is_stuck || c->outbox.waiting >= FULL_PUBLICATIONS || c->outbox.waiting_bytes >= FULL_BYTES ||
+           (c->link != NULL && tcp_link_unsent_bytes(c->link) >= FULL_BYTES);
+}
+static int client_publish(struct connection *connection, const struct connection_publication *publication)
+{
+    struct mqtt_client *c = client_of(connection);
+    /* Output numbers require a persistent session, or the broker would lose unreleased outputs on disconnect. */
+    bool has_number = publication->number > 0 && !c->mqtt.is_clean;
+    uint16_t id = publication->qos < 2 ? 0
+                  : has_number         ? qos2_claim_number(&c->qos2, publication->number)
+                                       : qos2_claim(&c->qos2, c->input, c->is_input_redelivered);
+    int rc = outbox_add(&c->outbox, publication, c->input, id);
+    if (rc != 0) return rc;
+    if (publication->qos == 2 && !has_number) {
+        c->has_unnumbered = true;
+        c->base.unreleased_from = 0;
+    }
+    c->added++;
+    client_send_waiting(c);
+    if (client_is_full(connection)) c->was_full = true;
+    return 0;
+}
+static void client_ack_later(struct mqtt_client *c, uint16_t id, bool is_qos_2)
+{
+    struct waiting_ack waiting = {.id = id, .is_qos_2 = is_qos_2, .after = c->added};
+    bytes_buffer_append(&c->waiting_acks, &waiting, sizeof waiting);
+}
+static void client_ack(struct connection *connection, uint64_t ack)
+{
+    struct mqtt_client *c = client_of(connection);
+    uint16_t id = (uint16_t)ack;
+    bool is_qos_2 = ack >> 48 == 2;
+    if (id == 0 || (uint32_t)(ack >> 16) != c->generation || !client_is_up(c)) return;
+    if (id == c->input) c->is_input_done = true;
+    if (c->outbox.waiting > 0 || c->waiting_acks.length > 0 || client_must_wait(c, id, is_qos_2))
+        client_ack_later(c, id, is_qos_2);
+    else
+        client_write_ack(c, id, is_qos_2);
+}
+void client_on_done(struct mqtt_client *c, uint64_t position)
+{
+    outbox_done(&c->outbox, position);
+    c->settled++;
+}
+/* Releases the QoS 2 outputs that a previous connection left at the broker, as soon as they can be identified. */
+static void client_recover(struct mqtt_client *c)
+{
+    if (!client_is_recovery_due(c) || (c->is_paused && client_recovery_needs_inputs(c))) return;
+    uint64_t position = 0;
+    uint16_t id;
+    while (outbox_next_id(&c->outbox, &position, &id)) {
+        uint64_t superseded = qos2_is_numbered(&c->qos2, id) ? UINT64_MAX : qos2_reserve(&c->qos2, id);
+        if (superseded != UINT64_MAX) client_on_done(c, superseded);
+    }
+    uint64_t next_number = outbox_first_number(&c->outbox),
+             settled = c->outbox.settled_number > c->released ? c->outbox.settled_number : c->released;
+    /* Without QoS 2 there is nothing to release, and RabbitMQ never responds to PUBREL. */
+    if (c->publish_limits.broker.qos_max < 2)
+        (void)qos2_on_up(&c->qos2, false, c->qos2.quota);
+    else
+        qos2_recover(&c->qos2, next_number > 0 ? next_number : settled + 1, c->base.unreleased_from, client_release, c);
+    qos2_release(&c->qos2, c->released, client_release, c);
+    /* Complete these inputs before sending any output, because their packet ids will be reused. */
+    client_release_completes(c);
+}
+static void client_release_numbers(struct connection *connection, uint64_t number)
+{
+    struct mqtt_client *c = client_of(connection);
+    c->released = number;
+    if (!client_is_up(c) || c->qos2.is_recovering || c->qos2.outputs == NULL) return;
+    qos2_release(&c->qos2, number, client_release, c);
+    tcp_link_flush(c->link);
+}
+/* True if a response from the broker is outstanding, not counting `ignored_pings` pings. */
+static bool client_awaits_response(const struct mqtt_client *c, uint32_t ignored_pings)
+{
+    return c->outbox.sent > 0 || c->qos2.leftovers > 0 || client_is_subscription_pending(c) ||
+           c->pings > ignored_pings || c->marking.added + c->marking.removed > 0;
+}
+bool client_is_read_blocked(const struct mqtt_client *c)
+{
+    return c->rx.length > CLIENT_PAUSED_BYTES_MAX && !client_awaits_response(c, c->blocked_pings) &&
+           !client_is_full(&c->base) && !client_is_at_input_limit(c);
+}
+static void client_update_deadline(struct mqtt_client *c)
+{
+    if (c->is_paused && !client_is_read_blocked(c)) tcp_link_resume(c->link);
+    if (!client_awaits_response(c, 0)) {
+        c->awaiting_since_ms = 0;
+        return;
+    }
+    if (c->awaiting_since_ms != 0) return;
+    c->awaiting_since_ms = client_now_ms(c);
+    if (c->phase == CLIENT_UP && c->check_ms > c->awaiting_since_ms + c->mqtt.response_timeout_ms) client_arm_timer(c);
+}
+static void client_request_confirmation(struct mqtt_client *c)
+{
+    struct client_confirmation *confirmation = &c->confirmation;
+    uint64_t now_ms = client_now_ms(c);
+    bool is_due = c->inputs - confirmation->inputs >= CONFIRM_INPUTS ||
+                  (c->inputs > confirmation->inputs && now_ms - confirmation->ping_ms >= CONFIRM_MS);
+    if (!is_due || confirmation->responses > 0 || c->unacked > 0 || c->is_paused || c->phase != CLIENT_UP) return;
+    client_ping(c);
+    *confirmation = (struct client_confirmation){.responses = c->pings,
+                                                 .inputs_at_ping = c->qos2.is_redelivery_done ? c->inputs : 0,
+                                                 .inputs = confirmation->inputs,
+                                                 .ping_ms = now_ms};
+}
+void client_confirm_on_pingresp(struct mqtt_client *c)
+{
+    struct client_confirmation *confirmation = &c->confirmation;
+    /* A PINGRESP confirms nothing while paused, because inputs that preceded it are still unprocessed. */
+    if (confirmation->responses == 0 || --confirmation->responses > 0 || confirmation->inputs_at_ping == 0 ||
+        c->is_paused)
+        return;
+    confirmation->inputs = confirmation->inputs_at_ping;
+    c->base.options.events->on_acks_confirmed(c->base.options.self, c->inputs - confirmation->inputs);
+}
+static void client_flush(struct connection *connection)
+{
+    struct mqtt_client *c = client_of(connection);
+    if (c->link == NULL) return;
+    client_send_waiting(c);
+    if (c->base.options.is_stateful) client_request_confirmation(c);
+    if (c->written != c->pinged && client_is_up(c) && publish_limits_needs_ping(&c->publish_limits, client_now_ms(c)))
+        client_ping(c);
+    if (tcp_link_unsent_bytes(c->link) > 0) c->sent_ms = client_now_ms(c);
+    tcp_link_flush(c->link);
+    c->acks_unsent = 0;
+    client_update_deadline(c);
+    if (c->settled + c->failed > 0 && !c->is_ending_batch) client_wake(c);
+}
+
+/* ---- Disconnects and timeouts ---- */
+static void client_drop_link(struct mqtt_client *c)
+{
+    tcp_link_drop(c->link);
+    c->link = NULL;
+    c->generation++;
+    c->rx.length = 0;
+    c->skip_bytes = 0;
+    c->is_subscribing = c->is_unsubscribing = c->is_last_check = false;
+    c->pings = c->blocked_pings = 0;
+    c->deferred_response = (struct client_response){0};
+    c->drain = (struct client_drain){0};
+    c->confirmation = (struct client_confirmation){0};
+    c->marking = (struct client_marking){0};
+    c->eviction.phase = EVICTION_NONE;
+    c->unacked = c->acks_unsent = 0;
+    c->awaiting_since_ms = c->liveness_check_ms = 0;
+    c->used_bytes = c->waiting_bytes = 0;
+    c->waiting_acks.length = c->waiting_completes.length = 0;
+    c->incomplete = 0;
+    c->is_paused = false;
+    outbox_rewind(&c->outbox);
+    qos2_on_down(&c->qos2);
+    c->base.unreleased_from = 0; /* The broker may restart with an older state. */
+    atomic_store_explicit(&c->base.options.stats->inflight_messages, 0, memory_order_relaxed);
+    c->pace = (struct pace){0};
+    c->is_flow_controlled = false;
+    (void)uv_timer_stop(&c->pace_timer);
+    (void)uv_timer_stop(&c->timer);
+    if (c->was_full) client_wake(c); /* Backpressure may end, because the queue limit is higher while disconnected. */
+}
+void client_finish(struct mqtt_client *c)
+{
+    client_drop_link(c);
+    c->phase = CLIENT_CLOSED;
+    client_wake(c);
+}
+static void client_on_disconnected(struct mqtt_client *c);
+static void client_connect_again(struct mqtt_client *c);
+static void client_open_link(struct mqtt_client *c);
+
+/* The fallback to MQTT 3.1.1 is immediate and is not reported. Otherwise the coordinators would conclude that this
+ * worker cannot reach the broker, and would migrate the pipeline. */
+bool client_try_other_version(struct mqtt_client *c)
+{
+    bool was_v5 = c->is_v5;
+    c->is_v5 = c->mqtt.is_v5 && !was_v5;
+    if (!was_v5 || c->phase != CLIENT_CONNECTING) return false;
+    client_drop_link(c);
+    client_open_link(c);
+    return true;
+}
+
+void client_end(struct mqtt_client *c, enum connection_end end, const char *why)
+{
+    if (c->phase == CLIENT_DISCONNECTING) {
+        client_on_disconnected(c);
+        return;
+    }
+    if (c->phase == CLIENT_DRAINING || c->phase == CLIENT_DELETING_SESSION) {
+        client_finish(c);
+        return;
+    }
+    OWNED(text_builder) reason = {0};
+    if (end == CONNECTION_UNREACHABLE) publish_limits_on_unreachable(&c->publish_limits);
+    mqtt_append_broker(&reason, &c->mqtt);
+    text_append_cstr(&reason, why);
+    client_drop_link(c);
+    c->phase = CLIENT_IDLE;
+    c->base.options.events->on_ended(c->base.options.self, end, text_builder_cstr(&reason));
+}
+static void on_link_end(void *self, const char *reason)
+{
+    struct mqtt_client *c = self;
+    if (client_is_evicting(c)) {
+        client_connect_again(c);
+        return;
+    }
+    bool was_up = c->phase == CLIENT_UP, is_tls_error = c->tls != NULL && tcp_link_is_open(c->link);
+    enum connection_end end_of_link = tcp_link_was_closed(c->link) ? CONNECTION_CLOSED : CONNECTION_LOST;
+    /* An MQTT 3.1.1 broker may close the socket in response to an MQTT 5 CONNECT. */
+    if (c->phase == CLIENT_CONNECTING && c->sent_ms != 0 && !c->has_connack && client_try_other_version(c)) return;
+    if (was_up && publish_limits_on_disconnect(&c->publish_limits, NULL, client_now_ms(c))) {
+        end_of_link = CONNECTION_PUBLISH_REJECTED;
+        reason = PUBLISH_LIMITS_DISCONNECT_REASON;
+    }
+    client_end(c, was_up ? end_of_link : is_tls_error ? CONNECTION_BUSY : CONNECTION_UNREACHABLE, reason);
+}
+
+static void on_timer(uv_timer_t *timer);
+
+static uint64_t later_of(uint64_t a, uint64_t b)
+{
+    return a > b ? a : b;
+}
+/* Returns the deadline for the broker's response. Any received byte extends it, unless a subscription request is
+ * pending. */
+static uint64_t client_response_due_ms(const struct mqtt_client *c)
+{
+    if (c->liveness_check_ms != 0) return c->liveness_check_ms + LIVENESS_TIMEOUT_MS;
+    return (client_is_subscription_pending(c) ? c->awaiting_since_ms : later_of(c->awaiting_since_ms, c->read_ms)) +
+           c->mqtt.response_timeout_ms;
+}
+/* Returns the time of the next ping. The broker disconnects a client that is silent for 1.5 keepalive intervals, even
+ * if responses are outstanding. Pings also detect a hung broker on an idle connection, since its kernel still
+ * acknowledges TCP packets. */
+static uint64_t client_ping_due_ms(const struct mqtt_client *c)
+{
+    uint64_t silent_since_ms = c->pings == 0 && c->read_ms < c->sent_ms ? c->read_ms : c->sent_ms;
+    return silent_since_ms + (c->mqtt.response_timeout_ms < c->mqtt.keepalive_s * 500u ? c->mqtt.response_timeout_ms
+                                                                                       : c->mqtt.keepalive_s * 500u);
+}
+void client_ping(struct mqtt_client *c)
+{
+    mqtt_pingreq_write(tcp_link_out(c->link));
+    c->pings++;
+    c->pinged = c->written;
+}
+void client_arm_timer(struct mqtt_client *c)
+{
+    uint64_t now_ms = client_now_ms(c);
+    c->check_ms = client_ping_due_ms(c);
+    if (c->awaiting_since_ms != 0 && client_response_due_ms(c) < c->check_ms) c->check_ms = client_response_due_ms(c);
+    if (c->drain.ping_at_ms != 0 && c->drain.ping_at_ms < c->check_ms) c->check_ms = c->drain.ping_at_ms;
+    uint64_t stable_ms = publish_limits_wake_ms(&c->publish_limits);
+    if (now_ms < stable_ms && stable_ms < c->check_ms) c->check_ms = stable_ms;
+    (void)uv_timer_start(&c->timer, on_timer, timer_wait_ms(c->check_ms, now_ms), 0);
+}
+static void client_drain_ping(struct mqtt_client *c)
+{
+    bool is_busy = c->pings > 0 || c->is_paused || c->unacked > 0 || c->outbox.withheld > 0;
+    c->drain.ping_at_ms = is_busy ? client_now_ms(c) + DRAIN_PING_MS : 0;
+    if (is_busy) return;
+    c->drain.inputs = c->inputs;
+    client_ping(c);
+    client_flush(&c->base);
+}
+void client_drain_on_pingresp(struct mqtt_client *c)
+{
+    struct client_drain *drain = &c->drain;
+    bool is_idle = drain->inputs == c->inputs && c->unacked == 0;
+    if (!drain->is_on || drain->ping_at_ms != 0) return;
+    drain->idle_responses = is_idle ? drain->idle_responses + 1 : 0;
+    drain->inputs = UINT64_MAX;
+    drain->ping_at_ms = client_now_ms(c) + DRAIN_PING_MS;
+    if (drain->idle_responses < DRAIN_RESPONSES) {
+        client_arm_timer(c);
+        return;
+    }
+    *drain = (struct client_drain){0};
+    c->base.options.events->on_drained(c->base.options.self);
+}
+/* Handles the timer while connected. Checks for overdue responses and sends the pings that are due. */
+static void client_check_deadlines(struct mqtt_client *c)
+{
+    uint64_t now_ms = client_now_ms(c);
+    bool is_late = c->awaiting_since_ms != 0 && now_ms >= client_response_due_ms(c);
+    bool is_read_blocked =
+        client_is_read_blocked(c); /* If reading is blocked, the response may be unread in the socket. */
+    if (is_late && is_read_blocked) c->read_ms = now_ms;
+    if (is_late && !is_read_blocked && c->is_last_check) {
+        client_end(c, CONNECTION_LOST,
+                   client_is_subscription_pending(c) ? "the subscription request timed out" : "no response");
+        return;
+    }
+    c->is_last_check = is_late && !is_read_blocked;
+    /* Read once more before failing. After a process stall, timers run before pending data is read. */
+    if (c->is_last_check) {
+        (void)uv_timer_start(&c->timer, on_timer, 1, 0);
+        return;
+    }
+    if (c->drain.ping_at_ms != 0 && now_ms >= c->drain.ping_at_ms) client_drain_ping(c);
+    if (now_ms >= client_ping_due_ms(c)) {
+        c->blocked_pings += is_read_blocked;
+        client_ping(c);
+        client_flush(&c->base);
+    }
+    /* Send the suspect outputs that were waiting for a stable connection. */
+    if (publish_limits_wake_ms(&c->publish_limits) != 0) client_flush(&c->base);
+    client_arm_timer(c);
+}
+static void client_check_liveness(struct connection *connection)
+{
+    struct mqtt_client *c = client_of(connection);
+    if (c->phase != CLIENT_UP || c->liveness_check_ms != 0 || client_is_subscription_pending(c)) return;
+    c->liveness_check_ms = client_now_ms(c);
+    if (c->pings == 0) client_ping(c);
+    client_flush(connection);
+    client_arm_timer(c);
+}
+void client_end_batch(struct mqtt_client *c)
+{
+    const struct connection_events *events = c->base.options.events;
+    void *self = c->base.options.self;
+    c->is_ending_batch = true; /* The flushes below need no wake-up, because this function reports their results. */
+    if (c->messages > 0) {
+        atomic_store_explicit(&c->base.options.stats->last_message_wall_ms, clock_wall_ms(), memory_order_relaxed);
+        c->messages = 0;
+        events->on_batch_end(self);
+    }
+    client_recover(c);
+    if (c->phase == CLIENT_UP && qos2_has_completed(&c->qos2) && !c->has_unnumbered && !c->mqtt.is_clean)
+        c->base.unreleased_from = c->released + 1;
+    client_flush(&c->base);
+    c->is_ending_batch = false;
+    if (c->settled + c->failed > 0) {
+        uint32_t failed = c->failed;
+        c->settled = c->failed = 0;
+        c->base.settled = c->outbox.settled;
+        events->on_settled(self, failed);
+    }
+    if (client_is_full(&c->base)) {
+        c->was_full = true; /* Outputs queued while disconnected may exceed the lower limit that now applies. */
+    } else if (c->was_full) {
+        c->was_full = false;
+        events->on_capacity(self);
+    }
+}
+static void on_pace_timer(uv_timer_t *timer)
+{
+    struct mqtt_client *c = container_of(timer, struct mqtt_client, pace_timer);
+    pace_on_tick(&c->pace, clock_monotonic_ns());
+    if (c->pace.gather_bytes == 0) client_set_pace(c);
+}
+void client_set_pace(struct mqtt_client *c)
+{
+    bool is_gathering = c->pace.gather_bytes > 0;
+    tcp_link_set_read_threshold(c->link, is_gathering ? c->pace.gather_bytes : 1);
+    if (!is_gathering)
+        (void)uv_timer_stop(&c->pace_timer);
+    else if (!uv_is_active((uv_handle_t *)&c->pace_timer))
+        (void)uv_timer_start(&c->pace_timer, on_pace_timer, PACE_TICK_MS, PACE_TICK_MS);
+}
+static void on_link_open(void *self)
+{
+    struct mqtt_client *c = self;
+    bool is_deleting_session = c->phase == CLIENT_DELETING_SESSION;
+    struct mqtt_connect connect = {.client_id = c->base.options.client_id,
+                                   .username = c->mqtt.username,
+                                   .password = c->mqtt.password,
+                                   .keepalive_s = (uint16_t)c->mqtt.keepalive_s,
+                                   .is_v5 = c->is_v5,
+                                   .is_clean = c->mqtt.is_clean || is_deleting_session,
+                                   .session_expiry_s = c->mqtt.session_expiry_s,
+                                   .receive_max = (uint16_t)c->mqtt.inflight};
+    mqtt_connect_write(tcp_link_out(c->link), &connect);
+    c->sent_ms = client_now_ms(c);
+    tcp_link_flush(c->link);
+}
+static void on_link_drained(void *self)
+{
+    struct mqtt_client *c = self;
+    client_end_batch(c);
+    client_close_step(c);
+}
+static const struct tcp_link_events link_events = {
+    .on_open = on_link_open, .on_bytes = client_on_bytes, .on_drained = on_link_drained, .on_end = on_link_end};
+/* ---- Connecting and subscribing ---- */
+static void client_open_link(struct mqtt_client *c)
+{
+    c->has_connack = false;
+    c->sent_ms = 0;
+    c->read_ms = client_now_ms(c);
+    for (uint32_t i = 0; i < c->window; i++) c->positions[i] = UINT64_MAX;
+    struct tcp_link_target target = {
+        .host = c->mqtt.host, .port = c->mqtt.port, .tls = c->tls, .silence_ms = c->mqtt.silence_ms};
+    c->link = tcp_link_open(&c->base.options.thread->loop, &target, &link_events, c);
+    (void)uv_timer_start(&c->timer, on_timer, c->mqtt.response_timeout_ms, 0);
+}
+static void client_connect(struct connection *connection)
+{
+    struct mqtt_client *c = client_of(connection);
+    INVARIANT(c->phase == CLIENT_IDLE && c->link == NULL);
+    c->phase = CLIENT_CONNECTING;
+    client_open_link(c);
+}
+/* RabbitMQ cannot be identified at this point, so eviction applies to every broker that refused MQTT 5. */
+bool client_evict(struct mqtt_client *c)
+{
+    if (!c->base.options.is_stateful || !c->mqtt.is_v5 || c->is_v5 || c->eviction.phase == EVICTION_DONE) return false;
+    c->eviction = (struct client_eviction){.phase = EVICTION_WAITING};
+    (void)uv_timer_start(&c->timer, on_timer, EVICTION_WAIT_MS, 0);
+    return true;
+}
+static void client_connect_again(struct mqtt_client *c)
+{
+    client_drop_link(c);
+    c->eviction.phase = EVICTION_DONE;
+    client_open_link(c);
+}
+static void client_on_connect_time(struct mqtt_client *c)
+{
+    switch (c->eviction.phase) {
+    case EVICTION_NONE:
+    case EVICTION_DONE: client_end(c, CONNECTION_UNREACHABLE, "no response"); return;
+    case EVICTION_DISCONNECTING: client_connect_again(c); return;
+    case EVICTION_WAITING:
+        c->eviction.phase = EVICTION_DISCONNECTING;
+        (void)uv_timer_start(&c->timer, on_timer, EVICTION_DISCONNECT_MS, 0);
+        mqtt_disconnect_write(tcp_link_out(c->link), false, false);
+        tcp_link_flush(c->link);
+        return;
+    }
+}
+static void on_timer(uv_timer_t *timer)
+{
+    struct mqtt_client *c = container_of(timer, struct mqtt_client, timer);
+    switch (c->phase) {
+    case CLIENT_CONNECTING: client_on_connect_time(c); return;
+    case CLIENT_DRAINING:
+    case CLIENT_DISCONNECTING:
+    case CLIENT_DELETING_SESSION:
+        if (uv_timer_get_repeat(timer) == 0 || ++c->close_ticks == CONNECTION_CLOSE_TICKS) client_finish(c);
+        return;
+    case CLIENT_IDLE:
+    case CLIENT_CLOSED: return;
+    case CLIENT_UP: client_check_deadlines(c); return;
+    }
+}
+static void client_write_subscribe(struct mqtt_client *c, const struct connection_filter *filters, size_t count)
+{
+    struct mqtt_filter *list = mem_zalloc_array(count + 1, sizeof *list);
+    c->qos_requested = 0;
+    c->is_sharing = false;
+    for (size_t i = 0; i < count; i++) {
+        list[i] = (struct mqtt_filter){.filter = filters[i].filter, .qos = filters[i].qos};
+        if (filters[i].qos > c->qos_requested) c->qos_requested = filters[i].qos;
+        c->is_sharing |= strncmp(filters[i].filter, "$share/", 7) == 0;
+    }
+    c->is_probing_qos_2 = !c->is_v5 && (c->qos2.outputs != NULL || c->is_sharing) && c->qos_requested < 2;
+    if (c->is_probing_qos_2) list[count++] = (struct mqtt_filter){.filter = QOS_2_FILTER, .qos = 2};
+    mqtt_subscribe_write(tcp_link_out(c->link),
+                         &(struct mqtt_subscribe){.id = CLIENT_SUBSCRIBE_ID,
+                                                  .subscription = c->has_subscription_ids ? c->subscription : 0,
+                                                  .filters = list,
+                                                  .count = count},
+                         c->is_v5);
+    free(list);
+    c->is_subscribing = true;
+    c->filters_count = (uint32_t)count;
+}
+static void client_subscribe(struct connection *connection, const struct connection_filters *filters)
+{
+    struct mqtt_client *c = client_of(connection);
+    if (c->phase != CLIENT_UP) return;
+    c->refused = 0;
+    c->subscription = filters->subscription;
+    if (filters->count > 0) client_write_subscribe(c, filters->items, filters->count);
+    if (filters->previous_count > 0) {
+        mqtt_unsubscribe_write(tcp_link_out(c->link), CLIENT_UNSUBSCRIBE_ID, (const char *const *)filters->previous,
+                               filters->previous_count, c->is_v5);
+        c->is_unsubscribing = true;
+    }
+    c->awaiting_since_ms = 0; /* Restart the response timeout for this request. */
+    client_flush(connection);
+}
+/* Marks require MQTT 5, whose UNSUBACK reports whether a subscription existed (section 3.11.3). */
+static bool client_mark(struct connection *connection, const struct connection_marks *marks)
+{
+    struct mqtt_client *c = client_of(connection);
+    struct mqtt_filter added[32];
+    c->marking.needs_v5 = !c->is_v5;
+    if (!c->is_v5 || c->phase != CLIENT_UP) return c->is_v5;
+    for (uint32_t i = 0; i < marks->added_count; i++) added[i] = (struct mqtt_filter){.filter = marks->added[i]};
+    if (marks->added_count > 0)
+        mqtt_subscribe_write(
+            tcp_link_out(c->link),
+            &(struct mqtt_subscribe){.id = CLIENT_MARK_ID, .filters = added, .count = marks->added_count}, true);
+    if (marks->removed_count > 0)
+        mqtt_unsubscribe_write(tcp_link_out(c->link), CLIENT_UNMARK_ID, marks->removed, marks->removed_count, true);
+    c->marking = (struct client_marking){.added = marks->added_count, .removed = marks->removed_count};
+    client_flush(connection);
+    return true;
+}
+static void client_drain(struct connection *connection)
+{
+    struct mqtt_client *c = client_of(connection);
+    if (c->phase != CLIENT_UP || c->drain.is_on) return;
+    c->drain = (struct client_drain){.is_on = true, .inputs = UINT64_MAX, .ping_at_ms = client_now_ms(c)};
+    client_arm_timer(c);
+}
+static void client_resume(struct connection *connection)
+{
+    client_wake(client_of(connection));
+}
+static void client_disconnect(struct connection *connection)
+{
+    struct mqtt_client *c = client_of(connection);
+    /* Retry MQTT 5, because an unrelated disconnect may have caused the fallback to 3.1.1. */
+    if (c->marking.needs_v5) c->is_v5 = c->mqtt.is_v5;
+    client_drop_link(c);
+    c->phase = CLIENT_IDLE;
+}
+
+/* ---- Closing ---- */
+/* Sends DISCONNECT once all outputs are settled, and lets the broker close the socket. Closing a socket with unread
+ * data resets the connection. The broker could then miss the final acknowledgements and redeliver their inputs. */
+void client_close_step(struct mqtt_client *c)
+{
+    if (c->phase != CLIENT_DRAINING || !outbox_is_empty(&c->outbox) || tcp_link_unsent_bytes(c->link) > 0) return;
+    c->phase = CLIENT_DISCONNECTING;
+    mqtt_disconnect_write(tcp_link_out(c->link), c->is_v5, c->how == CONNECTION_DELETE_SESSION);
+    tcp_link_flush(c->link);
+    tcp_link_resume(c->link);
+}
+static void client_delete_session(struct mqtt_client *c, uint64_t timeout_ms)
+{
+    client_drop_link(c);
+    c->phase = CLIENT_DELETING_SESSION;
+    client_open_link(c);
+    (void)uv_timer_start(&c->timer, on_timer, timeout_ms, 0);
+}
+/* In MQTT 5, DISCONNECT can delete the session. MQTT 3.1.1 requires another connection with a clean start. */
+static void client_on_disconnected(struct mqtt_client *c)
+{
+    if (c->how == CONNECTION_DELETE_SESSION && !c->is_v5)
+        client_delete_session(c, DELETE_SESSION_TIMEOUT_MS);
+    else
+        client_finish(c);
+}
+static void client_close(struct connection *connection, enum connection_close how, uint32_t timeout_ms)
+{
+    struct mqtt_client *c = client_of(connection);
+    bool was_up = c->phase == CLIENT_UP;
+    c->how = how;
+    if (how == CONNECTION_ABANDON || (how == CONNECTION_KEEP_SESSION && !was_up)) {
+        client_finish(c);
+        return;
+    }
+    if (!was_up) {
+        client_delete_session(c, timeout_ms);
+        return;
+    }
+    c->phase = CLIENT_DRAINING;
+    client_flush(connection);
+    client_wake(c);
+    (void)uv_timer_start(&c->timer, on_timer, timeout_ms / CONNECTION_CLOSE_TICKS, timeout_ms / CONNECTION_CLOSE_TICKS);
+}
+static void on_timers_closed(uv_handle_t *handle)
+{
+    struct mqtt_client *c = container_of((uv_timer_t *)handle, struct mqtt_client, pace_timer);
+    const struct connection_events *events = c->base.options.events;
+    void *self = c->base.options.self;
+    outbox_close(&c->outbox, events, self);
+    bytes_buffer_free(&c->rx);
+    bytes_buffer_free(&c->waiting_acks);
+    bytes_buffer_free(&c->waiting_completes);
+    qos2_free(&c->qos2);
+    mqtt_options_free(&c->mqtt);
+    tls_context_close(c->tls);
+    free(c->positions);
+    free(c->free_ids);
+    free(c);
+    events->on_closed(self);
+}
+static void on_timer_closed(uv_handle_t *handle)
+{
+    uv_close((uv_handle_t *)&container_of((uv_timer_t *)handle, struct mqtt_client, timer)->pace_timer,
+             on_timers_closed);
+}
+static void on_wake(struct thread_task *task)
+{
+    struct mqtt_client *c = container_of(task, struct mqtt_client, wake);
+    c->is_awake = c->phase == CLIENT_CLOSED; /* Prevent further wake-ups while the client is being freed. */
+    if (c->phase == CLIENT_CLOSED) {
+        uv_close((uv_handle_t *)&c->timer, on_timer_closed);
+        return;
+    }
+    client_process_buffered(c);
+    client_end_batch(c);
+    client_close_step(c);
+}
+static int client_open_tls(struct mqtt_client *c, struct text_builder *why)
+{
+    const struct mqtt_options *o = &c->mqtt;
+    int rc = tls_context_open(&c->tls, TLS_CLIENT,
+                              &(struct tls_files){.ca = o->ca_file, .cert = o->cert_file, .key = o->key_file});
+    if (rc == 0) return 0;
+    text_append_cstr(why, "cannot load ca_file, cert_file or key_file; see the worker log for details");
+    mqtt_options_free(&c->mqtt);
+    return ERR_INVALID;
+}
+static int client_open(struct connection **out, const struct connection_options *options, struct text_builder *why)
+{
+    struct mqtt_client *c = mem_zalloc(sizeof *c);
+    int rc = mqtt_options_read(&c->mqtt, options->params, why);
+    if (rc == 0 && c->mqtt.is_tls) rc = client_open_tls(c, why);
+    if (rc != 0) {
+        free(c);
+        return rc;
+    }
+    c->base = (struct connection){
+        .class = &mqtt_native_class, .address = c->mqtt.address, .outbox = &c->outbox, .options = *options};
+    c->is_v5 = c->mqtt.is_v5;
+    c->window = connector_param(options->params, "window", NULL) == NULL ? WINDOW_DEFAULT : c->mqtt.window;
+    c->positions = mem_zalloc_array(c->window, sizeof *c->positions);
+    c->free_ids = mem_zalloc_array(c->window, sizeof *c->free_ids);
+    if (options->qos_2_sinks > 0) qos2_open(&c->qos2, options->is_stateful ? 0 : options->qos_2_sinks);
+    bool has_inflight = connector_param(options->params, "inflight", NULL) != NULL;
+    if (options->has_several_sinks && !has_inflight) c->mqtt.inflight = LIMIT_SINK_BACKLOG_MAX;
+    if (c->qos2.rows > 0 && (!has_inflight || c->mqtt.inflight > QOS2_INPUTS_MAX)) c->mqtt.inflight = QOS2_INPUTS_MAX;
+    c->wake.run = on_wake;
+    (void)uv_timer_init(&options->thread->loop, &c->timer);
+    (void)uv_timer_init(&options->thread->loop, &c->pace_timer);
+    *out = &c->base;
+    return 0;
+}
+
+const struct connection_class mqtt_native_class = {
+    .type = "mqtt",
+    .client = "native",
+    .is_source = true,
+    .open = client_open,
+    .connect = client_connect,
+    .subscribe = client_subscribe,
+    .drain = client_drain,
+    .mark = client_mark,
+    .publish = client_publish,
+    .is_full = client_is_full,
+    .flush = client_flush,
+    .ack = client_ack,
+    .release = client_release_numbers,
+    .resume = client_resume,
+    .disconnect = client_disconnect,
+    .check_liveness = client_check_liveness,
+    .close = client_close,
+};

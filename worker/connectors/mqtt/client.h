@@ -1,0 +1,219 @@
+/* Internal declarations of the native MQTT client (`client: "native"`). client.c connects, sends and closes.
+ * client_read.c handles incoming packets. Data thread only. */
+#pragma once
+
+#include <stdatomic.h>
+
+#include "worker/connector/connector.h"
+#include "worker/connector/outbox.h"
+#include "worker/connector/tcp_link.h"
+#include "worker/connectors/mqtt/publish_limits.h"
+#include "worker/connectors/mqtt/codec.h"
+#include "worker/connectors/mqtt/qos2.h"
+#include "worker/connectors/mqtt/options.h"
+#include "worker/connectors/mqtt/pace.h"
+
+/* Limit on the input bytes buffered under backpressure. It fits the default `inflight` number of maximum-size messages.
+ * See client_is_read_blocked. */
+#define CLIENT_PAUSED_BYTES_MAX (32u << 20)
+/* Packet ids of subscription requests. Publications use ids up to 1000 and from QOS2_FIRST_ID. RabbitMQ numbers its own
+ * messages starting at the SUBSCRIBE id. After the highest id it wraps to 1, even if that id is in flight. */
+#define CLIENT_SUBSCRIBE_ID 1001u
+#define CLIENT_UNSUBSCRIBE_ID 1002u
+#define CLIENT_MARK_ID 1003u
+#define CLIENT_UNMARK_ID 1004u
+
+enum client_phase {
+    CLIENT_IDLE,
+    CLIENT_CONNECTING,
+    CLIENT_UP,
+    CLIENT_DRAINING, /* Closing. Accepts no inputs and waits for outputs to be acknowledged. */
+    CLIENT_DISCONNECTING, /* DISCONNECT was written. Waits for the broker to close the socket. */
+    CLIENT_DELETING_SESSION, /* Closing. Reconnects with a clean start to delete the session. */
+    CLIENT_CLOSED
+};
+
+struct client_response { /* A PUBACK or PUBREC. */
+    uint16_t id; /* 0 if unset. */
+    uint8_t code;
+    bool is_puback;
+};
+/* An input acknowledgement that is deferred until the input's outputs are sent or received. See qos2.h. */
+struct waiting_ack {
+    uint16_t id;
+    bool is_qos_2; /* Send PUBREC instead of PUBACK. */
+    uint64_t after; /* The acknowledgement is due when mqtt_client.written reaches this value. */
+};
+/* Detects that the broker session is empty. A broker sends queued messages before it responds to a ping. The session
+ * counts as empty after two consecutive pings with no new or unacknowledged input. One ping is not enough, because some
+ * brokers handle queues and pings independently. */
+struct client_drain {
+    bool is_on;
+    uint32_t idle_responses;
+    uint64_t inputs; /* Input count when the drain ping was sent, or UINT64_MAX if none is pending. */
+    uint64_t ping_at_ms; /* Loop time of the next ping, or 0 while a ping is pending. */
+};
+/* Tracks which inputs can no longer be redelivered. After a reconnect, all redeliveries arrive before the first
+ * PINGRESP. Each later PINGRESP confirms the acknowledgements that were sent before its ping. */
+struct client_confirmation {
+    uint32_t responses; /* PINGRESPs still expected, up to and including the confirming one. 0 if idle. */
+    uint64_t inputs_at_ping; /* Input count when the confirming ping was sent. */
+    uint64_t inputs; /* Number of inputs whose acknowledgements are confirmed. */
+    uint64_t ping_ms;
+};
+struct client_marking { /* State of a pending connection_class.mark request. */
+    uint32_t added, removed; /* Number of reason codes expected in the SUBACK and UNSUBACK. */
+    uint32_t found;
+    uint8_t refused; /* First failure code, or 0. */
+    bool needs_v5; /* The request failed because this connection does not use MQTT 5. */
+};
+/* RabbitMQ before 3.13 serves a new connection before it has closed the session's previous connection. Redeliveries
+ * then arrive after newer inputs. A stateful pipeline therefore connects twice. The first connection only evicts the
+ * previous one, processes no input and disconnects gracefully. */
+enum client_eviction_phase {
+    EVICTION_NONE,
+    EVICTION_WAITING, /* Waiting for the broker to close the previous connection. */
+    EVICTION_DISCONNECTING, /* DISCONNECT was written. */
+    EVICTION_DONE, /* This is the second connection. */
+};
+struct client_eviction {
+    enum client_eviction_phase phase;
+    uint32_t fresh_count;
+    /* Hashes of messages first delivered on the evicting connection. They are new to the pipeline, although the second
+     * connection flags them as duplicates. RabbitMQ sends 10. */
+    uint64_t fresh[32];
+};
+struct mqtt_client {
+    struct connection base;
+    struct mqtt_options mqtt;
+    struct tls_context *tls; /* NULL for plain TCP. */
+    struct outbox outbox;
+    struct tcp_link *link; /* NULL unless connecting or connected. */
+    enum client_phase phase;
+    enum connection_close how;
+    bool is_v5; /* The current or next attempt uses MQTT 5. */
+    bool has_connack;
+    bool was_full;
+    bool is_paused;
+    bool is_subscribing; /* A SUBACK is expected. */
+    bool is_unsubscribing; /* An UNSUBACK is expected. */
+    uint8_t refused; /* First failure code in the SUBACK, or 0. */
+    uint32_t close_ticks; /* Elapsed ticks of the close timeout. */
+    uint32_t pings; /* Number of outstanding pings. */
+    uint32_t blocked_pings; /* Outstanding pings that were sent only as keepalives while reading was blocked. */
+    uint64_t liveness_check_ms; /* Start time of the pending liveness check, or 0. */
+    bool is_last_check; /* A response is overdue. The socket is read once more before timing out. */
+    uint32_t filters_count; /* Number of reason codes expected in the SUBACK. */
+    uint8_t qos_requested; /* Highest QoS among the requested filters. */
+    bool is_probing_qos_2; /* The last filter only tests whether the broker supports QoS 2. */
+    bool is_sharing; /* At least one filter is a shared subscription. */
+    uint32_t subscription; /* Subscription identifier of the current filters. */
+    bool has_subscription_ids; /* The broker supports subscription identifiers. */
+    struct client_drain drain;
+    struct client_marking marking;
+    struct client_eviction eviction;
+    uint64_t inputs; /* Number of PUBLISH packets processed. */
+    struct client_confirmation confirmation;
+    uint32_t unacked; /* Processed QoS 1 and 2 inputs that are not yet acknowledged. */
+    bool is_flow_controlled; /* A QoS 1 or 2 input has arrived, so the `inflight` window limits the broker. */
+    bool has_new_ids; /* The broker appears to assign new packet ids on each connection, as RabbitMQ does. */
+    uint32_t acks_unsent; /* Acknowledgements that are buffered but not yet flushed. */
+    struct publish_limits publish_limits;
+    /* The acknowledgement of a rejected or isolated output. The broker may still disconnect because of that output, so
+     * it settles only with the next response. */
+    struct client_response deferred_response;
+    uint16_t input; /* Packet id of the input being processed, or 0. */
+    /* Whether the current input is a redelivery, and whether it was acknowledged during on_message. */
+    bool is_input_redelivered, is_input_done;
+    uint32_t generation; /* Incremented on disconnect to invalidate old acknowledgement tokens. */
+    uint64_t released; /* Outputs up to this number may be released with PUBREL. */
+    bool has_unnumbered; /* A QoS 2 publication without an output number has been queued. */
+    uint32_t window;
+    uint32_t send_quota; /* Maximum number of unacknowledged publications on this connection. */
+    struct qos2 qos2;
+    uint64_t *positions; /* Outbox positions of QoS 1 publications, indexed by packet id - 1. */
+    uint16_t *free_ids;
+    uint32_t free_ids_count;
+    uint64_t added, written; /* Publications queued and written since connecting. */
+    uint64_t pinged; /* Value of `written` at the last ping. */
+    struct bytes_buffer rx; /* Buffers an incomplete packet, and all inputs while paused. */
+    size_t skip_bytes; /* Bytes of an oversized packet that remain to be skipped. */
+    size_t used_bytes; /* While paused, the number of processed bytes at the front of rx. */
+    size_t waiting_bytes; /* While paused, the offset in rx at which the complete buffered inputs end. */
+    struct bytes_buffer waiting_acks; /* Array of struct waiting_ack, oldest first. */
+    uint32_t incomplete; /* QoS 2 inputs between PUBREC and PUBCOMP. */
+    /* Packet ids of QoS 2 inputs whose PUBCOMP is deferred until their outputs are released. */
+    struct bytes_buffer waiting_completes;
+    uint32_t settled, failed; /* Not yet reported through on_settled. */
+    uint32_t messages; /* Number of inputs in the current batch. */
+    struct pace pace; /* Read coalescing. */
+    uint64_t read_ms, sent_ms; /* Loop times of the last read and write. */
+    uint64_t batch_start_ns; /* Time at which processing of the current packets began. */
+    uint64_t awaiting_since_ms; /* Start of the wait for a broker response, or 0 if none is expected. */
+    uint64_t check_ms; /* Time at which `timer` fires while connected. */
+    uv_timer_t timer;
+    uv_timer_t pace_timer; /* Active while reads are being coalesced. */
+    struct thread_task wake;
+    bool is_awake;
+    bool is_ending_batch; /* client_end_batch is running and will report the settled publications. */
+};
+
+static inline struct mqtt_client *client_of(struct connection *connection)
+{
+    return container_of(connection, struct mqtt_client, base);
+}
+static inline bool client_is_evicting(const struct mqtt_client *c)
+{
+    return c->eviction.phase == EVICTION_WAITING || c->eviction.phase == EVICTION_DISCONNECTING;
+}
+static inline bool client_is_up(const struct mqtt_client *c)
+{
+    return c->phase == CLIENT_UP || c->phase == CLIENT_DRAINING;
+}
+/* True if another unfinished input would make the QoS 2 packet ids ambiguous. See qos2.h. */
+static inline bool client_is_at_input_limit(const struct mqtt_client *c)
+{
+    return c->qos2.rows > 0 && c->unacked + c->incomplete >= QOS2_INPUTS_MAX;
+}
+/* True while a SUBACK or UNSUBACK is expected. */
+static inline bool client_is_subscription_pending(const struct mqtt_client *c)
+{
+    return c->is_subscribing || c->is_unsubscribing;
+}
+static inline uint64_t client_now_ms(const struct mqtt_client *c)
+{
+    return uv_now(&c->base.options.thread->loop);
+}
+
+/* ---- client.c ---- */
+bool client_is_full(const struct connection *connection);
+/* True if the input buffer is so full that reading must stop. Reading never stops while a response is needed, because
+ * the response follows the queued inputs in the stream. Excess QoS 0 inputs are dropped in that case. Other inputs are
+ * limited by `inflight`, provided that the broker honors it. */
+bool client_is_read_blocked(const struct mqtt_client *c);
+/* Drops the connection and calls on_ended. During a close, advances the close instead. */
+void client_end(struct mqtt_client *c, enum connection_end end, const char *why);
+/* Switches the MQTT version after the broker refused it. Returns true if a new attempt was started. */
+bool client_try_other_version(struct mqtt_client *c);
+/* Call when CONNACK reports an existing session. Returns true if this connection is used only for eviction. */
+bool client_evict(struct mqtt_client *c);
+void client_finish(struct mqtt_client *c);
+void client_ping(struct mqtt_client *c); /* Buffers a PINGREQ without flushing. */
+void client_release(void *self, uint16_t id); /* Buffers the PUBREL of an output. */
+void client_on_done(struct mqtt_client *c, uint64_t position);
+void client_on_released(struct mqtt_client *c, uint16_t id); /* Handles the PUBREL of an input. */
+void client_arm_timer(
+    struct mqtt_client *c); /* Arms the timer for the next ping or response deadline while connected. */
+/* Ends a batch of packets. Flushes outputs and acknowledgements in one write, then notifies the owner. */
+void client_end_batch(struct mqtt_client *c);
+void client_close_step(struct mqtt_client *c);
+void client_set_pace(struct mqtt_client *c); /* Applies c->pace to the socket and the timer. */
+
+void client_drain_on_pingresp(struct mqtt_client *c);
+void client_confirm_on_pingresp(struct mqtt_client *c);
+
+void client_wake(struct mqtt_client *c);
+
+/* ---- client_read.c ---- */
+void client_on_bytes(void *self, struct bytes bytes); /* Implements tcp_link_events.on_bytes. */
+void client_process_buffered(struct mqtt_client *c); /* Processes the buffered inputs after backpressure ends. */

@@ -1,0 +1,548 @@
+/* The receive path of the native MQTT client. Packets are parsed in place. Inputs are buffered while the sinks apply
+ * backpressure. */
+#include "worker/connectors/mqtt/client.h"
+
+#include "common/base/clock.h"
+#include "common/base/limits.h"
+
+#define REASON_ID_IN_USE 0x91
+#define REASON_NOT_SHARED 0x9e
+/* A larger PUBLISH is truncated to this size. */
+#define BUFFERED_PACKET_BYTES_MAX (LIMIT_PAYLOAD_BYTES_MAX + (128u << 10))
+
+/* ---- Packet handlers ---- */
+static void client_reset_ids(struct mqtt_client *c, uint16_t receive_max)
+{
+    c->send_quota = c->window < receive_max ? c->window : receive_max;
+    c->free_ids_count = 0;
+    for (uint32_t id = c->send_quota; id >= 1; id--) c->free_ids[c->free_ids_count++] = (uint16_t)id;
+}
+static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *connack)
+{
+    c->has_connack = true;
+    if (connack->code != 0) {
+        bool is_version = mqtt_is_version_refusal(connack->code);
+        if (is_version && client_try_other_version(c)) return;
+        client_end(c, is_version ? CONNECTION_BUSY : mqtt_connack_end(connack->code), mqtt_reason_text(connack->code));
+        return;
+    }
+    if (c->phase == CLIENT_DELETING_SESSION) { /* The clean start has deleted the session. */
+        mqtt_disconnect_write(tcp_link_out(c->link), c->is_v5, true);
+        tcp_link_flush(c->link);
+        client_finish(c);
+        return;
+    }
+    if (connack->has_session && client_evict(c)) return;
+    if (connack->keepalive_s > 0) c->mqtt.keepalive_s = connack->keepalive_s;
+    publish_limits_on_up(
+        &c->publish_limits,
+        &(struct broker_limits){connack->packet_bytes_max, connack->qos_max, connack->has_retain, c->is_v5},
+        client_now_ms(c));
+    c->has_subscription_ids = connack->has_subscription_ids;
+    c->base.qos_max = connack->qos_max;
+    client_reset_ids(c, connack->receive_max);
+    if (!connack->has_session) outbox_requeue_released(&c->outbox);
+    if (connack->has_session && !c->base.options.is_stateful)
+        outbox_withhold(&c->outbox);
+    else
+        (void)outbox_requeue_withheld(&c->outbox);
+    c->added = c->outbox.waiting;
+    c->written = c->pinged = 0;
+    c->phase = CLIENT_UP;
+    if (qos2_on_up(&c->qos2, connack->has_session, c->is_v5 ? connack->receive_max : QOS2_QUOTA_V3)) client_ping(c);
+    client_arm_timer(c);
+    c->base.options.events->on_connected(c->base.options.self, connack->has_session);
+}
+/* Calls on_subscribed once no SUBACK or UNSUBACK is outstanding. */
+static void client_report_subscribed(struct mqtt_client *c)
+{
+    OWNED(text_builder) reason = {0};
+    if (client_is_subscription_pending(c)) return;
+    if (c->refused != 0) {
+        mqtt_append_broker(&reason, &c->mqtt);
+        text_append_format(&reason, "subscription refused: %s", mqtt_reason_text(c->refused));
+    }
+    c->base.options.events->on_subscribed(c->base.options.self, c->refused == 0 ? 0 : ERR_REFUSED,
+                                          text_builder_cstr(&reason));
+}
+/* A broker with neither MQTT 5 nor QoS 2 is assumed to be RabbitMQ before 3.13. It accepts a shared subscription, but
+ * treats it as an ordinary topic and never delivers messages. */
+static bool client_is_old_rabbit(const struct mqtt_client *c)
+{
+    return c->mqtt.is_v5 && !c->is_v5 && c->publish_limits.broker.qos_max < 2;
+}
+static void client_on_suback(struct mqtt_client *c, const struct mqtt_suback *suback)
+{
+    c->is_subscribing = false;
+    if (c->outbox.withheld > 0 && c->pings == 0) client_ping(c); /* The PINGRESP will mark the end of redelivery. */
+    uint8_t granted = 0;
+    size_t count = suback->codes.length - (c->is_probing_qos_2 ? 1 : 0);
+    if (c->is_probing_qos_2 && suback->codes.data[count] < 2)
+        c->publish_limits.broker.qos_max = suback->codes.data[count];
+    for (size_t i = 0; i < count && c->refused == 0; i++) {
+        if (suback->codes.data[i] >= 0x80)
+            c->refused = suback->codes.data[i];
+        else if (suback->codes.data[i] > granted)
+            granted = suback->codes.data[i];
+    }
+    if (granted < c->qos_requested && granted < c->base.qos_max)
+        c->base.qos_max = c->publish_limits.broker.qos_max = granted;
+    if (c->is_sharing && client_is_old_rabbit(c) && c->refused == 0) c->refused = REASON_NOT_SHARED;
+    client_report_subscribed(c);
+}
+/* The reason codes are ignored. All filters are considered unsubscribed. */
+static void client_on_unsuback(struct mqtt_client *c)
+{
+    if (!c->is_unsubscribing) return;
+    c->is_unsubscribing = false;
+    client_report_subscribed(c);
+}
+/* Handles the SUBACK or UNSUBACK of a mark request. `due` points to the matching counter in c->marking. */
+static int client_on_marks(struct mqtt_client *c, struct bytes codes, uint32_t *due)
+{
+    struct client_marking *marking = &c->marking;
+    if (*due == 0 || codes.length != *due) return ERR_PROTOCOL;
+    for (uint32_t i = 0; i < *due; i++) {
+        if (codes.data[i] >= 0x80 && marking->refused == 0) marking->refused = codes.data[i];
+        if (codes.data[i] == 0 && due == &marking->removed) marking->found |= 1u << i;
+    }
+    *due = 0;
+    if (marking->added + marking->removed == 0)
+        c->base.options.events->on_marked(
+            c->base.options.self, marking->refused == 0 ? NULL : mqtt_reason_text(marking->refused), marking->found);
+    return 0;
+}
+static int client_take_suback(struct mqtt_client *c, struct bytes body)
+{
+    struct mqtt_suback suback;
+    if (mqtt_suback_read(body, c->is_v5, &suback) != 0) return ERR_PROTOCOL;
+    if (suback.id == CLIENT_MARK_ID) return client_on_marks(c, suback.codes, &c->marking.added);
+    if (suback.id != CLIENT_SUBSCRIBE_ID || !c->is_subscribing || suback.codes.length != c->filters_count)
+        return ERR_PROTOCOL;
+    client_on_suback(c, &suback);
+    return 0;
+}
+/* An MQTT 5 UNSUBACK has the same layout as a SUBACK. */
+static int client_take_unsuback(struct mqtt_client *c, struct bytes body)
+{
+    struct mqtt_suback unsuback;
+    if (c->is_v5 && mqtt_suback_read(body, true, &unsuback) == 0 && unsuback.id == CLIENT_UNMARK_ID)
+        return client_on_marks(c, unsuback.codes, &c->marking.removed);
+    client_on_unsuback(c);
+    return 0;
+}
+/* Returns the outbox position of the unacknowledged publication with this packet id, or UINT64_MAX. */
+static inline uint64_t client_position(const struct mqtt_client *c, uint16_t id)
+{
+    if (id <= c->window) return c->positions[id - 1];
+    const struct qos2_output *output = qos2_output(&c->qos2, id);
+    return output == NULL || output->phase != QOS2_PUBLISHED ? UINT64_MAX : output->position;
+}
+/* Applies a PUBACK or PUBREC. A QoS 1 publication is then complete, while a QoS 2 publication still needs PUBREL. */
+static void client_settle(struct mqtt_client *c, struct client_response response)
+{
+    uint64_t position = client_position(c, response.id);
+    bool is_qos_2 = qos2_is_id(response.id);
+    if (is_qos_2 && response.is_puback) { /* The broker silently downgraded the publication. Use QoS 1 from now on. */
+        c->publish_limits.broker.qos_max = 1;
+        qos2_on_refused(&c->qos2, response.id);
+        client_on_done(c, position);
+        return;
+    }
+    if (is_qos_2 && response.code < 0x80 && qos2_is_numbered(&c->qos2, response.id)) {
+        struct outbox_item item;
+        outbox_get(&c->outbox, position, &item);
+        qos2_on_received_number(&c->qos2, response.id, item.number);
+        client_on_done(c, position);
+        return;
+    }
+    if (is_qos_2 && response.code < 0x80) {
+        if (qos2_on_received(&c->qos2, response.id)) client_release(c, response.id);
+        return;
+    }
+    if (response.code >= 0x80) {
+        struct outbox_item item;
+        outbox_get(&c->outbox, position, &item);
+        struct connection_publication publication = outbox_publication(&item);
+        c->base.options.events->on_refused(c->base.options.self, &publication, mqtt_reason_text(response.code));
+        c->failed++;
+    } else {
+        c->settled++;
+    }
+    outbox_done(&c->outbox, position);
+    if (is_qos_2) {
+        qos2_on_refused(&c->qos2, response.id);
+        return;
+    }
+    c->positions[response.id - 1] = UINT64_MAX;
+    c->free_ids[c->free_ids_count++] = response.id;
+}
+/* Applies the deferred acknowledgement, now that the broker has stayed connected. */
+static void client_settle_deferred(struct mqtt_client *c)
+{
+    struct client_response response = c->deferred_response;
+    c->deferred_response = (struct client_response){0};
+    publish_limits_on_survived(&c->publish_limits);
+    if (response.id != 0) client_settle(c, response);
+}
+/* Handles PUBACK and PUBREC. */
+static int client_on_response(struct mqtt_client *c, struct client_response response)
+{
+    if (client_position(c, response.id) == UINT64_MAX || response.id == c->deferred_response.id) return ERR_PROTOCOL;
+    if (response.code == REASON_ID_IN_USE)
+        response.code = 0; /* The broker already has this retransmitted publication. */
+    client_settle_deferred(c);
+    bool is_refused = response.code >= 0x80;
+    if (!is_refused && !c->publish_limits.is_isolated) {
+        client_settle(c, response);
+        return 0;
+    }
+    c->deferred_response = response;
+    if (c->pings == 0) client_ping(c);
+    if (!is_refused) return 0;
+    struct outbox_item item;
+    outbox_get(&c->outbox, client_position(c, response.id), &item);
+    publish_limits_on_refused(&c->publish_limits, &item, mqtt_reason_text(response.code));
+    return 0;
+}
+/* Handles PUBCOMP. */
+static void client_on_complete(struct mqtt_client *c, uint16_t id)
+{
+    uint64_t position = qos2_on_complete(&c->qos2, id);
+    if (position != UINT64_MAX) client_on_done(c, position);
+}
+/* Requeues the withheld outputs when redelivery has finished. A broker sends all redeliveries before new messages. */
+static void client_requeue_withheld(struct mqtt_client *c)
+{
+    if (c->outbox.withheld > 0) c->added += outbox_requeue_withheld(&c->outbox);
+}
+/* Counts an input. Some brokers exceed the Receive Maximum after a reconnect, which is tolerated and counted in
+ * window_exceeded. Returns ERR_PROTOCOL if more inputs are unacknowledged than there are packet ids. */
+static int client_note_input(struct mqtt_client *c, const struct mqtt_publish *publish)
+{
+    c->inputs++;
+    if (publish->qos == 0) return 0;
+    if (!c->is_flow_controlled) c->has_new_ids = publish->id == 1 || publish->id == CLIENT_SUBSCRIBE_ID;
+    c->is_flow_controlled = true;
+    if (++c->unacked > UINT16_MAX) return ERR_PROTOCOL;
+    if (c->is_v5 && c->unacked + c->acks_unsent > c->mqtt.inflight)
+        atomic_fetch_add_explicit(&c->base.options.stats->window_exceeded, 1, memory_order_relaxed);
+    return 0;
+}
+static uint64_t hash_of(const struct mqtt_publish *publish)
+{
+    return bytes_hash(bytes_hash(BYTES_HASH_SEED, publish->topic.data, publish->topic.length), publish->payload.data,
+                      publish->payload.length);
+}
+static void client_note_fresh(struct client_eviction *eviction, const struct mqtt_publish *publish)
+{
+    if (publish->qos > 0 && !publish->is_duplicate && eviction->fresh_count < ARRAY_COUNT(eviction->fresh))
+        eviction->fresh[eviction->fresh_count++] = hash_of(publish);
+}
+/* True if the message was first delivered on the evicting connection. Its DUP flag must then be ignored, or a new event
+ * with the same bytes as an earlier one would be dropped as a duplicate. */
+static bool client_was_fresh(struct client_eviction *eviction, const struct mqtt_publish *publish)
+{
+    for (uint32_t i = 0; i < eviction->fresh_count; i++) {
+        if (eviction->fresh[i] != hash_of(publish)) continue;
+        eviction->fresh[i] = eviction->fresh[--eviction->fresh_count];
+        return true;
+    }
+    return false;
+}
+static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *publish)
+{
+    struct connection_message message = {
+        .topic = publish->topic,
+        .payload = publish->payload,
+        .received_ns = c->batch_start_ns,
+        .ack = (uint64_t)publish->qos << 48 | (uint64_t)c->generation << 16 | publish->id,
+        .qos = publish->qos,
+        .is_duplicate = publish->is_duplicate,
+        .has_new_id = c->has_new_ids,
+        .is_retained = publish->is_retained,
+        .subscription = c->has_subscription_ids ? publish->subscription : c->subscription};
+    if (publish->is_duplicate && c->has_new_ids && client_was_fresh(&c->eviction, publish))
+        message.is_duplicate = false;
+    struct connection_stats *stats = c->base.options.stats;
+    /* There is only one writer, so a load and a store avoid a locked instruction. */
+    uint64_t received = atomic_load_explicit(&stats->messages_received, memory_order_relaxed);
+    atomic_store_explicit(&stats->messages_received, received + 1, memory_order_relaxed);
+    if (c->outbox.withheld > 0 && publish->qos > 0) {
+        if (publish->is_duplicate)
+            c->settled += outbox_drop_withheld(&c->outbox, publish->id);
+        else
+            client_requeue_withheld(c);
+    }
+    c->input = publish->id;
+    c->is_input_redelivered = publish->is_duplicate;
+    c->is_input_done = false;
+    c->base.options.events->on_message(c->base.options.self, &message);
+    if (c->qos2.rows > 0) qos2_on_input_processed(&c->qos2, publish->id, c->is_input_done);
+    c->input = 0;
+    c->messages++;
+}
+static void client_on_disconnect(struct mqtt_client *c, uint8_t code)
+{
+    bool is_publish_rejected =
+        mqtt_is_publication_refusal(code) &&
+        publish_limits_on_disconnect(&c->publish_limits, mqtt_reason_text(code), client_now_ms(c));
+    client_end(c,
+               code == 0x8e          ? CONNECTION_TAKEN_OVER
+               : is_publish_rejected ? CONNECTION_PUBLISH_REJECTED
+                                     : CONNECTION_LOST,
+               mqtt_reason_text(code));
+}
+static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *frame, struct bytes body)
+{
+    struct mqtt_connack connack;
+    struct mqtt_publish publish;
+    uint16_t id;
+    uint8_t code;
+    bool is_up = client_is_up(c);
+    if (!is_up && client_is_evicting(c)) {
+        if (mqtt_frame_type(frame) == MQTT_PUBLISH && mqtt_publish_read(frame->first, body, false, &publish) == 0)
+            client_note_fresh(&c->eviction, &publish);
+        return 0;
+    }
+    switch ((int)mqtt_frame_type(frame)) {
+    case MQTT_CONNACK:
+        if (is_up || c->has_connack || mqtt_connack_read(body, c->is_v5, &connack) != 0) return ERR_PROTOCOL;
+        client_on_connack(c, &connack);
+        return 0;
+    case MQTT_PUBLISH:
+        if (!is_up || mqtt_publish_read(frame->first, body, c->is_v5, &publish) != 0) return ERR_PROTOCOL;
+        if (client_note_input(c, &publish) != 0) return ERR_PROTOCOL;
+        client_on_publish(c, &publish);
+        return 0;
+    case MQTT_PUBACK:
+    case MQTT_PUBREC:
+        if (!is_up || mqtt_ack_read(body, c->is_v5, &id, &code) != 0) return ERR_PROTOCOL;
+        if (!qos2_is_id(id) && mqtt_frame_type(frame) == MQTT_PUBREC) return ERR_PROTOCOL;
+        return client_on_response(c, (struct client_response){id, code, mqtt_frame_type(frame) == MQTT_PUBACK});
+    case MQTT_PUBREL:
+    case MQTT_PUBCOMP:
+        if (!is_up || mqtt_ack_read(body, c->is_v5, &id, &code) != 0) return ERR_PROTOCOL;
+        if (mqtt_frame_type(frame) == MQTT_PUBREL)
+            client_on_released(c, id);
+        else
+            client_on_complete(c, id);
+        return 0;
+    case MQTT_SUBACK: return is_up ? client_take_suback(c, body) : ERR_PROTOCOL;
+    case MQTT_UNSUBACK: return is_up ? client_take_unsuback(c, body) : ERR_PROTOCOL;
+    case MQTT_PINGRESP:
+        c->blocked_pings -= c->blocked_pings > 0;
+        if (c->pings > 0 && --c->pings == 0) publish_limits_on_pingresp(&c->publish_limits);
+        client_settle_deferred(c);
+        /* While paused, the buffer may still contain redelivered inputs. */
+        if (!c->is_paused) client_requeue_withheld(c);
+        client_confirm_on_pingresp(c);
+        c->qos2.is_redelivery_done = true;
+        if (c->phase == CLIENT_UP) client_drain_on_pingresp(c);
+        return is_up ? 0 : ERR_PROTOCOL;
+    case MQTT_DISCONNECT:
+        if (!c->is_v5 || mqtt_disconnect_read(body, &code) != 0) return ERR_PROTOCOL;
+        client_on_disconnect(c, code);
+        return 0;
+    default: return ERR_PROTOCOL;
+    }
+}
+
+static void client_on_protocol_error(struct mqtt_client *c)
+{
+    client_end(c, client_is_up(c) ? CONNECTION_LOST : CONNECTION_BUSY, "the broker violated the MQTT protocol");
+}
+
+/* ---- Framing and buffering ---- */
+/* True if the packet can be processed now. A PUBLISH is deferred under backpressure and is never processed during a
+ * close. */
+static bool client_may_process(struct mqtt_client *c, const struct mqtt_frame *frame)
+{
+    if (mqtt_frame_type(frame) != MQTT_PUBLISH) return true;
+    bool is_closing = c->phase == CLIENT_DRAINING || c->phase == CLIENT_DISCONNECTING;
+    return client_is_evicting(c) ||
+           (!is_closing && !client_is_at_input_limit(c) && c->base.options.events->can_take(c->base.options.self));
+}
+/* Consumes one packet from *ahead. If it is a complete PUBLISH, passes its payload to on_lookahead. */
+static void client_lookahead(struct mqtt_client *c, struct bytes *ahead)
+{
+    struct mqtt_frame frame;
+    struct mqtt_publish publish;
+    struct bytes head, body;
+    if (mqtt_frame_read(*ahead, &frame) != 0 || !bytes_cut(ahead, frame.head_bytes, &head) ||
+        !bytes_cut(ahead, frame.body_bytes, &body))
+        ahead->length = 0;
+    else if (mqtt_frame_type(&frame) == MQTT_PUBLISH && mqtt_publish_read(frame.first, body, c->is_v5, &publish) == 0)
+        c->base.options.events->on_lookahead(c->base.options.self, publish.payload);
+}
+/* Processes the complete packets at the front of `in` and returns the number of bytes consumed. Stops if a handler
+ * drops or replaces the link. */
+static size_t client_process_packets(struct mqtt_client *c, struct bytes in)
+{
+    const struct tcp_link *link = c->link;
+    size_t used = 0;
+    c->batch_start_ns = clock_monotonic_ns(); /* Read the clock once per batch. */
+    struct bytes ahead = bytes_of(in.data, c->base.lookahead > 0 ? in.length : 0);
+    for (uint32_t i = 0; i < c->base.lookahead; i++) client_lookahead(c, &ahead);
+    while (c->link == link && link != NULL) {
+        struct mqtt_frame frame;
+        struct bytes rest = bytes_of(in.data + used, in.length - used);
+        if (ahead.length > 0) client_lookahead(c, &ahead);
+        int rc = mqtt_frame_read(rest, &frame);
+        if (rc == ERR_BUSY) break;
+        bool is_oversized = rc == 0 && frame.body_bytes > BUFFERED_PACKET_BYTES_MAX;
+        size_t kept = is_oversized ? BUFFERED_PACKET_BYTES_MAX : frame.body_bytes;
+        if (rc == 0 && is_oversized && mqtt_frame_type(&frame) != MQTT_PUBLISH) rc = ERR_PROTOCOL;
+        if (rc == 0 && rest.length - frame.head_bytes < kept) break;
+        if (rc == 0 && !client_may_process(c, &frame)) {
+            c->is_paused = true;
+            if (client_is_full(&c->base)) c->was_full = true;
+            break;
+        }
+        if (rc == 0) rc = client_on_packet(c, &frame, bytes_of(rest.data + frame.head_bytes, kept));
+        if (rc != 0 && c->link == link) client_on_protocol_error(c);
+        if (rc != 0 || c->link != link) break;
+        used += frame.head_bytes + kept;
+        /* Set skip_bytes only for an oversized packet, because it may already refer to a later packet. */
+        if (is_oversized) {
+            size_t rest_bytes = frame.body_bytes - kept,
+                   here = in.length - used < rest_bytes ? in.length - used : rest_bytes;
+            used += here;
+            c->skip_bytes = rest_bytes - here;
+        }
+    }
+    return used;
+}
+/* Truncates a buffered oversized PUBLISH and rewrites its length, so that the acknowledgements after it can be read.
+ * Returns ERR_BUSY if the part to keep has not fully arrived. */
+static int client_truncate_packet(struct mqtt_client *c, size_t at, struct mqtt_frame *frame)
+{
+    size_t begin = at + frame->head_bytes, excess = frame->body_bytes - BUFFERED_PACKET_BYTES_MAX,
+           rest = BUFFERED_PACKET_BYTES_MAX;
+    if (c->rx.length - begin < BUFFERED_PACKET_BYTES_MAX) return ERR_BUSY;
+    size_t here = c->rx.length - begin - BUFFERED_PACKET_BYTES_MAX;
+    if (here > excess) here = excess;
+    uint8_t *from = c->rx.data + begin + BUFFERED_PACKET_BYTES_MAX;
+    memmove(from, from + here, c->rx.length - (size_t)(from + here - c->rx.data));
+    c->rx.length -= here;
+    c->skip_bytes = excess - here;
+    for (size_t i = 1; i < frame->head_bytes; i++, rest >>= 7)
+        c->rx.data[at + i] = (uint8_t)((rest & 0x7fu) | (i + 1 < frame->head_bytes ? 0x80u : 0));
+    frame->body_bytes = BUFFERED_PACKET_BYTES_MAX;
+    return 0;
+}
+/* While paused, processes the control packets between the buffered inputs and removes them from rx. */
+static void client_process_control_packets(struct mqtt_client *c)
+{
+    const struct tcp_link *link = c->link;
+    size_t from = c->waiting_bytes, to = from;
+    for (;;) {
+        struct mqtt_frame frame;
+        struct bytes rest = bytes_of(c->rx.data + from, c->rx.length - from);
+        int rc = mqtt_frame_read(rest, &frame);
+        if (rc == 0 && frame.body_bytes > BUFFERED_PACKET_BYTES_MAX)
+            rc = mqtt_frame_type(&frame) == MQTT_PUBLISH ? client_truncate_packet(c, from, &frame) : ERR_PROTOCOL;
+        if (rc == 0) rest.length = c->rx.length - from;
+        if (rc == ERR_BUSY || (rc == 0 && rest.length - frame.head_bytes < frame.body_bytes)) break;
+        size_t length = rc == 0 ? frame.head_bytes + frame.body_bytes : 0;
+        bool is_input = rc == 0 && mqtt_frame_type(&frame) == MQTT_PUBLISH,
+             is_at_most_once = is_input && (frame.first >> 1 & 3u) == 0;
+        bool is_buffer_full = is_input && to - c->used_bytes > CLIENT_PAUSED_BYTES_MAX && !client_is_read_blocked(c);
+        /* QoS 1 and 2 inputs that are dropped during a close will be redelivered. */
+        if (is_buffer_full && (is_at_most_once || c->phase == CLIENT_DRAINING)) {
+            atomic_fetch_add_explicit(&c->base.options.stats->messages_received, is_at_most_once, memory_order_relaxed);
+            atomic_fetch_add_explicit(&c->base.options.stats->messages_dropped, is_at_most_once, memory_order_relaxed);
+        } else if (is_input) {
+            if (to != from) memmove(c->rx.data + to, rest.data, length);
+            to += length;
+        } else {
+            if (rc == 0) rc = client_on_packet(c, &frame, bytes_of(rest.data + frame.head_bytes, frame.body_bytes));
+            if (rc != 0 && c->link == link) client_on_protocol_error(c);
+            if (c->link != link) return;
+        }
+        from += length;
+    }
+    memmove(c->rx.data + to, c->rx.data + from, c->rx.length - from);
+    c->rx.length -= from - to;
+    c->waiting_bytes = to;
+    if (client_is_read_blocked(c)) tcp_link_pause(c->link);
+}
+/* Updates read coalescing. It is disabled while inputs are paused or unacknowledged, because the next packet may
+ * unblock them. */
+static void client_pace(struct mqtt_client *c, size_t bytes)
+{
+    uint32_t before = c->pace.gather_bytes;
+    if (!c->is_paused && c->unacked == 0)
+        pace_on_read(&c->pace, c->batch_start_ns, bytes, c->messages,
+                     c->is_flow_controlled ? c->mqtt.inflight : UINT32_MAX);
+    else if (before > 0)
+        pace_stop(&c->pace, c->batch_start_ns);
+    if (c->pace.gather_bytes != before) client_set_pace(c);
+}
+static void client_process_bytes(struct mqtt_client *c, struct bytes bytes)
+{
+    const struct tcp_link *link = c->link;
+    bool is_direct = c->rx.length == 0 && !c->is_paused; /* With nothing buffered, parse without copying. */
+    if (!is_direct) bytes_buffer_append(&c->rx, bytes.data, bytes.length);
+    if (c->is_paused) return;
+    size_t used = client_process_packets(c, is_direct ? bytes : bytes_buffer_view(&c->rx));
+    if (c->link == link && is_direct)
+        bytes_buffer_append(&c->rx, bytes.data + used, bytes.length - used);
+    else if (c->link == link)
+        bytes_buffer_consume(&c->rx, used);
+}
+/* Returns the number of bytes needed to complete the partial packet in rx. Only those bytes of the new read must be
+ * copied. Returns 0 if splitting the read would not help. */
+static size_t client_missing_bytes(const struct mqtt_client *c, size_t read_bytes)
+{
+    struct mqtt_frame frame;
+    if (c->is_paused || mqtt_frame_read(bytes_buffer_view(&c->rx), &frame) != 0 ||
+        frame.body_bytes > BUFFERED_PACKET_BYTES_MAX)
+        return 0;
+    size_t missing = frame.head_bytes + frame.body_bytes - c->rx.length;
+    return missing < read_bytes ? missing : 0;
+}
+void client_on_bytes(void *self, struct bytes bytes)
+{
+    struct mqtt_client *c = self;
+    const struct tcp_link *link = c->link;
+    c->read_ms = client_now_ms(c);
+    c->liveness_check_ms = 0;
+    if (c->phase == CLIENT_DISCONNECTING) return; /* The broker will redeliver unacknowledged inputs. */
+    if (c->skip_bytes > 0) {
+        size_t skipped = bytes.length < c->skip_bytes ? bytes.length : c->skip_bytes;
+        c->skip_bytes -= skipped;
+        bytes = bytes_of(bytes.data + skipped, bytes.length - skipped);
+    }
+    size_t first = client_missing_bytes(c, bytes.length);
+    if (first > 0) client_process_bytes(c, bytes_of(bytes.data, first));
+    if (c->link == link && c->phase != CLIENT_DISCONNECTING)
+        client_process_bytes(c, bytes_of(bytes.data + first, bytes.length - first));
+    if (c->link == link && c->is_paused) client_process_control_packets(c);
+    if (c->link == link) client_pace(c, bytes.length);
+    if (c->rx.length == 0 && c->rx.capacity > 65536) bytes_buffer_free(&c->rx);
+    client_end_batch(c);
+    client_close_step(c);
+}
+/* Marks bytes of rx as consumed. While paused, rx is compacted only after half of it is consumed, because it may
+ * contain thousands of inputs that are processed a few at a time. */
+static void client_consume(struct mqtt_client *c, size_t used)
+{
+    c->used_bytes += used;
+    if (c->waiting_bytes < c->used_bytes) c->waiting_bytes = c->used_bytes;
+    if (c->is_paused && c->used_bytes <= c->rx.length / 2) return;
+    bytes_buffer_consume(&c->rx, c->used_bytes);
+    c->waiting_bytes = c->is_paused ? c->waiting_bytes - c->used_bytes : 0;
+    c->used_bytes = 0;
+}
+void client_process_buffered(struct mqtt_client *c)
+{
+    const struct tcp_link *link = c->link;
+    if (!c->is_paused || link == NULL || c->phase == CLIENT_DISCONNECTING) return;
+    c->is_paused = false;
+    size_t used = client_process_packets(c, bytes_of(c->rx.data + c->used_bytes, c->rx.length - c->used_bytes));
+    if (c->link != link) return;
+    client_consume(c, used);
+    if (c->is_paused) client_process_control_packets(c);
+    if (c->link == link && !client_is_read_blocked(c)) tcp_link_resume(c->link);
+}

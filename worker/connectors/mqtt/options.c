@@ -1,0 +1,209 @@
+/* Parses MQTT connector parameters and describes MQTT reason codes. */
+#include "worker/connectors/mqtt/options.h"
+
+#include "common/base/mem.h"
+#include "common/base/url.h"
+
+#define TIMEOUT_MS_MAX 600000u
+#define WINDOW_DEFAULT 64u /* Larger windows are slower, because Paho searches its lists for each message. */
+
+/* Parses scheme://[user[:password]@]host[:port][/path], where the scheme is mqtt, mqtts, ws or wss. */
+static int read_url(struct mqtt_options *o, const char *source, uint16_t *port, struct text_builder *why)
+{
+    struct url url;
+    const char *problem = "";
+    int rc = url_parse_with_user(&url, source, URL_MQTT | URL_WEBSOCKET, &problem);
+    bool is_websocket = rc == 0 && url.kind == URL_WEBSOCKET,
+         has_path = rc == 0 && url.target[0] != '\0' && strcmp(url.target, "/") != 0;
+    if (rc == 0 && has_path && !is_websocket) {
+        problem = "must not have a path; use the topic parameter to set the topic";
+        rc = ERR_INVALID;
+    }
+    if (rc != 0) {
+        text_append_format(why, "parameter url %s", problem);
+        return rc;
+    }
+    o->is_tls = url.is_tls;
+    o->host = mem_strdup(url.host);
+    if (url.has_port) *port = url.port;
+    if (is_websocket) o->websocket_path = mem_strdup(has_path ? url.target : "/mqtt");
+    if (url.has_user) o->url_username = mem_strdup(url.username);
+    if (url.has_user && url.password[0] != '\0') o->url_password = mem_strdup(url.password);
+    return 0;
+}
+/* Reads the broker address from `url`, or else from `host`. The host is a name or an IP address, optionally in
+ * brackets. */
+static int read_address(struct mqtt_options *o, const struct connector_params *params, uint16_t *port,
+                        struct text_builder *why)
+{
+    struct text host = text_of(connector_param(params, "host", NULL));
+    const char *url = connector_param(params, "url", NULL);
+    if (url != NULL) return read_url(o, url, port, why);
+    if (text_starts_with(host, "[") && text_ends_with(host, "]")) host = text_slice(host.data + 1, host.length - 2);
+    if (host.length == 0 || host.length >= URL_HOST_BYTES || memchr(host.data, '/', host.length) != NULL) {
+        text_append_cstr(why,
+                         host.length == 0 ? "parameter host is missing" : "parameter host must be a name or address");
+        return ERR_INVALID;
+    }
+    o->host = mem_strndup(host.data, host.length);
+    return 0;
+}
+static int read_websocket(struct mqtt_options *o, const struct connector_params *params, struct text_builder *why)
+{
+    const char *path = connector_param(params, "websocket", NULL);
+    if (path != NULL) mem_replace(&o->websocket_path, path);
+    if (o->websocket_path == NULL || o->websocket_path[0] == '/') return 0;
+    text_append_cstr(why, "parameter websocket must be a path such as /mqtt");
+    return ERR_INVALID;
+}
+static uint16_t default_port(const struct mqtt_options *o)
+{
+    if (o->websocket_path != NULL) return o->is_tls ? 443 : 80;
+    return o->is_tls ? 8883 : 1883;
+}
+static int read_port(struct mqtt_options *o, const struct connector_params *params, uint16_t url_port,
+                     struct text_builder *why)
+{
+    uint32_t port;
+    int rc = connector_param_u32(params, "port", url_port == 0 ? default_port(o) : url_port, 1, 65535, &port, why);
+    if (rc == 0) o->port = (uint16_t)port;
+    return rc;
+}
+static int read_version(struct mqtt_options *o, const struct connector_params *params, struct text_builder *why)
+{
+    const char *version = connector_param(params, "version", "5");
+    o->is_v5 = strcmp(version, "5") == 0 || strcmp(version, "5.0") == 0;
+    if (o->is_v5 || strcmp(version, "3.1.1") == 0 || strcmp(version, "4") == 0) return 0;
+    text_append_cstr(why, "parameter version must be 5 or 3.1.1");
+    return ERR_INVALID;
+}
+static int read_timeouts(struct mqtt_options *o, const struct connector_params *params, struct text_builder *why)
+{
+    int rc = connector_param_u32(params, "silence_ms", 1500, 0, TIMEOUT_MS_MAX, &o->silence_ms, why);
+    if (rc == 0)
+        rc =
+            connector_param_u32(params, "response_timeout_ms", 5000, 100, TIMEOUT_MS_MAX, &o->response_timeout_ms, why);
+    return rc;
+}
+int mqtt_options_read(struct mqtt_options *out, const struct connector_params *params, struct text_builder *why)
+{
+    struct mqtt_options o = {.ca_file = connector_param(params, "ca_file", connector_param(params, "ca", NULL)),
+                             .cert_file = connector_param(params, "cert_file", NULL),
+                             .key_file = connector_param(params, "key_file", NULL)};
+    uint16_t url_port = 0;
+    int rc = read_address(&o, params, &url_port, why);
+    bool implies_tls = o.is_tls || o.ca_file != NULL || o.cert_file != NULL || o.key_file != NULL;
+    if (rc == 0) rc = connector_param_bool(params, "tls", implies_tls, &o.is_tls, why);
+    if (rc == 0) rc = read_websocket(&o, params, why);
+    if (rc == 0) rc = read_port(&o, params, url_port, why);
+    if (rc == 0) rc = read_version(&o, params, why);
+    if (rc == 0) rc = connector_param_bool(params, "clean", false, &o.is_clean, why);
+    if (rc == 0) rc = connector_param_u32(params, "keepalive", 60, 1, 65535, &o.keepalive_s, why);
+    if (rc == 0) rc = read_timeouts(&o, params, why);
+    if (rc == 0) rc = connector_param_u32(params, "session_expiry", 3600, 1, UINT32_MAX - 1, &o.session_expiry_s, why);
+    if (rc == 0) rc = connector_param_u32(params, "window", WINDOW_DEFAULT, 1, 1000, &o.window, why);
+    if (rc == 0) rc = connector_param_u32(params, "inflight", 20, 1, 65535, &o.inflight, why);
+    if (rc == 0) rc = connector_params_check_conflicts(params, "mqtt", why);
+    if (rc != 0) {
+        mqtt_options_free(&o);
+        return rc;
+    }
+    struct text_builder address = {0};
+    text_append_format(&address, "%s%s", o.websocket_path == NULL ? "" : "websocket ", o.is_tls ? "tls " : "");
+    url_append_address(&address, o.host, o.port);
+    o.address = text_builder_take(&address);
+    o.username = connector_param(params, "username", o.url_username);
+    o.password = connector_param(params, "password", o.url_password);
+    *out = o;
+    return 0;
+}
+void mqtt_options_free(struct mqtt_options *options)
+{
+    free(options->host);
+    free(options->address);
+    free(options->websocket_path);
+    free(options->url_username);
+    free(options->url_password);
+    options->host = options->address = options->websocket_path = options->url_username = options->url_password = NULL;
+}
+void mqtt_append_broker(struct text_builder *out, const struct mqtt_options *options)
+{
+    text_append_cstr(out, "broker ");
+    url_append_address(out, options->host, options->port);
+    text_append_cstr(out, ": ");
+}
+
+/* ---- Reason codes (MQTT 3.1.1 section 3.2.2.3, MQTT 5 section 2.4) ---- */
+static const struct {
+    int code;
+    const char *text;
+} reasons[] = {
+    {1, "protocol version not accepted"},
+    {2, "client id rejected"},
+    {3, "broker unavailable"},
+    {4, "bad user name or password"},
+    {5, "not authorized"},
+    {0x80, "unspecified error"},
+    {0x81, "malformed packet"},
+    {0x82, "protocol error"},
+    {0x84, "protocol version not accepted"},
+    {0x85, "client id rejected"},
+    {0x86, "bad user name or password"},
+    {0x87, "not authorized"},
+    {0x88, "broker unavailable"},
+    {0x89, "broker busy"},
+    {0x8A, "banned"},
+    {0x8B, "broker is shutting down"},
+    {0x8C, "bad authentication method"},
+    {0x8D, "keep-alive timeout"},
+    {0x8E, "session taken over by another client"},
+    {0x8F, "topic filter not accepted"},
+    {0x90, "topic not accepted"},
+    {0x93, "receive maximum exceeded"},
+    {0x95, "packet too large"},
+    {0x97, "quota exceeded"},
+    {0x99, "payload format not accepted"},
+    {0x9A, "retained messages not supported"},
+    {0x9B, "QoS not supported"},
+    {0x98, "disconnected by the broker's administrator"},
+    {0x9C, "use another broker"},
+    {0x9D, "broker has moved"},
+    {0x9E, "shared subscriptions not supported"},
+};
+const char *mqtt_reason_text(int code)
+{
+    for (size_t i = 0; i < ARRAY_COUNT(reasons); i++)
+        if (reasons[i].code == code) return reasons[i].text;
+    return "refused for an unknown reason";
+}
+enum connection_end mqtt_connack_end(int code)
+{
+    switch (code) {
+    case 3:
+    case 0x88:
+    case 0x89:
+    case 0x8B:
+    case 0x97: return CONNECTION_BUSY;
+    default: return CONNECTION_REFUSED;
+    }
+}
+bool mqtt_is_publication_refusal(int code)
+{
+    switch (code) {
+    case 0x80:
+    case 0x81:
+    case 0x82:
+    case 0x83:
+    case 0x87:
+    case 0x90:
+    case 0x95:
+    case 0x99:
+    case 0x9A:
+    case 0x9B: return true;
+    default: return false;
+    }
+}
+bool mqtt_is_version_refusal(int code)
+{
+    return code == 1 || code == 0x84;
+}

@@ -1,0 +1,158 @@
+/* Checks that a broker is reachable by connecting with a separate client id. */
+#include "worker/connectors/mqtt/probe.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "common/base/mem.h"
+#include "worker/connector/tcp_link.h"
+#include "worker/connectors/mqtt/codec.h"
+
+struct mqtt_probe {
+    struct mqtt_options mqtt;
+    struct tls_context *tls; /* NULL for plain TCP. */
+    struct tcp_link *link; /* May be NULL. */
+    struct bytes_buffer rx;
+    char client_id[320];
+    bool is_http;
+    bool is_v5; /* The current attempt uses MQTT 5. */
+    bool has_sent_connect;
+    const char *error; /* The setup error that prevented connecting, or NULL. */
+    uv_timer_t timer;
+    mqtt_probe_fn on_result; /* NULL once called. */
+    void *self;
+};
+
+static void probe_finish(struct mqtt_probe *probe, const char *error)
+{
+    struct text_builder why = {0};
+    mqtt_probe_fn on_result = probe->on_result;
+    probe->on_result = NULL;
+    if (on_result == NULL) return;
+    if (error != NULL && probe->is_http)
+        text_append_format(&why, "%s: ", probe->mqtt.address);
+    else if (error != NULL)
+        mqtt_append_broker(&why, &probe->mqtt);
+    text_append_cstr(&why, error == NULL ? "" : error);
+    on_result(probe->self, error == NULL ? NULL : text_builder_cstr(&why));
+    text_builder_free(&why); /* The callback may have dropped the probe. */
+}
+static void on_timer(uv_timer_t *timer)
+{
+    struct mqtt_probe *probe = container_of(timer, struct mqtt_probe, timer);
+    probe_finish(probe, probe->error != NULL ? probe->error : "no response");
+}
+
+/* ---- Handshake ---- */
+static void on_open(void *self)
+{
+    struct mqtt_probe *probe = self;
+    /* The probe does not implement HTTP or WebSocket, so an accepted connection counts as success. */
+    if (probe->is_http || probe->mqtt.websocket_path != NULL) {
+        probe_finish(probe, NULL);
+        return;
+    }
+    mqtt_connect_write(tcp_link_out(probe->link),
+                       &(struct mqtt_connect){.client_id = probe->client_id,
+                                              .username = probe->mqtt.username,
+                                              .password = probe->mqtt.password,
+                                              .keepalive_s = (uint16_t)probe->mqtt.keepalive_s,
+                                              .is_v5 = probe->is_v5,
+                                              .is_clean = true,
+                                              .receive_max = 1});
+    probe->has_sent_connect = true;
+    tcp_link_flush(probe->link);
+}
+/* A refusal also proves that the broker is reachable, unless the broker is busy or shutting down. */
+static void probe_on_connack(struct mqtt_probe *probe, struct bytes body)
+{
+    struct mqtt_connack connack;
+    if (mqtt_connack_read(body, probe->is_v5, &connack) != 0) {
+        probe_finish(probe, "protocol error");
+        return;
+    }
+    if (connack.code == 0) {
+        mqtt_disconnect_write(tcp_link_out(probe->link), probe->is_v5, true);
+        tcp_link_flush(probe->link);
+    }
+    bool is_reachable = connack.code == 0 || mqtt_connack_end(connack.code) != CONNECTION_BUSY;
+    probe_finish(probe, is_reachable ? NULL : mqtt_reason_text(connack.code));
+}
+static void on_bytes(void *self, struct bytes bytes)
+{
+    struct mqtt_probe *probe = self;
+    struct mqtt_frame frame;
+    bytes_buffer_append(&probe->rx, bytes.data, bytes.length);
+    struct bytes all = bytes_buffer_view(&probe->rx);
+    int rc = mqtt_frame_read(all, &frame);
+    bool is_complete = rc == 0 && all.length >= frame.head_bytes + frame.body_bytes;
+    if (rc == ERR_BUSY || (rc == 0 && mqtt_frame_type(&frame) == MQTT_CONNACK && !is_complete)) return;
+    if (rc == 0 && is_complete && mqtt_frame_type(&frame) == MQTT_CONNACK)
+        probe_on_connack(probe, (struct bytes){.data = all.data + frame.head_bytes, .length = frame.body_bytes});
+    else
+        probe_finish(probe, "protocol error");
+}
+static void on_drained(void *self)
+{
+    (void)self;
+}
+static void probe_connect(struct mqtt_probe *probe);
+
+/* An MQTT 3.1.1 broker may close the socket in response to an MQTT 5 CONNECT. Retry with 3.1.1 in that case. */
+static void on_end(void *self, const char *reason)
+{
+    struct mqtt_probe *probe = self;
+    if (!probe->has_sent_connect || !probe->is_v5 || probe->on_result == NULL) {
+        probe_finish(probe, reason);
+        return;
+    }
+    tcp_link_drop(probe->link);
+    probe->is_v5 = false;
+    probe_connect(probe);
+}
+static void probe_connect(struct mqtt_probe *probe)
+{
+    static const struct tcp_link_events events = {
+        .on_open = on_open, .on_bytes = on_bytes, .on_drained = on_drained, .on_end = on_end};
+    probe->has_sent_connect = false;
+    probe->rx.length = 0;
+    struct tcp_link_target target = {
+        .host = probe->mqtt.host, .port = probe->mqtt.port, .tls = probe->tls, .silence_ms = probe->mqtt.silence_ms};
+    probe->link = tcp_link_open(probe->timer.loop, &target, &events, probe);
+}
+
+/* ---- Lifecycle ---- */
+struct mqtt_probe *mqtt_probe_open(uv_loop_t *loop, const struct mqtt_probe_target *target, mqtt_probe_fn on_result,
+                                   void *self)
+{
+    struct mqtt_probe *probe = mem_zalloc(sizeof *probe);
+    const struct mqtt_options *o = &target->broker;
+    *probe = (struct mqtt_probe){
+        .mqtt = *o, .is_http = target->is_http, .is_v5 = o->is_v5, .on_result = on_result, .self = self};
+    (void)snprintf(probe->client_id, sizeof probe->client_id, "%s-probe", target->client_id);
+    (void)uv_timer_init(loop, &probe->timer);
+    bool has_error = o->is_tls && tls_context_open(&probe->tls, TLS_CLIENT,
+                                                   &(struct tls_files){o->ca_file, o->cert_file, o->key_file}) != 0;
+    if (has_error)
+        probe->error = "cannot load the TLS certificate or key files";
+    else
+        probe_connect(probe);
+    (void)uv_timer_start(&probe->timer, on_timer, has_error ? 0 : target->timeout_ms, 0);
+    return probe;
+}
+static void on_timer_closed(uv_handle_t *handle)
+{
+    struct mqtt_probe *probe = container_of((uv_timer_t *)(void *)handle, struct mqtt_probe, timer);
+    bytes_buffer_free(&probe->rx);
+    mqtt_options_free(&probe->mqtt);
+    tls_context_close(probe->tls);
+    free(probe);
+}
+void mqtt_probe_drop(struct mqtt_probe *probe)
+{
+    if (probe == NULL) return;
+    probe->on_result = NULL;
+    tcp_link_drop(probe->link);
+    probe->link = NULL;
+    uv_close((uv_handle_t *)&probe->timer, on_timer_closed);
+}

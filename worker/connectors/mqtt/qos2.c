@@ -1,0 +1,212 @@
+/* Assigns and tracks the packet ids of QoS 2 outputs. qos2.h describes the protocol. */
+#include "worker/connectors/mqtt/qos2.h"
+
+#include <string.h>
+
+#include "common/base/mem.h"
+
+/* Returns the packet id for a row and slot. Row 0 is for outputs without an input. */
+static uint16_t id_at(uint32_t row, uint32_t slot)
+{
+    return (uint16_t)(QOS2_FIRST_ID + row * QOS2_SLOTS + slot);
+}
+static void make_ids(struct qos2 *qos2, uint32_t rows)
+{
+    qos2->rows = rows;
+    qos2->ids = (rows > 0 ? rows + 1 : 3) * QOS2_SLOTS;
+    qos2->outputs = mem_zalloc_array(qos2->ids, sizeof *qos2->outputs);
+}
+void qos2_open(struct qos2 *qos2, uint32_t outputs)
+{
+    *qos2 = (struct qos2){0};
+    make_ids(qos2, outputs < QOS2_ROWS_MAX ? outputs : QOS2_ROWS_MAX);
+}
+void qos2_free(struct qos2 *qos2)
+{
+    free(qos2->outputs);
+    *qos2 = (struct qos2){0};
+}
+/* The state of released outputs survives a reconnect only if the broker still has the session. */
+bool qos2_on_up(struct qos2 *qos2, bool has_session, uint32_t quota)
+{
+    qos2->quota = quota;
+    qos2->is_recovering = has_session && qos2->outputs != NULL;
+    for (uint32_t i = 0; qos2->outputs != NULL && !has_session && i < qos2->ids; i++)
+        qos2->outputs[i] = (struct qos2_output){0};
+    if (!has_session) qos2->in_flight = 0;
+    return qos2->is_recovering;
+}
+void qos2_on_down(struct qos2 *qos2)
+{
+    qos2->in_flight = qos2->leftovers = 0;
+    qos2->is_recovering = qos2->is_redelivery_done = false;
+    memset(qos2->inputs, 0, sizeof qos2->inputs);
+    for (uint32_t i = 0; qos2->outputs != NULL && i < qos2->ids; i++) {
+        struct qos2_output *output = &qos2->outputs[i];
+        bool is_to_be_released =
+            output->phase == QOS2_RECEIVED && qos2_is_numbered(qos2, (uint16_t)(QOS2_FIRST_ID + i));
+        if (is_to_be_released || (output->phase == QOS2_RELEASED && output->position != UINT64_MAX))
+            qos2->in_flight++;
+        else
+            *output = (struct qos2_output){0};
+    }
+}
+uint64_t qos2_reserve(struct qos2 *qos2, uint16_t id)
+{
+    uint64_t superseded = qos2_on_complete(qos2, id);
+    qos2_output(qos2, id)->phase = QOS2_RESERVED;
+    return superseded;
+}
+static void recover_id(const struct qos2 *qos2, uint16_t id, void (*release)(void *self, uint16_t id), void *self)
+{
+    struct qos2_output *output = qos2_output(qos2, id);
+    if (output->phase == QOS2_RESERVED)
+        output->phase = QOS2_FREE;
+    else if (output->phase != QOS2_RECEIVED)
+        release(self, id);
+}
+void qos2_recover(struct qos2 *qos2, uint64_t next_number, uint64_t unreleased_from,
+                  void (*release)(void *self, uint16_t id), void *self)
+{
+    for (uint16_t id = QOS2_FIRST_ID; unreleased_from == 0 && !qos2_is_numbered(qos2, id); id++)
+        recover_id(qos2, id, release, self);
+    /* Skip the ids of the next QOS2_SLOTS outputs, which may have been sent already and must stay unreleased. */
+    for (uint64_t at = next_number + QOS2_SLOTS; qos2->rows == 0 && at < next_number + 2 * QOS2_SLOTS; at++)
+        if (unreleased_from == 0 || at >= unreleased_from + 2 * QOS2_SLOTS)
+            recover_id(qos2, qos2_claim_number(qos2, at), release, self);
+    qos2->is_recovering = false;
+}
+
+/* ---- Inputs ---- */
+static struct qos2_input *input_find(const struct qos2 *qos2, uint16_t id)
+{
+    const struct qos2_input *input = &qos2->inputs[id % QOS2_SLOTS];
+    return id != 0 && input->id == id ? (struct qos2_input *)(uintptr_t)input : NULL;
+}
+void qos2_on_input_processed(struct qos2 *qos2, uint16_t id, bool is_acknowledged)
+{
+    struct qos2_input *input = input_find(qos2, id);
+    if (input != NULL && !is_acknowledged) input->is_at_least_once = true;
+}
+bool qos2_is_awaited(const struct qos2 *qos2, uint16_t id)
+{
+    const struct qos2_input *input = input_find(qos2, id);
+    return input != NULL && !input->is_at_least_once && input->awaited > 0;
+}
+void qos2_complete_input(struct qos2 *qos2, uint16_t id, void (*release)(void *self, uint16_t id), void *self)
+{
+    struct qos2_input *input = input_find(qos2, id);
+    if (input == NULL) return;
+    for (uint32_t i = 0; i < input->outputs; i++) {
+        uint16_t output = id_at(1 + i, id % QOS2_SLOTS);
+        if (qos2_output(qos2, output)->phase == QOS2_RECEIVED) release(self, output);
+        qos2_output(qos2, output)->input = 0; /* The broker may reuse the input's packet id. */
+    }
+    *input = (struct qos2_input){0};
+}
+void qos2_complete_previous_input(struct qos2 *qos2, uint16_t id, void (*release)(void *self, uint16_t id), void *self)
+{
+    for (uint32_t row = 1; row <= qos2->rows; row++) release(self, id_at(row, id % QOS2_SLOTS));
+}
+
+/* ---- Outputs ---- */
+uint16_t qos2_claim(struct qos2 *qos2, uint16_t id, bool is_redelivered)
+{
+    struct qos2_input *input = &qos2->inputs[id % QOS2_SLOTS];
+    /* The QoS 2 output may be inherited from an earlier version of the program. */
+    if (qos2->outputs == NULL) make_ids(qos2, 0);
+    if (id == 0 || qos2->rows == 0 || (input->id != 0 && input->id != id)) return 0;
+    input->id = id;
+    input->is_redelivered = is_redelivered;
+    if (input->outputs < qos2->rows && input->outputs < qos2->quota) return id_at(++input->outputs, id % QOS2_SLOTS);
+    input->is_at_least_once = true;
+    return 0;
+}
+uint16_t qos2_claim_number(struct qos2 *qos2, uint64_t number)
+{
+    if (qos2->outputs == NULL) make_ids(qos2, 0);
+    return id_at(qos2->rows + 1, (uint32_t)(number % (2 * QOS2_SLOTS)));
+}
+void qos2_on_received_number(struct qos2 *qos2, uint16_t id, uint64_t number)
+{
+    struct qos2_output *output = qos2_output(qos2, id);
+    output->phase = QOS2_RECEIVED;
+    output->position = number;
+}
+void qos2_release(struct qos2 *qos2, uint64_t number, void (*release)(void *self, uint16_t id), void *self)
+{
+    /* Release the oldest output first, because the broker forwards outputs in PUBREL order. */
+    for (uint64_t at = number + 1; at <= number + 2 * QOS2_SLOTS && qos2->outputs != NULL && qos2->rows == 0; at++) {
+        uint16_t id = qos2_claim_number(qos2, at);
+        struct qos2_output *output = qos2_output(qos2, id);
+        if (output->phase != QOS2_RECEIVED || output->position > number) continue;
+        /* The output stops counting against the quota when the broker reads the PUBREL. */
+        *output = (struct qos2_output){0};
+        qos2->in_flight--;
+        release(self, id);
+    }
+}
+/* Returns the id of the output QOS2_SLOTS numbers earlier, which must complete before `id` can be used. */
+static uint16_t id_before(const struct qos2 *qos2, uint16_t id)
+{
+    return id_at(qos2->rows + 1, ((uint32_t)id - id_at(qos2->rows + 1, 0) + QOS2_SLOTS) % (2 * QOS2_SLOTS));
+}
+uint16_t qos2_sendable(const struct qos2 *qos2, uint16_t id)
+{
+    if (qos2->is_recovering || qos2->in_flight >= qos2->quota) return 0;
+    if (id != 0 && qos2_is_numbered(qos2, id) && qos2_output(qos2, id_before(qos2, id))->phase != QOS2_FREE) return 0;
+    if (id != 0) return qos2_output(qos2, id)->phase == QOS2_FREE ? id : 0;
+    for (uint32_t slot = 0; slot < QOS2_SLOTS; slot++)
+        if (qos2_output(qos2, id_at(0, slot))->phase == QOS2_FREE) return id_at(0, slot);
+    return 0;
+}
+bool qos2_on_sent(struct qos2 *qos2, uint16_t id, uint16_t input_id, uint64_t position)
+{
+    struct qos2_input *input = id >= id_at(1, 0) ? input_find(qos2, input_id) : NULL;
+    *qos2_output(qos2, id) =
+        (struct qos2_output){.position = position, .input = input == NULL ? 0 : input_id, .phase = QOS2_PUBLISHED};
+    qos2->in_flight++;
+    if (input != NULL) input->awaited++;
+    return input != NULL && input->is_redelivered;
+}
+static struct qos2_input *output_on_response(struct qos2 *qos2, const struct qos2_output *output)
+{
+    struct qos2_input *input = input_find(qos2, output->input);
+    if (input != NULL) input->awaited--;
+    return input;
+}
+bool qos2_on_received(struct qos2 *qos2, uint16_t id)
+{
+    struct qos2_output *output = qos2_output(qos2, id);
+    const struct qos2_input *input = output_on_response(qos2, output);
+    output->phase = QOS2_RECEIVED;
+    return input == NULL || input->is_at_least_once;
+}
+void qos2_on_refused(struct qos2 *qos2, uint16_t id)
+{
+    struct qos2_output *output = qos2_output(qos2, id);
+    (void)output_on_response(qos2, output);
+    *output = (struct qos2_output){0};
+    qos2->in_flight--;
+}
+void qos2_on_released(struct qos2 *qos2, uint16_t id)
+{
+    struct qos2_output *output = qos2_output(qos2, id);
+    if (output->phase == QOS2_FREE) {
+        output->position = UINT64_MAX;
+        qos2->leftovers++;
+    }
+    output->phase = QOS2_RELEASED;
+}
+uint64_t qos2_on_complete(struct qos2 *qos2, uint16_t id)
+{
+    struct qos2_output *output = qos2_output(qos2, id);
+    if (output == NULL || output->phase != QOS2_RELEASED) return UINT64_MAX;
+    uint64_t position = output->position;
+    *output = (struct qos2_output){0};
+    if (position == UINT64_MAX)
+        qos2->leftovers--;
+    else
+        qos2->in_flight--;
+    return position;
+}

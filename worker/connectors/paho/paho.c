@@ -1,0 +1,611 @@
+/* The MQTT connection class that uses the Paho library. This file contains the part that runs on the data thread.
+ *
+ * Paho acknowledges an input when its callback returns, before the input is processed, so a crash can lose queued
+ * inputs. A graceful close avoids the loss. It drains the outbox, disconnects and processes the queued inputs. Any
+ * resulting outputs are sent on a separate final connection. */
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "common/base/mem.h"
+#include "worker/connector/tcp_link.h"
+#include "worker/connectors/mqtt/publish_limits.h"
+#include "worker/connectors/mqtt/codec.h"
+#include "worker/connectors/mqtt/options.h"
+#include "worker/connectors/paho/paho_link.h"
+
+#define BATCH_MESSAGES_MAX 512u /* Yield to the loop's other pipelines after this many messages. */
+#define FULL_PUBLICATIONS 1024u
+#define FULL_BYTES (1u << 20)
+/* Paho does not expose pings, so the session counts as empty after this long without a message. */
+#define DRAIN_CHECK_MS 1000u
+/* Ticks without progress before a close is aborted. The limit is generous, because queued inputs are already
+ * acknowledged and would be lost. */
+#define CLOSE_IDLE_TICKS (5u * CONNECTION_CLOSE_TICKS)
+#define TLS_DIAGNOSIS_MS 1000u /* How long the TLS diagnosis waits for the broker to reject the client certificate. */
+
+enum paho_phase {
+    PHASE_IDLE,
+    PHASE_CONNECTING,
+    PHASE_UP,
+    PHASE_DRAINING_OUTPUTS, /* Closing. Still connected, processes no inputs and drains the outbox. */
+    PHASE_DRAINING_INPUTS, /* Closing. Disconnected, and processes the queued inputs. */
+    PHASE_FINAL_CONNECTION, /* Closing. The final connection is being established or is up. */
+    PHASE_CLOSED, /* The next wake-up frees the connection. */
+};
+struct paho {
+    struct connection base;
+    struct mqtt_options mqtt;
+    struct paho_link link;
+    struct tcp_link *diagnosis_link; /* Non-NULL while paho_diagnose_tls is in progress. */
+    struct outbox outbox;
+    struct publish_limits publish_limits;
+    enum paho_phase phase;
+    bool is_v5; /* The next attempt uses MQTT 5. */
+    bool is_final_connection_up;
+    bool was_full;
+    bool has_sent; /* A packet was sent during this wake-up, so no separate TCP ACK is needed. */
+    enum connection_close how;
+    uint32_t window;
+    struct thread_task wake;
+    _Atomic bool is_awake; /* A wake-up is already posted. */
+    uv_timer_t timer; /* Shared by the stability delay, the TLS diagnosis, drain checks and the close timeout. */
+    char *const *previous; /* Filters to unsubscribe from after subscribing. Borrowed. */
+    size_t previous_count;
+    uint32_t subscription; /* Subscription identifier of the current filters. */
+    bool has_subscription_ids; /* The broker supports subscription identifiers. */
+    uint64_t drain_received; /* Message count at the last drain check. */
+    uint32_t failed; /* Discarded publications not yet reported through on_settled. */
+    uint64_t progress; /* Number of processed inputs plus settled outputs. */
+    uint64_t close_progress; /* Value of `progress` at the last close tick. */
+    unsigned close_idle_ticks;
+    bool is_final_connection_due; /* Cleared after a failed attempt, to delay the retry until the next tick. */
+};
+
+static struct paho *paho_of(struct connection *connection)
+{
+    return container_of(connection, struct paho, base);
+}
+static void paho_wake(struct paho *paho)
+{
+    if (!atomic_exchange(&paho->is_awake, true)) data_thread_post(paho->base.options.thread, &paho->wake);
+}
+static void on_link_wake(struct paho_link *link)
+{
+    paho_wake(container_of(link, struct paho, link));
+}
+
+/* ---- Sending ---- */
+static void paho_set_inflight(struct paho *paho)
+{
+    atomic_store_explicit(&paho->base.options.stats->inflight_messages, paho->outbox.sent, memory_order_relaxed);
+}
+static bool paho_can_send(const struct paho *paho)
+{
+    return paho->phase == PHASE_UP || paho->phase == PHASE_DRAINING_OUTPUTS ||
+           (paho->phase == PHASE_FINAL_CONNECTION && paho->is_final_connection_up);
+}
+static uint64_t paho_now_ms(const struct paho *paho)
+{
+    return uv_now(&paho->base.options.thread->loop);
+}
+static void paho_refused(const struct paho *paho, const struct outbox_item *item, const char *reason)
+{
+    struct connection_publication publication = outbox_publication(item);
+    paho->base.options.events->on_refused(paho->base.options.self, &publication, reason);
+}
+static enum paho_send paho_send_one(struct paho *paho, struct outbox_item *item)
+{
+    const char *unsupported = publish_limits_downgrade(&paho->publish_limits, item);
+    struct mqtt_publish publish = {.topic = text_of(item->topic), .payload = item->payload, .qos = item->qos};
+    size_t bytes = mqtt_publish_bytes(&publish, paho->link.is_v5);
+    if (unsupported != NULL)
+        paho->base.options.events->on_downgraded(paho->base.options.self, publish.topic, unsupported);
+    enum publish_limits_verdict verdict =
+        publish_limits_check(&paho->publish_limits, item, bytes, paho->outbox.sent, paho_now_ms(paho));
+    if (verdict == PUBLISH_LIMITS_WAIT) return PAHO_SEND_LATER;
+    if (verdict == PUBLISH_LIMITS_DISCARD) {
+        paho_refused(paho, item, paho->publish_limits.reason);
+        return PAHO_SEND_NEVER;
+    }
+    enum paho_send sent = paho_link_send(&paho->link, item);
+    paho->has_sent |= sent == PAHO_SENT;
+    if (sent == PAHO_SENT)
+        publish_limits_on_sent(&paho->publish_limits, item, bytes, verdict == PUBLISH_LIMITS_SEND_ALONE,
+                               paho_now_ms(paho));
+    if (sent == PAHO_SEND_NEVER) paho_refused(paho, item, "rejected by the Paho client library");
+    return sent;
+}
+static void paho_send_waiting(struct paho *paho)
+{
+    struct outbox_item item;
+    while (paho_can_send(paho) && paho->outbox.sent < paho->window && outbox_peek(&paho->outbox, &item)) {
+        enum paho_send sent = paho_send_one(paho, &item);
+        if (sent == PAHO_SEND_LATER) break;
+        outbox_sent(&paho->outbox, 0);
+        if (sent == PAHO_SENT) continue;
+        outbox_done(&paho->outbox, item.position);
+        paho->failed++;
+    }
+    paho_set_inflight(paho);
+    if (paho->failed > 0) paho_wake(paho);
+}
+static bool paho_is_full(const struct connection *connection)
+{
+    const struct paho *paho = container_of(connection, const struct paho, base);
+    return paho->outbox.waiting >= FULL_PUBLICATIONS || paho->outbox.waiting_bytes >= FULL_BYTES;
+}
+static int paho_publish(struct connection *connection, const struct connection_publication *publication)
+{
+    struct paho *paho = paho_of(connection);
+    int rc = outbox_add(&paho->outbox, publication, 0, 0);
+    if (paho_is_full(connection)) paho->was_full = true;
+    return rc;
+}
+static void paho_flush(struct connection *connection)
+{
+    paho_send_waiting(paho_of(connection));
+}
+
+/* ---- Connecting ---- */
+static void paho_connect(struct connection *connection)
+{
+    struct paho *paho = paho_of(connection);
+    INVARIANT(paho->phase == PHASE_IDLE);
+    paho->phase = PHASE_CONNECTING;
+    paho_link_connect(&paho->link, &(struct paho_connect){.mqtt = &paho->mqtt,
+                                                          .client_id = paho->base.options.client_id,
+                                                          .is_v5 = paho->is_v5,
+                                                          .is_clean = paho->mqtt.is_clean});
+}
+static void on_stable_timer(uv_timer_t *timer)
+{
+    paho_wake(container_of(timer, struct paho, timer));
+}
+static void paho_link_down(struct paho *paho)
+{
+    tcp_link_drop(paho->diagnosis_link);
+    paho->diagnosis_link = NULL;
+    paho_link_destroy(&paho->link);
+    if (paho->link.slots != NULL) paho_link_slots_reset(&paho->link);
+    outbox_rewind(&paho->outbox);
+    paho_set_inflight(paho);
+}
+static void paho_finish(struct paho *paho)
+{
+    paho_link_down(paho);
+    paho->phase = PHASE_CLOSED;
+    paho_wake(paho); /* The handle is destroyed, so no callback will post the final wake-up. */
+}
+static void paho_open_final_connection(struct paho *paho)
+{
+    bool deletes_session = paho->how == CONNECTION_DELETE_SESSION;
+    char client_id[320];
+    (void)snprintf(client_id, sizeof client_id, "%s%s", paho->base.options.client_id, deletes_session ? "" : "-bye");
+    paho->phase = PHASE_FINAL_CONNECTION;
+    paho_link_connect(
+        &paho->link,
+        &(struct paho_connect){.mqtt = &paho->mqtt, .client_id = client_id, .is_v5 = paho->is_v5, .is_clean = true});
+}
+
+/* Handles a disconnect during a close. Remaining outputs are sent on a new connection after the next tick. */
+static void paho_interrupted(struct paho *paho)
+{
+    struct bytes record;
+    if (outbox_is_empty(&paho->outbox) && !paho_queue_peek(&paho->link.messages, &record)) {
+        paho_finish(paho);
+        return;
+    }
+    paho_link_down(paho);
+    paho->phase = PHASE_DRAINING_INPUTS;
+    paho->is_final_connection_up = paho->is_final_connection_due = false;
+    paho_wake(paho);
+}
+
+/* ---- Link events ---- */
+static void paho_on_connected(struct paho *paho, const struct paho_event *event)
+{
+    paho_link_end_attempt(&paho->link);
+    paho->link.socket = event->socket;
+    paho->window = paho->mqtt.window;
+    if (event->receive_max > 0 && event->receive_max < paho->window) paho->window = event->receive_max;
+    publish_limits_on_up(&paho->publish_limits, &event->limits, paho_now_ms(paho));
+    if (paho->phase == PHASE_FINAL_CONNECTION) {
+        paho->is_final_connection_up = true;
+        return;
+    }
+    if (paho->phase != PHASE_CONNECTING) return;
+    paho->phase = PHASE_UP;
+    paho->has_subscription_ids = event->has_subscription_ids;
+    paho->base.qos_max = event->limits.qos_max;
+    if (publish_limits_wake_ms(&paho->publish_limits) != 0)
+        (void)uv_timer_start(&paho->timer, on_stable_timer, PUBLISH_LIMITS_STABLE_MS, 0);
+    paho->base.options.events->on_connected(paho->base.options.self, event->has_session);
+}
+static void paho_append_broker(const struct paho *paho, struct text_builder *out)
+{
+    mqtt_append_broker(out, &paho->mqtt);
+}
+static void paho_end(struct paho *paho, enum connection_end end, const char *why)
+{
+    OWNED(text_builder) reason = {0};
+    if (end == CONNECTION_UNREACHABLE) publish_limits_on_unreachable(&paho->publish_limits);
+    paho_append_broker(paho, &reason);
+    text_append_cstr(&reason, why);
+    paho_link_down(paho);
+    paho->phase = PHASE_IDLE;
+    (void)uv_timer_stop(&paho->timer);
+    paho->base.options.events->on_ended(paho->base.options.self, end, text_builder_cstr(&reason));
+}
+/* Switches the version if needed. A broker that supports only MQTT 3.1.1 rejects an MQTT 5 CONNECT with a code or by
+ * closing the socket. */
+static void paho_choose_version(struct paho *paho, const struct paho_event *event)
+{
+    bool has_hung_up = event->code < 0 && strcmp(event->text, "socket error") == 0;
+    if (!mqtt_is_version_refusal(event->code) && !has_hung_up) return;
+    paho->is_v5 = paho->mqtt.is_v5 && !paho->is_v5;
+}
+
+/* Paho gives no reason for a TLS failure, so paho_diagnose_tls repeats the handshake on a tcp_link. The link stays open
+ * briefly, because a broker may report a missing client certificate only after the handshake. */
+static void on_diagnosis_end(void *self, const char *reason)
+{
+    paho_end(self, CONNECTION_UNREACHABLE, reason);
+}
+static void on_diagnosis_timer(uv_timer_t *timer)
+{
+    paho_end(container_of(timer, struct paho, timer), CONNECTION_UNREACHABLE, "not reachable over TLS");
+}
+static void on_diagnosis_open(void *self)
+{
+    (void)self;
+}
+static void on_diagnosis_bytes(void *self, struct bytes bytes)
+{
+    (void)self, (void)bytes;
+}
+static const struct tcp_link_events diagnosis_events = {.on_open = on_diagnosis_open,
+                                                        .on_bytes = on_diagnosis_bytes,
+                                                        .on_drained = on_diagnosis_open,
+                                                        .on_end = on_diagnosis_end};
+static void paho_diagnose_tls(struct paho *paho)
+{
+    const struct mqtt_options *o = &paho->mqtt;
+    struct tls_context *tls;
+    if (tls_context_open(&tls, TLS_CLIENT,
+                         &(struct tls_files){.ca = o->ca_file, .cert = o->cert_file, .key = o->key_file}) != 0) {
+        paho_end(paho, CONNECTION_REFUSED,
+                 "cannot load ca_file, cert_file or key_file; see the worker log for details");
+        return;
+    }
+    paho_link_down(paho);
+    struct tcp_link_target target = {.host = o->host, .port = o->port, .tls = tls, .silence_ms = o->silence_ms};
+    paho->diagnosis_link = tcp_link_open(&paho->base.options.thread->loop, &target, &diagnosis_events, paho);
+    tls_context_close(tls);
+    (void)uv_timer_start(&paho->timer, on_diagnosis_timer, TLS_DIAGNOSIS_MS, 0);
+}
+static void paho_on_connect_failed(struct paho *paho, const struct paho_event *event)
+{
+    if (paho->phase == PHASE_FINAL_CONNECTION) {
+        paho_interrupted(paho);
+        return;
+    }
+    if (paho->phase != PHASE_CONNECTING) return;
+    paho_choose_version(paho, event);
+    if (event->code > 0)
+        paho_end(paho, mqtt_is_version_refusal(event->code) ? CONNECTION_BUSY : mqtt_connack_end(event->code),
+                 mqtt_reason_text(event->code));
+    else if (paho->mqtt.is_tls)
+        paho_diagnose_tls(paho);
+    else
+        paho_end(paho, CONNECTION_UNREACHABLE, event->text[0] != '\0' ? event->text : "not reachable");
+}
+static void paho_on_lost(struct paho *paho, const struct paho_event *event)
+{
+    bool may_be_rejection = event->code == 0 || mqtt_is_publication_refusal(event->code);
+    const char *broker_reason = event->code == 0 ? NULL : mqtt_reason_text(event->code);
+    bool is_publish_rejected =
+        may_be_rejection && publish_limits_on_disconnect(&paho->publish_limits, broker_reason, paho_now_ms(paho));
+    if (paho->phase == PHASE_DRAINING_OUTPUTS || paho->phase == PHASE_FINAL_CONNECTION) {
+        paho_interrupted(paho);
+        return;
+    }
+    if (paho->phase != PHASE_UP) return;
+    const char *why = event->code != 0      ? mqtt_reason_text(event->code)
+                      : is_publish_rejected ? PUBLISH_LIMITS_DISCONNECT_REASON
+                                            : "connection lost";
+    enum connection_end end = event->code == 0 ? CONNECTION_GONE : CONNECTION_LOST;
+    paho_end(paho,
+             event->code == 0x8E   ? CONNECTION_TAKEN_OVER
+             : is_publish_rejected ? CONNECTION_PUBLISH_REJECTED
+                                   : end,
+             why);
+}
+/* Unsubscribes from the previous filters after the current filters are subscribed. */
+static void paho_unsubscribe_previous(struct paho *paho)
+{
+    size_t count = paho->previous_count;
+    paho->previous_count = 0;
+    if (count > 0 && paho_link_unsubscribe(&paho->link, paho->previous, count) == 0) return;
+    if (count > 0) return; /* The connection is ending, and PAHO_LOST will follow. */
+    paho->base.options.events->on_subscribed(paho->base.options.self, 0, "");
+}
+static void paho_on_subscribed(struct paho *paho, const struct paho_event *event)
+{
+    if (paho->phase != PHASE_UP) return;
+    if (event->code == 0) {
+        paho_unsubscribe_previous(paho);
+        return;
+    }
+    OWNED(text_builder) reason = {0};
+    paho_append_broker(paho, &reason);
+    text_append_format(&reason, "subscription refused: %s", mqtt_reason_text(event->code));
+    paho->base.options.events->on_subscribed(paho->base.options.self, ERR_REFUSED, text_builder_cstr(&reason));
+}
+static void paho_on_settled(struct paho *paho, const struct paho_event *event)
+{
+    uint64_t position = paho_link_slot_release(&paho->link, event->slot);
+    struct outbox_item item;
+    outbox_get(&paho->outbox, position, &item);
+    publish_limits_on_survived(&paho->publish_limits);
+    /* Paho cannot ping on demand, so treat the last outstanding acknowledgement as a PINGRESP. */
+    if (paho->outbox.sent == 1) publish_limits_on_pingresp(&paho->publish_limits);
+    if (event->kind == PAHO_PUBLISH_FAILED) {
+        paho_refused(paho, &item, mqtt_reason_text(event->code));
+        publish_limits_on_refused(&paho->publish_limits, &item, mqtt_reason_text(event->code));
+    }
+    outbox_done(&paho->outbox, position);
+}
+static void paho_on_event(struct paho *paho, const struct paho_event *event, uint32_t *published, uint32_t *failed)
+{
+    switch (event->kind) {
+    case PAHO_CONNECTED: paho_on_connected(paho, event); return;
+    case PAHO_CONNECT_FAILED: paho_on_connect_failed(paho, event); return;
+    case PAHO_LOST: paho_on_lost(paho, event); return;
+    case PAHO_SUBSCRIBED: paho_on_subscribed(paho, event); return;
+    case PAHO_UNSUBSCRIBED:
+        if (paho->phase == PHASE_UP) paho_unsubscribe_previous(paho);
+        return;
+    case PAHO_PUBLISHED:
+    case PAHO_PUBLISH_FAILED:
+        /* The publication was not sent. The next connection retries it. */
+        if (event->kind == PAHO_PUBLISH_FAILED && event->code < 0x80) {
+            paho_on_lost(paho, &(struct paho_event){.kind = PAHO_LOST});
+            return;
+        }
+        paho_on_settled(paho, event);
+        if (event->kind == PAHO_PUBLISHED)
+            ++*published;
+        else
+            ++*failed;
+        return;
+    }
+    UNREACHABLE();
+}
+static void paho_drain_events(struct paho *paho)
+{
+    struct bytes record;
+    uint32_t published = 0, failed = paho->failed;
+    paho->failed = 0;
+    while (paho_queue_peek(&paho->link.events, &record)) {
+        struct paho_event event;
+        memcpy(&event, record.data, sizeof event);
+        paho_queue_pop(&paho->link.events);
+        /* Ignore events from a destroyed handle. Its publications in flight are resent. */
+        if (event.generation != paho->link.generation) continue;
+        paho_on_event(paho, &event, &published, &failed);
+    }
+    paho->base.settled = paho->outbox.settled;
+    paho->progress += published + failed;
+    if (published + failed > 0) paho->base.options.events->on_settled(paho->base.options.self, failed);
+}
+static void paho_deliver(struct paho *paho, struct bytes record)
+{
+    struct paho_message head;
+    memcpy(&head, record.data, sizeof head);
+    const char *topic = (const char *)record.data + sizeof head;
+    struct connection_message message = {.topic = text_slice(topic, head.topic_bytes),
+                                         .payload = bytes_of(topic + head.topic_bytes, head.payload_bytes),
+                                         .received_ns = head.received_ns,
+                                         .qos = head.qos,
+                                         .is_duplicate = head.is_duplicate,
+                                         .is_retained = head.is_retained,
+                                         .subscription =
+                                             paho->has_subscription_ids ? head.subscription : paho->subscription};
+    paho->base.options.events->on_message(paho->base.options.self, &message);
+}
+static void paho_drain_messages(struct paho *paho)
+{
+    const struct connection_events *events = paho->base.options.events;
+    struct bytes record;
+    uint32_t count = 0;
+    if (paho->phase == PHASE_DRAINING_OUTPUTS || paho->phase == PHASE_CLOSED) return;
+    while (count < BATCH_MESSAGES_MAX && paho_queue_peek(&paho->link.messages, &record) &&
+           events->can_take(paho->base.options.self)) {
+        paho_deliver(paho, record);
+        paho_queue_pop(&paho->link.messages);
+        count++;
+    }
+    paho->progress += count;
+    if (count > 0) events->on_batch_end(paho->base.options.self);
+    if (count == BATCH_MESSAGES_MAX) paho_wake(paho);
+}
+
+/* ---- Closing ---- */
+static void paho_close_step(struct paho *paho)
+{
+    struct bytes record;
+    if (paho->phase == PHASE_DRAINING_OUTPUTS && outbox_is_empty(&paho->outbox)) {
+        paho_link_down(paho);
+        paho->phase = PHASE_DRAINING_INPUTS;
+        paho_drain_messages(paho);
+    }
+    bool has_messages = paho_queue_peek(&paho->link.messages, &record);
+    if (paho->phase == PHASE_DRAINING_INPUTS && (!has_messages || paho_is_full(&paho->base))) {
+        bool has_more = has_messages || !outbox_is_empty(&paho->outbox) || paho->how == CONNECTION_DELETE_SESSION;
+        if (!has_more)
+            paho_finish(paho);
+        else if (paho->is_final_connection_due)
+            paho_open_final_connection(paho);
+    }
+    if (paho->phase == PHASE_FINAL_CONNECTION && paho->is_final_connection_up && !has_messages &&
+        outbox_is_empty(&paho->outbox))
+        paho_finish(paho);
+}
+/* Counts the queued inputs as dropped. Paho has acknowledged them, so they will not be redelivered. */
+static void paho_drop_messages(struct paho *paho)
+{
+    struct bytes record;
+    for (; paho_queue_peek(&paho->link.messages, &record); paho_queue_pop(&paho->link.messages))
+        atomic_fetch_add_explicit(&paho->base.options.stats->messages_dropped, 1, memory_order_relaxed);
+}
+static void on_timer_closed(uv_handle_t *handle)
+{
+    struct paho *paho = container_of((uv_timer_t *)handle, struct paho, timer);
+    const struct connection_events *events = paho->base.options.events;
+    void *self = paho->base.options.self;
+    paho_drop_messages(paho);
+    paho_link_free(&paho->link);
+    outbox_close(&paho->outbox, events, self);
+    mqtt_options_free(&paho->mqtt);
+    free(paho);
+    events->on_closed(self);
+}
+static void on_close_tick(uv_timer_t *timer)
+{
+    struct paho *paho = container_of(timer, struct paho, timer);
+    paho->close_idle_ticks = paho->progress == paho->close_progress ? paho->close_idle_ticks + 1 : 0;
+    paho->close_progress = paho->progress;
+    paho->is_final_connection_due = true;
+    if (paho->close_idle_ticks < CLOSE_IDLE_TICKS) {
+        paho_wake(paho);
+        return;
+    }
+    (void)uv_timer_stop(timer);
+    if (paho->phase != PHASE_CLOSED) paho_finish(paho);
+}
+static void paho_close(struct connection *connection, enum connection_close how, uint32_t timeout_ms)
+{
+    struct paho *paho = paho_of(connection);
+    bool was_up = paho->phase == PHASE_UP;
+    paho->how = how;
+    paho->is_final_connection_due = true;
+    (void)uv_timer_start(&paho->timer, on_close_tick, timeout_ms / CONNECTION_CLOSE_TICKS,
+                         timeout_ms / CONNECTION_CLOSE_TICKS);
+    if (how == CONNECTION_ABANDON || (how == CONNECTION_KEEP_SESSION && !was_up)) {
+        paho_finish(paho);
+        return;
+    }
+    if (!was_up) paho_link_down(paho);
+    paho->phase = was_up ? PHASE_DRAINING_OUTPUTS : PHASE_DRAINING_INPUTS;
+    paho_send_waiting(paho);
+    paho_wake(paho);
+}
+static void paho_disconnect(struct connection *connection)
+{
+    struct paho *paho = paho_of(connection);
+    paho_link_down(paho);
+    paho->phase = PHASE_IDLE;
+    (void)uv_timer_stop(&paho->timer);
+}
+
+/* ---- Wake-up and class operations ---- */
+static void on_wake(struct thread_task *task)
+{
+    struct paho *paho = container_of(task, struct paho, wake);
+    /* Check before handling events, which may close the connection and post the final wake-up. */
+    bool is_last = paho->phase == PHASE_CLOSED;
+    atomic_store(&paho->is_awake, is_last); /* Prevent further wake-ups while the connection is being freed. */
+    paho->has_sent = false;
+    paho_drain_events(paho);
+    if (is_last) uv_close((uv_handle_t *)&paho->timer, on_timer_closed);
+    if (paho->phase == PHASE_CLOSED) return;
+    paho_send_waiting(paho);
+    if (paho->was_full && !paho_is_full(&paho->base)) {
+        paho->was_full = false;
+        paho->base.options.events->on_capacity(paho->base.options.self);
+    }
+    paho_drain_messages(paho);
+    if (!paho->has_sent) paho_link_acknowledge(&paho->link);
+    paho_close_step(paho);
+}
+static void on_drain_timer(uv_timer_t *timer)
+{
+    struct paho *paho = container_of(timer, struct paho, timer);
+    uint64_t received = atomic_load_explicit(&paho->base.options.stats->messages_received, memory_order_relaxed);
+    struct bytes record;
+    bool is_idle = received == paho->drain_received && !paho_queue_peek(&paho->link.messages, &record);
+    paho->drain_received = received;
+    paho_wake(paho);
+    if (paho->phase != PHASE_UP || !is_idle) return;
+    (void)uv_timer_stop(timer);
+    paho->base.options.events->on_drained(paho->base.options.self);
+}
+static void paho_drain(struct connection *connection)
+{
+    struct paho *paho = paho_of(connection);
+    paho->drain_received = UINT64_MAX;
+    (void)uv_timer_start(&paho->timer, on_drain_timer, DRAIN_CHECK_MS, DRAIN_CHECK_MS);
+}
+static void paho_subscribe(struct connection *connection, const struct connection_filters *filters)
+{
+    struct paho *paho = paho_of(connection);
+    if (paho->phase != PHASE_UP) return;
+    paho->previous = filters->previous;
+    paho->previous_count = filters->previous_count;
+    paho->subscription = filters->subscription;
+    if (filters->count == 0) {
+        paho_unsubscribe_previous(paho);
+        return;
+    }
+    uint32_t subscription = paho->has_subscription_ids ? paho->subscription : 0;
+    if (paho_link_subscribe(&paho->link, filters->items, filters->count, subscription) == 0) return;
+    /* Paho rejected the request locally. Either a filter is not UTF-8, or the connection is ending and PAHO_LOST will
+     * follow. */
+    paho_on_subscribed(paho, &(struct paho_event){.kind = PAHO_SUBSCRIBED, .code = 0x8F});
+}
+static void paho_ack(struct connection *connection, uint64_t ack)
+{
+    (void)connection;
+    (void)ack; /* Paho has already acknowledged the input. */
+}
+static void paho_resume(struct connection *connection)
+{
+    paho_wake(paho_of(connection));
+}
+static int paho_open(struct connection **out, const struct connection_options *options, struct text_builder *why)
+{
+    struct paho *paho = mem_zalloc(sizeof *paho);
+    int rc = mqtt_options_read(&paho->mqtt, options->params, why);
+    if (rc != 0) {
+        free(paho);
+        return rc;
+    }
+    paho->base = (struct connection){
+        .class = &mqtt_paho_class, .address = paho->mqtt.address, .outbox = &paho->outbox, .options = *options};
+    paho->is_v5 = paho->mqtt.is_v5;
+    paho->window = paho->mqtt.window;
+    paho->wake.run = on_wake;
+    atomic_init(&paho->is_awake, false);
+    (void)uv_timer_init(&options->thread->loop, &paho->timer);
+    paho_link_init(&paho->link, options->stats, paho->mqtt.window, on_link_wake);
+    *out = &paho->base;
+    return 0;
+}
+
+const struct connection_class mqtt_paho_class = {
+    .type = "mqtt",
+    .client = "paho",
+    .is_source = true,
+    .acks_early = true,
+    .open = paho_open,
+    .connect = paho_connect,
+    .subscribe = paho_subscribe,
+    .drain = paho_drain,
+    .publish = paho_publish,
+    .is_full = paho_is_full,
+    .flush = paho_flush,
+    .ack = paho_ack,
+    .resume = paho_resume,
+    .disconnect = paho_disconnect,
+    .close = paho_close,
+};

@@ -1,0 +1,583 @@
+/* Paho handles and callbacks. This file works around the following behavior of the library:
+ * - Destroying the last handle blocks until Paho's threads exit. The process therefore keeps one idle handle, which
+ *   also serves to wake the receive thread.
+ * - Destroying a handle traverses a list that a concurrent send may modify. A mutex therefore serializes calls into
+ *   Paho.
+ * - With MQTT 3.1.1, Paho delivers a QoS 2 message only after acknowledging it, so a disconnect could lose the message.
+ *   Subscriptions use at most QoS 1 with that version.
+ * - Paho leaves Nagle's algorithm enabled and exposes its sockets only in trace output. The trace is parsed while
+ *   connecting in order to set TCP_NODELAY.
+ * - A reused handle keeps part of its state across a reconnect. Each attempt therefore uses a new handle, and the
+ *   outbox handles resending. */
+#include "worker/connectors/paho/paho_link.h"
+
+#include <MQTTAsync.h>
+#include <arpa/inet.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
+#include <poll.h>
+#include <pthread.h>
+#include <signal.h>
+#include <stdio.h>
+#include <sys/socket.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "common/base/clock.h"
+#include "common/base/mem.h"
+#include "common/base/url.h"
+
+#define CONNECT_TIMEOUT_S 5
+#define SLOT_NONE UINT32_MAX
+/* Limit on queued inputs. Backpressure is impossible, because Paho acknowledges automatically. */
+#define WAITING_BYTES_MAX (64u << 20)
+#define BUSY_PAUSE_MS 2
+#define IDLE_PAUSE_MS 700 /* Must be below the 1 s idle time after which Paho's receive thread sleeps. */
+#define ACCEPT_TIMEOUT_MS 10000
+
+static pthread_mutex_t calls_lock = PTHREAD_MUTEX_INITIALIZER; /* Never acquired in a callback. */
+static MQTTAsync idle_handle;
+
+/* ---- Waker thread ---- */
+/* The waker keeps Paho's receive thread responsive. That thread polls a fixed set of sockets for up to 1 s and sleeps
+ * for another 100 ms when idle, which would delay new connections. The waker interrupts the poll by sending two bytes
+ * on a loopback connection. */
+static pthread_mutex_t waker_lock = PTHREAD_MUTEX_INITIALIZER; /* Protects waker_attempts. */
+static pthread_cond_t waker_changed = PTHREAD_COND_INITIALIZER;
+static unsigned waker_attempts;
+
+/* Until waker_end, wakes the receive thread every 2 ms and enables packet tracing for on_trace. Thread-safe. */
+static void waker_begin(void)
+{
+    (void)pthread_mutex_lock(&waker_lock);
+    if (waker_attempts++ == 0) {
+        MQTTAsync_setTraceLevel(MQTTASYNC_TRACE_PROTOCOL);
+        (void)pthread_cond_signal(&waker_changed);
+    }
+    (void)pthread_mutex_unlock(&waker_lock);
+}
+static void waker_end(void)
+{
+    (void)pthread_mutex_lock(&waker_lock);
+    if (--waker_attempts == 0) MQTTAsync_setTraceLevel(MQTTASYNC_TRACE_FATAL);
+    (void)pthread_mutex_unlock(&waker_lock);
+}
+static void waker_pause(void)
+{
+    struct timespec until;
+    (void)pthread_mutex_lock(&waker_lock);
+    (void)clock_gettime(CLOCK_REALTIME, &until);
+    until.tv_nsec += (waker_attempts > 0 ? BUSY_PAUSE_MS : IDLE_PAUSE_MS) * 1000000L;
+    until.tv_sec += until.tv_nsec / 1000000000L;
+    until.tv_nsec %= 1000000000L;
+    (void)pthread_cond_timedwait(&waker_changed, &waker_lock, &until);
+    (void)pthread_mutex_unlock(&waker_lock);
+}
+static int waker_accept(int listener)
+{
+    struct pollfd poller = {.fd = listener, .events = POLLIN};
+    int fd =
+        poll(&poller, 1, ACCEPT_TIMEOUT_MS) == 1 ? accept4(listener, NULL, NULL, SOCK_CLOEXEC | SOCK_NONBLOCK) : -1;
+    (void)close(listener);
+    return fd;
+}
+/* A minimal broker that accepts one connection, sends CONNACK and then sends PINGRESP periodically. */
+static void *waker_main(void *arg)
+{
+    static const uint8_t connack[] = {0x20, 2, 0, 0}, pingresp[] = {0xD0, 0};
+    uint8_t ignored[256];
+    int fd = waker_accept((int)(intptr_t)arg);
+    bool is_open = fd >= 0 && send(fd, connack, sizeof connack, MSG_NOSIGNAL) > 0;
+    while (is_open) {
+        waker_pause();
+        while (recv(fd, ignored, sizeof ignored, 0) > 0) {
+        }
+        is_open = send(fd, pingresp, sizeof pingresp, MSG_NOSIGNAL) > 0;
+    }
+    if (fd >= 0) (void)close(fd);
+    return NULL;
+}
+static int listen_on_loopback(uint16_t *port)
+{
+    struct sockaddr_in address = {.sin_family = AF_INET};
+    socklen_t length = sizeof address;
+    address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
+    int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    if (fd < 0) return -1;
+    if (bind(fd, (struct sockaddr *)&address, length) != 0 || listen(fd, 1) != 0 ||
+        getsockname(fd, (struct sockaddr *)&address, &length) != 0) {
+        (void)close(fd);
+        return -1;
+    }
+    *port = ntohs(address.sin_port);
+    return fd;
+}
+/* Starts the waker and returns the loopback port for the idle handle. Returns 0 on failure, which only makes connecting
+ * slower. */
+static uint16_t waker_start(void)
+{
+    pthread_t thread;
+    pthread_attr_t attributes;
+    sigset_t all, before;
+    uint16_t port = 0;
+    int listener = listen_on_loopback(&port);
+    if (listener < 0) return 0;
+    (void)sigfillset(&all);
+    (void)pthread_sigmask(SIG_BLOCK, &all, &before);
+    (void)pthread_attr_init(&attributes);
+    (void)pthread_attr_setdetachstate(&attributes, PTHREAD_CREATE_DETACHED);
+    int rc = pthread_create(&thread, &attributes, waker_main, (void *)(intptr_t)listener);
+    (void)pthread_attr_destroy(&attributes);
+    (void)pthread_sigmask(SIG_SETMASK, &before, NULL);
+    if (rc == 0) return port;
+    (void)close(listener);
+    return 0;
+}
+
+/* ---- Callbacks on Paho's threads ---- */
+static void push_event(struct paho_link *link, const struct paho_event *event)
+{
+    struct paho_event stamped = *event;
+    stamped.generation = link->generation;
+    memcpy(paho_queue_push_begin(&link->events, sizeof stamped), &stamped, sizeof stamped);
+    paho_queue_push_end(&link->events);
+    link->wake(link);
+}
+/* Returns the lowest subscription identifier, as mqtt_publish_read does. */
+static uint32_t subscription_of(MQTTProperties *properties)
+{
+    uint32_t lowest = 0;
+    int count = MQTTProperties_propertyCount(properties, MQTTPROPERTY_CODE_SUBSCRIPTION_IDENTIFIER);
+    for (int i = 0; i < count; i++) {
+        uint32_t id =
+            (uint32_t)MQTTProperties_getNumericValueAt(properties, MQTTPROPERTY_CODE_SUBSCRIPTION_IDENTIFIER, i);
+        if (lowest == 0 || id < lowest) lowest = id;
+    }
+    return lowest;
+}
+static int on_message(void *context, char *topic, int topic_length, MQTTAsync_message *message)
+{
+    struct paho_link *link = context;
+    size_t topic_bytes = topic_length > 0 ? (size_t)topic_length : strlen(topic),
+           payload_bytes = (size_t)message->payloadlen;
+    struct paho_message head = {.received_ns = clock_monotonic_ns(),
+                                .payload_bytes = (uint32_t)payload_bytes,
+                                .subscription = link->is_v5 ? subscription_of(&message->properties) : 0,
+                                .topic_bytes = (uint16_t)topic_bytes,
+                                .qos = (uint8_t)message->qos,
+                                .is_duplicate = message->dup != 0,
+                                .is_retained = message->retained != 0};
+    if (paho_queue_waiting_bytes(&link->messages) > WAITING_BYTES_MAX) {
+        atomic_fetch_add_explicit(&link->stats->messages_dropped, 1, memory_order_relaxed);
+    } else {
+        uint8_t *at = paho_queue_push_begin(&link->messages, sizeof head + topic_bytes + payload_bytes);
+        memcpy(at, &head, sizeof head);
+        memcpy(at + sizeof head, topic, topic_bytes);
+        if (payload_bytes > 0) memcpy(at + sizeof head + topic_bytes, message->payload, payload_bytes);
+        paho_queue_push_end(&link->messages);
+    }
+    atomic_fetch_add_explicit(&link->stats->messages_received, 1, memory_order_relaxed);
+    atomic_store_explicit(&link->stats->last_message_wall_ms, clock_wall_ms(), memory_order_relaxed);
+    MQTTAsync_freeMessage(&message);
+    MQTTAsync_free(topic);
+    link->wake(link);
+    return 1; /* Returning 0 would delay the message without preventing its acknowledgement. */
+}
+static void on_lost(void *context, char *cause)
+{
+    (void)cause; /* Always NULL in this Paho version. */
+    push_event(context, &(struct paho_event){.kind = PAHO_LOST});
+}
+static void on_disconnect_packet(void *context, MQTTProperties *properties, enum MQTTReasonCodes reason)
+{
+    (void)properties;
+    push_event(context, &(struct paho_event){.kind = PAHO_LOST, .code = (int)reason});
+}
+static _Thread_local int connack_socket = -1;
+
+/* Extracts the socket from a trace line. The last line on a thread before on_connected is "DATE TIME SOCKET CLIENT <-
+ * CONNACK rc: 0". Paho truncates long lines, so only the start is parsed. */
+static void on_trace(enum MQTTASYNC_TRACE_LEVELS level, char *line)
+{
+    int socket;
+    if (level == MQTTASYNC_TRACE_PROTOCOL && sscanf(line, "%*s %*s %9d", &socket) == 1) connack_socket = socket;
+}
+static void socket_switch_on(int socket, int option)
+{
+    if (socket >= 0) (void)setsockopt(socket, IPPROTO_TCP, option, &(int){1}, sizeof(int));
+}
+static int connack_socket_without_delay(void)
+{
+    int socket = connack_socket;
+    connack_socket = -1;
+    socket_switch_on(socket, TCP_NODELAY);
+    return socket;
+}
+static void on_connected(void *context, MQTTAsync_successData *data)
+{
+    push_event(context, &(struct paho_event){.kind = PAHO_CONNECTED,
+                                             .socket = connack_socket_without_delay(),
+                                             .has_session = data->alt.connect.sessionPresent != 0,
+                                             .limits = {UINT32_MAX, 2, true, false}});
+}
+static uint32_t property_of(MQTTProperties *properties, enum MQTTPropertyCodes code, uint32_t fallback)
+{
+    return MQTTProperties_hasProperty(properties, code) ? (uint32_t)MQTTProperties_getNumericValue(properties, code)
+                                                        : fallback;
+}
+static void on_connected5(void *context, MQTTAsync_successData5 *data)
+{
+    push_event(context,
+               &(struct paho_event){
+                   .kind = PAHO_CONNECTED,
+                   .socket = connack_socket_without_delay(),
+                   .has_session = data->alt.connect.sessionPresent != 0,
+                   .has_subscription_ids =
+                       property_of(&data->properties, MQTTPROPERTY_CODE_SUBSCRIPTION_IDENTIFIERS_AVAILABLE, 1) != 0,
+                   .receive_max = property_of(&data->properties, MQTTPROPERTY_CODE_RECEIVE_MAXIMUM, 0),
+                   .limits = {property_of(&data->properties, MQTTPROPERTY_CODE_MAXIMUM_PACKET_SIZE, UINT32_MAX),
+                              (uint8_t)property_of(&data->properties, MQTTPROPERTY_CODE_MAXIMUM_QOS, 2),
+                              property_of(&data->properties, MQTTPROPERTY_CODE_RETAIN_AVAILABLE, 1) != 0, true}});
+}
+static void connect_failed(struct paho_link *link, int code, const char *message)
+{
+    struct paho_event event = {.kind = PAHO_CONNECT_FAILED, .code = code};
+    (void)snprintf(event.text, sizeof event.text, "%s", message == NULL ? "" : message);
+    push_event(link, &event);
+}
+static void on_connect_failed(void *context, MQTTAsync_failureData *data)
+{
+    connect_failed(context, data == NULL ? -1 : data->code, data == NULL ? NULL : data->message);
+}
+static void on_connect_failed5(void *context, MQTTAsync_failureData5 *data)
+{
+    connect_failed(context, data == NULL ? -1 : data->code, data == NULL ? NULL : data->message);
+}
+static void on_subscribed(void *context, MQTTAsync_successData *data)
+{
+    struct paho_link *link = context;
+    struct paho_event event = {.kind = PAHO_SUBSCRIBED};
+    for (uint32_t i = 0; link->subscribing_count > 1 && i < link->subscribing_count && event.code == 0; i++) {
+        if (data->alt.qosList[i] < 0x80) continue;
+        event.code = data->alt.qosList[i];
+        event.filter = i;
+    }
+    push_event(link, &event);
+}
+static void on_subscribed5(void *context, MQTTAsync_successData5 *data)
+{
+    struct paho_link *link = context;
+    struct paho_event event = {.kind = PAHO_SUBSCRIBED};
+    for (int i = 0; link->subscribing_count > 1 && i < data->alt.sub.reasonCodeCount && event.code == 0; i++) {
+        if ((int)data->alt.sub.reasonCodes[i] < 0x80) continue;
+        event.code = (int)data->alt.sub.reasonCodes[i];
+        event.filter = (uint32_t)i;
+    }
+    push_event(link, &event);
+}
+static void on_subscribe_failed(void *context, MQTTAsync_failureData *data)
+{
+    push_event(context, &(struct paho_event){.kind = PAHO_SUBSCRIBED,
+                                             .code = data == NULL || data->code < 0x80 ? 0x80 : data->code});
+}
+static void on_subscribe_failed5(void *context, MQTTAsync_failureData5 *data)
+{
+    int code = data == NULL || (int)data->reasonCode < 0x80 ? 0x80 : (int)data->reasonCode;
+    push_event(context, &(struct paho_event){.kind = PAHO_SUBSCRIBED, .code = code});
+}
+static void on_unsubscribed(void *context, MQTTAsync_successData *data)
+{
+    (void)data;
+    push_event(context, &(struct paho_event){.kind = PAHO_UNSUBSCRIBED});
+}
+static void on_unsubscribed5(void *context, MQTTAsync_successData5 *data)
+{
+    (void)data;
+    push_event(context, &(struct paho_event){.kind = PAHO_UNSUBSCRIBED});
+}
+static void on_unsubscribe_failed(void *context, MQTTAsync_failureData *data)
+{
+    (void)data;
+    push_event(context, &(struct paho_event){.kind = PAHO_UNSUBSCRIBED});
+}
+static void on_unsubscribe_failed5(void *context, MQTTAsync_failureData5 *data)
+{
+    (void)data;
+    push_event(context, &(struct paho_event){.kind = PAHO_UNSUBSCRIBED});
+}
+static void published(struct paho_slot *slot, enum paho_kind kind, int code)
+{
+    push_event(slot->link,
+               &(struct paho_event){.kind = kind, .code = code, .slot = (uint32_t)(slot - slot->link->slots)});
+}
+static void on_published(void *context, MQTTAsync_successData *data)
+{
+    (void)data;
+    published(context, PAHO_PUBLISHED, 0);
+}
+static void on_published5(void *context, MQTTAsync_successData5 *data)
+{
+    (void)data;
+    published(context, PAHO_PUBLISHED, 0);
+}
+static void on_publish_failed(void *context, MQTTAsync_failureData *data)
+{
+    published(context, PAHO_PUBLISH_FAILED, data == NULL ? 0 : data->code);
+}
+static void on_publish_failed5(void *context, MQTTAsync_failureData5 *data)
+{
+    published(context, PAHO_PUBLISH_FAILED, data == NULL ? 0 : (int)data->reasonCode);
+}
+
+static int on_idle_message(void *context, char *topic, int topic_length, MQTTAsync_message *message)
+{
+    (void)context;
+    (void)topic_length;
+    MQTTAsync_freeMessage(&message);
+    MQTTAsync_free(topic);
+    return 1;
+}
+static void on_idle_lost(void *context, char *cause)
+{
+    (void)context; /* Losing the idle connection only delays new connections by about 1 s. */
+    (void)cause;
+}
+
+/* ---- Functions for the data thread ---- */
+void paho_link_init(struct paho_link *link, struct connection_stats *stats, uint32_t window,
+                    void (*wake)(struct paho_link *link))
+{
+    *link =
+        (struct paho_link){.socket = -1, .slots_count = window, .slot_free = SLOT_NONE, .stats = stats, .wake = wake};
+    paho_queue_init(&link->messages);
+    paho_queue_init(&link->events);
+}
+void paho_link_free(struct paho_link *link)
+{
+    INVARIANT(link->handle == NULL);
+    paho_queue_free(&link->messages);
+    paho_queue_free(&link->events);
+    free(link->slots);
+}
+static void idle_handle_open(void)
+{
+    MQTTAsync_createOptions options = MQTTAsync_createOptions_initializer;
+    MQTTAsync_connectOptions connect = MQTTAsync_connectOptions_initializer;
+    char uri[64];
+    if (idle_handle != NULL) return;
+    MQTTAsync_setTraceCallback(on_trace);
+    uint16_t port = waker_start();
+    (void)snprintf(uri, sizeof uri, "tcp://127.0.0.1:%u", port == 0 ? 1 : port);
+    options.MQTTVersion = connect.MQTTVersion = MQTTVERSION_3_1_1;
+    connect.keepAliveInterval = 0;
+    if (MQTTAsync_createWithOptions(&idle_handle, uri, "perun-idle", MQTTCLIENT_PERSISTENCE_NONE, NULL, &options) !=
+        MQTTASYNC_SUCCESS)
+        return;
+    (void)MQTTAsync_setCallbacks(idle_handle, NULL, on_idle_lost, on_idle_message, NULL);
+    if (port != 0) (void)MQTTAsync_connect(idle_handle, &connect);
+}
+static void append_uri(struct text_builder *uri, const struct mqtt_options *mqtt)
+{
+    bool is_websocket = mqtt->websocket_path != NULL;
+    const char *scheme = is_websocket ? (mqtt->is_tls ? "wss" : "ws") : mqtt->is_tls ? "ssl" : "tcp";
+    text_append_format(uri, "%s://", scheme);
+    url_append_address(uri, mqtt->host, mqtt->port);
+    if (is_websocket) text_append_cstr(uri, mqtt->websocket_path);
+}
+static int handle_create(struct paho_link *link, const struct paho_connect *connect)
+{
+    MQTTAsync_createOptions options = MQTTAsync_createOptions_initializer;
+    options.MQTTVersion = connect->is_v5 ? MQTTVERSION_5 : MQTTVERSION_3_1_1;
+    /* Never reached, because the send window is smaller. */
+    options.maxBufferedMessages = (int)link->slots_count * 2 + 16;
+    options.restoreMessages = 0;
+    idle_handle_open();
+    OWNED(text_builder) uri = {0};
+    append_uri(&uri, connect->mqtt);
+    int rc = MQTTAsync_createWithOptions(&link->handle, text_builder_cstr(&uri), connect->client_id,
+                                         MQTTCLIENT_PERSISTENCE_NONE, NULL, &options);
+    if (rc != MQTTASYNC_SUCCESS) {
+        link->handle = NULL;
+        return rc;
+    }
+    link->is_v5 = connect->is_v5;
+    rc = MQTTAsync_setCallbacks(link->handle, link, on_lost, on_message, NULL);
+    if (rc == MQTTASYNC_SUCCESS && link->is_v5)
+        rc = MQTTAsync_setDisconnected(link->handle, link, on_disconnect_packet);
+    return rc;
+}
+static void connect_options_fill_tls(MQTTAsync_SSLOptions *tls, const struct mqtt_options *mqtt)
+{
+    tls->trustStore = mqtt->ca_file;
+    tls->keyStore = mqtt->cert_file;
+    tls->privateKey = mqtt->key_file;
+    tls->enableServerCertAuth = 1;
+    tls->verify = 1;
+}
+static int handle_connect(struct paho_link *link, const struct paho_connect *connect)
+{
+    MQTTAsync_connectOptions v5 = MQTTAsync_connectOptions_initializer5, v3 = MQTTAsync_connectOptions_initializer;
+    MQTTAsync_connectOptions options = link->is_v5 ? v5 : v3;
+    MQTTAsync_SSLOptions tls = MQTTAsync_SSLOptions_initializer;
+    MQTTProperties properties = MQTTProperties_initializer;
+    MQTTProperty expiry = {.identifier = MQTTPROPERTY_CODE_SESSION_EXPIRY_INTERVAL};
+    expiry.value.integer4 = connect->is_clean ? 0 : connect->mqtt->session_expiry_s;
+    options.keepAliveInterval = (int)connect->mqtt->keepalive_s;
+    options.connectTimeout = CONNECT_TIMEOUT_S;
+    /* Smaller values make Paho's send thread sleep for 1 s. paho.c enforces the window. */
+    options.maxInflight = 65535;
+    options.automaticReconnect = 0;
+    options.username = connect->mqtt->username;
+    options.password = connect->mqtt->password;
+    options.context = link;
+    if (connect->mqtt->is_tls) {
+        connect_options_fill_tls(&tls, connect->mqtt);
+        options.ssl = &tls;
+    }
+    if (link->is_v5) {
+        (void)MQTTProperties_add(&properties, &expiry);
+        options.MQTTVersion = MQTTVERSION_5;
+        options.cleanstart = connect->is_clean;
+        options.connectProperties = &properties;
+        options.onSuccess5 = on_connected5;
+        options.onFailure5 = on_connect_failed5;
+    } else {
+        options.MQTTVersion = MQTTVERSION_3_1_1;
+        options.cleansession = connect->is_clean;
+        options.onSuccess = on_connected;
+        options.onFailure = on_connect_failed;
+    }
+    int rc = MQTTAsync_connect(link->handle, &options);
+    MQTTProperties_free(&properties);
+    return rc;
+}
+void paho_link_connect(struct paho_link *link, const struct paho_connect *connect)
+{
+    INVARIANT(link->handle == NULL);
+    link->is_attempting = true;
+    waker_begin();
+    (void)pthread_mutex_lock(&calls_lock);
+    int rc = handle_create(link, connect);
+    if (rc == MQTTASYNC_SUCCESS) rc = handle_connect(link, connect);
+    (void)pthread_mutex_unlock(&calls_lock);
+    if (rc == MQTTASYNC_SUCCESS) return;
+    const char *text = MQTTAsync_strerror(rc);
+    paho_link_destroy(link); /* Stop the callbacks first, because the event queue allows only one producer. */
+    connect_failed(link, rc, text);
+}
+void paho_link_end_attempt(struct paho_link *link)
+{
+    if (link->is_attempting) waker_end();
+    link->is_attempting = false;
+}
+void paho_link_destroy(struct paho_link *link)
+{
+    paho_link_end_attempt(link);
+    if (link->handle == NULL) return;
+    (void)pthread_mutex_lock(&calls_lock);
+    MQTTAsync_destroy(&link->handle);
+    (void)pthread_mutex_unlock(&calls_lock);
+    link->handle = NULL;
+    link->socket = -1;
+    link->generation++;
+}
+void paho_link_acknowledge(const struct paho_link *link)
+{
+    /* Harmless even if Paho has closed the socket and the descriptor was reused. */
+    socket_switch_on(link->socket, TCP_QUICKACK);
+}
+int paho_link_subscribe(struct paho_link *link, const struct connection_filter *filters, size_t count,
+                        uint32_t subscription)
+{
+    char **topics = mem_zalloc_array(count, sizeof *topics);
+    int *qos = mem_zalloc_array(count, sizeof *qos);
+    MQTTSubscribe_options *each = mem_zalloc_array(count, sizeof *each),
+                          retained_once = MQTTSubscribe_options_initializer;
+    retained_once.retainHandling = 1; /* Request retained messages only for new subscriptions. */
+    for (size_t i = 0; i < count; i++) {
+        topics[i] = filters[i].filter;
+        qos[i] = filters[i].qos == 2 && !link->is_v5 ? 1 : filters[i].qos;
+        each[i] = retained_once;
+    }
+    MQTTAsync_responseOptions options = MQTTAsync_responseOptions_initializer;
+    options.context = link;
+    options.subscribeOptions = retained_once; /* Used by Paho for a single filter. */
+    options.subscribeOptionsList = each; /* Used by Paho for multiple filters. */
+    options.subscribeOptionsCount = (int)count;
+    if (link->is_v5) {
+        options.onSuccess5 = on_subscribed5;
+        options.onFailure5 = on_subscribe_failed5;
+    } else {
+        options.onSuccess = on_subscribed;
+        options.onFailure = on_subscribe_failed;
+    }
+    MQTTProperty identifier = {.identifier = MQTTPROPERTY_CODE_SUBSCRIPTION_IDENTIFIER, .value.integer4 = subscription};
+    if (link->is_v5 && subscription > 0) (void)MQTTProperties_add(&options.properties, &identifier);
+    link->subscribing_count = (uint32_t)count;
+    (void)pthread_mutex_lock(&calls_lock);
+    int rc = MQTTAsync_subscribeMany(link->handle, (int)count, topics, qos, &options);
+    (void)pthread_mutex_unlock(&calls_lock);
+    MQTTProperties_free(&options.properties);
+    free(topics);
+    free(qos);
+    free(each);
+    return rc;
+}
+
+int paho_link_unsubscribe(struct paho_link *link, char *const *filters, size_t count)
+{
+    MQTTAsync_responseOptions options = MQTTAsync_responseOptions_initializer;
+    options.context = link;
+    if (link->is_v5) {
+        options.onSuccess5 = on_unsubscribed5;
+        options.onFailure5 = on_unsubscribe_failed5;
+    } else {
+        options.onSuccess = on_unsubscribed;
+        options.onFailure = on_unsubscribe_failed;
+    }
+    (void)pthread_mutex_lock(&calls_lock);
+    int rc = MQTTAsync_unsubscribeMany(link->handle, (int)count, filters, &options);
+    (void)pthread_mutex_unlock(&calls_lock);
+    return rc;
+}
+
+/* ---- Sending ---- */
+void paho_link_slots_reset(struct paho_link *link)
+{
+    if (link->slots == NULL) link->slots = mem_zalloc_array(link->slots_count, sizeof *link->slots);
+    for (uint32_t i = 0; i < link->slots_count; i++)
+        link->slots[i] = (struct paho_slot){.link = link, .next_free = i + 1 < link->slots_count ? i + 1 : SLOT_NONE};
+    link->slot_free = 0;
+}
+uint64_t paho_link_slot_release(struct paho_link *link, uint32_t slot)
+{
+    link->slots[slot].next_free = link->slot_free;
+    link->slot_free = slot;
+    return link->slots[slot].position;
+}
+enum paho_send paho_link_send(struct paho_link *link, const struct outbox_item *item)
+{
+    if (link->slots == NULL) paho_link_slots_reset(link);
+    if (link->slot_free == SLOT_NONE) return PAHO_SEND_LATER;
+    uint32_t index = link->slot_free;
+    struct paho_slot *slot = &link->slots[index];
+    MQTTAsync_responseOptions options = MQTTAsync_responseOptions_initializer;
+    options.context = slot;
+    if (link->is_v5) {
+        options.onSuccess5 = on_published5;
+        options.onFailure5 = on_publish_failed5;
+    } else {
+        options.onSuccess = on_published;
+        options.onFailure = on_publish_failed;
+    }
+    (void)pthread_mutex_lock(&calls_lock);
+    int rc = MQTTAsync_send(link->handle, item->topic, (int)item->payload.length, item->payload.data, item->qos,
+                            item->retain, &options);
+    (void)pthread_mutex_unlock(&calls_lock);
+    if (rc == MQTTASYNC_DISCONNECTED || rc == MQTTASYNC_MAX_BUFFERED_MESSAGES || rc == MQTTASYNC_NO_MORE_MSGIDS)
+        return PAHO_SEND_LATER;
+    if (rc != MQTTASYNC_SUCCESS) return PAHO_SEND_NEVER;
+    link->slot_free = slot->next_free;
+    slot->position = item->position;
+    return PAHO_SENT;
+}

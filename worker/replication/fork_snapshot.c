@@ -1,0 +1,76 @@
+/* Takes snapshots in a forked child and collects the result on the thread pool. */
+#include "worker/replication/fork_snapshot.h"
+
+#include "common/base/mem.h"
+#include "common/base/forked_child.h"
+#include "worker/replication/standby.h"
+
+struct fork_snapshot {
+    uv_work_t work;
+    struct fork_snapshot_events events;
+    struct forked_child process;
+    struct bytes_buffer bytes;
+    int rc;
+    bool is_canceled;
+};
+
+static int write_snapshot(void *self, struct bytes_buffer *out)
+{
+    instance_write_snapshot(self, out);
+    return 0;
+}
+static void on_read(uv_work_t *work)
+{
+    struct fork_snapshot *snapshot = container_of(work, struct fork_snapshot, work);
+    snapshot->rc = forked_child_finish(&snapshot->process, &snapshot->bytes);
+    if (snapshot->rc == 0 && snapshot->events.store != NULL)
+        snapshot->events.store(snapshot->events.target, bytes_buffer_view(&snapshot->bytes));
+}
+static void on_done(uv_work_t *work, int status UNUSED)
+{
+    struct fork_snapshot *snapshot = container_of(work, struct fork_snapshot, work);
+    if (!snapshot->is_canceled)
+        snapshot->events.done(snapshot->events.self, snapshot->rc == 0 ? &snapshot->bytes : NULL);
+    snapshot_free_async(work->loop, &snapshot->bytes);
+    if (snapshot->events.drop != NULL) snapshot->events.drop(snapshot->events.target);
+    free(snapshot);
+}
+struct fork_snapshot *fork_snapshot_begin(struct instance *instance, const struct fork_snapshot_events *events)
+{
+    struct forked_child process;
+    if (pipeline_memory_bytes(instance->pipeline) < SNAPSHOT_INLINE_BYTES ||
+        forked_child_start(&process, write_snapshot, instance) != 0)
+        return NULL;
+    struct fork_snapshot *snapshot = mem_zalloc(sizeof *snapshot);
+    *snapshot = (struct fork_snapshot){.process = process, .events = *events};
+    INVARIANT(uv_queue_work(&instance->thread->loop, &snapshot->work, on_read, on_done) == 0);
+    return snapshot;
+}
+void fork_snapshot_cancel(struct fork_snapshot *snapshot)
+{
+    if (snapshot != NULL) snapshot->is_canceled = true;
+}
+
+struct free_job {
+    uv_work_t work;
+    struct bytes_buffer bytes;
+};
+static void on_free(uv_work_t *work)
+{
+    bytes_buffer_free(&container_of(work, struct free_job, work)->bytes);
+}
+static void on_freed(uv_work_t *work, int status UNUSED)
+{
+    free(container_of(work, struct free_job, work));
+}
+void snapshot_free_async(uv_loop_t *loop, struct bytes_buffer *bytes)
+{
+    if (bytes->capacity < SNAPSHOT_INLINE_BYTES) {
+        bytes_buffer_free(bytes);
+        return;
+    }
+    struct free_job *free_job = mem_zalloc(sizeof *free_job);
+    free_job->bytes = *bytes;
+    *bytes = (struct bytes_buffer){0};
+    INVARIANT(uv_queue_work(loop, &free_job->work, on_free, on_freed) == 0);
+}

@@ -1,0 +1,43 @@
+/* Encodes and decodes replication and journal records. */
+#include "worker/replication/input_log.h"
+
+#include "common/base/limits.h"
+
+struct head {
+    uint64_t number;
+    uint32_t topic_bytes, payload_bytes;
+    uint16_t packet_id, channel, subscription, kind;
+};
+
+void input_record_write(struct bytes_buffer *out, const struct input_record *record)
+{
+    struct head head = {.number = record->number,
+                        .topic_bytes = (uint32_t)record->topic.length,
+                        .payload_bytes = (uint32_t)record->payload.length,
+                        .packet_id = record->packet_id,
+                        .channel = record->channel,
+                        .subscription = record->subscription,
+                        .kind = (uint16_t)record->kind};
+    bytes_buffer_append(out, &head, sizeof head);
+    if (record->topic.length > 0) bytes_buffer_append(out, record->topic.data, record->topic.length);
+    if (record->payload.length > 0) bytes_buffer_append(out, record->payload.data, record->payload.length);
+}
+enum input_found input_record_read(struct bytes *in, struct input_record *out)
+{
+    struct bytes rest = *in, topic, payload;
+    struct head head;
+    if (!bytes_take(&rest, &head, sizeof head)) return INPUT_INCOMPLETE;
+    uint32_t limit = head.kind == INPUT_STATE ? LIMIT_STATE_SERIALIZED_BYTES_MAX : LIMIT_BODY_BATCH_BYTES_MAX;
+    if (head.kind > INPUT_FENCE || head.topic_bytes > UINT16_MAX || head.payload_bytes > limit) return INPUT_CORRUPT;
+    if (!bytes_cut(&rest, head.topic_bytes, &topic) || !bytes_cut(&rest, head.payload_bytes, &payload))
+        return INPUT_INCOMPLETE;
+    *out = (struct input_record){.kind = (enum input_kind)head.kind,
+                                 .channel = head.channel,
+                                 .packet_id = head.packet_id,
+                                 .subscription = head.subscription,
+                                 .number = head.number,
+                                 .topic = text_slice((const char *)topic.data, topic.length),
+                                 .payload = payload};
+    *in = rest;
+    return INPUT_FOUND;
+}

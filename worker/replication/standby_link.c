@@ -1,0 +1,174 @@
+/* Receives records from the primary and acknowledges them. */
+#include "worker/replication/standby_link.h"
+
+#include <inttypes.h>
+
+#include "common/base/log.h"
+#include "common/base/mem.h"
+#include "worker/connector/tcp_link.h"
+#include "worker/replication/standby.h"
+#include "worker/replication/journal.h"
+#include "worker/replication/fork_snapshot.h"
+
+struct standby_link {
+    struct instance *instance;
+    struct tcp_link *tcp; /* NULL while disconnected. The engine keeps its state for a possible takeover. */
+    struct bytes_buffer snapshot; /* Buffers received data until the snapshot record is complete. */
+    uint64_t applied;
+    int rc;
+    bool is_lingering; /* See instance.lingering_link. */
+    struct text_builder why;
+    /* Used while the thread pool loads a snapshot into the instance. */
+    bool is_reading;
+    uv_work_t work;
+    struct journal_file *journal;
+    void (*on_closed)(void *arg);
+    void *arg;
+};
+
+static void drop(struct standby_link *link)
+{
+    tcp_link_drop(link->tcp);
+    link->tcp = NULL;
+    if (!link->is_reading) bytes_buffer_free(&link->snapshot);
+}
+static void log_failure(const struct standby_link *link, const char *cause)
+{
+    const struct instance *instance = link->instance;
+    log_event(link->rc == ERR_STALE ? EVENT_STANDBY_DIVERGED : EVENT_STANDBY_REFUSED,
+              "pipeline=%s standby_epoch=%" PRIu64 " cause=%s", log_quote(instance->label), instance->epoch,
+              log_quote(cause));
+}
+static void send_number(const struct standby_link *link, uint64_t number)
+{
+    bytes_buffer_append(tcp_link_out(link->tcp), &number, sizeof number);
+    tcp_link_flush(link->tcp);
+}
+static void send_ack(struct standby_link *link)
+{
+    if (link->rc == 0) {
+        send_number(link, link->applied);
+        return;
+    }
+    log_failure(link, text_builder_cstr(&link->why));
+    if (link->rc == ERR_STALE) send_number(link, INPUT_DIVERGED);
+    drop(link);
+}
+
+/* ---- Loading and journaling a large snapshot on the thread pool ---- */
+static void on_read(uv_work_t *work)
+{
+    struct standby_link *link = container_of(work, struct standby_link, work);
+    link->rc = standby_apply(link->instance, bytes_buffer_view(&link->snapshot), &link->applied, &link->why);
+    bytes_buffer_free(&link->snapshot);
+    if (link->rc == 0) link->journal = journal_file_write(link->instance);
+}
+static void link_free(struct standby_link *link)
+{
+    drop(link);
+    text_builder_free(&link->why);
+    free(link);
+}
+static void finish(struct standby_link *link)
+{
+    link->on_closed(link->arg);
+    link_free(link);
+}
+static void on_read_done(uv_work_t *work, int status UNUSED)
+{
+    struct standby_link *link = container_of(work, struct standby_link, work);
+    link->is_reading = false;
+    if (link->tcp != NULL && link->rc == 0) journal_open_with(link->instance, link->journal);
+    journal_file_free(link->journal);
+    link->journal = NULL;
+    if (link->on_closed != NULL)
+        finish(link);
+    else if (link->tcp != NULL) {
+        standby_enable_journal(link->instance);
+        tcp_link_resume(link->tcp);
+        send_ack(link);
+    }
+}
+static void receive_snapshot(struct standby_link *link, struct bytes bytes)
+{
+    struct input_record record;
+    bytes_buffer_append(&link->snapshot, bytes.data, bytes.length);
+    struct bytes all = bytes_buffer_view(&link->snapshot), rest = all;
+    if (input_record_read(&rest, &record) == INPUT_INCOMPLETE) return;
+    if (all.length >= SNAPSHOT_INLINE_BYTES) {
+        link->is_reading = true;
+        tcp_link_pause(link->tcp);
+        INVARIANT(uv_queue_work(&link->instance->thread->loop, &link->work, on_read, on_read_done) == 0);
+        return;
+    }
+    standby_enable_journal(link->instance);
+    link->rc = standby_apply(link->instance, all, &link->applied, &link->why);
+    bytes_buffer_free(&link->snapshot);
+    send_ack(link);
+}
+
+/* ---- Connection ---- */
+static void on_bytes(void *self, struct bytes bytes)
+{
+    struct standby_link *link = self;
+    uint64_t applied = link->applied;
+    if (link->is_lingering) return;
+    if (applied == 0) {
+        receive_snapshot(link, bytes);
+        return;
+    }
+    link->rc = standby_apply(link->instance, bytes, &link->applied, &link->why);
+    if (link->rc != 0 || link->applied > applied) send_ack(link);
+}
+static void on_end(void *self, const char *reason UNUSED)
+{
+    struct standby_link *link = self;
+    bool has_partial_record = !link->is_reading && !link->is_lingering &&
+                              (link->snapshot.length > 0 || standby_has_partial_record(link->instance));
+    if (has_partial_record)
+        log_event(EVENT_STANDBY_RECORD_TRUNCATED, "pipeline=%s standby_epoch=%" PRIu64 " records=%" PRIu64,
+                  log_quote(link->instance->label), link->instance->epoch, link->applied);
+    drop(link);
+}
+static const struct tcp_link_events tcp_events = {.on_bytes = on_bytes, .on_end = on_end};
+
+struct standby_link *standby_link_new(struct instance *instance)
+{
+    struct standby_link *link = mem_zalloc(sizeof *link);
+    link->instance = instance;
+    return link;
+}
+void standby_link_accept(struct standby_link *link, struct http_tunnel tunnel)
+{
+    static const char upgrade_response[] = HTTP_TUNNEL_RESPONSE(HOST_REPLICATION_PROTOCOL);
+    drop(link);
+    if (link->is_reading || tunnel.fd < 0) { /* Reject the tunnel. The primary will reconnect. */
+        http_tunnel_close(tunnel);
+        return;
+    }
+    link->applied = 0;
+    link->rc = 0;
+    text_builder_clear(&link->why);
+    standby_start(link->instance);
+    link->tcp = tcp_link_adopt(&link->instance->thread->loop, tunnel.fd, tunnel.tls, &tcp_events, link);
+    bytes_buffer_append(tcp_link_out(link->tcp), upgrade_response, sizeof upgrade_response - 1);
+    tcp_link_flush(link->tcp);
+}
+void standby_link_drop_lingering(struct instance *instance)
+{
+    if (instance->lingering_link != NULL) link_free(instance->lingering_link);
+    instance->lingering_link = NULL;
+}
+void standby_link_close(struct standby_link *link, bool takes_over, void (*done)(void *arg), void *arg)
+{
+    link->is_lingering = takes_over && !link->is_reading && fence_needs_check(&link->instance->fence);
+    if (link->is_lingering) {
+        link->instance->lingering_link = link;
+        done(arg);
+        return;
+    }
+    drop(link);
+    link->on_closed = done;
+    link->arg = arg;
+    if (!link->is_reading) finish(link);
+}

@@ -1,0 +1,182 @@
+/* Handles undecodable inputs and refused outputs. Each one is counted and, if a destination is configured, published as
+ * a dead letter with a Base64-encoded payload. Logging is limited to one line per second and pipeline, so that bad
+ * input cannot flood the log. */
+#include "worker/runtime/dead_letter.h"
+
+#include <inttypes.h>
+
+#include "common/base/clock.h"
+#include "common/base/log.h"
+#include "common/json/value.h"
+#include "common/net/base64.h"
+#include "worker/runtime/instance.h"
+
+#define SAMPLE_EVERY_MS 1000u
+#define SAMPLE_BYTES_MAX 256u
+
+void dead_letter_append(struct text_builder *out, const struct dead_letter *letter)
+{
+    struct bytes payload = letter->payload;
+    if (payload.length > DEAD_LETTER_PAYLOAD_BYTES_MAX) payload.length = DEAD_LETTER_PAYLOAD_BYTES_MAX;
+    struct json_writer w = json_writer_of(out);
+    json_begin_object(&w);
+    json_field_cstr(&w, "reason", letter->reason);
+    if (letter->cause != NULL) json_field_cstr(&w, "cause", letter->cause);
+    if (letter->connector != NULL) json_field_cstr(&w, "connector", letter->connector);
+    json_field_text(&w, "topic", letter->topic);
+    json_field_cstr(&w, "pipeline", letter->pipeline);
+    json_field_cstr(&w, "worker", letter->worker);
+    json_field_time(&w, "at", letter->at_wall_ms);
+    text_append_cstr(out, ",\"payload\":\"");
+    base64_append(out, payload);
+    text_append_char(out, '"');
+    json_field_bool(&w, "truncated", payload.length < letter->payload.length);
+    json_end_object(&w);
+}
+void dead_letter_append_sample(struct text_builder *out, struct bytes payload, size_t bytes_max)
+{
+    text_append_char(out, '"');
+    for (size_t i = 0; i < payload.length && i < bytes_max; i++) {
+        uint8_t c = payload.data[i];
+        if (c == '"' || c == '\\')
+            text_append_format(out, "\\%c", c);
+        else if (c < 0x20 || c >= 0x7F)
+            text_append_format(out, "\\x%02x", c);
+        else
+            text_append_char(out, (char)c);
+    }
+    text_append_char(out, '"');
+}
+
+/* ---- Undecodable inputs ---- */
+#define SHOWN_TOPIC_BYTES 128
+static void copy_topic(char shown[SHOWN_TOPIC_BYTES], struct text topic)
+{
+    size_t length = topic.length < SHOWN_TOPIC_BYTES - 1 ? topic.length : SHOWN_TOPIC_BYTES - 1;
+    memcpy(shown, topic.data == NULL ? "" : topic.data, length);
+    shown[length] = '\0';
+}
+static void dead_letter_sample(struct instance *instance, const char *reason, struct text topic, struct bytes payload,
+                               uint64_t now_ms)
+{
+    if (instance->standby != NULL) return; /* Only the primary logs. */
+    if (instance->last_sample_ms != 0 && now_ms - instance->last_sample_ms < SAMPLE_EVERY_MS) {
+        instance->samples_skipped++;
+        return;
+    }
+    char shown_topic[SHOWN_TOPIC_BYTES];
+    copy_topic(shown_topic, topic);
+    text_builder_clear(&instance->scratch);
+    dead_letter_append_sample(&instance->scratch, payload, SAMPLE_BYTES_MAX);
+    log_event(EVENT_DEAD_LETTER, "pipeline=%s reason=%s topic=%s bytes=%zu suppressed=%" PRIu64 " payload=%s",
+              log_quote(instance->label), reason, log_quote(shown_topic), payload.length, instance->samples_skipped,
+              text_builder_cstr(&instance->scratch));
+    instance->last_sample_ms = now_ms;
+    instance->samples_skipped = 0;
+}
+void instance_dead_letter(struct instance *instance, uint32_t connector, struct text topic,
+                          const struct pipeline_result *result, uint64_t now_ms)
+{
+    const struct dead_letter_target *target = &instance->dead_letters[connector];
+    dead_letter_sample(instance, result->reason, topic, result->rejected, now_ms);
+    if (result->dead_letter_topic.length > 0) /* A dead-letter topic set in the program receives the raw payload. */
+        instance_publish(instance, instance->channel_of_connector[result->dead_letter_connector],
+                         &(struct connection_publication){
+                             .topic = result->dead_letter_topic, .payload = result->rejected, .qos = 1});
+    if (target->channel == PROGRAM_NONE) return;
+    text_builder_clear(&instance->scratch);
+    dead_letter_append(&instance->scratch, &(struct dead_letter){.reason = result->reason,
+                                                                 .topic = topic,
+                                                                 .pipeline = instance->label,
+                                                                 .worker = instance->worker_id,
+                                                                 .at_wall_ms = now_ms,
+                                                                 .payload = result->rejected});
+    instance_publish(
+        instance, target->channel,
+        &(struct connection_publication){.topic = text_of(target->topic),
+                                         .qos = 1,
+                                         .payload = bytes_of(instance->scratch.data, instance->scratch.length)});
+}
+
+/* ---- Refused outputs ---- */
+void channel_log_refused(const struct channel *channel, struct text topic, const char *reason)
+{
+    struct instance *instance = channel->instance;
+    uint64_t now_ms = uv_now(&instance->thread->loop);
+    if (instance->last_refusal_ms != 0 && now_ms - instance->last_refusal_ms < SAMPLE_EVERY_MS) {
+        instance->refusals_skipped++;
+        return;
+    }
+    char shown_topic[SHOWN_TOPIC_BYTES];
+    copy_topic(shown_topic, topic);
+    log_event(EVENT_OUTPUT_REFUSED, "pipeline=%s connector=%s topic=%s reason=%s suppressed=%" PRIu64,
+              log_quote(instance->label), channel->name, log_quote(shown_topic), log_quote(reason),
+              instance->refusals_skipped);
+    instance->last_refusal_ms = now_ms;
+    instance->refusals_skipped = 0;
+}
+static bool is_dead_letter(const struct channel *channel, const struct connection_publication *publication)
+{
+    const struct instance *instance = channel->instance;
+    for (uint32_t i = 0; i < instance->program->connectors_count; i++) {
+        const struct dead_letter_target *target = &instance->dead_letters[i];
+        if (target->channel == channel->first && text_is(publication->topic, target->topic)) return true;
+    }
+    return false;
+}
+void channel_on_refused(void *self, const struct connection_publication *publication, const char *reason)
+{
+    struct channel *channel = self;
+    struct instance *instance = channel->instance;
+    const struct dead_letter_target *target = channel->outputs_dead_letter;
+    bool was_dead_letter = is_dead_letter(channel, publication), is_lost = target == NULL || was_dead_letter;
+    /* A rescale marker does not count as an output. */
+    if (rescale_on_marker_refused(channel, publication->topic, reason)) return;
+    channel_log_refused(channel, publication->topic, reason);
+    instance->outputs_refused += !was_dead_letter;
+    instance->refused_lost += is_lost;
+    if (is_lost) return; /* A refused dead letter never produces another dead letter. */
+    dead_letter_append(&channel->dead_letters, &(struct dead_letter){.reason = "output_refused",
+                                                                     .cause = reason,
+                                                                     .connector = channel->name,
+                                                                     .topic = publication->topic,
+                                                                     .pipeline = instance->label,
+                                                                     .worker = instance->worker_id,
+                                                                     .at_wall_ms = clock_wall_ms(),
+                                                                     .payload = publication->payload});
+    text_append_char(&channel->dead_letters, '\n');
+    instance->has_dead_letters = true;
+}
+/* Publishes the channel's queued dead letters. channel_on_refused cannot do this, because it may run inside a publish
+ * call. Inputs that were waiting for a refused output now also wait for its dead letter. */
+static void channel_send_dead_letters(struct channel *channel)
+{
+    struct instance *instance = channel->instance;
+    const struct dead_letter_target *target = channel->outputs_dead_letter;
+    OWNED(text_builder) dead_letters = channel->dead_letters;
+    channel->dead_letters = (struct text_builder){0};
+    struct text rest = text_builder_view(&dead_letters), line;
+    struct channel *to = &instance->channels[target->channel];
+    while (text_cut(rest, '\n', &line, &rest))
+        channel_publish(to, &(struct connection_publication){.topic = text_of(target->topic),
+                                                             .payload = bytes_of(line.data, line.length),
+                                                             .qos = 1});
+    if (to->connection != NULL) to->class->flush(to->connection);
+    channel_acks_wait_for(channel, to);
+}
+void instance_send_dead_letters(struct instance *instance)
+{
+    instance->has_dead_letters = false;
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (instance->channels[i].dead_letters.length > 0) channel_send_dead_letters(&instance->channels[i]);
+}
+void channel_on_downgraded(void *self, struct text topic, const char *feature)
+{
+    struct channel *channel = self;
+    char shown_topic[SHOWN_TOPIC_BYTES];
+    copy_topic(shown_topic, topic);
+    atomic_store_explicit(&channel->unsupported_feature, feature, memory_order_relaxed);
+    log_event(EVENT_OUTPUT_DOWNGRADED, "pipeline=%s connector=%s topic=%s unsupported=%s fix=%s",
+              log_quote(channel->instance->label), channel->name, log_quote(shown_topic), log_quote(feature),
+              log_quote("enable the feature at the broker, or lower qos or disable retain in .to"));
+}

@@ -1,0 +1,111 @@
+/* Implements the dedup window as a ring buffer of input fingerprints. */
+#include "worker/runtime/dedup_window.h"
+
+#include "common/base/mem.h"
+#include "worker/engine/key.h"
+
+#define SIZE_FIRST 256u
+#define SIZE_KEPT 4096u /* A larger ring shrinks again after a burst. */
+
+static uint64_t fingerprint_of(uint16_t id, struct text topic, struct bytes payload)
+{
+    return key_hash_bytes(text_slice((const char *)payload.data, payload.length), 0, key_hash_bytes(topic, 0, id))
+               << 16 |
+           id;
+}
+static uint64_t *at(const struct dedup_window *dedup, uint32_t position)
+{
+    return &dedup->inputs[position & (dedup->size - 1)];
+}
+/* True if the window contains the input. Packet ids are reused after acknowledgement, so the search stops at the newest
+ * input with the same id. */
+static bool contains(struct dedup_window *dedup, uint64_t fingerprint)
+{
+    uint32_t expected_back = dedup->next - dedup->expected;
+    if (expected_back >= 1 && expected_back <= dedup->count && *at(dedup, dedup->expected) == fingerprint) {
+        dedup->expected++;
+        return true;
+    }
+    for (uint32_t i = 1; i <= dedup->count; i++) {
+        uint64_t stored = *at(dedup, dedup->next - i);
+        if ((uint16_t)stored != (uint16_t)fingerprint) continue;
+        dedup->expected = dedup->next - i + 1;
+        return stored == fingerprint;
+    }
+    return false;
+}
+static void resize(struct dedup_window *dedup, uint32_t size)
+{
+    uint64_t *inputs = mem_zalloc_array(size, sizeof *inputs);
+    for (uint32_t i = 1; i <= dedup->count; i++) inputs[(dedup->next - i) & (size - 1)] = *at(dedup, dedup->next - i);
+    free(dedup->inputs);
+    dedup->inputs = inputs;
+    dedup->size = size;
+}
+static void append(struct dedup_window *dedup, uint64_t fingerprint)
+{
+    if (dedup->count == dedup->size && dedup->size < DEDUP_WINDOW_INPUTS_MAX)
+        resize(dedup, dedup->size == 0 ? SIZE_FIRST : dedup->size * 2);
+    *at(dedup, dedup->next++) = fingerprint;
+    if (dedup->count < dedup->size) dedup->count++;
+}
+
+bool dedup_window_check_and_add(struct dedup_window *dedup, uint16_t id, struct text topic, struct bytes payload,
+                                bool is_duplicate)
+{
+    uint64_t fingerprint = fingerprint_of(id, topic, payload);
+    if (is_duplicate && contains(dedup, fingerprint)) return true;
+    append(dedup, fingerprint);
+    return false;
+}
+void dedup_window_on_connected(struct dedup_window *dedup)
+{
+    dedup->connection_start = dedup->next;
+    dedup->has_order = false;
+}
+bool dedup_window_match_content(struct dedup_window *dedup, struct text topic, struct bytes payload)
+{
+    uint32_t found = 0, last = 0;
+    for (uint32_t i = dedup->next - dedup->connection_start + 1; i <= dedup->count; i++) {
+        uint32_t position = dedup->next - i;
+        if (dedup->has_order && position + 1 == dedup->expected) break;
+        uint64_t stored = *at(dedup, position);
+        if (fingerprint_of((uint16_t)stored, topic, payload) != stored) continue;
+        found = dedup->has_order && position == dedup->expected ? 1 : found + 1;
+        last = position;
+    }
+    if (found != 1) return false;
+    dedup->expected = last + 1;
+    dedup->has_order = true;
+    return true;
+}
+void dedup_window_trim(struct dedup_window *dedup, uint64_t kept)
+{
+    if (kept < dedup->count) dedup->count = (uint32_t)kept;
+    if (dedup->size > SIZE_KEPT && dedup->count <= dedup->size / 8) resize(dedup, dedup->size / 4);
+}
+
+/* Serializes the window, oldest input first. */
+void dedup_window_write(const struct dedup_window *dedup, struct bytes_buffer *out)
+{
+    bytes_buffer_append(out, &dedup->count, sizeof dedup->count);
+    for (uint32_t i = dedup->count; i >= 1; i--)
+        bytes_buffer_append(out, at(dedup, dedup->next - i), sizeof *dedup->inputs);
+}
+bool dedup_window_read(struct dedup_window *dedup, struct bytes *in)
+{
+    uint32_t count;
+    uint64_t fingerprint;
+    dedup_window_free(dedup);
+    if (!bytes_take(in, &count, sizeof count) || count > DEDUP_WINDOW_INPUTS_MAX ||
+        in->length / sizeof fingerprint < count)
+        return false;
+    for (uint32_t i = 0; i < count && bytes_take(in, &fingerprint, sizeof fingerprint); i++) append(dedup, fingerprint);
+    return true;
+}
+
+void dedup_window_free(struct dedup_window *dedup)
+{
+    free(dedup->inputs);
+    *dedup = (struct dedup_window){0};
+}
