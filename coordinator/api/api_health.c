@@ -127,7 +127,7 @@ void api_readyz(struct request *req)
 }
 
 /* ---- /raft/metrics ---- */
-static const char *raft_state_name(const struct request *req, const struct replog_status *status)
+static const char *role_state_name(const struct request *req, const struct replog_status *status)
 {
     if (req->api->is_stopping) return "Shutdown";
     switch (status->role) {
@@ -165,7 +165,7 @@ void api_raft_metrics(struct request *req)
         text_append_format(&voters, "%s%u", i == 0 ? "" : ",", status.voters[i]);
     json_begin_object(w);
     json_field_u64(w, "id", req->backend->node_id);
-    json_field_cstr(w, "state", raft_state_name(req, &status));
+    json_field_cstr(w, "state", role_state_name(req, &status));
     json_field_u64(w, "current_term", status.term);
     put_leader(w, "current_leader", status.leader_id);
     put_applied(w, &status);

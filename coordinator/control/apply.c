@@ -167,8 +167,11 @@ static int dispatch(struct change *change)
 {
     const struct command *cmd = change->cmd;
     switch (cmd->kind) { /* There is no default case, so the compiler reports unhandled commands. */
+        /* clang-format off */
 #define COMMAND(KIND, name) \
-    case COMMAND_##KIND: return apply_##name(change, &cmd->name); #include "coordinator/control/command.def"
+    case COMMAND_##KIND: return apply_##name(change, &cmd->name);
+#include "coordinator/control/command.def"
+    /* clang-format on */
     case COMMAND_KIND_COUNT: break;
     }
     UNREACHABLE();

@@ -83,9 +83,9 @@ class Rig:
         self.random = random.Random(drill.seed)
         options = {**cluster_options, **({"broker_extra": broker_extra} if broker_extra else {})}
         # Quick runs share the machine with other tests, so processes may stall for a second.
-        is_patient = drill.is_quick and drill.about.get("relaxed_timeouts", False)
+        relaxed_timeouts = drill.is_quick and drill.about.get("relaxed_timeouts", False)
         self.cluster = drill.runner.cluster(
-            coordinators=coordinators, workers=workers, relaxed_timeouts=is_patient, **options
+            coordinators=coordinators, workers=workers, relaxed_timeouts=relaxed_timeouts, **options
         )
         self.group_settings = group_settings or {}
         self.connector = connector or {}  # Additional parameters for the MQTT connector.
